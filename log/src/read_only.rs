@@ -6,6 +6,7 @@ mod cursor;
 mod event;
 pub(crate) mod file;
 mod gaps;
+mod growth;
 mod hints;
 mod history;
 mod image;
@@ -42,9 +43,11 @@ pub mod file_scan {
     pub mod image {
         pub use crate::partition::offloaded::{Offloaded, deleted_before};
         pub use crate::partition::tail::recut::split_last;
+        pub use crate::read_only::growth::{JournalCursor, ValidEnd};
         pub use crate::read_only::image::{
-            BACKUP_NOTICE, Chunk, end_after_damage, find_batch, gap_at_start, is_unfinished_backup,
-            journal_version, judge_gap, layout, read_journal, read_pending, topic_id, topics, valid_end,
+            BACKUP_NOTICE, Chunk, end_after_damage, find_batch, find_batch_in, gap_at_start,
+            is_unfinished_backup, journal_version, judge_gap, layout, read_journal, read_pending, topic_id,
+            topics, valid_end,
         };
         pub use crate::read_only::runs::{BatchRuns, Run, memory_file};
         pub use crate::read_only::tail::JournalView;

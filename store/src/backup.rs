@@ -2,8 +2,9 @@
 //!
 //! A backup takes a [`Cut`] of its [`Source`], stages what the target lacks, and commits.
 //!
-//! An open store holds the files of the cut until they are copied, so one attempt is enough. Another process cannot hold
-//! them. If the writer removes a record of its cut before it is copied, it takes a new cut and keeps what it has staged.
+//! An open store holds the files of the cut until they are copied, so one attempt is enough. Another process can only keep
+//! files open. If the writer removes a record of its cut before it is copied, it keeps what it has staged, and takes a new
+//! cut that pins the segments of such partitions.
 
 pub(crate) mod archive;
 mod commit;
@@ -11,10 +12,10 @@ mod copier;
 mod cut;
 mod manifest;
 mod open_store;
-mod pins;
 mod scan;
 mod segment;
 mod snapshot;
+mod standby;
 mod target;
 
 use std::io::ErrorKind;
@@ -32,6 +33,7 @@ pub use self::manifest::{TopicEntry, topics_file};
 pub use self::open_store::OpenStore;
 pub use self::scan::Directory;
 use self::snapshot::Snapshot;
+pub(crate) use self::standby::Standby;
 use self::target::Target;
 use crate::tasks::worker::Worker;
 use crate::{Backend, Error, ReadOnlyStore, Result, Store};
@@ -116,7 +118,8 @@ impl ReadOnlyStore {
     /// lack the latest records of topics without [`Durability::Sync`](crate::Durability::Sync).
     ///
     /// Next to a writer, the partitions are cut at slightly different times, and the writer does not wait for the copy.
-    /// If it removes records of the cut too early, the call continues with a newer cut, and fails after 200 attempts.
+    /// If it removes records of the cut too early, the call keeps what it has copied and takes a newer cut. It then keeps
+    /// the segments at risk open, with up to a quarter of the descriptor limit. It fails after 200 cuts.
     ///
     /// `progress` receives the bytes copied so far and an estimate of the total, which can grow.
     pub fn backup(&self, path: impl AsRef<Path>, mut progress: impl FnMut(u64, u64)) -> Result<BackupReport> {

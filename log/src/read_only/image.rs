@@ -7,12 +7,13 @@ use std::path::Path;
 use std::sync::Arc;
 
 use kseg_format::{BatchHeader, Offset, Uuid};
-use kseg_io_backends::{Backend, IoError, OpenHow, Verdict};
+use kseg_io_backends::{Backend, IoError, OpenHow, RawFile, Verdict};
 use kseg_journal::Event;
 
 use super::event::{ReadWarning, Result};
 use super::file::BufferedFile;
 use super::gaps;
+use super::growth::ValidEnd;
 use super::hints::seek_offset;
 use super::journal::take_valid_chunk;
 use super::layout::{Layout, SegmentFile};
@@ -75,9 +76,8 @@ pub fn layout(backend: &Arc<dyn Backend>, folder: &Path) -> Result<(Offset, Vec<
 
 /// Returns the offset after the leading valid batches of `segment`. Trusts the records below `intact`.
 pub fn valid_end(backend: &dyn Backend, segment: &SegmentFile, intact: Offset) -> Result<Offset, IoError> {
-    let mut scanner = Scanner::new(BufferedFile::open(backend, &segment.path)?);
-    seek_offset(backend, &mut scanner, segment, intact)?;
-    scanner.skip_valid(segment.base, Offset::new(i64::MAX))
+    let file = backend.open(&segment.path, OpenHow::Read)?;
+    Ok(ValidEnd::find(backend, file, segment, intact)?.offset())
 }
 
 /// Returns the offset after the last valid batch of `segment` that follows `end`, even if damage precedes it.
@@ -119,10 +119,20 @@ pub fn gap_at_start(backend: &Arc<dyn Backend>, folder: &Path) -> Result<Option<
 /// offset and path.
 pub fn find_batch(
     backend: &dyn Backend,
+    segment: &(Offset, std::path::PathBuf),
+    offset: Offset,
+) -> Result<Option<(u64, BatchHeader)>, IoError> {
+    find_batch_in(backend, backend.open(&segment.1, OpenHow::Read)?, segment, offset)
+}
+
+/// Works like [`find_batch`] for a segment that is open as `file`.
+pub fn find_batch_in(
+    backend: &dyn Backend,
+    file: Arc<dyn RawFile>,
     (base, path): &(Offset, std::path::PathBuf),
     offset: Offset,
 ) -> Result<Option<(u64, BatchHeader)>, IoError> {
-    let mut file = BufferedFile::open(backend, path)?;
+    let mut file = BufferedFile::new(file)?;
     file.set_scattered(true);
     let segment = SegmentFile { base: *base, next_base: None, path: path.clone(), size: file.size() };
     let mut scanner = Scanner::new(file);

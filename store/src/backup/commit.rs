@@ -35,7 +35,14 @@ pub const CONFIG_FILE: &str = "kseg-config.json";
 /// The end of the name of a partition's staged file.
 const STAGED: &str = ".staged";
 /// The prefixes of the files that a backup or its opening adds, and that must not outlive it.
-const LEFTOVERS: [&str; 4] = [".kseg-reserve-", "kseg-positions.", "kseg-topics.", DELETED_TOPIC_PREFIX];
+const LEFTOVERS: [&str; 6] = [
+    ".kseg-reserve-",
+    "kseg-journal.",
+    "kseg-resume",
+    "kseg-positions.",
+    "kseg-topics.",
+    DELETED_TOPIC_PREFIX,
+];
 /// The number of concurrent syncs. A file system can combine them.
 const SYNC_THREADS: usize = 16;
 

@@ -74,10 +74,15 @@ struct Drift {
 
 impl<'a> Copier<'a> {
     pub(super) fn new(target: &'a Target, progress: &'a mut dyn FnMut(u64, u64)) -> Self {
+        let mut copies = target.previous.partitions.clone();
+        for copy in copies.values_mut() {
+            copy.segments.retain(|_, segment| !segment.has_stale_indexes);
+        }
+
         Copier {
             target,
             progress,
-            copies: target.previous.partitions.clone(),
+            copies,
             folders: BTreeMap::new(),
             new_folders: BTreeMap::new(),
             compacted: BTreeMap::new(),

@@ -1,34 +1,34 @@
 //! The source for a store that is closed, has crashed, or is open in another process.
 //!
-//! The cut is the state at the moment when the journal is read:
-//!
-//! 1. Read the start offsets, and then the ends of the segments, with that of the positions first.
-//! 2. Read the journal. A transaction reaches it before any segment, so it completes each one that those ends divide.
-//! 3. Read the ends again. Records that bypass the journal may precede journalled records and positions.
-//! 4. Leave out whatever these ends include of later journal entries, which could be part of a transaction.
+//! A scan first finds the offsets of one [`moment`]. It then looks for their records in the journal and, if the writer has
+//! freed them there, in the segments.
+
+mod moment;
+mod track;
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::ops::Range;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
-use std::time::{Duration, Instant, SystemTime};
+use std::time::{Duration, Instant};
 
-use kseg_format::checkpoint_files::RECOVERY_POINTS;
+use kseg_format::checkpoint_files::{CLEANER_OFFSETS, RECOVERY_POINTS};
 use kseg_format::{Batches, Offset, TopicPartition, Uuid};
 use kseg_io_backends::{IoError, Kind, OpenHow, RawFile};
 use kseg_log::file_scan::SegmentFile;
-use kseg_log::file_scan::image::{self, BatchRuns, Chunk, JournalView, Offloaded, Run};
+use kseg_log::file_scan::image::{self, Chunk, JournalView};
 use kseg_log::{
     ConfigResolver, ConfigSources, DirKind, OffsetCheckpoint, ReadError, check_topic_name, parse_dir_name,
 };
 
+use self::moment::Durable;
+use self::track::Track;
 use super::cut::{Cut, Listing, Source, Span};
 use super::manifest::TopicEntry;
-use super::pins::Pins;
 use super::{Failure, commit};
 use crate::sync::sleep;
 use crate::topics::catalog::EXTRA_FOLDER;
 use crate::topics::deletion_marker;
-use crate::topics::positions::{self, Overflow};
 use crate::{Backend, Error, Result};
 
 /// The pause before a scan is repeated, in which a writer can finish its commit.
@@ -47,11 +47,8 @@ pub struct Directory {
     path: PathBuf,
     /// The previous scan, with the journal, and the time when it first had that result.
     previous: Option<(Cut, Instant)>,
-    /// The offsets up to which earlier scans have checked the segments, so that the next one is short.
-    checked: BTreeMap<Key, Offset>,
-    /// The start offsets in the latest scan. A partition whose start has moved gets pinned.
-    starts: BTreeMap<TopicPartition, Offset>,
-    pins: Pins,
+    /// The partitions of the latest scan. They make the next one short.
+    tracks: BTreeMap<TopicPartition, Track>,
     accepts_damage: bool,
 }
 
@@ -82,9 +79,7 @@ impl Directory {
             backend,
             path: path.to_owned(),
             previous: None,
-            checked: BTreeMap::new(),
-            starts: BTreeMap::new(),
-            pins: Pins::default(),
+            tracks: BTreeMap::new(),
             accepts_damage: false,
         }
     }
@@ -102,7 +97,7 @@ impl Directory {
     /// Returns the topics that are not being deleted, with empty partitions.
     pub fn topics(&self) -> Result<Cut> {
         let registered = image::topics(&*self.backend, &self.path)?;
-        let entries = self.backend.names().list(&self.path).map_err(Error::storage)?;
+        let entries = self.backend.names().list_names(&self.path).map_err(Error::storage)?;
         let names = |kind| {
             entries.iter().filter(move |entry| entry.kind == kind).filter_map(|entry| entry.name.to_str())
         };
@@ -144,13 +139,8 @@ impl Directory {
         Err(Error::invalid(format!("{}: {EXTRA_FOLDER}", self.path.join(extra.to_string()).display())).into())
     }
 
-    /// Returns the start offset and segments of a partition. One that is not completely created has no segments.
     fn layout(&self, partition: &TopicPartition) -> Result<(Offset, Vec<SegmentFile>), Failure> {
-        match image::layout(&self.backend, &self.path.join(partition.to_string())) {
-            Ok(layout) => Ok(layout),
-            Err(ReadError::Log(kseg_log::Error::NotADirectory { .. })) => Ok((Offset::ZERO, Vec::new())),
-            Err(error) => Err(Failure::of_reader(error)),
-        }
+        layout(&self.backend, &self.path.join(partition.to_string()))
     }
 
     /// Returns the offset after the last valid record of a partition, and whether it has a segment.
@@ -167,86 +157,30 @@ impl Directory {
         image::end_after_damage(&*self.backend, &active, end).map_err(Failure::of_source)
     }
 
-    /// Returns a value that changes if the journal loses an entry.
-    fn journal_version(&self) -> Result<(Vec<[u8; 32]>, Option<SystemTime>)> {
-        let headers = image::journal_version(&*self.backend, &self.path).map_err(Error::storage)?;
-        // A journal can also come and go.
-        let root = self.backend.names().stat(&self.path).map_err(Error::storage)?;
-        let modified = root.filter(|_| headers.is_empty()).map(|root| root.modified);
-        Ok((headers, modified))
-    }
-
-    /// Reads the topics and what their segments hold. Also returns the offsets that were durable before.
-    fn scan_segments(&mut self) -> Result<(Cut, BTreeMap<TopicPartition, Offset>), Failure> {
-        let mut cut = self.topics()?;
-        self.check_counts(&cut)?;
-        let mut durable = OffsetCheckpoint::new(self.path.join(RECOVERY_POINTS))
-            .read(self.backend.names())
-            .map_err(Error::from)?;
-        durable.retain(|partition, _| cut.partitions.contains_key(partition));
-        self.pins = Pins::default();
-        let mut moving = BTreeSet::new();
-        for (partition, span) in &mut cut.partitions {
-            let (start, segments) = self.layout(partition)?;
-            span.start = start;
-            let folder = self.path.join(partition.to_string());
-            span.offloaded = Offloaded::read(&*self.backend, &folder).map_err(Error::from)?;
-            if self.starts.insert(partition.clone(), start).is_some_and(|before| before != start) {
-                self.pins.add(&*self.backend, partition, &segments);
-                moving.insert(partition.clone());
-            }
-        }
-        cut.overflow = Overflow::read(self.backend.clone(), &self.path)?;
-        let (internal, others): (Vec<_>, Vec<_>) =
-            cut.partitions.iter_mut().partition(|(partition, _)| partition.topic == positions::TOPIC);
-        let mut absent = BTreeSet::new();
-        for (partition, span) in internal.into_iter().chain(others) {
-            let key = (cut.topics[&partition.topic].id, partition.partition);
-            let intact = self.checked.get(&key).max(durable.get(partition)).copied().unwrap_or_default();
-            let (end, exists) = self.end(partition, intact)?;
-            self.checked.extend((key.0 != Uuid::ZERO).then_some((key, end)));
-            (span.stored_end, span.end) = (end, end);
-            if moving.contains(partition) {
-                let (_, segments) = self.layout(partition)?;
-                self.pins.add(&*self.backend, partition, &segments);
-            }
-            absent.extend((!exists).then_some(&partition.topic));
-        }
-        // A position that has left the table would hide a newer one, and a deleted topic would look empty.
-        let overflow = Overflow::read(self.backend.clone(), &self.path)?;
-        let now = if absent.is_empty() { None } else { Some(self.topics()?.topics) };
-        if !cut.overflow.keys().all(|key| overflow.contains_key(key))
-            || now.is_some_and(|now| absent.iter().any(|&name| now.get(name) != cut.topics.get(name)))
-        {
-            return Err(self.changed());
-        }
-        Ok((cut, durable))
+    /// Returns the recovery points of the partitions in `listed`.
+    fn read_durable(&self, listed: &Cut) -> Result<Durable> {
+        let mut points = OffsetCheckpoint::new(self.path.join(RECOVERY_POINTS)).read(self.backend.names())?;
+        points.retain(|partition, _| listed.partitions.contains_key(partition));
+        let with_id = |(partition, point): (TopicPartition, Offset)| {
+            let id = listed.topics[&partition.topic].id;
+            (partition, (id, point))
+        };
+        Ok(points.into_iter().map(with_id).collect())
     }
 
     fn scan(&mut self) -> Result<Cut, Failure> {
-        let version = self.journal_version()?;
-        let (mut cut, durable) = self.scan_segments()?;
-        let key = |partition: &TopicPartition| (cut.topics[&partition.topic].id, partition.partition);
-        let (mut replay, mut intact) = (Replay::default(), true);
-        for (partition, span) in cut.partitions.iter().filter(|(partition, _)| key(partition).0 != Uuid::ZERO)
-        {
-            replay.tails.insert(key(partition), Tail { end: span.end, batches: Vec::new() });
-            let folder = self.path.join(partition.to_string());
-            intact &= image::read_pending(&*self.backend, &folder, |entry| replay.add(entry))
-                .map_err(Failure::of_source)?;
-        }
-        intact &= image::read_journal(&*self.backend, &self.path, |entry| replay.add(entry))
-            .map_err(Failure::of_source)?;
-        let mut gaps = BTreeSet::new();
-        if !version.0.is_empty() || replay.tails.values().any(|tail| !tail.batches.is_empty()) {
-            gaps = self.add_journal(&mut cut, replay)?;
-        }
-        if self.journal_version()? != version {
-            return Err(self.changed());
-        }
+        let listed = self.topics()?;
+        self.check_counts(&listed)?;
+        let mut durable = self.read_durable(&listed)?;
+
+        let mut cut = self.find_moment(&listed, &durable)?;
+        durable.retain(|partition, (id, _)| self.tracks.get(partition).is_some_and(|track| track.id == *id));
+        let (replay, intact) = self.read_journal(&mut cut)?;
+        let gaps = self.locate_records(&mut cut, &replay)?;
+
         let is_short = |(partition, span): &(&TopicPartition, &Span)| {
             span.end < span.start
-                || durable.get(partition).is_some_and(|&point| span.end < point)
+                || durable.get(partition).is_some_and(|&(_, point)| span.end < point)
                 || gaps.contains(*partition)
         };
         if intact && !cut.partitions.iter().any(|entry| is_short(&entry)) {
@@ -261,7 +195,7 @@ impl Directory {
         }
         if self.accepts_damage {
             for (partition, span) in &mut cut.partitions {
-                span.expected_end = durable.get(partition).copied().unwrap_or_default();
+                span.expected_end = durable.get(partition).map_or(Offset::ZERO, |&(_, point)| point);
                 if span.journalled.is_empty() {
                     // Intact batches may follow the damage.
                     span.end = span.end.max(span.expected_end);
@@ -282,103 +216,86 @@ impl Directory {
         .into())
     }
 
-    /// Extends the partitions of `cut` with the journal. Returns those that lack records before a journalled batch.
-    fn add_journal(
-        &mut self,
-        cut: &mut Cut,
-        mut replay: Replay,
-    ) -> Result<BTreeSet<TopicPartition>, Failure> {
-        self.add_new_partitions(cut, &replay)?;
-        let mut parts = Vec::new();
-        for (partition, span) in &mut cut.partitions {
-            let key = (cut.topics[&partition.topic].id, partition.partition);
-            let tail = replay.tails.remove(&key).unwrap_or(Tail { end: span.end, batches: Vec::new() });
-            span.stored_end = self.end(partition, span.stored_end)?.0.max(span.stored_end);
-            if self.pins.has(partition) {
-                let (_, segments) = self.layout(partition)?;
-                self.pins.add(&*self.backend, partition, &segments);
-            }
-            parts.push((key, tail));
-        }
-        let journal = JournalView::new(&self.path);
-        let ends: Vec<_> = parts.iter().map(|(key, tail)| (*key, tail.end)).collect();
-        let later = journal.first_starts(&*self.backend, &ends).map_err(Failure::of_source)?;
-        let mut gaps = BTreeSet::new();
-        for (((partition, span), (_, tail)), later) in cut.partitions.iter_mut().zip(parts).zip(later) {
-            // A newer position could be ahead of its records.
-            let limit = if partition.topic == positions::TOPIC { Some(tail.end) } else { later };
-            if let Some(limit) = limit.filter(|&limit| limit < span.stored_end) {
-                self.end_at(partition, span, limit)?;
+    /// Returns the journalled records that follow the segments, and whether the journal is intact.
+    ///
+    /// Extends `cut` with the records that a crash has left in a partition's folder, or after damage in the journal.
+    fn read_journal(&self, cut: &mut Cut) -> Result<(Replay, bool), Failure> {
+        let (mut replay, mut intact) = (Replay::default(), true);
+        for (span, (partition, track)) in cut.partitions.values_mut().zip(&self.tracks) {
+            if track.id == Uuid::ZERO {
                 continue;
             }
-            let (mut journalled, mut end) = (Vec::new(), span.stored_end);
-            for batch in
-                Batches::new(&tail.batches).flatten().filter(|batch| batch.next_offset() > span.stored_end)
-            {
-                if batch.base_offset().is_some_and(|base| base != end) {
-                    gaps.insert(partition.clone());
-                }
-                journalled.extend_from_slice(batch.as_bytes());
-                end = batch.next_offset();
-            }
-            (span.end, span.journalled) = (end, journalled.into());
+            let key = (track.id, partition.partition);
+            replay.tails.insert(key, Tail { end: track.end(), batches: Vec::new() });
+            let folder = self.path.join(partition.to_string());
+            intact &= image::read_pending(&*self.backend, &folder, |entry| replay.add(entry))
+                .map_err(Failure::of_source)?;
+            replay.include(key, span);
         }
+
+        intact &= image::read_journal(&*self.backend, &self.path, |entry| replay.add(entry))
+            .map_err(Failure::of_source)?;
+        if !intact {
+            for (span, (partition, track)) in cut.partitions.values_mut().zip(&self.tracks) {
+                replay.include((track.id, partition.partition), span);
+            }
+        }
+        Ok((replay, intact))
+    }
+
+    /// Divides each partition of `cut` between its segments and the journal. Returns those that lack records.
+    fn locate_records(
+        &mut self,
+        cut: &mut Cut,
+        replay: &Replay,
+    ) -> Result<BTreeSet<TopicPartition>, Failure> {
+        let mut gaps = BTreeSet::new();
+        for (span, (partition, track)) in cut.partitions.values_mut().zip(&mut self.tracks) {
+            let (key, end) = ((track.id, partition.partition), span.end);
+            track.cut_end = end;
+            if track.end() <= end && replay.fill(key, track.end()..end, span) {
+                continue;
+            }
+
+            span.journalled.clear();
+            track.advance_to(end)?;
+            if track.end() > end {
+                track.end_at(span, end)?;
+            } else if !replay.fill(key, track.end()..end, span) {
+                gaps.insert(partition.clone());
+            }
+        }
+
         if cut.partitions.values().any(|span| !span.journalled.is_empty()) {
             // The store must not reuse these offsets after a power loss.
-            journal.sync(&*self.backend).map_err(Error::storage)?;
+            JournalView::new(&self.path).sync(&*self.backend).map_err(Error::storage)?;
         }
         Ok(gaps)
     }
+}
 
-    /// Adds the journalled topics and partitions that were created after the listing, which a transaction may include.
-    fn add_new_partitions(&self, cut: &mut Cut, replay: &Replay) -> Result<(), Failure> {
-        if replay.unknown.is_empty() {
-            return Ok(());
-        }
-        let now = self.topics()?;
-        for partition in now.partitions.into_keys() {
-            let topic = &now.topics[&partition.topic];
-            if !replay.unknown.contains(&topic.id)
-                || cut.partitions.contains_key(&partition) && cut.topics[&partition.topic].id == topic.id
-            {
-                continue;
-            }
-            if cut.topics.insert(partition.topic.clone(), topic.clone()).is_some_and(|old| old.id != topic.id)
-            {
-                return Err(self.changed());
-            }
-            let (start, _) = self.layout(&partition)?;
-            cut.partitions
-                .insert(partition, Span { start, stored_end: start, end: start, ..Span::default() });
-        }
-        Ok(())
+/// Returns the start offset and segments of a partition. One that is not completely created has no segments.
+fn layout(backend: &Arc<dyn Backend>, folder: &Path) -> Result<(Offset, Vec<SegmentFile>), Failure> {
+    match image::layout(backend, folder) {
+        Ok(layout) => Ok(layout),
+        Err(ReadError::Log(kseg_log::Error::NotADirectory { .. })) => Ok((Offset::ZERO, Vec::new())),
+        Err(error) => Err(Failure::of_reader(error)),
     }
+}
 
-    /// Lowers the end of `span` to `end`, which may be inside a batch of the segments.
-    fn end_at(&self, partition: &TopicPartition, span: &mut Span, end: Offset) -> Result<(), Failure> {
-        let (_, segments) = self.layout(partition)?;
-        let file = segments.into_iter().rfind(|file| file.base <= end).ok_or_else(|| self.changed())?;
-        let segment = (file.base, file.path);
-        let found = image::find_batch(&*self.backend, &segment, end).map_err(Failure::of_source)?;
-        let base = found.and_then(|(_, header)| header.base_offset()).ok_or_else(|| self.changed())?.min(end);
-        (span.stored_end, span.end) = (base, end);
-        if base < end {
-            let file = self.backend.open(&segment.1, OpenHow::Read).map_err(Failure::of_source)?;
-            let runs = BatchRuns::seek(&*self.backend, file, &segment, base..end);
-            let run = runs.and_then(|mut runs| runs.next(&mut Vec::new())).map_err(Failure::of_source)?;
-            let Some(Run::Batches(batches)) = run else { return Err(self.changed()) };
-            span.journalled = batches;
-        }
-        Ok(())
+/// Fails if `folder` belongs to another topic than `id`.
+fn check_id(backend: &dyn Backend, folder: &Path, id: Uuid) -> Result<(), Failure> {
+    let found = image::topic_id(backend, folder).map_err(Error::from)?;
+    if id != Uuid::ZERO && found.is_some_and(|found| found != id) {
+        return Err(Failure::Changed(folder.to_owned()));
     }
+    Ok(())
 }
 
 /// The records that the journal has beyond the scanned ends.
 #[derive(Default)]
 struct Replay {
     tails: BTreeMap<Key, Tail>,
-    /// The topic ids of the partitions that it has records of, but that were not listed.
-    unknown: BTreeSet<Uuid>,
 }
 
 struct Tail {
@@ -389,10 +306,7 @@ struct Tail {
 impl Replay {
     fn add(&mut self, entry: &[Chunk<'_>]) {
         for chunk in entry {
-            let tail = self.tails.entry(chunk.key).or_insert_with(|| {
-                self.unknown.insert(chunk.key.0);
-                Tail { end: Offset::ZERO, batches: Vec::new() }
-            });
+            let Some(tail) = self.tails.get_mut(&chunk.key) else { continue };
             for batch in Batches::new(chunk.batches).flatten() {
                 if batch.next_offset() > tail.end {
                     tail.batches.extend_from_slice(batch.as_bytes());
@@ -400,6 +314,31 @@ impl Replay {
                 }
             }
         }
+    }
+
+    /// Raises the end of `span` to that of the partition's batches.
+    fn include(&self, key: Key, span: &mut Span) {
+        if let Some(tail) = self.tails.get(&key).filter(|tail| !tail.batches.is_empty()) {
+            span.end = span.end.max(tail.end);
+        }
+    }
+
+    /// Gives `span` the batches with `offsets`, which follow its segments. Returns whether none is missing.
+    fn fill(&self, key: Key, offsets: Range<Offset>, span: &mut Span) -> bool {
+        let batches = self.tails.get(&key).map_or(&[][..], |tail| &tail.batches);
+        let (mut journalled, mut end, mut is_dense) = (Vec::new(), offsets.start, true);
+        for batch in Batches::new(batches).flatten() {
+            if offsets.contains(&batch.header().last_offset()) {
+                is_dense &= batch.base_offset().is_none_or(|base| base == end);
+                journalled.extend_from_slice(batch.as_bytes());
+                end = batch.next_offset();
+            }
+        }
+
+        span.stored_end = offsets.start;
+        span.journalled = journalled.into();
+        span.end = end;
+        is_dense && end == offsets.end
     }
 }
 
@@ -422,15 +361,29 @@ impl Source for Directory {
         Ok(cut)
     }
 
-    fn list(&self, partition: &TopicPartition, id: Uuid) -> Result<Listing, Failure> {
-        let (start, segments) = self.layout(partition)?;
-        let folder = self.path.join(partition.to_string());
-        let found = image::topic_id(&*self.backend, &folder).map_err(Error::from)?;
-        if id != Uuid::ZERO && found.is_some_and(|found| found != id) {
-            return Err(Failure::Changed(folder));
+    fn compacted(&self) -> Result<BTreeMap<TopicPartition, Offset>> {
+        let mut offsets =
+            OffsetCheckpoint::new(self.path.join(CLEANER_OFFSETS)).read(self.backend.names())?;
+        // A later compaction does not apply to pinned segments.
+        for (partition, track) in self.tracks.iter().filter(|(_, track)| track.pins() > 0) {
+            match track.compacted {
+                Some(offset) => offsets.insert(partition.clone(), offset),
+                None => offsets.remove(partition),
+            };
         }
-        // The pinned segments reach the end of the cut.
-        let mut listed = self.pins.segments(partition);
+        Ok(offsets)
+    }
+
+    fn list(&self, partition: &TopicPartition, id: Uuid) -> Result<Listing, Failure> {
+        let track = self.tracks.get(partition).filter(|track| track.id == id && track.pins() > 0);
+        if let Some(listing) = track.and_then(Track::pinned_listing) {
+            return Ok(listing);
+        }
+
+        let (start, segments) = self.layout(partition)?;
+        check_id(&*self.backend, &self.path.join(partition.to_string()), id)?;
+        // The tracked segments reach the end of the cut.
+        let mut listed = Vec::from_iter(track.into_iter().flat_map(Track::places));
         let last = listed.last().map(|last| last.0);
         listed.extend(
             segments.into_iter().filter(|file| Some(file.base) > last).map(|file| (file.base, file.path)),
@@ -439,7 +392,11 @@ impl Source for Directory {
     }
 
     fn open(&self, segment: &Path) -> Result<Arc<dyn RawFile>, IoError> {
-        self.pins.file(segment).map_or_else(|| self.backend.open(segment, OpenHow::Read), Ok)
+        let pinned = || {
+            let (partition, _) = parse_dir_name(segment.parent()?.file_name()?.to_str()?).ok()?;
+            self.tracks.get(&partition)?.pinned_file(segment)
+        };
+        pinned().map_or_else(|| self.backend.open(segment, OpenHow::Read), Ok)
     }
 
     fn sync(&self, _: &TopicPartition, segment: &Path) -> Result<(), Failure> {

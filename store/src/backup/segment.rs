@@ -38,6 +38,9 @@ pub(super) struct SegmentCopy {
     /// Whether the batches came from the journal. The store's segment may get their records in other batches.
     #[serde(default)]
     pub(super) is_journalled: bool,
+    /// Whether opening the backup may have changed the indexes, so that the segment must be copied again.
+    #[serde(skip)]
+    pub(super) has_stale_indexes: bool,
     /// The positions and checksums of the first and the last batch.
     bounds: [(u64, u32); 2],
     /// The position of the last indexed batch.

@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 use std::path::{Component, Path, PathBuf};
 use std::sync::Arc;
 
-use kseg_format::{Offset, TopicPartition, Uuid};
+use kseg_format::{Batch, Batches, CleanShutdown, Offset, TopicPartition, Uuid};
 use kseg_io_backends::{Held, Kind, RawFile};
 use kseg_log::file_scan::image;
 use kseg_log::{Log, LogDir, ReadEvent};
@@ -24,7 +24,7 @@ pub(super) struct Target {
     pub(super) backend: Arc<dyn Backend>,
     pub(super) path: PathBuf,
     pub(super) staging: PathBuf,
-    /// The previous backup, without the segments whose files have changed.
+    /// The previous backup, without the segments whose `.log` files have changed.
     pub(super) previous: Manifest,
     _lock: Box<dyn Held>,
 }
@@ -137,17 +137,14 @@ impl Target {
 
     /// Checks that nothing was added to the backup, and forgets the segments that were changed or removed.
     ///
-    /// Opening a backup, with the retention and compaction that follow, adds nothing.
+    /// Opening a backup, with the retention and compaction that follow, adds nothing, even if the process is killed.
     fn check_unwritten(&mut self) -> Result<()> {
         let written =
             |what: &str| refusal(&self.path, &format!("it was written to since the last backup ({what})"));
         let directory = Directory::new(self.backend.clone(), &self.path);
         let (found, previous) = (directory.topics()?, &mut self.previous);
         let overflow = Overflow::read(self.backend.clone(), &self.path)?;
-        if !image::journal_version(&*self.backend, &self.path).map_err(Error::storage)?.is_empty() {
-            return Err(written("it has a journal"));
-        }
-        if overflow.iter().any(|(key, offset)| previous.overflow.get(key) != Some(offset)) {
+        if overflow.iter().any(|(key, &offset)| !is_same_position(previous, key, None, offset)) {
             return Err(written("a position was saved"));
         }
         let mut names =
@@ -155,8 +152,28 @@ impl Target {
         if let Some(name) = names.find(|name| found.topics.get(*name) != previous.topics.get(*name)) {
             return Err(written(&format!("topic {name} was created, changed or deleted")));
         }
+
+        let mut journalled = BTreeMap::<_, Vec<u8>>::new();
+        let mut add = |entry: &[image::Chunk<'_>]| {
+            for chunk in entry {
+                journalled.entry(chunk.key).or_default().extend_from_slice(chunk.batches);
+            }
+        };
+        let mut intact = image::read_journal(&*self.backend, &self.path, &mut add).map_err(Error::storage)?;
         for partition in found.partitions.keys() {
             let folder = self.path.join(partition.to_string());
+            intact &= image::read_pending(&*self.backend, &folder, &mut add).map_err(Error::storage)?;
+        }
+        if !intact {
+            return Err(written("it has a damaged journal"));
+        }
+
+        let marker = self.backend.names().stat(&self.path.join(CleanShutdown::FILE_NAME));
+        let has_crashed = marker.map_err(Error::storage)?.is_none();
+        for partition in found.partitions.keys() {
+            let folder = self.path.join(partition.to_string());
+            let key = (found.topics[&partition.topic].id, partition.partition);
+            let journalled = journalled.remove(&key).unwrap_or_default();
             let copy = previous.partitions.entry(partition.to_string()).or_default();
             let entries = match self.backend.names().list(&folder) {
                 Err(error) if error.kind() == std::io::ErrorKind::NotFound => Vec::new(),
@@ -165,21 +182,27 @@ impl Target {
             let sizes: BTreeMap<_, _> =
                 entries.iter().filter_map(|entry| Some((entry.name.to_str()?, entry.len))).collect();
             let count = copy.segments.len();
+            let active = copy.segments.keys().next_back().copied();
             copy.segments.retain(|&base, segment| {
-                segment.files(base).iter().all(|(name, size)| sizes.get(&**name) == Some(size))
+                let [log, offsets, times] =
+                    segment.files(base).map(|(name, size)| sizes.get(&*name) == Some(&size));
+                // A power loss can tear the indexes of an active segment without changing their size.
+                segment.has_stale_indexes = !offsets || !times || (has_crashed && Some(base) == active);
+                log
             });
-            if copy.segments.len() == count
+            if journalled.is_empty()
+                && copy.segments.len() == count
                 && sizes.keys().filter(|name| name.ends_with(".log")).count() == count
             {
                 continue;
             }
             let end = Offset::new(copy.end);
             let grew = match directory.end(partition, end) {
-                Ok((found, _)) => found > end,
+                Ok((found, _)) => !journalled.is_empty() || found > end,
                 Err(Failure::Changed(_)) => true,
                 Err(Failure::Fatal(error)) => return Err(error),
             };
-            if grew && !only_tidied(&self.backend, partition, &folder, end, &previous.overflow)? {
+            if grew && !only_tidied(&self.backend, partition, &folder, &journalled, end, previous)? {
                 return Err(written(&format!("{partition} has new records")));
             }
         }
@@ -192,32 +215,60 @@ impl Target {
 }
 
 /// Returns whether the records from `end` on are those that opening a store appends to its positions: tombstones for
-/// deleted topics, and the entries of the overflow table.
+/// deleted topics, the entries of the overflow table, and positions that are lowered to the end of their partition.
 fn only_tidied(
     backend: &Arc<dyn Backend>,
     partition: &TopicPartition,
     folder: &Path,
+    journalled: &[u8],
     end: Offset,
-    overflow: &BTreeMap<String, u64>,
+    backup: &Manifest,
 ) -> Result<bool> {
     if partition.topic != positions::TOPIC {
         return Ok(false);
     }
-    let (mut reader, mut scratch) =
-        (Log::open_read_only(folder, backend.clone()).map_err(Error::storage)?, Vec::new());
-    reader.seek(end.max(reader.position())).map_err(Error::storage)?;
-    while let Some(event) = reader.next_event().map_err(Error::storage)? {
-        let ReadEvent::Batch { batch, .. } = event else { continue };
+    let (mut saved, mut scratch, mut is_tidy) = (BTreeMap::new(), Vec::new(), true);
+    let mut check = |batch: Batch<'_>| -> Result<()> {
         for record in batch.records(&mut scratch, 64 << 20).map_err(Error::storage)? {
             let record = record.map_err(Error::storage)?;
-            let saved =
-                record.key().and_then(|key| overflow.get(str::from_utf8(key).ok()?)).map(u64::to_string);
-            if record.value().is_some_and(|value| saved.is_none_or(|saved| saved.as_bytes() != value)) {
-                return Ok(false);
+            let Some(value) = record.value() else { continue };
+            let key = String::from_utf8_lossy(record.key().unwrap_or_default());
+            let position = String::from_utf8_lossy(value).parse::<u64>().ok();
+            if record.offset() < end {
+                saved.extend(position.map(|position| (key.into_owned(), position)));
+                continue;
+            }
+
+            let before = saved.get(&*key).copied();
+            is_tidy &= position.is_some_and(|position| is_same_position(backup, &key, before, position));
+        }
+        Ok(())
+    };
+
+    // A power loss can leave a new partition without a segment.
+    if !image::layout(backend, folder).map_err(Error::storage)?.1.is_empty() {
+        let mut reader = Log::open_read_only(folder, backend.clone()).map_err(Error::storage)?;
+        while let Some(event) = reader.next_event().map_err(Error::storage)? {
+            if let ReadEvent::Batch { batch, .. } = event {
+                check(batch)?;
             }
         }
     }
-    Ok(true)
+    Batches::new(journalled).flatten().try_for_each(check)?;
+    Ok(is_tidy)
+}
+
+/// Returns whether `position` is the backup's own for `key`, or that one lowered. `saved` is the value in its internal topic.
+fn is_same_position(backup: &Manifest, key: &str, saved: Option<u64>, position: u64) -> bool {
+    let Some(before) = backup.overflow.get(key).copied().or(saved) else { return false };
+    position == before || (position < before && end_for_position(backup, key) == Some(position))
+}
+
+/// Returns the end of the partition that the position `key` refers to.
+fn end_for_position(backup: &Manifest, key: &str) -> Option<u64> {
+    let mut fields = key.split(':');
+    let folder = format!("{}-{}", fields.next()?, fields.nth(1)?);
+    Some(backup.partitions.get(&folder)?.end.unsigned_abs())
 }
 
 /// Fails unless `path` is empty or a backup. Returns whether it is empty.

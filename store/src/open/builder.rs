@@ -168,7 +168,8 @@ impl StoreBuilder {
     /// Creates the directory if necessary, locks it, recovers it and starts background tasks.
     ///
     /// In a store with more than 64 partitions, a topic whose files have not changed since a clean shutdown is opened
-    /// when it is first used.
+    /// when it is first used. In a [backup](Store::backup), background retention and compaction start only after the first
+    /// append, change of a topic or change of a position.
     ///
     /// [`Store::recovery`] reports anything that recovery removed. If the directory is renamed later, the store continues
     /// in it on Linux and fails elsewhere. It does not access another directory that takes the path.
@@ -212,7 +213,7 @@ impl StoreBuilder {
             shutdown_threads: threads,
             ..LogDirOptions::new(backend.clone())
         };
-        let (timer, scheduler) = (start_scheduler()?, start_scheduler()?);
+        let (timer, scheduler) = (start_scheduler()?, backup::Standby::new(start_scheduler()?));
         let dir = LogDir::open_store(path, options, self.truncate_corrupt)?;
         let backend = dir.anchor().wrap(backend);
         reserve.anchor(dir.anchor());
@@ -236,7 +237,7 @@ impl StoreBuilder {
         let shared = Arc::new(Shared {
             maintenance: Maintenance::new(catalog.clone(), positions.clone(), backend.clone())?,
             catalog,
-            scheduler,
+            scheduler: scheduler.clone(),
             positions,
             overflow,
             closed: Mutex::new(None),
@@ -252,6 +253,7 @@ impl StoreBuilder {
         }
         if !cfg!(loom) {
             shared.catalog.dir.enable_resume_points(self.recovery_bytes);
+            scheduler.watch(&shared.catalog, &shared.positions);
             shared.maintenance.start(&shared.scheduler, millis(self.maintenance_interval).unsigned_abs());
         }
         Ok(Store { shared, recovery })

@@ -1,5 +1,7 @@
 //! Backups: their contents, incremental updates, refused targets, concurrent changes and interruptions.
 
+mod busy;
+mod checked;
 mod concurrent;
 mod descriptors;
 mod held;
