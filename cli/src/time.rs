@@ -1,5 +1,7 @@
 //! Parses and formats the times of all commands.
 
+mod pasted;
+
 use std::time::Duration;
 
 use jiff::SignedDuration;
@@ -10,6 +12,7 @@ use kseg_format::Timestamp;
 use crate::stderr::errln;
 
 const EPOCH: DateTime = DateTime::constant(1970, 1, 1, 0, 0, 0, 0);
+const EXPECTED: &str = "expected milliseconds since 1970, or a time such as 2024-10-05T02:00:00Z";
 
 /// A time from the command line.
 #[derive(Clone, Debug)]
@@ -18,6 +21,8 @@ pub(crate) struct TimeArg {
     /// A description of the likely mistake, if the argument is a number in another unit.
     pub(crate) doubt: Option<String>,
     pub(crate) is_number: bool,
+    /// Whether the argument states no zone, and was read as UTC.
+    lacks_zone: bool,
 }
 
 impl TimeArg {
@@ -27,28 +32,55 @@ impl TimeArg {
         let distant = || format!("{} is more than a day in the future", format(self.time.get()));
         self.doubt.clone().or_else(|| is_distant.then(distant))
     }
+
+    /// Returns a warning if the time is after `now_ms`, as a local time east of UTC is without its zone.
+    pub(crate) fn future_warning(&self, now_ms: i64) -> Option<String> {
+        let advice = match self.lacks_zone {
+            true => {
+                "it has no time zone and was read as UTC; for a local time, add its offset, such as +02:00"
+            }
+            false => "check its time zone",
+        };
+        let (time, now) = (format(self.time.get()), format(now_ms));
+        (self.time.get() > now_ms)
+            .then(|| format!("{time} is in the future (it is now {now} in UTC); {advice}"))
+    }
 }
 
-/// Parses Unix milliseconds or a time such as `2024-10-05T02:00:00.123Z`, `2024-10-05 02:00+02:00` or
-/// `2024-10-05`.
+/// Parses Unix milliseconds, `@` and Unix seconds, a [`pasted`] time, or ISO 8601 such as `2024-10-05T02:00:00.123Z`,
+/// `2024-10-05 02:00+02:00` or `2024-10-05`.
 ///
-/// The default zone is UTC. Fractions are truncated to milliseconds. Returns `None` for invalid input.
+/// The default zone of ISO 8601 is UTC. Fractions are truncated to milliseconds. Returns `None` for invalid input.
 pub(crate) fn parse(text: &str) -> Option<i64> {
-    text.parse().ok().or_else(|| {
-        let pieces = Pieces::parse(text).ok()?;
-        // An hour alone is more likely a truncated time.
-        let after_hour = text.split_once(['T', 't', ' ']).map(|(_, clock)| clock.as_bytes().get(2).copied());
-        if after_hour.is_some_and(|next| !matches!(next, Some(b':' | b'0'..=b'9'))) {
-            return None;
-        }
-        let offset = match pieces.to_numeric_offset() {
-            Some(offset) => offset.seconds(),
-            // There is no database to resolve a zone's name.
-            None if pieces.time_zone_annotation().is_some() => return None,
-            None => 0,
-        };
-        Some(millis(pieces.date().to_datetime(pieces.time().unwrap_or_default())) - i64::from(offset) * 1000)
-    })
+    parse_any(text.trim()).ok()
+}
+
+fn parse_any(text: &str) -> Result<i64, String> {
+    let exact = text.parse().ok().or_else(|| parse_iso(text)).or_else(|| parse_seconds(text));
+    exact.map_or_else(|| pasted::parse(text), Ok)
+}
+
+fn parse_iso(text: &str) -> Option<i64> {
+    let pieces = Pieces::parse(text).ok()?;
+    // An hour alone is more likely a truncated time.
+    let after_hour = text.split_once(['T', 't', ' ']).map(|(_, clock)| clock.as_bytes().get(2).copied());
+    if after_hour.is_some_and(|next| !matches!(next, Some(b':' | b'0'..=b'9'))) {
+        return None;
+    }
+    let offset = match pieces.to_numeric_offset() {
+        Some(offset) => offset.seconds(),
+        // RFC 9557 requires an offset before a zone's name.
+        None if pieces.time_zone_annotation().is_some() => return None,
+        None => 0,
+    };
+    Some(millis(pieces.date().to_datetime(pieces.time().unwrap_or_default())) - i64::from(offset) * 1000)
+}
+
+fn parse_seconds(text: &str) -> Option<i64> {
+    let seconds =
+        text.strip_prefix('@').filter(|rest| rest.chars().all(|c| c.is_ascii_digit() || c == '.'))?;
+    let duration: SignedDuration = format!("PT{seconds}S").parse().ok()?;
+    EPOCH.checked_add(duration).ok().map(millis)
 }
 
 fn millis(utc: DateTime) -> i64 {
@@ -75,17 +107,20 @@ fn compact_date(number: i64) -> Option<i64> {
 }
 
 /// Parses an argument of a command that deletes.
-pub(crate) fn parse_checked(text: &str) -> Result<TimeArg, &'static str> {
-    let ms = parse(text).ok_or("expected milliseconds since 1970, or a time such as 2024-10-05T02:00:00Z")?;
+pub(crate) fn parse_checked(text: &str) -> Result<TimeArg, String> {
+    let text = text.trim();
+    let ms = parse_any(text)?;
     let doubt = text.parse().ok().and_then(likely_unit).map(|(unit, likely)| {
         let (read, likely) = (format(ms), format(likely));
         format!("{text} is read as milliseconds ({read}), but looks like {unit}; if so, write {likely}")
     });
-    Ok(TimeArg { time: Timestamp::new(ms), doubt, is_number: text.parse::<i64>().is_ok() })
+    let is_number = text.parse::<i64>().is_ok();
+    let lacks_zone = !is_number && Pieces::parse(text).is_ok_and(|pieces| pieces.offset().is_none());
+    Ok(TimeArg { time: Timestamp::new(ms), doubt, is_number, lacks_zone })
 }
 
 /// Parses an argument of a command that reads, and warns about a number in another unit.
-pub(crate) fn parse_arg(text: &str) -> Result<Timestamp, &'static str> {
+pub(crate) fn parse_arg(text: &str) -> Result<Timestamp, String> {
     let TimeArg { time, doubt, .. } = parse_checked(text)?;
     doubt.inspect(|doubt| errln!("kseg: warning: {doubt}"));
     Ok(time)
