@@ -15,6 +15,9 @@ use std::path::Path;
 use std::sync::Arc;
 use std::time::{Duration, SystemTime};
 
+use kseg_log::{DirContents, LogDir};
+use kseg_store::archive_parts::Import;
+
 use self::plan::Plan;
 use self::target::Target;
 use crate::manifest::{Manifest, RELOADS_MAX, Stored, topic_of};
@@ -144,22 +147,70 @@ impl Restore {
     /// After a crash or a failed request, `dir` does not open, and the next restore into it keeps what was downloaded. After
     /// another error, `dir` is empty again, unless more than 16 MiB were downloaded.
     ///
+    /// With [`topic`](Self::topic), `dir` can also be a closed store that lacks those topics. They are added with new ids, as
+    /// by [`restore_topic`](kseg_store::ReadOnlyStore::restore_topic). After an error or a crash, the store opens with each
+    /// topic whole or absent, and the download is discarded.
+    ///
     /// # Errors
-    /// - [`Error::InvalidInput`] if `dir` has other contents, or the archive, a topic or a state does not exist.
+    /// - [`Error::InvalidInput`] if `dir` has other contents or is open, or the archive, a topic or a state does not exist.
     /// - [`Error::Missing`] or [`Error::Damaged`] with the name of the object.
     pub fn run(&self, dir: impl AsRef<Path>, mut progress: impl FnMut(Progress)) -> Result<RestoreReport> {
-        let (bucket, dir) = (&self.archive.bucket, dir.as_ref());
+        let dir = dir.as_ref();
         let dir = std::path::absolute(dir)
             .map_err(|error| Error::invalid(format!("invalid directory {dir:?}: {error}")))?;
         let mut target = Target::new(dir);
-        target.check_unused()?;
-        let mut state = self.find_state()?;
+        if let Err(error) = target.check_unused() {
+            let is_data_dir =
+                matches!(LogDir::inspect(&*target.backend, &target.dir), Ok(DirContents::DataDir));
+            if is_data_dir && !self.topics.is_empty() {
+                return self.add_to_store(&target, &mut progress);
+            }
+            return Err(error);
+        }
+
+        let state = self.find_state()?;
         self.check(&state.manifest)?;
+        self.fill(target, state, &mut progress)
+    }
+
+    /// Restores the topics into a staging folder of an existing store, and moves them from there.
+    fn add_to_store(&self, store: &Target, progress: &mut dyn FnMut(Progress)) -> Result<RestoreReport> {
+        let refuse = |reason| Err(Error::invalid(format!("{}: {reason}", store.dir.display())));
+        if self.keep_offloaded {
+            return refuse("a topic that is added to an existing store cannot stay offloaded");
+        }
+        let state = self.find_state()?;
+        if state.manifest.origin.broker {
+            return refuse("a broker's topics can be restored only to an empty directory");
+        }
+
+        let names = self.select(&state.manifest)?.into_values().map(|topic| topic.name).collect();
+        let import =
+            Import::begin(store.backend.clone(), &store.dir, names).map_err(|error| match error {
+                kseg_store::Error::InvalidInput { message } => Error::InvalidInput(message),
+                kseg_store::Error::Locked { .. } => {
+                    Error::invalid(format!("{}: the store is open; close it first", store.dir.display()))
+                }
+                other => other.into(),
+            })?;
+        let mut report = self.fill(Target::new(import.staging()), state, progress)?;
+        report.warnings.extend(import.finish()?.warnings);
+        Ok(report)
+    }
+
+    /// Restores `state` into an unused directory.
+    fn fill(
+        &self,
+        mut target: Target,
+        mut state: State,
+        progress: &mut dyn FnMut(Progress),
+    ) -> Result<RestoreReport> {
+        let bucket = &self.archive.bucket;
         target.lock()?;
         let (mut reloads, mut unusable) = (0, BTreeMap::new());
         let mut restore = || loop {
             let plan = bucket.retry(|| Plan::new(self, &state, &unusable));
-            let error = match plan.and_then(|plan| target.restore(&self.archive, plan, &mut progress)) {
+            let error = match plan.and_then(|plan| target.restore(&self.archive, plan, progress)) {
                 Ok(report) => return Ok(report),
                 Err(error) => error,
             };

@@ -19,7 +19,7 @@ use crate::json::Line;
 use crate::stderr::errln;
 use crate::target::Target;
 
-/// Creates, lists, describes, alters and deletes the topics of a data directory.
+/// Creates, lists, describes, alters, deletes and restores the topics of a data directory.
 ///
 /// A standalone directory, which no broker uses, stores its topics in kseg-topics.json. Brokers ignore that
 /// file. Topics created by a broker are listed too. Their configuration comes from the metadata log
@@ -46,7 +46,8 @@ Examples:
   kseg topics describe data orders --all
   kseg topics alter data orders --config retention.ms=86400000 --delete-config cleanup.policy
   kseg topics alter data orders --partitions 6
-  kseg topics delete data orders";
+  kseg topics delete data orders
+  kseg topics restore data orders --from /mnt/backups/data";
 
 #[derive(Debug, Subcommand)]
 enum Action {
@@ -121,6 +122,17 @@ enum Action {
         #[arg(long)]
         write: bool,
     },
+    /// Copies a topic with its settings and consumer positions from a backup. Never overwrites a topic
+    Restore {
+        /// The directory of a closed store
+        #[arg(value_name = "DATA")]
+        dir: PathBuf,
+        /// The topic's name
+        topic: String,
+        /// A directory written by `kseg backup`. For an archive, use `kseg archive restore --topic`
+        #[arg(long, value_name = "BACKUP")]
+        from: PathBuf,
+    },
 }
 
 /// Runs the command.
@@ -129,6 +141,7 @@ pub(crate) fn run(args: &TopicsArgs) -> Result<bool> {
     | Action::List { dir, .. }
     | Action::Describe { dir, .. }
     | Action::Alter { dir, .. }
+    | Action::Restore { dir, .. }
     | Action::Delete { dir, .. }) = &args.action;
     let sources = &args.sources.checked(&[], dir)?;
     match &args.action {
@@ -168,6 +181,13 @@ pub(crate) fn run(args: &TopicsArgs) -> Result<bool> {
                 altered.partitions,
                 Settings::of(&altered, &config, false)
             );
+        }
+        Action::Restore { dir, topic, from } => {
+            let backup = kseg_store::Store::open_read_only(from).map_err(Error::Store)?;
+            for warning in backup.restore_topic(topic, dir).map_err(Error::Store)?.warnings {
+                errln!("kseg: warning: {warning}");
+            }
+            errln!("kseg: restored topic {topic}");
         }
         Action::Delete { dir, topic, write } => {
             allowed("delete", dir, *write)?;

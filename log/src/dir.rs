@@ -29,6 +29,7 @@ mod compaction;
 mod configure;
 mod folders;
 mod future_logs;
+mod import;
 mod inspect;
 mod journal;
 mod load;

@@ -123,17 +123,26 @@ impl ReadOnlyStore {
     ///
     /// `progress` receives the bytes copied so far and an estimate of the total, which can grow.
     pub fn backup(&self, path: impl AsRef<Path>, mut progress: impl FnMut(u64, u64)) -> Result<BackupReport> {
-        let mut source = Directory::open(self.backend.clone(), &self.path)?;
-        run(&mut source, self.backend.clone(), path.as_ref(), &mut progress, |attempt, path| {
-            (attempt == ATTEMPTS).then(|| {
-                format!(
-                    "{}: records changed or were missing in each of {ATTEMPTS} attempts to back them up; call \
-                     Store::backup in the writing process, try again under less load, or run `kseg verify`",
-                    path.display()
-                )
-            })
-        })
+        copy_directory(Directory::open(self.backend.clone(), &self.path)?, path.as_ref(), &mut progress)
     }
+}
+
+/// Backs up a store from its files.
+pub(crate) fn copy_directory(
+    mut source: Directory,
+    path: &Path,
+    progress: &mut dyn FnMut(u64, u64),
+) -> Result<BackupReport> {
+    let backend = source.shared_backend().clone();
+    run(&mut source, backend, path, progress, |attempt, path| {
+        (attempt == ATTEMPTS).then(|| {
+            format!(
+                "{}: records changed or were missing in each of {ATTEMPTS} attempts to back them up; call \
+                 Store::backup in the writing process, try again under less load, or run `kseg verify`",
+                path.display()
+            )
+        })
+    })
 }
 
 /// Backs up `source`. After a change, `give_up` gets the attempt and the path, and may return an error message.

@@ -42,6 +42,7 @@ pub mod archive_parts {
         CONFIG_FILE, Cut, Directory, Failure, ID_FILE, Listing, OpenStore, Source, Span, TopicEntry,
         topics_file,
     };
+    pub use crate::open::import::{Import, RESTORE_STAGING};
     pub use crate::space::remote::{Chunk, Chunks, DELETED_TOPIC_PREFIX, Key, Remote, archive_error};
     pub use crate::topics::positions::{TOPIC as POSITIONS_TOPIC, positions_file};
 }

@@ -3,4 +3,5 @@
 pub(crate) mod async_calls;
 pub(crate) mod builder;
 mod forwarding;
+pub(crate) mod import;
 pub(crate) mod recovery;

@@ -42,7 +42,7 @@ impl Restore {
         self.select(manifest).map(drop)
     }
 
-    fn select(&self, manifest: &Manifest) -> Result<BTreeMap<String, Topic>> {
+    pub(super) fn select(&self, manifest: &Manifest) -> Result<BTreeMap<String, Topic>> {
         let (newest, url) = (manifest.by_name(), self.archive.url());
         let mut chosen: BTreeMap<_, _> = newest.clone();
         chosen.retain(|name, _| self.topics.is_empty() || *name == CLUSTER_METADATA_TOPIC);

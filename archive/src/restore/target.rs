@@ -12,7 +12,7 @@ use kseg_io_backends::{Held, IoError, Kind, Op, OpenHow, StdBackend, write_all};
 use kseg_log::file_scan::image::Offloaded;
 use kseg_log::repair::Repair;
 use kseg_log::{CLUSTER_METADATA_TOPIC, LoadOptions, LogDir, LogDirOptions};
-use kseg_store::archive_parts::{ID_FILE, positions_file, topics_file};
+use kseg_store::archive_parts::{ID_FILE, RESTORE_STAGING, positions_file, topics_file};
 use kseg_store::{Backend, Store};
 
 use super::RestoreReport;
@@ -23,8 +23,6 @@ use crate::read::read_object;
 use crate::report::to_time;
 use crate::{Archive, ArchivedTopic, Error, Progress, Result};
 
-/// The folder in which the partitions are built, so that no reader takes part of one for the whole.
-const STAGING: &str = "kseg-restore.tmp";
 /// The contents of `kseg-topics.json` during a restore. A parser reports the unknown field by its name.
 const NOTICE: &[u8] = b"{\"this restore is unfinished; run it again\": true}\n";
 /// The start of the notice in every release.
@@ -36,6 +34,7 @@ const KEPT_BYTES: u64 = 16 << 20;
 pub(super) struct Target {
     pub(super) backend: Arc<dyn Backend>,
     pub(super) dir: PathBuf,
+    /// The folder in which the partitions are built, so that no reader takes part of one for the whole.
     pub(super) staging: PathBuf,
     /// The object that each complete file holds.
     pub(super) downloaded: BTreeMap<PathBuf, String>,
@@ -46,7 +45,7 @@ pub(super) struct Target {
 
 impl Target {
     pub(super) fn new(dir: PathBuf) -> Target {
-        let (backend, staging) = (Arc::new(StdBackend::new()), dir.join(STAGING));
+        let (backend, staging) = (Arc::new(StdBackend::new()), dir.join(RESTORE_STAGING));
         let (downloaded, progress) = Default::default();
         Target { backend, dir, staging, downloaded, progress, is_resumed: false, lock: None }
     }
@@ -69,7 +68,8 @@ impl Target {
         };
         let problem = || {
             Error::invalid(format!(
-                "{}: the target is not an empty directory; restore to a new one",
+                "{}: the target is not an empty directory; restore to a new one, or add single topics to a store \
+                 with --topic",
                 self.dir.display()
             ))
         };

@@ -34,6 +34,23 @@ pub(super) fn refuse_internal_topic(
     Ok(())
 }
 
+/// Refuses a topic that the store deletes when it is next opened, together with any appended records.
+pub(super) fn refuse_deleted_topic(data: &DataDir, partition: &TopicPartition) -> Result<()> {
+    let (dir, topic) = (data.dir.path(), &partition.topic);
+    // Opening the log reports a directory or an id that is unreadable.
+    let (Ok(entries), Ok(Some(entry))) = (std::fs::read_dir(dir), data.dir.topic(topic)) else {
+        return Ok(());
+    };
+    let marker = format!("kseg-deleting-{}-{topic:.200}.", entry.id);
+    if entries.flatten().any(|file| file.file_name().to_string_lossy().starts_with(&marker)) {
+        let cause = format!(
+            "a restore or deletion of topic {topic} was interrupted; repeat the restore, or run `kseg topics delete`"
+        );
+        return Err(Error::invalid(dir, cause));
+    }
+    Ok(())
+}
+
 /// Warns about the consequences of appending if `data` is a broker's directory.
 pub(super) fn warn(data: &DataDir, partition: &TopicPartition) -> Result<()> {
     if !data.config.is_broker_dir() {

@@ -208,6 +208,7 @@ pub(crate) fn run(args: &AppendArgs) -> Result<bool> {
 /// Opens or creates the partition's log with this command's configuration.
 fn open_log(data: &DataDir, partition: &TopicPartition) -> Result<Arc<Log>> {
     data.check_overrides(partition)?;
+    guard::refuse_deleted_topic(data, partition)?;
     guard::warn(data, partition)?;
     for missing in data.missing_partitions(|other| other == partition)? {
         missing.report(Access::Create);

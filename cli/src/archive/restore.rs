@@ -13,14 +13,16 @@ use crate::time::{self, TimeArg};
 use crate::ui;
 
 const HELP: &str = "\
-An interrupted restore does not open. Repeat the command to continue it.
+An interrupted restore does not open. Repeat the command to continue it. An existing store
+stays usable, and gets each topic whole or not at all.
 
 Exits with 0 if nothing is known to be lost, and with 1 otherwise. The lost offsets are printed.
 
 Examples:
   kseg archive restore s3://backups/app restored
   kseg archive restore s3://backups/app restored --as-of 2026-01-01T09:30:00Z
-  kseg archive restore s3://backups/app restored --partial";
+  kseg archive restore s3://backups/app restored --partial
+  kseg archive restore s3://backups/app existing-store --topic users";
 
 /// The first time that has 12 digits in milliseconds, in 1973. A lower number is a year, a date or in another unit.
 const PLAUSIBLE_MS: i64 = 100_000_000_000;
@@ -31,7 +33,7 @@ const PLAUSIBLE_MS: i64 = 100_000_000_000;
 pub(super) struct RestoreArgs {
     #[command(flatten)]
     archive: UrlArg,
-    /// A new or empty directory, or an interrupted restore
+    /// A new or empty directory, or an interrupted restore. With --topic, also a closed store that lacks the topic
     dir: PathBuf,
     /// Restore only this topic (repeatable). A name selects the newest topic of that name, and an id any topic
     #[arg(long, value_name = "NAME|ID")]
@@ -63,7 +65,12 @@ fn checked(option: &str, arg: &TimeArg) -> Result<SystemTime> {
         _ if arg.is_number && ms < PLAUSIBLE_MS => {
             format!("{ms} is read as milliseconds ({}); write a date, such as 2024-01-01", time::format(ms))
         }
-        (Some(time), None) => return Ok(time),
+        (Some(time), None) => {
+            if let Some(warning) = arg.future_warning(super::timestamp(SystemTime::now()).get()) {
+                errln!("kseg: warning: {option} {warning}");
+            }
+            return Ok(time);
+        }
     };
     Err(Error::Usage(format!("{option} {problem}")))
 }

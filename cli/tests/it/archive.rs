@@ -444,3 +444,53 @@ fn many_keys_are_erased_with_uploaded_tombstones_or_by_force() {
         assert!(!has_keys());
     }
 }
+
+#[test]
+fn an_earlier_state_of_a_topic_returns_to_its_store() {
+    let (f, url) = pushed();
+    let store = Store::open(f.path("d")).unwrap();
+    store.topic("events").unwrap().partition(0).unwrap().save_position("reader", 7).unwrap();
+    let restore = format!("archive restore {url} d --topic events");
+    assert_has(&f.run(&restore, "", 1).err, "the store is open");
+    store.close().unwrap();
+    let copy = || [format!("archive push d {url}"), "backup d b".to_owned()].map(|args| f.ok(&args));
+    copy();
+    let before = jiff::Timestamp::now();
+    f.run("append d/events-0", "later\n", 0);
+    copy();
+    assert_has(&f.run(&restore, "", 1).err, "never overwrites");
+
+    f.ok("topics delete d events");
+    f.run("append d/orders-0", "one\n", 0);
+    f.ok(&format!("{restore} --as-of {before}"));
+    assert_eq!([f.count("events-0"), f.count("orders-0")], [30, 1]);
+    assert_has(&f.ok("verify d --deep").out, "0 errors, 0 warnings");
+    copy();
+
+    f.ok(&format!("archive restore {url} r"));
+    f.ok("topics delete d events");
+    f.ok("topics restore d events --from b");
+    for dir in ["d", "r"] {
+        let topic = Store::open(f.path(dir)).unwrap().topic("events").unwrap();
+        let events = topic.partition(0).unwrap();
+        assert_eq!((events.end_offset(), events.position("reader").unwrap()), (30, Some(7)));
+        assert_eq!(topic.kafka_config()["retention.ms"], "-1");
+    }
+}
+
+#[test]
+fn append_refuses_a_topic_whose_restore_was_interrupted() {
+    let (f, _) = pushed();
+    let id = f.read("d/events-0/partition.metadata");
+    f.write(&format!("d/kseg-deleting-{}-events.0", id.split_whitespace().last().unwrap()), "");
+    assert_has(&f.run("append d/events-0", "lost\n", 1).err, "was interrupted");
+}
+
+#[test]
+fn a_restore_time_in_the_future_gets_a_warning_with_the_zone() {
+    let (f, url) = pushed();
+    let warned = f.ok(&format!("archive restore {url} r --as-of 2999-01-01T10:00")).err;
+    assert_has(&warned, "--as-of 2999-01-01T10:00:00.000Z is in the future");
+    assert_has(&warned, "has no time zone and was read as UTC");
+    assert_eq!(f.ok(&format!("archive restore {url} s --as-of {}", jiff::Timestamp::now())).err, "");
+}

@@ -51,6 +51,12 @@ impl StartFile {
         Ok(StartFile { stored: Mutex::new(Stored { lines, synced: false }), place: Mutex::new(None) })
     }
 
+    /// Durably stores `start` for the closed log in `dir`.
+    pub(crate) fn create(backend: &dyn Backend, dir: &Path, start: Offset) -> Result<()> {
+        let lines = [Some(start), None];
+        Ok(backend.names().replace(&dir.join(FILE_NAME), lines.map(print).concat().as_bytes())?)
+    }
+
     pub(crate) fn offset(&self) -> Option<Offset> {
         self.stored.lock().offset()
     }
@@ -151,9 +157,8 @@ impl Inner {
     pub(crate) fn lower_start_file(&self) -> Result<()> {
         let (mut stored, start) = (self.start_file.stored.lock(), self.marks().log_start);
         if stored.offset() > Some(start) {
-            let lines = [Some(start), None];
-            self.backend.names().replace(&self.dir.join(FILE_NAME), lines.map(print).concat().as_bytes())?;
-            *stored = Stored { lines, synced: true };
+            StartFile::create(&*self.backend, &self.dir, start)?;
+            *stored = Stored { lines: [Some(start), None], synced: true };
             *self.start_file.place.lock() = None;
         }
         Ok(())

@@ -28,7 +28,7 @@ use super::manifest::TopicEntry;
 use super::{Failure, commit};
 use crate::sync::sleep;
 use crate::topics::catalog::EXTRA_FOLDER;
-use crate::topics::deletion_marker;
+use crate::topics::{deletion_marker, positions};
 use crate::{Backend, Error, Result};
 
 /// The pause before a scan is repeated, in which a writer can finish its commit.
@@ -50,6 +50,8 @@ pub struct Directory {
     /// The partitions of the latest scan. They make the next one short.
     tracks: BTreeMap<TopicPartition, Track>,
     accepts_damage: bool,
+    /// The one topic to include, with the positions.
+    only: Option<String>,
 }
 
 impl std::fmt::Debug for Directory {
@@ -81,6 +83,7 @@ impl Directory {
             previous: None,
             tracks: BTreeMap::new(),
             accepts_damage: false,
+            only: None,
         }
     }
 
@@ -88,6 +91,11 @@ impl Directory {
     #[must_use]
     pub fn accept_damage(self) -> Directory {
         Directory { accepts_damage: true, ..self }
+    }
+
+    /// Leaves out all topics except `topic` and the positions. The store must have no writer.
+    pub(crate) fn only(self, topic: &str) -> Directory {
+        Directory { only: Some(topic.to_owned()), ..self }
     }
 
     fn changed(&self) -> Failure {
@@ -122,6 +130,9 @@ impl Directory {
         let markers: BTreeSet<_> =
             names(Kind::File).filter(|file| deletion_marker::is_marker(file)).collect();
         cut.topics.retain(|name, topic| !markers.contains(&*deletion_marker::name(name, topic.id)));
+        if let Some(only) = &self.only {
+            cut.topics.retain(|name, _| name == only || name == positions::TOPIC);
+        }
         cut.partitions.retain(|partition, _| cut.topics.contains_key(&partition.topic));
         Ok(cut)
     }

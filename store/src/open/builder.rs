@@ -11,7 +11,7 @@ use kseg_log::{
 };
 
 use crate::handles::store::Shared;
-use crate::open::recovery;
+use crate::open::{import, recovery};
 use crate::space::removals::Removals;
 use crate::space::reserve::{Reserve, ReserveBackend};
 use crate::sync::Mutex;
@@ -38,6 +38,14 @@ pub struct StoreBuilder {
 enum BackendChoice {
     Named(String),
     Custom(Arc<dyn Backend>),
+}
+
+/// The reason why a store is opened.
+#[derive(Clone, Copy, PartialEq)]
+pub(super) enum Purpose {
+    Serve,
+    /// Topics are added. The directory keeps its defaults and its lack of an id, and no maintenance runs.
+    Import,
 }
 
 impl Default for StoreBuilder {
@@ -182,7 +190,11 @@ impl StoreBuilder {
     ///   archive belongs to another store or has records that this one lacks. An unreachable archive delays opening by
     ///   a few seconds and is not an error.
     pub fn open(self, path: impl AsRef<Path>) -> Result<Store> {
-        let path = &absolute(path.as_ref())?;
+        self.open_for(path.as_ref(), Purpose::Serve)
+    }
+
+    pub(super) fn open_for(self, path: &Path, purpose: Purpose) -> Result<Store> {
+        let path = &absolute(path)?;
         for (name, is_zero) in [
             ("batch_size", self.limits.batch_bytes == 0),
             ("queue_size", self.limits.queue_bytes == 0),
@@ -207,8 +219,9 @@ impl StoreBuilder {
         let backend: Arc<dyn Backend> = Arc::new(ReserveBackend(reserve.clone()));
         let removals = Removals::new(start_scheduler()?);
         let threads = if cfg!(loom) { 1 } else { 4 };
+        let defaults = inspect(&*backend, path)?;
         let options = LogDirOptions {
-            config: inspect(&*backend, path)?,
+            config: if purpose == Purpose::Import { base_config() } else { defaults },
             scheduler: removals.clone(),
             shutdown_threads: threads,
             ..LogDirOptions::new(backend.clone())
@@ -218,6 +231,7 @@ impl StoreBuilder {
         let backend = dir.anchor().wrap(backend);
         reserve.anchor(dir.anchor());
         reserve.holds.remove_leftovers(&*backend).map_err(Error::storage)?;
+        import::remove_staging(&*backend, path)?;
         let overflow = Overflow::load(backend.clone(), path)?;
         let archive = self.archive.map(|archive| archive.connect());
         let catalog = Arc::new(Catalog::new(
@@ -243,6 +257,10 @@ impl StoreBuilder {
             closed: Mutex::new(None),
         });
         let recovery = Arc::new(recovery::recover(&shared, &*backend)?);
+        if purpose == Purpose::Import {
+            return Ok(Store { shared, recovery });
+        }
+
         shared.catalog.reserve.start(shared.catalog.partition_count());
         shared.positions.drain_if_space(&shared.catalog)?;
         let source = backup::OpenStore::new(&shared);

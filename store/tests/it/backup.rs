@@ -7,6 +7,7 @@ mod descriptors;
 mod held;
 mod interrupted;
 mod refused;
+mod restored;
 mod transactions;
 
 use std::collections::BTreeMap;
