@@ -286,24 +286,41 @@ fn every_command_that_drops_a_damaged_last_frame_reports_it() {
     }
 }
 
+/// Commits the entries to a new journal of `size` bytes.
+fn rewrite_journal(f: &Fixture, size: u64, change: impl FnOnce(&mut [Vec<u8>])) {
+    let (backend, mut entries) = (Arc::new(StdBackend::new()), Vec::new());
+    kseg_journal::replay(&*backend, &f.path("d"), |event| match event {
+        kseg_journal::Event::Entry(entry) => {
+            entries.push(entry.to_vec());
+            Ok::<_, kseg_io_backends::IoError>(())
+        }
+        other => panic!("{other:?}"),
+    })
+    .unwrap();
+    change(&mut entries);
+
+    kseg_journal::remove(&*backend, &f.path("d")).unwrap();
+    let journal = kseg_journal::Journal::create(backend, &f.path("d"), size).unwrap();
+    entries.iter().for_each(|entry| journal.commit(entry).unwrap());
+}
+
+#[test]
+fn repair_keeps_the_records_after_a_lost_journal_file() {
+    let f = power_lost();
+    // The first file gets offsets 10 to 13.
+    rewrite_journal(&f, 10 * 4096, |_| {});
+    fs::remove_file(f.path(JOURNAL)).unwrap();
+
+    assert_has(&f.ok("repair d --write").out, "offsets 12 to 13: neither the segments nor the journal");
+    assert_repaired(&f, (0..12).chain([14]));
+}
+
 #[test]
 fn repair_skips_an_entry_with_a_valid_checksum_and_invalid_contents() {
     // Positions in the second chunk header of an entry: its length, and the value of its record.
     for position in [BATCH as usize + 40 + 36, 2 * (BATCH as usize + 40) - 2] {
         let f = power_lost();
-        let (backend, mut entries) = (Arc::new(StdBackend::new()), Vec::new());
-        kseg_journal::replay(&*backend, &f.path("d"), |event| match event {
-            kseg_journal::Event::Entry(entry) => {
-                entries.push(entry.to_vec());
-                Ok::<_, kseg_io_backends::IoError>(())
-            }
-            other => panic!("{other:?}"),
-        })
-        .unwrap();
-        entries[1][position] ^= 0x40;
-        kseg_journal::remove(&*backend, &f.path("d")).unwrap();
-        let journal = kseg_journal::Journal::create(backend, &f.path("d"), 1 << 20).unwrap();
-        entries.iter().for_each(|entry| journal.commit(entry).unwrap());
+        rewrite_journal(&f, 1 << 20, |entries| entries[1][position] ^= 0x40);
 
         assert_has(&f.run("append d/t-0", "", 1).err, "run `kseg repair`");
         assert_eq!(codes(&f, "d"), ["K091", "K090"]);

@@ -9,7 +9,7 @@ use kseg_format::Batches;
 use kseg_io_backends::{Backend, Loss, PowerLoss};
 use kseg_log::repair::{Plan, Repair, StepKind};
 use kseg_log::verify::{Problem, Verifier};
-use kseg_store::{Partition, Record, Result, Store, StoreBuilder};
+use kseg_store::{Partition, Record, Result, Store, StoreBuilder, TopicConfig};
 
 use crate::sweep::points;
 use crate::topics::builder;
@@ -96,7 +96,7 @@ impl Killed {
 
     fn open_with(&self, builder: StoreBuilder) -> Result<(Store, Partition)> {
         let store = builder.open(&self.root)?;
-        let partition = store.topic("t")?.partition(0)?;
+        let partition = store.topic_with("t", TopicConfig::new().segment_bytes(1 << 20))?.partition(0)?;
         Ok((store, partition))
     }
 
@@ -214,6 +214,34 @@ fn repair_keeps_the_journalled_records_of_a_lost_segment_or_folder() {
         }
         assert_eq!(killed.repair(), [0, 2], "{name}");
     }
+}
+
+/// Returns a store with segments at offsets 0, 15 and 30. The journal has the second record of each.
+fn three_segments() -> Killed {
+    Killed::after(&Vec::from_iter((0..32).map(|offset| if offset % 15 == 1 { Journalled } else { Flushed })))
+}
+
+#[test]
+fn repair_keeps_the_journalled_records_of_any_of_several_segments() {
+    for (base, opens_first) in [(0, false), (15, false), (15, true), (30, false), (30, true)] {
+        let killed = three_segments();
+        killed.remove(&format!("t-0/{base:020}.log"));
+
+        if opens_first {
+            killed.open().unwrap_err();
+        }
+        let flushed = (base..killed.end.min(base + 15)).filter(|offset| offset % 15 != 1);
+        assert_eq!(killed.repair(), Vec::from_iter(flushed), "opened first: {opens_first}");
+    }
+}
+
+#[test]
+fn segments_after_a_damaged_batch_are_kept() {
+    let killed = three_segments();
+    killed.edit(SEGMENT, |bytes| bytes[killed.position(14) + 100] ^= 1);
+
+    killed.open().unwrap_err();
+    assert_eq!(killed.repair(), [14]);
 }
 
 #[test]
