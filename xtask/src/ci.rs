@@ -190,7 +190,22 @@ fn file_systems() {
 
 fn test(_: &Context) -> Outcome {
     file_systems();
-    shell::run(&mut shell::cargo(["test", "--workspace"]))
+
+    let seed = sweep_seed()?;
+    println!("sweep seed {seed}; to repeat a test: KSEG_SWEEP={seed} cargo test --workspace NAME");
+    shell::run(shell::cargo(["test", "--workspace"]).env("KSEG_SWEEP", seed))
+}
+
+/// Returns `KSEG_SWEEP` if it is set, or else the first seven digits of the commit as a number, like `.ci/run`.
+fn sweep_seed() -> Result<String, String> {
+    if let Ok(seed) = std::env::var("KSEG_SWEEP") {
+        return Ok(seed);
+    }
+
+    let commit = shell::output(shell::command("git").args(["rev-parse", "HEAD"]))?;
+    let seed =
+        u64::from_str_radix(&format!("{commit:.7}"), 16).map_err(|e| format!("commit {commit}: {e}"))?;
+    Ok(seed.to_string())
 }
 
 fn doc(_: &Context) -> Outcome {
