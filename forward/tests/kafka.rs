@@ -10,6 +10,7 @@ use parking_lot::{RwLock, RwLockReadGuard};
 use rdkafka::admin::{AdminClient, AdminOptions, NewTopic, TopicReplication};
 use rdkafka::consumer::{BaseConsumer, Consumer};
 use rdkafka::error::KafkaError;
+use rdkafka::producer::{BaseProducer, BaseRecord, Producer};
 use rdkafka::{ClientConfig, Message, Offset, TopicPartitionList};
 use tempfile::TempDir;
 
@@ -271,4 +272,34 @@ fn unsafe_settings_are_refused_and_passwords_stay_hidden() {
             "{error}"
         );
     }
+}
+
+/// `xtask/compatibility/generate_progress.rs` defines the data.
+#[test]
+fn forwarding_continues_from_the_progress_of_an_earlier_release() {
+    let _broker = BROKER.read_recursive();
+    let dir = tempfile::tempdir().unwrap();
+    let data = concat!(env!("CARGO_MANIFEST_DIR"), "/../xtask/compatibility/f5199a0.tar.gz");
+    let mut tar = Command::new("tar");
+    tar.args(["-xzf", data, "./forwarded", "./progress.tsv"]).current_dir(&dir);
+    assert!(tar.status().unwrap().success());
+
+    create("released", &[("retention.ms", "-1")]);
+    create("released-progress", &[("cleanup.policy", "compact")]);
+    let mut config = ClientConfig::new();
+    config.set("bootstrap.servers", address()).set("enable.idempotence", "true");
+    let producer: BaseProducer = config.create().unwrap();
+    for n in 0..10 {
+        producer.send(BaseRecord::to("released").key("key").payload(&value(n))).unwrap();
+    }
+    for line in std::fs::read_to_string(dir.path().join("progress.tsv")).unwrap().lines() {
+        let (key, value) = line.split_once('\t').unwrap();
+        producer.send(BaseRecord::to("released-progress").key(key).payload(value)).unwrap();
+    }
+    producer.flush(LIMIT).unwrap();
+
+    let store = Store::open(dir.path().join("forwarded")).unwrap();
+    let (result, status) = finish(forwarder().progress_topic("released-progress"), &store);
+    assert_eq!((result, status.sent), (Ok(()), 5));
+    assert_eq!(all("released"), Vec::from_iter(0..15));
 }

@@ -2,6 +2,7 @@
 
 mod store;
 mod version_2;
+mod version_3;
 
 use std::ops::Range;
 use std::path::Path;

@@ -18,6 +18,7 @@ const BASELINES: &[&str] = &[
     "c5a4a6de6e6c07fb07346d1fd8ba10e5fcbf2ee6",
     "7cae65826556bec04f0d6457ac123b9a3abc8234",
     "5750bfbb941ea8c7906b4c074fdbcf78e4d27b72",
+    "f5199a03bc8f0ee566bc7c1d90c07a115413c461",
 ];
 
 /// The flags with which `cargo-semver-checks` runs rustdoc.

@@ -169,21 +169,25 @@ fn a_store_reads_its_offloaded_records_and_continues_its_archive() {
     check(&builder().open(root.path().join("earlier")).unwrap(), &expected);
 }
 
-/// Extracts the directories in `names`, which are separated by spaces.
 fn unpack(names: &str) -> TempDir {
-    let (root, data) =
-        (tempfile::tempdir().unwrap(), workspace::root().join("xtask/compatibility/5750bfb.tar.gz"));
+    unpack_release("5750bfb", names)
+}
+
+/// Extracts the directories in `names`, which are separated by spaces.
+pub(super) fn unpack_release(commit: &str, names: &str) -> TempDir {
+    let root = tempfile::tempdir().unwrap();
+    let data = workspace::root().join(format!("xtask/compatibility/{commit}.tar.gz"));
     let mut tar = shell::command("tar");
     tar.arg("-xzf").arg(data).arg("-C").arg(root.path());
     shell::output(tar.args(names.split(' ').map(|name| format!("./{name}")))).unwrap();
     root
 }
 
-fn builder() -> StoreBuilder {
+pub(super) fn builder() -> StoreBuilder {
     Store::builder().maintenance_interval(Duration::MAX)
 }
 
-fn open_archive(root: &Path) -> Archive {
+pub(super) fn open_archive(root: &Path) -> Archive {
     Archive::open(&format!("file://{}/archive", root.display())).unwrap()
 }
 
