@@ -104,3 +104,19 @@ fn backup_needs_fewer_descriptors_than_there_are_partitions() {
     assert!(output.status.success(), "{}", String::from_utf8_lossy(&output.stderr));
     assert_eq!(good(dir.path(), &["cat", "copy"], b"").split(|&byte| byte == b'\n').count(), 151);
 }
+
+#[test]
+fn store_without_an_id_keeps_its_backup_after_a_topic_is_restored() {
+    let f = crate::fixture::Fixture::new();
+    f.ok("topics create d users");
+    f.run("append d/users-0", "one\n", 0);
+    f.ok("backup d b");
+    f.ok("topics delete d users");
+    f.ok("topics restore d users --from b");
+    f.run("append d/users-0", "two\n", 0);
+    f.ok("backup d b");
+    assert_eq!(f.ok("cat b/users-0").out, "one\ntwo\n");
+
+    f.run("append other/users-0", "three\n", 0);
+    assert!(f.run("backup other b", "", 1).err.contains("another store"));
+}

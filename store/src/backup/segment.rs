@@ -89,6 +89,11 @@ impl SegmentCopy {
         files.map(|((name, _), at)| staged_path(folder, &name, at)).collect()
     }
 
+    /// Returns whether `source` starts with the first copied batch.
+    pub(super) fn starts_like(&self, source: &dyn RawFile) -> Result<bool, IoError> {
+        Ok(self.size > 0 && header_at(source, 0)?.is_some_and(|header| header.crc() == self.bounds[0].1))
+    }
+
     /// Returns whether `source` starts with the copied batches.
     ///
     /// A segment only grows, or loses records to compaction. That moves or changes the last copied batch.

@@ -75,7 +75,7 @@ impl Target {
         result.inspect_err(|_| drop(commit::recover(&*self.backend, &self.path)))
     }
 
-    /// Checks that the previous backup is from `source`, which shares either its id or a topic id with it.
+    /// Checks that the previous backup is from `source`, which shares its id, a topic id or its records with it.
     fn check_source(&self, source: &dyn Source) -> Result<()> {
         let previous = &self.previous;
         // A backup without any id has nothing to lose.
@@ -92,7 +92,25 @@ impl Target {
         if ids.any(|(name, old)| topics.get(name).is_some_and(|topic| topic.id == old.id)) {
             return Ok(());
         }
+        if previous.store.is_none() && self.shares_records(source) {
+            return Ok(());
+        }
         Err(refusal(&self.path, "it is a backup of another store"))
+    }
+
+    /// Returns whether `source` has a batch of each topic in the backup, as it does after they were restored with new ids.
+    fn shares_records(&self, source: &dyn Source) -> bool {
+        let shares_batch = |folder: String| {
+            let mut segments =
+                self.previous.partitions.get(&folder).into_iter().flat_map(|copy| &copy.segments);
+            segments.any(|(&base, segment)| {
+                let [(name, _), ..] = segment.files(base);
+                let file = source.open(&source.path().join(&folder).join(name));
+                file.and_then(|file| segment.starts_like(&*file)).unwrap_or(false)
+            })
+        };
+        let mut topics = self.previous.topics.iter();
+        topics.all(|(name, topic)| (0..topic.partitions).any(|index| shares_batch(format!("{name}-{index}"))))
     }
 
     /// Checks that the backup has no records that `cut` lacks, as it would if the store were an older copy.
