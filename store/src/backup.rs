@@ -119,7 +119,7 @@ impl ReadOnlyStore {
     ///
     /// Next to a writer, the partitions are cut at slightly different times, and the writer does not wait for the copy.
     /// If it removes records of the cut too early, the call keeps what it has copied and takes a newer cut. It then keeps
-    /// the segments at risk open, with up to a quarter of the descriptor limit. It fails after 200 cuts.
+    /// the segments at risk open, with up to half of the descriptor limit. It fails after 200 cuts.
     ///
     /// `progress` receives the bytes copied so far and an estimate of the total, which can grow.
     pub fn backup(&self, path: impl AsRef<Path>, mut progress: impl FnMut(u64, u64)) -> Result<BackupReport> {

@@ -35,6 +35,8 @@ use crate::{Backend, Error, Result};
 const PAUSE: Duration = Duration::from_millis(10);
 /// The time for which a writer must change nothing for its missing records to count as lost.
 const STALL: Duration = Duration::from_secs(1);
+/// The number of times that a folder is listed in a row, if it changes before its files are open.
+const LISTINGS: u32 = 4;
 
 const DAMAGED_JOURNAL: &str = "the journal is damaged, so acknowledged records may be missing";
 
@@ -292,6 +294,17 @@ fn layout(backend: &Arc<dyn Backend>, folder: &Path) -> Result<(Offset, Vec<Segm
         Err(ReadError::Log(kseg_log::Error::NotADirectory { .. })) => Ok((Offset::ZERO, Vec::new())),
         Err(error) => Err(Failure::of_reader(error)),
     }
+}
+
+/// Calls `step` up to `tries` times, while it fails because the source has changed.
+fn repeat<T>(tries: u32, mut step: impl FnMut() -> Result<T, Failure>) -> Result<T, Failure> {
+    for _ in 1..tries {
+        match step() {
+            Err(Failure::Changed(_)) => {}
+            result => return result,
+        }
+    }
+    step()
 }
 
 /// Fails if `folder` belongs to another topic than `id`.

@@ -18,7 +18,7 @@ use kseg_log::file_scan::image::{self, JournalCursor};
 use kseg_log::{ConfigResolver, ConfigSources, OffsetCheckpoint};
 
 use super::track::{Activity, Track};
-use super::{Directory, Key};
+use super::{Directory, Key, LISTINGS, repeat};
 use crate::backup::cut::Cut;
 use crate::backup::{Failure, open_files_max};
 use crate::topics::positions::{self, Overflow};
@@ -63,13 +63,7 @@ impl Directory {
         }
 
         let mut journal = Journalled::default();
-        for _ in 1..TRIES {
-            match self.try_moment(&mut journal, durable) {
-                Err(Failure::Changed(_)) => {}
-                result => return result,
-            }
-        }
-        self.try_moment(&mut journal, durable)
+        repeat(TRIES, || self.try_moment(&mut journal, durable))
     }
 
     fn try_moment(&mut self, journal: &mut Journalled, durable: &Durable) -> Result<Cut, Failure> {
@@ -159,9 +153,9 @@ impl Directory {
         debug_assert!(self.tracks.keys().eq(cut.partitions.keys()));
     }
 
-    /// Loads the tracks that need it. Pins take about a quarter of the descriptor limit at most.
+    /// Loads the tracks that need it. Pins take about half of the descriptor limit at most.
     fn load_tracks(&mut self, durable: &Durable) -> Result<(), Failure> {
-        let budget = 4 * open_files_max();
+        let budget = 8 * open_files_max();
         let mut free = budget.saturating_sub(self.tracks.values().map(Track::pins).sum());
         let volatile = self.tracks.values().filter(|track| track.activity == Activity::Volatile).count();
         let share = budget.div_ceil(volatile + 1);
@@ -172,11 +166,13 @@ impl Directory {
             // Retention takes the oldest segments first, and compaction any of them.
             let pins = if track.compacts { free } else { share.min(free) };
             let mut compacted = None;
-            let loaded = track.load(intact.map_or(Offset::ZERO, |(_, offset)| *offset), || {
+            let mut before_pinning = || {
                 let mut checkpoint = OffsetCheckpoint::new(self.path.join(CLEANER_OFFSETS));
                 compacted = checkpoint.read(self.backend.names()).map_err(Error::from)?.remove(partition);
                 Ok(pins)
-            });
+            };
+            let intact = intact.map_or(Offset::ZERO, |(_, offset)| *offset);
+            let loaded = repeat(LISTINGS, || track.load(intact, &mut before_pinning));
             track.compacted = compacted;
             free -= track.pins();
 

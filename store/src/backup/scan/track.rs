@@ -7,11 +7,11 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 use kseg_format::{Offset, Uuid};
-use kseg_io_backends::{OpenHow, RawFile};
+use kseg_io_backends::{IoError, OpenHow, RawFile};
 use kseg_log::file_scan::SegmentFile;
 use kseg_log::file_scan::image::{self, BatchRuns, Offloaded, Run, ValidEnd};
 
-use super::layout;
+use super::{LISTINGS, layout, repeat};
 use crate::backup::Failure;
 use crate::backup::cut::{Listing, Span};
 use crate::{Backend, Error};
@@ -51,6 +51,22 @@ struct Segment {
     pin: Option<Arc<dyn RawFile>>,
     /// The base of the active segment when this one was opened. Compaction cannot have used later records.
     sealed_end: Offset,
+}
+
+impl Segment {
+    /// Returns whether the pinned file has a record for each of its offsets below `end`.
+    fn is_dense(&self, end: Offset) -> Result<bool, IoError> {
+        let Some(file) = self.pin.clone() else { return Ok(false) };
+        let wanted = self.file.base..self.file.next_base.map_or(end, |next| next.min(end));
+        let mut missing = wanted.end.get() - wanted.start.get();
+
+        let mut runs = BatchRuns::new(file, self.file.base, 0, wanted)?;
+        let mut headers = Vec::new();
+        while let Some(Run::Batches(_)) = runs.next(&mut headers)? {
+            missing -= headers.iter().filter_map(|header| header.records_count()).map(i64::from).sum::<i64>();
+        }
+        Ok(missing == 0)
+    }
 }
 
 impl Track {
@@ -135,7 +151,7 @@ impl Track {
     /// Fails if the writer has removed a segment that may have held some of them.
     pub(super) fn advance(&mut self) -> Result<bool, Failure> {
         let before = self.end();
-        if let Err(failure) = self.follow() {
+        if let Err(failure) = repeat(LISTINGS, || self.follow()) {
             self.activity = Activity::Volatile;
             self.unload();
             return Err(failure);
@@ -241,8 +257,11 @@ impl Track {
     /// Returns the segments of the latest cut, if they are all pinned and no later record can have compacted them.
     pub(super) fn pinned_listing(&self) -> Option<Listing> {
         let needed = &self.segments[..self.segments.partition_point(|one| one.file.base <= self.cut_end)];
-        let last = needed.last()?;
-        let is_safe = last.pin.is_some() && last.sealed_end <= self.cut_end;
+        let is_safe = |one: &Segment| {
+            one.pin.is_some()
+                && (one.sealed_end <= self.cut_end || one.is_dense(self.cut_end).unwrap_or(false))
+        };
+        let is_safe = !needed.is_empty() && needed.iter().all(is_safe);
         is_safe.then(|| Listing { start: self.start, segments: self.places().take(needed.len()).collect() })
     }
 
