@@ -3,6 +3,7 @@
 use std::path::PathBuf;
 
 use kseg_store::Store;
+use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
 
 use crate::error::{Error, Result};
 use crate::json::Line;
@@ -38,6 +39,7 @@ pub(crate) fn run(args: &BackupArgs) -> Result<bool> {
     let Target::DataDir { partitions, .. } = Target::resolve(&args.source)? else {
         return Err(Error::invalid(&args.source, "not a store's directory"));
     };
+    raise_descriptor_limit();
     let bar = ui::progress_bytes("copying", 0);
     let progress = |done, total| {
         bar.set_length(total);
@@ -84,4 +86,11 @@ pub(crate) fn run(args: &BackupArgs) -> Result<bool> {
         .into_bytes();
     }
     ui::print(out).map(|()| true)
+}
+
+/// Lets the backup keep more segments of a busy writer open. Under cron, the soft limit is usually 1,024.
+fn raise_descriptor_limit() {
+    let limit = getrlimit(Resource::Nofile);
+    // The backup adapts to a lower limit.
+    let _ = setrlimit(Resource::Nofile, Rlimit { current: limit.maximum, ..limit });
 }
