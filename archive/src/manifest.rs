@@ -10,6 +10,7 @@ mod stored;
 use std::collections::{BTreeMap, BTreeSet};
 
 use kseg_format::Uuid;
+use kseg_log::own_files;
 use kseg_log::{CLUSTER_METADATA_TOPIC, check_topic_name};
 use kseg_store::archive_parts::{CONFIG_FILE, TopicEntry};
 use serde::{Deserialize, Serialize};
@@ -28,7 +29,7 @@ pub(crate) const BLOCKS: &str = "blocks";
 /// The files in the root of a data directory that are archived as they are.
 pub(crate) const ROOT_FILES: [&str; 3] = [CONFIG_FILE, "bootstrap.checkpoint", "meta.properties"];
 /// The file in which a restore names the last batch of each partition. It shows later that the directory once had them.
-pub(crate) const RESTORED_FILE: &str = "kseg-restored.json";
+pub(crate) const RESTORED_FILE: &str = own_files::RESTORED;
 /// The size limit of a file in the root of a data directory. A restore holds one in memory.
 const ROOT_FILE_BYTES_MAX: u64 = 64 << 20;
 /// The limit for the partitions of a topic that kseg has created. A restore creates each of them.

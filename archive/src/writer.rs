@@ -281,9 +281,9 @@ impl Upload<'_> {
             Ok(())
         };
         self.outcome.restart();
-        cut.damage
-            .iter()
-            .for_each(|damage| self.outcome.add(Severity::Failure, format!("{damage}; run `kseg repair`")));
+        if let Some(damage) = &cut.damage {
+            self.outcome.add(Severity::Failure, damage.clone());
+        }
         let positions = self.writer.positions.read(source, cut);
         note(&mut self.outcome, positions.map(|positions| draft.positions.extend(positions)))?;
         topics::update(draft, cut, self.writer.head.next_sequence());
@@ -312,6 +312,12 @@ impl Upload<'_> {
                 other => other,
             });
             note(&mut self.outcome, updated)?;
+        }
+        // The updates describe most losses, and also say whether the archive has a copy.
+        if !self.outcome.report.has_errors {
+            for loss in &cut.losses {
+                self.outcome.add(Severity::Error, loss.clone());
+            }
         }
         let files = self.update_files(source, draft);
         note(&mut self.outcome, files)?;

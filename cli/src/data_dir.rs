@@ -77,6 +77,7 @@ impl DataDir {
         if access == Access::ReadOnly && !before.is_empty() {
             // This only hides the files. A replay in memory would race with a running writer, so `open_log` checks instead.
             kseg_journal::remove(&*backend, path)?;
+            LogDir::forget_journal(&backend, path)?;
         }
         let dir = LogDir::open_with(path, options, sources)?;
         let config = dir.resolver();

@@ -19,6 +19,7 @@ use kseg_io_backends::{Backend, IoError};
 use crate::error::Error;
 use crate::file::{FILE_NAMES, JournalFile};
 use crate::frame::{BLOCK, ENTRY_PREFIX, Extent, FileHeader, FrameHeader, PAYLOAD_MAX};
+use crate::mark::Mark;
 use crate::sync::{Condvar, Mutex, MutexGuard, wait};
 
 /// The position of a file's first frame.
@@ -74,6 +75,8 @@ struct Slot {
     end: u64,
     /// The size of the frames that [`Journal::retain`] has written. They do not count towards the size limit.
     retained: u64,
+    /// The position of the last synced frame, or 0.
+    last_frame: u64,
     /// Whether a frame was written in this generation, even without success.
     used: bool,
     /// The end of the blocks that have been written in any generation.
@@ -126,7 +129,7 @@ impl Journal {
             created.push(path);
             let header = file.start(generation, extent)?;
             backend.names().sync_dir(dir)?;
-            Ok(Slot { header, file, end: START, retained: 0, used: false, len: START, extent })
+            Ok(Slot { header, file, end: START, retained: 0, last_frame: 0, used: false, len: START, extent })
         };
         // A file gets an extent only when the other one is durable. The first commit writes that of the first file.
         let slots = create(0, None)
@@ -236,6 +239,7 @@ impl Journal {
             let (took, written_end) = written.map_err(|error| state.failed(error))?;
             state.syncs = (state.syncs.0 + 1, state.syncs.1 + took);
             (state.active.end, state.active.len) = (end, file_len.max(written_end));
+            state.active.last_frame = position;
             state.active.extent = extent.or(state.active.extent);
             Ok(())
         });
@@ -270,6 +274,12 @@ impl Journal {
     /// Returns whether half of the journal is full and waits for [`recycle`](Self::recycle).
     pub fn needs_checkpoint(&self) -> bool {
         self.state.lock().other.used
+    }
+
+    /// Returns the state that the files have durably reached. Never waits for I/O.
+    pub fn mark(&self) -> Mark {
+        let state = self.state.lock();
+        Mark { header: state.active.header, other: state.other.header, frame: state.active.last_frame }
     }
 
     /// Returns the number of bytes that a replay would read.
@@ -330,7 +340,9 @@ impl Journal {
         if !state.other.used {
             return Ok(());
         }
-        let (file, generation) = (state.other.file.clone(), state.active.header.generation + 1);
+        let file = state.other.file.clone();
+        // A file never repeats a generation, even if `retain` frees the newer one first.
+        let generation = (state.active.header.generation + 1).max(state.other.header.generation + 2);
         let extent = Some(Extent { end: START, len: state.other.len });
         drop(state);
         sync()?;
@@ -339,6 +351,7 @@ impl Journal {
         state.other.header = started.map_err(|error| state.failed(error))?;
         (state.other.end, state.other.used, state.other.extent) = (START, false, extent);
         state.other.retained = 0;
+        state.other.last_frame = 0;
         Ok(())
     }
 

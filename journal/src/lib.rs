@@ -7,6 +7,7 @@ mod follower;
 mod frame;
 mod invalid;
 mod journal;
+mod mark;
 mod replay;
 mod sync;
 
@@ -16,4 +17,5 @@ pub use follower::{Follower, Location};
 #[doc(hidden)]
 pub use invalid::changed_bit;
 pub use journal::Journal;
+pub use mark::Mark;
 pub use replay::{Event, replay, replay_with_losses, unsynced_ranges};

@@ -24,8 +24,9 @@ pub use cluster::{AssignedReplica, ClusterMetadata, NodeAssignment};
 pub(crate) use resolved::pairs;
 pub use resolved::{ConfigOrigin, ResolvedConfig};
 pub use resolver::ConfigResolver;
-pub(crate) use saved::CONFIG_FILE;
+pub(crate) use saved::{CONFIG_FILE, SavedConfig};
 pub use sources::ConfigSources;
+pub(crate) use sources::has_broker_files;
 pub use value::{CleanupPolicy, CompressionType, ThrottledReplicas};
 
 use value::Value;

@@ -7,6 +7,7 @@
 //! | `recovery-point-offset-checkpoint` | The first offset of each partition that is not known to be durable |
 //! | `log-start-offset-checkpoint` | Log start offsets that are above the first segment's base offset |
 //! | `replication-offset-checkpoint` | The high watermark of each partition |
+//! | `kseg-manifest` | The resume points, and the topics, segments and journal that a store must have |
 //! | `kseg-topics.json` | The topics of a standalone directory and their configuration |
 //! | `kseg-topics.changes` | Recent changes to the topics of a large embedded directory. Merged on open and shutdown |
 //! | `kseg-config.json` | Saved directory defaults and partition configurations |
@@ -34,6 +35,7 @@ mod inspect;
 mod journal;
 mod load;
 mod logs;
+mod manifest;
 mod metrics;
 mod offline_replay;
 mod open;
@@ -126,6 +128,8 @@ pub(crate) struct DirInner {
     clean: bool,
     marker: CleanShutdown,
     damaged_checkpoints: Vec<CheckpointError>,
+    /// Whether the manifest of a store was missing, invalid or too old.
+    had_damaged_manifest: bool,
     /// Set by `enable_journal`.
     journal: Arc<SharedJournal>,
     /// Set by `enable_resume_points`, or else 0. Held while the points are saved.

@@ -332,6 +332,16 @@ pub enum Error {
         /// The first offset that truncation would remove.
         offset: Offset,
     },
+    /// A store lacks data that its manifest lists. The error is repeated until the data is back, or until a
+    /// [`Repair`](crate::repair::Repair) has accepted the loss.
+    #[error("{path}: {cause}")]
+    #[non_exhaustive]
+    Lost {
+        /// The missing or incomplete file or folder.
+        path: PathBuf,
+        /// A description of the loss and its remedy.
+        cause: String,
+    },
     /// Retention deleted records that a reader had not reached, or the log was truncated below its position.
     #[error(
         "{dir}: retention or truncation overtook the reader at offset {offset}; resume from offset {resume_from}"
@@ -411,7 +421,7 @@ impl Error {
             Error::OffsetsOutOfOrder { .. } => "OffsetsOutOfOrderException",
             Error::UnexpectedAppendOffset { .. } => "UnexpectedAppendOffsetException",
             Error::Producer { source, .. } => source.kafka_name(),
-            Error::DurableRecordsCorrupt { .. } => "CorruptRecordException",
+            Error::DurableRecordsCorrupt { .. } | Error::Lost { .. } => "CorruptRecordException",
             Error::OffsetOutOfRange { .. } | Error::Overtaken { .. } => "OffsetOutOfRangeException",
             Error::Policy { reason: PolicyReason::CompactOnly | PolicyReason::Tiered, .. } => {
                 "PolicyViolationException"

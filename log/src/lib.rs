@@ -64,9 +64,12 @@ mod error;
 mod gap;
 mod leader_epoch;
 mod manager;
+mod manifest;
 #[cfg(loom)]
 pub mod model;
 mod old_paths;
+#[doc(hidden)]
+pub mod own_files;
 mod partition;
 mod producer;
 mod read_only;

@@ -4,6 +4,7 @@ pub(crate) mod append;
 mod append_cache;
 mod background;
 pub(crate) mod batch_writer;
+mod claims;
 mod close;
 pub(crate) mod counters;
 pub(crate) mod dir_health;
@@ -127,6 +128,8 @@ pub(crate) struct Inner {
     pub(crate) journal: journal::Membership,
     pub(crate) tail: tail::Tail,
     pub(crate) start_file: start_file::StartFile,
+    /// Present in a store.
+    claims: Option<claims::Claims>,
     /// The readers waiting for records.
     pub(crate) waiters: Arc<Waiters>,
     /// Write-locked during a truncation, after `writer`. Read-locked while a record reader fills its buffer.

@@ -12,6 +12,7 @@ mod history;
 mod image;
 pub(crate) mod journal;
 mod layout;
+pub(crate) mod losses;
 mod offloaded;
 mod partition;
 mod reader;
@@ -41,6 +42,7 @@ pub mod file_scan {
 
     /// Reads for backups, shared with `kseg-store`.
     pub mod image {
+        pub use crate::manifest::check_version;
         pub use crate::partition::offloaded::{Offloaded, deleted_before};
         pub use crate::partition::tail::recut::split_last;
         pub use crate::read_only::growth::{JournalCursor, ValidEnd};
@@ -49,6 +51,7 @@ pub mod file_scan {
             is_unfinished_backup, journal_version, judge_gap, layout, read_journal, read_pending, topic_id,
             topics, valid_end,
         };
+        pub use crate::read_only::losses::{Evidence, Loss};
         pub use crate::read_only::runs::{BatchRuns, Run, memory_file};
         pub use crate::read_only::tail::JournalView;
     }

@@ -25,6 +25,7 @@ mod directory;
 mod files;
 mod identity;
 mod journal;
+mod manifest;
 mod partition;
 mod plan;
 mod replay;

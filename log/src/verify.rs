@@ -16,6 +16,7 @@
 mod entries;
 mod indexes;
 pub(crate) mod journal;
+mod manifest;
 pub(crate) mod partition;
 mod problem;
 mod report;

@@ -10,6 +10,7 @@ pub(crate) mod archive;
 mod commit;
 mod copier;
 mod cut;
+mod evidence;
 mod manifest;
 mod open_store;
 mod scan;

@@ -4,4 +4,5 @@ pub(crate) mod async_calls;
 pub(crate) mod builder;
 mod forwarding;
 pub(crate) mod import;
+mod losses;
 pub(crate) mod recovery;

@@ -83,7 +83,9 @@ fn a_backup_refuses_the_same_damage() {
         let fixture = four_segments();
         damage(&fixture.segments("events")[1]);
         let store = Store::open_read_only(fixture.path("data")).unwrap();
-        assert_has(store.backup(fixture.path("copy"), |_, _| {}).unwrap_err(), "run `kseg verify`");
+        let error = store.backup(fixture.path("copy"), |_, _| {}).unwrap_err();
+        assert_eq!(error.kind(), kseg_store::ErrorKind::Corrupt);
+        assert_has(error, "events-0/00000000000000000020.log");
     }
 }
 
@@ -128,7 +130,8 @@ fn a_lost_segment_that_compaction_has_merged_away_stays() {
         fixture.push();
         let before = fixture.archived();
         damage(&fixture.segments("table")[1]);
-        // The indexes would show the loss.
+        // The manifest or the indexes would show the loss.
+        fixture.remove_seal();
         let _ = ["index", "timeindex"]
             .map(|extension| fs::remove_file(fixture.path(&format!("data/table-0/{:020}.{extension}", 20))));
         fixture.change(|store| {
@@ -283,14 +286,20 @@ fn nothing_is_offloaded_from_damage_on_until_it_is_repaired() {
         let mut expected = fixture.change(records);
         damage(&fixture.segments("events")[1]);
         let (store, kept) = (fixture.attached(), fixture.segments("events").split_off(1));
-        store.topic_with("events", TopicConfig::new().local_retention_bytes(0)).unwrap();
-        assert_has(store.flush_archive(), "events-0: offsets");
-        assert_has(store.stats().archive.unwrap().error, "events-0: offsets");
+        let limit = TopicConfig::new().local_retention_bytes(0);
+        let report = match store.topic_with("events", limit.clone()) {
+            Ok(_) => "events-0: offsets",
+            Err(_) => "topic events is unavailable",
+        };
+        assert_has(store.flush_archive(), report);
+        assert_has(store.stats().archive.unwrap().error, report);
         assert!(fixture.segments("events").ends_with(&kept));
+        assert_eq!(restore(fixture.archive.restorer().partial(true)).unwrap().0["table"].len(), 80);
         store.close().unwrap();
 
         repair(&fixture);
         let store = fixture.attached();
+        store.topic_with("events", limit).unwrap();
         store.flush_archive().unwrap();
         assert_eq!(store.stats().partitions[0].local_start_offset, 60);
         // A repair corrects a base offset.

@@ -40,6 +40,12 @@ impl Fixture {
         Store::open(self.path("data")).unwrap()
     }
 
+    /// Voids the manifest of the closed store `data`, as an earlier release does when it opens the store.
+    pub(crate) fn remove_seal(&self) {
+        std::fs::remove_file(self.path("data/kseg-manifest")).unwrap();
+        std::fs::write(self.path("data/.kafka_cleanshutdown"), "").unwrap();
+    }
+
     /// Restores everything to a new directory, and opens that without the archive.
     pub(crate) fn restored(&self) -> Store {
         let dir = (0..).map(|n| self.path(&format!("restored{n}"))).find(|dir| !dir.exists()).unwrap();

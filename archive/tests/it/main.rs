@@ -5,6 +5,7 @@ mod backup;
 mod broker;
 mod concurrency;
 mod costs;
+mod damage;
 mod evidence;
 mod faults;
 mod fixture;

@@ -78,6 +78,7 @@ fn recovered_records_that_cannot_be_archived_are_not_offloaded() {
     undo(&fixture, compact);
     // The compacted object has the only copy of this segment's records.
     remove_segment(&fixture.segments("events")[3]);
+    fixture.remove_seal();
     let (archived, kept) = (fixture.archived(), fixture.segments("events"));
     let store = fixture.attached();
     store.topic_with("events", TopicConfig::new().local_retention_bytes(0)).unwrap();
@@ -107,6 +108,7 @@ fn a_forced_push_follows_a_trim_and_keeps_offloaded_records() {
     };
     let fixture = five_segments();
     fixture.segments("events")[..2].iter().for_each(|segment| remove_segment(segment));
+    fixture.remove_seal();
     fixture.push();
     assert_eq!(fixture.archived()["events"].len(), 15);
     assert_has(force(&fixture).warnings, "events-0: removed offsets 0 to 5");

@@ -95,7 +95,7 @@ fn a_lost_first_local_segment_is_not_mistaken_for_offloaded() {
     fixture.remove(&format!("{FIRST_LOCAL}.log"));
     assert_eq!(findings(&fixture, 1), json!([["K005", "error", 20, 29], ["K092", "warning", 0, 19]]));
     ["index", "timeindex"].iter().for_each(|extension| fixture.remove(&format!("{FIRST_LOCAL}.{extension}")));
-    assert_eq!(findings(&fixture, 0), json!([["K019", "warning", 20, 29], ["K092", "warning", 0, 19]]));
+    assert_eq!(findings(&fixture, 1), json!([["K005", "error", 20, 29], ["K092", "warning", 0, 19]]));
 }
 
 #[test]

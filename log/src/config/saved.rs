@@ -11,8 +11,9 @@ use serde::{Deserialize, Serialize};
 use super::LogConfig;
 use super::resolved::{COMPACTION_KEYS, POLICY, RETENTION_KEYS, Settings, pairs};
 use crate::error::{Error, Result};
+use crate::own_files;
 
-pub(crate) const CONFIG_FILE: &str = "kseg-config.json";
+pub(crate) const CONFIG_FILE: &str = own_files::CONFIG;
 const SIZE_MAX: u64 = 64 * 1024 * 1024;
 const VERSION: u32 = 1;
 
@@ -103,7 +104,7 @@ impl Default for SavedConfig {
 }
 
 impl SavedConfig {
-    pub(super) fn read(backend: &dyn Backend, dir: &Path) -> Result<Self> {
+    pub(crate) fn read(backend: &dyn Backend, dir: &Path) -> Result<Self> {
         let path = dir.join(CONFIG_FILE);
         let Some(bytes) = backend.names().read(&path, SIZE_MAX)? else { return Ok(Self::default()) };
         let invalid = |what| Error::Topics { path: path.clone(), what };

@@ -58,7 +58,7 @@ pub(super) struct BrokerSources {
 }
 
 /// Returns whether `dir` contains a file that only a broker writes.
-pub(super) fn has_broker_files(backend: &dyn Backend, dir: &Path) -> Result<bool> {
+pub(crate) fn has_broker_files(backend: &dyn Backend, dir: &Path) -> Result<bool> {
     let names = backend.names();
     for name in [MetaProperties::FILE_NAME, "bootstrap.checkpoint", &format!("{CLUSTER_METADATA_TOPIC}-0")] {
         if names.stat(&dir.join(name))?.is_some() {

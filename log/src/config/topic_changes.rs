@@ -8,7 +8,8 @@
 //! A line has the CRC-32C of its JSON, a topic name, and the new entry or `null` for a deletion. Each line is synced before
 //! the next is written, so only the last one can be torn. Applying the lines again to a newer `kseg-topics.json` is harmless.
 //!
-//! The log exists only while a directory with many topics is open, or after a crash.
+//! The log exists only while a store is open, or after a crash. Only a store with many topics logs its changes, but every
+//! store keeps the seal of its manifest here. To earlier releases, that line deletes a topic that does not exist.
 
 use std::path::Path;
 
@@ -18,10 +19,13 @@ use kseg_io_backends::{Backend, OpenHow, Verdict, appender};
 use super::LogConfig;
 use super::topics_file::{Entry, SIZE_MAX, Topic, Topics};
 use crate::error::{Error, Result};
+use crate::own_files;
 
-pub(crate) const TOPIC_CHANGES: &str = "kseg-topics.changes";
+pub(crate) const TOPIC_CHANGES: &str = own_files::TOPIC_CHANGES;
 /// The number of topics up to which every change rewrites `kseg-topics.json`.
 const REWRITE_MAX: usize = 64;
+/// The start of the name in a seal, which the sequence number follows. No topic name has a space.
+const SEAL: &str = "kseg-manifest ";
 
 /// The state of the file.
 #[derive(Clone, Debug, Default)]
@@ -35,6 +39,8 @@ pub(crate) struct ChangeLog {
     listed: usize,
     /// Whether a rewrite has failed, after which the files may differ from the topics in memory.
     in_doubt: bool,
+    /// The latest seal in the file.
+    seal: Option<u64>,
 }
 
 impl ChangeLog {
@@ -62,7 +68,10 @@ impl ChangeLog {
             match serde_json::from_slice::<(String, Option<Entry>)>(json)
                 .map_err(|e| refuse(e.to_string()))?
             {
-                (name, None) => topics.0.remove(&name),
+                (name, None) => {
+                    log.seal = parse_seal(json).or(log.seal);
+                    topics.0.remove(&name)
+                }
                 (name, Some(entry)) => {
                     let topic = entry.into_topic(&name, defaults).map_err(refuse)?;
                     topics.0.insert(name, topic)
@@ -71,6 +80,47 @@ impl ChangeLog {
             (log.len, log.lines) = (log.len + line.len() as u64, number);
         }
         Ok(log)
+    }
+
+    /// Returns the latest seal in the file in `dir`.
+    pub(crate) fn read_seal(backend: &dyn Backend, dir: &Path) -> Result<Option<u64>> {
+        let bytes = backend.names().read(&dir.join(TOPIC_CHANGES), SIZE_MAX)?.unwrap_or_default();
+        let mut lines = bytes.split_inclusive(|&byte| byte == b'\n').rev();
+        Ok(lines.find_map(|line| parse_seal(checked(line)?)))
+    }
+
+    pub(crate) fn seal_line(sequence: u64) -> Vec<u8> {
+        line(&format!("[\"{SEAL}{sequence:020}\",null]")).into()
+    }
+
+    pub(crate) fn is_sealed(&self) -> bool {
+        self.seal.is_some()
+    }
+
+    /// Returns whether the file has a seal and no other line.
+    pub(super) fn has_only_seal(&self) -> bool {
+        self.seal.is_some() && self.lines == 1
+    }
+
+    /// Durably adds a seal, unless the disk is full or there is no topic. Earlier releases require `kseg-topics.json` next
+    /// to this file.
+    pub(crate) fn seal(&mut self, backend: &dyn Backend, dir: &Path, sequence: u64) -> Result<()> {
+        if self.listed == 0 || self.in_doubt {
+            return Ok(());
+        }
+        match self.append(backend, dir, &format!("{SEAL}{sequence:020}"), None) {
+            Err(error) if is_full(&error) => Ok(()),
+            appended => appended.map(|()| self.seal = Some(sequence)),
+        }
+    }
+
+    /// Removes the file if it has only the seal. The caller syncs the directory.
+    pub(crate) fn remove_seal(&mut self, backend: &dyn Backend, dir: &Path) -> Result<()> {
+        if self.has_only_seal() {
+            backend.names().remove(&dir.join(TOPIC_CHANGES))?;
+            *self = ChangeLog { listed: self.listed, in_doubt: self.in_doubt, ..ChangeLog::default() };
+        }
+        Ok(())
     }
 
     /// Durably saves `topics`, in which only the topic `name` has changed. The amortized cost is constant.
@@ -96,17 +146,24 @@ impl ChangeLog {
         let in_doubt = std::mem::replace(&mut self.in_doubt, true);
         // After a full disk the old file is still in place.
         topics.write(backend, dir).inspect_err(|error| self.in_doubt = in_doubt || !is_full(error))?;
+        if self.has_only_seal() && !in_doubt {
+            self.listed = topics.0.len();
+            self.in_doubt = false;
+            return Ok(());
+        }
+
+        let seal = self.seal;
         if self.exists {
             backend.names().remove(&dir.join(TOPIC_CHANGES))?;
             backend.names().sync_dir(dir)?;
         }
         *self = ChangeLog { listed: topics.0.len(), ..ChangeLog::default() };
-        Ok(())
+        seal.map_or(Ok(()), |sequence| self.seal(backend, dir, sequence))
     }
 
     /// Moves the changes to `kseg-topics.json`. On a full disk they stay in the log.
     pub(crate) fn merge(&mut self, backend: &dyn Backend, dir: &Path, topics: &Topics) -> Result<()> {
-        if !self.exists {
+        if !self.exists || self.has_only_seal() {
             return Ok(());
         }
         match self.rewrite(backend, dir, topics) {
@@ -123,7 +180,7 @@ impl ChangeLog {
         let path = dir.join(TOPIC_CHANGES);
         let json = serde_json::to_string(&(name, topic.map(Entry::of)))
             .map_err(|error| Error::Topics { path: path.clone(), what: error.to_string() })?;
-        let line = Bytes::from(format!("{:08x} {json}\n", crc32c::crc32c(json.as_bytes())));
+        let line = line(&json);
         let file = appender(backend.open(&path, OpenHow::Create)?, self.len)?;
         self.exists = true;
         if self.lines == 0 {
@@ -143,6 +200,15 @@ impl ChangeLog {
 fn checked(line: &[u8]) -> Option<&[u8]> {
     let (prefix, json) = line.strip_suffix(b"\n")?.split_at_checked(9)?;
     (prefix == format!("{:08x} ", crc32c::crc32c(json)).as_bytes()).then_some(json)
+}
+
+fn line(json: &str) -> Bytes {
+    Bytes::from(format!("{:08x} {json}\n", crc32c::crc32c(json.as_bytes())))
+}
+
+fn parse_seal(json: &[u8]) -> Option<u64> {
+    let (name, ()) = serde_json::from_slice::<(&str, ())>(json).ok()?;
+    name.strip_prefix(SEAL)?.parse().ok()
 }
 
 fn is_full(error: &Error) -> bool {

@@ -19,11 +19,12 @@ use serde::{Deserialize, Serialize};
 use super::topic_changes::{self, ChangeLog};
 use crate::config::LogConfig;
 use crate::error::{Error, Result, TopicProblem};
+use crate::own_files;
 use crate::runtime::random::unique;
 use crate::topic_name::{check_topic_name, topic_names_collide};
 
 /// The file's name.
-pub(crate) const TOPICS: &str = "kseg-topics.json";
+pub(crate) const TOPICS: &str = own_files::TOPICS;
 /// The size limit for reading the file, ample for 100,000 topics.
 pub(super) const SIZE_MAX: u64 = 64 * 1024 * 1024;
 const VERSION: u32 = 1;
@@ -127,6 +128,14 @@ impl Topics {
         Ok(Self::read_with_log(backend, dir, defaults)?.0)
     }
 
+    /// Works like [`read`](Self::read), but treats malformed files as empty.
+    pub(crate) fn read_or_empty(backend: &dyn Backend, dir: &Path) -> Result<Topics> {
+        match Topics::read(backend, dir, &LogConfig::default()) {
+            Err(Error::Topics { .. }) => Ok(Topics::default()),
+            topics => topics,
+        }
+    }
+
     /// Reads the file and applies the change log. Also returns the state of that log.
     pub(super) fn read_with_log(
         backend: &dyn Backend,
@@ -136,16 +145,18 @@ impl Topics {
         // A writer replaces the file before it removes the log, so this order misses no change.
         let changes = backend.names().read(&dir.join(topic_changes::TOPIC_CHANGES), SIZE_MAX)?;
         let path = dir.join(TOPICS);
-        let mut topics = match backend.names().read(&path, SIZE_MAX)? {
-            Some(bytes) => Self::parse(&bytes, &path, defaults)?,
-            None if changes.is_none() => Topics::default(),
-            None => {
-                let what =
-                    format!("the file is missing, but {} exists; restore it", topic_changes::TOPIC_CHANGES);
-                return Err(Error::Topics { path, what });
-            }
+        let file = backend.names().read(&path, SIZE_MAX)?;
+        let mut topics = match &file {
+            Some(bytes) => Self::parse(bytes, &path, defaults)?,
+            None => Topics::default(),
         };
+
         let log = ChangeLog::apply(changes.as_deref(), &mut topics, dir, defaults)?;
+        if file.is_none() && changes.is_some() && !log.has_only_seal() {
+            let what =
+                format!("the file is missing, but {} exists; restore it", topic_changes::TOPIC_CHANGES);
+            return Err(Error::Topics { path, what });
+        }
         Ok((topics, log))
     }
 
@@ -174,13 +185,17 @@ impl Topics {
     }
 
     pub(crate) fn write(&self, backend: &dyn Backend, dir: &Path) -> Result<()> {
+        Ok(backend.names().replace(&dir.join(TOPICS), &self.to_bytes(dir)?)?)
+    }
+
+    /// Returns the contents of the file in `dir`.
+    pub(crate) fn to_bytes(&self, dir: &Path) -> Result<Vec<u8>> {
         let topics = self.0.iter().map(|(name, topic)| (name.clone(), Entry::of(topic))).collect();
         let path = dir.join(TOPICS);
         let mut text = serde_json::to_vec_pretty(&File { version: VERSION, topics })
             .map_err(|e| Error::Topics { path: path.clone(), what: e.to_string() })?;
         text.push(b'\n');
-        backend.names().replace(&path, &text)?;
-        Ok(())
+        Ok(text)
     }
 
     /// Sets or removes an entry, and returns the previous one.

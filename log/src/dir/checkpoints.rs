@@ -123,6 +123,8 @@ impl DirInner {
         for (partition, log) in self.open_logs() {
             now.update(partition, &log);
         }
+        // The manifest confirms these offsets, so it goes first.
+        self.checkpoint_manifest()?;
         let names = self.options.backend.names();
         for CheckpointFile { name, file, stored } in
             files.0.iter_mut().filter(|one| which.contains(&one.name))

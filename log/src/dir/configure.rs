@@ -61,11 +61,19 @@ impl DirInner {
                 if on_disk != saved {
                     self.track_health(on_disk.write(backend, &self.path))?;
                 }
+                let names: Vec<_> = config.undo.iter().map(|(name, _)| name.clone()).collect();
+                for name in &names {
+                    self.track_health(self.withdraw_topic(&mut config, name))?;
+                }
+
                 let ConfigResolver { topics, change_log, undo, .. } = &mut *config;
                 self.track_health(match &undo[..] {
                     [(name, _)] if self.embedded => change_log.save(backend, &self.path, topics, name),
                     _ => change_log.rewrite(backend, &self.path, topics),
                 })?;
+
+                self.claim_topics(&config, &names);
+                self.background_errors.note("manifest", self.track_health(self.seal_manifest(&mut config)));
             }
             if config.saved != on_disk {
                 self.track_health(config.saved.write(backend, &self.path))?;

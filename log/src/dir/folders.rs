@@ -8,10 +8,8 @@ use kseg_io_backends::{Backend, Entry, Kind};
 use tracing::info;
 
 use super::{DirInner, LOCK, LogDir};
-use crate::config::CONFIG_FILE;
-use crate::config::topic_changes::TOPIC_CHANGES;
-use crate::config::topics_file::TOPICS;
 use crate::error::{Error, Result};
+use crate::own_files::{self, Place};
 use crate::partition::offset_checkpoint::OffsetCheckpoint;
 use crate::topic_name::{
     CLUSTER_METADATA_TOPIC, DirKind, REMOTE_LOG_INDEX_CACHE, check_topic_name, parse_dir_name,
@@ -90,6 +88,7 @@ impl DirInner {
     /// Durably creates a partition directory, and discards the offsets and configuration of any earlier log
     /// of that name.
     pub(crate) fn make_folder(&self, partition: &TopicPartition, id: Option<Uuid>) -> Result<()> {
+        self.check_claim(partition)?;
         self.drop_stale_offsets(partition)?;
         self.save_partition_config(partition, None)?;
         self.make_folder_at(&self.folder(partition), id)
@@ -144,28 +143,18 @@ pub(super) fn check_partition(partition: &TopicPartition) -> Result<()> {
 /// All checkpoint files of a data directory, including the cleaner's.
 const CHECKPOINTS: [&str; 4] = [RECOVERY_POINTS, LOG_STARTS, HIGH_WATERMARKS, CLEANER_OFFSETS];
 
-/// The names of the files that `kseg-store` adds: its reserve, positions saved on a full disk, deletion markers,
-/// its id, and the manifest and staging folder of a backup.
-const STORE_PREFIXES: [&str; 5] =
-    [".kseg-reserve-", "kseg-positions.", "kseg-deleting-", "kseg-store-id", "kseg-backup."];
-
 /// Returns whether `name` is a standard data directory entry other than a partition.
 pub(super) fn is_known_name(name: &str) -> bool {
     let others = [
         LOCK,
         CleanShutdown::FILE_NAME,
-        TOPICS,
-        TOPIC_CHANGES,
-        crate::partition::resume::FILE_NAME,
-        CONFIG_FILE,
         MetaProperties::FILE_NAME,
         "bootstrap.checkpoint",
         REMOTE_LOG_INDEX_CACHE,
     ];
     let plain = name.strip_suffix(".tmp").unwrap_or(name);
     others.contains(&plain)
-        || name.starts_with("kseg-journal")
-        || STORE_PREFIXES.iter().any(|prefix| name.starts_with(prefix))
+        || own_files::contains(Place::DataDir, name)
         || CHECKPOINTS.iter().any(|ours| *ours == plain || OffsetCheckpoint::is_backup_name(plain, ours))
 }
 

@@ -15,6 +15,7 @@ use crate::config::LogConfig;
 use crate::error::{Error, Result};
 use crate::partition::Log;
 use crate::partition::open::OpenOptions;
+use crate::read_only::losses::confirmed_start;
 use crate::sync::Mutex;
 
 impl LogDir {
@@ -70,7 +71,7 @@ impl DirInner {
         check_partition(partition)?;
         let folder = self.folder(partition);
         self.opened_once(partition, || match self.options.backend.names().stat(&folder)? {
-            None => Ok(None),
+            None => self.check_claim(partition).map(|_| None),
             Some(_) => self.open_log(partition, None).map(Some),
         })
     }
@@ -172,6 +173,7 @@ impl DirInner {
         partition: &TopicPartition,
         config: Option<&LogConfig>,
     ) -> Result<Arc<Log>> {
+        let claim = self.check_claim(partition)?;
         self.check_id(partition)?;
         if config.is_some() {
             self.save_partition_config(partition, config)?;
@@ -182,14 +184,23 @@ impl DirInner {
             let at = |offsets: &Offsets| offsets.get(partition).copied();
             (at(&marks.recovery_points), at(&marks.log_starts), at(&marks.high_watermarks))
         };
+        let folder = self.folder(partition);
+        let recovery_point = recovery_point.max(claim.as_ref().map(|claim| claim.offsets.end));
+        let log_start_offset = confirmed_start(
+            &*self.options.backend,
+            &folder,
+            claim.as_ref(),
+            log_start_offset.unwrap_or_default(),
+        )?;
         let options = OpenOptions {
             config,
             clean: self.untouched.lock().remove(partition) || self.clean,
             recovery_point: recovery_point.unwrap_or(Offset::ZERO),
-            log_start_offset: log_start_offset.unwrap_or(Offset::ZERO),
+            log_start_offset,
             ..self.log_options()
         };
-        let log = self.open_at(&self.folder(partition), options)?;
+        let log = self.open_at(&folder, options)?;
+        self.adopt_log(&log, claim.as_ref())?;
         if let Some(high_watermark) = high_watermark {
             log.advance_high_watermark(high_watermark);
         }

@@ -7,6 +7,7 @@ use std::sync::Arc;
 use kseg_format::{CleanShutdown, TopicPartition};
 use kseg_io_backends::{Backend, Held};
 
+use super::open::Usage;
 use super::replay::{Losses, OnDamage};
 use super::{DirInner, LockedDir, LogDir, LogDirOptions};
 use crate::config::ConfigSources;
@@ -33,9 +34,12 @@ impl OfflineReplay {
     ) -> Result<Self> {
         let options = LogDirOptions::new(backend);
         let LockedDir(mut dir) =
-            LogDir::prepare_with(path, options, sources, |_, _| Ok(Box::new(HeldByCaller)))?;
+            LogDir::prepare_with(path, options, sources, Usage::General, |_, _| Ok(Box::new(HeldByCaller)))?;
         let is_broker_dir = dir.config.lock().is_broker_dir();
         dir.is_broker_dir = is_broker_dir;
+        dir.begin_manifest()?;
+        // A repair may have moved batches, and checks all of them.
+        dir.health.resume.table.lock().clear();
         if dir.options.backend.names().remove(&path.join(CleanShutdown::FILE_NAME))? {
             dir.options.backend.names().sync_dir(path)?;
         }

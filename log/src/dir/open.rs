@@ -12,8 +12,9 @@ use super::active_calls::ActiveCalls;
 use super::checkpoints::Checkpoints;
 use super::folders::{canonical_folders, has_partitions, unknown_names};
 use super::{DirContents, DirInner, LOCK, LogDir, LogDirOptions, MARKER_SIZE_MAX};
-use crate::config::{ConfigResolver, ConfigSources};
+use crate::config::{ConfigResolver, ConfigSources, has_broker_files};
 use crate::error::{Error, Result};
+use crate::manifest::{ManifestWriter, Stored, check_version};
 use crate::partition::dir_health::DirHealth;
 use crate::partition::journal::SharedJournal;
 use crate::partition::journal::restore::OnGap;
@@ -21,6 +22,14 @@ use crate::read_only::remains::Inspector;
 use crate::runtime::background_error::BackgroundErrors;
 use crate::sync::{Mutex, Ordering};
 use crate::topic_name::DirKind;
+
+/// The way in which a directory is opened.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(super) enum Usage {
+    General,
+    /// With [`LogDir::open_embedded`].
+    Embedded,
+}
 
 impl LogDir {
     /// Opens and locks the data directory at `path`, creating it if necessary.
@@ -37,6 +46,8 @@ impl LogDir {
     /// - [`Error::Topics`] if `kseg-topics.json` is malformed.
     /// - [`Error::SharedTopicId`] if two topics have the same id, as after a partition directory was copied.
     /// - [`Error::Metadata`] if the journal is damaged. [`Repair`](crate::repair::Repair) replays the rest of it.
+    /// - [`Error::Lost`] if a store has lost its journal or the entry of a topic.
+    /// - [`Error::InvalidArgument`] if the directory has a later format version.
     /// - [`Error::Io`] on an I/O failure.
     ///
     /// A failed open leaves the clean shutdown marker in place, unless it failed while removing the marker.
@@ -50,6 +61,8 @@ impl LogDir {
     ///   [`Log::release_idle_segments`](crate::Log::release_idle_segments) also closes an idle active segment.
     /// - Creating, altering and deleting a topic neither lists the directory nor rewrites a file that has all topics.
     ///   Changes are logged, and merged into `kseg-topics.json` at the latest by the shutdown or the next open.
+    /// - The directory gets a manifest of its topics, segments and journal. From then on, however it is opened, the loss
+    ///   of one of them causes [`Error::Lost`].
     ///
     /// # Errors
     /// Those of [`open`](Self::open).
@@ -61,8 +74,9 @@ impl LogDir {
     /// records after a gap as a repair does. Not part of the stable API.
     #[doc(hidden)]
     pub fn open_store(path: &Path, options: LogDirOptions, accept_loss: bool) -> Result<LogDir> {
-        let mut locked = LogDir::prepare(path, options, &ConfigSources::default())?;
-        locked.0.embedded = true;
+        let sources = ConfigSources::default();
+        let locked =
+            LogDir::prepare_with(path, options, &sources, Usage::Embedded, |names, file| names.lock(file))?;
         if accept_loss {
             *locked.0.health.on_gap.lock() = OnGap::Fill;
         }
@@ -81,7 +95,7 @@ impl LogDir {
 
     /// Runs the first phase of opening: creates, locks and reads the directory without changing its data.
     pub(crate) fn prepare(path: &Path, options: LogDirOptions, sources: &ConfigSources) -> Result<LockedDir> {
-        LogDir::prepare_with(path, options, sources, |names, file| names.lock(file))
+        LogDir::prepare_with(path, options, sources, Usage::General, |names, file| names.lock(file))
     }
 
     /// Works like [`prepare`](Self::prepare), and calls `lock` to lock the directory's lock file.
@@ -89,6 +103,7 @@ impl LogDir {
         path: &Path,
         mut options: LogDirOptions,
         sources: &ConfigSources,
+        usage: Usage,
         lock: impl Fn(&dyn Namespace, &Path) -> Result<Box<dyn Held>, IoError>,
     ) -> Result<LockedDir> {
         options.config.validate()?;
@@ -103,6 +118,7 @@ impl LogDir {
             }
             Some(_) => {}
         }
+        check_version(&*options.backend, path)?;
         let lock_path = path.join(LOCK);
         let locked = DirAnchor::lock(&options.backend, path, |names| lock(names, &lock_path));
         let (anchor, lock) = locked.map_err(|e| match e.kind() {
@@ -118,11 +134,20 @@ impl LogDir {
             names.sync_ancestors(path)?;
         }
         let (checkpoints, marks) = Checkpoints::read(names, path)?;
+        let mut stored = Stored::read(&*options.backend, path)?;
+        if stored.manifest.is_store
+            || (usage == Usage::Embedded && !has_broker_files(&*options.backend, path)?)
+        {
+            stored = stored.assume_store(&*options.backend, path)?;
+        }
+        let had_damaged_manifest = stored.is_damaged && stored.manifest.is_store;
+        let manifest = ManifestWriter::new(options.backend.clone(), path, stored, marker.is_some());
         let background_errors = BackgroundErrors::new(options.clock.clone());
         let inspector = Box::new(Inspector::new(options.backend.clone(), path));
-        let health = Arc::new(DirHealth::new(path, anchor, inspector));
+        let health = Arc::new(DirHealth::new(path, anchor, inspector, manifest));
         let dir = DirInner {
             damaged_checkpoints: checkpoints.damaged(),
+            had_damaged_manifest,
             journal: SharedJournal::new(
                 options.backend.clone(),
                 path,
@@ -141,7 +166,7 @@ impl LogDir {
                 &options.config,
             )?),
             is_broker_dir: false,
-            embedded: false,
+            embedded: usage == Usage::Embedded,
             found_futures: false,
             warnings: Mutex::new(BTreeSet::new()),
             journal_losses: Vec::new(),
@@ -181,6 +206,7 @@ impl LockedDir {
             (config.is_broker_dir(), config.warnings().to_vec())
         };
         dir.is_broker_dir = is_broker_dir;
+        dir.check_shared_files()?;
         dir.config.lock().check_unique_ids(&dir.path)?;
         warnings.into_iter().for_each(|warning| dir.warn(warning));
         let mut entries = dir.options.backend.names().list_names(&dir.path)?;
@@ -201,6 +227,7 @@ impl LockedDir {
             };
             dir.marks.lock().retain(|partition| exists(&partition.topic));
         }
+        dir.begin_manifest()?;
         // From here on, the next open recovers unless a clean shutdown happens first.
         if dir.options.backend.names().remove(&dir.path.join(CleanShutdown::FILE_NAME))? {
             dir.options.backend.names().sync_dir(&dir.path)?;
@@ -217,7 +244,6 @@ impl LockedDir {
         dir.health.embedded.store(dir.embedded, Ordering::Relaxed);
         // A journal can have records for more partitions than the process has descriptors.
         dir.health.lean.store(!is_broker_dir, Ordering::Relaxed);
-        dir.health.resume.load(dir.options.backend.names(), &dir.path)?;
         dir.journal_losses = dir.replay_journal()?;
         dir.health.lean.store(dir.embedded, Ordering::Relaxed);
         let dir = Arc::new(dir);

@@ -8,6 +8,7 @@ use kseg_io_backends::Kind;
 
 use super::folders::check_partition;
 use super::{DirInner, LogDir};
+use crate::manifest::Change;
 use tracing::{info, warn};
 
 use crate::error::{Error, Result};
@@ -126,6 +127,10 @@ impl DirInner {
             }
             let open = self.logs.lock().get(partition).cloned();
             open.iter().try_for_each(|log| log.inner.leave_journal_for_deletion())?;
+            if let Some(log) = &open {
+                log.inner.stop_claims();
+            }
+            self.track_health(self.health.manifest.withdraw(Change::DeletePartition(partition.clone())))?;
             self.logs.lock().remove(partition);
             let notified = if notify { self.notify_removal(partition) } else { Ok(()) };
             if let Some(log) = &open {

@@ -15,8 +15,10 @@ use kseg_segment::{persist_cached, unused_cut_name};
 use super::checkpoints::Offsets;
 use super::{DirInner, LogDir};
 use crate::error::{Error, Result};
+use crate::manifest::Change;
 use crate::partition::Log;
 use crate::partition::journal::chunk::Chunk;
+use crate::partition::journal::parked;
 use crate::partition::journal::read_topic_id;
 use crate::partition::journal::restore::{Applied, OnGap, PENDING_FILE, Restore, SideFile};
 use crate::partition::offset_checkpoint::OffsetCheckpoint;
@@ -67,6 +69,8 @@ enum Sink {
     Log(Box<Log>, Restore),
     /// The log cannot be opened now. Its next open applies the file.
     Pending(SideFile),
+    /// The folder is lost.
+    Parked(SideFile),
     /// The log has rejected a batch, so the later ones are skipped.
     Rejected(Box<Log>, Restore),
 }
@@ -133,7 +137,10 @@ impl DirInner {
         };
         for partition in self.partitions()? {
             let stored = read_topic_id(backend, &self.folder(&partition))?;
-            if let Some(id) = stored.or_else(|| self.config.lock().required_id(&partition.topic)) {
+            let required = self.config.lock().required_id(&partition.topic);
+            // With a changed id in the folder, the records must wait instead of counting as those of a deleted topic.
+            let id = if self.is_claimed(&partition) { required.or(stored) } else { stored.or(required) };
+            if let Some(id) = id {
                 let key = (id, partition.partition);
                 replay.targets.insert(key, Mutex::new(Target { partition, runs: Vec::new(), sink: None }));
             }
@@ -168,13 +175,14 @@ impl DirInner {
         if losses.skipped {
             self.set_journal_aside()?;
         } else if !self.journal.has_replayed() {
-            kseg_journal::remove(backend, &self.path)?;
+            self.journal.remove_files()?;
         }
         Ok(losses)
     }
 
     fn set_journal_aside(&self) -> Result<()> {
         debug_assert!(!self.journal.has_replayed(), "a log still needs the journal");
+        self.health.manifest.withdraw(Change::Journal(None))?;
         let names = self.options.backend.names();
         for path in kseg_journal::FILE_NAMES.map(|name| self.path.join(name)) {
             if names.stat(&path)?.is_some() {
@@ -248,10 +256,12 @@ impl Replay<'_> {
                     .insert((id, index), Mutex::new(Target { partition, runs: Vec::new(), sink: None }));
             }
             // Other callers may delete a single partition.
-            Some(partition) if self.dir.embedded => {
-                let path = self.dir.folder(&partition);
-                let cause = "the folder is missing, and the journal has records for it; put it back, or run `kseg repair`";
-                return Err(Error::Metadata { path, cause: cause.to_owned() });
+            Some(partition) if self.dir.embedded || self.dir.is_claimed(&partition) => {
+                self.dir.claim_folder(&partition)?;
+                let file =
+                    SideFile::create(&*self.dir.options.backend, &parked::path(&self.dir.path, id, index))?;
+                let target = Target { partition, runs: Vec::new(), sink: Some(Sink::Parked(file)) };
+                self.targets.insert((id, index), Mutex::new(target));
             }
             _ => self
                 .dir
@@ -326,7 +336,7 @@ impl Replay<'_> {
                 other => other,
             };
 
-            if let Sink::Pending(file) = &mut sink {
+            if let Sink::Pending(file) | Sink::Parked(file) = &mut sink {
                 file.write(Bytes::copy_from_slice(&Chunk::header(key, &offsets, batches.len(), is_tail)))?;
                 file.write(batches)?;
             }
@@ -386,6 +396,7 @@ impl Replay<'_> {
             self.apply(key, target)?;
             match target.sink.take() {
                 None => Ok(()),
+                Some(Sink::Parked(file)) => file.finish(&*self.dir.options.backend, &self.dir.path),
                 Some(Sink::Pending(file)) => {
                     file.finish(&*self.dir.options.backend, &self.dir.folder(&target.partition))
                 }

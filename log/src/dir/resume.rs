@@ -11,7 +11,7 @@ use super::{DirInner, LogDir};
 use crate::error::class::ErrorClass;
 use crate::error::{Error, Result};
 use crate::partition::offloaded::Offloaded;
-use crate::partition::resume::{ClosedLog, Due, Entry, Key, Pending, Table, store};
+use crate::partition::resume::{ClosedLog, Due, Entry, Key, Pending, Table, record};
 use crate::partition::{Log, start_file};
 use crate::sync::{Mutex, Ordering, for_each};
 
@@ -87,6 +87,7 @@ impl LogDir {
         for_each(LIST_THREADS, &partitions, |partition| {
             if let Some((listing, log)) = dir.key(partition).and_then(|key| table.get(&key)?.closed)
                 && dir.marks.lock().recovery_points.get(partition) == Some(&log.end)
+                && dir.has_exact_claim(partition, &log)
                 && !dir.logs.lock().contains_key(partition)
                 && dir.listing(partition) == Some(listing)
             {
@@ -226,10 +227,10 @@ impl DirInner {
         change(&mut table);
         if table != *stored {
             table.retain(|key, _| live.contains(key));
-            let written = self.track_health(store(self.options.backend.names(), &self.path, &table));
-            // A failed write may have replaced the file, and a truncation must find all of its points.
+            record(&self.health.manifest, &table);
+            // A failed sync may have stored the table, and a truncation must find all of its points.
             *stored = table;
-            written?;
+            self.track_health(self.health.manifest.sync())?;
         }
         Ok(())
     }

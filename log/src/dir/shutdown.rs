@@ -6,6 +6,7 @@ use tracing::warn;
 
 use super::{DirInner, LOCK, LogDir};
 use crate::error::{Error, Result};
+use crate::manifest::seal::marker_bytes;
 use crate::sync::{Mutex, for_each};
 
 /// The outcome of [`LogDir::shutdown`].
@@ -58,6 +59,7 @@ impl LogDir {
         *stopped = Some(done.as_ref().is_ok_and(|report| report.clean));
         dir.logs.lock().clear();
         dir.futures.lock().clear();
+        dir.health.manifest.close();
         *dir.lock.lock() = None;
         done
     }
@@ -103,8 +105,9 @@ impl DirInner {
         if let Some((_, error)) = report.failed.first() {
             warn!(dir = %self.path.display(), %error, "some records stay in the journal until the next open");
         } else if self.journal.is_enabled() || self.journal.has_replayed() {
-            kseg_journal::remove(&*self.options.backend, &self.path)?;
+            self.journal.remove_files()?;
         }
+        self.health.manifest.compact();
         self.write_checkpoints(&[RECOVERY_POINTS, LOG_STARTS, HIGH_WATERMARKS])?;
         self.merge_topic_changes()?;
         self.save_closed(std::mem::take(&mut *points.lock()), &logs)?;
@@ -115,7 +118,9 @@ impl DirInner {
         let all_opened = || Ok::<_, Error>(self.partitions()?.iter().all(is_open));
         let names = self.options.backend.names();
         if self.clean || all_opened()? {
-            names.write(&self.path.join(CleanShutdown::FILE_NAME), &self.marker.to_bytes(), true)?;
+            let marker = marker_bytes(&self.marker, self.health.manifest.seal());
+            names.write(&self.path.join(CleanShutdown::FILE_NAME), &marker, true)?;
+            self.config.lock().change_log.remove_seal(&*self.options.backend, &self.path)?;
             names.sync_dir(&self.path)?;
             report.clean = true;
         }

@@ -12,6 +12,7 @@ use super::{DirInner, LogDir};
 use crate::config::topics_file::{TOPICS, Topic, problem};
 use crate::config::{ConfigResolver, LogConfig};
 use crate::error::{Error, Result, TopicProblem};
+
 use crate::topic_name::{DirKind, check_topic_name};
 
 /// The topics found by [`LogDir::survey`], with any errors from reading their ids.
@@ -107,6 +108,7 @@ impl LogDir {
     ) -> Result<Topic> {
         let topic = Topic::new(name, partitions, config)?;
         let _call = self.inner.enter()?;
+        self.inner.check_name_is_free(name)?;
         let folders = match self.inner.is_tracked(name)? {
             true => self.inner.config.lock().folder_topics_like(name),
             false => self.partitions()?.into_iter().map(|p| p.topic).collect(),
@@ -211,6 +213,7 @@ impl DirInner {
     pub(crate) fn knows(&self, topic: &str) -> Result<bool> {
         let _call = self.enter()?;
         Ok(self.config.lock().topics.0.contains_key(topic)
+            || !self.health.manifest.read(|manifest| manifest.partitions_of(topic)).is_empty()
             || (!self.is_known_absent(topic)? && self.partitions()?.iter().any(|p| p.topic == topic)))
     }
 
@@ -255,6 +258,7 @@ impl DirInner {
     /// Deletes a topic's partitions, future logs and entry, if any.
     pub(crate) fn delete_topic(self: &Arc<Self>, name: &str) -> Result<()> {
         let _call = self.serve()?;
+        self.track_health(self.record_deletion(name))?;
         let mut moved = Vec::new();
         let renamed = self.folders_of(name)?.into_iter().try_for_each(|(folder, partition, kind)| {
             match kind {
@@ -299,7 +303,14 @@ impl DirInner {
     /// Overwrites local topic entries with the node's, because their partitions may be placed here. If the
     /// write fails they still apply, and the next change saves them.
     pub(crate) fn adopt_topics(&self, all: &BTreeMap<String, Topic>) {
-        let ConfigResolver { topics, change_log, .. } = &mut *self.config.lock();
+        let mut config = self.config.lock();
+        for (name, topic) in all {
+            if config.topics.0.get(name) != Some(topic) {
+                self.background_errors.note("manifest", self.withdraw_topic(&mut config, name));
+            }
+        }
+
+        let ConfigResolver { topics, change_log, .. } = &mut *config;
         let before = topics.clone();
         topics.0.extend(all.iter().map(|(name, topic)| (name.clone(), topic.clone())));
         if *topics != before

@@ -39,6 +39,7 @@ fn own(error: &(dyn StdError + 'static)) -> Option<ErrorClass> {
                 Some(ErrorClass::ReopenRequired)
             }
             Error::DurableRecordsCorrupt { .. }
+            | Error::Lost { .. }
             | Error::Checkpoint(_)
             | Error::SmallFile { .. }
             | Error::Topics { .. }

@@ -9,6 +9,7 @@ use kseg_io_backends::{DirAnchor, IoError, Verdict};
 use tracing::error;
 
 use crate::error::{Error, Result};
+use crate::manifest::ManifestWriter;
 use crate::partition::counters::Counters;
 use crate::partition::journal::restore::OnGap;
 use crate::partition::open::InspectDamage;
@@ -42,6 +43,7 @@ pub(crate) struct DirHealth {
     /// Rejection and flush counters.
     pub(crate) counters: Counters,
     pub(crate) resume: ResumePoints,
+    pub(crate) manifest: Arc<ManifestWriter>,
 }
 
 /// A guard that takes the directory offline unless it is disarmed.
@@ -66,7 +68,12 @@ pub(crate) fn offline_on_panic<T>(health: Option<&DirHealth>, work: impl FnOnce(
 }
 
 impl DirHealth {
-    pub(crate) fn new(dir: &Path, anchor: DirAnchor, inspector: Box<dyn InspectDamage>) -> Self {
+    pub(crate) fn new(
+        dir: &Path,
+        anchor: DirAnchor,
+        inspector: Box<dyn InspectDamage>,
+        manifest: ManifestWriter,
+    ) -> Self {
         DirHealth {
             dir: dir.to_path_buf(),
             anchor,
@@ -82,6 +89,7 @@ impl DirHealth {
             pressure: Arc::default(),
             counters: Counters::default(),
             resume: ResumePoints::new(),
+            manifest: Arc::new(manifest),
         }
     }
 
@@ -95,10 +103,6 @@ impl DirHealth {
     #[cold]
     fn error(&self) -> Error {
         Error::Offline { dir: self.dir.clone(), cause: self.cause().unwrap_or_default() }
-    }
-
-    pub(crate) fn dir(&self) -> &Path {
-        &self.dir
     }
 
     /// Returns the number of open logs, plus some that have been closed.

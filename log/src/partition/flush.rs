@@ -85,6 +85,7 @@ impl Inner {
         self.sync_segments(&segments, begun.durable, flush_end)?;
         self.sync_snapshots(&segments, begun.durable, flush_end)?;
         self.sync_dir_changes()?;
+        self.claim_flushed(reached, &begun);
         if self.marks.write().flushed(reached, &begun) {
             self.last_flush_ms.store(self.clock.now_ms(), Ordering::Relaxed);
         }

@@ -11,6 +11,7 @@ mod atomic;
 mod checkpoint;
 pub(crate) mod chunk;
 pub(crate) mod group;
+pub(crate) mod parked;
 pub(crate) mod restore;
 mod stalled;
 mod tails;
@@ -20,13 +21,14 @@ use std::sync::{Arc, Weak};
 
 use kseg_format::{LeaderEpoch, Offset, PartitionMetadata, Uuid};
 use kseg_io_backends::{Backend, IoError, Verdict};
-use kseg_journal::Journal;
+use kseg_journal::{Journal, Mark};
 
 use self::checkpoint::Scope;
 use self::chunk::Chunk;
 use self::stalled::first_error;
 use self::tails::Tails;
 use crate::error::{Error, Result};
+use crate::manifest::Change;
 use crate::partition::dir_health::DirHealth;
 use crate::partition::marks::Marks;
 use crate::partition::{Inner, Log};
@@ -133,7 +135,17 @@ pub(crate) struct SharedJournal {
     publishing: Mutex<()>,
     /// Held while logs are flushed and their entries are freed.
     freeing: Mutex<()>,
+    /// Held while the claim is recorded.
+    claim: Mutex<Claim>,
     tails: Tails,
+}
+
+/// The state of the manifest's claim about the journal.
+#[derive(Clone, Copy)]
+enum Claim {
+    Due,
+    Recorded(Mark),
+    Withdrawn,
 }
 
 #[derive(Default)]
@@ -188,6 +200,7 @@ impl SharedJournal {
         let (state, created, touched, applying, publishing, freeing) = Default::default();
         let (dir, tails) = (dir.to_owned(), Tails::new());
         Arc::new(SharedJournal {
+            claim: Mutex::new(Claim::Withdrawn),
             backend,
             dir,
             scheduler,
@@ -267,6 +280,7 @@ impl SharedJournal {
         let created = Journal::create(self.backend.clone(), &self.dir, state.size_max.min(free / DISK_PARTS));
         let journal = created.map_err(Error::from).inspect_err(|error| self.health.note(error))?;
         let journal = state.journal.insert(Arc::new(journal));
+        *self.claim.lock() = Claim::Due;
         *self.created.lock() = Arc::downgrade(journal);
         Ok(Arc::clone(journal))
     }
@@ -283,8 +297,7 @@ impl SharedJournal {
             if state.closed {
                 return Err(Error::ShutDown { dir: self.dir.clone() });
             }
-            let removed = kseg_journal::remove(&*self.backend, &self.dir).map_err(Error::from);
-            removed.inspect_err(|error| self.health.note(error))?;
+            self.remove_files().inspect_err(|error| self.health.note(error))?;
             state.has_replayed = false;
         }
         Ok(())
@@ -456,6 +469,33 @@ impl SharedJournal {
                 IoError::new("write", &self.dir, io_error(std::io::ErrorKind::StorageFull)).into()
             }
             _ => Error::ShutDown { dir: self.dir.clone() },
+        }
+    }
+
+    /// Removes the journal's files, whose entries must be durable elsewhere.
+    pub(crate) fn remove_files(&self) -> Result<()> {
+        *self.claim.lock() = Claim::Withdrawn;
+        self.health.manifest.withdraw(Change::Journal(None))?;
+        Ok(kseg_journal::remove(&*self.backend, &self.dir)?)
+    }
+
+    /// Records the journal in a store's manifest, if it has changed files or grown by `bytes` since the last time.
+    pub(crate) fn claim_progress(&self, bytes: u64) {
+        if !self.health.manifest.is_store() {
+            return;
+        }
+        let Some(journal) = self.created() else { return };
+
+        let mut claim = self.claim.lock();
+        let mark = journal.mark();
+        let is_due = match *claim {
+            Claim::Due => true,
+            Claim::Recorded(last) => mark.bytes_since(last).is_none_or(|grown| grown >= bytes),
+            Claim::Withdrawn => false,
+        };
+        if is_due {
+            self.health.manifest.record([Change::Journal(Some(mark))]);
+            *claim = Claim::Recorded(mark);
         }
     }
 

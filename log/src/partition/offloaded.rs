@@ -8,6 +8,7 @@ use serde::{Deserialize, Serialize};
 
 use super::start_file::StartFile;
 use crate::error::{Error, Result};
+use crate::own_files;
 
 const VERSION: u32 = 1;
 
@@ -32,7 +33,7 @@ struct Contents {
 
 impl Offloaded {
     /// The name of the file in the partition's folder.
-    pub const FILE_NAME: &str = "kseg-offloaded.json";
+    pub const FILE_NAME: &str = own_files::OFFLOADED;
 
     /// Reads the file in `folder`, if there is one, and applies later deletions. Read the log start offset first.
     pub fn read(backend: &dyn Backend, folder: &Path) -> Result<Option<Offloaded>> {

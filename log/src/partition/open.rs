@@ -23,6 +23,8 @@ use tracing::{info, warn};
 use crate::config::{ConfigResolver, LogConfig};
 use crate::error::{Error, Result};
 use crate::leader_epoch::{FileWrite, LeaderEpochCache};
+use crate::manifest::check_version;
+use crate::own_files;
 use crate::partition::background::Deferred;
 use crate::partition::dir_health::DirHealth;
 use crate::partition::fence::Fence;
@@ -204,7 +206,11 @@ impl Log {
         let names = options.backend.names();
         // Like the lock, the journal is next to the target of a symbolic link.
         let target = (owner != Owner::DataDir && dir.is_symlink()).then(|| dir.canonicalize().ok()).flatten();
-        if let Some(parent) = target.as_deref().unwrap_or(dir).parent().filter(|_| owner != Owner::DataDir)
+        let parent = target.as_deref().unwrap_or(dir).parent().filter(|_| owner != Owner::DataDir);
+        if let Some(parent) = parent {
+            check_version(&*options.backend, parent)?;
+        }
+        if let Some(parent) = parent
             && kseg_journal::exists(&*options.backend, parent)?
         {
             let cause = "its journal may hold records of this partition; open the directory as a store or `LogDir` \
@@ -287,6 +293,7 @@ impl Log {
             journal: Membership::new(),
             tail: Tail::new(),
             start_file,
+            claims: health.as_ref().filter(|health| health.manifest.is_store()).map(|_| Mutex::new(None)),
             waiters: health.as_ref().map_or_else(Arc::default, |health| health.new_waiters()),
             truncations: RwLock::new(Default::default()),
             closed: AtomicBool::new(false),
@@ -376,7 +383,7 @@ impl Log {
 }
 
 /// The file that exists in a partition folder while it is being repaired.
-pub(crate) const REPAIR_UNFINISHED: &str = "kseg-repair-unfinished";
+pub(crate) const REPAIR_UNFINISHED: &str = own_files::REPAIR_UNFINISHED;
 
 fn read_epochs(backend: &dyn Backend, dir: &Path) -> Result<LeaderEpochCache> {
     /// A sanity limit on the file size. Each epoch takes at most 32 bytes.

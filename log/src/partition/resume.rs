@@ -1,9 +1,9 @@
 //! The resume points of a data directory: where the recovery of each partition can start after a crash.
 //!
-//! The file is a cache. A point that is missing, damaged or contradicted only causes a longer scan.
+//! The table is a cache in the manifest. A point that is missing, damaged or contradicted only causes a longer scan.
 //! `docs/on-disk-format.md` describes the format, and `dir/resume.rs` decides when it is written.
 //!
-//! Lock order: a log's writer lock, the table.
+//! Lock order: a log's writer lock, the table, the manifest.
 
 use std::collections::BTreeMap;
 use std::path::Path;
@@ -11,16 +11,17 @@ use std::sync::Arc;
 
 use bytes::{Buf, BufMut};
 use kseg_format::{Offset, Uuid, crc32c_append};
-use kseg_io_backends::{Namespace, Verdict};
+use kseg_io_backends::Namespace;
 use kseg_segment::{ResumePoint, Segment};
 
 use crate::error::Result;
+use crate::manifest::{Change, ManifestWriter, PartitionClaim};
+use crate::own_files::OLD_RESUME_POINTS;
 use crate::partition::background::Deferred;
 use crate::partition::journal::read_topic_id;
 use crate::partition::{Inner, Log};
 use crate::sync::{AtomicU64, Mutex, Ordering};
 
-pub(crate) const FILE_NAME: &str = "kseg-resume";
 const MAGIC: &[u8; 12] = b"ksegrsme\0\0\0\x01";
 /// The size limit for reading the file. It has room for a million partitions.
 const SIZE_MAX: u64 = 128 << 20;
@@ -62,7 +63,7 @@ pub(crate) struct Point {
 }
 
 /// The state of a log at its last clean shutdown. Not part of the stable API.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct ClosedLog {
     /// The log start offset.
@@ -78,6 +79,17 @@ pub struct ClosedLog {
 }
 
 impl ClosedLog {
+    pub(crate) fn claimed(claim: &PartitionClaim) -> ClosedLog {
+        let segments = claim.segments.as_deref().unwrap_or_default();
+        ClosedLog {
+            start: claim.offsets.start,
+            end: claim.offsets.end,
+            size: segments.iter().fold(0, |size, segment| segment.size.saturating_add(size)),
+            segments: segments.len() as u32,
+            has_deleted: false,
+        }
+    }
+
     pub(crate) fn of(log: &Log) -> ClosedLog {
         let (marks, segments) = (log.inner.marks(), log.inner.segments());
         ClosedLog {
@@ -113,17 +125,23 @@ impl ResumePoints {
         ResumePoints { table: Mutex::default(), backlog, limit, round, trigger: Mutex::default() }
     }
 
-    /// Reads the file in `dir`. A damaged one counts as empty.
-    pub(crate) fn load(&self, names: &dyn Namespace, dir: &Path) -> Result<()> {
-        let path = dir.join(FILE_NAME);
-        if names.stat(&path)?.is_some_and(|stat| stat.len <= SIZE_MAX) {
-            let table = names.read(&path, SIZE_MAX)?.as_deref().and_then(decode);
-            if table.is_none() {
-                tracing::warn!(file = %path.display(), "ignoring resume points that are damaged or from a later version");
-            }
-            *self.table.lock() = table.unwrap_or_default();
+    /// Reads the table. A damaged one counts as empty. Returns whether an earlier release has left its file in `dir`, which
+    /// is newer than the manifest's table.
+    pub(crate) fn load(&self, names: &dyn Namespace, dir: &Path, manifest: &ManifestWriter) -> Result<bool> {
+        let path = dir.join(OLD_RESUME_POINTS);
+        let old_file = names.stat(&path)?;
+        let table = match &old_file {
+            Some(stat) if stat.len > SIZE_MAX => None,
+            Some(_) => names.read(&path, SIZE_MAX)?.as_deref().and_then(decode),
+            None => manifest.read(|manifest| decode(&manifest.resume_points)),
+        };
+
+        let table = table.unwrap_or_default();
+        if old_file.is_some() {
+            record(manifest, &table);
         }
-        Ok(())
+        *self.table.lock() = table;
+        Ok(old_file.is_some())
     }
 
     /// Adds `bytes` to the backlog. Returns the checkpoints to schedule, with their delays.
@@ -148,9 +166,9 @@ impl ResumePoints {
     }
 }
 
-/// Replaces the file in `dir`.
-pub(crate) fn store(names: &dyn Namespace, dir: &Path, table: &Table) -> Result<()> {
-    Ok(names.replace(&dir.join(FILE_NAME), &encode(table))?)
+/// Replaces the table in the manifest, without a sync.
+pub(crate) fn record(manifest: &ManifestWriter, table: &Table) {
+    manifest.record([Change::ResumePoints(encode(table).into())]);
 }
 
 fn encode(table: &Table) -> Vec<u8> {
@@ -251,19 +269,14 @@ impl Inner {
         let (marks, Some(health)) = (self.marks(), &self.health) else { return Ok(()) };
         let found = if marks.truncations > 0 { self.resume_key()? } else { None };
         let Some((table, key)) = found else { return Ok(()) };
-        let (mut table, names) = (table.lock(), self.reader_backend.names());
+        let mut table = table.lock();
         let point = table.get(&key).and_then(|entry| entry.point);
         if point.is_none_or(|point| point.segment.next_offset() <= marks.log_end.offset) {
             return Ok(());
         }
         table.remove(&key);
-        match store(names, health.dir(), &table) {
-            Err(crate::Error::Io(error)) if error.verdict() == Verdict::NoSpace => {
-                names.remove(&health.dir().join(FILE_NAME))?;
-                Ok(names.sync_dir(health.dir())?)
-            }
-            stored => stored,
-        }
+        record(&health.manifest, &table);
+        health.manifest.sync_before_removal()
     }
 
     /// Takes a point at the end of the segments, and writes the producer snapshot that it needs.

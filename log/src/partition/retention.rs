@@ -224,6 +224,7 @@ impl Inner {
         if let Some(first) = without(&bases).as_slice().first() {
             self.increment_log_start(writer, deferred, first.base_offset())?;
         }
+        self.withdraw_deleted()?;
         // A segment whose `.log` file keeps its name stays in the list for the next pass. Otherwise the log start offset would
         // not be checkpointed, and the deleted records would be back after a restart.
         let mut left = 0;

@@ -235,7 +235,13 @@ impl Log {
         // A replay could not tell the compacted batches from another program's. Only the active segment gets new chunks.
         let left = log.leave_journal().map(drop);
         let _sealed = log.sealed.lock();
-        log.track_health(log.replace(old, new, left))
+        let prepared = left.and_then(|()| log.withdraw_segments(range.unwrap_or_default()));
+        let replaced = log.replace(old, new, prepared);
+        // Only the next open knows the segments of a fenced log.
+        if !log.fence.is_set() {
+            log.renew_claim();
+        }
+        log.track_health(replaced)
     }
 }
 
@@ -264,7 +270,7 @@ impl Inner {
         self: &Arc<Self>,
         old: &[SealedSegment],
         new: &[Finished],
-        left_journal: Result<()>,
+        prepared: Result<()>,
     ) -> Result<()> {
         let there = self.locked(|writer, _| {
             self.check_writable()?;
@@ -280,7 +286,7 @@ impl Inner {
             }
             return Err(error);
         }
-        let swapped = left_journal.and(there).map_err(SwapFailure::Before).and_then(|going| {
+        let swapped = prepared.and(there).map_err(SwapFailure::Before).and_then(|going| {
             self.begin_swap(&going, new)?;
             Ok(going)
         });

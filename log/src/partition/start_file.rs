@@ -11,11 +11,12 @@ use kseg_io_backends::Backend;
 use kseg_segment::{BatchPlace, Segment};
 
 use crate::error::Result;
+use crate::own_files;
 use crate::partition::segment_list::Segments;
 use crate::partition::{Inner, Log};
 use crate::sync::Mutex;
 
-pub(crate) const FILE_NAME: &str = "kseg-log-start";
+pub(crate) const FILE_NAME: &str = own_files::LOG_START;
 const LINE_BYTES: usize = 30;
 /// The largest batch that is read to measure its deleted records. No batch that combines commits is larger.
 const MEASURED_BATCH_MAX: usize = 32 << 10;
@@ -106,6 +107,7 @@ impl Log {
         }
         log.track_health(log.raise_start_file(offset))?;
         let start = self.delete_records_before(Some(offset))?;
+        log.claim_current();
         log.locate_start()?;
         Ok(start)
     }

@@ -54,7 +54,8 @@ impl Log {
                 self.inner.check_not_tiered()?;
             }
             self.inner.check_descriptors()?;
-            self.inner.finish_or_fence(self.inner.truncate_to(writer, deferred, offset))
+            let truncate = || self.inner.truncate_to(writer, deferred, offset);
+            self.inner.finish_or_fence(self.inner.truncate_unclaimed(offset, truncate))
         })
     }
 
@@ -74,7 +75,8 @@ impl Log {
                 self.inner.check_not_tiered()?;
             }
             self.inner.check_descriptors()?;
-            self.inner.finish_or_fence(self.inner.truncate_to(writer, deferred, offset)).map(Some)
+            let truncate = || self.inner.truncate_to(writer, deferred, offset);
+            self.inner.finish_or_fence(self.inner.truncate_unclaimed(offset, truncate)).map(Some)
         })
     }
 
@@ -97,7 +99,8 @@ impl Log {
             self.inner.check_writable()?;
             self.inner.check_not_tiered()?;
             self.inner.check_descriptors()?;
-            self.inner.finish_or_fence(self.inner.truncate_fully(writer, deferred, offset, log_start))
+            let truncate = || self.inner.truncate_fully(writer, deferred, offset, log_start);
+            self.inner.finish_or_fence(self.inner.truncate_unclaimed(Offset::ZERO, truncate))
         })
     }
 }

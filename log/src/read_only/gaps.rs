@@ -15,7 +15,13 @@ use crate::gap::{Gap, Marks, Verdict};
 pub(super) fn at_start(partition: &Partition, layout: &Layout) -> Option<ReadWarning> {
     let first = layout.segments.first()?.base;
     let orphan = layout.orphans.range(..first).next().copied();
-    let from = orphan.or_else(|| partition.first_epoch_start())?.max(layout.stored_start);
+    let lost = partition
+        .losses
+        .iter()
+        .find(|loss| !loss.offsets.is_empty())
+        .map(|loss| loss.offsets.start)
+        .filter(|&start| start < first);
+    let from = lost.or(orphan).or_else(|| partition.first_epoch_start())?.max(layout.stored_start);
     check(partition, layout, None, from..first)
 }
 
@@ -55,6 +61,7 @@ fn check(
         segment,
         log_start: layout.stored_start,
         referenced: is_indexed
+            || partition.losses.iter().any(|loss| loss.overlaps(&offsets))
             || layout.orphans.range(segment.unwrap_or_default()..offsets.end).next().is_some(),
         cleaned,
         retired,

@@ -103,7 +103,8 @@ pub fn judge_gap(
     folder: &Path,
     offsets: Range<Offset>,
 ) -> Result<Option<ReadWarning>> {
-    let partition = Partition::new(folder, backend.clone());
+    let mut partition = Partition::new(folder, backend.clone());
+    partition.find_losses()?;
     let layout = Layout::default().reload(&partition)?;
     let segment = layout.segment_of(offsets.start);
     Ok(segment.and_then(|segment| gaps::after_segment(&partition, &layout, segment, offsets)))
@@ -111,7 +112,8 @@ pub fn judge_gap(
 
 /// Applies the gap rule to the offsets before the first segment in `folder`.
 pub fn gap_at_start(backend: &Arc<dyn Backend>, folder: &Path) -> Result<Option<ReadWarning>> {
-    let partition = Partition::new(folder, backend.clone());
+    let mut partition = Partition::new(folder, backend.clone());
+    partition.find_losses()?;
     Ok(gaps::at_start(&partition, &Layout::default().reload(&partition)?))
 }
 

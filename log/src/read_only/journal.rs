@@ -33,6 +33,7 @@ use super::scanner::Scanner;
 use super::tail::JournalView;
 use crate::config::LogConfig;
 use crate::config::topics_file::{TOPICS, Topics};
+use crate::own_files::DELETING_PREFIX;
 use crate::partition::journal::chunk::Chunk;
 use crate::partition::journal::read_topic_id;
 use crate::partition::journal::restore::PENDING_FILE;
@@ -213,7 +214,7 @@ impl Summary {
 
 /// Returns whether a folder of the registered topic `id` is missing, although no store has begun to delete that topic.
 pub(crate) fn is_lost(backend: &dyn Backend, folder: &Path, id: Uuid) -> bool {
-    let (names, marker) = (backend.names(), format!("kseg-deleting-{id}"));
+    let (names, marker) = (backend.names(), format!("{DELETING_PREFIX}{id}"));
     let is_marker = |entry: &Entry| entry.name.as_encoded_bytes().starts_with(marker.as_bytes());
     matches!(names.stat(folder), Ok(None))
         && folder.parent().is_some_and(|root| names.list(root).is_ok_and(|all| !all.iter().any(is_marker)))

@@ -2,10 +2,10 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::io::ErrorKind;
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 
 use kseg_format::Offset;
-use kseg_io_backends::Kind;
+use kseg_io_backends::{Backend, Kind};
 use kseg_segment::{FileKind, FileName, Suffix, file_name, parse_file_name};
 
 use super::event::{ReadError, ReadWarning, Result};
@@ -100,7 +100,22 @@ impl Layout {
         stored_start: Offset,
         start_warning: Option<ReadWarning>,
     ) -> Result<Layout> {
-        let swap = listing.swap_outcome(partition)?;
+        let layout =
+            Layout::of_listing(&*partition.backend, &partition.dir, listing).map_err(
+                |error| match error {
+                    Error::Io(error) if error.kind() == ErrorKind::NotFound => {
+                        ReadError::Changed { path: error.path().into() }
+                    }
+                    Error::Segment { source: kseg_segment::Error::Io(error), .. } => error.into(),
+                    other => ReadError::Log(other),
+                },
+            )?;
+        Ok(Layout { stored_start, start_warning, ..layout })
+    }
+
+    /// Returns the layout of the folder `dir`, without its stored start offset.
+    pub(super) fn of_listing(backend: &dyn Backend, dir: &Path, listing: Listing) -> Result<Layout, Error> {
+        let swap = listing.swap_outcome(backend, dir)?;
         let (mut logs, mut retired) = (BTreeMap::new(), BTreeSet::new());
         for (&file, (name, size)) in &listing.files {
             let is_log = file.kind == FileKind::Log;
@@ -121,7 +136,7 @@ impl Layout {
             .map(|((&base, &(name, size)), next_base)| SegmentFile {
                 base,
                 next_base,
-                path: partition.dir.join(name),
+                path: dir.join(name),
                 size,
             })
             .collect();
@@ -140,16 +155,7 @@ impl Layout {
             .filter(|base| !logs.contains_key(base))
             .collect();
         let last_snapshot = listing.offsets(FileKind::Snapshot, Suffix::None).max();
-        Ok(Layout {
-            segments,
-            orphans,
-            journalled: None,
-            retired,
-            last_snapshot,
-            stored_start,
-            start_warning,
-            listing,
-        })
+        Ok(Layout { segments, orphans, retired, last_snapshot, listing, ..Layout::default() })
     }
 
     /// Returns the log start offset.
@@ -237,15 +243,9 @@ impl Listing {
             .map(|file| file.offset)
     }
 
-    fn swap_outcome(&self, partition: &Partition) -> Result<SwapOutcome> {
+    fn swap_outcome(&self, backend: &dyn Backend, dir: &Path) -> Result<SwapOutcome, Error> {
         let files = self.files.iter().map(|(file, (name, _))| (name.as_str(), *file));
         let lists = self.swap_lists.iter().map(|((_, suffix), name)| (name.as_str(), *suffix));
-        SwapOutcome::read(&*partition.backend, &partition.dir, files, lists).map_err(|error| match error {
-            Error::Io(error) if error.kind() == ErrorKind::NotFound => {
-                ReadError::Changed { path: error.path().into() }
-            }
-            Error::Segment { source: kseg_segment::Error::Io(error), .. } => error.into(),
-            other => ReadError::Log(other),
-        })
+        SwapOutcome::read(backend, dir, files, lists)
     }
 }

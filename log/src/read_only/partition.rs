@@ -10,7 +10,9 @@ use kseg_io_backends::Backend;
 
 use super::event::{ReadError, ReadWarning, Result};
 use super::file::BufferedFile;
+use super::journal::locate;
 use super::layout::Layout;
+use super::losses::{Evidence, Loss, LossKind, confirmed_start};
 use super::scanner::Scanner;
 use super::tail::{JournalView, Journalled, Loaded};
 use crate::config::{ConfigResolver, ConfigSources};
@@ -34,6 +36,9 @@ pub(super) struct Partition {
     pub(super) is_copy: bool,
     /// Set if the reader includes the records that are only in the journal.
     pub(super) journal: Option<JournalView>,
+    /// The losses and the durable end that [`find_losses`](Self::find_losses) has found.
+    pub(super) losses: Vec<Loss>,
+    pub(super) durable_end: Option<Offset>,
     /// The parent directory and the partition's key in its checkpoints. `None` for a copy under another name.
     parent: Option<(PathBuf, TopicPartition)>,
 }
@@ -46,7 +51,7 @@ impl Partition {
         };
         // A path such as `.` or a symbolic link can hide the name of the partition.
         let parent = split(dir).or_else(|| split(&dir.canonicalize().ok()?));
-        Self { backend, dir: dir.to_owned(), is_file: false, is_copy: false, journal: None, parent }
+        Self { is_file: false, parent, ..Self::single_file(dir, backend) }
     }
 
     /// Works like [`new`](Self::new), and includes the records that are only in the journal.
@@ -72,7 +77,16 @@ impl Partition {
     }
 
     pub(super) fn single_file(path: &Path, backend: Arc<dyn Backend>) -> Self {
-        Self { backend, dir: path.to_owned(), is_file: true, is_copy: false, journal: None, parent: None }
+        Self {
+            backend,
+            dir: path.to_owned(),
+            is_file: true,
+            is_copy: false,
+            journal: None,
+            losses: Vec::new(),
+            durable_end: None,
+            parent: None,
+        }
     }
 
     /// Opens a `.log` file for a header scan. Fails with [`ReadError::Changed`] if it no longer exists.
@@ -101,14 +115,50 @@ impl Partition {
 
     /// Returns the highest stored log start offset, and a warning if a file that stores one is unreadable.
     pub(super) fn stored_start(&self) -> (Offset, Option<ReadWarning>) {
+        let own = stored_log_start(&*self.backend, &self.dir);
+        let checkpointed = match (self.checkpoint(LOG_STARTS), &own) {
+            (Ok(Some(start)), Ok(own)) if Some(start) > *own => self.confirm_start(start).map(Some),
+            (checkpointed, _) => checkpointed,
+        };
+
         let (mut start, mut warning) = (Offset::ZERO, None);
-        for stored in [self.checkpoint(LOG_STARTS), stored_log_start(&*self.backend, &self.dir)] {
+        for stored in [checkpointed, own] {
             match stored {
                 Ok(offset) => start = start.max(offset.unwrap_or(start)),
                 Err(error) => warning = Some(ReadWarning::UnknownLogStart { cause: error.to_string() }),
             }
         }
         (start, warning)
+    }
+
+    /// Checks a log start offset from Kafka's checkpoint against the manifest of a store.
+    fn confirm_start(&self, start: Offset) -> Result<Offset, Error> {
+        let Some((root, id)) = locate(&self.dir) else { return Ok(start) };
+        let evidence = Evidence::sealed(&*self.backend, &root)?;
+        confirmed_start(&*self.backend, &self.dir, evidence.claim(&id), start)
+    }
+
+    /// Compares the partition with the manifest of its store, and returns that evidence.
+    pub(super) fn find_losses(&mut self) -> Result<Evidence> {
+        let Some((root, id)) = locate(&self.dir) else { return Ok(Evidence::default()) };
+        let evidence = Evidence::sealed(&*self.backend, &root).map_err(ReadError::Log)?;
+
+        self.losses = evidence.partition_losses(&*self.backend, &id).map_err(ReadError::Log)?;
+        self.durable_end = evidence.durable_end(&id);
+        Ok(evidence)
+    }
+
+    /// Calls [`find_losses`](Self::find_losses), and fails for a loss that a reader could not report at its offset.
+    pub(super) fn checked(mut self) -> Result<Self> {
+        let evidence = self.find_losses()?;
+        if let Some(loss) = evidence.journal_loss(&*self.backend).map_err(ReadError::Log)? {
+            return Err(ReadError::Log(loss.into()));
+        }
+
+        match self.losses.pop_if(|loss| !matches!(loss.kind, LossKind::Segment | LossKind::SegmentEnd)) {
+            Some(loss) => Err(ReadError::Log(loss.into())),
+            None => Ok(self),
+        }
     }
 
     /// Returns the topic id, if the partition has a readable one.

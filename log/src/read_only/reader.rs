@@ -69,7 +69,7 @@ impl Log {
     /// records that only a repair can reach.
     pub fn open_read_only(dir: &Path, backend: Arc<dyn Backend>) -> Result<LogReader, ReadError> {
         journal::check(&*backend, dir)?;
-        LogReader::open(Partition::with_journal(dir, backend))
+        LogReader::open(Partition::with_journal(dir, backend).checked()?)
     }
 }
 
@@ -108,7 +108,7 @@ pub fn locate(
 impl LogReader {
     fn open(partition: Partition) -> Result<LogReader> {
         let topic_id = partition.topic_id();
-        let recovery_point = partition.checkpoint(RECOVERY_POINTS).ok().flatten();
+        let recovery_point = partition.checkpoint(RECOVERY_POINTS).ok().flatten().max(partition.durable_end);
         let layout = retry(|| Layout::default().reload(&partition))?;
         if layout.segments.is_empty() {
             return Err(ReadError::NoSegments { dir: partition.dir });
@@ -149,8 +149,8 @@ impl LogReader {
 /// The reader sees everything in the files, including control batches, aborted transactions and records above the high
 /// watermark. It keeps one file open between calls. Its memory use depends on the number of segments and the largest batch.
 ///
-/// Two changes leave no evidence and are not reported: the loss of every file of a segment in a compacted range, and a
-/// truncation whose offsets are rewritten and then compacted or deleted before the next read.
+/// Two changes leave no evidence and are not reported: outside a store, the loss of every file of a segment in a compacted
+/// range, and a truncation whose offsets are rewritten and then compacted or deleted before the next read.
 #[derive(Debug)]
 pub struct LogReader {
     partition: Partition,

@@ -106,20 +106,6 @@ impl JournalView {
         Some(JournalView::new(&locate(folder)?.0))
     }
 
-    /// Reads the new entries, and returns for each partition the start of its first chunk at or after the given offset.
-    pub fn first_starts(
-        &self,
-        backend: &dyn Backend,
-        from: &[(Key, Offset)],
-    ) -> Result<Vec<Option<Offset>>, IoError> {
-        let mut index = self.index.lock();
-        index.poll(backend, &self.root)?;
-        let first = |&(key, from): &(Key, Offset)| {
-            index.after(key, from).iter().map(|(offsets, _)| offsets.start).find(|&start| start >= from)
-        };
-        Ok(from.iter().map(first).collect())
-    }
-
     /// Makes the entries durable that have been read, so that a power loss cannot remove records that a reader has seen.
     pub fn sync(&self, backend: &dyn Backend) -> Result<(), IoError> {
         use ErrorKind::{InvalidInput, NotFound, ReadOnlyFilesystem};

@@ -3,26 +3,29 @@
 use std::io::ErrorKind;
 use std::ops::Range;
 use std::path::{Path, PathBuf};
+use std::sync::Arc;
 
 use bytes::Bytes;
-use kseg_format::Offset;
+use kseg_format::{Offset, PartitionMetadata, TopicPartition, Uuid};
 use kseg_io_backends::{Backend, IoError, Op, OpenHow, RawFile, Verdict, write_all};
 use kseg_segment::{FileKind, Headers};
 
 use super::files::{parent, segment_error};
+use super::manifest::{self, Update};
 use crate::error::Result;
+use crate::partition::journal::parked;
 use crate::partition::open::{Folder, LoadReport};
 
 const COPY_BYTES: u64 = 1 << 20;
 
 /// A byte range of a segment and the batches that replace it.
-#[derive(Debug)]
+#[derive(Clone, Debug)]
 pub(super) struct Edit {
     pub(super) bytes: Range<u64>,
     pub(super) batches: Bytes,
 }
 
-#[derive(Debug)]
+#[derive(Clone, Debug)]
 pub(super) enum Action {
     /// Finishes or rolls back the interrupted compaction in a folder.
     FinishSwap(PathBuf),
@@ -42,10 +45,19 @@ pub(super) enum Action {
     SetAside(PathBuf),
     /// Deletes files from one folder.
     Delete(Vec<PathBuf>),
+    /// Creates the folder of a partition if it is missing, and moves its journalled records there.
+    RestoreFolder {
+        root: PathBuf,
+        partition: TopicPartition,
+        id: Option<Uuid>,
+    },
+    /// Updates the manifest in a data directory.
+    UpdateManifest(PathBuf, Vec<Update>),
 }
 
 impl Action {
-    pub(super) fn apply(self, backend: &dyn Backend) -> Result<()> {
+    pub(super) fn apply(self, shared: &Arc<dyn Backend>) -> Result<()> {
+        let backend = &**shared;
         let names = backend.names();
         match self {
             Action::FinishSwap(dir) => {
@@ -68,6 +80,8 @@ impl Action {
                 names.rename(&path, &backup_path(backend, &path)?)?;
                 names.sync_dir(parent(&path))?;
             }
+            Action::RestoreFolder { root, partition, id } => restore_folder(backend, &root, &partition, id)?,
+            Action::UpdateManifest(root, updates) => manifest::apply(shared, &root, updates)?,
             Action::Delete(paths) => {
                 paths.iter().try_for_each(|path| names.remove(path).map(drop))?;
                 paths.first().map_or(Ok(()), |path| names.sync_dir(parent(path)))?;
@@ -75,6 +89,24 @@ impl Action {
         }
         Ok(())
     }
+}
+
+fn restore_folder(
+    backend: &dyn Backend,
+    root: &Path,
+    partition: &TopicPartition,
+    id: Option<Uuid>,
+) -> Result<()> {
+    let names = backend.names();
+    let folder = root.join(partition.to_string());
+    names.create_dir_durably(&folder)?;
+
+    let Some(id) = id.filter(|&id| id != Uuid::ZERO) else { return Ok(()) };
+    let metadata = folder.join(PartitionMetadata::FILE_NAME);
+    if names.stat(&metadata)?.is_none() {
+        names.replace(&metadata, &PartitionMetadata::new(id).to_bytes())?;
+    }
+    parked::deliver(backend, root, partition, id)
 }
 
 fn suffixed(path: &Path, suffix: &str) -> PathBuf {

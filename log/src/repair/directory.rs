@@ -16,6 +16,7 @@ use kseg_segment::FileKind;
 use super::action::Action;
 use super::files::{Files, SIDE_FILE_MAX, Scope, parent};
 use super::journal::{JournalReplay, log_end};
+use super::manifest::{self, Update};
 use super::partition::Partition;
 use super::plan::{Draft, Plan, Step, StepKind, refuse};
 use crate::config::{ClusterMetadata, ConfigResolver, ConfigSources, NodeAssignment};
@@ -23,6 +24,7 @@ use crate::error::Result;
 use crate::partition::offloaded::Offloaded;
 use crate::partition::open::REPAIR_UNFINISHED;
 use crate::read_only::journal::Pending;
+use crate::read_only::losses::Evidence;
 use crate::topic_name::{CLUSTER_METADATA_TOPIC, DirKind, parse_dir_name};
 use crate::verify::partition::fingerprint;
 use crate::verify::side_files::{lacks_count, partition_metadata};
@@ -54,6 +56,7 @@ pub struct Repair {
 /// The state shared by the partitions of one plan.
 struct Context<'a> {
     scope: &'a Scope,
+    evidence: &'a Evidence,
     config: Option<ConfigResolver>,
     /// The entries of each checkpoint file, or `None` if it is malformed.
     checkpoints: BTreeMap<&'static str, Option<BTreeMap<TopicPartition, Offset>>>,
@@ -84,12 +87,34 @@ impl Repair {
     }
 
     /// Plans like [`plan`](Self::plan), and reports the numbers of finished and selected partitions.
-    pub fn plan_with_progress(&self, path: &Path, mut progress: impl FnMut(usize, usize)) -> Result<Plan> {
-        let scope = Scope::open(&*self.backend, path, self.dry_run)?;
+    pub fn plan_with_progress(&self, path: &Path, progress: impl FnMut(usize, usize)) -> Result<Plan> {
+        let mut scope = Scope::open(&*self.backend, path, self.dry_run)?;
+        let evidence = Evidence::read(&*self.backend, &scope.root)?;
+        let draft = manifest::plan_directory(&*self.backend, &evidence, &mut scope)?;
+
+        // The rest of the plan sees the directory as these actions leave it.
+        let mut preview = self.clone();
+        if !draft.actions.is_empty() {
+            preview.backend = Arc::new(Overlay::new(self.backend.clone()));
+        }
+        for action in &draft.actions {
+            action.clone().apply(&preview.backend)?;
+        }
+
+        let plan = preview.plan_partitions(scope, &evidence, draft, progress)?;
+        Ok(Plan { backend: self.backend.clone(), ..plan })
+    }
+
+    fn plan_partitions(
+        &self,
+        scope: Scope,
+        evidence: &Evidence,
+        mut draft: Draft,
+        mut progress: impl FnMut(usize, usize),
+    ) -> Result<Plan> {
         let read = |name| self.backend.names().read(&scope.root.join(name), SIDE_FILE_MAX);
-        let (mut draft, mut replay) =
-            (Draft::default(), JournalReplay::new(&scope.root, &self.sources, self.truncate));
-        replay.plan_journal(&*self.backend, self.dry_run, &mut draft)?;
+        let mut replay = JournalReplay::new(&scope.root, &self.sources, self.truncate);
+        replay.plan_journal(&*self.backend, evidence, self.dry_run, &mut draft)?;
         // A dry run also previews the partitions to which the replay adds nothing.
         if replay.journal && !self.dry_run {
             return Ok(self.finish(scope, draft, replay));
@@ -101,8 +126,14 @@ impl Repair {
             ConfigResolver::read(&*self.backend, &scope.root, &ConfigSources::default())
         });
         let config = config.ok();
-        let mut context =
-            Context { scope: &scope, config, checkpoints: BTreeMap::new(), ends: BTreeMap::new(), replay };
+        let mut context = Context {
+            scope: &scope,
+            evidence,
+            config,
+            checkpoints: BTreeMap::new(),
+            ends: BTreeMap::new(),
+            replay,
+        };
         for name in [RECOVERY_POINTS, HIGH_WATERMARKS, LOG_STARTS, CLEANER_OFFSETS] {
             let bytes = read(name)?.unwrap_or_default();
             context.checkpoints.insert(name, parse_offsets(&bytes).ok().filter(|_| !lacks_count(&bytes)));
@@ -221,7 +252,7 @@ impl Repair {
         let (mut draft, mut backend) = (Draft::default(), self.backend.clone());
         if Files::list(&*backend, dir)?.has_swap {
             backend = Arc::new(Overlay::new(backend));
-            Action::FinishSwap(dir.to_owned()).apply(&*backend)?;
+            Action::FinishSwap(dir.to_owned()).apply(&backend)?;
             draft.note(StepKind::Rewrite, dir, "finish an interrupted compaction");
             draft.actions.push(Action::FinishSwap(dir.to_owned()));
         }
@@ -271,11 +302,19 @@ impl Repair {
         let first_log = files.offsets(FileKind::Log).first().copied();
         let is_metadata = id.topic == CLUSTER_METADATA_TOPIC;
         let marker = backend.names().stat(&context.scope.root.join(CleanShutdown::FILE_NAME))?;
+        let reached = match context.evidence.claim(id).filter(|_| kind == DirKind::Current) {
+            // Unlike Kafka's checkpoints, the manifest has a checksum.
+            Some(claim) if claim.segments.is_some() => vec![claim.offsets.end],
+            claim => {
+                let checkpointed = [RECOVERY_POINTS, HIGH_WATERMARKS].into_iter().filter_map(stored);
+                checkpointed.chain(claim.map(|claim| claim.offsets.end)).collect()
+            }
+        };
         let partition = Partition {
             closed_end: stored(RECOVERY_POINTS).filter(|_| marker.is_some() && journalled.is_none()),
             files,
             report: &report,
-            reached: [RECOVERY_POINTS, HIGH_WATERMARKS].into_iter().filter_map(stored).collect(),
+            reached,
             journalled,
             is_metadata,
             tiered_start: config
@@ -298,6 +337,18 @@ impl Repair {
             changes.steps.retain_mut(|step| step.kind != StepKind::Lost || is_lost_despite(step, &replayed));
         }
         draft.merge(dir, Ok(changes));
+        if kind == DirKind::Current
+            && context.evidence.claim(id).is_some()
+            && !(draft.actions.is_empty() && context.evidence.partition_losses(&*backend, id)?.is_empty())
+        {
+            let lost = draft
+                .steps
+                .iter()
+                .filter(|step| step.kind == StepKind::Lost)
+                .filter_map(|step| step.offsets.clone());
+            let update = Update::Repaired { partition: id.clone(), end, lost: lost.collect() };
+            draft.actions.push(Action::UpdateManifest(context.scope.root.clone(), vec![update]));
+        }
         if draft.steps.iter().any(|step| step.kind == StepKind::Lost) {
             if id.is_internal() || is_compacted {
                 draft.note(

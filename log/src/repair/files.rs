@@ -12,6 +12,7 @@ use kseg_segment::{BatchReader, FileKind, Suffix, file_name, parse_file_name};
 use super::plan::refuse;
 use crate::dir::{DirContents, LogDir};
 use crate::error::{Error, Result};
+use crate::manifest::check_version;
 use crate::partition::producer_tracking::no_producers;
 use crate::producer::ProducerState;
 use crate::read_only::file::field;
@@ -53,6 +54,7 @@ impl Scope {
         };
         let (names, single) = (backend.names(), only.is_some());
         let root = if single { parent(path) } else { path }.to_owned();
+        check_version(backend, &root)?;
         let lock = (!dry_run).then(|| names.lock(&root.join(".lock"))).transpose().map_err(|error| {
             match error.kind() {
                 ErrorKind::WouldBlock => Error::Locked { path: error.path().to_owned() },

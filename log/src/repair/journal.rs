@@ -17,6 +17,7 @@ use crate::partition::journal::restore::{OnGap, PENDING_FILE};
 use crate::partition::offset_checkpoint::OffsetCheckpoint;
 use crate::partition::start_file::StartFile;
 use crate::read_only::journal::{Coverage, Damage, Pending, Summary, locate, valid_end};
+use crate::read_only::losses::Evidence;
 use crate::topic_name::{DirKind, parse_dir_name};
 use crate::verify::journal::is_fixed_by_replay;
 use crate::verify::{Finding, Problem, Severity, Verifier};
@@ -62,6 +63,7 @@ impl JournalReplay {
     pub(super) fn plan_journal(
         &mut self,
         backend: &dyn Backend,
+        evidence: &Evidence,
         dry_run: bool,
         draft: &mut Draft,
     ) -> Result<()> {
@@ -81,7 +83,7 @@ impl JournalReplay {
             };
             let damaged =
                 Verifier::new(backend).without_journal().partition(&folder)?.findings.iter().any(is_damage);
-            if damaged {
+            if damaged || !evidence.partition_losses(backend, &id)?.is_empty() {
                 let message = "restore from the journal during the repair of the partition";
                 draft.note(StepKind::Rewrite, &folder, message);
                 self.deferred.insert(id);

@@ -170,7 +170,7 @@ impl Plan {
         if self.lock.is_none() {
             return Err(Error::InvalidArgument { what: "a dry run cannot be applied".to_owned() });
         }
-        self.draft.actions.drain(..).try_for_each(|action| action.apply(&*self.backend))?;
+        self.draft.actions.drain(..).try_for_each(|action| action.apply(&self.backend))?;
         self.replay.take().map_or(Ok(()), |replay| replay.apply(&self.backend, &mut self.draft))
     }
 }

@@ -5,12 +5,13 @@ use std::sync::Arc;
 use std::time::UNIX_EPOCH;
 
 use kseg_format::checkpoint_files::{CLEANER_OFFSETS, HIGH_WATERMARKS, LEADER_EPOCHS};
-use kseg_format::{Batch, Offset, Timestamp, print_epochs};
+use kseg_format::{Batch, Offset, Timestamp, TopicPartition, print_epochs};
 use kseg_io_backends::Backend;
 use kseg_segment::FileKind;
 
 use super::action::Action;
 use super::files::{Files, Scope, epochs_within};
+use super::manifest::Update;
 use super::plan::{Draft, Plan, StepKind, refuse};
 use crate::config::{ConfigResolver, ConfigSources};
 use crate::error::Result;
@@ -109,6 +110,7 @@ impl Trim {
                     !journal.damage.is_empty() || !matches!(journal.missing(backend, dir), Ok(None))
                 })
         };
+        let mut updates = Vec::new();
         let mut draft = Draft::default();
         for (n, (dir, id, _)) in scope.partitions.iter().enumerate() {
             progress(n, scope.partitions.len());
@@ -158,12 +160,18 @@ impl Trim {
                         let advice = "trimmed offsets will count as offloaded, and the store cannot use its archive if that lacks them; run kseg archive push first";
                         draft.note(StepKind::Advice, dir, advice);
                     }
-                    draft.merge(dir, files.and_then(|files| self.partition(&files, watermark, tiered)))
+                    draft.merge(
+                        dir,
+                        files.and_then(|files| self.partition(&files, id, watermark, tiered, &mut updates)),
+                    )
                 }
             }
         }
         // Free the space before anything is written.
         draft.actions.sort_by_key(|action| !matches!(action, Action::Delete(_)));
+        if !updates.is_empty() {
+            draft.actions.insert(0, Action::UpdateManifest(scope.root.clone(), updates));
+        }
         Ok(Plan {
             backend: self.backend.clone(),
             lock: scope.lock,
@@ -173,7 +181,14 @@ impl Trim {
         })
     }
 
-    fn partition(&self, files: &Files<'_>, watermark: Option<Offset>, tiered: bool) -> Result<Draft> {
+    fn partition(
+        &self,
+        files: &Files<'_>,
+        id: &TopicPartition,
+        watermark: Option<Offset>,
+        tiered: bool,
+        updates: &mut Vec<Update>,
+    ) -> Result<Draft> {
         if files.has_swap {
             return refuse(
                 files.dir,
@@ -208,6 +223,9 @@ impl Trim {
             }
         }
         let start = bases[count];
+        if count > 0 {
+            updates.push(Update::Trimmed { partition: id.clone(), start });
+        }
         if count + 1 == bases.len()
             && (self.max_bytes.is_some_and(|max| total > max) || self.before_offset > Some(start))
         {

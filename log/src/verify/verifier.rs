@@ -9,14 +9,15 @@ use kseg_format::{CleanShutdown, MetaProperties, PartitionMetadata, parse_offset
 use kseg_io_backends::{Backend, Entry, IoError, Kind};
 use kseg_segment::{FileKind, Suffix, parse_file_name};
 
-use super::journal;
 use super::partition::Partition;
 use super::problem::Problem;
 use super::report::{FINDINGS_MAX, Finding, Report};
 use super::segment::batches_only;
 use super::side_files::{self, CHECKPOINTS, Checkpoints};
+use super::{journal, manifest};
 use crate::config::{ConfigResolver, ConfigSources};
 use crate::partition::journal::restore::PENDING_FILE;
+use crate::read_only::losses::Evidence;
 use crate::sync::{AtomicU64, AtomicUsize, Ordering, for_each};
 use crate::topic_name::{DirKind, REMOTE_LOG_INDEX_CACHE, parse_dir_name};
 
@@ -143,7 +144,8 @@ impl<'a> Verifier<'a> {
     pub fn partition(&self, dir: &Path) -> Result<Report, IoError> {
         self.backend.names().list(dir)?;
         let checkpoints = Checkpoints::read(self.backend, &parent(dir), self.config, &mut Report::default());
-        Ok(self.partitions(&[dir.to_owned()], &checkpoints, Report::default()))
+        let evidence = manifest::read(self.backend, &parent(dir), &mut Report::default());
+        Ok(self.partitions(&[dir.to_owned()], &checkpoints, &evidence, Report::default()))
     }
 
     /// Verifies a data directory, except for the `-delete` and `-stray` folders, which a broker does not serve.
@@ -192,8 +194,10 @@ impl<'a> Verifier<'a> {
         if self.journal {
             journal::lost_folders(self.backend, dir, &mut report);
         }
+        let evidence = manifest::read(self.backend, dir, &mut report);
+        manifest::directory(self.backend, &evidence, &mut report);
         folders.sort();
-        Ok(self.partitions(&folders, &checkpoints, report))
+        Ok(self.partitions(&folders, &checkpoints, &evidence, report))
     }
 
     /// Returns a function that adds to the number of checked bytes.
@@ -206,9 +210,16 @@ impl<'a> Verifier<'a> {
         }
     }
 
-    fn partitions(&self, folders: &[PathBuf], checkpoints: &Checkpoints<'_>, mut report: Report) -> Report {
+    fn partitions(
+        &self,
+        folders: &[PathBuf],
+        checkpoints: &Checkpoints<'_>,
+        evidence: &Evidence,
+        mut report: Report,
+    ) -> Report {
         if self.journal {
             journal::damage(self.backend, &checkpoints.dir, &mut report);
+            manifest::journal(self.backend, evidence, &mut report);
         }
         self.check_topic_ids(folders, &mut report);
         let files = self
@@ -236,6 +247,7 @@ impl<'a> Verifier<'a> {
                 if self.journal {
                     journal::backlog(self.backend, partition.dir, &mut found);
                 }
+                manifest::partition(self.backend, evidence, partition.dir, &mut found);
                 report.merge(found);
             }
         }

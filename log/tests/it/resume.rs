@@ -69,7 +69,7 @@ fn a_failed_checkpoint_is_repeated_without_another_append() {
     dir.save_resume_points().expect_err("no descriptor");
     disk.clear();
     let has_points =
-        || bench.backend.names().stat(&dir.path().join("kseg-resume")).expect("a stat").is_some();
+        || bench.backend.names().stat(&dir.path().join("kseg-manifest")).expect("a stat").is_some();
     assert!(!has_points());
     bench.scheduler.advance(30_000);
     assert!(has_points());

@@ -21,6 +21,7 @@ use kseg_format::{Offset, PartitionMetadata, Uuid};
 use kseg_io_backends::{Entry, Held, IoError, Kind, Op, OpenHow, write_all};
 use kseg_log::file_scan::image::{self, Offloaded};
 use kseg_log::kseg_segment::{FileKind, Suffix, file_name};
+use kseg_log::own_files;
 use kseg_log::{DirKind, LogDir, parse_dir_name};
 
 use super::manifest::{self, Manifest, PartitionCopy, is_partition};
@@ -28,18 +29,20 @@ use crate::space::remote::DELETED_TOPIC_PREFIX;
 use crate::sync::try_for_each;
 use crate::{Backend, Error, Result};
 
-pub(super) const STAGING: &str = "kseg-backup.tmp";
+pub(super) const STAGING: &str = own_files::BACKUP_STAGING;
 pub(super) const LOCK: &str = ".lock";
 /// The file with the default settings of a directory.
-pub const CONFIG_FILE: &str = "kseg-config.json";
+pub const CONFIG_FILE: &str = own_files::CONFIG;
 /// The end of the name of a partition's staged file.
 const STAGED: &str = ".staged";
 /// The prefixes of the files that a backup or its opening adds, and that must not outlive it.
-const LEFTOVERS: [&str; 6] = [
-    ".kseg-reserve-",
-    "kseg-journal.",
-    "kseg-resume",
-    "kseg-positions.",
+const LEFTOVERS: [&str; 8] = [
+    own_files::RESERVE_PREFIX,
+    own_files::JOURNAL_PREFIX,
+    own_files::PENDING_PREFIX,
+    own_files::MANIFEST,
+    own_files::OLD_RESUME_POINTS,
+    own_files::POSITIONS_PREFIX,
     "kseg-topics.",
     DELETED_TOPIC_PREFIX,
 ];

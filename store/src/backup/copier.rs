@@ -14,11 +14,12 @@ use kseg_format::{
     print_epochs, print_offsets,
 };
 use kseg_io_backends::{IoError, RawFile};
-use kseg_log::file_scan::image::{Offloaded, memory_file};
+use kseg_log::file_scan::image::{Evidence, Offloaded, memory_file};
 use kseg_log::kseg_segment::{FileKind, Suffix, file_name};
 use kseg_log::{LogConfig, LogDir, ReadWarning};
 
 use super::cut::{Cut, ID_FILE, Source, Span};
+use super::evidence::accepted_losses;
 use super::manifest::{self, Manifest, PartitionCopy};
 use super::segment::{Extension, SegmentCopy, corrupt};
 use super::target::Target;
@@ -305,6 +306,9 @@ impl<'a> Copier<'a> {
 
     /// Stages the metadata files of a cut that [`copy`](Self::copy) has completed, and commits the backup.
     pub(super) fn finish(mut self, source: &dyn Source, cut: &Cut) -> Result<BackupReport> {
+        let evidence = Evidence::sealed(source.backend(), source.path())?;
+        self.target.check_removals(source, cut, &evidence)?;
+
         let (target, mut partitions) = (self.target, BTreeMap::new());
         let mut unsynced = Vec::new();
         let (mut starts, mut ends, mut compacted) = (Vec::new(), Vec::new(), Vec::new());
@@ -313,6 +317,7 @@ impl<'a> Copier<'a> {
             let mut copy = self.copies.remove(&name).unwrap_or_default();
             let offloaded = span.offloaded.as_ref().filter(|offloaded| offloaded.start < span.start);
             copy.offloaded = offloaded.is_some();
+            copy.lost = accepted_losses(&evidence, partition);
             let marker = offloaded.map(|offloaded| (Offloaded::FILE_NAME.to_owned(), offloaded.to_bytes()));
             for (file, contents) in side_files(source, &name, &copy)?.into_iter().chain(marker) {
                 if read_file(&*target.backend, &target.path.join(&name).join(&file))?.as_ref()
@@ -392,6 +397,7 @@ impl<'a> Copier<'a> {
             topics,
             partitions,
             new_folders: self.new_folders,
+            deletions: evidence.deletions(),
             overflow,
         };
         commit::commit(&*target.backend, &target.path, &manifest, &unsynced, &folders)?;

@@ -10,6 +10,7 @@ use kseg_format::checkpoint_files::CLEANER_OFFSETS;
 use kseg_format::{Offset, TopicPartition, Uuid};
 use kseg_io_backends::{IoError, OpenHow, RawFile};
 use kseg_log::file_scan::image::{Offloaded, judge_gap};
+use kseg_log::own_files;
 use kseg_log::{OffsetCheckpoint, ReadWarning};
 
 use super::manifest::Topics;
@@ -17,7 +18,7 @@ use super::{Failure, read_file};
 use crate::{Backend, Result};
 
 /// The file that identifies a store to its backups and archives, even after all its topics were replaced.
-pub const ID_FILE: &str = "kseg-store-id";
+pub const ID_FILE: &str = own_files::STORE_ID;
 
 /// The state of a store at one moment.
 #[derive(Debug, Default, PartialEq)]
@@ -30,6 +31,8 @@ pub struct Cut {
     pub overflow: BTreeMap<String, u64>,
     /// A description of damage that cannot be attributed to a partition.
     pub damage: Option<String>,
+    /// Descriptions of the records that the store's manifest lists and its partitions lack.
+    pub losses: Vec<String>,
 }
 
 /// The records of one partition in a [`Cut`].

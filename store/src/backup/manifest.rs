@@ -5,6 +5,7 @@ use std::ops::Range;
 use std::path::Path;
 
 use kseg_format::{Offset, Uuid};
+use kseg_log::own_files;
 use kseg_log::{DirKind, check_topic_name, parse_dir_name};
 use serde::{Deserialize, Deserializer, Serialize, Serializer};
 
@@ -12,7 +13,7 @@ use super::read_file;
 use super::segment::SegmentCopy;
 use crate::{Backend, Error, Result};
 
-pub(super) const FILE_NAME: &str = "kseg-backup.json";
+pub(super) const FILE_NAME: &str = own_files::BACKUP_MANIFEST;
 pub(super) const VERSION: u32 = 1;
 
 pub(super) type Topics = BTreeMap<String, TopicEntry>;
@@ -29,6 +30,9 @@ pub(super) struct Manifest {
     pub(super) new_folders: BTreeMap<String, usize>,
     /// The positions in the overflow table.
     pub(super) overflow: BTreeMap<String, u64>,
+    /// The number of topics that the source had deleted, if its manifest knew all of them.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub(super) deletions: Option<u64>,
 }
 
 /// The identity and settings of a topic.
@@ -54,6 +58,9 @@ pub(super) struct PartitionCopy {
     /// Whether the records before `start` are in an archive, so that the folder has the file that names it.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub(super) offloaded: bool,
+    /// The offsets that the source had already given up in repairs.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub(super) lost: Vec<Range<i64>>,
     /// The offset up to which the source was compacted before its segments were opened.
     #[serde(skip)]
     pub(super) compacted: Option<Offset>,
@@ -71,6 +78,7 @@ impl Default for PartitionCopy {
             start: 0,
             end: 0,
             offloaded: false,
+            lost: Vec::new(),
             segments: BTreeMap::new(),
             compacted: None,
             complete: false,

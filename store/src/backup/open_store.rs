@@ -75,7 +75,13 @@ impl OpenStore {
     }
 
     fn read_offsets(&self) -> Offsets {
-        assert!(self.catalog.topics.lock().dormant.is_empty(), "a cut must have all topics");
+        let topics = self.catalog.topics.lock();
+        assert!(
+            topics.dormant.keys().all(|name| topics.failed.contains_key(name)),
+            "a cut must have all topics"
+        );
+        drop(topics);
+
         let read = || {
             let topics = self.catalog.topics();
             let queues = || topics.iter().flat_map(|topic| topic.queues.values()).map(|queue| &**queue);
@@ -150,7 +156,8 @@ impl Source for OpenStore {
         if *catalog.closed.lock() {
             return Err(catalog.closed_error().into());
         }
-        catalog.wake_all()?;
+        // An archive keeps the topics that a cut lacks.
+        let damage = catalog.wake_available()?;
         // The start of offloaded records takes I/O, which must not hold up transactions.
         let mut early = BTreeMap::new();
         for queue in catalog.topics().iter().flat_map(|topic| topic.queues.values()) {
@@ -164,7 +171,7 @@ impl Source for OpenStore {
         {
             return Err(Failure::Changed(self.path().to_owned()));
         }
-        let mut cut = self.cut_of(&offsets);
+        let mut cut = Cut { damage, ..self.cut_of(&offsets) };
         let queues = offsets.topics.iter().flat_map(|topic| topic.queues.values());
         for (queue, span) in queues.zip(cut.partitions.values_mut()) {
             (span.start, span.offloaded) = match early.remove(&Arc::as_ptr(queue)) {

@@ -16,7 +16,7 @@ use kseg_format::checkpoint_files::{CLEANER_OFFSETS, RECOVERY_POINTS};
 use kseg_format::{Batches, Offset, TopicPartition, Uuid};
 use kseg_io_backends::{IoError, Kind, OpenHow, RawFile};
 use kseg_log::file_scan::SegmentFile;
-use kseg_log::file_scan::image::{self, Chunk, JournalView};
+use kseg_log::file_scan::image::{self, Chunk, Evidence, JournalView};
 use kseg_log::{
     ConfigResolver, ConfigSources, DirKind, OffsetCheckpoint, ReadError, check_topic_name, parse_dir_name,
 };
@@ -132,9 +132,7 @@ impl Directory {
         let markers: BTreeSet<_> =
             names(Kind::File).filter(|file| deletion_marker::is_marker(file)).collect();
         cut.topics.retain(|name, topic| !markers.contains(&*deletion_marker::name(name, topic.id)));
-        if let Some(only) = &self.only {
-            cut.topics.retain(|name, _| name == only || name == positions::TOPIC);
-        }
+        cut.topics.retain(|name, _| self.includes(name));
         cut.partitions.retain(|partition, _| cut.topics.contains_key(&partition.topic));
         Ok(cut)
     }
@@ -181,6 +179,33 @@ impl Directory {
         Ok(points.into_iter().map(with_id).collect())
     }
 
+    /// Describes a lost journal and the losses of the partitions. Fails for either unless the cut accepts damage.
+    fn find_losses(&self) -> Result<(Option<String>, Vec<String>)> {
+        let backend = &*self.backend;
+        let evidence = Evidence::of_store(backend, &self.path)?;
+        let journal = evidence.journal_loss(backend)?;
+        let mut losses = Vec::new();
+        for partition in evidence.partitions().filter(|one| self.includes(&one.topic)) {
+            losses.extend(evidence.partition_losses(backend, partition)?);
+        }
+
+        // Wrong settings could delete records from any copy.
+        let mut fatal = evidence.topic_losses(backend)?;
+        if !self.accepts_damage {
+            fatal.extend(journal.iter().chain(&losses).cloned());
+        }
+        match fatal.into_iter().next() {
+            Some(loss) => Err(kseg_log::Error::from(loss).into()),
+            None => {
+                Ok((journal.map(|loss| loss.to_string()), losses.iter().map(ToString::to_string).collect()))
+            }
+        }
+    }
+
+    fn includes(&self, topic: &str) -> bool {
+        self.only.as_ref().is_none_or(|only| topic == only || topic == positions::TOPIC)
+    }
+
     fn scan(&mut self) -> Result<Cut, Failure> {
         let listed = self.topics()?;
         self.check_counts(&listed)?;
@@ -215,7 +240,8 @@ impl Directory {
                     span.stored_end = span.end;
                 }
             }
-            let damage = (!intact).then(|| format!("{}: {DAMAGED_JOURNAL}", self.path.display()));
+            let damage =
+                (!intact).then(|| format!("{}: {DAMAGED_JOURNAL}; run `kseg repair`", self.path.display()));
             return Ok(Cut { damage, ..cut });
         }
         let problem = match cut.partitions.iter().find(is_short).filter(|_| intact) {
@@ -376,7 +402,10 @@ impl Source for Directory {
     }
 
     fn cut(&mut self) -> Result<Cut, Failure> {
+        let (journal, losses) = self.find_losses()?;
         let mut cut = self.scan().inspect_err(|_| sleep(PAUSE))?;
+        cut.damage = cut.damage.or(journal);
+        cut.losses = losses;
         if self.accepts_damage && !self.is_locked() {
             for (partition, span) in &mut cut.partitions {
                 span.expected_end = span.expected_end.max(self.end_after_damage(partition, span.stored_end)?);

@@ -46,6 +46,7 @@ impl Target {
             Some(stat) if stat.kind != Kind::Dir => return Err(refusal(&path, "it is not a directory")),
             Some(_) => {}
         }
+        image::check_version(&*backend, &path)?;
         // The first check keeps a lock file out of an unrelated directory.
         check_kind(&*backend, &path)?;
         let lock = commit::lock(&*backend, &path)?;
@@ -302,7 +303,7 @@ fn check_kind(backend: &dyn Backend, path: &Path) -> Result<bool> {
     Err(refusal(path, "it is not empty and is not a backup"))
 }
 
-fn refusal(path: &Path, reason: &str) -> Error {
+pub(super) fn refusal(path: &Path, reason: &str) -> Error {
     Error::invalid(format!("{}: cannot back up here, because {reason}; use a new directory", path.display()))
 }
 

@@ -99,10 +99,10 @@ impl Store {
             partitions.extend(stats);
         }
         let stopped = stopped(catalog);
-        for (name, topic) in &dormant {
+        for (name, topic) in dormant.iter().filter(|(name, _)| *name != positions::TOPIC) {
             for (index, log) in (0..).zip(&topic.logs) {
                 let mut stats = closed((name, topic.id), index, log, &positions);
-                let failed = failed.get(name).map(|error| (Health::Degraded, Some(error.clone())));
+                let failed = failed.get(name).map(|error| (Health::Unavailable, Some(error.clone())));
                 if let Some(health) = stopped.clone().or(failed) {
                     (stats.state, stats.last_error) = health;
                 }
@@ -154,6 +154,7 @@ fn stopped(catalog: &Catalog) -> Option<Status> {
 /// Returns the status of the whole store, which includes the topic of the consumer positions.
 fn health(catalog: &Catalog, stopped: Option<Status>, partitions: &[PartitionStats]) -> Status {
     let mut all: Vec<_> = partitions.iter().map(|one| (one.state, one.last_error.clone())).collect();
+    all.extend(catalog.failure(positions::TOPIC).map(|cause| (Health::Unavailable, Some(cause))));
     if let Some(internal) = catalog.get(positions::TOPIC) {
         all.extend(internal.queues.values().map(|queue| queue.health()));
     }

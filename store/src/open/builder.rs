@@ -5,12 +5,14 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use kseg_io_backends::{BackendSpec, Engine, Kind, StdBackend};
+use kseg_log::file_scan::image::{Evidence, check_version};
 use kseg_log::{
     ConfigOrigin, ConfigResolver, ConfigSources, DirContents, LogConfig, LogDir, LogDirOptions, ManualClock,
     ManualScheduler, Scheduler, ThreadScheduler, parse_dir_name,
 };
 
 use crate::handles::store::Shared;
+use crate::open::losses;
 use crate::open::{import, recovery};
 use crate::space::removals::Removals;
 use crate::space::reserve::{Reserve, ReserveBackend};
@@ -152,9 +154,11 @@ impl StoreBuilder {
         self
     }
 
-    /// Allows recovery to truncate a partition at a corrupt record that was known to be durable. Default: `false`.
+    /// Accepts the loss of durable records. Default: `false`.
     ///
-    /// All later records then move to `.cut` files, and their offsets are reused. By default, opening fails instead.
+    /// Recovery then truncates a partition at a corrupt record, and moves all later records to `.cut` files. After that or
+    /// a lost file, the store is repaired as by `kseg repair`, which reads all of it. Known offsets are not used again. By
+    /// default, a corrupt record makes opening fail, and a lost file makes its topic unavailable.
     /// An incomplete write from a crash is always truncated.
     ///
     /// It also skips the damaged parts of the journal. Intact journalled records keep their offsets.
@@ -179,6 +183,8 @@ impl StoreBuilder {
     /// when it is first used. In a [backup](Store::backup), background retention and compaction start only after the first
     /// append, change of a topic or change of a position.
     ///
+    /// A topic that has lost a file is unavailable until the file is back or the loss is accepted. The other topics work.
+    ///
     /// [`Store::recovery`] reports anything that recovery removed. If the directory is renamed later, the store continues
     /// in it on Linux and fails elsewhere. It does not access another directory that takes the path.
     ///
@@ -190,7 +196,23 @@ impl StoreBuilder {
     ///   archive belongs to another store or has records that this one lacks. An unreachable archive delays opening by
     ///   a few seconds and is not an error.
     pub fn open(self, path: impl AsRef<Path>) -> Result<Store> {
-        self.open_for(path.as_ref(), Purpose::Serve)
+        let path = &absolute(path.as_ref())?;
+        let loss = match self.clone().open_for(path, Purpose::Serve) {
+            Err(error) if self.truncate_corrupt && losses::is_loss(&error) => error,
+            opened => return opened,
+        };
+
+        let backend = match &self.backend {
+            BackendChoice::Custom(backend) => backend.clone(),
+            BackendChoice::Named(_) => Arc::new(StdBackend::new()),
+        };
+        let mut warnings = vec![format!("accepted this loss: {loss}")];
+        warnings.extend(losses::accept(backend, path)?);
+        tracing::warn!(dir = %path.display(), ?warnings, "repaired the store");
+
+        let mut store = self.open_for(path, Purpose::Serve)?;
+        Arc::make_mut(&mut store.recovery).warnings.splice(..0, warnings);
+        Ok(store)
     }
 
     pub(super) fn open_for(self, path: &Path, purpose: Purpose) -> Result<Store> {
@@ -214,12 +236,13 @@ impl StoreBuilder {
             BackendChoice::Named(_) if backend.name() != "memory" => Arc::new(StdBackend::new()),
             _ => backend.clone(),
         };
+        check_version(&*outside, path)?;
         backup::finish_interrupted(&*outside, path)?;
         let reserve = Reserve::find(backend, outside, path);
         let backend: Arc<dyn Backend> = Arc::new(ReserveBackend(reserve.clone()));
         let removals = Removals::new(start_scheduler()?);
         let threads = if cfg!(loom) { 1 } else { 4 };
-        let defaults = inspect(&*backend, path)?;
+        let defaults = inspect(&*backend, path).map_err(|error| explain(&*backend, path, error))?;
         let options = LogDirOptions {
             config: if purpose == Purpose::Import { base_config() } else { defaults },
             scheduler: removals.clone(),
@@ -256,7 +279,7 @@ impl StoreBuilder {
             overflow,
             closed: Mutex::new(None),
         });
-        let recovery = Arc::new(recovery::recover(&shared, &*backend)?);
+        let recovery = Arc::new(recovery::recover(&shared, &*backend, self.truncate_corrupt)?);
         if purpose == Purpose::Import {
             return Ok(Store { shared, recovery });
         }
@@ -313,6 +336,15 @@ fn start_scheduler() -> Result<Arc<dyn Scheduler>> {
 /// Resolves `path` once, so that the store is not affected if the working directory changes.
 fn absolute(path: &Path) -> Result<PathBuf> {
     std::path::absolute(path).map_err(|error| Error::invalid(format!("invalid store path {path:?}: {error}")))
+}
+
+/// Returns the lost entry of a topic in place of `error`, which such a loss causes.
+fn explain(backend: &dyn Backend, path: &Path, error: Error) -> Error {
+    let losses = Evidence::sealed(backend, path).and_then(|evidence| evidence.topic_losses(backend));
+    match losses.unwrap_or_default().pop() {
+        Some(loss) => kseg_log::Error::from(loss).into(),
+        None => error,
+    }
 }
 
 /// Checks that it is safe to write to `path`, and returns the directory defaults to open it with.

@@ -10,6 +10,7 @@ use std::sync::Arc;
 
 use kseg_format::{Offset, TopicPartition};
 use kseg_log::file_scan::image::{self, Offloaded};
+use kseg_log::own_files;
 use kseg_log::{ConfigResolver, ConfigSources, DirContents, LogDir};
 
 use super::builder::Purpose;
@@ -20,7 +21,7 @@ use crate::topics::deletion_marker;
 use crate::{Backend, Error, ReadOnlyStore, RecoveryReport, Result, Store};
 
 /// The folder in which a restore builds its partitions.
-pub const RESTORE_STAGING: &str = "kseg-restore.tmp";
+pub const RESTORE_STAGING: &str = own_files::RESTORE_STAGING;
 
 /// The settings that remove records. A topic keeps their values even if it has inherited them from its directory.
 const CLEANUP_KEYS: [&str; 3] = ["cleanup.policy", "retention.bytes", "retention.ms"];

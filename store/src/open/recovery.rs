@@ -10,13 +10,19 @@ use kseg_log::{LoadOptions, TopicPartition};
 
 use crate::handles::consumers::{remove_orphans, resolve, save};
 use crate::handles::store::Shared;
+use crate::open::losses;
 use crate::topics::catalog::{EXTRA_FOLDER, LOAD_THREADS};
 use crate::topics::dormant::Dormant;
 use crate::topics::positions::TOPIC;
 use crate::write::save::Table;
 use crate::{Backend, Error, Reader, RecoveryReport, Result, Topic};
 
-pub(crate) fn recover(store: &Arc<Shared>, backend: &dyn Backend) -> Result<RecoveryReport> {
+/// Loads the topics. Those with lost files become unavailable, unless the caller `repairs_losses` and needs the error.
+pub(crate) fn recover(
+    store: &Arc<Shared>,
+    backend: &dyn Backend,
+    repairs_losses: bool,
+) -> Result<RecoveryReport> {
     let dir = &store.catalog.dir;
     if !dir.was_clean() {
         // A killed process may have created a partition without syncing its name.
@@ -30,24 +36,45 @@ pub(crate) fn recover(store: &Arc<Shared>, backend: &dyn Backend) -> Result<Reco
     for (name, entry) in topics.iter().flatten().filter(|(name, _)| *name != TOPIC) {
         let logs =
             (0..entry.partitions).map(|index| untouched.get(&TopicPartition::new(name, index)).copied());
-        dormant
-            .extend(logs.collect::<Option<_>>().map(|logs| (name.clone(), Dormant { id: entry.id, logs })));
+        dormant.extend(
+            logs.collect::<Option<_>>()
+                .map(|logs| (name.clone(), Dormant { id: entry.id, logs, has_lost_files: false })),
+        );
     }
     dormant.retain(|name, topic| {
         topic.id != Uuid::ZERO && !dir.is_broker_topic(name) && !store.catalog.is_deleted(name)
     });
     let present: BTreeSet<_> = dir.partitions()?.into_iter().collect();
-    let needed: Vec<_> = present.iter().filter(|one| !dormant.contains_key(&one.topic)).cloned().collect();
+    let mut needed = present.clone();
+    needed.extend(dir.claimed_logs().into_iter().map(|(partition, _)| partition));
+    let needed: Vec<_> = needed.into_iter().filter(|one| !dormant.contains_key(&one.topic)).collect();
     // The catalog repeats a flush that fails, and reports its error.
     let progress =
         |loaded: LoadProgress<'_>| loaded.result.into_iter().for_each(|log| _ = log.ensure_durable());
     let options = LoadOptions { threads: LOAD_THREADS, progress: &progress, ..LoadOptions::default() };
-    let loaded = dir.load_partitions(&needed, options)?;
-    Error::combine(loaded.failed.into_iter().map(|(_, error)| error.into()).collect())?;
+    let mut loaded = dir.load_partitions(&needed, options)?;
+    let is_lost = |(_, error): &(_, _)| matches!(error, kseg_log::Error::Lost { .. }) && !repairs_losses;
+    if !loaded.failed.iter().all(is_lost) {
+        Error::combine(
+            std::mem::take(&mut loaded.failed).into_iter().map(|(_, error)| error.into()).collect(),
+        )?;
+    }
+    losses::set_aside(&store.catalog, &loaded.failed)?;
+
     let mut warnings: Vec<_> = dir.damaged_checkpoints().iter().map(ToString::to_string).collect();
     warnings.extend_from_slice(dir.journal_losses());
+    warnings.extend(dir.manifest_warning());
+    warnings.extend(
+        loaded
+            .failed
+            .iter()
+            .map(|(partition, error)| format!("topic {} is unavailable: {error}", partition.topic)),
+    );
     let topics = topics?;
     for (name, entry) in topics.iter().filter(|(name, _)| !store.catalog.is_deleted(name)) {
+        if store.catalog.is_unavailable(name) {
+            continue;
+        }
         if let Some(topic) = dormant.remove(name) {
             store.catalog.add_dormant(name.clone(), topic);
             continue;
@@ -89,12 +116,16 @@ fn reconcile_positions(store: &Arc<Shared>) -> Result<Vec<String>> {
         );
         *store.positions.saved.lock() = saved;
         remove_orphans(store, keys)?;
+    } else if let Some(cause) = store.catalog.failure(TOPIC) {
+        *store.positions.saved.lock() = Err(Error::with_kind(crate::ErrorKind::Corrupt, cause));
+        return Ok(warnings);
     } else {
         remove_orphans(store, Vec::new())?;
     }
     for (key, position) in store.positions.all() {
         if let Some((partition, end, name)) = resolve(store, &key)
             && position > end
+            && !store.catalog.is_unavailable(&partition.topic)
         {
             warnings.push(format!(
                 "{partition}: lowered position {name:?} from {position} to the end offset {end}"

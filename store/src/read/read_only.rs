@@ -1,12 +1,12 @@
 //! Reading a store that another process may have open.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::SystemTime;
 
 use kseg_io_backends::{Backend, Kind};
-use kseg_log::file_scan::image::{self, Offloaded};
+use kseg_log::file_scan::image::{self, Evidence, Offloaded};
 use kseg_log::{DirContents, DirKind, Log, LogDir, LogReader, Offset, Uuid, parse_dir_name};
 
 use crate::convert::{at_offset, to_timestamp};
@@ -33,6 +33,7 @@ pub struct ReadOnlyStore {
 
 impl ReadOnlyStore {
     pub(crate) fn open(path: &Path, backend: Arc<dyn Backend>) -> Result<Self> {
+        image::check_version(&*backend, path)?;
         if image::is_unfinished_backup(&*backend, path).map_err(Error::storage)? {
             return Err(Error::invalid(format!(
                 "{}: the backup is unfinished; run it again",
@@ -84,14 +85,19 @@ impl ReadOnlyStore {
         let entries = self.backend.names().list(&self.path).map_err(Error::storage)?;
         let files = entries.iter().filter_map(|entry| entry.name.to_str());
         let markers: Vec<_> = files.filter(|file| deletion_marker::is_marker(file)).collect();
-        for entry in &entries {
-            if entry.kind == Kind::Dir
-                && let Some(Ok((id, DirKind::Current))) = entry.name.to_str().map(parse_dir_name)
+        let folders = entries.iter().filter(|entry| entry.kind == Kind::Dir);
+        let mut folders: BTreeSet<_> =
+            folders.filter_map(|entry| entry.name.to_str().map(str::to_owned)).collect();
+        // Reading such a partition reports its lost folder.
+        folders.extend(Evidence::sealed(&*self.backend, &self.path)?.partitions().map(ToString::to_string));
+
+        for folder in folders {
+            if let Ok((id, DirKind::Current)) = parse_dir_name(&folder)
                 && id.topic != positions::TOPIC
                 && !markers.iter().any(|file| deletion_marker::marks(file, &id.topic))
             {
                 topics.entry(id.topic).or_default().push(ReadOnlyPartition {
-                    path: self.path.join(&entry.name),
+                    path: self.path.join(folder),
                     index: id.partition.unsigned_abs(),
                     topic_id: None,
                     backend: self.backend.clone(),

@@ -11,13 +11,14 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 use kseg_io_backends::{IoError, OpenHow, RawFile};
+use kseg_log::own_files;
 
 use crate::Backend;
 use crate::space::reserve::Permit;
 use crate::sync::Mutex;
 
 /// The prefix of the deleted files that are still held.
-const PREFIX: &str = "kseg-backup.held.";
+const PREFIX: &str = own_files::BACKUP_HELD_PREFIX;
 
 /// A rename that bypasses [`Holds`].
 type Rename<'r> = &'r dyn Fn(&Path, &Path) -> Result<(), IoError>;

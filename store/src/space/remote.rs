@@ -6,11 +6,12 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use kseg_format::{Offset, Timestamp, Uuid};
+use kseg_log::own_files;
 
 use crate::{Error, ErrorKind, Result};
 
 /// The start of the name of the empty file that asks the archive to remove a topic. The topic id follows.
-pub const DELETED_TOPIC_PREFIX: &str = "kseg-archive-deleted.";
+pub const DELETED_TOPIC_PREFIX: &str = own_files::ARCHIVE_DELETED_PREFIX;
 
 /// A topic id and a partition number.
 pub type Key = (Uuid, i32);

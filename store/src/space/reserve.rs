@@ -13,12 +13,13 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 use kseg_io_backends::{Backend, DirAnchor, IoError, Op, OpenHow, Verdict};
+use kseg_log::own_files;
 
 pub(crate) use self::backend::ReserveBackend;
 use crate::space::holds::Holds;
 use crate::sync::{AtomicUsize, Mutex, Ordering};
 
-const PREFIX: &str = ".kseg-reserve-";
+const PREFIX: &str = own_files::RESERVE_PREFIX;
 /// The number of large spares. They have the lowest indexes.
 const LARGE: usize = 8;
 const LARGE_BYTES: u64 = 64 << 10;

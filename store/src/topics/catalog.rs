@@ -185,6 +185,7 @@ impl Catalog {
         self.apply_settings(&topic)?;
         let mut topics = self.topics.lock();
         topics.open.insert(name.to_owned(), topic.clone());
+        topics.failed.remove(name);
         if topics.dormant.remove(name).is_none() {
             *self.partitions.lock() += topic.queues.len();
         }
@@ -344,6 +345,7 @@ impl Catalog {
                     let mut topics = self.topics.lock();
                     topics.open.remove(name);
                     topics.dormant.remove(name);
+                    topics.failed.remove(name);
                     drop(topics);
                     *self.partitions.lock() -= partitions;
                     // Errors concern only the records being deleted.

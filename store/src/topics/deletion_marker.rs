@@ -1,10 +1,11 @@
 //! The name of the empty file that commits the deletion of a topic. Opening a store finishes the deletion.
 
 use kseg_format::Uuid;
+use kseg_log::own_files;
 
 use crate::topics::partitioner::murmur2;
 
-const PREFIX: &str = "kseg-deleting-";
+const PREFIX: &str = own_files::DELETING_PREFIX;
 
 /// Returns the marker's file name. The id keeps it from applying to a topic that another tool has created since.
 pub(crate) fn name(topic: &str, id: Uuid) -> String {

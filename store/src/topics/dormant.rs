@@ -15,6 +15,8 @@ pub(crate) struct Dormant {
     pub(crate) id: Uuid,
     /// The partitions in index order.
     pub(crate) logs: Vec<ClosedLog>,
+    /// Whether recovery has reported a loss, so that only the caller tries to open the topic again.
+    pub(crate) has_lost_files: bool,
 }
 
 /// Returns the warnings of `report` that concern no record. Opening the log has logged them.
@@ -45,6 +47,15 @@ impl Catalog {
             (None, dormant) => (dormant?.id, dormant?.logs.get(index as usize)?.end),
         };
         (found.to_string() == id).then_some(end.get().unsigned_abs())
+    }
+
+    /// Returns the reason why a dormant topic could not be opened.
+    pub(crate) fn failure(&self, name: &str) -> Option<String> {
+        self.topics.lock().failed.get(name).cloned()
+    }
+
+    pub(crate) fn is_unavailable(&self, name: &str) -> bool {
+        self.failure(name).is_some()
     }
 
     /// Registers a topic without opening its logs.
@@ -82,6 +93,20 @@ impl Catalog {
     /// Opens all dormant topics. No topic becomes dormant afterwards.
     pub(crate) fn wake_all(&self) -> Result<()> {
         self.dormant(|_, _| true).iter().try_for_each(|name| self.wake(name))
+    }
+
+    /// Opens the dormant topics that can be opened. Returns the cause for one that cannot.
+    pub(crate) fn wake_available(&self) -> Result<Option<String>> {
+        let mut cause = None;
+        for name in self.dormant(|_, _| true) {
+            match self.wake(&name) {
+                Err(error) if self.is_unavailable(&name) => {
+                    cause = Some(format!("topic {name} is unavailable: {error}"))
+                }
+                woken => woken?,
+            }
+        }
+        Ok(cause)
     }
 
     /// Opens a topic if it is dormant.

@@ -74,6 +74,9 @@ impl Positions {
 
     /// Moves the positions in the overflow table to the internal topic, if the disk has space.
     pub(crate) fn drain_if_space(self: &Arc<Self>, catalog: &Catalog) -> Result<()> {
+        if catalog.is_unavailable(TOPIC) {
+            return Ok(());
+        }
         catalog.unless_disk_full(self.drain(catalog))
     }
 

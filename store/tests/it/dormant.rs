@@ -110,7 +110,7 @@ fn a_changed_or_missing_folder_is_reported_by_open() {
     disk.names().write(segment, &[&bytes[..], b"garbage"].concat(), true).unwrap();
     disk.names().remove_dir_all("/data/t4-0".as_ref()).unwrap();
     let report = open(disk).recovery().to_string();
-    assert!(report.contains("t3-0: ") && report.contains("t4-0: the directory was missing"), "{report}");
+    assert!(report.contains("t3-0: ") && report.contains("t4-0: the folder is missing"), "{report}");
 }
 
 #[test]

@@ -6,6 +6,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use kseg_io_backends::{Backend, Call, Fault, Faulty, Moment, Watched};
 use kseg_store::{Error, ErrorKind, Partition, Record, Result, Store, TopicConfig};
 
+use crate::losses::remove_evidence;
 use crate::read::{append_segments, memory, open, small_segments};
 use crate::topics::{builder, eventually};
 
@@ -143,6 +144,8 @@ fn damaged_or_missing_files_are_corruption() {
     append_segments(&partition, 3);
     store.close().unwrap();
     backend.names().remove("/data/t-0/00000000000000000001.log".as_ref()).unwrap();
+    assert_eq!(kind(builder(backend.clone()).open("/data").unwrap().topic("t")), ErrorKind::Corrupt);
+    remove_evidence(&*backend, "/data");
     let (store, partition) = open(backend.clone(), small_segments());
     assert_eq!(kind(partition.read_all().unwrap().collect::<Result<Vec<_>>>()), ErrorKind::Corrupt);
     store.close().unwrap();

@@ -193,7 +193,7 @@ fn journalled_records_of_a_missing_folder_are_never_dropped_silently() {
     transaction.commit().unwrap().wait().unwrap();
     let (found, root) = (Arc::new(disk.after(Loss::Everything)), Path::new("/data"));
     found.names().rename(&root.join("x-0"), "/x-0".as_ref()).unwrap();
-    let error = builder(found.clone()).open(root).unwrap_err();
+    let error = open(Arc::new(found.after(Loss::Nothing))).topic("x").unwrap_err();
     assert!(error.to_string().starts_with("/data/x-0: the folder is missing"), "{error}");
     let findings = Verifier::new(&*found).directory(root).unwrap().findings;
     assert!(

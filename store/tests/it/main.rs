@@ -14,6 +14,7 @@ mod journal;
 mod kill;
 mod lifecycle;
 mod limits;
+mod losses;
 mod many_topics;
 mod model;
 mod positions;

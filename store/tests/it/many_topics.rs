@@ -272,6 +272,7 @@ fn every_reader_sees_logged_changes_and_a_close_merges_them() {
     check(crashed.clone());
     let dir = LogDir::open("/data".as_ref(), LogDirOptions::new(crashed.clone())).unwrap();
     assert!(dir.unknown().is_empty() && dir.topics().unwrap().into_keys().eq(store.topics()));
+    dir.load_all(Default::default()).and_then(|_| dir.shutdown()).unwrap();
     store.close().unwrap();
     for backend in [crashed, disk] {
         assert_eq!(read_file(&*backend, CHANGES), None);

@@ -56,10 +56,12 @@ fn truncation_is_reported_and_lowers_positions_permanently() {
     let file = fs::File::options().write(true).open(dir.path().join("t-0/00000000000000000000.log")).unwrap();
     file.set_len(file.metadata().unwrap().len() - 1).unwrap();
 
-    let report = Store::builder().truncate_corrupt(true).open(&dir).unwrap().recovery().to_string();
-    for expected in [".cut", "t-0: durable records are missing", "t-0: lowered position \"c\" from 2"] {
-        assert!(report.contains(expected), "{report}");
-    }
+    let mut repair = kseg_log::repair::Repair::new(std::sync::Arc::new(kseg_io_backends::StdBackend::new()));
+    repair.truncate = true;
+    repair.plan(dir.path()).unwrap().apply().unwrap();
+
+    let report = Store::open(&dir).unwrap().recovery().to_string();
+    assert!(report.contains("t-0: lowered position \"c\" from 2"), "{report}");
     append(&reopen(), 0);
     assert_eq!(reopen().position("c").unwrap(), Some(1));
 }

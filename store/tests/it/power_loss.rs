@@ -6,6 +6,7 @@ use std::time::{Duration, UNIX_EPOCH};
 use kseg_io_backends::{AppendPlan, Backend, Loss, PowerLoss};
 use kseg_store::{Durability, Partition, Record, Result, Store, TopicConfig};
 
+use crate::losses::remove_evidence;
 use crate::sweep::sweep;
 
 const TOPIC: &str = "events";
@@ -232,6 +233,9 @@ fn a_batch_after_a_lost_write_never_reappears() {
     let batch_len = bytes.len() / 2;
     bytes[..batch_len].fill(0);
     torn.names().write(path.as_ref(), &bytes, true).unwrap();
+
+    // Neither write was synced, so no manifest lists them.
+    remove_evidence(&torn, "/parent/store");
 
     // Fill the hole exactly, and lose power directly after that write.
     let contents = |disk: PowerLoss| disk.names().read(path.as_ref(), 1 << 20).unwrap().unwrap();

@@ -5,6 +5,7 @@ use std::sync::Arc;
 use kseg_io_backends::{Call, Metered};
 use kseg_store::{Codec, ErrorKind, Record, TopicConfig};
 
+use crate::losses::remove_evidence;
 use crate::read::{append, append_segments, memory, offsets, open, small_segments};
 
 #[test]
@@ -80,6 +81,7 @@ fn backward_returns_the_records_after_damage_and_then_an_error() {
     (0..30).for_each(|n| append(&partition, n..n + 1, 100_000));
     store.close().unwrap();
     backend.names().remove("/data/t-0/00000000000000000010.log".as_ref()).unwrap();
+    remove_evidence(&*backend, "/data");
     let mut items: Vec<_> = open(backend, small_segments()).1.read_backward(30).unwrap().collect();
     assert_eq!(items.pop().unwrap().unwrap_err().kind(), ErrorKind::Corrupt);
     assert_eq!(offsets(items.into_iter()), Vec::from_iter((20..30).rev()));

@@ -8,6 +8,7 @@ use std::time::{Duration, UNIX_EPOCH};
 use kseg_io_backends::{Backend, Call, Fault, Faulty, Loss, Moment, PowerLoss, Watched};
 use kseg_store::{Durability, Error, ReadOnlyPartition, Record, Store, TopicConfig};
 
+use crate::losses::remove_evidence;
 use crate::read::{
     append, append_segments, memory, offsets, open, open_unbatched, open_with, small_segments,
 };
@@ -169,6 +170,7 @@ fn a_gap_in_an_uncompacted_topic_is_an_error() {
             "emptied" => names.write(path, &[], false).unwrap(),
             _ => names.write(path, &bytes, false).unwrap(),
         }
+        remove_evidence(&*backend, "/data");
         let (_store, writer) = open(backend.clone(), small_segments());
         let in_view = if damage == "renumbered" { "below those of the next batch" } else { "offsets 1 to" };
         for (reader, message) in [(writer.read_all(), "offsets 1 to"), (view(backend).read_all(), in_view)] {

@@ -13,7 +13,7 @@ use crate::journal::losses;
 use crate::sweep::{points, sweep_copies};
 use crate::topics::{builder, eventually};
 
-const POINTS: &str = "/data/kseg-resume";
+const POINTS: &str = "/data/kseg-manifest";
 const SEGMENT: &str = "/data/t-0/00000000000000000000";
 
 /// Opens a store that takes a point after 1 KiB of a partition, and by itself only after 1 MiB.

@@ -46,7 +46,7 @@ fn crashed_store() -> PowerLoss {
 }
 
 #[test]
-fn a_copy_with_an_unwritten_tail_opens_with_a_warning() {
+fn a_copy_with_an_unwritten_tail_opens_once_the_loss_is_accepted() {
     let store = crashed_store();
     for (written, len) in
         [0, 5, 40, 61, 100].into_iter().flat_map(|part| [(part, 4096), (part, 8 * BATCH + part)])
@@ -56,14 +56,12 @@ fn a_copy_with_an_unwritten_tail_opens_with_a_warning() {
             bytes.truncate(8 * BATCH + written);
             bytes.resize(len, 0);
         });
-        let (store, partition) = open(&copy).unwrap_or_else(|error| panic!("{written} of {len}: {error}"));
-        assert_eq!(partition.read_all().unwrap().count(), 8);
-        assert!(store.recovery().to_string().contains("missing"), "{}", store.recovery());
+        let error = open(&copy).unwrap_err().to_string();
+        assert!(error.contains("offsets 8 to 9 are lost"), "{written} of {len}: {error}");
 
-        // The old recovery point must not cover new records.
-        let checkpoint = copy.after(Loss::Everything);
-        let checkpoint = checkpoint.names().read("/store/recovery-point-offset-checkpoint".as_ref(), 100);
-        assert_eq!(checkpoint.unwrap().unwrap(), b"0\n1\nt 0 8\n");
+        let store = Store::builder().custom_backend(copy).truncate_corrupt(true).open("/store").unwrap();
+        let partition = store.topic("t").unwrap().partition(0).unwrap();
+        assert_eq!((partition.read_all().unwrap().count(), partition.end_offset()), (8, 10));
     }
 }
 

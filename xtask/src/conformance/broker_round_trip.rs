@@ -396,7 +396,7 @@ fn kseg_turn(
     (clean, round): (bool, Option<i64>),
 ) -> Result<Map<String, Value>, String> {
     let dir = open_dir(data)?;
-    if !clean && !data.join("kseg-resume").exists() {
+    if !clean && !data.join("kseg-manifest").exists() {
         return Err(format!("{what}: the resume points of the previous turn are missing"));
     }
     load_all(&dir)?;

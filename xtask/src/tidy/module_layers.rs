@@ -13,11 +13,12 @@ const ORDERS: &[(&str, &str)] = &[
     (
         "log/src",
         "old_paths > api, repair > verify > manager, model, reader_parts > dir > record_reader \
-         > read_only > gap, partition > producer, leader_epoch, config > topic_name > runtime > error > sync",
+         > read_only > gap, partition > manifest > producer, leader_epoch, config > topic_name, own_files \
+         > runtime > error > sync",
     ),
     (
         "store/src",
-        "archive_parts, open > backup > read > handles > upkeep > topics > write > space > tasks, convert > error > sync",
+        "archive_parts > open > backup > read > handles > upkeep > topics > write > space > tasks, convert > error > sync",
     ),
     (
         "benches/src",

@@ -25,12 +25,13 @@ use super::SharedJournal;
 use super::chunk::Chunk;
 use crate::error::class::ErrorClass;
 use crate::error::{Error, Result};
+use crate::own_files;
 use crate::partition::Log;
 use crate::partition::read::Isolation;
 use crate::partition::tail::{Block, Budget, Combine};
 
 /// The file in a partition's folder that holds its chunks if the log could not be opened for a replay.
-pub(crate) const PENDING_FILE: &str = "kseg-journal-pending";
+pub(crate) const PENDING_FILE: &str = own_files::PENDING;
 /// The size limit for reading that file.
 pub(crate) const PENDING_SIZE_MAX: u64 = 1 << 31;
 /// The most bytes that are compared or appended at once.
@@ -288,7 +289,7 @@ impl Log {
                     "records are missing at offset {offset}, and acknowledged ones wait in this file; put the lost \
                      segment back, or run `kseg repair` to accept the loss"
                 );
-                return Err(Error::Metadata { path, cause });
+                return Err(Error::Lost { path, cause });
             }
         }
         if !rest.is_empty() {

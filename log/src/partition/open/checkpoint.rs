@@ -13,12 +13,13 @@ use kseg_segment::{FileKind, Suffix, parse_file_name};
 
 use super::{LoadReport, OpenOptions};
 use crate::error::{Error, Result};
+use crate::own_files;
 use crate::partition::Inner;
 use crate::partition::background::Deferred;
 use crate::partition::offset_checkpoint::OffsetCheckpoint;
 use crate::partition::start_file::StartFile;
 
-pub(crate) const FILE_NAME: &str = "kseg-state";
+pub(crate) const FILE_NAME: &str = own_files::STATE;
 const MAX_FILE_BYTES: u64 = 4096;
 
 /// The contents of the checkpoint file.

@@ -9,6 +9,7 @@ use kseg_segment::{FileName, Suffix, file_name, parse_file_name};
 
 use super::LoadReport;
 use crate::error::Result;
+use crate::own_files::{self, Place};
 use crate::partition::segment_swap::outcome::SwapOutcome;
 use crate::partition::segment_swap::parse_list_name;
 
@@ -104,11 +105,8 @@ impl Folder<'_> {
 fn is_auxiliary_file(name: &str) -> bool {
     let base = name.strip_suffix(".tmp").unwrap_or(name);
     base == LEADER_EPOCHS
-        || base == super::checkpoint::FILE_NAME
         || base == PartitionMetadata::FILE_NAME
-        || base == crate::partition::journal::restore::PENDING_FILE
-        || base == crate::partition::start_file::FILE_NAME
-        || base == crate::partition::offloaded::Offloaded::FILE_NAME
+        || own_files::contains(Place::Partition, name)
         || name.ends_with(".checkpoint")
         || is_cut(base)
 }

@@ -17,6 +17,8 @@ pub enum Health {
     ///
     /// A store is degraded while any of its partitions is not healthy.
     Degraded,
+    /// The partition's topic cannot be opened, as after a lost file. [`Store::topic`](crate::Store::topic) tries again.
+    Unavailable,
     /// A sync or the device has failed. Close the store and open it again.
     Offline,
     /// The store has been closed.

@@ -11,6 +11,7 @@ use kseg_log::repair::{Plan, Repair, StepKind};
 use kseg_log::verify::{Problem, Verifier};
 use kseg_store::{Partition, Record, Result, Store, StoreBuilder, TopicConfig};
 
+use crate::losses::remove_evidence;
 use crate::sweep::points;
 use crate::topics::builder;
 
@@ -181,6 +182,7 @@ fn a_replay_keeps_a_cut_file_with_offsets_that_it_did_not_restore() {
     let killed = Killed::after(&[[Journalled; 60].as_slice(), &[Flushed]].concat());
     killed.edit(SEGMENT, |bytes| bytes[..512].fill(0));
     let damaged = killed.read(SEGMENT);
+    remove_evidence(&*killed.disk, "/data");
 
     let (store, partition) = killed.open().unwrap();
     assert_eq!(partition.end_offset(), 60);
@@ -240,6 +242,7 @@ fn segments_after_a_damaged_batch_are_kept() {
     let killed = three_segments();
     killed.edit(SEGMENT, |bytes| bytes[killed.position(14) + 100] ^= 1);
 
+    remove_evidence(&*killed.disk, "/data");
     killed.open().unwrap_err();
     assert_eq!(killed.repair(), [14]);
 }

@@ -1,0 +1,74 @@
+//! Evidence of a journal's progress that its owner stores elsewhere.
+
+use std::path::Path;
+
+use bytes::{Buf, BufMut};
+use kseg_io_backends::{Backend, IoError};
+
+use crate::file::FILE_NAMES;
+use crate::frame::{BLOCK, FileHeader};
+use crate::replay::Opened;
+
+/// A state that a journal has durably reached, returned by [`Journal::mark`](crate::Journal::mark).
+///
+/// A replay cannot notice that both files are lost, or that one was replaced with an older copy. A stored mark can.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct Mark {
+    /// The header of the active file.
+    pub(crate) header: FileHeader,
+    /// The position of its last frame, or 0 if it has none.
+    pub(crate) frame: u64,
+    /// The header of the other file.
+    pub(crate) other: FileHeader,
+}
+
+impl Mark {
+    /// The size of an encoded mark in bytes.
+    pub const LEN: usize = 40;
+
+    /// Encodes the mark.
+    pub fn to_bytes(self) -> [u8; Self::LEN] {
+        let mut bytes = [0; Self::LEN];
+        let mut fields = &mut bytes[..];
+        fields.put_u64(self.header.generation);
+        fields.put_u64(self.header.salt);
+        fields.put_u64(self.other.generation);
+        fields.put_u64(self.other.salt);
+        fields.put_u64(self.frame);
+        bytes
+    }
+
+    /// Decodes the result of [`to_bytes`](Self::to_bytes).
+    pub fn from_bytes(bytes: &[u8; Self::LEN]) -> Mark {
+        let mut fields = &bytes[..];
+        let header = FileHeader { generation: fields.get_u64(), salt: fields.get_u64() };
+        let other = FileHeader { generation: fields.get_u64(), salt: fields.get_u64() };
+        Mark { header, other, frame: fields.get_u64() }
+    }
+
+    /// Returns the number of bytes that were committed since `earlier`, or `None` if the journal has changed files.
+    pub fn bytes_since(self, earlier: Mark) -> Option<u64> {
+        (self.header == earlier.header).then(|| self.frame.saturating_sub(earlier.frame))
+    }
+
+    /// Returns the name of a journal file in `dir` that is missing, invalid or older than the mark.
+    ///
+    /// # Errors
+    /// Fails if a file cannot be read.
+    pub fn find_lost_file(self, backend: &dyn Backend, dir: &Path) -> Result<Option<&'static str>, IoError> {
+        for (header, frame) in [(self.header, self.frame), (self.other, 0)] {
+            // The files are used in turn, so a generation has the parity of its file.
+            let name = FILE_NAMES[(header.generation % 2) as usize];
+            let Opened::Valid(reader) = Opened::at(backend, &dir.join(name))? else { return Ok(Some(name)) };
+
+            let has_reached = match reader.header == header {
+                true => frame == 0 || reader.read_start(frame, &mut [0; BLOCK])?.is_some(),
+                false => reader.header.generation > header.generation,
+            };
+            if !has_reached {
+                return Ok(Some(name));
+            }
+        }
+        Ok(None)
+    }
+}

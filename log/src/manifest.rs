@@ -1,0 +1,220 @@
+//! `kseg-manifest`: the record of the topics, segments and journal that a store must have.
+//!
+//! The manifest may lag behind the files, but it never claims more than they durably hold:
+//!
+//! - New data is recorded after its own sync, without another one.
+//! - A removal is recorded and synced before any file changes.
+//!
+//! Brokers and earlier releases do not maintain it. The [`seal`] shows whether one of them has opened the directory, and
+//! the claims are then replaced by those that Kafka's checkpoints support. `read_only/losses.rs` compares the claims
+//! with the files, and `docs/on-disk-format.md` describes the format.
+
+mod codec;
+mod read;
+pub(crate) mod seal;
+mod writer;
+
+use std::collections::{BTreeMap, VecDeque};
+use std::ops::Range;
+
+use bytes::Bytes;
+use kseg_format::{Offset, TopicPartition, Uuid};
+use kseg_journal::Mark;
+
+pub(crate) use self::read::Stored;
+pub use self::read::check_version;
+pub(crate) use self::writer::ManifestWriter;
+use crate::config::topics_file::Topic;
+
+/// The number of deleted topics whose ids are kept.
+pub(crate) const DELETED_MAX: usize = 4096;
+/// Every base offset.
+pub(crate) const ALL_SEGMENTS: Range<Offset> = Offset::ZERO..Offset::new(i64::MAX);
+
+/// The contents of a manifest.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub(crate) struct Manifest {
+    /// Whether the directory is a store. Other directories keep only their resume points here.
+    pub(crate) is_store: bool,
+    pub(crate) topics: BTreeMap<String, TopicClaim>,
+    pub(crate) partitions: BTreeMap<TopicPartition, PartitionClaim>,
+    /// A frame that the journal has reached, while there is a journal.
+    pub(crate) journal: Option<Mark>,
+    /// The offsets whose loss a repair has accepted. A backup that still has them must keep them.
+    pub(crate) accepted: BTreeMap<TopicPartition, Vec<Range<Offset>>>,
+    /// The ids of the latest deleted topics, oldest first.
+    pub(crate) deleted: VecDeque<Uuid>,
+    /// The number of all deleted topics.
+    pub(crate) deletions: u64,
+    /// The encoded table of resume points.
+    pub(crate) resume_points: Bytes,
+}
+
+/// The claim about a topic's entry in `kseg-topics.json`.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(crate) enum TopicClaim {
+    Exact(Topic),
+    /// The topic with this id existed, and may have been changed or deleted since.
+    Unknown(Uuid),
+}
+
+impl TopicClaim {
+    pub(crate) fn id(&self) -> Uuid {
+        match self {
+            TopicClaim::Exact(topic) => topic.id,
+            TopicClaim::Unknown(id) => *id,
+        }
+    }
+}
+
+/// The claim about a partition's folder.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub(crate) struct PartitionClaim {
+    /// The log start offset and the end of the durable records in the segments.
+    pub(crate) offsets: Range<Offset>,
+    /// The segments with such records, in order. `None` if the claim comes from Kafka's checkpoints.
+    pub(crate) segments: Option<Vec<SegmentClaim>>,
+}
+
+/// The claim about a `.log` file.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(crate) struct SegmentClaim {
+    /// The base offset, and the next one or the durable end.
+    pub(crate) offsets: Range<Offset>,
+    /// The size of the batches. A file of this size need not be read.
+    pub(crate) size: u64,
+}
+
+/// A change of the manifest.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(crate) enum Change {
+    MarkStore,
+    Topic(String, TopicClaim),
+    /// Removes a topic with its partitions, and remembers its id.
+    DeleteTopic(String),
+    Partition(TopicPartition, PartitionClaim),
+    /// Sets the offsets of a partition, and replaces its segments whose base offsets are in the range.
+    Splice(TopicPartition, Range<Offset>, PartitionClaim),
+    DeletePartition(TopicPartition),
+    Journal(Option<Mark>),
+    Accept(TopicPartition, Range<Offset>),
+    Deleted(u64, Vec<Uuid>),
+    ResumePoints(Bytes),
+}
+
+impl Manifest {
+    /// Applies `change`, and returns whether it had an effect.
+    fn apply(&mut self, change: Change) -> bool {
+        match change {
+            Change::MarkStore => set(&mut self.is_store, true),
+            Change::Topic(name, claim) => self.topics.insert(name, claim.clone()) != Some(claim),
+            Change::DeleteTopic(name) => self.delete_topic(&name),
+            Change::Partition(partition, claim) => {
+                self.partitions.insert(partition, claim.clone()) != Some(claim)
+            }
+            Change::Splice(partition, bases, claim) => self.splice(&partition, bases, claim),
+            Change::DeletePartition(partition) => self.delete_partition(&partition),
+            Change::Journal(mark) => set(&mut self.journal, mark),
+            Change::Accept(partition, offsets) => {
+                self.accepted.entry(partition).or_default().push(offsets);
+                true
+            }
+            Change::Deleted(count, ids) => {
+                self.deletions = count;
+                self.deleted = ids.into();
+                true
+            }
+            Change::ResumePoints(table) => set(&mut self.resume_points, table),
+        }
+    }
+
+    /// Returns the claimed partitions of a topic.
+    pub(crate) fn partitions_of(&self, topic: &str) -> Vec<TopicPartition> {
+        let all = TopicPartition::new(topic, 0)..=TopicPartition::new(topic, i32::MAX);
+        self.partitions.range(all).map(|(partition, _)| partition.clone()).collect()
+    }
+
+    fn delete_topic(&mut self, name: &str) -> bool {
+        let partitions = self.partitions_of(name);
+        for partition in &partitions {
+            self.delete_partition(partition);
+        }
+
+        let Some(topic) = self.topics.remove(name) else { return !partitions.is_empty() };
+        self.deleted.push_back(topic.id());
+        self.deletions = self.deletions.saturating_add(1);
+        if self.deleted.len() > DELETED_MAX {
+            self.deleted.pop_front();
+        }
+        true
+    }
+
+    fn delete_partition(&mut self, partition: &TopicPartition) -> bool {
+        let had_losses = self.accepted.remove(partition).is_some();
+        self.partitions.remove(partition).is_some() || had_losses
+    }
+
+    fn splice(&mut self, partition: &TopicPartition, bases: Range<Offset>, new: PartitionClaim) -> bool {
+        // The log of a partition that is being deleted can still flush.
+        let Some(PartitionClaim { offsets, segments: Some(segments) }) = self.partitions.get_mut(partition)
+        else {
+            return false;
+        };
+
+        let from = segments.partition_point(|segment| segment.offsets.start < bases.start);
+        let to = segments.partition_point(|segment| segment.offsets.start < bases.end).max(from);
+        let replacement = new.segments.unwrap_or_default();
+        if *offsets == new.offsets && segments[from..to] == replacement {
+            return false;
+        }
+
+        *offsets = new.offsets;
+        segments.splice(from..to, replacement);
+        let deleted = segments.partition_point(|segment| segment.offsets.end <= offsets.start);
+        segments.drain(..deleted);
+
+        // A loss of the first records moves the start to their end. Only a deletion moves it further.
+        if let Some(accepted) = self.accepted.get_mut(partition) {
+            accepted.retain(|lost| lost.end >= offsets.start);
+        }
+        true
+    }
+
+    /// Returns the changes that turn an empty manifest into this one.
+    fn snapshot(&self) -> Vec<Change> {
+        let mut changes = vec![
+            Change::Journal(self.journal),
+            Change::Deleted(self.deletions, self.deleted.iter().copied().collect()),
+            Change::ResumePoints(self.resume_points.clone()),
+        ];
+        if self.is_store {
+            changes.push(Change::MarkStore);
+        }
+        for (name, claim) in &self.topics {
+            changes.push(Change::Topic(name.clone(), claim.clone()));
+        }
+        for (partition, claim) in &self.partitions {
+            changes.push(Change::Partition(partition.clone(), claim.clone()));
+        }
+        for (partition, losses) in &self.accepted {
+            changes.extend(losses.iter().map(|offsets| Change::Accept(partition.clone(), offsets.clone())));
+        }
+        changes
+    }
+
+    /// Drops the claims that another writer may have made false.
+    fn drop_claims(&mut self) {
+        self.journal = None;
+        self.partitions.clear();
+        for claim in self.topics.values_mut() {
+            *claim = TopicClaim::Unknown(claim.id());
+        }
+    }
+}
+
+/// Assigns `value`, and returns whether it differs from the old one.
+fn set<T: PartialEq>(field: &mut T, value: T) -> bool {
+    let differs = *field != value;
+    *field = value;
+    differs
+}

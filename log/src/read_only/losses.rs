@@ -1,0 +1,398 @@
+//! Compares the files of a store with the claims of its [manifest](crate::manifest), without changing any file.
+//!
+//! Opening, readers, the verifier, repair, backups and uploads all find losses here.
+
+use std::fmt;
+use std::io::ErrorKind;
+use std::ops::Range;
+use std::path::{Path, PathBuf};
+
+use kseg_format::checkpoint_files::LEADER_EPOCHS;
+use kseg_format::{Offset, PartitionMetadata, TopicPartition, Uuid, parse_epochs};
+use kseg_io_backends::{Backend, Kind};
+use kseg_segment::{FileKind, Suffix, file_name};
+
+use super::file::BufferedFile;
+use super::hints::seek_offset;
+use super::image::end_after_damage;
+use super::layout::{Layout, SegmentFile};
+use super::scanner::Scanner;
+use crate::config::topics_file::Topics;
+use crate::error::{Error, Result};
+use crate::manifest::{Manifest, PartitionClaim, SegmentClaim, Stored, TopicClaim};
+use crate::own_files::TOPICS;
+use crate::partition::journal::{parked, read_topic_id};
+use crate::partition::offloaded::deleted_before;
+
+/// The advice after every loss.
+pub(crate) const REMEDY: &str = "put the file back, or accept the loss with `kseg repair`";
+/// The number of further checks that must find a loss, because a running writer can make one appear.
+const CONFIRMATIONS: usize = 2;
+const EPOCHS_SIZE_MAX: u64 = 64 << 20;
+
+/// Data that a store must have and lacks.
+#[derive(Clone, Debug, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct Loss {
+    /// The file or folder.
+    pub path: PathBuf,
+    /// The missing offsets. The range is empty unless the loss is that of one partition.
+    pub offsets: Range<Offset>,
+    pub(crate) kind: LossKind,
+}
+
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(crate) enum LossKind {
+    Folder,
+    Segment,
+    SegmentEnd,
+    Journal,
+    /// The folder has this id in place of its topic's, so the journal seems to have no records for it.
+    TopicId(Uuid),
+    /// The folder is back, and its pending file is still in the data directory.
+    Pending,
+    /// The entry of the named topic.
+    Topic(String),
+}
+
+impl Loss {
+    /// Returns whether any of `offsets` is among the missing ones.
+    pub(crate) fn overlaps(&self, offsets: &Range<Offset>) -> bool {
+        self.offsets.start.max(offsets.start) < self.offsets.end.min(offsets.end)
+    }
+
+    /// Describes the loss without its path and offsets.
+    pub(crate) fn cause(&self) -> String {
+        match &self.kind {
+            LossKind::Folder => "the folder is missing".to_owned(),
+            LossKind::Segment => "the segment is missing".to_owned(),
+            LossKind::SegmentEnd => "the segment ends before its durable records".to_owned(),
+            LossKind::Pending => "journalled records wait in this file until the store is opened".to_owned(),
+            LossKind::TopicId(found) => format!("the id {found} is not that of the topic"),
+            LossKind::Journal => {
+                "the journal is missing, damaged or an older copy, so acknowledged records may be lost"
+                    .to_owned()
+            }
+            LossKind::Topic(name) => {
+                format!("the entry of topic {name} is missing, or was not written by the store")
+            }
+        }
+    }
+}
+
+impl From<Loss> for Error {
+    fn from(loss: Loss) -> Error {
+        let Range { start, end } = loss.offsets;
+        let cause = match &loss.kind {
+            LossKind::Topic(_) => format!("{}; `kseg repair` restores it", loss.cause()),
+            LossKind::Pending => loss.cause(),
+            _ if start >= end => format!("{}; {REMEDY}", loss.cause()),
+            _ => format!("{}, so offsets {start} to {} are lost; {REMEDY}", loss.cause(), end.get() - 1),
+        };
+        Error::Lost { path: loss.path, cause }
+    }
+}
+
+impl fmt::Display for Loss {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        Error::from(self.clone()).fmt(f)
+    }
+}
+
+/// Returns the loss of the journal in `root`, if there is one.
+pub(crate) fn of_journal(backend: &dyn Backend, root: &Path, manifest: &Manifest) -> Result<Option<Loss>> {
+    let Some(mark) = manifest.journal else { return Ok(None) };
+    let lost = mark.find_lost_file(backend, root)?;
+    Ok(lost.map(|name| Loss { path: root.join(name), offsets: Range::default(), kind: LossKind::Journal }))
+}
+
+/// Returns the entries that `topics` lacks or has changed. A changed retention limit would delete records.
+pub(crate) fn of_topics(root: &Path, manifest: &Manifest, topics: &Topics) -> Vec<Loss> {
+    let mut losses = Vec::new();
+    for (name, claim) in &manifest.topics {
+        if matches!(claim, TopicClaim::Exact(topic) if topics.0.get(name) != Some(topic)) {
+            let kind = LossKind::Topic(name.clone());
+            losses.push(Loss { path: root.join(TOPICS), offsets: Range::default(), kind });
+        }
+    }
+    losses
+}
+
+/// Returns the losses of a partition of the topic `id`.
+pub(crate) fn of_partition(
+    backend: &dyn Backend,
+    root: &Path,
+    partition: &TopicPartition,
+    id: Option<Uuid>,
+    claim: Option<&PartitionClaim>,
+) -> Result<Vec<Loss>> {
+    let names = backend.names();
+    let folder = root.join(partition.to_string());
+    let mut losses = claim.map_or(Ok(Vec::new()), |claim| of_folder(backend, &folder, claim))?;
+
+    if let Some(path) = id.map(|id| parked::path(root, id, partition.partition))
+        && names.stat(&path)?.is_some()
+    {
+        let offsets = Range::default();
+        if names.stat(&folder)?.is_some() {
+            losses.push(Loss { path, offsets, kind: LossKind::Pending });
+        } else if losses.is_empty() {
+            losses.push(Loss { path: folder, offsets, kind: LossKind::Folder });
+        }
+    }
+    Ok(losses)
+}
+
+/// Returns the claimed offsets that the segments in `folder` lack, in order.
+fn of_folder(backend: &dyn Backend, folder: &Path, claim: &PartitionClaim) -> Result<Vec<Loss>> {
+    if claim.offsets.is_empty() {
+        return Ok(Vec::new());
+    }
+    let entries = match backend.names().list(folder) {
+        Err(error) if matches!(error.kind(), ErrorKind::NotFound | ErrorKind::NotADirectory) => {
+            let offsets = claim.offsets.clone();
+            return Ok(vec![Loss { path: folder.to_owned(), offsets, kind: LossKind::Folder }]);
+        }
+        entries => entries?,
+    };
+    let files = entries.into_iter().filter(|entry| entry.kind == Kind::File);
+    let listing = files.filter_map(|entry| Some((entry.name.into_string().ok()?, entry.len))).collect();
+    let layout = Layout::of_listing(backend, folder, listing)?;
+
+    let mut losses = Vec::new();
+    for segment in claim.segments.clone().unwrap_or_else(|| infer_segments(&layout, claim)) {
+        losses.extend(of_segment(backend, folder, &layout, &segment)?);
+    }
+    if losses.is_empty() {
+        return Ok(losses);
+    }
+
+    // `kseg trim` of an earlier release keeps the seal, and records its deletion only in the leader epochs.
+    let first = layout.segments.first().map_or(Offset::ZERO, |first| first.base);
+    let trimmed = first_epoch_start(backend, folder)?.min(first);
+    let start = claim.offsets.start.max(trimmed).max(deleted_before(backend, folder)?);
+    losses.retain_mut(|loss| {
+        loss.offsets.start = loss.offsets.start.max(start);
+        !loss.offsets.is_empty()
+    });
+    Ok(losses)
+}
+
+/// Returns the segments that a claim from Kafka's checkpoints implies: the last one, and those whose indexes remain.
+fn infer_segments(layout: &Layout, claim: &PartitionClaim) -> Vec<SegmentClaim> {
+    let mut bases: Vec<_> = layout.segments.iter().map(|segment| segment.base).collect();
+    bases.extend(&layout.orphans);
+    bases.sort();
+    if bases.is_empty() {
+        bases.push(claim.offsets.start);
+    }
+
+    let mut segments = Vec::new();
+    for (index, &base) in bases.iter().enumerate().take_while(|(_, base)| **base < claim.offsets.end) {
+        let next = bases.get(index + 1).copied();
+        if next.is_none_or(|next| next > claim.offsets.end) || layout.orphans.contains(&base) {
+            let end = next.map_or(claim.offsets.end, |next| next.min(claim.offsets.end));
+            segments.push(SegmentClaim { offsets: base..end, size: u64::MAX });
+        }
+    }
+    segments
+}
+
+/// Returns the offsets of `claim` that no file holds. Other files may have them, as in a folder from a backup.
+fn of_segment(
+    backend: &dyn Backend,
+    folder: &Path,
+    layout: &Layout,
+    claim: &SegmentClaim,
+) -> Result<Vec<Loss>> {
+    let Range { start: base, end } = claim.offsets;
+    let own = layout.segment_of(base).filter(|file| file.base == base);
+    if own.is_some_and(|file| file.size == claim.size) || claim.size == 0 {
+        return Ok(Vec::new());
+    }
+
+    let mut missing = Vec::new();
+    let mut reached = base;
+    for file in &layout.segments {
+        if file.base < end && file.next_base.is_none_or(|next| next > base) {
+            missing.push(reached..file.base);
+            reached = reached.max(end_of(backend, file, end)?);
+        }
+    }
+    missing.push(reached..end);
+    missing.retain(|offsets| !offsets.is_empty());
+
+    let loss = |offsets: Range<Offset>| match layout.segment_of(offsets.start) {
+        Some(file) if own.is_some() || offsets.start > base => {
+            Loss { path: file.path.clone(), offsets, kind: LossKind::SegmentEnd }
+        }
+        _ => {
+            let path = folder.join(file_name(base, FileKind::Log, Suffix::None));
+            Loss { path, offsets, kind: LossKind::Segment }
+        }
+    };
+    Ok(missing.into_iter().map(loss).collect())
+}
+
+/// Returns the offset after the last valid batch of `file`. Stops reading at `limit`.
+fn end_of(backend: &dyn Backend, file: &SegmentFile, limit: Offset) -> Result<Offset> {
+    let mut scanner = Scanner::new(BufferedFile::open(backend, &file.path)?);
+    scanner.headers_only(true);
+    seek_offset(backend, &mut scanner, file, Offset::new(limit.get() - 1))?;
+
+    let end = scanner.skip_valid(file.base, limit)?;
+    Ok(if end < limit { end_after_damage(backend, file, end)? } else { end })
+}
+
+/// Returns the start of the oldest leader epoch, or 0. Every writer advances it with the log start offset.
+fn first_epoch_start(backend: &dyn Backend, folder: &Path) -> Result<Offset> {
+    let bytes = backend.names().read(&folder.join(LEADER_EPOCHS), EPOCHS_SIZE_MAX)?;
+    let epochs = parse_epochs(&bytes.unwrap_or_default()).unwrap_or_default();
+    Ok(epochs.first().map_or(Offset::ZERO, |epoch| epoch.start_offset))
+}
+
+/// Returns the log start offset to use in place of the `checkpointed` one, which has no checksum.
+///
+/// As in the checkpoint, a start at the base offset of the first segment is 0, so that earlier segments can be put back.
+pub(crate) fn confirmed_start(
+    backend: &dyn Backend,
+    folder: &Path,
+    claim: Option<&PartitionClaim>,
+    checkpointed: Offset,
+) -> Result<Offset> {
+    let Some(PartitionClaim { offsets, segments }) = claim else { return Ok(checkpointed) };
+    let Some(segments) = segments else { return Ok(checkpointed.max(offsets.start)) };
+    if checkpointed > offsets.start && first_epoch_start(backend, folder)? >= checkpointed {
+        return Ok(checkpointed);
+    }
+    let is_base = segments.first().is_some_and(|first| first.offsets.start == offsets.start);
+    Ok(if is_base { checkpointed.min(offsets.start) } else { offsets.start })
+}
+
+/// The evidence of a store's contents, for a caller that does not hold its lock.
+#[derive(Clone, Debug, Default)]
+pub struct Evidence {
+    root: PathBuf,
+    pub(crate) stored: Stored,
+}
+
+impl Evidence {
+    /// Reads the manifest in `root`. A directory that is not a store has no claims.
+    pub fn read(backend: &dyn Backend, root: &Path) -> Result<Evidence> {
+        Ok(Evidence { root: root.to_owned(), stored: Stored::read_or_infer(backend, root)? })
+    }
+
+    /// Works like [`read`](Self::read) for a directory that counts as a store in any case.
+    pub fn of_store(backend: &dyn Backend, root: &Path) -> Result<Evidence> {
+        let stored = Stored::read(backend, root)?.assume_store(backend, root)?;
+        Ok(Evidence { root: root.to_owned(), stored })
+    }
+
+    /// Works like [`read`](Self::read), but takes no claims from Kafka's checkpoints.
+    pub fn sealed(backend: &dyn Backend, root: &Path) -> Result<Evidence> {
+        Ok(Evidence { root: root.to_owned(), stored: Stored::read(backend, root)? })
+    }
+
+    pub(crate) fn root(&self) -> &Path {
+        &self.root
+    }
+
+    /// Returns whether the manifest of a store is missing, invalid or too old.
+    pub(crate) fn is_damaged(&self) -> bool {
+        self.stored.is_damaged && self.stored.manifest.is_store
+    }
+
+    /// Returns the partitions that must exist.
+    pub fn partitions(&self) -> impl Iterator<Item = &TopicPartition> {
+        self.stored.manifest.partitions.keys()
+    }
+
+    pub(crate) fn claim(&self, partition: &TopicPartition) -> Option<&PartitionClaim> {
+        self.stored.manifest.partitions.get(partition)
+    }
+
+    /// Returns the offset that the segments of `partition` have durably reached.
+    pub fn durable_end(&self, partition: &TopicPartition) -> Option<Offset> {
+        Some(self.claim(partition)?.offsets.end)
+    }
+
+    /// Returns the offsets of `partition` whose loss a repair has accepted.
+    pub fn accepted_losses(&self, partition: &TopicPartition) -> &[Range<Offset>] {
+        self.stored.manifest.accepted.get(partition).map_or(&[], Vec::as_slice)
+    }
+
+    /// Returns the number of deleted topics, or `None` if the manifest may not know all topics.
+    pub fn deletions(&self) -> Option<u64> {
+        self.stored.is_sealed.then_some(self.stored.manifest.deletions)
+    }
+
+    /// Returns whether this store can have deleted the topic `id` since it had counted `deletions`.
+    pub fn may_have_deleted(&self, id: Uuid, deletions: u64) -> bool {
+        let manifest = &self.stored.manifest;
+        manifest.deleted.contains(&id)
+            || manifest.topics.values().any(|claim| *claim == TopicClaim::Unknown(id))
+            || manifest.deletions.saturating_sub(deletions) > manifest.deleted.len() as u64
+    }
+
+    /// Returns the losses of a partition.
+    pub fn partition_losses(&self, backend: &dyn Backend, partition: &TopicPartition) -> Result<Vec<Loss>> {
+        self.confirmed(backend, |manifest| {
+            let id = manifest.topics.get(&partition.topic).map(TopicClaim::id);
+            let mut losses =
+                of_partition(backend, &self.root, partition, id, manifest.partitions.get(partition))?;
+
+            let folder = self.root.join(partition.to_string());
+            if let Some(TopicClaim::Exact(topic)) = manifest.topics.get(&partition.topic)
+                && manifest.partitions.contains_key(partition)
+                && let Ok(Some(found)) = read_topic_id(backend, &folder)
+                && ![found, Uuid::ZERO].contains(&topic.id)
+            {
+                let path = folder.join(PartitionMetadata::FILE_NAME);
+                losses.push(Loss { path, offsets: Range::default(), kind: LossKind::TopicId(found) });
+            }
+            Ok(losses)
+        })
+    }
+
+    /// Returns the loss of the journal, which can affect any partition.
+    pub fn journal_loss(&self, backend: &dyn Backend) -> Result<Option<Loss>> {
+        let find = |manifest: &Manifest| Ok(Vec::from_iter(of_journal(backend, &self.root, manifest)?));
+        Ok(self.confirmed(backend, find)?.pop())
+    }
+
+    /// Returns the lost or changed entries of topics.
+    pub fn topic_losses(&self, backend: &dyn Backend) -> Result<Vec<Loss>> {
+        self.confirmed(backend, |manifest| match manifest.topics.is_empty() {
+            true => Ok(Vec::new()),
+            false => Ok(of_topics(&self.root, manifest, &Topics::read_or_empty(backend, &self.root)?)),
+        })
+    }
+
+    /// Returns the losses that `find` also reports with newer manifests. A writer withdraws a claim before it acts.
+    fn confirmed(
+        &self,
+        backend: &dyn Backend,
+        find: impl Fn(&Manifest) -> Result<Vec<Loss>>,
+    ) -> Result<Vec<Loss>> {
+        let find = |stored: &Stored| match find(&stored.manifest) {
+            // A writer has removed a listed file, so it has the partition open.
+            Err(Error::Io(error) | Error::Segment { source: kseg_segment::Error::Io(error), .. })
+                if error.kind() == ErrorKind::NotFound =>
+            {
+                Ok(Vec::new())
+            }
+            found => found,
+        };
+
+        let mut losses = find(&self.stored)?;
+        for _ in 0..CONFIRMATIONS {
+            if losses.is_empty() {
+                break;
+            }
+            let again = find(&Stored::read(backend, &self.root)?.assume_store(backend, &self.root)?)?;
+            losses
+                .retain(|loss| again.iter().any(|other| other.path == loss.path && other.kind == loss.kind));
+        }
+        Ok(losses)
+    }
+}

@@ -1,0 +1,94 @@
+//! Findings for the data that a store's manifest lists and its files lack.
+
+use std::path::Path;
+
+use kseg_io_backends::Backend;
+
+use super::problem::Problem;
+use super::report::{Finding, Report, Severity};
+use crate::error::{Error, Result};
+use crate::own_files::MANIFEST;
+use crate::read_only::journal::locate;
+use crate::read_only::losses::{Evidence, Loss, LossKind};
+
+/// Reads the manifest in `root`, and reports it if it is damaged or from a later release.
+pub(super) fn read(backend: &dyn Backend, root: &Path, report: &mut Report) -> Evidence {
+    let path = root.join(MANIFEST);
+    let evidence = or_report(Evidence::read(backend, root), &path, report);
+    if evidence.is_damaged() {
+        let message = "the file is missing, damaged or an older copy, so other losses may go unnoticed; the next \
+                       open or `kseg repair` rebuilds it";
+        report.add(Finding::new(Problem::Content, &path, message));
+    }
+    evidence
+}
+
+/// Reports a lost journal.
+pub(super) fn journal(backend: &dyn Backend, evidence: &Evidence, report: &mut Report) {
+    let loss = or_report(evidence.journal_loss(backend), evidence.root(), report);
+    add(loss, report);
+}
+
+/// Reports lost entries of topics, and lost folders.
+pub(super) fn directory(backend: &dyn Backend, evidence: &Evidence, report: &mut Report) {
+    let root = evidence.root();
+    add(or_report(evidence.topic_losses(backend), root, report), report);
+
+    for partition in evidence.partitions() {
+        let folder = root.join(partition.to_string());
+        if matches!(backend.names().stat(&folder), Ok(None)) {
+            add(or_report(evidence.partition_losses(backend, partition), &folder, report), report);
+        }
+    }
+}
+
+/// Adds the losses of the partition in `folder` to its `report`.
+pub(super) fn partition(backend: &dyn Backend, evidence: &Evidence, folder: &Path, report: &mut Report) {
+    let Some((_, partition)) = locate(folder) else { return };
+    add(or_report(evidence.partition_losses(backend, &partition), folder, report), report);
+}
+
+fn add(losses: impl IntoIterator<Item = Loss>, report: &mut Report) {
+    for loss in losses {
+        let problem = match loss.kind {
+            LossKind::Folder | LossKind::Segment => Problem::MissingLog,
+            LossKind::SegmentEnd => Problem::OffsetGap,
+            LossKind::Journal => Problem::JournalDamage,
+            LossKind::Pending => Problem::ReplayNeeded,
+            LossKind::TopicId(_) => Problem::TopicId,
+            LossKind::Topic(_) => Problem::Content,
+        };
+
+        // The manifest decides a gap that the other checks could not, and knows the extent of a missing file.
+        let is_same_file = |finding: &Finding| finding.path.file_name() == loss.path.file_name();
+        let overlaps =
+            |finding: &Finding| finding.offsets.as_ref().is_some_and(|offsets| loss.overlaps(offsets));
+        report.retain(|finding| match (finding.problem, finding.severity) {
+            (Problem::OffsetGap, Severity::Warning) => !overlaps(finding),
+            (Problem::MissingLog, _) => !is_same_file(finding) || loss.offsets.is_empty(),
+            _ => true,
+        });
+
+        let is_reported = report.findings.iter().any(|finding| {
+            (finding.problem, finding.severity) == (problem, Severity::Error)
+                && is_same_file(finding)
+                && (overlaps(finding) || matches!(loss.kind, LossKind::Journal | LossKind::Folder))
+        });
+        if !is_reported {
+            let offsets = loss.offsets.start.get()..loss.offsets.end.get();
+            report.add(Finding::new(problem, &loss.path, loss.cause()).covering(offsets));
+        }
+    }
+}
+
+/// Returns the value, or reports the error as a finding about `path`.
+fn or_report<T: Default>(result: Result<T>, path: &Path, report: &mut Report) -> T {
+    match result {
+        Ok(value) => value,
+        Err(Error::Io(error)) => report.readable(Err(error)).unwrap_or_default(),
+        Err(error) => {
+            report.add(Finding::new(Problem::Unreadable, path, error.to_string()));
+            T::default()
+        }
+    }
+}

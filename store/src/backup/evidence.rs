@@ -1,0 +1,78 @@
+//! The rule that an update removes records from a backup only if the store has deleted them.
+
+use std::ops::Range;
+
+use kseg_format::{Offset, TopicPartition, Uuid};
+use kseg_log::ReadWarning;
+use kseg_log::file_scan::image::{Evidence, gap_at_start};
+
+use super::cut::{Cut, Source};
+use super::manifest::PartitionCopy;
+use super::target::{Target, refusal};
+use crate::Result;
+
+impl Target {
+    /// Checks that the store has deleted everything that the previous backup has and `cut` lacks.
+    pub(super) fn check_removals(&self, source: &dyn Source, cut: &Cut, evidence: &Evidence) -> Result<()> {
+        for (name, old) in
+            self.previous.topics.iter().filter(|(_, old)| old.registered && old.id != Uuid::ZERO)
+        {
+            if cut.topics.get(name).is_none_or(|new| new.id != old.id)
+                && self.previous.deletions.is_some_and(|count| !evidence.may_have_deleted(old.id, count))
+            {
+                let reason =
+                    format!("it has a topic {name} that the store lacks and has no record of deleting");
+                return Err(refusal(&self.path, &reason));
+            }
+        }
+
+        for partition in cut.partitions.keys() {
+            let copy = self.previous.partitions.get(&partition.to_string());
+            let Some(copy) = copy.filter(|copy| copy.id == cut.topics[&partition.topic].id) else { continue };
+
+            let mut lost = accepted_losses(evidence, partition);
+            lost.retain(|offsets| !copy.lost.contains(offsets));
+            lost.extend(unexplained_start(source, cut, partition, copy));
+            if let Some(offsets) =
+                lost.iter().find(|lost| lost.start.max(copy.start) < lost.end.min(copy.end))
+            {
+                let (first, last) = (offsets.start, offsets.end - 1);
+                let reason = format!(
+                    "it may be the last copy of offsets {first} to {last}, which {partition} has lost"
+                );
+                return Err(refusal(&self.path, &reason));
+            }
+        }
+        Ok(())
+    }
+}
+
+/// Returns the offsets that the store has given up in repairs.
+pub(super) fn accepted_losses(evidence: &Evidence, partition: &TopicPartition) -> Vec<Range<i64>> {
+    evidence.accepted_losses(partition).iter().map(to_numbers).collect()
+}
+
+/// Returns the missing offsets before the first segment of a topic without retention. No manifest may have listed them.
+fn unexplained_start(
+    source: &dyn Source,
+    cut: &Cut,
+    partition: &TopicPartition,
+    copy: &PartitionCopy,
+) -> Option<Range<i64>> {
+    let span = &cut.partitions[partition];
+    let settings = &cut.topics[&partition.topic].config;
+    let has_limit = settings.iter().any(|(key, value)| key.starts_with("retention.") && value != "-1");
+    if span.start.get() <= copy.start || span.offloaded.is_some() || has_limit {
+        return None;
+    }
+
+    // The copy is complete, so an error here means that the writer has changed the folder since.
+    match gap_at_start(source.shared_backend(), &source.path().join(partition.to_string())).ok()?? {
+        ReadWarning::UnexplainedGap(gap) if gap.end == span.start => Some(to_numbers(&gap)),
+        _ => None,
+    }
+}
+
+fn to_numbers(offsets: &Range<Offset>) -> Range<i64> {
+    offsets.start.get()..offsets.end.get()
+}

@@ -1,0 +1,75 @@
+//! Opening a store that has lost files: keeping their topics unavailable, or accepting the loss.
+
+use std::collections::BTreeMap;
+use std::path::Path;
+use std::sync::Arc;
+
+use kseg_format::Uuid;
+use kseg_log::TopicPartition;
+use kseg_log::reader_parts::ClosedLog;
+use kseg_log::repair::{Repair, StepKind};
+
+use crate::topics::catalog::Catalog;
+use crate::topics::dormant::Dormant;
+use crate::{Backend, Error, Result};
+
+/// Makes the topics of the `lost` partitions unavailable. Each use of such a topic tries to open it again.
+pub(super) fn set_aside(catalog: &Catalog, lost: &[(TopicPartition, kseg_log::Error)]) -> Result<()> {
+    if lost.is_empty() {
+        return Ok(());
+    }
+    let claimed = BTreeMap::from_iter(catalog.dir.claimed_logs());
+
+    for (partition, error) in lost {
+        let name = &partition.topic;
+        if catalog.is_unavailable(name) {
+            continue;
+        }
+        let entry = catalog.dir.topic(name)?;
+        let (id, count) = entry.map_or((Uuid::ZERO, 1), |entry| (entry.id, entry.partitions));
+        let state = |index| claimed.get(&TopicPartition::new(name, index)).copied().unwrap_or_default();
+        let logs: Vec<ClosedLog> = (0..count).map(state).collect();
+
+        catalog.add_dormant(name.clone(), Dormant { id, logs, has_lost_files: true });
+        catalog.topics.lock().failed.insert(name.clone(), error.to_string());
+    }
+    Ok(())
+}
+
+/// Returns whether `error` includes a loss that the manifest has revealed.
+pub(super) fn is_loss(error: &Error) -> bool {
+    match error {
+        Error::Multiple(errors) => errors.iter().any(is_loss),
+        Error::Storage(source) => matches!(source.downcast_ref(), Some(kseg_log::Error::Lost { .. })),
+        _ => false,
+    }
+}
+
+/// Repairs the closed store at `path`, and returns a warning for each change of its records.
+pub(super) fn accept(backend: Arc<dyn Backend>, path: &Path) -> Result<Vec<String>> {
+    let repair = Repair::new(backend);
+    let mut warnings = Vec::new();
+
+    // The first plan may only replay the journal.
+    for _ in 0..2 {
+        let mut plan = repair.plan(path)?;
+        plan.apply()?;
+
+        for step in
+            plan.steps().iter().filter(|step| !matches!(step.kind, StepKind::Rebuild | StepKind::Advice))
+        {
+            let lost = step.offsets.as_ref().filter(|_| step.kind == StepKind::Lost);
+            let offsets = lost.map(|lost| format!("lost offsets {} to {}: ", lost.start, lost.end.get() - 1));
+            warnings.push(format!(
+                "{}: {}{}",
+                step.path.display(),
+                offsets.unwrap_or_default(),
+                step.message
+            ));
+        }
+        if !plan.needs_second_pass() {
+            break;
+        }
+    }
+    Ok(warnings)
+}

@@ -1,0 +1,243 @@
+//! A store notices lost files, and raises no alarm after other writers. The archive's tests sweep over all files.
+
+use std::path::Path;
+use std::sync::Arc;
+
+use kseg_format::{CleanShutdown, crc32c_append};
+use kseg_io_backends::{Backend, Loss, PowerLoss};
+use kseg_log::repair::{Repair, Trim};
+use kseg_log::verify::Verifier;
+use kseg_log::{LogDir, LogDirOptions, Offset, TopicPartition};
+use kseg_store::{ErrorKind, Health, Record, Store};
+
+use crate::read::{append, append_segments, open, small_segments};
+use crate::topics::builder;
+
+const FIRST: &str = "/data/t-0/00000000000000000000.log";
+const MANIFEST: &str = "/data/kseg-manifest";
+
+/// Leaves the store at `root` as an earlier release would, whose open has removed the indexes of lost segments.
+pub(crate) fn remove_evidence(disk: &dyn Backend, root: &str) {
+    let (names, root) = (disk.names(), Path::new(root));
+    names.remove(&root.join("kseg-manifest")).unwrap();
+    remove_seal(disk, root);
+
+    for entry in names.list(&root.join("t-0")).unwrap_or_default() {
+        let path = root.join("t-0").join(entry.name);
+        if path.to_str().unwrap().ends_with("index")
+            && names.stat(&path.with_extension("log")).unwrap().is_none()
+        {
+            names.remove(&path).unwrap();
+        }
+    }
+}
+
+fn remove_seal(disk: &dyn Backend, root: &Path) {
+    let marker = root.join(CleanShutdown::FILE_NAME);
+    disk.names().remove(&root.join("kseg-topics.changes")).unwrap();
+    if disk.names().stat(&marker).unwrap().is_some() {
+        disk.names().write(&marker, &CleanShutdown::parse(&[]).to_bytes(), true).unwrap();
+    }
+}
+
+/// Returns a killed store whose topic `t` has three segments with a record each, and a fourth record in the journal.
+fn killed() -> Arc<PowerLoss> {
+    let disk = Arc::new(PowerLoss::new());
+    let (store, partition) = open(disk.clone(), small_segments());
+    store.topic("other").unwrap();
+    append_segments(&partition, 3);
+    store.backup("/backup").unwrap();
+    append(&partition, 3..4, 1);
+    partition.save_position("consumer", 4).unwrap();
+    Arc::new(disk.after(Loss::Nothing))
+}
+
+fn closed() -> Arc<PowerLoss> {
+    let disk = killed();
+    reopen(&disk).close().unwrap();
+    disk
+}
+
+fn reopen(disk: &Arc<PowerLoss>) -> Store {
+    builder(disk.clone()).open("/data").unwrap()
+}
+
+fn offsets(store: &Store) -> Vec<u64> {
+    let partition = store.topic("t").unwrap().partition(0).unwrap();
+    partition.read_all().unwrap().map(|record| record.unwrap().offset()).collect()
+}
+
+fn read(disk: &PowerLoss, path: &str) -> Vec<u8> {
+    disk.names().read(path.as_ref(), 1 << 20).unwrap().unwrap()
+}
+
+fn is_healthy(disk: &PowerLoss) -> bool {
+    Verifier::new(disk).directory("/data".as_ref()).unwrap().is_healthy()
+}
+
+#[test]
+fn a_loss_stays_reported_until_the_file_is_back() {
+    for lost in [FIRST, "/data/t-0/00000000000000000002.log", "/data/t-0"] {
+        for disk in [closed(), killed()] {
+            disk.names().rename(lost.as_ref(), "/aside".as_ref()).unwrap();
+            for offset in 0..2 {
+                let store = reopen(&disk);
+                assert!(store.recovery().to_string().contains(lost), "{}", store.recovery());
+                assert_eq!(store.topic("t").unwrap_err().kind(), ErrorKind::Corrupt);
+                assert_eq!(store.stats().partitions[1].state, Health::Unavailable);
+                assert_eq!(store.backup("/backup").unwrap_err().kind(), ErrorKind::Corrupt);
+
+                let other = store.topic("other").unwrap().partition(0).unwrap();
+                assert_eq!(other.append(Record::new("")).unwrap().wait().unwrap(), offset);
+                store.run_maintenance().and_then(|()| store.close()).unwrap();
+                assert!(!is_healthy(&disk));
+            }
+
+            let store = reopen(&disk);
+            disk.names().rename("/aside".as_ref(), lost.as_ref()).unwrap();
+            assert_eq!(offsets(&store), [0, 1, 2, 3]);
+            assert_eq!(
+                store.topic("t").unwrap().partition(0).unwrap().position("consumer").unwrap(),
+                Some(4)
+            );
+            assert_eq!(store.stats().state, Health::Healthy);
+        }
+    }
+}
+
+#[test]
+fn an_accepted_loss_reuses_no_offset_and_spares_the_backup() {
+    for (lost, kept) in [(FIRST, &[1, 2, 3][..]), ("/data/t-0", &[])] {
+        let disk = closed();
+        disk.names().rename(lost.as_ref(), "/aside".as_ref()).unwrap();
+
+        let store = builder(disk.clone()).truncate_corrupt(true).open("/data").unwrap();
+        assert!(store.recovery().to_string().contains("lost offsets 0 to"), "{}", store.recovery());
+        assert_eq!(offsets(&store), kept);
+        append(&store.topic("t").unwrap().partition(0).unwrap(), 4..5, 1);
+
+        assert_eq!(store.backup("/backup").unwrap_err().kind(), ErrorKind::InvalidInput);
+        assert_eq!(offsets(&builder(disk.clone()).open("/backup").unwrap()), [0, 1, 2]);
+        store.backup("/new").and_then(|_| store.backup("/new")).unwrap();
+        store.close().unwrap();
+        assert!(is_healthy(&disk));
+    }
+}
+
+#[test]
+fn a_topic_with_a_lost_folder_can_be_deleted() {
+    let disk = killed();
+    disk.names().remove_dir_all("/data/t-0".as_ref()).unwrap();
+    let store = reopen(&disk);
+    store.delete_topic("t").and_then(|()| store.close()).unwrap();
+
+    let store = reopen(&disk);
+    assert_eq!((store.topics(), store.recovery().to_string()), (vec!["other".to_owned()], String::new()));
+    assert!(!format!("{:?}", disk.names().list("/data".as_ref())).contains("pending"));
+}
+
+#[test]
+fn a_lost_journal_is_reported_until_it_is_accepted() {
+    let disk = killed();
+    for file in ["/data/kseg-journal.0", "/data/kseg-journal.1"] {
+        disk.names().remove(file.as_ref()).unwrap();
+    }
+    for _ in 0..2 {
+        let error = builder(disk.clone()).open("/data").unwrap_err();
+        assert!(error.to_string().contains("the journal is missing"), "{error}");
+        assert!(!is_healthy(&disk));
+    }
+
+    builder(disk.clone()).truncate_corrupt(true).open("/data").unwrap().close().unwrap();
+    assert_eq!(offsets(&reopen(&disk))[..3], [0, 1, 2]);
+}
+
+#[test]
+fn a_changed_checkpoint_or_retention_limit_deletes_nothing() {
+    let disk = closed();
+    disk.names().write("/data/log-start-offset-checkpoint".as_ref(), b"0\n1\nt 0 3\n", true).unwrap();
+    let topics =
+        String::from_utf8(read(&disk, "/data/kseg-topics.json")).unwrap().replace("\"-1\"", "\"11\"");
+    disk.names().write("/data/kseg-topics.json".as_ref(), topics.as_bytes(), true).unwrap();
+    assert_eq!(builder(disk.clone()).open("/data").unwrap_err().kind(), ErrorKind::Corrupt);
+
+    Repair::new(disk.clone()).plan("/data".as_ref()).unwrap().apply().unwrap();
+    let store = reopen(&disk);
+    store.run_maintenance().unwrap();
+    assert_eq!(offsets(&store), [0, 1, 2, 3]);
+}
+
+#[test]
+fn an_older_copy_of_a_store_removes_no_topic_from_the_backup() {
+    let disk = closed();
+    let store = reopen(&disk);
+    store.backup("/older").unwrap();
+    store.topic("new").and_then(|_| store.backup("/backup")).unwrap();
+
+    let error = builder(disk.clone()).open("/older").unwrap().backup("/backup").unwrap_err();
+    assert!(error.to_string().contains("it has a topic new that the store lacks"), "{error}");
+
+    store.delete_topic("new").unwrap();
+    assert_eq!(store.backup("/backup").unwrap().removed_topics, ["new"]);
+}
+
+#[test]
+fn a_writer_that_ignores_the_manifest_causes_no_alarm() {
+    for (mut disk, closes) in [(closed(), true), (closed(), false), (killed(), true), (killed(), false)] {
+        let stale = read(&disk, MANIFEST);
+        let store = reopen(&disk);
+        store.topic_with("t", small_segments().compacted(true)).unwrap();
+        store.delete_topic("other").and_then(|()| store.run_maintenance()).unwrap();
+        let kept = offsets(&store);
+        assert!(kept.len() < 4);
+        if closes {
+            store.close().unwrap();
+        }
+        disk = Arc::new(disk.after(Loss::Nothing));
+        disk.names().write(MANIFEST.as_ref(), &stale, true).unwrap();
+        remove_seal(&*disk, "/data".as_ref());
+
+        let store = reopen(&disk);
+        assert_eq!((offsets(&store), store.recovery().to_string()), (kept, String::new()));
+        assert_eq!(store.backup("/backup").unwrap().removed_topics, ["other"]);
+    }
+}
+
+#[test]
+fn trimming_and_truncating_cause_no_alarm() {
+    for updates_manifest in [true, false] {
+        let disk = closed();
+        let stale = read(&disk, MANIFEST);
+        let mut trim = Trim::new(disk.clone());
+        trim.before_offset = Some(Offset::new(1));
+        trim.plan("/data/t-0".as_ref()).unwrap().apply().unwrap();
+        if !updates_manifest {
+            disk.names().write(MANIFEST.as_ref(), &stale, true).unwrap();
+        }
+        assert!(is_healthy(&disk));
+
+        let dir = LogDir::open("/data".as_ref(), LogDirOptions::new(disk.clone())).unwrap();
+        dir.truncate_to(&TopicPartition::new("t", 0), Offset::new(2)).unwrap();
+        assert_eq!(offsets(&reopen(&Arc::new(disk.after(Loss::Everything)))), [1]);
+    }
+}
+
+#[test]
+fn a_newer_format_version_is_refused_without_a_change() {
+    let disk = killed();
+    let mut header = b"ksegmnfs\0\0\0\x05".to_vec();
+    header.extend(crc32c_append(0, &header).to_be_bytes());
+    disk.names().write(MANIFEST.as_ref(), &header, true).unwrap();
+    let listing = || format!("{:?}", disk.names().list("/data".as_ref()));
+    let before = listing();
+
+    for error in [
+        builder(disk.clone()).truncate_corrupt(true).open("/data").unwrap_err().to_string(),
+        builder(disk.clone()).open_read_only("/data").unwrap_err().to_string(),
+        LogDir::open("/data".as_ref(), LogDirOptions::new(disk.clone())).unwrap_err().to_string(),
+        Repair::new(disk.clone()).plan("/data".as_ref()).unwrap_err().to_string(),
+    ] {
+        assert!(error.contains("format version 5"), "{error}");
+    }
+    assert_eq!(listing(), before);
+}
