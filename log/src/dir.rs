@@ -130,6 +130,8 @@ pub(crate) struct DirInner {
     damaged_checkpoints: Vec<CheckpointError>,
     /// Whether the manifest of a store was missing, invalid or too old.
     had_damaged_manifest: bool,
+    /// Whether all claims in the stored manifest still applied.
+    was_sealed: bool,
     /// Set by `enable_journal`.
     journal: Arc<SharedJournal>,
     /// Set by `enable_resume_points`, or else 0. Held while the points are saved.

@@ -10,6 +10,7 @@
 //! with the files, and `docs/on-disk-format.md` describes the format.
 
 mod codec;
+mod copy;
 mod read;
 pub(crate) mod seal;
 mod writer;
@@ -21,10 +22,11 @@ use bytes::Bytes;
 use kseg_format::{Offset, TopicPartition, Uuid};
 use kseg_journal::Mark;
 
+pub use self::copy::CopyManifest;
 pub(crate) use self::read::Stored;
 pub use self::read::check_version;
 pub(crate) use self::writer::ManifestWriter;
-use crate::config::topics_file::Topic;
+use crate::config::topics_file::{Topic, Topics};
 
 /// The number of deleted topics whose ids are kept.
 pub(crate) const DELETED_MAX: usize = 4096;
@@ -38,6 +40,9 @@ pub(crate) struct Manifest {
     pub(crate) is_store: bool,
     pub(crate) topics: BTreeMap<String, TopicClaim>,
     pub(crate) partitions: BTreeMap<TopicPartition, PartitionClaim>,
+    /// The partitions that failed to open, with the end of the journalled records that wait for them, or 0. Their claims
+    /// outlast other writers.
+    pub(crate) unresolved: BTreeMap<TopicPartition, Offset>,
     /// A frame that the journal has reached, while there is a journal.
     pub(crate) journal: Option<Mark>,
     /// The offsets whose loss a repair has accepted. A backup that still has them must keep them.
@@ -76,6 +81,20 @@ pub(crate) struct PartitionClaim {
     pub(crate) segments: Option<Vec<SegmentClaim>>,
 }
 
+impl PartitionClaim {
+    /// Claims `offsets` in the segments with these base offsets and sizes.
+    pub(crate) fn of_files(offsets: Range<Offset>, files: &[(Offset, u64)]) -> PartitionClaim {
+        let mut segments = Vec::new();
+        for (index, &(base, size)) in files.iter().enumerate() {
+            let end = files.get(index + 1).map_or(offsets.end, |next| next.0.min(offsets.end));
+            if end > base.max(offsets.start) {
+                segments.push(SegmentClaim { offsets: base..end, size });
+            }
+        }
+        PartitionClaim { offsets, segments: Some(segments) }
+    }
+}
+
 /// The claim about a `.log` file.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct SegmentClaim {
@@ -96,6 +115,7 @@ pub(crate) enum Change {
     /// Sets the offsets of a partition, and replaces its segments whose base offsets are in the range.
     Splice(TopicPartition, Range<Offset>, PartitionClaim),
     DeletePartition(TopicPartition),
+    Unresolved(TopicPartition, Offset),
     Journal(Option<Mark>),
     Accept(TopicPartition, Range<Offset>),
     Deleted(u64, Vec<Uuid>),
@@ -109,8 +129,10 @@ impl Manifest {
             Change::MarkStore => set(&mut self.is_store, true),
             Change::Topic(name, claim) => self.topics.insert(name, claim.clone()) != Some(claim),
             Change::DeleteTopic(name) => self.delete_topic(&name),
-            Change::Partition(partition, claim) => {
-                self.partitions.insert(partition, claim.clone()) != Some(claim)
+            Change::Partition(partition, claim) => self.set_partition(partition, claim),
+            Change::Unresolved(partition, end) => {
+                let end = self.unresolved.get(&partition).map_or(end, |&known| known.max(end));
+                self.unresolved.insert(partition, end) != Some(end)
             }
             Change::Splice(partition, bases, claim) => self.splice(&partition, bases, claim),
             Change::DeletePartition(partition) => self.delete_partition(&partition),
@@ -149,7 +171,26 @@ impl Manifest {
         true
     }
 
+    fn set_partition(&mut self, partition: TopicPartition, claim: PartitionClaim) -> bool {
+        // The start moves back only if lost segments have returned.
+        if let Some(old) = self.partitions.get(&partition)
+            && let Some(accepted) = self.accepted.get_mut(&partition)
+        {
+            accepted.retain(|lost| lost.start < claim.offsets.start || lost.end > old.offsets.start);
+        }
+
+        let was_unresolved = self.unresolved.remove(&partition).is_some();
+        self.partitions.insert(partition, claim.clone()) != Some(claim) || was_unresolved
+    }
+
+    /// Returns the offset that a partition must reach once its pending records are restored.
+    pub(crate) fn known_end(&self, partition: &TopicPartition) -> Option<Offset> {
+        let durable = self.partitions.get(partition).map(|claim| claim.offsets.end);
+        durable.max(self.unresolved.get(partition).copied())
+    }
+
     fn delete_partition(&mut self, partition: &TopicPartition) -> bool {
+        self.unresolved.remove(partition);
         let had_losses = self.accepted.remove(partition).is_some();
         self.partitions.remove(partition).is_some() || had_losses
     }
@@ -196,16 +237,24 @@ impl Manifest {
         for (partition, claim) in &self.partitions {
             changes.push(Change::Partition(partition.clone(), claim.clone()));
         }
+        for (partition, end) in &self.unresolved {
+            changes.push(Change::Unresolved(partition.clone(), *end));
+        }
         for (partition, losses) in &self.accepted {
             changes.extend(losses.iter().map(|offsets| Change::Accept(partition.clone(), offsets.clone())));
         }
         changes
     }
 
-    /// Drops the claims that another writer may have made false.
-    fn drop_claims(&mut self) {
+    /// Drops the claims that another writer may have made false. `topics` are those that it has left.
+    fn drop_claims(&mut self, topics: &Topics) {
         self.journal = None;
-        self.partitions.clear();
+        self.unresolved.retain(|partition, _| {
+            let id = topics.0.get(&partition.topic).map(|topic| topic.id);
+            id.is_some() && id == self.topics.get(&partition.topic).map(TopicClaim::id)
+        });
+        self.partitions.retain(|partition, _| self.unresolved.contains_key(partition));
+
         for claim in self.topics.values_mut() {
             *claim = TopicClaim::Unknown(claim.id());
         }

@@ -32,7 +32,7 @@ own_files! {
     STORE_ID               "kseg-store-id"          Name   DataDir   "The identity of a store for its backups and archive.",
     JOURNAL_PREFIX         "kseg-journal."          Prefix DataDir   "The journal's files, and their saved parts.",
     JOURNAL_FRAME_PREFIX   "kseg-journal-"          Prefix DataDir   "A saved invalid frame of the journal.",
-    PENDING_PREFIX         "kseg-journal-pending."  Prefix DataDir   "The pending file of a partition whose folder is lost.",
+    PENDING_PREFIX         "kseg-journal-pending."  Prefix DataDir   "The pending file of a partition that has lost files.",
     POSITIONS_PREFIX       "kseg-positions."        Prefix DataDir   "Positions that were saved on a full disk.",
     RESERVE_PREFIX         ".kseg-reserve-"         Prefix DataDir   "Space for a full disk.",
     DELETING_PREFIX        "kseg-deleting-"         Prefix DataDir   "The commit of a topic's deletion.",

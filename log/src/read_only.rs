@@ -42,7 +42,7 @@ pub mod file_scan {
 
     /// Reads for backups, shared with `kseg-store`.
     pub mod image {
-        pub use crate::manifest::check_version;
+        pub use crate::manifest::{CopyManifest, check_version};
         pub use crate::partition::offloaded::{Offloaded, deleted_before};
         pub use crate::partition::tail::recut::split_last;
         pub use crate::read_only::growth::{JournalCursor, ValidEnd};

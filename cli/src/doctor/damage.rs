@@ -210,6 +210,7 @@ impl Damage {
                 _ if !is_error(finding) => Kind::OffsetGap,
                 _ if line == MetaProperties::FILE_NAME => Kind::NodeIdentity,
                 Some("log") => Kind::CorruptLog,
+                _ if finding.problem == Problem::MissingLog && !finding.path.exists() => Kind::CorruptLog,
                 Some("index" | "timeindex" | "txnindex") => Kind::CorruptIndex,
                 _ => Kind::CorruptMetadata,
             };

@@ -200,3 +200,16 @@ fn a_backup_names_the_partitions_with_offloaded_records() {
     assert_has(&offloaded().ok("backup d copy").err, "events-0: the backup lacks the older records");
     assert_eq!(local().ok("backup d copy").err, "");
 }
+
+#[test]
+fn no_reading_command_skips_a_lost_folder_of_a_store() {
+    let fixture = offloaded();
+    fixture.fill("other-0", 1);
+    std::fs::remove_dir_all(fixture.path("d/events-0")).unwrap();
+
+    for command in ["cat", "ls", "stats", "verify", "doctor"] {
+        let output = crate::run::kseg_in(&fixture.path(""), &[command, "d"], b"");
+        assert!(!output.status.success(), "{command}");
+        assert_has(&String::from_utf8_lossy(&[output.stdout, output.stderr].concat()), "events-0");
+    }
+}

@@ -160,7 +160,7 @@ impl Topics {
         Ok((topics, log))
     }
 
-    fn parse(bytes: &[u8], path: &Path, defaults: &LogConfig) -> Result<Topics> {
+    pub(crate) fn parse(bytes: &[u8], path: &Path, defaults: &LogConfig) -> Result<Topics> {
         let refuse = |what: String| Error::Topics { path: path.to_path_buf(), what };
         let file: File = serde_json::from_slice(bytes).map_err(|error| {
             // An unfinished backup or restore leaves a notice as the only key.

@@ -3,7 +3,7 @@
 use std::path::Path;
 use std::sync::Arc;
 
-use kseg_format::TopicPartition;
+use kseg_format::{Offset, TopicPartition};
 use kseg_io_backends::Backend;
 
 use super::{DirInner, LogDir};
@@ -13,6 +13,7 @@ use crate::manifest::{Change, ManifestWriter, PartitionClaim, Stored, TopicClaim
 use crate::own_files::{MANIFEST, OLD_RESUME_POINTS};
 use crate::partition::Log;
 use crate::partition::journal::parked;
+use crate::partition::journal::restore::OnGap;
 use crate::partition::resume::ClosedLog;
 use crate::read_only::losses::{self, LossKind, REMEDY};
 
@@ -80,8 +81,14 @@ impl DirInner {
                 names.extend(unknown.map(|(name, _)| name.clone()));
             });
             self.claim_topics(&config, &names);
+            if !kseg_journal::exists(backend, &self.path)? {
+                manifest.record([Change::Journal(None)]);
+            }
         }
-        if manifest.is_store() || has_old_points {
+        if self.was_sealed && !has_old_points {
+            manifest.sync_if_space()?;
+        } else if manifest.is_store() || has_old_points {
+            // The new seal must not make the old claims valid again.
             manifest.sync_before_removal()?;
         }
         if has_old_points {
@@ -140,10 +147,14 @@ impl DirInner {
         let claim = manifest.read(|manifest| manifest.partitions.get(partition).cloned());
         let id = self.config.lock().required_id(&partition.topic);
 
-        for loss in losses::of_partition(backend, &self.path, partition, id, claim.as_ref())? {
+        let end = manifest.read(|manifest| manifest.known_end(partition));
+        for loss in losses::of_partition(backend, &self.path, partition, id, claim.as_ref(), end)? {
             match (&loss.kind, id) {
                 (LossKind::Pending, Some(id)) => parked::deliver(backend, &self.path, partition, id)?,
-                _ => return Err(loss.into()),
+                _ => {
+                    self.mark_unresolved(partition, Offset::ZERO);
+                    return Err(loss.into());
+                }
             }
         }
         Ok(claim)
@@ -153,12 +164,16 @@ impl DirInner {
         self.health.manifest.read(|manifest| manifest.partitions.contains_key(partition))
     }
 
-    /// Durably records that a partition must exist.
-    pub(super) fn claim_folder(&self, partition: &TopicPartition) -> Result<()> {
-        if !self.is_claimed(partition) {
-            self.health.manifest.record([Change::Partition(partition.clone(), PartitionClaim::default())]);
+    /// Records that a partition of a store cannot be opened, and that journalled records up to `end` wait for it.
+    pub(super) fn mark_unresolved(&self, partition: &TopicPartition, end: Offset) {
+        let manifest = &self.health.manifest;
+        if !manifest.is_store() {
+            return;
         }
-        self.health.manifest.sync()
+        if !self.is_claimed(partition) {
+            manifest.record([Change::Partition(partition.clone(), PartitionClaim::default())]);
+        }
+        manifest.record([Change::Unresolved(partition.clone(), end)]);
     }
 
     /// Durably records the deletion of a topic, and removes the pending files of its lost folders.
@@ -203,11 +218,16 @@ impl DirInner {
     /// Replaces the `claim` about a log that has just been opened, unless recovery has removed claimed records.
     pub(super) fn adopt_log(&self, log: &Log, claim: Option<&PartitionClaim>) -> Result<()> {
         let end = log.log_end_offset();
-        if let Some(claim) = claim.filter(|claim| end < claim.offsets.end) {
+        let known = match *self.health.on_gap.lock() {
+            OnGap::Truncate => claim.map(|claim| claim.offsets.end),
+            OnGap::Wait | OnGap::Fill => {
+                self.health.manifest.read(|manifest| manifest.known_end(log.partition()))
+            }
+        };
+        if let Some(known) = known.filter(|&known| end < known) {
             log.abandon();
             let report = log.load_report().to_string().replace('\n', "; ");
-            let cause =
-                format!("offsets {end} to {} are lost; {report}{REMEDY}", claim.offsets.end.get() - 1);
+            let cause = format!("offsets {end} to {} are lost; {report}{REMEDY}", known.get() - 1);
             return Err(Error::Lost { path: log.dir().to_owned(), cause });
         }
 

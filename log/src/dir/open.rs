@@ -140,6 +140,7 @@ impl LogDir {
         {
             stored = stored.assume_store(&*options.backend, path)?;
         }
+        let was_sealed = stored.is_sealed;
         let had_damaged_manifest = stored.is_damaged && stored.manifest.is_store;
         let manifest = ManifestWriter::new(options.backend.clone(), path, stored, marker.is_some());
         let background_errors = BackgroundErrors::new(options.clock.clone());
@@ -148,6 +149,7 @@ impl LogDir {
         let dir = DirInner {
             damaged_checkpoints: checkpoints.damaged(),
             had_damaged_manifest,
+            was_sealed,
             journal: SharedJournal::new(
                 options.backend.clone(),
                 path,

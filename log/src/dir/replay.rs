@@ -56,7 +56,15 @@ struct Target {
     partition: TopicPartition,
     /// Runs of consecutive batches that are not applied yet.
     runs: Vec<Run>,
+    /// The end of the batches in the pending file.
+    pending_end: Offset,
     sink: Option<Sink>,
+}
+
+impl Target {
+    fn new(partition: TopicPartition) -> Target {
+        Target { partition, runs: Vec::new(), pending_end: Offset::ZERO, sink: None }
+    }
 }
 
 struct Run {
@@ -69,7 +77,7 @@ enum Sink {
     Log(Box<Log>, Restore),
     /// The log cannot be opened now. Its next open applies the file.
     Pending(SideFile),
-    /// The folder is lost.
+    /// The folder or a segment is lost, and the user may replace the folder.
     Parked(SideFile),
     /// The log has rejected a batch, so the later ones are skipped.
     Rejected(Box<Log>, Restore),
@@ -142,7 +150,7 @@ impl DirInner {
             let id = if self.is_claimed(&partition) { required.or(stored) } else { stored.or(required) };
             if let Some(id) = id {
                 let key = (id, partition.partition);
-                replay.targets.insert(key, Mutex::new(Target { partition, runs: Vec::new(), sink: None }));
+                replay.targets.insert(key, Mutex::new(Target::new(partition)));
             }
         }
         // An atomic commit that is only in the page cache could be half applied when the power fails.
@@ -168,6 +176,12 @@ impl DirInner {
             _ => Ok(()),
         })?;
         replay.finish()?;
+        for target in replay.targets.values() {
+            let target = target.lock();
+            if target.pending_end > Offset::ZERO {
+                self.mark_unresolved(&target.partition, target.pending_end);
+            }
+        }
         self.health.protect_durable.store(false, Ordering::Relaxed);
         self.health.sync_before_roll.store(false, Ordering::Relaxed);
 
@@ -252,15 +266,12 @@ impl Replay<'_> {
                 let warning =
                     format!("{partition}: the folder was missing; restored only its journalled records");
                 self.losses.lock().warnings.push(warning);
-                self.targets
-                    .insert((id, index), Mutex::new(Target { partition, runs: Vec::new(), sink: None }));
+                self.targets.insert((id, index), Mutex::new(Target::new(partition)));
             }
             // Other callers may delete a single partition.
             Some(partition) if self.dir.embedded || self.dir.is_claimed(&partition) => {
-                self.dir.claim_folder(&partition)?;
-                let file =
-                    SideFile::create(&*self.dir.options.backend, &parked::path(&self.dir.path, id, index))?;
-                let target = Target { partition, runs: Vec::new(), sink: Some(Sink::Parked(file)) };
+                let sink = Some(self.park((id, index))?);
+                let target = Target { sink, ..Target::new(partition) };
                 self.targets.insert((id, index), Mutex::new(target));
             }
             _ => self
@@ -317,7 +328,7 @@ impl Replay<'_> {
             let batches = Bytes::from(batches);
             let sink = match target.sink.take() {
                 Some(sink) => sink,
-                None => self.open(&target.partition)?,
+                None => self.open(key, &target.partition)?,
             };
 
             let mut sink = match sink {
@@ -337,6 +348,9 @@ impl Replay<'_> {
             };
 
             if let Sink::Pending(file) | Sink::Parked(file) = &mut sink {
+                if !batches.is_empty() {
+                    target.pending_end = target.pending_end.max(offsets.end);
+                }
                 file.write(Bytes::copy_from_slice(&Chunk::header(key, &offsets, batches.len(), is_tail)))?;
                 file.write(batches)?;
             }
@@ -363,7 +377,12 @@ impl Replay<'_> {
         SideFile::create(&*self.dir.options.backend, &path).map(Sink::Pending)
     }
 
-    fn open(&self, partition: &TopicPartition) -> Result<Sink> {
+    fn park(&self, (id, index): (Uuid, i32)) -> Result<Sink> {
+        SideFile::create(&*self.dir.options.backend, &parked::path(&self.dir.path, id, index))
+            .map(Sink::Parked)
+    }
+
+    fn open(&self, key: (Uuid, i32), partition: &TopicPartition) -> Result<Sink> {
         let compacted = self.compacted.get(partition).copied().unwrap_or(Offset::ZERO);
         let opened = match self.on_damage {
             OnDamage::Skip { deferred } if deferred.contains(partition) => Ok(None),
@@ -376,6 +395,11 @@ impl Replay<'_> {
                 Ok(Sink::Log(Box::new(log), Restore::new(compacted, journal, self.dir.embedded)))
             }
             Err(error) if is_io(&error) => Err(error),
+            Err(Error::Lost { .. })
+                if self.dir.config.lock().required_id(&partition.topic) == Some(key.0) =>
+            {
+                self.park(key)
+            }
             // The caller gets the error when it opens the log. The other partitions stay usable.
             _ => self.defer(partition),
         }

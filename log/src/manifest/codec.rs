@@ -133,6 +133,11 @@ pub(super) fn put_change(out: &mut Vec<u8>, change: &Change) {
             out.put_u8(b'J');
             out.put_slice(&mark.to_bytes());
         }
+        Change::Unresolved(partition, end) => {
+            out.put_u8(b'L');
+            put_partition(out, partition);
+            out.put_i64(end.get());
+        }
         Change::Journal(None) => out.put_u8(b'j'),
         Change::Accept(partition, offsets) => {
             out.put_u8(b'A');
@@ -195,6 +200,7 @@ impl<'b> Decoder<'b> {
             b'S' => Change::Splice(self.partition()?, self.offsets()?, self.claim()?),
             b'p' => Change::DeletePartition(self.partition()?),
             b'J' => Change::Journal(Some(Mark::from_bytes(&self.array()?))),
+            b'L' => Change::Unresolved(self.partition()?, self.offset()?),
             b'j' => Change::Journal(None),
             b'A' => Change::Accept(self.partition()?, self.offsets()?),
             b'D' => Change::Deleted(self.u64()?, self.list(Self::id)?),
@@ -229,9 +235,11 @@ impl<'b> Decoder<'b> {
     }
 
     fn offsets(&mut self) -> Option<Range<Offset>> {
-        let start = self.u64()?.try_into().ok()?;
-        let end = self.u64()?.try_into().ok()?;
-        Some(Offset::new(start)..Offset::new(end))
+        Some(self.offset()?..self.offset()?)
+    }
+
+    fn offset(&mut self) -> Option<Offset> {
+        self.u64()?.try_into().ok().map(Offset::new)
     }
 
     /// Reads a count and that many items. The list grows with the items, so a wrong count allocates nothing.
@@ -299,6 +307,7 @@ mod tests {
             Change::Partition(first.clone(), claim(0, &[0, 10, 20, 25])),
             Change::Partition(second.clone(), PartitionClaim { offsets: offsets(0, 4), segments: None }),
             Change::DeletePartition(second),
+            Change::Unresolved(first.clone(), Offset::new(40)),
             Change::Accept(first.clone(), offsets(12, 14)),
             Change::Splice(first, offsets(20, i64::MAX), claim(10, &[20, 30, 31])),
             Change::Journal(Some(Mark::from_bytes(&[5; Mark::LEN]))),

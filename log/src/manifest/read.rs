@@ -70,7 +70,9 @@ impl Stored {
         stored.is_sealed = is_store && is_current && seal.is_some();
         if was_store && !stored.is_sealed {
             let manifest = Arc::make_mut(&mut stored.manifest);
-            manifest.drop_claims();
+            let keeps_losses = is_store && is_current && !manifest.unresolved.is_empty();
+            let topics = if keeps_losses { Topics::read_or_empty(backend, root)? } else { Topics::default() };
+            manifest.drop_claims(&topics);
             manifest.is_store = is_store;
             stored.len = None;
         }
@@ -88,7 +90,9 @@ impl Stored {
         if !self.is_sealed {
             let manifest = Arc::make_mut(&mut self.manifest);
             manifest.is_store = true;
-            manifest.partitions = infer_partitions(backend, root)?;
+            for (partition, claim) in infer_partitions(backend, root)? {
+                manifest.partitions.entry(partition).or_insert(claim);
+            }
             self.len = None;
         }
         Ok(self)

@@ -89,10 +89,10 @@ impl ManifestWriter {
         self.state.lock().synced.filter(|_| self.is_store)
     }
 
-    /// Writes changes without a sync, so that they survive the end of the process. Returns whether any had an effect.
+    /// Writes changes without a sync, so that they survive the end of the process.
     ///
     /// A manifest that lacks a new claim is still true, so a failed write is left to the next sync.
-    pub(crate) fn record(&self, changes: impl IntoIterator<Item = Change>) -> bool {
+    pub(crate) fn record(&self, changes: impl IntoIterator<Item = Change>) {
         let mut state = self.state.lock();
         let mut body = Vec::new();
         for change in changes {
@@ -103,7 +103,7 @@ impl ManifestWriter {
             }
         }
         if body.is_empty() || state.is_closed {
-            return false;
+            return;
         }
 
         state.sequence = state.sequence.saturating_add(1);
@@ -114,7 +114,6 @@ impl ManifestWriter {
         if let Err(error) = written {
             tracing::warn!(%error, "cannot update the manifest; the next checkpoint tries again");
         }
-        true
     }
 
     /// Makes the recorded changes durable.
@@ -167,9 +166,8 @@ impl ManifestWriter {
         if !self.is_store {
             return Ok(());
         }
-        // After a failure, the file can have a claim that is no longer in memory.
-        let is_needed = self.record([change]) || self.state.lock().len.is_none();
-        if is_needed { self.sync_before_removal() } else { Ok(()) }
+        self.record([change]);
+        self.sync_before_removal()
     }
 
     /// Makes the next sync replace the file if frames were appended, so that it does not grow from run to run.

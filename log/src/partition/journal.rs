@@ -487,9 +487,15 @@ impl SharedJournal {
         let Some(journal) = self.created() else { return };
 
         let mut claim = self.claim.lock();
+        if bytes == 0 && matches!(*claim, Claim::Recorded(_)) && journal.used_bytes() == 0 {
+            // An empty journal has nothing to lose.
+            self.health.manifest.record([Change::Journal(None)]);
+            *claim = Claim::Due;
+        }
+
         let mark = journal.mark();
         let is_due = match *claim {
-            Claim::Due => true,
+            Claim::Due => journal.used_bytes() > 0,
             Claim::Recorded(last) => mark.bytes_since(last).is_none_or(|grown| grown >= bytes),
             Claim::Withdrawn => false,
         };

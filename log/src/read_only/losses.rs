@@ -14,12 +14,13 @@ use kseg_segment::{FileKind, Suffix, file_name};
 
 use super::file::BufferedFile;
 use super::hints::seek_offset;
-use super::image::end_after_damage;
+use super::image::{end_after_damage, find_batch};
+use super::journal::Pending;
 use super::layout::{Layout, SegmentFile};
 use super::scanner::Scanner;
 use crate::config::topics_file::Topics;
 use crate::error::{Error, Result};
-use crate::manifest::{Manifest, PartitionClaim, SegmentClaim, Stored, TopicClaim};
+use crate::manifest::{CopyManifest, Manifest, PartitionClaim, SegmentClaim, Stored, TopicClaim};
 use crate::own_files::TOPICS;
 use crate::partition::journal::{parked, read_topic_id};
 use crate::partition::offloaded::deleted_before;
@@ -103,7 +104,33 @@ impl fmt::Display for Loss {
 pub(crate) fn of_journal(backend: &dyn Backend, root: &Path, manifest: &Manifest) -> Result<Option<Loss>> {
     let Some(mark) = manifest.journal else { return Ok(None) };
     let lost = mark.find_lost_file(backend, root)?;
+    if lost.is_some() && !kseg_journal::exists(backend, root)? && was_replayed(backend, root, manifest) {
+        return Ok(None);
+    }
     Ok(lost.map(|name| Loss { path: root.join(name), offsets: Range::default(), kind: LossKind::Journal }))
+}
+
+/// Returns whether a log was closed with more records than the manifest knows. `kseg repair` of an earlier release does
+/// that after its replay, and keeps the seal.
+fn was_replayed(backend: &dyn Backend, root: &Path, manifest: &Manifest) -> bool {
+    manifest.partitions.iter().any(|(partition, claim)| {
+        let Ok(Some(layout)) = list(backend, &root.join(partition.to_string())) else { return false };
+        let Some(active) = layout.segments.last() else { return false };
+        layout.last_snapshot > Some(claim.offsets.end.max(active.base))
+    })
+}
+
+/// Returns the layout of a folder, or `None` if it is missing.
+fn list(backend: &dyn Backend, folder: &Path) -> Result<Option<Layout>> {
+    let entries = match backend.names().list(folder) {
+        Err(error) if matches!(error.kind(), ErrorKind::NotFound | ErrorKind::NotADirectory) => {
+            return Ok(None);
+        }
+        entries => entries?,
+    };
+    let files = entries.into_iter().filter(|entry| entry.kind == Kind::File);
+    let listing = files.filter_map(|entry| Some((entry.name.into_string().ok()?, entry.len))).collect();
+    Layout::of_listing(backend, folder, listing).map(Some)
 }
 
 /// Returns the entries that `topics` lacks or has changed. A changed retention limit would delete records.
@@ -118,13 +145,14 @@ pub(crate) fn of_topics(root: &Path, manifest: &Manifest, topics: &Topics) -> Ve
     losses
 }
 
-/// Returns the losses of a partition of the topic `id`.
+/// Returns the losses of a partition of the topic `id`. Its pending records must reach `known_end`.
 pub(crate) fn of_partition(
     backend: &dyn Backend,
     root: &Path,
     partition: &TopicPartition,
     id: Option<Uuid>,
     claim: Option<&PartitionClaim>,
+    known_end: Option<Offset>,
 ) -> Result<Vec<Loss>> {
     let names = backend.names();
     let folder = root.join(partition.to_string());
@@ -139,6 +167,14 @@ pub(crate) fn of_partition(
         } else if losses.is_empty() {
             losses.push(Loss { path: folder, offsets, kind: LossKind::Folder });
         }
+    } else if let Some((claim, end)) = claim.zip(known_end)
+        && end > claim.offsets.end
+        && losses.is_empty()
+        && Pending::read(backend, &folder)?.is_none_or(|pending| pending.coverage.offsets().end < end)
+    {
+        // A replay may have moved the records to the segments.
+        losses =
+            of_folder(backend, &folder, &PartitionClaim { offsets: claim.offsets.end..end, segments: None })?;
     }
     Ok(losses)
 }
@@ -148,16 +184,10 @@ fn of_folder(backend: &dyn Backend, folder: &Path, claim: &PartitionClaim) -> Re
     if claim.offsets.is_empty() {
         return Ok(Vec::new());
     }
-    let entries = match backend.names().list(folder) {
-        Err(error) if matches!(error.kind(), ErrorKind::NotFound | ErrorKind::NotADirectory) => {
-            let offsets = claim.offsets.clone();
-            return Ok(vec![Loss { path: folder.to_owned(), offsets, kind: LossKind::Folder }]);
-        }
-        entries => entries?,
+    let Some(layout) = list(backend, folder)? else {
+        let offsets = claim.offsets.clone();
+        return Ok(vec![Loss { path: folder.to_owned(), offsets, kind: LossKind::Folder }]);
     };
-    let files = entries.into_iter().filter(|entry| entry.kind == Kind::File);
-    let listing = files.filter_map(|entry| Some((entry.name.into_string().ok()?, entry.len))).collect();
-    let layout = Layout::of_listing(backend, folder, listing)?;
 
     let mut losses = Vec::new();
     for segment in claim.segments.clone().unwrap_or_else(|| infer_segments(&layout, claim)) {
@@ -311,14 +341,19 @@ impl Evidence {
         self.stored.manifest.partitions.get(partition)
     }
 
-    /// Returns the offset that the segments of `partition` have durably reached.
+    /// Returns the offset that `partition` has durably reached.
     pub fn durable_end(&self, partition: &TopicPartition) -> Option<Offset> {
-        Some(self.claim(partition)?.offsets.end)
+        self.stored.manifest.known_end(partition)
     }
 
     /// Returns the offsets of `partition` whose loss a repair has accepted.
     pub fn accepted_losses(&self, partition: &TopicPartition) -> &[Range<Offset>] {
         self.stored.manifest.accepted.get(partition).map_or(&[], Vec::as_slice)
+    }
+
+    /// Starts the manifest of a copy of this store.
+    pub fn for_copy(&self) -> CopyManifest {
+        CopyManifest::new(&self.stored.manifest)
     }
 
     /// Returns the number of deleted topics, or `None` if the manifest may not know all topics.
@@ -338,8 +373,14 @@ impl Evidence {
     pub fn partition_losses(&self, backend: &dyn Backend, partition: &TopicPartition) -> Result<Vec<Loss>> {
         self.confirmed(backend, |manifest| {
             let id = manifest.topics.get(&partition.topic).map(TopicClaim::id);
-            let mut losses =
-                of_partition(backend, &self.root, partition, id, manifest.partitions.get(partition))?;
+            let mut losses = of_partition(
+                backend,
+                &self.root,
+                partition,
+                id,
+                manifest.partitions.get(partition),
+                manifest.known_end(partition),
+            )?;
 
             let folder = self.root.join(partition.to_string());
             if let Some(TopicClaim::Exact(topic)) = manifest.topics.get(&partition.topic)
@@ -352,6 +393,31 @@ impl Evidence {
             }
             Ok(losses)
         })
+    }
+
+    /// Fails if the last durable batch of a partition has other offsets than it was written with. No checksum covers them,
+    /// and no later batch may contradict them. The store must have no writer.
+    pub fn check_last_batch(&self, backend: &dyn Backend, partition: &TopicPartition) -> Result<()> {
+        let Some(claim) = self.claim(partition).and_then(|claim| claim.segments.as_ref()?.last()) else {
+            return Ok(());
+        };
+        let Range { start, end } = claim.offsets;
+        let path = self.root.join(partition.to_string()).join(file_name(start, FileKind::Log, Suffix::None));
+
+        let last = Offset::new(end.get() - 1);
+        match find_batch(backend, &(start, path.clone()), last) {
+            Ok(Some((position, header)))
+                if position + header.size() as u64 == claim.size && header.last_offset() > last =>
+            {
+                let cause = format!(
+                    "expected the batch at position {position} to end at offset {last}, found {}; run `kseg repair`",
+                    header.last_offset()
+                );
+                Err(Error::Metadata { path, cause })
+            }
+            Err(error) if error.kind() != ErrorKind::NotFound => Err(error.into()),
+            _ => Ok(()),
+        }
     }
 
     /// Returns the loss of the journal, which can affect any partition.

@@ -156,7 +156,7 @@ impl Partition {
         }
 
         match self.losses.pop_if(|loss| !matches!(loss.kind, LossKind::Segment | LossKind::SegmentEnd)) {
-            Some(loss) => Err(ReadError::Log(loss.into())),
+            Some(loss) => Err(ReadError::Log(self.losses.into_iter().next().unwrap_or(loss).into())),
             None => Ok(self),
         }
     }

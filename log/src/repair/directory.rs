@@ -304,10 +304,10 @@ impl Repair {
         let marker = backend.names().stat(&context.scope.root.join(CleanShutdown::FILE_NAME))?;
         let reached = match context.evidence.claim(id).filter(|_| kind == DirKind::Current) {
             // Unlike Kafka's checkpoints, the manifest has a checksum.
-            Some(claim) if claim.segments.is_some() => vec![claim.offsets.end],
+            Some(claim) if claim.segments.is_some() => Vec::from_iter(context.evidence.durable_end(id)),
             claim => {
                 let checkpointed = [RECOVERY_POINTS, HIGH_WATERMARKS].into_iter().filter_map(stored);
-                checkpointed.chain(claim.map(|claim| claim.offsets.end)).collect()
+                checkpointed.chain(claim.and(context.evidence.durable_end(id))).collect()
             }
         };
         let partition = Partition {

@@ -15,7 +15,7 @@ use super::plan::{Draft, StepKind};
 use crate::config::SavedConfig;
 use crate::config::topics_file::Topics;
 use crate::error::{Error, Result};
-use crate::manifest::{Change, ManifestWriter, PartitionClaim, SegmentClaim, Stored, TopicClaim};
+use crate::manifest::{Change, ManifestWriter, PartitionClaim, Stored, TopicClaim};
 use crate::own_files::{CONFIG, MANIFEST, TOPIC_CHANGES, TOPICS};
 use crate::read_only::losses::{Evidence, LossKind};
 use crate::topic_name::DirKind;
@@ -150,6 +150,8 @@ pub(super) fn apply(backend: &Arc<dyn Backend>, root: &Path, updates: Vec<Update
     }
     let before = stored.manifest.clone();
 
+    // A trim repeats its update once it has freed space.
+    let is_trim = matches!(updates.first(), Some(Update::Trimmed { .. }));
     let mut changes = Vec::new();
     for update in updates {
         match update {
@@ -181,7 +183,7 @@ pub(super) fn apply(backend: &Arc<dyn Backend>, root: &Path, updates: Vec<Update
 
     let writer = ManifestWriter::new(backend.clone(), root, stored, false);
     writer.record(changes);
-    writer.sync_before_removal()
+    if is_trim { writer.sync_if_space() } else { writer.sync() }
 }
 
 /// Returns a claim to the part of `offsets` that the segments in `folder` have.
@@ -190,15 +192,7 @@ fn claim_files(backend: &dyn Backend, folder: &Path, offsets: Range<Offset>) -> 
     let bases = files.offsets(FileKind::Log);
     let start = bases.first().map_or(offsets.start, |&first| offsets.start.min(offsets.end).max(first));
 
-    let mut segments = Vec::new();
-    for (index, &base) in bases.iter().enumerate() {
-        let end = bases.get(index + 1).map_or(offsets.end, |&next| next.min(offsets.end));
-        if end > base.max(start) {
-            segments.push(SegmentClaim {
-                offsets: base..end,
-                size: files.size(base, FileKind::Log).unwrap_or(0),
-            });
-        }
-    }
-    Ok(PartitionClaim { offsets: start..offsets.end, segments: Some(segments) })
+    let sizes: Vec<_> =
+        bases.iter().map(|&base| (base, files.size(base, FileKind::Log).unwrap_or(0))).collect();
+    Ok(PartitionClaim::of_files(start..offsets.end, &sizes))
 }

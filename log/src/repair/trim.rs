@@ -170,7 +170,9 @@ impl Trim {
         // Free the space before anything is written.
         draft.actions.sort_by_key(|action| !matches!(action, Action::Delete(_)));
         if !updates.is_empty() {
-            draft.actions.insert(0, Action::UpdateManifest(scope.root.clone(), updates));
+            let update = Action::UpdateManifest(scope.root.clone(), updates);
+            draft.actions.insert(0, update.clone());
+            draft.actions.push(update);
         }
         Ok(Plan {
             backend: self.backend.clone(),

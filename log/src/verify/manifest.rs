@@ -69,6 +69,14 @@ fn add(losses: impl IntoIterator<Item = Loss>, report: &mut Report) {
             _ => true,
         });
 
+        // Lost offsets may never have been uploaded.
+        let offloaded = report.findings.iter_mut().filter(|finding| finding.problem == Problem::Offloaded);
+        for offsets in offloaded.filter_map(|finding| finding.offsets.as_mut()) {
+            if loss.overlaps(offsets) && offsets.start < loss.offsets.start {
+                offsets.end = loss.offsets.start;
+            }
+        }
+
         let is_reported = report.findings.iter().any(|finding| {
             (finding.problem, finding.severity) == (problem, Severity::Error)
                 && is_same_file(finding)

@@ -10,8 +10,8 @@ use kseg_format::checkpoint_files::{
     CLEANER_OFFSETS, HIGH_WATERMARKS, LEADER_EPOCHS, LOG_STARTS, RECOVERY_POINTS,
 };
 use kseg_format::{
-    BatchHeader, CleanShutdown, EpochEntry, LeaderEpoch, Offset, PartitionMetadata, TopicPartition, Uuid,
-    print_epochs, print_offsets,
+    BatchHeader, EpochEntry, LeaderEpoch, Offset, PartitionMetadata, TopicPartition, Uuid, print_epochs,
+    print_offsets,
 };
 use kseg_io_backends::{IoError, RawFile};
 use kseg_log::file_scan::image::{Evidence, Offloaded, memory_file};
@@ -311,6 +311,7 @@ impl<'a> Copier<'a> {
 
         let (target, mut partitions) = (self.target, BTreeMap::new());
         let mut unsynced = Vec::new();
+        let mut claims = evidence.for_copy();
         let (mut starts, mut ends, mut compacted) = (Vec::new(), Vec::new(), Vec::new());
         for (partition, span) in &cut.partitions {
             let name = partition.to_string();
@@ -336,6 +337,10 @@ impl<'a> Copier<'a> {
             );
             ends.push((partition, span.end));
             compacted.extend(copy.compacted.map(|offset| (partition, offset.min(active))));
+            let sizes = Vec::from_iter(
+                copy.segments.iter().map(|(&base, segment)| (Offset::new(base), segment.size)),
+            );
+            claims.add(partition, span.start..span.end, &sizes);
             partitions.insert(name, copy);
         }
         let ends = print_offsets(ends);
@@ -344,9 +349,10 @@ impl<'a> Copier<'a> {
             (HIGH_WATERMARKS, ends),
             (LOG_STARTS, print_offsets(starts)),
             (CLEANER_OFFSETS, print_offsets(compacted)),
-            (CleanShutdown::FILE_NAME, CleanShutdown::parse(&[]).to_bytes()),
-            (LogDir::TOPICS_FILE, manifest::topics_file(&cut.topics)),
         ];
+        let topics_file = manifest::topics_file(&cut.topics);
+        files.extend(claims.finish(&topics_file)?);
+        files.push((LogDir::TOPICS_FILE, topics_file));
         let config = read_file(source.backend(), &source.path().join(commit::CONFIG_FILE))?;
         files.extend(config.map(|config| (commit::CONFIG_FILE, config)));
         files.extend(Overflow::file(&cut.overflow));

@@ -184,9 +184,13 @@ impl Directory {
         let backend = &*self.backend;
         let evidence = Evidence::of_store(backend, &self.path)?;
         let journal = evidence.journal_loss(backend)?;
+        let is_idle = !self.is_locked();
         let mut losses = Vec::new();
         for partition in evidence.partitions().filter(|one| self.includes(&one.topic)) {
             losses.extend(evidence.partition_losses(backend, partition)?);
+            if is_idle {
+                evidence.check_last_batch(backend, partition)?;
+            }
         }
 
         // Wrong settings could delete records from any copy.

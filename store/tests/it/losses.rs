@@ -42,14 +42,21 @@ fn remove_seal(disk: &dyn Backend, root: &Path) {
 
 /// Returns a killed store whose topic `t` has three segments with a record each, and a fourth record in the journal.
 fn killed() -> Arc<PowerLoss> {
-    let disk = Arc::new(PowerLoss::new());
-    let (store, partition) = open(disk.clone(), small_segments());
-    store.topic("other").unwrap();
-    append_segments(&partition, 3);
-    store.backup("/backup").unwrap();
-    append(&partition, 3..4, 1);
-    partition.save_position("consumer", 4).unwrap();
-    Arc::new(disk.after(Loss::Nothing))
+    loop {
+        let disk = Arc::new(PowerLoss::new());
+        let (store, partition) = open(disk.clone(), small_segments());
+        store.topic("other").unwrap();
+        append_segments(&partition, 3);
+        store.backup("/backup").unwrap();
+        append(&partition, 3..4, 1);
+        partition.save_position("consumer", 4).unwrap();
+
+        // On a stalled machine, a checkpoint can come first.
+        let killed = Arc::new(disk.after(Loss::Nothing));
+        if kseg_log::file_scan::only_in_journal(&*killed, "/data/t-0".as_ref()).unwrap().is_some() {
+            return killed;
+        }
+    }
 }
 
 fn closed() -> Arc<PowerLoss> {
@@ -240,4 +247,75 @@ fn a_newer_format_version_is_refused_without_a_change() {
         assert!(error.contains("format version 5"), "{error}");
     }
     assert_eq!(listing(), before);
+}
+
+#[test]
+fn journalled_records_survive_the_replacement_of_their_folder() {
+    let disk = killed();
+    disk.names().remove(FIRST.as_ref()).unwrap();
+    reopen(&disk).close().unwrap();
+    disk.names().remove_dir_all("/data/t-0".as_ref()).unwrap();
+    disk.names().rename("/backup/t-0".as_ref(), "/data/t-0".as_ref()).unwrap();
+    assert_eq!(offsets(&reopen(&Arc::new(disk.after(Loss::Nothing)))), [0, 1, 2, 3]);
+
+    for entry in disk.names().list("/data".as_ref()).unwrap() {
+        if entry.name.to_str().unwrap().contains("pending") {
+            disk.names().remove(&Path::new("/data").join(entry.name)).unwrap();
+        }
+    }
+    let error = reopen(&disk).topic("t").unwrap_err();
+    assert!(error.to_string().contains("offsets 3 to 3 are lost"), "{error}");
+
+    let store = builder(disk).truncate_corrupt(true).open("/data").unwrap();
+    append(&store.topic("t").unwrap().partition(0).unwrap(), 4..5, 1);
+}
+
+fn remove_first_segment(disk: &PowerLoss, root: &str) {
+    for extension in ["log", "index", "timeindex"] {
+        disk.names().remove(format!("{root}/t-0/{:020}.{extension}", 0).as_ref()).unwrap();
+    }
+}
+
+#[test]
+fn a_reported_loss_outlasts_another_writer() {
+    let disk = closed();
+    remove_first_segment(&disk, "/data");
+    reopen(&disk).close().unwrap();
+    remove_seal(&*disk, "/data".as_ref());
+
+    assert!(!is_healthy(&disk));
+    assert_eq!(reopen(&disk).topic("t").unwrap_err().kind(), ErrorKind::Corrupt);
+}
+
+#[test]
+fn a_backup_notices_its_own_lost_segment() {
+    let disk = closed();
+    remove_first_segment(&disk, "/backup");
+    let open_topic = || builder(disk.clone()).open("/backup").unwrap().topic("t").map(drop);
+    assert_eq!(open_topic().unwrap_err().kind(), ErrorKind::Corrupt);
+
+    reopen(&disk).backup("/backup").unwrap();
+    open_topic().unwrap();
+}
+
+#[test]
+fn a_backup_continues_once_an_accepted_loss_is_undone() {
+    let disk = closed();
+    disk.names().rename(FIRST.as_ref(), "/aside".as_ref()).unwrap();
+    builder(disk.clone()).truncate_corrupt(true).open("/data").unwrap().close().unwrap();
+    disk.names().rename("/aside".as_ref(), FIRST.as_ref()).unwrap();
+
+    reopen(&disk).backup("/backup").unwrap();
+    assert_eq!(offsets(&builder(disk).open("/backup").unwrap()), [0, 1, 2, 3]);
+}
+
+#[test]
+fn a_replay_by_an_earlier_repair_is_not_a_lost_journal() {
+    let disk = killed();
+    let stale = read(&disk, MANIFEST);
+    Repair::new(disk.clone()).plan("/data".as_ref()).unwrap().apply().unwrap();
+    disk.names().write(MANIFEST.as_ref(), &stale, true).unwrap();
+
+    let store = reopen(&disk);
+    assert_eq!((offsets(&store), store.recovery().to_string()), (vec![0, 1, 2, 3], String::new()));
 }

@@ -1,4 +1,4 @@
-//! The pending file of a partition whose folder is lost. It waits in the data directory, so that the folder can be put back.
+//! The pending file of a partition that has lost files. It waits in the data directory, so that the folder can be replaced.
 
 use std::path::{Path, PathBuf};
 

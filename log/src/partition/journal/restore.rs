@@ -294,10 +294,10 @@ impl Log {
         }
         if !rest.is_empty() {
             let cause = format!(
-                "the file is damaged at position {}; move it away to open the log without its last records",
+                "the file is damaged at position {}; run `kseg repair` to keep its other records",
                 bytes.len() - rest.len()
             );
-            return Err(Error::Metadata { path, cause });
+            return Err(Error::Lost { path, cause });
         }
         restore.finish(self)?;
         backend.names().remove(&path)?;
