@@ -134,7 +134,7 @@ impl Target {
 }
 
 /// Returns the partitions that the store in `dir` must have and whose folders are missing. Reading one reports the loss.
-fn lost_partitions(dir: &Path) -> Result<Vec<Partition>> {
+pub(crate) fn lost_partitions(dir: &Path) -> Result<Vec<Partition>> {
     let evidence = match Evidence::sealed(&StdBackend::new(), dir) {
         // Other steps report an unreadable file.
         Err(kseg_log::Error::Io(_)) => return Ok(Vec::new()),

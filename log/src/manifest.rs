@@ -27,9 +27,12 @@ pub(crate) use self::read::Stored;
 pub use self::read::check_version;
 pub(crate) use self::writer::ManifestWriter;
 use crate::config::topics_file::{Topic, Topics};
+use crate::runtime::random::random;
 
 /// The number of deleted topics whose ids are kept.
-pub(crate) const DELETED_MAX: usize = 4096;
+const DELETED_MAX: usize = 4096;
+/// A difference between two counts of deletions that only a restart of the count explains.
+const DELETIONS_RESTARTED: u64 = 1 << 32;
 /// Every base offset.
 pub(crate) const ALL_SEGMENTS: Range<Offset> = Offset::ZERO..Offset::new(i64::MAX);
 
@@ -49,7 +52,7 @@ pub(crate) struct Manifest {
     pub(crate) accepted: BTreeMap<TopicPartition, Vec<Range<Offset>>>,
     /// The ids of the latest deleted topics, oldest first.
     pub(crate) deleted: VecDeque<Uuid>,
-    /// The number of all deleted topics.
+    /// A counter of deleted topics.
     pub(crate) deletions: u64,
     /// The encoded table of resume points.
     pub(crate) resume_points: Bytes,
@@ -244,6 +247,19 @@ impl Manifest {
             changes.extend(losses.iter().map(|offsets| Change::Accept(partition.clone(), offsets.clone())));
         }
         changes
+    }
+
+    /// Moves the count of deletions far from any earlier one, because ids of deleted topics may have been lost.
+    fn restart_deletions(&mut self) {
+        self.deletions = (random() >> 2) + 2 * DELETIONS_RESTARTED;
+    }
+
+    /// Returns whether this store can have deleted the topic `id` since it had counted `deletions`.
+    pub(crate) fn may_have_deleted(&self, id: Uuid, deletions: u64) -> bool {
+        let is_known = self.deleted.contains(&id) || self.topics.values().any(|claim| claim.id() == id);
+        let has_forgotten = self.deletions.saturating_sub(deletions) > self.deleted.len() as u64
+            || self.deletions.abs_diff(deletions) >= DELETIONS_RESTARTED;
+        is_known || has_forgotten
     }
 
     /// Drops the claims that another writer may have made false. `topics` are those that it has left.

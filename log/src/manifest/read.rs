@@ -74,6 +74,9 @@ impl Stored {
             let topics = if keeps_losses { Topics::read_or_empty(backend, root)? } else { Topics::default() };
             manifest.drop_claims(&topics);
             manifest.is_store = is_store;
+            if stored.is_damaged || is_cleared {
+                manifest.restart_deletions();
+            }
             stored.len = None;
         }
         Ok(stored)

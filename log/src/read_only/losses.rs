@@ -363,10 +363,7 @@ impl Evidence {
 
     /// Returns whether this store can have deleted the topic `id` since it had counted `deletions`.
     pub fn may_have_deleted(&self, id: Uuid, deletions: u64) -> bool {
-        let manifest = &self.stored.manifest;
-        manifest.deleted.contains(&id)
-            || manifest.topics.values().any(|claim| *claim == TopicClaim::Unknown(id))
-            || manifest.deletions.saturating_sub(deletions) > manifest.deleted.len() as u64
+        self.stored.manifest.may_have_deleted(id, deletions)
     }
 
     /// Returns the losses of a partition.

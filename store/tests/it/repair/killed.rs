@@ -84,6 +84,13 @@ impl Killed {
         self.disk.names().rename(&self.root.join(name), Path::new("/lost")).unwrap();
     }
 
+    /// Returns the name of the file in which journalled records wait for a lost segment.
+    fn pending(&self) -> String {
+        let entries = self.disk.names().list(&self.root).unwrap();
+        let mut names = entries.into_iter().map(|entry| entry.name.into_string().unwrap());
+        names.find(|name| name.starts_with("kseg-journal-pending")).unwrap()
+    }
+
     /// Returns the position of the batch with `offset`.
     fn position(&self, offset: i64) -> usize {
         let bytes = self.read(SEGMENT);
@@ -198,7 +205,7 @@ fn journalled_records_wait_until_a_lost_segment_is_back() {
 
     for _ in 0..2 {
         assert!(killed.open().unwrap_err().to_string().contains("kseg repair"));
-        assert!(!killed.read("t-0/kseg-journal-pending").is_empty());
+        assert!(!killed.read(&killed.pending()).is_empty());
     }
 
     killed.edit(SEGMENT, |bytes| *bytes = segment);
@@ -253,7 +260,7 @@ fn repair_loses_only_the_damaged_batch_of_a_pending_file() {
     killed.remove(SEGMENT);
     killed.open().unwrap_err();
 
-    killed.edit("t-0/kseg-journal-pending", |bytes| bytes[40 + 70] ^= 1);
+    killed.edit(&killed.pending(), |bytes| bytes[40 + 70] ^= 1);
     assert_eq!(killed.repair(), [0, 1]);
 }
 
