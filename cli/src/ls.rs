@@ -213,6 +213,11 @@ fn survey(source: &Source, start: Offset) -> Result<Survey> {
     if source.file.is_some() {
         return Ok(Survey::of_file(path, backend)?);
     }
+    if !path.exists()
+        && let Err(loss @ ReadError::Log(kseg_log::Error::Lost { .. })) = source.open()
+    {
+        return Err(loss.into());
+    }
     let list = || {
         let mut files = Vec::new();
         for entry in if_present(fs::read_dir(path))?.into_iter().flatten() {

@@ -6,14 +6,15 @@ use std::path::Path;
 use std::sync::Arc;
 
 use kseg_format::checkpoint_files::{LOG_STARTS, RECOVERY_POINTS};
-use kseg_format::{Offset, TopicPartition, parse_offsets};
+use kseg_format::{CleanShutdown, Offset, TopicPartition, parse_offsets};
 use kseg_io_backends::{Backend, OpenHow};
+use kseg_segment::{FileKind, Suffix, parse_file_name};
 
 use super::codec::{self, FORMAT_VERSION, HEADER_LEN};
 use super::{Manifest, PartitionClaim, seal};
 use crate::config::has_broker_files;
 use crate::config::topic_changes::ChangeLog;
-use crate::config::topics_file::Topics;
+use crate::config::topics_file::{Topic, Topics};
 use crate::error::{Error, Result};
 use crate::own_files::{DELETING_PREFIX, MANIFEST, STORE_ID};
 use crate::sync::StaticMutex;
@@ -149,11 +150,34 @@ fn infer_partitions(backend: &dyn Backend, root: &Path) -> Result<BTreeMap<Topic
         let is_valid =
             end > Offset::ZERO && partition.partition >= 0 && check_topic_name(&partition.topic).is_ok();
         if is_valid && (is_registered(&partition) || names.contains(&*partition.to_string())) {
-            let start = starts.get(&partition).copied().unwrap_or_default().clamp(Offset::ZERO, end);
+            let mut start = starts.get(&partition).copied().unwrap_or_default();
+            // A power loss during retention can leave the indexes of deleted segments.
+            if !names.contains(CleanShutdown::FILE_NAME)
+                && topics.0.get(&partition.topic).is_none_or(may_expire)
+            {
+                start = start.max(first_base(backend, &root.join(partition.to_string()))?);
+            }
+            let start = start.clamp(Offset::ZERO, end);
             claims.insert(partition, PartitionClaim { offsets: start..end, segments: None });
         }
     }
     Ok(claims)
+}
+
+fn may_expire(topic: &Topic) -> bool {
+    let has_limit = topic.config.iter().any(|(key, value)| key.contains("retention.") && value != "-1");
+    has_limit || !topic.config.contains_key("retention.ms")
+}
+
+/// Returns the base offset of the first segment in `folder`, even if it is being replaced, or else 0.
+fn first_base(backend: &dyn Backend, folder: &Path) -> Result<Offset> {
+    let entries = match backend.names().list_names(folder) {
+        Err(error) if matches!(error.kind(), ErrorKind::NotFound | ErrorKind::NotADirectory) => Vec::new(),
+        entries => entries?,
+    };
+    let files = entries.iter().filter_map(|entry| parse_file_name(entry.name.to_str()?));
+    let logs = files.filter(|file| file.kind == FileKind::Log && file.suffix != Suffix::Deleted);
+    Ok(logs.map(|file| file.offset).min().unwrap_or_default())
 }
 
 /// Fails if a later release has written the data directory `root`. Reads only the manifest's header.

@@ -319,3 +319,15 @@ fn a_replay_by_an_earlier_repair_is_not_a_lost_journal() {
     let store = reopen(&disk);
     assert_eq!((offsets(&store), store.recovery().to_string()), (vec![0, 1, 2, 3], String::new()));
 }
+
+#[test]
+fn an_interrupted_retention_of_another_writer_is_not_a_loss() {
+    let disk = closed();
+    let store = reopen(&disk);
+    store.topic_with("t", small_segments().retention_bytes(1 << 30)).unwrap();
+    let disk = Arc::new(disk.after(Loss::Nothing));
+    remove_seal(&*disk, "/data".as_ref());
+    disk.names().remove(FIRST.as_ref()).unwrap();
+
+    assert_eq!(offsets(&reopen(&disk)), [1, 2, 3]);
+}
