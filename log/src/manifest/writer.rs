@@ -235,6 +235,7 @@ impl ManifestWriter {
     }
 }
 
+/// Includes the metadata, because a reduced length must be durable too.
 fn sync_file(file: &dyn RawFile) -> Result<(), IoError> {
-    file.submit(Op::Flush { metadata: false }).wait().result.map(drop)
+    file.submit(Op::Flush { metadata: true }).wait().result.map(drop)
 }

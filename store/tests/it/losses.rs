@@ -4,7 +4,7 @@ use std::path::Path;
 use std::sync::Arc;
 
 use kseg_format::{CleanShutdown, crc32c_append};
-use kseg_io_backends::{Backend, Loss, PowerLoss};
+use kseg_io_backends::{Backend, Call, Fault, Faulty, Loss, PowerLoss};
 use kseg_log::repair::{Repair, Trim};
 use kseg_log::verify::Verifier;
 use kseg_log::{LogDir, LogDirOptions, Offset, TopicPartition};
@@ -330,4 +330,18 @@ fn an_interrupted_retention_of_another_writer_is_not_a_loss() {
     disk.names().remove(FIRST.as_ref()).unwrap();
 
     assert_eq!(offsets(&reopen(&disk)), [1, 2, 3]);
+}
+
+#[test]
+fn retention_without_space_for_the_manifest_causes_no_alarm() {
+    let disk = closed();
+    let faulty = Arc::new(Faulty::new(disk.clone()));
+    let (store, _) = open(faulty.clone(), small_segments().retention_bytes(1_100_000));
+    for call in [Call::Write, Call::WriteFile, Call::Replace] {
+        faulty.inject(Fault::on(call).always().error(Fault::ENOSPC));
+    }
+    store.run_maintenance().unwrap();
+    assert_eq!(read(&disk, MANIFEST).len(), 16);
+
+    assert_eq!(offsets(&reopen(&Arc::new(disk.after(Loss::Everything)))), [1, 2, 3]);
 }
