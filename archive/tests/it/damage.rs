@@ -302,3 +302,23 @@ fn an_undamaged_store_raises_no_alarm() {
         }
     }
 }
+
+#[test]
+fn a_damaged_last_batch_after_the_checkpoint_is_not_a_torn_write() {
+    let template = Template::new(Ending::Killed, 1);
+    let file = Path::new("data/late-0/00000000000000000000.log");
+    let (in_base_offset, in_records) = (5, 100);
+
+    for position in [in_base_offset, in_records] {
+        for order in ORDERS {
+            let mut trial = Trial::new(&template);
+            let mut bytes = template.tree[file].clone();
+            bytes[position] ^= 1;
+            fs::write(trial.fixture.temp.path().join(file), bytes).unwrap();
+
+            trial.run(order);
+
+            assert!(!trial.alarms.is_empty(), "position {position}, {order:?}");
+        }
+    }
+}

@@ -15,7 +15,7 @@ use crate::config::LogConfig;
 use crate::error::{Error, Result};
 use crate::partition::Log;
 use crate::partition::open::OpenOptions;
-use crate::read_only::losses::confirmed_start;
+use crate::read_only::losses::{check_last_batch, confirmed_start};
 use crate::sync::Mutex;
 
 impl LogDir {
@@ -185,6 +185,7 @@ impl DirInner {
             (at(&marks.recovery_points), at(&marks.log_starts), at(&marks.high_watermarks))
         };
         let folder = self.folder(partition);
+        check_last_batch(&*self.options.backend, &folder, claim.as_ref())?;
         let recovery_point = recovery_point.max(claim.as_ref().map(|claim| claim.offsets.end));
         let log_start_offset = confirmed_start(
             &*self.options.backend,

@@ -15,7 +15,7 @@ use kseg_segment::{FileKind, Suffix, file_name};
 use super::file::BufferedFile;
 use super::hints::seek_offset;
 use super::image::{end_after_damage, find_batch};
-use super::journal::Pending;
+use super::journal::{Pending, locate};
 use super::layout::{Layout, SegmentFile};
 use super::scanner::Scanner;
 use crate::config::topics_file::Topics;
@@ -274,6 +274,45 @@ fn end_of(backend: &dyn Backend, file: &SegmentFile, limit: Offset) -> Result<Of
     Ok(if end < limit { end_after_damage(backend, file, end)? } else { end })
 }
 
+/// Fails if the last claimed batch in `folder` ends at a higher offset than it was written with.
+pub(crate) fn check_last_batch(
+    backend: &dyn Backend,
+    folder: &Path,
+    claim: Option<&PartitionClaim>,
+) -> Result<()> {
+    let Some(claim) = claim.and_then(|claim| claim.segments.as_ref()?.last()) else {
+        return Ok(());
+    };
+    let Range { start, end } = claim.offsets;
+    let path = folder.join(file_name(start, FileKind::Log, Suffix::None));
+
+    let last = Offset::new(end.get() - 1);
+    match find_batch(backend, &(start, path.clone()), last) {
+        // A repair can widen an empty batch that stands in for lost records.
+        Ok(Some((_, header))) if header.records_count() == Some(0) => Ok(()),
+        Ok(Some((position, header)))
+            if position + header.size() as u64 == claim.size && header.last_offset() > last =>
+        {
+            let cause = format!(
+                "expected the batch at position {position} to end at offset {last}, found {}; run `kseg repair`",
+                header.last_offset()
+            );
+            Err(Error::Metadata { path, cause })
+        }
+        Err(error) if error.kind() != ErrorKind::NotFound => Err(error.into()),
+        _ => Ok(()),
+    }
+}
+
+/// Returns whether the manifest of the store around `folder` has exactly this claim about a segment.
+pub(crate) fn is_claimed(backend: &dyn Backend, folder: &Path, segment: &SegmentClaim) -> bool {
+    let Some((root, partition)) = locate(folder) else { return false };
+    let Ok(evidence) = Evidence::sealed(backend, &root) else { return false };
+
+    let segments = evidence.claim(&partition).and_then(|claim| claim.segments.as_ref());
+    segments.is_some_and(|segments| segments.contains(segment))
+}
+
 /// Returns the start of the oldest leader epoch, or 0. Every writer advances it with the log start offset.
 fn first_epoch_start(backend: &dyn Backend, folder: &Path) -> Result<Offset> {
     let bytes = backend.names().read(&folder.join(LEADER_EPOCHS), EPOCHS_SIZE_MAX)?;
@@ -395,26 +434,7 @@ impl Evidence {
     /// Fails if the last durable batch of a partition has other offsets than it was written with. No checksum covers them,
     /// and no later batch may contradict them. The store must have no writer.
     pub fn check_last_batch(&self, backend: &dyn Backend, partition: &TopicPartition) -> Result<()> {
-        let Some(claim) = self.claim(partition).and_then(|claim| claim.segments.as_ref()?.last()) else {
-            return Ok(());
-        };
-        let Range { start, end } = claim.offsets;
-        let path = self.root.join(partition.to_string()).join(file_name(start, FileKind::Log, Suffix::None));
-
-        let last = Offset::new(end.get() - 1);
-        match find_batch(backend, &(start, path.clone()), last) {
-            Ok(Some((position, header)))
-                if position + header.size() as u64 == claim.size && header.last_offset() > last =>
-            {
-                let cause = format!(
-                    "expected the batch at position {position} to end at offset {last}, found {}; run `kseg repair`",
-                    header.last_offset()
-                );
-                Err(Error::Metadata { path, cause })
-            }
-            Err(error) if error.kind() != ErrorKind::NotFound => Err(error.into()),
-            _ => Ok(()),
-        }
+        check_last_batch(backend, &self.root.join(partition.to_string()), self.claim(partition))
     }
 
     /// Returns the loss of the journal, which can affect any partition.

@@ -179,6 +179,23 @@ impl Directory {
         Ok(points.into_iter().map(with_id).collect())
     }
 
+    /// Returns the durable ends that only the manifest of a crashed store has. Damage before them is not a torn write.
+    fn read_claimed(&self, listed: &Cut, checkpointed: &Durable) -> Result<Durable> {
+        let mut claimed = Durable::new();
+        if self.is_locked() {
+            return Ok(claimed);
+        }
+
+        let evidence = Evidence::sealed(&*self.backend, &self.path)?;
+        for partition in listed.partitions.keys() {
+            let point = checkpointed.get(partition).map_or(Offset::ZERO, |&(_, point)| point);
+            if let Some(end) = evidence.durable_end(partition).filter(|&end| end > point) {
+                claimed.insert(partition.clone(), (listed.topics[&partition.topic].id, end));
+            }
+        }
+        Ok(claimed)
+    }
+
     /// Describes a lost journal and the losses of the partitions. Fails for either unless the cut accepts damage.
     fn find_losses(&self) -> Result<(Option<String>, Vec<String>)> {
         let backend = &*self.backend;
@@ -214,8 +231,10 @@ impl Directory {
         let listed = self.topics()?;
         self.check_counts(&listed)?;
         let mut durable = self.read_durable(&listed)?;
+        let claimed = self.read_claimed(&listed, &durable)?;
 
         let mut cut = self.find_moment(&listed, &durable)?;
+        durable.extend(claimed);
         durable.retain(|partition, (id, _)| self.tracks.get(partition).is_some_and(|track| track.id == *id));
         let (replay, intact) = self.read_journal(&mut cut)?;
         let gaps = self.locate_records(&mut cut, &replay)?;

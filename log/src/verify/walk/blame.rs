@@ -8,7 +8,9 @@ use kseg_format::{BatchHeader, LeaderEpoch, Offset, Timestamp};
 use kseg_segment::{FileKind, Suffix, file_name};
 
 use super::{Walk, span, width};
+use crate::manifest::SegmentClaim;
 use crate::read_only::file::{BufferedFile, Result, field};
+use crate::read_only::losses::is_claimed;
 
 /// The largest number of leader elections that is believed to have happened without a checkpoint entry.
 const EPOCH_JUMP_MAX: i32 = 10_000;
@@ -28,6 +30,9 @@ impl Walk<'_> {
         let next = self.scanner.file.header(self.scanner.position)?;
         let Some(next) = next.filter(|next| span(next).start >= packed_end) else {
             if offsets.start - self.scanner.floor > i64::from(i32::MAX) || !self.scanner.fits(&offsets) {
+                return Ok(true);
+            }
+            if self.scanner.next_base.is_none() && self.was_flushed_at(packed_end) {
                 return Ok(true);
             }
             // The next batch may be damaged too. A wrong offset here would reject every batch after that one.
@@ -59,6 +64,13 @@ impl Walk<'_> {
     fn next_valid(&mut self) -> Result<Option<BatchHeader>> {
         let rest = self.scanner.position..self.scanner.file.data_end()?;
         Ok(self.scanner.find(rest)?.map(|(_, header)| header))
+    }
+
+    /// Returns whether a store's manifest shows that the segment ended at the offset `end` at the current position.
+    fn was_flushed_at(&self, end: i64) -> bool {
+        let claim =
+            SegmentClaim { offsets: Offset::new(self.base)..Offset::new(end), size: self.scanner.position };
+        self.scanner.path().parent().is_some_and(|folder| is_claimed(self.backend, folder, &claim))
     }
 
     /// Returns whether a snapshot or the last time index entry shows that the batch ended at `end`.

@@ -43,6 +43,7 @@ fn value(offset: u64) -> Vec<u8> {
 fn lost_offsets(plan: &Plan) -> BTreeSet<u64> {
     let lost = plan.steps().iter().filter(|step| step.kind == StepKind::Lost);
     lost.filter_map(|step| step.offsets.clone())
+        .inspect(|range| assert!(range.end.get() < 1000, "never written: {range:?} in {:?}", plan.steps()))
         .flat_map(|range| range.start.get() as u64..range.end.get() as u64)
         .collect()
 }
