@@ -1,5 +1,6 @@
 //! The shared journal: commits to several partitions, checkpoints and replay.
 
+mod atomic;
 mod dir;
 mod dir_crashes;
 mod store;

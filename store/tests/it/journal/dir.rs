@@ -78,7 +78,7 @@ pub(super) fn records(log: &Log) -> Vec<(i64, u8)> {
     found
 }
 
-fn tags(log: &Log) -> Vec<u8> {
+pub(super) fn tags(log: &Log) -> Vec<u8> {
     records(log).into_iter().map(|(_, tag)| tag).collect()
 }
 
