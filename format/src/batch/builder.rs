@@ -384,18 +384,36 @@ impl RecordBatchBuilder {
     ///   fails.
     /// - [`EncodeError::TooLarge`] if the batch exceeds `i32::MAX` bytes.
     pub fn build(&mut self) -> Result<Option<&[u8]>, EncodeError> {
-        if self.is_empty() {
-            return Ok(None);
-        }
-        let sealed = match self.options.codec {
-            Codec::None => self.seal_records(),
-            _ => self.compress(),
-        };
+        let sealed = self.seal();
         self.clear();
-        let size = sealed?;
+        Ok(sealed?.map(|size| self.sealed(size)))
+    }
+
+    /// Returns the batch like [`build`](Self::build), but keeps the records in the builder.
+    ///
+    /// # Errors
+    /// The same as [`build`](Self::build).
+    #[inline]
+    pub fn peek(&mut self) -> Result<Option<&[u8]>, EncodeError> {
+        Ok(self.seal()?.map(|size| self.sealed(size)))
+    }
+
+    /// Encodes the batch and returns its size, or `None` if it has no records.
+    #[inline]
+    fn seal(&mut self) -> Result<Option<usize>, EncodeError> {
         match self.options.codec {
-            Codec::None => Ok(Some(&self.buffer[..size])),
-            _ => Ok(Some(self.compressed.as_slice())),
+            _ if self.is_empty() => Ok(None),
+            Codec::None => self.seal_records().map(Some),
+            _ => self.compress().map(Some),
+        }
+    }
+
+    /// Returns the `size` bytes that [`seal`](Self::seal) has encoded.
+    #[inline]
+    fn sealed(&self, size: usize) -> &[u8] {
+        match self.options.codec {
+            Codec::None => &self.buffer[..size],
+            _ => self.compressed.as_slice(),
         }
     }
 
