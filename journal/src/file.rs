@@ -1,11 +1,12 @@
 //! The two journal files: creating, writing and removing them.
 
 use std::hash::{BuildHasher, RandomState};
+use std::ops::Range;
 use std::path::Path;
 use std::sync::Arc;
 
 use bytes::Bytes;
-use kseg_io_backends::{Backend, IoError, Op, OpenHow, RawFile, Verdict, aligned_bytes, write_all};
+use kseg_io_backends::{Advice, Backend, IoError, Op, OpenHow, RawFile, Verdict, aligned_bytes, write_all};
 
 use crate::error::is_shortage;
 use crate::frame::{BLOCK, Extent, FileHeader};
@@ -76,6 +77,17 @@ impl JournalFile {
             Err(error) if error.verdict() == Verdict::NoSpace => Ok(false),
             written => written.map(|()| true),
         }
+    }
+
+    /// Fills `range` with zeros. Returns `false` if the disk is full.
+    pub(crate) fn write_zeros(&self, range: Range<u64>) -> Result<bool, IoError> {
+        let zeros = vec![0; (range.end - range.start) as usize];
+        self.write_if_space(range.start, Bytes::from(zeros))
+    }
+
+    /// Starts writing `range` to the device. The next sync reports a failure.
+    pub(crate) fn start_writeback(&self, range: Range<u64>) {
+        let _ = self.0.submit(Op::Advise { range, how: Advice::WriteBack }).wait();
     }
 
     /// Works like [`write`](Self::write) for a frame with `len` bytes before its padding.

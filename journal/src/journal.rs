@@ -7,6 +7,7 @@
 //! Lock order: `checkpointing`, `state`, a frame's outcome.
 
 mod retain;
+mod zeros;
 
 use std::mem;
 use std::path::Path;
@@ -16,6 +17,7 @@ use std::time::{Duration, Instant};
 use bytes::{BufMut, Bytes, BytesMut};
 use kseg_io_backends::{Backend, IoError};
 
+pub(crate) use self::zeros::ZEROS_MAX;
 use crate::error::Error;
 use crate::file::{FILE_NAMES, JournalFile};
 use crate::frame::{BLOCK, ENTRY_PREFIX, Extent, FileHeader, FrameHeader, PAYLOAD_MAX};
@@ -24,8 +26,7 @@ use crate::sync::{Condvar, Mutex, MutexGuard, wait};
 
 /// The position of a file's first frame.
 const START: u64 = BLOCK as u64;
-/// The most zeros written after a small frame that extends a file. Syncing an overwrite changes no metadata.
-pub(crate) const ZEROS_MAX: u64 = 256 << 10;
+
 /// The distance at which a commit updates the file's extent. Writing it with every frame would slow commits by a tenth.
 const EXTENT_STEP: u64 = 64 << 10;
 /// The largest frame buffer that is kept for reuse.
@@ -62,12 +63,14 @@ struct State {
     stopped: Option<Error>,
     /// The number of frames synced, and the time that those syncs took.
     syncs: (u64, Duration),
+    /// The number of times that [`Journal::write_zeros`] has given way to a commit since the active file last grew.
+    zeros_missed: u8,
 }
 
 /// The result of a frame, shared by its commits.
 type Outcome = Arc<Mutex<Option<Result<(), Error>>>>;
 
-#[derive(Debug)]
+#[derive(Clone, Debug)]
 struct Slot {
     file: JournalFile,
     header: FileHeader,
@@ -80,9 +83,20 @@ struct Slot {
     /// Whether a frame was written in this generation, even without success.
     used: bool,
     /// The end of the blocks that have been written in any generation.
+    written_end: u64,
+    /// The end of those that are durable.
     len: u64,
     /// The extent in the file's first block.
     extent: Option<Extent>,
+}
+
+/// The effects of a frame's write on its file.
+struct Written {
+    /// The end of the frame and the zeros after it.
+    end: u64,
+    /// The extent, if it was updated.
+    extent: Option<Extent>,
+    sync_time: Duration,
 }
 
 impl Slot {
@@ -98,7 +112,39 @@ impl State {
         self.stopped.clone().map_or(Ok(()), Err)
     }
 
+    /// Records a durable frame of `len` bytes in the active file.
+    fn note_frame(&mut self, len: u64, written: &Written) {
+        self.syncs.0 += 1;
+        self.syncs.1 += written.sync_time;
+
+        self.active.last_frame = self.active.end;
+        self.active.end += len;
+        self.active.extent = written.extent.or(self.active.extent);
+        self.note_written(written.end);
+        self.active.len = self.active.written_end;
+        debug_assert!(self.active.end <= self.active.len, "a durable frame is within its file");
+    }
+
+    /// Records that the active file reaches `end`.
+    fn note_written(&mut self, end: u64) {
+        if end > self.active.written_end {
+            self.active.written_end = end;
+            self.zeros_missed = 0;
+        }
+    }
+
+    fn keep_buffer(&mut self, frame: Bytes) {
+        if let Ok(mut buffer) = frame.try_into_mut()
+            && buffer.capacity() <= KEPT_BUFFER_MAX
+        {
+            buffer.clear();
+            self.spare_buffer = buffer;
+        }
+    }
+
     fn seal(&mut self) {
+        assert!(!self.writing, "a file is sealed only between frames");
+        assert!(!self.other.used, "a file becomes active only after a checkpoint has freed it");
         self.previous_end = self.active.end;
         mem::swap(&mut self.active, &mut self.other);
     }
@@ -129,7 +175,17 @@ impl Journal {
             created.push(path);
             let header = file.start(generation, extent)?;
             backend.names().sync_dir(dir)?;
-            Ok(Slot { header, file, end: START, retained: 0, last_frame: 0, used: false, len: START, extent })
+            Ok(Slot {
+                header,
+                file,
+                end: START,
+                retained: 0,
+                last_frame: 0,
+                used: false,
+                written_end: START,
+                len: START,
+                extent,
+            })
         };
         // A file gets an extent only when the other one is durable. The first commit writes that of the first file.
         let slots = create(0, None)
@@ -151,6 +207,7 @@ impl Journal {
             sealing: false,
             stopped: None,
             syncs: (0, Duration::ZERO),
+            zeros_missed: 0,
         };
         Ok(Journal {
             file_size_max: size_max / 2 / START * START,
@@ -210,56 +267,60 @@ impl Journal {
         let payload_len = frame.len() - FrameHeader::LEN;
         let len = FrameHeader::frame_len(payload_len) as u64;
         let placed = state.check().and_then(|()| place(&mut state, len));
+
+        assert!(!state.writing, "a frame is started only after the previous one is synced");
         state.writing = true;
-        let Slot { ref file, header, end: position, len: file_len, .. } = state.active;
-        let (file, previous_end, extent) = (file.clone(), state.previous_end, state.active.due_extent());
+        let slot = state.active.clone();
+        let previous_end = state.previous_end;
         drop(state);
+
         leader.result = placed.and_then(|()| {
-            FrameHeader { salt: header.salt, position, previous_end, payload_len, crc: 0 }.seal(&mut frame);
-            let (frame, end) = (frame.freeze(), position + len);
-            // The zeros grow with the file, so a small journal stays small.
-            let zeros = end.min(ZEROS_MAX).min(self.file_size_max.saturating_sub(end));
-            let zeros = if end > file_len && len <= zeros / 4 { zeros } else { 0 };
-            let written =
-                file.write_frame(position, frame.clone(), FrameHeader::LEN + payload_len).and_then(|()| {
-                    let zeroed = file.write_if_space(end, Bytes::from(vec![0; zeros as usize]))?;
-                    if let Some(extent) = extent {
-                        file.write_if_space(0, extent.encode(header).freeze())?;
-                    }
-                    let began = Instant::now();
-                    file.sync().map(|()| (began.elapsed(), if zeroed { end + zeros } else { end }))
-                });
+            let (salt, position) = (slot.header.salt, slot.end);
+            FrameHeader { salt, position, previous_end, payload_len, crc: 0 }.seal(&mut frame);
+            let frame = frame.freeze();
+            let written = self.write_and_sync(&slot, frame.clone(), FrameHeader::LEN + payload_len);
+
             let mut state = self.state.lock();
-            if let Ok(mut buffer) = frame.try_into_mut()
-                && buffer.capacity() <= KEPT_BUFFER_MAX
-            {
-                buffer.clear();
-                state.spare_buffer = buffer;
-            }
-            let (took, written_end) = written.map_err(|error| state.failed(error))?;
-            state.syncs = (state.syncs.0 + 1, state.syncs.1 + took);
-            (state.active.end, state.active.len) = (end, file_len.max(written_end));
-            state.active.last_frame = position;
-            state.active.extent = extent.or(state.active.extent);
+            state.keep_buffer(frame);
+            let written = written.map_err(|error| state.failed(error))?;
+            state.note_frame(len, &written);
             Ok(())
         });
         leader.result.clone()
     }
 
+    /// Writes `frame`, which has `len` bytes before its padding, after the frames of `slot`.
+    fn write_and_sync(&self, slot: &Slot, frame: Bytes, len: usize) -> Result<Written, IoError> {
+        let end = slot.end + frame.len() as u64;
+        slot.file.write_frame(slot.end, frame, len)?;
+
+        let zeros = self.zeros_after_frame(slot, end);
+        let has_zeros = slot.file.write_zeros(end..end + zeros)?;
+        let extent = slot.due_extent();
+        if let Some(extent) = extent {
+            slot.file.write_if_space(0, extent.encode(slot.header).freeze())?;
+        }
+
+        let began = Instant::now();
+        slot.file.sync()?;
+        Ok(Written { end: if has_zeros { end + zeros } else { end }, extent, sync_time: began.elapsed() })
+    }
+
+    /// Returns the size at which the active file is full.
+    fn size_limit(&self, state: &State) -> u64 {
+        if state.other.used { self.file_size_max } else { self.file_size_max.min(state.file_size_target) }
+    }
+
     /// Selects the file for a frame of `len` bytes.
     fn make_room(&self, state: &mut State, len: u64) -> Result<(), Error> {
-        let limit = if state.other.used {
-            self.file_size_max
-        } else {
-            self.file_size_max.min(state.file_size_target)
-        };
         let end = state.active.end - state.active.retained;
-        if end > START && end + len > limit {
+        if end > START && end + len > self.size_limit(state) {
             if state.other.used {
                 return Err(Error::Full);
             }
             state.seal();
         }
+
         state.active.used = true;
         Ok(())
     }

@@ -119,3 +119,22 @@ fn close_waits_for_a_running_checkpoint() {
         world.assert_durable(1);
     });
 }
+
+#[test]
+fn zeros_never_overwrite_a_concurrent_frame() {
+    model(32, |world| {
+        let mut committed = 0;
+        while !world.journal.needs_zeros() {
+            world.journal.commit(&[0]).unwrap();
+            committed += 1;
+        }
+
+        let other = spawn(world, |world| world.journal.write_zeros().unwrap());
+        // This frame reaches beyond the present zeros.
+        world.journal.commit(&[1; 5 * 4096]).unwrap();
+        other.join().unwrap();
+
+        world.commit(2).unwrap();
+        assert_eq!(world.journalled().len(), committed + 5 * 4096 + 1);
+    });
+}

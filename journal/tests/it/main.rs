@@ -1,5 +1,7 @@
 //! Tests of the journal on a simulated disk.
 
+mod zeros;
+
 use std::path::Path;
 use std::sync::Arc;
 
