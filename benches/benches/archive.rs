@@ -86,7 +86,7 @@ impl Bench {
             random.fill(&mut value);
             drop(events.append(Record::new(&value[..]))?);
         }
-        events.flush()?;
+        events.flush_to_segments()?;
         let bytes = store.stats().partitions[0].bytes;
         store.topic("orders")?;
         store.close()?;

@@ -8,6 +8,7 @@ use kseg_format::checkpoint_files::RECOVERY_POINTS;
 use kseg_format::{Offset, PartitionMetadata};
 use kseg_io_backends::{Backend, Overlay, StdBackend};
 use kseg_log::directory::DirContents;
+use kseg_log::store_api::StoreDir;
 use kseg_log::{
     ConfigResolver, ConfigSources, DirKind, Log, LogConfig, LogDir, LogDirOptions, OffsetCheckpoint,
     TopicPartition, parse_dir_name,

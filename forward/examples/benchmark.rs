@@ -31,7 +31,7 @@ fn main() -> Result<()> {
     let config = TopicConfig::new().partitions(partitions as u32).durability(Durability::Buffered);
     for partition in store.topic_with(&topic, config)?.partitions() {
         (0..each).try_for_each(|_| partition.append(Record::new(&VALUE[..])).map(drop))?;
-        partition.flush()?;
+        partition.flush_to_segments()?;
     }
     let admin: AdminClient<_> = ClientConfig::new().set("bootstrap.servers", cluster).create()?;
     let (mut rates, mut memory) = ([Vec::new(), Vec::new()], 0);

@@ -70,7 +70,7 @@ fn forwarder(cluster: &str, topic: &str, count: u64) -> Result<Times> {
     for _ in 0..count {
         drop(partition.append(Record::new(&VALUE[..]))?);
     }
-    partition.flush()?;
+    partition.flush_to_segments()?;
 
     let cpu_before = cpu_seconds()?;
     let started = Instant::now();

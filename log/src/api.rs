@@ -96,9 +96,9 @@ pub mod diagnostics {
     pub use kseg_segment::{Cut, CutReason};
 
     pub use crate::dir::{DirMetrics, LogMetrics, Metrics};
-    pub use crate::partition::counters::LogCounters;
+    pub use crate::dir_shared::counters::LogCounters;
+    pub use crate::dir_shared::pressure::Pressure;
     pub use crate::partition::open::LoadReport;
-    pub use crate::partition::pressure::Pressure;
     pub use crate::partition::replay_warnings::{ProducerWarning, ProducerWarningReason};
     pub use crate::partition::state::{LogState, ProducerInfo, SegmentState};
     pub use crate::producer::DiscardedSnapshot;

@@ -71,9 +71,9 @@ pub(crate) use self::offline_replay::OfflineReplay;
 pub(crate) use self::open::LockedDir;
 pub(crate) use self::replay::is_io;
 use crate::config::ConfigResolver;
+use crate::dir_shared::DirShared;
 use crate::error::{Error, Result};
-use crate::partition::dir_health::DirHealth;
-use crate::partition::journal::SharedJournal;
+use crate::journal::SharedJournal;
 use crate::partition::{DirLock, Log};
 use crate::runtime::background_error::BackgroundErrors;
 use crate::sync::Mutex;
@@ -133,7 +133,7 @@ pub(crate) struct DirInner {
     /// Whether all claims in the stored manifest still applied.
     was_sealed: bool,
     /// Set by `enable_journal`.
-    journal: Arc<SharedJournal>,
+    pub(crate) journal: Arc<SharedJournal>,
     /// Set by `enable_resume_points`, or else 0. Held while the points are saved.
     resume_size: Mutex<u64>,
     /// The partitions that need no recovery, and have not been opened.
@@ -152,7 +152,7 @@ pub(crate) struct DirInner {
     warnings: Mutex<BTreeSet<String>>,
     /// The warnings about parts of the journal that the replay dropped.
     journal_losses: Vec<String>,
-    pub(crate) health: Arc<DirHealth>,
+    pub(crate) shared: Arc<DirShared>,
     pub(crate) background_errors: BackgroundErrors,
     /// The calls that a shutdown must wait for.
     calls: ActiveCalls,
@@ -183,7 +183,7 @@ impl LogDir {
     /// Returns the identity of the directory. A caller that keeps its own files there should [wrap](DirAnchor::wrap) its
     /// backend.
     pub fn anchor(&self) -> &DirAnchor {
-        &self.inner.health.anchor
+        &self.inner.shared.anchor
     }
 
     /// Returns an error, with file and line, for each checkpoint that was malformed when the directory was
@@ -205,7 +205,7 @@ impl LogDir {
 
     /// Returns the reason the directory is offline, or `None` if it is online.
     pub fn offline(&self) -> Option<String> {
-        self.inner.health.cause()
+        self.inner.shared.health.cause()
     }
 
     /// Returns the names of unrecognized files and directories found on open. They are never modified.
@@ -245,14 +245,14 @@ impl DirInner {
 
     /// Registers a call like `enter`, but also fails if the directory is offline.
     pub(crate) fn serve(&self) -> Result<CallGuard<'_>> {
-        self.health.check()?;
+        self.shared.health.check()?;
         self.enter()
     }
 
     /// Returns `result`, first taking the directory offline if it is a device failure.
     pub(crate) fn track_health<T>(&self, result: Result<T>) -> Result<T> {
         if let Err(e) = &result {
-            self.health.note(e);
+            self.shared.health.note(e);
         }
         result
     }

@@ -58,10 +58,14 @@
 mod readme {}
 
 mod api;
+mod chunk;
+mod commit;
 pub mod config;
 mod dir;
+mod dir_shared;
 mod error;
 mod gap;
+mod journal;
 mod leader_epoch;
 mod manager;
 mod manifest;
@@ -76,6 +80,8 @@ mod read_only;
 mod record_reader;
 pub mod repair;
 pub mod runtime;
+#[doc(hidden)]
+pub mod store_api;
 mod sync;
 mod topic_name;
 pub mod verify;
@@ -98,14 +104,3 @@ pub use record_reader::RecordReader;
 
 // The crates whose types appear in this crate's signatures.
 pub use {bytes, kseg_format, kseg_index, kseg_io_backends, kseg_segment};
-
-/// The parts of a record reader and of a commit, and the classes of errors, shared with `kseg-store`. Not part of the stable API.
-#[doc(hidden)]
-pub mod reader_parts {
-    pub use crate::error::class::ErrorClass;
-    pub use crate::partition::journal::group::Share;
-    pub use crate::partition::resume::ClosedLog;
-    pub use crate::partition::tail::{Frozen, Sizes};
-    pub use crate::record_reader::files::FileSource;
-    pub use crate::record_reader::{LogSource, RecordBuffer};
-}

@@ -310,7 +310,7 @@ impl LogManager {
                     (partition, Error::Io(IoError::new(error.op(), error.path(), cause)))
                 }));
             }
-            Err(error) => dir.inner.health.fail(error.to_string()),
+            Err(error) => dir.inner.shared.health.fail(error.to_string()),
         });
         let mut all = std::mem::take(&mut *all.lock());
         all.sort();

@@ -6,24 +6,25 @@ mod background;
 pub(crate) mod batch_writer;
 mod claims;
 mod close;
-pub(crate) mod counters;
-pub(crate) mod dir_health;
+
 mod epochs;
 mod fence;
 mod flush;
 pub(crate) mod group_commit;
-pub(crate) mod journal;
 mod lease;
 pub(crate) mod marks;
+pub(crate) mod membership;
+pub(crate) mod metadata;
 pub(crate) mod observer;
 pub(crate) mod offloaded;
 pub(crate) mod offset_checkpoint;
 mod offsets;
 pub(crate) mod open;
-pub(crate) mod pressure;
+mod pressure;
 pub(crate) mod producer_tracking;
 pub(crate) mod read;
 pub(crate) mod replay_warnings;
+pub(crate) mod restore;
 pub(crate) mod resume;
 pub(crate) mod retention;
 mod roll;
@@ -47,18 +48,19 @@ use kseg_io_backends::{Backend, Held};
 use kseg_segment::{Segment, SegmentConfig};
 
 use crate::config::LogConfig;
+use crate::dir_shared::DirShared;
+use crate::dir_shared::policy::Policy;
+use crate::dir_shared::pressure::PressureGauge;
 use crate::error::{Error, Result, is_lease_ended};
 use crate::leader_epoch::LeaderEpochCache;
 use crate::partition::append_cache::AppendCache;
 use crate::partition::background::Deferred;
-use crate::partition::dir_health::DirHealth;
 use crate::partition::fence::Fence;
 use crate::partition::group_commit::GroupCommit;
 use crate::partition::lease::Lease;
 use crate::partition::marks::Marks;
 use crate::partition::observer::Observer;
 use crate::partition::open::{Checkpoint, LoadReport};
-use crate::partition::pressure::PressureGauge;
 use crate::partition::segment_list::Segments;
 use crate::partition::truncations::Truncations;
 use crate::partition::versioned::Versioned;
@@ -125,7 +127,7 @@ pub(crate) struct Inner {
     pub(crate) oldest_retained_ms: AtomicI64,
     /// The callers waiting for durability.
     pub(crate) group_commit: GroupCommit,
-    pub(crate) journal: journal::Membership,
+    pub(crate) journal: membership::Membership,
     pub(crate) tail: tail::Tail,
     pub(crate) start_file: start_file::StartFile,
     /// Present in a store.
@@ -152,8 +154,8 @@ pub(crate) struct Inner {
     pub(crate) dir_changes_synced: AtomicU64,
     /// Append and flush latency, shared by all logs in the data directory.
     pub(crate) pressure: Arc<PressureGauge>,
-    /// The health of the data directory, or `None` for a standalone log.
-    pub(crate) health: Option<Arc<DirHealth>>,
+    /// The state of the data directory, or `None` for a standalone log.
+    pub(crate) shared: Option<Arc<DirShared>>,
     /// Present if the log has its own checkpoint file. Holds the last value written, and is locked before `marks`.
     pub(crate) checkpoint: Option<Mutex<Checkpoint>>,
     /// Excludes other writers until the log is closed or abandoned. Declared last so that it is dropped last.
@@ -223,17 +225,22 @@ impl Inner {
     /// Returns [`Error::Offline`] if the data directory has failed.
     #[inline]
     pub(crate) fn check_health(&self) -> Result<()> {
-        match &self.health {
-            Some(health) => health.check(),
+        match &self.shared {
+            Some(shared) => shared.health.check(),
             None => Ok(()),
         }
+    }
+
+    /// Returns the policy of the data directory, or the default for a standalone log.
+    pub(crate) fn policy(&self) -> Policy {
+        self.shared.as_ref().map_or_else(Policy::default, |shared| shared.policy())
     }
 
     /// Reports an error in `result` to the data directory, which may go offline.
     #[inline]
     fn note<T>(&self, result: &Result<T>) {
-        if let (Err(error), Some(health)) = (result, &self.health) {
-            health.note(error);
+        if let (Err(error), Some(shared)) = (result, &self.shared) {
+            shared.health.note(error);
         }
     }
 
@@ -256,6 +263,11 @@ impl Inner {
     #[inline]
     pub(crate) fn log_end(&self) -> Offset {
         self.marks.read().log_end.offset
+    }
+
+    /// Returns the offset after the last record in the segments or the tail.
+    pub(crate) fn appended_end(&self) -> Offset {
+        self.marks.read().appended_end()
     }
 
     pub(crate) fn segments(&self) -> Arc<Segments> {
@@ -357,8 +369,7 @@ impl Inner {
 
     /// Prepares a new or reopened segment for the segment list.
     pub(crate) fn share_segment(&self, segment: Segment) -> Arc<Segment> {
-        let lean = self.health.as_ref().is_some_and(|dir| dir.lean.load(Ordering::Relaxed));
-        Arc::new(if lean { segment.lean() } else { segment })
+        Arc::new(if self.policy().lean_segments { segment.lean() } else { segment })
     }
 
     #[cold]

@@ -200,12 +200,11 @@ impl RecordReader {
     pub fn readable(&self) -> Readable {
         self.source.readable(&self.buffer)
     }
+}
 
-    /// Separates I/O from decoding. Not part of the stable API.
-    #[doc(hidden)]
-    pub fn into_parts(self) -> (LogSource, RecordBuffer) {
-        (self.source, self.buffer)
-    }
+/// Separates the I/O of `reader` from its decoding.
+pub fn split_reader(reader: RecordReader) -> (LogSource, RecordBuffer) {
+    (reader.source, reader.buffer)
 }
 
 impl Iterator for RecordReader {

@@ -9,8 +9,10 @@ use bytes::Bytes;
 use kseg_format::{Batches, LeaderEpoch, Offset, testing};
 use kseg_io_backends::{Backend, Call, Fault, Faulty, Moment, Watched};
 use kseg_log::append::{FlushHandle, WriterOptions};
-use kseg_log::reader_parts::Share;
-use kseg_log::{BatchWriter, Error, Isolation, Log, LogDir, TopicPartition, model};
+use kseg_log::kseg_segment::ResumePoint;
+use kseg_log::runtime::{ManualClock, ManualScheduler};
+use kseg_log::store_api::{Commit, StoreDir, StoreLog};
+use kseg_log::{BatchWriter, Error, Isolation, Log, LogDir, LogDirOptions, TopicPartition, model};
 use loom::future::block_on;
 
 fn log() -> Arc<Log> {
@@ -483,12 +485,14 @@ fn a_deleted_log_never_writes_to_its_successor() {
 
 /// Commits one record as a store does. It stays in the log's tail.
 fn commit_to_tail(dir: &LogDir, log: &Arc<Log>) -> kseg_log::Result<()> {
-    let mut writers = [Box::new(BatchWriter::new(log.clone(), WriterOptions::default()))];
-    writers[0].try_buffer(None, None, Some(b"value"), &[])?;
-    let mut shares = [Share::new(log, log.appended_end(), &mut writers, None)];
-    dir.commit_shares(&mut shares)?;
-    let [Share { error, .. }] = shares;
-    writers[0].clear();
+    let mut writer = BatchWriter::new(log.clone(), WriterOptions::default());
+    writer.try_buffer(None, None, Some(b"value"), &[])?;
+
+    let mut commits = [Commit::new(log, log.appended_end(), vec![&mut writer], None)];
+    dir.commit_through_journal(&mut commits).map_err(|abort| abort.error)?;
+
+    let [error] = commits.map(|commit| commit.into_outcome().error);
+    writer.clear();
     error.map_or(Ok(()), |error| Err(*error))
 }
 
@@ -497,6 +501,7 @@ fn tail_model(body: fn(Arc<LogDir>, Arc<Log>)) {
     model(move || {
         let (dir, log) = journalled();
         dir.limit_tails(1 << 20, 1 << 20);
+        log.advance_high_watermark(Offset::new(1));
         commit_to_tail(&dir, &log).expect("a commit");
         assert!(log.tail_size() > 0);
         body(dir, log);
@@ -553,5 +558,92 @@ fn shutdown_during_the_write_of_a_tail_stores_it_once() {
         log.write_tail().expect("a write");
         let report = shutdown.join().expect("no panic").expect("a shutdown");
         assert!(report.failed.is_empty() && log.recovery_point().get() == 2, "{report:?}");
+    });
+}
+
+#[test]
+fn concurrent_commits_of_one_log_are_both_durable() {
+    journal_model(|dir, log| {
+        append(&log, 1);
+        let commit = |dir: &LogDir, log: &Log| {
+            dir.commit(&[log]).remove(0).expect("a commit");
+            assert_eq!(log.durable_offset().get(), 2);
+        };
+        let other = model::spawn({
+            let (dir, log) = (dir.clone(), log.clone());
+            move || commit(&dir, &log)
+        });
+        commit(&dir, &log);
+        other.join().expect("no panic");
+    });
+}
+
+/// A directory with resume points, and a log with two records.
+struct Resuming {
+    backend: Arc<dyn Backend>,
+    scheduler: Arc<ManualScheduler>,
+    dir: Arc<LogDir>,
+    log: Arc<Log>,
+}
+
+impl Resuming {
+    fn new() -> Resuming {
+        let backend = memory();
+        let clock = Arc::new(ManualClock::new(1));
+        let scheduler = ManualScheduler::new(clock.clone());
+        let options =
+            LogDirOptions { clock, scheduler: scheduler.clone(), ..model::dir_options(backend.clone()) };
+
+        let dir = LogDir::open(Path::new("/d"), options).expect("a directory");
+        dir.create_topic("t", 1, []).expect("a topic");
+        let log = dir.get_or_create(&TopicPartition::new("t", 0), None).expect("a log");
+        dir.enable_resume_points(4096);
+        (0..2).for_each(|base| append(&log, base));
+        Resuming { backend, scheduler, dir: Arc::new(dir), log }
+    }
+
+    /// Returns the offset of the point in the manifest's latest table.
+    fn stored_point(&self) -> Option<i64> {
+        const MAGIC: &[u8] = b"ksegrsme\0\0\0\x01";
+        // The topic id, the partition and the flags.
+        const KEY_LEN: usize = 21;
+
+        let bytes = self.backend.names().read(Path::new("/d/kseg-manifest"), 1 << 20).expect("a read")?;
+        let table = bytes.windows(MAGIC.len()).rposition(|window| window == MAGIC)?;
+        let point = bytes.get(table + MAGIC.len() + KEY_LEN..)?.first_chunk()?;
+        Some(ResumePoint::from_bytes(point).next_offset().get())
+    }
+}
+
+#[test]
+fn a_truncation_leaves_no_resume_point_above_it() {
+    model(|| {
+        let world = Resuming::new();
+        let saver = model::spawn({
+            let dir = world.dir.clone();
+            move || dir.save_resume_points().expect("a checkpoint")
+        });
+
+        world.log.truncate_to(Offset::new(1)).expect("a truncation");
+        saver.join().expect("no panic");
+
+        assert!(matches!(world.stored_point(), None | Some(1)), "{:?}", world.stored_point());
+    });
+}
+
+#[test]
+fn an_append_during_a_checkpoint_gets_a_resume_point_in_time() {
+    model(|| {
+        let world = Resuming::new();
+        let writer = model::spawn({
+            let log = world.log.clone();
+            move || append(&log, 2)
+        });
+
+        world.dir.save_resume_points().expect("a checkpoint");
+        writer.join().expect("no panic");
+        world.scheduler.advance(30_000);
+
+        assert_eq!(world.stored_point(), Some(3));
     });
 }

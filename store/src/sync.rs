@@ -6,12 +6,12 @@ pub(crate) use std::sync::atomic::Ordering;
 use std::task::{Context, Poll, Wake, Waker};
 pub(crate) use std::thread::{sleep, yield_now};
 
-pub(crate) use imp::{AtomicBool, AtomicUsize, Mutex, MutexGuard, OnceLock};
+pub(crate) use imp::{AtomicBool, AtomicU64, AtomicUsize, Mutex, MutexGuard, OnceLock};
 
 #[cfg(not(loom))]
 mod imp {
     pub(crate) use std::sync::OnceLock;
-    pub(crate) use std::sync::atomic::{AtomicBool, AtomicUsize};
+    pub(crate) use std::sync::atomic::{AtomicBool, AtomicU64, AtomicUsize};
 
     pub(crate) use parking_lot::{Mutex, MutexGuard};
 
@@ -36,7 +36,7 @@ mod imp {
 mod imp {
     pub(crate) use loom::sync::MutexGuard;
     pub(super) use loom::sync::Notify as Parker;
-    pub(crate) use loom::sync::atomic::{AtomicBool, AtomicUsize};
+    pub(crate) use loom::sync::atomic::{AtomicBool, AtomicU64, AtomicUsize};
 
     /// `std::sync::OnceLock`, with each access visible to loom.
     #[derive(Debug)]

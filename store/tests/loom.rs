@@ -201,8 +201,8 @@ fn a_failed_append_cancels_all_or_none_of_a_later_transaction() {
     group_model(|store, partitions, backend| {
         // The next write of this partition's first record fails the commit that causes it.
         append(&partitions[1], "first").unwrap();
-        backend.inject(Fault::on(Call::Write).under("/d/t-1").error(28).times(2));
-        partitions[1].flush().unwrap();
+        backend.inject(Fault::on(Call::Write).under("/d/t-1").error(28).times(3));
+        partitions[1].flush_to_segments().unwrap_err();
         let other = append_concurrently(&partitions[1]);
         let committed = u64::from(transfer(&store, &partitions, None).is_ok());
         let appended = u64::from(other.join().unwrap().is_ok());
@@ -221,5 +221,28 @@ fn close_commits_or_rejects_a_concurrent_transaction() {
         let stored = ends(&partitions);
         let outcome = (other.join().unwrap(), &stored[..]);
         assert!(matches!(outcome, (Ok(0), [1, 1]) | (Err(Error::Closed { .. }), [0, 0])), "{outcome:?}");
+    });
+}
+
+#[test]
+fn a_flush_covers_a_record_that_another_thread_is_committing() {
+    group_model(|store, partitions, _| {
+        append(&partitions[0], "first").unwrap();
+        let ack = partitions[1].append(Record::new("queued")).unwrap();
+        let other = spawn(move || ack.wait().unwrap());
+
+        store.flush().unwrap();
+
+        assert_eq!(ends(&partitions), [1, 1]);
+        assert_eq!(other.join().unwrap(), 0);
+    });
+}
+
+#[test]
+fn an_awaited_ack_is_woken_by_another_leader() {
+    model(1 << 20, |_store, partition, _| {
+        let other = append_concurrently(&partition);
+        let own = loom::future::block_on(partition.append(Record::new("own")).unwrap()).unwrap();
+        assert_eq!(own + other.join().unwrap().unwrap(), 1);
     });
 }

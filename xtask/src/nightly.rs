@@ -347,7 +347,7 @@ fn doctor(options: &Options) -> Outcome {
     })
 }
 
-/// The default files for mutation testing: searches, offset arithmetic and the first stage of parsing.
+/// The default files for mutation testing: searches, offset arithmetic, the first stage of parsing, and the commit path.
 const CRITICAL: &[&str] = &[
     "format/src/varint.rs",
     "format/src/framing.rs",
@@ -364,6 +364,22 @@ const CRITICAL: &[&str] = &[
     "log/src/partition/marks.rs",
     "log/src/partition/retention/policy.rs",
     "log/src/partition/segment_list.rs",
+    "journal/src/file.rs",
+    "journal/src/journal.rs",
+    "journal/src/journal/*.rs",
+    "log/src/commit.rs",
+    "log/src/commit/*.rs",
+    "log/src/commit/through_journal/*.rs",
+    "log/src/dir/journal.rs",
+    "log/src/journal.rs",
+    "log/src/journal/*.rs",
+    "log/src/partition/membership.rs",
+    "log/src/partition/tail.rs",
+    "log/src/partition/tail/merge.rs",
+    "store/src/handles/flush.rs",
+    "store/src/write/ack.rs",
+    "store/src/write/queue.rs",
+    "store/src/write/queue/*.rs",
 ];
 
 /// Runs `cargo mutants`, which tests the package after each small change to its code.

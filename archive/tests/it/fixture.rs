@@ -92,7 +92,7 @@ pub(crate) fn fill(partition: &Partition, count: u64) {
     for offset in start..start + count {
         drop(partition.append(Record::new(value(offset)).timestamp(time(offset))).unwrap());
     }
-    partition.flush().unwrap();
+    partition.flush_to_segments().unwrap();
 }
 
 pub(crate) fn partition(store: &Store, topic: &str) -> Partition {

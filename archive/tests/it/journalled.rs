@@ -33,7 +33,7 @@ fn a_push_continues_when_uploaded_records_are_combined_with_later_ones() {
             push_and_compare(&fixture, &store);
             append(&store, round % 2);
             if round % 3 == 1 {
-                partition(&store, "table").flush().unwrap();
+                partition(&store, "table").flush_to_segments().unwrap();
             }
         }
         store.close().unwrap();

@@ -60,7 +60,7 @@ fn a_store_takes_more_than_its_disk_holds_and_is_restored() {
             value[..8].copy_from_slice(&offset.to_be_bytes());
             drop(events.append(Record::new(&value[..])).unwrap());
         }
-        events.flush().unwrap();
+        events.flush_to_segments().unwrap();
         events.save_position("billing", count - 1).unwrap();
         assert_all(&events, count);
         store.close().unwrap();

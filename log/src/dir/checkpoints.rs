@@ -117,7 +117,7 @@ impl DirInner {
 
     /// Writes the named checkpoints.
     pub(crate) fn write_checkpoints(&self, which: &[&str]) -> Result<()> {
-        self.health.check()?;
+        self.shared.health.check()?;
         let mut files = self.checkpoints.lock();
         let mut now = self.marks.lock().clone();
         for (partition, log) in self.open_logs() {

@@ -93,7 +93,7 @@ impl LogDir {
     pub fn set_compaction(&self, compaction: Option<Arc<dyn Compaction>>) {
         let dir = &self.inner;
         if let Some(compaction) = &compaction {
-            compaction.anchored(&dir.path, &dir.health.anchor);
+            compaction.anchored(&dir.path, &dir.shared.anchor);
         }
         let previous = std::mem::replace(&mut *dir.compaction.lock(), compaction.clone());
         if let Some(previous) = previous {
@@ -117,7 +117,7 @@ impl LogDir {
 impl Log {
     /// Returns the identity of the log's data directory, or `None` if the log was not opened by a [`LogDir`].
     pub fn dir_anchor(&self) -> Option<&DirAnchor> {
-        self.inner.health.as_ref().map(|health| &health.anchor)
+        self.inner.shared.as_ref().map(|shared| &shared.anchor)
     }
 
     /// Returns the timestamp of the first batch in the active segment, which compaction cannot reach until the

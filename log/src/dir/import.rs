@@ -10,15 +10,9 @@ use crate::config::topics_file::Topic;
 use crate::error::Result;
 use crate::partition::start_file::StartFile;
 
-/// The restores of `kseg-store`. Not part of the stable API.
-#[doc(hidden)]
 impl LogDir {
-    /// Creates a topic with a new id, and moves closed logs from the same file system into its place.
-    ///
-    /// `logs` has the folder, the start offset and the cleaner's checkpoint of each partition. The call is not atomic.
-    /// `begin` gets the id before anything is changed, so that the caller can arrange for a rollback. No cleaner may be
-    /// attached.
-    pub fn import_topic<'a>(
+    /// See [`StoreDir::import_topic`](crate::store_api::StoreDir::import_topic).
+    pub(crate) fn import<'a>(
         &self,
         name: &str,
         config: impl IntoIterator<Item = (&'a str, &'a str)>,

@@ -1,13 +1,14 @@
 //! Committing several logs with one sync.
 
+use std::collections::BTreeMap;
 use std::sync::Arc;
 
-use super::{DirInner, LogDir};
+use super::LogDir;
+use crate::commit::to_segment::{self, Until};
+use crate::commit::{Commit, Delivery, through_journal};
 use crate::error::{Error, Result};
 use crate::partition::Log;
 use crate::partition::batch_writer::BatchWriter;
-use crate::partition::journal::group::Share;
-use crate::partition::journal::{SharedJournal, flush_rest};
 
 impl LogDir {
     /// Lets [`commit`](Self::commit) use a journal of about `size_max` bytes at most, or an eighth of the free disk space.
@@ -25,7 +26,7 @@ impl LogDir {
     ///
     /// With a [journal](Self::enable_journal), this takes one sync for all of them, and concurrent calls share it. Their
     /// recovery points then advance at the next checkpoint: see [`Log::durable_offset`]. A log is flushed instead if it
-    /// has no topic id or more than 256 KiB to commit, or if the journal or the disk is full.
+    /// has no topic id or more than 256 KiB to commit, or if the journal has no space even after a checkpoint.
     ///
     /// # Errors
     /// Those of [`Log::flush`]. A failed sync of the journal takes the directory offline.
@@ -54,10 +55,14 @@ impl LogDir {
     /// # }
     /// ```
     pub fn commit(&self, logs: &[&Log]) -> Vec<Result<()>> {
-        match self.inner.journal() {
-            Some(journal) => journal.commit(logs),
-            None => flush_rest(logs, logs.iter().map(|_| None).collect()),
+        let mut commits: Vec<_> = logs.iter().map(|log| new_commit(log, Vec::new(), None)).collect();
+        if self.inner.journal.is_enabled() {
+            let transaction = through_journal::commit(&self.inner.journal, &mut commits, Delivery::Segment);
+            debug_assert!(transaction.is_ok(), "these commits have no transaction");
+        } else {
+            to_segment::commit(&mut commits, Delivery::Segment, Until::Durable);
         }
+        commits.into_iter().map(result_of).collect()
     }
 
     /// Appends the records buffered in `writers` to their logs and makes them durable, all or none, even after a crash.
@@ -71,16 +76,38 @@ impl LogDir {
     /// id. None of the records are appended then, unless the directory went offline: it has all or none when reopened.
     /// That happens if a segment cannot be written although the disk had space. Clear the writers after an error.
     pub fn commit_atomically(&self, logs: &[&Log], writers: &mut [&mut BatchWriter]) -> Result<()> {
-        let journal = self.inner.journal().ok_or_else(|| Error::InvalidArgument {
-            what: format!("{}: an atomic commit requires the journal", self.path().display()),
-        })?;
-        journal.commit_atomically(logs, writers)
+        let journal = &self.inner.journal;
+        let dir = self.path().display();
+        if !journal.is_enabled() {
+            return Err(Error::InvalidArgument {
+                what: format!("{dir}: an atomic commit requires the journal"),
+            });
+        }
+
+        let written: Vec<_> = writers.iter().map(|writer| Arc::clone(writer.log())).collect();
+        let with_writer = written.iter().zip(writers).map(|(log, writer)| (&**log, Some(&mut **writer)));
+        let mut parts = BTreeMap::new();
+        for (log, writer) in logs.iter().map(|&log| (log, None)).chain(with_writer) {
+            if !journal.owns(&log.inner) {
+                let what = format!("{} is not a log of {dir}", log.dir().display());
+                return Err(Error::InvalidArgument { what });
+            }
+
+            // A closed log can have the name of an open one.
+            let key = (log.partition(), std::ptr::from_ref(log));
+            let (_, batches) = parts.entry(key).or_insert((log, Vec::new()));
+            batches.extend(writer);
+        }
+
+        let mut commits: Vec<_> =
+            parts.into_values().map(|(log, batches)| new_commit(log, batches, Some(0))).collect();
+        through_journal::commit(journal, &mut commits, Delivery::Segment).map_err(|abort| abort.error)
     }
 
     /// Flushes the logs that have records in the journal, and empties it.
     ///
-    /// This happens in the background when half of the journal is full, after a second or two without commits, and at
-    /// least once a minute.
+    /// This happens in the background after 4 MiB plus up to 1 MiB for each log, or half of the journal if that is less. It
+    /// also happens after a second or two without commits, and at least once a minute.
     ///
     /// # Errors
     /// Those of [`Log::flush`]. The records of a log that fails stay in the journal.
@@ -99,33 +126,14 @@ impl LogDir {
     }
 }
 
-/// The write path of `kseg-store`. Not part of the stable API.
-#[doc(hidden)]
-impl LogDir {
-    /// Sets the memory limit of all tails, and the size limit of their combined batches.
-    pub fn limit_tails(&self, memory_bytes: usize, batch_bytes: usize) {
-        self.inner.journal.limit_tails(memory_bytes, batch_bytes);
-    }
-
-    /// Returns the memory that the tails use.
-    pub fn tail_bytes(&self) -> u64 {
-        self.inner.journal.tail_bytes() as u64
-    }
-
-    /// Makes the batches of `shares` durable and visible with one sync of the journal, which must be enabled. Returns the
-    /// result of the atomic ones. Only one thread at a time may call this.
-    pub fn commit_shares<W: AsMut<BatchWriter>>(&self, shares: &mut [Share<'_, W>]) -> Result<()> {
-        self.inner.journal.commit_shares(shares)
-    }
-
-    /// Calls `read` while no such commit is visible in only some of its logs. `read` must do no I/O.
-    pub fn between_commits<T>(&self, read: impl FnOnce() -> T) -> T {
-        self.inner.journal.between_commits(read)
-    }
+fn new_commit<'l, 'w>(
+    log: &'l Log,
+    writers: Vec<&'w mut BatchWriter>,
+    first_atomic: Option<usize>,
+) -> Commit<'l, &'w mut BatchWriter> {
+    Commit::new(log, log.log_end_offset(), writers, first_atomic)
 }
 
-impl DirInner {
-    fn journal(&self) -> Option<&Arc<SharedJournal>> {
-        Some(&self.journal).filter(|journal| journal.is_enabled())
-    }
+fn result_of(commit: Commit<'_, &mut BatchWriter>) -> Result<()> {
+    commit.into_outcome().error.map_or(Ok(()), |error| Err(*error))
 }

@@ -76,7 +76,7 @@ impl LogDir {
     /// A crash cannot cause such damage. By default, as in Kafka, recovery truncates there and relies on a replica for the
     /// later records. Call this before opening logs that have no replica.
     pub fn protect_durable_records(&self) {
-        self.inner.health.protect_durable.store(true, Ordering::Relaxed);
+        self.inner.shared.change_policy(|policy| policy.protect_durable = true);
     }
 
     /// Makes logs sync a segment before they create the next one. Appends wait for that sync.
@@ -84,7 +84,7 @@ impl LogDir {
     /// By default, as in Kafka, the sync follows the roll. A power loss in between can leave a gap in the offsets, which
     /// looks like a lost file.
     pub fn sync_before_roll(&self) {
-        self.inner.health.sync_before_roll.store(true, Ordering::Relaxed);
+        self.inner.shared.change_policy(|policy| policy.sync_before_roll = true);
     }
 
     /// Opens all logs of the directory in parallel. A log that fails does not stop the others.

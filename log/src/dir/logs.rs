@@ -113,7 +113,7 @@ impl DirInner {
         partition: &TopicPartition,
         open: impl FnOnce() -> Result<Option<Arc<Log>>>,
     ) -> Result<Option<Arc<Log>>> {
-        self.health.check()?;
+        self.shared.health.check()?;
         if let Some(other) = self.duplicates.lock().get(partition) {
             let dirs = [self.path.clone(), other.clone()];
             return Err(Error::Duplicate { partition: partition.clone(), dirs });
@@ -258,7 +258,7 @@ impl DirInner {
 
     pub(crate) fn open_at(&self, folder: &Path, options: OpenOptions) -> Result<Arc<Log>> {
         let lock = self.lock.lock().clone();
-        let log = Log::open_under(folder, options, lock, Some(self.health.clone()))?;
+        let log = Log::open_under(folder, options, lock, Some(self.shared.clone()))?;
         Ok(Arc::new(log))
     }
 

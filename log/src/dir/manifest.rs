@@ -8,44 +8,37 @@ use kseg_io_backends::Backend;
 
 use super::{DirInner, LogDir};
 use crate::config::ConfigResolver;
+use crate::dir_shared::policy::OnGap;
+use crate::dir_shared::resume::ClosedLog;
 use crate::error::{Error, Result};
+use crate::journal::claim::After;
+use crate::journal::parked;
 use crate::manifest::{Change, ManifestWriter, PartitionClaim, Stored, TopicClaim};
 use crate::own_files::{MANIFEST, OLD_RESUME_POINTS};
 use crate::partition::Log;
-use crate::partition::journal::claim::After;
-use crate::partition::journal::parked;
-use crate::partition::journal::restore::OnGap;
-use crate::partition::resume::ClosedLog;
 use crate::read_only::losses::{self, LossKind, REMEDY};
 
-/// The manifest of `kseg-store`. Not part of the stable API.
-#[doc(hidden)]
 impl LogDir {
-    /// Withdraws the claim to the journal in `root`, for a caller that hides it in an overlay.
-    pub fn forget_journal(backend: &Arc<dyn Backend>, root: &Path) -> Result<()> {
+    /// See [`StoreDir::forget_journal`](crate::store_api::StoreDir::forget_journal).
+    pub(crate) fn withdraw_journal_claim(backend: &Arc<dyn Backend>, root: &Path) -> Result<()> {
         let stored = Stored::read(&**backend, root)?;
         if stored.manifest.journal.is_none() {
             return Ok(());
         }
         ManifestWriter::new(backend.clone(), root, stored, false).withdraw(Change::Journal(None))
     }
+}
 
-    /// Returns a warning if the manifest was lost or damaged when the directory was opened.
-    pub fn manifest_warning(&self) -> Option<String> {
-        self.inner.manifest_warning()
-    }
-
+impl DirInner {
     /// Returns the partitions that must exist, with their last durable state.
-    pub fn claimed_logs(&self) -> Vec<(TopicPartition, ClosedLog)> {
-        self.inner.health.manifest.read(|manifest| {
+    pub(crate) fn claimed_logs(&self) -> Vec<(TopicPartition, ClosedLog)> {
+        self.shared.manifest.read(|manifest| {
             let claims = manifest.partitions.iter();
             claims.map(|(partition, claim)| (partition.clone(), ClosedLog::claimed(claim))).collect()
         })
     }
-}
 
-impl DirInner {
-    fn manifest_warning(&self) -> Option<String> {
+    pub(crate) fn manifest_warning(&self) -> Option<String> {
         let path = self.path.join(MANIFEST);
         let cause = "the file was missing, damaged or an older copy; rebuilt it from the checkpoints";
         self.had_damaged_manifest.then(|| format!("{}: {cause}", path.display()))
@@ -54,7 +47,7 @@ impl DirInner {
     /// Fails if the store has lost its journal or the entry of a topic. Either can affect any partition.
     pub(super) fn check_shared_files(&self) -> Result<()> {
         let config = self.config.lock();
-        let loss = self.health.manifest.read(|manifest| {
+        let loss = self.shared.manifest.read(|manifest| {
             match losses::of_topics(&self.path, manifest, &config.topics).into_iter().next() {
                 Some(loss) => Ok(Some(loss)),
                 None => losses::of_journal(&*self.options.backend, &self.path, manifest),
@@ -66,8 +59,8 @@ impl DirInner {
     /// Stores and seals the manifest. Call it before the clean shutdown marker is removed.
     pub(super) fn begin_manifest(&self) -> Result<()> {
         let backend = &*self.options.backend;
-        let manifest = &self.health.manifest;
-        let has_old_points = self.health.resume.load(backend.names(), &self.path, manifest)?;
+        let manifest = &self.shared.manifest;
+        let has_old_points = self.shared.resume.load(backend.names(), &self.path, manifest)?;
         if let Some(warning) = self.manifest_warning() {
             self.warn(warning);
         }
@@ -104,7 +97,7 @@ impl DirInner {
 
     /// Stores the seal of an open store, unless it is there already.
     pub(super) fn seal_manifest(&self, config: &mut ConfigResolver) -> Result<()> {
-        match self.health.manifest.seal().filter(|_| !config.change_log.is_sealed()) {
+        match self.shared.manifest.seal().filter(|_| !config.change_log.is_sealed()) {
             Some(sequence) => config.change_log.seal(&*self.options.backend, &self.path, sequence),
             None => Ok(()),
         }
@@ -112,7 +105,7 @@ impl DirInner {
 
     /// Durably withdraws the claim to a topic's entry before that entry changes.
     pub(super) fn withdraw_topic(&self, config: &mut ConfigResolver, name: &str) -> Result<()> {
-        let manifest = &self.health.manifest;
+        let manifest = &self.shared.manifest;
         let Some(id) = manifest.read(|manifest| manifest.topics.get(name).map(TopicClaim::id)) else {
             return Ok(());
         };
@@ -125,7 +118,7 @@ impl DirInner {
 
     /// Claims the durable entries of the named topics, and records the deletion of the topics that they replace.
     pub(super) fn claim_topics(&self, config: &ConfigResolver, names: &[String]) {
-        let manifest = &self.health.manifest;
+        let manifest = &self.shared.manifest;
         if !manifest.is_store() {
             return;
         }
@@ -143,7 +136,7 @@ impl DirInner {
 
     /// Returns the claim about a partition, or fails if its folder lacks claimed records. Changes no segment.
     pub(super) fn check_claim(&self, partition: &TopicPartition) -> Result<Option<PartitionClaim>> {
-        let manifest = &self.health.manifest;
+        let manifest = &self.shared.manifest;
         if !manifest.is_store() {
             return Ok(None);
         }
@@ -165,12 +158,12 @@ impl DirInner {
     }
 
     pub(super) fn is_claimed(&self, partition: &TopicPartition) -> bool {
-        self.health.manifest.read(|manifest| manifest.partitions.contains_key(partition))
+        self.shared.manifest.read(|manifest| manifest.partitions.contains_key(partition))
     }
 
     /// Records that a partition of a store cannot be opened, and that journalled records up to `end` wait for it.
     pub(super) fn mark_unresolved(&self, partition: &TopicPartition, end: Offset) {
-        let manifest = &self.health.manifest;
+        let manifest = &self.shared.manifest;
         if !manifest.is_store() {
             return;
         }
@@ -182,7 +175,7 @@ impl DirInner {
 
     /// Durably records the deletion of a topic, and removes the pending files of its lost folders.
     pub(super) fn record_deletion(&self, name: &str) -> Result<()> {
-        let manifest = &self.health.manifest;
+        let manifest = &self.shared.manifest;
         if !manifest.is_store() {
             return Ok(());
         }
@@ -204,7 +197,7 @@ impl DirInner {
 
     /// Fails if a topic that was never registered has lost a folder. A new topic would reuse its offsets.
     pub(super) fn check_name_is_free(&self, topic: &str) -> Result<()> {
-        let claimed = self.health.manifest.read(|manifest| match manifest.topics.contains_key(topic) {
+        let claimed = self.shared.manifest.read(|manifest| match manifest.topics.contains_key(topic) {
             true => Vec::new(),
             false => manifest.partitions_of(topic),
         });
@@ -213,7 +206,7 @@ impl DirInner {
 
     /// Returns whether the manifest lists the segments of a partition as `log` describes them.
     pub(super) fn has_exact_claim(&self, partition: &TopicPartition, log: &ClosedLog) -> bool {
-        self.health.manifest.read(|manifest| {
+        self.shared.manifest.read(|manifest| {
             let claim = manifest.partitions.get(partition);
             claim.is_some_and(|claim| claim.segments.is_some() && claim.offsets == (log.start..log.end))
         })
@@ -222,10 +215,10 @@ impl DirInner {
     /// Replaces the `claim` about a log that has just been opened, unless recovery has removed claimed records.
     pub(super) fn adopt_log(&self, log: &Log, claim: Option<&PartitionClaim>) -> Result<()> {
         let end = log.log_end_offset();
-        let known = match *self.health.on_gap.lock() {
+        let known = match self.shared.policy().on_gap {
             OnGap::Truncate => claim.map(|claim| claim.offsets.end),
             OnGap::Wait | OnGap::Fill => {
-                self.health.manifest.read(|manifest| manifest.known_end(log.partition()))
+                self.shared.manifest.read(|manifest| manifest.known_end(log.partition()))
             }
         };
         if let Some(known) = known.filter(|&known| end < known) {
@@ -235,13 +228,13 @@ impl DirInner {
             return Err(Error::Lost { path: log.dir().to_owned(), cause });
         }
 
-        log.inner.start_claims(self.health.manifest.clone());
+        log.inner.start_claims(self.shared.manifest.clone());
         Ok(())
     }
 
     /// Records the current offsets of the open logs and of the journal, and syncs the manifest of a store.
     pub(super) fn checkpoint_manifest(&self) -> Result<()> {
-        if !self.health.manifest.is_store() {
+        if !self.shared.manifest.is_store() {
             return Ok(());
         }
 
@@ -249,6 +242,6 @@ impl DirInner {
             log.inner.claim_current();
         }
         self.journal.claim_progress(After::Checkpoint);
-        self.track_health(self.health.manifest.sync_if_space())
+        self.track_health(self.shared.manifest.sync_if_space())
     }
 }

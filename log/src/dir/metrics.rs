@@ -5,8 +5,8 @@ use std::path::PathBuf;
 use kseg_format::{Offset, TopicPartition};
 
 use crate::dir::LogDir;
+use crate::dir_shared::counters::LogCounters;
 use crate::partition::Log;
-use crate::partition::counters::LogCounters;
 use crate::sync::Ordering;
 
 /// A snapshot of the metrics of data directories and their open logs.
@@ -79,7 +79,7 @@ pub struct LogMetrics {
 impl LogDir {
     /// Returns the directory's counters. Unlike [`metrics`](Self::metrics), this never waits for a writer.
     pub fn counts(&self) -> LogCounters {
-        self.inner.health.counters.counts()
+        self.inner.shared.counters.counts()
     }
 
     /// Returns the metrics of the directory and its open logs.
@@ -91,11 +91,11 @@ impl LogDir {
         let logs: Vec<_> = logs.chain(futures.iter().map(|log| log.metrics(true))).collect();
         let this = DirMetrics {
             path: dir.path.clone(),
-            offline: dir.health.cause().is_some(),
+            offline: dir.shared.health.cause().is_some(),
             cordoned: false,
             partitions: logs.len(),
         };
-        Metrics { dirs: vec![this], logs, counts: dir.health.counters.counts() }
+        Metrics { dirs: vec![this], logs, counts: dir.shared.counters.counts() }
     }
 }
 

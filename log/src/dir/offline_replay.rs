@@ -11,10 +11,9 @@ use super::open::Usage;
 use super::replay::{Losses, OnDamage};
 use super::{DirInner, LockedDir, LogDir, LogDirOptions};
 use crate::config::ConfigSources;
+use crate::dir_shared::policy::OnGap;
 use crate::error::Result;
 use crate::partition::Log;
-use crate::partition::journal::restore::OnGap;
-use crate::sync::Ordering;
 
 /// A placeholder for the lock that the caller holds.
 #[derive(Debug)]
@@ -39,13 +38,13 @@ impl OfflineReplay {
         dir.is_broker_dir = is_broker_dir;
         dir.begin_manifest()?;
         // A repair may have moved batches, and checks all of them.
-        dir.health.resume.table.lock().clear();
+        dir.shared.resume.table.lock().clear();
         if dir.options.backend.names().remove(&path.join(CleanShutdown::FILE_NAME))? {
             dir.options.backend.names().sync_dir(path)?;
         }
         // A journal can have records for more partitions than the process has descriptors.
-        dir.health.lean.store(!is_broker_dir, Ordering::Relaxed);
-        *dir.health.on_gap.lock() = on_gap;
+        dir.shared.change_policy(|policy| policy.lean_segments = !is_broker_dir);
+        dir.shared.change_policy(|policy| policy.on_gap = on_gap);
         Ok(OfflineReplay(dir))
     }
 
@@ -56,8 +55,8 @@ impl OfflineReplay {
 
     /// Opens a log, which applies its pending file.
     pub(crate) fn pending(&self, partition: &TopicPartition) -> Result<()> {
-        self.0.health.protect_durable.store(true, Ordering::Relaxed);
-        self.0.health.sync_before_roll.store(true, Ordering::Relaxed);
+        self.0.shared.change_policy(|policy| policy.protect_durable = true);
+        self.0.shared.change_policy(|policy| policy.sync_before_roll = true);
         self.0.get(partition).map(drop)
     }
 

@@ -13,14 +13,14 @@ use super::checkpoints::Checkpoints;
 use super::folders::{canonical_folders, has_partitions, unknown_names};
 use super::{DirContents, DirInner, LOCK, LogDir, LogDirOptions, MARKER_SIZE_MAX};
 use crate::config::{ConfigResolver, ConfigSources, has_broker_files};
+use crate::dir_shared::DirShared;
+use crate::dir_shared::policy::OnGap;
 use crate::error::{Error, Result};
+use crate::journal::SharedJournal;
 use crate::manifest::{ManifestWriter, Stored, check_version};
-use crate::partition::dir_health::DirHealth;
-use crate::partition::journal::SharedJournal;
-use crate::partition::journal::restore::OnGap;
 use crate::read_only::remains::Inspector;
 use crate::runtime::background_error::BackgroundErrors;
-use crate::sync::{Mutex, Ordering};
+use crate::sync::Mutex;
 use crate::topic_name::DirKind;
 
 /// The way in which a directory is opened.
@@ -67,18 +67,16 @@ impl LogDir {
     /// # Errors
     /// Those of [`open`](Self::open).
     pub fn open_embedded(path: &Path, options: LogDirOptions) -> Result<LogDir> {
-        LogDir::open_store(path, options, false)
+        LogDir::open_for_store(path, options, false)
     }
 
-    /// Works like [`open_embedded`](Self::open_embedded). With `accept_loss`, it replays a damaged journal and the
-    /// records after a gap as a repair does. Not part of the stable API.
-    #[doc(hidden)]
-    pub fn open_store(path: &Path, options: LogDirOptions, accept_loss: bool) -> Result<LogDir> {
+    /// See [`StoreDir::open_store`](crate::store_api::StoreDir::open_store).
+    pub(crate) fn open_for_store(path: &Path, options: LogDirOptions, accept_loss: bool) -> Result<LogDir> {
         let sources = ConfigSources::default();
         let locked =
             LogDir::prepare_with(path, options, &sources, Usage::Embedded, |names, file| names.lock(file))?;
         if accept_loss {
-            *locked.0.health.on_gap.lock() = OnGap::Fill;
+            locked.0.shared.change_policy(|policy| policy.on_gap = OnGap::Fill);
         }
         locked.begin()
     }
@@ -145,7 +143,7 @@ impl LogDir {
         let manifest = ManifestWriter::new(options.backend.clone(), path, stored, marker.is_some());
         let background_errors = BackgroundErrors::new(options.clock.clone());
         let inspector = Box::new(Inspector::new(options.backend.clone(), path));
-        let health = Arc::new(DirHealth::new(path, anchor, inspector, manifest));
+        let shared = Arc::new(DirShared::new(path, anchor, inspector, manifest));
         let dir = DirInner {
             damaged_checkpoints: checkpoints.damaged(),
             had_damaged_manifest,
@@ -154,7 +152,7 @@ impl LogDir {
                 options.backend.clone(),
                 path,
                 options.scheduler.clone(),
-                health.clone(),
+                shared.clone(),
                 background_errors.clone(),
             ),
             resume_size: Mutex::new(0),
@@ -172,7 +170,7 @@ impl LogDir {
             found_futures: false,
             warnings: Mutex::new(BTreeSet::new()),
             journal_losses: Vec::new(),
-            health,
+            shared,
             background_errors,
             calls: ActiveCalls::default(),
             stopped: Mutex::new(None),
@@ -243,11 +241,11 @@ impl LockedDir {
         for name in &dir.unknown {
             warn!(dir = %path, name, "ignoring unrecognized entry in the data directory");
         }
-        dir.health.embedded.store(dir.embedded, Ordering::Relaxed);
+        dir.shared.change_policy(|policy| policy.is_embedded = dir.embedded);
         // A journal can have records for more partitions than the process has descriptors.
-        dir.health.lean.store(!is_broker_dir, Ordering::Relaxed);
+        dir.shared.change_policy(|policy| policy.lean_segments = !is_broker_dir);
         dir.journal_losses = dir.replay_journal()?;
-        dir.health.lean.store(dir.embedded, Ordering::Relaxed);
+        dir.shared.change_policy(|policy| policy.lean_segments = dir.embedded);
         let dir = Arc::new(dir);
         for (name, _, kind) in folders {
             match kind {

@@ -126,11 +126,11 @@ impl DirInner {
                 return Err(Error::NotADirectory { path: folder, found: "a file" });
             }
             let open = self.logs.lock().get(partition).cloned();
-            open.iter().try_for_each(|log| log.inner.leave_journal_for_deletion())?;
+            open.iter().try_for_each(|log| self.journal.expel(&log.inner))?;
             if let Some(log) = &open {
                 log.inner.stop_claims();
             }
-            self.track_health(self.health.manifest.withdraw(Change::DeletePartition(partition.clone())))?;
+            self.track_health(self.shared.manifest.withdraw(Change::DeletePartition(partition.clone())))?;
             self.logs.lock().remove(partition);
             let notified = if notify { self.notify_removal(partition) } else { Ok(()) };
             if let Some(log) = &open {

@@ -14,16 +14,18 @@ use kseg_segment::{persist_cached, unused_cut_name};
 
 use super::checkpoints::Offsets;
 use super::{DirInner, LogDir};
+use crate::chunk::Chunk;
+use crate::dir_shared::policy::OnGap;
+use crate::error::class::is_permission_denied;
 use crate::error::{Error, Result};
+use crate::journal::parked;
 use crate::manifest::Change;
 use crate::partition::Log;
-use crate::partition::journal::chunk::Chunk;
-use crate::partition::journal::parked;
-use crate::partition::journal::read_topic_id;
-use crate::partition::journal::restore::{Applied, OnGap, PENDING_FILE, Restore, SideFile};
+use crate::partition::metadata::read_topic_id;
 use crate::partition::offset_checkpoint::OffsetCheckpoint;
+use crate::partition::restore::{Applied, PENDING_FILE, Restore, SideFile};
 use crate::read_only::journal::{Summary, is_lost, lost_chunks, take_valid_chunk};
-use crate::sync::{Mutex, Ordering, for_each};
+use crate::sync::{Mutex, for_each};
 
 /// The number of bytes that are sorted by partition before they are applied. It bounds the memory of a replay.
 const BUFFER_BYTES: usize = 16 << 20;
@@ -112,7 +114,7 @@ impl DirInner {
         }
 
         let deferred = &BTreeSet::new();
-        let accepts_loss = *self.health.on_gap.lock() == OnGap::Fill;
+        let accepts_loss = self.shared.policy().on_gap == OnGap::Fill;
         let mut on_damage = OnDamage::Refuse;
         if accepts_loss {
             let summary = Summary::scan(backend, &self.path)?;
@@ -160,9 +162,9 @@ impl DirInner {
             }
         }
         // The caller has not yet been able to say whether recovery may truncate durable records.
-        self.health.protect_durable.store(true, Ordering::Relaxed);
+        self.shared.change_policy(|policy| policy.protect_durable = true);
         // A replay that rolls must not leave a gap for the next one.
-        self.health.sync_before_roll.store(true, Ordering::Relaxed);
+        self.shared.change_policy(|policy| policy.sync_before_roll = true);
         kseg_journal::replay_with_losses(backend, &self.path, |event| match event {
             Event::Entry(entry) => replay.add(entry),
             Event::Damage { path, position, .. } => replay.damage(path, &format!("at position {position}")),
@@ -183,8 +185,8 @@ impl DirInner {
                 self.mark_unresolved(&target.partition, target.pending_end);
             }
         }
-        self.health.protect_durable.store(false, Ordering::Relaxed);
-        self.health.sync_before_roll.store(false, Ordering::Relaxed);
+        self.shared.change_policy(|policy| policy.protect_durable = false);
+        self.shared.change_policy(|policy| policy.sync_before_roll = false);
 
         let losses = std::mem::take(&mut *replay.losses.lock());
         if losses.skipped {
@@ -197,7 +199,7 @@ impl DirInner {
 
     fn set_journal_aside(&self) -> Result<()> {
         debug_assert!(!self.journal.has_replayed(), "a log still needs the journal");
-        self.health.manifest.withdraw(Change::Journal(None))?;
+        self.shared.manifest.withdraw(Change::Journal(None))?;
         let names = self.options.backend.names();
         for path in kseg_journal::FILE_NAMES.map(|name| self.path.join(name)) {
             if names.stat(&path)?.is_some() {
@@ -337,7 +339,7 @@ impl Replay<'_> {
                     match restore.apply(&mut log, offsets.clone(), batches.clone(), is_tail) {
                         Ok(Applied::Done) => Sink::Log(log, restore),
                         Ok(Applied::Gap(offset)) => self.wait_at_gap(*log, restore, offset)?,
-                        Err(error) if self.parks_after(&error) && log.tail_size() == 0 => {
+                        Err(error) if self.parks_after(&error) && log.inner.tail.size() == 0 => {
                             restore.finish(&mut log)?;
                             log.abandon();
                             self.park(key)?
@@ -367,7 +369,7 @@ impl Replay<'_> {
 
     /// Closes a log that lacks `offset`, and returns the pending file for its remaining batches.
     fn wait_at_gap(&self, mut log: Log, restore: Restore, offset: Offset) -> Result<Sink> {
-        if log.tail_size() > 0 {
+        if log.inner.tail.size() > 0 {
             let cause =
                 format!("records are missing at offset {offset}; free disk space and run `kseg repair`");
             return Err(Error::Metadata { path: log.dir().to_owned(), cause });
@@ -385,7 +387,7 @@ impl Replay<'_> {
 
     /// Returns whether `error` leaves the other topics of a store usable.
     fn parks_after(&self, error: &Error) -> bool {
-        self.dir.embedded && error.is_permission_denied()
+        self.dir.embedded && is_permission_denied(error)
     }
 
     fn park(&self, (id, index): (Uuid, i32)) -> Result<Sink> {
@@ -402,7 +404,8 @@ impl Replay<'_> {
         match opened {
             Ok(Some(log)) => {
                 // A repair removes the journal afterwards.
-                let journal = (self.on_damage == OnDamage::Refuse).then(|| Arc::clone(&self.dir.journal));
+                let journal =
+                    (self.on_damage == OnDamage::Refuse).then(|| Arc::clone(&self.dir.journal) as _);
                 Ok(Sink::Log(Box::new(log), Restore::new(compacted, journal, self.dir.embedded)))
             }
             Err(error) if self.parks_after(&error) => self.park(key),
@@ -425,7 +428,7 @@ impl Replay<'_> {
 
         for (key, target) in &self.targets {
             let partition = &target.lock().partition;
-            let offsets = self.dir.health.manifest.read(|manifest| manifest.journalled_offsets(partition));
+            let offsets = self.dir.shared.manifest.read(|manifest| manifest.journalled_offsets(partition));
             self.lost.extend(offsets.map(|offsets| (*key, offsets)));
         }
     }

@@ -8,10 +8,11 @@ use kseg_format::{TopicPartition, crc32c_append};
 use kseg_io_backends::Verdict;
 
 use super::{DirInner, LogDir};
+use crate::dir_shared::resume::{ClosedLog, Due, Entry, Key, Table, record};
 use crate::error::class::ErrorClass;
 use crate::error::{Error, Result};
 use crate::partition::offloaded::Offloaded;
-use crate::partition::resume::{ClosedLog, Due, Entry, Key, Pending, Table, record};
+use crate::partition::resume::Pending;
 use crate::partition::{Log, start_file};
 use crate::sync::{Mutex, Ordering, for_each};
 
@@ -35,7 +36,7 @@ impl LogDir {
     ///
     /// Call it after the logs are loaded. Later calls and a size of 0 do nothing.
     pub fn enable_resume_points(&self, bytes: u64) {
-        let (dir, resume) = (&self.inner, &self.inner.health.resume);
+        let (dir, resume) = (&self.inner, &self.inner.shared.resume);
         let mut size_max = dir.resume_size.lock();
         if *size_max > 0 || bytes == 0 {
             return;
@@ -69,38 +70,33 @@ impl LogDir {
         let size_max = self.inner.resume_size.lock();
         if *size_max == 0 { Ok(()) } else { self.inner.save_points(*size_max) }
     }
+}
 
-    /// Returns the partitions that are not open and whose folders are as the last clean shutdown left them. They need
-    /// no recovery, even after a crash. Not part of the stable API.
-    ///
-    /// # Errors
-    /// [`Error::Offline`], or [`Error::Io`] if the directory cannot be listed.
-    #[doc(hidden)]
-    pub fn find_untouched(&self) -> Result<BTreeMap<TopicPartition, ClosedLog>> {
-        let (dir, _call) = (&self.inner, self.inner.serve()?);
-        let table = dir.health.resume.table.lock().clone();
-        let partitions = dir.config.lock().partitions();
-        if !dir.damaged_checkpoints.is_empty() || partitions.len() <= EAGER_PARTITIONS {
+impl DirInner {
+    /// See [`StoreDir::find_untouched`](crate::store_api::StoreDir::find_untouched).
+    pub(crate) fn find_untouched(&self) -> Result<BTreeMap<TopicPartition, ClosedLog>> {
+        let _call = self.serve()?;
+        let table = self.shared.resume.table.lock().clone();
+        let partitions = self.config.lock().partitions();
+        if !self.damaged_checkpoints.is_empty() || partitions.len() <= EAGER_PARTITIONS {
             return Ok(BTreeMap::new());
         }
         let found = Mutex::new(BTreeMap::new());
         for_each(LIST_THREADS, &partitions, |partition| {
-            if let Some((listing, log)) = dir.key(partition).and_then(|key| table.get(&key)?.closed)
-                && dir.marks.lock().recovery_points.get(partition) == Some(&log.end)
-                && dir.has_exact_claim(partition, &log)
-                && !dir.logs.lock().contains_key(partition)
-                && dir.listing(partition) == Some(listing)
+            if let Some((listing, log)) = self.key(partition).and_then(|key| table.get(&key)?.closed)
+                && self.marks.lock().recovery_points.get(partition) == Some(&log.end)
+                && self.has_exact_claim(partition, &log)
+                && !self.logs.lock().contains_key(partition)
+                && self.listing(partition) == Some(listing)
             {
                 found.lock().insert(partition.clone(), log);
             }
         });
         let found = std::mem::take(&mut *found.lock());
-        *dir.untouched.lock() = found.keys().cloned().collect();
+        *self.untouched.lock() = found.keys().cloned().collect();
         Ok(found)
     }
-}
 
-impl DirInner {
     fn key(&self, partition: &TopicPartition) -> Option<Key> {
         Some((self.config.lock().folder_id(partition)?, partition.partition))
     }
@@ -136,7 +132,7 @@ impl DirInner {
         let size_min = size_max.div_ceil(PARTS_PER_POINT);
         let end = log.inner.marks().log_end.place.filter(|end| size_max > 0 && end.position >= size_min)?;
         let key = self.key(log.partition())?;
-        let point = self.health.resume.table.lock().get(&key).and_then(|entry| entry.point);
+        let point = self.shared.resume.table.lock().get(&key).and_then(|entry| entry.point);
         let covered = point.map(|point| point.segment).filter(|point| point.base_offset() == end.segment);
         let bytes = end.position.saturating_sub(covered.map_or(0, |point| point.position()));
         (bytes >= size_min).then_some((key, bytes))
@@ -144,7 +140,7 @@ impl DirInner {
 
     /// Saves points if the backlog is large enough for their cost, or old enough.
     fn save_in_background(&self, due: Due) {
-        let (Ok(_call), resume) = (self.serve(), &self.health.resume) else { return };
+        let (Ok(_call), resume) = (self.serve(), &self.shared.resume) else { return };
         let size_max = self.resume_size.lock();
         let mut is_due = due == Due::Age(resume.round.load(Ordering::SeqCst));
         // Only a backlog above the least limit is worth a visit to every open log.
@@ -163,14 +159,15 @@ impl DirInner {
             _ => Ok(()),
         };
         match saved {
-            Err(error) if ErrorClass::of(&error) == ErrorClass::DiskFull && self.health.check().is_ok() => {}
+            Err(error)
+                if ErrorClass::of(&error) == ErrorClass::DiskFull && self.shared.health.check().is_ok() => {}
             saved => self.background_errors.note("resume-points", saved),
         }
     }
 
     /// The caller holds `resume_size`.
     fn save_points(&self, size_max: u64) -> Result<()> {
-        let resume = &self.health.resume;
+        let resume = &self.shared.resume;
         resume.round.fetch_add(1, Ordering::SeqCst);
         resume.limit.store(size_max.div_ceil(4), Ordering::SeqCst);
         let backlog = resume.backlog.swap(0, Ordering::SeqCst);
@@ -188,7 +185,7 @@ impl DirInner {
             self.options.scheduler.schedule(
                 "resume-points",
                 delay_ms,
-                Box::new(self.health.resume.task(due)),
+                Box::new(self.shared.resume.task(due)),
             );
         }
     }
@@ -222,15 +219,15 @@ impl DirInner {
     fn update_table(&self, change: impl FnOnce(&mut Table)) -> Result<()> {
         let partitions = self.config.lock().partitions();
         let live: BTreeSet<_> = partitions.iter().filter_map(|partition| self.key(partition)).collect();
-        let mut stored = self.health.resume.table.lock();
+        let mut stored = self.shared.resume.table.lock();
         let mut table = stored.clone();
         change(&mut table);
         if table != *stored {
             table.retain(|key, _| live.contains(key));
-            record(&self.health.manifest, &table);
+            record(&self.shared.manifest, &table);
             // A failed sync may have stored the table, and a truncation must find all of its points.
             *stored = table;
-            self.track_health(self.health.manifest.sync())?;
+            self.track_health(self.shared.manifest.sync())?;
         }
         Ok(())
     }
@@ -247,7 +244,7 @@ impl DirInner {
         match log.inner.take_resume_point().and_then(|pending| pending.map(sync).transpose()) {
             Ok(pending) => Ok(pending.map(|pending| (key, pending))),
             // The point is optional, so only the error that took the directory offline fails the shutdown.
-            Err(error) => self.health.check().map(|()| None).map_err(|_| error),
+            Err(error) => self.shared.health.check().map(|()| None).map_err(|_| error),
         }
     }
 

@@ -59,7 +59,7 @@ impl LogDir {
         *stopped = Some(done.as_ref().is_ok_and(|report| report.clean));
         dir.logs.lock().clear();
         dir.futures.lock().clear();
-        dir.health.manifest.close();
+        dir.shared.manifest.close();
         *dir.lock.lock() = None;
         done
     }
@@ -72,7 +72,7 @@ impl DirInner {
         self.journal.close();
         let logs = self.open_logs();
         let futures: Vec<_> = self.futures.lock().iter().map(|(p, log)| (p.clone(), log.clone())).collect();
-        if self.health.check().is_err() {
+        if self.shared.health.check().is_err() {
             logs.iter().chain(&futures).for_each(|(_, log)| log.abandon());
             return Ok(report);
         }
@@ -82,7 +82,7 @@ impl DirInner {
         // Continue with the other logs after a failure.
         for_each(self.options.shutdown_threads, &all, |(partition, log)| {
             // Close even if the flush fails, so that the log releases the directory lock.
-            let written = log.write_tail();
+            let written = log.inner.write_tail();
             let point = self.point_before_close(log).map(|point| points.lock().extend(point));
             let flushed = point.and(log.inner.flush_to(log.log_end_offset(), true));
             log.inner.settle_durable();
@@ -107,7 +107,7 @@ impl DirInner {
         } else if self.journal.is_enabled() || self.journal.has_replayed() {
             self.journal.remove_files()?;
         }
-        self.health.manifest.compact();
+        self.shared.manifest.compact();
         self.write_checkpoints(&[RECOVERY_POINTS, LOG_STARTS, HIGH_WATERMARKS])?;
         self.merge_topic_changes()?;
         self.save_closed(std::mem::take(&mut *points.lock()), &logs)?;
@@ -118,7 +118,7 @@ impl DirInner {
         let all_opened = || Ok::<_, Error>(self.partitions()?.iter().all(is_open));
         let names = self.options.backend.names();
         if self.clean || all_opened()? {
-            let marker = marker_bytes(&self.marker, self.health.manifest.seal());
+            let marker = marker_bytes(&self.marker, self.shared.manifest.seal());
             names.write(&self.path.join(CleanShutdown::FILE_NAME), &marker, true)?;
             self.config.lock().change_log.remove_seal(&*self.options.backend, &self.path)?;
             names.sync_dir(&self.path)?;

@@ -213,7 +213,7 @@ impl DirInner {
     pub(crate) fn knows(&self, topic: &str) -> Result<bool> {
         let _call = self.enter()?;
         Ok(self.config.lock().topics.0.contains_key(topic)
-            || !self.health.manifest.read(|manifest| manifest.partitions_of(topic)).is_empty()
+            || !self.shared.manifest.read(|manifest| manifest.partitions_of(topic)).is_empty()
             || (!self.is_known_absent(topic)? && self.partitions()?.iter().any(|p| p.topic == topic)))
     }
 

@@ -8,7 +8,7 @@ use kseg_io_backends::{IoError, Verdict};
 
 use super::Error;
 
-/// The response that an error requires. Shared with `kseg-store`, and not part of the stable API.
+/// The response that an error requires.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum ErrorClass {
     /// The disk or a quota is full.
@@ -30,16 +30,13 @@ impl ErrorClass {
     }
 }
 
-impl Error {
-    /// Returns whether the process lacks the permission for a file. Not part of the stable API.
-    #[doc(hidden)]
-    pub fn is_permission_denied(&self) -> bool {
-        match self {
-            Error::Io(io) | Error::Segment { source: kseg_segment::Error::Io(io), .. } => {
-                io.kind() == io::ErrorKind::PermissionDenied
-            }
-            _ => false,
+/// Returns whether `error` shows that the process lacks the permission for a file.
+pub fn is_permission_denied(error: &Error) -> bool {
+    match error {
+        Error::Io(io) | Error::Segment { source: kseg_segment::Error::Io(io), .. } => {
+            io.kind() == io::ErrorKind::PermissionDenied
         }
+        _ => false,
     }
 }
 

@@ -21,7 +21,7 @@ impl LogManager {
                 Ok(partitions) => partitions,
                 Err(Error::Io(error)) if error.is_resource_limit() => return Err(error.into()),
                 Err(error) => {
-                    dir.inner.health.fail(error.to_string());
+                    dir.inner.shared.health.fail(error.to_string());
                     continue;
                 }
             };

@@ -422,8 +422,8 @@ impl Inner {
     /// Updates the rejection counters if an append of `size` bytes failed.
     #[inline]
     pub(crate) fn meter<T>(&self, size: usize, result: &Result<T>) {
-        if let (Err(error), Some(health)) = (result, &self.health) {
-            health.counters.refused(error, size);
+        if let (Err(error), Some(shared)) = (result, &self.shared) {
+            shared.counters.refused(error, size);
         }
     }
 

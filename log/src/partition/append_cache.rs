@@ -68,7 +68,7 @@ impl AppendCache {
             segment_size_max: u64::try_from(config.segment_size_max()).unwrap_or(0),
             age_max_ms: roll_age_max(&config),
             flush_messages: config.flush_messages,
-            flush_ms: Some(config.flush_ms).filter(|&ms| ms < i64::MAX && log.health.is_none()),
+            flush_ms: Some(config.flush_ms).filter(|&ms| ms < i64::MAX && log.shared.is_none()),
             rules: rules(&config),
         }))
     }

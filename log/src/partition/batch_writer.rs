@@ -37,24 +37,21 @@ pub struct WriterOptions {
     pub leader_epoch: Option<LeaderEpoch>,
 }
 
-impl WriterOptions {
-    /// Returns the options for a batch of at most `batch_size` bytes that a topic stores as it is. Not part of the stable API.
-    #[doc(hidden)]
-    pub fn for_topic(config: &LogConfig, batch_size: usize) -> WriterOptions {
-        let codec = config.compression_type.codec().unwrap_or(Codec::None);
-        let level = match codec {
-            Codec::Gzip => Some(config.compression_gzip_level),
-            Codec::Lz4 => Some(config.compression_lz4_level),
-            Codec::Zstd => Some(config.compression_zstd_level),
-            _ => None,
-        };
-        let mut limit = usize::try_from(config.max_message_bytes.min(config.segment_size_max())).unwrap_or(0);
-        if codec != Codec::None {
-            // Compression expands random data. Snappy has the highest bound: a sixth, plus framing.
-            limit = (limit - limit / 6).saturating_sub(CODEC_FRAMING_MAX);
-        }
-        WriterOptions { batch_size: batch_size.min(limit), codec, level, ..WriterOptions::default() }
+/// Returns the options for a batch of at most `batch_size` bytes that a topic stores as it is.
+pub fn options_for_topic(config: &LogConfig, batch_size: usize) -> WriterOptions {
+    let codec = config.compression_type.codec().unwrap_or(Codec::None);
+    let level = match codec {
+        Codec::Gzip => Some(config.compression_gzip_level),
+        Codec::Lz4 => Some(config.compression_lz4_level),
+        Codec::Zstd => Some(config.compression_zstd_level),
+        _ => None,
+    };
+    let mut limit = usize::try_from(config.max_message_bytes.min(config.segment_size_max())).unwrap_or(0);
+    if codec != Codec::None {
+        // Compression expands random data. Snappy has the highest bound: a sixth, plus framing.
+        limit = (limit - limit / 6).saturating_sub(CODEC_FRAMING_MAX);
     }
+    WriterOptions { batch_size: batch_size.min(limit), codec, level, ..WriterOptions::default() }
 }
 
 impl Default for WriterOptions {
@@ -117,6 +114,8 @@ struct Limits {
     recompresses: bool,
     key_required: bool,
     timestamps: RangeInclusive<i64>,
+    timestamp_type: TimestampType,
+    rejects_old: bool,
 }
 
 impl Limits {
@@ -127,6 +126,8 @@ impl Limits {
                 .unwrap_or(0),
             recompresses: config.compression_type.codec().is_some_and(|codec| codec != Codec::None),
             key_required: config.cleanup_policy.compact,
+            timestamp_type: config.message_timestamp_type,
+            rejects_old: config.message_timestamp_before_max_ms < i64::MAX,
             timestamps: match config.message_timestamp_type {
                 TimestampType::CreateTime => {
                     oldest..=now_ms.saturating_add(config.message_timestamp_after_max_ms)
@@ -221,8 +222,7 @@ impl BatchWriter {
             size += HEADER_OVERHEAD_MAX + key.len() + value.map_or(0, <[u8]>::len);
         }
         // An old clock reading only makes the limits stricter, unless the topic rejects old timestamps.
-        let rejects_old = self.config.1.message_timestamp_before_max_ms < i64::MAX;
-        if self.refresh_config() || (rejects_old && self.since_ms.is_none()) {
+        if self.refresh_config() || (self.limits.rejects_old && self.since_ms.is_none()) {
             self.limits = Limits::new(&self.config.1, self.log.inner.clock.now_ms());
         }
         // Compression can expand a record, so check the real size of any that comes near the limit.
@@ -357,55 +357,70 @@ impl BatchWriter {
         unsynced.map(|info| Ok((info, log.durability()?))).transpose()
     }
 
-    /// Removes the buffered records. Returns their batch as it would be stored at `first`, and the offset after it.
-    pub(crate) fn take_assigned(&mut self, first: Offset) -> Result<Option<(BytesMut, Offset)>> {
+    /// Returns the size of the buffered batch before compression.
+    pub(crate) fn buffered_size(&self) -> usize {
+        self.builder.uncompressed_size()
+    }
+
+    /// Moves the buffered records to `out`, as the log would store them at `first`. Returns the offset after them.
+    pub(crate) fn take_assigned(&mut self, first: Offset, out: &mut Vec<u8>) -> Result<Offset> {
         self.since_ms = None;
         let encoded = self.builder.exchange(&mut self.buffer).map_err(|error| self.unencodable(&error))?;
-        let Some(size) = encoded else { return Ok(None) };
+        let Some(size) = encoded else { return Ok(first) };
+
         let mut batch = BytesMut::from(&self.buffer[..size]);
         let epoch = self.options.leader_epoch.unwrap_or_else(|| self.log.epoch_or_first());
         let end = self.log.inner.assign_built(&mut batch, self.options.codec, first, epoch)?;
-        Ok(Some((batch, end)))
+        out.extend_from_slice(&batch);
+        Ok(end)
     }
 
-    /// Adds the buffered records to `out` as a batch that starts at `first`, for the journal and the tail.
-    ///
-    /// Returns the offset after them, and whether their compression is left to the write of the tail.
+    /// Returns whether the buffered records are so few that a tail compresses them together with later ones.
     #[inline]
-    pub(crate) fn encode(
+    pub(crate) fn compresses_later(&self) -> bool {
+        let size_min = COMPRESS_LATER_BYTES.min(self.limits.batch_bytes / 2);
+        self.options.codec != Codec::None && !self.builder.is_empty() && self.buffered_size() < size_min
+    }
+
+    /// Copies the buffered records to `out` as a batch that starts at `first`. Returns the offset after them.
+    ///
+    /// The records stay buffered, so that they can go to the segment if the journal fails.
+    #[inline]
+    pub(crate) fn copy_for_tail(
         &mut self,
         first: Offset,
         epoch: LeaderEpoch,
         out: &mut Vec<u8>,
-    ) -> Result<(Offset, bool)> {
-        self.since_ms = None;
-        let (count, start, usual) = (self.builder.record_count() as i64, out.len(), *self.builder.options());
-        let Some(end) = first.get().checked_add(count).filter(|_| count > 0).map(Offset::new) else {
-            return if count == 0 {
-                Ok((first, false))
-            } else {
-                Err(self.log.inner.no_offsets(first, Offset::new(i64::MAX)))
-            };
+    ) -> Result<Offset> {
+        if self.builder.is_empty() {
+            return Ok(first);
+        }
+        let Some(end) = first.get().checked_add(self.builder.record_count() as i64) else {
+            return Err(self.log.inner.no_offsets(first, Offset::new(i64::MAX)));
         };
         if self.refresh_config() {
             self.limits = Limits::new(&self.config.1, self.log.inner.clock.now_ms());
         }
-        let small = COMPRESS_LATER_BYTES.min(self.limits.batch_bytes / 2);
-        let compresses_later = usual.codec != Codec::None && self.builder.uncompressed_size() < small;
-        let options = self.builder.options_mut();
-        (options.leader_epoch, options.timestamp_type) = (Some(epoch), self.config.1.message_timestamp_type);
-        if options.timestamp_type == TimestampType::LogAppendTime {
-            options.log_append_time = Some(Timestamp::new(self.log.inner.clock.now_ms()));
-        }
-        if compresses_later {
-            options.codec = Codec::None;
-        }
-        let built = self.builder.build().map(|batch| out.extend_from_slice(batch.unwrap_or_default()));
+
+        let usual = *self.builder.options();
+        let timestamp_type = self.limits.timestamp_type;
+        let stamps = timestamp_type == TimestampType::LogAppendTime;
+        *self.builder.options_mut() = BatchOptions {
+            codec: if self.compresses_later() { Codec::None } else { usual.codec },
+            leader_epoch: Some(epoch),
+            timestamp_type,
+            log_append_time: stamps.then(|| Timestamp::new(self.log.inner.clock.now_ms())),
+            ..usual
+        };
+
+        let start = out.len();
+        let copied = self.builder.peek().map(|batch| out.extend_from_slice(batch.unwrap_or_default()));
         *self.builder.options_mut() = usual;
-        built.map_err(|error| self.unencodable(&error))?;
+        copied.map_err(|error| self.unencodable(&error))?;
+
         // The checksum does not cover the base offset.
         out[start..][..8].copy_from_slice(&first.get().to_be_bytes());
-        Ok((end, compresses_later))
+        Ok(Offset::new(end))
     }
 
     fn send(&mut self, durable: bool) -> Result<Option<Appended>> {

@@ -40,19 +40,6 @@ impl Log {
     pub fn latest_epoch(&self) -> Option<LeaderEpoch> {
         self.inner.epochs.read().latest().map(|e| e.epoch)
     }
-
-    /// Writes the leader epoch checkpoint now. A new log start offset otherwise reaches it in the background. Not part
-    /// of the stable API.
-    ///
-    /// # Errors
-    /// As for [`assign_epoch`](Self::assign_epoch).
-    #[doc(hidden)]
-    pub fn sync_epochs(&self) -> Result<()> {
-        self.inner.locked(|_, _| {
-            self.inner.check_writable()?;
-            self.inner.write_epochs()
-        })
-    }
 }
 
 impl Inner {

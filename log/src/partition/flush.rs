@@ -107,8 +107,8 @@ impl Inner {
             flushed?;
             let took = begin.elapsed();
             self.pressure.flushed(took);
-            if let Some(health) = &self.health {
-                health.counters.flushed(took);
+            if let Some(shared) = &self.shared {
+                shared.counters.flushed(took);
             }
         }
         Ok(())

@@ -21,17 +21,17 @@ use kseg_segment::FileKind;
 use tracing::{info, warn};
 
 use crate::config::{ConfigResolver, LogConfig};
+use crate::dir_shared::DirShared;
 use crate::error::{Error, Result};
 use crate::leader_epoch::{FileWrite, LeaderEpochCache};
 use crate::manifest::check_version;
 use crate::own_files;
 use crate::partition::background::Deferred;
-use crate::partition::dir_health::DirHealth;
 use crate::partition::fence::Fence;
 use crate::partition::group_commit::GroupCommit;
-use crate::partition::journal::Membership;
 use crate::partition::lease::Lease;
 use crate::partition::marks::{LogPosition, Mark, Marks};
+use crate::partition::membership::Membership;
 use crate::partition::observer::Observer;
 use crate::partition::producer_tracking::{EXPIRATION_CHECK_MS, EXPIRATION_MS, no_producers};
 use crate::partition::replay_warnings::ReplayWarnings;
@@ -39,6 +39,7 @@ use crate::partition::segment_list::Segments;
 use crate::partition::start_file::StartFile;
 use crate::partition::tail::Tail;
 use crate::partition::versioned::Versioned;
+use crate::partition::waiters::Waiters;
 use crate::partition::{DirLock, FolderLock, Inner, Log, Writer, batch_size_max};
 use crate::runtime::background_error::BackgroundErrors;
 use crate::runtime::clock::{Clock, SystemClock};
@@ -47,7 +48,6 @@ use crate::sync::{AtomicBool, AtomicI64, AtomicU64, Mutex, Ordering, RwLock};
 use crate::topic_name::{DirKind, parse_dir_name};
 
 pub(crate) use self::checkpoint::{Checkpoint, FILE_NAME as STATE_FILE, stored_log_start};
-pub(crate) use self::recovery::{InspectDamage, Remains};
 pub(crate) use self::replacements::Folder;
 use self::replacements::SegmentFile;
 pub use self::report::LoadReport;
@@ -162,9 +162,9 @@ impl Log {
         dir: &Path,
         options: OpenOptions,
         lock: Option<DirLock>,
-        health: Option<Arc<DirHealth>>,
+        shared: Option<Arc<DirShared>>,
     ) -> Result<Log> {
-        Log::load(dir, options, Owner::DataDir, lock, health)
+        Log::load(dir, options, Owner::DataDir, lock, shared)
     }
 
     fn load(
@@ -172,7 +172,7 @@ impl Log {
         mut options: OpenOptions,
         owner: Owner,
         lock: Option<DirLock>,
-        health: Option<Arc<DirHealth>>,
+        shared: Option<Arc<DirShared>>,
     ) -> Result<Log> {
         let mut tiered = options.config.remote_storage_enable;
         options.config.validate_if_tiered(tiered)?;
@@ -293,8 +293,8 @@ impl Log {
             journal: Membership::new(),
             tail: Tail::new(),
             start_file,
-            claims: health.as_ref().filter(|health| health.manifest.is_store()).map(|_| Mutex::new(None)),
-            waiters: health.as_ref().map_or_else(Arc::default, |health| health.new_waiters()),
+            claims: shared.as_ref().filter(|shared| shared.manifest.is_store()).map(|_| Mutex::new(None)),
+            waiters: Waiters::new(shared.as_deref()),
             truncations: RwLock::new(Default::default()),
             closed: AtomicBool::new(false),
             abandoned: AtomicBool::new(false),
@@ -304,8 +304,8 @@ impl Log {
             // Start at 1, because the previous owner may not have synced the directory.
             dir_changes: AtomicU64::new(1),
             dir_changes_synced: AtomicU64::new(0),
-            pressure: health.as_ref().map_or_else(Arc::default, |health| health.pressure.clone()),
-            health,
+            pressure: shared.as_ref().map_or_else(Arc::default, |shared| shared.pressure.clone()),
+            shared,
             checkpoint: checkpoint.map(Mutex::new),
             folder_lock: Mutex::new(Some(FolderLock { _lease: lease, _claim: claim, _lock: lock })),
         });
@@ -505,7 +505,7 @@ impl Loading<'_> {
             if self.clean && known_end.is_some() { log_end } else { self.recovery_point.min(log_end) };
         // A store's empty partition keeps its first epoch. Removing it and adding it again would take four syncs.
         let keeps_epoch = log_end == Offset::ZERO
-            && log.health.as_ref().is_some_and(|dir| dir.embedded.load(Ordering::Relaxed))
+            && log.policy().is_embedded
             && log
                 .epochs
                 .read()

@@ -54,13 +54,11 @@ impl Log {
     /// # Ok::<(), Box<dyn std::error::Error>>(())
     /// ```
     pub fn delete_old_segments(&self) -> Result<RetentionReport> {
-        self.delete_segments(true)
+        self.apply_retention(true)
     }
 
-    /// Deletes the segments below the log start offset, and with `apply_limits` those that retention selects. Not part of
-    /// the stable API.
-    #[doc(hidden)]
-    pub fn delete_segments(&self, apply_limits: bool) -> Result<RetentionReport> {
+    /// Deletes the segments below the log start offset, and with `apply_limits` those that retention selects.
+    pub(crate) fn apply_retention(&self, apply_limits: bool) -> Result<RetentionReport> {
         self.inner.locked_with_sealed(|writer, deferred| {
             self.inner.check_writable()?;
             let config = self.inner.config();

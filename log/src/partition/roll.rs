@@ -88,7 +88,7 @@ impl Inner {
                 }
             }
             self.fence_on(active.seal().map_err(|e| self.wrap(e)))?;
-            if self.health.as_ref().is_some_and(|dir| dir.sync_before_roll.load(Ordering::Relaxed)) {
+            if self.policy().sync_before_roll {
                 self.fence_on(active.flush(false).map_err(|e| self.wrap(e)))?;
             }
             self.new_segment(base)?

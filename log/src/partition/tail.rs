@@ -18,10 +18,11 @@ use bytes::Bytes;
 use kseg_format::{Batch, Batches, Offset};
 use kseg_io_backends::IoError;
 
+use crate::dir_shared::health::offline_on_panic;
 use crate::error::Result;
-use crate::partition::dir_health::offline_on_panic;
+use crate::partition::Inner;
 use crate::partition::marks::LogPosition;
-use crate::partition::{Inner, Log};
+use crate::partition::read::Isolation;
 use crate::sync::{AtomicBool, AtomicUsize, Mutex, Ordering};
 
 /// The range of [`Budget::block_bytes`]. A read searches one block.
@@ -101,34 +102,85 @@ fn batches(bytes: &[u8]) -> impl Iterator<Item = Batch<'_>> {
 }
 
 impl Blocks {
-    fn close_open(&mut self) {
-        if !self.open.is_empty() {
-            let (offsets, allocated) = (self.open_offsets.clone(), self.open.capacity());
-            let bytes = Bytes::from(std::mem::take(&mut self.open));
-            self.closed.push_back(Block { offsets, bytes, allocated, combine: Combine::Freely });
+    /// Adds batches, and returns the number of bytes that it has allocated for them.
+    #[inline]
+    fn push(&mut self, offsets: Range<Offset>, bytes: &[u8], combine: Combine, budget: &Budget) -> usize {
+        if combine != Combine::Freely {
+            self.close_open();
+            self.closed.push_back(Block::new(offsets, Bytes::copy_from_slice(bytes), combine));
+            return bytes.len();
         }
+
+        let mut allocated = 0;
+        if self.open.capacity() - self.open.len() < bytes.len() {
+            self.close_open();
+            // Later batches are likely to have this size too.
+            let count = budget.block_bytes.load(Ordering::Relaxed) / bytes.len();
+            self.open = Vec::with_capacity(count.max(1) * bytes.len());
+            self.open_offsets.start = offsets.start;
+            allocated = self.open.capacity();
+        }
+
+        self.open.extend_from_slice(bytes);
+        self.open_offsets.end = offsets.end;
+        allocated
+    }
+
+    fn close_open(&mut self) {
+        if self.open.is_empty() {
+            return;
+        }
+
+        let allocated = self.open.capacity();
+        let bytes = Bytes::from(std::mem::take(&mut self.open));
+        let offsets = self.open_offsets.clone();
+        self.closed.push_back(Block { offsets, bytes, allocated, combine: Combine::Freely });
+    }
+
+    /// Returns all batches. Later ones go into a new block.
+    fn freeze(&mut self) -> Frozen {
+        self.close_open();
+        Frozen(self.closed.iter().cloned().collect())
     }
 
     /// Returns the contents of the blocks from the one with `offset` on, or `None` if no block has that offset.
     fn from(&self, offset: Offset) -> Option<impl Iterator<Item = &[u8]>> {
         let first = self.closed.partition_point(|block| block.offsets.end <= offset);
-        let open = (!self.open.is_empty()).then_some(&self.open_offsets);
-        self.closed
-            .get(first)
-            .map(|block| &block.offsets)
-            .or(open)
-            .filter(|range| range.contains(&offset))?;
-        Some(self.closed.range(first..).map(|block| &block.bytes[..]).chain([&self.open[..]]))
+        let has_offset = match self.closed.get(first) {
+            Some(block) => block.offsets.contains(&offset),
+            None => !self.open.is_empty() && self.open_offsets.contains(&offset),
+        };
+
+        let closed = self.closed.range(first..).map(|block| &block.bytes[..]);
+        has_offset.then(|| closed.chain([&self.open[..]]))
+    }
+
+    /// Removes the closed blocks that end at or before `end`, and returns the size of their batches.
+    fn remove_before(&mut self, end: Offset) -> usize {
+        let count = self.closed.partition_point(|block| block.offsets.end <= end);
+        let mut size = 0;
+        let mut allocated = 0;
+        for block in self.closed.drain(..count) {
+            size += block.bytes.len();
+            allocated += block.allocated;
+        }
+
+        self.free(allocated);
+        size
     }
 
     fn free(&self, bytes: usize) {
-        self.budget.iter().for_each(|budget| _ = budget.used.fetch_sub(bytes, Ordering::Relaxed));
+        if let Some(budget) = &self.budget {
+            let used = budget.used.fetch_sub(bytes, Ordering::Relaxed);
+            debug_assert!(used >= bytes, "freed more than was allocated");
+        }
     }
 }
 
 impl Drop for Blocks {
     fn drop(&mut self) {
-        let allocated = self.open.capacity() + self.closed.iter().map(|block| block.allocated).sum::<usize>();
+        let closed: usize = self.closed.iter().map(|block| block.allocated).sum();
+        let allocated = closed + self.open.capacity();
         if allocated > 0 {
             self.free(allocated);
         }
@@ -137,8 +189,12 @@ impl Drop for Blocks {
 
 impl Tail {
     pub(crate) fn new() -> Tail {
-        let (blocks, writing) = Default::default();
-        Tail { blocks, size: AtomicUsize::new(0), failed: AtomicBool::new(false), writing }
+        Tail {
+            blocks: Mutex::default(),
+            size: AtomicUsize::new(0),
+            failed: AtomicBool::new(false),
+            writing: Mutex::default(),
+        }
     }
 
     /// Returns the size of the batches in bytes.
@@ -147,6 +203,7 @@ impl Tail {
         self.size.load(Ordering::Acquire)
     }
 
+    #[inline]
     pub(crate) fn has_failed(&self) -> bool {
         self.failed.load(Ordering::Relaxed) && self.size() > 0
     }
@@ -154,14 +211,17 @@ impl Tail {
     /// Returns whether the tail must stay in its directory's list. Otherwise, the next push asks for a new entry.
     pub(crate) fn stays_listed(&self) -> bool {
         let mut blocks = self.blocks.lock();
-        blocks.budget.take_if(|_| self.size() == 0);
+        if self.size() == 0 {
+            blocks.budget = None;
+        }
         blocks.budget.is_some()
     }
 
     /// Adds the batch with `offset` to `out`, and later ones until it has about `size` bytes. Returns the offset after
     /// them, or `None` if the tail does not have `offset`.
     pub(crate) fn copy(&self, offset: Offset, size: usize, out: &mut Vec<u8>) -> Option<Offset> {
-        let (blocks, mut end) = (self.blocks.lock(), offset);
+        let blocks = self.blocks.lock();
+        let mut end = offset;
         for batch in blocks.from(offset)?.flat_map(batches).skip_while(|batch| batch.last_offset() < offset) {
             out.extend_from_slice(batch.as_bytes());
             end = batch.next_offset();
@@ -172,17 +232,25 @@ impl Tail {
         Some(end)
     }
 
-    /// Returns the current batches. With `is_boundary`, no batch of a segment will span their end.
-    pub(crate) fn freeze(&self, is_boundary: bool) -> Frozen {
+    /// Returns the current batches.
+    pub(crate) fn freeze(&self) -> Frozen {
+        self.blocks.lock().freeze()
+    }
+
+    /// Returns the current batches. No batch of a segment will span their end.
+    pub(crate) fn cut(&self) -> Frozen {
         let mut blocks = self.blocks.lock();
         blocks.close_open();
-        let last = blocks.closed.back_mut().filter(|last| is_boundary && last.combine == Combine::Freely);
-        last.into_iter().for_each(|last| last.combine = Combine::NotWithLater);
-        Frozen(blocks.closed.iter().cloned().collect())
+        if let Some(last) = blocks.closed.back_mut()
+            && last.combine == Combine::Freely
+        {
+            last.combine = Combine::NotWithLater;
+        }
+        blocks.freeze()
     }
 }
 
-/// The batches of a tail at one moment. Not part of the stable API.
+/// The batches of a tail at one moment.
 #[derive(Debug, Default)]
 pub struct Frozen(Vec<Block>);
 
@@ -211,43 +279,42 @@ impl Inner {
         bytes: &[u8],
         combine: Combine,
     ) -> bool {
+        assert!(!bytes.is_empty(), "a tail has no empty blocks");
+        debug_assert_eq!(batches(bytes).last().map(|last| last.next_offset()), Some(offsets.end));
+
         let mut blocks = self.tail.blocks.lock();
-        let (size, is_new) = (self.tail.size(), blocks.budget.is_none());
+        let is_new = blocks.budget.is_none();
         if is_new {
             blocks.budget = Some(Arc::clone(budget));
         }
-        if combine != Combine::Freely {
-            blocks.close_open();
-            blocks.closed.push_back(Block::new(offsets.clone(), Bytes::copy_from_slice(bytes), combine));
-            budget.used.fetch_add(bytes.len(), Ordering::Relaxed);
-        } else {
-            if blocks.open.capacity() - blocks.open.len() < bytes.len() {
-                blocks.close_open();
-                let capacity = budget.block_bytes.load(Ordering::Relaxed);
-                // Later batches are likely to have this size too.
-                blocks.open = Vec::with_capacity((capacity - capacity % bytes.len()).max(bytes.len()));
-                blocks.open_offsets.start = offsets.start;
-                budget.used.fetch_add(blocks.open.capacity(), Ordering::Relaxed);
-            }
-            blocks.open.extend_from_slice(bytes);
-            blocks.open_offsets.end = offsets.end;
+
+        let allocated = blocks.push(offsets.clone(), bytes, combine, budget);
+        if allocated > 0 {
+            budget.used.fetch_add(allocated, Ordering::Relaxed);
         }
-        self.tail.size.store(size + bytes.len(), Ordering::Release);
-        self.marks.write().tail_end = offsets.end;
+        self.tail.size.store(self.tail.size() + bytes.len(), Ordering::Release);
+
+        let mut marks = self.marks.write();
+        assert_eq!(offsets.start, marks.appended_end(), "the offsets of a tail are consecutive");
+        debug_assert_eq!(
+            offsets.start,
+            marks.readable_end(Isolation::HighWatermark),
+            "no record below a tail is hidden"
+        );
+        marks.tail_end = offsets.end;
         is_new
     }
 
     /// Writes the tail to the segments, without a sync. After an error, the rest stays in the tail.
     #[inline]
     pub(crate) fn write_tail(self: &Arc<Self>) -> Result<()> {
-        match self.tail.size() {
-            0 => Ok(()),
-            size => {
-                self.check_space(size)
-                    .inspect_err(|error| self.track_stall(&self.tail.failed, Some(error)))?;
-                self.force_tail()
-            }
+        let size = self.tail.size();
+        if size == 0 {
+            return Ok(());
         }
+
+        self.check_space(size).inspect_err(|error| self.track_stall(&self.tail.failed, Some(error)))?;
+        self.force_tail()
     }
 
     /// Fails if the disk is too full for `size` bytes. A write that is bound to fail could use up a store's reserve.
@@ -263,20 +330,22 @@ impl Inner {
     /// Works like [`write_tail`](Self::write_tail), but also tries on a full disk.
     pub(crate) fn force_tail(self: &Arc<Self>) -> Result<()> {
         let _writing = self.tail.writing.lock();
-        let (frozen, mut blocks) = (self.tail.freeze(false), self.tail.blocks.lock());
-        let (Some(end), Some(budget)) = (frozen.end(), blocks.budget.clone()) else { return Ok(()) };
+        let mut blocks = self.tail.blocks.lock();
+        let frozen = blocks.freeze();
+        let Some(end) = frozen.end() else { return Ok(()) };
+        let budget = blocks.budget.clone().expect("a tail with batches is listed");
         blocks.written_from = self.marks().log_end.place;
         drop(blocks);
-        let written = offline_on_panic(self.health.as_deref(), || self.append_combined(&frozen.0, &budget));
+
+        let health = self.shared.as_ref().map(|shared| &shared.health);
+        let written = offline_on_panic(health, || self.append_combined(&frozen.0, &budget));
+        debug_assert!(written.is_err() || self.log_end() >= end, "the segments have the whole tail");
         self.track_stall(&self.tail.failed, written.as_ref().err());
-        let stored = self.advance_high_watermark(end);
+
+        // A batch leaves the tail only after the high watermark has passed it.
+        let visible_end = self.advance_high_watermark(end);
         let mut blocks = self.tail.blocks.lock();
-        let mut size = self.tail.size();
-        let (count, mut allocated) = (blocks.closed.partition_point(|block| block.offsets.end <= stored), 0);
-        for block in blocks.closed.drain(..count) {
-            (size, allocated) = (size - block.bytes.len(), allocated + block.allocated);
-        }
-        blocks.free(allocated);
+        let size = self.tail.size() - blocks.remove_before(visible_end);
         blocks.written_from = None;
         if size == 0 {
             blocks.closed = VecDeque::new();
@@ -285,9 +354,24 @@ impl Inner {
         self.tail.size.store(size, Ordering::Release);
         written
     }
+
+    /// Returns the sizes of the segments and the tail together. A batch counts once, even while it is being written.
+    pub(crate) fn sizes(&self) -> Sizes {
+        let blocks = self.tail.blocks.lock();
+        let marks = self.marks();
+        let segments = self.segments();
+
+        let segments_end = blocks.written_from.or(marks.log_end.place);
+        let in_segments = segments_end.map_or_else(|| segments.size(), |end| segments.size_before(end));
+        let total = in_segments + self.tail.size() as u64;
+
+        let (deleted_batches, deleted_records) = self.deleted_size(&segments);
+        let readable = total.saturating_sub(deleted_batches + deleted_records);
+        Sizes { end: marks.appended_end(), total, readable }
+    }
 }
 
-/// The size of a log with its tail at one moment. Not part of the stable API.
+/// The size of a log with its tail at one moment.
 #[derive(Clone, Copy, Debug)]
 #[non_exhaustive]
 pub struct Sizes {
@@ -297,57 +381,4 @@ pub struct Sizes {
     pub total: u64,
     /// The size without deleted records, even if they were combined with later ones.
     pub readable: u64,
-}
-
-/// Calls for `kseg-store`, whose logs have tails. Not part of the stable API.
-#[doc(hidden)]
-impl Log {
-    /// Returns the offset after the last record in the segments or the tail.
-    pub fn appended_end(&self) -> Offset {
-        self.inner.marks.read().appended_end()
-    }
-
-    /// Returns the offset at which a record reader with `isolation` stops.
-    pub fn readable_end(&self, isolation: crate::partition::read::Isolation) -> Offset {
-        self.inner.marks.read().readable_end(isolation)
-    }
-
-    /// Returns a number that changes with the configuration.
-    #[inline]
-    pub fn config_version(&self) -> u64 {
-        self.inner.config.version()
-    }
-
-    /// Returns the size of the batches that wait for their segment.
-    pub fn tail_size(&self) -> u64 {
-        self.inner.tail.size() as u64
-    }
-
-    /// Returns the sizes of the segments and the tail together. A batch counts once, even while it is being written.
-    pub fn sizes(&self) -> Sizes {
-        let blocks = self.inner.tail.blocks.lock();
-        let (marks, segments) = (self.inner.marks(), self.inner.segments());
-        let end = blocks.written_from.or(marks.log_end.place);
-        let total = end.map_or_else(|| segments.size(), |end| segments.size_before(end)) + self.tail_size();
-        let (batches, records) = self.inner.deleted_size(&segments);
-        let readable = total.saturating_sub(batches + records);
-        Sizes { end: marks.appended_end(), total, readable }
-    }
-
-    /// Writes those batches, without a sync.
-    pub fn write_tail(&self) -> Result<()> {
-        self.inner.write_tail()
-    }
-
-    /// Returns those batches, and makes their end a batch boundary in the segments. Does no I/O.
-    pub fn cut_tail(&self) -> Frozen {
-        if self.inner.tail.size() == 0 { Frozen::default() } else { self.inner.tail.freeze(true) }
-    }
-
-    /// Works like [`flush`](Self::flush), but succeeds if a tail that cannot be written leaves the log usable.
-    pub fn ensure_durable(&self) -> Result<()> {
-        let written = self.inner.write_tail();
-        self.inner.flush_for(self.log_end_offset())?;
-        written.or_else(|_| self.check_usable())
-    }
 }

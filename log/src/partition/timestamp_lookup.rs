@@ -112,7 +112,8 @@ impl Inner {
     /// Kafka's lookup, this continues after a segment whose only matches are below the log start offset.
     pub(crate) fn first_offset_since(&self, timestamp: Timestamp) -> Result<Offset> {
         // Records only move from the tail to the segments, so the tail is copied first.
-        let (tail, marks) = (self.tail.freeze(false), self.marks());
+        let tail = self.tail.freeze();
+        let marks = self.marks();
         self.on_segments(|segments| {
             for segment in segments.as_slice() {
                 if segment.largest().map_err(|e| self.wrap(e))?.timestamp >= Some(timestamp)

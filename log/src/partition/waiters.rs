@@ -12,6 +12,8 @@ use std::time::Duration;
 
 use kseg_format::Offset;
 
+use crate::dir_shared::DirShared;
+use crate::dir_shared::health::WaitingReaders;
 use crate::error::Result;
 use crate::partition::marks::Marks;
 use crate::partition::read::Isolation;
@@ -48,7 +50,23 @@ struct Table {
     entries: BTreeMap<u64, (Condition, Waker)>,
 }
 
+impl WaitingReaders for Waiters {
+    fn take_all(&self) -> Vec<Waker> {
+        let entries = self.update(|table| std::mem::take(&mut table.entries));
+        entries.into_values().map(|(_, waker)| waker).collect()
+    }
+}
+
 impl Waiters {
+    /// Creates an empty table, whose readers are woken if `dir` fails.
+    pub(crate) fn new(dir: Option<&DirShared>) -> Arc<Waiters> {
+        let waiters = Arc::<Waiters>::default();
+        if let Some(dir) = dir {
+            dir.health.register(Arc::<Waiters>::downgrade(&waiters));
+        }
+        waiters
+    }
+
     fn update<T>(&self, change: impl FnOnce(&mut Table) -> T) -> T {
         let mut table = self.table.lock();
         let had_entries = !table.entries.is_empty();
@@ -59,13 +77,8 @@ impl Waiters {
         result
     }
 
-    /// Removes all waiters and returns their wakers.
-    pub(crate) fn take_all(&self) -> impl Iterator<Item = Waker> + use<> {
-        self.update(|table| std::mem::take(&mut table.entries)).into_values().map(|(_, waker)| waker)
-    }
-
     pub(crate) fn wake_all(&self) {
-        self.take_all().for_each(Waker::wake);
+        self.take_all().into_iter().for_each(Waker::wake);
     }
 
     #[inline(never)]

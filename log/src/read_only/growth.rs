@@ -12,7 +12,7 @@ use super::file::BufferedFile;
 use super::hints::seek_offset;
 use super::layout::SegmentFile;
 use super::scanner::Scanner;
-use crate::partition::journal::chunk::Chunk;
+use crate::chunk::Chunk;
 
 /// A place in a segment that follows a valid batch, or the start of the segment.
 #[derive(Clone, Copy, Debug, Default)]

@@ -23,7 +23,7 @@ use super::scanner::Scanner;
 use crate::config::LogConfig;
 use crate::config::topics_file::{TOPICS, Topic, Topics};
 use crate::error::Error;
-use crate::partition::journal::restore::{PENDING_FILE, PENDING_SIZE_MAX};
+use crate::partition::restore::{PENDING_FILE, PENDING_SIZE_MAX};
 
 /// The contents of `kseg-topics.json` while a backup is unfinished. A parser reports the unknown field by its name.
 pub const BACKUP_NOTICE: &[u8] = b"{\"this backup is unfinished; run the backup again\": true}\n";
@@ -61,7 +61,7 @@ pub fn topics(backend: &dyn Backend, root: &Path) -> Result<BTreeMap<String, Top
 
 /// Returns the topic id in a partition's folder, if it has one.
 pub fn topic_id(backend: &dyn Backend, folder: &Path) -> Result<Option<Uuid>, Error> {
-    crate::partition::journal::read_topic_id(backend, folder)
+    crate::partition::metadata::read_topic_id(backend, folder)
 }
 
 /// Returns the log start offset and the segments that recovery would keep.

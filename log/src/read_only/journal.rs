@@ -31,13 +31,13 @@ use super::layout::SegmentFile;
 use super::remains::examine;
 use super::scanner::Scanner;
 use super::tail::JournalView;
+use crate::chunk::Chunk;
 use crate::config::LogConfig;
 use crate::config::topics_file::{TOPICS, Topics};
+use crate::dir_shared::policy::Remains;
 use crate::own_files::DELETING_PREFIX;
-use crate::partition::journal::chunk::Chunk;
-use crate::partition::journal::read_topic_id;
-use crate::partition::journal::restore::PENDING_FILE;
-use crate::partition::open::Remains;
+use crate::partition::metadata::read_topic_id;
+use crate::partition::restore::PENDING_FILE;
 use crate::sync::StaticMutex;
 use crate::topic_name::{DirKind, parse_dir_name};
 

@@ -20,9 +20,10 @@ use super::layout::{Layout, SegmentFile};
 use super::scanner::Scanner;
 use crate::config::topics_file::Topics;
 use crate::error::{Error, Result};
+use crate::journal::parked;
 use crate::manifest::{CopyManifest, Manifest, PartitionClaim, SegmentClaim, Stored, TopicClaim};
 use crate::own_files::TOPICS;
-use crate::partition::journal::{parked, read_topic_id};
+use crate::partition::metadata::read_topic_id;
 use crate::partition::offloaded::deleted_before;
 
 /// The advice after every loss.

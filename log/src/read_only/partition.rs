@@ -18,7 +18,7 @@ use super::tail::{JournalView, Journalled, Loaded};
 use crate::config::{ConfigResolver, ConfigSources};
 use crate::error::Error;
 use crate::gap;
-use crate::partition::journal::read_topic_id;
+use crate::partition::metadata::read_topic_id;
 use crate::partition::open::stored_log_start;
 use crate::topic_name::parse_dir_name;
 

@@ -11,7 +11,7 @@ use kseg_io_backends::{Backend, IoError};
 use super::file::{BufferedFile, field};
 use super::journal::{Coverage, Pending, Summary};
 use super::scanner::Scanner;
-use crate::partition::open::{InspectDamage, Remains};
+use crate::dir_shared::policy::{InspectDamage, Remains};
 use crate::sync::StaticMutex;
 
 /// The unit in which a power loss drops writes.

@@ -16,7 +16,7 @@ use kseg_journal::{Follower, Location};
 
 use super::event::{ReadError, Result};
 use super::journal::{key, locate};
-use crate::partition::journal::chunk::Chunk;
+use crate::chunk::Chunk;
 use crate::sync::StaticMutex;
 
 /// The number of journals whose index is kept while they have no reader.

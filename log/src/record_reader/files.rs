@@ -9,7 +9,7 @@ use tracing::warn;
 use super::{LogSource, RecordBuffer};
 use crate::error::Error;
 use crate::partition::Log;
-use crate::partition::journal::read_topic_id;
+use crate::partition::metadata::read_topic_id;
 use crate::read_only::{LogReader, ReadError, ReadEvent, ReadWarning};
 
 /// A source of batches from a [`LogReader`]. It syncs the batches that it reads, so a power loss cannot remove them.

@@ -7,12 +7,8 @@ use crate::partition::read::Isolation;
 use crate::read_only::file_scan::DECOMPRESSED_MAX;
 
 impl Log {
-    /// Returns the verified, committed record at `offset`, normally with one read. Not part of the stable API.
-    ///
-    /// `None` means that the caller must use [`records`](Self::records), which handles gaps, transactions and
-    /// errors. `buffer` grows to at most 256 KiB. `scratch` holds the decompressed batch.
-    #[doc(hidden)]
-    pub fn try_record_at<'b>(
+    /// See [`StoreLog::try_record_at`](crate::store_api::StoreLog::try_record_at).
+    pub(crate) fn read_one<'b>(
         &self,
         offset: Offset,
         buffer: &'b mut Vec<u8>,

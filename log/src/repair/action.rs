@@ -13,7 +13,7 @@ use kseg_segment::{FileKind, Headers};
 use super::files::{parent, segment_error};
 use super::manifest::{self, Update};
 use crate::error::Result;
-use crate::partition::journal::parked;
+use crate::journal::parked;
 use crate::partition::open::{Folder, LoadReport};
 
 const COPY_BYTES: u64 = 1 << 20;

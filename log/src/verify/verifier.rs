@@ -16,7 +16,7 @@ use super::segment::batches_only;
 use super::side_files::{self, CHECKPOINTS, Checkpoints};
 use super::{journal, manifest};
 use crate::config::{ConfigResolver, ConfigSources};
-use crate::partition::journal::restore::PENDING_FILE;
+use crate::partition::restore::PENDING_FILE;
 use crate::read_only::losses::Evidence;
 use crate::sync::{AtomicU64, AtomicUsize, Ordering, for_each};
 use crate::topic_name::{DirKind, REMOTE_LOG_INDEX_CACHE, parse_dir_name};

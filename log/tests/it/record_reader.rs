@@ -9,6 +9,7 @@ use crossbeam_channel::{Receiver, Sender, unbounded};
 use kseg_format::Magic;
 use kseg_io_backends::{Call, Fault, Faulty, Moment, OpenHow, Through, Watched};
 use kseg_log::Isolation::{Committed, HighWatermark, LogEnd};
+use kseg_log::store_api::StoreLog;
 use kseg_log::{
     Bytes, Codec, Error, LeaderEpoch, Log, LogDir, Offset, Readable, RecordReader, Timestamp, TopicPartition,
 };

@@ -8,7 +8,7 @@ use std::sync::Arc;
 use kseg_format::{Offset, TopicPartition, Uuid};
 use kseg_log::file_scan::image::{Offloaded, deleted_before};
 use kseg_log::kseg_segment::{FileKind, Suffix, file_name};
-use kseg_log::reader_parts::Frozen;
+use kseg_log::store_api::{Frozen, StoreDir, StoreLog};
 use kseg_log::{Isolation, Log};
 
 use super::Failure;

@@ -11,6 +11,7 @@ use kseg_format::{Offset, TopicPartition, Uuid};
 use kseg_io_backends::{IoError, RawFile};
 use kseg_log::Log;
 use kseg_log::kseg_segment::{FileKind, Suffix, file_name};
+use kseg_log::store_api::StoreLog;
 
 use super::Failure;
 use super::cut::{Cut, Listing, Source};

@@ -5,7 +5,7 @@ use std::{fmt, io};
 
 use kseg_io_backends::IoError;
 use kseg_log::ReadError;
-use kseg_log::reader_parts::ErrorClass;
+use kseg_log::store_api::ErrorClass;
 
 use super::Error;
 

@@ -3,6 +3,7 @@
 use std::sync::Arc;
 
 use kseg_log::TopicPartition;
+use kseg_log::store_api::StoreLog;
 
 use crate::handles::store::Shared;
 use crate::topics::positions::{TOPIC, create, first_queue};

@@ -3,6 +3,7 @@
 use std::fmt;
 use std::sync::Arc;
 
+use kseg_log::store_api::StoreLog;
 use kseg_log::{Isolation, Log};
 
 use crate::error::Result;
@@ -10,7 +11,7 @@ use crate::handles::store::Shared;
 use crate::sync::block_on;
 use crate::upkeep::deletion::delete_before;
 use crate::write::ack::Ack;
-use crate::write::queue::Queue;
+use crate::write::queue::{Goal, Queue};
 use crate::write::record::Record;
 
 /// An ordered sequence of records, each identified by its offset.
@@ -99,10 +100,12 @@ impl Partition {
 
     /// Blocks until all records appended so far are durable and visible, whatever the topic's durability.
     ///
+    /// It takes no sync if they are durable already. Small appends to other durable partitions share its sync.
+    ///
     /// # Errors
     /// Fails if a write or sync fails, or if an append has failed since the last flush and its `Ack` has not reported it.
     pub fn flush(&self) -> Result<()> {
-        self.queue.end_flush(self.queue.begin_flush(false)?.wait())
+        self.queue.end_flush(self.queue.begin_flush(Goal::Durable)?.wait())
     }
 
     /// Flushes like [`flush`](Self::flush), without blocking the executor.
@@ -110,7 +113,20 @@ impl Partition {
     /// # Errors
     /// The same as [`flush`](Self::flush).
     pub async fn flush_async(&self) -> Result<()> {
-        self.queue.end_flush(self.queue.begin_flush(false)?.await)
+        self.queue.end_flush(self.queue.begin_flush(Goal::Durable)?.await)
+    }
+
+    /// Flushes like [`flush`](Self::flush), and also moves the records from the journal to the partition's segment files.
+    ///
+    /// Call it before you copy those files or read them with Kafka's tools. kseg's own readers and backups do not need it.
+    ///
+    /// # Errors
+    /// The same as [`flush`](Self::flush). It also fails if the records do not fit in their segment. They stay durable then.
+    pub fn flush_to_segments(&self) -> Result<()> {
+        self.queue.end_flush(self.queue.begin_flush(Goal::InSegment)?.wait())?;
+
+        // The commit succeeds if the records stay durable in the journal.
+        Ok(self.log().flush(false)?)
     }
 
     /// Durably deletes the records below `offset`. New reads do not return them, and their offsets are not reused.

@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use kseg_format::Uuid;
 use kseg_log::Isolation;
-use kseg_log::reader_parts::ClosedLog;
+use kseg_log::store_api::{ClosedLog, StoreDir, StoreLog};
 
 use crate::Store;
 use crate::topics::catalog::{Catalog, TopicState, Topics};

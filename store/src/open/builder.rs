@@ -6,6 +6,7 @@ use std::time::Duration;
 
 use kseg_io_backends::{BackendSpec, Engine, Kind, StdBackend};
 use kseg_log::file_scan::image::{Evidence, check_version};
+use kseg_log::store_api::StoreDir;
 use kseg_log::{
     ConfigOrigin, ConfigResolver, ConfigSources, DirContents, LogConfig, LogDir, LogDirOptions, ManualClock,
     ManualScheduler, Scheduler, ThreadScheduler, parse_dir_name,
@@ -293,8 +294,8 @@ impl StoreBuilder {
         if let Some(archive) = archive {
             archive.start(source)?;
         }
+        shared.catalog.dir.enable_resume_points(self.recovery_bytes);
         if !cfg!(loom) {
-            shared.catalog.dir.enable_resume_points(self.recovery_bytes);
             scheduler.watch(&shared.catalog, &shared.positions);
             shared.maintenance.start(&shared.scheduler, millis(self.maintenance_interval).unsigned_abs());
         }

@@ -5,6 +5,7 @@ use std::sync::Arc;
 
 use kseg_log::file_scan::image;
 use kseg_log::own_files::FORWARDED;
+use kseg_log::store_api::StoreLog;
 
 use crate::backup::{OpenStore, Source};
 use crate::handles::consumers::resolve;

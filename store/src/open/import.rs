@@ -12,6 +12,7 @@ use std::sync::Arc;
 use kseg_format::{Offset, TopicPartition, Uuid};
 use kseg_log::file_scan::image::{self, Offloaded};
 use kseg_log::own_files;
+use kseg_log::store_api::StoreDir;
 use kseg_log::{ConfigResolver, ConfigSources, DirContents, LogDir};
 
 use super::builder::Purpose;

@@ -6,8 +6,8 @@ use std::sync::Arc;
 
 use kseg_format::Uuid;
 use kseg_log::TopicPartition;
-use kseg_log::reader_parts::ClosedLog;
 use kseg_log::repair::{Repair, StepKind};
+use kseg_log::store_api::{ClosedLog, StoreDir};
 
 use crate::topics::catalog::Catalog;
 use crate::topics::dormant::Dormant;

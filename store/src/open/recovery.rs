@@ -6,6 +6,7 @@ use std::sync::Arc;
 
 use kseg_format::Uuid;
 use kseg_log::directory::LoadProgress;
+use kseg_log::store_api::{StoreDir, StoreLog, is_permission_denied};
 use kseg_log::{LoadOptions, TopicPartition};
 
 use crate::handles::consumers::{remove_orphans, resolve, save};
@@ -56,7 +57,7 @@ pub(crate) fn recover(
     let mut loaded = dir.load_partitions(&needed, options)?;
     let spares_others = |(partition, error): &(TopicPartition, kseg_log::Error)| match error {
         kseg_log::Error::Lost { .. } => !repairs_losses,
-        _ => error.is_permission_denied() && partition.topic != TOPIC,
+        _ => is_permission_denied(error) && partition.topic != TOPIC,
     };
     if !loaded.failed.iter().all(spares_others) {
         Error::combine(

@@ -9,6 +9,7 @@ use std::cell::Cell;
 use std::time::SystemTime;
 
 use kseg_log::Isolation;
+use kseg_log::store_api::StoreLog;
 
 use self::cursor::Cursor;
 pub use self::record::{RecordRef, StoredRecord};

@@ -9,7 +9,7 @@ use std::sync::Arc;
 use kseg_format::{Batch, Offset, Timestamp, Uuid};
 use kseg_log::cleanup::{RetentionLimit, plan_retention};
 use kseg_log::file_scan::image::Offloaded;
-use kseg_log::reader_parts::RecordBuffer;
+use kseg_log::store_api::{RecordBuffer, StoreLog};
 use kseg_log::{Log, LogConfig, SegmentFacts};
 
 use crate::space::remote::{Chunk, Chunks, Key, Remote, archive_error};

@@ -5,6 +5,7 @@ use std::path::PathBuf;
 use std::sync::Arc;
 
 use kseg_format::{LeaderEpoch, Offset, Uuid};
+use kseg_log::store_api::{StoreDir, StoreLog};
 use kseg_log::{LoadOptions, Log, LogConfig, LogDir, Scheduler, TopicPartition};
 
 use crate::space::offload::Offload;
@@ -240,6 +241,9 @@ impl Catalog {
             if count > 1 {
                 // After a failure here, the append does it.
                 let _ = topic.logs().try_for_each(|log| log.assign_epoch(LeaderEpoch::new(0), Offset::ZERO));
+            } else {
+                // That write would also sync the folder. Without a segment, read-only readers would miss journalled records.
+                topic.logs().try_for_each(|log| log.sync_folder())?;
             }
             Ok(topic)
         });

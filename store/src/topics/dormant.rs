@@ -3,7 +3,7 @@
 use std::sync::Arc;
 
 use kseg_format::Uuid;
-use kseg_log::reader_parts::ClosedLog;
+use kseg_log::store_api::{ClosedLog, StoreLog};
 use kseg_log::{Isolation, LoadReport, Log, TopicPartition};
 
 use crate::topics::catalog::Catalog;

@@ -3,6 +3,7 @@
 use std::mem;
 use std::sync::{Arc, Weak};
 
+use kseg_log::store_api::StoreLog;
 use kseg_log::{Log, Observer, Scheduler};
 
 use crate::sync::Mutex;

@@ -1,6 +1,7 @@
 //! Deleting the records below an offset, and freeing their space.
 
 use kseg_log::Log;
+use kseg_log::store_api::StoreLog;
 
 use crate::Result;
 use crate::convert::{at_offset, to_offset};

@@ -5,6 +5,7 @@ use std::sync::Arc;
 
 use kseg_cleaner::{Cleaner, Manager, ManagerOptions, Rules, Sections};
 use kseg_format::{Offset, Timestamp, Uuid};
+use kseg_log::store_api::StoreLog;
 use kseg_log::{Log, LogConfig, Scheduler, SystemClock, TopicPartition};
 
 use crate::space::reserve::Permit;

@@ -1,74 +1,66 @@
 //! Acknowledgements of queued records.
 
+use std::mem;
+use std::path::PathBuf;
 use std::pin::Pin;
-use std::sync::Arc;
-use std::task::{Context, Poll, Waker};
-use std::{fmt, mem};
+use std::sync::{Arc, Weak};
+use std::task::{Context, Poll, ready};
 
-use kseg_log::TopicPartition;
+use kseg_log::Log;
 
 use crate::error::{Error, Result};
-use crate::sync::{Mutex, OnceLock};
+use crate::sync::{AtomicU64, OnceLock, Ordering};
 use crate::write::queue::Queue;
 
-/// The records that are written and synced together, as seen by their waiters.
-pub(crate) struct Commit {
-    /// `None` for an empty transaction.
-    queue: Option<Arc<Queue>>,
-    /// Threads block on this, so that one system call wakes them all.
-    outcome: OnceLock<Outcome>,
-    /// The waiting tasks. Taken after `outcome` is set.
-    wakers: Mutex<Vec<Waker>>,
+/// The results of a queue's commits, which its `Ack`s read without a lock.
+///
+/// A failure also fails all later records in the queue, and their offsets are then used again. A ledger therefore ends with
+/// its first failure, and the queue starts a new one.
+#[derive(Debug)]
+pub(crate) struct Ledger {
+    queue: Weak<Queue>,
+    /// The number of the last commit that has finished. Stored with Release, after `failure`.
+    finished: AtomicU64,
+    failure: OnceLock<Failure>,
+    partition: u32,
+    path: PathBuf,
 }
 
-#[derive(Clone, Default)]
-pub(crate) struct Outcome {
-    pub(crate) first_offset: u64,
-    /// The number of leading records that succeeded. The rest failed with `error`.
-    pub(crate) committed: u64,
-    pub(crate) error: Option<Arc<Error>>,
+#[derive(Debug)]
+pub(crate) struct Failure {
+    /// The number of the commit that failed.
+    pub(crate) commit: u64,
+    /// The offset after the records that succeeded.
+    pub(crate) end: u64,
+    pub(crate) error: Arc<Error>,
 }
 
-impl Commit {
-    pub(crate) fn new(queue: Arc<Queue>) -> Arc<Commit> {
-        Arc::new(Commit { queue: Some(queue), outcome: OnceLock::new(), wakers: Mutex::default() })
+impl Ledger {
+    pub(crate) fn new(queue: Weak<Queue>, log: &Log) -> Arc<Ledger> {
+        Arc::new(Ledger {
+            queue,
+            finished: AtomicU64::new(0),
+            failure: OnceLock::new(),
+            partition: log.partition().partition.unsigned_abs(),
+            path: log.dir().to_owned(),
+        })
     }
 
-    fn start(self: &Arc<Self>, may_block: bool) {
-        self.queue.iter().for_each(|queue| queue.start(self, may_block));
+    /// Records a failure, unless there is an earlier one.
+    pub(crate) fn fail(&self, failure: Failure) {
+        let _ = self.failure.set(failure);
     }
 
-    fn partition(&self) -> Option<&TopicPartition> {
-        self.queue.as_ref().map(|queue| queue.log().partition())
+    /// Publishes the results of all commits up to `commit`.
+    #[inline]
+    pub(crate) fn finish(&self, commit: u64) {
+        self.finished.store(commit, Ordering::Release);
     }
 
-    /// Blocks until the commit has finished. Does not start it.
-    pub(crate) fn wait(&self) -> &Outcome {
-        self.outcome.wait()
+    #[inline]
+    pub(crate) fn has_finished(&self, commit: u64) -> bool {
+        self.finished.load(Ordering::Acquire) >= commit
     }
-
-    pub(crate) fn finish(&self, outcome: Outcome) {
-        // A commit is taken from the queue once, so this cannot fail.
-        let _ = self.outcome.set(outcome);
-        let wakers = mem::take(&mut *self.wakers.lock());
-        wakers.into_iter().for_each(Waker::wake);
-    }
-}
-
-impl fmt::Debug for Commit {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.debug_struct("Commit").field("partition", &self.partition()).finish_non_exhaustive()
-    }
-}
-
-/// Stores a future's waker, reusing its `slot` from an earlier poll. Returns the old waker, to drop after unlocking.
-pub(crate) fn register(wakers: &mut Vec<Waker>, slot: &mut Option<usize>, waker: &Waker) -> Option<Waker> {
-    let slot = *slot.get_or_insert(wakers.len());
-    if let Some(old) = wakers.get_mut(slot) {
-        return Some(mem::replace(old, waker.clone()));
-    }
-    wakers.push(waker.clone());
-    None
 }
 
 /// A pending acknowledgement of an append. Call [`wait`](Self::wait) or await it to get the offset.
@@ -81,10 +73,13 @@ pub(crate) fn register(wakers: &mut Vec<Waker>, slot: &mut Option<usize>, waker:
 #[derive(Debug)]
 #[must_use = "the record is not durable yet: call `wait`, await this, or flush the partition later"]
 pub struct Ack {
-    commit: Arc<Commit>,
-    /// The position of the first record in the commit.
-    index: u64,
+    /// `None` if there is nothing to wait for.
+    ledger: Option<Arc<Ledger>>,
+    /// The number of the commit that has the records.
+    commit: u64,
+    offset: u64,
     records: u64,
+    /// The place of the task's waker among the commit's waiters.
     slot: Option<usize>,
     special: Option<Box<Special>>,
 }
@@ -98,15 +93,14 @@ enum Special {
 }
 
 impl Ack {
-    pub(crate) fn new(commit: Arc<Commit>, index: u64, records: u64) -> Ack {
-        Ack { commit, index, records, slot: None, special: None }
+    #[inline]
+    pub(crate) fn new(ledger: Arc<Ledger>, commit: u64, offset: u64, records: u64) -> Ack {
+        Ack { ledger: Some(ledger), commit, offset, records, slot: None, special: None }
     }
 
-    /// Returns the `Ack` of an empty transaction.
+    /// Returns an `Ack` that has succeeded with the offset 0.
     pub(crate) fn empty() -> Ack {
-        let commit = Commit { queue: None, outcome: OnceLock::new(), wakers: Mutex::default() };
-        commit.finish(Outcome::default());
-        Ack::new(Arc::new(commit), 0, 0)
+        Ack { ledger: None, commit: 0, offset: 0, records: 0, slot: None, special: None }
     }
 
     pub(crate) fn conflicting(self, expected: u64) -> Ack {
@@ -119,7 +113,7 @@ impl Ack {
 
     /// Returns the index of the partition that the first record was appended to.
     pub fn partition(&self) -> u32 {
-        self.commit.partition().map_or(0, |partition| partition.partition.unsigned_abs())
+        self.ledger.as_ref().map_or(0, |ledger| ledger.partition)
     }
 
     /// Blocks until the append is acknowledged, and returns the offset of its first record.
@@ -128,33 +122,75 @@ impl Ack {
     /// Fails if the write or sync failed, or if that of an earlier queued record did. A record whose sync failed may
     /// still be stored. After a full disk, free some space and append again. After a device error, reopen the store.
     pub fn wait(mut self) -> Result<u64> {
-        if self.commit.outcome.get().is_none() {
-            self.commit.start(true);
+        self.block();
+        for part in self.parts() {
+            part.block();
         }
         self.result()
     }
 
-    /// Blocks until the commit has finished, and returns this append's result.
-    fn result(&mut self) -> Result<u64> {
-        let outcome = self.commit.wait();
-        let offset = outcome.first_offset + self.index;
-        let Some(queue) = &self.commit.queue else { return Ok(offset) };
-        match (&outcome.error, self.special.as_deref_mut()) {
-            (Some(error), special) if self.index >= outcome.committed => {
-                queue.reported(mem::take(&mut self.records));
-                // The other parts were counted as lost before any waiter was woken.
-                if let Some(Special::Parts(parts)) = special {
-                    for part in parts.drain(..) {
-                        part.commit.queue.iter().for_each(|queue| queue.reported(part.records));
-                    }
-                }
-                Err(Error::clone(error))
-            }
-            (_, Some(&mut Special::Conflict { expected })) => {
-                Err(Error::UnexpectedOffset { path: queue.log().dir().into(), expected, actual: offset })
-            }
-            _ => Ok(offset),
+    fn parts(&mut self) -> &mut [Ack] {
+        match self.special.as_deref_mut() {
+            Some(Special::Parts(parts)) => parts,
+            _ => &mut [],
         }
+    }
+
+    /// Returns the queue, unless the commit has finished.
+    #[inline]
+    fn queue_to_wait_for(&self) -> Option<Arc<Queue>> {
+        let ledger = self.ledger.as_ref().filter(|ledger| !ledger.has_finished(self.commit))?;
+        ledger.queue.upgrade()
+    }
+
+    #[inline]
+    fn block(&self) {
+        if let (Some(queue), Some(ledger)) = (self.queue_to_wait_for(), &self.ledger) {
+            queue.wait_for(self.commit, ledger);
+        }
+    }
+
+    fn poll_commit(&mut self, context: &Context<'_>) -> Poll<()> {
+        match self.queue_to_wait_for() {
+            Some(queue) => queue.poll_commit(self.commit, &mut self.slot, context.waker()),
+            None => Poll::Ready(()),
+        }
+    }
+
+    /// Returns the result of this append, once there is nothing to wait for.
+    #[inline]
+    fn result(&mut self) -> Result<u64> {
+        let Some(ledger) = &self.ledger else { return Ok(self.offset) };
+        if !ledger.has_finished(self.commit) {
+            // The queue was dropped.
+            return Err(Error::Closed { path: ledger.path.clone() });
+        }
+
+        if let Some(failure) = ledger.failure.get()
+            && self.commit >= failure.commit
+            && self.offset >= failure.end
+        {
+            let error = Error::clone(&failure.error);
+            self.note_reported();
+            return Err(error);
+        }
+
+        match self.special.as_deref() {
+            Some(&Special::Conflict { expected }) => {
+                Err(Error::UnexpectedOffset { path: ledger.path.clone(), expected, actual: self.offset })
+            }
+            _ => Ok(self.offset),
+        }
+    }
+
+    /// Stops the queues from reporting the failure of these records again.
+    #[cold]
+    fn note_reported(&mut self) {
+        let records = mem::take(&mut self.records);
+        if let Some(queue) = self.ledger.as_ref().and_then(|ledger| ledger.queue.upgrade()) {
+            queue.reported(records);
+        }
+        self.parts().iter_mut().for_each(Ack::note_reported);
     }
 }
 
@@ -162,19 +198,9 @@ impl Future for Ack {
     type Output = Result<u64>;
 
     fn poll(mut self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<Result<u64>> {
-        let Ack { commit, slot, .. } = &mut *self;
-        if commit.outcome.get().is_none() {
-            let mut wakers = commit.wakers.lock();
-            // Check again under the lock, because `finish` may have taken the wakers.
-            if commit.outcome.get().is_none() {
-                let first = wakers.is_empty();
-                let _replaced = register(&mut wakers, slot, context.waker());
-                drop(wakers);
-                if first {
-                    commit.start(false);
-                }
-                return Poll::Pending;
-            }
+        ready!(self.poll_commit(context));
+        for part in self.parts() {
+            ready!(part.poll_commit(context));
         }
         Poll::Ready(self.result())
     }

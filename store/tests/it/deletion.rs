@@ -14,7 +14,7 @@ const MIB: u64 = 1 << 20;
 
 fn burst(partition: &Partition, records: u64) {
     (0..records).for_each(|_| drop(partition.append(Record::new(&[7; 10_000][..])).unwrap()));
-    partition.flush().unwrap();
+    partition.flush_to_segments().unwrap();
 }
 
 fn on_disk(dir: &tempfile::TempDir) -> Store {

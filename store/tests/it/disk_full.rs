@@ -186,7 +186,7 @@ fn many_partitions_expire_while_another_process_takes_all_space() {
         let store = disk.open(backend.clone());
         let topic = store.topic_with("t", TopicConfig::new().partitions(60)).unwrap();
         topic.partitions().iter().for_each(|partition| append(partition, 2));
-        topic.partitions().iter().for_each(|partition| partition.flush().unwrap());
+        topic.partitions().iter().for_each(|partition| partition.flush_to_segments().unwrap());
         calls.store(0, Ordering::SeqCst);
         store.topic_with("t", TopicConfig::new().retention(DAY)).unwrap();
         store.run_maintenance().unwrap();
@@ -246,7 +246,7 @@ fn a_crashed_store_opens_without_free_blocks_or_inodes() {
         let store = disk.open(faulty.clone());
         let partitions = store.topic_with("t", TopicConfig::new().partitions(40)).unwrap().partitions();
         partitions[1..].iter().for_each(|partition| append(partition, 2));
-        partitions.iter().for_each(|partition| partition.flush().unwrap());
+        partitions.iter().for_each(|partition| partition.flush_to_segments().unwrap());
         (1..=20).for_each(|offset| assert_eq!(put(&partitions[1], 100_000).unwrap(), offset));
         first(&store, "gone", TopicConfig::new());
         exhaust(&disk);

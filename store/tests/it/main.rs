@@ -9,6 +9,7 @@ mod disk_full;
 mod dormant;
 mod error_kinds;
 mod examples;
+mod flush;
 mod identity;
 mod journal;
 mod kill;

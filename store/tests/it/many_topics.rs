@@ -143,7 +143,7 @@ mod descriptors {
             configs.into_iter().enumerate().map(|(n, config)| first(&store, &name(n), config)).collect();
         for round in 1..=2 {
             all.iter().for_each(|partition| append(partition, 0));
-            all.iter().for_each(|partition| partition.flush().unwrap());
+            all.iter().for_each(|partition| partition.flush_to_segments().unwrap());
             all.iter().for_each(|partition| assert_eq!(offsets(partition).len(), round));
             assert!(held(dir.path()).len() >= all.len());
             idle(&store);

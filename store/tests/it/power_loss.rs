@@ -309,7 +309,7 @@ fn a_checkpoint_never_passes_an_unsynced_index_or_snapshot() {
         for offset in 0..8 {
             partition.append(record(offset)).unwrap().wait().unwrap();
         }
-        partition.flush().unwrap();
+        partition.flush_to_segments().unwrap();
         let restarted = disk.after(Loss::Everything);
         let sealed = [0, 3]
             .into_iter()

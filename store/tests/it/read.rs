@@ -220,7 +220,7 @@ fn get_makes_one_backend_call() {
         assert_eq!(partition.get(9 * count).unwrap().unwrap().offset(), 9 * count);
         assert_eq!(backend.calls(Call::Read, "log").calls, 0, "a recent record is in memory");
         (10..40).for_each(append_batch);
-        partition.flush().unwrap();
+        partition.flush_to_segments().unwrap();
         for record in partition.read_all().unwrap().map(Result::unwrap) {
             backend.reset();
             assert_eq!(partition.get(record.offset()).unwrap().as_ref(), Some(&record));

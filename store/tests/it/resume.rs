@@ -43,8 +43,8 @@ fn crashed(before: u64, after: u64, loss: Loss) -> Arc<PowerLoss> {
     let disk = Arc::new(PowerLoss::new());
     let (store, partition) = open(disk.clone()).unwrap();
     append(&partition, before).unwrap();
-    partition.flush().and_then(|()| store.run_maintenance()).unwrap();
-    append(&partition, after).and_then(|()| partition.flush()).unwrap();
+    partition.flush_to_segments().and_then(|()| store.run_maintenance()).unwrap();
+    append(&partition, after).and_then(|()| partition.flush_to_segments()).unwrap();
     Arc::new(disk.after(loss))
 }
 
@@ -118,7 +118,7 @@ fn a_clean_shutdown_leaves_a_point_for_a_later_crash() {
 fn power_loss_at_any_call_of_a_checkpoint_loses_nothing() {
     sweep_copies(&crashed(12, 6, Loss::Nothing), 1, |disk, call| {
         let (store, partition) = open(disk.clone()).unwrap();
-        append(&partition, 6).and_then(|()| partition.flush()).unwrap();
+        append(&partition, 6).and_then(|()| partition.flush_to_segments()).unwrap();
         disk.cut_at(disk.calls() + call);
         let saved = store.run_maintenance();
         for loss in losses(call).into_iter().chain([Loss::Nothing]) {
@@ -205,7 +205,7 @@ fn a_point_is_ignored_after_another_program_has_replaced_its_batches() {
     for offset in 10..30 {
         partition.append(Record::new(value(offset)).timestamp(late(offset))).unwrap().wait().unwrap();
     }
-    partition.flush().and_then(|()| store.run_maintenance()).unwrap();
+    partition.flush_to_segments().and_then(|()| store.run_maintenance()).unwrap();
     disk.names().write(POINTS.as_ref(), &stale, true).unwrap();
     let (_store, partition) = open(Arc::new(disk.after(Loss::Everything))).unwrap();
     for offset in 10..30 {
@@ -217,7 +217,10 @@ fn a_point_is_ignored_after_another_program_has_replaced_its_batches() {
 fn a_damaged_header_before_the_point_does_not_stop_the_replay() {
     let template = Arc::new(PowerLoss::new());
     let (store, partition) = open(template.clone()).unwrap();
-    append(&partition, 20).and_then(|()| partition.flush()).and_then(|()| store.run_maintenance()).unwrap();
+    append(&partition, 20)
+        .and_then(|()| partition.flush_to_segments())
+        .and_then(|()| store.run_maintenance())
+        .unwrap();
     append(&partition, 5).unwrap();
     for at in [0, 7, 8, 11, 16] {
         let disk = Arc::new(template.after(Loss::Nothing));

@@ -151,7 +151,7 @@ fn a_transaction_that_does_not_fit_fails_whole() {
     let (store, partitions) = open(backend.clone(), 3);
     to_all(&store, &partitions, "first").unwrap().wait().unwrap();
     backend.inject(Fault::on(Call::Write).under("/data/t-2").always().error(Fault::ENOSPC));
-    partitions[2].flush().unwrap();
+    partitions[2].flush_to_segments().unwrap_err();
     let earlier = partitions[0].append(Record::new("earlier")).unwrap();
     let error = to_all(&store, &partitions, "refused").unwrap().wait().unwrap_err();
     assert!(error.to_string().contains("No space left"), "{error}");

@@ -12,8 +12,9 @@ use proc_macro2::{Delimiter, TokenStream, TokenTree};
 const ORDERS: &[(&str, &str)] = &[
     (
         "log/src",
-        "old_paths > api, repair > verify > manager, model, reader_parts > dir > record_reader \
-         > read_only > gap, partition > manifest > producer, leader_epoch, config > topic_name, own_files \
+        "old_paths > api, repair > verify > manager, model, store_api > dir > record_reader, commit \
+         > read_only > journal > gap, partition > dir_shared, chunk > manifest \
+         > producer, leader_epoch, config > topic_name, own_files \
          > runtime > error > sync",
     ),
     (

@@ -50,7 +50,7 @@ fn record(offset: u64) -> Record<'static> {
 fn flush(partition: &Partition, offsets: Range<u64>) {
     for start in offsets.step_by(5) {
         drop(partition.append_all((start..start + 5).map(record)).unwrap());
-        partition.flush().unwrap();
+        partition.flush_to_segments().unwrap();
     }
 }
 

@@ -57,7 +57,7 @@ pub(crate) fn child(args: &Args, dir: &Path) -> Result<String> {
         for number in 0..records {
             drop(partition.append(Record::new(values.get(number)).key((number % keys).to_string()))?);
         }
-        partition.flush()?;
+        partition.flush_to_segments()?;
     }
     let start = Instant::now();
     while compacted.get(0)?.is_some() {

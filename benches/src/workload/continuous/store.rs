@@ -107,7 +107,7 @@ impl Topics for StoreTopics {
     }
 
     fn sync(&self, lane: usize, partition: usize) -> Result<(), BenchError> {
-        Ok(self.lanes[lane].partitions[partition].flush()?)
+        Ok(self.lanes[lane].partitions[partition].flush_to_segments()?)
     }
 
     fn syncs_at_intervals(&self) -> bool {

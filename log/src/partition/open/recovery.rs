@@ -1,37 +1,20 @@
 //! Crash recovery: validating unflushed segments, truncating a torn tail and repairing transaction indexes.
 
 use std::collections::BTreeSet;
-use std::path::Path;
 use std::sync::Arc;
 
 use kseg_format::{AbortedTransaction, CheckedBatch, Magic, Offset};
-use kseg_io_backends::IoError;
 use kseg_segment::{BatchReader, Checked, Cut, CutReason, FileKind, Overflow, Segment, Suffix, file_name};
 
 use super::Loading;
+use crate::dir_shared::policy::OnGap;
 use crate::error::{Error, Result};
 use crate::leader_epoch::FileWrite;
-use crate::partition::journal::restore::{OnGap, PENDING_FILE};
 use crate::partition::marks::LogPosition;
 use crate::partition::producer_tracking::{aborted_entry, observe};
+use crate::partition::restore::PENDING_FILE;
 use crate::partition::segment_list::Segments;
 use crate::partition::{Writer, batch_size_max};
-use crate::sync::Ordering;
-
-/// The part of a segment from its first invalid batch on.
-#[derive(Clone, Copy, Debug, Default)]
-pub(crate) struct Remains {
-    /// The offset after the last intact batch.
-    pub(crate) end: Offset,
-    /// Whether a truncation would remove records that may be acknowledged, and that a replay does not restore.
-    pub(crate) is_durable: bool,
-}
-
-/// A search for intact batches after damage. The data directory provides it, because it also reads the journal.
-pub(crate) trait InspectDamage: Send + Sync {
-    /// Examines `segment` from the invalid batch at `position`, which should start at `offset`.
-    fn inspect(&self, segment: &Path, position: u64, offset: Offset) -> Result<Remains, IoError>;
-}
 
 impl Loading<'_> {
     /// Returns whether recovery will validate every batch of the segment at `base`.
@@ -275,7 +258,7 @@ impl Loading<'_> {
         // replay recovers five.
         let left = recovered.cut.is_some() && later.iter().any(|s| s.base_offset() == recovered.next_offset);
         // An empty snapshot would cost a store's partition a third of its recovery.
-        let is_store = log.health.as_ref().is_some_and(|dir| dir.embedded.load(Ordering::Relaxed));
+        let is_store = log.policy().is_embedded;
         self.has_no_producers = is_store && later.is_empty() && writer.producers.is_empty();
         if !left && !self.has_no_producers {
             log.take_snapshot(writer, false)?;
@@ -285,11 +268,11 @@ impl Loading<'_> {
 
     /// Returns whether a gap at `offset`, before the last batch of the log, shows that its base offset has changed.
     fn is_gap_damage(&self, offset: Offset) -> bool {
-        let Some(dir) = &self.log.health else { return false };
+        let policy = self.log.policy();
 
         // A store appends without gaps.
-        dir.embedded.load(Ordering::Relaxed)
-            && dir.protect_durable.load(Ordering::Relaxed)
+        policy.is_embedded
+            && policy.protect_durable
             && offset >= self.recovery_point.max(self.log_start)
             && !self.log.config().cleanup_policy.compact
     }
@@ -304,10 +287,11 @@ impl Loading<'_> {
         offset: Offset,
     ) -> Result<bool> {
         let log = self.log;
-        let Some(dir) = &log.health else { return Ok(true) };
+        let Some(dir) = &log.shared else { return Ok(true) };
+        let policy = dir.policy();
         let has_pending = log.backend.names().stat(&self.path(PENDING_FILE))?.is_some();
-        let is_waiting = has_pending && *dir.on_gap.lock() == OnGap::Wait;
-        if !is_waiting && !dir.protect_durable.load(Ordering::Relaxed) {
+        let is_waiting = has_pending && policy.on_gap == OnGap::Wait;
+        if !is_waiting && !policy.protect_durable {
             return Ok(true);
         }
 
@@ -323,7 +307,7 @@ impl Loading<'_> {
         }
 
         // The checkpointed recovery point lags behind the flushes, so the files must show what else was durable.
-        if !is_waiting && !dir.sync_before_roll.load(Ordering::Relaxed) {
+        if !is_waiting && !policy.sync_before_roll {
             return Ok(true);
         }
         // A truncation would also keep a batch whose base offset was raised.

@@ -13,7 +13,7 @@ use super::{Block, Budget, Combine, batches};
 use crate::config::LogConfig;
 use crate::error::Result;
 use crate::partition::Inner;
-use crate::partition::batch_writer::WriterOptions;
+use crate::partition::batch_writer::{WriterOptions, options_for_topic};
 use crate::sync::Ordering;
 
 /// The range of the size above which an uncompressed batch is complete. Within it, that is the spacing of the index, so
@@ -38,12 +38,12 @@ struct Limits {
 
 impl Limits {
     fn new(config: &LogConfig, batch_bytes: usize) -> Limits {
-        let batch = WriterOptions::for_topic(config, batch_bytes);
+        let batch = options_for_topic(config, batch_bytes);
         let size = |bytes: i32| usize::try_from(bytes).unwrap_or(0);
         let plain = size(config.index_interval_bytes).clamp(PLAIN_BYTES.0, PLAIN_BYTES.1);
         Limits {
             batch,
-            size_max: WriterOptions::for_topic(config, usize::MAX).batch_size,
+            size_max: options_for_topic(config, usize::MAX).batch_size,
             target: if batch.codec == Codec::None { plain } else { COMPRESSED_BYTES },
             run_bytes: RUN_BYTES.min(size(config.segment_size_max()) / 8),
             span_ms: config.segment_ms,

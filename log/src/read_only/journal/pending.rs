@@ -10,8 +10,8 @@ use kseg_io_backends::{Backend, IoError};
 use kseg_journal::Event;
 
 use super::{Coverage, Missing, active_segment, key, take_valid_chunk};
-use crate::partition::journal::chunk::Chunk;
-use crate::partition::journal::restore::{PENDING_FILE, PENDING_SIZE_MAX};
+use crate::chunk::Chunk;
+use crate::partition::restore::{PENDING_FILE, PENDING_SIZE_MAX};
 
 /// The file that holds a partition's journalled records until its log can be opened.
 #[derive(Debug, Default)]

@@ -5,7 +5,7 @@ use std::path::PathBuf;
 use std::sync::Arc;
 
 use kseg_io_backends::Backend;
-use kseg_log::reader_parts::{FileSource, LogSource, RecordBuffer};
+use kseg_log::store_api::{FileSource, LogSource, RecordBuffer, split_reader};
 use kseg_log::{Isolation, LogReader, Offset, ReadError, Uuid};
 
 use super::RecordRef;
@@ -62,7 +62,7 @@ impl Cursor {
                         offload.archive_for(offset)?;
                         local = log_start;
                     }
-                    (records, _) => break records?.into_parts().0,
+                    (records, _) => break split_reader(records?).0,
                 }
             };
             let archive = offload.cloned().map(ArchiveSource::new);

@@ -4,6 +4,8 @@ use std::collections::{BTreeMap, VecDeque};
 
 use super::StoredRecord;
 use super::cursor::Cursor;
+use kseg_log::store_api::{StoreDir, StoreLog};
+
 use crate::{Error, Partition, Result, Topic};
 
 impl Topic {

@@ -9,7 +9,7 @@ use std::sync::Arc;
 use kseg_format::{BATCH_OVERHEAD, Timestamp};
 use kseg_log::{Clock, LogConfig, SystemClock};
 
-use super::batches::{Group, batch_limit};
+use super::batches::{WholeBatch, batch_limit};
 use super::{Committer, Queue, State};
 use crate::error::{Error, Result};
 use crate::write::ack::Ack;
@@ -28,8 +28,7 @@ const BATCH_BYTES: usize = 256;
 pub(super) struct Atomic {
     /// The index of the first batch of a transaction. Earlier batches do not share its fate.
     pub(super) first_batch: usize,
-    /// The size of those earlier batches.
-    pub(super) plain_bytes: usize,
+
     /// Whether the size limit keeps further records out.
     pub(super) is_full: bool,
     /// The error of the queue's previous commit, which fails this one and so all atomic ones.
@@ -39,7 +38,7 @@ pub(super) struct Atomic {
 /// The share of one partition in a transaction.
 pub(crate) struct Part {
     queue: Arc<Queue>,
-    groups: Vec<Group>,
+    batches: Vec<WholeBatch>,
     records: u64,
     bytes: usize,
     saves: Vec<Save>,
@@ -61,7 +60,7 @@ impl Part {
     pub(crate) fn new(queue: &Arc<Queue>) -> Part {
         let accepted = Accepted { config: queue.log.config(), times: None, all_have_keys: true };
         let queue = Arc::clone(queue);
-        Part { queue, groups: Vec::new(), records: 0, bytes: 0, saves: Vec::new(), expected: None, accepted }
+        Part { queue, batches: Vec::new(), records: 0, bytes: 0, saves: Vec::new(), expected: None, accepted }
     }
 
     pub(crate) fn is_of(&self, queue: &Arc<Queue>) -> bool {
@@ -70,13 +69,13 @@ impl Part {
 
     /// Returns the size that counts towards [`SIZE_MAX`].
     pub(crate) fn size(&self) -> usize {
-        self.bytes + self.groups.len() * BATCH_BYTES
+        self.bytes + self.batches.len() * BATCH_BYTES
     }
 
     /// Validates and copies a record. After an error, the part is unchanged.
     pub(crate) fn push(&mut self, record: &Record<'_>) -> Result<()> {
         let (time, size) = (record.timestamp_or(|| SystemClock.now_ms()), record.size());
-        if let Some(last) = self.groups.last_mut()
+        if let Some(last) = self.batches.last_mut()
             && record.add_to(&mut last.batch.writer, time)?
         {
             last.size += size;
@@ -85,7 +84,7 @@ impl Part {
             let mut batch = state.lock().batches.empty_batch(log, limits.batch_bytes.max(64 << 10));
             // An empty batch is never full.
             record.add_to(&mut batch.writer, time)?;
-            self.groups.push(Group { batch, size: BATCH_OVERHEAD + size });
+            self.batches.push(WholeBatch { batch, size: BATCH_OVERHEAD + size });
         }
         self.records += 1;
         self.bytes += size;
@@ -107,7 +106,7 @@ impl Part {
             probe.writer.try_buffer(Some(time), all_have_keys.then_some(b""), Some(b""), &[])?;
         }
         let limit = batch_limit(&config);
-        match self.groups.iter().map(|group| group.size).max() {
+        match self.batches.iter().map(|whole| whole.size).max() {
             Some(size) if size > limit && limit < batch_limit(before) => {
                 Err(Error::RecordTooLarge { path: log.dir().into(), size, limit })
             }
@@ -122,22 +121,23 @@ impl Part {
     }
 
     fn stored_size(&self) -> usize {
-        self.groups.iter().map(|group| group.size).sum()
+        self.batches.iter().map(|whole| whole.size).sum()
     }
 
     /// Moves the records to the queue's next commit, and makes that commit atomic.
     fn join(&mut self, state: &mut State, atomic_queues: &mut Vec<Arc<Queue>>) -> Ack {
         if state.next.atomic.is_none() {
-            state.next.atomic = Some(Box::new(Atomic {
-                first_batch: state.batches.seal(),
-                plain_bytes: state.next.bytes,
-                ..Atomic::default()
-            }));
+            let first_batch = state.batches.seal();
+            state.next.atomic = Some(Box::new(Atomic { first_batch, ..Atomic::default() }));
             atomic_queues.push(Arc::clone(&self.queue));
         }
-        let (first, bytes) = (state.next.records, self.stored_size());
-        state.next.saves.extend((first..).zip(mem::take(&mut self.saves)));
-        self.groups.drain(..).for_each(|group| state.batches.push_group(group));
+
+        let bytes = self.stored_size();
+        let offsets = state.next.offsets.end..;
+        state.next.saves.extend(offsets.zip(mem::take(&mut self.saves)));
+        for whole in self.batches.drain(..) {
+            state.batches.push_whole(whole);
+        }
         self.queue.join(state, self.records, bytes)
     }
 }
@@ -156,9 +156,11 @@ impl Committer {
     /// Queues `parts`, or returns a queue to wait for.
     fn try_submit(&self, parts: &mut [Part], lead: usize) -> Result<Result<Ack, Arc<Queue>>> {
         parts.iter().try_for_each(Part::validate)?;
+
         let mut atomic_queues = self.atomic_queues.lock();
         let queues: Vec<_> = parts.iter().map(|part| Arc::clone(&part.queue)).collect();
         let mut states = queues.iter().map(|queue| queue.lock_open()).collect::<Result<Vec<_>>>()?;
+
         for (part, state) in parts.iter().zip(&mut states) {
             if let Some(conflict) = part.queue.conflict(state, part.expected) {
                 return Ok(Ok(conflict));
@@ -167,6 +169,7 @@ impl Committer {
         for (part, state) in parts.iter().zip(&states) {
             part.queue.check_cap(state, part.stored_size())?;
         }
+
         // A transaction that is likely to fail takes a whole group, so that no other one shares its fate.
         let is_at_risk = queues.iter().zip(&states).any(|(queue, state)| !queue.is_writable(state));
         let bytes = if is_at_risk { GROUP_BYTES_MAX } else { parts.iter().map(Part::size).sum() };
@@ -174,9 +177,12 @@ impl Committer {
             && let Some(queue) = atomic_queues.first()
         {
             drop(states);
-            queue.state.lock().next.atomic.iter_mut().for_each(|atomic| atomic.is_full = true);
+            if let Some(atomic) = &mut queue.state.lock().next.atomic {
+                atomic.is_full = true;
+            }
             return Ok(Err(Arc::clone(queue)));
         }
+
         let joined =
             parts.iter_mut().zip(&mut states).map(|(part, state)| part.join(state, &mut atomic_queues));
         let mut acks: Vec<_> = joined.collect();

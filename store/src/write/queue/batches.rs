@@ -4,8 +4,10 @@ use std::mem;
 use std::sync::Arc;
 
 use kseg_format::{BATCH_OVERHEAD, Timestamp};
-use kseg_log::{BatchWriter, Clock, Log, LogConfig, SystemClock, WriterOptions};
+use kseg_log::store_api::{Buffered, StoreLog, options_for_topic};
+use kseg_log::{BatchWriter, Clock, Log, LogConfig, SystemClock};
 
+use super::Limits;
 use crate::error::{Error, Result};
 use crate::write::record::Record;
 
@@ -15,7 +17,7 @@ const MIN_ALLOCATION: usize = 4096;
 /// An unwritten batch. Unlike a bare `BatchWriter`, it discards its records when dropped.
 #[derive(Debug)]
 pub(super) struct Batch {
-    pub(super) writer: Box<BatchWriter>,
+    pub(super) writer: BatchWriter,
     /// The size up to which records are combined.
     size_max: usize,
     /// The size that was asked for, and the version of the topic's settings that lowered it.
@@ -24,18 +26,23 @@ pub(super) struct Batch {
 
 impl Batch {
     #[cold]
-    fn new(log: &Arc<Log>, made_for: (usize, u64)) -> Batch {
-        let options = WriterOptions::for_topic(&log.config(), made_for.0);
-        Batch {
-            writer: Box::new(BatchWriter::new(Arc::clone(log), options)),
-            size_max: options.batch_size,
-            made_for,
-        }
+    fn new(log: &Arc<Log>, batch_size: usize) -> Batch {
+        let made_for = (batch_size, log.config_version());
+        let options = options_for_topic(&log.config(), batch_size);
+        Batch { writer: BatchWriter::new(Arc::clone(log), options), size_max: options.batch_size, made_for }
+    }
+
+    /// Empties the batch, and returns whether it is as [`new`](Self::new) would make it.
+    #[inline]
+    fn reuse(&mut self, log: &Log, batch_size: usize) -> bool {
+        self.writer.clear();
+        self.made_for == (batch_size, log.config_version())
     }
 }
 
-impl AsMut<BatchWriter> for Batch {
-    fn as_mut(&mut self) -> &mut BatchWriter {
+impl Buffered for Batch {
+    #[inline]
+    fn writer(&mut self) -> &mut BatchWriter {
         &mut self.writer
     }
 }
@@ -52,14 +59,17 @@ pub(super) fn batch_limit(config: &LogConfig) -> usize {
 }
 
 /// The records of an atomic append. They share one batch, which recovery keeps or removes as a whole.
-pub(super) struct Group {
+pub(super) struct WholeBatch {
     pub(super) batch: Batch,
     pub(super) size: usize,
 }
 
-impl Group {
+impl WholeBatch {
     /// Encodes `records` into `batch`, which must be empty.
-    pub(super) fn new<'a>(mut batch: Batch, records: impl IntoIterator<Item = Record<'a>>) -> Result<Group> {
+    pub(super) fn new<'a>(
+        mut batch: Batch,
+        records: impl IntoIterator<Item = Record<'a>>,
+    ) -> Result<WholeBatch> {
         let (now_ms, mut size) = (SystemClock.now_ms(), BATCH_OVERHEAD);
         for record in records {
             size += record.size();
@@ -72,7 +82,7 @@ impl Group {
                 });
             }
         }
-        Ok(Group { batch, size })
+        Ok(WholeBatch { batch, size })
     }
 
     pub(super) fn len(&self) -> u64 {
@@ -83,11 +93,22 @@ impl Group {
 /// The batches of the next commit.
 #[derive(Debug, Default)]
 pub(super) struct Batches {
-    full: Vec<Batch>,
-    open: Option<Batch>,
+    queued: Vec<Batch>,
+    last: Last,
     spare: Vec<Batch>,
     /// The memory used by the queued records, in bytes.
     pub(super) size: usize,
+}
+
+/// The state of the last queued batch.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+enum Last {
+    /// It takes no more records, or there is none.
+    #[default]
+    Sealed,
+    Open,
+    /// It is the only one, and still holds the records of the previous commit.
+    Used,
 }
 
 impl Batches {
@@ -99,61 +120,89 @@ impl Batches {
         (record, size): (&Record<'_>, usize),
         time: Timestamp,
     ) -> Result<()> {
+        if self.last == Last::Used && self.queued[0].reuse(log, batch_size) {
+            self.open();
+        }
+
         loop {
-            if let Some(open) = &mut self.open
+            if self.last == Last::Open
+                && let Some(open) = self.queued.last_mut()
                 && record.add_to(&mut open.writer, time)?
             {
                 self.size += size;
                 return Ok(());
             }
-            self.start_batch(log, batch_size);
+
+            self.seal();
+            let batch = self.empty_batch(log, batch_size);
+            self.queued.push(batch);
+            self.open();
         }
     }
 
-    pub(super) fn empty_batch(&mut self, log: &Arc<Log>, batch_size: usize) -> Batch {
-        let wanted = (batch_size, log.config_version());
-        self.spare.pop().filter(|spare| spare.made_for == wanted).unwrap_or_else(|| Batch::new(log, wanted))
-    }
-
-    fn start_batch(&mut self, log: &Arc<Log>, batch_size: usize) {
-        let batch = self.empty_batch(log, batch_size);
-        self.size += MIN_ALLOCATION.saturating_sub(batch.size_max);
-        self.full.extend(self.open.replace(batch));
-    }
-
-    pub(super) fn push_group(&mut self, group: Group) {
-        // The open batch ends early, but keeps its whole buffer.
-        self.size += group.size.max(MIN_ALLOCATION) + self.open.as_ref().map_or(0, |open| open.size_max);
-        self.full.extend(self.open.take());
-        self.full.push(group.batch);
+    /// Lets the last batch, which is empty, take records.
+    #[inline]
+    fn open(&mut self) {
+        let size_max = self.queued.last().map_or(0, |open| open.size_max);
+        self.size += MIN_ALLOCATION.saturating_sub(size_max);
+        self.last = Last::Open;
     }
 
     /// Ends the open batch, and returns the number of batches.
     pub(super) fn seal(&mut self) -> usize {
-        self.full.extend(self.open.take());
-        self.full.len()
-    }
-
-    pub(super) fn has_full_batch(&self) -> bool {
-        !self.full.is_empty()
-    }
-
-    pub(super) fn take(&mut self) -> Vec<Batch> {
-        self.size = 0;
-        self.full.extend(self.open.take());
-        mem::take(&mut self.full)
-    }
-
-    /// Keeps written batches for reuse, up to `limit` in total.
-    pub(super) fn recycle(&mut self, mut written: Vec<Batch>, limit: usize) {
-        self.spare.append(&mut written);
-        self.spare.truncate(limit);
-        if self.full.capacity() == 0 && written.capacity() <= limit {
-            self.full = written;
+        if self.last == Last::Used {
+            self.spare.append(&mut self.queued);
         }
+        self.last = Last::Sealed;
+        self.queued.len()
+    }
+
+    pub(super) fn empty_batch(&mut self, log: &Arc<Log>, batch_size: usize) -> Batch {
+        if self.last == Last::Used {
+            self.seal();
+        }
+
+        let reused = self.spare.pop().and_then(|mut spare| spare.reuse(log, batch_size).then_some(spare));
+        reused.unwrap_or_else(|| Batch::new(log, batch_size))
+    }
+
+    pub(super) fn push_whole(&mut self, whole: WholeBatch) {
+        // The open batch ends early, but keeps its whole buffer.
+        let open = self.queued.last().filter(|_| self.last == Last::Open);
+        self.size += whole.size.max(MIN_ALLOCATION) + open.map_or(0, |open| open.size_max);
+
+        self.seal();
+        self.queued.push(whole.batch);
+    }
+
+    #[inline]
+    pub(super) fn has_full_batch(&self) -> bool {
+        self.queued.len() > 1
+    }
+
+    /// Removes the queued batches.
+    #[inline]
+    pub(super) fn take(&mut self) -> Vec<Batch> {
+        self.seal();
+        self.size = 0;
+        mem::take(&mut self.queued)
+    }
+
+    /// Keeps the batches of a finished commit for reuse, as far as a full queue needs them.
+    #[inline]
+    pub(super) fn recycle(&mut self, mut written: Vec<Batch>, limits: &Limits) {
+        // The usual small commit moves no batch.
+        if written.len() == 1 && self.queued.is_empty() {
+            self.queued = written;
+            self.last = Last::Used;
+            return;
+        }
+
+        self.spare.append(&mut written);
+        self.spare.truncate(2 + limits.queue_bytes / limits.batch_bytes.max(MIN_ALLOCATION));
     }
 
     pub(super) fn release_buffers(&mut self) {
-        self.spare = Vec::new();
+        *self = Batches::default();
     }
 }

@@ -11,9 +11,10 @@ use std::sync::{Arc, Weak};
 use kseg_log::{LogDir, Scheduler};
 
 use super::atomic::GROUP_BYTES_MAX;
-use super::run::{Run, contain_panic};
-use super::{LINGER_MS, Queue};
-use crate::sync::{Mutex, MutexGuard, OnceLock, yield_now};
+use super::group::{Group, Route};
+use super::waiters::{Signal, signal};
+use super::{Demand, LINGER_MS, Queue};
+use crate::sync::{Mutex, MutexGuard, yield_now};
 
 /// The number of threads that must wait for a group before the next ones wait for threads, and the number of those groups.
 const CROWD_THREADS: usize = 4;
@@ -31,55 +32,62 @@ pub(crate) struct Committer {
 #[derive(Debug, Default)]
 struct State {
     listed: Vec<Weak<Queue>>,
-    /// Set when the next group has finished. Threads block on this, so that one system call wakes them all.
-    finished: Option<Arc<OnceLock<()>>>,
+    /// The threads that wait for the next group.
+    threads: Option<Signal>,
     /// The size of the atomic commits that have not been taken.
     atomic_bytes: usize,
-    /// Whether the listed commits should start as soon as possible.
-    due: bool,
-    /// Whether a leader is running a group.
-    leading: bool,
+    phase: Phase,
     /// The number of groups that still wait briefly for other threads.
     crowded: u8,
     /// Whether the pool has a job for the listed commits.
-    scheduled: bool,
+    has_job: bool,
     timer_armed: bool,
+}
+
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+enum Phase {
+    #[default]
+    Idle,
+    /// The listed commits start as soon as a leader takes them.
+    Due,
+    Running,
+    /// The listed commits start as soon as the running group has finished.
+    RunningAndDue,
+}
+
+impl Phase {
+    fn is_running(self) -> bool {
+        matches!(self, Phase::Running | Phase::RunningAndDue)
+    }
+
+    fn with_due(self) -> Phase {
+        if self.is_running() { Phase::RunningAndDue } else { Phase::Due }
+    }
 }
 
 impl Committer {
     pub(crate) fn new(dir: Arc<LogDir>, timer: Arc<dyn Scheduler>) -> Arc<Self> {
-        let (state, atomic_queues) = Default::default();
-        Arc::new(Committer { dir, timer, state, atomic_queues })
+        Arc::new(Committer { dir, timer, state: Mutex::default(), atomic_queues: Mutex::default() })
     }
 
     /// Adds `bytes` to the size of the atomic commits. Returns `false` instead if that would exceed their limit.
     pub(super) fn take_room(&self, bytes: usize) -> bool {
         let mut state = self.state.lock();
         let fits = state.atomic_bytes + bytes <= GROUP_BYTES_MAX;
-        state.atomic_bytes += if fits { bytes } else { 0 };
+        if fits {
+            state.atomic_bytes += bytes;
+        }
         fits
     }
 
-    /// Takes all atomic commits, once none of their queues has a running commit.
-    fn take_atomic(&self) -> Vec<Run> {
-        loop {
-            let mut queues = self.atomic_queues.lock();
-            if queues.is_empty() {
-                return Vec::new();
-            }
-            // Only a leader starts an atomic commit, so each queue is waited for at most once.
-            if let Some(running) = queues.iter().find_map(|queue| queue.state.lock().running.clone()) {
-                drop(queues);
-                running.wait();
-                continue;
-            }
-            let runs = queues.drain(..).map(|queue| Run::take(&queue, queue.state.lock())).collect();
-            self.state.lock().atomic_bytes = 0;
-            return runs;
-        }
+    /// Returns whether the journal has had no commit, and no queue is listed except perhaps the caller's.
+    pub(super) fn is_unused(&self, is_caller_listed: bool) -> bool {
+        let has_others = self.state.lock().listed.len() > usize::from(is_caller_listed);
+        !has_others && self.dir.journal_syncs().0 == 0
     }
 
     /// Adds a queue to the next group.
+    #[inline]
     pub(super) fn list(self: &Arc<Self>, queue: &Arc<Queue>) {
         let mut state = self.state.lock();
         state.listed.push(Arc::downgrade(queue));
@@ -103,75 +111,123 @@ impl Committer {
     /// Makes the listed commits start on the pool as soon as possible.
     pub(super) fn request(self: &Arc<Self>) {
         let mut state = self.state.lock();
-        state.due = !state.listed.is_empty();
-        self.schedule(state);
+        if !state.listed.is_empty() {
+            state.phase = state.phase.with_due();
+            self.schedule(state);
+        }
     }
 
     /// Runs the listed commits on this thread, or waits for the leader that runs them.
-    pub(super) fn run(self: &Arc<Self>) {
+    pub(super) fn lead_or_wait(self: &Arc<Self>) {
         let mut state = self.state.lock();
         if state.listed.is_empty() {
             return;
         }
-        if !state.leading {
+        if !state.phase.is_running() {
             return self.lead(state);
         }
-        state.due = true;
-        let finished = Arc::clone(state.finished.get_or_insert_with(|| Arc::new(OnceLock::new())));
+
+        state.phase = Phase::RunningAndDue;
+        let finished = signal(&mut state.threads);
         drop(state);
         finished.wait();
     }
 
     /// Submits a job if a group is due. A leader calls this when it ends.
     fn schedule(self: &Arc<Self>, mut state: MutexGuard<'_, State>) {
-        if !state.due || state.leading || mem::replace(&mut state.scheduled, true) {
+        if state.phase != Phase::Due || mem::replace(&mut state.has_job, true) {
             return;
         }
         drop(state);
+
         let this = Arc::clone(self);
-        kseg_io_backends::spawn_blocking(move || {
-            let mut state = this.state.lock();
-            let run = state.due && !state.leading;
-            state.scheduled = run;
-            if run {
-                this.lead(state);
-            }
-            run
-        });
+        kseg_io_backends::spawn_blocking(move || this.run_job());
+    }
+
+    /// Leads the next group if it is still due. Returns whether the job must run again.
+    fn run_job(self: &Arc<Self>) -> bool {
+        let mut state = self.state.lock();
+        let leads = state.phase == Phase::Due;
+        state.has_job = leads;
+        if leads {
+            self.lead(state);
+        }
+        leads
     }
 
     fn lead<'a>(self: &'a Arc<Self>, mut state: MutexGuard<'a, State>) {
-        state.leading = true;
+        assert!(!state.phase.is_running(), "the committer has one leader");
         if state.crowded > 0 {
             // Let the threads that the last group has woken append again, so that they share this sync.
+            state.phase = Phase::Running;
             drop(state);
-            (0..2).for_each(|_| yield_now());
+            yield_now();
+            yield_now();
             state = self.state.lock();
         }
-        let waiters = SetOnDrop(state.finished.take());
-        let is_crowded = waiters.0.as_ref().is_some_and(|shared| Arc::strong_count(shared) > CROWD_THREADS);
+
+        state.phase = Phase::Running;
+        let threads = state.threads.take();
+        let is_crowded = threads.as_ref().is_some_and(|signal| Arc::strong_count(signal) > CROWD_THREADS);
         state.crowded = if is_crowded { CROWD_GROUPS } else { state.crowded.saturating_sub(1) };
-        state.due = false;
         let capacity = state.listed.len();
         let listed = mem::replace(&mut state.listed, Vec::with_capacity(capacity));
         drop(state);
-        let mut runs = self.take_atomic();
-        runs.reserve(listed.len());
-        runs.extend(listed.iter().filter_map(|queue| queue.upgrade()?.take_for_group()));
-        contain_panic(&mut runs, |runs| Run::commit_group(runs, &self.dir));
-        let finished: Vec<_> = runs.into_iter().map(Run::finish).collect();
+
+        let listed: Vec<_> = listed.into_iter().filter_map(|queue| queue.upgrade()).collect();
+        let mut atomic = Vec::new();
+        let mut group = Group::new(Route::Journal(&self.dir), listed.len());
+        self.take_atomic(&mut atomic, &mut group);
+        for queue in &listed {
+            take_listed(queue, &mut group);
+        }
+
+        let mut wakeups = group.run();
+        wakeups.add_threads(threads);
+
         let mut state = self.state.lock();
-        state.leading = false;
+        state.phase = if state.phase == Phase::RunningAndDue { Phase::Due } else { Phase::Idle };
         self.schedule(state);
-        finished.into_iter().for_each(|finished| finished.wake());
+        wakeups.wake();
+    }
+
+    /// Takes all atomic commits, once none of their queues has a running commit. `taken` gets those queues.
+    fn take_atomic<'q>(&self, taken: &'q mut Vec<Arc<Queue>>, group: &mut Group<'q>) {
+        let running_commit = |queue: &Arc<Queue>| {
+            let number = queue.state.lock().running.as_ref()?.commit.number;
+            Some((Arc::clone(queue), number))
+        };
+
+        let mut queues = self.atomic_queues.lock();
+        // Only a leader starts an atomic commit, so each queue is waited for at most once.
+        while let Some((queue, number)) = queues.iter().find_map(running_commit) {
+            drop(queues);
+            queue.sleep_until(number);
+            queues = self.atomic_queues.lock();
+        }
+        if queues.is_empty() {
+            return;
+        }
+
+        taken.append(&mut queues);
+        for queue in &*taken {
+            group.take(queue, queue.state.lock());
+        }
+        self.state.lock().atomic_bytes = 0;
     }
 }
 
-/// A guard that wakes the threads of a group, even if a task's waker panics.
-struct SetOnDrop(Option<Arc<OnceLock<()>>>);
+/// Takes the next commit of a listed queue. If it cannot join the group, makes it start on its own.
+#[inline]
+fn take_listed<'q>(queue: &'q Arc<Queue>, group: &mut Group<'q>) {
+    let mut state = queue.state.lock();
+    state.is_listed = false;
 
-impl Drop for SetOnDrop {
-    fn drop(&mut self) {
-        self.0.take().inspect(|finished| _ = finished.set(()));
+    // The parts of a transaction are taken only together.
+    let is_ready = state.demand != Demand::Empty && state.running.is_none() && state.next.atomic.is_none();
+    if is_ready && state.can_share() {
+        group.take(queue, state);
+    } else {
+        queue.request(state);
     }
 }

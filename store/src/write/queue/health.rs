@@ -1,10 +1,10 @@
 //! The state and the last error of a partition.
 
+use kseg_log::store_api::StoreLog;
 use kseg_log::{Clock, SystemClock};
 
 use super::{Queue, State};
 use crate::error::Error;
-use crate::write::ack::Outcome;
 
 /// The state of a store or a partition in [`Store::stats`](crate::Store::stats).
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
@@ -35,16 +35,17 @@ pub(super) struct Failures {
 }
 
 impl Failures {
+    /// Notes a commit with records.
     #[inline]
-    pub(super) fn note_commit(&mut self, outcome: &Outcome) {
-        match outcome.error.as_deref() {
-            Some(error @ Error::Storage(_)) => {
-                self.commit_failed = true;
-                self.note(error);
-            }
-            None if outcome.committed > 0 => self.commit_failed = false,
-            // Neither a rejected record nor an empty commit shows whether the partition can be written.
-            _ => {}
+    pub(super) fn note_success(&mut self) {
+        self.commit_failed = false;
+    }
+
+    pub(super) fn note_failure(&mut self, error: &Error) {
+        // A rejected record does not show whether the partition can be written.
+        if let Error::Storage(_) = error {
+            self.commit_failed = true;
+            self.note(error);
         }
     }
 

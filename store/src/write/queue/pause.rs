@@ -5,7 +5,7 @@ use std::sync::Arc;
 use std::task::{Poll, Waker};
 
 use super::Queue;
-use crate::write::ack::register;
+use super::waiters::register;
 
 /// The time between checks of whether a pause can end.
 const CHECK_MS: u64 = 10;

@@ -75,7 +75,8 @@ fn a_partition_that_fails_in_a_group_fails_alone() {
     append_until(&partitions, || has_journal(&*disk));
     let end = partitions[0].end_offset();
     backend.inject(Fault::on(Call::Write).under("/data/t-1").always().error(Fault::ENOSPC));
-    // The records are durable, so only the next append reports that they cannot reach their segment.
+    // The records are durable, although they cannot reach their segment.
+    partitions[1].flush_to_segments().unwrap_err();
     partitions[1].flush().unwrap();
     let results = append_together(&partitions);
     assert!(matches!(&results[..], [Ok(_), Err(_), Ok(_)]), "{results:?}");

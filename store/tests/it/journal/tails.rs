@@ -126,7 +126,7 @@ fn a_reader_meets_no_record_twice_and_none_after_its_end() {
         }
         // All ten records now share a batch.
         append(&partition, 5).unwrap();
-        partition.flush().unwrap();
+        partition.flush_to_segments().unwrap();
         append(&partition, 1).unwrap();
         assert_eq!(readers.map(offsets), [[2, 3, 4]; 2]);
         assert_eq!(unread.map(offsets), [[1, 2, 3, 4]; 2]);
@@ -139,7 +139,7 @@ fn every_kind_of_read_finds_the_records_that_are_only_in_the_journal() {
     let disk = Arc::new(PowerLoss::new());
     let (_store, partition) = open(disk.clone(), TopicConfig::new());
     append(&partition, 4).unwrap();
-    partition.flush().unwrap();
+    partition.flush_to_segments().unwrap();
     append(&partition, 4).unwrap();
     let (expected, time) = (expected(8), |offset| UNIX_EPOCH + Duration::from_secs(offset));
     let disks: [Arc<dyn Backend>; 3] =
@@ -246,7 +246,7 @@ fn the_write_buffer_has_one_limit_for_all_partitions() {
         most = most.max(store.stats().write_buffer_bytes as usize);
     }
     assert!((LIMIT / 4..=LIMIT).contains(&most), "{most}");
-    assert!(partitions.iter().all(|one| one.flush().is_ok() && all(one.read_all()).len() == 60));
+    assert!(partitions.iter().all(|one| one.flush_to_segments().is_ok() && all(one.read_all()).len() == 60));
     assert_eq!(store.stats().write_buffer_bytes, 0);
 }
 
@@ -257,6 +257,7 @@ fn records_that_do_not_fit_in_their_segment_stay_readable_until_they_do() {
     let (store, partition) = open(faulty.clone(), TopicConfig::new());
     append(&partition, 20).unwrap();
     faulty.inject(Fault::on(Call::Write).under(SEGMENT).always().error(Fault::ENOSPC));
+    partition.flush_to_segments().unwrap_err();
     partition.flush().unwrap();
     assert_eq!(append(&partition, 1).unwrap_err().kind(), ErrorKind::DiskFull);
     store.backup("/backup").unwrap();
@@ -304,8 +305,9 @@ fn power_loss_while_batches_are_combined_loses_and_repeats_nothing() {
         let disk = Arc::new(template.after(Loss::Nothing));
         let (store, partition) = open_with(builder(disk.clone()).journal_size(2 * SMALL), config());
         disk.cut_at(disk.calls() + call);
-        let written =
-            append(&partition, 4).and_then(|()| partition.flush()).and_then(|()| append(&partition, 12));
+        let written = append(&partition, 4)
+            .and_then(|()| partition.flush_to_segments())
+            .and_then(|()| append(&partition, 12));
         let (acknowledged, closed) = (partition.end_offset() as usize, store.close());
         for loss in losses(call).into_iter().chain([Loss::Nothing]) {
             let (disk, case) = (Arc::new(disk.after(loss)), format!("{loss:?} at call {call}"));
@@ -329,7 +331,7 @@ fn backups_next_to_a_writer_continue_when_their_last_records_are_combined() {
         assert_eq!(all(view(disk.clone(), "/backup".as_ref()).read_all()), expected(partition.end_offset()));
         append(&partition, 2).unwrap();
         if round % 2 == 0 {
-            partition.flush().unwrap();
+            partition.flush_to_segments().unwrap();
         }
     }
 }

@@ -35,8 +35,10 @@ fn every_call_works_while_the_caller_unwinds() {
             let store = open(disk.clone());
             let events = first(&store, "events", TopicConfig::new());
             let table = first(&store, "table", TopicConfig::new().compacted(true));
-            let calls: [&dyn Fn() -> kseg_store::Result<()>; 6] = [
+            let calls: [&dyn Fn() -> kseg_store::Result<()>; 8] = [
                 &|| events.flush(),
+                &|| store.flush(),
+                &|| store.flush_to_segments(),
                 &|| events.delete_before(2),
                 &|| events.save_position("reader", 3),
                 &|| store.backup("/backup").map(drop),
@@ -59,9 +61,9 @@ fn every_call_works_while_the_caller_unwinds() {
 
         let store = open(disk.clone());
         assert!(store.recovery().clean_shutdown);
-        assert_eq!(offsets(&first(&store, "events", TopicConfig::new())), [2, 3, 4, 5, 6]);
+        assert_eq!(offsets(&first(&store, "events", TopicConfig::new())), [2, 3, 4, 5, 6, 7, 8]);
         let backup = builder(disk).open("/backup").unwrap();
-        assert_eq!(offsets(&first(&backup, "events", TopicConfig::new())), [2, 3]);
+        assert_eq!(offsets(&first(&backup, "events", TopicConfig::new())), [2, 3, 4, 5]);
     }
 }
 
@@ -80,7 +82,7 @@ fn a_backend_panic_takes_the_store_offline_while_the_caller_unwinds() {
         let [events, other] = ["events", "other"].map(|name| first(&store, name, TopicConfig::new()));
         append(&events, 0);
 
-        assert_eq!(events.flush().unwrap_err().kind(), ErrorKind::ReopenRequired);
+        assert_eq!(events.flush_to_segments().unwrap_err().kind(), ErrorKind::ReopenRequired);
         let refused = other.append(Record::new("value")).and_then(Ack::wait);
         assert_eq!(refused.unwrap_err().kind(), ErrorKind::ReopenRequired);
     });

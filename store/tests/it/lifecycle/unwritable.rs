@@ -25,7 +25,7 @@ impl Fixture {
         let store = builder(faulty.clone()).journal_size(32 << 10).open("/data").unwrap();
         let [stuck, other] = ["stuck", "other"].map(|name| first(&store, name, TopicConfig::new()));
         append(&stuck, 8);
-        stuck.flush().unwrap();
+        stuck.flush_to_segments().unwrap();
         deny(&faulty, "/data/stuck-0");
         Fixture { faulty, store, stuck, other }
     }
@@ -175,7 +175,7 @@ fn a_transaction_with_an_unwritable_topic_fails_alone() {
     let Fixture { store, stuck, other, faulty } = &fixture;
     let third = first(store, "third", TopicConfig::new());
     append(stuck, 0);
-    stuck.flush().unwrap();
+    stuck.flush_to_segments().unwrap_err();
 
     let acks = [&[&third][..], &[stuck, other], &[&third]].map(|parts| fixture.submit(parts).unwrap());
     assert_eq!(acks.map(|ack| ack.wait().ok()), [Some(0), None, Some(1)]);

@@ -36,7 +36,11 @@ impl Run {
             58..61 => {
                 self.note(format!("flush {place:?}"));
                 let partition = handle(store, place)?;
-                let result = either!(self, partition.flush(), partition.flush_async());
+                let result = match self.rng.u64(..4) {
+                    0 => either!(self, store.flush(), store.flush_async()),
+                    1 => partition.flush_to_segments(),
+                    _ => either!(self, partition.flush(), partition.flush_async()),
+                };
                 self.record(Change::Flush(place), result)
             }
             61..69 => self.save_position(store, place),

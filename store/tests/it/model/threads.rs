@@ -129,6 +129,8 @@ impl Caller<'_> {
                 let durability = self.rng.pick([Durability::Buffered, Durability::Sync]);
                 store.topic_with("queue", TopicConfig::new().durability(durability)).unwrap();
             }
+            18 if self.rng.one_in(3) => store.flush().unwrap(),
+            18 if self.rng.one_in(2) => partition.flush_to_segments()?,
             18 => partition.flush()?,
             _ => match read(partition) {
                 Ok(_) | Err(Error::OffsetOutOfRange { .. }) => drop((store.stats(), store.topics())),

@@ -87,7 +87,7 @@ fn a_transaction_opens_no_segment() {
     let faulty = Arc::new(Faulty::new(memory()));
     let (store, partitions) = open(faulty.clone(), 3);
     to_all(&store, &partitions, "first").unwrap().wait().unwrap();
-    partitions.iter().for_each(|partition| partition.flush().unwrap());
+    partitions.iter().for_each(|partition| partition.flush_to_segments().unwrap());
     (0..3).for_each(|_| store.run_maintenance().unwrap());
     faulty.inject(Fault::on(Call::Open).always().error(Fault::EMFILE));
     assert_eq!(to_all(&store, &partitions, "second").unwrap().wait().unwrap(), 1);

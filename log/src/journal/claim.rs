@@ -68,7 +68,7 @@ impl Pace {
 impl SharedJournal {
     /// Records a commit in a store's manifest, or arms the timer that does so.
     pub(super) fn claim_commit(self: &Arc<Self>, timing: Timing) {
-        if !self.health.manifest.is_store() {
+        if !self.shared.manifest.is_store() {
             return;
         }
 
@@ -80,23 +80,21 @@ impl SharedJournal {
     }
 
     fn claim_later(self: &Arc<Self>) {
-        let this = Arc::downgrade(self);
-        let expire = move || {
-            let Some(this) = this.upgrade() else { return };
-            this.spawn(|this| {
+        let record = |this: &Arc<Self>| {
+            this.spawn("journal-progress", |this| {
                 // The mark is read afterwards, so it covers every commit that found the timer armed.
-                this.state.lock().pace.timer_armed = false;
+                this.schedule.lock().pace.timer_armed = false;
                 this.claim_progress(After::Commit);
             });
         };
-        self.scheduler.schedule("journal-progress", DELAY_MS, Box::new(expire));
+        self.after("journal-progress", DELAY_MS, record);
     }
 
     /// Records the journal's progress in a store's manifest.
     ///
     /// A power loss can tear the progress frame, so a checkpoint and a change of files append a frame that stays.
     pub(crate) fn claim_progress(&self, after: After) {
-        let manifest = &self.health.manifest;
+        let manifest = &self.shared.manifest;
         if !manifest.is_store() {
             return;
         }

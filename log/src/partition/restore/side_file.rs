@@ -9,8 +9,8 @@ use kseg_format::Offset;
 use kseg_io_backends::{Backend, Op, OpenHow, RawFile, write_all};
 
 use super::{PENDING_FILE, PENDING_SIZE_MAX};
+use crate::chunk::Chunk;
 use crate::error::Result;
-use crate::partition::journal::chunk::Chunk;
 
 /// A file that is written sequentially, and gets its name only when it is complete and synced.
 #[derive(Debug)]

@@ -12,10 +12,10 @@ use kseg_journal::{Event, Journal};
 
 use super::SharedJournal;
 use super::checkpoint::{Scope, Stop};
-use super::chunk::Chunk;
+use super::schedule::Task;
+use crate::chunk::Chunk;
 use crate::error::{Error, Result};
-use crate::partition::{Inner, Log};
-use crate::sync::{AtomicBool, Ordering};
+use crate::partition::Inner;
 
 /// The time between attempts to flush the stalled logs.
 const RETRY_MS: u64 = 2000;
@@ -92,7 +92,7 @@ fn encode(backlogs: Backlogs) -> Vec<Vec<u8>> {
 impl SharedJournal {
     /// Frees all chunks except those of the stalled logs, and returns these logs. The caller holds `freeing`.
     pub(super) fn retain_stalled(&self, journal: &Journal) -> Result<Vec<Stalled>, Stop> {
-        let _applying = self.applying.lock();
+        let _applying = self.applying.write();
         let mut stalled = Vec::new();
         journal.retain(|| {
             stalled = self.flush_touched().map_err(Stop::Dir)?;
@@ -115,8 +115,8 @@ impl SharedJournal {
         let mut is_intact = true;
         kseg_journal::replay(&*self.backend, &self.dir, |event| {
             is_intact &= !matches!(event, Event::Damage { .. });
-            let Event::Entry(mut entry) = event else { return Ok::<_, Error>(()) };
-            while let Some(chunk) = Chunk::take(&mut entry) {
+            let Event::Entry(entry) = event else { return Ok::<_, Error>(()) };
+            for chunk in Chunk::all(entry) {
                 if let Some(backlog) = backlogs.get_mut(&(chunk.topic_id, chunk.partition)) {
                     backlog.add(&chunk);
                 }
@@ -133,31 +133,22 @@ impl SharedJournal {
 
     /// Starts a timer that flushes the stalled logs, and repeats until that succeeds.
     pub(super) fn retry_later(self: &Arc<Self>) {
-        if std::mem::replace(&mut self.state.lock().retry_armed, true) {
-            return;
+        if self.begin(Task::Retry) {
+            self.after("journal-retry", RETRY_MS, |this| this.spawn("journal-retry", Self::retry));
         }
-        let this = Arc::downgrade(self);
-        let expire = move || {
-            if let Some(this) = this.upgrade() {
-                this.spawn(Self::retry);
-            }
-        };
-        self.scheduler.schedule("journal-retry", RETRY_MS, Box::new(expire));
     }
 
     fn retry(self: &Arc<Self>) {
-        let mut state = self.state.lock();
-        state.retry_armed = false;
-        if state.closed || self.health.check().is_err() {
+        self.end(Task::Retry);
+        if self.is_closed() || self.shared.health.check().is_err() {
             return;
         }
-        drop(state);
 
         let freeing = self.freeing.lock();
         let touched = self.touched.lock().clone();
         let mut logs: Vec<_> = touched.iter().filter_map(|log| log.upgrade()).collect();
-        // Relaxed: a deletion clears the flag under `freeing`.
-        logs.retain(|log| log.is_stalled() && log.journal.touched.load(Ordering::Relaxed));
+
+        logs.retain(|log| log.is_stalled() && log.journal.is_touched());
         logs.retain(|log| log.flush_for_checkpoint().is_err());
         drop(freeing);
 
@@ -166,48 +157,5 @@ impl SharedJournal {
         } else {
             self.retry_later();
         }
-    }
-}
-
-impl Inner {
-    #[inline]
-    pub(super) fn is_stalled(&self) -> bool {
-        self.tail.has_failed() || self.journal.flush_failed.load(Ordering::Relaxed)
-    }
-
-    /// Makes the journalled records durable in the segments. The log is stalled if this fails.
-    pub(super) fn flush_for_checkpoint(self: &Arc<Self>) -> Result<()> {
-        self.write_tail()?;
-        let flushed = self.flush_to(self.log_end(), false);
-        self.track_stall(&self.journal.flush_failed, flushed.as_ref().err());
-        flushed
-    }
-
-    /// Stores in `failed` whether there is an `error`. The first of a series is a background error, because the records were
-    /// acknowledged earlier.
-    pub(crate) fn track_stall(&self, failed: &AtomicBool, error: Option<&Error>) {
-        let had_failed = failed.swap(error.is_some(), Ordering::Relaxed);
-        if let Some(error) = error
-            && !had_failed
-            && !matches!(error, Error::Closed { .. })
-            && self.check_health().is_ok()
-        {
-            self.background_errors.note("write-journalled-records", Err::<(), _>(error));
-        }
-    }
-}
-
-/// Calls for `kseg-store`. Not part of the stable API.
-#[doc(hidden)]
-impl Log {
-    /// Returns whether the last attempt to move journalled records to the segments has failed. Does no I/O.
-    pub fn is_stalled(&self) -> bool {
-        self.inner.is_stalled()
-    }
-
-    /// Fails if the log is closed, or takes no appends until it is reopened. Does no I/O.
-    pub fn check_usable(&self) -> Result<()> {
-        self.inner.check_health()?;
-        self.inner.check_writable()
     }
 }

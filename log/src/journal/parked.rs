@@ -5,9 +5,9 @@ use std::path::{Path, PathBuf};
 use kseg_format::{TopicPartition, Uuid};
 use kseg_io_backends::Backend;
 
-use super::restore::PENDING_SIZE_MAX;
 use crate::error::Result;
 use crate::own_files::{PENDING, PENDING_PREFIX};
+use crate::partition::restore::PENDING_SIZE_MAX;
 
 /// Returns the path of the file for the partition `index` of the topic `id`.
 pub(crate) fn path(root: &Path, id: Uuid, index: i32) -> PathBuf {

@@ -21,13 +21,14 @@ use kseg_format::{
 use kseg_io_backends::{OpenHow, RawFile};
 
 pub(crate) use self::side_file::SideFile;
-use super::SharedJournal;
-use super::chunk::Chunk;
+use crate::chunk::Chunk;
+use crate::dir_shared::policy::OnGap;
 use crate::error::class::ErrorClass;
 use crate::error::{Error, Result};
 use crate::manifest::Change;
 use crate::own_files;
 use crate::partition::Log;
+use crate::partition::membership::DirJournal;
 use crate::partition::read::Isolation;
 use crate::partition::tail::{Block, Budget, Combine};
 
@@ -41,24 +42,6 @@ const STEP: usize = 1 << 20;
 const FILL_STEP: i64 = 1 << 30;
 /// The largest gap that is filled. It bounds the work that a corrupt offset can cause.
 const FILL_MAX: u64 = 1 << 42;
-
-/// The action to take if a log lacks records before a journalled batch.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub(crate) enum OnGap {
-    /// The batches wait in the [`PENDING_FILE`], and the log fails to open.
-    #[default]
-    Wait,
-    /// The loss is accepted. Empty batches cover the gap, so the journalled ones keep their offsets.
-    Fill,
-    /// The batches are saved to a `.cut` file, and their offsets are reused.
-    Truncate,
-}
-
-impl OnGap {
-    fn of(log: &Log) -> OnGap {
-        log.inner.health.as_ref().map_or(OnGap::Wait, |dir| *dir.on_gap.lock())
-    }
-}
 
 /// The result of applying a chunk.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -75,7 +58,7 @@ pub(crate) struct Restore {
     /// The offset below which compaction may have changed batches.
     compacted: Offset,
     /// Set if the journal can be kept for the records that do not fit on the disk.
-    journal: Option<Arc<SharedJournal>>,
+    journal: Option<Arc<dyn DirJournal>>,
     /// Whether all of the log's readers see its tail.
     is_store: bool,
     restored_bytes: u64,
@@ -85,7 +68,7 @@ pub(crate) struct Restore {
 }
 
 impl Restore {
-    pub(crate) fn new(compacted: Offset, journal: Option<Arc<SharedJournal>>, is_store: bool) -> Self {
+    pub(crate) fn new(compacted: Offset, journal: Option<Arc<dyn DirJournal>>, is_store: bool) -> Self {
         Restore { compacted, journal, is_store, restored_bytes: 0, conflict: None, has_diverged: false }
     }
 
@@ -97,14 +80,14 @@ impl Restore {
         mut batches: Bytes,
         is_tail: bool,
     ) -> Result<Applied> {
-        if batches.is_empty() && !self.has_diverged && offsets.contains(&log.appended_end()) {
+        if batches.is_empty() && !self.has_diverged && offsets.contains(&log.inner.appended_end()) {
             self.fill(log, offsets.end)?;
         }
 
-        let on_gap = OnGap::of(log);
+        let on_gap = log.inner.policy().on_gap;
         let mut start = offsets.start;
         while !batches.is_empty() {
-            let (first, end) = (first_header(log, &batches)?, log.appended_end());
+            let (first, end) = (first_header(log, &batches)?, log.inner.appended_end());
             let base = first.base_offset().unwrap_or(start);
             let len = if self.has_diverged {
                 self.save(log, &first, batches.clone())?
@@ -158,7 +141,7 @@ impl Restore {
 
     /// Appends empty batches until the log ends at `end`, and reports their offsets as lost.
     fn fill(&mut self, log: &mut Log, end: Offset) -> Result<()> {
-        let start = log.appended_end();
+        let start = log.inner.appended_end();
         if end <= start {
             return Ok(());
         }
@@ -167,7 +150,7 @@ impl Restore {
         }
 
         // A backup may have these records. A repeated replay would find no gap, so the evidence must come first.
-        if let Some(manifest) = log.inner.health.as_ref().map(|dir| &dir.manifest)
+        if let Some(manifest) = log.inner.shared.as_ref().map(|dir| &dir.manifest)
             && manifest.is_store()
         {
             manifest.record([Change::Accept(log.partition().clone(), start..end)]);
@@ -188,17 +171,17 @@ impl Restore {
             self.append(log, &batch.freeze(), false)?;
         }
 
-        debug_assert_eq!(log.appended_end(), end, "the empty batches must cover the gap");
+        debug_assert_eq!(log.inner.appended_end(), end, "the empty batches must cover the gap");
         log.report.lost_offsets.push(start..end);
         Ok(())
     }
 
     /// Appends the leading batches, counts them as restored and returns their length.
     fn restore(&mut self, log: &mut Log, batches: &Bytes, is_tail: bool) -> Result<usize> {
-        let before = log.appended_end();
+        let before = log.inner.appended_end();
         let len = self.append(log, batches, is_tail)?;
 
-        log.report.restored_records += log.appended_end().get().abs_diff(before.get());
+        log.report.restored_records += log.inner.appended_end().get().abs_diff(before.get());
         self.restored_bytes += len as u64;
         Ok(len)
     }
@@ -227,11 +210,12 @@ impl Restore {
     /// Appends the leading batches and returns their length.
     fn append(&mut self, log: &mut Log, batches: &Bytes, is_tail: bool) -> Result<usize> {
         let limit = usize::try_from(log.config().segment_size_max()).unwrap_or(0).min(STEP);
-        let (len, before) = (prefix_len(batches, |from, to| from == 0 || to <= limit), log.appended_end());
+        let (len, before) =
+            (prefix_len(batches, |from, to| from == 0 || to <= limit), log.inner.appended_end());
         let batches = batches.slice(..len);
         let end = Batches::new(&batches).flatten().last().map_or(before, |last| last.next_offset());
         let how = if is_tail { Combine::Freely } else { Combine::Never };
-        let waits = log.tail_size() > 0;
+        let waits = log.inner.tail.size() > 0;
         let journal = self.journal.as_ref().filter(|_| is_tail || self.is_store);
         let fits = journal.map_or(Ok(()), |_| log.inner.check_space(len));
         let appended = fits.and_then(|()| match how {
@@ -243,7 +227,7 @@ impl Restore {
         match self.journal.as_ref().filter(|_| waits || (is_full && journal.is_some())) {
             Some(journal) => {
                 log.inner.check_writable()?;
-                let start = log.appended_end();
+                let start = log.inner.appended_end();
                 let written =
                     Batches::new(&batches).flatten().take_while(|batch| batch.last_offset() < start);
                 let rest = &batches[written.map(|batch| batch.size()).sum::<usize>()..];
@@ -259,7 +243,10 @@ impl Restore {
     /// Makes the result durable, and drops the report of a torn tail that was restored completely.
     pub(crate) fn finish(self, log: &mut Log) -> Result<()> {
         log.inner.flush_for(log.log_end_offset())?;
-        self.journal.iter().for_each(|journal| journal.finish_replay(&log.inner));
+        if let Some(journal) = self.journal {
+            journal.finish_replay(&log.inner);
+        }
+
         let backend = log.inner.backend.clone();
         self.conflict.map_or(Ok(()), |saved| saved.finish(&*backend, log.dir()))?;
         if log.report.missing_up_to.is_some_and(|point| point <= log.log_end_offset()) {
@@ -269,7 +256,7 @@ impl Restore {
             && self.restored_bytes > 0
             && log.report.set_aside.is_empty()
             && log.report.lost_offsets.is_empty()
-            && log.report.truncated_end.is_some_and(|end| end <= log.appended_end())
+            && log.report.truncated_end.is_some_and(|end| end <= log.inner.appended_end())
             && let Some(kept) = &cut.kept
             // Unreadable bytes have no offsets, so only their size can show that they held more.
             && is_zero_from(&*backend.open(kept, OpenHow::Read)?, self.restored_bytes)?

@@ -45,19 +45,25 @@ impl<'e> Chunk<'e> {
     }
 
     /// Appends a chunk with the batches in `region` to `entry`, which is unchanged after an error.
-    pub(super) fn write(
+    pub(crate) fn write(
         entry: &mut Vec<u8>,
-        topic_id: Uuid,
-        partition: i32,
+        key: (Uuid, i32),
         offsets: Range<Offset>,
         region: &FileRegion,
     ) -> Result<(), IoError> {
         let before = entry.len();
-        entry.extend_from_slice(&Self::header((topic_id, partition), &offsets, region.len(), false));
+        entry.extend_from_slice(&Self::header(key, &offsets, region.len(), false));
         region.copy_into(entry).map(drop).inspect_err(|_| entry.truncate(before))
     }
 
+    /// Returns the chunks of `entry`, up to the first malformed one.
+    #[inline]
+    pub(crate) fn all(mut entry: &'e [u8]) -> impl Iterator<Item = Chunk<'e>> {
+        std::iter::from_fn(move || Chunk::take(&mut entry))
+    }
+
     /// Removes the first chunk from `entry`. Returns `None` if it is malformed.
+    #[inline]
     pub(crate) fn take(entry: &mut &'e [u8]) -> Option<Chunk<'e>> {
         let (id, mut rest) = entry.split_first_chunk()?;
         let partition = rest.try_get_i32().ok()?;

@@ -1,49 +1,30 @@
-//! The health and counters of a data directory. The first device error takes all of its logs offline.
+//! The health of a data directory. The first device error takes all of its logs offline.
 
 use std::fmt;
 use std::path::{Path, PathBuf};
-use std::sync::{Arc, Weak};
+use std::sync::Weak;
 use std::task::Waker;
 
-use kseg_io_backends::{DirAnchor, IoError, Verdict};
+use kseg_io_backends::{IoError, Verdict};
 use tracing::error;
 
 use crate::error::{Error, Result};
-use crate::manifest::ManifestWriter;
-use crate::partition::counters::Counters;
-use crate::partition::journal::restore::OnGap;
-use crate::partition::open::InspectDamage;
-use crate::partition::pressure::PressureGauge;
-use crate::partition::resume::ResumePoints;
-use crate::partition::waiters::Waiters;
 use crate::sync::{AtomicBool, Mutex, Ordering, spawn};
+
+/// The waiting readers of one log.
+pub(crate) trait WaitingReaders: Send + Sync {
+    /// Removes all readers and returns their wakers.
+    fn take_all(&self) -> Vec<Waker>;
+}
 
 /// The health of a data directory, shared by its logs.
 pub(crate) struct DirHealth {
     dir: PathBuf,
-    /// The identity of the directory that was locked.
-    pub(crate) anchor: DirAnchor,
     /// Set once, after `cause` is stored.
     offline: AtomicBool,
     cause: Mutex<Option<String>>,
-    /// Whether recovery fails instead of truncating below the recovery point. Relaxed: it publishes no data.
-    pub(crate) protect_durable: AtomicBool,
-    pub(crate) on_gap: Mutex<OnGap>,
-    pub(crate) inspector: Box<dyn InspectDamage>,
-    /// Whether a segment is synced before its successor is created. Relaxed: it publishes no data.
-    pub(crate) sync_before_roll: AtomicBool,
-    /// Whether segments are [lean](kseg_segment::Segment::lean). Relaxed: it publishes no data.
-    pub(crate) lean: AtomicBool,
-    /// Whether the directory is a store's. Relaxed: it is set before any log is opened.
-    pub(crate) embedded: AtomicBool,
     /// The waiting readers of each log.
-    waiters: Mutex<Vec<Weak<Waiters>>>,
-    /// Append and flush latency.
-    pub(crate) pressure: Arc<PressureGauge>,
-    /// Rejection and flush counters.
-    pub(crate) counters: Counters,
-    pub(crate) resume: ResumePoints,
-    pub(crate) manifest: Arc<ManifestWriter>,
+    waiters: Mutex<Vec<Weak<dyn WaitingReaders>>>,
 }
 
 /// A guard that takes the directory offline unless it is disarmed.
@@ -68,28 +49,12 @@ pub(crate) fn offline_on_panic<T>(health: Option<&DirHealth>, work: impl FnOnce(
 }
 
 impl DirHealth {
-    pub(crate) fn new(
-        dir: &Path,
-        anchor: DirAnchor,
-        inspector: Box<dyn InspectDamage>,
-        manifest: ManifestWriter,
-    ) -> Self {
+    pub(crate) fn new(dir: &Path) -> Self {
         DirHealth {
             dir: dir.to_path_buf(),
-            anchor,
             offline: AtomicBool::new(false),
             cause: Mutex::new(None),
-            protect_durable: AtomicBool::new(false),
-            on_gap: Mutex::default(),
-            inspector,
-            sync_before_roll: AtomicBool::new(false),
-            lean: AtomicBool::new(false),
-            embedded: AtomicBool::new(false),
             waiters: Mutex::default(),
-            pressure: Arc::default(),
-            counters: Counters::default(),
-            resume: ResumePoints::new(),
-            manifest: Arc::new(manifest),
         }
     }
 
@@ -138,14 +103,13 @@ impl DirHealth {
         }
     }
 
-    /// Creates a log's table of waiting readers, which are woken if the directory fails.
-    pub(crate) fn new_waiters(&self) -> Arc<Waiters> {
-        let (waiters, mut all) = (Arc::default(), self.waiters.lock());
+    /// Registers a log's table of waiting readers, which are woken if the directory fails.
+    pub(crate) fn register(&self, readers: Weak<dyn WaitingReaders>) {
+        let mut all = self.waiters.lock();
         if all.len() == all.capacity() {
-            all.retain(|waiters| waiters.strong_count() > 0);
+            all.retain(|readers| readers.strong_count() > 0);
         }
-        all.push(Arc::downgrade(&waiters));
-        waiters
+        all.push(readers);
     }
 
     /// Wakes all readers, from a new thread if possible, because the caller may hold a writer lock.

@@ -1,0 +1,258 @@
+//! The interface on which `kseg-store` is built.
+//!
+//! It is not part of the stable API, so a crate that uses it must pin the exact version of this one.
+//!
+//! | To | Use |
+//! |---|---|
+//! | Open a store's directory | [`StoreDir::open_store`], then [`StoreDir::limit_tails`] |
+//! | Commit to many logs with one sync | [`Commit`] with [`StoreDir::commit_through_journal`] |
+//! | Commit to a segment | [`Commit`] with [`commit_to_segments`] |
+//! | Query or write a log's tail | [`StoreLog`] |
+//! | Read without holding a thread | [`split_reader`], [`FileSource`] and [`StoreLog::try_record_at`] |
+//! | React to an error | [`ErrorClass`] and [`is_permission_denied`] |
+//!
+//! A store's log is its segments plus a *tail*: the records that are durable in the journal and not yet in a segment. The
+//! offsets and sizes of [`Log`] describe only the segments. Those of [`StoreLog`] include the tail.
+
+use std::collections::BTreeMap;
+use std::path::{Path, PathBuf};
+use std::sync::Arc;
+
+use kseg_format::{Offset, Record, TopicPartition, Uuid};
+use kseg_io_backends::{Backend, IoError};
+
+pub use crate::commit::to_segment::Until;
+pub use crate::commit::{Abort, Buffered, Commit, Outcome, SHARED_BYTES_MAX};
+use crate::commit::{Delivery, through_journal, to_segment};
+use crate::config::topics_file::Topic;
+use crate::dir::{LogDir, LogDirOptions};
+pub use crate::dir_shared::resume::ClosedLog;
+use crate::error::Result;
+pub use crate::error::class::{ErrorClass, is_permission_denied};
+use crate::partition::Log;
+pub use crate::partition::batch_writer::options_for_topic;
+use crate::partition::read::Isolation;
+use crate::partition::retention::RetentionReport;
+pub use crate::partition::tail::{Frozen, Sizes};
+pub use crate::record_reader::files::FileSource;
+pub use crate::record_reader::{LogSource, RecordBuffer, split_reader};
+
+/// Appends the batches of `commits` to their segments and makes them visible. They must not be part of a transaction.
+pub fn commit_to_segments<B: Buffered>(commits: &mut [Commit<'_, B>], until: Until) {
+    to_segment::commit(commits, Delivery::Tail, until);
+}
+
+/// The calls that a store makes to its data directory.
+pub trait StoreDir {
+    /// Works like [`LogDir::open_embedded`]. With `accept_loss`, it replays a damaged journal and the records after a gap
+    /// as a repair does.
+    fn open_store(path: &Path, options: LogDirOptions, accept_loss: bool) -> Result<LogDir>;
+
+    /// Withdraws the manifest's claim to the journal in `root`, for a caller that hides the journal in an overlay.
+    fn forget_journal(backend: &Arc<dyn Backend>, root: &Path) -> Result<()>;
+
+    /// Sets the memory limit of all tails, and the size limit of their combined batches. Call it before the first commit.
+    fn limit_tails(&self, memory_bytes: usize, batch_bytes: usize);
+
+    /// Returns the memory that the tails use.
+    fn tail_bytes(&self) -> u64;
+
+    /// Makes the batches of `commits` durable and visible with one sync, and returns the result of their transaction.
+    ///
+    /// The journal must be enabled, and only one thread at a time may call this.
+    fn commit_through_journal<B: Buffered>(&self, commits: &mut [Commit<'_, B>]) -> Result<(), Abort>;
+
+    /// Calls `read` while no such commit is visible in only some of its logs. `read` must do no I/O.
+    fn between_commits<T>(&self, read: impl FnOnce() -> T) -> T;
+
+    /// Returns a warning if the manifest was lost or damaged when the directory was opened.
+    fn manifest_warning(&self) -> Option<String>;
+
+    /// Returns the partitions that must exist, with their last durable state.
+    fn claimed_logs(&self) -> Vec<(TopicPartition, ClosedLog)>;
+
+    /// Returns the partitions that are not open and whose folders are as the last clean shutdown left them. They need
+    /// no recovery, even after a crash.
+    fn find_untouched(&self) -> Result<BTreeMap<TopicPartition, ClosedLog>>;
+
+    /// Creates a topic with a new id, and moves closed logs from the same file system into its place.
+    ///
+    /// `logs` has the folder, the start offset and the cleaner's checkpoint of each partition. The call is not atomic.
+    /// `begin` gets the id before anything is changed, so that the caller can arrange for a rollback. No cleaner may be
+    /// attached.
+    fn import_topic<'a>(
+        &self,
+        name: &str,
+        config: impl IntoIterator<Item = (&'a str, &'a str)>,
+        logs: &[(PathBuf, Offset, Option<Offset>)],
+        begin: impl FnOnce(Uuid) -> Result<(), IoError>,
+    ) -> Result<Topic>;
+}
+
+/// The calls that a store makes to its logs. Only those that return a `Result`, and `try_record_at`, do I/O.
+pub trait StoreLog {
+    /// Returns the offset after the last record in the segments or the tail.
+    fn appended_end(&self) -> Offset;
+
+    /// Returns the offset at which a record reader with `isolation` stops.
+    fn readable_end(&self, isolation: Isolation) -> Offset;
+
+    /// Returns a number that changes with the configuration.
+    fn config_version(&self) -> u64;
+
+    /// Returns the sizes of the segments and the tail together. A batch counts once, even while it is being written.
+    fn sizes(&self) -> Sizes;
+
+    /// Returns the size of the tail in bytes.
+    fn tail_size(&self) -> u64;
+
+    /// Writes the tail to the segments, without a sync.
+    fn write_tail(&self) -> Result<()>;
+
+    /// Returns the batches of the tail, and makes their end a batch boundary in the segments.
+    fn cut_tail(&self) -> Frozen;
+
+    /// Works like [`Log::flush`], but succeeds if a tail that cannot be written leaves the log usable.
+    fn ensure_durable(&self) -> Result<()>;
+
+    /// Returns whether the last attempt to move journalled records to the segments has failed.
+    fn is_stalled(&self) -> bool;
+
+    /// Fails if the log is closed, or takes no appends until it is reopened. Does no I/O.
+    fn check_usable(&self) -> Result<()>;
+
+    /// Returns the verified, committed record at `offset`, normally with one read.
+    ///
+    /// `None` means that the caller must use [`Log::records`], which handles gaps, transactions and errors. `buffer` grows
+    /// to at most 256 KiB. `scratch` holds the decompressed batch.
+    fn try_record_at<'b>(
+        &self,
+        offset: Offset,
+        buffer: &'b mut Vec<u8>,
+        scratch: &'b mut Vec<u8>,
+    ) -> Option<Record<'b>>;
+
+    /// Deletes the segments below the log start offset, and with `apply_limits` those that retention selects.
+    fn delete_segments(&self, apply_limits: bool) -> Result<RetentionReport>;
+
+    /// Makes the names of the segments durable.
+    fn sync_folder(&self) -> Result<()>;
+
+    /// Writes the leader epoch checkpoint now. A new log start offset otherwise reaches it in the background.
+    fn sync_epochs(&self) -> Result<()>;
+}
+
+impl StoreDir for LogDir {
+    fn open_store(path: &Path, options: LogDirOptions, accept_loss: bool) -> Result<LogDir> {
+        LogDir::open_for_store(path, options, accept_loss)
+    }
+
+    fn forget_journal(backend: &Arc<dyn Backend>, root: &Path) -> Result<()> {
+        LogDir::withdraw_journal_claim(backend, root)
+    }
+
+    fn limit_tails(&self, memory_bytes: usize, batch_bytes: usize) {
+        self.inner.journal.tails.set_limits(memory_bytes, batch_bytes);
+    }
+
+    fn tail_bytes(&self) -> u64 {
+        self.inner.journal.tails.used() as u64
+    }
+
+    fn commit_through_journal<B: Buffered>(&self, commits: &mut [Commit<'_, B>]) -> Result<(), Abort> {
+        through_journal::commit(&self.inner.journal, commits, Delivery::Tail)
+    }
+
+    fn between_commits<T>(&self, read: impl FnOnce() -> T) -> T {
+        self.inner.journal.between_commits(read)
+    }
+
+    fn manifest_warning(&self) -> Option<String> {
+        self.inner.manifest_warning()
+    }
+
+    fn claimed_logs(&self) -> Vec<(TopicPartition, ClosedLog)> {
+        self.inner.claimed_logs()
+    }
+
+    fn find_untouched(&self) -> Result<BTreeMap<TopicPartition, ClosedLog>> {
+        self.inner.find_untouched()
+    }
+
+    fn import_topic<'a>(
+        &self,
+        name: &str,
+        config: impl IntoIterator<Item = (&'a str, &'a str)>,
+        logs: &[(PathBuf, Offset, Option<Offset>)],
+        begin: impl FnOnce(Uuid) -> Result<(), IoError>,
+    ) -> Result<Topic> {
+        self.import(name, config, logs, begin)
+    }
+}
+
+impl StoreLog for Log {
+    fn appended_end(&self) -> Offset {
+        self.inner.appended_end()
+    }
+
+    fn readable_end(&self, isolation: Isolation) -> Offset {
+        self.inner.marks.read().readable_end(isolation)
+    }
+
+    #[inline]
+    fn config_version(&self) -> u64 {
+        self.inner.config.version()
+    }
+
+    fn sizes(&self) -> Sizes {
+        self.inner.sizes()
+    }
+
+    fn tail_size(&self) -> u64 {
+        self.inner.tail.size() as u64
+    }
+
+    fn write_tail(&self) -> Result<()> {
+        self.inner.write_tail()
+    }
+
+    fn cut_tail(&self) -> Frozen {
+        self.inner.tail.cut()
+    }
+
+    fn ensure_durable(&self) -> Result<()> {
+        self.inner.ensure_durable()
+    }
+
+    fn is_stalled(&self) -> bool {
+        self.inner.is_stalled()
+    }
+
+    fn check_usable(&self) -> Result<()> {
+        self.inner.check_usable()
+    }
+
+    fn try_record_at<'b>(
+        &self,
+        offset: Offset,
+        buffer: &'b mut Vec<u8>,
+        scratch: &'b mut Vec<u8>,
+    ) -> Option<Record<'b>> {
+        self.read_one(offset, buffer, scratch)
+    }
+
+    fn delete_segments(&self, apply_limits: bool) -> Result<RetentionReport> {
+        self.apply_retention(apply_limits)
+    }
+
+    fn sync_folder(&self) -> Result<()> {
+        self.inner.track_health(self.inner.sync_dir_changes())
+    }
+
+    fn sync_epochs(&self) -> Result<()> {
+        self.inner.locked(|_, _| {
+            self.inner.check_writable()?;
+            self.inner.write_epochs()
+        })
+    }
+}

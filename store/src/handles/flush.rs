@@ -1,0 +1,78 @@
+//! Flushing all partitions of a store.
+
+use std::sync::Arc;
+
+use crate::topics::catalog::Catalog;
+use crate::write::queue::{Goal, Queue};
+use crate::{Ack, Error, Result, Store};
+
+impl Store {
+    /// Blocks until all records appended so far, to any partition, are durable and visible.
+    ///
+    /// Small appends to durable topics share one sync. Other partitions are synced concurrently, and one whose records are
+    /// durable already takes no sync.
+    ///
+    /// # Errors
+    /// Those of [`Partition::flush`](crate::Partition::flush), as [`Error::Multiple`] if several partitions fail. The other
+    /// partitions are still flushed.
+    pub fn flush(&self) -> Result<()> {
+        flush(&self.shared.catalog, Goal::Durable)
+    }
+
+    /// Flushes like [`flush`](Self::flush), without blocking the executor.
+    ///
+    /// # Errors
+    /// The same as [`flush`](Self::flush).
+    pub async fn flush_async(&self) -> Result<()> {
+        let catalog = &self.shared.catalog;
+        let mut errors = Vec::new();
+        for (queue, ack) in begin(catalog, Goal::Durable) {
+            errors.extend(queue.end_flush(ack.await).err());
+        }
+        end(catalog, errors)
+    }
+
+    /// Flushes like [`flush`](Self::flush), and also moves all records from the journal to their segment files.
+    ///
+    /// Call it before you copy those files or read them with Kafka's tools. It takes a sync for each written partition. To
+    /// copy a store that is still being written, use [`backup`](Self::backup).
+    ///
+    /// # Errors
+    /// The same as [`flush`](Self::flush). It also fails if records do not fit in their segment. They stay durable then.
+    pub fn flush_to_segments(&self) -> Result<()> {
+        let catalog = &self.shared.catalog;
+        let flushed = flush(catalog, Goal::InSegment);
+        let moved = catalog.dir.checkpoint_journal().map_err(Error::from);
+        flushed.and(moved)
+    }
+}
+
+fn flush(catalog: &Catalog, goal: Goal) -> Result<()> {
+    let mut errors = Vec::new();
+    for (queue, ack) in begin(catalog, goal) {
+        errors.extend(queue.end_flush(ack.wait()).err());
+    }
+    end(catalog, errors)
+}
+
+/// Starts a flush of each open partition. One that is closed belongs to a deleted topic or to a closed store.
+fn begin(catalog: &Catalog, goal: Goal) -> Vec<(Arc<Queue>, Ack)> {
+    let mut flushes = Vec::new();
+    for topic in catalog.topics() {
+        for queue in topic.queues.values() {
+            if let Ok(ack) = queue.begin_flush(goal) {
+                queue.start_unshared();
+                flushes.push((Arc::clone(queue), ack));
+            }
+        }
+    }
+    flushes
+}
+
+fn end(catalog: &Catalog, errors: Vec<Error>) -> Result<()> {
+    // A concurrent `close` may not have made the records of a skipped partition durable yet.
+    if catalog.topics.lock().is_closed {
+        return Err(catalog.closed_error());
+    }
+    Error::combine(errors)
+}

@@ -1,0 +1,212 @@
+//! Adding records to a queue, and its back-pressure.
+
+use std::future::poll_fn;
+use std::mem;
+use std::sync::Arc;
+use std::task::Poll;
+
+use kseg_format::BATCH_OVERHEAD;
+use kseg_log::store_api::StoreLog;
+use kseg_log::{Clock, SystemClock};
+
+use super::batches::WholeBatch;
+use super::waiters::register;
+use super::{Demand, Queue, State};
+use crate::error::{Error, Result};
+use crate::sync::{MutexGuard, block_on};
+use crate::write::ack::Ack;
+use crate::write::record::Record;
+use crate::write::save::Save;
+
+/// A durable commit costs a sync, so it starts early only if it fills one part in this many of the queue.
+const EARLY_START_PARTS: usize = 4;
+
+impl Queue {
+    #[inline]
+    pub(crate) fn append(self: &Arc<Self>, record: &Record<'_>) -> Result<Ack> {
+        loop {
+            match self.try_append(record)? {
+                Some(ack) => return Ok(ack),
+                None => block_on(self.space()),
+            }
+        }
+    }
+
+    pub(crate) async fn append_async(self: &Arc<Self>, record: &Record<'_>) -> Result<Ack> {
+        loop {
+            if let Some(ack) = self.try_append(record)? {
+                return Ok(ack);
+            }
+            self.space().await;
+        }
+    }
+
+    /// Queues records as one batch, provided that the first one gets the offset `expected`.
+    pub(crate) async fn append_all<'a>(
+        self: &Arc<Self>,
+        expected: Option<u64>,
+        records: impl IntoIterator<Item = Record<'a>>,
+    ) -> Result<Ack> {
+        let batch = self.state.lock().batches.empty_batch(&self.log, usize::MAX);
+        let whole = WholeBatch::new(batch, records)?;
+        let (records, bytes) = (whole.len(), whole.size);
+
+        loop {
+            {
+                let mut state = self.lock_open()?;
+                if let Some(conflict) = self.conflict(&mut state, expected) {
+                    return Ok(conflict);
+                }
+                if self.admit(&mut state, bytes)? {
+                    state.batches.push_whole(whole);
+                    return Ok(self.join(&mut state, records, bytes));
+                }
+            }
+            self.space().await;
+        }
+    }
+
+    /// Queues a position for the internal topic. It takes effect in memory when it is committed.
+    pub(crate) async fn append_save(self: &Arc<Self>, save: Save) -> Result<Ack> {
+        loop {
+            {
+                let record = save.record();
+                let size = record.size();
+                let mut state = self.lock_open()?;
+                if self.admit(&mut state, size)? {
+                    let time = record.timestamp_or(|| SystemClock.now_ms());
+                    state.batches.push(&self.log, self.limits.batch_bytes, (&record, size), time)?;
+
+                    let offset = state.next.offsets.end;
+                    state.next.saves.push((offset, save));
+                    return Ok(self.join(&mut state, 1, size));
+                }
+            }
+            self.space().await;
+        }
+    }
+
+    /// Returns an `Ack` that fails, unless the next record gets the offset `expected`.
+    ///
+    /// The `Ack` waits for the queued records, because the offset that it reports depends on them.
+    pub(super) fn conflict(self: &Arc<Self>, state: &mut State, expected: Option<u64>) -> Option<Ack> {
+        let expected = expected.filter(|&expected| expected != state.next.offsets.end)?;
+        Some(self.join(state, 0, 0).conflicting(expected))
+    }
+
+    /// Queues a record, or returns `None` if the queue is full.
+    #[inline(always)]
+    fn try_append(self: &Arc<Self>, record: &Record<'_>) -> Result<Option<Ack>> {
+        let time = record.timestamp_or(|| SystemClock.now_ms());
+        let size = record.size();
+
+        let mut state = self.lock_open()?;
+        if !self.admit(&mut state, size)? {
+            return Ok(None);
+        }
+        state.batches.push(&self.log, self.limits.batch_bytes, (record, size), time)?;
+        let ack = self.join(&mut state, 1, size);
+
+        if state.batches.has_full_batch()
+            && state.demand != Demand::Due
+            && (!state.durable || state.batches.size >= self.limits.queue_bytes / EARLY_START_PARTS)
+        {
+            self.request(state);
+        }
+        Ok(Some(ack))
+    }
+
+    /// Locks the queue for an append.
+    #[inline]
+    pub(super) fn lock_open(&self) -> Result<MutexGuard<'_, State>> {
+        let mut state = self.state.lock();
+        if state.closed {
+            return Err(self.closed());
+        }
+        if mem::take(&mut state.lost.fail_append) {
+            self.check_lost(&state.lost)?;
+        }
+        Ok(state)
+    }
+
+    /// Returns whether the queue can take `bytes` now. The caller must wait for [`space`](Self::space) otherwise.
+    #[inline]
+    fn admit(&self, state: &mut State, bytes: usize) -> Result<bool> {
+        if state.cap.is_some() {
+            self.check_cap(state, bytes)?;
+        }
+        Ok(state.paused.is_none()
+            && self.has_space(state)
+            && (state.next.atomic.is_none() || self.admit_atomic(state, bytes)))
+    }
+
+    pub(super) fn check_cap(&self, state: &State, bytes: usize) -> Result<()> {
+        let Some(limit) = state.cap.filter(|_| bytes > 0) else { return Ok(()) };
+        let size = bytes + BATCH_OVERHEAD;
+        if size as u64 > limit {
+            return Err(Error::RecordTooLarge { path: self.log.dir().into(), size, limit: limit as usize });
+        }
+
+        let sizes = self.log.sizes();
+        let mut stored = sizes.readable;
+        if let Some(running) = &state.running
+            && sizes.end.get().unsigned_abs() < running.commit.offsets.end
+        {
+            // The log may have some batches of the commit already.
+            stored = stored.min(running.stored_before) + (running.commit.bytes + BATCH_OVERHEAD) as u64;
+        }
+
+        if stored.saturating_add((state.next.bytes + size) as u64) > limit {
+            return Err(Error::PartitionFull { path: self.log.dir().into(), limit });
+        }
+        Ok(())
+    }
+
+    #[inline]
+    fn has_space(&self, state: &State) -> bool {
+        let is_full = state.next.atomic.as_ref().is_some_and(|atomic| atomic.is_full);
+        (state.batches.size < self.limits.queue_bytes && !is_full) || state.demand == Demand::Empty
+    }
+
+    /// Waits until the queue has had space.
+    pub(super) async fn space(self: &Arc<Self>) {
+        if self.offload.is_some() {
+            self.resumed().await;
+        }
+
+        let mut full_commit = None;
+        let mut slot = None;
+        poll_fn(|context| {
+            let mut state = self.state.lock();
+            if self.has_space(&state) || *full_commit.get_or_insert(state.next.number) != state.next.number {
+                return Poll::Ready(());
+            }
+
+            let waiters = state.next.waiters.get_or_insert_default();
+            let _replaced = register(&mut waiters.blocked, &mut slot, context.waker());
+            self.request(state);
+            Poll::Pending
+        })
+        .await;
+    }
+
+    /// Adds the last `records` queued records to the next commit.
+    #[inline]
+    pub(super) fn join(self: &Arc<Self>, state: &mut State, records: u64, bytes: usize) -> Ack {
+        if state.demand == Demand::Empty {
+            state.demand = Demand::Lingering;
+        }
+        if !state.timer_armed {
+            self.arm_timer(state);
+        }
+        if !state.is_listed && state.durable {
+            self.list(state);
+        }
+
+        let next = &mut state.next;
+        let offset = next.offsets.end;
+        next.offsets.end += records;
+        next.bytes += bytes;
+        Ack::new(Arc::clone(&state.ledger), next.number, offset, records)
+    }
+}

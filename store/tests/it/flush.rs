@@ -1,0 +1,209 @@
+//! The syncs that flushing a partition or a store takes, and the files that it leaves.
+
+use std::sync::Arc;
+
+use kseg_io_backends::{Backend, Call, Fault, Faulty, Loss, Metered, PowerLoss};
+use kseg_store::{Durability, Error, Partition, Record, Store, TopicConfig};
+
+use crate::read::offsets;
+use crate::topics::builder;
+
+const ROOT: &str = "/data";
+
+struct Fixture {
+    disk: Arc<PowerLoss>,
+    faulty: Arc<Faulty>,
+    metered: Arc<Metered>,
+    store: Store,
+}
+
+impl Fixture {
+    fn new() -> Fixture {
+        let disk = Arc::new(PowerLoss::new());
+        let faulty = Arc::new(Faulty::new(disk.clone()));
+        let metered = Arc::new(Metered::new(faulty.clone()));
+        let store = builder(metered.clone()).open(ROOT).unwrap();
+        Fixture { disk, faulty, metered, store }
+    }
+
+    fn topic(&self, name: &str, count: u32, durability: Durability) -> Vec<Partition> {
+        let config = TopicConfig::new().partitions(count).durability(durability);
+        self.store.topic_with(name, config).unwrap().partitions()
+    }
+
+    fn journal_syncs(&self) -> u64 {
+        self.store.stats().journal_syncs
+    }
+
+    fn segment_syncs(&self) -> u64 {
+        self.metered.calls(Call::Flush, "log").calls
+    }
+
+    /// Returns the number of records in each partition of a topic after a power loss.
+    fn survivors(&self, topic: &str) -> Vec<usize> {
+        let store = builder(Arc::new(self.disk.after(Loss::Everything))).open(ROOT).unwrap();
+        let partitions = store.topic(topic).unwrap().partitions();
+        partitions.iter().map(|partition| offsets(partition.read_all().unwrap()).len()).collect()
+    }
+
+    /// Returns the size that a partition's first segment has after a power loss.
+    fn synced_size(&self, folder: &str) -> usize {
+        let path = format!("{ROOT}/{folder}/{:020}.log", 0);
+        let bytes = self.disk.after(Loss::Everything).names().read(path.as_ref(), 1 << 20).unwrap();
+        kseg_format::Batches::new(&bytes.unwrap_or_default()).flatten().map(|batch| batch.size()).sum()
+    }
+}
+
+fn append_to_each(partitions: &[Partition]) {
+    for partition in partitions {
+        drop(partition.append(Record::new("value")).unwrap());
+    }
+}
+
+/// Returns the fewest syncs of the journal in which `flush` has made an append to each partition durable.
+///
+/// On a slow machine, the timer can start a commit between two of the appends.
+fn fewest_syncs(fixture: &Fixture, partitions: &[Partition], flush: impl Fn()) -> u64 {
+    let mut fewest = u64::MAX;
+    for round in 1..=200 {
+        let before = fixture.journal_syncs();
+        append_to_each(partitions);
+        flush();
+
+        assert!(partitions.iter().all(|partition| partition.end_offset() == round));
+        fewest = fewest.min(fixture.journal_syncs() - before);
+        if fewest == 1 {
+            break;
+        }
+    }
+    fewest
+}
+
+#[test]
+fn flushing_many_durable_partitions_takes_one_sync() {
+    let flushes: [fn(&Store, &[Partition]); 2] = [
+        |_, partitions| partitions.iter().for_each(|partition| partition.flush().unwrap()),
+        |store, _| store.flush().unwrap(),
+    ];
+    for flush in flushes {
+        let fixture = Fixture::new();
+        let partitions = fixture.topic("t", 100, Durability::Sync);
+        fixture.metered.reset();
+
+        assert_eq!(fewest_syncs(&fixture, &partitions, || flush(&fixture.store, &partitions)), 1);
+
+        assert_eq!(fixture.segment_syncs(), 0);
+        assert_eq!(fixture.survivors("t"), [partitions[0].end_offset() as usize; 100]);
+    }
+}
+
+#[test]
+fn flushing_durable_records_makes_no_call() {
+    let fixture = Fixture::new();
+    let partitions =
+        [fixture.topic("t", 100, Durability::Sync), fixture.topic("u", 2, Durability::Buffered)].concat();
+    append_to_each(&partitions);
+    fixture.store.flush().unwrap();
+
+    fixture.metered.reset();
+    partitions.iter().for_each(|partition| partition.flush().unwrap());
+    fixture.store.flush().unwrap();
+
+    assert_eq!(fixture.metered.tallies().values().map(|tally| tally.calls).sum::<u64>(), 0);
+}
+
+#[test]
+fn flushing_a_store_covers_every_durability_and_size() {
+    let fixture = Fixture::new();
+    let hour = std::time::Duration::from_secs(3600);
+    let topics = [
+        ("sync", Durability::Sync),
+        ("buffered", Durability::Buffered),
+        ("interval", Durability::Interval(hour)),
+    ];
+    for (name, durability) in topics {
+        let partitions = fixture.topic(name, 3, durability);
+        partitions[0].append(Record::new("acknowledged")).unwrap().wait().unwrap();
+        drop(partitions[1].append(Record::new("queued")).unwrap());
+        drop(partitions[2].append(Record::new(vec![1; 100 << 10])).unwrap());
+    }
+
+    futures::executor::block_on(fixture.store.flush_async()).unwrap();
+
+    for (name, _) in topics {
+        assert_eq!(fixture.survivors(name), [1, 1, 1], "{name}");
+    }
+}
+
+#[test]
+fn a_partition_that_fails_does_not_stop_the_flush_of_the_others() {
+    let fixture = Fixture::new();
+    let partitions = fixture.topic("t", 3, Durability::Buffered);
+    fixture.faulty.inject(Fault::on(Call::Write).under("/data/t-1").always().error(Fault::ENOSPC));
+    append_to_each(&partitions);
+
+    let error = fixture.store.flush().unwrap_err();
+
+    assert!(matches!(&error, Error::RecordsLost { count: 1, path, .. } if path.ends_with("t-1")), "{error}");
+    assert_eq!(fixture.survivors("t"), [1, 0, 1]);
+}
+
+#[test]
+fn flushing_to_segments_leaves_nothing_in_the_journal() {
+    let fixture = Fixture::new();
+    let partitions = fixture.topic("t", 3, Durability::Sync);
+    append_to_each(&partitions);
+    fixture.store.flush().unwrap();
+    let sizes = || ["t-0", "t-1", "t-2"].map(|folder| fixture.synced_size(folder) > 0);
+    assert_eq!(sizes(), [false; 3]);
+
+    partitions[1].flush_to_segments().unwrap();
+    assert_eq!(sizes(), [false, true, false]);
+
+    append_to_each(&partitions[..1]);
+    fixture.store.flush_to_segments().unwrap();
+    let stats = fixture.store.stats();
+    assert_eq!((sizes(), stats.journal_bytes, stats.write_buffer_bytes), ([true; 3], 0, 0));
+    assert_eq!(fixture.survivors("t"), [2, 1, 1]);
+}
+
+#[test]
+fn a_closed_store_cannot_be_flushed() {
+    let fixture = Fixture::new();
+    let partitions = fixture.topic("t", 1, Durability::Sync);
+    fixture.store.close().unwrap();
+
+    let store = &fixture.store;
+    for result in
+        [store.flush(), store.flush_to_segments(), partitions[0].flush(), partitions[0].flush_to_segments()]
+    {
+        assert!(matches!(result, Err(Error::Closed { .. })), "{result:?}");
+    }
+}
+
+#[test]
+fn a_lone_flush_creates_no_journal() {
+    // The timer can commit the record first.
+    let has_no_journal = |_| {
+        let fixture = Fixture::new();
+        let partitions = fixture.topic("t", 1, Durability::Sync);
+        append_to_each(&partitions);
+        partitions[0].flush().unwrap();
+        assert_eq!(fixture.survivors("t"), [1]);
+        fixture.journal_syncs() == 0
+    };
+    assert!((0..50).any(has_no_journal));
+}
+
+#[test]
+fn a_read_only_reader_finds_the_first_records_after_a_power_loss() {
+    for count in [1, 2] {
+        let fixture = Fixture::new();
+        let partitions = fixture.topic("t", count, Durability::Sync);
+        partitions[0].append(Record::new("value")).unwrap().wait().unwrap();
+
+        let view = builder(Arc::new(fixture.disk.after(Loss::Everything))).open_read_only(ROOT).unwrap();
+
+        assert_eq!(offsets(view.topic("t").unwrap().partition(0).unwrap().read_all().unwrap()), [0]);
+    }
+}
