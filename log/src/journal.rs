@@ -13,6 +13,7 @@ mod schedule;
 mod stalled;
 pub(crate) mod tails;
 
+use std::io;
 use std::ops::Range;
 use std::path::{Path, PathBuf};
 use std::sync::{Arc, Weak};
@@ -186,16 +187,14 @@ impl SharedJournal {
 
     /// Converts a journal error. A device error takes the directory offline.
     fn convert(&self, error: &kseg_journal::Error) -> Error {
-        let io_error = |kind| std::io::Error::new(kind, error.to_string());
         match error {
             kseg_journal::Error::Io(cause) => {
                 self.shared.health.fail(cause.to_string());
-                let code = cause.io_error().raw_os_error();
-                let source = code.map_or(io_error(cause.kind()), std::io::Error::from_raw_os_error);
-                IoError::new(cause.op(), cause.path(), source).with_verdict(Verdict::Damaged).into()
+                device_error(cause)
             }
             kseg_journal::Error::Full => {
-                IoError::new("write", &self.dir, io_error(std::io::ErrorKind::StorageFull)).into()
+                let source = io::Error::new(io::ErrorKind::StorageFull, error.to_string());
+                IoError::new("write", &self.dir, source).into()
             }
             _ => Error::ShutDown { dir: self.dir.clone() },
         }
@@ -229,6 +228,15 @@ impl std::fmt::Debug for SharedJournal {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         f.debug_struct("SharedJournal").field("dir", &self.dir).finish_non_exhaustive()
     }
+}
+
+/// Returns a copy of a failed write or sync of the journal, for one of its callers.
+pub(crate) fn device_error(cause: &IoError) -> Error {
+    let source = match cause.io_error().raw_os_error() {
+        Some(code) => io::Error::from_raw_os_error(code),
+        None => io::Error::new(cause.kind(), cause.io_error().to_string()),
+    };
+    IoError::new(cause.op(), cause.path(), source).with_verdict(Verdict::Damaged).into()
 }
 
 /// Runs `work` for one log at a time, so that a commit's sync queues behind at most one of theirs.

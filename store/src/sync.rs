@@ -1,5 +1,6 @@
 //! Locks, atomics and threads. These come from parking_lot and std, or from loom under `--cfg loom`.
 
+use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::pin::pin;
 use std::sync::Arc;
 pub(crate) use std::sync::atomic::Ordering;
@@ -128,6 +129,25 @@ pub(crate) fn block_on<F: Future>(future: F) -> F::Output {
         match future.as_mut().poll(&mut Context::from_waker(&waker)) {
             Poll::Ready(output) => return output,
             Poll::Pending => thread.0.wait(),
+        }
+    }
+}
+
+/// Calls `work` and returns whether it has panicked.
+pub(crate) fn panics(work: impl FnOnce()) -> bool {
+    // Loom reports a failed model by panicking.
+    if cfg!(loom) {
+        work();
+        return false;
+    }
+    catch_unwind(AssertUnwindSafe(work)).is_err()
+}
+
+/// Wakes tasks. A waker that panics affects neither the caller nor the other tasks.
+pub(crate) fn wake_all(wakers: Vec<Waker>) {
+    for waker in wakers {
+        if panics(|| waker.wake()) {
+            tracing::error!("a task's waker panicked");
         }
     }
 }

@@ -12,7 +12,7 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use kseg_format::{Batches, LeaderEpoch};
-use kseg_io_backends::IoError;
+use kseg_io_backends::{IoError, Verdict};
 use kseg_journal::Journal;
 
 use super::to_segment::{self, Until};
@@ -21,7 +21,7 @@ use crate::chunk::Chunk;
 use crate::dir_shared::health::offline_on_panic;
 use crate::error::{Error, Result};
 use crate::journal::tails::Room;
-use crate::journal::{EntryKind, SharedJournal};
+use crate::journal::{EntryKind, SharedJournal, device_error};
 use crate::partition::Log;
 use crate::partition::membership::{Admission, Ticket};
 use crate::partition::tail::Combine;
@@ -110,15 +110,16 @@ impl<B: Buffered> Group<'_, '_, B> {
 
     /// Commits the entry, or else sends its commits to their segments.
     fn commit_plain(&mut self) {
-        if self.commit_entry(EntryKind::Plain).is_ok() {
-            return;
-        }
+        let Err(error) = self.commit_entry(EntryKind::Plain) else { return };
 
         self.entry.clear();
         for index in self.owners.drain(..) {
             let commit = &mut self.commits[index];
-            if commit.route == Route::Journal {
-                commit.route = Route::Segment;
+            match &error {
+                // The directory is offline, so the segment could only report that.
+                Error::Io(cause) if cause.verdict() == Verdict::Damaged => commit.fail(device_error(cause)),
+                _ if commit.route == Route::Journal => commit.route = Route::Segment,
+                _ => {}
             }
         }
     }
@@ -293,6 +294,11 @@ fn deliver<B>(
             let commit = &mut commits[index];
             let log = &commit.log.inner;
             let end = chunk.offsets.end;
+
+            debug_assert!(
+                chunk.offsets.start <= commit.log.durable_offset(),
+                "everything before a chunk is durable or journalled"
+            );
 
             // The log has its earlier records already.
             if end > commit.end {

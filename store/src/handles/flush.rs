@@ -25,11 +25,11 @@ impl Store {
     /// The same as [`flush`](Self::flush).
     pub async fn flush_async(&self) -> Result<()> {
         let catalog = &self.shared.catalog;
-        let mut errors = Vec::new();
+        let mut results = Vec::new();
         for (queue, ack) in begin(catalog, Goal::Durable) {
-            errors.extend(queue.end_flush(ack.await).err());
+            results.push((queue, ack.await));
         }
-        end(catalog, errors)
+        end(catalog, results)
     }
 
     /// Flushes like [`flush`](Self::flush), and also moves all records from the journal to their segment files.
@@ -38,7 +38,7 @@ impl Store {
     /// copy a store that is still being written, use [`backup`](Self::backup).
     ///
     /// # Errors
-    /// The same as [`flush`](Self::flush). It also fails if records do not fit in their segment. They stay durable then.
+    /// The same as [`flush`](Self::flush). It also fails if a segment cannot be written. The records stay durable then.
     pub fn flush_to_segments(&self) -> Result<()> {
         let catalog = &self.shared.catalog;
         let flushed = flush(catalog, Goal::InSegment);
@@ -48,11 +48,8 @@ impl Store {
 }
 
 fn flush(catalog: &Catalog, goal: Goal) -> Result<()> {
-    let mut errors = Vec::new();
-    for (queue, ack) in begin(catalog, goal) {
-        errors.extend(queue.end_flush(ack.wait()).err());
-    }
-    end(catalog, errors)
+    let results = begin(catalog, goal).into_iter().map(|(queue, ack)| (queue, ack.wait())).collect();
+    end(catalog, results)
 }
 
 /// Starts a flush of each open partition. One that is closed belongs to a deleted topic or to a closed store.
@@ -69,10 +66,13 @@ fn begin(catalog: &Catalog, goal: Goal) -> Vec<(Arc<Queue>, Ack)> {
     flushes
 }
 
-fn end(catalog: &Catalog, errors: Vec<Error>) -> Result<()> {
+/// Reports the errors of all partitions. A future that is dropped earlier leaves them to the next flush.
+fn end(catalog: &Catalog, results: Vec<(Arc<Queue>, Result<u64>)>) -> Result<()> {
     // A concurrent `close` may not have made the records of a skipped partition durable yet.
     if catalog.topics.lock().is_closed {
         return Err(catalog.closed_error());
     }
-    Error::combine(errors)
+
+    let errors = results.into_iter().filter_map(|(queue, result)| queue.end_flush(result).err());
+    Error::combine(errors.collect())
 }

@@ -121,7 +121,7 @@ impl Partition {
     /// Call it before you copy those files or read them with Kafka's tools. kseg's own readers and backups do not need it.
     ///
     /// # Errors
-    /// The same as [`flush`](Self::flush). It also fails if the records do not fit in their segment. They stay durable then.
+    /// The same as [`flush`](Self::flush). It also fails if a segment cannot be written. The records stay durable then.
     pub fn flush_to_segments(&self) -> Result<()> {
         self.queue.end_flush(self.queue.begin_flush(Goal::InSegment)?.wait())?;
 

@@ -50,9 +50,10 @@ impl<B: Buffered> Group<'_, '_, B> {
         match check(log, gate, self.delivery).and_then(|()| grant(self.journal, log, gate)) {
             Ok(true) => {}
             Ok(false) => return Ok(()),
-            // The earlier records may be durable even so. The segment's route finds that out.
             Err(error) => {
-                return if commit.has_records(0..commit.batches.len()) { Err(error) } else { Ok(()) };
+                // The earlier records may be durable even so. The segment's route finds that out.
+                let has_only_those = commit.first_atomic.is_none() && !commit.has_records(commit.plain());
+                return if has_only_those { Ok(()) } else { Err(error) };
             }
         }
         if self.delivery == Delivery::Segment {

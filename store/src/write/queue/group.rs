@@ -1,7 +1,7 @@
 //! Running commits: take them from their queues, write them by one of the two routes, and publish their results.
 
 use std::mem;
-use std::panic::{AssertUnwindSafe, catch_unwind};
+
 use std::sync::Arc;
 use std::task::Waker;
 
@@ -12,7 +12,7 @@ use super::batches::Batch;
 use super::waiters::Wakeups;
 use super::{Lost, Pending, Queue, Running, State};
 use crate::error::{Error, ErrorKind};
-use crate::sync::MutexGuard;
+use crate::sync::{MutexGuard, panics, wake_all};
 use crate::write::ack::{Failure, Ledger};
 
 /// The number of bytes between checks of the free disk space.
@@ -109,10 +109,11 @@ impl<'q> Group<'q> {
 
     /// Writes the commits and publishes their results. Returns their waiters.
     pub(super) fn run(mut self) -> Wakeups {
+        wake_all(mem::take(&mut self.blocked));
         let has_panicked = panics(|| self.write());
 
         let mut wakeups = Wakeups::default();
-        wakeups.add_tasks(self.blocked);
+
         for (index, (queue, commit)) in self.queues.into_iter().zip(self.commits).enumerate() {
             let Outcome { end, error, batches } = commit.into_outcome();
             let mut end = end.get().unsigned_abs();
@@ -134,9 +135,6 @@ impl<'q> Group<'q> {
     }
 
     fn write(&mut self) {
-        while let Some(waker) = self.blocked.pop() {
-            waker.wake();
-        }
         for queue in &self.space_checks {
             // If the failure matters, the write reports it too.
             let _ = queue.log.roll_if_space_is_low(LOW_SPACE_SEGMENT_BYTES);
@@ -227,21 +225,11 @@ impl Queue {
         state.lost = Lost { records, cause: Some(error), fail_append: true, fail_flush: true };
     }
 
-    /// Closes the log after a panic in a backend or a waker, because its state is unknown. Returns the error to report.
+    /// Closes the log after a panic in a backend or a reader's waker, because its state is unknown. Returns the error to report.
     #[cold]
     fn abandon(&self) -> Arc<Error> {
         self.log.abandon();
         let message = format!("{}: a write panicked; reopen the store", self.log.dir().display());
         Arc::new(Error::with_kind(ErrorKind::ReopenRequired, message))
     }
-}
-
-/// Calls `work` and returns whether it has panicked.
-fn panics(work: impl FnOnce()) -> bool {
-    // Loom reports a failed model by panicking.
-    if cfg!(loom) {
-        work();
-        return false;
-    }
-    catch_unwind(AssertUnwindSafe(work)).is_err()
 }

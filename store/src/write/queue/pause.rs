@@ -2,10 +2,11 @@
 
 use std::future::poll_fn;
 use std::sync::Arc;
-use std::task::{Poll, Waker};
+use std::task::Poll;
 
 use super::Queue;
 use super::waiters::register;
+use crate::sync::wake_all;
 
 /// The time between checks of whether a pause can end.
 const CHECK_MS: u64 = 10;
@@ -31,7 +32,7 @@ impl Queue {
             }
             let waiting = state.paused.take();
             drop(state);
-            waiting.into_iter().flatten().for_each(Waker::wake);
+            wake_all(waiting.unwrap_or_default());
         };
         self.timer.schedule("store-pause", CHECK_MS, Box::new(check));
     }

@@ -4,7 +4,7 @@ use std::mem;
 use std::sync::Arc;
 use std::task::Waker;
 
-use crate::sync::OnceLock;
+use crate::sync::{OnceLock, wake_all};
 
 /// An event that threads block on, so that one system call wakes them all.
 pub(super) type Signal = Arc<OnceLock<()>>;
@@ -36,21 +36,16 @@ impl Wakeups {
         }
     }
 
-    pub(super) fn add_tasks(&mut self, tasks: Vec<Waker>) {
-        self.tasks.extend(tasks);
-    }
-
     pub(super) fn add_threads(&mut self, signal: Option<Signal>) {
         self.threads.extend(signal);
     }
 
-    /// Wakes the threads first, so that a waker that panics cannot leave them blocked.
     pub(super) fn wake(self) {
         for signal in self.threads {
             let was_unset = signal.set(()).is_ok();
             debug_assert!(was_unset, "a commit finishes once");
         }
-        self.tasks.into_iter().for_each(Waker::wake);
+        wake_all(self.tasks);
     }
 }
 
