@@ -12,6 +12,8 @@ pub(crate) mod parked;
 mod schedule;
 mod stalled;
 pub(crate) mod tails;
+#[cfg(all(test, not(loom)))]
+mod tests;
 
 use std::io;
 use std::ops::Range;

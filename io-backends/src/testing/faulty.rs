@@ -69,6 +69,7 @@ struct State {
     faults: Vec<Fault>,
     fired: u64,
     space: Option<u64>,
+    reported_space: Option<u64>,
 }
 
 impl Faulty {
@@ -99,6 +100,12 @@ impl Faulty {
     /// [`Fault::ENOSPC`]. Deleting or truncating files does not restore space.
     pub fn set_space(&self, bytes: Option<u64>) {
         self.inner.hook().0.lock().space = bytes;
+    }
+
+    /// Sets the result of [`available_space`](crate::Namespace::available_space), without limiting any write. `None`, the
+    /// default, reports that of the wrapped backend.
+    pub fn report_space(&self, bytes: Option<u64>) {
+        self.inner.hook().0.lock().reported_space = bytes;
     }
 }
 
@@ -198,6 +205,10 @@ impl Fault {
 }
 
 impl Hook for Faults {
+    fn available_space(&self) -> Option<u64> {
+        self.0.lock().reported_space
+    }
+
     fn before(&self, call: Call, path: &Path, size: u64) -> Plan {
         let mut state = self.0.lock();
         let state = &mut *state;

@@ -88,6 +88,11 @@ pub(crate) trait Hook: fmt::Debug + Send + Sync + 'static {
 
     /// Receives the outcome of a call: the bytes transferred, or `None` if it failed.
     fn after(&self, call: Call, path: &Path, bytes: Option<u64>);
+
+    /// Returns the free space to report in place of the real one.
+    fn available_space(&self) -> Option<u64> {
+        None
+    }
 }
 
 /// The action to take on an intercepted call.
@@ -378,7 +383,7 @@ impl<H: Hook> Namespace for HookedNames<H> {
     }
 
     fn available_space(&self, path: &Path) -> Option<u64> {
-        self.names().available_space(path)
+        self.hook.available_space().or_else(|| self.names().available_space(path))
     }
 }
 

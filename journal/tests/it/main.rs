@@ -1,5 +1,6 @@
 //! Tests of the journal on a simulated disk.
 
+mod limits;
 mod zeros;
 
 use std::path::Path;

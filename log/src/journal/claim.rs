@@ -122,3 +122,16 @@ impl SharedJournal {
         }
     }
 }
+
+#[cfg(all(test, not(loom)))]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn commits_beyond_the_limit_share_one_timer() {
+        let mut pace = Pace::default();
+
+        assert!((0..IMMEDIATE_MAX).all(|_| matches!(pace.admit(), Timing::Immediately)));
+        assert!(matches!([pace.admit(), pace.admit()], [Timing::WithNewTimer, Timing::WithArmedTimer]));
+    }
+}

@@ -159,3 +159,35 @@ impl SharedJournal {
         }
     }
 }
+
+#[cfg(all(test, not(loom)))]
+mod tests {
+    use super::*;
+
+    /// Returns the sizes of the entries for a backlog whose chunks have the given offsets, sizes and kinds.
+    fn entry_sizes(chunks: &[(Range<i64>, usize, bool)]) -> Vec<usize> {
+        let mut backlog = Backlog { end: Offset::ZERO, expected_end: Offset::ZERO, runs: Vec::new() };
+        for (offsets, size, is_tail) in chunks {
+            let offsets = Offset::new(offsets.start)..Offset::new(offsets.end);
+            let batches = &vec![0; *size];
+            backlog.add(&Chunk { topic_id: Uuid::ZERO, partition: 0, offsets, batches, is_tail: *is_tail });
+        }
+        encode(Backlogs::from([((Uuid::ZERO, 0), backlog)])).iter().map(Vec::len).collect()
+    }
+
+    #[test]
+    fn only_consecutive_chunks_of_one_kind_are_joined() {
+        assert_eq!(entry_sizes(&[(0..1, 100, true), (1..2, 200, true), (0..2, 300, true)]), [340]);
+        assert_eq!(entry_sizes(&[(0..1, 100, true), (2..3, 200, true)]), [380]);
+        assert_eq!(entry_sizes(&[(0..1, 100, false), (1..2, 200, true)]), [380]);
+    }
+
+    #[test]
+    fn copies_fill_an_entry_and_never_exceed_it() {
+        const MAX: usize = Journal::ENTRY_MAX;
+
+        assert_eq!(entry_sizes(&[(0..1, 100, true), (1..2, MAX - 140, true)]), [MAX]);
+        assert_eq!(entry_sizes(&[(0..1, 101, true), (1..2, MAX - 140, true)]), [141, MAX - 100]);
+        assert_eq!(entry_sizes(&[(0..1, 100, false), (1..2, MAX - 180, true)]), [MAX]);
+    }
+}

@@ -163,3 +163,85 @@ impl SharedJournal {
         }
     }
 }
+
+#[cfg(all(test, not(loom)))]
+mod tests {
+    use super::*;
+    use crate::commit::fixture::Fixture;
+
+    #[test]
+    fn room_depends_on_the_memory_and_the_free_disk_space() {
+        let tails = Tails::new();
+        tails.set_limits(1 << 20, 0);
+        let plenty = 4 * 1000 + 6 * (16 << 10) + (1 << 20);
+        let rooms = [999, 1000, plenty - 1, plenty].map(|free| tails.room(1000, 3, free));
+        assert_eq!(rooms, [Room::None, Room::Tight, Room::Tight, Room::Enough]);
+
+        // Each of the tails may need a new block.
+        let most = (1 << 20) - 32 * 4096;
+        assert_eq!(
+            [most, most + 1].map(|bytes| tails.room(bytes, 32, u64::MAX)),
+            [Room::Enough, Room::Tight]
+        );
+        assert_eq!(tails.budget.block_bytes.load(Ordering::Relaxed), 4096);
+    }
+
+    #[test]
+    fn a_recent_check_of_the_disk_counts_less_the_bytes_since() {
+        let fixture = Fixture::new(1, &[]);
+        let journal = fixture.journal();
+        fixture.faulty.report_space(Some(200 << 20));
+
+        let (now, second) = (Moment::now(), Duration::from_secs(1));
+        for (checked, free) in [(now + 3600 * second, 100 << 20), (now - second, 200 << 20)] {
+            *journal.tails.space.lock() = Some(Space { free: 100 << 20, checked });
+            assert_eq!(journal.make_room(1000, 1), Room::Enough);
+            assert_eq!(journal.tails.space.lock().unwrap().free, free - 2000);
+        }
+    }
+
+    #[test]
+    fn a_tail_is_written_when_it_is_ripe() {
+        let fixture = Fixture::new(2, &[]);
+        fixture.commit(1, 10);
+        (0..4).for_each(|_| fixture.commit(0, 60 << 10));
+        assert_eq!(fixture.ends(0), [0, 0, 4]);
+
+        fixture.commit(0, 60 << 10);
+
+        assert_eq!([fixture.ends(0), fixture.ends(1)], [[0, 5, 5], [0, 0, 1]]);
+    }
+
+    #[test]
+    fn at_half_of_the_memory_all_but_the_small_tails_are_written() {
+        let fixture = Fixture::new(4, &[]);
+        let tails = &fixture.journal().tails;
+        tails.set_limits(240_000, 64 << 10);
+        for (index, size) in [(0, 10_000), (1, 30_000), (2, 50_000)] {
+            fixture.commit(index, size);
+        }
+        tails.set_limits(2 * tails.used(), 64 << 10);
+        assert!(!tails.is_short());
+
+        fixture.commit(3, 50_000);
+
+        assert_eq!([0, 1, 2, 3].map(|index| fixture.ends(index)[1]), [0, 1, 1, 1]);
+    }
+
+    #[test]
+    fn a_log_is_listed_once_and_only_while_it_has_a_tail() {
+        let fixture = Fixture::new(1, &[]);
+        let tails = &fixture.journal().tails;
+        let listed = || tails.listed.lock().len();
+
+        for _ in 0..2 {
+            (0..2).for_each(|_| fixture.commit(0, 10));
+            tails.write(1000);
+            assert_eq!(listed(), 1);
+            assert!(fixture.logs[0].inner.tail.stays_listed());
+
+            (0..2).for_each(|_| tails.write(0));
+            assert_eq!((listed(), tails.used()), (0, 0));
+        }
+    }
+}

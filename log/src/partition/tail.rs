@@ -8,6 +8,8 @@
 
 mod merge;
 pub(crate) mod recut;
+#[cfg(all(test, not(loom)))]
+mod tests;
 
 use std::collections::VecDeque;
 use std::io::ErrorKind;

@@ -22,6 +22,8 @@ mod group;
 mod health;
 mod pause;
 mod start;
+#[cfg(all(test, not(loom)))]
+mod tests;
 mod waiters;
 
 use std::mem;

@@ -2,8 +2,9 @@
 
 use std::sync::Arc;
 
+use futures::FutureExt;
 use kseg_io_backends::{Backend, Call, Fault, Faulty, Loss, Metered, PowerLoss};
-use kseg_store::{Durability, Error, Partition, Record, Store, TopicConfig};
+use kseg_store::{Durability, Error, Health, Partition, Record, Store, TopicConfig};
 
 use crate::read::offsets;
 use crate::topics::builder;
@@ -206,4 +207,25 @@ fn a_read_only_reader_finds_the_first_records_after_a_power_loss() {
 
         assert_eq!(offsets(view.topic("t").unwrap().partition(0).unwrap().read_all().unwrap()), [0]);
     }
+}
+
+#[test]
+fn a_dropped_flush_leaves_lost_records_to_the_next_one() {
+    let fixture = Fixture::new();
+    let failing = fixture.topic("a", 1, Durability::Buffered);
+    let slow = fixture.topic("b", 1, Durability::Buffered);
+    fixture.faulty.inject(Fault::on(Call::Write).under("/data/a-0").error(Fault::ENOSPC));
+    fixture
+        .faulty
+        .inject(Fault::on(Call::Flush).under("/data/b-0").late(std::time::Duration::from_millis(200)));
+    append_to_each(&failing);
+    crate::topics::eventually(|| {
+        fixture.faulty.fired() == 1 && fixture.store.stats().state == Health::Degraded
+    });
+    append_to_each(&slow);
+
+    let finished = fixture.store.flush_async().now_or_never();
+
+    let result = finished.unwrap_or_else(|| fixture.store.flush());
+    assert!(matches!(result, Err(Error::RecordsLost { count: 1, .. })), "{result:?}");
 }

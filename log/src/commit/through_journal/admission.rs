@@ -3,7 +3,7 @@
 use std::ops::Range;
 use std::sync::Arc;
 
-use super::{ENTRY_BYTES, Group};
+use super::Group;
 use crate::chunk::Chunk;
 use crate::commit::{Buffered, Commit, Delivery, Route, SHARED_BYTES_MAX};
 use crate::error::{Error, Result};
@@ -89,10 +89,7 @@ impl<B: Buffered> Group<'_, '_, B> {
 
         let offsets = log.journal.end().max(marks.durable)..marks.log_end.offset;
         let (Ok(active), Some(end)) = (active, marks.log_end.place) else { return Ok(false) };
-        if end.segment != active.base_offset()
-            || offsets.start < end.segment
-            || self.entry.len() >= ENTRY_BYTES
-        {
+        if end.segment != active.base_offset() || offsets.start < end.segment {
             return Ok(false);
         }
 

@@ -197,3 +197,24 @@ pub(super) fn options_like(batch: &Batch<'_>) -> Option<BatchOptions> {
         ..BatchOptions::default()
     })
 }
+
+#[cfg(all(test, not(loom)))]
+mod tests {
+    use kseg_format::testing;
+
+    use super::*;
+
+    #[test]
+    fn a_combined_batch_leaves_room_for_its_records_to_grow() {
+        let bytes = testing::batch(testing::stored(0, 0), 1, None, ["a", "b", "c"]);
+        let batch = Batch::parse(&bytes).unwrap();
+        let config = LogConfig::default();
+        let needed = 100 + 50 + batch.size() + 3 * 12;
+
+        let joins = |batch_bytes| Limits::new(&config, batch_bytes).joins(&batch, 100, &batch);
+        assert_eq!([needed - 1, needed].map(joins), [false, true]);
+
+        let is_small = |target| Limits { target, ..Limits::new(&config, needed) }.is_small(&batch);
+        assert_eq!([2 * batch.size(), 2 * batch.size() + 2].map(is_small), [false, true]);
+    }
+}

@@ -34,7 +34,7 @@ impl Batch {
 
     /// Empties the batch, and returns whether it is as [`new`](Self::new) would make it.
     #[inline]
-    fn reuse(&mut self, log: &Log, batch_size: usize) -> bool {
+    pub(super) fn reuse(&mut self, log: &Log, batch_size: usize) -> bool {
         self.writer.clear();
         self.made_for == (batch_size, log.config_version())
     }
