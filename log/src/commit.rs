@@ -8,9 +8,11 @@
 //! A commit that the journal cannot take falls back to its segment, unless it is part of a transaction. `ARCHITECTURE.md`
 //! has a diagram and the invariants.
 
-#[cfg(all(test, not(loom)))]
+#[cfg(test)]
+#[cfg(not(loom))]
 pub(crate) mod fixture;
-#[cfg(all(test, not(loom)))]
+#[cfg(test)]
+#[cfg(not(loom))]
 mod tests;
 pub(crate) mod through_journal;
 pub(crate) mod to_segment;

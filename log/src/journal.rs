@@ -12,7 +12,8 @@ pub(crate) mod parked;
 mod schedule;
 mod stalled;
 pub(crate) mod tails;
-#[cfg(all(test, not(loom)))]
+#[cfg(test)]
+#[cfg(not(loom))]
 mod tests;
 
 use std::io;

@@ -53,7 +53,11 @@ fn the_extent_follows_the_frames_at_a_distance_of_64_kib() {
 fn a_frame_that_lacks_only_padding_is_committed() {
     for (written, is_committed) in [(136, true), (135, false)] {
         let (disk, faulty, journal) = faulty(200);
-        (0..3).for_each(|_| journal.commit(&entry(0)).unwrap());
+        // The block then has bytes of an earlier generation where the padding belongs.
+        for stale in [entry(1), entry(1)] {
+            journal.commit(&stale).unwrap();
+            journal.checkpoint(nothing_to_sync).unwrap();
+        }
 
         faulty.inject(Fault::on(Call::Write).error_after(written, Fault::ENOSPC));
         assert_eq!(journal.commit(&entry(2)).is_ok(), is_committed);
@@ -144,4 +148,24 @@ fn a_step_starts_the_writeback_of_its_zeros() {
 
     let calls: Vec<_> = disk.tallies().into_keys().map(|(call, _)| call).collect();
     assert!(calls.len() == 2 && calls.contains(&Call::Write) && calls.contains(&Call::Advise), "{calls:?}");
+}
+
+#[test]
+fn a_mark_finds_its_files_in_every_generation() {
+    let (disk, _, journal) = faulty(8);
+    for _ in 0..6 {
+        journal.commit(&entry(0)).unwrap();
+        journal.checkpoint(nothing_to_sync).unwrap();
+        assert_eq!(journal.mark().find_lost_file(&*disk, root()).unwrap(), None);
+    }
+}
+
+#[test]
+fn a_retain_that_leaves_the_older_file_active_stops_the_journal() {
+    let (_, faulty, journal) = faulty(4);
+    [2, 4].into_iter().for_each(|number| journal.commit(&entry(number)).unwrap());
+    faulty.inject(Fault::on(Call::Write).under(root().join(FILE_NAMES[1])).error(Fault::ENOSPC));
+
+    assert!(matches!(journal.retain(|| Ok(vec![entry(2)])), Err(Error::Io(_))));
+    assert!(matches!(journal.commit(&entry(0)), Err(Error::Io(_))));
 }

@@ -157,3 +157,14 @@ fn power_loss_around_a_step_keeps_the_entries_and_shows_no_damage() {
         }
     }
 }
+
+#[test]
+fn a_step_gives_way_to_a_checkpoint_that_holds_back_commits() {
+    let disk = Arc::new(PowerLoss::new());
+    let journal = running_out(disk.clone());
+    let before = blocks(&*disk);
+
+    journal.retain(|| journal.write_zeros().map(|()| Vec::new())).unwrap();
+
+    assert_eq!(blocks(&*disk), before);
+}

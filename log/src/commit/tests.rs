@@ -122,9 +122,9 @@ fn a_closed_log_fails_only_a_commit_that_has_records() {
 
 #[test]
 fn a_recovered_log_is_flushed_once_before_it_uses_the_journal() {
-    // The number of unsynced records, whether the log is then truncated, and the result of two commits.
-    for (unsynced, truncates, syncs, ends) in
-        [(0, false, 1, [1, 1, 3]), (1, false, 1, [3, 3, 4]), (1, true, 0, [1, 1, 3])]
+    // The number of unsynced records, whether the log is then truncated, and whether each of two commits flushes.
+    for (unsynced, truncates, expected) in
+        [(0, false, [true, false]), (1, false, [true, false]), (1, true, [false, false])]
     {
         let before = Fixture::new(1, &[]);
         before.writer(0, 10).flush().unwrap();
@@ -140,14 +140,17 @@ fn a_recovered_log_is_flushed_once_before_it_uses_the_journal() {
         }
         log.advance_high_watermark(log.appended_end());
 
-        fixture.metered.reset();
-        (0..2).for_each(|_| fixture.commit(0, 10));
-
+        let flushes = |_| {
+            let before = log.last_flush_ms();
+            fixture.timer.advance(1);
+            fixture.commit(0, 10);
+            log.last_flush_ms() > before
+        };
         let case = format!("{unsynced} unsynced, truncated: {truncates}");
-        assert_eq!(fixture.ends(0), ends, "{case}");
-        assert!(
-            fixture.logs[0].last_flush_ms() > 0 && fixture.metered.calls(Call::Flush, "log").calls <= syncs,
-            "{case}"
-        );
+        assert_eq!([(); 2].map(flushes), expected, "{case}");
+
+        // A commit with unsynced records before it is flushed together with them.
+        let synced = if unsynced > 0 && !truncates { 3 } else { 1 };
+        assert_eq!(log.recovery_point().get(), synced, "{case}");
     }
 }

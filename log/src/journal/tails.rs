@@ -164,7 +164,8 @@ impl SharedJournal {
     }
 }
 
-#[cfg(all(test, not(loom)))]
+#[cfg(test)]
+#[cfg(not(loom))]
 mod tests {
     use super::*;
     use crate::commit::fixture::Fixture;

@@ -1,10 +1,11 @@
 //! Checkpoints, stalled logs and the manifest's claim.
 
-use kseg_io_backends::{Backend, Loss};
+use kseg_io_backends::{Backend, Call, Fault, Loss};
 
 use super::claim::After;
 use super::schedule::Task;
 use crate::commit::fixture::Fixture;
+use crate::error::Error;
 use crate::store_api::{StoreDir, StoreLog};
 
 /// The size of a record whose frame takes 64 KiB.
@@ -196,4 +197,27 @@ fn the_manifest_grows_only_for_marks_that_must_survive_a_power_loss() {
     // An empty journal has nothing to lose.
     journal.claim_progress(After::Checkpoint);
     assert_eq!(claim(), None);
+}
+
+#[test]
+fn a_stalled_log_that_is_deleted_stops_holding_the_journal() {
+    let fixture = stalling();
+    fixture.timer.advance(2000);
+    assert!(fixture.dir.journal_bytes() > 0);
+
+    fixture.dir.delete(fixture.logs[1].partition()).unwrap();
+    fixture.timer.advance(2000);
+
+    assert_eq!(fixture.dir.journal_bytes(), 0);
+}
+
+#[test]
+fn a_checkpoint_returns_the_device_error_that_has_stopped_it() {
+    let fixture = Fixture::new(1, &[]);
+    fixture.commit(0, 10);
+    fixture.faulty.inject(Fault::on(Call::Flush).role("log"));
+
+    let error = fixture.dir.checkpoint_journal().unwrap_err();
+
+    assert!(matches!(error, Error::Segment { .. }) && fixture.dir.offline().is_some(), "{error:?}");
 }

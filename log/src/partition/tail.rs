@@ -8,7 +8,8 @@
 
 mod merge;
 pub(crate) mod recut;
-#[cfg(all(test, not(loom)))]
+#[cfg(test)]
+#[cfg(not(loom))]
 mod tests;
 
 use std::collections::VecDeque;

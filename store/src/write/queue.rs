@@ -22,7 +22,8 @@ mod group;
 mod health;
 mod pause;
 mod start;
-#[cfg(all(test, not(loom)))]
+#[cfg(test)]
+#[cfg(not(loom))]
 mod tests;
 mod waiters;
 

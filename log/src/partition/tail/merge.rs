@@ -198,7 +198,8 @@ pub(super) fn options_like(batch: &Batch<'_>) -> Option<BatchOptions> {
     })
 }
 
-#[cfg(all(test, not(loom)))]
+#[cfg(test)]
+#[cfg(not(loom))]
 mod tests {
     use kseg_format::testing;
 

@@ -231,3 +231,14 @@ fn take_listed<'q>(queue: &'q Arc<Queue>, group: &mut Group<'q>) {
         queue.request(state);
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use super::Phase::{Due, Idle, Running, RunningAndDue};
+
+    #[test]
+    fn a_request_starts_no_second_leader() {
+        let requested = [Idle, Due, Running, RunningAndDue].map(|phase| phase.with_due());
+        assert_eq!(requested, [Due, Due, RunningAndDue, RunningAndDue]);
+    }
+}

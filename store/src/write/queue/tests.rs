@@ -2,14 +2,16 @@
 
 use std::sync::Arc;
 use std::task::{Context, Wake, Waker};
+use std::time::Duration;
 
-use kseg_format::BATCH_OVERHEAD;
+use kseg_format::{BATCH_OVERHEAD, Timestamp};
 use kseg_io_backends::{Call, Fault, Faulty};
 use kseg_log::store_api::{StoreDir, Until};
 use kseg_log::{LogDir, LogDirOptions, ManualClock, ManualScheduler, TopicPartition};
 
 use super::group::{Group, Route};
 use super::*;
+use crate::space::remote::{Chunks, Key, Remote};
 use crate::sync::block_on;
 use crate::write::ack::Ack;
 use crate::write::record::Record;
@@ -322,6 +324,7 @@ fn a_failure_cancels_the_transaction_behind_it_and_nothing_else() {
 
     let results = [failing, transaction, before, after, other].map(|ack| ack.wait().ok());
     assert_eq!((results, fixture.ends()), ([None, None, Some(0), None, Some(0)], [0, 1, 1]));
+    assert!(third.state.lock().lost.cause.is_none());
     assert_eq!(fixture.queues.each_ref().map(|queue| append(queue, 10).wait().unwrap()), [0, 1, 1]);
 }
 
@@ -397,5 +400,72 @@ fn a_waker_that_panics_affects_no_other_waiter() {
         for offset in 1..3 {
             assert_eq!(block_on(append(queue, 10)).unwrap(), offset);
         }
+    }
+}
+
+/// An archive that works and has nothing.
+#[derive(Debug)]
+struct EmptyArchive;
+
+impl Remote for EmptyArchive {
+    fn url(&self) -> &str {
+        "memory:"
+    }
+
+    fn flush(&self) -> Result<()> {
+        Ok(())
+    }
+
+    fn flush_while_responsive(&self) {}
+
+    fn stop(&self) {}
+
+    fn read(&self, _: Key, _: Offset) -> Result<Box<dyn Chunks>> {
+        Err(Error::invalid("the archive is empty"))
+    }
+
+    fn find_time(&self, _: Key, _: Offset, _: Timestamp) -> Result<Option<Offset>> {
+        Ok(None)
+    }
+
+    fn end(&self, _: Key) -> Option<Offset> {
+        None
+    }
+
+    fn status(&self) -> (Duration, Option<String>) {
+        (Duration::ZERO, None)
+    }
+
+    fn is_responsive(&self) -> bool {
+        true
+    }
+}
+
+#[test]
+fn appends_pause_until_the_disk_has_space_or_the_queue_is_closed() {
+    let fixture = Fixture::new();
+    let topic = fixture.dir.alter_topic("t", [("local.retention.bytes", "1")], []).unwrap();
+    let log = fixture.queues[0].log().clone();
+    let archive: Arc<dyn Remote> = Arc::new(EmptyArchive);
+    let offload = Offload::open(&log, topic.id, Some(&archive)).unwrap();
+    let queue = Queue::new(log, fixture.timer.clone(), None, LIMITS, offload);
+    for _ in 0..2 {
+        queue.log.roll(None).unwrap();
+        append(&queue, 10).wait().unwrap();
+    }
+    let is_paused = || is_pending(queue.resumed(), Waker::noop());
+
+    for closes in [false, true] {
+        fixture.faulty.report_space(Some(1000));
+        queue.pause_if_needed();
+        fixture.timer.advance(100);
+        assert!(is_paused());
+
+        match closes {
+            true => queue.close().unwrap(),
+            false => fixture.faulty.report_space(None),
+        }
+        fixture.timer.advance(10);
+        assert!(!is_paused());
     }
 }

@@ -57,6 +57,7 @@ fn one_sync_covers_the_writers_and_all_earlier_records() {
     let tallies = metered.tallies().into_iter();
     let syncs = tallies.filter(|((call, _), _)| matches!(call, Call::Flush | Call::SyncDir));
     assert_eq!(syncs.map(|(_, tally)| tally.calls).sum::<u64>(), 1);
+    assert_eq!(metered.calls(Call::Write, "log").calls, 1);
     assert_eq!([tags(&logs[0]), tags(&logs[1])], [vec![1, 2, 3, 4], vec![1, 2]]);
     assert_eq!(logs.each_ref().map(|log| log.durable_offset().get()), [4, 2]);
     assert_eq!(tags_after(&disk, Loss::Everything), [vec![1, 2, 3, 4], vec![1, 2]]);
@@ -92,14 +93,15 @@ fn batches_get_the_epoch_of_their_writer_and_the_codec_of_their_topic() {
 #[test]
 fn batches_that_exceed_a_segment_are_spread_over_several() {
     let disk = Arc::new(PowerLoss::new());
-    let dir = open(disk.clone()).unwrap();
+    let metered = Arc::new(Metered::new(disk.clone()));
+    let dir = open(metered.clone()).unwrap();
     dir.create_topic("t", 2, [("retention.ms", "-1"), ("segment.bytes", "1048576")]).unwrap();
     let first = log(&dir, 0).unwrap();
     let large = |tag: u8| writer_with(&first, WriterOptions::default(), &vec![tag; 400 << 10]);
 
     commit(&dir, &[], (1..=5).map(large).collect()).unwrap();
 
-    assert_eq!(first.segment_count(), 3);
+    assert_eq!((first.segment_count(), metered.calls(Call::Write, "log").calls), (3, 3));
     assert_eq!(tags_after(&disk, Loss::Everything), [vec![1, 2, 3, 4, 5], vec![]]);
 }
 
