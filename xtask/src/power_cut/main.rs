@@ -96,7 +96,12 @@ fn first_loss(epochs: &[device::Epoch], spec: &str) -> Result<Option<String>> {
     for (cut, epoch) in epochs.iter().enumerate() {
         system::copy("durable", "cut")?;
         let found = Mount::ext4("cut", "mnt").and_then(|_mount| workload::recover(spec));
-        let found = found.map_err(|error| format!("{spec}: cut {cut}: {error}"))?;
+        let found = match found {
+            Ok(found) => found,
+            // A store refuses to open a partition if it can see that records are missing.
+            Err(error) if is_corrupt(&*error) => return Ok(Some(format!("cut {cut}: {error}"))),
+            Err(error) => return Err(format!("{spec}: cut {cut}: {error}").into()),
+        };
         if found < epoch.acknowledged {
             return Ok(Some(format!(
                 "cut {cut} kept {found} of {} acknowledged records",
@@ -106,4 +111,10 @@ fn first_loss(epochs: &[device::Epoch], spec: &str) -> Result<Option<String>> {
         epoch.writes.iter().try_for_each(|(at, bytes)| durable.write_all_at(bytes, *at))?;
     }
     Ok(None)
+}
+
+fn is_corrupt(error: &(dyn std::error::Error + 'static)) -> bool {
+    error
+        .downcast_ref::<kseg_store::Error>()
+        .is_some_and(|error| error.kind() == kseg_store::ErrorKind::Corrupt)
 }
