@@ -635,6 +635,7 @@ fn a_truncation_leaves_no_resume_point_above_it() {
 fn an_append_during_a_checkpoint_gets_a_resume_point_in_time() {
     model(|| {
         let world = Resuming::new();
+        world.dir.save_resume_points().expect("a checkpoint");
         let writer = model::spawn({
             let log = world.log.clone();
             move || append(&log, 2)

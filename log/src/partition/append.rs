@@ -736,7 +736,6 @@ impl Inner {
         };
         writer.appends += 1;
         self.note_append(writer.appends, seen.now_ms);
-        self.note_backlog(len, deferred);
         let next = seen.last_offset.next();
         let place = LogPosition { segment: active.base_offset(), position: position + len };
         let (unflushed, log_start_offset) = {
@@ -746,6 +745,8 @@ impl Inner {
             cache.set_log_end(next, self);
             (next.get().saturating_sub(marks.recovery_point.get()), marks.log_start)
         };
+        // A checkpoint that resets the backlog must then see the new log end.
+        self.note_backlog(len, deferred);
         let committed = self.commit_producers(writer, &cache.active, update, next);
         if let Err(error) = &committed {
             // The marker is already written, so recovery will rebuild its transaction index entry.

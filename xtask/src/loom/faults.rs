@@ -245,9 +245,9 @@ pub(super) const FAULTS: &[Fault] = &[
         model: "a_truncation_leaves_no_resume_point_above_it",
     },
     Fault {
-        name: "round-after-backlog",
+        name: "round-ends-after-points",
         file: "log/src/dir/resume.rs",
-        find: "let backlog = resume.backlog.swap(0, Ordering::SeqCst);",
+        find: "let saved = self.sync_points(size_max, backlog);",
         replace: "$OLD if $ON { resume.round.fetch_add(1, Ordering::SeqCst); }",
         model: "an_append_during_a_checkpoint_gets_a_resume_point_in_time",
     },
