@@ -218,7 +218,7 @@ fn the_cap_counts_a_running_commit_once() {
 }
 
 #[test]
-fn a_deletion_that_reaches_the_last_commit_sends_the_next_one_to_its_segment() {
+fn a_deletion_of_the_last_commit_sends_the_next_one_to_its_segment() {
     for (durable, offset, goal) in
         [(true, 2, Goal::InSegment), (true, 1, Goal::Acknowledged), (false, 2, Goal::Acknowledged)]
     {
