@@ -72,6 +72,15 @@ pub trait Appender: Debug + Send + Sync {
     /// next flush retries them.
     fn flush(&self) -> Result<u64, IoError>;
 
+    /// Works like [`flush`](Self::flush), and calls `meanwhile` while the sync is in flight. This is the step of
+    /// [`flush_all`](crate::flush_all).
+    ///
+    /// `meanwhile` is not called if no sync is needed, and it must not wait for this appender. Returns `None` without doing
+    /// anything if another sync is running. The default always does so.
+    fn try_flush_during(&self, _meanwhile: &mut dyn FnMut()) -> Option<Result<u64, IoError>> {
+        None
+    }
+
     /// Writes the appended bytes that are still in memory to the file, without a sync. They then survive the process.
     ///
     /// # Errors

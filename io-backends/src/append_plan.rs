@@ -54,6 +54,10 @@ pub struct AppendPlan {
     pub unaligned: u32,
     /// Whether each write is durable on completion. See [`Through::Data`](crate::Through::Data).
     pub through: bool,
+    /// Whether a commit should be one write-through call instead of a write and a sync, if all earlier writes are durable.
+    ///
+    /// The appender does so for aligned files, and `kseg-journal` for its frames.
+    pub through_commits: bool,
     /// The number of new bytes after which kernel writeback is started, or 0 for never.
     pub write_behind: u32,
     /// Whether to write zeros ahead of the data while the file receives repeated small syncs.
@@ -73,6 +77,7 @@ impl AppendPlan {
         at_once: 0,
         unaligned: 0,
         through: false,
+        through_commits: false,
         write_behind: 0,
         zeroed_auto: false,
     };

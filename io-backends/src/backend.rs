@@ -25,9 +25,13 @@ use crate::align::Align;
 use crate::append_plan::AppendPlan;
 use crate::error::IoError;
 use crate::op::{Done, Gather, Op, Through};
+use crate::os::aligned_buf::shared_buffer;
 use crate::os::lock::Held;
 use crate::os::mmap::{MapAccess, MappedRegion};
 use crate::ticket::Ticket;
+
+/// The largest read for which a backend allocates the buffer.
+const READ_MAX: usize = 1 << 30;
 
 /// An implementation of file I/O, selected at run time and shared between threads.
 pub trait Backend: Debug + Send + Sync + 'static {
@@ -110,6 +114,14 @@ pub trait Namespace: Debug + Send + Sync {
     /// Use it only for files without a writer: it can miss earlier write errors on other handles.
     fn sync_file(&self, path: &Path) -> Result<(), IoError>;
 
+    /// Starts [`sync_dir`](Self::sync_dir) if `kind` is [`Kind::Dir`], and otherwise [`sync_file`](Self::sync_file), as one of
+    /// several concurrent operations. See [`RawFile::start`].
+    ///
+    /// The path is resolved before the call returns. The default syncs on the calling thread.
+    fn start_sync(&self, path: &Path, kind: Kind) -> Ticket {
+        sync_now(self, path, kind)
+    }
+
     /// Reads a whole file, or returns `None` if it does not exist.
     ///
     /// # Errors
@@ -189,6 +201,12 @@ pub trait Namespace: Debug + Send + Sync {
     fn available_space(&self, _path: &Path) -> Option<u64> {
         None
     }
+}
+
+/// Implements [`Namespace::start_sync`] with the blocking calls.
+pub(crate) fn sync_now(names: &(impl Namespace + ?Sized), path: &Path, kind: Kind) -> Ticket {
+    let synced = if kind == Kind::Dir { names.sync_dir(path) } else { names.sync_file(path) };
+    Ticket::ready(Done::new(synced.map(|()| 0)))
 }
 
 impl<'n> dyn Namespace + 'n {
@@ -306,6 +324,31 @@ pub trait RawFile: Debug + Send + Sync {
         self.submit(Op::Write { at, data, through }).wait()
     }
 
+    /// Starts an operation as one of several that the caller waits for later, for example with [`wait_all`](crate::wait_all).
+    ///
+    /// Unlike [`submit`](Self::submit), it does not wait for the device if the engine can avoid that. `std` runs syncs and
+    /// direct writes on threads. `uring` collects operations, and may submit them only when a ticket is waited for or
+    /// polled. An operation whose ticket is dropped may therefore start late, or never.
+    ///
+    /// The default calls `submit`.
+    fn start(self: Arc<Self>, op: Op) -> Ticket {
+        self.submit(op)
+    }
+
+    /// Starts a read of `len` bytes at position `at`, or of fewer if the file ends. Does not wait for the device.
+    ///
+    /// [`Done::into_bytes`] returns the bytes. If they are cached, the ticket is ready. Otherwise the read is started like an
+    /// operation of [`start`](Self::start). It owns its buffer, so the ticket can be dropped at any time. With direct I/O,
+    /// a read of whole [blocks](Self::align) bypasses the cache. A read of more than 1 GiB fails.
+    ///
+    /// The default calls [`read_at`](Self::read_at) on a background thread.
+    fn start_read(self: Arc<Self>, at: u64, len: usize) -> Ticket
+    where
+        Self: 'static,
+    {
+        Ticket::spawn(move || read_now(&*self, at, len))
+    }
+
     /// Reads at position `at` until `into` is full or the file ends, and returns the number of bytes read.
     ///
     /// Holes read as zeros. Bytes that are being written concurrently may be old or new.
@@ -381,6 +424,30 @@ pub trait RawFile: Debug + Send + Sync {
     #[cfg(feature = "testing")]
     #[doc(hidden)]
     fn sync_failed(&self) {}
+}
+
+/// Reads up to `len` bytes at `at` into a new buffer, on this thread.
+pub(crate) fn read_now(file: &(impl RawFile + ?Sized), at: u64, len: usize) -> Done {
+    if let Err(error) = check_read(file, at, len) {
+        return Done::new(Err(error));
+    }
+
+    let mut buffer = shared_buffer(len);
+    let count = file.read_at(&mut buffer, at);
+    Done::read(count.map(|count| Bytes::from_owner(buffer).slice(..count)))
+}
+
+/// Rejects a read whose buffer would be too large, or whose range no file can have.
+pub(crate) fn check_read(file: &(impl RawFile + ?Sized), at: u64, len: usize) -> Result<(), IoError> {
+    let why = if len > READ_MAX {
+        "a read must not exceed 1 GiB"
+    } else if at.checked_add(len as u64).is_none_or(|end| i64::try_from(end).is_err()) {
+        "the range exceeds the maximum file length of 2^63 - 1 bytes"
+    } else {
+        return Ok(());
+    };
+    Err(IoError::because("read", file.path(), std::io::ErrorKind::InvalidInput, why)
+        .with_range(at, len as u64))
 }
 
 /// The optional capabilities of a file. A custom backend starts from [`FileCaps::NONE`]:

@@ -32,6 +32,9 @@
 //! # }
 //! ```
 //!
+//! To work on many files at once, use [`flush_all`], or pass the tickets of [`RawFile::start`], [`RawFile::start_read`] and
+//! [`Namespace::start_sync`] to [`wait_all`]. io_uring submits them together, and `std` overlaps them on threads.
+//!
 //! # Features
 //! - `testing` adds the `conformance` suite for backends and the test doubles `Metered` (counts calls),
 //!   `Faulty` (injects faults), `Watched` (reports calls to a callback) and `PowerLoss` (simulates power
@@ -50,6 +53,7 @@ mod append_plan;
 mod backend;
 mod engine;
 mod error;
+mod group;
 mod op;
 mod os;
 mod spec;
@@ -73,7 +77,9 @@ pub use crate::{
     engine::slot_table::SlotTable,
     engine::std_file::StdBackend,
     error::{IoError, Verdict},
+    group::{flush_all, group_size, wait_all},
     op::{Advice, Done, Gather, Op, Reserve, Through},
+    os::activity::Activity,
     os::aligned_buf::aligned_bytes,
     os::limits::descriptor_limit,
     os::lock::Held,

@@ -179,10 +179,10 @@ pub enum Op {
 #[derive(Debug)]
 #[non_exhaustive]
 pub struct Done {
-    /// The number of bytes written, the new file length, or 0, depending on the [`Op`].
+    /// The number of bytes written or read, the new file length, or 0, depending on the [`Op`].
     pub result: Result<u64, IoError>,
-    /// The unchanged buffers of a write, returned so that the caller can resume a short write. `None` for
-    /// other operations.
+    /// The unchanged buffers of a write, returned so that the caller can resume a short write, or the bytes of a
+    /// successful read. `None` for other operations.
     pub data: Option<Gather>,
 }
 
@@ -195,6 +195,27 @@ impl Done {
     /// Creates the result of a write, which returns its buffers to the caller.
     pub fn written(result: Result<u64, IoError>, data: Gather) -> Self {
         Self { result, data: Some(data) }
+    }
+
+    /// Creates the result of a [read](crate::RawFile::start_read).
+    pub fn read(result: Result<Bytes, IoError>) -> Self {
+        match result {
+            Ok(bytes) => Self { result: Ok(bytes.len() as u64), data: Some(bytes.into()) },
+            Err(error) => Self::new(Err(error)),
+        }
+    }
+
+    /// Returns the bytes of a [read](crate::RawFile::start_read).
+    ///
+    /// # Errors
+    /// Returns the error of the read.
+    pub fn into_bytes(self) -> Result<Bytes, IoError> {
+        self.result?;
+        Ok(match self.data {
+            Some(Gather::One(bytes)) => bytes,
+            Some(Gather::Many(parts)) => parts.concat().into(),
+            None => Bytes::new(),
+        })
     }
 }
 

@@ -1,10 +1,13 @@
 //! Operating system facilities shared by the engines.
 
+pub(crate) mod activity;
 #[allow(unsafe_code, reason = "allocates aligned memory")]
 pub(crate) mod aligned_buf;
 pub(crate) mod anchor;
 pub(crate) mod create;
 pub(crate) mod direct_io;
+pub(crate) mod file_read;
+pub(crate) mod file_sync;
 pub(crate) mod inode;
 pub(crate) mod limits;
 pub(crate) mod lock;

@@ -28,7 +28,7 @@ pub enum Engine {
     /// Blocking system calls on the calling thread. The default.
     #[default]
     Std,
-    /// Asynchronous writes through io_uring.
+    /// Asynchronous writes, syncs and reads through io_uring.
     Uring,
     /// An in-memory file system that lasts as long as the backend.
     Memory,
@@ -182,9 +182,9 @@ impl BackendSpec {
             #[cfg(uring)]
             Engine::Uring => {
                 let entries = self.options.entries.unwrap_or(64);
-                let inline = u64::from(self.inline());
+                let (inline, all_in_ring) = (self.inline(), self.uses_ring_for_all());
                 let registered = self.options.registered.unwrap_or(true);
-                let setup = crate::engine::uring::Setup { entries, inline, registered };
+                let setup = crate::engine::uring::Setup { entries, inline, all_in_ring, registered };
                 let backend = crate::engine::uring::UringBackend::with(self.to_string(), modes, setup);
                 Ok(Arc::new(backend.map_err(refused)?))
             }
@@ -216,6 +216,11 @@ impl BackendSpec {
         self.options.inline.unwrap_or(64 << 10)
     }
 
+    /// Returns whether syncs and reads use io_uring. The option `inline` leaves only writes to it.
+    fn uses_ring_for_all(self) -> bool {
+        self.engine == Engine::Uring && self.options.inline.is_none_or(|inline| inline == 0)
+    }
+
     /// Returns the modes in which this backend opens files.
     pub(crate) fn modes(self) -> FileModes {
         FileModes {
@@ -234,7 +239,7 @@ impl BackendSpec {
         let base = match (self.engine, direct) {
             (_, true) => AppendPlan {
                 space: Space::Ahead(16 << 20),
-                depth: if self.engine == Engine::Uring { 8 } else { 1 },
+                depth: if self.engine == Engine::Uring { 8 } else { 4 },
                 chunk: 128 << 10,
                 tail: 1 << 20,
                 ..AppendPlan::PLAIN
@@ -264,6 +269,7 @@ impl BackendSpec {
             at_once: if inline { self.inline() } else { 0 },
             unaligned: if padded { 0 } else { UNALIGNED_MAX.min(chunk) },
             through,
+            through_commits: if self.engine == Engine::Uring { self.uses_ring_for_all() } else { direct },
             write_behind: write_behind.unwrap_or(base.write_behind),
             zeroed_auto: self.options.zeroed_auto,
         }

@@ -32,13 +32,7 @@ mod imp {
     /// Runs `job` on the lazily started background pool, or on the calling thread if no thread can be
     /// spawned.
     pub(crate) fn in_background(job: impl FnOnce() + Send + 'static) {
-        let mut job = Some(job);
-        repeat_in_background(move || {
-            if let Some(job) = job.take() {
-                job();
-            }
-            false
-        });
+        repeat_in_background(super::pool::once(job));
     }
 
     /// Runs `job` in the background until it returns `false`, requeueing it after each run.
@@ -67,6 +61,14 @@ pub(crate) fn repeat_write_back(job: impl FnMut() -> bool + Send + 'static) {
     pool::WRITEBACK.run(Box::new(job));
     #[cfg(loom)]
     repeat_in_background(job);
+}
+
+/// Runs one blocking read, write or sync in the background. Jobs of the other pools wait for these.
+pub(crate) fn on_device_thread(job: impl FnOnce() + Send + 'static) {
+    #[cfg(not(loom))]
+    pool::DEVICE.run(Box::new(pool::once(job)));
+    #[cfg(loom)]
+    in_background(job);
 }
 
 #[cfg(loom)]

@@ -4,13 +4,17 @@ use std::fmt;
 use std::future::Future;
 use std::io;
 use std::mem;
+use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::pin::Pin;
 use std::sync::Arc;
 use std::task::{Context, Poll, Waker};
 
 use crate::error::IoError;
 use crate::op::Done;
-use crate::sync::{Condvar, Mutex, in_background};
+use crate::sync::{Condvar, Mutex, on_device_thread};
+
+/// A check of whether a ticket has its result.
+pub(crate) type IsDone = Box<dyn Fn() -> bool + Send>;
 
 /// An engine whose completions are processed by the threads that wait for its tickets.
 pub(crate) trait Driver: Send + Sync + 'static {
@@ -19,6 +23,9 @@ pub(crate) trait Driver: Send + Sync + 'static {
 
     /// Processes available completions, unless another thread is already doing so.
     fn poke(&self);
+
+    /// Processes completions on a background thread until `done` returns `true`.
+    fn attend(self: Arc<Self>, done: IsDone);
 }
 
 /// A handle for the result of a submitted operation. It can be waited on, polled or awaited.
@@ -52,6 +59,13 @@ impl Ticket {
     pub(crate) fn driven(driver: Arc<dyn Driver>) -> (Completer, Ticket) {
         let slot = Slot::new();
         (Completer(Some(Arc::clone(&slot))), Ticket(State::Pending(slot, Some(driver))))
+    }
+
+    /// Runs a blocking operation on a background thread.
+    pub(crate) fn spawn(operation: impl FnOnce() -> Done + Send + 'static) -> Ticket {
+        let (completer, ticket) = Ticket::pending();
+        on_device_thread(move || completer.complete(operation()));
+        ticket
     }
 
     /// Blocks until the operation completes and returns its result.
@@ -102,10 +116,10 @@ impl Future for Ticket {
             State::Pending(slot, driver) => match slot.poll(context.waker()) {
                 Some(done) => Poll::Ready(done),
                 None => {
-                    // No thread may ever block on this ticket, so start one background job to drive it.
+                    // No thread may ever block on this ticket.
                     if let Some(driver) = driver.clone().filter(|_| slot.attend()) {
                         let slot = Arc::clone(&slot);
-                        in_background(move || driver.drive_until(&|| slot.is_given()));
+                        driver.attend(Box::new(move || slot.is_given()));
                     }
                     self.0 = State::Pending(slot, driver);
                     Poll::Pending
@@ -190,9 +204,9 @@ impl Slot {
     fn answer(&self, done: Done) {
         let before = mem::replace(&mut *self.answer.lock(), Answer::Given(done));
         self.changed.notify_all();
-        // Woken outside the lock: a waker may poll at once.
+        // Woken outside the lock: a waker may poll at once. If it panics, this thread must still serve other tickets.
         if let Answer::Awaited(Some(waker)) = before {
-            waker.wake();
+            let _ = catch_unwind(AssertUnwindSafe(|| waker.wake()));
         }
     }
 

@@ -6,7 +6,9 @@ use std::path::Path;
 use std::sync::Arc;
 
 use bytes::Bytes;
-use kseg_io_backends::{Advice, Backend, IoError, Op, OpenHow, RawFile, Verdict, aligned_bytes, write_all};
+use kseg_io_backends::{
+    Advice, Backend, IoError, Op, OpenHow, RawFile, Through, Verdict, aligned_bytes, write_all,
+};
 
 use crate::error::is_shortage;
 use crate::frame::{BLOCK, Extent, FileHeader};
@@ -90,6 +92,26 @@ impl JournalFile {
         let _ = self.0.submit(Op::Advise { range, how: Advice::WriteBack }).wait();
     }
 
+    /// Returns whether the backend prefers [`write_through`](Self::write_through) to a write and a sync.
+    pub(crate) fn prefers_write_through(&self) -> bool {
+        let caps = self.0.caps();
+        caps.write_through && caps.plan.through_commits
+    }
+
+    /// Works like [`write_frame`](Self::write_frame), with one call that makes the frame durable, but no other write.
+    ///
+    /// Returns `false` if the frame was not written completely.
+    pub(crate) fn write_through(&self, position: u64, frame: Bytes, len: usize) -> Result<bool, IoError> {
+        match self.0.write(position, self.aligned(frame.clone()).into(), Through::Data).result {
+            Ok(written) => Ok(written == frame.len() as u64),
+            // If the file has the frame, the error may be that of the implied sync.
+            Err(error) if is_shortage(&error) && self.has_frame(position, &frame, len) == Some(false) => {
+                Ok(false)
+            }
+            Err(error) => Err(error.with_verdict(Verdict::Damaged)),
+        }
+    }
+
     /// Works like [`write`](Self::write) for a frame with `len` bytes before its padding.
     ///
     /// If the error leaves the journal usable, the file has no valid frame there.
@@ -98,21 +120,32 @@ impl JournalFile {
         if !is_shortage(&error) {
             return Err(error);
         }
+
         // The write may have left out nothing but padding.
-        let mut stored = vec![0; frame.len()];
-        match self.0.read_at(&mut stored, position) {
-            Ok(read) if read == frame.len() && stored[..len] == frame[..len] => Ok(()),
-            Ok(_) => Err(error),
-            Err(_) => Err(error.with_verdict(Verdict::Damaged)),
+        match self.has_frame(position, &frame, len) {
+            Some(true) => Ok(()),
+            Some(false) => Err(error),
+            None => Err(error.with_verdict(Verdict::Damaged)),
         }
     }
 
+    /// Returns whether the file has the first `len` bytes of `frame` and its whole length, or `None` if a read fails.
+    fn has_frame(&self, position: u64, frame: &[u8], len: usize) -> Option<bool> {
+        let mut stored = vec![0; frame.len()];
+        let read = self.0.read_at(&mut stored, position).ok()?;
+        Some(read == frame.len() && stored[..len] == frame[..len])
+    }
+
     fn write(&self, position: u64, blocks: Bytes) -> Result<(), IoError> {
-        let blocks = match self.0.align().is_none() {
+        write_all(&*self.0, position, self.aligned(blocks).into()).map(drop)
+    }
+
+    /// Returns `blocks` at an address that the file can write from.
+    fn aligned(&self, blocks: Bytes) -> Bytes {
+        match self.0.align().is_none() {
             true => blocks,
             false => aligned_bytes(blocks.len(), |buffer| buffer.copy_from_slice(&blocks)),
-        };
-        write_all(&*self.0, position, blocks.into()).map(drop)
+        }
     }
 
     pub(crate) fn sync(&self) -> Result<(), IoError> {

@@ -38,6 +38,8 @@ const KEPT_BUFFER_MAX: usize = 1 << 20;
 #[derive(Debug)]
 pub struct Journal {
     file_size_max: u64,
+    /// Whether a frame is written with one write-through call where that is enough.
+    writes_through: bool,
     state: Mutex<State>,
     /// Notified when a frame is finished, and when `sealing` is cleared.
     changed: Condvar,
@@ -195,6 +197,7 @@ impl Journal {
                 let _ = backend.names().remove(path).and_then(|_| backend.names().sync_dir(dir));
             }
         })?;
+        let writes_through = active.file.prefers_write_through();
         let state = State {
             active,
             other,
@@ -211,6 +214,7 @@ impl Journal {
         };
         Ok(Journal {
             file_size_max: size_max / 2 / START * START,
+            writes_through,
             state: Mutex::new(state),
             changed: Condvar::new(),
             checkpointing: Mutex::new(()),
@@ -292,11 +296,20 @@ impl Journal {
     /// Writes `frame`, which has `len` bytes before its padding, after the frames of `slot`.
     fn write_and_sync(&self, slot: &Slot, frame: Bytes, len: usize) -> Result<Written, IoError> {
         let end = slot.end + frame.len() as u64;
-        slot.file.write_frame(slot.end, frame, len)?;
-
         let zeros = self.zeros_after_frame(slot, end);
-        let has_zeros = slot.file.write_zeros(end..end + zeros)?;
         let extent = slot.due_extent();
+
+        // Zeros and the extent rely on the sync of a frame, which a write-through call does not replace.
+        let is_only_write = zeros == 0 && extent.is_none() && slot.len == slot.written_end;
+        if self.writes_through && is_only_write {
+            let began = Instant::now();
+            if slot.file.write_through(slot.end, frame.clone(), len)? {
+                return Ok(Written { end, extent: None, sync_time: began.elapsed() });
+            }
+        }
+
+        slot.file.write_frame(slot.end, frame, len)?;
+        let has_zeros = slot.file.write_zeros(end..end + zeros)?;
         if let Some(extent) = extent {
             slot.file.write_if_space(0, extent.encode(slot.header).freeze())?;
         }

@@ -1,10 +1,14 @@
 //! Syncs a file and advances its durable mark.
 
-use crate::append::marks::Marks;
-use crate::backend::RawFile;
+use std::sync::Arc;
+
+use crate::append::state::FileState;
 use crate::error::{IoError, Verdict};
 use crate::op::Op;
-use crate::sync::{AtomicBool, Ordering};
+use crate::sync::Ordering;
+
+/// Work to do while a sync is in flight, such as starting those of other files.
+pub(crate) type Meanwhile<'a> = Option<&'a mut dyn FnMut()>;
 
 /// The sync state of a file. Guarded by the appender's sync lock, so at most one sync runs at a time.
 #[derive(Debug)]
@@ -21,20 +25,25 @@ impl Syncer {
         Self { durable: 0, ever: false }
     }
 
+    /// Returns whether the next flush needs a sync even if its own writes are write-through.
+    pub(crate) fn needs_sync(&self, state: &FileState) -> bool {
+        !self.ever || state.is_resized()
+    }
+
     /// Makes the stable bytes before `target` durable, then publishes and returns the durable mark.
     ///
-    /// Also syncs the length if `resized` is set. `through` means that each write was already durable.
+    /// Also syncs the length after a truncation. `through` means that each write was already durable.
     ///
     /// # Errors
     /// A failed sync fences the file and is never retried.
     pub(crate) fn bring_to(
         &mut self,
         target: u64,
-        file: &dyn RawFile,
-        marks: &Marks,
-        resized: &AtomicBool,
+        state: &FileState,
         through: bool,
+        meanwhile: Meanwhile<'_>,
     ) -> Result<u64, IoError> {
+        let FileState { file, marks, resized, .. } = state;
         // Pairs with the store in `truncate_file`: a truncation seen here happened before the sync below.
         let resized = resized.swap(false, Ordering::AcqRel);
         if self.ever && !resized && self.durable >= target {
@@ -42,7 +51,17 @@ impl Syncer {
         }
         // With write-through, every write since the last sync is already durable.
         let covered = through && self.ever && !resized;
-        let result = if covered { Ok(0) } else { file.submit(Op::Flush { metadata: resized }).wait().result };
+        let sync = Op::Flush { metadata: resized };
+        let result = match meanwhile {
+            _ if covered => Ok(0),
+            None => file.submit(sync).wait().result,
+            Some(meanwhile) => {
+                let ticket = Arc::clone(file).start(sync);
+                meanwhile();
+                ticket.wait().result
+            }
+        };
+
         match result {
             Ok(_) => {
                 *self = Self { durable: target, ever: true };

@@ -16,6 +16,7 @@ use std::pin::Pin;
 use std::sync::Arc;
 use std::task::{Context, Poll, Waker};
 
+use crate::append::fsync::Meanwhile;
 use crate::append::marks::Marks;
 use crate::append::state::FileState;
 use crate::append::{not_appended, truncated};
@@ -38,7 +39,7 @@ pub(crate) trait SyncTarget: Send + Sync + 'static {
     ///
     /// # Errors
     /// An error fences the file, unless it is a full disk or a resource limit.
-    fn sync(&self) -> Result<u64, IoError>;
+    fn sync(&self, meanwhile: Meanwhile<'_>) -> Result<u64, IoError>;
 }
 
 /// The threads and tasks waiting for a sync of one file.
@@ -118,8 +119,18 @@ impl GroupCommit {
                 return Ok(durable);
             }
             on.state().check("flush")?;
-            return committer.lead(on, state);
+            return committer.lead(on, state, None);
         }
+    }
+
+    /// Leads a sync of all bytes accepted so far, unless one is running.
+    pub(crate) fn try_flush_during(
+        on: &impl SyncTarget,
+        meanwhile: &mut dyn FnMut(),
+    ) -> Option<Result<u64, IoError>> {
+        let committer = &on.state().committer;
+        let state = committer.state.lock();
+        (!state.syncing()).then(|| committer.lead(on, state, Some(meanwhile)))
     }
 
     /// Waits until the requested bytes are durable, leading a sync whenever none is running.
@@ -136,7 +147,7 @@ impl GroupCommit {
             if state.syncing() {
                 Self::wait_for_end(state);
             } else {
-                committer.lead(on, state)?;
+                committer.lead(on, state, None)?;
             }
         }
     }
@@ -157,12 +168,13 @@ impl GroupCommit {
         &'a self,
         on: &(impl SyncTarget + ?Sized),
         mut state: MutexGuard<'a, State>,
+        meanwhile: Meanwhile<'_>,
     ) -> Result<u64, IoError> {
         state.begun += 1;
         let served = state.served;
         drop(state);
         self.gather(&on.state().marks, served);
-        let result = on.sync();
+        let result = on.sync(meanwhile);
         let mut state = self.state.lock();
         state.ended = state.begun;
         let ready = |task: &TaskWaiter| result.is_err() || on.state().marks.durable() >= task.upto;
@@ -220,7 +232,7 @@ impl GroupCommit {
             Self::wait_for_end(state);
         } else {
             // `lead` has already delivered any error to the waiters.
-            let _ = committer.lead(on, state);
+            let _ = committer.lead(on, state, None);
         }
         true
     }

@@ -62,10 +62,10 @@ impl InFlightWrites {
         Self { state: Mutex::new(State { queue: VecDeque::new(), full: None }), landed: Condvar::new() }
     }
 
-    /// Submits a write of `data` at `at` and queues it. Its completion makes the file stable up to `end`.
+    /// Passes a write of `data` at `at` to `submit` and queues it. Its completion makes the file stable up to `end`.
     pub(crate) fn start(
         &self,
-        file: &dyn RawFile,
+        submit: impl FnOnce(Op) -> Ticket,
         at: u64,
         data: Gather,
         end: u64,
@@ -73,7 +73,7 @@ impl InFlightWrites {
         through: Through,
     ) {
         let size = data.len();
-        let stage = Stage::Pending(file.submit(Op::Write { at, data, through }));
+        let stage = Stage::Pending(submit(Op::Write { at, data, through }));
         self.state.lock().queue.push_back(InFlightWrite { at, size, end, block, through, shorts: 0, stage });
     }
 

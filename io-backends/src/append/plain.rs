@@ -9,6 +9,7 @@
 use std::ops::Range;
 use std::sync::Arc;
 
+use crate::append::fsync::Meanwhile;
 use crate::append::group_commit::{GroupCommit, SyncHandle, SyncTarget};
 use crate::append::marks::Marks;
 use crate::append::preallocate::Preallocator;
@@ -124,6 +125,10 @@ impl Appender for PlainAppender {
         GroupCommit::flush(self)
     }
 
+    fn try_flush_during(&self, meanwhile: &mut dyn FnMut()) -> Option<Result<u64, IoError>> {
+        GroupCommit::try_flush_during(self, meanwhile)
+    }
+
     fn write_out(&self) -> Result<(), IoError> {
         self.state.check("write")
     }
@@ -177,11 +182,11 @@ impl SyncTarget for PlainAppender {
         &self.state
     }
 
-    fn sync(&self) -> Result<u64, IoError> {
+    fn sync(&self, meanwhile: Meanwhile<'_>) -> Result<u64, IoError> {
         let mut synced = self.state.sync.lock();
         self.state.check("flush")?;
         let target = self.state.marks.stable();
-        synced.bring_to(target, &*self.state.file, &self.state.marks, &self.state.resized, self.plan.through)
+        synced.bring_to(target, &self.state, self.plan.through, meanwhile)
     }
 }
 

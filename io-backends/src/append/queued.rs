@@ -8,6 +8,9 @@
 //! - **Aligned writes** carry whole blocks and start when a chunk is full. A flush, seal or truncation writes
 //!   the partial last block through the page cache (`AppendPlan::unaligned`), or pads it if the plan forbids
 //!   that. The block is rewritten with the next data.
+//! - **Large appends to an aligned file** are copied once, into the aligned chunk that the write and the readers then share.
+//! - **A commit** to an aligned file is one write-through call if it needs one write and everything before it is durable
+//!   (`AppendPlan::through_commits`). Such a call covers no other write, so every other flush syncs.
 //! - **No two in-flight writes touch the same block**, and an unaligned write is always alone in flight. The
 //!   page cache must not hold a block during a direct write to it.
 //! - **A full disk** is normally detected by preallocation, before the append is accepted. If a write still
@@ -27,6 +30,7 @@ use std::sync::Arc;
 use bytes::Bytes;
 
 use crate::align::Align;
+use crate::append::fsync::Meanwhile;
 use crate::append::group_commit::{GroupCommit, SyncHandle, SyncTarget};
 use crate::append::in_flight::InFlightWrites;
 use crate::append::marks::Marks;
@@ -44,12 +48,16 @@ use crate::sync::{Mutex, RwLock};
 
 /// Attempts per call on a full disk. The first error may be a stale one from an earlier write.
 const NO_SPACE_TRIES: u32 = 2;
+/// The size from which an append to an aligned file opens a chunk. A file with only small appends takes no such memory.
+const CHUNKED_MIN: usize = 8 << 10;
 
 #[derive(Debug)]
 pub(crate) struct QueuedAppender {
     state: FileState,
     align: Align,
     plan: AppendPlan,
+    /// Whether the file's writes block, so that they overlap only if they are [started](RawFile::start).
+    starts_writes: bool,
     writer: Mutex<Writer>,
     tail: RwLock<TailBuffer>,
     in_flight: InFlightWrites,
@@ -61,6 +69,8 @@ pub(super) struct Writer {
     accepted: u64,
     /// The end of the bytes submitted for writing.
     sent: u64,
+    /// The end of the last write that is durable only after a sync.
+    unsynced_end: u64,
     /// The partial block that ends at `sent`. The next aligned write starts with it.
     begun: Vec<u8>,
     /// Whether the last write was an unaligned one on an aligned file.
@@ -99,17 +109,21 @@ enum SubmitMode {
     Blocks,
     /// Everything.
     All,
+    /// Everything, with a write-through call if that makes the file durable. It is durable up to this position.
+    Commit { durable: u64 },
 }
 
 impl QueuedAppender {
     /// Creates an appender for a file of `len` bytes, or more if `longer` is set.
     pub(crate) fn new(file: Arc<dyn RawFile>, len: u64, longer: bool) -> Result<Self, IoError> {
-        let (align, plan) = (file.align(), file.caps().plan);
+        let (align, caps) = (file.align(), file.caps());
+        let plan = caps.plan;
         let begun = begun_block(&*file, &align, len)?;
         let reserved = Preallocator::new(plan.space, len, align.block.get());
         let writer = Writer {
             accepted: len,
             sent: len,
+            unsynced_end: len,
             begun,
             unaligned: false,
             cached: len,
@@ -125,6 +139,7 @@ impl QueuedAppender {
             state: FileState::new(file, len),
             align,
             plan,
+            starts_writes: !caps.parallel_append && plan.depth > 1,
             writer: Mutex::new(writer),
             tail: RwLock::new(TailBuffer::new(len)),
             in_flight: InFlightWrites::new(),
@@ -136,10 +151,31 @@ impl QueuedAppender {
         u64::from(self.align.block.get())
     }
 
+    /// Returns the size of the largest write.
+    fn chunk(&self) -> u64 {
+        u64::from(self.plan.chunk).max(self.block()).next_multiple_of(self.block())
+    }
+
+    /// Adds appended bytes to the tail buffer.
+    fn buffer(&self, data: &Gather) {
+        let mut tail = self.tail.write();
+        for part in data.parts() {
+            if self.block() > 1 && (part.len() >= CHUNKED_MIN || tail.has_open_chunk()) {
+                tail.push_aligned(part, self.chunk(), &self.pool);
+            } else {
+                tail.push(part.clone());
+            }
+        }
+    }
+
     /// Submits writes for bytes that are accepted but not yet submitted.
     fn send(&self, writer: &mut Writer, accepted: u64, how: SubmitMode) -> Result<(), IoError> {
         let block = self.block();
-        let chunk = u64::from(self.plan.chunk).max(block).next_multiple_of(block);
+        let chunk = self.chunk();
+        let (how, durable) = match how {
+            SubmitMode::Commit { durable } => (SubmitMode::All, Some(durable)),
+            how => (how, None),
+        };
         // Less data than this is flushed without padding.
         let few = if self.plan.unaligned > 0 { u64::from(self.plan.unaligned).max(block) } else { 0 };
         // Write buffered appends in pieces small enough to run inline: the flush has to wait anyway.
@@ -160,6 +196,8 @@ impl QueuedAppender {
             if block > 1 {
                 match how {
                     SubmitMode::Ready if left < chunk => return Ok(()),
+                    // The buffers of the tail end at these positions.
+                    SubmitMode::Ready => end = from - from % chunk + chunk,
                     SubmitMode::Blocks if left < few => return Ok(()),
                     SubmitMode::All if left < few => unaligned = true,
                     SubmitMode::All if few == 0 => {}
@@ -175,18 +213,29 @@ impl QueuedAppender {
             let apart = unaligned || writer.unaligned || !writer.begun.is_empty();
             let flying = if apart { 0 } else { self.plan.depth.max(1) as usize - 1 };
             self.in_flight.thin_out(&*self.state.file, &self.state.marks, flying)?;
-            let slices = self.tail.read().slices(writer.sent, end);
             let (at, unit, data) = if unaligned {
-                (writer.sent, 1, self.unpadded(writer, slices, end))
+                (writer.sent, 1, self.unpadded(writer, end))
             } else if block > 1 {
-                (from, self.align.offset.get(), self.padded(writer, slices, from, end))
+                (from, self.align.offset.get(), self.padded(writer, from, end))
             } else {
-                (from, 1, Gather::from(slices))
+                (from, 1, Gather::from(self.tail.read().slices(writer.sent, end)))
             };
             writer.ahead |= !unaligned && !end.is_multiple_of(block);
             writer.unaligned = unaligned;
             writer.sent = end;
-            self.in_flight.start(&*self.state.file, at, data, end, unit.into(), self.through());
+
+            // A flush that truncates the file afterwards needs a sync in any case.
+            let is_trimmed = !writer.reserved.stays_ahead() && (writer.ahead || writer.reserved.is_ahead());
+            let is_commit = end == accepted && !is_trimmed && durable >= Some(writer.unsynced_end);
+            let through = if is_commit { Through::Data } else { self.through() };
+            if through == Through::No {
+                writer.unsynced_end = end;
+            }
+
+            let file = &self.state.file;
+            let overlaps = self.starts_writes && how == SubmitMode::Ready;
+            let submit = |op| if overlaps { Arc::clone(file).start(op) } else { file.submit(op) };
+            self.in_flight.start(submit, at, data, end, unit.into(), through);
         }
     }
 
@@ -215,6 +264,7 @@ impl QueuedAppender {
         self.tail.write().skip(end);
         writer.reserved.written(end);
         (writer.sent, writer.accepted) = (end, end);
+        writer.unsynced_end = end;
         self.state.marks.accept(end);
         write_behind(
             &*self.state.file,
@@ -229,8 +279,9 @@ impl QueuedAppender {
         if self.plan.through { Through::Data } else { Through::No }
     }
 
-    /// Returns `slices`, which end at `end`, without padding. Saves the partial last block.
-    fn unpadded(&self, writer: &mut Writer, slices: Vec<Bytes>, end: u64) -> Gather {
+    /// Returns the unsent bytes before `end`, without padding. Saves the partial last block.
+    fn unpadded(&self, writer: &mut Writer, end: u64) -> Gather {
+        let slices = self.tail.read().slices(writer.sent, end);
         let begun = end - end % self.block();
         if begun >= writer.sent {
             writer.begun.clear();
@@ -244,8 +295,9 @@ impl QueuedAppender {
         Gather::from(slices)
     }
 
-    /// Submits all accepted bytes for a flush. Releases the writer lock while waiting for whole blocks.
-    fn send_for_flush(&self) -> Result<(), IoError> {
+    /// Submits all accepted bytes for a flush, the last ones as `how` says. Releases the writer lock while waiting for
+    /// whole blocks.
+    fn send_for_flush(&self, how: SubmitMode) -> Result<(), IoError> {
         let mut writer = self.writer.lock();
         self.back_off(&mut writer)?;
         let accepted = writer.accepted;
@@ -258,7 +310,7 @@ impl QueuedAppender {
                 writer = self.writer.lock();
             }
         }
-        self.send(&mut writer, accepted, SubmitMode::All)
+        self.send(&mut writer, accepted, how)
     }
 
     /// Evicts the unaligned writes of a direct I/O file from the page cache once they are durable.
@@ -271,18 +323,23 @@ impl QueuedAppender {
         }
     }
 
-    /// Copies the saved partial block and `slices` into an aligned, zero-padded buffer for `[from, end)`.
-    /// Saves the new partial last block.
-    fn padded(&self, writer: &mut Writer, slices: Vec<Bytes>, from: u64, end: u64) -> Gather {
-        let block = self.block();
-        let size = (end.next_multiple_of(block) - from) as usize;
-        let mut buf = self.pool.take(size);
-        let mut at = writer.begun.len();
-        buf[..at].copy_from_slice(&writer.begun);
-        for slice in slices {
-            buf[at..at + slice.len()].copy_from_slice(&slice);
-            at += slice.len();
+    /// Returns `[from, end)` in an aligned, zero-padded buffer. Saves the new partial last block.
+    fn padded(&self, writer: &mut Writer, from: u64, end: u64) -> Gather {
+        let (block, tail) = (self.block(), self.tail.read());
+        let is_aligned =
+            |bytes: &Bytes| bytes.as_ptr().addr().is_multiple_of(self.align.memory.get() as usize);
+        if let Some(bytes) =
+            tail.shared(from, end).filter(|bytes| end.is_multiple_of(block) && is_aligned(bytes))
+        {
+            writer.begun.clear();
+            return Gather::One(bytes);
         }
+
+        let mut buf = self.pool.take((end.next_multiple_of(block) - from) as usize);
+        let (begun, at) = (writer.begun.len(), (end - from) as usize);
+        buf[..begun].copy_from_slice(&writer.begun);
+        let copied = tail.read(&mut buf[begun..at], writer.sent);
+        assert_eq!(begun + copied, at, "the tail has the bytes that are not sent");
         buf[at..].fill(0);
         writer.begun.clear();
         writer.begun.extend_from_slice(&buf[at - (end % block) as usize..at]);
@@ -384,13 +441,7 @@ impl Appender for QueuedAppender {
         if past_tail {
             return self.append_past_tail(&mut writer, start..end, data);
         }
-        {
-            let mut tail = self.tail.write();
-            match data {
-                Gather::One(part) => tail.push(part),
-                Gather::Many(parts) => parts.into_iter().for_each(|part| tail.push(part)),
-            }
-        }
+        self.buffer(&data);
         // Publish before submitting, so that the stable mark cannot pass the accepted mark.
         writer.accepted = end;
         self.state.marks.take(end);
@@ -434,6 +485,10 @@ impl Appender for QueuedAppender {
     fn flush(&self) -> Result<u64, IoError> {
         self.state.check("flush")?;
         GroupCommit::flush(self)
+    }
+
+    fn try_flush_during(&self, meanwhile: &mut dyn FnMut()) -> Option<Result<u64, IoError>> {
+        GroupCommit::try_flush_during(self, meanwhile)
     }
 
     fn write_out(&self) -> Result<(), IoError> {
@@ -509,20 +564,24 @@ impl SyncTarget for QueuedAppender {
         &self.state
     }
 
-    fn sync(&self) -> Result<u64, IoError> {
+    fn sync(&self, meanwhile: Meanwhile<'_>) -> Result<u64, IoError> {
         let mut synced = self.state.sync.lock();
         self.state.check("flush")?;
         let target = self.state.marks.accepted();
+        let may_commit = self.plan.through_commits && self.block() > 1 && !synced.needs_sync(&self.state);
+        let how = if may_commit { SubmitMode::Commit { durable: synced.durable } } else { SubmitMode::All };
+
         let mut tries = NO_SPACE_TRIES;
         // Loop, because a concurrent append may rewind these writes after a full disk.
         while self.state.marks.stable() < target {
-            let sent = self.send_for_flush();
+            let sent = self.send_for_flush(how);
             match sent.and_then(|()| self.in_flight.settle(&*self.state.file, &self.state.marks, target)) {
                 Err(error) if error.is_shortage() && tries > 1 => tries -= 1,
                 settled => settled?,
             }
         }
-        {
+
+        let is_written_through = {
             let mut writer = self.writer.lock();
             // If there are later appends, the flush that covers them trims the file.
             let alone = writer.accepted == target && writer.sent == target && self.in_flight.len() == 0;
@@ -541,8 +600,10 @@ impl SyncTarget for QueuedAppender {
             let small = between < writer.appends.saturating_mul(at_once).min(u64::from(self.plan.chunk));
             writer.gathers = small && writer.appends > 1;
             (writer.flushed, writer.appends) = (writer.accepted, 0);
-        }
-        synced.bring_to(target, &*self.state.file, &self.state.marks, &self.state.resized, self.plan.through)
+            self.plan.through || (may_commit && writer.unsynced_end <= synced.durable)
+        };
+
+        synced.bring_to(target, &self.state, is_written_through, meanwhile)
     }
 }
 

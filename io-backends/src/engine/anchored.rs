@@ -5,10 +5,12 @@ use std::path::Path;
 use std::sync::Arc;
 use std::time::{Duration, SystemTime};
 
-use crate::backend::{Backend, Entry, Namespace, OpenHow, RawFile, Stat};
+use crate::backend::{Backend, Entry, Kind, Namespace, OpenHow, RawFile, Stat};
 use crate::error::IoError;
+use crate::op::Done;
 use crate::os::anchor::{Anchor, Scope};
 use crate::os::lock::Held;
+use crate::ticket::Ticket;
 
 /// The identity of a locked directory. Backends that it [wraps](Self::wrap) do not access another directory that takes
 /// the same path.
@@ -182,6 +184,12 @@ impl Namespace for Anchored {
 
     fn sync_file(&self, path: &Path) -> Result<(), IoError> {
         self.call("fsync", path, |names| names.sync_file(path))
+    }
+
+    fn start_sync(&self, path: &Path, kind: Kind) -> Ticket {
+        let op = if kind == Kind::Dir { "sync directory" } else { "fsync" };
+        let started = self.call(op, path, |names| Ok(names.start_sync(path, kind)));
+        started.unwrap_or_else(|error| Ticket::ready(Done::new(Err(error))))
     }
 
     fn read(&self, path: &Path, limit: u64) -> Result<Option<Vec<u8>>, IoError> {

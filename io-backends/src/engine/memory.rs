@@ -21,7 +21,7 @@ use bytes::Bytes;
 use rustix::io::Errno;
 
 use crate::align::Align;
-use crate::backend::{Backend, FileCaps, Namespace, OpenHow, RawFile};
+use crate::backend::{Backend, FileCaps, Namespace, OpenHow, RawFile, read_now};
 use crate::engine::memory::contents::Contents;
 use crate::engine::memory::lock::Lock;
 use crate::engine::memory::tree::Tree;
@@ -172,6 +172,10 @@ impl RawFile for MemoryFile {
             }
         };
         Ticket::ready(done)
+    }
+
+    fn start_read(self: Arc<Self>, at: u64, len: usize) -> Ticket {
+        Ticket::ready(read_now(&*self, at, len))
     }
 
     fn read_at(&self, into: &mut [u8], at: u64) -> Result<usize, IoError> {

@@ -15,7 +15,9 @@ use bytes::Bytes;
 use rustix::io::Errno;
 
 use crate::align::Align;
-use crate::backend::{Backend, Entry, FileCaps, Kind, Namespace, OpenHow, RawFile, Stat, write_all};
+use crate::backend::{
+    Backend, Entry, FileCaps, Kind, Namespace, OpenHow, RawFile, Stat, sync_now, write_all,
+};
 use crate::engine::memory::MemoryBackend;
 use crate::error::IoError;
 use crate::op::{Done, Op};
@@ -409,6 +411,10 @@ impl Namespace for Names {
             Some(_) => Err(IoError::new("sync directory", dir, io::ErrorKind::NotADirectory.into())),
             None => Err(IoError::new("sync directory", dir, io::ErrorKind::NotFound.into())),
         }
+    }
+
+    fn start_sync(&self, path: &Path, kind: Kind) -> Ticket {
+        sync_now(self, path, kind)
     }
 
     fn sync_file(&self, path: &Path) -> Result<(), IoError> {

@@ -1,4 +1,4 @@
-//! The `std` engine: blocking system calls on the calling thread.
+//! The `std` engine: blocking system calls on the calling thread, or on a pool for operations that are started together.
 //!
 //! Each write is one `pwrite` or `pwritev` call of at most [`PARTS_MAX`] buffers and [`BYTES_MAX`] bytes. The
 //! caller resubmits the rest.
@@ -19,13 +19,15 @@ use rustix::process::{Resource, getrlimit};
 use crate::align::Align;
 use crate::append::LEN_MAX;
 use crate::append_plan::{AppendPlan, Space};
-use crate::backend::{Backend, FileCaps, Namespace, OpenHow, RawFile};
+use crate::backend::{Backend, FileCaps, Namespace, OpenHow, RawFile, check_read};
 use crate::engine::std_namespace::StdNames;
 use crate::error::{IoError, Verdict};
 use crate::op::{Advice, Done, Gather, Op, Reserve, Through};
 use crate::os::anchor::resolve;
 use crate::os::create;
 use crate::os::direct_io::Direct;
+use crate::os::file_read::FileRead;
+use crate::os::file_sync::FileSync;
 use crate::os::inode::Inode;
 use crate::os::mmap::{MapAccess, MappedRegion, MappingCache};
 use crate::os::platform::{self, write_slices};
@@ -65,7 +67,7 @@ pub(crate) struct FileModes {
 impl FileModes {
     /// Returns the namespace of a new backend, which holds the account of its unwritten bytes.
     pub(crate) fn names(&self) -> StdNames {
-        StdNames { writeback: self.dirty.map(|limit| Writeback::new(limit.into())) }
+        StdNames { writeback: self.dirty.map(|limit| Writeback::new(limit.into())), queue: None }
     }
 }
 
@@ -158,10 +160,13 @@ impl StdFile {
         Self { tracked, ..self }
     }
 
-    /// Counts a write that another engine submits. Blocks while the backend is over its limit.
-    #[cfg_attr(not(uring), expect(dead_code))]
-    pub(crate) fn count_write(&self, range: Range<u64>) {
-        self.tracked.iter().for_each(|tracked| tracked.wrote(range.clone()));
+    /// Counts a write towards the backend's limit. Blocks while the backend is over it.
+    pub(crate) fn count_write(&self, range: Range<u64>, through: Through) {
+        match (&self.tracked, through) {
+            (Some(tracked), Through::No) => tracked.wrote(range),
+            (Some(tracked), Through::Data) => tracked.note_durable(range.end - range.start),
+            (None, _) => {}
+        }
     }
 
     /// Returns the descriptor to use for writing `data` at `at`.
@@ -248,11 +253,36 @@ impl StdFile {
         Ok(shown + written as u64)
     }
 
-    fn flush(&self, metadata: bool) -> io::Result<u64> {
-        // The standard library retries `EINTR`. No other error may be retried.
-        let sync = || if metadata { self.file.sync_all() } else { self.file.sync_data() };
-        self.tracked.as_ref().map_or_else(sync, |tracked| tracked.sync(sync))?;
-        Ok(0)
+    /// Prepares a sync that covers the completed writes.
+    pub(crate) fn begin_sync(&self, metadata: bool) -> FileSync {
+        FileSync {
+            file: Arc::clone(&self.file),
+            path: Arc::clone(&self.path),
+            op: if metadata { "fsync" } else { "fdatasync" },
+            metadata,
+            account: self.tracked.as_ref().map(TrackedFile::begin_sync),
+        }
+    }
+
+    /// Implements [`RawFile::start_read`]. `start` gets the read if it has to wait for the device.
+    pub(crate) fn start_read_by(
+        &self,
+        at: u64,
+        len: usize,
+        start: impl FnOnce(FileRead) -> Ticket,
+    ) -> Ticket {
+        if let Err(error) = check_read(self, at, len) {
+            return Ticket::ready(Done::new(Err(error)));
+        }
+        let path = Arc::clone(&self.path);
+
+        if let Some(direct) = self.direct.as_ref().filter(|direct| direct.takes_read(at, len)) {
+            let block = direct.align().offset.get() as usize;
+            return start(FileRead::new(Arc::clone(direct.file()), path, at, len, block));
+        }
+
+        let mut read = FileRead::new(Arc::clone(&self.file), path, at, len, 1);
+        if read.read_cached() { Ticket::ready(read.finish(Ok(()))) } else { start(read) }
     }
 
     fn set_len(&self, len: u64) -> io::Result<u64> {
@@ -367,10 +397,7 @@ impl RawFile for StdFile {
     fn submit(&self, op: Op) -> Ticket {
         let done = match op {
             Op::Write { at, data, through } => self.write(at, data, through),
-            Op::Flush { metadata } => Done::new(self.flush(metadata).map_err(|source| {
-                let op = if metadata { "fsync" } else { "fdatasync" };
-                self.error(op, source).with_verdict(Verdict::Damaged)
-            })),
+            Op::Flush { metadata } => self.begin_sync(metadata).run(),
             Op::SetLen { len } => Done::new(
                 self.set_len(len).map_err(|source| self.error("set length", source).with_range(len, 0)),
             ),
@@ -390,10 +417,23 @@ impl RawFile for StdFile {
         Ticket::ready(done)
     }
 
+    fn start(self: Arc<Self>, op: Op) -> Ticket {
+        let waits_for_device = match &op {
+            Op::Flush { .. } | Op::Write { through: Through::Data, .. } => true,
+            Op::Write { at, data, .. } => self.direct.as_ref().is_some_and(|direct| direct.takes(*at, data)),
+            _ => false,
+        };
+        if waits_for_device { Ticket::spawn(move || self.submit(op).wait()) } else { self.submit(op) }
+    }
+
+    fn start_read(self: Arc<Self>, at: u64, len: usize) -> Ticket {
+        self.start_read_by(at, len, |read| Ticket::spawn(move || read.run()))
+    }
+
     fn write(&self, at: u64, data: Gather, through: Through) -> Done {
         let result = self.write_once(at, &data, through);
-        if let (Some(tracked), Ok(written)) = (&self.tracked, &result) {
-            tracked.wrote(at..at + written);
+        if let Ok(written) = result {
+            self.count_write(at..at + written, through);
         }
         let result = result.map_err(|source| self.write_error(source, at, data.len(), through));
         Done::written(result, data)

@@ -1,26 +1,40 @@
 //! Directory and whole-file operations for the `std` and `uring` engines.
 
+use std::fmt::Debug;
 use std::fs::{self, File, OpenOptions};
 use std::io;
 use std::io::Read;
 use std::os::unix::fs::FileExt;
+use std::panic::RefUnwindSafe;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::SystemTime;
 
+use rustix::fs::OFlags;
+
 use crate::backend::{Entry, Kind, Namespace, Stat};
-use crate::error::{IoError, Verdict};
+use crate::error::IoError;
+use crate::op::Done;
 use crate::os::anchor::resolve;
 use crate::os::create;
+use crate::os::file_sync::FileSync;
 use crate::os::inode::Inode;
 use crate::os::lock::{Claim, Held, LockMode, SubdirLock, lock_file};
 use crate::os::unlink;
 use crate::os::writeback::Writeback;
+use crate::ticket::Ticket;
 
 #[derive(Debug, Clone, Default)]
 pub(crate) struct StdNames {
     /// Set with the option `dirty`, which also frees large files gradually.
     pub(crate) writeback: Option<Arc<Writeback>>,
+    /// The engine's own way to run concurrent syncs. Without one, they run on threads.
+    pub(crate) queue: Option<Arc<dyn SyncQueue>>,
+}
+
+/// An engine that runs syncs asynchronously.
+pub(crate) trait SyncQueue: Debug + Send + Sync + RefUnwindSafe {
+    fn start_sync(self: Arc<Self>, sync: FileSync) -> Ticket;
 }
 
 impl StdNames {
@@ -70,17 +84,19 @@ impl Namespace for StdNames {
     }
 
     fn sync_dir(&self, dir: &Path) -> Result<(), IoError> {
-        let file = named("sync directory", dir, |dir| {
-            let file = File::open(dir)?;
-            if file.metadata()?.is_dir() { Ok(file) } else { Err(io::ErrorKind::NotADirectory.into()) }
-        })?;
-        named("sync directory", dir, |_| file.sync_all())
-            .map_err(|error| error.with_verdict(Verdict::Damaged))
+        open_for_sync(dir, Kind::Dir)?.run().result.map(drop)
     }
 
     fn sync_file(&self, path: &Path) -> Result<(), IoError> {
-        let file = named("fsync", path, |path| File::open(path))?;
-        named("fsync", path, |_| file.sync_all()).map_err(|error| error.with_verdict(Verdict::Damaged))
+        open_for_sync(path, Kind::File)?.run().result.map(drop)
+    }
+
+    fn start_sync(&self, path: &Path, kind: Kind) -> Ticket {
+        match (open_for_sync(path, kind), &self.queue) {
+            (Ok(sync), Some(queue)) => Arc::clone(queue).start_sync(sync),
+            (Ok(sync), None) => Ticket::spawn(move || sync.run()),
+            (Err(error), _) => Ticket::ready(Done::new(Err(error))),
+        }
     }
 
     fn read(&self, path: &Path, limit: u64) -> Result<Option<Vec<u8>>, IoError> {
@@ -122,8 +138,7 @@ impl Namespace for StdNames {
             Ok(file)
         })?;
         if sync {
-            named("fsync", path, |_| file.sync_all())
-                .map_err(|error| error.with_verdict(Verdict::Damaged))?;
+            full_sync(file, path, "fsync").run().result?;
         }
         Ok(())
     }
@@ -160,6 +175,21 @@ impl Namespace for StdNames {
         let stat = rustix::fs::statvfs(&*resolve(path)).ok()?;
         usable_bytes(&stat, || rustix::process::geteuid().is_root())
     }
+}
+
+/// Opens a file, or a directory if `kind` says so.
+fn open_for_sync(path: &Path, kind: Kind) -> Result<FileSync, IoError> {
+    if kind == Kind::Dir {
+        let dir = named("sync directory", path, |dir| create::open_dir(dir, OFlags::empty()))?;
+        return Ok(full_sync(dir, path, "sync directory"));
+    }
+
+    let file = named("fsync", path, |path| File::open(path))?;
+    Ok(full_sync(file, path, "fsync"))
+}
+
+fn full_sync(file: File, path: &Path, op: &'static str) -> FileSync {
+    FileSync { file: Arc::new(file), path: path.into(), op, metadata: true, account: None }
 }
 
 /// Returns the bytes that this process can still write, or `None` if the file system does not count its blocks.

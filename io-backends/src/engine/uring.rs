@@ -1,8 +1,9 @@
-//! The `uring` engine: asynchronous writes through io_uring. All other operations are those of the `std`
-//! engine.
+//! The `uring` engine: io_uring for the operations that wait for the device. All others are those of the `std` engine.
 //!
-//! Reads, syncs, resizing and small writes run on the calling thread. The ring would hand most of them to a
-//! kernel worker, which costs more than it saves.
+//! | Operation | Runs in |
+//! |---|---|
+//! | A sync, a write-through write, a large write, or a started read that is not cached | The ring |
+//! | A small write, a blocking read, resizing and hints | A system call, because a kernel worker would cost more |
 //!
 //! One [`ring`] serves all files of a backend. Any thread can submit, and waiting threads take turns reaping
 //! completions, so there is no dedicated I/O thread.
@@ -19,12 +20,13 @@ use std::time::Duration;
 use bytes::Bytes;
 
 use crate::align::Align;
+use crate::append::LEN_MAX;
 use crate::backend::{Backend, FileCaps, Namespace, OpenHow, RawFile};
 use crate::engine::std_file::{FileModes, StdFile};
-use crate::engine::std_namespace::StdNames;
-use crate::engine::uring::ring::{FixedFile, Ring, Write};
+use crate::engine::std_namespace::{StdNames, SyncQueue};
+use crate::engine::uring::ring::{FixedFile, Operation, Ring, Write};
 use crate::error::IoError;
-use crate::op::{Done, Op, Through};
+use crate::op::{Done, Gather, Op, Through};
 use crate::os::inode::Inode;
 use crate::os::mmap::{MapAccess, MappedRegion};
 use crate::os::probe::Unavailable;
@@ -36,7 +38,9 @@ pub(crate) struct Setup {
     /// The size of the submission queue.
     pub(crate) entries: u32,
     /// The size below which buffered writes run on the calling thread.
-    pub(crate) inline: u64,
+    pub(crate) inline: u32,
+    /// Whether syncs and reads use the ring too.
+    pub(crate) all_in_ring: bool,
     /// Whether to register files, and the buffers of direct I/O, with the ring, if the kernel allows it.
     pub(crate) registered: bool,
 }
@@ -44,15 +48,24 @@ pub(crate) struct Setup {
 /// The size below which direct writes run on the calling thread.
 const DIRECT_INLINE: u32 = 16 << 10;
 
-/// A backend that writes files asynchronously through io_uring.
+/// The operations that bypass the ring.
+#[derive(Debug, Clone, Copy)]
+struct Limits {
+    /// The sizes below which buffered and direct writes run on the calling thread.
+    inline: u64,
+    direct_inline: u64,
+    /// Whether syncs and reads use the ring too.
+    all_in_ring: bool,
+}
+
+/// A backend that writes, syncs and reads files asynchronously through io_uring.
 #[derive(Debug)]
 pub struct UringBackend {
     name: String,
     names: StdNames,
     ring: Arc<Ring>,
     modes: FileModes,
-    inline: u64,
-    direct_inline: u64,
+    limits: Limits,
 }
 
 impl UringBackend {
@@ -60,14 +73,16 @@ impl UringBackend {
         let ring = Arc::new(
             Ring::new(setup.entries, setup.registered)?.with_buffers(setup.registered && modes.direct),
         );
-        let inline = match modes {
+        let limits = Limits {
             // `RWF_DONTCACHE` starts writeback immediately, which can block for long.
-            FileModes { dont_cache: true, .. } => 0,
-            FileModes { .. } => setup.inline,
+            inline: if modes.dont_cache { 0 } else { setup.inline.into() },
+            // Less than a chunk is only written when a caller is waiting for it.
+            direct_inline: modes.plan.chunk.min(DIRECT_INLINE).min(setup.inline).into(),
+            all_in_ring: setup.all_in_ring,
         };
-        // Less than a chunk is only written when a caller is waiting for it.
-        let direct_inline = u64::from(modes.plan.chunk.min(DIRECT_INLINE));
-        Ok(Self { name, names: modes.names(), ring, modes, inline, direct_inline })
+
+        let queue = setup.all_in_ring.then(|| Arc::clone(&ring) as Arc<dyn SyncQueue>);
+        Ok(Self { name, names: StdNames { queue, ..modes.names() }, ring, modes, limits })
     }
 }
 
@@ -84,7 +99,7 @@ impl Backend for UringBackend {
         let file = StdFile::open(path, how, self.modes)?.counted_by(&self.names);
         let fixed = if how == OpenHow::Read { None } else { self.ring.register(file.usual_target()) };
         let ring = Arc::clone(&self.ring);
-        Ok(Arc::new(UringFile { file, ring, fixed, inline: self.inline, direct_inline: self.direct_inline }))
+        Ok(Arc::new(UringFile { file: Arc::new(file), ring, fixed, limits: self.limits }))
     }
 
     fn drive(&self, max_wait: Duration) -> Result<usize, IoError> {
@@ -94,12 +109,60 @@ impl Backend for UringBackend {
 
 #[derive(Debug)]
 struct UringFile {
-    file: StdFile,
+    file: Arc<StdFile>,
     ring: Arc<Ring>,
     /// The ring's registration of the usual write descriptor.
     fixed: Option<Arc<FixedFile>>,
-    inline: u64,
-    direct_inline: u64,
+    limits: Limits,
+}
+
+/// The time at which the kernel gets a write.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Submission {
+    Now,
+    /// With the next system call of the ring.
+    Later,
+}
+
+impl UringFile {
+    fn queue_sync(&self, metadata: bool) -> Ticket {
+        self.ring.queue(Operation::sync(self.file.begin_sync(metadata)))
+    }
+
+    /// Runs a small write on this thread, and puts any other into the ring.
+    fn begin_write(&self, at: u64, data: Gather, through: Through, submission: Submission) -> Ticket {
+        let size = data.len();
+        let target = self.file.target(at, &data);
+        let is_usual = Arc::ptr_eq(target, self.file.usual_target());
+        let is_direct = self.file.modes().direct && is_usual;
+
+        let inline = if is_direct { self.limits.direct_inline } else { self.limits.inline };
+        let is_small = size == 0 || (size < inline && through == Through::No);
+        let is_valid = self.file.is_writable() && at.checked_add(size).is_some_and(|end| end <= LEN_MAX);
+        // `StdFile` reports an invalid write. If one overlaps a live view, it writes the remainder or rejects it.
+        let writing = (is_valid && !is_small).then(|| Inode::writing(Arc::clone(self.file.inode()), at));
+        let Some(Ok(writing)) = writing else { return Ticket::ready(self.file.write(at, data, through)) };
+
+        let ticket = self.ring.queue_write(Write {
+            target: Arc::clone(target),
+            fixed: self.fixed.clone().filter(|_| is_usual),
+            path: Arc::clone(self.file.shared_path()),
+            writing,
+            at,
+            data,
+            size,
+            through,
+            dont_cache: self.file.modes().dont_cache,
+            block: u64::from(self.file.align().offset.get()),
+        });
+        if submission == Submission::Now {
+            self.ring.submit_queued();
+        }
+
+        // The write may still be in flight when its writeback starts. The job's next sync then covers it.
+        self.file.count_write(at..at + size, through);
+        ticket
+    }
 }
 
 impl RawFile for UringFile {
@@ -116,51 +179,34 @@ impl RawFile for UringFile {
     }
 
     fn submit(&self, op: Op) -> Ticket {
-        let Op::Write { at, data, through } = op else { return self.file.submit(op) };
-        let size = data.len();
-        let target = self.file.target(at, &data);
-        let is_usual = Arc::ptr_eq(target, self.file.usual_target());
-        let past_cache = self.file.modes().direct && is_usual;
-        let inline = if past_cache { self.direct_inline } else { self.inline };
-        if (size < inline && through == Through::No) || !self.file.is_writable() {
-            return self.file.submit(Op::Write { at, data, through });
-        }
-        let path = self.file.shared_path();
-        let refused = |error| IoError::new("write", &**path, error).with_range(at, size);
-        if at.checked_add(size).is_none_or(|end| end > i64::MAX as u64) {
-            let error = std::io::Error::new(
-                std::io::ErrorKind::InvalidInput,
-                "the file would exceed the maximum length of 2^63 - 1 bytes",
-            );
-            return Ticket::ready(Done::written(Err(refused(error)), data));
-        }
-        match Inode::writing(Arc::clone(self.file.inode()), at) {
-            // The write overlaps a live view. `StdFile` writes the remainder or rejects it.
-            Err(_) => self.file.submit(Op::Write { at, data, through }),
-            Ok(_) if size == 0 => Ticket::ready(Done::written(Ok(0), data)),
-            Ok(writing) => {
-                let target = Arc::clone(target);
-                let fixed = self.fixed.clone().filter(|_| is_usual);
-                let dont_cache = self.file.modes().dont_cache;
-                let block = u64::from(self.file.align().offset.get());
-                let path = Arc::clone(path);
-                let ticket = self.ring.write(Write {
-                    target,
-                    fixed,
-                    path,
-                    writing,
-                    at,
-                    data,
-                    size,
-                    through,
-                    dont_cache,
-                    block,
-                });
-                // The write may still be in flight when its writeback starts. The job's next sync then covers it.
-                self.file.count_write(at..at + size);
-                ticket
+        match op {
+            // The ticket is ready, as with the other engines. `start` is the form that does not wait.
+            Op::Flush { metadata } if self.limits.all_in_ring => {
+                Ticket::ready(self.queue_sync(metadata).wait())
             }
+            Op::Write { at, data, through } => self.begin_write(at, data, through, Submission::Now),
+            op => self.file.submit(op),
         }
+    }
+
+    fn start(self: Arc<Self>, op: Op) -> Ticket {
+        match op {
+            Op::Flush { metadata } if self.limits.all_in_ring => self.queue_sync(metadata),
+            Op::Write { at, data, through } => self.begin_write(at, data, through, Submission::Later),
+            op => Arc::clone(&self.file).start(op),
+        }
+    }
+
+    fn start_read(self: Arc<Self>, at: u64, len: usize) -> Ticket {
+        if !self.limits.all_in_ring {
+            return Arc::clone(&self.file).start_read(at, len);
+        }
+        self.file.start_read_by(at, len, |read| self.ring.queue(Operation::read(read)))
+    }
+
+    fn write(&self, at: u64, data: Gather, through: Through) -> Done {
+        // One system call then submits the write and waits for it.
+        self.begin_write(at, data, through, Submission::Later).wait()
     }
 
     fn read_at(&self, into: &mut [u8], at: u64) -> Result<usize, IoError> {

@@ -152,10 +152,15 @@ pub(crate) fn is_in_arena(start: *const u8, len: usize) -> bool {
 /// assert_eq!((bytes.as_ptr().addr() % 4096, &bytes[..]), (0, &[7; 8192][..]));
 /// ```
 pub fn aligned_bytes(len: usize, fill: impl FnOnce(&mut [u8])) -> Bytes {
-    static POOL: LazyLock<Arc<Pool>> = LazyLock::new(Arc::default);
-    let mut buffer = POOL.take(len);
+    let mut buffer = shared_buffer(len);
     fill(&mut buffer);
     Bytes::from_owner(buffer)
+}
+
+/// Returns `len` bytes with unspecified contents from the pool of the process.
+pub(crate) fn shared_buffer(len: usize) -> AlignedBuf {
+    static POOL: LazyLock<Arc<Pool>> = LazyLock::new(Arc::default);
+    POOL.take(len)
 }
 
 /// A pool of reusable aligned buffers.

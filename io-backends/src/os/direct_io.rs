@@ -52,6 +52,12 @@ impl Direct {
         &self.file
     }
 
+    /// Returns whether a read of `len` bytes at `at` is aligned for direct I/O.
+    pub(crate) fn takes_read(&self, at: u64, len: usize) -> bool {
+        let block = u64::from(self.align.block.get());
+        len > 0 && at.is_multiple_of(block) && (len as u64).is_multiple_of(block)
+    }
+
     /// Returns whether the write is aligned for direct I/O.
     pub(crate) fn takes(&self, at: u64, data: &Gather) -> bool {
         let (offset, memory) = (self.align.offset.get() as usize, self.align.memory.get() as usize);

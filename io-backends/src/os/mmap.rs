@@ -30,7 +30,7 @@ use memmap2::{MmapOptions, MmapRaw};
 
 use crate::error::IoError;
 use crate::os::inode::Inode;
-use crate::os::syscalls;
+use crate::os::{platform, syscalls};
 use crate::sync::{AtomicU32, Ordering, real};
 
 /// The access mode for [`RawFile::map`](crate::RawFile::map).
@@ -139,6 +139,21 @@ impl MappedRegion {
             Words::Heap(_) => Ok(()),
             Words::File(mapping) => mapping.flush(),
         }
+    }
+
+    /// Returns whether loads from the first `len` bytes would not wait for the device now. If they would, starts reading
+    /// those bytes in the background.
+    ///
+    /// This is a hint: the system can evict a page at any time. It is `false` on platforms that cannot tell.
+    pub fn prefetch(&self, len: usize) -> bool {
+        let Words::File(mapping) = &self.words else { return true };
+        let len = len.min(self.len);
+
+        let is_resident = platform::is_resident(&mapping.raw, len).unwrap_or(false);
+        if !is_resident {
+            let _ = mapping.raw.advise_range(memmap2::Advice::WillNeed, 0, len);
+        }
+        is_resident
     }
 
     #[inline]

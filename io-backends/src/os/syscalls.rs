@@ -53,10 +53,28 @@ pub(crate) fn is_cached(file: &File, range: &Range<u64>) -> io::Result<bool> {
     let start = range.start / page * page;
     let len = usize::try_from(range.end.saturating_sub(start)).map_err(io::Error::other)?;
     let map = memmap2::MmapOptions::new().offset(start).len(len).map_raw_read_only(file)?;
-    let mut pages = vec![0_u8; len.div_ceil(page as usize)];
-    // SAFETY: the mapping is page-aligned and has `len` bytes, and `pages` has one byte for each of its pages.
+    Ok(resident_pages(&map, len)?.any(|is_resident| is_resident))
+}
+
+/// Returns whether all pages in the first `len` bytes of `map` are in the page cache.
+#[cfg(not(portable))]
+pub(crate) fn is_resident(map: &memmap2::MmapRaw, len: usize) -> io::Result<bool> {
+    Ok(resident_pages(map, len)?.all(|is_resident| is_resident))
+}
+
+/// Returns for each page in the first `len` bytes of `map` whether it is in the page cache.
+#[cfg(not(portable))]
+fn resident_pages(map: &memmap2::MmapRaw, len: usize) -> io::Result<impl Iterator<Item = bool> + use<>> {
+    assert!(len <= map.len(), "the pages are within the mapping");
+    let mut pages = vec![0_u8; len.div_ceil(crate::os::mmap::page_size() as usize)];
+
+    // SAFETY: the mapping has `len` bytes, and `pages` has one byte for each of their pages. The kernel rejects an
+    // address that is not page-aligned.
     let result = unsafe { libc::mincore(map.as_mut_ptr().cast(), len, pages.as_mut_ptr()) };
-    if result == 0 { Ok(pages.iter().any(|page| page & 1 == 1)) } else { Err(io::Error::last_os_error()) }
+    if result != 0 {
+        return Err(io::Error::last_os_error());
+    }
+    Ok(pages.into_iter().map(|page| page & 1 == 1))
 }
 
 /// Returns whether `file` is the only open description of its inode in any process. Maps count as descriptions.

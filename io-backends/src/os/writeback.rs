@@ -22,6 +22,7 @@ use std::time::{Duration, Instant};
 
 use rustix::io::Errno;
 
+use crate::os::activity::count_sync_call;
 use crate::os::platform;
 use crate::sync::real::{AtomicU64, Condvar, Mutex, OnceLock, sleep};
 use crate::sync::{Ordering, repeat_write_back};
@@ -88,6 +89,25 @@ pub(crate) struct TrackedFile {
     failure: Mutex<Option<i32>>,
 }
 
+/// A sync of a [`TrackedFile`] that has started.
+#[derive(Debug)]
+pub(crate) struct RunningSync {
+    file: Arc<TrackedFile>,
+    /// The total that the job had written at the start.
+    written: u64,
+}
+
+impl RunningSync {
+    /// Counts the end of the sync. Also fails if the job has consumed an error that the sync should have reported.
+    pub(crate) fn end(self, result: io::Result<()>) -> io::Result<()> {
+        self.file.writeback.note_flushed(self.written);
+        result?;
+
+        // The lock waits for a concurrent call of the job to store its error.
+        self.file.failure.lock().map_or(Ok(()), |number| Err(io::Error::from_raw_os_error(number)))
+    }
+}
+
 impl Writeback {
     pub(crate) fn new(limit: u64) -> Arc<Self> {
         Arc::new(Writeback { limit, state: Mutex::default(), room: Condvar::new() })
@@ -101,6 +121,12 @@ impl Writeback {
     /// Returns whether a file had a small sync within the last second.
     pub(crate) fn has_durable_writer(&self) -> bool {
         self.state.lock().last_sync.is_some_and(|at| at.elapsed() < Duration::from_secs(1))
+    }
+
+    /// Notes that a sync has covered the first `written` bytes of the job.
+    fn note_flushed(&self, written: u64) {
+        let mut state = self.state.lock();
+        state.flushed = state.flushed.max(written);
     }
 
     /// Starts one round and waits for the `previous` one. Returns `false` if there was nothing to do.
@@ -128,7 +154,7 @@ impl Writeback {
         drop(state);
         let largest = finished.iter().max_by_key(|dirty| dirty.bytes).and_then(|dirty| dirty.file.upgrade());
         match largest.filter(|_| must_flush) {
-            Some(file) => file.record(|| file.synced(|| file.file.sync_data())),
+            Some(file) => file.record(|| file.empty_device_cache()),
             None if has_backlog => {}
             None => sleep(TICK.saturating_sub(begun.elapsed())),
         }
@@ -203,24 +229,25 @@ impl TrackedFile {
         self.background.get_or_init(|| ());
     }
 
-    /// Runs `sync`, and fails if the job has consumed an error that it should have reported.
-    pub(crate) fn sync(&self, sync: impl FnOnce() -> io::Result<()>) -> io::Result<()> {
-        if (1..=SMALL_SYNC).contains(&self.unsynced.swap(0, Ordering::Relaxed))
-            && self.background.get().is_none()
-        {
+    /// Notes that the file's owner makes `bytes` durable, with a sync or a write-through call.
+    pub(crate) fn note_durable(&self, bytes: u64) {
+        if (1..=SMALL_SYNC).contains(&bytes) && self.background.get().is_none() {
             self.writeback.state.lock().last_sync = Some(Instant::now());
         }
-        self.synced(sync)?;
-        // The lock waits for a concurrent call of the job to store its error.
-        self.failure.lock().map_or(Ok(()), |number| Err(io::Error::from_raw_os_error(number)))
     }
 
-    /// Runs `sync` and counts its effect.
-    fn synced(&self, sync: impl FnOnce() -> io::Result<()>) -> io::Result<()> {
+    /// Counts the start of a sync that the file's owner requests.
+    pub(crate) fn begin_sync(self: &Arc<Self>) -> RunningSync {
+        self.note_durable(self.unsynced.swap(0, Ordering::Relaxed));
+        RunningSync { file: Arc::clone(self), written: self.take_new().1 }
+    }
+
+    /// Syncs the file for the job.
+    fn empty_device_cache(&self) -> io::Result<()> {
         let (_, written) = self.take_new();
-        let result = sync();
-        let mut state = self.writeback.state.lock();
-        state.flushed = state.flushed.max(written);
+        count_sync_call();
+        let result = self.file.sync_data();
+        self.writeback.note_flushed(written);
         result
     }
 
@@ -299,7 +326,7 @@ mod tests {
         for n in 0..1000 {
             files[0].wrote(n * 4096..(n + 1) * 4096);
             assert!(!writeback.state.lock().running);
-            files[0].sync(|| Ok(())).unwrap();
+            files[0].begin_sync().end(Ok(())).unwrap();
         }
     }
 
@@ -311,7 +338,7 @@ mod tests {
             [(&files[0], 2 << 20, false), (&files[1], 100, false), (&files[2], 100, true)]
         {
             file.wrote(0..bytes);
-            file.sync(|| Ok(())).unwrap();
+            file.begin_sync().end(Ok(())).unwrap();
             assert_eq!(writeback.state.lock().last_sync.is_some(), counts);
         }
     }
@@ -323,10 +350,10 @@ mod tests {
             files[0].record(|| Err(errno.into()));
             files[0].record(|| Ok(()));
             for _ in 0..2 {
-                let error = files[0].sync(|| Ok(())).unwrap_err();
+                let error = files[0].begin_sync().end(Ok(())).unwrap_err();
                 assert_eq!(error.raw_os_error(), Some(errno.raw_os_error()));
             }
-            files[1].sync(|| Ok(())).unwrap();
+            files[1].begin_sync().end(Ok(())).unwrap();
         }
     }
 }

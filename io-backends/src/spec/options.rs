@@ -16,10 +16,11 @@ pub struct Options {
     pub depth: Option<u32>,
     /// `entries`: the size of the submission queue. Range: 1 to 32768. Default: 64. Requires `uring`.
     pub entries: Option<u32>,
-    /// `inline`: the size below which buffered writes run on the calling thread, which is cheaper than using
-    /// the ring. Range: 0 (never) to 64m. Default: 64k. Requires `uring` without `+direct`.
+    /// `inline`: the size below which writes run on the calling thread, which is cheaper than using the ring. Range: 0
+    /// (never) to 64m. Default: 64k. Requires `uring`.
     ///
-    /// With `+direct`, the threshold is the smaller of 16k and `chunk`.
+    /// For direct writes, the threshold is at most 16k and at most `chunk`. Setting any size other than 0 also keeps syncs,
+    /// commits and reads out of the ring.
     pub inline: Option<u32>,
     /// `registered`: whether to register files, and the buffers of direct I/O, with the ring. Default: `on` if the kernel
     /// supports it. Requires `uring`.
@@ -72,7 +73,7 @@ impl Options {
         let misplaced = [
             ("depth", self.depth.is_some(), uring || auto, "uring"),
             ("entries", self.entries.is_some(), uring || auto, "uring"),
-            ("inline", self.inline.is_some(), uring && !direct, "uring without +direct"),
+            ("inline", self.inline.is_some(), uring, "uring"),
             ("registered", self.registered.is_some(), uring || auto, "uring"),
             ("chunk", self.chunk.is_some(), uring || direct || auto, "uring or +direct"),
             ("tail", self.tail.is_some(), direct || auto, "+direct"),
@@ -273,7 +274,7 @@ mod tests {
             ("std,dsync=yes", "dsync must be on or off"),
             ("uring,registered=1", "registered must be on or off"),
             ("std,registered=off", "registered requires"),
-            ("uring+direct,inline=4k", "inline requires"),
+            ("std+direct,inline=4k", "inline requires"),
             ("auto,inline=4k", "inline requires"),
             ("std,linger=4", "valid options: depth"),
         ] {

@@ -12,11 +12,24 @@ pub(super) static INTERNAL: Pool = Pool::new("kseg-io", 4);
 pub(super) static CALLERS: Pool = Pool::new("kseg-blocking", 64);
 /// Runs at most one job per backend, which waits only for the device.
 pub(super) static WRITEBACK: Pool = Pool::new("kseg-writeback", 16);
+/// Runs single reads, writes and syncs, which wait only for the device.
+pub(super) static DEVICE: Pool = Pool::new("kseg-device", 32);
 
 const KEEP_ALIVE: Duration = Duration::from_secs(10);
 
 /// A job, which returns `true` to run again.
 type Job = Box<dyn FnMut() -> bool + Send>;
+
+/// Returns a job that runs `work` and does not repeat.
+pub(super) fn once(work: impl FnOnce()) -> impl FnMut() -> bool {
+    let mut work = Some(work);
+    move || {
+        if let Some(work) = work.take() {
+            work();
+        }
+        false
+    }
+}
 
 pub(super) struct Pool {
     name: &'static str,

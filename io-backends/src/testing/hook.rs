@@ -14,7 +14,9 @@ use std::time::{Duration, SystemTime};
 use bytes::Bytes;
 
 use crate::align::Align;
-use crate::backend::{Backend, Entry, FileCaps, Namespace, OpenHow, RawFile, Stat, write_all};
+use crate::backend::{
+    Backend, Entry, FileCaps, Kind, Namespace, OpenHow, RawFile, Stat, sync_now, write_all,
+};
 use crate::engine::std_namespace::dir_and_temp_path;
 use crate::error::{IoError, Verdict};
 use crate::op::{Done, Gather, Op};
@@ -325,6 +327,10 @@ impl<H: Hook> Namespace for HookedNames<H> {
 
     fn sync_dir(&self, dir: &Path) -> Result<(), IoError> {
         self.losable(Call::SyncDir, dir, |names| names.sync_dir(dir))
+    }
+
+    fn start_sync(&self, path: &Path, kind: Kind) -> Ticket {
+        sync_now(self, path, kind)
     }
 
     fn sync_file(&self, path: &Path) -> Result<(), IoError> {

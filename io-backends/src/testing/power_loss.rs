@@ -7,6 +7,7 @@
 //! Invariant: the durable state with all pending changes applied equals the current files. Stores through
 //! memory maps and the writes of a failed sync are exempt.
 
+mod deferred;
 mod disk;
 
 use std::fmt;
@@ -22,7 +23,7 @@ use rustix::io::Errno;
 
 use crate::align::Align;
 use crate::append_plan::AppendPlan;
-use crate::backend::{Backend, Entry, FileCaps, Namespace, OpenHow, RawFile, Stat};
+use crate::backend::{Backend, Entry, FileCaps, Kind, Namespace, OpenHow, RawFile, Stat, read_now, sync_now};
 use crate::engine::memory::MemoryBackend;
 use crate::engine::std_namespace::dir_and_temp_path;
 use crate::error::{IoError, Verdict};
@@ -31,6 +32,7 @@ use crate::os::lock::Held;
 use crate::os::mmap::{MapAccess, MappedRegion};
 use crate::sync::Mutex;
 use crate::testing::hook::Call;
+use crate::testing::power_loss::deferred::deferred;
 use crate::testing::power_loss::disk::{Disk, Id};
 use crate::ticket::Ticket;
 
@@ -41,6 +43,8 @@ use crate::ticket::Ticket;
 /// - Changes to one directory persist in order, so the most recent are lost first.
 /// - If a directory entry is lost, so is the file or subtree that it names.
 /// - A file that was ever mapped for writing may contain arbitrary data in any sector.
+///
+/// An operation of [`RawFile::start`] runs only when its ticket is waited for or polled.
 ///
 /// As on Linux, the writes covered by a [failed sync](Self::fail_sync) stay readable, but no later sync saves them.
 /// This includes a sync that fails in a [`Faulty`](crate::Faulty) wrapper.
@@ -320,6 +324,10 @@ impl Namespace for PowerLoss {
         })
     }
 
+    fn start_sync(&self, path: &Path, kind: Kind) -> Ticket {
+        sync_now(self, path, kind)
+    }
+
     fn sync_file(&self, path: &Path) -> Result<(), IoError> {
         let id =
             self.step("sync", path, |disk| self.inner.names().sync_file(path).map(|()| disk.find(path)))?;
@@ -444,6 +452,14 @@ impl RawFile for PowerFile {
             }
         }
         Ticket::ready(done)
+    }
+
+    fn start(self: Arc<Self>, op: Op) -> Ticket {
+        deferred(move || self.submit(op).wait())
+    }
+
+    fn start_read(self: Arc<Self>, at: u64, len: usize) -> Ticket {
+        Ticket::ready(read_now(&*self, at, len))
     }
 
     fn read_at(&self, into: &mut [u8], at: u64) -> Result<usize, IoError> {

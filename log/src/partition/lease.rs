@@ -4,7 +4,9 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::{Duration, SystemTime};
 
-use kseg_io_backends::{Backend, Entry, Held, IoError, Namespace, OpenHow, RawFile, Stat};
+use kseg_io_backends::{
+    Backend, Done, Entry, Held, IoError, Kind, Namespace, OpenHow, RawFile, Stat, Ticket,
+};
 
 use crate::error::lease_ended;
 use crate::sync::RwLock;
@@ -109,6 +111,11 @@ impl Namespace for LeasedBackend {
 
     fn sync_file(&self, path: &Path) -> Result<(), IoError> {
         self.change(|names| names.sync_file(path))
+    }
+
+    fn start_sync(&self, path: &Path, kind: Kind) -> Ticket {
+        let started = self.change(|names| Ok(names.start_sync(path, kind)));
+        started.unwrap_or_else(|error| Ticket::ready(Done::new(Err(error))))
     }
 
     fn read(&self, path: &Path, limit: u64) -> Result<Option<Vec<u8>>, IoError> {

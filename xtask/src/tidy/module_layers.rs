@@ -28,7 +28,7 @@ const ORDERS: &[(&str, &str)] = &[
     ),
     (
         "io-backends/src",
-        "testing > spec > engine > append > backend > os > ticket > op > append_plan, align > error > sync",
+        "testing > spec > engine > group > append > backend > os > ticket > op > append_plan, align > error > sync",
     ),
 ];
 

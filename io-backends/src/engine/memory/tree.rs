@@ -11,13 +11,14 @@ use std::time::SystemTime;
 
 use bytes::Bytes;
 
-use crate::backend::{Entry, Kind, Namespace, OpenHow, Stat};
+use crate::backend::{Entry, Kind, Namespace, OpenHow, Stat, sync_now};
 use crate::engine::memory::lock::{Guard, Lock};
 use crate::engine::memory::{Clock, Inode};
 use crate::engine::std_namespace::dir_and_temp_path;
 use crate::error::IoError;
 use crate::os::lock::{Held, LockMode, claimed};
 use crate::sync::{AtomicBool, Mutex, Ordering};
+use crate::ticket::Ticket;
 
 #[derive(Debug)]
 pub(super) struct Tree {
@@ -224,6 +225,10 @@ impl Namespace for Tree {
             None => io::ErrorKind::NotFound,
         };
         Err(IoError::new("open", dir, kind.into()))
+    }
+
+    fn start_sync(&self, path: &Path, kind: Kind) -> Ticket {
+        sync_now(self, path, kind)
     }
 
     fn sync_file(&self, path: &Path) -> Result<(), IoError> {

@@ -4,16 +4,19 @@
 //! - The slot table owns everything the kernel may use (buffers, `iovec` array, file) from before submission
 //!   until the completion is reaped. A dropped ticket or a failed system call does not free it. Dropping the
 //!   ring waits, and leaks on timeout.
-//! - Buffers are [`Bytes`](bytes::Bytes), which are immutable and have a stable address.
+//! - A write's buffers are [`Bytes`](bytes::Bytes), which are immutable and have a stable address. A read's buffer has
+//!   no other owner until the read has completed.
 //! - The submission queue is only used under its lock, and the completion queue only by the reaper.
 //! - The number of in-flight operations never exceeds the size of the completion queue.
 //!
 //! # Reaping
 //! One waiting thread at a time is the reaper and sleeps in the kernel. It gives up the role after each batch
 //! and wakes the other waiters, which check their own operations. A non-blocking caller reaps only if the
-//! role is free, because it could otherwise consume the completion that the reaper is waiting for.
+//! role is free, because it could otherwise consume the completion that the reaper is waiting for. One
+//! background job reaps for all tickets that are only awaited.
 
 mod fixed_file;
+mod operation;
 mod request;
 mod setup;
 #[cfg(all(test, not(loom)))]
@@ -31,21 +34,35 @@ use io_uring::{IoUring, squeue};
 use rustix::io::Errno;
 
 pub(super) use self::fixed_file::FixedFile;
+pub(super) use self::operation::Operation;
 pub(super) use self::request::Write;
-use self::request::{Phase, Request, Step};
+use self::request::{Request, Step};
 use crate::engine::slot_table::SlotTable;
-use crate::error::{IoError, Verdict};
-use crate::op::{Done, Through};
-use crate::sync::{AtomicBool, Condvar, Mutex, Ordering, yield_now};
-use crate::ticket::{Driver, Ticket};
+use crate::engine::std_namespace::SyncQueue;
+use crate::op::Through;
+use crate::os::activity::{count_ring_call, count_ring_operation};
+use crate::os::file_sync::FileSync;
+use crate::sync::{
+    AtomicBool, AtomicU32, AtomicU64, Condvar, Mutex, Ordering, repeat_in_background, unlocked, yield_now,
+};
+use crate::ticket::{Completer, Driver, IsDone, Ticket};
 
 /// How long dropping a ring waits for in-flight operations.
 const SHUTDOWN_MAX: Duration = Duration::from_secs(30);
 
+/// The number of queued entries at which they are submitted, so that the device starts while the caller adds more.
+const QUEUED_MAX: u32 = 16;
+
+/// An operation in the slot table.
+struct Pending {
+    operation: Operation,
+    completer: Completer,
+}
+
 /// An io_uring that any thread may use.
 pub(super) struct Ring {
     uring: IoUring,
-    in_flight: SlotTable<Box<Request>>,
+    in_flight: SlotTable<Box<Pending>>,
     /// Held while the submission queue is used.
     submission: Mutex<()>,
     /// Whether a thread holds the reaper role.
@@ -53,8 +70,14 @@ pub(super) struct Ring {
     reaped: Condvar,
     /// Whether to use `RWF_DSYNC`. Cleared when any file system rejects it.
     dsync: AtomicBool,
-    /// Whether the kernel refused the last submission.
-    refused: AtomicBool,
+    /// At least 1 if the kernel may lack an entry of the submission queue. Raised after the entry is pushed.
+    queued: AtomicU32,
+    /// The number of completions that have been processed. Raised after their results are delivered.
+    completions: AtomicU64,
+    /// Whether a system call has failed for good. Later operations fail without one.
+    is_broken: AtomicBool,
+    /// A check for each awaited ticket. `None` unless a background job reaps for them.
+    awaited: Mutex<Option<Vec<IsDone>>>,
     /// Whether the aligned buffers are registered, which avoids pinning pages for each write.
     buffers: bool,
     /// Free slots in the registered file table. Empty if there is no table.
@@ -65,57 +88,68 @@ pub(super) struct Ring {
 }
 
 impl Ring {
-    /// Submits a write.
-    pub(super) fn write(self: &Arc<Self>, write: Write) -> Ticket {
-        let (completer, ticket) = Ticket::driven(Arc::clone(self) as Arc<dyn Driver>);
+    /// Queues a write like [`queue`](Self::queue).
+    pub(super) fn queue_write(self: &Arc<Self>, write: Write) -> Ticket {
         // Only a hint, shared by all files of the ring.
         let dsync = write.through == Through::Data && self.dsync.load(Ordering::Relaxed);
-        let mut request = Box::new(Request {
-            write,
-            done: 0,
-            slices: Vec::new(),
-            phase: Phase::Write { dsync },
-            blocking: false,
-            tries: 0,
-            completer,
-        });
-        while let Err(back) = self.launch(request) {
+        self.queue(Operation::Write(Request::new(write, dsync)))
+    }
+
+    /// Queues an operation. The kernel gets it when a ticket is waited for or polled, or when enough are queued.
+    pub(super) fn queue(self: &Arc<Self>, operation: Operation) -> Ticket {
+        count_ring_operation();
+        let (completer, ticket) = Ticket::driven(Arc::clone(self) as Arc<dyn Driver>);
+
+        let mut pending = Box::new(Pending { operation, completer });
+        while let Err(back) = self.launch(pending) {
             // The table is full, so wait for a completion.
-            request = back;
+            pending = back;
             self.drive_until(&|| self.in_flight.len() < self.capacity());
         }
+
+        if self.queued.load(Ordering::Acquire) >= QUEUED_MAX {
+            self.enter();
+        }
         ticket
+    }
+
+    /// Passes the queued operations to the kernel, if there are any.
+    pub(super) fn submit_queued(&self) {
+        if self.queued.load(Ordering::Acquire) > 0 {
+            self.enter();
+        }
     }
 
     fn capacity(&self) -> usize {
         self.uring.params().cq_entries() as usize
     }
 
-    /// Submits a request, or returns it if the table is full.
-    fn launch(&self, mut request: Box<Request>) -> Result<(), Box<Request>> {
-        let entry = request.entry(self.buffers);
-        let key = self.in_flight.insert(request)?;
+    /// Queues an operation, or returns it if the table is full.
+    fn launch(&self, mut pending: Box<Pending>) -> Result<(), Box<Pending>> {
+        let entry = pending.operation.entry(self.buffers);
+        let key = self.in_flight.insert(pending)?;
         self.push(&entry.user_data(key));
         Ok(())
     }
 
-    /// Queues and submits an entry. The slot named by its user data must own all memory that it points to.
+    /// Queues an entry. The slot named by its user data must own all memory that it points to.
     fn push(&self, entry: &squeue::Entry) {
         let _queue = self.submission.lock();
-        loop {
+        while !self.is_broken.load(Ordering::Acquire) {
             // SAFETY: submission queue handles are only created under the lock held here, so this is the only
             // one.
             let mut queue = unsafe { self.uring.submission_shared() };
-            // SAFETY: the entry points into a boxed request, which stays in its slot until its completion is
-            // reaped.
+            // SAFETY: the entry points into memory that a pending operation owns. The operation stays in its slot
+            // until its completion is reaped, or that memory is leaked.
             let pushed = unsafe { queue.push(entry) };
             drop(queue);
             if pushed.is_ok() {
-                break;
+                self.queued.fetch_add(1, Ordering::AcqRel);
+                return;
             }
             self.enter();
         }
-        self.enter();
+        self.break_down(&io::Error::other("an earlier call has failed"));
     }
 
     /// Submits the queued entries to the kernel.
@@ -126,12 +160,7 @@ impl Ring {
                 Err(error) => match error.raw_os_error().map(Errno::from_raw_os_error) {
                     Some(Errno::INTR) => {}
                     // The kernel is busy. The next wait or poll submits the remaining entries.
-                    Some(Errno::AGAIN | Errno::BUSY | Errno::NOMEM) => {
-                        // Only a hint: a poller that misses it polls again.
-                        self.refused.store(true, Ordering::Relaxed);
-                        yield_now();
-                        return;
-                    }
+                    Some(Errno::AGAIN | Errno::BUSY | Errno::NOMEM) => return yield_now(),
                     _ => return self.break_down(&error),
                 },
             }
@@ -140,6 +169,17 @@ impl Ring {
 
     /// Calls `io_uring_enter` to submit queued entries and optionally wait for a completion.
     fn call(&self, wait: Wait) -> io::Result<usize> {
+        count_ring_call();
+        let queued = self.queued.swap(0, Ordering::AcqRel);
+        let submitted = self.call_kernel(wait);
+
+        if queued > 0 && submitted.is_err() {
+            self.queued.fetch_add(1, Ordering::AcqRel);
+        }
+        submitted
+    }
+
+    fn call_kernel(&self, wait: Wait) -> io::Result<usize> {
         #[cfg(all(test, not(loom)))]
         if let Some(refusal) = self.injected.lock().refused(self.in_flight.len()) {
             return Err(refusal.into());
@@ -186,44 +226,61 @@ impl Ring {
         }
         // Release the queue first: a woken task may submit again.
         for (key, result) in &landed {
-            if let Some(request) = self.in_flight.land(*key) {
-                self.landed(*key, request, *result);
+            if let Some(pending) = self.in_flight.land(*key) {
+                self.landed(*key, pending, *result);
             }
         }
+        self.completions.fetch_add(landed.len() as u64, Ordering::AcqRel);
         landed.len()
     }
 
-    /// Handles a completion by finishing the request or submitting its next step.
-    fn landed(&self, key: u64, mut request: Box<Request>, result: i32) {
+    /// Handles a completion by finishing the operation or submitting its next step.
+    fn landed(&self, key: u64, mut pending: Box<Pending>, result: i32) {
         #[cfg(all(test, not(loom)))]
         let result = self.injected.lock().of_completion(result);
-        match request.step(result) {
+        match pending.operation.step(result) {
             Step::End(result) => {
                 self.in_flight.release(key);
-                return request.end(result);
+                return pending.completer.complete(pending.operation.end(result));
             }
             Step::Again => {}
-            Step::WithoutDsync => {
-                self.dsync.store(false, Ordering::Relaxed);
-                request.phase = Phase::Write { dsync: false };
-            }
+            Step::WithoutDsync => self.dsync.store(false, Ordering::Relaxed),
         }
-        let entry = request.entry(self.buffers);
-        let key = self.in_flight.again(key, request);
+
+        let entry = pending.operation.entry(self.buffers);
+        let key = self.in_flight.again(key, pending);
         self.push(&entry.user_data(key));
+        self.enter();
     }
 
-    /// Fails all requests after a fatal ring error, and leaks the memory that the kernel may still use.
+    /// Fails all operations after a fatal ring error, and leaks the memory that the kernel may still use.
     #[cold]
     fn break_down(&self, error: &io::Error) {
-        for request in self.in_flight.drain() {
-            let Request { write, slices, completer, .. } = *request;
-            let why =
+        self.is_broken.store(true, Ordering::Release);
+        for pending in self.in_flight.drain() {
+            let cause =
                 io::Error::new(error.kind(), format!("io_uring failed and is no longer usable: {error}"));
-            let failed = IoError::new("write", &*write.path, why).with_range(write.at, write.size);
-            mem::forget((write.target, write.data, slices));
-            completer.complete(Done::new(Err(failed.with_verdict(Verdict::Damaged))));
+            pending.completer.complete(pending.operation.abandon(cause));
         }
+        self.completions.fetch_add(1, Ordering::AcqRel);
+    }
+
+    /// Waits for one batch of completions. Returns `false` instead if no awaited ticket is pending.
+    fn reap_for_awaited(&self) -> bool {
+        // Read first, so that the wait ends if a ticket gets its result after the check.
+        let completions = self.completions.load(Ordering::Acquire);
+
+        let mut awaited = self.awaited.lock();
+        let checks = awaited.as_mut().expect("the job is running");
+        checks.retain(|is_done| !is_done());
+        if checks.is_empty() {
+            *awaited = None;
+            return false;
+        }
+        drop(awaited);
+
+        self.drive_until(&|| self.completions.load(Ordering::Acquire) != completions);
+        true
     }
 
     /// Reaps completions, then gives up the reaper role that the caller took.
@@ -256,7 +313,12 @@ impl Driver for Ring {
         // Check under the lock: the reaper delivers results before it takes the lock to give up the role.
         while !done() {
             if *reaping {
-                self.reaped.wait(&mut reaping);
+                if self.queued.load(Ordering::Acquire) > 0 {
+                    // The reaper may have entered the kernel before this thread's operation was queued.
+                    unlocked(&self.reaping, &mut reaping, || self.enter());
+                } else {
+                    self.reaped.wait(&mut reaping);
+                }
                 continue;
             }
             *reaping = true;
@@ -267,18 +329,39 @@ impl Driver for Ring {
     }
 
     fn poke(&self) {
+        // A caller that only polls must make progress too.
+        self.submit_queued();
         if mem::replace(&mut *self.reaping.lock(), true) {
             return;
         }
-        // Resubmit refused entries, so that a caller that only polls still makes progress.
-        if self.fetch() == 0 && self.refused.load(Ordering::Relaxed) {
-            self.refused.store(false, Ordering::Relaxed);
-            self.enter();
-        }
+
+        self.fetch();
         *self.reaping.lock() = false;
         self.reaped.notify_all();
     }
+
+    fn attend(self: Arc<Self>, done: IsDone) {
+        self.submit_queued();
+
+        let mut awaited = self.awaited.lock();
+        let has_job = awaited.is_some();
+        awaited.get_or_insert_default().push(done);
+        drop(awaited);
+
+        if !has_job {
+            repeat_in_background(move || self.reap_for_awaited());
+        }
+    }
 }
+
+impl SyncQueue for Ring {
+    fn start_sync(self: Arc<Self>, sync: FileSync) -> Ticket {
+        self.queue(Operation::sync(sync))
+    }
+}
+
+// The only caller code that runs in the ring is a waker, whose panic is caught.
+impl std::panic::RefUnwindSafe for Ring {}
 
 impl Drop for Ring {
     fn drop(&mut self) {
@@ -395,8 +478,9 @@ mod tests {
                     scope.spawn(move || {
                         let file = Arc::new(tempfile::tempfile().unwrap());
                         let bytes = |index: usize| vec![writer ^ index as u8; 100];
-                        let begin =
-                            |index: usize| ring.write(write(&file, index as u64 * 100, bytes(index).into()));
+                        let begin = |index: usize| {
+                            ring.queue_write(write(&file, index as u64 * 100, bytes(index).into()))
+                        };
                         let tickets: Vec<Ticket> = (0..WRITES).map(begin).collect();
                         for ticket in tickets {
                             assert_eq!(ticket.wait().result.unwrap(), 100);
@@ -423,7 +507,7 @@ mod tests {
             let ring = Arc::new(ring);
             ring.injected.lock().refusal = Some(|call| (call <= 2).then_some(Errno::AGAIN));
             let file = Arc::new(tempfile::tempfile().unwrap());
-            let mut ticket = ring.write(write(&file, 0, Bytes::from_static(&[7; 1000])));
+            let mut ticket = ring.queue_write(write(&file, 0, Bytes::from_static(&[7; 1000])));
             let done = loop {
                 match ticket.try_take() {
                     Some(done) => break done,
@@ -446,7 +530,7 @@ mod tests {
             // Every submission is refused, so the write stays queued.
             ring.injected.lock().refusal = Some(|_| Some(Errno::AGAIN));
             let file = Arc::new(file);
-            drop(ring.write(write(&file, 0, Bytes::from(vec![0xaa; 1000]))));
+            drop(ring.queue_write(write(&file, 0, Bytes::from(vec![0xaa; 1000]))));
             drop(file);
             assert_eq!((ring.in_flight.len(), other.metadata().unwrap().len()), (1, 0));
             let filled: Vec<Vec<u8>> = (0..10_000).map(|_| vec![0x55; 1000]).collect();

@@ -14,11 +14,12 @@ use rustix::io::{Errno, ReadWriteFlags, retry_on_intr};
 
 use crate::align::Align;
 use crate::op::{Advice, Reserve, Through};
+use crate::os::activity::count_sync_call;
 use crate::os::aligned_buf::{ALIGN, Pool};
 use crate::os::direct_io::block_size;
 use crate::os::probe::Unavailable;
 use crate::os::syscalls;
-pub(crate) use crate::os::syscalls::{await_write_back, is_cached, is_only_opener, set_lock};
+pub(crate) use crate::os::syscalls::{await_write_back, is_cached, is_only_opener, is_resident, set_lock};
 
 /// `RWF_DONTCACHE`, Linux 6.14.
 const DONT_CACHE: ReadWriteFlags = ReadWriteFlags::from_bits_retain(0x80);
@@ -54,9 +55,19 @@ pub(crate) fn write_slices(
         }
     };
     if through == Through::Data {
+        count_sync_call();
         file.sync_data()?;
     }
     Ok(written)
+}
+
+/// Reads the leading bytes at `at` that are in memory, without waiting for the device. Returns their number.
+pub(crate) fn read_cached(file: &File, into: &mut [u8], at: u64) -> io::Result<usize> {
+    match rustix::io::preadv2(file, &mut [IoSliceMut::new(into)], at, ReadWriteFlags::NOWAIT) {
+        // tmpfs has no device, and rejects the flag.
+        Err(Errno::OPNOTSUPP) if file_system(file) == Some(TMPFS) => Ok(rustix::io::pread(file, into, at)?),
+        result => Ok(result?),
+    }
 }
 
 /// Passes a hint about `range` to the kernel.

@@ -13,6 +13,7 @@ use rustix::io::Errno;
 
 use crate::align::Align;
 use crate::op::{Advice, Reserve, Through};
+use crate::os::activity::count_sync_call;
 use crate::os::lock::LockMode;
 use crate::os::probe::Unavailable;
 
@@ -49,9 +50,14 @@ pub(crate) fn write_slices(
 ) -> io::Result<usize> {
     let written = rustix::io::pwritev(file, slices, at)?;
     if through == Through::Data {
+        count_sync_call();
         file.sync_data()?;
     }
     Ok(written)
+}
+
+pub(crate) fn read_cached(_: &File, _into: &mut [u8], _at: u64) -> io::Result<usize> {
+    Err(Errno::NOSYS.into())
 }
 
 pub(crate) fn advise(_: &File, _: &Range<u64>, _: Advice) -> io::Result<()> {
@@ -93,6 +99,11 @@ fn linux_only(what: &'static str) -> io::Error {
 
 /// Reports that the contents of the page cache are unknown.
 pub(crate) fn is_cached(_file: &File, _range: &Range<u64>) -> io::Result<bool> {
+    Err(io::ErrorKind::Unsupported.into())
+}
+
+/// Reports that the state of the pages is unknown.
+pub(crate) fn is_resident(_map: &memmap2::MmapRaw, _len: usize) -> io::Result<bool> {
     Err(io::ErrorKind::Unsupported.into())
 }
 

@@ -8,8 +8,8 @@ use std::time::{Duration, SystemTime};
 
 use bytes::Bytes;
 use kseg_io_backends::{
-    Align, Backend, Done, Entry, FileCaps, Gather, Held, IoError, MapAccess, MappedRegion, Namespace, Op,
-    OpenHow, RawFile, Stat, Through, Ticket,
+    Align, Backend, Done, Entry, FileCaps, Gather, Held, IoError, Kind, MapAccess, MappedRegion, Namespace,
+    Op, OpenHow, RawFile, Stat, Through, Ticket,
 };
 
 use super::{Permit, Reserve, is_full};
@@ -154,6 +154,10 @@ impl Namespace for ReserveBackend {
         self.inner().sync_file(path)
     }
 
+    fn start_sync(&self, path: &Path, kind: Kind) -> Ticket {
+        self.inner().start_sync(path, kind)
+    }
+
     fn read(&self, path: &Path, limit: u64) -> Result<Option<Vec<u8>>, IoError> {
         self.inner().read(path, limit)
     }
@@ -202,6 +206,20 @@ impl File {
 }
 
 impl RawFile for File {
+    fn start(self: Arc<Self>, op: Op) -> Ticket {
+        match op {
+            Op::Flush { .. } => Arc::clone(&self.inner).start(op),
+            Op::Write { .. } if self.is_segment && !Permit::covers_records() => {
+                Arc::clone(&self.inner).start(op)
+            }
+            op => self.submit(op),
+        }
+    }
+
+    fn start_read(self: Arc<Self>, at: u64, len: usize) -> Ticket {
+        Arc::clone(&self.inner).start_read(at, len)
+    }
+
     fn submit(&self, op: Op) -> Ticket {
         let bytes = match &op {
             Op::Reserve { .. } if self.is_segment && !Permit::covers_records() => match self.admit() {
@@ -226,7 +244,9 @@ impl RawFile for File {
 
     fn write(&self, at: u64, data: Gather, through: Through) -> Done {
         if !self.is_segment || Permit::covers_records() {
-            return self.submit(Op::Write { at, data, through }).wait();
+            let write = || self.inner.write(at, data.clone(), through).result;
+            let result = self.reserve.retry(&self.path(), data.len(), write);
+            return Done::written(result, data);
         }
         match self.admit() {
             Ok(()) => self.inner.write(at, data, through),

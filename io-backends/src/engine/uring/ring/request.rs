@@ -16,10 +16,9 @@ use crate::error::{IoError, Verdict};
 use crate::op::{Done, Gather, Through};
 use crate::os::aligned_buf;
 use crate::os::inode::{Inode, WriteGuard};
-use crate::ticket::Completer;
 
 /// The maximum number of retries after `EINTR`, `EAGAIN`, `ECANCELED` or a write without progress.
-const TRIES_MAX: u32 = 1000;
+pub(super) const TRIES_MAX: u32 = 1000;
 
 const RWF_DSYNC: i32 = 0x2;
 const RWF_DONTCACHE: i32 = 0x80;
@@ -42,8 +41,8 @@ pub(crate) struct Write {
     pub(crate) block: u64,
 }
 
-/// The state of a submitted write. Boxed, because it moves in and out of the slot table.
-pub(super) struct Request {
+/// The state of a submitted write.
+pub(crate) struct Request {
     pub(super) write: Write,
     /// The number of bytes known to be written.
     pub(super) done: u64,
@@ -53,7 +52,6 @@ pub(super) struct Request {
     /// Whether to force a kernel worker (`IOSQE_ASYNC`), after an `EAGAIN`.
     pub(super) blocking: bool,
     pub(super) tries: u32,
-    pub(super) completer: Completer,
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -76,6 +74,18 @@ pub(super) enum Step {
 }
 
 impl Request {
+    /// `dsync` says whether the write uses `RWF_DSYNC`.
+    pub(super) fn new(write: Write, dsync: bool) -> Request {
+        Request {
+            write,
+            done: 0,
+            slices: Vec::new(),
+            phase: Phase::Write { dsync },
+            blocking: false,
+            tries: 0,
+        }
+    }
+
     /// Builds the submission entry for the remaining work. It points into `self`. `buffers` says whether the
     /// aligned arena is registered as buffer 0.
     pub(super) fn entry(&mut self, buffers: bool) -> squeue::Entry {
@@ -137,7 +147,10 @@ impl Request {
                     self.blocking |= errno == Errno::AGAIN;
                     Step::Again
                 }
-                (Errno::OPNOTSUPP, Phase::Write { dsync: true }) => Step::WithoutDsync,
+                (Errno::OPNOTSUPP, Phase::Write { dsync: true }) => {
+                    self.phase = Phase::Write { dsync: false };
+                    Step::WithoutDsync
+                }
                 _ => Step::End(Err(errno.into())),
             };
         };
@@ -166,10 +179,9 @@ impl Request {
         Step::End(Ok(()))
     }
 
-    /// Delivers the result and releases the request's resources.
-    pub(super) fn end(self, result: io::Result<()>) {
-        let Request { write, completer, .. } = self;
-        let Write { path, writing, at, data, size, through, .. } = write;
+    /// Releases the request's resources and returns its result.
+    pub(super) fn end(self, result: io::Result<()>) -> Done {
+        let Write { path, writing, at, data, size, through, .. } = self.write;
         // Release the guard first, so that the woken caller can create a view.
         drop(writing);
         let result = result.map(|()| size).map_err(|source| {
@@ -181,7 +193,7 @@ impl Request {
                 _ => error,
             }
         });
-        completer.complete(Done::written(result, data));
+        Done::written(result, data)
     }
 }
 
@@ -190,10 +202,9 @@ mod tests {
     use bytes::Bytes;
 
     use super::*;
-    use crate::ticket::Ticket;
 
     /// A write of 3 parts of 1000 bytes each at 4096, to a file whose blocks are `block` bytes.
-    fn request(block: u64, through: Through) -> (Request, Ticket) {
+    fn request(block: u64, through: Through) -> Request {
         let target = Arc::new(tempfile::tempfile().unwrap());
         let inode = Inode::of(&target.metadata().unwrap());
         let data = Gather::from(vec![Bytes::from_static(&[7; 1000]); 3]);
@@ -211,11 +222,7 @@ mod tests {
             dont_cache: false,
             block,
         };
-        let phase = Phase::Write { dsync: through == Through::Data };
-        let (completer, ticket) = Ticket::pending();
-        let request =
-            Request { write, done: 0, slices: Vec::new(), phase, blocking: false, tries: 0, completer };
-        (request, ticket)
+        Request::new(write, through == Through::Data)
     }
 
     fn left(request: &mut Request) -> usize {
@@ -230,7 +237,7 @@ mod tests {
     #[test]
     fn ring_writes_respect_the_kernel_limits() {
         let calls = |parts: Vec<Bytes>| {
-            let (mut request, _ticket) = request(1, Through::No);
+            let mut request = request(1, Through::No);
             request.write.data = Gather::from(parts);
             request.write.size = request.write.data.len();
             let mut calls = Vec::new();
@@ -261,11 +268,11 @@ mod tests {
 
     #[test]
     fn a_short_write_resumes_at_the_last_block_boundary() {
-        let (mut buffered, _ticket) = request(1, Through::No);
+        let mut buffered = request(1, Through::No);
         assert!(matches!(buffered.step(1500), Step::Again));
         assert_eq!((left(&mut buffered), buffered.slices.len()), (1500, 2));
         assert!(matches!(buffered.step(1500), Step::End(Ok(()))));
-        let (mut direct, _ticket) = request(512, Through::No);
+        let mut direct = request(512, Through::No);
         assert!(matches!(direct.step(1500), Step::Again));
         assert_eq!(left(&mut direct), 3000 - 1024);
         // Writes that never complete a block are retried a bounded number of times.
@@ -276,7 +283,7 @@ mod tests {
 
     #[test]
     fn interrupted_writes_are_retried_a_bounded_number_of_times() {
-        let (mut request, _ticket) = request(1, Through::No);
+        let mut request = request(1, Through::No);
         assert!(matches!(request.step(errno(Errno::INTR)), Step::Again));
         assert!(matches!(request.step(errno(Errno::CANCELED)), Step::Again), "the submitting thread exited");
         assert!(!request.blocking);
@@ -289,7 +296,7 @@ mod tests {
     #[test]
     fn a_zero_or_excessive_byte_count_is_an_error() {
         for count in [0, 3001] {
-            let (mut request, _ticket) = request(1, Through::No);
+            let mut request = request(1, Through::No);
             let Step::End(Err(error)) = request.step(count) else {
                 panic!("{count} bytes were accepted as valid")
             };
@@ -299,14 +306,12 @@ mod tests {
 
     #[test]
     fn durable_writes_fall_back_to_a_sync_without_rwf_dsync() {
-        let (mut request, ticket) = request(1, Through::Data);
+        let mut request = request(1, Through::Data);
         assert!(matches!(request.step(errno(Errno::OPNOTSUPP)), Step::WithoutDsync));
-        request.phase = Phase::Write { dsync: false };
         assert!(matches!(request.step(2000), Step::Again));
         assert!(matches!(request.step(1000), Step::Again));
         assert_eq!(request.phase, Phase::Sync, "the sync follows the complete write");
         let Step::End(result) = request.step(errno(Errno::IO)) else { panic!("a failed sync was retried") };
-        request.end(result);
-        assert_eq!(ticket.wait().result.unwrap_err().verdict(), Verdict::Damaged);
+        assert_eq!(request.end(result).result.unwrap_err().verdict(), Verdict::Damaged);
     }
 }

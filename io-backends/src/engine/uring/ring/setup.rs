@@ -9,7 +9,7 @@ use super::Ring;
 use crate::engine::slot_table::SlotTable;
 use crate::os::aligned_buf;
 use crate::os::probe::Unavailable;
-use crate::sync::{AtomicBool, Condvar, Mutex};
+use crate::sync::{AtomicBool, AtomicU32, AtomicU64, Condvar, Mutex};
 
 /// The size of the registered file table.
 const FILES: u32 = 256;
@@ -26,10 +26,10 @@ impl Ring {
         let mut probe = Probe::new();
         let asked = "io_uring_register(2) IORING_REGISTER_PROBE";
         uring.submitter().register_probe(&mut probe).map_err(|error| unavailable(asked, Some(error)))?;
-        let needed = [opcode::Write::CODE, opcode::Writev::CODE, opcode::Fsync::CODE];
+        let needed = [opcode::Read::CODE, opcode::Write::CODE, opcode::Writev::CODE, opcode::Fsync::CODE];
         if !needed.into_iter().all(|code| probe.is_supported(code)) {
             return Err(unavailable(
-                "io_uring_register(2) IORING_REGISTER_PROBE for write, writev, fsync",
+                "io_uring_register(2) IORING_REGISTER_PROBE for read, write, writev, fsync",
                 None,
             ));
         }
@@ -48,7 +48,10 @@ impl Ring {
             reaping: Mutex::new(false),
             reaped: Condvar::new(),
             dsync: AtomicBool::new(true),
-            refused: AtomicBool::new(false),
+            queued: AtomicU32::new(0),
+            completions: AtomicU64::new(0),
+            is_broken: AtomicBool::new(false),
+            awaited: Mutex::new(None),
             #[cfg(all(test, not(loom)))]
             injected: Mutex::default(),
         })

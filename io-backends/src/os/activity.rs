@@ -1,0 +1,46 @@
+//! Counts of the I/O that the process has sent through io_uring, and of its sync calls.
+
+use crate::sync::Ordering;
+use crate::sync::real::AtomicU64;
+
+/// Relaxed, because they publish no other data.
+static RING_OPERATIONS: AtomicU64 = AtomicU64::new(0);
+static RING_CALLS: AtomicU64 = AtomicU64::new(0);
+static SYNC_CALLS: AtomicU64 = AtomicU64::new(0);
+
+/// The work of all backends in this process since it started. Subtract two readings to measure a workload.
+///
+/// Linux counts the `read` and `write` system calls itself, in `/proc/self/io`.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct Activity {
+    /// The number of reads, writes and syncs that were submitted to io_uring.
+    pub ring_operations: u64,
+    /// The number of `io_uring_enter` calls.
+    pub ring_calls: u64,
+    /// The number of `fsync` and `fdatasync` calls.
+    pub sync_calls: u64,
+}
+
+impl Activity {
+    /// Returns the current counts.
+    pub fn now() -> Activity {
+        Activity {
+            ring_operations: RING_OPERATIONS.load(Ordering::Relaxed),
+            ring_calls: RING_CALLS.load(Ordering::Relaxed),
+            sync_calls: SYNC_CALLS.load(Ordering::Relaxed),
+        }
+    }
+}
+
+pub(crate) fn count_ring_operation() {
+    RING_OPERATIONS.fetch_add(1, Ordering::Relaxed);
+}
+
+pub(crate) fn count_ring_call() {
+    RING_CALLS.fetch_add(1, Ordering::Relaxed);
+}
+
+pub(crate) fn count_sync_call() {
+    SYNC_CALLS.fetch_add(1, Ordering::Relaxed);
+}

@@ -1,0 +1,78 @@
+//! One read into a buffer of its own, which system calls or io_uring can perform.
+
+use std::fs::File;
+use std::io;
+use std::os::unix::fs::FileExt;
+use std::path::Path;
+use std::sync::Arc;
+
+use bytes::Bytes;
+
+use crate::error::IoError;
+use crate::op::Done;
+use crate::os::aligned_buf::{AlignedBuf, shared_buffer};
+use crate::os::platform;
+
+#[derive(Debug)]
+pub(crate) struct FileRead {
+    pub(crate) file: Arc<File>,
+    path: Arc<Path>,
+    at: u64,
+    /// The alignment that a read of the remaining bytes requires.
+    block: usize,
+    buffer: AlignedBuf,
+    /// The number of bytes at the start of `buffer` that have been read.
+    filled: usize,
+}
+
+impl FileRead {
+    pub(crate) fn new(file: Arc<File>, path: Arc<Path>, at: u64, len: usize, block: usize) -> FileRead {
+        FileRead { file, path, at, block, buffer: shared_buffer(len), filled: 0 }
+    }
+
+    /// Returns the position and the buffer of the bytes that remain to be read.
+    pub(crate) fn remaining(&mut self) -> (u64, &mut [u8]) {
+        (self.at + self.filled as u64, &mut self.buffer[self.filled..])
+    }
+
+    /// Notes that `count` more bytes were read. Returns whether the buffer is full or the file has ended.
+    pub(crate) fn advance(&mut self, count: usize) -> bool {
+        assert!(count <= self.buffer.len() - self.filled, "a read stays within its buffer");
+        self.filled += count;
+
+        // A direct read ends within a block only at the end of the file.
+        count == 0 || self.filled == self.buffer.len() || !self.filled.is_multiple_of(self.block)
+    }
+
+    /// Reads the bytes that are in the page cache. Returns whether the buffer is then full.
+    pub(crate) fn read_cached(&mut self) -> bool {
+        debug_assert_eq!(self.block, 1, "a direct read has no cache");
+        // The read that waits reports an error. Linux 5.9 and 5.10 can also return 0 before the end of the file.
+        let count = platform::read_cached(&self.file, &mut self.buffer, self.at).unwrap_or(0);
+
+        self.filled = count;
+        self.filled == self.buffer.len()
+    }
+
+    /// Reads the remaining bytes on this thread.
+    pub(crate) fn run(mut self) -> Done {
+        loop {
+            let at = self.at + self.filled as u64;
+            match self.file.read_at(&mut self.buffer[self.filled..], at) {
+                Ok(count) if self.advance(count) => return self.finish(Ok(())),
+                Err(error) if error.kind() != io::ErrorKind::Interrupted => return self.finish(Err(error)),
+                _ => {}
+            }
+        }
+    }
+
+    /// Returns the bytes that were read, or the error.
+    pub(crate) fn finish(self, result: io::Result<()>) -> Done {
+        let result = result.map_err(|source| self.error(source));
+        Done::read(result.map(|()| Bytes::from_owner(self.buffer).slice(..self.filled)))
+    }
+
+    pub(crate) fn error(&self, source: io::Error) -> IoError {
+        IoError::new("read", &*self.path, source).with_range(self.at, self.buffer.len() as u64)
+    }
+}
