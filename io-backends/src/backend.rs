@@ -330,9 +330,15 @@ pub trait RawFile: Debug + Send + Sync {
     /// direct writes on threads. `uring` collects operations, and may submit them only when a ticket is waited for or
     /// polled. An operation whose ticket is dropped may therefore start late, or never.
     ///
-    /// The default calls `submit`.
-    fn start(self: Arc<Self>, op: Op) -> Ticket {
-        self.submit(op)
+    /// The default calls `submit`, for a sync on a background thread.
+    fn start(self: Arc<Self>, op: Op) -> Ticket
+    where
+        Self: 'static,
+    {
+        match op {
+            Op::Flush { .. } => Ticket::spawn(move || self.submit(op).wait()),
+            op => self.submit(op),
+        }
     }
 
     /// Starts a read of `len` bytes at position `at`, or of fewer if the file ends. Does not wait for the device.

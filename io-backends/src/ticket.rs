@@ -84,6 +84,16 @@ impl Ticket {
         }
     }
 
+    /// Returns whether the result has arrived and has not been taken. Unlike [`try_take`](Self::try_take), it makes no
+    /// system call, so it does not advance the operation.
+    pub fn is_ready(&self) -> bool {
+        match &self.0 {
+            State::Ready(_) => true,
+            State::Pending(slot, _) => slot.is_given(),
+            State::Taken => false,
+        }
+    }
+
     /// Takes the result without blocking. Returns `None` if the operation is pending or the result was
     /// already taken.
     pub fn try_take(&mut self) -> Option<Done> {

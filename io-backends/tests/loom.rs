@@ -15,7 +15,7 @@ use std::sync::{Arc, Mutex};
 use bytes::Bytes;
 use kseg_io_backends::{
     Align, Appender, Backend, Done, FileCaps, IoError, MapAccess, MappedRegion, MemoryBackend, Op, OpenHow,
-    Overlay, RawFile, SlotTable, Space, Through, Ticket, appender,
+    Overlay, RawFile, SlotTable, Space, Through, Ticket, appender, flush_all,
 };
 use loom::future::block_on;
 use loom::thread;
@@ -180,6 +180,44 @@ fn group_commit_acknowledges_nothing_before_its_sync() {
         other.join().unwrap();
         assert_eq!(log.marks().durable(), 6);
         file.syncs()
+    });
+}
+
+/// Two threads flush the same files in opposite orders. Neither waits while it leads a sync, and both see them durable.
+#[test]
+fn groups_in_opposite_orders_do_not_wait_for_each_other() {
+    model([[1, 1]], || {
+        let files = [Watched::new(false), Watched::new(false)];
+        let logs = files.clone().map(|file| appender(file, 0).unwrap());
+        logs.iter().for_each(|log| append(&**log, b"abc"));
+        let flush = |logs: &[Arc<dyn Appender>], files: &[Arc<Watched>]| {
+            assert!(flush_all(logs).into_iter().all(|durable| durable.unwrap() == 3));
+            assert!(files.iter().all(|file| file.synced() == 3));
+        };
+
+        let (reversed, same_files) = ([Arc::clone(&logs[1]), Arc::clone(&logs[0])], files.clone());
+        let other =
+            thread::Builder::new().stack_size(1 << 17).spawn(move || flush(&reversed, &same_files)).unwrap();
+        flush(&logs, &files);
+        other.join().unwrap();
+        files.map(|file| file.syncs())
+    });
+}
+
+/// A failed sync in a group reaches another thread that waits for that file, and leaves the other file durable.
+#[test]
+fn a_failed_sync_in_a_group_reaches_its_other_waiter() {
+    model([[1, 1]], || {
+        let files = [Watched::new(true), Watched::new(false)];
+        let logs = files.clone().map(|file| appender(file, 0).unwrap());
+        logs.iter().for_each(|log| append(&**log, b"abc"));
+
+        let handle = Arc::clone(&logs[0]).durability(3);
+        let other = thread::spawn(move || assert!(handle.wait().is_err()));
+        let results: Vec<_> = flush_all(&logs).into_iter().map(Result::ok).collect();
+        assert_eq!(results, [None, Some(3)]);
+        other.join().unwrap();
+        files.map(|file| file.syncs())
     });
 }
 

@@ -9,7 +9,7 @@
 //!   the partial last block through the page cache (`AppendPlan::unaligned`), or pads it if the plan forbids
 //!   that. The block is rewritten with the next data.
 //! - **Large appends to an aligned file** are copied once, into the aligned chunk that the write and the readers then share.
-//! - **A commit** to an aligned file is one write-through call if it needs one write and everything before it is durable
+//! - **A commit** to an aligned file is one write-through call if it needs one aligned write and everything before it is durable
 //!   (`AppendPlan::through_commits`). Such a call covers no other write, so every other flush syncs.
 //! - **No two in-flight writes touch the same block**, and an unaligned write is always alone in flight. The
 //!   page cache must not hold a block during a direct write to it.
@@ -226,7 +226,8 @@ impl QueuedAppender {
 
             // A flush that truncates the file afterwards needs a sync in any case.
             let is_trimmed = !writer.reserved.stays_ahead() && (writer.ahead || writer.reserved.is_ahead());
-            let is_commit = end == accepted && !is_trimmed && durable >= Some(writer.unsynced_end);
+            let is_commit =
+                end == accepted && !unaligned && !is_trimmed && durable >= Some(writer.unsynced_end);
             let through = if is_commit { Through::Data } else { self.through() };
             if through == Through::No {
                 writer.unsynced_end = end;

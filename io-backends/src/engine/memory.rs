@@ -174,6 +174,10 @@ impl RawFile for MemoryFile {
         Ticket::ready(done)
     }
 
+    fn start(self: Arc<Self>, op: Op) -> Ticket {
+        self.submit(op)
+    }
+
     fn start_read(self: Arc<Self>, at: u64, len: usize) -> Ticket {
         Ticket::ready(read_now(&*self, at, len))
     }

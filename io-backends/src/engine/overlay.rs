@@ -624,6 +624,10 @@ impl OverlayFile {
 }
 
 impl RawFile for OverlayFile {
+    fn start(self: Arc<Self>, op: Op) -> Ticket {
+        self.submit(op)
+    }
+
     fn path(&self) -> PathBuf {
         self.path.clone()
     }

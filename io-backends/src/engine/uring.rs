@@ -125,10 +125,6 @@ enum Submission {
 }
 
 impl UringFile {
-    fn queue_sync(&self, metadata: bool) -> Ticket {
-        self.ring.queue(Operation::sync(self.file.begin_sync(metadata)))
-    }
-
     /// Runs a small write on this thread, and puts any other into the ring.
     fn begin_write(&self, at: u64, data: Gather, through: Through, submission: Submission) -> Ticket {
         let size = data.len();
@@ -182,7 +178,8 @@ impl RawFile for UringFile {
         match op {
             // The ticket is ready, as with the other engines. `start` is the form that does not wait.
             Op::Flush { metadata } if self.limits.all_in_ring => {
-                Ticket::ready(self.queue_sync(metadata).wait())
+                let sync = Operation::sync(self.file.begin_sync(metadata));
+                Ticket::ready(self.ring.queue(sync).wait())
             }
             Op::Write { at, data, through } => self.begin_write(at, data, through, Submission::Now),
             op => self.file.submit(op),
@@ -191,7 +188,9 @@ impl RawFile for UringFile {
 
     fn start(self: Arc<Self>, op: Op) -> Ticket {
         match op {
-            Op::Flush { metadata } if self.limits.all_in_ring => self.queue_sync(metadata),
+            Op::Flush { metadata } if self.limits.all_in_ring => {
+                Arc::clone(&self.ring).start_sync(self.file.begin_sync(metadata))
+            }
             Op::Write { at, data, through } => self.begin_write(at, data, through, Submission::Later),
             op => Arc::clone(&self.file).start(op),
         }

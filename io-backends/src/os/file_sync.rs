@@ -23,6 +23,14 @@ pub(crate) struct FileSync {
 }
 
 impl FileSync {
+    /// Passes the file's unwritten pages to the device without waiting for them.
+    #[cfg(uring)]
+    pub(crate) fn start_writeback(&self) {
+        // Only a hint. It leaves a write error for the sync to report.
+        let _ =
+            crate::os::platform::advise(&self.file, &(0..crate::append::LEN_MAX), crate::Advice::WriteBack);
+    }
+
     /// Syncs the file on this thread.
     pub(crate) fn run(self) -> Done {
         count_sync_call();

@@ -19,6 +19,7 @@
 mod appending;
 mod durability;
 mod files;
+mod groups;
 mod maps;
 mod names;
 
@@ -44,6 +45,7 @@ pub fn run_suite(make: &dyn Fn() -> (Arc<dyn Backend>, PathBuf)) {
         ("files", files::CASES),
         ("maps", maps::CASES),
         ("appending", appending::CASES),
+        ("groups", groups::CASES),
     ] {
         for (name, case) in cases {
             let (backend, dir) = make();

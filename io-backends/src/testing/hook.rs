@@ -467,6 +467,11 @@ impl<H: Hook> RawFile for HookedFile<H> {
         })
     }
 
+    // The hook sees the calls in the order in which they were started, so that a test can be repeated.
+    fn start(self: Arc<Self>, op: Op) -> Ticket {
+        self.submit(op)
+    }
+
     fn read_at(&self, into: &mut [u8], at: u64) -> Result<usize, IoError> {
         let size = into.len() as u64;
         sized(

@@ -94,13 +94,17 @@ fn the_durability_check_names_each_ignored_sync() {
         (Call::Flush, 1, "Op::Flush { metadata: false }"),
         (Call::Flush, 2, "Op::Flush { metadata: true }"),
         (Call::Flush, 3, "Op::Flush after a truncation"),
-        (Call::Flush, 4, "Appender::flush"),
-        (Call::Flush, 5, "Appender::durability"),
+        (Call::Flush, 4, "RawFile::start with Op::Flush"),
+        (Call::Flush, 5, "Appender::flush"),
+        (Call::Flush, 6, "flush_all"),
+        (Call::Flush, 7, "Appender::durability"),
         (Call::SyncDir, 1, "sync_dir after a creation"),
         (Call::SyncDir, 2, "sync_dir after a creation"),
         (Call::SyncDir, 3, "sync_dir after a rename"),
         (Call::SyncDir, 4, "sync_dir after a removal"),
-        (Call::SyncFile, 1, "sync_file"),
+        (Call::SyncDir, 5, "start_sync of a directory"),
+        (Call::SyncFile, 1, "start_sync of a file"),
+        (Call::SyncFile, 2, "sync_file"),
     ] {
         let result = std::panic::catch_unwind(|| {
             conformance::run_durability(&|disk| {

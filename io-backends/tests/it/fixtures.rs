@@ -9,7 +9,7 @@ use kseg_io_backends::{Backend, BackendSpec};
 use crate::skip::skip;
 
 /// Backends over the operating system's files, of every kind and with each option that changes how they append.
-pub(crate) const SPECS: [&str; 15] = [
+pub(crate) const SPECS: [&str; 17] = [
     "std",
     "std,preallocate=1m",
     "std,zeroed=64k",
@@ -20,6 +20,8 @@ pub(crate) const SPECS: [&str; 15] = [
     "std+direct,chunk=16k,zeroed=64k,tail=8k",
     "uring",
     "uring,inline=0",
+    "uring,inline=64k",
+    "uring+direct,zeroed=64k",
     "uring,depth=2,entries=2,inline=0,registered=off,preallocate=0,dsync=on",
     "uring,inline=0,dirty=1m",
     "uring+direct",

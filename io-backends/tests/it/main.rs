@@ -18,6 +18,8 @@ mod durability;
 #[cfg(feature = "testing")]
 mod faults;
 mod fixtures;
+#[cfg(feature = "testing")]
+mod groups;
 mod locks;
 mod maps;
 #[cfg(feature = "testing")]

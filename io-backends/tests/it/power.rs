@@ -284,6 +284,20 @@ fn flushed_bytes_survive_power_loss_with_every_append_plan() {
             plan(|plan| (plan.unaligned, plan.space) = (2048, Space::Ahead(8192))),
             (true, true),
         ),
+        (
+            "write-through commits, zeroed",
+            1024,
+            plan(|plan| (plan.through_commits, plan.space) = (true, Space::Zeroed(8192))),
+            (true, false),
+        ),
+        (
+            "write-through commits, unaligned",
+            1024,
+            plan(|plan| {
+                (plan.through_commits, plan.unaligned, plan.space) = (true, 2048, Space::Ahead(8192))
+            }),
+            (true, true),
+        ),
         ("durable by itself", 1024, plan(|plan| (plan.unaligned, plan.through) = (2048, true)), (true, true)),
     ];
     for (what, block, plan, writes) in shapes {

@@ -1,6 +1,7 @@
 //! Tests of the journal on a simulated disk.
 
 mod limits;
+mod write_through;
 mod zeros;
 
 use std::path::Path;

@@ -27,6 +27,13 @@ pub(super) const FAULTS: &[Fault] = &[
         model: "group_commit_acknowledges_nothing_before_its_sync",
     },
     Fault {
+        name: "group-joins-a-running-sync",
+        file: "io-backends/src/append/group_commit.rs",
+        find: "(!state.syncing()).then(",
+        replace: "if $ON && state.syncing() { drop(state); return Some(Self::flush(on)); } $OLD",
+        model: "groups_in_opposite_orders_do_not_wait_for_each_other",
+    },
+    Fault {
         name: "stable-before-write",
         file: "io-backends/src/append/marks.rs",
         find: "fn take(&self, to: u64) {",

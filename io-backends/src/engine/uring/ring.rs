@@ -356,6 +356,8 @@ impl Driver for Ring {
 
 impl SyncQueue for Ring {
     fn start_sync(self: Arc<Self>, sync: FileSync) -> Ticket {
+        // Kernel workers would otherwise start one after another, each when the previous one blocks.
+        sync.start_writeback();
         self.queue(Operation::sync(sync))
     }
 }
@@ -403,6 +405,7 @@ mod tests {
 
     use super::*;
     use crate::op::Gather;
+    use crate::os::file_read::FileRead;
     use crate::os::inode::Inode;
 
     /// Errors to inject into system calls and completions.
@@ -515,6 +518,45 @@ mod tests {
                 }
             };
             assert_eq!(done.result.unwrap(), 1000);
+        });
+    }
+
+    #[test]
+    fn a_dropped_read_keeps_its_buffer_until_completion() {
+        let Ok(ring) = Ring::new(8, true) else {
+            return super::skip::skip("io_uring", "cannot create a ring");
+        };
+        with_timeout(move || {
+            const LEN: usize = 3 << 20;
+            let (ring, file) = (Arc::new(ring), Arc::new(tempfile::tempfile().unwrap()));
+            std::os::unix::fs::FileExt::write_all_at(&*file, &[0xaa; 1000], 0).unwrap();
+            drop(ring.queue(Operation::read(FileRead::new(file, Path::new("0.log").into(), 0, LEN, 1))));
+
+            // The pool would hand out the read's buffer again if it had been released.
+            let other = crate::aligned_bytes(LEN, |buffer| buffer.fill(0x55));
+            while !ring.in_flight.is_empty() {
+                ring.drive(Duration::from_millis(100)).unwrap();
+            }
+
+            assert_eq!(other[..1000], [0x55; 1000]);
+        });
+    }
+
+    #[test]
+    fn a_broken_ring_fails_each_operation() {
+        let Ok(ring) = Ring::new(8, true) else {
+            return super::skip::skip("io_uring", "cannot create a ring");
+        };
+        with_timeout(move || {
+            let (ring, file) = (Arc::new(ring), Arc::new(tempfile::tempfile().unwrap()));
+            ring.injected.lock().refusal = Some(|_| Some(Errno::PERM));
+
+            for _ in 0..20 {
+                let (file, path) = (Arc::clone(&file), Path::new("0.log").into());
+                let sync = FileSync { file, path, op: "fsync", metadata: true, account: None };
+                let error = ring.queue(Operation::sync(sync)).wait().result.unwrap_err();
+                assert_eq!((error.op(), error.verdict()), ("fsync", crate::Verdict::Damaged));
+            }
         });
     }
 

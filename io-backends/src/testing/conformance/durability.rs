@@ -6,7 +6,8 @@ use bytes::Bytes;
 
 use super::{Fixture, one_write, pattern, submit, write};
 use crate::append::appender;
-use crate::backend::{Backend, OpenHow};
+use crate::backend::{Backend, Kind, OpenHow};
+use crate::group::flush_all;
 use crate::op::{Op, Through};
 use crate::testing::power_loss::{Loss, PowerLoss};
 
@@ -52,6 +53,13 @@ pub fn run_durability(wrap: &dyn Fn(Arc<dyn Backend>) -> Arc<dyn Backend>) {
     submit(&file, Op::Flush { metadata: true }).unwrap();
     require("Op::Flush after a truncation", equals("0.log", 4096));
 
+    write(&file, 0, &data[1..4097]);
+    Arc::clone(&file).start(Op::Flush { metadata: false }).wait().result.unwrap();
+    require("RawFile::start with Op::Flush", survivor("0.log").is_some_and(|found| found == data[1..4097]));
+    write(&file, 0, &data[..4096]);
+    names.start_sync(&fixture.path("0.log"), Kind::File).wait().result.unwrap();
+    require("start_sync of a file", equals("0.log", 4096));
+
     let mut end = 4096;
     end += one_write(&file, end as u64, &data[end..end + 4096], Through::Data).unwrap() as usize;
     require("Op::Write with Through::Data", equals("0.log", end));
@@ -65,7 +73,10 @@ pub fn run_durability(wrap: &dyn Fn(Arc<dyn Backend>) -> Arc<dyn Backend>) {
     log.append(Bytes::copy_from_slice(&data[..5000]).into()).unwrap();
     log.flush().unwrap();
     require("Appender::flush", starts_with(5000));
-    log.append(Bytes::copy_from_slice(&data[5000..]).into()).unwrap();
+    log.append(Bytes::copy_from_slice(&data[5000..6000]).into()).unwrap();
+    assert!(flush_all(&[Arc::clone(&log), Arc::clone(&log)]).iter().all(Result::is_ok));
+    require("flush_all", starts_with(6000));
+    log.append(Bytes::copy_from_slice(&data[6000..]).into()).unwrap();
     Arc::clone(&log).durability(data.len() as u64).wait().unwrap();
     require("Appender::durability", starts_with(data.len()));
 
@@ -84,4 +95,7 @@ pub fn run_durability(wrap: &dyn Fn(Arc<dyn Backend>) -> Arc<dyn Backend>) {
     names.remove(&fixture.path("renamed")).unwrap();
     names.sync_dir(&fixture.dir).unwrap();
     require("sync_dir after a removal", survivor("renamed").is_none());
+    names.remove(&fixture.path("0.log")).unwrap();
+    names.start_sync(&fixture.dir, Kind::Dir).wait().result.unwrap();
+    require("start_sync of a directory", survivor("0.log").is_none());
 }
