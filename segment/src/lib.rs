@@ -63,6 +63,7 @@ pub use file_names::{FileKind, FileName, Suffix, file_name, parse_file_name};
 pub use indexes::file::MapRegion;
 pub use log_file::FileRegion;
 pub use lookup::{BatchPlace, SegmentRead, TimestampedOffset};
+pub use point_read::BatchRead;
 pub use recovery::persist::persist_cached;
 pub use recovery::resume::ResumePoint;
 #[doc(hidden)]

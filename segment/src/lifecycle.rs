@@ -1,5 +1,9 @@
 //! Flushing, sealing, closing, renaming and removing a segment, and releasing its files while it is idle.
 
+use std::path::PathBuf;
+
+use kseg_io_backends::flush_all;
+
 use crate::error::{Error, Result};
 use crate::eviction::Evict;
 use crate::file_names::{FileKind, Suffix, file_name};
@@ -30,6 +34,24 @@ impl Segment {
         // the batches are durable.
         let sealed = self.indexes().unsynced.load(Ordering::Relaxed);
         if with_indexes || sealed { self.sync_indexes() } else { Ok(()) }
+    }
+
+    /// Syncs the `.log` files of many segments concurrently, and returns the result for each.
+    ///
+    /// A later [`flush`](Self::flush) then has only the indexes and newer batches left. All files are open during the call,
+    /// so pass at most [`group_size`](kseg_io_backends::group_size) segments.
+    pub fn flush_batches(segments: &[&Segment]) -> Vec<Result<()>> {
+        let opened: Vec<_> = segments.iter().map(|segment| segment.log.open_for_flush()).collect();
+        let appenders: Vec<_> = opened.iter().flatten().flatten().cloned().collect();
+        let mut flushed = flush_all(&appenders).into_iter();
+
+        let result = |opened: Result<Option<_>>| {
+            if opened?.is_some() {
+                flushed.next().expect("each appender has a result")?;
+            }
+            Ok(())
+        };
+        opened.into_iter().map(result).collect()
     }
 
     /// Syncs the indexes, and not the `.log` file.
@@ -208,6 +230,19 @@ impl Segment {
     ///
     /// Source: Kafka `LogSegment.close`.
     pub fn close(&self) -> Result<()> {
+        self.close_with(None)
+    }
+
+    /// Works like [`close`](Self::close), but adds the changed indexes of an active segment to `unsynced` instead of syncing
+    /// them. The caller must sync those files before it records a clean shutdown.
+    ///
+    /// # Errors
+    /// The same as [`close`](Self::close).
+    pub fn close_unsynced(&self, unsynced: &mut Vec<PathBuf>) -> Result<()> {
+        self.close_with(Some(unsynced))
+    }
+
+    fn close_with(&self, to_sync: Option<&mut Vec<PathBuf>>) -> Result<()> {
         if self.indexes().closed {
             return Ok(());
         }
@@ -229,7 +264,12 @@ impl Segment {
         trims.extend([indexes.offset.trim(self.base), indexes.time.trim(self.base)]);
         if indexes.active && changed {
             // The indexes are trusted after a clean shutdown, and this is their only sync.
-            trims.extend([indexes.offset.sync(), indexes.time.sync()]);
+            match to_sync {
+                Some(paths) => {
+                    paths.extend(indexes.offset.open_path().into_iter().chain(indexes.time.open_path()))
+                }
+                None => trims.extend([indexes.offset.sync(), indexes.time.sync()]),
+            }
         }
         indexes.release();
         indexes.closed = true;

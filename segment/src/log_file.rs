@@ -174,6 +174,12 @@ impl LogFile {
         self.open_now()
     }
 
+    /// Returns the appender if that needs no I/O and no wait.
+    pub(crate) fn try_open(&self) -> Option<Arc<dyn Appender>> {
+        self.touch();
+        self.state.try_read()?.open.clone()
+    }
+
     #[cold]
     fn open_now(self: &Arc<Self>) -> Result<Arc<dyn Appender>> {
         let mut state = self.state.write();
@@ -289,10 +295,16 @@ impl LogFile {
     }
 
     pub(crate) fn flush(self: &Arc<Self>) -> Result<()> {
-        if !self.state.read().durable {
-            self.open()?.flush()?;
+        if let Some(open) = self.open_for_flush()? {
+            open.flush()?;
         }
         Ok(())
+    }
+
+    /// Returns the appender, unless the file was synced when it was closed.
+    pub(crate) fn open_for_flush(self: &Arc<Self>) -> Result<Option<Arc<dyn Appender>>> {
+        let is_durable = self.state.read().durable;
+        if is_durable { Ok(None) } else { self.open().map(Some) }
     }
 
     /// Returns whether the file has data and all of it has been synced through the current descriptor.

@@ -36,6 +36,10 @@ mod imp {
             self.0.read().expect("lock poisoned in a loom model")
         }
 
+        pub(crate) fn try_read(&self) -> Option<loom::sync::RwLockReadGuard<'_, T>> {
+            self.0.try_read().ok()
+        }
+
         pub(crate) fn try_write(&self) -> Option<loom::sync::RwLockWriteGuard<'_, T>> {
             self.0.try_write().ok()
         }

@@ -289,6 +289,16 @@ impl<I: Index> LazyIndex<I> {
         &self.path
     }
 
+    /// Returns the path if the index is open.
+    pub(crate) fn open_path(&self) -> Option<PathBuf> {
+        self.open.as_ref().map(|_| self.path.clone())
+    }
+
+    /// Returns the index if a lookup would not wait for the device. Otherwise starts loading its entries, if it is open.
+    pub(crate) fn get_resident(&self) -> Option<&I> {
+        self.open.as_ref().filter(|index| index.on().map.prefetch(index.used() * I::ENTRY_LEN))
+    }
+
     #[inline]
     pub(crate) fn get(&self) -> Option<&I> {
         self.open.as_ref()
