@@ -10,6 +10,7 @@ mod close;
 mod epochs;
 mod fence;
 mod flush;
+pub(crate) mod flush_together;
 pub(crate) mod group_commit;
 mod lease;
 pub(crate) mod marks;

@@ -4,6 +4,7 @@ mod buffer;
 pub(crate) mod files;
 mod gaps;
 mod point;
+mod started;
 
 use std::fmt;
 use std::sync::Arc;
@@ -12,6 +13,7 @@ use kseg_format::{Batches, Offset, OwnedRecord, Record, Timestamp};
 use kseg_segment::{FileKind, Suffix, file_name};
 
 pub use self::buffer::RecordBuffer;
+pub use self::started::StartedFill;
 use crate::error::{Error, Result};
 use crate::partition::read::Isolation;
 use crate::partition::waiters::{Condition, Readable};

@@ -7,8 +7,9 @@
 //! | Open a store's directory | [`StoreDir::open_store`], then [`StoreDir::limit_tails`] |
 //! | Commit to many logs with one sync | [`Commit`] with [`StoreDir::commit_through_journal`] |
 //! | Commit to a segment | [`Commit`] with [`commit_to_segments`] |
+//! | Flush many logs at once | [`ensure_all_durable`] |
 //! | Query or write a log's tail | [`StoreLog`] |
-//! | Read without holding a thread | [`split_reader`], [`FileSource`] and [`StoreLog::try_record_at`] |
+//! | Read without holding a thread | [`split_reader`], [`LogSource::start_fill`], [`FileSource`] and [`StoreLog::try_record_at`] |
 //! | React to an error | [`ErrorClass`] and [`is_permission_denied`] |
 //!
 //! A store's log is its segments plus a *tail*: the records that are durable in the journal and not yet in a segment. The
@@ -31,15 +32,22 @@ use crate::error::Result;
 pub use crate::error::class::{ErrorClass, is_permission_denied};
 use crate::partition::Log;
 pub use crate::partition::batch_writer::options_for_topic;
+use crate::partition::flush_together::{Include, flush_together};
 use crate::partition::read::Isolation;
 use crate::partition::retention::RetentionReport;
 pub use crate::partition::tail::{Frozen, Sizes};
 pub use crate::record_reader::files::FileSource;
-pub use crate::record_reader::{LogSource, RecordBuffer, split_reader};
+pub use crate::record_reader::{LogSource, RecordBuffer, StartedFill, split_reader};
 
 /// Appends the batches of `commits` to their segments and makes them visible. They must not be part of a transaction.
 pub fn commit_to_segments<B: Buffered>(commits: &mut [Commit<'_, B>], until: Until) {
     to_segment::commit(commits, Delivery::Tail, until);
+}
+
+/// Works like [`StoreLog::ensure_durable`] for many logs, with concurrent syncs. Returns the result for each.
+pub fn ensure_all_durable<'l>(logs: impl IntoIterator<Item = &'l Arc<Log>>) -> Vec<Result<()>> {
+    let logs: Vec<_> = logs.into_iter().map(|log| &log.inner).collect();
+    flush_together(&logs, Include::Unflushed)
 }
 
 /// The calls that a store makes to its data directory.
@@ -64,6 +72,9 @@ pub trait StoreDir {
 
     /// Calls `read` while no such commit is visible in only some of its logs. `read` must do no I/O.
     fn between_commits<T>(&self, read: impl FnOnce() -> T) -> T;
+
+    /// Returns the logs that are open.
+    fn loaded_logs(&self) -> Vec<Arc<Log>>;
 
     /// Returns a warning if the manifest was lost or damaged when the directory was opened.
     fn manifest_warning(&self) -> Option<String>;
@@ -165,6 +176,10 @@ impl StoreDir for LogDir {
 
     fn between_commits<T>(&self, read: impl FnOnce() -> T) -> T {
         self.inner.journal.between_commits(read)
+    }
+
+    fn loaded_logs(&self) -> Vec<Arc<Log>> {
+        self.inner.open_logs().into_iter().map(|(_, log)| log).collect()
     }
 
     fn manifest_warning(&self) -> Option<String> {

@@ -3,10 +3,7 @@
 use super::{Buffered, Commit, Delivery, Route};
 use crate::error::Result;
 use crate::partition::Log;
-use crate::sync::{Mutex, for_each};
-
-/// The most threads that flush logs at once.
-const SYNC_THREADS: usize = if cfg!(loom) { 1 } else { 8 };
+use crate::partition::flush_together::{Include, flush_together};
 
 /// The point at which a commit to a segment succeeds.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -56,16 +53,10 @@ fn append<B: Buffered>(commit: &mut Commit<'_, B>) -> Result<()> {
 
 /// Returns the result for each log.
 fn flush(logs: &[&Log], until: Until) -> Vec<Result<()>> {
-    let results: Vec<_> = logs.iter().map(|_| Ok(())).collect();
-    if until == Until::Written || logs.is_empty() {
-        return results;
+    if until == Until::Written {
+        return logs.iter().map(|_| Ok(())).collect();
     }
 
-    let results = Mutex::new(results);
-    let indexes = Vec::from_iter(0..logs.len());
-    for_each(SYNC_THREADS, &indexes, |&index| {
-        let flushed = logs[index].inner.ensure_durable();
-        results.lock()[index] = flushed;
-    });
-    std::mem::take(&mut *results.lock())
+    let logs: Vec<_> = logs.iter().map(|log| &log.inner).collect();
+    flush_together(&logs, Include::Unflushed)
 }

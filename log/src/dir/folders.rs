@@ -4,7 +4,7 @@ use std::path::{Path, PathBuf};
 
 use kseg_format::checkpoint_files::{CLEANER_OFFSETS, HIGH_WATERMARKS, LOG_STARTS, RECOVERY_POINTS};
 use kseg_format::{CleanShutdown, MetaProperties, PartitionMetadata, TopicPartition, Uuid};
-use kseg_io_backends::{Backend, Entry, Kind};
+use kseg_io_backends::{Backend, Entry, IoError, Kind, wait_all};
 use tracing::info;
 
 use super::{DirInner, LOCK, LogDir};
@@ -88,10 +88,54 @@ impl DirInner {
     /// Durably creates a partition directory, and discards the offsets and configuration of any earlier log
     /// of that name.
     pub(crate) fn make_folder(&self, partition: &TopicPartition, id: Option<Uuid>) -> Result<()> {
+        self.forget_earlier_log(partition)?;
+        self.make_folder_at(&self.folder(partition), id)
+    }
+
+    /// Works like [`make_folder`](Self::make_folder) for many partitions, with concurrent syncs.
+    pub(crate) fn make_folders_together(&self, partitions: &[&TopicPartition], id: Uuid) -> Result<()> {
+        if partitions.len() < 2 || id == Uuid::ZERO {
+            return partitions.iter().try_for_each(|partition| self.make_folder(partition, Some(id)));
+        }
+        partitions.iter().try_for_each(|partition| self.forget_earlier_log(partition))?;
+        self.journal.forget_deleted()?;
+
+        let folders: Vec<_> = partitions.iter().map(|partition| self.folder(partition)).collect();
+        let created = self.create_with_ids(&folders, id);
+
+        // After a failure, a later call takes the folders that exist for durable ones.
+        let named = self.options.backend.names().sync_dir(&self.path);
+        Ok(named.and(created)?)
+    }
+
+    /// Creates `folders`, and durably gives each its topic's id. The steps are those of `Namespace::replace`.
+    fn create_with_ids(&self, folders: &[PathBuf], id: Uuid) -> Result<(), IoError> {
+        let names = self.options.backend.names();
+        let sync_all = |paths: &[PathBuf], kind| {
+            let synced = wait_all(paths.iter().map(|path| names.start_sync(path, kind)));
+            synced.into_iter().try_for_each(|done| done.result.map(drop))
+        };
+
+        let contents = PartitionMetadata::new(id).to_bytes();
+        let temporary_name = format!("{}.tmp", PartitionMetadata::FILE_NAME);
+        let temporaries: Vec<_> = folders.iter().map(|folder| folder.join(&temporary_name)).collect();
+        for (folder, temporary) in folders.iter().zip(&temporaries) {
+            names.create_dir_all(folder)?;
+            names.write(temporary, &contents, false)?;
+        }
+        sync_all(&temporaries, Kind::File)?;
+
+        for temporary in &temporaries {
+            names.rename(temporary, &temporary.with_file_name(PartitionMetadata::FILE_NAME))?;
+        }
+        sync_all(folders, Kind::Dir)
+    }
+
+    fn forget_earlier_log(&self, partition: &TopicPartition) -> Result<()> {
         self.check_claim(partition)?;
         self.drop_stale_offsets(partition)?;
         self.save_partition_config(partition, None)?;
-        self.make_folder_at(&self.folder(partition), id)
+        Ok(())
     }
 
     pub(crate) fn make_folder_at(&self, folder: &Path, id: Option<Uuid>) -> Result<()> {

@@ -162,6 +162,19 @@ impl DirInner {
         }
     }
 
+    /// Runs `f` under the locks of all `partitions`, which must be in ascending order.
+    pub(super) fn with_partition_locks(
+        &self,
+        partitions: &[TopicPartition],
+        f: &dyn Fn() -> Result<()>,
+    ) -> Result<()> {
+        debug_assert!(partitions.is_sorted(), "two callers could wait for each other");
+        match partitions {
+            [] => f(),
+            [first, later @ ..] => self.with_partition_lock(first, || self.with_partition_locks(later, f)),
+        }
+    }
+
     /// Returns the partition's lock, creating it if necessary.
     fn partition_lock(&self, partition: &TopicPartition) -> Arc<Mutex<()>> {
         let mut opening = self.opening.lock();

@@ -21,6 +21,7 @@ use crate::error::{Error, Result};
 use crate::journal::parked;
 use crate::manifest::Change;
 use crate::partition::Log;
+use crate::partition::flush_together::{Include, flush_together};
 use crate::partition::metadata::read_topic_id;
 use crate::partition::offset_checkpoint::OffsetCheckpoint;
 use crate::partition::restore::{Applied, PENDING_FILE, Restore, SideFile};
@@ -433,6 +434,19 @@ impl Replay<'_> {
         }
     }
 
+    /// Makes the restored records durable, with concurrent syncs.
+    fn flush_logs(&self) -> Result<()> {
+        let log_of = |target: &Mutex<Target>| match &target.lock().sink {
+            Some(Sink::Log(log, _) | Sink::Rejected(log, _)) => Some(Arc::clone(&log.inner)),
+            _ => None,
+        };
+        // A tail has the records that do not fit on the disk, and must stay as it is.
+        let logs: Vec<_> =
+            self.targets.values().filter_map(log_of).filter(|log| log.tail.size() == 0).collect();
+
+        flush_together(&Vec::from_iter(&logs), Include::Unflushed).into_iter().collect()
+    }
+
     fn finish(&self) -> Result<()> {
         for (key, offsets) in &self.lost {
             if let Some(target) = self.targets.get(key) {
@@ -444,19 +458,19 @@ impl Replay<'_> {
             }
         }
 
-        self.each_target(|key, target| {
-            self.apply(key, target)?;
-            match target.sink.take() {
-                None => Ok(()),
-                Some(Sink::Parked(file)) => file.finish(&*self.dir.options.backend, &self.dir.path),
-                Some(Sink::Pending(file)) => {
-                    file.finish(&*self.dir.options.backend, &self.dir.folder(&target.partition))
-                }
-                Some(Sink::Log(mut log, restore) | Sink::Rejected(mut log, restore)) => {
-                    restore.finish(&mut log)?;
-                    self.dir.logs.lock().insert(target.partition.clone(), Arc::from(log));
-                    Ok(())
-                }
+        self.each_target(|key, target| self.apply(key, target))?;
+        self.flush_logs()?;
+
+        self.each_target(|_, target| match target.sink.take() {
+            None => Ok(()),
+            Some(Sink::Parked(file)) => file.finish(&*self.dir.options.backend, &self.dir.path),
+            Some(Sink::Pending(file)) => {
+                file.finish(&*self.dir.options.backend, &self.dir.folder(&target.partition))
+            }
+            Some(Sink::Log(mut log, restore) | Sink::Rejected(mut log, restore)) => {
+                restore.finish(&mut log)?;
+                self.dir.logs.lock().insert(target.partition.clone(), Arc::from(log));
+                Ok(())
             }
         })
     }

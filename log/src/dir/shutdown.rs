@@ -1,12 +1,20 @@
 //! Clean shutdown of a data directory.
 
+use std::path::PathBuf;
+use std::sync::Arc;
+
 use kseg_format::checkpoint_files::{HIGH_WATERMARKS, LOG_STARTS, RECOVERY_POINTS};
 use kseg_format::{CleanShutdown, TopicPartition};
+use kseg_io_backends::{Kind, wait_all};
 use tracing::warn;
 
 use super::{DirInner, LOCK, LogDir};
+use crate::dir_shared::resume::Key;
 use crate::error::{Error, Result};
 use crate::manifest::seal::marker_bytes;
+use crate::partition::Log;
+use crate::partition::flush_together::{Include, flush_together};
+use crate::partition::resume::Pending;
 use crate::sync::{Mutex, for_each};
 
 /// The outcome of [`LogDir::shutdown`].
@@ -23,7 +31,7 @@ impl LogDir {
     /// Shuts the directory down cleanly.
     ///
     /// 1. Waits for calls in progress on other threads.
-    /// 2. Flushes and closes all open logs, using
+    /// 2. Flushes all open logs with concurrent syncs, and closes them on
     ///    [`shutdown_threads`](crate::LogDirOptions::shutdown_threads) threads.
     /// 3. Removes the journal, writes the checkpoints and then the clean shutdown marker.
     /// 4. Releases the lock.
@@ -65,7 +73,70 @@ impl LogDir {
     }
 }
 
+/// The outcome of closing the logs of a directory.
+#[derive(Default)]
+struct Closed {
+    failed: Vec<(TopicPartition, Error)>,
+    /// The logs that are closed cleanly, but whose tails could not be written.
+    unwritten: Vec<(TopicPartition, Error)>,
+    points: Vec<(Key, Pending)>,
+    /// The indexes and snapshots that still need a sync.
+    unsynced: Vec<(TopicPartition, PathBuf)>,
+}
+
 impl DirInner {
+    /// Flushes and closes `logs`. Continues with the others after a failure.
+    fn close_logs(&self, logs: &[&(TopicPartition, Arc<Log>)]) -> Closed {
+        let inners: Vec<_> = logs.iter().map(|(_, log)| &log.inner).collect();
+        let flushed = flush_together(&inners, Include::NewSegments);
+
+        let closed = Mutex::new(Closed::default());
+        let jobs: Vec<_> =
+            logs.iter().zip(flushed.into_iter().map(|flushed| Mutex::new(flushed.err()))).collect();
+        for_each(self.options.shutdown_threads, &jobs, |((partition, log), flush_error)| {
+            let flushed = flush_error.lock().take().map_or(Ok(()), Err);
+            self.close_log(partition, log, flushed, &closed);
+        });
+
+        let mut closed = std::mem::take(&mut *closed.lock());
+        self.sync_closed(&mut closed);
+        closed
+    }
+
+    fn close_log(&self, partition: &TopicPartition, log: &Log, flushed: Result<()>, closed: &Mutex<Closed>) {
+        let written = log.inner.write_tail();
+        let point = self.point_before_close(log).map(|point| closed.lock().points.extend(point));
+        let flushed = flushed.and(point).and(log.inner.flush_to(log.log_end_offset(), true));
+        log.inner.settle_durable();
+
+        // Close even if the flush fails, so that the log releases the directory lock.
+        let mut unsynced = Vec::new();
+        let result = flushed.and(log.close_with(Some(&mut unsynced)));
+
+        let mut closed = closed.lock();
+        match result {
+            Ok(()) => {
+                closed.unwritten.extend(written.err().map(|error| (partition.clone(), error)));
+                closed.unsynced.extend(unsynced.into_iter().map(|path| (partition.clone(), path)));
+            }
+            Err(error) => closed.failed.push((partition.clone(), written.err().unwrap_or(error))),
+        }
+    }
+
+    /// Syncs the files of the closed logs together, and notes each log that fails once.
+    fn sync_closed(&self, closed: &mut Closed) {
+        let names = self.options.backend.names();
+        let synced = wait_all(closed.unsynced.iter().map(|(_, path)| names.start_sync(path, Kind::File)));
+
+        for ((partition, _), done) in closed.unsynced.drain(..).zip(synced) {
+            if let Err(error) = self.track_health(done.result.map_err(Error::from))
+                && closed.failed.last().is_none_or(|(last, _)| *last != partition)
+            {
+                closed.failed.push((partition, error));
+            }
+        }
+    }
+
     /// Closes the logs and writes the checkpoints and marker. No other call may be active.
     fn stop(&self) -> Result<ShutdownReport> {
         let mut report = ShutdownReport::default();
@@ -77,21 +148,8 @@ impl DirInner {
             return Ok(report);
         }
         let all: Vec<_> = logs.iter().chain(&futures).collect();
-        let (failed, unwritten) = (Mutex::new(Vec::new()), Mutex::new(Vec::new()));
-        let points = Mutex::new(Vec::new());
-        // Continue with the other logs after a failure.
-        for_each(self.options.shutdown_threads, &all, |(partition, log)| {
-            // Close even if the flush fails, so that the log releases the directory lock.
-            let written = log.inner.write_tail();
-            let point = self.point_before_close(log).map(|point| points.lock().extend(point));
-            let flushed = point.and(log.inner.flush_to(log.log_end_offset(), true));
-            log.inner.settle_durable();
-            match (flushed.and(log.close()), written) {
-                (Ok(()), written) => unwritten.lock().extend(written.err().map(|e| (partition.clone(), e))),
-                (Err(e), written) => failed.lock().push((partition.clone(), written.err().unwrap_or(e))),
-            }
-        });
-        report.failed = std::mem::take(&mut *failed.lock());
+        let Closed { failed, unwritten, points, .. } = self.close_logs(&all);
+        report.failed = failed;
         report.failed.sort_by(|a, b| a.0.cmp(&b.0));
         if !report.failed.is_empty() {
             for (partition, error) in &report.failed {
@@ -100,7 +158,7 @@ impl DirInner {
             return Ok(report);
         }
         // The segments are clean even if the journal must stay, so the next open needs no space for a recovery.
-        report.failed = std::mem::take(&mut *unwritten.lock());
+        report.failed = unwritten;
         report.failed.sort_by(|a, b| a.0.cmp(&b.0));
         if let Some((_, error)) = report.failed.first() {
             warn!(dir = %self.path.display(), %error, "some records stay in the journal until the next open");
@@ -110,7 +168,7 @@ impl DirInner {
         self.shared.manifest.compact();
         self.write_checkpoints(&[RECOVERY_POINTS, LOG_STARTS, HIGH_WATERMARKS])?;
         self.merge_topic_changes()?;
-        self.save_closed(std::mem::take(&mut *points.lock()), &logs)?;
+        self.save_closed(points, &logs)?;
         let is_open = |partition: &TopicPartition| {
             logs.binary_search_by(|(open, _)| open.cmp(partition)).is_ok()
                 || self.untouched.lock().contains(partition)

@@ -5,7 +5,7 @@ use std::sync::Arc;
 
 use kseg_format::checkpoint_files::{LOG_STARTS, RECOVERY_POINTS};
 use kseg_format::{TopicPartition, Uuid};
-use kseg_io_backends::Kind;
+use kseg_io_backends::{Kind, group_size};
 use tracing::warn;
 
 use super::{DirInner, LogDir};
@@ -324,20 +324,29 @@ impl DirInner {
 
     fn make_folders(&self, topic: &str, partitions: std::ops::Range<i32>, id: Uuid) -> Result<()> {
         let _call = self.serve()?;
-        for partition in partitions {
-            let partition = TopicPartition::new(topic, partition);
-            self.with_partition_lock(&partition, || {
-                let path = self.folder(&partition);
-                match self.track_health(self.options.backend.names().stat(&path).map_err(Error::from))? {
-                    None => self.track_health(self.make_folder(&partition, Some(id))),
-                    Some(stat) if stat.kind != Kind::Dir => {
-                        Err(Error::NotADirectory { path, found: "a file" })
-                    }
-                    Some(_) => Ok(()),
-                }
-            })?;
+        let group_size = group_size();
+        for first in partitions.clone().step_by(group_size) {
+            let indexes = (first..partitions.end).take(group_size);
+            let group: Vec<_> = indexes.map(|index| TopicPartition::new(topic, index)).collect();
+            self.with_partition_locks(&group, &|| self.make_missing_folders(&group, id))?;
         }
         Ok(())
+    }
+
+    /// The caller holds the locks of `partitions`.
+    fn make_missing_folders(&self, partitions: &[TopicPartition], id: Uuid) -> Result<()> {
+        let mut missing = Vec::new();
+        for partition in partitions {
+            let path = self.folder(partition);
+            match self.track_health(self.options.backend.names().stat(&path).map_err(Error::from))? {
+                None => missing.push(partition),
+                Some(stat) if stat.kind != Kind::Dir => {
+                    return Err(Error::NotADirectory { path, found: "a file" });
+                }
+                Some(_) => {}
+            }
+        }
+        self.track_health(self.make_folders_together(&missing, id))
     }
 
     /// Looks up a topic's entry, falling back to its partition directories.

@@ -1,5 +1,7 @@
 //! Closing and abandoning a log.
 
+use std::path::PathBuf;
+
 use crate::error::{Error, Result};
 use crate::partition::Log;
 use crate::sync::Ordering;
@@ -33,6 +35,14 @@ impl Log {
     ///
     /// Source: Kafka `UnifiedLog.close`.
     pub fn close(&self) -> Result<()> {
+        self.close_with(None)
+    }
+
+    /// Closes the log. With `unsynced`, the files that only a clean shutdown relies on are added to it instead of synced.
+    pub(crate) fn close_with(&self, unsynced: Option<&mut Vec<PathBuf>>) -> Result<()> {
+        // A log with a checkpoint file of its own records the clean close itself.
+        let mut unsynced = unsynced.filter(|_| self.inner.checkpoint.is_none());
+
         let closed = self.inner.locked_with_sealed(|writer, _| {
             if self.inner.abandoned.load(Ordering::Acquire) {
                 return Err(Error::Closed { dir: self.inner.dir.clone() });
@@ -53,7 +63,10 @@ impl Log {
                 self.inner.settle_failed(&fenced);
                 return Err(fenced);
             }
-            let mut first = self.inner.take_snapshot(writer, true);
+            let mut first = match &mut unsynced {
+                Some(unsynced) => self.inner.write_snapshot(writer).map(|path| unsynced.extend(path)),
+                None => self.inner.take_snapshot(writer, true),
+            };
             // The flush after a roll or a recovery may not have run yet.
             let (segments, durable) = (self.inner.segments(), self.inner.marks().durable);
             if let Some(active) = segments.active().map(|s| s.base_offset()).filter(|&base| base >= durable) {
@@ -62,8 +75,11 @@ impl Log {
                     .and(self.inner.sync_snapshots(&segments, durable, active.next()));
             }
             for segment in segments.as_slice() {
-                let closed = segment.close().map_err(|e| self.inner.wrap(e));
-                first = first.and(closed);
+                let closed = match &mut unsynced {
+                    Some(unsynced) => segment.close_unsynced(unsynced),
+                    None => segment.close(),
+                };
+                first = first.and(closed.map_err(|e| self.inner.wrap(e)));
             }
             first = first.and_then(|()| self.inner.sync_dir_changes());
             match &first {

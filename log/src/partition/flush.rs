@@ -122,13 +122,16 @@ impl Inner {
             .try_for_each(|base| self.sync_snapshot(base))
     }
 
-    /// Syncs the directory if its entries have changed since the last sync.
-    pub(crate) fn sync_dir_changes(&self) -> Result<()> {
+    /// Returns the number of changes to the directory's entries, unless all of them are synced.
+    pub(super) fn unsynced_dir_changes(&self) -> Option<u64> {
         // Pairs with the increments, each of which follows its change.
         let made = self.dir_changes.load(Ordering::Acquire);
-        if self.dir_changes_synced.load(Ordering::Acquire) >= made {
-            return Ok(());
-        }
+        (self.dir_changes_synced.load(Ordering::Acquire) < made).then_some(made)
+    }
+
+    /// Syncs the directory if its entries have changed since the last sync.
+    pub(crate) fn sync_dir_changes(&self) -> Result<()> {
+        let Some(made) = self.unsynced_dir_changes() else { return Ok(()) };
         let synced = match self.backend.names().sync_dir(&self.dir) {
             // The directory was renamed or removed, so this log is being deleted.
             Err(e) if e.verdict() == Verdict::Absent => Ok(()),

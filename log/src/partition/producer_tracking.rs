@@ -289,6 +289,12 @@ impl Inner {
         Ok(())
     }
 
+    /// Works like [`take_snapshot`](Self::take_snapshot) without a sync. Returns the path of a new snapshot.
+    pub(crate) fn write_snapshot(&self, writer: &mut Writer) -> Result<Option<std::path::PathBuf>> {
+        let offset = writer.producers.take_snapshot(&mut self.snapshots(), false)?;
+        Ok(offset.map(|offset| self.snapshots().path(offset, Suffix::None)))
+    }
+
     /// Syncs the snapshot at `offset`, if it still exists.
     pub(crate) fn sync_snapshot(&self, offset: Offset) -> Result<()> {
         match self.backend.names().sync_file(&self.snapshots().path(offset, Suffix::None)) {

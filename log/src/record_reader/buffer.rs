@@ -234,6 +234,26 @@ impl RecordBuffer {
         Ok(&self.bytes[..len])
     }
 
+    /// Replaces the contents with the first `len` of `bytes`, which are whole batches from `position` of the file at `path`.
+    pub(super) fn load_bytes(
+        &mut self,
+        path: PathBuf,
+        position: u64,
+        bytes: &[u8],
+        len: usize,
+        offsets: Range<Offset>,
+    ) {
+        self.clear();
+        self.bytes.clear();
+        self.aborted.clear();
+
+        self.lookahead = (bytes.len() - len).min(BatchHeader::MAX_LEN);
+        self.bytes.reserve_exact(len + self.lookahead);
+        self.bytes.extend_from_slice(&bytes[..len + self.lookahead]);
+        (self.path, self.file_position) = (path, position);
+        (self.len, self.offsets) = (len, offsets);
+    }
+
     /// Replaces the contents with the next batches of `tail`. Returns `false` if it does not have them.
     pub(super) fn load_tail(&mut self, tail: &Tail) -> bool {
         self.skip_to_tail(tail, self.position())

@@ -209,7 +209,7 @@ fn shared_directory_rejects_calls_after_shutdown() {
     assert!(matches!(append, Err(Error::Closed { .. })));
 }
 
-/// Syncing thousands of logs sequentially would be slow.
+/// Closing thousands of logs sequentially would be slow.
 #[test]
 fn shutdown_closes_logs_in_parallel_before_the_marker() {
     let seen = Arc::new(Mutex::new(Vec::new()));
@@ -218,7 +218,9 @@ fn shutdown_closes_logs_in_parallel_before_the_marker() {
     let memory = kseg_io_backends::open("memory").expect("memory");
     let backend = Watched::new(memory, move |moment, call, path| {
         notes.lock().expect("notes").push(path.to_path_buf());
-        if (moment, call) != (Moment::Before, Call::Flush) || !path.ends_with("00000000000000000000.log") {
+        if (moment, call) != (Moment::Before, Call::WriteFile)
+            || path.extension() != Some("snapshot".as_ref())
+        {
             return;
         }
         // Block the first closing thread until a second one arrives.
