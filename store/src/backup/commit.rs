@@ -18,7 +18,7 @@ use std::path::{Path, PathBuf};
 use bytes::Bytes;
 use kseg_format::checkpoint_files::LEADER_EPOCHS;
 use kseg_format::{Offset, PartitionMetadata, Uuid};
-use kseg_io_backends::{Entry, Held, IoError, Kind, Op, OpenHow, write_all};
+use kseg_io_backends::{Entry, Held, IoError, Kind, Op, OpenHow, wait_all, write_all};
 use kseg_log::file_scan::image::{self, Offloaded};
 use kseg_log::kseg_segment::{FileKind, Suffix, file_name};
 use kseg_log::own_files;
@@ -46,7 +46,7 @@ const LEFTOVERS: [&str; 8] = [
     "kseg-topics.",
     DELETED_TOPIC_PREFIX,
 ];
-/// The number of concurrent syncs. A file system can combine them.
+/// The number of threads for steps that mix syncs with other calls. A file system can combine their syncs.
 const SYNC_THREADS: usize = 16;
 
 /// Returns the path of a staged file that holds the bytes of the file `name` from `position` on.
@@ -147,17 +147,27 @@ pub(super) fn commit(
 ) -> Result<()> {
     let (names, threads) = (backend.names(), threads(backend));
     let text = serde_json::to_vec(manifest).map_err(Error::storage)?;
-    try_for_each(threads, files, |(file, contents)| {
-        contents.as_ref().map_or_else(|| names.sync_file(file), |contents| names.write(file, contents, true))
-    })
-    .and_then(|()| try_for_each(threads, folders, |folder| names.sync_dir(folder)))
-    .and_then(|()| names.sync_dir(dir))
-    .and_then(|()| names.replace(&dir.join(STAGING).join(manifest::FILE_NAME), &text))
-    .map_err(Error::storage)?;
+
+    let write = |(file, contents): &(PathBuf, Option<Vec<u8>>)| {
+        contents.as_ref().map_or(Ok(()), |contents| names.write(file, contents, false))
+    };
+    try_for_each(threads, files, write).map_err(Error::storage)?;
+
+    let files = files.iter().map(|(file, _)| (file.as_path(), Kind::File));
+    let folders = folders.iter().map(PathBuf::as_path).chain([dir]).map(|folder| (folder, Kind::Dir));
+    sync_all(backend, files.chain(folders)).map_err(Error::storage)?;
+
+    names.replace(&dir.join(STAGING).join(manifest::FILE_NAME), &text).map_err(Error::storage)?;
     if !is_unfinished(backend, dir)? {
         mark_unfinished(backend, dir)?;
     }
     apply(backend, dir, manifest, false).map_err(Error::storage)
+}
+
+/// Syncs files and folders concurrently, and returns the first error.
+fn sync_all<'p>(backend: &dyn Backend, paths: impl Iterator<Item = (&'p Path, Kind)>) -> Result<(), IoError> {
+    let synced = wait_all(paths.map(|(path, kind)| backend.names().start_sync(path, kind)));
+    synced.into_iter().try_for_each(|done| done.result.map(drop))
 }
 
 fn threads(backend: &dyn Backend) -> usize {

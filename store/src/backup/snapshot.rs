@@ -11,7 +11,7 @@ use kseg_format::{Offset, TopicPartition, Uuid};
 use kseg_io_backends::{IoError, RawFile};
 use kseg_log::Log;
 use kseg_log::kseg_segment::{FileKind, Suffix, file_name};
-use kseg_log::store_api::StoreLog;
+use kseg_log::store_api::{StoreLog, ensure_all_durable};
 
 use super::Failure;
 use super::cut::{Cut, Listing, Source};
@@ -98,7 +98,11 @@ impl Source for Snapshot<'_> {
     }
 
     fn cut(&mut self) -> Result<Cut, Failure> {
-        self.maintenance.while_paused(|| self.take())
+        let cut = self.maintenance.while_paused(|| self.take())?;
+
+        // `sync` repeats a flush that fails, and reports its error.
+        drop(ensure_all_durable(self.partitions.values().map(|(log, _)| log)));
+        Ok(cut)
     }
 
     fn compacted(&self) -> Result<BTreeMap<TopicPartition, Offset>> {

@@ -25,8 +25,18 @@ impl Store {
     /// The same as [`flush`](Self::flush).
     pub async fn flush_async(&self) -> Result<()> {
         let catalog = &self.shared.catalog;
+        let flushes = begin(catalog, Goal::Durable);
+
+        let unshared = unshared(&flushes);
+        if !unshared.is_empty() {
+            kseg_io_backends::spawn_blocking(move || {
+                Queue::lead_together(&unshared);
+                false
+            });
+        }
+
         let mut results = Vec::new();
-        for (queue, ack) in begin(catalog, Goal::Durable) {
+        for (queue, ack) in flushes {
             results.push((queue, ack.await));
         }
         end(catalog, results)
@@ -48,7 +58,10 @@ impl Store {
 }
 
 fn flush(catalog: &Catalog, goal: Goal) -> Result<()> {
-    let results = begin(catalog, goal).into_iter().map(|(queue, ack)| (queue, ack.wait())).collect();
+    let flushes = begin(catalog, goal);
+    Queue::lead_together(&unshared(&flushes));
+
+    let results = flushes.into_iter().map(|(queue, ack)| (queue, ack.wait())).collect();
     end(catalog, results)
 }
 
@@ -58,12 +71,16 @@ fn begin(catalog: &Catalog, goal: Goal) -> Vec<(Arc<Queue>, Ack)> {
     for topic in catalog.topics() {
         for queue in topic.queues.values() {
             if let Ok(ack) = queue.begin_flush(goal) {
-                queue.start_unshared();
                 flushes.push((Arc::clone(queue), ack));
             }
         }
     }
     flushes
+}
+
+/// Returns the queues whose flushes do not share the journal's sync.
+fn unshared(flushes: &[(Arc<Queue>, Ack)]) -> Vec<Arc<Queue>> {
+    flushes.iter().map(|(queue, _)| queue).filter(|queue| queue.has_unshared_commit()).cloned().collect()
 }
 
 /// Reports the errors of all partitions. A future that is dropped earlier leaves them to the next flush.

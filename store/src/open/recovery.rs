@@ -5,8 +5,7 @@ use std::path::Path;
 use std::sync::Arc;
 
 use kseg_format::Uuid;
-use kseg_log::directory::LoadProgress;
-use kseg_log::store_api::{StoreDir, StoreLog, is_permission_denied};
+use kseg_log::store_api::{StoreDir, ensure_all_durable, is_permission_denied};
 use kseg_log::{LoadOptions, TopicPartition};
 
 use crate::handles::consumers::{remove_orphans, resolve, save};
@@ -50,10 +49,7 @@ pub(crate) fn recover(
     let mut needed = present.clone();
     needed.extend(dir.claimed_logs().into_iter().map(|(partition, _)| partition));
     let needed: Vec<_> = needed.into_iter().filter(|one| !dormant.contains_key(&one.topic)).collect();
-    // The catalog repeats a flush that fails, and reports its error.
-    let progress =
-        |loaded: LoadProgress<'_>| loaded.result.into_iter().for_each(|log| _ = log.ensure_durable());
-    let options = LoadOptions { threads: LOAD_THREADS, progress: &progress, ..LoadOptions::default() };
+    let options = LoadOptions { threads: LOAD_THREADS, ..LoadOptions::default() };
     let mut loaded = dir.load_partitions(&needed, options)?;
     let spares_others = |(partition, error): &(TopicPartition, kseg_log::Error)| match error {
         kseg_log::Error::Lost { .. } => !repairs_losses,
@@ -65,6 +61,9 @@ pub(crate) fn recover(
         )?;
     }
     losses::set_aside(&store.catalog, &loaded.failed)?;
+
+    // The catalog repeats a flush that fails, and reports its error.
+    drop(ensure_all_durable(&dir.loaded_logs()));
 
     let mut warnings: Vec<_> = dir.damaged_checkpoints().iter().map(ToString::to_string).collect();
     warnings.extend_from_slice(dir.journal_losses());

@@ -2,16 +2,19 @@
 
 mod backward;
 pub(crate) mod cursor;
+pub(crate) mod load;
 mod record;
 mod topic;
 
 use std::cell::Cell;
+use std::future::poll_fn;
 use std::time::SystemTime;
 
 use kseg_log::Isolation;
 use kseg_log::store_api::StoreLog;
 
 use self::cursor::Cursor;
+use self::load::Load;
 pub use self::record::{RecordRef, StoredRecord};
 use crate::convert::{to_offset, to_timestamp};
 use crate::error::{Error, Result};
@@ -81,6 +84,37 @@ impl Partition {
     /// Fails if the store is closed, or if the batch is corrupt or cannot be read.
     pub fn get(&self, offset: u64) -> Result<Option<StoredRecord>> {
         self.get_with(offset, |record| record.into())
+    }
+
+    /// Works like [`get`](Self::get) without blocking the thread. Concurrent calls read from the disk concurrently.
+    ///
+    /// A cached record is returned at the first poll. Otherwise, the read goes through io_uring with that backend, and
+    /// through a thread with others. The first read of a closed file always takes a thread. The future can be dropped at
+    /// any time.
+    ///
+    /// # Errors
+    /// The same as [`get`](Self::get).
+    pub async fn get_async(&self, offset: u64) -> Result<Option<StoredRecord>> {
+        match self.first_from(offset).await {
+            Ok(record) => Ok(record.filter(|record| record.offset() == offset)),
+            Err(Error::OffsetOutOfRange { .. }) => Ok(None),
+            Err(error) => Err(error),
+        }
+    }
+
+    /// Returns the first record at or after `offset`, if there is one now.
+    async fn first_from(&self, offset: u64) -> Result<Option<StoredRecord>> {
+        let mut cursor = Box::new(Cursor::of(self, offset, None)?);
+
+        let is_filled = poll_fn(|context| cursor.poll_fill(context)).await;
+        if !(is_filled && cursor.advance_buffered()?) {
+            let has_record;
+            (has_record, cursor) = Load::start(self, cursor).await;
+            if !has_record? {
+                return Ok(None);
+            }
+        }
+        Ok(cursor.take()?.map(StoredRecord::from))
     }
 
     /// Works like [`get`](Self::get), but passes the record to `f` instead of copying it. No lock is held

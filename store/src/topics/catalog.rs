@@ -76,10 +76,6 @@ impl TopicState {
     pub(crate) fn logs(&self) -> impl Iterator<Item = &Arc<Log>> {
         self.queues.values().map(|queue| queue.log())
     }
-
-    fn close(&self) -> Vec<Error> {
-        self.queues.values().filter_map(|queue| queue.close().err()).collect()
-    }
 }
 
 impl Catalog {
@@ -353,7 +349,7 @@ impl Catalog {
                     drop(topics);
                     *self.partitions.lock() -= partitions;
                     // Errors concern only the records being deleted.
-                    open.iter().for_each(|topic| drop(topic.close()));
+                    drop(Queue::close_all(open.iter().flat_map(|topic| topic.queues.values())));
                 }
                 marked?;
             }
@@ -441,7 +437,7 @@ impl Catalog {
         *self.closed.lock() = true;
         self.topics.lock().is_closed = true;
         self.removals.run();
-        let mut errors: Vec<_> = self.topics().iter().flat_map(|topic| topic.close()).collect();
+        let mut errors = Queue::close_all(self.topics().iter().flat_map(|topic| topic.queues.values()));
         self.reserve.stop();
         // The records are durable now. If the rest does not fit on the disk, the next open runs recovery.
         let failure = |error: kseg_log::Error| self.unless_disk_full(Err(error.into())).err();

@@ -6,7 +6,7 @@
 //! | The commit is | Route | Leader |
 //! |---|---|---|
 //! | Durable and small, or part of a transaction | Through the journal | The store's [`Committer`], for all partitions |
-//! | Any other | To the segment | One for this queue |
+//! | Any other | To the segment | One for this queue, or the caller that flushes or closes many queues |
 //!
 //! The leader is a thread that waits for the commit while no other one is running, or else a job on the blocking pool.
 //!

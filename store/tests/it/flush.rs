@@ -150,6 +150,73 @@ fn a_partition_that_fails_does_not_stop_the_flush_of_the_others() {
 }
 
 #[test]
+fn a_failed_sync_among_many_is_reported_and_not_repeated() {
+    for (call, folder) in
+        [(Call::Flush, "/data/t-1"), (Call::SyncDir, "/data/t-1"), (Call::Flush, "/data/t-69")]
+    {
+        let fixture = Fixture::new();
+        let partitions = fixture.topic("t", 70, Durability::Buffered);
+        append_to_each(&partitions);
+        fixture.faulty.inject(Fault::on(call).under(folder).error(Fault::EIO));
+
+        let error = fixture.store.flush().unwrap_err();
+
+        assert!(error.to_string().contains(folder), "{call:?}: {error}");
+        assert!(fixture.store.flush().is_err() && fixture.store.close().is_err(), "{call:?}");
+    }
+}
+
+#[test]
+fn a_flush_syncs_each_segment_and_new_folder_once() {
+    let fixture = Fixture::new();
+    let partitions = fixture.topic("t", 70, Durability::Buffered);
+    fixture.metered.reset();
+
+    for round in 1..=2 {
+        append_to_each(&partitions);
+        fixture.store.flush().unwrap();
+
+        assert_eq!(
+            (fixture.segment_syncs(), fixture.metered.calls(Call::SyncDir, "").calls),
+            (70 * round, 70)
+        );
+        assert_eq!(fixture.survivors("t"), [round as usize; 70]);
+    }
+}
+
+#[test]
+fn power_loss_while_partitions_are_created_or_closed_loses_nothing() {
+    crate::sweep::sweep(0.., 5, |call| {
+        let disk = Arc::new(PowerLoss::new());
+        let store = builder(disk.clone()).open(ROOT).unwrap();
+        let config = || TopicConfig::new().partitions(3).set("segment.index.bytes", 120);
+        disk.cut_at(disk.calls() + call);
+
+        let mut acknowledged = 0;
+        let result = store.topic_with("t", config()).and_then(|topic| {
+            for partition in topic.partitions() {
+                partition.append(Record::new(vec![7; 5000]))?.wait()?;
+                acknowledged += 1;
+            }
+            store.close()
+        });
+        disk.cut_at(0);
+
+        for loss in [Loss::Everything, Loss::Bytes, Loss::Random(call), Loss::Random(call + 1000)] {
+            let store = builder(Arc::new(disk.after(loss))).open(ROOT).unwrap();
+            let partitions = store.topic_with("t", config()).unwrap().partitions();
+            for partition in &partitions[..acknowledged] {
+                assert_eq!(offsets(partition.read_all().unwrap()), [0], "{loss:?} at call {call}");
+            }
+            if result.is_ok() {
+                assert_eq!(store.recovery().to_string(), "", "{loss:?}");
+            }
+        }
+        result.is_err()
+    });
+}
+
+#[test]
 fn flushing_to_segments_leaves_nothing_in_the_journal() {
     let fixture = Fixture::new();
     let partitions = fixture.topic("t", 3, Durability::Sync);

@@ -115,9 +115,12 @@ fn close_returns_background_and_shutdown_errors() {
     let builder = Store::builder().custom_backend(faulty.clone());
     let store = builder.maintenance_interval(Duration::from_millis(2)).open("/data").unwrap();
     faulty.inject(Fault::on_any().under("/data/replication-offset-checkpoint").error(ENOSPC));
-    append(&first(&store, "t", TopicConfig::new().durability(Durability::Buffered)), 0);
+    let partition = first(&store, "t", TopicConfig::new().durability(Durability::Buffered));
+    append(&partition, 0);
     eventually(|| faulty.fired() == 1);
     faulty.inject(Fault::on(Call::Flush).role("log").always().error(EIO));
+    // Maintenance may have synced the first record.
+    drop(partition.append(kseg_store::Record::new("unsynced")));
     let message = store.close().unwrap_err().to_string();
     assert!(message.contains("replication-offset-checkpoint") && message.contains("0.log"), "{message}");
     assert_eq!(store.close().unwrap_err().to_string(), message);

@@ -22,6 +22,7 @@ mod positions;
 mod power_loss;
 mod queues;
 mod read;
+mod read_async;
 mod read_backward;
 mod read_only;
 mod read_topic;

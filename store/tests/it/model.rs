@@ -57,6 +57,7 @@ impl Run {
     fn new(seed: u64) -> Run {
         let (mut rng, mut plan) = (Rng(seed), AppendPlan::PLAIN);
         plan.zeroed_auto = rng.one_in(2);
+        plan.through_commits = seed.is_multiple_of(3);
         let disk = Arc::new(PowerLoss::with_plan(plan));
         Run {
             rng,

@@ -67,7 +67,12 @@ pub(crate) fn write(spec: &str, rolls: usize, remove_syncs: bool) -> Result {
         };
         while segments()? <= rolls {
             for count in [1; SMALL as usize].into_iter().chain([LARGE]) {
-                for pending in (next..next + count).map(append).collect::<Vec<_>>() {
+                let appended: Vec<_> = (next..next + count).map(append).collect();
+                if count == LARGE && next / (SMALL + LARGE) % 4 == 1 {
+                    // The acknowledgements then rest on syncs that run together.
+                    store.flush_to_segments()?;
+                }
+                for pending in appended {
                     pending.into_iter().try_for_each(|ack| ack?.wait().map(drop))?;
                     next += 1;
                     acks.set_len(next)?;

@@ -3,9 +3,10 @@
 use std::ops::Range;
 use std::path::PathBuf;
 use std::sync::Arc;
+use std::task::{Context, Poll, ready};
 
 use kseg_io_backends::Backend;
-use kseg_log::store_api::{FileSource, LogSource, RecordBuffer, split_reader};
+use kseg_log::store_api::{FileSource, LogSource, RecordBuffer, StartedFill, split_reader};
 use kseg_log::{Isolation, LogReader, Offset, ReadError, Uuid};
 
 use super::RecordRef;
@@ -14,7 +15,10 @@ use crate::error::{Error, Result};
 use crate::handles::partition::Partition;
 use crate::space::offload::ArchiveSource;
 
-/// A position in a partition. Only [`fill`](Self::fill) and [`advance`](Self::advance) do I/O.
+/// The number of other partitions for which a reader of a topic starts reads while it waits for the device.
+pub(crate) const READ_AHEAD_PARTITIONS: usize = 15;
+
+/// A position in a partition. Only [`fill`](Self::fill) and [`advance`](Self::advance) wait for I/O.
 #[derive(Debug)]
 pub(crate) struct Cursor {
     pub(crate) buffer: RecordBuffer,
@@ -23,6 +27,8 @@ pub(crate) struct Cursor {
     pub(crate) end: Option<Offset>,
     /// The source of the records below the local segments.
     archive: Option<Box<ArchiveSource>>,
+    /// A read for the batches after the buffer, which is then exhausted.
+    started: Option<Box<StartedFill>>,
 }
 
 #[derive(Debug)]
@@ -38,7 +44,7 @@ pub(crate) enum Source {
 impl Cursor {
     pub(crate) fn new(source: Source, mut buffer: RecordBuffer) -> Self {
         buffer.stop_at_gaps(true);
-        Cursor { buffer, source, end: None, archive: None }
+        Cursor { buffer, source, end: None, archive: None, started: None }
     }
 
     /// Creates a cursor that continues after the store is closed. Reads one small file.
@@ -167,7 +173,47 @@ impl Cursor {
         }
     }
 
+    /// Starts reading the next batches from their segment, if the buffer is exhausted and that cannot block. Returns whether
+    /// such a read now waits for the device.
+    pub(crate) fn start_fill(&mut self) -> bool {
+        if self.started.is_none()
+            && self.is_exhausted()
+            && let Source::Open(log, _) = &self.source
+        {
+            self.started = log.start_fill(&self.buffer).map(Box::new);
+        }
+        self.started.as_ref().is_some_and(|started| !started.is_ready())
+    }
+
+    /// Refills an exhausted buffer without blocking. Returns `false` if only [`advance`](Self::advance) can continue.
+    pub(crate) fn poll_fill(&mut self, context: &mut Context<'_>) -> Poll<bool> {
+        self.start_fill();
+        let is_exhausted = self.started.is_some() || self.is_exhausted();
+        let Source::Open(log, _) = &self.source else { return Poll::Ready(false) };
+        let Some(started) = &mut self.started else {
+            return Poll::Ready(is_exhausted && log.fill_from_tail(&mut self.buffer));
+        };
+
+        let is_filled = ready!(log.poll_fill(started, &mut self.buffer, context));
+        self.started = None;
+        Poll::Ready(is_filled)
+    }
+
+    /// Returns whether the next step is to refill the buffer from the local log.
+    fn is_exhausted(&mut self) -> bool {
+        // An error is returned again by the next read.
+        matches!(self.advance_buffered(), Ok(false))
+            && self.buffer.gap().is_none()
+            && !self.at_end()
+            && !self.is_in_archive()
+    }
+
     fn fill(&mut self) -> Result<bool> {
+        if let (Some(started), Source::Open(log, _)) = (self.started.take(), &self.source)
+            && log.finish_fill(*started, &mut self.buffer)
+        {
+            return Ok(true);
+        }
         if let Some(archive) = &mut self.archive
             && archive.fill(&mut self.buffer)?
         {

@@ -3,7 +3,7 @@
 use std::collections::{BTreeMap, VecDeque};
 
 use super::StoredRecord;
-use super::cursor::Cursor;
+use super::cursor::{Cursor, READ_AHEAD_PARTITIONS};
 use kseg_log::store_api::{StoreDir, StoreLog};
 
 use crate::{Error, Partition, Result, Topic};
@@ -23,9 +23,9 @@ impl Topic {
     /// [`positions`](Self::positions). Other partitions are read from their start. To resume later, keep each record's
     /// offset plus one.
     ///
-    /// The records of one partition are in order. Partitions take turns of at most 256 KiB or one batch, and only one
-    /// holds a buffer at a time. The ends do not divide a transaction. In other respects, the iterator works like a
-    /// [`Reader`](crate::Reader).
+    /// The records of one partition are in order. Partitions take turns of at most 256 KiB or one batch. Only one holds
+    /// a buffer at a time, except that a read from the disk also starts those of the next 15 partitions. The ends do not
+    /// divide a transaction. In other respects, the iterator works like a [`Reader`](crate::Reader).
     ///
     /// # Errors
     /// [`Error::InvalidInput`] if a partition does not exist, and the errors of [`Partition::read_from`].
@@ -83,14 +83,29 @@ impl TopicReader {
         if self.in_turn && self.turns.front_mut().is_some_and(|(_, cursor)| cursor.release_if_exhausted()) {
             self.turns.rotate_left(1);
         }
-        while let Some((partition, cursor)) = self.turns.front_mut() {
+        loop {
+            self.read_ahead();
+            let Some((partition, cursor)) = self.turns.front_mut() else { return Ok(None) };
+
             self.in_turn = cursor.advance()?;
             if self.in_turn {
                 return Ok(cursor.take()?.map(|record| (partition.index(), record.into())));
             }
             self.turns.pop_front();
         }
-        Ok(None)
+    }
+
+    /// If the first partition has to wait for the device, starts the reads of the next ones too.
+    fn read_ahead(&mut self) {
+        let has_others = self.turns.len() > 1;
+        let mut cursors = self.turns.iter_mut().map(|(_, cursor)| cursor);
+
+        if has_others && cursors.next().is_some_and(|first| !first.buffer.has_record() && first.start_fill())
+        {
+            for cursor in cursors.take(READ_AHEAD_PARTITIONS) {
+                cursor.start_fill();
+            }
+        }
     }
 }
 

@@ -1,10 +1,8 @@
 //! Following a partition from async code.
 
-use std::panic::{AssertUnwindSafe, catch_unwind, resume_unwind};
+use std::mem;
 use std::pin::Pin;
-use std::sync::Arc;
-use std::task::{Context, Poll, Waker};
-use std::{mem, thread};
+use std::task::{Context, Poll};
 
 use futures_core::{FusedStream, Stream};
 use kseg_log::Readable;
@@ -13,12 +11,12 @@ use crate::error::Result;
 use crate::handles::partition::Partition;
 use crate::read::reader::StoredRecord;
 use crate::read::reader::cursor::{Cursor, Source};
-use crate::sync::Mutex;
+use crate::read::reader::load::Load;
 
 impl Partition {
     /// Returns a stream of the records from `offset` on, including future ones.
     ///
-    /// This call reads one small metadata file. Polling the stream does no I/O on the calling thread.
+    /// This call reads one small metadata file. Polling the stream never waits for the disk.
     ///
     /// # Errors
     /// See [`read_from`](Self::read_from).
@@ -27,7 +25,10 @@ impl Partition {
     }
 }
 
-/// The async form of [`Tail`](crate::Tail). It works on any executor and reads files on a shared thread pool.
+/// The async form of [`Tail`](crate::Tail). It works on any executor.
+///
+/// Records in memory are read on the polling thread, and others as by [`Partition::get_async`]. The stream yields to the
+/// executor after each buffer of at most 256 KiB.
 ///
 /// The stream is cancel-safe: dropping a pending `next()`, for example in `select!`, loses no record.
 #[derive(Debug)]
@@ -35,6 +36,8 @@ impl Partition {
 pub struct RecordStream {
     state: State,
     next_offset: u64,
+    /// Whether the buffer has been refilled on the polling thread since the stream last returned `Pending`.
+    has_filled: bool,
     /// Never passed to the pool, so that dropping the last handle closes the store before the drop returns.
     partition: Partition,
 }
@@ -43,31 +46,40 @@ pub struct RecordStream {
 enum State {
     Buffered(Box<Cursor>),
     Waiting(Box<Cursor>, Readable),
-    Loading(Arc<Mutex<Load>>),
+    /// The cursor has records to read, and may have started a read of them.
+    Filling(Box<Cursor>),
+    Loading(Load),
     Ended,
-}
-
-/// A read on the pool. The outcome is an error if the backend panicked.
-#[derive(Debug, Default)]
-struct Load {
-    outcome: Option<thread::Result<(Result<bool>, Box<Cursor>)>>,
-    waker: Option<Waker>,
 }
 
 impl RecordStream {
     pub(super) fn new(partition: Partition, cursor: Box<Cursor>) -> Self {
-        RecordStream { next_offset: cursor.position(), state: State::Buffered(cursor), partition }
+        let next_offset = cursor.position();
+        RecordStream { next_offset, state: State::Buffered(cursor), has_filled: false, partition }
     }
 
     pub(super) fn is_loading(&self) -> bool {
-        matches!(self.state, State::Loading(_))
+        matches!(self.state, State::Filling(_) | State::Loading(_))
+    }
+
+    /// See [`Cursor::start_fill`].
+    pub(super) fn start_fill(&mut self) -> bool {
+        match &mut self.state {
+            State::Buffered(cursor) | State::Waiting(cursor, _) => cursor.start_fill(),
+            State::Filling(_) | State::Loading(_) | State::Ended => false,
+        }
+    }
+
+    /// Lets the next poll refill the buffer without yielding first. The caller limits how long it keeps the thread.
+    pub(super) fn allow_fill(&mut self) {
+        self.has_filled = false;
     }
 
     /// See [`Cursor::release_if_exhausted`].
     pub(super) fn release_if_exhausted(&mut self) -> bool {
         match &mut self.state {
             State::Buffered(cursor) | State::Waiting(cursor, _) => cursor.release_if_exhausted(),
-            State::Loading(_) | State::Ended => false,
+            State::Filling(_) | State::Loading(_) | State::Ended => false,
         }
     }
 
@@ -76,18 +88,8 @@ impl RecordStream {
         self.next_offset
     }
 
-    fn load(&self, mut cursor: Box<Cursor>) -> State {
-        let load = Arc::new(Mutex::new(Load::default()));
-        let shared = Arc::clone(&load);
-        let task = move || {
-            let outcome = Some(catch_unwind(AssertUnwindSafe(|| (cursor.advance(), cursor))));
-            let waker = mem::replace(&mut *shared.lock(), Load { outcome, waker: None }).waker;
-            if let Some(waker) = waker {
-                waker.wake();
-            }
-        };
-        self.partition.queue.timer().spawn_blocking("read-records", Box::new(task));
-        State::Loading(load)
+    fn load(&self, cursor: Box<Cursor>) -> State {
+        State::Loading(Load::start(&self.partition, cursor))
     }
 }
 
@@ -114,22 +116,37 @@ impl Stream for RecordStream {
                     }
                 }
                 State::Waiting(cursor, mut readable) => match Pin::new(&mut readable).poll(context) {
-                    Poll::Ready(Ok(())) => self.load(cursor),
+                    Poll::Ready(Ok(())) => State::Filling(cursor),
                     Poll::Ready(Err(kseg_log::Error::Closed { .. })) => State::Ended,
                     Poll::Ready(Err(error)) => return Poll::Ready(Some(Err(error.into()))),
                     Poll::Pending => {
                         self.state = State::Waiting(cursor, readable);
+                        self.has_filled = false;
                         return Poll::Pending;
                     }
                 },
-                State::Loading(load) => {
-                    let pending = Load { outcome: None, waker: Some(context.waker().clone()) };
-                    let previous = mem::replace(&mut *load.lock(), pending);
-                    let Some(outcome) = previous.outcome else {
+                State::Filling(cursor) if mem::take(&mut self.has_filled) => {
+                    // Cached records are always ready, so other tasks get the thread between two buffers.
+                    self.state = State::Filling(cursor);
+                    context.waker().wake_by_ref();
+                    return Poll::Pending;
+                }
+                State::Filling(mut cursor) => match cursor.poll_fill(context) {
+                    Poll::Ready(true) => {
+                        self.has_filled = true;
+                        State::Buffered(cursor)
+                    }
+                    Poll::Ready(false) => self.load(cursor),
+                    Poll::Pending => {
+                        self.state = State::Filling(cursor);
+                        return Poll::Pending;
+                    }
+                },
+                State::Loading(mut load) => {
+                    let Poll::Ready((found, cursor)) = Pin::new(&mut load).poll(context) else {
                         self.state = State::Loading(load);
                         return Poll::Pending;
                     };
-                    let (found, cursor) = outcome.unwrap_or_else(|panic| resume_unwind(panic));
                     if found? || matches!(cursor.source, Source::Open(..)) {
                         State::Buffered(cursor)
                     } else {

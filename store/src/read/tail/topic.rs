@@ -9,14 +9,18 @@ use std::task::{Context, Poll, Wake, Waker};
 use futures_core::{FusedStream, Stream};
 
 use super::RecordStream;
+use crate::read::reader::cursor::READ_AHEAD_PARTITIONS;
 use crate::sync::Mutex;
 use crate::{Result, StoredRecord, Topic};
+
+/// The most turns between two returns to the executor. Cached records are always ready.
+const TURNS_MAX: usize = 16;
 
 impl Topic {
     /// Returns a stream of the records of all partitions, including future ones, each with the index of its partition.
     ///
-    /// See [`read_from`](Self::read_from) for `offsets`, the order and the memory use. Neither this call nor polling does
-    /// I/O on the calling thread. Like a [`RecordStream`], the stream is cancel-safe, and ends after an error or after the
+    /// See [`read_from`](Self::read_from) for `offsets`, the order and the memory use. Neither this call nor polling
+    /// waits for the disk. Like a [`RecordStream`], the stream is cancel-safe, and ends after an error or after the
     /// last record of a closed store.
     ///
     /// ```
@@ -50,17 +54,26 @@ impl Topic {
             stream: RecordStream::new(partition, cursor),
             waker: Arc::new(SlotWaker { ready: ready.clone(), slot }).into(),
         });
-        Ok(TopicStream { members: members.collect(), ready, turn: None, served: false, live: count })
+        Ok(TopicStream {
+            members: members.collect(),
+            ready,
+            turn: None,
+            served: false,
+            turns_left: TURNS_MAX,
+            live: count,
+        })
     }
 }
 
 struct TopicStream {
     members: Vec<Member>,
     ready: Arc<Mutex<Ready>>,
-    /// The only member that may load or hold a buffer.
+    /// The only member that may hold a buffer. The next ones may have started their reads.
     turn: Option<usize>,
     /// Whether that member has returned a record in this turn.
     served: bool,
+    /// The number of turns that can start before the stream yields to other tasks.
+    turns_left: usize,
     /// The number of members that have not ended.
     live: usize,
 }
@@ -107,6 +120,22 @@ impl Wake for SlotWaker {
 }
 
 impl TopicStream {
+    /// Gives the turn to the next member that is ready. If it has to wait for the device, starts later members' reads too.
+    fn begin_turn(&mut self) {
+        self.turn = self.ready.lock().pop();
+        let Some(slot) = self.turn else { return };
+        self.turns_left -= 1;
+
+        let stream = &mut self.members[slot].stream;
+        stream.allow_fill();
+        if stream.start_fill() {
+            let later: Vec<_> = self.ready.lock().slots.iter().take(READ_AHEAD_PARTITIONS).copied().collect();
+            for slot in later {
+                self.members[slot].stream.start_fill();
+            }
+        }
+    }
+
     /// Moves the member that has the turn behind all others that are ready.
     fn end_turn(&mut self, slot: usize) {
         let mut ready = self.ready.lock();
@@ -134,7 +163,12 @@ impl Stream for TopicStream {
         let mut registered = false;
         while this.live > 0 {
             if this.turn.is_none() {
-                this.turn = this.ready.lock().pop();
+                if this.turns_left == 0 {
+                    this.turns_left = TURNS_MAX;
+                    context.waker().wake_by_ref();
+                    return Poll::Pending;
+                }
+                this.begin_turn();
             }
             if let Some(slot) = this.turn {
                 let Member { index, stream, waker } = &mut this.members[slot];
@@ -158,6 +192,7 @@ impl Stream for TopicStream {
                 }
             }
             if mem::replace(&mut registered, true) {
+                this.turns_left = TURNS_MAX;
                 return Poll::Pending;
             }
             // Check once more afterwards, because a member may have woken the previous task.

@@ -3,11 +3,13 @@
 use std::mem;
 use std::sync::Arc;
 
+use kseg_io_backends::group_size;
 use kseg_log::Isolation;
-use kseg_log::store_api::StoreLog;
+use kseg_log::store_api::{StoreLog, Until};
 
+use super::group::{Group, Route};
 use super::{Demand, Goal, Queue, State};
-use crate::error::Result;
+use crate::error::{Error, Result};
 use crate::write::ack::Ack;
 
 impl Queue {
@@ -40,11 +42,28 @@ impl Queue {
         end.get().unsigned_abs() >= state.next.offsets.end && log.check_usable().is_ok()
     }
 
-    /// Starts the next commit on the pool if it needs a sync of its own, so that those of several queues overlap.
-    pub(crate) fn start_unshared(self: &Arc<Self>) {
+    /// Returns whether the next commit needs a sync of its own.
+    pub(crate) fn has_unshared_commit(&self) -> bool {
         let state = self.state.lock();
-        if !self.shares_next(&state) {
-            self.request(state);
+        state.demand != Demand::Empty && !self.shares_next(&state)
+    }
+
+    /// Makes the next commits of `queues` durable in their segments, with concurrent syncs.
+    ///
+    /// A commit that cannot start now, or that the committer runs, is left to its usual leader.
+    pub(crate) fn lead_together(queues: &[Arc<Queue>]) {
+        for queues in queues.chunks(group_size()) {
+            let mut group = Group::new(Route::Segment(Until::Durable), queues.len());
+            for queue in queues {
+                let state = queue.state.lock();
+                let is_due = state.demand != Demand::Empty && state.goal >= Goal::Durable;
+                if is_due && state.running.is_none() && !queue.shares_next(&state) {
+                    group.take(queue, state);
+                } else if !state.closed {
+                    queue.request(state);
+                }
+            }
+            group.run().wake();
         }
     }
 
@@ -69,13 +88,28 @@ impl Queue {
         }
     }
 
-    /// Rejects further appends and makes the queued records durable. Later calls do nothing.
+    /// Rejects further appends to `queues` and makes their records durable. Returns the errors. A closed queue is skipped.
     ///
     /// Needs no free thread in the pool, because the caller may be a pool job or hold a lock that pool jobs wait for.
-    pub(crate) fn close(self: &Arc<Self>) -> Result<()> {
+    pub(crate) fn close_all<'q>(queues: impl IntoIterator<Item = &'q Arc<Queue>>) -> Vec<Error> {
+        // A due commit that has no leader yet may start on the pool, where many of them could use up the descriptors.
+        let queues = Vec::from_iter(queues);
+        queues.chunks(group_size()).flat_map(Queue::close_group).collect()
+    }
+
+    fn close_group(queues: &[&Arc<Queue>]) -> Vec<Error> {
+        let begin = |&queue: &&Arc<Queue>| Some((Arc::clone(queue), queue.begin_close()?));
+        let (queues, acks): (Vec<_>, Vec<_>) = queues.iter().filter_map(begin).unzip();
+
+        Queue::lead_together(&queues);
+        queues.iter().zip(acks).filter_map(|(queue, ack)| queue.end_flush(ack.wait()).err()).collect()
+    }
+
+    /// Rejects further appends, and waits for the running commit. Returns an `Ack` for the last one.
+    fn begin_close(self: &Arc<Self>) -> Option<Ack> {
         let mut state = self.state.lock();
         if mem::replace(&mut state.closed, true) {
-            return Ok(());
+            return None;
         }
         state.goal = Goal::InSegment;
         let ack = self.join(&mut state, 0, 0);
@@ -85,6 +119,6 @@ impl Queue {
         if let Some(number) = running {
             self.sleep_until(number);
         }
-        self.end_flush(ack.wait())
+        Some(ack)
     }
 }

@@ -242,7 +242,7 @@ fn a_flush_starts_a_commit_early_only_if_it_has_its_own_sync() {
         let _running = hold(queue);
         drop(append(queue, 10));
 
-        queue.start_unshared();
+        Queue::lead_together(&Vec::from_iter(queue.has_unshared_commit().then(|| Arc::clone(queue))));
 
         assert_eq!(demand(queue), expected);
     }
@@ -304,7 +304,7 @@ fn a_failed_commit_degrades_its_partition_until_one_succeeds() {
     assert_eq!(append(queue, 10).wait().unwrap(), 0);
     assert_eq!(queue.health().0, Health::Healthy);
 
-    queue.close().unwrap();
+    assert!(Queue::close_all([queue]).is_empty());
     assert_eq!(queue.health().0, Health::Closed);
 }
 
@@ -462,7 +462,7 @@ fn appends_pause_until_the_disk_has_space_or_the_queue_is_closed() {
         assert!(is_paused());
 
         match closes {
-            true => queue.close().unwrap(),
+            true => assert!(Queue::close_all([&queue]).is_empty()),
             false => fixture.faulty.report_space(None),
         }
         fixture.timer.advance(10);
