@@ -7,6 +7,7 @@ use serde::Serialize;
 
 use crate::series::Series;
 use crate::stats::Summary;
+use crate::usage::Usage;
 
 const PERCENTILES: [f64; 6] = [50.0, 75.0, 90.0, 95.0, 99.0, 99.9];
 
@@ -16,7 +17,8 @@ const PERCENTILES: [f64; 6] = [50.0, 75.0, 90.0, 95.0, 99.0, 99.9];
 pub struct Details {
     /// The mean number of bytes written per counted unit.
     pub bytes_per_unit: f64,
-    /// CPU seconds of the whole process per GiB written.
+    /// CPU seconds of the whole process per GiB. With [`io_calls_per_gib`](Self::io_calls_per_gib), they include the kernel's
+    /// threads, if the system shows them.
     pub cpu_seconds_per_gib: Option<Summary>,
     /// The growth of the machine's page cache per byte written.
     pub page_cache_growth: Option<Summary>,
@@ -24,6 +26,12 @@ pub struct Details {
     pub latency_percentiles_us: Vec<(f64, f64)>,
     /// The time series of each round of a continuous workload.
     pub series: Vec<Series>,
+    /// The share of the reads, writes and syncs that went through io_uring.
+    pub ring_share: Option<Summary>,
+    /// The system calls per GiB that read, write, sync or enter io_uring.
+    pub io_calls_per_gib: Option<Summary>,
+    /// The growth of the machine's page cache over a run, in bytes.
+    pub page_cache_bytes: Option<Summary>,
 }
 
 /// An accumulator for [`Details`].
@@ -34,6 +42,9 @@ pub(crate) struct Recorder {
     cpu: Vec<f64>,
     cache: Vec<f64>,
     latency_ns: Option<Histogram<u64>>,
+    ring_share: Vec<f64>,
+    io_calls: Vec<f64>,
+    cache_bytes: Vec<f64>,
 }
 
 impl Recorder {
@@ -55,6 +66,28 @@ impl Recorder {
         }
     }
 
+    /// Records a run that has moved `bytes`. Each of `cpu_seconds_per_gib` is the process's time in one part of it.
+    pub(crate) fn record_usage(&mut self, units: u64, bytes: u64, cpu_seconds_per_gib: &[f64], usage: Usage) {
+        if bytes == 0 {
+            return;
+        }
+        self.bytes += bytes;
+        self.units += units;
+
+        let gib = bytes as f64 / f64::from(1 << 30);
+        let kernel = usage.kernel_seconds.unwrap_or(0.0) / gib;
+        self.cpu.extend(cpu_seconds_per_gib.iter().map(|process| process + kernel));
+
+        self.cache.extend(usage.page_cache.map(|growth| growth as f64 / bytes as f64));
+        self.cache_bytes.extend(usage.page_cache.map(|growth| growth as f64));
+
+        if let Some(plain) = usage.plain_calls {
+            self.ring_share
+                .push(usage.ring_operations as f64 / (usage.ring_operations + plain).max(1) as f64);
+            self.io_calls.push((plain + usage.ring_calls) as f64 / gib);
+        }
+    }
+
     pub(crate) fn finish(self) -> Details {
         let percentiles =
             |ns: Histogram<u64>| PERCENTILES.map(|p| (p, ns.value_at_percentile(p) as f64 / 1e3));
@@ -64,25 +97,29 @@ impl Recorder {
             page_cache_growth: Summary::of(&self.cache),
             latency_percentiles_us: self.latency_ns.into_iter().flat_map(percentiles).collect(),
             series: Vec::new(),
+            ring_share: Summary::of(&self.ring_share),
+            io_calls_per_gib: Summary::of(&self.io_calls),
+            page_cache_bytes: Summary::of(&self.cache_bytes),
         }
     }
-}
-
-/// Returns the size of the machine's page cache, if the system reports it.
-pub(crate) fn page_cache_bytes() -> Option<u64> {
-    proc_bytes("/proc/meminfo", &["Cached:"])
-}
-
-/// Returns the sum of the sizes that a file such as `/proc/meminfo` lists under `keys`.
-pub(crate) fn proc_bytes(path: &str, keys: &[&str]) -> Option<u64> {
-    let text = std::fs::read_to_string(path).ok()?;
-    let kib = |key| text.lines().find_map(|line| line.strip_prefix(key)?.strip_suffix("kB"));
-    keys.iter().map(|&key| kib(key)?.trim().parse::<u64>().ok().map(|kib| kib << 10)).sum()
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn usage_adds_kernel_threads_and_counts_the_ring() {
+        let mut recorder = Recorder::default();
+        let (kernel_seconds, page_cache, plain_calls) = (Some(0.25), Some(1 << 27), Some(100));
+        let usage = Usage { kernel_seconds, page_cache, plain_calls, ring_operations: 300, ring_calls: 20 };
+        recorder.record_usage(1 << 17, 1 << 29, &[1.0], usage);
+
+        let details = recorder.finish();
+
+        let figures = [details.cpu_seconds_per_gib, details.ring_share, details.io_calls_per_gib];
+        assert_eq!(figures.map(|figure| figure.unwrap().median), [1.5, 0.75, 240.0]);
+    }
 
     #[test]
     fn details_are_relative_to_the_bytes_written() {

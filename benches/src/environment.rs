@@ -25,6 +25,8 @@ pub struct Environment {
     pub load: Option<f64>,
     /// The fraction of CPU time in use just before the run. Unlike `load`, it ignores a build that has finished.
     pub cpu_usage: Option<f64>,
+    /// Whether the CPU time of the kernel's threads can be measured. A container usually hides them.
+    pub sees_kernel_threads: bool,
     /// The kernel, by name and release.
     pub kernel: String,
     /// The directory of the data files.
@@ -70,6 +72,8 @@ pub struct Mount {
     pub free: u64,
     /// The device's cache mode (`write back`, `write through`), and whether it has forced unit access.
     pub cache: Option<String>,
+    /// Whether the file system has a journal, if it is ext4 and the system shows that.
+    pub has_journal: Option<bool>,
 }
 
 impl Environment {
@@ -85,6 +89,7 @@ impl Environment {
             memory: memory(),
             cpu_usage: cpu_usage(),
             load: read("/proc/loadavg").and_then(|text| text.split(' ').next()?.parse().ok()),
+            sees_kernel_threads: crate::usage::sees_kernel_threads(),
             kernel: kernel(),
             mount: Mount::of(&dir)?,
             sync_us: Some(sync_us(&dir)?),
@@ -122,6 +127,9 @@ impl fmt::Display for Environment {
         writeln!(f, "\nkernel      {}", self.kernel)?;
         writeln!(f, "directory   {} ({:.1} GiB free)", self.dir.display(), gib(self.mount.free))?;
         write!(f, "file system {}", self.mount.kind)?;
+        if self.mount.has_journal == Some(false) {
+            write!(f, " without a journal")?;
+        }
         if let (Some(source), Some(point)) = (&self.mount.source, &self.mount.point) {
             write!(f, ", {source} on {point}")?;
         }
@@ -170,6 +178,7 @@ impl Mount {
             point: Some(point),
             free,
             cache: cache(device),
+            has_journal: has_ext4_journal(device),
         })
     }
 }
@@ -190,6 +199,13 @@ fn cache(device: u64) -> Option<String> {
     let mode = read(&format!("{queue}/write_cache"))?;
     let fua = read(&format!("{queue}/fua")).is_some_and(|fua| fua.trim() == "1");
     Some(format!("{}, {}", mode.trim(), if fua { "FUA" } else { "no FUA" }))
+}
+
+fn has_ext4_journal(device: u64) -> Option<bool> {
+    let link = format!("/sys/dev/block/{}:{}", rustix::fs::major(device), rustix::fs::minor(device));
+    let folder = fs::read_link(link).ok()?;
+    let task = read(&format!("/sys/fs/ext4/{}/journal_task", folder.file_name()?.to_str()?))?;
+    Some(task.trim() != "<none>")
 }
 
 /// Returns the bytes this process has read from devices, including read-ahead (proc_pid_io(5)).

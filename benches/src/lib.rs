@@ -44,6 +44,7 @@ mod scenarios;
 mod series;
 mod stats;
 mod supply;
+mod usage;
 mod workload;
 
 pub use bench::{Bench, Scale};

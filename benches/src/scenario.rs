@@ -52,6 +52,8 @@ pub enum Category {
     Other,
     /// The latency of durable appends at a fixed arrival rate, next to a stream with rolls and retention.
     Mixed,
+    /// The rate of syncs or reads of which many are in flight at once.
+    Concurrent,
 }
 
 type FromBench<T> = Box<dyn Fn(&Bench) -> T>;

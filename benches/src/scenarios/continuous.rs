@@ -57,8 +57,8 @@ fn catch_up() -> Load {
     Load::new(Subject::Store, lane).next_to(stream(100.0, SyncPolicy::AtEnd, 1))
 }
 
-/// Returns the scenarios of the default run.
-pub(super) fn defaults() -> Vec<Scenario> {
+/// Returns the scenarios that compare backends. Those that rarely tell them apart run only on request.
+pub(super) fn on_each_backend() -> Vec<Scenario> {
     let table = [
         ("mixed", "durable + stream", tailed_mixed(), Category::Mixed, MIXED_STRETCH),
         ("stream-rolling", "rolling stream", rolling_stream(), Category::Sustained, STREAM_STRETCH),
@@ -81,7 +81,9 @@ pub(super) fn defaults() -> Vec<Scenario> {
         ),
     ];
     let scenario = |(name, title, load, category, stretch): (_, _, Load, _, _)| {
-        load.scenario(name, Load::on_each_backend).titled(title).in_category(category).stretched(stretch)
+        let scenario =
+            load.scenario(name, Load::on_each_backend).titled(title).in_category(category).stretched(stretch);
+        if matches!(name, "catch-up" | "durable-64-partitions") { scenario.on_request() } else { scenario }
     };
     table.map(scenario).into()
 }

@@ -3,6 +3,7 @@
 mod append;
 mod clean;
 mod codec;
+mod concurrent;
 mod continuous;
 mod lookup;
 mod read;
@@ -37,7 +38,8 @@ pub fn all() -> Vec<Scenario> {
         group(clean::scenarios(), false, |scale, _| scale.log_bytes / 5 * 3),
         codec::scenarios(),
     ];
-    continuous::defaults().into_iter().chain(others.into_iter().flatten().map(Scenario::on_request)).collect()
+    let defaults = continuous::on_each_backend().into_iter().chain(concurrent::scenarios());
+    defaults.chain(others.into_iter().flatten().map(Scenario::on_request)).collect()
 }
 
 /// Returns the scenarios in a comma-separated list of names, `default`, `all` or prefixes such as `append*`.

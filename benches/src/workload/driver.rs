@@ -18,8 +18,9 @@ use super::source::Source;
 use super::spec::{SyncPolicy, Workload};
 use super::verify::{Totals, verify};
 use crate::contest::{Latency, Slice, Unit, Watch, Work};
-use crate::details::{Details, Recorder, page_cache_bytes};
+use crate::details::{Details, Recorder};
 use crate::error::BenchError;
+use crate::usage::page_cache_bytes;
 
 /// The state that all candidates of a scenario share.
 pub(super) struct Shared {

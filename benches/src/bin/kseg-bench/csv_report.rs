@@ -53,6 +53,9 @@ pub(crate) fn render(run: &Run) -> Result<String> {
                 ("speed_to_reference".into(), candidate.ratio),
                 ("cpu_seconds_per_gib".into(), candidate.cpu()),
                 ("page_cache_growth".into(), candidate.page_cache()),
+                ("page_cache_bytes".into(), candidate.page_cache_bytes()),
+                ("ring_share".into(), candidate.ring_share()),
+                ("io_calls_per_gib".into(), candidate.io_calls_per_gib()),
                 ("longest_stall_us".into(), candidate.longest_stall().and_then(|us| Summary::of(&[us]))),
                 (
                     "neighbour_share".into(),

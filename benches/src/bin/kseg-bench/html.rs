@@ -8,7 +8,7 @@ use crate::recommendation::{self, Recommendation};
 use crate::table::{Row, Table};
 use crate::units::{self, Unit};
 use crate::verdict::{self, Verdict};
-use crate::{Result, charts, store_targets, summary, time_series};
+use crate::{Result, activity, charts, store_targets, summary, time_series};
 
 pub(crate) fn render(run: &Run, changes: Option<&Table>) -> Result<String> {
     let machine = &run.environment;
@@ -23,7 +23,7 @@ pub(crate) fn render(run: &Run, changes: Option<&Table>) -> Result<String> {
             }
             body { main {
                 h1 { "I/O backend comparison" }
-                p.muted { "kseg-bench · " (machine.cores) " cores · " (machine.kernel) " · " (machine.mount.kind) }
+                p.muted { "kseg-bench · " (machine.cores) " cores · " (machine.kernel) " · " (machine.mount.name()) }
                 @for warning in summary::warnings(run) { p.warning { (warning) } }
                 @for scenario in &run.scenarios {
                     @if let Some(reason) = &scenario.failed { p.warning { (scenario.name) " failed: " (reason) } }
@@ -45,6 +45,7 @@ pub(crate) fn render(run: &Run, changes: Option<&Table>) -> Result<String> {
                 }
                 @if let Some(targets) = store_targets::table(run) { h2 { "Targets for the store" } div.card { (table(&targets)) } }
                 @for overview in summary::overview(run, usize::MAX) { h2 { "Summary" } div.card { (table(&overview)) } }
+                @for activity in activity::tables(run, usize::MAX) { h2 { (activity::TITLE) } div.card { (table(&activity)) } }
                 @if let Some(changes) = changes { h2 { "Changes since the baseline" } div.card { (table(changes)) } }
                 @for (category, heading) in summary::GROUPS.into_iter().chain([(Category::Other, "Other scenarios")]) {
                     @if run.in_category(category).next().is_some() { h2 { (heading) } }
@@ -86,7 +87,7 @@ fn section(run: &Run, scenario: &Scenario) -> Result<Markup> {
             (figure(&caption, charts::bars(scenario, Candidate::figure, &|value| unit.format(value))?))
             (figure("Latency percentiles over all rounds, log scale", percentiles))
             (figure("CPU seconds per GiB, lower is better", charts::bars(scenario, Candidate::cpu, &units::digits)?))
-            (figure("Page-cache growth per byte written", charts::bars(scenario, Candidate::page_cache, &units::digits)?))
+            (figure("Page-cache growth per byte", charts::bars(scenario, Candidate::page_cache, &units::digits)?))
         }
         @if let Some(figures) = summary::continuous(run, scenario) {
             (table(&figures))

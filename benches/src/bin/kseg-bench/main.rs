@@ -3,6 +3,7 @@
 // `println!` panics on a closed pipe. Use `terminal::print`.
 #![deny(clippy::print_stdout, clippy::print_stderr)]
 
+mod activity;
 mod args;
 mod baseline;
 mod charts;

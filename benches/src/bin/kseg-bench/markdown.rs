@@ -7,7 +7,7 @@ use crate::model::{Candidate, Run, Scenario};
 use crate::recommendation::{self, Recommendation};
 use crate::table::{Row, Table};
 use crate::units::{self, Unit};
-use crate::{store_targets, summary, verdict};
+use crate::{activity, store_targets, summary, verdict};
 
 pub(crate) fn render(run: &Run) -> String {
     let mut arguments = run.arguments.clone();
@@ -56,6 +56,9 @@ pub(crate) fn render(run: &Run) -> String {
             list.row(cells.into_iter().take(list.header.len()));
         }
         text += &format!("\n{}", table(&list));
+    }
+    for activity in activity::tables(run, usize::MAX) {
+        text += &format!("\n### {}\n\n{}", activity::TITLE, table(&activity));
     }
     // The reasons are omitted because they contain paths.
     for scenario in run.scenarios.iter().filter(|scenario| scenario.candidates().is_empty()) {

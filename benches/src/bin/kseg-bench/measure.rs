@@ -8,7 +8,7 @@ use serde_json::json;
 
 use crate::args::{Args, default_dir};
 use crate::model::{METHOD, Run};
-use crate::progress::Progress;
+use crate::progress::{Progress, label};
 use crate::signals::Stop;
 use crate::{Result, preflight, selection, terminal};
 
@@ -52,7 +52,7 @@ pub(crate) fn run(args: &Args) -> Result<(Run, ExitCode)> {
         if plans.contains(&plan) { format!(", with {} per candidate", rounds(&plan)) } else { String::new() };
     terminal::print(&format!("scenarios   {count}{common}\n"))?;
     for (scenario, own) in scenarios.iter().zip(&plans).filter(|(_, own)| **own != plan) {
-        terminal::print(&format!("            {}: {}\n", scenario.name, rounds(own)))?;
+        terminal::print(&format!("            {}: {}\n", label(scenario), rounds(own)))?;
     }
     terminal::print("\n")?;
 
@@ -73,7 +73,7 @@ pub(crate) fn run(args: &Args) -> Result<(Run, ExitCode)> {
             }
         }
         rows.push(json);
-        let printed = progress.finish_scenario(&row);
+        let printed = progress.finish_scenario(scenario, &row);
         report.scenarios.push(row);
         if printed.is_err() || stop.signal().is_some() {
             break;

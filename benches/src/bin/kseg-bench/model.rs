@@ -14,7 +14,7 @@ use crate::Result;
 use crate::units::Unit;
 
 /// The version of the measuring method. Increase it when figures stop being comparable with earlier ones.
-pub(crate) const METHOD: u32 = 3;
+pub(crate) const METHOD: u32 = 4;
 
 #[derive(Deserialize)]
 pub(crate) struct Run {
@@ -48,6 +48,7 @@ pub(crate) struct Machine {
     pub(crate) cores: usize,
     pub(crate) memory: Option<Memory>,
     pub(crate) cpu_usage: Option<f64>,
+    pub(crate) sees_kernel_threads: Option<bool>,
     pub(crate) kernel: String,
     pub(crate) dir: String,
     pub(crate) mount: Mount,
@@ -67,6 +68,14 @@ pub(crate) struct Mount {
     pub(crate) kind: String,
     pub(crate) source: Option<String>,
     pub(crate) cache: Option<String>,
+    pub(crate) has_journal: Option<bool>,
+}
+
+impl Mount {
+    /// Returns the type of the file system, and says so if it is ext4 without a journal.
+    pub(crate) fn name(&self) -> String {
+        format!("{}{}", self.kind, if self.has_journal == Some(false) { " without a journal" } else { "" })
+    }
 }
 
 #[derive(Deserialize)]
@@ -130,6 +139,10 @@ struct Details {
     latency_percentiles_us: Vec<(f64, f64)>,
     #[serde(default)]
     series: Vec<Series>,
+    bytes_per_unit: Option<f64>,
+    ring_share: Option<Summary>,
+    io_calls_per_gib: Option<Summary>,
+    page_cache_bytes: Option<Summary>,
 }
 
 #[derive(Deserialize)]
@@ -283,6 +296,22 @@ impl Candidate {
 
     pub(crate) fn page_cache(&self) -> Option<Summary> {
         self.details.as_ref()?.page_cache_growth
+    }
+
+    pub(crate) fn ring_share(&self) -> Option<Summary> {
+        self.details.as_ref()?.ring_share
+    }
+
+    pub(crate) fn io_calls_per_gib(&self) -> Option<Summary> {
+        self.details.as_ref()?.io_calls_per_gib
+    }
+
+    pub(crate) fn bytes_per_unit(&self) -> Option<f64> {
+        self.details.as_ref()?.bytes_per_unit
+    }
+
+    pub(crate) fn page_cache_bytes(&self) -> Option<Summary> {
+        self.details.as_ref()?.page_cache_bytes
     }
 
     /// Returns the time series of each round of a continuous workload.

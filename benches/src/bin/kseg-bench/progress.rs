@@ -10,6 +10,12 @@ use crate::{Result, terminal};
 /// Bar positions per unit of weight.
 const STEPS: f64 = 1000.0;
 
+/// Returns the name that the tables use, followed by the one for `--scenarios` if that differs.
+pub(crate) fn label(scenario: &Scenario) -> String {
+    let (title, name) = (scenario.title(), &scenario.name);
+    if title == name { name.clone() } else { format!("{title} ({name})") }
+}
+
 pub(crate) struct Progress {
     bar: ProgressBar,
     /// The relative duration of each scenario.
@@ -38,7 +44,7 @@ impl Progress {
         self.bar.set_message(format!("{title}{}", self.remaining(done)));
     }
 
-    pub(crate) fn finish_scenario(&mut self, row: &Row) -> io::Result<()> {
+    pub(crate) fn finish_scenario(&mut self, scenario: &Scenario, row: &Row) -> io::Result<()> {
         self.finished += 1;
         let status = match &row.result {
             RowResult::Measured(outcome) => {
@@ -50,7 +56,7 @@ impl Progress {
             RowResult::Failed(reason) => format!("FAILED: {reason}"),
             RowResult::Skipped(reason) => format!("skipped: {reason}"),
         };
-        self.bar.suspend(|| terminal::print(&format!("{:32} {status}\n", row.scenario)))
+        self.bar.suspend(|| terminal::print(&format!("{:40} {status}\n", label(scenario))))
     }
 
     fn done(&self, fraction: f64) -> f64 {

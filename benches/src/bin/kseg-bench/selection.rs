@@ -24,7 +24,7 @@ pub(crate) fn scenarios(args: &Args) -> Result<Vec<(Scenario, Option<Sweep>)>> {
     let mut scenarios: Vec<_> = named(list)?.into_iter().map(|scenario| (scenario, None)).collect();
     if args.quick && args.scenarios.is_none() {
         // Its set-up alone takes as long as the rest of a quick run.
-        scenarios.retain(|(scenario, _)| scenario.name != "durable-64-partitions");
+        scenarios.retain(|(scenario, _)| scenario.name != "flush-partitions");
     }
     if args.full && args.scenarios.is_none() {
         for value in SWEEP_BATCH_KIB {

@@ -9,14 +9,15 @@ use crate::table::Table;
 use crate::units::{self, Unit};
 use crate::verdict::{self, KEPT_UP, MIN_ROUNDS, Verdict};
 
-/// The width at which the names of tied backends wrap.
-const BEST_WIDTH: usize = 16;
+/// The mark of the figures that share the lead in a tie.
+const TIED: &str = "*";
 
-pub(crate) const GROUPS: [(Category, &str); 5] = [
+pub(crate) const GROUPS: [(Category, &str); 6] = [
     (Category::Mixed, "p99 latency of a durable writer next to a stream (lower is better)"),
     (Category::Sustained, "Throughput, with a writer's final sync"),
     (Category::Durable, "Durable appends per second"),
     (Category::Latency, "p99 latency of a durable writer alone (lower is better)"),
+    (Category::Concurrent, "Syncs and reads per second, with many in flight"),
     (Category::Burst, "Page-cache burst, no sync"),
 ];
 
@@ -25,8 +26,8 @@ fn column_of(label: &str) -> String {
     label.replace(&format!(",{ZEROED}"), "")
 }
 
-/// Returns workloads by backends, split into tables of at most `max_backends` backends.
-pub(crate) fn overview(run: &Run, max_backends: usize) -> Vec<Table> {
+/// Returns the backends that have a column in the tables of all workloads.
+pub(crate) fn columns(run: &Run) -> Vec<String> {
     let mut columns = Vec::new();
     for scenario in GROUPS.iter().flat_map(|(category, _)| run.in_category(*category)) {
         for column in scenario.backends().map(|backend| column_of(&backend.label)) {
@@ -35,6 +36,12 @@ pub(crate) fn overview(run: &Run, max_backends: usize) -> Vec<Table> {
             }
         }
     }
+    columns
+}
+
+/// Returns workloads by backends, split into tables of at most `max_backends` backends.
+pub(crate) fn overview(run: &Run, max_backends: usize) -> Vec<Table> {
+    let columns = columns(run);
     let mut tables: Vec<_> =
         columns.chunks(max_backends).map(|columns| overview_part(run, columns)).collect();
     let backends = || run.measured().flat_map(Scenario::backends);
@@ -45,7 +52,8 @@ pub(crate) fn overview(run: &Run, max_backends: usize) -> Vec<Table> {
     let notes = [
         (
             run.measured().any(|scenario| !matches!(Verdict::of(run, scenario), Verdict::Unranked)),
-            "best: beats all others round by round (paired 95 % interval). In a tie, compare the CPU time.",
+            "best: beats all others round by round (paired 95 % interval). A * marks the leaders of a tie; compare their CPU \
+             time.",
         ),
         (run.soak, "In a soak, these are medians over windows. Each scenario's table covers the whole run."),
         (names.is_some(), names.as_deref().unwrap_or_default().trim_end()),
@@ -102,7 +110,11 @@ fn overview_part(run: &Run, columns: &[String]) -> Table {
                     rows.push([vec![title.to_owned()], cells].concat());
                 }
             };
-            let figure = |candidate: &Candidate| scenario.unit.median(candidate.figure());
+            let tied = verdict::tied(run, scenario);
+            let figure = |candidate: &Candidate| {
+                let is_tied = candidate.reference.is_some() && tied.contains(&&*candidate.label);
+                scenario.unit.median(candidate.figure()) + if is_tied { TIED } else { "" }
+            };
             add(scenario.title(), false, &figure);
             add(&format!("  with {ZEROED}"), true, &figure);
             add("  consumer's p99", false, &delivery);
@@ -118,14 +130,11 @@ fn overview_part(run: &Run, columns: &[String]) -> Table {
                     one.cpu().map_or("-".into(), |cpu| units::digits(cpu.median))
                 });
             }
-            // The verdict continues next to the following lines.
-            let best = verdict::best(run, scenario);
-            let mut lines =
-                textwrap::wrap(&best, textwrap::Options::new(BEST_WIDTH).break_words(false)).into_iter();
-            let last = rows.len() - 1;
-            for (index, row) in rows.into_iter().enumerate() {
-                let part: Vec<_> = lines.by_ref().take(if index == last { usize::MAX } else { 1 }).collect();
-                table.row(row.into_iter().chain([part.join(" ")]));
+
+            // The verdict is about the first line alone.
+            let mut best = run.short(Verdict::of(run, scenario).text()).to_owned();
+            for row in rows {
+                table.row(row.into_iter().chain([std::mem::take(&mut best)]));
             }
         }
     }
@@ -272,6 +281,14 @@ pub(crate) fn warnings(run: &Run) -> Vec<&'static str> {
                 "Nothing is ranked: sync does nothing on this file system. Point --dir at a real disk.",
             ),
             (
+                machine.mount.has_journal == Some(false),
+                "This ext4 has no journal, unlike most. Syncs and new files cost more on ordinary ext4 and on XFS.",
+            ),
+            (
+                machine.sees_kernel_threads == Some(false),
+                "The kernel's threads are hidden here, so the CPU time leaves out their writeback.",
+            ),
+            (
                 machine.profile == "debug",
                 "This is a debug build, so the figures are not representative. Build with --release.",
             ),
@@ -307,7 +324,7 @@ pub(crate) fn setup(run: &Run, arguments: Option<&[String]>) -> Vec<(&'static st
     let mut lines = vec![
         ("Machine", format!("{}, {} cores, {memory} memory", known(&machine.cpu), machine.cores)),
         ("Kernel", machine.kernel.clone()),
-        ("File system", format!("{}, device cache: {}", machine.mount.kind, known(&machine.mount.cache))),
+        ("File system", format!("{}, device cache: {}", machine.mount.name(), known(&machine.mount.cache))),
         ("fdatasync", format!("{} after a 4 KiB append", Unit::Arrivals.median(machine.sync_us))),
         ("Build", format!("{}, {}", known(&machine.rustc), machine.profile)),
         ("Commit", known(&machine.commit)),

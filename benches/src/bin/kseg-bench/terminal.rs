@@ -8,7 +8,7 @@ use textwrap::core::display_width;
 use crate::model::Run;
 use crate::recommendation::{self, Recommendation};
 use crate::table::{Row, Table};
-use crate::{store_targets, summary};
+use crate::{activity, store_targets, summary};
 
 const WIDTH: usize = 100;
 const GAP: &str = "  ";
@@ -48,6 +48,9 @@ pub(crate) fn results(run: &Run, changes: Option<&Table>) -> String {
         sections.push(line("Development targets") + &layout(&summary::targets(run)));
     }
     sections.extend(changes.map(|changes| line("Changes since the baseline") + &layout(changes)));
+    sections.extend(
+        activity::tables(run, BACKENDS_PER_TABLE).iter().map(|table| line(activity::TITLE) + &layout(table)),
+    );
     sections.extend(summary::overview(run, BACKENDS_PER_TABLE).iter().map(layout));
     sections.extend(store_targets::table(run).map(|table| line("Targets for the store") + &layout(&table)));
     if let Some(Recommendation { advice, code, exceptions }) = recommendation::overall(run) {

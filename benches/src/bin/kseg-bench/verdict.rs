@@ -15,11 +15,12 @@ pub(crate) const KEPT_UP: f64 = 0.95;
 const TIE_RATIO: f64 = 1.5;
 
 /// The categories whose candidates are equally durable, with their display names.
-pub(crate) const RANKED: [(Category, &str); 4] = [
+pub(crate) const RANKED: [(Category, &str); 5] = [
     (Category::Mixed, "Mixed load"),
     (Category::Sustained, "Sustained appends"),
     (Category::Durable, "Durable appends"),
     (Category::Latency, "Tail latency"),
+    (Category::Concurrent, "Concurrent syncs and reads"),
 ];
 
 #[derive(Clone, Copy, Serialize)]

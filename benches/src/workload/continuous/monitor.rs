@@ -12,8 +12,8 @@ use rustix::time::ClockId;
 use super::load::Topic;
 use super::timeline::Schedule;
 use crate::contest::cpu_time;
-use crate::details::proc_bytes;
 use crate::series::{Point, Series};
+use crate::usage::proc_bytes;
 
 /// The longest time between two checks for new segments.
 const POLL: Duration = Duration::from_millis(25);

@@ -19,10 +19,10 @@ use super::writer::{Writer, Written};
 use super::{consumer, monitor, settle, verify};
 use crate::bench::Bench;
 use crate::contest::{Latency, Slice, Unit, Work};
-use crate::details::Details;
+use crate::details::{Details, Recorder};
 use crate::error::BenchError;
-use crate::series::Series;
-use crate::stats::Summary;
+use crate::series::{Point, Series};
+use crate::usage::{Meter, Usage};
 use crate::workload::driver::join;
 use crate::workload::source::stored_crc;
 
@@ -34,7 +34,7 @@ pub(super) struct Continuous {
     soak: bool,
     stop: Arc<AtomicBool>,
     series: Vec<Series>,
-    cpu_seconds_per_gib: Vec<f64>,
+    recorder: Recorder,
 }
 
 /// The raw measurements of a run. Timelines and results are indexed by lane.
@@ -42,12 +42,13 @@ struct Recording {
     series: Series,
     timelines: Vec<Timeline>,
     written: Vec<Vec<Written>>,
+    usage: Usage,
 }
 
 impl Continuous {
     pub(super) fn new(load: Load, backend: Arc<dyn Backend>, bench: &Bench) -> Continuous {
         let (dir, soak, stop) = (bench.dir().to_owned(), bench.soak().is_some(), bench.stop().clone());
-        Continuous { load, backend, dir, soak, stop, series: Vec::new(), cpu_seconds_per_gib: Vec::new() }
+        Continuous { load, backend, dir, soak, stop, series: Vec::new(), recorder: Recorder::default() }
     }
 
     /// Creates the topics, runs the writers, verifies and removes the files. Returns one slice per window.
@@ -58,14 +59,26 @@ impl Continuous {
         let recording = self.record_and_verify(&root, &layout, schedule);
         // The sync keeps the cost of the removal out of the next candidate's run.
         let removed = names.remove_dir_all(&root).and_then(|()| names.sync_dir(&self.dir));
-        let recording = recording?;
+        let mut recording = recording?;
         removed?;
+
+        recording.timelines.iter_mut().for_each(Timeline::finish);
+        let usage = recording.usage;
+        let bytes =
+            recording.timelines.iter().flat_map(|timeline| &timeline.steps).map(|step| step.bytes).sum();
         let (series, slices) = recording.summarise(&layout, schedule);
-        for points in series.points[schedule.ramp_steps..].chunks(schedule.window_steps) {
+
+        let cpu_seconds_per_gib = |points: &[Point]| {
             let cpu: f64 = points.iter().map(|point| point.cpu_cores).sum();
             let bytes: f64 = points.iter().map(|p| p.bytes_per_second + p.neighbour_bytes_per_second).sum();
-            self.cpu_seconds_per_gib.extend((bytes > 0.0).then(|| cpu * f64::from(1 << 30) / bytes));
-        }
+            (bytes > 0.0).then(|| cpu * f64::from(1 << 30) / bytes)
+        };
+        let windows = series.points[schedule.ramp_steps..].chunks(schedule.window_steps);
+        let cpu: Vec<_> = windows.filter_map(cpu_seconds_per_gib).collect();
+        let unit_bytes =
+            if layout[0].lane.job.unit() == Unit::Bytes { 1 } else { layout[0].source.largest() };
+        self.recorder.record_usage(bytes / unit_bytes as u64, bytes, &cpu, usage);
+
         self.series.push(series);
         Ok(slices)
     }
@@ -116,6 +129,7 @@ impl Continuous {
         };
         let tail = |lane| consumer::tail(&writer(lane, 0), schedule).inspect_err(fail);
         let no_thread = |error| BenchError::io("start a thread for", &self.dir)(error);
+        let meter = Meter::start();
         let (series, written) = thread::scope(|scope| {
             let (rolled, rolls) = mpsc::sync_channel(1);
             let maintain = move || rolls.iter().try_for_each(|()| topics.maintain()).inspect_err(fail);
@@ -138,17 +152,22 @@ impl Continuous {
             series.delivery_p99_us = tailing?.map(join).transpose()?;
             join(maintenance).map(|()| (series, written))
         })?;
+        let usage = meter.stop();
         if stopped() {
             return Err(BenchError::Stopped);
         }
-        Ok(Recording { series, timelines: timelines.into_iter().map(Mutex::into_inner).collect(), written })
+        Ok(Recording {
+            series,
+            timelines: timelines.into_iter().map(Mutex::into_inner).collect(),
+            written,
+            usage,
+        })
     }
 }
 
 impl Recording {
     fn summarise(self, layout: &[Topic<'_>], schedule: Schedule) -> (Series, Vec<Slice>) {
-        let Recording { mut series, mut timelines, written } = self;
-        timelines.iter_mut().for_each(Timeline::finish);
+        let Recording { mut series, timelines, written, .. } = self;
         let (measured, neighbours) = (&timelines[0], &timelines[1..]);
         let (step, duration) = (schedule.step.as_secs_f64(), schedule.after(schedule.steps).as_secs_f64());
         for (index, point) in series.points.iter_mut().enumerate() {
@@ -209,7 +228,9 @@ impl Work for Continuous {
     }
 
     fn take_details(&mut self) -> Option<Details> {
-        let cpu_seconds_per_gib = Summary::of(&std::mem::take(&mut self.cpu_seconds_per_gib));
-        Some(Details { cpu_seconds_per_gib, series: std::mem::take(&mut self.series), ..Details::default() })
+        Some(Details {
+            series: std::mem::take(&mut self.series),
+            ..std::mem::take(&mut self.recorder).finish()
+        })
     }
 }

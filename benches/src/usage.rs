@@ -1,0 +1,114 @@
+//! The work of the system for a timed run: kernel threads, I/O calls, io_uring and the page cache.
+
+use std::collections::BTreeMap;
+use std::fs;
+
+use kseg_io_backends::Activity;
+
+/// The flag of a kernel thread in `/proc/PID/stat` (`PF_KTHREAD`).
+const KERNEL_THREAD: u64 = 0x0020_0000;
+
+/// The readings at the start of a run.
+pub(crate) struct Meter {
+    kernel_ns: BTreeMap<u32, u64>,
+    page_cache: Option<u64>,
+    activity: Activity,
+    reads_and_writes: Option<u64>,
+}
+
+/// The difference between two readings. A value is `None` if the system does not report it.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct Usage {
+    /// The CPU time of all kernel threads, such as those for writeback and for a file system's journal.
+    pub(crate) kernel_seconds: Option<f64>,
+    /// The growth of the machine's page cache in bytes.
+    pub(crate) page_cache: Option<u64>,
+    /// The number of reads, writes and syncs that were system calls.
+    pub(crate) plain_calls: Option<u64>,
+    pub(crate) ring_operations: u64,
+    pub(crate) ring_calls: u64,
+}
+
+impl Meter {
+    pub(crate) fn start() -> Meter {
+        // The calls are counted last, so that they do not include the other readings.
+        let (kernel_ns, page_cache) = (kernel_thread_ns(), page_cache_bytes());
+        Meter { kernel_ns, page_cache, activity: Activity::now(), reads_and_writes: reads_and_writes() }
+    }
+
+    pub(crate) fn stop(self) -> Usage {
+        let (activity, reads_and_writes) = (Activity::now(), reads_and_writes());
+        let (kernel_ns, page_cache) = (kernel_thread_ns(), page_cache_bytes());
+
+        let growth = |after: Option<u64>, before: Option<u64>| Some(after?.saturating_sub(before?));
+        let ran = |(id, ns): (&u32, &u64)| ns.saturating_sub(self.kernel_ns.get(id).copied().unwrap_or(0));
+        let syncs = activity.sync_calls - self.activity.sync_calls;
+
+        Usage {
+            kernel_seconds: (!kernel_ns.is_empty())
+                .then(|| kernel_ns.iter().map(ran).sum::<u64>() as f64 / 1e9),
+            page_cache: growth(page_cache, self.page_cache),
+            plain_calls: growth(reads_and_writes, self.reads_and_writes).map(|calls| calls + syncs),
+            ring_operations: activity.ring_operations - self.activity.ring_operations,
+            ring_calls: activity.ring_calls - self.activity.ring_calls,
+        }
+    }
+}
+
+/// Returns whether the CPU time of kernel threads can be read. A container usually hides them.
+pub(crate) fn sees_kernel_threads() -> bool {
+    kernel_thread_ns().values().any(|&ns| ns > 0)
+}
+
+/// Returns the CPU time of each kernel thread by its id.
+fn kernel_thread_ns() -> BTreeMap<u32, u64> {
+    let read = |entry: fs::DirEntry| {
+        let id: u32 = entry.file_name().to_str()?.parse().ok()?;
+        let stat = fs::read_to_string(entry.path().join("stat")).ok()?;
+        if !is_kernel_thread(&stat) {
+            return None;
+        }
+
+        let scheduled = fs::read_to_string(entry.path().join("schedstat")).ok()?;
+        Some((id, scheduled.split(' ').next()?.parse().ok()?))
+    };
+    fs::read_dir("/proc").into_iter().flatten().flatten().filter_map(read).collect()
+}
+
+/// Checks the flags in a line of `/proc/PID/stat`. They follow the name, which can contain any character.
+fn is_kernel_thread(stat: &str) -> bool {
+    let flags =
+        stat.rsplit_once(')').and_then(|(_, fields)| fields.split_whitespace().nth(6)?.parse::<u64>().ok());
+    flags.is_some_and(|flags| flags & KERNEL_THREAD != 0)
+}
+
+/// Returns the number of system calls of this process that read or write (proc_pid_io(5)).
+fn reads_and_writes() -> Option<u64> {
+    let text = fs::read_to_string("/proc/self/io").ok()?;
+    let count = |key| text.lines().find_map(|line| line.strip_prefix(key)?.parse::<u64>().ok());
+    Some(count("syscr: ")? + count("syscw: ")?)
+}
+
+/// Returns the size of the machine's page cache, if the system reports it.
+pub(crate) fn page_cache_bytes() -> Option<u64> {
+    proc_bytes("/proc/meminfo", &["Cached:"])
+}
+
+/// Returns the sum of the sizes that a file such as `/proc/meminfo` lists under `keys`.
+pub(crate) fn proc_bytes(path: &str, keys: &[&str]) -> Option<u64> {
+    let text = fs::read_to_string(path).ok()?;
+    let kib = |key| text.lines().find_map(|line| line.strip_prefix(key)?.strip_suffix("kB"));
+    keys.iter().map(|&key| kib(key)?.trim().parse::<u64>().ok().map(|kib| kib << 10)).sum()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_kernel_thread_is_recognized_by_its_flags() {
+        assert!(is_kernel_thread("9 (kworker/0:1 (a) b) I 2 0 0 0 -1 69238880 0 0 0"));
+        assert!(!is_kernel_thread("1 (init) S 0 1 1 0 -1 4194560 2097152 0 0"));
+        assert!(!is_kernel_thread(""));
+    }
+}
