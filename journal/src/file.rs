@@ -31,18 +31,25 @@ pub fn exists(backend: &dyn Backend, dir: &Path) -> Result<bool, IoError> {
 /// # Errors
 /// Fails if a file cannot be removed or the directory cannot be synced.
 pub fn remove(backend: &dyn Backend, dir: &Path) -> Result<(), IoError> {
+    // A backend frees an open file at once. Doing it in steps would only delay the caller, because nothing commits now.
+    let mut open_files = Vec::new();
+
     // While a file has an extent, the absence of the other one is damage.
     for name in FILE_NAMES {
-        match backend.open(&dir.join(name), OpenHow::Write).and_then(|file| JournalFile(file).clear_extent())
-        {
+        let opened = backend.open(&dir.join(name), OpenHow::Write).map(JournalFile);
+        open_files.extend(opened.as_ref().ok().cloned());
+        match opened.and_then(|file| file.clear_extent()) {
             Err(error) if matches!(error.verdict(), Verdict::Absent | Verdict::NoSpace) => {}
             cleared => cleared?,
         }
     }
+
     let mut removed = false;
     for name in FILE_NAMES {
         removed |= backend.names().remove(&dir.join(name))?;
     }
+    drop(open_files);
+
     if removed { backend.names().sync_dir(dir) } else { Ok(()) }
 }
 

@@ -2,6 +2,7 @@
 //!
 //! The active segments and the folders are synced first. The usual flush of each log then finds them durable, and does the rest.
 
+use std::mem;
 use std::sync::Arc;
 
 use kseg_io_backends::{Kind, Ticket, Verdict, group_size};
@@ -9,7 +10,10 @@ use kseg_segment::Segment;
 
 use crate::error::{Error, Result};
 use crate::partition::Inner;
-use crate::sync::Ordering;
+use crate::sync::{Mutex, Ordering, for_each};
+
+/// The number of tails that are worth a thread. Writing one can open its segment and create the indexes.
+const TAILS_PER_THREAD: usize = 16;
 
 /// The logs whose files are synced together.
 #[derive(Clone, Copy, PartialEq, Eq)]
@@ -30,7 +34,7 @@ pub(crate) fn flush_together(logs: &[&Arc<Inner>], include: Include) -> Vec<Resu
 }
 
 fn flush_group(logs: &[&Arc<Inner>], include: Include) -> Vec<Result<()>> {
-    let written: Vec<_> = logs.iter().map(|log| log.write_tail()).collect();
+    let written = write_tails(logs);
     let due: Vec<_> =
         logs.iter().enumerate().filter_map(|(index, log)| Some((index, log.due_segment(include)?))).collect();
 
@@ -52,6 +56,19 @@ fn flush_group(logs: &[&Arc<Inner>], include: Include) -> Vec<Result<()>> {
         written.or_else(|_| log.check_usable())
     };
     logs.iter().zip(written).zip(synced).map(complete).collect()
+}
+
+/// Writes the tails to their segments, and returns the result for each log.
+fn write_tails(logs: &[&Arc<Inner>]) -> Vec<Result<()>> {
+    let tails = logs.iter().filter(|log| log.tail.size() > 0).count();
+    let jobs: Vec<_> = logs.iter().map(|log| (log, Mutex::new(Ok(())))).collect();
+
+    for_each(tails / TAILS_PER_THREAD, &jobs, |(log, result)| {
+        let written = log.write_tail();
+        *result.lock() = written;
+    });
+
+    jobs.iter().map(|(_, result)| mem::replace(&mut *result.lock(), Ok(()))).collect()
 }
 
 /// A running sync of a log's folder.
