@@ -45,6 +45,7 @@ mod imp {
 mod pool;
 
 /// Runs blocking I/O on a process-wide pool of at most 64 threads, which start on demand and exit when idle.
+/// There are fewer if `ulimit -n` is below 1,024.
 ///
 /// `job` returns `true` to run again after the jobs that are already queued. It runs on the calling thread if no
 /// thread can be spawned. A job must not wait for another job that has not started.

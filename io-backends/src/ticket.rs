@@ -13,8 +13,28 @@ use crate::error::IoError;
 use crate::op::Done;
 use crate::sync::{Condvar, Mutex, on_device_thread};
 
-/// A check of whether a ticket has its result.
-pub(crate) type IsDone = Box<dyn Fn() -> bool + Send>;
+/// A ticket of a [`Driver`] that a task awaits.
+///
+/// Any thread can deliver its result, also one that leads a commit. A waker can run any code, such as closing a store, so
+/// only the driver's background job calls it.
+pub(crate) struct Awaited(Arc<Slot>);
+
+impl Awaited {
+    pub(crate) fn is_done(&self) -> bool {
+        self.0.is_given()
+    }
+
+    /// Wakes the task of a ticket that is done. The caller must hold no lock or role.
+    pub(crate) fn wake(self) {
+        let waker = self.0.due.lock().take();
+        waker.into_iter().for_each(wake);
+    }
+}
+
+/// Calls `waker`. If it panics, this thread must still serve other tickets.
+fn wake(waker: Waker) {
+    let _ = catch_unwind(AssertUnwindSafe(|| waker.wake()));
+}
 
 /// An engine whose completions are processed by the threads that wait for its tickets.
 pub(crate) trait Driver: Send + Sync + 'static {
@@ -24,8 +44,8 @@ pub(crate) trait Driver: Send + Sync + 'static {
     /// Processes available completions, unless another thread is already doing so.
     fn poke(&self);
 
-    /// Processes completions on a background thread until `done` returns `true`.
-    fn attend(self: Arc<Self>, done: IsDone);
+    /// Processes completions on a background thread until `ticket` is done, and wakes its task from there.
+    fn attend(self: Arc<Self>, ticket: Awaited);
 }
 
 /// A handle for the result of a submitted operation. It can be waited on, polled or awaited.
@@ -50,14 +70,14 @@ impl Ticket {
 
     /// Creates a pending ticket and the [`Completer`] that delivers its result.
     pub fn pending() -> (Completer, Ticket) {
-        let slot = Slot::new();
+        let slot = Slot::new(false);
         (Completer(Some(Arc::clone(&slot))), Ticket(State::Pending(slot, None)))
     }
 
     /// Creates a ticket whose waiter drives the engine. The completer does not hold the driver, so in-flight
     /// operations do not keep the engine alive.
     pub(crate) fn driven(driver: Arc<dyn Driver>) -> (Completer, Ticket) {
-        let slot = Slot::new();
+        let slot = Slot::new(true);
         (Completer(Some(Arc::clone(&slot))), Ticket(State::Pending(slot, Some(driver))))
     }
 
@@ -128,8 +148,7 @@ impl Future for Ticket {
                 None => {
                     // No thread may ever block on this ticket.
                     if let Some(driver) = driver.clone().filter(|_| slot.attend()) {
-                        let slot = Arc::clone(&slot);
-                        driver.attend(Box::new(move || slot.is_given()));
+                        driver.attend(Awaited(Arc::clone(&slot)));
                     }
                     self.0 = State::Pending(slot, driver);
                     Poll::Pending
@@ -184,6 +203,9 @@ struct Slot {
     answer: Mutex<Answer>,
     changed: Condvar,
     attended: Mutex<bool>,
+    is_driven: bool,
+    /// The waker that [`Awaited::wake`] has yet to call.
+    due: Mutex<Option<Waker>>,
 }
 
 enum Answer {
@@ -193,11 +215,13 @@ enum Answer {
 }
 
 impl Slot {
-    fn new() -> Arc<Self> {
+    fn new(is_driven: bool) -> Arc<Self> {
         Arc::new(Self {
             answer: Mutex::new(Answer::Awaited(None)),
             changed: Condvar::new(),
             attended: Mutex::new(false),
+            is_driven,
+            due: Mutex::new(None),
         })
     }
 
@@ -212,12 +236,19 @@ impl Slot {
     }
 
     fn answer(&self, done: Done) {
-        let before = mem::replace(&mut *self.answer.lock(), Answer::Given(done));
-        self.changed.notify_all();
-        // Woken outside the lock: a waker may poll at once. If it panics, this thread must still serve other tickets.
-        if let Answer::Awaited(Some(waker)) = before {
-            let _ = catch_unwind(AssertUnwindSafe(|| waker.wake()));
+        let mut answer = self.answer.lock();
+        let mut waker = match mem::replace(&mut *answer, Answer::Given(done)) {
+            Answer::Awaited(waker) => waker,
+            Answer::Given(_) | Answer::Gone => None,
+        };
+        if self.is_driven {
+            *self.due.lock() = waker.take();
         }
+        drop(answer);
+
+        // Woken outside the lock: a waker may poll at once.
+        self.changed.notify_all();
+        waker.into_iter().for_each(wake);
     }
 
     fn wait(&self) -> Done {

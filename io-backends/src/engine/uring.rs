@@ -200,7 +200,15 @@ impl RawFile for UringFile {
         if !self.limits.all_in_ring {
             return Arc::clone(&self.file).start_read(at, len);
         }
-        self.file.start_read_by(at, len, |read| self.ring.queue(Operation::read(read)))
+
+        // Queueing waits while the ring is full, which a task must not.
+        self.file.start_read_by(at, len, |read| {
+            if self.ring.is_half_full() {
+                Ticket::spawn(move || read.run())
+            } else {
+                self.ring.queue(Operation::read(read))
+            }
+        })
     }
 
     fn write(&self, at: u64, data: Gather, through: Through) -> Done {

@@ -5,6 +5,7 @@ use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::time::Duration;
 
 use parking_lot::{Condvar, Mutex, MutexGuard};
+use rustix::process::{Resource, getrlimit};
 
 /// Runs this crate's own jobs.
 pub(super) static INTERNAL: Pool = Pool::new("kseg-io", 4);
@@ -16,6 +17,12 @@ pub(super) static WRITEBACK: Pool = Pool::new("kseg-writeback", 16);
 pub(super) static DEVICE: Pool = Pool::new("kseg-device", 32);
 
 const KEEP_ALIVE: Duration = Duration::from_secs(10);
+
+/// Returns the number of threads that `ulimit -n` leaves room for. A job can hold two descriptors that no cache can close.
+fn threads_with_descriptors() -> usize {
+    let limit = getrlimit(Resource::Nofile).current.unwrap_or(u64::MAX);
+    usize::try_from(limit / 16).unwrap_or(usize::MAX).max(4)
+}
 
 /// A job, which returns `true` to run again.
 type Job = Box<dyn FnMut() -> bool + Send>;
@@ -55,7 +62,7 @@ impl Pool {
         state.jobs.push_back(job);
         if state.idle >= state.jobs.len() {
             self.more.notify_one();
-        } else if state.threads < self.max_threads {
+        } else if state.threads < self.max_threads && state.threads < threads_with_descriptors() {
             if std::thread::Builder::new().name(self.name.into()).spawn(|| self.work()).is_ok() {
                 state.threads += 1;
             } else if state.threads == 0 {

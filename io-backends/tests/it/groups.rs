@@ -3,9 +3,10 @@
 use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::path::Path;
 use std::pin::Pin;
-use std::sync::Arc;
+use std::sync::{Arc, mpsc};
 use std::task::{Context, Poll, Wake, Waker};
-use std::thread::{self, Thread};
+use std::thread::{self, Thread, ThreadId};
+use std::time::Duration;
 
 use bytes::Bytes;
 use kseg_io_backends::{
@@ -129,6 +130,36 @@ fn awaited_reads_complete_next_to_a_waker_that_panics() {
             if !reads.is_empty() {
                 thread::park();
             }
+        }
+    });
+}
+
+/// A waker that syncs a file, like one that drops the last handle of a store. It then reports its thread.
+struct Syncs(Arc<dyn RawFile>, mpsc::Sender<ThreadId>);
+
+impl Wake for Syncs {
+    fn wake(self: Arc<Self>) {
+        self.0.submit(Op::Flush { metadata: false }).wait().result.unwrap();
+        self.1.send(thread::current().id()).unwrap();
+    }
+}
+
+#[test]
+fn a_waker_can_use_the_backend_and_runs_on_no_other_caller() {
+    with_uncached_file(|file| {
+        let (sender, woken) = mpsc::channel();
+        let waker = Waker::from(Arc::new(Syncs(Arc::clone(file), sender)));
+        let mut reads = start_reads(file);
+        reads.retain_mut(|(_, read)| Pin::new(read).poll(&mut Context::from_waker(&waker)).is_pending());
+
+        // This thread stands for the leader of a commit. It may reap the reads while it waits for its sync.
+        let other = thread::scope(|scope| {
+            let syncs = scope.spawn(|| file.submit(Op::Flush { metadata: true }).wait().result.unwrap());
+            syncs.thread().id()
+        });
+
+        for _ in &reads {
+            assert_ne!(woken.recv_timeout(Duration::from_secs(60)).unwrap(), other);
         }
     });
 }

@@ -13,7 +13,7 @@
 //! One waiting thread at a time is the reaper and sleeps in the kernel. It gives up the role after each batch
 //! and wakes the other waiters, which check their own operations. A non-blocking caller reaps only if the
 //! role is free, because it could otherwise consume the completion that the reaper is waiting for. One
-//! background job reaps for all tickets that are only awaited.
+//! background job reaps for all tickets that are awaited, and wakes their tasks.
 
 mod fixed_file;
 mod operation;
@@ -45,7 +45,7 @@ use crate::os::file_sync::FileSync;
 use crate::sync::{
     AtomicBool, AtomicU32, AtomicU64, Condvar, Mutex, Ordering, repeat_in_background, unlocked, yield_now,
 };
-use crate::ticket::{Completer, Driver, IsDone, Ticket};
+use crate::ticket::{Awaited, Completer, Driver, Ticket};
 
 /// How long dropping a ring waits for in-flight operations.
 const SHUTDOWN_MAX: Duration = Duration::from_secs(30);
@@ -76,8 +76,8 @@ pub(super) struct Ring {
     completions: AtomicU64,
     /// Whether a system call has failed for good. Later operations fail without one.
     is_broken: AtomicBool,
-    /// A check for each awaited ticket. `None` unless a background job reaps for them.
-    awaited: Mutex<Option<Vec<IsDone>>>,
+    /// The awaited tickets. `None` unless a background job reaps for them.
+    awaited: Mutex<Option<Vec<Awaited>>>,
     /// Whether the aligned buffers are registered, which avoids pinning pages for each write.
     buffers: bool,
     /// Free slots in the registered file table. Empty if there is no table.
@@ -118,6 +118,10 @@ impl Ring {
         if self.queued.load(Ordering::Acquire) > 0 {
             self.enter();
         }
+    }
+
+    pub(super) fn is_half_full(&self) -> bool {
+        self.in_flight.len() >= self.capacity() / 2
     }
 
     fn capacity(&self) -> usize {
@@ -224,7 +228,6 @@ impl Ring {
             queue.sync();
             landed.extend((&mut queue).map(|entry| (entry.user_data(), entry.result())));
         }
-        // Release the queue first: a woken task may submit again.
         for (key, result) in &landed {
             if let Some(pending) = self.in_flight.land(*key) {
                 self.landed(*key, pending, *result);
@@ -265,21 +268,24 @@ impl Ring {
         self.completions.fetch_add(1, Ordering::AcqRel);
     }
 
-    /// Waits for one batch of completions. Returns `false` instead if no awaited ticket is pending.
+    /// Wakes the tasks of the tickets that are done, or else waits for completions. Returns `false` if no ticket is awaited.
     fn reap_for_awaited(&self) -> bool {
         // Read first, so that the wait ends if a ticket gets its result after the check.
         let completions = self.completions.load(Ordering::Acquire);
 
         let mut awaited = self.awaited.lock();
-        let checks = awaited.as_mut().expect("the job is running");
-        checks.retain(|is_done| !is_done());
-        if checks.is_empty() {
+        let tickets = awaited.as_mut().expect("the job is running");
+        if tickets.is_empty() {
             *awaited = None;
             return false;
         }
+        let done: Vec<_> = tickets.extract_if(.., |ticket| ticket.is_done()).collect();
         drop(awaited);
 
-        self.drive_until(&|| self.completions.load(Ordering::Acquire) != completions);
+        if done.is_empty() {
+            self.drive_until(&|| self.completions.load(Ordering::Acquire) != completions);
+        }
+        done.into_iter().for_each(Awaited::wake);
         true
     }
 
@@ -340,12 +346,17 @@ impl Driver for Ring {
         self.reaped.notify_all();
     }
 
-    fn attend(self: Arc<Self>, done: IsDone) {
+    fn attend(self: Arc<Self>, ticket: Awaited) {
         self.submit_queued();
 
         let mut awaited = self.awaited.lock();
+        if ticket.is_done() {
+            // The job may already be waiting for a later completion. This is the task's own thread.
+            drop(awaited);
+            return ticket.wake();
+        }
         let has_job = awaited.is_some();
-        awaited.get_or_insert_default().push(done);
+        awaited.get_or_insert_default().push(ticket);
         drop(awaited);
 
         if !has_job {
@@ -362,7 +373,7 @@ impl SyncQueue for Ring {
     }
 }
 
-// The only caller code that runs in the ring is a waker, whose panic is caught.
+// The only caller code that the ring runs is a waker, whose panic is caught.
 impl std::panic::RefUnwindSafe for Ring {}
 
 impl Drop for Ring {

@@ -4,7 +4,7 @@ use std::sync::Arc;
 
 use crate::op::Done;
 use crate::sync::Mutex;
-use crate::ticket::{Completer, Driver, IsDone, Ticket};
+use crate::ticket::{Awaited, Completer, Driver, Ticket};
 
 type Operation = Box<dyn FnOnce() -> Done + Send>;
 
@@ -31,7 +31,8 @@ impl Driver for Deferred {
         }
     }
 
-    fn attend(self: Arc<Self>, _done: IsDone) {
+    fn attend(self: Arc<Self>, ticket: Awaited) {
         self.poke();
+        ticket.wake();
     }
 }
