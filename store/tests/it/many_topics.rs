@@ -100,6 +100,12 @@ mod descriptors {
         let all = partitions(&store, count);
         write(&all);
         check(&all, 4);
+
+        // Each of these partitions commits on its own.
+        let config = TopicConfig::new().partitions(150).durability(Durability::Buffered);
+        write(&store.topic_with("buffered", config).unwrap().partitions());
+        store.flush().unwrap();
+        store.delete_topic("buffered").unwrap();
         store.close().unwrap();
     }
 
