@@ -3,7 +3,7 @@
 use std::sync::Arc;
 
 use bytes::Bytes;
-use kseg_io_backends::{Backend, Op, OpenHow, RawFile, wait_all, write_all};
+use kseg_io_backends::{Appender, Backend, OpenHow, appender, flush_all};
 use kseg_store::{Durability, Partition, Record, Store, TopicConfig};
 
 use super::{Passes, VALUE_BYTES, Values};
@@ -76,7 +76,8 @@ impl Passes for OnStore {
 }
 
 struct Bare {
-    files: Vec<Arc<dyn RawFile>>,
+    /// Appenders write zeros ahead, as they do for the store.
+    files: Vec<Arc<dyn Appender>>,
     values: Values,
     progress: Progress,
     _dir: ScratchDir,
@@ -84,7 +85,7 @@ struct Bare {
 
 pub(super) fn bare(backend: &Arc<dyn Backend>, bench: &Bench) -> Result<Box<dyn Passes>, BenchError> {
     let dir = ScratchDir::new(backend, bench.dir())?;
-    let create = |index: usize| backend.open(&dir.join(index.to_string()), OpenHow::CreateNew);
+    let create = |index: usize| appender(backend.open(&dir.join(index.to_string()), OpenHow::CreateNew)?, 0);
     let files = (0..partitions(bench)).map(create).collect::<Result<_, _>>()?;
     Ok(Box::new(Bare { files, values: Values::new(), progress: Progress::default(), _dir: dir }))
 }
@@ -93,12 +94,9 @@ impl Passes for Bare {
     fn pass(&mut self) -> Result<u64, BenchError> {
         let value = Bytes::copy_from_slice(self.values.get(self.progress.written));
         for file in &self.files {
-            write_all(&**file, self.progress.written * VALUE_BYTES as u64, value.clone().into())?;
+            file.append(value.clone().into())?;
         }
-
-        let synced =
-            wait_all(self.files.iter().map(|file| Arc::clone(file).start(Op::Flush { metadata: false })));
-        synced.into_iter().try_for_each(|done| done.result.map(drop))?;
+        flush_all(&self.files).into_iter().try_for_each(|flushed| flushed.map(drop))?;
 
         self.progress.written += 1;
         Ok(self.files.len() as u64)
