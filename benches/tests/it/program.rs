@@ -425,14 +425,16 @@ fn a_custom_workload_runs_on_every_usable_backend() {
 fn the_reports_show_which_backend_used_the_ring() {
     let done = Finished::run("--tiny --scenarios flush-partitions", &[]);
 
-    let json = done.json();
+    let mut json = done.json();
     let entrants = json["scenarios"][0]["measured"]["entrants"].as_array().unwrap();
     assert!(entrants.len() >= 3, "std, the default and the bare loop run everywhere");
     for entrant in entrants {
         let uses_ring = entrant["details"]["ring_share"]["median"].as_f64().unwrap() > 0.0;
         assert_eq!(uses_ring, entrant["name"].as_str().unwrap().starts_with("uring"), "{entrant}");
     }
-    assert!(done.file("report.html").contains("What each backend did"));
+
+    json["tiny"] = json!(false);
+    assert!(Finished::render(&json, "").file("report.html").contains("What each backend did"));
 }
 
 #[test]

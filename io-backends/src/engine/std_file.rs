@@ -43,6 +43,8 @@ pub(crate) const BYTES_MAX: usize = 2_147_479_552;
 const ZERO_PARTS: usize = 16;
 /// Up to this many buffers, the `iovec` array is on the stack.
 const PARTS_FEW: usize = 16;
+/// The largest unaligned read that uses direct I/O. Larger ones are usually sequential, and gain from the kernel's read-ahead.
+const DIRECT_READ_MAX: usize = 32 << 10;
 
 /// A backend that uses blocking system calls, with buffered or direct I/O.
 #[derive(Debug, Clone)]
@@ -276,9 +278,12 @@ impl StdFile {
         }
         let path = Arc::clone(&self.path);
 
-        if let Some(direct) = self.direct.as_ref().filter(|direct| direct.takes_read(at, len)) {
-            let block = direct.align().offset.get() as usize;
-            return start(FileRead::new(Arc::clone(direct.file()), path, at, len, block));
+        let is_small_and_uncached =
+            || (1..=DIRECT_READ_MAX).contains(&len) && !self.may_be_cached(at..at + len as u64);
+        if let Some(direct) = &self.direct
+            && (direct.takes_read(at, len) || is_small_and_uncached())
+        {
+            return start(FileRead::direct(Arc::clone(direct.file()), path, at, len, direct.align()));
         }
 
         let mut read = FileRead::new(Arc::clone(&self.file), path, at, len, 1);

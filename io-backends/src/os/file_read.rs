@@ -2,12 +2,14 @@
 
 use std::fs::File;
 use std::io;
+use std::ops::Range;
 use std::os::unix::fs::FileExt;
 use std::path::Path;
 use std::sync::Arc;
 
 use bytes::Bytes;
 
+use crate::align::Align;
 use crate::error::IoError;
 use crate::op::Done;
 use crate::os::aligned_buf::{AlignedBuf, shared_buffer};
@@ -23,11 +25,23 @@ pub(crate) struct FileRead {
     buffer: AlignedBuf,
     /// The number of bytes at the start of `buffer` that have been read.
     filled: usize,
+    /// The part of `buffer` that the caller gets.
+    wanted: Range<usize>,
 }
 
 impl FileRead {
     pub(crate) fn new(file: Arc<File>, path: Arc<Path>, at: u64, len: usize, block: usize) -> FileRead {
-        FileRead { file, path, at, block, buffer: shared_buffer(len), filled: 0 }
+        FileRead { file, path, at, block, buffer: shared_buffer(len), filled: 0, wanted: 0..len }
+    }
+
+    /// Creates a direct read of the whole blocks that hold `len` bytes at `at`.
+    pub(crate) fn direct(file: Arc<File>, path: Arc<Path>, at: u64, len: usize, align: Align) -> FileRead {
+        let block = align.block.get() as usize;
+        let before = (at % block as u64) as usize;
+        let size = (before + len).next_multiple_of(block);
+
+        let blocks = FileRead::new(file, path, at - before as u64, size, align.offset.get() as usize);
+        FileRead { wanted: before..before + len, ..blocks }
     }
 
     /// Returns the position and the buffer of the bytes that remain to be read.
@@ -69,7 +83,8 @@ impl FileRead {
     /// Returns the bytes that were read, or the error.
     pub(crate) fn finish(self, result: io::Result<()>) -> Done {
         let result = result.map_err(|source| self.error(source));
-        Done::read(result.map(|()| Bytes::from_owner(self.buffer).slice(..self.filled)))
+        let found = self.wanted.start.min(self.filled)..self.wanted.end.min(self.filled);
+        Done::read(result.map(|()| Bytes::from_owner(self.buffer).slice(found)))
     }
 
     pub(crate) fn error(&self, source: io::Error) -> IoError {

@@ -165,6 +165,21 @@ fn a_waker_can_use_the_backend_and_runs_on_no_other_caller() {
 }
 
 #[test]
+fn small_uncached_reads_are_exact_and_direct_ones_cache_nothing() {
+    with_uncached_file(|file| {
+        let end = BLOCKS * 4096;
+        for (at, len) in [(4095, 2), (100 * 4096 + 1, 20_000), (end - 5, 100), (end + 5, 100)] {
+            let read = Arc::clone(file).start_read(at as u64, len).wait().into_bytes().unwrap();
+
+            let expected: Vec<_> = (at..end.min(at + len)).map(|position| (position / 4096) as u8).collect();
+            assert!(read == expected, "{len} bytes at {at}");
+        }
+
+        assert_eq!(file.may_be_cached(0..end as u64), file.align().is_none());
+    });
+}
+
+#[test]
 fn reads_outlive_the_thread_that_started_them() {
     with_uncached_file(|file| {
         let reads = thread::scope(|scope| scope.spawn(|| start_reads(file)).join().unwrap());
