@@ -41,6 +41,11 @@ pub(crate) trait Driver: Send + Sync + 'static {
     /// Processes completions of any operation until `done` returns `true`.
     fn drive_until(&self, done: &dyn Fn() -> bool);
 
+    /// Returns whether some operations wait to be submitted.
+    fn has_queued(&self) -> bool {
+        false
+    }
+
     /// Processes available completions, unless another thread is already doing so.
     fn poke(&self);
 
@@ -146,9 +151,8 @@ impl Future for Ticket {
             State::Pending(slot, driver) => match slot.poll(context.waker()) {
                 Some(done) => Poll::Ready(done),
                 None => {
-                    // No thread may ever block on this ticket.
-                    if let Some(driver) = driver.clone().filter(|_| slot.attend()) {
-                        driver.attend(Awaited(Arc::clone(&slot)));
+                    if let Some(driver) = &driver {
+                        slot.ensure_progress(driver, context.waker());
                     }
                     self.0 = State::Pending(slot, driver);
                     Poll::Pending
@@ -202,10 +206,18 @@ impl fmt::Debug for Completer {
 struct Slot {
     answer: Mutex<Answer>,
     changed: Condvar,
-    attended: Mutex<bool>,
+    stage: Mutex<Stage>,
     is_driven: bool,
     /// The waker that [`Awaited::wake`] has yet to call.
     due: Mutex<Option<Waker>>,
+}
+
+/// The progress of a driven ticket that a task polls.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Stage {
+    New,
+    Yielded,
+    Attended,
 }
 
 enum Answer {
@@ -219,7 +231,7 @@ impl Slot {
         Arc::new(Self {
             answer: Mutex::new(Answer::Awaited(None)),
             changed: Condvar::new(),
-            attended: Mutex::new(false),
+            stage: Mutex::new(Stage::New),
             is_driven,
             due: Mutex::new(None),
         })
@@ -230,9 +242,21 @@ impl Slot {
         !matches!(*self.answer.lock(), Answer::Awaited(_))
     }
 
-    /// Returns `true` on the first call only.
-    fn attend(&self) -> bool {
-        !mem::replace(&mut *self.attended.lock(), true)
+    /// Makes sure that a pending ticket completes, although no thread may ever block on it.
+    fn ensure_progress(self: &Arc<Self>, driver: &Arc<dyn Driver>, waker: &Waker) {
+        let mut stage = self.stage.lock();
+        if *stage == Stage::New && driver.has_queued() {
+            // Other tasks that are ready queue their operations meanwhile, and one system call submits them all.
+            *stage = Stage::Yielded;
+            drop(stage);
+            return waker.wake_by_ref();
+        }
+
+        let was_attended = mem::replace(&mut *stage, Stage::Attended) == Stage::Attended;
+        drop(stage);
+        if !was_attended {
+            Arc::clone(driver).attend(Awaited(Arc::clone(self)));
+        }
     }
 
     fn answer(&self, done: Done) {

@@ -113,7 +113,10 @@ impl Wake for Broken {
 fn awaited_reads_complete_next_to_a_waker_that_panics() {
     with_uncached_file(|file| {
         let mut abandoned = Arc::clone(file).start_read(511 * 4096, 4096);
-        drop(Pin::new(&mut abandoned).poll(&mut Context::from_waker(&Arc::new(Broken).into())));
+        // The first poll may only yield.
+        if Pin::new(&mut abandoned).poll(&mut Context::from_waker(Waker::noop())).is_pending() {
+            drop(Pin::new(&mut abandoned).poll(&mut Context::from_waker(&Arc::new(Broken).into())));
+        }
 
         let waker = Waker::from(Arc::new(Unpark(thread::current())));
         let mut reads = start_reads(file);
@@ -150,6 +153,9 @@ fn a_waker_can_use_the_backend_and_runs_on_no_other_caller() {
         let (sender, woken) = mpsc::channel();
         let waker = Waker::from(Arc::new(Syncs(Arc::clone(file), sender)));
         let mut reads = start_reads(file);
+        reads.retain_mut(|(_, read)| {
+            Pin::new(read).poll(&mut Context::from_waker(Waker::noop())).is_pending()
+        });
         reads.retain_mut(|(_, read)| Pin::new(read).poll(&mut Context::from_waker(&waker)).is_pending());
 
         // This thread stands for the leader of a commit. It may reap the reads while it waits for its sync.

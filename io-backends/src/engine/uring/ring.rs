@@ -115,7 +115,7 @@ impl Ring {
 
     /// Passes the queued operations to the kernel, if there are any.
     pub(super) fn submit_queued(&self) {
-        if self.queued.load(Ordering::Acquire) > 0 {
+        if self.has_queued() {
             self.enter();
         }
     }
@@ -319,7 +319,7 @@ impl Driver for Ring {
         // Check under the lock: the reaper delivers results before it takes the lock to give up the role.
         while !done() {
             if *reaping {
-                if self.queued.load(Ordering::Acquire) > 0 {
+                if self.has_queued() {
                     // The reaper may have entered the kernel before this thread's operation was queued.
                     unlocked(&self.reaping, &mut reaping, || self.enter());
                 } else {
@@ -332,6 +332,10 @@ impl Driver for Ring {
             self.reap_in_role(None);
             reaping = self.reaping.lock();
         }
+    }
+
+    fn has_queued(&self) -> bool {
+        self.queued.load(Ordering::Acquire) > 0
     }
 
     fn poke(&self) {
