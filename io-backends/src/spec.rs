@@ -237,13 +237,11 @@ impl BackendSpec {
         let direct = self.cache == Cache::Direct;
         let through = dsync == Some(true);
         let base = match (self.engine, direct) {
-            (_, true) => AppendPlan {
-                space: Space::Ahead(16 << 20),
-                depth: if self.engine == Engine::Uring { 8 } else { 4 },
-                chunk: 128 << 10,
-                tail: 1 << 20,
-                ..AppendPlan::PLAIN
-            },
+            (engine, true) => {
+                // Both keep 1 MiB in flight. Passing a write to a thread costs more than passing it to the ring.
+                let (depth, chunk) = if engine == Engine::Uring { (8, 128 << 10) } else { (4, 256 << 10) };
+                AppendPlan { space: Space::Ahead(16 << 20), depth, chunk, tail: 1 << 20, ..AppendPlan::PLAIN }
+            }
             (engine, false) => {
                 // Write-through behaves like a flush after every write.
                 let space = if through { Space::Queued(1 << 20) } else { Space::Grown(16 << 20) };

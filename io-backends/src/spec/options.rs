@@ -26,8 +26,8 @@ pub struct Options {
     /// supports it. Requires `uring`.
     pub registered: Option<bool>,
     /// `chunk`: the maximum size of one write. With `+direct`, also the amount buffered before a write starts
-    /// without a flush. Range: 4k to 64m. Default: 128k with `+direct`, otherwise 1m. Requires `uring` or
-    /// `+direct`.
+    /// without a flush. Range: 4k to 64m. Default: 128k with `uring+direct`, 256k with `std+direct`, otherwise 1m.
+    /// Requires `uring` or `+direct`.
     pub chunk: Option<u32>,
     /// `tail`: the number of recently written bytes kept in memory for readers. Range: 0 to 1024m. Default:
     /// 1m. Requires `+direct`.
