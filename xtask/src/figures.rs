@@ -173,13 +173,14 @@ impl Figures {
             .map(drop)
     }
 
-    /// Publishes the table of results, which is the last one of a rendered report.
+    /// Publishes the table of results, which is the last one of a rendered report before the backends' activity.
     fn bench_section(&self, name: &str, flags: &str) -> Outcome {
         let rendered = self.out.join("figures.md");
         drop(fs::remove_file(&rendered));
         self.bench(flags)?;
         copy(&self.out.join("report.json"), &self.out.join(name).with_extension("json"))?;
-        let table = page::tables(&shell::text(&rendered)?).pop();
+        let report = shell::text(&rendered)?;
+        let table = page::tables(report.split("\n### ").next().unwrap_or(&report)).pop();
         self.publish(OWN, name, table.as_slice(), &format!("kseg-bench {flags}"))
     }
 
