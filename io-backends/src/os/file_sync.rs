@@ -28,7 +28,7 @@ impl FileSync {
     pub(crate) fn start_writeback(&self) {
         // Only a hint. It leaves a write error for the sync to report.
         let _ =
-            crate::os::platform::advise(&self.file, &(0..crate::append::LEN_MAX), crate::Advice::WriteBack);
+            crate::os::platform::advise(&self.file, &(0..i64::MAX.unsigned_abs()), crate::Advice::WriteBack);
     }
 
     /// Syncs the file on this thread.
