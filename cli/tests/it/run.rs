@@ -128,7 +128,11 @@ const NOBODY: u32 = 65534;
 impl Unprivileged {
     pub(crate) fn new(dir: &Path) -> Unprivileged {
         let program = dir.join("kseg-program");
-        fs::copy(env!("CARGO_BIN_EXE_kseg"), &program).expect("a copy of the program");
+
+        // Another test's child could inherit a descriptor that writes the copy, and running it would fail with `ETXTBSY`.
+        let copied = Command::new("cp").arg(env!("CARGO_BIN_EXE_kseg")).arg(&program).status();
+        assert!(copied.expect("cp starts").success(), "a copy of the program");
+
         let root = program.metadata().expect("the program").uid() == 0;
         let user = Unprivileged { program, dir: dir.to_owned(), root };
         user.permit(dir, 0o755);
