@@ -423,15 +423,20 @@ fn a_custom_workload_runs_on_every_usable_backend() {
 
 #[test]
 fn the_reports_show_which_backend_used_the_ring() {
-    let done = Finished::run("--tiny --scenarios flush-partitions", &[]);
+    let run =
+        |flags: &str| Finished::run(&format!("--tiny --scenarios flush-partitions {flags}"), &[]).json();
+    let share = |json: &Value, name: &str| {
+        let entrants = json["scenarios"][0]["measured"]["entrants"].as_array().unwrap();
+        let entrant = entrants.iter().find(|entrant| entrant["name"] == name)?;
+        entrant["details"]["ring_share"]["median"].as_f64()
+    };
 
-    let mut json = done.json();
-    let entrants = json["scenarios"][0]["measured"]["entrants"].as_array().unwrap();
-    assert!(entrants.len() >= 3, "std, the default and the bare loop run everywhere");
-    for entrant in entrants {
-        let uses_ring = entrant["details"]["ring_share"]["median"].as_f64().unwrap() > 0.0;
-        assert_eq!(uses_ring, entrant["name"].as_str().unwrap().starts_with("uring"), "{entrant}");
-    }
+    // The counters belong to the process, so the background work of a `uring` store would count for `std` too.
+    assert_eq!(share(&run("--backends std"), "std"), Some(0.0));
+
+    let mut json = run("");
+    let has_ring = !json["unavailable"].to_string().contains("\"uring: ");
+    assert_eq!(share(&json, "uring,dirty=32m").is_some_and(|share| share > 0.1), has_ring);
 
     json["tiny"] = json!(false);
     assert!(Finished::render(&json, "").file("report.html").contains("What each backend did"));
