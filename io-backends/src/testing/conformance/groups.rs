@@ -93,8 +93,9 @@ fn dropped_reads_do_not_affect_later_ones(fixture: &Fixture) {
 }
 
 fn many_appenders_are_flushed_together(fixture: &Fixture) {
-    let mut logs: Vec<_> = (0..FILES).map(|index| fixture.appender(&index.to_string())).collect();
-    logs.insert(1, Arc::clone(&logs[0]));
+    // Each may preallocate 16 MiB, and the suite must fit on a small disk.
+    let distinct: Vec<_> = (0..6).map(|index| fixture.appender(&index.to_string())).collect();
+    let logs: Vec<_> = distinct.iter().cycle().take(FILES).cloned().collect();
 
     for round in 0..2 {
         for (index, log) in logs.iter().enumerate().skip(1 + round) {
