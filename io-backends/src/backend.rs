@@ -281,7 +281,7 @@ pub enum Kind {
 }
 
 /// The metadata returned by [`Namespace::stat`].
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+#[derive(Debug, Clone, Copy, Eq)]
 #[non_exhaustive]
 pub struct Stat {
     /// The entry's type.
@@ -290,12 +290,21 @@ pub struct Stat {
     pub len: u64,
     /// The last modification time. Writes through a memory map may update it late or not at all.
     pub modified: SystemTime,
+    /// The disk space that the file takes in bytes, including preallocated space, if the engine knows it.
+    /// Comparisons ignore it, because it can change without a write.
+    pub allocated: Option<u64>,
+}
+
+impl PartialEq for Stat {
+    fn eq(&self, other: &Stat) -> bool {
+        (self.kind, self.len, self.modified) == (other.kind, other.len, other.modified)
+    }
 }
 
 impl Stat {
     /// Creates a metadata value. Intended for custom backends.
     pub fn new(kind: Kind, len: u64, modified: SystemTime) -> Self {
-        Self { kind, len, modified }
+        Self { kind, len, modified, allocated: None }
     }
 }
 

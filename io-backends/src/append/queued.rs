@@ -326,7 +326,8 @@ impl QueuedAppender {
 
     /// Returns `[from, end)` in an aligned, zero-padded buffer. Saves the new partial last block.
     fn padded(&self, writer: &mut Writer, from: u64, end: u64) -> Gather {
-        let (block, tail) = (self.block(), self.tail.read());
+        let block = self.block();
+        let tail = self.tail.read();
         let is_aligned =
             |bytes: &Bytes| bytes.as_ptr().addr().is_multiple_of(self.align.memory.get() as usize);
         if let Some(bytes) =

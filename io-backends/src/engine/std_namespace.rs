@@ -4,7 +4,7 @@ use std::fmt::Debug;
 use std::fs::{self, File, OpenOptions};
 use std::io;
 use std::io::Read;
-use std::os::unix::fs::FileExt;
+use std::os::unix::fs::{FileExt, MetadataExt};
 use std::panic::RefUnwindSafe;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
@@ -269,9 +269,12 @@ fn list(dir: &Path, with_lengths: bool) -> io::Result<Vec<Entry>> {
 }
 
 fn stat(path: &Path) -> io::Result<Option<Stat>> {
-    let metadata = match fs::metadata(path) {
-        // A dangling symbolic link counts as existing.
-        Err(error) if error.kind() == io::ErrorKind::NotFound => fs::symlink_metadata(path),
+    let metadata = match fs::symlink_metadata(path) {
+        Ok(link) if link.is_symlink() => match fs::metadata(path) {
+            // A dangling symbolic link counts as existing.
+            Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(link),
+            target => target,
+        },
         result => result,
     };
     match metadata {
@@ -283,7 +286,9 @@ fn stat(path: &Path) -> io::Result<Option<Stat>> {
             } else {
                 Kind::Other
             };
-            Ok(Some(Stat { kind, len: metadata.len(), modified: metadata.modified()? }))
+            // `st_blocks` counts units of 512 bytes on every file system.
+            let allocated = Some(metadata.blocks().saturating_mul(512));
+            Ok(Some(Stat { kind, len: metadata.len(), modified: metadata.modified()?, allocated }))
         }
         Err(error) if matches!(error.kind(), io::ErrorKind::NotFound) => Ok(None),
         Err(error) => Err(error),

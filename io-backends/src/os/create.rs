@@ -3,14 +3,12 @@
 //! Only an entry that the call created is changed, through its descriptor and before any data is written.
 
 use std::cmp::Reverse;
-use std::ffi::OsStr;
 use std::fs::{self, DirBuilder, File, Metadata, OpenOptions, Permissions};
 use std::io::{self, ErrorKind};
-use std::os::unix::ffi::OsStrExt;
 use std::os::unix::fs::{DirBuilderExt, MetadataExt, OpenOptionsExt, PermissionsExt, fchown};
 use std::path::Path;
 
-use rustix::fs::{Dir, Mode, OFlags};
+use rustix::fs::{AtFlags, Dir, FileType, Mode, OFlags, statat};
 use rustix::process::geteuid;
 
 /// Extensions of a file that will replace, or holds data from, the file named without the extension.
@@ -103,11 +101,10 @@ impl Template {
         }
         // A mounted volume often belongs to root, and the service writes to it through the group.
         let is_volume = parent.uid() == 0 && parent.mode() & 0o022 == 0o020;
-        let peers: Vec<Self> = sample(dir)?
-            .iter()
-            .filter(|peer| if is_dir { peer.is_dir() } else { peer.is_file() })
-            .filter(|peer| is_volume || peer.uid() == parent.uid())
-            .map(|peer| Self::of(peer, peer.uid() != user))
+        let peers: Vec<Self> = sample(dir, if is_dir { FileType::Directory } else { FileType::RegularFile })?
+            .into_iter()
+            .filter(|peer| is_volume || peer.uid == parent.uid())
+            .map(|peer| Self { ignore_umask: peer.uid != user, ..peer })
             .collect();
         let rank = |peer: &Self| (peers.iter().filter(|other| *other == peer).count(), Reverse(peer.mode));
         let model = peers.iter().copied().max_by_key(rank).unwrap_or(Self::of(&parent, false));
@@ -136,19 +133,30 @@ impl Template {
     }
 }
 
-/// Returns the metadata of the first entries of `dir`, or nothing if it may not be listed.
-fn sample(dir: &Path) -> io::Result<Vec<Metadata>> {
-    let entries = match open_dir(dir, OFlags::empty()) {
+/// Returns the owner and mode of those of the first entries of `dir` that have the type `wanted`, or nothing if it may not be
+/// listed.
+fn sample(dir: &Path, wanted: FileType) -> io::Result<Vec<Template>> {
+    let mut entries = match open_dir(dir, OFlags::empty()) {
         Err(error) if error.kind() == ErrorKind::PermissionDenied => return Ok(Vec::new()),
         opened => Dir::new(opened?)?,
     };
+
     let mut found = Vec::new();
-    for entry in entries.take(SAMPLE) {
-        let entry = entry?;
-        let name = entry.file_name().to_bytes();
-        if !name.starts_with(b".") && name != b"lost+found" {
-            // The entry may have been removed concurrently.
-            found.extend(fs::symlink_metadata(dir.join(OsStr::from_bytes(name))).ok());
+    for _ in 0..SAMPLE {
+        let Some(entry) = entries.next().transpose()? else { break };
+        let name = entry.file_name();
+        let is_hidden = name.to_bytes().starts_with(b".") || name == c"lost+found";
+        if is_hidden || ![wanted, FileType::Unknown].contains(&entry.file_type()) {
+            continue;
+        }
+
+        // The entry may have been removed concurrently.
+        if let Ok(stat) = statat(entries.fd()?, name, AtFlags::SYMLINK_NOFOLLOW)
+            && FileType::from_raw_mode(stat.st_mode) == wanted
+        {
+            #[allow(clippy::useless_conversion, reason = "the mode has 16 bits on macOS")]
+            let mode = u32::from(stat.st_mode) & 0o777;
+            found.push(Template { uid: stat.st_uid, gid: stat.st_gid, mode, ignore_umask: false });
         }
     }
     Ok(found)

@@ -313,10 +313,10 @@ impl Namespace for Tree {
 impl Node {
     fn stat(&self) -> Stat {
         match self {
-            Node::Dir(dir) => Stat { kind: Kind::Dir, len: 0, modified: dir.modified },
+            Node::Dir(dir) => Stat::new(Kind::Dir, 0, dir.modified),
             Node::File(file) => {
                 let contents = file.contents.read();
-                Stat { kind: Kind::File, len: contents.len(), modified: contents.modified }
+                Stat::new(Kind::File, contents.len(), contents.modified)
             }
         }
     }
