@@ -9,8 +9,21 @@ use kseg_segment::FileRegion;
 
 /// The bit in the length that marks the batches of a tail. Releases before format version 3 refuse such an entry.
 const TAIL_BIT: u32 = 1 << 31;
+/// The length that marks a deletion. Releases before format version 4 refuse such an entry.
+const DELETION: u32 = u32::MAX;
 
-/// Consecutive batches of one partition.
+/// The contents of a chunk.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum ChunkKind {
+    /// Batches that the segment has with the same bytes.
+    Exact,
+    /// Batches whose records reach the segment in other batches.
+    Tail,
+    /// No batches. The records below the offset are deleted. It is stored twice, because a pending file has no checksum.
+    Deletion,
+}
+
+/// Consecutive batches of one partition, or a deletion of its first records.
 ///
 /// Layout: topic id (16 bytes), partition (4), start offset (8), end offset (8), [`TAIL_BIT`] and length (4), batches.
 #[derive(Clone, Debug)]
@@ -20,8 +33,7 @@ pub(crate) struct Chunk<'e> {
     /// The log end offsets before and after the batches were appended.
     pub(crate) offsets: Range<Offset>,
     pub(crate) batches: &'e [u8],
-    /// Whether the segment gets these records in other batches. Otherwise it has the same bytes.
-    pub(crate) is_tail: bool,
+    pub(crate) kind: ChunkKind,
 }
 
 impl<'e> Chunk<'e> {
@@ -32,16 +44,32 @@ impl<'e> Chunk<'e> {
         (topic_id, partition): (Uuid, i32),
         offsets: &Range<Offset>,
         len: usize,
-        is_tail: bool,
+        kind: ChunkKind,
     ) -> [u8; Chunk::HEADER_LEN] {
+        debug_assert!(kind != ChunkKind::Deletion || (len == 0 && offsets.start == offsets.end));
         let mut header = [0; Chunk::HEADER_LEN];
         let mut out = &mut header[..];
         out.put_slice(&topic_id.to_bytes());
         out.put_i32(partition);
         out.put_i64(offsets.start.get());
         out.put_i64(offsets.end.get());
-        out.put_u32(len as u32 | if is_tail { TAIL_BIT } else { 0 });
+        out.put_u32(match kind {
+            ChunkKind::Exact => len as u32,
+            ChunkKind::Tail => len as u32 | TAIL_BIT,
+            ChunkKind::Deletion => DELETION,
+        });
         header
+    }
+
+    /// Returns the chunk that deletes the records below `offset`.
+    pub(crate) fn deletion(key: (Uuid, i32), offset: Offset) -> [u8; Chunk::HEADER_LEN] {
+        Chunk::header(key, &(offset..offset), 0, ChunkKind::Deletion)
+    }
+
+    /// Returns the offset below which this chunk deletes records, if it is a deletion.
+    #[inline]
+    pub(crate) fn deleted_before(&self) -> Option<Offset> {
+        (self.kind == ChunkKind::Deletion).then_some(self.offsets.end)
     }
 
     /// Appends a chunk with the batches in `region` to `entry`, which is unchanged after an error.
@@ -52,7 +80,7 @@ impl<'e> Chunk<'e> {
         region: &FileRegion,
     ) -> Result<(), IoError> {
         let before = entry.len();
-        entry.extend_from_slice(&Self::header(key, &offsets, region.len(), false));
+        entry.extend_from_slice(&Self::header(key, &offsets, region.len(), ChunkKind::Exact));
         region.copy_into(entry).map(drop).inspect_err(|_| entry.truncate(before))
     }
 
@@ -68,15 +96,34 @@ impl<'e> Chunk<'e> {
         let (id, mut rest) = entry.split_first_chunk()?;
         let partition = rest.try_get_i32().ok()?;
         let offsets = Offset::new(rest.try_get_i64().ok()?)..Offset::new(rest.try_get_i64().ok()?);
-        let len = rest.try_get_u32().ok()?;
-        let (batches, rest) = rest.split_at_checked((len & !TAIL_BIT) as usize)?;
+        let (kind, len) = match rest.try_get_u32().ok()? {
+            DELETION if offsets.start == offsets.end => (ChunkKind::Deletion, 0),
+            DELETION => return None,
+            len if len & TAIL_BIT != 0 => (ChunkKind::Tail, len & !TAIL_BIT),
+            len => (ChunkKind::Exact, len),
+        };
+
+        let (batches, rest) = rest.split_at_checked(len as usize)?;
         *entry = rest;
-        Some(Chunk {
-            topic_id: Uuid::from_bytes(*id),
-            partition,
-            offsets,
-            batches,
-            is_tail: len & TAIL_BIT != 0,
-        })
+        Some(Chunk { topic_id: Uuid::from_bytes(*id), partition, offsets, batches, kind })
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn damage_to_a_deletion_never_changes_its_offset() {
+        let offset = Offset::new(70_000);
+        let chunk = Chunk::deletion((Uuid::ZERO, 3), offset);
+        assert_eq!(Chunk::take(&mut &chunk[..]).unwrap().deleted_before(), Some(offset));
+
+        // The key takes the first 20 bytes.
+        for bit in 20 * 8..chunk.len() * 8 {
+            let mut damaged = chunk;
+            damaged[bit / 8] ^= 1 << (bit % 8);
+            assert!(Chunk::take(&mut &damaged[..]).is_none(), "bit {bit}");
+        }
     }
 }

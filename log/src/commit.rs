@@ -52,6 +52,7 @@ pub struct Commit<'l, B> {
     batches: Vec<B>,
     /// The index of the transaction's first batch, if the log takes part in one.
     first_atomic: Option<usize>,
+    deletions: Deletions,
     /// The offset after the records that have succeeded.
     end: Offset,
     /// The offset after the batches that are in the log or in the entry that is being built.
@@ -60,6 +61,23 @@ pub struct Commit<'l, B> {
     route: Route,
     gate: Option<MutexGuard<'l, Gate>>,
     error: Option<Box<Error>>,
+}
+
+/// The offsets below which a commit deletes records. They must not be above the start of the commit.
+#[derive(Clone, Copy, Debug, Default)]
+pub struct Deletions {
+    /// A deletion that is left out unless the commit goes through the journal.
+    pub plain: Option<Offset>,
+    /// A deletion that is part of the transaction.
+    pub atomic: Option<Offset>,
+}
+
+impl Deletions {
+    /// Returns whether there is none.
+    #[inline]
+    pub fn is_empty(&self) -> bool {
+        self.plain.is_none() && self.atomic.is_none()
+    }
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -116,6 +134,7 @@ impl<'l, B: Buffered> Commit<'l, B> {
             log,
             batches,
             first_atomic,
+            deletions: Deletions::default(),
             end: start,
             next: start,
             route: Route::Segment,
@@ -124,10 +143,20 @@ impl<'l, B: Buffered> Commit<'l, B> {
         }
     }
 
-    /// Discards the batches of the transaction, so that only the plain ones are committed.
+    /// Adds deletions to the commit.
+    #[inline]
+    #[must_use]
+    pub fn deleting(self, deletions: Deletions) -> Self {
+        assert!(deletions.plain.max(deletions.atomic) <= Some(self.end), "a deletion passes the log end");
+        assert!(deletions.atomic.is_none() || self.first_atomic.is_some(), "the log is in no transaction");
+        Commit { deletions, ..self }
+    }
+
+    /// Discards the batches and the deletion of the transaction, so that only the plain ones are committed.
     pub fn leave_transaction(&mut self) {
         self.batches.truncate(self.plain().end);
         self.first_atomic = None;
+        self.deletions.atomic = None;
     }
 
     /// Returns the result.

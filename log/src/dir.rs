@@ -132,6 +132,8 @@ pub(crate) struct DirInner {
     had_damaged_manifest: bool,
     /// Whether all claims in the stored manifest still applied.
     was_sealed: bool,
+    /// Whether the manifest stands for the folders of partitions until they are opened.
+    trusts_folders: bool,
     /// Set by `enable_journal`.
     pub(crate) journal: Arc<SharedJournal>,
     /// Set by `enable_resume_points`, or else 0. Held while the points are saved.

@@ -218,7 +218,7 @@ impl DirJournal for SharedJournal {
     }
 
     fn finish_replay(self: Arc<Self>, log: &Arc<Inner>) {
-        if log.tail.size() > 0 {
+        if log.tail.size() > 0 || log.journalled_deletion().is_some() {
             log.journal.advance(log.marks().tail_end);
             self.touch(log);
             self.keep_replayed();

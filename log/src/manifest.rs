@@ -170,6 +170,13 @@ impl Manifest {
         self.partitions.range(all).map(|(partition, _)| partition.clone()).collect()
     }
 
+    /// Returns the topic id that the folder of a claimed partition must have.
+    pub(crate) fn claimed_id(&self, partition: &TopicPartition) -> Option<Uuid> {
+        let TopicClaim::Exact(topic) = self.topics.get(&partition.topic)? else { return None };
+        let is_claimed = self.partitions.contains_key(partition) && !self.unresolved.contains_key(partition);
+        (is_claimed && topic.id != Uuid::ZERO).then_some(topic.id)
+    }
+
     fn delete_topic(&mut self, name: &str) -> bool {
         let partitions = self.partitions_of(name);
         for partition in &partitions {

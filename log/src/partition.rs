@@ -7,6 +7,7 @@ pub(crate) mod batch_writer;
 mod claims;
 mod close;
 
+mod deletion;
 mod epochs;
 mod fence;
 mod flush;
@@ -131,6 +132,7 @@ pub(crate) struct Inner {
     pub(crate) journal: membership::Membership,
     pub(crate) tail: tail::Tail,
     pub(crate) start_file: start_file::StartFile,
+    pub(crate) deleted: deletion::Deleted,
     /// Present in a store.
     claims: Option<claims::Claims>,
     /// The readers waiting for records.

@@ -43,7 +43,7 @@ pub mod file_scan {
     /// Reads for backups, shared with `kseg-store`.
     pub mod image {
         pub use crate::manifest::{CopyManifest, check_version};
-        pub use crate::partition::offloaded::{Offloaded, deleted_before};
+        pub use crate::partition::offloaded::Offloaded;
         pub use crate::partition::tail::recut::split_last;
         pub use crate::read_only::growth::{JournalCursor, ValidEnd};
         pub use crate::read_only::image::{
@@ -52,6 +52,7 @@ pub mod file_scan {
             topics, valid_end,
         };
         pub use crate::read_only::losses::{Evidence, Loss};
+        pub use crate::read_only::offloaded::{deleted_before, stored_deletion};
         pub use crate::read_only::runs::{BatchRuns, Run, memory_file};
         pub use crate::read_only::tail::JournalView;
     }

@@ -65,7 +65,7 @@ impl Log {
         self.inner.check_open()?;
         let removals = || {
             let marks = self.inner.marks();
-            (marks.log_start, marks.truncations)
+            (marks.readable_start(), marks.truncations)
         };
         loop {
             let before = removals();
@@ -101,8 +101,9 @@ impl RecordReader {
         log.check_health()?;
         log.check_open()?;
         let marks = log.marks();
-        if offset < marks.log_start || offset > marks.appended_end().max(marks.log_start) {
-            return Err(log.out_of_range(offset, marks.log_start, marks.appended_end()));
+        let start = marks.readable_start();
+        if offset < start || offset > marks.appended_end().max(start) {
+            return Err(log.out_of_range(offset, start, marks.appended_end()));
         }
         let seen = Condition { offset, isolation, truncations: marks.truncations };
         let source = LogSource { log, seen, transactional: false };
@@ -276,12 +277,12 @@ impl LogSource {
         let marks = log.marks();
         if let Some(lowest) = truncations.lowest_since(self.seen.truncations) {
             if lowest < offset {
-                return Err(overtaken(lowest.max(marks.log_start)));
+                return Err(overtaken(lowest.max(marks.readable_start())));
             }
             self.seen = Condition { offset, truncations: marks.truncations, ..self.seen };
         }
-        if offset < marks.log_start {
-            return Err(overtaken(marks.log_start));
+        if offset < marks.readable_start() {
+            return Err(overtaken(marks.readable_start()));
         }
         let end = marks.readable_end(self.seen.isolation);
         if end <= offset.max(self.seen.offset) {

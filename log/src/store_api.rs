@@ -23,16 +23,16 @@ use kseg_format::{Offset, Record, TopicPartition, Uuid};
 use kseg_io_backends::{Backend, IoError};
 
 pub use crate::commit::to_segment::Until;
-pub use crate::commit::{Abort, Buffered, Commit, Outcome, SHARED_BYTES_MAX};
+pub use crate::commit::{Abort, Buffered, Commit, Deletions, Outcome, SHARED_BYTES_MAX};
 use crate::commit::{Delivery, through_journal, to_segment};
 use crate::config::topics_file::Topic;
-use crate::dir::{LogDir, LogDirOptions};
+use crate::dir::{LogDir, LogDirOptions, TopicSurvey};
 pub use crate::dir_shared::resume::ClosedLog;
 use crate::error::Result;
 pub use crate::error::class::{ErrorClass, is_permission_denied};
 use crate::partition::Log;
 pub use crate::partition::batch_writer::options_for_topic;
-use crate::partition::flush_together::{Include, flush_together};
+use crate::partition::flush_together::{Include, flush_together, sync_folders_together};
 use crate::partition::read::Isolation;
 use crate::partition::retention::RetentionReport;
 pub use crate::partition::tail::{Frozen, Sizes};
@@ -50,8 +50,17 @@ pub fn ensure_all_durable<'l>(logs: impl IntoIterator<Item = &'l Arc<Log>>) -> V
     flush_together(&logs, Include::Unflushed)
 }
 
+/// Makes the names in the folders of `logs` durable, with concurrent syncs.
+pub fn sync_folders<'l>(logs: impl IntoIterator<Item = &'l Arc<Log>>) -> Result<()> {
+    let logs: Vec<_> = logs.into_iter().map(|log| &log.inner).collect();
+    sync_folders_together(&logs)
+}
+
 /// The calls that a store makes to its data directory.
 pub trait StoreDir {
+    /// Returns whether `path` is a cleanly closed store with saved defaults, whose topics are opened when they are used.
+    fn is_large_closed_store(backend: &dyn Backend, path: &Path) -> bool;
+
     /// Works like [`LogDir::open_embedded`]. With `accept_loss`, it replays a damaged journal and the records after a gap
     /// as a repair does.
     fn open_store(path: &Path, options: LogDirOptions, accept_loss: bool) -> Result<LogDir>;
@@ -73,6 +82,9 @@ pub trait StoreDir {
     /// Calls `read` while no such commit is visible in only some of its logs. `read` must do no I/O.
     fn between_commits<T>(&self, read: impl FnOnce() -> T) -> T;
 
+    /// Works like [`LogDir::partitions`] and [`LogDir::survey`] for a directory that has just been opened.
+    fn contents_at_open(&self) -> Result<(Vec<TopicPartition>, TopicSurvey)>;
+
     /// Returns the logs that are open.
     fn loaded_logs(&self) -> Vec<Arc<Log>>;
 
@@ -83,7 +95,7 @@ pub trait StoreDir {
     fn claimed_logs(&self) -> Vec<(TopicPartition, ClosedLog)>;
 
     /// Returns the partitions that are not open and whose folders are as the last clean shutdown left them. They need
-    /// no recovery, even after a crash.
+    /// no recovery, even after a crash. Directly after a clean shutdown, the folders are not inspected.
     fn find_untouched(&self) -> Result<BTreeMap<TopicPartition, ClosedLog>>;
 
     /// Creates a topic with a new id, and moves closed logs from the same file system into its place.
@@ -105,8 +117,23 @@ pub trait StoreLog {
     /// Returns the offset after the last record in the segments or the tail.
     fn appended_end(&self) -> Offset;
 
+    /// Returns the first offset that a record reader returns. Unlike the log start offset, it counts journalled deletions.
+    fn readable_start(&self) -> Offset;
+
     /// Returns the offset at which a record reader with `isolation` stops.
     fn readable_end(&self, isolation: Isolation) -> Offset;
+
+    /// Returns the offset of the latest durable deletion since the log was opened, or 0.
+    fn deleted_before(&self) -> Offset;
+
+    /// Fails unless the records below `offset` may be deleted. Does no I/O.
+    fn check_deletion(&self, offset: Offset) -> Result<()>;
+
+    /// Makes a checked deletion durable without the journal, and raises the log start offset.
+    fn store_deletion(&self, offset: Offset) -> Result<()>;
+
+    /// Returns whether a sealed segment has only deleted records.
+    fn has_deleted_segment(&self) -> bool;
 
     /// Returns a number that changes with the configuration.
     fn config_version(&self) -> u64;
@@ -146,14 +173,15 @@ pub trait StoreLog {
     /// Deletes the segments below the log start offset, and with `apply_limits` those that retention selects.
     fn delete_segments(&self, apply_limits: bool) -> Result<RetentionReport>;
 
-    /// Makes the names of the segments durable.
-    fn sync_folder(&self) -> Result<()>;
-
     /// Writes the leader epoch checkpoint now. A new log start offset otherwise reaches it in the background.
     fn sync_epochs(&self) -> Result<()>;
 }
 
 impl StoreDir for LogDir {
+    fn is_large_closed_store(backend: &dyn Backend, path: &Path) -> bool {
+        LogDir::has_trusted_folders(backend, path).unwrap_or(false)
+    }
+
     fn open_store(path: &Path, options: LogDirOptions, accept_loss: bool) -> Result<LogDir> {
         LogDir::open_for_store(path, options, accept_loss)
     }
@@ -176,6 +204,12 @@ impl StoreDir for LogDir {
 
     fn between_commits<T>(&self, read: impl FnOnce() -> T) -> T {
         self.inner.journal.between_commits(read)
+    }
+
+    fn contents_at_open(&self) -> Result<(Vec<TopicPartition>, TopicSurvey)> {
+        let partitions = self.inner.known_partitions()?;
+        let survey = self.survey_of(&partitions)?;
+        Ok((partitions, survey))
     }
 
     fn loaded_logs(&self) -> Vec<Arc<Log>> {
@@ -210,8 +244,29 @@ impl StoreLog for Log {
         self.inner.appended_end()
     }
 
+    fn readable_start(&self) -> Offset {
+        self.inner.marks.read().readable_start()
+    }
+
     fn readable_end(&self, isolation: Isolation) -> Offset {
         self.inner.marks.read().readable_end(isolation)
+    }
+
+    fn deleted_before(&self) -> Offset {
+        self.inner.marks.read().deleted_before
+    }
+
+    fn check_deletion(&self, offset: Offset) -> Result<()> {
+        self.inner.check_deletion(offset)
+    }
+
+    fn store_deletion(&self, offset: Offset) -> Result<()> {
+        self.inner.store_deletion(offset)
+    }
+
+    fn has_deleted_segment(&self) -> bool {
+        let start = self.readable_start();
+        self.inner.segments().as_slice().get(1).is_some_and(|second| second.base_offset() <= start)
     }
 
     #[inline]
@@ -258,10 +313,6 @@ impl StoreLog for Log {
 
     fn delete_segments(&self, apply_limits: bool) -> Result<RetentionReport> {
         self.apply_retention(apply_limits)
-    }
-
-    fn sync_folder(&self) -> Result<()> {
-        self.inner.track_health(self.inner.sync_dir_changes())
     }
 
     fn sync_epochs(&self) -> Result<()> {

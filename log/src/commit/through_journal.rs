@@ -11,13 +11,13 @@ use std::ops::Range;
 use std::sync::Arc;
 
 use bytes::Bytes;
-use kseg_format::{Batches, LeaderEpoch};
+use kseg_format::{Batches, LeaderEpoch, Offset};
 use kseg_io_backends::{IoError, Verdict};
 use kseg_journal::Journal;
 
 use super::to_segment::{self, Until};
 use super::{Abort, Buffered, Commit, Delivery, Route};
-use crate::chunk::Chunk;
+use crate::chunk::{Chunk, ChunkKind};
 use crate::dir_shared::health::offline_on_panic;
 use crate::error::{Error, Result};
 use crate::journal::tails::Room;
@@ -44,6 +44,9 @@ pub(crate) fn commit<B: Buffered>(
 
     for commit in commits {
         commit.log.inner.wake_readers();
+        if !commit.deletions.is_empty() {
+            commit.log.inner.locate_start_or_report();
+        }
     }
     transaction
 }
@@ -100,7 +103,10 @@ impl<B: Buffered> Group<'_, '_, B> {
         let commit = &mut self.commits[index];
         if commit.route == Route::Journal {
             let plain = commit.plain();
-            return self.add_chunk(index, plain);
+            let deletion = commit.deletions.plain;
+            self.add_chunk(index, plain)?;
+            self.add_deletion(index, deletion);
+            return Ok(());
         }
         if commit.first_atomic.is_none() {
             commit.gate = None;
@@ -145,11 +151,12 @@ impl<B: Buffered> Group<'_, '_, B> {
         committed
     }
 
-    /// Adds the batches of the transaction to the entry.
+    /// Adds the batches and deletions of the transaction to the entry.
     fn add_atomic(&mut self) -> Result<(), Abort> {
         for index in 0..self.commits.len() {
             let atomic = self.commits[index].atomic();
-            if !self.commits[index].has_records(atomic.clone()) {
+            let deletion = self.commits[index].deletions.atomic;
+            if deletion.is_none() && !self.commits[index].has_records(atomic.clone()) {
                 continue;
             }
 
@@ -160,8 +167,18 @@ impl<B: Buffered> Group<'_, '_, B> {
                 return Err(no_topic_id(self.commits[index].log).into());
             }
             self.add_chunk(index, atomic)?;
+            self.add_deletion(index, deletion);
         }
         Ok(())
+    }
+
+    /// Adds a chunk that deletes the records below `offset`, if there is one, for an admitted commit.
+    #[inline]
+    fn add_deletion(&mut self, index: usize, offset: Option<Offset>) {
+        if let Some(offset) = offset {
+            self.entry.extend_from_slice(&Chunk::deletion(self.commits[index].ticket().key, offset));
+            self.owners.push(index);
+        }
     }
 
     /// Adds a chunk with the given `batches` of an admitted commit. The entry is unchanged after an error.
@@ -181,8 +198,8 @@ impl<B: Buffered> Group<'_, '_, B> {
 
         let commit = &self.commits[index];
         let len = self.entry.len() - batches_at;
-        let is_tail = self.delivery == Delivery::Tail;
-        let header = Chunk::header(commit.ticket().key, &(start..commit.next), len, is_tail);
+        let kind = if self.delivery == Delivery::Tail { ChunkKind::Tail } else { ChunkKind::Exact };
+        let header = Chunk::header(commit.ticket().key, &(start..commit.next), len, kind);
         self.entry[header_at..batches_at].copy_from_slice(&header);
         self.owners.push(index);
         Ok(())
@@ -285,7 +302,8 @@ fn deliver<B>(
 ) -> Result<bool> {
     let chunks = || Chunk::all(entry).zip(owners);
     let shared = journal.shared();
-    let ends = chunks().map(|(chunk, &index)| (commits[index].log.partition(), chunk.offsets.end));
+    let with_records = chunks().filter(|(chunk, _)| chunk.kind != ChunkKind::Deletion);
+    let ends = with_records.map(|(chunk, &index)| (commits[index].log.partition(), chunk.offsets.end));
     shared.manifest.note_journalled(ends);
 
     let deliver_all = || {
@@ -299,6 +317,12 @@ fn deliver<B>(
                 chunk.offsets.start <= commit.log.durable_offset(),
                 "everything before a chunk is durable or journalled"
             );
+
+            if let Some(offset) = chunk.deleted_before() {
+                log.hide_before(offset);
+                journal.touch(log);
+                continue;
+            }
 
             // The log has its earlier records already.
             if end > commit.end {

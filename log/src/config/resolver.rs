@@ -68,6 +68,17 @@ impl ConfigResolver {
         sources: &ConfigSources,
         defaults: &LogConfig,
     ) -> Result<Self> {
+        Self::with_known_ids(backend, dir, sources, defaults, |_| None)
+    }
+
+    /// Works like [`with_defaults`](Self::with_defaults), but does not read a folder's id if `known_id` returns it.
+    pub(crate) fn with_known_ids(
+        backend: &dyn Backend,
+        dir: &Path,
+        sources: &ConfigSources,
+        defaults: &LogConfig,
+        known_id: impl Fn(&TopicPartition) -> Option<Uuid>,
+    ) -> Result<Self> {
         LogConfig::from_pairs(pairs(&sources.overrides))?;
         let (topics, change_log) = Topics::read_with_log(backend, dir, defaults)?;
         let mut resolver = ConfigResolver {
@@ -88,6 +99,13 @@ impl ConfigResolver {
             if check_topic_name(&partition.topic).is_err() {
                 continue;
             }
+            if let id @ Some(_) =
+                known_id(&partition).filter(|&id| resolver.listed_id(&partition.topic) == Some(id))
+            {
+                resolver.set_folder_id(&partition, id);
+                continue;
+            }
+
             let path = dir.join(&entry.name).join(PartitionMetadata::FILE_NAME);
             // Opening the log reports an unreadable file.
             let id =

@@ -23,7 +23,7 @@ const VERSION: u32 = 1;
 pub(crate) struct SavedConfig {
     version: u32,
     /// Directory defaults that keep data longer than Kafka's defaults do.
-    pub(super) defaults: Settings,
+    pub(crate) defaults: Settings,
     /// Topics created in a broker's directory, with their ids. The cluster has no configuration for them.
     pub(super) local_topics: BTreeMap<String, String>,
     /// Changes to a broker's topics.

@@ -73,21 +73,35 @@ struct CheckpointFile {
     file: OffsetCheckpoint,
     /// The partitions that may have an offset above 0 in the file.
     stored: BTreeSet<TopicPartition>,
+    /// Whether the file is known to be durable, valid and without entries.
+    is_empty: bool,
 }
 
 impl Checkpoints {
-    pub(super) fn read(names: &dyn Namespace, dir: &Path) -> Result<(Checkpoints, CheckpointedOffsets)> {
+    /// Reads the files. They are durable if the last shutdown `was_clean`.
+    pub(super) fn read(
+        names: &dyn Namespace,
+        dir: &Path,
+        was_clean: bool,
+    ) -> Result<(Checkpoints, CheckpointedOffsets)> {
         let mut files = [RECOVERY_POINTS, LOG_STARTS, HIGH_WATERMARKS].map(|name| CheckpointFile {
             name,
             file: OffsetCheckpoint::new(dir.join(name)),
             stored: BTreeSet::new(),
+            is_empty: false,
         });
         let offsets = CheckpointedOffsets {
             recovery_points: files[0].file.read(names)?,
             log_starts: files[1].file.read(names)?,
             high_watermarks: files[2].file.read(names)?,
         };
-        files.iter_mut().for_each(|one| one.stored = offsets.advanced(one.name));
+        for one in &mut files {
+            one.stored = offsets.advanced(one.name);
+            one.is_empty = was_clean
+                && offsets.of(one.name).is_empty()
+                && one.file.damage().is_none()
+                && names.stat(one.file.path())?.is_some();
+        }
         Ok((Checkpoints(files), offsets))
     }
 
@@ -126,14 +140,20 @@ impl DirInner {
         // The manifest confirms these offsets, so it goes first.
         self.checkpoint_manifest()?;
         let names = self.options.backend.names();
-        for CheckpointFile { name, file, stored } in
+        for CheckpointFile { name, file, stored, is_empty } in
             files.0.iter_mut().filter(|one| which.contains(&one.name))
         {
             let (offsets, advanced) = (now.of(name), now.advanced(name));
             // A failed write may have replaced the file.
             stored.extend(advanced.iter().cloned());
-            if !(self.is_broker_dir && self.track_health(file.holds(names, offsets))?) {
+            let is_current = match self.is_broker_dir {
+                true => self.track_health(file.holds(names, offsets))?,
+                false => self.embedded && offsets.is_empty() && *is_empty,
+            };
+            if !is_current {
+                *is_empty = false;
                 self.track_health(file.write(names, offsets.iter().map(|(p, &o)| (p, o))))?;
+                *is_empty = offsets.is_empty();
             }
             *stored = advanced;
         }

@@ -100,7 +100,7 @@ impl LogDir {
             previous.detached(&dir.path);
         }
         let Some(compaction) = compaction else { return };
-        let attached = self.partitions().and_then(|partitions| {
+        let attached = dir.known_partitions().and_then(|partitions| {
             compaction.attached(&dir.path, &partitions);
             partitions.iter().try_for_each(|partition| {
                 dir.with_partition_lock(partition, || {

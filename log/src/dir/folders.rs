@@ -2,8 +2,13 @@
 
 use std::path::{Path, PathBuf};
 
-use kseg_format::checkpoint_files::{CLEANER_OFFSETS, HIGH_WATERMARKS, LOG_STARTS, RECOVERY_POINTS};
-use kseg_format::{CleanShutdown, MetaProperties, PartitionMetadata, TopicPartition, Uuid};
+use kseg_format::checkpoint_files::{
+    CLEANER_OFFSETS, HIGH_WATERMARKS, LEADER_EPOCHS, LOG_STARTS, RECOVERY_POINTS,
+};
+use kseg_format::{
+    CleanShutdown, EpochEntry, LeaderEpoch, MetaProperties, Offset, PartitionMetadata, TopicPartition, Uuid,
+    print_epochs,
+};
 use kseg_io_backends::{Backend, Entry, IoError, Kind, wait_all};
 use tracing::info;
 
@@ -85,6 +90,13 @@ impl DirInner {
         Ok(found)
     }
 
+    /// Works like [`partitions`](Self::partitions). A large store does not list its directory again, so it misses a folder
+    /// that was copied into it while it was open.
+    pub(crate) fn known_partitions(&self) -> Result<Vec<TopicPartition>> {
+        let _call = self.enter()?;
+        if self.trusts_folders { Ok(self.config.lock().partitions()) } else { self.partitions() }
+    }
+
     /// Durably creates a partition directory, and discards the offsets and configuration of any earlier log
     /// of that name.
     pub(crate) fn make_folder(&self, partition: &TopicPartition, id: Option<Uuid>) -> Result<()> {
@@ -94,41 +106,51 @@ impl DirInner {
 
     /// Works like [`make_folder`](Self::make_folder) for many partitions, with concurrent syncs.
     pub(crate) fn make_folders_together(&self, partitions: &[&TopicPartition], id: Uuid) -> Result<()> {
-        if partitions.len() < 2 || id == Uuid::ZERO {
+        if partitions.is_empty() || (partitions.len() == 1 && !self.embedded) || id == Uuid::ZERO {
             return partitions.iter().try_for_each(|partition| self.make_folder(partition, Some(id)));
         }
         partitions.iter().try_for_each(|partition| self.forget_earlier_log(partition))?;
         self.journal.forget_deleted()?;
 
         let folders: Vec<_> = partitions.iter().map(|partition| self.folder(partition)).collect();
-        let created = self.create_with_ids(&folders, id);
+        let mut files = vec![(PartitionMetadata::FILE_NAME, PartitionMetadata::new(id).to_bytes())];
+        if self.embedded {
+            // The first write would otherwise take two more syncs.
+            let first = EpochEntry { epoch: LeaderEpoch::new(0), start_offset: Offset::ZERO };
+            files.push((LEADER_EPOCHS, print_epochs(&[first])));
+        }
+        let created = self.create_with_files(&folders, &files);
 
         // After a failure, a later call takes the folders that exist for durable ones.
         let named = self.options.backend.names().sync_dir(&self.path);
         Ok(named.and(created)?)
     }
 
-    /// Creates `folders`, and durably gives each its topic's id. The steps are those of `Namespace::replace`.
-    fn create_with_ids(&self, folders: &[PathBuf], id: Uuid) -> Result<(), IoError> {
+    /// Creates `folders`, each with these names and contents. The steps are those of `Namespace::replace`.
+    ///
+    /// A store syncs a folder once it has a segment. If the files are lost before that, opening the log restores them.
+    fn create_with_files(&self, folders: &[PathBuf], files: &[(&str, Vec<u8>)]) -> Result<(), IoError> {
         let names = self.options.backend.names();
         let sync_all = |paths: &[PathBuf], kind| {
             let synced = wait_all(paths.iter().map(|path| names.start_sync(path, kind)));
             synced.into_iter().try_for_each(|done| done.result.map(drop))
         };
 
-        let contents = PartitionMetadata::new(id).to_bytes();
-        let temporary_name = format!("{}.tmp", PartitionMetadata::FILE_NAME);
-        let temporaries: Vec<_> = folders.iter().map(|folder| folder.join(&temporary_name)).collect();
-        for (folder, temporary) in folders.iter().zip(&temporaries) {
+        let mut temporaries = Vec::new();
+        for folder in folders {
             names.create_dir_all(folder)?;
-            names.write(temporary, &contents, false)?;
+            for (name, contents) in files {
+                let temporary = folder.join(format!("{name}.tmp"));
+                names.write(&temporary, contents, false)?;
+                temporaries.push(temporary);
+            }
         }
         sync_all(&temporaries, Kind::File)?;
 
         for temporary in &temporaries {
-            names.rename(temporary, &temporary.with_file_name(PartitionMetadata::FILE_NAME))?;
+            names.rename(temporary, &temporary.with_extension(""))?;
         }
-        sync_all(folders, Kind::Dir)
+        if self.embedded { Ok(()) } else { sync_all(folders, Kind::Dir) }
     }
 
     fn forget_earlier_log(&self, partition: &TopicPartition) -> Result<()> {

@@ -4,13 +4,14 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::path::Path;
 use std::sync::Arc;
 
-use kseg_format::CleanShutdown;
+use kseg_format::{CleanShutdown, TopicPartition};
 use kseg_io_backends::{DirAnchor, Held, IoError, Kind, Namespace};
 use tracing::{info, warn};
 
 use super::active_calls::ActiveCalls;
 use super::checkpoints::Checkpoints;
 use super::folders::{canonical_folders, has_partitions, unknown_names};
+use super::resume::trusts_folders;
 use super::{DirContents, DirInner, LOCK, LogDir, LogDirOptions, MARKER_SIZE_MAX};
 use crate::config::{ConfigResolver, ConfigSources, has_broker_files};
 use crate::dir_shared::DirShared;
@@ -131,7 +132,7 @@ impl LogDir {
         if marker.is_none() {
             names.sync_ancestors(path)?;
         }
-        let (checkpoints, marks) = Checkpoints::read(names, path)?;
+        let (checkpoints, marks) = Checkpoints::read(names, path, marker.is_some())?;
         let mut stored = Stored::read(&*options.backend, path)?;
         if stored.manifest.is_store
             || (usage == Usage::Embedded && !has_broker_files(&*options.backend, path)?)
@@ -139,6 +140,12 @@ impl LogDir {
             stored = stored.assume_store(&*options.backend, path)?;
         }
         let was_sealed = stored.is_sealed;
+        let trusts_folders = usage == Usage::Embedded && marker.is_some() && trusts_folders(&stored);
+        let known_id =
+            |partition: &TopicPartition| stored.manifest.claimed_id(partition).filter(|_| trusts_folders);
+        let config =
+            ConfigResolver::with_known_ids(&*options.backend, path, sources, &options.config, known_id)?;
+
         let had_damaged_manifest = stored.is_damaged && stored.manifest.is_store;
         let manifest = ManifestWriter::new(options.backend.clone(), path, stored, marker.is_some());
         let background_errors = BackgroundErrors::new(options.clock.clone());
@@ -148,6 +155,7 @@ impl LogDir {
             damaged_checkpoints: checkpoints.damaged(),
             had_damaged_manifest,
             was_sealed,
+            trusts_folders,
             journal: SharedJournal::new(
                 options.backend.clone(),
                 path,
@@ -159,12 +167,7 @@ impl LogDir {
             untouched: Mutex::default(),
             compaction: Mutex::new(None),
             marks: Mutex::new(marks),
-            config: Mutex::new(ConfigResolver::with_defaults(
-                &*options.backend,
-                path,
-                sources,
-                &options.config,
-            )?),
+            config: Mutex::new(config),
             is_broker_dir: false,
             embedded: usage == Usage::Embedded,
             found_futures: false,

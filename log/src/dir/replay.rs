@@ -14,7 +14,7 @@ use kseg_segment::{persist_cached, unused_cut_name};
 
 use super::checkpoints::Offsets;
 use super::{DirInner, LogDir};
-use crate::chunk::Chunk;
+use crate::chunk::{Chunk, ChunkKind};
 use crate::dir_shared::policy::OnGap;
 use crate::error::class::is_permission_denied;
 use crate::error::{Error, Result};
@@ -59,6 +59,8 @@ struct Target {
     partition: TopicPartition,
     /// Runs of consecutive batches that are not applied yet.
     runs: Vec<Run>,
+    /// The offset of the latest deletion. It is applied after all batches.
+    deletion: Option<Offset>,
     /// The end of the batches in the pending file.
     pending_end: Offset,
     sink: Option<Sink>,
@@ -66,14 +68,14 @@ struct Target {
 
 impl Target {
     fn new(partition: TopicPartition) -> Target {
-        Target { partition, runs: Vec::new(), pending_end: Offset::ZERO, sink: None }
+        Target { partition, runs: Vec::new(), deletion: None, pending_end: Offset::ZERO, sink: None }
     }
 }
 
 struct Run {
     offsets: Range<Offset>,
     batches: Vec<u8>,
-    is_tail: bool,
+    kind: ChunkKind,
 }
 
 enum Sink {
@@ -296,16 +298,22 @@ impl Replay<'_> {
                 self.resolve_absent(chunk.topic_id, chunk.partition)?;
             }
             let Some(target) = self.targets.get(&key) else { continue };
-            let runs = &mut target.lock().runs;
+            let mut target = target.lock();
+            if chunk.kind == ChunkKind::Deletion {
+                target.deletion = target.deletion.max(chunk.deleted_before());
+                continue;
+            }
+
+            let runs = &mut target.runs;
             match runs.last_mut() {
-                Some(run) if (run.offsets.end, run.is_tail) == (chunk.offsets.start, chunk.is_tail) => {
+                Some(run) if (run.offsets.end, run.kind) == (chunk.offsets.start, chunk.kind) => {
                     run.offsets.end = chunk.offsets.end;
                     run.batches.extend_from_slice(chunk.batches);
                 }
                 _ => runs.push(Run {
                     offsets: chunk.offsets,
                     batches: chunk.batches.to_vec(),
-                    is_tail: chunk.is_tail,
+                    kind: chunk.kind,
                 }),
             }
         }
@@ -328,7 +336,7 @@ impl Replay<'_> {
     }
 
     fn apply(&self, key: (Uuid, i32), target: &mut Target) -> Result<()> {
-        for Run { offsets, batches, is_tail } in std::mem::take(&mut target.runs) {
+        for Run { offsets, batches, kind } in std::mem::take(&mut target.runs) {
             let batches = Bytes::from(batches);
             let sink = match target.sink.take() {
                 Some(sink) => sink,
@@ -337,7 +345,7 @@ impl Replay<'_> {
 
             let mut sink = match sink {
                 Sink::Log(mut log, mut restore) => {
-                    match restore.apply(&mut log, offsets.clone(), batches.clone(), is_tail) {
+                    match restore.apply(&mut log, offsets.clone(), batches.clone(), kind) {
                         Ok(Applied::Done) => Sink::Log(log, restore),
                         Ok(Applied::Gap(offset)) => self.wait_at_gap(*log, restore, offset)?,
                         Err(error) if self.parks_after(&error) && log.inner.tail.size() == 0 => {
@@ -360,7 +368,7 @@ impl Replay<'_> {
                 if !batches.is_empty() {
                     target.pending_end = target.pending_end.max(offsets.end);
                 }
-                file.write(Bytes::copy_from_slice(&Chunk::header(key, &offsets, batches.len(), is_tail)))?;
+                file.write(Bytes::copy_from_slice(&Chunk::header(key, &offsets, batches.len(), kind)))?;
                 file.write(batches)?;
             }
             target.sink = Some(sink);
@@ -453,7 +461,17 @@ impl Replay<'_> {
                 target.lock().runs.push(Run {
                     offsets: offsets.clone(),
                     batches: Vec::new(),
-                    is_tail: false,
+                    kind: ChunkKind::Exact,
+                });
+            }
+        }
+        for target in self.targets.values() {
+            let mut target = target.lock();
+            if let Some(offset) = target.deletion {
+                target.runs.push(Run {
+                    offsets: offset..offset,
+                    batches: Vec::new(),
+                    kind: ChunkKind::Deletion,
                 });
             }
         }

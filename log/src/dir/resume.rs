@@ -1,16 +1,19 @@
 //! Checkpoints that bound the work of a restart, and the partitions that need not be opened by it.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::path::Path;
 use std::sync::Arc;
 
 use kseg_format::checkpoint_files::RECOVERY_POINTS;
-use kseg_format::{TopicPartition, crc32c_append};
-use kseg_io_backends::Verdict;
+use kseg_format::{CleanShutdown, TopicPartition, crc32c_append};
+use kseg_io_backends::{Backend, Verdict};
 
 use super::{DirInner, LogDir};
+use crate::config::SavedConfig;
 use crate::dir_shared::resume::{ClosedLog, Due, Entry, Key, Table, record};
 use crate::error::class::ErrorClass;
 use crate::error::{Error, Result};
+use crate::manifest::Stored;
 use crate::partition::offloaded::Offloaded;
 use crate::partition::resume::Pending;
 use crate::partition::{Log, start_file};
@@ -72,6 +75,21 @@ impl LogDir {
     }
 }
 
+impl LogDir {
+    /// See [`StoreDir::is_large_closed_store`](crate::store_api::StoreDir::is_large_closed_store).
+    pub(crate) fn has_trusted_folders(backend: &dyn Backend, path: &Path) -> Result<bool> {
+        let was_clean = backend.names().stat(&path.join(CleanShutdown::FILE_NAME))?.is_some();
+        Ok(was_clean
+            && trusts_folders(&Stored::read(backend, path)?)
+            && SavedConfig::read(backend, path)?.defaults.contains_key("retention.ms"))
+    }
+}
+
+/// Returns whether a store with this manifest is opened without a visit to its folders, if it was closed cleanly.
+pub(super) fn trusts_folders(stored: &Stored) -> bool {
+    stored.is_sealed && stored.manifest.partitions.len() > EAGER_PARTITIONS
+}
+
 impl DirInner {
     /// See [`StoreDir::find_untouched`](crate::store_api::StoreDir::find_untouched).
     pub(crate) fn find_untouched(&self) -> Result<BTreeMap<TopicPartition, ClosedLog>> {
@@ -82,12 +100,13 @@ impl DirInner {
             return Ok(BTreeMap::new());
         }
         let found = Mutex::new(BTreeMap::new());
-        for_each(LIST_THREADS, &partitions, |partition| {
+        let threads = if self.trusts_folders { 1 } else { LIST_THREADS };
+        for_each(threads, &partitions, |partition| {
             if let Some((listing, log)) = self.key(partition).and_then(|key| table.get(&key)?.closed)
                 && self.marks.lock().recovery_points.get(partition) == Some(&log.end)
                 && self.has_exact_claim(partition, &log)
                 && !self.logs.lock().contains_key(partition)
-                && self.listing(partition) == Some(listing)
+                && (self.trusts_folders || self.listing(partition) == Some(listing))
             {
                 found.lock().insert(partition.clone(), log);
             }
@@ -263,7 +282,12 @@ impl DirInner {
         // A log with foreign files is opened at once, so that each open warns about them.
         let lazy = logs.iter().filter(|(_, log)| is_lazy && log.load_report().unknown.is_empty());
         let closed: Vec<_> = lazy.filter_map(describe).collect();
+        let opened: Vec<_> = logs.iter().filter_map(|(partition, _)| self.key(partition)).collect();
+
         let stored = self.update_table(|table| {
+            for key in &opened {
+                table.entry(*key).and_modify(|entry| entry.closed = None);
+            }
             points
                 .into_iter()
                 .for_each(|(key, pending)| table.entry(key).or_default().point = Some(pending.point));

@@ -77,7 +77,7 @@ impl LogDir {
 #[derive(Default)]
 struct Closed {
     failed: Vec<(TopicPartition, Error)>,
-    /// The logs that are closed cleanly, but whose tails could not be written.
+    /// The logs that are closed cleanly, but whose tails or deletions could not be written.
     unwritten: Vec<(TopicPartition, Error)>,
     points: Vec<(Key, Pending)>,
     /// The indexes and snapshots that still need a sync.
@@ -104,7 +104,10 @@ impl DirInner {
     }
 
     fn close_log(&self, partition: &TopicPartition, log: &Log, flushed: Result<()>, closed: &Mutex<Closed>) {
+        let deletion = log.inner.journalled_deletion();
         let written = log.inner.write_tail();
+        let written =
+            written.and_then(|()| deletion.map_or(Ok(()), |offset| log.inner.store_deletion(offset)));
         let point = self.point_before_close(log).map(|point| closed.lock().points.extend(point));
         let flushed = flushed.and(point).and(log.inner.flush_to(log.log_end_offset(), true));
         log.inner.settle_durable();

@@ -45,12 +45,17 @@ impl LogDir {
     /// # Errors
     /// [`Error::Io`] if the directory cannot be listed.
     pub fn survey(&self) -> Result<TopicSurvey> {
+        self.survey_of(&self.partitions()?)
+    }
+
+    /// Works like [`survey`](Self::survey) for a directory that has these `partitions`.
+    pub(crate) fn survey_of(&self, partitions: &[TopicPartition]) -> Result<TopicSurvey> {
         let _call = self.inner.enter()?;
         let entries: BTreeMap<_, _> = {
             let config = self.inner.config.lock();
             config.topics.0.keys().filter_map(|name| Some((name.clone(), config.entry(name)?))).collect()
         };
-        let mut found = self.inner.topics_of_folders(|topic| !entries.contains_key(topic))?;
+        let mut found = self.inner.topics_of_folders(partitions, |topic| !entries.contains_key(topic));
         found.topics.extend(entries);
         Ok(found)
     }
@@ -355,7 +360,8 @@ impl DirInner {
         if entry.is_some() || self.is_known_absent(name)? {
             return Ok(entry);
         }
-        let TopicSurvey { mut topics, failed } = self.topics_of_folders(|topic| topic == name)?;
+        let TopicSurvey { mut topics, failed } =
+            self.topics_of_folders(&self.partitions()?, |topic| topic == name);
         if let Some((_, error)) = failed.into_iter().next() {
             return Err(error);
         }
@@ -363,20 +369,20 @@ impl DirInner {
     }
 
     /// Derives the topics selected by `asked` from their partition directories.
-    fn topics_of_folders(&self, asked: impl Fn(&str) -> bool) -> Result<TopicSurvey> {
+    fn topics_of_folders(&self, partitions: &[TopicPartition], asked: impl Fn(&str) -> bool) -> TopicSurvey {
         let mut found = TopicSurvey::default();
-        for partition in self.partitions()?.into_iter().filter(|partition| asked(&partition.topic)) {
+        for partition in partitions.iter().filter(|partition| asked(&partition.topic)) {
             let unknown = || Topic { id: Uuid::ZERO, partitions: 1, config: BTreeMap::new() };
             let topic = found.topics.entry(partition.topic.clone()).or_insert_with(unknown);
             topic.partitions = topic.partitions.max(partition.partition.saturating_add(1));
             if topic.id != Uuid::ZERO {
                 continue;
             }
-            match self.topic_id(&partition) {
+            match self.topic_id(partition) {
                 Ok(id) => topic.id = id.unwrap_or(Uuid::ZERO),
-                Err(error) => found.failed.push((partition, error)),
+                Err(error) => found.failed.push((partition.clone(), error)),
             }
         }
-        Ok(found)
+        found
     }
 }

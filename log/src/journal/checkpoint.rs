@@ -95,6 +95,7 @@ impl SharedJournal {
 
         // The rest of the deletion can still fail, and no checkpoint flushes this log any more.
         let _ = log.write_tail().and(log.flush_journalled());
+        let _ = log.journalled_deletion().map(|offset| log.store_deletion(offset));
         log.check_health()?;
 
         // A running checkpoint would set the flag again.

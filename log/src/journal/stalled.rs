@@ -13,7 +13,7 @@ use kseg_journal::{Event, Journal};
 use super::SharedJournal;
 use super::checkpoint::{Scope, Stop};
 use super::schedule::Task;
-use crate::chunk::Chunk;
+use crate::chunk::{Chunk, ChunkKind};
 use crate::error::{Error, Result};
 use crate::partition::Inner;
 
@@ -37,19 +37,21 @@ struct Backlog {
     /// The offset after the last journalled batch.
     expected_end: Offset,
     runs: Vec<Run>,
+    /// The deletion that is not in its start file.
+    deletion: Option<Offset>,
 }
 
 /// The contents of one chunk.
 struct Run {
     offsets: Range<Offset>,
     batches: Vec<u8>,
-    is_tail: bool,
+    kind: ChunkKind,
 }
 
 impl Backlog {
     /// Adds the batches of `chunk` that are new. An interrupted checkpoint leaves several copies of them.
     fn add(&mut self, chunk: &Chunk<'_>) {
-        if chunk.offsets.end <= self.end {
+        if chunk.offsets.end <= self.end || chunk.kind == ChunkKind::Deletion {
             return;
         }
         let known = Batches::new(chunk.batches)
@@ -60,13 +62,13 @@ impl Backlog {
         self.end = offsets.end;
 
         if let Some(last) = self.runs.last_mut()
-            && (last.offsets.end, last.is_tail) == (offsets.start, chunk.is_tail)
+            && (last.offsets.end, last.kind) == (offsets.start, chunk.kind)
             && Chunk::HEADER_LEN + last.batches.len() + batches.len() <= Journal::ENTRY_MAX
         {
             last.offsets.end = offsets.end;
             last.batches.extend_from_slice(batches);
         } else {
-            self.runs.push(Run { offsets, batches: batches.to_vec(), is_tail: chunk.is_tail });
+            self.runs.push(Run { offsets, batches: batches.to_vec(), kind: chunk.kind });
         }
     }
 }
@@ -77,8 +79,10 @@ type Backlogs = BTreeMap<(Uuid, i32), Backlog>;
 fn encode(backlogs: Backlogs) -> Vec<Vec<u8>> {
     let mut entries: Vec<Vec<u8>> = Vec::new();
     for (key, backlog) in backlogs {
-        for run in backlog.runs {
-            let header = Chunk::header(key, &run.offsets, run.batches.len(), run.is_tail);
+        let deletion =
+            |offset| Run { offsets: offset..offset, batches: Vec::new(), kind: ChunkKind::Deletion };
+        for run in backlog.runs.into_iter().chain(backlog.deletion.map(deletion)) {
+            let header = Chunk::header(key, &run.offsets, run.batches.len(), run.kind);
             let mut chunk = [&header[..], &run.batches].concat();
             match entries.last_mut() {
                 Some(last) if last.len() + chunk.len() <= Journal::ENTRY_MAX => last.append(&mut chunk),
@@ -107,8 +111,12 @@ impl SharedJournal {
         for Stalled { log, .. } in stalled {
             // A log without a topic id has no chunks.
             let Some(topic_id) = *log.journal.topic_id.lock() else { continue };
-            let backlog =
-                Backlog { end: log.marks().durable, expected_end: log.journal.end(), runs: Vec::new() };
+            let backlog = Backlog {
+                end: log.marks().durable,
+                expected_end: log.journal.end(),
+                runs: Vec::new(),
+                deletion: log.journalled_deletion(),
+            };
             backlogs.insert((topic_id, log.partition.partition), backlog);
         }
 
@@ -167,11 +175,13 @@ mod tests {
 
     /// Returns the sizes of the entries for a backlog whose chunks have the given offsets, sizes and kinds.
     fn entry_sizes(chunks: &[(Range<i64>, usize, bool)]) -> Vec<usize> {
-        let mut backlog = Backlog { end: Offset::ZERO, expected_end: Offset::ZERO, runs: Vec::new() };
+        let mut backlog =
+            Backlog { end: Offset::ZERO, expected_end: Offset::ZERO, runs: Vec::new(), deletion: None };
         for (offsets, size, is_tail) in chunks {
             let offsets = Offset::new(offsets.start)..Offset::new(offsets.end);
             let batches = &vec![0; *size];
-            backlog.add(&Chunk { topic_id: Uuid::ZERO, partition: 0, offsets, batches, is_tail: *is_tail });
+            let kind = if *is_tail { ChunkKind::Tail } else { ChunkKind::Exact };
+            backlog.add(&Chunk { topic_id: Uuid::ZERO, partition: 0, offsets, batches, kind });
         }
         encode(Backlogs::from([((Uuid::ZERO, 0), backlog)])).iter().map(Vec::len).collect()
     }

@@ -64,6 +64,7 @@ impl Log {
                 return Err(fenced);
             }
             let mut first = match &mut unsynced {
+                _ if self.inner.needs_no_snapshot(writer) => Ok(()),
                 Some(unsynced) => self.inner.write_snapshot(writer).map(|path| unsynced.extend(path)),
                 None => self.inner.take_snapshot(writer, true),
             };

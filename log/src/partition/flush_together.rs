@@ -33,6 +33,22 @@ pub(crate) fn flush_together(logs: &[&Arc<Inner>], include: Include) -> Vec<Resu
     }
 }
 
+/// Makes the names in the folders of `logs` durable. Returns the first error.
+pub(crate) fn sync_folders_together(logs: &[&Arc<Inner>]) -> Result<()> {
+    if let [log] = logs {
+        return log.track_health(log.sync_dir_changes());
+    }
+
+    for logs in logs.chunks(group_size()) {
+        let started: Vec<_> = logs.iter().filter_map(|log| Some((log, log.start_folder_sync()?))).collect();
+        let finish =
+            |(log, sync): (&&Arc<Inner>, _)| log.track_health(log.fence_on(log.finish_folder_sync(sync)));
+        let results: Vec<_> = started.into_iter().map(finish).collect();
+        results.into_iter().collect::<Result<()>>()?;
+    }
+    Ok(())
+}
+
 fn flush_group(logs: &[&Arc<Inner>], include: Include) -> Vec<Result<()>> {
     let written = write_tails(logs);
     let due: Vec<_> =

@@ -39,6 +39,9 @@ impl Mark {
 pub(crate) struct Marks {
     /// First offset that may be read.
     pub(crate) log_start: Offset,
+    /// The offset of the latest durable deletion since the log was opened, or 0. It can be in the tail, and the log start
+    /// follows it when the deletion moves from the journal to the start file.
+    pub(crate) deleted_before: Offset,
     /// The next offset to be written. Its location is always known.
     pub(crate) log_end: Mark,
     /// Exclusive bound of committed records.
@@ -67,6 +70,12 @@ impl Marks {
             Some(unstable) if unstable.offset < self.high_watermark.offset => unstable,
             _ => self.high_watermark,
         }
+    }
+
+    /// Returns the first offset that record readers return.
+    #[inline]
+    pub(crate) fn readable_start(&self) -> Offset {
+        self.log_start.max(self.deleted_before)
     }
 
     /// Returns the offset at which record readers stop under `isolation`.
@@ -117,6 +126,7 @@ impl Marks {
     pub(crate) fn truncate(&mut self, from: Offset, offset: Offset, place: LogPosition) {
         self.set_log_end(offset, place);
         self.truncations += 1;
+        self.deleted_before = Offset::ZERO;
         self.dropped_from = Some(self.dropped_from.map_or(from, |before| before.min(from)));
     }
 
@@ -168,6 +178,7 @@ mod tests {
     fn marks(log_start: i64, high_watermark: i64, log_end: i64) -> Marks {
         Marks {
             log_start: Offset::new(log_start),
+            deleted_before: Offset::ZERO,
             log_end: Mark {
                 offset: Offset::new(log_end),
                 place: Some(LogPosition { segment: Offset::ZERO, position: 100 }),

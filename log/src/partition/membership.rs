@@ -189,10 +189,13 @@ impl Inner {
         self.tail.has_failed() || self.journal.flush_failed.load(Ordering::Relaxed)
     }
 
-    /// Makes the journalled records durable in the segments. The log is stalled if this fails.
+    /// Makes the journalled records and deletions durable in the log's files. The log is stalled if this fails.
     pub(crate) fn flush_for_checkpoint(self: &Arc<Self>) -> Result<()> {
+        let deletion = self.journalled_deletion();
         self.write_tail()?;
+
         let flushed = self.flush_to(self.log_end(), false);
+        let flushed = flushed.and_then(|()| deletion.map_or(Ok(()), |offset| self.store_deletion(offset)));
         self.track_stall(&self.journal.flush_failed, flushed.as_ref().err());
         flushed
     }

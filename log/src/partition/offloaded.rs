@@ -6,7 +6,6 @@ use kseg_format::Offset;
 use kseg_io_backends::Backend;
 use serde::{Deserialize, Serialize};
 
-use super::start_file::StartFile;
 use crate::error::{Error, Result};
 use crate::own_files;
 
@@ -35,8 +34,8 @@ impl Offloaded {
     /// The name of the file in the partition's folder.
     pub const FILE_NAME: &str = own_files::OFFLOADED;
 
-    /// Reads the file in `folder`, if there is one, and applies later deletions. Read the log start offset first.
-    pub fn read(backend: &dyn Backend, folder: &Path) -> Result<Option<Offloaded>> {
+    /// Reads the file in `folder`, if there is one. Later deletions do not change it.
+    pub(crate) fn read_file(backend: &dyn Backend, folder: &Path) -> Result<Option<Offloaded>> {
         let path = folder.join(Self::FILE_NAME);
         let Some(bytes) = backend.names().read(&path, 64 << 10)? else { return Ok(None) };
         let invalid = |cause: &dyn std::fmt::Display| Error::Metadata {
@@ -48,19 +47,7 @@ impl Offloaded {
         if version != VERSION || start < 0 {
             return Err(invalid(&format_args!("unsupported version {version} or start offset {start}")));
         }
-        Ok(Some(Offloaded {
-            start: deleted_before(backend, folder)?.max(Offset::new(start)),
-            archive,
-            newest_ms,
-        }))
-    }
-
-    /// Works like [`read`](Self::read), but returns `None` unless there are offloaded records below `local_start`.
-    pub fn below(backend: &dyn Backend, folder: &Path, local_start: Offset) -> Result<Option<Offloaded>> {
-        if local_start <= Offset::ZERO {
-            return Ok(None);
-        }
-        Ok(Self::read(backend, folder)?.filter(|offloaded| offloaded.start < local_start))
+        Ok(Some(Offloaded { start: Offset::new(start), archive, newest_ms }))
     }
 
     /// Returns whether `folder` has the file, valid or not. Any missing first segment then counts as offloaded.
@@ -76,9 +63,4 @@ impl Offloaded {
         let contents = Contents { version: VERSION, start, archive, newest_ms: self.newest_ms };
         format!("{}\n", serde_json::json!(contents)).into_bytes()
     }
-}
-
-/// Returns the offset below which records were deleted on request. Lost files and offloading do not raise it.
-pub fn deleted_before(backend: &dyn Backend, folder: &Path) -> Result<Offset> {
-    Ok(StartFile::read(backend, folder)?.offset().unwrap_or_default())
 }

@@ -266,6 +266,7 @@ impl Log {
             config: Versioned::new(Arc::new(options.config)),
             marks: Versioned::new(Marks {
                 log_start: options.log_start_offset,
+                deleted_before: Offset::ZERO,
                 log_end: zero,
                 high_watermark: zero,
                 tail_end: Offset::ZERO,
@@ -293,6 +294,7 @@ impl Log {
             journal: Membership::new(),
             tail: Tail::new(),
             start_file,
+            deleted: Default::default(),
             claims: shared.as_ref().filter(|shared| shared.manifest.is_store()).map(|_| Mutex::new(None)),
             waiters: Waiters::new(shared.as_deref()),
             truncations: RwLock::new(Default::default()),
@@ -358,8 +360,7 @@ impl Log {
             .first()
             .is_some_and(|first| first.base_offset() < inner.marks().log_start)
         {
-            // After a failure the deleted batches count as readable, and the log stays usable.
-            inner.background_errors.note("locate-log-start", inner.locate_start());
+            inner.locate_start_or_report();
         }
         inner.expire_producers_every(options.producer_expiration_check_ms);
         report.log_events(dir);

@@ -295,6 +295,16 @@ impl Inner {
         Ok(offset.map(|offset| self.snapshots().path(offset, Suffix::None)))
     }
 
+    /// Returns whether a clean shutdown needs no snapshot. Without any, kseg and Kafka assume that there are no producers.
+    ///
+    /// A log with several segments keeps its snapshots, because they shorten the recovery after a crash.
+    pub(crate) fn needs_no_snapshot(&self, writer: &Writer) -> bool {
+        self.policy().is_embedded
+            && writer.producers.is_empty()
+            && writer.producers.latest_snapshot().is_none()
+            && self.segments().as_slice().len() == 1
+    }
+
     /// Syncs the snapshot at `offset`, if it still exists.
     pub(crate) fn sync_snapshot(&self, offset: Offset) -> Result<()> {
         match self.backend.names().sync_file(&self.snapshots().path(offset, Suffix::None)) {
@@ -368,6 +378,10 @@ impl Inner {
             .into_iter()
             .rev()
             .collect();
+        if clean && self.needs_no_snapshot(writer) {
+            writer.producers.set_map_end(end);
+            return Ok(());
+        }
         if clean && writer.producers.latest_snapshot().is_none() {
             for offset in last_two.into_iter().chain([end]) {
                 writer.producers.set_map_end(offset);

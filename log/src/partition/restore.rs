@@ -8,6 +8,8 @@
 //! | After a gap, or in one | See [`OnGap`] |
 //!
 //! A segment can hold the records in other batches, so they are compared one by one. Applying them again changes nothing.
+//!
+//! A deletion is applied after the batches, unless the log has other records than the journal.
 
 mod side_file;
 
@@ -21,7 +23,7 @@ use kseg_format::{
 use kseg_io_backends::{OpenHow, RawFile};
 
 pub(crate) use self::side_file::SideFile;
-use crate::chunk::Chunk;
+use crate::chunk::{Chunk, ChunkKind};
 use crate::dir_shared::policy::OnGap;
 use crate::error::class::ErrorClass;
 use crate::error::{Error, Result};
@@ -78,8 +80,13 @@ impl Restore {
         log: &mut Log,
         offsets: Range<Offset>,
         mut batches: Bytes,
-        is_tail: bool,
+        kind: ChunkKind,
     ) -> Result<Applied> {
+        if kind == ChunkKind::Deletion {
+            return self.delete_before(log, offsets.end);
+        }
+        let is_tail = kind == ChunkKind::Tail;
+
         if batches.is_empty() && !self.has_diverged && offsets.contains(&log.inner.appended_end()) {
             self.fill(log, offsets.end)?;
         }
@@ -117,6 +124,30 @@ impl Restore {
             let done = batches.split_to(len);
             start = Batches::new(&done).flatten().last().map_or(start, |batch| batch.header().next_offset());
         }
+        Ok(Applied::Done)
+    }
+
+    /// Applies a deletion. If it does not fit on the disk, the journal keeps it.
+    fn delete_before(&mut self, log: &mut Log, offset: Offset) -> Result<Applied> {
+        let end = log.inner.appended_end();
+        if self.has_diverged {
+            return Ok(Applied::Done);
+        }
+        if offset > end && log.inner.policy().on_gap == OnGap::Wait {
+            return Ok(Applied::Gap(end));
+        }
+        self.fill(log, offset)?;
+
+        let is_full = |error: &Error| ErrorClass::of(error) == ErrorClass::DiskFull;
+        if log.inner.tail.size() == 0 {
+            match log.inner.store_deletion(offset) {
+                Err(error) if is_full(&error) && self.journal.is_some() => log.inner.check_usable()?,
+                stored => return stored.map(|()| Applied::Done),
+            }
+        }
+
+        log.inner.hide_before(offset);
+        log.inner.locate_start_or_report();
         Ok(Applied::Done)
     }
 
@@ -280,7 +311,7 @@ impl Log {
         let (mut restore, mut rest) = (Restore::new(Offset::ZERO, None, false), &bytes[..]);
         while let Some(chunk) = Chunk::take(&mut rest) {
             let batches = bytes.slice_ref(chunk.batches);
-            if let Applied::Gap(offset) = restore.apply(self, chunk.offsets, batches, chunk.is_tail)? {
+            if let Applied::Gap(offset) = restore.apply(self, chunk.offsets, batches, chunk.kind)? {
                 let cause = format!(
                     "records are missing at offset {offset}, and acknowledged ones wait in this file; put the lost \
                      segment back, or run `kseg repair` to accept the loss"

@@ -4,38 +4,22 @@
 //! leaves the other. `docs/on-disk-format.md` describes the format.
 
 use std::path::Path;
-use std::sync::{Arc, Weak};
 
-use kseg_format::{BATCH_OVERHEAD, Batch, Offset};
+use kseg_format::Offset;
 use kseg_io_backends::Backend;
-use kseg_segment::{BatchPlace, Segment};
 
 use crate::error::Result;
 use crate::own_files;
-use crate::partition::segment_list::Segments;
-use crate::partition::{Inner, Log};
+use crate::partition::Inner;
 use crate::sync::Mutex;
 
 pub(crate) const FILE_NAME: &str = own_files::LOG_START;
 const LINE_BYTES: usize = 30;
-/// The largest batch that is read to measure its deleted records. No batch that combines commits is larger.
-const MEASURED_BATCH_MAX: usize = 32 << 10;
 
 #[derive(Debug)]
 pub(crate) struct StartFile {
     /// Held during a write.
     stored: Mutex<Stored>,
-    /// Never held across I/O.
-    place: Mutex<Option<Place>>,
-}
-
-/// The batch that holds the stored offset.
-#[derive(Clone, Debug)]
-struct Place {
-    segment: Weak<Segment>,
-    position: u64,
-    /// The bytes of that batch that belong to deleted records.
-    deleted: u64,
 }
 
 #[derive(Debug)]
@@ -49,7 +33,7 @@ impl StartFile {
     pub(crate) fn read(backend: &dyn Backend, dir: &Path) -> Result<StartFile> {
         let bytes = backend.names().read(&dir.join(FILE_NAME), 4096)?.unwrap_or_default();
         let lines = [0, LINE_BYTES].map(|at| parse(bytes.get(at..at + LINE_BYTES)?));
-        Ok(StartFile { stored: Mutex::new(Stored { lines, synced: false }), place: Mutex::new(None) })
+        Ok(StartFile { stored: Mutex::new(Stored { lines, synced: false }) })
     }
 
     /// Durably stores `start` for the closed log in `dir`.
@@ -80,61 +64,8 @@ fn parse(line: &[u8]) -> Option<Offset> {
     (offset >= Offset::ZERO && print(Some(offset)).as_bytes() == line).then_some(offset)
 }
 
-/// # Deleting records durably
-impl Log {
-    /// Works like [`delete_records_before`](Self::delete_records_before), but the deletion is durable on return, also in a
-    /// data directory. It takes one sync, and another if the deleted records are not in a synced segment yet.
-    ///
-    /// # Errors
-    /// Those of `delete_records_before` and [`flush`](Self::flush). After a failed write, the records may be deleted when the
-    /// log is reopened.
-    pub fn delete_records_before_durable(&self, offset: Offset) -> Result<Offset> {
-        let log = &self.inner;
-        log.check_deletable()?;
-        log.check_health()?;
-        log.check_writable()?;
-        let marks = log.marks();
-        let end = marks.high_watermark.offset.max(marks.tail_end);
-        if !(Offset::ZERO..=end).contains(&offset) {
-            return Err(log.out_of_range(offset, marks.log_start, end));
-        }
-        if offset > marks.high_watermark.offset {
-            log.force_tail()?;
-        }
-        // Recovery empties a log that ends below its start.
-        if offset > marks.durable {
-            log.flush_for(log.log_end())?;
-        }
-        log.track_health(log.raise_start_file(offset))?;
-        let start = self.delete_records_before(Some(offset))?;
-        log.claim_current();
-        log.locate_start()?;
-        Ok(start)
-    }
-
-    /// Returns the [size](Self::size) without the batches that were deleted before the log was opened, or since
-    /// then by [`delete_records_before_durable`](Self::delete_records_before_durable). Does no I/O.
-    pub fn readable_size(&self) -> u64 {
-        let segments = self.inner.segments();
-        segments.size().saturating_sub(self.inner.deleted_size(&segments).0)
-    }
-}
-
 impl Inner {
-    /// Returns the number of bytes in `segments` before the batch with the log start offset, and of deleted records in it.
-    pub(crate) fn deleted_size(&self, segments: &Segments) -> (u64, u64) {
-        let (place, list) = (self.start_file.place.lock().clone(), segments.as_slice());
-        let found = place.and_then(|place| {
-            let index = list.iter().position(|segment| place.segment.as_ptr() == Arc::as_ptr(segment))?;
-            Some((
-                list[..index].iter().map(|segment| segment.size()).sum::<u64>() + place.position,
-                place.deleted,
-            ))
-        });
-        found.unwrap_or_default()
-    }
-
-    fn raise_start_file(&self, offset: Offset) -> Result<()> {
+    pub(super) fn raise_start_file(&self, offset: Offset) -> Result<()> {
         let (mut stored, names) = (self.start_file.stored.lock(), self.backend.names());
         let mut lines = stored.lines;
         if Some(offset) > stored.offset() {
@@ -161,50 +92,10 @@ impl Inner {
         if stored.offset() > Some(start) {
             StartFile::create(&*self.backend, &self.dir, start)?;
             *stored = Stored { lines: [Some(start), None], synced: true };
-            *self.start_file.place.lock() = None;
+            self.deleted.forget();
         }
         Ok(())
     }
-
-    /// Finds the position of the log start offset for [`Log::readable_size`].
-    pub(crate) fn locate_start(&self) -> Result<()> {
-        let (start, segments) = (self.marks().log_start, self.segments());
-        let Some(segment) = segments.as_slice().iter().rfind(|segment| segment.base_offset() <= start) else {
-            return Ok(());
-        };
-        // An append after the search must not count as deleted.
-        let size = segment.size();
-        let (position, deleted) = match segment.translate(start) {
-            Ok(None) => (size, 0),
-            Ok(Some(batch)) => (batch.position, deleted_part(segment, &batch, start).unwrap_or(0)),
-            // Retention or compaction has removed the segment.
-            Err(_) if !self.segments().as_slice().iter().any(|live| Arc::ptr_eq(live, segment)) => {
-                return Ok(());
-            }
-            Err(error) => return Err(self.wrap(error)),
-        };
-        *self.start_file.place.lock() = Some(Place { segment: Arc::downgrade(segment), position, deleted });
-        Ok(())
-    }
-}
-
-/// Returns the share of a small batch's size that its records below `start` take, or `None` if it is not known.
-fn deleted_part(segment: &Segment, place: &BatchPlace, start: Offset) -> Option<u64> {
-    let size = place.header.size();
-    if size > MEASURED_BATCH_MAX || place.header.base_offset()? >= start {
-        return None;
-    }
-    let bytes = segment.region_from(None).ok()?.slice(place.position as usize, size).ok()?.to_bytes().ok()?;
-    let (batch, mut scratch, mut deleted, mut total) = (Batch::parse(&bytes).ok()?, Vec::new(), 0, 0);
-    for record in batch.verify().ok()?.records(&mut scratch, 32 * MEASURED_BATCH_MAX).ok()? {
-        let record = record.ok()?;
-        let len = |field: Option<&[u8]>| field.map_or(0, <[u8]>::len);
-        let headers: usize = record.headers().map(|header| header.key.len() + len(header.value)).sum();
-        // A record's other fields take at least this much.
-        let len = 7 + len(record.key()) + len(record.value()) + headers;
-        (deleted, total) = (deleted + if record.offset() < start { len } else { 0 }, total + len);
-    }
-    (size.saturating_sub(BATCH_OVERHEAD) as u64 * deleted as u64).checked_div(total as u64)
 }
 
 #[cfg(all(test, not(loom)))]

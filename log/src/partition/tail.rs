@@ -24,6 +24,7 @@ use kseg_io_backends::IoError;
 use crate::dir_shared::health::offline_on_panic;
 use crate::error::Result;
 use crate::partition::Inner;
+use crate::partition::deletion::deleted_part;
 use crate::partition::marks::LogPosition;
 use crate::partition::read::Isolation;
 use crate::sync::{AtomicBool, AtomicUsize, Mutex, Ordering};
@@ -70,6 +71,8 @@ struct Blocks {
     open_offsets: Range<Offset>,
     /// The end of the segments before the running write. Later bytes are copies of those in the blocks.
     written_from: Option<LogPosition>,
+    /// The size of the deleted records in the blocks.
+    deleted: u64,
     /// Set while the directory has this tail in its list.
     budget: Option<Arc<Budget>>,
 }
@@ -158,6 +161,22 @@ impl Blocks {
         has_offset.then(|| closed.chain([&self.open[..]]))
     }
 
+    /// Sets the size of the records below `start`.
+    fn measure_deleted(&mut self, start: Offset) {
+        let first = self.closed.partition_point(|block| block.offsets.end <= start);
+        let mut deleted: u64 = self.closed.range(..first).map(|block| block.bytes.len() as u64).sum();
+
+        let spanning = self.closed.get(first).map_or(&self.open[..], |block| &block.bytes);
+        for batch in batches(spanning) {
+            if batch.last_offset() >= start {
+                deleted += deleted_part(&batch, start).unwrap_or(0);
+                break;
+            }
+            deleted += batch.size() as u64;
+        }
+        self.deleted = deleted;
+    }
+
     /// Removes the closed blocks that end at or before `end`, and returns the size of their batches.
     fn remove_before(&mut self, end: Offset) -> usize {
         let count = self.closed.partition_point(|block| block.offsets.end <= end);
@@ -233,6 +252,11 @@ impl Tail {
             }
         }
         Some(end)
+    }
+
+    /// Notes that the records below `start` are deleted.
+    pub(super) fn measure_deleted(&self, start: Offset) {
+        self.blocks.lock().measure_deleted(start);
     }
 
     /// Returns the current batches.
@@ -336,6 +360,7 @@ impl Inner {
         let mut blocks = self.tail.blocks.lock();
         let frozen = blocks.freeze();
         let Some(end) = frozen.end() else { return Ok(()) };
+        let start = frozen.0[0].offsets.start;
         let budget = blocks.budget.clone().expect("a tail with batches is listed");
         blocks.written_from = self.marks().log_end.place;
         drop(blocks);
@@ -347,8 +372,13 @@ impl Inner {
 
         // A batch leaves the tail only after the high watermark has passed it.
         let visible_end = self.advance_high_watermark(end);
+        if self.marks().deleted_before > start {
+            self.locate_start_or_report();
+        }
+
         let mut blocks = self.tail.blocks.lock();
         let size = self.tail.size() - blocks.remove_before(visible_end);
+        blocks.measure_deleted(self.marks().deleted_before);
         blocks.written_from = None;
         if size == 0 {
             blocks.closed = VecDeque::new();
@@ -369,7 +399,9 @@ impl Inner {
         let total = in_segments + self.tail.size() as u64;
 
         let (deleted_batches, deleted_records) = self.deleted_size(&segments);
-        let readable = total.saturating_sub(deleted_batches + deleted_records);
+        let in_tail = if blocks.deleted > 0 { in_segments + blocks.deleted } else { 0 };
+        let readable =
+            total.saturating_sub(in_tail.max((deleted_batches + deleted_records).min(in_segments)));
         Sizes { end: marks.appended_end(), total, readable }
     }
 }

@@ -114,18 +114,19 @@ impl Inner {
         // Records only move from the tail to the segments, so the tail is copied first.
         let tail = self.tail.freeze();
         let marks = self.marks();
+        let start = marks.readable_start();
         self.on_segments(|segments| {
             for segment in segments.as_slice() {
                 if segment.largest().map_err(|e| self.wrap(e))?.timestamp >= Some(timestamp)
                     && let Some(found) =
-                        segment.find_by_timestamp(timestamp, marks.log_start).map_err(|e| self.wrap(e))?
+                        segment.find_by_timestamp(timestamp, start).map_err(|e| self.wrap(e))?
                 {
                     return Ok(found.offset);
                 }
             }
-            let end = tail.end().unwrap_or_default().max(marks.log_end.offset).max(marks.log_start);
-            let mut batches = tail.batches_from(marks.log_start);
-            Ok(batches.find_map(|batch| first_since(&batch, marks.log_start, timestamp)).unwrap_or(end))
+            let end = tail.end().unwrap_or_default().max(marks.log_end.offset).max(start);
+            let mut batches = tail.batches_from(start);
+            Ok(batches.find_map(|batch| first_since(&batch, start, timestamp)).unwrap_or(end))
         })
     }
 

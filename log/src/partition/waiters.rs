@@ -84,14 +84,21 @@ impl Waiters {
     #[inline(never)]
     fn wake_ready(&self, marks: &Marks) {
         let mut ready = Vec::new();
-        self.update(|table| {
+        let all = self.update(|table| {
+            // Subscribers usually wait for the same record, and removing them one by one would hold up the writer.
+            if table.entries.values().all(|(condition, _)| condition.holds(marks)) {
+                return std::mem::take(&mut table.entries);
+            }
+
             table.entries.retain(|_, (condition, waker)| {
                 let holds = condition.holds(marks);
                 ready.extend(holds.then(|| std::mem::replace(waker, Waker::noop().clone())));
                 !holds
             });
+            BTreeMap::new()
         });
-        ready.into_iter().for_each(Waker::wake);
+
+        all.into_values().map(|(_, waker)| waker).chain(ready).for_each(Waker::wake);
     }
 }
 
@@ -182,6 +189,8 @@ impl Future for Readable {
     fn poll(self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<Result<()>> {
         let this = self.get_mut();
         if this.is_ready()? {
+            // The change came after an earlier poll had registered, so its writer removes that entry.
+            this.id = None;
             return Poll::Ready(Ok(()));
         }
         let entry = (this.condition, context.waker().clone());

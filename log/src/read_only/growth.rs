@@ -1,5 +1,6 @@
 //! Following a segment or a journal while another process appends to it. Each call reads only the new bytes.
 
+use std::collections::BTreeMap;
 use std::ops::Range;
 use std::path::Path;
 use std::sync::Arc;
@@ -58,20 +59,36 @@ impl ValidEnd {
 
 /// A read position in a journal that no other reader moves.
 #[derive(Debug, Default)]
-pub struct JournalCursor(Follower);
+pub struct JournalCursor {
+    follower: Follower,
+    /// The latest deletion of each partition.
+    deletions: BTreeMap<(Uuid, i32), Offset>,
+}
 
 impl JournalCursor {
-    /// Passes the topic id, partition and offsets of each new chunk to `each`. Misses the entries that were freed.
+    /// Passes the topic id, partition and offsets of each new chunk with records to `each`. Misses the entries that were freed.
     pub fn poll(
         &mut self,
         backend: &dyn Backend,
         root: &Path,
         mut each: impl FnMut((Uuid, i32), Range<Offset>),
     ) -> Result<(), IoError> {
-        self.0.poll(backend, root, |mut entry, _| {
+        self.follower.poll(backend, root, |mut entry, _| {
             while let Some(chunk) = Chunk::take(&mut entry) {
-                each((chunk.topic_id, chunk.partition), chunk.offsets);
+                let key = (chunk.topic_id, chunk.partition);
+                let Some(offset) = chunk.deleted_before() else {
+                    each(key, chunk.offsets);
+                    continue;
+                };
+
+                let latest = self.deletions.entry(key).or_default();
+                *latest = offset.max(*latest);
             }
         })
+    }
+
+    /// Returns the offset of each partition's latest deletion among the entries so far.
+    pub fn deletions(&self) -> &BTreeMap<(Uuid, i32), Offset> {
+        &self.deletions
     }
 }

@@ -42,7 +42,7 @@ pub fn is_unfinished_backup(backend: &dyn Backend, root: &Path) -> Result<bool, 
     }
 }
 
-/// The journalled batches of one partition.
+/// The journalled batches of one partition, or a deletion.
 #[derive(Debug)]
 #[non_exhaustive]
 pub struct Chunk<'e> {
@@ -52,6 +52,8 @@ pub struct Chunk<'e> {
     pub offsets: Range<Offset>,
     /// The batches, with verified checksums.
     pub batches: &'e [u8],
+    /// Set if the chunk has no batches, and deletes the records below this offset.
+    pub deleted_before: Option<Offset>,
 }
 
 /// Returns the topics that are registered in the data directory `root`.
@@ -193,6 +195,7 @@ pub fn read_pending(
 fn split(mut entry: &[u8], mut each: impl FnMut(&[Chunk<'_>])) -> bool {
     let chunks = std::iter::from_fn(|| take_valid_chunk(&mut entry)).map(|chunk| Chunk {
         key: (chunk.topic_id, chunk.partition),
+        deleted_before: chunk.deleted_before(),
         offsets: chunk.offsets,
         batches: chunk.batches,
     });

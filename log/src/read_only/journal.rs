@@ -31,7 +31,7 @@ use super::layout::SegmentFile;
 use super::remains::examine;
 use super::scanner::Scanner;
 use super::tail::JournalView;
-use crate::chunk::Chunk;
+use crate::chunk::{Chunk, ChunkKind};
 use crate::config::LogConfig;
 use crate::config::topics_file::{TOPICS, Topics};
 use crate::dir_shared::policy::Remains;
@@ -135,8 +135,12 @@ impl Summary {
     fn add(&mut self, root: &Path, event: Event<'_>) {
         match event {
             Event::Entry(mut entry) => {
-                while let Some(Chunk { topic_id, partition, offsets, .. }) = take_valid_chunk(&mut entry) {
-                    self.partitions.entry((topic_id, partition)).or_default().add(offsets);
+                while let Some(Chunk { topic_id, partition, offsets, kind, .. }) =
+                    take_valid_chunk(&mut entry)
+                {
+                    if kind != ChunkKind::Deletion {
+                        self.partitions.entry((topic_id, partition)).or_default().add(offsets);
+                    }
                 }
                 if !entry.is_empty() {
                     self.damage.push(Damage { path: root.to_owned(), ..Damage::default() });
@@ -270,11 +274,7 @@ pub(crate) fn valid_end(backend: &dyn Backend, folder: &Path) -> Result<Option<O
 
 /// Returns the offsets that the journal has and the segments in `folder` lack, if there are any. A writer may be running.
 pub fn only_in_journal(backend: &dyn Backend, folder: &Path) -> Result<Option<Range<Offset>>, IoError> {
-    let Some(journalled) =
-        JournalView::of_folder(folder).map(|view| view.poll(backend, folder)).transpose()?.flatten()
-    else {
-        return Ok(None);
-    };
+    let Some(journalled) = JournalView::poll_folder(backend, folder)?.journalled else { return Ok(None) };
     let mut coverage = Coverage::default();
     coverage.add(journalled.offsets);
     match Missing::find(backend, active_segment(backend, folder)?.as_ref(), &coverage) {

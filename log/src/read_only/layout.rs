@@ -10,7 +10,7 @@ use kseg_segment::{FileKind, FileName, Suffix, file_name, parse_file_name};
 
 use super::event::{ReadError, ReadWarning, Result};
 use super::partition::Partition;
-use super::tail::Journalled;
+use super::tail::{Journalled, Polled};
 use crate::error::Error;
 use crate::partition::segment_swap::outcome::SwapOutcome;
 use crate::partition::segment_swap::parse_list_name;
@@ -56,8 +56,9 @@ impl Layout {
         if partition.is_file {
             return Layout::of_file(partition);
         }
-        let journalled = partition.poll_journal()?;
+        let Polled { journalled, deleted_before } = partition.poll_journal()?;
         let (stored_start, start_warning) = partition.stored_start();
+        let stored_start = stored_start.max(deleted_before);
         let layout =
             Layout::from_listing(partition, self.listing.reload(partition)?, stored_start, start_warning)?;
         Ok(Layout { journalled, ..layout })

@@ -17,6 +17,7 @@ use super::hints::seek_offset;
 use super::image::{end_after_damage, find_batch};
 use super::journal::{Pending, locate};
 use super::layout::{Layout, SegmentFile};
+use super::offloaded::deleted_before;
 use super::scanner::Scanner;
 use crate::config::topics_file::Topics;
 use crate::error::{Error, Result};
@@ -24,7 +25,6 @@ use crate::journal::parked;
 use crate::manifest::{CopyManifest, Manifest, PartitionClaim, SegmentClaim, Stored, TopicClaim};
 use crate::own_files::TOPICS;
 use crate::partition::metadata::read_topic_id;
-use crate::partition::offloaded::deleted_before;
 
 /// The advice after every loss.
 pub(crate) const REMEDY: &str = "put the file back, or accept the loss with `kseg repair`";

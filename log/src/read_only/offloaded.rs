@@ -1,4 +1,4 @@
-//! Warnings and errors about the records that a store has left only in its archive.
+//! The records before a partition's first local one, which a store has deleted or left only in its archive.
 
 use std::ops::Range;
 use std::path::Path;
@@ -8,8 +8,38 @@ use kseg_io_backends::Backend;
 
 use super::event::{ReadError, ReadWarning};
 use super::partition::Partition;
+use super::tail::JournalView;
 use crate::error::{Error, Result};
 use crate::partition::offloaded::Offloaded;
+use crate::partition::start_file::StartFile;
+
+/// Returns the offset below which records were deleted on request. Lost files and offloading do not raise it.
+pub fn deleted_before(backend: &dyn Backend, folder: &Path) -> Result<Offset> {
+    // A checkpoint frees a deletion only after it is in the start file.
+    let journalled = JournalView::poll_folder(backend, folder)?.deleted_before;
+    Ok(stored_deletion(backend, folder)?.max(journalled))
+}
+
+/// Works like [`deleted_before`] without the journal.
+pub fn stored_deletion(backend: &dyn Backend, folder: &Path) -> Result<Offset> {
+    Ok(StartFile::read(backend, folder)?.offset().unwrap_or_default())
+}
+
+impl Offloaded {
+    /// Reads the file in `folder`, if there is one, and applies later deletions. Read the log start offset first.
+    pub fn read(backend: &dyn Backend, folder: &Path) -> Result<Option<Offloaded>> {
+        let Some(stored) = Offloaded::read_file(backend, folder)? else { return Ok(None) };
+        Ok(Some(Offloaded { start: deleted_before(backend, folder)?.max(stored.start), ..stored }))
+    }
+
+    /// Works like [`read`](Self::read), but returns `None` unless there are offloaded records below `local_start`.
+    pub fn below(backend: &dyn Backend, folder: &Path, local_start: Offset) -> Result<Option<Offloaded>> {
+        if local_start <= Offset::ZERO {
+            return Ok(None);
+        }
+        Ok(Self::read(backend, folder)?.filter(|offloaded| offloaded.start < local_start))
+    }
+}
 
 /// Returns the warning for a reader of `folder` that starts at its first local offset.
 pub fn offloaded_warning(backend: &dyn Backend, folder: &Path, local_start: Offset) -> Option<ReadWarning> {

@@ -14,7 +14,7 @@ use super::journal::locate;
 use super::layout::Layout;
 use super::losses::{Evidence, Loss, LossKind, confirmed_start};
 use super::scanner::Scanner;
-use super::tail::{JournalView, Journalled, Loaded};
+use super::tail::{JournalView, Loaded, Polled};
 use crate::config::{ConfigResolver, ConfigSources};
 use crate::error::Error;
 use crate::gap;
@@ -59,12 +59,12 @@ impl Partition {
         Self { journal: JournalView::of_folder(dir), ..Self::new(dir, backend) }
     }
 
-    /// Returns the offsets that the journal has. Call it before reading the segments.
-    pub(super) fn poll_journal(&self) -> Result<Option<Journalled>> {
+    /// Returns the records and the deletion that the journal has. Call it before reading the partition's files.
+    pub(super) fn poll_journal(&self) -> Result<Polled> {
         match self.journal.as_ref().map(|journal| journal.poll(&*self.backend, &self.dir)) {
             // Listing the folder reports a path that is not one.
-            Some(Err(error)) if error.kind() == ErrorKind::NotADirectory => Ok(None),
-            polled => Ok(polled.transpose()?.flatten()),
+            Some(Err(error)) if error.kind() == ErrorKind::NotADirectory => Ok(Polled::default()),
+            polled => Ok(polled.transpose()?.unwrap_or_default()),
         }
     }
 

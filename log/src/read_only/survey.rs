@@ -43,11 +43,13 @@ impl Survey {
         start: Offset,
     ) -> Result<Self> {
         super::journal::check(&*backend, dir)?;
-        let own_start = stored_log_start(&*backend, dir).ok().flatten().unwrap_or(start);
         let partition = Partition::with_journal(dir, backend);
-        let mut layout =
-            Layout::from_listing(&partition, files.into_iter().collect(), start.max(own_start), None)?;
-        layout.journalled = partition.poll_journal()?;
+        let polled = partition.poll_journal()?;
+        let own_start = stored_log_start(&*partition.backend, dir).ok().flatten().unwrap_or(start);
+
+        let start = start.max(own_start).max(polled.deleted_before);
+        let mut layout = Layout::from_listing(&partition, files.into_iter().collect(), start, None)?;
+        layout.journalled = polled.journalled;
         Ok(Self { partition, layout })
     }
 

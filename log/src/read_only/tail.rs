@@ -35,18 +35,25 @@ static INDEXES: StaticMutex<VecDeque<(PathBuf, Shared)>> = StaticMutex::new(VecD
 struct Index {
     follower: Follower,
     chunks: HashMap<Key, Vec<(Range<Offset>, Location)>>,
+    /// The latest deletion of each partition.
+    deletions: HashMap<Key, (Offset, Location)>,
 }
 
 impl Index {
     fn poll(&mut self, backend: &dyn Backend, root: &Path) -> Result<(), IoError> {
-        let Index { follower, chunks } = self;
+        let Index { follower, chunks, deletions } = self;
         let discards = follower.discards();
         let polled = follower.poll(backend, root, |entry, location| {
             let mut rest = entry;
             while let Some(chunk) = Chunk::take(&mut rest) {
                 let len = chunk.batches.len();
                 let place = location.slice(entry.len() - rest.len() - len, len);
-                chunks.entry((chunk.topic_id, chunk.partition)).or_default().push((chunk.offsets, place));
+                let key = (chunk.topic_id, chunk.partition);
+                match chunk.deleted_before() {
+                    None => chunks.entry(key).or_default().push((chunk.offsets, place)),
+                    Some(offset) if deletions.get(&key).is_some_and(|latest| latest.0 > offset) => {}
+                    Some(offset) => _ = deletions.insert(key, (offset, place)),
+                }
             }
         });
         if follower.discards() != discards {
@@ -54,6 +61,7 @@ impl Index {
                 places.retain(|(_, place)| follower.holds(*place));
                 !places.is_empty()
             });
+            deletions.retain(|_, (_, place)| follower.holds(*place));
         }
         polled
     }
@@ -70,6 +78,14 @@ impl Index {
 pub struct JournalView {
     root: PathBuf,
     index: Shared,
+}
+
+/// The state of a partition in the journal at one moment.
+#[derive(Debug, Default)]
+pub(super) struct Polled {
+    pub(super) journalled: Option<Journalled>,
+    /// The offset of its latest deletion, or 0.
+    pub(super) deleted_before: Offset,
 }
 
 /// The offsets that the journal had for a partition at one moment.
@@ -119,16 +135,27 @@ impl JournalView {
         })
     }
 
-    /// Reads the new entries, and returns the offsets that the journal has for the partition in `folder`.
-    pub(super) fn poll(&self, backend: &dyn Backend, folder: &Path) -> Result<Option<Journalled>, IoError> {
+    /// Reads the new entries, and returns the state of the partition in `folder`.
+    pub(super) fn poll(&self, backend: &dyn Backend, folder: &Path) -> Result<Polled, IoError> {
         let mut index = self.index.lock();
         index.poll(backend, &self.root)?;
-        let Some(key) = (!index.chunks.is_empty()).then(|| key(backend, folder)).flatten() else {
-            return Ok(None);
+        let is_empty = index.chunks.is_empty() && index.deletions.is_empty();
+        let Some(key) = (!is_empty).then(|| key(backend, folder)).flatten() else {
+            return Ok(Polled::default());
         };
-        let (places, discards) = (index.after(key, Offset::new(-1)), index.follower.discards());
+
+        let places = index.after(key, Offset::new(-1));
         let offsets = places.first().zip(places.last()).map(|(first, last)| first.0.start..last.0.end);
-        Ok(offsets.map(|offsets| Journalled { key, offsets, discards }))
+        let discards = index.follower.discards();
+        Ok(Polled {
+            journalled: offsets.map(|offsets| Journalled { key, offsets, discards }),
+            deleted_before: index.deletions.get(&key).map_or(Offset::ZERO, |latest| latest.0),
+        })
+    }
+
+    /// Works like [`poll`](Self::poll) for a folder that need not be in a data directory.
+    pub(super) fn poll_folder(backend: &dyn Backend, folder: &Path) -> Result<Polled, IoError> {
+        JournalView::of_folder(folder).map_or(Ok(Polled::default()), |view| view.poll(backend, folder))
     }
 
     /// Reads consecutive chunks from the one with `offset` on. The result is empty if the journal did not have that one.

@@ -203,6 +203,20 @@ impl RecordBuffer {
         (self.cursor, self.bytes, self.aborted) = Default::default();
     }
 
+    /// Returns the memory that the batches take, in bytes.
+    pub fn capacity(&self) -> usize {
+        self.bytes.capacity()
+    }
+
+    /// Moves an exhausted buffer forward to `offset`, after the caller has got the records before it elsewhere.
+    pub fn skip_to(&mut self, offset: Offset) {
+        assert!(!self.has_record() && offset >= self.position(), "only an exhausted buffer skips records");
+        self.clear();
+        self.position = offset;
+        self.batch_end = offset;
+        self.allow_overlap();
+    }
+
     /// Removes the batches of an exhausted buffer.
     pub fn clear(&mut self) {
         (self.len, self.lookahead, self.next_batch) = (0, 0, 0);

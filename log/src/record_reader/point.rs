@@ -21,7 +21,7 @@ impl Log {
         let truncations = log.truncations.read();
         let (readable, is_in_tail) = {
             let marks = log.marks.read();
-            (marks.log_start..marks.readable_end(Isolation::Committed), marks.is_in_tail(offset))
+            (marks.readable_start()..marks.readable_end(Isolation::Committed), marks.is_in_tail(offset))
         };
         if !readable.contains(&offset) {
             return None;

@@ -40,6 +40,11 @@ impl LogSource {
             && buffer.load_tail(&self.log.tail)
     }
 
+    /// Returns whether a read after an exhausted buffer would return a record, and has nothing else to report. Does no I/O.
+    pub fn has_next(&self, buffer: &RecordBuffer) -> bool {
+        self.marks_for(buffer.position()).is_some()
+    }
+
     /// Starts reading the batches after an exhausted buffer from their segment, unless that could block.
     pub fn start_fill(&self, buffer: &RecordBuffer) -> Option<StartedFill> {
         let offset = buffer.position();
@@ -80,7 +85,7 @@ impl LogSource {
         // Waits for a running truncation, so that the marks count it.
         let _truncations = self.log.truncations.read();
         let marks = self.log.marks();
-        let is_readable = (marks.log_start..marks.readable_end(self.seen.isolation)).contains(&offset);
+        let is_readable = (marks.readable_start()..marks.readable_end(self.seen.isolation)).contains(&offset);
         (is_readable && marks.truncations == self.seen.truncations).then_some(marks)
     }
 

@@ -9,7 +9,7 @@ use kseg_format::Offset;
 use kseg_io_backends::{Backend, Op, OpenHow, RawFile, write_all};
 
 use super::{PENDING_FILE, PENDING_SIZE_MAX};
-use crate::chunk::Chunk;
+use crate::chunk::{Chunk, ChunkKind};
 use crate::error::Result;
 
 /// A file that is written sequentially, and gets its name only when it is complete and synced.
@@ -60,24 +60,29 @@ impl SideFile {
     }
 }
 
-/// Returns the distinct chunks of two pending files in offset order, followed by any malformed bytes.
+/// Returns the distinct chunks of two pending files in offset order, then the later deletion and any malformed bytes.
 fn merge(mut files: [&[u8]; 2]) -> Vec<u8> {
     let mut chunks = Vec::new();
     for file in &mut files {
         chunks.extend(std::iter::from_fn(|| Chunk::take(file)));
     }
+    let deletions = chunks.extract_if(.., |chunk| chunk.kind == ChunkKind::Deletion);
+    let deletion = deletions.max_by_key(|chunk| chunk.offsets.end);
     chunks.sort_by_key(|chunk| (chunk.batches.is_empty(), chunk.offsets.start, Reverse(chunk.offsets.end)));
 
     let mut merged = Vec::new();
     let mut end = Offset::ZERO;
-    for Chunk { topic_id, partition, offsets, batches, is_tail } in chunks {
+    for Chunk { topic_id, partition, offsets, batches, kind } in chunks {
         if offsets.end > end {
             end = offsets.end;
-            merged.extend(Chunk::header((topic_id, partition), &offsets, batches.len(), is_tail));
+            merged.extend(Chunk::header((topic_id, partition), &offsets, batches.len(), kind));
             merged.extend(batches);
         }
     }
 
+    if let Some(chunk) = deletion {
+        merged.extend(Chunk::deletion((chunk.topic_id, chunk.partition), chunk.offsets.end));
+    }
     merged.extend(files.concat());
     merged
 }

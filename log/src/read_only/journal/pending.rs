@@ -10,7 +10,7 @@ use kseg_io_backends::{Backend, IoError};
 use kseg_journal::Event;
 
 use super::{Coverage, Missing, active_segment, key, take_valid_chunk};
-use crate::chunk::Chunk;
+use crate::chunk::{Chunk, ChunkKind};
 use crate::partition::restore::{PENDING_FILE, PENDING_SIZE_MAX};
 
 /// The file that holds a partition's journalled records until its log can be opened.
@@ -61,6 +61,9 @@ impl Pending {
     }
 
     fn add(&mut self, chunk: &Chunk<'_>) {
+        if chunk.kind == ChunkKind::Deletion {
+            return;
+        }
         if chunk.batches.is_empty() {
             return self.coverage.add_lost(chunk.offsets.clone());
         }
@@ -78,11 +81,14 @@ impl Pending {
         let mut chunks = Vec::new();
         while let Some(chunk) = Chunk::take(&mut damaged) {
             let key = (chunk.topic_id, chunk.partition);
+            if let Some(offset) = chunk.deleted_before() {
+                chunks.extend(Chunk::deletion(key, offset));
+            }
             for batch in Batches::new(chunk.batches).map_while(Result::ok) {
                 let (Ok(_), Some(base)) = (batch.verify(), batch.base_offset()) else { continue };
                 let intact = Chunk { offsets: base..batch.next_offset(), batches: batch.as_bytes(), ..chunk };
                 self.add(&intact);
-                chunks.extend(Chunk::header(key, &intact.offsets, batch.size(), chunk.is_tail));
+                chunks.extend(Chunk::header(key, &intact.offsets, batch.size(), chunk.kind));
                 chunks.extend(intact.batches);
             }
         }
