@@ -3,23 +3,14 @@
 use std::time::Duration;
 
 use futures::StreamExt;
-use kseg_store::{ErrorKind, Partition, Record, Result, Store, TopicConfig};
-use tokio::time::sleep;
+use kseg_store::{Partition, Record, Result, Store, TopicConfig};
 
 const MAILS: u64 = 500;
 
 async fn produce(outbox: Partition) -> Result<()> {
     for n in 0..MAILS {
         let mail = Record::new(vec![b'm'; 10_000]).key(format!("customer {n}"));
-        let ack = loop {
-            match outbox.append_async(mail.clone()).await {
-                Err(error) if error.kind() == ErrorKind::PartitionFull => {
-                    sleep(Duration::from_millis(5)).await
-                }
-                ack => break ack?,
-            }
-        };
-        ack.await?;
+        outbox.append_timeout_async(mail, Duration::from_secs(60)).await?.await?;
     }
     Ok(())
 }
@@ -30,8 +21,7 @@ pub(crate) async fn main() -> Result<(), Box<dyn std::error::Error>> {
     let outbox =
         store.topic_with_async("outbox", TopicConfig::new().max_bytes(1 << 20)).await?.partition(0)?;
     let dead = store.topic_async("dead").await?.partition(0)?;
-    let (start, end) = (outbox.position("mailer")?.unwrap_or(0), outbox.end_offset() + MAILS);
-    outbox.delete_before_async(start).await?; // The last run may have stopped before this call.
+    let (start, end) = (outbox.start_offset(), outbox.end_offset() + MAILS);
     let producer = tokio::spawn(produce(outbox.clone()));
 
     let mut batches = outbox.stream_from(start)?.take((end - start) as usize).ready_chunks(64);
@@ -45,9 +35,8 @@ pub(crate) async fn main() -> Result<(), Box<dyn std::error::Error>> {
             }
             next = mail.offset() + 1;
         }
-        transaction.save_position(&outbox, "mailer", next)?;
+        transaction.delete_before(&outbox, next)?;
         transaction.commit_async().await?.await?;
-        outbox.delete_before_async(next).await?;
     }
     producer.await??;
     store.run_maintenance_async().await?;

@@ -87,6 +87,14 @@ impl Error {
         Error::Storage(error.into().into())
     }
 
+    /// Converts the error of a deletion. A topic's policy makes it invalid input.
+    pub(crate) fn of_deletion(error: kseg_log::Error) -> Error {
+        match error {
+            kseg_log::Error::Policy { .. } => Error::invalid(error),
+            other => other.into(),
+        }
+    }
+
     pub(crate) fn invalid(message: impl fmt::Display) -> Error {
         Error::InvalidInput { message: message.to_string() }
     }

@@ -7,6 +7,7 @@ mod error;
 mod handles;
 mod open;
 mod read;
+mod recent;
 mod space;
 mod sync;
 mod tasks;

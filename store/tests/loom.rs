@@ -246,3 +246,16 @@ fn an_awaited_ack_is_woken_by_another_leader() {
         assert_eq!(own + other.join().unwrap().unwrap(), 1);
     });
 }
+
+#[test]
+fn a_deletion_and_an_append_wait_for_each_others_commit() {
+    model(1 << 20, |_store, partition, _| {
+        append(&partition, "first").unwrap();
+        let other = append_concurrently(&partition);
+
+        partition.delete_before(1).unwrap();
+
+        assert_eq!(partition.start_offset(), 1);
+        assert_eq!(other.join().unwrap().unwrap(), 1);
+    });
+}

@@ -38,7 +38,7 @@ pub struct Cut {
 /// The records of one partition in a [`Cut`].
 #[derive(Clone, Debug, Default, PartialEq)]
 pub struct Span {
-    /// The first offset on disk.
+    /// The first offset on disk that is not deleted. It can be among the journalled batches.
     pub start: Offset,
     /// The end of the records in the segments.
     pub stored_end: Offset,
@@ -52,6 +52,17 @@ pub struct Span {
     pub high_watermark: Option<Offset>,
     /// Set if the records before `start` are in an archive.
     pub offloaded: Option<Offloaded>,
+}
+
+impl Span {
+    /// Applies a deletion of the records below `offset`.
+    pub(super) fn delete_before(&mut self, offset: Offset) {
+        let offset = offset.min(self.end);
+        self.start = self.start.max(offset);
+        if let Some(offloaded) = &mut self.offloaded {
+            offloaded.start = offloaded.start.max(offset);
+        }
+    }
 }
 
 /// The current state of a partition's files.

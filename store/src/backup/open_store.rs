@@ -6,7 +6,7 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 use kseg_format::{Offset, TopicPartition, Uuid};
-use kseg_log::file_scan::image::{Offloaded, deleted_before};
+use kseg_log::file_scan::image::Offloaded;
 use kseg_log::kseg_segment::{FileKind, Suffix, file_name};
 use kseg_log::store_api::{Frozen, StoreDir, StoreLog};
 use kseg_log::{Isolation, Log};
@@ -31,7 +31,7 @@ pub struct OpenStore {
 /// The topics of a store at one moment, with the offsets of their partitions in order.
 struct Offsets {
     topics: Vec<Arc<TopicState>>,
-    starts: Vec<Offset>,
+    starts: Vec<(Offset, Option<Offloaded>)>,
     overflow: BTreeMap<String, u64>,
     ends: Vec<Offset>,
     /// The records before each end that were not in a segment.
@@ -67,7 +67,7 @@ impl OpenStore {
         Ok(segments)
     }
 
-    /// Returns the topics, offsets and positions at one moment, without the state of offloaded records.
+    /// Returns the topics, offsets and positions at one moment.
     ///
     /// The caller must hold the catalog's `closed` lock, so that no topic is created meanwhile.
     pub(super) fn read_cut(&self) -> Cut {
@@ -85,10 +85,10 @@ impl OpenStore {
         let read = || {
             let topics = self.catalog.topics();
             let queues = || topics.iter().flat_map(|topic| topic.queues.values()).map(|queue| &**queue);
-            // Deletions and the overflow table bypass the queues, so each value is read before those that it depends
+            // Deletions can bypass the queues, as the overflow table does, so each value is read before those that it depends
             // on: a deletion follows a position, which follows its records.
             let (starts, overflow, (ends, tails)) = Queue::while_frozen(queues(), || {
-                let starts = queues().map(|queue| queue.log().log_start_offset()).collect();
+                let starts = queues().map(start_of).collect();
                 let overflow = self.overflow.table();
                 let cut = |log: &Log| (log.readable_end(Isolation::HighWatermark), log.cut_tail());
                 (starts, overflow, queues().map(|queue| cut(queue.log())).unzip())
@@ -102,14 +102,15 @@ impl OpenStore {
     fn cut_of(&self, Offsets { topics, starts, overflow, ends, tails }: &Offsets) -> Cut {
         let mut cut = Cut { overflow: overflow.clone(), ..Cut::default() };
         for (index, log) in topics.iter().flat_map(|topic| topic.logs()).enumerate() {
-            let (start, end) = (starts[index], ends[index].max(starts[index]));
+            let (start, offloaded) = starts[index].clone();
+            let end = ends[index].max(start);
             let is_stored = tails[index].end().is_none() || log.write_tail().is_ok();
             let stored_end = if is_stored { end } else { log.high_watermark().min(end) };
             let journalled =
                 tails[index].batches_from(stored_end).flat_map(|batch| batch.as_bytes()).copied().collect();
             cut.partitions.insert(
                 log.partition().clone(),
-                Span { start, stored_end, journalled, end, ..Span::default() },
+                Span { start, stored_end, journalled, end, offloaded, ..Span::default() },
             );
         }
         let resolver = self.catalog.dir.resolver();
@@ -124,15 +125,6 @@ impl OpenStore {
         cut
     }
 
-    /// Returns the state of a partition's offloaded records. Read its log start offset first.
-    fn offloaded(&self, queue: &Queue) -> Result<Option<Offloaded>, Failure> {
-        let Some(offloaded) = queue.offload.as_ref().and_then(|one| one.offloaded()) else { return Ok(None) };
-        // A deletion raises the log's start before it is noted in memory, and must not look like offloading.
-        let deleted = deleted_before(self.backend(), queue.log().dir());
-        let start = offloaded.start.max(deleted.map_err(|error| self.failure(queue.log(), error))?);
-        Ok(Some(Offloaded { start, ..offloaded }))
-    }
-
     /// Treats the error of a deleted topic as a change.
     fn failure(&self, log: &Arc<Log>, error: kseg_log::Error) -> Failure {
         match self.catalog.topic_of(log) {
@@ -140,6 +132,12 @@ impl OpenStore {
             None => self.changed(log.partition()),
         }
     }
+}
+
+/// Returns the first local offset of a partition, and the state of its offloaded records.
+fn start_of(queue: &Queue) -> (Offset, Option<Offloaded>) {
+    let start = queue.log().readable_start();
+    (start, queue.offload.as_ref().and_then(|offload| offload.offloaded()))
 }
 
 impl Source for OpenStore {
@@ -158,12 +156,6 @@ impl Source for OpenStore {
         }
         // An archive keeps the topics that a cut lacks.
         let damage = catalog.wake_available()?;
-        // The start of offloaded records takes I/O, which must not hold up transactions.
-        let mut early = BTreeMap::new();
-        for queue in catalog.topics().iter().flat_map(|topic| topic.queues.values()) {
-            let start = queue.log().log_start_offset();
-            early.extend(self.offloaded(queue)?.map(|one| (Arc::as_ptr(queue), (queue.clone(), start, one))));
-        }
         let offsets = self.read_offsets();
         // A drain of the overflow table may have created the internal topic meanwhile.
         if offsets.topics.iter().all(|topic| topic.name != positions::TOPIC)
@@ -171,22 +163,14 @@ impl Source for OpenStore {
         {
             return Err(Failure::Changed(self.path().to_owned()));
         }
-        let mut cut = Cut { damage, ..self.cut_of(&offsets) };
-        let queues = offsets.topics.iter().flat_map(|topic| topic.queues.values());
-        for (queue, span) in queues.zip(cut.partitions.values_mut()) {
-            (span.start, span.offloaded) = match early.remove(&Arc::as_ptr(queue)) {
-                Some((_, start, offloaded)) => (start, Some(offloaded)),
-                None => (span.start, self.offloaded(queue)?),
-            };
-        }
-        Ok(cut)
+        Ok(Cut { damage, ..self.cut_of(&offsets) })
     }
 
     fn list(&self, partition: &TopicPartition, id: Uuid) -> Result<Listing, Failure> {
         let (_, log) =
             self.log(partition).filter(|log| log.0 == id).ok_or_else(|| self.changed(partition))?;
         let segments = Self::segments(&log).map_err(|error| self.failure(&log, error))?;
-        Ok(Listing { start: log.log_start_offset(), segments })
+        Ok(Listing { start: log.readable_start(), segments })
     }
 
     fn sync(&self, partition: &TopicPartition, _: &Path) -> Result<(), Failure> {

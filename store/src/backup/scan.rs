@@ -288,7 +288,7 @@ impl Directory {
                 continue;
             }
             let key = (track.id, partition.partition);
-            replay.tails.insert(key, Tail { end: track.end(), batches: Vec::new() });
+            replay.tails.insert(key, Tail { end: track.end(), batches: Vec::new(), deletion: None });
             let folder = self.path.join(partition.to_string());
             intact &= image::read_pending(&*self.backend, &folder, |entry| replay.add(entry))
                 .map_err(Failure::of_source)?;
@@ -374,12 +374,14 @@ struct Replay {
 struct Tail {
     end: Offset,
     batches: Vec<u8>,
+    deletion: Option<Offset>,
 }
 
 impl Replay {
     fn add(&mut self, entry: &[Chunk<'_>]) {
         for chunk in entry {
             let Some(tail) = self.tails.get_mut(&chunk.key) else { continue };
+            tail.deletion = tail.deletion.max(chunk.deleted_before);
             for batch in Batches::new(chunk.batches).flatten() {
                 if batch.next_offset() > tail.end {
                     tail.batches.extend_from_slice(batch.as_bytes());
@@ -389,10 +391,14 @@ impl Replay {
         }
     }
 
-    /// Raises the end of `span` to that of the partition's batches.
+    /// Raises the end of `span` to that of the partition's batches, and applies its deletion.
     fn include(&self, key: Key, span: &mut Span) {
-        if let Some(tail) = self.tails.get(&key).filter(|tail| !tail.batches.is_empty()) {
+        let Some(tail) = self.tails.get(&key) else { return };
+        if !tail.batches.is_empty() {
             span.end = span.end.max(tail.end);
+        }
+        if let Some(offset) = tail.deletion {
+            span.delete_before(offset);
         }
     }
 

@@ -58,12 +58,11 @@ impl<'s> Snapshot<'s> {
         let topics = catalog.topics();
         let queues = || topics.iter().flat_map(|topic| topic.queues.values());
         let _reclaiming: Vec<_> = queues().map(|queue| queue.reclaiming.lock()).collect();
-        let mut cut = self.store.read_cut();
+        let cut = self.store.read_cut();
         let mut holds = self.holds.lock();
         for queue in queues() {
             let (log, partition) = (queue.log(), queue.log().partition());
-            let Some(span) = cut.partitions.get_mut(partition) else { continue };
-            span.offloaded = queue.offload.as_ref().and_then(|offload| offload.offloaded());
+            let Some(span) = cut.partitions.get(partition) else { continue };
             let mut segments = OpenStore::segments(log).map_err(crate::Error::from)?;
             segments.retain(|(base, _)| *base <= span.stored_end);
             for (n, (base, path)) in segments.iter().enumerate() {

@@ -1,5 +1,6 @@
 //! The calls for consumer positions.
 
+use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use kseg_log::TopicPartition;
@@ -33,6 +34,9 @@ impl Partition {
     /// Saves a position like [`save_position`](Self::save_position) without blocking the thread.
     ///
     /// If the future is dropped, the position may still be saved.
+    ///
+    /// # Errors
+    /// The same as [`save_position`](Self::save_position).
     pub async fn save_position_async(&self, name: &str, next_offset: u64) -> Result<()> {
         let key = self.checked_key(name, next_offset)?;
         if !self.is_durable_below(next_offset) {
@@ -60,8 +64,41 @@ impl Partition {
     /// Returns the position last saved for the consumer `name`, if any. Does no I/O.
     ///
     /// Positions do not hold back retention, so the result can be below [`start_offset`](Self::start_offset).
+    ///
+    /// # Errors
+    /// [`Error::InvalidInput`] for an invalid name, and [`Error::Closed`] if the topic was deleted. Also fails if the
+    /// positions were unreadable when the store was opened.
     pub fn position(&self, name: &str) -> Result<Option<u64>> {
         self.store.positions.get(&self.position_key(name)?)
+    }
+
+    /// Returns the positions of all consumers of this partition, by name. Does no I/O.
+    ///
+    /// # Errors
+    /// The same as [`position`](Self::position).
+    pub fn positions(&self) -> Result<BTreeMap<String, u64>> {
+        self.store.positions.with_prefix(&self.position_prefix()?)
+    }
+
+    /// Durably deletes the position of the consumer `name`, and returns whether it had one.
+    ///
+    /// # Errors
+    /// The same as [`position`](Self::position), and those of an append. Unlike a save, it can fail on a full disk.
+    pub fn delete_position(&self, name: &str) -> Result<bool> {
+        self.store.positions.delete(&self.store.catalog, &self.position_key(name)?)
+    }
+
+    /// Deletes a position like [`delete_position`](Self::delete_position) without blocking the thread.
+    ///
+    /// If the future is dropped, the position may still be deleted.
+    ///
+    /// # Errors
+    /// The same as [`delete_position`](Self::delete_position).
+    pub async fn delete_position_async(&self, name: &str) -> Result<bool> {
+        let key = self.position_key(name)?;
+        let positions = Arc::clone(&self.store.positions);
+        let catalog = Arc::clone(&self.store.catalog);
+        self.store.catalog.worker.call(move || positions.delete(&catalog, &key)).await
     }
 
     pub(crate) fn is_durable_below(&self, offset: u64) -> bool {
@@ -76,9 +113,14 @@ impl Partition {
                 dir.display()
             )));
         }
-        let topic =
-            self.store.catalog.topic_of(self.log()).ok_or_else(|| Error::Closed { path: dir.to_owned() })?;
-        Ok(format!("{}:{}:{}:{name}", topic.name, topic.id, self.index()))
+        Ok(self.position_prefix()? + name)
+    }
+
+    /// Returns the start of all keys of this partition.
+    fn position_prefix(&self) -> Result<String> {
+        let closed = || Error::Closed { path: self.log().dir().to_owned() };
+        let topic = self.store.catalog.topic_of(self.log()).ok_or_else(closed)?;
+        Ok(format!("{}:{}:{}:", topic.name, topic.id, self.index()))
     }
 
     /// Returns the key for saving `offset`, which must not be beyond the end.

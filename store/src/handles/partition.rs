@@ -2,6 +2,7 @@
 
 use std::fmt;
 use std::sync::Arc;
+use std::time::Duration;
 
 use kseg_log::store_api::StoreLog;
 use kseg_log::{Isolation, Log};
@@ -9,7 +10,7 @@ use kseg_log::{Isolation, Log};
 use crate::error::Result;
 use crate::handles::store::Shared;
 use crate::sync::block_on;
-use crate::upkeep::deletion::delete_before;
+use crate::upkeep::deletion::{delete_before, delete_before_async};
 use crate::write::ack::Ack;
 use crate::write::queue::{Goal, Queue};
 use crate::write::record::Record;
@@ -52,6 +53,29 @@ impl Partition {
     /// The same as [`append`](Self::append).
     pub async fn append_async(&self, record: Record<'_>) -> Result<Ack> {
         self.queue.append_async(&record).await
+    }
+
+    /// Queues a record like [`append`](Self::append), but waits while the partition is at its
+    /// [size cap](crate::TopicConfig::max_bytes).
+    ///
+    /// It continues as soon as a deletion, retention or a higher cap makes room. Waiting calls continue in any order.
+    /// `timeout` limits only the wait for room. With [`Duration::MAX`], there is no limit.
+    ///
+    /// # Errors
+    /// The same as [`append`](Self::append), with [`PartitionFull`](crate::Error::PartitionFull) only after `timeout`.
+    pub fn append_timeout(&self, record: Record<'_>, timeout: Duration) -> Result<Ack> {
+        block_on(self.append_timeout_async(record, timeout))
+    }
+
+    /// Queues a record like [`append_timeout`](Self::append_timeout), but yields while it waits. It needs no timer of the
+    /// executor.
+    ///
+    /// If the future is dropped before it completes, the record is not appended.
+    ///
+    /// # Errors
+    /// The same as [`append_timeout`](Self::append_timeout).
+    pub async fn append_timeout_async(&self, record: Record<'_>, timeout: Duration) -> Result<Ack> {
+        self.queue.append_timeout(&record, timeout).await
     }
 
     /// Queues records atomically. They get consecutive offsets, and readers see all of them or none, even after a crash.
@@ -131,7 +155,10 @@ impl Partition {
 
     /// Durably deletes the records below `offset`. New reads do not return them, and their offsets are not reused.
     ///
-    /// This takes one or two syncs and works on a full disk. Once the deleted records take 1 MiB, the call also removes the
+    /// The deletion shares a sync of the journal with appends and other deletions, and can be part of a
+    /// [transaction](crate::Transaction::delete_before). It works on a full disk.
+    ///
+    /// Once the deleted records take 1 MiB, the call also removes the
     /// segments that hold no others, the active one included. [Maintenance](crate::Store::run_maintenance) frees the rest:
     /// after it, a partition keeps no deleted records if it is empty, and otherwise at most 1 MiB or its own size.
     ///
@@ -145,9 +172,11 @@ impl Partition {
     /// Deletes records like [`delete_before`](Self::delete_before) without blocking the thread.
     ///
     /// If the future is dropped, the records may still be deleted.
+    ///
+    /// # Errors
+    /// The same as [`delete_before`](Self::delete_before).
     pub async fn delete_before_async(&self, offset: u64) -> Result<()> {
-        let (catalog, queue) = (Arc::clone(&self.store.catalog), Arc::clone(&self.queue));
-        self.store.catalog.worker.call(move || delete_before(&catalog, &queue, offset)).await
+        delete_before_async(&self.store.catalog, &self.queue, offset).await
     }
 
     /// Returns the index of this partition in its topic.

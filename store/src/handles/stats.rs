@@ -189,7 +189,7 @@ fn snapshot(
         bytes: log.sizes().total,
         segments: log.segment_count(),
         start_offset,
-        local_start_offset: log.log_start_offset().get().unsigned_abs(),
+        local_start_offset: log.readable_start().get().unsigned_abs(),
         archived_offset: queue
             .offload
             .as_ref()

@@ -3,10 +3,12 @@
 use std::collections::BTreeMap;
 use std::fmt;
 use std::sync::Arc;
+use std::time::Duration;
 
 use kseg_log::LogConfig;
 
 use crate::handles::store::Shared;
+use crate::sync::block_on;
 use crate::topics::catalog::TopicState;
 use crate::topics::config::base_config;
 use crate::write::queue::Queue;
@@ -45,14 +47,34 @@ impl Topic {
 
     /// Appends a record to the partition for its key. Records without a key go to each partition in turn.
     ///
-    /// See [`Partition::append`] for back-pressure and errors.
+    /// # Errors
+    /// The same as [`Partition::append`], which also describes the back-pressure.
     pub fn append(&self, record: Record<'_>) -> Result<Ack> {
         self.queue(self.state.partitioner.select(record.key_bytes()))?.append(&record)
     }
 
     /// Appends like [`append`](Self::append) without blocking the thread.
+    ///
+    /// # Errors
+    /// The same as [`Partition::append`].
     pub async fn append_async(&self, record: Record<'_>) -> Result<Ack> {
         self.queue(self.state.partitioner.select(record.key_bytes()))?.append_async(&record).await
+    }
+
+    /// Appends like [`append`](Self::append), but waits for room like [`Partition::append_timeout`].
+    ///
+    /// # Errors
+    /// The same as [`Partition::append_timeout`].
+    pub fn append_timeout(&self, record: Record<'_>, timeout: Duration) -> Result<Ack> {
+        block_on(self.append_timeout_async(record, timeout))
+    }
+
+    /// Appends like [`append_timeout`](Self::append_timeout) without blocking the thread.
+    ///
+    /// # Errors
+    /// The same as [`Partition::append_timeout`].
+    pub async fn append_timeout_async(&self, record: Record<'_>, timeout: Duration) -> Result<Ack> {
+        self.queue(self.state.partitioner.select(record.key_bytes()))?.append_timeout(&record, timeout).await
     }
 
     /// Returns when appends to this topic are acknowledged.

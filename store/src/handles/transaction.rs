@@ -10,6 +10,7 @@ use crate::handles::consumers;
 use crate::handles::store::Shared;
 use crate::sync::block_on;
 use crate::topics::positions;
+use crate::upkeep::deletion;
 use crate::write::queue::{Part, Queue, TRANSACTION_BYTES_MAX};
 use crate::write::save::Save;
 use crate::{Ack, Error, Partition, Record, Result, Store};
@@ -22,7 +23,7 @@ impl Store {
     }
 }
 
-/// Records and consumer positions that become durable together or not at all, in one sync of the journal.
+/// Records, consumer positions and deletions that become durable together or not at all, in one sync of the journal.
 ///
 /// ```
 /// # use kseg_store::{Record, Store};
@@ -93,6 +94,21 @@ impl Transaction {
         Ok(())
     }
 
+    /// Adds a deletion, like [`Partition::delete_before`]. Never waits.
+    ///
+    /// `offset` cannot pass the records that are visible now. A later transaction or maintenance frees the space, in the
+    /// background. The deletion makes no room for this transaction's own records below a size cap.
+    ///
+    /// # Errors
+    /// The same as [`Partition::delete_before`] and [`append`](Self::append).
+    pub fn delete_before(&mut self, partition: &Partition, offset: u64) -> Result<()> {
+        self.change(partition, |part| {
+            let before = part.size();
+            part.delete_before(deletion::check(&partition.queue, offset)?);
+            Ok(part.size() - before)
+        })
+    }
+
     /// Makes the commit depend on `offset` being the next offset of `partition`, like [`Partition::append_at`].
     ///
     /// # Errors
@@ -123,6 +139,9 @@ impl Transaction {
     /// Commits like [`commit`](Self::commit) without blocking the thread.
     ///
     /// If the future is dropped before it completes, nothing is committed.
+    ///
+    /// # Errors
+    /// The same as [`commit`](Self::commit).
     pub async fn commit_async(mut self) -> Result<Ack> {
         self.failed.take().map_or(Ok(()), Err)?;
         let store = &self.store;
@@ -139,6 +158,10 @@ impl Transaction {
         }
         if self.parts.is_empty() {
             return Ok(Ack::empty());
+        }
+
+        for queue in self.parts.values().filter_map(Part::deleting) {
+            deletion::reclaim_later(&store.catalog, queue);
         }
         let lead = self.parts.keys().position(|partition| Some(partition) == self.first.as_ref());
         committer.submit(self.parts.into_values().collect(), lead.unwrap_or(0)).await

@@ -181,8 +181,8 @@ impl StoreBuilder {
     /// Creates the directory if necessary, locks it, recovers it and starts background tasks.
     ///
     /// In a store with more than 64 partitions, a topic whose files have not changed since a clean shutdown is opened
-    /// when it is first used. In a [backup](Store::backup), background retention and compaction start only after the first
-    /// append, change of a topic or change of a position.
+    /// when it is first used. After a clean shutdown, damage in its folder is reported only then. In a [backup](Store::backup),
+    /// background retention and compaction start only after the first append, change of a topic or change of a position.
     ///
     /// A topic that has lost a file is unavailable until the file is back or the loss is accepted. A topic whose files
     /// are not writable is unavailable until they are. The other topics work.
@@ -252,10 +252,14 @@ impl StoreBuilder {
             ..LogDirOptions::new(backend.clone())
         };
         let (timer, scheduler) = (start_scheduler()?, backup::Standby::new(start_scheduler()?));
-        let dir = LogDir::open_store(path, options, self.truncate_corrupt)?;
+        let dir = LogDir::open_store(path, options, self.truncate_corrupt).map_err(|error| match error {
+            kseg_log::Error::Topics { .. } => explain(&*backend, path, error.into()),
+            other => other.into(),
+        })?;
         let backend = dir.anchor().wrap(backend);
         reserve.anchor(dir.anchor());
-        reserve.holds.remove_leftovers(&*backend).map_err(Error::storage)?;
+        let entries = backend.names().list_names(path).map_err(Error::storage)?;
+        reserve.holds.remove_leftovers(&*backend, &entries).map_err(Error::storage)?;
         import::remove_staging(&*backend, path)?;
         let overflow = Overflow::load(backend.clone(), path)?;
         let archive = self.archive.map(|archive| archive.connect());
@@ -281,11 +285,15 @@ impl StoreBuilder {
             overflow,
             closed: Mutex::new(None),
         });
-        let recovery = Arc::new(recovery::recover(&shared, &*backend, self.truncate_corrupt)?);
+        let recovery = Arc::new(recovery::recover(&shared, &*backend, &entries, self.truncate_corrupt)?);
         if purpose == Purpose::Import {
             return Ok(Store { shared, recovery });
         }
 
+        let is_reopened = recovery.clean_shutdown && shared.catalog.partition_count() > 0;
+        if let Some(committer) = shared.catalog.committer.as_ref().filter(|_| is_reopened) {
+            committer.skip_journal_once();
+        }
         shared.catalog.reserve.start(shared.catalog.partition_count());
         shared.positions.drain_if_space(&shared.catalog)?;
         let source = backup::OpenStore::new(&shared);
@@ -357,6 +365,8 @@ fn inspect(backend: &dyn Backend, path: &Path) -> Result<LogConfig> {
         return refuse("the path is inside another store; open its parent or use a separate directory");
     }
     match LogDir::inspect(backend, path)? {
+        // This saves a visit to each folder.
+        DirContents::DataDir if LogDir::is_large_closed_store(backend, path) => return Ok(base_config()),
         DirContents::DataDir => {
             let resolver = ConfigResolver::read(backend, path, &ConfigSources::default())?;
             resolver.check_unique_ids(path)?;

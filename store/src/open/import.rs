@@ -95,7 +95,11 @@ impl Import {
         let mut ids = BTreeMap::new();
         for name in &self.topics {
             // If the rollback fails too, the next open repeats it.
-            let id = self.add(&staged, name).inspect_err(|_| drop(catalog.resume_deletions()))?;
+            let roll_back = |_: &Error| {
+                let entries = catalog.backend.names().list_names(catalog.dir.path()).unwrap_or_default();
+                drop(catalog.resume_deletions(&entries));
+            };
+            let id = self.add(&staged, name).inspect_err(roll_back)?;
             ids.insert(name.clone(), id);
         }
 

@@ -5,6 +5,7 @@ use std::path::Path;
 use std::sync::Arc;
 
 use kseg_format::Uuid;
+use kseg_io_backends::Entry;
 use kseg_log::store_api::{StoreDir, ensure_all_durable, is_permission_denied};
 use kseg_log::{LoadOptions, TopicPartition};
 
@@ -18,10 +19,11 @@ use crate::write::save::Table;
 use crate::{Backend, Error, Reader, RecoveryReport, Result, Topic};
 
 /// Loads the topics. Unwritable ones become unavailable. So do those with lost files, unless the caller `repairs_losses`
-/// and needs the error.
+/// and needs the error. `entries` are those of the store's directory.
 pub(crate) fn recover(
     store: &Arc<Shared>,
     backend: &dyn Backend,
+    entries: &[Entry],
     repairs_losses: bool,
 ) -> Result<RecoveryReport> {
     let dir = &store.catalog.dir;
@@ -29,8 +31,9 @@ pub(crate) fn recover(
         // A killed process may have created a partition without syncing its name.
         backend.names().sync_dir(dir.path()).map_err(Error::storage)?;
     }
-    store.catalog.resume_deletions()?;
-    let topics = dir.topics();
+    store.catalog.resume_deletions(entries)?;
+    let (present, survey) = dir.contents_at_open()?;
+    let topics = survey.failed.into_iter().next().map_or(Ok(survey.topics), |(_, error)| Err(error));
     // An archive uploads all topics at once.
     let untouched = if store.catalog.archive.is_some() { BTreeMap::new() } else { dir.find_untouched()? };
     let mut dormant = BTreeMap::new();
@@ -45,7 +48,7 @@ pub(crate) fn recover(
     dormant.retain(|name, topic| {
         topic.id != Uuid::ZERO && !dir.is_broker_topic(name) && !store.catalog.is_deleted(name)
     });
-    let present: BTreeSet<_> = dir.partitions()?.into_iter().collect();
+    let present: BTreeSet<_> = present.into_iter().collect();
     let mut needed = present.clone();
     needed.extend(dir.claimed_logs().into_iter().map(|(partition, _)| partition));
     let needed: Vec<_> = needed.into_iter().filter(|one| !dormant.contains_key(&one.topic)).collect();

@@ -10,7 +10,7 @@ use std::io::ErrorKind;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
-use kseg_io_backends::{IoError, OpenHow, RawFile};
+use kseg_io_backends::{Entry, IoError, OpenHow, RawFile};
 use kseg_log::own_files;
 
 use crate::Backend;
@@ -71,11 +71,13 @@ impl Holds {
     }
 
     /// Removes the files that were held when the store crashed. The directory must be locked.
-    pub(crate) fn remove_leftovers(&self, backend: &dyn Backend) -> Result<(), IoError> {
+    pub(crate) fn remove_leftovers(&self, backend: &dyn Backend, entries: &[Entry]) -> Result<(), IoError> {
         let (names, _permit) = (backend.names(), Permit::new());
-        let mut entries = names.list_names(&self.dir)?;
-        entries.retain(|entry| entry.name.to_str().is_some_and(|name| name.starts_with(PREFIX)));
-        entries.iter().try_for_each(|entry| names.remove(&self.dir.join(&entry.name)).map(drop))
+        let is_held = |entry: &&Entry| entry.name.to_str().is_some_and(|name| name.starts_with(PREFIX));
+        entries
+            .iter()
+            .filter(is_held)
+            .try_for_each(|entry| names.remove(&self.dir.join(&entry.name)).map(drop))
     }
 
     /// Holds the file at `path`. The caller must exclude its rename and removal during the call. Does no I/O.

@@ -72,23 +72,19 @@ impl Offload {
 
     /// Returns the first offset that has not been deleted, and the first one on disk.
     pub(crate) fn starts(&self) -> (Offset, Offset) {
-        let local = self.log.log_start_offset();
-        (self.offloaded.lock().as_ref().map_or(local, |offloaded| offloaded.start.min(local)), local)
+        let local = self.log.readable_start();
+        let offloaded = self.offloaded.lock().as_ref().map_or(local, |offloaded| offloaded.start);
+        (offloaded.max(self.log.deleted_before()).min(local), local)
     }
 
+    /// Returns the state of the offloaded records. Read the log's start first. Does no I/O.
     pub(crate) fn offloaded(&self) -> Option<Offloaded> {
-        self.offloaded.lock().clone()
+        let stored = self.offloaded.lock().clone()?;
+        Some(Offloaded { start: stored.start.max(self.log.deleted_before()), ..stored })
     }
 
     pub(crate) fn archived_end(&self) -> Option<Offset> {
         self.archive.as_ref()?.end(self.key)
-    }
-
-    /// Notes a durable deletion of the records below `offset`.
-    pub(crate) fn deleted_before(&self, offset: Offset) {
-        if let Some(offloaded) = &mut *self.offloaded.lock() {
-            offloaded.start = offloaded.start.max(offset);
-        }
     }
 
     /// Returns the offset after the segments below `archived` that `limit` selects, if there are any.

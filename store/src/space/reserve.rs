@@ -12,6 +12,7 @@ use std::io::ErrorKind;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
+use kseg_format::CleanShutdown;
 use kseg_io_backends::{Backend, DirAnchor, IoError, Op, OpenHow, Verdict};
 use kseg_log::own_files;
 
@@ -30,7 +31,7 @@ const SMALL: usize = 32;
 const PER_PARTITION: usize = 2;
 /// The number of attempts after which a call fails, because another process takes the released space.
 const ATTEMPTS: usize = 8;
-/// The number of spares whose blocks are checked while the store opens. Maintenance checks the rest.
+/// The number of spares whose blocks are allocated while a copy of a store opens. Maintenance checks the rest.
 const RESTORE_STEP: usize = 1024;
 
 thread_local! {
@@ -111,8 +112,11 @@ impl Reserve {
     /// Finds the spares in `dir`. Changes nothing, because the directory is not locked yet.
     pub(crate) fn find(backend: Arc<dyn Backend>, outside: Arc<dyn Backend>, dir: &Path) -> Arc<Reserve> {
         // Opening the directory reports the error, unless it does not exist yet.
-        let entries = backend.names().list(dir).unwrap_or_default();
-        // A spare with contents is left from an interrupted rename.
+        let names = backend.names();
+        // A spare with contents is left from an interrupted rename. A clean shutdown has none, so no lengths are needed.
+        let was_clean = matches!(names.stat(&dir.join(CleanShutdown::FILE_NAME)), Ok(Some(_)));
+        let entries = if was_clean { names.list_names(dir) } else { names.list(dir) }.unwrap_or_default();
+
         let empty = entries.iter().filter(|entry| entry.len == 0);
         let present = empty.filter_map(|entry| entry.name.to_str()?.strip_prefix(PREFIX)?.parse().ok());
         let spares = Mutex::new(Spares { present: present.collect(), ..Spares::default() });
@@ -131,10 +135,22 @@ impl Reserve {
     /// Restricts the reserve to threads with a [`Permit`], and completes it if there is space.
     pub(crate) fn start(&self, partitions: usize) {
         self.spares.lock().serving = true;
-        self.restore_blocks();
+        if !self.seems_allocated() {
+            self.restore_blocks();
+        }
         if let Err(error) = self.resize(partitions) {
             tracing::warn!(%error, "appends fail until the disk has space for the reserve");
         }
+    }
+
+    /// Returns whether the first and the last spare have their blocks. A copy lacks those of all spares.
+    fn seems_allocated(&self) -> bool {
+        let spares = self.spares.lock();
+        let has_blocks = |&index: &usize| {
+            let stat = self.own_backend().names().stat(&self.path(index));
+            matches!(stat, Ok(Some(stat)) if stat.allocated >= Some(size_of_spare(index)))
+        };
+        [spares.present.first(), spares.present.last()].into_iter().flatten().all(has_blocks)
     }
 
     /// Allocates the blocks of up to [`RESTORE_STEP`] more spares, because a copy of a store has the files without them.

@@ -34,6 +34,11 @@ impl Worker {
         self.call_in(Lane::Short, work).await
     }
 
+    /// Runs blocking I/O in the lane for short calls, without waiting for it.
+    pub(crate) fn spawn(&self, work: impl FnOnce() + Send + 'static) {
+        self.run(Lane::Short, Box::new(work));
+    }
+
     /// Runs blocking I/O in `lane`, and waits for its result. A panic continues in the caller.
     pub(crate) async fn call_in<T: Send + 'static>(
         &self,

@@ -4,8 +4,9 @@ use std::collections::BTreeMap;
 use std::path::PathBuf;
 use std::sync::Arc;
 
-use kseg_format::{LeaderEpoch, Offset, Uuid};
-use kseg_log::store_api::{StoreDir, StoreLog};
+use kseg_format::Uuid;
+use kseg_io_backends::Entry;
+use kseg_log::store_api::{StoreDir, StoreLog, sync_folders};
 use kseg_log::{LoadOptions, Log, LogConfig, LogDir, Scheduler, TopicPartition};
 
 use crate::space::offload::Offload;
@@ -233,14 +234,8 @@ impl Catalog {
         let created = grown.map_err(Error::storage).and_then(|()| {
             let entry = self.dir.create_topic(name, count, pairs(&settings))?;
             let topic = self.load(name, &entry)?;
-            // The first append would sync the epoch file, and hold up the other partitions of its group.
-            if count > 1 {
-                // After a failure here, the append does it.
-                let _ = topic.logs().try_for_each(|log| log.assign_epoch(LeaderEpoch::new(0), Offset::ZERO));
-            } else {
-                // That write would also sync the folder. Without a segment, read-only readers would miss journalled records.
-                topic.logs().try_for_each(|log| log.sync_folder())?;
-            }
+            // Without a segment, read-only readers would miss journalled records.
+            sync_folders(topic.logs())?;
             Ok(topic)
         });
         // A topic that exceeds the disk or the file descriptor limit would also make every later open fail.
@@ -398,10 +393,10 @@ impl Catalog {
         Ok(())
     }
 
-    /// Finishes the deletions that a crash has interrupted.
-    pub(crate) fn resume_deletions(&self) -> Result<()> {
+    /// Finishes the deletions that a crash has interrupted. `entries` are those of the store's directory.
+    pub(crate) fn resume_deletions(&self, entries: &[Entry]) -> Result<()> {
         let names = self.backend.names();
-        for entry in names.list_names(self.dir.path()).map_err(Error::storage)? {
+        for entry in entries {
             let Some(file) = entry.name.to_str().filter(|file| deletion_marker::is_marker(file)) else {
                 continue;
             };

@@ -39,6 +39,20 @@ impl Positions {
         all
     }
 
+    /// Returns the positions whose keys start with `prefix`, by the rest of the key.
+    pub(crate) fn with_prefix(&self, prefix: &str) -> Result<Table> {
+        let select = |table: &Table| -> Table {
+            let from = table.range(prefix.to_owned()..);
+            from.map_while(|(key, &offset)| Some((key.strip_prefix(prefix)?.to_owned(), offset))).collect()
+        };
+
+        // A drain moves positions in the other direction.
+        let overflow = select(&self.overflow.table());
+        let mut found = select(self.saved.lock().as_ref().map_err(Error::clone)?);
+        found.extend(overflow);
+        Ok(found)
+    }
+
     pub(crate) fn get(&self, key: &str) -> Result<Option<u64>> {
         if let Some(position) = self.overflow.get(key) {
             return Ok(Some(position));
@@ -70,6 +84,18 @@ impl Positions {
         // A failure whose `Ack` is dropped would be reported again by `close`.
         let results: Vec<_> = acks.into_iter().map(|ack| ack?.wait()).collect();
         results.into_iter().try_for_each(|result| result.map(drop))
+    }
+
+    /// Durably removes a position. Returns whether it existed.
+    pub(crate) fn delete(self: &Arc<Self>, catalog: &Catalog, key: &str) -> Result<bool> {
+        let existed = self.get(key)?.is_some();
+        let remove_from_topic = || {
+            let is_in_topic = self.saved.lock().as_ref().is_ok_and(|saved| saved.contains_key(key));
+            if is_in_topic { self.append(catalog, [(key.to_owned(), None)]) } else { Ok(()) }
+        };
+
+        self.overflow.remove(key, remove_from_topic)?;
+        Ok(existed)
     }
 
     /// Moves the positions in the overflow table to the internal topic, if the disk has space.

@@ -1,39 +1,122 @@
 //! Deleting the records below an offset, and freeing their space.
+//!
+//! A deletion is a commit of the journal. It goes to the log's own files at once only if the journal does not take it, or
+//! if enough space can be freed.
 
-use kseg_log::Log;
+use std::sync::Arc;
+
 use kseg_log::store_api::StoreLog;
+use kseg_log::{Log, Offset};
 
-use crate::Result;
-use crate::convert::{at_offset, to_offset};
+use crate::convert::at_offset;
 use crate::space::reserve::Permit;
 use crate::topics::catalog::Catalog;
+use crate::write::ack::Ack;
 use crate::write::queue::Queue;
+use crate::{Error, Result};
 
 /// The size of the deleted records from which `delete_before` frees their space. A roll costs several syncs.
 pub(crate) const RECLAIM_BYTES: u64 = 1 << 20;
 
-pub(crate) fn delete_before(catalog: &Catalog, queue: &Queue, offset: u64) -> Result<()> {
-    let log = queue.log();
-    let is_in_tail = (log.high_watermark().next()..=log.appended_end()).contains(&to_offset(offset));
-    if is_in_tail && log.write_tail().is_err() {
-        // The last records are only in the journal. Deleting the earlier ones makes room for them in their segment.
-        delete_once(catalog, queue, log.high_watermark().get().unsigned_abs())?;
+pub(crate) fn delete_before(catalog: &Catalog, queue: &Arc<Queue>, offset: u64) -> Result<()> {
+    let offset = check(queue, offset)?;
+    if let Some(ack) = begin(queue, offset) {
+        // If the error persists, `store` returns it.
+        let _ = ack.wait();
     }
-    delete_once(catalog, queue, offset)
+
+    if is_complete(queue.log(), offset) { Ok(()) } else { store(catalog, queue, offset) }
 }
 
-fn delete_once(catalog: &Catalog, queue: &Queue, offset: u64) -> Result<()> {
-    let (log, _permit) = (queue.log(), Permit::for_records());
-    let _reclaiming = queue.reclaiming.lock();
-    at_offset(offset, |offset| match log.delete_records_before_durable(offset) {
-        Err(error @ kseg_log::Error::Policy { .. }) => Err(crate::Error::invalid(error)),
-        deleted => Ok(deleted?),
-    })?;
-    queue.deleted_before(offset);
-    if let Some(offload) = &queue.offload {
-        offload.deleted_before(to_offset(offset));
+pub(crate) async fn delete_before_async(
+    catalog: &Arc<Catalog>,
+    queue: &Arc<Queue>,
+    offset: u64,
+) -> Result<()> {
+    let offset = check(queue, offset)?;
+    if let Some(ack) = begin(queue, offset) {
+        let _ = ack.await;
     }
+    if is_complete(queue.log(), offset) {
+        return Ok(());
+    }
+
+    let (owned_catalog, queue) = (Arc::clone(catalog), Arc::clone(queue));
+    catalog.worker.call(move || store(&owned_catalog, &queue, offset)).await
+}
+
+/// Fails unless the records below `offset` may be deleted. Does no I/O.
+pub(crate) fn check(queue: &Queue, offset: u64) -> Result<Offset> {
+    at_offset(offset, |offset| {
+        queue.log().check_deletion(offset).map_err(Error::of_deletion)?;
+        Ok(offset)
+    })
+}
+
+fn begin(queue: &Arc<Queue>, offset: Offset) -> Option<Ack> {
+    if offset <= queue.log().deleted_before() { None } else { queue.begin_deletion(offset) }
+}
+
+/// Returns whether the deletion is durable, and has too little space to free.
+fn is_complete(log: &Log, offset: Offset) -> bool {
+    log.deleted_before() >= offset && !is_reclaim_due(log)
+}
+
+/// Returns whether a roll or the removal of a segment is worth its syncs. Does no I/O.
+fn is_reclaim_due(log: &Log) -> bool {
+    let sizes = log.sizes();
     // The cleaner may be rewriting the segments of a compacted log.
+    if sizes.total - sizes.readable < RECLAIM_BYTES || log.config().cleanup_policy.compact {
+        return false;
+    }
+
+    let active = log.active_size().unwrap_or(0) + log.tail_size();
+    log.has_deleted_segment() || is_mostly_deleted(active, sizes.readable)
+}
+
+/// Frees the space of a transaction's deletions in the background, if that is due.
+pub(crate) fn reclaim_later(catalog: &Arc<Catalog>, queue: &Arc<Queue>) {
+    if !is_reclaim_due(queue.log()) {
+        return;
+    }
+
+    let (owned_catalog, queue) = (Arc::clone(catalog), Arc::clone(queue));
+    catalog.worker.spawn(move || {
+        // An earlier task may have done it. Maintenance repeats it after an error, and reports that.
+        if is_reclaim_due(queue.log()) {
+            let _ = store_journalled(&owned_catalog, &queue);
+        }
+    });
+}
+
+/// Moves a deletion that only the journal has to the log's files, so that retention can remove its segments.
+pub(crate) fn store_journalled(catalog: &Catalog, queue: &Queue) -> Result<()> {
+    let offset = queue.log().deleted_before();
+    if offset <= queue.log().log_start_offset() { Ok(()) } else { store(catalog, queue, offset) }
+}
+
+/// Makes a deletion durable in the log's files, and frees the space if there is enough.
+fn store(catalog: &Catalog, queue: &Queue, offset: Offset) -> Result<()> {
+    let log = queue.log();
+    let is_in_tail = offset > log.high_watermark();
+    let mut stored = Ok(());
+    if is_in_tail && log.write_tail().is_err() {
+        // The last records are only in the journal. Deleting the earlier ones makes room for them in their segment.
+        stored = store_once(catalog, queue, log.high_watermark().min(offset));
+    }
+    let stored = stored.and_then(|()| store_once(catalog, queue, offset));
+    queue.notify_room();
+
+    // Only the space is missing if the deletion is durable.
+    if log.deleted_before() >= offset { catalog.unless_disk_full(stored) } else { stored }
+}
+
+fn store_once(catalog: &Catalog, queue: &Queue, offset: Offset) -> Result<()> {
+    let log = queue.log();
+    let _permit = Permit::for_records();
+    let _reclaiming = queue.reclaiming.lock();
+    log.store_deletion(offset)?;
+
     if deleted_bytes(log) < RECLAIM_BYTES || log.config().cleanup_policy.compact {
         return Ok(());
     }
@@ -50,6 +133,9 @@ pub(crate) fn deleted_bytes(log: &Log) -> u64 {
 
 /// Returns whether the active segment holds enough deleted records to be rolled, or no others.
 pub(crate) fn should_roll(log: &Log) -> Result<bool> {
-    let (active, readable) = (log.active_size()?, log.readable_size());
-    Ok(active > 0 && (readable == 0 || active.saturating_sub(readable) >= RECLAIM_BYTES))
+    Ok(is_mostly_deleted(log.active_size()?, log.readable_size()))
+}
+
+fn is_mostly_deleted(active_size: u64, readable_size: u64) -> bool {
+    active_size > 0 && (readable_size == 0 || active_size.saturating_sub(readable_size) >= RECLAIM_BYTES)
 }

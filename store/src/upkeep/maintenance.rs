@@ -118,11 +118,13 @@ impl Maintenance {
         state.clean.retain(|partition, _| self.catalog.get(&partition.topic).is_some());
         for topic in self.catalog.topics() {
             for queue in topic.queues.values() {
-                let (log, _reclaiming) = (queue.log(), queue.reclaiming.lock());
+                let log = queue.log();
+                let stored = deletion::store_journalled(&self.catalog, queue);
+                let _reclaiming = queue.reclaiming.lock();
                 // With an archive, the uploader applies the retention limits.
                 let archived = queue.offload.is_some();
                 let written = if is_managed(&log.config(), archived) { log.write_tail() } else { Ok(()) };
-                let maintained = maintain(log, archived);
+                let maintained = stored.and(maintain(log, archived));
                 self.catalog.free_space();
                 // The copy may need the space that retention has just freed.
                 let maintained = maintained.and_then(|()| {
@@ -131,6 +133,7 @@ impl Maintenance {
                 });
                 let maintained =
                     maintained.and_then(|()| self.catalog.unless_disk_full(written.map_err(Into::into)));
+                queue.notify_room();
                 match maintained.and_then(|()| self.needs_compaction(log, state)) {
                     Ok(needed) => compactable += usize::from(needed),
                     Err(error) if self.catalog.topic_of(log).is_some() => {

@@ -5,7 +5,7 @@
 //!
 //! | The commit is | Route | Leader |
 //! |---|---|---|
-//! | Durable and small, or part of a transaction | Through the journal | The store's [`Committer`], for all partitions |
+//! | Small and either durable or with a deletion, or part of a transaction | Through the journal | The store's [`Committer`], for all partitions |
 //! | Any other | To the segment | One for this queue, or the caller that flushes or closes many queues |
 //!
 //! The leader is a thread that waits for the commit while no other one is running, or else a job on the blocking pool.
@@ -21,6 +21,7 @@ mod freeze;
 mod group;
 mod health;
 mod pause;
+mod room;
 mod start;
 #[cfg(test)]
 #[cfg(not(loom))]
@@ -29,10 +30,10 @@ mod waiters;
 
 use std::mem;
 use std::ops::Range;
-use std::sync::Arc;
+use std::sync::{Arc, Weak};
 use std::task::Waker;
 
-use kseg_log::store_api::{SHARED_BYTES_MAX, StoreLog};
+use kseg_log::store_api::{Deletions, SHARED_BYTES_MAX, StoreLog};
 use kseg_log::{Log, Offset, Scheduler};
 
 use self::atomic::Atomic;
@@ -41,8 +42,10 @@ use self::batches::Batches;
 pub(crate) use self::committer::Committer;
 use self::health::Failures;
 pub use self::health::Health;
+use self::room::RoomWaiters;
 use self::waiters::Waiters;
 use crate::error::{Error, Result};
+use crate::recent::Recent;
 use crate::space::offload::Offload;
 use crate::sync::Mutex;
 use crate::write::ack::Ledger;
@@ -79,6 +82,8 @@ pub(crate) struct Queue {
     /// Held while old segments are deleted or shrunk.
     pub(crate) reclaiming: Mutex<()>,
     pub(crate) offload: Option<Arc<Offload>>,
+    /// The records that the partition's streams share, while it has any.
+    pub(crate) recent: Mutex<Weak<Recent>>,
 }
 
 #[derive(Debug)]
@@ -90,12 +95,11 @@ struct State {
     goal: Goal,
     running: Option<Running>,
     ledger: Arc<Ledger>,
-    /// The first offset of the last commit that was taken, if there is one.
-    last_start: Option<u64>,
     /// The bytes committed since the last check of the free disk space.
     unchecked_bytes: usize,
     /// The size of the readable and queued records above which appends fail.
     cap: Option<u64>,
+    room_waiters: RoomWaiters,
     /// Whether the pool has a job for this queue.
     has_job: bool,
     /// Whether the committer has this queue in its list.
@@ -119,6 +123,7 @@ struct Pending {
     bytes: usize,
     /// The positions among the records, by offset.
     saves: Vec<(u64, Save)>,
+    deletions: Deletions,
     /// Set if it holds part of a transaction.
     atomic: Option<Box<Atomic>>,
     waiters: Option<Box<Waiters>>,
@@ -166,7 +171,15 @@ struct Lost {
 
 impl Pending {
     fn new(number: u64, start: u64) -> Pending {
-        Pending { number, offsets: start..start, bytes: 0, saves: Vec::new(), atomic: None, waiters: None }
+        Pending {
+            number,
+            offsets: start..start,
+            bytes: 0,
+            saves: Vec::new(),
+            deletions: Deletions::default(),
+            atomic: None,
+            waiters: None,
+        }
     }
 }
 
@@ -175,7 +188,8 @@ impl State {
     #[inline]
     fn can_share(&self) -> bool {
         let is_small = self.batches.size < SHARED_BYTES_MAX;
-        self.next.atomic.is_some() || (self.durable && is_small && self.goal != Goal::InSegment)
+        let needs_sync = self.durable || self.next.deletions.plain.is_some();
+        self.next.atomic.is_some() || (needs_sync && is_small && self.goal != Goal::InSegment)
     }
 
     /// Removes the next commit, without its batches. The one after it starts at `start`.
@@ -211,9 +225,9 @@ impl Queue {
                 goal: Goal::Acknowledged,
                 running: None,
                 ledger: Ledger::new(queue.clone(), &log),
-                last_start: None,
                 unchecked_bytes: 0,
                 cap: None,
+                room_waiters: RoomWaiters::default(),
                 has_job: false,
                 is_listed: false,
                 timer_armed: false,
@@ -231,6 +245,7 @@ impl Queue {
                 state: Mutex::new(state),
                 reclaiming: Mutex::default(),
                 offload,
+                recent: Mutex::default(),
             }
         })
     }
@@ -241,7 +256,7 @@ impl Queue {
 
     /// Returns the first offset that has not been deleted, which may be only in the archive.
     pub(crate) fn start_offset(&self) -> Offset {
-        self.offload.as_ref().map_or_else(|| self.log.log_start_offset(), |offload| offload.starts().0)
+        self.offload.as_ref().map_or_else(|| self.log.readable_start(), |offload| offload.starts().0)
     }
 
     pub(crate) fn timer(&self) -> &Arc<dyn Scheduler> {
@@ -255,15 +270,7 @@ impl Queue {
 
     pub(crate) fn set_cap(&self, cap: Option<u64>) {
         self.state.lock().cap = cap;
-    }
-
-    /// Notes a deletion. If it has reached the last commit, the next one goes straight to its segment, because the next
-    /// deletion would have to sync it there anyway.
-    pub(crate) fn deleted_before(&self, offset: u64) {
-        let mut state = self.state.lock();
-        if state.durable && state.last_start.is_some_and(|start| offset >= start.max(1)) {
-            state.goal = Goal::InSegment;
-        }
+        self.notify_room();
     }
 
     pub(crate) fn set_durable(&self, durable: bool) {

@@ -3,6 +3,7 @@
 use std::sync::{Arc, LazyLock};
 
 use kseg_io_backends::{Backend, Call, Loss, Metered, PowerLoss};
+use kseg_log::verify::Verifier;
 use kseg_store::{ErrorKind, Partition, Store, TopicConfig};
 
 use crate::topics::{DAY, append, builder, first, offsets, open};
@@ -102,15 +103,72 @@ fn backups_retention_and_deletion_reach_unopened_topics() {
     }
 }
 
-#[test]
-fn a_changed_or_missing_folder_is_reported_by_open() {
-    let disk = closed();
+/// Appends garbage to the segment of `t3`, and removes the folder of `t4`.
+fn damage(disk: &PowerLoss) {
     let segment = "/data/t3-0/00000000000000000000.log".as_ref();
     let bytes = disk.names().read(segment, 1 << 20).unwrap().unwrap();
     disk.names().write(segment, &[&bytes[..], b"garbage"].concat(), true).unwrap();
     disk.names().remove_dir_all("/data/t4-0".as_ref()).unwrap();
-    let report = open(disk).recovery().to_string();
+}
+
+#[test]
+fn a_changed_or_missing_folder_is_reported_by_open_after_a_crash() {
+    let disk = closed();
+    let _running = open(disk.clone());
+    let crashed = Arc::new(disk.after(Loss::Nothing));
+    damage(&crashed);
+
+    let report = open(crashed).recovery().to_string();
     assert!(report.contains("t3-0: ") && report.contains("t4-0: the folder is missing"), "{report}");
+}
+
+#[test]
+fn damage_after_a_clean_shutdown_is_reported_at_the_first_use() {
+    let disk = closed();
+    damage(&disk);
+    let store = open(disk);
+    assert!(store.recovery().to_string().contains("t4-0: the folder is missing"));
+
+    assert_eq!(offsets(&partition(&store, "t3")), [0, 1]);
+    let errors = format!("{:?}", store.take_background_errors());
+    assert!(errors.contains("t3-0"), "{errors}");
+}
+
+#[test]
+fn a_loss_in_an_unused_topic_stays_visible_to_verify_and_to_its_first_use() {
+    let segment = "/data/t3-0/00000000000000000000.log".as_ref();
+    for is_removed in [true, false] {
+        let disk = closed();
+        if is_removed {
+            disk.names().remove_file(segment).unwrap();
+        } else {
+            disk.names().write(segment, b"", true).unwrap();
+        }
+
+        for _ in 0..2 {
+            let store = open(disk.clone());
+            append(&partition(&store, "t1"), 0);
+            store.close().unwrap();
+            assert!(!Verifier::new(disk.clone()).directory("/data".as_ref()).unwrap().is_healthy());
+        }
+
+        for _ in 0..2 {
+            let store = open(disk.clone());
+            assert_eq!(store.topic("t3").unwrap_err().kind(), ErrorKind::Corrupt);
+            assert_eq!(store.backup("/backup").unwrap_err().kind(), ErrorKind::Corrupt);
+        }
+    }
+}
+
+#[test]
+fn an_unused_topic_costs_no_call_in_its_folder() {
+    let disk = Arc::new(Metered::new(closed()));
+    let store = open(disk.clone());
+    append(&partition(&store, "t1"), 0);
+    store.close().unwrap();
+
+    let visits = disk.total();
+    assert!(visits < 4 * TOPICS as u64, "{visits}");
 }
 
 #[test]

@@ -1,6 +1,7 @@
 //! The shared journal: commits to several partitions, checkpoints and replay.
 
 mod atomic;
+mod deletions;
 mod dir;
 mod dir_crashes;
 mod store;

@@ -33,6 +33,7 @@ mod skip;
 mod stale_files;
 mod start_offset;
 mod stats;
+mod subscribers;
 mod sweep;
 mod topics;
 mod transactions;

@@ -157,3 +157,21 @@ fn background_maintenance_moves_the_position_of_a_busy_consumer() {
     store.close().unwrap();
     assert_eq!(first(&open(faulty), "t", TopicConfig::new()).position("c").unwrap(), Some(last));
 }
+
+#[test]
+fn positions_are_listed_and_deleted_for_their_own_partition() {
+    let disk = Arc::new(PowerLoss::new());
+    let store = open(disk.clone());
+    let all = store.topic_with("t", TopicConfig::new().partitions(11)).unwrap().partitions();
+    for (index, name) in [(1, "a"), (1, "b:c"), (10, "a")] {
+        all[index].save_position(name, 0).unwrap();
+    }
+    let names = |partition: &Partition| Vec::from_iter(partition.positions().unwrap().into_keys());
+    assert_eq!(names(&all[1]), ["a", "b:c"]);
+
+    assert_eq!([0; 2].map(|_| all[1].delete_position("a").unwrap()), [true, false]);
+
+    let store = open(Arc::new(disk.after(Loss::Everything)));
+    let all = store.topic("t").unwrap().partitions();
+    assert_eq!([0, 1, 10].map(|index| names(&all[index])), [&[][..], &["b:c"], &["a"]]);
+}

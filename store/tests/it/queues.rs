@@ -1,11 +1,14 @@
 //! Deleting consumed records, and the size cap.
 
+use std::pin::pin;
 use std::sync::Arc;
-use std::time::Duration;
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::task::{Context, Wake};
+use std::time::{Duration, Instant};
 
 use futures::executor::block_on;
-use kseg_io_backends::{Backend, Call, Fault, Faulty, Loss, Metered, PowerLoss};
-use kseg_store::{Ack, Codec, Durability, Error, Partition, Record, Result, Store, TopicConfig};
+use kseg_io_backends::{Backend, Call, Fault, Faulty, Loss, PowerLoss};
+use kseg_store::{Ack, Codec, Durability, Error, ErrorKind, Partition, Record, Result, Store, TopicConfig};
 
 use crate::journal::losses;
 use crate::sweep::sweep_copies;
@@ -235,15 +238,94 @@ fn the_cap_counts_records_once_while_they_move_to_their_segment() {
 
 #[test]
 fn a_consumer_that_keeps_up_costs_two_syncs_per_record() {
-    let disk = Arc::new(Metered::new(kseg_io_backends::open("memory").unwrap()));
-    let (_store, partition) = open(disk.clone(), TopicConfig::new()).unwrap();
+    let (store, partition) = open(kseg_io_backends::open("memory").unwrap(), TopicConfig::new()).unwrap();
     let step =
         |_| partition.delete_before(partition.append(Record::new("job")).unwrap().wait().unwrap()).unwrap();
     (0..2).for_each(step);
-    disk.reset();
+
+    let before = store.stats().syncs;
     (0..20).for_each(step);
-    let journal = ["0", "1"].map(|role| disk.calls(Call::Flush, role).calls).iter().sum::<u64>();
-    assert!(journal < 3 && disk.calls(Call::Flush, "log").calls <= 20, "{:?}", disk.tallies());
+    assert_eq!(store.stats().syncs - before, 40);
+}
+
+/// Returns a partition that has no room for another [`large`] record.
+fn full() -> (Store, Partition) {
+    let config = TopicConfig::new().max_bytes(25_000);
+    let (store, partition) = open(kseg_io_backends::open("memory").unwrap(), config).unwrap();
+    (0..2).for_each(|_| _ = partition.append(large()).unwrap().wait().unwrap());
+    (store, partition)
+}
+
+fn large() -> Record<'static> {
+    Record::new(vec![0; 9000])
+}
+
+#[test]
+fn each_way_to_make_room_wakes_a_waiting_append() {
+    let ways: [fn(&Store, &Partition) -> Result<()>; 4] = [
+        |_, partition| partition.delete_before(1),
+        |store, partition| {
+            let mut transaction = store.transaction();
+            transaction.delete_before(partition, 1)?;
+            transaction.commit()?.wait().map(drop)
+        },
+        |store, _| store.topic_with("q", TopicConfig::new().max_bytes(50_000)).map(drop),
+        |store, _| store.close(),
+    ];
+
+    for (index, make_room) in ways.into_iter().enumerate() {
+        let (store, partition) = full();
+        let woken = Arc::new(Flag::default());
+        let mut append = pin!(partition.append_timeout_async(large(), Duration::MAX));
+        assert!(append.as_mut().poll(&mut Context::from_waker(&woken.clone().into())).is_pending());
+
+        make_room(&store, &partition).unwrap();
+
+        assert!(woken.0.load(Ordering::SeqCst), "way {index}");
+        let appended = block_on(append).and_then(Ack::wait).map_err(|error| error.kind());
+        assert_eq!(appended, if index == 3 { Err(ErrorKind::Closed) } else { Ok(2) });
+    }
+}
+
+#[derive(Default)]
+struct Flag(AtomicBool);
+
+impl Wake for Flag {
+    fn wake(self: Arc<Self>) {
+        self.0.store(true, Ordering::SeqCst);
+    }
+}
+
+#[test]
+fn a_waiting_append_fails_after_its_timeout_or_if_it_can_never_fit() {
+    let (_store, partition) = full();
+    for timeout in [0, 30].map(Duration::from_millis) {
+        let started = Instant::now();
+        assert!(matches!(partition.append_timeout(large(), timeout), Err(Error::PartitionFull { .. })));
+        assert!(started.elapsed() >= timeout);
+    }
+
+    let too_large = partition.append_timeout(Record::new(vec![0; 30_000]), Duration::MAX);
+    assert!(matches!(too_large, Err(Error::RecordTooLarge { .. })));
+    assert_eq!(partition.end_offset(), 2);
+}
+
+#[test]
+fn waiting_producers_pass_all_records_through_a_small_queue() {
+    let (store, partition) = full();
+    std::thread::scope(|scope| {
+        for _ in 0..4 {
+            let topic = store.topic("q").unwrap();
+            scope.spawn(move || {
+                (0..50).for_each(|_| drop(topic.append_timeout(large(), Duration::MAX).unwrap()))
+            });
+        }
+        for job in partition.tail_from(0).unwrap().take(202) {
+            assert!(partition.end_offset() - partition.start_offset() <= 2);
+            partition.delete_before(job.unwrap().offset() + 1).unwrap();
+        }
+    });
+    assert_eq!((partition.start_offset(), partition.end_offset()), (202, 202));
 }
 
 #[test]

@@ -19,7 +19,7 @@ const ORDERS: &[(&str, &str)] = &[
     ),
     (
         "store/src",
-        "archive_parts > open > backup > read > handles > upkeep > topics > write > space > tasks, convert > error > sync",
+        "archive_parts > open > backup > read > handles > upkeep > topics > write > space > tasks, convert, recent > error > sync",
     ),
     (
         "benches/src",

@@ -124,6 +124,10 @@ impl Template {
                 if (offset, name) == (49, "compressed") {
                     before_last_commit = capture(root);
                 }
+                if (offset, name) == (47, "queue") {
+                    // After a kill, only the journal has this deletion.
+                    partition(&store, name).delete_before(13).unwrap();
+                }
                 partition(&store, name).append(record(offset)).unwrap().wait().unwrap();
             }
         }

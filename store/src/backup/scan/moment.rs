@@ -2,7 +2,7 @@
 //!
 //! Only the journal shows which records form a transaction. It must not free an entry during these steps:
 //!
-//! 1. List the topics, and read the end of the positions.
+//! 1. List the topics, and read the end of the positions and the stored deletions.
 //! 2. Read the journal. This is the moment. A transaction reaches the journal before any segment.
 //! 3. Read the ends of the segments. They have the freed entries, and the records that bypass the journal.
 //! 4. Read the journal again, and leave out what those ends include of its new entries.
@@ -14,7 +14,7 @@ use std::time::SystemTime;
 
 use kseg_format::checkpoint_files::CLEANER_OFFSETS;
 use kseg_format::{Offset, TopicPartition, Uuid};
-use kseg_log::file_scan::image::{self, JournalCursor};
+use kseg_log::file_scan::image::{self, JournalCursor, JournalView};
 use kseg_log::{ConfigResolver, ConfigSources, OffsetCheckpoint};
 
 use super::track::{Activity, Track};
@@ -87,10 +87,14 @@ impl Directory {
         if let Some(track) = self.tracks.get_mut(&TopicPartition::new(positions::TOPIC, 0)) {
             track.advance()?;
         }
+        for track in self.tracks.values_mut().filter(|track| track.activity != Activity::Idle) {
+            track.read_deletion()?;
+        }
 
         // Step 2.
         let mut recent = BTreeMap::new();
         journal.poll(self, &mut recent)?;
+        let deletions = journal.cursor.deletions().clone();
         for (span, track) in cut.partitions.values_mut().zip(self.tracks.values()) {
             span.start = track.start;
             span.end = track.end();
@@ -120,6 +124,7 @@ impl Directory {
                 }
             }
         }
+        self.check_idle_deletions()?;
         self.check_removals(&cut)?;
 
         for (span, (partition, track)) in cut.partitions.values_mut().zip(&self.tracks) {
@@ -127,8 +132,29 @@ impl Directory {
                 let limit = later.get(&(track.id, partition.partition)).copied().unwrap_or(track.end());
                 span.end = span.end.max(track.end().min(limit));
             }
+            let journalled = deletions.get(&(track.id, partition.partition)).copied().unwrap_or_default();
+            span.delete_before(journalled.max(track.deleted_before));
+        }
+
+        if !deletions.is_empty() {
+            // A power loss must not bring back records that the copy lacks.
+            JournalView::new(&self.path).sync(&*self.backend).map_err(Error::storage)?;
         }
         Ok(cut)
+    }
+
+    /// Fails if a partition that seemed idle has stored a deletion, which may precede the moment.
+    fn check_idle_deletions(&mut self) -> Result<(), Failure> {
+        let mut has_changed = false;
+        for track in self.tracks.values_mut().filter(|track| track.activity == Activity::Idle) {
+            if track.read_deletion()? {
+                track.activity = Activity::Volatile;
+                track.unload();
+                has_changed = true;
+            }
+        }
+
+        if has_changed { Err(self.changed()) } else { Ok(()) }
     }
 
     /// Gives each partition of `cut` a track, and removes the others.

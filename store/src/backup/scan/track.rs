@@ -35,6 +35,8 @@ pub(super) struct Track {
     /// The cleaner's checkpoint from before the segments were pinned.
     pub(super) compacted: Option<Offset>,
     pub(super) start: Offset,
+    /// The offset in the start file when it was last read.
+    pub(super) deleted_before: Offset,
     pub(super) offloaded: Option<Offloaded>,
     /// The end of the partition in the latest cut.
     pub(super) cut_end: Offset,
@@ -79,6 +81,7 @@ impl Track {
             compacts: false,
             compacted: None,
             start: Offset::ZERO,
+            deleted_before: Offset::ZERO,
             offloaded: None,
             cut_end: Offset::ZERO,
             names: None,
@@ -128,6 +131,7 @@ impl Track {
     ) -> Result<(), Failure> {
         self.unload();
         let names = self.read_names()?;
+        self.read_deletion()?;
         let (start, files) = layout(&self.backend, &self.folder)?;
         self.offloaded = Offloaded::read(&*self.backend, &self.folder).map_err(Error::from)?;
 
@@ -162,6 +166,14 @@ impl Track {
             self.note_growth();
         }
         Ok(has_grown)
+    }
+
+    /// Reads the start file. Returns whether it has a new deletion, which may have left the journal unseen.
+    pub(super) fn read_deletion(&mut self) -> Result<bool, Failure> {
+        let offset = image::stored_deletion(&*self.backend, &self.folder).map_err(Error::from)?;
+        let is_new = offset > self.deleted_before;
+        self.deleted_before = offset;
+        Ok(is_new)
     }
 
     /// Works like [`advance`](Self::advance), but does not need the folder if the pinned segments reach `end`.

@@ -1,10 +1,12 @@
 //! The read position shared by readers, tails and streams.
 
+use std::collections::VecDeque;
 use std::ops::Range;
 use std::path::PathBuf;
 use std::sync::Arc;
 use std::task::{Context, Poll, ready};
 
+use kseg_format::OwnedRecord;
 use kseg_io_backends::Backend;
 use kseg_log::store_api::{FileSource, LogSource, RecordBuffer, StartedFill, split_reader};
 use kseg_log::{Isolation, LogReader, Offset, ReadError, Uuid};
@@ -13,6 +15,7 @@ use super::RecordRef;
 use crate::convert::at_offset;
 use crate::error::{Error, Result};
 use crate::handles::partition::Partition;
+use crate::recent::Recent;
 use crate::space::offload::ArchiveSource;
 
 /// The number of other partitions for which a reader of a topic starts reads while it waits for the device.
@@ -197,6 +200,25 @@ impl Cursor {
         let is_filled = ready!(log.poll_fill(started, &mut self.buffer, context));
         self.started = None;
         Poll::Ready(is_filled)
+    }
+
+    /// Moves past the records that `recent` has after an exhausted buffer, and puts them into the empty `out`. Does no I/O.
+    pub(crate) fn take_shared(&mut self, recent: &Recent, out: &mut VecDeque<OwnedRecord>) {
+        debug_assert!(
+            out.is_empty() && self.end.is_none(),
+            "only a stream without records takes shared ones"
+        );
+        if self.started.is_some() || !self.is_exhausted() {
+            return;
+        }
+        if !matches!(&self.source, Source::Open(log, _) if log.has_next(&self.buffer)) {
+            return;
+        }
+
+        recent.share(self.buffer.position(), out);
+        if let Some(last) = out.back() {
+            self.buffer.skip_to(last.offset.next());
+        }
     }
 
     /// Returns whether the next step is to refill the buffer from the local log.

@@ -3,7 +3,7 @@
 use std::fmt;
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
-use kseg_format::{OwnedHeader, OwnedRecord, Timestamp};
+use kseg_format::{OwnedRecord, Timestamp};
 
 use crate::Record;
 
@@ -52,7 +52,7 @@ impl<'a> RecordRef<'a> {
 
 /// A record that was read from a partition and owns its data.
 #[derive(Clone, PartialEq, Eq, Hash)]
-pub struct StoredRecord(OwnedRecord);
+pub struct StoredRecord(pub(in crate::read) OwnedRecord);
 
 impl StoredRecord {
     /// Returns the record's offset in its partition.
@@ -82,9 +82,7 @@ impl StoredRecord {
 
     /// Returns the approximate memory use in bytes.
     pub(super) fn memory_size(&self) -> usize {
-        let len = |bytes: Option<&[u8]>| bytes.map_or(0, <[u8]>::len);
-        let headers = self.headers().map(|(name, value)| size_of::<OwnedHeader>() + name.len() + len(value));
-        size_of::<Self>() + len(self.key()) + len(self.value()) + headers.sum::<usize>()
+        crate::recent::memory_size(&self.0)
     }
 }
 

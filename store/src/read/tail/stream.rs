@@ -1,10 +1,13 @@
 //! Following a partition from async code.
 
+use std::collections::VecDeque;
 use std::mem;
 use std::pin::Pin;
+use std::sync::Arc;
 use std::task::{Context, Poll};
 
 use futures_core::{FusedStream, Stream};
+use kseg_format::OwnedRecord;
 use kseg_log::Readable;
 
 use crate::error::Result;
@@ -12,6 +15,10 @@ use crate::handles::partition::Partition;
 use crate::read::reader::StoredRecord;
 use crate::read::reader::cursor::{Cursor, Source};
 use crate::read::reader::load::Load;
+use crate::recent::Recent;
+
+/// The largest buffer that a stream keeps while it waits for new records.
+const IDLE_BYTES_MAX: usize = 4 << 10;
 
 impl Partition {
     /// Returns a stream of the records from `offset` on, including future ones.
@@ -28,13 +35,17 @@ impl Partition {
 /// The async form of [`Tail`](crate::Tail). It works on any executor.
 ///
 /// Records in memory are read on the polling thread, and others as by [`Partition::get_async`]. The stream yields to the
-/// executor after each buffer of at most 256 KiB.
+/// executor after each buffer of at most 256 KiB. The streams of a partition share the bytes of its latest 64 KiB of records.
+/// A slow stream holds only its own buffer, and continues from the disk.
 ///
 /// The stream is cancel-safe: dropping a pending `next()`, for example in `select!`, loses no record.
 #[derive(Debug)]
 #[must_use = "streams do nothing unless polled"]
 pub struct RecordStream {
     state: State,
+    /// The records before the cursor that another stream has read.
+    shared: VecDeque<OwnedRecord>,
+    recent: Arc<Recent>,
     next_offset: u64,
     /// Whether the buffer has been refilled on the polling thread since the stream last returned `Pending`.
     has_filled: bool,
@@ -54,8 +65,14 @@ enum State {
 
 impl RecordStream {
     pub(super) fn new(partition: Partition, cursor: Box<Cursor>) -> Self {
-        let next_offset = cursor.position();
-        RecordStream { next_offset, state: State::Buffered(cursor), has_filled: false, partition }
+        RecordStream {
+            next_offset: cursor.position(),
+            state: State::Buffered(cursor),
+            shared: VecDeque::new(),
+            recent: Recent::join(&partition.queue.recent),
+            has_filled: false,
+            partition,
+        }
     }
 
     pub(super) fn is_loading(&self) -> bool {
@@ -64,6 +81,9 @@ impl RecordStream {
 
     /// See [`Cursor::start_fill`].
     pub(super) fn start_fill(&mut self) -> bool {
+        if self.take_shared() {
+            return false;
+        }
         match &mut self.state {
             State::Buffered(cursor) | State::Waiting(cursor, _) => cursor.start_fill(),
             State::Filling(_) | State::Loading(_) | State::Ended => false,
@@ -78,6 +98,7 @@ impl RecordStream {
     /// See [`Cursor::release_if_exhausted`].
     pub(super) fn release_if_exhausted(&mut self) -> bool {
         match &mut self.state {
+            _ if !self.shared.is_empty() => false,
             State::Buffered(cursor) | State::Waiting(cursor, _) => cursor.release_if_exhausted(),
             State::Filling(_) | State::Loading(_) | State::Ended => false,
         }
@@ -86,6 +107,36 @@ impl RecordStream {
     /// Returns the offset from which reading continues.
     pub fn next_offset(&self) -> u64 {
         self.next_offset
+    }
+
+    /// Takes the next records from another stream if possible. Returns whether the stream has such records.
+    fn take_shared(&mut self) -> bool {
+        if !self.shared.is_empty() || !self.recent.is_shared() {
+            return !self.shared.is_empty();
+        }
+        let (State::Buffered(cursor) | State::Waiting(cursor, _) | State::Filling(cursor)) = &mut self.state
+        else {
+            return false;
+        };
+        cursor.take_shared(&self.recent, &mut self.shared);
+        if self.shared.is_empty() {
+            return false;
+        }
+
+        self.has_filled = true;
+        self.state = match mem::replace(&mut self.state, State::Ended) {
+            State::Waiting(cursor, _) | State::Filling(cursor) => State::Buffered(cursor),
+            other => other,
+        };
+        true
+    }
+
+    /// Frees large buffers before the stream waits, so that idle subscribers take little memory.
+    fn shrink(&mut self, cursor: &mut Cursor) {
+        if cursor.buffer.capacity() > IDLE_BYTES_MAX {
+            cursor.release_if_exhausted();
+        }
+        self.shared.shrink_to(IDLE_BYTES_MAX / size_of::<OwnedRecord>());
     }
 
     fn load(&self, cursor: Box<Cursor>) -> State {
@@ -98,11 +149,22 @@ impl Stream for RecordStream {
 
     fn poll_next(mut self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<Option<Self::Item>> {
         loop {
+            if matches!(self.state, State::Filling(_)) && !self.has_filled {
+                self.take_shared();
+            }
+            if let Some(record) = self.shared.pop_front().map(StoredRecord) {
+                self.next_offset = record.offset() + 1;
+                return Poll::Ready(Some(Ok(record)));
+            }
+
             // An error leaves the stream ended.
             self.state = match mem::replace(&mut self.state, State::Ended) {
                 State::Buffered(mut cursor) => {
                     if cursor.advance_buffered()? {
                         let record = cursor.take()?.map(StoredRecord::from);
+                        if let Some(record) = record.as_ref().filter(|_| self.recent.is_shared()) {
+                            self.recent.offer(&record.0);
+                        }
                         self.next_offset = cursor.position();
                         self.state = State::Buffered(cursor);
                         return Poll::Ready(record.map(Ok));
@@ -115,11 +177,12 @@ impl Stream for RecordStream {
                         self.load(cursor)
                     }
                 }
-                State::Waiting(cursor, mut readable) => match Pin::new(&mut readable).poll(context) {
+                State::Waiting(mut cursor, mut readable) => match Pin::new(&mut readable).poll(context) {
                     Poll::Ready(Ok(())) => State::Filling(cursor),
                     Poll::Ready(Err(kseg_log::Error::Closed { .. })) => State::Ended,
                     Poll::Ready(Err(error)) => return Poll::Ready(Some(Err(error.into()))),
                     Poll::Pending => {
+                        self.shrink(&mut cursor);
                         self.state = State::Waiting(cursor, readable);
                         self.has_filled = false;
                         return Poll::Pending;

@@ -99,6 +99,13 @@ impl Overflow {
         self.update(|table| table.retain(|key, _| keep(key)))
     }
 
+    /// Removes a position after `remove_older` has removed the one that it overrides.
+    pub(crate) fn remove(&self, key: &str, remove_older: impl FnOnce() -> Result<()>) -> Result<()> {
+        let _changing = self.changing.lock();
+        remove_older()?;
+        self.update(|table| _ = table.remove(key))
+    }
+
     /// Passes the positions to `store`, and then removes them.
     pub(crate) fn drain(&self, store: impl FnOnce(Table) -> Result<()>) -> Result<()> {
         let _changing = self.changing.lock();

@@ -7,7 +7,7 @@ use std::task::Poll;
 
 use kseg_format::BATCH_OVERHEAD;
 use kseg_log::store_api::StoreLog;
-use kseg_log::{Clock, SystemClock};
+use kseg_log::{Clock, Offset, SystemClock};
 
 use super::batches::WholeBatch;
 use super::waiters::register;
@@ -86,6 +86,21 @@ impl Queue {
         }
     }
 
+    /// Adds a checked deletion to the next commit. Returns `None` if that commit cannot go through the journal.
+    ///
+    /// The commit can still fall back to its segment, which leaves the deletion out.
+    pub(crate) fn begin_deletion(self: &Arc<Self>, offset: Offset) -> Option<Ack> {
+        let mut state = self.state.lock();
+        let earlier = state.next.deletions.plain;
+        state.next.deletions.plain = earlier.max(Some(offset));
+        if state.closed || !self.shares_next(&state) {
+            state.next.deletions.plain = earlier;
+            return None;
+        }
+
+        Some(self.join(&mut state, 0, 0))
+    }
+
     /// Returns an `Ack` that fails, unless the next record gets the offset `expected`.
     ///
     /// The `Ack` waits for the queued records, because the offset that it reports depends on them.
@@ -96,7 +111,7 @@ impl Queue {
 
     /// Queues a record, or returns `None` if the queue is full.
     #[inline(always)]
-    fn try_append(self: &Arc<Self>, record: &Record<'_>) -> Result<Option<Ack>> {
+    pub(super) fn try_append(self: &Arc<Self>, record: &Record<'_>) -> Result<Option<Ack>> {
         let time = record.timestamp_or(|| SystemClock.now_ms());
         let size = record.size();
 

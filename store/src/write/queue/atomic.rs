@@ -7,7 +7,8 @@ use std::mem;
 use std::sync::Arc;
 
 use kseg_format::{BATCH_OVERHEAD, Timestamp};
-use kseg_log::{Clock, LogConfig, SystemClock};
+use kseg_log::store_api::StoreLog;
+use kseg_log::{Clock, LogConfig, Offset, SystemClock};
 
 use super::batches::{WholeBatch, batch_limit};
 use super::{Committer, Queue, State};
@@ -42,6 +43,8 @@ pub(crate) struct Part {
     records: u64,
     bytes: usize,
     saves: Vec<Save>,
+    /// The offset below which it deletes records.
+    deletion: Option<Offset>,
     /// The offset that the first record must get.
     pub(crate) expected: Option<u64>,
     accepted: Accepted,
@@ -60,7 +63,16 @@ impl Part {
     pub(crate) fn new(queue: &Arc<Queue>) -> Part {
         let accepted = Accepted { config: queue.log.config(), times: None, all_have_keys: true };
         let queue = Arc::clone(queue);
-        Part { queue, batches: Vec::new(), records: 0, bytes: 0, saves: Vec::new(), expected: None, accepted }
+        Part {
+            queue,
+            batches: Vec::new(),
+            records: 0,
+            bytes: 0,
+            saves: Vec::new(),
+            deletion: None,
+            expected: None,
+            accepted,
+        }
     }
 
     pub(crate) fn is_of(&self, queue: &Arc<Queue>) -> bool {
@@ -69,7 +81,18 @@ impl Part {
 
     /// Returns the size that counts towards [`SIZE_MAX`].
     pub(crate) fn size(&self) -> usize {
-        self.bytes + self.batches.len() * BATCH_BYTES
+        let chunks = self.batches.len() + usize::from(self.deletion.is_some());
+        self.bytes + chunks * BATCH_BYTES
+    }
+
+    /// Adds a checked deletion.
+    pub(crate) fn delete_before(&mut self, offset: Offset) {
+        self.deletion = self.deletion.max(Some(offset));
+    }
+
+    /// Returns the queue if the part has a deletion.
+    pub(crate) fn deleting(&self) -> Option<&Arc<Queue>> {
+        self.deletion.map(|_| &self.queue)
     }
 
     /// Validates and copies a record. After an error, the part is unchanged.
@@ -98,6 +121,9 @@ impl Part {
     fn validate(&self) -> Result<()> {
         let (log, Accepted { config: before, times, all_have_keys }) = (&self.queue.log, &self.accepted);
         let config = log.config();
+        if let Some(offset) = self.deletion {
+            log.check_deletion(offset).map_err(Error::of_deletion)?;
+        }
         if Arc::ptr_eq(&config, before) && config.message_timestamp_before_max_ms == i64::MAX {
             return Ok(());
         }
@@ -132,6 +158,7 @@ impl Part {
             atomic_queues.push(Arc::clone(&self.queue));
         }
 
+        state.next.deletions.atomic = state.next.deletions.atomic.max(self.deletion);
         let bytes = self.stored_size();
         let offsets = state.next.offsets.end..;
         state.next.saves.extend(offsets.zip(mem::take(&mut self.saves)));

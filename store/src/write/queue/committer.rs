@@ -8,6 +8,7 @@
 use std::mem;
 use std::sync::{Arc, Weak};
 
+use kseg_log::store_api::Until;
 use kseg_log::{LogDir, Scheduler};
 
 use super::atomic::GROUP_BYTES_MAX;
@@ -42,6 +43,8 @@ struct State {
     /// Whether the pool has a job for the listed commits.
     has_job: bool,
     timer_armed: bool,
+    /// Whether the next group goes to its segment if it has only one commit.
+    may_skip_journal: bool,
 }
 
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -68,6 +71,11 @@ impl Phase {
 impl Committer {
     pub(crate) fn new(dir: Arc<LogDir>, timer: Arc<dyn Scheduler>) -> Arc<Self> {
         Arc::new(Committer { dir, timer, state: Mutex::default(), atomic_queues: Mutex::default() })
+    }
+
+    /// Lets a single first commit go to its segment. A program that then closes the store never creates the journal.
+    pub(crate) fn skip_journal_once(&self) {
+        self.state.lock().may_skip_journal = true;
     }
 
     /// Adds `bytes` to the size of the atomic commits. Returns `false` instead if that would exceed their limit.
@@ -172,12 +180,17 @@ impl Committer {
         state.crowded = if is_crowded { CROWD_GROUPS } else { state.crowded.saturating_sub(1) };
         let capacity = state.listed.len();
         let listed = mem::replace(&mut state.listed, Vec::with_capacity(capacity));
+        let is_alone = mem::take(&mut state.may_skip_journal) && listed.len() == 1;
         drop(state);
 
         let listed: Vec<_> = listed.into_iter().filter_map(|queue| queue.upgrade()).collect();
         let mut atomic = Vec::new();
-        let mut group = Group::new(Route::Journal(&self.dir), listed.len());
-        self.take_atomic(&mut atomic, &mut group);
+        let skips_journal = is_alone && self.atomic_queues.lock().is_empty();
+        let route = if skips_journal { Route::Segment(Until::Durable) } else { Route::Journal(&self.dir) };
+        let mut group = Group::new(route, listed.len());
+        if !skips_journal {
+            self.take_atomic(&mut atomic, &mut group);
+        }
         for queue in &listed {
             take_listed(queue, &mut group);
         }

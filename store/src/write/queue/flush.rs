@@ -116,6 +116,7 @@ impl Queue {
         let running = state.running.as_ref().map(|running| running.commit.number);
         drop(state);
 
+        self.notify_room();
         if let Some(number) = running {
             self.sleep_until(number);
         }

@@ -5,7 +5,7 @@ use std::mem;
 use std::sync::Arc;
 use std::task::Waker;
 
-use kseg_log::store_api::{Commit, Outcome, StoreDir, StoreLog, Until, commit_to_segments};
+use kseg_log::store_api::{Commit, Deletions, Outcome, StoreDir, StoreLog, Until, commit_to_segments};
 use kseg_log::{LogDir, Offset};
 
 use super::batches::Batch;
@@ -86,6 +86,7 @@ impl<'q> Group<'q> {
 
         let mut start = commit.offsets.start;
         let mut first_atomic = None;
+        let mut deletions = commit.deletions;
         if let Some(atomic) = &commit.atomic {
             assert!(is_shared, "a transaction goes through the journal");
             first_atomic = Some(atomic.first_batch);
@@ -94,16 +95,17 @@ impl<'q> Group<'q> {
                 batches.clear();
                 start = queue.log_end();
                 first_atomic = None;
+                deletions = Deletions::default();
             }
         }
         debug_assert_eq!(start, queue.log_end(), "the queue is the log's only writer");
 
         let stored_before = state.cap.map_or(u64::MAX, |_| queue.log.sizes().readable);
-        state.last_start = Some(commit.offsets.start);
         state.running = Some(Running { commit, is_shared, stored_before });
         drop(state);
 
-        self.commits.push(Commit::new(&queue.log, Offset::new(start.cast_signed()), batches, first_atomic));
+        let start = Offset::new(start.cast_signed());
+        self.commits.push(Commit::new(&queue.log, start, batches, first_atomic).deleting(deletions));
         self.queues.push(queue);
     }
 
@@ -170,6 +172,9 @@ impl Queue {
             }
         }
         wakeups.add(commit.waiters.take());
+        if !commit.deletions.is_empty() || cause.is_some() {
+            wakeups.add_tasks(state.room_waiters.take());
+        }
 
         match cause {
             Some(Cause::Own(error)) => {

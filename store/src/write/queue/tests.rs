@@ -218,22 +218,6 @@ fn the_cap_counts_a_running_commit_once() {
 }
 
 #[test]
-fn a_deletion_of_the_last_commit_sends_the_next_one_to_its_segment() {
-    for (durable, offset, goal) in
-        [(true, 2, Goal::InSegment), (true, 1, Goal::Acknowledged), (false, 2, Goal::Acknowledged)]
-    {
-        let fixture = Fixture::new();
-        let queue = &fixture.queues[0];
-        queue.set_durable(durable);
-        (0..3).for_each(|offset| assert_eq!(append(queue, 10).wait().unwrap(), offset));
-
-        queue.deleted_before(offset);
-
-        assert_eq!(queue.state.lock().goal, goal);
-    }
-}
-
-#[test]
 fn a_flush_starts_a_commit_early_only_if_it_has_its_own_sync() {
     for (durable, expected) in [(true, Demand::Lingering), (false, Demand::Due)] {
         let fixture = Fixture::new();

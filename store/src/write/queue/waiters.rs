@@ -36,6 +36,10 @@ impl Wakeups {
         }
     }
 
+    pub(super) fn add_tasks(&mut self, wakers: Vec<Waker>) {
+        self.tasks.extend(wakers);
+    }
+
     pub(super) fn add_threads(&mut self, signal: Option<Signal>) {
         self.threads.extend(signal);
     }

@@ -43,7 +43,8 @@ impl Run {
                 };
                 self.record(Change::Flush(place), result)
             }
-            61..69 => self.save_position(store, place),
+            61..67 => self.save_position(store, place),
+            67..69 => self.delete_position(store, place),
             69..77 => self.delete_before(store, place),
             77..84 => self.maintain(store),
             84..87 => self.backup(store, None),
@@ -226,6 +227,14 @@ impl Run {
                 transaction.save_position(&partition, name, offset)?;
                 changes.push(Change::Save(place, name, offset));
             }
+            if place.0 != COMPACTED && self.rng.one_in(3) {
+                let offset = self.rng.u64(..=end);
+                self.note(format!("  add deletion before {offset} in {place:?}"));
+                transaction.delete_before(&partition, offset)?;
+                // A later call may free the space, which also applies retention.
+                self.state.allow_expiry(place, offset);
+                changes.push(Change::DeleteBefore(place, offset));
+            }
             if self.rng.one_in(4) {
                 let expected = self.expected_offset(place);
                 self.note(format!("  expect {expected} in {place:?}"));
@@ -271,6 +280,16 @@ impl Run {
             return self.refused(result, ErrorKind::OffsetOutOfRange);
         }
         self.record(Change::Save(place, name, offset), result)
+    }
+
+    fn delete_position(&mut self, store: &Store, place: Place) -> Result<()> {
+        let partition = handle(store, place)?;
+        let name = self.rng.pick(CONSUMERS);
+        let existed = partition.position(name)?.is_some();
+        self.note(format!("delete position {name} of {place:?}"));
+
+        let result = either!(self, partition.delete_position(name), partition.delete_position_async(name));
+        self.record(Change::DeletePosition(place, name), result.map(|found| assert_eq!(found, existed)))
     }
 
     fn delete_before(&mut self, store: &Store, place: Place) -> Result<()> {

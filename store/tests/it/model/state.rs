@@ -58,6 +58,7 @@ pub(super) enum Change {
     Append(Place, Vec<Entry>),
     Flush(Place),
     Save(Place, &'static str, u64),
+    DeletePosition(Place, &'static str),
     DeleteBefore(Place, u64),
     Transaction(Vec<Change>),
 }
@@ -115,6 +116,7 @@ impl State {
                 partition.positions.insert(name, offset);
                 partition.durable = partition.durable.max(offset);
             }
+            Change::DeletePosition(place, name) => _ = self.partition(place).positions.remove(name),
             Change::DeleteBefore(place, offset) => {
                 let partition = self.partition(place);
                 partition.start = partition.start.max(offset);
@@ -225,6 +227,13 @@ pub(super) fn observe(store: &Store) -> Result<Found> {
             for name in CONSUMERS {
                 positions.extend(partition.position(name)?.map(|position| (name, position)));
             }
+            assert!(
+                partition
+                    .positions()?
+                    .iter()
+                    .map(|(name, at)| (&**name, at))
+                    .eq(positions.iter().map(|(name, at)| (*name, at)))
+            );
             let records = partition.read_all()?.collect::<Result<_>>()?;
             let (start, end) = (partition.start_offset(), partition.end_offset());
             partitions.push(FoundPartition { start, end, records, positions });
