@@ -96,12 +96,14 @@ struct Trial<'t> {
     expected: Records,
     /// All errors and warnings.
     alarms: Vec<String>,
+    /// Whether the damage is in the journal, which has the only copy of the last deletion.
+    is_journal_damaged: bool,
 }
 
 impl<'t> Trial<'t> {
     fn new(template: &'t Template) -> Self {
         let expected = template.acknowledged.clone();
-        Trial { template, fixture: template.write(), expected, alarms: Vec::new() }
+        Trial { template, fixture: template.write(), expected, alarms: Vec::new(), is_journal_damaged: false }
     }
 
     fn run(&mut self, order: [Action; 4]) {
@@ -227,7 +229,10 @@ impl<'t> Trial<'t> {
             self.check("repaired", topic, Ok(offsets(partition.read_all()).unwrap()));
 
             assert!(Some(&partition.end_offset()) > acknowledged.last(), "{topic} reuses offsets");
-            assert!(Some(&partition.start_offset()) >= acknowledged.first(), "{topic} has deleted records");
+
+            let may_lose_deletion = topic == "queue" && self.is_journal_damaged && !self.alarms.is_empty();
+            let start = if may_lose_deletion { Some(&12) } else { acknowledged.first() };
+            assert!(Some(&partition.start_offset()) >= start, "{topic} has deleted records");
         }
         store.close().unwrap();
 
@@ -253,6 +258,7 @@ fn sweep_files(ending: Ending, idle_partitions: u32, stride: u64, selects: impl 
     for point in points(0..cases.len() as u64, stride) {
         let (file, damage, order) = cases[point as usize];
         let mut trial = Trial::new(&template);
+        trial.is_journal_damaged = file.to_str().unwrap().contains("kseg-journal");
         let path = trial.fixture.temp.path().join(file);
         match damaged(&template, file, damage, point) {
             Some(bytes) => fs::write(path, bytes).unwrap(),

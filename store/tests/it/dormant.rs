@@ -2,7 +2,7 @@
 
 use std::sync::{Arc, LazyLock};
 
-use kseg_io_backends::{Backend, Call, Loss, Metered, PowerLoss};
+use kseg_io_backends::{Backend, Call, Fault, Faulty, Loss, Metered, PowerLoss};
 use kseg_log::verify::Verifier;
 use kseg_store::{ErrorKind, Partition, Store, TopicConfig};
 
@@ -140,7 +140,7 @@ fn a_loss_in_an_unused_topic_stays_visible_to_verify_and_to_its_first_use() {
     for is_removed in [true, false] {
         let disk = closed();
         if is_removed {
-            disk.names().remove_file(segment).unwrap();
+            disk.names().remove(segment).unwrap();
         } else {
             disk.names().write(segment, b"", true).unwrap();
         }
@@ -149,7 +149,7 @@ fn a_loss_in_an_unused_topic_stays_visible_to_verify_and_to_its_first_use() {
             let store = open(disk.clone());
             append(&partition(&store, "t1"), 0);
             store.close().unwrap();
-            assert!(!Verifier::new(disk.clone()).directory("/data".as_ref()).unwrap().is_healthy());
+            assert!(!Verifier::new(&*disk).directory("/data".as_ref()).unwrap().is_healthy());
         }
 
         for _ in 0..2 {
@@ -162,13 +162,15 @@ fn a_loss_in_an_unused_topic_stays_visible_to_verify_and_to_its_first_use() {
 
 #[test]
 fn an_unused_topic_costs_no_call_in_its_folder() {
-    let disk = Arc::new(Metered::new(closed()));
+    let disk = Arc::new(Faulty::new(closed()));
+    disk.inject(Fault::on_any().under("/data/t2-0").always().error(Fault::EIO));
+
     let store = open(disk.clone());
     append(&partition(&store, "t1"), 0);
     store.close().unwrap();
 
-    let visits = disk.total();
-    assert!(visits < 4 * TOPICS as u64, "{visits}");
+    assert_eq!(disk.fired(), 0);
+    assert!(open(disk).topic("t2").is_err());
 }
 
 #[test]

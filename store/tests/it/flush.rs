@@ -19,6 +19,17 @@ struct Fixture {
 }
 
 impl Fixture {
+    /// Returns a reopened store with 70 buffered partitions. Their folders count as unsynced.
+    fn with_many_partitions() -> (Fixture, Vec<Partition>) {
+        let mut fixture = Fixture::new();
+        fixture.topic("t", 70, Durability::Buffered);
+        fixture.store.close().unwrap();
+
+        fixture.store = builder(fixture.metered.clone()).open(ROOT).unwrap();
+        let partitions = fixture.store.topic("t").unwrap().partitions();
+        (fixture, partitions)
+    }
+
     fn new() -> Fixture {
         let disk = Arc::new(PowerLoss::new());
         let faulty = Arc::new(Faulty::new(disk.clone()));
@@ -154,8 +165,7 @@ fn a_failed_sync_among_many_is_reported_and_not_repeated() {
     for (call, folder) in
         [(Call::Flush, "/data/t-1"), (Call::SyncDir, "/data/t-1"), (Call::Flush, "/data/t-69")]
     {
-        let fixture = Fixture::new();
-        let partitions = fixture.topic("t", 70, Durability::Buffered);
+        let (fixture, partitions) = Fixture::with_many_partitions();
         append_to_each(&partitions);
         fixture.faulty.inject(Fault::on(call).under(folder).error(Fault::EIO));
 
@@ -168,12 +178,11 @@ fn a_failed_sync_among_many_is_reported_and_not_repeated() {
 
 #[test]
 fn a_flush_syncs_each_segment_and_new_folder_once() {
-    let fixture = Fixture::new();
-    let partitions = fixture.topic("t", 70, Durability::Buffered);
+    let (fixture, partitions) = Fixture::with_many_partitions();
+    append_to_each(&partitions);
     fixture.metered.reset();
 
     for round in 1..=2 {
-        append_to_each(&partitions);
         fixture.store.flush().unwrap();
 
         assert_eq!(
@@ -181,6 +190,7 @@ fn a_flush_syncs_each_segment_and_new_folder_once() {
             (70 * round, 70)
         );
         assert_eq!(fixture.survivors("t"), [round as usize; 70]);
+        append_to_each(&partitions);
     }
 }
 

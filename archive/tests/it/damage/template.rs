@@ -106,7 +106,7 @@ impl Template {
         partition(&store, "queue").delete_before(12).unwrap();
         partition(&store, "queue").save_position("consumer", 12).unwrap();
         store.run_maintenance().unwrap();
-        let copied = records(&store);
+        let mut copied = records(&store);
         assert_eq!(copied["compacted"].len(), 21);
         Store::open_read_only(&data).unwrap().backup(fixture.path("backup"), |_, _| {}).unwrap();
         fixture.archive.push(&data).unwrap();
@@ -133,6 +133,8 @@ impl Template {
         }
 
         let acknowledged = records(&store);
+        // An update of a copy applies the last deletion.
+        copied.get_mut("queue").unwrap().remove(&12);
         if ending == Ending::Closed {
             store.close().unwrap();
         }
