@@ -86,6 +86,7 @@ const PARTS: &[Part] = &[
         f.xtask_section(CODECS, "kafka", "rivals --kafka --rounds 6 --seconds 0.1")
     }),
     ("logs", |f| f.logs("--kafka --rows short,steady-500,power-loss,restart")),
+    ("apps", |f| f.logs("--rows app-*")),
     ("partitions", |f| f.logs("--seconds 3 --rows single-1,fan-out-*,threads-*,tasks-500")),
     ("tmpfs", |f| {
         let flags = "--dir /dev/shm --seconds 2 --rows fan-out-500";

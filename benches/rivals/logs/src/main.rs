@@ -1,6 +1,7 @@
 //! Compares kseg with other logs and other ways to write and read the same records. See `docs/benchmark-method.md`.
 #![deny(unsafe_code)]
 
+mod apps;
 mod candidates;
 mod idle;
 mod measure;
@@ -20,6 +21,7 @@ mod shared {
     pub(crate) mod payload;
     pub(crate) mod rounds;
     pub(crate) mod stats;
+    pub(crate) mod usage;
 }
 
 use std::io::{self, Write as _};
@@ -30,7 +32,7 @@ use std::time::Duration;
 use clap::Parser;
 
 use crate::rows::Section;
-use crate::shared::{environment, error, payload, rounds, stats};
+use crate::shared::{environment, error, payload, rounds, stats, usage};
 
 type Result<T> = std::result::Result<T, Box<dyn std::error::Error + Send + Sync>>;
 
@@ -125,6 +127,9 @@ fn run(args: &Args) -> Result<()> {
     if let Ok(task) = std::env::var(restart::CHILD) {
         return restart::child(args, &task);
     }
+    if let Ok(task) = std::env::var(apps::CHILD) {
+        return Ok(write!(io::stdout(), "{}", apps::child(args, &task)?)?);
+    }
     let (all, jvm) = (rows::all(), args.kafka.then(Default::default));
     if args.check_sync {
         let row = all.iter().find(|row| row.name == "durable-1").ok_or("there is no row durable-1")?;
@@ -134,11 +139,10 @@ fn run(args: &Args) -> Result<()> {
     }
     let mut rows: Vec<_> = all.iter().map(|row| (row, candidates::of(row, jvm.as_ref()))).collect();
     rows.retain(|(row, _)| args.selects_row(row.name, Some(row.workload.section())));
-    check_names(
-        "row",
-        &args.rows,
-        all.iter().map(|row| row.name).chain([idle::NAME, power_loss::NAME, restart::NAME, SHORT]),
-    )?;
+    let mut apps = apps::rows();
+    let row_names = all.iter().map(|row| row.name).chain(apps.iter().map(|row| row.name));
+    check_names("row", &args.rows, row_names.chain([idle::NAME, power_loss::NAME, restart::NAME, SHORT]))?;
+    apps.retain(|row| args.selects_row(row.name, None) && args.selects_candidate(rows::STORE));
     let names = rows.iter().flat_map(|(_, entries)| entries).map(|entry| entry.name);
     check_names("candidate", &args.candidates, names.chain([rows::STORE]))?;
     if args.list {
@@ -147,6 +151,9 @@ fn run(args: &Args) -> Result<()> {
             entries
                 .iter()
                 .try_for_each(|entry| writeln!(io::stdout(), "    {}: {}", entry.name, entry.about))?;
+        }
+        for row in apps {
+            writeln!(io::stdout(), "{}: {}", row.name, row.about)?;
         }
         writeln!(io::stdout(), "{}: Recovery of 500 partitions from a full journal.", power_loss::NAME)?;
         writeln!(
@@ -201,6 +208,10 @@ fn run(args: &Args) -> Result<()> {
                 Section::Steady => results.iter().map(summary::steady).collect(),
             })
         })?;
+    }
+    if !apps.is_empty() {
+        let rounds = args.rounds.unwrap_or(apps::ROUNDS);
+        publish("kseg-bench-logs-apps", "Applications", rounds, &mut || apps::run(args, &apps))?;
     }
     if with_store(power_loss::NAME, None) {
         let (title, rounds) = ("Recovery after a power loss", args.rounds.unwrap_or(power_loss::ROUNDS));

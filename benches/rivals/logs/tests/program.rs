@@ -65,3 +65,14 @@ fn flags_select_candidates_and_reject_bad_values() {
         assert!(error.contains("bogus"), "{error}");
     }
 }
+
+#[test]
+fn applications_verify_their_work_on_both_sides() {
+    let dir = tempfile::tempdir().unwrap();
+    let printed = run(dir.path(), "--rows app-*").unwrap();
+
+    // Each of the two tables has a head.
+    let lines = printed.lines().filter(|line| line.starts_with("| ")).count();
+    assert_eq!(lines, if cfg!(feature = "peers") { 19 } else { 8 }, "{printed}");
+    assert_eq!(fs::read_dir(dir.path()).unwrap().count(), 0);
+}

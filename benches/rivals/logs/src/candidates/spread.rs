@@ -112,8 +112,9 @@ impl Spread {
 pub(crate) fn flush_all(partitions: &[Partition]) -> Result<()> {
     thread::scope(|scope| {
         let shares = partitions.chunks(partitions.len().div_ceil(FLUSH_THREADS));
-        let threads: Vec<_> =
-            shares.map(|share| scope.spawn(|| share.iter().try_for_each(Partition::flush_to_segments))).collect();
+        let threads: Vec<_> = shares
+            .map(|share| scope.spawn(|| share.iter().try_for_each(Partition::flush_to_segments)))
+            .collect();
         threads.into_iter().try_for_each(|thread| Ok(thread.join().map_err(|_| "a flush panicked")??))
     })
 }
