@@ -58,7 +58,7 @@ impl Partition {
     /// Queues a record like [`append`](Self::append), but waits while the partition is at its
     /// [size cap](crate::TopicConfig::max_bytes).
     ///
-    /// It continues as soon as a deletion, retention or a higher cap makes room. Waiting calls continue in any order.
+    /// It continues as soon as a deletion, retention or a higher cap makes room. Waiting calls continue in their order.
     /// `timeout` limits only the wait for room. With [`Duration::MAX`], there is no limit.
     ///
     /// # Errors

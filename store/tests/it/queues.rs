@@ -348,3 +348,21 @@ fn the_cap_leaves_out_deleted_records_that_share_a_batch_with_later_ones() {
     assert_eq!([5, 6].map(|seed| append(&partition, seed).unwrap()), [5, 6]);
     assert!(matches!(append(&partition, 7), Err(Error::PartitionFull { .. })));
 }
+
+#[test]
+fn waiting_appends_continue_in_their_order() {
+    let (_store, partition) = full();
+    let start = partition.end_offset();
+    let mut dropped = Box::pin(partition.append_timeout_async(large(), Duration::MAX));
+    let mut first = Box::pin(partition.append_timeout_async(large(), Duration::MAX));
+    let mut second = Box::pin(partition.append_timeout_async(Record::new("small"), Duration::MAX));
+    assert!(futures::FutureExt::now_or_never(&mut dropped).is_none());
+    assert!(futures::FutureExt::now_or_never(&mut first).is_none());
+
+    partition.delete_before(start).unwrap();
+    assert!(futures::FutureExt::now_or_never(&mut second).is_none());
+    drop(dropped);
+
+    let acks = futures::executor::block_on(futures::future::join(second, first));
+    assert_eq!([acks.1, acks.0].map(|ack| ack.unwrap().wait().unwrap()), [start, start + 1]);
+}

@@ -1,4 +1,6 @@
 //! Appends that wait until a partition is below its size cap.
+//!
+//! They take turns in the order of their calls, so that small records cannot starve a large one.
 
 use std::collections::BTreeMap;
 use std::future::poll_fn;
@@ -16,17 +18,28 @@ use crate::write::record::Record;
 /// The longest wait between two checks. A partition also shrinks without an event, for example when its tail is compressed.
 const RECHECK: Duration = Duration::from_millis(250);
 
-/// The appends that wait for room. An entry is removed when it is woken.
+/// The appends that wait for room, oldest first. An entry has a waker while its append sleeps.
 #[derive(Debug, Default)]
 pub(super) struct RoomWaiters {
     last_id: u64,
-    wakers: BTreeMap<u64, Waker>,
+    wakers: BTreeMap<u64, Option<Waker>>,
 }
 
 impl RoomWaiters {
+    /// Takes the waker of the append whose turn it is.
     pub(super) fn take(&mut self) -> Vec<Waker> {
-        mem::take(&mut self.wakers).into_values().collect()
+        self.wakers.values_mut().next().and_then(Option::take).into_iter().collect()
     }
+
+    fn first(&self) -> Option<u64> {
+        self.wakers.keys().next().copied()
+    }
+}
+
+/// An append's place among the waiting ones. Dropping it passes the turn on.
+struct Place<'q> {
+    queue: &'q Arc<Queue>,
+    id: u64,
 }
 
 impl Queue {
@@ -37,58 +50,81 @@ impl Queue {
         timeout: Duration,
     ) -> Result<Ack> {
         let started = Instant::now();
+        let mut place: Option<Place<'_>> = None;
         loop {
-            match self.try_append(record) {
-                Ok(Some(ack)) => return Ok(ack),
-                Ok(None) => self.space().await,
-                Err(full @ Error::PartitionFull { .. }) => match timeout.saturating_sub(started.elapsed()) {
-                    Duration::ZERO => return Err(full),
-                    left => self.room(record.size(), left.min(RECHECK)).await,
-                },
-                Err(error) => return Err(error),
+            let left = timeout.saturating_sub(started.elapsed());
+            let has_turn = self.state.lock().room_waiters.first() == place.as_ref().map(|place| place.id);
+
+            if has_turn || left.is_zero() {
+                match self.try_append(record) {
+                    Ok(Some(ack)) => return Ok(ack),
+                    Ok(None) => {
+                        self.space().await;
+                        continue;
+                    }
+                    Err(Error::PartitionFull { .. }) if !left.is_zero() => {}
+                    Err(error) => return Err(error),
+                }
             }
+
+            let place = place.get_or_insert_with(|| Place::join(self));
+            place.wait(record.size(), left.min(RECHECK)).await;
         }
     }
 
-    /// Wakes the appends that wait for room, because there may be some.
+    /// Wakes the oldest append that waits for room, because there may be some.
     pub(crate) fn notify_room(&self) {
         let wakers = self.state.lock().room_waiters.take();
         wake_all(wakers);
     }
+}
 
-    /// Waits until `bytes` may fit, or for `timeout`.
-    async fn room(self: &Arc<Self>, bytes: usize, timeout: Duration) {
-        let mut registered = None;
+impl<'q> Place<'q> {
+    fn join(queue: &'q Arc<Queue>) -> Place<'q> {
+        let waiters = &mut queue.state.lock().room_waiters;
+        waiters.last_id += 1;
+        waiters.wakers.insert(waiters.last_id, None);
+        Place { queue, id: waiters.last_id }
+    }
+
+    /// Waits until it is this append's turn and `bytes` may fit, or for `timeout`.
+    async fn wait(&self, bytes: usize, timeout: Duration) {
+        let Place { queue, id } = *self;
+        let mut is_asleep = false;
         poll_fn(|context| {
-            let mut state = self.state.lock();
-            if let Some(id) = registered {
-                let Some(waker) = state.room_waiters.wakers.get_mut(&id) else { return Poll::Ready(()) };
-                let _replaced = mem::replace(waker, context.waker().clone());
-                drop(state);
-                return Poll::Pending;
-            }
-            if state.closed || self.check_cap(&state, bytes).is_ok() {
+            let mut state = queue.state.lock();
+            let may_continue = !is_asleep
+                && state.room_waiters.first() == Some(id)
+                && (state.closed || queue.check_cap(&state, bytes).is_ok());
+
+            let waker = state.room_waiters.wakers.get_mut(&id).expect("a place has an entry");
+            if may_continue || (is_asleep && waker.is_none()) {
                 return Poll::Ready(());
             }
-
-            state.room_waiters.last_id += 1;
-            let id = state.room_waiters.last_id;
-            state.room_waiters.wakers.insert(id, context.waker().clone());
-            registered = Some(id);
+            let _replaced = waker.replace(context.waker().clone());
             drop(state);
 
-            // The timer also removes the entry of a dropped future.
-            let queue = Arc::downgrade(self);
-            let delay_ms = timeout.as_micros().div_ceil(1000) as u64;
-            self.timer.schedule("store-room", delay_ms, Box::new(move || expire(&queue, id)));
+            if !mem::replace(&mut is_asleep, true) {
+                let weak = Arc::downgrade(queue);
+                let delay_ms = timeout.as_micros().div_ceil(1000) as u64;
+                queue.timer.schedule("store-room", delay_ms, Box::new(move || expire(&weak, id)));
+            }
             Poll::Pending
         })
         .await;
     }
 }
 
+impl Drop for Place<'_> {
+    fn drop(&mut self) {
+        let own = self.queue.state.lock().room_waiters.wakers.remove(&self.id);
+        drop(own);
+        self.queue.notify_room();
+    }
+}
+
 fn expire(queue: &Weak<Queue>, id: u64) {
     let Some(queue) = queue.upgrade() else { return };
-    let waker = queue.state.lock().room_waiters.wakers.remove(&id);
+    let waker = queue.state.lock().room_waiters.wakers.get_mut(&id).and_then(Option::take);
     wake_all(waker.into_iter().collect());
 }
