@@ -18,6 +18,8 @@ pub(crate) struct Recent(Mutex<Window>);
 struct Window {
     records: VecDeque<OwnedRecord>,
     bytes: usize,
+    /// The number of compactions that the records are known to reflect.
+    swaps: u64,
 }
 
 impl Recent {
@@ -40,7 +42,7 @@ impl Recent {
         let mut window = self.0.lock();
         match window.records.back().map(|last| last.offset.next()) {
             Some(end) if record.offset < end => return,
-            Some(end) if record.offset > end => *window = Window::default(),
+            Some(end) if record.offset > end => *window = Window { swaps: window.swaps, ..Window::default() },
             _ => {}
         }
 
@@ -52,9 +54,12 @@ impl Recent {
         }
     }
 
-    /// Adds the records from `offset` on to `out`, if the window has that offset.
-    pub(crate) fn share(&self, offset: Offset, out: &mut VecDeque<OwnedRecord>) {
-        let window = self.0.lock();
+    /// Adds the records from `offset` on to `out`, if the window has that offset. `swaps` counts the log's compactions.
+    pub(crate) fn share(&self, offset: Offset, swaps: u64, out: &mut VecDeque<OwnedRecord>) {
+        let mut window = self.0.lock();
+        if window.swaps < swaps {
+            *window = Window { swaps, ..Window::default() };
+        }
         let Some(first) = window.records.front() else { return };
 
         if let Ok(index) = usize::try_from(offset.get() - first.offset.get())

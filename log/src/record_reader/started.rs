@@ -45,6 +45,11 @@ impl LogSource {
         self.marks_for(buffer.position()).is_some()
     }
 
+    /// Returns the number of times that compaction has replaced segments. Does no I/O.
+    pub fn swaps(&self) -> u64 {
+        self.log.marks().swaps
+    }
+
     /// Starts reading the batches after an exhausted buffer from their segment, unless that could block.
     pub fn start_fill(&self, buffer: &RecordBuffer) -> Option<StartedFill> {
         let offset = buffer.position();

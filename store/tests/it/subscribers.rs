@@ -87,3 +87,20 @@ fn a_subscriber_gets_no_shared_record_that_is_deleted() {
 
     assert!(matches!(block_on(slow.next()), Some(Err(Error::OffsetOutOfRange { resume_from: 2, .. }))));
 }
+
+#[test]
+fn a_subscriber_gets_no_shared_record_that_compaction_has_removed() {
+    let store = open(memory());
+    let config = TopicConfig::new().compacted(true).set("max.compaction.lag.ms", 1);
+    let partition = store.topic_with("table", config).unwrap().partition(0).unwrap();
+    let mut streams = [0, 0].map(|offset| partition.stream_from(offset).unwrap());
+    for offset in 0..5 {
+        partition.append(Record::new(value(offset)).key("key")).unwrap().wait().unwrap();
+        assert_eq!(next(&mut streams[0]).offset(), offset);
+    }
+
+    std::thread::sleep(std::time::Duration::from_millis(3));
+    store.run_maintenance().unwrap();
+
+    assert_eq!(next(&mut partition.stream_from(0).unwrap()).offset(), 4);
+}

@@ -211,11 +211,12 @@ impl Cursor {
         if self.started.is_some() || !self.is_exhausted() {
             return;
         }
-        if !matches!(&self.source, Source::Open(log, _) if log.has_next(&self.buffer)) {
+        let Source::Open(log, _) = &self.source else { return };
+        if !log.has_next(&self.buffer) {
             return;
         }
 
-        recent.share(self.buffer.position(), out);
+        recent.share(self.buffer.position(), log.swaps(), out);
         if let Some(last) = out.back() {
             self.buffer.skip_to(last.offset.next());
         }
