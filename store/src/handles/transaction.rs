@@ -97,7 +97,8 @@ impl Transaction {
     /// Adds a deletion, like [`Partition::delete_before`]. Never waits.
     ///
     /// `offset` cannot pass the records that are visible now. A later transaction or maintenance frees the space, in the
-    /// background. The deletion makes no room for this transaction's own records below a size cap.
+    /// background. The deletion makes no room for this transaction's own records below a size cap. On a full disk, the
+    /// commit fails like that of any transaction: use [`Partition::delete_before`] to free space.
     ///
     /// # Errors
     /// The same as [`Partition::delete_before`] and [`append`](Self::append).

@@ -25,7 +25,7 @@ pub(crate) fn delete_before(catalog: &Catalog, queue: &Arc<Queue>, offset: u64) 
         let _ = ack.wait();
     }
 
-    if is_complete(queue.log(), offset) { Ok(()) } else { store(catalog, queue, offset) }
+    if is_complete(queue, offset) { Ok(()) } else { store(catalog, queue, offset) }
 }
 
 pub(crate) async fn delete_before_async(
@@ -37,7 +37,7 @@ pub(crate) async fn delete_before_async(
     if let Some(ack) = begin(queue, offset) {
         let _ = ack.await;
     }
-    if is_complete(queue.log(), offset) {
+    if is_complete(queue, offset) {
         return Ok(());
     }
 
@@ -58,8 +58,10 @@ fn begin(queue: &Arc<Queue>, offset: Offset) -> Option<Ack> {
 }
 
 /// Returns whether the deletion is durable, and has too little space to free.
-fn is_complete(log: &Log, offset: Offset) -> bool {
-    log.deleted_before() >= offset && !is_reclaim_due(log)
+fn is_complete(queue: &Queue, offset: Offset) -> bool {
+    let log = queue.log();
+    // Maintenance may have taken the segments out of the log without freeing their space yet.
+    log.deleted_before() >= offset && !is_reclaim_due(log) && queue.reclaiming.try_lock().is_some()
 }
 
 /// Returns whether a roll or the removal of a segment is worth its syncs. Does no I/O.
