@@ -38,6 +38,13 @@ pub trait Backend: Debug + Send + Sync + 'static {
     /// Returns the backend's name, such as `"std"` or `"memory"`.
     fn name(&self) -> &str;
 
+    /// Returns whether [`open`](crate::open) makes an equivalent backend from the [name](Self::name).
+    ///
+    /// A wrapper must not forward this method, or a caller could replace it with the backend that it wraps.
+    fn is_built_in(&self) -> bool {
+        false
+    }
+
     /// Returns the interface for directory and whole-file operations.
     fn names(&self) -> &dyn Namespace;
 
@@ -198,6 +205,8 @@ pub trait Namespace: Debug + Send + Sync {
     fn set_modified(&self, path: &Path, to: SystemTime) -> Result<(), IoError>;
 
     /// Returns the number of free bytes on the file system of `path`, or `None` if that is unknown. Only a hint.
+    ///
+    /// An engine on real files must override it, and a wrapper must forward it. A store needs it to prepare for a full disk.
     fn available_space(&self, _path: &Path) -> Option<u64> {
         None
     }
@@ -380,6 +389,8 @@ pub trait RawFile: Debug + Send + Sync {
     /// it are lost. Map the file again after it grows. Truncating it without this crate, or from another process,
     /// makes accesses to the removed part raise `SIGBUS`.
     ///
+    /// An engine in another crate returns [`MappedRegion::custom`].
+    ///
     /// # Errors
     /// Returns [`Verdict::Misuse`](crate::Verdict::Misuse) if `len` exceeds the file length, or for a
     /// writable map while a [`RawFile::map_view`] view is alive.
@@ -438,7 +449,6 @@ pub trait RawFile: Debug + Send + Sync {
 
     /// Notifies a simulated disk that a wrapper made a sync of this file fail.
     #[cfg(feature = "testing")]
-    #[doc(hidden)]
     fn sync_failed(&self) {}
 }
 

@@ -83,7 +83,7 @@ pub use crate::{
     os::aligned_buf::aligned_bytes,
     os::limits::descriptor_limit,
     os::lock::Held,
-    os::mmap::{MapAccess, MappedRegion, page_size},
+    os::mmap::{MapAccess, MappedRegion, MappedWords, page_size},
     os::probe::Unavailable,
     spec::options::Options,
     spec::{BackendSpec, Cache, Engine, Opened, SpecError, open},

@@ -61,6 +61,10 @@ impl Backend for MemoryBackend {
         "memory"
     }
 
+    fn is_built_in(&self) -> bool {
+        true
+    }
+
     fn names(&self) -> &dyn Namespace {
         &self.tree
     }

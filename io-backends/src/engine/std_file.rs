@@ -84,6 +84,10 @@ impl Backend for StdBackend {
         &self.name
     }
 
+    fn is_built_in(&self) -> bool {
+        true
+    }
+
     fn names(&self) -> &dyn Namespace {
         &self.names
     }

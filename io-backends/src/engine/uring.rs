@@ -91,6 +91,10 @@ impl Backend for UringBackend {
         &self.name
     }
 
+    fn is_built_in(&self) -> bool {
+        true
+    }
+
     fn names(&self) -> &dyn Namespace {
         &self.names
     }

@@ -23,6 +23,7 @@ use std::fmt;
 use std::fs::File;
 use std::io;
 use std::ops::Range;
+use std::panic::{RefUnwindSafe, UnwindSafe};
 use std::path::Path;
 use std::sync::{Arc, LazyLock, Weak};
 
@@ -67,6 +68,24 @@ pub struct MappedRegion {
 enum Words {
     File(Arc<Mapping>),
     Heap(Box<[Arc<Block>]>),
+    Custom(Box<dyn MappedWords>),
+}
+
+/// The storage behind a [`MappedRegion`] of a custom engine. It must meet the contract of [`RawFile::map`](crate::RawFile::map).
+///
+/// Positions are multiples of 4 within the region. A word must never be torn, even if another thread stores to it.
+pub trait MappedWords: Send + Sync + UnwindSafe + RefUnwindSafe + 'static {
+    /// Returns the four bytes at position `at`. The result is unspecified if the file was truncated below them.
+    fn load(&self, at: usize) -> [u8; 4];
+
+    /// Replaces the four bytes at position `at`. Does not extend a file that was truncated below them.
+    fn store(&self, at: usize, bytes: [u8; 4]);
+
+    /// Makes all earlier stores durable.
+    ///
+    /// # Errors
+    /// Fails if the sync fails, or if an earlier load or store has failed.
+    fn flush(&self) -> Result<(), IoError>;
 }
 
 impl MappedRegion {
@@ -74,6 +93,12 @@ impl MappedRegion {
     pub fn heap(len: usize) -> Self {
         let blocks = (0..len.div_ceil(Block::LEN)).map(|_| Arc::new(Block::zeroed())).collect();
         Self::blocks(blocks, len, MapAccess::Write)
+    }
+
+    /// Creates a region of `len` bytes that accesses `words`. A custom engine returns it from
+    /// [`RawFile::map`](crate::RawFile::map).
+    pub fn custom(words: impl MappedWords, len: usize, access: MapAccess) -> Self {
+        Self { words: Words::Custom(Box::new(words)), len, access }
     }
 
     /// Creates a region that shares the blocks of an in-memory file.
@@ -138,6 +163,7 @@ impl MappedRegion {
         match &self.words {
             Words::Heap(_) => Ok(()),
             Words::File(mapping) => mapping.flush(),
+            Words::Custom(words) => words.flush(),
         }
     }
 
@@ -146,7 +172,7 @@ impl MappedRegion {
     ///
     /// This is a hint: the system can evict a page at any time. It is `false` on platforms that cannot tell.
     pub fn prefetch(&self, len: usize) -> bool {
-        let Words::File(mapping) = &self.words else { return true };
+        let Words::File(mapping) = &self.words else { return matches!(self.words, Words::Heap(_)) };
         let len = len.min(self.len);
 
         let is_resident = platform::is_resident(&mapping.raw, len).unwrap_or(false);
@@ -172,6 +198,7 @@ impl MappedRegion {
         match &self.words {
             Words::File(mapping) => word_bytes(mapping.word(index).load(Ordering::Relaxed)),
             Words::Heap(blocks) => blocks[index / Block::WORDS].load(index % Block::WORDS),
+            Words::Custom(words) => words.load(index * WORD),
         }
     }
 
@@ -180,6 +207,7 @@ impl MappedRegion {
         match &self.words {
             Words::File(mapping) => mapping.word(index).store(word_of(bytes), Ordering::Relaxed),
             Words::Heap(blocks) => blocks[index / Block::WORDS].store(index % Block::WORDS, bytes),
+            Words::Custom(words) => words.store(index * WORD, bytes),
         }
     }
 }
@@ -189,6 +217,7 @@ impl fmt::Debug for MappedRegion {
         let of: &dyn fmt::Debug = match &self.words {
             Words::File(mapping) => &mapping.path,
             Words::Heap(_) => &"memory",
+            Words::Custom(_) => &"a custom engine",
         };
         let Self { len, access, .. } = self;
         f.debug_struct("MappedRegion").field("of", of).field("len", len).field("access", access).finish()

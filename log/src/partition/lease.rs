@@ -60,6 +60,10 @@ impl Backend for LeasedBackend {
         self.inner.name()
     }
 
+    fn is_built_in(&self) -> bool {
+        false
+    }
+
     fn names(&self) -> &dyn Namespace {
         self
     }

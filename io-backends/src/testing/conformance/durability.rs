@@ -9,9 +9,10 @@ use crate::append::appender;
 use crate::backend::{Backend, Kind, OpenHow};
 use crate::group::flush_all;
 use crate::op::{Op, Through};
+use crate::testing::faulty::Faulty;
 use crate::testing::power_loss::{Loss, PowerLoss};
 
-/// Checks that a backend that wraps another one keeps every durability promise.
+/// Checks that a backend that wraps another one keeps every durability promise, and forwards the free space.
 ///
 /// `wrap` receives a [`PowerLoss`] file system and returns your backend on top of it. After each kind of sync,
 /// the check discards all unsynced changes, calls `wrap` on the result and reads the data back through it.
@@ -26,6 +27,8 @@ use crate::testing::power_loss::{Loss, PowerLoss};
 /// # Panics
 /// Panics at the first operation whose effect is lost, and names that operation.
 pub fn run_durability(wrap: &dyn Fn(Arc<dyn Backend>) -> Arc<dyn Backend>) {
+    require_free_space(wrap);
+
     let disk = Arc::new(PowerLoss::new());
     let mount = |disk: Arc<PowerLoss>| Fixture { backend: wrap(disk), dir: "/case".into() };
     let fixture = mount(Arc::clone(&disk));
@@ -98,4 +101,12 @@ pub fn run_durability(wrap: &dyn Fn(Arc<dyn Backend>) -> Arc<dyn Backend>) {
     names.remove(&fixture.path("0.log")).unwrap();
     names.start_sync(&fixture.dir, Kind::Dir).wait().result.unwrap();
     require("start_sync of a directory", survivor("0.log").is_none());
+}
+
+fn require_free_space(wrap: &dyn Fn(Arc<dyn Backend>) -> Arc<dyn Backend>) {
+    let disk = Arc::new(Faulty::new(Arc::new(PowerLoss::new())));
+    disk.report_space(Some(1 << 30));
+
+    let space = wrap(disk).names().available_space("/".as_ref());
+    assert!(space.is_some(), "Namespace::available_space is not forwarded");
 }

@@ -5,7 +5,8 @@ use std::path::PathBuf;
 use std::time::{Duration, SystemTime};
 
 use super::{Case, Fixture, pattern, read, write};
-use crate::backend::{Kind, Namespace, OpenHow};
+use crate::backend::{Backend, Kind, Namespace, OpenHow};
+use crate::engine::std_file::StdBackend;
 use crate::error::Verdict;
 
 pub(super) const CASES: &[Case] = &[
@@ -25,7 +26,18 @@ pub(super) const CASES: &[Case] = &[
     ("a claim excludes until it is dropped", a_claim_excludes_until_it_is_dropped),
     ("modification times advance and can be set", modification_times_advance_and_can_be_set),
     ("directories and files are synced", directories_and_files_are_synced),
+    ("a backend on real files reports the free space", a_backend_on_real_files_reports_the_free_space),
 ];
+
+fn a_backend_on_real_files_reports_the_free_space(fixture: &Fixture) {
+    let has_real_files = fixture.file("0.log", b"").as_fd().is_some();
+    let is_known = |backend: &dyn Backend| backend.names().available_space(&fixture.dir).is_some();
+
+    assert!(
+        !has_real_files || !is_known(&StdBackend::new()) || is_known(&*fixture.backend),
+        "Namespace::available_space is neither implemented nor forwarded"
+    );
+}
 
 fn a_backend_has_a_name_and_nothing_to_drive(fixture: &Fixture) {
     assert!(!fixture.backend.name().is_empty());
