@@ -11,6 +11,8 @@ use kseg_segment::FileRegion;
 const TAIL_BIT: u32 = 1 << 31;
 /// The length that marks a deletion. Releases before format version 4 refuse such an entry.
 const DELETION: u32 = u32::MAX;
+/// The length that marks a release.
+const RELEASE: u32 = u32::MAX - 1;
 
 /// The contents of a chunk.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -21,9 +23,11 @@ pub(crate) enum ChunkKind {
     Tail,
     /// No batches. The records below the offset are deleted. It is stored twice, because a pending file has no checksum.
     Deletion,
+    /// No batches. The partition's earlier chunks are void, because it has flushed them and may have been truncated.
+    Release,
 }
 
-/// Consecutive batches of one partition, or a deletion of its first records.
+/// Consecutive batches of one partition, a deletion of its first records, or the release of its earlier chunks.
 ///
 /// Layout: topic id (16 bytes), partition (4), start offset (8), end offset (8), [`TAIL_BIT`] and length (4), batches.
 #[derive(Clone, Debug)]
@@ -57,6 +61,7 @@ impl<'e> Chunk<'e> {
             ChunkKind::Exact => len as u32,
             ChunkKind::Tail => len as u32 | TAIL_BIT,
             ChunkKind::Deletion => DELETION,
+            ChunkKind::Release => RELEASE,
         });
         header
     }
@@ -64,6 +69,11 @@ impl<'e> Chunk<'e> {
     /// Returns the chunk that deletes the records below `offset`.
     pub(crate) fn deletion(key: (Uuid, i32), offset: Offset) -> [u8; Chunk::HEADER_LEN] {
         Chunk::header(key, &(offset..offset), 0, ChunkKind::Deletion)
+    }
+
+    /// Returns the chunk that voids the earlier ones of its partition.
+    pub(crate) fn release(key: (Uuid, i32)) -> [u8; Chunk::HEADER_LEN] {
+        Chunk::header(key, &(Offset::ZERO..Offset::ZERO), 0, ChunkKind::Release)
     }
 
     /// Returns the offset below which this chunk deletes records, if it is a deletion.
@@ -98,7 +108,8 @@ impl<'e> Chunk<'e> {
         let offsets = Offset::new(rest.try_get_i64().ok()?)..Offset::new(rest.try_get_i64().ok()?);
         let (kind, len) = match rest.try_get_u32().ok()? {
             DELETION if offsets.start == offsets.end => (ChunkKind::Deletion, 0),
-            DELETION => return None,
+            RELEASE if offsets == (Offset::ZERO..Offset::ZERO) => (ChunkKind::Release, 0),
+            DELETION | RELEASE => return None,
             len if len & TAIL_BIT != 0 => (ChunkKind::Tail, len & !TAIL_BIT),
             len => (ChunkKind::Exact, len),
         };

@@ -1,6 +1,6 @@
 //! The journal that the logs of a data directory share. One sync of it makes recent appends to all of them durable.
 //!
-//! An entry holds a [`Chunk`](crate::chunk::Chunk) for each log of a [commit](crate::commit). A checkpoint writes the
+//! An entry holds a [`Chunk`] for each log of a [commit](crate::commit). A checkpoint writes the
 //! tails, flushes the logs that have chunks and then frees the entries. `ARCHITECTURE.md` lists the invariants.
 //!
 //! Lock order: a log's gate, `freeing`, `applying`, `publishing`, the log's other locks.
@@ -31,7 +31,9 @@ use self::files::Files;
 use self::schedule::Schedule;
 use self::stalled::first_error;
 use self::tails::Tails;
+use crate::chunk::Chunk;
 use crate::dir_shared::DirShared;
+use crate::error::class::ErrorClass;
 use crate::error::{Error, Result};
 use crate::partition::Inner;
 use crate::partition::membership::DirJournal;
@@ -209,6 +211,24 @@ impl DirJournal for SharedJournal {
         let mut stalled = self.free(Scope::All)?;
         stalled.retain(|one| std::ptr::eq(&*one.log, log));
         first_error(stalled)
+    }
+
+    fn release_alone(self: Arc<Self>, log: &Inner) -> Result<bool> {
+        // A store's manifest has claims about the chunks, and only a checkpoint withdraws them.
+        if self.shared.manifest.is_store() || self.created().is_none() || log.tail.size() > 0 {
+            return Ok(false);
+        }
+        // Without an id, the log had chunks only in the journal that was replayed.
+        let Some(topic_id) = *log.journal.topic_id.lock() else { return Ok(true) };
+
+        log.track_health(log.flush_journalled())?;
+        log.settle_durable();
+
+        let release = Chunk::release((topic_id, log.partition.partition));
+        match self.commit_entry(&release, EntryKind::Plain, || ()) {
+            Err(error) if ErrorClass::of(&error) == ErrorClass::DiskFull => Ok(false),
+            committed => committed.map(|()| true),
+        }
     }
 
     fn restore_to_tail(&self, log: &Arc<Inner>, offsets: Range<Offset>, bytes: &[u8], how: Combine) {

@@ -4,6 +4,7 @@
 //! [`ManualScheduler`] for deterministic tests.
 
 pub(crate) mod background_error;
+pub(crate) mod blocking;
 pub(crate) mod clock;
 pub(crate) mod random;
 pub(crate) mod scheduler;

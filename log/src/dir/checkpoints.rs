@@ -33,9 +33,9 @@ impl CheckpointedOffsets {
     }
 
     /// Returns the partitions whose offsets in the file `name` would be wrong for a new partition of the same name.
-    fn advanced(&self, name: &str) -> BTreeSet<TopicPartition> {
+    fn advanced(&self, name: &str) -> Offsets {
         let advanced = self.of(name).iter().filter(|(_, offset)| **offset > Offset::ZERO);
-        advanced.map(|(partition, _)| partition.clone()).collect()
+        advanced.map(|(partition, offset)| (partition.clone(), *offset)).collect()
     }
 
     /// Keeps only the partitions that `keep` accepts.
@@ -54,8 +54,8 @@ impl CheckpointedOffsets {
         if log.inner.is_tiered() {
             return;
         }
-        if log.inner.segments().as_slice().first().is_some_and(|first| marks.log_start > first.base_offset())
-        {
+        let first = log.inner.segments().as_slice().first().map(|first| first.base_offset());
+        if first.is_some_and(|base| marks.log_start > base) && !log.inner.start_file.is_exclusive() {
             self.log_starts.insert(partition, marks.log_start);
         } else {
             self.log_starts.remove(&partition);
@@ -71,8 +71,8 @@ pub(super) struct Checkpoints([CheckpointFile; 3]);
 struct CheckpointFile {
     name: &'static str,
     file: OffsetCheckpoint,
-    /// The partitions that may have an offset above 0 in the file.
-    stored: BTreeSet<TopicPartition>,
+    /// The partitions that may have an offset above 0 in the file, with the highest one that it may have.
+    stored: Offsets,
     /// Whether the file is known to be durable, valid and without entries.
     is_empty: bool,
 }
@@ -87,7 +87,7 @@ impl Checkpoints {
         let mut files = [RECOVERY_POINTS, LOG_STARTS, HIGH_WATERMARKS].map(|name| CheckpointFile {
             name,
             file: OffsetCheckpoint::new(dir.join(name)),
-            stored: BTreeSet::new(),
+            stored: Offsets::new(),
             is_empty: false,
         });
         let offsets = CheckpointedOffsets {
@@ -145,7 +145,10 @@ impl DirInner {
         {
             let (offsets, advanced) = (now.of(name), now.advanced(name));
             // A failed write may have replaced the file.
-            stored.extend(advanced.iter().cloned());
+            for (partition, &offset) in &advanced {
+                let highest = stored.entry(partition.clone()).or_default();
+                *highest = offset.max(*highest);
+            }
             let is_current = match self.is_broker_dir {
                 true => self.track_health(file.holds(names, offsets))?,
                 false => self.embedded && offsets.is_empty() && *is_empty,
@@ -160,12 +163,33 @@ impl DirInner {
         Ok(())
     }
 
+    /// Returns whether the checkpoint `name` may have an offset above `offset` for `partition`.
+    pub(super) fn may_exceed(&self, name: &str, partition: &TopicPartition, offset: Offset) -> bool {
+        let files = self.checkpoints.lock();
+        files.0.iter().any(|one| one.name == name && one.stored.get(partition) > Some(&offset))
+    }
+
+    /// Writes the checkpoints whose offsets for a truncated log are too high.
+    pub(super) fn lower_checkpoints(&self, log: &Log) -> Result<()> {
+        let marks = log.inner.marks();
+        let current = [
+            (RECOVERY_POINTS, marks.recovery_point),
+            (LOG_STARTS, marks.log_start),
+            (HIGH_WATERMARKS, marks.high_watermark.offset),
+        ];
+
+        let stale =
+            current.into_iter().filter(|&(name, offset)| self.may_exceed(name, log.partition(), offset));
+        let stale: Vec<_> = stale.map(|(name, _)| name).collect();
+        if stale.is_empty() { Ok(()) } else { self.write_checkpoints(&stale) }
+    }
+
     /// Discards the offsets of an earlier partition, also from the files, before a new one takes its name.
     pub(super) fn drop_stale_offsets(&self, partition: &TopicPartition) -> Result<()> {
         self.forget(partition);
         let stale: Vec<_> = {
             let files = self.checkpoints.lock();
-            files.0.iter().filter(|one| one.stored.contains(partition)).map(|one| one.name).collect()
+            files.0.iter().filter(|one| one.stored.contains_key(partition)).map(|one| one.name).collect()
         };
         if self.is_broker_dir || stale.is_empty() {
             return Ok(());
@@ -187,7 +211,7 @@ impl DirInner {
             .lock()
             .0
             .iter()
-            .flat_map(|one| one.stored.range(range.clone()).cloned())
+            .flat_map(|one| one.stored.range(range.clone()).map(|(partition, _)| partition.clone()))
             .collect();
         stale.iter().try_for_each(|partition| {
             self.with_partition_lock(partition, || {

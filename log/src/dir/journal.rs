@@ -7,8 +7,10 @@ use super::LogDir;
 use crate::commit::to_segment::{self, Until};
 use crate::commit::{Commit, Delivery, through_journal};
 use crate::error::{Error, Result};
+use crate::journal::SharedJournal;
 use crate::partition::Log;
 use crate::partition::batch_writer::BatchWriter;
+use crate::runtime::blocking::run_blocking;
 
 impl LogDir {
     /// Lets [`commit`](Self::commit) use a journal of about `size_max` bytes at most, or an eighth of the free disk space.
@@ -55,14 +57,20 @@ impl LogDir {
     /// # }
     /// ```
     pub fn commit(&self, logs: &[&Log]) -> Vec<Result<()>> {
-        let mut commits: Vec<_> = logs.iter().map(|log| new_commit(log, Vec::new(), None)).collect();
-        if self.inner.journal.is_enabled() {
-            let transaction = through_journal::commit(&self.inner.journal, &mut commits, Delivery::Segment);
-            debug_assert!(transaction.is_ok(), "these commits have no transaction");
-        } else {
-            to_segment::commit(&mut commits, Delivery::Segment, Until::Durable);
-        }
-        commits.into_iter().map(result_of).collect()
+        commit_logs(&self.inner.journal, logs)
+    }
+
+    /// Starts a [`commit`](Self::commit) on the blocking pool, and returns a future for its results.
+    ///
+    /// The commit covers the records that were appended before this call. It runs even if the future is dropped, and
+    /// needs no async runtime.
+    ///
+    /// # Errors
+    /// The same as [`commit`](Self::commit).
+    pub fn commit_async(&self, logs: &[Arc<Log>]) -> impl Future<Output = Vec<Result<()>>> + Send + use<> {
+        let journal = Arc::clone(&self.inner.journal);
+        let logs = logs.to_vec();
+        run_blocking(move || commit_logs(&journal, &Vec::from_iter(logs.iter().map(|log| &**log))))
     }
 
     /// Appends the records buffered in `writers` to their logs and makes them durable, all or none, even after a crash.
@@ -124,6 +132,17 @@ impl LogDir {
     pub fn journal_syncs(&self) -> (u64, std::time::Duration) {
         self.inner.journal.created().map(|journal| journal.syncs()).unwrap_or_default()
     }
+}
+
+fn commit_logs(journal: &Arc<SharedJournal>, logs: &[&Log]) -> Vec<Result<()>> {
+    let mut commits: Vec<_> = logs.iter().map(|log| new_commit(log, Vec::new(), None)).collect();
+    if journal.is_enabled() {
+        let transaction = through_journal::commit(journal, &mut commits, Delivery::Segment);
+        debug_assert!(transaction.is_ok(), "these commits have no transaction");
+    } else {
+        to_segment::commit(&mut commits, Delivery::Segment, Until::Durable);
+    }
+    commits.into_iter().map(result_of).collect()
 }
 
 fn new_commit<'l, 'w>(

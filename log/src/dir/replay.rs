@@ -99,6 +99,10 @@ struct Replay<'d> {
     /// The partitions that have chunks and no folder.
     absent: BTreeSet<(Uuid, i32)>,
     buffered: usize,
+    /// The number of entries so far.
+    entries: u64,
+    /// The number of the entry with each partition's last release. They are searched for before batches are applied early.
+    releases: Option<BTreeMap<(Uuid, i32), u64>>,
 }
 
 impl LogDir {
@@ -147,6 +151,9 @@ impl DirInner {
             targets: BTreeMap::new(),
             absent: BTreeSet::new(),
             buffered: 0,
+            entries: 0,
+            // A store commits no releases, and only a store claims its journal.
+            releases: self.shared.manifest.read(|manifest| manifest.journal.map(|_| BTreeMap::new())),
         };
         for partition in self.partitions()? {
             let stored = read_topic_id(backend, &self.folder(&partition))?;
@@ -289,6 +296,7 @@ impl Replay<'_> {
 
     fn add(&mut self, mut entry: &[u8]) -> Result<()> {
         self.buffered += entry.len();
+        self.entries += 1;
         while !entry.is_empty() {
             let Some(chunk) = take_valid_chunk(&mut entry) else {
                 return self.damage(&self.dir.path, "(an entry is invalid or from a later version)");
@@ -299,6 +307,10 @@ impl Replay<'_> {
             }
             let Some(target) = self.targets.get(&key) else { continue };
             let mut target = target.lock();
+            if chunk.kind == ChunkKind::Release || self.is_released_later(key) {
+                target.runs.clear();
+                continue;
+            }
             if chunk.kind == ChunkKind::Deletion {
                 target.deletion = target.deletion.max(chunk.deleted_before());
                 continue;
@@ -319,7 +331,37 @@ impl Replay<'_> {
         }
         if self.buffered >= BUFFER_BYTES {
             self.buffered = 0;
+            self.find_releases()?;
             self.each_target(|key, target| self.apply(key, target))?;
+        }
+        Ok(())
+    }
+
+    /// Returns whether a later entry is known to void the chunks of a partition.
+    fn is_released_later(&self, key: (Uuid, i32)) -> bool {
+        self.releases.as_ref().and_then(|releases| releases.get(&key)).is_some_and(|&at| at > self.entries)
+    }
+
+    /// Reads the whole journal once to find its releases, and drops the buffered batches that they void.
+    fn find_releases(&mut self) -> Result<()> {
+        if self.releases.is_some() {
+            return Ok(());
+        }
+
+        let mut releases = BTreeMap::new();
+        let mut entries = 0;
+        kseg_journal::replay_with_losses(&*self.dir.options.backend, &self.dir.path, |event| {
+            if let Event::Entry(entry) = event {
+                entries += 1;
+                let found = Chunk::all(entry).filter(|chunk| chunk.kind == ChunkKind::Release);
+                releases.extend(found.map(|chunk| ((chunk.topic_id, chunk.partition), entries)));
+            }
+            Ok::<_, Error>(())
+        })?;
+        self.releases = Some(releases);
+
+        for (_, target) in self.targets.iter().filter(|(key, _)| self.is_released_later(**key)) {
+            target.lock().runs.clear();
         }
         Ok(())
     }

@@ -1,5 +1,6 @@
 //! Truncation coordinated with the cleaner and the checkpoints.
 
+use kseg_format::checkpoint_files::LOG_STARTS;
 use kseg_format::{Offset, TopicPartition};
 
 use super::paused;
@@ -8,25 +9,33 @@ use crate::error::Result;
 use crate::partition::Log;
 
 impl LogDir {
-    /// Truncates a partition with [`Log::truncate_to`] and writes the checkpoints.
+    /// Truncates a partition with [`Log::truncate_to`], and rewrites the checkpoints that are beyond its new end.
     ///
-    /// The checkpoint is needed because a recovery point above the log end would make recovery skip later
-    /// writes. Compaction is paused if the truncation reaches a sealed segment.
+    /// That is needed because a recovery point above the log end would make recovery skip later writes. Compaction is
+    /// paused if the truncation reaches a sealed segment. The number of syncs does not depend on the other partitions.
     ///
     /// # Errors
     /// Those of [`Log::truncate_to`] and [`checkpoint`](Self::checkpoint).
     pub fn truncate_to(&self, partition: &TopicPartition, offset: Offset) -> Result<bool> {
         let _call = self.inner.serve()?;
         let Some(log) = self.get(partition)? else { return Ok(false) };
-        let truncated = match log.truncate_active_to(offset)? {
-            Some(truncated) => truncated,
-            None => self.inner.cut(partition, &log, || log.truncate_to(offset))?,
-        };
-        self.checkpoint()?;
-        Ok(truncated)
+        self.inner.truncate(&log, offset)
+    }
+
+    /// Works like [`truncate_to`](Self::truncate_to) with [`Log::truncate_exactly_to`], which keeps every record below `offset`.
+    ///
+    /// # Errors
+    /// Those of [`Log::truncate_exactly_to`] and [`checkpoint`](Self::checkpoint).
+    pub fn truncate_exactly_to(&self, partition: &TopicPartition, offset: Offset) -> Result<bool> {
+        let _call = self.inner.serve()?;
+        let Some(log) = self.get(partition)? else { return Ok(false) };
+        let restart = |start| self.truncate_fully_and_start_at(partition, start, None);
+        log.truncate_exactly_with(offset, |end| self.inner.truncate(&log, end), restart)
     }
 
     /// Empties a partition and restarts it at `offset` with compaction paused, then writes the checkpoints.
+    ///
+    /// If the call is interrupted, the partition reopens either unchanged or empty at `offset`.
     ///
     /// # Errors
     /// Those of [`Log::truncate_fully_and_start_at`] and [`checkpoint`](Self::checkpoint).
@@ -38,24 +47,82 @@ impl LogDir {
     ) -> Result<()> {
         let _call = self.inner.serve()?;
         let Some(log) = self.get(partition)? else { return Ok(()) };
-        self.inner.cut(partition, &log, || log.truncate_fully_and_start_at(offset, log_start))?;
+        self.inner.cut(&log, offset, || log.truncate_fully_and_start_at(offset, log_start))?;
         self.checkpoint()
+    }
+
+    /// Durably deletes the records of a partition below `offset`, and the segments that have no others.
+    ///
+    /// This is the purge of a replicated log after a snapshot. The records count as committed, so the high watermark rises
+    /// to `offset`. If `offset` is beyond the log end, the partition restarts there. Does nothing if it does not exist.
+    ///
+    /// # Errors
+    /// Those of [`Log::delete_records_before_durable`] and [`truncate_fully_and_start_at`](Self::truncate_fully_and_start_at).
+    pub fn purge_before(&self, partition: &TopicPartition, offset: Offset) -> Result<()> {
+        let _call = self.inner.serve()?;
+        let Some(log) = self.get(partition)? else { return Ok(()) };
+        log.inner.check_deletable()?;
+        if offset > log.inner.appended_end() {
+            return self.truncate_fully_and_start_at(partition, offset, None);
+        }
+
+        log.advance_high_watermark(offset);
+        log.delete_records_before_durable(offset)?;
+
+        self.inner.without_compaction(&log, || log.apply_retention(false).map(drop))
     }
 }
 
 impl DirInner {
-    /// Runs `truncate` with compaction paused, then reports the new active base offset to the cleaner.
-    fn cut<T>(
-        &self,
-        partition: &TopicPartition,
-        log: &Log,
-        truncate: impl FnOnce() -> Result<T>,
-    ) -> Result<T> {
-        let Some(compaction) = self.compaction() else { return truncate() };
-        paused(&*compaction, partition, || {
+    fn truncate(&self, log: &Log, offset: Offset) -> Result<bool> {
+        let is_within = offset >= log.log_start_offset();
+        let in_active = if is_within { log.truncate_active_to(offset)? } else { None };
+        let truncated = match in_active {
+            Some(truncated) => truncated,
+            None if offset < Offset::ZERO => return log.truncate_to(offset),
+            None => self.cut(log, offset, || log.truncate_to(offset))?,
+        };
+
+        self.lower_checkpoints(log)?;
+        Ok(truncated)
+    }
+
+    /// Runs `truncate`, which ends the log at `offset`, with compaction paused. Then reports the new active base offset to
+    /// the cleaner.
+    fn cut<T>(&self, log: &Log, offset: Offset, truncate: impl FnOnce() -> Result<T>) -> Result<T> {
+        let done = self.without_compaction(log, || {
+            self.move_start_to_folder(log, offset)?;
             let done = truncate()?;
-            compaction.cut(partition, log.active_base_offset()?)?;
+
+            if let Some(compaction) = self.compaction() {
+                compaction.cut(log.partition(), log.active_base_offset()?)?;
+            }
             Ok(done)
-        })
+        });
+
+        log.inner.start_file.set_exclusive(false);
+        done
+    }
+
+    fn without_compaction<T>(&self, log: &Log, work: impl FnOnce() -> Result<T>) -> Result<T> {
+        match self.compaction() {
+            Some(compaction) => paused(&*compaction, log.partition(), work),
+            None => work(),
+        }
+    }
+
+    /// Takes a log start offset above `offset` out of the checkpoint. The log can lower only its own files atomically.
+    fn move_start_to_folder(&self, log: &Log, offset: Offset) -> Result<()> {
+        let start = log.log_start_offset();
+        if !(Offset::ZERO..start).contains(&offset) || log.inner.is_tiered() {
+            return Ok(());
+        }
+
+        log.inner.start_file.set_exclusive(true);
+        if self.may_exceed(LOG_STARTS, log.partition(), offset) {
+            log.inner.raise_start_file(start)?;
+            self.write_checkpoints(&[LOG_STARTS])?;
+        }
+        Ok(())
     }
 }

@@ -51,7 +51,7 @@ struct Run {
 impl Backlog {
     /// Adds the batches of `chunk` that are new. An interrupted checkpoint leaves several copies of them.
     fn add(&mut self, chunk: &Chunk<'_>) {
-        if chunk.offsets.end <= self.end || chunk.kind == ChunkKind::Deletion {
+        if chunk.offsets.end <= self.end || chunk.batches.is_empty() {
             return;
         }
         let known = Batches::new(chunk.batches)
@@ -121,10 +121,12 @@ impl SharedJournal {
         }
 
         let mut is_intact = true;
+        let mut has_release = false;
         kseg_journal::replay(&*self.backend, &self.dir, |event| {
             is_intact &= !matches!(event, Event::Damage { .. });
             let Event::Entry(entry) = event else { return Ok::<_, Error>(()) };
             for chunk in Chunk::all(entry) {
+                has_release |= chunk.kind == ChunkKind::Release;
                 if let Some(backlog) = backlogs.get_mut(&(chunk.topic_id, chunk.partition)) {
                     backlog.add(&chunk);
                 }
@@ -132,6 +134,11 @@ impl SharedJournal {
             Ok(())
         })?;
 
+        // Copying can free the newer file first, and with it the release of chunks in the older one.
+        if has_release && let Some(Stalled { log, error }) = stalled.first() {
+            let cause = format!("the journal cannot be freed until this partition is writable: {error}");
+            return Err(Error::Metadata { path: log.dir.clone(), cause });
+        }
         if !is_intact || backlogs.values().any(|backlog| backlog.end < backlog.expected_end) {
             let cause = "the journal is damaged and a partition cannot be written; make it writable before closing the directory";
             return Err(Error::Metadata { path: self.dir.clone(), cause: cause.to_owned() });

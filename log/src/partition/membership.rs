@@ -16,6 +16,9 @@ pub(crate) trait DirJournal: fmt::Debug + Send + Sync {
     /// Flushes the journalled logs and frees all chunks of `log`.
     fn release(&self, log: &Inner) -> Result<()>;
 
+    /// Flushes only `log`, and commits an entry that voids its chunks. Returns `false` if that is not possible.
+    fn release_alone(self: Arc<Self>, log: &Inner) -> Result<bool>;
+
     /// Puts replayed batches into a log's tail. The old journal must be kept until they are flushed.
     fn restore_to_tail(&self, log: &Arc<Inner>, offsets: Range<Offset>, bytes: &[u8], how: Combine);
 
@@ -43,6 +46,8 @@ pub(crate) struct Membership {
 pub(crate) struct Gate {
     /// The journal, if it may hold chunks of this log.
     pub(crate) journal: Option<Arc<dyn DirJournal>>,
+    /// Whether all of those chunks are void.
+    pub(crate) is_released: bool,
     pub(crate) admission: Admission,
     pub(crate) recovery: Recovery,
 }
@@ -144,20 +149,44 @@ impl Log {
 }
 
 impl Inner {
-    /// Removes this log's chunks from the journal, so that a replay neither undoes a truncation nor conflicts with a
-    /// compaction. No new ones are added while the result is held.
+    /// Removes this log's chunks from the journal, so that a replay does not conflict with a compaction or a deletion of the
+    /// log. No new ones are added while the result is held.
     pub(crate) fn leave_journal(&self) -> Result<MutexGuard<'_, Gate>> {
         let mut gate = self.journal.gate.lock();
+        self.free_chunks(&mut gate)?;
+        Ok(gate)
+    }
+
+    /// Works like [`leave_journal`](Self::leave_journal) before a truncation, but does not flush the other logs.
+    pub(crate) fn void_chunks(&self) -> Result<MutexGuard<'_, Gate>> {
+        let mut gate = self.journal.gate.lock();
+        if let Some(journal) = gate.journal.clone().filter(|_| !gate.is_released) {
+            gate.is_released = journal.release_alone(self)?;
+        }
+
+        if gate.is_released {
+            self.forget_chunks(&mut gate);
+        } else {
+            self.free_chunks(&mut gate)?;
+        }
+        Ok(gate)
+    }
+
+    fn free_chunks(&self, gate: &mut Gate) -> Result<()> {
         if let Some(journal) = &gate.journal {
             journal.release(self)?;
             gate.journal = None;
-            self.journal.end.store(0, Ordering::Relaxed);
         }
 
+        self.forget_chunks(gate);
+        Ok(())
+    }
+
+    fn forget_chunks(&self, gate: &mut Gate) {
+        self.journal.end.store(0, Ordering::Relaxed);
         if let Admission::Granted(_) = gate.admission {
             gate.admission = Admission::Unchecked;
         }
-        Ok(gate)
     }
 
     /// Flushes the log if some of its records are durable only in the journal.

@@ -329,10 +329,8 @@ impl Log {
                 resumed_at: &mut resumed_at,
                 has_no_producers: false,
             };
-            let loaded = loading
-                .folder()
-                .finish_replacements()
-                .and_then(|files| loading.load(writer, deferred, kind, &files));
+            let loaded =
+                loading.finish_swaps().and_then(|files| loading.load(writer, deferred, kind, &files));
             let loaded = loaded.and_then(|()| {
                 let Some(checkpoint) = checkpoint else { return Ok(()) };
                 inner.marks.write().set_high_watermark(checkpoint.high_watermark);
@@ -428,6 +426,22 @@ struct Loading<'l> {
 impl Loading<'_> {
     fn folder(&mut self) -> Folder<'_> {
         Folder { backend: &*self.log.backend, dir: &self.log.dir, report: self.report }
+    }
+
+    /// Resolves interrupted swaps, and returns the remaining files. One may have restarted the log at a lower offset.
+    fn finish_swaps(&mut self) -> Result<Vec<SegmentFile>> {
+        let (files, start) = self.folder().finish_swaps()?;
+        let Some(start) = start else { return Ok(files) };
+
+        self.log_start = start;
+        self.recovery_point = start;
+        self.unflushed = start;
+        self.log.marks.write().log_start = start;
+
+        // This brings the copies in memory up to date.
+        self.log.checkpoint_truncated()?;
+        self.log.lower_start_file()?;
+        Ok(files)
     }
 
     fn path(&self, name: &str) -> PathBuf {

@@ -137,7 +137,7 @@ impl Log {
 
 impl Inner {
     /// Fails if the topic does not allow deleting records by offset.
-    pub(super) fn check_deletable(&self) -> Result<()> {
+    pub(crate) fn check_deletable(&self) -> Result<()> {
         self.check_not_tiered()?;
         let policy = self.config().cleanup_policy;
         let reason = if self.partition.is_internal() {

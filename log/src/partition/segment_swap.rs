@@ -320,22 +320,54 @@ impl Inner {
             }
             .into());
         };
-        let names = self.backend.names();
-        let io = |e| Error::Io(e);
         let list = SwapList {
             old: going.iter().map(|s| s.base_offset()).collect(),
             new: new.iter().map(|n| (n.base, n.kinds.clone())).collect(),
+            start: None,
         };
-        let path = self.list_path(first.base, Suffix::Cleaned);
+        self.commit_swap(first.base, &list)
+    }
+
+    /// Commits a swap of the `old` segments for an empty one at `offset`. Until [`end_restart`](Self::end_restart), an open
+    /// finishes it.
+    pub(super) fn begin_restart(&self, old: &[Arc<Segment>], offset: Offset) -> Result<()> {
+        let names = self.backend.names();
+        let empty = self.dir.join(file_name(offset, FileKind::Log, Suffix::Cleaned));
+        // The cleaner may be writing a file of that name.
+        names.remove(&empty)?;
+        names.write(&empty, &[], false)?;
+
+        let list = SwapList {
+            old: old.iter().map(|segment| segment.base_offset()).collect(),
+            new: BTreeMap::from([(offset, vec![FileKind::Log])]),
+            start: Some(offset).filter(|_| offset < self.marks().log_start),
+        };
+        self.commit_swap(offset, &list)
+            .map_err(|(SwapFailure::Before(error) | SwapFailure::Unknown(error))| error)
+    }
+
+    /// Removes the files of a restart whose segment and offsets are durable.
+    pub(super) fn end_restart(&self, offset: Offset) -> Result<()> {
+        let names = self.backend.names();
+        names.remove(&self.dir.join(file_name(offset, FileKind::Log, Suffix::Swap)))?;
+        names.remove(&self.list_path(offset, Suffix::Swap))?;
+        Ok(names.sync_dir(&self.dir)?)
+    }
+
+    /// Writes the manifest, which is named after `base`, and commits it with its `.cleaned` files.
+    fn commit_swap(&self, base: Offset, list: &SwapList) -> Result<(), SwapFailure> {
+        let names = self.backend.names();
+        let io = |e| Error::Io(e);
+        let path = self.list_path(base, Suffix::Cleaned);
         names.write(&path, list.print().as_bytes(), true).map_err(io)?;
         names.sync_dir(&self.dir).map_err(io)?;
-        for segment in new.iter().rev() {
-            for &kind in &segment.kinds {
-                let name = |suffix| self.dir.join(file_name(segment.base, kind, suffix));
+        for (&base, kinds) in list.new.iter().rev() {
+            for &kind in kinds {
+                let name = |suffix| self.dir.join(file_name(base, kind, suffix));
                 names.rename(&name(Suffix::Cleaned), &name(Suffix::Swap)).map_err(io)?;
             }
         }
-        names.rename(&path, &self.list_path(first.base, Suffix::Swap)).map_err(io)?;
+        names.rename(&path, &self.list_path(base, Suffix::Swap)).map_err(io)?;
         names.sync_dir(&self.dir).map_err(|e| SwapFailure::Unknown(Error::Io(e)))
     }
 
@@ -447,12 +479,14 @@ impl Inner {
 /// old 0                          a segment to delete
 /// old 100
 /// new 0 log index timeindex      a new segment and its files
+/// start 0                        a lower log start offset, if the swap has one
 /// end
 /// ```
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) struct SwapList {
     pub(crate) old: Vec<Offset>,
     pub(crate) new: BTreeMap<Offset, Vec<FileKind>>,
+    pub(crate) start: Option<Offset>,
 }
 
 impl SwapList {
@@ -468,6 +502,9 @@ impl SwapList {
             }
             text.push('\n');
         }
+        if let Some(start) = self.start {
+            let _ = writeln!(text, "start {start}");
+        }
         text.push_str("end\n");
         text
     }
@@ -479,13 +516,14 @@ impl SwapList {
         if lines.next()? != "0" {
             return None;
         }
-        let mut list = SwapList { old: Vec::new(), new: BTreeMap::new() };
+        let mut list = SwapList { old: Vec::new(), new: BTreeMap::new(), start: None };
         let offset = |text: &str| text.parse().ok().filter(|&o| o >= 0).map(Offset::new);
         loop {
             let mut words = lines.next()?.split(' ');
             match (words.next()?, words.next()) {
                 ("end", None) => return (!list.new.is_empty()).then_some(list),
                 ("old", Some(base)) => list.old.push(offset(base)?),
+                ("start", Some(start)) => list.start = Some(offset(start)?),
                 ("new", Some(base)) => {
                     let kind = |word: &str| FileKind::OF_SEGMENT.into_iter().find(|k| k.extension() == word);
                     list.new.insert(offset(base)?, words.map(kind).collect::<Option<_>>()?);
@@ -522,6 +560,7 @@ mod tests {
         let list = SwapList {
             old: vec![Offset::new(0), Offset::new(7)],
             new: [(Offset::new(0), kinds), (Offset::new(5), vec![FileKind::Log])].into(),
+            start: Some(Offset::ZERO),
         };
         let text = list.print();
         assert_eq!(SwapList::parse(text.as_bytes()), Some(list));

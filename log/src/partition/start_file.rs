@@ -11,7 +11,7 @@ use kseg_io_backends::Backend;
 use crate::error::Result;
 use crate::own_files;
 use crate::partition::Inner;
-use crate::sync::Mutex;
+use crate::sync::{AtomicBool, Mutex, Ordering};
 
 pub(crate) const FILE_NAME: &str = own_files::LOG_START;
 const LINE_BYTES: usize = 30;
@@ -20,6 +20,8 @@ const LINE_BYTES: usize = 30;
 pub(crate) struct StartFile {
     /// Held during a write.
     stored: Mutex<Stored>,
+    /// Whether the directory's checkpoint must omit the log start offset. The lock of that checkpoint orders the accesses.
+    is_exclusive: AtomicBool,
 }
 
 #[derive(Debug)]
@@ -33,7 +35,10 @@ impl StartFile {
     pub(crate) fn read(backend: &dyn Backend, dir: &Path) -> Result<StartFile> {
         let bytes = backend.names().read(&dir.join(FILE_NAME), 4096)?.unwrap_or_default();
         let lines = [0, LINE_BYTES].map(|at| parse(bytes.get(at..at + LINE_BYTES)?));
-        Ok(StartFile { stored: Mutex::new(Stored { lines, synced: false }) })
+        Ok(StartFile {
+            stored: Mutex::new(Stored { lines, synced: false }),
+            is_exclusive: AtomicBool::new(false),
+        })
     }
 
     /// Durably stores `start` for the closed log in `dir`.
@@ -44,6 +49,14 @@ impl StartFile {
 
     pub(crate) fn offset(&self) -> Option<Offset> {
         self.stored.lock().offset()
+    }
+
+    pub(crate) fn is_exclusive(&self) -> bool {
+        self.is_exclusive.load(Ordering::Relaxed)
+    }
+
+    pub(crate) fn set_exclusive(&self, is_exclusive: bool) {
+        self.is_exclusive.store(is_exclusive, Ordering::Relaxed);
     }
 }
 
@@ -65,7 +78,7 @@ fn parse(line: &[u8]) -> Option<Offset> {
 }
 
 impl Inner {
-    pub(super) fn raise_start_file(&self, offset: Offset) -> Result<()> {
+    pub(crate) fn raise_start_file(&self, offset: Offset) -> Result<()> {
         let (mut stored, names) = (self.start_file.stored.lock(), self.backend.names());
         let mut lines = stored.lines;
         if Some(offset) > stored.offset() {

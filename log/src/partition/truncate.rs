@@ -1,5 +1,7 @@
 //! Truncating a log, partially or fully.
 
+mod exact;
+
 use std::sync::Arc;
 
 use kseg_format::Offset;
@@ -16,6 +18,9 @@ use crate::partition::{Inner, Log, Writer};
 /// # Truncating
 impl Log {
     /// Truncates the log so that it ends at `offset`. A batch that contains `offset` is removed entirely.
+    ///
+    /// As in Kafka, the log end offset is then still `offset`. The earlier records of that batch leave a gap, or
+    /// their offsets are used again if the log is reopened first. [`truncate_exactly_to`](Self::truncate_exactly_to) keeps them.
     ///
     /// Returns `false` if `offset` is at or above the log end. In that case only leader epochs without
     /// records are removed.
@@ -47,7 +52,7 @@ impl Log {
                 what: format!("cannot truncate to offset {offset}: offsets must not be negative"),
             });
         }
-        let _gate = self.inner.leave_journal()?;
+        let _gate = self.inner.void_chunks()?;
         self.inner.locked_with_sealed(|writer, deferred| {
             self.inner.check_writable()?;
             if offset < self.log_start_offset() {
@@ -65,7 +70,7 @@ impl Log {
     /// # Errors
     /// [`Error::Segment`] or [`Error::Io`] if a file operation fails.
     pub fn truncate_active_to(&self, offset: Offset) -> Result<Option<bool>> {
-        let _gate = self.inner.leave_journal()?;
+        let _gate = self.inner.void_chunks()?;
         self.inner.locked(|writer, deferred| {
             self.inner.check_writable()?;
             if offset < self.inner.active()?.base_offset() {
@@ -83,6 +88,8 @@ impl Log {
     /// Deletes all records and sets the log end offset to `offset`. The log start offset becomes `log_start`,
     /// which defaults to `offset`.
     ///
+    /// The change is durable on return. If it is interrupted, the log reopens either unchanged or empty at `offset`.
+    ///
     /// # Errors
     /// [`Error::InvalidArgument`] if either offset is negative. [`Error::Segment`] or [`Error::Io`] if a file
     /// operation fails. [`Error::Policy`] for a tiered topic.
@@ -94,7 +101,7 @@ impl Log {
                 what: format!("cannot truncate to offset {offset}: offsets must not be negative"),
             });
         }
-        let _gate = self.inner.leave_journal()?;
+        let _gate = self.inner.void_chunks()?;
         self.inner.locked_with_sealed(|writer, deferred| {
             self.inner.check_writable()?;
             self.inner.check_not_tiered()?;
@@ -217,6 +224,7 @@ impl Inner {
         let mut truncations = self.truncations.write();
         let segments = self.segments();
         let all = segments.as_slice().to_vec();
+        self.begin_restart(&all, offset)?;
         // Rename the old files first, because one segment may have the new base offset.
         self.delete_later(all, deferred)?;
         let segment = self.new_segment(offset)?;
@@ -239,6 +247,9 @@ impl Inner {
         self.reset_producers(writer, offset)?;
         self.rebuild_producers_again(writer, log_start, offset)?;
         self.high_watermark_moved(writer);
-        Ok(())
+
+        self.checkpoint_truncated()?;
+        self.lower_start_file()?;
+        self.end_restart(offset)
     }
 }

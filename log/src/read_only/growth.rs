@@ -13,7 +13,7 @@ use super::file::BufferedFile;
 use super::hints::seek_offset;
 use super::layout::SegmentFile;
 use super::scanner::Scanner;
-use crate::chunk::Chunk;
+use crate::chunk::{Chunk, ChunkKind};
 
 /// A place in a segment that follows a valid batch, or the start of the segment.
 #[derive(Clone, Copy, Debug, Default)]
@@ -67,17 +67,19 @@ pub struct JournalCursor {
 
 impl JournalCursor {
     /// Passes the topic id, partition and offsets of each new chunk with records to `each`. Misses the entries that were freed.
+    ///
+    /// The offsets are `None` if the earlier chunks of the partition are void.
     pub fn poll(
         &mut self,
         backend: &dyn Backend,
         root: &Path,
-        mut each: impl FnMut((Uuid, i32), Range<Offset>),
+        mut each: impl FnMut((Uuid, i32), Option<Range<Offset>>),
     ) -> Result<(), IoError> {
         self.follower.poll(backend, root, |mut entry, _| {
             while let Some(chunk) = Chunk::take(&mut entry) {
                 let key = (chunk.topic_id, chunk.partition);
                 let Some(offset) = chunk.deleted_before() else {
-                    each(key, chunk.offsets);
+                    each(key, Some(chunk.offsets).filter(|_| chunk.kind != ChunkKind::Release));
                     continue;
                 };
 

@@ -54,6 +54,8 @@ pub struct Chunk<'e> {
     pub batches: &'e [u8],
     /// Set if the chunk has no batches, and deletes the records below this offset.
     pub deleted_before: Option<Offset>,
+    /// Whether the chunk has no batches, and voids the earlier chunks of its partition.
+    pub is_release: bool,
 }
 
 /// Returns the topics that are registered in the data directory `root`.
@@ -196,6 +198,7 @@ fn split(mut entry: &[u8], mut each: impl FnMut(&[Chunk<'_>])) -> bool {
     let chunks = std::iter::from_fn(|| take_valid_chunk(&mut entry)).map(|chunk| Chunk {
         key: (chunk.topic_id, chunk.partition),
         deleted_before: chunk.deleted_before(),
+        is_release: chunk.kind == crate::chunk::ChunkKind::Release,
         offsets: chunk.offsets,
         batches: chunk.batches,
     });

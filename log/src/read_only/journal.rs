@@ -138,8 +138,13 @@ impl Summary {
                 while let Some(Chunk { topic_id, partition, offsets, kind, .. }) =
                     take_valid_chunk(&mut entry)
                 {
-                    if kind != ChunkKind::Deletion {
-                        self.partitions.entry((topic_id, partition)).or_default().add(offsets);
+                    let key = (topic_id, partition);
+                    match kind {
+                        ChunkKind::Exact | ChunkKind::Tail => {
+                            self.partitions.entry(key).or_default().add(offsets)
+                        }
+                        ChunkKind::Release => _ = self.partitions.remove(&key),
+                        ChunkKind::Deletion => {}
                     }
                 }
                 if !entry.is_empty() {

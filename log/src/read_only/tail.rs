@@ -16,7 +16,7 @@ use kseg_journal::{Follower, Location};
 
 use super::event::{ReadError, Result};
 use super::journal::{key, locate};
-use crate::chunk::Chunk;
+use crate::chunk::{Chunk, ChunkKind};
 use crate::sync::StaticMutex;
 
 /// The number of journals whose index is kept while they have no reader.
@@ -35,13 +35,16 @@ static INDEXES: StaticMutex<VecDeque<(PathBuf, Shared)>> = StaticMutex::new(VecD
 struct Index {
     follower: Follower,
     chunks: HashMap<Key, Vec<(Range<Offset>, Location)>>,
-    /// The latest deletion of each partition.
-    deletions: HashMap<Key, (Offset, Location)>,
+    /// All deletions. The highest one may be discarded first, if another journal has taken the place of its own.
+    deletions: Vec<(Key, Offset, Location)>,
+    /// The highest of those offsets for each partition.
+    deleted_before: HashMap<Key, Offset>,
 }
 
 impl Index {
     fn poll(&mut self, backend: &dyn Backend, root: &Path) -> Result<(), IoError> {
-        let Index { follower, chunks, deletions } = self;
+        let Index { follower, chunks, deletions, deleted_before } = self;
+        let mut known = deletions.len();
         let discards = follower.discards();
         let polled = follower.poll(backend, root, |entry, location| {
             let mut rest = entry;
@@ -50,9 +53,9 @@ impl Index {
                 let place = location.slice(entry.len() - rest.len() - len, len);
                 let key = (chunk.topic_id, chunk.partition);
                 match chunk.deleted_before() {
+                    None if chunk.kind == ChunkKind::Release => _ = chunks.remove(&key),
                     None => chunks.entry(key).or_default().push((chunk.offsets, place)),
-                    Some(offset) if deletions.get(&key).is_some_and(|latest| latest.0 > offset) => {}
-                    Some(offset) => _ = deletions.insert(key, (offset, place)),
+                    Some(offset) => deletions.push((key, offset, place)),
                 }
             }
         });
@@ -61,7 +64,14 @@ impl Index {
                 places.retain(|(_, place)| follower.holds(*place));
                 !places.is_empty()
             });
-            deletions.retain(|_, (_, place)| follower.holds(*place));
+            deletions.retain(|(.., place)| follower.holds(*place));
+            deleted_before.clear();
+            known = 0;
+        }
+
+        for &(key, offset, _) in &deletions[known..] {
+            let highest = deleted_before.entry(key).or_default();
+            *highest = offset.max(*highest);
         }
         polled
     }
@@ -149,7 +159,7 @@ impl JournalView {
         let discards = index.follower.discards();
         Ok(Polled {
             journalled: offsets.map(|offsets| Journalled { key, offsets, discards }),
-            deleted_before: index.deletions.get(&key).map_or(Offset::ZERO, |latest| latest.0),
+            deleted_before: index.deleted_before.get(&key).copied().unwrap_or_default(),
         })
     }
 

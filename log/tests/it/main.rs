@@ -26,6 +26,7 @@ mod record_reader;
 mod recover;
 mod reopen;
 mod repair;
+mod replicated;
 mod resume;
 mod retain;
 mod rolls;

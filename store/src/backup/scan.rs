@@ -2,6 +2,7 @@
 //!
 //! A scan first finds the offsets of one [`moment`]. It then looks for their records in the journal and, if the writer has
 //! freed them there, in the segments.
+#![allow(clippy::missing_errors_doc, reason = "a hidden interface between pinned crates")]
 
 mod moment;
 mod track;
@@ -288,7 +289,10 @@ impl Directory {
                 continue;
             }
             let key = (track.id, partition.partition);
-            replay.tails.insert(key, Tail { end: track.end(), batches: Vec::new(), deletion: None });
+            replay.tails.insert(
+                key,
+                Tail { start: track.end(), end: track.end(), batches: Vec::new(), deletion: None },
+            );
             let folder = self.path.join(partition.to_string());
             intact &= image::read_pending(&*self.backend, &folder, |entry| replay.add(entry))
                 .map_err(Failure::of_source)?;
@@ -372,6 +376,8 @@ struct Replay {
 }
 
 struct Tail {
+    /// The end of the partition's segments.
+    start: Offset,
     end: Offset,
     batches: Vec<u8>,
     deletion: Option<Offset>,
@@ -381,6 +387,11 @@ impl Replay {
     fn add(&mut self, entry: &[Chunk<'_>]) {
         for chunk in entry {
             let Some(tail) = self.tails.get_mut(&chunk.key) else { continue };
+            if chunk.is_release {
+                tail.batches.clear();
+                tail.end = tail.start;
+            }
+
             tail.deletion = tail.deletion.max(chunk.deleted_before);
             for batch in Batches::new(chunk.batches).flatten() {
                 if batch.next_offset() > tail.end {

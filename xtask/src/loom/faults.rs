@@ -184,7 +184,7 @@ pub(super) const FAULTS: &[Fault] = &[
     Fault {
         name: "truncation-releases-gate",
         file: "log/src/partition/membership.rs",
-        find: "Ok(gate)\n",
+        find: "Ok(gate)\n    }\n\n    fn free_chunks",
         replace: "if $ON { drop(gate); gate = Box::leak(Box::new(Mutex::<Gate>::default())).lock(); } $OLD",
         model: "a_truncation_leaves_no_concurrent_commit_in_the_journal",
     },

@@ -145,6 +145,7 @@ fn grant(journal: &Arc<SharedJournal>, log: &Log, gate: &mut Gate) -> Result<boo
         let Some(ticket) = log.inner.track_health(issue_ticket(log, gate))? else { return Ok(false) };
         gate.admission = Admission::Granted(ticket);
         gate.journal = Some(Arc::clone(journal) as Arc<dyn DirJournal>);
+        gate.is_released = false;
     }
     Ok(true)
 }

@@ -2,16 +2,17 @@
 
 use std::path::{Path, PathBuf};
 
-use kseg_format::PartitionMetadata;
 use kseg_format::checkpoint_files::LEADER_EPOCHS;
+use kseg_format::{Offset, PartitionMetadata};
 use kseg_io_backends::{Backend, Entry, Kind};
 use kseg_segment::{FileName, Suffix, file_name, parse_file_name};
 
-use super::LoadReport;
+use super::{Checkpoint, LoadReport, STATE_FILE};
 use crate::error::Result;
 use crate::own_files::{self, Place};
 use crate::partition::segment_swap::outcome::SwapOutcome;
 use crate::partition::segment_swap::parse_list_name;
+use crate::partition::start_file::StartFile;
 
 /// The name of a segment's file, its parsed form, and the file's size.
 pub(crate) type SegmentFile = (String, FileName, u64);
@@ -54,13 +55,18 @@ impl Folder<'_> {
 
     /// Resolves interrupted operations as [`SwapOutcome`] decides. Returns the files that remain.
     pub(crate) fn finish_replacements(&mut self) -> Result<Vec<SegmentFile>> {
+        self.finish_swaps().map(|(files, _)| files)
+    }
+
+    /// Works like [`finish_replacements`](Self::finish_replacements). Also returns the log start offset if a swap has lowered it.
+    pub(super) fn finish_swaps(&mut self) -> Result<(Vec<SegmentFile>, Option<Offset>)> {
         let names = self.backend.names();
         let entries = names.list(self.dir)?;
         let list = |name: &str| Some((parse_list_name(name)?.1, name.to_owned()));
         let lists: Vec<_> = entries.iter().filter_map(|entry| list(entry.name.to_str()?)).collect();
         let mut files = self.files_among(entries)?;
         if lists.is_empty() && files.iter().all(|file| file.1.suffix == Suffix::None) {
-            return Ok(files);
+            return Ok((files, None));
         }
         let outcome = SwapOutcome::read(
             self.backend,
@@ -81,6 +87,10 @@ impl Folder<'_> {
             names.rename(&self.path(name), &to)?;
             self.report.completed.push(to);
         }
+        let start = if let SwapOutcome::Listed(list) = &outcome { list.start } else { None };
+        if let Some(start) = start {
+            self.lower_stored_start(start)?;
+        }
         // Make the outcome durable before deleting the manifests.
         if !kept.is_empty() || !lists.is_empty() {
             names.sync_dir(self.dir)?;
@@ -89,7 +99,18 @@ impl Folder<'_> {
             lists.iter().try_for_each(|(_, name)| names.remove(&self.path(name)).map(drop))?;
             names.sync_dir(self.dir)?;
         }
-        self.files_among(names.list(self.dir)?)
+        Ok((self.files_among(names.list(self.dir)?)?, start))
+    }
+
+    /// Lowers the offsets in the folder's own files to `start`, where the log is now empty.
+    fn lower_stored_start(&self, start: Offset) -> Result<()> {
+        if StartFile::read(self.backend, self.dir)?.offset() > Some(start) {
+            StartFile::create(self.backend, self.dir, start)?;
+        }
+        if let Some(state) = Checkpoint::read(self.backend, self.dir)? {
+            self.backend.names().replace(&self.path(STATE_FILE), state.truncated_to(start).as_bytes())?;
+        }
+        Ok(())
     }
 
     pub(super) fn remove(&mut self, name: &str) -> Result<()> {

@@ -64,6 +64,10 @@ impl Pending {
         if chunk.kind == ChunkKind::Deletion {
             return;
         }
+        if chunk.kind == ChunkKind::Release {
+            self.coverage = Coverage::default();
+            return self.batches.clear();
+        }
         if chunk.batches.is_empty() {
             return self.coverage.add_lost(chunk.offsets.clone());
         }

@@ -41,6 +41,11 @@ impl Journalled {
     /// Reads the new entries. Adds the first new offset of each partition to `firsts`, unless it has one.
     fn poll(&mut self, directory: &Directory, firsts: &mut BTreeMap<Key, Offset>) -> Result<(), Failure> {
         let polled = self.cursor.poll(&*directory.backend, &directory.path, |key, offsets| {
+            let Some(offsets) = offsets else {
+                self.ends.remove(&key);
+                return;
+            };
+
             let end = self.ends.entry(key).or_default();
             if offsets.end > *end {
                 *end = offsets.end;
