@@ -61,6 +61,7 @@ const STEPS: &[Step] = &[
     },
     Step { name: "loom", about: "concurrency models", run: |c| loom::models(&c.workspace, None, 2, None) },
     Step { name: "loom-example", about: "the example of docs/loom.md", run: |c| loom::example(&c.workspace) },
+    Step { name: "raft", about: "openraft's suite and a cluster on examples/raft", run: raft },
     Step {
         name: "portable",
         about: "other targets compile; the portable code passes its tests",
@@ -250,6 +251,18 @@ fn msrv(_: &Context) -> Outcome {
     let mut cargo = shell::command("rustup");
     cargo.args(["run", version, "cargo", "check", "--all-features", "--workspace", "--exclude", "xtask"]);
     shell::run(&mut cargo)
+}
+
+fn raft(context: &Context) -> Outcome {
+    let cargo = |task| {
+        let mut cargo = shell::cargo([task, "--manifest-path", "examples/raft/Cargo.toml"]);
+        cargo.env("CARGO_TARGET_DIR", context.workspace.target.join("raft"));
+        cargo
+    };
+
+    shell::run(cargo("fmt").arg("--check"))?;
+    shell::run(cargo("clippy").args(["--locked", "--all-targets", "--", "-D", "warnings"]))?;
+    shell::run(cargo("test").arg("--locked"))
 }
 
 fn kills(_: &Context) -> Outcome {
