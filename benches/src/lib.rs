@@ -5,7 +5,8 @@
 //!
 //! [`Bench::soaking`] runs append workloads continuously instead, with rolls and retention, and records a [`Series`].
 //!
-//! The harness accepts any [`Backend`](kseg_io_backends::Backend), including your own:
+//! [`main_with`] runs the whole command with your own backends as further columns. The harness also accepts any
+//! [`Backend`](kseg_io_backends::Backend):
 //!
 //! ```
 //! use std::time::Duration;
@@ -35,6 +36,7 @@ mod filled;
 mod fio;
 mod medium;
 mod payload;
+mod program;
 mod reference;
 mod report;
 mod rounds;
@@ -53,6 +55,7 @@ pub use details::Details;
 pub use environment::{Environment, Memory, Mount};
 pub use error::BenchError;
 pub use medium::Medium;
+pub use program::main_with;
 pub use report::{Report, Row, RowResult, head};
 pub use scenario::{Category, Scenario};
 pub use scenarios::{all, named};

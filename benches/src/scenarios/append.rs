@@ -89,7 +89,9 @@ pub(super) fn others() -> Vec<Scenario> {
 fn against_fio(job: &Job, bench: &Bench) -> Result<Vec<Entrant>, BenchError> {
     let mut backends = bench.backends().to_vec();
     backends.retain(|backend| {
-        backend.name().parse::<BackendSpec>().is_ok_and(|spec| spec.cache == Cache::Direct)
+        // A custom backend may use direct I/O under any name.
+        !backend.is_built_in()
+            || backend.name().parse::<BackendSpec>().is_ok_and(|spec| spec.cache == Cache::Direct)
     });
     if backends.is_empty() {
         return Err(BenchError::Unsuited(

@@ -108,11 +108,16 @@ pub(super) fn store_targets() -> Vec<Scenario> {
     scenarios.map(|scenario| scenario.stretched(MIXED_STRETCH)).into()
 }
 
-/// Returns the store's default backend if `bench` has it, and otherwise all its file backends.
+/// Returns the custom backends and the store's default if `bench` has that, and otherwise all its file backends.
 fn subjects(bench: &Bench) -> Result<Vec<Arc<dyn Backend>>, BenchError> {
-    let (backends, default) = (bench.file_backends()?, open(StoreBuilder::DEFAULT_BACKEND)?);
-    let found = backends.iter().find(|backend| backend.name() == default.name()).cloned();
-    Ok(found.map_or(backends, |backend| vec![backend]))
+    let default = open(StoreBuilder::DEFAULT_BACKEND)?;
+    let is_default = |backend: &Arc<dyn Backend>| backend.is_built_in() && backend.name() == default.name();
+
+    let mut backends = bench.file_backends()?;
+    if backends.iter().any(is_default) {
+        backends.retain(|backend| is_default(backend) || !backend.is_built_in());
+    }
+    Ok(backends)
 }
 
 fn open(spec: &str) -> Result<Arc<dyn Backend>, BenchError> {

@@ -8,7 +8,7 @@ use kseg_io_backends::{Backend, BackendSpec, Cache, Engine};
 
 use super::continuous::{Lane, Load, Subject};
 use super::driver::{Driver, Shared};
-use super::job::{Job, unsuited};
+use super::job::{Job, spec_of, unsuited};
 use super::spec::Workload;
 use super::{bare, log, replay};
 use crate::bench::Bench;
@@ -110,10 +110,10 @@ impl Job {
                 continue;
             }
             let backend =
-                self.prepared.map_or(Ok(backend.clone()), |prepared| prepared.apply(&**backend, bench))?;
+                self.prepared.map_or(Ok(backend.clone()), |prepared| prepared.apply(backend, bench))?;
             let spec = match medium {
                 Medium::Memory => BackendSpec::new(Engine::Memory, Cache::Buffered),
-                Medium::File => self.reference_spec(backend.name().parse().unwrap_or_default(), &shared),
+                Medium::File => self.reference_spec(self.modelled_on(&*backend, bench)?, &shared),
             };
             let reference = match references.iter().find(|(known, _)| *known == spec) {
                 Some(&(_, index)) => index,
@@ -168,6 +168,17 @@ impl Job {
 
     fn reference_producers(&self) -> usize {
         if self.single_writer_reference { 1 } else { self.workload.producers }
+    }
+
+    /// Returns the options of `backend`. The reference for a custom one is `std`, with the same prepared space.
+    fn modelled_on(&self, backend: &dyn Backend, bench: &Bench) -> Result<BackendSpec, BenchError> {
+        if let Some(spec) = spec_of(backend) {
+            return Ok(spec);
+        }
+
+        let std = kseg_io_backends::open("std").map_err(unsuited)?;
+        let std = self.prepared.map_or(Ok(Arc::clone(&std)), |prepared| prepared.apply(&std, bench))?;
+        Ok(spec_of(&*std).unwrap_or_default())
     }
 
     /// Returns the I/O mode of the bare loop for a backend: the system calls that kseg would use, or faster ones.

@@ -8,7 +8,7 @@ use std::thread;
 use std::time::{Duration, Instant};
 
 use bytes::BytesMut;
-use kseg_io_backends::{Backend, BackendSpec};
+use kseg_io_backends::Backend;
 
 use super::job::Job;
 use super::partition::{Opener, Partition};
@@ -97,7 +97,7 @@ impl Driver {
     /// pass pays for as much zeroing per byte as a long one.
     fn warm_up(&self, partitions: &[Box<dyn Partition>]) -> Result<Totals, BenchError> {
         const GOLDEN_RATIO: f64 = 0.618_034;
-        let zeroed = self.backend.name().parse::<BackendSpec>().ok().and_then(|spec| spec.options.zeroed);
+        let zeroed = super::job::spec_of(&*self.backend).and_then(|spec| spec.options.zeroed);
         let step = zeroed.filter(|_| self.job.prepared.is_none()).map_or(0, u64::from);
         let step = step.min(self.shared.pass_bytes / partitions.len() as u64);
         // An early sync would switch off the preallocation that kseg does for a stream.

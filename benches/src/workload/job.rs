@@ -3,11 +3,12 @@
 use std::sync::Arc;
 
 use kseg_format::Codec;
-use kseg_io_backends::{Backend, BackendSpec};
+use kseg_io_backends::{Backend, BackendSpec, Space};
 
 use super::replay::Sample;
 use super::source::Source;
 use super::spec::{SyncPolicy, Workload};
+use super::with_space::WithSpace;
 use crate::bench::{Bench, Scale};
 use crate::contest::Unit;
 use crate::error::BenchError;
@@ -42,14 +43,27 @@ impl Prepared {
         u32::try_from(scale.file_cap.saturating_mul(2)).unwrap_or(u32::MAX).min(self.max_bytes)
     }
 
-    pub(super) fn apply(self, backend: &dyn Backend, bench: &Bench) -> Result<Arc<dyn Backend>, BenchError> {
-        let mut spec: BackendSpec = backend.name().parse().map_err(unsuited)?;
+    pub(super) fn apply(
+        self,
+        backend: &Arc<dyn Backend>,
+        bench: &Bench,
+    ) -> Result<Arc<dyn Backend>, BenchError> {
         let bytes = self.bytes(bench.scale());
+        let Some(mut spec) = spec_of(&**backend) else {
+            let space = if self.zeroed { Space::Zeroed(bytes) } else { Space::Blocks(bytes) };
+            return Ok(Arc::new(WithSpace { inner: Arc::clone(backend), space }));
+        };
+
         spec.options.zeroed_auto = false;
         spec.options.zeroed = self.zeroed.then_some(bytes);
         spec.options.preallocate = (!self.zeroed).then_some(bytes);
         Ok(spec.open_in(bench.dir()).map_err(unsuited)?.backend)
     }
+}
+
+/// Returns the options of a built-in backend. The name of any other backend says nothing about it.
+pub(crate) fn spec_of(backend: &dyn Backend) -> Option<BackendSpec> {
+    backend.name().parse().ok().filter(|_| backend.is_built_in())
 }
 
 pub(super) fn unsuited(error: kseg_io_backends::SpecError) -> BenchError {
@@ -108,7 +122,7 @@ impl Job {
 
     pub(super) fn disk_bytes(&self, bench: &Bench) -> u64 {
         let Workload { producers, partitions, .. } = self.workload;
-        let specs = bench.backends().iter().filter_map(|backend| backend.name().parse::<BackendSpec>().ok());
+        let specs = bench.backends().iter().filter_map(|backend| spec_of(&**backend));
         let step = specs.filter_map(|spec| spec.options.zeroed.or(spec.options.preallocate)).max();
         let ahead = match self.prepared {
             Some(prepared) => prepared.bytes(bench.scale()).into(),

@@ -13,6 +13,7 @@ mod replay;
 mod source;
 mod spec;
 mod verify;
+mod with_space;
 
 pub(crate) use self::continuous::{Lane, Load, Reader, Subject};
 pub(crate) use self::job::{Job, Prepared};

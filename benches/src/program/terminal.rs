@@ -2,13 +2,13 @@
 
 use std::io::{self, Write as _};
 
-use kseg_bench::Category;
+use crate::Category;
 use textwrap::core::display_width;
 
-use crate::model::Run;
-use crate::recommendation::{self, Recommendation};
-use crate::table::{Row, Table};
-use crate::{activity, store_targets, summary};
+use crate::program::model::Run;
+use crate::program::recommendation::{self, Recommendation};
+use crate::program::table::{Row, Table};
+use crate::program::{activity, store_targets, summary};
 
 const WIDTH: usize = 100;
 const GAP: &str = "  ";

@@ -5,13 +5,13 @@ use std::fs::File;
 use std::io::BufReader;
 use std::path::Path;
 
+use crate::{Category, Series, Summary};
 use encoding_rs_io::DecodeReaderBytesBuilder;
-use kseg_bench::{Category, Series, Summary};
 use serde::{Deserialize, Serialize};
 use serde_json::Value;
 
-use crate::Result;
-use crate::units::Unit;
+use crate::program::Result;
+use crate::program::units::Unit;
 
 /// The version of the measuring method. Increase it when figures stop being comparable with earlier ones.
 pub(crate) const METHOD: u32 = 4;
@@ -163,7 +163,7 @@ impl Slice {
         self.latency.map_or(self.units as f64 / self.seconds, |latency| latency.p99_us)
     }
 
-    /// Matches [`kseg_bench::Slice::speed`].
+    /// Matches [`crate::Slice::speed`].
     fn speed(&self) -> f64 {
         if self.latency.is_some() { self.figure().recip() } else { self.figure() }
     }
@@ -215,7 +215,7 @@ impl Run {
         match self.is_store_default(label) {
             true => "default",
             false => label
-                .strip_suffix(crate::preflight::TUNING)
+                .strip_suffix(crate::program::preflight::TUNING)
                 .filter(|base| *base != "std" && !has(base))
                 .unwrap_or(label),
         }

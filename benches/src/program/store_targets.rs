@@ -1,12 +1,12 @@
 //! The development targets for the store's default options, from the `store-*` scenarios.
 
+use crate::{Point, Series, Summary};
 use indicatif::HumanBytes;
-use kseg_bench::{Point, Series, Summary};
 
-use crate::model::{Candidate, Run, Scenario};
-use crate::table::Table;
-use crate::units::{self, Unit};
-use crate::verdict::{KEPT_UP, paired};
+use crate::program::model::{Candidate, Run, Scenario};
+use crate::program::table::Table;
+use crate::program::units::{self, Unit};
+use crate::program::verdict::{KEPT_UP, paired};
 
 const NEIGHBOURS: [(&str, &str); 4] = [
     ("store-buffered", "p99 next to a Buffered topic"),

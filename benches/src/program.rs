@@ -1,4 +1,4 @@
-//! Compares the I/O backends on this machine and recommends one.
+//! The `kseg-bench` command: its flags, verdicts and reports.
 #![forbid(unsafe_code)]
 // `println!` panics on a closed pipe. Use `terminal::print`.
 #![deny(clippy::print_stdout, clippy::print_stderr)]
@@ -26,19 +26,45 @@ mod time_series;
 mod units;
 mod verdict;
 
+use std::ffi::OsString;
 use std::io;
 use std::process::ExitCode;
+use std::sync::Arc;
 
 use clap::Parser;
+use kseg_io_backends::Backend;
 
-use crate::args::Args;
-use crate::model::Run;
-use crate::output::Output;
+use crate::program::args::Args;
+use crate::program::model::Run;
+use crate::program::output::Output;
 
 type Result<T> = std::result::Result<T, Box<dyn std::error::Error>>;
 
-fn main() -> ExitCode {
-    match run(&Args::parse()) {
+/// Runs the `kseg-bench` command, and returns its exit code. The `custom` backends are measured next to the selected ones, and
+/// appear in all reports and in the recommendation.
+///
+/// `arguments` starts with the program's name. Each custom backend needs a name of its own, which may contain letters, digits
+/// and `-_+.`. The call prints to standard output, and installs handlers for the signals that end a run.
+///
+/// ```no_run
+/// # let my_backend = kseg_io_backends::open("memory").unwrap();
+/// kseg_bench::main_with(std::env::args_os(), vec![my_backend]);
+/// ```
+pub fn main_with(
+    arguments: impl IntoIterator<Item = impl Into<OsString>>,
+    custom: Vec<Arc<dyn Backend>>,
+) -> ExitCode {
+    let arguments: Vec<OsString> = arguments.into_iter().map(Into::into).collect();
+    let args = match Args::try_parse_from(&arguments) {
+        Ok(args) => args,
+        Err(error) => {
+            // The help is not worth an error if nobody reads it.
+            let _ = error.print();
+            return ExitCode::from(if error.use_stderr() { 2 } else { 0 });
+        }
+    };
+
+    match run(&args, &arguments, custom) {
         Ok(code) => code,
         // File errors are wrapped with their path, so a bare `io::Error` comes from standard output.
         Err(error) if error.downcast_ref().map(io::Error::kind) == Some(io::ErrorKind::BrokenPipe) => {
@@ -51,9 +77,9 @@ fn main() -> ExitCode {
     }
 }
 
-fn run(args: &Args) -> Result<ExitCode> {
+fn run(args: &Args, arguments: &[OsString], custom: Vec<Arc<dyn Backend>>) -> Result<ExitCode> {
     if args.list {
-        for scenario in kseg_bench::all() {
+        for scenario in crate::all() {
             let mark = if scenario.by_default { "" } else { " (on request)" };
             terminal::print(&format!("{}{mark}\n    {}\n", scenario.name, scenario.about))?;
         }
@@ -64,7 +90,7 @@ fn run(args: &Args) -> Result<ExitCode> {
     let output = Output::check(args)?;
     let (mut run, code) = match &args.render {
         Some(path) => (Run::load(path)?, ExitCode::SUCCESS),
-        None => measure::run(args)?,
+        None => measure::run(args, arguments, custom)?,
     };
     run.shows_targets = args.check;
     let changes = baseline.map(|old| baseline::compare(&old, &run));

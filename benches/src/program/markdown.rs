@@ -2,12 +2,12 @@
 
 use std::collections::BTreeSet;
 
-use crate::args::PATH_FLAGS;
-use crate::model::{Candidate, Run, Scenario};
-use crate::recommendation::{self, Recommendation};
-use crate::table::{Row, Table};
-use crate::units::{self, Unit};
-use crate::{activity, store_targets, summary, verdict};
+use crate::program::args::PATH_FLAGS;
+use crate::program::model::{Candidate, Run, Scenario};
+use crate::program::recommendation::{self, Recommendation};
+use crate::program::table::{Row, Table};
+use crate::program::units::{self, Unit};
+use crate::program::{activity, store_targets, summary, verdict};
 
 pub(crate) fn render(run: &Run) -> String {
     let mut arguments = run.arguments.clone();

@@ -1,14 +1,14 @@
 //! SVG charts. The background is transparent, and the colours suit light and dark pages.
 
-use kseg_bench::{Category, Summary};
+use crate::{Category, Summary};
 use plotters::coord::Shift;
 use plotters::prelude::*;
 use plotters::style::text_anchor::{HPos, Pos, VPos};
 
-use crate::Result;
-use crate::model::{Candidate, Run, Scenario};
-use crate::preflight::TUNING;
-use crate::units::Unit;
+use crate::program::Result;
+use crate::program::model::{Candidate, Run, Scenario};
+use crate::program::preflight::TUNING;
+use crate::program::units::Unit;
 
 pub(crate) type Area<'a> = DrawingArea<SVGBackend<'a>, Shift>;
 

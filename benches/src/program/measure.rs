@@ -1,26 +1,33 @@
 //! Runs the selected scenarios and records the results.
 
+use std::ffi::OsString;
 use std::process::ExitCode;
 use std::sync::Arc;
 
-use kseg_bench::{Bench, Environment, Plan, Report, RowResult, Scale};
+use crate::{Bench, Environment, Plan, Report, RowResult, Scale};
+use kseg_io_backends::Backend;
 use serde_json::json;
 
-use crate::args::{Args, default_dir};
-use crate::model::{METHOD, Run};
-use crate::progress::{Progress, label};
-use crate::signals::Stop;
-use crate::{Result, preflight, selection, terminal};
+use crate::program::args::{Args, default_dir};
+use crate::program::model::{METHOD, Run};
+use crate::program::progress::{Progress, label};
+use crate::program::signals::Stop;
+use crate::program::{Result, preflight, selection, terminal};
 
 /// Returns the results and the exit status. The data files are removed on return.
-pub(crate) fn run(args: &Args) -> Result<(Run, ExitCode)> {
+pub(crate) fn run(
+    args: &Args,
+    arguments: &[OsString],
+    custom: Vec<Arc<dyn Backend>>,
+) -> Result<(Run, ExitCode)> {
     let stop = Stop::listen()?;
     preflight::raise_open_files();
     let plan = args.plan()?;
     let (scenarios, sweeps): (Vec<_>, Vec<_>) = selection::scenarios(args)?.into_iter().unzip();
     let dir = args.dir.clone().unwrap_or_else(default_dir);
     let environment = Environment::of(&dir)?;
-    let backends = preflight::backends(args.backends.as_deref(), &dir)?;
+    let mut backends = preflight::backends(args.backends.as_deref(), &dir)?;
+    custom.into_iter().try_for_each(|backend| backends.add_custom(backend))?;
     let scale = if args.tiny { Scale::TINY } else { Scale::FULL };
     let mut bench = Bench::new(backends.plain, &dir, scale, environment.memory_available())?
         .with_durable_backends(backends.durable)
@@ -81,7 +88,7 @@ pub(crate) fn run(args: &Args) -> Result<(Run, ExitCode)> {
     }
 
     let arguments: Vec<_> =
-        std::env::args_os().skip(1).map(|word| word.to_string_lossy().into_owned()).collect();
+        arguments.iter().skip(1).map(|word| word.to_string_lossy().into_owned()).collect();
     let mut json = serde_json::to_value(&report)?;
     json["interrupted"] = json!(stop.signal().is_some() || rows.len() < count);
     json["scenarios"] = rows.into();

@@ -1,14 +1,14 @@
 //! The HTML report: one offline file without scripts. `maud` escapes the text, and `plotters` the chart labels.
 
-use kseg_bench::{Category, Summary};
+use crate::{Category, Summary};
 use maud::{DOCTYPE, Markup, PreEscaped, html};
 
-use crate::model::{Axis, Candidate, Run, Scenario};
-use crate::recommendation::{self, Recommendation};
-use crate::table::{Row, Table};
-use crate::units::{self, Unit};
-use crate::verdict::{self, Verdict};
-use crate::{Result, activity, charts, store_targets, summary, time_series};
+use crate::program::model::{Axis, Candidate, Run, Scenario};
+use crate::program::recommendation::{self, Recommendation};
+use crate::program::table::{Row, Table};
+use crate::program::units::{self, Unit};
+use crate::program::verdict::{self, Verdict};
+use crate::program::{Result, activity, charts, store_targets, summary, time_series};
 
 pub(crate) fn render(run: &Run, changes: Option<&Table>) -> Result<String> {
     let machine = &run.environment;

@@ -1,10 +1,10 @@
 //! Selects the scenarios of a run.
 
-use kseg_bench::{Scenario, SyncPolicy, Workload, named};
+use crate::{Scenario, SyncPolicy, Workload, named};
 
-use crate::Result;
-use crate::args::Args;
-use crate::model::{Axis, Sweep};
+use crate::program::Result;
+use crate::program::args::Args;
+use crate::program::model::{Axis, Sweep};
 
 const SWEEP_BATCH_KIB: [usize; 5] = [1, 4, 16, 64, 256];
 const SWEEP_PRODUCERS: [usize; 4] = [1, 4, 16, 64];
@@ -28,16 +28,13 @@ pub(crate) fn scenarios(args: &Args) -> Result<Vec<(Scenario, Option<Sweep>)>> {
     }
     if args.full && args.scenarios.is_none() {
         for value in SWEEP_BATCH_KIB {
-            let mut workload = Workload::default();
-            workload.batch_bytes = value << 10;
+            let workload = Workload { batch_bytes: value << 10, ..Workload::default() };
             let scenario = workload.scenario(&format!("sweep-batch-{value}k"))?;
             scenarios.push((scenario, Some(Sweep { axis: Axis::BatchKib, value })));
         }
         for value in SWEEP_PRODUCERS {
-            let mut workload = Workload::default();
-            workload.batch_bytes = 4 << 10;
-            workload.producers = value;
-            workload.sync = SyncPolicy::EveryAppend;
+            let sync = SyncPolicy::EveryAppend;
+            let workload = Workload { batch_bytes: 4 << 10, producers: value, sync, ..Workload::default() };
             let scenario = workload.scenario(&format!("sweep-producers-{value}"))?;
             scenarios.push((scenario, Some(Sweep { axis: Axis::Producers, value })));
         }

@@ -2,10 +2,10 @@
 
 use std::io;
 
+use crate::{BenchError, Plan, Row, RowResult, Scenario};
 use indicatif::{ProgressBar, ProgressFinish, ProgressStyle};
-use kseg_bench::{BenchError, Plan, Row, RowResult, Scenario};
 
-use crate::{Result, terminal};
+use crate::program::{Result, terminal};
 
 /// Bar positions per unit of weight.
 const STEPS: f64 = 1000.0;

@@ -8,7 +8,7 @@ use kseg_io_backends::{Backend, BackendSpec};
 use kseg_store::StoreBuilder;
 use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
 
-use crate::Result;
+use crate::program::Result;
 
 /// Plain `std` behaves like Kafka. The others have the store's tuning, of which `zeroed=auto` applies only to `std`.
 const PROBED: &str = "std,default,uring,dirty=32m,std+direct,dirty=32m,uring+direct,dirty=32m";
@@ -22,6 +22,33 @@ pub(crate) struct Backends {
     pub(crate) durable: Vec<Arc<dyn Backend>>,
     /// One line for each unusable backend, with the reason and the remedy.
     pub(crate) unavailable: Vec<String>,
+}
+
+impl Backends {
+    /// Adds a backend from another crate. Its name becomes that of a column and of a folder.
+    pub(crate) fn add_custom(&mut self, backend: Arc<dyn Backend>) -> Result<()> {
+        let name = backend.name();
+        let is_plain = name.starts_with(char::is_alphanumeric)
+            && name.chars().all(|letter| letter.is_alphanumeric() || "-_+.".contains(letter));
+        if !is_plain {
+            return Err(format!("the backend name {name:?} must consist of letters, digits and -_+.").into());
+        }
+
+        let is_taken = name == "default" || self.plain.iter().any(|other| other.name() == name);
+        if is_taken || !is_custom(name) {
+            return Err(
+                format!("the backend name {name:?} is taken; return another from Backend::name").into()
+            );
+        }
+
+        self.plain.push(backend);
+        Ok(())
+    }
+}
+
+/// Returns whether `name` cannot select a built-in backend.
+pub(crate) fn is_custom(name: &str) -> bool {
+    name.parse::<BackendSpec>().is_err()
 }
 
 /// Opens the requested backends, or probes the default ones.

@@ -1,9 +1,9 @@
 //! Decides which backend wins a scenario.
 
-use kseg_bench::{Category, Summary};
+use crate::{Category, Summary};
 use serde::Serialize;
 
-use crate::model::{Candidate, Run, Scenario};
+use crate::program::model::{Candidate, Run, Scenario};
 
 /// The fewest rounds that give a 95 % interval.
 pub(crate) const MIN_ROUNDS: usize = 6;

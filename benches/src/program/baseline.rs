@@ -1,11 +1,11 @@
 //! Compares a run with an earlier one.
 
-use kseg_bench::{CONFIDENCE, Interval, Summary};
+use crate::{CONFIDENCE, Interval, Summary};
 
-use crate::model::{Candidate, Run, Scenario};
-use crate::table::Table;
-use crate::units::{self, Unit};
-use crate::verdict::MIN_ROUNDS;
+use crate::program::model::{Candidate, Run, Scenario};
+use crate::program::table::Table;
+use crate::program::units::{self, Unit};
+use crate::program::verdict::MIN_ROUNDS;
 
 /// Longer runs are thinned to this many rounds, because the estimate needs every pair.
 const MAX_SAMPLES: usize = 1000;

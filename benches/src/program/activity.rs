@@ -2,10 +2,10 @@
 
 use indicatif::HumanBytes;
 
-use crate::model::{Candidate, Run, Scenario};
-use crate::summary::{GROUPS, columns};
-use crate::table::Table;
-use crate::units::{self, Unit};
+use crate::program::model::{Candidate, Run, Scenario};
+use crate::program::summary::{GROUPS, columns};
+use crate::program::table::Table;
+use crate::program::units::{self, Unit};
 
 pub(crate) const TITLE: &str = "What each backend did";
 

@@ -3,11 +3,11 @@
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
+use crate::{Plan, SyncPolicy, Workload};
 use clap::Parser;
-use kseg_bench::{Plan, SyncPolicy, Workload};
 use kseg_format::Codec;
 
-use crate::Result;
+use crate::program::Result;
 
 const DEFAULT: Plan = Plan { rounds: 12, slice: Duration::from_millis(50) };
 const QUICK: Plan = Plan { rounds: 6, slice: Duration::from_millis(15) };

@@ -7,11 +7,11 @@ use std::path::{Path, PathBuf};
 
 use serde_json::{Value, json};
 
-use crate::args::{Args, default_dir};
-use crate::model::Run;
-use crate::table::Table;
-use crate::verdict::{self, Verdict};
-use crate::{Result, charts, csv_report, html, markdown, recommendation, terminal, time_series};
+use crate::program::args::{Args, default_dir};
+use crate::program::model::Run;
+use crate::program::table::Table;
+use crate::program::verdict::{self, Verdict};
+use crate::program::{Result, charts, csv_report, html, markdown, recommendation, terminal, time_series};
 
 /// A file name and the function that renders it from a run and its changes since the baseline. An empty file is skipped.
 type Format = (&'static str, fn(&Run, Option<&Table>) -> Result<String>);

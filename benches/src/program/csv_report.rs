@@ -1,12 +1,12 @@
 //! The CSV report: one record per scenario, candidate and metric, and one per metric and point of a time series.
 
-use kseg_bench::{Category, Series, Summary};
+use crate::{Category, Series, Summary};
 use serde::Serialize;
 
-use crate::Result;
-use crate::model::Run;
-use crate::units::Unit;
-use crate::verdict::Verdict;
+use crate::program::Result;
+use crate::program::model::Run;
+use crate::program::units::Unit;
+use crate::program::verdict::Verdict;
 
 #[derive(Clone, Default, Serialize)]
 struct Record {

@@ -1,9 +1,9 @@
 //! Number formatting.
 
-use kseg_bench::Summary;
+use crate::Summary;
 use serde::Deserialize;
 
-/// The stored form of [`kseg_bench::Unit`].
+/// The stored form of [`crate::Unit`].
 #[derive(Clone, Copy, PartialEq, Deserialize)]
 #[serde(rename_all = "lowercase")]
 pub(crate) enum Unit {

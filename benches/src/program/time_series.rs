@@ -1,13 +1,13 @@
 //! SVG charts of continuous runs: one panel per candidate, all with the same axes.
 
-use kseg_bench::{Category, Point, Series};
+use crate::{Category, Point, Series};
 use plotters::prelude::*;
 use plotters::style::text_anchor::{HPos, Pos, VPos};
 
-use crate::Result;
-use crate::charts::{Area, INK, font, shorten, svg};
-use crate::model::{Candidate, Run, Scenario};
-use crate::units::{self, Unit};
+use crate::program::Result;
+use crate::program::charts::{Area, INK, font, shorten, svg};
+use crate::program::model::{Candidate, Run, Scenario};
+use crate::program::units::{self, Unit};
 
 const PANEL_HEIGHT: u32 = 104;
 const HEADING_HEIGHT: u32 = 26;

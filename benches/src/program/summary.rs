@@ -1,13 +1,13 @@
 //! The tables and notes that the reports share.
 
+use crate::{Category, Series};
 use indicatif::HumanBytes;
-use kseg_bench::{Category, Series};
 
-use crate::model::{Candidate, Plan, Run, Scenario};
-use crate::preflight::{TUNING, ZEROED};
-use crate::table::Table;
-use crate::units::{self, Unit};
-use crate::verdict::{self, KEPT_UP, MIN_ROUNDS, Verdict};
+use crate::program::model::{Candidate, Plan, Run, Scenario};
+use crate::program::preflight::{TUNING, ZEROED};
+use crate::program::table::Table;
+use crate::program::units::{self, Unit};
+use crate::program::verdict::{self, KEPT_UP, MIN_ROUNDS, Verdict};
 
 /// The mark of the figures that share the lead in a tie.
 const TIED: &str = "*";
@@ -235,9 +235,9 @@ pub(crate) fn targets(run: &Run) -> Table {
         for candidate in scenario.backends() {
             let Some((goal, ratio)) = candidate.goal.zip(candidate.ratio) else { continue };
             let result = match ratio.against(goal) {
-                kseg_bench::Verdict::Met => "met",
-                kseg_bench::Verdict::Missed => "MISSED",
-                kseg_bench::Verdict::Open => "undecided",
+                crate::Verdict::Met => "met",
+                crate::Verdict::Missed => "MISSED",
+                crate::Verdict::Open => "undecided",
             };
             table.row([
                 scenario.name.clone(),
@@ -258,7 +258,7 @@ pub(crate) fn warnings(run: &Run) -> Vec<&'static str> {
     let mut series = run.measured().flat_map(Scenario::candidates).flat_map(Candidate::series);
     let all_steady = series.all(|series| series.drifting().is_some_and(|drifting| drifting.is_empty()));
     let lacks_default = run.store_default.is_some()
-        && crate::recommendation::overall(run).is_some()
+        && crate::program::recommendation::overall(run).is_some()
         && !run.measured().flat_map(Scenario::backends).any(|backend| run.is_store_default(&backend.name));
     let mut warnings = vec![
         (run.interrupted, "The run was interrupted. Only finished scenarios have figures."),

@@ -3,12 +3,13 @@
 use std::cmp::Reverse;
 use std::collections::BTreeSet;
 
-use kseg_bench::Category;
+use crate::Category;
 use serde::Serialize;
 
-use crate::model::{Candidate, Run, Scenario};
-use crate::units::{self, Unit};
-use crate::verdict::{RANKED, beats, contends, is_ranked, is_unbeaten, keeps_up, paired, ratio};
+use crate::program::model::{Candidate, Run, Scenario};
+use crate::program::preflight::is_custom;
+use crate::program::units::{self, Unit};
+use crate::program::verdict::{RANKED, beats, contends, is_ranked, is_unbeaten, keeps_up, paired, ratio};
 
 /// The smallest difference that is worth an exception or a warning.
 const LARGE_RATIO: f64 = 1.1;
@@ -67,7 +68,10 @@ pub(crate) fn overall(run: &Run) -> Option<Recommendation<'_>> {
     };
     Some(Recommendation {
         advice: Advice { workload, backend: &choice.name, evidence },
-        code: format!("Store::builder().backend({:?})", choice.name),
+        code: match is_custom(&choice.name) {
+            true => format!("Store::builder().custom_backend(/* {} */)", choice.name),
+            false => format!("Store::builder().backend({:?})", choice.name),
+        },
         exceptions: all.iter().filter_map(exception).collect(),
     })
 }
@@ -169,5 +173,5 @@ fn gain(scenario: &Scenario, a: &Candidate, b: &Candidate) -> Option<String> {
 /// Orders backends by their number of departures from `std`, then by what they require of the system.
 fn complexity(name: &str) -> (usize, bool, bool) {
     let uring = name.starts_with("uring");
-    (usize::from(uring) + name.matches(['+', ',']).count(), uring, name.contains('+'))
+    (usize::from(uring || is_custom(name)) + name.matches(['+', ',']).count(), uring, name.contains('+'))
 }
