@@ -61,7 +61,6 @@ mod crc;
 mod error;
 mod filter;
 mod framing;
-#[doc(hidden)]
 pub mod header_positions;
 pub mod internal_topics;
 pub mod kraft;
@@ -89,7 +88,6 @@ pub use checkpoint::{
 pub use codec::{Codec, Magic, TimestampType, UnknownCodecName};
 pub use control::{ControlKey, ControlType, EndTransactionMarker};
 pub use crc::BatchChecksum;
-#[doc(hidden)]
 pub use crc::crc32c_append;
 pub use error::{DecodeError, EncodeError, Expected, Found, Place};
 pub use filter::{BatchFate, BatchFilter, FilterError, FilterOptions, Filtered, Retention};
@@ -100,7 +98,6 @@ pub use metadata_files::{
 pub use number::{LeaderEpoch, Offset, ProducerEpoch, ProducerId, RelativeOffset, Sequence, Timestamp};
 pub use producer_snapshot::{SnapshotBatch, SnapshotEntry, SnapshotError, decode_snapshot, encode_snapshot};
 pub use record::{Header, Headers, OwnedHeader, OwnedRecord, Record};
-#[doc(hidden)]
 pub use records::RecordCursor;
 pub use records::{RecordStream, Records};
 pub use transaction_index::{AbortedError, AbortedTransaction};

@@ -164,8 +164,7 @@ impl<R: Region> OffsetIndex<R> {
     }
 
     /// Returns the last entry below `target`, or (base offset, 0), and the two entries after it. The batch
-    /// containing `target` lies between the first and third positions. Not part of the stable API.
-    #[doc(hidden)]
+    /// containing `target` lies between the first and third positions.
     #[inline]
     pub fn entries_around(
         &self,

@@ -81,10 +81,9 @@ fn lacks_last_block(frame: &[u8], position: u64, payload_len: usize) -> bool {
     starts_stale_frame || *last == [0; BLOCK] || padding.iter().any(|&byte| byte != 0)
 }
 
-/// Returns the bit among `len` bytes whose change alters their CRC-32C by `difference`. Not part of the stable API.
+/// Returns the bit among `len` bytes whose change alters their CRC-32C by `difference`.
 ///
 /// Other damage also has a result, with a probability of `len` in 2^29. It is therefore no way to restore data.
-#[doc(hidden)]
 pub fn changed_bit(difference: u32, len: u64) -> Option<u64> {
     let mut effect = 1;
     for bit in (0..len.saturating_mul(8)).rev() {

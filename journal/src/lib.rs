@@ -14,7 +14,6 @@ mod sync;
 pub use error::Error;
 pub use file::{FILE_NAMES, exists, remove};
 pub use follower::{Follower, Location};
-#[doc(hidden)]
 pub use invalid::changed_bit;
 pub use journal::Journal;
 pub use mark::Mark;

@@ -66,7 +66,6 @@ pub use lookup::{BatchPlace, SegmentRead, TimestampedOffset};
 pub use point_read::BatchRead;
 pub use recovery::persist::persist_cached;
 pub use recovery::resume::ResumePoint;
-#[doc(hidden)]
 pub use recovery::truncate_torn_tail::unused_cut_name;
 pub use recovery::truncate_torn_tail::{Cut, CutReason};
 pub use recovery::{Checked, Overflow, Recovered};

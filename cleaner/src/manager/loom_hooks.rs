@@ -9,11 +9,9 @@ use crate::error::Result;
 use crate::states::Outcome;
 
 /// The stop flag of one set of threads.
-#[doc(hidden)]
 #[derive(Debug)]
 pub struct ModelThreads(StopFlag);
 
-#[doc(hidden)]
 impl ModelThreads {
     /// Creates an unset stop flag.
     #[allow(clippy::new_without_default, reason = "used only by loom models")]
@@ -22,7 +20,6 @@ impl ModelThreads {
     }
 }
 
-#[doc(hidden)]
 impl Manager {
     /// Marks a partition as in progress. Returns `false` if it is not idle.
     pub fn model_begin(&self, partition: &TopicPartition) -> bool {

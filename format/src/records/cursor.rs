@@ -9,7 +9,7 @@ use crate::legacy::read::{Single, Wrapped};
 use crate::number::Offset;
 use crate::record::{Record, take_fast};
 
-/// A position in a batch that can be stored next to the buffer that holds the batch. Not part of the stable API.
+/// A position in a batch that can be stored next to the buffer that holds the batch.
 #[derive(Debug, Default)]
 pub struct RecordCursor {
     state: State,

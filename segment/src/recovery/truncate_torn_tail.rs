@@ -261,7 +261,7 @@ fn is_zero(bytes: &[u8]) -> bool {
     bytes.iter().all(|&b| b == 0)
 }
 
-/// Returns the first unused name among `<path>.cut`, `<path>.cut.1` and so on. Not part of the stable API.
+/// Returns the first unused name among `<path>.cut`, `<path>.cut.1` and so on.
 pub fn unused_cut_name(names: &dyn Namespace, path: &Path) -> std::result::Result<PathBuf, IoError> {
     let mut number = 0;
     loop {

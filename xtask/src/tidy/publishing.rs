@@ -1,4 +1,6 @@
-//! Rules for published crates: optional dependencies stay optional, and READMEs work on crates.io.
+//! Rules for published crates: optional dependencies stay optional, hidden items are pinned, and READMEs work on crates.io.
+
+use std::path::Path;
 
 use crate::release::readme::rust_blocks;
 use crate::workspace::{self, LIBRARIES, Workspace};
@@ -40,6 +42,27 @@ pub(super) fn check(workspace: &Workspace, found: &mut Vec<String>) -> Outcome {
         found.push("README.md: the first Rust example differs from the one in store/README.md".to_owned());
     }
     Ok(())
+}
+
+/// Checks that a crate with hidden items is required in its exact version. The check of compatibility does not see such items.
+pub(super) fn check_pins(workspace: &Workspace, texts: &[(&Path, String)], found: &mut Vec<String>) {
+    let published = || workspace.packages.iter().filter(|package| workspace::is_published(package));
+    for package in published() {
+        let src = workspace::folder(package).join("src");
+        let is_hiding = |(file, text): &&(&Path, String)| {
+            workspace::root().join(file).starts_with(&src) && text.contains("doc(hidden)")
+        };
+        let Some((file, _)) = texts.iter().find(is_hiding) else { continue };
+
+        for user in published() {
+            let mut uses =
+                user.dependencies.iter().filter(|dependency| dependency.name == package.name.as_str());
+            if uses.any(|dependency| !dependency.req.to_string().starts_with('=')) {
+                let (user, name, file) = (&user.name, &package.name, file.display());
+                found.push(format!("{user}: pin {name} with `=`, or document the hidden items in {file}"));
+            }
+        }
+    }
 }
 
 fn first_example(markdown: &str) -> Option<&str> {
