@@ -104,6 +104,11 @@ const PARTS: &[Part] = &[
         about: "other targets compile; the portable code passes its tests",
         run: |o| portable::check(&o.workspace),
     },
+    Part {
+        name: "arm64",
+        about: "the storage crates' tests under qemu-user",
+        run: |_| portable::test_arm64(),
+    },
     Part { name: "rivals", about: "the comparison benchmarks compile", run: |_| rivals::compile() },
     Part { name: "loom", about: "concurrency models with more preemptions", run: models },
     Part {
@@ -224,7 +229,9 @@ fn selected(package: &str, target: &str, filters: &[&str], variables: &[(&str, S
 fn tests(options: &Options) -> Outcome {
     // Proptest's default is 256.
     let cases = options.share(options.args.cases).max(options.args.cases.min(256));
-    shell::run(optimized(&[]).env("PROPTEST_CASES", cases.to_string())).and(rivals::test())
+    shell::run(optimized(&[]).env("PROPTEST_CASES", cases.to_string()))
+        .and(rivals::test())
+        .and(shell::run(&mut shell::cargo(["test", "-p", "kseg-forward", "--features", "client", "--doc"])))
 }
 
 /// Runs clippy on the feature combinations that CI does not cover.

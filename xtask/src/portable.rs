@@ -3,7 +3,9 @@
 use crate::workspace::{LIBRARIES, Workspace};
 use crate::{Outcome, shell};
 
-const TARGETS: [&str; 3] = ["aarch64-apple-darwin", "i686-unknown-linux-gnu", "x86_64-unknown-linux-musl"];
+const ARM64: &str = "aarch64-unknown-linux-gnu";
+const TARGETS: [&str; 4] =
+    [ARM64, "aarch64-apple-darwin", "i686-unknown-linux-gnu", "x86_64-unknown-linux-musl"];
 
 /// Runs both checks. A target that cannot be installed is reported and skipped.
 pub(crate) fn check(_: &Workspace) -> Outcome {
@@ -17,6 +19,29 @@ pub(crate) fn check(_: &Workspace) -> Outcome {
         })
         .collect();
     if targets.is_empty() { Ok(()) } else { cross_check(&targets) }
+}
+
+/// Runs the tests of the storage crates for ARM64 Linux under `qemu-user`. `xtask/README.md` has its limits.
+pub(crate) fn test_arm64() -> Outcome {
+    const LINKER: &str = "aarch64-linux-gnu-gcc";
+    install(ARM64)?;
+    if !shell::succeeds(LINKER, "--version") || !shell::succeeds("qemu-aarch64", "--version") {
+        let mut apt = shell::command("apt-get");
+        apt.args(["install", "--yes", "--no-install-recommends", "qemu-user"]);
+        shell::run(apt.args(["gcc-aarch64-linux-gnu", "libc6-dev-arm64-cross"]))?;
+    }
+
+    let mut cargo = shell::cargo(["test", "--target", ARM64, "--no-fail-fast", "--lib", "--test", "it"]);
+    cargo.args(["--features", "kseg-io-backends/testing"]);
+    for library in ["format", "io-backends", "index", "journal", "segment", "log", "cleaner", "store"] {
+        cargo.args(["-p", &format!("kseg-{library}")]);
+    }
+
+    cargo.env("CC_aarch64_unknown_linux_gnu", LINKER);
+    cargo.env("CARGO_TARGET_AARCH64_UNKNOWN_LINUX_GNU_LINKER", LINKER);
+    cargo.env("CARGO_TARGET_AARCH64_UNKNOWN_LINUX_GNU_RUNNER", "qemu-aarch64");
+    cargo.env("QEMU_LD_PREFIX", "/usr/aarch64-linux-gnu").env_remove("KSEG_REQUIRE");
+    shell::run(&mut cargo)
 }
 
 fn install(target: &str) -> Outcome {
