@@ -62,6 +62,9 @@ impl Archive {
     }
 
     /// Works like [`open`](Self::open), but takes the `AWS_*` variables from `options` instead of the environment.
+    ///
+    /// # Errors
+    /// The same as [`open`](Self::open).
     pub fn open_with(
         url: &str,
         options: impl IntoIterator<Item = (impl AsRef<str>, impl Into<String>)>,
@@ -74,6 +77,9 @@ impl Archive {
     /// Opens the archive at the root of any object store that supports conditional puts. `name` appears in messages.
     ///
     /// The parts of a multipart upload that a crash interrupts are not removed from such a store.
+    ///
+    /// # Errors
+    /// Fails if the threads for its requests cannot be started. It makes no request.
     pub fn with_object_store(name: &str, store: Arc<dyn ObjectStore>) -> Result<Archive> {
         Archive::new(Location::new(name.to_owned(), store, Path::default()))
     }

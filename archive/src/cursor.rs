@@ -1,4 +1,5 @@
 //! A seekable reader of one archived partition, for `kseg cat`.
+#![allow(clippy::missing_errors_doc, reason = "a hidden interface between pinned crates")]
 
 use std::cell::RefCell;
 use std::ops::Range;

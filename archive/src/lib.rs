@@ -1,5 +1,6 @@
 #![doc = include_str!("../README.md")]
 #![forbid(unsafe_code)]
+#![warn(clippy::missing_errors_doc)]
 
 mod archive;
 mod attached;
@@ -8,6 +9,8 @@ mod bucket;
 mod contents;
 mod cursor;
 mod error;
+#[cfg(any(doc, doctest))]
+pub mod guides;
 mod manifest;
 mod push;
 mod read;

@@ -41,6 +41,9 @@ pub struct Pusher {
 
 impl Archive {
     /// Uploads the store or the Kafka log directory `dir` once. See [`Pusher::push`].
+    ///
+    /// # Errors
+    /// Those of [`pusher`](Self::pusher) and [`Pusher::push`].
     pub fn push(&self, dir: impl AsRef<Path>) -> Result<PushReport> {
         self.pusher(dir)?.push(|_| {})
     }
@@ -118,6 +121,9 @@ impl Pusher {
 
     /// Works like [`push`](Self::push), but succeeds whenever the upload is committed. Check
     /// [`has_errors`](PushReport::has_errors).
+    ///
+    /// # Errors
+    /// Those of [`push`](Self::push), unless the upload is committed.
     pub fn push_intact(&mut self, mut progress: impl FnMut(Progress)) -> Result<PushReport> {
         Ok(self.upload(&mut progress)?.report)
     }

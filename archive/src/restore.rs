@@ -80,6 +80,9 @@ impl State {
 
 impl Archive {
     /// Restores everything into the missing or empty directory `dir`. See [`Restore::run`].
+    ///
+    /// # Errors
+    /// The same as [`Restore::run`](Restore::run).
     pub fn restore(&self, dir: impl AsRef<Path>) -> Result<RestoreReport> {
         self.restorer().run(dir, |_| {})
     }

@@ -56,6 +56,8 @@ mod copy;
 mod dirty;
 mod error;
 mod grouping;
+#[cfg(any(doc, doctest))]
+pub mod guides;
 mod inspect;
 mod key_check;
 mod manager;
@@ -77,7 +79,6 @@ pub use dirty::{FirstDirty, LogFacts, Reset, Rules, Sections, SegmentFacts};
 pub use error::{Error, Result};
 pub use grouping::{GroupFacts, GroupLimits, group};
 #[cfg(loom)]
-#[doc(hidden)]
 pub use manager::loom_hooks::ModelThreads;
 pub use manager::{Manager, ManagerOptions, Pass, Threads, Totals};
 pub use offset_map::{MapFull, OffsetMap, SLOT_BYTES};

@@ -9,6 +9,8 @@ mod client;
 mod error;
 #[cfg(feature = "client")]
 mod forwarder;
+#[cfg(all(feature = "client", any(doc, doctest)))]
+pub mod guides;
 #[cfg(feature = "client")]
 mod kafka;
 mod lane;

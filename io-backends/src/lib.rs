@@ -54,6 +54,8 @@ mod backend;
 mod engine;
 mod error;
 mod group;
+#[cfg(any(doc, doctest))]
+pub mod guides;
 mod op;
 mod os;
 mod spec;

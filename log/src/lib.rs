@@ -65,6 +65,8 @@ mod dir;
 mod dir_shared;
 mod error;
 mod gap;
+#[cfg(any(doc, doctest))]
+pub mod guides;
 mod journal;
 mod leader_epoch;
 mod manager;

@@ -105,6 +105,9 @@ impl Store {
     /// Works like [`backup`](Self::backup) on a thread of its own.
     ///
     /// If the future is dropped, the backup continues.
+    ///
+    /// # Errors
+    /// The same as [`backup`](Self::backup).
     pub async fn backup_async(&self, path: impl AsRef<Path>) -> Result<BackupReport> {
         let (store, path) = (self.clone(), path.as_ref().to_owned());
         Worker::default().call(move || store.backup(path)).await
@@ -123,6 +126,9 @@ impl ReadOnlyStore {
     /// the segments at risk open, with up to half of the descriptor limit. It fails after 200 cuts.
     ///
     /// `progress` receives the bytes copied so far and an estimate of the total, which can grow.
+    ///
+    /// # Errors
+    /// The same as [`Store::backup`]. Also fails if the writer outruns all 200 cuts.
     pub fn backup(&self, path: impl AsRef<Path>, mut progress: impl FnMut(u64, u64)) -> Result<BackupReport> {
         copy_directory(Directory::open(self.backend.clone(), &self.path)?, path.as_ref(), &mut progress)
     }

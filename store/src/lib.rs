@@ -1,9 +1,12 @@
 #![doc = include_str!("../README.md")]
 #![forbid(unsafe_code)]
+#![warn(clippy::missing_errors_doc)]
 
 mod backup;
 mod convert;
 mod error;
+#[cfg(any(doc, doctest))]
+pub mod guides;
 mod handles;
 mod open;
 mod read;

@@ -10,6 +10,7 @@ mod conformance;
 mod crash;
 mod figures;
 mod fuzz;
+mod guides;
 mod loom;
 mod measure;
 mod nightly;
@@ -51,6 +52,8 @@ enum Task {
     ForwardBench(conformance::forward_bench::Args),
     /// Fuzz the parsers, verify and repair
     Fuzz(fuzz::Args),
+    /// Copy pages of the manual into the rustdoc of their crates
+    Guides,
     /// Run the loom concurrency models
     Loom(loom::Args),
     /// Run the long checks and report all failures at the end
@@ -91,6 +94,7 @@ fn main() -> ExitCode {
         Task::Figures(args) => figures::run(args),
         Task::ForwardBench(args) => conformance::forward_bench::run(&args),
         Task::Fuzz(args) => fuzz::run(args),
+        Task::Guides => guides::run(),
         Task::Loom(args) => loom::run(args),
         Task::Nightly(args) => nightly::run(args),
         Task::PowerCut(args) => power_cut::run(args),

@@ -1,4 +1,5 @@
 //! The hook through which `kseg-archive` attaches to a store.
+#![allow(clippy::missing_errors_doc, reason = "a hidden interface between pinned crates")]
 
 use std::fmt::Debug;
 use std::ops::Range;
@@ -47,6 +48,9 @@ impl Store {
     }
 
     /// Works like [`flush_archive`](Self::flush_archive) on a thread of its own.
+    ///
+    /// # Errors
+    /// The same as [`flush_archive`](Self::flush_archive).
     pub async fn flush_archive_async(&self) -> Result<()> {
         let store = self.clone();
         Worker::default().call(move || store.flush_archive()).await

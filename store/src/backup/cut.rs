@@ -1,4 +1,5 @@
 //! The state of a store that a backup reproduces, and the interface to its sources.
+#![allow(clippy::missing_errors_doc, reason = "a hidden interface between pinned crates")]
 
 use std::collections::BTreeMap;
 use std::ops::Range;

@@ -105,6 +105,9 @@ impl Store {
     /// The store does this in the background. Call it in programs that exit too soon for that. The space of deleted
     /// segments is free when the call returns. Work that does not fit on a full disk is left for a later run.
     /// With an archive, the call also uploads, because retention deletes only archived records.
+    ///
+    /// # Errors
+    /// [`Error::Closed`] if the store is closed. Otherwise the errors of the partitions whose work failed, after the others are done.
     pub fn run_maintenance(&self) -> Result<()> {
         let Shared { catalog, maintenance, positions, .. } = &*self.shared;
         let maintained = maintenance.run();

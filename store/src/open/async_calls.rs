@@ -10,6 +10,9 @@ impl StoreBuilder {
     /// Opens a store like [`open`](Self::open) without blocking the thread.
     ///
     /// If the future is dropped, the store is still opened and then closed. It is locked until then.
+    ///
+    /// # Errors
+    /// The same as [`open`](Self::open).
     pub async fn open_async(self, path: impl AsRef<Path>) -> Result<Store> {
         let path = path.as_ref().to_owned();
         Worker::default().call(move || self.open(path)).await
@@ -18,6 +21,9 @@ impl StoreBuilder {
 
 impl Store {
     /// Opens a store like [`open`](Self::open) without blocking the thread. See [`StoreBuilder::open_async`].
+    ///
+    /// # Errors
+    /// The same as [`open`](Self::open).
     pub async fn open_async(path: impl AsRef<Path>) -> Result<Store> {
         Store::builder().open_async(path).await
     }
@@ -25,6 +31,9 @@ impl Store {
     /// Works like [`topic`](Self::topic) without blocking the thread. An existing topic is returned at once.
     ///
     /// If the future is dropped, the topic may still be created.
+    ///
+    /// # Errors
+    /// The same as [`topic`](Self::topic).
     pub async fn topic_async(&self, name: &str) -> Result<Topic> {
         check_not_reserved(name)?;
         match self.shared.catalog.get(name).filter(|topic| topic.logs().take(1).any(|log| log.is_open())) {
@@ -36,6 +45,9 @@ impl Store {
     /// Works like [`topic_with`](Self::topic_with) without blocking the thread. Changes to topics run one at a time.
     ///
     /// If the future is dropped, the change may still be made.
+    ///
+    /// # Errors
+    /// The same as [`topic_with`](Self::topic_with).
     pub async fn topic_with_async(&self, name: &str, config: TopicConfig) -> Result<Topic> {
         check_not_reserved(name)?;
         let (catalog, name) = (self.shared.catalog.clone(), name.to_owned());
@@ -47,6 +59,9 @@ impl Store {
     /// Works like [`delete_topic`](Self::delete_topic) without blocking the thread.
     ///
     /// If the future is dropped, the topic may still be deleted.
+    ///
+    /// # Errors
+    /// The same as [`delete_topic`](Self::delete_topic).
     pub async fn delete_topic_async(&self, name: &str) -> Result<()> {
         let (store, name) = (self.clone(), name.to_owned());
         self.shared.catalog.worker.call_in(Lane::Topics, move || store.delete_topic(&name)).await
@@ -55,6 +70,9 @@ impl Store {
     /// Works like [`run_maintenance`](Self::run_maintenance) without blocking the thread or other async calls.
     ///
     /// If the future is dropped, the run continues and keeps the store open.
+    ///
+    /// # Errors
+    /// The same as [`run_maintenance`](Self::run_maintenance).
     pub async fn run_maintenance_async(&self) -> Result<()> {
         let store = self.clone();
         self.shared.catalog.worker.call_in(Lane::Maintenance, move || store.run_maintenance()).await
@@ -63,6 +81,9 @@ impl Store {
     /// Works like [`close`](Self::close) without blocking the thread. Dropping the last handle of an open store blocks.
     ///
     /// If the future is dropped after it was polled, the store is still closed.
+    ///
+    /// # Errors
+    /// The same as [`close`](Self::close).
     pub async fn close_async(&self) -> Result<()> {
         let store = self.clone();
         self.shared.catalog.worker.call_in(Lane::Close, move || store.close()).await

@@ -66,11 +66,17 @@ impl Default for StoreBuilder {
 
 impl Store {
     /// Creates or opens the store at `path` with default options. See [`StoreBuilder::open`].
+    ///
+    /// # Errors
+    /// The same as [`StoreBuilder::open`](StoreBuilder::open).
     pub fn open(path: impl AsRef<Path>) -> Result<Store> {
         Store::builder().open(path)
     }
 
     /// Opens a store without locking or modifying it. Another process may be writing to it.
+    ///
+    /// # Errors
+    /// Fails if the backend is invalid, or `path` is not a data directory that can be read.
     pub fn open_read_only(path: impl AsRef<Path>) -> Result<ReadOnlyStore> {
         Store::builder().open_read_only(path)
     }
@@ -311,6 +317,9 @@ impl StoreBuilder {
     }
 
     /// Opens a store or a broker's directory without locking or modifying it. Only the backend option applies.
+    ///
+    /// # Errors
+    /// Fails if the backend is invalid, or `path` is not a data directory that can be read.
     pub fn open_read_only(self, path: impl AsRef<Path>) -> Result<ReadOnlyStore> {
         // The backends that `auto` selects from differ only in how they write.
         ReadOnlyStore::open(

@@ -4,6 +4,7 @@
 //! deletion marker, so the next open removes a topic that is incomplete. Removing the marker commits it.
 //!
 //! The topic gets a new id. Its predecessor may have had later records, whose offsets it will use again.
+#![allow(clippy::missing_errors_doc, reason = "a hidden interface between pinned crates")]
 
 use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};

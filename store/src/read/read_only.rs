@@ -159,17 +159,26 @@ impl ReadOnlyPartition {
     }
 
     /// Returns the first offset that retention has not deleted.
+    ///
+    /// # Errors
+    /// [`Error::Storage`] if the files cannot be read, or records are lost or corrupt.
     pub fn start_offset(&self) -> Result<u64> {
         let local = self.open()?.position();
         Ok(self.offloaded(local)?.map_or(local, |offloaded| offloaded.start).get().cast_unsigned())
     }
 
     /// Returns the offset after the last record in the files, which may not be durable yet.
+    ///
+    /// # Errors
+    /// [`Error::Storage`] if the files cannot be read, or records are lost or corrupt.
     pub fn end_offset(&self) -> Result<u64> {
         Ok(self.open()?.log_end_offset().map_err(read_error)?.get().cast_unsigned())
     }
 
     /// Returns all records that the partition currently holds.
+    ///
+    /// # Errors
+    /// [`Error::Storage`] if the files cannot be read, or records are lost or corrupt.
     pub fn read_all(&self) -> Result<Reader> {
         let log = self.open()?;
         self.check_local(log.position(), |_| true)?;
@@ -177,11 +186,18 @@ impl ReadOnlyPartition {
     }
 
     /// Returns the records from `offset` to the current end of the partition.
+    ///
+    /// # Errors
+    /// [`Error::Storage`] if the files cannot be read, or records are lost or corrupt. [`Error::OffsetOutOfRange`] if `offset` was
+    /// deleted or is beyond the end.
     pub fn read_from(&self, offset: u64) -> Result<Reader> {
         self.open_at(offset).map(|log| self.read_to_end(log))
     }
 
     /// Returns the first record whose timestamp is at least `time`, and all records after it.
+    ///
+    /// # Errors
+    /// [`Error::Storage`] if the files cannot be read, or records are lost or corrupt.
     pub fn read_since(&self, time: SystemTime) -> Result<Reader> {
         let mut log = self.open()?;
         let time = to_timestamp(time);
@@ -191,12 +207,18 @@ impl ReadOnlyPartition {
     }
 
     /// Returns the record at `offset`, if there is one.
+    ///
+    /// # Errors
+    /// [`Error::Storage`] if the files cannot be read, or records are lost or corrupt.
     pub fn get(&self, offset: u64) -> Result<Option<StoredRecord>> {
         let cursor = self.open_at(offset).map(|log| Cursor::read_only(log, self.backend.clone()));
         record_at(offset, cursor, |record| record.into())
     }
 
     /// Returns a blocking iterator over the records from `offset` on, including future ones.
+    ///
+    /// # Errors
+    /// The same as [`read_from`](Self::read_from).
     pub fn tail_from(&self, offset: u64) -> Result<Tail> {
         Ok(Tail::new(Cursor::read_only(self.open_at(offset)?, self.backend.clone()), None))
     }

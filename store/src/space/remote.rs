@@ -1,4 +1,5 @@
 //! The interface to the archive of an open store.
+#![allow(clippy::missing_errors_doc, reason = "a hidden interface between pinned crates")]
 
 use std::fmt::Debug;
 use std::path::PathBuf;

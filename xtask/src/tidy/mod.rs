@@ -76,6 +76,8 @@ pub(crate) fn check() -> Outcome {
     gitignore(&files, &mut found)?;
     footprint(&mut found)?;
     publishing::check(&workspace, &mut found)?;
+    publishing::check_pins(&workspace, &texts, &mut found);
+    crate::guides::check(&mut found)?;
     if found.is_empty() {
         println!("tidy: {} files, no violations", files.len());
         return Ok(());

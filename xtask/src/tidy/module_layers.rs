@@ -12,23 +12,23 @@ use proc_macro2::{Delimiter, TokenStream, TokenTree};
 const ORDERS: &[(&str, &str)] = &[
     (
         "log/src",
-        "old_paths > api, repair > verify > manager, model, store_api > dir > record_reader, commit \
+        "guides > old_paths > api, repair > verify > manager, model, store_api > dir > record_reader, commit \
          > read_only > journal > gap, partition > dir_shared, chunk > manifest \
          > producer, leader_epoch, config > topic_name, own_files \
          > runtime > error > sync",
     ),
     (
         "store/src",
-        "archive_parts > open > backup > read > handles > upkeep > topics > write > space > tasks, convert, recent > error > sync",
+        "guides > archive_parts > open > backup > read > handles > upkeep > topics > write > space > tasks, convert, recent > error > sync",
     ),
     (
         "benches/src",
-        "runner > report, scenarios > workload > scenario > bench > filled, fio > reference, supply > contest \
+        "program > runner > report, scenarios > workload > scenario > bench > filled, fio > reference, supply > contest \
          > details > environment, medium, payload, series > error, rounds, stats, usage",
     ),
     (
         "io-backends/src",
-        "testing > spec > engine > group > append > backend > os > ticket > op > append_plan, align > error > sync",
+        "guides > testing > spec > engine > group > append > backend > os > ticket > op > append_plan, align > error > sync",
     ),
 ];
 
