@@ -48,14 +48,15 @@ impl CheckpointedOffsets {
     /// Takes over the current offsets of `log`.
     fn update(&mut self, partition: TopicPartition, log: &Log) {
         let marks = log.inner.marks();
-        self.recovery_points.insert(partition.clone(), marks.recovery_point);
-        self.high_watermarks.insert(partition.clone(), marks.high_watermark.offset);
+        let ceiling = marks.ceiling.unwrap_or(Offset::new(i64::MAX));
+        self.recovery_points.insert(partition.clone(), marks.recovery_point.min(ceiling));
+        self.high_watermarks.insert(partition.clone(), marks.high_watermark.offset.min(ceiling));
         // The stored start of a tiered log is in remote storage, and stays as the broker wrote it.
         if log.inner.is_tiered() {
             return;
         }
         let first = log.inner.segments().as_slice().first().map(|first| first.base_offset());
-        if first.is_some_and(|base| marks.log_start > base) && !log.inner.start_file.is_exclusive() {
+        if first.is_some_and(|base| marks.log_start > base) && marks.log_start <= ceiling {
             self.log_starts.insert(partition, marks.log_start);
         } else {
             self.log_starts.remove(&partition);
@@ -169,18 +170,10 @@ impl DirInner {
         files.0.iter().any(|one| one.name == name && one.stored.get(partition) > Some(&offset))
     }
 
-    /// Writes the checkpoints whose offsets for a truncated log are too high.
-    pub(super) fn lower_checkpoints(&self, log: &Log) -> Result<()> {
-        let marks = log.inner.marks();
-        let current = [
-            (RECOVERY_POINTS, marks.recovery_point),
-            (LOG_STARTS, marks.log_start),
-            (HIGH_WATERMARKS, marks.high_watermark.offset),
-        ];
-
-        let stale =
-            current.into_iter().filter(|&(name, offset)| self.may_exceed(name, log.partition(), offset));
-        let stale: Vec<_> = stale.map(|(name, _)| name).collect();
+    /// Writes the checkpoints that may have an offset above `end` for `partition`.
+    pub(super) fn lower_checkpoints(&self, partition: &TopicPartition, end: Offset) -> Result<()> {
+        let mut stale = vec![RECOVERY_POINTS, LOG_STARTS, HIGH_WATERMARKS];
+        stale.retain(|name| self.may_exceed(name, partition, end));
         if stale.is_empty() { Ok(()) } else { self.write_checkpoints(&stale) }
     }
 

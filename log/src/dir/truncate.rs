@@ -9,7 +9,7 @@ use crate::error::Result;
 use crate::partition::Log;
 
 impl LogDir {
-    /// Truncates a partition with [`Log::truncate_to`], and rewrites the checkpoints that are beyond its new end.
+    /// Truncates a partition with [`Log::truncate_to`], after rewriting the checkpoints that are beyond its new end.
     ///
     /// That is needed because a recovery point above the log end would make recovery skip later writes. Compaction is
     /// paused if the truncation reaches a sealed segment. The number of syncs does not depend on the other partitions.
@@ -47,7 +47,8 @@ impl LogDir {
     ) -> Result<()> {
         let _call = self.inner.serve()?;
         let Some(log) = self.get(partition)? else { return Ok(()) };
-        self.inner.cut(&log, offset, || log.truncate_fully_and_start_at(offset, log_start))?;
+        let restart = || self.inner.cut(&log, || log.truncate_fully_and_start_at(offset, log_start));
+        self.inner.with_lowered_checkpoints(&log, offset, restart)?;
         self.checkpoint()
     }
 
@@ -75,33 +76,46 @@ impl LogDir {
 
 impl DirInner {
     fn truncate(&self, log: &Log, offset: Offset) -> Result<bool> {
-        let is_within = offset >= log.log_start_offset();
-        let in_active = if is_within { log.truncate_active_to(offset)? } else { None };
-        let truncated = match in_active {
-            Some(truncated) => truncated,
-            None if offset < Offset::ZERO => return log.truncate_to(offset),
-            None => self.cut(log, offset, || log.truncate_to(offset))?,
-        };
-
-        self.lower_checkpoints(log)?;
-        Ok(truncated)
+        self.with_lowered_checkpoints(log, offset, || match log.truncate_active_to(offset)? {
+            Some(truncated) => Ok(truncated),
+            None => self.cut(log, || log.truncate_to(offset)),
+        })
     }
 
-    /// Runs `truncate`, which ends the log at `offset`, with compaction paused. Then reports the new active base offset to
-    /// the cleaner.
-    fn cut<T>(&self, log: &Log, offset: Offset, truncate: impl FnOnce() -> Result<T>) -> Result<T> {
-        let done = self.without_compaction(log, || {
-            self.move_start_to_folder(log, offset)?;
-            let done = truncate()?;
+    /// Runs `truncate`, which ends the log at `end`, while no checkpoint has a higher offset.
+    ///
+    /// After a crash, such an offset would make the removed records look lost, or the log look damaged.
+    fn with_lowered_checkpoints<T>(
+        &self,
+        log: &Log,
+        end: Offset,
+        truncate: impl FnOnce() -> Result<T>,
+    ) -> Result<T> {
+        let start = log.log_start_offset();
+        // The log refuses these calls.
+        if end < Offset::ZERO || (end < start && log.inner.is_tiered()) {
+            return truncate();
+        }
+        if self.may_exceed(LOG_STARTS, log.partition(), end) {
+            // The log lowers this file atomically with its segments.
+            log.inner.raise_start_file(start)?;
+        }
 
+        log.inner.marks.write().ceiling = Some(end);
+        let done = self.lower_checkpoints(log.partition(), end).and_then(|()| truncate());
+        log.inner.marks.write().ceiling = None;
+        done
+    }
+
+    /// Runs `truncate` with compaction paused, then reports the new active base offset to the cleaner.
+    fn cut<T>(&self, log: &Log, truncate: impl FnOnce() -> Result<T>) -> Result<T> {
+        self.without_compaction(log, || {
+            let done = truncate()?;
             if let Some(compaction) = self.compaction() {
                 compaction.cut(log.partition(), log.active_base_offset()?)?;
             }
             Ok(done)
-        });
-
-        log.inner.start_file.set_exclusive(false);
-        done
+        })
     }
 
     fn without_compaction<T>(&self, log: &Log, work: impl FnOnce() -> Result<T>) -> Result<T> {
@@ -109,20 +123,5 @@ impl DirInner {
             Some(compaction) => paused(&*compaction, log.partition(), work),
             None => work(),
         }
-    }
-
-    /// Takes a log start offset above `offset` out of the checkpoint. The log can lower only its own files atomically.
-    fn move_start_to_folder(&self, log: &Log, offset: Offset) -> Result<()> {
-        let start = log.log_start_offset();
-        if !(Offset::ZERO..start).contains(&offset) || log.inner.is_tiered() {
-            return Ok(());
-        }
-
-        log.inner.start_file.set_exclusive(true);
-        if self.may_exceed(LOG_STARTS, log.partition(), offset) {
-            log.inner.raise_start_file(start)?;
-            self.write_checkpoints(&[LOG_STARTS])?;
-        }
-        Ok(())
     }
 }

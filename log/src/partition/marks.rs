@@ -61,6 +61,8 @@ pub(crate) struct Marks {
     pub(crate) truncations: u64,
     /// The lowest truncation offset since the last `Log::take_dropped`. Used when moving a partition.
     pub(crate) dropped_from: Option<Offset>,
+    /// The end to which a data directory is truncating the log. Its checkpoints must not exceed it.
+    pub(crate) ceiling: Option<Offset>,
 }
 
 impl Marks {
@@ -191,6 +193,7 @@ mod tests {
             swaps: 0,
             truncations: 0,
             dropped_from: None,
+            ceiling: None,
         }
     }
 

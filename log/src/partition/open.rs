@@ -276,6 +276,7 @@ impl Log {
                 swaps: 0,
                 truncations: 0,
                 dropped_from: None,
+                ceiling: None,
             }),
             segments: Versioned::new(Arc::new(Segments::default())),
             epochs: Versioned::new(epochs),

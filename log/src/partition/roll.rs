@@ -76,7 +76,18 @@ impl Inner {
             // An empty segment can have a full index, so replace it (KAFKA-6388). Kafka opens both indexes to
             // log a warning, so create both files here too.
             active.open_indexes().map_err(|e| self.wrap(e))?;
-            self.replace_empty(active, deferred)?
+
+            // Without its only segment, the log would reopen at offset 0.
+            let is_only = segments.as_slice().len() == 1 && base > Offset::ZERO;
+            if is_only {
+                self.finish_or_fence(self.begin_restart(&[], base))?;
+            }
+            let replaced = self.replace_empty(active, deferred);
+            if is_only && !self.fence.is_set() {
+                let synced = self.backend.names().sync_dir(&self.dir).map_err(Error::Io);
+                self.finish_or_fence(synced.and_then(|()| self.end_restart(base)))?;
+            }
+            replaced?
         } else if base < active.base_offset() {
             return Err(Error::Roll { dir: self.dir.clone(), base, active: active.base_offset() });
         } else {

@@ -11,7 +11,7 @@ use kseg_io_backends::Backend;
 use crate::error::Result;
 use crate::own_files;
 use crate::partition::Inner;
-use crate::sync::{AtomicBool, Mutex, Ordering};
+use crate::sync::Mutex;
 
 pub(crate) const FILE_NAME: &str = own_files::LOG_START;
 const LINE_BYTES: usize = 30;
@@ -20,8 +20,6 @@ const LINE_BYTES: usize = 30;
 pub(crate) struct StartFile {
     /// Held during a write.
     stored: Mutex<Stored>,
-    /// Whether the directory's checkpoint must omit the log start offset. The lock of that checkpoint orders the accesses.
-    is_exclusive: AtomicBool,
 }
 
 #[derive(Debug)]
@@ -35,10 +33,7 @@ impl StartFile {
     pub(crate) fn read(backend: &dyn Backend, dir: &Path) -> Result<StartFile> {
         let bytes = backend.names().read(&dir.join(FILE_NAME), 4096)?.unwrap_or_default();
         let lines = [0, LINE_BYTES].map(|at| parse(bytes.get(at..at + LINE_BYTES)?));
-        Ok(StartFile {
-            stored: Mutex::new(Stored { lines, synced: false }),
-            is_exclusive: AtomicBool::new(false),
-        })
+        Ok(StartFile { stored: Mutex::new(Stored { lines, synced: false }) })
     }
 
     /// Durably stores `start` for the closed log in `dir`.
@@ -49,14 +44,6 @@ impl StartFile {
 
     pub(crate) fn offset(&self) -> Option<Offset> {
         self.stored.lock().offset()
-    }
-
-    pub(crate) fn is_exclusive(&self) -> bool {
-        self.is_exclusive.load(Ordering::Relaxed)
-    }
-
-    pub(crate) fn set_exclusive(&self, is_exclusive: bool) {
-        self.is_exclusive.store(is_exclusive, Ordering::Relaxed);
     }
 }
 

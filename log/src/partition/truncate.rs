@@ -89,6 +89,7 @@ impl Log {
     /// which defaults to `offset`.
     ///
     /// The change is durable on return. If it is interrupted, the log reopens either unchanged or empty at `offset`.
+    /// For a log in a [`LogDir`](crate::LogDir), call its method of this name instead, which also lowers the checkpoints.
     ///
     /// # Errors
     /// [`Error::InvalidArgument`] if either offset is negative. [`Error::Segment`] or [`Error::Io`] if a file
@@ -164,6 +165,8 @@ impl Inner {
             return Ok(true);
         }
         let gone: Vec<_> = segments.as_slice().iter().filter(|s| s.base_offset() > offset).cloned().collect();
+        let bases: Vec<_> = gone.iter().map(|s| s.base_offset()).collect();
+        self.withdraw_offsets_above(writer, deferred, offset, &bases)?;
         writer.cuts += u64::from(!gone.is_empty());
         self.settle_cut(offset);
         let mut truncations = self.truncations.write();
@@ -178,7 +181,6 @@ impl Inner {
             let position = active.size();
             marks.truncate(offset, offset, LogPosition { segment: active.base_offset(), position });
         }
-        let bases: Vec<_> = gone.iter().map(|s| s.base_offset()).collect();
         if !gone.is_empty() {
             // Remove from the end, so that a crash leaves no gap.
             self.delete_later(gone.into_iter().rev().collect(), deferred)?;
@@ -193,7 +195,6 @@ impl Inner {
             marks.log_start = marks.log_start.min(offset);
         }
         self.sync_truncation(&active)?;
-        self.delete_snapshots_later(writer, &bases, deferred)?;
         if self.epochs.write().truncate_from_end(offset).write == FileWrite::Background {
             self.write_epochs_later(deferred);
         }
@@ -204,6 +205,28 @@ impl Inner {
             self.high_watermark_moved(writer);
         }
         Ok(true)
+    }
+
+    /// Durably removes the evidence in the folder that the log has passed `end`. After a crash, a repair would take the
+    /// truncated records for lost ones. Like Kafka, it only renames the snapshots at the `delayed` offsets for now.
+    fn withdraw_offsets_above(
+        self: &Arc<Self>,
+        writer: &mut Writer,
+        deferred: &mut Deferred,
+        end: Offset,
+        delayed: &[Offset],
+    ) -> Result<()> {
+        self.checkpoint_before_truncation(end)?;
+
+        if writer.producers.latest_snapshot() <= Some(end) {
+            return Ok(());
+        }
+
+        self.delete_snapshots_later(writer, delayed, deferred)?;
+        for offset in Vec::from_iter(writer.producers.snapshots().filter(|&offset| offset > end)) {
+            writer.producers.delete_snapshot(&mut self.snapshots(), offset)?;
+        }
+        Ok(self.backend.names().sync_dir(&self.dir)?)
     }
 
     /// Syncs a truncation. Otherwise, after a power failure, removed batches could reappear among newer ones.
@@ -224,6 +247,7 @@ impl Inner {
         let mut truncations = self.truncations.write();
         let segments = self.segments();
         let all = segments.as_slice().to_vec();
+        self.withdraw_offsets_above(writer, deferred, offset, &[])?;
         self.begin_restart(&all, offset)?;
         // Rename the old files first, because one segment may have the new base offset.
         self.delete_later(all, deferred)?;

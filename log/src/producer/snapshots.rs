@@ -234,7 +234,11 @@ impl ProducerState {
         if self.snapshots.remove(&offset) { store.mark_deleted(offset) } else { Ok(false) }
     }
 
-    fn delete_snapshot<S: SnapshotStore>(&mut self, store: &mut S, offset: Offset) -> Result<(), S::Error> {
+    pub(crate) fn delete_snapshot<S: SnapshotStore>(
+        &mut self,
+        store: &mut S,
+        offset: Offset,
+    ) -> Result<(), S::Error> {
         store.delete(offset)?;
         self.snapshots.remove(&offset);
         Ok(())

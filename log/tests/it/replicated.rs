@@ -7,6 +7,7 @@ use futures::executor::block_on;
 use kseg_format::{Codec, Offset, TopicPartition};
 use kseg_io_backends::{Backend, Call, Loss, Metered, PowerLoss};
 use kseg_log::append::WriterOptions;
+use kseg_log::repair::Repair;
 use kseg_log::runtime::{ManualClock, ManualScheduler};
 use kseg_log::verify::Verifier;
 use kseg_log::{BatchWriter, Isolation, Log, LogDir, LogDirOptions, OpenOptions, Result};
@@ -86,8 +87,11 @@ fn interrupt(change: impl Fn(&Groups) -> Result<()>, wanted: Range<i64>) {
         disk.cut_at(disk.calls() + call);
         let is_done = change(&groups).is_ok();
 
-        for loss in LOSSES {
+        for (loss, repairs) in LOSSES.into_iter().flat_map(|loss| [(loss, false), (loss, true)]) {
             let disk = Arc::new(disk.after(loss));
+            if repairs {
+                Repair::new(disk.clone()).plan("/data".as_ref()).unwrap().apply().unwrap();
+            }
             let reopened = Groups::open(disk.clone(), 1);
             let found = held(&reopened.logs[0]);
             let is_allowed = !is_done && found == (102..110);
@@ -123,6 +127,27 @@ fn an_interrupted_purge_deletes_all_or_nothing() {
     for start in [107, 110, 120] {
         interrupt(|all| all.dir.purge_before(all.first(), Offset::new(start)), start..start.max(110));
     }
+}
+
+#[test]
+fn an_interrupted_roll_of_an_empty_log_keeps_its_offset() {
+    sweep(0.., 1, |call| {
+        let disk = Arc::new(PowerLoss::new());
+        let groups = Groups::open(disk.clone(), 1);
+        groups.dir.truncate_fully_and_start_at(groups.first(), Offset::new(17), None).unwrap();
+
+        disk.cut_at(disk.calls() + call);
+        let is_done = groups.logs[0].roll(None).is_ok();
+
+        for loss in LOSSES {
+            assert_eq!(
+                held(&Groups::open(Arc::new(disk.after(loss)), 1).logs[0]),
+                17..17,
+                "{loss:?} at {call}"
+            );
+        }
+        !is_done
+    });
 }
 
 #[test]

@@ -213,6 +213,14 @@ impl Inner {
         )
     }
 
+    /// Lowers the stored recovery point and high watermark to `end`, to which the log is about to be truncated.
+    pub(crate) fn checkpoint_before_truncation(&self, end: Offset) -> Result<()> {
+        self.update_checkpoint(false, |stored| {
+            stored.recovery_point = stored.recovery_point.min(end);
+            stored.high_watermark = stored.high_watermark.min(end);
+        })
+    }
+
     /// Lowers the stored offsets. This must succeed before the next append reuses them.
     pub(crate) fn checkpoint_truncated(&self) -> Result<()> {
         self.update_checkpoint(false, |stored| {
