@@ -7,6 +7,21 @@ const ARM64: &str = "aarch64-unknown-linux-gnu";
 const TARGETS: [&str; 4] =
     [ARM64, "aarch64-apple-darwin", "i686-unknown-linux-gnu", "x86_64-unknown-linux-musl"];
 
+/// The tests that start their own program again, which the kernel cannot execute, or that need a newer `statx`.
+const NOT_EMULATED: [&str; 9] = [
+    "a_file_size_limit_rejects_appends_without_fencing",
+    "a_lock_excludes_other_processes_until_it_is_dropped",
+    "a_second_process_cannot_open_the_log",
+    "a_skip_is_printed_despite_capture_and_fails_if_required",
+    "every_mode_makes_its_expected_system_calls",
+    "locks_conflict_with_the_classic_fcntl_lock_of_a_broker",
+    "process_limits::",
+    "sending_a_sealed_file_is_zero_copy_on_every_backend",
+    "writes_use_the_alignment_of_the_file_system",
+];
+/// The store's tests that run under emulation. All of them would take too long.
+const EMULATED_STORE_TESTS: [&str; 3] = ["journal::deletions::", "subscribers::", "waiting_append"];
+
 /// Runs both checks. A target that cannot be installed is reported and skipped.
 pub(crate) fn check(_: &Workspace) -> Outcome {
     test_portable_path()?;
@@ -31,17 +46,22 @@ pub(crate) fn test_arm64() -> Outcome {
         shell::run(apt.args(["gcc-aarch64-linux-gnu", "libc6-dev-arm64-cross"]))?;
     }
 
-    let mut cargo = shell::cargo(["test", "--target", ARM64, "--no-fail-fast", "--lib", "--test", "it"]);
-    cargo.args(["--features", "kseg-io-backends/testing"]);
-    for library in ["format", "io-backends", "index", "journal", "segment", "log", "cleaner", "store"] {
-        cargo.args(["-p", &format!("kseg-{library}")]);
-    }
+    let cargo = |libraries: &[&str]| {
+        let mut cargo = shell::cargo(["test", "--target", ARM64, "--no-fail-fast", "--lib", "--test", "it"]);
+        cargo.args(["--features", "kseg-io-backends/testing", "-p", "kseg-io-backends"]);
+        cargo.args(libraries.iter().flat_map(|library| ["-p", library])).arg("--");
 
-    cargo.env("CC_aarch64_unknown_linux_gnu", LINKER);
-    cargo.env("CARGO_TARGET_AARCH64_UNKNOWN_LINUX_GNU_LINKER", LINKER);
-    cargo.env("CARGO_TARGET_AARCH64_UNKNOWN_LINUX_GNU_RUNNER", "qemu-aarch64");
-    cargo.env("QEMU_LD_PREFIX", "/usr/aarch64-linux-gnu").env_remove("KSEG_REQUIRE");
-    shell::run(&mut cargo)
+        cargo.env("CC_aarch64_unknown_linux_gnu", LINKER);
+        cargo.env("CARGO_TARGET_AARCH64_UNKNOWN_LINUX_GNU_LINKER", LINKER);
+        cargo.env("CARGO_TARGET_AARCH64_UNKNOWN_LINUX_GNU_RUNNER", "qemu-aarch64");
+        cargo.env("QEMU_LD_PREFIX", "/usr/aarch64-linux-gnu").env_remove("KSEG_REQUIRE");
+        cargo
+    };
+
+    let mut lower =
+        cargo(&["kseg-format", "kseg-index", "kseg-journal", "kseg-segment", "kseg-log", "kseg-cleaner"]);
+    let lower = shell::run(lower.args(NOT_EMULATED.iter().flat_map(|test| ["--skip", test])));
+    lower.and(shell::run(cargo(&["kseg-store"]).args(EMULATED_STORE_TESTS)))
 }
 
 fn install(target: &str) -> Outcome {
