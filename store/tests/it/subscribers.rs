@@ -67,7 +67,8 @@ fn subscribers_of_any_speed_get_each_record_once() {
 
         streams.rotate_left(1);
         streams.iter_mut().for_each(|(speed, stream)| read(stream, *speed));
-        for offset in topic_offset..partition.end_offset().min(topic_offset + 4) {
+        let first = topic_offset;
+        for offset in first..partition.end_offset().min(topic_offset + 4) {
             assert_eq!(block_on(whole_topic.next()).unwrap().unwrap().1.offset(), offset);
             topic_offset += 1;
         }

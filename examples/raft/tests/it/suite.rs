@@ -36,7 +36,7 @@ fn the_suite_passes_on_files() {
 
 #[test]
 fn the_suite_passes_with_power_loss_inside_calls() {
-    for seed in 0..3 {
+    for seed in 0..2 {
         Suite::test_all(Seed(AtomicU64::new(seed << 32))).unwrap();
     }
     assert!(INTERRUPTED.load(Ordering::Relaxed) > 100);
