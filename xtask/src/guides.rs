@@ -25,7 +25,7 @@ const SHELVES: &[Shelf] = &[
         folder: "log",
         pages: &["replication", "loom", "recovery", "repair", "topic-configuration"],
         items: "use std::sync::Arc; use kseg_log::{Log, LogDir, Offset, Result}; \
-                fn append(_: &Log, _: &[u8]) -> Result<Offset> { unimplemented!() }",
+                fn append(_: &Log, _: &[u8]) -> Result<Offset> { Ok(Offset::ZERO) }",
         variables: "dir: LogDir, logs: Vec<Arc<Log>>",
     },
     Shelf { folder: "cleaner", pages: &["compaction"], items: "", variables: "" },
@@ -33,7 +33,7 @@ const SHELVES: &[Shelf] = &[
         folder: "store",
         pages: &["store-guide", "lost-files", "moving-to-a-broker"],
         items: "use std::time::Duration; use futures::StreamExt; use kseg_store::*; fn handle(_: &StoredRecord) {} \
-                fn decide(_: Option<StoredRecord>) -> Record<'static> { unimplemented!() }",
+                fn decide(_: Option<StoredRecord>) -> Record<'static> { Record::new(\"\") }",
         variables: "store: Store, orders: Partition, invoices: Partition, audit: Partition, events: Partition",
     },
     Shelf {
