@@ -474,10 +474,14 @@ fn a_deleted_log_never_writes_to_its_successor() {
         let old = dir.get_or_create(&partition, None).expect("a log");
         append_durable(&old, 0).wait().expect("durable");
         old.advance_high_watermark(Offset::new(1));
-        let deleter = model::spawn(move || old.delete_records_before_durable(Offset::new(1)));
-        assert!(dir.delete(&partition).expect("a deletion"));
-        dir.get_or_create(&partition, None).expect("a new log");
-        let deleted = deleter.join().expect("no panic");
+        // This thread runs first, so one preemption can stop it between its checks and its write.
+        let replacer = model::spawn(move || {
+            assert!(dir.delete(&partition).expect("a deletion"));
+            dir.get_or_create(&partition, None).expect("a new log");
+            dir
+        });
+        let deleted = old.delete_records_before_durable(Offset::new(1));
+        let _dir = replacer.join().expect("no panic");
         assert!(matches!(deleted, Ok(_) | Err(Error::Closed { .. })), "{deleted:?}");
         let start_file = backend.names().stat(Path::new("/d/t-0/kseg-log-start")).expect("a stat");
         assert!(start_file.is_none(), "the new log has the start offset of the old one");
