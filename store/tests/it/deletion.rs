@@ -1,5 +1,7 @@
 //! Deleting topics and freeing the space of deleted records.
 
+use std::fs;
+use std::path::Path;
 use std::sync::Arc;
 
 use kseg_io_backends::{Loss, PowerLoss};
@@ -15,6 +17,13 @@ const MIB: u64 = 1 << 20;
 fn burst(partition: &Partition, records: u64) {
     (0..records).for_each(|_| drop(partition.append(Record::new(&[7; 10_000][..])).unwrap()));
     partition.flush_to_segments().unwrap();
+}
+
+/// Returns the total length of the `.log` files in `folder`.
+fn segment_bytes(folder: &Path) -> u64 {
+    let paths = fs::read_dir(folder).unwrap().map(|entry| entry.unwrap().path());
+    let segments = paths.filter(|path| path.extension().is_some_and(|extension| extension == "log"));
+    segments.map(|path| path.metadata().unwrap().len()).sum()
 }
 
 fn on_disk(dir: &tempfile::TempDir) -> Store {
@@ -77,8 +86,14 @@ fn retention_reduces_a_burst_to_the_size_limit() {
         burst(&partition, 1500);
         let topic = store.topic_with("t", limited()).unwrap();
         store.run_maintenance().unwrap();
-        let (kept, size) = (offsets(&partition), used(&dir.path().join("t-0")));
+
+        // The limit counts batches, as in Kafka. The disk also holds indexes and small files, in whole blocks.
+        let folder = dir.path().join("t-0");
+        let (size, allocated) = (segment_bytes(&folder), used(&folder));
         assert!(size <= (2 * limit).max(limit + MIB), "{size} bytes with a limit of {limit}");
+        assert!(allocated <= size + MIB / 8, "{allocated} bytes on disk for {size} in segments");
+
+        let kept = offsets(&partition);
         assert!(kept.len() as u64 * 10_100 >= limit, "{} records", kept.len());
         assert_eq!(kept, (partition.start_offset()..1500).collect::<Vec<_>>());
         assert_eq!(
