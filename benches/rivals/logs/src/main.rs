@@ -169,15 +169,22 @@ fn run(args: &Args) -> Result<()> {
     }
     let environment = environment::Environment::of(&args.dir)?;
     let with_store = |name, section| args.selects_row(name, section) && args.selects_candidate(rows::STORE);
+    let update = |name: &str, section: &str| -> Result<()> {
+        let Some(path) = &args.update else { return Ok(()) };
+        Ok(report::update(path, name, section)
+            .map_err(|error| format!("cannot update {}: {error}", path.display()))?)
+    };
+    let machine = report::machine(args, &environment);
+    writeln!(io::stdout(), "{machine}")?;
+    update("kseg-bench-logs-machine", &machine)?;
+
     let publish = |name: &str, title, rounds, measure: &mut dyn FnMut() -> Result<String>| -> Result<()> {
         let header = report::header(args, &environment, title, rounds);
         write!(io::stdout(), "{header}")?;
         let text = measure()?;
         let text = if args.check { text } else { summary::without_targets(&text) };
         writeln!(io::stdout(), "\n### Summary\n{text}")?;
-        let Some(path) = &args.update else { return Ok(()) };
-        Ok(report::update(path, name, &(header + &text))
-            .map_err(|error| format!("cannot update {}: {error}", path.display()))?)
+        update(name, &(header + &text))
     };
     rows.iter_mut().for_each(|(_, entries)| entries.retain(|entry| args.selects_candidate(entry.name)));
     rows.retain(|(_, entries)| !entries.is_empty());

@@ -13,26 +13,27 @@ use crate::stats::Summary;
 /// The start of a section marker. `kseg-bench --render` keeps marked sections.
 const SECTION: &str = "\n<!-- section: ";
 
-pub(crate) fn header(args: &Args, environment: &Environment, title: &str, rounds: u16) -> String {
+/// Describes the machine and the build, which all sections share.
+pub(crate) fn machine(args: &Args, environment: &Environment) -> String {
     let Environment { cores, kernel, profile, mount, .. } = environment;
-    let [cpu, rustc, commit] = [environment.cpu.as_deref(), environment.rustc, environment.commit]
-        .map(|text| text.unwrap_or("unknown"));
-    let figures = match rounds {
-        1 => "Figures are from one round.".into(),
-        2..6 => format!(
-            "Figures are medians of {rounds} rounds, too few for an interval. Ratios are paired by round."
-        ),
-        _ => {
-            format!("Figures are medians of {rounds} rounds with 95 % intervals. Ratios are paired by round.")
-        }
-    };
-    let mut text = format!(
-        "## {title}\n\n{figures} From `kseg-bench-logs` at {commit} on {cpu}, {cores} cores, `{kernel}` and {}, where a sync \
-         after a 4 KiB append took {} us. Built with {rustc}, {profile}. Backend: `{}`.\n",
+    let [cpu, rustc] = [environment.cpu.as_deref(), environment.rustc].map(|text| text.unwrap_or("unknown"));
+    format!(
+        "Measured by `kseg-bench-logs` on {cpu}, {cores} cores, `{kernel}` and {}. Built with {rustc}, {profile}. \
+         Backend: `{}`. Figures are medians, with 95 % intervals in brackets. Ratios are paired by round.\n",
         mount.kind,
-        cell(environment.sync_us),
         args.backend.as_deref().unwrap_or("default"),
-    );
+    )
+}
+
+pub(crate) fn header(args: &Args, environment: &Environment, title: &str, rounds: u16) -> String {
+    let commit = environment.commit.unwrap_or("unknown");
+    let rounds = match rounds {
+        1 => format!("One round at {commit}"),
+        2..6 => format!("{rounds} rounds at {commit}, too few for an interval"),
+        _ => format!("{rounds} rounds at {commit}"),
+    };
+    let sync_us = cell(environment.sync_us);
+    let mut text = format!("## {title}\n\n{rounds}. A sync after a 4 KiB append took {sync_us} us.\n");
     for (applies, warning) in [
         (
             args.tiny || cfg!(debug_assertions),

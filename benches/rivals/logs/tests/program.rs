@@ -15,11 +15,16 @@ fn run(dir: &Path, flags: &str) -> Result<String, String> {
 fn short_rows_verify_and_update_only_their_section() {
     let dir = tempfile::tempdir().unwrap();
     let path = dir.path().join("page.md");
-    let page =
-        |own: &str| format!("# A\n\n<!-- section: kseg-bench-logs -->\n\n{own}\n<!-- section: b -->\nB\n");
-    fs::write(&path, page("old\n")).unwrap();
+    let page = |machine: &str, own: &str| {
+        format!(
+            "# A\n\n<!-- section: kseg-bench-logs-machine -->\n\n{machine}\n\n\
+             <!-- section: kseg-bench-logs -->\n\n{own}\n<!-- section: b -->\nB\n"
+        )
+    };
+    fs::write(&path, page("old", "old\n")).unwrap();
     let printed = run(dir.path(), "--rows short --update page.md").unwrap();
     let (header, _) = printed.split_once("\n### ").unwrap();
+    let (machine, header) = header.split_once("\n\n").unwrap();
     let (_, summary) = printed.split_once("### Summary\n").unwrap();
     let summary = summary.strip_suffix('\n').unwrap();
     // Two table heads, ten rows with peers and four without.
@@ -28,7 +33,7 @@ fn short_rows_verify_and_update_only_their_section() {
         summary.contains("| commitlog | okaywal | raft-engine | seglog | wal-db |"),
         cfg!(feature = "peers")
     );
-    assert_eq!(fs::read_to_string(path).unwrap(), page(&format!("{header}{summary}")));
+    assert_eq!(fs::read_to_string(path).unwrap(), page(machine, &format!("{header}{summary}")));
     assert_eq!(fs::read_dir(dir.path()).unwrap().count(), 1);
 }
 
@@ -41,8 +46,8 @@ fn long_rows_verify_and_keep_the_section_of_the_short_ones() {
     let page = fs::read_to_string(path).unwrap();
     let sections = page.strip_prefix(old).unwrap().split("<!-- section: ").skip(1);
     let lines = sections.map(|section| section.lines().filter(|line| line.starts_with("| ")).count());
-    // Each table has a head.
-    assert_eq!(lines.collect::<Vec<_>>(), [10, 3, 3], "{page}");
+    // The first section describes the machine. Each table has a head.
+    assert_eq!(lines.collect::<Vec<_>>(), [0, 10, 3, 3], "{page}");
     assert_eq!(fs::read_dir(dir.path()).unwrap().count(), 1);
 }
 
