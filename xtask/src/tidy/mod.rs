@@ -2,6 +2,7 @@
 //!
 //! The rules apply to files tracked by Git. All violations are reported together.
 
+mod headlines;
 mod module_layers;
 mod publishing;
 mod test_names;
@@ -78,6 +79,7 @@ pub(crate) fn check() -> Outcome {
     publishing::check(&workspace, &mut found)?;
     publishing::check_pins(&workspace, &texts, &mut found);
     crate::guides::check(&mut found)?;
+    headlines::check(&mut found)?;
     if found.is_empty() {
         println!("tidy: {} files, no violations", files.len());
         return Ok(());
