@@ -2,6 +2,7 @@
 //!
 //! `cargo bench -p kseg-bench --bench archive` uses a `file://` archive in `TMPDIR`. Set `KSEG_BENCH_BUCKET` and the `AWS_*`
 //! variables, including the endpoint, to use S3. Without `--bench`, as under `cargo test`, it runs one small local round.
+//! Arguments are the sizes of the partition in MiB, by default 128 and 512.
 //!
 //! The references transfer the same files with the same part sizes and concurrency. They check and decode nothing.
 
@@ -46,9 +47,9 @@ fn main() -> Result<()> {
         return Bench::new(None, 1 << 20, 1)?.run();
     }
     let (bucket, rounds) = (std::env::var("KSEG_BENCH_BUCKET").ok(), comparison::round_count()?);
-    [128 << 20, 512 << 20]
-        .into_iter()
-        .try_for_each(|bytes| Bench::new(bucket.as_deref(), bytes, rounds)?.run())
+    let named: Vec<usize> = arguments.iter().filter_map(|argument| argument.parse().ok()).collect();
+    let sizes = if named.is_empty() { vec![128, 512] } else { named };
+    sizes.into_iter().try_for_each(|mib| Bench::new(bucket.as_deref(), mib << 20, rounds)?.run())
 }
 
 struct Bench {

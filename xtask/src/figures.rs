@@ -38,7 +38,7 @@ const PARTS: &[Part] = &[
         f.bench("")?;
         f.copy_to_docs("figures.md").and(f.copy_to_docs("throughput.svg"))
     }),
-    ("soak", |f| f.bench_section("soak", "--soak 60s").and_then(|()| f.copy_to_docs("latency.svg"))),
+    ("soak", soak),
     ("neighbours", |f| {
         let scenarios = "store-buffered,store-interval,store-maintenance,store-partitions,store-stream";
         f.bench_section("neighbours", &format!("--scenarios {scenarios} --soak 5s --rounds 6"))
@@ -174,14 +174,18 @@ impl Figures {
             .map(drop)
     }
 
-    /// Publishes the table of results, which is the last one of a rendered report before the backends' activity.
-    fn bench_section(&self, name: &str, flags: &str) -> Outcome {
+    /// Returns the table of results, which is the last one of a rendered report before the backends' activity.
+    fn bench_table(&self, name: &str, flags: &str) -> Result<Option<String>, String> {
         let rendered = self.out.join("figures.md");
         drop(fs::remove_file(&rendered));
         self.bench(flags)?;
         copy(&self.out.join("report.json"), &self.out.join(name).with_extension("json"))?;
         let report = shell::text(&rendered)?;
-        let table = page::tables(report.split("\n### ").next().unwrap_or(&report)).pop();
+        Ok(page::tables(report.split("\n### ").next().unwrap_or(&report)).pop())
+    }
+
+    fn bench_section(&self, name: &str, flags: &str) -> Outcome {
+        let table = self.bench_table(name, flags)?;
         self.publish(OWN, name, table.as_slice(), &format!("kseg-bench {flags}"))
     }
 
@@ -207,16 +211,31 @@ impl Figures {
     }
 }
 
+fn soak(figures: &Figures) -> Outcome {
+    let flags = "--soak 60s";
+    // The candidates run one after another, so their ratios are not paired.
+    let table = figures.bench_table("soak", flags)?;
+    let table = table.map(|table| page::without_column(&table, "speed / reference"));
+    figures.publish(OWN, "soak", table.as_slice(), &format!("kseg-bench {flags}"))?;
+    figures.copy_to_docs("latency.svg")
+}
+
 fn archive(figures: &Figures) -> Outcome {
-    let output = s3::with_server(&figures.target, |endpoint| {
-        printed(figures.program("archive")?.arg("--bench").envs([
-            ("KSEG_BENCH_BUCKET", s3::BUCKET),
-            ("AWS_ENDPOINT_URL", endpoint),
-            ("AWS_ACCESS_KEY_ID", s3::KEY_ID),
-            ("AWS_SECRET_ACCESS_KEY", s3::SECRET),
-        ]))
-    })?;
-    figures.publish(OWN, "archive", &page::tables(&output), "cargo bench -p kseg-bench --bench archive")
+    let mut tables = Vec::new();
+    // In memory, the server does not compete for the disk. It frees deleted objects late, so each size gets a new one.
+    for mib in ["128", "384"] {
+        let output = s3::with_server(Path::new("/dev/shm"), |endpoint| {
+            printed(figures.program("archive")?.args(["--bench", mib]).envs([
+                ("KSEG_BENCH_BUCKET", s3::BUCKET),
+                ("AWS_ENDPOINT_URL", endpoint),
+                ("AWS_ACCESS_KEY_ID", s3::KEY_ID),
+                ("AWS_SECRET_ACCESS_KEY", s3::SECRET),
+            ]))
+        })?;
+        tables.extend(page::tables(&output));
+    }
+    let command = "cargo bench -p kseg-bench --bench archive -- 128 384";
+    figures.publish(OWN, "archive", page::joined(&tables).as_slice(), command)
 }
 
 /// Runs a command and returns its standard output. Its progress and errors go to the terminal.

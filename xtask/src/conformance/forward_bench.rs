@@ -72,9 +72,8 @@ fn loopback(program: &Path) -> Outcome {
     })?;
 
     // The second run adds its row to the first one's table.
-    let tables = page::tables(&output);
-    let [first, second] = &tables[..] else { return Err(format!("expected two tables, found {output}")) };
-    println!("{first}{}", second.lines().last().unwrap_or_default());
+    let table = page::joined(&page::tables(&output)).ok_or(format!("expected a table, found {output}"))?;
+    print!("{table}");
     Ok(())
 }
 
