@@ -447,8 +447,7 @@ pub trait RawFile: Debug + Send + Sync {
         true
     }
 
-    /// Notifies a simulated disk that a wrapper made a sync of this file fail.
-    #[cfg(feature = "testing")]
+    /// Notifies a simulated disk that a wrapper made a sync of this file fail. An engine keeps the default.
     fn sync_failed(&self) {}
 }
 

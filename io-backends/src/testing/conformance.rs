@@ -12,7 +12,9 @@
 //! | System calls and devices | [`run_durability`] sees only calls to the wrapped backend. An engine that makes its own system calls needs a block-level test, such as `cargo xtask power-cut` in kseg's repository. |
 //! | Interrupted operations | The power is cut between operations, so a `replace` that is not atomic passes. Use [`PowerLoss::cut_at`](crate::PowerLoss::cut_at). |
 //! | Memory maps | The durability of stores through a map is not checked. |
-//! | I/O errors | No case fills the disk or fails a sync. Use [`Faulty`](crate::Faulty). |
+//! | I/O errors | No case fills the disk, and only [`run_durability`] fails a sync. Use [`Faulty`](crate::Faulty). |
+//! | Provided methods | The defaults of `lock_subdir`, `is_locked` and the started operations pass, although they do less. |
+//! | Free space | A wrapper may report less than its backend, so a wrong unit passes. |
 //! | Races | Concurrent cases see only the interleavings that happen to occur, in one process. |
 #![allow(deprecated, reason = "tests `map_bytes`, which backends implement")]
 

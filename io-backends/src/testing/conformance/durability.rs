@@ -9,10 +9,11 @@ use crate::append::appender;
 use crate::backend::{Backend, Kind, OpenHow};
 use crate::group::flush_all;
 use crate::op::{Op, Through};
-use crate::testing::faulty::Faulty;
+use crate::testing::faulty::{Fault, Faulty};
+use crate::testing::hook::Call;
 use crate::testing::power_loss::{Loss, PowerLoss};
 
-/// Checks that a backend that wraps another one keeps every durability promise, and forwards the free space.
+/// Checks that a backend that wraps another one keeps every durability promise, and forwards the free space and failed syncs.
 ///
 /// `wrap` receives a [`PowerLoss`] file system and returns your backend on top of it. After each kind of sync,
 /// the check discards all unsynced changes, calls `wrap` on the result and reads the data back through it.
@@ -28,6 +29,7 @@ use crate::testing::power_loss::{Loss, PowerLoss};
 /// Panics at the first operation whose effect is lost, and names that operation.
 pub fn run_durability(wrap: &dyn Fn(Arc<dyn Backend>) -> Arc<dyn Backend>) {
     require_free_space(wrap);
+    require_visible_failure(wrap);
 
     let disk = Arc::new(PowerLoss::new());
     let mount = |disk: Arc<PowerLoss>| Fixture { backend: wrap(disk), dir: "/case".into() };
@@ -105,8 +107,28 @@ pub fn run_durability(wrap: &dyn Fn(Arc<dyn Backend>) -> Arc<dyn Backend>) {
 
 fn require_free_space(wrap: &dyn Fn(Arc<dyn Backend>) -> Arc<dyn Backend>) {
     let disk = Arc::new(Faulty::new(Arc::new(PowerLoss::new())));
-    disk.report_space(Some(1 << 30));
+    let space = |bytes| {
+        disk.report_space(Some(bytes));
+        wrap(disk.clone()).names().available_space("/".as_ref())
+    };
 
-    let space = wrap(disk).names().available_space("/".as_ref());
-    assert!(space.is_some(), "Namespace::available_space is not forwarded");
+    assert!(space(1 << 30) > Some(0), "Namespace::available_space is not forwarded");
+    assert_eq!(space(0), Some(0), "Namespace::available_space hides a full disk");
+}
+
+/// Checks that the caller learns of a failed sync, and that recovery does not trust the bytes that it missed.
+fn require_visible_failure(wrap: &dyn Fn(Arc<dyn Backend>) -> Arc<dyn Backend>) {
+    const EIO: i32 = 5;
+    let disk = Arc::new(Faulty::new(Arc::new(PowerLoss::new())));
+    let fixture = Fixture { backend: wrap(disk.clone()), dir: "/".into() };
+    let file = fixture.file("0.log", &pattern(0, 4096));
+
+    disk.inject(Fault::on(Call::Flush).always().error(EIO));
+    let synced = submit(&file, Op::Flush { metadata: false });
+
+    // A wrapper that ignores the sync fails a later check.
+    if disk.fired() > 0 {
+        assert!(synced.is_err(), "the error of Op::Flush is not returned");
+        assert!(file.may_be_cached(0..4096), "RawFile::may_be_cached is false after a failed sync");
+    }
 }

@@ -201,7 +201,11 @@ fn flush_advice_and_write_through_succeed(fixture: &Fixture) {
     assert_eq!(submit(&file, Op::Write { at: 10_007, data: parts, through: Through::Data }).unwrap(), 9);
     assert_eq!(read(&file, 0, 20_000), [pattern(0, 10_000), b"through in parts".to_vec()].concat());
     assert!(file.align().is_none() || file.align().block >= file.align().offset);
-    assert_eq!(file.as_fd().is_some(), file.caps().descriptor);
+    assert_eq!(
+        file.as_fd().is_some(),
+        file.caps().descriptor,
+        "RawFile::as_fd and FileCaps::descriptor disagree"
+    );
 }
 
 fn a_read_only_handle_refuses_writes(fixture: &Fixture) {

@@ -8,6 +8,7 @@ use super::{Case, Fixture, pattern, read, write};
 use crate::backend::{Backend, Kind, Namespace, OpenHow};
 use crate::engine::std_file::StdBackend;
 use crate::error::Verdict;
+use crate::spec::BackendSpec;
 
 pub(super) const CASES: &[Case] = &[
     ("a backend has a name and nothing to drive", a_backend_has_a_name_and_nothing_to_drive),
@@ -40,7 +41,12 @@ fn a_backend_on_real_files_reports_the_free_space(fixture: &Fixture) {
 }
 
 fn a_backend_has_a_name_and_nothing_to_drive(fixture: &Fixture) {
-    assert!(!fixture.backend.name().is_empty());
+    let name = fixture.backend.name();
+    assert!(!name.is_empty());
+    assert!(
+        !fixture.backend.is_built_in() || name.parse::<BackendSpec>().is_ok(),
+        "a wrapper must not forward Backend::is_built_in"
+    );
     assert_eq!(fixture.backend.drive(Duration::ZERO).unwrap(), 0);
 }
 
@@ -85,6 +91,10 @@ fn a_list_is_sorted_and_complete(fixture: &Fixture) {
         ("c.log", Kind::File, 5),
     ];
     assert_eq!(seen, expected.map(|(name, kind, len)| (name.to_owned(), kind, len)));
+
+    let listed = names.list_names(&fixture.dir).unwrap().into_iter().map(|entry| (entry.name, entry.kind));
+    let expected = expected.map(|(name, kind, _)| (name.into(), kind));
+    assert_eq!(listed.collect::<Vec<_>>(), expected, "Namespace::list_names differs from Namespace::list");
 }
 
 fn missing_paths_are_reported_as_absent(fixture: &Fixture) {
@@ -275,6 +285,7 @@ fn a_lock_excludes_until_it_is_dropped(fixture: &Fixture) {
     let new = names.lock(&path).unwrap();
     drop((again, new, other));
     assert!(names.stat(&path).unwrap().is_some(), "unlocking must not delete the lock file");
+    assert!(!names.is_locked(&path), "Namespace::is_locked reports a lock that nobody holds");
 }
 
 fn a_claim_excludes_until_it_is_dropped(fixture: &Fixture) {
