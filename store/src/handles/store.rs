@@ -1,6 +1,7 @@
 //! The store handle and its shutdown.
 
 use std::fmt;
+use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::path::Path;
 use std::sync::Arc;
 
@@ -172,9 +173,15 @@ impl Shared {
 
 impl Drop for Shared {
     fn drop(&mut self) {
-        let is_open = self.closed.lock().is_none();
-        if is_open && let Err(error) = self.shut_down() {
-            tracing::error!(%error, "the store was dropped with errors");
+        if self.closed.lock().is_some() {
+            return;
+        }
+
+        // The thread may be unwinding from a panic of the backend, and a second one would abort the process.
+        match catch_unwind(AssertUnwindSafe(|| self.shut_down())) {
+            Ok(Ok(())) => {}
+            Ok(Err(error)) => tracing::error!(%error, "the store was dropped with errors"),
+            Err(_) => tracing::error!("the shutdown of a dropped store panicked; the next open recovers it"),
         }
     }
 }

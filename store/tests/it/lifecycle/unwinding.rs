@@ -2,12 +2,12 @@
 
 use std::panic::{AssertUnwindSafe, catch_unwind, resume_unwind};
 use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 
 use kseg_io_backends::{Call, Moment, Watched};
 use kseg_store::{Ack, ErrorKind, Record, TopicConfig};
 
-use crate::topics::{append, builder, first, memory, offsets, open};
+use crate::topics::{append, builder, eventually, first, memory, offsets, open};
 
 struct OnDrop<F: FnMut()>(F);
 
@@ -87,4 +87,42 @@ fn a_backend_panic_takes_the_store_offline_while_the_caller_unwinds() {
         assert_eq!(refused.unwrap_err().kind(), ErrorKind::ReopenRequired);
     });
     assert_eq!(offsets(&first(&open(disk), "events", TopicConfig::new())), [0]);
+}
+
+#[test]
+fn a_backend_that_keeps_panicking_in_syncs_does_not_abort_the_process() {
+    for good_syncs in 0.. {
+        let disk = memory();
+        let syncs = Arc::new(AtomicU64::new(0));
+        let counter = syncs.clone();
+        let backend = Watched::new(disk.clone(), move |moment, call, _| {
+            let is_sync = (moment, call) == (Moment::Before, Call::Flush);
+            if is_sync && counter.fetch_add(1, Ordering::SeqCst) >= good_syncs {
+                resume_unwind(Box::new("a bug in the backend"));
+            }
+        });
+
+        let mut acknowledged = Vec::new();
+        let _panic = catch_unwind(AssertUnwindSafe(|| -> kseg_store::Result<()> {
+            let store = builder(Arc::new(backend)).open("/data")?;
+            let events = store.topic("events")?.partition(0)?;
+            for size in [10, 10, 100_000] {
+                acknowledged.push(events.append(Record::new(vec![7; size]))?.wait()?);
+            }
+            store.close()
+        }));
+
+        // Background threads can hold the lock of the failed store a little longer.
+        let mut store = None;
+        eventually(|| {
+            store = builder(disk.clone()).open("/data").ok();
+            store.is_some()
+        });
+        let stored = offsets(&first(&store.unwrap(), "events", TopicConfig::new()));
+        assert!(stored.starts_with(&acknowledged), "after {good_syncs} syncs: {stored:?}");
+        if syncs.load(Ordering::SeqCst) <= good_syncs {
+            assert_eq!(acknowledged, [0, 1, 2]);
+            break;
+        }
+    }
 }
