@@ -274,3 +274,25 @@ fn a_checkpoint_keeps_a_deletion_that_it_cannot_store() {
     assert!(store.close().is_err() && has_journal(&*disk));
     assert_eq!(offsets(&partition(&open(disk), "jobs")), [3, 4]);
 }
+
+#[test]
+fn a_reader_finds_the_deletion_of_a_journal_that_has_replaced_another() {
+    // Readers share the index of a journal by its path, so this test has its own.
+    const PATH: &str = "/replaced";
+    let closed = Arc::new(PowerLoss::new());
+    let store = builder(closed.clone()).open(PATH).unwrap();
+    append(&partition(&store, "jobs"), 10);
+    store.close().unwrap();
+
+    // Both copies have the same topic id, and different journals.
+    for offset in [8, 3] {
+        let disk = Arc::new(closed.after(Loss::Nothing));
+        let store = builder(disk.clone()).open(PATH).unwrap();
+        let jobs = partition(&store, "jobs");
+        append(&jobs, 1);
+        jobs.delete_before(offset).unwrap();
+
+        let view = builder(disk).open_read_only(PATH).unwrap();
+        assert_eq!(view.topic("jobs").unwrap().partition(0).unwrap().start_offset().unwrap(), offset);
+    }
+}
