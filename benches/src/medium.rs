@@ -25,12 +25,12 @@ impl Medium {
         }
     }
 
-    /// Detects the medium by creating a temporary file in `dir` and checking for a file descriptor.
+    /// Detects the medium by creating a temporary file in `dir`, and checking whether the operating system has it.
     pub fn of(backend: &Arc<dyn Backend>, dir: &Path) -> Result<Medium, BenchError> {
         let path = dir.join("medium-probe");
         backend.names().create_dir_all(dir)?;
         let file = backend.open(&path, OpenHow::Create)?;
-        let medium = if file.as_fd().is_some() { Medium::File } else { Medium::Memory };
+        let medium = if file.as_fd().is_some() || path.exists() { Medium::File } else { Medium::Memory };
         drop(file);
         backend.names().remove(&path)?;
         Ok(medium)

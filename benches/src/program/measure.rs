@@ -4,7 +4,7 @@ use std::ffi::OsString;
 use std::process::ExitCode;
 use std::sync::Arc;
 
-use crate::{Bench, Environment, Plan, Report, RowResult, Scale};
+use crate::{Bench, Environment, Medium, Plan, Report, RowResult, Scale};
 use kseg_io_backends::Backend;
 use serde_json::json;
 
@@ -46,6 +46,10 @@ pub(crate) fn run(
     terminal::print(&format!("{environment}\n"))?;
     for line in &backends.unavailable {
         terminal::print(&format!("unavailable {line}\n"))?;
+    }
+    let in_memory = in_memory(&bench);
+    for name in in_memory.iter().filter(|name| preflight::is_custom(name)) {
+        terminal::print(&format!("no files    {name}: it is not ranked, and runs in no durable scenario\n"))?;
     }
     if let [only] = &scenarios[..] {
         terminal::print(&format!("workload    {}\n", only.describe(&bench)))?;
@@ -98,6 +102,7 @@ pub(crate) fn run(
     json["soak"] = json!(args.soak.is_some());
     json["store_default"] = json!(preflight::store_default()?.to_string());
     json["unavailable"] = json!(backends.unavailable);
+    json["in_memory"] = json!(in_memory);
     json["sync_is_noop"] = json!(report.environment.sync_is_noop());
     let code = match stop.signal() {
         Some(signal) => ExitCode::from(128_u8.saturating_add(signal)),
@@ -105,4 +110,16 @@ pub(crate) fn run(
         None => ExitCode::FAILURE,
     };
     Ok((Run::from_json(json)?, code))
+}
+
+/// Returns the names of the backends that store nothing in files.
+fn in_memory(bench: &Bench) -> Vec<String> {
+    let mut names = Vec::new();
+    for backend in bench.backends() {
+        // The scenarios report a backend that fails.
+        if Medium::of(backend, bench.dir()).is_ok_and(|medium| medium == Medium::Memory) {
+            names.push(backend.name().to_owned());
+        }
+    }
+    names
 }

@@ -27,6 +27,9 @@ pub(crate) struct Run {
     pub(crate) arrival_rate: Option<f64>,
     #[serde(default)]
     pub(crate) unavailable: Vec<String>,
+    /// The backends that store nothing in files. Earlier reports lack the field, and have only `memory` of that kind.
+    #[serde(default)]
+    in_memory: Vec<String>,
     #[serde(default)]
     pub(crate) interrupted: bool,
     #[serde(default)]
@@ -125,6 +128,9 @@ pub(crate) struct Candidate {
     /// The name, numbered if it repeats within the scenario.
     #[serde(skip)]
     pub(crate) label: String,
+    /// Whether it is a backend that stores nothing in files.
+    #[serde(skip)]
+    pub(crate) is_in_memory: bool,
     pub(crate) reference: Option<String>,
     pub(crate) goal: Option<f64>,
     pub(crate) ratio: Option<Summary>,
@@ -197,7 +203,8 @@ impl Run {
         let mut run = Run { json, ..serde_path_to_error::deserialize(printable)? };
         for outcome in run.scenarios.iter_mut().filter_map(|scenario| scenario.measured.as_mut()) {
             let mut seen = HashMap::new();
-            for Candidate { name, label, .. } in &mut outcome.entrants {
+            for Candidate { name, label, is_in_memory, .. } in &mut outcome.entrants {
+                *is_in_memory = name == "memory" || run.in_memory.contains(name);
                 let count = *seen.entry(name.clone()).and_modify(|count| *count += 1).or_insert(1);
                 *label = if count == 1 { name.clone() } else { format!("{name} #{count}") };
             }
@@ -268,12 +275,13 @@ impl Scenario {
     }
 
     pub(crate) fn file_backends(&self) -> impl Iterator<Item = &Candidate> {
-        self.backends().filter(|candidate| candidate.name != "memory")
+        self.backends().filter(|candidate| !candidate.is_in_memory)
     }
 
-    /// Returns the fastest bare loop. The reference of `memory` counts only if no file backend ran.
+    /// Returns the fastest bare loop. The reference of a backend in memory counts only if no file backend ran.
     pub(crate) fn bare_loop(&self) -> Option<&Candidate> {
-        let memory = self.candidate("memory").filter(|_| self.file_backends().next().is_some());
+        let memory = self.backends().find(|candidate| candidate.is_in_memory);
+        let memory = memory.filter(|_| self.file_backends().next().is_some());
         let excluded = memory.and_then(|memory| memory.reference.as_ref());
         let speed = |c: &Candidate| Summary::of(&c.speeds().collect::<Vec<_>>()).map_or(0.0, |s| s.median);
         let loops = self.candidates().iter().filter(|c| c.reference.is_none() && Some(&c.name) != excluded);

@@ -15,6 +15,9 @@ const PROBED: &str = "std,default,uring,dirty=32m,std+direct,dirty=32m,uring+dir
 pub(crate) const TUNING: &str = ",dirty=32m";
 /// The option that is also tried with each probed backend in durable workloads on a log.
 pub(crate) const ZEROED: &str = "zeroed=1m";
+/// The names of other columns and candidates.
+const RESERVED_NAMES: [&str; 4] = ["default", "best", "workload", "fio"];
+const NAME_BYTES_MAX: usize = 64;
 
 #[derive(Default)]
 pub(crate) struct Backends {
@@ -29,16 +32,22 @@ impl Backends {
     pub(crate) fn add_custom(&mut self, backend: Arc<dyn Backend>) -> Result<()> {
         let name = backend.name();
         let is_plain = name.starts_with(char::is_alphanumeric)
+            && name.len() <= NAME_BYTES_MAX
             && name.chars().all(|letter| letter.is_alphanumeric() || "-_+.".contains(letter));
         if !is_plain {
-            return Err(format!("the backend name {name:?} must consist of letters, digits and -_+.").into());
+            let rule = format!("at most {NAME_BYTES_MAX} bytes of letters, digits and -_+.");
+            return Err(format!("the backend name {name:?} must consist of {rule}").into());
         }
 
-        let is_taken = name == "default" || self.plain.iter().any(|other| other.name() == name);
+        let is_taken = RESERVED_NAMES.contains(&name) || self.plain.iter().any(|other| other.name() == name);
         if is_taken || !is_custom(name) {
             return Err(
                 format!("the backend name {name:?} is taken; return another from Backend::name").into()
             );
+        }
+
+        if backend.is_built_in() {
+            return Err(format!("the backend {name:?} must not forward Backend::is_built_in").into());
         }
 
         self.plain.push(backend);

@@ -170,8 +170,8 @@ fn gain(scenario: &Scenario, a: &Candidate, b: &Candidate) -> Option<String> {
     Some(format!("{} times the {quantity} of {}", units::interval(ratio), b.name))
 }
 
-/// Orders backends by their number of departures from `std`, then by what they require of the system.
-fn complexity(name: &str) -> (usize, bool, bool) {
+/// Orders backends by their number of departures from `std`, then by what they require of the system. Custom ones are last.
+fn complexity(name: &str) -> (bool, usize, bool, bool) {
     let uring = name.starts_with("uring");
-    (usize::from(uring || is_custom(name)) + name.matches(['+', ',']).count(), uring, name.contains('+'))
+    (is_custom(name), usize::from(uring) + name.matches(['+', ',']).count(), uring, name.contains('+'))
 }

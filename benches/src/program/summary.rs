@@ -74,10 +74,13 @@ pub(crate) fn overview(run: &Run, max_backends: usize) -> Vec<Table> {
             backends().any(|backend| backend.label.contains(ZEROED)),
             "zeroed=1m: writes zeros 1 MiB ahead, so that a sync has no file metadata to update.",
         ),
-        (columns.iter().any(|column| column == "memory"), "memory stores nothing on disk and is not ranked."),
     ];
     if let Some(last) = tables.last_mut() {
         last.notes.extend(notes.into_iter().filter(|(applies, _)| *applies).map(|(_, note)| note.to_owned()));
+
+        let is_in_memory = |column: &&String| backends().any(|one| one.is_in_memory && one.label == **column);
+        let unranked = columns.iter().filter(is_in_memory);
+        last.notes.extend(unranked.map(|name| format!("{name} stores nothing on disk and is not ranked.")));
     }
     tables
 }

@@ -1,6 +1,7 @@
 //! Integration tests of the harness and the program.
 
 mod continuous;
+mod custom;
 mod harness;
 mod program;
 mod scratch;
