@@ -62,7 +62,7 @@ pub(crate) struct Walk<'a> {
     deep: bool,
     /// The leader epoch of the last valid batch.
     epoch: Option<LeaderEpoch>,
-    /// The end of the last damaged range.
+    /// The end of the last damaged range whose offsets are uncertain.
     resumed_at: Option<u64>,
 }
 
@@ -149,6 +149,8 @@ impl<'a> Walk<'a> {
                 ..self
                     .offset_at(self.scanner.position)?
                     .unwrap_or(self.scanner.floor.saturating_add(width(header).max(0)));
+            // The floor stays, because the batch may be a stray copy. The next batch then seems to follow a gap.
+            self.resumed_at = Some(self.scanner.position);
             (Problem::OffsetOrder, message)
         } else {
             let fault = if let Some(next) = self.scanner.next_base.filter(|next| offsets.end > *next) {

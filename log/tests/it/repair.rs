@@ -1,6 +1,7 @@
 //! Offline repair and trimming.
 
 mod combined;
+mod header_bits;
 
 use std::ops::Range;
 use std::path::{Path, PathBuf};
@@ -15,11 +16,13 @@ use kseg_log::{BytesMut, Isolation, Offset};
 use crate::support::{Bench, Draft, contents, lead, marker_bytes, name, overwrite, remove};
 use crate::sweep::sweep_copies;
 
-/// A log with one batch of one offset per word of a script.
+/// A log with one batch per word of a script.
 ///
-/// `x` is plain data. `d1`, `c1` and `a1` are data, a commit and an abort of producer 1. `|` rolls.
+/// `x` is one plain record, and `x5` is five. `d1`, `c1` and `a1` are a record, a commit and an abort of producer 1.
+/// `|` rolls.
 struct Script {
     bench: Bench,
+    /// The file and the bytes of each offset's batch.
     places: Vec<(String, Range<usize>)>,
 }
 
@@ -33,7 +36,8 @@ impl Script {
         let (log, mut places, mut base, mut position) = (bench.open(), Vec::new(), 0, 0);
         for word in script.split(' ') {
             let (offset, id) = (places.len() as i64, word[1..].parse().unwrap_or(0));
-            let data = Draft::new(1).base(offset).value(40);
+            let records = if word.starts_with('x') { id.max(1) as usize } else { 1 };
+            let data = Draft::new(records).base(offset).value(40);
             let mut bytes: BytesMut = match &word[..1] {
                 "|" => {
                     log.roll(None).unwrap();
@@ -45,7 +49,7 @@ impl Script {
                 kind => marker_bytes(offset, (id, 0), kind == "c", 0),
             };
             bytes[12..16].fill(0);
-            places.push((name(base, "log"), position..position + bytes.len()));
+            places.resize(places.len() + records, (name(base, "log"), position..position + bytes.len()));
             position += bytes.len();
             log.append_as_follower(bytes.freeze(), kseg_log::LeaderEpoch::new(0)).unwrap();
         }
