@@ -1,5 +1,7 @@
 //! Every engine passes the suite, and so does a wrapper that changes nothing.
 
+mod careless;
+
 use std::cell::Cell;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;

@@ -1,0 +1,119 @@
+//! The suites reject a wrapper with one mistake, and name that mistake.
+
+use std::ops::Range;
+use std::panic::{AssertUnwindSafe, catch_unwind};
+use std::path::Path;
+use std::sync::Arc;
+use std::time::Duration;
+
+use kseg_io_backends::{
+    Align, Backend, Done, Faulty, FileCaps, IoError, Namespace, Op, OpenHow, RawFile, Ticket, conformance,
+};
+
+use super::memory;
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum Mistake {
+    SwallowsSyncErrors,
+    DeniesCaching,
+    ClaimsToBeBuiltIn,
+}
+
+/// A wrapper of a backend or a file.
+#[derive(Debug)]
+struct Careless<T: ?Sized> {
+    inner: Arc<T>,
+    mistake: Mistake,
+}
+
+impl Backend for Careless<dyn Backend> {
+    fn name(&self) -> &str {
+        "careless"
+    }
+
+    fn is_built_in(&self) -> bool {
+        self.mistake == Mistake::ClaimsToBeBuiltIn
+    }
+
+    fn names(&self) -> &dyn Namespace {
+        self.inner.names()
+    }
+
+    fn open(&self, path: &Path, how: OpenHow) -> Result<Arc<dyn RawFile>, IoError> {
+        Ok(Arc::new(Careless { inner: self.inner.open(path, how)?, mistake: self.mistake }))
+    }
+
+    fn drive(&self, max_wait: Duration) -> Result<usize, IoError> {
+        self.inner.drive(max_wait)
+    }
+}
+
+impl RawFile for Careless<dyn RawFile> {
+    forward_to!(inner);
+
+    fn align(&self) -> Align {
+        self.inner.align()
+    }
+
+    fn caps(&self) -> FileCaps {
+        self.inner.caps()
+    }
+
+    fn submit(&self, op: Op) -> Ticket {
+        let is_swallowed = self.mistake == Mistake::SwallowsSyncErrors && matches!(op, Op::Flush { .. });
+        let ticket = self.inner.submit(op);
+        if !is_swallowed {
+            return ticket;
+        }
+
+        let mut done: Done = ticket.wait();
+        done.result = Ok(0);
+        Ticket::ready(done)
+    }
+
+    fn may_be_cached(&self, _range: Range<u64>) -> bool {
+        self.mistake != Mistake::DeniesCaching
+    }
+}
+
+fn wrapper(mistake: Mistake) -> impl Fn(Arc<dyn Backend>) -> Arc<dyn Backend> {
+    move |inner| Arc::new(Careless { inner, mistake })
+}
+
+/// Returns the message with which `suite` fails.
+fn failure(suite: impl FnOnce()) -> String {
+    let panic = catch_unwind(AssertUnwindSafe(suite)).expect_err("the suite must fail");
+    match panic.downcast::<String>() {
+        Ok(formatted) => *formatted,
+        Err(other) => (*other.downcast::<&str>().unwrap()).to_owned(),
+    }
+}
+
+#[test]
+fn a_wrapper_that_hides_a_failed_sync_is_rejected() {
+    let swallowed = failure(|| conformance::run_durability(&wrapper(Mistake::SwallowsSyncErrors)));
+    let denied = failure(|| conformance::run_durability(&wrapper(Mistake::DeniesCaching)));
+
+    assert_eq!(swallowed, "the error of Op::Flush is not returned");
+    assert_eq!(denied, "RawFile::may_be_cached is false after a failed sync");
+}
+
+#[test]
+fn a_wrapper_that_claims_to_be_built_in_is_rejected() {
+    let message = failure(|| conformance::run_suite(&memory(wrapper(Mistake::ClaimsToBeBuiltIn))));
+
+    assert_eq!(message, "a wrapper must not forward Backend::is_built_in");
+}
+
+#[test]
+fn a_wrapper_that_hides_a_full_disk_is_rejected() {
+    let optimistic = |inner| -> Arc<dyn Backend> {
+        let faulty = Faulty::new(inner);
+        faulty.report_space(Some(1 << 30));
+        Arc::new(faulty)
+    };
+
+    let message = failure(|| conformance::run_durability(&optimistic));
+
+    assert!(message.contains("Namespace::available_space hides a full disk"), "{message}");
+}
