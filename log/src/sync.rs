@@ -116,3 +116,12 @@ pub(crate) fn for_each<T: Sync>(threads: usize, items: &[T], work: impl Fn(&T) +
 pub(crate) fn is_current(thread: &JoinHandle) -> bool {
     thread.thread().id() == std::thread::current().id()
 }
+
+/// Calls `work`, and returns `None` if it panics. The panic hook has then printed the message.
+pub(crate) fn unless_panics<T>(work: impl FnOnce() -> T) -> Option<T> {
+    // Loom reports a failed model by panicking.
+    if cfg!(loom) {
+        return Some(work());
+    }
+    std::panic::catch_unwind(std::panic::AssertUnwindSafe(work)).ok()
+}

@@ -7,8 +7,10 @@
 //! Nothing is synced here. The kernel reports a device error once per descriptor, and the flush must receive
 //! it.
 
+use std::io;
 use std::mem;
 use std::ops::Range;
+use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::sync::Arc;
 
 use crate::append_plan::Space;
@@ -208,7 +210,14 @@ impl Preallocator {
                 stage @ Stage::Asked => *stage = Stage::Begun,
                 _ => return,
             }
-            let result = take(&*file, coming.range.clone(), Reserve::Zeroed);
+
+            // The writer waits for this result, even if the backend panics.
+            let result =
+                catch_unwind(AssertUnwindSafe(|| take(&*file, coming.range.clone(), Reserve::Zeroed)));
+            let panicked =
+                |_| Err(IoError::new("preallocate", file.path(), io::Error::other("the backend panicked")));
+            let result = result.unwrap_or_else(panicked);
+
             *coming.stage.lock() = Stage::Ended(result);
             coming.changed.notify_all();
         });

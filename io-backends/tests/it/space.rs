@@ -165,6 +165,39 @@ fn optional_preallocation_ignores_enospc_but_not_eio() {
 }
 
 #[test]
+#[cfg(feature = "testing")]
+fn a_panic_while_zeroing_in_the_background_fails_the_writer() {
+    use std::sync::mpsc;
+    use std::thread;
+    use std::time::Duration;
+
+    use kseg_io_backends::{Call, Watched};
+
+    const TIMEOUT: Duration = Duration::from_secs(30);
+    let dir = fixtures::on_disk();
+    let (panicking, panicked) = mpsc::channel();
+    let writer = thread::current().id();
+    let backend = Watched::new(open("std,zeroed=1m").unwrap(), move |_, call, _| {
+        if call == Call::Reserve && thread::current().id() != writer {
+            panicking.send(()).unwrap();
+            std::panic::resume_unwind(Box::new("a bug in the backend"));
+        }
+    });
+    let log = appender(backend.open(&dir.path().join("0.log"), OpenHow::CreateNew).unwrap(), 0).unwrap();
+
+    // The second append uses more than half of the zeroed space.
+    for size in [10, 600_000] {
+        log.append(Bytes::from(vec![3; size]).into()).unwrap();
+    }
+    panicked.recv_timeout(TIMEOUT).unwrap();
+    let (sender, appended) = mpsc::channel();
+    thread::spawn(move || sender.send(log.append(Bytes::from(vec![3; 600_000]).into())));
+
+    let error = appended.recv_timeout(TIMEOUT).expect("the writer does not hang").unwrap_err();
+    assert!(error.to_string().contains("the backend panicked"), "{error}");
+}
+
+#[test]
 fn flushing_an_append_truncates_stale_trailing_bytes() {
     fixtures::with_each(|spec, backend, dir| {
         // Preallocated zeros remain. With synchronous writes, existing bytes remain until the file is sealed.

@@ -9,7 +9,7 @@ use kseg_io_backends::Verdict;
 use crate::error::{Error, Result};
 use crate::partition::segment_list::Segments;
 use crate::partition::{Inner, Log};
-use crate::sync::Ordering;
+use crate::sync::{Ordering, unless_panics};
 
 /// # Flushing
 impl Log {
@@ -54,13 +54,21 @@ impl Inner {
             // Wait for a close in progress, which makes the log durable.
             drop(self.writer.lock());
         }
-        let flushed = self.track_health(self.flush_once(end, inclusive));
+        let flushed = unless_panics(|| self.flush_once(end, inclusive));
+        let flushed = self.track_health(flushed.unwrap_or_else(|| Err(self.fence_after_panic())));
         // Pairs with the store in `close`. A concurrent close may have released the files during the flush.
         if flushed.is_err() && self.closed.load(Ordering::Acquire) {
             drop(self.writer.lock());
             return if self.marks.read().durable >= end { Ok(()) } else { flushed };
         }
         flushed
+    }
+
+    /// Treats a backend's panic as a failed sync. Unwinding would leave the waiters of a group commit without a leader.
+    #[cold]
+    fn fence_after_panic(&self) -> Error {
+        self.fence.set(&"a flush panicked");
+        self.fenced()
     }
 
     /// Runs one round of syncs. The marks do not advance if a truncation happened meanwhile.

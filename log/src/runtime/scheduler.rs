@@ -9,7 +9,7 @@ use std::time::{Duration, Instant};
 use tracing::warn;
 
 use crate::runtime::clock::{Clock, ManualClock};
-use crate::sync::{JoinHandle, Mutex, RecvTimeoutError, Sender, is_current, spawn, unbounded};
+use crate::sync::{JoinHandle, Mutex, RecvTimeoutError, Sender, is_current, spawn, unbounded, unless_panics};
 
 /// A background task that runs once.
 pub type Task = Box<dyn FnOnce() + Send>;
@@ -66,7 +66,7 @@ impl ThreadScheduler {
                 while queue.peek().is_some_and(|Reverse(due): &Reverse<ScheduledTask<Instant>>| due.at <= now)
                 {
                     if let Some(Reverse(due)) = queue.pop() {
-                        (due.task)();
+                        run_isolated(due.task);
                     }
                 }
                 let wait = queue.peek().map_or(Duration::from_secs(3600), |Reverse(due)| {
@@ -87,10 +87,17 @@ impl ThreadScheduler {
                 if due.at > now {
                     break;
                 }
-                (due.task)();
+                run_isolated(due.task);
             }
         })?;
         Ok(Arc::new(ThreadScheduler { sender: Some(sender), thread: Some(thread) }))
+    }
+}
+
+/// Runs a task so that its panic does not stop the later tasks of other logs.
+fn run_isolated(task: Task) {
+    if unless_panics(task).is_none() {
+        warn!("a background task panicked");
     }
 }
 
@@ -307,6 +314,17 @@ mod tests {
         scheduler.advance(100);
         assert_eq!(*seen.lock(), [("now", 1000), ("a", 1010), ("b", 1010), ("c", 1030)]);
         assert_eq!((clock.now_ms(), scheduler.waiting()), (1100, 1));
+    }
+
+    #[test]
+    fn a_panicking_task_does_not_stop_later_ones() {
+        let scheduler = ThreadScheduler::start().expect("a thread");
+        let (sender, receiver) = unbounded();
+
+        scheduler.schedule("test", 0, Box::new(|| std::panic::resume_unwind(Box::new(()))));
+        scheduler.schedule("test", 1, Box::new(move || sender.send(7).expect("the test waits")));
+
+        assert_eq!(receiver.recv_timeout(Duration::from_secs(30)), Ok(7));
     }
 
     #[test]

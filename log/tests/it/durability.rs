@@ -475,3 +475,30 @@ fn duplicate_append_waits_for_the_original_to_be_durable() {
     durability.wait().expect("durable");
     assert_eq!(log.recovery_point().get(), 1);
 }
+
+#[test]
+fn a_panic_in_a_sync_fails_every_waiter_and_fences_the_log() {
+    for is_leader_awaited in [false, true] {
+        let is_armed = Arc::new(AtomicBool::new(false));
+        let armed = Arc::clone(&is_armed);
+        let backend = Watched::new(Arc::new(PowerLoss::new()), move |moment, call, _| {
+            if (moment, call) == (Moment::Before, Call::Flush) && armed.swap(false, Ordering::SeqCst) {
+                std::panic::resume_unwind(Box::new("a bug in the backend"));
+            }
+        });
+        let log = Bench::on(Arc::new(backend), &[]).open();
+        let (first, second) = (append_durable(&log, 300), append_durable(&log, 300));
+        is_armed.store(true, Ordering::SeqCst);
+
+        let (sender, results) = mpsc::channel();
+        thread::spawn(move || {
+            let first = if is_leader_awaited { block_on(first) } else { first.wait() };
+            sender.send([first, second.wait()]).expect("the test waits");
+        });
+
+        for result in results.recv_timeout(TIMEOUT).expect("no waiter hangs") {
+            assert!(cause(result).contains("a flush panicked"));
+        }
+        assert!(matches!(log.durability(), Err(Error::Fenced { .. })));
+    }
+}
