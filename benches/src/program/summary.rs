@@ -135,7 +135,10 @@ fn overview_part(run: &Run, columns: &[String]) -> Table {
             }
 
             // The verdict is about the first line alone.
-            let mut best = run.short(Verdict::of(run, scenario).text()).to_owned();
+            let mut best = match tied[..] {
+                [_] => verdict::best(run, scenario),
+                _ => run.short(Verdict::of(run, scenario).text()).to_owned(),
+            };
             for row in rows {
                 table.row(row.into_iter().chain([std::mem::take(&mut best)]));
             }

@@ -274,6 +274,22 @@ fn a_backend_ties_with_itself() {
 }
 
 #[test]
+fn lucky_rounds_of_a_slow_backend_leave_a_likely_winner() {
+    let mut run = recorded(&[("std", 1.0), ("uring", 2.0)]);
+    let entrants = run["scenarios"][0]["measured"]["entrants"].as_array_mut().unwrap();
+    let slow = entrants.iter_mut().find(|entrant| entrant["name"] == "std").unwrap();
+    for slice in slow["slices"].as_array_mut().unwrap().iter_mut().step_by(3) {
+        slice["seconds"] = json!(1e-6);
+    }
+
+    let done = Finished::render(&run, "");
+
+    assert_eq!(done.json()["verdicts"]["append-durable-4k"]["result"], "tie");
+    assert!(done.printed.contains("likely uring"), "{}", done.printed);
+    assert!(done.file("report.html").contains("likely uring"));
+}
+
+#[test]
 fn a_tie_recommends_the_simplest_unbeaten_file_backend() {
     let run = recorded(&[("uring,zeroed=1m", 2.0), ("std,zeroed=1m", 2.0), ("std", 1.0), ("memory", 50.0)]);
     assert_eq!(decision(&run), ["tie", "std,zeroed=1m"]);
