@@ -1,5 +1,7 @@
 //! Runs scenarios on a [`Bench`].
 
+use std::any::Any;
+use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 
@@ -22,7 +24,7 @@ impl Bench {
             + scenarios.iter().map(|scenario| scenario.disk_bytes(self)).max().unwrap_or(0)
     }
 
-    /// Runs one scenario. A failure is reported in the row and does not affect later scenarios.
+    /// Runs one scenario. A failure or a panic is reported in the row and does not affect later scenarios.
     pub fn run(&mut self, scenario: &Scenario, plan: Plan) -> Row {
         self.run_detailed(scenario, plan, &mut |_| {}).0
     }
@@ -36,11 +38,15 @@ impl Bench {
         plan: Plan,
         progress: &mut dyn FnMut(f64),
     ) -> (Row, Vec<Option<Details>>) {
-        let (result, details) = match self.measure(scenario, plan, progress) {
-            Ok(measured) => measured,
-            Err(BenchError::Unsuited(why)) => (RowResult::Skipped(why), Vec::new()),
-            Err(error) => (RowResult::Failed(error.to_string()), Vec::new()),
+        // A backend under development can panic. The results of the other scenarios must still be reported.
+        let measured = catch_unwind(AssertUnwindSafe(|| self.measure(scenario, plan, progress)));
+        let (result, details) = match measured {
+            Ok(Ok(measured)) => measured,
+            Ok(Err(BenchError::Unsuited(why))) => (RowResult::Skipped(why), Vec::new()),
+            Ok(Err(error)) => (RowResult::Failed(error.to_string()), Vec::new()),
+            Err(panic) => (RowResult::Failed(format!("panicked: {}", panic_message(&*panic))), Vec::new()),
         };
+
         (
             Row {
                 scenario: scenario.name.clone(),
@@ -75,4 +81,10 @@ impl Bench {
             entrants.iter_mut().map(|entrant| entrant.work.take_details()).collect(),
         ))
     }
+}
+
+fn panic_message(panic: &(dyn Any + Send)) -> &str {
+    let formatted = panic.downcast_ref::<String>().map(String::as_str);
+    let literal = panic.downcast_ref::<&str>().copied();
+    formatted.or(literal).unwrap_or("no message")
 }

@@ -1,6 +1,7 @@
 //! Runs a workload on one candidate. A slice consists of passes; a pass creates, fills, verifies and removes partitions.
 
 use std::cell::OnceCell;
+use std::panic::{AssertUnwindSafe, catch_unwind, resume_unwind};
 use std::path::PathBuf;
 use std::rc::Rc;
 use std::sync::{Arc, OnceLock};
@@ -10,6 +11,7 @@ use std::time::{Duration, Instant};
 use bytes::BytesMut;
 use kseg_io_backends::Backend;
 
+use super::folder::with_folder;
 use super::job::Job;
 use super::partition::{Opener, Partition};
 use super::producer::{Limit, Produced, Producer};
@@ -77,18 +79,18 @@ impl Driver {
     ) -> Result<Totals, BenchError> {
         let names = self.backend.names();
         let root = self.shared.dir.join("workload");
-        names.create_dir_all(&root)?;
         let dirs: Vec<_> = (0..count).map(|index| root.join(format!("append-{index}"))).collect();
         let open = &self.open;
-        let opened = in_parallel(count, |index| {
-            names.create_dir_all(&dirs[index])?;
-            open(&dirs[index])
-        });
-        let result = opened.and_then(fill);
-        let result = result.and_then(|totals| verify(&*self.backend, &dirs, totals).map(|()| totals));
-        // The sync keeps the cost of the removal out of the next candidate's slice.
-        let removed = names.remove_dir_all(&root).and_then(|()| names.sync_dir(&self.shared.dir));
-        result.and_then(|totals| Ok(removed.map(|()| totals)?))
+
+        with_folder(names, &root, || {
+            let partitions = in_parallel(count, |index| {
+                names.create_dir_all(&dirs[index])?;
+                open(&dirs[index])
+            })?;
+            let totals = fill(partitions)?;
+            verify(&*self.backend, &dirs, totals)?;
+            Ok(totals)
+        })
     }
 
     /// Appends to each partition before the clock starts, to keep one-time costs out of the measurement.
@@ -201,9 +203,10 @@ impl Driver {
             watch.time(|| {
                 let now = Instant::now();
                 _ = start.set(Some(now));
-                let own = run(0, now);
+                // The readers must also stop after a panic, or the scope would wait for them forever.
+                let own = catch_unwind(AssertUnwindSafe(|| run(0, now)));
                 tail.finish();
-                produced.merge(own?);
+                produced.merge(own.unwrap_or_else(|panic| resume_unwind(panic))?);
                 for other in others {
                     produced.merge(join(other).transpose()?.unwrap_or_default());
                 }
@@ -265,7 +268,7 @@ fn in_parallel<T: Send>(
 }
 
 pub(super) fn join<T>(handle: thread::ScopedJoinHandle<'_, T>) -> T {
-    handle.join().unwrap_or_else(|panic| std::panic::resume_unwind(panic))
+    handle.join().unwrap_or_else(|panic| resume_unwind(panic))
 }
 
 impl Work for Driver {

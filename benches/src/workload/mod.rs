@@ -4,6 +4,7 @@ mod bare;
 mod candidates;
 mod continuous;
 mod driver;
+mod folder;
 mod job;
 mod log;
 mod partition;

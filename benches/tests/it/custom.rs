@@ -4,16 +4,19 @@ use std::fs;
 use std::path::Path;
 use std::process::ExitCode;
 use std::sync::Arc;
+use std::sync::atomic::Ordering::SeqCst;
+use std::sync::atomic::{AtomicBool, AtomicU64};
 use std::time::Duration;
 
 use kseg_bench::Medium;
-use kseg_io_backends::{Backend, IoError, Namespace, OpenHow, RawFile, open};
+use kseg_io_backends::{Backend, Call, IoError, Moment, Namespace, OpenHow, RawFile, Watched, open};
+use serde_json::Value;
 
-/// A backend whose open files are in memory, so they have no descriptors.
+/// A backend whose open files are in memory by default, so they have no descriptors.
 #[derive(Debug)]
 struct Custom {
     name: String,
-    memory: Arc<dyn Backend>,
+    inner: Arc<dyn Backend>,
     /// A backend in which each file is also created.
     mirror: Option<Arc<dyn Backend>>,
     is_built_in: bool,
@@ -21,7 +24,7 @@ struct Custom {
 
 impl Custom {
     fn named(name: &str) -> Custom {
-        Custom { name: name.to_owned(), memory: open("memory").unwrap(), mirror: None, is_built_in: false }
+        Custom { name: name.to_owned(), inner: open("memory").unwrap(), mirror: None, is_built_in: false }
     }
 }
 
@@ -35,18 +38,18 @@ impl Backend for Custom {
     }
 
     fn names(&self) -> &dyn Namespace {
-        self.memory.names()
+        self.inner.names()
     }
 
     fn open(&self, path: &Path, how: OpenHow) -> Result<Arc<dyn RawFile>, IoError> {
         if let Some(mirror) = &self.mirror {
             mirror.open(path, how)?;
         }
-        self.memory.open(path, how)
+        self.inner.open(path, how)
     }
 
     fn drive(&self, max_wait: Duration) -> Result<usize, IoError> {
-        self.memory.drive(max_wait)
+        self.inner.drive(max_wait)
     }
 }
 
@@ -84,4 +87,30 @@ fn a_backend_that_could_be_mistaken_for_another_is_refused() {
     for custom in [forwarding, Custom::named("best"), Custom::named(&"a".repeat(300))] {
         assert_eq!(bench(dir.path(), custom), ExitCode::from(2));
     }
+}
+
+#[test]
+fn a_panic_in_a_backend_fails_only_its_scenario() {
+    let dir = tempfile::tempdir().unwrap();
+    let (is_checked, writes) = (AtomicBool::new(false), AtomicU64::new(0));
+    // The check of the results ends with reads, and one write warms up. Readers wait for the next write.
+    let panicking = Watched::new(open("std").unwrap(), move |moment, call, _| match (moment, call) {
+        (Moment::Before, Call::Read) => is_checked.store(true, SeqCst),
+        (Moment::Before, Call::Write) if is_checked.load(SeqCst) && writes.fetch_add(1, SeqCst) == 1 => {
+            std::panic::resume_unwind(Box::new("a bug in the backend"));
+        }
+        _ => {}
+    });
+    let custom = Custom { inner: Arc::new(panicking), ..Custom::named("mine") };
+    let flags = "bench --backends std --tiny --rounds 1 --scenarios append-128k-readers,append-16k";
+    let path = dir.path().to_str().unwrap();
+
+    let arguments = flags.split(' ').chain(["--seconds", "0.002", "--dir", path, "--out", path]);
+    let code = kseg_bench::main_with(arguments, vec![Arc::new(custom)]);
+
+    assert_eq!(code, ExitCode::FAILURE);
+    let report: Value = serde_json::from_slice(&fs::read(dir.path().join("report.json")).unwrap()).unwrap();
+    let [failed, later] = &report["scenarios"].as_array().unwrap()[..] else { panic!("{report}") };
+    assert_eq!(failed["failed"], "panicked: a bug in the backend");
+    assert!(later["measured"].is_object(), "{later}");
 }

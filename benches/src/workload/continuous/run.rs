@@ -24,6 +24,7 @@ use crate::error::BenchError;
 use crate::series::{Point, Series};
 use crate::usage::{Meter, Usage};
 use crate::workload::driver::join;
+use crate::workload::folder::with_folder;
 use crate::workload::source::stored_crc;
 
 pub(super) struct Continuous {
@@ -55,12 +56,7 @@ impl Continuous {
     fn run(&mut self, schedule: Schedule) -> Result<Vec<Slice>, BenchError> {
         let (names, root) = (self.backend.names(), self.dir.join("continuous"));
         let layout = self.load.layout(&root, schedule)?;
-        names.create_dir_all(&root)?;
-        let recording = self.record_and_verify(&root, &layout, schedule);
-        // The sync keeps the cost of the removal out of the next candidate's run.
-        let removed = names.remove_dir_all(&root).and_then(|()| names.sync_dir(&self.dir));
-        let mut recording = recording?;
-        removed?;
+        let mut recording = with_folder(names, &root, || self.record_and_verify(&root, &layout, schedule))?;
 
         recording.timelines.iter_mut().for_each(Timeline::finish);
         let usage = recording.usage;

@@ -1,0 +1,26 @@
+//! The folder of one pass.
+
+use std::panic::{AssertUnwindSafe, catch_unwind, resume_unwind};
+use std::path::Path;
+
+use kseg_io_backends::Namespace;
+
+use crate::error::BenchError;
+
+/// Creates `folder`, calls `work` and removes the folder, also after a panic. The next scenario uses the same path.
+pub(crate) fn with_folder<T>(
+    names: &dyn Namespace,
+    folder: &Path,
+    work: impl FnOnce() -> Result<T, BenchError>,
+) -> Result<T, BenchError> {
+    let parent = folder.parent().expect("the folder is in the working directory");
+    names.create_dir_all(folder)?;
+
+    let result = catch_unwind(AssertUnwindSafe(work));
+
+    // The sync keeps the cost of the removal out of the next candidate's slice.
+    let removed = names.remove_dir_all(folder).and_then(|()| names.sync_dir(parent));
+    let value = result.unwrap_or_else(|panic| resume_unwind(panic))?;
+    removed?;
+    Ok(value)
+}
