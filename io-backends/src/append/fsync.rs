@@ -51,7 +51,8 @@ impl Syncer {
         }
         // With write-through, every write since the last sync is already durable.
         let covered = through && self.ever && !resized;
-        let sync = Op::Flush { metadata: resized };
+        // An earlier process may have truncated the file without a sync.
+        let sync = Op::Flush { metadata: resized || !self.ever };
         let result = match meanwhile {
             _ if covered => Ok(0),
             None => file.submit(sync).wait().result,
