@@ -200,7 +200,7 @@ impl Inner {
         let before = writer.observer.as_ref().map(|_| self.marks().high_watermark.offset);
         // Build the result in place: it is as large as an error, so each move would be a sizable copy.
         let result = match self.check_health() {
-            Ok(()) => f(&mut writer, &mut deferred),
+            Ok(()) => self.fence.guarding(|| f(&mut writer, &mut deferred)),
             Err(offline) => Err(offline),
         };
         self.note(&result);

@@ -11,7 +11,9 @@
 
 use std::fmt;
 use std::future::Future;
+use std::io;
 use std::mem;
+use std::panic::{AssertUnwindSafe, catch_unwind, resume_unwind};
 use std::pin::Pin;
 use std::sync::Arc;
 use std::task::{Context, Poll, Waker};
@@ -164,6 +166,8 @@ impl GroupCommit {
     }
 
     /// Runs a sync for all waiters. No other sync may be running.
+    ///
+    /// A panic of the backend fences the file, and continues after the waiters are woken.
     fn lead<'a>(
         &'a self,
         on: &(impl SyncTarget + ?Sized),
@@ -174,7 +178,19 @@ impl GroupCommit {
         let served = state.served;
         drop(state);
         self.gather(&on.state().marks, served);
-        let result = on.sync(meanwhile);
+
+        let synced = catch_unwind(AssertUnwindSafe(|| on.sync(meanwhile)));
+        let result = synced.unwrap_or_else(|panic| {
+            let cause =
+                IoError::new("flush", on.state().file.path(), io::Error::other("the backend panicked"));
+            drop(self.finish(on, Err(on.state().fence("flush", cause))));
+            resume_unwind(panic)
+        });
+        self.finish(on, result)
+    }
+
+    /// Ends the running sync, and passes its result to the waiters.
+    fn finish(&self, on: &(impl SyncTarget + ?Sized), result: Result<u64, IoError>) -> Result<u64, IoError> {
         let mut state = self.state.lock();
         state.ended = state.begun;
         let ready = |task: &TaskWaiter| result.is_err() || on.state().marks.durable() >= task.upto;

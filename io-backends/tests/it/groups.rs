@@ -67,6 +67,7 @@ fn a_panic_in_one_file_ends_the_syncs_of_the_earlier_ones() {
 
     assert_eq!([0, 1].map(|index| logs[index].marks().durable()), [3, 3]);
     assert_eq!([0, 1, 3].map(|index| logs[index].flush().unwrap()), [3, 3, 3]);
+    assert_eq!(logs[2].flush().unwrap_err().verdict(), Verdict::Fenced);
 }
 
 const BLOCKS: usize = 512;

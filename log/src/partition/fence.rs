@@ -1,6 +1,6 @@
 //! The flag that makes a log read-only after an error.
 
-use std::fmt;
+use std::{fmt, mem};
 
 use crate::sync::{AtomicBool, Mutex, Ordering};
 
@@ -29,9 +29,26 @@ impl Fence {
         }
     }
 
+    /// Calls `change`, and sets the fence if it panics, because it may then be partially applied.
+    #[inline]
+    pub(crate) fn guarding<T>(&self, change: impl FnOnce() -> T) -> T {
+        let guard = SetOnDrop(self);
+        let result = change();
+        mem::forget(guard);
+        result
+    }
+
     /// Returns the first error's message, or an empty string if the fence is not set.
     pub(crate) fn cause(&self) -> String {
         self.cause.lock().clone()
+    }
+}
+
+struct SetOnDrop<'f>(&'f Fence);
+
+impl Drop for SetOnDrop<'_> {
+    fn drop(&mut self) {
+        self.0.set(&"a change of the log panicked");
     }
 }
 

@@ -65,7 +65,7 @@ impl Log {
         self.flush(false)?;
         drop(log.void_chunks()?);
 
-        let replaced = self.replace_last_batch(base..offset, batch, truncate);
+        let replaced = log.fence.guarding(|| self.replace_last_batch(base..offset, batch, truncate));
         if let Err(error) = &replaced {
             // Only an open resolves the pending file.
             log.fence.set(error);
