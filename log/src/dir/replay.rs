@@ -287,9 +287,9 @@ impl Replay<'_> {
                 let target = Target { sink, ..Target::new(partition) };
                 self.targets.insert((id, index), Mutex::new(target));
             }
-            _ => self
-                .dir
-                .warn(format!("dropped journalled records of partition {index} of the deleted topic {id}")),
+            _ => self.dir.warn(format!(
+                "dropped journalled records of partition {index} of the topic {id}, which was deleted or has no folder"
+            )),
         }
         Ok(())
     }

@@ -35,7 +35,8 @@ impl LogDir {
 
     /// Empties a partition and restarts it at `offset` with compaction paused, then writes the checkpoints.
     ///
-    /// If the call is interrupted, the partition reopens either unchanged or empty at `offset`.
+    /// If the call is interrupted, the partition reopens either unchanged or empty at `offset`. Does nothing if the
+    /// partition does not exist.
     ///
     /// # Errors
     /// Those of [`Log::truncate_fully_and_start_at`] and [`checkpoint`](Self::checkpoint).

@@ -35,6 +35,8 @@ pub(crate) struct Membership {
     /// The end of the journalled records, or 0. Everything before it is durable or journalled. Changed under the gate.
     /// Relaxed: it publishes no other data.
     end: AtomicI64,
+    /// The log end after a truncation that left a gap before it, or else -1. Relaxed: it is used under the gate.
+    gap_end: AtomicI64,
     /// A copy of the gate's topic id for checkpoints, which must not wait for a gate.
     pub(crate) topic_id: Mutex<Option<Uuid>>,
     /// Whether the last flush for a checkpoint failed. Relaxed: it only makes the next commit repeat that flush.
@@ -109,6 +111,7 @@ impl Membership {
             gate: Mutex::default(),
             touched: AtomicBool::new(false),
             end: AtomicI64::new(0),
+            gap_end: AtomicI64::new(-1),
             topic_id: Mutex::default(),
             flush_failed: AtomicBool::new(false),
         }
@@ -124,6 +127,15 @@ impl Membership {
     pub(crate) fn advance(&self, end: Offset) {
         debug_assert!(end >= self.end(), "the journalled end falls only when the log leaves the journal");
         self.end.store(end.get(), Ordering::Relaxed);
+    }
+
+    /// Notes that a truncation has left the log ending at `end`, after a gap, or that it has left no gap.
+    pub(crate) fn set_gap_end(&self, end: Option<Offset>) {
+        self.gap_end.store(end.map_or(-1, Offset::get), Ordering::Relaxed);
+    }
+
+    pub(crate) fn gap_end(&self) -> Option<Offset> {
+        Some(Offset::new(self.gap_end.load(Ordering::Relaxed))).filter(|&end| end >= Offset::ZERO)
     }
 
     /// Sets whether the next checkpoint flushes the log, and returns the previous value.

@@ -86,7 +86,7 @@ impl Log {
     }
 
     /// Deletes all records and sets the log end offset to `offset`. The log start offset becomes `log_start`,
-    /// which defaults to `offset`.
+    /// which defaults to `offset`. As in Kafka, it may be higher: the records appended below it then count as deleted.
     ///
     /// The change is durable on return. If it is interrupted, the log reopens either unchanged or empty at `offset`.
     /// For a log in a [`LogDir`](crate::LogDir), call its method of this name instead, which also lowers the checkpoints.
@@ -195,6 +195,11 @@ impl Inner {
             marks.log_start = marks.log_start.min(offset);
         }
         self.sync_truncation(&active)?;
+
+        // Assuming a gap costs only a roll, so damage in the remaining batches need not fail the truncation.
+        let is_contiguous = active.next_offset().is_ok_and(|stored_end| stored_end >= offset);
+        self.journal.set_gap_end((!is_contiguous).then_some(offset));
+
         if self.epochs.write().truncate_from_end(offset).write == FileWrite::Background {
             self.write_epochs_later(deferred);
         }
@@ -244,6 +249,7 @@ impl Inner {
     ) -> Result<()> {
         writer.cuts += 1;
         self.settle_cut(Offset::ZERO);
+        self.journal.set_gap_end(None);
         let mut truncations = self.truncations.write();
         let segments = self.segments();
         let all = segments.as_slice().to_vec();

@@ -1,5 +1,7 @@
 //! The calls of a replicated log: exact truncations, restarts, purges and shared commits.
 
+mod faults;
+
 use std::ops::Range;
 use std::sync::Arc;
 
@@ -69,6 +71,18 @@ fn held(log: &Log) -> Range<i64> {
     let found = Vec::from_iter(records.map(|record| record.unwrap().offset.get()));
     assert_eq!(found, Vec::from_iter(offsets.clone()));
     offsets
+}
+
+/// Returns the offset and the value of each record.
+fn entries(log: &Log) -> Vec<(i64, String)> {
+    let records = log.records(log.log_start_offset(), Isolation::LogEnd).unwrap().map(Result::unwrap);
+    records
+        .map(|record| (record.offset.get(), String::from_utf8(record.value.unwrap().into()).unwrap()))
+        .collect()
+}
+
+fn values(offsets: Range<i64>, value: &str) -> Vec<(i64, String)> {
+    offsets.map(|offset| (offset, value.to_owned())).collect()
 }
 
 /// Cuts the power at each call of `change`, which turns 102..110 into `wanted`.
@@ -241,5 +255,26 @@ fn no_replay_or_reader_brings_back_truncated_records() {
 
         reopened.dir.shutdown().unwrap();
         assert!(Verifier::new(&*crashed).directory("/data".as_ref()).unwrap().is_healthy());
+    }
+}
+
+#[test]
+fn the_gap_of_a_truncation_is_not_a_loss_for_the_replay() {
+    // An empty commit admits the log to the journal before a batch follows the gap.
+    for commits_first in [false, true] {
+        let disk = Arc::new(PowerLoss::new());
+        let groups = Groups::open(disk.clone(), 1);
+        groups.write(b"old");
+        groups.write(b"old");
+
+        groups.logs[0].truncate_to(Offset::new(7)).unwrap();
+        if commits_first {
+            groups.dir.commit(&[&groups.logs[0]]).remove(0).unwrap();
+        }
+        groups.write(b"new");
+        groups.write(b"new");
+
+        let reopened = Groups::open(Arc::new(disk.after(Loss::Everything)), 1);
+        assert_eq!(entries(&reopened.logs[0]), [values(0..5, "old"), values(7..17, "new")].concat());
     }
 }

@@ -156,6 +156,15 @@ fn issue_ticket(log: &Log, gate: &mut Gate) -> Result<Option<Ticket>> {
     let inner = &log.inner;
     let Some(topic_id) = read_topic_id(&*inner.backend, &inner.dir)? else { return Ok(None) };
 
+    // The files must show that the log continues after the gap, or a replay would take the gap for lost records.
+    if let Some(gap_end) = inner.journal.gap_end() {
+        if inner.active()?.base_offset() < gap_end && log.log_end_offset() == gap_end {
+            log.roll(None)?;
+        }
+        log.flush(true)?;
+        inner.journal.set_gap_end(None);
+    }
+
     if gate.awaits_flush(log) {
         if log.recovery_point() < log.log_end_offset() {
             return Ok(None);
