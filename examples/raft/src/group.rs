@@ -1,6 +1,7 @@
 //! The files of one Raft group: a topic whose partition 0 has the entries, and whose partition 1 has the state.
 //!
-//! An entry's offset is its index. The last record of the state is the current one. All calls block.
+//! An entry's offset is its index. The last record of the state is the current one. The first is empty, and
+//! shows that the group was created completely. All calls block.
 
 use std::error::Error;
 use std::ops::Range;
@@ -31,6 +32,8 @@ const CONFIG: [(&str, &str); 4] = [
 /// Opens a directory for any number of groups. Their concurrent flushes share one sync.
 pub fn open_dir(path: &Path, backend: Arc<dyn Backend>) -> kseg_log::Result<Arc<LogDir>> {
     let dir = LogDir::open(path, LogDirOptions::new(backend))?;
+    // By default, recovery truncates a log at a damaged batch, even if it was acknowledged.
+    dir.protect_durable_records();
     dir.enable_journal(64 << 20);
     Ok(Arc::new(dir))
 }
@@ -48,8 +51,14 @@ impl Group {
         if dir.topic(name)?.is_none() {
             dir.create_topic(name, 2, CONFIG)?;
         }
-        let entries = dir.get_or_create(&TopicPartition::new(name, 0), None)?;
-        let states = dir.get_or_create(&TopicPartition::new(name, 1), None)?;
+        let (entries, states) = (TopicPartition::new(name, 0), TopicPartition::new(name, 1));
+        check_complete(name, dir.get(&entries)?.as_deref(), dir.get(&states)?.as_deref())?;
+
+        let entries = dir.get_or_create(&entries, None)?;
+        let states = dir.get_or_create(&states, None)?;
+        if states.log_end_offset() == Offset::ZERO {
+            append(&states, &[Vec::new()])?;
+        }
 
         // A killed process can leave entries that are readable and not durable. Raft takes them for durable.
         let group = Group { dir, entries, states, removal: RwLock::new(()) };
@@ -99,7 +108,7 @@ impl Group {
 
     pub(crate) fn state(&self) -> Result<Option<Vec<u8>>> {
         let end = index(self.states.log_end_offset());
-        Ok(read(&self.states, end.saturating_sub(1)..end)?.pop())
+        Ok(read(&self.states, end.saturating_sub(1)..end)?.pop().filter(|state| !state.is_empty()))
     }
 
     /// Replaces the state. It is durable after the next flush.
@@ -122,6 +131,18 @@ impl Group {
         let results = self.dir.commit_async(&[Arc::clone(&self.entries), Arc::clone(&self.states)]);
         async move { results.await.into_iter().collect() }
     }
+}
+
+/// Fails if a group has lost files. A node that forgets its vote or its entries can undo a commit.
+fn check_complete(name: &str, entries: Option<&Log>, states: Option<&Log>) -> Result<()> {
+    let is_used = |log: Option<&Log>| log.is_some_and(|log| log.log_end_offset() > Offset::ZERO);
+    let is_complete = if is_used(states) { entries.is_some() } else { !is_used(entries) };
+    let is_shortened = entries.iter().chain(&states).any(|log| log.load_report().missing_up_to.is_some());
+
+    if !is_complete || is_shortened {
+        return Err(format!("group {name} has lost files; replace this node with a new member").into());
+    }
+    Ok(())
 }
 
 fn append(log: &Log, values: &[Vec<u8>]) -> Result<()> {

@@ -1,6 +1,7 @@
 //! The log store under openraft's storage suite, and in a cluster.
 
 mod cluster;
+mod lost_files;
 mod machine;
 mod suite;
 
