@@ -51,10 +51,18 @@ impl<C: RaftTypeConfig> LogStore<C> {
             let stored = group.state()?.map(|bytes| serde_json::from_slice(&bytes)).transpose()?;
             let state: State<C::NodeId> = stored.unwrap_or_default();
 
-            // A crash may have interrupted a purge.
-            if let Some(purged) = state.purged.as_ref().filter(|purged| purged.index >= group.indexes().start)
-            {
-                group.purge(purged.index + 1)?;
+            // Without a purged id, openraft itself requires the entry 0.
+            if let Some(purged) = &state.purged {
+                let (expected, found) = (purged.index + 1, group.indexes().start);
+                if found > expected {
+                    return Err(
+                        format!("group {name} has lost files with the entries {expected}..{found}").into()
+                    );
+                }
+                if found < expected {
+                    // A crash has interrupted the purge.
+                    group.purge(expected)?;
+                }
             }
             Ok((group, state))
         })

@@ -3,6 +3,8 @@
 use std::sync::Arc;
 
 use kseg_io_backends::{Backend, Loss, PowerLoss};
+use kseg_log::Offset;
+use kseg_log::directory::TopicPartition;
 use kseg_raft_example::{LogStore, open_dir};
 use openraft::Vote;
 use openraft::storage::{RaftLogStorage, RaftLogStorageExt};
@@ -33,6 +35,20 @@ async fn a_lost_folder_or_last_segment_is_an_error() {
         let error = LogStore::<Types>::open(dir, "raft").await.err().expect(lost);
         assert!(error.to_string().contains("has lost files"), "{lost}: {error}");
     }
+}
+
+#[tokio::test]
+async fn missing_entries_after_the_purged_id_are_an_error() {
+    let dir = open_dir("/data".as_ref(), Arc::new(PowerLoss::new())).unwrap();
+    let mut store = LogStore::<Types>::open(dir.clone(), "raft").await.unwrap();
+    store.blocking_append((0..5).map(|index| blank_ent::<Types>(1, 1, index))).await.unwrap();
+    store.purge(blank_ent::<Types>(1, 1, 0).log_id).await.unwrap();
+
+    // A lost first segment has the same effect.
+    dir.purge_before(&TopicPartition::new("raft", 0), Offset::new(3)).unwrap();
+
+    let error = LogStore::<Types>::open(dir, "raft").await.err().unwrap();
+    assert!(error.to_string().contains("has lost files with the entries 1..3"), "{error}");
 }
 
 #[tokio::test]
