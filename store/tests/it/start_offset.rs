@@ -2,23 +2,24 @@
 
 use std::sync::Arc;
 
-use kseg_io_backends::{Faulty, Loss, PowerLoss};
+use kseg_io_backends::{Call, Fault, Faulty, Loss, PowerLoss};
 use kseg_store::{ErrorKind, TopicConfig};
 
 #[test]
 fn a_deletion_that_recovery_shows_survives_power_loss() {
     let open = |disk: &Arc<PowerLoss>| crate::read::open(disk.clone(), TopicConfig::new());
     let disk = Arc::new(PowerLoss::new());
-    let (store, partition) = open(&disk);
+    let faulty = Arc::new(Faulty::new(disk.clone()));
+    let (store, partition) = crate::read::open(faulty.clone(), TopicConfig::new());
     crate::read::append(&partition, 0..3, 1);
     partition.delete_before(1).unwrap();
-    // Closing ends the background write of the leader epochs, which could take the failure.
-    store.close().unwrap();
-    let (store, partition) = open(&disk);
-    disk.fail_sync(1);
+
+    // The fault names its file, because a background task may sync the leader epochs at any time.
+    faulty.inject(Fault::on(Call::Flush).under("/data/kseg-journal.0"));
     partition.delete_before(2).unwrap_err();
     store.close().unwrap_err();
     assert_eq!(open(&Arc::new(disk.after(Loss::Everything))).1.start_offset(), 1);
+
     let (_store, partition) = open(&disk);
     assert_eq!(partition.start_offset(), 2);
     assert_eq!(open(&Arc::new(disk.after(Loss::Everything))).1.start_offset(), 2);
