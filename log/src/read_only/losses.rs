@@ -408,7 +408,14 @@ impl Evidence {
 
     /// Returns the losses of a partition.
     pub fn partition_losses(&self, backend: &dyn Backend, partition: &TopicPartition) -> Result<Vec<Loss>> {
-        self.confirmed(backend, |manifest| {
+        let is_unchanged = |loss: &Loss, before: &Manifest, after: &Manifest| {
+            let id = |manifest: &Manifest| manifest.topics.get(&partition.topic).map(TopicClaim::id);
+            let is_of_segment = matches!(loss.kind, LossKind::Segment | LossKind::SegmentEnd);
+            id(before) == id(after)
+                && (!is_of_segment || keeps_segment(before, after, partition, loss.offsets.start))
+        };
+
+        self.confirmed(backend, is_unchanged, |manifest| {
             let id = manifest.topics.get(&partition.topic).map(TopicClaim::id);
             let mut losses = of_partition(
                 backend,
@@ -440,22 +447,36 @@ impl Evidence {
 
     /// Returns the loss of the journal, which can affect any partition.
     pub fn journal_loss(&self, backend: &dyn Backend) -> Result<Option<Loss>> {
+        let is_unchanged = |_: &Loss, before: &Manifest, after: &Manifest| {
+            let marks = before.journal.zip(after.journal);
+            marks.is_some_and(|(before, after)| after.bytes_since(before).is_some())
+        };
         let find = |manifest: &Manifest| Ok(Vec::from_iter(of_journal(backend, &self.root, manifest)?));
-        Ok(self.confirmed(backend, find)?.pop())
+
+        Ok(self.confirmed(backend, is_unchanged, find)?.pop())
     }
 
     /// Returns the lost or changed entries of topics.
     pub fn topic_losses(&self, backend: &dyn Backend) -> Result<Vec<Loss>> {
-        self.confirmed(backend, |manifest| match manifest.topics.is_empty() {
+        let is_unchanged = |loss: &Loss, before: &Manifest, after: &Manifest| match &loss.kind {
+            LossKind::Topic(name) => before.topics.get(name) == after.topics.get(name),
+            _ => unreachable!("only entries of topics are checked"),
+        };
+
+        self.confirmed(backend, is_unchanged, |manifest| match manifest.topics.is_empty() {
             true => Ok(Vec::new()),
             false => Ok(of_topics(&self.root, manifest, &Topics::read_or_empty(backend, &self.root)?)),
         })
     }
 
-    /// Returns the losses that `find` also reports with newer manifests. A writer withdraws a claim before it acts.
+    /// Returns the losses that `find` also reports with newer manifests.
+    ///
+    /// A writer withdraws a claim before it acts, and it may act during each check of a slow reader. So a loss counts only
+    /// if its claim `is_unchanged` between the manifests before and after the last check.
     fn confirmed(
         &self,
         backend: &dyn Backend,
+        is_unchanged: impl Fn(&Loss, &Manifest, &Manifest) -> bool,
         find: impl Fn(&Manifest) -> Result<Vec<Loss>>,
     ) -> Result<Vec<Loss>> {
         let find = |stored: &Stored| match find(&stored.manifest) {
@@ -468,15 +489,41 @@ impl Evidence {
             found => found,
         };
 
+        let read = || Stored::read(backend, &self.root)?.assume_store(backend, &self.root);
+
         let mut losses = find(&self.stored)?;
-        for _ in 0..CONFIRMATIONS {
+        if losses.is_empty() {
+            return Ok(losses);
+        }
+
+        let mut before = read()?;
+        for left in (0..CONFIRMATIONS).rev() {
+            let mut again = find(&before)?;
+            let after = read()?;
+            if left == 0 {
+                again.retain(|loss| is_unchanged(loss, &before.manifest, &after.manifest));
+            }
+
+            losses
+                .retain(|loss| again.iter().any(|other| other.path == loss.path && other.kind == loss.kind));
             if losses.is_empty() {
                 break;
             }
-            let again = find(&Stored::read(backend, &self.root)?.assume_store(backend, &self.root)?)?;
-            losses
-                .retain(|loss| again.iter().any(|other| other.path == loss.path && other.kind == loss.kind));
+            before = after;
         }
         Ok(losses)
     }
+}
+
+/// Returns whether `after` still claims the segment that holds `offset` in `before`. The last one may have grown.
+fn keeps_segment(before: &Manifest, after: &Manifest, partition: &TopicPartition, offset: Offset) -> bool {
+    let [before, after] = [before, after].map(|manifest| {
+        let segments = manifest.partitions.get(partition).and_then(|claim| claim.segments.as_deref());
+        segments.unwrap_or_default()
+    });
+    // Claims from Kafka's checkpoints and claims to pending records name no segments.
+    let Some(claim) = before.iter().find(|claim| claim.offsets.contains(&offset)) else { return true };
+
+    let may_grow = before.last() == Some(claim);
+    after.iter().any(|later| later == claim || (may_grow && later.offsets.start == claim.offsets.start))
 }

@@ -30,6 +30,7 @@ mod repair;
 mod resume;
 mod scratch;
 mod skip;
+mod slow_readers;
 mod stale_files;
 mod start_offset;
 mod stats;
