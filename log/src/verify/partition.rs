@@ -43,6 +43,8 @@ pub(super) struct Partition<'a> {
     key: Option<TopicPartition>,
     fingerprint: u64,
     segments: Vec<(i64, String)>,
+    /// The size of each segment in the listing, by base offset.
+    sizes: BTreeMap<i64, u64>,
     snapshots: Vec<(i64, String)>,
     /// KRaft snapshots and `.log.swap` files.
     batch_files: Vec<String>,
@@ -71,6 +73,14 @@ pub(crate) fn fingerprint(entries: &[Entry]) -> u64 {
     entries.iter().fold(0, |hash, entry| hash ^ hasher.hash_one((&entry.name, entry.len)))
 }
 
+fn segment_sizes(entries: &[Entry]) -> BTreeMap<i64, u64> {
+    let size = |entry: &Entry| {
+        let file = parse_file_name(entry.name.to_str()?)?;
+        (file.kind == FileKind::Log && file.suffix == Suffix::None).then_some((file.offset.get(), entry.len))
+    };
+    entries.iter().filter_map(size).collect()
+}
+
 impl<'a> Partition<'a> {
     pub(super) fn list(
         backend: &'a dyn Backend,
@@ -89,6 +99,7 @@ impl<'a> Partition<'a> {
                 .map(|(key, _)| key),
             fingerprint: fingerprint(&entries),
             segments: Vec::new(),
+            sizes: segment_sizes(&entries),
             snapshots: Vec::new(),
             batch_files: Vec::new(),
             orphans: BTreeSet::new(),
@@ -219,6 +230,20 @@ impl<'a> Partition<'a> {
     /// Returns whether a writer has added, removed or resized files since the listing.
     pub(super) fn has_changed(&self) -> bool {
         !self.backend.names().list(self.dir).is_ok_and(|entries| fingerprint(&entries) == self.fingerprint)
+    }
+
+    /// Returns the base offsets of the closed segments that were resized or merged with the next one since the listing.
+    pub(super) fn rewritten_segments(&self) -> BTreeSet<i64> {
+        let Ok(entries) = self.backend.names().list(self.dir) else { return BTreeSet::new() };
+        let sizes = segment_sizes(&entries);
+
+        let mut rewritten = BTreeSet::new();
+        for ((base, size), next_base) in self.sizes.iter().zip(self.sizes.keys().skip(1)) {
+            if sizes.get(base) != Some(size) || !sizes.contains_key(next_base) {
+                rewritten.insert(*base);
+            }
+        }
+        rewritten
     }
 
     pub(super) fn add(&self, report: Report) {

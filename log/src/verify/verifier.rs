@@ -1,6 +1,6 @@
 //! The entry points and the scheduling of parallel work.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::path::{Path, PathBuf};
 use std::{fmt, io};
 
@@ -101,12 +101,10 @@ impl<'a> Verifier<'a> {
                 let partition = Partition::list(backend, &dir, &checkpoints)?;
                 report = partition.run_one(file.offset.get(), self.deep, &self.counter(size))?;
                 if !report.findings.is_empty() && partition.has_changed() {
-                    let again = Partition::list(backend, &dir, &checkpoints)?.run_one(
-                        file.offset.get(),
-                        self.deep,
-                        &|_| {},
-                    )?;
-                    report.keep_repeated(&again);
+                    let rewritten = partition.rewritten_segments();
+                    let partition = Partition::list(backend, &dir, &checkpoints)?;
+                    report.keep_repeated(&partition.run_one(file.offset.get(), self.deep, &|_| {})?);
+                    omit_rewritten_twice(&mut report, &rewritten, &partition);
                 }
                 journal::backlog(backend, &dir, &mut report);
             }
@@ -243,7 +241,7 @@ impl<'a> Verifier<'a> {
                 let first = partition.take_report();
                 let changed = first.errors + first.warnings > 0 && partition.has_changed();
                 let mut found =
-                    if changed { self.confirm(partition.dir, &checkpoints.dir, &first) } else { first };
+                    if changed { self.confirm(&partition, &checkpoints.dir, &first) } else { first };
                 if self.journal {
                     journal::backlog(self.backend, partition.dir, &mut found);
                 }
@@ -268,13 +266,15 @@ impl<'a> Verifier<'a> {
     }
 
     /// Verifies a partition again after a writer changed it, and keeps the findings of both runs.
-    fn confirm(&self, dir: &Path, parent: &Path, first: &Report) -> Report {
+    fn confirm(&self, changed: &Partition<'_>, parent: &Path, first: &Report) -> Report {
+        let rewritten = changed.rewritten_segments();
         let checkpoints = Checkpoints::read(self.backend, parent, self.config, &mut Report::default());
         let mut report = Report::default();
-        if let Some(partition) = report.readable(Partition::list(self.backend, dir, &checkpoints)) {
+        if let Some(partition) = report.readable(Partition::list(self.backend, changed.dir, &checkpoints)) {
             self.run(std::slice::from_ref(&partition), &|_| {});
             report = partition.take_report();
             report.keep_repeated(first);
+            omit_rewritten_twice(&mut report, &rewritten, &partition);
         }
         report
     }
@@ -328,6 +328,22 @@ impl<'a> Verifier<'a> {
             }
         }
     }
+}
+
+/// Removes the findings about the segments that were `rewritten` during the first run and also during the `second`.
+///
+/// Each run may have mixed files from before and after a compaction. One change is not enough, because a roll can also
+/// resize a closed segment.
+fn omit_rewritten_twice(report: &mut Report, rewritten: &BTreeSet<i64>, second: &Partition<'_>) {
+    if rewritten.is_empty() {
+        return;
+    }
+
+    let twice = rewritten & &second.rewritten_segments();
+    report.retain(|finding| {
+        let file = finding.path.file_name().and_then(|name| parse_file_name(name.to_str()?));
+        !file.is_some_and(|file| file.kind != FileKind::Snapshot && twice.contains(&file.offset.get()))
+    });
 }
 
 fn is_log(file: &Entry) -> bool {
