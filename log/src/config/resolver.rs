@@ -59,7 +59,36 @@ impl ConfigResolver {
     /// node. [`Error::Config`](crate::Error::Config) for an invalid override. [`Error::Topics`](crate::Error::Topics) for
     /// a malformed `kseg-topics.json` or `kseg-config.json`. [`Error::Io`](crate::Error::Io).
     pub fn read(backend: &dyn Backend, dir: &Path, sources: &ConfigSources) -> Result<Self> {
-        Self::with_defaults(backend, dir, sources, &LogConfig::default())
+        let mut resolver = Self::with_defaults(backend, dir, sources, &LogConfig::default())?;
+        resolver.omit_new_topics(backend, dir)?;
+        Ok(resolver)
+    }
+
+    /// Leaves out the topics that a running store created after its entries were read. Their folders look like a broker's.
+    ///
+    /// A store has the entry for as long as the folders exist. So only a folder that outlasts a second read is foreign.
+    fn omit_new_topics(&mut self, backend: &dyn Backend, dir: &Path) -> Result<()> {
+        if self.broker.present {
+            return Ok(());
+        }
+        let unlisted = self.folder_ids.iter().filter(|(topic, _)| !self.topics.0.contains_key(*topic));
+        let identified = unlisted.filter_map(|(topic, ids)| {
+            ids.iter().find_map(|(&index, &id)| Some((TopicPartition::new(topic, index), id?)))
+        });
+        let folders: Vec<_> = identified.collect();
+        if folders.is_empty() {
+            return Ok(());
+        }
+
+        let topics = Topics::read_or_empty(backend, dir)?;
+        for (partition, id) in folders {
+            let folder = dir.join(partition.to_string());
+            if topics.0.contains_key(&partition.topic) || folder_id(backend, &folder) != Some(id) {
+                self.folder_ids.remove(&partition.topic);
+                self.seemingly_tiered.remove(&partition.topic);
+            }
+        }
+        Ok(())
     }
 
     pub(crate) fn with_defaults(
@@ -106,14 +135,7 @@ impl ConfigResolver {
                 continue;
             }
 
-            let path = dir.join(&entry.name).join(PartitionMetadata::FILE_NAME);
-            // Opening the log reports an unreadable file.
-            let id =
-                backend.names().read(&path, PARTITION_METADATA_SIZE_MAX).map_or(Some(Uuid::ZERO), |bytes| {
-                    bytes.map(|bytes| {
-                        PartitionMetadata::parse(&bytes).map_or(Uuid::ZERO, |file| file.topic_id)
-                    })
-                });
+            let id = folder_id(backend, &dir.join(&entry.name));
             resolver.broker.present |=
                 partition.is_internal() && id.is_some() && resolver.listed_id(&partition.topic).is_none();
             resolver.set_folder_id(&partition, id);
@@ -539,6 +561,14 @@ impl ConfigResolver {
 
 fn data_dir(folder: &Path) -> &Path {
     folder.parent().filter(|dir| !dir.as_os_str().is_empty()).unwrap_or(Path::new("."))
+}
+
+/// Returns the topic id in `folder`, if it has one. An unreadable file gives the zero id, and opening the log reports it.
+fn folder_id(backend: &dyn Backend, folder: &Path) -> Option<Uuid> {
+    let path = folder.join(PartitionMetadata::FILE_NAME);
+    let Ok(bytes) = backend.names().read(&path, PARTITION_METADATA_SIZE_MAX) else { return Some(Uuid::ZERO) };
+
+    Some(PartitionMetadata::parse(&bytes?).map_or(Uuid::ZERO, |file| file.topic_id))
 }
 
 fn add_missing<T: Clone>(to: &mut BTreeMap<String, T>, from: &BTreeMap<String, T>) {
