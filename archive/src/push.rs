@@ -51,7 +51,7 @@ impl Archive {
     /// Prepares uploads of the store or the Kafka log directory `dir`. Makes no request.
     ///
     /// # Errors
-    /// Fails if `dir` is not a data directory.
+    /// Fails if `dir` is not a data directory, or is a store that has lost its list of topics.
     pub fn pusher(&self, dir: impl AsRef<Path>) -> Result<Pusher> {
         let (dir, backend) = (dir.as_ref(), Arc::new(StdBackend::new()));
         Store::open_read_only(dir).map_err(|error| match error {
@@ -63,6 +63,10 @@ impl Archive {
         let resolver =
             ConfigResolver::read(&*backend, &dir, &ConfigSources::default()).map_err(Error::local)?;
         let mode = if resolver.is_broker_dir() { Mode::Broker } else { Mode::Store };
+        if mode == Mode::Broker {
+            Directory::new(backend.clone(), &dir).check_topics()?;
+        }
+
         Ok(Pusher {
             writer: Writer::new(self.bucket.clone(), mode, self.limits),
             backend,

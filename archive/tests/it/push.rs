@@ -122,6 +122,19 @@ fn losing_any_part_of_the_source_deletes_nothing() {
 }
 
 #[test]
+fn a_store_without_its_list_of_topics_is_not_uploaded_as_a_broker() {
+    let fixture = Fixture::new();
+    fixture.change(|store| fill(&partition(store, "events"), 10));
+    fs::remove_file(fixture.path("data/kseg-topics.json")).unwrap();
+
+    let error = fixture.archive.push(fixture.path("data")).unwrap_err().to_string();
+    assert!(
+        error.contains("kseg-topics.json: the entry of topic") && error.contains("kseg repair"),
+        "{error}"
+    );
+}
+
+#[test]
 fn a_new_store_at_the_same_path_is_refused() {
     let fixture = pushed();
     fs::remove_dir_all(fixture.path("data")).unwrap();

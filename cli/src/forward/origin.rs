@@ -53,6 +53,7 @@ impl Local {
         let resolver = ConfigResolver::read(&*backend, path, &sources)?;
         resolver.check_unique_ids(path)?;
         let (directory, is_broker) = (Directory::new(backend.clone(), path), resolver.is_broker_dir());
+        directory.check_topics().map_err(Error::Store)?;
         if is_broker && directory.is_locked() {
             return Err(Error::invalid(path, "a running broker can still discard records; stop it first"));
         }
@@ -137,8 +138,13 @@ impl Source for Local {
     }
 
     fn topics(&mut self, is_wanted: &dyn Fn(&str) -> bool) -> Result<BTreeMap<String, String>, String> {
-        let earlier = std::mem::replace(&mut self.listing, self.directory.topics().map_err(text)?);
-        self.resolver.take_if(|_| self.follow && earlier != self.listing);
+        let listing = self.directory.topics().map_err(text)?;
+        if listing != self.listing {
+            self.directory.check_topics().map_err(text)?;
+            self.resolver.take_if(|_| self.follow);
+        }
+        self.listing = listing;
+
         let topics = self
             .listing
             .topics

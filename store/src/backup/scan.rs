@@ -72,10 +72,22 @@ impl Directory {
         }
         let resolver = ConfigResolver::read(&*backend, path, &ConfigSources::default())?;
         resolver.check_unique_ids(path)?;
+
+        let directory = Directory::new(backend, path);
         if resolver.is_broker_dir() {
+            directory.check_topics()?;
             return refuse("the directory belongs to a Kafka broker; only a store can be backed up");
         }
-        Ok(Directory::new(backend, path))
+        Ok(directory)
+    }
+
+    /// Fails if a store has lost the entry of a topic. Its settings would be wrong, and the store can look like a broker.
+    pub fn check_topics(&self) -> Result<()> {
+        let evidence = Evidence::sealed(&*self.backend, &self.path)?;
+        match evidence.topic_losses(&*self.backend)?.into_iter().next() {
+            Some(loss) => Err(kseg_log::Error::from(loss).into()),
+            None => Ok(()),
+        }
     }
 
     /// Works like [`open`](Self::open) without its checks.

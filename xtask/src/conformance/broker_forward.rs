@@ -286,6 +286,12 @@ impl Check {
             }
         }
         self.forward(url.as_ref(), &[], 0, "sent 300 records")?;
+
+        let (topics, aside) = (path.join("kseg-topics.json"), self.folder.join("topics.json"));
+        fs::rename(&topics, &aside).map_err(text)?;
+        self.forward(&path, &[], 1, "the entry of topic archived is missing")?;
+        fs::rename(&aside, &topics).map_err(text)?;
+
         let segment = path.join("archived-1/00000000000000000000.log");
         let mut bytes = fs::read(&segment).map_err(text)?;
         let (mut batches, mut end) = (kseg_format::Batches::new(&bytes), 0);
