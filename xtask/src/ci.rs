@@ -52,8 +52,16 @@ const STEPS: &[Step] = &[
     Step { name: "s3", about: "the archive on SeaweedFS", run: |_| s3::check() },
     Step { name: "bench", about: "each criterion benchmark runs once", run: bench },
     Step { name: "doc", about: "rustdoc, warnings denied", run: doc },
-    Step { name: "features", about: "no features; each feature of the lowest crates alone", run: features },
-    Step { name: "msrv", about: "the published crates compile with the minimum Rust version", run: msrv },
+    Step {
+        name: "features",
+        about: "no features; each feature of the lowest crates alone",
+        run: |c| features(&c.workspace),
+    },
+    Step {
+        name: "msrv",
+        about: "the published crates compile with the minimum Rust version",
+        run: |_| msrv(),
+    },
     Step {
         name: "semver",
         about: "the library APIs are compatible with every release",
@@ -87,7 +95,7 @@ const FIRST_STEPS: [&str; 3] = ["fmt", "tidy", "test"];
 /// The steps that run in a second process, next to the rest.
 const WAITING_STEPS: [&str; 3] = ["s3", "kills", "conformance"];
 /// The steps that are too slow for every change. They run only with `--only`, and in `nightly`.
-const NIGHTLY_STEPS: [&str; 2] = ["portable", "rivals"];
+const NIGHTLY_STEPS: [&str; 4] = ["features", "msrv", "portable", "rivals"];
 
 pub(crate) fn run(Args { list, only, from, without_tests, skip_live }: Args) -> Outcome {
     if list {
@@ -215,9 +223,9 @@ fn doc(_: &Context) -> Outcome {
 }
 
 /// Runs clippy on each library crate that has features: with none, then with each feature alone.
-/// Higher crates only forward their features, so their combinations are left to the nightly run.
-fn features(context: &Context) -> Outcome {
-    for package in context.workspace.packages.iter().filter(|p| LIBRARIES.contains(&p.name.as_str())) {
+/// Higher crates only forward their features, so their combinations are left to the nightly part `powerset`.
+pub(crate) fn features(workspace: &Workspace) -> Outcome {
+    for package in workspace.packages.iter().filter(|p| LIBRARIES.contains(&p.name.as_str())) {
         let named: Vec<&str> =
             package.features.keys().map(String::as_str).filter(|f| *f != "default").collect();
         if named.is_empty() {
@@ -236,7 +244,7 @@ fn features(context: &Context) -> Outcome {
 }
 
 /// Checks the published crates with the toolchain of `rust-version`, which rustup installs if it is missing.
-fn msrv(_: &Context) -> Outcome {
+pub(crate) fn msrv() -> Outcome {
     let version = env!("CARGO_PKG_RUST_VERSION");
     if !shell::succeeds("rustup", "--version") {
         return Err(format!("rustup is not on the PATH; it is needed to check with Rust {version}"));

@@ -11,7 +11,7 @@ use cargo_metadata::Message;
 use crate::conformance::Selection;
 use crate::workspace::{LIBRARIES, Workspace};
 use crate::{
-    Outcome, conformance, crash, fuzz, loom, portable, power_cut, release, rivals, shell, workspace,
+    Outcome, ci, conformance, crash, fuzz, loom, portable, power_cut, release, rivals, shell, workspace,
 };
 
 #[derive(clap::Args)]
@@ -97,6 +97,16 @@ const PARTS: &[Part] = &[
         name: "tests",
         about: "all tests, optimized, with every point of each sweep and many random cases",
         run: tests,
+    },
+    Part {
+        name: "features",
+        about: "no features; each feature of the lowest crates alone",
+        run: |o| ci::features(&o.workspace),
+    },
+    Part {
+        name: "msrv",
+        about: "the published crates compile with the minimum Rust version",
+        run: |_| ci::msrv(),
     },
     Part { name: "powerset", about: "every set of features of every library crate", run: powerset },
     Part {
@@ -234,7 +244,7 @@ fn tests(options: &Options) -> Outcome {
         .and(shell::run(&mut shell::cargo(["test", "-p", "kseg-forward", "--features", "client", "--doc"])))
 }
 
-/// Runs clippy on the feature combinations that CI does not cover.
+/// Runs clippy on each combination of features.
 fn powerset(options: &Options) -> Outcome {
     let (shard, shards) = options.shard();
     for package in options.workspace.packages.iter().filter(|p| LIBRARIES.contains(&p.name.as_str())) {
