@@ -1,6 +1,10 @@
 //! Validated iteration over the batches of one segment.
 
+use std::sync::Arc;
+
 use kseg_format::{BatchHeader, Offset, Timestamp};
+use kseg_io_backends::Backend;
+use kseg_segment::{FileKind, Suffix, file_name};
 
 use super::event::{ReadError, Result};
 use super::hints::{self, IndexEntry};
@@ -11,6 +15,7 @@ use super::scanner::{ScanError, Scanner, Step};
 /// An open segment and a position in it.
 #[derive(Debug)]
 pub(super) struct Cursor {
+    backend: Arc<dyn Backend>,
     pub(super) segment: SegmentFile,
     pub(super) scanner: Scanner,
     /// The lowest offset that the next batch may have.
@@ -28,6 +33,7 @@ impl Cursor {
     pub(super) fn open(partition: &Partition, segment: &SegmentFile, target: Offset) -> Result<Self> {
         let scanner = partition.scan(&segment.path)?;
         let mut cursor = Self {
+            backend: partition.backend.clone(),
             segment: segment.clone(),
             scanner,
             floor: segment.base,
@@ -109,11 +115,26 @@ impl Cursor {
         {
             format!("offsets of at most {} above {}", i32::MAX, self.segment.base)
         } else if let Some(next_base) = self.segment.next_base.filter(|next_base| last >= *next_base) {
+            // Compaction can merge the two into a file of the listed size.
+            if !self.has_segment(next_base)? {
+                return Err(self.changed());
+            }
             format!("offsets below the next segment's base offset {next_base}")
         } else {
             return Ok(());
         };
         Err(self.invalid(expected, format!("{first} to {last}")))
+    }
+
+    /// Returns whether the folder still has a segment that starts at `base`.
+    fn has_segment(&self, base: Offset) -> Result<bool> {
+        for suffix in [Suffix::Swap, Suffix::None] {
+            let path = self.segment.path.with_file_name(file_name(base, FileKind::Log, suffix));
+            if self.backend.names().stat(&path)?.is_some() {
+                return Ok(true);
+            }
+        }
+        Ok(false)
     }
 
     /// Checks that a sealed segment ends at the current position.
