@@ -349,8 +349,15 @@ impl LogReader {
     ///
     /// # Errors
     /// Fails with [`ReadError::InvalidSegment`] if a valid batch follows, or if the file ends inside its first batch.
+    /// In a store, also fails if the manifest shows that the end of the log is lost.
     pub fn check_tail(&self) -> Result<(), ReadError> {
-        self.check_tail_with(true)
+        self.check_tail_with(true)?;
+
+        let Some(ReadWarning::MissingTail(offsets)) = &self.end_warning else { return Ok(()) };
+        match self.partition.losses.iter().find(|loss| loss.overlaps(&(self.next..offsets.end))) {
+            Some(loss) => Err(ReadError::Log(loss.clone().into())),
+            None => Ok(()),
+        }
     }
 
     /// Checks the tail. Only a `strict` check rejects a zeroed header or a file that ends inside its first batch.
