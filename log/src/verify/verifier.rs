@@ -219,7 +219,7 @@ impl<'a> Verifier<'a> {
             journal::damage(self.backend, &checkpoints.dir, &mut report);
             manifest::journal(self.backend, evidence, &mut report);
         }
-        self.check_topic_ids(folders, &mut report);
+        report.merge(self.confirmed_topic_ids(folders));
         let files = self
             .progress
             .iter()
@@ -276,6 +276,23 @@ impl<'a> Verifier<'a> {
             report.keep_repeated(first);
             omit_rewritten_twice(&mut report, &rewritten, &partition);
         }
+        report
+    }
+
+    /// Returns the findings about topic ids that two runs agree on. A writer can replace a topic between two of its folders.
+    fn confirmed_topic_ids(&self, folders: &[PathBuf]) -> Report {
+        let mut report = Report::default();
+        self.check_topic_ids(folders, &mut report);
+        if report.findings.is_empty() {
+            return report;
+        }
+
+        let mut again = Report::default();
+        self.check_topic_ids(folders, &mut again);
+        // The message has the id, which differs if the topic was replaced again.
+        let known: BTreeSet<_> =
+            again.findings.iter().map(|finding| (&finding.path, &finding.message)).collect();
+        report.retain(|finding| known.contains(&(&finding.path, &finding.message)));
         report
     }
 
