@@ -44,6 +44,8 @@ pub(crate) struct Manifest {
     /// Whether the directory is a store. Other directories keep only their resume points here.
     pub(crate) is_store: bool,
     pub(crate) topics: BTreeMap<String, TopicClaim>,
+    /// The checksum of `kseg-topics.json`, while it lacks changes that only `kseg-topics.changes` has.
+    pub(crate) outdated_topics: Option<u32>,
     pub(crate) partitions: BTreeMap<TopicPartition, PartitionClaim>,
     /// The partitions that failed to open, with the end of the journalled records that wait for them, or 0. Their claims
     /// outlast other writers.
@@ -118,6 +120,7 @@ pub(crate) enum Change {
     Topic(String, TopicClaim),
     /// Removes a topic with its partitions, and remembers its id.
     DeleteTopic(String),
+    OutdatedTopics(Option<u32>),
     Partition(TopicPartition, PartitionClaim),
     /// Sets the offsets of a partition, and replaces its segments whose base offsets are in the range.
     Splice(TopicPartition, Range<Offset>, PartitionClaim),
@@ -137,6 +140,7 @@ impl Manifest {
             Change::MarkStore => set(&mut self.is_store, true),
             Change::Topic(name, claim) => self.topics.insert(name, claim.clone()) != Some(claim),
             Change::DeleteTopic(name) => self.delete_topic(&name),
+            Change::OutdatedTopics(checksum) => set(&mut self.outdated_topics, checksum),
             Change::Partition(partition, claim) => self.set_partition(partition, claim),
             Change::Unresolved(partition, end) => {
                 let end = self.unresolved.get(&partition).map_or(end, |&known| known.max(end));
@@ -289,6 +293,9 @@ impl Manifest {
         if self.is_store {
             changes.push(Change::MarkStore);
         }
+        if self.outdated_topics.is_some() {
+            changes.push(Change::OutdatedTopics(self.outdated_topics));
+        }
         for (name, claim) in &self.topics {
             changes.push(Change::Topic(name.clone(), claim.clone()));
         }
@@ -319,6 +326,7 @@ impl Manifest {
 
     /// Drops the claims that another writer may have made false. `topics` are those that it has left.
     fn drop_claims(&mut self, topics: &Topics) {
+        self.outdated_topics = None;
         self.journal = None;
         self.journalled.clear();
         self.unresolved.retain(|partition, _| {

@@ -37,6 +37,8 @@ pub(crate) struct ChangeLog {
     lines: usize,
     /// The number of topics in `kseg-topics.json`.
     listed: usize,
+    /// The CRC-32C of `kseg-topics.json`.
+    checksum: u32,
     /// Whether a rewrite has failed, after which the files may differ from the topics in memory.
     in_doubt: bool,
     /// The latest seal in the file.
@@ -44,14 +46,16 @@ pub(crate) struct ChangeLog {
 }
 
 impl ChangeLog {
-    /// Applies the contents of the file, if it exists, to the topics of `kseg-topics.json`.
+    /// Applies the contents of the file, if it exists, to the topics of the `kseg-topics.json` with this checksum.
     pub(super) fn apply(
         bytes: Option<&[u8]>,
+        checksum: u32,
         topics: &mut Topics,
         dir: &Path,
         defaults: &LogConfig,
     ) -> Result<ChangeLog> {
-        let mut log = ChangeLog { exists: bytes.is_some(), listed: topics.0.len(), ..ChangeLog::default() };
+        let mut log =
+            ChangeLog { exists: bytes.is_some(), listed: topics.0.len(), checksum, ..ChangeLog::default() };
         let mut lines = bytes.unwrap_or_default().split_inclusive(|&byte| byte == b'\n');
         while let Some(line) = lines.next() {
             let number = log.lines + 1;
@@ -97,6 +101,16 @@ impl ChangeLog {
         self.seal.is_some()
     }
 
+    /// Returns the checksum of `kseg-topics.json` if that file lacks changes that only this one has.
+    pub(crate) fn outdated_checksum(&self) -> Option<u32> {
+        (self.lines > 0 && !self.has_only_seal()).then_some(self.checksum)
+    }
+
+    /// Returns whether the file is missing, although the `kseg-topics.json` with the `outdated` checksum is still there.
+    pub(crate) fn is_lost(&self, outdated: u32) -> bool {
+        !self.exists && self.checksum == outdated
+    }
+
     /// Returns whether the file has a seal and no other line.
     pub(super) fn has_only_seal(&self) -> bool {
         self.seal.is_some() && self.lines == 1
@@ -118,7 +132,7 @@ impl ChangeLog {
     pub(crate) fn remove_seal(&mut self, backend: &dyn Backend, dir: &Path) -> Result<()> {
         if self.has_only_seal() {
             backend.names().remove(&dir.join(TOPIC_CHANGES))?;
-            *self = ChangeLog { listed: self.listed, in_doubt: self.in_doubt, ..ChangeLog::default() };
+            *self = ChangeLog { exists: false, len: 0, lines: 0, seal: None, ..*self };
         }
         Ok(())
     }
@@ -145,7 +159,8 @@ impl ChangeLog {
     pub(crate) fn rewrite(&mut self, backend: &dyn Backend, dir: &Path, topics: &Topics) -> Result<()> {
         let in_doubt = std::mem::replace(&mut self.in_doubt, true);
         // After a full disk the old file is still in place.
-        topics.write(backend, dir).inspect_err(|error| self.in_doubt = in_doubt || !is_full(error))?;
+        self.checksum =
+            topics.write(backend, dir).inspect_err(|error| self.in_doubt = in_doubt || !is_full(error))?;
         if self.has_only_seal() && !in_doubt {
             self.listed = topics.0.len();
             self.in_doubt = false;
@@ -157,7 +172,7 @@ impl ChangeLog {
             backend.names().remove(&dir.join(TOPIC_CHANGES))?;
             backend.names().sync_dir(dir)?;
         }
-        *self = ChangeLog { listed: topics.0.len(), ..ChangeLog::default() };
+        *self = ChangeLog { listed: topics.0.len(), checksum: self.checksum, ..ChangeLog::default() };
         seal.map_or(Ok(()), |sequence| self.seal(backend, dir, sequence))
     }
 

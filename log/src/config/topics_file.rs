@@ -137,7 +137,7 @@ impl Topics {
     }
 
     /// Reads the file and applies the change log. Also returns the state of that log.
-    pub(super) fn read_with_log(
+    pub(crate) fn read_with_log(
         backend: &dyn Backend,
         dir: &Path,
         defaults: &LogConfig,
@@ -151,7 +151,8 @@ impl Topics {
             None => Topics::default(),
         };
 
-        let log = ChangeLog::apply(changes.as_deref(), &mut topics, dir, defaults)?;
+        let checksum = crc32c::crc32c(file.as_deref().unwrap_or_default());
+        let log = ChangeLog::apply(changes.as_deref(), checksum, &mut topics, dir, defaults)?;
         if file.is_none() && changes.is_some() && !log.has_only_seal() {
             let what =
                 format!("the file is missing, but {} exists; restore it", topic_changes::TOPIC_CHANGES);
@@ -184,8 +185,11 @@ impl Topics {
         Ok(Topics(topics))
     }
 
-    pub(crate) fn write(&self, backend: &dyn Backend, dir: &Path) -> Result<()> {
-        Ok(backend.names().replace(&dir.join(TOPICS), &self.to_bytes(dir)?)?)
+    /// Replaces the file durably, and returns its CRC-32C.
+    pub(crate) fn write(&self, backend: &dyn Backend, dir: &Path) -> Result<u32> {
+        let bytes = self.to_bytes(dir)?;
+        backend.names().replace(&dir.join(TOPICS), &bytes)?;
+        Ok(crc32c::crc32c(&bytes))
     }
 
     /// Returns the contents of the file in `dir`.

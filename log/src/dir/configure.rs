@@ -90,8 +90,12 @@ impl DirInner {
 
     /// Moves the logged changes of topics, if any, to `kseg-topics.json`.
     pub(super) fn merge_topic_changes(&self) -> Result<()> {
-        let ConfigResolver { topics, change_log, .. } = &mut *self.config.lock();
-        change_log.merge(&*self.options.backend, &self.path, topics)
+        let mut config = self.config.lock();
+        let ConfigResolver { topics, change_log, .. } = &mut *config;
+        change_log.merge(&*self.options.backend, &self.path, topics)?;
+
+        self.claim_topics(&config, &[]);
+        Ok(())
     }
 
     pub(crate) fn save_config(&self, change: impl FnOnce(&mut ConfigResolver)) -> Result<()> {

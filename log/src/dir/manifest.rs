@@ -117,12 +117,15 @@ impl DirInner {
     }
 
     /// Claims the durable entries of the named topics, and records the deletion of the topics that they replace.
+    ///
+    /// Also records whether the entries depend on `kseg-topics.changes`.
     pub(super) fn claim_topics(&self, config: &ConfigResolver, names: &[String]) {
         let manifest = &self.shared.manifest;
         if !manifest.is_store() {
             return;
         }
 
+        manifest.record([Change::OutdatedTopics(config.change_log.outdated_checksum())]);
         for name in names {
             let current = config.topics.0.get(name);
             let claimed = manifest.read(|manifest| manifest.topics.get(name).map(TopicClaim::id));

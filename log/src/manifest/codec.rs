@@ -138,6 +138,11 @@ pub(super) fn put_change(out: &mut Vec<u8>, change: &Change) {
             out.put_u8(b't');
             put_bytes(out, name.as_bytes());
         }
+        Change::OutdatedTopics(Some(checksum)) => {
+            out.put_u8(b'C');
+            out.put_u32(*checksum);
+        }
+        Change::OutdatedTopics(None) => out.put_u8(b'c'),
         Change::Partition(partition, claim) => {
             out.put_u8(b'P');
             put_partition(out, partition);
@@ -230,6 +235,8 @@ impl<'b> Decoder<'b> {
             b'T' => Change::Topic(self.name()?, TopicClaim::Exact(self.topic()?)),
             b'U' => Change::Topic(self.name()?, TopicClaim::Unknown(self.id()?)),
             b't' => Change::DeleteTopic(self.name()?),
+            b'C' => Change::OutdatedTopics(Some(self.u32()?)),
+            b'c' => Change::OutdatedTopics(None),
             b'P' => Change::Partition(self.partition()?, self.claim()?),
             b'S' => Change::Splice(self.partition()?, self.offsets()?, self.claim()?),
             b'p' => Change::DeletePartition(self.partition()?),
@@ -342,6 +349,9 @@ mod tests {
             Change::Topic("t".to_owned(), TopicClaim::Exact(topic)),
             Change::Topic("u".to_owned(), TopicClaim::Unknown(Uuid::from_bytes([2; 16]))),
             Change::DeleteTopic("u".to_owned()),
+            Change::OutdatedTopics(Some(1)),
+            Change::OutdatedTopics(None),
+            Change::OutdatedTopics(Some(2)),
             Change::Partition(first.clone(), claim(0, &[0, 10, 20, 25])),
             Change::Partition(second.clone(), PartitionClaim { offsets: offsets(0, 4), segments: None }),
             Change::DeletePartition(second),

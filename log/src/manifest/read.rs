@@ -12,9 +12,9 @@ use kseg_segment::{FileKind, Suffix, parse_file_name};
 
 use super::codec::{self, FORMAT_VERSION, HEADER_LEN};
 use super::{Manifest, PartitionClaim, seal};
-use crate::config::has_broker_files;
 use crate::config::topic_changes::ChangeLog;
 use crate::config::topics_file::{Topic, Topics};
+use crate::config::{LogConfig, has_broker_files};
 use crate::error::{Error, Result};
 use crate::own_files::{DELETING_PREFIX, MANIFEST, STORE_ID};
 use crate::sync::StaticMutex;
@@ -68,7 +68,8 @@ impl Stored {
             || seal.is_some()
             || backend.names().stat(&root.join(STORE_ID))?.is_some();
         let is_store = was_store && !has_broker_files(backend, root)?;
-        stored.is_sealed = is_store && is_current && seal.is_some();
+        stored.is_sealed =
+            is_store && is_current && (seal.is_some() || has_lost_seal(backend, root, &stored.manifest)?);
         if was_store && !stored.is_sealed {
             let manifest = Arc::make_mut(&mut stored.manifest);
             let keeps_losses = is_store && is_current && !manifest.unresolved.is_empty();
@@ -100,6 +101,23 @@ impl Stored {
             self.len = None;
         }
         Ok(self)
+    }
+}
+
+/// Returns whether `kseg-topics.changes` is lost, with the seal and with changes of topics.
+///
+/// Another writer would have moved those changes to `kseg-topics.json` before removing the file.
+fn has_lost_seal(backend: &dyn Backend, root: &Path, manifest: &Manifest) -> Result<bool> {
+    let Some(outdated) = manifest.outdated_topics else { return Ok(false) };
+    if backend.names().stat(&root.join(CleanShutdown::FILE_NAME))?.is_some() {
+        return Ok(false);
+    }
+
+    match Topics::read_with_log(backend, root, &LogConfig::default()) {
+        Ok((_, change_log)) => Ok(change_log.is_lost(outdated)),
+        // Other checks report a malformed file.
+        Err(Error::Topics { .. }) => Ok(false),
+        Err(error) => Err(error),
     }
 }
 
