@@ -6,6 +6,7 @@
 
 mod broker;
 mod cluster;
+pub(crate) mod folders;
 mod resolved;
 mod resolver;
 mod saved;

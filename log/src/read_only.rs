@@ -42,6 +42,7 @@ pub mod file_scan {
 
     /// Reads for backups, shared with `kseg-store`.
     pub mod image {
+        pub use crate::config::folders::new_topics;
         pub use crate::manifest::{CopyManifest, check_version};
         pub use crate::partition::offloaded::Offloaded;
         pub use crate::partition::tail::recut::split_last;

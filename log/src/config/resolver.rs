@@ -6,6 +6,7 @@ use std::path::Path;
 use kseg_format::{PartitionMetadata, TopicPartition, Uuid};
 use kseg_io_backends::{Backend, Kind};
 
+use super::folders::{folder_id, new_topics};
 use super::resolved::{KAFKA_DEFAULTS, Layer, Settings, TIERED, pairs};
 use super::saved::{BrokerState, CONFIG_FILE, Entry, SavedConfig, protective_settings};
 use super::sources::{BrokerSources, has_broker_files};
@@ -14,9 +15,8 @@ use super::{ConfigOrigin, ConfigSources, LogConfig, ResolvedConfig};
 use crate::config::topic_changes::ChangeLog;
 use crate::config::topics_file::{TOPICS, Topic, Topics, colliding};
 use crate::error::Result;
+use crate::manifest::Stored;
 use crate::topic_name::{CLUSTER_METADATA_TOPIC, DirKind, check_topic_name, parse_dir_name};
-
-const PARTITION_METADATA_SIZE_MAX: u64 = 64 * 1024;
 
 /// The topic configuration of a data directory, merged from the sources listed in [`ConfigOrigin`].
 ///
@@ -65,8 +65,6 @@ impl ConfigResolver {
     }
 
     /// Leaves out the topics that a running store created after its entries were read. Their folders look like a broker's.
-    ///
-    /// A store has the entry for as long as the folders exist. So only a folder that outlasts a second read is foreign.
     fn omit_new_topics(&mut self, backend: &dyn Backend, dir: &Path) -> Result<()> {
         if self.broker.present {
             return Ok(());
@@ -75,18 +73,10 @@ impl ConfigResolver {
         let identified = unlisted.filter_map(|(topic, ids)| {
             ids.iter().find_map(|(&index, &id)| Some((TopicPartition::new(topic, index), id?)))
         });
-        let folders: Vec<_> = identified.collect();
-        if folders.is_empty() {
-            return Ok(());
-        }
 
-        let topics = Topics::read_or_empty(backend, dir)?;
-        for (partition, id) in folders {
-            let folder = dir.join(partition.to_string());
-            if topics.0.contains_key(&partition.topic) || folder_id(backend, &folder) != Some(id) {
-                self.folder_ids.remove(&partition.topic);
-                self.seemingly_tiered.remove(&partition.topic);
-            }
+        for topic in new_topics(backend, dir, identified.collect())? {
+            self.folder_ids.remove(&topic);
+            self.seemingly_tiered.remove(&topic);
         }
         Ok(())
     }
@@ -141,6 +131,14 @@ impl ConfigResolver {
             resolver.set_folder_id(&partition, id);
         }
         resolver.find_tiered(backend, dir);
+
+        if resolver.saved.is_absent
+            && !resolver.broker.present
+            && Stored::read(backend, dir)?.manifest.is_store
+        {
+            // A store has saved this default. Without it, other tools would delete records after Kafka's seven days.
+            resolver.saved.defaults.insert("retention.ms".to_owned(), "-1".to_owned());
+        }
         Ok(resolver)
     }
 
@@ -561,14 +559,6 @@ impl ConfigResolver {
 
 fn data_dir(folder: &Path) -> &Path {
     folder.parent().filter(|dir| !dir.as_os_str().is_empty()).unwrap_or(Path::new("."))
-}
-
-/// Returns the topic id in `folder`, if it has one. An unreadable file gives the zero id, and opening the log reports it.
-fn folder_id(backend: &dyn Backend, folder: &Path) -> Option<Uuid> {
-    let path = folder.join(PartitionMetadata::FILE_NAME);
-    let Ok(bytes) = backend.names().read(&path, PARTITION_METADATA_SIZE_MAX) else { return Some(Uuid::ZERO) };
-
-    Some(PartitionMetadata::parse(&bytes?).map_or(Uuid::ZERO, |file| file.topic_id))
 }
 
 fn add_missing<T: Clone>(to: &mut BTreeMap<String, T>, from: &BTreeMap<String, T>) {

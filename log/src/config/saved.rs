@@ -22,6 +22,9 @@ const VERSION: u32 = 1;
 #[serde(default, deny_unknown_fields)]
 pub(crate) struct SavedConfig {
     version: u32,
+    /// Whether the file did not exist, and no defaults have been set since.
+    #[serde(skip)]
+    pub(super) is_absent: bool,
     /// Directory defaults that keep data longer than Kafka's defaults do.
     pub(crate) defaults: Settings,
     /// Topics created in a broker's directory, with their ids. The cluster has no configuration for them.
@@ -95,6 +98,7 @@ impl Default for SavedConfig {
     fn default() -> Self {
         SavedConfig {
             version: VERSION,
+            is_absent: false,
             defaults: Settings::new(),
             local_topics: BTreeMap::new(),
             broker_topics: BTreeMap::new(),
@@ -106,7 +110,9 @@ impl Default for SavedConfig {
 impl SavedConfig {
     pub(crate) fn read(backend: &dyn Backend, dir: &Path) -> Result<Self> {
         let path = dir.join(CONFIG_FILE);
-        let Some(bytes) = backend.names().read(&path, SIZE_MAX)? else { return Ok(Self::default()) };
+        let Some(bytes) = backend.names().read(&path, SIZE_MAX)? else {
+            return Ok(Self { is_absent: true, ..Self::default() });
+        };
         let invalid = |what| Error::Topics { path: path.clone(), what };
         let saved: Self = serde_json::from_slice(&bytes).map_err(|error| invalid(error.to_string()))?;
         if saved.version != VERSION {
@@ -142,6 +148,8 @@ impl SavedConfig {
         // Compaction removes records too, so only the absence of retention is saved.
         config.cleanup_policy.compact = false;
         self.defaults = protective_settings(&config);
+        // Defaults that were only presumed must differ from these, so that the file is written.
+        self.is_absent &= self.defaults.is_empty();
     }
 }
 

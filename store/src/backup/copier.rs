@@ -206,6 +206,11 @@ impl<'a> Copier<'a> {
                     bases.insert(base);
                 }
             }
+            if bases.is_empty() {
+                // The next cut shows whether the segments were deleted or lost.
+                return Err(Failure::Changed(source.path().join(name)));
+            }
+
             let now = source.list(partition, id)?;
             drift.started_later = now.start > span.start;
             drift.sealed_more = now.segments.last().is_some_and(|active| active.0 > span.stored_end);

@@ -131,16 +131,26 @@ impl Directory {
             let (id, partitions, config) = (topic.id, topic.partitions.unsigned_abs(), topic.config);
             cut.topics.insert(name, TopicEntry { id, partitions, config, registered: true });
         }
+
+        let mut unlisted = Vec::new();
         for folder in names(Kind::Dir) {
             let Ok((partition, DirKind::Current)) = parse_dir_name(folder) else { continue };
             if check_topic_name(&partition.topic).is_err() || cut.partitions.contains_key(&partition) {
                 continue;
             }
             let id = image::topic_id(&*self.backend, &self.path.join(folder))?.unwrap_or(Uuid::ZERO);
+            if !cut.topics.contains_key(&partition.topic) {
+                unlisted.push((partition.clone(), id));
+            }
             let unregistered = TopicEntry { id, partitions: 0, config: BTreeMap::new(), registered: false };
             let topic = cut.topics.entry(partition.topic.clone()).or_insert(unregistered);
             topic.partitions = topic.partitions.max(partition.partition.unsigned_abs() + 1);
             cut.partitions.insert(partition, Span::default());
+        }
+
+        // The settings of a topic that is newer than the entries are unknown.
+        for name in image::new_topics(&*self.backend, &self.path, unlisted)? {
+            cut.topics.remove(&name);
         }
         let markers: BTreeSet<_> =
             names(Kind::File).filter(|file| deletion_marker::is_marker(file)).collect();
@@ -454,10 +464,16 @@ impl Source for Directory {
     }
 
     fn cut(&mut self) -> Result<Cut, Failure> {
-        let (journal, losses) = self.find_losses()?;
+        let (journal_before, mut losses) = self.find_losses()?;
         let mut cut = self.scan().inspect_err(|_| sleep(PAUSE))?;
-        cut.damage = cut.damage.or(journal);
+
+        // A file can disappear during the scan, or be put back.
+        let (journal_after, mut losses_after) = self.find_losses()?;
+        losses_after.retain(|loss| !losses.contains(loss));
+        losses.extend(losses_after);
+        cut.damage = cut.damage.or(journal_before).or(journal_after);
         cut.losses = losses;
+
         if self.accepts_damage && !self.is_locked() {
             for (partition, span) in &mut cut.partitions {
                 span.expected_end = span.expected_end.max(self.end_after_damage(partition, span.stored_end)?);

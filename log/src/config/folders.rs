@@ -1,0 +1,50 @@
+//! The topics that a data directory's folders belong to.
+
+use std::collections::BTreeSet;
+use std::path::Path;
+
+use kseg_format::{PartitionMetadata, TopicPartition, Uuid};
+use kseg_io_backends::Backend;
+
+use super::topics_file::Topics;
+use crate::error::Result;
+
+const PARTITION_METADATA_SIZE_MAX: u64 = 64 * 1024;
+
+/// Returns the topic id in `folder`, if it has one. An unreadable file gives the zero id, and opening the log reports it.
+pub(super) fn folder_id(backend: &dyn Backend, folder: &Path) -> Option<Uuid> {
+    let path = folder.join(PartitionMetadata::FILE_NAME);
+    let Ok(bytes) = backend.names().read(&path, PARTITION_METADATA_SIZE_MAX) else { return Some(Uuid::ZERO) };
+
+    Some(PartitionMetadata::parse(&bytes?).map_or(Uuid::ZERO, |file| file.topic_id))
+}
+
+/// Returns the topics that a running writer created after the caller read the entries of `root`.
+///
+/// `unlisted` has a folder of each topic that had no entry, with the id found in it or zero. A writer keeps the entry for as long
+/// as the folders exist. So a topic really lacks one only if its folder is unchanged after a second read of the entries.
+///
+/// # Errors
+/// Fails if a file cannot be read.
+pub fn new_topics(
+    backend: &dyn Backend,
+    root: &Path,
+    unlisted: Vec<(TopicPartition, Uuid)>,
+) -> Result<BTreeSet<String>> {
+    let mut new = BTreeSet::new();
+    if unlisted.is_empty() {
+        return Ok(new);
+    }
+
+    let topics = Topics::read_or_empty(backend, root)?;
+    for (partition, id) in unlisted {
+        let folder = root.join(partition.to_string());
+        let is_foreign = !topics.0.contains_key(&partition.topic)
+            && folder_id(backend, &folder).unwrap_or(Uuid::ZERO) == id
+            && backend.names().stat(&folder)?.is_some();
+        if !is_foreign {
+            new.insert(partition.topic);
+        }
+    }
+    Ok(new)
+}
