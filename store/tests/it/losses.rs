@@ -3,11 +3,11 @@
 use std::path::Path;
 use std::sync::Arc;
 
-use kseg_format::{CleanShutdown, crc32c_append};
+use kseg_format::{Batches, CleanShutdown, crc32c_append};
 use kseg_io_backends::{Backend, Call, Fault, Faulty, Loss, Metered, PowerLoss};
 use kseg_log::repair::{Repair, Trim};
 use kseg_log::verify::Verifier;
-use kseg_log::{LogDir, LogDirOptions, Offset, TopicPartition};
+use kseg_log::{ConfigResolver, ConfigSources, Log, LogDir, LogDirOptions, Offset, TopicPartition};
 use kseg_store::{ErrorKind, Health, Record, Store, TopicConfig};
 
 use crate::read::{append, append_segments, open, small_segments};
@@ -378,4 +378,92 @@ fn retention_without_space_for_the_manifest_causes_no_alarm() {
     assert_eq!(read(&disk, MANIFEST).len(), 16);
 
     assert_eq!(offsets(&reopen(&Arc::new(disk.after(Loss::Everything)))), [1, 2, 3]);
+}
+
+/// Returns a killed store with enough topics to log their changes. Only that log has the long retention of `t`.
+fn killed_with_logged_changes() -> Arc<PowerLoss> {
+    let disk = Arc::new(PowerLoss::new());
+    let (store, partition) = open(disk.clone(), TopicConfig::new());
+    append(&partition, 0..3, 1);
+    for index in 0..70 {
+        store.topic(&format!("idle{index}")).unwrap();
+    }
+    store.topic_with("t", TopicConfig::new().set("retention.ms", 1000)).unwrap();
+    store.close().unwrap();
+
+    let store = reopen(&disk);
+    store.topic_with("t", TopicConfig::new().set("retention.ms", -1)).unwrap();
+    Arc::new(disk.after(Loss::Nothing))
+}
+
+#[test]
+fn lost_changes_of_topics_are_reported_and_restored() {
+    let disk = killed_with_logged_changes();
+    assert!(disk.names().remove("/data/kseg-topics.changes".as_ref()).unwrap());
+
+    let opened = builder(disk.clone()).open("/data").map(drop);
+    let copied =
+        builder(disk.clone()).open_read_only("/data").unwrap().backup("/backup", |_, _| {}).map(drop);
+    for error in [opened, copied].map(Result::unwrap_err) {
+        assert!(error.to_string().contains("the entry of topic t is missing"), "{error}");
+    }
+    assert!(!is_healthy(&disk));
+
+    Repair::new(disk.clone()).plan("/data".as_ref()).unwrap().apply().unwrap();
+    let store = reopen(&disk);
+    store.run_maintenance().unwrap();
+    assert_eq!(offsets(&store), [0, 1, 2]);
+}
+
+#[test]
+fn an_earlier_release_may_undo_the_logged_changes_of_topics() {
+    let topics = "/data/kseg-topics.json";
+    for is_closed_first in [false, true] {
+        let disk = killed_with_logged_changes();
+        let older = read(&disk, topics);
+        if is_closed_first {
+            reopen(&disk).close().unwrap();
+        }
+
+        // That release closes the store. After our own close, it may also be killed.
+        let marker = Path::new("/data").join(CleanShutdown::FILE_NAME);
+        disk.names().replace(topics.as_ref(), &older).unwrap();
+        disk.names().write(&marker, &[], true).unwrap();
+        remove_seal(&*disk, "/data".as_ref());
+        if is_closed_first {
+            disk.names().remove(&marker).unwrap();
+        }
+
+        assert_eq!(reopen(&disk).topic("t").unwrap().kafka_config()["retention.ms"], "1000");
+    }
+}
+
+#[test]
+fn a_store_without_its_saved_defaults_keeps_records_forever() {
+    let disk = closed();
+    let saved = read(&disk, "/data/kseg-config.json");
+    disk.names().remove("/data/kseg-config.json".as_ref()).unwrap();
+    builder(disk.clone()).open_read_only("/data").unwrap().backup("/copy", |_, _| {}).unwrap();
+
+    for root in ["/data", "/copy"] {
+        let resolver = ConfigResolver::read(&*disk, root.as_ref(), &ConfigSources::default()).unwrap();
+        assert_eq!(resolver.topic("from-a-tool").effective().retention_ms, -1, "{root}");
+    }
+
+    reopen(&disk).close().unwrap();
+    assert_eq!(read(&disk, "/data/kseg-config.json"), saved);
+}
+
+#[test]
+fn a_log_reader_fails_at_a_lost_end() {
+    let disk = closed();
+    let active = "/data/t-0/00000000000000000002.log";
+    let bytes = read(&disk, active);
+    let first_batch = Batches::new(&bytes).next().unwrap().unwrap();
+    disk.names().write(active.as_ref(), first_batch.as_bytes(), true).unwrap();
+
+    let mut reader = Log::open_read_only("/data/t-0".as_ref(), disk).unwrap();
+    while reader.next_event().unwrap().is_some() {}
+    let error = reader.check_tail().unwrap_err();
+    assert!(error.to_string().contains("offsets 3 to 3 are lost"), "{error}");
 }

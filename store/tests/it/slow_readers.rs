@@ -5,11 +5,12 @@ use std::sync::atomic::{AtomicU64, Ordering};
 
 use kseg_io_backends::{Backend, Moment, Watched};
 use kseg_log::verify::{Finding, Problem, Severity, Verifier};
+use kseg_log::{Log, ReadError};
 use kseg_store::{ErrorKind, Record, Result, Store, TopicConfig};
 use parking_lot::Mutex;
 
-use crate::read::memory;
-use crate::sweep::points;
+use crate::read::{memory, offsets};
+use crate::sweep::{points, sweep};
 use crate::topics::{builder, first};
 
 /// The number of changes after which the writer rests, so that every reader finishes.
@@ -25,12 +26,12 @@ struct Writer {
 }
 
 impl Writer {
-    /// Opens a store whose topic `t` has several segments.
+    /// Opens a store whose topic `t` has six records in the first of two partitions.
     fn new(config: TopicConfig) -> Writer {
         let disk = memory();
         let store = builder(disk.clone()).open("/data").unwrap();
         // Small indexes make the segments roll.
-        let config = config.set("segment.index.bytes", 24).set("index.interval.bytes", 1);
+        let config = config.partitions(2).set("segment.index.bytes", 24).set("index.interval.bytes", 1);
 
         let writer = Writer { disk, store, config };
         writer.append(6);
@@ -47,6 +48,10 @@ impl Writer {
     fn change_settings(&self, step: u64) {
         let config = TopicConfig::new().set("delete.retention.ms", step);
         self.store.topic_with("t", config).unwrap();
+    }
+
+    fn lose(&self, path: &str) {
+        assert!(self.disk.names().remove(path.as_ref()).unwrap(), "{path} does not exist");
     }
 
     fn reopen(&mut self) {
@@ -92,6 +97,19 @@ fn read(disk: Arc<dyn Backend>) -> Result<()> {
     partition.read_all()?.try_for_each(|record| record.map(drop))
 }
 
+/// Reads the partition as `kseg ls` and `kseg cat` do.
+fn scan(disk: Arc<dyn Backend>) -> Result<(), ReadError> {
+    let mut reader = Log::open_read_only("/data/t-0".as_ref(), disk)?;
+    for gap in reader.gaps() {
+        if !matches!(gap, Err(ReadError::Changed { .. })) {
+            gap?;
+        }
+    }
+
+    while reader.next_event()?.is_some() {}
+    reader.check_tail()
+}
+
 fn assert_no_alarm(config: TopicConfig, change: Change) {
     for period in periods() {
         let disk = || Writer::new(config.clone()).interleave(change, period);
@@ -103,6 +121,9 @@ fn assert_no_alarm(config: TopicConfig, change: Change) {
             Verifier::new(&*source).directory("/backup".as_ref()).unwrap().is_healthy(),
             "period {period}"
         );
+
+        let scanned = scan(disk());
+        assert!(!matches!(scanned, Err(ReadError::InvalidSegment { .. })), "period {period}: {scanned:?}");
 
         // The writer may delete the topic or its first records.
         if let Err(error) = read(disk()) {
@@ -119,7 +140,7 @@ fn assert_alarm(lost: &str, change: Change) {
             let writer = Writer::new(TopicConfig::new());
             writer.store.run_maintenance().unwrap();
             writer.store.backup("/first").unwrap();
-            assert!(writer.disk.names().remove(lost.as_ref()).unwrap());
+            writer.lose(lost);
             writer.interleave(change, period)
         };
 
@@ -200,4 +221,56 @@ fn a_busy_writer_does_not_hide_a_lost_journal() {
 #[test]
 fn a_busy_writer_does_not_hide_a_lost_list_of_topics() {
     assert_alarm("/data/kseg-topics.json", |writer, _| writer.append(2));
+}
+
+/// Runs `event` before each call of a backup in turn. If the backup succeeds, it must be whole.
+fn sweep_backup(event: fn(&Writer), may_fail: bool) {
+    sweep(0.., 3, |point| {
+        let writer = Arc::new(Writer::new(TopicConfig::new()));
+        // This leaves six records in the segment and one in the journal.
+        writer.store.backup("/first").unwrap();
+        writer.append(1);
+
+        let calls = Arc::new(AtomicU64::new(0));
+        let (counted, acting) = (calls.clone(), writer.clone());
+        let source: Arc<dyn Backend> = Arc::new(Watched::new(writer.disk.clone(), move |moment, _, _| {
+            if moment == Moment::Before && counted.fetch_add(1, Ordering::Relaxed) == point {
+                event(&acting);
+            }
+        }));
+
+        match back_up(&source) {
+            Ok(()) => assert_whole(&builder(writer.disk.clone()).open("/backup").unwrap(), point),
+            Err(error) => assert!(may_fail, "point {point}: {error}"),
+        }
+        calls.load(Ordering::Relaxed) > point
+    });
+}
+
+fn assert_whole(copy: &Store, point: u64) {
+    for name in copy.topics() {
+        let settings = copy.topic(&name).unwrap().kafka_config();
+        assert_eq!(settings["segment.index.bytes"], "24", "point {point}: {name}");
+    }
+
+    let records = copy.topic("t").unwrap().partition(0).unwrap().read_all().unwrap();
+    assert_eq!(offsets(records), Vec::from_iter(0..7), "point {point}");
+}
+
+#[test]
+fn a_topic_that_is_created_during_a_backup_has_its_settings_or_is_absent() {
+    sweep_backup(|writer| drop(writer.store.topic_with("new", writer.config.clone()).unwrap()), false);
+}
+
+#[test]
+fn a_file_that_is_lost_during_a_backup_fails_it_or_does_no_harm() {
+    sweep_backup(|writer| writer.lose("/data/kseg-topics.json"), true);
+    sweep_backup(|writer| writer.lose("/data/t-0/00000000000000000000.log"), true);
+    sweep_backup(
+        |writer| {
+            writer.lose("/data/kseg-journal.0");
+            writer.lose("/data/kseg-journal.1");
+        },
+        true,
+    );
 }
