@@ -6,6 +6,7 @@ use std::path::Path;
 use kseg_format::{PartitionMetadata, TopicPartition, Uuid};
 use kseg_io_backends::Backend;
 
+use super::has_broker_files;
 use super::topics_file::Topics;
 use crate::error::Result;
 
@@ -21,8 +22,8 @@ pub(super) fn folder_id(backend: &dyn Backend, folder: &Path) -> Option<Uuid> {
 
 /// Returns the topics that a running writer created after the caller read the entries of `root`.
 ///
-/// `unlisted` has a folder of each topic that had no entry, with the id found in it or zero. A writer keeps the entry for as long
-/// as the folders exist. So a topic really lacks one only if its folder is unchanged after a second read of the entries.
+/// `unlisted` has a folder of each topic that had no entry, with the id found in it or zero. A writer keeps the entry
+/// for as long as the folders exist. So a topic lacks one only if its folder is unchanged after a second read of the entries.
 ///
 /// # Errors
 /// Fails if a file cannot be read.
@@ -32,7 +33,8 @@ pub fn new_topics(
     unlisted: Vec<(TopicPartition, Uuid)>,
 ) -> Result<BTreeSet<String>> {
     let mut new = BTreeSet::new();
-    if unlisted.is_empty() {
+    // A broker's folders have no entries, and it moves them one by one.
+    if unlisted.is_empty() || has_broker_files(backend, root)? {
         return Ok(new);
     }
 
