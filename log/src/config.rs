@@ -10,6 +10,7 @@ pub(crate) mod folders;
 mod resolved;
 mod resolver;
 mod saved;
+pub(crate) mod seal;
 mod sources;
 mod tiering;
 pub(crate) mod topic_changes;

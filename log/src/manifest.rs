@@ -5,14 +5,13 @@
 //! - New data is recorded after its own sync, without another one. The journal's progress overwrites the same frame.
 //! - A removal is recorded and synced before any file changes.
 //!
-//! Brokers and earlier releases do not maintain it. The [`seal`] shows whether one of them has opened the directory, and
+//! Brokers and earlier releases do not maintain it. The [seal](crate::config::seal) shows whether one of them has opened the directory, and
 //! the claims are then replaced by those that Kafka's checkpoints support. `read_only/losses.rs` compares the claims
 //! with the files, and `docs/on-disk-format.md` describes the format.
 
 mod codec;
 mod copy;
 mod read;
-pub(crate) mod seal;
 mod writer;
 
 use std::collections::{BTreeMap, VecDeque};

@@ -11,11 +11,10 @@ use super::resolved::{KAFKA_DEFAULTS, Layer, Settings, TIERED, pairs};
 use super::saved::{BrokerState, CONFIG_FILE, Entry, SavedConfig, protective_settings};
 use super::sources::{BrokerSources, has_broker_files};
 use super::tiering::{Evidence, log_starts};
-use super::{ConfigOrigin, ConfigSources, LogConfig, ResolvedConfig};
+use super::{ConfigOrigin, ConfigSources, LogConfig, ResolvedConfig, seal};
 use crate::config::topic_changes::ChangeLog;
 use crate::config::topics_file::{TOPICS, Topic, Topics, colliding};
 use crate::error::Result;
-use crate::manifest::Stored;
 use crate::topic_name::{CLUSTER_METADATA_TOPIC, DirKind, check_topic_name, parse_dir_name};
 
 /// The topic configuration of a data directory, merged from the sources listed in [`ConfigOrigin`].
@@ -66,9 +65,6 @@ impl ConfigResolver {
 
     /// Leaves out the topics that a running store created after its entries were read. Their folders look like a broker's.
     fn omit_new_topics(&mut self, backend: &dyn Backend, dir: &Path) -> Result<()> {
-        if self.broker.present {
-            return Ok(());
-        }
         let unlisted = self.folder_ids.iter().filter(|(topic, _)| !self.topics.0.contains_key(*topic));
         let identified = unlisted.filter_map(|(topic, ids)| {
             ids.iter().find_map(|(&index, &id)| Some((TopicPartition::new(topic, index), id?)))
@@ -132,10 +128,7 @@ impl ConfigResolver {
         }
         resolver.find_tiered(backend, dir);
 
-        if resolver.saved.is_absent
-            && !resolver.broker.present
-            && Stored::read(backend, dir)?.manifest.is_store
-        {
+        if resolver.saved.is_absent && !resolver.broker.present && seal::read(backend, dir)?.is_some() {
             // A store has saved this default. Without it, other tools would delete records after Kafka's seven days.
             resolver.saved.defaults.insert("retention.ms".to_owned(), "-1".to_owned());
         }

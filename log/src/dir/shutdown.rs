@@ -9,9 +9,9 @@ use kseg_io_backends::{Kind, wait_all};
 use tracing::warn;
 
 use super::{DirInner, LOCK, LogDir};
+use crate::config::seal::marker_bytes;
 use crate::dir_shared::resume::Key;
 use crate::error::{Error, Result};
-use crate::manifest::seal::marker_bytes;
 use crate::partition::Log;
 use crate::partition::flush_together::{Include, flush_together};
 use crate::partition::resume::Pending;

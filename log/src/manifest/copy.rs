@@ -5,9 +5,9 @@ use std::path::Path;
 
 use kseg_format::{CleanShutdown, Offset, TopicPartition};
 
-use super::{Manifest, PartitionClaim, TopicClaim, codec, seal};
-use crate::config::LogConfig;
+use super::{Manifest, PartitionClaim, TopicClaim, codec};
 use crate::config::topics_file::Topics;
+use crate::config::{LogConfig, seal};
 use crate::error::Result;
 use crate::own_files::{MANIFEST, TOPICS};
 

@@ -11,10 +11,10 @@ use kseg_io_backends::{Backend, OpenHow};
 use kseg_segment::{FileKind, Suffix, parse_file_name};
 
 use super::codec::{self, FORMAT_VERSION, HEADER_LEN};
-use super::{Manifest, PartitionClaim, seal};
+use super::{Manifest, PartitionClaim};
 use crate::config::topic_changes::ChangeLog;
 use crate::config::topics_file::{Topic, Topics};
-use crate::config::{LogConfig, has_broker_files};
+use crate::config::{LogConfig, has_broker_files, seal};
 use crate::error::{Error, Result};
 use crate::own_files::{DELETING_PREFIX, MANIFEST, STORE_ID};
 use crate::sync::StaticMutex;

@@ -5,14 +5,14 @@
 //! | Closed | `.kafka_cleanshutdown` | A broker, and every release |
 //! | Open or crashed | `kseg-topics.changes` | Every release that replays the journal |
 //!
-//! The seal also reveals a manifest that is missing, or older than the store.
+//! The seal also reveals a manifest that is missing, or older than the store. Only a store has a seal.
 
 use std::path::Path;
 
 use kseg_format::CleanShutdown;
 use kseg_io_backends::Backend;
 
-use crate::config::topic_changes::ChangeLog;
+use super::topic_changes::ChangeLog;
 use crate::error::Result;
 
 /// The field in the clean shutdown marker. Kafka ignores unknown fields.
@@ -20,7 +20,7 @@ const FIELD: &str = "ksegManifest";
 const MARKER_SIZE_MAX: u64 = 64 << 10;
 
 /// Returns the seal of the data directory `root`, if it has one.
-pub(super) fn read(backend: &dyn Backend, root: &Path) -> Result<Option<u64>> {
+pub(crate) fn read(backend: &dyn Backend, root: &Path) -> Result<Option<u64>> {
     let Some(marker) = backend.names().read(&root.join(CleanShutdown::FILE_NAME), MARKER_SIZE_MAX)? else {
         return ChangeLog::read_seal(backend, root);
     };
