@@ -229,7 +229,8 @@ fn indexes_grow_with_their_entries() {
 fn an_index_that_cannot_grow_fails_the_append_cleanly() {
     for call in [Call::SetLen, Call::Reserve] {
         let faulty = Arc::new(Faulty::new(memory()));
-        let store = open(faulty.clone());
+        // The appends exceed this buffer, so one must fail even if the background write is late.
+        let store = builder(faulty.clone()).write_buffer_size(512 << 10).open("/data").unwrap();
         let partition = first(&store, "events", TopicConfig::new());
         append_indexed(&partition).unwrap();
         faulty.inject(Fault::on(call).role("timeindex").always().error(Fault::ENOSPC));
