@@ -141,9 +141,11 @@ fn every_kind_of_read_finds_the_records_that_are_only_in_the_journal() {
     append(&partition, 4).unwrap();
     partition.flush_to_segments().unwrap();
     append(&partition, 4).unwrap();
+    // The copies come first, because an idle store soon moves the records to their segment.
+    let killed = Arc::new(disk.after(Loss::Nothing));
+    let disks: [Arc<dyn Backend>; 3] = [disk.clone(), killed.clone(), Arc::new(disk.after(Loss::Everything))];
+
     let (expected, time) = (expected(8), |offset| UNIX_EPOCH + Duration::from_secs(offset));
-    let disks: [Arc<dyn Backend>; 3] =
-        [disk.clone(), Arc::new(disk.after(Loss::Nothing)), Arc::new(disk.after(Loss::Everything))];
     let views = disks.map(|disk| view(disk, ROOT.as_ref()));
     for offset in 0..=8 {
         let (before, rest) = expected.split_at(offset as usize);
@@ -155,7 +157,7 @@ fn every_kind_of_read_finds_the_records_that_are_only_in_the_journal() {
             assert_eq!((view.get(offset).unwrap().as_ref(), view.end_offset().unwrap()), (rest.first(), 8));
         }
     }
-    let report = Verifier::new(&disk.after(Loss::Nothing)).directory(ROOT.as_ref()).unwrap();
+    let report = Verifier::new(&*killed).directory(ROOT.as_ref()).unwrap();
     let found =
         Vec::from_iter(report.findings.iter().map(|finding| (finding.problem, finding.offsets.clone())));
     assert_eq!(found, [(Problem::ReplayNeeded, Some(kseg_log::Offset::new(4)..kseg_log::Offset::new(8)))]);
