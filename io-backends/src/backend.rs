@@ -363,7 +363,7 @@ pub trait RawFile: Debug + Send + Sync {
     ///
     /// [`Done::into_bytes`] returns the bytes. If they are cached, the ticket is ready. Otherwise the read is started like an
     /// operation of [`start`](Self::start). It owns its buffer, so the ticket can be dropped at any time. With direct I/O,
-    /// a read bypasses the cache if it has whole [blocks](Self::align), or at most 32 KiB that are not cached. A read of
+    /// a read bypasses the cache if it has whole [blocks](Self::align), or if most of it is not cached. A read of
     /// more than 1 GiB fails.
     ///
     /// The default calls [`read_at`](Self::read_at) on a background thread.

@@ -8,6 +8,7 @@ pub(crate) mod create;
 pub(crate) mod direct_io;
 pub(crate) mod file_read;
 pub(crate) mod file_sync;
+pub(crate) mod file_system;
 pub(crate) mod inode;
 pub(crate) mod limits;
 pub(crate) mod lock;

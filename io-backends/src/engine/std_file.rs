@@ -23,13 +23,15 @@ use crate::backend::{Backend, FileCaps, Namespace, OpenHow, RawFile, check_read}
 use crate::engine::std_namespace::StdNames;
 use crate::error::{IoError, Verdict};
 use crate::op::{Advice, Done, Gather, Op, Reserve, Through};
+use crate::os::activity::count_other_calls;
 use crate::os::anchor::resolve;
 use crate::os::create;
 use crate::os::direct_io::Direct;
 use crate::os::file_read::FileRead;
 use crate::os::file_sync::FileSync;
+use crate::os::file_system::{FileSystem, LazyFileSystem};
 use crate::os::inode::Inode;
-use crate::os::mmap::{MapAccess, MappedRegion, MappingCache};
+use crate::os::mmap::{MapAccess, MappedRegion, MappingCache, page_size};
 use crate::os::platform::{self, write_slices};
 use crate::os::writeback::{TrackedFile, Writeback};
 use crate::sync::real;
@@ -43,8 +45,10 @@ pub(crate) const BYTES_MAX: usize = 2_147_479_552;
 const ZERO_PARTS: usize = 16;
 /// Up to this many buffers, the `iovec` array is on the stack.
 const PARTS_FEW: usize = 16;
-/// The largest unaligned read that uses direct I/O. Larger ones are usually sequential, and gain from the kernel's read-ahead.
-const DIRECT_READ_MAX: usize = 32 << 10;
+/// The smallest blocking read of a read-only file that uses direct I/O. Smaller ones are lookups, which gain from the cache.
+const DIRECT_READ_MIN: usize = 32 << 10;
+/// The largest buffer that such a read allocates.
+const DIRECT_READ_PIECE: usize = 4 << 20;
 
 /// A backend that uses blocking system calls, with buffered or direct I/O.
 #[derive(Debug, Clone)]
@@ -108,6 +112,7 @@ pub(crate) struct StdFile {
     direct: Option<Direct>,
     path: Arc<Path>,
     inode: Arc<Inode>,
+    file_system: LazyFileSystem,
     mapping_cache: MappingCache,
     writable: bool,
     tracked: Option<Arc<TrackedFile>>,
@@ -143,7 +148,11 @@ impl StdFile {
             return Err(Errno::ISDIR.into());
         }
         let inode = Inode::of(&metadata);
-        let direct = if modes.direct && writable { Some(Direct::of(&file, real)?) } else { None };
+        let direct = match modes.direct.then(|| Direct::of(&file, real, writable)) {
+            // A file can be read anywhere, such as a backup on tmpfs.
+            Some(Err(_)) if !writable => None,
+            direct => direct.transpose()?,
+        };
         if modes.dont_cache && writable {
             platform::dont_cache(&file)?;
         }
@@ -153,6 +162,7 @@ impl StdFile {
             direct,
             path: path.into(),
             inode,
+            file_system: LazyFileSystem::default(),
             mapping_cache: MappingCache::default(),
             writable,
             tracked: None,
@@ -282,16 +292,56 @@ impl StdFile {
         }
         let path = Arc::clone(&self.path);
 
-        let is_small_and_uncached =
-            || (1..=DIRECT_READ_MAX).contains(&len) && !self.may_be_cached(at..at + len as u64);
         if let Some(direct) = &self.direct
-            && (direct.takes_read(at, len) || is_small_and_uncached())
+            && (direct.takes_read(at, len) || self.is_mostly_uncached(at, len))
         {
             return start(FileRead::direct(Arc::clone(direct.file()), path, at, len, direct.align()));
         }
 
         let mut read = FileRead::new(Arc::clone(&self.file), path, at, len, 1);
-        if read.read_cached() { Ticket::ready(read.finish(Ok(()))) } else { start(read) }
+        if read.read_cached(self.file_system()) { Ticket::ready(read.finish(Ok(()))) } else { start(read) }
+    }
+
+    fn file_system(&self) -> FileSystem {
+        self.file_system.of(&self.file)
+    }
+
+    /// Returns whether less than half of the `len` bytes at `at` are known to be in the page cache.
+    fn is_mostly_uncached(&self, at: u64, len: usize) -> bool {
+        if len == 0 {
+            return false;
+        }
+
+        let pages = platform::cached_pages(&self.file, self.file_system(), &(at..at + len as u64));
+        2 * pages.unwrap_or(0) * page_size() < len as u64
+    }
+
+    /// Reads the leading bytes of a large range of a read-only file with direct I/O. Returns `None` to use the page cache.
+    ///
+    /// A writable file leaves this to its appender, because recovery must read what the cache holds after a failed sync.
+    fn read_directly(&self, into: &mut [u8], at: u64) -> Option<usize> {
+        let direct = self.direct.as_ref().filter(|_| !self.writable && into.len() >= DIRECT_READ_MIN)?;
+        let len = into.len().min(DIRECT_READ_PIECE);
+        if check_read(self, at, len).is_err() || !self.is_mostly_uncached(at, len) {
+            return None;
+        }
+
+        let read =
+            FileRead::direct(Arc::clone(direct.file()), Arc::clone(&self.path), at, len, direct.align());
+        // The read through the cache reports an error.
+        let bytes = read.run().into_bytes().ok()?;
+        into[..bytes.len()].copy_from_slice(&bytes);
+        Some(bytes.len())
+    }
+
+    fn advise(&self, range: &Range<u64>, advice: Advice) -> io::Result<()> {
+        let advice = if advice == Advice::WriteBack { self.file_system().writeback_advice() } else { advice };
+        platform::advise(&self.file, range, advice)
+    }
+
+    fn query_len(&self) -> io::Result<u64> {
+        count_other_calls(1);
+        Ok(self.file.metadata()?.len())
     }
 
     fn set_len(&self, len: u64) -> io::Result<u64> {
@@ -299,6 +349,7 @@ impl StdFile {
         if !self.writable {
             return Err(Errno::BADF.into());
         }
+        count_other_calls(1);
         self.inode.resize(len, || self.file.set_len(len))?;
         Ok(len)
     }
@@ -322,7 +373,7 @@ impl StdFile {
                 self.zero(range)?;
             }
         }
-        Ok(self.file.metadata()?.len())
+        self.query_len()
     }
 
     fn zero(&self, range: &Range<u64>) -> io::Result<()> {
@@ -396,10 +447,10 @@ impl RawFile for StdFile {
     fn caps(&self) -> FileCaps {
         let mut plan = self.modes.plan;
         // Probe here instead of on open, because most files are never appended to.
-        if matches!(plan.space, Space::Grown(_)) && !platform::benefits_from_preallocation(&self.file) {
+        if matches!(plan.space, Space::Grown(_)) && !self.file_system().benefits_from_preallocation() {
             plan.space = Space::Queued(1 << 20);
         }
-        plan.zeroed_auto = plan.zeroed_auto && platform::overwrites_in_place(&self.file);
+        plan.zeroed_auto = plan.zeroed_auto && self.file_system().overwrites_in_place();
         FileCaps { write_through: cfg!(not(portable)), descriptor: true, plan, ..FileCaps::NONE }
     }
 
@@ -417,11 +468,9 @@ impl RawFile for StdFile {
                 self.tracked.iter().for_each(|tracked| tracked.set_background());
                 Done::new(Ok(0))
             }
-            Op::Advise { range, how } => Done::new(
-                platform::advise(&self.file, &range, how)
-                    .map(|()| 0)
-                    .map_err(|source| self.error("advise", source)),
-            ),
+            Op::Advise { range, how } => {
+                Done::new(self.advise(&range, how).map(|()| 0).map_err(|source| self.error("advise", source)))
+            }
         };
         Ticket::ready(done)
     }
@@ -450,12 +499,15 @@ impl RawFile for StdFile {
 
     fn read_at(&self, into: &mut [u8], at: u64) -> Result<usize, IoError> {
         let size = into.len() as u64;
-        read_full(into, at, |into, at| self.file.read_at(into, at))
-            .map_err(|source| self.error("read", source).with_range(at, size))
+        let read = |into: &mut [u8], at| match self.read_directly(into, at) {
+            Some(count) => Ok(count),
+            None => self.file.read_at(into, at),
+        };
+        read_full(into, at, read).map_err(|source| self.error("read", source).with_range(at, size))
     }
 
     fn len(&self) -> Result<u64, IoError> {
-        self.file.metadata().map(|metadata| metadata.len()).map_err(|source| self.error("length", source))
+        self.query_len().map_err(|source| self.error("length", source))
     }
 
     fn map(&self, len: usize, access: MapAccess) -> Result<MappedRegion, IoError> {

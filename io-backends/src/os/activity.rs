@@ -1,4 +1,4 @@
-//! Counts of the I/O that the process has sent through io_uring, and of its sync calls.
+//! Counts of the I/O that the process has sent through io_uring, and of its system calls on open files.
 
 use crate::sync::Ordering;
 use crate::sync::real::AtomicU64;
@@ -7,6 +7,7 @@ use crate::sync::real::AtomicU64;
 static RING_OPERATIONS: AtomicU64 = AtomicU64::new(0);
 static RING_CALLS: AtomicU64 = AtomicU64::new(0);
 static SYNC_CALLS: AtomicU64 = AtomicU64::new(0);
+static OTHER_CALLS: AtomicU64 = AtomicU64::new(0);
 
 /// The work of all backends in this process since it started. Subtract two readings to measure a workload.
 ///
@@ -20,6 +21,9 @@ pub struct Activity {
     pub ring_calls: u64,
     /// The number of `fsync` and `fdatasync` calls.
     pub sync_calls: u64,
+    /// The number of calls on open files that allocate, resize, start writeback, give a hint, or query the length or the
+    /// page cache.
+    pub other_calls: u64,
 }
 
 impl Activity {
@@ -29,6 +33,7 @@ impl Activity {
             ring_operations: RING_OPERATIONS.load(Ordering::Relaxed),
             ring_calls: RING_CALLS.load(Ordering::Relaxed),
             sync_calls: SYNC_CALLS.load(Ordering::Relaxed),
+            other_calls: OTHER_CALLS.load(Ordering::Relaxed),
         }
     }
 }
@@ -43,4 +48,8 @@ pub(crate) fn count_ring_call() {
 
 pub(crate) fn count_sync_call() {
     SYNC_CALLS.fetch_add(1, Ordering::Relaxed);
+}
+
+pub(crate) fn count_other_calls(count: u64) {
+    OTHER_CALLS.fetch_add(count, Ordering::Relaxed);
 }

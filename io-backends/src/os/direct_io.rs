@@ -32,8 +32,8 @@ impl Direct {
     ///
     /// # Errors
     /// Fails with kind `Unsupported` if the file system has no direct I/O.
-    pub(crate) fn of(file: &File, path: &Path) -> io::Result<Self> {
-        let (direct, align) = platform::open_direct(file, path)?;
+    pub(crate) fn of(file: &File, path: &Path, writable: bool) -> io::Result<Self> {
+        let (direct, align) = platform::open_direct(file, path, writable)?;
         // The path may refer to a different file by now.
         let (ours, theirs) = (file.metadata()?, direct.metadata()?);
         if (ours.dev(), ours.ino()) != (theirs.dev(), theirs.ino()) {

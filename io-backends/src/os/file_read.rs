@@ -13,6 +13,7 @@ use crate::align::Align;
 use crate::error::IoError;
 use crate::op::Done;
 use crate::os::aligned_buf::{AlignedBuf, shared_buffer};
+use crate::os::file_system::FileSystem;
 use crate::os::platform;
 
 #[derive(Debug)]
@@ -59,10 +60,10 @@ impl FileRead {
     }
 
     /// Reads the bytes that are in the page cache. Returns whether the buffer is then full.
-    pub(crate) fn read_cached(&mut self) -> bool {
+    pub(crate) fn read_cached(&mut self, file_system: FileSystem) -> bool {
         debug_assert_eq!(self.block, 1, "a direct read has no cache");
         // The read that waits reports an error. Linux 5.9 and 5.10 can also return 0 before the end of the file.
-        let count = platform::read_cached(&self.file, &mut self.buffer, self.at).unwrap_or(0);
+        let count = platform::read_cached(&self.file, file_system, &mut self.buffer, self.at).unwrap_or(0);
 
         self.filled = count;
         self.filled == self.buffer.len()

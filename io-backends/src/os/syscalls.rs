@@ -7,7 +7,7 @@ use std::{fs::File, ops::Range, os::fd::AsRawFd};
 use rustix::mm::{MapFlags, ProtFlags, mmap_anonymous};
 
 #[cfg(not(portable))]
-use crate::os::lock::LockMode;
+use crate::os::{activity::count_other_calls, lock::LockMode};
 
 /// Atomically replaces the `len` bytes at `base` with private zero pages.
 ///
@@ -41,19 +41,67 @@ fn sync_file_range(file: &File, range: &Range<u64>, flags: libc::c_uint) -> io::
     // Skip empty ranges: the system call treats length 0 as "to the end of the file".
     let size = range.end.saturating_sub(range.start);
     let (Ok(at), Ok(size @ 1..)) = (i64::try_from(range.start), i64::try_from(size)) else { return Ok(()) };
+    count_other_calls(1);
     // SAFETY: the descriptor is open, and the call takes no pointers.
     let result = unsafe { libc::sync_file_range(file.as_raw_fd(), at, size, flags) };
     if result == 0 { Ok(()) } else { Err(io::Error::last_os_error()) }
 }
 
-/// Returns whether a page of `range` is in the page cache, according to `mincore(2)`.
+/// Writes all dirty pages of the file and waits for them, without flushing the device's cache.
+///
+/// This is a side effect of `FIEMAP_FLAG_SYNC`. overlayfs forwards that call, and ignores `sync_file_range(2)`.
 #[cfg(not(portable))]
-pub(crate) fn is_cached(file: &File, range: &Range<u64>) -> io::Result<bool> {
+pub(crate) fn write_dirty_pages(file: &File) -> io::Result<()> {
+    /// `struct fiemap` without its array of extents.
+    #[repr(C)]
+    #[derive(Default)]
+    struct Fiemap {
+        start: u64,
+        length: u64,
+        flags: u32,
+        mapped_extents: u32,
+        extent_count: u32,
+        reserved: u32,
+    }
+    const FS_IOC_FIEMAP: rustix::ioctl::Opcode = rustix::ioctl::opcode::read_write::<Fiemap>(b'f', 11);
+    const FIEMAP_FLAG_SYNC: u32 = 1;
+
+    let mut request = Fiemap { length: 1, flags: FIEMAP_FLAG_SYNC, ..Fiemap::default() };
+    count_other_calls(1);
+    // SAFETY: the descriptor is open. With an extent count of 0, the kernel accesses only `request`.
+    let result = unsafe { libc::ioctl(file.as_raw_fd(), FS_IOC_FIEMAP as _, &raw mut request) };
+    if result == 0 { Ok(()) } else { Err(io::Error::last_os_error()) }
+}
+
+/// Returns the number of pages of the non-empty `range` in the page cache, according to `cachestat(2)` of Linux 6.5.
+#[cfg(not(portable))]
+pub(crate) fn cachestat(file: &File, range: &Range<u64>) -> io::Result<u64> {
+    /// `libc` exports it for only some targets. MIPS has no call with this number, and fails it.
+    const SYS_CACHESTAT: libc::c_long = 451;
+    debug_assert!(!range.is_empty(), "a length of 0 means the whole file");
+
+    let request = [range.start, range.end - range.start];
+    let mut counts = [0_u64; 5];
+    count_other_calls(1);
+    // SAFETY: the descriptor is open, and the arrays have the layouts of `struct cachestat_range` and `struct cachestat`.
+    let result =
+        unsafe { libc::syscall(SYS_CACHESTAT, file.as_raw_fd(), request.as_ptr(), counts.as_mut_ptr(), 0) };
+    if result == 0 { Ok(counts[0]) } else { Err(io::Error::last_os_error()) }
+}
+
+/// Returns for each page of `range` whether it is in the page cache, according to `mincore(2)`.
+///
+/// The kernel reports every page as cached if the process neither owns the file nor may write to it.
+#[cfg(not(portable))]
+pub(crate) fn mincore(file: &File, range: &Range<u64>) -> io::Result<impl Iterator<Item = bool> + use<>> {
     let page = crate::os::mmap::page_size();
     let start = range.start / page * page;
     let len = usize::try_from(range.end.saturating_sub(start)).map_err(io::Error::other)?;
+
+    // `mmap` and `munmap`.
+    count_other_calls(2);
     let map = memmap2::MmapOptions::new().offset(start).len(len).map_raw_read_only(file)?;
-    Ok(resident_pages(&map, len)?.any(|is_resident| is_resident))
+    resident_pages(&map, len)
 }
 
 /// Returns whether all pages in the first `len` bytes of `map` are in the page cache.
@@ -68,6 +116,7 @@ fn resident_pages(map: &memmap2::MmapRaw, len: usize) -> io::Result<impl Iterato
     assert!(len <= map.len(), "the pages are within the mapping");
     let mut pages = vec![0_u8; len.div_ceil(crate::os::mmap::page_size() as usize)];
 
+    count_other_calls(1);
     // SAFETY: the mapping has `len` bytes, and `pages` has one byte for each of their pages. The kernel rejects an
     // address that is not page-aligned.
     let result = unsafe { libc::mincore(map.as_mut_ptr().cast(), len, pages.as_mut_ptr()) };
@@ -77,9 +126,9 @@ fn resident_pages(map: &memmap2::MmapRaw, len: usize) -> io::Result<impl Iterato
     Ok(pages.into_iter().map(|page| page & 1 == 1))
 }
 
-/// Returns whether `file` is the only open description of its inode in any process. Maps count as descriptions.
+/// Returns whether the kernel grants a write lease on `file`, and releases that lease.
 #[cfg(not(portable))]
-pub(crate) fn is_only_opener(file: &File) -> bool {
+pub(crate) fn can_lease(file: &File) -> bool {
     /// Not exported by `libc`.
     const F_SETSIG: libc::c_int = 10;
     // SAFETY: the descriptor is open, and these commands take an integer.

@@ -18,7 +18,8 @@ const PAUSE: Duration = Duration::from_micros(300);
 
 /// Removes a file, and then truncates it in steps while `is_busy` returns `true`.
 ///
-/// A file that has another link, descriptor or map in any process is not truncated.
+/// A file that has another link, descriptor or map in any process is not truncated. Neither is one on a file system that
+/// can hide its maps, such as overlayfs.
 pub(crate) fn gradually(path: &Path, is_busy: impl Fn() -> bool) -> io::Result<()> {
     let is_large =
         fs::symlink_metadata(path).is_ok_and(|file| file.is_file() && file.blocks() * 512 > 2 * STEP);
@@ -59,7 +60,8 @@ mod tests {
             steps.get()
         };
         fs::write(&path, &contents).unwrap();
-        assert_eq!(remove(), 3);
+        let shows_maps = platform::file_system(&fs::File::open(&path).unwrap()).owns_pages();
+        assert_eq!(remove(), if shows_maps { 3 } else { 1 });
 
         fs::write(&path, &contents).unwrap();
         fs::hard_link(&path, &link).unwrap();

@@ -12,6 +12,8 @@
 //! | A file had a small sync within the last second | Background files are written at [`BACKGROUND_RATE`] |
 //!
 //! The other half of the limit is for the bytes that are being written.
+//!
+//! overlayfs cannot write or wait for a range, so the job writes each file of a round whole and waits for it at once.
 
 use std::collections::BTreeMap;
 use std::fs::File;
@@ -23,6 +25,7 @@ use std::time::{Duration, Instant};
 use rustix::io::Errno;
 
 use crate::os::activity::count_sync_call;
+use crate::os::file_system::{FileSystem, LazyFileSystem};
 use crate::os::platform;
 use crate::sync::real::{AtomicU64, Condvar, Mutex, OnceLock, sleep};
 use crate::sync::{Ordering, repeat_write_back};
@@ -80,6 +83,7 @@ struct Dirty {
 #[derive(Debug)]
 pub(crate) struct TrackedFile {
     file: Arc<File>,
+    file_system: LazyFileSystem,
     writeback: Arc<Writeback>,
     /// The bytes written since the owner's last sync. Only a hint, so Relaxed.
     unsynced: AtomicU64,
@@ -114,8 +118,15 @@ impl Writeback {
     }
 
     pub(crate) fn track(self: &Arc<Self>, file: Arc<File>) -> Arc<TrackedFile> {
-        let (unsynced, background, failure) = Default::default();
-        Arc::new(TrackedFile { file, writeback: Arc::clone(self), unsynced, background, failure })
+        let (file_system, unsynced, background, failure) = Default::default();
+        Arc::new(TrackedFile {
+            file,
+            file_system,
+            writeback: Arc::clone(self),
+            unsynced,
+            background,
+            failure,
+        })
     }
 
     /// Returns whether a file had a small sync within the last second.
@@ -258,12 +269,33 @@ impl TrackedFile {
         (state.take(std::ptr::from_ref(self).addr()), state.written)
     }
 
+    fn is_on_overlay(&self) -> bool {
+        self.file_system.of(&self.file) == FileSystem::Overlay
+    }
+
+    /// Starts writing `range` for the job.
     fn start(&self, range: &Range<u64>) {
+        if !self.is_on_overlay() {
+            return self.hint(range);
+        }
+
+        // The file system below may lack the call. If a write has failed instead, the sync reports that too.
+        if platform::write_dirty_pages(&self.file).is_err() {
+            self.record(|| self.empty_device_cache());
+        }
+    }
+
+    /// Starts writing `range` without waiting.
+    fn hint(&self, range: &Range<u64>) {
         // This call consumes no error, so the next sync reports any.
-        let _ = platform::advise(&self.file, range, crate::op::Advice::WriteBack);
+        let _ = platform::advise(&self.file, range, self.file_system.of(&self.file).writeback_advice());
     }
 
     fn wait(&self, range: &Range<u64>) {
+        if self.is_on_overlay() {
+            return;
+        }
+
         // A sandbox may refuse the call itself, which says nothing about the file.
         self.record(|| match platform::await_write_back(&self.file, range) {
             Err(error) if matches!(Errno::from_io_error(&error), Some(Errno::NOSYS | Errno::PERM)) => Ok(()),
@@ -281,7 +313,7 @@ impl TrackedFile {
 
 impl Drop for TrackedFile {
     fn drop(&mut self) {
-        self.take_new().0.inspect(|dirty| self.start(&dirty.range));
+        self.take_new().0.inspect(|dirty| self.hint(&dirty.range));
     }
 }
 

@@ -7,27 +7,23 @@ use std::ops::Range;
 use std::os::fd::BorrowedFd;
 use std::os::unix::fs::{MetadataExt, OpenOptionsExt};
 use std::path::Path;
-use std::sync::Arc;
 
 use rustix::fs::{Advice as OsAdvice, AtFlags, FallocateFlags, OFlags, SeekFrom, StatxFlags};
 use rustix::io::{Errno, ReadWriteFlags, retry_on_intr};
 
 use crate::align::Align;
 use crate::op::{Advice, Reserve, Through};
-use crate::os::activity::count_sync_call;
-use crate::os::aligned_buf::{ALIGN, Pool};
+use crate::os::activity::{count_other_calls, count_sync_call};
+use crate::os::aligned_buf::{ALIGN, shared_buffer};
 use crate::os::direct_io::block_size;
+use crate::os::file_system::FileSystem;
+use crate::os::mmap::page_size;
 use crate::os::probe::Unavailable;
 use crate::os::syscalls;
-pub(crate) use crate::os::syscalls::{await_write_back, is_cached, is_only_opener, is_resident, set_lock};
+pub(crate) use crate::os::syscalls::{await_write_back, is_resident, set_lock, write_dirty_pages};
 
 /// `RWF_DONTCACHE`, Linux 6.14.
 const DONT_CACHE: ReadWriteFlags = ReadWriteFlags::from_bits_retain(0x80);
-
-/// File system types from `statfs(2)`.
-const EXT4: u32 = 0xef53;
-const XFS: u32 = 0x5846_5342;
-const TMPFS: u32 = 0x0102_1994;
 
 /// Writes `slices` at `at`, and returns the number of bytes written.
 pub(crate) fn write_slices(
@@ -62,12 +58,58 @@ pub(crate) fn write_slices(
 }
 
 /// Reads the leading bytes at `at` that are in memory, without waiting for the device. Returns their number.
-pub(crate) fn read_cached(file: &File, into: &mut [u8], at: u64) -> io::Result<usize> {
-    match rustix::io::preadv2(file, &mut [IoSliceMut::new(into)], at, ReadWriteFlags::NOWAIT) {
-        // tmpfs has no device, and rejects the flag.
-        Err(Errno::OPNOTSUPP) if file_system(file) == Some(TMPFS) => Ok(rustix::io::pread(file, into, at)?),
-        result => Ok(result?),
+pub(crate) fn read_cached(
+    file: &File,
+    file_system: FileSystem,
+    into: &mut [u8],
+    at: u64,
+) -> io::Result<usize> {
+    // Both of these file systems reject `RWF_NOWAIT`.
+    let cached = match file_system {
+        FileSystem::Tmpfs => into.len(),
+        FileSystem::Overlay => {
+            let pages = resident_pages(file, &(at..at + into.len() as u64))?;
+            let leading = pages.take_while(|&is_resident| is_resident).count() as u64;
+            let bytes = (leading * page_size()).saturating_sub(at % page_size());
+            into.len().min(bytes as usize)
+        }
+        _ => return Ok(rustix::io::preadv2(file, &mut [IoSliceMut::new(into)], at, ReadWriteFlags::NOWAIT)?),
+    };
+
+    if cached == 0 { Ok(0) } else { Ok(rustix::io::pread(file, &mut into[..cached], at)?) }
+}
+
+/// Returns whether a page of `range` may be in the page cache.
+pub(crate) fn is_cached(file: &File, range: &Range<u64>) -> io::Result<bool> {
+    Ok(syscalls::mincore(file, range)?.any(|is_resident| is_resident))
+}
+
+/// Returns the number of pages of the non-empty `range` that are in the page cache.
+pub(crate) fn cached_pages(file: &File, file_system: FileSystem, range: &Range<u64>) -> io::Result<u64> {
+    if file_system.owns_pages()
+        && let Ok(pages) = syscalls::cachestat(file, range)
+    {
+        return Ok(pages);
     }
+    Ok(resident_pages(file, range)?.filter(|&is_resident| is_resident).count() as u64)
+}
+
+/// Returns for each page of `range` whether it is in the page cache. Fails if the kernel hides that.
+fn resident_pages(file: &File, range: &Range<u64>) -> io::Result<impl Iterator<Item = bool> + use<>> {
+    count_other_calls(1);
+    if !rustix::fs::fcntl_getfl(file)?.contains(OFlags::RDWR) {
+        count_other_calls(2);
+        let user = rustix::process::geteuid();
+        if file.metadata()?.uid() != user.as_raw() && !user.is_root() {
+            return Err(Errno::PERM.into());
+        }
+    }
+    syscalls::mincore(file, range)
+}
+
+/// Returns whether `file` is known to be the only open description of its inode in any process. Maps count as descriptions.
+pub(crate) fn is_only_opener(file: &File) -> bool {
+    file_system(file).owns_pages() && syscalls::can_lease(file)
 }
 
 /// Passes a hint about `range` to the kernel.
@@ -83,6 +125,7 @@ pub(crate) fn advise(file: &File, range: &Range<u64>, advice: Advice) -> io::Res
     };
     // The system call treats a length of 0 as "to the end of the file".
     if let Some(size) = std::num::NonZeroU64::new(range.end.saturating_sub(range.start)) {
+        count_other_calls(1);
         rustix::fs::fadvise(file, range.start, Some(size), advice)?;
     }
     Ok(())
@@ -91,6 +134,7 @@ pub(crate) fn advise(file: &File, range: &Range<u64>, advice: Advice) -> io::Res
 /// Allocates `size` bytes at `at` without writing them.
 pub(crate) fn allocate(file: &File, at: u64, size: u64, how: Reserve) -> io::Result<()> {
     let flags = if how == Reserve::Blocks { FallocateFlags::KEEP_SIZE } else { FallocateFlags::empty() };
+    count_other_calls(1);
     Ok(rustix::fs::fallocate(file, flags, at, size)?)
 }
 
@@ -110,7 +154,7 @@ pub(crate) fn seek_data(file: BorrowedFd<'_>, at: u64) -> Result<u64, Errno> {
 }
 
 /// Reopens `file`, located at `path`, with `O_DIRECT`. Also returns the alignment that writes require.
-pub(crate) fn open_direct(file: &File, path: &Path) -> io::Result<(File, Align)> {
+pub(crate) fn open_direct(file: &File, path: &Path, writable: bool) -> io::Result<(File, Align)> {
     let refused = |probe, error: io::Error| match Errno::from_io_error(&error) {
         Some(Errno::INVAL | Errno::OPNOTSUPP) => no_direct(probe, error.raw_os_error()),
         _ => error,
@@ -118,7 +162,7 @@ pub(crate) fn open_direct(file: &File, path: &Path) -> io::Result<(File, Align)>
     let reported = reported_alignment(file)?;
     let direct = OpenOptions::new()
         .read(true)
-        .write(true)
+        .write(writable)
         .custom_flags(OFlags::DIRECT.bits() as i32)
         .open(path)
         .map_err(|error| refused("open(O_DIRECT)", error))?;
@@ -141,7 +185,7 @@ fn reported_alignment(file: &File) -> io::Result<Option<Align>> {
             Ok(Some(Align::new(offset, memory, offset)))
         }
         // tmpfs would pass the probe: it accepts `O_DIRECT` and still caches.
-        None if file_system(file) != Some(TMPFS) => Ok(None),
+        None if file_system(file) != FileSystem::Tmpfs => Ok(None),
         _ => Err(no_direct("statx(STATX_DIOALIGN)", None)),
     }
 }
@@ -150,7 +194,7 @@ fn reported_alignment(file: &File) -> io::Result<Option<Align>> {
 /// size would prove nothing, because some file systems serve unaligned requests from the page cache.
 fn probed_alignment(direct: &File) -> io::Result<Align> {
     let block = block_size(direct.metadata()?.blksize()).next_power_of_two();
-    let mut buffer = Arc::new(Pool::default()).take(block as usize);
+    let mut buffer = shared_buffer(block as usize);
     retry_on_intr(|| rustix::io::pread(direct, &mut buffer[..], 0))?;
     let [block, memory] = [block, ALIGN as u32].map(|size| NonZeroU32::new(size).expect("a power of two"));
     Ok(Align::new(block, memory, block))
@@ -176,17 +220,16 @@ pub(crate) fn dont_cache(file: &File) -> io::Result<()> {
     }
 }
 
-/// Returns whether preallocating blocks speeds up buffered writes, which was measured only on ext4. XFS
-/// preallocates by itself, and on tmpfs it would consume memory.
-pub(crate) fn benefits_from_preallocation(file: &File) -> bool {
-    file_system(file) == Some(EXT4)
-}
-
-/// Returns whether the file system is known to sync an overwrite without allocating blocks.
-pub(crate) fn overwrites_in_place(file: &File) -> bool {
-    matches!(file_system(file), Some(EXT4 | XFS))
-}
-
-fn file_system(file: &File) -> Option<u32> {
-    u32::try_from(i128::from(rustix::fs::fstatfs(file).ok()?.f_type)).ok()
+/// Returns the type of the file system from `statfs(2)`.
+pub(crate) fn file_system(file: &File) -> FileSystem {
+    count_other_calls(1);
+    // The field's type depends on the target, and only its low 32 bits are used.
+    match rustix::fs::fstatfs(file).map(|stat| i128::from(stat.f_type) as u32) {
+        Ok(0xef53) => FileSystem::Ext4,
+        Ok(0x5846_5342) => FileSystem::Xfs,
+        Ok(0x9123_683e) => FileSystem::Btrfs,
+        Ok(0x0102_1994) => FileSystem::Tmpfs,
+        Ok(0x794c_7630) => FileSystem::Overlay,
+        _ => FileSystem::Other,
+    }
 }

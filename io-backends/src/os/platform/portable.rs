@@ -14,6 +14,7 @@ use rustix::io::Errno;
 use crate::align::Align;
 use crate::op::{Advice, Reserve, Through};
 use crate::os::activity::count_sync_call;
+use crate::os::file_system::FileSystem;
 use crate::os::lock::LockMode;
 use crate::os::probe::Unavailable;
 
@@ -56,7 +57,7 @@ pub(crate) fn write_slices(
     Ok(written)
 }
 
-pub(crate) fn read_cached(_: &File, _into: &mut [u8], _at: u64) -> io::Result<usize> {
+pub(crate) fn read_cached(_: &File, _: FileSystem, _into: &mut [u8], _at: u64) -> io::Result<usize> {
     Err(Errno::NOSYS.into())
 }
 
@@ -76,7 +77,7 @@ pub(crate) fn seek_data(_: BorrowedFd<'_>, _at: u64) -> Result<u64, Errno> {
     Err(Errno::NOSYS)
 }
 
-pub(crate) fn open_direct(_: &File, _: &Path) -> io::Result<(File, Align)> {
+pub(crate) fn open_direct(_: &File, _: &Path, _writable: bool) -> io::Result<(File, Align)> {
     Err(linux_only("direct"))
 }
 
@@ -84,12 +85,16 @@ pub(crate) fn dont_cache(_: &File) -> io::Result<()> {
     Err(linux_only("dontcache"))
 }
 
-pub(crate) fn benefits_from_preallocation(_: &File) -> bool {
-    false
+pub(crate) fn file_system(_: &File) -> FileSystem {
+    FileSystem::Other
 }
 
-pub(crate) fn overwrites_in_place(_: &File) -> bool {
-    false
+pub(crate) fn cached_pages(_: &File, _: FileSystem, _: &Range<u64>) -> io::Result<u64> {
+    Err(Errno::NOSYS.into())
+}
+
+pub(crate) fn write_dirty_pages(_: &File) -> io::Result<()> {
+    Err(Errno::NOSYS.into())
 }
 
 fn linux_only(what: &'static str) -> io::Error {

@@ -1,0 +1,57 @@
+//! The properties of a file system that no call on a file reveals.
+
+use std::fs::File;
+
+use crate::op::Advice;
+use crate::os::platform;
+use crate::sync::real::OnceLock;
+
+/// The type of the file system that stores a file.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) enum FileSystem {
+    Ext4,
+    Xfs,
+    Btrfs,
+    Tmpfs,
+    /// overlayfs, the root of most containers. The pages of each file belong to a file in another file system.
+    Overlay,
+    Other,
+}
+
+impl FileSystem {
+    /// Returns whether preallocating blocks speeds up buffered writes, which was measured only on ext4. XFS
+    /// preallocates by itself, and on tmpfs it would consume memory.
+    pub(crate) fn benefits_from_preallocation(self) -> bool {
+        self == FileSystem::Ext4
+    }
+
+    /// Returns whether it is known to sync an overwrite without allocating blocks.
+    pub(crate) fn overwrites_in_place(self) -> bool {
+        matches!(self, FileSystem::Ext4 | FileSystem::Xfs)
+    }
+
+    /// Returns the hint that starts the writeback of a range that was just written.
+    ///
+    /// overlayfs ignores `sync_file_range(2)`. It forwards `POSIX_FADV_DONTNEED`, which starts writeback too, and evicts only
+    /// clean pages.
+    pub(crate) fn writeback_advice(self) -> Advice {
+        if self == FileSystem::Overlay { Advice::DontNeed } else { Advice::WriteBack }
+    }
+
+    /// Returns whether the pages and maps of a file are known to belong to the inode that a descriptor refers to.
+    ///
+    /// If they do not, `cachestat(2)` reports no pages, and a lease is granted although the file is mapped.
+    pub(crate) fn owns_pages(self) -> bool {
+        !matches!(self, FileSystem::Overlay | FileSystem::Other)
+    }
+}
+
+/// The file system of one file, which is queried on first use.
+#[derive(Debug, Default)]
+pub(crate) struct LazyFileSystem(OnceLock<FileSystem>);
+
+impl LazyFileSystem {
+    pub(crate) fn of(&self, file: &File) -> FileSystem {
+        *self.0.get_or_init(|| platform::file_system(file))
+    }
+}
