@@ -28,6 +28,7 @@ use crate::op::{Done, Gather, Op, Through};
 use crate::os::aligned_buf::shared_buffer;
 use crate::os::lock::Held;
 use crate::os::mmap::{MapAccess, MappedRegion};
+use crate::sync::JobKind;
 use crate::ticket::Ticket;
 
 /// The largest read for which a backend allocates the buffer.
@@ -59,7 +60,8 @@ pub trait Backend: Debug + Send + Sync + 'static {
 
     /// Processes completed operations on the calling thread and returns their number.
     ///
-    /// Waits at most `max_wait` for the first. Blocking engines return 0 immediately.
+    /// Waits at most `max_wait` for the first. Blocking engines return 0 immediately. `uring` needs no such call, and
+    /// counts each completed operation once if its result has not been taken.
     ///
     /// # Errors
     /// Fails only if the engine itself is broken. An operation's error is reported through its ticket.
@@ -345,8 +347,8 @@ pub trait RawFile: Debug + Send + Sync {
     /// Starts an operation as one of several that the caller waits for later, for example with [`wait_all`](crate::wait_all).
     ///
     /// Unlike [`submit`](Self::submit), it does not wait for the device if the engine can avoid that. `std` runs syncs and
-    /// direct writes on threads. `uring` collects operations, and may submit them only when a ticket is waited for or
-    /// polled. An operation whose ticket is dropped may therefore start late, or never.
+    /// direct writes on threads. `uring` passes them to its ring. An engine may also collect operations until a ticket is
+    /// waited for or polled, so one whose ticket is dropped may start late, or never.
     ///
     /// The default calls `submit`, for a sync on a background thread.
     fn start(self: Arc<Self>, op: Op) -> Ticket
@@ -371,7 +373,7 @@ pub trait RawFile: Debug + Send + Sync {
     where
         Self: 'static,
     {
-        Ticket::spawn(move || read_now(&*self, at, len))
+        Ticket::spawn_as(JobKind::Read, move || read_now(&*self, at, len))
     }
 
     /// Reads at position `at` until `into` is full or the file ends, and returns the number of bytes read.

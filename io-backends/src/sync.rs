@@ -41,6 +41,8 @@ mod imp {
     }
 }
 
+#[allow(unsafe_code, reason = "registers a fork handler")]
+pub(crate) mod fork;
 #[cfg(not(loom))]
 mod pool;
 
@@ -64,12 +66,33 @@ pub(crate) fn repeat_write_back(job: impl FnMut() -> bool + Send + 'static) {
     repeat_in_background(job);
 }
 
-/// Runs one blocking read, write or sync in the background. Jobs of the other pools wait for these.
-pub(crate) fn on_device_thread(job: impl FnOnce() + Send + 'static) {
+/// The kind of a short background job. Each kind has its own threads, so that it never waits behind another.
+#[derive(Debug, Clone, Copy)]
+pub(crate) enum JobKind {
+    /// One write or sync, which waits only for the device.
+    Write,
+    /// One read, which waits only for the device.
+    Read,
+    /// A job that passes results on to tasks. It may wait for the other two kinds.
+    Relay,
+}
+
+/// Runs a short job in the background. Jobs of the other pools wait for these.
+pub(crate) fn spawn_job(kind: JobKind, job: impl FnOnce() + Send + 'static) {
     #[cfg(not(loom))]
-    pool::DEVICE.run(Box::new(pool::once(job)));
+    {
+        let pool = match kind {
+            JobKind::Write => &pool::DEVICE,
+            JobKind::Read => &pool::READS,
+            JobKind::Relay => &pool::RELAYS,
+        };
+        pool.run(Box::new(pool::once(job)));
+    }
     #[cfg(loom)]
-    in_background(job);
+    {
+        let _ = kind;
+        in_background(job);
+    }
 }
 
 #[cfg(loom)]
@@ -198,9 +221,12 @@ pub(crate) mod real {
     pub(crate) type AtomicU32 = std::sync::atomic::AtomicU32;
     pub(crate) type AtomicU64 = std::sync::atomic::AtomicU64;
     pub(crate) type Mutex<T> = parking_lot::Mutex<T>;
+    pub(crate) type MutexGuard<'a, T> = parking_lot::MutexGuard<'a, T>;
     pub(crate) type OnceLock<T> = std::sync::OnceLock<T>;
     pub(crate) type Condvar = parking_lot::Condvar;
     pub(crate) use std::thread::{sleep, yield_now};
+    #[cfg(uring)]
+    pub(crate) use std::{sync::mpsc, thread};
 }
 
 pub(crate) use std::sync::atomic::Ordering;

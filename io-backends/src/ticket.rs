@@ -6,12 +6,12 @@ use std::io;
 use std::mem;
 use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::pin::Pin;
-use std::sync::Arc;
+use std::sync::{Arc, Weak};
 use std::task::{Context, Poll, Waker};
 
 use crate::error::IoError;
 use crate::op::Done;
-use crate::sync::{Condvar, Mutex, on_device_thread};
+use crate::sync::{Condvar, JobKind, Mutex, spawn_job};
 
 /// A ticket of a [`Driver`] that a task awaits.
 ///
@@ -32,7 +32,7 @@ impl Awaited {
 }
 
 /// Calls `waker`. If it panics, this thread must still serve other tickets.
-fn wake(waker: Waker) {
+pub(crate) fn wake(waker: Waker) {
     let _ = catch_unwind(AssertUnwindSafe(|| waker.wake()));
 }
 
@@ -86,10 +86,15 @@ impl Ticket {
         (Completer(Some(Arc::clone(&slot))), Ticket(State::Pending(slot, Some(driver))))
     }
 
-    /// Runs a blocking operation on a background thread.
+    /// Runs a blocking write or sync on a background thread.
     pub(crate) fn spawn(operation: impl FnOnce() -> Done + Send + 'static) -> Ticket {
+        Ticket::spawn_as(JobKind::Write, operation)
+    }
+
+    /// Runs a blocking operation on a background thread for its `kind`.
+    pub(crate) fn spawn_as(kind: JobKind, operation: impl FnOnce() -> Done + Send + 'static) -> Ticket {
         let (completer, ticket) = Ticket::pending();
-        on_device_thread(move || completer.complete(operation()));
+        spawn_job(kind, move || completer.complete(operation()));
         ticket
     }
 
@@ -181,10 +186,33 @@ pub struct Completer(Option<Arc<Slot>>);
 
 impl Completer {
     /// Delivers the result to the ticket and wakes its waiter.
-    pub fn complete(mut self, done: Done) {
-        if let Some(slot) = self.0.take() {
-            slot.answer(done);
-        }
+    pub fn complete(self, done: Done) {
+        self.deliver(done).into_iter().for_each(wake);
+    }
+
+    /// Delivers the result and wakes a waiting thread. Returns the waker of a waiting task, which the caller must [`wake`].
+    #[must_use]
+    pub(crate) fn deliver(mut self, done: Done) -> Option<Waker> {
+        self.0.take()?.answer(done)
+    }
+
+    pub(crate) fn receipt(&self) -> Receipt {
+        Receipt(self.0.as_ref().map_or_else(Weak::new, Arc::downgrade))
+    }
+}
+
+/// A reference to a ticket that does not keep its result alive.
+pub(crate) struct Receipt(Weak<Slot>);
+
+impl Receipt {
+    /// Returns whether the ticket has a result that has not been taken.
+    pub(crate) fn is_unclaimed(&self) -> bool {
+        self.0.upgrade().is_some_and(|slot| matches!(*slot.answer.lock(), Answer::Given(_)))
+    }
+
+    /// Returns whether the ticket still exists.
+    pub(crate) fn is_alive(&self) -> bool {
+        self.0.strong_count() > 0
     }
 }
 
@@ -192,7 +220,8 @@ impl Drop for Completer {
     fn drop(&mut self) {
         if let Some(slot) = self.0.take() {
             let source = io::Error::new(io::ErrorKind::BrokenPipe, "the engine dropped the operation");
-            slot.answer(Done::new(Err(IoError::new("completion", "", source))));
+            let waker = slot.answer(Done::new(Err(IoError::new("completion", "", source))));
+            waker.into_iter().for_each(wake);
         }
     }
 }
@@ -259,7 +288,8 @@ impl Slot {
         }
     }
 
-    fn answer(&self, done: Done) {
+    /// Stores the result, and returns the waker to call. It runs outside the lock, because it may poll at once.
+    fn answer(&self, done: Done) -> Option<Waker> {
         let mut answer = self.answer.lock();
         let mut waker = match mem::replace(&mut *answer, Answer::Given(done)) {
             Answer::Awaited(waker) => waker,
@@ -270,9 +300,8 @@ impl Slot {
         }
         drop(answer);
 
-        // Woken outside the lock: a waker may poll at once.
         self.changed.notify_all();
-        waker.into_iter().for_each(wake);
+        waker
     }
 
     fn wait(&self) -> Done {

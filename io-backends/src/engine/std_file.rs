@@ -34,7 +34,7 @@ use crate::os::inode::Inode;
 use crate::os::mmap::{MapAccess, MappedRegion, MappingCache, page_size};
 use crate::os::platform::{self, write_slices};
 use crate::os::writeback::{TrackedFile, Writeback};
-use crate::sync::real;
+use crate::sync::JobKind;
 use crate::ticket::Ticket;
 
 /// The maximum number of buffers per call: Linux's `IOV_MAX`.
@@ -404,13 +404,6 @@ impl StdFile {
         Ok(())
     }
 
-    /// Like [`RawFile::map_bytes`], but calls `pause` while waiting for in-flight writes.
-    pub(crate) fn map_bytes_pausing(&self, range: Range<u64>, pause: impl Fn()) -> Result<Bytes, IoError> {
-        self.inode.map_bytes(&self.file, &self.mapping_cache, range.clone(), pause).map_err(|source| {
-            self.error("map", source).with_range(range.start, range.end.saturating_sub(range.start))
-        })
-    }
-
     #[cold]
     fn error(&self, op: &'static str, source: io::Error) -> IoError {
         if !self.writable && source.raw_os_error() == Some(Errno::BADF.raw_os_error()) {
@@ -485,7 +478,7 @@ impl RawFile for StdFile {
     }
 
     fn start_read(self: Arc<Self>, at: u64, len: usize) -> Ticket {
-        self.start_read_by(at, len, |read| Ticket::spawn(move || read.run()))
+        self.start_read_by(at, len, |read| Ticket::spawn_as(JobKind::Read, move || read.run()))
     }
 
     fn write(&self, at: u64, data: Gather, through: Through) -> Done {
@@ -517,7 +510,9 @@ impl RawFile for StdFile {
     }
 
     fn map_bytes(&self, range: Range<u64>) -> Result<Bytes, IoError> {
-        self.map_bytes_pausing(range, real::yield_now)
+        self.inode.map_bytes(&self.file, &self.mapping_cache, range.clone()).map_err(|source| {
+            self.error("map", source).with_range(range.start, range.end.saturating_sub(range.start))
+        })
     }
 
     fn as_fd(&self) -> Option<BorrowedFd<'_>> {
@@ -573,7 +568,7 @@ pub(crate) fn retried<T>(mut call: impl FnMut() -> io::Result<T>) -> io::Result<
 
 /// Calls `write` with the leading non-empty buffers, limited to `parts_max` buffers and `bytes_max` bytes.
 /// The last may be shortened.
-fn with_slices<T>(
+pub(crate) fn with_slices<T>(
     parts: &[Bytes],
     parts_max: usize,
     bytes_max: usize,

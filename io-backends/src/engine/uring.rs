@@ -5,8 +5,8 @@
 //! | A sync, a write-through write, a large write, or a started read that is not cached | The ring |
 //! | A small write, a blocking read, resizing and hints | A system call, because a kernel worker would cost more |
 //!
-//! One [`ring`] serves all files of a backend. Any thread can submit, and waiting threads take turns reaping
-//! completions, so there is no dedicated I/O thread.
+//! One [`ring`] serves all files of a backend. It has its own thread, so that the kernel never interrupts a thread of the
+//! application.
 
 #[allow(unsafe_code, reason = "shares buffers and queues with the kernel")]
 mod ring;
@@ -24,7 +24,7 @@ use crate::append::LEN_MAX;
 use crate::backend::{Backend, FileCaps, Namespace, OpenHow, RawFile};
 use crate::engine::std_file::{FileModes, StdFile};
 use crate::engine::std_namespace::{StdNames, SyncQueue};
-use crate::engine::uring::ring::{FixedFile, Operation, Ring, Write};
+use crate::engine::uring::ring::{Operation, Ring, Write};
 use crate::error::IoError;
 use crate::op::{Done, Gather, Op, Through};
 use crate::os::inode::Inode;
@@ -41,7 +41,7 @@ pub(crate) struct Setup {
     pub(crate) inline: u32,
     /// Whether syncs and reads use the ring too.
     pub(crate) all_in_ring: bool,
-    /// Whether to register files, and the buffers of direct I/O, with the ring, if the kernel allows it.
+    /// Whether to register the buffers of direct I/O with the ring, if the kernel allows it.
     pub(crate) registered: bool,
 }
 
@@ -70,9 +70,7 @@ pub struct UringBackend {
 
 impl UringBackend {
     pub(crate) fn with(name: String, modes: FileModes, setup: Setup) -> Result<Self, Unavailable> {
-        let ring = Arc::new(
-            Ring::new(setup.entries, setup.registered)?.with_buffers(setup.registered && modes.direct),
-        );
+        let ring = Arc::new(Ring::new(setup.entries, setup.registered && modes.direct)?);
         let limits = Limits {
             // `RWF_DONTCACHE` starts writeback immediately, which can block for long.
             inline: if modes.dont_cache { 0 } else { setup.inline.into() },
@@ -101,13 +99,12 @@ impl Backend for UringBackend {
 
     fn open(&self, path: &Path, how: OpenHow) -> Result<Arc<dyn RawFile>, IoError> {
         let file = StdFile::open(path, how, self.modes)?.counted_by(&self.names);
-        let fixed = if how == OpenHow::Read { None } else { self.ring.register(file.usual_target()) };
         let ring = Arc::clone(&self.ring);
-        Ok(Arc::new(UringFile { file: Arc::new(file), ring, fixed, limits: self.limits }))
+        Ok(Arc::new(UringFile { file: Arc::new(file), ring, limits: self.limits }))
     }
 
     fn drive(&self, max_wait: Duration) -> Result<usize, IoError> {
-        self.ring.drive(max_wait).map_err(|error| IoError::new("drive", "", error))
+        Ok(self.ring.drive(max_wait))
     }
 }
 
@@ -115,22 +112,12 @@ impl Backend for UringBackend {
 struct UringFile {
     file: Arc<StdFile>,
     ring: Arc<Ring>,
-    /// The ring's registration of the usual write descriptor.
-    fixed: Option<Arc<FixedFile>>,
     limits: Limits,
-}
-
-/// The time at which the kernel gets a write.
-#[derive(Clone, Copy, PartialEq, Eq)]
-enum Submission {
-    Now,
-    /// With the next system call of the ring.
-    Later,
 }
 
 impl UringFile {
     /// Runs a small write on this thread, and puts any other into the ring.
-    fn begin_write(&self, at: u64, data: Gather, through: Through, submission: Submission) -> Ticket {
+    fn begin_write(&self, at: u64, data: Gather, through: Through) -> Ticket {
         let size = data.len();
         let target = self.file.target(at, &data);
         let is_usual = Arc::ptr_eq(target, self.file.usual_target());
@@ -143,9 +130,8 @@ impl UringFile {
         let writing = (is_valid && !is_small).then(|| Inode::writing(Arc::clone(self.file.inode()), at));
         let Some(Ok(writing)) = writing else { return Ticket::ready(self.file.write(at, data, through)) };
 
-        let ticket = self.ring.queue_write(Write {
+        let ticket = self.ring.queue(Operation::write(Write {
             target: Arc::clone(target),
-            fixed: self.fixed.clone().filter(|_| is_usual),
             path: Arc::clone(self.file.shared_path()),
             writing,
             at,
@@ -154,10 +140,7 @@ impl UringFile {
             through,
             dont_cache: self.file.modes().dont_cache,
             block: u64::from(self.file.align().offset.get()),
-        });
-        if submission == Submission::Now {
-            self.ring.submit_queued();
-        }
+        }));
 
         // The write may still be in flight when its writeback starts. The job's next sync then covers it.
         self.file.count_write(at..at + size, through);
@@ -185,7 +168,7 @@ impl RawFile for UringFile {
                 let sync = Operation::sync(self.file.begin_sync(metadata));
                 Ticket::ready(self.ring.queue(sync).wait())
             }
-            Op::Write { at, data, through } => self.begin_write(at, data, through, Submission::Now),
+            Op::Write { at, data, through } => self.begin_write(at, data, through),
             op => self.file.submit(op),
         }
     }
@@ -195,7 +178,7 @@ impl RawFile for UringFile {
             Op::Flush { metadata } if self.limits.all_in_ring => {
                 Arc::clone(&self.ring).start_sync(self.file.begin_sync(metadata))
             }
-            Op::Write { at, data, through } => self.begin_write(at, data, through, Submission::Later),
+            Op::Write { at, data, through } => self.begin_write(at, data, through),
             op => Arc::clone(&self.file).start(op),
         }
     }
@@ -205,19 +188,11 @@ impl RawFile for UringFile {
             return Arc::clone(&self.file).start_read(at, len);
         }
 
-        // Queueing waits while the ring is full, which a task must not.
-        self.file.start_read_by(at, len, |read| {
-            if self.ring.is_half_full() {
-                Ticket::spawn(move || read.run())
-            } else {
-                self.ring.queue(Operation::read(read))
-            }
-        })
+        self.file.start_read_by(at, len, |read| self.ring.start_read(read))
     }
 
     fn write(&self, at: u64, data: Gather, through: Through) -> Done {
-        // One system call then submits the write and waits for it.
-        self.begin_write(at, data, through, Submission::Later).wait()
+        self.begin_write(at, data, through).wait()
     }
 
     fn read_at(&self, into: &mut [u8], at: u64) -> Result<usize, IoError> {
@@ -232,9 +207,9 @@ impl RawFile for UringFile {
         self.file.map(len, access)
     }
 
+    #[allow(deprecated, reason = "forwards the call")]
     fn map_bytes(&self, range: Range<u64>) -> Result<Bytes, IoError> {
-        // In-flight writes only finish when a thread reaps their completions.
-        self.file.map_bytes_pausing(range, || self.ring.pause())
+        self.file.map_bytes(range)
     }
 
     fn as_fd(&self) -> Option<BorrowedFd<'_>> {

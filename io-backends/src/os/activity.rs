@@ -6,6 +6,7 @@ use crate::sync::real::AtomicU64;
 /// Relaxed, because they publish no other data.
 static RING_OPERATIONS: AtomicU64 = AtomicU64::new(0);
 static RING_CALLS: AtomicU64 = AtomicU64::new(0);
+static REGISTERED_WRITES: AtomicU64 = AtomicU64::new(0);
 static SYNC_CALLS: AtomicU64 = AtomicU64::new(0);
 static OTHER_CALLS: AtomicU64 = AtomicU64::new(0);
 
@@ -24,6 +25,8 @@ pub struct Activity {
     /// The number of calls on open files that allocate, resize, start writeback, give a hint, or query the length or the
     /// page cache.
     pub other_calls: u64,
+    /// The number of writes from buffers that are registered with a ring. It stays 0 if the kernel refuses to register them.
+    pub registered_writes: u64,
 }
 
 impl Activity {
@@ -34,6 +37,7 @@ impl Activity {
             ring_calls: RING_CALLS.load(Ordering::Relaxed),
             sync_calls: SYNC_CALLS.load(Ordering::Relaxed),
             other_calls: OTHER_CALLS.load(Ordering::Relaxed),
+            registered_writes: REGISTERED_WRITES.load(Ordering::Relaxed),
         }
     }
 }
@@ -52,4 +56,8 @@ pub(crate) fn count_sync_call() {
 
 pub(crate) fn count_other_calls(count: u64) {
     OTHER_CALLS.fetch_add(count, Ordering::Relaxed);
+}
+
+pub(crate) fn count_registered_write() {
+    REGISTERED_WRITES.fetch_add(1, Ordering::Relaxed);
 }

@@ -129,14 +129,12 @@ impl Inode {
 
     /// Returns a view of `range`. `file` must refer to this inode, and `kept` must be that handle's cache.
     ///
-    /// Waits up to [`WAIT_MAX`] for in-flight writes, calling `pause` between checks so that the engine can
-    /// complete them.
+    /// Waits up to [`WAIT_MAX`] for in-flight writes.
     pub(crate) fn map_bytes(
         self: &Arc<Self>,
         file: &File,
         kept: &MappingCache,
         range: Range<u64>,
-        pause: impl Fn(),
     ) -> io::Result<Bytes> {
         let mut maps = self.maps.lock();
         if range.start > range.end {
@@ -159,7 +157,7 @@ impl Inode {
         drop(maps);
         let begin = Instant::now();
         while self.writers.load(Ordering::SeqCst) != 0 {
-            pause();
+            real::yield_now();
             if begin.elapsed() > WAIT_MAX {
                 self.thaw(id);
                 return Err(busy("timed out waiting for in-flight writes to the file"));

@@ -99,13 +99,23 @@ pub(crate) struct RunningSync {
     file: Arc<TrackedFile>,
     /// The total that the job had written at the start.
     written: u64,
+    /// Whether the job is known to have consumed no error before the sync returned.
+    is_cleared: bool,
 }
 
 impl RunningSync {
+    /// Returns whether [`end`](Self::end) will not wait for the job. The sync must have returned.
+    pub(crate) fn try_clear(&mut self) -> bool {
+        self.is_cleared = self.file.failure.try_lock().is_some_and(|failure| failure.is_none());
+        self.is_cleared
+    }
+
     /// Counts the end of the sync. Also fails if the job has consumed an error that the sync should have reported.
     pub(crate) fn end(self, result: io::Result<()>) -> io::Result<()> {
         self.file.writeback.note_flushed(self.written);
-        result?;
+        if result.is_err() || self.is_cleared {
+            return result;
+        }
 
         // The lock waits for a concurrent call of the job to store its error.
         self.file.failure.lock().map_or(Ok(()), |number| Err(io::Error::from_raw_os_error(number)))
@@ -250,7 +260,7 @@ impl TrackedFile {
     /// Counts the start of a sync that the file's owner requests.
     pub(crate) fn begin_sync(self: &Arc<Self>) -> RunningSync {
         self.note_durable(self.unsynced.swap(0, Ordering::Relaxed));
-        RunningSync { file: Arc::clone(self), written: self.take_new().1 }
+        RunningSync { file: Arc::clone(self), written: self.take_new().1, is_cleared: false }
     }
 
     /// Syncs the file for the job.
@@ -373,6 +383,20 @@ mod tests {
             file.begin_sync().end(Ok(())).unwrap();
             assert_eq!(writeback.state.lock().last_sync.is_some(), counts);
         }
+    }
+
+    #[test]
+    fn a_cleared_sync_ends_during_a_call_of_the_job() {
+        let (_, files) = files(1 << 20, 1);
+        let mut cleared = files[0].begin_sync();
+        assert!(cleared.try_clear());
+
+        files[0].record(|| {
+            assert!(!files[0].begin_sync().try_clear());
+            cleared.end(Ok(())).unwrap();
+            Err(Errno::IO.into())
+        });
+        assert!(!files[0].begin_sync().try_clear());
     }
 
     #[test]

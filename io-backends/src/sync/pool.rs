@@ -1,11 +1,16 @@
 //! Bounded thread pools for blocking I/O.
+//!
+//! Idle threads outlive every store, so a program can fork while they wait. They use the locks of `std`, because
+//! parking_lot links its waiters into one table for the process, and a child reuses the memory of those entries.
 
 use std::collections::VecDeque;
 use std::panic::{AssertUnwindSafe, catch_unwind};
+use std::sync::{Condvar, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
-use parking_lot::{Condvar, Mutex, MutexGuard};
 use rustix::process::{Resource, getrlimit};
+
+use super::fork::PerProcess;
 
 /// Runs this crate's own jobs.
 pub(super) static INTERNAL: Pool = Pool::new("kseg-io", 4);
@@ -13,8 +18,12 @@ pub(super) static INTERNAL: Pool = Pool::new("kseg-io", 4);
 pub(super) static CALLERS: Pool = Pool::new("kseg-blocking", 64);
 /// Runs at most one job per backend, which waits only for the device.
 pub(super) static WRITEBACK: Pool = Pool::new("kseg-writeback", 16);
-/// Runs single reads, writes and syncs, which wait only for the device.
+/// Runs single writes and syncs, which wait only for the device.
 pub(super) static DEVICE: Pool = Pool::new("kseg-device", 32);
+/// Runs single reads, which must not wait for a thread while slow syncs take all of them.
+pub(super) static READS: Pool = Pool::new("kseg-read", 32);
+/// Passes results on to tasks. Its jobs may wait for single operations.
+pub(super) static RELAYS: Pool = Pool::new("kseg-relay", 32);
 
 const KEEP_ALIVE: Duration = Duration::from_secs(10);
 
@@ -41,10 +50,16 @@ pub(super) fn once(work: impl FnOnce()) -> impl FnMut() -> bool {
 pub(super) struct Pool {
     name: &'static str,
     max_threads: usize,
+    queue: PerProcess<Queue>,
+}
+
+#[derive(Default)]
+struct Queue {
     state: Mutex<State>,
     more: Condvar,
 }
 
+#[derive(Default)]
 struct State {
     jobs: VecDeque<Job>,
     idle: usize,
@@ -53,17 +68,19 @@ struct State {
 
 impl Pool {
     const fn new(name: &'static str, max_threads: usize) -> Pool {
-        let state = Mutex::new(State { jobs: VecDeque::new(), idle: 0, threads: 0 });
-        Pool { name, max_threads, state, more: Condvar::new() }
+        Pool { name, max_threads, queue: PerProcess::new() }
     }
 
     pub(super) fn run(&'static self, job: Job) {
-        let mut state = self.state.lock();
+        let queue = self.queue.get();
+        let mut state = queue.lock();
         state.jobs.push_back(job);
+
         if state.idle >= state.jobs.len() {
-            self.more.notify_one();
+            drop(state);
+            queue.more.notify_one();
         } else if state.threads < self.max_threads && state.threads < threads_with_descriptors() {
-            if std::thread::Builder::new().name(self.name.into()).spawn(|| self.work()).is_ok() {
+            if std::thread::Builder::new().name(self.name.into()).spawn(|| queue.work()).is_ok() {
                 state.threads += 1;
             } else if state.threads == 0 {
                 let job = state.jobs.pop_back();
@@ -72,21 +89,32 @@ impl Pool {
             }
         }
     }
+}
+
+impl Queue {
+    fn lock(&self) -> MutexGuard<'_, State> {
+        // No job runs under the lock.
+        self.state.lock().unwrap_or_else(PoisonError::into_inner)
+    }
 
     fn work(&self) {
-        let mut state = self.state.lock();
+        let mut state = self.lock();
         loop {
             if let Some(mut job) = state.jobs.pop_front() {
                 // A finished job is dropped outside the lock, because its destructor may submit another.
-                let run = AssertUnwindSafe(move || job().then_some(job));
-                let again = MutexGuard::unlocked(&mut state, || catch_unwind(run).ok().flatten());
+                drop(state);
+                let again = catch_unwind(AssertUnwindSafe(move || job().then_some(job))).ok().flatten();
+                state = self.lock();
                 state.jobs.extend(again);
                 continue;
             }
+
             state.idle += 1;
-            let timed_out = self.more.wait_for(&mut state, KEEP_ALIVE).timed_out();
+            let (guard, wait) =
+                self.more.wait_timeout(state, KEEP_ALIVE).unwrap_or_else(PoisonError::into_inner);
+            state = guard;
             state.idle -= 1;
-            if timed_out && state.jobs.is_empty() {
+            if wait.timed_out() && state.jobs.is_empty() {
                 state.threads -= 1;
                 return;
             }

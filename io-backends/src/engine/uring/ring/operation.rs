@@ -8,11 +8,13 @@ use io_uring::types::{Fd, FsyncFlags};
 use io_uring::{opcode, squeue};
 use rustix::io::Errno;
 
-use super::request::{Request, Step, TRIES_MAX};
+use super::request::{Request, Step, TRIES_MAX, Write};
 use crate::error::{IoError, Verdict};
 use crate::op::Done;
 use crate::os::file_read::FileRead;
 use crate::os::file_sync::FileSync;
+use crate::os::writeback::RunningSync;
+use crate::sync::JobKind;
 
 /// An operation with everything that the kernel may use. `tries` counts the attempts that the kernel has interrupted.
 pub(crate) enum Operation {
@@ -22,6 +24,10 @@ pub(crate) enum Operation {
 }
 
 impl Operation {
+    pub(crate) fn write(write: Write) -> Operation {
+        Operation::Write(Request::new(write))
+    }
+
     pub(crate) fn sync(sync: FileSync) -> Operation {
         Operation::Sync { sync, tries: 0 }
     }
@@ -62,16 +68,35 @@ impl Operation {
                     Step::Again
                 }
             }
-            // When a thread exits, the kernel cancels its syncs that have not started. It can fail its reads with `EFAULT`.
-            (Operation::Sync { tries, .. }, Err(Errno::INTR | Errno::CANCELED))
-            | (
-                Operation::Read { tries, .. },
-                Err(Errno::INTR | Errno::CANCELED | Errno::AGAIN | Errno::FAULT),
-            ) if *tries < TRIES_MAX => {
+            (Operation::Sync { tries, .. }, Err(Errno::INTR))
+            | (Operation::Read { tries, .. }, Err(Errno::INTR | Errno::AGAIN))
+                if *tries < TRIES_MAX =>
+            {
                 *tries += 1;
                 Step::Again
             }
             (_, Err(errno)) => Step::End(Err(errno.into())),
+        }
+    }
+
+    /// Performs the remaining work with system calls on this thread.
+    pub(super) fn run(self) -> Done {
+        match self {
+            Operation::Write(request) => request.run(),
+            Operation::Sync { sync, .. } => sync.run(),
+            Operation::Read { read, .. } => read.run(),
+        }
+    }
+
+    pub(super) fn job_kind(&self) -> JobKind {
+        if matches!(self, Operation::Read { .. }) { JobKind::Read } else { JobKind::Write }
+    }
+
+    /// Returns whether [`end`](Self::end) will not wait for the writeback job.
+    pub(super) fn can_end_now(&mut self) -> bool {
+        match self {
+            Operation::Sync { sync, .. } => sync.account.as_mut().is_none_or(RunningSync::try_clear),
+            Operation::Write(_) | Operation::Read { .. } => true,
         }
     }
 
@@ -89,7 +114,7 @@ impl Operation {
         let error = match self {
             Operation::Write(Request { write, slices, .. }) => {
                 let error = IoError::new("write", &*write.path, cause).with_range(write.at, write.size);
-                mem::forget((write.target, write.fixed, write.data, slices));
+                mem::forget((write.target, write.data, slices));
                 error.with_verdict(Verdict::Damaged)
             }
             Operation::Sync { sync, .. } => {

@@ -10,14 +10,15 @@ use io_uring::types::{Fd, FsyncFlags};
 use io_uring::{opcode, squeue};
 use rustix::io::Errno;
 
-use super::FixedFile;
-use crate::engine::std_file::{BYTES_MAX, PARTS_MAX, limited};
+use crate::engine::std_file::{BYTES_MAX, PARTS_MAX, limited, with_slices};
 use crate::error::{IoError, Verdict};
 use crate::op::{Done, Gather, Through};
+use crate::os::activity::{count_registered_write, count_sync_call};
 use crate::os::aligned_buf;
 use crate::os::inode::{Inode, WriteGuard};
+use crate::os::platform::write_slices;
 
-/// The maximum number of retries after `EINTR`, `EAGAIN`, `ECANCELED` or a write without progress.
+/// The maximum number of retries after `EINTR`, `EAGAIN` or a write without progress.
 pub(super) const TRIES_MAX: u32 = 1000;
 
 const RWF_DSYNC: i32 = 0x2;
@@ -27,8 +28,6 @@ const RWF_DONTCACHE: i32 = 0x80;
 #[derive(Debug)]
 pub(crate) struct Write {
     pub(crate) target: Arc<File>,
-    /// The ring's registration of `target`, if any.
-    pub(crate) fixed: Option<Arc<FixedFile>>,
     pub(crate) path: Arc<Path>,
     pub(crate) writing: WriteGuard<Arc<Inode>>,
     pub(crate) at: u64,
@@ -70,12 +69,11 @@ unsafe impl Send for Request {}
 pub(super) enum Step {
     End(Result<(), io::Error>),
     Again,
-    WithoutDsync,
 }
 
 impl Request {
-    /// `dsync` says whether the write uses `RWF_DSYNC`.
-    pub(super) fn new(write: Write, dsync: bool) -> Request {
+    pub(super) fn new(write: Write) -> Request {
+        let dsync = write.through == Through::Data;
         Request {
             write,
             done: 0,
@@ -90,11 +88,7 @@ impl Request {
     /// aligned arena is registered as buffer 0.
     pub(super) fn entry(&mut self, buffers: bool) -> squeue::Entry {
         let flags = if self.blocking { squeue::Flags::ASYNC } else { squeue::Flags::empty() };
-        let (fd, flags) = match &self.write.fixed {
-            // The slot index is below `FILES`, so it fits.
-            Some(fixed) => (Fd(fixed.place as i32), flags | squeue::Flags::FIXED_FILE),
-            None => (Fd(self.write.target.as_raw_fd()), flags),
-        };
+        let fd = Fd(self.write.target.as_raw_fd());
         let Phase::Write { dsync } = self.phase else {
             return opcode::Fsync::new(fd).flags(FsyncFlags::DATASYNC).build().flags(flags);
         };
@@ -119,6 +113,7 @@ impl Request {
         let rw_flags = if dsync { RWF_DSYNC } else { 0 } | dont_cache;
         let entry = match self.slices.as_slice() {
             [one] if buffers && aligned_buf::is_in_arena(one.iov_base.cast_const().cast(), one.iov_len) => {
+                count_registered_write();
                 let write =
                     opcode::WriteFixed::new(fd, one.iov_base.cast_const().cast(), one.iov_len as u32, 0);
                 write.offset(at).rw_flags(rw_flags).build()
@@ -141,15 +136,14 @@ impl Request {
         let Ok(count) = u64::try_from(result) else {
             let errno = Errno::from_raw_os_error(-result);
             return match (errno, self.phase) {
-                // The kernel cancels unstarted requests when the submitting thread exits.
-                (Errno::INTR | Errno::AGAIN | Errno::CANCELED, _) if self.tries < TRIES_MAX => {
+                (Errno::INTR | Errno::AGAIN, _) if self.tries < TRIES_MAX => {
                     self.tries += 1;
                     self.blocking |= errno == Errno::AGAIN;
                     Step::Again
                 }
                 (Errno::OPNOTSUPP, Phase::Write { dsync: true }) => {
                     self.phase = Phase::Write { dsync: false };
-                    Step::WithoutDsync
+                    Step::Again
                 }
                 _ => Step::End(Err(errno.into())),
             };
@@ -177,6 +171,35 @@ impl Request {
             return Step::Again;
         }
         Step::End(Ok(()))
+    }
+
+    /// Performs the remaining steps with system calls on this thread.
+    pub(super) fn run(mut self) -> Done {
+        loop {
+            let result = match self.call() {
+                Ok(count) => i32::try_from(count).expect("a call writes at most BYTES_MAX"),
+                Err(error) => -error.raw_os_error().unwrap_or(Errno::IO.raw_os_error()),
+            };
+            if let Step::End(result) = self.step(result) {
+                return self.end(result);
+            }
+        }
+    }
+
+    /// Makes the system call that corresponds to [`entry`](Self::entry).
+    fn call(&self) -> io::Result<usize> {
+        let Write { target, at, data, dont_cache, .. } = &self.write;
+        let Phase::Write { dsync } = self.phase else {
+            count_sync_call();
+            return target.sync_data().map(|()| 0);
+        };
+
+        let mut rest = data.clone();
+        rest.advance(self.done);
+        let through = if dsync { Through::Data } else { Through::No };
+        with_slices(rest.parts(), PARTS_MAX, BYTES_MAX, |slices| {
+            write_slices(target, slices, at + self.done, through, *dont_cache)
+        })
     }
 
     /// Releases the request's resources and returns its result.
@@ -210,19 +233,9 @@ mod tests {
         let data = Gather::from(vec![Bytes::from_static(&[7; 1000]); 3]);
         let writing = Inode::writing(inode, 4096).unwrap();
         let path = Path::new("0.log").into();
-        let write = Write {
-            target,
-            fixed: None,
-            path,
-            writing,
-            at: 4096,
-            data,
-            size: 3000,
-            through,
-            dont_cache: false,
-            block,
-        };
-        Request::new(write, through == Through::Data)
+        let write =
+            Write { target, path, writing, at: 4096, data, size: 3000, through, dont_cache: false, block };
+        Request::new(write)
     }
 
     fn left(request: &mut Request) -> usize {
@@ -252,7 +265,6 @@ mod tests {
                         result.unwrap();
                         return calls;
                     }
-                    Step::WithoutDsync => panic!("unexpected fallback from RWF_DSYNC"),
                 }
             }
         };
@@ -285,12 +297,11 @@ mod tests {
     fn interrupted_writes_are_retried_a_bounded_number_of_times() {
         let mut request = request(1, Through::No);
         assert!(matches!(request.step(errno(Errno::INTR)), Step::Again));
-        assert!(matches!(request.step(errno(Errno::CANCELED)), Step::Again), "the submitting thread exited");
         assert!(!request.blocking);
         assert!(matches!(request.step(errno(Errno::AGAIN)), Step::Again));
         assert!(request.blocking, "the retry must block in the kernel");
         let again = (0..2 * TRIES_MAX).filter(|_| matches!(request.step(errno(Errno::AGAIN)), Step::Again));
-        assert_eq!(again.count(), TRIES_MAX as usize - 3);
+        assert_eq!(again.count(), TRIES_MAX as usize - 2);
     }
 
     #[test]
@@ -307,7 +318,8 @@ mod tests {
     #[test]
     fn durable_writes_fall_back_to_a_sync_without_rwf_dsync() {
         let mut request = request(1, Through::Data);
-        assert!(matches!(request.step(errno(Errno::OPNOTSUPP)), Step::WithoutDsync));
+        assert!(matches!(request.step(errno(Errno::OPNOTSUPP)), Step::Again));
+        assert_eq!(request.phase, Phase::Write { dsync: false });
         assert!(matches!(request.step(2000), Step::Again));
         assert!(matches!(request.step(1000), Step::Again));
         assert_eq!(request.phase, Phase::Sync, "the sync follows the complete write");

@@ -5,67 +5,39 @@ use std::io;
 use io_uring::{IoUring, Probe, opcode};
 use rustix::io::Errno;
 
-use super::Ring;
-use crate::engine::slot_table::SlotTable;
 use crate::os::aligned_buf;
 use crate::os::probe::Unavailable;
-use crate::sync::{AtomicBool, AtomicU32, AtomicU64, Condvar, Mutex};
 
-/// The size of the registered file table.
-const FILES: u32 = 256;
+/// The most kernel workers of a ring: one for each sync of a group, and 32 for reads and writes. They start on demand.
+const WORKERS_MAX: u32 = 96;
 
-impl Ring {
-    /// Creates a ring with `entries` submission slots and four times as many completion slots. Enables the
-    /// optional features that the kernel supports.
-    pub(crate) fn new(entries: u32, registered: bool) -> Result<Self, Unavailable> {
-        let uring = set_up(entries)?;
-        let params = uring.params();
-        if !params.is_feature_nodrop() || !params.is_feature_ext_arg() {
-            return Err(unavailable("io_uring_setup(2) features NODROP and EXT_ARG", None));
-        }
-        let mut probe = Probe::new();
-        let asked = "io_uring_register(2) IORING_REGISTER_PROBE";
-        uring.submitter().register_probe(&mut probe).map_err(|error| unavailable(asked, Some(error)))?;
-        let needed = [opcode::Read::CODE, opcode::Write::CODE, opcode::Writev::CODE, opcode::Fsync::CODE];
-        if !needed.into_iter().all(|code| probe.is_supported(code)) {
-            return Err(unavailable(
-                "io_uring_register(2) IORING_REGISTER_PROBE for read, write, writev, fsync",
-                None,
-            ));
-        }
-        // An empty submission checks that `io_uring_enter` is permitted.
-        uring.submit().map_err(|error| unavailable("io_uring_enter(2)", Some(error)))?;
-        let capacity = params.cq_entries() as usize;
-        // Registration is optional. It fails on older kernels.
-        let has_files = registered && uring.submitter().register_files_sparse(FILES).is_ok();
-        let files = if has_files { (0..FILES).rev().collect() } else { Vec::new() };
-        Ok(Self {
-            uring,
-            buffers: false,
-            files: Mutex::new(files),
-            in_flight: SlotTable::new(capacity),
-            submission: Mutex::new(()),
-            reaping: Mutex::new(false),
-            reaped: Condvar::new(),
-            dsync: AtomicBool::new(true),
-            queued: AtomicU32::new(0),
-            completions: AtomicU64::new(0),
-            is_broken: AtomicBool::new(false),
-            awaited: Mutex::new(None),
-            #[cfg(all(test, not(loom)))]
-            injected: Mutex::default(),
-        })
+/// Creates a ring for the calling thread, with `entries` submission slots and four times as many completion slots.
+pub(super) fn create(entries: u32) -> Result<IoUring, Unavailable> {
+    let uring = set_up(entries)?;
+    let params = uring.params();
+    if !params.is_feature_nodrop() || !params.is_feature_ext_arg() {
+        return Err(unavailable("io_uring_setup(2) features NODROP and EXT_ARG", None));
     }
-
-    /// Registers the aligned buffers if `wanted` and enough locked memory is available. Only direct I/O uses them.
-    pub(crate) fn with_buffers(mut self, wanted: bool) -> Self {
-        self.buffers = wanted && register_buffers(&self.uring);
-        self
+    let mut probe = Probe::new();
+    let asked = "io_uring_register(2) IORING_REGISTER_PROBE";
+    uring.submitter().register_probe(&mut probe).map_err(|error| unavailable(asked, Some(error)))?;
+    let needed = [opcode::Read::CODE, opcode::Write::CODE, opcode::Writev::CODE, opcode::Fsync::CODE];
+    if !needed.into_iter().all(|code| probe.is_supported(code)) {
+        return Err(unavailable(
+            "io_uring_register(2) IORING_REGISTER_PROBE for read, write, writev, fsync",
+            None,
+        ));
     }
+    // An empty submission checks that `io_uring_enter` is permitted.
+    uring.submit().map_err(|error| unavailable("io_uring_enter(2)", Some(error)))?;
+
+    // The default is four per CPU, which Linux before 5.15 cannot change. A 0 keeps the limit for sockets.
+    let _ = uring.submitter().register_iowq_max_workers(&mut [WORKERS_MAX, 0]);
+    Ok(uring)
 }
 
 /// Registers the arena of aligned buffers and returns whether that succeeded.
-fn register_buffers(uring: &IoUring) -> bool {
+pub(super) fn register_buffers(uring: &IoUring) -> bool {
     let Some((start, len)) = aligned_buf::arena() else { return false };
     let arena = libc::iovec { iov_base: start.cast(), iov_len: len };
     // SAFETY: the arena is never freed.
@@ -74,21 +46,21 @@ fn register_buffers(uring: &IoUring) -> bool {
 
 /// Creates an io_uring with the best flags that the kernel supports.
 fn set_up(entries: u32) -> Result<IoUring, Unavailable> {
-    let asked = "io_uring_setup(2)";
-    let mut builder = IoUring::builder();
-    builder.dontfork().setup_clamp().setup_cqsize(entries.saturating_mul(4)).setup_submit_all();
-    match builder.build(entries) {
-        Err(error) if error.raw_os_error() == Some(Errno::INVAL.raw_os_error()) => {
-            // `SUBMIT_ALL` requires Linux 5.18.
-            let mut plain = IoUring::builder();
-            plain.dontfork().setup_clamp().setup_cqsize(entries.saturating_mul(4));
-            plain.build(entries).map_err(|error| unavailable(asked, Some(error)))
-        }
-        result => result.map_err(|error| unavailable(asked, Some(error))),
-    }
+    let mut plain = IoUring::builder();
+    plain.dontfork().setup_clamp().setup_cqsize(entries.saturating_mul(4));
+
+    // Completions are then processed only when the owner asks for them. This needs Linux 6.1.
+    let mut deferred = plain.clone();
+    deferred.setup_submit_all().setup_single_issuer().setup_defer_taskrun();
+
+    let built = match deferred.build(entries) {
+        Err(error) if Errno::from_io_error(&error) == Some(Errno::INVAL) => plain.build(entries),
+        built => built,
+    };
+    built.map_err(|error| unavailable("io_uring_setup(2)", Some(error)))
 }
 
-fn unavailable(probe: &'static str, source: Option<io::Error>) -> Unavailable {
+pub(super) fn unavailable(probe: &'static str, source: Option<io::Error>) -> Unavailable {
     let errno = source.and_then(|error| error.raw_os_error());
     let remedy = match errno.map(Errno::from_raw_os_error) {
         Some(Errno::PERM | Errno::ACCESS) => {
@@ -97,6 +69,7 @@ fn unavailable(probe: &'static str, source: Option<io::Error>) -> Unavailable {
         }
         Some(Errno::NOMEM) => "raise RLIMIT_MEMLOCK (ulimit -l), or lower the entries option",
         Some(Errno::MFILE | Errno::NFILE) => "raise the limit of open files (ulimit -n)",
+        Some(Errno::AGAIN) => "raise the limit on threads (ulimit -u, or the container's pids.max)",
         Some(Errno::NOSYS) => "use a kernel with CONFIG_IO_URING, and no seccomp profile that hides it",
         _ => "use Linux 5.11 or later, or another backend",
     };
@@ -107,6 +80,7 @@ fn unavailable(probe: &'static str, source: Option<io::Error>) -> Unavailable {
 mod tests {
     use std::thread;
 
+    use super::super::Ring;
     use super::*;
 
     /// Blocks a system call for the calling thread with seccomp. Returns whether the filter was installed.
@@ -130,12 +104,12 @@ mod tests {
 
     #[test]
     fn a_ring_is_unavailable_if_io_uring_enter_is_blocked() {
-        // The filter applies only to this thread.
+        // The filter applies only to this thread and to those that it starts.
         let refused = thread::spawn(|| {
-            if Ring::new(8, true).is_err() || !block_syscall(libc::SYS_io_uring_enter) {
+            if Ring::new(8, false).is_err() || !block_syscall(libc::SYS_io_uring_enter) {
                 return None;
             }
-            Some(Ring::new(8, true).err().map(|error| error.to_string()))
+            Some(Ring::new(8, false).err().map(|error| error.to_string()))
         });
         match refused.join().unwrap() {
             None => super::super::skip::skip("seccomp", "cannot create a ring or install a filter"),

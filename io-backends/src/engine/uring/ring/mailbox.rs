@@ -1,0 +1,120 @@
+//! The operations on their way from callers to the thread that owns the ring.
+
+use std::io;
+use std::mem;
+use std::os::fd::OwnedFd;
+use std::task::Waker;
+
+use rustix::event::{EventfdFlags, eventfd};
+
+use super::Operation;
+use crate::op::Done;
+use crate::os::activity::count_ring_operation;
+use crate::sync::real::{Condvar, Mutex, MutexGuard};
+use crate::ticket::{Completer, Receipt};
+
+/// An operation and the sender of its result.
+pub(super) struct Queued {
+    pub(super) operation: Operation,
+    pub(super) completer: Completer,
+}
+
+pub(super) struct Mailbox {
+    pub(super) state: Mutex<State>,
+    /// Notified when operations finish.
+    pub(super) progress: Condvar,
+    /// Wakes an issuer that has nothing in the ring.
+    posted: Condvar,
+    /// An eventfd that the ring reads. It wakes an issuer that waits for completions.
+    pub(super) event: OwnedFd,
+    /// Kernel errors injected by tests.
+    #[cfg(all(test, not(loom)))]
+    pub(super) injected: Mutex<super::tests::InjectedErrors>,
+}
+
+#[derive(Default)]
+pub(super) struct State {
+    queue: Vec<Queued>,
+    /// The number of posted operations that have no result yet.
+    pub(super) unfinished: usize,
+    /// The finished operations that [`Ring::drive`](super::Ring::drive) has not counted.
+    pub(super) finished: Vec<Receipt>,
+    /// Whether the issuer may wait in the kernel before it checks the queue again.
+    needs_event: bool,
+    is_closed: bool,
+}
+
+impl Mailbox {
+    pub(super) fn new() -> io::Result<Mailbox> {
+        Ok(Mailbox {
+            state: Mutex::default(),
+            progress: Condvar::new(),
+            posted: Condvar::new(),
+            event: eventfd(0, EventfdFlags::CLOEXEC)?,
+            #[cfg(all(test, not(loom)))]
+            injected: Mutex::default(),
+        })
+    }
+
+    /// Adds an operation, releases the lock and wakes the issuer.
+    pub(super) fn post(&self, mut state: MutexGuard<'_, State>, queued: Queued) {
+        count_ring_operation();
+        state.queue.push(queued);
+        state.unfinished += 1;
+        let needs_event = mem::take(&mut state.needs_event);
+        drop(state);
+
+        if needs_event {
+            #[expect(clippy::host_endian_bytes, reason = "an eventfd has a native counter")]
+            let one = 1_u64.to_ne_bytes();
+            // If this fails, the next completion wakes the issuer.
+            let _ = rustix::io::write(&self.event, &one);
+        } else {
+            self.posted.notify_one();
+        }
+    }
+
+    /// Lets the issuer exit once all operations have finished.
+    pub(super) fn close(&self) {
+        self.state.lock().is_closed = true;
+        self.posted.notify_one();
+    }
+
+    /// Moves the posted operations into the empty `batch`. If the ring `is_idle`, waits for one or for the close.
+    ///
+    /// The next post signals the eventfd, unless [`note_awake`](Self::note_awake) is called first.
+    pub(super) fn take(&self, batch: &mut Vec<Queued>, is_idle: bool) {
+        debug_assert!(batch.is_empty(), "the previous batch was submitted");
+        let mut state = self.state.lock();
+        state.needs_event = false;
+        self.posted.wait_while(&mut state, |state| is_idle && state.queue.is_empty() && !state.is_closed);
+
+        mem::swap(&mut state.queue, batch);
+        state.needs_event = true;
+    }
+
+    /// Notes that the issuer will check the queue before it waits again.
+    pub(super) fn note_awake(&self) {
+        self.state.lock().needs_event = false;
+    }
+
+    /// Delivers the result of a posted operation. Returns the waker that the caller must call.
+    #[must_use]
+    pub(super) fn finish(&self, completer: Completer, done: Done) -> Option<Waker> {
+        let receipt = completer.receipt();
+        let waker = completer.deliver(done);
+
+        let mut state = self.state.lock();
+        state.unfinished -= 1;
+        if state.finished.len() == state.finished.capacity() {
+            state.finished.retain(Receipt::is_alive);
+            let alive = state.finished.len();
+            state.finished.reserve(alive);
+        }
+        state.finished.push(receipt);
+        drop(state);
+
+        self.progress.notify_all();
+        waker
+    }
+}

@@ -1,0 +1,47 @@
+//! State that belongs to the threads of one process. A forked child inherits the memory, but not the threads.
+
+use std::sync::Once;
+#[cfg(not(loom))]
+use std::sync::OnceLock;
+use std::sync::atomic::{AtomicU32, Ordering};
+
+/// Relaxed, because it changes only while the process has a single thread.
+static FORKS: AtomicU32 = AtomicU32::new(0);
+
+/// Returns a number that is one higher in a forked child than in its parent.
+pub(crate) fn fork_depth() -> u32 {
+    extern "C" fn count_fork() {
+        FORKS.fetch_add(1, Ordering::Relaxed);
+    }
+
+    static REGISTERED: Once = Once::new();
+    REGISTERED.call_once(|| {
+        // SAFETY: the handler only increments an atomic, which is safe in the child of a process with threads.
+        let error = unsafe { libc::pthread_atfork(None, None, Some(count_fork)) };
+        assert_eq!(error, 0, "out of memory for a fork handler");
+    });
+
+    FORKS.load(Ordering::Relaxed)
+}
+
+/// A value that starts from its default in each forked child. The child never uses or drops its parent's value.
+#[cfg(not(loom))]
+pub(super) struct PerProcess<T> {
+    value: OnceLock<T>,
+    child: OnceLock<Box<PerProcess<T>>>,
+}
+
+#[cfg(not(loom))]
+impl<T: Default> PerProcess<T> {
+    pub(super) const fn new() -> Self {
+        PerProcess { value: OnceLock::new(), child: OnceLock::new() }
+    }
+
+    pub(super) fn get(&self) -> &T {
+        let mut own = self;
+        for _ in 0..fork_depth() {
+            own = own.child.get_or_init(|| Box::new(Self::new()));
+        }
+        own.value.get_or_init(T::default)
+    }
+}
