@@ -1,5 +1,7 @@
 //! The [`Appender`] trait and helpers shared by its implementations.
 
+mod bounded;
+mod budget;
 mod fsync;
 pub(crate) mod group_commit;
 mod in_flight;
@@ -7,6 +9,7 @@ pub(crate) mod marks;
 mod plain;
 mod preallocate;
 mod queued;
+mod read_ahead;
 pub(crate) mod sendfile;
 mod state;
 mod tail_buffer;
@@ -18,6 +21,7 @@ use std::io;
 use std::ops::Range;
 use std::sync::Arc;
 
+use crate::append::bounded::BoundedAppender;
 use crate::append::group_commit::SyncHandle;
 use crate::append::marks::Marks;
 use crate::append::plain::PlainAppender;
@@ -26,6 +30,7 @@ use crate::append::state::FileState;
 use crate::backend::RawFile;
 use crate::error::IoError;
 use crate::op::{Advice, Gather, Op};
+use crate::ticket::Ticket;
 
 /// The maximum file length: the largest Java `long`.
 pub(crate) const LEN_MAX: u64 = i64::MAX as u64;
@@ -60,6 +65,13 @@ pub trait Appender: Debug + Send + Sync {
     /// Returns [`Verdict::Damaged`](crate::Verdict::Damaged) if the file was truncated externally and ends
     /// before the mark.
     fn read_at(&self, into: &mut [u8], at: u64) -> Result<usize, IoError>;
+
+    /// Starts a read of bytes before the stable mark, like [`RawFile::start_read`]. With direct I/O, it reads ahead of a scan.
+    ///
+    /// A truncation in the meantime makes the result invalid.
+    fn start_stable_read(&self, at: u64, len: usize) -> Ticket {
+        Arc::clone(self.file()).start_read(at, len)
+    }
 
     /// Makes all earlier appends and the file length durable, and returns the durable mark.
     ///
@@ -148,10 +160,16 @@ pub fn appender(file: Arc<dyn RawFile>, len: u64) -> Result<Arc<dyn Appender>, I
         let why = format!("the file has {physical} bytes, expected {len}");
         return Err(IoError::because("append", file.path(), io::ErrorKind::UnexpectedEof, why));
     }
-    if file.align().is_none() && !file.caps().parallel_append {
-        Ok(Arc::new(PlainAppender::new(file, len)))
-    } else {
-        Ok(Arc::new(QueuedAppender::new(file, len, physical > len)?))
+
+    let caps = file.caps();
+    if file.align().is_none() && !caps.parallel_append {
+        return Ok(Arc::new(PlainAppender::new(file, len)));
+    }
+
+    let queued = Arc::new(QueuedAppender::new(file, len, physical > len)?);
+    match caps.backend {
+        Some(backend) => Ok(Arc::new(BoundedAppender::new(queued, backend, &caps.plan))),
+        None => Ok(queued),
     }
 }
 

@@ -6,7 +6,7 @@
 /// dropped.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Hash)]
 pub enum Space {
-    /// No preallocation.
+    /// No preallocation. A queued append is then accepted without a check for space, so no built-in backend queues with it.
     #[default]
     None,
     /// Allocates blocks without changing the file length. A full disk is detected before an append is
@@ -14,14 +14,19 @@ pub enum Space {
     Blocks(u32),
     /// Like `Blocks`, but only for queued appends. An append that is written before it returns (on a blocking
     /// file, or below [`AppendPlan::at_once`]) detects a full disk itself.
-    Queued(u32),
-    /// Like `Queued`, with a step of a quarter of the file size, between 2 MiB and the given maximum.
     ///
-    /// Once the file reaches 8 MiB, appends that are written immediately also preallocate, because that
+    /// The value is the largest step. A step equals the bytes appended since the file was opened or trimmed, up to 256 KiB,
+    /// and later a quarter of them.
+    Queued(u32),
+    /// Like `Queued`, and also for other appends to a large file.
+    ///
+    /// Once the file reaches 8 MiB, appends that are written immediately preallocate a quarter of its size, because that
     /// speeds up writes. They skip it if the disk is full, or if the last flush was less than a step ago,
     /// because it slows down syncs.
     Grown(u32),
     /// Allocates blocks and extends the file length. A flush trims the file to its contents.
+    ///
+    /// The steps grow like those of `Queued`. While flushes are frequent, they do not extend the length.
     Ahead(u32),
     /// Allocates blocks and fills them with zeros, so that appends change no metadata. The file is longer
     /// than its contents until it is sealed.
@@ -39,7 +44,7 @@ pub struct AppendPlan {
     /// The maximum size of one queued write, in bytes. With aligned writes, also the amount buffered before a
     /// write starts without a flush.
     pub chunk: u32,
-    /// The number of already written bytes to keep in memory for readers.
+    /// The number of already written bytes to keep in memory for readers, while the backend has room for them.
     pub tail: u32,
     /// The size below which an append is written on the calling thread before it returns, or 0 for never.
     ///

@@ -28,7 +28,7 @@ use crate::op::{Done, Gather, Op, Through};
 use crate::os::aligned_buf::shared_buffer;
 use crate::os::lock::Held;
 use crate::os::mmap::{MapAccess, MappedRegion};
-use crate::sync::JobKind;
+use crate::sync::{JobKind, Ordering, real};
 use crate::ticket::Ticket;
 
 /// The largest read for which a backend allocates the buffer.
@@ -57,6 +57,16 @@ pub trait Backend: Debug + Send + Sync + 'static {
     ///   [`OpenHow::CreateNew`].
     /// - [`Verdict::Denied`](crate::Verdict::Denied) if permission is denied.
     fn open(&self, path: &Path, how: OpenHow) -> Result<Arc<dyn RawFile>, IoError>;
+
+    /// Checks that files can be written in `dir`, or in its nearest existing ancestor, with this backend's cache mode.
+    ///
+    /// It may create and remove a temporary file. The default accepts every directory, and a wrapper should forward the call.
+    ///
+    /// # Errors
+    /// Returns [`Verdict::Unsupported`](crate::Verdict::Unsupported) with the cause and a remedy.
+    fn check_dir(&self, _dir: &Path) -> Result<(), IoError> {
+        Ok(())
+    }
 
     /// Processes completed operations on the calling thread and returns their number.
     ///
@@ -497,12 +507,31 @@ pub struct FileCaps {
     pub parallel_append: bool,
     /// The settings for this file's appender.
     pub plan: AppendPlan,
+    /// The built-in backend whose limits on memory the appender shares. It is here because every wrapper forwards it.
+    pub(crate) backend: Option<BackendId>,
+}
+
+/// The identity of one backend in this process.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
+pub(crate) struct BackendId(u64);
+
+impl BackendId {
+    pub(crate) fn new() -> BackendId {
+        /// Relaxed, because it publishes no other data.
+        static NEXT: real::AtomicU64 = real::AtomicU64::new(0);
+        BackendId(NEXT.fetch_add(1, Ordering::Relaxed))
+    }
 }
 
 impl FileCaps {
     /// No optional capabilities.
-    pub const NONE: FileCaps =
-        FileCaps { write_through: false, descriptor: false, parallel_append: false, plan: AppendPlan::PLAIN };
+    pub const NONE: FileCaps = FileCaps {
+        write_through: false,
+        descriptor: false,
+        parallel_append: false,
+        plan: AppendPlan::PLAIN,
+        backend: None,
+    };
 }
 
 /// Writes all of `data` at position `at`, resuming after short writes. Returns the number of write calls.

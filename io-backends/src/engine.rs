@@ -3,6 +3,7 @@
 pub(crate) mod anchored;
 pub(crate) mod memory;
 pub(crate) mod overlay;
+pub(crate) mod probe_dir;
 pub(crate) mod slot_table;
 pub(crate) mod std_file;
 pub(crate) mod std_namespace;

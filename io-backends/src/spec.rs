@@ -1,7 +1,6 @@
 //! Parses backend specifications such as `uring+direct,depth=16` and opens the backends they describe.
 
 pub(crate) mod options;
-mod probe_dir;
 
 use std::error::Error;
 use std::fmt;
@@ -10,8 +9,9 @@ use std::str::FromStr;
 use std::sync::Arc;
 
 use crate::append_plan::{AppendPlan, Space};
-use crate::backend::Backend;
+use crate::backend::{Backend, BackendId};
 use crate::engine::memory::MemoryBackend;
+use crate::engine::probe_dir;
 use crate::engine::std_file::{FileModes, StdBackend};
 use crate::error::IoError;
 use crate::os::probe::Unavailable;
@@ -43,7 +43,7 @@ pub enum Cache {
     /// Written data stays in the page cache. The default.
     #[default]
     Buffered,
-    /// Writes bypass the page cache (`O_DIRECT`).
+    /// Writes and scans bypass the page cache (`O_DIRECT`).
     Direct,
     /// Written data is evicted from the page cache after writeback (`RWF_DONTCACHE`).
     DontCache,
@@ -174,8 +174,8 @@ impl BackendSpec {
         let modes = self.modes();
         let refused =
             |unavailable| SpecError { given: self.to_string(), why: Reason::Unavailable(unavailable, None) };
-        if let Some(dir) = dir.filter(|_| modes.direct || modes.dont_cache) {
-            probe_dir::check(dir, modes.direct, modes.dont_cache).map_err(|error| self.probe_error(error))?;
+        if let Some(dir) = dir {
+            probe_dir::check(dir, &modes).map_err(|error| self.probe_error(error))?;
         }
         match self.engine {
             Engine::Std | Engine::Auto => Ok(Arc::new(StdBackend::with(self.to_string(), modes))),
@@ -221,13 +221,14 @@ impl BackendSpec {
         self.engine == Engine::Uring && self.options.inline.is_none_or(|inline| inline == 0)
     }
 
-    /// Returns the modes in which this backend opens files.
+    /// Returns the modes in which a new backend opens files.
     pub(crate) fn modes(self) -> FileModes {
         FileModes {
             direct: self.cache == Cache::Direct,
             dont_cache: self.cache == Cache::DontCache,
             dirty: self.options.dirty,
             plan: self.plan(),
+            backend: (self.engine == Engine::Uring || self.cache == Cache::Direct).then(BackendId::new),
         }
     }
 
@@ -251,6 +252,8 @@ impl BackendSpec {
         };
         let space = match (preallocate, zeroed) {
             (_, Some(step)) => Space::Zeroed(step),
+            // A queued append needs its own space before it is accepted.
+            (Some(0), None) if direct || self.engine == Engine::Uring => Space::Queued(0),
             (Some(0), None) => Space::None,
             (Some(step), None) => Space::Blocks(step),
             (None, None) => base.space,

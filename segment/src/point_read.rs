@@ -114,10 +114,9 @@ impl Segment {
         let mut spans = Span::candidates(entries, offset, file_size).into_iter().flatten().filter_map(extend);
 
         let span = spans.next()?;
-        let file = appender.file();
-        let ticket = Arc::clone(file).start_read(span.start(), span.len());
+        let ticket = appender.start_stable_read(span.start(), span.len());
         Some(BatchRead {
-            file: Arc::downgrade(file),
+            file: Arc::downgrade(appender.file()),
             base: self.base,
             offset,
             span,

@@ -1,5 +1,8 @@
 //! Preallocates space after the end of a file, in steps.
 //!
+//! For a queued append, this is the only check for a full disk before the append is accepted, so it is never skipped. If
+//! the file system cannot allocate blocks, zeros are written instead.
+//!
 //! With [`Space::Zeroed`], a background thread zeroes the next step once half of the current one is used. A
 //! writer that needs the space sooner waits for the job, or does the work itself if the job has not started,
 //! because the background threads may be waiting for that writer.
@@ -23,13 +26,23 @@ use crate::sync::{Condvar, Mutex, in_background};
 /// about as much as they save.
 const GROWN_PART: u64 = 4;
 const GROWN_LEAST: u64 = 2 << 20;
+/// Up to this size, each step for queued appends doubles their space.
+const DOUBLED_MAX: u64 = 256 << 10;
 
 /// The preallocation state of one file. Guarded by the writer lock.
 #[derive(Debug)]
 pub(crate) struct Preallocator {
     space: Space,
+    /// The unit of all steps.
+    block: u64,
     /// The end of the allocated space.
     end: u64,
+    /// The value of `end` when the file was opened or last truncated.
+    origin: u64,
+    /// The unused rest of the last block, while it may lack space. The blocks of the file system can be smaller.
+    partial_block: Range<u64>,
+    /// Whether the file system has refused to allocate blocks without writing them.
+    lacks_allocation: bool,
     /// Inline appends that end at or before this position skip preallocation.
     idle: u64,
     /// Whether preallocation has extended the file length.
@@ -74,7 +87,20 @@ impl Preallocator {
             Space::Ahead(step) => Space::Ahead(whole(step)),
             Space::Zeroed(step) => Space::Zeroed(whole(step)),
         };
-        Self { space, end, idle: 0, extended: false, blocks: 0, flushed: end, often: false, coming: None }
+        Self {
+            space,
+            block: block.into(),
+            end,
+            origin: end,
+            partial_block: len..end,
+            lacks_allocation: false,
+            idle: 0,
+            extended: false,
+            blocks: 0,
+            flushed: end,
+            often: false,
+            coming: None,
+        }
     }
 
     /// Whether the file may be longer than its contents until it is sealed.
@@ -97,8 +123,7 @@ impl Preallocator {
     /// returns the durable mark.
     ///
     /// # Errors
-    /// Fails if the disk is full. If the file system does not support preallocation, it is disabled without
-    /// an error.
+    /// Fails if the disk is full. If the backend supports no kind of preallocation, it is disabled without an error.
     #[inline]
     pub(crate) fn reach(
         &mut self,
@@ -112,7 +137,7 @@ impl Preallocator {
             Space::Queued(_) if at_once => Ok(()),
             Space::Grown(_) if at_once && end <= self.idle => Ok(()),
             Space::Grown(most) if at_once => self.grow(file, end, u64::from(most), durable()),
-            _ => self.reach_ahead(file, end),
+            _ => self.reach_ahead(file, end, at_once),
         }
     }
 
@@ -145,35 +170,48 @@ impl Preallocator {
         Ok(())
     }
 
-    fn reach_ahead(&mut self, file: &Arc<dyn RawFile>, end: u64) -> Result<(), IoError> {
-        let (step, how) = match self.space {
-            Space::None => return Ok(()),
-            // A flush that trims the file releases the space, so preallocation is wasted if flushes are
-            // frequent.
-            Space::Blocks(step) | Space::Ahead(step)
-                if self.often && end - self.flushed < u64::from(step) =>
-            {
-                return Ok(());
+    fn reach_ahead(&mut self, file: &Arc<dyn RawFile>, end: u64, at_once: bool) -> Result<(), IoError> {
+        while let Some((step, how)) = self.next_step(end, at_once) {
+            match self.take(file, end, step, how) {
+                Err(error) if error.verdict() == Verdict::Unsupported => self.blocks = 0,
+                result => return result,
             }
-            Space::Blocks(step) | Space::Queued(step) => (step.into(), Reserve::Blocks),
-            Space::Grown(most) => {
-                let most = u64::from(most);
-                ((end / GROWN_PART).clamp(GROWN_LEAST.min(most), most), Reserve::Blocks)
+
+            self.lacks_allocation = true;
+            if how == Reserve::Zeroed {
+                self.space = Space::None;
             }
-            Space::Ahead(step) => (step.into(), Reserve::BlocksAndLen),
-            Space::Zeroed(step) => (step.into(), Reserve::Zeroed),
+        }
+        Ok(())
+    }
+
+    /// Returns how much space to take after an append that ends at `end`, and in which way.
+    fn next_step(&self, end: u64, at_once: bool) -> Option<(u64, Reserve)> {
+        // The step grows with use, so that many files with few appends take little space.
+        let used = end.saturating_sub(self.origin);
+        let grown = |most: u32| {
+            let step = (used / GROWN_PART).max(used.min(DOUBLED_MAX));
+            step.min(most.into()).next_multiple_of(self.block)
         };
-        let result = self.take(file, end, step, how);
-        match result {
-            Err(error) if error.verdict() == Verdict::Unsupported => {
-                (self.space, self.blocks) = (Space::None, 0);
-                Ok(())
+
+        match self.space {
+            Space::None => None,
+            Space::Zeroed(step) => Some((step.into(), Reserve::Zeroed)),
+            _ if self.lacks_allocation => (!at_once).then_some((0, Reserve::Zeroed)),
+            Space::Blocks(step) => Some((step.into(), Reserve::Blocks)),
+            Space::Queued(most) | Space::Grown(most) => Some((grown(most), Reserve::Blocks)),
+            // Each flush would have to trim a longer file.
+            Space::Ahead(most) if self.often && end.saturating_sub(self.flushed) < most.into() => {
+                Some((grown(most), Reserve::Blocks))
             }
-            result => result,
+            Space::Ahead(most) => Some((grown(most), Reserve::BlocksAndLen)),
         }
     }
 
     fn take(&mut self, file: &Arc<dyn RawFile>, end: u64, step: u64, how: Reserve) -> Result<(), IoError> {
+        if !self.partial_block.is_empty() {
+            self.take_partial_block(&**file)?;
+        }
         if end > self.end {
             self.settle()?;
         }
@@ -195,6 +233,21 @@ impl Preallocator {
         if how == Reserve::Zeroed && self.coming.is_none() && self.end - end < step / 2 {
             self.begin(file, step);
         }
+        Ok(())
+    }
+
+    #[cold]
+    fn take_partial_block(&mut self, file: &dyn RawFile) -> Result<(), IoError> {
+        let rest = self.partial_block.clone();
+        match take(file, rest.end - self.block..rest.end, Reserve::Blocks) {
+            Err(error) if error.verdict() == Verdict::Unsupported => {
+                self.extended = true;
+                take(file, rest, Reserve::Zeroed)?;
+            }
+            result => result?,
+        }
+
+        self.partial_block = 0..0;
         Ok(())
     }
 
@@ -252,15 +305,9 @@ impl Preallocator {
         self.end = self.end.max(end);
     }
 
-    /// Records that a flush left the file exactly `len` bytes long. `cut` says whether it had to trim the
-    /// file.
-    pub(crate) fn flushed(&mut self, len: u64, cut: bool) {
-        let step = match self.space {
-            Space::Ahead(step) => step,
-            // Frequent flushes only matter if they release the space.
-            Space::Blocks(step) if cut => step,
-            _ => return,
-        };
+    /// Records that a flush left the file exactly `len` bytes long.
+    pub(crate) fn flushed(&mut self, len: u64) {
+        let Space::Ahead(step) = self.space else { return };
         self.often = len - self.flushed.min(len) < u64::from(step) / 4;
         self.flushed = len;
     }
@@ -277,7 +324,10 @@ impl Preallocator {
 
     /// Resets the state after a truncation to `len`. No background job may be pending.
     pub(crate) fn cut(&mut self, len: u64) {
-        (self.end, self.idle) = (len, 0);
+        self.end = len.next_multiple_of(self.block);
+        self.origin = self.end;
+        self.partial_block = len..self.end;
+        self.idle = 0;
         self.flushed = self.flushed.min(len);
         (self.extended, self.blocks) = (false, 0);
     }

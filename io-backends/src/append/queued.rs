@@ -13,8 +13,8 @@
 //!   (`AppendPlan::through_commits`). Such a call covers no other write, so every other flush syncs.
 //! - **No two in-flight writes touch the same block**, and an unaligned write is always alone in flight. The
 //!   page cache must not hold a block during a direct write to it.
-//! - **A full disk** is normally detected by preallocation, before the append is accepted. If a write still
-//!   runs out of space, its bytes stay buffered and new appends fail. Each call that needs the bytes in the
+//! - **A full disk** is detected by preallocation, before the append is accepted. If a write still runs out of space, as it can on a
+//!   copy-on-write file system, its bytes stay buffered and new appends fail. Each call that needs the bytes in the
 //!   file retries from the stable mark.
 //!
 //! Lock order: sync, writer, then `in_flight` or `tail`. An append holds the writer lock while it waits for
@@ -43,7 +43,7 @@ use crate::append_plan::AppendPlan;
 use crate::backend::{RawFile, write_through};
 use crate::error::{IoError, Verdict};
 use crate::op::{Advice, Gather, Op, Through};
-use crate::os::aligned_buf::Pool;
+use crate::os::aligned_buf::shared_buffer;
 use crate::sync::{Mutex, RwLock};
 
 /// Attempts per call on a full disk. The first error may be a stale one from an earlier write.
@@ -61,7 +61,6 @@ pub(crate) struct QueuedAppender {
     writer: Mutex<Writer>,
     tail: RwLock<TailBuffer>,
     in_flight: InFlightWrites,
-    pool: Arc<Pool>,
 }
 
 pub(super) struct Writer {
@@ -143,7 +142,6 @@ impl QueuedAppender {
             writer: Mutex::new(writer),
             tail: RwLock::new(TailBuffer::new(len)),
             in_flight: InFlightWrites::new(),
-            pool: Arc::default(),
         })
     }
 
@@ -160,8 +158,10 @@ impl QueuedAppender {
     fn buffer(&self, data: &Gather) {
         let mut tail = self.tail.write();
         for part in data.parts() {
-            if self.block() > 1 && (part.len() >= CHUNKED_MIN || tail.has_open_chunk()) {
-                tail.push_aligned(part, self.chunk(), &self.pool);
+            // A chunk would be mostly empty for a file with little data.
+            let is_large = part.len() >= CHUNKED_MIN && tail.memory() + part.len() as u64 >= self.chunk() / 2;
+            if self.block() > 1 && (is_large || tail.has_open_chunk()) {
+                tail.push_aligned(part, self.chunk());
             } else {
                 tail.push(part.clone());
             }
@@ -337,7 +337,7 @@ impl QueuedAppender {
             return Gather::One(bytes);
         }
 
-        let mut buf = self.pool.take((end.next_multiple_of(block) - from) as usize);
+        let mut buf = shared_buffer((end.next_multiple_of(block) - from) as usize);
         let (begun, at) = (writer.begun.len(), (end - from) as usize);
         buf[..begun].copy_from_slice(&writer.begun);
         let copied = tail.read(&mut buf[begun..at], writer.sent);
@@ -388,11 +388,37 @@ impl QueuedAppender {
         }
     }
 
+    /// Returns the position from which reads come from memory.
+    pub(super) fn buffer_start(&self) -> u64 {
+        self.tail.read().start()
+    }
+
+    /// Returns the memory that the buffered bytes take.
+    pub(super) fn buffer_memory(&self) -> u64 {
+        self.tail.read().memory()
+    }
+
+    /// Drops the buffered bytes that are written. If there are none, writes the others and drops them.
+    pub(super) fn free_buffers(&self) {
+        let mut writer = self.writer.lock();
+        self.in_flight.collect(&*self.state.file, &self.state.marks);
+        let start = self.buffer_start();
+        self.tail.write().forget_below(self.state.marks.stable());
+        if self.buffer_start() > start || self.state.marks.fenced() {
+            return;
+        }
+
+        // After an error the bytes stay, and the owner's next call retries the write or reports the fence.
+        if self.settle_all(&mut writer).is_ok() {
+            self.tail.write().forget_below(writer.accepted);
+        }
+    }
+
     /// Truncates the file to `len` and releases preallocated space. Leaves the marks unchanged. No write may
     /// be in flight.
     fn cut_file(&self, writer: &mut Writer, len: u64) -> Result<(), IoError> {
         self.state.truncate_file(&mut writer.reserved, len)?;
-        writer.reserved.cut(len.next_multiple_of(self.block()));
+        writer.reserved.cut(len);
         (writer.ahead, writer.longer) = (false, false);
         Ok(())
     }
@@ -541,7 +567,7 @@ impl Truncate for QueuedAppender {
         let cut = self.cut_file(writer, stable);
         self.or_fence("truncate", cut)?;
         // Resume preallocation after the bytes that are still buffered.
-        writer.reserved.cut(len.next_multiple_of(self.block()));
+        writer.reserved.cut(len);
         let begun = begun_block(&*self.state.file, &self.align, stable);
         writer.begun = self.or_fence("truncate", begun)?;
         writer.accepted = len;
@@ -588,12 +614,11 @@ impl SyncTarget for QueuedAppender {
             // If there are later appends, the flush that covers them trims the file.
             let alone = writer.accepted == target && writer.sent == target && self.in_flight.len() == 0;
             if alone && !writer.reserved.stays_ahead() {
-                let ahead = writer.ahead || writer.reserved.is_ahead();
-                if ahead {
+                if writer.ahead || writer.reserved.is_ahead() {
                     let cut = self.cut_file(&mut writer, target);
                     self.unless_limit("flush", cut)?;
                 }
-                writer.reserved.flushed(target, ahead);
+                writer.reserved.flushed(target);
             }
             self.forget();
             self.uncache(&mut writer, synced.durable);

@@ -1,11 +1,13 @@
 //! Keeps the most recently appended bytes in memory for concurrent readers.
 
 use std::collections::VecDeque;
-use std::sync::Arc;
 
 use bytes::Bytes;
 
-use crate::os::aligned_buf::{AlignedBuf, Pool};
+use crate::os::aligned_buf::{AlignedBuf, shared_buffer};
+
+/// The capacity that an empty buffer keeps.
+const PIECES_KEPT: usize = 64;
 
 /// The bytes `[start, end)` of a file. The pieces are shared with in-flight writes, not copied.
 #[derive(Debug)]
@@ -51,6 +53,12 @@ impl TailBuffer {
         self.end
     }
 
+    /// Returns the number of buffered bytes, and the unused ones of an open chunk.
+    pub(crate) fn memory(&self) -> u64 {
+        let unused = self.open.as_ref().map_or(0, |open| open.buffer.len() as u64 - (self.end - open.start));
+        self.end - self.start + unused
+    }
+
     /// Adds a piece at the end.
     pub(crate) fn push(&mut self, piece: Bytes) {
         if !piece.is_empty() {
@@ -62,10 +70,10 @@ impl TailBuffer {
     }
 
     /// Copies `bytes` to the end, into aligned buffers of `chunk` bytes. Each ends at a multiple of that size.
-    pub(crate) fn push_aligned(&mut self, mut bytes: &[u8], chunk: u64, pool: &Arc<Pool>) {
+    pub(crate) fn push_aligned(&mut self, mut bytes: &[u8], chunk: u64) {
         while !bytes.is_empty() {
             let start = self.end;
-            let new = || Chunk { buffer: pool.take(chunk as usize), at: start - start % chunk, start };
+            let new = || Chunk { buffer: shared_buffer(chunk as usize), at: start - start % chunk, start };
             let open = self.open.get_or_insert_with(new);
 
             let room = &mut open.buffer[(start - open.at) as usize..];
@@ -153,6 +161,9 @@ impl TailBuffer {
             self.start = end;
             self.pieces.pop_front();
         }
+        if self.pieces.is_empty() {
+            self.pieces.shrink_to(PIECES_KEPT);
+        }
     }
 
     /// Drops the bytes at and after `len`.
@@ -182,8 +193,8 @@ mod tests {
 
     #[test]
     fn a_full_chunk_is_shared_at_an_aligned_address() {
-        let (mut tail, pool) = (TailBuffer::new(100), Arc::default());
-        tail.push_aligned(&[7; 20_000], 8192, &pool);
+        let mut tail = TailBuffer::new(100);
+        tail.push_aligned(&[7; 20_000], 8192);
 
         let chunk = tail.shared(8192, 16_384).unwrap();
         assert_eq!((chunk.as_ptr().addr() % 4096, &chunk[..]), (0, &[7; 8192][..]));
@@ -201,11 +212,11 @@ mod tests {
     /// Each bit of `copied` says whether a piece goes into aligned buffers.
     fn check_every_range(copied: u32) {
         let all: Vec<u8> = (0..40).collect();
-        let (mut tail, pool) = (TailBuffer::new(100), Arc::default());
+        let mut tail = TailBuffer::new(100);
         for (bit, piece) in [0..5, 5..5, 5..6, 6..20, 20..40].into_iter().enumerate() {
             match copied >> bit & 1 {
                 0 => tail.push(Bytes::copy_from_slice(&all[piece])),
-                _ => tail.push_aligned(&all[piece], 16, &pool),
+                _ => tail.push_aligned(&all[piece], 16),
             }
         }
         assert_eq!((tail.start(), tail.end()), (100, 140));

@@ -19,7 +19,8 @@ use rustix::process::{Resource, getrlimit};
 use crate::align::Align;
 use crate::append::LEN_MAX;
 use crate::append_plan::{AppendPlan, Space};
-use crate::backend::{Backend, FileCaps, Namespace, OpenHow, RawFile, check_read};
+use crate::backend::{Backend, BackendId, FileCaps, Namespace, OpenHow, RawFile, check_read};
+use crate::engine::probe_dir;
 use crate::engine::std_namespace::StdNames;
 use crate::error::{IoError, Verdict};
 use crate::op::{Advice, Done, Gather, Op, Reserve, Through};
@@ -68,6 +69,8 @@ pub(crate) struct FileModes {
     /// The limit on the unwritten bytes of all files.
     pub(crate) dirty: Option<u32>,
     pub(crate) plan: AppendPlan,
+    /// Set if the appenders of the backend have buffers.
+    pub(crate) backend: Option<BackendId>,
 }
 
 impl FileModes {
@@ -98,6 +101,10 @@ impl Backend for StdBackend {
 
     fn open(&self, path: &Path, how: OpenHow) -> Result<Arc<dyn RawFile>, IoError> {
         Ok(Arc::new(StdFile::open(path, how, self.modes)?.counted_by(&self.names)))
+    }
+
+    fn check_dir(&self, dir: &Path) -> Result<(), IoError> {
+        probe_dir::refuse_unsupported(dir, &self.modes)
     }
 
     fn drive(&self, _max_wait: Duration) -> Result<usize, IoError> {
@@ -444,7 +451,13 @@ impl RawFile for StdFile {
             plan.space = Space::Queued(1 << 20);
         }
         plan.zeroed_auto = plan.zeroed_auto && self.file_system().overwrites_in_place();
-        FileCaps { write_through: cfg!(not(portable)), descriptor: true, plan, ..FileCaps::NONE }
+        FileCaps {
+            write_through: cfg!(not(portable)),
+            descriptor: true,
+            plan,
+            backend: self.modes.backend,
+            ..FileCaps::NONE
+        }
     }
 
     fn submit(&self, op: Op) -> Ticket {

@@ -22,6 +22,7 @@ use bytes::Bytes;
 use crate::align::Align;
 use crate::append::LEN_MAX;
 use crate::backend::{Backend, FileCaps, Namespace, OpenHow, RawFile};
+use crate::engine::probe_dir;
 use crate::engine::std_file::{FileModes, StdFile};
 use crate::engine::std_namespace::{StdNames, SyncQueue};
 use crate::engine::uring::ring::{Operation, Ring, Write};
@@ -101,6 +102,10 @@ impl Backend for UringBackend {
         let file = StdFile::open(path, how, self.modes)?.counted_by(&self.names);
         let ring = Arc::clone(&self.ring);
         Ok(Arc::new(UringFile { file: Arc::new(file), ring, limits: self.limits }))
+    }
+
+    fn check_dir(&self, dir: &Path) -> Result<(), IoError> {
+        probe_dir::refuse_unsupported(dir, &self.modes)
     }
 
     fn drive(&self, max_wait: Duration) -> Result<usize, IoError> {

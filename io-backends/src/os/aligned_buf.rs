@@ -1,6 +1,7 @@
 //! Pooled buffers that are aligned for direct I/O.
 
 use std::alloc::{Layout, alloc_zeroed, dealloc, handle_alloc_error};
+use std::collections::VecDeque;
 use std::fmt;
 use std::ops::{Deref, DerefMut};
 use std::ptr::NonNull;
@@ -165,18 +166,27 @@ pub(crate) fn shared_buffer(len: usize) -> AlignedBuf {
 
 /// A pool of reusable aligned buffers.
 #[derive(Debug, Default)]
-pub(crate) struct Pool {
-    kept: Mutex<Vec<AlignedBuf>>,
+struct Pool {
+    kept: Mutex<Unused>,
+}
+
+/// The buffers of a pool that are not in use, oldest first, and their total capacity.
+#[derive(Debug, Default)]
+struct Unused {
+    buffers: VecDeque<AlignedBuf>,
+    bytes: usize,
 }
 
 impl Pool {
     /// Returns a buffer of `len` bytes with unspecified contents.
-    pub(crate) fn take(self: &Arc<Self>, len: usize) -> AlignedBuf {
+    fn take(self: &Arc<Self>, len: usize) -> AlignedBuf {
         let capacity = len.max(ALIGN).next_power_of_two();
         let known = {
             let mut kept = self.kept.lock();
-            let place = kept.iter().rposition(|buf| buf.capacity == capacity);
-            place.map(|place| kept.swap_remove(place))
+            let place = kept.buffers.iter().rposition(|buf| buf.capacity == capacity);
+            let known = place.and_then(|place| kept.buffers.remove(place));
+            kept.bytes -= known.as_ref().map_or(0, |buf| buf.capacity);
+            known
         };
         let lent = || if capacity == SLOT_SIZE { ARENA.lend() } else { None };
         let mut buf = known.or_else(lent).unwrap_or_else(|| AlignedBuf::zeroed(capacity));
@@ -186,14 +196,18 @@ impl Pool {
     }
 
     fn keep(&self, buf: AlignedBuf) {
-        if buf.lent {
-            // Dropping the buffer returns it to the arena, which all pools share.
+        // Dropping a buffer of the arena returns it there.
+        if buf.lent || buf.capacity > CACHED_MAX {
             return;
         }
+
         let mut kept = self.kept.lock();
-        let bytes: usize = kept.iter().map(|buf| buf.capacity).sum();
-        if bytes + buf.capacity <= CACHED_MAX {
-            kept.push(buf);
+        kept.bytes += buf.capacity;
+        kept.buffers.push_back(buf);
+        // Sizes that are no longer used make room for the others.
+        while kept.bytes > CACHED_MAX {
+            let oldest = kept.buffers.pop_front().expect("the bytes belong to buffers");
+            kept.bytes -= oldest.capacity;
         }
     }
 }
@@ -240,6 +254,6 @@ mod tests {
         let pool = Arc::new(Pool::default());
         let many: Vec<AlignedBuf> = (0..20).map(|_| pool.take(1 << 20)).collect();
         drop(many);
-        assert_eq!(pool.kept.lock().len(), CACHED_MAX >> 20);
+        assert_eq!(pool.kept.lock().buffers.len(), CACHED_MAX >> 20);
     }
 }

@@ -22,8 +22,8 @@ pub struct Options {
     /// For direct writes, the threshold is at most 16k and at most `chunk`. Setting any size other than 0 also keeps syncs,
     /// commits and reads out of the ring.
     pub inline: Option<u32>,
-    /// `registered`: whether to register files, and the buffers of direct I/O, with the ring. Default: `on` if the kernel
-    /// supports it. Requires `uring`.
+    /// `registered`: whether to register the buffers of direct I/O with the ring. Default: `on` if the kernel allows it,
+    /// which [`Activity`](crate::Activity) shows. Requires `uring`.
     pub registered: Option<bool>,
     /// `chunk`: the maximum size of one write. With `+direct`, also the amount buffered before a write starts
     /// without a flush. Range: 4k to 64m. Default: 128k with `uring+direct`, 256k with `std+direct`, otherwise 1m.
@@ -33,13 +33,14 @@ pub struct Options {
     /// 1m. Requires `+direct`.
     pub tail: Option<u32>,
     /// `preallocate`: the step size for allocating blocks in advance, without changing the file length.
-    /// Range: 0 (off) to 1024m. Unused space is released when the file is sealed or closed.
+    /// Range: 0 (off) to 1024m. Unused space is released when the file is sealed or closed. An append that is queued
+    /// always allocates its own blocks.
     ///
     /// | Case | Default |
     /// |---|---|
     /// | buffered on ext4 | a quarter of the file size, up to 16m, once the file has 8 MiB and while flushes are rare |
-    /// | queued `uring` writes | always on: the same step (at least 2m) on ext4, 1m elsewhere |
-    /// | `+direct` | 16m, extending the length between flushes; off while flushes are frequent |
+    /// | queued `uring` writes | grows with the appended bytes, up to 16m on ext4 and 1m elsewhere |
+    /// | `+direct` | grows with the appended bytes up to 16m, and extends the length unless flushes are frequent |
     /// | otherwise | off |
     pub preallocate: Option<u32>,
     /// `zeroed`: the step size for writing zeros in advance, so that small durable appends change no

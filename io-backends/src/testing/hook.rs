@@ -266,6 +266,10 @@ impl<H: Hook> Backend for Hooked<H> {
         Ok(Arc::new(HookedFile { inner, hook: Arc::clone(hook), path: path.to_path_buf() }))
     }
 
+    fn check_dir(&self, dir: &Path) -> Result<(), IoError> {
+        self.inner.check_dir(dir)
+    }
+
     fn drive(&self, max_wait: Duration) -> Result<usize, IoError> {
         self.inner.drive(max_wait)
     }
@@ -524,6 +528,10 @@ macro_rules! backend_by_field {
 
             fn open(&self, path: &Path, how: OpenHow) -> Result<Arc<dyn RawFile>, IoError> {
                 self.$field.open(path, how)
+            }
+
+            fn check_dir(&self, dir: &Path) -> Result<(), IoError> {
+                self.$field.check_dir(dir)
             }
 
             fn drive(&self, max_wait: Duration) -> Result<usize, IoError> {

@@ -7,8 +7,8 @@ use std::sync::{Arc, Mutex};
 
 use bytes::Bytes;
 use kseg_io_backends::{
-    Advice, Align, Appender, Backend, BackendSpec, FileCaps, Op, OpenHow, RawFile, Space, Ticket, Verdict,
-    appender, open,
+    Advice, Align, Appender, Backend, BackendSpec, FileCaps, Op, OpenHow, RawFile, Reserve, Space, Ticket,
+    Verdict, appender, open,
 };
 
 use crate::fixtures;
@@ -162,11 +162,13 @@ fn a_small_flush_writes_no_padding_and_does_not_truncate() {
             assert!(std::fs::read(dir.join("0.log")).unwrap() == bytes(0, end), "{spec}: at {end}");
             (end as u64, std::mem::take(&mut *file.1.lock().unwrap()))
         };
-        // Preallocated space is released once flushes turn out to be frequent.
+        // Preallocation stops extending the file once flushes turn out to be frequent.
         flushed(10);
-        let mut dropped = 0;
+        let (mut dropped, mut reservations) = (0, 0);
         for _ in 0..2 * chunk / 1000 + 2 {
             let (end, mut ops) = flushed(1000);
+            reservations +=
+                ops.extract_if(.., |op| matches!(op, Op::Reserve { how: Reserve::Blocks, .. })).count();
             if let Some(Op::Advise { range, how: Advice::DontNeed }) =
                 ops.extract_if(.., |op| matches!(op, Op::Advise { .. })).next()
             {
@@ -184,6 +186,7 @@ fn a_small_flush_writes_no_padding_and_does_not_truncate() {
                 others => panic!("{spec}: {others:?}"),
             }
         }
+        assert!(reservations < 10, "{spec}: {reservations}");
         // For a large append, only the bytes after the last whole block.
         let (end, ops) = flushed(3 * chunk as usize + 1);
         let mut unaligned = 0;
@@ -340,6 +343,9 @@ fn open_fails_on_a_file_system_without_direct_io() {
         for part in ["direct", "statx(STATX_DIOALIGN)", "ext4", "0.log"] {
             assert!(error.to_string().contains(part), "{part:?} is missing in {error}");
         }
+        let error = backend.check_dir(&dir.path().join("new")).unwrap_err();
+        assert_eq!((error.verdict(), error.path()), (Verdict::Unsupported, &*dir.path().join("new")));
+
         let requested: BackendSpec = spec.parse().unwrap();
         let error = requested.open_in(dir.path()).unwrap_err();
         assert_eq!(error.unavailable().unwrap().what, "direct");

@@ -1,6 +1,7 @@
 //! A disk that is really full.
 
-use std::io::ErrorKind;
+use std::fs::File;
+use std::io::{ErrorKind, Write};
 use std::os::unix::fs::FileExt;
 use std::path::Path;
 use std::process::Command;
@@ -83,12 +84,9 @@ fn appends_fail_on_a_full_disk_and_resume_when_space_is_freed() {
             assert!(!log.marks().fenced(), "{what}");
             let accepted = log.marks().accepted();
             assert!(accepted > 50_000, "{what}: nothing was accepted: {accepted}");
-            // Accepted bytes are readable, are written when possible, and can be truncated.
+            // Accepted bytes are readable, have space, and can be truncated.
             assert!(all(&*log) == bytes(0, accepted as usize), "{what}");
-            match log.flush() {
-                Ok(durable) => assert_eq!(durable, accepted, "{what}"),
-                Err(error) => assert_eq!(error.verdict(), Verdict::NoSpace, "{what}: {error}"),
-            }
+            assert_eq!(log.flush().unwrap(), accepted, "{what}");
             log.truncate(accepted - 30_000).unwrap();
             assert!(all(&*log) == bytes(0, accepted as usize - 30_000), "{what}");
             ballast.submit(Op::SetLen { len: 0 }).wait().result.unwrap();
@@ -103,6 +101,44 @@ fn appends_fail_on_a_full_disk_and_resume_when_space_is_freed() {
             drop(log);
             assert!(std::fs::read(&path).unwrap() == bytes(0, len as usize), "{what}");
             std::fs::remove_file(&path).unwrap();
+        }
+    }
+}
+
+#[test]
+fn accepted_bytes_have_space_even_if_another_file_takes_the_rest() {
+    // Both have blocks of 1 KiB, which are smaller than those of direct I/O. ext3 cannot preallocate.
+    for kind in ["ext4", "ext3"] {
+        let Some(disk) = fixtures::on_loop(kind, 512, 8 << 20) else { continue };
+        for spec in ["std+direct", "uring", "uring+direct", "uring+direct,preallocate=0"] {
+            let Some(backend) = fixtures::backend(spec, disk.path()) else { continue };
+            let (path, filler) = (disk.path().join("0.log"), disk.path().join("filler"));
+            for unflushed in [0, 2000, 100_000] {
+                let what = format!("{spec} on {kind} with {unflushed} bytes");
+                let log = appender(backend.open(&path, OpenHow::CreateNew).unwrap(), 0).unwrap();
+                append(&*log, 100).unwrap();
+                append(&*log, 100).unwrap();
+                log.flush().unwrap();
+                if unflushed > 0 {
+                    append(&*log, unflushed).unwrap();
+                }
+
+                let mut file = File::create(&filler).unwrap();
+                for size in [1 << 20, 1024] {
+                    while file.write_all(&vec![1; size]).is_ok() {}
+                }
+                let refused = std::iter::repeat_with(|| append(&*log, 1000)).find_map(Result::err).unwrap();
+                assert_eq!(refused.verdict(), Verdict::NoSpace, "{what}: {refused}");
+
+                let accepted = log.marks().accepted();
+                assert_eq!(log.flush().map_err(|error| error.to_string()), Ok(accepted), "{what}");
+                drop((log, file));
+                assert!(std::fs::read(&path).unwrap() == bytes(0, accepted as usize), "{what}");
+
+                std::fs::remove_file(&path).unwrap();
+                std::fs::remove_file(&filler).unwrap();
+                backend.names().sync_dir(disk.path()).unwrap();
+            }
         }
     }
 }
@@ -170,10 +206,7 @@ fn reach_the_limit(spec: &str, dir: &Path) {
     assert_eq!(log.seal().unwrap(), len, "{spec}");
     drop(log);
     assert!(std::fs::read(&path).unwrap() == bytes(0, len as usize), "{spec}");
-    // No flush in between: with preallocation, accepted bytes already have space.
-    if spec.contains("preallocate=0") {
-        return println!("{spec} reached the limit");
-    }
+    // No flush in between: accepted bytes already have space.
     let log =
         appender(backend.open(&dir.join(format!("{spec}-2.log")), OpenHow::CreateNew).unwrap(), 0).unwrap();
     while self::append(&*log, 16_000).is_ok() {

@@ -59,7 +59,7 @@ pub(crate) fn on_tmpfs() -> Option<tempfile::TempDir> {
     made.ok()
 }
 
-/// Creates a `kind` file system (`ext4`, `xfs`, `btrfs`) of `size` bytes on a loop device with `sector`-byte blocks.
+/// Creates a `kind` file system (`ext3`, `ext4`, `xfs`, `btrfs`) of `size` bytes on a loop device with `sector`-byte blocks.
 /// It is unmounted on drop. Requires root and the matching `mkfs`.
 pub(crate) fn on_loop(kind: &str, sector: u32, size: u64) -> Option<Mounted> {
     let dir = tempfile::tempdir().unwrap();
@@ -73,7 +73,7 @@ pub(crate) fn on_loop(kind: &str, sector: u32, size: u64) -> Option<Mounted> {
         let stdout = String::from_utf8_lossy(&output.stdout).trim().to_owned();
         if output.status.success() { Ok(stdout) } else { Err(format!("{program}: {text}")) }
     };
-    let quiet = if kind == "ext4" { "-qF" } else { "-q" };
+    let quiet = if kind.starts_with("ext") { "-qF" } else { "-q" };
     let made =
         run("losetup", &["--find", "--show", "-b", &sector.to_string()], &[&image]).and_then(|device| {
             let device = Path::new(&device);
@@ -91,6 +91,22 @@ pub(crate) fn on_loop(kind: &str, sector: u32, size: u64) -> Option<Mounted> {
     }
 }
 
+/// Mounts an overlay, like the root of a container, that stores its files in `disk`. Requires root.
+pub(crate) fn on_overlay(disk: &Mounted) -> Option<Mounted> {
+    let dir = tempfile::tempdir_in(disk.path()).unwrap();
+    for name in ["lower", "upper", "work", "merged"] {
+        std::fs::create_dir(dir.path().join(name)).unwrap();
+    }
+
+    let args = ["-t", "overlay", "-o", "lowerdir=lower,upperdir=upper,workdir=work", "overlay", "merged"];
+    let output = Command::new("mount").args(args).current_dir(dir.path()).output().unwrap();
+    if !output.status.success() {
+        skip("overlayfs", String::from_utf8_lossy(&output.stderr));
+        return None;
+    }
+    Some(Mounted { mount: dir.path().join("merged"), _dir: dir })
+}
+
 pub(crate) struct Mounted {
     mount: PathBuf,
     _dir: tempfile::TempDir,
@@ -103,13 +119,22 @@ impl Mounted {
 
     /// Returns the number of flush requests the device has received.
     pub(crate) fn flushes(&self) -> u64 {
+        self.device_count(15)
+    }
+
+    /// Returns the number of bytes that the device has received.
+    pub(crate) fn written_bytes(&self) -> u64 {
+        self.device_count(6) * 512
+    }
+
+    fn device_count(&self, field: usize) -> u64 {
         let mounts = std::fs::read_to_string("/proc/self/mounts").unwrap();
         let mount = self.mount.to_str().unwrap();
         let device =
             mounts.lines().find_map(|line| line.split_once(' ').filter(|(_, rest)| rest.starts_with(mount)));
         let device = device.unwrap().0.trim_start_matches("/dev/");
         let counts = std::fs::read_to_string(format!("/sys/block/{device}/stat")).unwrap();
-        counts.split_whitespace().nth(15).unwrap().parse().unwrap()
+        counts.split_whitespace().nth(field).unwrap().parse().unwrap()
     }
 }
 

@@ -7,6 +7,7 @@
 mod forward;
 
 mod anchor;
+mod buffers;
 mod cache_modes;
 mod concurrency;
 #[cfg(feature = "testing")]
@@ -27,9 +28,11 @@ mod metering;
 #[cfg(feature = "testing")]
 mod model;
 mod overlay;
+mod overlayfs;
 mod ownership;
 #[cfg(feature = "testing")]
 mod power;
+mod read_ahead;
 mod reads;
 #[path = "../support/skip.rs"]
 mod skip;

@@ -58,11 +58,11 @@ fn only_grouped_appends_preallocate_and_share_writes() {
     assert_eq!(round(64), (64, 0, 1), "the first group is not buffered");
     // 64 times 4100 bytes, in calls of less than 64 KiB.
     assert_eq!(round(64), (5, 1, 1));
-    assert_eq!(round(63), (4, 0, 1));
+    assert_eq!(round(63), (4, 1, 1));
     assert_eq!(round(1), (1, 0, 1));
     assert_eq!(round(64), (64, 0, 1), "a single append turned buffering off");
     // After this much data without a flush, appends are written immediately.
-    assert_eq!(round(2), (1, 0, 1));
+    assert_eq!(round(2), (1, 1, 1));
     let (writes, ..) = round(300);
     assert!((2..=46).contains(&writes), "{writes}");
     let (writes, ..) = round(3);

@@ -1,10 +1,15 @@
-//! The io_uring engine under overload and at shutdown.
+//! The io_uring engine under overload, at shutdown and next to the application.
 
+use std::io::{ErrorKind, Read};
+use std::os::unix::net::UnixStream;
 use std::path::Path;
-use std::sync::Arc;
+use std::pin::pin;
+use std::sync::{Arc, mpsc};
+use std::task::{Context, Wake};
+use std::time::Duration;
 
 use bytes::Bytes;
-use kseg_io_backends::{Appender, Backend, Op, OpenHow, Through, appender};
+use kseg_io_backends::{Appender, Backend, Op, OpenHow, RawFile, Through, appender};
 
 use crate::fixtures;
 
@@ -127,21 +132,40 @@ fn many_logs_share_a_ring() {
 }
 
 #[test]
-fn writes_reach_the_right_file_when_the_file_table_is_full() {
+fn a_completion_does_not_interrupt_the_submitting_thread() {
     with_uring("uring,inline=0", |backend, dir| {
-        let open =
-            |index: u32| (index, backend.open(&dir.join(index.to_string()), OpenHow::CreateNew).unwrap());
-        let mut files: Vec<_> = (0..300).map(open).collect();
-        // Slots of closed files are reused.
-        files.retain(|(index, _)| index % 3 != 0);
-        files.extend((300..500).map(open));
-        for (index, file) in &files {
-            let data = Bytes::copy_from_slice(&index.to_be_bytes()).into();
-            let done = file.submit(Op::Write { at: 0, data, through: Through::No }).wait();
-            assert_eq!(done.result.unwrap(), 4);
+        let file = backend.open(&dir.join("0.log"), OpenHow::CreateNew).unwrap();
+        // The kernel does not restart a read with a timeout.
+        let (mut socket, _peer) = UnixStream::pair().unwrap();
+        socket.set_read_timeout(Some(Duration::from_millis(5))).unwrap();
+
+        for _ in 0..20 {
+            let data = Bytes::from(vec![7; 200_000]).into();
+            let write = file.submit(Op::Write { at: 0, data, through: Through::Data });
+            assert_eq!(socket.read(&mut [0]).unwrap_err().kind(), ErrorKind::WouldBlock);
+            assert_eq!(write.wait().result.unwrap(), 200_000);
         }
-        let read = |index: u32| std::fs::read(dir.join(index.to_string())).unwrap();
-        assert!(files.iter().all(|(index, _)| read(*index) == index.to_be_bytes()));
-        assert!((0..300).step_by(3).all(|gone| read(gone).is_empty()));
+    });
+}
+
+#[test]
+fn a_waker_can_wait_for_the_ring() {
+    struct Syncing(Arc<dyn RawFile>, mpsc::Sender<bool>);
+
+    impl Wake for Syncing {
+        fn wake(self: Arc<Self>) {
+            let synced = self.0.submit(Op::Flush { metadata: false }).wait();
+            self.1.send(synced.result.is_ok()).unwrap();
+        }
+    }
+
+    with_uring("uring", |backend, dir| {
+        let file = backend.open(&dir.join("0.log"), OpenHow::CreateNew).unwrap();
+        let (sender, woken) = mpsc::channel();
+        let waker = Arc::new(Syncing(Arc::clone(&file), sender)).into();
+
+        let start = || Arc::clone(&file).start(Op::Flush { metadata: true });
+        while pin!(start()).poll(&mut Context::from_waker(&waker)).is_ready() {}
+        assert_eq!(woken.recv_timeout(Duration::from_secs(60)), Ok(true));
     });
 }

@@ -107,17 +107,22 @@ impl LogDir {
     ) -> Result<LockedDir> {
         options.config.validate()?;
         let names = options.backend.names();
-        match names.stat(path)? {
-            None => names.create_dir_all(path)?,
+        let stat = names.stat(path)?;
+        match stat {
             Some(stat) if stat.kind != Kind::Dir => {
                 return Err(Error::NotADirectory { path: path.to_path_buf(), found: "a file" });
             }
             Some(_) if LogDir::inspect(&*options.backend, path)? == DirContents::Partition => {
                 return Err(Error::PartitionFolder { path: path.to_path_buf() });
             }
-            Some(_) => {}
+            Some(_) => check_version(&*options.backend, path)?,
+            None => {}
         }
-        check_version(&*options.backend, path)?;
+        options.backend.check_dir(path)?;
+        if stat.is_none() {
+            names.create_dir_all(path)?;
+        }
+
         let lock_path = path.join(LOCK);
         let locked = DirAnchor::lock(&options.backend, path, |names| lock(names, &lock_path));
         let (anchor, lock) = locked.map_err(|e| match e.kind() {

@@ -122,8 +122,8 @@ impl Ack {
     /// Fails if the write or sync failed, or if that of an earlier queued record did. A record whose sync failed may
     /// still be stored. After a full disk, free some space and append again. After a device error, reopen the store.
     ///
-    /// With `+direct`, the write is part of the sync, so a record that failed on a full disk may be stored too. Repeat it
-    /// with [`append_at`](crate::Partition::append_at) to avoid a duplicate.
+    /// A copy-on-write file system cannot reserve space, so with `uring` or `+direct` a record that failed on a full one may be
+    /// stored too. Repeat it with [`append_at`](crate::Partition::append_at) to avoid a duplicate.
     pub fn wait(mut self) -> Result<u64> {
         self.block();
         for part in self.parts() {

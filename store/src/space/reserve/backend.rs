@@ -65,6 +65,10 @@ impl Backend for ReserveBackend {
         Ok(Arc::new(File { inner, reserve: self.0.clone(), is_segment }))
     }
 
+    fn check_dir(&self, dir: &Path) -> Result<(), IoError> {
+        self.0.backend.check_dir(dir)
+    }
+
     fn drive(&self, max_wait: Duration) -> Result<usize, IoError> {
         self.0.backend.drive(max_wait)
     }

@@ -124,6 +124,16 @@ mod tests {
     }
 
     #[test]
+    fn a_ring_has_workers_for_a_whole_group_of_syncs() {
+        // Zeros query the limits.
+        let mut limits = [0; 2];
+        match create(8).map(|uring| uring.submitter().register_iowq_max_workers(&mut limits)) {
+            Ok(Ok(())) => assert!(limits[0] as usize > crate::group_size(), "{limits:?}"),
+            _ => super::super::skip::skip("io_uring", "cannot create a ring or query its workers"),
+        }
+    }
+
+    #[test]
     fn an_unavailable_ring_reports_call_error_and_remedy() {
         for (errno, remedy) in [
             (Errno::PERM, "kernel.io_uring_disabled"),

@@ -2,14 +2,14 @@
 
 use std::io;
 use std::path::Path;
-use std::sync::Arc;
 
 use bytes::Bytes;
 
 use crate::backend::{OpenHow, RawFile, write_all};
 use crate::engine::std_file::{FileModes, StdFile};
 use crate::error::{IoError, Verdict};
-use crate::os::aligned_buf::Pool;
+use crate::os::aligned_buf::shared_buffer;
+use crate::os::probe::Unavailable;
 use crate::sync::{Ordering, real};
 
 /// A counter that makes probe file names unique within the process.
@@ -20,9 +20,14 @@ static NEXT_PROBE_ID: real::AtomicU64 = real::AtomicU64::new(0);
 ///
 /// # Errors
 /// Fails if the mode is unsupported or the temporary file cannot be created.
-pub(super) fn check(dir: &Path, direct: bool, without_cache: bool) -> Result<(), IoError> {
+pub(crate) fn check(dir: &Path, modes: &FileModes) -> Result<(), IoError> {
+    let FileModes { direct, dont_cache, .. } = *modes;
+    if !direct && !dont_cache {
+        return Ok(());
+    }
+
     let there = dir.ancestors().find(|dir| dir.is_dir()).unwrap_or(Path::new("."));
-    let modes = FileModes { direct, dont_cache: without_cache, ..FileModes::default() };
+    let modes = FileModes { direct, dont_cache, ..FileModes::default() };
     let probed = loop {
         // Use a unique name, because probes can run concurrently.
         let number = NEXT_PROBE_ID.fetch_add(1, Ordering::Relaxed);
@@ -32,10 +37,9 @@ pub(super) fn check(dir: &Path, direct: bool, without_cache: bool) -> Result<(),
             Err(error) if error.kind() == io::ErrorKind::AlreadyExists => {}
             Err(error) => break Err(error),
             Ok(file) => {
-                let probed = try_out(&file);
-                // At worst, a small and clearly named file is left over.
+                // At worst, an empty and clearly named file is left over.
                 let _ = std::fs::remove_file(&path);
-                break probed;
+                break try_out(&file);
             }
         }
     };
@@ -45,10 +49,20 @@ pub(super) fn check(dir: &Path, direct: bool, without_cache: bool) -> Result<(),
     }
 }
 
+/// Implements [`Backend::check_dir`](crate::Backend::check_dir).
+pub(super) fn refuse_unsupported(dir: &Path, modes: &FileModes) -> Result<(), IoError> {
+    let Err(error) = check(dir, modes) else { return Ok(()) };
+    match error.io_error().get_ref().and_then(|source| source.downcast_ref::<Unavailable>()) {
+        Some(unavailable) => Err(IoError::new("open", dir, unavailable.clone().into())),
+        // The caller's own calls report a missing permission, for example.
+        None => Ok(()),
+    }
+}
+
 /// Writes one block and reads it back.
 fn try_out(file: &StdFile) -> Result<(), IoError> {
     let size = file.align().block.get().max(512) as usize;
-    let mut written = Arc::new(Pool::default()).take(size);
+    let mut written = shared_buffer(size);
     written.fill(0x5a);
     let data = Bytes::from_owner(written);
     write_all(file, 0, data.clone().into())?;

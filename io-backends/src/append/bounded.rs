@@ -1,0 +1,160 @@
+//! The appender of `uring` and `+direct`: a queued appender and its read-ahead, within the memory limits of their backend.
+
+use std::ops::Range;
+use std::sync::{Arc, Weak};
+
+use crate::append::Appender;
+use crate::append::budget::{Account, Buffers, Purpose};
+use crate::append::fsync::Meanwhile;
+use crate::append::group_commit::{GroupCommit, SyncHandle, SyncTarget};
+use crate::append::marks::Marks;
+use crate::append::queued::QueuedAppender;
+use crate::append::read_ahead::{Immutable, ReadAhead, Windows};
+use crate::append::state::FileState;
+use crate::append_plan::AppendPlan;
+use crate::backend::{BackendId, RawFile};
+use crate::error::IoError;
+use crate::op::Gather;
+use crate::sync::real::Mutex;
+use crate::ticket::Ticket;
+
+/// The limit on the write buffers of a backend, unless its options need more for two files.
+const WRITE_MEMORY: u64 = 16 << 20;
+
+#[derive(Debug)]
+pub(super) struct BoundedAppender {
+    queued: Arc<QueuedAppender>,
+    buffers: Arc<WriteBuffers>,
+    /// Set with direct I/O.
+    read_ahead: Option<Arc<ReadAhead>>,
+}
+
+/// The access that the writers of other files have to an appender's memory.
+#[derive(Debug)]
+struct WriteBuffers {
+    /// Locked during its use, and `None` after the drop. Another thread must never hold the last reference, because a late
+    /// drop would trim a file that has a new appender.
+    queued: Mutex<Option<Arc<QueuedAppender>>>,
+    account: Account,
+}
+
+impl Buffers for WriteBuffers {
+    fn free(&self) {
+        if let Some(queued) = &*self.queued.lock() {
+            queued.free_buffers();
+            self.account.update(|| queued.buffer_memory());
+        }
+    }
+}
+
+impl BoundedAppender {
+    pub(super) fn new(queued: Arc<QueuedAppender>, backend: BackendId, plan: &AppendPlan) -> Self {
+        let per_file = u64::from(plan.tail) + u64::from(plan.depth) * u64::from(plan.chunk);
+        let limit = WRITE_MEMORY.max(per_file.saturating_mul(2));
+        let buffers = Arc::new_cyclic(|buffers: &Weak<WriteBuffers>| WriteBuffers {
+            queued: Mutex::new(Some(Arc::clone(&queued))),
+            account: Account::new(backend, Purpose::Writes, limit, buffers.clone()),
+        });
+
+        let align = queued.file().align();
+        let read_ahead = (!align.is_none()).then(|| ReadAhead::new(backend, align.block.get().into()));
+        Self { queued, buffers, read_ahead }
+    }
+
+    /// Runs a call that can change the buffers, and records their memory.
+    fn accounted<T>(&self, call: impl FnOnce(&QueuedAppender) -> T) -> T {
+        let result = call(&self.queued);
+        self.buffers.account.update(|| self.queued.buffer_memory());
+        result
+    }
+
+    /// Returns the windows with the leading bytes of a read, if it is part of a scan. `cutting` is from [`Marks::cutting`].
+    fn windows(&self, at: u64, len: usize, cutting: u64) -> Option<Windows> {
+        let read_ahead = self.read_ahead.as_ref()?;
+        // After a failed sync, the page cache can have bytes that the device lacks.
+        if !cutting.is_multiple_of(2) || self.marks().fenced() {
+            return None;
+        }
+
+        let immutable = Immutable { end: self.marks().stable(), cutting };
+        read_ahead.windows(self.file(), at..at.checked_add(len as u64)?, immutable)
+    }
+}
+
+#[deny(clippy::missing_trait_methods)]
+impl Appender for BoundedAppender {
+    fn append(&self, data: Gather) -> Result<Range<u64>, IoError> {
+        self.buffers.account.make_room();
+        self.accounted(|queued| queued.append(data))
+    }
+
+    fn marks(&self) -> &Marks {
+        self.queued.marks()
+    }
+
+    fn read_at(&self, into: &mut [u8], at: u64) -> Result<usize, IoError> {
+        let cutting = self.marks().cutting();
+        if at < self.queued.buffer_start()
+            && let Some(windows) = self.windows(at, into.len(), cutting)
+        {
+            let copied = windows.copy_to(into);
+            let rest = self.queued.read_at(&mut into[copied..], at + copied as u64)?;
+            if self.marks().cutting() == cutting {
+                return Ok(copied + rest);
+            }
+        }
+        self.queued.read_at(into, at)
+    }
+
+    fn start_stable_read(&self, at: u64, len: usize) -> Ticket {
+        let file = Arc::clone(self.file());
+        match self.windows(at, len, self.marks().cutting()) {
+            Some(windows) if windows.len() == len => windows.into_ticket(file),
+            _ => file.start_read(at, len),
+        }
+    }
+
+    fn flush(&self) -> Result<u64, IoError> {
+        self.accounted(QueuedAppender::flush)
+    }
+
+    fn try_flush_during(&self, meanwhile: &mut dyn FnMut()) -> Option<Result<u64, IoError>> {
+        GroupCommit::try_flush_during(self, meanwhile)
+    }
+
+    fn write_out(&self) -> Result<(), IoError> {
+        self.accounted(QueuedAppender::write_out)
+    }
+
+    fn durability(self: Arc<Self>, upto: u64) -> SyncHandle {
+        SyncHandle::new(self, upto)
+    }
+
+    fn truncate(&self, len: u64) -> Result<(), IoError> {
+        self.accounted(|queued| queued.truncate(len))
+    }
+
+    fn seal(&self) -> Result<u64, IoError> {
+        self.accounted(QueuedAppender::seal)
+    }
+
+    fn file(&self) -> &Arc<dyn RawFile> {
+        self.queued.file()
+    }
+}
+
+impl SyncTarget for BoundedAppender {
+    fn state(&self) -> &FileState {
+        self.queued.state()
+    }
+
+    fn sync(&self, meanwhile: Meanwhile<'_>) -> Result<u64, IoError> {
+        self.accounted(|queued| queued.sync(meanwhile))
+    }
+}
+
+impl Drop for BoundedAppender {
+    fn drop(&mut self) {
+        *self.buffers.queued.lock() = None;
+    }
+}

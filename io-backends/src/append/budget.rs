@@ -1,0 +1,132 @@
+//! A limit on the memory that all files of one backend hold together.
+//!
+//! A thread that finds the limit exceeded frees the memory of the files in turn, so an idle file cannot keep its share.
+
+use std::collections::BTreeMap;
+use std::sync::{Arc, Weak};
+
+use crate::backend::BackendId;
+use crate::sync::Ordering;
+use crate::sync::real::{AtomicU64, Mutex};
+
+/// The unit of accounting. Small appends then rarely take the budget's lock.
+const UNIT: u64 = 4096;
+
+/// The budgets that have an open file.
+static BUDGETS: Mutex<BTreeMap<(BackendId, Purpose), Weak<Budget>>> = Mutex::new(BTreeMap::new());
+
+/// The use of a budget. They are separate, so that a reader never has to write.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+pub(super) enum Purpose {
+    Writes,
+    Reads,
+}
+
+/// The buffers of one file.
+pub(super) trait Buffers: Send + Sync {
+    /// Frees some memory and updates the account. Two calls free all of it, unless a write fails.
+    fn free(&self);
+}
+
+#[derive(Debug)]
+struct Budget {
+    limit: u64,
+    /// Changed under the lock. A stale value only delays or repeats a check, so it is Relaxed.
+    used: AtomicU64,
+    files: Mutex<Files>,
+}
+
+#[derive(Debug, Default)]
+struct Files {
+    /// The files that hold memory, by the key of their account.
+    holding: BTreeMap<u64, Weak<dyn Buffers>>,
+    last_key: u64,
+    last_freed: u64,
+}
+
+/// One file's share of a budget.
+#[derive(Debug)]
+pub(super) struct Account {
+    budget: Arc<Budget>,
+    buffers: Weak<dyn Buffers>,
+    key: u64,
+    /// Changed under the budget's lock, and Relaxed like its total.
+    bytes: AtomicU64,
+}
+
+impl Account {
+    /// Opens an account for `buffers`. The first file of a backend sets the `limit`.
+    pub(super) fn new(
+        backend: BackendId,
+        purpose: Purpose,
+        limit: u64,
+        buffers: Weak<dyn Buffers>,
+    ) -> Account {
+        let mut budgets = BUDGETS.lock();
+        let budget = budgets.get(&(backend, purpose)).and_then(Weak::upgrade).unwrap_or_else(|| {
+            let budget = Arc::new(Budget { limit, used: AtomicU64::new(0), files: Mutex::default() });
+            budgets.retain(|_, budget| budget.strong_count() > 0);
+            budgets.insert((backend, purpose), Arc::downgrade(&budget));
+            budget
+        });
+        drop(budgets);
+
+        let mut files = budget.files.lock();
+        files.last_key += 1;
+        let key = files.last_key;
+        drop(files);
+
+        Account { budget, buffers, key, bytes: AtomicU64::new(0) }
+    }
+
+    /// Records the file's `memory`. It is read again under the lock, so that concurrent calls end with the newest value.
+    pub(super) fn update(&self, memory: impl Fn() -> u64) {
+        if memory().next_multiple_of(UNIT) == self.bytes.load(Ordering::Relaxed) {
+            return;
+        }
+
+        let mut files = self.budget.files.lock();
+        let bytes = memory().next_multiple_of(UNIT);
+        let before = self.bytes.swap(bytes, Ordering::Relaxed);
+        let others = self.budget.used.load(Ordering::Relaxed) - before;
+        self.budget.used.store(others + bytes, Ordering::Relaxed);
+
+        if bytes == 0 {
+            files.holding.remove(&self.key);
+        } else if before == 0 {
+            files.holding.insert(self.key, self.buffers.clone());
+        }
+    }
+
+    /// Frees the memory of any files until the budget is within its limit. The caller must hold no lock of its own buffers.
+    pub(super) fn make_room(&self) {
+        let budget = &*self.budget;
+        let is_over = || budget.used.load(Ordering::Relaxed) > budget.limit;
+        if !is_over() {
+            return;
+        }
+
+        let turns = 2 * budget.files.lock().holding.len();
+        for _ in (0..turns).take_while(|_| is_over()) {
+            let next = budget.files.lock().next_to_free();
+            if let Some(buffers) = next {
+                buffers.free();
+            }
+        }
+    }
+}
+
+impl Drop for Account {
+    fn drop(&mut self) {
+        self.update(|| 0);
+    }
+}
+
+impl Files {
+    fn next_to_free(&mut self) -> Option<Arc<dyn Buffers>> {
+        let later = self.holding.range(self.last_freed + 1..).next();
+        let (&key, buffers) = later.or_else(|| self.holding.first_key_value())?;
+        self.last_freed = key;
+        buffers.upgrade()
+    }
+}
