@@ -73,7 +73,7 @@ pub(crate) enum JobKind {
     Write,
     /// One read, which waits only for the device.
     Read,
-    /// A job that passes results on to tasks. It may wait for the other two kinds.
+    /// A job that waits for reads and passes their bytes on to a task.
     Relay,
 }
 

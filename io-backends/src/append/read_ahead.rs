@@ -1,7 +1,7 @@
 //! Read-ahead for direct I/O, which gets none from the kernel.
 //!
 //! Reads that continue each other form a scan. A scan is served from windows: direct reads that start before the reader needs
-//! them. It reads ahead as far as it has come, up to [`AHEAD_MAX`], so at most half of its I/O is wasted if it stops. Lookups,
+//! them. It reads ahead half as far as it has come, up to [`AHEAD_MAX`], so little I/O is wasted if it stops. Lookups,
 //! and readers near the end of the file, use the page cache.
 //!
 //! Windows cover only whole blocks before the stable mark, which nothing but a truncation changes.
@@ -22,9 +22,12 @@ use crate::ticket::Ticket;
 
 /// The limit on the windows of a backend.
 const READ_MEMORY: u64 = 32 << 20;
-/// The largest window, and the most bytes that a scan reads ahead.
+/// The largest window, and the distance ahead of a reader from which no window is started.
 const WINDOW_MAX: u64 = 1 << 20;
-const AHEAD_MAX: u64 = 4 << 20;
+const AHEAD_MAX: u64 = 2 << 20;
+/// That distance grows by one byte for this many that are read. It grows slowly once the budget has discarded windows.
+const GROWTH_PART: u64 = 2;
+const SLOW_GROWTH_PART: u64 = 64;
 /// How far a read can go back and still continue a scan. A reader looks for its next batch from an earlier index entry.
 const BEHIND_MAX: u64 = 64 << 10;
 /// The number of reads that make a scan, unless it starts with the file. A lookup needs fewer.
@@ -60,12 +63,13 @@ struct State {
 
 #[derive(Debug)]
 struct Scan {
-    /// The read that reached furthest.
+    /// The read that last moved the scan.
     last: Range<u64>,
     /// The number of reads that have advanced the scan.
     reads: u32,
-    /// The bytes that it has advanced since its windows were last freed.
-    progress: u64,
+    /// How far it reads ahead, and the divisor for the growth of that distance.
+    ahead: u64,
+    growth_part: u64,
     /// Consecutive ranges of the file.
     windows: VecDeque<Arc<Window>>,
 }
@@ -116,7 +120,7 @@ impl ReadAhead {
         if scan.advance(&read) && scan.reads >= READS_MIN {
             scan.start_windows(file, self.block, end);
         }
-        let windows = scan.windows_for(read);
+        let windows = state.scans.iter().rev().find_map(|scan| scan.windows_for(&read));
 
         let memory = state.memory();
         self.account.update(|| memory);
@@ -132,7 +136,8 @@ impl Buffers for ReadAhead {
         let mut state = self.state.lock();
         for scan in &mut state.scans {
             scan.windows.clear();
-            scan.progress = 0;
+            scan.ahead = 0;
+            scan.growth_part = SLOW_GROWTH_PART;
         }
         self.account.update(|| 0);
     }
@@ -141,8 +146,10 @@ impl Buffers for ReadAhead {
 impl State {
     /// Returns the scan that `read` continues, or a new one.
     fn scan_of(&mut self, read: &Range<u64>) -> &mut Scan {
-        let scan = match self.scans.iter().rposition(|scan| scan.is_continued_by(read)) {
-            Some(index) => self.scans.remove(index),
+        // A reader may have looked at a later header, which must not take over its scan.
+        let continued = self.scans.iter().enumerate().filter(|(_, scan)| scan.is_continued_by(read));
+        let scan = match continued.max_by_key(|(_, scan)| scan.reads.min(READS_MIN)) {
+            Some((index, _)) => self.scans.remove(index),
             None => Scan::new(read.start),
         };
 
@@ -163,8 +170,7 @@ impl State {
 
 impl Scan {
     fn new(at: u64) -> Scan {
-        let reads = if at == 0 { READS_MIN } else { 0 };
-        Scan { last: at..at, reads, progress: 0, windows: VecDeque::new() }
+        Scan { last: at..at, reads: 0, ahead: 0, growth_part: GROWTH_PART, windows: VecDeque::new() }
     }
 
     /// Returns the range of all windows.
@@ -176,14 +182,18 @@ impl Scan {
         (self.last.start.saturating_sub(BEHIND_MAX)..=self.last.end).contains(&read.start)
     }
 
-    /// Moves the scan to `read` and drops the windows that it has passed. Returns `false` if it has come further before.
+    /// Moves the scan to `read` and drops the windows that it has passed. Returns `false` if its windows are further on.
     fn advance(&mut self, read: &Range<u64>) -> bool {
-        if read.end <= self.last.end {
+        if read.start == 0 {
+            self.reads = READS_MIN;
+        }
+        if read.end <= self.last.end && self.covered().is_some() {
             return false;
         }
 
-        self.reads = self.reads.saturating_add(1);
-        self.progress += read.end - self.last.end;
+        let progress = read.end.saturating_sub(self.last.end);
+        self.reads = self.reads.saturating_add((progress > 0).into());
+        self.ahead = (self.ahead + progress / self.growth_part).min(AHEAD_MAX);
         self.last = read.clone();
 
         self.windows.retain(|window| window.range.end + BEHIND_MAX > read.start);
@@ -197,11 +207,10 @@ impl Scan {
     fn start_windows(&mut self, file: &Arc<dyn RawFile>, block: u64, end: u64) {
         let mut next =
             self.covered().map_or(self.last.start - self.last.start % block, |covered| covered.end);
-        let ahead = self.progress.min(AHEAD_MAX);
-        let goal = self.last.end + ahead / 2;
+        let goal = self.last.end + self.ahead;
 
         while next < goal && next + BACKLOG_MIN <= end {
-            let needed = self.last.end.saturating_sub(next).max(ahead / 4);
+            let needed = self.last.end.saturating_sub(next).max(self.ahead / 2);
             let size = needed.next_power_of_two().min(WINDOW_MAX).next_multiple_of(block).min(end - next);
 
             let ticket = Mutex::new(Some(Arc::clone(file).start_read(next, size as usize)));
@@ -214,7 +223,7 @@ impl Scan {
         }
     }
 
-    fn windows_for(&self, read: Range<u64>) -> Option<Windows> {
+    fn windows_for(&self, read: &Range<u64>) -> Option<Windows> {
         let covered = self.covered().filter(|covered| covered.contains(&read.start))?;
         let range = read.start..read.end.min(covered.end);
 

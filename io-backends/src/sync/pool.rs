@@ -22,7 +22,7 @@ pub(super) static WRITEBACK: Pool = Pool::new("kseg-writeback", 16);
 pub(super) static DEVICE: Pool = Pool::new("kseg-device", 32);
 /// Runs single reads, which must not wait for a thread while slow syncs take all of them.
 pub(super) static READS: Pool = Pool::new("kseg-read", 32);
-/// Passes results on to tasks. Its jobs may wait for single operations.
+/// Passes the results of read-ahead on to tasks. Its jobs wait for single reads.
 pub(super) static RELAYS: Pool = Pool::new("kseg-relay", 32);
 
 const KEEP_ALIVE: Duration = Duration::from_secs(10);

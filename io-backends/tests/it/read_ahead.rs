@@ -61,6 +61,21 @@ fn a_scan_leaves_the_page_cache_alone() {
 }
 
 #[test]
+fn a_scan_that_checks_each_next_header_first_stays_direct() {
+    with_cold_file(|backend, path, contents| {
+        let log = open_log(backend, path);
+        for at in (0..4 << 20).step_by(60_000) {
+            for (at, len) in [(at + 60_000, 61), (at, 61), (at, 60_061)] {
+                assert!(read(&*log, at, len) == contents[at..at + len], "{len} bytes at {at}");
+            }
+        }
+
+        // Only the first headers are lookups.
+        assert!(!log.file().may_be_cached(0..50_000) && !log.file().may_be_cached(500_000..5 << 20));
+    });
+}
+
+#[test]
 fn a_scan_of_a_read_only_file_leaves_the_page_cache_alone() {
     with_cold_file(|backend, path, contents| {
         let file = backend.open(path, OpenHow::Read).unwrap();

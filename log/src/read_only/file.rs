@@ -95,9 +95,20 @@ impl BufferedFile {
     pub(crate) fn at_least(&mut self, at: u64, len: usize) -> Result<&[u8]> {
         let available = usize::try_from(self.size.saturating_sub(at)).unwrap_or(usize::MAX);
         if !self.holds(at, len.min(available)) {
-            self.fill(at, len.max(self.read_ahead).min(available)).inspect_err(|_| self.buffer.clear())?;
+            self.fill(at, self.read_size(len).min(available)).inspect_err(|_| self.buffer.clear())?;
         }
         Ok(&self.buffer[(at - self.buffer_at) as usize..])
+    }
+
+    /// Returns the number of bytes to read if the buffer lacks the next `len`.
+    fn read_size(&self, len: usize) -> usize {
+        if self.file.align().is_none() {
+            return len.max(self.read_ahead);
+        }
+
+        // A partial batch would be read from the device twice, so expect more of this size and end after a header.
+        let whole = self.read_ahead - self.read_ahead % len.max(1);
+        whole.max(len).saturating_add(BatchHeader::MAX_LEN)
     }
 
     #[inline]

@@ -27,8 +27,8 @@ use crate::engine::slot_table::SlotTable;
 use crate::op::Done;
 use crate::os::activity::count_ring_call;
 use crate::os::probe::Unavailable;
-use crate::sync::real::{AtomicU64, yield_now};
-use crate::sync::{JobKind, spawn_job};
+use crate::sync::real::{AtomicU64, mpsc, thread, yield_now};
+use crate::sync::spawn_job;
 use crate::ticket::{Completer, wake};
 
 /// The user data of the read of the mailbox's eventfd. A ring has too few slots for this key.
@@ -47,6 +47,8 @@ pub(super) struct Issuer {
     reads_event: bool,
     /// The tasks whose results have been delivered.
     wakers: Vec<Waker>,
+    /// The channel to the thread that wakes them.
+    to_wake: mpsc::Sender<Vec<Waker>>,
 }
 
 impl Issuer {
@@ -59,7 +61,14 @@ impl Issuer {
         let uring = setup::create(entries)?;
         let has_buffers = with_buffers && setup::register_buffers(&uring);
         let in_flight = SlotTable::new(uring.params().cq_entries() as usize);
-        Ok(Issuer { uring, mailbox, in_flight, has_buffers, reads_event: false, wakers: Vec::new() })
+
+        // This thread starts now, because a pool would run the wakers on the issuer at a limit on threads.
+        let (to_wake, due) = mpsc::channel::<Vec<Waker>>();
+        let waking = thread::Builder::new().name("kseg-ring-wake".into());
+        let waking = waking.spawn(move || due.into_iter().flatten().for_each(wake));
+        waking.map_err(|error| setup::unavailable("pthread_create(3)", Some(error)))?;
+
+        Ok(Issuer { uring, mailbox, in_flight, has_buffers, reads_event: false, wakers: Vec::new(), to_wake })
     }
 
     /// Returns the most operations in flight. If the eventfd's completion does not fit too, the kernel keeps it for later.
@@ -215,16 +224,17 @@ impl Issuer {
     /// Finishes an operation with a step that can block.
     fn finish_on_thread(&self, queued: Queued, step: impl FnOnce(Operation) -> Done + Send + 'static) {
         let mailbox = Arc::clone(&self.mailbox);
+        let to_wake = self.to_wake.clone();
         spawn_job(queued.operation.job_kind(), move || {
             let waker = mailbox.finish(queued.completer, step(queued.operation));
-            waker.into_iter().for_each(wake);
+            to_wake.send(Vec::from_iter(waker)).expect("the receiver outlives its senders");
         });
     }
 
     fn wake_tasks(&mut self) {
         let wakers = mem::take(&mut self.wakers);
         if !wakers.is_empty() {
-            spawn_job(JobKind::Relay, move || wakers.into_iter().for_each(wake));
+            self.to_wake.send(wakers).expect("the receiver outlives its senders");
         }
     }
 }

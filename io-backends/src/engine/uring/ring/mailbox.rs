@@ -10,7 +10,7 @@ use rustix::event::{EventfdFlags, eventfd};
 use super::Operation;
 use crate::op::Done;
 use crate::os::activity::count_ring_operation;
-use crate::sync::real::{Condvar, Mutex, MutexGuard};
+use crate::sync::real::{Condvar, Mutex, MutexGuard, thread};
 use crate::ticket::{Completer, Receipt};
 
 /// An operation and the sender of its result.
@@ -23,8 +23,6 @@ pub(super) struct Mailbox {
     pub(super) state: Mutex<State>,
     /// Notified when operations finish.
     pub(super) progress: Condvar,
-    /// Wakes an issuer that has nothing in the ring.
-    posted: Condvar,
     /// An eventfd that the ring reads. It wakes an issuer that waits for completions.
     pub(super) event: OwnedFd,
     /// Kernel errors injected by tests.
@@ -39,9 +37,19 @@ pub(super) struct State {
     pub(super) unfinished: usize,
     /// The finished operations that [`Ring::drive`](super::Ring::drive) has not counted.
     pub(super) finished: Vec<Receipt>,
-    /// Whether the issuer may wait in the kernel before it checks the queue again.
-    needs_event: bool,
+    issuer: Waiting,
     is_closed: bool,
+}
+
+/// The way in which the issuer may wait before it checks the queue again.
+#[derive(Default)]
+enum Waiting {
+    #[default]
+    No,
+    /// It waits for a completion.
+    InKernel,
+    /// Its ring is empty. The program can fork meanwhile, so this wait avoids parking_lot, as those of the pools do.
+    Parked(thread::Thread),
 }
 
 impl Mailbox {
@@ -49,7 +57,6 @@ impl Mailbox {
         Ok(Mailbox {
             state: Mutex::default(),
             progress: Condvar::new(),
-            posted: Condvar::new(),
             event: eventfd(0, EventfdFlags::CLOEXEC)?,
             #[cfg(all(test, not(loom)))]
             injected: Mutex::default(),
@@ -61,23 +68,27 @@ impl Mailbox {
         count_ring_operation();
         state.queue.push(queued);
         state.unfinished += 1;
-        let needs_event = mem::take(&mut state.needs_event);
-        drop(state);
-
-        if needs_event {
-            #[expect(clippy::host_endian_bytes, reason = "an eventfd has a native counter")]
-            let one = 1_u64.to_ne_bytes();
-            // If this fails, the next completion wakes the issuer.
-            let _ = rustix::io::write(&self.event, &one);
-        } else {
-            self.posted.notify_one();
-        }
+        self.wake_issuer(state);
     }
 
     /// Lets the issuer exit once all operations have finished.
     pub(super) fn close(&self) {
-        self.state.lock().is_closed = true;
-        self.posted.notify_one();
+        let mut state = self.state.lock();
+        state.is_closed = true;
+        self.wake_issuer(state);
+    }
+
+    fn wake_issuer(&self, mut state: MutexGuard<'_, State>) {
+        let waiting = mem::take(&mut state.issuer);
+        drop(state);
+
+        match waiting {
+            Waiting::No => {}
+            Waiting::Parked(issuer) => issuer.unpark(),
+            // If this fails, the next completion wakes the issuer.
+            #[expect(clippy::host_endian_bytes, reason = "an eventfd has a native counter")]
+            Waiting::InKernel => drop(rustix::io::write(&self.event, &1_u64.to_ne_bytes())),
+        }
     }
 
     /// Moves the posted operations into the empty `batch`. If the ring `is_idle`, waits for one or for the close.
@@ -86,16 +97,18 @@ impl Mailbox {
     pub(super) fn take(&self, batch: &mut Vec<Queued>, is_idle: bool) {
         debug_assert!(batch.is_empty(), "the previous batch was submitted");
         let mut state = self.state.lock();
-        state.needs_event = false;
-        self.posted.wait_while(&mut state, |state| is_idle && state.queue.is_empty() && !state.is_closed);
+        while is_idle && state.queue.is_empty() && !state.is_closed {
+            state.issuer = Waiting::Parked(thread::current());
+            MutexGuard::unlocked(&mut state, thread::park);
+        }
 
         mem::swap(&mut state.queue, batch);
-        state.needs_event = true;
+        state.issuer = Waiting::InKernel;
     }
 
     /// Notes that the issuer will check the queue before it waits again.
     pub(super) fn note_awake(&self) {
-        self.state.lock().needs_event = false;
+        self.state.lock().issuer = Waiting::No;
     }
 
     /// Delivers the result of a posted operation. Returns the waker that the caller must call.
