@@ -49,6 +49,8 @@ fn run_on_pool(task: Task) {
 pub struct ThreadScheduler {
     sender: Option<Sender<ScheduledTask<Instant>>>,
     thread: Option<JoinHandle>,
+    /// The process that has the thread.
+    process: u32,
 }
 
 impl ThreadScheduler {
@@ -90,7 +92,11 @@ impl ThreadScheduler {
                 run_isolated(due.task);
             }
         })?;
-        Ok(Arc::new(ThreadScheduler { sender: Some(sender), thread: Some(thread) }))
+        Ok(Arc::new(ThreadScheduler {
+            sender: Some(sender),
+            thread: Some(thread),
+            process: std::process::id(),
+        }))
     }
 }
 
@@ -120,6 +126,11 @@ impl Scheduler for ThreadScheduler {
 
 impl Drop for ThreadScheduler {
     fn drop(&mut self) {
+        // A forked child can drop a store that its parent closed. The handle may name another thread by now.
+        if self.process != std::process::id() {
+            return std::mem::forget((self.sender.take(), self.thread.take()));
+        }
+
         self.sender = None;
         if let Some(thread) = self.thread.take() {
             // A task may hold the last handle: the thread cannot wait for itself.
@@ -301,6 +312,21 @@ impl<T: Ord> Ord for ScheduledTask<T> {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn a_forked_child_does_not_wait_for_its_parents_thread() {
+        let mut scheduler = Arc::into_inner(ThreadScheduler::start().unwrap()).unwrap();
+        let (resume, paused) = crossbeam_channel::bounded(0);
+        scheduler.schedule(
+            "paused",
+            0,
+            Box::new(move || paused.recv_timeout(Duration::from_secs(30)).unwrap()),
+        );
+
+        scheduler.process += 1;
+        drop(scheduler);
+        assert_eq!(resume.send(()), Ok(()));
+    }
 
     #[test]
     fn tasks_run_in_order_at_their_due_time() {
