@@ -1,13 +1,15 @@
 //! The backends, directory and settings that scenarios run with.
 
-use std::fs;
-use std::path::{Path, PathBuf};
+mod work_dir;
+
+use std::path::Path;
 use std::sync::Arc;
 use std::sync::atomic::AtomicBool;
 use std::time::Duration;
 
 use kseg_io_backends::Backend;
 
+pub(crate) use self::work_dir::WorkDir;
 use crate::contest::{self, Entrant};
 use crate::error::BenchError;
 use crate::filled::Filled;
@@ -39,7 +41,6 @@ impl Scale {
 pub struct Bench {
     backends: Vec<Arc<dyn Backend>>,
     durable_backends: Vec<Arc<dyn Backend>>,
-    dir: PathBuf,
     scale: Scale,
     memory_available: u64,
     rate: Option<f64>,
@@ -47,6 +48,8 @@ pub struct Bench {
     through_store: bool,
     stop: Arc<AtomicBool>,
     filled: Vec<Arc<Filled>>,
+    /// Dropped after the logs that it holds.
+    dir: WorkDir,
 }
 
 impl Bench {
@@ -60,9 +63,7 @@ impl Bench {
         scale: Scale,
         memory_available: u64,
     ) -> Result<Bench, BenchError> {
-        let dir = parent.join(format!("kseg-bench-{}", std::process::id()));
-        fs::create_dir(&dir).map_err(BenchError::io("create", &dir))?;
-        let dir = dir.canonicalize().map_err(BenchError::io("find", &dir))?;
+        let dir = WorkDir::create(parent).map_err(BenchError::io("create a directory in", parent))?;
         Ok(Bench {
             backends,
             durable_backends: Vec::new(),
@@ -152,7 +153,7 @@ impl Bench {
 
     /// Returns the working directory.
     pub fn dir(&self) -> &Path {
-        &self.dir
+        self.dir.path()
     }
 
     /// Returns the data sizes.
@@ -173,7 +174,7 @@ impl Bench {
         let mut entrants = Vec::new();
         let mut references: Vec<(Medium, usize)> = Vec::new();
         for backend in self.backends.clone() {
-            let medium = Medium::of(&backend, &self.dir)?;
+            let medium = Medium::of(&backend, self.dir())?;
             if !media.contains(&medium) {
                 continue;
             }
@@ -228,10 +229,10 @@ impl Bench {
         if let Some(filled) = self.filled.iter().find(|filled| Arc::ptr_eq(filled.backend(), backend)) {
             return Ok(filled.clone());
         }
-        let medium = Medium::of(backend, &self.dir)?;
+        let medium = Medium::of(backend, self.dir())?;
         self.require_memory(self.scale.log_bytes)?;
         self.memory_available -= self.scale.log_bytes;
-        let dir = self.dir.join(backend.name()).join("filled-0");
+        let dir = self.dir().join(backend.name()).join("filled-0");
         let filled = Arc::new(Filled::new(backend.clone(), medium, &dir, self.scale.log_bytes)?);
         self.filled.push(filled.clone());
         Ok(filled)
@@ -247,14 +248,6 @@ impl Bench {
             )));
         }
         Ok(())
-    }
-}
-
-impl Drop for Bench {
-    fn drop(&mut self) {
-        self.filled.clear();
-        // The directory holds only generated data.
-        let _ = fs::remove_dir_all(&self.dir);
     }
 }
 

@@ -98,7 +98,11 @@ fn run(args: &Args, arguments: &[OsString], custom: Vec<Arc<dyn Backend>>) -> Re
     let written = output.write(&run, changes.as_ref());
     let printed = terminal::print(&terminal::results(&run, changes.as_ref()));
     let paths: String = written?.iter().map(|path| format!("Wrote {}\n", path.display())).collect();
-    printed?;
-    terminal::print(&format!("\n{paths}"))?;
+    let printed = printed.and_then(|()| terminal::print(&format!("\n{paths}")));
+
+    // A closed terminal must not hide the signal or the failure that the code reports.
+    if code == ExitCode::SUCCESS {
+        printed?;
+    }
     Ok(code)
 }

@@ -8,6 +8,7 @@ use crate::{Bench, Environment, Medium, Plan, Report, RowResult, Scale};
 use kseg_io_backends::Backend;
 use serde_json::json;
 
+use crate::bench::WorkDir;
 use crate::program::args::{Args, default_dir};
 use crate::program::model::{METHOD, Run};
 use crate::program::progress::{Progress, label};
@@ -25,6 +26,7 @@ pub(crate) fn run(
     let plan = args.plan()?;
     let (scenarios, sweeps): (Vec<_>, Vec<_>) = selection::scenarios(args)?.into_iter().unzip();
     let dir = args.dir.clone().unwrap_or_else(default_dir);
+    WorkDir::remove_abandoned(&dir);
     let environment = Environment::of(&dir)?;
     let mut backends = preflight::backends(args.backends.as_deref(), &dir)?;
     custom.into_iter().try_for_each(|backend| backends.add_custom(backend))?;

@@ -6,14 +6,14 @@ use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
 use std::thread;
 use std::time::Duration;
 
-use signal_hook::consts::{SIGINT, SIGTERM, SIGXFSZ};
+use signal_hook::consts::{SIGHUP, SIGINT, SIGQUIT, SIGTERM, SIGXFSZ};
 use signal_hook::flag;
 use signal_hook::low_level::pipe;
 
 /// Signals within this time count as one. `timeout`, for example, signals both the process and its group.
 const REPEAT_WINDOW: Duration = Duration::from_millis(500);
 
-/// A stop request. The first SIGINT or SIGTERM ends the run after the current slice. A later one exits immediately.
+/// A stop request. The first signal ends the run after the current slice. A later one exits immediately.
 #[derive(Default)]
 pub(crate) struct Stop {
     pub(crate) requested: Arc<AtomicBool>,
@@ -25,9 +25,14 @@ impl Stop {
         let stop = Stop::default();
         let force = Arc::new(AtomicBool::new(false));
         let (mut reader, writer) = io::pipe()?;
-        for signal in [SIGINT, SIGTERM] {
+        // `nohup` and a shell's background jobs ignore these, and a handler would undo that.
+        let from_terminal = [SIGHUP, SIGQUIT].into_iter().filter(|&signal| !is_ignored(signal));
+        for signal in [SIGINT, SIGTERM].into_iter().chain(from_terminal) {
             pipe::register(signal, writer.try_clone()?)?;
-            flag::register_conditional_shutdown(signal, 128 + signal, Arc::clone(&force))?;
+            // Both the shell and the kernel report a closed terminal.
+            if signal != SIGHUP {
+                flag::register_conditional_shutdown(signal, 128 + signal, Arc::clone(&force))?;
+            }
             flag::register_usize(signal, Arc::clone(&stop.signal), signal.unsigned_abs() as usize)?;
             flag::register(signal, Arc::clone(&stop.requested))?;
         }
@@ -47,4 +52,12 @@ impl Stop {
         // Relaxed: the value guards no other data.
         u8::try_from(self.signal.load(Ordering::Relaxed)).ok().filter(|&signal| signal != 0)
     }
+}
+
+/// Returns whether the process ignores `signal`, or `true` if the system does not say.
+fn is_ignored(signal: i32) -> bool {
+    let status = std::fs::read_to_string("/proc/self/status").unwrap_or_default();
+    let mask = status.lines().find_map(|line| line.strip_prefix("SigIgn:"));
+    let mask = mask.and_then(|mask| u128::from_str_radix(mask.trim(), 16).ok());
+    mask.is_none_or(|mask| mask & (1 << (signal - 1)) != 0)
 }

@@ -7,11 +7,11 @@ use std::process::{Command, Output, Stdio};
 use kseg_io_backends::BackendSpec;
 use serde_json::{Value, json};
 
-fn bench(arguments: &[&str], dir: &Path) -> Output {
+pub(crate) fn bench(arguments: &[&str], dir: &Path) -> Output {
     Command::new(env!("CARGO_BIN_EXE_kseg-bench")).args(arguments).current_dir(dir).output().unwrap()
 }
 
-fn text(bytes: &[u8]) -> String {
+pub(crate) fn text(bytes: &[u8]) -> String {
     String::from_utf8(bytes.to_vec()).unwrap()
 }
 
@@ -198,7 +198,7 @@ fn bad_flags_fail_with_the_cause() {
 /// A run of `--backends std,std --scenarios append-durable-4k`, recorded by version 0.1.0.
 const RECORDED: &str = include_str!("../data/report-0.1.0.json");
 
-fn files(dir: &Path) -> Vec<String> {
+pub(crate) fn files(dir: &Path) -> Vec<String> {
     let entries = std::fs::read_dir(dir).unwrap();
     let mut names: Vec<_> = entries.map(|entry| entry.unwrap().file_name().into_string().unwrap()).collect();
     names.sort();
