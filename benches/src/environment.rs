@@ -1,5 +1,7 @@
 //! Describes the machine, kernel, file system, compiler and commit of a run.
 
+mod cgroup;
+
 use std::fmt;
 use std::fs;
 use std::os::unix::fs::{FileExt, MetadataExt};
@@ -52,8 +54,10 @@ pub struct Environment {
 pub struct Memory {
     /// Total memory.
     pub total: u64,
-    /// Free and reclaimable memory.
+    /// Free and reclaimable memory, within the limit.
     pub available: u64,
+    /// The limit of the process's control groups, if it is below the total.
+    pub limit: Option<u64>,
 }
 
 /// The file system of a directory.
@@ -66,6 +70,8 @@ pub struct Mount {
     pub point: Option<String>,
     /// Mount options.
     pub options: Option<String>,
+    /// The options of the file system itself, such as `nobarrier`, without those that name a path, host or user.
+    pub file_system_options: Option<String>,
     /// The device.
     pub source: Option<String>,
     /// Free bytes for this user.
@@ -118,8 +124,11 @@ impl fmt::Display for Environment {
         let gib = |bytes: u64| bytes as f64 / (1u64 << 30) as f64;
         let or = |text: &Option<String>| text.clone().unwrap_or_else(|| "unknown".to_owned());
         write!(f, "machine     {}, {} cores", or(&self.cpu), self.cores)?;
-        if let Some(Memory { total, available }) = self.memory {
+        if let Some(Memory { total, available, limit }) = self.memory {
             write!(f, ", {:.1} GiB memory ({:.1} available)", gib(total), gib(available))?;
+            if let Some(limit) = limit {
+                write!(f, ", limited to {:.1} GiB", gib(limit))?;
+            }
         }
         if let Some(load) = self.load {
             write!(f, ", load {load}")?;
@@ -134,7 +143,11 @@ impl fmt::Display for Environment {
             write!(f, ", {source} on {point}")?;
         }
         if let Some(options) = &self.mount.options {
-            write!(f, " ({options})")?;
+            write!(f, " ({options}")?;
+            if let Some(more) = self.mount.file_system_options.as_ref().filter(|more| !more.is_empty()) {
+                write!(f, ",{more}")?;
+            }
+            write!(f, ")")?;
         }
         if let Some(cache) = &self.mount.cache {
             write!(f, ", device cache: {cache}")?;
@@ -175,12 +188,24 @@ impl Mount {
             kind: fields.next().map_or(unnamed.kind, str::to_owned),
             source: fields.next().map(str::to_owned),
             options: line.split(' ').nth(5).map(str::to_owned),
+            file_system_options: fields.next().map(tuning_options),
             point: Some(point),
             free,
             cache: cache(device),
             has_journal: has_ext4_journal(device),
         })
     }
+}
+
+/// Returns the options that can affect speed. The others differ between equal containers, and must not be published.
+fn tuning_options(options: &str) -> String {
+    let is_tuning = |option: &&str| {
+        let key = option.split(['=', '+']).next().unwrap_or_default();
+        let is_name =
+            ["dir", "addr", "name", "user", "domain", "unc", "context"].iter().any(|end| key.ends_with(end));
+        key != "rw" && !is_name && !option.contains(['/', '"'])
+    };
+    options.split(',').filter(is_tuning).collect::<Vec<_>>().join(",")
 }
 
 /// Returns the mount point of a mountinfo line, and the line.
@@ -260,7 +285,11 @@ fn memory() -> Option<Memory> {
         let line = text.lines().find_map(|line| line.strip_prefix(name))?;
         line.trim_start_matches(':').trim().trim_end_matches(" kB").parse::<u64>().ok().map(|kib| kib << 10)
     };
-    Some(Memory { total: field("MemTotal")?, available: field("MemAvailable")? })
+    let mut memory = Memory { total: field("MemTotal")?, available: field("MemAvailable")?, limit: None };
+
+    let groups = read("/proc/self/cgroup").unwrap_or_default();
+    cgroup::restrict(&mut memory, &groups, Path::new("/sys/fs/cgroup"));
+    Some(memory)
 }
 
 fn kernel() -> String {
@@ -301,6 +330,12 @@ mod tests {
     fn the_error_names_a_missing_directory() {
         let error = Environment::of(Path::new("/nowhere/at/all")).unwrap_err();
         assert!(error.to_string().contains("/nowhere/at/all"), "{error}");
+    }
+
+    #[test]
+    fn file_system_options_omit_paths_and_hosts() {
+        let options = "rw,nobarrier,lowerdir+=a,data=journal,subvol=/a,addr=192.0.2.1,compress=zstd:3";
+        assert_eq!(tuning_options(options), "nobarrier,data=journal,compress=zstd:3");
     }
 
     #[test]

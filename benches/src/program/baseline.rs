@@ -18,9 +18,11 @@ pub(crate) fn compare(old: &Run, new: &Run) -> Table {
         (old.plan.slice != new.plan.slice, "slice length"),
         (a.profile != b.profile, "build profile"),
         (
-            (&a.cpu, a.cores, &a.kernel, &a.mount) != (&b.cpu, b.cores, &b.kernel, &b.mount),
+            (&a.cpu, a.cores, &a.kernel) != (&b.cpu, b.cores, &b.kernel) || !a.mount.is_same_disk(&b.mount),
             "machine, kernel or disk",
         ),
+        (a.mount.options().zip(b.mount.options()).is_some_and(|(a, b)| a != b), "set of mount options"),
+        (a.memory_limit() != b.memory_limit(), "memory limit"),
     ];
     for (_, what) in differences.iter().filter(|(differs, _)| *differs) {
         table

@@ -61,20 +61,47 @@ pub(crate) struct Machine {
     pub(crate) profile: String,
 }
 
+impl Machine {
+    pub(crate) fn memory_limit(&self) -> Option<u64> {
+        self.memory.as_ref()?.limit
+    }
+}
+
 #[derive(Deserialize)]
 pub(crate) struct Memory {
     pub(crate) total: u64,
+    pub(crate) limit: Option<u64>,
 }
 
-#[derive(Deserialize, PartialEq)]
+#[derive(Deserialize)]
 pub(crate) struct Mount {
     pub(crate) kind: String,
     pub(crate) source: Option<String>,
     pub(crate) cache: Option<String>,
     pub(crate) has_journal: Option<bool>,
+    options: Option<String>,
+    file_system_options: Option<String>,
 }
 
 impl Mount {
+    pub(crate) fn is_same_disk(&self, other: &Mount) -> bool {
+        self.name() == other.name() && self.source == other.source && self.cache == other.cache
+    }
+
+    /// Returns the options of the mount and its file system, or `None` for an earlier report, which lacks the latter.
+    pub(crate) fn options(&self) -> Option<String> {
+        let all = format!("{},{}", self.options.as_ref()?, self.file_system_options.as_ref()?);
+        Some(all.trim_end_matches(',').to_owned())
+    }
+
+    /// Returns whether an option keeps syncs from flushing the device's cache.
+    pub(crate) fn skips_flushes(&self) -> bool {
+        let skips = |option: &str| {
+            option == "barrier=0" || option.ends_with("nobarrier") || option.ends_with("volatile")
+        };
+        self.options().is_some_and(|options| options.split(',').any(skips))
+    }
+
     /// Returns the type of the file system, and says so if it is ext4 without a journal.
     pub(crate) fn name(&self) -> String {
         format!("{}{}", self.kind, if self.has_journal == Some(false) { " without a journal" } else { "" })

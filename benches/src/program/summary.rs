@@ -291,6 +291,10 @@ pub(crate) fn warnings(run: &Run) -> Vec<&'static str> {
                 "This ext4 has no journal, unlike most. Syncs and new files cost more on ordinary ext4 and on XFS.",
             ),
             (
+                machine.mount.skips_flushes(),
+                "This file system is mounted with nobarrier or volatile, so a sync does not flush the device.",
+            ),
+            (
                 machine.sees_kernel_threads == Some(false),
                 "The kernel's threads are hidden here, so the CPU time leaves out their writeback.",
             ),
@@ -337,6 +341,8 @@ pub(crate) fn setup(run: &Run, arguments: Option<&[String]>) -> Vec<(&'static st
         ("Command", known(&command)),
         ("Method", method),
     ];
+    lines.extend(machine.mount.options().map(|options| ("Mount options", options)));
+    lines.extend(machine.memory_limit().map(|limit| ("Memory limit", HumanBytes(limit).to_string())));
     lines.extend(run.unavailable.iter().map(|line| ("Unavailable", line.clone())));
     lines
 }

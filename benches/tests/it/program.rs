@@ -498,3 +498,21 @@ fn two_signals_at_once_still_report_the_finished_scenarios() {
     assert_eq!(done.json()["interrupted"], true);
     assert!(done.json()["scenarios"][0]["measured"].is_object());
 }
+
+#[test]
+fn other_mount_options_and_memory_limits_are_reported() {
+    let mut old = recorded(&[("std", 1.0)]);
+    old["environment"]["mount"]["options"] = json!("rw");
+    old["environment"]["mount"]["file_system_options"] = json!("");
+    let mut new = old.clone();
+    new["environment"]["mount"]["file_system_options"] = json!("nobarrier");
+    new["environment"]["memory"]["limit"] = json!(1 << 30);
+
+    let done =
+        Finished::run("--render new --baseline old", &[("old", &old.to_string()), ("new", &new.to_string())]);
+
+    for phrase in ["different set of mount options", "different memory limit", "does not flush the device"] {
+        assert!(done.printed.contains(phrase), "{phrase} in {}", done.printed);
+    }
+    assert!(done.file("figures.md").contains("rw,nobarrier\n- **Memory limit:** 1.00 GiB"));
+}
