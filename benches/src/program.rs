@@ -81,13 +81,14 @@ fn run(args: &Args, arguments: &[OsString], custom: Vec<Arc<dyn Backend>>) -> Re
     if args.list {
         for scenario in crate::all() {
             let mark = if scenario.by_default { "" } else { " (on request)" };
-            terminal::print(&format!("{}{mark}\n    {}\n", scenario.name, scenario.about))?;
+            terminal::write_stdout(&format!("{}{mark}\n    {}\n", scenario.name, scenario.about))?;
         }
         return Ok(ExitCode::SUCCESS);
     }
     // Read first, because this run may overwrite the file.
     let baseline = args.baseline.as_deref().map(Run::load).transpose()?;
     let output = Output::check(args)?;
+    terminal::reserve_stdout(output.prints_json);
     let (mut run, code) = match &args.render {
         Some(path) => (Run::load(path)?, ExitCode::SUCCESS),
         None => measure::run(args, arguments, custom)?,
@@ -96,12 +97,14 @@ fn run(args: &Args, arguments: &[OsString], custom: Vec<Arc<dyn Backend>>) -> Re
     let changes = baseline.map(|old| baseline::compare(&old, &run));
     // A failure of either destination must not lose the results in the other.
     let written = output.write(&run, changes.as_ref());
+    let piped = output.print_json(&run);
     let printed = terminal::print(&terminal::results(&run, changes.as_ref()));
     let paths: String = written?.iter().map(|path| format!("Wrote {}\n", path.display())).collect();
     let printed = printed.and_then(|()| terminal::print(&format!("\n{paths}")));
 
     // A closed terminal must not hide the signal or the failure that the code reports.
     if code == ExitCode::SUCCESS {
+        piped?;
         printed?;
     }
     Ok(code)

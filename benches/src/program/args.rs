@@ -82,7 +82,7 @@ pub(crate) struct Args {
     /// Directory for report.html, report.json and report.csv [default: target if it exists, else the current directory]
     #[arg(long, value_name = "DIR", help_heading = "Reports")]
     pub(crate) out: Option<PathBuf>,
-    /// Also write the JSON report to this file
+    /// Also write the JSON report to this file. With `-`, it goes to standard output and the tables go to standard error
     #[arg(long, value_name = "FILE", help_heading = "Reports")]
     pub(crate) json: Option<PathBuf>,
     /// Show the changes since an earlier JSON report

@@ -92,6 +92,12 @@ pub(crate) fn render(run: &Run) -> Result<String> {
             }
         }
     }
+
+    for line in &run.unavailable {
+        let (backend, reason) = line.split_once(": ").unwrap_or((line, ""));
+        let status = format!("unavailable: {reason}");
+        writer.serialize(Record { candidate: text(backend), status, ..Record::default() })?;
+    }
     Ok(String::from_utf8(writer.into_inner()?)?)
 }
 

@@ -2,7 +2,7 @@
 
 use std::collections::HashMap;
 use std::fs::File;
-use std::io::BufReader;
+use std::io::{self, BufReader, Read};
 use std::path::Path;
 
 use crate::{Category, Series, Summary};
@@ -203,9 +203,12 @@ impl Slice {
 }
 
 impl Run {
+    /// Reads a report from a file, or from standard input if `path` is `-`.
     pub(crate) fn load(path: &Path) -> Result<Run> {
         let read = || -> Result<Run> {
-            let text = DecodeReaderBytesBuilder::new().strip_bom(true).build(File::open(path)?);
+            let source: Box<dyn Read> =
+                if path == Path::new("-") { Box::new(io::stdin()) } else { Box::new(File::open(path)?) };
+            let text = DecodeReaderBytesBuilder::new().strip_bom(true).build(source);
             let run = Run::from_json(serde_json::from_reader(BufReader::new(text))?)?;
             for scenario in &run.scenarios {
                 let invalid = |c: &&Candidate| c.speeds().any(|speed| !speed.is_finite() || speed < 0.0);

@@ -27,6 +27,8 @@ pub(crate) struct Output {
     dir: PathBuf,
     formats: &'static [Format],
     json: Option<PathBuf>,
+    /// Whether `--json` names standard output.
+    pub(crate) prints_json: bool,
 }
 
 impl Output {
@@ -35,7 +37,9 @@ impl Output {
         let dir = args.out.clone().unwrap_or_else(default_dir);
         let mut formats: &[Format] =
             if args.render.is_some() { &[CSV, HTML, FIGURES, CHART, LATENCY] } else { &[JSON, CSV, HTML] };
-        if let Some(path) = &args.json {
+        let prints_json = args.json.as_deref().is_some_and(is_stdout);
+        let json = args.json.clone().filter(|_| !prints_json);
+        if let Some(path) = &json {
             check_file(path).map_err(failed(path))?;
         }
         match check_dir(&dir, formats) {
@@ -46,7 +50,15 @@ impl Output {
             }
             result => result?,
         }
-        Ok(Output { dir, formats, json: args.json.clone() })
+        Ok(Output { dir, formats, json, prints_json })
+    }
+
+    /// Writes the JSON report to standard output, if that was requested.
+    pub(crate) fn print_json(&self, run: &Run) -> Result<()> {
+        if self.prints_json {
+            terminal::write_stdout(&to_json(run)?)?;
+        }
+        Ok(())
     }
 
     /// Writes the reports and returns their paths. If no scenario finished, only `--json` is written.
@@ -83,6 +95,14 @@ impl Output {
         file.persist(path)?;
         Ok(())
     }
+}
+
+/// Returns whether `path` is `-` or another name of standard output, such as `/dev/stdout`.
+fn is_stdout(path: &Path) -> bool {
+    let id = |stat: rustix::fs::Stat| (stat.st_dev, stat.st_ino);
+    let stdout = rustix::fs::fstat(io::stdout()).map(id);
+    let is_same_file = stdout.is_ok() && stdout == rustix::fs::stat(path).map(id);
+    path == Path::new("-") || (is_same_file && path != Path::new("/dev/null"))
 }
 
 fn check_dir(dir: &Path, formats: &[Format]) -> Result<()> {

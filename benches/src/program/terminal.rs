@@ -1,5 +1,6 @@
 //! Terminal output.
 
+use std::cell::Cell;
 use std::io::{self, Write as _};
 
 use crate::Category;
@@ -16,10 +17,26 @@ const GAP: &str = "  ";
 const LABEL_WIDTH: usize = 16;
 const BACKENDS_PER_TABLE: usize = 5;
 
-/// Writes to standard output and flushes it.
+thread_local! {
+    /// Whether the command on this thread writes JSON to standard output.
+    static IS_STDOUT_RESERVED: Cell<bool> = const { Cell::new(false) };
+}
+
+/// Sets whether [`print()`] writes to standard error instead.
+pub(crate) fn reserve_stdout(is_reserved: bool) {
+    IS_STDOUT_RESERVED.set(is_reserved);
+}
+
+/// Writes text for the user, to standard output unless that is reserved.
 pub(crate) fn print(text: &str) -> io::Result<()> {
+    let text = printable(text);
+    if IS_STDOUT_RESERVED.get() { io::stderr().write_all(text.as_bytes()) } else { write_stdout(&text) }
+}
+
+/// Writes to standard output and flushes it.
+pub(crate) fn write_stdout(text: &str) -> io::Result<()> {
     let mut out = io::stdout().lock();
-    out.write_all(printable(text).as_bytes())?;
+    out.write_all(text.as_bytes())?;
     out.flush()
 }
 

@@ -516,3 +516,35 @@ fn other_mount_options_and_memory_limits_are_reported() {
     }
     assert!(done.file("figures.md").contains("rw,nobarrier\n- **Memory limit:** 1.00 GiB"));
 }
+
+#[test]
+fn json_on_standard_output_is_not_mixed_with_the_tables() {
+    for name in ["-", "/dev/stdout", "/dev/fd/1"] {
+        let dir = tempfile::tempdir().unwrap();
+
+        let output = bench(&["--tiny", "--scenarios=encode-100x100b", "--json", name], dir.path());
+
+        assert_eq!(output.stdout, std::fs::read(dir.path().join("report.json")).unwrap(), "{name}");
+        assert!(text(&output.stderr).contains("results equal"));
+        assert_eq!(files(dir.path()), ["report.csv", "report.html", "report.json"]);
+    }
+}
+
+#[test]
+fn a_report_is_read_from_standard_input() {
+    let done = Finished::run("--list", &[("old.json", RECORDED)]);
+    let mut program = Command::new(env!("CARGO_BIN_EXE_kseg-bench"));
+    program.stdin(std::fs::File::open(done.dir.path().join("old.json")).unwrap());
+
+    program.args(["--render", "-"]).current_dir(done.dir.path()).output().unwrap();
+
+    assert!(done.file("report.csv").contains("append-durable-4k"));
+}
+
+#[test]
+fn the_csv_lists_unavailable_backends() {
+    let mut run = recorded(&[("std", 1.0)]);
+    run["unavailable"] = json!(["uring: it is disabled"]);
+    let csv = Finished::render(&run, "").file("report.csv");
+    assert_eq!(csv.lines().last(), Some(",,uring,,,,,,,unavailable: it is disabled,,"));
+}
