@@ -286,6 +286,11 @@ impl Scenario {
         self.candidates().iter().find(|candidate| candidate.label == label)
     }
 
+    /// Returns whether a ranked scenario ran through a store. It uses only what earlier reports have too.
+    pub(crate) fn uses_store(&self) -> bool {
+        matches!(self.category(), Category::Mixed | Category::Concurrent) || self.about.starts_with("Store ")
+    }
+
     pub(crate) fn is_continuous(&self) -> bool {
         self.candidates().iter().any(|candidate| !candidate.series().is_empty())
     }

@@ -9,7 +9,9 @@ use serde::Serialize;
 use crate::program::model::{Candidate, Run, Scenario};
 use crate::program::preflight::is_custom;
 use crate::program::units::{self, Unit};
-use crate::program::verdict::{RANKED, beats, contends, is_ranked, is_unbeaten, keeps_up, paired, ratio};
+use crate::program::verdict::{
+    RANKED, contends, is_clearly_better, is_ranked, is_unbeaten, keeps_up, paired, ratio,
+};
 
 /// The smallest difference that is worth an exception or a warning.
 const LARGE_RATIO: f64 = 1.1;
@@ -32,48 +34,97 @@ pub(crate) struct Recommendation<'a> {
     pub(crate) exceptions: Vec<String>,
 }
 
-/// Recommends the best backend for the mixed workload or, if none ran, the one that is beaten least often.
+/// Recommends a leader of the [`deciding`] rows.
 pub(crate) fn overall(run: &Run) -> Option<Recommendation<'_>> {
-    let all: Vec<_> = RANKED.iter().flat_map(|(category, _)| ranked(run, *category)).collect();
-    let mixed = ranked(run, Category::Mixed);
-    let (workload, deciding) =
-        if mixed.is_empty() { ("the measured workloads", &all) } else { ("a mixed load", &mixed) };
-    let wins =
-        |among: &[&Scenario], c: &Candidate| among.iter().filter(|s| is_unbeaten(run, s, &c.label)).count();
-    let backends = deciding.iter().flat_map(|scenario| scenario.file_backends());
-    let choice = backends.min_by_key(|&c| {
-        let contends = mixed.iter().all(|scenario| contends(run, scenario, c));
-        let is_default = run.is_store_default(&c.name);
-        Reverse((contends, wins(deciding, c), is_default, wins(&all, c), Reverse(complexity(&c.name))))
-    })?;
-    let mut evidence = evidence(run, "", deciding, choice);
-    for scenario in &mixed {
-        let tied = scenario.file_backends().filter(|c| c.label != choice.label && contends(run, scenario, c));
-        let is_doubtful =
-            |c: &&Candidate| is_unbeaten(run, scenario, &c.label) && !contends(run, scenario, c);
-        evidence.extend(labels(scenario.file_backends().filter(is_doubtful)).map(|slow| {
-            format!("Inconclusive: most rounds, but not all, were far slower with {slow}. Run longer.")
-        }));
-        evidence.extend(labels(tied).map(|tied| format!("Tied with {tied}.")));
+    let deciding = deciding(run);
+    let choice = choose(run, &deciding)?;
+    let uses_store = deciding[0].uses_store();
+    let workload = match deciding[0].category() {
+        Category::Mixed => "a mixed load",
+        _ if uses_store => "the measured workloads",
+        _ => "the measured workloads on kseg-log",
+    };
+
+    let mut evidence = evidence(run, "", &deciding, choice);
+    if let [scenario] = deciding[..] {
+        let others = scenario.file_backends().filter(|c| c.label != choice.label);
+        let unbeaten = others.filter(|c| is_unbeaten(run, scenario, &c.label));
+        let (tied, slow): (Vec<_>, Vec<_>) = unbeaten.partition(|c| contends(run, scenario, c));
+        evidence.extend(
+            labels(slow.into_iter())
+                .map(|slow| format!("Not a leader: most rounds, but not all, were far slower with {slow}.")),
+        );
+        evidence.extend(labels(tied.into_iter()).map(|tied| format!("Tied with {tied}.")));
     }
-    if run.is_store_default(&choice.name) {
+    if !uses_store {
+        evidence.push("Add --store to get advice for a store, whose journal changes the result.".into());
+    } else if run.is_store_default(&choice.name) {
         evidence.push("This is the store's default, so Store::open already uses it.".into());
     }
-    let exception = |scenario: &&Scenario| {
+
+    let exception = |scenario: &Scenario| {
         let chosen = scenario.candidate(&choice.label)?;
-        let is_better = |c: &&Candidate| beats(c, chosen) && ratio(c, chosen) > LARGE_RATIO;
-        let better = scenario.file_backends().filter(is_better);
-        let better = better.min_by_key(|c| (!is_unbeaten(run, scenario, &c.label), complexity(&c.name)))?;
-        Some(format!("{}: \"{}\" has {}", scenario.title(), better.name, gain(scenario, better, chosen)?))
+        let leaders = scenario.file_backends().filter(|c| contends(run, scenario, c));
+        let better = leaders.filter(|c| is_clearly_better(c, chosen) && ratio(c, chosen) > LARGE_RATIO);
+        let better = better.min_by_key(|c| complexity(&c.name))?;
+        let layer = if uses_store && !scenario.uses_store() { " (on kseg-log)" } else { "" };
+        Some(format!(
+            "{}: \"{}\" has {}{layer}",
+            scenario.title(),
+            better.name,
+            gain(scenario, better, chosen)?
+        ))
     };
     Some(Recommendation {
         advice: Advice { workload, backend: &choice.name, evidence },
-        code: match is_custom(&choice.name) {
-            true => format!("Store::builder().custom_backend(/* {} */)", choice.name),
-            false => format!("Store::builder().backend({:?})", choice.name),
-        },
-        exceptions: all.iter().filter_map(exception).collect(),
+        code: code(&choice.name, uses_store),
+        exceptions: all_ranked(run).into_iter().filter_map(exception).collect(),
     })
+}
+
+/// Returns the rows that decide the recommendation: the mixed workload, or else those through a store, or else all.
+pub(crate) fn deciding(run: &Run) -> Vec<&Scenario> {
+    let priority = |scenario: &&Scenario| (scenario.category() == Category::Mixed, scenario.uses_store());
+    let mut rows = all_ranked(run);
+    let highest = rows.iter().map(priority).max();
+    rows.retain(|scenario| Some(priority(scenario)) == highest);
+    rows
+}
+
+/// Returns the backend that leads most of `rows`. Among equals it prefers the default, and then one that is clearly better.
+fn choose<'a>(run: &Run, rows: &[&'a Scenario]) -> Option<&'a Candidate> {
+    let all = all_ranked(run);
+    let backends = rows.iter().flat_map(|scenario| scenario.file_backends());
+
+    backends.min_by_key(|&backend| {
+        let improves = |scenario: &&Scenario| {
+            let pair = scenario.candidate(&backend.label).zip(store_default(run, scenario));
+            pair.is_some_and(|(own, default)| is_clearly_better(own, default))
+        };
+        let is_default = run.is_store_default(&backend.name);
+        let merit =
+            (leads(run, rows, backend), is_default, rows.iter().any(improves), leads(run, &all, backend));
+        (Reverse(merit), complexity(&backend.name))
+    })
+}
+
+/// Returns the number of `rows` in which `backend` is a leader.
+fn leads(run: &Run, rows: &[&Scenario], backend: &Candidate) -> usize {
+    rows.iter().filter(|row| row.candidate(&backend.label).is_some_and(|own| contends(run, row, own))).count()
+}
+
+fn store_default<'a>(run: &Run, scenario: &'a Scenario) -> Option<&'a Candidate> {
+    scenario.file_backends().find(|backend| run.is_store_default(&backend.name))
+}
+
+/// Returns the expression that selects a backend in the layer that was measured.
+fn code(name: &str, uses_store: bool) -> String {
+    match (uses_store, is_custom(name)) {
+        (true, true) => format!("Store::builder().custom_backend(/* {name} */)"),
+        (true, false) => format!("Store::builder().backend({name:?})"),
+        (false, true) => format!("kseg_log::OpenOptions::new(/* {name} */)"),
+        (false, false) => format!("kseg_log::OpenOptions::new(kseg_io_backends::open({name:?})?)"),
+    }
 }
 
 /// Returns the backend for each category, or for each scenario if no backend suits the whole category.
@@ -83,13 +134,11 @@ pub(crate) fn by_workload(run: &Run) -> Vec<Advice<'_>> {
         let scenarios = ranked(run, category);
         let advice = match overall(run).filter(|_| category == Category::Mixed && !scenarios.is_empty()) {
             Some(overall) => Some(Advice { workload: name, ..overall.advice }),
-            None => simplest_unbeaten(run, name, &scenarios),
+            None => common_leader(run, name, &scenarios),
         };
         match advice {
             Some(advice) => all.push(advice),
-            None => {
-                all.extend(scenarios.iter().filter_map(|one| simplest_unbeaten(run, one.title(), &[one])))
-            }
+            None => all.extend(scenarios.iter().filter_map(|one| common_leader(run, one.title(), &[one]))),
         }
     }
     all
@@ -99,22 +148,27 @@ fn ranked(run: &Run, category: Category) -> Vec<&Scenario> {
     run.in_category(category).filter(|scenario| is_ranked(run, scenario)).collect()
 }
 
-fn simplest_unbeaten<'a>(run: &Run, workload: &'a str, scenarios: &[&'a Scenario]) -> Option<Advice<'a>> {
-    let backends = scenarios.first()?.file_backends();
-    let unbeaten = backends.filter(|backend| scenarios.iter().all(|s| is_unbeaten(run, s, &backend.label)));
-    let choice = unbeaten.min_by_key(|backend| complexity(&backend.name))?;
+fn all_ranked(run: &Run) -> Vec<&Scenario> {
+    RANKED.iter().flat_map(|(category, _)| ranked(run, *category)).collect()
+}
+
+fn common_leader<'a>(run: &Run, workload: &'a str, scenarios: &[&'a Scenario]) -> Option<Advice<'a>> {
+    let choice = choose(run, scenarios).filter(|choice| leads(run, scenarios, choice) == scenarios.len())?;
     Some(Advice { workload, backend: &choice.name, evidence: evidence(run, workload, scenarios, choice) })
 }
 
-/// Returns the gains of `choice` over the simplest backend, and whether the rounds were too noisy.
-fn evidence(run: &Run, workload: &str, scenarios: &[&Scenario], choice: &Candidate) -> Vec<String> {
-    let over_simplest = |scenario: &&Scenario| {
+/// Returns the gains of `choice` over the backend that it replaces, and whether the rounds were too noisy.
+fn evidence<'a>(run: &Run, workload: &str, scenarios: &[&'a Scenario], choice: &Candidate) -> Vec<String> {
+    let replaced_default =
+        |scenario| store_default(run, scenario).filter(|default| default.name != choice.name);
+    let over_replaced = |scenario: &'a Scenario| {
         // This is `std` whenever it ran.
         let simplest = scenario.file_backends().min_by_key(|backend| complexity(&backend.name))?;
-        let gain = gain(scenario, scenario.candidate(&choice.label)?, simplest)?;
+        let replaced = replaced_default(scenario).unwrap_or(simplest);
+        let gain = gain(scenario, scenario.candidate(&choice.label)?, replaced)?;
         Some(if scenario.title() == workload { gain } else { format!("{}: {gain}", scenario.title()) })
     };
-    let mut evidence: Vec<_> = scenarios.iter().filter_map(over_simplest).collect();
+    let mut evidence: Vec<_> = scenarios.iter().copied().filter_map(over_replaced).collect();
     let throttling = scenarios.iter().flat_map(|scenario| {
         rivals(scenario, choice, |other, chosen| !keeps_up(other, chosen) && ratio(other, chosen) > 1.0)
     });
@@ -123,24 +177,27 @@ fn evidence(run: &Run, workload: &str, scenarios: &[&Scenario], choice: &Candida
             .map(|names| format!("The latency was lower with {names}, but the stream fell behind.")),
     );
     if evidence.is_empty() {
-        let unbeaten = scenarios.iter().all(|scenario| is_unbeaten(run, scenario, &choice.label));
-        let reason = if unbeaten {
+        let reason = if leads(run, scenarios, choice) == scenarios.len() {
             "No other backend was measurably faster for this load."
         } else {
-            "It was beaten least often."
+            "It is a leader in the most workloads."
         };
         evidence.push(reason.into());
     }
     // A backend can be unbeaten only because the rounds were too noisy to show a large difference.
-    let unbeaten = scenarios.iter().filter(|scenario| is_unbeaten(run, scenario, &choice.label));
-    let better = unbeaten.flat_map(|scenario| {
+    let led = scenarios.iter().filter(|scenario| leads(run, &[scenario], choice) == 1);
+    let better = led.flat_map(|scenario| {
         rivals(scenario, choice, |other, chosen| {
             keeps_up(other, chosen) && ratio(other, chosen) > LARGE_RATIO
         })
     });
-    evidence.extend(labels(better).map(|better| {
-        format!("Inconclusive: most rounds were over 10 % better with {better}. Raise --rounds.")
-    }));
+    let replaces_default = scenarios.iter().any(|scenario| replaced_default(scenario).is_some());
+    let status = if replaces_default { "A close alternative" } else { "Inconclusive" };
+    evidence.extend(
+        labels(better).map(|better| {
+            format!("{status}: most rounds were over 10 % better with {better}. Raise --rounds.")
+        }),
+    );
     evidence
 }
 
@@ -160,9 +217,12 @@ fn labels<'a>(candidates: impl Iterator<Item = &'a Candidate>) -> Option<String>
     (!labels.is_empty()).then(|| Vec::from_iter(labels).join(" and "))
 }
 
-/// Describes the advantage of `a` over `b`, or returns `None` unless its whole interval is a gain.
+/// Describes the advantage of `a` over `b`, or returns `None` unless it is conclusive.
 fn gain(scenario: &Scenario, a: &Candidate, b: &Candidate) -> Option<String> {
-    paired(a, b)?.interval.filter(|interval| interval.low > 1.0)?;
+    if !is_clearly_better(a, b) || ratio(a, b) <= 1.0 {
+        return None;
+    }
+
     let (ratio, quantity) = match scenario.unit {
         Unit::Arrivals => (paired(b, a), "p99 latency"),
         _ => (paired(a, b), "throughput"),

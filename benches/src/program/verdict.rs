@@ -14,6 +14,9 @@ pub(crate) const KEPT_UP: f64 = 0.95;
 /// The largest ratio to the best backend that still counts as a tie. Percentiles are noisy.
 const TIE_RATIO: f64 = 1.5;
 
+/// Student's t for 95 % at [`MIN_ROUNDS`]. It is conservative for more rounds.
+const T_95: f64 = 2.571;
+
 /// The categories whose candidates are equally durable, with their display names.
 pub(crate) const RANKED: [(Category, &str); 5] = [
     (Category::Mixed, "Mixed load"),
@@ -80,10 +83,33 @@ pub(crate) fn is_unbeaten(run: &Run, scenario: &Scenario, label: &str) -> bool {
             .any(|a| a.label == label && !scenario.file_backends().any(|b| beats(b, a)))
 }
 
-/// Returns whether a backend is unbeaten and close to the best. One lucky round can leave a slow one unbeaten.
+/// Returns whether a backend leads a row: it is unbeaten and close to the best. One lucky round can leave a slow one unbeaten.
+///
+/// The tables mark these backends, and all advice names one of them. The store's default loses the lead only on a conclusive
+/// result, because the advice is then to change a program.
 pub(crate) fn contends(run: &Run, scenario: &Scenario, candidate: &Candidate) -> bool {
-    let is_far_better = |other| keeps_up(other, candidate) && ratio(other, candidate) > TIE_RATIO;
-    is_unbeaten(run, scenario, &candidate.label) && !scenario.file_backends().any(is_far_better)
+    let displaces = if run.is_store_default(&candidate.name) { is_clearly_better } else { is_far_better };
+    is_unbeaten(run, scenario, &candidate.label)
+        && !scenario.file_backends().any(|other| displaces(other, candidate))
+}
+
+fn is_far_better(a: &Candidate, b: &Candidate) -> bool {
+    keeps_up(a, b) && ratio(a, b) > TIE_RATIO
+}
+
+/// Returns whether `a` beats `b`, or is so far ahead that the rounds which it lost are no reason for doubt.
+pub(crate) fn is_clearly_better(a: &Candidate, b: &Candidate) -> bool {
+    beats(a, b) || (is_far_better(a, b) && has_higher_mean(a, b))
+}
+
+/// Applies a paired t-test to the logarithms of the speeds. Unlike the median's interval, it weighs each round's margin.
+fn has_higher_mean(a: &Candidate, b: &Candidate) -> bool {
+    let margins: Vec<f64> = a.speeds().zip(b.speeds()).map(|(a, b)| (a / b).ln()).collect();
+    let count = margins.len() as f64;
+
+    let mean = margins.iter().sum::<f64>() / count;
+    let variance = margins.iter().map(|margin| (margin - mean).powi(2)).sum::<f64>() / (count - 1.0);
+    mean > T_95 * (variance / count).sqrt()
 }
 
 pub(crate) fn ratio(a: &Candidate, b: &Candidate) -> f64 {

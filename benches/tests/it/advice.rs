@@ -1,0 +1,74 @@
+//! The recommendation, and its agreement with the table.
+
+use serde_json::{Value, json};
+
+use crate::program::{Finished, recorded};
+
+const DEFAULT: &str = "std,dirty=16m";
+const ROW: &str = "append-durable-4k";
+
+/// Builds a run in which each backend has the given rates in its rounds.
+fn with_rates(category: &str, backends: &[(&str, [u64; 6])]) -> Value {
+    let mut run = recorded(&[]);
+    run["store_default"] = json!(DEFAULT);
+    run["scenarios"][0]["category"] = json!(category);
+
+    let entrant = |(name, rates): &(&str, [u64; 6])| {
+        let slices = rates.map(|units| json!({ "units": units, "seconds": 1 }));
+        json!({ "name": name, "reference": "bare loop", "slices": slices })
+    };
+    run["scenarios"][0]["measured"]["entrants"] = backends.iter().map(entrant).collect();
+    run
+}
+
+#[test]
+fn only_a_conclusive_result_replaces_the_default() {
+    for category in ["mixed", "durable", "sustained", "concurrent"] {
+        for (rates, leaders) in
+            [([500, 500, 500, 500, 500, 99], &["std"][..]), ([200, 180, 30, 220, 60, 170], &[DEFAULT, "std"])]
+        {
+            let run = with_rates(category, &[(DEFAULT, [100; 6]), ("std", rates)]);
+
+            let done = Finished::render(&run, "");
+
+            assert_eq!(done.json()["ties"][ROW], json!(leaders), "{category}");
+            assert_eq!(done.json()["recommendation"]["backend"], leaders[0]);
+            assert_eq!(done.printed.contains("Inconclusive"), leaders[0] == DEFAULT);
+        }
+    }
+}
+
+#[test]
+fn all_advice_names_a_leader_of_the_table() {
+    let mut random = fastrand::Rng::with_seed(1);
+    for _ in 0..60 {
+        let backends = ["std", DEFAULT, "uring", "uring+direct"].map(|name| {
+            let highest = random.u64(100..500);
+            (name, [(); 6].map(|()| random.u64(50..highest)))
+        });
+
+        let json = Finished::render(&with_rates("durable", &backends), "").json();
+
+        let advice = &json["recommendation"]["backend"];
+        let is_tied = json["ties"][ROW].as_array().unwrap().contains(advice);
+        assert!(is_tied || json["verdicts"][ROW]["backend"] == *advice, "{backends:?}");
+        assert_eq!(json["recommendations"][0]["backend"], *advice);
+    }
+}
+
+#[test]
+fn the_advice_is_for_the_layer_that_was_measured() {
+    for (flags, code) in [
+        ("--sync always", "kseg_log::OpenOptions::new("),
+        ("--sync always --store", "Store::builder().backend("),
+    ] {
+        let mut run = with_rates("durable", &[(DEFAULT, [100; 6]), ("std", [200; 6])]);
+        let real = Finished::run(&format!("--tiny --backends std {flags}"), &[]).json();
+        run["scenarios"][0]["about"] = real["scenarios"][0]["about"].clone();
+
+        let printed = Finished::render(&run, "").printed;
+
+        assert!(printed.contains(code), "{printed}");
+        assert_eq!(printed.contains("Add --store"), !flags.contains("--store"));
+    }
+}
