@@ -6,6 +6,7 @@
 mod activity;
 mod args;
 mod baseline;
+mod caveats;
 mod charts;
 mod csv_report;
 mod html;

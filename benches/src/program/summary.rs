@@ -3,6 +3,7 @@
 use crate::{Category, Series};
 use indicatif::HumanBytes;
 
+use crate::program::caveats;
 use crate::program::model::{Candidate, Plan, Run, Scenario};
 use crate::program::preflight::{TUNING, ZEROED};
 use crate::program::table::Table;
@@ -59,7 +60,8 @@ pub(crate) fn overview(run: &Run, max_backends: usize) -> Vec<Table> {
         (names.is_some(), names.as_deref().unwrap_or_default().trim_end()),
         (
             has_bare_loop(run),
-            "bare loop: the same writes and reads without a log. If it is slow too, the disk is the limit.",
+            "bare loop: the same writes and reads without a log. It is a reference, not the disk's limit. Next to a store, \
+             it always uses the default backend.",
         ),
         (
             run.measured()
@@ -77,6 +79,7 @@ pub(crate) fn overview(run: &Run, max_backends: usize) -> Vec<Table> {
     ];
     if let Some(last) = tables.last_mut() {
         last.notes.extend(notes.into_iter().filter(|(applies, _)| *applies).map(|(_, note)| note.to_owned()));
+        last.notes.extend(caveats::notes(run));
 
         let is_in_memory = |column: &&String| backends().any(|one| one.is_in_memory && one.label == **column);
         let unranked = columns.iter().filter(is_in_memory);
@@ -127,11 +130,11 @@ fn overview_part(run: &Run, columns: &[String]) -> Table {
             if scenario.backends().any(falls_behind) {
                 add("  stream written", false, &neighbours);
             }
-            // A lone writer at a fixed rate spends its time waiting for the next arrival.
-            if category != Category::Latency {
-                add("  CPU s/GiB", false, &|one| {
-                    one.cpu().map_or("-".into(), |cpu| units::digits(cpu.median))
-                });
+            // A lone writer at a fixed rate spends its time waiting for the next arrival, so only a tie shows it.
+            if category != Category::Latency || tied.len() > 1 {
+                let cpu = |one: &Candidate| one.cpu().map_or("-".into(), |cpu| units::digits(cpu.median));
+                add("  CPU s/GiB", false, &cpu);
+                add("  CPU, zeroed", true, &cpu);
             }
 
             // The verdict is about the first line alone.

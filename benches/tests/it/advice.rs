@@ -72,3 +72,37 @@ fn the_advice_is_for_the_layer_that_was_measured() {
         assert_eq!(printed.contains("Add --store"), !flags.contains("--store"));
     }
 }
+
+#[test]
+fn every_tied_leader_has_a_cpu_time() {
+    for category in ["durable", "latency"] {
+        let mut run = with_rates(category, &[("std", [100; 6]), ("std,zeroed=1m", [100; 6])]);
+        for (index, median) in [1.23, 4.56].into_iter().enumerate() {
+            let cpu = json!({ "count": 1, "median": median });
+            run["scenarios"][0]["measured"]["entrants"][index]["details"] =
+                json!({ "cpu_seconds_per_gib": cpu, "latency_percentiles_us": [] });
+        }
+
+        let printed = Finished::render(&run, "").printed;
+
+        assert!(printed.contains("1.23") && printed.contains("4.56"), "{printed}");
+    }
+}
+
+#[test]
+fn the_concurrent_rows_say_how_their_columns_differ() {
+    let backends = [("std", [100; 6]), ("std+direct", [200; 6]), ("uring+direct", [600; 6])];
+    for (row, note) in [
+        ("flush-partitions", "+direct writes no record directly"),
+        ("uncached-reads", "uring+direct has 3.00 [3.00, 3.00] times the rate of std+direct."),
+    ] {
+        let mut run = with_rates("concurrent", &backends);
+        run["scenarios"][0]["scenario"] = json!(row);
+
+        let done = Finished::render(&run, "");
+
+        for report in [done.printed.replace('\n', " "), done.file("report.html"), done.file("figures.md")] {
+            assert!(report.contains(note), "{report}");
+        }
+    }
+}

@@ -1,0 +1,65 @@
+//! Notes on the rows whose columns do not differ as their names suggest.
+
+use kseg_io_backends::{BackendSpec, Cache, Engine};
+
+use crate::program::model::{Candidate, Run, Scenario};
+use crate::program::units;
+use crate::program::verdict::paired;
+
+/// Returns the notes that apply to the rows and columns of `run`.
+pub(crate) fn notes(run: &Run) -> Vec<String> {
+    let mut notes = Vec::new();
+    if run.measured().any(has_direct) {
+        notes
+            .push("+direct: a segment's flush of less than 64 KiB is written through the page cache.".into());
+    }
+
+    for scenario in run.measured() {
+        let sentences = match scenario.name.as_str() {
+            "flush-partitions" => flush(scenario),
+            "uncached-reads" => reads(run, scenario),
+            _ => continue,
+        };
+        notes.push(format!("{}: {}", scenario.title(), sentences.join(" ")));
+    }
+    notes
+}
+
+fn flush(scenario: &Scenario) -> Vec<String> {
+    let mut sentences =
+        vec!["only backends with the zeroed option, such as the default, write zeros ahead.".into()];
+    if has_direct(scenario) {
+        sentences.push("The flushes have 4 KiB, so +direct writes no record directly.".into());
+    }
+    sentences
+}
+
+/// Compares the ring with threads within each cache mode, because the verdict mixes the modes.
+fn reads(run: &Run, scenario: &Scenario) -> Vec<String> {
+    let mut sentences = vec![
+        "a cache in the device or its host can serve them.".into(),
+        "Without +direct, as in the bare loop, the kernel may start a read on the calling thread.".into(),
+    ];
+
+    let on = |engine| specs(scenario).filter(move |(_, spec)| spec.engine == engine);
+    for (ring, spec) in on(Engine::Uring) {
+        let Some((threads, _)) = on(Engine::Std).find(|(_, other)| other.cache == spec.cache) else {
+            continue;
+        };
+        let ratio = units::interval(paired(ring, threads));
+        sentences.push(format!(
+            "{} has {ratio} times the rate of {}.",
+            run.short(&ring.label),
+            run.short(&threads.label)
+        ));
+    }
+    sentences
+}
+
+fn has_direct(scenario: &Scenario) -> bool {
+    specs(scenario).any(|(_, spec)| spec.cache == Cache::Direct)
+}
+
+fn specs(scenario: &Scenario) -> impl Iterator<Item = (&Candidate, BackendSpec)> {
+    scenario.backends().filter_map(|backend| Some((backend, backend.name.parse().ok()?)))
+}
