@@ -4,24 +4,33 @@ use std::any::Any;
 use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
+use std::time::Duration;
 
-use crate::bench::Bench;
+use crate::bench::{Bench, Scale};
 use crate::contest::{self, Plan};
 use crate::details::Details;
 use crate::error::BenchError;
 use crate::report::{Row, RowResult};
-use crate::scenario::Scenario;
+use crate::scenario::{MAX_STRETCHED_SLICE, Scenario};
 
 impl Bench {
-    /// Estimates the peak disk space that running `scenarios` one after another needs.
+    /// Estimates the peak disk space that running `scenarios` one after another needs, with slices of up to 3 s.
     pub fn disk_bytes(&self, scenarios: &[Scenario]) -> u64 {
+        let longest =
+            if self.scale() == Scale::TINY { Duration::from_millis(100) } else { MAX_STRETCHED_SLICE };
+        let plan = Plan { rounds: 1, slice: self.soak().unwrap_or(longest) };
+        self.planned_disk_bytes(scenarios, &vec![plan; scenarios.len()])
+    }
+
+    /// Estimates the peak disk space of `scenarios`, each of which has its own plan.
+    pub(crate) fn planned_disk_bytes(&self, scenarios: &[Scenario], plans: &[Plan]) -> u64 {
         let filled = if scenarios.iter().any(|scenario| scenario.uses_filled_logs) {
             self.backends().len() as u64
         } else {
             0
         };
-        filled * self.scale().log_bytes
-            + scenarios.iter().map(|scenario| scenario.disk_bytes(self)).max().unwrap_or(0)
+        let each = scenarios.iter().zip(plans).map(|(scenario, &plan)| scenario.disk_bytes(self, plan));
+        each.max().unwrap_or(0).saturating_add(filled * self.scale().log_bytes)
     }
 
     /// Runs one scenario. A failure or a panic is reported in the row and does not affect later scenarios.
@@ -33,6 +42,16 @@ impl Bench {
     ///
     /// Calls `progress` before each slice with the completed fraction of the scenario.
     pub fn run_detailed(
+        &mut self,
+        scenario: &Scenario,
+        plan: Plan,
+        progress: &mut dyn FnMut(f64),
+    ) -> (Row, Vec<Option<Details>>) {
+        self.run_exactly(scenario, scenario.plan(self, plan), progress)
+    }
+
+    /// Like [`run_detailed`](Self::run_detailed), but does not adapt `plan` to the scenario.
+    pub(crate) fn run_exactly(
         &mut self,
         scenario: &Scenario,
         plan: Plan,
@@ -70,7 +89,6 @@ impl Bench {
         if stopped() {
             return Err(BenchError::Stopped);
         }
-        let plan = scenario.plan(self, plan);
         let mut entrants = scenario.entrants(self)?;
         let outcome = contest::run_unless(&mut entrants, plan, |fraction| {
             progress(fraction);
@@ -87,4 +105,23 @@ fn panic_message(panic: &(dyn Any + Send)) -> &str {
     let formatted = panic.downcast_ref::<String>().map(String::as_str);
     let literal = panic.downcast_ref::<&str>().copied();
     formatted.or(literal).unwrap_or("no message")
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_disk_estimate_follows_the_slice_and_the_rate() {
+        let dir = tempfile::tempdir().unwrap();
+        let bench = Bench::new(Vec::new(), dir.path(), Scale::FULL, 0).unwrap().arriving(4096.0).unwrap();
+
+        for (name, ms, mib) in
+            [("durable-1", 60, 18), ("durable-latency", 10_000, 37), ("append-durable-4k", 15, 67)]
+        {
+            let plan = Plan { rounds: 6, slice: Duration::from_millis(ms) };
+            let scenarios = crate::scenarios::named(name).unwrap();
+            assert_eq!(bench.planned_disk_bytes(&scenarios, &[plan]) >> 20, mib, "{name}");
+        }
+    }
 }

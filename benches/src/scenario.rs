@@ -22,9 +22,11 @@ pub struct Scenario {
     pub unit: Unit,
     /// Whether the default run includes it.
     pub by_default: bool,
-    title: Option<&'static str>,
+    title: Option<String>,
+    /// Whether the title names the arrival rate.
+    pub(crate) is_titled_by_rate: bool,
     category: Category,
-    disk_bytes: FromBench<u64>,
+    disk_bytes: Estimate,
     describe: Option<FromBench<String>>,
     /// Whether it reads the filled logs, which stay on disk until the end of the run.
     pub(crate) uses_filled_logs: bool,
@@ -57,6 +59,7 @@ pub enum Category {
 }
 
 type FromBench<T> = Box<dyn Fn(&Bench) -> T>;
+type Estimate = Box<dyn Fn(&Bench, Plan) -> u64>;
 type Make = Box<dyn Fn(&mut Bench) -> Result<Vec<Entrant>, BenchError>>;
 
 impl fmt::Debug for Scenario {
@@ -78,10 +81,11 @@ impl Scenario {
             unit,
             by_default: true,
             title: None,
+            is_titled_by_rate: false,
             describe: None,
             uses_filled_logs: false,
             category: Category::Other,
-            disk_bytes: Box::new(|_| 0),
+            disk_bytes: Box::new(|_, _| 0),
             can_soak: false,
             stretch: 1,
             make: Box::new(make),
@@ -90,7 +94,7 @@ impl Scenario {
 
     /// Returns a short label for tables and charts.
     pub fn title(&self) -> &str {
-        self.title.unwrap_or(&self.name)
+        self.title.as_deref().unwrap_or(&self.name)
     }
 
     /// Returns the kind of the scenario.
@@ -98,8 +102,16 @@ impl Scenario {
         self.category
     }
 
-    pub(crate) fn titled(self, title: &'static str) -> Scenario {
-        Scenario { title: Some(title), ..self }
+    pub(crate) fn titled(self, title: &str) -> Scenario {
+        Scenario { title: Some(title.to_owned()), ..self }
+    }
+
+    /// Updates a title that names the arrival rate.
+    pub(crate) fn titled_for(self, rate: Option<f64>) -> Scenario {
+        match rate {
+            Some(rate) if self.is_titled_by_rate => self.titled(&format!("{rate} per second")),
+            _ => self,
+        }
     }
 
     pub(crate) fn in_category(self, category: Category) -> Scenario {
@@ -115,12 +127,12 @@ impl Scenario {
         self.describe.as_ref().map_or_else(|| self.about.clone(), |describe| describe(bench))
     }
 
-    pub(crate) fn with_disk_bytes(self, estimate: impl Fn(&Bench) -> u64 + 'static) -> Scenario {
+    pub(crate) fn with_disk_bytes(self, estimate: impl Fn(&Bench, Plan) -> u64 + 'static) -> Scenario {
         Scenario { disk_bytes: Box::new(estimate), ..self }
     }
 
-    pub(crate) fn disk_bytes(&self, bench: &Bench) -> u64 {
-        (self.disk_bytes)(bench)
+    pub(crate) fn disk_bytes(&self, bench: &Bench, plan: Plan) -> u64 {
+        (self.disk_bytes)(bench, plan)
     }
 
     /// Makes its slices `factor` times as long as those of the plan, in half as many rounds.

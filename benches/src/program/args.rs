@@ -47,8 +47,8 @@ pub(crate) struct Args {
     /// Directory on the disk to measure [default: target if it exists, else the current directory]
     #[arg(long, value_name = "DIR")]
     pub(crate) dir: Option<PathBuf>,
-    /// Batches per second, for the scenarios with a fixed arrival rate, or for a custom workload, which is then ranked by
-    /// p99 latency
+    /// Batches per second of a custom workload, whose p99 latency is then measured. With --scenarios, it sets the rate of
+    /// those that have a fixed one
     #[arg(long, value_name = "COUNT")]
     pub(crate) rate: Option<f64>,
     /// Append records through kseg-store instead of batches to kseg-log, with rolls and retention
@@ -58,7 +58,7 @@ pub(crate) struct Args {
     #[arg(long)]
     pub(crate) list: bool,
 
-    /// Run fewer and shorter rounds, without the 50-partition workload; expect more ties
+    /// Run fewer and shorter rounds, without flush-partitions; expect more ties
     #[arg(long, conflicts_with_all = ["full", "tiny"], help_heading = "Duration")]
     pub(crate) quick: bool,
     /// Run longer rounds. Unless scenarios or a workload are given, run all scenarios and sweep batch size and producer count
@@ -72,12 +72,13 @@ pub(crate) struct Args {
     #[arg(long, value_name = "DURATION", value_parser = duration, help_heading = "Duration")]
     #[arg(conflicts_with_all = ["quick", "full", "tiny", "seconds", "render"])]
     pub(crate) soak: Option<Duration>,
-    /// Override the length of a slice: the time that one candidate runs in one round
+    /// Override the base length of a slice: the time that one candidate runs in one round. The default scenarios run 4 to 20
+    /// times as long, but are not extended beyond 3 s [default: 0.05]
     #[arg(long, value_name = "SECONDS", help_heading = "Duration")]
     seconds: Option<f64>,
-    /// Override the number of rounds; a verdict needs at least 6, except in a soak, which has 1 by default
+    /// Run this many rounds of every scenario; a verdict needs at least 6, except in a soak, which has 1 by default
     #[arg(long, value_name = "COUNT", help_heading = "Duration")]
-    rounds: Option<usize>,
+    pub(crate) rounds: Option<usize>,
 
     /// Directory for report.html, report.json and report.csv [default: target if it exists, else the current directory]
     #[arg(long, value_name = "DIR", help_heading = "Reports")]
@@ -101,7 +102,7 @@ pub(crate) struct Args {
     custom: Option<CustomWorkload>,
 }
 
-#[derive(Debug, clap::Args)]
+#[derive(Debug, Default, clap::Args)]
 #[group(conflicts_with_all = ["scenarios", "render"])]
 #[command(next_help_heading = "Custom workload (replaces the built-in scenarios)")]
 struct CustomWorkload {
@@ -148,7 +149,10 @@ impl Args {
 
     /// Returns the custom workload, if any of its flags is present.
     pub(crate) fn workload(&self) -> Option<Workload> {
-        let flags = self.custom.as_ref()?;
+        let has_own_rate = self.rate.is_some() && self.scenarios.is_none();
+        let defaults = has_own_rate.then(CustomWorkload::default);
+        let flags = self.custom.as_ref().or(defaults.as_ref())?;
+
         let mut workload = Workload::default();
         workload.batch_bytes =
             flags.batch_size.unwrap_or(workload.batch_bytes.max(flags.record_size.unwrap_or(0)));
@@ -215,6 +219,6 @@ mod tests {
         assert_eq!(sizes("--record-size=64k"), Some((65_536, 65_536)));
         assert_eq!(sizes("--batch-size=512"), Some((512, 512)));
         assert_eq!(sizes("--batch-size=4k"), Some((1024, 4096)));
-        assert_eq!(sizes("--rate=100"), None);
+        assert_eq!(sizes("--rate=100"), Some((1024, 16_384)));
     }
 }

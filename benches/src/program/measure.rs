@@ -4,7 +4,7 @@ use std::ffi::OsString;
 use std::process::ExitCode;
 use std::sync::Arc;
 
-use crate::{Bench, Environment, Medium, Plan, Report, RowResult, Scale};
+use crate::{Bench, Environment, Medium, Plan, Report, RowResult, Scale, Scenario};
 use kseg_io_backends::Backend;
 use serde_json::json;
 
@@ -43,7 +43,13 @@ pub(crate) fn run(
     if args.store {
         bench = bench.through_store();
     }
-    preflight::check_space(&dir, bench.disk_bytes(&scenarios), environment.mount.free)?;
+
+    let own_plan = |scenario: &Scenario| {
+        let own = scenario.plan(&bench, plan);
+        Plan { rounds: args.rounds.unwrap_or(own.rounds), ..own }
+    };
+    let plans: Vec<_> = scenarios.iter().map(own_plan).collect();
+    preflight::check_space(&dir, bench.planned_disk_bytes(&scenarios, &plans), environment.mount.free)?;
 
     terminal::print(&format!("{environment}\n"))?;
     for line in &backends.unavailable {
@@ -57,7 +63,6 @@ pub(crate) fn run(
         terminal::print(&format!("workload    {}\n", only.describe(&bench)))?;
     }
     let count = scenarios.len();
-    let plans: Vec<_> = scenarios.iter().map(|scenario| scenario.plan(&bench, plan)).collect();
     let rounds = |plan: &Plan| {
         format!("{} round{} of {:?}", plan.rounds, if plan.rounds == 1 { "" } else { "s" }, plan.slice)
     };
@@ -72,13 +77,13 @@ pub(crate) fn run(
     let mut progress = Progress::new(&scenarios, &plans)?;
     let mut report = Report { environment, plan, tiny: args.tiny, scenarios: Vec::new() };
     let mut rows = Vec::new();
-    for (scenario, sweep) in scenarios.iter().zip(sweeps) {
+    for ((scenario, sweep), plan) in scenarios.iter().zip(sweeps).zip(plans) {
         let (row, details) =
-            bench.run_detailed(scenario, plan, &mut |done| progress.update(scenario.title(), done));
+            bench.run_exactly(scenario, plan, &mut |done| progress.update(scenario.title(), done));
         let mut json = serde_json::to_value(&row)?;
         json["title"] = json!(scenario.title());
         json["category"] = json!(scenario.category());
-        json["plan"] = json!(scenario.plan(&bench, plan));
+        json["plan"] = json!(plan);
         json["sweep"] = json!(sweep);
         if matches!(row.result, RowResult::Measured(_)) {
             for (index, details) in details.iter().enumerate() {

@@ -21,7 +21,8 @@ pub(crate) fn scenarios(args: &Args) -> Result<Vec<(Scenario, Option<Sweep>)>> {
         (None, false) => "default",
     };
     let list = args.scenarios.as_deref().unwrap_or(preset);
-    let mut scenarios: Vec<_> = named(list)?.into_iter().map(|scenario| (scenario, None)).collect();
+    let mut scenarios: Vec<_> =
+        named(list)?.into_iter().map(|scenario| (scenario.titled_for(args.rate), None)).collect();
     if args.quick && args.scenarios.is_none() {
         // Its set-up alone takes as long as the rest of a quick run.
         scenarios.retain(|(scenario, _)| scenario.name != "flush-partitions");

@@ -37,13 +37,13 @@ pub(super) fn scenarios() -> Vec<Scenario> {
         |bench| entrants(bench, reads::on_store, reads::bare),
     );
 
-    let disk_bytes = |bench: &Bench| (bench.backends().len() as u64 + 1) * bench.scale().file_cap / 4;
+    let candidates = |bench: &Bench| bench.backends().len() as u64 + 1;
+    let flush = flush
+        .with_disk_bytes(move |bench, plan| flush::disk_bytes(bench, plan).saturating_mul(candidates(bench)));
+    let reads = reads.with_disk_bytes(move |bench, _| reads::disk_bytes(bench) * candidates(bench));
+
     let complete = |(scenario, title): (Scenario, _)| {
-        scenario
-            .titled(title)
-            .in_category(Category::Concurrent)
-            .stretched(STRETCH)
-            .with_disk_bytes(disk_bytes)
+        scenario.titled(title).in_category(Category::Concurrent).stretched(STRETCH)
     };
     [(flush, "flush 200 logs"), (reads, "32 cold reads")].map(complete).into()
 }

@@ -81,8 +81,9 @@ pub(super) fn on_each_backend() -> Vec<Scenario> {
         ),
     ];
     let scenario = |(name, title, load, category, stretch): (_, _, Load, _, _)| {
-        let scenario =
+        let mut scenario =
             load.scenario(name, Load::on_each_backend).titled(title).in_category(category).stretched(stretch);
+        scenario.is_titled_by_rate = category == Category::Latency;
         if matches!(name, "catch-up" | "durable-64-partitions") { scenario.on_request() } else { scenario }
     };
     table.map(scenario).into()

@@ -19,7 +19,7 @@ use crate::scenario::Scenario;
 pub fn all() -> Vec<Scenario> {
     // `disk` estimates the peak use from the scale and the number of backends.
     let group = |scenarios: Vec<Scenario>, uses_filled_logs, disk: fn(Scale, u64) -> u64| {
-        let estimate = move |bench: &Bench| disk(bench.scale(), bench.backends().len() as u64);
+        let estimate = move |bench: &Bench, _| disk(bench.scale(), bench.backends().len() as u64);
         let mut scenarios: Vec<_> = scenarios.into_iter().map(|one| one.with_disk_bytes(estimate)).collect();
         scenarios.iter_mut().for_each(|scenario| scenario.uses_filled_logs = uses_filled_logs);
         scenarios

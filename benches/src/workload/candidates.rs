@@ -78,8 +78,10 @@ impl Job {
                 job.load(bench).map_or_else(|| job.describe(), |load| load.describe(bench))
             })
             .in_category(self.category())
-            .with_disk_bytes(move |bench| {
-                self.load(bench).map_or_else(|| self.disk_bytes(bench), |load| load.disk_bytes(bench))
+            .with_disk_bytes(move |bench, plan| {
+                let job = self.at_rate_of(bench);
+                job.load(bench)
+                    .map_or_else(|| job.disk_bytes(bench, plan.slice), |load| load.disk_bytes(plan.slice))
             })
     }
 

@@ -1,6 +1,7 @@
 //! A workload with its built-in settings, and the properties that follow from them.
 
 use std::sync::Arc;
+use std::time::Duration;
 
 use kseg_format::Codec;
 use kseg_io_backends::{Backend, BackendSpec, Space};
@@ -13,6 +14,12 @@ use crate::bench::{Bench, Scale};
 use crate::contest::Unit;
 use crate::error::BenchError;
 use crate::scenario::Category;
+
+/// The highest rates assumed for estimating disk use: commits per second of one producer, and bytes per second.
+const COMMIT_RATE_MAX: f64 = 50_000.0;
+const BYTE_RATE_MAX: f64 = 4e9;
+/// The space for checking results, which writes all batches of the source.
+const CHECK_BYTES: u64 = 64 << 20;
 
 /// A workload with the settings that only built-in scenarios use.
 #[derive(Clone, Debug)]
@@ -120,7 +127,15 @@ impl Job {
         self.prepared.map_or(scale.file_cap, |prepared| u64::from(prepared.bytes(scale)) / 8 * 3).max(1)
     }
 
-    pub(super) fn disk_bytes(&self, bench: &Bench) -> u64 {
+    /// Estimates the most bytes that the producers write in `duration`.
+    pub(super) fn volume(&self, duration: Duration) -> u64 {
+        let commits = self.is_durable().then_some(COMMIT_RATE_MAX * self.workload.producers as f64);
+        let batches = self.workload.rate.or(commits).unwrap_or(f64::INFINITY);
+        let rate = BYTE_RATE_MAX.min(batches * self.largest_batch() as f64);
+        (rate * duration.as_secs_f64()) as u64
+    }
+
+    pub(super) fn disk_bytes(&self, bench: &Bench, slice: Duration) -> u64 {
         let Workload { producers, partitions, .. } = self.workload;
         let specs = bench.backends().iter().filter_map(|backend| spec_of(&**backend));
         let step = specs.filter_map(|spec| spec.options.zeroed.or(spec.options.preallocate)).max();
@@ -130,7 +145,9 @@ impl Job {
             None => step.map_or(17 << 20, |step| 3 * u64::from(step)),
         };
         let batches = (self.largest_batch() * (producers + partitions)) as u64;
-        self.pass_bytes(bench.scale()) + batches + ahead * partitions as u64
+        // A slice at a fixed rate lasts two and a half times as long.
+        let volume = self.volume(slice.saturating_mul(5) / 2).max(CHECK_BYTES);
+        volume.min(self.pass_bytes(bench.scale())) + batches + ahead * partitions as u64
     }
 
     pub(super) fn describe(&self) -> String {

@@ -4,6 +4,7 @@ mod advice;
 mod clean_up;
 mod continuous;
 mod custom;
+mod flags;
 mod harness;
 mod program;
 mod scratch;

@@ -8,10 +8,13 @@ use kseg_store::{Durability, Partition, Record, Store, TopicConfig};
 
 use super::{Passes, VALUE_BYTES, Values};
 use crate::bench::Bench;
+use crate::contest::Plan;
 use crate::error::{BenchError, expect};
 use crate::filled::ScratchDir;
 
 const PARTITIONS: usize = 200;
+/// The bytes per second assumed for estimating disk use.
+const ASSUMED_RATE: f64 = (64 << 20) as f64;
 
 /// The number of records in each partition that have been written, and that have been verified.
 #[derive(Default)]
@@ -22,6 +25,13 @@ struct Progress {
 
 fn partitions(bench: &Bench) -> usize {
     PARTITIONS.min(bench.scale().many)
+}
+
+/// Estimates the disk use of one candidate, whose files grow in every round.
+pub(super) fn disk_bytes(bench: &Bench, plan: Plan) -> u64 {
+    let written = ASSUMED_RATE * plan.slice.as_secs_f64() * plan.rounds as f64;
+    let zeroed = partitions(bench) as u64 * (256 << 10);
+    zeroed.saturating_add(written as u64)
 }
 
 struct OnStore {

@@ -23,6 +23,11 @@ fn records(bench: &Bench) -> u64 {
     bench.scale().file_cap / 8 / VALUE_BYTES as u64
 }
 
+/// Estimates the disk use of one candidate, including preallocated space.
+pub(super) fn disk_bytes(bench: &Bench) -> u64 {
+    records(bench) * VALUE_BYTES as u64 + (20 << 20)
+}
+
 /// Returns the offsets of one pass, in random order.
 fn offsets(bench: &Bench) -> Vec<u64> {
     let mut offsets: Vec<_> = (0..records(bench)).step_by(STRIDE).collect();

@@ -50,7 +50,7 @@ impl Load {
         let mut scenario =
             Scenario::new(name, self.summary(), unit, move |bench| make(&load.at_rate_of(bench), bench))
                 .described_by(move |bench| described.at_rate_of(bench).describe(bench))
-                .with_disk_bytes(move |bench| self.disk_bytes(bench));
+                .with_disk_bytes(move |bench, plan| self.at_rate_of(bench).disk_bytes(plan.slice));
         scenario.can_soak = true;
         scenario
     }

@@ -4,9 +4,8 @@ use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use super::timeline::Schedule;
-use crate::bench::{Bench, Scale};
+use crate::bench::Bench;
 use crate::error::BenchError;
-use crate::scenario::MAX_STRETCHED_SLICE;
 use crate::workload::job::Job;
 use crate::workload::source::Source;
 
@@ -19,6 +18,10 @@ const UNPACED_RATE: f64 = (400 << 20) as f64;
 const SEGMENTS_PER_RUN: f64 = 6.5;
 /// The retention limit in segments. With a lower one, a store would make its segments smaller.
 const RETAINED_SEGMENTS: u64 = 4;
+/// The most space that a partition preallocates.
+const PREALLOCATED_BYTES: u64 = 17 << 20;
+/// The default limit of a store's journal.
+const JOURNAL_BYTES: u64 = 128 << 20;
 /// The largest backlog of a consumer that catches up.
 pub(super) const BACKLOG_BYTES: u64 = 48 << 20;
 /// The number of distinct keys in a compacted topic.
@@ -149,21 +152,22 @@ impl Load {
     }
 
     /// Estimates the peak disk use: the retained segments, the active one, and two that wait for their deletion.
-    pub(crate) fn disk_bytes(&self, bench: &Bench) -> u64 {
-        let duration = match bench.soak() {
-            Some(soak) => soak,
-            None if bench.scale() == Scale::TINY => Duration::from_millis(100),
-            None => MAX_STRETCHED_SLICE,
-        };
+    pub(crate) fn disk_bytes(&self, duration: Duration) -> u64 {
         let lane_bytes = |lane: &Lane| {
             if lane.reader == Some(Reader::CatchingUp) {
-                return BACKLOG_BYTES + (17 << 20);
+                return BACKLOG_BYTES + PREALLOCATED_BYTES;
             }
             let partitions = lane.job.workload.partitions as u64;
-            let rate = lane.bytes_per_second().or(lane.default_segments.then_some(UNPACED_RATE));
-            let volume = rate.map_or(u64::MAX, |rate| (rate * duration.as_secs_f64()) as u64);
-            ((RETAINED_SEGMENTS + 3) * lane.segment_bytes(duration) * partitions).min(volume)
-                + (17 << 20) * partitions
+            let volume = lane.job.volume(duration);
+            let segments = volume.min((RETAINED_SEGMENTS + 3) * lane.segment_bytes(duration) * partitions);
+            let preallocated = PREALLOCATED_BYTES * partitions;
+            if !lane.job.is_durable() {
+                return segments + preallocated;
+            }
+
+            // Small commits are also written to the journal, and preallocate little.
+            let journal = volume.min(JOURNAL_BYTES);
+            segments + journal + preallocated.min(PREALLOCATED_BYTES + segments + MIN_SEGMENT * partitions)
         };
         self.lanes.iter().map(lane_bytes).sum()
     }
