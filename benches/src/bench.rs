@@ -16,6 +16,8 @@ use crate::filled::Filled;
 use crate::medium::Medium;
 
 const MAX_SOAK: Duration = Duration::from_secs(86_400);
+/// The MiB per second of the stream in `mixed`, unless it is scaled to the disk.
+pub(crate) const STREAM_RATE: f64 = 200.0;
 
 /// The data sizes of a run.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -44,6 +46,8 @@ pub struct Bench {
     scale: Scale,
     memory_available: u64,
     rate: Option<f64>,
+    /// The MiB per second of the stream in `mixed`.
+    pub(crate) stream_rate: f64,
     soak: Option<Duration>,
     through_store: bool,
     stop: Arc<AtomicBool>,
@@ -71,6 +75,7 @@ impl Bench {
             scale,
             memory_available,
             rate: None,
+            stream_rate: STREAM_RATE,
             soak: None,
             through_store: false,
             stop: Arc::default(),

@@ -20,6 +20,7 @@ mod recommendation;
 mod selection;
 mod signals;
 mod store_targets;
+mod stream_rate;
 mod summary;
 mod table;
 mod terminal;
@@ -82,7 +83,8 @@ fn run(args: &Args, arguments: &[OsString], custom: Vec<Arc<dyn Backend>>) -> Re
     if args.list {
         for scenario in crate::all() {
             let mark = if scenario.by_default { "" } else { " (on request)" };
-            terminal::write_stdout(&format!("{}{mark}\n    {}\n", scenario.name, scenario.about))?;
+            let note = if scenario.has_scaled_stream { "; the stream is scaled to the disk" } else { "" };
+            terminal::write_stdout(&format!("{}{mark}\n    {}{note}\n", scenario.name, scenario.about))?;
         }
         return Ok(ExitCode::SUCCESS);
     }
@@ -92,7 +94,7 @@ fn run(args: &Args, arguments: &[OsString], custom: Vec<Arc<dyn Backend>>) -> Re
     terminal::reserve_stdout(output.prints_json);
     let (mut run, code) = match &args.render {
         Some(path) => (Run::load(path)?, ExitCode::SUCCESS),
-        None => measure::run(args, arguments, custom)?,
+        None => measure::run(args, arguments, custom, baseline.as_ref())?,
     };
     run.shows_targets = args.check;
     let changes = baseline.map(|old| baseline::compare(&old, &run));

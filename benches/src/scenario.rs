@@ -32,6 +32,8 @@ pub struct Scenario {
     pub(crate) uses_filled_logs: bool,
     /// Whether it can run continuously, as a soak or through a store.
     pub(crate) can_soak: bool,
+    /// Whether it has a stream that follows the stream rate of the runner.
+    pub(crate) has_scaled_stream: bool,
     /// The factor by which its slices are longer than those of the plan.
     stretch: u32,
     make: Make,
@@ -87,6 +89,7 @@ impl Scenario {
             category: Category::Other,
             disk_bytes: Box::new(|_, _| 0),
             can_soak: false,
+            has_scaled_stream: false,
             stretch: 1,
             make: Box::new(make),
         }

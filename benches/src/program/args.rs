@@ -8,6 +8,7 @@ use clap::Parser;
 use kseg_format::Codec;
 
 use crate::program::Result;
+use crate::program::stream_rate::{MIB, RANGE};
 
 const DEFAULT: Plan = Plan { rounds: 12, slice: Duration::from_millis(50) };
 const QUICK: Plan = Plan { rounds: 6, slice: Duration::from_millis(15) };
@@ -51,6 +52,10 @@ pub(crate) struct Args {
     /// those that have a fixed one
     #[arg(long, value_name = "COUNT")]
     pub(crate) rate: Option<f64>,
+    /// MiB per second of the stream in `mixed`, such as 50, 50m or 1g; `catch-up` has half of it [default: that of the
+    /// baseline, or about 40 % of what a store writes to this disk]
+    #[arg(long, value_name = "MIB", value_parser = mib_per_second, conflicts_with = "render")]
+    pub(crate) stream_rate: Option<f64>,
     /// Append records through kseg-store instead of batches to kseg-log, with rolls and retention
     #[arg(long, conflicts_with = "render")]
     pub(crate) store: bool,
@@ -175,6 +180,14 @@ pub(crate) fn default_dir() -> PathBuf {
 fn size(text: &str) -> std::result::Result<usize, &'static str> {
     let bytes = parse_size::Config::new().with_binary().parse_size(text.trim()).ok();
     bytes.and_then(|bytes| bytes.try_into().ok()).ok_or("use a size such as 4096, 4k or 4KiB")
+}
+
+fn mib_per_second(text: &str) -> std::result::Result<f64, &'static str> {
+    let text = text.trim().trim_end_matches("/s");
+    let rate = text.parse().or_else(|_| size(text).map(|bytes| bytes as f64 / MIB));
+    rate.ok()
+        .filter(|rate| RANGE.contains(rate))
+        .ok_or("use 1 to 100000 MiB per second, such as 50, 50m or 1g")
 }
 
 fn duration(text: &str) -> std::result::Result<Duration, &'static str> {

@@ -13,18 +13,24 @@ use crate::program::args::{Args, default_dir};
 use crate::program::model::{METHOD, Run};
 use crate::program::progress::{Progress, label};
 use crate::program::signals::Stop;
-use crate::program::{Result, preflight, selection, terminal};
+use crate::program::{Result, preflight, selection, stream_rate, terminal};
 
 /// Returns the results and the exit status. The data files are removed on return.
 pub(crate) fn run(
     args: &Args,
     arguments: &[OsString],
     custom: Vec<Arc<dyn Backend>>,
+    baseline: Option<&Run>,
 ) -> Result<(Run, ExitCode)> {
     let stop = Stop::listen()?;
     preflight::raise_open_files();
     let plan = args.plan()?;
     let (scenarios, sweeps): (Vec<_>, Vec<_>) = selection::scenarios(args)?.into_iter().unzip();
+    let has_stream = scenarios.iter().any(|scenario| scenario.has_scaled_stream);
+    if args.stream_rate.is_some() && !has_stream {
+        return Err("--stream-rate applies only to the scenarios mixed and catch-up".into());
+    }
+
     let dir = args.dir.clone().unwrap_or_else(default_dir);
     WorkDir::remove_abandoned(&dir);
     let environment = Environment::of(&dir)?;
@@ -44,6 +50,7 @@ pub(crate) fn run(
         bench = bench.through_store();
     }
 
+    let stream = has_stream.then(|| set_stream_rate(&mut bench, args, baseline, environment.mount.free));
     let own_plan = |scenario: &Scenario| {
         let own = scenario.plan(&bench, plan);
         Plan { rounds: args.rounds.unwrap_or(own.rounds), ..own }
@@ -61,6 +68,9 @@ pub(crate) fn run(
     }
     if let [only] = &scenarios[..] {
         terminal::print(&format!("workload    {}\n", only.describe(&bench)))?;
+    }
+    if let Some(reason) = stream {
+        terminal::print(&format!("stream      {} MiB/s, {reason}\n", bench.stream_rate))?;
     }
     let count = scenarios.len();
     let rounds = |plan: &Plan| {
@@ -106,6 +116,7 @@ pub(crate) fn run(
     json["method"] = json!(METHOD);
     json["arguments"] = json!(arguments);
     json["arrival_rate"] = json!(args.rate);
+    json["stream_mib_per_second"] = json!(has_stream.then_some(bench.stream_rate));
     json["soak"] = json!(args.soak.is_some());
     json["store_default"] = json!(preflight::store_default()?.to_string());
     json["unavailable"] = json!(backends.unavailable);
@@ -117,6 +128,19 @@ pub(crate) fn run(
         None => ExitCode::FAILURE,
     };
     Ok((Run::from_json(json)?, code))
+}
+
+/// Sets the rate of the scaled streams, and returns the reason for it.
+fn set_stream_rate(bench: &mut Bench, args: &Args, baseline: Option<&Run>, free: u64) -> String {
+    let (rate, reason) = match (args.stream_rate, baseline.and_then(stream_rate::of_baseline)) {
+        (Some(rate), _) => (rate, "from --stream-rate".into()),
+        (None, Some(rate)) => (rate, "as in the baseline".into()),
+        (None, None) if args.tiny => (bench.stream_rate, "because --tiny does not measure the disk".into()),
+        (None, None) => stream_rate::for_disk(bench, free),
+    };
+
+    bench.stream_rate = rate;
+    reason
 }
 
 /// Returns the names of the backends that store nothing in files.

@@ -25,6 +25,7 @@ pub(crate) struct Run {
     pub(crate) method: Option<u32>,
     pub(crate) arguments: Option<Vec<String>>,
     pub(crate) arrival_rate: Option<f64>,
+    pub(crate) stream_mib_per_second: Option<f64>,
     #[serde(default)]
     pub(crate) unavailable: Vec<String>,
     /// The backends that store nothing in files. Earlier reports lack the field, and have only `memory` of that kind.

@@ -344,6 +344,7 @@ pub(crate) fn setup(run: &Run, arguments: Option<&[String]>) -> Vec<(&'static st
         ("Command", known(&command)),
         ("Method", method),
     ];
+    lines.extend(run.stream_mib_per_second.map(|rate| ("Stream", format!("{rate} MiB/s"))));
     lines.extend(machine.mount.options().map(|options| ("Mount options", options)));
     lines.extend(machine.memory_limit().map(|limit| ("Memory limit", HumanBytes(limit).to_string())));
     lines.extend(run.unavailable.iter().map(|line| ("Unavailable", line.clone())));

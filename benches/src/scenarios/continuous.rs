@@ -6,7 +6,7 @@ use std::time::Duration;
 use kseg_io_backends::Backend;
 use kseg_store::StoreBuilder;
 
-use crate::bench::Bench;
+use crate::bench::{Bench, STREAM_RATE};
 use crate::contest::Entrant;
 use crate::error::BenchError;
 use crate::scenario::{Category, Scenario};
@@ -41,12 +41,12 @@ fn mixed() -> Load {
     durable_writer().next_to(stream(200.0, SyncPolicy::AtEnd, 1))
 }
 
-fn rolling_stream() -> Load {
+pub(crate) fn rolling_stream() -> Load {
     Load::new(Subject::Store, Lane::of(Job::new(Workload { batch_bytes: 64 << 10, ..Workload::default() })))
 }
 
 fn tailed_mixed() -> Load {
-    let mut tailed = stream(200.0, SyncPolicy::AtEnd, 1);
+    let mut tailed = stream(STREAM_RATE, SyncPolicy::AtEnd, 1).scaled();
     tailed.reader = Some(Reader::Tailing);
     durable_writer().next_to(tailed)
 }
@@ -54,7 +54,7 @@ fn tailed_mixed() -> Load {
 fn catch_up() -> Load {
     let mut lane = Lane::of(Job::new(Workload { batch_bytes: 64 << 10, ..Workload::default() }));
     (lane.reader, lane.default_segments) = (Some(Reader::CatchingUp), true);
-    Load::new(Subject::Store, lane).next_to(stream(100.0, SyncPolicy::AtEnd, 1))
+    Load::new(Subject::Store, lane).next_to(stream(STREAM_RATE / 2.0, SyncPolicy::AtEnd, 1).scaled())
 }
 
 /// Returns the scenarios that compare backends. Those that rarely tell them apart run only on request.

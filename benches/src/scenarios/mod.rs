@@ -11,6 +11,7 @@ mod recover;
 mod scale;
 mod writer;
 
+pub(crate) use self::continuous::rolling_stream;
 use crate::bench::{Bench, Scale};
 use crate::error::BenchError;
 use crate::scenario::Scenario;

@@ -26,3 +26,22 @@ fn a_rate_is_a_workload_unless_scenarios_are_named() {
         json!(["50 per second", "1 writer"])
     );
 }
+
+#[test]
+fn the_stream_has_the_rate_of_the_flag_the_baseline_or_the_disk() {
+    let run = |flags: &str, baseline: &str| {
+        let flags = format!("--scenarios mixed --backends std --rounds 1 --seconds 0.001 {flags}");
+        let done = Finished::run(&flags, &[("old.json", baseline)]);
+        let rate = done.json()["stream_mib_per_second"].as_f64().unwrap();
+        assert!(done.json()["scenarios"][0]["about"].to_string().contains(&format!("({rate} MiB/s)")));
+        done
+    };
+
+    let first = run("--stream-rate 37MiB/s", "");
+    let second = run("--baseline old.json", &first.file("report.json"));
+
+    assert!(first.printed.contains("37 MiB/s, from --stream-rate"), "{}", first.printed);
+    assert!(second.printed.contains("37 MiB/s, as in the baseline"), "{}", second.printed);
+    assert!(!second.printed.contains("not compared"), "{}", second.printed);
+    assert!(run("", "").printed.contains("for a disk on which a store writes"));
+}

@@ -165,7 +165,9 @@ fn a_closed_pipe_ends_the_run_quietly() {
 #[test]
 fn bad_flags_fail_with_the_cause() {
     let dir = tempfile::tempdir().unwrap();
-    let cases: [(&[&str], &str); 20] = [
+    let cases: [(&[&str], &str); 22] = [
+        (&["--stream-rate", "0"], "MiB per second"),
+        (&["--stream-rate", "5", "--sync", "always"], "mixed"),
         (&["--soak", "soon"], "60s"),
         (&["--soak", "0"], "100ms"),
         (&["--soak", "1s", "--quick"], "--quick"),

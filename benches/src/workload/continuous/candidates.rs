@@ -47,11 +47,13 @@ impl Load {
         make: fn(&Load, &Bench) -> Result<Vec<Entrant>, BenchError>,
     ) -> Scenario {
         let (load, described, unit) = (self.clone(), self.clone(), self.lanes[0].job.unit());
+        let has_scaled_stream = self.lanes.iter().any(|lane| lane.is_scaled);
         let mut scenario =
             Scenario::new(name, self.summary(), unit, move |bench| make(&load.at_rate_of(bench), bench))
                 .described_by(move |bench| described.at_rate_of(bench).describe(bench))
                 .with_disk_bytes(move |bench, plan| self.at_rate_of(bench).disk_bytes(plan.slice));
         scenario.can_soak = true;
+        scenario.has_scaled_stream = has_scaled_stream;
         scenario
     }
 }

@@ -4,7 +4,7 @@ use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use super::timeline::Schedule;
-use crate::bench::Bench;
+use crate::bench::{Bench, STREAM_RATE};
 use crate::error::BenchError;
 use crate::workload::job::Job;
 use crate::workload::source::Source;
@@ -56,11 +56,17 @@ pub(crate) struct Lane {
     /// Whether every partition has the default segment size, however short the run.
     pub(crate) default_segments: bool,
     pub(crate) reader: Option<Reader>,
+    /// Whether its rate is given for [`STREAM_RATE`], and changes with the stream rate of the runner.
+    pub(super) is_scaled: bool,
 }
 
 impl Lane {
     pub(crate) fn of(job: Job) -> Lane {
-        Lane { job, compacted: false, default_segments: false, reader: None }
+        Lane { job, compacted: false, default_segments: false, reader: None, is_scaled: false }
+    }
+
+    pub(crate) fn scaled(self) -> Lane {
+        Lane { is_scaled: true, ..self }
     }
 
     fn bytes_per_second(&self) -> Option<f64> {
@@ -113,10 +119,14 @@ impl Load {
         load
     }
 
-    /// Applies the arrival rate of `bench` to the measured writers.
+    /// Applies the arrival rate of `bench` to the measured writers, and its stream rate to the scaled ones.
     pub(super) fn at_rate_of(&self, bench: &Bench) -> Load {
         let mut load = self.clone();
         load.lanes[0].job = load.lanes[0].job.at_rate_of(bench);
+        for lane in load.lanes.iter_mut().filter(|lane| lane.is_scaled) {
+            lane.job.workload.rate =
+                lane.job.workload.rate.map(|rate| rate / STREAM_RATE * bench.stream_rate);
+        }
         load
     }
 
