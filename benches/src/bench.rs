@@ -10,7 +10,7 @@ use std::time::Duration;
 use kseg_io_backends::Backend;
 
 pub(crate) use self::work_dir::WorkDir;
-use crate::contest::{self, Entrant};
+use crate::contest::{self, Deadline, Entrant};
 use crate::error::BenchError;
 use crate::filled::Filled;
 use crate::medium::Medium;
@@ -50,6 +50,7 @@ pub struct Bench {
     pub(crate) stream_rate: f64,
     soak: Option<Duration>,
     through_store: bool,
+    pub(crate) deadline: Deadline,
     stop: Arc<AtomicBool>,
     filled: Vec<Arc<Filled>>,
     /// Dropped after the logs that it holds.
@@ -78,6 +79,7 @@ impl Bench {
             stream_rate: STREAM_RATE,
             soak: None,
             through_store: false,
+            deadline: Deadline::default(),
             stop: Arc::default(),
             filled: Vec::new(),
         })

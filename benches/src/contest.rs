@@ -2,11 +2,14 @@
 //!
 //! Before the first round, each candidate is checked and runs a warm-up slice.
 
+mod deadline;
+
 use std::time::{Duration, Instant};
 
 use rustix::time::ClockId;
 use serde::Serialize;
 
+pub(crate) use self::deadline::Deadline;
 use crate::details::Details;
 use crate::error::{BenchError, expect};
 use crate::rounds;
@@ -264,20 +267,23 @@ pub struct Outcome {
 /// # Errors
 /// Returns the first error of any candidate, or [`BenchError::Wrong`] if two results differ.
 pub fn run(entrants: &mut [Entrant], plan: Plan) -> Result<Outcome, BenchError> {
-    run_unless(entrants, plan, |_| false)
+    run_unless(entrants, plan, Deadline::default(), |_| false)
 }
 
 /// Like [`run`], but passes the completed fraction to `stopped` before each slice and stops if it returns `true`.
+///
+/// After the first round, it starts only those that should end before `deadline`.
 pub(crate) fn run_unless(
     entrants: &mut [Entrant],
     plan: Plan,
+    deadline: Deadline,
     mut stopped: impl FnMut(f64) -> bool,
 ) -> Result<Outcome, BenchError> {
     let (mut done, total) = (0.0, entrants.len() as f64 * (plan.rounds as f64 + 1.0));
     let mut go_on = || {
         let stop = stopped(done / total);
         done += 1.0;
-        if stop { Err(BenchError::Stopped) } else { Ok(()) }
+        if stop { Err(BenchError::Stopped) } else { deadline.with_grace().require(Duration::ZERO) }
     };
     let mut hash = None;
     for entrant in entrants.iter_mut() {
@@ -290,31 +296,62 @@ pub(crate) fn run_unless(
         // Discards the details of the warm-up.
         entrant.work.take_details();
     }
+
+    let start = Instant::now();
+    let fits = |round: usize| round == 0 || deadline.allows(start.elapsed().div_f64(round as f64));
     let turns = rounds::paired(
         entrants.len(),
         0,
-        |round| round < plan.rounds,
+        |round| round < plan.rounds && fits(round),
         |index, _| {
             go_on()?;
             entrants[index].work.windows(plan.slice)
         },
     )?;
-    let slices: Vec<Vec<Slice>> = turns.iter().map(|turns| turns.concat()).collect();
-    let first = entrants.iter().position(|e| e.reference.is_some());
-    let measured = entrants.iter().enumerate().map(|(i, entrant)| Measured {
+
+    let measured = entrants.iter().zip(turns).map(|(entrant, turns)| Measured {
         name: entrant.name.clone(),
         reference: entrant.reference.map(|r| entrants[r].name.clone()),
         goal: entrant.goal,
-        rate: Summary::of(&slices[i].iter().map(Slice::rate).collect::<Vec<_>>()),
-        ratio: entrant.reference.and_then(|r| ratio(&slices[i], &slices[r], Slice::speed)),
-        cpu_ratio: entrant.reference.and_then(|r| ratio(&slices[i], &slices[r], Slice::cpu_rate)),
-        to_first: first
-            .filter(|&f| f != i && entrant.reference.is_some())
-            .and_then(|f| ratio(&slices[i], &slices[f], Slice::speed)),
-        latency: Latencies::of(&slices[i]),
-        slices: slices[i].clone(),
+        rate: None,
+        ratio: None,
+        cpu_ratio: None,
+        to_first: None,
+        latency: None,
+        slices: turns.concat(),
     });
-    Ok(Outcome { hash: hash.unwrap_or_default(), entrants: measured.collect() })
+    let mut outcome = Outcome { hash: hash.unwrap_or_default(), entrants: measured.collect() };
+    outcome.summarise(&entrants.iter().map(|entrant| entrant.reference).collect::<Vec<_>>());
+    Ok(outcome)
+}
+
+impl Outcome {
+    /// Adds the rounds of a later run of the same candidates. Their references must have distinct names.
+    pub(crate) fn extend(&mut self, later: Outcome) {
+        for (entrant, later) in self.entrants.iter_mut().zip(later.entrants) {
+            entrant.slices.extend(later.slices);
+        }
+
+        let index = |name: &String| self.entrants.iter().position(|entrant| entrant.name == *name);
+        let references: Vec<_> =
+            self.entrants.iter().map(|entrant| index(entrant.reference.as_ref()?)).collect();
+        self.summarise(&references);
+    }
+
+    /// Computes the figures from the slices, given the index of each candidate's reference.
+    fn summarise(&mut self, references: &[Option<usize>]) {
+        let slices: Vec<_> = self.entrants.iter().map(|entrant| entrant.slices.clone()).collect();
+        let first = references.iter().position(Option::is_some);
+
+        for (i, (entrant, reference)) in self.entrants.iter_mut().zip(references).enumerate() {
+            let first = first.filter(|&f| f != i && reference.is_some());
+            entrant.rate = Summary::of(&slices[i].iter().map(Slice::rate).collect::<Vec<_>>());
+            entrant.ratio = reference.and_then(|r| ratio(&slices[i], &slices[r], Slice::speed));
+            entrant.cpu_ratio = reference.and_then(|r| ratio(&slices[i], &slices[r], Slice::cpu_rate));
+            entrant.to_first = first.and_then(|f| ratio(&slices[i], &slices[f], Slice::speed));
+            entrant.latency = Latencies::of(&slices[i]);
+        }
+    }
 }
 
 fn ratio(of: &[Slice], to: &[Slice], rate: impl Fn(&Slice) -> f64) -> Option<Summary> {
@@ -396,7 +433,7 @@ mod tests {
     fn a_contest_ends_before_the_next_slice_when_it_is_stopped() {
         let (mut entrants, seen) = contest([5; 3]);
         let plan = Plan { rounds: 4, slice: Duration::from_millis(1) };
-        let stopped = run_unless(&mut entrants, plan, |_| seen.borrow().len() == 5);
+        let stopped = run_unless(&mut entrants, plan, Deadline::default(), |_| seen.borrow().len() == 5);
         assert!(matches!(stopped, Err(BenchError::Stopped)), "{stopped:?}");
         assert_eq!(*seen.borrow(), "rabra");
     }

@@ -32,10 +32,23 @@ pub struct Details {
     pub io_calls_per_gib: Option<Summary>,
     /// The growth of the machine's page cache over a run, in bytes.
     pub page_cache_bytes: Option<Summary>,
+    /// The measurements that the figures summarise.
+    #[serde(skip)]
+    samples: Recorder,
+}
+
+impl Details {
+    /// Adds the rounds of a later run of the same candidate.
+    pub(crate) fn extend(&mut self, later: Details) {
+        let Details { mut series, mut samples, .. } = std::mem::take(self);
+        series.extend(later.series);
+        samples.extend(later.samples);
+        *self = Details { series, ..samples.finish() };
+    }
 }
 
 /// An accumulator for [`Details`].
-#[derive(Debug, Default)]
+#[derive(Clone, Debug, Default)]
 pub(crate) struct Recorder {
     bytes: u64,
     units: u64,
@@ -88,18 +101,34 @@ impl Recorder {
         }
     }
 
+    fn extend(&mut self, later: Recorder) {
+        let Recorder { bytes, units, cpu, cache, latency_ns, ring_share, io_calls, cache_bytes } = later;
+        self.bytes += bytes;
+        self.units += units;
+        self.cpu.extend(cpu);
+        self.cache.extend(cache);
+        self.ring_share.extend(ring_share);
+        self.io_calls.extend(io_calls);
+        self.cache_bytes.extend(cache_bytes);
+
+        if let Some((all, later)) = self.latency_ns.as_mut().zip(latency_ns) {
+            all.add(later).expect("the histograms have the same range");
+        }
+    }
+
     pub(crate) fn finish(self) -> Details {
         let percentiles =
-            |ns: Histogram<u64>| PERCENTILES.map(|p| (p, ns.value_at_percentile(p) as f64 / 1e3));
+            |ns: &Histogram<u64>| PERCENTILES.map(|p| (p, ns.value_at_percentile(p) as f64 / 1e3));
         Details {
             bytes_per_unit: self.bytes as f64 / self.units.max(1) as f64,
             cpu_seconds_per_gib: Summary::of(&self.cpu),
             page_cache_growth: Summary::of(&self.cache),
-            latency_percentiles_us: self.latency_ns.into_iter().flat_map(percentiles).collect(),
+            latency_percentiles_us: self.latency_ns.iter().flat_map(percentiles).collect(),
             series: Vec::new(),
             ring_share: Summary::of(&self.ring_share),
             io_calls_per_gib: Summary::of(&self.io_calls),
             page_cache_bytes: Summary::of(&self.cache_bytes),
+            samples: self,
         }
     }
 }

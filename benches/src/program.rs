@@ -25,6 +25,7 @@ mod summary;
 mod table;
 mod terminal;
 mod time_series;
+mod trial;
 mod units;
 mod verdict;
 

@@ -4,7 +4,7 @@ use std::any::Any;
 use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use crate::bench::{Bench, Scale};
 use crate::contest::{self, Plan};
@@ -89,8 +89,14 @@ impl Bench {
         if stopped() {
             return Err(BenchError::Stopped);
         }
+        self.deadline.require(plan.slice)?;
+
+        let start = Instant::now();
         let mut entrants = scenario.entrants(self)?;
-        let outcome = contest::run_unless(&mut entrants, plan, |fraction| {
+        // Closing and removing the files takes about as long as creating them.
+        let deadline = self.deadline.reserving(start.elapsed());
+
+        let outcome = contest::run_unless(&mut entrants, plan, deadline, |fraction| {
             progress(fraction);
             stopped()
         })?;

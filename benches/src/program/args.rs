@@ -14,6 +14,8 @@ const DEFAULT: Plan = Plan { rounds: 12, slice: Duration::from_millis(50) };
 const QUICK: Plan = Plan { rounds: 6, slice: Duration::from_millis(15) };
 const FULL: Plan = Plan { rounds: 15, slice: Duration::from_millis(200) };
 const TINY: Plan = Plan { rounds: 2, slice: Duration::from_millis(2) };
+const DEFAULT_TIME: Duration = Duration::from_secs(180);
+const QUICK_TIME: Duration = Duration::from_secs(60);
 const MAX_ROUNDS: usize = 1_000_000;
 const MAX_SLICE: Duration = Duration::from_secs(86_400);
 
@@ -84,6 +86,11 @@ pub(crate) struct Args {
     /// Run this many rounds of every scenario; a verdict needs at least 6, except in a soak, which has 1 by default
     #[arg(long, value_name = "COUNT", help_heading = "Duration")]
     pub(crate) rounds: Option<usize>,
+    /// End within this time, such as 10m: leave out rounds and scenarios that do not fit, and use spare time for a close
+    /// deciding row [default: 3m, or 1m with --quick; none if other flags select the workloads, backends or duration]
+    #[arg(long, value_name = "DURATION", value_parser = duration, help_heading = "Duration")]
+    #[arg(conflicts_with_all = ["soak", "render"])]
+    time_limit: Option<Duration>,
 
     /// Directory for report.html, report.json and report.csv [default: target if it exists, else the current directory]
     #[arg(long, value_name = "DIR", help_heading = "Reports")]
@@ -150,6 +157,21 @@ impl Args {
             );
         }
         Ok(Plan { rounds, slice })
+    }
+
+    /// Returns the time limit. Work that the user has chosen has none by default.
+    pub(crate) fn time_limit(&self, has_custom_backends: bool) -> Option<Duration> {
+        let chooses_backends = has_custom_backends || self.backends.is_some();
+        let chooses_work = self.scenarios.is_some() || self.workload().is_some() || self.full || self.tiny;
+        let chooses_duration = self.rounds.is_some() || self.seconds.is_some() || self.soak.is_some();
+
+        let is_preset = !(chooses_backends || chooses_work || chooses_duration);
+        self.time_limit.or(is_preset.then(|| self.usual_time()))
+    }
+
+    /// Returns the time within which the default scenarios end.
+    pub(crate) fn usual_time(&self) -> Duration {
+        if self.quick { QUICK_TIME } else { DEFAULT_TIME }
     }
 
     /// Returns the custom workload, if any of its flags is present.
@@ -223,6 +245,13 @@ mod tests {
         for text in ["", "s", "-1s", "inf", "NaN", "1d", "1e30h"] {
             assert!(duration(text).is_err(), "{text}");
         }
+    }
+
+    #[test]
+    fn only_the_preset_runs_have_a_time_limit_by_default() {
+        let seconds = |flag| Args::parse_from(["", flag]).time_limit(false).map(|limit| limit.as_secs());
+        assert_eq!(["--dir=a", "--quick", "--time-limit=5m"].map(seconds), [180, 60, 300].map(Some));
+        assert_eq!(["--full", "--rounds=13", "--soak=1h", "--scenarios=all"].map(seconds), [None; 4]);
     }
 
     #[test]

@@ -6,14 +6,19 @@ use std::sync::Arc;
 
 use crate::{Bench, Environment, Medium, Plan, Report, RowResult, Scale, Scenario};
 use kseg_io_backends::Backend;
-use serde_json::json;
+use serde_json::{Value, json};
 
 use crate::bench::WorkDir;
+use crate::contest::Deadline;
 use crate::program::args::{Args, default_dir};
-use crate::program::model::{METHOD, Run};
+use crate::program::model::{METHOD, Run, Sweep};
 use crate::program::progress::{Progress, label};
 use crate::program::signals::Stop;
-use crate::program::{Result, preflight, selection, stream_rate, terminal};
+use crate::program::trial::Trial;
+use crate::program::{Result, preflight, recommendation, selection, stream_rate, terminal};
+
+/// The share of a time limit that is planned for measuring. The rest is for a late round, the clean-up and the reports.
+const MEASURING_SHARE: f64 = 0.92;
 
 /// Returns the results and the exit status. The data files are removed on return.
 pub(crate) fn run(
@@ -22,6 +27,8 @@ pub(crate) fn run(
     custom: Vec<Arc<dyn Backend>>,
     baseline: Option<&Run>,
 ) -> Result<(Run, ExitCode)> {
+    let time_limit = args.time_limit(!custom.is_empty());
+    let deadline = time_limit.map(|limit| Deadline::after(limit.mul_f64(MEASURING_SHARE)));
     let stop = Stop::listen()?;
     preflight::raise_open_files();
     let plan = args.plan()?;
@@ -40,6 +47,7 @@ pub(crate) fn run(
     let mut bench = Bench::new(backends.plain, &dir, scale, environment.memory_available())?
         .with_durable_backends(backends.durable)
         .stopping(Arc::clone(&stop.requested));
+    bench.deadline = deadline.unwrap_or_default();
     if let Some(rate) = args.rate {
         bench = bench.arriving(rate)?;
     }
@@ -84,35 +92,10 @@ pub(crate) fn run(
     }
     terminal::print("\n")?;
 
-    let mut progress = Progress::new(&scenarios, &plans)?;
-    let mut report = Report { environment, plan, tiny: args.tiny, scenarios: Vec::new() };
-    let mut rows = Vec::new();
-    for ((scenario, sweep), plan) in scenarios.iter().zip(sweeps).zip(plans) {
-        let (row, details) =
-            bench.run_exactly(scenario, plan, &mut |done| progress.update(scenario.title(), done));
-        let mut json = serde_json::to_value(&row)?;
-        json["title"] = json!(scenario.title());
-        json["category"] = json!(scenario.category());
-        json["plan"] = json!(plan);
-        json["sweep"] = json!(sweep);
-        if matches!(row.result, RowResult::Measured(_)) {
-            for (index, details) in details.iter().enumerate() {
-                json["measured"]["entrants"][index]["details"] = json!(details);
-            }
-        }
-        rows.push(json);
-        let printed = progress.finish_scenario(scenario, &row);
-        report.scenarios.push(row);
-        if printed.is_err() || stop.signal().is_some() {
-            break;
-        }
-    }
-
+    let report = Report { environment, plan, tiny: args.tiny, scenarios: Vec::new() };
     let arguments: Vec<_> =
         arguments.iter().skip(1).map(|word| word.to_string_lossy().into_owned()).collect();
     let mut json = serde_json::to_value(&report)?;
-    json["interrupted"] = json!(stop.signal().is_some() || rows.len() < count);
-    json["scenarios"] = rows.into();
     json["method"] = json!(METHOD);
     json["arguments"] = json!(arguments);
     json["arrival_rate"] = json!(args.rate);
@@ -122,12 +105,73 @@ pub(crate) fn run(
     json["unavailable"] = json!(backends.unavailable);
     json["in_memory"] = json!(in_memory);
     json["sync_is_noop"] = json!(report.environment.sync_is_noop());
+
+    let mut trials = run_each(&mut bench, &scenarios, &plans, &stop)?;
+    let is_complete = trials.len() == count;
+    if is_complete && args.rounds.is_none() && args.soak.is_none() {
+        let close = recommendation::close_rows(&to_run(json.clone(), &trials, &sweeps)?);
+        bench.deadline = deadline.unwrap_or_else(|| Deadline::after(args.usual_time() / 4));
+        for trial in trials.iter_mut().filter(|trial| close.contains(&trial.scenario.name)) {
+            if stop.signal().is_none() {
+                extend(&mut bench, trial);
+            }
+        }
+    }
+
+    json["interrupted"] = json!(stop.signal().is_some() || !is_complete);
+    let has_failed = trials.iter().any(|trial| matches!(trial.row.result, RowResult::Failed(_)));
     let code = match stop.signal() {
         Some(signal) => ExitCode::from(128_u8.saturating_add(signal)),
-        None if report.succeeded() => ExitCode::SUCCESS,
-        None => ExitCode::FAILURE,
+        None if has_failed => ExitCode::FAILURE,
+        None => ExitCode::SUCCESS,
     };
-    Ok((Run::from_json(json)?, code))
+    Ok((to_run(json, &trials, &sweeps)?, code))
+}
+
+/// Runs the scenarios until a signal arrives or the output is closed.
+fn run_each<'a>(
+    bench: &mut Bench,
+    scenarios: &'a [Scenario],
+    plans: &[Plan],
+    stop: &Stop,
+) -> Result<Vec<Trial<'a>>> {
+    let mut progress = Progress::new(scenarios, plans)?;
+    let mut trials = Vec::new();
+    for (scenario, &plan) in scenarios.iter().zip(plans) {
+        let trial = Trial::run(bench, scenario, plan, &mut |done| progress.update(scenario.title(), done));
+        let printed = progress.finish_scenario(scenario, &trial.row);
+        trials.push(trial);
+
+        if printed.is_err() || stop.signal().is_some() {
+            break;
+        }
+    }
+    Ok(trials)
+}
+
+/// Gives a close deciding row more rounds, if there is time.
+fn extend(bench: &mut Bench, trial: &mut Trial<'_>) {
+    let label = label(trial.scenario);
+    // Printing the results reports a closed output.
+    let print = |status: &str| drop(terminal::print(&format!("{label:40} {status}\n")));
+    if !trial.can_extend(bench) {
+        print("close, but more rounds need a higher --time-limit");
+        return;
+    }
+
+    print("close, so it gets more rounds");
+    trial.extend(bench);
+    match &trial.row.result {
+        RowResult::Failed(reason) => print(&format!("FAILED: {reason}")),
+        _ => print(&format!("{} rounds in total", trial.plan.rounds)),
+    }
+}
+
+/// Completes a report with its scenarios.
+fn to_run(mut json: Value, trials: &[Trial<'_>], sweeps: &[Option<Sweep>]) -> Result<Run> {
+    let rows = trials.iter().zip(sweeps).map(|(trial, &sweep)| trial.to_json(sweep));
+    json["scenarios"] = rows.collect::<Result<_>>()?;
+    Run::from_json(json)
 }
 
 /// Sets the rate of the scaled streams, and returns the reason for it.

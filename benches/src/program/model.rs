@@ -298,7 +298,8 @@ impl Scenario {
 
     /// Returns the description, with the rounds if they differ from those of the run.
     pub(crate) fn description(&self, run: &Run) -> String {
-        match self.plan.as_ref().filter(|plan| plan.slice != run.plan.slice) {
+        match self.plan.as_ref().filter(|plan| plan.slice != run.plan.slice || plan.rounds != run.plan.rounds)
+        {
             Some(plan) => {
                 format!("{}; {} rounds of {} s", self.about.trim_end_matches('.'), plan.rounds, plan.slice)
             }

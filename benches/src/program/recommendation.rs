@@ -10,7 +10,7 @@ use crate::program::model::{Candidate, Run, Scenario};
 use crate::program::preflight::is_custom;
 use crate::program::units::{self, Unit};
 use crate::program::verdict::{
-    RANKED, contends, is_clearly_better, is_ranked, is_unbeaten, keeps_up, paired, ratio,
+    RANKED, Verdict, contends, is_clearly_better, is_ranked, is_unbeaten, keeps_up, paired, ratio,
 };
 
 /// The smallest difference that is worth an exception or a warning.
@@ -83,12 +83,19 @@ pub(crate) fn overall(run: &Run) -> Option<Recommendation<'_>> {
 }
 
 /// Returns the rows that decide the recommendation: the mixed workload, or else those through a store, or else all.
-pub(crate) fn deciding(run: &Run) -> Vec<&Scenario> {
+fn deciding(run: &Run) -> Vec<&Scenario> {
     let priority = |scenario: &&Scenario| (scenario.category() == Category::Mixed, scenario.uses_store());
     let mut rows = all_ranked(run);
     let highest = rows.iter().map(priority).max();
     rows.retain(|scenario| Some(priority(scenario)) == highest);
     rows
+}
+
+/// Returns the names of the deciding rows that have no winner.
+pub(crate) fn close_rows(run: &Run) -> Vec<String> {
+    let close =
+        deciding(run).into_iter().filter(|scenario| matches!(Verdict::of(run, scenario), Verdict::Tie));
+    close.map(|scenario| scenario.name.clone()).collect()
 }
 
 /// Returns the backend that leads most of `rows`. Among equals it prefers the default, and then one that is clearly better.
@@ -193,11 +200,11 @@ fn evidence<'a>(run: &Run, workload: &str, scenarios: &[&'a Scenario], choice: &
     });
     let replaces_default = scenarios.iter().any(|scenario| replaced_default(scenario).is_some());
     let status = if replaces_default { "A close alternative" } else { "Inconclusive" };
-    evidence.extend(
-        labels(better).map(|better| {
-            format!("{status}: most rounds were over 10 % better with {better}. Raise --rounds.")
-        }),
-    );
+    let plans = scenarios.iter().map(|scenario| scenario.plan.as_ref().unwrap_or(&run.plan));
+    let rounds = plans.map(|plan| plan.rounds).max().unwrap_or(0);
+    evidence.extend(labels(better).map(|better| {
+        format!("{status}: most rounds were over 10 % better with {better}. Raise --rounds above {rounds}.")
+    }));
     evidence
 }
 

@@ -269,9 +269,12 @@ pub(crate) fn warnings(run: &Run) -> Vec<&'static str> {
     let lacks_default = run.store_default.is_some()
         && crate::program::recommendation::overall(run).is_some()
         && !run.measured().flat_map(Scenario::backends).any(|backend| run.is_store_default(&backend.name));
+    let mut plans = run.measured().filter_map(|scenario| scenario.plan.as_ref());
+    let is_cut_short = run.plan.rounds >= MIN_ROUNDS && plans.any(|plan| plan.rounds < MIN_ROUNDS);
     let mut warnings = vec![
         (run.interrupted, "The run was interrupted. Only finished scenarios have figures."),
         (failed && !run.interrupted, "Some scenarios FAILED and have no figures."),
+        (is_cut_short, "The time ran out, so a row has too few rounds to be ranked. Raise --time-limit."),
         (run.tiny, "--tiny only verifies results. Nothing is compared."),
     ];
     if !run.tiny {

@@ -4,7 +4,7 @@ mod flush;
 mod reads;
 
 use std::sync::Arc;
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use kseg_io_backends::Backend;
 use kseg_store::StoreBuilder;
@@ -77,8 +77,14 @@ fn entrants(bench: &Bench, on_store: Create, bare: Create) -> Result<Vec<Entrant
 
     let backends = bench.file_backends()?;
     let mut entrants = Vec::new();
+    let start = Instant::now();
     for backend in &backends {
         entrants.push(entrant(backend.name(), Some(backends.len()), on_store(backend, bench)?));
+
+        // On a slow disk, creating and removing the files of all candidates can take minutes.
+        let spent = start.elapsed();
+        let set_up = spent * (backends.len() as u32 + 1) / entrants.len() as u32;
+        bench.deadline.require(2 * set_up - spent)?;
     }
 
     let default = kseg_io_backends::open(StoreBuilder::DEFAULT_BACKEND);

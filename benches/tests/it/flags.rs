@@ -45,3 +45,26 @@ fn the_stream_has_the_rate_of_the_flag_the_baseline_or_the_disk() {
     assert!(!second.printed.contains("not compared"), "{}", second.printed);
     assert!(run("", "").printed.contains("for a disk on which a store writes"));
 }
+
+#[test]
+fn scenarios_beyond_the_time_limit_are_skipped() {
+    let rows = rows("--time-limit 1ms --tiny --json report.json");
+    assert_eq!(rows.len(), 7);
+    assert!(rows.iter().all(|row| row["skipped"].to_string().contains("raise --time-limit")), "{rows:?}");
+}
+
+#[test]
+fn a_deciding_row_gets_more_rounds_exactly_if_it_is_close() {
+    let flags = "--scenarios durable-1 --backends std,std,std --seconds 0.001 --time-limit 1h";
+    let mut run = Finished::run(flags, &[]).json();
+    let rounds = run["scenarios"][0]["plan"]["rounds"].clone();
+
+    for entrant in run["scenarios"][0]["measured"]["entrants"].as_array_mut().unwrap() {
+        let slices = entrant["slices"].as_array_mut().unwrap();
+        assert_eq!(slices.len(), rounds);
+        slices.truncate(6);
+    }
+
+    let was_close = Finished::render(&run, "").json()["verdicts"]["durable-1"]["result"] == "tie";
+    assert_eq!(rounds, if was_close { 18 } else { 6 });
+}

@@ -224,9 +224,8 @@ impl Work for Continuous {
     }
 
     fn take_details(&mut self) -> Option<Details> {
-        Some(Details {
-            series: std::mem::take(&mut self.series),
-            ..std::mem::take(&mut self.recorder).finish()
-        })
+        let mut details = std::mem::take(&mut self.recorder).finish();
+        details.series = std::mem::take(&mut self.series);
+        Some(details)
     }
 }

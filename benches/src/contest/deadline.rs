@@ -1,0 +1,40 @@
+//! The time by which measuring should end.
+
+use std::time::{Duration, Instant};
+
+use crate::error::BenchError;
+
+/// The time for which a round may overrun its prediction before its scenario is abandoned.
+const GRACE: Duration = Duration::from_secs(4);
+
+/// A point in time, or by default no limit.
+#[derive(Clone, Copy, Debug, Default)]
+pub(crate) struct Deadline(Option<Instant>);
+
+impl Deadline {
+    pub(crate) fn after(time: Duration) -> Deadline {
+        Deadline(Instant::now().checked_add(time))
+    }
+
+    /// Returns a deadline that leaves `time` for other work.
+    pub(crate) fn reserving(self, time: Duration) -> Deadline {
+        Deadline(self.0.map(|end| end.checked_sub(time).unwrap_or(end)))
+    }
+
+    pub(super) fn with_grace(self) -> Deadline {
+        Deadline(self.0.and_then(|end| end.checked_add(GRACE)))
+    }
+
+    /// Returns whether work that takes `time` would end before the deadline.
+    pub(crate) fn allows(self, time: Duration) -> bool {
+        self.0.is_none_or(|end| time < end.saturating_duration_since(Instant::now()))
+    }
+
+    /// Fails with [`BenchError::Unsuited`] unless work that takes `time` would end before the deadline.
+    pub(crate) fn require(self, time: Duration) -> Result<(), BenchError> {
+        if self.allows(time) {
+            return Ok(());
+        }
+        Err(BenchError::Unsuited("it does not fit in the remaining time; raise --time-limit".to_owned()))
+    }
+}
