@@ -28,7 +28,7 @@ pub struct Details {
     pub series: Vec<Series>,
     /// The share of the reads, writes and syncs that went through io_uring.
     pub ring_share: Option<Summary>,
-    /// The system calls per GiB that read, write, sync or enter io_uring.
+    /// The system calls per GiB that read, write, sync, enter io_uring, or manage the space and cached pages of a file.
     pub io_calls_per_gib: Option<Summary>,
     /// The growth of the machine's page cache over a run, in bytes.
     pub page_cache_bytes: Option<Summary>,
@@ -97,7 +97,7 @@ impl Recorder {
         if let Some(plain) = usage.plain_calls {
             self.ring_share
                 .push(usage.ring_operations as f64 / (usage.ring_operations + plain).max(1) as f64);
-            self.io_calls.push((plain + usage.ring_calls) as f64 / gib);
+            self.io_calls.push((plain + usage.ring_calls + usage.other_calls) as f64 / gib);
         }
     }
 
@@ -141,13 +141,21 @@ mod tests {
     fn usage_adds_kernel_threads_and_counts_the_ring() {
         let mut recorder = Recorder::default();
         let (kernel_seconds, page_cache, plain_calls) = (Some(0.25), Some(1 << 27), Some(100));
-        let usage = Usage { kernel_seconds, page_cache, plain_calls, ring_operations: 300, ring_calls: 20 };
+        let usage = Usage {
+            kernel_seconds,
+            page_cache,
+            plain_calls,
+            ring_operations: 300,
+            ring_calls: 20,
+            other_calls: 5,
+            device_reads: None,
+        };
         recorder.record_usage(1 << 17, 1 << 29, &[1.0], usage);
 
         let details = recorder.finish();
 
         let figures = [details.cpu_seconds_per_gib, details.ring_share, details.io_calls_per_gib];
-        assert_eq!(figures.map(|figure| figure.unwrap().median), [1.5, 0.75, 240.0]);
+        assert_eq!(figures.map(|figure| figure.unwrap().median), [1.5, 0.75, 250.0]);
     }
 
     #[test]

@@ -240,6 +240,16 @@ pub(crate) fn read_from_devices() -> Result<u64, BenchError> {
     bytes.ok_or_else(|| BenchError::Unsuited("/proc/self/io does not report device reads".to_owned()))
 }
 
+/// Fails with [`BenchError::Unsuited`] unless at least half of the `bytes` of a cold read came from a device.
+pub(crate) fn require_device_reads(from_devices: u64, bytes: u64) -> Result<(), BenchError> {
+    if from_devices >= bytes / 2 {
+        return Ok(());
+    }
+
+    let why = "the file system is in memory or ignores eviction; choose a directory on a local disk";
+    Err(BenchError::Unsuited(format!("{from_devices} of {bytes} bytes came from a device: {why}")))
+}
+
 fn sync_us(dir: &Path) -> Result<Summary, BenchError> {
     let failed = || BenchError::io("write a file in", dir);
     let file = tempfile::Builder::new().prefix("kseg-sync-probe-").tempfile_in(dir).map_err(failed())?;

@@ -1,19 +1,31 @@
 //! The work of the system for a timed run: kernel threads, I/O calls, io_uring and the page cache.
 
 use std::collections::BTreeMap;
-use std::fs;
+use std::fs::{self, File};
+use std::io::Read as _;
+use std::sync::atomic::{AtomicU64, Ordering};
 
 use kseg_io_backends::Activity;
 
 /// The flag of a kernel thread in `/proc/PID/stat` (`PF_KTHREAD`).
 const KERNEL_THREAD: u64 = 0x0020_0000;
 
+/// The read calls of [`read_proc`], which are not a backend's. Relaxed, because it publishes no other data.
+static OWN_READS: AtomicU64 = AtomicU64::new(0);
+
 /// The readings at the start of a run.
 pub(crate) struct Meter {
     kernel_ns: BTreeMap<u32, u64>,
     page_cache: Option<u64>,
     activity: Activity,
-    reads_and_writes: Option<u64>,
+    io: ProcessIo,
+}
+
+/// The kernel's counts for this process (proc_pid_io(5)).
+struct ProcessIo {
+    /// The system calls that read or write, without [`OWN_READS`].
+    calls: Option<u64>,
+    device_reads: Option<u64>,
 }
 
 /// The difference between two readings. A value is `None` if the system does not report it.
@@ -27,17 +39,22 @@ pub(crate) struct Usage {
     pub(crate) plain_calls: Option<u64>,
     pub(crate) ring_operations: u64,
     pub(crate) ring_calls: u64,
+    /// The other file system calls of the backends, such as `fallocate` and `mincore`.
+    pub(crate) other_calls: u64,
+    /// The bytes that were read from devices.
+    pub(crate) device_reads: Option<u64>,
 }
 
 impl Meter {
     pub(crate) fn start() -> Meter {
         // The calls are counted last, so that they do not include the other readings.
         let (kernel_ns, page_cache) = (kernel_thread_ns(), page_cache_bytes());
-        Meter { kernel_ns, page_cache, activity: Activity::now(), reads_and_writes: reads_and_writes() }
+        Meter { kernel_ns, page_cache, activity: Activity::now(), io: process_io() }
     }
 
     pub(crate) fn stop(self) -> Usage {
-        let (activity, reads_and_writes) = (Activity::now(), reads_and_writes());
+        let activity = Activity::now();
+        let io = process_io();
         let (kernel_ns, page_cache) = (kernel_thread_ns(), page_cache_bytes());
 
         let growth = |after: Option<u64>, before: Option<u64>| Some(after?.saturating_sub(before?));
@@ -48,9 +65,11 @@ impl Meter {
             kernel_seconds: (!kernel_ns.is_empty())
                 .then(|| kernel_ns.iter().map(ran).sum::<u64>() as f64 / 1e9),
             page_cache: growth(page_cache, self.page_cache),
-            plain_calls: growth(reads_and_writes, self.reads_and_writes).map(|calls| calls + syncs),
+            plain_calls: growth(io.calls, self.io.calls).map(|calls| calls + syncs),
             ring_operations: activity.ring_operations - self.activity.ring_operations,
             ring_calls: activity.ring_calls - self.activity.ring_calls,
+            other_calls: activity.other_calls - self.activity.other_calls,
+            device_reads: growth(io.device_reads, self.io.device_reads),
         }
     }
 }
@@ -82,11 +101,31 @@ fn is_kernel_thread(stat: &str) -> bool {
     flags.is_some_and(|flags| flags & KERNEL_THREAD != 0)
 }
 
-/// Returns the number of system calls of this process that read or write (proc_pid_io(5)).
-fn reads_and_writes() -> Option<u64> {
-    let text = fs::read_to_string("/proc/self/io").ok()?;
+fn process_io() -> ProcessIo {
+    let own_reads = OWN_READS.load(Ordering::Relaxed);
+    let text = read_proc("/proc/self/io").unwrap_or_default();
+
     let count = |key| text.lines().find_map(|line| line.strip_prefix(key)?.parse::<u64>().ok());
-    Some(count("syscr: ")? + count("syscw: ")?)
+    let calls = count("syscr: ").zip(count("syscw: "));
+    ProcessIo {
+        calls: calls.map(|(reads, writes)| (reads + writes).saturating_sub(own_reads)),
+        device_reads: count("read_bytes: "),
+    }
+}
+
+/// Reads a file without adding to the calls that a running [`Meter`] reports.
+fn read_proc(path: &str) -> Option<String> {
+    let mut file = File::open(path).ok()?;
+    let mut text = Vec::new();
+    let mut buffer = [0; 4096];
+
+    loop {
+        OWN_READS.fetch_add(1, Ordering::Relaxed);
+        match file.read(&mut buffer).ok()? {
+            0 => return String::from_utf8(text).ok(),
+            len => text.extend_from_slice(&buffer[..len]),
+        }
+    }
 }
 
 /// Returns the size of the machine's page cache, if the system reports it.
@@ -96,7 +135,7 @@ pub(crate) fn page_cache_bytes() -> Option<u64> {
 
 /// Returns the sum of the sizes that a file such as `/proc/meminfo` lists under `keys`.
 pub(crate) fn proc_bytes(path: &str, keys: &[&str]) -> Option<u64> {
-    let text = fs::read_to_string(path).ok()?;
+    let text = read_proc(path)?;
     let kib = |key| text.lines().find_map(|line| line.strip_prefix(key)?.strip_suffix("kB"));
     keys.iter().map(|&key| kib(key)?.trim().parse::<u64>().ok().map(|kib| kib << 10)).sum()
 }

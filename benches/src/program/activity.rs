@@ -9,13 +9,17 @@ use crate::program::units::{self, Unit};
 
 pub(crate) const TITLE: &str = "What each backend did";
 
+const LEGEND: &str = "System calls: reads, writes (also to wake the ring), syncs, io_uring_enter, fallocate, ftruncate, \
+    fadvise, sync_file_range, cachestat, mmap, mincore, munmap and fstat. Opening, closing and removing files, futex calls \
+    and the benchmark's own monitor do not count. For a custom engine, only reads and writes count.";
+
 type Cell = fn(&Scenario, &Candidate) -> Option<String>;
 
 const MEASUREMENTS: [(&str, Cell); 3] = [
     ("Reads, writes and syncs in io_uring", |_, one| {
         Some(format!("{:.0} %", 100.0 * one.ring_share()?.median))
     }),
-    ("System calls for them", calls),
+    ("System calls for I/O", calls),
     ("Page cache left behind", |_, one| Some(HumanBytes(one.page_cache_bytes()?.median as u64).to_string())),
 ];
 
@@ -29,7 +33,12 @@ pub(crate) fn tables(run: &Run, max_backends: usize) -> Vec<Table> {
         return Vec::new();
     }
 
-    columns(run).chunks(max_backends).map(|columns| table(run, &scenarios, columns)).collect()
+    let mut tables: Vec<_> =
+        columns(run).chunks(max_backends).map(|columns| table(run, &scenarios, columns)).collect();
+    if let Some(last) = tables.last_mut() {
+        last.notes.push(LEGEND.into());
+    }
+    tables
 }
 
 fn table(run: &Run, scenarios: &[&Scenario], columns: &[String]) -> Table {

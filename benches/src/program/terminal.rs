@@ -16,6 +16,8 @@ const GAP: &str = "  ";
 /// The width below which the first column does not wrap. It fits the titles of the default rows.
 const LABEL_WIDTH: usize = 16;
 const BACKENDS_PER_TABLE: usize = 5;
+/// The most scenarios whose activity is printed. A longer table would push the recommendation off the screen.
+const ACTIVITY_SCENARIOS_MAX: usize = 3;
 
 thread_local! {
     /// Whether the command on this thread writes JSON to standard output.
@@ -50,7 +52,7 @@ fn printable(text: &str) -> String {
     text.replace(|c: char| c.is_control() && c != '\n', "\u{fffd}")
 }
 
-/// Returns the results, ending with the overview table and the recommendation.
+/// Returns the results, with the recommendation directly after the overview table.
 pub(crate) fn results(run: &Run, changes: Option<&Table>) -> String {
     let mut sections = Vec::new();
     for scenario in run.measured().filter(|scenario| scenario.sweep.is_none()) {
@@ -65,9 +67,6 @@ pub(crate) fn results(run: &Run, changes: Option<&Table>) -> String {
         sections.push(line("Development targets") + &layout(&summary::targets(run)));
     }
     sections.extend(changes.map(|changes| line("Changes since the baseline") + &layout(changes)));
-    sections.extend(
-        activity::tables(run, BACKENDS_PER_TABLE).iter().map(|table| line(activity::TITLE) + &layout(table)),
-    );
     sections.extend(summary::overview(run, BACKENDS_PER_TABLE).iter().map(layout));
     sections.extend(store_targets::table(run).map(|table| line("Targets for the store") + &layout(&table)));
     if let Some(Recommendation { advice, code, exceptions }) = recommendation::overall(run) {
@@ -80,6 +79,15 @@ pub(crate) fn results(run: &Run, changes: Option<&Table>) -> String {
         }
         sections.push(text);
     }
+
+    let activity = activity::tables(run, BACKENDS_PER_TABLE);
+    if run.measured().count() <= ACTIVITY_SCENARIOS_MAX {
+        sections.extend(activity.iter().map(|table| line(activity::TITLE) + &layout(table)));
+    } else if !activity.is_empty() {
+        sections
+            .push(line("The reports also show each backend's system calls, use of io_uring and page cache."));
+    }
+
     sections.push(summary::warnings(run).into_iter().map(line).collect());
     sections.iter().filter(|section| !section.is_empty()).flat_map(|section| ["\n", section]).collect()
 }

@@ -9,9 +9,10 @@ use std::time::{Duration, Instant};
 use kseg_io_backends::Backend;
 use kseg_store::StoreBuilder;
 
-use crate::bench::Bench;
+use crate::bench::{Bench, Scale};
 use crate::contest::{Entrant, Slice, Unit, Watch, Work};
 use crate::details::{Details, Recorder};
+use crate::environment::require_device_reads;
 use crate::error::BenchError;
 use crate::scenario::{Category, Scenario};
 use crate::usage::Meter;
@@ -50,6 +51,11 @@ pub(super) fn scenarios() -> Vec<Scenario> {
 
 /// The files of one candidate, and a step that is repeated on them.
 trait Passes {
+    /// Returns whether a pass must read its records from the device.
+    fn is_cold(&self) -> bool {
+        false
+    }
+
     /// Does the untimed work before a pass.
     fn prepare(&mut self) -> Result<(), BenchError> {
         Ok(())
@@ -72,7 +78,11 @@ fn entrants(bench: &Bench, on_store: Create, bare: Create) -> Result<Vec<Entrant
         name: name.to_owned(),
         reference,
         goal: None,
-        work: Box::new(Repeated { passes, recorder: Recorder::default() }),
+        work: Box::new(Repeated {
+            passes,
+            only_verifies: bench.scale() == Scale::TINY,
+            recorder: Recorder::default(),
+        }),
     };
 
     let backends = bench.file_backends()?;
@@ -95,6 +105,8 @@ fn entrants(bench: &Bench, on_store: Create, bare: Create) -> Result<Vec<Entrant
 
 struct Repeated {
     passes: Box<dyn Passes>,
+    /// Whether the figures are unused, so that any file system will do.
+    only_verifies: bool,
     recorder: Recorder,
 }
 
@@ -119,6 +131,13 @@ impl Work for Repeated {
 
         self.passes.verify()?;
         let bytes = slice.units * VALUE_BYTES as u64;
+        if let Some(from_devices) = usage.device_reads
+            && self.passes.is_cold()
+            && !self.only_verifies
+        {
+            require_device_reads(from_devices, bytes)?;
+        }
+
         let cpu_seconds_per_gib = slice.cpu_seconds * f64::from(1 << 30) / bytes as f64;
         self.recorder.record_usage(slice.units, bytes, &[cpu_seconds_per_gib], usage);
         Ok(slice)

@@ -127,13 +127,7 @@ impl<R: Reader> Work for Cold<R> {
         }
         let slice = watch.stop();
         let read = environment::read_from_devices()?.saturating_sub(before);
-        if read < slice.units / 2 {
-            let why = "the file system is in memory or ignores eviction; choose a directory on a local disk";
-            return Err(BenchError::Unsuited(format!(
-                "{read} of {} bytes came from a device: {why}",
-                slice.units
-            )));
-        }
+        environment::require_device_reads(read, slice.units)?;
         Ok(slice)
     }
 }

@@ -1,5 +1,6 @@
 //! Integration tests of the harness and the program.
 
+mod activity;
 mod advice;
 mod clean_up;
 mod continuous;

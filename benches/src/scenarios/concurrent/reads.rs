@@ -36,6 +36,16 @@ fn offsets(bench: &Bench) -> Vec<u64> {
     offsets
 }
 
+/// Moves to the records of the next pass, so that a small cache in the device does not hold them.
+fn advance(offsets: &mut [u64]) {
+    let stride = STRIDE as u64;
+    for offset in offsets {
+        // A step of three reaches every record, and skips those that share a page with the last one.
+        let first = *offset / stride * stride;
+        *offset = first + (*offset + 3) % stride;
+    }
+}
+
 struct OnStore {
     partition: Partition,
     offsets: Vec<u64>,
@@ -61,7 +71,12 @@ pub(super) fn on_store(backend: &Arc<dyn Backend>, bench: &Bench) -> Result<Box<
 }
 
 impl Passes for OnStore {
+    fn is_cold(&self) -> bool {
+        true
+    }
+
     fn prepare(&mut self) -> Result<(), BenchError> {
+        advance(&mut self.offsets);
         evict_all(&self.dir.join("t-0"))
     }
 
@@ -99,7 +114,12 @@ pub(super) fn bare(backend: &Arc<dyn Backend>, bench: &Bench) -> Result<Box<dyn 
 }
 
 impl Passes for Bare {
+    fn is_cold(&self) -> bool {
+        true
+    }
+
     fn prepare(&mut self) -> Result<(), BenchError> {
+        advance(&mut self.offsets);
         evict_all(self.dir.path())
     }
 
@@ -115,5 +135,23 @@ impl Passes for Bare {
             self.values.check(number, Some(&done.into_bytes()?))?;
         }
         Ok(self.offsets.len() as u64)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn no_record_is_read_again_before_all_others() {
+        let mut offsets = [8, 0];
+        let mut read = Vec::new();
+        for _ in 0..STRIDE {
+            advance(&mut offsets);
+            read.extend(offsets);
+        }
+
+        read.sort_unstable();
+        assert_eq!(read, Vec::from_iter(0..16));
     }
 }

@@ -29,7 +29,7 @@ pub(super) fn observe(
     let mut series =
         Series { ramp_seconds: schedule.after(schedule.ramp_steps).as_secs_f64(), ..Series::default() };
     let mut known: Vec<_> = topics.iter().map(|topic| segments(&topic.dirs[0])).collect();
-    let mut last = (start.elapsed(), cpu_time(ClockId::ProcessCPUTime));
+    let mut last = (start.elapsed(), cpu_of_other_threads());
     while series.points.len() < schedule.steps && !stopped() {
         let end = schedule.after(series.points.len() + 1);
         std::thread::sleep(end.saturating_sub(start.elapsed()).min(POLL));
@@ -47,7 +47,7 @@ pub(super) fn observe(
             *known = found;
         }
         if now >= end {
-            let cpu = cpu_time(ClockId::ProcessCPUTime);
+            let cpu = cpu_of_other_threads();
             series.points.push(Point {
                 seconds: end.as_secs_f64(),
                 cpu_cores: cpu
@@ -62,6 +62,12 @@ pub(super) fn observe(
         }
     }
     series
+}
+
+/// Returns the CPU time of the process without that of the monitor.
+fn cpu_of_other_threads() -> Duration {
+    let own = cpu_time(ClockId::ThreadCPUTime);
+    cpu_time(ClockId::ProcessCPUTime).saturating_sub(own)
 }
 
 /// Returns the names of the segment files in `dir`. It does not read their metadata, which could wait for a writer.

@@ -1,0 +1,107 @@
+//! The table of what each backend did, compared with what the kernel saw.
+
+use std::fs;
+use std::process::Command;
+
+use kseg_io_backends::BackendSpec;
+use serde_json::Value;
+
+use crate::program::{Finished, text};
+use crate::scratch::scratch;
+use crate::skip::skip;
+
+/// Returns the number of I/O calls for a line of `strace -f -y`. Any call on a data file counts, unless the legend excludes it.
+fn calls_in(line: &str) -> u32 {
+    let call = line.trim_start_matches(|c: char| c.is_ascii_digit() || c == ' ');
+    let Some((name, arguments)) = call.split_once('(').filter(|_| !call.starts_with('<')) else { return 0 };
+    let file = arguments.split(['<', '>']).nth(1).unwrap_or_default();
+    let is_data = file.contains("/kseg-bench-") || file.contains("eventfd");
+
+    match name {
+        // Older versions of strace know `cachestat` only by its number.
+        "io_uring_enter" | "mincore" | "syscall_0x1c3" | "fsync" => 1,
+        "openat" | "close" | "fcntl" | "getdents64" => 0,
+        // The monitor lists the folders of partitions.
+        _ if !is_data || file.ends_with("-0") => 0,
+        // The line of the matching `munmap` names no file.
+        "mmap" => 2,
+        _ => 1,
+    }
+}
+
+/// Returns whether a call can be part of opening a file, which includes mapping an index.
+fn can_be_opening(line: &str) -> bool {
+    [" statx(", "fstat", "index>"].iter().any(|word| line.contains(word))
+}
+
+/// Returns the reported calls of one slice, and the traced ones without and with those that can be part of opening.
+fn reported_and_traced(backend: &str, flags: &str) -> (f64, f64, f64) {
+    let dir = tempfile::tempdir_in(env!("CARGO_TARGET_TMPDIR")).unwrap();
+    let mut strace = Command::new("strace");
+    strace.args(["-f", "-y", "-s0", "-o", "trace", env!("CARGO_BIN_EXE_kseg-bench")]);
+    strace.args(["--tiny", "--rounds=1", "--backends", backend]).args(flags.split(' '));
+    let output = strace.current_dir(dir.path()).output().unwrap();
+    assert!(output.status.success(), "{}{}", text(&output.stdout), text(&output.stderr));
+
+    let report: Value = serde_json::from_slice(&fs::read(dir.path().join("report.json")).unwrap()).unwrap();
+    let number = |path: &str| {
+        report["scenarios"][0]["measured"]["entrants"][0].pointer(path).unwrap().as_f64().unwrap()
+    };
+    let gib = number("/slices/0/units") * number("/details/bytes_per_unit") / f64::from(1 << 30);
+    let reported = number("/details/io_calls_per_gib/median") * gib;
+
+    // Each slice opens this file at its start and at its end. The last slice is that of the bare loop.
+    let trace = fs::read_to_string(dir.path().join("trace")).unwrap();
+    let slice = trace.rsplit("\"/proc/self/io\"").nth(3).unwrap();
+    let least: u32 = slice.lines().filter(|line| !can_be_opening(line)).map(calls_in).sum();
+    let most: u32 = slice.lines().map(calls_in).sum();
+    (reported, least.into(), most.into())
+}
+
+#[test]
+fn the_reported_system_calls_match_strace() {
+    if !Command::new("strace").arg("true").output().is_ok_and(|output| output.status.success()) {
+        return skip("strace", "strace is missing or may not trace");
+    }
+
+    for backend in ["std", "std+direct", "uring", "uring+direct"] {
+        let dir = tempfile::tempdir_in(env!("CARGO_TARGET_TMPDIR")).unwrap();
+        if let Err(error) = backend.parse::<BackendSpec>().unwrap().open_in(dir.path()) {
+            skip(error.unavailable().unwrap_or_else(|| panic!("{error}")).what, &error);
+            continue;
+        }
+
+        for flags in [
+            "--scenarios=uncached-reads",
+            "--scenarios=flush-partitions",
+            "--scenarios=durable-1 --seconds=0.02",
+        ] {
+            let (reported, least, most) = reported_and_traced(backend, flags);
+            println!("{backend} {flags}: {reported:.0} reported, {least} to {most} traced");
+
+            // Background threads can have calls in flight at both ends of the slice.
+            assert!((0.95 * least - 8.0..=1.05 * most + 8.0).contains(&reported));
+        }
+    }
+}
+
+#[test]
+fn the_activity_follows_the_results() {
+    let printed =
+        Finished::run("--scenarios durable-1 --backends std --rounds 1 --seconds 0.001", &[]).printed;
+    let (results, activity) = printed.split_once("What each backend did").unwrap();
+    assert!(results.contains("Durable appends per second") && activity.contains("mincore"), "{printed}");
+}
+
+#[test]
+fn concurrent_reads_from_memory_are_not_reported_as_cold() {
+    let dir = scratch();
+    if !dir.path().starts_with("/dev/shm") {
+        return skip("tmpfs", "/dev/shm is missing or too small");
+    }
+
+    let flags = format!("--scenarios uncached-reads --backends std --dir {}", dir.path().display());
+    let printed = Finished::run(&flags, &[]).printed;
+
+    assert!(printed.contains("of 8388608 bytes came from a device"), "{printed}");
+}
