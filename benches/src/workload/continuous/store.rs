@@ -75,6 +75,9 @@ impl StoreTopics {
                 keyed: compacted.then(AtomicU64::default),
             });
         }
+
+        // Otherwise, the first checkpoints would be written during the measurement.
+        store.run_maintenance()?;
         Ok(StoreTopics { store, lanes })
     }
 }
