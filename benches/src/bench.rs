@@ -51,6 +51,8 @@ pub struct Bench {
     soak: Option<Duration>,
     through_store: bool,
     pub(crate) deadline: Deadline,
+    /// The time that the scenario which is being set up expects to need for removing its files.
+    pub(crate) clean_up_time: Duration,
     stop: Arc<AtomicBool>,
     filled: Vec<Arc<Filled>>,
     /// Dropped after the logs that it holds.
@@ -80,6 +82,7 @@ impl Bench {
             soak: None,
             through_store: false,
             deadline: Deadline::default(),
+            clean_up_time: Duration::ZERO,
             stop: Arc::default(),
             filled: Vec::new(),
         })

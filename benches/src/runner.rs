@@ -91,10 +91,11 @@ impl Bench {
         }
         self.deadline.require(plan.slice)?;
 
+        self.clean_up_time = Duration::ZERO;
         let start = Instant::now();
         let mut entrants = scenario.entrants(self)?;
-        // Closing and removing the files takes about as long as creating them.
-        let deadline = self.deadline.reserving(start.elapsed());
+        // Closing and removing the files takes at least as long as creating them.
+        let deadline = self.deadline.reserving(start.elapsed().max(self.clean_up_time));
 
         let outcome = contest::run_unless(&mut entrants, plan, deadline, |fraction| {
             progress(fraction);

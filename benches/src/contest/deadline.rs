@@ -16,6 +16,10 @@ impl Deadline {
         Deadline(Instant::now().checked_add(time))
     }
 
+    pub(crate) fn is_set(self) -> bool {
+        self.0.is_some()
+    }
+
     /// Returns a deadline that leaves `time` for other work.
     pub(crate) fn reserving(self, time: Duration) -> Deadline {
         Deadline(self.0.map(|end| end.checked_sub(time).unwrap_or(end)))

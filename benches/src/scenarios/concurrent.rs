@@ -28,7 +28,13 @@ pub(super) fn scenarios() -> Vec<Scenario> {
         "Appends 4 KiB to each of 200 buffered partitions, and flushes the store. Reference: the same writes and concurrent \
          syncs on bare files.",
         Unit::Appends,
-        |bench| entrants(bench, flush::on_store, flush::bare),
+        |bench| {
+            if bench.deadline.is_set() {
+                bench.clean_up_time = flush::clean_up_time(bench)?;
+                bench.deadline.require(bench.clean_up_time)?;
+            }
+            entrants(bench, flush::on_store, flush::bare)
+        },
     );
     let reads = Scenario::new(
         "uncached-reads",
@@ -94,7 +100,7 @@ fn entrants(bench: &Bench, on_store: Create, bare: Create) -> Result<Vec<Entrant
         // On a slow disk, creating and removing the files of all candidates can take minutes.
         let spent = start.elapsed();
         let set_up = spent * (backends.len() as u32 + 1) / entrants.len() as u32;
-        bench.deadline.require(2 * set_up - spent)?;
+        bench.deadline.require(set_up - spent + set_up.max(bench.clean_up_time))?;
     }
 
     let default = kseg_io_backends::open(StoreBuilder::DEFAULT_BACKEND);

@@ -1,6 +1,8 @@
 //! Appending to many partitions and making them durable together.
 
 use std::sync::Arc;
+use std::time::{Duration, Instant};
+use std::{fs, thread};
 
 use bytes::Bytes;
 use kseg_io_backends::{Appender, Backend, OpenHow, appender, flush_all};
@@ -13,6 +15,7 @@ use crate::error::{BenchError, expect};
 use crate::filled::ScratchDir;
 
 const PARTITIONS: usize = 200;
+const REMOVING_THREADS: usize = 16;
 /// The bytes per second assumed for estimating disk use.
 const ASSUMED_RATE: f64 = (64 << 20) as f64;
 
@@ -34,26 +37,68 @@ pub(super) fn disk_bytes(bench: &Bench, plan: Plan) -> u64 {
     zeroed.saturating_add(written as u64)
 }
 
+/// Estimates the time to close and remove all stores from a small one. It can be several times that of creating them.
+pub(super) fn clean_up_time(bench: &Bench) -> Result<Duration, BenchError> {
+    let backends = bench.file_backends()?;
+    let sample = 2 * REMOVING_THREADS;
+    let mut store = with_partitions(&backends[0], bench, sample)?;
+    store.pass()?;
+
+    let start = Instant::now();
+    drop(store);
+    let all = partitions(bench) * backends.len();
+    Ok(start.elapsed().mul_f64(all as f64 / sample as f64))
+}
+
+/// The directory of a store. Its partitions are removed concurrently, because each file can wait for a discard.
+struct StoreDir(ScratchDir);
+
+impl Drop for StoreDir {
+    fn drop(&mut self) {
+        let entries: Vec<_> = fs::read_dir(self.0.path()).into_iter().flatten().flatten().collect();
+        let remove = |first: usize| {
+            for entry in entries.iter().skip(first).step_by(REMOVING_THREADS) {
+                let _ = fs::remove_dir_all(entry.path());
+            }
+        };
+
+        // The scratch directory removes the plain files, and anything that fails here.
+        thread::scope(|scope| {
+            for first in 0..REMOVING_THREADS {
+                let _ = thread::Builder::new().spawn_scoped(scope, move || remove(first));
+            }
+        });
+    }
+}
+
 struct OnStore {
     store: Store,
     partitions: Vec<Partition>,
     values: Values,
     progress: Progress,
-    _dir: ScratchDir,
+    _dir: StoreDir,
 }
 
 pub(super) fn on_store(backend: &Arc<dyn Backend>, bench: &Bench) -> Result<Box<dyn Passes>, BenchError> {
+    with_partitions(backend, bench, partitions(bench))
+}
+
+fn with_partitions(
+    backend: &Arc<dyn Backend>,
+    bench: &Bench,
+    count: usize,
+) -> Result<Box<dyn Passes>, BenchError> {
     let dir = ScratchDir::new(backend, bench.dir())?;
     let store = Store::builder().custom_backend(Arc::clone(backend)).open(dir.path())?;
 
-    let config = TopicConfig::new().partitions(partitions(bench) as u32).durability(Durability::Buffered);
+    let config = TopicConfig::new().partitions(count as u32).durability(Durability::Buffered);
     let partitions = store.topic_with("t", config)?.partitions();
     Ok(Box::new(OnStore {
         store,
         partitions,
         values: Values::new(),
         progress: Progress::default(),
-        _dir: dir,
+        _dir: StoreDir(dir),
     }))
 }
 
