@@ -73,6 +73,10 @@ impl Backend for LeasedBackend {
         if how == OpenHow::Read { self.inspect(open) } else { self.change(open) }
     }
 
+    fn check_dir(&self, dir: &Path) -> Result<(), IoError> {
+        self.change(|_| self.inner.check_dir(dir))
+    }
+
     fn drive(&self, max_wait: Duration) -> Result<usize, IoError> {
         self.inner.drive(max_wait)
     }
