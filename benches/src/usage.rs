@@ -38,6 +38,7 @@ pub(crate) struct Usage {
     /// The number of reads, writes and syncs that were system calls.
     pub(crate) plain_calls: Option<u64>,
     pub(crate) ring_operations: u64,
+    /// The calls that enter a ring or wake its thread.
     pub(crate) ring_calls: u64,
     /// The other file system calls of the backends, such as `fallocate` and `mincore`.
     pub(crate) other_calls: u64,
@@ -60,14 +61,15 @@ impl Meter {
         let growth = |after: Option<u64>, before: Option<u64>| Some(after?.saturating_sub(before?));
         let ran = |(id, ns): (&u32, &u64)| ns.saturating_sub(self.kernel_ns.get(id).copied().unwrap_or(0));
         let syncs = activity.sync_calls - self.activity.sync_calls;
+        let wakes = activity.ring_wakes - self.activity.ring_wakes;
 
         Usage {
             kernel_seconds: (!kernel_ns.is_empty())
                 .then(|| kernel_ns.iter().map(ran).sum::<u64>() as f64 / 1e9),
             page_cache: growth(page_cache, self.page_cache),
-            plain_calls: growth(io.calls, self.io.calls).map(|calls| calls + syncs),
+            plain_calls: growth(io.calls, self.io.calls).map(|calls| calls.saturating_sub(wakes) + syncs),
             ring_operations: activity.ring_operations - self.activity.ring_operations,
-            ring_calls: activity.ring_calls - self.activity.ring_calls,
+            ring_calls: activity.ring_calls - self.activity.ring_calls + wakes,
             other_calls: activity.other_calls - self.activity.other_calls,
             device_reads: growth(io.device_reads, self.io.device_reads),
         }

@@ -7,6 +7,7 @@ use crate::sync::real::AtomicU64;
 static RING_OPERATIONS: AtomicU64 = AtomicU64::new(0);
 static RING_CALLS: AtomicU64 = AtomicU64::new(0);
 static REGISTERED_WRITES: AtomicU64 = AtomicU64::new(0);
+static RING_WAKES: AtomicU64 = AtomicU64::new(0);
 static SYNC_CALLS: AtomicU64 = AtomicU64::new(0);
 static OTHER_CALLS: AtomicU64 = AtomicU64::new(0);
 
@@ -27,6 +28,8 @@ pub struct Activity {
     pub other_calls: u64,
     /// The number of writes from buffers that are registered with a ring. It stays 0 if the kernel refuses to register them.
     pub registered_writes: u64,
+    /// The number of `write` calls that woke the thread of a ring. Linux counts them with the writes to files.
+    pub ring_wakes: u64,
 }
 
 impl Activity {
@@ -38,6 +41,7 @@ impl Activity {
             sync_calls: SYNC_CALLS.load(Ordering::Relaxed),
             other_calls: OTHER_CALLS.load(Ordering::Relaxed),
             registered_writes: REGISTERED_WRITES.load(Ordering::Relaxed),
+            ring_wakes: RING_WAKES.load(Ordering::Relaxed),
         }
     }
 }
@@ -60,4 +64,8 @@ pub(crate) fn count_other_calls(count: u64) {
 
 pub(crate) fn count_registered_write() {
     REGISTERED_WRITES.fetch_add(1, Ordering::Relaxed);
+}
+
+pub(crate) fn count_ring_wake() {
+    RING_WAKES.fetch_add(1, Ordering::Relaxed);
 }

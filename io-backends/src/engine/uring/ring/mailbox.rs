@@ -9,7 +9,7 @@ use rustix::event::{EventfdFlags, eventfd};
 
 use super::Operation;
 use crate::op::Done;
-use crate::os::activity::count_ring_operation;
+use crate::os::activity::{count_ring_operation, count_ring_wake};
 use crate::sync::real::{Condvar, Mutex, MutexGuard, thread};
 use crate::ticket::{Completer, Receipt};
 
@@ -85,9 +85,13 @@ impl Mailbox {
         match waiting {
             Waiting::No => {}
             Waiting::Parked(issuer) => issuer.unpark(),
-            // If this fails, the next completion wakes the issuer.
-            #[expect(clippy::host_endian_bytes, reason = "an eventfd has a native counter")]
-            Waiting::InKernel => drop(rustix::io::write(&self.event, &1_u64.to_ne_bytes())),
+            Waiting::InKernel => {
+                #[expect(clippy::host_endian_bytes, reason = "an eventfd has a native counter")]
+                let one = 1_u64.to_ne_bytes();
+                count_ring_wake();
+                // If this fails, the next completion wakes the issuer.
+                let _ = rustix::io::write(&self.event, &one);
+            }
         }
     }
 
