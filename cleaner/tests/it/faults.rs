@@ -4,11 +4,11 @@
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 
-use kseg_io_backends::{Backend, Call, Fault, Faulty, Loss, MemoryBackend, Moment, PowerLoss, Watched};
+use kseg_io_backends::{Backend, Call, Fault, Faulty, Loss, MemoryBackend, Moment, Watched};
 use kseg_log::{Log, LogConfig, OpenOptions};
 
 use crate::fixture::*;
-use crate::sweep::{points, share};
+use crate::sweep::{points, share, simulated_disk};
 
 /// Returns three sealed segments, each its own group, with superseded keys and an aborted transaction.
 fn filled(backend: Arc<dyn Backend>, parallel: bool) -> Fixture {
@@ -118,7 +118,7 @@ fn power_loss_at_any_call_of_a_parallel_round_loses_nothing() {
 
 fn power_loss_at_any_call(parallel: bool) {
     let disk = || {
-        let disk = Arc::new(PowerLoss::new());
+        let disk = Arc::new(simulated_disk());
         disk.names().create_dir_all(std::path::Path::new(DIR)).unwrap();
         for dir in ["/data", "/"] {
             disk.names().sync_dir(std::path::Path::new(dir)).unwrap();

@@ -9,9 +9,11 @@
 
 mod deferred;
 mod disk;
+mod write_queue;
 
 use std::fmt;
 use std::io;
+use std::num::NonZeroU32;
 use std::ops::Range;
 use std::os::fd::BorrowedFd;
 use std::path::{Path, PathBuf};
@@ -30,10 +32,12 @@ use crate::error::{IoError, Verdict};
 use crate::op::{Advice, Done, Op, Reserve, Through};
 use crate::os::lock::Held;
 use crate::os::mmap::{MapAccess, MappedRegion};
+use crate::spec::{BackendSpec, Cache, Engine};
 use crate::sync::Mutex;
 use crate::testing::hook::Call;
 use crate::testing::power_loss::deferred::deferred;
-use crate::testing::power_loss::disk::{Disk, Id};
+use crate::testing::power_loss::disk::{Disk, Id, SECTOR};
+use crate::testing::power_loss::write_queue::WriteQueue;
 use crate::ticket::Ticket;
 
 /// An in-memory backend that simulates power loss, for crash-consistency tests.
@@ -44,7 +48,8 @@ use crate::ticket::Ticket;
 /// - If a directory entry is lost, so is the file or subtree that it names.
 /// - A file that was ever mapped for writing may contain arbitrary data in any sector.
 ///
-/// An operation of [`RawFile::start`] runs only when its ticket is waited for or polled.
+/// An operation of [`RawFile::start`] runs only when its ticket is waited for or polled. [`imitating`](Self::imitating) adds
+/// the aligned and concurrent writes of other backends.
 ///
 /// As on Linux, the writes covered by a [failed sync](Self::fail_sync) stay readable, but no later sync saves them.
 /// This includes a sync that fails in a [`Faulty`](crate::Faulty) wrapper.
@@ -73,8 +78,19 @@ use crate::ticket::Ticket;
 /// Source: `fsync(2)` and `rename(2)`. Directory changes are ordered as in a journaling file system.
 pub struct PowerLoss {
     inner: MemoryBackend,
-    plan: AppendPlan,
+    shape: Shape,
     state: Arc<Mutex<State>>,
+}
+
+/// The way in which the files are written.
+#[derive(Clone, Copy)]
+struct Shape {
+    plan: AppendPlan,
+    align: Align,
+    /// Whether [`RawFile::submit`] returns before a write completes.
+    is_asynchronous: bool,
+    /// The seed for the order of completions.
+    seed: u64,
 }
 
 /// The unsynced changes that a simulated power loss discards.
@@ -98,6 +114,7 @@ struct State {
     disk: Disk,
     calls: u64,
     cut_at: u64,
+    fill_at: u64,
     /// The number of file syncs that succeed before one fails.
     syncs_before_failure: Option<u64>,
     /// The files whose sync failed because the power was off.
@@ -132,14 +149,37 @@ impl PowerLoss {
 
     /// Creates an empty file system whose appenders follow `plan`, also [`after`](Self::after) a power loss.
     pub fn with_plan(plan: AppendPlan) -> Self {
+        Self::with_shape(Shape { plan, align: Align::NONE, is_asynchronous: false, seed: 0 })
+    }
+
+    /// Creates an empty file system that is written like the backend `spec`, also [`after`](Self::after) a power loss.
+    ///
+    /// Appenders follow the backend's plan, with blocks of 512 bytes for direct I/O. The writes that the backend would have
+    /// in flight complete late, in an order that `seed` determines. Until then, no read, sync or power loss sees them.
+    /// The backend need not be available. `auto` and `memory` count as `std`.
+    ///
+    /// ```
+    /// let disk = kseg_io_backends::PowerLoss::imitating("uring+direct".parse()?, 7);
+    /// # Ok::<(), kseg_io_backends::SpecError>(())
+    /// ```
+    pub fn imitating(spec: BackendSpec, seed: u64) -> Self {
+        let sector = NonZeroU32::new(SECTOR as u32).expect("a sector is not empty");
+        let align =
+            if spec.cache == Cache::Direct { Align::new(sector, sector, sector) } else { Align::NONE };
+        let is_asynchronous = spec.engine == Engine::Uring;
+        Self::with_shape(Shape { plan: spec.modes().plan, align, is_asynchronous, seed })
+    }
+
+    fn with_shape(shape: Shape) -> Self {
         let state = State {
             disk: Disk::new(),
             calls: 0,
             cut_at: u64::MAX,
+            fill_at: u64::MAX,
             syncs_before_failure: None,
             interrupted: Vec::new(),
         };
-        Self { inner: MemoryBackend::new(), plan, state: Arc::new(Mutex::new(state)) }
+        Self { inner: MemoryBackend::new(), shape, state: Arc::new(Mutex::new(state)) }
     }
 
     /// Schedules a power loss for when [`calls`](Self::calls) reaches the given total. All later calls fail.
@@ -152,6 +192,17 @@ impl PowerLoss {
         if state.calls < calls {
             state.interrupted.drain(..).for_each(|id| state.disk.fail_flush(id));
         }
+    }
+
+    /// Makes the disk full once [`calls`](Self::calls) reaches the given total, until the total is raised.
+    ///
+    /// A write or preallocation then fails with `ENOSPC` if it ends after the file's last allocated sector. Setting the length
+    /// releases the sectors after it, and another process takes them. Directory changes need no space.
+    ///
+    /// With [`Faulty::set_space`](crate::Faulty::set_space), writes to preallocated space fail too, as on a copy-on-write
+    /// file system.
+    pub fn fill_at(&self, calls: u64) {
+        self.state.lock().fill_at = calls;
     }
 
     /// Makes the `nth` file sync from now fail with `EIO`, counting from 1. 0 cancels a scheduled failure.
@@ -183,7 +234,7 @@ impl PowerLoss {
     /// `loss` selects the unsynced changes to discard. Everything in the copy is durable, and `self` is
     /// unchanged.
     pub fn after(&self, loss: Loss) -> PowerLoss {
-        let found = PowerLoss::with_plan(self.plan);
+        let found = PowerLoss::with_shape(self.shape);
         let state = self.state.lock();
         for (path, node) in state.disk.after(loss) {
             let made = match node {
@@ -262,7 +313,11 @@ impl Backend for PowerLoss {
             })?
         };
         let id = id.ok_or_else(|| IoError::new("open", path, io::ErrorKind::NotFound.into()))?;
-        Ok(Arc::new(PowerFile { inner: file, id, plan: self.plan, state: self.state.clone() }))
+
+        let shape = self.shape;
+        let has_concurrent_writes = shape.is_asynchronous || !shape.align.is_none();
+        let queue = has_concurrent_writes.then(|| WriteQueue::new(shape.seed));
+        Ok(Arc::new(PowerFile { inner: file, id, shape, queue, state: self.state.clone() }))
     }
 
     fn drive(&self, max_wait: Duration) -> Result<usize, IoError> {
@@ -384,53 +439,46 @@ impl Namespace for PowerLoss {
     }
 }
 
+#[derive(Clone)]
 struct PowerFile {
     inner: Arc<dyn RawFile>,
     id: Id,
-    plan: AppendPlan,
+    shape: Shape,
+    queue: Option<Arc<WriteQueue>>,
     state: Arc<Mutex<State>>,
 }
 
-impl fmt::Debug for PowerFile {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.debug_tuple("PowerFile").field(&self.inner).finish()
-    }
-}
-
-impl RawFile for PowerFile {
-    fn path(&self) -> PathBuf {
-        self.inner.path()
+impl PowerFile {
+    fn enqueue(&self, write: Op) -> Ticket {
+        // A copy with the queue would keep it alive.
+        let mut file = self.clone();
+        let queue = file.queue.take().expect("the file has concurrent writes");
+        queue.push(move || file.run(write))
     }
 
-    fn align(&self) -> Align {
-        self.inner.align()
-    }
-
-    fn caps(&self) -> FileCaps {
-        FileCaps { plan: self.plan, ..self.inner.caps() }
-    }
-
-    fn submit(&self, op: Op) -> Ticket {
+    fn run(&self, op: Op) -> Done {
         let mut state = self.state.lock();
         if let Err(error) = state.check(Call::of(&op).name(), &self.inner.path()) {
             if matches!(op, Op::Flush { .. }) {
                 state.interrupted.push(self.id);
             }
-            return Ticket::ready(match op {
-                Op::Write { data, .. } => Done::written(Err(error), data),
-                _ => Done::new(Err(error)),
-            });
+            return failed(op, error);
         }
         if !matches!(op, Op::Advise { .. }) {
             state.calls += 1;
         }
         if let Op::Flush { metadata } = op {
-            return Ticket::ready(Done::new(state.sync(self.id, metadata, &self.inner.path()).map(|()| 0)));
+            return Done::new(state.sync(self.id, metadata, &self.inner.path()).map(|()| 0));
+        }
+        if state.calls > state.fill_at && state.disk.file_mut(self.id).needs_space(&op) {
+            let error = IoError::new(Call::of(&op).name(), self.inner.path(), Errno::NOSPC.into());
+            return failed(op, error);
         }
         let asked = op.clone();
         let mut done = self.inner.submit(op).wait();
         if let Ok(result) = &mut done.result {
             let file = state.disk.file_mut(self.id);
+            file.allocate(&asked);
             match asked {
                 Op::Write { at, data, through } => {
                     let mut bytes = data.parts().concat();
@@ -451,11 +499,48 @@ impl RawFile for PowerFile {
                 Op::Advise { .. } | Op::Flush { .. } => {}
             }
         }
-        Ticket::ready(done)
+        done
+    }
+}
+
+fn failed(op: Op, error: IoError) -> Done {
+    match op {
+        Op::Write { data, .. } => Done::written(Err(error), data),
+        _ => Done::new(Err(error)),
+    }
+}
+
+impl fmt::Debug for PowerFile {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_tuple("PowerFile").field(&self.inner).finish()
+    }
+}
+
+impl RawFile for PowerFile {
+    fn path(&self) -> PathBuf {
+        self.inner.path()
+    }
+
+    fn align(&self) -> Align {
+        self.shape.align
+    }
+
+    fn caps(&self) -> FileCaps {
+        FileCaps { plan: self.shape.plan, parallel_append: self.shape.is_asynchronous, ..self.inner.caps() }
+    }
+
+    fn submit(&self, op: Op) -> Ticket {
+        match op {
+            Op::Write { .. } if self.shape.is_asynchronous => self.enqueue(op),
+            op => Ticket::ready(self.run(op)),
+        }
     }
 
     fn start(self: Arc<Self>, op: Op) -> Ticket {
-        deferred(move || self.submit(op).wait())
+        match op {
+            Op::Write { .. } if self.queue.is_some() => self.enqueue(op),
+            op => deferred(move || self.run(op)),
+        }
     }
 
     fn start_read(self: Arc<Self>, at: u64, len: usize) -> Ticket {

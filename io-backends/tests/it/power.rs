@@ -7,15 +7,18 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use bytes::Bytes;
 use kseg_io_backends::{
     Align, AppendPlan, Appender, Backend, FileCaps, IoError, Loss, MapAccess, Op, OpenHow, PowerLoss,
-    RawFile, Reserve, Space, Through, Ticket, appender, conformance,
+    RawFile, Reserve, Space, Through, Ticket, Verdict, appender, conformance,
 };
 
-use crate::sweep::points;
+use crate::sweep::{QUEUED, imitation, points, sweep};
 
 const FILE: &str = "/d/00000000000000000000.log";
 
 fn disk() -> PowerLoss {
-    let disk = PowerLoss::new();
+    with_dir(PowerLoss::new())
+}
+
+fn with_dir(disk: PowerLoss) -> PowerLoss {
     disk.names().create_dir_all(Path::new("/d")).unwrap();
     disk.names().sync_dir(Path::new("/")).unwrap();
     disk
@@ -32,6 +35,7 @@ fn losses() -> impl Iterator<Item = Loss> {
 #[test]
 fn the_simulated_disk_passes_the_suite() {
     conformance::run_suite(&|| (Arc::new(disk()), "/d".into()));
+    conformance::run_suite(&|| (Arc::new(with_dir(imitation("uring+direct,chunk=16k", 0))), "/d".into()));
 }
 
 #[test]
@@ -324,15 +328,97 @@ fn flushed_bytes_survive_power_loss_with_every_append_plan() {
             let (result, durable, made, _, disk) = run(Some(cut));
             // Background zero-filling is nondeterministic, so the call count varies.
             assert!(result.is_err() || made <= cut, "{what}: cut at {cut} of {made}, but no call failed");
-            for loss in losses().take(28) {
-                let found = contents(&disk.after(loss), FILE).unwrap();
-                let what = format!("{what}: cut at {cut}, {loss:?}");
-                assert!(found.len() as u64 >= durable, "{what}: {} of {durable} bytes", found.len());
-                let lost = |at: usize| found[at] == 0 && at as u64 >= durable;
-                let wrong = (0..found.len()).find(|at| found[*at] != byte(*at) && !lost(*at));
-                assert_eq!(wrong, None, "{what}: {durable} bytes are durable");
-            }
+            assert_survives(&disk, durable, 28, &format!("{what}: cut at {cut}"));
         }
+    }
+}
+
+/// Checks that each of `count` losses keeps the `durable` bytes, and leaves only appended bytes or zeros after them.
+fn assert_survives(disk: &PowerLoss, durable: u64, count: usize, what: &str) {
+    for loss in losses().take(count) {
+        let found = contents(&disk.after(loss), FILE).unwrap();
+        let what = format!("{what}, {loss:?}");
+        assert!(found.len() as u64 >= durable, "{what}: {} of {durable} bytes", found.len());
+        let lost = |at: usize| found[at] == 0 && at as u64 >= durable;
+        let wrong = (0..found.len()).find(|at| found[*at] != byte(*at) && !lost(*at));
+        assert_eq!(wrong, None, "{what}: {durable} bytes are durable");
+    }
+}
+
+/// Returns a disk that imitates `spec`, and its empty file.
+fn imitated_file(spec: &str, seed: u64) -> (PowerLoss, Arc<dyn RawFile>) {
+    let disk = with_dir(imitation(spec, seed));
+    let file = disk.open(Path::new(FILE), OpenHow::CreateNew).unwrap();
+    disk.names().sync_dir(Path::new("/d")).unwrap();
+    (disk, file)
+}
+
+#[test]
+fn queued_writes_complete_late_in_an_order_that_the_seed_determines() {
+    for spec in ["uring,inline=0", "std+direct", "uring+direct"] {
+        let image = |seed| {
+            let (disk, file) = imitated_file(spec, seed);
+            assert_eq!(file.align().is_none(), !spec.contains("direct"));
+            let log = appender(file, 0).unwrap();
+            log.append(Bytes::from(vec![1; 16 << 10]).into()).unwrap();
+            contents(&disk.after(Loss::Nothing), FILE).unwrap()
+        };
+
+        let images = Vec::from_iter((0..20).map(image));
+        assert!(images.iter().cloned().eq((0..20).map(image)), "{spec}");
+        let has_hole = |bytes: &Vec<u8>| bytes.windows(2).any(|pair| pair == [0, 1]);
+        assert!(images.iter().any(has_hole) && !images.iter().all(has_hole), "{spec}");
+    }
+}
+
+#[test]
+fn a_sync_does_not_cover_a_write_in_flight() {
+    let (disk, file) = imitated_file("uring", 0);
+    drop(file.submit(Op::Write { at: 0, data: Bytes::from_static(b"late").into(), through: Through::No }));
+    file.submit(Op::Flush { metadata: true }).wait().result.unwrap();
+    drop(file);
+
+    assert_eq!(contents(&disk, FILE).unwrap(), b"late");
+    assert_eq!(contents(&disk.after(Loss::Everything), FILE).unwrap(), b"");
+}
+
+#[test]
+fn flushed_bytes_survive_power_loss_with_writes_in_flight() {
+    for spec in QUEUED.into_iter().chain(["uring+direct,zeroed=64k", "uring+direct,dsync=on"]) {
+        sweep(0.., 6, |cut| {
+            let (disk, file) = imitated_file(spec, cut);
+            disk.cut_at(disk.calls() + cut);
+            let mut durable = 0;
+            let result = appender(file, 0).and_then(|log| grow(&*log, &mut durable));
+
+            assert!(result.is_ok() || disk.is_off(), "{spec}: {result:?}");
+            assert_survives(&disk, durable, 8, &format!("{spec}: cut at {cut}"));
+            disk.is_off()
+        });
+    }
+}
+
+#[test]
+fn accepted_bytes_are_stored_whenever_the_disk_fills_up() {
+    for spec in QUEUED.into_iter().chain(["std", "uring+direct,zeroed=64k"]) {
+        let mut refusals = 0;
+        for call in 0..100 {
+            let what = format!("{spec}: full from call {call}");
+            let (disk, file) = imitated_file(spec, call);
+            disk.fill_at(disk.calls() + call);
+            let log = appender(file, 0).unwrap();
+            if let Err(error) = grow(&*log, &mut 0) {
+                assert_eq!(error.verdict(), Verdict::NoSpace, "{what}: {error}");
+                refusals += 1;
+            }
+
+            let accepted = log.marks().accepted() as usize;
+            log.seal().expect(&what);
+            log.flush().expect(&what);
+            let found = contents(&disk.after(Loss::Everything), FILE).unwrap();
+            assert!(found.into_iter().eq((0..accepted).map(byte)), "{what}");
+        }
+        assert!((1..100).contains(&refusals), "{spec}: {refusals}");
     }
 }
 

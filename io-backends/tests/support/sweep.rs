@@ -4,12 +4,23 @@
 //! |---|---|
 //! | Unset, or a seed | One of every `stride`, chosen by the seed (default: 0) and the test's name |
 //! | `all` | Every point. Tests of limits also use their full size. |
+//!
+//! | `KSEG_SWEEP_BACKEND` | The backend that [`simulated_disk`] imitates |
+//! |---|---|
+//! | Unset | One of [`QUEUED`] in half of the tests, chosen like the points. None with `KSEG_SWEEP=all`. |
+//! | A specification | That one |
+//! | `none` | None: each write completes before it returns |
 #![allow(dead_code, reason = "each crate uses a part")]
 
 use std::ops::{Bound, RangeBounds, RangeFrom};
 use std::sync::Arc;
 
-use kseg_io_backends::{Loss, PowerLoss};
+use kseg_io_backends::{BackendSpec, Loss, PowerLoss};
+
+/// The backends that queue their writes. `uring` does so for small appends only with `inline=0`.
+pub(crate) const QUEUED: [&str; 4] = ["uring+direct", "std+direct", "uring", "uring,inline=0"];
+/// The size of a queued write. It is small, so that a few records put several writes in flight.
+const CHUNK: u32 = 1024;
 
 /// Returns the seed of the sample, or `None` if every point is selected.
 fn seed() -> Option<u64> {
@@ -34,12 +45,38 @@ pub(crate) fn points(range: impl RangeBounds<u64>, stride: u64) -> impl Iterator
         Bound::Unbounded => (u64::MAX, None),
     };
     let (seed, stride) = seed().map_or((0, 1), |seed| (seed, stride));
-    let mut state = std::thread::current().name().unwrap_or_default().bytes().fold(seed, mix);
+    let mut state = for_this_test(seed);
     let choose = move |start| {
         state = mix(state, 1);
         start + state % stride
     };
     (first..end).step_by(stride as usize).map(choose).take_while(move |&point| point < end).chain(last)
+}
+
+/// Returns a number that depends on `seed` and on the test's name.
+fn for_this_test(seed: u64) -> u64 {
+    std::thread::current().name().unwrap_or_default().bytes().fold(seed, mix)
+}
+
+/// Returns an empty disk for a sweep. All disks of one test are alike.
+pub(crate) fn simulated_disk() -> PowerLoss {
+    let number = for_this_test(seed().unwrap_or(0));
+    let sampled = QUEUED.get(number as usize % (2 * QUEUED.len())).filter(|_| !is_full());
+
+    match std::env::var("KSEG_SWEEP_BACKEND").ok().as_deref().or(sampled.copied()) {
+        None | Some("none") => PowerLoss::new(),
+        Some(spec) => {
+            println!("the disk imitates {spec}");
+            imitation(spec, number)
+        }
+    }
+}
+
+/// Returns an empty disk that imitates the backend `spec`, with small buffers unless `spec` sets their size.
+pub(crate) fn imitation(spec: &str, seed: u64) -> PowerLoss {
+    let mut spec: BackendSpec = spec.parse().unwrap_or_else(|error| panic!("{error}"));
+    spec.options.chunk.get_or_insert(CHUNK);
+    PowerLoss::imitating(spec, seed)
 }
 
 /// Returns a new state of a SplitMix64 generator that has absorbed `byte`.

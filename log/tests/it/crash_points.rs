@@ -11,7 +11,7 @@ use kseg_io_backends::{Backend, Fault, Faulty, Loss, PowerLoss};
 use kseg_log::{Isolation, Log, LogDir, LogDirOptions, Result, TopicPartition};
 
 use crate::support::*;
-use crate::sweep::{points, sweep};
+use crate::sweep::{points, simulated_disk, sweep};
 
 const DATA: &str = "/mnt/disk/data";
 /// Random loss patterns per power loss. `KSEG_LIVES` increases this.
@@ -184,7 +184,7 @@ fn lifecycle(bench: &Bench, expected: &mut Expected) -> Result<()> {
 
 /// Returns a file system that simulates power loss.
 fn disk() -> Arc<PowerLoss> {
-    Arc::new(PowerLoss::new())
+    Arc::new(simulated_disk())
 }
 
 /// The batches of a log, by base offset.

@@ -20,6 +20,7 @@ use kseg_log::{
 
 use crate::backends;
 use crate::support::*;
+use crate::sweep::simulated_disk;
 
 /// The timeout for detecting a hang.
 const TIMEOUT: Duration = Duration::from_secs(30);
@@ -102,7 +103,7 @@ fn acknowledged_append_survives_power_loss_across_rolls() {
     // Roll before the append, between the append and the wait, or never.
     for roll in 0..3 {
         for await_it in [false, true] {
-            let disk = Arc::new(PowerLoss::new());
+            let disk = Arc::new(simulated_disk());
             let options = LogDirOptions { config: small_indexes(), ..LogDirOptions::new(disk.clone()) };
             let dir = LogDir::open(Path::new("/mnt/data"), options).expect("a directory");
             let log = dir.get_or_create(&TopicPartition::new("t", 0), None).expect("a log");
@@ -134,12 +135,12 @@ fn acknowledged_append_survives_power_loss_across_rolls() {
 fn acknowledged_append_survives_power_loss_in_a_new_folder() {
     for dir in ["/new/data", "/data", "data", "new/data"].map(Path::new) {
         let folder = dir.join("t-0");
-        let disk = Arc::new(PowerLoss::new());
+        let disk = Arc::new(simulated_disk());
         let lone =
             Log::open(&folder, OpenOptions { config: small_indexes(), ..OpenOptions::new(disk.clone()) })
                 .expect("a log");
         append_durable(&lone, 100).wait().expect("durable");
-        let whole = Arc::new(PowerLoss::new());
+        let whole = Arc::new(simulated_disk());
         let options = LogDirOptions { config: small_indexes(), ..LogDirOptions::new(whole.clone()) };
         let in_dir = LogDir::open(dir, options).expect("a directory");
         let log = in_dir.get_or_create(&TopicPartition::new("t", 0), None).expect("a log");
@@ -158,7 +159,7 @@ fn acknowledged_append_survives_power_loss_in_a_new_folder() {
 
 #[test]
 fn unflushed_deleted_records_do_not_lose_later_ones() {
-    let disk = Arc::new(PowerLoss::new());
+    let disk = Arc::new(simulated_disk());
     let open = |disk: Arc<PowerLoss>| {
         let dir = LogDir::open(Path::new("/mnt/data"), LogDirOptions::new(disk as Arc<dyn Backend>));
         let dir = dir.expect("a directory");

@@ -8,7 +8,7 @@ use std::sync::{Arc, Mutex};
 
 use bytes::Bytes;
 use kseg_format::{Batches, LeaderEpoch, Offset, Origin, Timestamp, testing};
-use kseg_io_backends::{Call, Loss, Moment, PowerLoss, Watched};
+use kseg_io_backends::{Call, Loss, Moment, Watched};
 use kseg_log::cleanup::SealedSegment;
 use kseg_log::file_scan::{BufferedFile, Scanner, Step};
 use kseg_log::repair::Repair;
@@ -16,7 +16,7 @@ use kseg_log::verify::Verifier;
 use kseg_log::{Error, Finished, Isolation, Log, LogReader, OpenOptions, ReadError, ReadEvent, ReadWarning};
 
 use crate::support::*;
-use crate::sweep::{share, sweep};
+use crate::sweep::{share, simulated_disk, sweep};
 
 const CONFIG: &[(&str, &str)] = &[
     ("file.delete.delay.ms", "0"),
@@ -172,7 +172,7 @@ fn matches_recovery_after_power_loss_at_every_call() {
         .concat();
         let mut compared = BTreeSet::new();
         sweep(0.., STRIDE, |call| {
-            let disk = Arc::new(PowerLoss::new());
+            let disk = Arc::new(simulated_disk());
             disk.cut_at(call);
             let bench = Bench::on(disk.clone(), &config);
             let run = || -> Outcome {

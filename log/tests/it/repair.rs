@@ -14,7 +14,7 @@ use kseg_log::verify::{Problem, Severity, Verifier};
 use kseg_log::{BytesMut, Isolation, Offset};
 
 use crate::support::{Bench, Draft, contents, lead, marker_bytes, name, overwrite, remove};
-use crate::sweep::sweep_copies;
+use crate::sweep::{simulated_disk, sweep_copies};
 
 /// A log with one batch per word of a script.
 ///
@@ -71,7 +71,7 @@ impl Script {
 
     /// Returns a durable copy of the files in `dir`.
     fn copy_to(&self, dir: &Path) -> Arc<PowerLoss> {
-        let disk = PowerLoss::new();
+        let disk = simulated_disk();
         disk.names().create_dir_durably(dir).unwrap();
         for entry in self.bench.backend.names().list(&self.bench.dir).unwrap() {
             disk.names()

@@ -15,7 +15,7 @@ use kseg_log::verify::Verifier;
 use kseg_log::{BatchWriter, Isolation, Log, LogDir, LogDirOptions, OpenOptions, Result};
 
 use crate::support::{Bench, Draft, producers, spans};
-use crate::sweep::sweep;
+use crate::sweep::{simulated_disk, sweep};
 
 const LOSSES: [Loss; 5] = [Loss::Nothing, Loss::Everything, Loss::Names, Loss::Bytes, Loss::Random(7)];
 
@@ -88,7 +88,7 @@ fn values(offsets: Range<i64>, value: &str) -> Vec<(i64, String)> {
 /// Cuts the power at each call of `change`, which turns 102..110 into `wanted`.
 fn interrupt(change: impl Fn(&Groups) -> Result<()>, wanted: Range<i64>) {
     sweep(0.., 1, |call| {
-        let disk = Arc::new(PowerLoss::new());
+        let disk = Arc::new(simulated_disk());
         let groups = Groups::open(disk.clone(), 1);
         groups.dir.truncate_fully_and_start_at(groups.first(), Offset::new(100), None).unwrap();
         groups.write(b"entry");
@@ -146,7 +146,7 @@ fn an_interrupted_purge_deletes_all_or_nothing() {
 #[test]
 fn an_interrupted_roll_of_an_empty_log_keeps_its_offset() {
     sweep(0.., 1, |call| {
-        let disk = Arc::new(PowerLoss::new());
+        let disk = Arc::new(simulated_disk());
         let groups = Groups::open(disk.clone(), 1);
         groups.dir.truncate_fully_and_start_at(groups.first(), Offset::new(17), None).unwrap();
 
@@ -173,7 +173,7 @@ fn a_standalone_log_restarts_atomically_below_its_start() {
     };
 
     sweep(0.., 1, |call| {
-        let disk = Arc::new(PowerLoss::new());
+        let disk = Arc::new(simulated_disk());
         let log = open(&disk);
         append(&log, b"entry");
         log.advance_high_watermark(Offset::new(4));

@@ -13,7 +13,7 @@ use kseg_log::cleanup::SealedSegment;
 use kseg_log::{Error, Finished, Isolation, Log};
 
 use crate::support::*;
-use crate::sweep::sweep;
+use crate::sweep::{simulated_disk, sweep};
 
 /// Three sealed segments of three batches each, bases 0, 3 and 6, and an active one.
 fn filled(bench: &Bench) -> Log {
@@ -304,12 +304,12 @@ fn swap_is_atomic_under_power_loss() {
         }
         (begun, swap(&log))
     };
-    let whole = Arc::new(PowerLoss::new());
+    let whole = Arc::new(simulated_disk());
     let (begun, swapped) = run(&whole, None);
     swapped.expect("a swap");
     let (calls, mut before, mut after) = (whole.calls() - begun, 0, 0);
     for n in 0..=calls {
-        let disk = Arc::new(PowerLoss::new());
+        let disk = Arc::new(simulated_disk());
         let (_, swapped) = run(&disk, Some(n));
         let losses = [Loss::Nothing, Loss::Everything, Loss::Names, Loss::Bytes];
         for loss in losses.into_iter().chain((0..4).map(|seed| Loss::Random(n << 16 | seed))) {

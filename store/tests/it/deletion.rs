@@ -4,12 +4,12 @@ use std::fs;
 use std::path::Path;
 use std::sync::Arc;
 
-use kseg_io_backends::{Loss, PowerLoss};
+use kseg_io_backends::Loss;
 use kseg_log::{LogDir, LogDirOptions};
 use kseg_store::{Durability, Partition, Record, Store, TopicConfig};
 
 use crate::disk_full::used;
-use crate::sweep::sweep;
+use crate::sweep::{simulated_disk, sweep};
 use crate::topics::{DAY, append, builder, first, memory, offsets, open};
 
 const MIB: u64 = 1 << 20;
@@ -34,7 +34,7 @@ fn on_disk(dir: &tempfile::TempDir) -> Store {
 fn an_interrupted_deletion_leaves_the_topic_whole_or_gone() {
     let name = "t".repeat(249);
     sweep(0.., 1, |call| {
-        let disk = Arc::new(PowerLoss::new());
+        let disk = Arc::new(simulated_disk());
         let store = open(disk.clone());
         let config = TopicConfig::new().partitions(3).set("segment.index.bytes", 120);
         store.topic_with(&name, config).unwrap().partitions().iter().for_each(|p| append(p, 0));

@@ -7,6 +7,7 @@ use kseg_io_backends::{Backend, Call, Fault, Faulty, Loss, Metered, PowerLoss};
 use kseg_store::{Durability, Error, Health, Partition, Record, Store, TopicConfig};
 
 use crate::read::offsets;
+use crate::sweep::simulated_disk;
 use crate::topics::builder;
 
 const ROOT: &str = "/data";
@@ -197,7 +198,7 @@ fn a_flush_syncs_each_segment_and_new_folder_once() {
 #[test]
 fn power_loss_while_partitions_are_created_or_closed_loses_nothing() {
     crate::sweep::sweep(0.., 5, |call| {
-        let disk = Arc::new(PowerLoss::new());
+        let disk = Arc::new(simulated_disk());
         let store = builder(disk.clone()).open(ROOT).unwrap();
         let config = || TopicConfig::new().partitions(3).set("segment.index.bytes", 120);
         disk.cut_at(disk.calls() + call);

@@ -11,7 +11,7 @@ use kseg_log::verify::{Problem, Verifier};
 use kseg_log::{BatchWriter, LogDir, LogDirOptions, Offset, TopicPartition};
 use kseg_store::{Error, ErrorKind, Partition, Record, Store, TopicConfig};
 
-use crate::sweep::sweep;
+use crate::sweep::{simulated_disk, sweep};
 use crate::topics::{builder, first, memory, offsets, open};
 
 fn filled(store: &Store, topic: &str, count: usize) -> Partition {
@@ -101,7 +101,7 @@ fn a_new_partition_does_not_inherit_a_high_watermark() {
 #[test]
 fn a_kill_while_a_topic_is_created_again_leaves_no_old_offsets() {
     sweep(0.., 1, |calls| {
-        let disk = Arc::new(PowerLoss::new());
+        let disk = Arc::new(simulated_disk());
         let store = open(disk.clone());
         filled(&store, "t", 100).delete_before(60).unwrap();
         store.run_maintenance().unwrap();

@@ -9,7 +9,7 @@ use kseg_io_backends::{Call, Fault, Faulty, Loss, Metered, PowerLoss};
 use kseg_log::{ConfigResolver, ConfigSources, LogDir, LogDirOptions};
 use kseg_store::{Backend, Durability, Partition, Record, Result, Store, TopicConfig};
 
-use crate::sweep::sweep_copies;
+use crate::sweep::{simulated_disk, sweep_copies};
 use crate::topics::{DAY, append, builder, first, memory, offsets, open};
 
 const CHANGES: &str = "/data/kseg-topics.changes";
@@ -289,7 +289,7 @@ fn every_reader_sees_logged_changes_and_a_close_merges_them() {
 
 #[test]
 fn topic_changes_survive_power_loss_at_every_call() {
-    let base = Arc::new(PowerLoss::new());
+    let base = Arc::new(simulated_disk());
     with_topics(base.clone(), MANY).close().unwrap();
     sweep_copies(&base, 4, |disk, call| {
         let store = open(disk.clone());
@@ -325,7 +325,7 @@ fn topic_changes_survive_power_loss_at_every_call() {
 
 #[test]
 fn an_interrupted_merge_loses_no_change() {
-    let base = Arc::new(PowerLoss::new());
+    let base = Arc::new(simulated_disk());
     let store = with_topics(base.clone(), MANY);
     store.delete_topic(&name(0)).unwrap();
     let open_dir = |disk| LogDir::open("/data".as_ref(), LogDirOptions::new(disk));

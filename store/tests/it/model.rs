@@ -19,6 +19,7 @@ use kseg_store::{Error, ErrorKind, Result, Store};
 use self::random::Rng;
 use self::state::{Change, State};
 use crate::sweep::is_full;
+use crate::sweep::{QUEUED, imitation};
 use crate::topics::builder;
 
 const ROOT: &str = "/data";
@@ -58,7 +59,8 @@ impl Run {
         let (mut rng, mut plan) = (Rng(seed), AppendPlan::PLAIN);
         plan.zeroed_auto = rng.one_in(2);
         plan.through_commits = seed.is_multiple_of(3);
-        let disk = Arc::new(PowerLoss::with_plan(plan));
+        let queued = (seed % 2 == 1).then(|| QUEUED[seed as usize / 2 % QUEUED.len()]);
+        let disk = Arc::new(queued.map_or_else(|| PowerLoss::with_plan(plan), |spec| imitation(spec, seed)));
         Run {
             rng,
             now: SystemTime::UNIX_EPOCH

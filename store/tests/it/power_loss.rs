@@ -4,10 +4,10 @@ use std::sync::Arc;
 use std::time::{Duration, UNIX_EPOCH};
 
 use kseg_io_backends::{AppendPlan, Backend, Loss, PowerLoss};
-use kseg_store::{Durability, Partition, Record, Result, Store, TopicConfig};
+use kseg_store::{Durability, ErrorKind, Partition, Record, Result, Store, TopicConfig};
 
 use crate::losses::remove_evidence;
-use crate::sweep::sweep;
+use crate::sweep::{QUEUED, imitation, simulated_disk, sweep};
 
 const TOPIC: &str = "events";
 const CONSUMER: &str = "consumer";
@@ -113,7 +113,7 @@ fn append_next(partition: &Partition, history: &mut History, case: &str) {
 /// Calls `check` with the disk as the workload left it after each number of calls, up to a complete run.
 fn at_every_call(check: fn(&Arc<PowerLoss>, History, u64)) {
     sweep(0.., 10, |call| {
-        let disk = Arc::new(PowerLoss::new());
+        let disk = Arc::new(simulated_disk());
         disk.cut_at(call);
         let mut history = History::default();
         let result = workload(&disk, &mut history);
@@ -265,7 +265,7 @@ fn records_read_after_a_crash_survive_power_loss() {
 #[test]
 fn records_acknowledged_after_a_failed_sync_survive_power_loss() {
     sweep(1.., 1, |nth| {
-        let (disk, mut history) = (Arc::new(PowerLoss::new()), History::default());
+        let (disk, mut history) = (Arc::new(simulated_disk()), History::default());
         disk.fail_sync(nth);
         let result = workload(&disk, &mut history);
         if disk.will_fail_sync() {
@@ -326,7 +326,7 @@ fn a_checkpoint_never_passes_an_unsynced_index_or_snapshot() {
 #[test]
 fn power_loss_during_a_roll_leaves_no_gap() {
     sweep(0.., 1, |call| {
-        let disk = Arc::new(PowerLoss::new());
+        let disk = Arc::new(simulated_disk());
         let config = defaults().durability(Durability::Buffered);
         let partition = open(&disk).unwrap().topic_with(TOPIC, config).unwrap().partition(0).unwrap();
         let append = |offset| partition.append(record(offset))?.wait().map(drop);
@@ -344,4 +344,40 @@ fn power_loss_during_a_roll_leaves_no_gap() {
         }
         true
     });
+}
+
+#[test]
+fn a_disk_that_fills_up_stores_exactly_the_acknowledged_records() {
+    for spec in QUEUED {
+        for durability in [Durability::Buffered, Durability::Sync] {
+            sweep(0.., 24, |call| fill_up(spec, durability, call));
+        }
+    }
+}
+
+/// Appends to a disk that is full from `call` on. Returns whether the appends made that many calls.
+fn fill_up(spec: &str, durability: Durability, call: u64) -> bool {
+    let case = format!("{spec}, {durability:?}, full from call {call}");
+    let disk = Arc::new(imitation(spec, call));
+    let store = crate::topics::builder(disk.clone()).journal_size(0).open("/parent/store").unwrap();
+    let partition = crate::topics::first(&store, TOPIC, defaults().durability(durability));
+    let full_at = disk.calls() + call;
+    disk.fill_at(full_at);
+
+    let mut end = 0;
+    for count in [1, 1, 8, 1, 3, 1] {
+        match partition.append_all((end..end + count).map(record)).and_then(|ack| ack.wait()) {
+            Ok(first) => {
+                assert_eq!(first, end, "{case}");
+                end += count;
+            }
+            Err(error) => assert_eq!(error.kind(), ErrorKind::DiskFull, "{case}: {error}"),
+        }
+    }
+    let was_full = disk.calls() > full_at;
+    store.close().expect(&case);
+
+    let mut history = History { created: true, ends: vec![end], durable: end, ..History::default() };
+    recover(&Arc::new(disk.after(Loss::Everything)), &mut history, &case);
+    was_full
 }

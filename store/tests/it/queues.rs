@@ -11,7 +11,7 @@ use kseg_io_backends::{Backend, Call, Fault, Faulty, Loss, PowerLoss};
 use kseg_store::{Ack, Codec, Durability, Error, ErrorKind, Partition, Record, Result, Store, TopicConfig};
 
 use crate::journal::losses;
-use crate::sweep::sweep_copies;
+use crate::sweep::{simulated_disk, sweep_copies};
 use crate::topics::{builder, eventually};
 
 const MIB: u64 = 1 << 20;
@@ -105,7 +105,7 @@ fn a_queue_that_deletes_after_every_batch_stays_small() {
 
 #[test]
 fn power_loss_during_deletion_neither_revives_records_nor_reuses_offsets() {
-    let template = Arc::new(PowerLoss::new());
+    let template = Arc::new(simulated_disk());
     fill(&open(template.clone(), TopicConfig::new()).unwrap().1, 6, 400_000).unwrap();
     sweep_copies(&template, 6, |disk, call| {
         let (store, partition) = open(disk.clone(), TopicConfig::new()).unwrap();

@@ -10,7 +10,7 @@ use kseg_log::{LogDir, LogDirOptions, Offset, TopicPartition};
 use kseg_store::{Durability, ErrorKind, Partition, Record, Result, Store, TopicConfig};
 
 use crate::journal::losses;
-use crate::sweep::{points, sweep_copies};
+use crate::sweep::{points, simulated_disk, sweep_copies};
 use crate::topics::{builder, eventually};
 
 const POINTS: &str = "/data/kseg-manifest";
@@ -40,7 +40,7 @@ fn append(partition: &Partition, count: u64) -> Result<()> {
 
 /// Returns a crashed store with `before` records below its resume point, and `after` above it.
 fn crashed(before: u64, after: u64, loss: Loss) -> Arc<PowerLoss> {
-    let disk = Arc::new(PowerLoss::new());
+    let disk = Arc::new(simulated_disk());
     let (store, partition) = open(disk.clone()).unwrap();
     append(&partition, before).unwrap();
     partition.flush_to_segments().and_then(|()| store.run_maintenance()).unwrap();

@@ -10,11 +10,11 @@ use std::sync::Arc;
 use bytes::Bytes;
 
 use crate::backend::RawFile;
-use crate::op::Through;
+use crate::op::{Op, Through};
 use crate::testing::power_loss::Loss;
 
 /// The size in bytes of an atomic device write.
-const SECTOR: usize = 512;
+pub(super) const SECTOR: usize = 512;
 
 /// An inode of a [`Disk`].
 pub(super) type Id = usize;
@@ -45,6 +45,8 @@ pub(super) struct File {
     pending: Vec<Change>,
     /// Length with everything pending applied.
     len: u64,
+    /// The end of the bytes that have space. Holes count as allocated.
+    allocated: u64,
     mapped: bool,
     /// The sectors that are clean in the cache although a sync failed to write them.
     unwritten: BTreeSet<u64>,
@@ -264,10 +266,31 @@ impl File {
             durable: contents,
             pending: Vec::new(),
             len,
+            allocated: len,
             mapped: false,
             unwritten: BTreeSet::new(),
             unallocated: BTreeSet::new(),
             unreadable: BTreeSet::new(),
+        }
+    }
+
+    pub(super) fn needs_space(&self, op: &Op) -> bool {
+        self.allocated_after(op).div_ceil(SECTOR as u64) > self.allocated.div_ceil(SECTOR as u64)
+    }
+
+    /// Records the space that a successful `op` has taken or released.
+    pub(super) fn allocate(&mut self, op: &Op) {
+        self.allocated = self.allocated_after(op);
+    }
+
+    fn allocated_after(&self, op: &Op) -> u64 {
+        match op {
+            Op::Write { at, data, .. } if !data.is_empty() => {
+                self.allocated.max(at.saturating_add(data.len()))
+            }
+            Op::Reserve { range, .. } if !range.is_empty() => self.allocated.max(range.end),
+            Op::SetLen { len } => self.allocated.min(*len),
+            _ => self.allocated,
         }
     }
 
@@ -489,10 +512,10 @@ impl Choice {
 }
 
 /// A seeded pseudorandom number generator.
-struct SplitMix64(u64);
+pub(super) struct SplitMix64(pub(super) u64);
 
 impl SplitMix64 {
-    fn next(&mut self) -> u64 {
+    pub(super) fn next(&mut self) -> u64 {
         self.0 = self.0.wrapping_add(0x9e37_79b9_7f4a_7c15);
         let mut z = self.0;
         z = (z ^ (z >> 30)).wrapping_mul(0xbf58_476d_1ce4_e5b9);
@@ -500,7 +523,7 @@ impl SplitMix64 {
         z ^ (z >> 31)
     }
 
-    fn one_in(&mut self, many: u64) -> bool {
+    pub(super) fn one_in(&mut self, many: u64) -> bool {
         self.next().is_multiple_of(many)
     }
 }

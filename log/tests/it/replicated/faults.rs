@@ -13,7 +13,7 @@ use kseg_log::{LogDirOptions, Result};
 
 use super::{Groups, entries, values};
 use crate::support::Draft;
-use crate::sweep::sweep;
+use crate::sweep::{simulated_disk, sweep};
 
 /// Offsets at the log start, inside a batch and between batches.
 const ENDS: [i64; 3] = [0, 3, 5];
@@ -51,7 +51,7 @@ fn check(disk: &PowerLoss, end: i64, is_committed: bool, call: u64) {
 fn a_truncation_that_a_kill_left_unsynced_is_not_undone_later() {
     for end in ENDS {
         sweep(0.., 1, |call| {
-            let disk = Arc::new(PowerLoss::new());
+            let disk = Arc::new(simulated_disk());
             let process = Arc::new(Faulty::new(disk.clone()));
             let killed = filled(process.clone());
             process.inject(Fault::on_any().nth(call + 1).always().error(Fault::EIO));
@@ -72,7 +72,7 @@ fn a_truncation_that_a_kill_left_unsynced_is_not_undone_later() {
 fn a_panic_at_any_call_causes_no_hang_and_no_false_acknowledgement() {
     for end in ENDS {
         sweep(0.., 1, |call| {
-            let disk = Arc::new(PowerLoss::new());
+            let disk = Arc::new(simulated_disk());
             let calls_left = Arc::new(AtomicI64::new(-1));
             let counter = Arc::clone(&calls_left);
             let groups = filled(Arc::new(Watched::new(disk.clone(), move |moment, _, _| {

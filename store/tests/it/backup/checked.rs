@@ -8,11 +8,11 @@ use kseg_store::Store;
 use kseg_store::archive_parts::positions_file;
 
 use super::{CONSUMER, back_up, back_up_directory, builder, contents, files, fill, partition, small};
-use crate::sweep::sweep;
+use crate::sweep::{simulated_disk, sweep};
 
 /// Returns a disk with a backup whose positions are moved, lowered and removed when it is opened.
 fn untidy_backup(has_positions_topic: bool) -> Arc<PowerLoss> {
-    let disk = Arc::new(PowerLoss::new());
+    let disk = Arc::new(simulated_disk());
     let store = builder(disk.clone()).open("/store").unwrap();
     let events = partition(&store, "events", small());
     fill(&events, 3, 80);

@@ -2,11 +2,11 @@
 
 use std::sync::Arc;
 
-use kseg_io_backends::{Backend, Fault, Faulty, Loss, MemoryBackend, Overlay, PowerLoss};
+use kseg_io_backends::{Backend, Fault, Faulty, Loss, MemoryBackend, Overlay};
 use kseg_store::Store;
 
 use super::{CONSUMER, Contents, back_up_directory, builder, contents, fill, open_clean, partition, small};
-use crate::sweep::{sweep, sweep_copies};
+use crate::sweep::{simulated_disk, sweep, sweep_copies};
 
 /// Creates a store, optionally backs it up, and changes it. Returns it with the contents of that backup.
 fn prepare(backend: Arc<dyn Backend>, repeated: bool) -> (Store, Option<Contents>) {
@@ -67,7 +67,7 @@ fn update_leaves_a_whole_backup_after_a_crash_at_any_call() {
 
 /// Simulates each kind of power loss, and a kill that keeps the page cache.
 fn crash_at_every_call(repeated: bool) {
-    let base = Arc::new(PowerLoss::new());
+    let base = Arc::new(simulated_disk());
     let (store, previous) = prepare(base.clone(), repeated);
     let new = contents(&store);
     store.close().unwrap();

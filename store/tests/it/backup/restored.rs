@@ -6,11 +6,11 @@ use kseg_io_backends::{Backend, Loss, PowerLoss};
 use kseg_store::{Error, Result};
 
 use super::{CONSUMER, Contents, back_up, builder, contents, fill, open_clean, partition, small};
-use crate::sweep::sweep_copies;
+use crate::sweep::{simulated_disk, sweep_copies};
 
 /// Returns a disk whose store has deleted `users` and `table` since its backup, and the contents before the deletion.
 fn after_a_mistake() -> (Arc<PowerLoss>, Contents) {
-    let disk = Arc::new(PowerLoss::new());
+    let disk = Arc::new(simulated_disk());
     let store = builder(disk.clone()).open("/store").unwrap();
     for users in store.topic_with("users", small().partitions(2)).unwrap().partitions() {
         fill(&users, 6, 80);

@@ -4,12 +4,12 @@ use std::collections::BTreeSet;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex};
 
-use kseg_io_backends::{Backend, Call, Loss, MemoryBackend, Moment, PowerLoss, Watched};
+use kseg_io_backends::{Backend, Call, Loss, MemoryBackend, Moment, Watched};
 use kseg_store::{Record, Result, Store};
 
 use super::concurrent::under_load;
 use super::{CONSUMER, Contents, back_up_directory, builder, contents, fill, open_clean, partition, small};
-use crate::sweep::sweep;
+use crate::sweep::{simulated_disk, sweep};
 
 /// Copies the next input record to both outputs in one transaction, and then deletes it.
 fn process(store: &Store) -> Result<()> {
@@ -100,7 +100,7 @@ fn transaction_that_has_reached_one_segment_is_copied_whole() {
 #[test]
 fn store_that_crashed_in_a_transaction_is_backed_up_as_it_recovers() {
     sweep(0.., 3, |call| {
-        let disk = Arc::new(PowerLoss::new());
+        let disk = Arc::new(simulated_disk());
         let store = builder(disk.clone()).open("/store").unwrap();
         prepare(&store);
         disk.cut_at(disk.calls() + call);

@@ -9,7 +9,7 @@ use kseg_log::{BatchWriter, Error, Isolation, Log, LogDir, LogDirOptions, Offset
 
 use super::dir::{append, create, log, open, tags};
 use super::{ROOT, losses};
-use crate::sweep::sweep;
+use crate::sweep::{simulated_disk, sweep};
 
 /// Returns a writer with one buffered record.
 fn writer_with(log: &Arc<Log>, options: WriterOptions, value: &[u8]) -> BatchWriter {
@@ -190,7 +190,7 @@ fn a_segment_that_fails_after_the_entry_is_completed_by_the_replay() {
 #[test]
 fn power_loss_at_any_call_keeps_each_commit_whole() {
     sweep(0.., 2, |call| {
-        let disk = Arc::new(PowerLoss::new());
+        let disk = Arc::new(simulated_disk());
         let dir = open(disk.clone()).unwrap();
         let logs = create(&dir);
 

@@ -9,7 +9,7 @@ use kseg_log::repair::Repair;
 use kseg_store::{Durability, Error, ErrorKind, Partition, Record, Result, Store, TopicConfig};
 
 use super::{ROOT, SMALL, has_journal, losses};
-use crate::sweep::sweep_copies;
+use crate::sweep::{simulated_disk, sweep_copies};
 use crate::topics::{builder, eventually, first, memory, offsets, open};
 
 const EACCES: i32 = 13;
@@ -150,7 +150,7 @@ fn transactions_free_the_space_of_their_deletions() {
 
 #[test]
 fn power_loss_at_any_call_keeps_a_deletion_with_its_transaction() {
-    let template = Arc::new(PowerLoss::new());
+    let template = Arc::new(simulated_disk());
     let store = open(template.clone());
     append(&partition(&store, "jobs"), 4);
     partition(&store, "done");
@@ -192,7 +192,7 @@ fn power_loss_at_any_call_keeps_a_deletion_with_its_transaction() {
 
 /// Returns a crashed store whose journal has six jobs and the deletion of four.
 fn crashed() -> PowerLoss {
-    let disk = Arc::new(PowerLoss::new());
+    let disk = Arc::new(simulated_disk());
     let store = open(disk.clone());
     let jobs = partition(&store, "jobs");
     append(&jobs, 2);

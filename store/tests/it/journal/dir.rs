@@ -13,7 +13,7 @@ use kseg_log::{
 };
 
 use super::{ROOT, SMALL, cut_files, has_journal};
-use crate::sweep::sweep_copies;
+use crate::sweep::{simulated_disk, sweep_copies};
 
 pub(super) fn open(disk: Arc<dyn Backend>) -> Result<LogDir> {
     open_with_timer(disk).map(|(dir, _)| dir)
@@ -222,7 +222,7 @@ fn a_conflict_is_saved_and_reported() {
 #[test]
 fn a_log_that_cannot_open_keeps_its_records_in_the_pending_file() {
     // The records are in both journal files, so that removing only one of them changes what a replay reads.
-    let first = Arc::new(PowerLoss::new());
+    let first = Arc::new(simulated_disk());
     let backend = Arc::new(Faulty::new(first.clone()));
     let (dir, logs) = journalled(backend.clone());
     backend.inject(Fault::on(Call::Flush).role("log").always().lost());

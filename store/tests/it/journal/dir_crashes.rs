@@ -7,7 +7,7 @@ use kseg_log::{LogDir, Offset, Result};
 
 use super::dir::{append, create, log, open, partition, records};
 use super::{has_journal, losses};
-use crate::sweep::{sweep, sweep_copies};
+use crate::sweep::{simulated_disk, sweep, sweep_copies};
 
 /// The expected contents of a partition. Each record has a unique tag.
 #[derive(Clone, Debug, Default)]
@@ -105,7 +105,7 @@ fn recover(disk: &Arc<PowerLoss>, history: &mut History, case: &str) -> LogDir {
 
 /// Returns a disk with the topic, and its open directory.
 fn start() -> (Arc<PowerLoss>, LogDir) {
-    let disk = Arc::new(PowerLoss::new());
+    let disk = Arc::new(simulated_disk());
     let dir = open(disk.clone()).unwrap();
     create(&dir);
     (disk, dir)

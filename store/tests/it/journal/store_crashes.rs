@@ -9,7 +9,7 @@ use kseg_io_backends::{Backend, Faulty, Loss, PowerLoss};
 use kseg_store::{Ack, Partition, Record, Result, Store, TopicConfig};
 
 use super::{ROOT, SMALL, has_journal, losses};
-use crate::sweep::{points, sweep_copies};
+use crate::sweep::{points, simulated_disk, sweep_copies};
 use crate::topics::{DAY, builder};
 
 /// The number of leading records that are old enough for retention, and that fill the first segment.
@@ -130,7 +130,7 @@ fn recover(disk: &Arc<PowerLoss>, history: &mut History, case: &str) -> Store {
 
 /// Returns a closed store with the empty topics.
 fn template() -> Arc<PowerLoss> {
-    let disk = Arc::new(PowerLoss::new());
+    let disk = Arc::new(simulated_disk());
     recover(&disk, &mut History::default(), "new").close().unwrap();
     disk
 }

@@ -17,7 +17,7 @@ use kseg_store::{
 use super::{ROOT, SMALL, cut_files, has_journal, losses};
 use crate::read::{offsets, open, open_with};
 use crate::scratch::scratch;
-use crate::sweep::{is_full, sweep};
+use crate::sweep::{is_full, simulated_disk, sweep};
 use crate::topics::{builder, memory};
 
 const SEGMENT: &str = "/data/t-0/00000000000000000000.log";
@@ -301,7 +301,7 @@ fn a_topic_that_stops_being_durable_keeps_the_order_of_its_records() {
 #[test]
 fn power_loss_while_batches_are_combined_loses_and_repeats_nothing() {
     let (config, expected) = (|| TopicConfig::new().codec(Codec::Zstd), expected(16));
-    let template = Arc::new(PowerLoss::new());
+    let template = Arc::new(simulated_disk());
     open(template.clone(), config()).0.close().unwrap();
     sweep(0.., 3, |call| {
         let disk = Arc::new(template.after(Loss::Nothing));

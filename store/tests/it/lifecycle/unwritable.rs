@@ -6,7 +6,7 @@ use kseg_io_backends::{Backend, Call, Fault, Faulty, Loss, PowerLoss};
 use kseg_store::{Ack, Health, Partition, Record, Result, Store, TopicConfig};
 
 use crate::journal::losses;
-use crate::sweep::sweep;
+use crate::sweep::{simulated_disk, sweep};
 use crate::topics::{DAY, append, builder, eventually, first, memory, offsets, open};
 
 const EACCES: i32 = 13;
@@ -218,7 +218,7 @@ fn a_failed_sync_shows_in_the_state_of_the_store_and_its_partitions() {
 #[test]
 fn power_loss_next_to_an_unwritable_topic_keeps_whole_transactions() {
     sweep(0.., 4, |call| {
-        let disk = Arc::new(PowerLoss::new());
+        let disk = Arc::new(simulated_disk());
         let fixture = Fixture::new(disk.clone());
         let Fixture { store, stuck, other, .. } = &fixture;
         let third = first(store, "third", TopicConfig::new());

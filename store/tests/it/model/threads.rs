@@ -6,11 +6,12 @@ use std::thread;
 use std::time::Duration;
 
 use futures::executor::block_on;
-use kseg_io_backends::{Backend, Call, Loss, Moment, PowerLoss, Watched};
+use kseg_io_backends::{Backend, Call, Loss, Moment, Watched};
 use kseg_store::{Ack, Durability, Error, ErrorKind, Partition, Record, Result, Store, TopicConfig};
 
 use super::random::Rng;
 use super::{ROOT, failed_seeds};
+use crate::sweep::simulated_disk;
 use crate::topics::builder;
 
 const THREADS: u64 = 4;
@@ -196,7 +197,7 @@ fn with_delays(inner: Arc<dyn Backend>, seed: u64) -> Arc<dyn Backend> {
 }
 
 fn run(seed: u64) {
-    let disk = Arc::new(PowerLoss::new());
+    let disk = Arc::new(simulated_disk());
     let store = builder(with_delays(disk.clone(), seed)).maintenance_interval(Duration::from_millis(20));
     let store = &store.open(ROOT).unwrap();
     let effects = thread::scope(|scope| {

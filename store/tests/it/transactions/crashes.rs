@@ -12,8 +12,7 @@ use kseg_store::{Durability, Partition, Record, Result, Store, TopicConfig};
 use super::values;
 use crate::journal::losses;
 use crate::kill::{CHILD, run_and_kill, start_child};
-use crate::sweep::share;
-use crate::sweep::{sweep, sweep_copies};
+use crate::sweep::{share, simulated_disk, sweep, sweep_copies};
 use crate::topics::builder;
 
 fn topics(store: &Store) -> Result<[Partition; 3]> {
@@ -90,7 +89,7 @@ fn at_every_point(
     interrupt: impl Fn(&PowerLoss, &Faulty, u64),
     was_hit: impl Fn(&PowerLoss, &Faulty) -> bool,
 ) {
-    let template = Arc::new(PowerLoss::new());
+    let template = Arc::new(simulated_disk());
     topics(&open_simulated(template.clone()).unwrap()).unwrap();
     sweep_copies(&template, stride, |disk, point| {
         let backend = Arc::new(Faulty::new(disk.clone()));
@@ -141,7 +140,7 @@ fn a_processor_copies_each_record_once_across_a_full_disk() {
 #[test]
 fn a_replay_never_applies_half_of_an_unsynced_transaction() {
     sweep(0.., 4, |call| {
-        let disk = Arc::new(PowerLoss::new());
+        let disk = Arc::new(simulated_disk());
         let store = open_simulated(disk.clone()).unwrap();
         process(&store, drop).unwrap();
         let [_, left, right] = topics(&store).unwrap();

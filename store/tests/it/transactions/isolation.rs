@@ -8,6 +8,7 @@ use kseg_store::{ErrorKind, Record, Store, TopicConfig};
 
 use super::{memory, open, to_all, values};
 use crate::limits::with_descriptors;
+use crate::sweep::simulated_disk;
 use crate::topics::{DAY, builder, first};
 
 #[test]
@@ -99,7 +100,7 @@ fn a_transaction_opens_no_segment() {
 #[test]
 fn a_transaction_that_the_journal_has_no_space_for_is_never_replayed() {
     for space in [0, 50, 200, 4000] {
-        let disk = Arc::new(PowerLoss::new());
+        let disk = Arc::new(simulated_disk());
         let faulty = Arc::new(Faulty::new(disk.clone()));
         let (store, partitions) = open(faulty.clone(), 2);
         to_all(&store, &partitions, "first").unwrap().wait().unwrap();
