@@ -3,6 +3,9 @@
 //! `KSEG_UNIQUE=512/8` is 512 MiB of records with unique keys of 100 bytes, under a map of 8 MiB. By default 48/1.
 #![cfg(all(not(loom), target_os = "linux"))]
 
+#[path = "it/real_files.rs"]
+mod real_files;
+
 use std::path::Path;
 use std::sync::Arc;
 
@@ -41,7 +44,7 @@ fn more_keys_than_the_map_holds_are_cleaned_in_bounded_memory() {
         ("min.cleanable.dirty.ratio", "0.0"),
         ("file.delete.delay.ms", "0"),
     ];
-    let backend = kseg_io_backends::open("std").unwrap();
+    let backend = real_files::backend();
     let open =
         OpenOptions { config: LogConfig::from_pairs(config).unwrap(), ..OpenOptions::new(backend.clone()) };
     let log = Arc::new(Log::open(&dir, open).unwrap());

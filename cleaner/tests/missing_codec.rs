@@ -4,6 +4,9 @@
 //! the test data is valid.
 #![cfg(not(loom))]
 
+#[path = "it/real_files.rs"]
+mod real_files;
+
 use std::fmt::Display;
 use std::fs;
 use std::path::PathBuf;
@@ -49,7 +52,7 @@ fn partition(segment: &[u8]) -> (TempDir, PathBuf) {
 }
 
 fn backend() -> Arc<dyn Backend> {
-    kseg_io_backends::open("std").unwrap()
+    real_files::backend()
 }
 
 /// Returns the reason why a plan leaves the partition unchanged, if it does.

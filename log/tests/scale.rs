@@ -3,6 +3,9 @@
 //! This is a single test in its own process because it measures process-wide memory, descriptors and maps.
 #![cfg(all(target_os = "linux", not(loom)))]
 
+#[path = "it/real_files.rs"]
+mod real_files;
+
 use std::path::Path;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -58,7 +61,11 @@ fn idle_logs_and_recovery_use_bounded_resources() {
     recovery(&tempfile::tempdir().expect("a directory").path().join("unclean-0"));
     // Prefer tmpfs: disk syncs are irrelevant to this test.
     let memory = Path::new("/dev/shm");
-    let temp = if memory.is_dir() { tempfile::tempdir_in(memory) } else { tempfile::tempdir() };
+    let temp = if memory.is_dir() && real_files::spec_or("std") == "std" {
+        tempfile::tempdir_in(memory)
+    } else {
+        tempfile::tempdir()
+    };
     let temp = temp.expect("a directory");
     many_partitions(&temp.path().join("partitions"));
     many_segments(&temp.path().join("one-0"));
@@ -66,7 +73,7 @@ fn idle_logs_and_recovery_use_bounded_resources() {
 
 fn many_partitions(path: &Path) {
     let count = count();
-    let backend = Arc::new(Metered::new(kseg_io_backends::open("std").expect("std")));
+    let backend = Arc::new(Metered::new(real_files::backend()));
     let options = LogDirOptions::new(backend.clone());
     let partition = |n: usize| TopicPartition::new("t", n as i32);
     let dir = LogDir::open(path, options.clone()).expect("open");
@@ -102,7 +109,7 @@ fn many_partitions(path: &Path) {
 
 fn many_segments(path: &Path) {
     let count = count();
-    let backend: Arc<Metered> = Arc::new(Metered::new(kseg_io_backends::open("std").expect("std")));
+    let backend: Arc<Metered> = Arc::new(Metered::new(real_files::backend()));
     let config = LogConfig::from_pairs([("internal.segment.bytes", "200"), ("segment.index.bytes", "120")]);
     let options = OpenOptions {
         config: config.expect("valid"),
@@ -146,7 +153,7 @@ fn many_segments(path: &Path) {
 /// Recovers a log from the start while another thread samples memory usage.
 fn recovery(path: &Path) {
     let bytes = (number("KSEG_RECOVER", RECOVERED_MIB) << 20) as u64;
-    let options = OpenOptions::new(kseg_io_backends::open("std").expect("std"));
+    let options = OpenOptions::new(real_files::backend());
     let log = Log::open(path, options.clone()).expect("a log");
     while log.size() < bytes {
         lead(&log, 16 << 10);

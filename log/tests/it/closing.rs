@@ -13,6 +13,7 @@ use kseg_log::{
     Error, Isolation, LoadOptions, Log, LogDir, LogDirOptions, LogManager, Scheduler, Task, TopicPartition,
 };
 
+use crate::real_files;
 use crate::support::*;
 
 #[test]
@@ -403,7 +404,7 @@ fn shutdown_waits_for_a_running_load() {
 fn a_renamed_log_rolls_and_closes_in_its_own_folder() {
     let root = tempfile::tempdir().expect("a directory");
     let open = |name| {
-        let options = kseg_log::OpenOptions::new(Arc::new(kseg_io_backends::StdBackend::new()));
+        let options = kseg_log::OpenOptions::new(real_files::backend());
         Log::open(&root.path().join(name), options).expect("opened")
     };
     let log = open("t-0");

@@ -22,6 +22,7 @@ mod process_limits;
 mod producers;
 mod read;
 mod read_only;
+mod real_files;
 mod record_reader;
 mod recover;
 mod reopen;

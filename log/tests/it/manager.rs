@@ -13,6 +13,7 @@ use kseg_log::{
     TopicPartition,
 };
 
+use crate::real_files;
 use crate::support::*;
 
 fn faulty(pairs: &[(&str, &str)]) -> (Arc<Faulty>, Bench) {
@@ -88,7 +89,7 @@ fn directory_that_cannot_be_created_is_offline() {
     assert_eq!((error.kafka_name(), error.to_string().contains("/disk1")), ("KafkaStorageException", true));
     // A path that cannot be created.
     let odd = [PathBuf::from("/disk0"), PathBuf::from("/dev/null/x")];
-    let real = LogDirOptions::new(kseg_io_backends::open("std").expect("std"));
+    let real = LogDirOptions::new(real_files::backend());
     let temp = tempfile::tempdir().expect("a directory");
     let two = LogManager::open(&[temp.path().to_path_buf(), odd[1].clone()], &real).expect("one serves");
     assert!(two.dirs().expect("dirs")[1].offline.is_some());

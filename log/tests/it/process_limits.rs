@@ -9,6 +9,7 @@ use kseg_format::{LeaderEpoch, Offset, Origin};
 use kseg_io_backends::{Call, Fault, Faulty, open};
 use kseg_log::{Isolation, Log, LogDir, Result, TopicPartition};
 
+use crate::real_files;
 use crate::scratch::scratch;
 use crate::support::*;
 use crate::sweep::points;
@@ -117,7 +118,7 @@ fn a_limit_at_any_backend_call_fails_one_call() {
 
 #[test]
 fn a_limit_at_any_call_on_real_files_fails_one_call() {
-    fail_each_call("std", Fault::EMFILE);
+    fail_each_call(&real_files::spec_or("std"), Fault::EMFILE);
 }
 
 #[test]
@@ -153,7 +154,7 @@ fn with_descriptors(limit: usize, body: impl FnOnce(&Path)) {
 #[test]
 fn a_real_shortage_leaves_the_log_usable() {
     with_descriptors(1024, |path| {
-        let (dir, log) = open_dir(&Bench::on(open("std").expect("std"), CONFIG), path);
+        let (dir, log) = open_dir(&Bench::on(real_files::backend(), CONFIG), path);
         Draft::new(1).of(7, 0, 0).transactional().lead(&log).expect("an append");
         let held: Vec<_> = std::iter::from_fn(|| File::open(path).ok()).collect();
         abort(&log).expect("the index entry waits in memory");
@@ -170,7 +171,7 @@ fn a_real_shortage_leaves_the_log_usable() {
 #[test]
 fn eviction_does_not_hide_a_failed_sync() {
     with_descriptors(1024, |path| {
-        let faulty = Arc::new(Faulty::new(open("std").expect("std")));
+        let faulty = Arc::new(Faulty::new(real_files::backend()));
         faulty.inject(Fault::on(Call::Flush).under(path.join(name(0, "log"))));
         let sealed = |base| {
             let offset = Offset::new(base);
@@ -192,7 +193,7 @@ fn segments_can_outnumber_the_descriptors_tenfold() {
     let (count, limit) = if is_full() { (10_000, 1024) } else { (1000, 104) };
     with_descriptors(limit, |path| {
         // Syncs are skipped for speed: the test loses no power.
-        let faulty = Arc::new(Faulty::new(open("std").expect("std")));
+        let faulty = Arc::new(Faulty::new(real_files::backend()));
         for call in [Call::Flush, Call::SyncFile, Call::SyncDir] {
             faulty.inject(Fault::on(call).always().lost());
         }

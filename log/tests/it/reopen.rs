@@ -4,6 +4,7 @@ use kseg_format::{LeaderEpoch, Offset, Origin, TopicPartition};
 use kseg_io_backends::{Op, OpenHow};
 use kseg_log::{CutReason, Error, Log, LogDir, LogDirOptions, OpenOptions};
 
+use crate::real_files;
 use crate::support::*;
 
 #[test]
@@ -300,7 +301,7 @@ fn check_refused(options: OpenOptions, path: &Path) {
 #[test]
 fn log_cannot_be_opened_twice_in_a_process() {
     let above = tempfile::tempdir().expect("a directory");
-    let std = Bench::below(above.path(), kseg_io_backends::open("std").expect("std"), &[]);
+    let std = Bench::below(above.path(), real_files::backend(), &[]);
     let memory = Bench::new(&[]);
     for bench in [&memory, &std] {
         let log = bench.open();
@@ -329,7 +330,7 @@ fn log_cannot_be_opened_twice_in_a_process() {
     let log = std.open();
     let link = above.path().join("link-0");
     std::os::unix::fs::symlink(&std.dir, &link).expect("a link");
-    let again = kseg_io_backends::open("std").expect("std");
+    let again = real_files::backend();
     for path in [&std.dir, &link] {
         check_refused(OpenOptions { backend: again.clone(), ..std.options() }, path);
     }

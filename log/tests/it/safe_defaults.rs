@@ -11,6 +11,7 @@ use kseg_log::{
     WriterOptions,
 };
 
+use crate::real_files;
 use crate::support::*;
 
 fn open(bench: &Bench) -> Log {
@@ -180,7 +181,7 @@ fn flush_ms_applies_to_a_lone_log() {
 #[test]
 fn a_second_process_cannot_open_the_log() {
     const CHILD: &str = "KSEG_TEST_LOCKED_LOG";
-    let backend = kseg_io_backends::open("std").unwrap();
+    let backend = real_files::backend();
     if let Some(path) = std::env::var_os(CHILD) {
         let bench = Bench::below(path.as_ref(), backend, &[]);
         assert!(matches!(Log::open(&bench.dir, bench.options()), Err(Error::Locked { .. })));

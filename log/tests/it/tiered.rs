@@ -7,7 +7,7 @@ use std::sync::Arc;
 
 use bytes::BytesMut;
 use kseg_format::{LeaderEpoch, Offset, Origin, PartitionMetadata, Uuid, testing};
-use kseg_io_backends::{Backend, StdBackend};
+use kseg_io_backends::Backend;
 use kseg_log::repair::{Repair, StepKind, Trim};
 use kseg_log::verify::Verifier;
 use kseg_log::{
@@ -15,6 +15,7 @@ use kseg_log::{
     PolicyReason, TopicPartition,
 };
 
+use crate::real_files;
 use crate::support::{Draft, bases, config};
 
 const EPOCHS: &str = "t-0/leader-epoch-checkpoint";
@@ -30,7 +31,7 @@ struct Broker {
 }
 
 fn backend() -> Arc<dyn Backend> {
-    Arc::new(StdBackend::new())
+    real_files::backend()
 }
 
 fn partition() -> TopicPartition {

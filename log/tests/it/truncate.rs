@@ -1,6 +1,7 @@
 use kseg_format::{LeaderEpoch, Offset, Origin};
 
 use crate::backends;
+use crate::real_files;
 use crate::support::*;
 
 #[test]
@@ -96,7 +97,7 @@ fn truncation_removes_leader_epochs() {
 fn writing_epochs_to_a_deleted_directory_is_not_an_error() {
     let temp = tempfile::tempdir().expect("a directory");
     let dir = temp.path().join("t-0");
-    let bench = Bench::on(kseg_io_backends::open("std").expect("files"), &[]);
+    let bench = Bench::on(real_files::backend(), &[]);
     let moved = |log: &kseg_log::Log, to: i64| {
         log.update_high_watermark(Offset::new(3));
         log.increment_log_start_offset(Offset::new(to)).expect("moved");

@@ -18,6 +18,7 @@ use kseg_io_backends::{Backend, Faulty, Loss, MemoryBackend, Overlay, PowerLoss}
 use kseg_log::verify::Verifier;
 use kseg_store::{BackupReport, Durability, Partition, Record, Result, Store, StoreBuilder, TopicConfig};
 
+use crate::real_files;
 use crate::scratch::scratch;
 
 const CONSUMER: &str = "consumer";
@@ -107,7 +108,7 @@ fn files(backend: &dyn Backend, dir: impl AsRef<Path>) -> BTreeMap<std::path::Pa
 
 #[test]
 fn backup_holds_records_settings_and_positions_with_every_backend() {
-    for spec in [StoreBuilder::DEFAULT_BACKEND, "std", "auto"] {
+    for spec in [&real_files::spec_or(StoreBuilder::DEFAULT_BACKEND), "std", "auto"] {
         let dir = scratch();
         let store = Store::builder().backend(spec).open(dir.path().join("store")).unwrap();
         let interval = Durability::Interval(std::time::Duration::from_secs(3600));
@@ -121,7 +122,7 @@ fn backup_holds_records_settings_and_positions_with_every_backend() {
         let report = futures::executor::block_on(store.backup_async(&target)).unwrap();
         assert_eq!((report.topics, report.partitions, report.copied_bytes), (3, 6, report.total_bytes));
 
-        let backend = kseg_io_backends::open("std").unwrap();
+        let backend = real_files::backend();
         assert!(contents(&open_clean(&backend, &target)) == contents(&store), "{spec}");
         let files = files(&*backend, &target);
         let size: usize = files.values().map(Vec::len).sum();

@@ -9,6 +9,7 @@ use kseg_log::{LogDir, LogDirOptions};
 use kseg_store::{Durability, Partition, Record, Store, TopicConfig};
 
 use crate::disk_full::used;
+use crate::real_files;
 use crate::sweep::{simulated_disk, sweep};
 use crate::topics::{DAY, append, builder, first, memory, offsets, open};
 
@@ -27,7 +28,7 @@ fn segment_bytes(folder: &Path) -> u64 {
 }
 
 fn on_disk(dir: &tempfile::TempDir) -> Store {
-    builder(kseg_io_backends::open("std").unwrap()).open(dir).unwrap()
+    builder(real_files::backend()).open(dir).unwrap()
 }
 
 #[test]

@@ -12,6 +12,7 @@ use futures::executor::block_on;
 use kseg_io_backends::{Backend, Call, Fault, Faulty, Moment, Watched};
 use kseg_store::{Partition, Record, Result, Store, TopicConfig};
 
+use crate::real_files;
 use crate::skip::skip;
 use crate::sweep::sweep;
 use crate::topics::{DAY, append, builder, first, offsets};
@@ -83,7 +84,7 @@ impl Disk {
     fn contended(self: &Arc<Self>, calls: u64) -> (Arc<dyn Backend>, Arc<AtomicU64>) {
         let (disk, left) = (self.clone(), Arc::new(AtomicU64::new(calls)));
         let counter = left.clone();
-        let watched = Watched::new(std_backend(), move |moment, _, _| {
+        let watched = Watched::new(real_backend(), move |moment, _, _| {
             if moment == Moment::Before
                 && left.fetch_update(Ordering::SeqCst, Ordering::SeqCst, |n| n.checked_sub(1)).is_err()
             {
@@ -100,8 +101,8 @@ impl Drop for Disk {
     }
 }
 
-fn std_backend() -> Arc<dyn Backend> {
-    kseg_io_backends::open("std,zeroed=auto").unwrap()
+fn real_backend() -> Arc<dyn Backend> {
+    real_files::backend_or("std,zeroed=auto")
 }
 
 /// Returns the allocated bytes of the files under `path`.
@@ -126,7 +127,7 @@ fn fill_with_records(partition: &Partition) {
 #[test]
 fn a_consumer_drains_and_deletes_the_topic_that_filled_the_disk() {
     for disk in Disk::each() {
-        let store = disk.open(std_backend());
+        let store = disk.open(real_backend());
         let keep = first(&store, "keep", TopicConfig::new());
         append(&keep, 0);
         let big = first(&store, "big", TopicConfig::new().partitions(4));
@@ -138,7 +139,7 @@ fn a_consumer_drains_and_deletes_the_topic_that_filled_the_disk() {
         let end = big.end_offset();
         store.close().unwrap();
 
-        let store = disk.open(std_backend());
+        let store = disk.open(real_backend());
         assert!(store.recovery().clean_shutdown);
         assert_eq!(store.topics(), ["big", "keep"]);
         assert_eq!(first(&store, "big", TopicConfig::new()).position("c").unwrap(), Some(end));
@@ -171,7 +172,7 @@ fn positions_are_saved_while_another_process_takes_all_space() {
             if has_space {
                 disk.clear();
             }
-            let store = disk.open(if has_space { std_backend() } else { backend.clone() });
+            let store = disk.open(if has_space { real_backend() } else { backend.clone() });
             assert_eq!(first(&store, "t", TopicConfig::new()).position("consumer 9").unwrap(), Some(3));
             assert_eq!(disk.path("store/kseg-positions.1").exists(), !has_space);
             store.close().unwrap();
@@ -206,7 +207,7 @@ fn records_that_wait_in_the_journal_are_read_and_deleted_on_a_full_disk() {
     for (disk, crashes) in
         [false, true].into_iter().flat_map(|crashes| Disk::each().map(move |disk| (disk, crashes)))
     {
-        let faulty = Arc::new(Faulty::new(std_backend()));
+        let faulty = Arc::new(Faulty::new(real_backend()));
         let store = disk.open(faulty.clone());
         let partitions = store.topic_with("t", TopicConfig::new().partitions(3)).unwrap().partitions();
         (0..4).for_each(|_| _ = put(&partitions[0], 500_000).unwrap());
@@ -224,7 +225,7 @@ fn records_that_wait_in_the_journal_are_read_and_deleted_on_a_full_disk() {
         drop((partitions, store));
 
         disk.fill();
-        let store = disk.open(std_backend());
+        let store = disk.open(real_backend());
         let partitions = store.topic("t").unwrap().partitions();
         assert_eq!(Vec::from_iter(partitions.iter().map(|one| offsets(one).len())), [8, 4, 4]);
         assert!(disk.path("store/kseg-journal.0").exists() && put(&partitions[1], 10).is_err());
@@ -242,7 +243,7 @@ fn records_that_wait_in_the_journal_are_read_and_deleted_on_a_full_disk() {
 fn a_crashed_store_opens_without_free_blocks_or_inodes() {
     let shortages = [Disk::fill, Disk::exhaust_inodes];
     for (disk, exhaust) in shortages.into_iter().flat_map(|f| Disk::each().map(move |disk| (disk, f))) {
-        let faulty = Arc::new(Faulty::new(std_backend()));
+        let faulty = Arc::new(Faulty::new(real_backend()));
         let store = disk.open(faulty.clone());
         let partitions = store.topic_with("t", TopicConfig::new().partitions(40)).unwrap().partitions();
         partitions[1..].iter().for_each(|partition| append(partition, 2));
@@ -259,7 +260,7 @@ fn a_crashed_store_opens_without_free_blocks_or_inodes() {
         File::options().append(true).open(segment).unwrap().write_all(&[7; 100]).unwrap();
 
         exhaust(&disk);
-        let store = disk.open(std_backend());
+        let store = disk.open(real_backend());
         assert!(store.recovery().to_string().contains(".cut"), "{}", store.recovery());
         let partitions = store.topic_with("t", TopicConfig::new().retention(DAY)).unwrap().partitions();
         assert_eq!((offsets(&partitions[1]).len(), partitions[2].position("c").unwrap()), (21, Some(1)));
@@ -271,7 +272,7 @@ fn a_crashed_store_opens_without_free_blocks_or_inodes() {
         exhaust(&disk);
         store.close().unwrap();
         exhaust(&disk);
-        assert!(disk.open(std_backend()).recovery().clean_shutdown);
+        assert!(disk.open(real_backend()).recovery().clean_shutdown);
     }
 }
 
@@ -282,7 +283,7 @@ fn only_appends_and_creation_fail_whenever_the_disk_fills_up() {
     sweep(0.., 16, |call| {
         disk.clear();
         let _ = fs::remove_dir_all(disk.path("store"));
-        let store = disk.open(std_backend());
+        let store = disk.open(real_backend());
         for name in ["gone", "old", "t"] {
             append(&first(&store, name, small()), 2);
         }
@@ -359,7 +360,7 @@ fn every_backend_recovers_from_a_disk_that_its_buffered_appends_filled() {
 #[test]
 fn lowering_the_size_limit_frees_a_full_disk() {
     for (disk, limit) in Disk::each().zip([MIB, 4 * MIB]) {
-        let store = disk.open(std_backend());
+        let store = disk.open(real_backend());
         let partition = first(&store, "t", TopicConfig::new());
         fill_with_records(&partition);
         first(&store, "t", TopicConfig::new().retention_bytes(limit));
@@ -373,7 +374,7 @@ fn lowering_the_size_limit_frees_a_full_disk() {
 #[test]
 fn a_replay_uses_the_reserve() {
     for disk in Disk::each() {
-        let store = disk.open(std_backend());
+        let store = disk.open(real_backend());
         let partitions = store.topic_with("t", TopicConfig::new().partitions(2)).unwrap().partitions();
         for _ in 0..50 {
             let acks: Vec<_> =
@@ -402,7 +403,7 @@ fn a_replay_uses_the_reserve() {
             File::options().write(true).open(disk.path(&format!("copy/t-0/{:020}.log", 0))).unwrap();
         segment.set_len(20 * 1070).unwrap();
         disk.fill();
-        let copy = builder(std_backend()).open(disk.path("copy")).unwrap();
+        let copy = builder(real_backend()).open(disk.path("copy")).unwrap();
         assert_eq!(first(&copy, "t", TopicConfig::new()).read_all().unwrap().count(), 50);
     }
 }
@@ -410,7 +411,7 @@ fn a_replay_uses_the_reserve() {
 #[test]
 fn a_full_queue_refuses_transactions_until_records_are_deleted() {
     for disk in Disk::each() {
-        let store = disk.open(std_backend());
+        let store = disk.open(real_backend());
         let queue = store.topic("queue").unwrap().partition(0).unwrap();
         let enqueue = || {
             let mut transaction = store.transaction();

@@ -10,6 +10,7 @@ use std::{env, fs, io, thread};
 
 use kseg_store::{Partition, Record, Store, StoredRecord, TopicConfig};
 
+use crate::real_store;
 use crate::zeroed::{SEGMENT, is_supported};
 
 /// The store's path. Setting it makes the test run as the child process.
@@ -19,7 +20,7 @@ pub(crate) const CHILD: &str = "KSEG_KILL_STORE";
 const GROUP: usize = 3;
 
 fn open(path: &Path) -> Partition {
-    Store::open(path).unwrap().topic("events").unwrap().partition(0).unwrap()
+    real_store::open(path).unwrap().topic("events").unwrap().partition(0).unwrap()
 }
 
 fn text(record: &StoredRecord) -> String {
@@ -147,7 +148,7 @@ fn reported_records_survive_sigkill() {
 
 /// Opens four partitions that roll often, with a journal that is recycled often.
 fn open_several(path: &Path) -> (Store, Vec<Partition>) {
-    let store = Store::builder().journal_size(128 << 10).open(path).unwrap();
+    let store = real_store::builder().journal_size(128 << 10).open(path).unwrap();
     let config =
         TopicConfig::new().partitions(4).set("segment.index.bytes", 48).set("index.interval.bytes", 1024);
     let partitions = store.topic_with("events", config).unwrap().partitions();

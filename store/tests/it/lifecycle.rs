@@ -13,6 +13,7 @@ use kseg_io_backends::{Call, Fault, Faulty, Loss, Metered, PowerLoss};
 use kseg_store::{Durability, Error, Record, Store, TopicConfig};
 
 use crate::examples::in_child;
+use crate::real_store;
 use crate::topics::{append, eventually, first, memory, offsets, open};
 
 const EIO: i32 = 5;
@@ -21,12 +22,12 @@ const ENOSPC: i32 = 28;
 #[test]
 fn the_last_handle_shuts_down_cleanly() {
     let dir = tempfile::tempdir().unwrap();
-    let partition = first(&Store::open(&dir).unwrap(), "t", TopicConfig::new());
-    assert!(matches!(Store::open(&dir), Err(Error::Locked { .. })));
+    let partition = first(&real_store::open(&dir).unwrap(), "t", TopicConfig::new());
+    assert!(matches!(real_store::open(&dir), Err(Error::Locked { .. })));
     let _ack = partition.append(Record::new("queued")).unwrap();
     drop(partition);
 
-    let store = Store::open(&dir).unwrap();
+    let store = real_store::open(&dir).unwrap();
     assert!(store.recovery().clean_shutdown && store.recovery().warnings.is_empty());
     let partition = first(&store, "t", TopicConfig::new());
     assert_eq!(offsets(&partition), [0]);
@@ -40,7 +41,7 @@ fn the_last_handle_shuts_down_cleanly() {
     ] {
         assert!(matches!(result, Err(Error::Closed { .. })), "{result:?}");
     }
-    Store::open(&dir).unwrap();
+    real_store::open(&dir).unwrap();
 }
 
 #[test]
@@ -83,9 +84,9 @@ fn foreign_directories_and_invalid_options_are_rejected_without_changes() {
         assert!(matches!(builder.open(&dir), Err(Error::InvalidInput { .. })));
     }
     fs::create_dir(dir.path().join("photos-2024")).unwrap();
-    assert!(Store::open(&dir).unwrap_err().to_string().contains("photos-2024"));
+    assert!(real_store::open(&dir).unwrap_err().to_string().contains("photos-2024"));
     fs::write(dir.path().join("meta.properties"), "version=1\nnode.id=1\ncluster.id=c\n").unwrap();
-    assert!(Store::open(&dir).unwrap_err().to_string().contains("Kafka broker"));
+    assert!(real_store::open(&dir).unwrap_err().to_string().contains("Kafka broker"));
     assert_eq!(fs::read_dir(&dir).unwrap().count(), 2);
     assert_eq!(fs::read_dir(dir.path().join("photos-2024")).unwrap().count(), 0);
 }
@@ -143,7 +144,7 @@ fn idle_maintenance_does_no_io() {
 #[test]
 fn compaction_releases_its_memory() {
     in_child("lifecycle::compaction_releases_its_memory", tempfile::tempdir().unwrap().path(), || {
-        let store = Store::builder().maintenance_interval(Duration::MAX).open("data").unwrap();
+        let store = real_store::builder().maintenance_interval(Duration::MAX).open("data").unwrap();
         // This many keys need a 24 MiB map. glibc tends to keep such a block the second time it is freed.
         for name in ["a", "b"] {
             let partition = first(&store, name, TopicConfig::new().compacted(true));
@@ -164,7 +165,7 @@ fn compaction_releases_its_memory() {
 /// Writes three records and a position, then flips a bit in byte `at` of `partition`.
 fn corrupt_store(partition: &str, at: usize) -> (tempfile::TempDir, std::path::PathBuf) {
     let dir = tempfile::tempdir().unwrap();
-    let records = first(&Store::builder().batch_size(1).open(&dir).unwrap(), "t", TopicConfig::new());
+    let records = first(&real_store::builder().batch_size(1).open(&dir).unwrap(), "t", TopicConfig::new());
     (0..3).for_each(|_| append(&records, 0));
     records.save_position("c", 1).unwrap();
     drop(records);
@@ -183,7 +184,7 @@ fn old_damage_does_not_truncate_later_records_after_a_crash() {
         fs::remove_file(dir.path().join(".kafka_cleanshutdown")).unwrap();
         let before = fs::read(&file).unwrap();
         for _ in 0..2 {
-            let error = format!("{:?}", Store::open(&dir).unwrap_err());
+            let error = format!("{:?}", real_store::open(&dir).unwrap_err());
             assert!(error.contains("durable records are corrupt at position 0 (offset 0)"), "{error}");
             assert_eq!(fs::read(&file).unwrap(), before);
         }
@@ -193,7 +194,7 @@ fn old_damage_does_not_truncate_later_records_after_a_crash() {
 #[test]
 fn corrupt_positions_leave_the_topics_usable() {
     let (dir, _) = corrupt_store("__kseg_positions-0", 65);
-    let store = Store::open(&dir).unwrap();
+    let store = real_store::open(&dir).unwrap();
     assert!(store.recovery().to_string().contains("cannot read the consumer positions"));
     let partition = first(&store, "t", TopicConfig::new());
     assert_eq!(offsets(&partition), [0, 1, 2]);

@@ -26,6 +26,8 @@ mod read_async;
 mod read_backward;
 mod read_only;
 mod read_topic;
+mod real_files;
+mod real_store;
 mod repair;
 mod resume;
 mod scratch;

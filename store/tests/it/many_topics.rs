@@ -9,6 +9,7 @@ use kseg_io_backends::{Call, Fault, Faulty, Loss, Metered, PowerLoss};
 use kseg_log::{ConfigResolver, ConfigSources, LogDir, LogDirOptions};
 use kseg_store::{Backend, Durability, Partition, Record, Result, Store, TopicConfig};
 
+use crate::real_store;
 use crate::sweep::{simulated_disk, sweep_copies};
 use crate::topics::{DAY, append, builder, first, memory, offsets, open};
 
@@ -83,19 +84,19 @@ mod descriptors {
     /// Fills a new store, reopens it and exits without a shutdown. Recovers an existing store.
     fn child(path: &Path, count: usize) {
         if !path.exists() {
-            let store = Store::open(path).unwrap();
+            let store = real_store::open(path).unwrap();
             let all = partitions(&store, count);
             (0..2).for_each(|_| write(&all));
             check(&all, 2);
             store.close().unwrap();
-            let store = Store::open(path).unwrap();
+            let store = real_store::open(path).unwrap();
             assert!(store.recovery().clean_shutdown);
             assert_eq!(held(path), [""; 0]);
             write(&partitions(&store, count));
             std::process::exit(CRASHED);
         }
         assert!(path.join("kseg-journal.0").exists());
-        let store = Store::open(path).unwrap();
+        let store = real_store::open(path).unwrap();
         assert!(!store.recovery().clean_shutdown);
         let all = partitions(&store, count);
         write(&all);
@@ -124,7 +125,10 @@ mod descriptors {
                 .unwrap();
             assert_eq!(output.status.code(), Some(code), "{}", String::from_utf8_lossy(&output.stdout));
         }
-        assert_eq!(Store::open_read_only(dir.path().join("store")).unwrap().topics().unwrap().len(), count);
+        assert_eq!(
+            real_store::open_read_only(dir.path().join("store")).unwrap().topics().unwrap().len(),
+            count
+        );
     }
 
     #[test]
@@ -138,7 +142,7 @@ mod descriptors {
     #[test]
     fn idle_partitions_hold_no_descriptor_or_map() {
         let dir = scratch();
-        let store = Store::builder().maintenance_interval(Duration::MAX).open(dir.path()).unwrap();
+        let store = real_store::builder().maintenance_interval(Duration::MAX).open(dir.path()).unwrap();
         let configs = [
             TopicConfig::new(),
             TopicConfig::new().set("retention.ms", DAY.as_millis()),

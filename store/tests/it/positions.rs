@@ -10,6 +10,7 @@ use kseg_io_backends::{Backend, Call, Fault, Faulty, Loss, PowerLoss};
 use kseg_store::{Durability, Error, Partition, Store, TopicConfig};
 
 use crate::topics::{append, builder, first, memory, open};
+use crate::{real_files, real_store};
 
 #[test]
 fn a_position_and_the_records_before_it_survive_power_loss() {
@@ -50,17 +51,17 @@ fn deleting_a_topic_forgets_its_positions() {
 #[test]
 fn truncation_is_reported_and_lowers_positions_permanently() {
     let dir = tempfile::tempdir().unwrap();
-    let reopen = || first(&Store::open(&dir).unwrap(), "t", TopicConfig::new());
+    let reopen = || first(&real_store::open(&dir).unwrap(), "t", TopicConfig::new());
     (0..2).for_each(|_| append(&reopen(), 0));
     reopen().save_position("c", 2).unwrap();
     let file = fs::File::options().write(true).open(dir.path().join("t-0/00000000000000000000.log")).unwrap();
     file.set_len(file.metadata().unwrap().len() - 1).unwrap();
 
-    let mut repair = kseg_log::repair::Repair::new(std::sync::Arc::new(kseg_io_backends::StdBackend::new()));
+    let mut repair = kseg_log::repair::Repair::new(real_files::backend());
     repair.truncate = true;
     repair.plan(dir.path()).unwrap().apply().unwrap();
 
-    let report = Store::open(&dir).unwrap().recovery().to_string();
+    let report = real_store::open(&dir).unwrap().recovery().to_string();
     assert!(report.contains("t-0: lowered position \"c\" from 2"), "{report}");
     append(&reopen(), 0);
     assert_eq!(reopen().position("c").unwrap(), Some(1));

@@ -13,6 +13,7 @@ use kseg_io_backends::{Advice, Backend, BackendSpec, Call, Fault, Faulty, Op, Op
 use kseg_store::{Durability, ErrorKind, Record, Store, StoredRecord, Topic, TopicConfig};
 
 use crate::read::{append, memory, open, small_segments};
+use crate::real_store;
 
 const PARTITIONS: u32 = 20;
 const RECORDS: u64 = 60;
@@ -114,7 +115,7 @@ fn a_read_ahead_does_not_return_records_that_were_deleted_since() {
 #[test]
 fn a_cached_record_is_returned_at_the_first_poll() {
     let dir = tempfile::tempdir().unwrap();
-    let store = Store::open(dir.path()).unwrap();
+    let store = real_store::open(dir.path()).unwrap();
     let partition = store.topic("t").unwrap().partition(0).unwrap();
     append(&partition, 0..20, 1000);
     store.flush_to_segments().unwrap();

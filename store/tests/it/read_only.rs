@@ -12,6 +12,7 @@ use crate::losses::remove_evidence;
 use crate::read::{
     append, append_segments, memory, offsets, open, open_unbatched, open_with, small_segments,
 };
+use crate::real_store;
 use crate::sweep::{points, sweep};
 use crate::topics::builder;
 
@@ -23,13 +24,13 @@ fn view(backend: Arc<dyn Backend>) -> ReadOnlyPartition {
 #[test]
 fn lists_reads_and_follows_across_a_restart_of_the_writer() {
     let dir = tempfile::tempdir().unwrap();
-    let open = || Store::open(dir.path()).unwrap().topic("t").unwrap().partition(0).unwrap();
+    let open = || real_store::open(dir.path()).unwrap().topic("t").unwrap().partition(0).unwrap();
     let writer = open();
     append(&writer, 0..3, 1);
     writer.save_position("consumer", 1).unwrap();
 
-    assert!(matches!(Store::open_read_only(dir.path().join("none")), Err(Error::InvalidInput { .. })));
-    let store = Store::open_read_only(dir.path()).unwrap();
+    assert!(matches!(real_store::open_read_only(dir.path().join("none")), Err(Error::InvalidInput { .. })));
+    let store = real_store::open_read_only(dir.path()).unwrap();
     assert_eq!(store.topics().unwrap(), ["t"]);
     assert!(store.topic("none").is_err() && store.topic("t").unwrap().partition(1).is_err());
     let view = store.topic("t").unwrap().partition(0).unwrap();

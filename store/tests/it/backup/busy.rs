@@ -10,6 +10,7 @@ use super::concurrent::under_load;
 use super::{CONSUMER, Contents, back_up_directory, builder, contents, fill, open_clean, partition, small};
 use crate::scratch::scratch;
 use crate::sweep::sweep;
+use crate::{real_files, real_store};
 
 struct Writer {
     store: Store,
@@ -138,8 +139,8 @@ fn changes_at_any_call_of_a_backup_leave_transactions_whole() {
 #[test]
 fn backup_finishes_next_to_a_busy_writer_with_80_partitions() {
     let dir = scratch();
-    let (backend, target) = (kseg_io_backends::open("std").unwrap(), dir.path().join("backup"));
-    let store = Store::builder().journal_size(2 << 20).open(dir.path().join("store")).unwrap();
+    let (backend, target) = (real_files::backend(), dir.path().join("backup"));
+    let store = real_store::builder().journal_size(2 << 20).open(dir.path().join("store")).unwrap();
     let writer = Writer::new(store.clone(), 40);
     let transfer = || (0..40).for_each(|account| writer.transfer(account));
     let recreate = || {
@@ -150,7 +151,7 @@ fn backup_finishes_next_to_a_busy_writer_with_80_partitions() {
     for _ in 0..3 {
         let acknowledged = store.topic("debits").unwrap().partition(0).unwrap().end_offset();
         under_load(&[&transfer, &recreate, &|| writer.consume(40_000), &|| writer.compact()], || {
-            Store::open_read_only(store.path()).unwrap().backup(&target, |_, _| {}).unwrap();
+            real_store::open_read_only(store.path()).unwrap().backup(&target, |_, _| {}).unwrap();
         });
         assert!(check(&contents(&open_clean(&backend, &target))) >= acknowledged);
     }

@@ -7,6 +7,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use kseg_store::{Durability, Store};
 
 use super::{CONSUMER, builder, contents, fill, open_clean, partition, small};
+use crate::{real_files, real_store};
 
 /// Calls each of `workers` in a loop on its own thread while `test` runs.
 pub(super) fn under_load(workers: &[&(dyn Fn() + Sync)], test: impl FnOnce()) {
@@ -28,8 +29,8 @@ pub(super) fn under_load(workers: &[&(dyn Fn() + Sync)], test: impl FnOnce()) {
 #[test]
 fn backup_is_consistent_during_writes_cleanup_and_topic_changes() {
     let dir = tempfile::tempdir().unwrap();
-    let (backend, target) = (kseg_io_backends::open("std").unwrap(), dir.path().join("backup"));
-    let store = Store::open(dir.path().join("store")).unwrap();
+    let (backend, target) = (real_files::backend(), dir.path().join("backup"));
+    let store = real_store::open(dir.path().join("store")).unwrap();
     let queue = partition(&store, "queue", small().retention_bytes(2 << 20).durability(Durability::Buffered));
     let table = partition(&store, "table", small().compacted(true));
     fill(&table, 5, 80);
@@ -49,7 +50,7 @@ fn backup_is_consistent_during_writes_cleanup_and_topic_changes() {
             let acknowledged = [queue.end_offset(), table.end_offset()];
             match round % 2 {
                 0 => store.backup(&target),
-                _ => Store::open_read_only(store.path()).unwrap().backup(&target, |_, _| {}),
+                _ => real_store::open_read_only(store.path()).unwrap().backup(&target, |_, _| {}),
             }
             .unwrap();
             let found = contents(&open_clean(&backend, &target));

@@ -4,15 +4,16 @@ use std::env;
 use std::path::Path;
 use std::process::Command;
 
-use kseg_store::{Durability, Record, Store, TopicConfig};
+use kseg_store::{Durability, Record, TopicConfig};
 
+use crate::real_store;
 use crate::scratch::scratch;
 
 /// The test's directory. Setting it makes a test run as the child process.
 const CHILD: &str = "KSEG_BACKUP_DIR";
 
 fn child(dir: &Path, count: u32) {
-    let store = Store::open(dir.join("store")).unwrap();
+    let store = real_store::open(dir.join("store")).unwrap();
     let config = TopicConfig::new().partitions(count).durability(Durability::Buffered);
     let partitions = store.topic_with("events", config).unwrap().partitions();
     let append =
@@ -20,10 +21,11 @@ fn child(dir: &Path, count: u32) {
     append();
     let first = store.backup(dir.join("backup")).unwrap();
     append();
-    let second = Store::open_read_only(store.path()).unwrap().backup(dir.join("backup"), |_, _| {}).unwrap();
+    let second =
+        real_store::open_read_only(store.path()).unwrap().backup(dir.join("backup"), |_, _| {}).unwrap();
     assert_eq!((second.partitions, second.copied_bytes), (count as usize, first.total_bytes));
     store.close().unwrap();
-    let backup = Store::open(dir.join("backup")).unwrap();
+    let backup = real_store::open(dir.join("backup")).unwrap();
     assert_eq!(backup.recovery().to_string(), "");
     assert!(
         backup.topic("events").unwrap().partitions().iter().all(|one| one

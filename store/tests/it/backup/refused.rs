@@ -6,6 +6,7 @@ use kseg_io_backends::Backend;
 use kseg_store::{Error, Store};
 
 use super::{CONSUMER, back_up, builder, files, fill, memory_store, partition, small};
+use crate::real_store;
 
 fn assert_refused(backend: &Arc<dyn Backend>, store: &Store, reason: &str) {
     let before = files(&**backend, "/backup");
@@ -63,7 +64,7 @@ fn store_that_reused_its_offsets_does_not_replace_the_backup() {
 #[test]
 fn target_that_overlaps_the_store_is_refused() {
     let dir = tempfile::tempdir().unwrap();
-    let store = Store::open(dir.path().join("store")).unwrap();
+    let store = real_store::open(dir.path().join("store")).unwrap();
     std::os::unix::fs::symlink(store.path(), dir.path().join("link")).unwrap();
     for path in ["store", "store/a/b", "link/a", "missing/../store/a", "."] {
         let error = store.backup(dir.path().join(path)).unwrap_err();

@@ -10,6 +10,7 @@ use kseg_store::{Record, Result, Store};
 use super::concurrent::under_load;
 use super::{CONSUMER, Contents, back_up_directory, builder, contents, fill, open_clean, partition, small};
 use crate::sweep::{simulated_disk, sweep};
+use crate::{real_files, real_store};
 
 /// Copies the next input record to both outputs in one transaction, and then deletes it.
 fn process(store: &Store) -> Result<()> {
@@ -46,8 +47,8 @@ fn processed(found: &Contents) -> u64 {
 #[test]
 fn backups_of_a_running_processor_hold_whole_transactions() {
     let dir = tempfile::tempdir().unwrap();
-    let (backend, target) = (kseg_io_backends::open("std").unwrap(), dir.path().join("backup"));
-    let store = Store::open(dir.path().join("store")).unwrap();
+    let (backend, target) = (real_files::backend(), dir.path().join("backup"));
+    let store = real_store::open(dir.path().join("store")).unwrap();
     prepare(&store);
     let input = partition(&store, "input", small());
     let step = || {
@@ -59,7 +60,7 @@ fn backups_of_a_running_processor_hold_whole_transactions() {
             let acknowledged = input.position(CONSUMER).unwrap().unwrap();
             match round % 2 {
                 0 => store.backup(&target),
-                _ => Store::open_read_only(store.path()).unwrap().backup(&target, |_, _| {}),
+                _ => real_store::open_read_only(store.path()).unwrap().backup(&target, |_, _| {}),
             }
             .unwrap();
             assert!(processed(&contents(&open_clean(&backend, &target))) >= acknowledged);

@@ -16,6 +16,7 @@ use kseg_store::{
 
 use super::{ROOT, SMALL, cut_files, has_journal, losses};
 use crate::read::{offsets, open, open_with};
+use crate::real_files;
 use crate::scratch::scratch;
 use crate::sweep::{is_full, simulated_disk, sweep};
 use crate::topics::{builder, memory};
@@ -211,7 +212,7 @@ fn readers_of_one_path_in_two_backends_do_not_disturb_each_other() {
 
 #[test]
 fn a_reader_of_the_files_sees_each_record_once_through_many_checkpoints() {
-    let (dir, disk) = (scratch(), kseg_io_backends::open("std").unwrap());
+    let (dir, disk) = (scratch(), real_files::backend());
     // The journal holds six commits.
     let store = builder(disk.clone()).journal_size(SMALL).open(dir.path()).unwrap();
     let partition =

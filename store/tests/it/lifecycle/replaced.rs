@@ -9,10 +9,11 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, OnceLock};
 use std::time::SystemTime;
 
-use kseg_io_backends::{BackendSpec, Call, Engine, Moment, StdBackend, Watched};
+use kseg_io_backends::{BackendSpec, Call, Engine, Moment, Watched};
 use kseg_store::{Backend, Result, Store, TopicConfig};
 
 use crate::topics::{append, builder, first, offsets};
+use crate::{real_files, real_store};
 
 type Files = BTreeMap<PathBuf, (SystemTime, Vec<u8>)>;
 
@@ -49,7 +50,7 @@ fn populate(backend: Arc<dyn Backend>, path: &Path) -> Store {
 
 /// Writes another store with the same file names at `path`, and returns its files.
 fn occupy(path: &Path) -> Files {
-    populate(Arc::new(StdBackend::new()), path).close().unwrap();
+    populate(real_files::backend(), path).close().unwrap();
     files(path)
 }
 
@@ -84,7 +85,7 @@ fn check(root: &Path, backend: Arc<dyn Backend>, displace: fn(&Path) -> PathBuf)
     assert_worked(&store);
     drop(store);
     assert!(files(&path) == others, "the other store was changed");
-    let store = Store::open(moved).unwrap();
+    let store = real_store::open(moved).unwrap();
     assert!(store.recovery().clean_shutdown && store.recovery().warnings.is_empty());
     assert_worked(&store);
 }
@@ -107,12 +108,12 @@ fn every_backend_stays_in_a_renamed_directory() {
 
 #[test]
 fn a_renamed_ancestor_or_a_retargeted_link_does_not_move_the_store() {
-    check(tempfile::tempdir().unwrap().path(), Arc::new(StdBackend::new()), |root| {
+    check(tempfile::tempdir().unwrap().path(), real_files::backend(), |root| {
         fs::rename(root.join("real"), root.join("moved")).unwrap();
         fs::create_dir(root.join("real")).unwrap();
         root.join("moved/data")
     });
-    check(tempfile::tempdir().unwrap().path(), Arc::new(StdBackend::new()), |root| {
+    check(tempfile::tempdir().unwrap().path(), real_files::backend(), |root| {
         fs::remove_file(root.join("link")).unwrap();
         fs::create_dir(root.join("other")).unwrap();
         symlink("other", root.join("link")).unwrap();
@@ -124,7 +125,7 @@ fn a_renamed_ancestor_or_a_retargeted_link_does_not_move_the_store() {
 fn a_deleted_store_fails_and_leaves_its_successor_alone() {
     let root = tempfile::tempdir().unwrap();
     let path = root.path().join("data");
-    let store = populate(Arc::new(StdBackend::new()), &path);
+    let store = populate(real_files::backend(), &path);
     fs::remove_dir_all(&path).unwrap();
     let others = occupy(&path);
     assert!(work(&store).is_err() && store.delete_topic("gone").is_err() && store.close().is_err());
@@ -139,7 +140,7 @@ fn a_replacement_in_the_middle_of_a_wrapped_call_is_not_touched() {
         let (path, moved) = (root.path().join("data"), root.path().join("moved"));
         let (armed, others) = (Arc::new(AtomicBool::new(false)), Arc::new(OnceLock::new()));
         let shared = (path.clone(), moved.clone(), armed.clone(), others.clone());
-        let backend = Watched::new(Arc::new(StdBackend::new()), move |moment, call, _| {
+        let backend = Watched::new(real_files::backend(), move |moment, call, _| {
             let (path, moved, armed, others) = &shared;
             if (moment, call) == (Moment::Before, at) && armed.swap(false, Ordering::Relaxed) {
                 fs::rename(path, moved).unwrap();
@@ -152,6 +153,6 @@ fn a_replacement_in_the_middle_of_a_wrapped_call_is_not_touched() {
         store.close().unwrap();
         drop(store);
         assert!(others.get() == Some(&files(&path)), "{at:?}");
-        assert_worked(&Store::open(moved).unwrap());
+        assert_worked(&real_store::open(moved).unwrap());
     }
 }

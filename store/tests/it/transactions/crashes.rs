@@ -12,6 +12,7 @@ use kseg_store::{Durability, Partition, Record, Result, Store, TopicConfig};
 use super::values;
 use crate::journal::losses;
 use crate::kill::{CHILD, run_and_kill, start_child};
+use crate::real_store;
 use crate::sweep::{share, simulated_disk, sweep, sweep_copies};
 use crate::topics::builder;
 
@@ -54,7 +55,7 @@ fn check(store: &Store, acknowledged: u64, case: &str) -> u64 {
 #[test]
 fn a_processor_copies_each_record_once_across_kills() {
     const TEST: &str = "transactions::crashes::a_processor_copies_each_record_once_across_kills";
-    let open = |path: &Path| Store::builder().journal_size(256 << 10).open(path).unwrap();
+    let open = |path: &Path| real_store::builder().journal_size(256 << 10).open(path).unwrap();
     if let Some(path) = env::var_os(CHILD) {
         start_child();
         let store = open(path.as_ref());

@@ -4,10 +4,11 @@ use std::sync::Arc;
 use std::time::{Duration, SystemTime};
 
 use kseg_io_backends::{Backend, Call, Fault, Faulty, Loss, PowerLoss};
-use kseg_store::{ErrorKind, Record, Store, TopicConfig};
+use kseg_store::{ErrorKind, Record, TopicConfig};
 
 use super::{memory, open, to_all, values};
 use crate::limits::with_descriptors;
+use crate::real_store;
 use crate::sweep::simulated_disk;
 use crate::topics::{DAY, builder, first};
 
@@ -53,7 +54,7 @@ fn a_transaction_without_descriptors_leaves_the_store_online() {
 }
 
 fn commit_with_few_descriptors(dir: &std::path::Path) {
-    let store = Store::builder().maintenance_interval(Duration::MAX).open(dir).unwrap();
+    let store = real_store::builder().maintenance_interval(Duration::MAX).open(dir).unwrap();
     let other = first(&store, "other", TopicConfig::new());
     for count in [3, 24] {
         let idle = store
