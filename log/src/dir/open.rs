@@ -64,6 +64,7 @@ impl LogDir {
     ///   Changes are logged, and merged into `kseg-topics.json` at the latest by the shutdown or the next open.
     /// - The directory gets a manifest of its topics, segments and journal. From then on, however it is opened, the loss
     ///   of one of them causes [`Error::Lost`].
+    /// - The shutdown leaves the unlocked `.lock` file, which the next open could not create on a full disk.
     ///
     /// # Errors
     /// Those of [`open`](Self::open).

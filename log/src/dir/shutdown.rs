@@ -185,8 +185,10 @@ impl DirInner {
             names.sync_dir(&self.path)?;
             report.clean = true;
         }
-        // Like Kafka, remove the file before releasing its lock.
-        names.remove(&self.path.join(LOCK))?;
+        // Like Kafka, remove the file before releasing its lock. A store keeps it, because it must open on a full disk.
+        if !self.embedded {
+            names.remove(&self.path.join(LOCK))?;
+        }
         Ok(report)
     }
 }

@@ -275,34 +275,61 @@ impl Reserve {
         bytes: u64,
         mut call: impl FnMut() -> Result<T, IoError>,
     ) -> Result<T, IoError> {
-        let mut result = call();
-        if !result.as_ref().is_err_and(is_full) || !self.is_permitted() {
-            return result;
+        match call() {
+            Err(error) if is_full(&error) && self.is_permitted() => {
+                self.make_room(&mut self.spares.lock(), path, bytes, error, call)
+            }
+            result => result,
         }
+    }
+
+    /// Removes spares until `call`, which has failed with `error`, no longer finds the disk full.
+    ///
+    /// A call can need far more free space than the `bytes` that it keeps. XFS first reserves the worst case of each
+    /// transaction: about 190 KiB to create an empty file. Source: Linux `xfs_create_space_res`.
+    fn make_room<T>(
+        &self,
+        spares: &mut Spares,
+        path: &Path,
+        bytes: u64,
+        mut error: IoError,
+        mut call: impl FnMut() -> Result<T, IoError>,
+    ) -> Result<T, IoError> {
+        let backend = self.own_backend();
+        let free_space = || backend.names().available_space(&self.dir);
         // A rewritten segment can have any size, so it must leave half of the large spares and all small ones.
         let is_rewrite = path.extension().is_some_and(|extension| extension == "cleaned");
-        let mut spares = self.spares.lock();
-        for _ in 0..ATTEMPTS {
+        let needed = if is_rewrite { bytes.max(LARGE_BYTES) } else { bytes.max(1) };
+
+        let mut attempts = 0;
+        let mut is_accumulating = false;
+        while attempts < ATTEMPTS {
             let available = match spares.present.range(..LARGE).count() {
                 large if is_rewrite => large.saturating_sub(LARGE / 2) as u64 * LARGE_BYTES,
                 _ => spares.present.iter().map(|&index| size_of_spare(index)).sum(),
             };
-            let mut missing = if is_rewrite { bytes.max(LARGE_BYTES) } else { bytes.max(1) };
+            let mut missing = if is_accumulating { available.clamp(1, LARGE_BYTES) } else { needed };
             if missing > available {
                 break;
             }
+
+            let free_before = free_space();
             while missing > 0
-                && let Some(index) = self.take(&mut spares, missing)
+                && let Some(index) = self.take(spares, missing)
             {
-                self.own_backend().names().remove(&self.path(index))?;
+                backend.names().remove(&self.path(index))?;
                 missing = missing.saturating_sub(size_of_spare(index));
             }
-            result = call();
-            if !result.as_ref().is_err_and(is_full) {
-                break;
-            }
+            error = match call() {
+                Err(error) if is_full(&error) => error,
+                result => return result,
+            };
+
+            // If the released space is still free, no other process takes it, and the call only needs more.
+            is_accumulating = free_space() > free_before;
+            attempts += usize::from(!is_accumulating);
         }
-        result
+        Err(error)
     }
 
     /// Moves a spare for `bytes` to `path` if `error` shows a full disk, replacing any file there.

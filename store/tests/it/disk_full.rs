@@ -9,7 +9,7 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Mutex};
 
 use futures::executor::block_on;
-use kseg_io_backends::{Backend, Call, Fault, Faulty, Moment, Watched};
+use kseg_io_backends::{Backend, BackendSpec, Cache, Call, Fault, Faulty, Moment, Watched};
 use kseg_store::{Partition, Record, Result, Store, TopicConfig};
 
 use crate::real_files;
@@ -32,6 +32,11 @@ impl Disk {
             "ext4" => format!(
                 "truncate -s {mib}M image && mkfs.ext4 -q -b 4096 -m 0 -N 1024 image && mount -o loop image disk"
             ),
+            // XFS has a minimum size, so a file takes the excess.
+            "xfs" => format!(
+                "truncate -s 320M image && mkfs.xfs -q -i maxpct=1 image && mount -o loop image disk && \
+                 fallocate -l $(($(stat -f -c '%a * %S' disk) - {mib} * {MIB})) disk/excess"
+            ),
             _ => format!("mount -t tmpfs -o size={mib}m,nr_inodes=1024 tmpfs disk"),
         };
         fs::create_dir(dir.path().join("disk")).unwrap();
@@ -40,13 +45,15 @@ impl Disk {
             skip(kind, String::from_utf8_lossy(&output.stderr));
             return None;
         }
+        println!("mounted {kind}");
         let disk = Disk { dir, ballast: Mutex::new(None) };
         disk.clear();
         Some(Arc::new(disk))
     }
 
     fn each() -> impl Iterator<Item = Arc<Disk>> {
-        ["ext4", "tmpfs"].into_iter().filter_map(|kind| Disk::mount(kind, 32))
+        let kinds = ["ext4", "xfs"].into_iter().chain(works_on_tmpfs().then_some("tmpfs"));
+        kinds.filter_map(|kind| Disk::mount(kind, 32))
     }
 
     fn path(&self, name: &str) -> PathBuf {
@@ -64,7 +71,7 @@ impl Disk {
     /// Takes every free inode.
     fn exhaust_inodes(&self) {
         let taken = fs::read_dir(self.path("other")).unwrap().count();
-        assert!((taken..2000).any(|n| File::create(self.path(&format!("other/{n}"))).is_err()));
+        assert!((taken..10_000).any(|n| File::create(self.path(&format!("other/{n}"))).is_err()));
     }
 
     /// Gives back everything that the other process has taken.
@@ -103,6 +110,11 @@ impl Drop for Disk {
 
 fn real_backend() -> Arc<dyn Backend> {
     real_files::backend_or("std,zeroed=auto")
+}
+
+/// Returns whether the selected backend uses the page cache, as tmpfs requires.
+fn works_on_tmpfs() -> bool {
+    real_backend().name().parse::<BackendSpec>().unwrap().cache == Cache::Buffered
 }
 
 /// Returns the allocated bytes of the files under `path`.
@@ -147,6 +159,51 @@ fn a_consumer_drains_and_deletes_the_topic_that_filled_the_disk() {
         assert_eq!(used(store.path()) / MIB, 0);
         assert_eq!(put(&first(&store, "keep", TopicConfig::new()), 500_000).unwrap(), 1);
         store.close().unwrap();
+    }
+}
+
+#[test]
+fn a_store_is_drained_after_another_file_has_filled_the_disk() {
+    // Other tools and earlier releases remove the lock file.
+    let endings = ["closed", "closed without a lock file", "killed"];
+    for (disk, ending) in Disk::each().flat_map(|disk| endings.map(|ending| (disk.clone(), ending))) {
+        disk.clear();
+        let faulty = Arc::new(Faulty::new(real_backend()));
+        let store = disk.open(faulty.clone());
+        let jobs = first(&store, "jobs", TopicConfig::new());
+        (0..20).for_each(|_| _ = put(&jobs, 100_000).unwrap());
+        disk.fill();
+        fill_with_records(&jobs);
+        let end = jobs.end_offset();
+
+        if ending == "killed" {
+            faulty.inject(Fault::on_any().always());
+        }
+        assert_eq!(store.close().is_err(), ending == "killed");
+        drop((jobs, store));
+        if ending == "closed without a lock file" {
+            fs::remove_file(disk.path("store/.lock")).unwrap();
+        }
+
+        // Restarts must not use up the reserve.
+        for _ in 0..5 {
+            disk.fill();
+            disk.open(real_backend()).close().expect(ending);
+        }
+
+        disk.fill();
+        let store = disk.open(real_backend());
+        let jobs = first(&store, "jobs", TopicConfig::new());
+        assert_eq!(offsets(&jobs), Vec::from_iter(0..end), "{ending}");
+        disk.fill();
+        jobs.save_position("c", end).expect(ending);
+        disk.fill();
+        jobs.delete_before(end).expect(ending);
+        assert_eq!(put(&jobs, 100_000).expect(ending), end);
+        disk.fill();
+        store.delete_topic("jobs").expect(ending);
+        disk.fill();
+        store.close().expect(ending);
     }
 }
 
@@ -278,9 +335,22 @@ fn a_crashed_store_opens_without_free_blocks_or_inodes() {
 
 #[test]
 fn only_appends_and_creation_fail_whenever_the_disk_fills_up() {
-    let Some(disk) = Disk::mount("tmpfs", 1) else { return };
+    let (kind, mib) = if works_on_tmpfs() { ("tmpfs", 1) } else { ("ext4", 8) };
+    if let Some(disk) = Disk::mount(kind, mib) {
+        fill_at_each_call(&disk, 16);
+    }
+}
+
+#[test]
+fn only_appends_and_creation_fail_whenever_xfs_fills_up() {
+    if let Some(disk) = Disk::mount("xfs", 2) {
+        fill_at_each_call(&disk, 64);
+    }
+}
+
+fn fill_at_each_call(disk: &Arc<Disk>, stride: u64) {
     let small = || TopicConfig::new().set("segment.index.bytes", 120);
-    sweep(0.., 16, |call| {
+    sweep(0.., stride, |call| {
         disk.clear();
         let _ = fs::remove_dir_all(disk.path("store"));
         let store = disk.open(real_backend());
@@ -359,7 +429,7 @@ fn every_backend_recovers_from_a_disk_that_its_buffered_appends_filled() {
 
 #[test]
 fn lowering_the_size_limit_frees_a_full_disk() {
-    for (disk, limit) in Disk::each().zip([MIB, 4 * MIB]) {
+    for (disk, limit) in Disk::each().zip([MIB, 2 * MIB, 4 * MIB]) {
         let store = disk.open(real_backend());
         let partition = first(&store, "t", TopicConfig::new());
         fill_with_records(&partition);
