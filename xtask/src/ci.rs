@@ -11,7 +11,8 @@ use std::time::{Duration, Instant};
 use crate::conformance::Selection;
 use crate::workspace::{LIBRARIES, Workspace};
 use crate::{
-    Outcome, conformance, crash, fuzz, loom, portable, release, rivals, s3, semver, shell, tidy, workspace,
+    Outcome, backends, conformance, crash, fuzz, loom, portable, release, rivals, s3, semver, shell, tidy,
+    workspace,
 };
 
 #[derive(clap::Args)]
@@ -48,6 +49,11 @@ const STEPS: &[Step] = &[
     Step { name: "fmt", about: "rustfmt, --check", run: fmt },
     Step { name: "tidy", about: "project conventions", run: |_| tidy::check() },
     Step { name: "test", about: "all tests, debug", run: test },
+    Step {
+        name: "backend",
+        about: "the store's tests with real files on one other backend, chosen by the seed",
+        run: |_| backends::test_one(&sweep_seed()?),
+    },
     Step { name: "clippy", about: "clippy, warnings denied, all targets and features", run: clippy },
     Step { name: "s3", about: "the archive on SeaweedFS", run: |_| s3::check() },
     Step { name: "bench", about: "each criterion benchmark runs once", run: bench },
@@ -91,7 +97,7 @@ const STEPS: &[Step] = &[
 ];
 
 /// The steps that run before all others.
-const FIRST_STEPS: [&str; 3] = ["fmt", "tidy", "test"];
+const FIRST_STEPS: [&str; 4] = ["fmt", "tidy", "test", "backend"];
 /// The steps that run in a second process, next to the rest.
 const WAITING_STEPS: [&str; 3] = ["s3", "kills", "conformance"];
 /// The steps that are too slow for every change. They run only with `--only`, and in `nightly`.

@@ -4,6 +4,7 @@
 //! java) and print the commands they run.
 #![forbid(unsafe_code)]
 
+mod backends;
 mod ci;
 mod cleaner_bench;
 mod conformance;
@@ -25,6 +26,7 @@ mod rivals;
 mod s3;
 mod semver;
 mod shell;
+mod test_program;
 mod tidy;
 mod tool_bench;
 mod workspace;

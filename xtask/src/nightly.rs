@@ -6,12 +6,12 @@
 use std::process::Command;
 use std::time::Instant;
 
-use cargo_metadata::Message;
-
 use crate::conformance::Selection;
+use crate::test_program::TestProgram;
 use crate::workspace::{LIBRARIES, Workspace};
 use crate::{
-    Outcome, ci, conformance, crash, fuzz, loom, portable, power_cut, release, rivals, shell, workspace,
+    Outcome, backends, ci, conformance, crash, fuzz, loom, portable, power_cut, release, rivals, shell,
+    workspace,
 };
 
 #[derive(clap::Args)]
@@ -97,6 +97,16 @@ const PARTS: &[Part] = &[
         name: "tests",
         about: "all tests, optimized, with every point of each sweep and many random cases",
         run: tests,
+    },
+    Part {
+        name: "backends",
+        about: "the tests with real files on every backend, on ext4, XFS and overlayfs (needs root)",
+        run: |o| backends::test_all(o.seed),
+    },
+    Part {
+        name: "queued",
+        about: "every point of each sweep, on simulated io_uring and direct I/O",
+        run: |_| backends::sweep_all(),
     },
     Part {
         name: "features",
@@ -211,29 +221,9 @@ fn optimized(arguments: &[&str]) -> Command {
 }
 
 /// Runs the tests that match `filters` in the test program `target` of `package`.
-///
-/// Fails if a filter matches no test, so that renaming a test cannot drop it from the run.
 fn selected(package: &str, target: &str, filters: &[&str], variables: &[(&str, String)]) -> Outcome {
-    let built = shell::output(&mut optimized(&["--no-run", "--message-format", "json-render-diagnostics"]))?;
-    let folder = workspace::root().join(package);
-    let program = Message::parse_stream(built.as_bytes()).find_map(|message| match message {
-        Ok(Message::CompilerArtifact(artifact))
-            if artifact.target.name == target
-                && artifact.target.src_path.starts_with(folder.join("tests")) =>
-        {
-            artifact.executable
-        }
-        _ => None,
-    });
-    let program = program.ok_or_else(|| format!("{package} has no test program {target}"))?;
-    let names = shell::output(shell::command(&program).arg("--list"))?;
-    if let Some(filter) = filters.iter().find(|filter| !names.contains(**filter)) {
-        return Err(format!("no test in {package}/tests/{target} matches {filter}"));
-    }
-    let mut tests = shell::command(&program);
-    shell::run(
-        tests.current_dir(folder).args(filters).env("KSEG_SWEEP", "all").envs(variables.iter().cloned()),
-    )
+    let mut tests = TestProgram::build("nightly", package, target)?.command(filters)?;
+    shell::run(tests.env("KSEG_SWEEP", "all").envs(variables.iter().cloned()))
 }
 
 fn tests(options: &Options) -> Outcome {
