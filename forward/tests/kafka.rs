@@ -1,5 +1,6 @@
 //! Forwarding an open store to a real broker. `cargo xtask conformance --only-live --part forward` starts it.
 
+use std::collections::BTreeSet;
 use std::process::{Command, Stdio};
 use std::time::{Duration, Instant, SystemTime};
 
@@ -9,7 +10,7 @@ use kseg_store::{Partition, Record, Store, TopicConfig};
 use parking_lot::{RwLock, RwLockReadGuard};
 use rdkafka::admin::{AdminClient, AdminOptions, NewTopic, TopicReplication};
 use rdkafka::consumer::{BaseConsumer, Consumer};
-use rdkafka::error::KafkaError;
+use rdkafka::error::{KafkaError, RDKafkaErrorCode};
 use rdkafka::producer::{BaseProducer, BaseRecord, Producer};
 use rdkafka::{ClientConfig, Message, Offset, TopicPartitionList};
 use tempfile::TempDir;
@@ -53,7 +54,11 @@ fn create(topic: &str, settings: &[(&str, &str)]) {
     let admin: AdminClient<_> = ClientConfig::new().set("bootstrap.servers", address()).create().unwrap();
     let topic = NewTopic::new(topic, 1, TopicReplication::Fixed(1));
     let topic = settings.iter().fold(topic, |topic, (key, value)| topic.set(key, value));
-    block_on(admin.create_topics([&topic], &AdminOptions::new())).unwrap().remove(0).unwrap();
+    match block_on(admin.create_topics([&topic], &AdminOptions::new())).unwrap().remove(0) {
+        // All tests share this topic.
+        Err((name, RDKafkaErrorCode::TopicAlreadyExists)) if name == "kseg-forward-progress" => {}
+        created => drop(created.unwrap()),
+    }
     // The broker learns of the topic shortly after the controller.
     while admin
         .inner()
@@ -277,15 +282,21 @@ fn unsafe_settings_are_refused_and_passwords_stay_hidden() {
     }
 }
 
+/// Extracts the forwarded store that the release `commit` wrote, and the file `records`.
+fn unpack_release(commit: &str, records: &str) -> TempDir {
+    let dir = tempfile::tempdir().unwrap();
+    let data = format!("{}/../xtask/compatibility/{commit}.tar.gz", env!("CARGO_MANIFEST_DIR"));
+    let mut tar = Command::new("tar");
+    tar.args(["-xzf", &data, "./forwarded", records]).current_dir(&dir);
+    assert!(tar.status().unwrap().success());
+    dir
+}
+
 /// `xtask/compatibility/generate_progress.rs` defines the data.
 #[test]
 fn forwarding_continues_from_the_progress_of_an_earlier_release() {
     let _broker = BROKER.read_recursive();
-    let dir = tempfile::tempdir().unwrap();
-    let data = concat!(env!("CARGO_MANIFEST_DIR"), "/../xtask/compatibility/f5199a0.tar.gz");
-    let mut tar = Command::new("tar");
-    tar.args(["-xzf", data, "./forwarded", "./progress.tsv"]).current_dir(&dir);
-    assert!(tar.status().unwrap().success());
+    let dir = unpack_release("f5199a0", "./progress.tsv");
 
     create("released", &[("retention.ms", "-1")]);
     create("released-progress", &[("cleanup.policy", "compact")]);
@@ -305,4 +316,39 @@ fn forwarding_continues_from_the_progress_of_an_earlier_release() {
     let (result, status) = finish(forwarder().progress_topic("released-progress"), &store);
     assert_eq!((result, status.sent), (Ok(()), 5));
     assert_eq!(all("released"), Vec::from_iter(0..15));
+}
+
+/// `xtask/compatibility/generate_forwarded.rs` defines the data.
+#[test]
+fn forwarding_continues_from_a_released_ledger_and_own_progress_topic() {
+    let _broker = BROKER.read_recursive();
+    let dir = unpack_release("5ada60c", "./cluster.tsv");
+    let records = std::fs::read_to_string(dir.path().join("cluster.tsv")).unwrap();
+
+    let mut config = ClientConfig::new();
+    config.set("bootstrap.servers", address()).set("enable.idempotence", "true");
+    let producer: BaseProducer = config.create().unwrap();
+    let mut topics = BTreeSet::new();
+    for line in records.lines() {
+        let [topic, time, key, value] = Vec::from_iter(line.split('\t'))[..] else { panic!("{line}") };
+        if topics.insert(topic) {
+            let policy = if topic == "version-4" { "delete" } else { "compact" };
+            // The writer's clock may have been ahead of this one.
+            let any_time = ("message.timestamp.after.max.ms", &*i64::MAX.to_string());
+            create(topic, &[("cleanup.policy", policy), ("retention.ms", "-1"), any_time]);
+        }
+
+        let mut record = BaseRecord::to(topic).key(key).payload(value);
+        // The progress refers to the timestamps of the sent records.
+        record.timestamp = (topic == "version-4").then(|| time.parse().unwrap());
+        producer.send(record).unwrap();
+    }
+    producer.flush(LIMIT).unwrap();
+    assert_eq!(topics.len(), 3);
+
+    let store = Store::open(dir.path().join("forwarded")).unwrap();
+    let (result, status) = finish(forwarder(), &store);
+    assert_eq!((result, status.sent), (Ok(()), 5));
+    assert!(status.warnings.is_empty(), "{status:?}");
+    assert_eq!(all("version-4"), Vec::from_iter(0..15));
 }

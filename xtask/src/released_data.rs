@@ -3,6 +3,7 @@
 mod store;
 mod version_2;
 mod version_3;
+mod version_4;
 
 use std::ops::Range;
 use std::path::Path;

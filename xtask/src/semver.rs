@@ -19,6 +19,7 @@ const BASELINES: &[&str] = &[
     "7cae65826556bec04f0d6457ac123b9a3abc8234",
     "5750bfbb941ea8c7906b4c074fdbcf78e4d27b72",
     "f5199a03bc8f0ee566bc7c1d90c07a115413c461",
+    "5ada60c483869f8046d2f844ef6f040dd0da6eab",
 ];
 
 /// The flags with which `cargo-semver-checks` runs rustdoc.

@@ -105,7 +105,10 @@ impl Broker {
             .map_err(|e| format!("{}: {e}", folder.display()))?;
         let broker = Broker { folder: folder.to_path_buf(), port, running: false };
         let user = format!("SCRAM-SHA-512=[name=forwarder,password={password}]");
-        shell::output(broker.command("new").env("KSEG_KAFKA_SCRAM", user))?;
+        // The released data of the forwarder names this cluster.
+        let variables =
+            [("KSEG_KAFKA_SCRAM", user.as_str()), ("KSEG_KAFKA_CLUSTER", "kseg-secured-cluster-A")];
+        shell::output(broker.command("new").envs(variables))?;
         Ok((broker, secure))
     }
 
