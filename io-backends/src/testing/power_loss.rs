@@ -25,7 +25,9 @@ use rustix::io::Errno;
 
 use crate::align::Align;
 use crate::append_plan::AppendPlan;
-use crate::backend::{Backend, Entry, FileCaps, Kind, Namespace, OpenHow, RawFile, Stat, read_now, sync_now};
+use crate::backend::{
+    Backend, BackendId, Entry, FileCaps, Kind, Namespace, OpenHow, RawFile, Stat, read_now, sync_now,
+};
 use crate::engine::memory::MemoryBackend;
 use crate::engine::std_namespace::dir_and_temp_path;
 use crate::error::{IoError, Verdict};
@@ -89,6 +91,7 @@ struct Shape {
     align: Align,
     /// Whether [`RawFile::submit`] returns before a write completes.
     is_asynchronous: bool,
+    backend: Option<BackendId>,
     /// The seed for the order of completions.
     seed: u64,
 }
@@ -149,7 +152,7 @@ impl PowerLoss {
 
     /// Creates an empty file system whose appenders follow `plan`, also [`after`](Self::after) a power loss.
     pub fn with_plan(plan: AppendPlan) -> Self {
-        Self::with_shape(Shape { plan, align: Align::NONE, is_asynchronous: false, seed: 0 })
+        Self::with_shape(Shape { plan, align: Align::NONE, is_asynchronous: false, backend: None, seed: 0 })
     }
 
     /// Creates an empty file system that is written like the backend `spec`, also [`after`](Self::after) a power loss.
@@ -167,7 +170,8 @@ impl PowerLoss {
         let align =
             if spec.cache == Cache::Direct { Align::new(sector, sector, sector) } else { Align::NONE };
         let is_asynchronous = spec.engine == Engine::Uring;
-        Self::with_shape(Shape { plan: spec.modes().plan, align, is_asynchronous, seed })
+        let modes = spec.modes();
+        Self::with_shape(Shape { plan: modes.plan, align, is_asynchronous, backend: modes.backend, seed })
     }
 
     fn with_shape(shape: Shape) -> Self {
@@ -234,7 +238,10 @@ impl PowerLoss {
     /// `loss` selects the unsynced changes to discard. Everything in the copy is durable, and `self` is
     /// unchanged.
     pub fn after(&self, loss: Loss) -> PowerLoss {
-        let found = PowerLoss::with_shape(self.shape);
+        let found = PowerLoss::with_shape(Shape {
+            backend: self.shape.backend.map(|_| BackendId::new()),
+            ..self.shape
+        });
         let state = self.state.lock();
         for (path, node) in state.disk.after(loss) {
             let made = match node {
@@ -526,7 +533,12 @@ impl RawFile for PowerFile {
     }
 
     fn caps(&self) -> FileCaps {
-        FileCaps { plan: self.shape.plan, parallel_append: self.shape.is_asynchronous, ..self.inner.caps() }
+        FileCaps {
+            plan: self.shape.plan,
+            parallel_append: self.shape.is_asynchronous,
+            backend: self.shape.backend,
+            ..self.inner.caps()
+        }
     }
 
     fn submit(&self, op: Op) -> Ticket {
