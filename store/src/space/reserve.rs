@@ -97,6 +97,8 @@ struct Spares {
     restored: usize,
     /// Whether the store accepts appends. While it opens or closes, every thread may use the reserve.
     serving: bool,
+    /// Whether another process took the space that was last released. A call then gets one attempt, to save spares.
+    is_contended: bool,
 }
 
 fn size_of_spare(index: usize) -> u64 {
@@ -227,6 +229,7 @@ impl Reserve {
             spares.present.insert(index);
             Ok(())
         });
+        spares.is_contended &= filled.is_err();
         self.short.store(usize::from(filled.is_err()), Ordering::Relaxed);
         filled
     }
@@ -301,9 +304,9 @@ impl Reserve {
         let is_rewrite = path.extension().is_some_and(|extension| extension == "cleaned");
         let needed = if is_rewrite { bytes.max(LARGE_BYTES) } else { bytes.max(1) };
 
-        let mut attempts = 0;
+        let mut attempts = if spares.is_contended { 1 } else { ATTEMPTS };
         let mut is_accumulating = false;
-        while attempts < ATTEMPTS {
+        while attempts > 0 {
             let available = match spares.present.range(..LARGE).count() {
                 large if is_rewrite => large.saturating_sub(LARGE / 2) as u64 * LARGE_BYTES,
                 _ => spares.present.iter().map(|&index| size_of_spare(index)).sum(),
@@ -320,6 +323,7 @@ impl Reserve {
                 backend.names().remove(&self.path(index))?;
                 missing = missing.saturating_sub(size_of_spare(index));
             }
+            spares.is_contended = false;
             error = match call() {
                 Err(error) if is_full(&error) => error,
                 result => return result,
@@ -327,7 +331,10 @@ impl Reserve {
 
             // If the released space is still free, no other process takes it, and the call only needs more.
             is_accumulating = free_space() > free_before;
-            attempts += usize::from(!is_accumulating);
+            if !is_accumulating {
+                spares.is_contended = true;
+                attempts -= 1;
+            }
         }
         Err(error)
     }
@@ -345,14 +352,17 @@ impl Reserve {
             let (mut spares, names) = (self.spares.lock(), backend.names());
             let Some(index) = self.take(&mut spares, bytes) else { return Err(error) };
             // Rename under the lock, because a refill would replace the spare.
-            let mut renamed = names.rename(&self.path(index), path);
-            // The directory may need another block.
-            while renamed.as_ref().is_err_and(is_full)
-                && let Some(other) = self.take(&mut spares, 0)
-            {
-                names.remove(&self.path(other))?;
-                renamed = names.rename(&self.path(index), path);
+            let rename = || names.rename(&self.path(index), path);
+            let renamed = match rename() {
+                // The directory needs another block.
+                Err(error) if is_full(&error) => self.make_room(&mut spares, path, 0, error, rename),
+                renamed => renamed,
+            };
+            if renamed.as_ref().is_err_and(is_full) {
+                spares.present.insert(index);
+                return renamed;
             }
+
             // Try the next spare if this one was deleted by hand.
             if renamed.is_ok() || names.stat(&self.path(index))?.is_some() {
                 return renamed;

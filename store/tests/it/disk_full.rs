@@ -22,6 +22,9 @@ const MIB: u64 = 1 << 20;
 /// A small file system, and a file in it that stands for another process.
 struct Disk {
     dir: tempfile::TempDir,
+    /// Whether a roll needs a free block, which a [contended](Self::contended) backend never finds. XFS stores about eight
+    /// names in a folder's inode, where ext4 starts with a whole block.
+    rolls_need_space: bool,
     ballast: Mutex<Option<File>>,
 }
 
@@ -46,7 +49,7 @@ impl Disk {
             return None;
         }
         println!("mounted {kind}");
-        let disk = Disk { dir, ballast: Mutex::new(None) };
+        let disk = Disk { dir, rolls_need_space: kind == "xfs", ballast: Mutex::new(None) };
         disk.clear();
         Some(Arc::new(disk))
     }
@@ -63,6 +66,10 @@ impl Disk {
     /// Takes every free block.
     fn fill(&self) {
         let mut ballast = self.ballast.lock().unwrap();
+        // A refused write is slow on XFS.
+        if ballast.as_mut().unwrap().write_all(&[1; 4096]).is_err() {
+            return;
+        }
         for size in [64 << 10, 4096] {
             while ballast.as_mut().unwrap().write_all(&[1; 64 << 10][..size]).is_ok() {}
         }
@@ -247,7 +254,12 @@ fn many_partitions_expire_while_another_process_takes_all_space() {
         topic.partitions().iter().for_each(|partition| partition.flush_to_segments().unwrap());
         calls.store(0, Ordering::SeqCst);
         store.topic_with("t", TopicConfig::new().retention(DAY)).unwrap();
+        if disk.rolls_need_space {
+            // The disk stays full, but the store gets the space that it releases.
+            calls.store(u64::MAX, Ordering::SeqCst);
+        }
         store.run_maintenance().unwrap();
+        calls.store(0, Ordering::SeqCst);
         assert!(topic.partitions().iter().all(|partition| partition.start_offset() == 1));
         store.close().unwrap();
 
@@ -377,6 +389,10 @@ fn fill_at_each_call(disk: &Arc<Disk>, stride: u64) {
         assert_eq!(store.topics(), ["new", "old", "t"][usize::from(!created)..], "{case}");
         let partition = first(&store, "t", small());
         assert_eq!((partition.end_offset(), partition.position("c").unwrap()), (end, Some(end)), "{case}");
+        if disk.rolls_need_space {
+            calls.store(u64::MAX, Ordering::SeqCst);
+            store.run_maintenance().expect(&case);
+        }
         assert_eq!(first(&store, "old", small()).start_offset(), 1, "{case}");
         store.close().expect(&case);
         if !was_full {
