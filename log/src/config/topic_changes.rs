@@ -11,10 +11,11 @@
 //! The log exists only while a store is open, or after a crash. Only a store with many topics logs its changes, but every
 //! store keeps the seal of its manifest here. To earlier releases, that line deletes a topic that does not exist.
 
+use std::io;
 use std::path::Path;
 
 use bytes::Bytes;
-use kseg_io_backends::{Backend, OpenHow, Verdict, appender};
+use kseg_io_backends::{Backend, IoError, Op, OpenHow, Verdict, write_all};
 
 use super::LogConfig;
 use super::topics_file::{Entry, SIZE_MAX, Topic, Topics};
@@ -196,16 +197,31 @@ impl ChangeLog {
         let json = serde_json::to_string(&(name, topic.map(Entry::of)))
             .map_err(|error| Error::Topics { path: path.clone(), what: error.to_string() })?;
         let line = line(&json);
-        let file = appender(backend.open(&path, OpenHow::Create)?, self.len)?;
+        let end = self.len + line.len() as u64;
+
+        // An appender may preallocate, which on a full disk would use up a store's reserve.
+        let file = backend.open(&path, OpenHow::Create)?;
+        let found = file.len()?;
+        if found < self.len {
+            let why = format!("the file has {found} bytes, expected {}", self.len);
+            return Err(
+                IoError::new("append", path, io::Error::new(io::ErrorKind::UnexpectedEof, why)).into()
+            );
+        }
         self.exists = true;
         if self.lines == 0 {
             backend.names().sync_dir(dir)?;
         }
-        // Removes a torn line.
-        file.truncate(self.len)?;
-        let end = file.append(line.into())?.end;
-        file.seal()?;
-        file.flush()?;
+
+        let remove_torn_line = || file.submit(Op::SetLen { len: self.len }).wait().result;
+        if found > self.len {
+            remove_torn_line()?;
+        }
+        write_all(&*file, self.len, line.into()).inspect_err(|_| drop(remove_torn_line()))?;
+
+        // A sync that fails for lack of space has lost its writes like any other.
+        let synced = file.submit(Op::Flush { metadata: true }).wait().result;
+        synced.map_err(|error| error.with_verdict(Verdict::Damaged))?;
         (self.len, self.lines) = (end, self.lines + 1);
         Ok(())
     }
