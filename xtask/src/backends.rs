@@ -49,6 +49,18 @@ const STORE_TESTS: &[&str] = &[
     "transactions::isolation::a_transaction_without_descriptors",
 ];
 
+/// The slowest of these. CI runs one of them for each commit.
+const SLOW_STORE_TESTS: [&str; 8] = [
+    "backup::descriptors::",
+    "disk_full::a_crashed_store_opens",
+    "disk_full::many_partitions_expire",
+    "disk_full::only_appends_and_creation_fail",
+    "disk_full::positions_are_saved",
+    "journal::tails::a_reader_of_the_files",
+    "lifecycle::replaced::",
+    "many_topics::descriptors::",
+];
+
 /// The package, test program and filters of each suite that uses real files.
 const SUITES: [(&str, &str, &[&str]); 5] = [
     ("log", "it", &[]),
@@ -73,10 +85,17 @@ const FILE_SYSTEMS: [(&str, &str); 3] = [
 
 /// Runs the store's tests on `KSEG_TEST_BACKEND`, or else on the backend that the sweep's `seed` selects.
 pub(crate) fn test_one(seed: &str) -> Outcome {
-    let sampled = PER_COMMIT[seed.parse().unwrap_or(0) % PER_COMMIT.len()];
+    let number = seed.parse().unwrap_or(0);
+    let sampled = PER_COMMIT[number % PER_COMMIT.len()];
     let backend = std::env::var("KSEG_TEST_BACKEND").unwrap_or_else(|_| sampled.to_owned());
 
     let mut tests = TestProgram::build("test", "store", "it")?.command(STORE_TESTS)?;
+    let included = SLOW_STORE_TESTS[number / PER_COMMIT.len() % SLOW_STORE_TESTS.len()];
+    for slow in SLOW_STORE_TESTS {
+        if slow != included && seed != "all" {
+            tests.args(["--skip", slow]);
+        }
+    }
     shell::run(tests.env("KSEG_SWEEP", seed).env("KSEG_TEST_BACKEND", backend))
 }
 
