@@ -5,7 +5,7 @@
 
 use std::sync::Arc;
 
-use kseg_io_backends::{Backend, BackendSpec};
+use kseg_io_backends::{Backend, BackendSpec, Cache, Engine};
 
 /// Returns the specification of the selected backend, or `default`.
 pub(crate) fn spec_or(default: &str) -> String {
@@ -22,4 +22,10 @@ pub(crate) fn backend_or(default: &str) -> Arc<dyn Backend> {
 /// Opens the selected backend, or `std`.
 pub(crate) fn backend() -> Arc<dyn Backend> {
     backend_or("std")
+}
+
+/// Returns whether the selected backend keeps appended bytes in buffers of its own.
+pub(crate) fn queues_writes() -> bool {
+    let spec: BackendSpec = backend().name().parse().expect("a backend is named by its specification");
+    spec.engine == Engine::Uring || spec.cache == Cache::Direct
 }

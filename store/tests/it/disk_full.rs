@@ -252,19 +252,22 @@ fn many_partitions_expire_while_another_process_takes_all_space() {
         let topic = store.topic_with("t", TopicConfig::new().partitions(60)).unwrap();
         topic.partitions().iter().for_each(|partition| append(partition, 2));
         topic.partitions().iter().for_each(|partition| partition.flush_to_segments().unwrap());
-        calls.store(0, Ordering::SeqCst);
-        store.topic_with("t", TopicConfig::new().retention(DAY)).unwrap();
-        if disk.rolls_need_space {
-            // The disk stays full, but the store gets the space that it releases.
-            calls.store(u64::MAX, Ordering::SeqCst);
+        // Otherwise, the other process takes the space only between the steps.
+        if !disk.rolls_need_space {
+            calls.store(0, Ordering::SeqCst);
         }
+
+        disk.fill();
+        store.topic_with("t", TopicConfig::new().retention(DAY)).unwrap();
         store.run_maintenance().unwrap();
-        calls.store(0, Ordering::SeqCst);
         assert!(topic.partitions().iter().all(|partition| partition.start_offset() == 1));
+        disk.fill();
         store.close().unwrap();
 
+        disk.fill();
         let store = disk.open(backend);
         assert!(store.recovery().clean_shutdown);
+        disk.fill();
         store.delete_topic("t").unwrap();
         assert!(!disk.path("store/t-59").exists());
         store.close().unwrap();
@@ -280,8 +283,12 @@ fn records_that_wait_in_the_journal_are_read_and_deleted_on_a_full_disk() {
         let store = disk.open(faulty.clone());
         let partitions = store.topic_with("t", TopicConfig::new().partitions(3)).unwrap().partitions();
         (0..4).for_each(|_| _ = put(&partitions[0], 500_000).unwrap());
+        // The second run closes the idle segment, which releases its preallocated space.
+        (0..2).for_each(|_| store.run_maintenance().unwrap());
         // No checkpoint may come before the disk is full.
-        faulty.inject(Fault::on(Call::Write).role("log").always().error(Fault::ENOSPC));
+        for call in [Call::Write, Call::Reserve] {
+            faulty.inject(Fault::on(call).role("log").always().error(Fault::ENOSPC));
+        }
         let acks =
             partitions.iter().flat_map(|one| (0..4).map(|_| one.append(Record::new([7; 9000])).unwrap()));
         Vec::from_iter(acks).into_iter().for_each(|ack| _ = ack.wait().unwrap());

@@ -10,8 +10,8 @@ use std::{env, fs, io, thread};
 
 use kseg_store::{Partition, Record, Store, StoredRecord, TopicConfig};
 
-use crate::real_store;
 use crate::zeroed::{SEGMENT, is_supported};
+use crate::{real_files, real_store};
 
 /// The store's path. Setting it makes the test run as the child process.
 pub(crate) const CHILD: &str = "KSEG_KILL_STORE";
@@ -142,7 +142,9 @@ fn reported_records_survive_sigkill() {
             "{saved:?}, reported {position:?}"
         );
     }
-    assert_eq!(zero_tails > 0, is_supported(dir.path()));
+    if real_files::spec_or(kseg_store::StoreBuilder::DEFAULT_BACKEND).contains("zeroed=auto") {
+        assert_eq!(zero_tails > 0, is_supported(dir.path()));
+    }
     assert!(reported.len() > 500 && position.is_some());
 }
 

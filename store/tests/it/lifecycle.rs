@@ -13,8 +13,8 @@ use kseg_io_backends::{Call, Fault, Faulty, Loss, Metered, PowerLoss};
 use kseg_store::{Durability, Error, Record, Store, TopicConfig};
 
 use crate::examples::in_child;
-use crate::real_store;
 use crate::topics::{append, eventually, first, memory, offsets, open};
+use crate::{real_files, real_store};
 
 const EIO: i32 = 5;
 const ENOSPC: i32 = 28;
@@ -158,7 +158,8 @@ fn compaction_releases_its_memory() {
         let status = fs::read_to_string("/proc/self/status").unwrap();
         let kib: u64 =
             status.split_once("RssAnon:").unwrap().1.split_whitespace().next().unwrap().parse().unwrap();
-        assert!(kib < 10 << 10, "{kib} KiB");
+        let buffers = if real_files::queues_writes() { 8 << 10 } else { 0 };
+        assert!(kib < (10 << 10) + buffers, "{kib} KiB");
     });
 }
 

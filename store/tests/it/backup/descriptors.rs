@@ -6,8 +6,8 @@ use std::process::Command;
 
 use kseg_store::{Durability, Record, TopicConfig};
 
-use crate::real_store;
 use crate::scratch::scratch;
+use crate::{real_files, real_store};
 
 /// The test's directory. Setting it makes a test run as the child process.
 const CHILD: &str = "KSEG_BACKUP_DIR";
@@ -21,6 +21,10 @@ fn child(dir: &Path, count: u32) {
     append();
     let first = store.backup(dir.join("backup")).unwrap();
     append();
+    // Another process sees only the records that have reached the files.
+    if real_files::queues_writes() {
+        store.flush().unwrap();
+    }
     let second =
         real_store::open_read_only(store.path()).unwrap().backup(dir.join("backup"), |_, _| {}).unwrap();
     assert_eq!((second.partitions, second.copied_bytes), (count as usize, first.total_bytes));
