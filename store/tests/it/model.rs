@@ -31,6 +31,11 @@ struct Run {
     disk: Arc<PowerLoss>,
     /// The backend of the current store.
     faulty: Arc<Faulty>,
+    /// Whether the disk imitates a backend that accepts bytes before it writes them.
+    queues_writes: bool,
+    /// The call from which such a disk is full, and whether it was full earlier in the current store's life.
+    full_at: u64,
+    was_full: bool,
     journal_size: u64,
     sync_failure_armed: bool,
     power_loss_armed: bool,
@@ -67,6 +72,9 @@ impl Run {
                 + std::time::Duration::from_secs(SystemTime::UNIX_EPOCH.elapsed().unwrap().as_secs()),
             faulty: Arc::new(Faulty::new(disk.clone())),
             disk,
+            queues_writes: queued.is_some(),
+            full_at: u64::MAX,
+            was_full: false,
             journal_size: 0,
             sync_failure_armed: false,
             power_loss_armed: false,
@@ -113,10 +121,27 @@ impl Run {
                 self.sync_failure_armed = true;
                 self.disk.fail_sync(1 + distance / 2);
             }
+            // These backends rely on preallocated space, which `set_space` does not honour.
+            2 if self.queues_writes => self.fill_at(self.disk.calls() + distance),
             2 => self.faulty.set_space(Some(distance * 311)),
-            3 => self.faulty.set_space(None),
+            3 => self.free_space(),
             _ => {}
         }
+    }
+
+    fn fill_at(&mut self, calls: u64) {
+        self.disk.fill_at(calls);
+        self.was_full = self.has_been_full();
+        self.full_at = calls;
+    }
+
+    fn free_space(&mut self) {
+        self.faulty.set_space(None);
+        self.fill_at(u64::MAX);
+    }
+
+    fn has_been_full(&self) -> bool {
+        self.was_full || self.faulty.fired() > 0 || self.disk.calls() > self.full_at
     }
 
     fn arm_power_loss(&mut self, calls: u64) {
@@ -140,7 +165,7 @@ impl Run {
             ErrorKind::ReopenRequired => self.has_sync_failed(),
             // A failed sync of a backup leaves the store usable.
             ErrorKind::Other if in_backup => self.has_sync_failed(),
-            ErrorKind::DiskFull => self.faulty.fired() > 0,
+            ErrorKind::DiskFull => self.has_been_full(),
             _ => false,
         };
         assert!(explained, "no fault explains this error");
@@ -174,6 +199,8 @@ impl Run {
             None => self.disk.cut_at(u64::MAX),
         }
         self.disk.fail_sync(0);
+        self.free_space();
+        self.was_full = false;
         (self.sync_failure_armed, self.power_loss_armed) = (false, false);
         self.faulty = Arc::new(Faulty::new(self.disk.clone()));
     }

@@ -155,7 +155,7 @@ impl Run {
             _ if error.kind() == ErrorKind::DiskFull && !self.disk.is_off() && !self.has_sync_failed() => {
                 self.explain(&error);
                 if self.rng.one_in(2) {
-                    self.faulty.set_space(None);
+                    self.free_space();
                 }
             }
             _ if !allowed.wrong_offsets.is_empty() || allowed.cap.1 => return Err(error),
@@ -320,7 +320,7 @@ impl Run {
                 (partition.start..=partition.start.max(partition.expired)).contains(&start),
                 "{place:?}: {start}"
             );
-            if self.faulty.fired() == 0 {
+            if !self.has_been_full() {
                 self.state.apply(&Change::DeleteBefore(place, start));
             }
         }

@@ -38,7 +38,7 @@ pub(super) struct Partition {
     /// The offset up to which retention may have deleted.
     pub(super) expired: u64,
     /// The offset below which records survive a crash.
-    durable: u64,
+    pub(super) durable: u64,
     positions: BTreeMap<&'static str, u64>,
 }
 
