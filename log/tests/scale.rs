@@ -73,6 +73,7 @@ fn idle_logs_and_recovery_use_bounded_resources() {
 
 fn many_partitions(path: &Path) {
     let count = count();
+    let per_file = real_files::descriptors_per_file();
     let backend = Arc::new(Metered::new(real_files::backend()));
     let options = LogDirOptions::new(backend.clone());
     let partition = |n: usize| TopicPartition::new("t", n as i32);
@@ -96,7 +97,7 @@ fn many_partitions(path: &Path) {
     );
     assert!(memory < 4096, "{memory} bytes of anonymous memory for each partition");
     // 10 000 of them within 20 000 descriptors and 65 530 maps.
-    assert!(descriptors <= count + 10, "{descriptors} descriptors");
+    assert!(descriptors <= per_file * count + 10, "{descriptors} descriptors");
     assert!(maps <= 6 * count, "{maps} maps");
     for n in [0, count / 2, count - 1] {
         let log = dir.get(&partition(n)).expect("open").expect("a log");
@@ -109,6 +110,7 @@ fn many_partitions(path: &Path) {
 
 fn many_segments(path: &Path) {
     let count = count();
+    let per_file = real_files::descriptors_per_file();
     let backend: Arc<Metered> = Arc::new(Metered::new(real_files::backend()));
     let config = LogConfig::from_pairs([("internal.segment.bytes", "200"), ("segment.index.bytes", "120")]);
     let options = OpenOptions {
@@ -122,7 +124,7 @@ fn many_segments(path: &Path) {
     log.flush(true).expect("flushed");
     assert_eq!(log.state(false).expect("state").segments.len(), count);
     // Unread segments are closed and reopened on demand.
-    assert!(descriptors() < 30, "{} descriptors after {count} rolls", descriptors());
+    assert!(descriptors() < per_file * 30, "{} descriptors after {count} rolls", descriptors());
     let first = log.release_idle_segments().expect("checked");
     let second = log.release_idle_segments().expect("released");
     assert!((8..20).contains(&(first + second)), "{first} and {second} were open still");

@@ -24,8 +24,18 @@ pub(crate) fn backend() -> Arc<dyn Backend> {
     backend_or("std")
 }
 
+/// Returns the specification in effect for [`backend`].
+pub(crate) fn selected() -> BackendSpec {
+    backend().name().parse().expect("a backend is named by its specification")
+}
+
 /// Returns whether the selected backend keeps appended bytes in buffers of its own.
 pub(crate) fn queues_writes() -> bool {
-    let spec: BackendSpec = backend().name().parse().expect("a backend is named by its specification");
+    let spec = selected();
     spec.engine == Engine::Uring || spec.cache == Cache::Direct
+}
+
+/// Returns the number of descriptors that the selected backend needs for a writable file.
+pub(crate) fn descriptors_per_file() -> usize {
+    if selected().cache == Cache::Direct { 2 } else { 1 }
 }

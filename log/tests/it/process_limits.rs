@@ -192,6 +192,7 @@ fn eviction_does_not_hide_a_failed_sync() {
 fn segments_can_outnumber_the_descriptors_tenfold() {
     let (count, limit) = if is_full() { (10_000, 1024) } else { (1000, 104) };
     with_descriptors(limit, |path| {
+        let per_file = real_files::descriptors_per_file();
         // Syncs are skipped for speed: the test loses no power.
         let faulty = Arc::new(Faulty::new(real_files::backend()));
         for call in [Call::Flush, Call::SyncFile, Call::SyncDir] {
@@ -206,7 +207,10 @@ fn segments_can_outnumber_the_descriptors_tenfold() {
             });
             let maps = std::fs::read_to_string("/proc/self/maps").expect("the maps");
             assert!(maps.lines().filter(|line| line.ends_with("index")).count() <= 2 * (16_384 + 1));
-            assert!(std::fs::read_dir("/proc/self/fd").expect("the descriptors").count() < limit / 8 + 16);
+            assert!(
+                std::fs::read_dir("/proc/self/fd").expect("the descriptors").count()
+                    < per_file * limit / 8 + 16
+            );
         };
         let log = bench.open();
         for _ in 0..count {

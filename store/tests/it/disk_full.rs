@@ -9,7 +9,7 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Mutex};
 
 use futures::executor::block_on;
-use kseg_io_backends::{Backend, BackendSpec, Cache, Call, Fault, Faulty, Moment, Watched};
+use kseg_io_backends::{Backend, Cache, Call, Fault, Faulty, Moment, Watched};
 use kseg_store::{Partition, Record, Result, Store, TopicConfig};
 
 use crate::real_files;
@@ -121,7 +121,7 @@ fn real_backend() -> Arc<dyn Backend> {
 
 /// Returns whether the selected backend uses the page cache, as tmpfs requires.
 fn works_on_tmpfs() -> bool {
-    real_backend().name().parse::<BackendSpec>().unwrap().cache == Cache::Buffered
+    real_files::selected().cache == Cache::Buffered
 }
 
 /// Returns the allocated bytes of the files under `path`.
