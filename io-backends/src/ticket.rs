@@ -13,44 +13,18 @@ use crate::error::IoError;
 use crate::op::Done;
 use crate::sync::{Condvar, JobKind, Mutex, spawn_job};
 
-/// A ticket of a [`Driver`] that a task awaits.
-///
-/// Any thread can deliver its result, also one that leads a commit. A waker can run any code, such as closing a store, so
-/// only the driver's background job calls it.
-pub(crate) struct Awaited(Arc<Slot>);
-
-impl Awaited {
-    pub(crate) fn is_done(&self) -> bool {
-        self.0.is_given()
-    }
-
-    /// Wakes the task of a ticket that is done. The caller must hold no lock or role.
-    pub(crate) fn wake(self) {
-        let waker = self.0.due.lock().take();
-        waker.into_iter().for_each(wake);
-    }
-}
-
 /// Calls `waker`. If it panics, this thread must still serve other tickets.
 pub(crate) fn wake(waker: Waker) {
     let _ = catch_unwind(AssertUnwindSafe(|| waker.wake()));
 }
 
-/// An engine whose completions are processed by the threads that wait for its tickets.
+/// A simulated engine, whose operations run on the threads that wait for their tickets.
 pub(crate) trait Driver: Send + Sync + 'static {
     /// Processes completions of any operation until `done` returns `true`.
     fn drive_until(&self, done: &dyn Fn() -> bool);
 
-    /// Returns whether some operations wait to be submitted.
-    fn has_queued(&self) -> bool {
-        false
-    }
-
-    /// Processes available completions, unless another thread is already doing so.
+    /// Lets some operations complete, or none.
     fn poke(&self);
-
-    /// Processes completions on a background thread until `ticket` is done, and wakes its task from there.
-    fn attend(self: Arc<Self>, ticket: Awaited);
 }
 
 /// A handle for the result of a submitted operation. It can be waited on, polled or awaited.
@@ -75,14 +49,15 @@ impl Ticket {
 
     /// Creates a pending ticket and the [`Completer`] that delivers its result.
     pub fn pending() -> (Completer, Ticket) {
-        let slot = Slot::new(false);
+        let slot = Slot::new();
         (Completer(Some(Arc::clone(&slot))), Ticket(State::Pending(slot, None)))
     }
 
     /// Creates a ticket whose waiter drives the engine. The completer does not hold the driver, so in-flight
     /// operations do not keep the engine alive.
+    #[cfg(feature = "testing")]
     pub(crate) fn driven(driver: Arc<dyn Driver>) -> (Completer, Ticket) {
-        let slot = Slot::new(true);
+        let slot = Slot::new();
         (Completer(Some(Arc::clone(&slot))), Ticket(State::Pending(slot, Some(driver))))
     }
 
@@ -114,8 +89,8 @@ impl Ticket {
         }
     }
 
-    /// Returns whether the result has arrived and has not been taken. Unlike [`try_take`](Self::try_take), it makes no
-    /// system call, so it does not advance the operation.
+    /// Returns whether the result has arrived and has not been taken. Unlike [`try_take`](Self::try_take), it does not
+    /// advance an operation of a simulated disk.
     pub fn is_ready(&self) -> bool {
         match &self.0 {
             State::Ready(_) => true,
@@ -153,12 +128,16 @@ impl Future for Ticket {
     fn poll(mut self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<Done> {
         match mem::replace(&mut self.0, State::Taken) {
             State::Ready(done) => Poll::Ready(done),
+            State::Pending(slot, Some(driver)) if !slot.is_given() => {
+                // The task is pending once, as it would be with a device.
+                driver.drive_until(&|| slot.is_given());
+                self.0 = State::Pending(slot, Some(driver));
+                context.waker().wake_by_ref();
+                Poll::Pending
+            }
             State::Pending(slot, driver) => match slot.poll(context.waker()) {
                 Some(done) => Poll::Ready(done),
                 None => {
-                    if let Some(driver) = &driver {
-                        slot.ensure_progress(driver, context.waker());
-                    }
                     self.0 = State::Pending(slot, driver);
                     Poll::Pending
                 }
@@ -235,18 +214,6 @@ impl fmt::Debug for Completer {
 struct Slot {
     answer: Mutex<Answer>,
     changed: Condvar,
-    stage: Mutex<Stage>,
-    is_driven: bool,
-    /// The waker that [`Awaited::wake`] has yet to call.
-    due: Mutex<Option<Waker>>,
-}
-
-/// The progress of a driven ticket that a task polls.
-#[derive(Clone, Copy, PartialEq, Eq)]
-enum Stage {
-    New,
-    Yielded,
-    Attended,
 }
 
 enum Answer {
@@ -256,14 +223,8 @@ enum Answer {
 }
 
 impl Slot {
-    fn new(is_driven: bool) -> Arc<Self> {
-        Arc::new(Self {
-            answer: Mutex::new(Answer::Awaited(None)),
-            changed: Condvar::new(),
-            stage: Mutex::new(Stage::New),
-            is_driven,
-            due: Mutex::new(None),
-        })
+    fn new() -> Arc<Self> {
+        Arc::new(Self { answer: Mutex::new(Answer::Awaited(None)), changed: Condvar::new() })
     }
 
     /// Returns whether the operation has completed, even if its result was taken.
@@ -271,33 +232,13 @@ impl Slot {
         !matches!(*self.answer.lock(), Answer::Awaited(_))
     }
 
-    /// Makes sure that a pending ticket completes, although no thread may ever block on it.
-    fn ensure_progress(self: &Arc<Self>, driver: &Arc<dyn Driver>, waker: &Waker) {
-        let mut stage = self.stage.lock();
-        if *stage == Stage::New && driver.has_queued() {
-            // Other tasks that are ready queue their operations meanwhile, and one system call submits them all.
-            *stage = Stage::Yielded;
-            drop(stage);
-            return waker.wake_by_ref();
-        }
-
-        let was_attended = mem::replace(&mut *stage, Stage::Attended) == Stage::Attended;
-        drop(stage);
-        if !was_attended {
-            Arc::clone(driver).attend(Awaited(Arc::clone(self)));
-        }
-    }
-
     /// Stores the result, and returns the waker to call. It runs outside the lock, because it may poll at once.
     fn answer(&self, done: Done) -> Option<Waker> {
         let mut answer = self.answer.lock();
-        let mut waker = match mem::replace(&mut *answer, Answer::Given(done)) {
+        let waker = match mem::replace(&mut *answer, Answer::Given(done)) {
             Answer::Awaited(waker) => waker,
             Answer::Given(_) | Answer::Gone => None,
         };
-        if self.is_driven {
-            *self.due.lock() = waker.take();
-        }
         drop(answer);
 
         self.changed.notify_all();

@@ -4,7 +4,7 @@ use std::sync::Arc;
 
 use crate::op::Done;
 use crate::sync::Mutex;
-use crate::ticket::{Awaited, Completer, Driver, Ticket};
+use crate::ticket::{Completer, Driver, Ticket};
 
 type Operation = Box<dyn FnOnce() -> Done + Send>;
 
@@ -29,10 +29,5 @@ impl Driver for Deferred {
         if let Some((operation, completer)) = pending {
             completer.complete(operation());
         }
-    }
-
-    fn attend(self: Arc<Self>, ticket: Awaited) {
-        self.poke();
-        ticket.wake();
     }
 }
