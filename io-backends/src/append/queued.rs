@@ -43,7 +43,7 @@ use crate::append_plan::AppendPlan;
 use crate::backend::{RawFile, write_through};
 use crate::error::{IoError, Verdict};
 use crate::op::{Advice, Gather, Op, Through};
-use crate::os::aligned_buf::shared_buffer;
+use crate::os::aligned_buf::direct_buffer;
 use crate::sync::{Mutex, RwLock};
 
 /// Attempts per call on a full disk. The first error may be a stale one from an earlier write.
@@ -337,7 +337,7 @@ impl QueuedAppender {
             return Gather::One(bytes);
         }
 
-        let mut buf = shared_buffer((end.next_multiple_of(block) - from) as usize);
+        let mut buf = direct_buffer((end.next_multiple_of(block) - from) as usize);
         let (begun, at) = (writer.begun.len(), (end - from) as usize);
         buf[..begun].copy_from_slice(&writer.begun);
         let copied = tail.read(&mut buf[begun..at], writer.sent);

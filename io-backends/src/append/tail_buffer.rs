@@ -4,7 +4,7 @@ use std::collections::VecDeque;
 
 use bytes::Bytes;
 
-use crate::os::aligned_buf::{AlignedBuf, shared_buffer};
+use crate::os::aligned_buf::{AlignedBuf, direct_buffer};
 
 /// The capacity that an empty buffer keeps.
 const PIECES_KEPT: usize = 64;
@@ -73,7 +73,7 @@ impl TailBuffer {
     pub(crate) fn push_aligned(&mut self, mut bytes: &[u8], chunk: u64) {
         while !bytes.is_empty() {
             let start = self.end;
-            let new = || Chunk { buffer: shared_buffer(chunk as usize), at: start - start % chunk, start };
+            let new = || Chunk { buffer: direct_buffer(chunk as usize), at: start - start % chunk, start };
             let open = self.open.get_or_insert_with(new);
 
             let room = &mut open.buffer[(start - open.at) as usize..];

@@ -1,5 +1,7 @@
 //! Pooled buffers that are aligned for direct I/O.
 
+pub(crate) mod arena;
+
 use std::alloc::{Layout, alloc_zeroed, dealloc, handle_alloc_error};
 use std::collections::VecDeque;
 use std::fmt;
@@ -77,7 +79,8 @@ impl Drop for AlignedBuf {
             // If the pool does not retain `kept`, dropping it releases the memory.
             home.keep(kept);
         } else if self.lent {
-            ARENA.give_back(self.start);
+            // SAFETY: the arena lent this memory, and the buffer is its only user.
+            unsafe { arena::give_back(self.start, self.capacity) }
         } else {
             // SAFETY: the memory was allocated with this layout, and no pool has taken ownership of it.
             unsafe { dealloc(self.start.as_ptr(), Self::layout(self.capacity)) }
@@ -91,71 +94,28 @@ impl fmt::Debug for AlignedBuf {
     }
 }
 
-/// A single allocation divided into equal buffers. It is never freed, because memory registered with io_uring
-/// must stay valid while any ring may use it.
-struct Arena {
-    start: Option<NonNull<u8>>,
-    free: Mutex<Vec<usize>>,
-}
-
-// SAFETY: the memory is accessed only through buffers, each of which owns its slot exclusively.
-unsafe impl Send for Arena {}
-// SAFETY: see above. Only the free list is shared, and a mutex protects it.
-unsafe impl Sync for Arena {}
-
-/// The size and number of arena buffers. The total is half the default `RLIMIT_MEMLOCK`.
-const SLOT_SIZE: usize = 128 << 10;
-const SLOT_COUNT: usize = 32;
-
-static ARENA: LazyLock<Arena> = LazyLock::new(|| {
-    let layout = AlignedBuf::layout(SLOT_SIZE * SLOT_COUNT);
-    // SAFETY: the layout's size is nonzero.
-    let start = NonNull::new(unsafe { alloc_zeroed(layout) });
-    let free = if start.is_some() { (0..SLOT_COUNT).rev().collect() } else { Vec::new() };
-    Arena { start, free: Mutex::new(free) }
-});
-
-impl Arena {
-    fn lend(&self) -> Option<AlignedBuf> {
-        let start = self.start?;
-        let place = self.free.lock().pop()?;
-        // SAFETY: `place < SLOT_COUNT`, so the result is within the allocation.
-        let start = unsafe { start.add(place * SLOT_SIZE) };
-        Some(AlignedBuf { start, capacity: SLOT_SIZE, len: 0, home: None, lent: true })
-    }
-
-    fn give_back(&self, part: NonNull<u8>) {
-        if let Some(start) = self.start {
-            self.free.lock().push((part.as_ptr() as usize - start.as_ptr() as usize) / SLOT_SIZE);
-        }
-    }
-}
-
-/// Returns the address and length of the arena, which is valid for the lifetime of the process.
-pub(crate) fn arena() -> Option<(*mut u8, usize)> {
-    ARENA.start.map(|start| (start.as_ptr(), SLOT_SIZE * SLOT_COUNT))
-}
-
-/// Returns whether the `len` bytes at `start` are within the arena.
-pub(crate) fn is_in_arena(start: *const u8, len: usize) -> bool {
-    let Some((arena, size)) = arena() else { return false };
-    let at = (start as usize).wrapping_sub(arena as usize);
-    at < size && len <= size - at
-}
-
 /// Returns `len` bytes at an address that is aligned for direct writes to a [`RawFile`](crate::RawFile).
 ///
 /// `fill` must write the whole buffer, which may hold data from an earlier use. Buffers of more than 64 KiB and up to
-/// 128 KiB come from memory that is registered with io_uring, while any is free.
+/// 2 MiB come from memory that is registered with io_uring, while any is free.
 ///
 /// ```
 /// let bytes = kseg_io_backends::aligned_bytes(8192, |buffer| buffer.fill(7));
 /// assert_eq!((bytes.as_ptr().addr() % 4096, &bytes[..]), (0, &[7; 8192][..]));
 /// ```
 pub fn aligned_bytes(len: usize, fill: impl FnOnce(&mut [u8])) -> Bytes {
-    let mut buffer = shared_buffer(len);
+    let mut buffer = direct_buffer(len);
     fill(&mut buffer);
     Bytes::from_owner(buffer)
+}
+
+/// Returns `len` bytes with unspecified contents for a direct read or write.
+pub(crate) fn direct_buffer(len: usize) -> AlignedBuf {
+    let capacity = len.next_power_of_two();
+    match arena::take(capacity) {
+        Some(start) => AlignedBuf { start, capacity, len, home: None, lent: true },
+        None => shared_buffer(len),
+    }
 }
 
 /// Returns `len` bytes with unspecified contents from the pool of the process.
@@ -188,16 +148,14 @@ impl Pool {
             kept.bytes -= known.as_ref().map_or(0, |buf| buf.capacity);
             known
         };
-        let lent = || if capacity == SLOT_SIZE { ARENA.lend() } else { None };
-        let mut buf = known.or_else(lent).unwrap_or_else(|| AlignedBuf::zeroed(capacity));
+        let mut buf = known.unwrap_or_else(|| AlignedBuf::zeroed(capacity));
         buf.len = len;
         buf.home = Some(Arc::clone(self));
         buf
     }
 
     fn keep(&self, buf: AlignedBuf) {
-        // Dropping a buffer of the arena returns it there.
-        if buf.lent || buf.capacity > CACHED_MAX {
+        if buf.capacity > CACHED_MAX {
             return;
         }
 
@@ -227,26 +185,6 @@ mod tests {
             drop(buf);
             assert_eq!(pool.take(len).as_ptr(), place);
         }
-    }
-
-    #[test]
-    fn arena_buffers_are_disjoint_and_reused() {
-        let pool = Arc::new(Pool::default());
-        let take = || (0..SLOT_COUNT + 3).map(|_| pool.take(SLOT_SIZE)).collect::<Vec<_>>();
-        let mut all = take();
-        for (index, buf) in all.iter_mut().enumerate() {
-            buf.fill(index as u8);
-        }
-        let lent = |buf: &AlignedBuf| is_in_arena(buf.as_ptr(), buf.len());
-        let is = |(index, buf): (usize, &AlignedBuf)| buf.iter().all(|byte| *byte == index as u8);
-        assert!(all.iter().enumerate().all(is), "buffers overlap");
-        let count = all.iter().filter(|buf| lent(buf)).count();
-        assert!((1..=SLOT_COUNT).contains(&count) && !lent(&all[SLOT_COUNT + 2]));
-        drop(all);
-        assert!(take().iter().any(lent));
-        let (start, size) = arena().unwrap();
-        assert!(is_in_arena(start, size) && !is_in_arena(start, size + 1));
-        assert!(!is_in_arena(start.wrapping_add(size), 1) && !is_in_arena(start.wrapping_sub(1), 1));
     }
 
     #[test]

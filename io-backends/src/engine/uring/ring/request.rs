@@ -14,7 +14,7 @@ use crate::engine::std_file::{BYTES_MAX, PARTS_MAX, limited, with_slices};
 use crate::error::{IoError, Verdict};
 use crate::op::{Done, Gather, Through};
 use crate::os::activity::{count_registered_write, count_sync_call};
-use crate::os::aligned_buf;
+use crate::os::aligned_buf::arena;
 use crate::os::inode::{Inode, WriteGuard};
 use crate::os::platform::write_slices;
 
@@ -112,7 +112,7 @@ impl Request {
         let dont_cache = if self.write.dont_cache { RWF_DONTCACHE } else { 0 };
         let rw_flags = if dsync { RWF_DSYNC } else { 0 } | dont_cache;
         let entry = match self.slices.as_slice() {
-            [one] if buffers && aligned_buf::is_in_arena(one.iov_base.cast_const().cast(), one.iov_len) => {
+            [one] if buffers && arena::is_registered(one.iov_base.cast_const().cast(), one.iov_len) => {
                 count_registered_write();
                 let write =
                     opcode::WriteFixed::new(fd, one.iov_base.cast_const().cast(), one.iov_len as u32, 0);

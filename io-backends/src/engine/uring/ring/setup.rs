@@ -5,7 +5,7 @@ use std::io;
 use io_uring::{IoUring, Probe, opcode};
 use rustix::io::Errno;
 
-use crate::os::aligned_buf;
+use crate::os::aligned_buf::arena;
 use crate::os::probe::Unavailable;
 
 /// The most kernel workers of a ring: one for each sync of a group, and 32 for reads and writes. They start on demand.
@@ -38,7 +38,7 @@ pub(super) fn create(entries: u32) -> Result<IoUring, Unavailable> {
 
 /// Registers the arena of aligned buffers and returns whether that succeeded.
 pub(super) fn register_buffers(uring: &IoUring) -> bool {
-    let Some((start, len)) = aligned_buf::arena() else { return false };
+    let Some((start, len)) = arena::registered() else { return false };
     let arena = libc::iovec { iov_base: start.cast(), iov_len: len };
     // SAFETY: the arena is never freed.
     unsafe { uring.submitter().register_buffers(&[arena]) }.is_ok()

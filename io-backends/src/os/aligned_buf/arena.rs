@@ -1,0 +1,149 @@
+//! The memory for large buffers of direct I/O, in huge pages where the system allows them.
+//!
+//! A request then has a few physical segments instead of one for every 4 KiB, which a virtual disk transfers several times
+//! faster. The mapping is never removed, because memory that is registered with io_uring must stay valid.
+
+use std::ptr::NonNull;
+use std::sync::LazyLock;
+
+use memmap2::{MmapMut, MmapRaw, UncheckedAdvice};
+
+use crate::sync::real::Mutex;
+
+/// The size of a huge page, and the number of them. Only used pages take memory.
+const PAGE: usize = 2 << 20;
+const PAGES: usize = 32;
+/// The smallest buffer: one bit of [`Page::used`].
+const SLOT: usize = PAGE / u16::BITS as usize;
+/// The leading pages that rings register. They are half the default `RLIMIT_MEMLOCK`.
+const REGISTERED_PAGES: usize = 2;
+/// The most other pages that stay in memory without a buffer.
+const SPARE_PAGES: usize = 3;
+
+static ARENA: LazyLock<Option<Arena>> = LazyLock::new(Arena::new);
+
+struct Arena {
+    map: MmapRaw,
+    /// The position of the first aligned page in `map`.
+    first: usize,
+    pages: Mutex<[Page; PAGES]>,
+}
+
+#[derive(Clone, Copy, Default)]
+struct Page {
+    /// One bit for each slot that belongs to a buffer.
+    used: u16,
+    is_resident: bool,
+}
+
+/// Returns `capacity` initialised bytes for exclusive use, or `None` if the arena is full or has no buffers of that size.
+pub(super) fn take(capacity: usize) -> Option<NonNull<u8>> {
+    debug_assert!(capacity.is_power_of_two());
+    (SLOT..=PAGE).contains(&capacity).then(|| ARENA.as_ref()?.take(capacity))?
+}
+
+/// Frees a buffer.
+///
+/// # Safety
+/// [`take`] must have returned `start` for `capacity`, and the memory must not be used again.
+pub(super) unsafe fn give_back(start: NonNull<u8>, capacity: usize) {
+    let arena = ARENA.as_ref().expect("the buffer came from the arena");
+    // SAFETY: this function has the same contract.
+    unsafe { arena.give_back(start, capacity) }
+}
+
+/// Returns the address and length of the part that rings register, which is valid for the lifetime of the process.
+pub(crate) fn registered() -> Option<(*mut u8, usize)> {
+    ARENA.as_ref().map(|arena| (arena.start(), REGISTERED_PAGES * PAGE))
+}
+
+/// Returns whether the `len` bytes at `start` are within that part.
+pub(crate) fn is_registered(start: *const u8, len: usize) -> bool {
+    let Some((part, size)) = registered() else { return false };
+    let at = start.addr().wrapping_sub(part.addr());
+    at < size && len <= size - at
+}
+
+/// Returns the bits of the slots of `capacity` bytes at position `at`.
+fn slots(at: usize, capacity: usize) -> u16 {
+    (u16::MAX >> ((PAGE - capacity) / SLOT)) << (at % PAGE / SLOT)
+}
+
+impl Arena {
+    fn new() -> Option<Arena> {
+        let map = MmapRaw::from(MmapMut::map_anon((PAGES + 1) * PAGE).ok()?);
+        // Only a hint.
+        #[cfg(not(portable))]
+        let _ = map.advise(memmap2::Advice::HugePage);
+
+        let first = map.as_ptr().addr().wrapping_neg() % PAGE;
+        Some(Arena { map, first, pages: Mutex::default() })
+    }
+
+    fn start(&self) -> *mut u8 {
+        self.map.as_mut_ptr().wrapping_add(self.first)
+    }
+
+    fn take(&self, capacity: usize) -> Option<NonNull<u8>> {
+        let mut pages = self.pages.lock();
+        let is_free = |&at: &usize| pages[at / PAGE].used & slots(at, capacity) == 0;
+        let at = (0..PAGES * PAGE).step_by(capacity).find(is_free)?;
+
+        let page = &mut pages[at / PAGE];
+        page.used |= slots(at, capacity);
+        page.is_resident = true;
+        NonNull::new(self.start().wrapping_add(at))
+    }
+
+    /// # Safety
+    /// As for [`give_back`].
+    unsafe fn give_back(&self, start: NonNull<u8>, capacity: usize) {
+        let at = start.as_ptr().addr() - self.start().addr();
+        let mut pages = self.pages.lock();
+        debug_assert_eq!(!pages[at / PAGE].used & slots(at, capacity), 0, "the buffer is in use");
+        pages[at / PAGE].used &= !slots(at, capacity);
+
+        let is_spare = |&index: &usize| pages[index].is_resident && pages[index].used == 0;
+        let Some(excess) = (REGISTERED_PAGES..PAGES).filter(is_spare).nth(SPARE_PAGES) else { return };
+        pages[excess].is_resident = false;
+        // SAFETY: the page has no buffer, and the lock keeps it so. It is not registered. If the call fails, the page stays.
+        let _ = unsafe {
+            self.map.unchecked_advise_range(UncheckedAdvice::DontNeed, self.first + excess * PAGE, PAGE)
+        };
+    }
+}
+
+#[cfg(all(test, not(loom)))]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn buffers_of_mixed_sizes_are_disjoint_and_their_pages_are_released() {
+        let arena = Arena::new().unwrap();
+        let sizes = [SLOT, PAGE, 4 * SLOT, 2 * SLOT, 8 * SLOT].into_iter().cycle().take(1000);
+        let mut buffers: Vec<_> = sizes.filter_map(|size| Some((arena.take(size)?, size))).collect();
+        buffers.sort_unstable();
+
+        let mut end = arena.start();
+        for &(start, size) in &buffers {
+            assert_eq!((start.as_ptr(), start.as_ptr().addr() % size), (end, 0));
+            end = end.wrapping_add(size);
+        }
+        assert_eq!(end.addr() - arena.start().addr(), PAGES * PAGE);
+
+        for (start, size) in buffers {
+            // SAFETY: the buffer came from this arena, and is not used.
+            unsafe { arena.give_back(start, size) };
+        }
+        let resident = arena.pages.lock().iter().filter(|page| page.is_resident).count();
+        assert_eq!(resident, REGISTERED_PAGES + SPARE_PAGES);
+        assert_eq!(arena.take(PAGE).unwrap().as_ptr(), arena.start());
+    }
+
+    #[test]
+    fn only_ranges_in_the_leading_pages_are_registered() {
+        let (start, size) = registered().unwrap();
+        assert!(is_registered(start, size) && !is_registered(start, size + 1));
+        assert!(!is_registered(start.wrapping_add(size), 1) && !is_registered(start.wrapping_sub(1), 1));
+    }
+}
