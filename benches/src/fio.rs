@@ -50,6 +50,8 @@ impl Fio {
         let mut command = Command::new("fio");
         command.args(["--name=kseg", "--rw=write", "--ioengine=io_uring", "--direct=1", "--overwrite=1"]);
         command.args(["--registerfiles", "--fixedbufs", "--iodepth=8", "--output-format=json"]);
+        // kseg's buffers are in huge pages. glibc 2.35 uses them for an allocation that is large enough.
+        command.env("GLIBC_TUNABLES", "glibc.malloc.hugetlb=1").arg("--iomem_align=4m");
         // fio splits file names at colons.
         command.arg(format!("--filename={}", self.path.display()).replace(':', "\\:"));
         command.arg(format!("--bs={}", self.block));
