@@ -6,15 +6,17 @@ use std::fmt::Display;
 use std::io::Write;
 
 /// The names that `KSEG_REQUIRE` accepts. `tmpfs-modes` is direct or uncached I/O on tmpfs.
-const FACILITIES: [&str; 11] = [
+const FACILITIES: [&str; 13] = [
     "io_uring",
     "direct",
     "dontcache",
     "tmpfs",
     "tmpfs-modes",
+    "ext3",
     "ext4",
     "xfs",
     "btrfs",
+    "overlayfs",
     "strace",
     "seccomp",
     "rlimit",

@@ -20,6 +20,20 @@ const EIO: i32 = 5;
 const ENOSPC: i32 = 28;
 
 #[test]
+fn open_refuses_a_directory_without_direct_io_and_leaves_nothing() {
+    let Ok(dir) = tempfile::tempdir_in("/dev/shm") else {
+        return crate::skip::skip("tmpfs", "/dev/shm is missing");
+    };
+    let wrapped = Arc::new(Metered::new(kseg_io_backends::open("std+direct").unwrap()));
+
+    for builder in [Store::builder().backend("std+direct"), Store::builder().custom_backend(wrapped)] {
+        let message = builder.open(dir.path().join("data")).unwrap_err().to_string();
+        assert!(message.contains("/data") && message.contains("without +direct"), "{message}");
+        assert_eq!(fs::read_dir(&dir).unwrap().count(), 0);
+    }
+}
+
+#[test]
 fn the_last_handle_shuts_down_cleanly() {
     let dir = tempfile::tempdir().unwrap();
     let partition = first(&real_store::open(&dir).unwrap(), "t", TopicConfig::new());
