@@ -120,3 +120,18 @@ fn wrappers_report_the_locks_of_their_backend() {
     drop(held);
     assert_eq!(wrappers.map(|wrapper| wrapper.names().is_locked(&path)), [false; 4]);
 }
+
+#[test]
+fn the_memory_backend_reports_only_an_exclusive_lock() {
+    let backend = kseg_io_backends::open("memory").unwrap();
+    let (names, lock) = (backend.names(), "/data/.lock".as_ref());
+    names.create_dir_all("/data/t-0".as_ref()).unwrap();
+    assert!(!names.is_locked(lock));
+
+    let exclusive = names.lock(lock).unwrap();
+    assert!(names.is_locked(lock));
+    drop(exclusive);
+
+    let _shared = names.lock_subdir("/data/t-0".as_ref(), ".lock").unwrap();
+    assert!(!names.is_locked(lock));
+}

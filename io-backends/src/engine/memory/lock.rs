@@ -15,6 +15,10 @@ pub(super) struct Lock(Arc<real::Mutex<Vec<LockMode>>>);
 pub(super) struct Guard(Lock);
 
 impl Lock {
+    pub(super) fn is_exclusive(&self) -> bool {
+        self.0.lock().last() == Some(&LockMode::Exclusive)
+    }
+
     pub(super) fn take(&self, mode: LockMode) -> io::Result<Guard> {
         let mut holders = self.0.lock();
         if holders.last().is_some_and(|&other| other == LockMode::Exclusive || mode == LockMode::Exclusive) {

@@ -282,8 +282,8 @@ impl Namespace for Tree {
         Ok(Box::new([own, self.lock_file(&dir.with_file_name(parent_lock), LockMode::Shared)?]))
     }
 
-    fn is_locked(&self, _path: &Path) -> bool {
-        false
+    fn is_locked(&self, path: &Path) -> bool {
+        self.open(path, OpenHow::Read).is_ok_and(|file| file.lock.is_exclusive())
     }
 
     fn available_space(&self, _path: &Path) -> Option<u64> {
