@@ -23,7 +23,7 @@ pub(crate) const QUEUED: [&str; 4] = ["uring+direct", "std+direct", "uring", "ur
 const CHUNK: u32 = 1024;
 
 /// Returns the seed of the sample, or `None` if every point is selected.
-fn seed() -> Option<u64> {
+pub(crate) fn seed() -> Option<u64> {
     match std::env::var("KSEG_SWEEP").as_deref() {
         Ok("all") => None,
         Ok(seed) => Some(seed.parse().expect("KSEG_SWEEP must be `all` or a number")),

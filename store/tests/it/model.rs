@@ -1,6 +1,7 @@
 //! Runs random sequences of store calls against an in-memory model, with power loss, failed syncs and a full disk.
 //!
-//! `KSEG_MODEL_SEEDS=first..end` selects the seeds. A seed fixes the calls, but not the timing of background tasks.
+//! `KSEG_MODEL_SEEDS=first..end` selects the seeds, which otherwise follow from `KSEG_SWEEP`.
+//! A seed fixes the calls, but not the timing of background tasks.
 
 mod calls;
 mod random;
@@ -18,8 +19,7 @@ use kseg_store::{Error, ErrorKind, Result, Store};
 
 use self::random::Rng;
 use self::state::{Change, State};
-use crate::sweep::is_full;
-use crate::sweep::{QUEUED, imitation};
+use crate::sweep::{self, QUEUED, imitation};
 use crate::topics::builder;
 
 const ROOT: &str = "/data";
@@ -281,7 +281,8 @@ impl Run {
 
 /// Runs `case` for the selected seeds, and returns the first ones for which it panics.
 fn failed_seeds(case: impl Fn(u64)) -> Vec<u64> {
-    let seeds = std::env::var("KSEG_MODEL_SEEDS").unwrap_or(if is_full() { "0..8" } else { "0..3" }.into());
+    let sample = sweep::seed().map_or(0..8, |seed| seed..seed.saturating_add(3));
+    let seeds = std::env::var("KSEG_MODEL_SEEDS").unwrap_or(format!("{sample:?}"));
     let (first, end) = seeds.split_once("..").expect("KSEG_MODEL_SEEDS must be first..end");
     let fails = |&seed: &u64| {
         let failed = |_: &_| eprintln!("KSEG_MODEL_SEEDS={seed}..{} failed\n", seed + 1);
