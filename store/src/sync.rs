@@ -88,11 +88,12 @@ mod imp {
 
 /// Starts a detached thread.
 pub(crate) fn spawn(name: &str, work: impl FnOnce() + Send + 'static) -> std::io::Result<()> {
+    // The size is in words. Loom's default is too small for a debug build.
     #[cfg(loom)]
-    use loom::thread::Builder;
+    let builder = loom::thread::Builder::new().stack_size(1 << 17);
     #[cfg(not(loom))]
-    use std::thread::Builder;
-    Builder::new().name(name.to_owned()).spawn(work).map(drop)
+    let builder = std::thread::Builder::new();
+    builder.name(name.to_owned()).spawn(work).map(drop)
 }
 
 /// Calls `work` for each item on up to `threads` threads. Returns an error if any call fails.

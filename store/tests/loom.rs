@@ -2,6 +2,9 @@
 //! A lost wake-up is reported as a deadlock.
 #![cfg(loom)]
 
+#[path = "loom/operations.rs"]
+mod operations;
+
 use std::sync::Arc;
 
 use kseg_io_backends::{Backend, Call, Fault, Faulty};

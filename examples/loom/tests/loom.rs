@@ -4,7 +4,8 @@
 use std::sync::Arc;
 
 use kseg_log::{Log, Offset, Result, model};
-use kseg_loom_example::{publish, publish_racy};
+use kseg_loom_example::{book, book_racy, publish, publish_racy};
+use kseg_store::{Partition, Store, TopicConfig};
 
 fn two_publishers(publish: fn(&Arc<Log>, &[u8]) -> Result<Offset>) {
     model::check(move || {
@@ -28,4 +29,29 @@ fn check_then_update_hides_a_record() {
 #[test]
 fn advance_keeps_every_record_visible() {
     two_publishers(publish);
+}
+
+fn two_customers(book: fn(&Partition) -> bool) {
+    model::check(move || {
+        let store = Store::builder().backend("memory").open("data").unwrap();
+        let config = TopicConfig::new().set("segment.index.bytes", 48);
+        let seats = store.topic_with("seats", config).unwrap().partition(0).unwrap();
+
+        let other = model::spawn({
+            let seats = seats.clone();
+            move || book(&seats)
+        });
+        assert_ne!(book(&seats), other.join().unwrap(), "the seat is not booked exactly once");
+    });
+}
+
+#[test]
+#[should_panic(expected = "the seat is not booked exactly once")]
+fn check_then_append_books_a_seat_twice() {
+    two_customers(book_racy);
+}
+
+#[test]
+fn a_conditional_append_books_a_seat_once() {
+    two_customers(book);
 }
