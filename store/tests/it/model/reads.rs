@@ -74,15 +74,15 @@ impl Run {
         if self.disk.will_fail_sync() {
             return Ok(());
         }
+        // A queued write can leave a hole, for which the reader pauses. The simulated disk fills it only for the writer.
+        if self.queues_writes && self.state.partition(place).durable < expected.end {
+            return Ok(());
+        }
         // The files can be ahead of the store after a fault.
         let files = builder(self.faulty.clone()).open_read_only(ROOT)?.topic(place.0)?.partition(place.1)?;
         let records = files.read_all()?.collect::<Result<Vec<_>>>()?;
         if !self.has_been_full() && !self.has_sync_failed() {
-            // With queued writes, records that were not synced may not be in the files yet.
-            let required =
-                if self.queues_writes { self.state.partition(place).durable } else { expected.end };
-            let count = all.partition_point(|record| record.offset() < required).max(records.len());
-            assert_reads(records.into_iter().map(Ok), all.iter().take(count))?;
+            assert_reads(records.into_iter().map(Ok), all.iter())?;
         }
         Ok(())
     }
