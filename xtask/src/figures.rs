@@ -38,6 +38,12 @@ const PARTS: &[Part] = &[
         f.bench("")?;
         f.copy_to_docs("figures.md").and(f.copy_to_docs("throughput.svg"))
     }),
+    ("cold-scan", |f| {
+        f.bench_section(
+            "cold-scan",
+            "--scenarios read-cold --backends std,std+direct,uring+direct --rounds 8",
+        )
+    }),
     ("soak", soak),
     ("neighbours", |f| {
         let scenarios = "store-buffered,store-interval,store-maintenance,store-partitions,store-stream";
