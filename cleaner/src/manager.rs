@@ -11,7 +11,7 @@ pub(crate) mod loom_hooks;
 mod pause;
 mod threads;
 
-use std::collections::{BTreeMap, BTreeSet, HashMap};
+use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
@@ -116,9 +116,9 @@ struct Shared {
     /// Whether the caller drives the manager with [`Manager::pass`].
     driven_by_caller: bool,
     states: States,
-    marks: HashMap<TopicPartition, UncleanableMark>,
+    marks: BTreeMap<TopicPartition, UncleanableMark>,
     checkpoints: Checkpoints,
-    rounds: HashMap<TopicPartition, (Offset, RoundStats)>,
+    rounds: BTreeMap<TopicPartition, (Offset, RoundStats)>,
     totals: Totals,
     last_selection: Option<Selection>,
     last_failure: Option<(TopicPartition, Uncleanable)>,
@@ -174,9 +174,9 @@ impl Manager {
                 running_threads: 0,
                 driven_by_caller: false,
                 states: States::default(),
-                marks: HashMap::new(),
+                marks: BTreeMap::new(),
                 checkpoints: Checkpoints::new(backend),
-                rounds: HashMap::new(),
+                rounds: BTreeMap::new(),
                 totals: Totals::default(),
                 last_selection: None,
                 last_failure: None,

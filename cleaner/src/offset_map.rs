@@ -318,10 +318,9 @@ fn hash_of(seed: u64, key: &[u8]) -> u128 {
     XxHash3_128::oneshot_with_seed(seed, key)
 }
 
-/// Returns a random seed from std's hasher, so that producers cannot choose colliding keys.
+/// Returns a random seed, so that producers cannot choose colliding keys.
 fn seed() -> u64 {
-    use std::hash::{BuildHasher, Hasher};
-    std::collections::hash_map::RandomState::new().build_hasher().finish()
+    crate::sync::random()
 }
 
 #[cfg(test)]

@@ -7,7 +7,7 @@
 //! Source: Kafka `Cleaner.doClean`.
 
 use std::fmt;
-use std::time::{Instant, SystemTime, UNIX_EPOCH};
+use std::time::{SystemTime, UNIX_EPOCH};
 
 use kseg_format::{BatchFilter, Offset, Timestamp};
 use kseg_log::Log;
@@ -19,7 +19,7 @@ use crate::offset_map::OffsetMap;
 use crate::options::CleanerOptions;
 use crate::reader::ChunkStream;
 use crate::stats::RoundStats;
-use crate::sync::scope;
+use crate::sync::{Instant, scope};
 use crate::transactions::Transactions;
 use crate::writer::{WriteCommand, WriteSink};
 

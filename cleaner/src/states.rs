@@ -3,7 +3,7 @@
 //! Source: Kafka `LogCleanerManager`, `LogCleaningState`. Unlike in Kafka, a second pause during an abort
 //! waits instead of failing.
 
-use std::collections::HashMap;
+use std::collections::BTreeMap;
 use std::fmt;
 
 use kseg_log::TopicPartition;
@@ -43,7 +43,7 @@ pub(crate) enum Outcome {
 
 /// The states of all partitions. Idle partitions have no entry.
 #[derive(Debug, Default)]
-pub(crate) struct States(HashMap<TopicPartition, PartitionState>);
+pub(crate) struct States(BTreeMap<TopicPartition, PartitionState>);
 
 impl States {
     pub(crate) fn get(&self, partition: &TopicPartition) -> Option<PartitionState> {

@@ -1,17 +1,17 @@
-//! Locks, atomics and threads of this crate: parking_lot's and std's, or loom's under `--cfg loom`, with one interface.
+//! Locks, atomics and threads of this crate: the environment's, or loom's under `--cfg loom`, with one interface.
 
 #[cfg(not(loom))]
 mod imp {
     pub(crate) use std::sync::atomic::{AtomicBool, AtomicU64};
 
-    pub(crate) use parking_lot::{Mutex, MutexGuard};
+    pub(crate) use kseg_io_backends::env::{Mutex, MutexGuard};
 
     #[derive(Debug, Default)]
-    pub(crate) struct Condvar(parking_lot::Condvar);
+    pub(crate) struct Condvar(kseg_io_backends::env::Condvar);
 
     impl Condvar {
         pub(crate) fn new() -> Self {
-            Condvar(parking_lot::Condvar::new())
+            Condvar(kseg_io_backends::env::Condvar::new())
         }
 
         pub(crate) fn wait<'a, T>(&self, mut guard: MutexGuard<'a, T>) -> MutexGuard<'a, T> {
@@ -80,25 +80,28 @@ mod imp {
 }
 
 pub(crate) use imp::{AtomicBool, AtomicU64, Condvar, Mutex, MutexGuard};
+pub(crate) use kseg_io_backends::env::{Instant, random, sleep};
 pub(crate) use std::sync::atomic::Ordering;
-pub(crate) use std::thread::sleep;
 
 /// A cleaner thread's handle. Loom models call the steps directly instead.
-pub(crate) type JoinHandle = std::thread::JoinHandle<()>;
+pub(crate) type JoinHandle = kseg_io_backends::env::JoinHandle<()>;
 
 pub(crate) fn spawn(name: String, f: impl FnOnce() + Send + 'static) -> std::io::Result<JoinHandle> {
-    std::thread::Builder::new().name(name).spawn(f)
+    kseg_io_backends::env::spawn(&name, f)
 }
 
 /// Scoped threads and channels for a round. Loom models run no rounds, so these have no loom variant.
 pub(crate) use crossbeam_channel::{Receiver, Sender, bounded};
 pub(crate) use std::thread::{Scope, scope};
 
-/// Spawns a named thread in `scope`.
+/// Spawns a named thread in `scope`. Fails in a simulation, which has no channels, so that the caller does the work itself.
 pub(crate) fn spawn_scoped<'scope>(
     scope: &'scope Scope<'scope, '_>,
     name: &str,
     f: impl FnOnce() + Send + 'scope,
 ) -> std::io::Result<()> {
+    if kseg_io_backends::env::is_simulated() {
+        return Err(std::io::ErrorKind::Unsupported.into());
+    }
     std::thread::Builder::new().name(name.to_owned()).spawn_scoped(scope, f).map(drop)
 }

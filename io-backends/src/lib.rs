@@ -64,6 +64,8 @@ mod sync;
 mod testing;
 mod ticket;
 
+#[doc(hidden)]
+pub use crate::sync::env;
 pub use crate::sync::spawn_blocking;
 pub use crate::{
     align::Align,

@@ -1,4 +1,4 @@
-//! The crate's locks, atomics and threads: from parking_lot and std normally, and from loom under
+//! The crate's locks, atomics and threads: from [`env`] normally, and from loom under
 //! `cfg(loom)`.
 //!
 //! Other modules use only `Arc` from `std::sync`, because loom's `Arc` cannot hold trait objects.
@@ -9,16 +9,13 @@
 #[cfg(not(loom))]
 mod imp {
     pub(crate) use std::sync::atomic::{AtomicBool, AtomicU32, AtomicU64};
+
+    /// Locks for the inside of a disk in memory. A simulation does not switch threads at them, so each call is atomic.
+    pub(crate) use parking_lot::{Mutex as DiskMutex, RwLock as DiskRwLock};
+
     #[cfg(feature = "testing")]
-    pub(crate) use std::thread::sleep;
-    pub(crate) use std::thread::{Thread, current, park, yield_now};
-
-    pub(crate) use parking_lot::{Condvar, Mutex, MutexGuard, RwLock};
-
-    /// Returns the wall-clock time.
-    pub(crate) fn now() -> std::time::SystemTime {
-        std::time::SystemTime::now()
-    }
+    pub(crate) use super::env::sleep;
+    pub(crate) use super::env::{Condvar, Mutex, MutexGuard, RwLock, Thread, current, now, park, yield_now};
 
     /// Runs `work` without the lock that `guard` holds, and takes it again.
     pub(crate) fn unlocked<'a, T, R>(
@@ -41,6 +38,7 @@ mod imp {
     }
 }
 
+pub mod env;
 #[allow(unsafe_code, reason = "registers a fork handler")]
 pub(crate) mod fork;
 #[cfg(not(loom))]
@@ -101,6 +99,8 @@ mod imp {
 
     pub(crate) use loom::sync::atomic::{AtomicBool, AtomicU32, AtomicU64};
     pub(crate) use loom::thread::{Thread, current, park, yield_now};
+
+    pub(crate) use self::{Mutex as DiskMutex, RwLock as DiskRwLock};
 
     /// Returns a counter as the time, because loom has no clock.
     pub(crate) fn now() -> std::time::SystemTime {
@@ -216,7 +216,7 @@ mod imp {
 
 pub(crate) use imp::*;
 
-/// Types for state shared with the kernel or the whole process. Never replaced by loom's.
+/// Types for state shared with the kernel or the whole process. Neither loom nor a simulation replaces them.
 pub(crate) mod real {
     pub(crate) type AtomicU32 = std::sync::atomic::AtomicU32;
     pub(crate) type AtomicU64 = std::sync::atomic::AtomicU64;

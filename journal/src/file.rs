@@ -1,6 +1,5 @@
 //! The two journal files: creating, writing and removing them.
 
-use std::hash::{BuildHasher, RandomState};
 use std::ops::Range;
 use std::path::Path;
 use std::sync::Arc;
@@ -70,7 +69,7 @@ impl JournalFile {
 
     /// Durably starts a generation, which discards the file's frames.
     pub(crate) fn start(&self, generation: u64, extent: Option<Extent>) -> Result<FileHeader, IoError> {
-        let header = FileHeader { generation, salt: RandomState::new().hash_one(generation) };
+        let header = FileHeader { generation, salt: crate::sync::random() };
         self.write(0, extent.map_or_else(|| header.encode(), |extent| extent.encode(header)).freeze())?;
         self.sync().map(|()| header)
     }

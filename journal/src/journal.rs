@@ -12,7 +12,7 @@ mod zeros;
 use std::mem;
 use std::path::Path;
 use std::sync::Arc;
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use bytes::{BufMut, Bytes, BytesMut};
 use kseg_io_backends::{Backend, IoError};
@@ -22,7 +22,7 @@ use crate::error::Error;
 use crate::file::{FILE_NAMES, JournalFile};
 use crate::frame::{BLOCK, ENTRY_PREFIX, Extent, FileHeader, FrameHeader, PAYLOAD_MAX};
 use crate::mark::Mark;
-use crate::sync::{Condvar, Mutex, MutexGuard, wait};
+use crate::sync::{Condvar, Instant, Mutex, MutexGuard, wait};
 
 /// The position of a file's first frame.
 const START: u64 = BLOCK as u64;

@@ -1,7 +1,8 @@
-//! Locks. These come from parking_lot, or from loom under `--cfg loom`.
+//! Locks, the clock and random numbers. These come from the environment, and locks from loom under `--cfg loom`.
 
 #[cfg(not(loom))]
-pub(crate) use parking_lot::{Condvar, Mutex, MutexGuard};
+pub(crate) use kseg_io_backends::env::{Condvar, Mutex, MutexGuard};
+pub(crate) use kseg_io_backends::env::{Instant, random};
 
 /// Releases the lock until `condvar` is notified.
 #[cfg(not(loom))]

@@ -1,12 +1,13 @@
-//! Locks, atomics and threads. These come from parking_lot and std, or from loom under `--cfg loom`.
+//! Locks, atomics, threads and clocks. These come from the environment, or from loom under `--cfg loom`.
 
 #[cfg(not(loom))]
 mod imp {
     pub(crate) use std::sync::atomic::{AtomicBool, AtomicI64, AtomicU64, AtomicUsize};
-    pub(crate) use std::thread::{Thread, ThreadId, current, park, park_timeout, yield_now};
-    pub(crate) use std::time::Instant as Moment;
 
-    pub(crate) use parking_lot::{Mutex, MutexGuard, RwLock};
+    pub(crate) use kseg_io_backends::env::{
+        Instant as Moment, Mutex, MutexGuard, RwLock, Thread, ThreadId, current, park, park_timeout,
+        yield_now,
+    };
 }
 
 #[cfg(loom)]
@@ -80,17 +81,13 @@ mod imp {
 }
 
 /// The channel to the scheduler thread. Loom models never start that thread, so there is no loom version.
-pub(crate) use crossbeam_channel::{RecvTimeoutError, Sender, unbounded};
+pub(crate) use crossbeam_channel::{Sender, TryRecvError, unbounded};
 pub(crate) use imp::*;
+/// The items that loom does not replace, such as the scheduler's thread.
+pub(crate) use kseg_io_backends::env;
 pub(crate) use std::sync::atomic::Ordering;
 /// A mutex for a static cache. Loom cannot reset statics, so there is no loom version.
-pub(crate) type StaticMutex<T> = parking_lot::Mutex<T>;
-/// A handle to a background thread. Not used by loom models.
-pub(crate) type JoinHandle = std::thread::JoinHandle<()>;
-
-pub(crate) fn spawn(name: &str, f: impl FnOnce() + Send + 'static) -> std::io::Result<JoinHandle> {
-    std::thread::Builder::new().name(name.to_string()).spawn(f)
-}
+pub(crate) type StaticMutex<T> = env::Mutex<T>;
 
 /// Runs `work` on every item using up to `threads` threads, including the caller's. Uses fewer if spawning
 /// fails.
@@ -102,19 +99,7 @@ pub(crate) fn for_each<T: Sync>(threads: usize, items: &[T], work: impl Fn(&T) +
             work(item);
         }
     };
-    std::thread::scope(|scope| {
-        for _ in 1..threads.min(items.len()) {
-            if std::thread::Builder::new().spawn_scoped(scope, some).is_err() {
-                break;
-            }
-        }
-        some();
-    });
-}
-
-/// Whether the caller runs on this thread.
-pub(crate) fn is_current(thread: &JoinHandle) -> bool {
-    thread.thread().id() == std::thread::current().id()
+    env::on_threads(threads.min(items.len()), &some);
 }
 
 /// Calls `work`, and returns `None` if it panics. The panic hook has then printed the message.

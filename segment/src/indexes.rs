@@ -106,7 +106,7 @@ impl Segment {
     /// Counts the index maps against the process-wide bound. The caller holds their write lock.
     pub(crate) fn admit_indexes(&self) {
         if is_limited(&*self.backend) {
-            MAPS.admit(self.indexes.clone());
+            MAPS.get().admit(self.indexes.clone());
         }
     }
 
@@ -248,7 +248,7 @@ mod tests {
         let segment =
             Segment::create(backend, dir.path(), Offset::ZERO, SegmentConfig::default(), 0).unwrap();
         let mapped_after_shrinking = || {
-            MAPS.shrink_to(0);
+            MAPS.get().shrink_to(0);
             let indexes = segment.indexes();
             [indexes.offset.get().is_some(), indexes.time.get().is_some()]
         };

@@ -209,7 +209,7 @@ impl LogFile {
             Some(_) => &ACTIVE_DIRECT_FILES,
         };
         drop(state);
-        queue.admit(self.clone());
+        queue.get().admit(self.clone());
     }
 
     /// Marks the segment as the last of its log. Unless the file is lean, it is not evicted until it is sealed.

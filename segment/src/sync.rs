@@ -4,7 +4,7 @@
 mod imp {
     pub(crate) use std::sync::atomic::{AtomicBool, AtomicU64};
 
-    pub(crate) use parking_lot::{Mutex, RwLock};
+    pub(crate) use kseg_io_backends::env::{Mutex, RwLock};
 }
 
 #[cfg(loom)]
@@ -51,17 +51,10 @@ mod imp {
 }
 
 pub(crate) use imp::{AtomicBool, AtomicU64, Mutex, RwLock};
+pub(crate) use kseg_io_backends::env::{ProcessLocal, is_simulated};
 pub(crate) use std::sync::atomic::Ordering;
 
 /// Runs `work` on the caller's thread and on up to `threads - 1` others, and returns the results. Loom models use none.
 pub(crate) fn on_threads<T: Send>(threads: usize, work: impl Fn() -> T + Sync) -> Vec<T> {
-    std::thread::scope(|scope| {
-        let spawn = |_| std::thread::Builder::new().spawn_scoped(scope, &work).ok();
-        let others: Vec<_> = (1..if cfg!(loom) { 1 } else { threads }).map_while(spawn).collect();
-        let own = work();
-        let joined = others
-            .into_iter()
-            .map(|other| other.join().unwrap_or_else(|panic| std::panic::resume_unwind(panic)));
-        joined.chain([own]).collect()
-    })
+    kseg_io_backends::env::on_threads(if cfg!(loom) { 1 } else { threads }, &work)
 }

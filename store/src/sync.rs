@@ -1,30 +1,31 @@
-//! Locks, atomics and threads. These come from parking_lot and std, or from loom under `--cfg loom`.
+//! Locks, atomics, threads and clocks. These come from the environment, or from loom under `--cfg loom`.
 
 use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::pin::pin;
 use std::sync::Arc;
 pub(crate) use std::sync::atomic::Ordering;
 use std::task::{Context, Poll, Wake, Waker};
-pub(crate) use std::thread::{sleep, yield_now};
 
 pub(crate) use imp::{AtomicBool, AtomicU64, AtomicUsize, Mutex, MutexGuard, OnceLock};
+use kseg_io_backends::env;
+pub(crate) use kseg_io_backends::env::{Instant, random, sleep, with_local, yield_now};
 
 #[cfg(not(loom))]
 mod imp {
-    pub(crate) use std::sync::OnceLock;
     pub(crate) use std::sync::atomic::{AtomicBool, AtomicU64, AtomicUsize};
 
-    pub(crate) use parking_lot::{Mutex, MutexGuard};
+    use kseg_io_backends::env;
+    pub(crate) use kseg_io_backends::env::{Mutex, MutexGuard, OnceLock};
 
-    pub(super) struct Parker(std::thread::Thread);
+    pub(super) struct Parker(env::Thread);
 
     impl Parker {
         pub(super) fn new() -> Self {
-            Parker(std::thread::current())
+            Parker(env::current())
         }
 
         pub(super) fn wait(&self) {
-            std::thread::park();
+            env::park();
         }
 
         pub(super) fn notify(&self) {
@@ -90,10 +91,9 @@ mod imp {
 pub(crate) fn spawn(name: &str, work: impl FnOnce() + Send + 'static) -> std::io::Result<()> {
     // The size is in words. Loom's default is too small for a debug build.
     #[cfg(loom)]
-    let builder = loom::thread::Builder::new().stack_size(1 << 17);
+    return loom::thread::Builder::new().stack_size(1 << 17).name(name.to_owned()).spawn(work).map(drop);
     #[cfg(not(loom))]
-    let builder = std::thread::Builder::new();
-    builder.name(name.to_owned()).spawn(work).map(drop)
+    env::spawn(name, work).map(drop)
 }
 
 /// Calls `work` for each item on up to `threads` threads. Returns an error if any call fails.
@@ -108,13 +108,7 @@ pub(crate) fn try_for_each<T: Sync, E: Send>(
     let next = AtomicUsize::new(0);
     // Relaxed: the counter only hands out distinct indexes.
     let some = || std::iter::from_fn(|| items.get(next.fetch_add(1, Ordering::Relaxed))).try_for_each(&work);
-    std::thread::scope(|scope| {
-        let spawn = |_| std::thread::Builder::new().spawn_scoped(scope, some).ok();
-        let helpers: Vec<_> = (1..threads.min(items.len())).map_while(spawn).collect();
-        helpers.into_iter().fold(some(), |result, helper| {
-            result.and(helper.join().unwrap_or_else(|panic| std::panic::resume_unwind(panic)))
-        })
-    })
+    env::on_threads(threads.min(items.len()), &some).into_iter().collect()
 }
 
 struct ThreadWaker(imp::Parker);

@@ -15,7 +15,7 @@ use crate::append_plan::AppendPlan;
 use crate::backend::{BackendId, RawFile};
 use crate::error::IoError;
 use crate::op::Gather;
-use crate::sync::real::Mutex;
+use crate::sync::env::Mutex;
 use crate::ticket::Ticket;
 
 /// The limit on the write buffers of a backend, unless its options need more for two files.

@@ -7,13 +7,14 @@ use std::sync::{Arc, Weak};
 
 use crate::backend::BackendId;
 use crate::sync::Ordering;
-use crate::sync::real::{AtomicU64, Mutex};
+use crate::sync::env::Mutex;
+use crate::sync::real::{self, AtomicU64};
 
 /// The unit of accounting. Small appends then rarely take the budget's lock.
 const UNIT: u64 = 4096;
 
 /// The budgets that have an open file.
-static BUDGETS: Mutex<BTreeMap<(BackendId, Purpose), Weak<Budget>>> = Mutex::new(BTreeMap::new());
+static BUDGETS: real::Mutex<BTreeMap<(BackendId, Purpose), Weak<Budget>>> = real::Mutex::new(BTreeMap::new());
 
 /// The use of a budget. They are separate, so that a reader never has to write.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]

@@ -17,7 +17,7 @@ use crate::backend::{BackendId, RawFile, read_now};
 use crate::op::Done;
 use crate::os::aligned_buf::shared_buffer;
 use crate::sync::JobKind;
-use crate::sync::real::{Mutex, OnceLock};
+use crate::sync::env::{Mutex, OnceLock};
 use crate::ticket::Ticket;
 
 /// The limit on the windows of a backend.

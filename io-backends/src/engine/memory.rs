@@ -28,7 +28,7 @@ use crate::engine::memory::tree::Tree;
 use crate::error::IoError;
 use crate::op::{Done, Op, Reserve};
 use crate::os::mmap::{MapAccess, MappedRegion};
-use crate::sync::{RwLock, now};
+use crate::sync::{DiskRwLock as RwLock, now};
 use crate::ticket::Ticket;
 
 /// A backend that stores files in memory. A file lasts as long as the backend or one of its handles.

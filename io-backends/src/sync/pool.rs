@@ -10,6 +10,7 @@ use std::time::Duration;
 
 use rustix::process::{Resource, getrlimit};
 
+use super::env;
 use super::fork::PerProcess;
 
 /// Runs this crate's own jobs.
@@ -71,7 +72,13 @@ impl Pool {
         Pool { name, max_threads, queue: PerProcess::new() }
     }
 
-    pub(super) fn run(&'static self, job: Job) {
+    pub(super) fn run(&'static self, mut job: Job) {
+        // The pool's threads outlive a simulation, so each simulated job gets its own.
+        if env::is_simulated() {
+            env::spawn(self.name, move || while job() {}).expect("a simulated thread always starts");
+            return;
+        }
+
         let queue = self.queue.get();
         let mut state = queue.lock();
         state.jobs.push_back(job);

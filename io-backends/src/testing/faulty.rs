@@ -9,7 +9,7 @@ use rustix::io::Errno;
 
 use crate::backend::{Backend, Namespace, OpenHow, RawFile};
 use crate::error::IoError;
-use crate::sync::Mutex;
+use crate::sync::DiskMutex as Mutex;
 use crate::testing::hook::{Call, Hook, Hooked, Plan, backend_by_field, role};
 
 /// A backend wrapper that injects [`Fault`]s into selected calls and can simulate a full disk.
@@ -61,8 +61,17 @@ enum Effect {
     Error { first: u64, number: i32 },
 }
 
-#[derive(Debug, Default)]
-struct Faults(Mutex<State>);
+/// A function that chooses the fault of each call.
+type Rule = dyn Fn(Call, &Path, u64) -> Option<Fault> + Send + Sync;
+
+#[derive(Default)]
+struct Faults(Mutex<State>, Option<Box<Rule>>);
+
+impl std::fmt::Debug for Faults {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        self.0.fmt(f)
+    }
+}
 
 #[derive(Debug, Default)]
 struct State {
@@ -76,6 +85,16 @@ impl Faulty {
     /// Wraps `inner`, initially with no faults and no space limit.
     pub fn new(inner: Arc<dyn Backend>) -> Self {
         Self { inner: Hooked::new(inner, Faults::default()) }
+    }
+
+    /// Wraps `inner`, and calls `rule` before each call with its kind, its path and the number of bytes to transfer.
+    ///
+    /// A fault that `rule` returns applies only to that call, and comes before the injected ones. `rule` may block.
+    pub fn with_rule(
+        inner: Arc<dyn Backend>,
+        rule: impl Fn(Call, &Path, u64) -> Option<Fault> + Send + Sync + 'static,
+    ) -> Self {
+        Self { inner: Hooked::new(inner, Faults(Mutex::default(), Some(Box::new(rule)))) }
     }
 
     /// Adds a fault. If several faults would trigger on a call, the one added first applies, and later ones
@@ -210,9 +229,13 @@ impl Hook for Faults {
     }
 
     fn before(&self, call: Call, path: &Path, size: u64) -> Plan {
+        let mut chosen = self.1.as_ref().and_then(|rule| rule(call, path, size));
+
         let mut state = self.0.lock();
         let state = &mut *state;
-        if let Some(plan) = state.faults.iter_mut().find_map(|fault| fault.trigger(call, path)) {
+        if let Some(plan) =
+            chosen.iter_mut().chain(&mut state.faults).find_map(|fault| fault.trigger(call, path))
+        {
             state.fired += 1;
             return plan;
         }

@@ -7,7 +7,7 @@ use std::time::Duration;
 
 use crate::backend::{Backend, Namespace, OpenHow, RawFile};
 use crate::error::IoError;
-use crate::sync::Mutex;
+use crate::sync::DiskMutex as Mutex;
 use crate::testing::hook::{Call, Hook, Hooked, Plan, backend_by_field, role};
 
 /// A backend wrapper that counts calls by kind and by file extension, which this API calls the file's *role*.

@@ -35,7 +35,7 @@ use crate::op::{Advice, Done, Op, Reserve, Through};
 use crate::os::lock::Held;
 use crate::os::mmap::{MapAccess, MappedRegion};
 use crate::spec::{BackendSpec, Cache, Engine};
-use crate::sync::Mutex;
+use crate::sync::DiskMutex as Mutex;
 use crate::testing::hook::Call;
 use crate::testing::power_loss::deferred::deferred;
 use crate::testing::power_loss::disk::{Disk, Id, SECTOR};

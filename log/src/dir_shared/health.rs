@@ -9,7 +9,8 @@ use kseg_io_backends::{IoError, Verdict};
 use tracing::error;
 
 use crate::error::{Error, Result};
-use crate::sync::{AtomicBool, Mutex, Ordering, spawn};
+use crate::sync::env::spawn;
+use crate::sync::{AtomicBool, Mutex, Ordering};
 
 /// The waiting readers of one log.
 pub(crate) trait WaitingReaders: Send + Sync {

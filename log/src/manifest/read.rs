@@ -18,13 +18,17 @@ use crate::config::{LogConfig, has_broker_files, seal};
 use crate::error::{Error, Result};
 use crate::own_files::{DELETING_PREFIX, MANIFEST, STORE_ID};
 use crate::sync::StaticMutex;
+use crate::sync::env::ProcessLocal;
 use crate::topic_name::check_topic_name;
 
 /// The size limit for reading a manifest or a checkpoint. It has room for ten million segments.
 const SIZE_MAX: u64 = 512 << 20;
 
+/// The bytes of a manifest, and their meaning.
+type DecodedFile = (Vec<u8>, Stored);
+
 /// The file that was decoded last. Readers and repairs read the manifest once for each partition.
-static LAST_READ: StaticMutex<Option<(Vec<u8>, Stored)>> = StaticMutex::new(None);
+static LAST_READ: ProcessLocal<StaticMutex<Option<DecodedFile>>> = ProcessLocal::new(StaticMutex::default);
 
 /// The manifest of a data directory, without the claims that another writer may have made false.
 #[derive(Clone, Debug, Default)]
@@ -122,7 +126,7 @@ fn has_lost_seal(backend: &dyn Backend, root: &Path, manifest: &Manifest) -> Res
 }
 
 fn decode_cached(bytes: &[u8]) -> Option<Stored> {
-    if let Some((last, stored)) = &*LAST_READ.lock()
+    if let Some((last, stored)) = &*LAST_READ.get().lock()
         && last == bytes
     {
         return Some(stored.clone());
@@ -135,7 +139,7 @@ fn decode_cached(bytes: &[u8]) -> Option<Stored> {
         len: (decoded.len == bytes.len()).then_some(decoded.len as u64),
         ..Stored::default()
     };
-    *LAST_READ.lock() = Some((bytes.to_vec(), stored.clone()));
+    *LAST_READ.get().lock() = Some((bytes.to_vec(), stored.clone()));
     Some(stored)
 }
 

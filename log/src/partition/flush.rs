@@ -1,7 +1,6 @@
 //! Flushing: syncing segments and their directory, then advancing the recovery point.
 
 use std::sync::Arc;
-use std::time::Instant;
 
 use kseg_format::Offset;
 use kseg_io_backends::Verdict;
@@ -9,6 +8,7 @@ use kseg_io_backends::Verdict;
 use crate::error::{Error, Result};
 use crate::partition::segment_list::Segments;
 use crate::partition::{Inner, Log};
+use crate::sync::env::Instant;
 use crate::sync::{Ordering, unless_panics};
 
 /// # Flushing

@@ -39,12 +39,13 @@ use crate::own_files::DELETING_PREFIX;
 use crate::partition::metadata::read_topic_id;
 use crate::partition::restore::PENDING_FILE;
 use crate::sync::StaticMutex;
+use crate::sync::env::ProcessLocal;
 use crate::topic_name::{DirKind, parse_dir_name};
 
 /// The number of journals whose summaries are cached.
 const CACHED: usize = 4;
 
-static SUMMARIES: StaticMutex<VecDeque<Arc<Summary>>> = StaticMutex::new(VecDeque::new());
+static SUMMARIES: ProcessLocal<StaticMutex<VecDeque<Arc<Summary>>>> = ProcessLocal::new(StaticMutex::default);
 
 /// The path, length, modification time and first bytes of a file. A journal file starts with a random salt.
 type Version = (PathBuf, u64, SystemTime, [u8; 32]);
@@ -110,11 +111,12 @@ impl Summary {
         if files.is_empty() {
             return Ok(None);
         }
-        if let Some(cached) = SUMMARIES.lock().iter().find(|cached| cached.files == files) {
+        let summaries = SUMMARIES.get();
+        if let Some(cached) = summaries.lock().iter().find(|cached| cached.files == files) {
             return Ok(Some(Arc::clone(cached)));
         }
         let summary = Summary { files, ..Summary::scan(backend, root)? };
-        let (summary, mut cache) = (Arc::new(summary), SUMMARIES.lock());
+        let (summary, mut cache) = (Arc::new(summary), summaries.lock());
         cache.truncate(CACHED - 1);
         cache.push_front(Arc::clone(&summary));
         Ok(Some(summary))

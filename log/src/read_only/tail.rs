@@ -18,6 +18,7 @@ use super::event::{ReadError, Result};
 use super::journal::{key, locate};
 use crate::chunk::{Chunk, ChunkKind};
 use crate::sync::StaticMutex;
+use crate::sync::env::ProcessLocal;
 
 /// The number of journals whose index is kept while they have no reader.
 const CACHED: usize = 4;
@@ -28,7 +29,8 @@ type Shared = Arc<StaticMutex<Index>>;
 /// A topic id and a partition number.
 type Key = (Uuid, i32);
 
-static INDEXES: StaticMutex<VecDeque<(PathBuf, Shared)>> = StaticMutex::new(VecDeque::new());
+static INDEXES: ProcessLocal<StaticMutex<VecDeque<(PathBuf, Shared)>>> =
+    ProcessLocal::new(StaticMutex::default);
 
 /// The places of a journal's chunks, in about 40 bytes each.
 #[derive(Debug, Default)]
@@ -120,7 +122,8 @@ pub(super) struct Loaded {
 impl JournalView {
     /// Returns the view of the journal in `root`. Does no I/O.
     pub fn new(root: &Path) -> JournalView {
-        let mut cache = INDEXES.lock();
+        let indexes = INDEXES.get();
+        let mut cache = indexes.lock();
         let found = cache.iter().position(|(path, _)| path == root).and_then(|at| cache.remove(at));
         let (root, index) = found.unwrap_or_else(|| (root.to_owned(), Shared::default()));
         cache.truncate(CACHED - 1);

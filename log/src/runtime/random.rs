@@ -1,10 +1,6 @@
 //! Random numbers for ids, unique names and jitter.
 
-/// Returns a random number derived from the standard library's hasher seed.
-pub(crate) fn random() -> u64 {
-    use std::hash::{BuildHasher, Hasher};
-    std::collections::hash_map::RandomState::new().build_hasher().finish()
-}
+pub(crate) use crate::sync::env::random;
 
 /// Returns 128 random bits for an id or a unique name.
 pub(crate) fn unique() -> u128 {

@@ -4,12 +4,13 @@ use std::cmp::Reverse;
 use std::collections::BinaryHeap;
 use std::fmt;
 use std::sync::Arc;
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use tracing::warn;
 
 use crate::runtime::clock::{Clock, ManualClock};
-use crate::sync::{JoinHandle, Mutex, RecvTimeoutError, Sender, is_current, spawn, unbounded, unless_panics};
+use crate::sync::env::{Instant, JoinHandle, current, park_timeout, spawn};
+use crate::sync::{Mutex, Sender, TryRecvError, unbounded, unless_panics};
 
 /// A background task that runs once.
 pub type Task = Box<dyn FnOnce() + Send>;
@@ -48,7 +49,7 @@ fn run_on_pool(task: Task) {
 /// when their log is next opened.
 pub struct ThreadScheduler {
     sender: Option<Sender<ScheduledTask<Instant>>>,
-    thread: Option<JoinHandle>,
+    thread: Option<JoinHandle<()>>,
     /// The process that has the thread.
     process: u32,
 }
@@ -74,14 +75,14 @@ impl ThreadScheduler {
                 let wait = queue.peek().map_or(Duration::from_secs(3600), |Reverse(due)| {
                     due.at.saturating_duration_since(Instant::now())
                 });
-                match receiver.recv_timeout(wait) {
+                match receiver.try_recv() {
                     Ok(mut due) => {
                         number += 1;
                         due.number = number;
                         queue.push(Reverse(due));
                     }
-                    Err(RecvTimeoutError::Timeout) => {}
-                    Err(RecvTimeoutError::Disconnected) => break,
+                    Err(TryRecvError::Empty) => park_timeout(wait),
+                    Err(TryRecvError::Disconnected) => break,
                 }
             }
             let now = Instant::now();
@@ -117,9 +118,10 @@ impl Scheduler for ThreadScheduler {
         // Treat a delay that overflows the clock as never due.
         let at =
             now.checked_add(Duration::from_millis(delay_ms)).unwrap_or(now + Duration::from_secs(1 << 32));
-        if let Some(sender) = &self.sender {
+        if let (Some(sender), Some(handle)) = (&self.sender, &self.thread) {
             // The receiver lives until the sender is dropped.
             let _ = sender.send(ScheduledTask { at, number: 0, task });
+            handle.thread().unpark();
         }
     }
 }
@@ -134,7 +136,8 @@ impl Drop for ThreadScheduler {
         self.sender = None;
         if let Some(thread) = self.thread.take() {
             // A task may hold the last handle: the thread cannot wait for itself.
-            if !is_current(&thread) {
+            if thread.thread().id() != current().id() {
+                thread.thread().unpark();
                 let _ = thread.join();
             }
         }

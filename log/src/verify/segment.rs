@@ -17,7 +17,7 @@ use super::side_files::FIRST_ENTRY_LINE;
 use super::transactions::{Transactions, TxnEntry};
 use super::walk::{Damage, Item, Walk, span};
 use crate::read_only::file::Result;
-use crate::sync::park_timeout;
+use crate::sync::{env, park_timeout};
 
 /// The time that a writer gets to complete a batch.
 const WRITER_WAIT: Duration = Duration::from_millis(50);
@@ -237,7 +237,9 @@ impl Segment<'_> {
             return Ok(false);
         }
         let stat = self.backend.names().stat(self.path)?;
-        if stat.is_some_and(|stat| stat.modified.elapsed().is_ok_and(|age| age > WRITER_IDLE)) {
+        if stat
+            .is_some_and(|stat| env::now().duration_since(stat.modified).is_ok_and(|age| age > WRITER_IDLE))
+        {
             return Ok(false);
         }
         if report.is_healthy() || damage.problem == Problem::TornTail {

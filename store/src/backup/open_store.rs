@@ -1,7 +1,6 @@
 //! The source for a store that this process has open. It holds no files, so an archive retries after a change.
 
 use std::collections::BTreeMap;
-use std::hash::{BuildHasher, RandomState};
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
@@ -16,6 +15,7 @@ use super::cut::{Cut, ID_FILE, Listing, Source, Span};
 use super::manifest::TopicEntry;
 use crate::handles::store::Shared;
 use crate::space::reserve::Permit;
+use crate::sync::random;
 use crate::topics::catalog::{Catalog, TopicState};
 use crate::topics::positions;
 use crate::topics::positions::Overflow;
@@ -192,9 +192,8 @@ impl Source for OpenStore {
             return Err(self.catalog.closed_error());
         }
         if self.id()?.is_none() {
-            let ([high, low], _permit) =
-                ([0, 1].map(|part| RandomState::new().hash_one(part)), Permit::new());
-            let id = format!("{high:016x}{low:016x}\n");
+            let _permit = Permit::new();
+            let id = format!("{:016x}{:016x}\n", random(), random());
             let written = self.backend().names().replace(&self.path().join(ID_FILE), id.as_bytes());
             self.catalog.unless_disk_full(written.map_err(Error::storage))?;
         }

@@ -11,7 +11,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Range;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use kseg_format::checkpoint_files::{CLEANER_OFFSETS, RECOVERY_POINTS};
 use kseg_format::{Batches, Offset, TopicPartition, Uuid};
@@ -27,7 +27,7 @@ use self::track::Track;
 use super::cut::{Cut, Listing, Source, Span};
 use super::manifest::TopicEntry;
 use super::{Failure, commit};
-use crate::sync::sleep;
+use crate::sync::{Instant, sleep};
 use crate::topics::catalog::EXTRA_FOLDER;
 use crate::topics::{deletion_marker, positions};
 use crate::{Backend, Error, Result};

@@ -19,6 +19,7 @@ pub use self::record::{RecordRef, StoredRecord};
 use crate::convert::{to_offset, to_timestamp};
 use crate::error::{Error, Result};
 use crate::handles::partition::Partition;
+use crate::sync::with_local;
 
 thread_local! {
     /// The buffer for point reads, kept to avoid allocating and zeroing it for each read.
@@ -123,13 +124,13 @@ impl Partition {
     /// # Errors
     /// The same as [`get`](Self::get).
     pub fn get_with<T>(&self, offset: u64, f: impl FnOnce(RecordRef<'_>) -> T) -> Result<Option<T>> {
-        let (mut buffer, mut scratch) = (BUFFER.try_with(Cell::take).unwrap_or_default(), Vec::new());
+        let (mut buffer, mut scratch) = (with_local(&BUFFER, Cell::take), Vec::new());
         let result = match self.log().try_record_at(to_offset(offset), &mut buffer, &mut scratch) {
             Some(record) => Ok(Some(f(RecordRef(record)))),
             None => record_at(offset, Cursor::of(self, offset, None), f),
         };
         // This fails only while the thread exits.
-        let _ = BUFFER.try_with(|slot| slot.set(buffer));
+        with_local(&BUFFER, |slot| slot.set(buffer));
         result
     }
 }

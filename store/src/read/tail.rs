@@ -3,13 +3,14 @@
 mod stream;
 mod topic;
 
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 pub use self::stream::RecordStream;
 use crate::error::{Error, Result};
 use crate::handles::partition::Partition;
 use crate::read::reader::StoredRecord;
 use crate::read::reader::cursor::{Cursor, Source};
+use crate::sync::Instant;
 
 /// The range of pauses between checks of a read-only store. The pause doubles while there are no records.
 const POLL_MIN: Duration = Duration::from_millis(1);

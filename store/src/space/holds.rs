@@ -5,7 +5,6 @@
 //! dropped. Only files that existed when they were held can stay, which bounds the space.
 
 use std::collections::BTreeMap;
-use std::hash::{BuildHasher, RandomState};
 use std::io::ErrorKind;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
@@ -15,7 +14,7 @@ use kseg_log::own_files;
 
 use crate::Backend;
 use crate::space::reserve::Permit;
-use crate::sync::Mutex;
+use crate::sync::{Mutex, random};
 
 /// The prefix of the deleted files that are still held.
 const PREFIX: &str = own_files::BACKUP_HELD_PREFIX;
@@ -113,7 +112,7 @@ impl Holds {
         let (mut state, mut moved) = (self.state.lock(), false);
         for file in state.below(path) {
             // A random name cannot belong to a store that has opened the directory since.
-            let kept = self.dir.join(format!("{PREFIX}{:016x}", RandomState::new().hash_one(file.1)));
+            let kept = self.dir.join(format!("{PREFIX}{:016x}", random()));
             // The deletion matters more than the backup, which reports the missing file.
             let result = rename(&file.0, &kept);
             if let Some(error) = result.as_ref().err().filter(|error| error.kind() != ErrorKind::NotFound) {

@@ -18,7 +18,7 @@ use kseg_log::own_files;
 
 pub(crate) use self::backend::ReserveBackend;
 use crate::space::holds::Holds;
-use crate::sync::{AtomicUsize, Mutex, Ordering};
+use crate::sync::{AtomicUsize, Mutex, Ordering, with_local};
 
 const PREFIX: &str = own_files::RESERVE_PREFIX;
 /// The number of large spares. They have the lowest indexes.
@@ -39,8 +39,9 @@ thread_local! {
     static PERMITTED: Cell<Use> = const { Cell::new(Use::Nothing) };
 }
 
-#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+#[derive(Clone, Copy, Default, PartialEq, Eq, PartialOrd, Ord)]
 enum Use {
+    #[default]
     Nothing,
     Metadata,
     /// Also the write of journalled records to their segment.
@@ -52,23 +53,23 @@ pub(crate) struct Permit(Use);
 
 impl Permit {
     pub(crate) fn new() -> Permit {
-        Permit(PERMITTED.replace(PERMITTED.get().max(Use::Metadata)))
+        Permit(with_local(&PERMITTED, |permitted| permitted.replace(permitted.get().max(Use::Metadata))))
     }
 
     /// Works like [`new`](Self::new), and also lets segments grow.
     pub(crate) fn for_records() -> Permit {
-        Permit(PERMITTED.replace(Use::Records))
+        Permit(with_local(&PERMITTED, |permitted| permitted.replace(Use::Records)))
     }
 
     #[inline]
     fn covers_records() -> bool {
-        PERMITTED.get() == Use::Records
+        with_local(&PERMITTED, Cell::get) == Use::Records
     }
 }
 
 impl Drop for Permit {
     fn drop(&mut self) {
-        PERMITTED.set(self.0);
+        with_local(&PERMITTED, |permitted| permitted.set(self.0));
     }
 }
 
@@ -260,7 +261,7 @@ impl Reserve {
     }
 
     fn is_permitted(&self) -> bool {
-        PERMITTED.get() > Use::Nothing || !self.spares.lock().serving
+        with_local(&PERMITTED, Cell::get) > Use::Nothing || !self.spares.lock().serving
     }
 
     /// Removes from the set the spare that best fits `bytes`, and returns its index.

@@ -19,7 +19,7 @@ const ORDERS: &[(&str, &str)] = &[
     ),
     (
         "store/src",
-        "guides > archive_parts > open > backup > read > handles > upkeep > topics > write > space > tasks, convert, recent > error > sync",
+        "guides > archive_parts, testing > open > backup > read > handles > upkeep > topics > write > space > tasks, convert, recent > error > sync",
     ),
     (
         "benches/src",

@@ -17,7 +17,7 @@ use crate::engine::memory::{Clock, Inode};
 use crate::engine::std_namespace::dir_and_temp_path;
 use crate::error::IoError;
 use crate::os::lock::{Held, LockMode, claimed};
-use crate::sync::{AtomicBool, Mutex, Ordering};
+use crate::sync::{AtomicBool, DiskMutex as Mutex, Ordering};
 use crate::ticket::Ticket;
 
 #[derive(Debug)]

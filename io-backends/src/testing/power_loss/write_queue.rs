@@ -1,14 +1,17 @@
 //! Writes that complete late and out of order, as on a device with a queue.
 
 use std::sync::Arc;
+use std::time::Duration;
 
 use crate::op::Done;
-use crate::sync::Mutex;
+use crate::sync::{Mutex, env};
 use crate::testing::power_loss::disk::SplitMix64;
 use crate::ticket::{Completer, Driver, Ticket};
 
 /// One in this many polls completes a write.
 const POLLS_PER_COMPLETION: u64 = 4;
+/// The longest time for which a write stays in flight in a simulation.
+const LATENCY_MAX_MICROS: u64 = 2000;
 
 type Write = Box<dyn FnOnce() -> Done + Send>;
 
@@ -31,7 +34,20 @@ impl WriteQueue {
     pub(super) fn push(self: &Arc<Self>, write: impl FnOnce() -> Done + Send + 'static) -> Ticket {
         let (completer, ticket) = Ticket::driven(Arc::clone(self) as Arc<dyn Driver>);
         self.0.lock().writes.push((Box::new(write), completer));
+
+        if env::is_simulated() {
+            Arc::clone(self).complete_later();
+        }
         ticket
+    }
+
+    /// Completes one write after a delay, as a device does without being polled.
+    fn complete_later(self: Arc<Self>) {
+        let device = move || {
+            env::sleep(Duration::from_micros(env::random() % LATENCY_MAX_MICROS));
+            self.0.lock().complete_one();
+        };
+        env::spawn("device", device).expect("a simulated thread always starts");
     }
 }
 

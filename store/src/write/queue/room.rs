@@ -7,11 +7,11 @@ use std::future::poll_fn;
 use std::mem;
 use std::sync::{Arc, Weak};
 use std::task::{Poll, Waker};
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use super::Queue;
 use crate::error::{Error, Result};
-use crate::sync::wake_all;
+use crate::sync::{Instant, wake_all};
 use crate::write::ack::Ack;
 use crate::write::record::Record;
 

@@ -1,0 +1,86 @@
+//! The environment that the operating system provides.
+
+use std::cell::Cell;
+use std::hash::{BuildHasher, RandomState};
+use std::io;
+use std::panic::resume_unwind;
+use std::thread::{Builder, LocalKey};
+
+#[cfg(not(feature = "simulation"))]
+pub use self::unsimulated::*;
+
+/// The items that a simulation replaces without using them.
+#[cfg(not(feature = "simulation"))]
+mod unsimulated {
+    pub use std::sync::OnceLock;
+    pub use std::thread::{JoinHandle, Thread, ThreadId, current, park, park_timeout, sleep, yield_now};
+    pub use std::time::Instant;
+    use std::time::SystemTime;
+
+    pub use parking_lot::{Condvar, Mutex, MutexGuard, RwLock};
+
+    /// Returns whether the calling thread belongs to a simulation.
+    #[inline]
+    pub fn is_simulated() -> bool {
+        false
+    }
+
+    /// Returns the wall-clock time.
+    #[inline]
+    pub fn now() -> SystemTime {
+        SystemTime::now()
+    }
+
+    /// A static value that is created on first use.
+    #[derive(Debug)]
+    pub struct ProcessLocal<T>(std::sync::LazyLock<T>);
+
+    impl<T> ProcessLocal<T> {
+        /// Creates a value that `create` initializes.
+        pub const fn new(create: fn() -> T) -> Self {
+            ProcessLocal(std::sync::LazyLock::new(create))
+        }
+
+        /// Returns the value.
+        #[inline]
+        pub fn get(&'static self) -> impl std::ops::Deref<Target = T> {
+            &*self.0
+        }
+    }
+}
+
+/// Returns a random number, which comes from the seed of the standard library's hasher.
+pub fn random() -> u64 {
+    RandomState::new().hash_one(())
+}
+
+/// Starts a named thread.
+pub fn spawn<T: Send + 'static>(
+    name: &str,
+    work: impl FnOnce() -> T + Send + 'static,
+) -> io::Result<std::thread::JoinHandle<T>> {
+    Builder::new().name(name.to_owned()).spawn(work)
+}
+
+/// Runs `work` on the calling thread and on up to `threads - 1` others. Returns the results, the caller's first.
+pub fn on_threads<T: Send>(threads: usize, work: &(dyn Fn() -> T + Sync)) -> Vec<T> {
+    std::thread::scope(|scope| {
+        let others: Vec<_> =
+            (1..threads).map_while(|_| Builder::new().spawn_scoped(scope, work).ok()).collect();
+        let mut results = vec![work()];
+
+        for other in others {
+            results.push(other.join().unwrap_or_else(|panic| resume_unwind(panic)));
+        }
+        results
+    })
+}
+
+/// Calls `work` with the calling thread's value of `key`, or with a default value while the thread exits.
+#[inline]
+pub fn with_local<T: Default, R>(key: &'static LocalKey<Cell<T>>, work: impl FnOnce(&Cell<T>) -> R) -> R {
+    match key.try_with(|_| ()) {
+        Ok(()) => key.with(work),
+        Err(_) => work(&Cell::default()),
+    }
+}
