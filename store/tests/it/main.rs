@@ -16,6 +16,7 @@ mod kill;
 mod lifecycle;
 mod limits;
 mod losses;
+mod machine;
 mod many_topics;
 mod model;
 mod positions;

@@ -1,0 +1,203 @@
+//! A simulated machine on which an application can test its own recovery. Needs the `testing` feature.
+//!
+//! The real store runs on a disk in memory, with simulated clocks and threads. One seed decides the order of its
+//! background work, the point of each power cut and the unsynced writes that survive, so a failure repeats exactly.
+//!
+//! ```
+//! use kseg_store::{Record, testing::simulate};
+//!
+//! simulate(0..10, |machine| {
+//!     let mut acknowledged = 0;
+//!     machine.cut_power_during(|| {
+//!         let events = machine.open()?.topic("events")?;
+//!         for _ in 0..20 {
+//!             events.append(Record::new("event"))?.wait()?;
+//!             acknowledged += 1;
+//!         }
+//!         Ok(())
+//!     })?;
+//!
+//!     let events = machine.open()?.topic("events")?;
+//!     assert!(events.read_all()?.count() >= acknowledged);
+//!     Ok(())
+//! });
+//! ```
+//!
+//! A simulated store works only inside its test. Use [`Machine::block_on`] and [`Machine::advance`] in place of another
+//! executor, other threads and sleeps.
+
+use std::cell::RefCell;
+use std::panic::{AssertUnwindSafe, catch_unwind, resume_unwind};
+use std::sync::Arc;
+use std::time::{Duration, SystemTime};
+
+use kseg_io_backends::env::{self, simulation};
+use kseg_io_backends::{Faulty, Loss, PowerLoss};
+
+use crate::{Backend, Result, Store, StoreBuilder};
+
+/// The longest time that a call of the disk takes.
+const LATENCY_MAX_MICROS: u64 = 100;
+
+/// The result of a test or of a part of it.
+pub type TestResult = Result<(), Box<dyn std::error::Error>>;
+
+/// Runs `test` on a new machine for each seed.
+///
+/// A test that calls [`Machine::cut_power_during`] runs twice for each seed. The first run cuts the power after the work
+/// and counts its writes, and the second cuts it among them. Keep all of a test's state inside the closure.
+///
+/// # Panics
+/// Panics with the seed if `test` returns an error, panics or waits for ever. Also panics if there is no seed.
+#[track_caller]
+pub fn simulate(
+    seeds: impl IntoIterator<Item = u64>,
+    test: impl Fn(&Machine) -> TestResult + Send + Sync + 'static,
+) {
+    let test: Arc<Test> = Arc::new(test);
+    let mut seeds = seeds.into_iter().peekable();
+    assert!(seeds.peek().is_some(), "there is no seed to simulate");
+
+    for seed in seeds {
+        let result = match run(seed, &test, Vec::new()) {
+            Ok(lengths) if !lengths.is_empty() => run(seed, &test, lengths),
+            result => result,
+        };
+        if let Err(message) = result {
+            panic!("seed {seed} failed: {message}\nTo repeat it, call `simulate([{seed}], ...)`.");
+        }
+    }
+}
+
+type Test = dyn Fn(&Machine) -> TestResult + Send + Sync;
+
+/// Runs `test` once, and returns the number of writes in each piece of work that ended with a power cut.
+fn run(seed: u64, test: &Arc<Test>, expected_lengths: Vec<u64>) -> Result<Vec<u64>, String> {
+    let test = Arc::clone(test);
+    let main = move || {
+        let spec = StoreBuilder::DEFAULT_BACKEND.parse().expect("the default backend is valid");
+        let disk = RefCell::new(Arc::new(PowerLoss::imitating(spec, seed)));
+        let machine = Machine { seed, disk, expected_lengths, lengths: RefCell::default() };
+
+        test(&machine).map_err(|error| error.to_string())?;
+        Ok(machine.lengths.take())
+    };
+
+    catch_unwind(AssertUnwindSafe(|| simulation::run(seed, main))).unwrap_or_else(|panic| {
+        let message = panic.downcast_ref::<String>().map(String::as_str).or(panic.downcast_ref().copied());
+        Err(message.unwrap_or("the test panicked").to_owned())
+    })
+}
+
+/// A simulated machine with a disk, a clock and a power supply. [`simulate`] creates it.
+#[derive(Debug)]
+pub struct Machine {
+    seed: u64,
+    /// Replaced at each power cut, so that the handles of earlier stores cannot reach it.
+    disk: RefCell<Arc<PowerLoss>>,
+    /// The `lengths` of the first run. Empty during that run.
+    expected_lengths: Vec<u64>,
+    /// The number of writes in each call of `cut_power_during`.
+    lengths: RefCell<Vec<u64>>,
+}
+
+impl Machine {
+    /// The directory of the store that [`open`](Self::open) returns.
+    pub const PATH: &str = "/data";
+
+    /// Returns the seed of this run, from which a test can derive its own random input.
+    pub fn seed(&self) -> u64 {
+        self.seed
+    }
+
+    /// Creates or opens the store at [`PATH`](Self::PATH) with default options.
+    ///
+    /// # Errors
+    /// The same as [`StoreBuilder::open`]. It also fails while the power is off.
+    pub fn open(&self) -> Result<Store> {
+        self.builder().open(Self::PATH)
+    }
+
+    /// Returns a builder for stores on this machine's disk. It works until the next power cut.
+    pub fn builder(&self) -> StoreBuilder {
+        Store::builder().custom_backend(self.backend())
+    }
+
+    /// Returns this machine's disk. It works until the next power cut.
+    pub fn backend(&self) -> Arc<dyn Backend> {
+        Arc::new(Faulty::with_rule(self.disk(), |_, _, _| {
+            assert!(env::is_simulated(), "a simulated store works only on the thread of its test");
+            env::sleep(Duration::from_micros(env::random() % LATENCY_MAX_MICROS));
+            None
+        }))
+    }
+
+    /// Returns the wall-clock time, which is also the default timestamp of a record.
+    pub fn now(&self) -> SystemTime {
+        env::now()
+    }
+
+    /// Lets `time` pass without waiting for it. Open stores run their syncs, retention and compaction meanwhile.
+    ///
+    /// All but the last two minutes pass in one jump, as on a machine that was suspended.
+    pub fn advance(&self, time: Duration) {
+        simulation::advance(time);
+    }
+
+    /// Sets the wall clock, also backwards. No time passes for timers.
+    pub fn set_clock(&self, time: SystemTime) {
+        simulation::set_wall_clock(time);
+    }
+
+    /// Runs a future of the store to its end. To run several at once, join them.
+    pub fn block_on<F: Future>(&self, future: F) -> F::Output {
+        simulation::block_on(future)
+    }
+
+    /// Cuts the power now, and restores it. Any unsynced write may be lost or torn.
+    ///
+    /// Stores that were open can no longer reach the disk. Open them again.
+    pub fn cut_power(&self) {
+        let disk = self.disk();
+        disk.cut_at(0);
+
+        let loss = match env::random() % 4 {
+            0 => Loss::Everything,
+            _ => Loss::Random(env::random()),
+        };
+        self.disk.replace(Arc::new(disk.after(loss)));
+    }
+
+    /// Runs `work`, and cuts the power before a write or sync that the seed chooses, or else at the end.
+    ///
+    /// From that point, calls that need the disk fail, and `work` should return. Its error or panic is then ignored. The
+    /// power is back when this call returns, as after [`cut_power`](Self::cut_power).
+    ///
+    /// # Errors
+    /// Returns the error of `work` if the power was still on.
+    pub fn cut_power_during(&self, work: impl FnOnce() -> TestResult) -> TestResult {
+        let disk = self.disk();
+        let first_call = disk.calls();
+        if let Some(length) = self.expected_length() {
+            disk.cut_at(first_call + env::random() % (length + 1));
+        }
+
+        let result = catch_unwind(AssertUnwindSafe(work));
+        let was_cut = disk.is_off();
+        self.lengths.borrow_mut().push(disk.calls() - first_call);
+        self.cut_power();
+
+        if was_cut { Ok(()) } else { result.unwrap_or_else(|panic| resume_unwind(panic)) }
+    }
+
+    /// Estimates the number of writes in the next piece of work, which may have to finish an interrupted one.
+    fn expected_length(&self) -> Option<u64> {
+        let index = self.lengths.borrow().len();
+        let own = self.expected_lengths.get(index).filter(|_| env::random().is_multiple_of(2));
+        own.or(self.expected_lengths.iter().take(index + 1).max()).copied()
+    }
+
+    fn disk(&self) -> Arc<PowerLoss> {
+        Arc::clone(&self.disk.borrow())
+    }
+}
