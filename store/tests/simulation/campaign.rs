@@ -1,0 +1,145 @@
+//! Running many seeds, and shortening the plan of one that fails.
+
+use std::collections::BTreeMap;
+use std::fmt;
+use std::ops::Range;
+use std::time::{Duration, Instant};
+
+use parking_lot::Mutex;
+
+use crate::coverage::{RARE_PATHS, RarePath};
+use crate::driver::execute;
+use crate::expected::known_fault;
+use crate::plan::Plan;
+use crate::run::{Outcome, Violation};
+
+/// The most runs that are spent on shortening a plan.
+const SHRINK_RUNS: u32 = 200;
+
+#[derive(Default)]
+pub(crate) struct Summary {
+    pub(crate) failed: Vec<u64>,
+    passed: u64,
+    /// The seeds that ended at each known fault.
+    known: BTreeMap<&'static str, Vec<u64>>,
+    /// The number of seeds that reached each path.
+    paths: BTreeMap<RarePath, u64>,
+    time: Duration,
+}
+
+/// Runs the seeds on all cores. Prints the history of the first that fails, or of the only one.
+pub(crate) fn run(seeds: Range<u64>) -> Summary {
+    let started = Instant::now();
+    let remaining = Mutex::new(seeds.clone());
+    let summary = Mutex::new(Summary::default());
+
+    let threads = std::thread::available_parallelism().map_or(1, usize::from);
+    kseg_io_backends::env::on_threads(threads, &|| {
+        for plan in std::iter::from_fn(|| remaining.lock().next()).map(Plan::new) {
+            let outcome = execute(&plan);
+            summary.lock().add(&plan, &outcome);
+        }
+    });
+
+    let mut summary = summary.into_inner();
+    summary.time = started.elapsed();
+    summary.failed.sort_unstable();
+
+    let only = (seeds.end - seeds.start == 1).then_some(seeds.start);
+    if let Some(seed) = only.or(summary.failed.first().copied()) {
+        print_history(shrink(Plan::new(seed)));
+    }
+    summary
+}
+
+fn print_history(plan: Plan) {
+    let plan = Plan { is_traced: std::env::var_os("KSEG_TRACE").is_some(), ..plan };
+    let outcome = execute(&plan);
+
+    println!("\nseed {}, with {} of {} steps", plan.seed, plan.steps.len(), Plan::new(plan.seed).steps.len());
+    println!("{:?}\n{}", plan.config, outcome.history.join("\n"));
+    if let Some(Violation { rule, message }) = outcome.violation {
+        println!("violation of {rule:?}: {message}");
+        println!("to repeat it: cargo xtask simulate {}\n", plan.seed);
+    }
+}
+
+/// Removes steps for as long as the plan fails in the same way.
+fn shrink(mut plan: Plan) -> Plan {
+    let failure = |plan: &Plan| {
+        let outcome = execute(plan);
+        let known = known_fault(&plan.config, &outcome);
+        let Violation { rule, message } = outcome.violation?;
+        let words = message.split(' ').filter(|word| word.chars().all(char::is_alphabetic));
+        Some((rule, known, words.take(8).collect::<String>()))
+    };
+    let Some(original) = failure(&plan) else { return plan };
+
+    let mut size = plan.steps.len().div_ceil(2);
+    let mut end = plan.steps.len();
+    for _ in 0..SHRINK_RUNS {
+        let start = end.saturating_sub(size);
+        let mut shorter = plan.clone();
+        shorter.steps.drain(start..end);
+        if failure(&shorter).as_ref() == Some(&original) {
+            plan = shorter;
+        }
+
+        (size, end) = match start {
+            0 if size == 1 => break,
+            0 => (size.div_ceil(2), plan.steps.len()),
+            _ => (size, start),
+        };
+    }
+    plan
+}
+
+impl Summary {
+    fn add(&mut self, plan: &Plan, outcome: &Outcome) {
+        outcome.paths.iter().for_each(|&path| *self.paths.entry(path).or_default() += 1);
+
+        match (&outcome.violation, known_fault(&plan.config, outcome)) {
+            (None, _) => self.passed += 1,
+            (Some(_), Some(name)) => self.known.entry(name).or_default().push(plan.seed),
+            (Some(Violation { rule, message }), None) => {
+                let damage: Vec<_> = outcome.damage.iter().map(|damage| damage.target).collect();
+                println!(
+                    "seed {} violates {rule:?} with damage {damage:?}: {}",
+                    plan.seed,
+                    message.replace('\n', " ")
+                );
+                self.failed.push(plan.seed);
+            }
+        }
+    }
+
+    pub(crate) fn unreached(&self) -> Vec<&'static str> {
+        RARE_PATHS.iter().filter(|(path, _)| !self.paths.contains_key(path)).map(|(_, text)| *text).collect()
+    }
+}
+
+impl fmt::Display for Summary {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        writeln!(f, " seeds  rare path")?;
+        for (path, description) in RARE_PATHS {
+            writeln!(f, "{:6}  {description}", self.paths.get(path).unwrap_or(&0))?;
+        }
+        for (name, seeds) in &self.known {
+            writeln!(
+                f,
+                "{:6}  known fault {name}, first with seed {}",
+                seeds.len(),
+                seeds.iter().min().unwrap()
+            )?;
+        }
+
+        let known: usize = self.known.values().map(Vec::len).sum();
+        let rate = (self.passed as usize + known + self.failed.len()) as f64 * 60.0 / self.time.as_secs_f64();
+        write!(
+            f,
+            "{} passed, {known} met a known fault, {} failed; {rate:.0} seeds per minute",
+            self.passed,
+            self.failed.len()
+        )
+    }
+}

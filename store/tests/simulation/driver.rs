@@ -1,0 +1,369 @@
+//! Running the steps of a plan, through the lives of the writing process.
+
+use std::collections::VecDeque;
+use std::panic::{AssertUnwindSafe, catch_unwind};
+use std::path::Path;
+use std::sync::Arc;
+use std::time::{Duration, UNIX_EPOCH};
+
+use fastrand::Rng;
+use kseg_io_backends::env::simulation::{self, block_on};
+use kseg_io_backends::env::{self, JoinHandle};
+use kseg_log::repair::{Repair, StepKind};
+use kseg_store::{Error, ErrorKind, Store, TopicConfig};
+
+use crate::calls::{Caller, Program};
+use crate::coverage::RarePath;
+use crate::damage::Target;
+use crate::plan::{Action, Choose, DAY, HOUR, Operator, Plan, Step, Stop, Trouble};
+use crate::reads::view_store;
+use crate::run::{Outcome, ROOT, Rule, Run, Shared};
+
+/// The most calls that overlap.
+const THREADS: usize = 4;
+/// The number of restarts after which a store without an operator must work.
+pub(crate) const RESTARTS: u32 = 3;
+
+pub(crate) struct Driver {
+    pub(crate) run: Arc<Run>,
+    pub(crate) rng: Rng,
+    steps: VecDeque<Step>,
+    /// Whether the last process closed the store without an error, and the model knows all of its contents.
+    is_closed: bool,
+    /// The number of times in a row that damage has kept the store from opening.
+    refusals: u32,
+}
+
+/// Runs a plan in a new simulation.
+pub(crate) fn execute(plan: &Plan) -> Outcome {
+    let outcome = Arc::new(Shared::<Outcome>::default());
+    let (own_plan, own_outcome) = (plan.clone(), Arc::clone(&outcome));
+    let main = move || {
+        let run = Run::new(&own_plan, own_outcome);
+        let rng = Rng::with_seed(own_plan.seed);
+        Driver { run, rng, steps: own_plan.steps.into(), is_closed: true, refusals: 0 }.run_plan();
+    };
+    let result = catch_unwind(AssertUnwindSafe(|| simulation::run(plan.seed, main)));
+
+    let mut outcome = std::mem::take(&mut *outcome.get());
+    if let Err(panic) = result {
+        let message = panic.downcast_ref::<String>().map(String::as_str).or(panic.downcast_ref().copied());
+        outcome.violation =
+            outcome.violation.or(Rule::NoPanicOrHang.broken(message.unwrap_or_default()).err());
+    }
+    outcome
+}
+
+impl Driver {
+    fn run_plan(&mut self) {
+        if self.run.config.is_wide {
+            self.live(|_, program| {
+                program.store.topic_with("idle", TopicConfig::new().partitions(64)).unwrap();
+                Stop::Close
+            });
+        }
+
+        while !self.steps.is_empty() && !self.run.has_failed() {
+            let mut last = None;
+            self.live(|driver, program| driver.take_steps(program, &mut last));
+
+            match last {
+                Some(Action::Restart(_, Some(Trouble::Damage))) => self.run.damage_a_file(&mut self.rng),
+                Some(Action::Restart(_, Some(trouble))) => self.run.arm(trouble, &mut self.rng),
+                Some(Action::Settle) => self.settle_with_restarts(),
+                _ => {}
+            }
+        }
+
+        self.live(|_, _| Stop::Close);
+        self.run.wait_for_tools();
+        self.check_panics();
+    }
+
+    fn check_panics(&self) {
+        if let Some(message) = simulation::take_panics().first() {
+            self.run.fail(Rule::NoPanicOrHang, message);
+        }
+    }
+
+    /// Starts processes until one opens the store, and runs `work` in that one.
+    pub(crate) fn live(&mut self, mut work: impl FnMut(&mut Driver, &Arc<Program>) -> Stop) {
+        while !self.run.has_failed() {
+            let was_closed = self.is_closed;
+            let opened = simulation::process(self.run.config.descriptor_limit, || {
+                let program = self.open()?;
+                let stop = work(self, &program);
+                self.stop(&program.store, stop);
+                Ok::<(), Error>(())
+            });
+
+            let is_refused = opened.as_ref().is_err_and(|error| self.is_refusal(error));
+            self.clean_up();
+            match opened {
+                Ok(()) => return,
+                Err(error) if is_refused => self.respond_to_refusal(&error, was_closed),
+                Err(_) => self.run.relieve(),
+            }
+        }
+    }
+
+    /// Opens the store with random options, and compares it with the model.
+    fn open(&mut self) -> Result<Arc<Program>, Error> {
+        let (run, rng) = (&self.run, &mut self.rng);
+        let was_closed = std::mem::take(&mut self.is_closed);
+        let journal_size = rng.pick(&run.config.journal_sizes);
+        let truncates = run.config.operator == Operator::Absent;
+        run.note(format_args!("open with a journal of {journal_size} bytes"));
+
+        let options = Store::builder()
+            .custom_backend(run.start_writer())
+            .maintenance_interval(run.config.maintenance_interval)
+            .truncate_corrupt(truncates)
+            .journal_size(journal_size)
+            .recovery_size(rng.pick(&[0, 64 << 10, 4 << 20, 256 << 20]))
+            .write_buffer_size(rng.pick(&[16 << 10, 32 << 20, 32 << 20]))
+            .batch_size(rng.pick(&[1000, 64 << 10, 64 << 10]))
+            .queue_size(rng.pick(&[2000, 1 << 20, 1 << 20]));
+        let opened = if rng.bool() { options.open(ROOT) } else { block_on(options.open_async(ROOT)) };
+
+        run.host.get().writer.is_recovering = false;
+        for damage in &mut run.oracle.get().damage {
+            damage.may_truncate |= truncates || !was_closed;
+        }
+        let store = opened?;
+        self.refusals = 0;
+        self.check_warnings(&store, was_closed);
+
+        // Reading would open the topics that a large store leaves closed.
+        let is_known = was_closed && !self.run.is_damaged();
+        if !is_known || self.rng.one_in(3) {
+            self.check_contents(&store)?;
+        }
+        Ok(Arc::new(Program { store, has_journal: journal_size > 0, handles: Shared::default() }))
+    }
+
+    fn check_warnings(&self, store: &Store, was_closed: bool) {
+        for warning in &store.recovery().warnings {
+            self.run.report(warning);
+
+            // After a crash, the store describes the incomplete writes that it has removed.
+            let claims_loss =
+                ["lost", "loss", "unavailable", "lowered"].iter().any(|word| warning.contains(word));
+            if !self.run.is_damaged() && (claims_loss || was_closed) && !warning.contains("(os error") {
+                self.run.judge(|_| Rule::NoFalseAlarm.broken(format_args!("open warned: {warning}")));
+            }
+        }
+    }
+
+    fn check_contents(&self, store: &Store) -> Result<(), Error> {
+        let (view, errors) = view_store(store, &self.run.config);
+        for error in errors {
+            if self.run.has_fault_for(&error) {
+                return Err(error);
+            }
+            self.run.explain(&error);
+        }
+
+        self.run.judge(|oracle| oracle.recover(&view));
+        Ok(())
+    }
+
+    /// Returns whether the store's files caused a failure to open it, rather than a fault of the machine.
+    fn is_refusal(&self, error: &Error) -> bool {
+        if self.run.is_dead() {
+            return false;
+        }
+        self.run.report(format_args!("open failed with {:?}: {error}", error.kind()));
+
+        // Recovery evicts the pages of a failed sync to rewrite them. If it stops in between, their blocks are
+        // unreadable until the file system is mounted again, as the guide describes.
+        let needs_remount = self.run.host.get().has_unsaved_pages && error.to_string().contains("read of");
+        self.run.host.get().writer.loses_power |= needs_remount;
+        !needs_remount && !self.run.has_fault_for(error)
+    }
+
+    fn respond_to_refusal(&mut self, error: &Error, was_closed: bool) {
+        let oracle = self.run.oracle.get();
+        let mut harmful = oracle.damage.iter().filter(|damage| !oracle.is_harmless(damage));
+        let is_documented = harmful.any(|damage| !was_closed || damage.target != Target::Segment);
+        drop(oracle);
+
+        self.refusals += 1;
+        if !is_documented {
+            self.run.fail(Rule::Opens, error);
+        } else if self.refusals > RESTARTS {
+            self.run.fail(Rule::Progress, format_args!("the store never opens: {error}"));
+        } else if self.run.config.operator == Operator::Repairs {
+            self.repair();
+        }
+    }
+
+    /// Runs `kseg repair --write` until no fault interrupts it.
+    pub(crate) fn repair(&mut self) {
+        while !self.run.has_failed() {
+            self.run.note("repair");
+            self.run.reach(RarePath::Repair);
+            let was_closed = std::mem::take(&mut self.is_closed);
+            self.run.oracle.get().damage.iter_mut().for_each(|damage| damage.may_truncate |= !was_closed);
+
+            let result = simulation::process(simulation::DESCRIPTOR_LIMIT, || repair(&self.run));
+            let writer = self.run.host.get().writer;
+            let has_fault =
+                writer.has_failed_sync || writer.has_met_full_disk || writer.has_lacked_descriptors;
+            let was_interrupted = self.run.is_dead() || has_fault;
+            self.clean_up();
+
+            if !was_interrupted {
+                result.unwrap_or_else(|error| self.run.report(format_args!("repair failed: {error}")));
+                return;
+            }
+            self.run.reach(RarePath::InterruptedRepair);
+            self.run.relieve();
+        }
+    }
+
+    /// Takes steps until the process has to end. `last` receives the step that ends it, if one does.
+    fn take_steps(&mut self, program: &Arc<Program>, last: &mut Option<Action>) -> Stop {
+        let run = Arc::clone(&self.run);
+        let mut threads = VecDeque::new();
+
+        while !run.is_dead() && !run.host.get().writer.must_reopen {
+            let Some(Step { action, seed, overlaps }) = self.steps.pop_front() else { break };
+            simulation::reseed(seed);
+            self.rng.seed(!seed);
+
+            match action {
+                Action::Call(api) => {
+                    let caller = Caller::new(&run, program, self.rng.u64(..));
+                    threads.push_back(env::spawn("caller", move || caller.call(api)).unwrap());
+                    join(&mut threads, if overlaps { THREADS - 1 } else { 0 });
+                }
+                Action::Tool(tool) => run.start_tool(tool, self.rng.fork()),
+                Action::Arm(trouble) => run.arm(trouble, &mut self.rng),
+                Action::Relieve => run.relieve(),
+                Action::Wait => self.wait(),
+                Action::JumpClock => {
+                    join(&mut threads, 0);
+                    self.jump_clock();
+                }
+                Action::Settle => {
+                    join(&mut threads, 0);
+                    if !self.settle(program) {
+                        *last = Some(action);
+                        break;
+                    }
+                }
+                Action::Restart(stop, _) => {
+                    *last = Some(action);
+                    if stop == Stop::Close {
+                        break;
+                    }
+                    return stop;
+                }
+            }
+            self.check_panics();
+        }
+
+        if !run.is_dead() {
+            join(&mut threads, 0);
+        }
+        Stop::Close
+    }
+
+    fn wait(&mut self) {
+        let short = Duration::from_millis(self.rng.scaled(17));
+        let time = self.rng.pick(&[short, short, short, short, Duration::from_secs(11), 2 * HOUR, 2 * DAY]);
+        self.run.note(format_args!("wait {time:?}"));
+        simulation::advance(time);
+    }
+
+    fn jump_clock(&mut self) {
+        let (now, boot) = (env::now(), UNIX_EPOCH + Duration::from_secs(10));
+        let time = self.rng.pick(&[
+            boot,
+            boot.max(now - HOUR / 2),
+            boot.max(now - 2 * DAY),
+            now + 2 * HOUR,
+            now + 400 * DAY,
+        ]);
+        self.run
+            .note(format_args!("set the clock to {} s", time.duration_since(UNIX_EPOCH).unwrap().as_secs()));
+
+        self.run.oracle.get().note_time();
+        simulation::set_wall_clock(time);
+    }
+
+    fn stop(&mut self, store: &Store, stop: Stop) {
+        let run = &self.run;
+        if !run.is_dead() {
+            run.note(format_args!("{stop:?}"));
+        }
+        if stop != Stop::Close {
+            let writer = &mut run.host.get().writer;
+            writer.is_dead = true;
+            writer.loses_power |= stop == Stop::PowerLoss;
+        }
+
+        // In a dead process, this only ends the threads.
+        let since = run.oracle.get().tick();
+        match if self.rng.bool() { store.close() } else { block_on(store.close_async()) } {
+            _ if run.is_dead() => {}
+            Ok(()) => {
+                run.oracle.get().flushed(None, since);
+                let writer = run.host.get().writer;
+                self.is_closed = !writer.has_met_full_disk && !writer.has_failed_sync;
+            }
+            Err(error) => run.explain(&error),
+        }
+        assert_eq!(store.topic("events").unwrap_err().kind(), ErrorKind::Closed);
+    }
+
+    /// Prepares the machine for the next process.
+    fn clean_up(&mut self) {
+        let run = &self.run;
+        self.check_panics();
+        run.oracle.get().end_calls();
+        run.host.get().crashes += u32::from(!self.is_closed);
+
+        if run.host.get().writer.loses_power {
+            run.disk().cut_at(0);
+            run.wait_for_tools();
+            run.forget_copies();
+            run.reboot(&mut self.rng);
+        } else if self.is_closed {
+            run.repeat_copy(&mut self.rng);
+        }
+    }
+}
+
+/// Waits for the oldest threads until at most `remaining` are left. The driver collects their panics.
+fn join(threads: &mut VecDeque<JoinHandle<()>>, remaining: usize) {
+    while threads.len() > remaining {
+        drop(threads.pop_front().unwrap().join());
+    }
+}
+
+fn repair(run: &Arc<Run>) -> Result<(), kseg_log::Error> {
+    let repair = Repair::new(run.start_writer());
+
+    // The first plan may only replay the journal.
+    for _ in 0..2 {
+        let mut plan = repair.plan(Path::new(ROOT))?;
+        let applied = plan.apply();
+        for step in plan.steps().iter().filter(|step| step.kind != StepKind::Rebuild) {
+            run.report(format_args!(
+                "{:?} {:?} in {}: {}",
+                step.kind,
+                step.offsets,
+                step.path.display(),
+                step.message
+            ));
+        }
+
+        applied?;
+        if !plan.needs_second_pass() {
+            break;
+        }
+    }
+    Ok(())
+}

@@ -1,0 +1,67 @@
+//! A deterministic simulation of the whole store. `docs/simulation.md` describes it.
+//!
+//! `KSEG_SEEDS=first..end` selects the seeds, which otherwise follow from `KSEG_SWEEP`.
+#![cfg(not(loom))]
+
+mod appends;
+mod calls;
+mod campaign;
+mod coverage;
+mod damage;
+mod driver;
+mod expected;
+mod host;
+mod oracle;
+mod plan;
+mod progress;
+mod reads;
+mod records;
+mod run;
+mod tools;
+
+use std::ops::Range;
+
+use crate::plan::Plan;
+
+/// The number of seeds in `cargo test`.
+const SAMPLE: u64 = 24;
+
+fn selected_seeds() -> Range<u64> {
+    let Ok(seeds) = std::env::var("KSEG_SEEDS") else {
+        let first = std::env::var("KSEG_SWEEP").ok().and_then(|seed| seed.parse().ok()).unwrap_or(0_u64);
+        return first..first.saturating_add(SAMPLE);
+    };
+
+    let range = seeds.split_once("..").and_then(|(first, end)| Some(first.parse().ok()?..end.parse().ok()?));
+    range.filter(|range| !range.is_empty()).expect("KSEG_SEEDS must be first..end, with at least one seed")
+}
+
+#[test]
+fn random_calls_and_faults_agree_with_the_model() {
+    let summary = campaign::run(selected_seeds());
+    println!("{summary}");
+
+    assert_eq!(summary.failed, [0_u64; 0], "these seeds failed");
+    if std::env::var_os("KSEG_REQUIRE_PATHS").is_some() {
+        assert_eq!(summary.unreached(), [""; 0], "no seed reached these");
+    }
+}
+
+#[test]
+fn the_same_seed_gives_the_same_backend_calls() {
+    let seeds = selected_seeds();
+    let count = ((seeds.end - seeds.start) / 100).max(2);
+    let mut previous = Vec::new();
+
+    for seed in (seeds.start..).take(count as usize) {
+        let plan = Plan { is_traced: true, ..Plan::new(seed) };
+        let first = driver::execute(&plan).history;
+        let second = driver::execute(&plan).history;
+
+        let difference = first.iter().zip(&second).find(|(first, second)| first != second);
+        assert_eq!(difference, None, "seed {seed}");
+        assert_eq!(first.len(), second.len(), "seed {seed}");
+        assert!(first.len() > 100 && first != previous, "seed {seed} has no trace of its own");
+        previous = first;
+    }
+}

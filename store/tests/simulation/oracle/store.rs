@@ -1,0 +1,188 @@
+//! Comparing a whole store with the model, after a recovery or in a copy.
+
+use kseg_store::Durability;
+
+use super::{CONSUMERS, Change, Demand, Effect, Oracle, PartitionView, Place, Tick};
+use crate::plan::TopicPlan;
+use crate::run::{Verdict, Violation, require};
+
+/// The contents of a store that no call is changing.
+#[derive(Default)]
+pub(crate) struct StoreView {
+    pub(crate) names: Vec<String>,
+    /// The topics that could be opened.
+    pub(crate) topics: Vec<TopicView>,
+}
+
+pub(crate) struct TopicView {
+    pub(crate) plan: TopicPlan,
+    pub(crate) id: String,
+    pub(crate) durability: Durability,
+    pub(crate) partitions: Vec<PartitionView>,
+}
+
+type Views<'a> = Vec<(Place, &'a PartitionView)>;
+
+impl Oracle {
+    /// Checks a copy of the store that was begun at `since`.
+    pub(crate) fn check_copy(&self, view: &StoreView, since: Tick, demand: Demand) -> Verdict {
+        let mut oracle = self.clone();
+        let views = oracle.identify_all(view, 0)?;
+        if demand == Demand::Nothing {
+            return Ok(());
+        }
+
+        oracle.check_topics(view, since)?;
+        oracle.decide_calls(&views, since)?;
+        views.iter().try_for_each(|(place, view)| oracle.check_partition(*place, view, since, demand))
+    }
+
+    /// Records that the writing process has ended, and with it all of its calls.
+    pub(crate) fn end_calls(&mut self) {
+        let running: Vec<Tick> =
+            self.calls.keys().copied().filter(|call| self.calls[call].ended == Tick::MAX).collect();
+        for call in running {
+            self.end(call, Effect::Unknown).expect("an unknown effect contradicts nothing");
+        }
+    }
+
+    /// Checks a store that has just been opened, and continues from its state, which must be durable.
+    pub(crate) fn recover(&mut self, view: &StoreView) -> Verdict {
+        let now = self.tick();
+        let views = self.identify_all(view, now)?;
+        self.check_topics(view, now)?;
+        self.decide_calls(&views, now)?;
+
+        for (place, view) in views {
+            self.check_end(place, view.end, now, Demand::Durable)?;
+            // A record that replaced another in a compaction must survive, unless it was damaged.
+            if self.damage.is_empty() {
+                self.roll_back(place, view.end);
+            }
+            self.check_partition(place, view, now, Demand::Durable)?;
+            self.roll_back(place, view.end);
+
+            let partition = self.partition_mut(place);
+            partition.visible.raise(view.end, now);
+            partition.durable.raise(view.end, now);
+            partition.start.lower(view.start);
+            for (register, name) in partition.positions.iter_mut().zip(CONSUMERS) {
+                view.positions.iter().for_each(|found| register.settle(found.get(name).copied(), now));
+            }
+        }
+
+        for topic in self.topics.iter_mut().filter(|topic| !view.may_have(topic.plan.name, &topic.id)) {
+            topic.deleted = topic.deleted.min(now);
+        }
+        Ok(())
+    }
+
+    /// Forgets the records from `end` on.
+    fn roll_back(&mut self, place: Place, end: u64) {
+        let partition = self.partition_mut(place);
+        let dropped = partition.records.split_off(&end);
+        partition.lost.split_off(&end);
+        partition.visible.lower(end);
+        partition.durable.lower(end);
+        partition.checked_start = partition.checked_start.min(end);
+
+        for number in dropped.into_values() {
+            self.rollbacks += 1;
+            let call = self.calls.get_mut(&self.records[number as usize].call).unwrap();
+            if self.damage.is_empty() {
+                call.effect = Effect::None;
+            }
+        }
+    }
+
+    fn identify_all<'a>(&mut self, view: &'a StoreView, confirmed: Tick) -> Result<Views<'a>, Violation> {
+        let mut views = Vec::new();
+        for topic in &view.topics {
+            let (name, count) = (topic.plan.name, topic.partitions.len());
+            require!(Topics, count == topic.plan.partitions as usize, "topic {name} has {count} partitions");
+
+            for (index, partition) in (0..).zip(&topic.partitions) {
+                let place = self.place(topic.plan, &topic.id, index, confirmed);
+                self.identify(place, &partition.records)?;
+                views.push((place, partition));
+            }
+        }
+        Ok(views)
+    }
+
+    fn check_topics(&self, view: &StoreView, since: Tick) -> Verdict {
+        for topic in &self.topics {
+            let name = topic.plan.name;
+            let must_exist = topic.created < since && !self.has_deletion(name, topic.confirmed);
+            require!(Topics, !must_exist || view.may_have(name, &topic.id), "topic {name} is missing");
+
+            let Some(found) = view.topics.iter().find(|found| found.id == topic.id) else { continue };
+            require!(Topics, topic.deleted > since, "the deleted topic {name} exists");
+
+            let allowed = self.settings(name, since);
+            let is_allowed = allowed.iter().any(|settings| settings.durability == found.durability);
+            require!(
+                Topics,
+                is_allowed,
+                "topic {name}: expected one of {allowed:?}, found {:?}",
+                found.durability
+            );
+        }
+        Ok(())
+    }
+
+    /// Determines from their records which calls have taken effect. Their other changes must then agree.
+    fn decide_calls(&mut self, views: &Views<'_>, since: Tick) -> Verdict {
+        // Damage can split a transaction.
+        if !self.damage.is_empty() {
+            return Ok(());
+        }
+
+        for (call, state) in self.calls.clone().split_off(&self.healthy_since) {
+            let parts: Vec<bool> =
+                state.changes.iter().filter_map(|change| self.is_present(change, views)).collect();
+            let (has_some, lacks_some) = (parts.contains(&true), parts.contains(&false));
+            let is_open = state.effect == Effect::Unknown || state.ended > since;
+
+            if !is_open {
+                let is_promised = state.is_transaction && state.effect == Effect::Applied;
+                require!(
+                    Atomicity,
+                    !(is_promised && lacks_some),
+                    "a part of the acknowledged call {call} is missing"
+                );
+            } else if has_some {
+                require!(Atomicity, !lacks_some, "only a part of call {call} is stored");
+                self.commit(call, since);
+            } else if lacks_some {
+                self.rollbacks += 1;
+                self.abort(call);
+            }
+        }
+        Ok(())
+    }
+
+    /// Returns whether an append is stored, or `None` if that cannot be determined.
+    fn is_present(&self, change: &Change, views: &Views<'_>) -> Option<bool> {
+        let Change::Append(place, entries) = change else { return None };
+        let (_, view) = views.iter().find(|(other, _)| other == place)?;
+        let first = &self.records[entries[0].number as usize];
+        if let Some(offset) = first.offset {
+            return Some(offset < view.end);
+        }
+
+        // It may have had an offset that was deleted or compacted before anybody read it.
+        let known = &self.partition(*place).records;
+        (first.offset_min..view.end).all(|offset| known.contains_key(&offset)).then_some(false)
+    }
+}
+
+impl StoreView {
+    /// Returns whether the store has this topic, or one of its name that could not be opened.
+    fn may_have(&self, name: &str, id: &str) -> bool {
+        match self.topics.iter().find(|topic| topic.plan.name == name) {
+            Some(topic) => topic.id == id,
+            None => self.names.iter().any(|listed| listed == name),
+        }
+    }
+}

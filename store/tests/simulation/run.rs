@@ -1,0 +1,192 @@
+//! The state that all threads of one run share.
+
+use std::collections::BTreeSet;
+use std::fmt::Display;
+use std::sync::Arc;
+
+use kseg_io_backends::env::Instant;
+use kseg_store::{Error, ErrorKind};
+use parking_lot::{Mutex, MutexGuard};
+
+use crate::coverage::RarePath;
+use crate::damage::Damage;
+use crate::host::Host;
+use crate::oracle::Oracle;
+use crate::plan::{Config, Plan};
+use crate::tools::Tools;
+
+/// The store's directory.
+pub(crate) const ROOT: &str = "/data";
+
+/// A property that the store must have.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Rule {
+    /// Each acknowledged record is readable once, or is reported as lost after damage to it.
+    Records,
+    /// Offsets are not reused, and deleted records stay deleted.
+    Offsets,
+    /// Transactions and atomic appends are whole.
+    Atomicity,
+    Positions,
+    Topics,
+    /// A call fails only because of a fault, and with the kind of that fault.
+    Errors,
+    /// An undamaged store raises no alarm.
+    NoFalseAlarm,
+    /// A store opens, unless its documentation says otherwise for its damage.
+    Opens,
+    /// When the faults stop, every topic takes appends, and consumers reach the end.
+    Progress,
+    /// When the faults stop, disk use returns to its limits.
+    DiskUse,
+    NoPanicOrHang,
+}
+
+#[derive(Clone, Debug)]
+pub(crate) struct Violation {
+    pub(crate) rule: Rule,
+    pub(crate) message: String,
+}
+
+pub(crate) type Verdict = Result<(), Violation>;
+
+impl Rule {
+    pub(crate) fn broken(self, message: impl Display) -> Verdict {
+        Err(Violation { rule: self, message: message.to_string() })
+    }
+}
+
+/// Returns a violation of the rule unless the condition holds.
+macro_rules! require {
+    ($rule:ident, $condition:expr, $($message:tt)*) => {
+        if !$condition {
+            $crate::run::Rule::$rule.broken(format!($($message)*))?;
+        }
+    };
+}
+pub(crate) use require;
+
+/// The result of a run.
+#[derive(Debug, Default)]
+pub(crate) struct Outcome {
+    /// The first violation, at which the run ends.
+    pub(crate) violation: Option<Violation>,
+    /// The damage that had not been repaired at that time.
+    pub(crate) damage: Vec<Damage>,
+    pub(crate) history: Vec<String>,
+    pub(crate) paths: BTreeSet<RarePath>,
+}
+
+/// State of the test itself. Using it is not a point at which threads switch.
+#[derive(Default)]
+pub(crate) struct Shared<T>(Mutex<T>);
+
+impl<T> Shared<T> {
+    #[track_caller]
+    pub(crate) fn get(&self) -> MutexGuard<'_, T> {
+        self.0.try_lock().expect("the test's state is never held during a call of the store")
+    }
+}
+
+pub(crate) struct Run {
+    pub(crate) config: Config,
+    pub(crate) is_traced: bool,
+    pub(crate) host: Shared<Host>,
+    pub(crate) oracle: Shared<Oracle>,
+    pub(crate) tools: Shared<Tools>,
+    outcome: Arc<Shared<Outcome>>,
+    started: Instant,
+}
+
+impl Run {
+    pub(crate) fn new(plan: &Plan, outcome: Arc<Shared<Outcome>>) -> Arc<Run> {
+        Arc::new(Run {
+            config: plan.config.clone(),
+            is_traced: plan.is_traced,
+            host: Shared(Mutex::new(Host::new(plan))),
+            oracle: Shared::default(),
+            tools: Shared::default(),
+            outcome,
+            started: Instant::now(),
+        })
+    }
+
+    /// Adds an event to the history.
+    pub(crate) fn note(&self, event: impl Display) {
+        if !self.has_failed() {
+            let line = format!("{:11.6} {event}", self.started.elapsed().as_secs_f64());
+            self.outcome.get().history.push(line.replace("00000000000000000", ""));
+        }
+    }
+
+    pub(crate) fn reach(&self, path: RarePath) {
+        if !self.has_failed() {
+            self.outcome.get().paths.insert(path);
+        }
+    }
+
+    pub(crate) fn has_failed(&self) -> bool {
+        self.outcome.get().violation.is_some()
+    }
+
+    /// Records a violation, and kills the writer so that the run ends.
+    pub(crate) fn fail(&self, rule: Rule, message: impl Display) {
+        if self.has_failed() {
+            return;
+        }
+
+        let mut outcome = self.outcome.get();
+        outcome.violation = rule.broken(message).err();
+        outcome.damage.clone_from(&self.oracle.get().damage);
+        self.host.get().writer.is_dead = true;
+    }
+
+    /// Gives a result of the writer to the oracle. The results of a dead process reach nobody.
+    pub(crate) fn judge(&self, check: impl FnOnce(&mut Oracle) -> Verdict) {
+        if self.is_dead() {
+            return;
+        }
+
+        let verdict = check(&mut self.oracle.get());
+        if let Err(violation) = verdict {
+            self.fail(violation.rule, violation.message);
+        }
+    }
+
+    pub(crate) fn is_damaged(&self) -> bool {
+        !self.oracle.get().damage.is_empty()
+    }
+
+    /// Records a message that the application or its operator has received.
+    pub(crate) fn report(&self, message: impl Display) {
+        self.note(format_args!("  reported: {message}"));
+        self.oracle.get().note_report(message.to_string());
+    }
+
+    /// Returns whether a fault of the machine explains an error of the writer.
+    pub(crate) fn has_fault_for(&self, error: &Error) -> bool {
+        let writer = self.host.get().writer;
+        match error.kind() {
+            _ if self.is_dead() => true,
+            ErrorKind::ReopenRequired => writer.has_failed_sync,
+            ErrorKind::DiskFull => writer.has_met_full_disk,
+            ErrorKind::ProcessLimit => writer.has_lacked_descriptors,
+            _ => false,
+        }
+    }
+
+    /// Checks that a fault or damage explains an error of the writer.
+    pub(crate) fn explain(&self, error: &Error) {
+        if self.is_dead() {
+            return;
+        }
+        let kind = error.kind();
+        self.report(format_args!("{kind:?}: {error}"));
+
+        let is_damage = self.is_damaged() && matches!(kind, ErrorKind::Corrupt | ErrorKind::Other);
+        if !is_damage && !self.has_fault_for(error) {
+            self.fail(Rule::Errors, format_args!("no fault explains {kind:?}: {error}"));
+        }
+        self.host.get().writer.must_reopen |= kind == ErrorKind::ReopenRequired;
+    }
+}

@@ -1,0 +1,313 @@
+//! Other processes that read, verify and copy the store's directory between the writer's backend calls.
+
+use std::io::ErrorKind::NotFound;
+use std::path::Path;
+use std::sync::Arc;
+use std::time::Duration;
+
+use fastrand::Rng;
+use kseg_io_backends::env::{self, JoinHandle, simulation};
+use kseg_io_backends::{Backend, IoError, Kind, Loss};
+use kseg_log::verify::{Finding, Problem, Severity, Verifier};
+use kseg_store::{Error, ErrorKind, ReadOnlyStore, Record, Store, StoreBuilder};
+
+use crate::coverage::RarePath;
+use crate::oracle::{Demand, PartitionView, Tick};
+use crate::plan::{Choose, DAY, Tool};
+use crate::reads::view_store;
+use crate::run::{ROOT, Rule, Run, Verdict, Violation, require};
+
+#[derive(Default)]
+pub(crate) struct Tools {
+    running: Vec<JoinHandle<()>>,
+    /// The number of directories that copies have used.
+    directories: u32,
+    /// The last complete backup, which the next one updates.
+    backup: Option<Backup>,
+    is_backing_up: bool,
+    /// A copy that is to be repeated after the next close.
+    first_pass: Option<String>,
+}
+
+#[derive(Clone)]
+pub(crate) struct Backup {
+    pub(crate) path: String,
+    since: Tick,
+    demand: Demand,
+    era: Era,
+}
+
+/// Changes whenever records that another process may have seen are dropped.
+type Era = (u32, Tick);
+
+/// The reason why a tool has no good result.
+enum Complaint {
+    Error(Error),
+    Violation(Violation),
+}
+
+impl From<Error> for Complaint {
+    fn from(error: Error) -> Complaint {
+        Complaint::Error(error)
+    }
+}
+
+impl From<Violation> for Complaint {
+    fn from(violation: Violation) -> Complaint {
+        Complaint::Violation(violation)
+    }
+}
+
+/// Returns the options for opening a copy, in which no maintenance runs.
+fn builder(backend: Arc<dyn Backend>) -> StoreBuilder {
+    Store::builder().custom_backend(backend).maintenance_interval(10_000 * DAY)
+}
+
+fn open_read_only(backend: &Arc<dyn Backend>) -> Result<ReadOnlyStore, Error> {
+    builder(Arc::clone(backend)).open_read_only(ROOT)
+}
+
+impl Run {
+    fn era(&self) -> Era {
+        let oracle = self.oracle.get();
+        (oracle.rollbacks, oracle.healthy_since)
+    }
+
+    fn new_directory(&self, purpose: &str) -> String {
+        let mut tools = self.tools.get();
+        tools.directories += 1;
+        format!("/{purpose}{}", tools.directories)
+    }
+
+    /// Starts a tool, which keeps running while the writer restarts.
+    pub(crate) fn start_tool(self: &Arc<Self>, tool: Tool, mut rng: Rng) {
+        if self.tools.get().running.iter().filter(|tool| !tool.is_finished()).count() >= 2 {
+            return;
+        }
+
+        let run = Arc::clone(self);
+        let process = simulation::spawn_process("tool", move || run.run_tool(tool, &mut rng));
+        self.tools.get().running.push(process);
+    }
+
+    pub(crate) fn wait_for_tools(&self) {
+        let running = std::mem::take(&mut self.tools.get().running);
+        // The driver collects the panics of all threads.
+        running.into_iter().for_each(|tool| drop(tool.join()));
+    }
+
+    /// Forgets the copies that were never synced.
+    pub(crate) fn forget_copies(&self) {
+        self.tools.get().first_pass = None;
+    }
+
+    fn run_tool(self: &Arc<Self>, tool: Tool, rng: &mut Rng) {
+        let backend = self.tool_backend(rng.pick(&[1, 1, 10, 100]));
+        let (era, crashes) = (self.era(), self.host.get().crashes);
+        self.note(format_args!("another process begins {tool:?}"));
+
+        let result = match tool {
+            Tool::Read => self.read_outside(&backend, rng),
+            Tool::Verify => verify(&*backend).map_err(Complaint::from),
+            Tool::Backup => self.back_up_outside(&backend),
+            Tool::Copy | Tool::CopyTwice => self.copy_running_store(&*backend, tool, rng),
+        };
+        self.note(format_args!("another process ends {tool:?}"));
+
+        // Until the store is reopened, other processes can see records that a failed sync has lost.
+        let has_lost_records = self.era() != era || self.host.get().has_unsaved_pages;
+        if self.disk().is_off() || self.is_damaged() || has_lost_records {
+            return;
+        }
+        let has_crashed = self.is_dead() || self.host.get().crashes != crashes;
+        match result {
+            Ok(()) => {}
+            Err(Complaint::Error(error)) if error.kind() == ErrorKind::DiskFull => {}
+            // A crash leaves files that need a recovery.
+            Err(Complaint::Error(error)) if has_crashed && error.kind() == ErrorKind::ReopenRequired => {}
+            Err(_) if has_crashed && tool == Tool::Verify => {}
+            Err(Complaint::Error(error)) => {
+                self.fail(Rule::NoFalseAlarm, format_args!("outside {tool:?}: {error}"))
+            }
+            Err(Complaint::Violation(found)) => {
+                self.fail(found.rule, format_args!("outside {tool:?}: {}", found.message))
+            }
+        }
+    }
+
+    fn read_outside(&self, backend: &Arc<dyn Backend>, rng: &mut Rng) -> Result<(), Complaint> {
+        let plan = rng.pick(&self.config.topics);
+        let Some(place) = self.oracle.get().stable_place(plan.name, rng.u32(..plan.partitions)) else {
+            return Ok(());
+        };
+        let since = self.oracle.get().tick();
+
+        let mut view = PartitionView::default();
+        let mut read = || {
+            let partition = open_read_only(backend)?.topic(place.name)?.partition(place.index)?;
+            view.end = partition.end_offset()?;
+            view.covered = 0..view.end;
+            if rng.bool() {
+                view.records = partition.read_all()?.collect::<Result<_, _>>()?;
+            } else {
+                let mut tail = partition.tail_from(partition.start_offset()?)?;
+                while let Some(record) = tail.next_timeout(Duration::from_millis(30))? {
+                    view.records.push(record);
+                }
+            }
+            partition.start_offset()
+        };
+        view.start = match read() {
+            _ if self.oracle.get().may_be_deleted(place) => return Ok(()),
+            Err(Error::OffsetOutOfRange { offset, resume_from, .. }) if offset < resume_from => return Ok(()),
+            start => start?,
+        };
+
+        self.reach(RarePath::OutsideRead);
+        let mut oracle = self.oracle.get().clone();
+        Ok(oracle.check_partition(place, &view, since, self.outside_demand())?)
+    }
+
+    /// Queued writes reach the files only with their sync.
+    fn outside_demand(&self) -> Demand {
+        if self.config.queues_writes() { Demand::Durable } else { Demand::Acknowledged }
+    }
+
+    fn back_up_outside(&self, backend: &Arc<dyn Backend>) -> Result<(), Complaint> {
+        let Some(backup) = self.begin_backup(self.outside_demand()) else { return Ok(()) };
+        let result = open_read_only(backend).and_then(|store| store.backup(&backup.path, |_, _| {}));
+
+        self.end_backup(backup, result.is_ok() && !self.disk().is_off());
+        Ok(result.map(drop)?)
+    }
+
+    /// Returns the next backup, unless one is running. One with records that the store has dropped cannot be updated.
+    pub(crate) fn begin_backup(&self, demand: Demand) -> Option<Backup> {
+        if std::mem::replace(&mut self.tools.get().is_backing_up, true) {
+            return None;
+        }
+
+        let era = self.era();
+        let previous = self.tools.get().backup.clone().filter(|backup| backup.era == era);
+        let path = previous.map_or_else(|| self.new_directory("backup"), |backup| backup.path);
+        self.note(format_args!("back up to {path}"));
+        Some(Backup { path, since: self.oracle.get().tick(), demand, era })
+    }
+
+    pub(crate) fn abandon_backup(&self) {
+        let mut tools = self.tools.get();
+        tools.backup = None;
+        tools.is_backing_up = false;
+    }
+
+    /// Checks that a backup survives a power loss. An interrupted update must leave the previous one or a later one.
+    pub(crate) fn end_backup(&self, backup: Backup, is_complete: bool) {
+        let previous = self.tools.get().backup.take().filter(|previous| previous.path == backup.path);
+        if previous.is_some() {
+            self.reach(if is_complete { RarePath::BackupUpdate } else { RarePath::InterruptedBackupUpdate });
+        }
+
+        let promised = if is_complete { Some(backup) } else { previous };
+        if let Some(Backup { path, since, demand, era }) = &promised
+            && let Err(found) = self.check_copy(path, Loss::Everything, *since, *demand)
+            && *era == self.era()
+            && !self.is_damaged()
+        {
+            self.fail(found.rule, format_args!("backup: {}", found.message));
+        }
+
+        let mut tools = self.tools.get();
+        tools.backup = promised;
+        tools.is_backing_up = false;
+    }
+
+    /// Opens a copy on another disk, compares it with the model, and appends to it.
+    fn check_copy(&self, path: &str, loss: Loss, since: Tick, demand: Demand) -> Verdict {
+        let disk = Arc::new(self.disk().after(loss));
+        let opened = simulation::process(simulation::DESCRIPTOR_LIMIT, || {
+            let store = builder(disk).open(path)?;
+            let (view, errors) = view_store(&store, &self.config);
+            errors.into_iter().try_for_each(Err)?;
+
+            for topic in view.topics.iter().filter(|topic| !topic.plan.has_cap) {
+                store.topic(topic.plan.name)?.append(Record::new("value").key("key"))?.wait()?;
+            }
+            store.close().map(|()| view)
+        });
+
+        match opened {
+            Ok(view) => self.oracle.get().check_copy(&view, since, demand),
+            Err(error) => Rule::Opens.broken(error),
+        }
+    }
+
+    fn copy_running_store(&self, backend: &dyn Backend, tool: Tool, rng: &mut Rng) -> Result<(), Complaint> {
+        let path = self.new_directory("copy");
+        // The disk is full, or the power is off.
+        if copy_files(backend, Path::new(ROOT), Path::new(&path), rng).is_err() {
+            return Ok(());
+        }
+
+        if tool == Tool::CopyTwice {
+            self.tools.get().first_pass = Some(path);
+            return Ok(());
+        }
+        self.reach(RarePath::LiveCopy);
+        Ok(self.check_copy(&path, Loss::Nothing, 0, Demand::Nothing)?)
+    }
+
+    /// Copies the closed store over an earlier copy, which then has all of its records.
+    pub(crate) fn repeat_copy(&self, rng: &mut Rng) {
+        let Some(path) = self.tools.get().first_pass.take() else { return };
+        if self.is_damaged() || copy_files(&*self.disk(), Path::new(ROOT), Path::new(&path), rng).is_err() {
+            return;
+        }
+        self.note(format_args!("copy the closed store over {path}"));
+        self.reach(RarePath::SecondCopy);
+
+        let since = self.oracle.get().tick();
+        if let Err(found) = self.check_copy(&path, Loss::Nothing, since, Demand::Acknowledged) {
+            self.fail(found.rule, format_args!("second copy: {}", found.message));
+        }
+    }
+}
+
+/// Checks that `verify` raises no alarm. Next to a writer, it may describe the unfinished ends of files.
+pub(crate) fn verify(backend: &dyn Backend) -> Verdict {
+    let report = match Verifier::new(backend).deep(true).threads(1).directory(Path::new(ROOT)) {
+        Ok(report) => report,
+        Err(error) => return Rule::NoFalseAlarm.broken(error),
+    };
+
+    for Finding { problem, severity, path, message, .. } in report.findings {
+        let claims_loss =
+            matches!(problem, Problem::OffsetGap | Problem::MissingLog | Problem::CheckpointOffset);
+        let is_alarm = severity == Severity::Error || claims_loss;
+        require!(NoFalseAlarm, !is_alarm, "{severity:?} {problem:?} in {}: {message}", path.display());
+    }
+    Ok(())
+}
+
+/// Copies a directory file by file, in the order of the names or in a random one. Skips files that disappear.
+fn copy_files(backend: &dyn Backend, from: &Path, to: &Path, rng: &mut Rng) -> Result<(), IoError> {
+    let names = backend.names();
+    let mut entries = match names.list(from) {
+        Err(error) if error.kind() == NotFound => return Ok(()),
+        listed => listed?,
+    };
+    if rng.bool() {
+        rng.shuffle(&mut entries);
+    }
+    names.create_dir_all(to)?;
+
+    for entry in entries {
+        let (from, to) = (from.join(&entry.name), to.join(&entry.name));
+        if entry.kind == Kind::Dir {
+            copy_files(backend, &from, &to, rng)?;
+        } else if let Some(contents) = names.read(&from, u64::MAX)? {
+            names.write(&to, &contents, false)?;
+        }
+        env::yield_now();
+    }
+    Ok(())
+}
