@@ -38,7 +38,7 @@ use crate::spec::{BackendSpec, Cache, Engine};
 use crate::sync::DiskMutex as Mutex;
 use crate::testing::hook::Call;
 use crate::testing::power_loss::deferred::deferred;
-use crate::testing::power_loss::disk::{Disk, Id, SECTOR};
+use crate::testing::power_loss::disk::{Disk, Id, SECTOR, Sectors};
 use crate::testing::power_loss::write_queue::WriteQueue;
 use crate::ticket::Ticket;
 
@@ -238,12 +238,23 @@ impl PowerLoss {
     /// `loss` selects the unsynced changes to discard. Everything in the copy is durable, and `self` is
     /// unchanged.
     pub fn after(&self, loss: Loss) -> PowerLoss {
+        self.restart(loss, Sectors::All)
+    }
+
+    /// Works like [`after`](Self::after), but keeps the sectors of mapped files that have not changed since their sync.
+    ///
+    /// A real disk does so too. Use this to check that a synced index is correct, and not only that a wrong one is harmless.
+    pub fn after_keeping_synced_maps(&self, loss: Loss) -> PowerLoss {
+        self.restart(loss, Sectors::Changed)
+    }
+
+    fn restart(&self, loss: Loss, scrambled: Sectors) -> PowerLoss {
         let found = PowerLoss::with_shape(Shape {
             backend: self.shape.backend.map(|_| BackendId::new()),
             ..self.shape
         });
         let state = self.state.lock();
-        for (path, node) in state.disk.after(loss) {
+        for (path, node) in state.disk.after(loss, scrambled) {
             let made = match node {
                 None => found.inner.names().create_dir_all(&path),
                 Some(contents) => found.inner.names().write(&path, &contents, true).and_then(|()| {

@@ -13,11 +13,18 @@ use crate::error::Result;
 const PARTITION_METADATA_SIZE_MAX: u64 = 64 * 1024;
 
 /// Returns the topic id in `folder`, if it has one. An unreadable file gives the zero id, and opening the log reports it.
-pub(super) fn folder_id(backend: &dyn Backend, folder: &Path) -> Option<Uuid> {
+///
+/// # Errors
+/// Fails at a limit of the process, which may have passed when the log opens. The topic would then lose its id and positions.
+pub(super) fn folder_id(backend: &dyn Backend, folder: &Path) -> Result<Option<Uuid>> {
     let path = folder.join(PartitionMetadata::FILE_NAME);
-    let Ok(bytes) = backend.names().read(&path, PARTITION_METADATA_SIZE_MAX) else { return Some(Uuid::ZERO) };
-
-    Some(PartitionMetadata::parse(&bytes?).map_or(Uuid::ZERO, |file| file.topic_id))
+    match backend.names().read(&path, PARTITION_METADATA_SIZE_MAX) {
+        Ok(bytes) => {
+            Ok(bytes.map(|bytes| PartitionMetadata::parse(&bytes).map_or(Uuid::ZERO, |file| file.topic_id)))
+        }
+        Err(error) if error.is_resource_limit() => Err(error.into()),
+        Err(_) => Ok(Some(Uuid::ZERO)),
+    }
 }
 
 /// Returns the topics that a running writer created after the caller read the entries of `root`.
@@ -42,7 +49,7 @@ pub fn new_topics(
     for (partition, id) in unlisted {
         let folder = root.join(partition.to_string());
         let is_foreign = !topics.0.contains_key(&partition.topic)
-            && folder_id(backend, &folder).unwrap_or(Uuid::ZERO) == id
+            && folder_id(backend, &folder)?.unwrap_or(Uuid::ZERO) == id
             && backend.names().stat(&folder)?.is_some();
         if !is_foreign {
             new.insert(partition.topic);

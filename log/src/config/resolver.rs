@@ -121,7 +121,7 @@ impl ConfigResolver {
                 continue;
             }
 
-            let id = folder_id(backend, &dir.join(&entry.name));
+            let id = folder_id(backend, &dir.join(&entry.name))?;
             resolver.broker.present |=
                 partition.is_internal() && id.is_some() && resolver.listed_id(&partition.topic).is_none();
             resolver.set_folder_id(&partition, id);

@@ -101,8 +101,12 @@ impl DirInner {
     ) -> Result<Option<String>> {
         let _call = self.serve()?;
         let renamed = self.rename_folder(partition, kind, notify, true)?;
-        if renamed.is_some() {
-            self.write_checkpoints(&[RECOVERY_POINTS, LOG_STARTS])?;
+        if let Some(name) = &renamed {
+            let written = self.write_checkpoints(&[RECOVERY_POINTS, LOG_STARTS]);
+            if written.is_err() && kind == DirKind::Deleted {
+                self.retry_removal(name.clone());
+            }
+            written?;
         }
         Ok(renamed)
     }
@@ -145,7 +149,11 @@ impl DirInner {
             self.track_health(names.rename(&folder, &self.path.join(&name)).map_err(Error::from))?;
             // Saved settings must outlive the folder.
             if sync || !self.config.lock().is_saved(partition, None) {
-                self.track_health(names.sync_dir(&self.path).map_err(Error::from))?;
+                let synced = self.track_health(names.sync_dir(&self.path).map_err(Error::from));
+                if synced.is_err() && kind == DirKind::Deleted {
+                    self.retry_removal(name.clone());
+                }
+                synced?;
             }
             self.forget(partition);
             self.save_partition_config(partition, None)?;
@@ -170,19 +178,34 @@ impl DirInner {
 
     pub(super) fn remove_later(self: &Arc<Self>, name: String) {
         let delay = u64::try_from(self.options.config.file_delete_delay_ms).unwrap_or(0);
+        self.schedule_removal(name, delay, false);
+    }
+
+    /// Works like [`remove_later`](Self::remove_later) after a lack of descriptors. The rename may still need its sync.
+    pub(crate) fn retry_removal(self: &Arc<Self>, name: String) {
+        const DELAY_MS: u64 = 10_000;
+        self.schedule_removal(name, DELAY_MS, true);
+    }
+
+    fn schedule_removal(self: &Arc<Self>, name: String, delay_ms: u64, needs_sync: bool) {
         let dir: Weak<DirInner> = Arc::downgrade(self);
         let task = move || {
-            if let Some(dir) = dir.upgrade()
-                && let Ok(_call) = dir.serve()
-            {
-                let removed = dir.options.backend.names().remove_dir_all(&dir.path.join(&name));
-                // The next open removes any leftovers.
-                match dir.track_health(removed.map_err(Error::from)) {
-                    Ok(()) => info!(dir = %dir.path.display(), name, "partition deleted"),
-                    Err(error) => dir.background_errors.note("kafka-delete-logs", Err::<(), _>(error)),
-                }
+            let Some(dir) = dir.upgrade() else { return };
+            let Ok(_call) = dir.serve() else { return };
+
+            let names = dir.options.backend.names();
+            let synced = if needs_sync { names.sync_dir(&dir.path) } else { Ok(()) };
+            let removed = synced.and_then(|()| names.remove_dir_all(&dir.path.join(&name)));
+
+            // After any other error, the next open removes the leftovers.
+            if removed.as_ref().is_err_and(|error| error.is_resource_limit()) {
+                dir.retry_removal(name.clone());
+            }
+            match dir.track_health(removed.map_err(Error::from)) {
+                Ok(()) => info!(dir = %dir.path.display(), name, "partition deleted"),
+                Err(error) => dir.background_errors.note("kafka-delete-logs", Err::<(), _>(error)),
             }
         };
-        self.options.scheduler.schedule("kafka-delete-logs", delay, Box::new(task));
+        self.options.scheduler.schedule("kafka-delete-logs", delay_ms, Box::new(task));
     }
 }

@@ -282,6 +282,8 @@ impl DirInner {
         };
         if finished.is_ok() {
             moved.into_iter().for_each(|folder| self.remove_later(folder));
+        } else {
+            moved.into_iter().for_each(|folder| self.retry_removal(folder));
         }
         // Write these once and last, because they need space that only the removals may provide.
         renamed.and(if self.embedded {

@@ -70,7 +70,14 @@ impl SnapshotStore for Snapshots<'_> {
     }
 
     fn write(&mut self, offset: Offset, bytes: &[u8], durable: bool) -> Result<(), IoError> {
-        self.backend.names().write(&self.path(offset, Suffix::None), bytes, durable)
+        let (names, path) = (self.backend.names(), self.path(offset, Suffix::None));
+        let written = names.write(&path, bytes, durable);
+
+        // The log stays open on a full disk, and a later open would report the partial file as damage.
+        if written.as_ref().is_err_and(|error| error.verdict() == kseg_io_backends::Verdict::NoSpace) {
+            names.remove(&path)?;
+        }
+        written
     }
 
     fn delete(&mut self, offset: Offset) -> Result<(), IoError> {

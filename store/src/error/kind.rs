@@ -96,6 +96,12 @@ fn kind_of(error: &(dyn StdError + 'static)) -> ErrorKind {
         Some(ReadError::ReplayNeeded { .. }) => return ErrorKind::ReopenRequired,
         _ => {}
     }
+    // A flush that finds no descriptor leaves the log usable.
+    if let Some(kseg_log::Error::NotDurable { cause, .. }) = error.downcast_ref()
+        && kind_of_text(cause) == ErrorKind::ProcessLimit
+    {
+        return ErrorKind::ProcessLimit;
+    }
     // The cleaner's `source` skips the error that it wraps.
     let class = match error.downcast_ref::<kseg_cleaner::Error>() {
         Some(kseg_cleaner::Error::Log(error)) => ErrorClass::of(error),

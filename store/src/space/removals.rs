@@ -24,13 +24,15 @@ impl Removals {
         Arc::new(Removals { inner, pending: Mutex::new(Vec::new()), running: Mutex::new(()) })
     }
 
-    /// Removes the files that have been renamed for deletion. Returns whether there were any.
+    /// Removes the files that have been renamed for deletion. Returns whether any removal has ended.
     pub(crate) fn run(&self) -> bool {
         let (_running, _permit) = (self.running.lock(), Permit::new());
         let tasks = std::mem::take(&mut *self.pending.lock());
-        let found = !tasks.is_empty();
+        let count = tasks.len();
         tasks.into_iter().for_each(|task| task());
-        found
+
+        // A removal that finds no descriptor schedules itself again.
+        self.pending.lock().len() < count
     }
 }
 

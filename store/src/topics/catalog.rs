@@ -141,6 +141,10 @@ impl Catalog {
 
     /// Opens the partitions of a topic that exists in the directory.
     pub(crate) fn load(&self, name: &str, entry: &kseg_log::Topic) -> Result<Arc<TopicState>> {
+        Ok(self.publish(self.open_topic(name, entry)?))
+    }
+
+    fn open_topic(&self, name: &str, entry: &kseg_log::Topic) -> Result<Arc<TopicState>> {
         // Only a topic created in this directory is known to own all of its partitions.
         let partitions: Box<dyn Iterator<Item = _>> =
             if entry.id == Uuid::ZERO || self.dir.is_broker_topic(name) {
@@ -181,13 +185,19 @@ impl Catalog {
             settings: Mutex::new(entry.config.clone()),
         });
         self.apply_settings(&topic)?;
+        Ok(topic)
+    }
+
+    /// Makes a topic available to other calls. Its creation cannot be undone afterwards.
+    fn publish(&self, topic: Arc<TopicState>) -> Arc<TopicState> {
+        let name = &topic.name;
         let mut topics = self.topics.lock();
         topics.open.insert(name.to_owned(), topic.clone());
         topics.failed.remove(name);
         if topics.dormant.remove(name).is_none() {
             *self.partitions.lock() += topic.queues.len();
         }
-        Ok(topic)
+        topic
     }
 
     /// Creates a topic, or applies `config` to an existing one.
@@ -233,10 +243,10 @@ impl Catalog {
         let grown = self.reserve.resize(self.partition_count() + count.unsigned_abs() as usize);
         let created = grown.map_err(Error::storage).and_then(|()| {
             let entry = self.dir.create_topic(name, count, pairs(&settings))?;
-            let topic = self.load(name, &entry)?;
+            let topic = self.open_topic(name, &entry)?;
             // Without a segment, read-only readers would miss journalled records.
             sync_folders(topic.logs())?;
-            Ok(topic)
+            Ok(self.publish(topic))
         });
         // A topic that exceeds the disk or the file descriptor limit would also make every later open fail.
         created.inspect_err(|error| {

@@ -135,7 +135,9 @@ impl Maintenance {
                     maintained.and_then(|()| self.catalog.unless_disk_full(written.map_err(Into::into)));
                 queue.notify_room();
                 match maintained.and_then(|()| self.needs_compaction(log, state)) {
-                    Ok(needed) => compactable += usize::from(needed),
+                    Ok(true) => compactable += 1,
+                    // Retention may have deleted the segments whose compaction failed.
+                    Ok(false) => _ = self.manager.clear_uncleanable(log.partition()),
                     Err(error) if self.catalog.topic_of(log).is_some() => {
                         failed.push((log.partition().clone(), error))
                     }

@@ -19,6 +19,13 @@ pub(super) const SECTOR: usize = 512;
 /// An inode of a [`Disk`].
 pub(super) type Id = usize;
 
+/// The sectors of a mapped file that a power loss can fill with arbitrary data.
+#[derive(Clone, Copy, PartialEq)]
+pub(super) enum Sectors {
+    All,
+    Changed,
+}
+
 /// All inodes ever created, indexed by number. The root is inode 0.
 #[derive(Debug)]
 pub(super) struct Disk {
@@ -208,7 +215,7 @@ impl Disk {
     }
 
     /// Returns the directories (`None`) and files that survive a power loss, parents first.
-    pub(super) fn after(&self, loss: Loss) -> Vec<(PathBuf, Option<Vec<u8>>)> {
+    pub(super) fn after(&self, loss: Loss, scrambled: Sectors) -> Vec<(PathBuf, Option<Vec<u8>>)> {
         let mut choice = Choice::of(loss);
         let mut found = Vec::new();
         let mut next = vec![(PathBuf::from("/"), 0)];
@@ -222,7 +229,7 @@ impl Disk {
                         found.push((path, None));
                     }
                 }
-                Node::File(file) => found.push((path, Some(file.after(&mut choice)))),
+                Node::File(file) => found.push((path, Some(file.after(&mut choice, scrambled)))),
             }
         }
         found
@@ -382,7 +389,7 @@ impl File {
         }
     }
 
-    fn after(&self, choice: &mut Choice) -> Vec<u8> {
+    fn after(&self, choice: &mut Choice, scrambled: Sectors) -> Vec<u8> {
         let mut image = Image::new(self.durable.clone());
         for change in &self.pending {
             image.apply(change, choice);
@@ -393,7 +400,9 @@ impl File {
             // If the current file is shorter, the rest stays zero.
             let _ = self.handle.read_at(&mut now, 0);
             for (old, now) in bytes.chunks_mut(SECTOR).zip(now.chunks(SECTOR)) {
-                choice.mapped(old, now);
+                if scrambled == Sectors::All || old != now {
+                    choice.mapped(old, now);
+                }
             }
         }
         bytes
