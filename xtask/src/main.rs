@@ -26,6 +26,7 @@ mod rivals;
 mod s3;
 mod semver;
 mod shell;
+mod simulate;
 mod test_program;
 mod tidy;
 mod tool_bench;
@@ -58,6 +59,8 @@ enum Task {
     Guides,
     /// Run the loom concurrency models
     Loom(loom::Args),
+    /// Run seeds of the deterministic simulation of the store
+    Simulate(simulate::Args),
     /// Run the long checks and report all failures at the end
     Nightly(nightly::Args),
     /// Cut the power to ext4 at every device flush and check the store (needs root, /dev/fuse, loop devices,
@@ -98,6 +101,7 @@ fn main() -> ExitCode {
         Task::Fuzz(args) => fuzz::run(args),
         Task::Guides => guides::run(),
         Task::Loom(args) => loom::run(args),
+        Task::Simulate(args) => simulate::run(args),
         Task::Nightly(args) => nightly::run(args),
         Task::PowerCut(args) => power_cut::run(args),
         Task::Release { .. } => workspace::load().and_then(|workspace| release::dry_run(&workspace)),

@@ -20,6 +20,7 @@ struct Queued<'a> {
     targets: Vec<&'a Handle>,
     /// The offset that the first record must get.
     expected: Option<u64>,
+    is_transaction: bool,
 }
 
 impl Caller {
@@ -67,7 +68,15 @@ impl Caller {
     pub(crate) fn append_one(&mut self, handle: &Handle) -> Called<bool> {
         let entry = Entry { size: Some(10), ..self.entry() };
         let queued = self.queue(handle, vec![entry], None);
-        self.finish(queued)
+
+        match self.finish(queued) {
+            // The first append after a failure of dropped acknowledgements reports it.
+            Err(Halt::Failed(Error::RecordsLost { .. })) => {
+                let queued = self.queue(handle, vec![entry], None);
+                self.finish(queued)
+            }
+            result => result,
+        }
     }
 
     fn queue<'a>(&mut self, handle: &'a Handle, entries: Vec<Entry>, expected: Option<u64>) -> Queued<'a> {
@@ -100,11 +109,14 @@ impl Caller {
                 }
             }
         };
-        Queued { call, ack, targets: vec![handle], expected }
+        Queued { call, ack, targets: vec![handle], expected, is_transaction: false }
     }
 
     /// Waits for a call and checks its result. Returns `false` if a cap or an expected offset has refused it.
-    fn finish(&mut self, Queued { call, ack, targets, expected }: Queued<'_>) -> Called<bool> {
+    fn finish(
+        &mut self,
+        Queued { call, ack, targets, expected, is_transaction }: Queued<'_>,
+    ) -> Called<bool> {
         let was_queued = ack.is_ok();
         let result = ack.and_then(|ack| either!(self, ack.wait(), ack));
 
@@ -114,6 +126,8 @@ impl Caller {
             Err(_) if self.run.host.get().writer.has_failed_sync => Effect::Unknown,
             Err(halt) => match halt.kind() {
                 None | Some(ErrorKind::ReopenRequired | ErrorKind::Closed) => Effect::Unknown,
+                // A plain append can fail between its write and its sync.
+                Some(ErrorKind::ProcessLimit) if !is_transaction => Effect::Unknown,
                 Some(_) => Effect::None,
             },
         };
@@ -232,7 +246,7 @@ impl Caller {
             Ok(()) if self.may_cancel && self.rng.one_in(12) => Err(Halt::Cancelled),
             Ok(()) => either!(self, transaction.commit(), transaction.commit_async()),
         };
-        match self.finish(Queued { call, ack, targets, expected }) {
+        match self.finish(Queued { call, ack, targets, expected, is_transaction: true }) {
             Ok(false) => Ok(()),
             result if !self.program.has_journal => self.refused(result, ErrorKind::InvalidInput),
             result => result.map(drop),

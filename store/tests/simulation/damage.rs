@@ -21,6 +21,7 @@ pub(crate) struct Damage {
     pub(crate) harm: Harm,
     /// The offsets of the damaged batches of a segment.
     pub(crate) offsets: Range<u64>,
+    is_base_offset: bool,
     /// Whether a recovery may since have truncated the partition there, as its documentation allows.
     pub(crate) may_truncate: bool,
 }
@@ -74,12 +75,12 @@ impl Run {
     pub(crate) fn damage_a_file(&self, rng: &mut Rng) {
         use Target::{Index, Journal, Metadata, Positions, Segment};
 
-        let earlier: Vec<Target> = self.oracle.get().damage.iter().map(|damage| damage.target).collect();
+        let earlier = self.oracle.get().damage.clone();
         let target = match earlier[..] {
             [] => {
                 rng.pick(&[Segment, Segment, Segment, Segment, Positions, Journal, Index, Metadata, Metadata])
             }
-            [Segment] => Segment,
+            [Damage { target: Segment, is_base_offset: false, .. }] => Segment,
             _ => return,
         };
 
@@ -99,6 +100,14 @@ impl Run {
         let Ok(Some(bytes)) = disk.names().read(&path, u64::MAX) else { return };
 
         let harm = choose_harm(rng, &bytes, target);
+        let is_base_offset = matches!(harm, Harm::FlipBit { at, .. }
+            if batches(&bytes).iter().any(|batch| (batch.bytes.start..batch.bytes.start + 8).contains(&at)));
+        // No checksum covers a base offset. Next to a gap or to other damage, nothing contradicts a wrong one.
+        let has_gaps = target == Positions || path.to_str().unwrap().contains("/table-");
+        if is_base_offset && (has_gaps || !earlier.is_empty()) {
+            return;
+        }
+
         let offsets = if target == Segment { damaged_offsets(&path, &bytes, harm) } else { 0..0 };
         self.note(format_args!("DAMAGE {harm:?} in {}, offsets {offsets:?}", path.display()));
         self.reach(RarePath::Damage);
@@ -107,6 +116,7 @@ impl Run {
             target,
             harm,
             offsets,
+            is_base_offset,
             may_truncate: false,
         });
 

@@ -331,6 +331,8 @@ impl Driver {
             run.forget_copies();
             run.reboot(&mut self.rng);
         } else if self.is_closed {
+            let is_damaged = run.is_damaged();
+            run.oracle.get().has_lost_power &= is_damaged;
             run.repeat_copy(&mut self.rng);
         }
     }

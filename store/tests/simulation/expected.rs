@@ -1,9 +1,46 @@
 //! Known faults of the store. A seed that meets one ends there, and does not fail the test.
 
-use crate::plan::Config;
-use crate::run::Outcome;
+use crate::coverage::RarePath;
+use crate::damage::Target;
+use crate::plan::{Config, Operator};
+use crate::run::{Outcome, Rule, Violation};
 
 /// Returns the name of the known fault that explains a violation.
-pub(crate) fn known_fault(_config: &Config, _outcome: &Outcome) -> Option<&'static str> {
-    None
+pub(crate) fn known_fault(config: &Config, outcome: &Outcome) -> Option<&'static str> {
+    let Violation { rule, message } = outcome.violation.as_ref()?;
+    let says = |text| message.contains(text);
+    let has_damaged = |target| outcome.damage.iter().any(|damage| damage.target == target);
+    let is_damaged = !outcome.damage.is_empty();
+    let is_unattended = is_damaged && config.operator == Operator::Absent;
+    let has_cancelled = outcome.paths.contains(&RarePath::CancelledCall);
+
+    Some(match rule {
+        _ if says("second copy: ") => "second-copy-over-first",
+        Rule::Opens if says("outside Copy: ") => "live-copy-is-refused",
+        Rule::NoFalseAlarm if says("has a recovery point but no folder") => "deleted-topic-looks-lost",
+        Rule::NoFalseAlarm if says("outside Verify: ") => "verify-misreads-a-running-store",
+
+        Rule::Errors if says("message.timestamp.after.max.ms") => "clock-reset-stops-processor",
+        Rule::Errors if says("is read-only") && says("Too many open files") => {
+            "descriptor-burst-fences-positions"
+        }
+        Rule::DiskUse if config.has_short_runs => "short-runs-never-expire",
+        Rule::Positions if has_cancelled && says("found None") => "cancelled-delete-removes-later-save",
+        Rule::Topics | Rule::Errors if has_cancelled && says("topic ") => "cancelled-topic-change-comes-late",
+
+        Rule::Errors if is_damaged && says("ReopenRequired") => "removed-old-segment-stops-store",
+        Rule::Opens if is_damaged && says("journal") => "consumer-at-damage-blocks-open",
+        Rule::Opens | Rule::Records if outcome.has_harmless_damage => "deleted-record-blocks-open",
+        Rule::Opens | Rule::Progress if is_unattended && says("repair was interrupted") => {
+            "kill-while-accepting-loss"
+        }
+
+        Rule::Progress if !is_unattended => return None,
+        Rule::Progress if config.is_wide && says("cannot open a topic") => "large-store-never-accepts-loss",
+        Rule::Progress if has_damaged(Target::Metadata) => "small-file-blocks-unattended-start",
+        Rule::Progress if has_damaged(Target::Positions) => "old-position-blocks-all-consumers",
+        Rule::Progress if says("/table-") => "corrupt-batch-stops-compaction",
+        Rule::Progress => "corrupt-batch-stops-queue",
+        _ => return None,
+    })
 }

@@ -275,7 +275,8 @@ impl Run {
         let random = Loss::Random(rng.u64(..));
         let loss = rng.pick(&[Loss::Everything, Loss::Names, Loss::Bytes, random, random, random]);
         self.note(format_args!("reboot, losing {loss:?}"));
-        let disk = Arc::new(self.disk().after(loss));
+        let disk = Arc::new(self.disk().after_keeping_synced_maps(loss));
+        self.oracle.get().has_lost_power = true;
 
         let mut host = self.host.get();
         if matches!(host.full, Some(Fullness::InPlace)) {

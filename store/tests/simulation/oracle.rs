@@ -43,6 +43,8 @@ pub(crate) struct Oracle {
     pub(crate) healthy_since: Tick,
     /// The errors and warnings since that damage.
     reports: Vec<String>,
+    /// Whether the manifest may lack records, because the power has failed since the last clean shutdown without damage.
+    pub(crate) has_lost_power: bool,
     /// The number of recoveries that have dropped records.
     pub(crate) rollbacks: u32,
 }
@@ -335,7 +337,12 @@ impl Oracle {
         self.latest_time = Some(self.latest_time());
     }
 
-    pub(crate) fn latest_time(&self) -> SystemTime {
+    pub(crate) fn latest_timestamp(&self) -> SystemTime {
+        let written = self.records.iter().map(|record| record.entry.time);
+        written.chain(self.latest_time).max().unwrap_or(SystemTime::UNIX_EPOCH)
+    }
+
+    fn latest_time(&self) -> SystemTime {
         env::now().max(self.latest_time.unwrap_or(SystemTime::UNIX_EPOCH))
     }
 

@@ -260,7 +260,7 @@ fn enabled_actions(rng: &mut Rng, config: &Config) -> Vec<Action> {
         (Api::DeletePosition, 40, 2),
         (Api::DeleteBefore, 50, 4),
         (Api::Maintain, 60, 3),
-        (Api::Backup, 25, 1),
+        (Api::Backup, 25, 2),
         (Api::Read, 70, 5),
         (Api::ReadEverything, 60, 2),
     ] {

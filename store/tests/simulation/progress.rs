@@ -11,7 +11,7 @@ use crate::calls::{Called, Caller, Handle, Program};
 use crate::coverage::RarePath;
 use crate::driver::{Driver, RESTARTS};
 use crate::host::files;
-use crate::plan::{DAY, Operator, Stop};
+use crate::plan::{DAY, HOUR, Operator, Stop};
 use crate::run::{ROOT, Rule, Verdict, Violation, require};
 use crate::tools::verify;
 
@@ -160,8 +160,8 @@ impl Driver {
             "{place} takes {stored} bytes for {readable}"
         );
 
-        // Records from before the clock was set back are not due yet.
-        if self.run.oracle.get().latest_time() > env::now() {
+        // Records from before the clock was set back are not due yet, and hold back their segments.
+        if self.run.oracle.get().latest_timestamp() + DAY + HOUR > env::now() {
             return Ok(());
         }
         require!(

@@ -73,6 +73,8 @@ pub(crate) struct Outcome {
     pub(crate) violation: Option<Violation>,
     /// The damage that had not been repaired at that time.
     pub(crate) damage: Vec<Damage>,
+    /// Whether some of it has hit only an index or deleted records.
+    pub(crate) has_harmless_damage: bool,
     pub(crate) history: Vec<String>,
     pub(crate) paths: BTreeSet<RarePath>,
 }
@@ -137,7 +139,9 @@ impl Run {
 
         let mut outcome = self.outcome.get();
         outcome.violation = rule.broken(message).err();
-        outcome.damage.clone_from(&self.oracle.get().damage);
+        let oracle = self.oracle.get();
+        outcome.damage.clone_from(&oracle.damage);
+        outcome.has_harmless_damage = oracle.damage.iter().any(|damage| oracle.is_harmless(damage));
         self.host.get().writer.is_dead = true;
     }
 

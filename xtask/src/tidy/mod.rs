@@ -195,14 +195,24 @@ fn source(package: &Package, file: &Path, text: &str, found: &mut Vec<String>) {
     let tests_begin =
         ["#[cfg(test)]\nmod ", "#[cfg(all(test"].iter().filter_map(|mark| text.find(mark)).min();
     for (n, line) in text[..tests_begin.unwrap_or(text.len())].lines().enumerate() {
-        if takes_locks(line.split("//").next().unwrap_or_default()) {
+        let code = line.split("//").next().unwrap_or_default();
+        if takes_locks(code) || (SIMULATED.contains(&package.name.as_str()) && escapes_simulation(code)) {
             found.push(format!(
-                "{}:{}: import locks, atomics and threads from the crate's sync.rs",
+                "{}:{}: import locks, atomics, threads, clocks and random numbers from the crate's sync.rs",
                 file.display(),
                 n + 1
             ));
         }
     }
+}
+
+/// The crates that run completely inside the simulation.
+const SIMULATED: &[&str] = &["kseg-journal", "kseg-segment", "kseg-log", "kseg-cleaner", "kseg-store"];
+
+/// Returns whether a line reads a clock or a random number that no seed controls.
+fn escapes_simulation(code: &str) -> bool {
+    let imports_instant = code.contains("std::time::") && code.contains("Instant");
+    imports_instant || code.contains("SystemTime::now") || code.contains("RandomState")
 }
 
 /// Returns whether a line uses a lock, atomic, channel or thread without going through `sync.rs`. `Arc` and

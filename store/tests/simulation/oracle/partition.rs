@@ -6,7 +6,7 @@ use std::ops::Range;
 use kseg_store::StoredRecord;
 
 use super::{CONSUMERS, Change, Effect, Oracle, Place, Tick, Written};
-use crate::damage::{Damage, Target};
+use crate::damage::{Damage, Harm, Target};
 use crate::plan::DAY;
 use crate::records::number_of;
 use crate::run::{Rule, Verdict, require};
@@ -278,9 +278,13 @@ impl Oracle {
     }
 
     /// Returns whether a file of the kind `target` is damaged, and a message since then contains `word`.
+    ///
+    /// After a power loss, the loss of a file's end can go unnoticed. See `docs/lost-files.md`.
     fn is_reported(&self, target: Target, word: &str) -> bool {
-        self.damage.iter().any(|damage| damage.target == target)
-            && self.reports.iter().any(|report| report.contains(word))
+        let has_message = self.reports.iter().any(|report| report.contains(word));
+        let may_be_unnoticed =
+            |damage: &Damage| self.has_lost_power && !matches!(damage.harm, Harm::FlipBit { .. });
+        self.damage.iter().any(|damage| damage.target == target && (has_message || may_be_unnoticed(damage)))
     }
 
     fn may_lose_deletions(&self) -> bool {
