@@ -148,7 +148,11 @@ const PARTS: &[Part] = &[
     },
     Part { name: "kills", about: "writers killed at random times, on every backend", run: kills },
     Part { name: "power", about: "power loss and injected faults at every I/O call", run: power },
-Part { name: "simulation", about: "10,000 seeds of the store, which must reach every rare path, and 1,000 of the archive and the forwarder", run: simulation },
+    Part {
+        name: "simulation",
+        about: "10,000 seeds of the store, which must reach every rare path, and 1,000 of the archive and the forwarder",
+        run: simulation,
+    },
     Part {
         name: "sanitizer",
         about: "io_uring, direct I/O and full-disk tests under AddressSanitizer",
@@ -271,8 +275,12 @@ fn power(options: &Options) -> Outcome {
     let log =
         ["crash_points::", "io_errors_lose_no_acknowledged_data", "concurrent_operations_do_not_deadlock"];
     let store = ["power_loss::", "journal::", "a_processor_copies_each_record_once_across_power_loss"];
-    selected("log", "it", &log, &[("KSEG_LIVES", losses.clone())])
-        .and(selected("store", "it", &store, &[("KSEG_LOSSES", losses)]))
+    selected("log", "it", &log, &[("KSEG_LIVES", losses.clone())]).and(selected(
+        "store",
+        "it",
+        &store,
+        &[("KSEG_LOSSES", losses)],
+    ))
 }
 
 fn simulation(options: &Options) -> Outcome {
@@ -281,7 +289,8 @@ fn simulation(options: &Options) -> Outcome {
     store.extend((options.args.percent == 100).then(|| ("KSEG_REQUIRE_PATHS", "1".to_owned())));
     let mut others = optimized(&["--lib", "--tests", "simulation::"]);
 
-    selected("store", "simulation", &[], &store).and(shell::run(others.env("KSEG_SEEDS", options.seeds(1000))))
+    selected("store", "simulation", &[], &store)
+        .and(shell::run(others.env("KSEG_SEEDS", options.seeds(1000))))
 }
 
 /// Runs the I/O tests under AddressSanitizer, with a nightly toolchain and a separate target directory. They

@@ -18,7 +18,8 @@ pub(crate) struct Args {
 }
 
 pub(crate) fn run(Args { seeds, trace, require_paths }: Args) -> Outcome {
-    let mut cargo = shell::cargo(["test", "--profile", "nightly", "-p", "kseg-store", "--test", "simulation"]);
+    let mut cargo =
+        shell::cargo(["test", "--profile", "nightly", "-p", "kseg-store", "--test", "simulation"]);
     cargo.args(["--", "--nocapture", "--test-threads=1"]);
 
     cargo.env("KSEG_SEEDS", format!("{seeds:?}"));

@@ -68,15 +68,7 @@ impl Caller {
     pub(crate) fn append_one(&mut self, handle: &Handle) -> Called<bool> {
         let entry = Entry { size: Some(10), ..self.entry() };
         let queued = self.queue(handle, vec![entry], None);
-
-        match self.finish(queued) {
-            // The first append after a failure of dropped acknowledgements reports it.
-            Err(Halt::Failed(Error::RecordsLost { .. })) => {
-                let queued = self.queue(handle, vec![entry], None);
-                self.finish(queued)
-            }
-            result => result,
-        }
+        self.finish(queued)
     }
 
     fn queue<'a>(&mut self, handle: &'a Handle, entries: Vec<Entry>, expected: Option<u64>) -> Queued<'a> {

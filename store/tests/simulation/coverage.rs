@@ -37,6 +37,7 @@ rare_paths! {
     LiveCopy "a running store is copied",
     SecondCopy "a store is copied over an earlier copy",
     Damage "a file is damaged",
+    FailedOpenAfterDamage "a damaged store fails to open",
     Repair "the store is repaired",
     InterruptedRepair "a fault strikes a repair",
     ProgressAfterShortage "a store continues after a lack of space or descriptors",

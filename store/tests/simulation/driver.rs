@@ -130,6 +130,9 @@ impl Driver {
         for damage in &mut run.oracle.get().damage {
             damage.may_truncate |= truncates || !was_closed;
         }
+        if run.is_damaged() && (opened.is_err() || run.is_dead()) {
+            run.reach(RarePath::FailedOpenAfterDamage);
+        }
         let store = opened?;
         self.refusals = 0;
         self.check_warnings(&store, was_closed);

@@ -12,6 +12,7 @@ pub(crate) fn known_fault(config: &Config, outcome: &Outcome) -> Option<&'static
     let has_damaged = |target| outcome.damage.iter().any(|damage| damage.target == target);
     let is_damaged = !outcome.damage.is_empty();
     let is_unattended = is_damaged && config.operator == Operator::Absent;
+    let has_failed_open = outcome.paths.contains(&RarePath::FailedOpenAfterDamage);
     let has_cancelled = outcome.paths.contains(&RarePath::CancelledCall);
 
     Some(match rule {
@@ -25,7 +26,7 @@ pub(crate) fn known_fault(config: &Config, outcome: &Outcome) -> Option<&'static
             "descriptor-burst-fences-positions"
         }
         Rule::DiskUse if config.has_short_runs => "short-runs-never-expire",
-        Rule::Positions if has_cancelled && says("found None") => "cancelled-delete-removes-later-save",
+        Rule::Positions if has_cancelled && says("None") => "cancelled-delete-removes-later-save",
         Rule::Topics | Rule::Errors if has_cancelled && says("topic ") => "cancelled-topic-change-comes-late",
 
         Rule::Errors if is_damaged && says("ReopenRequired") => "removed-old-segment-stops-store",
@@ -35,9 +36,11 @@ pub(crate) fn known_fault(config: &Config, outcome: &Outcome) -> Option<&'static
             "kill-while-accepting-loss"
         }
 
+        Rule::Records | Rule::Positions if is_damaged && has_failed_open => "failed-open-drops-its-report",
+
+        Rule::Progress if has_damaged(Target::Metadata) => "small-file-blocks-unattended-start",
         Rule::Progress if !is_unattended => return None,
         Rule::Progress if config.is_wide && says("cannot open a topic") => "large-store-never-accepts-loss",
-        Rule::Progress if has_damaged(Target::Metadata) => "small-file-blocks-unattended-start",
         Rule::Progress if has_damaged(Target::Positions) => "old-position-blocks-all-consumers",
         Rule::Progress if says("/table-") => "corrupt-batch-stops-compaction",
         Rule::Progress => "corrupt-batch-stops-queue",

@@ -33,6 +33,8 @@ pub(crate) struct Writer {
     pub(crate) loses_power: bool,
     pub(crate) has_failed_sync: bool,
     pub(crate) has_met_full_disk: bool,
+    /// Whether a full copy-on-write disk has refused a write.
+    pub(crate) has_failed_overwrite: bool,
     pub(crate) has_lacked_descriptors: bool,
     /// The number of further calls that find no free descriptor.
     descriptor_failures: u64,
@@ -127,6 +129,7 @@ impl Host {
             return None;
         }
 
+        self.writer.has_failed_overwrite |= size > *space;
         let written = size.min(*space);
         *space -= written;
         match call {

@@ -5,9 +5,9 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use kseg_io_backends::env::{self, simulation};
-use kseg_store::{Health, StoredRecord};
+use kseg_store::{Error, Health, StoredRecord};
 
-use crate::calls::{Called, Caller, Handle, Program};
+use crate::calls::{Called, Caller, Halt, Handle, Program};
 use crate::coverage::RarePath;
 use crate::driver::{Driver, RESTARTS};
 use crate::host::files;
@@ -22,6 +22,14 @@ const TEMPORARY: [&str; 6] =
 
 fn stuck<T>(work: &str, result: Called<T>) -> Result<T, Violation> {
     result.map_err(|halt| Violation { rule: Rule::Progress, message: format!("cannot {work}: {halt:?}") })
+}
+
+/// Repeats a call that only reports the earlier failure of a dropped acknowledgement, as the next one does once.
+fn after_report<T>(mut call: impl FnMut() -> Called<T>) -> Called<T> {
+    match call() {
+        Err(Halt::Failed(Error::RecordsLost { .. })) => call(),
+        result => result,
+    }
 }
 
 impl Driver {
@@ -106,11 +114,14 @@ impl Driver {
         for handle in &handles {
             stuck("read", caller.read_whole(handle))?;
             if handle.plan.has_cap {
-                stuck("delete", caller.delete_before(handle, handle.partition.end_offset()))?;
+                stuck(
+                    "delete",
+                    after_report(|| caller.delete_before(handle, handle.partition.end_offset())),
+                )?;
             }
-            let has_room = stuck("append", caller.append_one(handle))?;
+            let has_room = stuck("append", after_report(|| caller.append_one(handle)))?;
             require!(Progress, has_room, "the empty partition {} is full", handle.place);
-            stuck("save a position", caller.save_position(handle))?;
+            stuck("save a position", after_report(|| caller.save_position(handle)))?;
         }
         stuck("commit", caller.transact(&handles[..1]))?;
 

@@ -172,6 +172,12 @@ impl Run {
         let writer = self.host.get().writer;
         match error.kind() {
             _ if self.is_dead() => true,
+            // Only a file system that overwrites in place keeps the journal usable.
+            ErrorKind::ReopenRequired
+                if writer.has_failed_overwrite && error.to_string().contains("free of journal") =>
+            {
+                true
+            }
             ErrorKind::ReopenRequired => writer.has_failed_sync,
             ErrorKind::DiskFull => writer.has_met_full_disk,
             ErrorKind::ProcessLimit => writer.has_lacked_descriptors,

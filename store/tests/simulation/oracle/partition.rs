@@ -267,6 +267,12 @@ impl Oracle {
         }
 
         let folder = place.to_string();
+        // A repair keeps the intact records after a torn write, and reports the others.
+        let is_unsynced = offset >= self.partition(place).durable.at(self.now);
+        if is_unsynced && self.has_lost_power && self.reports.iter().any(|report| report.contains(&folder)) {
+            return true;
+        }
+
         let costs_record = |damage: &Damage| {
             // The end of a truncated, compacted partition is that of its last remaining batch.
             let is_after = offset >= damage.offsets.start || self.topics[place.topic].plan.is_compacted;
@@ -306,8 +312,13 @@ impl Oracle {
     pub(crate) fn may_exceed_cap(&self, place: Place, call: Tick) -> bool {
         // The first batch counts whole, and it can have any of the deleted records.
         let start = self.partition(place).start.at(call);
+        // Queued records count too, even if they fail later.
+        let overlaps = |record: &&Written| record.place == place && self.calls[&record.call].ended > call;
+        let queued = self.records.iter().filter(overlaps);
         let is_empty = self.records_from(place, start).all(|record| record.call == call);
-        let counted = self.records_from(place, if is_empty { start } else { 0 });
+        let stored =
+            self.records_from(place, if is_empty { start } else { 0 }).filter(|record| !overlaps(record));
+        let counted = stored.chain(queued);
 
         let bytes: u64 = counted.map(|record| record.entry.size_max()).sum();
         self.settings(place.name, call).iter().any(|settings| settings.cap.is_some_and(|cap| bytes > cap))
