@@ -93,7 +93,7 @@ fn install_panic_hook() {
         std::panic::set_hook(Box::new(move |panic| {
             previous(panic);
             if is_simulated() {
-                world::with(|world| world.panics.push(panic.to_string()));
+                world::note_panic(panic.to_string());
             }
         }));
     });
@@ -153,7 +153,14 @@ pub fn reseed(seed: u64) {
 
 /// Removes and returns the messages of the panics on any simulated thread, including those that were caught.
 pub fn take_panics() -> Vec<String> {
-    world::with(|world| std::mem::take(&mut world.panics))
+    world::with(|world| world.panics.drain(..).map(|(_, message)| message).collect())
+}
+
+/// Returns the message of the first panic on another thread than the main one.
+pub fn background_panic() -> Option<String> {
+    world::with(|world| {
+        world.panics.iter().find(|(thread, _)| *thread != world::MAIN).map(|(_, message)| message.clone())
+    })
 }
 
 struct Unparker(Thread);

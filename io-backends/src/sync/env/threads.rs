@@ -47,6 +47,7 @@ impl Thread {
     pub fn unpark(&self) {
         match self.0 {
             Either::Real(ref thread) => thread.unpark(),
+            Either::Simulated(_) if is_unwinding_outside() => {}
             Either::Simulated(number) => {
                 world::with(|world| world.thread(number).is_unparked = true);
                 world::notify(Event::Unparked(number));
@@ -73,6 +74,7 @@ impl<T> JoinHandle<T> {
     pub fn join(self) -> std::thread::Result<T> {
         match self.result {
             Either::Real(handle) => handle.join(),
+            Either::Simulated(_) if is_unwinding_outside() => Err(Box::new("the thread is simulated")),
             Either::Simulated(outcome) => outcome.wait(),
         }
     }
@@ -87,6 +89,11 @@ impl<T> Outcome<T> {
             world::wait(Event::changed(self), None);
         }
     }
+}
+
+/// Returns whether a real thread is dropping simulated objects after a panic. A second one would abort the process.
+fn is_unwinding_outside() -> bool {
+    !is_simulated() && std::thread::panicking()
 }
 
 /// Returns the calling thread.

@@ -19,12 +19,14 @@ const SWITCH_TIME: Duration = Duration::from_micros(1);
 const PREEMPTION_MAX_MICROS: u64 = 3000;
 /// The simulated time after which a wait of the main thread counts as a hang.
 const WAIT_MAX: Duration = Duration::from_secs(3600);
+/// The limit for all of its waits together, which ends a loop that polls for ever. Sleeps do not count.
+const TOTAL_WAIT_MAX: Duration = Duration::from_secs(12 * 3600);
 /// The number of switches without an idle moment after which a simulation counts as a livelock.
 const BUSY_SWITCHES_MAX: u64 = 5_000_000;
 /// The wall-clock time at the start: 2027-01-15.
 const START: Duration = Duration::from_secs(1_800_000_000);
 /// The number of the thread that runs the simulation's closure.
-const MAIN: usize = 0;
+pub(super) const MAIN: usize = 0;
 
 thread_local! {
     /// Whether `WORLD` is set. It has no destructor, so every lock can check it cheaply and at any time.
@@ -37,8 +39,8 @@ pub(super) struct World {
     pub(super) elapsed: Duration,
     pub(super) wall_clock: SystemTime,
     pub(super) rng: fastrand::Rng,
-    /// The messages of all panics, including those that were caught.
-    pub(super) panics: Vec<String>,
+    /// The thread and the message of each panic, including those that were caught.
+    pub(super) panics: Vec<(usize, String)>,
     /// The reason why the simulation could not continue.
     pub(super) hang: Option<String>,
     pub(super) current: usize,
@@ -50,6 +52,8 @@ pub(super) struct World {
     /// A thread is preempted at one of this many locks.
     preemption_odds: u32,
     busy_switches: u64,
+    /// The waits of the main thread, each counted up to [`WAIT_MAX`].
+    total_wait: Duration,
 }
 
 #[derive(Default)]
@@ -114,6 +118,7 @@ pub(super) fn create(seed: u64) {
         picker: RandomScheduler::new_from_seed(seed, 1),
         preemption_odds: 4 << rng.u32(..7),
         busy_switches: 0,
+        total_wait: Duration::ZERO,
         rng,
     };
 
@@ -131,6 +136,15 @@ pub(super) fn destroy() -> World {
 pub(super) fn with<T>(work: impl FnOnce(&mut World) -> T) -> T {
     assert!(is_simulated(), "an object of a simulation was used on a thread outside that simulation");
     WORLD.with_borrow_mut(|world| work(world.as_mut().expect("a simulation is running")))
+}
+
+/// Records a panic of the calling thread, unless it has interrupted [`with`].
+pub(super) fn note_panic(message: String) {
+    WORLD.with(|world| {
+        if let Ok(Some(world)) = world.try_borrow_mut().as_deref_mut() {
+            world.panics.push((world.current, message));
+        }
+    });
 }
 
 /// Blocks the calling thread until `event` or the end of `timeout`.
@@ -230,6 +244,14 @@ impl World {
         };
 
         let time = deadline - self.elapsed;
+        if main.event != Event::Timeout {
+            self.total_wait += time.min(WAIT_MAX.saturating_sub(main.idle));
+        }
+        if self.total_wait > TOTAL_WAIT_MAX {
+            self.hang = Some("the main thread has waited for more than 12 simulated hours".to_owned());
+            return None;
+        }
+
         main.idle += time;
         self.busy_switches = 0;
         self.advance(time);

@@ -62,7 +62,10 @@ impl Queue {
                         self.space().await;
                         continue;
                     }
-                    Err(Error::PartitionFull { .. }) if !left.is_zero() => {}
+                    Err(Error::PartitionFull { .. }) if !left.is_zero() => {
+                        // Nothing makes room in an offline store.
+                        self.log.check_usable()?;
+                    }
                     Err(error) => return Err(error),
                 }
             }
