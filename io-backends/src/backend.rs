@@ -314,6 +314,12 @@ pub struct Stat {
     /// The disk space that the file takes in bytes, including preallocated space, if the engine knows it.
     /// Comparisons ignore it, because it can change without a write.
     pub allocated: Option<u64>,
+    /// A number that a file or directory keeps across a reboot, and that a copy does not have, if the engine knows one.
+    /// Comparisons ignore it.
+    pub identity: Option<u64>,
+    /// A number that differs once another file has taken the path, if the engine knows one. An engine that sets it for a
+    /// directory also updates `modified` whenever an entry is added or removed. Comparisons ignore it.
+    pub version: Option<u64>,
 }
 
 impl PartialEq for Stat {
@@ -325,8 +331,15 @@ impl PartialEq for Stat {
 impl Stat {
     /// Creates a metadata value. Intended for custom backends.
     pub fn new(kind: Kind, len: u64, modified: SystemTime) -> Self {
-        Self { kind, len, modified, allocated: None }
+        Self { kind, len, modified, allocated: None, identity: None, version: None }
     }
+}
+
+/// Combines numbers into one for a [`Stat`]. Stores keep the result in a file, so it must never change.
+pub(crate) fn combine(numbers: impl IntoIterator<Item = u64>) -> u64 {
+    numbers
+        .into_iter()
+        .fold(0, |sum, number| (sum.rotate_left(29) ^ number).wrapping_mul(0x9e37_79b9_7f4a_7c15))
 }
 
 /// An open file with positional reads and writes. Wrap it in an [`Appender`](crate::Appender) to append and

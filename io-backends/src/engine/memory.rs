@@ -128,6 +128,7 @@ impl MemoryFile {
         let mut contents = self.file.contents.write();
         let result = change(&mut contents)?;
         contents.modified = now;
+        contents.version = contents::new_version();
         Ok(result)
     }
 

@@ -235,7 +235,10 @@ impl Inner {
             Some(below) => self.stat_below(tree, &below)?,
             None => None,
         };
-        Ok(below.or(above))
+        // Neither layer knows all changes of a directory.
+        Ok(below
+            .or(above)
+            .map(|stat| Stat { version: stat.version.filter(|_| stat.kind != Kind::Dir), ..stat }))
     }
 
     fn stat_below(&self, tree: &Tree, below: &Path) -> Result<Option<Stat>, IoError> {

@@ -12,7 +12,7 @@ use std::time::SystemTime;
 
 use rustix::fs::OFlags;
 
-use crate::backend::{Entry, Kind, Namespace, Stat};
+use crate::backend::{Entry, Kind, Namespace, Stat, combine};
 use crate::error::IoError;
 use crate::op::Done;
 use crate::os::anchor::resolve;
@@ -288,7 +288,25 @@ fn stat(path: &Path) -> io::Result<Option<Stat>> {
             };
             // `st_blocks` counts units of 512 bytes on every file system.
             let allocated = Some(metadata.blocks().saturating_mul(512));
-            Ok(Some(Stat { kind, len: metadata.len(), modified: metadata.modified()?, allocated }))
+
+            // The device's number can change at a reboot, and an inode's number is reused.
+            let created =
+                metadata.created().ok().and_then(|time| time.duration_since(SystemTime::UNIX_EPOCH).ok());
+            let identity = Some(combine([metadata.ino(), created.unwrap_or_default().as_nanos() as u64]));
+            let version = Some(combine([
+                metadata.dev(),
+                metadata.ino(),
+                metadata.ctime() as u64,
+                metadata.ctime_nsec() as u64,
+            ]));
+            Ok(Some(Stat {
+                kind,
+                len: metadata.len(),
+                modified: metadata.modified()?,
+                allocated,
+                identity,
+                version,
+            }))
         }
         Err(error) if matches!(error.kind(), io::ErrorKind::NotFound) => Ok(None),
         Err(error) => Err(error),

@@ -22,6 +22,7 @@ pub(super) struct Contents {
     chunks: BTreeMap<u64, Chunk>,
     len: u64,
     pub(super) modified: SystemTime,
+    pub(super) version: u64,
 }
 
 enum Chunk {
@@ -29,9 +30,18 @@ enum Chunk {
     Words(Arc<Block>),
 }
 
+/// Returns a number that no other file or directory in memory has.
+pub(super) fn new_version() -> u64 {
+    use crate::sync::{Ordering, real::AtomicU64};
+
+    // Relaxed: the counter only hands out distinct numbers.
+    static NEXT: AtomicU64 = AtomicU64::new(0);
+    NEXT.fetch_add(1, Ordering::Relaxed)
+}
+
 impl Contents {
     pub(super) fn new(now: SystemTime) -> Self {
-        Self { chunks: BTreeMap::new(), len: 0, modified: now }
+        Self { chunks: BTreeMap::new(), len: 0, modified: now, version: new_version() }
     }
 
     pub(super) fn len(&self) -> u64 {

@@ -11,7 +11,8 @@ use std::time::SystemTime;
 
 use bytes::Bytes;
 
-use crate::backend::{Entry, Kind, Namespace, OpenHow, Stat, sync_now};
+use crate::backend::{Entry, Kind, Namespace, OpenHow, Stat, combine, sync_now};
+use crate::engine::memory::contents::new_version;
 use crate::engine::memory::lock::{Guard, Lock};
 use crate::engine::memory::{Clock, Inode};
 use crate::engine::std_namespace::dir_and_temp_path;
@@ -36,6 +37,7 @@ enum Node {
 #[derive(Debug, Clone)]
 struct Dir {
     modified: SystemTime,
+    version: u64,
     /// Follows the directory when it is renamed.
     claimed: Arc<AtomicBool>,
     lock: Lock,
@@ -43,7 +45,12 @@ struct Dir {
 
 impl Dir {
     fn new(clock: &Clock) -> Self {
-        Self { modified: clock.now(), claimed: Arc::new(AtomicBool::new(false)), lock: Lock::default() }
+        Self {
+            modified: clock.now(),
+            version: new_version(),
+            claimed: Arc::new(AtomicBool::new(false)),
+            lock: Lock::default(),
+        }
     }
 }
 
@@ -80,9 +87,18 @@ impl Tree {
             None => {
                 parent_is_dir(&nodes, &path)?;
                 let file = Arc::new(Inode::new(self.clock.clone()));
+                self.touch_parent(&mut nodes, &path);
                 nodes.insert(path, Node::File(Arc::clone(&file)));
                 Ok(file)
             }
+        }
+    }
+
+    /// Records that the entry at `path` has been added or removed.
+    fn touch_parent(&self, nodes: &mut Nodes, path: &Path) {
+        if let Some(Node::Dir(dir)) = path.parent().and_then(|parent| nodes.get_mut(parent)) {
+            dir.modified = self.clock.now();
+            dir.version = new_version();
         }
     }
 
@@ -120,6 +136,7 @@ impl Namespace for Tree {
         }
         for dir in above {
             if !nodes.contains_key(dir) {
+                self.touch_parent(&mut nodes, dir);
                 nodes.insert(dir.to_path_buf(), Node::Dir(Dir::new(&self.clock)));
             }
         }
@@ -156,7 +173,10 @@ impl Namespace for Tree {
     }
 
     fn stat(&self, path: &Path) -> Result<Option<Stat>, IoError> {
-        Ok(self.nodes.lock().get(&normal(path)).map(Node::stat))
+        // A simulated reboot builds a new tree, so only the path can identify an entry.
+        let path = normal(path);
+        let identity = Some(combine(path.as_os_str().as_encoded_bytes().iter().map(|&byte| byte.into())));
+        Ok(self.nodes.lock().get(&path).map(|node| Stat { identity, ..node.stat() }))
     }
 
     fn rename(&self, from: &Path, to: &Path) -> Result<(), IoError> {
@@ -182,6 +202,8 @@ impl Namespace for Tree {
             _ => {}
         }
         let moved: Vec<PathBuf> = below(&nodes, &old).map(|(name, _)| name.clone()).collect();
+        self.touch_parent(&mut nodes, &old);
+        self.touch_parent(&mut nodes, &new);
         nodes.remove(&old);
         nodes.insert(new.clone(), node);
         for name in moved {
@@ -198,7 +220,10 @@ impl Namespace for Tree {
         match nodes.get(&name) {
             None => Ok(false),
             Some(Node::Dir(_)) => Err(IoError::new("remove", path, io::ErrorKind::IsADirectory.into())),
-            Some(Node::File(_)) => Ok(nodes.remove(&name).is_some()),
+            Some(Node::File(_)) => {
+                self.touch_parent(&mut nodes, &name);
+                Ok(nodes.remove(&name).is_some())
+            }
         }
     }
 
@@ -213,6 +238,7 @@ impl Namespace for Tree {
             nodes.remove(&name);
         }
         if !path.as_os_str().is_empty() {
+            self.touch_parent(&mut nodes, &path);
             nodes.remove(&path);
         }
         Ok(())
@@ -261,6 +287,7 @@ impl Namespace for Tree {
             old.set_len(len)?;
             old.write(0, &[Bytes::copy_from_slice(contents)])?;
             old.modified = now;
+            old.version = new_version();
             Ok(())
         };
         write().map_err(|source| IoError::new("write", path, source))
@@ -313,10 +340,13 @@ impl Namespace for Tree {
 impl Node {
     fn stat(&self) -> Stat {
         match self {
-            Node::Dir(dir) => Stat::new(Kind::Dir, 0, dir.modified),
+            Node::Dir(dir) => Stat { version: Some(dir.version), ..Stat::new(Kind::Dir, 0, dir.modified) },
             Node::File(file) => {
                 let contents = file.contents.read();
-                Stat::new(Kind::File, contents.len(), contents.modified)
+                Stat {
+                    version: Some(contents.version),
+                    ..Stat::new(Kind::File, contents.len(), contents.modified)
+                }
             }
         }
     }

@@ -326,8 +326,15 @@ impl File {
         bytes
     }
 
+    /// Returns whether the cache has bytes in `range` that the device lacks.
     pub(super) fn has_unwritten(&self, range: &Range<u64>) -> bool {
-        self.unwritten.range(sectors(range)).next().is_some()
+        let is_dirty = |change: &Change| match change {
+            Change::Write { at, bytes, through: false, .. } => {
+                *at < range.end && range.start < at + bytes.len() as u64 && !bytes.is_empty()
+            }
+            _ => false,
+        };
+        self.pending.iter().any(is_dirty) || self.unwritten.range(sectors(range)).next().is_some()
     }
 
     pub(super) fn has_unreadable(&self, range: &Range<u64>) -> bool {
