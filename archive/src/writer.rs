@@ -313,6 +313,9 @@ impl Upload<'_> {
             });
             note(&mut self.outcome, updated)?;
         }
+        for warning in &cut.warnings {
+            self.outcome.add(Severity::Warning, warning.clone());
+        }
         // The updates describe most losses, and also say whether the archive has a copy.
         if !self.outcome.report.has_errors {
             for loss in &cut.losses {

@@ -53,6 +53,9 @@ pub(crate) fn run(args: &BackupArgs) -> Result<bool> {
         }
         error => Error::Store(error),
     })?;
+    for warning in &report.warnings {
+        errln!("kseg: warning: {}", ui::escape(warning));
+    }
     for topic in &report.removed_topics {
         errln!(
             "kseg: warning: removed the topic {topic:?} from the backup, because the store no longer has it"

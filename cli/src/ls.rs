@@ -105,14 +105,15 @@ fn list(
 ) -> Result<()> {
     let Some(first) = sources.first() else { return Ok(()) };
     scan.bar.inc_length(sources.len() as u64);
-    let starts = scan.check(first.checkpoint(LOG_STARTS))?.unwrap_or_default();
+    scan.check(first.checkpoint(LOG_STARTS))?;
     for topic in sources.chunk_by(|a, b| a.partition.topic() == b.partition.topic()) {
         let (mut topic_segments, mut topic_size, mut earliest, mut latest) = (0, 0, None, None);
         for source in topic {
             scan.bar.inc(1);
-            let id = source.partition.id.as_ref().filter(|_| source.partition.kind == DirKind::Current);
-            let start = id.and_then(|id| starts.get(id)).copied().unwrap_or_default();
-            let Some(survey) = scan.check(survey(source, start))? else { continue };
+            let Some(survey) = scan.check(survey(source))? else { continue };
+            for loss in survey.losses() {
+                scan.check(Err::<(), _>(ReadError::Log(loss.clone().into())))?;
+            }
             let offloaded = read::offloaded(source.path(), survey.start());
             if let Some(warning) = &offloaded {
                 scan.note(format_args!("{}: warning: {warning}", source.path().display()));
@@ -208,40 +209,9 @@ fn summary(
     }
 }
 
-fn survey(source: &Source, start: Offset) -> Result<Survey> {
+fn survey(source: &Source) -> Result<Survey> {
     let (path, backend) = (source.path(), Arc::new(StdBackend::new()));
-    if source.file.is_some() {
-        return Ok(Survey::of_file(path, backend)?);
-    }
-    if !path.exists()
-        && let Err(loss @ ReadError::Log(kseg_log::Error::Lost { .. })) = source.open()
-    {
-        return Err(loss.into());
-    }
-    let list = || {
-        let mut files = Vec::new();
-        for entry in if_present(fs::read_dir(path))?.into_iter().flatten() {
-            let entry = entry?;
-            // Skipping indexes and snapshots saves most of the system calls.
-            if let Ok(name) = entry.file_name().into_string()
-                && !name.ends_with("index")
-                && !name.ends_with(".snapshot")
-            {
-                let is_link = entry.file_type().is_ok_and(|kind| kind.is_symlink());
-                let metadata = if_present(if is_link { entry.path().metadata() } else { entry.metadata() })?;
-                files.extend(metadata.filter(fs::Metadata::is_file).map(|metadata| (name, metadata.len())));
-            }
-        }
-        Ok(files)
-    };
-    let attempt = || -> Result<_> {
-        Ok(Survey::new(path, backend.clone(), list().map_err(|error| Error::io(path, "list", error))?, start))
-    };
-    Ok(match attempt()? {
-        // The cleaner finished a swap after the listing.
-        Err(ReadError::Changed { .. }) => attempt()??,
-        survey => survey?,
-    })
+    Ok(if source.file.is_some() { Survey::of_file(path, backend) } else { Survey::new(path, backend) }?)
 }
 
 /// Maps the error for a file that no longer exists to `None`.

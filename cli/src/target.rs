@@ -5,7 +5,7 @@ use std::{fs, io};
 
 use kseg_format::TopicPartition;
 use kseg_io_backends::StdBackend;
-use kseg_log::file_scan::image::{Evidence, is_unfinished_backup};
+use kseg_log::file_scan::image::{DirSnapshot, FolderState, is_unfinished_backup};
 use kseg_log::{DirKind, parse_dir_name};
 use kseg_segment::parse_file_name;
 
@@ -83,11 +83,11 @@ impl Target {
         let has_segments = entries
             .iter()
             .any(|entry| entry.file_name().and_then(|name| parse_file_name(name.to_str()?)).is_some());
-        let (this, mut partitions) = (Partition::at(path), partitions_among(&entries));
+        let (this, partitions) = (Partition::at(path), partitions_among(&entries));
         if is_marked(path) || !(partitions.is_empty() || has_segments && this.id.is_some()) {
             // A parent such as /var/lib/kafka contains `data-1`, which only looks like a partition.
             if is_marked(path) || !entries.iter().any(|entry| is_marked(entry)) {
-                partitions.extend(lost_partitions(path)?);
+                let partitions = partitions_of(path)?.unwrap_or(partitions);
                 return Ok(Target::DataDir { path: path.to_owned(), partitions });
             }
         } else if has_segments || this.id.is_some() {
@@ -133,15 +133,16 @@ impl Target {
     }
 }
 
-/// Returns the partitions that the store in `dir` must have and whose folders are missing. Reading one reports the loss.
-pub(crate) fn lost_partitions(dir: &Path) -> Result<Vec<Partition>> {
-    let evidence = match Evidence::sealed(&StdBackend::new(), dir) {
+/// Returns the partitions of a data directory, including the lost ones. Reading one of those reports the loss.
+fn partitions_of(dir: &Path) -> Result<Option<Vec<Partition>>> {
+    let snapshot = match DirSnapshot::load(&StdBackend::new(), dir) {
         // Other steps report an unreadable file.
-        Err(kseg_log::Error::Io(_)) => return Ok(Vec::new()),
-        evidence => evidence?,
+        Err(kseg_log::Error::Io(_)) => return Ok(None),
+        snapshot => snapshot?,
     };
-    let folders = evidence.partitions().map(|partition| dir.join(partition.to_string()));
-    Ok(folders.filter(|folder| !folder.exists()).map(|folder| Partition::at(&folder)).collect())
+
+    let folders = snapshot.folders()?.into_iter().filter(|folder| folder.state != FolderState::Deleted);
+    Ok(Some(folders.map(|folder| Partition::at(&folder.path)).collect()))
 }
 
 /// Returns `; did you mean data/orders-0?` for `data/orders`, or an empty string if the topic has no folder.

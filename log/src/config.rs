@@ -28,7 +28,7 @@ pub use resolved::{ConfigOrigin, ResolvedConfig};
 pub use resolver::ConfigResolver;
 pub(crate) use saved::{CONFIG_FILE, SavedConfig};
 pub use sources::ConfigSources;
-pub(crate) use sources::has_broker_files;
+pub(crate) use sources::{has_broker_files, is_broker_dir};
 pub use value::{CleanupPolicy, CompressionType, ThrottledReplicas};
 
 use value::Value;

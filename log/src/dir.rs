@@ -33,6 +33,7 @@ mod future_logs;
 mod import;
 mod inspect;
 mod journal;
+pub(crate) mod left_over;
 mod load;
 mod logs;
 mod manifest;

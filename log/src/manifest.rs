@@ -311,7 +311,7 @@ impl Manifest {
     }
 
     /// Moves the count of deletions far from any earlier one, because ids of deleted topics may have been lost.
-    fn restart_deletions(&mut self) {
+    pub(crate) fn restart_deletions(&mut self) {
         self.deletions = (random() >> 2) + 2 * DELETIONS_RESTARTED;
     }
 
@@ -324,7 +324,7 @@ impl Manifest {
     }
 
     /// Drops the claims that another writer may have made false. `topics` are those that it has left.
-    fn drop_claims(&mut self, topics: &Topics) {
+    pub(crate) fn drop_claims(&mut self, topics: &Topics) {
         self.outdated_topics = None;
         self.journal = None;
         self.journalled.clear();

@@ -2,6 +2,11 @@
 //!
 //! A change that earlier releases could misread also needs a new format version in the manifest's header.
 
+pub mod deletion_marker;
+mod murmur;
+
+pub use self::murmur::murmur2;
+
 /// The folder that holds a file.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Place {

@@ -20,6 +20,7 @@ pub(crate) mod remains;
 mod runs;
 pub(crate) mod scanner;
 mod search;
+pub(crate) mod snapshot;
 mod survey;
 mod tail;
 
@@ -50,11 +51,12 @@ pub mod file_scan {
         pub use crate::read_only::image::{
             BACKUP_NOTICE, Chunk, end_after_damage, find_batch, find_batch_in, gap_at_start,
             is_unfinished_backup, journal_version, judge_gap, layout, read_journal, read_pending, topic_id,
-            topics, valid_end,
+            valid_end,
         };
-        pub use crate::read_only::losses::{Evidence, Loss};
+        pub use crate::read_only::losses::Loss;
         pub use crate::read_only::offloaded::{deleted_before, stored_deletion};
         pub use crate::read_only::runs::{BatchRuns, Run, memory_file};
+        pub use crate::read_only::snapshot::{DirSnapshot, DirState, Folder, FolderState};
         pub use crate::read_only::tail::JournalView;
     }
 }

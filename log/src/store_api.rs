@@ -36,6 +36,7 @@ use crate::partition::flush_together::{Include, flush_together, sync_folders_tog
 use crate::partition::read::Isolation;
 use crate::partition::retention::RetentionReport;
 pub use crate::partition::tail::{Frozen, Sizes};
+use crate::read_only::snapshot::DirSnapshot;
 pub use crate::record_reader::files::FileSource;
 pub use crate::record_reader::{LogSource, RecordBuffer, StartedFill, split_reader};
 
@@ -59,7 +60,10 @@ pub fn sync_folders<'l>(logs: impl IntoIterator<Item = &'l Arc<Log>>) -> Result<
 /// The calls that a store makes to its data directory.
 pub trait StoreDir {
     /// Returns whether `path` is a cleanly closed store with saved defaults, whose topics are opened when they are used.
-    fn is_large_closed_store(backend: &dyn Backend, path: &Path) -> bool;
+    fn is_large_closed_store(backend: &dyn Backend, snapshot: &DirSnapshot) -> bool;
+
+    /// Records that this directory is no longer a copy whose files may be from different moments.
+    fn note_identity(&self) -> Result<()>;
 
     /// Works like [`LogDir::open_embedded`]. With `accept_loss`, it replays a damaged journal and the records after a gap
     /// as a repair does.
@@ -178,8 +182,12 @@ pub trait StoreLog {
 }
 
 impl StoreDir for LogDir {
-    fn is_large_closed_store(backend: &dyn Backend, path: &Path) -> bool {
-        LogDir::has_trusted_folders(backend, path).unwrap_or(false)
+    fn note_identity(&self) -> Result<()> {
+        self.inner.config.lock().change_log.note_identity(&*self.inner.options.backend, self.path())
+    }
+
+    fn is_large_closed_store(backend: &dyn Backend, snapshot: &DirSnapshot) -> bool {
+        LogDir::has_trusted_folders(backend, snapshot).unwrap_or(false)
     }
 
     fn open_store(path: &Path, options: LogDirOptions, accept_loss: bool) -> Result<LogDir> {

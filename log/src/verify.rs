@@ -13,6 +13,8 @@
 //! # Ok::<(), kseg_log::IoError>(())
 //! ```
 
+pub(crate) mod change;
+mod directory;
 mod entries;
 mod indexes;
 pub(crate) mod journal;

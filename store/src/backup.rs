@@ -58,6 +58,13 @@ pub struct BackupReport {
     pub copied_bytes: u64,
     /// The topics that this call removed from the backup, because the store no longer has them or has created them again.
     pub removed_topics: Vec<String>,
+    /// Descriptions of damage in the store that has cost no known record, such as a lost manifest.
+    pub warnings: Vec<String>,
+}
+
+fn warnings(snapshot: &kseg_log::file_scan::image::DirSnapshot, root: &Path) -> Vec<String> {
+    let path = root.join(kseg_log::own_files::MANIFEST);
+    Vec::from_iter(snapshot.manifest_damage().map(|damage| format!("{}: {damage}", path.display())))
 }
 
 impl Store {

@@ -2,7 +2,6 @@
 
 pub(crate) mod catalog;
 pub(crate) mod config;
-pub(crate) mod deletion_marker;
 pub(crate) mod dormant;
 pub(crate) mod interval_flush;
 pub(crate) mod partitioner;

@@ -11,7 +11,7 @@ use kseg_format::{CleanShutdown, MetaProperties, TopicPartition, Uuid};
 use kseg_forward::source::{Feed, Positions, Source, Topic};
 use kseg_io_backends::{Backend, StdBackend};
 use kseg_log::config::{ConfigOrigin, NodeAssignment};
-use kseg_log::file_scan::image::Evidence;
+use kseg_log::file_scan::image::DirSnapshot;
 use kseg_log::{ConfigResolver, ConfigSources, LogConfig, OffsetCheckpoint};
 use kseg_store::archive_parts::{Cut, Directory, POSITIONS_TOPIC, Source as _};
 use kseg_store::{ReadOnlyStore, Store};
@@ -106,11 +106,13 @@ impl Local {
     /// Returns whether a store has no evidence that a partition without a segment ever had one.
     fn is_unwritten(&self, partition: &TopicPartition) -> bool {
         let backend = self.directory.backend();
-        Evidence::of_store(backend, &self.path).is_ok_and(|evidence| {
-            let has_no_loss =
-                evidence.partition_losses(backend, partition).is_ok_and(|losses| losses.is_empty());
-            has_no_loss && evidence.durable_end(partition).is_none_or(|end| end.get() == 0)
-        })
+        DirSnapshot::load(backend, &self.path).and_then(|snapshot| snapshot.assume_store(backend)).is_ok_and(
+            |snapshot| {
+                let has_no_loss =
+                    snapshot.partition_losses(backend, partition).is_ok_and(|losses| losses.is_empty());
+                has_no_loss && snapshot.durable_end(partition).is_none_or(|end| end.get() == 0)
+            },
+        )
     }
 
     fn config(&mut self, name: &str) -> Result<BTreeMap<String, String>> {

@@ -20,6 +20,7 @@ mod fixture;
 mod follow;
 mod groups;
 mod journal;
+mod losses;
 mod node;
 mod offloaded;
 mod repair;

@@ -21,11 +21,18 @@ const MARKER_SIZE_MAX: u64 = 64 << 10;
 
 /// Returns the seal of the data directory `root`, if it has one.
 pub(crate) fn read(backend: &dyn Backend, root: &Path) -> Result<Option<u64>> {
-    let Some(marker) = backend.names().read(&root.join(CleanShutdown::FILE_NAME), MARKER_SIZE_MAX)? else {
-        return ChangeLog::read_seal(backend, root);
-    };
-    let fields = serde_json::from_slice::<serde_json::Value>(&marker).unwrap_or_default();
-    Ok(fields[FIELD].as_u64())
+    let marker = backend.names().read(&root.join(CleanShutdown::FILE_NAME), MARKER_SIZE_MAX)?;
+    let changes =
+        backend.names().read(&root.join(crate::own_files::TOPIC_CHANGES), super::topics_file::SIZE_MAX)?;
+    Ok(parse(marker.as_deref(), &changes.unwrap_or_default()))
+}
+
+/// Returns the seal in the clean shutdown marker or, if there is no marker, in `kseg-topics.changes`.
+pub(crate) fn parse(marker: Option<&[u8]>, changes: &[u8]) -> Option<u64> {
+    match marker {
+        Some(marker) => serde_json::from_slice::<serde_json::Value>(marker).ok()?[FIELD].as_u64(),
+        None => ChangeLog::parse_seal(changes),
+    }
 }
 
 /// Returns the contents of the clean shutdown marker.

@@ -59,14 +59,18 @@ pub(super) struct BrokerSources {
 
 /// Returns whether `dir` contains a file that only a broker writes.
 pub(crate) fn has_broker_files(backend: &dyn Backend, dir: &Path) -> Result<bool> {
-    let names = backend.names();
+    let marker = backend.names().read(&dir.join(CleanShutdown::FILE_NAME), FILE_SIZE_MAX)?;
+    is_broker_dir(|name| Ok(backend.names().stat(&dir.join(name))?.is_some()), marker.as_deref())
+}
+
+/// Works like [`has_broker_files`], given a test for the directory's entries and its clean shutdown marker.
+pub(crate) fn is_broker_dir(has: impl Fn(&str) -> Result<bool>, marker: Option<&[u8]>) -> Result<bool> {
     for name in [MetaProperties::FILE_NAME, "bootstrap.checkpoint", &format!("{CLUSTER_METADATA_TOPIC}-0")] {
-        if names.stat(&dir.join(name))?.is_some() {
+        if has(name)? {
             return Ok(true);
         }
     }
-    let marker = names.read(&dir.join(CleanShutdown::FILE_NAME), FILE_SIZE_MAX)?.unwrap_or_default();
-    Ok(CleanShutdown::parse(&marker).broker_epoch.is_some_and(|epoch| epoch >= 0))
+    Ok(CleanShutdown::parse(marker.unwrap_or_default()).broker_epoch.is_some_and(|epoch| epoch >= 0))
 }
 
 impl BrokerSources {

@@ -10,6 +10,7 @@
 //!
 //! The log exists only while a store is open, or after a crash. Only a store with many topics logs its changes, but every
 //! store keeps the seal of its manifest here. To earlier releases, that line deletes a topic that does not exist.
+//! So does the line after it, which has the identity of the directory and reveals a copy.
 
 use std::io;
 use std::path::Path;
@@ -27,13 +28,15 @@ pub(crate) const TOPIC_CHANGES: &str = own_files::TOPIC_CHANGES;
 const REWRITE_MAX: usize = 64;
 /// The start of the name in a seal, which the sequence number follows. No topic name has a space.
 const SEAL: &str = "kseg-manifest ";
+/// The start of the name that the identity of the directory follows.
+const IDENTITY: &str = "kseg-directory ";
 
 /// The state of the file.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct ChangeLog {
     /// Whether the file may exist.
     exists: bool,
-    /// The length and number of its valid lines.
+    /// The length and number of its valid lines. Those with an identity are not counted.
     len: u64,
     lines: usize,
     /// The number of topics in `kseg-topics.json`.
@@ -41,9 +44,11 @@ pub(crate) struct ChangeLog {
     /// The CRC-32C of `kseg-topics.json`.
     checksum: u32,
     /// Whether a rewrite has failed, after which the files may differ from the topics in memory.
-    in_doubt: bool,
+    pub(crate) in_doubt: bool,
     /// The latest seal in the file.
     seal: Option<u64>,
+    /// The latest identity in the file.
+    identity: Option<u64>,
 }
 
 impl ChangeLog {
@@ -58,8 +63,9 @@ impl ChangeLog {
         let mut log =
             ChangeLog { exists: bytes.is_some(), listed: topics.0.len(), checksum, ..ChangeLog::default() };
         let mut lines = bytes.unwrap_or_default().split_inclusive(|&byte| byte == b'\n');
+        let mut number = 0;
         while let Some(line) = lines.next() {
-            let number = log.lines + 1;
+            number += 1;
             let refuse = |what| Error::Topics {
                 path: dir.join(TOPIC_CHANGES),
                 what: format!("line {number}: {what}"),
@@ -74,7 +80,7 @@ impl ChangeLog {
                 .map_err(|e| refuse(e.to_string()))?
             {
                 (name, None) => {
-                    log.seal = parse_seal(json).or(log.seal);
+                    log.seal = parse_number(json, SEAL).or(log.seal);
                     topics.0.remove(&name)
                 }
                 (name, Some(entry)) => {
@@ -82,24 +88,36 @@ impl ChangeLog {
                     topics.0.insert(name, topic)
                 }
             };
-            (log.len, log.lines) = (log.len + line.len() as u64, number);
+
+            let identity = parse_number(json, IDENTITY);
+            log.identity = identity.or(log.identity);
+            log.lines += usize::from(identity.is_none());
+            log.len += line.len() as u64;
         }
         Ok(log)
     }
 
-    /// Returns the latest seal in the file in `dir`.
-    pub(crate) fn read_seal(backend: &dyn Backend, dir: &Path) -> Result<Option<u64>> {
-        let bytes = backend.names().read(&dir.join(TOPIC_CHANGES), SIZE_MAX)?.unwrap_or_default();
-        let mut lines = bytes.split_inclusive(|&byte| byte == b'\n').rev();
-        Ok(lines.find_map(|line| parse_seal(checked(line)?)))
+    /// Returns the latest seal in the file.
+    pub(crate) fn parse_seal(file: &[u8]) -> Option<u64> {
+        latest_number(file, SEAL)
+    }
+
+    /// Returns the identity of the directory in which the file was last sealed.
+    pub(crate) fn parse_identity(file: &[u8]) -> Option<u64> {
+        latest_number(file, IDENTITY)
     }
 
     pub(crate) fn seal_line(sequence: u64) -> Vec<u8> {
-        line(&format!("[\"{SEAL}{sequence:020}\",null]")).into()
+        number_line(SEAL, sequence).into()
     }
 
     pub(crate) fn is_sealed(&self) -> bool {
         self.seal.is_some()
+    }
+
+    /// Durably notes the identity of a sealed directory, if the file has none or that of another one.
+    pub(crate) fn note_identity(&mut self, backend: &dyn Backend, dir: &Path) -> Result<()> {
+        if self.is_sealed() { self.append_with_identity(backend, dir, None) } else { Ok(()) }
     }
 
     /// Returns the checksum of `kseg-topics.json` if that file lacks changes that only this one has.
@@ -120,20 +138,38 @@ impl ChangeLog {
     /// Durably adds a seal, unless the disk is full or there is no topic. Earlier releases require `kseg-topics.json` next
     /// to this file.
     pub(crate) fn seal(&mut self, backend: &dyn Backend, dir: &Path, sequence: u64) -> Result<()> {
+        self.append_with_identity(backend, dir, Some(sequence))
+    }
+
+    fn append_with_identity(&mut self, backend: &dyn Backend, dir: &Path, seal: Option<u64>) -> Result<()> {
         if self.listed == 0 || self.in_doubt {
             return Ok(());
         }
-        match self.append(backend, dir, &format!("{SEAL}{sequence:020}"), None) {
-            Err(error) if is_full(&error) => Ok(()),
-            appended => appended.map(|()| self.seal = Some(sequence)),
+
+        // Both lines fit in the first sector of a new file. Later, one of them could be torn before a valid one.
+        let identity = backend.names().stat(dir)?.and_then(|stat| stat.identity);
+        let identity = identity.filter(|_| identity != self.identity && (self.len == 0 || seal.is_none()));
+        let lines = [seal.map(|seal| number_line(SEAL, seal)), identity.map(|id| number_line(IDENTITY, id))];
+        let lines = lines.map(Option::unwrap_or_default).concat();
+        if lines.is_empty() {
+            return Ok(());
         }
+
+        match self.append_lines(backend, dir, lines.into()) {
+            Err(error) if is_full(&error) => return Ok(()),
+            appended => appended?,
+        }
+        self.lines += usize::from(seal.is_some());
+        self.seal = seal.or(self.seal);
+        self.identity = identity.or(self.identity);
+        Ok(())
     }
 
     /// Removes the file if it has only the seal. The caller syncs the directory.
     pub(crate) fn remove_seal(&mut self, backend: &dyn Backend, dir: &Path) -> Result<()> {
         if self.has_only_seal() {
             backend.names().remove(&dir.join(TOPIC_CHANGES))?;
-            *self = ChangeLog { exists: false, len: 0, lines: 0, seal: None, ..*self };
+            *self = ChangeLog { exists: false, len: 0, lines: 0, seal: None, identity: None, ..*self };
         }
         Ok(())
     }
@@ -196,7 +232,13 @@ impl ChangeLog {
         let path = dir.join(TOPIC_CHANGES);
         let json = serde_json::to_string(&(name, topic.map(Entry::of)))
             .map_err(|error| Error::Topics { path: path.clone(), what: error.to_string() })?;
-        let line = line(&json);
+        self.append_lines(backend, dir, line(&json))?;
+        self.lines += 1;
+        Ok(())
+    }
+
+    fn append_lines(&mut self, backend: &dyn Backend, dir: &Path, line: Bytes) -> Result<()> {
+        let path = dir.join(TOPIC_CHANGES);
         let end = self.len + line.len() as u64;
 
         // An appender may preallocate, which on a full disk would use up a store's reserve.
@@ -222,7 +264,7 @@ impl ChangeLog {
         // A sync that fails for lack of space has lost its writes like any other.
         let synced = file.submit(Op::Flush { metadata: true }).wait().result;
         synced.map_err(|error| error.with_verdict(Verdict::Damaged))?;
-        (self.len, self.lines) = (end, self.lines + 1);
+        self.len = end;
         Ok(())
     }
 }
@@ -237,9 +279,17 @@ fn line(json: &str) -> Bytes {
     Bytes::from(format!("{:08x} {json}\n", crc32c::crc32c(json.as_bytes())))
 }
 
-fn parse_seal(json: &[u8]) -> Option<u64> {
+fn number_line(prefix: &str, number: u64) -> Bytes {
+    line(&format!("[\"{prefix}{number:020}\",null]"))
+}
+
+fn latest_number(file: &[u8], prefix: &str) -> Option<u64> {
+    file.split_inclusive(|&byte| byte == b'\n').rev().find_map(|line| parse_number(checked(line)?, prefix))
+}
+
+fn parse_number(json: &[u8], prefix: &str) -> Option<u64> {
     let (name, ()) = serde_json::from_slice::<(&str, ())>(json).ok()?;
-    name.strip_prefix(SEAL)?.parse().ok()
+    name.strip_prefix(prefix)?.parse().ok()
 }
 
 fn is_full(error: &Error) -> bool {

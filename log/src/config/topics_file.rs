@@ -144,15 +144,25 @@ impl Topics {
     ) -> Result<(Topics, ChangeLog)> {
         // A writer replaces the file before it removes the log, so this order misses no change.
         let changes = backend.names().read(&dir.join(topic_changes::TOPIC_CHANGES), SIZE_MAX)?;
+        let file = backend.names().read(&dir.join(TOPICS), SIZE_MAX)?;
+        Topics::parse_with_log(file.as_deref(), changes.as_deref(), dir, defaults)
+    }
+
+    /// Parses the contents of both files in `dir`. Either may be missing.
+    pub(crate) fn parse_with_log(
+        file: Option<&[u8]>,
+        changes: Option<&[u8]>,
+        dir: &Path,
+        defaults: &LogConfig,
+    ) -> Result<(Topics, ChangeLog)> {
         let path = dir.join(TOPICS);
-        let file = backend.names().read(&path, SIZE_MAX)?;
         let mut topics = match &file {
             Some(bytes) => Self::parse(bytes, &path, defaults)?,
             None => Topics::default(),
         };
 
-        let checksum = crc32c::crc32c(file.as_deref().unwrap_or_default());
-        let log = ChangeLog::apply(changes.as_deref(), checksum, &mut topics, dir, defaults)?;
+        let checksum = crc32c::crc32c(file.unwrap_or_default());
+        let log = ChangeLog::apply(changes, checksum, &mut topics, dir, defaults)?;
         if file.is_none() && changes.is_some() && !log.has_only_seal() {
             let what =
                 format!("the file is missing, but {} exists; restore it", topic_changes::TOPIC_CHANGES);

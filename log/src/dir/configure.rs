@@ -56,7 +56,7 @@ impl DirInner {
             // A crash between the writes must not expose a value that nobody asked for. A broker's topic is therefore
             // marked before it is listed, and partitions start to follow a topic only after it has its new values.
             let mut on_disk = saved.clone();
-            if !config.undo.is_empty() {
+            if !config.undo.is_empty() || config.change_log.in_doubt {
                 on_disk.copy_topics_from(&config.saved);
                 if on_disk != saved {
                     self.track_health(on_disk.write(backend, &self.path))?;

@@ -9,7 +9,7 @@ use kseg_format::{
     CleanShutdown, EpochEntry, LeaderEpoch, MetaProperties, Offset, PartitionMetadata, TopicPartition, Uuid,
     print_epochs,
 };
-use kseg_io_backends::{Backend, Entry, IoError, Kind, wait_all};
+use kseg_io_backends::{Entry, IoError, Kind, wait_all};
 use tracing::info;
 
 use super::{DirInner, LOCK, LogDir};
@@ -241,12 +241,11 @@ pub(super) fn unknown_names(entries: &[Entry]) -> Vec<String> {
 }
 
 /// Returns whether the directory contains a partition other than the KRaft metadata log.
-pub(super) fn has_partitions(backend: &dyn Backend, path: &Path) -> Result<bool> {
+pub(super) fn has_partitions(entries: &[Entry]) -> bool {
     let is_one = |name: &str| {
         parse_dir_name(name).is_ok_and(|(partition, _)| partition.topic != CLUSTER_METADATA_TOPIC)
     };
-    let entries = backend.names().list_names(path)?;
-    Ok(entries.iter().any(|e| e.kind == Kind::Dir && e.name.to_str().is_some_and(is_one)))
+    entries.iter().any(|e| e.kind == Kind::Dir && e.name.to_str().is_some_and(is_one))
 }
 
 /// Returns false for a current partition directory that is not named exactly `<topic>-<partition>`.

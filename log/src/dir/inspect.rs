@@ -56,7 +56,7 @@ impl LogDir {
         }
         let ours = entries.iter().any(|entry| is_known_name(&entry.name.to_string_lossy()));
         // A name such as `linux-6` does not prove a partition. An unreadable directory is assumed to be one.
-        if ours || folders().any(|entry| names.list(&path.join(&entry.name)).map_or(true, |e| holds_log(&e)))
+        if ours || folders().any(|entry| names.list(&path.join(&entry.name)).map_or(true, |e| proves_log(&e)))
         {
             return Ok(DirContents::DataDir);
         }
@@ -87,4 +87,46 @@ pub(super) fn holds_log(entries: &[Entry]) -> bool {
                 || parse_file_name(name).is_some_and(|name| name.kind == FileKind::Log)
         },
     )
+}
+
+/// Works like [`holds_log`], but requires a name that only Kafka writes. `20240101.log` also parses as a segment.
+fn proves_log(entries: &[Entry]) -> bool {
+    entries.iter().any(|entry| holds_log(std::slice::from_ref(entry)) && !is_foreign(entry))
+}
+
+/// Returns whether an entry would be taken for a file of a segment, although no log gives a file that name.
+fn is_foreign(entry: &Entry) -> bool {
+    let parsed = entry.name.to_str().and_then(parse_file_name);
+    parsed.is_some_and(|file| entry.name != *kseg_segment::file_name(file.offset, file.kind, file.suffix))
+}
+
+/// Fails if nothing shows that Kafka or kseg has written `path`, and opening it would change another program's files.
+pub(super) fn refuse_foreign_files(backend: &dyn Backend, path: &Path) -> Result<()> {
+    let names = backend.names();
+    if names.stat(&path.join(LogDir::TOPICS_FILE))?.is_some() {
+        return Ok(());
+    }
+
+    // Many programs have a `.lock` file.
+    let entries = names.list_names(path)?;
+    if entries.iter().any(|entry| entry.name != ".lock" && is_known_name(&entry.name.to_string_lossy())) {
+        return Ok(());
+    }
+
+    for folder in entries.iter().filter(|entry| is_partition(entry)).map(|entry| path.join(&entry.name)) {
+        // Opening the partition reports an unreadable folder.
+        let files = match names.list_names(&folder) {
+            Err(error) if error.kind() == std::io::ErrorKind::PermissionDenied => continue,
+            files => files?,
+        };
+        if let Some(file) = files.iter().find(|file| is_foreign(file)).filter(|_| !proves_log(&files)) {
+            let what = format!(
+                "{}: not a data directory of Kafka or kseg, and {:?} would be mistaken for a segment's file; use a new directory",
+                path.display(),
+                folder.join(&file.name),
+            );
+            return Err(crate::error::Error::InvalidArgument { what });
+        }
+    }
+    Ok(())
 }

@@ -10,12 +10,14 @@ use tracing::warn;
 
 use super::checkpoints::Offsets;
 use super::folders::check_partition;
+use super::left_over::{left_over_in, set_aside};
 use super::{DirInner, LogDir};
 use crate::config::LogConfig;
 use crate::error::{Error, Result};
 use crate::partition::Log;
 use crate::partition::open::OpenOptions;
-use crate::read_only::losses::{check_last_batch, confirmed_start};
+use crate::read_only::losses::{check_last_batch, first_epoch_start};
+use crate::read_only::snapshot::log_start;
 use crate::sync::Mutex;
 
 impl LogDir {
@@ -198,14 +200,18 @@ impl DirInner {
             (at(&marks.recovery_points), at(&marks.log_starts), at(&marks.high_watermarks))
         };
         let folder = self.folder(partition);
-        check_last_batch(&*self.options.backend, &folder, claim.as_ref())?;
+        let backend = &*self.options.backend;
+        let final_claim = claim.as_ref().filter(|_| self.clean && self.was_sealed);
+        set_aside(backend, left_over_in(backend, &folder, final_claim)?)?;
+        check_last_batch(backend, &folder, claim.as_ref())?;
         let recovery_point = recovery_point.max(claim.as_ref().map(|claim| claim.offsets.end));
-        let log_start_offset = confirmed_start(
-            &*self.options.backend,
-            &folder,
-            claim.as_ref(),
-            log_start_offset.unwrap_or_default(),
-        )?;
+        let has_loss = self
+            .shared
+            .manifest
+            .read(|manifest| manifest.accepted.get(partition).is_some_and(|lost| !lost.is_empty()));
+        let checkpointed = log_start_offset.unwrap_or_default();
+        let log_start_offset =
+            log_start(claim.as_ref(), has_loss, checkpointed, || first_epoch_start(backend, &folder))?;
         let options = OpenOptions {
             config,
             clean: self.untouched.lock().remove(partition) || self.clean,

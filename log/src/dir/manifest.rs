@@ -13,15 +13,16 @@ use crate::dir_shared::resume::ClosedLog;
 use crate::error::{Error, Result};
 use crate::journal::claim::After;
 use crate::journal::parked;
-use crate::manifest::{Change, ManifestWriter, PartitionClaim, Stored, TopicClaim};
+use crate::manifest::{Change, ManifestWriter, PartitionClaim, TopicClaim};
 use crate::own_files::{MANIFEST, OLD_RESUME_POINTS};
 use crate::partition::Log;
 use crate::read_only::losses::{self, LossKind, REMEDY};
+use crate::read_only::snapshot::DirSnapshot;
 
 impl LogDir {
     /// See [`StoreDir::forget_journal`](crate::store_api::StoreDir::forget_journal).
     pub(crate) fn withdraw_journal_claim(backend: &Arc<dyn Backend>, root: &Path) -> Result<()> {
-        let stored = Stored::read(&**backend, root)?;
+        let stored = DirSnapshot::read(&**backend, root)?.stored;
         if stored.manifest.journal.is_none() {
             return Ok(());
         }

@@ -11,15 +11,17 @@ use tracing::{info, warn};
 use super::active_calls::ActiveCalls;
 use super::checkpoints::Checkpoints;
 use super::folders::{canonical_folders, has_partitions, unknown_names};
+use super::left_over::set_aside_left_over;
 use super::resume::trusts_folders;
-use super::{DirContents, DirInner, LOCK, LogDir, LogDirOptions, MARKER_SIZE_MAX};
+use super::{DirContents, DirInner, LOCK, LogDir, LogDirOptions};
 use crate::config::{ConfigResolver, ConfigSources, has_broker_files};
 use crate::dir_shared::DirShared;
 use crate::dir_shared::policy::OnGap;
 use crate::error::{Error, Result};
 use crate::journal::SharedJournal;
-use crate::manifest::{ManifestWriter, Stored, check_version};
+use crate::manifest::{ManifestWriter, check_version};
 use crate::read_only::remains::Inspector;
+use crate::read_only::snapshot::DirSnapshot;
 use crate::runtime::background_error::BackgroundErrors;
 use crate::sync::Mutex;
 use crate::topic_name::DirKind;
@@ -116,7 +118,10 @@ impl LogDir {
             Some(_) if LogDir::inspect(&*options.backend, path)? == DirContents::Partition => {
                 return Err(Error::PartitionFolder { path: path.to_path_buf() });
             }
-            Some(_) => check_version(&*options.backend, path)?,
+            Some(_) => {
+                super::inspect::refuse_foreign_files(&*options.backend, path)?;
+                check_version(&*options.backend, path)?;
+            }
             None => {}
         }
         options.backend.check_dir(path)?;
@@ -132,19 +137,22 @@ impl LogDir {
         })?;
         options.backend = anchor.wrap(options.backend);
         let names = options.backend.names();
-        let marker_path = path.join(CleanShutdown::FILE_NAME);
-        let marker = names.read(&marker_path, MARKER_SIZE_MAX)?;
-        let clean = marker.is_some() || !has_partitions(&*options.backend, path)?;
+        let mut snapshot = DirSnapshot::read(&*options.backend, path)?;
+        if set_aside_left_over(&*options.backend, &snapshot)? {
+            snapshot = DirSnapshot::read(&*options.backend, path)?;
+        }
+        let marker = snapshot.marker().map(<[u8]>::to_vec);
+        let clean = marker.is_some() || !has_partitions(snapshot.entries()?);
         if marker.is_none() {
             names.sync_ancestors(path)?;
         }
         let (checkpoints, marks) = Checkpoints::read(names, path, marker.is_some())?;
-        let mut stored = Stored::read(&*options.backend, path)?;
-        if stored.manifest.is_store
+        if snapshot.stored.manifest.is_store
             || (usage == Usage::Embedded && !has_broker_files(&*options.backend, path)?)
         {
-            stored = stored.assume_store(&*options.backend, path)?;
+            snapshot = snapshot.assume_store(&*options.backend)?;
         }
+        let stored = snapshot.stored;
         let was_sealed = stored.is_sealed;
         let trusts_folders = usage == Usage::Embedded && marker.is_some() && trusts_folders(&stored);
         let known_id =

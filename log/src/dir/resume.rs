@@ -1,11 +1,10 @@
 //! Checkpoints that bound the work of a restart, and the partitions that need not be opened by it.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::path::Path;
 use std::sync::Arc;
 
 use kseg_format::checkpoint_files::RECOVERY_POINTS;
-use kseg_format::{CleanShutdown, TopicPartition, crc32c_append};
+use kseg_format::{TopicPartition, crc32c_append};
 use kseg_io_backends::{Backend, Verdict};
 
 use super::{DirInner, LogDir};
@@ -17,6 +16,7 @@ use crate::manifest::Stored;
 use crate::partition::offloaded::Offloaded;
 use crate::partition::resume::Pending;
 use crate::partition::{Log, start_file};
+use crate::read_only::snapshot::DirSnapshot;
 use crate::sync::{Mutex, Ordering, for_each};
 
 /// A partition gets a new point for this part of the size limit. Scanning less is cheaper than the syncs.
@@ -77,10 +77,10 @@ impl LogDir {
 
 impl LogDir {
     /// See [`StoreDir::is_large_closed_store`](crate::store_api::StoreDir::is_large_closed_store).
-    pub(crate) fn has_trusted_folders(backend: &dyn Backend, path: &Path) -> Result<bool> {
-        let was_clean = backend.names().stat(&path.join(CleanShutdown::FILE_NAME))?.is_some();
-        Ok(was_clean
-            && trusts_folders(&Stored::read(backend, path)?)
+    pub(crate) fn has_trusted_folders(backend: &dyn Backend, snapshot: &DirSnapshot) -> Result<bool> {
+        let path = snapshot.root();
+        Ok(snapshot.is_closed()
+            && trusts_folders(&snapshot.stored)
             && SavedConfig::read(backend, path)?.defaults.contains_key("retention.ms"))
     }
 }

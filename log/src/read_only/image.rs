@@ -1,6 +1,5 @@
 //! The parts of a data directory that a backup reads, without a lock and next to a writer.
 
-use std::collections::BTreeMap;
 use std::io::ErrorKind;
 use std::ops::Range;
 use std::path::Path;
@@ -20,8 +19,7 @@ use super::layout::{Layout, SegmentFile};
 use super::partition::Partition;
 use super::runs::{BatchRuns, Run};
 use super::scanner::Scanner;
-use crate::config::LogConfig;
-use crate::config::topics_file::{TOPICS, Topic, Topics};
+use crate::config::topics_file::TOPICS;
 use crate::error::Error;
 use crate::partition::restore::{PENDING_FILE, PENDING_SIZE_MAX};
 
@@ -56,11 +54,6 @@ pub struct Chunk<'e> {
     pub deleted_before: Option<Offset>,
     /// Whether the chunk has no batches, and voids the earlier chunks of its partition.
     pub is_release: bool,
-}
-
-/// Returns the topics that are registered in the data directory `root`.
-pub fn topics(backend: &dyn Backend, root: &Path) -> Result<BTreeMap<String, Topic>, Error> {
-    Ok(Topics::read(backend, root, &LogConfig::default())?.0)
 }
 
 /// Returns the topic id in a partition's folder, if it has one.

@@ -30,10 +30,10 @@ use super::hints::seek_offset;
 use super::layout::SegmentFile;
 use super::remains::examine;
 use super::scanner::Scanner;
+use super::snapshot::DirSnapshot;
 use super::tail::JournalView;
 use crate::chunk::{Chunk, ChunkKind};
-use crate::config::LogConfig;
-use crate::config::topics_file::{TOPICS, Topics};
+use crate::config::topics_file::TOPICS;
 use crate::dir_shared::policy::Remains;
 use crate::own_files::DELETING_PREFIX;
 use crate::partition::metadata::read_topic_id;
@@ -111,6 +111,12 @@ impl Summary {
         if files.is_empty() {
             return Ok(None);
         }
+        let is_left_over =
+            |snapshot: DirSnapshot| snapshot.left_over_files().contains(&kseg_journal::FILE_NAMES[0]);
+        if DirSnapshot::load(backend, root).is_ok_and(is_left_over) {
+            return Ok(None);
+        }
+
         let summaries = SUMMARIES.get();
         if let Some(cached) = summaries.lock().iter().find(|cached| cached.files == files) {
             return Ok(Some(Arc::clone(cached)));
@@ -184,11 +190,13 @@ impl Summary {
 
     /// Returns the missing folders of registered topics that the journal has records for, with the offsets of those.
     pub(crate) fn lost_folders(&self, backend: &dyn Backend, root: &Path) -> Vec<(PathBuf, &Coverage)> {
-        let Ok(topics) = Topics::read(backend, root, &LogConfig::default()) else { return Vec::new() };
-        let names: BTreeMap<_, _> = topics.0.iter().map(|(name, topic)| (topic.id, name)).collect();
+        let Ok(snapshot) = DirSnapshot::load(backend, root) else { return Vec::new() };
+        let topics =
+            snapshot.topics().into_iter().flatten().filter(|(name, _)| !snapshot.is_being_deleted(name));
+        let names: BTreeMap<_, _> = topics.map(|(name, topic)| (topic.id, name)).collect();
         let folders = self.partitions.iter().filter_map(|(&(id, index), coverage)| {
             let folder = root.join(TopicPartition::new(*names.get(&id)?, index).to_string());
-            is_lost(backend, &folder, id).then_some((folder, coverage))
+            matches!(backend.names().stat(&folder), Ok(None)).then_some((folder, coverage))
         });
         folders.collect()
     }
@@ -339,8 +347,7 @@ pub(crate) fn locate(folder: &Path) -> Option<(PathBuf, TopicPartition)> {
 pub(super) fn key(backend: &dyn Backend, folder: &Path) -> Option<(Uuid, i32)> {
     let (root, partition) = locate(folder)?;
     let stored = read_topic_id(backend, folder).ok().flatten();
-    let listed =
-        || Some(Topics::read(backend, &root, &LogConfig::default()).ok()?.0.get(&partition.topic)?.id);
+    let listed = || Some(DirSnapshot::load(backend, &root).ok()?.topics().ok()?.get(&partition.topic)?.id);
     let id = stored.or_else(listed)?;
     Some((id, partition.partition))
 }

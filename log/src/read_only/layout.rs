@@ -10,8 +10,10 @@ use kseg_segment::{FileKind, FileName, Suffix, file_name, parse_file_name};
 
 use super::event::{ReadError, ReadWarning, Result};
 use super::partition::Partition;
+use super::snapshot::take_left_over;
 use super::tail::{Journalled, Polled};
 use crate::error::Error;
+use crate::manifest::PartitionClaim;
 use crate::partition::segment_swap::outcome::SwapOutcome;
 use crate::partition::segment_swap::parse_list_name;
 
@@ -57,10 +59,14 @@ impl Layout {
             return Layout::of_file(partition);
         }
         let Polled { journalled, deleted_before } = partition.poll_journal()?;
-        let (stored_start, start_warning) = partition.stored_start();
+        let (stored_start, start_warning, final_claim) = partition.stored_start();
         let stored_start = stored_start.max(deleted_before);
-        let layout =
-            Layout::from_listing(partition, self.listing.reload(partition)?, stored_start, start_warning)?;
+        let layout = Layout::from_listing(
+            partition,
+            self.listing.reload(partition, final_claim.as_ref())?,
+            stored_start,
+            start_warning,
+        )?;
         Ok(Layout { journalled, ..layout })
     }
 
@@ -200,14 +206,14 @@ impl FromIterator<(String, u64)> for Listing {
 
 impl Listing {
     /// Lists the directory until two listings agree, because one listing can miss a file that is being renamed.
-    fn reload(&self, partition: &Partition) -> Result<Listing> {
-        let mut previous = Listing::read(partition)?;
+    fn reload(&self, partition: &Partition, final_claim: Option<&PartitionClaim>) -> Result<Listing> {
+        let mut previous = Listing::read(partition, final_claim)?;
         if previous.agrees_with(self) {
             return Ok(previous);
         }
         let newest = previous.files.keys().next_back().map(|file| file.offset);
         for _ in 0..CHANGE_RETRIES {
-            let mut current = Listing::read(partition)?;
+            let mut current = Listing::read(partition, final_claim)?;
             // Keep at most one newer segment, or the listings would never agree while a writer rolls quickly.
             let limit = current.offsets(FileKind::Log, Suffix::None).find(|base| Some(*base) > newest);
             current.files.retain(|file, _| limit.is_none_or(|limit| file.offset <= limit));
@@ -225,14 +231,21 @@ impl Listing {
             && self.files.keys().filter(relevant).eq(other.files.keys().filter(relevant))
     }
 
-    fn read(partition: &Partition) -> Result<Listing> {
+    fn read(partition: &Partition, final_claim: Option<&PartitionClaim>) -> Result<Listing> {
         let not_a_directory =
             |found| ReadError::Log(Error::NotADirectory { path: partition.dir.clone(), found });
-        let entries = partition.backend.names().list(&partition.dir).map_err(|error| match error.kind() {
-            ErrorKind::NotFound => not_a_directory("nothing: it does not exist"),
-            ErrorKind::NotADirectory => not_a_directory("a file"),
-            _ => error.into(),
-        })?;
+        let mut entries =
+            partition.backend.names().list(&partition.dir).map_err(|error| match error.kind() {
+                ErrorKind::NotFound => not_a_directory("nothing: it does not exist"),
+                ErrorKind::NotADirectory => not_a_directory("a file"),
+                _ => error.into(),
+            })?;
+
+        // A writer may have opened the store since the claim was read.
+        let left_over = take_left_over(final_claim, &mut entries);
+        if !left_over.is_empty() && partition.stored_start().2.as_ref() != final_claim {
+            entries.extend(left_over);
+        }
         let files = entries.into_iter().filter(|entry| entry.kind == Kind::File);
         Ok(files.filter_map(|entry| Some((entry.name.into_string().ok()?, entry.len))).collect())
     }

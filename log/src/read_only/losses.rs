@@ -19,17 +19,16 @@ use super::journal::{Pending, locate};
 use super::layout::{Layout, SegmentFile};
 use super::offloaded::deleted_before;
 use super::scanner::Scanner;
+use super::snapshot::{DirSnapshot, LOADS, Stamp};
 use crate::config::topics_file::Topics;
 use crate::error::{Error, Result};
 use crate::journal::parked;
-use crate::manifest::{CopyManifest, Manifest, PartitionClaim, SegmentClaim, Stored, TopicClaim};
+use crate::manifest::{Manifest, PartitionClaim, SegmentClaim, TopicClaim};
 use crate::own_files::TOPICS;
 use crate::partition::metadata::read_topic_id;
 
 /// The advice after every loss.
 pub(crate) const REMEDY: &str = "put the file back, or accept the loss with `kseg repair`";
-/// The number of further checks that must find a loss, because a running writer can make one appear.
-const CONFIRMATIONS: usize = 2;
 const EPOCHS_SIZE_MAX: u64 = 64 << 20;
 
 /// Data that a store must have and lacks.
@@ -308,104 +307,21 @@ pub(crate) fn check_last_batch(
 /// Returns whether the manifest of the store around `folder` has exactly this claim about a segment.
 pub(crate) fn is_claimed(backend: &dyn Backend, folder: &Path, segment: &SegmentClaim) -> bool {
     let Some((root, partition)) = locate(folder) else { return false };
-    let Ok(evidence) = Evidence::sealed(backend, &root) else { return false };
+    let Ok(snapshot) = DirSnapshot::load(backend, &root) else { return false };
 
-    let segments = evidence.claim(&partition).and_then(|claim| claim.segments.as_ref());
+    let segments = snapshot.claim(&partition).and_then(|claim| claim.segments.as_ref());
     segments.is_some_and(|segments| segments.contains(segment))
 }
 
 /// Returns the start of the oldest leader epoch, or 0. Every writer advances it with the log start offset.
-fn first_epoch_start(backend: &dyn Backend, folder: &Path) -> Result<Offset> {
+pub(crate) fn first_epoch_start(backend: &dyn Backend, folder: &Path) -> Result<Offset> {
     let bytes = backend.names().read(&folder.join(LEADER_EPOCHS), EPOCHS_SIZE_MAX)?;
     let epochs = parse_epochs(&bytes.unwrap_or_default()).unwrap_or_default();
     Ok(epochs.first().map_or(Offset::ZERO, |epoch| epoch.start_offset))
 }
 
-/// Returns the log start offset to use in place of the `checkpointed` one, which has no checksum.
-///
-/// As in the checkpoint, a start at the base offset of the first segment is 0, so that earlier segments can be put back.
-pub(crate) fn confirmed_start(
-    backend: &dyn Backend,
-    folder: &Path,
-    claim: Option<&PartitionClaim>,
-    checkpointed: Offset,
-) -> Result<Offset> {
-    let Some(PartitionClaim { offsets, segments }) = claim else { return Ok(checkpointed) };
-    let Some(segments) = segments else { return Ok(checkpointed.max(offsets.start)) };
-    if checkpointed > offsets.start && first_epoch_start(backend, folder)? >= checkpointed {
-        return Ok(checkpointed);
-    }
-    let is_base = segments.first().is_some_and(|first| first.offsets.start == offsets.start);
-    Ok(if is_base { checkpointed.min(offsets.start) } else { offsets.start })
-}
-
-/// The evidence of a store's contents, for a caller that does not hold its lock.
-#[derive(Clone, Debug, Default)]
-pub struct Evidence {
-    root: PathBuf,
-    pub(crate) stored: Stored,
-}
-
-impl Evidence {
-    /// Reads the manifest in `root`. A directory that is not a store has no claims.
-    pub fn read(backend: &dyn Backend, root: &Path) -> Result<Evidence> {
-        Ok(Evidence { root: root.to_owned(), stored: Stored::read_or_infer(backend, root)? })
-    }
-
-    /// Works like [`read`](Self::read) for a directory that counts as a store in any case.
-    pub fn of_store(backend: &dyn Backend, root: &Path) -> Result<Evidence> {
-        let stored = Stored::read(backend, root)?.assume_store(backend, root)?;
-        Ok(Evidence { root: root.to_owned(), stored })
-    }
-
-    /// Works like [`read`](Self::read), but takes no claims from Kafka's checkpoints.
-    pub fn sealed(backend: &dyn Backend, root: &Path) -> Result<Evidence> {
-        Ok(Evidence { root: root.to_owned(), stored: Stored::read(backend, root)? })
-    }
-
-    pub(crate) fn root(&self) -> &Path {
-        &self.root
-    }
-
-    /// Returns whether the manifest of a store is missing, invalid or too old.
-    pub(crate) fn is_damaged(&self) -> bool {
-        self.stored.is_damaged && self.stored.manifest.is_store
-    }
-
-    /// Returns the partitions that must exist.
-    pub fn partitions(&self) -> impl Iterator<Item = &TopicPartition> {
-        self.stored.manifest.partitions.keys()
-    }
-
-    pub(crate) fn claim(&self, partition: &TopicPartition) -> Option<&PartitionClaim> {
-        self.stored.manifest.partitions.get(partition)
-    }
-
-    /// Returns the offset that `partition` has durably reached.
-    pub fn durable_end(&self, partition: &TopicPartition) -> Option<Offset> {
-        self.stored.manifest.known_end(partition)
-    }
-
-    /// Returns the offsets of `partition` whose loss a repair has accepted.
-    pub fn accepted_losses(&self, partition: &TopicPartition) -> &[Range<Offset>] {
-        self.stored.manifest.accepted.get(partition).map_or(&[], Vec::as_slice)
-    }
-
-    /// Starts the manifest of a copy of this store.
-    pub fn for_copy(&self) -> CopyManifest {
-        CopyManifest::new(&self.stored.manifest)
-    }
-
-    /// Returns the number of deleted topics, or `None` if the manifest may not know all topics.
-    pub fn deletions(&self) -> Option<u64> {
-        self.stored.is_sealed.then_some(self.stored.manifest.deletions)
-    }
-
-    /// Returns whether this store can have deleted the topic `id` since it had counted `deletions`.
-    pub fn may_have_deleted(&self, id: Uuid, deletions: u64) -> bool {
-        self.stored.manifest.may_have_deleted(id, deletions)
-    }
-
+/// # Losses
+impl DirSnapshot {
     /// Returns the losses of a partition.
     pub fn partition_losses(&self, backend: &dyn Backend, partition: &TopicPartition) -> Result<Vec<Loss>> {
         let is_unchanged = |loss: &Loss, before: &Manifest, after: &Manifest| {
@@ -415,18 +331,19 @@ impl Evidence {
                 && (!is_of_segment || keeps_segment(before, after, partition, loss.offsets.start))
         };
 
-        self.confirmed(backend, is_unchanged, |manifest| {
+        self.confirmed(backend, is_unchanged, |snapshot| {
+            let manifest = &snapshot.stored.manifest;
             let id = manifest.topics.get(&partition.topic).map(TopicClaim::id);
             let mut losses = of_partition(
                 backend,
-                &self.root,
+                self.root(),
                 partition,
                 id,
                 manifest.partitions.get(partition),
                 manifest.known_end(partition),
             )?;
 
-            let folder = self.root.join(partition.to_string());
+            let folder = self.root().join(partition.to_string());
             if let Some(TopicClaim::Exact(topic)) = manifest.topics.get(&partition.topic)
                 && manifest.partitions.contains_key(partition)
                 && let Ok(Some(found)) = read_topic_id(backend, &folder)
@@ -442,7 +359,7 @@ impl Evidence {
     /// Fails if the last durable batch of a partition has other offsets than it was written with. No checksum covers them,
     /// and no later batch may contradict them. The store must have no writer.
     pub fn check_last_batch(&self, backend: &dyn Backend, partition: &TopicPartition) -> Result<()> {
-        check_last_batch(backend, &self.root.join(partition.to_string()), self.claim(partition))
+        check_last_batch(backend, &self.root().join(partition.to_string()), self.claim(partition))
     }
 
     /// Returns the loss of the journal, which can affect any partition.
@@ -451,7 +368,9 @@ impl Evidence {
             let marks = before.journal.zip(after.journal);
             marks.is_some_and(|(before, after)| after.bytes_since(before).is_some())
         };
-        let find = |manifest: &Manifest| Ok(Vec::from_iter(of_journal(backend, &self.root, manifest)?));
+        let find = |snapshot: &DirSnapshot| {
+            Ok(Vec::from_iter(of_journal(backend, self.root(), &snapshot.stored.manifest)?))
+        };
 
         Ok(self.confirmed(backend, is_unchanged, find)?.pop())
     }
@@ -463,23 +382,23 @@ impl Evidence {
             _ => unreachable!("only entries of topics are checked"),
         };
 
-        self.confirmed(backend, is_unchanged, |manifest| match manifest.topics.is_empty() {
-            true => Ok(Vec::new()),
-            false => Ok(of_topics(&self.root, manifest, &Topics::read_or_empty(backend, &self.root)?)),
+        self.confirmed(backend, is_unchanged, |snapshot| match &snapshot.stored.manifest {
+            manifest if manifest.topics.is_empty() => Ok(Vec::new()),
+            manifest => Ok(of_topics(self.root(), manifest, snapshot.valid_topics()?)),
         })
     }
 
-    /// Returns the losses that `find` also reports with newer manifests.
+    /// Applies the rule for change to the losses that `find` reports.
     ///
-    /// A writer withdraws a claim before it acts, and it may act during each check of a slow reader. So a loss counts only
-    /// if its claim `is_unchanged` between the manifests before and after the last check.
+    /// The first check only names the files. A loss counts if a later one finds it while its file keeps its identity and
+    /// its claim `is_unchanged`. A writer withdraws a claim before it acts, so one that keeps changing has lost nothing.
     fn confirmed(
         &self,
         backend: &dyn Backend,
         is_unchanged: impl Fn(&Loss, &Manifest, &Manifest) -> bool,
-        find: impl Fn(&Manifest) -> Result<Vec<Loss>>,
+        find: impl Fn(&DirSnapshot) -> Result<Vec<Loss>>,
     ) -> Result<Vec<Loss>> {
-        let find = |stored: &Stored| match find(&stored.manifest) {
+        let find = |snapshot: &DirSnapshot| match find(snapshot) {
             // A writer has removed a listed file, so it has the partition open.
             Err(Error::Io(error) | Error::Segment { source: kseg_segment::Error::Io(error), .. })
                 if error.kind() == ErrorKind::NotFound =>
@@ -488,30 +407,35 @@ impl Evidence {
             }
             found => found,
         };
+        let mut suspected = find(self)?;
+        let mut confirmed = Vec::new();
 
-        let read = || Stored::read(backend, &self.root)?.assume_store(backend, &self.root);
-
-        let mut losses = find(&self.stored)?;
-        if losses.is_empty() {
-            return Ok(losses);
-        }
-
-        let mut before = read()?;
-        for left in (0..CONFIRMATIONS).rev() {
-            let mut again = find(&before)?;
-            let after = read()?;
-            if left == 0 {
-                again.retain(|loss| is_unchanged(loss, &before.manifest, &after.manifest));
-            }
-
-            losses
-                .retain(|loss| again.iter().any(|other| other.path == loss.path && other.kind == loss.kind));
-            if losses.is_empty() {
+        for _ in 0..LOADS {
+            if confirmed.len() == suspected.len() {
                 break;
             }
-            before = after;
+            let stamp = |loss: &Loss| Ok((loss.path.clone(), Stamp::of(backend, &loss.path)?));
+            let stamps = suspected.iter().map(stamp).collect::<Result<std::collections::BTreeMap<_, _>>>()?;
+            let before = self.refreshed(backend)?;
+            suspected = find(&before)?;
+            let after = before.refreshed(backend)?;
+
+            confirmed.clear();
+            for loss in suspected
+                .iter()
+                .filter(|loss| is_unchanged(loss, &before.stored.manifest, &after.stored.manifest))
+            {
+                let now = Stamp::of(backend, &loss.path)?;
+                let may_grow = matches!(loss.kind, LossKind::SegmentEnd | LossKind::Journal);
+                if stamps
+                    .get(&loss.path)
+                    .is_some_and(|old| *old == now || (may_grow && old.is_continued_by(&now)))
+                {
+                    confirmed.push(loss.clone());
+                }
+            }
         }
-        Ok(losses)
+        Ok(confirmed)
     }
 }
 

@@ -5,19 +5,21 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 use kseg_format::checkpoint_files::{LEADER_EPOCHS, LOG_STARTS, RECOVERY_POINTS};
-use kseg_format::{Offset, TopicPartition, Uuid, parse_epochs, parse_offsets};
+use kseg_format::{Offset, TopicPartition, Uuid, parse_epochs};
 use kseg_io_backends::Backend;
 
 use super::event::{ReadError, ReadWarning, Result};
 use super::file::BufferedFile;
 use super::journal::locate;
 use super::layout::Layout;
-use super::losses::{Evidence, Loss, LossKind, confirmed_start};
+use super::losses::{Loss, LossKind, first_epoch_start};
 use super::scanner::Scanner;
+use super::snapshot::{DirSnapshot, log_start};
 use super::tail::{JournalView, Loaded, Polled};
 use crate::config::{ConfigResolver, ConfigSources};
 use crate::error::Error;
 use crate::gap;
+use crate::manifest::PartitionClaim;
 use crate::partition::metadata::read_topic_id;
 use crate::partition::open::stored_log_start;
 use crate::topic_name::parse_dir_name;
@@ -104,22 +106,33 @@ impl Partition {
         Ok(self.backend.names().read(&self.dir.join(name), SMALL_FILE_MAX)?)
     }
 
-    /// Returns the partition's entry in a checkpoint file of the data directory.
-    pub(super) fn checkpoint(&self, name: &str) -> Result<Option<Offset>, Error> {
-        let Some((parent, partition)) = &self.parent else { return Ok(None) };
-        let path = parent.join(name);
-        let Some(bytes) = self.backend.names().read(&path, SMALL_FILE_MAX)? else { return Ok(None) };
-        let offsets = parse_offsets(&bytes).map_err(|error| Error::Checkpoint(error.in_file(path)))?;
-        Ok(offsets.get(partition).copied())
+    /// Returns the current state of the data directory, and the partition's key in it.
+    pub(super) fn snapshot(&self) -> Result<Option<(DirSnapshot, &TopicPartition)>, Error> {
+        let load = |parent| DirSnapshot::load(&*self.backend, parent);
+        self.parent.as_ref().map(|(parent, partition)| Ok((load(parent)?, partition))).transpose()
     }
 
-    /// Returns the highest stored log start offset, and a warning if a file that stores one is unreadable.
-    pub(super) fn stored_start(&self) -> (Offset, Option<ReadWarning>) {
+    /// Returns the partition's entry in a checkpoint file of the data directory.
+    pub(super) fn checkpoint(&self, name: &str) -> Result<Option<Offset>, Error> {
+        let Some((snapshot, partition)) = self.snapshot()? else { return Ok(None) };
+        Ok(snapshot.checkpoint(name)?.get(partition).copied())
+    }
+
+    /// Returns the highest stored log start offset, a warning if a file that stores one is unreadable, and the claim that
+    /// lists all segments of a closed store.
+    pub(super) fn stored_start(&self) -> (Offset, Option<ReadWarning>, Option<PartitionClaim>) {
         let own = stored_log_start(&*self.backend, &self.dir);
-        let checkpointed = match (self.checkpoint(LOG_STARTS), &own) {
-            (Ok(Some(start)), Ok(own)) if Some(start) > *own => self.confirm_start(start).map(Some),
-            (checkpointed, _) => checkpointed,
-        };
+        let mut final_claim = None;
+        let checkpointed = self.snapshot().and_then(|snapshot| {
+            let Some((snapshot, id)) = snapshot else { return Ok(None) };
+            let claim = snapshot.claim(id).filter(|_| locate(&self.dir).is_some());
+            final_claim = claim.and(snapshot.final_claim(id)).cloned();
+
+            let checkpointed = snapshot.checkpoint(LOG_STARTS)?.get(id).copied().unwrap_or_default();
+            let has_loss = !snapshot.accepted_losses(id).is_empty();
+            log_start(claim, has_loss, checkpointed, || first_epoch_start(&*self.backend, &self.dir))
+                .map(Some)
+        });
 
         let (mut start, mut warning) = (Offset::ZERO, None);
         for stored in [checkpointed, own] {
@@ -128,30 +141,23 @@ impl Partition {
                 Err(error) => warning = Some(ReadWarning::UnknownLogStart { cause: error.to_string() }),
             }
         }
-        (start, warning)
-    }
-
-    /// Checks a log start offset from Kafka's checkpoint against the manifest of a store.
-    fn confirm_start(&self, start: Offset) -> Result<Offset, Error> {
-        let Some((root, id)) = locate(&self.dir) else { return Ok(start) };
-        let evidence = Evidence::sealed(&*self.backend, &root)?;
-        confirmed_start(&*self.backend, &self.dir, evidence.claim(&id), start)
+        (start, warning, final_claim)
     }
 
     /// Compares the partition with the manifest of its store, and returns that evidence.
-    pub(super) fn find_losses(&mut self) -> Result<Evidence> {
-        let Some((root, id)) = locate(&self.dir) else { return Ok(Evidence::default()) };
-        let evidence = Evidence::sealed(&*self.backend, &root).map_err(ReadError::Log)?;
+    pub(super) fn find_losses(&mut self) -> Result<DirSnapshot> {
+        let Some((root, id)) = locate(&self.dir) else { return Ok(DirSnapshot::default()) };
+        let snapshot = DirSnapshot::load(&*self.backend, &root).map_err(ReadError::Log)?;
 
-        self.losses = evidence.partition_losses(&*self.backend, &id).map_err(ReadError::Log)?;
-        self.durable_end = evidence.durable_end(&id);
-        Ok(evidence)
+        self.losses = snapshot.partition_losses(&*self.backend, &id).map_err(ReadError::Log)?;
+        self.durable_end = snapshot.durable_end(&id);
+        Ok(snapshot)
     }
 
     /// Calls [`find_losses`](Self::find_losses), and fails for a loss that a reader could not report at its offset.
     pub(super) fn checked(mut self) -> Result<Self> {
-        let evidence = self.find_losses()?;
-        if let Some(loss) = evidence.journal_loss(&*self.backend).map_err(ReadError::Log)? {
+        let snapshot = self.find_losses()?;
+        if let Some(loss) = snapshot.journal_loss(&*self.backend).map_err(ReadError::Log)? {
             return Err(ReadError::Log(loss.into()));
         }
 

@@ -11,7 +11,6 @@ use super::event::{ReadError, Result};
 use super::layout::{Layout, SegmentFile};
 use super::partition::Partition;
 use super::{hints, search};
-use crate::partition::open::stored_log_start;
 
 /// The segments of a partition at one moment. It keeps no file open.
 #[derive(Debug)]
@@ -33,24 +32,17 @@ pub struct SegmentSummary {
 }
 
 impl Survey {
-    /// Creates a survey from the names and sizes of the files in `dir`. Live indexes and snapshots may be omitted.
-    ///
-    /// `start` is the partition's entry in the log start checkpoint, which the caller reads once for all partitions.
-    pub fn new(
-        dir: &Path,
-        backend: Arc<dyn Backend>,
-        files: Vec<(String, u64)>,
-        start: Offset,
-    ) -> Result<Self> {
+    /// Lists the partition in `dir`, as a reader sees it.
+    pub fn new(dir: &Path, backend: Arc<dyn Backend>) -> Result<Self> {
         super::journal::check(&*backend, dir)?;
-        let partition = Partition::with_journal(dir, backend);
-        let polled = partition.poll_journal()?;
-        let own_start = stored_log_start(&*partition.backend, dir).ok().flatten().unwrap_or(start);
-
-        let start = start.max(own_start).max(polled.deleted_before);
-        let mut layout = Layout::from_listing(&partition, files.into_iter().collect(), start, None)?;
-        layout.journalled = polled.journalled;
+        let partition = Partition::with_journal(dir, backend).checked()?;
+        let layout = super::reader::retry(|| Layout::default().reload(&partition))?;
         Ok(Self { partition, layout })
+    }
+
+    /// Returns the segments, and the ends of segments, that the partition has lost.
+    pub fn losses(&self) -> &[super::losses::Loss] {
+        &self.partition.losses
     }
 
     /// Creates a survey of one `.log` file.

@@ -43,6 +43,8 @@ pub(super) enum Action {
     /// Writes a file that a broker would correct by itself, unless the disk is full.
     ReplaceIfSpace(PathBuf, Vec<u8>),
     SetAside(PathBuf),
+    /// Sets aside the shared files and the folders that remain from an earlier copy.
+    SetAsideLeftOver(crate::read_only::snapshot::DirSnapshot),
     /// Deletes files from one folder.
     Delete(Vec<PathBuf>),
     /// Creates the folder of a partition if it is missing, and moves its journalled records there.
@@ -76,6 +78,9 @@ impl Action {
                 }
                 written => written?,
             },
+            Action::SetAsideLeftOver(snapshot) => {
+                _ = crate::dir::left_over::set_aside_left_over(backend, &snapshot)?
+            }
             Action::SetAside(path) => {
                 names.rename(&path, &backup_path(backend, &path)?)?;
                 names.sync_dir(parent(&path))?;

@@ -6,10 +6,7 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 use kseg_format::checkpoint_files::{CLEANER_OFFSETS, HIGH_WATERMARKS, LOG_STARTS, RECOVERY_POINTS};
-use kseg_format::{
-    CleanShutdown, MetaProperties, Offset, PartitionMetadata, TopicPartition, Uuid, parse_offsets,
-    print_offsets,
-};
+use kseg_format::{MetaProperties, Offset, PartitionMetadata, TopicPartition, Uuid, print_offsets};
 use kseg_io_backends::{Backend, Overlay};
 use kseg_segment::FileKind;
 
@@ -24,9 +21,9 @@ use crate::error::Result;
 use crate::partition::offloaded::Offloaded;
 use crate::partition::open::REPAIR_UNFINISHED;
 use crate::read_only::journal::Pending;
-use crate::read_only::losses::Evidence;
+use crate::read_only::snapshot::DirSnapshot;
 use crate::topic_name::{CLUSTER_METADATA_TOPIC, DirKind, parse_dir_name};
-use crate::verify::partition::fingerprint;
+use crate::verify::change::FolderStamps;
 use crate::verify::side_files::{lacks_count, partition_metadata};
 use crate::verify::walk::leader_epochs;
 use crate::verify::{Problem, Severity, Verifier};
@@ -56,7 +53,7 @@ pub struct Repair {
 /// The state shared by the partitions of one plan.
 struct Context<'a> {
     scope: &'a Scope,
-    evidence: &'a Evidence,
+    snapshot: &'a DirSnapshot,
     config: Option<ConfigResolver>,
     /// The entries of each checkpoint file, or `None` if it is malformed.
     checkpoints: BTreeMap<&'static str, Option<BTreeMap<TopicPartition, Offset>>>,
@@ -89,8 +86,8 @@ impl Repair {
     /// Plans like [`plan`](Self::plan), and reports the numbers of finished and selected partitions.
     pub fn plan_with_progress(&self, path: &Path, progress: impl FnMut(usize, usize)) -> Result<Plan> {
         let mut scope = Scope::open(&*self.backend, path, self.dry_run)?;
-        let evidence = Evidence::read(&*self.backend, &scope.root)?;
-        let draft = manifest::plan_directory(&*self.backend, &evidence, &mut scope)?;
+        let snapshot = scope.snapshot.clone();
+        let draft = manifest::plan_directory(&*self.backend, &snapshot, &mut scope)?;
 
         // The rest of the plan sees the directory as these actions leave it.
         let mut preview = self.clone();
@@ -101,20 +98,19 @@ impl Repair {
             action.clone().apply(&preview.backend)?;
         }
 
-        let plan = preview.plan_partitions(scope, &evidence, draft, progress)?;
+        let plan = preview.plan_partitions(scope, &snapshot, draft, progress)?;
         Ok(Plan { backend: self.backend.clone(), ..plan })
     }
 
     fn plan_partitions(
         &self,
         scope: Scope,
-        evidence: &Evidence,
+        snapshot: &DirSnapshot,
         mut draft: Draft,
         mut progress: impl FnMut(usize, usize),
     ) -> Result<Plan> {
-        let read = |name| self.backend.names().read(&scope.root.join(name), SIDE_FILE_MAX);
         let mut replay = JournalReplay::new(&scope.root, &self.sources, self.truncate);
-        replay.plan_journal(&*self.backend, evidence, self.dry_run, &mut draft)?;
+        replay.plan_journal(&*self.backend, snapshot, self.dry_run, &mut draft)?;
         // A dry run also previews the partitions to which the replay adds nothing.
         if replay.journal && !self.dry_run {
             return Ok(self.finish(scope, draft, replay));
@@ -128,15 +124,17 @@ impl Repair {
         let config = config.ok();
         let mut context = Context {
             scope: &scope,
-            evidence,
+            snapshot,
             config,
             checkpoints: BTreeMap::new(),
             ends: BTreeMap::new(),
             replay,
         };
         for name in [RECOVERY_POINTS, HIGH_WATERMARKS, LOG_STARTS, CLEANER_OFFSETS] {
-            let bytes = read(name)?.unwrap_or_default();
-            context.checkpoints.insert(name, parse_offsets(&bytes).ok().filter(|_| !lacks_count(&bytes)));
+            let bytes = snapshot.checkpoint_bytes(name)?;
+            context
+                .checkpoints
+                .insert(name, snapshot.checkpoint(name).ok().filter(|_| !lacks_count(bytes)).cloned());
         }
         draft.merge(&scope.root, super::identity::plan(&*self.backend, self, &scope));
         for (n, (dir, id, kind)) in scope.partitions.iter().enumerate() {
@@ -144,7 +142,7 @@ impl Repair {
             if context.replay.incomplete.contains(&scope.root.join(dir.file_name().unwrap_or_default())) {
                 continue;
             }
-            let listing = || self.backend.names().list(dir).ok().map(|entries| fingerprint(&entries));
+            let listing = || FolderStamps::of(&*self.backend, dir);
             let (before, mut planned) = (listing(), self.partition(&mut context, dir, id, *kind));
             if !planned.as_ref().is_ok_and(|draft| draft.steps.is_empty()) && listing() != before {
                 context.ends.remove(id);
@@ -256,8 +254,8 @@ impl Repair {
             draft.note(StepKind::Rewrite, dir, "finish an interrupted compaction");
             draft.actions.push(Action::FinishSwap(dir.to_owned()));
         }
-        let verifier = Verifier::new(&*backend).config(context.config.as_ref()).without_journal();
-        let mut report = verifier.deep(self.deep).partition(dir)?;
+        let verifier = Verifier::new(&*backend).config(context.config.as_ref());
+        let mut report = verifier.deep(self.deep).for_repair(context.snapshot, dir)?;
         // Only the archive shows where such a log starts, so its marker is neither rebuilt nor removed.
         for marker in report.findings.extract_if(.., |finding| finding.path.ends_with(Offloaded::FILE_NAME)) {
             if marker.severity == Severity::Error {
@@ -301,17 +299,17 @@ impl Repair {
         let files = Files::list(&*backend, dir)?;
         let first_log = files.offsets(FileKind::Log).first().copied();
         let is_metadata = id.topic == CLUSTER_METADATA_TOPIC;
-        let marker = backend.names().stat(&context.scope.root.join(CleanShutdown::FILE_NAME))?;
-        let reached = match context.evidence.claim(id).filter(|_| kind == DirKind::Current) {
+        let reached = match context.snapshot.claim(id).filter(|_| kind == DirKind::Current) {
             // Unlike Kafka's checkpoints, the manifest has a checksum.
-            Some(claim) if claim.segments.is_some() => Vec::from_iter(context.evidence.durable_end(id)),
+            Some(claim) if claim.segments.is_some() => Vec::from_iter(context.snapshot.durable_end(id)),
             claim => {
                 let checkpointed = [RECOVERY_POINTS, HIGH_WATERMARKS].into_iter().filter_map(stored);
-                checkpointed.chain(claim.and(context.evidence.durable_end(id))).collect()
+                checkpointed.chain(claim.and(context.snapshot.durable_end(id))).collect()
             }
         };
         let partition = Partition {
-            closed_end: stored(RECOVERY_POINTS).filter(|_| marker.is_some() && journalled.is_none()),
+            closed_end: stored(RECOVERY_POINTS)
+                .filter(|_| context.snapshot.is_closed() && journalled.is_none()),
             files,
             report: &report,
             reached,
@@ -338,8 +336,8 @@ impl Repair {
         }
         draft.merge(dir, Ok(changes));
         if kind == DirKind::Current
-            && context.evidence.claim(id).is_some()
-            && !(draft.actions.is_empty() && context.evidence.partition_losses(&*backend, id)?.is_empty())
+            && context.snapshot.claim(id).is_some()
+            && !(draft.actions.is_empty() && context.snapshot.partition_losses(&*backend, id)?.is_empty())
         {
             let lost = draft
                 .steps

@@ -16,6 +16,7 @@ use crate::manifest::check_version;
 use crate::partition::producer_tracking::no_producers;
 use crate::producer::ProducerState;
 use crate::read_only::file::field;
+use crate::read_only::snapshot::{DirSnapshot, FolderState};
 use crate::topic_name::{DirKind, parse_dir_name};
 use crate::verify::Problem;
 use crate::verify::walk::{Item, Walk};
@@ -35,6 +36,8 @@ pub(super) fn segment_error(log: &Path, source: kseg_segment::Error) -> Error {
 pub(super) struct Scope {
     pub(super) root: PathBuf,
     pub(super) partitions: Vec<(PathBuf, TopicPartition, DirKind)>,
+    /// The directory before any change.
+    pub(super) snapshot: DirSnapshot,
     pub(super) single: bool,
     pub(super) lock: Option<Box<dyn Held>>,
 }
@@ -61,13 +64,15 @@ impl Scope {
                 _ => Error::Io(error),
             }
         })?;
+        let snapshot = DirSnapshot::read(backend, &root)?.infer_if_store(backend)?;
         let mut partitions = Vec::from_iter(only);
         if !single {
-            let folders = names.list(path)?.into_iter().filter(|entry| entry.kind == Kind::Dir);
-            partitions.extend(folders.filter_map(|entry| parse(path.join(entry.name))));
+            let folders =
+                snapshot.folders()?.into_iter().filter(|folder| folder.state == FolderState::Present);
+            partitions.extend(folders.map(|folder| (folder.path, folder.partition, folder.kind)));
             partitions.retain(|(_, _, kind)| matches!(kind, DirKind::Current | DirKind::Future));
         }
-        Ok(Scope { root, partitions, single, lock })
+        Ok(Scope { root, partitions, single, lock, snapshot })
     }
 }
 

@@ -18,7 +18,7 @@ use crate::partition::offset_checkpoint::OffsetCheckpoint;
 use crate::partition::restore::PENDING_FILE;
 use crate::partition::start_file::StartFile;
 use crate::read_only::journal::{Coverage, Damage, Pending, Summary, locate, valid_end};
-use crate::read_only::losses::Evidence;
+use crate::read_only::snapshot::DirSnapshot;
 use crate::topic_name::{DirKind, parse_dir_name};
 use crate::verify::journal::is_fixed_by_replay;
 use crate::verify::{Finding, Problem, Severity, Verifier};
@@ -66,13 +66,13 @@ impl JournalReplay {
     pub(super) fn plan_journal(
         &mut self,
         backend: &dyn Backend,
-        evidence: &Evidence,
+        snapshot: &DirSnapshot,
         dry_run: bool,
         draft: &mut Draft,
     ) -> Result<()> {
         let read = if dry_run { Summary::of_idle } else { Summary::of };
         let summary = read(backend, &self.root)?;
-        let loss = evidence.journal_loss(backend)?;
+        let loss = snapshot.journal_loss(backend)?;
         if summary.is_none() && loss.is_none() {
             return Ok(());
         }
@@ -86,7 +86,7 @@ impl JournalReplay {
             let folder = self.root.join(&entry.name);
             let Some(Ok((id, DirKind::Current))) = entry.name.to_str().map(parse_dir_name) else { continue };
             let mut coverage = summary.coverage(backend, &folder).cloned();
-            if let Some(offsets) = evidence.stored.manifest.journalled_offsets(&id) {
+            if let Some(offsets) = snapshot.stored.manifest.journalled_offsets(&id) {
                 coverage.get_or_insert_default().add_lost(offsets);
             }
             let Some(coverage) = coverage else { continue };
@@ -100,8 +100,8 @@ impl JournalReplay {
                     && !missing.as_ref().is_some_and(|missing| is_fixed_by_replay(finding, missing))
             };
             let damaged =
-                Verifier::new(backend).without_journal().partition(&folder)?.findings.iter().any(is_damage);
-            if damaged || !evidence.partition_losses(backend, &id)?.is_empty() {
+                Verifier::new(backend).for_repair(snapshot, &folder)?.findings.iter().any(is_damage);
+            if damaged || !snapshot.partition_losses(backend, &id)?.is_empty() {
                 let message = "restore from the journal during the repair of the partition";
                 draft.note(StepKind::Rewrite, &folder, message);
                 self.deferred.insert(id);

@@ -14,10 +14,13 @@ use super::files::{Files, Scope};
 use super::plan::{Draft, StepKind};
 use crate::config::SavedConfig;
 use crate::config::topics_file::Topics;
+use crate::dir::left_over::{LEFT_OVER, left_over_in};
 use crate::error::{Error, Result};
-use crate::manifest::{Change, ManifestWriter, PartitionClaim, Stored, TopicClaim};
+use crate::manifest::{Change, ManifestWriter, PartitionClaim, TopicClaim};
 use crate::own_files::{CONFIG, MANIFEST, TOPIC_CHANGES, TOPICS};
-use crate::read_only::losses::{Evidence, LossKind};
+use crate::read_only::losses::LossKind;
+use crate::read_only::snapshot::DirSnapshot;
+use crate::read_only::snapshot::DirState;
 use crate::topic_name::DirKind;
 
 /// The saved configuration of a new store.
@@ -33,25 +36,45 @@ pub(super) enum Update {
 }
 
 /// Plans the changes that the rest of a repair depends on, and adds the partitions with lost folders to `scope`.
-pub(super) fn plan_directory(backend: &dyn Backend, evidence: &Evidence, scope: &mut Scope) -> Result<Draft> {
+pub(super) fn plan_directory(
+    backend: &dyn Backend,
+    snapshot: &DirSnapshot,
+    scope: &mut Scope,
+) -> Result<Draft> {
     let root = scope.root.clone();
     let mut draft = Draft::default();
 
-    if evidence.is_damaged() {
+    if snapshot.state() == DirState::CopyOverOpen {
+        draft.note(
+            StepKind::SetAside,
+            &root,
+            "rename the files and folders that remain from an earlier copy of the store",
+        );
+        draft.actions.push(Action::SetAsideLeftOver(snapshot.clone()));
+    }
+    for (folder, partition, _) in scope.partitions.iter().filter(|(.., kind)| *kind == DirKind::Current) {
+        // The plan of the partition reports an unreadable folder.
+        let paths = left_over_in(backend, folder, snapshot.final_claim(partition)).unwrap_or_default();
+        paths.into_iter().for_each(|path| draft.set_aside(path, LEFT_OVER));
+    }
+
+    if snapshot.manifest_damage().is_some() {
         draft.note(StepKind::Rebuild, &root.join(MANIFEST), "rebuild from the checkpoints");
         draft.actions.push(Action::UpdateManifest(root.clone(), Vec::new()));
     }
-    if evidence.stored.is_sealed && matches!(SavedConfig::read(backend, &root), Err(Error::Topics { .. })) {
+    if snapshot.stored.manifest.is_store
+        && matches!(SavedConfig::read(backend, &root), Err(Error::Topics { .. }))
+    {
         let message = "reset the damaged defaults to those of a new store, which keep all records";
         draft.replace(root.join(CONFIG), STORE_DEFAULTS.into(), message);
     }
-    let topics = plan_topics(backend, evidence, &mut draft)?;
+    let topics = plan_topics(backend, snapshot, &mut draft)?;
 
-    for partition in evidence.partitions() {
+    for partition in snapshot.partitions() {
         if scope.single && scope.partitions.iter().all(|(_, selected, _)| selected != partition) {
             continue;
         }
-        let losses = evidence.partition_losses(backend, partition)?;
+        let losses = snapshot.partition_losses(backend, partition)?;
         let id = topics.0.get(&partition.topic).map(|topic| topic.id);
         let restore = Action::RestoreFolder { root: root.clone(), partition: partition.clone(), id };
         for loss in losses {
@@ -93,11 +116,11 @@ fn is_damaged_copy(found: Uuid, id: Uuid) -> bool {
 }
 
 /// Plans to restore the entries of topics from the manifest, and returns the resulting topics.
-fn plan_topics(backend: &dyn Backend, evidence: &Evidence, draft: &mut Draft) -> Result<Topics> {
-    let root = evidence.root();
-    let manifest = &evidence.stored.manifest;
-    let mut topics = Topics::read_or_empty(backend, root)?;
-    let losses = evidence.topic_losses(backend)?;
+fn plan_topics(backend: &dyn Backend, snapshot: &DirSnapshot, draft: &mut Draft) -> Result<Topics> {
+    let root = snapshot.root();
+    let manifest = &snapshot.stored.manifest;
+    let mut topics = snapshot.valid_topics()?.clone();
+    let losses = snapshot.topic_losses(backend)?;
     if losses.is_empty() {
         return Ok(topics);
     }
@@ -123,14 +146,14 @@ fn plan_topics(backend: &dyn Backend, evidence: &Evidence, draft: &mut Draft) ->
     // Damaged or older lines would override the restored file.
     let changes = root.join(TOPIC_CHANGES);
     if backend.names().stat(&changes)?.is_some() {
-        draft.actions.push(Action::Replace(changes, evidence.stored.seal_line()));
+        draft.actions.push(Action::Replace(changes, snapshot.stored.seal_line()));
     }
     Ok(topics)
 }
 
 /// Applies `updates` durably to the manifest in `root`, if the directory is a store.
 pub(super) fn apply(backend: &Arc<dyn Backend>, root: &Path, updates: Vec<Update>) -> Result<()> {
-    let stored = Stored::read_or_infer(&**backend, root)?;
+    let stored = DirSnapshot::read(&**backend, root)?.infer_if_store(&**backend)?.stored;
     if !stored.manifest.is_store {
         return Ok(());
     }

@@ -9,43 +9,35 @@ use super::report::{Finding, Report, Severity};
 use crate::error::{Error, Result};
 use crate::own_files::MANIFEST;
 use crate::read_only::journal::locate;
-use crate::read_only::losses::{Evidence, Loss, LossKind};
-
-/// Reads the manifest in `root`, and reports it if it is damaged or from a later release.
-pub(super) fn read(backend: &dyn Backend, root: &Path, report: &mut Report) -> Evidence {
-    let path = root.join(MANIFEST);
-    let evidence = or_report(Evidence::read(backend, root), &path, report);
-    if evidence.is_damaged() {
-        let message = "the file is missing, damaged or an older copy, so other losses may go unnoticed; the next \
-                       open or `kseg repair` rebuilds it";
-        report.add(Finding::new(Problem::Content, &path, message));
-    }
-    evidence
-}
+use crate::read_only::losses::{Loss, LossKind};
+use crate::read_only::snapshot::DirSnapshot;
 
 /// Reports a lost journal.
-pub(super) fn journal(backend: &dyn Backend, evidence: &Evidence, report: &mut Report) {
-    let loss = or_report(evidence.journal_loss(backend), evidence.root(), report);
+pub(super) fn journal(backend: &dyn Backend, snapshot: &DirSnapshot, report: &mut Report) {
+    let loss = or_report(snapshot.journal_loss(backend), snapshot.root(), report);
     add(loss, report);
 }
 
-/// Reports lost entries of topics, and lost folders.
-pub(super) fn directory(backend: &dyn Backend, evidence: &Evidence, report: &mut Report) {
-    let root = evidence.root();
-    add(or_report(evidence.topic_losses(backend), root, report), report);
+/// Reports a damaged manifest, lost entries of topics, and lost folders.
+pub(super) fn directory(backend: &dyn Backend, snapshot: &DirSnapshot, report: &mut Report) {
+    let root = snapshot.root();
+    if let Some(message) = snapshot.manifest_damage() {
+        report.add(Finding::new(Problem::Content, &root.join(MANIFEST), message));
+    }
+    add(or_report(snapshot.topic_losses(backend), root, report), report);
 
-    for partition in evidence.partitions() {
+    for partition in snapshot.partitions() {
         let folder = root.join(partition.to_string());
         if matches!(backend.names().stat(&folder), Ok(None)) {
-            add(or_report(evidence.partition_losses(backend, partition), &folder, report), report);
+            add(or_report(snapshot.partition_losses(backend, partition), &folder, report), report);
         }
     }
 }
 
 /// Adds the losses of the partition in `folder` to its `report`.
-pub(super) fn partition(backend: &dyn Backend, evidence: &Evidence, folder: &Path, report: &mut Report) {
+pub(super) fn partition(backend: &dyn Backend, snapshot: &DirSnapshot, folder: &Path, report: &mut Report) {
     let Some((_, partition)) = locate(folder) else { return };
-    add(or_report(evidence.partition_losses(backend, &partition), folder, report), report);
+    add(or_report(snapshot.partition_losses(backend, &partition), folder, report), report);
 }
 
 fn add(losses: impl IntoIterator<Item = Loss>, report: &mut Report) {
@@ -90,7 +82,7 @@ fn add(losses: impl IntoIterator<Item = Loss>, report: &mut Report) {
 }
 
 /// Returns the value, or reports the error as a finding about `path`.
-fn or_report<T: Default>(result: Result<T>, path: &Path, report: &mut Report) -> T {
+pub(super) fn or_report<T: Default>(result: Result<T>, path: &Path, report: &mut Report) -> T {
     match result {
         Ok(value) => value,
         Err(Error::Io(error)) => report.readable(Err(error)).unwrap_or_default(),

@@ -1,25 +1,27 @@
 //! The files of one partition and the checks that span its segments.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::hash::{BuildHasher, BuildHasherDefault, DefaultHasher};
 use std::ops::Range;
 use std::path::{Path, PathBuf};
 
 use kseg_format::checkpoint_files::{CLEANER_OFFSETS, LEADER_EPOCHS, LOG_STARTS, RECOVERY_POINTS};
 use kseg_format::{EpochEntry, Offset, SnapshotEntry, TopicPartition, decode_snapshot};
-use kseg_io_backends::{Backend, Entry, Kind};
+use kseg_io_backends::{Backend, Kind};
 use kseg_segment::{FileKind, Suffix, file_name, parse_file_name};
 
+use super::change::{Change, FolderStamps};
+use super::directory::Directory;
 use super::problem::Problem;
 use super::report::{Finding, Report};
 use super::segment::{Segment, Summary, batches_only};
-use super::side_files::{self, CHECKPOINTS, Checkpoints, FIRST_ENTRY_LINE};
+use super::side_files::{self, FIRST_ENTRY_LINE};
 use super::transactions::Transactions;
 use crate::error::Error;
 use crate::gap::{self, Gap, Marks, Verdict};
 use crate::partition::offloaded::Offloaded;
 use crate::partition::open::{REPAIR_UNFINISHED, STATE_FILE, stored_log_start};
 use crate::read_only::file::Result;
+use crate::read_only::snapshot::{CHECKPOINTS, take_left_over};
 use crate::sync::Mutex;
 use crate::topic_name::{CLUSTER_METADATA_TOPIC, DirKind, parse_dir_name};
 
@@ -37,14 +39,13 @@ pub(super) enum Job {
 /// A partition being verified.
 pub(super) struct Partition<'a> {
     backend: &'a dyn Backend,
-    checkpoints: &'a Checkpoints<'a>,
+    directory: &'a Directory<'a>,
     pub(super) dir: &'a Path,
     /// The partition's key in the checkpoints.
     key: Option<TopicPartition>,
-    fingerprint: u64,
+    /// The files before the check.
+    stamps: FolderStamps,
     segments: Vec<(i64, String)>,
-    /// The size of each segment in the listing, by base offset.
-    sizes: BTreeMap<i64, u64>,
     snapshots: Vec<(i64, String)>,
     /// KRaft snapshots and `.log.swap` files.
     batch_files: Vec<String>,
@@ -67,39 +68,33 @@ struct State {
     last_epoch_line: Option<u64>,
 }
 
-/// Returns a hash of the names and sizes that does not depend on their order.
-pub(crate) fn fingerprint(entries: &[Entry]) -> u64 {
-    let hasher = BuildHasherDefault::<DefaultHasher>::default();
-    entries.iter().fold(0, |hash, entry| hash ^ hasher.hash_one((&entry.name, entry.len)))
-}
-
-fn segment_sizes(entries: &[Entry]) -> BTreeMap<i64, u64> {
-    let size = |entry: &Entry| {
-        let file = parse_file_name(entry.name.to_str()?)?;
-        (file.kind == FileKind::Log && file.suffix == Suffix::None).then_some((file.offset.get(), entry.len))
-    };
-    entries.iter().filter_map(size).collect()
-}
-
 impl<'a> Partition<'a> {
     pub(super) fn list(
         backend: &'a dyn Backend,
         dir: &'a Path,
-        checkpoints: &'a Checkpoints<'a>,
+        directory: &'a Directory<'a>,
     ) -> Result<Self> {
         let mut report = Report { partitions: 1, ..Report::default() };
-        let entries = backend.names().list(dir)?;
+        let (mut entries, stamps) = FolderStamps::list(backend, dir)?;
         let name = dir.file_name().and_then(|name| parse_dir_name(name.to_str()?).ok());
+        let current = name.as_ref().filter(|(_, kind)| *kind == DirKind::Current);
+        for entry in
+            take_left_over(current.and_then(|(key, _)| directory.snapshot.final_claim(key)), &mut entries)
+        {
+            let message =
+                format!("{}; the next open or `kseg repair` renames it", crate::dir::left_over::LEFT_OVER);
+            report.add(Finding::new(Problem::FileName, &dir.join(entry.name), message).error_if(false));
+        }
+
         let mut partition = Self {
             backend,
-            checkpoints,
+            directory,
             dir,
             key: name
                 .filter(|(_, kind)| matches!(kind, DirKind::Current | DirKind::Future))
                 .map(|(key, _)| key),
-            fingerprint: fingerprint(&entries),
+            stamps,
             segments: Vec::new(),
-            sizes: segment_sizes(&entries),
             snapshots: Vec::new(),
             batch_files: Vec::new(),
             orphans: BTreeSet::new(),
@@ -209,7 +204,7 @@ impl<'a> Partition<'a> {
     }
 
     fn checkpoint(&self, name: &str) -> Option<i64> {
-        self.checkpoints.get(name, self.key.as_ref()?)
+        self.directory.get(name, self.key.as_ref()?)
     }
 
     fn path(&self, segment: usize) -> PathBuf {
@@ -227,23 +222,33 @@ impl<'a> Partition<'a> {
             .chain((0..self.batch_files.len()).map(Job::Batches))
     }
 
-    /// Returns whether a writer has added, removed or resized files since the listing.
-    pub(super) fn has_changed(&self) -> bool {
-        !self.backend.names().list(self.dir).is_ok_and(|entries| fingerprint(&entries) == self.fingerprint)
-    }
-
-    /// Returns the base offsets of the closed segments that were resized or merged with the next one since the listing.
-    pub(super) fn rewritten_segments(&self) -> BTreeSet<i64> {
-        let Ok(entries) = self.backend.names().list(self.dir) else { return BTreeSet::new() };
-        let sizes = segment_sizes(&entries);
-
-        let mut rewritten = BTreeSet::new();
-        for ((base, size), next_base) in self.sizes.iter().zip(self.sizes.keys().skip(1)) {
-            if sizes.get(base) != Some(size) || !sizes.contains_key(next_base) {
-                rewritten.insert(*base);
-            }
+    /// Removes the findings that a writer may have caused. Returns the most severe one that another check could confirm.
+    pub(super) fn remove_doubtful(&self, report: &mut Report) -> Option<super::report::Severity> {
+        if report.findings.is_empty() {
+            return None;
         }
-        rewritten
+
+        let before = &self.directory.snapshot;
+        let is_running = self.backend.names().is_locked(&before.root().join(".lock"));
+        let stamps = FolderStamps::of(self.backend, self.dir);
+        let after = self.directory.refreshed().snapshot;
+        let change =
+            Change { key: self.key.as_ref(), snapshots: [before, &after], stamps: [&self.stamps, &stamps] };
+
+        let count = report.findings.len();
+        report.retain(|finding| !(is_running && change.is_unfinished(finding)));
+        let doubtful = report
+            .findings
+            .iter()
+            .filter(|finding| !change.keeps(finding))
+            .map(|finding| finding.severity)
+            .max();
+        report.retain(|finding| change.keeps(finding));
+
+        if report.findings.len() < count {
+            report.forget_omitted();
+        }
+        doubtful
     }
 
     pub(super) fn add(&self, report: Report) {
@@ -303,7 +308,7 @@ impl<'a> Partition<'a> {
 
     fn segment<'s>(&'s self, index: usize, path: &'s Path, deep: bool) -> Segment<'s> {
         let (base, next_base) = (self.segments[index].0, self.base(index + 1));
-        let flushed = self.checkpoints.clean_shutdown
+        let flushed = self.directory.snapshot.is_closed()
             || (next_base.is_some() && next_base <= self.checkpoint(RECOVERY_POINTS));
         Segment {
             backend: self.backend,
@@ -388,17 +393,21 @@ impl<'a> Partition<'a> {
             retired: if swapping { Some(from) } else { self.renamed.range(from..).next().copied() }
                 .map(Offset::new),
             by_log_start: self.key.as_ref().filter(|_| base.is_none()).and_then(|id| {
-                let is_local =
-                    || self.checkpoints.check_config(self.backend, |config| gap::is_local(config, id));
-                gap::judge_start(self.backend, &self.checkpoints.dir, checkpoint(LOG_STARTS), end, is_local)
+                let is_local = || gap::is_local(self.directory.config(), id);
+                gap::judge_start(
+                    self.backend,
+                    self.directory.snapshot.root(),
+                    checkpoint(LOG_STARTS),
+                    end,
+                    is_local,
+                )
             }),
         };
         let segment_of = |offset: Offset| {
             let n = self.segments.partition_point(|(base, _)| *base <= offset.get()).checked_sub(1)?;
             Some((Offset::new(self.segments[n].0), self.path(n)))
         };
-        let uncompacted =
-            || self.key.as_ref().is_some_and(|id| self.checkpoints.is_uncompacted(self.backend, id));
+        let uncompacted = || self.key.as_ref().is_some_and(|id| self.directory.is_uncompacted(id));
         let verdict = gap.judge(|| Marks::read(self.backend, &gap.offsets, segment_of), uncompacted);
         let message = match verdict {
             Verdict::Explained => return None,
@@ -443,7 +452,7 @@ impl<'a> Partition<'a> {
 
     /// Reports the files that refer to offsets after the log end. Returns the former log end if several agree that it was later.
     fn check_end(&self, summary: &Summary, report: &mut Report) -> Option<i64> {
-        let (end, clean) = (summary.end, self.checkpoints.clean_shutdown);
+        let (end, clean) = (summary.end, self.directory.snapshot.is_closed());
         let mut later = Vec::new();
         for (offset, name) in self.snapshots.iter().filter(|(offset, _)| *offset > end) {
             let message = format!("the snapshot is for offset {offset}, but the log ends at {end}");
@@ -469,10 +478,13 @@ impl<'a> Partition<'a> {
             if !(0..=end).contains(&offset) {
                 let message =
                     format!("expected an offset of {key} from 0 to the log end {end}, found {offset}");
-                let finding =
-                    Finding::new(Problem::CheckpointOffset, &self.checkpoints.dir.join(name), message)
-                        .covering(end..offset);
-                let line = self.checkpoints.line(self.backend, name, key);
+                let finding = Finding::new(
+                    Problem::CheckpointOffset,
+                    &self.directory.snapshot.root().join(name),
+                    message,
+                )
+                .covering(end..offset);
+                let line = self.directory.line(name, key);
                 // The other two can be ahead of the flushed data after a power failure.
                 report.add(
                     Finding { line, ..finding }

@@ -68,6 +68,7 @@ problems! {
     ReplayNeeded "K090" "replay-needed" "Acknowledged records that are only in the journal or in a pending file.",
     JournalDamage "K091" "journal-damage" "A journal or pending file with unreadable or invalid entries.",
     Offloaded "K092" "offloaded" "Offsets that are only in a store's archive, and were not checked.",
+    Unchecked "K093" "unchecked" "Files that a writer kept changing, so that they could not be checked.",
 }
 
 impl Problem {

@@ -1,6 +1,5 @@
 //! The results of a verification.
 
-use std::collections::HashSet;
 use std::io::ErrorKind;
 use std::ops::Range;
 use std::path::{Path, PathBuf};
@@ -154,6 +153,12 @@ impl Report {
         }
     }
 
+    /// Stops counting the findings that were omitted, because nothing can confirm them.
+    pub(super) fn forget_omitted(&mut self) {
+        (self.errors, self.warnings, self.omitted) = (0, 0, 0);
+        std::mem::take(&mut self.findings).into_iter().for_each(|finding| self.add(finding));
+    }
+
     pub(super) fn truncate(&mut self, len: usize) {
         self.omitted += self.findings.len().saturating_sub(len) as u64;
         self.findings.truncate(len);
@@ -175,20 +180,6 @@ impl Report {
         self.batches += other.batches;
         self.records += other.records;
         self.bytes += other.bytes;
-    }
-
-    /// Removes the findings that an earlier run did not have. A concurrent writer caused them.
-    pub(super) fn keep_repeated(&mut self, earlier: &Report) {
-        if earlier.omitted > 0 && self.omitted > 0 {
-            return;
-        }
-        let known: HashSet<_> = earlier.findings.iter().map(Finding::key).collect();
-        (self.errors, self.warnings, self.omitted) = (0, 0, 0);
-        for finding in std::mem::take(&mut self.findings) {
-            if earlier.omitted > 0 || known.contains(&finding.key()) {
-                self.add(finding);
-            }
-        }
     }
 
     pub(super) fn sorted(mut self) -> Self {

@@ -1,23 +1,17 @@
 //! Checks of the files that can be judged without the log.
 
-use std::collections::{BTreeMap, BTreeSet};
-use std::path::{Path, PathBuf};
+use std::path::Path;
 
-use kseg_format::checkpoint_files::{CLEANER_OFFSETS, HIGH_WATERMARKS, LOG_STARTS, RECOVERY_POINTS};
 use kseg_format::{
-    CheckpointError, CleanShutdown, EpochEntry, Offset, PartitionMetadata, SmallFileError, SnapshotEntry,
-    TopicPartition, decode_snapshot, parse_epochs, parse_offsets,
+    CheckpointError, EpochEntry, Offset, PartitionMetadata, SmallFileError, SnapshotEntry, decode_snapshot,
+    parse_epochs,
 };
 use kseg_io_backends::Backend;
 
 use super::problem::Problem;
 use super::report::{Finding, Report};
-use crate::config::{ConfigResolver, ConfigSources};
-use crate::gap;
 use crate::read_only::file::{BufferedFile, Result, field};
-use crate::sync::Mutex;
 
-pub(super) const CHECKPOINTS: [&str; 4] = [RECOVERY_POINTS, LOG_STARTS, HIGH_WATERMARKS, CLEANER_OFFSETS];
 /// The line of the first entry in a checkpoint file.
 pub const FIRST_ENTRY_LINE: usize = 3;
 /// The size limit for text files.
@@ -151,73 +145,4 @@ pub fn producers(path: &Path, bytes: &[u8], end: Offset, report: &mut Report) ->
         }
     }
     producers
-}
-
-/// The offset checkpoints of a data directory. They are read before the logs, which a writer only extends.
-pub(super) struct Checkpoints<'a> {
-    pub(super) dir: PathBuf,
-    pub(super) clean_shutdown: bool,
-    files: BTreeMap<&'static str, BTreeMap<TopicPartition, Offset>>,
-    /// The caller's topic configuration.
-    given_config: Option<&'a ConfigResolver>,
-    /// Otherwise the directory's own configuration, once a gap has needed it.
-    own_config: Mutex<Option<crate::error::Result<ConfigResolver>>>,
-}
-
-impl<'a> Checkpoints<'a> {
-    pub(super) fn read(
-        backend: &dyn Backend,
-        dir: &Path,
-        given_config: Option<&'a ConfigResolver>,
-        report: &mut Report,
-    ) -> Self {
-        let files = CHECKPOINTS.map(|name| {
-            (name, checkpoint(backend, &dir.join(name), parse_offsets, report).unwrap_or_default())
-        });
-        let clean_shutdown = matches!(backend.names().stat(&dir.join(CleanShutdown::FILE_NAME)), Ok(Some(_)));
-        Self {
-            dir: dir.to_owned(),
-            clean_shutdown,
-            files: files.into(),
-            given_config,
-            own_config: Mutex::new(None),
-        }
-    }
-
-    /// Returns whether the configuration shows that a partition is not compacted.
-    pub(super) fn is_uncompacted(&self, backend: &dyn Backend, partition: &TopicPartition) -> bool {
-        let checkpointed = self.get(RECOVERY_POINTS, partition).is_some();
-        self.check_config(backend, |config| gap::is_uncompacted(config, partition, checkpointed))
-    }
-
-    /// Applies `check` to the configuration, or to `None` if it is unreadable.
-    pub(super) fn check_config(
-        &self,
-        backend: &dyn Backend,
-        check: impl FnOnce(Option<&ConfigResolver>) -> bool,
-    ) -> bool {
-        let read = || ConfigResolver::read(backend, &self.dir, &ConfigSources::default());
-        let mut own = self.own_config.lock();
-        check(self.given_config.or_else(|| own.get_or_insert_with(read).as_ref().ok()))
-    }
-
-    pub(super) fn get(&self, name: &str, partition: &TopicPartition) -> Option<i64> {
-        Some(self.files.get(name)?.get(partition)?.get())
-    }
-
-    /// Returns the partitions that had records at their last flush.
-    pub(super) fn flushed(&self) -> BTreeSet<&TopicPartition> {
-        let points = self.files.get(RECOVERY_POINTS).into_iter().flatten();
-        points.filter(|(_, point)| **point > Offset::ZERO).map(|(partition, _)| partition).collect()
-    }
-
-    /// Returns the line of a partition's entry.
-    pub(super) fn line(&self, backend: &dyn Backend, name: &str, partition: &TopicPartition) -> Option<u64> {
-        let bytes = backend.names().read(&self.dir.join(name), TEXT_MAX).ok()??;
-        let prefix = format!("{} {} ", partition.topic, partition.partition);
-        Some(
-            bytes.split(|byte| *byte == b'\n').position(|line| line.starts_with(prefix.as_bytes()))? as u64
-                + 1,
-        )
-    }
 }

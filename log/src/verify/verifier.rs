@@ -9,17 +9,22 @@ use kseg_format::{CleanShutdown, MetaProperties, PartitionMetadata, parse_offset
 use kseg_io_backends::{Backend, Entry, IoError, Kind};
 use kseg_segment::{FileKind, Suffix, parse_file_name};
 
+use super::directory::Directory;
 use super::partition::Partition;
 use super::problem::Problem;
+use super::report::Severity;
 use super::report::{FINDINGS_MAX, Finding, Report};
 use super::segment::batches_only;
-use super::side_files::{self, CHECKPOINTS, Checkpoints};
+use super::side_files::{self};
 use super::{journal, manifest};
 use crate::config::{ConfigResolver, ConfigSources};
 use crate::partition::restore::PENDING_FILE;
-use crate::read_only::losses::Evidence;
+use crate::read_only::snapshot::DirSnapshot;
+use crate::read_only::snapshot::{CHECKPOINTS, FolderState, LOADS, Stamp};
 use crate::sync::{AtomicU64, AtomicUsize, Ordering, for_each};
 use crate::topic_name::{DirKind, REMOTE_LOG_INDEX_CACHE, parse_dir_name};
+use kseg_format::Offset;
+use kseg_format::checkpoint_files::RECOVERY_POINTS;
 
 /// The thread limit, which bounds memory and open files.
 const THREADS_MAX: usize = 32;
@@ -32,7 +37,6 @@ pub struct Verifier<'a> {
     backend: &'a dyn Backend,
     config: Option<&'a ConfigResolver>,
     deep: bool,
-    journal: bool,
     threads: usize,
     progress: Option<&'a (dyn Fn(u64, u64) + Sync)>,
 }
@@ -40,7 +44,7 @@ pub struct Verifier<'a> {
 impl<'a> Verifier<'a> {
     /// Creates a verifier that uses one thread and does not decode records.
     pub fn new(backend: &'a dyn Backend) -> Self {
-        Self { backend, config: None, deep: false, journal: true, threads: 1, progress: None }
+        Self { backend, config: None, deep: false, threads: 1, progress: None }
     }
 
     /// Sets whether records are decompressed and decoded. Each thread then holds a whole batch in memory.
@@ -68,9 +72,15 @@ impl<'a> Verifier<'a> {
         Self { progress: Some(progress), ..self }
     }
 
-    /// Reports the state of the segments as they are, even if a replay would change it.
-    pub(crate) fn without_journal(self) -> Self {
-        Self { journal: false, ..self }
+    /// Verifies a partition for a repair. It reports the segments as they are, even if a replay would change them.
+    pub(crate) fn for_repair(&self, snapshot: &DirSnapshot, dir: &Path) -> Result<Report, IoError> {
+        let directory = Directory::new(self.backend, snapshot.clone(), self.config);
+        let mut report = Report::default();
+        self.check_topic_ids(&[dir.to_owned()], &mut report);
+
+        report.merge(self.run_one(&Partition::list(self.backend, dir, &directory)?));
+        manifest::partition(self.backend, snapshot, dir, &mut report);
+        Ok(report.sorted())
     }
 
     /// Verifies one file. A `.log` file or index is verified with the other files of its segment.
@@ -96,16 +106,12 @@ impl<'a> Verifier<'a> {
             (Some(file), _) if file.suffix == Suffix::None => {
                 let dir = parent(path);
                 let size = backend.names().stat(&path.with_extension("log"))?.map_or(0, |stat| stat.len);
-                let checkpoints =
-                    Checkpoints::read(backend, &parent(&dir), self.config, &mut Report::default());
-                let partition = Partition::list(backend, &dir, &checkpoints)?;
-                report = partition.run_one(file.offset.get(), self.deep, &self.counter(size))?;
-                if !report.findings.is_empty() && partition.has_changed() {
-                    let rewritten = partition.rewritten_segments();
-                    let partition = Partition::list(backend, &dir, &checkpoints)?;
-                    report.keep_repeated(&partition.run_one(file.offset.get(), self.deep, &|_| {})?);
-                    omit_rewritten_twice(&mut report, &rewritten, &partition);
-                }
+                let directory = Directory::load(backend, &parent(&dir), self.config, &mut Report::default());
+                let partition = Partition::list(backend, &dir, &directory)?;
+                let first = partition.run_one(file.offset.get(), self.deep, &self.counter(size))?;
+                report = self.confirm(&directory, &partition, first, |again| {
+                    again.run_one(file.offset.get(), self.deep, &|_| {})
+                });
                 journal::backlog(backend, &dir, &mut report);
             }
             (_, PENDING_FILE) => journal::backlog(backend, &parent(path), &mut report),
@@ -141,43 +147,49 @@ impl<'a> Verifier<'a> {
     /// Fails only if the folder cannot be listed. Other I/O errors are findings.
     pub fn partition(&self, dir: &Path) -> Result<Report, IoError> {
         self.backend.names().list(dir)?;
-        let checkpoints = Checkpoints::read(self.backend, &parent(dir), self.config, &mut Report::default());
-        let evidence = manifest::read(self.backend, &parent(dir), &mut Report::default());
-        Ok(self.partitions(&[dir.to_owned()], &checkpoints, &evidence, Report::default()))
+        let directory = Directory::load(self.backend, &parent(dir), self.config, &mut Report::default());
+        Ok(self.partitions(&[dir.to_owned()], &directory, Report::default()))
     }
 
     /// Verifies a data directory, except for the `-delete` and `-stray` folders, which a broker does not serve.
     ///
     /// Fails only if the directory cannot be listed. Other I/O errors are findings.
     pub fn directory(&self, dir: &Path) -> Result<Report, IoError> {
-        let entries = self.backend.names().list(dir)?;
+        self.backend.names().list_names(dir)?;
         let mut report = Report::default();
-        let checkpoints = Checkpoints::read(self.backend, dir, self.config, &mut report);
+        let directory = Directory::load(self.backend, dir, self.config, &mut report);
+        let snapshot = &directory.snapshot;
+        for name in CHECKPOINTS {
+            side_files::checkpoint(self.backend, &dir.join(name), parse_offsets, &mut report);
+        }
         let broker = side_files::metadata(
             self.backend,
             &dir.join(MetaProperties::FILE_NAME),
             MetaProperties::parse,
             &mut report,
         );
-        let (mut folders, mut missing) = (Vec::new(), checkpoints.flushed());
-        for entry in entries {
+        for entry in snapshot.entries()? {
             let (name, path) = (entry.name.to_string_lossy(), dir.join(&entry.name));
             if entry.kind == Kind::File && name.ends_with(".checkpoint") {
                 let result = batches_only(self.backend, &path, self.deep, &mut report);
                 report.readable(result);
-            } else if entry.kind == Kind::Dir && name != REMOTE_LOG_INDEX_CACHE {
-                match parse_dir_name(&name).inspect(|(partition, _)| _ = missing.remove(partition)) {
-                    Ok((_, DirKind::Current | DirKind::Future)) => folders.push(path),
-                    Ok(_) => {}
-                    Err(_) => {
-                        let message = "the folder is not named TOPIC-PARTITION, so a broker does not start; move it elsewhere";
-                        report
-                            .add(Finding::new(Problem::FileName, &path, message).error_if(broker.is_some()));
-                    }
-                }
+            } else if entry.kind == Kind::Dir
+                && name != REMOTE_LOG_INDEX_CACHE
+                && parse_dir_name(&name).is_err()
+            {
+                let message =
+                    "the folder is not named TOPIC-PARTITION, so a broker does not start; move it elsewhere";
+                report.add(Finding::new(Problem::FileName, &path, message).error_if(broker.is_some()));
             }
         }
-        for partition in missing {
+
+        // A store's manifest decides which partitions must exist. Its checkpoints can still list deleted ones.
+        let mut folders = snapshot.folders()?;
+        let points = snapshot.checkpoint(RECOVERY_POINTS).ok().filter(|_| !snapshot.stored.manifest.is_store);
+        let flushed = points.into_iter().flatten().filter(|(_, point)| **point > Offset::ZERO);
+        for (partition, _) in
+            flushed.filter(|(key, _)| folders.binary_search_by(|folder| folder.partition.cmp(key)).is_err())
+        {
             let message = "the partition has a recovery point but no folder; its records are lost unless it was moved or deleted";
             report.add(
                 Finding::new(Problem::MissingLog, &dir.join(partition.to_string()), message).error_if(false),
@@ -189,13 +201,14 @@ impl<'a> Verifier<'a> {
         {
             report.add(Finding::new(Problem::TopicId, dir, shared.to_string()));
         }
-        if self.journal {
-            journal::lost_folders(self.backend, dir, &mut report);
-        }
-        let evidence = manifest::read(self.backend, dir, &mut report);
-        manifest::directory(self.backend, &evidence, &mut report);
-        folders.sort();
-        Ok(self.partitions(&folders, &checkpoints, &evidence, report))
+        journal::lost_folders(self.backend, dir, &mut report);
+        manifest::directory(self.backend, snapshot, &mut report);
+
+        folders.retain(|folder| {
+            folder.state == FolderState::Present && matches!(folder.kind, DirKind::Current | DirKind::Future)
+        });
+        let folders: Vec<_> = folders.into_iter().map(|folder| folder.path).collect();
+        Ok(self.partitions(&folders, &directory, report))
     }
 
     /// Returns a function that adds to the number of checked bytes.
@@ -208,17 +221,9 @@ impl<'a> Verifier<'a> {
         }
     }
 
-    fn partitions(
-        &self,
-        folders: &[PathBuf],
-        checkpoints: &Checkpoints<'_>,
-        evidence: &Evidence,
-        mut report: Report,
-    ) -> Report {
-        if self.journal {
-            journal::damage(self.backend, &checkpoints.dir, &mut report);
-            manifest::journal(self.backend, evidence, &mut report);
-        }
+    fn partitions(&self, folders: &[PathBuf], directory: &Directory<'_>, mut report: Report) -> Report {
+        journal::damage(self.backend, directory.snapshot.root(), &mut report);
+        manifest::journal(self.backend, &directory.snapshot, &mut report);
         report.merge(self.confirmed_topic_ids(folders));
         let files = self
             .progress
@@ -232,20 +237,16 @@ impl<'a> Verifier<'a> {
             while jobs < GROUP_JOBS
                 && let Some(dir) = folders.next()
             {
-                let partition = report.readable(Partition::list(self.backend, dir, checkpoints));
+                let partition = report.readable(Partition::list(self.backend, dir, directory));
                 jobs += 1 + partition.iter().flat_map(Partition::jobs).count();
                 group.extend(partition);
             }
             self.run(&group, &progress);
             for partition in group {
-                let first = partition.take_report();
-                let changed = first.errors + first.warnings > 0 && partition.has_changed();
-                let mut found =
-                    if changed { self.confirm(&partition, &checkpoints.dir, &first) } else { first };
-                if self.journal {
-                    journal::backlog(self.backend, partition.dir, &mut found);
-                }
-                manifest::partition(self.backend, evidence, partition.dir, &mut found);
+                let mut found = self
+                    .confirm(directory, &partition, partition.take_report(), |again| Ok(self.run_one(again)));
+                journal::backlog(self.backend, partition.dir, &mut found);
+                manifest::partition(self.backend, &directory.snapshot, partition.dir, &mut found);
                 report.merge(found);
             }
         }
@@ -265,34 +266,55 @@ impl<'a> Verifier<'a> {
         });
     }
 
-    /// Verifies a partition again after a writer changed it, and keeps the findings of both runs.
-    fn confirm(&self, changed: &Partition<'_>, parent: &Path, first: &Report) -> Report {
-        let rewritten = changed.rewritten_segments();
-        let checkpoints = Checkpoints::read(self.backend, parent, self.config, &mut Report::default());
-        let mut report = Report::default();
-        if let Some(partition) = report.readable(Partition::list(self.backend, changed.dir, &checkpoints)) {
-            self.run(std::slice::from_ref(&partition), &|_| {});
-            report = partition.take_report();
-            report.keep_repeated(first);
-            omit_rewritten_twice(&mut report, &rewritten, &partition);
+    fn run_one(&self, partition: &Partition<'_>) -> Report {
+        self.run(std::slice::from_ref(partition), &|_| {});
+        partition.take_report()
+    }
+
+    /// Applies the rule for change to the `report` about a partition. `check` repeats the check after a reload.
+    fn confirm(
+        &self,
+        directory: &Directory<'_>,
+        partition: &Partition<'_>,
+        mut report: Report,
+        check: impl Fn(&Partition<'_>) -> Result<Report, IoError>,
+    ) -> Report {
+        let mut doubtful = partition.remove_doubtful(&mut report);
+
+        // The ends of a busy partition's files always have warnings, so only an error is worth a third check.
+        for load in 1..LOADS {
+            if doubtful.is_none() || (load > 1 && doubtful < Some(Severity::Error)) {
+                break;
+            }
+            let directory = directory.refreshed();
+            let checked = Partition::list(self.backend, partition.dir, &directory).and_then(|again| {
+                report = check(&again)?;
+                Ok(again.remove_doubtful(&mut report))
+            });
+            doubtful = report.readable(checked).flatten();
+        }
+
+        if doubtful == Some(Severity::Error) {
+            let message =
+                "a writer kept changing some files, so they were not checked; verify the partition again";
+            report.add(Finding::new(Problem::Unchecked, partition.dir, message).error_if(false));
         }
         report
     }
 
-    /// Returns the findings about topic ids that two runs agree on. A writer can replace a topic between two of its folders.
+    /// Returns the findings about the ids of the topics whose files kept their identity. A writer replaces them one by one.
     fn confirmed_topic_ids(&self, folders: &[PathBuf]) -> Report {
+        let stamp = |dir: &PathBuf| Stamp::of(self.backend, &dir.join(PartitionMetadata::FILE_NAME)).ok();
+        let topic = |dir: &Path| Some(parse_dir_name(dir.file_name()?.to_str()?).ok()?.0.topic);
+        let before: Vec<_> = folders.iter().map(stamp).collect();
+
         let mut report = Report::default();
         self.check_topic_ids(folders, &mut report);
-        if report.findings.is_empty() {
-            return report;
-        }
 
-        let mut again = Report::default();
-        self.check_topic_ids(folders, &mut again);
-        // The message has the id, which differs if the topic was replaced again.
-        let known: BTreeSet<_> =
-            again.findings.iter().map(|finding| (&finding.path, &finding.message)).collect();
-        report.retain(|finding| known.contains(&(&finding.path, &finding.message)));
+        let changed =
+            folders.iter().zip(before).filter(|(dir, old)| !report.findings.is_empty() && stamp(dir) != *old);
+        let changed: BTreeSet<_> = changed.map(|(dir, _)| topic(dir)).collect();
+        report.retain(|finding| !changed.contains(&finding.path.parent().and_then(topic)));
         report
     }
 
@@ -345,22 +367,6 @@ impl<'a> Verifier<'a> {
             }
         }
     }
-}
-
-/// Removes the findings about the segments that were `rewritten` during the first run and also during the `second`.
-///
-/// Each run may have mixed files from before and after a compaction. One change is not enough, because a roll can also
-/// resize a closed segment.
-fn omit_rewritten_twice(report: &mut Report, rewritten: &BTreeSet<i64>, second: &Partition<'_>) {
-    if rewritten.is_empty() {
-        return;
-    }
-
-    let twice = rewritten & &second.rewritten_segments();
-    report.retain(|finding| {
-        let file = finding.path.file_name().and_then(|name| parse_file_name(name.to_str()?));
-        !file.is_some_and(|file| file.kind != FileKind::Snapshot && twice.contains(&file.offset.get()))
-    });
 }
 
 fn is_log(file: &Entry) -> bool {

@@ -14,7 +14,7 @@ use kseg_format::{
     print_offsets,
 };
 use kseg_io_backends::{IoError, RawFile};
-use kseg_log::file_scan::image::{Evidence, Offloaded, memory_file};
+use kseg_log::file_scan::image::{DirSnapshot, Offloaded, memory_file};
 use kseg_log::kseg_segment::{FileKind, Suffix, file_name};
 use kseg_log::{LogConfig, LogDir, ReadWarning};
 
@@ -311,19 +311,19 @@ impl<'a> Copier<'a> {
 
     /// Stages the metadata files of a cut that [`copy`](Self::copy) has completed, and commits the backup.
     pub(super) fn finish(mut self, source: &dyn Source, cut: &Cut) -> Result<BackupReport> {
-        let evidence = Evidence::sealed(source.backend(), source.path())?;
-        self.target.check_removals(source, cut, &evidence)?;
+        let snapshot = DirSnapshot::load(source.backend(), source.path())?;
+        self.target.check_removals(source, cut, &snapshot)?;
 
         let (target, mut partitions) = (self.target, BTreeMap::new());
         let mut unsynced = Vec::new();
-        let mut claims = evidence.for_copy();
+        let mut claims = snapshot.for_copy();
         let (mut starts, mut ends, mut compacted) = (Vec::new(), Vec::new(), Vec::new());
         for (partition, span) in &cut.partitions {
             let name = partition.to_string();
             let mut copy = self.copies.remove(&name).unwrap_or_default();
             let offloaded = span.offloaded.as_ref().filter(|offloaded| offloaded.start < span.start);
             copy.offloaded = offloaded.is_some();
-            copy.lost = accepted_losses(&evidence, partition);
+            copy.lost = accepted_losses(&snapshot, partition);
             let marker = offloaded.map(|offloaded| (Offloaded::FILE_NAME.to_owned(), offloaded.to_bytes()));
             for (file, contents) in side_files(source, &name, &copy)?.into_iter().chain(marker) {
                 if read_file(&*target.backend, &target.path.join(&name).join(&file))?.as_ref()
@@ -394,6 +394,7 @@ impl<'a> Copier<'a> {
                 .map(|segment| segment.size)
                 .sum(),
             copied_bytes: self.copied_bytes,
+            warnings: super::warnings(&snapshot, source.path()),
             removed_topics: (target.previous.topics.iter())
                 .filter(|(name, old)| {
                     is_public(name) && cut.topics.get(*name).is_none_or(|new| new.id != old.id)
@@ -408,7 +409,7 @@ impl<'a> Copier<'a> {
             topics,
             partitions,
             new_folders: self.new_folders,
-            deletions: evidence.deletions(),
+            deletions: snapshot.deletions(),
             overflow,
         };
         commit::commit(&*target.backend, &target.path, &manifest, &unsynced, &folders)?;

@@ -34,6 +34,8 @@ pub struct Cut {
     pub damage: Option<String>,
     /// Descriptions of the records that the store's manifest lists and its partitions lack.
     pub losses: Vec<String>,
+    /// Descriptions of damage that has cost no known record.
+    pub warnings: Vec<String>,
 }
 
 /// The records of one partition in a [`Cut`].

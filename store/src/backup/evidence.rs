@@ -4,7 +4,7 @@ use std::ops::Range;
 
 use kseg_format::{Offset, TopicPartition, Uuid};
 use kseg_log::ReadWarning;
-use kseg_log::file_scan::image::{Evidence, gap_at_start};
+use kseg_log::file_scan::image::{DirSnapshot, gap_at_start};
 
 use super::cut::{Cut, Source};
 use super::manifest::PartitionCopy;
@@ -13,12 +13,17 @@ use crate::Result;
 
 impl Target {
     /// Checks that the store has deleted everything that the previous backup has and `cut` lacks.
-    pub(super) fn check_removals(&self, source: &dyn Source, cut: &Cut, evidence: &Evidence) -> Result<()> {
+    pub(super) fn check_removals(
+        &self,
+        source: &dyn Source,
+        cut: &Cut,
+        snapshot: &DirSnapshot,
+    ) -> Result<()> {
         for (name, old) in
             self.previous.topics.iter().filter(|(_, old)| old.registered && old.id != Uuid::ZERO)
         {
             if cut.topics.get(name).is_none_or(|new| new.id != old.id)
-                && self.previous.deletions.is_some_and(|count| !evidence.may_have_deleted(old.id, count))
+                && self.previous.deletions.is_some_and(|count| !snapshot.may_have_deleted(old.id, count))
             {
                 let reason =
                     format!("it has a topic {name} that the store lacks and has no record of deleting");
@@ -30,7 +35,7 @@ impl Target {
             let copy = self.previous.partitions.get(&partition.to_string());
             let Some(copy) = copy.filter(|copy| copy.id == cut.topics[&partition.topic].id) else { continue };
 
-            let mut lost = accepted_losses(evidence, partition);
+            let mut lost = accepted_losses(snapshot, partition);
             lost.retain(|offsets| !copy.lost.contains(offsets));
             lost.extend(unexplained_start(source, cut, partition, copy));
             if let Some(offsets) =
@@ -48,8 +53,8 @@ impl Target {
 }
 
 /// Returns the offsets that the store has given up in repairs.
-pub(super) fn accepted_losses(evidence: &Evidence, partition: &TopicPartition) -> Vec<Range<i64>> {
-    evidence.accepted_losses(partition).iter().map(to_numbers).collect()
+pub(super) fn accepted_losses(snapshot: &DirSnapshot, partition: &TopicPartition) -> Vec<Range<i64>> {
+    snapshot.accepted_losses(partition).iter().map(to_numbers).collect()
 }
 
 /// Returns the missing offsets before the first segment of a topic without retention. No manifest may have listed them.

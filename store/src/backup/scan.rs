@@ -15,9 +15,9 @@ use std::time::Duration;
 
 use kseg_format::checkpoint_files::{CLEANER_OFFSETS, RECOVERY_POINTS};
 use kseg_format::{Batches, Offset, TopicPartition, Uuid};
-use kseg_io_backends::{IoError, Kind, OpenHow, RawFile};
+use kseg_io_backends::{IoError, OpenHow, RawFile};
 use kseg_log::file_scan::SegmentFile;
-use kseg_log::file_scan::image::{self, Chunk, Evidence, JournalView};
+use kseg_log::file_scan::image::{self, Chunk, DirSnapshot, Folder, FolderState, JournalView};
 use kseg_log::{
     ConfigResolver, ConfigSources, DirKind, OffsetCheckpoint, ReadError, check_topic_name, parse_dir_name,
 };
@@ -29,7 +29,7 @@ use super::manifest::TopicEntry;
 use super::{Failure, commit};
 use crate::sync::{Instant, sleep};
 use crate::topics::catalog::EXTRA_FOLDER;
-use crate::topics::{deletion_marker, positions};
+use crate::topics::positions;
 use crate::{Backend, Error, Result};
 
 /// The pause before a scan is repeated, in which a writer can finish its commit.
@@ -83,8 +83,8 @@ impl Directory {
 
     /// Fails if a store has lost the entry of a topic. Its settings would be wrong, and the store can look like a broker.
     pub fn check_topics(&self) -> Result<()> {
-        let evidence = Evidence::sealed(&*self.backend, &self.path)?;
-        match evidence.topic_losses(&*self.backend)?.into_iter().next() {
+        let snapshot = self.snapshot()?;
+        match snapshot.topic_losses(&*self.backend)?.into_iter().next() {
             Some(loss) => Err(kseg_log::Error::from(loss).into()),
             None => Ok(()),
         }
@@ -113,19 +113,19 @@ impl Directory {
         Directory { only: Some(topic.to_owned()), ..self }
     }
 
+    fn snapshot(&self) -> Result<DirSnapshot> {
+        Ok(DirSnapshot::load(&*self.backend, &self.path)?)
+    }
+
     fn changed(&self) -> Failure {
         Failure::Changed(self.path.clone())
     }
 
     /// Returns the topics that are not being deleted, with empty partitions.
     pub fn topics(&self) -> Result<Cut> {
-        let registered = image::topics(&*self.backend, &self.path)?;
-        let entries = self.backend.names().list_names(&self.path).map_err(Error::storage)?;
-        let names = |kind| {
-            entries.iter().filter(move |entry| entry.kind == kind).filter_map(|entry| entry.name.to_str())
-        };
+        let snapshot = self.snapshot()?;
         let mut cut = Cut::default();
-        for (name, topic) in registered {
+        for (name, topic) in snapshot.topics()?.clone() {
             let indexes = 0..if topic.id == Uuid::ZERO { 0 } else { topic.partitions };
             cut.partitions.extend(indexes.map(|index| (TopicPartition::new(&*name, index), Span::default())));
             let (id, partitions, config) = (topic.id, topic.partitions.unsigned_abs(), topic.config);
@@ -133,12 +133,15 @@ impl Directory {
         }
 
         let mut unlisted = Vec::new();
-        for folder in names(Kind::Dir) {
-            let Ok((partition, DirKind::Current)) = parse_dir_name(folder) else { continue };
+        for folder in snapshot.folders().map_err(Error::storage)? {
+            let Folder { path, partition, kind: DirKind::Current, state: FolderState::Present } = folder
+            else {
+                continue;
+            };
             if check_topic_name(&partition.topic).is_err() || cut.partitions.contains_key(&partition) {
                 continue;
             }
-            let id = image::topic_id(&*self.backend, &self.path.join(folder))?.unwrap_or(Uuid::ZERO);
+            let id = image::topic_id(&*self.backend, &path)?.unwrap_or(Uuid::ZERO);
             if !cut.topics.contains_key(&partition.topic) {
                 unlisted.push((partition.clone(), id));
             }
@@ -152,17 +155,15 @@ impl Directory {
         for name in image::new_topics(&*self.backend, &self.path, unlisted)? {
             cut.topics.remove(&name);
         }
-        let markers: BTreeSet<_> =
-            names(Kind::File).filter(|file| deletion_marker::is_marker(file)).collect();
-        cut.topics.retain(|name, topic| !markers.contains(&*deletion_marker::name(name, topic.id)));
-        cut.topics.retain(|name, _| self.includes(name));
+        cut.topics.retain(|name, _| self.includes(name) && !snapshot.is_being_deleted(name));
         cut.partitions.retain(|partition, _| cut.topics.contains_key(&partition.topic));
         Ok(cut)
     }
 
     /// Fails if a folder is beyond its topic's partition count. A higher count in a copy would move keys to other partitions.
     fn check_counts(&self, cut: &Cut) -> Result<(), Failure> {
-        let registered = image::topics(&*self.backend, &self.path).map_err(Error::from)?;
+        let snapshot = self.snapshot()?;
+        let registered = snapshot.topics().map_err(Error::from)?;
         let is_extra = |partition: &&TopicPartition| {
             let found = cut.topics[&partition.topic].id;
             let topic =
@@ -209,10 +210,10 @@ impl Directory {
             return Ok(claimed);
         }
 
-        let evidence = Evidence::sealed(&*self.backend, &self.path)?;
+        let snapshot = self.snapshot()?;
         for partition in listed.partitions.keys() {
             let point = checkpointed.get(partition).map_or(Offset::ZERO, |&(_, point)| point);
-            if let Some(end) = evidence.durable_end(partition).filter(|&end| end > point) {
+            if let Some(end) = snapshot.durable_end(partition).filter(|&end| end > point) {
                 claimed.insert(partition.clone(), (listed.topics[&partition.topic].id, end));
             }
         }
@@ -222,19 +223,19 @@ impl Directory {
     /// Describes a lost journal and the losses of the partitions. Fails for either unless the cut accepts damage.
     fn find_losses(&self) -> Result<(Option<String>, Vec<String>)> {
         let backend = &*self.backend;
-        let evidence = Evidence::of_store(backend, &self.path)?;
-        let journal = evidence.journal_loss(backend)?;
+        let snapshot = self.snapshot()?.assume_store(backend)?;
+        let journal = snapshot.journal_loss(backend)?;
         let is_idle = !self.is_locked();
         let mut losses = Vec::new();
-        for partition in evidence.partitions().filter(|one| self.includes(&one.topic)) {
-            losses.extend(evidence.partition_losses(backend, partition)?);
+        for partition in snapshot.partitions().filter(|one| self.includes(&one.topic)) {
+            losses.extend(snapshot.partition_losses(backend, partition)?);
             if is_idle {
-                evidence.check_last_batch(backend, partition)?;
+                snapshot.check_last_batch(backend, partition)?;
             }
         }
 
         // Wrong settings could delete records from any copy.
-        let mut fatal = evidence.topic_losses(backend)?;
+        let mut fatal = snapshot.topic_losses(backend)?;
         if !self.accepts_damage {
             fatal.extend(journal.iter().chain(&losses).cloned());
         }
@@ -473,6 +474,7 @@ impl Source for Directory {
         losses.extend(losses_after);
         cut.damage = cut.damage.or(journal_before).or(journal_after);
         cut.losses = losses;
+        cut.warnings = super::warnings(&self.snapshot()?, &self.path);
 
         if self.accepts_damage && !self.is_locked() {
             for (partition, span) in &mut cut.partitions {

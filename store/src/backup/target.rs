@@ -88,7 +88,7 @@ impl Target {
         if same_id {
             return Ok(());
         }
-        let topics = image::topics(source.backend(), source.path())?;
+        let topics = image::DirSnapshot::load(source.backend(), source.path())?.topics()?.clone();
         let mut ids = previous.topics.iter().filter(|(_, topic)| topic.id != Uuid::ZERO);
         if ids.any(|(name, old)| topics.get(name).is_some_and(|topic| topic.id == old.id)) {
             return Ok(());

@@ -5,7 +5,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use kseg_io_backends::{BackendSpec, Engine, Kind, StdBackend};
-use kseg_log::file_scan::image::{Evidence, check_version};
+use kseg_log::file_scan::image::{DirSnapshot, DirState, check_version};
 use kseg_log::store_api::StoreDir;
 use kseg_log::{
     ConfigOrigin, ConfigResolver, ConfigSources, DirContents, LogConfig, LogDir, LogDirOptions, ManualClock,
@@ -23,7 +23,7 @@ use crate::topics::config::{base_config, millis};
 use crate::topics::positions::{Overflow, Positions};
 use crate::upkeep::maintenance::Maintenance;
 use crate::write::queue::Limits;
-use crate::{ArchiveHook, Backend, Error, ReadOnlyStore, Result, Store, backup};
+use crate::{ArchiveHook, Backend, Error, ErrorKind, ReadOnlyStore, Result, Store, backup};
 
 /// Options for opening a [`Store`]. Unlike topic settings, they are not persisted.
 #[derive(Clone, Debug)]
@@ -34,6 +34,7 @@ pub struct StoreBuilder {
     maintenance_interval: Duration,
     recovery_bytes: u64,
     truncate_corrupt: bool,
+    create: bool,
     archive: Option<Arc<dyn ArchiveHook>>,
 }
 
@@ -59,6 +60,7 @@ impl Default for StoreBuilder {
             maintenance_interval: Duration::from_secs(10),
             recovery_bytes: 256 << 20,
             truncate_corrupt: false,
+            create: true,
             archive: None,
         }
     }
@@ -174,6 +176,14 @@ impl StoreBuilder {
         self
     }
 
+    /// Sets whether [`open`](Self::open) creates a store that does not exist. Default: `true`.
+    ///
+    /// With `false`, a wrong path or a disk that is not mounted is an [`Error::InvalidInput`], and nothing is changed.
+    pub fn create(mut self, create: bool) -> Self {
+        self.create = create;
+        self
+    }
+
     /// Continuously uploads the store to a `kseg_archive::Archive`. Default: no archive.
     ///
     /// Topics with [local retention](crate::TopicConfig::local_retention_bytes) then keep their older records only there.
@@ -193,6 +203,9 @@ impl StoreBuilder {
     /// A topic that has lost a file is unavailable until the file is back or the loss is accepted. A topic whose files
     /// are not writable is unavailable until they are. The other topics work.
     ///
+    /// A plain copy of a store that was open or had crashed can have files from different moments. If it lacks records, its
+    /// first open repairs it, reports their offsets and does not use them again.
+    ///
     /// [`Store::recovery`] reports anything that recovery removed. If the directory is renamed later, the store continues
     /// in it on Linux and fails elsewhere. It does not access another directory that takes the path.
     ///
@@ -205,8 +218,10 @@ impl StoreBuilder {
     ///   An unreachable archive delays opening by a few seconds and is not an error.
     pub fn open(self, path: impl AsRef<Path>) -> Result<Store> {
         let path = &absolute(path.as_ref())?;
-        let loss = match self.clone().open_for(path, Purpose::Serve) {
+        let mut is_live_copy = false;
+        let loss = match self.clone().open_once(path, Purpose::Serve, &mut is_live_copy) {
             Err(error) if self.truncate_corrupt && losses::is_loss(&error) => error,
+            Err(error) if is_live_copy && error.kind() == ErrorKind::Corrupt => error,
             opened => return opened,
         };
 
@@ -214,7 +229,8 @@ impl StoreBuilder {
             BackendChoice::Custom(backend) => backend.clone(),
             BackendChoice::Named(_) => Arc::new(StdBackend::new()),
         };
-        let mut warnings = vec![format!("accepted this loss: {loss}")];
+        let reason = if is_live_copy { " in a copy of a store that was open" } else { "" };
+        let mut warnings = vec![format!("accepted this loss{reason}: {loss}")];
         warnings.extend(losses::accept(backend, path)?);
         tracing::warn!(dir = %path.display(), ?warnings, "repaired the store");
 
@@ -224,6 +240,11 @@ impl StoreBuilder {
     }
 
     pub(super) fn open_for(self, path: &Path, purpose: Purpose) -> Result<Store> {
+        self.open_once(path, purpose, &mut false)
+    }
+
+    /// Opens the store without a repair. Sets `is_live_copy` even if it fails.
+    fn open_once(self, path: &Path, purpose: Purpose, is_live_copy: &mut bool) -> Result<Store> {
         let path = &absolute(path)?;
         for (name, is_zero) in [
             ("batch_size", self.limits.batch_bytes == 0),
@@ -237,7 +258,7 @@ impl StoreBuilder {
         let backend = self.open_backend(|spec| {
             // The probe writes a temporary file, so it must not run in a directory that is refused.
             backup::finish_interrupted(&StdBackend::new(), path)?;
-            inspect(&StdBackend::new(), path)?;
+            inspect(&StdBackend::new(), path, self.create, is_live_copy)?;
             Ok(spec.open_in(path).map_err(Error::invalid)?.backend)
         })?;
         let outside = match self.backend {
@@ -250,7 +271,8 @@ impl StoreBuilder {
         let backend: Arc<dyn Backend> = Arc::new(ReserveBackend(reserve.clone()));
         let removals = Removals::new(start_scheduler()?);
         let threads = if cfg!(loom) { 1 } else { 4 };
-        let defaults = inspect(&*backend, path).map_err(|error| explain(&*backend, path, error))?;
+        let defaults = inspect(&*backend, path, self.create, is_live_copy)
+            .map_err(|error| explain(&*backend, path, error))?;
         let options = LogDirOptions {
             config: if purpose == Purpose::Import { base_config() } else { defaults },
             scheduler: removals.clone(),
@@ -291,7 +313,9 @@ impl StoreBuilder {
             overflow,
             closed: Mutex::new(None),
         });
-        let recovery = Arc::new(recovery::recover(&shared, &*backend, &entries, self.truncate_corrupt)?);
+        let repairs_losses = self.truncate_corrupt || (*is_live_copy && purpose == Purpose::Serve);
+        let recovery = Arc::new(recovery::recover(&shared, &*backend, &entries, repairs_losses)?);
+        shared.catalog.dir.note_identity()?;
         if purpose == Purpose::Import {
             return Ok(Store { shared, recovery });
         }
@@ -359,7 +383,7 @@ fn absolute(path: &Path) -> Result<PathBuf> {
 
 /// Returns the lost entry of a topic in place of `error`, which such a loss causes.
 fn explain(backend: &dyn Backend, path: &Path, error: Error) -> Error {
-    let losses = Evidence::sealed(backend, path).and_then(|evidence| evidence.topic_losses(backend));
+    let losses = DirSnapshot::load(backend, path).and_then(|snapshot| snapshot.topic_losses(backend));
     match losses.unwrap_or_default().pop() {
         Some(loss) => kseg_log::Error::from(loss).into(),
         None => error,
@@ -367,16 +391,30 @@ fn explain(backend: &dyn Backend, path: &Path, error: Error) -> Error {
 }
 
 /// Checks that it is safe to write to `path`, and returns the directory defaults to open it with.
-fn inspect(backend: &dyn Backend, path: &Path) -> Result<LogConfig> {
+fn inspect(
+    backend: &dyn Backend,
+    path: &Path,
+    may_create: bool,
+    is_live_copy: &mut bool,
+) -> Result<LogConfig> {
     let refuse = |reason: &str| Err(Error::invalid(format!("{}: {reason}", path.display())));
     let has = |dir: &Path, file| matches!(backend.names().stat(&dir.join(file)), Ok(Some(_)));
     if path.parent().is_some_and(|parent| has(parent, LogDir::TOPICS_FILE)) {
         return refuse("the path is inside another store; open its parent or use a separate directory");
     }
     match LogDir::inspect(backend, path)? {
-        // This saves a visit to each folder.
-        DirContents::DataDir if LogDir::is_large_closed_store(backend, path) => return Ok(base_config()),
+        DirContents::Missing | DirContents::Empty | DirContents::Other if !may_create => {
+            return refuse("there is no store here, and the options do not allow creating one");
+        }
         DirContents::DataDir => {
+            let snapshot = DirSnapshot::read(backend, path)?;
+            *is_live_copy = snapshot.state() == DirState::CopyOfOpen;
+
+            // This saves a visit to each folder. In a copy, one can belong to a topic that the other files do not list.
+            if LogDir::is_large_closed_store(backend, &snapshot) || snapshot.state() == DirState::CopyOverOpen
+            {
+                return Ok(base_config());
+            }
             let resolver = ConfigResolver::read(backend, path, &ConfigSources::default())?;
             resolver.check_unique_ids(path)?;
             if resolver.is_broker_dir() {

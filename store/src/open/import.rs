@@ -13,6 +13,7 @@ use std::sync::Arc;
 use kseg_format::{Offset, TopicPartition, Uuid};
 use kseg_log::file_scan::image::{self, Offloaded};
 use kseg_log::own_files;
+use kseg_log::own_files::deletion_marker;
 use kseg_log::store_api::StoreDir;
 use kseg_log::{ConfigResolver, ConfigSources, DirContents, LogDir};
 
@@ -20,7 +21,6 @@ use super::builder::Purpose;
 use crate::backup::{self, Directory, Source, TopicEntry};
 use crate::handles::store::check_not_reserved;
 use crate::topics::config::{Settings, pairs};
-use crate::topics::deletion_marker;
 use crate::{Backend, Error, ReadOnlyStore, RecoveryReport, Result, Store};
 
 /// The folder in which a restore builds its partitions.

@@ -1,13 +1,13 @@
 //! Reading a store that another process may have open.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::SystemTime;
 
-use kseg_io_backends::{Backend, Kind};
-use kseg_log::file_scan::image::{self, Evidence, Offloaded};
-use kseg_log::{DirContents, DirKind, Log, LogDir, LogReader, Offset, Uuid, parse_dir_name};
+use kseg_io_backends::Backend;
+use kseg_log::file_scan::image::{self, DirSnapshot, Folder, FolderState, Offloaded};
+use kseg_log::{DirContents, DirKind, Log, LogDir, LogReader, Offset, Uuid};
 
 use crate::convert::{at_offset, to_timestamp};
 use crate::error::{Error, Result};
@@ -15,7 +15,6 @@ use crate::read::reader::cursor::{Cursor, read_error};
 use crate::read::reader::{Reader, StoredRecord, record_at};
 use crate::read::tail::Tail;
 use crate::space::offload::not_attached;
-use crate::topics::deletion_marker;
 use crate::topics::positions;
 
 /// A store opened with [`Store::open_read_only`](crate::Store::open_read_only).
@@ -82,25 +81,20 @@ impl ReadOnlyStore {
 
     fn list(&self) -> Result<BTreeMap<String, Vec<ReadOnlyPartition>>> {
         let mut topics = BTreeMap::<_, Vec<_>>::new();
-        let entries = self.backend.names().list(&self.path).map_err(Error::storage)?;
-        let files = entries.iter().filter_map(|entry| entry.name.to_str());
-        let markers: Vec<_> = files.filter(|file| deletion_marker::is_marker(file)).collect();
-        let folders = entries.iter().filter(|entry| entry.kind == Kind::Dir);
-        let mut folders: BTreeSet<_> =
-            folders.filter_map(|entry| entry.name.to_str().map(str::to_owned)).collect();
-        // Reading such a partition reports its lost folder.
-        folders.extend(Evidence::sealed(&*self.backend, &self.path)?.partitions().map(ToString::to_string));
+        let folders = DirSnapshot::load(&*self.backend, &self.path)?.folders().map_err(Error::storage)?;
 
-        for folder in folders {
-            if let Ok((id, DirKind::Current)) = parse_dir_name(&folder)
-                && id.topic != positions::TOPIC
-                && !markers.iter().any(|file| deletion_marker::marks(file, &id.topic))
+        // Reading a partition reports its lost folder.
+        for Folder { path, partition, kind, state } in folders {
+            if kind == DirKind::Current
+                && state != FolderState::Deleted
+                && partition.topic != positions::TOPIC
             {
-                topics.entry(id.topic).or_default().push(ReadOnlyPartition {
-                    path: self.path.join(folder),
-                    index: id.partition.unsigned_abs(),
+                let (index, backend) = (partition.partition.unsigned_abs(), self.backend.clone());
+                topics.entry(partition.topic).or_default().push(ReadOnlyPartition {
+                    path,
+                    index,
                     topic_id: None,
-                    backend: self.backend.clone(),
+                    backend,
                 });
             }
         }

@@ -6,6 +6,7 @@ use std::sync::Arc;
 
 use kseg_format::Uuid;
 use kseg_io_backends::Entry;
+use kseg_log::own_files::deletion_marker;
 use kseg_log::store_api::{StoreDir, StoreLog, sync_folders};
 use kseg_log::{LoadOptions, Log, LogConfig, LogDir, Scheduler, TopicPartition};
 
@@ -17,7 +18,6 @@ use crate::sync::Mutex;
 use crate::tasks::background_errors::BackgroundErrors;
 use crate::tasks::worker::Worker;
 use crate::topics::config::{Settings, millis, pairs};
-use crate::topics::deletion_marker;
 use crate::topics::dormant::Dormant;
 use crate::topics::interval_flush;
 use crate::topics::partitioner::Partitioner;
@@ -71,6 +71,8 @@ pub(crate) struct TopicState {
     pub(crate) queues: BTreeMap<u32, Arc<Queue>>,
     pub(crate) partitioner: Partitioner,
     pub(crate) settings: Mutex<Settings>,
+    /// Whether a change of the settings has failed, so that the files or the queues may have other ones.
+    is_in_doubt: Mutex<bool>,
 }
 
 impl TopicState {
@@ -183,6 +185,7 @@ impl Catalog {
             queues,
             partitioner: Partitioner::new(entry.partitions.unsigned_abs(), records),
             settings: Mutex::new(entry.config.clone()),
+            is_in_doubt: Mutex::new(false),
         });
         self.apply_settings(&topic)?;
         Ok(topic)
@@ -226,12 +229,14 @@ impl Catalog {
                 "topic {name}: cannot enable compaction, because older records are only in the archive"
             )));
         }
-        if new != old {
+        if new != old || *topic.is_in_doubt.lock() {
+            *topic.is_in_doubt.lock() = true;
             let _permit = Permit::new();
             let set = pairs(&new).filter(|&(key, value)| old.get(key).is_none_or(|old| old != value));
             let unset = old.keys().map(String::as_str).filter(|&key| !new.contains_key(key));
             *topic.settings.lock() = self.dir.alter_topic(name, set, unset)?.config;
             self.apply_settings(&topic)?;
+            *topic.is_in_doubt.lock() = false;
         }
         Ok(topic)
     }

@@ -4,6 +4,7 @@
 mod append;
 mod async_calls;
 mod backup;
+mod copies;
 mod deletion;
 mod disk_full;
 mod dormant;

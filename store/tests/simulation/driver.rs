@@ -309,6 +309,7 @@ impl Driver {
 
         // In a dead process, this only ends the threads.
         let since = run.oracle.get().tick();
+        run.oracle.get().last_stop = since;
         match if self.rng.bool() { store.close() } else { block_on(store.close_async()) } {
             _ if run.is_dead() => {}
             Ok(()) => {
@@ -335,7 +336,7 @@ impl Driver {
             run.reboot(&mut self.rng);
         } else if self.is_closed {
             let is_damaged = run.is_damaged();
-            run.oracle.get().has_lost_power &= is_damaged;
+            run.oracle.get().may_lack_claims &= is_damaged;
             run.repeat_copy(&mut self.rng);
         }
     }

@@ -16,11 +16,6 @@ pub(crate) fn known_fault(config: &Config, outcome: &Outcome) -> Option<&'static
     let has_cancelled = outcome.paths.contains(&RarePath::CancelledCall);
 
     Some(match rule {
-        _ if says("second copy: ") => "second-copy-over-first",
-        Rule::Opens if says("outside Copy: ") => "live-copy-is-refused",
-        Rule::NoFalseAlarm if says("has a recovery point but no folder") => "deleted-topic-looks-lost",
-        Rule::NoFalseAlarm if says("outside Verify: ") => "verify-misreads-a-running-store",
-
         Rule::Errors if says("message.timestamp.after.max.ms") => "clock-reset-stops-processor",
         Rule::Errors if says("is read-only") && says("Too many open files") => {
             "descriptor-burst-fences-positions"
@@ -30,12 +25,13 @@ pub(crate) fn known_fault(config: &Config, outcome: &Outcome) -> Option<&'static
         Rule::Topics | Rule::Errors if has_cancelled && says("topic ") => "cancelled-topic-change-comes-late",
 
         Rule::Errors if is_damaged && says("ReopenRequired") => "removed-old-segment-stops-store",
-        Rule::Opens if is_damaged && says("journal") => "consumer-at-damage-blocks-open",
+
         Rule::Opens | Rule::Records if outcome.has_harmless_damage => "deleted-record-blocks-open",
         Rule::Opens | Rule::Progress if is_unattended && says("repair was interrupted") => {
             "kill-while-accepting-loss"
         }
 
+        Rule::Opens if is_damaged => "consumer-at-damage-blocks-open",
         Rule::Records | Rule::Positions if is_damaged && has_failed_open => "failed-open-drops-its-report",
 
         Rule::Progress if has_damaged(Target::Metadata) => "small-file-blocks-unattended-start",

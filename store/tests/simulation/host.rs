@@ -221,6 +221,7 @@ impl Run {
             return None;
         }
 
+        self.oracle.get().may_lack_claims |= trouble != Trouble::Kill;
         let host = &mut *self.host.get();
         match trouble {
             Trouble::Kill => host.writer.is_dead = true,
@@ -279,7 +280,7 @@ impl Run {
         let loss = rng.pick(&[Loss::Everything, Loss::Names, Loss::Bytes, random, random, random]);
         self.note(format_args!("reboot, losing {loss:?}"));
         let disk = Arc::new(self.disk().after_keeping_synced_maps(loss));
-        self.oracle.get().has_lost_power = true;
+        self.oracle.get().may_lack_claims = true;
 
         let mut host = self.host.get();
         if matches!(host.full, Some(Fullness::InPlace)) {

@@ -43,8 +43,10 @@ pub(crate) struct Oracle {
     pub(crate) healthy_since: Tick,
     /// The errors and warnings since that damage.
     reports: Vec<String>,
-    /// Whether the manifest may lack records, because the power has failed since the last clean shutdown without damage.
-    pub(crate) has_lost_power: bool,
+    /// Whether the manifest may lack records or its seal, because of a fault since the last clean shutdown without damage.
+    pub(crate) may_lack_claims: bool,
+    /// When a writer last began to end.
+    pub(crate) last_stop: Tick,
     /// The number of recoveries that have dropped records.
     pub(crate) rollbacks: u32,
 }
@@ -187,6 +189,12 @@ impl Oracle {
     pub(crate) fn stable_place(&self, name: &'static str, index: u32) -> Option<Place> {
         let topic = self.topics.iter().rposition(|topic| topic.plan.name == name)?;
         Some(Place { topic, name, index }).filter(|&place| !self.may_be_deleted(place))
+    }
+
+    /// Returns whether one process has had a store with a topic open from `since` until now.
+    pub(crate) fn has_stayed_open(&self, since: Tick) -> bool {
+        self.last_stop < since
+            && self.topics.iter().any(|topic| topic.created < since && topic.deleted > since)
     }
 
     pub(crate) fn may_be_deleted(&self, place: Place) -> bool {

@@ -243,8 +243,18 @@ impl Run {
 
     fn copy_running_store(&self, backend: &dyn Backend, tool: Tool, rng: &mut Rng) -> Result<(), Complaint> {
         let path = self.new_directory("copy");
+        let since = self.oracle.get().tick();
         // The disk is full, or the power is off.
         if copy_files(backend, Path::new(ROOT), Path::new(&path), rng).is_err() {
+            return Ok(());
+        }
+
+        // The promise is for a store that stays open. A folder of a replaced topic needs a decision by a person.
+        let oracle = self.oracle.get();
+        let is_promised = oracle.has_stayed_open(since)
+            && !self.config.topics.iter().any(|topic| oracle.has_deletion(topic.name, since));
+        drop(oracle);
+        if !is_promised || self.host.get().writer.is_recovering {
             return Ok(());
         }
 

@@ -7,9 +7,11 @@ use std::fmt::Write;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
+use kseg_log::own_files::murmur2;
+
 use crate::space::reserve::Permit;
 use crate::sync::Mutex;
-use crate::topics::partitioner::murmur2;
+
 use crate::write::save::Table;
 use crate::{Backend, Error, Result};
 

@@ -269,7 +269,7 @@ impl Oracle {
         let folder = place.to_string();
         // A repair keeps the intact records after a torn write, and reports the others.
         let is_unsynced = offset >= self.partition(place).durable.at(self.now);
-        if is_unsynced && self.has_lost_power && self.reports.iter().any(|report| report.contains(&folder)) {
+        if is_unsynced && self.may_lack_claims && self.reports.iter().any(|report| report.contains(&folder)) {
             return true;
         }
 
@@ -289,7 +289,7 @@ impl Oracle {
     fn is_reported(&self, target: Target, word: &str) -> bool {
         let has_message = self.reports.iter().any(|report| report.contains(word));
         let may_be_unnoticed =
-            |damage: &Damage| self.has_lost_power && !matches!(damage.harm, Harm::FlipBit { .. });
+            |damage: &Damage| self.may_lack_claims && !matches!(damage.harm, Harm::FlipBit { .. });
         self.damage.iter().any(|damage| damage.target == target && (has_message || may_be_unnoticed(damage)))
     }
 

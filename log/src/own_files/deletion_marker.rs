@@ -1,18 +1,18 @@
 //! The name of the empty file that commits the deletion of a topic. Opening a store finishes the deletion.
 
 use kseg_format::Uuid;
-use kseg_log::own_files;
 
-use crate::topics::partitioner::murmur2;
+use super::murmur2;
 
-const PREFIX: &str = own_files::DELETING_PREFIX;
+pub(crate) const PREFIX: &str = super::DELETING_PREFIX;
 
 /// Returns the marker's file name. The id keeps it from applying to a topic that another tool has created since.
-pub(crate) fn name(topic: &str, id: Uuid) -> String {
+pub fn name(topic: &str, id: Uuid) -> String {
     format!("{PREFIX}{id}{}", suffix(topic))
 }
 
-pub(crate) fn is_marker(file: &str) -> bool {
+/// Returns whether `file` is the name of a marker.
+pub fn is_marker(file: &str) -> bool {
     file.starts_with(PREFIX)
 }
 

@@ -1,0 +1,121 @@
+//! Plain copies of a store, and paths that hold no store.
+
+use std::fs;
+use std::path::Path;
+
+use kseg_store::{ErrorKind, Partition, Record, Store, TopicConfig};
+
+use crate::topics::first;
+
+/// Copies a directory over another one, without removing anything.
+fn copy(from: &Path, to: &Path) {
+    fs::create_dir_all(to).unwrap();
+    for entry in fs::read_dir(from).unwrap().map(Result::unwrap) {
+        let target = to.join(entry.file_name());
+        if entry.path().is_dir() {
+            copy(&entry.path(), &target)
+        } else {
+            _ = fs::copy(entry.path(), target).unwrap()
+        }
+    }
+}
+
+fn open(path: &Path) -> Store {
+    Store::builder().maintenance_interval(std::time::Duration::MAX).journal_size(0).open(path).unwrap()
+}
+
+fn append(partition: &Partition, count: usize) {
+    for _ in 0..count {
+        partition.append(Record::new(vec![7; 100]).key("key")).unwrap().wait().unwrap();
+    }
+}
+
+#[test]
+fn a_copy_of_a_running_store_opens_and_names_its_missing_offsets() {
+    let dir = tempfile::tempdir().unwrap();
+    let [data, early, live, closed] = ["data", "early", "live", "closed"].map(|name| dir.path().join(name));
+    let store = open(&data);
+    let events = first(&store, "events", TopicConfig::new());
+
+    // Each copy gets the folder from before the last appends, and the other files from after them.
+    append(&events, 3);
+    copy(&data.join("events-0"), &early);
+    append(&events, 2);
+    copy(&data, &live);
+    store.close().unwrap();
+    copy(&data, &closed);
+    for target in [&live, &closed, &data] {
+        copy(&early, &target.join("events-0"));
+    }
+
+    let opened = open(&live);
+    let report = opened.recovery().to_string();
+    let events = first(&opened, "events", TopicConfig::new());
+    assert!(report.contains("copy") && report.contains("offsets 3 to 4"), "{report}");
+    assert_eq!(events.read_all().unwrap().map(Result::unwrap).count(), 3);
+    assert_eq!(events.append(Record::new("next")).unwrap().wait().unwrap(), 5);
+
+    for strict in [&closed, &data] {
+        assert_eq!(open(strict).topic("events").unwrap_err().kind(), ErrorKind::Corrupt);
+    }
+}
+
+#[test]
+fn a_second_copy_over_the_first_has_the_contents_of_the_store() {
+    let dir = tempfile::tempdir().unwrap();
+    let [data, target] = ["data", "copy"].map(|name| dir.path().join(name));
+    let store = open(&data);
+    let small =
+        TopicConfig::new().compacted(true).set("segment.index.bytes", 36).set("index.interval.bytes", 0);
+    let state = first(&store, "state", small);
+    append(&state, 20);
+    append(&first(&store, "old", TopicConfig::new()), 1);
+    copy(&data, &target);
+
+    store.topic_with("state", TopicConfig::new().set("segment.index.bytes", 1 << 20)).unwrap();
+    store.run_maintenance().unwrap();
+    store.delete_topic("old").unwrap();
+    let expected: Vec<_> = state.read_all().unwrap().map(Result::unwrap).collect();
+    assert!(expected.len() < 10);
+    store.close().unwrap();
+    copy(&data, &target);
+
+    let files = Store::open_read_only(&target).unwrap();
+    let partition = files.topic("state").unwrap().partition(0).unwrap();
+    assert_eq!(files.topics().unwrap(), ["state"]);
+    assert_eq!(Vec::from_iter(partition.read_all().unwrap().map(Result::unwrap)), expected);
+
+    let opened = open(&target);
+    let partition = first(&opened, "state", TopicConfig::new());
+    assert_eq!(opened.topics(), ["state"]);
+    assert_eq!(Vec::from_iter(partition.read_all().unwrap().map(Result::unwrap)), expected);
+}
+
+#[test]
+fn a_directory_with_another_programs_logs_is_refused_unchanged() {
+    let dir = tempfile::tempdir().unwrap();
+    let folder = dir.path().join("app-2024");
+    fs::create_dir(&folder).unwrap();
+    let names = ["20240101.log", "7.index"];
+    names.iter().for_each(|name| fs::write(folder.join(name), "text").unwrap());
+
+    for entries in [1, 2] {
+        assert_eq!(Store::open(dir.path()).unwrap_err().kind(), ErrorKind::InvalidInput);
+        assert_eq!(names.map(|name| fs::read_to_string(folder.join(name)).unwrap()), ["text"; 2]);
+        assert_eq!(fs::read_dir(dir.path()).unwrap().count(), entries);
+        fs::write(dir.path().join(".lock"), "").unwrap();
+    }
+}
+
+#[test]
+fn without_create_only_an_existing_store_opens() {
+    let dir = tempfile::tempdir().unwrap();
+    let existing = || Store::builder().create(false);
+    for path in [dir.path(), &dir.path().join("missing")] {
+        assert_eq!(existing().open(path).unwrap_err().kind(), ErrorKind::InvalidInput);
+    }
+    assert_eq!(fs::read_dir(dir.path()).unwrap().count(), 0);
+
+    open(dir.path()).close().unwrap();
+    existing().open(dir.path()).unwrap().close().unwrap();
+}
