@@ -38,17 +38,20 @@ use crate::{Backend, Result, Store, StoreBuilder};
 
 /// The longest time that a call of the disk takes.
 const LATENCY_MAX_MICROS: u64 = 100;
+/// The longest step of the clocks, which keeps them far from an overflow.
+const ADVANCE_MAX: Duration = Duration::from_secs(10_000 * 31_557_600);
 
 /// The result of a test or of a part of it.
 pub type TestResult = Result<(), Box<dyn std::error::Error>>;
 
 /// Runs `test` on a new machine for each seed.
 ///
-/// A test that calls [`Machine::cut_power_during`] runs twice for each seed. The first run cuts the power after the work
-/// and counts its writes, and the second cuts it among them. Keep all of a test's state inside the closure.
+/// For each seed, `test` runs once, and once more for each call of [`Machine::cut_power_during`]. One run lets that
+/// call's work finish and counts its writes, and the next cuts the power among them. Keep all of a test's state inside
+/// the closure.
 ///
 /// # Panics
-/// Panics with the seed if `test` returns an error, panics or waits for ever. Also panics if there is no seed.
+/// Panics with the seed if `test` returns an error, panics or deadlocks. Also panics if there is no seed.
 #[track_caller]
 pub fn simulate(
     seeds: impl IntoIterator<Item = u64>,
@@ -59,11 +62,7 @@ pub fn simulate(
     assert!(seeds.peek().is_some(), "there is no seed to simulate");
 
     for seed in seeds {
-        let result = match run(seed, &test, Vec::new()) {
-            Ok(lengths) if !lengths.is_empty() => run(seed, &test, lengths),
-            result => result,
-        };
-        if let Err(message) = result {
+        if let Err(message) = run_seed(seed, &test) {
             panic!("seed {seed} failed: {message}\nTo repeat it, call `simulate([{seed}], ...)`.");
         }
     }
@@ -71,13 +70,25 @@ pub fn simulate(
 
 type Test = dyn Fn(&Machine) -> TestResult + Send + Sync;
 
+/// Repeats `test`, and interrupts one more piece of work each time.
+///
+/// A power cut hides the result of its work, so each piece first runs to its end from the same state.
+fn run_seed(seed: u64, test: &Arc<Test>) -> Result<(), String> {
+    let mut known_lengths = Vec::new();
+    loop {
+        let lengths = run(seed, test, known_lengths.clone())?;
+        let Some(&next) = lengths.get(known_lengths.len()) else { return Ok(()) };
+        known_lengths.push(next);
+    }
+}
+
 /// Runs `test` once, and returns the number of writes in each piece of work that ended with a power cut.
-fn run(seed: u64, test: &Arc<Test>, expected_lengths: Vec<u64>) -> Result<Vec<u64>, String> {
+fn run(seed: u64, test: &Arc<Test>, known_lengths: Vec<u64>) -> Result<Vec<u64>, String> {
     let test = Arc::clone(test);
     let main = move || {
         let spec = StoreBuilder::DEFAULT_BACKEND.parse().expect("the default backend is valid");
         let disk = RefCell::new(Arc::new(PowerLoss::imitating(spec, seed)));
-        let machine = Machine { seed, disk, expected_lengths, lengths: RefCell::default() };
+        let machine = Machine { seed, disk, known_lengths, lengths: RefCell::default() };
 
         test(&machine).map_err(|error| error.to_string())?;
         Ok(machine.lengths.take())
@@ -95,8 +106,8 @@ pub struct Machine {
     seed: u64,
     /// Replaced at each power cut, so that the handles of earlier stores cannot reach it.
     disk: RefCell<Arc<PowerLoss>>,
-    /// The `lengths` of the first run. Empty during that run.
-    expected_lengths: Vec<u64>,
+    /// The full lengths of the pieces of work that this run interrupts. Later pieces run to their end.
+    known_lengths: Vec<u64>,
     /// The number of writes in each call of `cut_power_during`.
     lengths: RefCell<Vec<u64>>,
 }
@@ -140,7 +151,11 @@ impl Machine {
     /// Lets `time` pass without waiting for it. Open stores run their syncs, retention and compaction meanwhile.
     ///
     /// All but the last two minutes pass in one jump, as on a machine that was suspended.
+    ///
+    /// # Panics
+    /// Panics if `time` exceeds 10,000 years.
     pub fn advance(&self, time: Duration) {
+        assert!(time <= ADVANCE_MAX, "cannot advance the clock by {time:?}: the limit is 10,000 years");
         simulation::advance(time);
     }
 
@@ -175,26 +190,31 @@ impl Machine {
     ///
     /// # Errors
     /// Returns the error of `work` if the power was still on.
+    ///
+    /// # Panics
+    /// Panics if `work` cuts the power itself, or panics while the power is on.
     pub fn cut_power_during(&self, work: impl FnOnce() -> TestResult) -> TestResult {
         let disk = self.disk();
         let first_call = disk.calls();
-        if let Some(length) = self.expected_length() {
-            disk.cut_at(first_call + env::random() % (length + 1));
+        let index = self.lengths.borrow().len();
+
+        // Every run draws this number, so that the runs are identical up to the cut.
+        let choice = env::random();
+        if let Some(length) = self.known_lengths.get(index) {
+            disk.cut_at(first_call + choice % (length + 1));
         }
 
         let result = catch_unwind(AssertUnwindSafe(work));
+        assert!(
+            Arc::ptr_eq(&disk, &self.disk()),
+            "power cuts cannot be nested; make them one after the other"
+        );
+
         let was_cut = disk.is_off();
         self.lengths.borrow_mut().push(disk.calls() - first_call);
         self.cut_power();
 
         if was_cut { Ok(()) } else { result.unwrap_or_else(|panic| resume_unwind(panic)) }
-    }
-
-    /// Estimates the number of writes in the next piece of work, which may have to finish an interrupted one.
-    fn expected_length(&self) -> Option<u64> {
-        let index = self.lengths.borrow().len();
-        let own = self.expected_lengths.get(index).filter(|_| env::random().is_multiple_of(2));
-        own.or(self.expected_lengths.iter().take(index + 1).max()).copied()
     }
 
     fn disk(&self) -> Arc<PowerLoss> {
