@@ -8,7 +8,7 @@ use kseg_store::{Error, ErrorKind, Partition, Record, Result, Store, TopicConfig
 
 use crate::losses::remove_evidence;
 use crate::read::{append_segments, memory, open, small_segments};
-use crate::topics::{builder, eventually};
+use crate::topics::{builder, eventually, simulated};
 
 const SEGMENT: &str = "/data/t-0/00000000000000000000.log";
 
@@ -155,22 +155,24 @@ fn damaged_or_missing_files_are_corruption() {
 
 #[test]
 fn background_errors_keep_the_kind_of_their_cause() {
-    let causes = [
-        (Fault::ENOSPC, ErrorKind::DiskFull),
-        (Fault::EMFILE, ErrorKind::ProcessLimit),
-        (Fault::EACCES, ErrorKind::Other),
-    ];
-    for (number, expected) in causes {
-        let (backend, store, partition) = faulty();
-        append_segments(&partition, 3);
-        store.topic_with("t", TopicConfig::new().retention_bytes(1)).unwrap();
-        backend.inject(Fault::on(Call::Remove).role("deleted").always().error(number));
-        store.run_maintenance().unwrap();
-        let mut errors = Vec::new();
-        eventually(|| {
-            errors = store.take_background_errors();
-            !errors.is_empty()
-        });
-        assert_eq!(errors[0].kind(), expected, "{errors:?}");
-    }
+    simulated(|| {
+        let causes = [
+            (Fault::ENOSPC, ErrorKind::DiskFull),
+            (Fault::EMFILE, ErrorKind::ProcessLimit),
+            (Fault::EACCES, ErrorKind::Other),
+        ];
+        for (number, expected) in causes {
+            let (backend, store, partition) = faulty();
+            append_segments(&partition, 3);
+            store.topic_with("t", TopicConfig::new().retention_bytes(1)).unwrap();
+            backend.inject(Fault::on(Call::Remove).role("deleted").always().error(number));
+            store.run_maintenance().unwrap();
+            let mut errors = Vec::new();
+            eventually(|| {
+                errors = store.take_background_errors();
+                !errors.is_empty()
+            });
+            assert_eq!(errors[0].kind(), expected, "{errors:?}");
+        }
+    });
 }

@@ -9,11 +9,11 @@ use std::fs;
 use std::sync::Arc;
 use std::time::Duration;
 
-use kseg_io_backends::{Call, Fault, Faulty, Loss, Metered, PowerLoss};
+use kseg_io_backends::{Call, Fault, Faulty, Loss, Metered, PowerLoss, env};
 use kseg_store::{Durability, Error, Record, Store, TopicConfig};
 
 use crate::examples::in_child;
-use crate::topics::{append, eventually, first, memory, offsets, open};
+use crate::topics::{append, eventually, first, memory, offsets, open, simulated};
 use crate::{real_files, real_store};
 
 const EIO: i32 = 5;
@@ -79,15 +79,18 @@ fn recovered_records_are_synced_before_they_are_visible() {
 
 #[test]
 fn interval_topics_are_synced_without_further_appends() {
-    let disk = Arc::new(PowerLoss::new());
-    let config = TopicConfig::new().durability(Durability::Interval(Duration::from_millis(50)));
-    let partition = first(&open(disk.clone()), "t", config);
-    for end in [2, 4] {
-        (0..2).for_each(|_| append(&partition, 0));
-        eventually(|| {
-            first(&open(Arc::new(disk.after(Loss::Everything))), "t", TopicConfig::new()).end_offset() == end
-        });
-    }
+    simulated(|| {
+        let disk = Arc::new(PowerLoss::new());
+        let config = TopicConfig::new().durability(Durability::Interval(Duration::from_millis(50)));
+        let partition = first(&open(disk.clone()), "t", config);
+        for end in [2, 4] {
+            (0..2).for_each(|_| append(&partition, 0));
+            env::sleep(Duration::from_millis(150));
+
+            let restarted = open(Arc::new(disk.after(Loss::Everything)));
+            assert_eq!(first(&restarted, "t", TopicConfig::new()).end_offset(), end);
+        }
+    });
 }
 
 #[test]
@@ -107,38 +110,42 @@ fn foreign_directories_and_invalid_options_are_rejected_without_changes() {
 
 #[test]
 fn background_errors_reach_the_caller() {
-    let expiring = TopicConfig::new().retention_bytes(0).set("file.delete.delay.ms", 0);
-    for (fault, config, expected) in [
-        (Fault::on_any().under("/data/replication-offset-checkpoint"), TopicConfig::new(), "checkpoint"),
-        (Fault::on(Call::Write).role("cleaned"), TopicConfig::new().compacted(true), ".cleaned"),
-        (Fault::on(Call::Remove).role("deleted"), expiring, ".deleted"),
-    ] {
-        let faulty = Arc::new(Faulty::new(memory()));
-        let builder = Store::builder().custom_backend(faulty.clone());
-        let store = builder.maintenance_interval(Duration::from_millis(2)).open("/data").unwrap();
-        faulty.inject(fault.always().error(ENOSPC));
-        append(&first(&store, "t", config), 1);
-        eventually(|| {
-            store.take_background_errors().iter().any(|error| error.to_string().contains(expected))
-        });
-    }
+    simulated(|| {
+        let expiring = TopicConfig::new().retention_bytes(0).set("file.delete.delay.ms", 0);
+        for (fault, config, expected) in [
+            (Fault::on_any().under("/data/replication-offset-checkpoint"), TopicConfig::new(), "checkpoint"),
+            (Fault::on(Call::Write).role("cleaned"), TopicConfig::new().compacted(true), ".cleaned"),
+            (Fault::on(Call::Remove).role("deleted"), expiring, ".deleted"),
+        ] {
+            let faulty = Arc::new(Faulty::new(memory()));
+            let builder = Store::builder().custom_backend(faulty.clone());
+            let store = builder.maintenance_interval(Duration::from_millis(2)).open("/data").unwrap();
+            faulty.inject(fault.always().error(ENOSPC));
+            append(&first(&store, "t", config), 1);
+            eventually(|| {
+                store.take_background_errors().iter().any(|error| error.to_string().contains(expected))
+            });
+        }
+    });
 }
 
 #[test]
 fn close_returns_background_and_shutdown_errors() {
-    let faulty = Arc::new(Faulty::new(memory()));
-    let builder = Store::builder().custom_backend(faulty.clone());
-    let store = builder.maintenance_interval(Duration::from_millis(2)).open("/data").unwrap();
-    faulty.inject(Fault::on_any().under("/data/replication-offset-checkpoint").error(ENOSPC));
-    let partition = first(&store, "t", TopicConfig::new().durability(Durability::Buffered));
-    append(&partition, 0);
-    eventually(|| faulty.fired() == 1);
-    faulty.inject(Fault::on(Call::Flush).role("log").always().error(EIO));
-    // Maintenance may have synced the first record.
-    drop(partition.append(kseg_store::Record::new("unsynced")));
-    let message = store.close().unwrap_err().to_string();
-    assert!(message.contains("replication-offset-checkpoint") && message.contains("0.log"), "{message}");
-    assert_eq!(store.close().unwrap_err().to_string(), message);
+    simulated(|| {
+        let faulty = Arc::new(Faulty::new(memory()));
+        let builder = Store::builder().custom_backend(faulty.clone());
+        let store = builder.maintenance_interval(Duration::from_millis(2)).open("/data").unwrap();
+        faulty.inject(Fault::on_any().under("/data/replication-offset-checkpoint").error(ENOSPC));
+        let partition = first(&store, "t", TopicConfig::new().durability(Durability::Buffered));
+        append(&partition, 0);
+        eventually(|| faulty.fired() == 1);
+        faulty.inject(Fault::on(Call::Flush).role("log").always().error(EIO));
+        // Maintenance may have synced the first record.
+        drop(partition.append(kseg_store::Record::new("unsynced")));
+        let message = store.close().unwrap_err().to_string();
+        assert!(message.contains("replication-offset-checkpoint") && message.contains("0.log"), "{message}");
+        assert_eq!(store.close().unwrap_err().to_string(), message);
+    });
 }
 
 #[test]

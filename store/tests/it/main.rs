@@ -18,7 +18,6 @@ mod limits;
 mod losses;
 mod machine;
 mod many_topics;
-mod model;
 mod positions;
 mod power_loss;
 mod queues;

@@ -6,10 +6,10 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use futures::executor::block_on;
-use kseg_io_backends::{Backend, Call, Fault, Faulty, Loss, PowerLoss};
+use kseg_io_backends::{Backend, Call, Fault, Faulty, Loss, PowerLoss, env};
 use kseg_store::{Durability, Error, Partition, Store, TopicConfig};
 
-use crate::topics::{append, builder, first, memory, open};
+use crate::topics::{append, builder, first, memory, open, simulated};
 use crate::{real_files, real_store};
 
 #[test]
@@ -139,24 +139,27 @@ fn a_failed_save_never_replaces_an_acknowledged_position() {
 
 #[test]
 fn background_maintenance_moves_the_position_of_a_busy_consumer() {
-    let faulty = Arc::new(Faulty::new(memory()));
-    let store = builder(faulty.clone()).maintenance_interval(Duration::from_millis(5)).open("/data").unwrap();
-    let partition = without_space(&store, &faulty);
-    let has_file = || {
-        let files = ["/data/kseg-positions.0", "/data/kseg-positions.1"];
-        files.iter().any(|file| faulty.names().stat(Path::new(file)).unwrap().is_some())
-    };
-    partition.save_position("c", 1).unwrap();
-    assert!(has_file());
-    faulty.clear();
-    let (mut last, began) = (1, std::time::Instant::now());
-    while has_file() {
-        assert!(began.elapsed() < Duration::from_secs(30), "the position was not moved");
-        last = (last + 1) % 4;
-        partition.save_position("c", last).unwrap();
-    }
-    store.close().unwrap();
-    assert_eq!(first(&open(faulty), "t", TopicConfig::new()).position("c").unwrap(), Some(last));
+    simulated(|| {
+        let faulty = Arc::new(Faulty::new(memory()));
+        let store =
+            builder(faulty.clone()).maintenance_interval(Duration::from_millis(5)).open("/data").unwrap();
+        let partition = without_space(&store, &faulty);
+        let has_file = || {
+            let files = ["/data/kseg-positions.0", "/data/kseg-positions.1"];
+            files.iter().any(|file| faulty.names().stat(Path::new(file)).unwrap().is_some())
+        };
+        partition.save_position("c", 1).unwrap();
+        assert!(has_file());
+        faulty.clear();
+        let (mut last, began) = (1, env::Instant::now());
+        while has_file() {
+            assert!(began.elapsed() < Duration::from_secs(30), "the position was not moved");
+            last = (last + 1) % 4;
+            partition.save_position("c", last).unwrap();
+        }
+        store.close().unwrap();
+        assert_eq!(first(&open(faulty), "t", TopicConfig::new()).position("c").unwrap(), Some(last));
+    });
 }
 
 #[test]

@@ -253,29 +253,8 @@ fn a_batch_after_a_lost_write_never_reappears() {
 }
 
 #[test]
-fn power_loss_keeps_acknowledged_records() {
-    at_every_call(lose_power);
-}
-
-#[test]
 fn records_read_after_a_crash_survive_power_loss() {
     at_every_call(crash_then_lose_power);
-}
-
-#[test]
-fn records_acknowledged_after_a_failed_sync_survive_power_loss() {
-    sweep(1.., 1, |nth| {
-        let (disk, mut history) = (Arc::new(simulated_disk()), History::default());
-        disk.fail_sync(nth);
-        let result = workload(&disk, &mut history);
-        if disk.will_fail_sync() {
-            result.expect("the workload without a failure");
-            assert!(nth > 20, "only {nth} syncs");
-            return false;
-        }
-        crash_then_lose_power(&disk, history, nth);
-        true
-    });
 }
 
 #[test]

@@ -4,15 +4,15 @@ use std::pin::pin;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::task::{Context, Wake};
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use futures::executor::block_on;
-use kseg_io_backends::{Backend, Call, Fault, Faulty, Loss, PowerLoss};
+use kseg_io_backends::{Backend, Call, Fault, Faulty, Loss, PowerLoss, env};
 use kseg_store::{Ack, Codec, Durability, Error, ErrorKind, Partition, Record, Result, Store, TopicConfig};
 
 use crate::journal::losses;
 use crate::sweep::{simulated_disk, sweep_copies};
-use crate::topics::{builder, eventually};
+use crate::topics::{builder, eventually, simulated};
 
 const MIB: u64 = 1 << 20;
 
@@ -298,16 +298,18 @@ impl Wake for Flag {
 
 #[test]
 fn a_waiting_append_fails_after_its_timeout_or_if_it_can_never_fit() {
-    let (_store, partition) = full();
-    for timeout in [0, 30].map(Duration::from_millis) {
-        let started = Instant::now();
-        assert!(matches!(partition.append_timeout(large(), timeout), Err(Error::PartitionFull { .. })));
-        assert!(started.elapsed() >= timeout);
-    }
+    simulated(|| {
+        let (_store, partition) = full();
+        for timeout in [0, 30].map(Duration::from_millis) {
+            let started = env::Instant::now();
+            assert!(matches!(partition.append_timeout(large(), timeout), Err(Error::PartitionFull { .. })));
+            assert!(started.elapsed() >= timeout);
+        }
 
-    let too_large = partition.append_timeout(Record::new(vec![0; 30_000]), Duration::MAX);
-    assert!(matches!(too_large, Err(Error::RecordTooLarge { .. })));
-    assert_eq!(partition.end_offset(), 2);
+        let too_large = partition.append_timeout(Record::new(vec![0; 30_000]), Duration::MAX);
+        assert!(matches!(too_large, Err(Error::RecordTooLarge { .. })));
+        assert_eq!(partition.end_offset(), 2);
+    });
 }
 
 #[test]

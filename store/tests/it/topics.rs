@@ -2,8 +2,9 @@
 
 use std::path::Path;
 use std::sync::Arc;
-use std::time::{Duration, Instant, SystemTime};
+use std::time::Duration;
 
+use kseg_io_backends::env::{self, Instant, simulation};
 use kseg_log::{LogConfig, LogDir, LogDirOptions, TopicPartition};
 use kseg_store::{Backend, Codec, Durability, Error, Partition, Record, Store, StoreBuilder, TopicConfig};
 
@@ -27,7 +28,7 @@ pub(crate) fn first(store: &Store, topic: &str, config: TopicConfig) -> Partitio
 }
 
 pub(crate) fn append(partition: &Partition, age_days: u32) {
-    let record = Record::new("value").key("key").timestamp(SystemTime::now() - DAY * age_days);
+    let record = Record::new("value").key("key").timestamp(env::now() - DAY * age_days);
     partition.append(record).unwrap().wait().unwrap();
 }
 
@@ -35,12 +36,18 @@ pub(crate) fn offsets(partition: &Partition) -> Vec<u64> {
     partition.read_all().unwrap().map(|record| record.unwrap().offset()).collect()
 }
 
+/// Runs `test` with simulated clocks and threads. Its stores must be in memory.
+pub(crate) fn simulated(test: fn()) {
+    simulation::run(crate::sweep::seed().unwrap_or(0), test);
+}
+
+/// Polls `condition` for up to 30 seconds. Inside [`simulated`], these are simulated seconds.
 #[track_caller]
 pub(crate) fn eventually(mut condition: impl FnMut() -> bool) {
     let deadline = Instant::now() + Duration::from_secs(30);
     while !condition() {
         assert!(Instant::now() < deadline, "timed out");
-        std::thread::sleep(Duration::from_millis(2));
+        env::sleep(Duration::from_millis(2));
     }
 }
 
@@ -118,24 +125,26 @@ fn keyless_records_rotate_across_restarts() {
 
 #[test]
 fn idle_topics_are_cleaned_in_the_background() {
-    let store = Store::builder()
-        .backend("memory")
-        .maintenance_interval(Duration::from_millis(5))
-        .open("data")
-        .unwrap();
-    let configs = [
-        ("forever", TopicConfig::new()),
-        ("expiring", TopicConfig::new().retention(DAY)),
-        ("compacted", TopicConfig::new().compacted(true)),
-    ];
-    let [forever, expiring, compacted] = configs.map(|(name, config)| {
-        let partition = first(&store, name, TopicConfig::new());
-        (0..3).for_each(|_| append(&partition, 100));
-        first(&store, name, config)
+    simulated(|| {
+        let store = Store::builder()
+            .backend("memory")
+            .maintenance_interval(Duration::from_millis(5))
+            .open("data")
+            .unwrap();
+        let configs = [
+            ("forever", TopicConfig::new()),
+            ("expiring", TopicConfig::new().retention(DAY)),
+            ("compacted", TopicConfig::new().compacted(true)),
+        ];
+        let [forever, expiring, compacted] = configs.map(|(name, config)| {
+            let partition = first(&store, name, TopicConfig::new());
+            (0..3).for_each(|_| append(&partition, 100));
+            first(&store, name, config)
+        });
+        eventually(|| expiring.start_offset() == 3 && offsets(&compacted) == [2]);
+        assert_eq!(offsets(&forever), [0, 1, 2]);
+        store.close().unwrap();
     });
-    eventually(|| expiring.start_offset() == 3 && offsets(&compacted) == [2]);
-    assert_eq!(offsets(&forever), [0, 1, 2]);
-    store.close().unwrap();
 }
 
 #[test]

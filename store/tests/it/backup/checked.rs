@@ -2,13 +2,14 @@
 
 use std::sync::Arc;
 
-use kseg_io_backends::{Backend, Loss, PowerLoss};
+use kseg_io_backends::{Backend, Loss, PowerLoss, env};
 use kseg_log::file_scan::image;
 use kseg_store::Store;
 use kseg_store::archive_parts::positions_file;
 
 use super::{CONSUMER, back_up, back_up_directory, builder, contents, files, fill, partition, small};
 use crate::sweep::{simulated_disk, sweep};
+use crate::topics::simulated;
 
 /// Returns a disk with a backup whose positions are moved, lowered and removed when it is opened.
 fn untidy_backup(has_positions_topic: bool) -> Arc<PowerLoss> {
@@ -80,16 +81,18 @@ fn backup_with_writes_only_in_its_journal_is_refused() {
 
 #[test]
 fn background_maintenance_leaves_a_backup_alone_until_it_is_written() {
-    let tick = std::time::Duration::from_millis(1);
-    let opened = builder(untidy_backup(true)).maintenance_interval(tick).open("/backup").unwrap();
-    std::thread::sleep(100 * tick);
-    let found = contents(&opened);
-    assert_eq!(["expired", "table"].map(|name| found[name].1[0].3.len()), [3, 8]);
+    simulated(|| {
+        let tick = std::time::Duration::from_millis(1);
+        let opened = builder(untidy_backup(true)).maintenance_interval(tick).open("/backup").unwrap();
+        env::sleep(100 * tick);
+        let found = contents(&opened);
+        assert_eq!(["expired", "table"].map(|name| found[name].1[0].3.len()), [3, 8]);
 
-    fill(&partition(&opened, "events", small()), 1, 80);
-    let expired = partition(&opened, "expired", small());
-    for _ in (0..30_000).take_while(|_| expired.start_offset() < 3) {
-        std::thread::sleep(tick);
-    }
-    assert_eq!(expired.start_offset(), 3);
+        fill(&partition(&opened, "events", small()), 1, 80);
+        let expired = partition(&opened, "expired", small());
+        for _ in (0..30_000).take_while(|_| expired.start_offset() < 3) {
+            env::sleep(tick);
+        }
+        assert_eq!(expired.start_offset(), 3);
+    });
 }

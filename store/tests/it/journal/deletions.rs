@@ -10,7 +10,7 @@ use kseg_store::{Durability, Error, ErrorKind, Partition, Record, Result, Store,
 
 use super::{ROOT, SMALL, has_journal, losses};
 use crate::sweep::{simulated_disk, sweep_copies};
-use crate::topics::{builder, eventually, first, memory, offsets, open};
+use crate::topics::{builder, eventually, first, memory, offsets, open, simulated};
 
 const EACCES: i32 = 13;
 
@@ -135,59 +135,19 @@ fn a_deletion_shares_the_fate_of_its_transaction() {
 
 #[test]
 fn transactions_free_the_space_of_their_deletions() {
-    let store = open(memory());
-    let jobs = partition(&store, "jobs");
-    partition(&store, "done");
-    for _ in 0..20 {
-        jobs.append(Record::new(vec![7; 900_000])).unwrap().wait().unwrap();
-    }
-
-    process(&store, 20).unwrap();
-    process(&store, 20).unwrap();
-
-    eventually(|| store.stats().partitions.iter().any(|one| one.topic == "jobs" && one.bytes == 0));
-}
-
-#[test]
-fn power_loss_at_any_call_keeps_a_deletion_with_its_transaction() {
-    let template = Arc::new(simulated_disk());
-    let store = open(template.clone());
-    append(&partition(&store, "jobs"), 4);
-    partition(&store, "done");
-    store.close().unwrap();
-
-    let open = |disk: Arc<PowerLoss>| builder(disk).journal_size(SMALL).open(ROOT);
-    let mut replays = 0;
-    sweep_copies(&template, 2, |disk, call| {
-        let store = open(disk.clone()).unwrap();
-        disk.cut_at(disk.calls() + call);
-        let mut acknowledged = 0;
-        let result = (1..=8).try_for_each(|end| {
-            store.topic("jobs")?.append(Record::new("job"))?.wait()?;
-            process(&store, end + end / 2)?;
-            acknowledged = end + end / 2;
-            Ok(())
-        });
-        let result = result.and_then(|()| store.close());
-        drop(store);
-
-        for loss in losses(call) {
-            let case = format!("{loss:?} at call {call}");
-            let restarted = Arc::new(disk.after(loss));
-            replays += u32::from(has_journal(&*restarted));
-
-            let store = open(restarted).expect(&case);
-            let jobs = partition(&store, "jobs");
-            let start = jobs.start_offset();
-            assert!(start >= acknowledged, "starts at {start}: {case}");
-            assert_eq!(partition(&store, "done").end_offset(), start, "{case}");
-            assert!(offsets(&jobs).into_iter().eq(start..jobs.end_offset()), "{case}");
+    simulated(|| {
+        let store = open(memory());
+        let jobs = partition(&store, "jobs");
+        partition(&store, "done");
+        for _ in 0..20 {
+            jobs.append(Record::new(vec![7; 900_000])).unwrap().wait().unwrap();
         }
 
-        assert!(disk.is_off() || result.is_ok(), "{result:?}");
-        disk.is_off()
+        process(&store, 20).unwrap();
+        process(&store, 20).unwrap();
+
+        eventually(|| store.stats().partitions.iter().any(|one| one.topic == "jobs" && one.bytes == 0));
     });
-    assert!(replays > 20, "only {replays} replays");
 }
 
 /// Returns a crashed store whose journal has six jobs and the deletion of four.

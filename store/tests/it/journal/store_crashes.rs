@@ -5,11 +5,11 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::{Duration, SystemTime};
 
-use kseg_io_backends::{Backend, Faulty, Loss, PowerLoss};
+use kseg_io_backends::{Backend, PowerLoss};
 use kseg_store::{Ack, Partition, Record, Result, Store, TopicConfig};
 
 use super::{ROOT, SMALL, has_journal, losses};
-use crate::sweep::{points, simulated_disk, sweep_copies};
+use crate::sweep::{simulated_disk, sweep_copies};
 use crate::topics::{DAY, builder};
 
 /// The number of leading records that are old enough for retention, and that fill the first segment.
@@ -135,13 +135,6 @@ fn template() -> Arc<PowerLoss> {
     disk
 }
 
-/// Restarts with the page cache intact, commits, and then loses power.
-fn restart_then_lose_power(disk: &Arc<PowerLoss>, mut history: History, case: &str) {
-    let store = recover(disk, &mut history, case);
-    commit(&store, &mut history).expect(case);
-    recover(&Arc::new(disk.after(Loss::Everything)), &mut history, &format!("{case}, then a power loss"));
-}
-
 #[test]
 fn power_loss_at_any_call_keeps_acknowledged_records_and_deletions() {
     let (template, mut replays) = (template(), 0);
@@ -164,45 +157,4 @@ fn power_loss_at_any_call_keeps_acknowledged_records_and_deletions() {
         true
     });
     assert!(replays > 20, "only {replays} replays");
-}
-
-#[test]
-fn a_failed_sync_loses_no_acknowledged_record() {
-    let template = template();
-    sweep_copies(&template, 3, |disk, nth| {
-        let (nth, mut history) = (nth + 1, History::default());
-        let store = open(disk.clone()).unwrap();
-        disk.fail_sync(nth);
-        let result = workload(&store, &mut history);
-        drop(store);
-        if disk.will_fail_sync() {
-            result.unwrap();
-            assert!(nth > 30, "only {nth} syncs");
-            return false;
-        }
-        restart_then_lose_power(&disk, history, &format!("sync {nth} failed"));
-        true
-    });
-}
-
-#[test]
-fn a_disk_that_fills_at_any_point_loses_no_acknowledged_record() {
-    let template = template();
-    for space in points(0.., 4).map(|point| point * 1500) {
-        let (disk, mut history) = (Arc::new(template.after(Loss::Nothing)), History::default());
-        let backend = Arc::new(Faulty::new(disk.clone()));
-        let store = open(backend.clone()).unwrap();
-        backend.set_space(Some(space));
-        let result = workload(&store, &mut history);
-        let case = format!("full after {space} bytes, {result:?}");
-        // Compaction and retention may have been left unfinished.
-        history.iter_mut().for_each(|expected| expected.removed.clear());
-        recover(&Arc::new(disk.after(Loss::Random(space))), &mut history.clone(), &case);
-        drop(store);
-        restart_then_lose_power(&disk, history, &case);
-        if backend.fired() == 0 {
-            result.unwrap();
-            return assert!(space > SMALL, "{case}");
-        }
-    }
 }

@@ -6,7 +6,7 @@ use std::time::{Duration, UNIX_EPOCH};
 
 use kseg_format::Batches;
 use kseg_io_backends::{
-    Backend, Call, Fault, Faulty, IoError, Loss, Metered, Namespace, OpenHow, PowerLoss, RawFile,
+    Backend, Call, Fault, Faulty, IoError, Loss, Metered, Namespace, OpenHow, PowerLoss, RawFile, env,
 };
 use kseg_log::verify::{Problem, Verifier};
 use kseg_store::{
@@ -19,7 +19,7 @@ use crate::read::{offsets, open, open_with};
 use crate::real_files;
 use crate::scratch::scratch;
 use crate::sweep::{is_full, simulated_disk, sweep};
-use crate::topics::{builder, memory};
+use crate::topics::{builder, memory, simulated};
 
 const SEGMENT: &str = "/data/t-0/00000000000000000000.log";
 
@@ -92,20 +92,23 @@ fn single_appends_compress_almost_as_well_as_a_stream() {
 
 #[test]
 fn combined_batches_keep_append_times_and_the_size_limit() {
-    for codec in [Codec::None, Codec::Snappy] {
-        let config = TopicConfig::new().codec(codec).set("max.message.bytes", 700);
-        let disk = memory();
-        let (store, partition) = open(disk.clone(), config.set("message.timestamp.type", "LogAppendTime"));
-        for _ in 0..5 {
-            append(&partition, 40).unwrap();
-            std::thread::sleep(Duration::from_millis(2));
+    simulated(|| {
+        for codec in [Codec::None, Codec::Snappy] {
+            let config = TopicConfig::new().codec(codec).set("max.message.bytes", 700);
+            let disk = memory();
+            let (store, partition) =
+                open(disk.clone(), config.set("message.timestamp.type", "LogAppendTime"));
+            for _ in 0..5 {
+                append(&partition, 40).unwrap();
+                env::sleep(Duration::from_millis(2));
+            }
+            let before = all(partition.read_all());
+            assert!(before[0].timestamp() > UNIX_EPOCH + Duration::from_secs(1 << 30));
+            store.close().unwrap();
+            assert!(batch_sizes(&*disk).iter().all(|&size| size <= 700));
+            assert_eq!(all(open(disk, TopicConfig::new()).1.read_all()), before);
         }
-        let before = all(partition.read_all());
-        assert!(before[0].timestamp() > UNIX_EPOCH + Duration::from_secs(1 << 30));
-        store.close().unwrap();
-        assert!(batch_sizes(&*disk).iter().all(|&size| size <= 700));
-        assert_eq!(all(open(disk, TopicConfig::new()).1.read_all()), before);
-    }
+    });
 }
 
 #[test]

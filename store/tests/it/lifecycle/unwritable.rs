@@ -7,7 +7,7 @@ use kseg_store::{Ack, Health, Partition, Record, Result, Store, TopicConfig};
 
 use crate::journal::losses;
 use crate::sweep::{simulated_disk, sweep};
-use crate::topics::{DAY, append, builder, eventually, first, memory, offsets, open};
+use crate::topics::{DAY, append, builder, eventually, first, memory, offsets, open, simulated};
 
 const EACCES: i32 = 13;
 
@@ -98,22 +98,24 @@ fn other_topics_keep_committing_compacting_and_expiring() {
 
 #[test]
 fn an_unwritable_topic_is_reported_and_recovers_on_its_own() {
-    let fixture = Fixture::new(memory());
-    let Fixture { store, stuck, other, faulty } = &fixture;
-    append(stuck, 0);
-    fixture.commit(&[other], 10).unwrap();
+    simulated(|| {
+        let fixture = Fixture::new(memory());
+        let Fixture { store, stuck, other, faulty } = &fixture;
+        append(stuck, 0);
+        fixture.commit(&[other], 10).unwrap();
 
-    let errors = store.take_background_errors();
-    assert!(matches!(&errors[..], [error] if error.to_string().contains("stuck-0")), "{errors:?}");
-    assert_eq!(fixture.states(), [Health::Degraded, Health::Healthy, Health::Degraded]);
-    assert_eq!(store.stats().last_error, Some(errors[0].to_string()));
+        let errors = store.take_background_errors();
+        assert!(matches!(&errors[..], [error] if error.to_string().contains("stuck-0")), "{errors:?}");
+        assert_eq!(fixture.states(), [Health::Degraded, Health::Healthy, Health::Degraded]);
+        assert_eq!(store.stats().last_error, Some(errors[0].to_string()));
 
-    faulty.clear();
-    eventually(|| store.stats().journal_bytes == 0);
-    assert_eq!(fixture.states(), [Health::Healthy; 3]);
-    assert_eq!(store.stats().partitions[1].last_error, Some(errors[0].to_string()));
-    store.close().unwrap();
-    assert_eq!(fixture.states(), [Health::Closed; 3]);
+        faulty.clear();
+        eventually(|| store.stats().journal_bytes == 0);
+        assert_eq!(fixture.states(), [Health::Healthy; 3]);
+        assert_eq!(store.stats().partitions[1].last_error, Some(errors[0].to_string()));
+        store.close().unwrap();
+        assert_eq!(fixture.states(), [Health::Closed; 3]);
+    });
 }
 
 #[test]

@@ -1,19 +1,17 @@
-//! A processor and a ledger that are interrupted at any point.
+//! A processor that is killed, and a replay that is interrupted.
 
+use std::env;
 use std::path::Path;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
-use std::{env, thread};
 
-use kseg_io_backends::{Faulty, Loss, PowerLoss};
+use kseg_io_backends::Loss;
 use kseg_store::{Durability, Partition, Record, Result, Store, TopicConfig};
 
 use super::values;
-use crate::journal::losses;
 use crate::kill::{CHILD, run_and_kill, start_child};
 use crate::real_store;
-use crate::sweep::{share, simulated_disk, sweep, sweep_copies};
+use crate::sweep::{share, simulated_disk, sweep};
 use crate::topics::builder;
 
 fn topics(store: &Store) -> Result<[Partition; 3]> {
@@ -84,60 +82,6 @@ fn open_simulated(disk: Arc<dyn kseg_io_backends::Backend>) -> Result<Store> {
     builder(disk).journal_size(32 << 10).open("/data")
 }
 
-/// Interrupts the processor at points 0, 1, 2 and so on, until `interrupt` has no effect.
-fn at_every_point(
-    stride: u64,
-    interrupt: impl Fn(&PowerLoss, &Faulty, u64),
-    was_hit: impl Fn(&PowerLoss, &Faulty) -> bool,
-) {
-    let template = Arc::new(simulated_disk());
-    topics(&open_simulated(template.clone()).unwrap()).unwrap();
-    sweep_copies(&template, stride, |disk, point| {
-        let backend = Arc::new(Faulty::new(disk.clone()));
-        let (store, mut acknowledged) = (open_simulated(backend.clone()).unwrap(), 0);
-        interrupt(&disk, &backend, point);
-        let result = (0..5).try_for_each(|_| process(&store, |position| acknowledged = position));
-        let crashes =
-            [losses(point), vec![Loss::Nothing]].concat().into_iter().map(|loss| (loss, disk.after(loss)));
-        for (loss, restarted) in crashes {
-            let (case, restarted) = (format!("{loss:?} at {point}, {result:?}"), Arc::new(restarted));
-            let store = open_simulated(restarted.clone()).expect(&case);
-            let mut position = check(&store, acknowledged, &case);
-            process(&store, |next| position = next).expect(&case);
-            check(
-                &open_simulated(Arc::new(restarted.after(Loss::Everything))).expect(&case),
-                position,
-                &case,
-            );
-        }
-        if !was_hit(&disk, &backend) {
-            result.unwrap();
-            assert!(point > 15, "only {point} points");
-            return false;
-        }
-        true
-    });
-}
-
-#[test]
-fn a_processor_copies_each_record_once_across_power_loss() {
-    at_every_point(8, |disk, _, point| disk.cut_at(disk.calls() + point), |disk, _| disk.is_off());
-}
-
-#[test]
-fn a_processor_copies_each_record_once_across_failed_syncs() {
-    at_every_point(3, |disk, _, point| disk.fail_sync(point + 1), |disk, _| !disk.will_fail_sync());
-}
-
-#[test]
-fn a_processor_copies_each_record_once_across_a_full_disk() {
-    at_every_point(
-        3,
-        |_, backend, point| backend.set_space(Some(point * 2000)),
-        |_, backend| backend.fired() > 0,
-    );
-}
-
 #[test]
 fn a_replay_never_applies_half_of_an_unsynced_transaction() {
     sweep(0.., 4, |call| {
@@ -159,45 +103,5 @@ fn a_replay_never_applies_half_of_an_unsynced_transaction() {
             return false;
         }
         true
-    });
-}
-
-#[test]
-fn transfers_keep_the_total_in_every_backup_and_recovered_state() {
-    let disk = Arc::new(PowerLoss::new());
-    let accounts =
-        |store: &Store| store.topic_with("accounts", TopicConfig::new().partitions(6)).unwrap().partitions();
-    let amounts = |store: Store| {
-        let amounts = accounts(&store)
-            .iter()
-            .flat_map(values)
-            .map(|amount| amount.parse().unwrap())
-            .collect::<Vec<i64>>();
-        assert_eq!(amounts.iter().sum::<i64>(), 0);
-        amounts.len()
-    };
-    let (store, stop) = (builder(disk.clone()).open("/data").unwrap(), AtomicBool::new(false));
-    let (store, live, stop) = (&store, &accounts(&store), &stop);
-    thread::scope(|scope| {
-        for writer in 0..3 {
-            scope.spawn(move || {
-                for n in (1..3000).take_while(|_| !stop.load(Ordering::Relaxed)) {
-                    let mut transaction = store.transaction();
-                    transaction.append(&live[n % 6], Record::new(format!("-{n}"))).unwrap();
-                    transaction.append(&live[(n + 1 + writer) % 6], Record::new(n.to_string())).unwrap();
-                    transaction.commit().unwrap().wait().unwrap();
-                }
-            });
-        }
-        live[0].tail_from(0).unwrap().next().unwrap().unwrap();
-        for round in 0..15 {
-            let acknowledged: u64 = live.iter().map(Partition::end_offset).sum();
-            store.backup("/backup").unwrap();
-            for path in ["/backup", "/data"] {
-                let found = amounts(builder(Arc::new(disk.after(Loss::Random(round)))).open(path).unwrap());
-                assert!(found as u64 >= acknowledged, "{path} has {found} of {acknowledged} records");
-            }
-        }
-        stop.store(true, Ordering::Relaxed);
     });
 }

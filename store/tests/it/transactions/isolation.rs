@@ -3,14 +3,14 @@
 use std::sync::Arc;
 use std::time::{Duration, SystemTime};
 
-use kseg_io_backends::{Backend, Call, Fault, Faulty, Loss, PowerLoss};
+use kseg_io_backends::{Backend, Call, Fault, Faulty, Loss, PowerLoss, env};
 use kseg_store::{ErrorKind, Record, TopicConfig};
 
 use super::{memory, open, to_all, values};
 use crate::limits::with_descriptors;
 use crate::real_store;
 use crate::sweep::simulated_disk;
-use crate::topics::{DAY, builder, first};
+use crate::topics::{DAY, builder, first, simulated};
 
 #[test]
 fn a_transaction_that_has_become_invalid_fails_alone() {
@@ -38,14 +38,16 @@ fn a_transaction_that_has_become_invalid_fails_alone() {
 
 #[test]
 fn a_transaction_that_has_become_too_old_fails_alone() {
-    let (store, other) = open(memory(), 1);
-    let fresh = first(&store, "fresh", TopicConfig::new().set("message.timestamp.before.max.ms", 500));
-    let mut slow = store.transaction();
-    slow.append(&fresh, Record::new("value")).unwrap();
-    std::thread::sleep(Duration::from_millis(510));
-    let valid = to_all(&store, &other, "valid").unwrap();
-    assert_eq!(slow.commit().unwrap_err().kind(), ErrorKind::InvalidInput);
-    assert_eq!((valid.wait().unwrap(), fresh.end_offset()), (0, 0));
+    simulated(|| {
+        let (store, other) = open(memory(), 1);
+        let fresh = first(&store, "fresh", TopicConfig::new().set("message.timestamp.before.max.ms", 500));
+        let mut slow = store.transaction();
+        slow.append(&fresh, Record::new("value")).unwrap();
+        env::sleep(Duration::from_millis(510));
+        let valid = to_all(&store, &other, "valid").unwrap();
+        assert_eq!(slow.commit().unwrap_err().kind(), ErrorKind::InvalidInput);
+        assert_eq!((valid.wait().unwrap(), fresh.end_offset()), (0, 0));
+    });
 }
 
 #[test]
