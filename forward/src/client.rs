@@ -2,12 +2,13 @@
 
 use std::collections::BTreeMap;
 use std::ops::Range;
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use kseg_format::Record;
 
 use crate::error::Stop;
 use crate::lane::Lane;
+use crate::sync::Instant;
 
 /// The settings of a topic.
 pub(crate) type Config = BTreeMap<String, String>;

@@ -16,7 +16,7 @@ mod wire;
 use std::collections::BTreeMap;
 use std::ops::{ControlFlow, Range};
 use std::sync::Arc;
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use kseg_format::Record;
 use rdkafka::Message;
@@ -34,6 +34,7 @@ use crate::error::Stop;
 use crate::lane::Lane;
 use crate::pace::LONG_ROUND_TRIP;
 use crate::shared::Shared;
+use crate::sync::Instant;
 
 /// The time limit of one request. Event Hubs asks for more than 20 s.
 const REQUEST: Duration = Duration::from_secs(30);

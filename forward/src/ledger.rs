@@ -14,10 +14,10 @@ use kseg_store::Store;
 use self::file::{Contents, Destination, DestinationId};
 use crate::settings::{Settings, to_name};
 use crate::source::Source;
-use crate::sync::Mutex;
+use crate::sync::{Mutex, ProcessLocal, rng};
 
 /// The ledgers of the stores that have a running forwarder.
-static OPEN: Mutex<Vec<Weak<Ledger>>> = Mutex::new(Vec::new());
+static OPEN: ProcessLocal<Mutex<Vec<Weak<Ledger>>>> = ProcessLocal::new(Mutex::default);
 
 /// The start of the name that stands in for the id of a cluster which has not been reached.
 const UNREACHED: &str = "unreached-";
@@ -68,7 +68,8 @@ impl Membership {
         may_write: bool,
     ) -> Result<Membership, String> {
         let store = source.store().filter(|_| may_write);
-        let mut open = OPEN.lock();
+        let ledgers = OPEN.get();
+        let mut open = ledgers.lock();
         open.retain(|ledger| ledger.strong_count() > 0);
 
         let is_same = |ledger: &Arc<Ledger>| {
@@ -103,7 +104,7 @@ impl Membership {
     pub(crate) fn instance(&self) -> Option<String> {
         let mut state = self.ledger.state.lock();
         if self.ledger.store.is_some() && state.contents.instance.is_none() {
-            state.contents.instance = Some(format!("{:016x}", fastrand::u64(..)));
+            state.contents.instance = Some(format!("{:016x}", rng().u64(..)));
             state.is_dirty = true;
         }
         state.contents.instance.clone()

@@ -2,6 +2,7 @@
 
 mod cluster;
 mod device;
+mod disk;
 mod link;
-mod random;
 mod scenarios;
+mod simulation;

@@ -1,9 +1,10 @@
 //! The settings of a new topic, and the warnings about those of an existing one.
 
-use std::time::{SystemTime, UNIX_EPOCH};
+use std::time::UNIX_EPOCH;
 
 use crate::client::Config;
 use crate::settings::Settings;
+use crate::sync::now;
 
 /// The settings that decide which records a topic accepts and how long it keeps them. Managed services allow these.
 const ESSENTIAL: [&str; 5] =
@@ -77,7 +78,7 @@ pub(crate) fn progress_attempts(is_shared: bool, settings: &Settings) -> Vec<Con
 }
 
 pub(crate) fn now_ms() -> u64 {
-    SystemTime::now().duration_since(UNIX_EPOCH).map_or(0, |time| time.as_millis() as u64)
+    now().duration_since(UNIX_EPOCH).map_or(0, |time| time.as_millis() as u64)
 }
 
 /// Returns a setting that is a number and not -1.

@@ -1,13 +1,13 @@
 //! The state that a forwarder's thread shares with the application.
 
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use kseg_store::Partition;
 
 use crate::error::{Result, Stop};
 use crate::settings::Settings;
 use crate::status::Status;
-use crate::sync::{Condvar, Mutex};
+use crate::sync::{Condvar, Instant, Mutex, MutexGuard};
 use crate::token::TokenSource;
 
 /// The most warnings that a status lists. Further ones are only logged.
@@ -69,7 +69,7 @@ impl Shared {
     pub(crate) fn pause(&self, time: Duration) {
         let mut state = self.state.lock();
         let before = state.request.min(Request::Finish);
-        self.changed.wait_while_for(&mut state, |state| state.request == before, time);
+        self.wait_while(&mut state, time, |state| state.request == before);
     }
 
     pub(crate) fn warn(&self, warning: String) {
@@ -111,11 +111,19 @@ impl Shared {
 
     pub(crate) fn wait(&self, timeout: Duration) -> Option<Result<()>> {
         let mut state = self.state.lock();
-        let is_running = |state: &mut State| state.result.is_none();
-        match Instant::now().checked_add(timeout) {
-            Some(deadline) => _ = self.changed.wait_while_until(&mut state, is_running, deadline),
-            None => self.changed.wait_while(&mut state, is_running),
-        }
+        self.wait_while(&mut state, timeout, |state| state.result.is_none());
         state.result.clone()
+    }
+
+    fn wait_while(
+        &self,
+        state: &mut MutexGuard<'_, State>,
+        timeout: Duration,
+        holds: impl Fn(&State) -> bool,
+    ) {
+        let started = Instant::now();
+        while holds(state) && started.elapsed() < timeout {
+            self.changed.wait_for(state, timeout.saturating_sub(started.elapsed()));
+        }
     }
 }

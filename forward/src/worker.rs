@@ -15,7 +15,7 @@ mod transaction;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use self::book::Book;
 use self::deletion::Deletion;
@@ -30,6 +30,7 @@ use crate::progress::Owner;
 use crate::shared::Shared;
 use crate::source::Source;
 use crate::status::{PartitionStatus, Problem};
+use crate::sync::{Instant, rng};
 
 /// The id of a source that has none. Its progress still counts after it has received one.
 const UNNAMED: &str = "unnamed";
@@ -107,7 +108,7 @@ impl Worker {
         let now = client.now();
         let mut worker = Worker {
             source_id: shared.settings.source_id.clone().or(source.id()).unwrap_or(UNNAMED.to_owned()),
-            run_id: format!("{:032x}", fastrand::u128(..)),
+            run_id: format!("{:032x}", rng().u128(..)),
             listing: Listing::new(now),
             topics: BTreeMap::new(),
             lanes: Vec::new(),
@@ -174,7 +175,7 @@ impl Worker {
                 self.shared
                     .set_error(Some(&stall.map_or(cause.clone(), |stall| format!("{cause}; {stall}"))));
 
-                self.client.pause(self.pause.mul_f64(1.0 - fastrand::f64() / 2.0));
+                self.client.pause(self.pause.mul_f64(1.0 - rng().f64() / 2.0));
                 self.pause = PAUSE_MAX.min(self.pause * 2);
             }
         }

@@ -1,7 +1,7 @@
 //! A partition's turn in a round: it reads records and queues them in the client.
 
 use std::ops::Range;
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use kseg_format::{Record, Timestamp};
 
@@ -12,6 +12,7 @@ use crate::pace::MEMORY_MAX;
 use crate::plan;
 use crate::progress::timestamp;
 use crate::source::{Fault, first_record, offset_of};
+use crate::sync::Instant;
 
 /// The bytes that a record or a header takes on the link and in the client's memory, in addition to its contents.
 const WIRE_OVERHEAD: usize = 12;

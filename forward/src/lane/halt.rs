@@ -1,9 +1,10 @@
 //! The reasons why a partition sends nothing, and the schedule of its retries.
 
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use super::Lane;
 use crate::status::Problem;
+use crate::sync::{Instant, rng};
 
 /// The range of the pauses between two attempts.
 const PAUSE_MIN: Duration = Duration::from_secs(1);
@@ -75,7 +76,7 @@ impl Halt {
     fn pause(&self) -> Duration {
         let pause = (PAUSE_MIN * (1 << self.failures.saturating_sub(1).min(8))).min(PAUSE_MAX);
         let pause = if self.failures > 1 { pause.max(self.cost * COST_FACTOR) } else { pause };
-        pause.mul_f64(1.0 - fastrand::f64() / 4.0)
+        pause.mul_f64(1.0 - rng().f64() / 4.0)
     }
 }
 

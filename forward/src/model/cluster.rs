@@ -3,9 +3,12 @@
 use std::cell::RefCell;
 use std::collections::{BTreeMap, BTreeSet};
 use std::rc::Rc;
-use std::time::{Duration, Instant};
+use std::time::Duration;
+
+use kseg_io_backends::env;
 
 use crate::client::{Config, Isolation};
+use crate::sync::Instant;
 
 pub(super) type SharedCluster = Rc<RefCell<Cluster>>;
 
@@ -95,9 +98,14 @@ impl Cluster {
             .insert(name.to_owned(), Topic { config, partitions: vec![Vec::new(); partitions as usize] });
     }
 
-    /// Advances the clock, and aborts the transactions that expire.
+    /// Advances the clock, and aborts the transactions that expire. In a simulation, the store's threads run meanwhile.
     pub(super) fn pass(&mut self, time: Duration) {
-        self.now += time;
+        if env::is_simulated() {
+            env::sleep(time);
+            self.now = Instant::now();
+        } else {
+            self.now = self.now + time;
+        }
 
         let is_expired =
             |producer: &Producer| producer.open.as_ref().is_some_and(|open| open.deadline < self.now);

@@ -31,13 +31,19 @@ pub(super) fn partition(store: &Store, topic: &str, partitions: u32, index: u32)
     store.topic_with(topic, config).unwrap().partition(index).unwrap()
 }
 
-/// Appends records of `size` bytes that start with the `numbers`. A larger number has a later timestamp.
+/// Returns a record of `size` bytes that starts with `number`. A larger number has a later timestamp.
+pub(super) fn record(number: u64, size: usize) -> Record<'static> {
+    let mut value = vec![0; size.max(8)];
+    value[..8].copy_from_slice(&number.to_be_bytes());
+
+    let time = SystemTime::UNIX_EPOCH + Duration::from_millis(1_700_000_000_000 + number);
+    Record::new(value).timestamp(time)
+}
+
+/// Appends a [`record`] for each of the `numbers`.
 pub(super) fn append(partition: &Partition, numbers: Range<u64>, size: usize) {
     for number in numbers {
-        let mut value = number.to_be_bytes().to_vec();
-        value.resize(size.max(8), 0);
-        let time = SystemTime::UNIX_EPOCH + Duration::from_millis(1_700_000_000_000 + number);
-        drop(partition.append(Record::new(value).timestamp(time)).unwrap());
+        drop(partition.append(record(number, size)).unwrap());
     }
     partition.flush().unwrap();
 }

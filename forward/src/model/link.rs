@@ -4,7 +4,7 @@ use std::cell::RefCell;
 use std::collections::BTreeMap;
 use std::ops::Range;
 use std::rc::Rc;
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use kseg_format::Record;
 
@@ -15,6 +15,7 @@ use crate::client::{
 };
 use crate::error::Stop;
 use crate::lane::Lane;
+use crate::sync::Instant;
 use crate::{plan, progress};
 
 /// The conditions of one device's link, and its counters.

@@ -1,7 +1,6 @@
 //! Writes the progress and commits the transaction.
 
 use std::collections::BTreeMap;
-use std::time::Instant;
 
 use super::stored::Stored;
 use super::{UNNAMED, Worker};
@@ -10,6 +9,7 @@ use crate::error::Stop;
 use crate::pace::Pace;
 use crate::progress::{Entry, Owner};
 use crate::progress_log::Keys;
+use crate::sync::Instant;
 
 /// All entries are written again after this many offsets plus four for each, so that a reader needs only the topic's end.
 const REFRESH_OFFSETS: usize = 24;

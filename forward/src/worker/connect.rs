@@ -9,6 +9,7 @@ use crate::client::ProducerOptions;
 use crate::error::{Error, ErrorKind, Result, Stop};
 use crate::lane::{Context, HaltKind, Lane, Stage};
 use crate::lineage::Lineage;
+use crate::sync::rng;
 
 use crate::progress::Owner;
 
@@ -243,7 +244,7 @@ impl Worker {
 
     /// Derives a new source id, and returns whether the store will remember it.
     fn take_new_id(&mut self, is_trial: bool) -> bool {
-        let id = format!("{}-{:012x}", self.source_id, fastrand::u64(..1 << 48));
+        let id = format!("{}-{:012x}", self.source_id, rng().u64(..1 << 48));
         if !is_trial {
             self.ledger.attach(self.cluster_id(), &id, &self.shared.settings);
             if !self.save_ledger() {

@@ -1,9 +1,10 @@
 //! The changes to an open store: deleting sent records, and keeping its ledger.
 
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use super::Worker;
 use crate::lane::Lane;
+use crate::sync::Instant;
 
 /// The time between the deletions in a partition with few records, and the time that those may delay a transaction.
 const INTERVAL: Duration = Duration::from_secs(1);

@@ -1,7 +1,7 @@
 //! Follows the application's request, and the topics and partitions of the source.
 
 use std::collections::BTreeMap;
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use kseg_format::Uuid;
 
@@ -10,6 +10,7 @@ use super::{UNNAMED, Worker};
 use crate::error::{Error, ErrorKind, Result, Stop};
 use crate::lane::{Lane, Stage};
 use crate::status::Problem;
+use crate::sync::Instant;
 
 /// The least time between two listings.
 const INTERVAL: Duration = Duration::from_millis(200);

@@ -2,13 +2,14 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Range;
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use super::Worker;
 use crate::client::Delivery;
 use crate::error::Stop;
 use crate::lane::{Context, HaltKind, Round, Turn};
 use crate::pace::MEMORY_MAX;
+use crate::sync::Instant;
 
 /// The size after which the next partition gets its turn on a fast link.
 const TURN_BYTES: usize = 4 << 20;
