@@ -3,7 +3,7 @@
 use std::collections::BTreeSet;
 use std::fmt;
 use std::sync::Arc;
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use kseg_format::{Batches, Offset, Timestamp};
 use kseg_log::{Clock, SystemClock};
@@ -14,7 +14,7 @@ use crate::bucket::Bucket;
 use crate::manifest::{Manifest, Partition, Stored, folder};
 use crate::read::Scan;
 use crate::report::offsets_text;
-use crate::sync::{Builder, Condvar, JoinHandle, Mutex};
+use crate::sync::{Condvar, Instant, JoinHandle, Mutex, spawn};
 use crate::writer::{Mode, Outcome, Writer};
 use crate::{Archive, Error, Result};
 
@@ -252,16 +252,17 @@ impl Attached for Uploader {
     fn start(self: Arc<Self>, store: OpenStore) -> kseg_store::Result<()> {
         self.archive.check_outside(store.path())?;
         let this = self.clone();
-        let thread = Builder::new().name("kseg-upload".to_owned()).spawn(move || this.run(store));
+        let thread = spawn("kseg-upload", move || this.run(store));
         *self.thread.lock() = Some(
             thread.map_err(|error| Error::local(format!("failed to start the upload thread: {error}")))?,
         );
+
+        let deadline = Instant::now() + CLAIM_WAIT / self.uploads.wait_divisor;
         let mut state = self.shared.state.lock();
-        self.shared.changed.wait_while_for(
-            &mut state,
-            |state| state.claimed.is_none() && !state.stopped,
-            CLAIM_WAIT / self.uploads.wait_divisor,
-        );
+        while state.claimed.is_none() && !state.stopped && Instant::now() < deadline {
+            self.shared.changed.wait_for(&mut state, deadline.saturating_duration_since(Instant::now()));
+        }
+
         match state.claimed.clone() {
             Some(Err(error @ Error::Refused { .. })) => Err(error.into()),
             _ => Ok(()),
@@ -279,7 +280,9 @@ impl Remote for Uploader {
         let wanted = state.started + 1;
         state.wanted = wanted;
         self.shared.changed.notify_all();
-        self.shared.changed.wait_while(&mut state, |state| state.finished < wanted && !state.stopped);
+        while state.finished < wanted && !state.stopped {
+            self.shared.changed.wait(&mut state);
+        }
         match state.error.clone().or_else(|| state.damage.clone()) {
             Some(error) => Err(error.into()),
             None if state.finished < wanted => {

@@ -4,17 +4,19 @@ use std::collections::{BTreeMap, VecDeque};
 use std::fmt;
 use std::ops::Range;
 use std::sync::Arc;
-use std::time::{Duration, Instant};
+use std::task::Poll;
+use std::time::Duration;
 
 use bytes::Bytes;
-use futures::{StreamExt, TryStreamExt};
+use futures::channel::oneshot;
+use futures::future::{AbortHandle, abortable};
+use futures::{FutureExt, StreamExt, TryStreamExt};
 use object_store::path::Path;
 use object_store::{ObjectStoreExt, PutMode, PutPayload};
-use tokio::runtime::Runtime;
-use tokio::task::AbortHandle;
 
+use crate::executor::{Executor, poll_or_park};
 use crate::manifest::{FILES, TOPICS};
-use crate::sync::{AtomicBool, Mutex, Ordering, Receiver, RecvTimeoutError, bounded, sleep};
+use crate::sync::{AtomicBool, Instant, Mutex, Ordering, sleep};
 use crate::url::Location;
 use crate::{Error, Result};
 
@@ -40,17 +42,8 @@ pub(crate) struct Bucket {
     pub(crate) patience: Duration,
     /// Called once for a request that keeps failing.
     pub(crate) on_retry: fn(&Error),
-    threads: Arc<Threads>,
+    executor: Arc<Executor>,
     activity: Arc<Activity>,
-}
-
-/// A runtime that can be dropped in async code.
-struct Threads(Option<Runtime>);
-
-impl Drop for Threads {
-    fn drop(&mut self) {
-        self.0.take().into_iter().for_each(Runtime::shutdown_background);
-    }
 }
 
 #[derive(Default)]
@@ -61,26 +54,19 @@ struct Activity {
 
 /// A running request. Dropping it cancels the request.
 pub(crate) struct Pending<T> {
-    result: Receiver<Result<T>>,
-    task: Option<AbortHandle>,
+    result: oneshot::Receiver<Result<T>>,
+    task: AbortHandle,
 }
 
 impl<T> Drop for Pending<T> {
     fn drop(&mut self) {
-        self.task.iter().for_each(AbortHandle::abort);
+        self.task.abort();
     }
 }
 
 impl Bucket {
     pub(crate) fn new(location: Location) -> Result<Bucket> {
-        let mut builder = tokio::runtime::Builder::new_multi_thread();
-        let runtime = builder
-            .worker_threads(2)
-            .max_blocking_threads(16)
-            .thread_name("kseg-archive")
-            .enable_all()
-            .build();
-        let runtime = runtime
+        let executor = Executor::new()
             .map_err(|error| Error::local(format!("failed to start the archive's threads: {error}")))?;
         Ok(Bucket {
             location: Arc::new(location),
@@ -88,7 +74,7 @@ impl Bucket {
             wait_divisor: 1,
             patience: Duration::ZERO,
             on_retry: |error| tracing::warn!(%error, "retrying"),
-            threads: Arc::new(Threads(Some(runtime))),
+            executor: Arc::new(executor),
             activity: Arc::default(),
         })
     }
@@ -119,28 +105,32 @@ impl Bucket {
         T: Send + 'static,
         F: Future<Output = Result<T>> + Send + 'static,
     {
-        let ((sender, result), activity) = (bounded(1), self.activity.clone());
+        let (sender, result) = oneshot::channel();
+        let activity = self.activity.clone();
         let request = request(self.location.clone());
-        let task = async move {
+        let (work, task) = abortable(async move {
             let outcome = request.await;
             if outcome.is_ok() {
                 *activity.last_reply.lock() = Some(Instant::now());
             }
             // The caller may have stopped waiting.
             let _ = sender.send(outcome);
-        };
+        });
+
         // A request that nobody waits for could arrive after the next writer has started.
-        let runtime = self.threads.0.as_ref().filter(|_| !self.activity.cancelled.load(Ordering::Relaxed));
-        Pending { result, task: runtime.map(|runtime| runtime.spawn(task).abort_handle()) }
+        if !self.activity.cancelled.load(Ordering::Relaxed) {
+            self.executor.spawn(work.map(drop).boxed());
+        }
+        Pending { result, task }
     }
 
-    pub(crate) fn wait<T>(&self, pending: Pending<T>) -> Result<T> {
+    pub(crate) fn wait<T>(&self, mut pending: Pending<T>) -> Result<T> {
         let failed = |cause| Err(Error::request(self.url(), cause));
         while !self.activity.cancelled.load(Ordering::Relaxed) {
-            match pending.result.recv_timeout(CANCEL_CHECK) {
-                Ok(outcome) => return outcome,
-                Err(RecvTimeoutError::Timeout) => {}
-                Err(RecvTimeoutError::Disconnected) => return failed("the client panicked"),
+            match poll_or_park(&mut pending.result, CANCEL_CHECK) {
+                Poll::Ready(Ok(outcome)) => return outcome,
+                Poll::Pending => {}
+                Poll::Ready(Err(oneshot::Canceled)) => return failed("the client panicked"),
             }
         }
         failed("cancelled, because the store is closing")

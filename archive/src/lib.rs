@@ -9,6 +9,7 @@ mod bucket;
 mod contents;
 mod cursor;
 mod error;
+mod executor;
 #[cfg(any(doc, doctest))]
 pub mod guides;
 mod manifest;

@@ -2,12 +2,12 @@
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use kseg_log::{Clock, SystemClock};
 
 use crate::manifest::{Manifest, Stored, topic_of};
-use crate::sync::sleep;
+use crate::sync::{Instant, sleep};
 use crate::writer::{Head, Ledger};
 use crate::{Archive, Error, Result};
 

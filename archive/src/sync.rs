@@ -1,7 +1,13 @@
-//! Locks, atomics and threads. The crate runs on tokio, so it has no loom models.
+//! Clocks, random numbers, locks and threads, which follow a simulation. The crate runs on tokio, so it has no loom models.
 
 pub(crate) use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
-pub(crate) use std::thread::{Builder, JoinHandle, sleep};
 
-pub(crate) use crossbeam_channel::{Receiver, RecvTimeoutError, bounded};
-pub(crate) use parking_lot::{Condvar, Mutex};
+use kseg_io_backends::env;
+pub(crate) use kseg_io_backends::env::{
+    Condvar, Instant, JoinHandle, Mutex, Thread, current, is_simulated, park_timeout, sleep, spawn,
+};
+
+/// Returns a generator with a new seed.
+pub(crate) fn rng() -> fastrand::Rng {
+    fastrand::Rng::with_seed(env::random())
+}

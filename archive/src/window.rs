@@ -2,9 +2,9 @@
 //!
 //! Requests share one link, and each has a time limit. On a slow link, several of them would all time out where one succeeds.
 
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
-use crate::sync::{AtomicU64, Ordering};
+use crate::sync::{AtomicU64, Instant, Ordering};
 
 /// The number of full requests that run at once on a fast link.
 const REQUESTS_MAX: u64 = 4;

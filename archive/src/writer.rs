@@ -27,7 +27,7 @@ mod transfers;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use kseg_format::Offset;
 use kseg_format::checkpoint_files::CLEANER_OFFSETS;
@@ -45,7 +45,7 @@ use self::transfers::Transfers;
 use crate::archive::HistoryLimits;
 use crate::bucket::Bucket;
 use crate::manifest::{Gap, Manifest, Partition, Segment};
-use crate::sync::sleep;
+use crate::sync::{Instant, sleep};
 use crate::{Error, Progress, Result};
 
 /// The number of cuts after which an upload gives up.

@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 use std::path::Path;
 use std::sync::Arc;
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use kseg_format::checkpoint_files::{CLEANER_OFFSETS, HIGH_WATERMARKS, RECOVERY_POINTS};
 use kseg_format::{MetaProperties, Offset, TopicPartition, Uuid};
@@ -12,7 +12,7 @@ use kseg_log::{CLUSTER_METADATA_TOPIC, ClusterMetadata, ConfigResolver, ConfigSo
 use kseg_store::archive_parts::{Cut, Directory, Failure, Listing, Source, Span, TopicEntry};
 use kseg_store::{Backend, Error, Result};
 
-use crate::sync::sleep;
+use crate::sync::{Instant, sleep};
 
 /// The longest wait for the next checkpoint, which a broker writes every five seconds by default.
 const CHECKPOINT_WAIT: Duration = Duration::from_secs(6);

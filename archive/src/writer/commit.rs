@@ -9,6 +9,7 @@ use super::ledger::Ledger;
 use super::leftovers::Leftovers;
 use crate::bucket::Bucket;
 use crate::manifest::{Listed, Manifest, Stored, UploadId, copy_name, manifest_name};
+use crate::sync::rng;
 use crate::{Error, Result};
 
 /// A writer's view of the newest manifest. Once another writer has replaced it, all calls fail.
@@ -34,7 +35,7 @@ pub(crate) struct Head {
 
 impl Head {
     pub(super) fn for_uploads(bucket: Bucket) -> Head {
-        Head { token: Some(fastrand::u32(..)), ..Head::for_removal(bucket) }
+        Head { token: Some(rng().u32(..)), ..Head::for_removal(bucket) }
     }
 
     pub(crate) fn for_removal(bucket: Bucket) -> Head {
@@ -69,7 +70,7 @@ impl Head {
     }
 
     pub(super) fn new_upload(&self) -> UploadId {
-        UploadId(self.next_sequence(), fastrand::u32(..))
+        UploadId(self.next_sequence(), rng().u32(..))
     }
 
     fn overtaken(&self) -> Error {
@@ -229,7 +230,7 @@ impl Head {
                 .manifest()
                 .map(|current| current.archive)
                 .filter(|&id| id != 0)
-                .unwrap_or(fastrand::u32(1..));
+                .unwrap_or(rng().u32(1..));
         }
         if let Some(previous) = self.current.as_ref().filter(|previous| previous.is_outdated()) {
             let first = manifest.history.unlisted.map_or(previous.manifest.sequence + 1, |[first, _]| first);

@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 use std::ops::Range;
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use bytes::Bytes;
 use kseg_format::{BatchHeader, Offset};
@@ -15,6 +15,7 @@ use super::{Stop, Upload};
 use crate::Error;
 use crate::blocks::{BATCH_BYTES_MAX, TableBuilder};
 use crate::manifest::{BLOCKS, BatchId, Cause, Gap, INDEXES, Manifest, Object, Segment};
+use crate::sync::Instant;
 
 /// The time after which a long upload records its progress in the archive.
 const STAGE_INTERVAL: Duration = Duration::from_secs(15);

@@ -5,15 +5,14 @@ use std::sync::{Arc, mpsc};
 use std::time::Duration;
 
 use kseg_archive::{Archive, Error};
-use kseg_io_backends::PowerLoss;
+use kseg_io_backends::{PowerLoss, env};
 use kseg_store::{Record, Store, TopicConfig};
 
 use crate::fixture::{Fixture, MIB, assert_records, fill, partition, small_segments, time};
 use crate::scratch::scratch;
 use crate::server::Client;
-use crate::simulation::{
-    CONSUMER, add_segment, copy, open, rolling, try_open, uploaded, view, with_restored,
-};
+use crate::simulation::simulate;
+use crate::stores::{CONSUMER, add_segment, copy, open, rolling, try_open, uploaded, view, with_restored};
 
 #[test]
 fn of_two_racing_writers_one_commits_and_the_other_removes_nothing() {
@@ -159,7 +158,7 @@ fn process(store: &Store, stop: &AtomicBool) {
         transaction.save_position(&input, CONSUMER, offset + 1).unwrap();
         transaction.commit().unwrap().wait().unwrap();
         input.delete_before(offset + 1).unwrap();
-        std::thread::sleep(Duration::from_millis(3));
+        env::sleep(Duration::from_millis(3));
     }
 }
 
@@ -182,44 +181,50 @@ fn restore_during_transactions(store: &Store, archive: &Archive, mut upload: imp
     store.topic_with("input", rolling().local_retention_bytes(1)).unwrap();
     store.topic_with("output", rolling().retention_bytes(4000).local_retention_bytes(1000)).unwrap();
     store.topic_with("table", rolling().compacted(true)).unwrap();
-    struct Stop<'s>(&'s AtomicBool);
-    impl Drop for Stop<'_> {
-        fn drop(&mut self) {
-            self.0.store(true, Ordering::Relaxed);
-        }
+
+    let stop = Arc::new(AtomicBool::new(false));
+    let writer = {
+        let store = store.clone();
+        let stop = stop.clone();
+        env::spawn("writer", move || process(&store, &stop)).unwrap()
+    };
+
+    let (mut rounds, mut is_cleaned) = (0, false);
+    while (rounds < 20 || !is_cleaned) && !writer.is_finished() {
+        upload();
+        is_cleaned = with_restored(archive, |restored| {
+            let (done, view) = (assert_whole(restored), view(restored));
+            let is_compacted = (partition(restored, "table").read_all().unwrap().count() as u64) < done;
+            is_compacted && view["output"].offsets.start > 0
+        });
+        rounds += 1;
+        assert!(rounds < 2000, "compaction or retention did not reach the archive");
     }
-    let stop = AtomicBool::new(false);
-    std::thread::scope(|scope| {
-        let (writer, _stop) = (scope.spawn(|| process(store, &stop)), Stop(&stop));
-        let (mut rounds, mut is_cleaned) = (0, false);
-        while (rounds < 20 || !is_cleaned) && !writer.is_finished() {
-            upload();
-            is_cleaned = with_restored(archive, |restored| {
-                let (done, view) = (assert_whole(restored), view(restored));
-                let is_compacted = (partition(restored, "table").read_all().unwrap().count() as u64) < done;
-                is_compacted && view["output"].offsets.start > 0
-            });
-            rounds += 1;
-            assert!(rounds < 2000, "compaction or retention did not reach the archive");
-        }
-    });
+
+    stop.store(true, Ordering::Relaxed);
+    writer.join().unwrap();
 }
 
 #[test]
 fn transactions_are_whole_in_every_restore_of_an_attached_store() {
-    let (archive, dir) = (Client::default().archive().upload_interval(Duration::from_millis(30)), scratch());
-    let builder = Store::builder().maintenance_interval(Duration::from_millis(50));
-    let store = builder.archive(archive.clone()).open(dir.path()).unwrap();
-    restore_during_transactions(&store, &archive, || store.flush_archive().unwrap());
+    simulate(0, || {
+        let (archive, dir) =
+            (Client::default().archive().upload_interval(Duration::from_millis(30)), scratch());
+        let builder = Store::builder().maintenance_interval(Duration::from_millis(50));
+        let store = builder.archive(archive.clone()).open(dir.path()).unwrap();
+        restore_during_transactions(&store, &archive, || store.flush_archive().unwrap());
+    });
 }
 
 #[test]
 fn transactions_are_whole_in_every_restore_of_a_pushed_store() {
-    let (fixture, archive) = (Fixture::new(), Client::default().archive());
-    let builder = Store::builder().maintenance_interval(Duration::from_millis(50));
-    let store = builder.open(fixture.path("data")).unwrap();
-    let mut pusher = archive.pusher(fixture.path("data")).unwrap();
-    restore_during_transactions(&store, &archive, || drop(pusher.push(|_| {}).unwrap()));
+    simulate(0, || {
+        let (fixture, archive) = (Fixture::new(), Client::default().archive());
+        let builder = Store::builder().maintenance_interval(Duration::from_millis(50));
+        let store = builder.open(fixture.path("data")).unwrap();
+        let mut pusher = archive.pusher(fixture.path("data")).unwrap();
+        restore_during_transactions(&store, &archive, || drop(pusher.push(|_| {}).unwrap()));
+    });
 }
 
 #[test]

@@ -8,7 +8,7 @@ use crate::fixture::{Fixture, MIB, assert_records, fill, partition, small_segmen
 use crate::records::{add_keys, assert_has, records, restore};
 use crate::scratch::scratch;
 use crate::server::Client;
-use crate::simulation::{assert_exact, rolling};
+use crate::stores::{assert_exact, rolling};
 
 fn open(dir: &std::path::Path, client: &Client) -> Store {
     let store =

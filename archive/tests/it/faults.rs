@@ -1,24 +1,16 @@
-//! A fault at every request and at every local call, and real kills.
+//! Faults that the simulation does not have: in multipart uploads, lost segments and real kills.
 
 use std::io::{BufRead, BufReader, Read};
 use std::process::{Command, Stdio};
-use std::sync::Arc;
 use std::time::Duration;
 
 use kseg_archive::Archive;
-use kseg_io_backends::{Faulty, Loss, PowerLoss};
-use kseg_log::verify::{Problem, Verifier};
-use kseg_store::{Record, Store, TopicConfig};
+use kseg_store::{Record, Store};
 
-use crate::fixture::{Fixture, assert_records, fill, partition, time};
-use crate::server::{Client, Fault};
-use crate::simulation::{
-    CONSUMER, add_segment, assert_exact, copy, open, rolling, try_open, view, with_restored,
-};
-use crate::sweep::{sweep, sweep_copies};
-
-/// A change to a store, followed by one upload. The text is part of a request that the upload must make.
-type Step = (&'static str, &'static str, fn(&Store));
+use crate::fixture::{Fixture, assert_records, partition, time};
+use crate::server::{Client, FAULTS, Fault};
+use crate::stores::{add_segment, assert_exact, rolling, view, with_restored};
+use crate::sweep::points;
 
 fn add_segments(store: &Store, topic: &str, count: usize) {
     for _ in 0..count {
@@ -26,226 +18,54 @@ fn add_segments(store: &Store, topic: &str, count: usize) {
     }
 }
 
-const STEPS: [Step; 8] = [
-    ("a piece and a position", "put topics", |store| {
-        fill(&partition(store, "events"), 2);
-        partition(store, "events").save_position(CONSUMER, 4).unwrap();
-    }),
-    ("a merge of pieces", "delete topics", |store| fill(&partition(store, "events"), 2)),
-    ("a sealed segment", ".timeindex", |store| add_segments(store, "events", 1)),
-    ("offloading", "put manifests", |store| {
-        // The age limit does not start an upload by itself.
-        store.topic_with("events", TopicConfig::new().local_retention(Duration::from_secs(60))).unwrap();
-    }),
-    ("a deletion of offloaded records", "delete topics", |store| {
-        partition(store, "events").delete_before(8).unwrap();
-    }),
-    ("a second topic", "put topics", |store| {
-        store.topic_with("table", rolling().compacted(true)).unwrap();
-        add_segments(store, "table", 2);
-    }),
-    ("compaction", "delete topics", |store| store.run_maintenance().unwrap()),
-    ("a deletion of a topic", "delete topics", |store| store.delete_topic("table").unwrap()),
-];
+#[test]
+fn a_fault_at_any_request_of_a_multipart_upload_loses_nothing() {
+    let fixture = Fixture::new();
+    let dir = fixture.path("data");
+    let base = Client::default();
+    let previous = fixture.change(view);
+    base.archive().push(&dir).unwrap();
 
-/// Returns a closed store with three records that was never uploaded.
-fn new_disk() -> Arc<PowerLoss> {
-    let disk = Arc::new(PowerLoss::new());
-    let store = Store::builder().custom_backend(disk.clone()).open("/data").unwrap();
-    store.topic_with("events", rolling()).unwrap();
-    add_segments(&store, "events", 1);
-    store.close().unwrap();
-    disk
-}
-
-/// Runs `step`, or else the first upload, with `fault` at each request. Returns the state after an undisturbed run.
-fn disturb(disk: &PowerLoss, base: &Client, step: Option<Step>, fault: Fault) -> (Arc<PowerLoss>, Client) {
-    let (name, request, change) = step.unwrap_or(("the first upload", "put topics", |_| {}));
-    let previous = step.map(|_| with_restored(&base.other().archive(), view)).unwrap_or_default();
-    let (next_disk, next) = (copy(disk), base.fork());
-    let start = |disk: &Arc<PowerLoss>, client: &Client, arm: &dyn Fn()| {
-        let store = step.map(|_| open(disk, client));
-        arm();
-        let store = store.unwrap_or_else(|| try_open(disk.clone(), client).unwrap());
-        change(&store);
-        let is_flushed = client.disturbed().is_none() && store.flush_archive().is_ok();
-        (store, is_flushed)
-    };
-    let (store, _) = start(&next_disk, &next, &|| next.state().requests.clear());
-    let requests = next.state().requests.clone();
-    let new = view(&store);
-    store.close().unwrap();
-    assert!(previous != new && requests.iter().any(|one| one.contains(request)), "{name}: {requests:#?}");
-    sweep(0.., 8, |skip| {
-        let skip = skip as usize;
-        // A read has no effect that could be late or unacknowledged.
-        let is_read = requests.get(skip).is_some_and(|one| one.starts_with("list") || one.starts_with("get"));
-        if is_read && !matches!(fault, Fault::Fail | Fault::Kill) {
-            return true;
-        }
-        let (mut disk, mut client) = (copy(disk), base.fork());
-        let (mut store, is_flushed) = start(&disk, &client, &|| client.inject(skip, fault));
-        let Some(disturbed) = client.disturbed() else { return false };
-        println!("{name}: {fault:?} at request {skip}, {disturbed}");
-        let interrupted = client.fork();
-        if fault == Fault::Kill {
-            (disk, client) = (copy(&disk), client.other());
-            store = try_open(disk.clone(), &client).unwrap();
-        }
-        // A manifest that arrives late fails the upload that it overtakes.
-        let mut flushed = store.flush_archive();
-        if fault == Fault::LateBeforeCommit {
-            flushed = flushed.or_else(|_| store.flush_archive());
-        }
-        flushed.unwrap();
-        if matches!(fault, Fault::Late | Fault::LateBeforeCommit) {
-            // Only the next writer looks for an object that arrives after the cleanup.
-            client.deliver();
-            store.close().unwrap();
-            store = open(&disk, &client);
-        }
-        assert_exact(&client);
-        assert_eq!(view(&store), new);
-
-        // Each manifest is restored once, because a restore depends only on it and on its verified objects.
-        let mut restored = None;
-        let is_finished = interrupted.archive().contents().is_ok_and(|contents| contents.warnings.is_empty());
-        assert!(is_finished || step.is_none());
-        if is_finished {
-            assert!(interrupted.archive().verify(|_| {}).unwrap().problems.is_empty());
-            restored = (interrupted.manifest() != base.manifest())
-                .then(|| with_restored(&interrupted.archive(), view));
-        }
-        let state = restored.as_ref().unwrap_or(&previous);
-        assert!(*state == new || (*state == previous && !is_flushed), "{state:?}");
-        if *state != new || client.manifest() != interrupted.manifest() {
-            assert_eq!(with_restored(&client.other().archive(), view), new);
-        }
-        true
-    });
-    (next_disk, next)
-}
-
-fn sweep_scenario(fault: Fault) {
-    let (mut disk, mut client) = disturb(&new_disk(), &Client::default(), None, fault);
-    for step in STEPS {
-        (disk, client) = disturb(&disk, &client, Some(step), fault);
-    }
-    let events = open(&disk, &client.other()).stats().partitions.remove(0);
-    assert_eq!((events.start_offset, events.local_start_offset), (8, 10));
-    let large: Step = ("a multipart segment", "complete", |store| {
-        let config = TopicConfig::new().set("segment.index.bytes", 1200);
-        let topic = store.topic_with("large", config).unwrap();
+    let new = fixture.change(|store| {
+        let topic = store.topic("large").unwrap();
         for byte in 0..9 {
             topic.append(Record::new(vec![byte; 950_000])).unwrap().wait().unwrap();
         }
+        view(store)
     });
-    disturb(&disk, &client, Some(large), fault);
-}
+    let undisturbed = base.fork();
+    undisturbed.archive().push(&dir).unwrap();
+    let requests = undisturbed.state().requests.clone();
+    let first = requests.iter().position(|request| request.starts_with("start")).unwrap();
 
-#[test]
-fn a_failure_of_any_request_loses_nothing() {
-    sweep_scenario(Fault::Fail);
-}
+    for point in points(0..((requests.len() - first) * FAULTS.len()) as u64, 24) {
+        let skip = first + point as usize / FAULTS.len();
+        let fault = FAULTS[point as usize % FAULTS.len()];
+        println!("{fault:?} at {}", requests[skip]);
 
-#[test]
-fn a_lost_reply_to_any_request_loses_nothing() {
-    sweep_scenario(Fault::LostReply);
-}
+        let client = base.fork();
+        client.inject(skip, fault);
+        let mut pusher = client.archive().pusher(&dir).unwrap();
+        let is_pushed = pusher.push(|_| {}).is_ok();
+        let restored = with_restored(&client.fork().archive(), view);
+        assert!(restored == new || (restored == previous && !is_pushed), "{restored:?}");
 
-#[test]
-fn a_request_that_arrives_during_the_next_upload_loses_nothing() {
-    sweep_scenario(Fault::LateBeforeCommit);
-}
-
-#[test]
-fn a_request_that_arrives_after_the_next_upload_loses_nothing() {
-    sweep_scenario(Fault::Late);
-}
-
-#[test]
-fn a_kill_at_any_request_loses_nothing() {
-    sweep_scenario(Fault::Kill);
-}
-
-/// Offloads twice, with a deletion in between. Sets `deleted` to the lowest and the highest possible start offset.
-fn offload_twice(store: &Store, deleted: &mut [u64; 2]) -> kseg_store::Result<()> {
-    store.topic_with("events", TopicConfig::new().local_retention(Duration::from_secs(60)))?;
-    store.flush_archive()?;
-    deleted[1] = 4;
-    store.topic("events")?.partition(0)?.delete_before(4)?;
-    deleted[0] = 4;
-    store.run_maintenance()?;
-    store.flush_archive()
-}
-
-/// Returns a closed store with nine records in three segments, none of them uploaded.
-fn three_segments() -> Arc<PowerLoss> {
-    let disk = new_disk();
-    let store = Store::builder().custom_backend(disk.clone()).open("/data").unwrap();
-    add_segments(&store, "events", 2);
-    store.close().unwrap();
-    disk
-}
-
-/// Checks that the store has all nine records that are not deleted, and finishes offloading them.
-fn assert_recovers(disk: &Arc<PowerLoss>, client: &Client, deleted: [u64; 2]) {
-    let report = Verifier::new(&disk.after(Loss::Nothing)).directory("/data".as_ref()).unwrap();
-    assert!(report.findings.iter().all(|finding| finding.problem != Problem::OffsetGap), "{report:?}");
-    let store = open(disk, client);
-    let start = partition(&store, "events").start_offset();
-    assert!(deleted.contains(&start), "the start offset is {start}");
-    assert_records(partition(&store, "events").read_all().unwrap(), start..9);
-    offload_twice(&store, &mut [0; 2]).unwrap();
-    assert_eq!(store.stats().partitions[0].local_start_offset, 9);
-    assert_exact(client);
-    assert_records(partition(&store, "events").read_all().unwrap(), 4..9);
-}
-
-#[test]
-fn a_power_loss_at_any_call_of_offloading_loses_nothing() {
-    let base = three_segments();
-    sweep_copies(&base, 12, |disk, call| {
-        let (client, mut deleted) = (Client::default(), [0; 2]);
-        disk.cut_at(call);
-        let result = try_open(disk.clone(), &client).and_then(|store| offload_twice(&store, &mut deleted));
-        for loss in [Loss::Everything, Loss::Random(call)] {
-            println!("{loss:?} lost at call {call}");
-            assert_recovers(&Arc::new(disk.after(loss)), &client.fork(), deleted);
+        if fault == Fault::LateBeforeCommit {
+            // A manifest that arrives late fails the upload that it overtakes.
+            pusher.push(|_| {}).ok();
         }
-        if !disk.is_off() {
-            result.unwrap();
-            return false;
+        if fault != Fault::Kill {
+            pusher.push(|_| {}).unwrap();
         }
-        true
-    });
-}
+        if !matches!(fault, Fault::Fail | Fault::LostReply) {
+            // Only the next writer looks for an object that arrives after the cleanup.
+            client.deliver();
+            client.other().archive().push(&dir).unwrap();
+        }
 
-#[test]
-fn a_failure_of_any_local_call_of_offloading_loses_nothing() {
-    let base = three_segments();
-    sweep_copies(&base, 6, |disk, call| {
-        let (client, mut deleted, call) = (Client::default(), [0; 2], call + 1);
-        let faulty = Arc::new(Faulty::new(disk.clone()));
-        let store = try_open(faulty.clone(), &client).unwrap();
-        store.flush_archive().unwrap();
-        println!("failure at call {call}");
-        faulty.inject(kseg_io_backends::Fault::on_any().nth(call));
-        let result = offload_twice(&store, &mut deleted);
-        if faulty.fired() == 0 {
-            result.unwrap();
-            return false;
-        }
-        // A partition that has gone offline may fail a read, but must not skip a record.
-        let events = partition(&store, "events");
-        if let Ok(records) = events.read_all().and_then(Iterator::collect::<Result<Vec<_>, _>>) {
-            assert!(deleted.contains(&events.start_offset()));
-            assert_records(records.into_iter().map(Ok), events.start_offset()..9);
-        }
-        drop((events, store));
-        assert_recovers(&disk, &client.other(), deleted);
-        true
-    });
+        assert_exact(&client);
+        assert_eq!(with_restored(&client.other().archive(), view), new);
+    }
 }
 
 #[test]

@@ -1,9 +1,10 @@
 //! A store and a `file://` archive in a temporary directory.
 
 use std::path::{Path, PathBuf};
-use std::time::{Duration, Instant, SystemTime, UNIX_EPOCH};
+use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
 use kseg_archive::Archive;
+use kseg_io_backends::env::{Instant, sleep};
 use kseg_store::{Durability, Partition, Record, Store, StoredRecord, TopicConfig};
 use tempfile::TempDir;
 
@@ -78,7 +79,8 @@ pub(crate) fn small_segments() -> TopicConfig {
 }
 
 pub(crate) fn value(offset: u64) -> String {
-    format!("{offset:0VALUE_BYTES$}")
+    let digits = offset.to_string();
+    "0".repeat(VALUE_BYTES - digits.len()) + &digits
 }
 
 /// Returns the timestamp that [`fill`] gives to a record.
@@ -119,6 +121,6 @@ pub(crate) fn wait_until(condition: impl Fn() -> bool) {
     let start = Instant::now();
     while !condition() {
         assert!(start.elapsed() < Duration::from_secs(60), "timed out");
-        std::thread::sleep(Duration::from_millis(5));
+        sleep(Duration::from_millis(5));
     }
 }

@@ -9,7 +9,7 @@ use crate::fixture::{Fixture, MIB, files, fill, partition, small_segments};
 use crate::records::{add_keys, assert_has, moment, records, restore};
 use crate::scratch::scratch;
 use crate::server::Client;
-use crate::simulation::{CONSUMER, view};
+use crate::stores::{CONSUMER, view};
 
 /// Returns an open store with an archive, and two topics with five segments each.
 fn filled() -> (Fixture, Store) {

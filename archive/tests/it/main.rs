@@ -23,6 +23,7 @@ mod server;
 mod simulation;
 mod skip;
 mod small_disk;
+mod stores;
 mod sweep;
 mod tiering;
 mod undo;

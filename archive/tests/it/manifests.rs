@@ -10,7 +10,7 @@ use serde_json::{Value, json};
 use crate::fixture::{files, partition, time};
 use crate::scratch::scratch;
 use crate::server::Client;
-use crate::simulation::{CONSUMER, add_segment, open, uploaded};
+use crate::stores::{CONSUMER, add_segment, open, uploaded};
 use crate::sweep::{points, share};
 
 /// Returns an archive with a sealed segment, an active one and a position, and the contents of its manifest.

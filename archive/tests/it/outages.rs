@@ -1,24 +1,19 @@
 //! Archives that are unreachable, hang, or are slow.
 
 use std::sync::Arc;
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use kseg_io_backends::PowerLoss;
+use kseg_io_backends::env::{Instant, sleep};
 use kseg_store::{ErrorKind, Store};
 
 use crate::fixture::{Fixture, assert_records, fill, partition, wait_until};
 use crate::server::{Client, Fault};
-use crate::simulation::{add_segment, assert_exact, rolling, try_open, view, with_restored};
+use crate::simulation::simulate;
+use crate::stores::{add_segment, assert_exact, rolling, try_open, view, with_restored};
 
-/// The number by which the archive's waits are divided.
-const SPEED: u32 = 15;
-/// A generous bound for calls that wait less than a second for the archive.
-const BOUND: Duration = Duration::from_secs(10);
-
-fn open_impatient(disk: Arc<PowerLoss>, client: &Client) -> Store {
-    let builder = Store::builder().custom_backend(disk).maintenance_interval(Duration::MAX);
-    builder.archive(client.archive().divide_waits(SPEED)).open("/data").unwrap()
-}
+/// A bound for calls that wait for an unresponsive archive.
+const BOUND: Duration = Duration::from_secs(11);
 
 /// Exceeds the local and the total limit, and checks that all records stay on disk and count as pending.
 fn write_during_outage(store: &Store, cause: &str) {
@@ -48,40 +43,46 @@ fn assert_catches_up(store: &Store, client: &Client) {
 
 #[test]
 fn a_store_works_while_its_archive_is_unreachable_and_catches_up() {
-    let client = Client::default();
-    client.inject(0, Fault::Kill);
-    let store = try_open(Arc::new(PowerLoss::new()), &client).unwrap();
-    write_during_outage(&store, "injected fault");
-    assert_eq!(store.flush_archive().unwrap_err().kind(), ErrorKind::Archive);
-    client.state().fault = None;
-    assert_catches_up(&store, &client);
+    simulate(0, || {
+        let client = Client::default();
+        client.inject(0, Fault::Kill);
+        let store = try_open(Arc::new(PowerLoss::new()), &client).unwrap();
+        write_during_outage(&store, "injected fault");
+        assert_eq!(store.flush_archive().unwrap_err().kind(), ErrorKind::Archive);
+        client.state().fault = None;
+        assert_catches_up(&store, &client);
+    });
 }
 
 #[test]
 fn a_store_opens_works_and_closes_while_its_archive_hangs() {
-    let (disk, client) = (Arc::new(PowerLoss::new()), Client::default());
-    let (gate, start) = (client.gate.blocking_write(), Instant::now());
-    let store = open_impatient(disk.clone(), &client);
-    assert!(start.elapsed() < BOUND);
-    write_during_outage(&store, "no reply");
-    let start = Instant::now();
-    store.close().unwrap();
-    assert!(start.elapsed() < BOUND);
-    drop(gate);
-    assert_catches_up(&try_open(disk, &client).unwrap(), &client);
+    simulate(0, || {
+        let (disk, client) = (Arc::new(PowerLoss::new()), Client::default());
+        let (gate, start) = (client.gate.blocking_write(), Instant::now());
+        let store = try_open(disk.clone(), &client).unwrap();
+        assert!(start.elapsed() < BOUND);
+        write_during_outage(&store, "no reply");
+        let start = Instant::now();
+        store.close().unwrap();
+        assert!(start.elapsed() < BOUND);
+        drop(gate);
+        assert_catches_up(&try_open(disk, &client).unwrap(), &client);
+    });
 }
 
 #[test]
 fn maintenance_returns_when_the_archive_starts_to_hang() {
-    let client = Client::default();
-    let store = open_impatient(Arc::new(PowerLoss::new()), &client);
-    store.flush_archive().unwrap();
-    let (gate, start) = (client.gate.blocking_write(), Instant::now());
-    store.run_maintenance().unwrap();
-    assert!(start.elapsed() < BOUND);
-    write_during_outage(&store, "no reply");
-    drop(gate);
-    assert_catches_up(&store, &client);
+    simulate(0, || {
+        let client = Client::default();
+        let store = try_open(Arc::new(PowerLoss::new()), &client).unwrap();
+        store.flush_archive().unwrap();
+        let (gate, start) = (client.gate.blocking_write(), Instant::now());
+        store.run_maintenance().unwrap();
+        assert!(start.elapsed() < BOUND);
+        write_during_outage(&store, "no reply");
+        drop(gate);
+        assert_catches_up(&store, &client);
+    });
 }
 
 /// Returns a fixture whose closed store has five sealed segments and an active one.
@@ -98,26 +99,29 @@ fn six_segments() -> Fixture {
 
 #[test]
 fn another_process_resumes_a_long_upload() {
-    let (fixture, client, mut segments) = (six_segments(), Client::default(), 0);
-    let killed = client.archive().divide_waits(SPEED).pusher(fixture.path("data")).unwrap().push(|_| {
-        segments += 1;
-        match segments {
-            // An upload records its progress every 15 seconds.
-            3 => std::thread::sleep(Duration::from_secs(15) / SPEED),
-            4 => client.inject(0, Fault::Kill),
-            _ => {}
-        }
+    simulate(0, || {
+        let (fixture, client, mut segments) = (six_segments(), Client::default(), 0);
+        let killed = client.archive().pusher(fixture.path("data")).unwrap().push(|_| {
+            segments += 1;
+            match segments {
+                // An upload records its progress every 15 seconds.
+                3 => sleep(Duration::from_secs(15)),
+                4 => client.inject(0, Fault::Kill),
+                _ => {}
+            }
+        });
+        killed.unwrap_err();
+        let archive = client.other().archive();
+        let errors =
+            [archive.restore(fixture.path("target")).unwrap_err(), archive.verify(|_| {}).unwrap_err()];
+        assert!(
+            errors.iter().all(|error| error.to_string().contains("the first upload has not finished")),
+            "{errors:?}"
+        );
+        assert_eq!(archive.push(fixture.path("data")).unwrap().uploaded_segments, 3);
+        assert_exact(&client);
+        assert_eq!(with_restored(&archive, view), view(&fixture.plain()));
     });
-    killed.unwrap_err();
-    let archive = client.other().archive();
-    let errors = [archive.restore(fixture.path("target")).unwrap_err(), archive.verify(|_| {}).unwrap_err()];
-    assert!(
-        errors.iter().all(|error| error.to_string().contains("the first upload has not finished")),
-        "{errors:?}"
-    );
-    assert_eq!(archive.push(fixture.path("data")).unwrap().uploaded_segments, 3);
-    assert_exact(&client);
-    assert_eq!(with_restored(&archive, view), view(&fixture.plain()));
 }
 
 #[test]

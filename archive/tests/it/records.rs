@@ -10,7 +10,7 @@ use kseg_store::{Record, Store};
 
 use crate::fixture::{Fixture, files, partition, time};
 use crate::scratch::scratch;
-use crate::simulation::rolling;
+use crate::stores::rolling;
 
 /// The key and the value at each offset of the first partition, by topic.
 pub(crate) type Records = BTreeMap<String, BTreeMap<u64, (String, String)>>;

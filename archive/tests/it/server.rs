@@ -18,6 +18,7 @@ use kseg_archive::object_store::{
     CopyOptions, Error, GetOptions, GetResult, ListResult, MultipartUpload, ObjectMeta, ObjectStore,
     ObjectStoreExt, PutMode, PutMultipartOptions, PutOptions, PutPayload, PutResult, Result, UploadPart,
 };
+use kseg_io_backends::env;
 use tokio::sync::RwLock;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -33,6 +34,9 @@ pub(crate) enum Fault {
     /// The request and all later ones fail.
     Kill,
 }
+
+pub(crate) const FAULTS: [Fault; 5] =
+    [Fault::Fail, Fault::LostReply, Fault::LateBeforeCommit, Fault::Late, Fault::Kill];
 
 #[derive(Default)]
 pub(crate) struct State {
@@ -96,12 +100,6 @@ impl Client {
         state.action = Some((state.requests.len() + skip, Box::new(action)));
     }
 
-    /// Returns the request that the fault has hit.
-    pub(crate) fn disturbed(&self) -> Option<String> {
-        let state = self.state();
-        state.requests.get(state.fault?.0).cloned()
-    }
-
     pub(crate) fn deliver(&self) {
         let late = self.state().late.take();
         late.into_iter().for_each(block_on);
@@ -131,7 +129,12 @@ impl Client {
         name: String,
         effect: impl Future<Output = Result<T>> + Send + 'static,
     ) -> Result<T> {
+        if env::is_simulated() {
+            // Each request has its own thread, so this reorders concurrent requests.
+            env::sleep(Duration::from_micros(env::random() % 2000));
+        }
         drop(self.gate.read().await);
+
         let (fault, action, late) = {
             let mut state = self.state();
             let index = state.requests.len();

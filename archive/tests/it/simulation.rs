@@ -1,100 +1,66 @@
-//! Stores on a simulated disk, and comparisons of their contents.
+//! Random histories of a store with an archive in a deterministic simulation.
+//!
+//! `KSEG_SEEDS=first..end` selects the seeds, which otherwise follow from `KSEG_SWEEP`.
 
-use std::collections::BTreeMap;
-use std::sync::Arc;
-use std::time::Duration;
+mod driver;
+mod oracle;
 
-use kseg_archive::Archive;
-use kseg_format::crc32c_append;
-use kseg_io_backends::{Loss, PowerLoss};
-use kseg_store::{Backend, Result, Store, TopicConfig};
+use std::ops::Range;
+use std::panic::catch_unwind;
 
-use crate::fixture::{fill, partition};
-use crate::scratch::scratch;
-use crate::server::Client;
+use kseg_io_backends::env::simulation;
 
-pub(crate) const CONSUMER: &str = "consumer";
+/// The number of seeds in `cargo test`.
+const SAMPLE: u64 = 4;
 
-/// What a user can read from the first partition of a topic.
-#[derive(Debug, PartialEq, Eq)]
-pub(crate) struct View {
-    pub(crate) offsets: std::ops::Range<u64>,
-    records: usize,
-    checksum: u32,
-    position: Option<u64>,
-    config: BTreeMap<String, String>,
+fn seeds() -> Range<u64> {
+    if let Ok(seeds) = std::env::var("KSEG_SEEDS") {
+        let range =
+            seeds.split_once("..").and_then(|(first, end)| Some(first.parse().ok()?..end.parse().ok()?));
+        return range
+            .filter(|range| !range.is_empty())
+            .expect("KSEG_SEEDS must be first..end, with at least one seed");
+    }
+
+    let first: u64 = match std::env::var("KSEG_SWEEP").as_deref() {
+        Ok("all") => return 0..1000,
+        Ok(seed) => seed.parse().expect("KSEG_SWEEP must be `all` or a number"),
+        Err(_) => 0,
+    };
+    first..first.saturating_add(SAMPLE)
 }
 
-pub(crate) fn view(store: &Store) -> BTreeMap<String, View> {
-    let view = |name: String| {
-        let (log, mut records, mut checksum) = (partition(store, &name), 0, 0);
-        for record in log.read_all().unwrap().map(Result::unwrap) {
-            let parts =
-                [&record.offset().to_be_bytes(), record.key().unwrap_or(&[]), record.value().unwrap()];
-            (records, checksum) = (records + 1, parts.into_iter().fold(checksum, crc32c_append));
+/// Runs `test` with simulated clocks and threads. All of its threads must end without a panic.
+pub(crate) fn simulate<T: Send + 'static>(seed: u64, test: fn() -> T) -> T {
+    simulation::run(seed, move || {
+        let result = simulation::process(simulation::DESCRIPTOR_LIMIT, test);
+        assert_eq!(simulation::take_panics(), [""; 0]);
+        result
+    })
+}
+
+#[test]
+fn faults_of_requests_and_of_the_disk_lose_nothing() {
+    let mut failed = Vec::new();
+    for seed in seeds() {
+        let run = || simulate(seed, driver::run).snapshots.iter().for_each(oracle::Snapshot::check);
+        if catch_unwind(run).is_err() {
+            eprintln!("to repeat: KSEG_SEEDS={seed}..{} cargo test -p kseg-archive simulation::", seed + 1);
+            failed.push(seed);
         }
-        let (offsets, position) = (log.start_offset()..log.end_offset(), log.position(CONSUMER).unwrap());
-        let config = store.topic(&name).unwrap().kafka_config();
-        (name, View { offsets, records, checksum, position, config })
-    };
-    store.topics().into_iter().map(view).collect()
+    }
+    assert_eq!(failed, [0_u64; 0], "these seeds failed");
 }
 
-/// Restores `archive`, and passes the store to `check`.
-pub(crate) fn with_restored<T>(archive: &Archive, check: impl FnOnce(&Store) -> T) -> T {
-    let dir = scratch();
-    archive.restore(dir.path()).unwrap();
-    check(&Store::builder().maintenance_interval(Duration::MAX).open(dir.path()).unwrap())
-}
+#[test]
+fn the_same_seed_gives_the_same_backend_calls_and_requests() {
+    for seed in seeds().step_by(20) {
+        let first = simulate(seed, driver::run).trace;
+        let second = simulate(seed, driver::run).trace;
 
-/// Checks that the archive has one manifest with its copy, exactly the objects that it lists, and no damage.
-#[track_caller]
-pub(crate) fn assert_exact(client: &Client) {
-    let (report, names) = (client.other().archive().verify(|_| {}).unwrap(), client.names());
-    assert!(report.problems.is_empty(), "{report:?}");
-    assert_eq!(names.len(), report.objects + 2, "{names:#?}");
-}
-
-pub(crate) fn try_open(disk: Arc<dyn Backend>, client: &Client) -> Result<Store> {
-    let builder = Store::builder().custom_backend(disk).maintenance_interval(Duration::MAX);
-    builder.archive(client.archive()).open("/data")
-}
-
-/// Opens the store, and waits until its uploader is idle.
-pub(crate) fn open(disk: &Arc<PowerLoss>, client: &Client) -> Store {
-    let store = try_open(disk.clone(), client).unwrap();
-    store.flush_archive().unwrap();
-    store
-}
-
-pub(crate) fn copy(disk: &PowerLoss) -> Arc<PowerLoss> {
-    Arc::new(disk.after(Loss::Nothing))
-}
-
-/// Returns settings with which each call of [`add_segment`] rolls. The simulated disk copies unused index space.
-pub(crate) fn rolling() -> TopicConfig {
-    TopicConfig::new().set("segment.ms", 1_000_000).set("segment.index.bytes", 1200)
-}
-
-/// Appends three records like those of [`fill`], but with a timestamp that starts a new segment.
-pub(crate) fn add_segment(store: &Store, topic: &str) -> Result<u64> {
-    let log = store.topic(topic)?.partition(0)?;
-    let start = log.end_offset();
-    let record = |offset| {
-        kseg_store::Record::new(crate::fixture::value(offset))
-            .key((offset % 2).to_string())
-            .timestamp(crate::fixture::time(start * 10_000))
-    };
-    log.append_all((start..start + 3).map(record))?.wait()?;
-    Ok(start + 3)
-}
-
-/// Returns a closed store whose topic `events` has ten records, and its archive.
-pub(crate) fn uploaded() -> (Arc<PowerLoss>, Client) {
-    let (disk, client) = (Arc::new(PowerLoss::new()), Client::default());
-    let store = open(&disk, &client);
-    store.topic_with("events", rolling()).unwrap();
-    fill(&partition(&store, "events"), 10);
-    store.close().unwrap();
-    (disk, client.other())
+        let difference = first.iter().zip(&second).find(|(first, second)| first != second);
+        assert_eq!(difference, None, "seed {seed}");
+        assert_eq!(first.len(), second.len(), "seed {seed}");
+        assert!(first.len() > 100, "seed {seed} has no trace");
+    }
 }

@@ -1,0 +1,81 @@
+//! The expected contents of the store and of its restores.
+
+use std::collections::BTreeMap;
+
+use kseg_store::Store;
+
+use crate::fixture::{assert_records, partition};
+use crate::server::Client;
+use crate::stores::{CONSUMER, View, view, with_restored};
+
+/// The number of keys in the compacted topic `table`.
+pub(super) const KEYS: u64 = 3;
+
+/// A point in the workload. It determines all records.
+#[derive(Clone, Copy, Debug, Default)]
+pub(super) struct Point {
+    /// The offsets of the topic `events`.
+    pub(super) start: u64,
+    pub(super) end: u64,
+    /// Each transaction appends one record to `output` and to `table`, and saves a position.
+    pub(super) transactions: u64,
+}
+
+impl Point {
+    /// Checks that `store` has all records and whole transactions, and returns its point.
+    pub(super) fn read(store: &Store) -> Point {
+        let [events, output, table] = ["events", "output", "table"].map(|name| partition(store, name));
+        let start = events.start_offset();
+        let end = events.end_offset();
+        assert_records(events.read_all().unwrap(), start..end);
+
+        let transactions = output.position(CONSUMER).unwrap().map_or(0, |position| position + 1);
+        assert_eq!([output.end_offset(), table.end_offset()], [transactions; 2], "a transaction is torn");
+        assert_records(output.read_all().unwrap(), 0..transactions);
+
+        let latest = transactions.saturating_sub(KEYS);
+        assert_records(table.read_from(latest).unwrap(), latest..transactions);
+        Point { start, end, transactions }
+    }
+
+    #[track_caller]
+    pub(super) fn assert_between(self, low: Point, high: Point) {
+        let is_between = (low.start..=high.start).contains(&self.start)
+            && (low.end..=high.end).contains(&self.end)
+            && (low.transactions..=high.transactions).contains(&self.transactions);
+        assert!(is_between, "expected {low:?} to {high:?}, found {self:?}");
+    }
+}
+
+/// A copy of the archive at one moment. A restore writes real files, so it runs after the simulation.
+pub(super) struct Snapshot {
+    pub(super) client: Client,
+    /// The point of the last successful flush.
+    pub(super) archived: Option<Point>,
+    pub(super) attempted: Point,
+    /// The restore must equal one of these, unless there are none.
+    pub(super) views: Vec<BTreeMap<String, View>>,
+}
+
+impl Snapshot {
+    pub(super) fn check(&self) {
+        let archive = self.client.archive();
+        if self.archived.is_none() && !archive.contents().is_ok_and(|contents| contents.warnings.is_empty()) {
+            // The first upload has not finished.
+            return;
+        }
+
+        let report = archive.verify(|_| {}).unwrap();
+        assert!(report.problems.is_empty(), "{report:?}");
+
+        with_restored(&archive, |store| {
+            let found = view(store);
+            assert!(
+                self.views.is_empty() || self.views.contains(&found),
+                "expected one of {:?}, found {found:?}",
+                self.views
+            );
+            Point::read(store).assert_between(self.archived.unwrap_or_default(), self.attempted);
+        });
+    }
+}
