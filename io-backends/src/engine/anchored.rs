@@ -1,6 +1,7 @@
 //! A wrapper that keeps a backend's calls in the directory that was locked.
 
 use std::fs;
+use std::io::ErrorKind::{NotADirectory, NotFound, PermissionDenied};
 use std::path::Path;
 use std::sync::Arc;
 use std::time::{Duration, SystemTime};
@@ -106,9 +107,9 @@ impl Anchored {
         scope.map_err(|source| IoError::new(op, path, source))?.run(|| call(self.inner.names())).0
     }
 
-    /// Works like [`call`](Self::call) for a call that changes nothing. A result that `is_found` shows that the redirection
-    /// works, which saves the system call that checks it.
-    fn look_up<T>(
+    /// Works like [`call`](Self::call) for a call that has no effect if its directory is unreachable. A result that
+    /// `is_found` shows that the redirection works, which saves the system call that checks it.
+    fn attempt<T>(
         &self,
         op: &'static str,
         path: &Path,
@@ -117,7 +118,10 @@ impl Anchored {
     ) -> Result<T, IoError> {
         if let Some(scope) = self.anchor.redirect().filter(|_| path.starts_with(&self.dir)) {
             let (result, scope) = scope.run(|| call(self.inner.names()));
-            if result.as_ref().is_ok_and(is_found) || self.anchor.leads_here(&scope) {
+            // Only a failure to resolve the path is repeated, and never a failed write or sync.
+            let is_final =
+                |error: &IoError| !matches!(error.kind(), NotFound | NotADirectory | PermissionDenied);
+            if result.as_ref().map_or_else(is_final, is_found) || self.anchor.leads_here(&scope) {
                 return result;
             }
         }
@@ -135,11 +139,7 @@ impl Backend for Anchored {
     }
 
     fn open(&self, path: &Path, how: OpenHow) -> Result<Arc<dyn RawFile>, IoError> {
-        let open = |_: &dyn Namespace| self.inner.open(path, how);
-        match how {
-            OpenHow::Read | OpenHow::Write => self.look_up("open", path, |_| true, open),
-            OpenHow::Create | OpenHow::CreateNew => self.call("open", path, open),
-        }
+        self.attempt("open", path, |_| true, |_| self.inner.open(path, how))
     }
 
     fn drive(&self, max_wait: Duration) -> Result<usize, IoError> {
@@ -154,15 +154,15 @@ impl Namespace for Anchored {
     }
 
     fn list_names(&self, dir: &Path) -> Result<Vec<Entry>, IoError> {
-        self.look_up("list", dir, |_| true, |names| names.list_names(dir))
+        self.attempt("list", dir, |_| true, |names| names.list_names(dir))
     }
 
     fn list(&self, dir: &Path) -> Result<Vec<Entry>, IoError> {
-        self.look_up("list", dir, |_| true, |names| names.list(dir))
+        self.attempt("list", dir, |_| true, |names| names.list(dir))
     }
 
     fn stat(&self, path: &Path) -> Result<Option<Stat>, IoError> {
-        self.look_up("stat", path, Option::is_some, |names| names.stat(path))
+        self.attempt("stat", path, Option::is_some, |names| names.stat(path))
     }
 
     fn rename(&self, from: &Path, to: &Path) -> Result<(), IoError> {
@@ -179,11 +179,11 @@ impl Namespace for Anchored {
     }
 
     fn sync_dir(&self, dir: &Path) -> Result<(), IoError> {
-        self.call("sync directory", dir, |names| names.sync_dir(dir))
+        self.attempt("sync directory", dir, |()| true, |names| names.sync_dir(dir))
     }
 
     fn sync_file(&self, path: &Path) -> Result<(), IoError> {
-        self.call("fsync", path, |names| names.sync_file(path))
+        self.attempt("fsync", path, |()| true, |names| names.sync_file(path))
     }
 
     fn start_sync(&self, path: &Path, kind: Kind) -> Ticket {
@@ -193,15 +193,15 @@ impl Namespace for Anchored {
     }
 
     fn read(&self, path: &Path, limit: u64) -> Result<Option<Vec<u8>>, IoError> {
-        self.look_up("read", path, Option::is_some, |names| names.read(path, limit))
+        self.attempt("read", path, Option::is_some, |names| names.read(path, limit))
     }
 
     fn write(&self, path: &Path, contents: &[u8], sync: bool) -> Result<(), IoError> {
-        self.call("write", path, |names| names.write(path, contents, sync))
+        self.attempt("write", path, |()| true, |names| names.write(path, contents, sync))
     }
 
     fn replace(&self, path: &Path, contents: &[u8]) -> Result<(), IoError> {
-        self.call("replace", path, |names| names.replace(path, contents))
+        self.attempt("replace", path, |()| true, |names| names.replace(path, contents))
     }
 
     fn lock(&self, path: &Path) -> Result<Box<dyn Held>, IoError> {
@@ -217,7 +217,7 @@ impl Namespace for Anchored {
     }
 
     fn claim(&self, dir: &Path) -> Result<Box<dyn Held>, IoError> {
-        self.call("claim", dir, |names| names.claim(dir))
+        self.attempt("claim", dir, |_| true, |names| names.claim(dir))
     }
 
     fn set_modified(&self, path: &Path, to: SystemTime) -> Result<(), IoError> {
@@ -225,6 +225,6 @@ impl Namespace for Anchored {
     }
 
     fn available_space(&self, path: &Path) -> Option<u64> {
-        self.call("stat", path, |names| Ok(names.available_space(path))).ok()?
+        self.attempt("stat", path, Option::is_some, |names| Ok(names.available_space(path))).ok()?
     }
 }

@@ -33,10 +33,12 @@ pub(crate) fn new_file(path: &Path) -> io::Result<File> {
 pub(crate) fn open_or_create(path: &Path, options: &OpenOptions) -> io::Result<(File, bool)> {
     loop {
         match options.open(path) {
-            Err(error) if error.kind() == ErrorKind::NotFound && !path.is_symlink() => {}
+            Err(error) if error.kind() == ErrorKind::NotFound => {}
             opened => return Ok((opened?, false)),
         }
         match new_file(path) {
+            // The target of a dangling link is not created.
+            Err(_) if path.is_symlink() => return Ok((options.open(path)?, false)),
             Err(error) if error.kind() == ErrorKind::AlreadyExists => {}
             created => return Ok((created?, true)),
         }
