@@ -169,9 +169,14 @@ impl Segment {
         if self.reserved_entries.load(Ordering::Relaxed) >= most as u64 {
             return Ok(());
         }
+
+        // An offset index that gets no entry stays unchanged, so the close neither trims nor syncs it.
+        let unindexed = self.tail.lock().bytes_since_index_entry + len as u64;
+        let is_early = self.log.is_lean() && unindexed <= u64::from(self.config.index_interval_bytes);
+        let offset_entries = if is_early { 0 } else { most };
         let reserve = || {
-            self.with_room([most, most + 1], |indexes, _, _| {
-                indexes.offset.reserve(most)?;
+            self.with_room([offset_entries, most + 1], |indexes, _, _| {
+                indexes.offset.reserve(offset_entries)?;
                 indexes.time.reserve(most + 1)?;
                 let ahead = indexes.offset.ahead().min(indexes.time.ahead().saturating_sub(1));
                 self.reserved_entries.store(ahead, Ordering::Relaxed);

@@ -266,7 +266,8 @@ impl Segment {
             // The indexes are trusted after a clean shutdown, and this is their only sync.
             match to_sync {
                 Some(paths) => {
-                    paths.extend(indexes.offset.open_path().into_iter().chain(indexes.time.open_path()))
+                    paths.extend(indexes.offset.changed_path());
+                    paths.extend(indexes.time.changed_path());
                 }
                 None => trims.extend([indexes.offset.sync(), indexes.time.sync()]),
             }

@@ -232,7 +232,7 @@ impl<I: Index> LazyIndex<I> {
         let Some(index) = &self.open else { return Ok(()) };
         let (used, len) = (index.used() * I::ENTRY_LEN, index.on().map.len());
         let end = Self::end_of(index, more) as u64;
-        if end <= self.backed.load(Ordering::Relaxed) {
+        if more == 0 || end <= self.backed.load(Ordering::Relaxed) {
             Ok(())
         } else {
             self.allocate(used as u64, end, len as u64)
@@ -289,9 +289,9 @@ impl<I: Index> LazyIndex<I> {
         &self.path
     }
 
-    /// Returns the path if the index is open.
-    pub(crate) fn open_path(&self) -> Option<PathBuf> {
-        self.open.as_ref().map(|_| self.path.clone())
+    /// Returns the path if the index is open and may have changed.
+    pub(crate) fn changed_path(&self) -> Option<PathBuf> {
+        (self.open.is_some() && self.may_have_changed()).then(|| self.path.clone())
     }
 
     /// Returns the index if a lookup would not wait for the device. Otherwise starts loading its entries, if it is open.
@@ -338,11 +338,11 @@ impl<I: Index> LazyIndex<I> {
                 );
                 return Err(Error::InvalidArgument { what });
             }
-            self.changed.store(true, Ordering::Relaxed);
             if self.grows {
                 self.set(base, MappedRegion::heap(0), len as usize, 0);
                 return Ok(());
             }
+            self.changed.store(true, Ordering::Relaxed);
             file.submit(Op::SetLen { len }).wait().result?;
             len
         };
