@@ -55,7 +55,7 @@ impl SnapshotStore for Snapshots<'_> {
     type Error = IoError;
 
     fn list(&mut self) -> Result<Vec<Offset>, IoError> {
-        let entries = self.backend.names().list(self.dir)?;
+        let entries = self.backend.names().list_names(self.dir)?;
         let snapshots = entries.iter().filter(|e| e.kind == Kind::File).filter_map(|e| {
             let name = parse_file_name(e.name.to_str()?)?;
             (name.kind == FileKind::Snapshot && name.suffix == Suffix::None).then_some(name.offset)
