@@ -20,6 +20,8 @@ use crate::sync::Mutex;
 const GROWTH_AT_SYNC: u64 = 256 << 10;
 /// The growth at which any change does so, in a directory without checkpoints.
 const GROWTH_MAX: u64 = 16 << 20;
+/// The growth beyond a new snapshot that a shutdown leaves in the file.
+const GROWTH_AT_CLOSE: u64 = 4 << 10;
 
 /// The manifest of a data directory in memory, and its file.
 #[derive(Debug)]
@@ -194,10 +196,13 @@ impl ManifestWriter {
         self.sync_before_removal()
     }
 
-    /// Makes the next sync replace the file if frames were appended, so that it does not grow from run to run.
+    /// Makes the next sync replace the file if it has grown by [`GROWTH_AT_CLOSE`], or ends with an old progress frame.
     pub(crate) fn compact(&self) {
         let mut state = self.state.lock();
-        if state.len > Some(state.snapshot_len) {
+        let Some(file) = &state.file else { return };
+
+        let len_max = codec::encode(state.sequence, &state.manifest).len() as u64 + GROWTH_AT_CLOSE;
+        if state.len > Some(len_max) || state.len != file.len().ok() {
             state.len = None;
         }
     }
