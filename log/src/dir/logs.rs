@@ -16,7 +16,7 @@ use crate::error::{Error, Result};
 use crate::partition::Log;
 use crate::partition::open::OpenOptions;
 use crate::read_only::losses::{check_last_batch, confirmed_start};
-use crate::sync::Mutex;
+use crate::sync::{Mutex, Ordering};
 
 impl LogDir {
     /// Returns a partition's log, opening it if necessary, or `None` if the partition does not exist.
@@ -215,6 +215,12 @@ impl DirInner {
         };
         let log = self.open_at(&folder, options)?;
         self.adopt_log(&log, claim.as_ref())?;
+        let is_as_closed =
+            claim.is_some_and(|claim| !claim.offsets.is_empty() && claim.offsets.end == log.log_end_offset());
+        if self.clean && self.was_sealed && is_as_closed && log.load_report().is_quiet() {
+            // The store's shutdown has synced the folder. Only the changes since the open need a sync.
+            log.inner.dir_changes_synced.fetch_max(1, Ordering::Release);
+        }
         if let Some(high_watermark) = high_watermark {
             log.advance_high_watermark(high_watermark);
         }
