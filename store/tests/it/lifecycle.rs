@@ -1,5 +1,6 @@
 //! Opening, recovery, background errors, idle cost and shutdown.
 
+mod cost;
 mod pool;
 mod replaced;
 mod unwinding;

@@ -1,0 +1,51 @@
+//! The I/O of a short run and of a new topic.
+
+use std::sync::Arc;
+
+use kseg_io_backends::{Backend, Call, Metered};
+use kseg_store::TopicConfig;
+
+use crate::topics::{append, first, memory, open};
+
+/// Opens the store, appends one record to `topic` and closes it.
+fn run(disk: &Arc<Metered>, topic: &str) {
+    disk.reset();
+    let store = open(disk.clone());
+    append(&first(&store, topic, TopicConfig::new()), 0);
+    store.close().unwrap();
+}
+
+#[test]
+fn a_run_with_one_append_takes_twelve_syncs() {
+    let disk = Arc::new(Metered::new(memory()));
+    run(&disk, "t");
+    run(&disk, "t");
+
+    let syncs_of = |call| match call {
+        Call::Replace => 2,
+        Call::Flush | Call::SyncDir | Call::SyncFile | Call::WriteFile => 1,
+        _ => 0,
+    };
+    let tallies = disk.tallies();
+    let syncs: u64 = tallies.iter().map(|((call, _), tally)| syncs_of(*call) * tally.calls).sum();
+    assert_eq!(syncs, 12, "{tallies:?}");
+}
+
+#[test]
+fn short_runs_keep_the_manifest_small() {
+    let disk = Arc::new(Metered::new(memory()));
+    for _ in 0..80 {
+        run(&disk, "t");
+        let manifest = disk.names().stat("/data/kseg-manifest".as_ref()).unwrap().unwrap();
+        assert!(manifest.len < 4500, "{manifest:?}");
+    }
+}
+
+#[test]
+fn a_topic_with_one_record_only_creates_its_offset_index() {
+    let disk = Arc::new(Metered::new(memory()));
+    run(&disk, "t");
+
+    let calls = [Call::Open, Call::SetLen, Call::Reserve, Call::Map, Call::Flush, Call::SyncFile];
+    assert_eq!(calls.map(|call| disk.calls(call, "index").calls), [1, 0, 0, 0, 0, 0]);
+}
