@@ -9,6 +9,7 @@ mod files;
 mod fuzzed;
 mod internal_topics;
 mod journal;
+mod manifest;
 mod repair;
 
 use std::alloc::System;
@@ -50,6 +51,7 @@ fn target(name: &str) -> Target {
         "state" => (files::state, files::state_seeds),
         "repair" => (repair::run, repair::seeds),
         "journal" => (journal::run, journal::seeds),
+        "manifest" => (manifest::run, manifest::seeds),
         _ => panic!("KSEG_FUZZ_TARGET: unknown target {name:?}"),
     }
 }

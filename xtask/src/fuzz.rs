@@ -39,6 +39,7 @@ const TARGETS: &[&str] = &[
     "state",
     "repair",
     "journal",
+    "manifest",
 ];
 const FOLDER: &str = "fuzz";
 const BUILD_DIR: &str = "target/fuzz";
