@@ -1,6 +1,8 @@
 //! `kseg forward`: sends the records of a directory or an archive to a Kafka cluster.
 
 #[cfg(feature = "forward")]
+mod changes;
+#[cfg(feature = "forward")]
 mod client_file;
 #[cfg(feature = "forward")]
 mod command;

@@ -68,6 +68,11 @@ pub trait Feed: std::fmt::Debug {
     /// Returns the start offset, and the end offset unless the end is unreadable.
     fn bounds(&mut self) -> Result<(u64, Option<u64>), Fault>;
 
+    /// Returns whether the bounds may have changed since the last call. It is called once after each listing.
+    fn poll_change(&mut self) -> bool {
+        true
+    }
+
     /// Passes a few records from offset `from` on to `each`. Returns the offset after them, or `None` at the end.
     /// `each` is not called before an error, unless the error is at a later offset than those records.
     fn read(&mut self, from: u64, each: &mut dyn FnMut(&Record<'_>)) -> Result<Option<u64>, Fault>;

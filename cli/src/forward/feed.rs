@@ -1,9 +1,12 @@
 //! The committed records of a partition's folder or of an archived partition.
 
+use std::cell::RefCell;
 use std::fs;
 use std::io::ErrorKind;
 use std::path::{Path, PathBuf};
+use std::rc::Rc;
 use std::sync::Arc;
+use std::time::Instant;
 
 use kseg_format::{Offset, Record, Uuid};
 use kseg_forward::source::{Fault, Feed};
@@ -11,6 +14,7 @@ use kseg_io_backends::{Backend, OpenHow, StdBackend};
 use kseg_log::ReadWarning;
 use kseg_log::file_scan::image::{self, BatchRuns, Offloaded, Run};
 
+use super::changes::{FolderWatch, JournalChanges};
 use crate::cat::source::{Event, Input, Source};
 use crate::cat::transactions::{Lookahead, Outcome, Transaction};
 use crate::error::Error;
@@ -34,6 +38,9 @@ pub(super) struct Files {
     is_compressed: bool,
     /// Whether the partition has never had a segment. Its first record creates one.
     is_unwritten: bool,
+    /// The changes in the journal of a local directory, and the partition's index.
+    journal: Option<(Rc<RefCell<JournalChanges>>, i32)>,
+    folder: FolderWatch,
 }
 
 impl Files {
@@ -50,7 +57,14 @@ impl Files {
             scratch: Vec::new(),
             is_compressed: false,
             is_unwritten: false,
+            journal: None,
+            folder: FolderWatch::new(Instant::now()),
         }
+    }
+
+    /// Lets a poll skip this partition of a local directory while it is unchanged. The caller polls `journal`.
+    pub(super) fn watch(&mut self, journal: Rc<RefCell<JournalChanges>>, index: i32) {
+        self.journal = Some((journal, index));
     }
 
     /// Treats the partition as empty until its first segment appears.
@@ -187,6 +201,12 @@ impl Feed for Files {
         let start =
             self.missing_before(&source, source.position())?.map_or(source.position(), |(first, _)| first);
         Ok((number(start), source.range().ok().map(|range| number(range.end))))
+    }
+
+    fn poll_change(&mut self) -> bool {
+        let Some((journal, index)) = &self.journal else { return true };
+        let is_journalled = self.topic_id.is_some_and(|id| journal.borrow().includes(id, *index));
+        self.folder.poll(&self.path, is_journalled, Instant::now())
     }
 
     fn read(&mut self, from: u64, each: &mut dyn FnMut(&Record<'_>)) -> Result<Option<u64>, Fault> {

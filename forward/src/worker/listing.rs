@@ -65,7 +65,11 @@ impl Worker {
             }
             self.lanes.iter_mut().for_each(Lane::set_goal);
         } else {
-            self.lanes.iter_mut().for_each(Lane::refresh_end);
+            for lane in &mut self.lanes {
+                if lane.feed.poll_change() || lane.end.is_none() {
+                    lane.refresh_end();
+                }
+            }
         }
 
         let now = self.client.now();
