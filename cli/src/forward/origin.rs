@@ -1,8 +1,10 @@
 //! The topics, settings and positions of a data directory or an archive.
 
+use std::cell::RefCell;
 use std::collections::BTreeMap;
 use std::fs;
 use std::path::{Path, PathBuf};
+use std::rc::Rc;
 use std::sync::Arc;
 
 use kseg_archive::{Archive, ArchivedTopic, Contents};
@@ -16,6 +18,7 @@ use kseg_log::{ConfigResolver, ConfigSources, LogConfig, OffsetCheckpoint};
 use kseg_store::archive_parts::{Cut, Directory, POSITIONS_TOPIC, Source as _};
 use kseg_store::{ReadOnlyStore, Store};
 
+use super::changes::JournalChanges;
 use super::feed::{Files, has_no_segment};
 use crate::error::{Error, Result};
 
@@ -44,6 +47,7 @@ pub(super) struct Local {
     follow: bool,
     /// The other directories of a broker's cluster whose group offsets count.
     groups_dirs: Vec<PathBuf>,
+    journal: Rc<RefCell<JournalChanges>>,
 }
 
 impl Local {
@@ -83,6 +87,7 @@ impl Local {
             node,
             follow,
             groups_dirs: Vec::new(),
+            journal: Rc::default(),
         })
     }
 
@@ -144,6 +149,9 @@ impl Source for Local {
             self.resolver.take_if(|_| self.follow);
         }
         self.listing = listing;
+        if self.follow {
+            self.journal.borrow_mut().poll(&self.path);
+        }
 
         let topics = self
             .listing
@@ -180,6 +188,7 @@ impl Source for Local {
             // A store's lost partition fails when it is read.
             let is_unwritten = !self.is_broker && has_no_segment(&folder) && self.is_unwritten(&partition);
             let mut feed = Box::new(Files::new(folder, id, self.follow, needs_sync));
+            feed.watch(self.journal.clone(), partition.partition);
             if is_unwritten {
                 feed.expect_no_segment();
             }
