@@ -73,3 +73,14 @@ fn a_memory_backend_ignores_a_real_directory_with_the_same_path() {
     backend.names().write(&file, b"own", false).unwrap();
     assert_eq!(backend.names().read(&file, 3).unwrap().unwrap(), b"own");
 }
+
+#[test]
+fn the_target_of_a_dangling_link_is_not_created() {
+    let dir = tempfile::tempdir().unwrap();
+    let (link, target) = (dir.path().join("link"), dir.path().join("target"));
+    std::os::unix::fs::symlink(&target, &link).unwrap();
+
+    let error = StdBackend::new().open(&link, OpenHow::Create).unwrap_err();
+    assert_eq!(error.verdict(), Verdict::Absent);
+    assert!(!target.exists());
+}
