@@ -91,7 +91,7 @@ fn run(seed: u64, test: &Arc<Test>, known_lengths: Vec<u64>) -> Result<Vec<u64>,
         let machine = Machine { seed, disk, known_lengths, lengths: RefCell::default() };
 
         test(&machine).map_err(|error| error.to_string())?;
-        Ok(machine.lengths.take())
+        simulation::background_panic().map_or(Ok(machine.lengths.take()), Err)
     };
 
     catch_unwind(AssertUnwindSafe(|| simulation::run(seed, main))).unwrap_or_else(|panic| {

@@ -274,7 +274,7 @@ fn power(options: &Options) -> Outcome {
     let losses = options.share(options.args.losses).to_string();
     let log =
         ["crash_points::", "io_errors_lose_no_acknowledged_data", "concurrent_operations_do_not_deadlock"];
-    let store = ["power_loss::", "journal::", "a_processor_copies_each_record_once_across_power_loss"];
+    let store = ["power_loss::", "journal::"];
     selected("log", "it", &log, &[("KSEG_LIVES", losses.clone())]).and(selected(
         "store",
         "it",

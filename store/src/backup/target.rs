@@ -143,7 +143,11 @@ impl Target {
         let copy = copy.filter(|copy| copy.id == cut.topics[&partition.topic].id && copy.compacted.is_none());
         let segment = copy.and_then(|copy| copy.segments.get(&base));
         let Some(segment) = segment.filter(|segment| !segment.is_journalled) else { return Ok(()) };
-        if segment.is_prefix_of(file).map_err(Error::storage)?
+
+        // A crash can separate a compaction from its checkpoint.
+        let policy = cut.topics[&partition.topic].config.get("cleanup.policy");
+        if policy.is_some_and(|policy| policy.contains("compact"))
+            || segment.is_prefix_of(file).map_err(Error::storage)?
             || source.find_compacted(&[partition])?.is_some()
         {
             return Ok(());

@@ -210,3 +210,27 @@ fn retention_follows_the_simulated_clock() {
         Ok(())
     });
 }
+
+#[test]
+fn an_append_stops_waiting_for_room_when_the_store_goes_offline() {
+    simulate(0..3, |machine| {
+        let jobs = machine.open()?.topic_with("jobs", TopicConfig::new().max_bytes(1500))?.partition(0)?;
+        jobs.append(Record::new([7; 900]))?.wait()?;
+        machine.cut_power();
+        jobs.delete_before(1).unwrap_err();
+
+        let error = jobs.append_timeout(Record::new([7; 900]), Duration::MAX).unwrap_err();
+        assert_eq!(error.kind(), kseg_store::ErrorKind::ReopenRequired);
+        Ok(())
+    });
+}
+
+#[test]
+#[should_panic(expected = "has waited for more than 12 simulated hours")]
+fn a_loop_that_polls_for_ever_fails() {
+    simulate([0], |machine| {
+        let mut tail = machine.open()?.topic("events")?.partition(0)?.tail_from(0)?;
+        while tail.next_timeout(Duration::from_secs(60))?.is_none() {}
+        Ok(())
+    });
+}

@@ -77,7 +77,7 @@ impl Writer {
 }
 
 fn periods() -> impl Iterator<Item = u64> {
-    points(1..13, 2)
+    points(1..13, 6)
 }
 
 fn errors(disk: &dyn Backend) -> Vec<Finding> {
@@ -225,7 +225,7 @@ fn a_busy_writer_does_not_hide_a_lost_list_of_topics() {
 
 /// Runs `event` before each call of a backup in turn. If the backup succeeds, it must be whole.
 fn sweep_backup(event: fn(&Writer), may_fail: bool) {
-    sweep(0.., 3, |point| {
+    sweep(0.., 9, |point| {
         let writer = Arc::new(Writer::new(TopicConfig::new()));
         // This leaves six records in the segment and one in the journal.
         writer.store.backup("/first").unwrap();
