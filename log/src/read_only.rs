@@ -49,7 +49,7 @@ pub mod file_scan {
         pub use crate::partition::tail::recut::split_last;
         pub use crate::read_only::growth::{JournalCursor, ValidEnd};
         pub use crate::read_only::image::{
-            BACKUP_NOTICE, Chunk, end_after_damage, find_batch, find_batch_in, gap_at_start,
+            BACKUP_NOTICE, CheckedChunk, end_after_damage, find_batch, find_batch_in, gap_at_start,
             is_unfinished_backup, journal_version, judge_gap, layout, read_journal, read_pending, topic_id,
             valid_end,
         };

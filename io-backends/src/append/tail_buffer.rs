@@ -16,19 +16,19 @@ pub(crate) struct TailBuffer {
     end: u64,
     pieces: VecDeque<(u64, Bytes)>,
     /// The bytes after the pieces, if they are being collected for a direct write.
-    open: Option<Chunk>,
+    open: Option<WriteBuffer>,
 }
 
 /// A buffer for an aligned range of the file. It becomes a piece when it is full.
 #[derive(Debug)]
-struct Chunk {
+struct WriteBuffer {
     buffer: AlignedBuf,
     /// The file position of the buffer's first byte, and that of its first valid byte.
     at: u64,
     start: u64,
 }
 
-impl Chunk {
+impl WriteBuffer {
     /// Returns the valid bytes in `[from, to)`. The chunk must be filled up to `to`.
     fn get(&self, from: u64, to: u64) -> &[u8] {
         let from = from.min(to).max(self.start);
@@ -73,7 +73,8 @@ impl TailBuffer {
     pub(crate) fn push_aligned(&mut self, mut bytes: &[u8], chunk: u64) {
         while !bytes.is_empty() {
             let start = self.end;
-            let new = || Chunk { buffer: direct_buffer(chunk as usize), at: start - start % chunk, start };
+            let new =
+                || WriteBuffer { buffer: direct_buffer(chunk as usize), at: start - start % chunk, start };
             let open = self.open.get_or_insert_with(new);
 
             let room = &mut open.buffer[(start - open.at) as usize..];
@@ -94,7 +95,7 @@ impl TailBuffer {
     }
 
     fn close_chunk(&mut self) {
-        if let Some(Chunk { buffer, at, start }) = self.open.take() {
+        if let Some(WriteBuffer { buffer, at, start }) = self.open.take() {
             let valid = (start - at) as usize..(self.end - at) as usize;
             self.pieces.push_back((start, Bytes::from_owner(buffer).slice(valid)));
         }

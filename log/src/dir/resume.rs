@@ -14,7 +14,7 @@ use crate::error::class::ErrorClass;
 use crate::error::{Error, Result};
 use crate::manifest::Stored;
 use crate::partition::offloaded::Offloaded;
-use crate::partition::resume::Pending;
+use crate::partition::resume::UnsyncedPoint;
 use crate::partition::{Log, start_file};
 use crate::read_only::snapshot::DirSnapshot;
 use crate::sync::{Mutex, Ordering, for_each};
@@ -213,7 +213,7 @@ impl DirInner {
         let (mut synced, mut result) = (Vec::new(), Ok(()));
         // One log at a time, so that a commit's sync queues behind at most one of theirs.
         for (key, log, _) in self.behind(size_max) {
-            let sync = |pending: Pending| log.inner.sync_resume_point(&pending).map(|()| pending);
+            let sync = |pending: UnsyncedPoint| log.inner.sync_resume_point(&pending).map(|()| pending);
             match log.inner.take_resume_point().and_then(|pending| pending.map(sync).transpose()) {
                 Ok(pending) => synced.extend(pending.map(|pending| (key, log, pending))),
                 Err(Error::Closed { .. }) => {}
@@ -252,11 +252,11 @@ impl DirInner {
     }
 
     /// Takes a point for a shutdown, which then syncs its batches and indexes.
-    pub(super) fn point_before_close(&self, log: &Log) -> Result<Option<(Key, Pending)>> {
+    pub(super) fn point_before_close(&self, log: &Log) -> Result<Option<(Key, UnsyncedPoint)>> {
         let size_max = *self.resume_size.lock();
         let backlog = self.backlog(log, size_max).filter(|_| log.dir() == self.folder(log.partition()));
         let Some((key, _)) = backlog else { return Ok(None) };
-        let sync = |pending: Pending| match pending.point.has_producers {
+        let sync = |pending: UnsyncedPoint| match pending.point.has_producers {
             true => log.inner.sync_snapshot(pending.point.segment.next_offset()).map(|()| pending),
             false => Ok(pending),
         };
@@ -270,7 +270,7 @@ impl DirInner {
     /// Stores those points and the state of the closed `logs`, once their recovery points are stored.
     pub(super) fn save_closed(
         &self,
-        points: Vec<(Key, Pending)>,
+        points: Vec<(Key, UnsyncedPoint)>,
         logs: &[(TopicPartition, Arc<Log>)],
     ) -> Result<()> {
         let is_lazy = *self.resume_size.lock() > 0

@@ -14,7 +14,7 @@ use crate::dir_shared::resume::Key;
 use crate::error::{Error, Result};
 use crate::partition::Log;
 use crate::partition::flush_together::{Include, flush_together};
-use crate::partition::resume::Pending;
+use crate::partition::resume::UnsyncedPoint;
 use crate::sync::{Mutex, for_each};
 
 /// The outcome of [`LogDir::shutdown`].
@@ -79,7 +79,7 @@ struct Closed {
     failed: Vec<(TopicPartition, Error)>,
     /// The logs that are closed cleanly, but whose tails or deletions could not be written.
     unwritten: Vec<(TopicPartition, Error)>,
-    points: Vec<(Key, Pending)>,
+    points: Vec<(Key, UnsyncedPoint)>,
     /// The indexes and snapshots that still need a sync.
     unsynced: Vec<(TopicPartition, PathBuf)>,
 }

@@ -29,7 +29,7 @@ impl ClosedLog {
 }
 
 /// A point that is not durable yet.
-pub(crate) struct Pending {
+pub(crate) struct UnsyncedPoint {
     pub(crate) point: Point,
     segment: Arc<Segment>,
     /// The log's number of truncations. Another one voids the point.
@@ -84,7 +84,7 @@ impl Inner {
     }
 
     /// Takes a point at the end of the segments, and writes the producer snapshot that it needs.
-    pub(crate) fn take_resume_point(self: &Arc<Self>) -> Result<Option<Pending>> {
+    pub(crate) fn take_resume_point(self: &Arc<Self>) -> Result<Option<UnsyncedPoint>> {
         self.locked(|writer, _| {
             self.check_writable()?;
             let (segment, marks) = (self.active()?, self.marks());
@@ -100,12 +100,15 @@ impl Inner {
                 self.take_snapshot(writer, false)?;
             }
             let point = Point { segment: point, has_producers };
-            Ok(Some(Pending { point, segment, truncations: marks.truncations }))
+            Ok(Some(UnsyncedPoint { point, segment, truncations: marks.truncations }))
         })
     }
 
     /// Makes the batches, the indexes and the producer state durable up to a point.
-    pub(crate) fn sync_resume_point(&self, Pending { point, segment, .. }: &Pending) -> Result<()> {
+    pub(crate) fn sync_resume_point(
+        &self,
+        UnsyncedPoint { point, segment, .. }: &UnsyncedPoint,
+    ) -> Result<()> {
         let flushed = self.flush_to(point.segment.next_offset(), false);
         self.settle_durable();
         flushed?;

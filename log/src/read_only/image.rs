@@ -43,7 +43,7 @@ pub fn is_unfinished_backup(backend: &dyn Backend, root: &Path) -> Result<bool, 
 /// The journalled batches of one partition, or a deletion.
 #[derive(Debug)]
 #[non_exhaustive]
-pub struct Chunk<'e> {
+pub struct CheckedChunk<'e> {
     /// The topic id and the partition number.
     pub key: (Uuid, i32),
     /// The log end offsets before and after the batches.
@@ -163,7 +163,7 @@ pub fn journal_version(backend: &dyn Backend, root: &Path) -> Result<Vec<[u8; 32
 pub fn read_journal(
     backend: &dyn Backend,
     root: &Path,
-    mut each: impl FnMut(&[Chunk<'_>]),
+    mut each: impl FnMut(&[CheckedChunk<'_>]),
 ) -> Result<bool, IoError> {
     let mut intact = true;
     kseg_journal::replay(backend, root, |event| {
@@ -181,14 +181,14 @@ pub fn read_journal(
 pub fn read_pending(
     backend: &dyn Backend,
     folder: &Path,
-    each: impl FnMut(&[Chunk<'_>]),
+    each: impl FnMut(&[CheckedChunk<'_>]),
 ) -> Result<bool, IoError> {
     let bytes = backend.names().read(&folder.join(PENDING_FILE), PENDING_SIZE_MAX)?;
     Ok(bytes.is_none_or(|bytes| split(&bytes, each)))
 }
 
-fn split(mut entry: &[u8], mut each: impl FnMut(&[Chunk<'_>])) -> bool {
-    let chunks = std::iter::from_fn(|| take_valid_chunk(&mut entry)).map(|chunk| Chunk {
+fn split(mut entry: &[u8], mut each: impl FnMut(&[CheckedChunk<'_>])) -> bool {
+    let chunks = std::iter::from_fn(|| take_valid_chunk(&mut entry)).map(|chunk| CheckedChunk {
         key: (chunk.topic_id, chunk.partition),
         deleted_before: chunk.deleted_before(),
         is_release: chunk.kind == crate::chunk::ChunkKind::Release,

@@ -23,7 +23,7 @@ use kseg_journal::Event;
 use kseg_segment::{FileKind, Suffix, parse_file_name};
 
 pub(crate) use self::coverage::Coverage;
-pub(crate) use self::pending::Pending;
+pub(crate) use self::pending::PendingFile;
 use super::event::ReadError;
 use super::file::BufferedFile;
 use super::hints::seek_offset;

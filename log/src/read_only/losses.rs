@@ -15,7 +15,7 @@ use kseg_segment::{FileKind, Suffix, file_name};
 use super::file::BufferedFile;
 use super::hints::seek_offset;
 use super::image::{end_after_damage, find_batch};
-use super::journal::{Pending, locate};
+use super::journal::{PendingFile, locate};
 use super::layout::{Layout, SegmentFile};
 use super::offloaded::deleted_before;
 use super::scanner::Scanner;
@@ -170,7 +170,7 @@ pub(crate) fn of_partition(
     } else if let Some((claim, end)) = claim.zip(known_end)
         && end > claim.offsets.end
         && losses.is_empty()
-        && Pending::read(backend, &folder)?.is_none_or(|pending| pending.coverage.offsets().end < end)
+        && PendingFile::read(backend, &folder)?.is_none_or(|pending| pending.coverage.offsets().end < end)
     {
         // A replay may have moved the records to the segments.
         losses =

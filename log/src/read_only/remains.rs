@@ -9,7 +9,7 @@ use kseg_format::{BATCH_OVERHEAD, Offset};
 use kseg_io_backends::{Backend, IoError};
 
 use super::file::{BufferedFile, field};
-use super::journal::{Coverage, Pending, Summary};
+use super::journal::{Coverage, PendingFile, Summary};
 use super::scanner::Scanner;
 use crate::dir_shared::policy::{InspectDamage, Remains};
 use crate::sync::StaticMutex;
@@ -35,7 +35,7 @@ impl Inspector {
     }
 
     fn coverage(&self, folder: &Path) -> Result<Coverage, IoError> {
-        if let Some(pending) = Pending::read(&*self.backend, folder)? {
+        if let Some(pending) = PendingFile::read(&*self.backend, folder)? {
             return Ok(pending.coverage);
         }
 

@@ -20,7 +20,7 @@ use crate::config::{ClusterMetadata, ConfigResolver, ConfigSources, NodeAssignme
 use crate::error::Result;
 use crate::partition::offloaded::Offloaded;
 use crate::partition::open::REPAIR_UNFINISHED;
-use crate::read_only::journal::Pending;
+use crate::read_only::journal::PendingFile;
 use crate::read_only::snapshot::DirSnapshot;
 use crate::topic_name::{CLUSTER_METADATA_TOPIC, DirKind, parse_dir_name};
 use crate::verify::change::FolderStamps;
@@ -245,7 +245,7 @@ impl Repair {
         dir: &Path,
         id: &TopicPartition,
         kind: DirKind,
-        journalled: Option<&Pending>,
+        journalled: Option<&PendingFile>,
     ) -> Result<Draft> {
         let (mut draft, mut backend) = (Draft::default(), self.backend.clone());
         if Files::list(&*backend, dir)?.has_swap {

@@ -17,7 +17,7 @@ use crate::error::Result;
 use crate::partition::offset_checkpoint::OffsetCheckpoint;
 use crate::partition::restore::PENDING_FILE;
 use crate::partition::start_file::StartFile;
-use crate::read_only::journal::{Coverage, Damage, Pending, Summary, locate, valid_end};
+use crate::read_only::journal::{Coverage, Damage, PendingFile, Summary, locate, valid_end};
 use crate::read_only::snapshot::DirSnapshot;
 use crate::topic_name::{DirKind, parse_dir_name};
 use crate::verify::journal::is_fixed_by_replay;
@@ -163,10 +163,12 @@ impl JournalReplay {
         backend: &dyn Backend,
         folder: &Path,
         id: &TopicPartition,
-    ) -> Result<Option<Pending>> {
-        match Pending::read(backend, folder)? {
+    ) -> Result<Option<PendingFile>> {
+        match PendingFile::read(backend, folder)? {
             // Only a dry run plans a partition before the replay has written its file.
-            None if self.deferred.contains(id) => Ok(Some(Pending::preview(backend, &self.root, folder)?)),
+            None if self.deferred.contains(id) => {
+                Ok(Some(PendingFile::preview(backend, &self.root, folder)?))
+            }
             pending => Ok(pending),
         }
     }
@@ -175,11 +177,11 @@ impl JournalReplay {
     pub(super) fn plan_pending(
         &mut self,
         partition: &TopicPartition,
-        pending: Pending,
+        pending: PendingFile,
         end: Offset,
         draft: &mut Draft,
     ) {
-        let Pending { path, coverage, salvaged, .. } = pending;
+        let PendingFile { path, coverage, salvaged, .. } = pending;
         if let Some((position, valid)) = salvaged {
             let message = format!("the file is damaged at position {position}; {MAY_BE_LOST}");
             draft.note(StepKind::Lost, &path, message);

@@ -16,7 +16,7 @@ use super::replay::Replay;
 use super::survey::{Expectations, Survey};
 use crate::error::{Error, Result};
 use crate::partition::open::{Checkpoint, REPAIR_UNFINISHED, STATE_FILE};
-use crate::read_only::journal::Pending;
+use crate::read_only::journal::PendingFile;
 use crate::verify::walk::leader_epochs;
 use crate::verify::{Finding, Problem, Report, Severity};
 
@@ -26,7 +26,7 @@ pub(super) struct Partition<'a> {
     pub(super) report: &'a Report,
     /// The recovery point and high watermark in the data directory's checkpoints.
     pub(super) reached: Vec<Offset>,
-    pub(super) journalled: Option<&'a Pending>,
+    pub(super) journalled: Option<&'a PendingFile>,
     /// The recovery point, if the data directory was shut down cleanly.
     pub(super) closed_end: Option<Offset>,
     pub(super) is_metadata: bool,

@@ -21,7 +21,7 @@ use crate::partition::marks::LogPosition;
 use crate::partition::producer_tracking::{aborted_entry, marker_of, observe};
 use crate::producer::{ProducerEntry, ProducerState};
 use crate::read_only::file::{BufferedFile, field};
-use crate::read_only::journal::Pending;
+use crate::read_only::journal::PendingFile;
 
 /// A marker that replaces a lost one.
 #[derive(Clone, Copy)]
@@ -43,7 +43,7 @@ pub(super) struct Replay<'a> {
     stored_epochs: &'a [EpochEntry],
     /// The entries of the valid transaction indexes, by segment.
     indexed: &'a BTreeMap<Offset, Vec<AbortedTransaction>>,
-    journalled: Option<&'a Pending>,
+    journalled: Option<&'a PendingFile>,
     producers: ProducerState,
     /// Producers whose next marker must abort, because an earlier one is lost and was not replaced.
     doomed: BTreeSet<ProducerId>,
@@ -73,7 +73,7 @@ impl<'a> Replay<'a> {
         start: Offset,
         stored_epochs: &'a [EpochEntry],
         indexed: &'a BTreeMap<Offset, Vec<AbortedTransaction>>,
-        journalled: Option<&'a Pending>,
+        journalled: Option<&'a PendingFile>,
         resumed: bool,
     ) -> Result<Self> {
         Ok(Replay {

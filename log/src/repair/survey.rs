@@ -10,7 +10,7 @@ use super::files::Files;
 use super::plan::refuse;
 use super::salvage::MARKER_BYTES;
 use crate::error::Result;
-use crate::read_only::journal::Pending;
+use crate::read_only::journal::PendingFile;
 use crate::verify::Problem;
 use crate::verify::walk::{Damage, Item, Walk};
 
@@ -76,7 +76,7 @@ pub(super) struct Expectations<'a> {
     pub(super) epochs: &'a [EpochEntry],
     /// Offsets that the log is known to have reached.
     pub(super) reached: Vec<Offset>,
-    pub(super) journalled: Option<&'a Pending>,
+    pub(super) journalled: Option<&'a PendingFile>,
     /// Returns whether a gap is a loss, and not the result of compaction.
     pub(super) is_loss: &'a dyn Fn(Range<Offset>) -> bool,
     pub(super) deep: bool,

@@ -19,7 +19,7 @@ use crate::partition::marks::LogPosition;
 use crate::partition::offloaded::Offloaded;
 use crate::partition::offset_checkpoint::OffsetCheckpoint;
 use crate::partition::producer_tracking::observe;
-use crate::read_only::journal::{Pending, Summary};
+use crate::read_only::journal::{PendingFile, Summary};
 use crate::topic_name::CLUSTER_METADATA_TOPIC;
 use crate::verify::walk::leader_epochs;
 
@@ -105,7 +105,7 @@ impl Trim {
         // A replay skips deleted segments and needs space, so the journal of a killed process does not prevent a trim.
         let journal = if self.dry_run { Summary::of_idle } else { Summary::of }(backend, &scope.root)?;
         let needs_replay = |dir: &Path| {
-            !matches!(Pending::read(backend, dir), Ok(None))
+            !matches!(PendingFile::read(backend, dir), Ok(None))
                 || journal.as_ref().is_some_and(|journal| {
                     !journal.damage.is_empty() || !matches!(journal.missing(backend, dir), Ok(None))
                 })

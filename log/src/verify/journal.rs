@@ -7,7 +7,7 @@ use kseg_segment::{FileKind, parse_file_name};
 
 use super::problem::Problem;
 use super::report::{Finding, Report};
-use crate::read_only::journal::{Missing, Pending, Summary, locate, only_in_journal};
+use crate::read_only::journal::{Missing, PendingFile, Summary, locate, only_in_journal};
 
 /// Reports damage to the journal in `root`.
 pub(super) fn damage(backend: &dyn Backend, root: &Path, report: &mut Report) {
@@ -45,7 +45,7 @@ pub(super) fn lost_folders(backend: &dyn Backend, root: &Path, report: &mut Repo
 /// Reports the records of `folder` that wait for a replay, and removes the findings that the replay fixes.
 pub(super) fn backlog(backend: &dyn Backend, folder: &Path, report: &mut Report) {
     let Some((root, _)) = locate(folder) else { return };
-    let pending = report.readable(Pending::read(backend, folder)).flatten();
+    let pending = report.readable(PendingFile::read(backend, folder)).flatten();
     let missing = match (&pending, Summary::of_idle(backend, &root)) {
         (Some(pending), _) => pending.missing(backend, folder),
         (None, Ok(Some(summary))) => summary.missing(backend, folder),
@@ -58,12 +58,12 @@ pub(super) fn backlog(backend: &dyn Backend, folder: &Path, report: &mut Report)
         report.retain(|finding| !is_fixed_by_replay(finding, missing));
     }
     let (path, offsets, message) = match (&pending, missing) {
-        (Some(Pending { path, salvaged: Some((position, _)), .. }), _) => {
+        (Some(PendingFile { path, salvaged: Some((position, _)), .. }), _) => {
             let message =
                 "the file is damaged, so acknowledged records may be lost; `kseg repair` replays the rest";
             return report.add(Finding::new(Problem::JournalDamage, path, message).at(*position..*position));
         }
-        (Some(Pending { path, coverage, .. }), _) => (
+        (Some(PendingFile { path, coverage, .. }), _) => (
             &**path,
             coverage.offsets(),
             "these journalled records wait here because the log could not be opened",

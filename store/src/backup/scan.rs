@@ -17,7 +17,7 @@ use kseg_format::checkpoint_files::{CLEANER_OFFSETS, RECOVERY_POINTS};
 use kseg_format::{Batches, Offset, TopicPartition, Uuid};
 use kseg_io_backends::{IoError, OpenHow, RawFile};
 use kseg_log::file_scan::SegmentFile;
-use kseg_log::file_scan::image::{self, Chunk, DirSnapshot, Folder, FolderState, JournalView};
+use kseg_log::file_scan::image::{self, CheckedChunk, DirSnapshot, Folder, FolderState, JournalView};
 use kseg_log::{
     ConfigResolver, ConfigSources, DirKind, OffsetCheckpoint, ReadError, check_topic_name, parse_dir_name,
 };
@@ -407,7 +407,7 @@ struct Tail {
 }
 
 impl Replay {
-    fn add(&mut self, entry: &[Chunk<'_>]) {
+    fn add(&mut self, entry: &[CheckedChunk<'_>]) {
         for chunk in entry {
             let Some(tail) = self.tails.get_mut(&chunk.key) else { continue };
             if chunk.is_release {

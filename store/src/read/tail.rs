@@ -9,7 +9,7 @@ pub use self::stream::RecordStream;
 use crate::error::{Error, Result};
 use crate::handles::partition::Partition;
 use crate::read::reader::StoredRecord;
-use crate::read::reader::cursor::{Cursor, Source};
+use crate::read::reader::cursor::{Cursor, RecordOrigin};
 use crate::sync::Instant;
 
 /// The range of pauses between checks of a read-only store. The pause doubles while there are no records.
@@ -81,11 +81,11 @@ impl Tail {
     fn wait(&self, timeout: Option<Duration>, pause: &mut Duration) -> Result<bool> {
         let buffer = &self.cursor.buffer;
         match (&self.cursor.source, timeout) {
-            (Source::Open(log, _), Some(timeout)) => Ok(log.readable(buffer).wait_timeout(timeout)?),
-            (Source::Open(log, _), None) => Ok(log.readable(buffer).wait().map(|()| true)?),
-            (Source::Closed(_, path), _) => Err(Error::Closed { path: path.clone() }),
-            (Source::ReadOnly(_), Some(Duration::ZERO)) => Ok(false),
-            (Source::ReadOnly(_), _) => {
+            (RecordOrigin::Open(log, _), Some(timeout)) => Ok(log.readable(buffer).wait_timeout(timeout)?),
+            (RecordOrigin::Open(log, _), None) => Ok(log.readable(buffer).wait().map(|()| true)?),
+            (RecordOrigin::Closed(_, path), _) => Err(Error::Closed { path: path.clone() }),
+            (RecordOrigin::ReadOnly(_), Some(Duration::ZERO)) => Ok(false),
+            (RecordOrigin::ReadOnly(_), _) => {
                 crate::sync::sleep(timeout.unwrap_or(POLL_MAX).min(*pause));
                 *pause = POLL_MAX.min(*pause * 2);
                 Ok(true)

@@ -89,7 +89,7 @@ pub(crate) struct Queue {
 #[derive(Debug)]
 struct State {
     /// The commit that appends join, and its records.
-    next: Pending,
+    next: QueuedCommit,
     batches: Batches,
     demand: Demand,
     goal: Goal,
@@ -115,7 +115,7 @@ struct State {
 
 /// A commit that has not finished.
 #[derive(Debug)]
-struct Pending {
+struct QueuedCommit {
     /// Its position among the commits of the queue, from 1.
     number: u64,
     offsets: Range<u64>,
@@ -132,7 +132,7 @@ struct Pending {
 /// The commit that a leader is writing.
 #[derive(Debug)]
 struct Running {
-    commit: Pending,
+    commit: QueuedCommit,
     /// Whether the leader is the committer.
     is_shared: bool,
     /// The readable size of the log when the commit began. Known only if the partition has a cap.
@@ -169,9 +169,9 @@ struct Lost {
     fail_flush: bool,
 }
 
-impl Pending {
-    fn new(number: u64, start: u64) -> Pending {
-        Pending {
+impl QueuedCommit {
+    fn new(number: u64, start: u64) -> QueuedCommit {
+        QueuedCommit {
             number,
             offsets: start..start,
             bytes: 0,
@@ -194,15 +194,15 @@ impl State {
 
     /// Removes the next commit, without its batches. The one after it starts at `start`.
     #[inline]
-    fn take_next(&mut self, start: u64) -> Pending {
+    fn take_next(&mut self, start: u64) -> QueuedCommit {
         self.demand = Demand::Empty;
         self.goal = Goal::Acknowledged;
-        let following = Pending::new(self.next.number + 1, start);
+        let following = QueuedCommit::new(self.next.number + 1, start);
         mem::replace(&mut self.next, following)
     }
 
     /// Returns the commit with the given number, unless it has finished.
-    fn pending(&mut self, number: u64) -> Option<&mut Pending> {
+    fn pending(&mut self, number: u64) -> Option<&mut QueuedCommit> {
         let running = self.running.as_mut().map(|running| &mut running.commit);
         running.into_iter().chain([&mut self.next]).find(|commit| commit.number == number)
     }
@@ -219,7 +219,7 @@ impl Queue {
     ) -> Arc<Queue> {
         Arc::new_cyclic(|queue| {
             let state = State {
-                next: Pending::new(1, log.appended_end().get().unsigned_abs()),
+                next: QueuedCommit::new(1, log.appended_end().get().unsigned_abs()),
                 batches: Batches::default(),
                 demand: Demand::Empty,
                 goal: Goal::Acknowledged,

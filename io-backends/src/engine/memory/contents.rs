@@ -19,13 +19,13 @@ const CHUNK: u64 = Block::LEN as u64;
 
 #[derive(Debug)]
 pub(super) struct Contents {
-    chunks: BTreeMap<u64, Chunk>,
+    chunks: BTreeMap<u64, Extent>,
     len: u64,
     pub(super) modified: SystemTime,
     pub(super) version: u64,
 }
 
-enum Chunk {
+enum Extent {
     Bytes(Box<[u8]>),
     Words(Arc<Block>),
 }
@@ -62,7 +62,7 @@ impl Contents {
             while !left.is_empty() {
                 let (index, within) = place(at);
                 let (now, rest) = left.split_at(left.len().min(Block::LEN - within));
-                self.chunks.entry(index).or_insert_with(Chunk::zeroed).write(within, now);
+                self.chunks.entry(index).or_insert_with(Extent::zeroed).write(within, now);
                 left = rest;
                 at += now.len() as u64;
             }
@@ -119,7 +119,7 @@ impl Contents {
         if len > self.len {
             let old = self.len;
             self.len = len;
-            if let Some(Chunk::Words(_)) = self.chunks.get(&(old / CHUNK)) {
+            if let Some(Extent::Words(_)) = self.chunks.get(&(old / CHUNK)) {
                 self.zero(old..len.min(old.next_multiple_of(CHUNK)));
             }
         }
@@ -145,25 +145,25 @@ impl Contents {
         (0..len.div_ceil(Block::LEN) as u64)
             .map(|index| {
                 let chunk =
-                    self.chunks.entry(index).or_insert_with(|| Chunk::Words(Arc::new(Block::zeroed())));
+                    self.chunks.entry(index).or_insert_with(|| Extent::Words(Arc::new(Block::zeroed())));
                 chunk.words()
             })
             .collect()
     }
 }
 
-impl Chunk {
+impl Extent {
     fn zeroed() -> Self {
-        Chunk::Bytes(vec![0; Block::LEN].into_boxed_slice())
+        Extent::Bytes(vec![0; Block::LEN].into_boxed_slice())
     }
 
     fn words(&mut self) -> Arc<Block> {
         match self {
-            Chunk::Words(block) => Arc::clone(block),
-            Chunk::Bytes(bytes) => {
+            Extent::Words(block) => Arc::clone(block),
+            Extent::Bytes(bytes) => {
                 let block = Arc::new(Block::zeroed());
                 block.write(0, bytes);
-                *self = Chunk::Words(Arc::clone(&block));
+                *self = Extent::Words(Arc::clone(&block));
                 block
             }
         }
@@ -171,24 +171,24 @@ impl Chunk {
 
     fn write(&mut self, at: usize, from: &[u8]) {
         match self {
-            Chunk::Bytes(bytes) => bytes[at..at + from.len()].copy_from_slice(from),
-            Chunk::Words(block) => block.write(at, from),
+            Extent::Bytes(bytes) => bytes[at..at + from.len()].copy_from_slice(from),
+            Extent::Words(block) => block.write(at, from),
         }
     }
 
     fn read(&self, at: usize, into: &mut [u8]) {
         match self {
-            Chunk::Bytes(bytes) => into.copy_from_slice(&bytes[at..at + into.len()]),
-            Chunk::Words(block) => block.read(at, into),
+            Extent::Bytes(bytes) => into.copy_from_slice(&bytes[at..at + into.len()]),
+            Extent::Words(block) => block.read(at, into),
         }
     }
 }
 
-impl std::fmt::Debug for Chunk {
+impl std::fmt::Debug for Extent {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         f.write_str(match self {
-            Chunk::Bytes(_) => "Bytes",
-            Chunk::Words(_) => "Words",
+            Extent::Bytes(_) => "Bytes",
+            Extent::Words(_) => "Words",
         })
     }
 }

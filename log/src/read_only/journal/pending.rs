@@ -15,7 +15,7 @@ use crate::partition::restore::{PENDING_FILE, PENDING_SIZE_MAX};
 
 /// The file that holds a partition's journalled records until its log can be opened.
 #[derive(Debug, Default)]
-pub(crate) struct Pending {
+pub(crate) struct PendingFile {
     pub(crate) path: PathBuf,
     pub(crate) coverage: Coverage,
     /// The position of the first damage, and a replacement file with the intact batches.
@@ -24,11 +24,11 @@ pub(crate) struct Pending {
     batches: BTreeMap<Offset, (Offset, Bytes)>,
 }
 
-impl Pending {
-    pub(crate) fn read(backend: &dyn Backend, folder: &Path) -> Result<Option<Pending>, IoError> {
+impl PendingFile {
+    pub(crate) fn read(backend: &dyn Backend, folder: &Path) -> Result<Option<PendingFile>, IoError> {
         let path = folder.join(PENDING_FILE);
         let Some(bytes) = backend.names().read(&path, PENDING_SIZE_MAX)? else { return Ok(None) };
-        let mut pending = Pending { path, ..Pending::default() };
+        let mut pending = PendingFile { path, ..PendingFile::default() };
 
         let mut rest = &bytes[..];
         while let Some(chunk) = take_valid_chunk(&mut rest) {
@@ -44,9 +44,9 @@ impl Pending {
     }
 
     /// Returns the file that a replay of the journal in `root` would write to `folder`.
-    pub(crate) fn preview(backend: &dyn Backend, root: &Path, folder: &Path) -> Result<Pending, IoError> {
+    pub(crate) fn preview(backend: &dyn Backend, root: &Path, folder: &Path) -> Result<PendingFile, IoError> {
         let key = key(backend, folder);
-        let mut pending = Pending { path: folder.join(PENDING_FILE), ..Pending::default() };
+        let mut pending = PendingFile { path: folder.join(PENDING_FILE), ..PendingFile::default() };
 
         kseg_journal::replay(backend, root, |event| {
             let Event::Entry(mut entry) = event else { return Ok(()) };

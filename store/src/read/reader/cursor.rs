@@ -25,7 +25,7 @@ pub(crate) const READ_AHEAD_PARTITIONS: usize = 15;
 #[derive(Debug)]
 pub(crate) struct Cursor {
     pub(crate) buffer: RecordBuffer,
-    pub(crate) source: Source,
+    pub(crate) source: RecordOrigin,
     /// The batch boundary at which reading ends, if any.
     pub(crate) end: Option<Offset>,
     /// The source of the records below the local segments.
@@ -35,7 +35,7 @@ pub(crate) struct Cursor {
 }
 
 #[derive(Debug)]
-pub(crate) enum Source {
+pub(crate) enum RecordOrigin {
     /// A log that is open in this process. The topic id identifies its files after it closes.
     Open(LogSource, Option<Uuid>),
     /// The files of a log that was closed while it had unread records.
@@ -45,7 +45,7 @@ pub(crate) enum Source {
 }
 
 impl Cursor {
-    pub(crate) fn new(source: Source, mut buffer: RecordBuffer) -> Self {
+    pub(crate) fn new(source: RecordOrigin, mut buffer: RecordBuffer) -> Self {
         buffer.stop_at_gaps(true);
         Cursor { buffer, source, end: None, archive: None, started: None }
     }
@@ -53,7 +53,7 @@ impl Cursor {
     /// Creates a cursor that continues after the store is closed. Reads one small file.
     pub(crate) fn open(partition: &Partition, offset: u64) -> Result<Self> {
         let mut cursor = Cursor::of(partition, offset, None)?;
-        if let Source::Open(log, topic_id) = &mut cursor.source {
+        if let RecordOrigin::Open(log, topic_id) = &mut cursor.source {
             *topic_id = log.topic_id()?;
         }
         Ok(cursor)
@@ -75,7 +75,10 @@ impl Cursor {
                 }
             };
             let archive = offload.cloned().map(ArchiveSource::new);
-            Ok(Cursor { archive, ..Cursor::new(Source::Open(log, topic_id), RecordBuffer::new(offset)) })
+            Ok(Cursor {
+                archive,
+                ..Cursor::new(RecordOrigin::Open(log, topic_id), RecordBuffer::new(offset))
+            })
         })
     }
 
@@ -92,7 +95,7 @@ impl Cursor {
     /// keeps it, and should be read to its end.
     pub(crate) fn release_if_exhausted(&mut self) -> bool {
         // An error is returned again by the next read.
-        let exhausted = matches!(self.source, Source::Open(..))
+        let exhausted = matches!(self.source, RecordOrigin::Open(..))
             && !self.is_in_archive()
             && matches!(self.advance_buffered(), Ok(false));
         if exhausted {
@@ -103,7 +106,7 @@ impl Cursor {
 
     pub(crate) fn read_only(reader: LogReader, backend: Arc<dyn Backend>) -> Self {
         let buffer = RecordBuffer::new(reader.position());
-        Cursor::new(Source::ReadOnly(FileSource::new(reader, backend)), buffer)
+        Cursor::new(RecordOrigin::ReadOnly(FileSource::new(reader, backend)), buffer)
     }
 
     pub(crate) fn position(&self) -> u64 {
@@ -132,7 +135,7 @@ impl Cursor {
                 if self.buffer.skipped() && self.extend_end()? {
                     continue;
                 }
-                if let Source::ReadOnly(files) = &mut self.source {
+                if let RecordOrigin::ReadOnly(files) = &mut self.source {
                     files.check_end(&self.buffer).map_err(read_error)?;
                 }
                 return Ok(false);
@@ -150,16 +153,16 @@ impl Cursor {
 
     fn check_gap(&self, gap: Range<Offset>) -> Result<()> {
         Ok(match &self.source {
-            Source::Open(log, _) => log.check_gap(gap),
-            Source::Closed(files, _) | Source::ReadOnly(files) => files.check_gap(gap),
+            RecordOrigin::Open(log, _) => log.check_gap(gap),
+            RecordOrigin::Closed(files, _) | RecordOrigin::ReadOnly(files) => files.check_gap(gap),
         }?)
     }
 
     /// Moves the end past every record that may have replaced a skipped one. Returns whether it moved.
     fn extend_end(&mut self) -> Result<bool> {
         let bound = match &self.source {
-            Source::Open(log, _) => log.compaction_bound(),
-            Source::Closed(files, _) | Source::ReadOnly(files) => files.compaction_bound()?,
+            RecordOrigin::Open(log, _) => log.compaction_bound(),
+            RecordOrigin::Closed(files, _) | RecordOrigin::ReadOnly(files) => files.compaction_bound()?,
         };
         self.buffer.clear_skipped();
         let moved = bound > self.end;
@@ -181,7 +184,7 @@ impl Cursor {
     pub(crate) fn start_fill(&mut self) -> bool {
         if self.started.is_none()
             && self.is_exhausted()
-            && let Source::Open(log, _) = &self.source
+            && let RecordOrigin::Open(log, _) = &self.source
         {
             self.started = log.start_fill(&self.buffer).map(Box::new);
         }
@@ -192,7 +195,7 @@ impl Cursor {
     pub(crate) fn poll_fill(&mut self, context: &mut Context<'_>) -> Poll<bool> {
         self.start_fill();
         let is_exhausted = self.started.is_some() || self.is_exhausted();
-        let Source::Open(log, _) = &self.source else { return Poll::Ready(false) };
+        let RecordOrigin::Open(log, _) = &self.source else { return Poll::Ready(false) };
         let Some(started) = &mut self.started else {
             return Poll::Ready(is_exhausted && log.fill_from_tail(&mut self.buffer));
         };
@@ -211,7 +214,7 @@ impl Cursor {
         if self.started.is_some() || !self.is_exhausted() {
             return;
         }
-        let Source::Open(log, _) = &self.source else { return };
+        let RecordOrigin::Open(log, _) = &self.source else { return };
         if !log.has_next(&self.buffer) {
             return;
         }
@@ -232,7 +235,7 @@ impl Cursor {
     }
 
     fn fill(&mut self) -> Result<bool> {
-        if let (Some(started), Source::Open(log, _)) = (self.started.take(), &self.source)
+        if let (Some(started), RecordOrigin::Open(log, _)) = (self.started.take(), &self.source)
             && log.finish_fill(*started, &mut self.buffer)
         {
             return Ok(true);
@@ -243,7 +246,7 @@ impl Cursor {
             return Ok(true);
         }
         match &mut self.source {
-            Source::Open(log, topic_id) => match log.fill(&mut self.buffer) {
+            RecordOrigin::Open(log, topic_id) => match log.fill(&mut self.buffer) {
                 // Local retention has just deleted the segment.
                 Err(kseg_log::Error::Overtaken { offset, resume_from, .. })
                     if offset < resume_from && self.archive.is_some() =>
@@ -255,12 +258,12 @@ impl Cursor {
                         return Err(Error::Closed { path: dir });
                     };
                     self.end.get_or_insert(log.readable_end());
-                    self.source = Source::Closed(files, dir);
+                    self.source = RecordOrigin::Closed(files, dir);
                     self.fill()
                 }
                 filled => filled.map_err(log_error),
             },
-            Source::Closed(files, path) => {
+            RecordOrigin::Closed(files, path) => {
                 let filled = files.fill(&mut self.buffer).map_err(read_error)?;
                 if filled || Some(files.reader().position()) >= self.end {
                     Ok(filled)
@@ -268,7 +271,7 @@ impl Cursor {
                     Err(Error::Closed { path: path.clone() })
                 }
             }
-            Source::ReadOnly(files) => files.fill(&mut self.buffer).map_err(read_error),
+            RecordOrigin::ReadOnly(files) => files.fill(&mut self.buffer).map_err(read_error),
         }
     }
 }

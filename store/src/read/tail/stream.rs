@@ -13,7 +13,7 @@ use kseg_log::Readable;
 use crate::error::Result;
 use crate::handles::partition::Partition;
 use crate::read::reader::StoredRecord;
-use crate::read::reader::cursor::{Cursor, Source};
+use crate::read::reader::cursor::{Cursor, RecordOrigin};
 use crate::read::reader::load::Load;
 use crate::recent::Recent;
 
@@ -168,7 +168,7 @@ impl Stream for RecordStream {
                         self.next_offset = cursor.position();
                         self.state = State::Buffered(cursor);
                         return Poll::Ready(record.map(Ok));
-                    } else if let Source::Open(log, _) = &cursor.source
+                    } else if let RecordOrigin::Open(log, _) = &cursor.source
                         && !cursor.is_in_archive()
                     {
                         let readable = log.readable(&cursor.buffer);
@@ -210,7 +210,7 @@ impl Stream for RecordStream {
                         self.state = State::Loading(load);
                         return Poll::Pending;
                     };
-                    if found? || matches!(cursor.source, Source::Open(..)) {
+                    if found? || matches!(cursor.source, RecordOrigin::Open(..)) {
                         State::Buffered(cursor)
                     } else {
                         State::Ended

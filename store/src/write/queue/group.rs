@@ -10,7 +10,7 @@ use kseg_log::{LogDir, Offset};
 
 use super::batches::Batch;
 use super::waiters::Wakeups;
-use super::{Lost, Pending, Queue, Running, State};
+use super::{Lost, Queue, QueuedCommit, Running, State};
 use crate::error::{Error, ErrorKind};
 use crate::sync::{MutexGuard, panics, wake_all};
 use crate::write::ack::{Failure, Ledger};
@@ -203,7 +203,7 @@ impl Queue {
     fn fail(
         self: &Arc<Self>,
         state: &mut State,
-        commit: &Pending,
+        commit: &QueuedCommit,
         end: u64,
         error: Arc<Error>,
         wakeups: &mut Wakeups,
