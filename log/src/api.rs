@@ -10,9 +10,9 @@ pub mod append {
 
     pub use kseg_format::Origin;
 
-    pub use crate::partition::append::AppendInfo;
-    pub use crate::partition::batch_writer::WriterOptions;
-    pub use crate::partition::group_commit::FlushHandle;
+    pub use crate::kafka::partition::append::AppendInfo;
+    pub use crate::kafka::partition::batch_writer::WriterOptions;
+    pub use crate::kafka::partition::group_commit::FlushHandle;
 }
 
 pub mod read {
@@ -28,11 +28,11 @@ pub mod read {
     pub use kseg_format::AbortedTransaction;
     pub use kseg_segment::{FileRegion as Region, TimestampedOffset};
 
-    pub use crate::partition::marks::LogPosition;
-    pub use crate::partition::read::Fetch;
-    pub use crate::partition::timestamp_lookup::TimestampQuery;
-    pub use crate::partition::waiters::Readable;
-    pub use crate::read_only::{ReadError, ReadEvent, ReadWarning};
+    pub use crate::inspect::read_only::{ReadError, ReadEvent, ReadWarning};
+    pub use crate::kafka::partition::marks::LogPosition;
+    pub use crate::kafka::partition::read::Fetch;
+    pub use crate::kafka::partition::timestamp_lookup::TimestampQuery;
+    pub use crate::kafka::partition::waiters::Readable;
 }
 
 pub mod record {
@@ -55,12 +55,14 @@ pub mod directory {
 
     pub use kseg_format::{CheckpointError, SmallFileError, TopicPartition, Uuid};
 
-    pub use crate::config::topics_file::Topic;
-    pub use crate::dir::{DirContents, LoadOptions, LoadProgress, LoadSummary, ShutdownReport, TopicSurvey};
     pub use crate::error::{DirNameError, TopicNameError, TopicProblem};
-    pub use crate::manager::DirStatus;
-    pub use crate::partition::offset_checkpoint::OffsetCheckpoint;
-    pub use crate::topic_name::{
+    pub use crate::kafka::config::topics_file::Topic;
+    pub use crate::kafka::dir::{
+        DirContents, LoadOptions, LoadProgress, LoadSummary, ShutdownReport, TopicSurvey,
+    };
+    pub use crate::kafka::manager::DirStatus;
+    pub use crate::kafka::partition::offset_checkpoint::OffsetCheckpoint;
+    pub use crate::kafka::topic_name::{
         CLUSTER_METADATA_TOPIC, DirKind, REMOTE_LOG_INDEX_CACHE, check_topic_name, dir_name, parse_dir_name,
         topic_names_collide,
     };
@@ -74,13 +76,13 @@ pub mod cleanup {
 
     pub use kseg_segment::{Finished, Replacement};
 
-    pub use crate::dir::Compaction;
     pub use crate::error::PolicyReason;
-    pub use crate::partition::retention::RetentionReport;
-    pub use crate::partition::retention::policy::{
+    pub use crate::kafka::dir::Compaction;
+    pub use crate::kafka::partition::retention::RetentionReport;
+    pub use crate::kafka::partition::retention::policy::{
         KeepReason, RetentionLimit, RetentionPlan, SegmentFacts, plan_retention,
     };
-    pub use crate::partition::segment_swap::{LastRecord, SealedSegment};
+    pub use crate::kafka::partition::segment_swap::{LastRecord, SealedSegment};
 }
 
 pub mod diagnostics {
@@ -95,13 +97,13 @@ pub mod diagnostics {
 
     pub use kseg_segment::{Cut, CutReason};
 
-    pub use crate::dir::{DirMetrics, LogMetrics, Metrics};
-    pub use crate::dir_shared::counters::LogCounters;
-    pub use crate::dir_shared::pressure::Pressure;
-    pub use crate::partition::open::LoadReport;
-    pub use crate::partition::replay_warnings::{ProducerWarning, ProducerWarningReason};
-    pub use crate::partition::state::{LogState, ProducerInfo, SegmentState};
-    pub use crate::producer::DiscardedSnapshot;
+    pub use crate::kafka::dir::{DirMetrics, LogMetrics, Metrics};
+    pub use crate::kafka::dir_shared::counters::LogCounters;
+    pub use crate::kafka::dir_shared::pressure::Pressure;
+    pub use crate::kafka::partition::open::LoadReport;
+    pub use crate::kafka::partition::replay_warnings::{ProducerWarning, ProducerWarningReason};
+    pub use crate::kafka::partition::state::{LogState, ProducerInfo, SegmentState};
+    pub use crate::kafka::producer::DiscardedSnapshot;
     pub use crate::runtime::background_error::BackgroundError;
 }
 
@@ -114,9 +116,11 @@ pub mod broker {
     pub use kseg_format::{EpochEntry, SnapshotBatch, SnapshotEntry, SnapshotError};
 
     pub use crate::error::ProducerStateError;
-    pub use crate::leader_epoch::{EpochChange, EpochEnd, FileWrite, LeaderEpochCache, LeaderEpochError};
-    pub use crate::partition::observer::Observer;
-    pub use crate::producer::{
+    pub use crate::kafka::leader_epoch::{
+        EpochChange, EpochEnd, FileWrite, LeaderEpochCache, LeaderEpochError,
+    };
+    pub use crate::kafka::partition::observer::Observer;
+    pub use crate::kafka::producer::{
         BatchEffect, CompletedTransaction, EndMarker, ProducerBatch, ProducerEntry, ProducerState,
         ProducerUpdate, SegmentPosition, SnapshotStore, TransactionRequest, TransactionStart,
         TransactionVersion, VerificationGuard,

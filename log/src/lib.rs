@@ -58,51 +58,37 @@
 mod readme {}
 
 mod api;
-mod chunk;
-mod commit;
-pub mod config;
-mod dir;
-mod dir_shared;
 mod error;
-mod gap;
 #[cfg(any(doc, doctest))]
 pub mod guides;
-mod journal;
-mod leader_epoch;
-mod manager;
-mod manifest;
+mod inspect;
+mod kafka;
 #[cfg(loom)]
 pub mod model;
 mod old_paths;
-#[doc(hidden)]
-pub mod own_files;
-mod partition;
-mod producer;
-mod read_only;
-mod record_reader;
-pub mod repair;
 pub mod runtime;
-#[doc(hidden)]
-pub mod store_api;
+mod store;
 mod sync;
-mod topic_name;
-pub mod verify;
 
 pub use api::{append, broker, cleanup, diagnostics, directory, read, record};
-#[doc(inline)]
-pub use config::LogConfig;
-pub use dir::{LogDir, LogDirOptions};
 pub use error::{Error, Result};
+pub use inspect::read_only::{LogReader, file_scan};
+pub use inspect::{repair, verify};
+pub use kafka::config;
+#[doc(inline)]
+pub use kafka::config::LogConfig;
+pub use kafka::dir::{LogDir, LogDirOptions};
+pub use kafka::manager::LogManager;
+pub use kafka::partition::Log;
+pub use kafka::partition::batch_writer::BatchWriter;
+pub use kafka::partition::open::OpenOptions;
+pub use kafka::partition::read::Isolation;
+pub use kafka::record_reader::RecordReader;
 pub use kseg_format::Offset;
-pub use manager::LogManager;
 #[doc(no_inline)]
 pub use old_paths::*;
-pub use partition::Log;
-pub use partition::batch_writer::BatchWriter;
-pub use partition::open::OpenOptions;
-pub use partition::read::Isolation;
-pub use read_only::{LogReader, file_scan};
-pub use record_reader::RecordReader;
+#[doc(hidden)]
+pub use store::{own_files, store_api};
 
 // The crates whose types appear in this crate's signatures.
 pub use {bytes, kseg_format, kseg_index, kseg_io_backends, kseg_segment};

@@ -32,7 +32,7 @@ pub use crate::api::record::{
     LeaderEpoch, OwnedHeader, OwnedRecord, Producer, ProducerEpoch, ProducerId, Record, RecordBatchBuilder,
     Sequence, Timestamp, TimestampType, ValidationError,
 };
-pub use crate::config::{
+pub use crate::kafka::config::{
     BrokerConfig, CleanupPolicy, ClusterMetadata, CompressionType, ConfigError, ConfigOrigin, ConfigResolver,
     ConfigSources, ResolvedConfig, ThrottledReplicas,
 };

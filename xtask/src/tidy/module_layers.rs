@@ -32,6 +32,14 @@ const ORDERS: &[(&str, &str)] = &[
     ),
 ];
 
+/// The modules of `log` that only group others. The layers apply to their children.
+const GROUPS: [&str; 3] = ["kafka", "store", "inspect"];
+
+fn ungrouped(path: &[String]) -> &[String] {
+    let is_grouped = path.first().is_some_and(|first| GROUPS.contains(&first.as_str()));
+    &path[usize::from(is_grouped)..]
+}
+
 /// Returns the text of a file, given its path relative to the workspace root.
 type ReadFile<'a> = &'a dyn Fn(&str) -> Option<String>;
 
@@ -128,7 +136,7 @@ impl Scanner<'_> {
                 [attribute, item @ ..] if is(token, &["#"]) && requires_test(attribute) => skip_item(item),
                 [TokenTree::Ident(name), body, tail @ ..] if is(token, &["mod"]) => {
                     let child = [module, &[name.to_string()]].concat();
-                    self.modules.insert(child[0].clone());
+                    self.modules.extend(ungrouped(&child).first().cloned());
                     match body {
                         TokenTree::Group(body) => self.scan(file, &child, body.stream()),
                         _ => self.scan_file(&child),
@@ -179,7 +187,12 @@ impl Scanner<'_> {
             [keyword, alias, ..] if is(keyword, &["as"]) => alias.to_string(),
             _ => path.last().cloned().unwrap_or_default(),
         };
-        self.references.push(Reference { file: file.to_owned(), from: module.first().cloned(), path, name });
+        self.references.push(Reference {
+            file: file.to_owned(),
+            from: ungrouped(module).first().cloned(),
+            path: ungrouped(&path).to_vec(),
+            name,
+        });
         rest
     }
 }

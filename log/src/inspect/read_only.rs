@@ -1,0 +1,62 @@
+//! Read-only access to a partition, safe next to a live writer.
+//!
+//! Files are read with positional reads and never mapped, so a concurrent truncation causes a short read instead of a signal.
+
+mod cursor;
+mod event;
+pub(crate) mod file;
+mod gaps;
+mod growth;
+mod hints;
+mod history;
+mod image;
+pub(crate) mod journal;
+mod layout;
+pub(crate) mod losses;
+mod offloaded;
+mod partition;
+mod reader;
+pub(crate) mod remains;
+mod runs;
+pub(crate) mod scanner;
+mod search;
+pub(crate) mod snapshot;
+mod survey;
+mod tail;
+
+pub use event::{ReadError, ReadEvent, ReadWarning};
+pub use reader::LogReader;
+
+/// File scanning, shared with the `kseg` tool. Not part of the stable API.
+#[doc(hidden)]
+pub mod file_scan {
+    pub use super::event::batch_event;
+    pub use super::file::BufferedFile;
+    pub use super::hints::IndexEntry;
+    pub use super::journal::only_in_journal;
+    pub use super::layout::SegmentFile;
+    pub use super::offloaded::offloaded_warning;
+    pub use super::reader::{locate, open_copy, open_segment, segments};
+    pub use super::scanner::{DECOMPRESSED_MAX, ScanError, Scanner, Step};
+    pub use super::search::LookupStep;
+    pub use super::survey::{SegmentSummary, Survey, index_entries};
+
+    /// Reads for backups, shared with `kseg-store`.
+    pub mod image {
+        pub use crate::inspect::read_only::growth::{JournalCursor, ValidEnd};
+        pub use crate::inspect::read_only::image::{
+            BACKUP_NOTICE, CheckedChunk, end_after_damage, find_batch, find_batch_in, gap_at_start,
+            is_unfinished_backup, journal_version, judge_gap, layout, read_journal, read_pending, topic_id,
+            valid_end,
+        };
+        pub use crate::inspect::read_only::losses::Loss;
+        pub use crate::inspect::read_only::offloaded::{deleted_before, stored_deletion};
+        pub use crate::inspect::read_only::runs::{BatchRuns, Run, memory_file};
+        pub use crate::inspect::read_only::snapshot::{DirSnapshot, DirState, Folder, FolderState};
+        pub use crate::inspect::read_only::tail::JournalView;
+        pub use crate::kafka::config::folders::new_topics;
+        pub use crate::kafka::partition::offloaded::Offloaded;
+        pub use crate::kafka::partition::tail::recut::split_last;
+        pub use crate::store::manifest::{CopyManifest, check_version};
+    }
+}

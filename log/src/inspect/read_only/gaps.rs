@@ -1,0 +1,87 @@
+//! Warnings about offsets that no segment holds.
+
+use std::ops::Range;
+
+use kseg_format::checkpoint_files::CLEANER_OFFSETS;
+use kseg_format::{Offset, Timestamp};
+
+use super::event::ReadWarning;
+use super::hints;
+use super::layout::{Layout, SegmentFile};
+use super::partition::Partition;
+use crate::inspect::gap::{Gap, Marks, Verdict};
+
+/// Checks for segments missing before the first one.
+pub(super) fn at_start(partition: &Partition, layout: &Layout) -> Option<ReadWarning> {
+    let first = layout.segments.first()?.base;
+    let orphan = layout.orphans.range(..first).next().copied();
+    let lost = partition
+        .losses
+        .iter()
+        .find(|loss| !loss.offsets.is_empty())
+        .map(|loss| loss.offsets.start)
+        .filter(|&start| start < first);
+    let from = lost.or(orphan).or_else(|| partition.first_epoch_start())?.max(layout.stored_start);
+    check(partition, layout, None, from..first)
+}
+
+/// Checks the gap between `segment` and its successor.
+pub(super) fn after_segment(
+    partition: &Partition,
+    layout: &Layout,
+    segment: &SegmentFile,
+    offsets: Range<Offset>,
+) -> Option<ReadWarning> {
+    check(partition, layout, Some(segment), offsets)
+}
+
+fn check(
+    partition: &Partition,
+    layout: &Layout,
+    file: Option<&SegmentFile>,
+    offsets: Range<Offset>,
+) -> Option<ReadWarning> {
+    if offsets.is_empty() {
+        return None;
+    }
+    let (segment, cleaned) =
+        (file.map(|file| file.base), partition.checkpoint(CLEANER_OFFSETS).ok().flatten());
+    let retired = layout.retired.range(segment.unwrap_or(offsets.start)..).next().copied();
+    // Compaction rewrites the indexes too, so entries in the gap show that the file has lost its end.
+    let indexed = file.filter(|_| retired.is_none_or(|base| base >= offsets.end)).map_or(0, |file| {
+        let by_offset = hints::offset_entry(&*partition.backend, file, offsets.end).map(|entry| entry.offset);
+        let by_time =
+            hints::time_entry(&*partition.backend, file, Timestamp::new(i64::MAX)).map(|(_, at)| at);
+        [by_offset, by_time].iter().flatten().filter(|at| offsets.contains(at)).count()
+    });
+    let is_indexed =
+        indexed > 1 || indexed > 0 && offsets.end > cleaned.unwrap_or_default().max(layout.stored_start);
+    let gap = Gap {
+        offsets: offsets.clone(),
+        segment,
+        log_start: layout.stored_start,
+        referenced: is_indexed
+            || partition.losses.iter().any(|loss| loss.overlaps(&offsets))
+            || layout.orphans.range(segment.unwrap_or_default()..offsets.end).next().is_some(),
+        cleaned,
+        retired,
+        by_log_start: segment.is_none().then(|| partition.judge_start(offsets.end)).flatten(),
+    };
+    let segment_of = |offset| layout.segment_of(offset).map(|segment| (segment.base, segment.path.clone()));
+    let marks = || Marks::read(&*partition.backend, &offsets, segment_of);
+    match gap.judge(marks, || partition.is_uncompacted()) {
+        Verdict::Explained => None,
+        Verdict::Unexplained => Some(ReadWarning::UnexplainedGap(offsets)),
+        Verdict::Lost(_) => {
+            Some(ReadWarning::MissingSegment { from: offsets.start, until: Some(offsets.end) })
+        }
+    }
+}
+
+/// Checks for records missing after `end`. `expected` is an end offset that the log is known to have reached.
+pub(super) fn at_end(layout: &Layout, end: Offset, expected: Option<Offset>) -> Option<ReadWarning> {
+    if layout.orphans.range(end..).next().is_some() {
+        return Some(ReadWarning::MissingSegment { from: end, until: None });
+    }
+    expected.filter(|expected| *expected > end).map(|expected| ReadWarning::MissingTail(end..expected))
+}

@@ -1,0 +1,373 @@
+//! Checks the journal of a data directory that has no writer, without changing any file.
+//!
+//! It finds damage, and the records that a replay must restore. [`tail`](super::tail) reads those records.
+//!
+//! | State of the directory | Cost of a check |
+//! |---|---|
+//! | No journal, or a writer holds the lock | A few `stat` calls and a query of the lock |
+//! | A journal without a writer | One scan of the journal and of the partition's journalled batches, which is cached |
+
+mod coverage;
+mod pending;
+
+use std::collections::{BTreeMap, VecDeque};
+use std::io::ErrorKind;
+use std::ops::Range;
+use std::path::{Path, PathBuf};
+use std::sync::Arc;
+use std::time::SystemTime;
+
+use kseg_format::{Batches, Offset, TopicPartition, Uuid};
+use kseg_io_backends::{Backend, Entry, IoError, OpenHow};
+use kseg_journal::Event;
+use kseg_segment::{FileKind, Suffix, parse_file_name};
+
+pub(crate) use self::coverage::Coverage;
+pub(crate) use self::pending::PendingFile;
+use super::event::ReadError;
+use super::file::BufferedFile;
+use super::hints::seek_offset;
+use super::layout::SegmentFile;
+use super::remains::examine;
+use super::scanner::Scanner;
+use super::snapshot::DirSnapshot;
+use super::tail::JournalView;
+use crate::kafka::config::topics_file::TOPICS;
+use crate::kafka::dir_shared::policy::Remains;
+use crate::kafka::partition::metadata::read_topic_id;
+use crate::kafka::partition::restore::PENDING_FILE;
+use crate::kafka::topic_name::{DirKind, parse_dir_name};
+use crate::store::chunk::{Chunk, ChunkKind};
+use crate::store::own_files::DELETING_PREFIX;
+use crate::sync::StaticMutex;
+use crate::sync::env::ProcessLocal;
+
+/// The number of journals whose summaries are cached.
+const CACHED: usize = 4;
+
+static SUMMARIES: ProcessLocal<StaticMutex<VecDeque<Arc<Summary>>>> = ProcessLocal::new(StaticMutex::default);
+
+/// The path, length, modification time and first bytes of a file. A journal file starts with a random salt.
+type Version = (PathBuf, u64, SystemTime, [u8; 32]);
+
+/// Removes the first chunk from `entry`, unless it is malformed or has an invalid batch.
+pub(crate) fn take_valid_chunk<'e>(entry: &mut &'e [u8]) -> Option<Chunk<'e>> {
+    let mut rest = *entry;
+    let chunk = Chunk::take(&mut rest)?;
+    let mut walk = Batches::new(chunk.batches);
+    let valid = walk.all(|batch| batch.is_ok_and(|batch| batch.verify().is_ok()));
+    (valid && walk.position() == chunk.batches.len()).then(|| {
+        *entry = rest;
+        chunk
+    })
+}
+
+/// Returns the partitions and offsets in an [`Event::LostEntry`], as far as its batches confirm them.
+pub(crate) fn lost_chunks(mut entry: &[u8]) -> impl Iterator<Item = ((Uuid, i32), Range<Offset>)> {
+    std::iter::from_fn(move || take_valid_chunk(&mut entry)).filter_map(|chunk| {
+        let last = Batches::new(chunk.batches).flatten().last()?;
+        (last.next_offset() == chunk.offsets.end)
+            .then_some(((chunk.topic_id, chunk.partition), chunk.offsets))
+    })
+}
+
+/// An unreadable part of a journal.
+#[derive(Debug, Default, PartialEq, Eq)]
+pub(crate) struct Damage {
+    /// The journal file, or the data directory for an entry with invalid contents.
+    pub(crate) path: PathBuf,
+    pub(crate) position: Option<u64>,
+    /// Whether it is the last frame, which an open drops with a warning.
+    pub(crate) is_last_frame: bool,
+    /// Whether it is one completely written frame whose offsets are known.
+    pub(crate) is_measured: bool,
+}
+
+/// The contents of a journal, without the batches.
+#[derive(Debug, Default)]
+pub(crate) struct Summary {
+    files: Vec<Version>,
+    partitions: BTreeMap<(Uuid, i32), Coverage>,
+    pub(crate) damage: Vec<Damage>,
+    /// The active segments that were found to be complete, by partition.
+    complete: StaticMutex<BTreeMap<(Uuid, i32), Version>>,
+}
+
+impl Summary {
+    /// Summarizes the journal in `root`. Returns `None` if there is none, or if a writer has the directory open.
+    pub(crate) fn of_idle(backend: &dyn Backend, root: &Path) -> Result<Option<Arc<Summary>>, IoError> {
+        if !kseg_journal::exists(backend, root)? || backend.names().is_locked(&root.join(".lock")) {
+            return Ok(None);
+        }
+        Summary::of(backend, root)
+    }
+
+    /// Summarizes the journal in `root`, if there is one.
+    pub(crate) fn of(backend: &dyn Backend, root: &Path) -> Result<Option<Arc<Summary>>, IoError> {
+        let mut files = Vec::new();
+        for name in kseg_journal::FILE_NAMES {
+            files.extend(version(backend, &root.join(name))?);
+        }
+        if files.is_empty() {
+            return Ok(None);
+        }
+        let is_left_over =
+            |snapshot: DirSnapshot| snapshot.left_over_files().contains(&kseg_journal::FILE_NAMES[0]);
+        if DirSnapshot::load(backend, root).is_ok_and(is_left_over) {
+            return Ok(None);
+        }
+
+        let summaries = SUMMARIES.get();
+        if let Some(cached) = summaries.lock().iter().find(|cached| cached.files == files) {
+            return Ok(Some(Arc::clone(cached)));
+        }
+        let summary = Summary { files, ..Summary::scan(backend, root)? };
+        let (summary, mut cache) = (Arc::new(summary), summaries.lock());
+        cache.truncate(CACHED - 1);
+        cache.push_front(Arc::clone(&summary));
+        Ok(Some(summary))
+    }
+
+    /// Summarizes the journal in `root` without the cache.
+    pub(crate) fn scan(backend: &dyn Backend, root: &Path) -> Result<Summary, IoError> {
+        let mut summary = Summary::default();
+        kseg_journal::replay_with_losses(backend, root, |event| {
+            summary.add(root, event);
+            Ok::<_, IoError>(())
+        })?;
+
+        summary.damage.dedup();
+        Ok(summary)
+    }
+
+    fn add(&mut self, root: &Path, event: Event<'_>) {
+        match event {
+            Event::Entry(mut entry) => {
+                while let Some(Chunk { topic_id, partition, offsets, kind, .. }) =
+                    take_valid_chunk(&mut entry)
+                {
+                    let key = (topic_id, partition);
+                    match kind {
+                        ChunkKind::Exact | ChunkKind::Tail => {
+                            self.partitions.entry(key).or_default().add(offsets)
+                        }
+                        ChunkKind::Release => _ = self.partitions.remove(&key),
+                        ChunkKind::Deletion => {}
+                    }
+                }
+                if !entry.is_empty() {
+                    self.damage.push(Damage { path: root.to_owned(), ..Damage::default() });
+                }
+            }
+            Event::Damage { path, position, .. } | Event::InvalidLastFrame { path, position, .. } => {
+                self.damage.push(Damage {
+                    path: path.to_owned(),
+                    position: Some(position),
+                    is_last_frame: matches!(event, Event::InvalidLastFrame { .. }),
+                    is_measured: false,
+                });
+            }
+            Event::LostEntry(entry) => {
+                let Some(damage) = self.damage.last_mut() else { return };
+                for (key, offsets) in lost_chunks(entry) {
+                    self.partitions.entry(key).or_default().add_lost(offsets);
+                    damage.is_measured = true;
+                }
+            }
+            _ => {}
+        }
+    }
+
+    /// Returns whether the journal has damage that makes an open fail.
+    pub(crate) fn needs_repair(&self) -> bool {
+        self.damage.iter().any(|damage| !damage.is_last_frame)
+    }
+
+    /// Returns the offsets that the journal has for the partition in `folder`.
+    pub(crate) fn coverage(&self, backend: &dyn Backend, folder: &Path) -> Option<&Coverage> {
+        self.partitions.get(&key(backend, folder)?)
+    }
+
+    /// Returns the missing folders of registered topics that the journal has records for, with the offsets of those.
+    pub(crate) fn lost_folders(&self, backend: &dyn Backend, root: &Path) -> Vec<(PathBuf, &Coverage)> {
+        let Ok(snapshot) = DirSnapshot::load(backend, root) else { return Vec::new() };
+        let topics =
+            snapshot.topics().into_iter().flatten().filter(|(name, _)| !snapshot.is_being_deleted(name));
+        let names: BTreeMap<_, _> = topics.map(|(name, topic)| (topic.id, name)).collect();
+        let folders = self.partitions.iter().filter_map(|(&(id, index), coverage)| {
+            let folder = root.join(TopicPartition::new(*names.get(&id)?, index).to_string());
+            matches!(backend.names().stat(&folder), Ok(None)).then_some((folder, coverage))
+        });
+        folders.collect()
+    }
+
+    /// Returns the journalled records that the partition in `folder` lacks.
+    pub(crate) fn missing(&self, backend: &dyn Backend, folder: &Path) -> Result<Option<Missing>, IoError> {
+        let Some((key, coverage)) = key(backend, folder).and_then(|key| self.partitions.get_key_value(&key))
+        else {
+            return Ok(None);
+        };
+        let active = active_segment(backend, folder)?;
+        let seen = active.as_ref().map(|active| version(backend, &active.path)).transpose()?.flatten();
+        if seen.is_some() && self.complete.lock().get(key) == seen.as_ref() {
+            return Ok(None);
+        }
+        let missing = match Missing::find(backend, active.as_ref(), coverage) {
+            // A writer has deleted the segment.
+            Err(error) if error.kind() == ErrorKind::NotFound => return Ok(None),
+            missing => missing?,
+        };
+        if missing.is_none() {
+            self.complete.lock().extend(seen.map(|seen| (*key, seen)));
+            return Ok(None);
+        }
+        // If the backend cannot query locks, a writer may have truncated the log. It rewrites the journal first.
+        for file in &self.files {
+            if version(backend, &file.0)?.as_ref() != Some(file) {
+                return Ok(None);
+            }
+        }
+        Ok(missing)
+    }
+}
+
+/// Returns whether a folder of the registered topic `id` is missing, although no store has begun to delete that topic.
+pub(crate) fn is_lost(backend: &dyn Backend, folder: &Path, id: Uuid) -> bool {
+    let (names, marker) = (backend.names(), format!("{DELETING_PREFIX}{id}"));
+    let is_marker = |entry: &Entry| entry.name.as_encoded_bytes().starts_with(marker.as_bytes());
+    matches!(names.stat(folder), Ok(None))
+        && folder.parent().is_some_and(|root| names.list(root).is_ok_and(|all| !all.iter().any(is_marker)))
+}
+
+/// Journalled records that are not readable in their log.
+#[derive(Clone, Debug)]
+pub(crate) struct Missing {
+    pub(crate) offsets: Range<Offset>,
+    /// The base offset of the active segment.
+    pub(crate) segment: Offset,
+    /// The position of the first missing record in that segment, if the journal has all records from there on.
+    pub(crate) position: Option<u64>,
+    /// Whether the log also has or had durable records after its valid batches that the journal lacks.
+    needs_repair: bool,
+}
+
+impl Missing {
+    /// Checks only the active segment, because a log that uses the journal syncs a segment before it rolls.
+    fn find(
+        backend: &dyn Backend,
+        active: Option<&SegmentFile>,
+        coverage: &Coverage,
+    ) -> Result<Option<Missing>, IoError> {
+        let journalled = coverage.offsets();
+        let segment = active.map_or(Offset::ZERO, |active| active.base);
+        let (mut reached, mut position) = (segment, 0);
+        let mut remains = Remains::default();
+        if let Some(active) = active.filter(|_| segment < journalled.end) {
+            let mut scanner = Scanner::new(BufferedFile::open(backend, &active.path)?);
+            seek_offset(backend, &mut scanner, active, journalled.start)?;
+            reached = scanner.skip_valid(segment, journalled.end)?;
+            position = scanner.position();
+            if reached < journalled.end {
+                remains = examine(&mut scanner, reached, coverage)?;
+            }
+        }
+
+        let offsets = reached.max(journalled.start)..journalled.end;
+        let needs_repair = remains.is_durable || reached < coverage.last_run().start;
+        let is_replaced = remains.end <= reached || (!needs_repair && remains.end <= journalled.end);
+        let position = (reached >= journalled.start && is_replaced).then_some(position);
+        Ok((!offsets.is_empty()).then_some(Missing { offsets, segment, position, needs_repair }))
+    }
+}
+
+/// Returns the offset after the valid batches at the start of the active segment in `folder`, if there is one.
+pub(crate) fn valid_end(backend: &dyn Backend, folder: &Path) -> Result<Option<Offset>, IoError> {
+    let Some(active) = active_segment(backend, folder)? else { return Ok(None) };
+    let mut scanner = Scanner::new(BufferedFile::open(backend, &active.path)?);
+    scanner.skip_valid(active.base, Offset::new(i64::MAX)).map(Some)
+}
+
+/// Returns the offsets that the journal has and the segments in `folder` lack, if there are any. A writer may be running.
+pub fn only_in_journal(backend: &dyn Backend, folder: &Path) -> Result<Option<Range<Offset>>, IoError> {
+    let Some(journalled) = JournalView::poll_folder(backend, folder)?.journalled else { return Ok(None) };
+    let mut coverage = Coverage::default();
+    coverage.add(journalled.offsets);
+    match Missing::find(backend, active_segment(backend, folder)?.as_ref(), &coverage) {
+        // A writer has deleted the segment.
+        Err(error) if error.kind() == ErrorKind::NotFound => Ok(None),
+        missing => Ok(missing?.map(|missing| missing.offsets)),
+    }
+}
+
+/// Fails if a reader of the partition in `folder` would miss acknowledged records.
+pub(super) fn check(backend: &dyn Backend, folder: &Path) -> Result<(), ReadError> {
+    let Some((root, _)) = locate(folder) else { return Ok(()) };
+    // Listing the folder reports a path that is not one.
+    let pending = matches!(backend.names().stat(&folder.join(PENDING_FILE)), Ok(Some(_)));
+    let reason = match Summary::of_idle(backend, &root)? {
+        _ if pending => format!("acknowledged records are waiting in {PENDING_FILE}"),
+        Some(summary) if summary.needs_repair() => {
+            "the journal is damaged, so acknowledged records may be missing".to_owned()
+        }
+        Some(summary) => match summary.missing(backend, folder)? {
+            Some(missing) if missing.needs_repair => {
+                let (first, last) = (missing.offsets.start, missing.offsets.end.get() - 1);
+                format!(
+                    "offsets {first} to {last} are only in the journal, and other ones are missing or damaged"
+                )
+            }
+            _ => return Ok(()),
+        },
+        None => return Ok(()),
+    };
+    Err(ReadError::ReplayNeeded { dir: folder.to_owned(), data_dir: root, reason })
+}
+
+/// Returns the data directory and the partition of `folder`, unless it is a deleted, stray or future copy.
+pub(crate) fn locate(folder: &Path) -> Option<(PathBuf, TopicPartition)> {
+    let split = |folder: &Path| {
+        let name = parse_dir_name(folder.file_name()?.to_str()?).ok()?;
+        let root = folder.parent().filter(|root| !root.as_os_str().is_empty()).unwrap_or(Path::new("."));
+        Some((root.to_owned(), name))
+    };
+    // A path such as `.` or a symbolic link can hide the partition or its store. A store can also link to a folder elsewhere.
+    let is_in_store = |(root, _): &(PathBuf, _)| root.join(TOPICS).exists();
+    let (given, resolved) = (split(folder), || split(&folder.canonicalize().ok()?));
+    let (root, (partition, kind)) = match given {
+        Some(given) if folder.is_symlink() && !is_in_store(&given) => {
+            resolved().filter(is_in_store).unwrap_or(given)
+        }
+        Some(given) => given,
+        None => resolved()?,
+    };
+    (kind == DirKind::Current).then_some((root, partition))
+}
+
+/// Returns the topic id and partition number under which the journal stores the records of `folder`.
+pub(super) fn key(backend: &dyn Backend, folder: &Path) -> Option<(Uuid, i32)> {
+    let (root, partition) = locate(folder)?;
+    let stored = read_topic_id(backend, folder).ok().flatten();
+    let listed = || Some(DirSnapshot::load(backend, &root).ok()?.topics().ok()?.get(&partition.topic)?.id);
+    let id = stored.or_else(listed)?;
+    Some((id, partition.partition))
+}
+
+fn active_segment(backend: &dyn Backend, folder: &Path) -> Result<Option<SegmentFile>, IoError> {
+    let segments = backend.names().list(folder)?.into_iter().filter_map(|entry| {
+        let name = parse_file_name(entry.name.to_str()?)?;
+        let path = folder.join(entry.name);
+        let segment = SegmentFile { base: name.offset, next_base: None, path, size: entry.len };
+        (name.kind == FileKind::Log && name.suffix == Suffix::None).then_some(segment)
+    });
+    Ok(segments.max_by_key(|segment| segment.base))
+}
+
+fn version(backend: &dyn Backend, path: &Path) -> Result<Option<Version>, IoError> {
+    let Some(stat) = backend.names().stat(path)? else { return Ok(None) };
+    let mut start = [0; 32];
+    match backend.open(path, OpenHow::Read) {
+        Err(error) if error.kind() == ErrorKind::NotFound => return Ok(None),
+        file => file?.read_at(&mut start, 0)?,
+    };
+    Ok(Some((path.to_owned(), stat.len, stat.modified, start)))
+}

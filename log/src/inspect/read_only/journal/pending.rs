@@ -1,0 +1,112 @@
+//! The journalled batches of one partition, in memory.
+
+use std::collections::BTreeMap;
+use std::ops::Range;
+use std::path::{Path, PathBuf};
+
+use bytes::Bytes;
+use kseg_format::{Batches, Offset};
+use kseg_io_backends::{Backend, IoError};
+use kseg_journal::Event;
+
+use super::{Coverage, Missing, active_segment, key, take_valid_chunk};
+use crate::kafka::partition::restore::{PENDING_FILE, PENDING_SIZE_MAX};
+use crate::store::chunk::{Chunk, ChunkKind};
+
+/// The file that holds a partition's journalled records until its log can be opened.
+#[derive(Debug, Default)]
+pub(crate) struct PendingFile {
+    pub(crate) path: PathBuf,
+    pub(crate) coverage: Coverage,
+    /// The position of the first damage, and a replacement file with the intact batches.
+    pub(crate) salvaged: Option<(u64, Vec<u8>)>,
+    /// The end offset and bytes of each batch, by base offset.
+    batches: BTreeMap<Offset, (Offset, Bytes)>,
+}
+
+impl PendingFile {
+    pub(crate) fn read(backend: &dyn Backend, folder: &Path) -> Result<Option<PendingFile>, IoError> {
+        let path = folder.join(PENDING_FILE);
+        let Some(bytes) = backend.names().read(&path, PENDING_SIZE_MAX)? else { return Ok(None) };
+        let mut pending = PendingFile { path, ..PendingFile::default() };
+
+        let mut rest = &bytes[..];
+        while let Some(chunk) = take_valid_chunk(&mut rest) {
+            pending.add(&chunk);
+        }
+
+        if !rest.is_empty() {
+            let valid = &bytes[..bytes.len() - rest.len()];
+            let later = pending.salvage(rest);
+            pending.salvaged = Some((valid.len() as u64, [valid, &later].concat()));
+        }
+        Ok(Some(pending))
+    }
+
+    /// Returns the file that a replay of the journal in `root` would write to `folder`.
+    pub(crate) fn preview(backend: &dyn Backend, root: &Path, folder: &Path) -> Result<PendingFile, IoError> {
+        let key = key(backend, folder);
+        let mut pending = PendingFile { path: folder.join(PENDING_FILE), ..PendingFile::default() };
+
+        kseg_journal::replay(backend, root, |event| {
+            let Event::Entry(mut entry) = event else { return Ok(()) };
+            while let Some(chunk) = take_valid_chunk(&mut entry) {
+                if Some((chunk.topic_id, chunk.partition)) == key {
+                    pending.add(&chunk);
+                }
+            }
+            Ok::<_, IoError>(())
+        })?;
+        Ok(pending)
+    }
+
+    fn add(&mut self, chunk: &Chunk<'_>) {
+        if chunk.kind == ChunkKind::Deletion {
+            return;
+        }
+        if chunk.kind == ChunkKind::Release {
+            self.coverage = Coverage::default();
+            return self.batches.clear();
+        }
+        if chunk.batches.is_empty() {
+            return self.coverage.add_lost(chunk.offsets.clone());
+        }
+
+        self.coverage.add(chunk.offsets.clone());
+        for batch in Batches::new(chunk.batches).flatten() {
+            if let Some(base) = batch.base_offset().filter(|&base| base < batch.next_offset()) {
+                self.batches.insert(base, (batch.next_offset(), Bytes::copy_from_slice(batch.as_bytes())));
+            }
+        }
+    }
+
+    /// Adds the intact batches of `damaged`, as far as its length fields lead. Returns them as chunks.
+    fn salvage(&mut self, mut damaged: &[u8]) -> Vec<u8> {
+        let mut chunks = Vec::new();
+        while let Some(chunk) = Chunk::take(&mut damaged) {
+            let key = (chunk.topic_id, chunk.partition);
+            if let Some(offset) = chunk.deleted_before() {
+                chunks.extend(Chunk::deletion(key, offset));
+            }
+            for batch in Batches::new(chunk.batches).map_while(Result::ok) {
+                let (Ok(_), Some(base)) = (batch.verify(), batch.base_offset()) else { continue };
+                let intact = Chunk { offsets: base..batch.next_offset(), batches: batch.as_bytes(), ..chunk };
+                self.add(&intact);
+                chunks.extend(Chunk::header(key, &intact.offsets, batch.size(), chunk.kind));
+                chunks.extend(intact.batches);
+            }
+        }
+        chunks
+    }
+
+    /// Returns the first batch that is completely within `offsets`, with its own offsets.
+    pub(crate) fn first_within(&self, offsets: Range<Offset>) -> Option<(Range<Offset>, &[u8])> {
+        let (&base, (end, bytes)) = self.batches.range(offsets.start..).next()?;
+        (*end <= offsets.end).then_some((base..*end, bytes))
+    }
+
+    /// Returns the records in the file that the partition in `folder` lacks.
+    pub(crate) fn missing(&self, backend: &dyn Backend, folder: &Path) -> Result<Option<Missing>, IoError> {
+        Missing::find(backend, active_segment(backend, folder)?.as_ref(), &self.coverage)
+    }
+}

@@ -1,0 +1,265 @@
+//! The segments that recovery would keep, derived from a directory listing without changing any file.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::io::ErrorKind;
+use std::path::{Path, PathBuf};
+
+use kseg_format::Offset;
+use kseg_io_backends::{Backend, Kind};
+use kseg_segment::{FileKind, FileName, Suffix, file_name, parse_file_name};
+
+use super::event::{ReadError, ReadWarning, Result};
+use super::partition::Partition;
+use super::snapshot::take_left_over;
+use super::tail::{Journalled, Polled};
+use crate::error::Error;
+use crate::kafka::partition::segment_swap::outcome::SwapOutcome;
+use crate::kafka::partition::segment_swap::parse_list_name;
+use crate::store::manifest::PartitionClaim;
+
+/// The number of times an operation is retried after a writer changed the files.
+pub(super) const CHANGE_RETRIES: u32 = 100;
+
+/// The `.log` or `.log.swap` file of a segment.
+#[derive(Debug, Clone)]
+#[non_exhaustive]
+pub struct SegmentFile {
+    /// The base offset.
+    pub base: Offset,
+    /// The base offset of the next segment, or `None` for the active segment.
+    pub next_base: Option<Offset>,
+    /// The file.
+    pub path: PathBuf,
+    /// The size of the file when it was listed.
+    pub size: u64,
+}
+
+/// A snapshot of a partition directory.
+#[derive(Debug, Default)]
+pub(super) struct Layout {
+    /// The segments in offset order.
+    pub(super) segments: Vec<SegmentFile>,
+    /// The base offsets of index files that have no `.log` file.
+    pub(super) orphans: BTreeSet<Offset>,
+    /// The base offsets of segments that are being deleted or replaced.
+    pub(super) retired: BTreeSet<Offset>,
+    /// The offset of the newest producer snapshot.
+    pub(super) last_snapshot: Option<Offset>,
+    pub(super) stored_start: Offset,
+    pub(super) start_warning: Option<ReadWarning>,
+    /// The offsets that the journal had before the directory was listed.
+    pub(super) journalled: Option<Journalled>,
+    listing: Listing,
+}
+
+impl Layout {
+    /// Takes a new snapshot.
+    pub(super) fn reload(&self, partition: &Partition) -> Result<Layout> {
+        if partition.is_file {
+            return Layout::of_file(partition);
+        }
+        let Polled { journalled, deleted_before } = partition.poll_journal()?;
+        let (stored_start, start_warning, final_claim) = partition.stored_start();
+        let stored_start = stored_start.max(deleted_before);
+        let layout = Layout::from_listing(
+            partition,
+            self.listing.reload(partition, final_claim.as_ref())?,
+            stored_start,
+            start_warning,
+        )?;
+        Ok(Layout { journalled, ..layout })
+    }
+
+    /// Returns the offset after the journalled records, or 0.
+    pub(super) fn journalled_end(&self) -> Offset {
+        self.journalled.as_ref().map_or(Offset::ZERO, |journalled| journalled.offsets.end)
+    }
+
+    /// Treats damage in the active segment as its end if the journal has the records, as after a torn write.
+    pub(super) fn unless_journalled<T: Default>(&self, result: Result<T>) -> Result<T> {
+        match &result {
+            Err(
+                ReadError::InvalidBatch { path, offset, .. } | ReadError::InvalidSegment { path, offset, .. },
+            ) if self.segments.last().is_some_and(|active| active.path == *path)
+                && self.journalled.as_ref().is_some_and(|journalled| journalled.offsets.contains(offset)) =>
+            {
+                Ok(T::default())
+            }
+            _ => result,
+        }
+    }
+
+    fn of_file(partition: &Partition) -> Result<Layout> {
+        let path = partition.dir.clone();
+        let mut scanner = partition.scan(&path)?;
+        let first =
+            scanner.header()?.map(|header| header.base_offset().unwrap_or_default().max(Offset::ZERO));
+        let named = path.file_name().and_then(|name| parse_file_name(name.to_str()?)).map(|name| name.offset);
+        let fits = |named: &Offset| !partition.is_copy || first.is_none_or(|first| *named <= first);
+        let base = named.filter(fits).or(first).unwrap_or_default();
+        let segments = vec![SegmentFile { base, next_base: None, path, size: scanner.end() }];
+        Ok(Layout { segments, stored_start: base, ..Layout::default() })
+    }
+
+    pub(super) fn from_listing(
+        partition: &Partition,
+        listing: Listing,
+        stored_start: Offset,
+        start_warning: Option<ReadWarning>,
+    ) -> Result<Layout> {
+        let layout =
+            Layout::of_listing(&*partition.backend, &partition.dir, listing).map_err(
+                |error| match error {
+                    Error::Io(error) if error.kind() == ErrorKind::NotFound => {
+                        ReadError::Changed { path: error.path().into() }
+                    }
+                    Error::Segment { source: kseg_segment::Error::Io(error), .. } => error.into(),
+                    other => ReadError::Log(other),
+                },
+            )?;
+        Ok(Layout { stored_start, start_warning, ..layout })
+    }
+
+    /// Returns the layout of the folder `dir`, without its stored start offset.
+    pub(super) fn of_listing(backend: &dyn Backend, dir: &Path, listing: Listing) -> Result<Layout, Error> {
+        let swap = listing.swap_outcome(backend, dir)?;
+        let (mut logs, mut retired) = (BTreeMap::new(), BTreeSet::new());
+        for (&file, (name, size)) in &listing.files {
+            let is_log = file.kind == FileKind::Log;
+            // A `.log.swap` file sorts after the `.log` file that it replaces.
+            if is_log && swap.keeps(file) {
+                logs.insert(file.offset, (name, *size));
+            }
+            let is_renamed =
+                file.suffix == Suffix::Deleted || file.suffix == Suffix::Swap && swap.keeps(file);
+            if is_log && is_renamed || swap.removes(file.offset) || swap.adds(file.offset) {
+                retired.insert(file.offset);
+            }
+        }
+        let next_bases = logs.keys().copied().skip(1).map(Some).chain([None]);
+        let segments = logs
+            .iter()
+            .zip(next_bases)
+            .map(|((&base, &(name, size)), next_base)| SegmentFile {
+                base,
+                next_base,
+                path: dir.join(name),
+                size,
+            })
+            .collect();
+        let orphans = [FileKind::OffsetIndex, FileKind::TimeIndex, FileKind::TxnIndex]
+            .into_iter()
+            .flat_map(|kind| {
+                // Deletion renames the `.log` file first. An index that has a `.deleted` twin belongs to a newer segment,
+                // which is lost unless compaction or retention is deleting it too.
+                let is_kept = |base: &Offset| !swap.removes(*base) && logs.range(..base).next().is_some();
+                let renamed: BTreeSet<_> = listing.offsets(kind, Suffix::Deleted).filter(is_kept).collect();
+                let retired = &retired;
+                listing
+                    .offsets(kind, Suffix::None)
+                    .filter(move |base| !retired.contains(base) || renamed.contains(base))
+            })
+            .filter(|base| !logs.contains_key(base))
+            .collect();
+        let last_snapshot = listing.offsets(FileKind::Snapshot, Suffix::None).max();
+        Ok(Layout { segments, orphans, retired, last_snapshot, listing, ..Layout::default() })
+    }
+
+    /// Returns the log start offset.
+    pub(super) fn start(&self) -> Offset {
+        self.segments.first().map_or(self.stored_start, |first| first.base.max(self.stored_start))
+    }
+
+    /// Returns the last segment that starts at or before `offset`.
+    pub(super) fn segment_of(&self, offset: Offset) -> Option<&SegmentFile> {
+        self.segments[..self.segments.partition_point(|segment| segment.base <= offset)].last()
+    }
+}
+
+/// The recognized files of a partition directory.
+#[derive(Debug, Default)]
+pub(super) struct Listing {
+    /// The name and size of each segment file.
+    files: BTreeMap<FileName, (String, u64)>,
+    /// The name of each `.sources` file.
+    swap_lists: BTreeMap<(Offset, Suffix), String>,
+}
+
+impl FromIterator<(String, u64)> for Listing {
+    fn from_iter<I: IntoIterator<Item = (String, u64)>>(files: I) -> Listing {
+        let mut listing = Listing::default();
+        for (name, len) in files {
+            if let Some(file) = parse_file_name(&name) {
+                // If two names parse to the same offset, the zero-padded one wins.
+                if !listing.files.contains_key(&file)
+                    || name == file_name(file.offset, file.kind, file.suffix)
+                {
+                    listing.files.insert(file, (name, len));
+                }
+            } else if let Some(list) = parse_list_name(&name) {
+                listing.swap_lists.insert(list, name);
+            }
+        }
+        listing
+    }
+}
+
+impl Listing {
+    /// Lists the directory until two listings agree, because one listing can miss a file that is being renamed.
+    fn reload(&self, partition: &Partition, final_claim: Option<&PartitionClaim>) -> Result<Listing> {
+        let mut previous = Listing::read(partition, final_claim)?;
+        if previous.agrees_with(self) {
+            return Ok(previous);
+        }
+        let newest = previous.files.keys().next_back().map(|file| file.offset);
+        for _ in 0..CHANGE_RETRIES {
+            let mut current = Listing::read(partition, final_claim)?;
+            // Keep at most one newer segment, or the listings would never agree while a writer rolls quickly.
+            let limit = current.offsets(FileKind::Log, Suffix::None).find(|base| Some(*base) > newest);
+            current.files.retain(|file, _| limit.is_none_or(|limit| file.offset <= limit));
+            if current.agrees_with(&previous) {
+                return Ok(current);
+            }
+            previous = current;
+        }
+        Err(ReadError::Changed { path: partition.dir.clone() })
+    }
+
+    fn agrees_with(&self, other: &Listing) -> bool {
+        let relevant = |file: &&FileName| file.suffix != Suffix::Deleted;
+        self.swap_lists == other.swap_lists
+            && self.files.keys().filter(relevant).eq(other.files.keys().filter(relevant))
+    }
+
+    fn read(partition: &Partition, final_claim: Option<&PartitionClaim>) -> Result<Listing> {
+        let not_a_directory =
+            |found| ReadError::Log(Error::NotADirectory { path: partition.dir.clone(), found });
+        let mut entries =
+            partition.backend.names().list(&partition.dir).map_err(|error| match error.kind() {
+                ErrorKind::NotFound => not_a_directory("nothing: it does not exist"),
+                ErrorKind::NotADirectory => not_a_directory("a file"),
+                _ => error.into(),
+            })?;
+
+        // A writer may have opened the store since the claim was read.
+        let left_over = take_left_over(final_claim, &mut entries);
+        if !left_over.is_empty() && partition.stored_start().2.as_ref() != final_claim {
+            entries.extend(left_over);
+        }
+        let files = entries.into_iter().filter(|entry| entry.kind == Kind::File);
+        Ok(files.filter_map(|entry| Some((entry.name.into_string().ok()?, entry.len))).collect())
+    }
+
+    fn offsets(&self, kind: FileKind, suffix: Suffix) -> impl Iterator<Item = Offset> {
+        self.files
+            .keys()
+            .filter(move |file| file.kind == kind && file.suffix == suffix)
+            .map(|file| file.offset)
+    }
+
+    fn swap_outcome(&self, backend: &dyn Backend, dir: &Path) -> Result<SwapOutcome, Error> {
+        let files = self.files.iter().map(|(file, (name, _))| (name.as_str(), *file));
+        let lists = self.swap_lists.iter().map(|((_, suffix), name)| (name.as_str(), *suffix));
+        SwapOutcome::read(backend, dir, files, lists)
+    }
+}

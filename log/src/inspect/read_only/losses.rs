@@ -1,0 +1,453 @@
+//! Compares the files of a store with the claims of its [manifest](crate::store::manifest), without changing any file.
+//!
+//! Opening, readers, the verifier, repair, backups and uploads all find losses here.
+
+use std::fmt;
+use std::io::ErrorKind;
+use std::ops::Range;
+use std::path::{Path, PathBuf};
+
+use kseg_format::checkpoint_files::LEADER_EPOCHS;
+use kseg_format::{Offset, PartitionMetadata, TopicPartition, Uuid, parse_epochs};
+use kseg_io_backends::{Backend, Kind};
+use kseg_segment::{FileKind, Suffix, file_name};
+
+use super::file::BufferedFile;
+use super::hints::seek_offset;
+use super::image::{end_after_damage, find_batch};
+use super::journal::{PendingFile, locate};
+use super::layout::{Layout, SegmentFile};
+use super::offloaded::deleted_before;
+use super::scanner::Scanner;
+use super::snapshot::{DirSnapshot, LOADS, Stamp};
+use crate::error::{Error, Result};
+use crate::kafka::config::topics_file::Topics;
+use crate::kafka::partition::metadata::read_topic_id;
+use crate::store::journal::parked;
+use crate::store::manifest::{Manifest, PartitionClaim, SegmentClaim, TopicClaim};
+use crate::store::own_files::TOPICS;
+
+/// The advice after every loss.
+pub(crate) const REMEDY: &str = "put the file back, or accept the loss with `kseg repair`";
+const EPOCHS_SIZE_MAX: u64 = 64 << 20;
+
+/// Data that a store must have and lacks.
+#[derive(Clone, Debug, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct Loss {
+    /// The file or folder.
+    pub path: PathBuf,
+    /// The missing offsets. The range is empty unless the loss is that of one partition.
+    pub offsets: Range<Offset>,
+    pub(crate) kind: LossKind,
+}
+
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(crate) enum LossKind {
+    Folder,
+    Segment,
+    SegmentEnd,
+    Journal,
+    /// The folder has this id in place of its topic's, so the journal seems to have no records for it.
+    TopicId(Uuid),
+    /// The folder is back, and its pending file is still in the data directory.
+    Pending,
+    /// The entry of the named topic.
+    Topic(String),
+}
+
+impl Loss {
+    /// Returns whether any of `offsets` is among the missing ones.
+    pub(crate) fn overlaps(&self, offsets: &Range<Offset>) -> bool {
+        self.offsets.start.max(offsets.start) < self.offsets.end.min(offsets.end)
+    }
+
+    /// Describes the loss without its path and offsets.
+    pub(crate) fn cause(&self) -> String {
+        match &self.kind {
+            LossKind::Folder => "the folder is missing".to_owned(),
+            LossKind::Segment => "the segment is missing".to_owned(),
+            LossKind::SegmentEnd => "the segment ends before its durable records".to_owned(),
+            LossKind::Pending => "journalled records wait in this file until the store is opened".to_owned(),
+            LossKind::TopicId(found) => format!("the id {found} is not that of the topic"),
+            LossKind::Journal => {
+                "the journal is missing, damaged or an older copy, so acknowledged records may be lost"
+                    .to_owned()
+            }
+            LossKind::Topic(name) => {
+                format!("the entry of topic {name} is missing, or was not written by the store")
+            }
+        }
+    }
+}
+
+impl From<Loss> for Error {
+    fn from(loss: Loss) -> Error {
+        let Range { start, end } = loss.offsets;
+        let cause = match &loss.kind {
+            LossKind::Topic(_) => format!("{}; `kseg repair` restores it", loss.cause()),
+            LossKind::Pending => loss.cause(),
+            _ if start >= end => format!("{}; {REMEDY}", loss.cause()),
+            _ => format!("{}, so offsets {start} to {} are lost; {REMEDY}", loss.cause(), end.get() - 1),
+        };
+        Error::Lost { path: loss.path, cause }
+    }
+}
+
+impl fmt::Display for Loss {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        Error::from(self.clone()).fmt(f)
+    }
+}
+
+/// Returns the loss of the journal in `root`, if there is one.
+pub(crate) fn of_journal(backend: &dyn Backend, root: &Path, manifest: &Manifest) -> Result<Option<Loss>> {
+    let Some(mark) = manifest.journal else { return Ok(None) };
+    let lost = mark.find_lost_file(backend, root)?;
+    if lost.is_some() && !kseg_journal::exists(backend, root)? && was_replayed(backend, root, manifest) {
+        return Ok(None);
+    }
+    Ok(lost.map(|name| Loss { path: root.join(name), offsets: Range::default(), kind: LossKind::Journal }))
+}
+
+/// Returns whether a log was closed with more records than the manifest knows. `kseg repair` of an earlier release does
+/// that after its replay, and keeps the seal.
+fn was_replayed(backend: &dyn Backend, root: &Path, manifest: &Manifest) -> bool {
+    manifest.partitions.iter().any(|(partition, claim)| {
+        let Ok(Some(layout)) = list(backend, &root.join(partition.to_string())) else { return false };
+        let Some(active) = layout.segments.last() else { return false };
+        layout.last_snapshot > Some(claim.offsets.end.max(active.base))
+    })
+}
+
+/// Returns the layout of a folder, or `None` if it is missing.
+fn list(backend: &dyn Backend, folder: &Path) -> Result<Option<Layout>> {
+    let entries = match backend.names().list(folder) {
+        Err(error) if matches!(error.kind(), ErrorKind::NotFound | ErrorKind::NotADirectory) => {
+            return Ok(None);
+        }
+        entries => entries?,
+    };
+    let files = entries.into_iter().filter(|entry| entry.kind == Kind::File);
+    let listing = files.filter_map(|entry| Some((entry.name.into_string().ok()?, entry.len))).collect();
+    Layout::of_listing(backend, folder, listing).map(Some)
+}
+
+/// Returns the entries that `topics` lacks or has changed. A changed retention limit would delete records.
+pub(crate) fn of_topics(root: &Path, manifest: &Manifest, topics: &Topics) -> Vec<Loss> {
+    let mut losses = Vec::new();
+    for (name, claim) in &manifest.topics {
+        if matches!(claim, TopicClaim::Exact(topic) if topics.0.get(name) != Some(topic)) {
+            let kind = LossKind::Topic(name.clone());
+            losses.push(Loss { path: root.join(TOPICS), offsets: Range::default(), kind });
+        }
+    }
+    losses
+}
+
+/// Returns the losses of a partition of the topic `id`. Its pending records must reach `known_end`.
+pub(crate) fn of_partition(
+    backend: &dyn Backend,
+    root: &Path,
+    partition: &TopicPartition,
+    id: Option<Uuid>,
+    claim: Option<&PartitionClaim>,
+    known_end: Option<Offset>,
+) -> Result<Vec<Loss>> {
+    let names = backend.names();
+    let folder = root.join(partition.to_string());
+    let mut losses = claim.map_or(Ok(Vec::new()), |claim| of_folder(backend, &folder, claim))?;
+
+    if let Some(path) = id.map(|id| parked::path(root, id, partition.partition))
+        && names.stat(&path)?.is_some()
+    {
+        let offsets = Range::default();
+        if names.stat(&folder)?.is_some() {
+            losses.push(Loss { path, offsets, kind: LossKind::Pending });
+        } else if losses.is_empty() {
+            losses.push(Loss { path: folder, offsets, kind: LossKind::Folder });
+        }
+    } else if let Some((claim, end)) = claim.zip(known_end)
+        && end > claim.offsets.end
+        && losses.is_empty()
+        && PendingFile::read(backend, &folder)?.is_none_or(|pending| pending.coverage.offsets().end < end)
+    {
+        // A replay may have moved the records to the segments.
+        losses =
+            of_folder(backend, &folder, &PartitionClaim { offsets: claim.offsets.end..end, segments: None })?;
+    }
+    Ok(losses)
+}
+
+/// Returns the claimed offsets that the segments in `folder` lack, in order.
+fn of_folder(backend: &dyn Backend, folder: &Path, claim: &PartitionClaim) -> Result<Vec<Loss>> {
+    if claim.offsets.is_empty() {
+        return Ok(Vec::new());
+    }
+    let Some(layout) = list(backend, folder)? else {
+        let offsets = claim.offsets.clone();
+        return Ok(vec![Loss { path: folder.to_owned(), offsets, kind: LossKind::Folder }]);
+    };
+
+    let mut losses = Vec::new();
+    for segment in claim.segments.clone().unwrap_or_else(|| infer_segments(&layout, claim)) {
+        losses.extend(of_segment(backend, folder, &layout, &segment)?);
+    }
+    if losses.is_empty() {
+        return Ok(losses);
+    }
+
+    // `kseg trim` of an earlier release keeps the seal, and records its deletion only in the leader epochs.
+    let first = layout.segments.first().map_or(Offset::ZERO, |first| first.base);
+    let trimmed = first_epoch_start(backend, folder)?.min(first);
+    let start = claim.offsets.start.max(trimmed).max(deleted_before(backend, folder)?);
+    losses.retain_mut(|loss| {
+        loss.offsets.start = loss.offsets.start.max(start);
+        !loss.offsets.is_empty()
+    });
+    Ok(losses)
+}
+
+/// Returns the segments that a claim from Kafka's checkpoints implies: the last one, and those whose indexes remain.
+fn infer_segments(layout: &Layout, claim: &PartitionClaim) -> Vec<SegmentClaim> {
+    let mut bases: Vec<_> = layout.segments.iter().map(|segment| segment.base).collect();
+    bases.extend(&layout.orphans);
+    bases.sort();
+    if bases.is_empty() {
+        bases.push(claim.offsets.start);
+    }
+
+    let mut segments = Vec::new();
+    for (index, &base) in bases.iter().enumerate().take_while(|(_, base)| **base < claim.offsets.end) {
+        let next = bases.get(index + 1).copied();
+        if next.is_none_or(|next| next > claim.offsets.end) || layout.orphans.contains(&base) {
+            let end = next.map_or(claim.offsets.end, |next| next.min(claim.offsets.end));
+            segments.push(SegmentClaim { offsets: base..end, size: u64::MAX });
+        }
+    }
+    segments
+}
+
+/// Returns the offsets of `claim` that no file holds. Other files may have them, as in a folder from a backup.
+fn of_segment(
+    backend: &dyn Backend,
+    folder: &Path,
+    layout: &Layout,
+    claim: &SegmentClaim,
+) -> Result<Vec<Loss>> {
+    let Range { start: base, end } = claim.offsets;
+    let own = layout.segment_of(base).filter(|file| file.base == base);
+    if own.is_some_and(|file| file.size == claim.size) || claim.size == 0 {
+        return Ok(Vec::new());
+    }
+
+    let mut missing = Vec::new();
+    let mut reached = base;
+    for file in &layout.segments {
+        if file.base < end && file.next_base.is_none_or(|next| next > base) {
+            missing.push(reached..file.base);
+            reached = reached.max(end_of(backend, file, end)?);
+        }
+    }
+    missing.push(reached..end);
+    missing.retain(|offsets| !offsets.is_empty());
+
+    let loss = |offsets: Range<Offset>| match layout.segment_of(offsets.start) {
+        Some(file) if own.is_some() || offsets.start > base => {
+            Loss { path: file.path.clone(), offsets, kind: LossKind::SegmentEnd }
+        }
+        _ => {
+            let path = folder.join(file_name(base, FileKind::Log, Suffix::None));
+            Loss { path, offsets, kind: LossKind::Segment }
+        }
+    };
+    Ok(missing.into_iter().map(loss).collect())
+}
+
+/// Returns the offset after the last valid batch of `file`. Stops reading at `limit`.
+fn end_of(backend: &dyn Backend, file: &SegmentFile, limit: Offset) -> Result<Offset> {
+    let mut scanner = Scanner::new(BufferedFile::open(backend, &file.path)?);
+    scanner.headers_only(true);
+    seek_offset(backend, &mut scanner, file, Offset::new(limit.get() - 1))?;
+
+    let end = scanner.skip_valid(file.base, limit)?;
+    Ok(if end < limit { end_after_damage(backend, file, end)? } else { end })
+}
+
+/// Fails if the last claimed batch in `folder` ends at a higher offset than it was written with.
+pub(crate) fn check_last_batch(
+    backend: &dyn Backend,
+    folder: &Path,
+    claim: Option<&PartitionClaim>,
+) -> Result<()> {
+    let Some(claim) = claim.and_then(|claim| claim.segments.as_ref()?.last()) else {
+        return Ok(());
+    };
+    let Range { start, end } = claim.offsets;
+    let path = folder.join(file_name(start, FileKind::Log, Suffix::None));
+
+    let last = Offset::new(end.get() - 1);
+    match find_batch(backend, &(start, path.clone()), last) {
+        // A repair can widen an empty batch that stands in for lost records.
+        Ok(Some((_, header))) if header.records_count() == Some(0) => Ok(()),
+        Ok(Some((position, header)))
+            if position + header.size() as u64 == claim.size && header.last_offset() > last =>
+        {
+            let cause = format!(
+                "expected the batch at position {position} to end at offset {last}, found {}; run `kseg repair`",
+                header.last_offset()
+            );
+            Err(Error::Metadata { path, cause })
+        }
+        Err(error) if error.kind() != ErrorKind::NotFound => Err(error.into()),
+        _ => Ok(()),
+    }
+}
+
+/// Returns whether the manifest of the store around `folder` has exactly this claim about a segment.
+pub(crate) fn is_claimed(backend: &dyn Backend, folder: &Path, segment: &SegmentClaim) -> bool {
+    let Some((root, partition)) = locate(folder) else { return false };
+    let Ok(snapshot) = DirSnapshot::load(backend, &root) else { return false };
+
+    let segments = snapshot.claim(&partition).and_then(|claim| claim.segments.as_ref());
+    segments.is_some_and(|segments| segments.contains(segment))
+}
+
+/// Returns the start of the oldest leader epoch, or 0. Every writer advances it with the log start offset.
+pub(crate) fn first_epoch_start(backend: &dyn Backend, folder: &Path) -> Result<Offset> {
+    let bytes = backend.names().read(&folder.join(LEADER_EPOCHS), EPOCHS_SIZE_MAX)?;
+    let epochs = parse_epochs(&bytes.unwrap_or_default()).unwrap_or_default();
+    Ok(epochs.first().map_or(Offset::ZERO, |epoch| epoch.start_offset))
+}
+
+/// # Losses
+impl DirSnapshot {
+    /// Returns the losses of a partition.
+    pub fn partition_losses(&self, backend: &dyn Backend, partition: &TopicPartition) -> Result<Vec<Loss>> {
+        let is_unchanged = |loss: &Loss, before: &Manifest, after: &Manifest| {
+            let id = |manifest: &Manifest| manifest.topics.get(&partition.topic).map(TopicClaim::id);
+            let is_of_segment = matches!(loss.kind, LossKind::Segment | LossKind::SegmentEnd);
+            id(before) == id(after)
+                && (!is_of_segment || keeps_segment(before, after, partition, loss.offsets.start))
+        };
+
+        self.confirmed(backend, is_unchanged, |snapshot| {
+            let manifest = &snapshot.stored.manifest;
+            let id = manifest.topics.get(&partition.topic).map(TopicClaim::id);
+            let mut losses = of_partition(
+                backend,
+                self.root(),
+                partition,
+                id,
+                manifest.partitions.get(partition),
+                manifest.known_end(partition),
+            )?;
+
+            let folder = self.root().join(partition.to_string());
+            if let Some(TopicClaim::Exact(topic)) = manifest.topics.get(&partition.topic)
+                && manifest.partitions.contains_key(partition)
+                && let Ok(Some(found)) = read_topic_id(backend, &folder)
+                && ![found, Uuid::ZERO].contains(&topic.id)
+            {
+                let path = folder.join(PartitionMetadata::FILE_NAME);
+                losses.push(Loss { path, offsets: Range::default(), kind: LossKind::TopicId(found) });
+            }
+            Ok(losses)
+        })
+    }
+
+    /// Fails if the last durable batch of a partition has other offsets than it was written with. No checksum covers them,
+    /// and no later batch may contradict them. The store must have no writer.
+    pub fn check_last_batch(&self, backend: &dyn Backend, partition: &TopicPartition) -> Result<()> {
+        check_last_batch(backend, &self.root().join(partition.to_string()), self.claim(partition))
+    }
+
+    /// Returns the loss of the journal, which can affect any partition.
+    pub fn journal_loss(&self, backend: &dyn Backend) -> Result<Option<Loss>> {
+        let is_unchanged = |_: &Loss, before: &Manifest, after: &Manifest| {
+            let marks = before.journal.zip(after.journal);
+            marks.is_some_and(|(before, after)| after.bytes_since(before).is_some())
+        };
+        let find = |snapshot: &DirSnapshot| {
+            Ok(Vec::from_iter(of_journal(backend, self.root(), &snapshot.stored.manifest)?))
+        };
+
+        Ok(self.confirmed(backend, is_unchanged, find)?.pop())
+    }
+
+    /// Returns the lost or changed entries of topics.
+    pub fn topic_losses(&self, backend: &dyn Backend) -> Result<Vec<Loss>> {
+        let is_unchanged = |loss: &Loss, before: &Manifest, after: &Manifest| match &loss.kind {
+            LossKind::Topic(name) => before.topics.get(name) == after.topics.get(name),
+            _ => unreachable!("only entries of topics are checked"),
+        };
+
+        self.confirmed(backend, is_unchanged, |snapshot| match &snapshot.stored.manifest {
+            manifest if manifest.topics.is_empty() => Ok(Vec::new()),
+            manifest => Ok(of_topics(self.root(), manifest, snapshot.valid_topics()?)),
+        })
+    }
+
+    /// Applies the rule for change to the losses that `find` reports.
+    ///
+    /// The first check only names the files. A loss counts if a later one finds it while its file keeps its identity and
+    /// its claim `is_unchanged`. A writer withdraws a claim before it acts, so one that keeps changing has lost nothing.
+    fn confirmed(
+        &self,
+        backend: &dyn Backend,
+        is_unchanged: impl Fn(&Loss, &Manifest, &Manifest) -> bool,
+        find: impl Fn(&DirSnapshot) -> Result<Vec<Loss>>,
+    ) -> Result<Vec<Loss>> {
+        let find = |snapshot: &DirSnapshot| match find(snapshot) {
+            // A writer has removed a listed file, so it has the partition open.
+            Err(Error::Io(error) | Error::Segment { source: kseg_segment::Error::Io(error), .. })
+                if error.kind() == ErrorKind::NotFound =>
+            {
+                Ok(Vec::new())
+            }
+            found => found,
+        };
+        let mut suspected = find(self)?;
+        let mut confirmed = Vec::new();
+
+        for _ in 0..LOADS {
+            if confirmed.len() == suspected.len() {
+                break;
+            }
+            let stamp = |loss: &Loss| Ok((loss.path.clone(), Stamp::of(backend, &loss.path)?));
+            let stamps = suspected.iter().map(stamp).collect::<Result<std::collections::BTreeMap<_, _>>>()?;
+            let before = self.refreshed(backend)?;
+            suspected = find(&before)?;
+            let after = before.refreshed(backend)?;
+
+            confirmed.clear();
+            for loss in suspected
+                .iter()
+                .filter(|loss| is_unchanged(loss, &before.stored.manifest, &after.stored.manifest))
+            {
+                let now = Stamp::of(backend, &loss.path)?;
+                let may_grow = matches!(loss.kind, LossKind::SegmentEnd | LossKind::Journal);
+                if stamps
+                    .get(&loss.path)
+                    .is_some_and(|old| *old == now || (may_grow && old.is_continued_by(&now)))
+                {
+                    confirmed.push(loss.clone());
+                }
+            }
+        }
+        Ok(confirmed)
+    }
+}
+
+/// Returns whether `after` still claims the segment that holds `offset` in `before`. The last one may have grown.
+fn keeps_segment(before: &Manifest, after: &Manifest, partition: &TopicPartition, offset: Offset) -> bool {
+    let [before, after] = [before, after].map(|manifest| {
+        let segments = manifest.partitions.get(partition).and_then(|claim| claim.segments.as_deref());
+        segments.unwrap_or_default()
+    });
+    // Claims from Kafka's checkpoints and claims to pending records name no segments.
+    let Some(claim) = before.iter().find(|claim| claim.offsets.contains(&offset)) else { return true };
+
+    let may_grow = before.last() == Some(claim);
+    after.iter().any(|later| later == claim || (may_grow && later.offsets.start == claim.offsets.start))
+}

@@ -1,0 +1,201 @@
+//! A partition directory and the small files that describe it.
+
+use std::io::ErrorKind;
+use std::path::{Path, PathBuf};
+use std::sync::Arc;
+
+use kseg_format::checkpoint_files::{LEADER_EPOCHS, LOG_STARTS, RECOVERY_POINTS};
+use kseg_format::{Offset, TopicPartition, Uuid, parse_epochs};
+use kseg_io_backends::Backend;
+
+use super::event::{ReadError, ReadWarning, Result};
+use super::file::BufferedFile;
+use super::journal::locate;
+use super::layout::Layout;
+use super::losses::{Loss, LossKind, first_epoch_start};
+use super::scanner::Scanner;
+use super::snapshot::{DirSnapshot, log_start};
+use super::tail::{JournalView, Loaded, Polled};
+use crate::error::Error;
+use crate::inspect::gap;
+use crate::kafka::config::{ConfigResolver, ConfigSources};
+use crate::kafka::partition::metadata::read_topic_id;
+use crate::kafka::partition::open::stored_log_start;
+use crate::kafka::topic_name::parse_dir_name;
+use crate::store::manifest::PartitionClaim;
+
+/// The size limit for checkpoints and other files that are read whole.
+const SMALL_FILE_MAX: u64 = 64 * 1024 * 1024;
+
+/// The location of a partition.
+#[derive(Debug)]
+pub(super) struct Partition {
+    pub(super) backend: Arc<dyn Backend>,
+    pub(super) dir: PathBuf,
+    /// Whether `dir` is one `.log` file that is read as a whole log.
+    pub(super) is_file: bool,
+    /// Whether the name of that file says nothing about its offsets.
+    pub(super) is_copy: bool,
+    /// Set if the reader includes the records that are only in the journal.
+    pub(super) journal: Option<JournalView>,
+    /// The losses and the durable end that [`find_losses`](Self::find_losses) has found.
+    pub(super) losses: Vec<Loss>,
+    pub(super) durable_end: Option<Offset>,
+    /// The parent directory and the partition's key in its checkpoints. `None` for a copy under another name.
+    parent: Option<(PathBuf, TopicPartition)>,
+}
+
+impl Partition {
+    pub(super) fn new(dir: &Path, backend: Arc<dyn Backend>) -> Self {
+        let split = |dir: &Path| {
+            let (partition, _) = parse_dir_name(dir.file_name()?.to_str()?).ok()?;
+            Some((dir.parent()?.to_owned(), partition))
+        };
+        // A path such as `.` or a symbolic link can hide the name of the partition.
+        let parent = split(dir).or_else(|| split(&dir.canonicalize().ok()?));
+        Self { is_file: false, parent, ..Self::single_file(dir, backend) }
+    }
+
+    /// Works like [`new`](Self::new), and includes the records that are only in the journal.
+    pub(super) fn with_journal(dir: &Path, backend: Arc<dyn Backend>) -> Self {
+        Self { journal: JournalView::of_folder(dir), ..Self::new(dir, backend) }
+    }
+
+    /// Returns the records and the deletion that the journal has. Call it before reading the partition's files.
+    pub(super) fn poll_journal(&self) -> Result<Polled> {
+        match self.journal.as_ref().map(|journal| journal.poll(&*self.backend, &self.dir)) {
+            // Listing the folder reports a path that is not one.
+            Some(Err(error)) if error.kind() == ErrorKind::NotADirectory => Ok(Polled::default()),
+            polled => Ok(polled.transpose()?.unwrap_or_default()),
+        }
+    }
+
+    /// Reads journalled batches from `offset` on, if the journal had them when `layout` was taken.
+    pub(super) fn load_journalled(&self, layout: &Layout, offset: Offset) -> Result<Loaded> {
+        let seen = layout.journalled.as_ref().filter(|seen| seen.offsets.contains(&offset));
+        let loaded =
+            self.journal.as_ref().zip(seen).map(|(journal, seen)| journal.load(&*self.backend, seen, offset));
+        loaded.unwrap_or_else(|| Ok(Loaded::default()))
+    }
+
+    pub(super) fn single_file(path: &Path, backend: Arc<dyn Backend>) -> Self {
+        Self {
+            backend,
+            dir: path.to_owned(),
+            is_file: true,
+            is_copy: false,
+            journal: None,
+            losses: Vec::new(),
+            durable_end: None,
+            parent: None,
+        }
+    }
+
+    /// Opens a `.log` file for a header scan. Fails with [`ReadError::Changed`] if it no longer exists.
+    pub(super) fn scan(&self, path: &Path) -> Result<Scanner> {
+        let mut file = BufferedFile::open(&*self.backend, path).map_err(|error| match error.kind() {
+            ErrorKind::NotFound => ReadError::Changed { path: path.into() },
+            _ => error.into(),
+        })?;
+        file.set_scattered(true);
+        Ok(Scanner::new(file))
+    }
+
+    /// Reads a small file in the partition directory, if it exists.
+    pub(super) fn read(&self, name: impl AsRef<Path>) -> Result<Option<Vec<u8>>> {
+        Ok(self.backend.names().read(&self.dir.join(name), SMALL_FILE_MAX)?)
+    }
+
+    /// Returns the current state of the data directory, and the partition's key in it.
+    pub(super) fn snapshot(&self) -> Result<Option<(DirSnapshot, &TopicPartition)>, Error> {
+        let load = |parent| DirSnapshot::load(&*self.backend, parent);
+        self.parent.as_ref().map(|(parent, partition)| Ok((load(parent)?, partition))).transpose()
+    }
+
+    /// Returns the partition's entry in a checkpoint file of the data directory.
+    pub(super) fn checkpoint(&self, name: &str) -> Result<Option<Offset>, Error> {
+        let Some((snapshot, partition)) = self.snapshot()? else { return Ok(None) };
+        Ok(snapshot.checkpoint(name)?.get(partition).copied())
+    }
+
+    /// Returns the highest stored log start offset, a warning if a file that stores one is unreadable, and the claim that
+    /// lists all segments of a closed store.
+    pub(super) fn stored_start(&self) -> (Offset, Option<ReadWarning>, Option<PartitionClaim>) {
+        let own = stored_log_start(&*self.backend, &self.dir);
+        let mut final_claim = None;
+        let checkpointed = self.snapshot().and_then(|snapshot| {
+            let Some((snapshot, id)) = snapshot else { return Ok(None) };
+            let claim = snapshot.claim(id).filter(|_| locate(&self.dir).is_some());
+            final_claim = claim.and(snapshot.final_claim(id)).cloned();
+
+            let checkpointed = snapshot.checkpoint(LOG_STARTS)?.get(id).copied().unwrap_or_default();
+            let has_loss = !snapshot.accepted_losses(id).is_empty();
+            log_start(claim, has_loss, checkpointed, || first_epoch_start(&*self.backend, &self.dir))
+                .map(Some)
+        });
+
+        let (mut start, mut warning) = (Offset::ZERO, None);
+        for stored in [checkpointed, own] {
+            match stored {
+                Ok(offset) => start = start.max(offset.unwrap_or(start)),
+                Err(error) => warning = Some(ReadWarning::UnknownLogStart { cause: error.to_string() }),
+            }
+        }
+        (start, warning, final_claim)
+    }
+
+    /// Compares the partition with the manifest of its store, and returns that evidence.
+    pub(super) fn find_losses(&mut self) -> Result<DirSnapshot> {
+        let Some((root, id)) = locate(&self.dir) else { return Ok(DirSnapshot::default()) };
+        let snapshot = DirSnapshot::load(&*self.backend, &root).map_err(ReadError::Log)?;
+
+        self.losses = snapshot.partition_losses(&*self.backend, &id).map_err(ReadError::Log)?;
+        self.durable_end = snapshot.durable_end(&id);
+        Ok(snapshot)
+    }
+
+    /// Calls [`find_losses`](Self::find_losses), and fails for a loss that a reader could not report at its offset.
+    pub(super) fn checked(mut self) -> Result<Self> {
+        let snapshot = self.find_losses()?;
+        if let Some(loss) = snapshot.journal_loss(&*self.backend).map_err(ReadError::Log)? {
+            return Err(ReadError::Log(loss.into()));
+        }
+
+        match self.losses.pop_if(|loss| !matches!(loss.kind, LossKind::Segment | LossKind::SegmentEnd)) {
+            Some(loss) => Err(ReadError::Log(self.losses.into_iter().next().unwrap_or(loss).into())),
+            None => Ok(self),
+        }
+    }
+
+    /// Returns the topic id, if the partition has a readable one.
+    pub(super) fn topic_id(&self) -> Option<Uuid> {
+        read_topic_id(&*self.backend, &self.dir).ok()?
+    }
+
+    /// Returns the start of the oldest leader epoch. Writers advance it with the log start offset.
+    pub(super) fn first_epoch_start(&self) -> Option<Offset> {
+        Some(parse_epochs(&self.read(LEADER_EPOCHS).ok()??).ok()?.first()?.start_offset)
+    }
+
+    /// Returns whether the data directory's configuration shows that the partition is not compacted.
+    pub(super) fn is_uncompacted(&self) -> bool {
+        let Some((_, id)) = &self.parent else { return false };
+        gap::is_uncompacted(self.config().as_ref(), id, self.is_checkpointed())
+    }
+
+    fn config(&self) -> Option<ConfigResolver> {
+        let (parent, _) = self.parent.as_ref()?;
+        let parent = if parent.as_os_str().is_empty() { Path::new(".") } else { parent };
+        ConfigResolver::read(&*self.backend, parent, &ConfigSources::default()).ok()
+    }
+
+    pub(super) fn is_checkpointed(&self) -> bool {
+        matches!(self.checkpoint(RECOVERY_POINTS), Ok(Some(_)))
+    }
+
+    /// Judges the offsets between the checkpointed log start and the `first` segment.
+    pub(super) fn judge_start(&self, first: Offset) -> Option<gap::Verdict> {
+        let ((parent, id), start) = (self.parent.as_ref()?, self.checkpoint(LOG_STARTS).ok()?);
+        gap::judge_start(&*self.backend, parent, start, first, || gap::is_local(self.config().as_ref(), id))
+    }
+}

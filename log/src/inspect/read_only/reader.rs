@@ -1,0 +1,568 @@
+//! Sequential reads across the segments of a log that may change at any time.
+
+use std::collections::VecDeque;
+use std::io::ErrorKind;
+use std::path::Path;
+use std::sync::Arc;
+use std::time::Duration;
+
+use kseg_format::checkpoint_files::RECOVERY_POINTS;
+use kseg_format::{Batch, BatchHeader, Offset, Timestamp, Uuid};
+use kseg_io_backends::Backend;
+
+use super::cursor::Cursor;
+use super::event::{ReadError, ReadEvent, ReadWarning, Result};
+use super::history::History;
+use super::layout::{CHANGE_RETRIES, Layout, SegmentFile};
+use super::partition::Partition;
+use super::scanner::Step;
+use super::tail::Loaded;
+use super::{gaps, journal, offloaded, search};
+use crate::kafka::partition::Log;
+use crate::sync::{Mutex, park_timeout};
+
+/// Apparent damage is read again this many times, because a write in progress can extend a file before its data is visible.
+const DAMAGE_RETRIES: u32 = 3;
+const DAMAGE_PAUSE: Duration = Duration::from_millis(10);
+
+/// # Opening read-only
+impl Log {
+    /// Opens the log in `dir` for reading, positioned at the log start offset.
+    ///
+    /// The reader writes nothing, takes no lock and maps no file, so it is safe next to a running broker or another writer.
+    ///
+    /// ```
+    /// use kseg_log::read::ReadEvent;
+    /// use kseg_log::Log;
+    /// # fn main() -> Result<(), Box<dyn std::error::Error>> {
+    /// # let (dir, backend) = (std::path::Path::new("/data/orders-0"), kseg_io_backends::open("memory")?);
+    /// # let log = Log::open(dir, kseg_log::OpenOptions::new(backend.clone()))?;
+    /// # let (mut builder, mut bytes) = (kseg_format::RecordBatchBuilder::new(Default::default()), bytes::BytesMut::new());
+    /// # builder.append(Some(kseg_format::Timestamp::new(1)), None, Some(b"value"), &[])?;
+    /// # builder.finish(&mut bytes)?;
+    /// # log.append_as_leader(bytes, kseg_format::LeaderEpoch::new(0), kseg_format::Origin::Client)?;
+    ///
+    /// let mut reader = Log::open_read_only(dir, backend)?;
+    /// let mut scratch = Vec::new();
+    /// while let Some(event) = reader.next_event()? {
+    ///     match event {
+    ///         ReadEvent::Batch { batch, from, .. } if !batch.is_control() => {
+    ///             for record in batch.records(&mut scratch, 64 << 20)? {
+    ///                 let record = record?;
+    ///                 if record.offset() >= from {
+    ///                     println!("{}: {:?}", record.offset(), record.value());
+    ///                 }
+    ///             }
+    ///         }
+    ///         ReadEvent::Warning(warning) => eprintln!("{warning}"),
+    ///         _ => {}
+    ///     }
+    /// }
+    /// reader.check_tail()?;
+    /// # assert_eq!(reader.position().get(), 1);
+    /// # Ok(())
+    /// # }
+    /// ```
+    ///
+    /// # Errors
+    /// Fails if `dir` cannot be listed or contains no segments, and with [`ReadError::ReplayNeeded`] if a crash has left
+    /// records that only a repair can reach.
+    pub fn open_read_only(dir: &Path, backend: Arc<dyn Backend>) -> Result<LogReader, ReadError> {
+        journal::check(&*backend, dir)?;
+        LogReader::open(Partition::with_journal(dir, backend).checked()?)
+    }
+}
+
+/// Opens one `.log` file as if it were the only segment of a log.
+pub fn open_segment(path: &Path, backend: Arc<dyn Backend>) -> Result<LogReader> {
+    LogReader::open(Partition::single_file(path, backend))
+}
+
+/// Opens a `.log` file that may have been renamed. Every offset is a valid seek target.
+pub fn open_copy(path: &Path, backend: Arc<dyn Backend>) -> Result<LogReader> {
+    let mut partition = Partition::single_file(path, backend);
+    partition.is_copy = true;
+    LogReader::open(partition)
+}
+
+/// Returns the segments in the reader's latest listing.
+pub fn segments(reader: &LogReader) -> &[SegmentFile] {
+    &reader.layout.segments
+}
+
+/// Moves `reader` to the first record at or after both `from` and `timestamp`, and returns the steps of the search.
+pub fn locate(
+    reader: &mut LogReader,
+    from: Offset,
+    timestamp: Option<Timestamp>,
+) -> Result<Vec<search::LookupStep>> {
+    let mut steps = Vec::new();
+    reader.seek_with(|partition, layout| {
+        steps.clear();
+        search::first_record(partition, layout, from, timestamp, |step| steps.push(step))
+    })?;
+    reader.warn_if_offloaded(from, timestamp);
+    Ok(steps)
+}
+
+impl LogReader {
+    fn open(partition: Partition) -> Result<LogReader> {
+        let topic_id = partition.topic_id();
+        let recovery_point = partition.checkpoint(RECOVERY_POINTS).ok().flatten().max(partition.durable_end);
+        let layout = retry(|| Layout::default().reload(&partition))?;
+        if layout.segments.is_empty() {
+            return Err(ReadError::NoSegments { dir: partition.dir });
+        }
+        Ok(LogReader {
+            next: layout.start(),
+            warnings: layout
+                .start_warning
+                .clone()
+                .into_iter()
+                .chain(offloaded::check(&partition, Offset::ZERO..layout.start(), None))
+                .chain(gaps::at_start(&partition, &layout))
+                .collect(),
+            expected_end: recovery_point.max(layout.last_snapshot),
+            partition,
+            layout,
+            topic_id,
+            stale: false,
+            cursor: None,
+            journalled: None,
+            last_in_segment: None,
+            history: History::default(),
+            gap_start: None,
+            end_warning: None,
+            searched_zeros: Mutex::new(None),
+        })
+    }
+}
+
+/// A read-only position in a log, created by [`Log::open_read_only`].
+///
+/// After a crash, the reader returns the batches that recovery would keep. Next to a live writer, it follows rolls, retention,
+/// compaction and truncation, and reports lost or overwritten records as a [`ReadWarning`].
+///
+/// After the segments, it returns the records that a store has acknowledged and holds only in its journal. These can
+/// appear again at the start of a larger batch, so skip the records below [`from`](ReadEvent::Batch::from).
+///
+/// The reader sees everything in the files, including control batches, aborted transactions and records above the high
+/// watermark. It keeps one file open between calls. Its memory use depends on the number of segments and the largest batch.
+///
+/// Two changes leave no evidence and are not reported: outside a store, the loss of every file of a segment in a compacted
+/// range, and a truncation whose offsets are rewritten and then compacted or deleted before the next read.
+#[derive(Debug)]
+pub struct LogReader {
+    partition: Partition,
+    layout: Layout,
+    topic_id: Option<Uuid>,
+    /// Whether `layout` and `cursor` must be refreshed before the next read.
+    stale: bool,
+    cursor: Option<Cursor>,
+    /// Set while the reader is in the journal.
+    journalled: Option<Loaded>,
+    next: Offset,
+    /// The last offset returned, until the end of its segment has been checked.
+    last_in_segment: Option<Offset>,
+    history: History,
+    /// The previous value of `next`, if the reader has crossed a gap and has not returned a batch since.
+    gap_start: Option<Offset>,
+    /// An end offset that the log had reached before the reader was opened.
+    expected_end: Option<Offset>,
+    /// The latest warning about the end of the log, kept to avoid repeating it on every poll.
+    end_warning: Option<ReadWarning>,
+    /// The base offset of the segment whose preallocated space was found to hold no batch.
+    searched_zeros: Mutex<Option<Offset>>,
+    warnings: VecDeque<ReadWarning>,
+}
+
+impl LogReader {
+    /// Returns the offset at which the next read starts.
+    pub fn position(&self) -> Offset {
+        self.next
+    }
+
+    /// Returns the current log start offset on disk. [`ReadWarning::Offloaded`] reports earlier records in a store's archive.
+    ///
+    /// # Errors
+    /// Fails if the directory cannot be listed.
+    pub fn log_start_offset(&self) -> Result<Offset, ReadError> {
+        retry(|| Ok(self.layout.reload(&self.partition)?.start()))
+    }
+
+    /// Returns the offset after the last complete batch of the active segment or the journal. Earlier batches are not checked.
+    ///
+    /// # Errors
+    /// Fails if the end of the active segment is unreadable.
+    pub fn log_end_offset(&self) -> Result<Offset, ReadError> {
+        retry(|| search::log_end(&self.partition, &self.layout.reload(&self.partition)?))
+    }
+
+    /// Returns the gaps between segments that compaction does not explain. Reads the end of each segment, and a
+    /// sample of the segments around a gap.
+    ///
+    /// Yields an error for a segment that is damaged or has changed since the last read, and continues with the next one.
+    pub fn gaps(&self) -> impl Iterator<Item = Result<ReadWarning, ReadError>> {
+        self.layout
+            .segments
+            .iter()
+            .filter_map(|segment| search::gap_after(&self.partition, &self.layout, segment).transpose())
+    }
+
+    /// Moves to `offset`. Seek to [`log_end_offset`](Self::log_end_offset) to read only new records.
+    ///
+    /// # Errors
+    /// Fails with [`Error::OffsetOutOfRange`](crate::Error::OffsetOutOfRange) if `offset` is before the log start offset or
+    /// after the log end offset, and with [`ReadError::Offloaded`] if it is only in a store's archive.
+    pub fn seek(&mut self, offset: Offset) -> Result<(), ReadError> {
+        self.seek_with(|partition, layout| {
+            let log_start = layout.start();
+            if partition.is_copy {
+                return Ok((offset.max(log_start), None));
+            }
+            // Damage in the active segment must not prevent reading the segments before it.
+            if layout.segments.last().is_none_or(|active| !(log_start..=active.base).contains(&offset)) {
+                let log_end = search::log_end(partition, layout)?;
+                if !(log_start..=log_end).contains(&offset) {
+                    return Err(offloaded::out_of_range(partition, offset, log_start..log_end));
+                }
+            }
+            Ok((offset, None))
+        })
+    }
+
+    /// Moves to the first record whose timestamp is at least `timestamp`, or to the log end offset if there is none.
+    ///
+    /// # Errors
+    /// Fails if the search reaches an unreadable batch.
+    pub fn seek_to_timestamp(&mut self, timestamp: Timestamp) -> Result<(), ReadError> {
+        self.seek_with(|partition, layout| {
+            search::first_record(partition, layout, Offset::ZERO, Some(timestamp), drop)
+        })?;
+        self.warn_if_offloaded(Offset::ZERO, Some(timestamp));
+        Ok(())
+    }
+
+    /// Adds a warning if a search could have found an earlier record among the offloaded ones.
+    fn warn_if_offloaded(&mut self, from: Offset, timestamp: Option<Timestamp>) {
+        self.warnings.extend(offloaded::check(&self.partition, from..self.layout.start(), timestamp));
+    }
+
+    /// Returns the next batch or warning, or `None` at the current end of the log. Call it again later to follow a writer.
+    ///
+    /// An incomplete batch or preallocated space in the active segment counts as the end. Each call at the end lists the directory.
+    ///
+    /// # Errors
+    /// Fails on an I/O error, if the directory was removed, or at damaged data. Use [`seek`](Self::seek) to continue after damage.
+    pub fn next_event(&mut self) -> Result<Option<ReadEvent<'_>>, ReadError> {
+        let header = retry(|| self.find_batch().inspect_err(|_| self.stale = true))?;
+        self.take(header)
+    }
+
+    /// Returns the batch that directly follows the previous one in its file. Leaves everything else, including
+    /// damage, to [`next_event`](Self::next_event).
+    pub(crate) fn next_in_segment(&mut self) -> Result<Option<ReadEvent<'_>>> {
+        let found = match &mut self.journalled {
+            Some(loaded) => loaded.find(self.next),
+            None => self.find_in_segment(),
+        };
+        match found.inspect_err(|_| self.stale = true) {
+            Ok(header @ Some(_)) => self.take(header),
+            _ => Ok(None),
+        }
+    }
+
+    pub(crate) fn dir(&self) -> &Path {
+        &self.partition.dir
+    }
+
+    /// Returns the topic id in the folder that the reader has open, if there is one.
+    pub fn topic_id(&self) -> Option<Uuid> {
+        self.topic_id
+    }
+
+    /// Makes the log durable up to the reader's position. Takes and returns the offset known to be durable. Not part
+    /// of the stable API.
+    #[doc(hidden)]
+    pub fn sync(&self, durable: Option<Offset>) -> Result<Offset, ReadError> {
+        let from = durable.or_else(|| self.partition.checkpoint(RECOVERY_POINTS).ok()?).unwrap_or_default();
+        if self.next <= from {
+            return Ok(from);
+        }
+        // Everything before a journalled record is durable or journalled.
+        if let Some(journal) = self.partition.journal.as_ref().filter(|_| self.journalled.is_some()) {
+            return Ok(journal.sync(&*self.partition.backend).map(|()| self.next)?);
+        }
+        let names = self.partition.backend.names();
+        let (mut reached, mut new_file) = (self.next, durable.is_none());
+        // Include earlier segments, because recovery drops everything after an incomplete one.
+        for segment in &self.layout.segments {
+            if segment.base < self.next && segment.next_base.is_none_or(|end| end >= from) {
+                match names.sync_file(&segment.path) {
+                    // Retention and compaction remove only committed segments.
+                    Err(error) if error.kind() == ErrorKind::NotFound => {}
+                    synced => synced?,
+                }
+                new_file |= segment.base >= from;
+                reached = reached.max(segment.next_base.unwrap_or(reached));
+            }
+        }
+        if new_file {
+            names.sync_dir(self.dir())?;
+        }
+        Ok(reached)
+    }
+
+    /// Consumes the batch at the cursor, or the next warning if there is no `header`.
+    fn take(&mut self, header: Option<BatchHeader>) -> Result<Option<ReadEvent<'_>>> {
+        if let (Some(header), Some(loaded)) = (header, &mut self.journalled) {
+            let from = std::mem::replace(&mut self.next, header.next_offset());
+            self.gap_start = None;
+            return Ok(loaded.take().map(|(batch, path, position)| ReadEvent::Batch {
+                batch,
+                from,
+                path,
+                position,
+            }));
+        }
+        let (Some(header), Some(cursor)) = (header, &mut self.cursor) else {
+            return Ok(self.warnings.pop_front().map(ReadEvent::Warning));
+        };
+        let from = std::mem::replace(&mut self.next, header.next_offset());
+        self.gap_start = None;
+        self.last_in_segment = Some(header.last_offset());
+        self.history.push(header, cursor);
+        let position = cursor.scanner.position();
+        cursor.advance(&header);
+        let path = &cursor.segment.path;
+        // The verified bytes are still buffered, so this does not read the file again.
+        let batch = Batch::parse(cursor.scanner.bytes_at(position, header.size())?).map_err(|source| {
+            ReadError::InvalidBatch { path: path.clone(), position, offset: from, source }
+        })?;
+        Ok(Some(ReadEvent::Batch { batch, from, path, position }))
+    }
+
+    /// Checks whether the incomplete batch at which [`next_event`](Self::next_event) returned `None`, if any, is damaged.
+    ///
+    /// A corrupt size field looks like an append in progress. Distinguishing them can require reading the rest of the segment.
+    /// A zeroed header looks like preallocated space, so that space is searched too, once for each segment.
+    ///
+    /// # Errors
+    /// Fails with [`ReadError::InvalidSegment`] if a valid batch follows, or if the file ends inside its first batch.
+    /// In a store, also fails if the manifest shows that the end of the log is lost.
+    pub fn check_tail(&self) -> Result<(), ReadError> {
+        self.check_tail_with(true)?;
+
+        let Some(ReadWarning::MissingTail(offsets)) = &self.end_warning else { return Ok(()) };
+        match self.partition.losses.iter().find(|loss| loss.overlaps(&(self.next..offsets.end))) {
+            Some(loss) => Err(ReadError::Log(loss.clone().into())),
+            None => Ok(()),
+        }
+    }
+
+    /// Checks the tail. Only a `strict` check rejects a zeroed header or a file that ends inside its first batch.
+    pub(crate) fn check_tail_with(&self, strict: bool) -> Result<()> {
+        let Some(current) = self.cursor.as_ref().filter(|cursor| cursor.is_active()) else { return Ok(()) };
+        let mut searched = self.searched_zeros.lock();
+        let base = Some(current.segment.base);
+        let checked = retry(|| {
+            let mut cursor = Cursor::open(&self.partition, &current.segment, self.next)?;
+            self.history.resume(&mut cursor)?;
+            cursor.skip_to(self.next)?;
+            let search_zeros =
+                strict && *searched != base && matches!(cursor.scanner.peek(), Ok(Step::Zeros { .. }));
+            self.layout.unless_journalled(cursor.check_active_end(strict, search_zeros))?;
+            if search_zeros {
+                *searched = base;
+            }
+            Ok(())
+        });
+        match checked {
+            // A writer has removed or replaced the tail since it was read.
+            Err(ReadError::Changed { .. }) => Ok(()),
+            other => other,
+        }
+    }
+
+    fn seek_with(
+        &mut self,
+        mut find: impl FnMut(&Partition, &Layout) -> Result<(Offset, Option<ReadWarning>)>,
+    ) -> Result<()> {
+        retry(|| {
+            let topic_id = self.partition.topic_id();
+            let layout = self.layout.reload(&self.partition)?;
+            let (offset, warning) = find(&self.partition, &layout)?;
+            self.history = History::before(&self.partition, &layout, offset)?;
+            self.warnings = layout.start_warning.clone().into_iter().chain(warning).collect();
+            self.topic_id = topic_id;
+            self.layout = layout;
+            self.next = offset;
+            self.last_in_segment = None;
+            (self.cursor, self.journalled) = (None, None);
+            self.gap_start = None;
+            self.end_warning = None;
+            Ok(())
+        })
+    }
+
+    /// Moves the cursor to the next batch and verifies it. Returns `None` at the end of the log or if a warning is pending.
+    fn find_batch(&mut self) -> Result<Option<BatchHeader>> {
+        let mut refreshed = false;
+        while self.warnings.is_empty() {
+            if self.stale {
+                self.refresh()?;
+                refreshed = true;
+            } else if let Some(loaded) = &mut self.journalled {
+                if let header @ Some(_) = loaded.find(self.next)? {
+                    return Ok(header);
+                }
+                self.stale = true;
+            } else if let Some(header) = {
+                let found = self.find_in_segment();
+                self.layout.unless_journalled(found)?
+            } {
+                return Ok(Some(header));
+            } else if !self.leave_sealed_segment()? {
+                if refreshed && self.enter_journal()? {
+                    continue;
+                }
+                self.stale = true;
+                if refreshed {
+                    let warning = gaps::at_end(&self.layout, self.next, self.expected_end);
+                    if warning != self.end_warning {
+                        self.warnings.extend(warning.clone());
+                        self.end_warning = warning;
+                    }
+                    break;
+                }
+            }
+        }
+        Ok(None)
+    }
+
+    /// Moves to the journal if it has the next record.
+    fn enter_journal(&mut self) -> Result<bool> {
+        // The topic may have been created again since its id was checked.
+        if differs(self.topic_id, self.layout.journalled.as_ref().map(|journalled| journalled.key.0)) {
+            return Err(ReadError::Changed { path: self.partition.dir.clone() });
+        }
+        let mut loaded = self.partition.load_journalled(&self.layout, self.next)?;
+        self.journalled = loaded.find(self.next)?.map(|_| loaded);
+        Ok(self.journalled.is_some())
+    }
+
+    fn find_in_segment(&mut self) -> Result<Option<BatchHeader>> {
+        let cursor = match &mut self.cursor {
+            Some(cursor) => cursor,
+            closed @ None => {
+                let unfinished = self.last_in_segment.and_then(|last| self.layout.segment_of(last));
+                let Some(segment) = unfinished.or_else(|| self.layout.segment_of(self.next)) else {
+                    return Ok(None);
+                };
+                let mut cursor = Cursor::open(&self.partition, segment, self.next)?;
+                self.history.resume(&mut cursor)?;
+                cursor.scanner.headers_only(false);
+                closed.insert(cursor)
+            }
+        };
+        while let Some(header) = cursor.header()? {
+            if header.next_offset() <= self.next {
+                cursor.advance(&header);
+                continue;
+            }
+            if !cursor.verify(&header)? {
+                break;
+            }
+            // Newly read bytes continue the earlier ones only if the log was not truncated or recreated in between.
+            if cursor.scanner.file.take_refilled()
+                && (self.history.has_moved(&self.partition)?
+                    || differs(self.topic_id, self.partition.topic_id()))
+            {
+                return Err(cursor.changed());
+            }
+            return Ok(Some(header));
+        }
+        Ok(None)
+    }
+
+    /// Moves from the end of a sealed segment to the next segment. Returns `false` in the active segment.
+    fn leave_sealed_segment(&mut self) -> Result<bool> {
+        let Some(cursor) = &mut self.cursor else { return Ok(false) };
+        let Some(next_base) = cursor.segment.next_base else { return Ok(false) };
+        cursor.check_sealed_end()?;
+        self.last_in_segment = None;
+        if self.next < next_base {
+            let gap = self.next..next_base;
+            self.warnings.extend(gaps::after_segment(&self.partition, &self.layout, &cursor.segment, gap));
+            self.gap_start.get_or_insert(self.next);
+            self.next = next_base;
+        }
+        self.cursor = None;
+        Ok(true)
+    }
+
+    /// Lists the directory again and adjusts the position for recreation, truncation and retention.
+    fn refresh(&mut self) -> Result<()> {
+        (self.cursor, self.journalled) = (None, None);
+        let topic_id = self.partition.topic_id();
+        let layout = self.layout.reload(&self.partition)?;
+        let start = layout.start();
+        if differs(self.topic_id, topic_id) {
+            self.history = History::default();
+            self.restart(start, ReadWarning::Recreated);
+        } else if let Some(resume_at) = self.history.rewind(&self.partition, &layout)? {
+            self.restart(resume_at, ReadWarning::Truncated { resume_at });
+        } else if start < self.next && self.next == self.layout.start() {
+            // The log restarted at a lower offset, and the reader has no surviving batch to compare.
+            self.history = History::default();
+            self.restart(start, ReadWarning::Truncated { resume_at: start });
+        } else if layout.segment_of(self.next).is_some_and(|segment| segment.base < self.next) {
+            // If the segment after a gap is gone, the writer may reuse the offsets in the gap.
+            self.next = self.gap_start.take().unwrap_or(self.next);
+        }
+        if self.next < start {
+            self.warnings.extend(offloaded::overtaken(&self.partition, self.next..start));
+            self.next = start;
+            self.last_in_segment = None;
+            self.gap_start = None;
+        }
+        if layout.start_warning != self.layout.start_warning {
+            self.warnings.extend(layout.start_warning.clone());
+        }
+        self.topic_id = topic_id.or(self.topic_id);
+        self.layout = layout;
+        self.stale = false;
+        Ok(())
+    }
+
+    fn restart(&mut self, offset: Offset, warning: ReadWarning) {
+        self.next = offset;
+        self.last_in_segment = None;
+        self.gap_start = None;
+        self.expected_end = None;
+        *self.searched_zeros.lock() = None;
+        self.warnings.push_back(warning);
+    }
+}
+
+/// Returns whether both topic ids are known and differ.
+fn differs(old: Option<Uuid>, new: Option<Uuid>) -> bool {
+    old.zip(new).is_some_and(|(old, new)| old != new)
+}
+
+/// Repeats `attempt` a bounded number of times while it fails in a way that a concurrent writer can cause.
+pub(super) fn retry<T>(mut attempt: impl FnMut() -> Result<T>) -> Result<T> {
+    let (mut changes, mut damages) = (0, 0);
+    loop {
+        match attempt() {
+            Err(ReadError::Changed { .. }) if changes < CHANGE_RETRIES => changes += 1,
+            Err(ReadError::InvalidBatch { .. } | ReadError::InvalidSegment { .. })
+                if damages < DAMAGE_RETRIES =>
+            {
+                damages += 1;
+                park_timeout(DAMAGE_PAUSE);
+            }
+            result => return result,
+        }
+    }
+}

@@ -1,0 +1,148 @@
+//! Searches for the log end offset, and for records by offset or timestamp.
+
+use std::ops::Range;
+use std::path::PathBuf;
+
+use kseg_format::{BatchHeader, Offset, Timestamp};
+
+use super::cursor::Cursor;
+use super::event::{ReadWarning, Result};
+use super::layout::{Layout, SegmentFile};
+use super::partition::Partition;
+use super::scanner::{DECOMPRESSED_MAX, ScanError, Scanner};
+use super::{gaps, hints};
+use crate::kafka::partition::timestamp_lookup::first_since;
+
+/// The work that a lookup did in one segment.
+#[derive(Clone, Debug)]
+#[non_exhaustive]
+pub struct LookupStep {
+    /// The segment file.
+    pub path: PathBuf,
+    /// The time index entry that was used.
+    pub time_entry: Option<(Timestamp, Offset)>,
+    /// The offset index entry that was found. It was rejected if the scan starts elsewhere.
+    pub index_entry: Option<hints::IndexEntry>,
+    /// The byte range of the batches that were scanned, including a matching one.
+    pub scanned: Range<u64>,
+}
+
+impl From<Cursor> for LookupStep {
+    fn from(cursor: Cursor) -> Self {
+        let Cursor { segment, scanner, opened_at, index_entry, time_entry, .. } = cursor;
+        Self { path: segment.path, time_entry, index_entry, scanned: opened_at..scanner.position() }
+    }
+}
+
+/// Returns the offset after the last complete batch.
+pub(super) fn log_end(partition: &Partition, layout: &Layout) -> Result<Offset> {
+    let Some(active) = layout.segments.last() else { return Ok(layout.start()) };
+    let mut cursor = Cursor::open(partition, active, Offset::new(i64::MAX))?;
+    while let Some(header) = layout.unless_journalled(cursor.header())? {
+        if cursor.is_unwritten()? {
+            break;
+        }
+        cursor.advance(&header);
+    }
+    Ok(cursor.floor.max(layout.start()).max(layout.journalled_end()))
+}
+
+/// Checks for missing offsets between a sealed segment and its successor.
+pub(super) fn gap_after(
+    partition: &Partition,
+    layout: &Layout,
+    segment: &SegmentFile,
+) -> Result<Option<ReadWarning>> {
+    let Some(next_base) = segment.next_base else { return Ok(None) };
+    let mut cursor = Cursor::open(partition, segment, Offset::new(i64::MAX))?;
+    while let Some(header) = cursor.header()? {
+        cursor.advance(&header);
+    }
+    cursor.check_sealed_end()?;
+    Ok(gaps::after_segment(partition, layout, segment, cursor.floor.max(layout.start())..next_base))
+}
+
+/// Returns the offset of the first record at or after both `from` and `target`, or the log end offset.
+///
+/// The warning describes a gap directly before the result, which may have held an earlier match.
+pub(super) fn first_record(
+    partition: &Partition,
+    layout: &Layout,
+    from: Offset,
+    target: Option<Timestamp>,
+    mut trace: impl FnMut(LookupStep),
+) -> Result<(Offset, Option<ReadWarning>)> {
+    let start = layout.start().max(from);
+    let mut end = start;
+    let mut gap = gaps::at_start(partition, layout);
+    for segment in layout.segments.iter().filter(|segment| segment.next_base.is_none_or(|next| next > start))
+    {
+        let mut cursor = match target {
+            Some(target) => open_before(partition, segment, target)?,
+            None => Cursor::open(partition, segment, start)?,
+        };
+        while let Some(header) = layout.unless_journalled(cursor.header())? {
+            if header.next_offset() > start && header.max_timestamp() >= target {
+                if !layout.unless_journalled(cursor.verify(&header))? {
+                    break;
+                }
+                let found = first_match(&mut cursor.scanner, &header, target, start);
+                if let Some(offset) = found.map_err(|error| cursor.scanner.error(error, cursor.floor))? {
+                    cursor.advance(&header);
+                    trace(cursor.into());
+                    return Ok((offset, gap));
+                }
+            }
+            gap = None;
+            cursor.advance(&header);
+        }
+        end = cursor.floor.max(start);
+        trace(cursor.into());
+        if let Some(next_base) = segment.next_base {
+            gap = gap.or_else(|| gaps::after_segment(partition, layout, segment, end..next_base));
+        }
+    }
+    // The scan may have counted a partly written batch, and the log may have grown since.
+    let mut end = if end < layout.journalled_end() { end } else { end.min(log_end(partition, layout)?) };
+    loop {
+        let (mut loaded, from) = (partition.load_journalled(layout, end)?, end);
+        while let (Some(header), Some((batch, ..))) = (loaded.find(end)?, loaded.take()) {
+            if let Some(found) = target.map_or(Some(end), |target| first_since(&batch, end, target)) {
+                return Ok((found, gap));
+            }
+            end = header.next_offset();
+        }
+        if end == from {
+            return Ok((end, gap));
+        }
+    }
+}
+
+/// Opens `segment` at a position before which all timestamps are below `target`.
+pub(super) fn open_before(partition: &Partition, segment: &SegmentFile, target: Timestamp) -> Result<Cursor> {
+    if let Some((timestamp, offset)) = hints::time_entry(&*partition.backend, segment, target) {
+        let mut cursor = Cursor::open(partition, segment, offset)?;
+        let header = cursor.skip_to(offset)?;
+        if header.is_some_and(|header| header.max_timestamp() == Some(timestamp)) {
+            cursor.time_entry = Some((timestamp, offset));
+            return Ok(cursor);
+        }
+    }
+    Cursor::open(partition, segment, segment.base)
+}
+
+fn first_match(
+    scanner: &mut Scanner,
+    header: &BatchHeader,
+    target: Option<Timestamp>,
+    start: Offset,
+) -> Result<Option<Offset>, ScanError> {
+    let mut scratch = Vec::new();
+    for record in scanner.batch(header)?.records(&mut scratch, DECOMPRESSED_MAX)? {
+        let record = record?;
+        if record.offset() >= start && record.timestamp() >= target {
+            return Ok(Some(record.offset()));
+        }
+    }
+    Ok(None)
+}

@@ -1,0 +1,275 @@
+//! One view of a data directory, for every reader and tool.
+//!
+//! [`files`] gathers the files that the partitions share, and [`rules`] turns them into a [`DirSnapshot`]. A partition's
+//! folder is listed when a caller needs it, and [`losses`](super::losses) compares it with the snapshot.
+//!
+//! **The rule for change.** A writer can change the files at any time, so a finding counts only if its files had the same
+//! [`Stamp`] before and after the check. Otherwise the partition is loaded again, and finally reported as unchecked.
+
+mod files;
+mod rules;
+mod stamp;
+
+use std::collections::{BTreeMap, VecDeque};
+use std::io::ErrorKind;
+use std::ops::Range;
+use std::path::{Path, PathBuf};
+use std::sync::Arc;
+
+use kseg_format::{Offset, TopicPartition, Uuid};
+use kseg_io_backends::{Backend, Entry, IoError};
+use kseg_segment::{FileKind, Suffix, parse_file_name};
+
+pub(crate) use self::files::CHECKPOINTS;
+use self::files::Files;
+pub(crate) use self::rules::{log_start, take_left_over};
+pub(crate) use self::stamp::Stamp;
+use crate::error::Result;
+use crate::kafka::config::topics_file::{Topic, Topics};
+use crate::kafka::topic_name::DirKind;
+use crate::store::manifest::{CopyManifest, PartitionClaim, Stored};
+use crate::sync::StaticMutex;
+use crate::sync::env::ProcessLocal;
+
+/// The number of times that a partition is checked while its files keep changing.
+pub(crate) const LOADS: usize = 3;
+/// The number of directories whose latest snapshot is kept.
+const CACHED: usize = 4;
+
+/// Each reader of a partition loads a snapshot, which starts from the previous one of its directory.
+static LATEST: ProcessLocal<StaticMutex<VecDeque<DirSnapshot>>> = ProcessLocal::new(StaticMutex::default);
+
+/// The topics, offsets and required data of a data directory. It never changes, and clones are cheap.
+#[derive(Clone, Debug, Default)]
+pub struct DirSnapshot {
+    files: Arc<Files>,
+    /// The manifest, without the claims that another writer may have made false.
+    pub(crate) stored: Stored,
+    state: DirState,
+    /// Whether claims come from Kafka's checkpoints if the manifest has no seal.
+    infers: bool,
+}
+
+/// The state in which the last writer has left a directory.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub enum DirState {
+    /// It is open, has crashed, or is new.
+    #[default]
+    Open,
+    /// It was shut down cleanly.
+    Closed,
+    /// It is a copy of a store that was open, so its files may be from different moments.
+    CopyOfOpen,
+    /// A closed store was copied over such a copy, which may have left files behind.
+    CopyOverOpen,
+}
+
+/// The folder of a partition.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Folder {
+    /// The path, which starts with that of the data directory.
+    pub path: PathBuf,
+    /// The partition that its name gives.
+    pub partition: TopicPartition,
+    /// The meaning of its name's suffix.
+    pub kind: DirKind,
+    /// Whether it exists and counts.
+    pub state: FolderState,
+}
+
+/// The state of a [`Folder`].
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum FolderState {
+    /// It exists.
+    Present,
+    /// The manifest lists it, and it is missing.
+    Lost,
+    /// Its topic has been deleted, and the next open removes what remains.
+    Deleted,
+}
+
+impl DirSnapshot {
+    /// Returns the current state of `root`. Reads only the files that have changed since the process last did so.
+    ///
+    /// # Errors
+    /// Fails if the manifest or its seal is unreadable, or if a later release has written the directory.
+    pub fn load(backend: &dyn Backend, root: &Path) -> Result<DirSnapshot> {
+        let root = if root.as_os_str().is_empty() { Path::new(".") } else { root };
+        let is_same = |snapshot: &DirSnapshot| snapshot.root().as_os_str() == root.as_os_str();
+        let latest = LATEST.get();
+        let previous = latest.lock().iter().find(|snapshot| is_same(snapshot)).cloned();
+
+        let snapshot = match previous {
+            Some(previous) => previous.refreshed(backend)?,
+            None => DirSnapshot::read(backend, root)?,
+        };
+
+        let mut latest = latest.lock();
+        latest.retain(|snapshot| !is_same(snapshot));
+        latest.truncate(CACHED - 1);
+        latest.push_front(snapshot.clone());
+        Ok(snapshot)
+    }
+
+    /// Works like [`load`](Self::load), but reads all files and keeps nothing. This suits a writer.
+    pub fn read(backend: &dyn Backend, root: &Path) -> Result<DirSnapshot> {
+        let mut files = Files { root: root.to_owned(), ..Files::default() };
+        files.refresh(backend)?;
+        rules::reconcile(files)
+    }
+
+    /// Returns the current state of the same directory, with the same kind of claims.
+    pub(crate) fn refreshed(&self, backend: &dyn Backend) -> Result<DirSnapshot> {
+        let mut files = Files::clone(&self.files);
+        let has_changed = files.refresh(backend)?;
+        if !has_changed && files.listing.stamp.identity() == self.files.listing.stamp.identity() {
+            return Ok(DirSnapshot { files: Arc::new(files), ..self.clone() });
+        }
+
+        let snapshot = rules::reconcile(files)?;
+        if self.infers { snapshot.assume_store(backend) } else { Ok(snapshot) }
+    }
+
+    /// Treats the directory as a store. Without a seal, the claims come from Kafka's checkpoints.
+    pub fn assume_store(mut self, backend: &dyn Backend) -> Result<DirSnapshot> {
+        self.infers = true;
+        if self.stored.is_sealed {
+            return Ok(self);
+        }
+
+        let claims =
+            self.infer_claims(|partition| first_base(backend, &self.root().join(partition.to_string())))?;
+        let manifest = Arc::make_mut(&mut self.stored.manifest);
+        manifest.is_store = true;
+        for (partition, claim) in claims {
+            manifest.partitions.entry(partition).or_insert(claim);
+        }
+        self.stored.len = None;
+        Ok(self)
+    }
+
+    /// Calls [`assume_store`](Self::assume_store) if the directory is known to be a store.
+    pub(crate) fn infer_if_store(self, backend: &dyn Backend) -> Result<DirSnapshot> {
+        if self.stored.manifest.is_store { self.assume_store(backend) } else { Ok(self) }
+    }
+
+    /// Returns a snapshot without claims, for a caller that reports why [`load`](Self::load) has failed and continues.
+    pub(crate) fn without_claims(backend: &dyn Backend, root: &Path) -> DirSnapshot {
+        let mut files = Files { root: root.to_owned(), ..Files::default() };
+        drop(files.refresh(backend));
+
+        let state = if files.marker.stamp.exists() { DirState::Closed } else { DirState::Open };
+        DirSnapshot { files: Arc::new(files), state, ..DirSnapshot::default() }
+    }
+
+    pub(crate) fn root(&self) -> &Path {
+        &self.files.root
+    }
+
+    /// Returns the state in which the last writer has left the directory.
+    pub fn state(&self) -> DirState {
+        self.state
+    }
+
+    pub(crate) fn is_closed(&self) -> bool {
+        matches!(self.state, DirState::Closed | DirState::CopyOverOpen)
+    }
+
+    /// Returns the entries of the directory, sorted by name.
+    pub(crate) fn entries(&self) -> Result<&[Entry], IoError> {
+        self.files.entries()
+    }
+
+    /// Returns the contents of the clean shutdown marker.
+    pub(crate) fn marker(&self) -> Option<&[u8]> {
+        self.files.marker.get().unwrap_or_default()
+    }
+
+    /// Returns whether no writer has opened or closed the directory between this snapshot and a `later` one.
+    pub(crate) fn has_same_marker(&self, later: &DirSnapshot) -> bool {
+        self.files.marker.stamp == later.files.marker.stamp
+    }
+
+    /// Returns the registered topics, including those that are being deleted.
+    pub fn topics(&self) -> Result<&BTreeMap<String, Topic>> {
+        Ok(&self.files.topics()?.0.0)
+    }
+
+    /// Works like [`topics`](Self::topics), but a malformed file has none.
+    pub(crate) fn valid_topics(&self) -> Result<&Topics> {
+        rules::valid_topics(&self.files)
+    }
+
+    /// Returns the entries of one of Kafka's checkpoints of offsets. A missing file has none.
+    pub fn checkpoint(&self, name: &str) -> Result<&BTreeMap<TopicPartition, Offset>> {
+        self.files.checkpoint(name)
+    }
+
+    /// Returns a partition's entry in such a checkpoint, unless the file is invalid.
+    pub(crate) fn checkpointed(&self, name: &str, partition: &TopicPartition) -> Option<Offset> {
+        self.checkpoint(name).ok()?.get(partition).copied()
+    }
+
+    pub(crate) fn checkpoint_bytes(&self, name: &str) -> Result<&[u8], IoError> {
+        Ok(self.files.checkpoint_file(name).get()?.unwrap_or_default())
+    }
+
+    /// Describes the manifest of a store if it is missing, invalid or too old.
+    pub fn manifest_damage(&self) -> Option<&'static str> {
+        (self.stored.is_damaged && self.stored.manifest.is_store).then_some(
+            "the file is missing, damaged or an older copy, so other losses may go unnoticed; the next open or \
+             `kseg repair` rebuilds it",
+        )
+    }
+
+    /// Returns the partitions that must exist.
+    pub fn partitions(&self) -> impl Iterator<Item = &TopicPartition> {
+        self.stored.manifest.partitions.keys()
+    }
+
+    pub(crate) fn claim(&self, partition: &TopicPartition) -> Option<&PartitionClaim> {
+        self.stored.manifest.partitions.get(partition)
+    }
+
+    /// Returns the claim about a partition if it lists all of its segments, as it does after a clean shutdown.
+    pub(crate) fn final_claim(&self, partition: &TopicPartition) -> Option<&PartitionClaim> {
+        self.claim(partition).filter(|_| self.is_closed() && self.stored.is_sealed)
+    }
+
+    /// Returns the offset that `partition` has durably reached.
+    pub fn durable_end(&self, partition: &TopicPartition) -> Option<Offset> {
+        self.stored.manifest.known_end(partition)
+    }
+
+    /// Returns the offsets of `partition` whose loss a repair has accepted.
+    pub fn accepted_losses(&self, partition: &TopicPartition) -> &[Range<Offset>] {
+        self.stored.manifest.accepted.get(partition).map_or(&[], Vec::as_slice)
+    }
+
+    /// Starts the manifest of a copy of this store.
+    pub fn for_copy(&self) -> CopyManifest {
+        CopyManifest::new(&self.stored.manifest)
+    }
+
+    /// Returns the number of deleted topics, or `None` if the manifest may not know all topics.
+    pub fn deletions(&self) -> Option<u64> {
+        self.stored.is_sealed.then_some(self.stored.manifest.deletions)
+    }
+
+    /// Returns whether this store can have deleted the topic `id` since it had counted `deletions`.
+    pub fn may_have_deleted(&self, id: Uuid, deletions: u64) -> bool {
+        self.stored.manifest.may_have_deleted(id, deletions)
+    }
+}
+
+/// Returns the base offset of the first segment in `folder`, even if it is being replaced, or else 0.
+fn first_base(backend: &dyn Backend, folder: &Path) -> Result<Offset> {
+    let entries = match backend.names().list_names(folder) {
+        Err(error) if matches!(error.kind(), ErrorKind::NotFound | ErrorKind::NotADirectory) => Vec::new(),
+        entries => entries?,
+    };
+
+    let files = entries.iter().filter_map(|entry| parse_file_name(entry.name.to_str()?));
+    let logs = files.filter(|file| file.kind == FileKind::Log && file.suffix != Suffix::Deleted);
+    Ok(logs.map(|file| file.offset).min().unwrap_or_default())
+}

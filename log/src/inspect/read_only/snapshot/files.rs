@@ -1,0 +1,186 @@
+//! The loader: gathers the files that all partitions of a directory share, and reads again only those that have changed.
+//!
+//! A file is parsed when it is first needed. One that is unreadable fails only the callers that need it.
+
+use std::collections::BTreeMap;
+use std::io::{self, ErrorKind};
+use std::path::{Path, PathBuf};
+use std::sync::Arc;
+
+use kseg_format::checkpoint_files::{CLEANER_OFFSETS, HIGH_WATERMARKS, LOG_STARTS, RECOVERY_POINTS};
+use kseg_format::{CleanShutdown, Offset, TopicPartition, parse_offsets};
+use kseg_io_backends::{Backend, Entry, IoError};
+
+use super::Stamp;
+use crate::error::{Error, Result};
+use crate::kafka::config::LogConfig;
+use crate::kafka::config::topic_changes::ChangeLog;
+use crate::kafka::config::topics_file::Topics;
+use crate::store::manifest::Stored;
+use crate::store::own_files::{MANIFEST, TOPIC_CHANGES, TOPICS};
+use crate::sync::env::OnceLock;
+
+/// Kafka's checkpoints of offsets.
+pub(crate) const CHECKPOINTS: [&str; 4] = [RECOVERY_POINTS, LOG_STARTS, HIGH_WATERMARKS, CLEANER_OFFSETS];
+/// The size limit for a manifest. It has room for ten million segments.
+const MANIFEST_MAX: u64 = 512 << 20;
+const TEXT_MAX: u64 = 64 << 20;
+
+pub(crate) type Offsets = BTreeMap<TopicPartition, Offset>;
+
+#[derive(Clone, Debug, Default)]
+pub(super) struct Files {
+    pub(super) root: PathBuf,
+    pub(super) marker: File<()>,
+    pub(super) changes: File<()>,
+    pub(super) manifest: File<Stored>,
+    /// Parsed together with `changes`.
+    pub(super) topics: File<(Topics, ChangeLog)>,
+    pub(super) checkpoints: [File<Offsets>; CHECKPOINTS.len()],
+    /// Sorted by name.
+    pub(super) listing: Loaded<Entry, ()>,
+}
+
+type File<Parsed> = Loaded<u8, Parsed>;
+
+/// The bytes of a file or the entries of a directory.
+#[derive(Clone, Debug)]
+pub(super) struct Loaded<Item, Parsed> {
+    /// Taken before the read.
+    pub(super) stamp: Stamp,
+    /// Whether an equal stamp proves equal contents.
+    is_settled: bool,
+    contents: Result<Option<Arc<Vec<Item>>>, Arc<IoError>>,
+    /// `None` if the contents are invalid.
+    parsed: Arc<OnceLock<Option<Parsed>>>,
+}
+
+impl<Item, Parsed> Default for Loaded<Item, Parsed> {
+    fn default() -> Self {
+        Loaded::of(None)
+    }
+}
+
+impl<Item, Parsed> Loaded<Item, Parsed> {
+    pub(super) fn of(contents: Option<Vec<Item>>) -> Self {
+        Loaded {
+            stamp: Stamp::default(),
+            is_settled: false,
+            contents: Ok(contents.map(Arc::new)),
+            parsed: Arc::default(),
+        }
+    }
+
+    /// Returns the contents, or `None` if the path does not exist.
+    pub(super) fn get(&self) -> Result<Option<&[Item]>, IoError> {
+        let error = match &self.contents {
+            Ok(contents) => return Ok(contents.as_deref().map(Vec::as_slice)),
+            Err(error) => error,
+        };
+
+        let number = error.io_error().raw_os_error().map(io::Error::from_raw_os_error);
+        let cause = number.unwrap_or_else(|| io::Error::new(error.kind(), error.io_error().to_string()));
+        Err(IoError::new(error.op(), error.path(), cause))
+    }
+
+    /// Parses valid contents once. Invalid ones are parsed again for their error.
+    pub(super) fn parse(&self, parse: impl Fn(Option<&[Item]>) -> Result<Parsed>) -> Result<&Parsed> {
+        let contents = self.get()?;
+        let parsed = self.parsed.get_or_init(|| parse(contents).ok());
+        parsed.as_ref().ok_or_else(|| parse(contents).err().expect("the result depends only on the contents"))
+    }
+}
+
+impl<Item: PartialEq, Parsed> Loaded<Item, Parsed> {
+    /// Brings the contents up to date, and returns whether they have changed.
+    fn refresh(
+        &mut self,
+        backend: &dyn Backend,
+        path: &Path,
+        read: impl FnOnce() -> Result<Option<Vec<Item>>, IoError>,
+    ) -> Result<bool, IoError> {
+        let stamp = Stamp::of(backend, path)?;
+        if self.is_settled && stamp == self.stamp {
+            return Ok(false);
+        }
+
+        let is_settled = stamp.is_settled();
+        let contents = match if stamp.exists() { read() } else { Ok(None) } {
+            Ok(contents) => contents,
+            Err(error) if matches!(error.kind(), ErrorKind::NotFound | ErrorKind::NotADirectory) => None,
+            Err(error) if error.is_resource_limit() => return Err(error),
+            Err(error) => {
+                *self = Loaded { stamp, contents: Err(Arc::new(error)), ..Loaded::default() };
+                return Ok(true);
+            }
+        };
+
+        let has_changed = !self.get().is_ok_and(|known| known == contents.as_deref());
+        if has_changed {
+            *self = Loaded::of(contents);
+        }
+        (self.stamp, self.is_settled) = (stamp, is_settled);
+        Ok(has_changed)
+    }
+}
+
+impl<Parsed> File<Parsed> {
+    fn read(&mut self, backend: &dyn Backend, path: PathBuf, limit: u64) -> Result<bool, IoError> {
+        self.refresh(backend, &path, || backend.names().read(&path, limit))
+    }
+}
+
+impl Files {
+    /// Reads the files that have changed, and returns whether there were any.
+    ///
+    /// A writer changes them in the opposite order: it syncs the manifest before its seal, replaces the topics before it
+    /// removes their changes, and creates a folder before any file refers to its records.
+    pub(super) fn refresh(&mut self, backend: &dyn Backend) -> Result<bool, IoError> {
+        let root = &self.root;
+        let mut has_changed = self.marker.read(backend, root.join(CleanShutdown::FILE_NAME), TEXT_MAX)?;
+        if self.changes.read(backend, root.join(TOPIC_CHANGES), TEXT_MAX)? {
+            self.topics.parsed = Arc::default();
+            has_changed = true;
+        }
+        has_changed |= self.manifest.read(backend, root.join(MANIFEST), MANIFEST_MAX)?;
+        has_changed |= self.topics.read(backend, root.join(TOPICS), TEXT_MAX)?;
+
+        for (file, name) in self.checkpoints.iter_mut().zip(CHECKPOINTS) {
+            has_changed |= file.read(backend, root.join(name), TEXT_MAX)?;
+        }
+
+        has_changed |= self.listing.refresh(backend, root, || {
+            let mut entries = backend.names().list_names(root)?;
+            entries.sort_by(|a, b| a.name.cmp(&b.name));
+            Ok(Some(entries))
+        })?;
+        Ok(has_changed)
+    }
+
+    pub(super) fn entries(&self) -> Result<&[Entry], IoError> {
+        Ok(self.listing.get()?.unwrap_or_default())
+    }
+
+    /// Returns whether the directory has this entry. A reader of one partition needs no permission to list it.
+    pub(super) fn has(&self, name: &str) -> bool {
+        self.entries().unwrap_or_default().binary_search_by(|entry| (*entry.name).cmp(name.as_ref())).is_ok()
+    }
+
+    pub(super) fn topics(&self) -> Result<&(Topics, ChangeLog)> {
+        self.topics.parse(|file| {
+            Topics::parse_with_log(file, self.changes.get()?, &self.root, &LogConfig::default())
+        })
+    }
+
+    pub(super) fn checkpoint_file(&self, name: &str) -> &File<Offsets> {
+        &self.checkpoints
+            [CHECKPOINTS.iter().position(|known| *known == name).expect("the name of a checkpoint")]
+    }
+
+    pub(super) fn checkpoint(&self, name: &str) -> Result<&Offsets> {
+        self.checkpoint_file(name).parse(|bytes| {
+            parse_offsets(bytes.unwrap_or_default())
+                .map_err(|error| Error::Checkpoint(error.in_file(self.root.join(name))))
+        })
+    }
+}

@@ -1,0 +1,229 @@
+//! The rules that say which file wins. They do no I/O.
+
+#[cfg(test)]
+#[cfg(not(loom))]
+mod tests;
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
+
+use kseg_format::checkpoint_files::{LOG_STARTS, RECOVERY_POINTS};
+use kseg_format::{Offset, TopicPartition, Uuid};
+use kseg_io_backends::{Entry, IoError, Kind};
+use kseg_segment::{FileKind, Suffix, parse_file_name};
+
+use super::files::Files;
+use super::{DirSnapshot, DirState, Folder, FolderState};
+use crate::error::{Error, Result};
+use crate::kafka::config::topic_changes::ChangeLog;
+use crate::kafka::config::topics_file::{Topic, Topics};
+use crate::kafka::config::{is_broker_dir, seal};
+use crate::kafka::topic_name::{DirKind, check_topic_name, parse_dir_name};
+use crate::store::manifest::{Manifest, PartitionClaim, Stored};
+use crate::store::own_files::{STORE_ID, TOPIC_CHANGES, deletion_marker};
+
+/// Decides the state of a directory, and which claims of its manifest still apply.
+pub(super) fn reconcile(files: Files) -> Result<DirSnapshot> {
+    let (marker, changes) = (files.marker.get()?, files.changes.get()?.unwrap_or_default());
+    let seal = seal::parse(marker, changes);
+    let mut stored = files.manifest.parse(|bytes| Stored::decode(&files.root, bytes))?.clone();
+
+    let is_current = stored.is_valid && Some(stored.sequence) >= seal;
+    let is_final = marker.is_some() && Some(stored.sequence) == seal;
+    stored.is_damaged =
+        (files.manifest.get()?.is_some() || seal.is_some()) && !is_current && !stored.is_cleared;
+    stored.sequence = stored.sequence.max(seal.unwrap_or(0));
+
+    let was_store = stored.manifest.is_store || seal.is_some() || files.has(STORE_ID);
+    let is_store = was_store && !is_broker_dir(|name| Ok(files.has(name)), marker)?;
+    stored.is_sealed = is_store && is_current && (seal.is_some() || has_lost_seal(&files, &stored.manifest)?);
+
+    if was_store && !stored.is_sealed {
+        let manifest = Arc::make_mut(&mut stored.manifest);
+        let keeps_losses = is_store && is_current && !manifest.unresolved.is_empty();
+        manifest.drop_claims(if keeps_losses { valid_topics(&files)? } else { &NO_TOPICS });
+        manifest.is_store = is_store;
+        if stored.is_damaged || stored.is_cleared {
+            manifest.restart_deletions();
+        }
+        stored.len = None;
+    }
+
+    let identities = ChangeLog::parse_identity(changes).zip(files.listing.stamp.identity());
+    let is_copy = is_store && identities.is_some_and(|(original, own)| original != own);
+    let state = match marker {
+        None if is_copy => DirState::CopyOfOpen,
+        None => DirState::Open,
+        Some(_) if is_copy && is_final && stored.is_sealed => DirState::CopyOverOpen,
+        Some(_) => DirState::Closed,
+    };
+    Ok(DirSnapshot { files: Arc::new(files), stored, state, infers: false })
+}
+
+static NO_TOPICS: Topics = Topics(BTreeMap::new());
+
+/// Returns the registered topics, or none if a file is malformed. Other checks report that.
+pub(super) fn valid_topics(files: &Files) -> Result<&Topics> {
+    match files.topics() {
+        Err(Error::Topics { .. }) => Ok(&NO_TOPICS),
+        topics => Ok(&topics?.0),
+    }
+}
+
+/// Returns whether `kseg-topics.changes` is lost, with the seal and with changes of topics.
+///
+/// Another writer would have moved those changes to `kseg-topics.json` before removing the file.
+fn has_lost_seal(files: &Files, manifest: &Manifest) -> Result<bool> {
+    let (Some(outdated), None) = (manifest.outdated_topics, files.marker.get()?) else { return Ok(false) };
+    match files.topics() {
+        Err(Error::Topics { .. }) => Ok(false),
+        topics => Ok(topics?.1.is_lost(outdated)),
+    }
+}
+
+impl DirSnapshot {
+    /// Returns whether a store has committed the deletion of the topic `name`, and has not finished it.
+    pub fn is_being_deleted(&self, name: &str) -> bool {
+        let entries = self.files.entries().unwrap_or_default();
+        let first = entries.partition_point(|entry| *entry.name < *deletion_marker::PREFIX);
+        let names = entries[first..].iter().filter_map(|entry| entry.name.to_str());
+
+        // A marker does not apply to a topic that another tool has created since.
+        let id = || Some(valid_topics(&self.files).ok()?.0.get(name)?.id).filter(|&id| id != Uuid::ZERO);
+        names.take_while(|file| deletion_marker::is_marker(file)).any(|file| {
+            deletion_marker::marks(file, name)
+                && id().is_none_or(|id| deletion_marker::name(name, id) == file)
+        })
+    }
+
+    /// Returns the folders with a partition's name, and those that a store has lost, sorted by partition.
+    pub fn folders(&self) -> Result<Vec<Folder>, IoError> {
+        let claims = &self.stored.manifest.partitions;
+        let listed = self.files.entries()?.iter().filter(|entry| entry.kind == Kind::Dir);
+        let listed = listed.filter_map(|entry| Some((entry.name.to_str()?.to_owned(), FolderState::Present)));
+        let lost = claims.keys().map(ToString::to_string).filter(|name| !self.files.has(name));
+
+        let mut folders = Vec::new();
+        for (name, mut state) in listed.chain(lost.map(|name| (name, FolderState::Lost))) {
+            let Ok((partition, kind)) = parse_dir_name(&name) else { continue };
+            if kind == DirKind::Current
+                && (self.is_being_deleted(&partition.topic) || self.is_left_over(&partition))
+            {
+                state = FolderState::Deleted;
+            }
+            folders.push(Folder { path: self.root().join(name), partition, kind, state });
+        }
+        folders.sort_by(|a, b| (&a.partition, &a.path).cmp(&(&b.partition, &b.path)));
+        Ok(folders)
+    }
+
+    /// Returns whether a partition's folder remains from an earlier copy, because the store has since deleted its topic.
+    pub(crate) fn is_left_over(&self, partition: &TopicPartition) -> bool {
+        let manifest = &self.stored.manifest;
+        let is_known =
+            manifest.topics.contains_key(&partition.topic) || manifest.partitions.contains_key(partition);
+        self.state == DirState::CopyOverOpen && !is_known && !manifest.deleted.is_empty()
+    }
+
+    /// Returns the shared files that remain from an earlier copy. The one that reveals this comes last.
+    pub(crate) fn left_over_files(&self) -> Vec<&'static str> {
+        let manifest = &self.stored.manifest;
+        let journal = kseg_journal::FILE_NAMES.into_iter().filter(|_| manifest.journal.is_none());
+        let changes = manifest.outdated_topics.is_none().then_some(TOPIC_CHANGES);
+        journal
+            .chain(changes)
+            .filter(|name| self.state == DirState::CopyOverOpen && self.files.has(name))
+            .collect()
+    }
+
+    /// Returns a claim for each partition that has a recovery point and has not been deleted.
+    ///
+    /// `first_base` returns the base offset of a partition's first segment.
+    pub(super) fn infer_claims(
+        &self,
+        first_base: impl Fn(&TopicPartition) -> Result<Offset>,
+    ) -> Result<Vec<(TopicPartition, PartitionClaim)>> {
+        let mut claims = Vec::new();
+        // Other checks report these files if they are malformed.
+        let valid = |name| self.files.checkpoint_file(name).get().map(|_| self.files.checkpoint(name).ok());
+
+        for (partition, &end) in valid(RECOVERY_POINTS)?.into_iter().flatten() {
+            let topic = valid_topics(&self.files)?.0.get(&partition.topic);
+            let is_valid =
+                end > Offset::ZERO && partition.partition >= 0 && check_topic_name(&partition.topic).is_ok();
+            let is_registered = topic.is_some_and(|topic| partition.partition < topic.partitions)
+                && !self.is_being_deleted(&partition.topic);
+            if !is_valid || !(is_registered || self.files.has(&partition.to_string())) {
+                continue;
+            }
+
+            let mut start =
+                valid(LOG_STARTS)?.and_then(|starts| starts.get(partition).copied()).unwrap_or_default();
+            // A power loss during retention can leave the indexes of deleted segments.
+            if !self.is_closed() && topic.is_none_or(may_expire) {
+                start = start.max(first_base(partition)?);
+            }
+            let offsets = start.clamp(Offset::ZERO, end)..end;
+            claims.push((partition.clone(), PartitionClaim { offsets, segments: None }));
+        }
+        Ok(claims)
+    }
+}
+
+fn may_expire(topic: &Topic) -> bool {
+    let has_limit = topic.config.iter().any(|(key, value)| key.contains("retention.") && value != "-1");
+    has_limit || !topic.config.contains_key("retention.ms")
+}
+
+/// Returns the log start offset to use in place of the `checkpointed` one, which has no checksum.
+///
+/// After an accepted loss, a start at the base offset of the first segment is 0, so that lost segments can be put back.
+pub(crate) fn log_start(
+    claim: Option<&PartitionClaim>,
+    has_accepted_loss: bool,
+    checkpointed: Offset,
+    first_epoch_start: impl FnOnce() -> Result<Offset>,
+) -> Result<Offset> {
+    let Some(PartitionClaim { offsets, segments }) = claim else { return Ok(checkpointed) };
+    let Some(segments) = segments else { return Ok(checkpointed.max(offsets.start)) };
+    if checkpointed > offsets.start && first_epoch_start()? >= checkpointed {
+        return Ok(checkpointed);
+    }
+
+    let is_base = segments.first().is_some_and(|first| first.offsets.start == offsets.start);
+    Ok(if is_base && has_accepted_loss { checkpointed.min(offsets.start) } else { offsets.start })
+}
+
+/// Removes and returns the entries of a partition's folder that remain from an earlier copy of a closed store.
+///
+/// If each claimed segment has its size, a segment that starts inside another one was merged into it, and one beyond the
+/// end belongs to an earlier topic or to records that a crash has dropped. A clean shutdown leaves no swap unfinished.
+pub(crate) fn take_left_over(claim: Option<&PartitionClaim>, entries: &mut Vec<Entry>) -> Vec<Entry> {
+    let Some(PartitionClaim { offsets, segments: Some(claimed) }) = claim else { return Vec::new() };
+    let parse =
+        |entry: &Entry| parse_file_name(entry.name.to_str()?).filter(|file| file.suffix == Suffix::None);
+    let log =
+        |entry: &Entry| Some((parse(entry).filter(|file| file.kind == FileKind::Log)?.offset, entry.len));
+    let sizes: BTreeMap<Offset, u64> = entries.iter().filter_map(log).collect();
+
+    let has_all = claimed.iter().all(|segment| sizes.get(&segment.offsets.start) == Some(&segment.size));
+    let has_more = sizes.get(&offsets.end).is_some_and(|&size| size > 0);
+    let covered = claimed
+        .iter()
+        .try_fold(offsets.start, |end, next| (next.offsets.start <= end).then_some(next.offsets.end));
+    if !has_all || has_more || covered != Some(offsets.end) {
+        return Vec::new();
+    }
+
+    let bases: BTreeSet<Offset> =
+        claimed.iter().map(|segment| segment.offsets.start).chain([offsets.end]).collect();
+    let is_left_over = |entry: &mut Entry| match parse(entry) {
+        Some(file) => {
+            sizes.contains_key(&file.offset)
+                && Some(&file.offset) > bases.first()
+                && !bases.contains(&file.offset)
+        }
+        None => entry.name.as_encoded_bytes().ends_with(b".swap"),
+    };
+    entries.extract_if(.., is_left_over).collect()
+}

@@ -1,0 +1,121 @@
+use std::path::Path;
+
+use kseg_format::CleanShutdown;
+use kseg_io_backends::{Backend, MemoryBackend};
+
+use super::*;
+use crate::store::manifest::CopyManifest;
+use crate::store::own_files::{MANIFEST, TOPICS};
+
+const ID: &str = "Vb0Tcq3IRd2gqDXp4Fh9zA";
+const MARKER: &str = CleanShutdown::FILE_NAME;
+
+/// A file's name and its new contents. `None` removes it, and a name that ends with a slash is a folder.
+type Edit<'a> = (&'a str, Option<&'a [u8]>);
+
+/// Returns the snapshot of a closed store with the partition `t-0`, after `edits`.
+fn snapshot(edits: &[Edit<'_>]) -> DirSnapshot {
+    let topics = format!(r#"{{"version":1,"topics":{{"t":{{"id":"{ID}","partitions":1,"config":{{}}}}}}}}"#);
+    let mut manifest = CopyManifest::new(&Manifest::default());
+    manifest.add(&TopicPartition::new("t", 0), Offset::ZERO..Offset::new(5), &[(Offset::ZERO, 100)]);
+    let sealed = manifest.finish(topics.as_bytes()).unwrap();
+
+    let mut files = BTreeMap::from([(TOPICS, Some(topics.as_bytes())), ("t-0/", Some(&[][..]))]);
+    files.extend(sealed.iter().map(|(name, bytes)| (*name, Some(&bytes[..]))));
+    files.extend(edits.iter().copied());
+
+    let backend = MemoryBackend::new();
+    for (name, bytes) in files.into_iter().filter_map(|(name, bytes)| Some((name, bytes?))) {
+        match name.strip_suffix('/') {
+            Some(folder) => backend.names().create_dir_all(folder.as_ref()).unwrap(),
+            None => backend.names().write(name.as_ref(), bytes, false).unwrap(),
+        }
+    }
+    DirSnapshot::read(&backend, Path::new("/")).unwrap().infer_if_store(&backend).unwrap()
+}
+
+#[test]
+fn the_seal_decides_which_claims_apply() {
+    use DirState::{Closed, CopyOfOpen, CopyOverOpen, Open};
+
+    let (seal, newer) = (ChangeLog::seal_line(1), ChangeLog::seal_line(2));
+    let identity = r#"["kseg-directory 7",null]"#;
+    let copied =
+        [seal.clone(), format!("{:08x} {identity}\n", crc32c::crc32c(identity.as_bytes())).into()].concat();
+    let point: Edit<'_> = (RECOVERY_POINTS, Some(b"0\n1\nt 0 3\n"));
+
+    // The edits, then the state, whether the manifest is damaged, and the durable end.
+    let cases: [(&[Edit<'_>], _, _, _); 10] = [
+        (&[point], Closed, false, Some(5)),
+        (&[(MARKER, None), (TOPIC_CHANGES, Some(&seal))], Open, false, Some(5)),
+        (&[(MARKER, None), (TOPIC_CHANGES, Some(&copied))], CopyOfOpen, false, Some(5)),
+        (&[(TOPIC_CHANGES, Some(&copied))], CopyOverOpen, false, Some(5)),
+        (&[(MARKER, None), (TOPIC_CHANGES, Some(&newer)), point], Open, true, Some(3)),
+        (&[(MARKER, None), point], Open, false, Some(3)),
+        (&[(MARKER, Some(b"")), point], Closed, false, Some(3)),
+        (&[(MANIFEST, None), point], Closed, true, Some(3)),
+        (&[(MANIFEST, Some(b"text"))], Closed, true, None),
+        (&[("meta.properties", Some(b"")), point], Closed, false, None),
+    ];
+    for (edits, state, is_damaged, end) in cases {
+        let found = snapshot(edits);
+        let found_end = found.durable_end(&TopicPartition::new("t", 0)).map(Offset::get);
+        assert_eq!(
+            (found.state(), found.manifest_damage().is_some(), found_end),
+            (state, is_damaged, end),
+            "{edits:?}"
+        );
+    }
+}
+
+#[test]
+fn a_deletion_marker_wins_over_the_folder_and_the_manifest() {
+    let own = deletion_marker::name("t", ID.parse().unwrap());
+    let earlier = deletion_marker::name("t", Uuid::from_bytes([7; 16]));
+
+    let cases: [(&[Edit<'_>], _); 5] = [
+        (&[], FolderState::Present),
+        (&[("t-0/", None)], FolderState::Lost),
+        (&[(&own, Some(b""))], FolderState::Deleted),
+        (&[(&own, Some(b"")), ("t-0/", None)], FolderState::Deleted),
+        (&[(&earlier, Some(b""))], FolderState::Present),
+    ];
+    for (edits, state) in cases {
+        let states: Vec<_> = snapshot(edits).folders().unwrap().iter().map(|folder| folder.state).collect();
+        assert_eq!(states, [state], "{edits:?}");
+    }
+}
+
+/// Returns a claim to the offsets 10 to 29, in segments of 100 bytes at 10 and 20.
+fn claim() -> PartitionClaim {
+    PartitionClaim::of_files(Offset::new(10)..Offset::new(30), &[10, 20].map(|base| (Offset::new(base), 100)))
+}
+
+#[test]
+fn the_manifest_decides_the_log_start_unless_the_epochs_confirm_a_trim() {
+    // An accepted loss, the checkpoint, the first epoch, and the result.
+    for (has_loss, checkpointed, epoch, start) in
+        [(false, 0, 0, 10), (true, 0, 0, 0), (false, 25, 10, 10), (false, 25, 25, 25)]
+    {
+        let found = log_start(Some(&claim()), has_loss, Offset::new(checkpointed), || Ok(Offset::new(epoch)));
+        assert_eq!(found.unwrap().get(), start);
+    }
+}
+
+#[test]
+fn only_an_intact_claim_makes_other_segments_left_over() {
+    let entry = |&(base, size): &(i64, u64)| Entry::new(format!("{base:020}.log"), Kind::File, size);
+
+    let cases: [(&[_], &[_]); 6] = [
+        (&[(0, 9), (10, 100), (20, 100), (30, 0)], &[]),
+        (&[(10, 100), (15, 9), (20, 100)], &[(15, 9)]),
+        (&[(10, 100), (20, 100), (40, 9)], &[(40, 9)]),
+        (&[(10, 99), (15, 9), (20, 100)], &[]),
+        (&[(15, 9), (20, 100)], &[]),
+        (&[(10, 100), (20, 100), (30, 9), (40, 9)], &[]),
+    ];
+    for (files, left_over) in cases {
+        let found = take_left_over(Some(&claim()), &mut files.iter().map(entry).collect());
+        assert_eq!(found, Vec::from_iter(left_over.iter().map(entry)), "{files:?}");
+    }
+}

@@ -1,0 +1,241 @@
+//! The tail of a log as another process sees it: the records that the journal has and the segments may lack.
+//!
+//! A reader checks the journal first and the segments second, because a checkpoint frees an entry only after its records
+//! are in the segments. The readers of a process share one index for each path, which follows the journal incrementally.
+//! Several backends can have a journal at that path, so a reader relies only on what it has polled under the same lock.
+
+use std::collections::{HashMap, VecDeque};
+use std::io::ErrorKind;
+use std::ops::Range;
+use std::path::{Path, PathBuf};
+use std::sync::Arc;
+
+use kseg_format::{Batch, BatchHeader, Offset, Uuid};
+use kseg_io_backends::{Backend, IoError};
+use kseg_journal::{Follower, Location};
+
+use super::event::{ReadError, Result};
+use super::journal::{key, locate};
+use crate::store::chunk::{Chunk, ChunkKind};
+use crate::sync::StaticMutex;
+use crate::sync::env::ProcessLocal;
+
+/// The number of journals whose index is kept while they have no reader.
+const CACHED: usize = 4;
+/// The size from which a read takes no further chunk.
+const READ_BYTES: usize = 256 << 10;
+
+type Shared = Arc<StaticMutex<Index>>;
+/// A topic id and a partition number.
+type Key = (Uuid, i32);
+
+static INDEXES: ProcessLocal<StaticMutex<VecDeque<(PathBuf, Shared)>>> =
+    ProcessLocal::new(StaticMutex::default);
+
+/// The places of a journal's chunks, in about 40 bytes each.
+#[derive(Debug, Default)]
+struct Index {
+    follower: Follower,
+    chunks: HashMap<Key, Vec<(Range<Offset>, Location)>>,
+    /// All deletions. The highest one may be discarded first, if another journal has taken the place of its own.
+    deletions: Vec<(Key, Offset, Location)>,
+    /// The highest of those offsets for each partition.
+    deleted_before: HashMap<Key, Offset>,
+}
+
+impl Index {
+    fn poll(&mut self, backend: &dyn Backend, root: &Path) -> Result<(), IoError> {
+        let Index { follower, chunks, deletions, deleted_before } = self;
+        let mut known = deletions.len();
+        let discards = follower.discards();
+        let polled = follower.poll(backend, root, |entry, location| {
+            let mut rest = entry;
+            while let Some(chunk) = Chunk::take(&mut rest) {
+                let len = chunk.batches.len();
+                let place = location.slice(entry.len() - rest.len() - len, len);
+                let key = (chunk.topic_id, chunk.partition);
+                match chunk.deleted_before() {
+                    None if chunk.kind == ChunkKind::Release => _ = chunks.remove(&key),
+                    None => chunks.entry(key).or_default().push((chunk.offsets, place)),
+                    Some(offset) => deletions.push((key, offset, place)),
+                }
+            }
+        });
+        if follower.discards() != discards {
+            chunks.retain(|_, places| {
+                places.retain(|(_, place)| follower.holds(*place));
+                !places.is_empty()
+            });
+            deletions.retain(|(.., place)| follower.holds(*place));
+            deleted_before.clear();
+            known = 0;
+        }
+
+        for &(key, offset, _) in &deletions[known..] {
+            let highest = deleted_before.entry(key).or_default();
+            *highest = offset.max(*highest);
+        }
+        polled
+    }
+
+    /// Returns the chunks that end after `offset`.
+    fn after(&self, key: Key, offset: Offset) -> &[(Range<Offset>, Location)] {
+        let all = self.chunks.get(&key).map_or(&[][..], |places| places);
+        &all[all.partition_point(|(offsets, _)| offsets.end <= offset)..]
+    }
+}
+
+/// The journal of a data directory that another process may write. Not part of the stable API.
+#[derive(Debug)]
+pub struct JournalView {
+    root: PathBuf,
+    index: Shared,
+}
+
+/// The state of a partition in the journal at one moment.
+#[derive(Debug, Default)]
+pub(super) struct Polled {
+    pub(super) journalled: Option<Journalled>,
+    /// The offset of its latest deletion, or 0.
+    pub(super) deleted_before: Offset,
+}
+
+/// The offsets that the journal had for a partition at one moment.
+#[derive(Clone, Debug)]
+pub(super) struct Journalled {
+    pub(super) key: Key,
+    pub(super) offsets: Range<Offset>,
+    discards: u64,
+}
+
+/// Batches that were read from the journal.
+#[derive(Debug, Default)]
+pub(super) struct Loaded {
+    bytes: Vec<u8>,
+    /// The start of the next batch in `bytes`.
+    next: usize,
+    /// The place of that batch and the rest of its chunk, followed by those of the later chunks.
+    places: VecDeque<Location>,
+    path: PathBuf,
+}
+
+impl JournalView {
+    /// Returns the view of the journal in `root`. Does no I/O.
+    pub fn new(root: &Path) -> JournalView {
+        let indexes = INDEXES.get();
+        let mut cache = indexes.lock();
+        let found = cache.iter().position(|(path, _)| path == root).and_then(|at| cache.remove(at));
+        let (root, index) = found.unwrap_or_else(|| (root.to_owned(), Shared::default()));
+        cache.truncate(CACHED - 1);
+        cache.push_front((root.clone(), Arc::clone(&index)));
+        JournalView { root, index }
+    }
+
+    /// Returns the view for the partition in `folder`, unless that is not in a data directory.
+    pub(super) fn of_folder(folder: &Path) -> Option<JournalView> {
+        Some(JournalView::new(&locate(folder)?.0))
+    }
+
+    /// Makes the entries durable that have been read, so that a power loss cannot remove records that a reader has seen.
+    pub fn sync(&self, backend: &dyn Backend) -> Result<(), IoError> {
+        use ErrorKind::{InvalidInput, NotFound, ReadOnlyFilesystem};
+        kseg_journal::FILE_NAMES.iter().try_for_each(|name| {
+            match backend.names().sync_file(&self.root.join(name)) {
+                // The records are in the segments, or on a medium without writers.
+                Err(error) if matches!(error.kind(), NotFound | InvalidInput | ReadOnlyFilesystem) => Ok(()),
+                synced => synced,
+            }
+        })
+    }
+
+    /// Reads the new entries, and returns the state of the partition in `folder`.
+    pub(super) fn poll(&self, backend: &dyn Backend, folder: &Path) -> Result<Polled, IoError> {
+        let mut index = self.index.lock();
+        index.poll(backend, &self.root)?;
+        let is_empty = index.chunks.is_empty() && index.deletions.is_empty();
+        let Some(key) = (!is_empty).then(|| key(backend, folder)).flatten() else {
+            return Ok(Polled::default());
+        };
+
+        let places = index.after(key, Offset::new(-1));
+        let offsets = places.first().zip(places.last()).map(|(first, last)| first.0.start..last.0.end);
+        let discards = index.follower.discards();
+        Ok(Polled {
+            journalled: offsets.map(|offsets| Journalled { key, offsets, discards }),
+            deleted_before: index.deleted_before.get(&key).copied().unwrap_or_default(),
+        })
+    }
+
+    /// Works like [`poll`](Self::poll) for a folder that need not be in a data directory.
+    pub(super) fn poll_folder(backend: &dyn Backend, folder: &Path) -> Result<Polled, IoError> {
+        JournalView::of_folder(folder).map_or(Ok(Polled::default()), |view| view.poll(backend, folder))
+    }
+
+    /// Reads consecutive chunks from the one with `offset` on. The result is empty if the journal did not have that one.
+    ///
+    /// Fails with [`ReadError::Changed`] if the records may have moved to the segments since `seen`.
+    pub(super) fn load(&self, backend: &dyn Backend, seen: &Journalled, offset: Offset) -> Result<Loaded> {
+        let changed = || ReadError::Changed { path: self.root.clone() };
+        let mut index = self.index.lock();
+        if index.follower.discards() != seen.discards {
+            // The index may now describe the journal of another backend.
+            index.poll(backend, &self.root)?;
+        }
+
+        let (mut places, mut end, mut size) = (Vec::new(), offset, 0);
+        for (offsets, place) in index.after(seen.key, offset) {
+            // A longer copy of the journal in another backend extends the index without a discard.
+            if offsets.start > end || offsets.start >= seen.offsets.end || size >= READ_BYTES {
+                break;
+            }
+            places.push(*place);
+            (end, size) = (offsets.end, size + place.size());
+        }
+        if places.is_empty() && index.follower.discards() != seen.discards {
+            return Err(changed());
+        }
+        let bytes = index.follower.read(backend, &self.root, &places)?.ok_or_else(changed)?;
+        Ok(Loaded {
+            bytes,
+            next: 0,
+            places: places.into(),
+            path: self.root.join(kseg_journal::FILE_NAMES[0]),
+        })
+    }
+}
+
+impl Loaded {
+    /// Moves to the first batch that ends at or after `offset`, and verifies it.
+    pub(super) fn find(&mut self, offset: Offset) -> Result<Option<BatchHeader>> {
+        while let Some(&place) = self.places.front() {
+            if place.size() == 0 {
+                self.places.pop_front();
+                continue;
+            }
+            if !self.path.ends_with(place.file_name()) {
+                self.path.set_file_name(place.file_name());
+            }
+            let batch = Batch::parse(&self.bytes[self.next..][..place.size()]).and_then(Batch::verify);
+            let header = *batch
+                .map_err(|source| {
+                    let (path, position) = (self.path.clone(), place.position());
+                    ReadError::InvalidBatch { path, position, offset, source }
+                })?
+                .header();
+            if header.last_offset() >= offset {
+                return Ok(Some(header));
+            }
+            self.take();
+        }
+        Ok(None)
+    }
+
+    /// Consumes the batch that [`find`](Self::find) has returned. Returns it with its file and position.
+    pub(super) fn take(&mut self) -> Option<(Batch<'_>, &Path, u64)> {
+        let place = self.places.front_mut()?;
+        let batch = Batch::parse(&self.bytes[self.next..][..place.size()]).ok()?;
+        let position = std::mem::replace(place, place.slice(batch.size(), usize::MAX)).position();
+        self.next += batch.size();
+        Some((batch, &self.path, position))
+    }
+}

@@ -1,0 +1,477 @@
+//! Plans a repair: selects the damaged partitions, and fixes the checkpoints and topic ids that they share.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::ops::Range;
+use std::path::{Path, PathBuf};
+use std::sync::Arc;
+
+use kseg_format::checkpoint_files::{CLEANER_OFFSETS, HIGH_WATERMARKS, LOG_STARTS, RECOVERY_POINTS};
+use kseg_format::{MetaProperties, Offset, PartitionMetadata, TopicPartition, Uuid, print_offsets};
+use kseg_io_backends::{Backend, Overlay};
+use kseg_segment::FileKind;
+
+use super::action::Action;
+use super::files::{Files, SIDE_FILE_MAX, Scope, parent};
+use super::journal::{JournalReplay, log_end};
+use super::manifest::{self, Update};
+use super::partition::Partition;
+use super::plan::{Draft, Plan, Step, StepKind, refuse};
+use crate::error::Result;
+use crate::inspect::read_only::journal::PendingFile;
+use crate::inspect::read_only::snapshot::DirSnapshot;
+use crate::inspect::verify::change::FolderStamps;
+use crate::inspect::verify::side_files::{lacks_count, partition_metadata};
+use crate::inspect::verify::walk::leader_epochs;
+use crate::inspect::verify::{Problem, Severity, Verifier};
+use crate::kafka::config::{ClusterMetadata, ConfigResolver, ConfigSources, NodeAssignment};
+use crate::kafka::partition::offloaded::Offloaded;
+use crate::kafka::partition::open::REPAIR_UNFINISHED;
+use crate::kafka::topic_name::{CLUSTER_METADATA_TOPIC, DirKind, parse_dir_name};
+
+const REPLICATE: &str = "if another broker has an in-sync replica, re-replicating is the better fix and loses nothing: move this folder out of the data directory and start the broker. A repaired replica differs from the others";
+
+const RESTORE_METADATA: &str =
+    "restore the folder from a backup, or move it away so that the node fetches it from a healthy controller";
+
+/// Options for repairing a data directory or a partition folder.
+#[derive(Clone, Debug)]
+#[non_exhaustive]
+pub struct Repair {
+    backend: Arc<dyn Backend>,
+    /// Whether to drop everything after a partition's first damage, as Kafka does. Default: `false`.
+    pub truncate: bool,
+    /// Whether to also remove batches whose records cannot be decoded. Default: `false`.
+    pub deep: bool,
+    /// Whether to plan without the lock. Such a plan cannot be applied. Default: `false`.
+    pub dry_run: bool,
+    /// Additional sources of topic configuration.
+    pub sources: ConfigSources,
+    /// The node's other directories, which are read to restore `meta.properties`. Default: none.
+    pub other_dirs: Vec<PathBuf>,
+}
+
+/// The state shared by the partitions of one plan.
+struct Context<'a> {
+    scope: &'a Scope,
+    snapshot: &'a DirSnapshot,
+    config: Option<ConfigResolver>,
+    /// The entries of each checkpoint file, or `None` if it is malformed.
+    checkpoints: BTreeMap<&'static str, Option<BTreeMap<TopicPartition, Offset>>>,
+    /// The new end offsets of the repaired partitions.
+    ends: BTreeMap<TopicPartition, Offset>,
+    replay: JournalReplay,
+}
+
+impl Repair {
+    /// Creates the default options. The backend must use buffered I/O.
+    pub fn new(backend: Arc<dyn Backend>) -> Self {
+        Repair {
+            backend,
+            truncate: false,
+            deep: false,
+            dry_run: false,
+            sources: ConfigSources::default(),
+            other_dirs: Vec::new(),
+        }
+    }
+
+    /// Locks and verifies `path`, and returns the changes that repair it.
+    ///
+    /// # Errors
+    /// Fails if `path` is unreadable or locked. A partition that cannot be repaired becomes a [`StepKind::Refused`] step.
+    pub fn plan(&self, path: &Path) -> Result<Plan> {
+        self.plan_with_progress(path, |_, _| {})
+    }
+
+    /// Plans like [`plan`](Self::plan), and reports the numbers of finished and selected partitions.
+    pub fn plan_with_progress(&self, path: &Path, progress: impl FnMut(usize, usize)) -> Result<Plan> {
+        let mut scope = Scope::open(&*self.backend, path, self.dry_run)?;
+        let snapshot = scope.snapshot.clone();
+        let draft = manifest::plan_directory(&*self.backend, &snapshot, &mut scope)?;
+
+        // The rest of the plan sees the directory as these actions leave it.
+        let mut preview = self.clone();
+        if !draft.actions.is_empty() {
+            preview.backend = Arc::new(Overlay::new(self.backend.clone()));
+        }
+        for action in &draft.actions {
+            action.clone().apply(&preview.backend)?;
+        }
+
+        let plan = preview.plan_partitions(scope, &snapshot, draft, progress)?;
+        Ok(Plan { backend: self.backend.clone(), ..plan })
+    }
+
+    fn plan_partitions(
+        &self,
+        scope: Scope,
+        snapshot: &DirSnapshot,
+        mut draft: Draft,
+        mut progress: impl FnMut(usize, usize),
+    ) -> Result<Plan> {
+        let mut replay = JournalReplay::new(&scope.root, &self.sources, self.truncate);
+        replay.plan_journal(&*self.backend, snapshot, self.dry_run, &mut draft)?;
+        // A dry run also previews the partitions to which the replay adds nothing.
+        if replay.journal && !self.dry_run {
+            return Ok(self.finish(scope, draft, replay));
+        }
+        let config = ConfigResolver::read(&*self.backend, &scope.root, &self.sources);
+        // If a source is unusable, the directory alone may still show that a topic is tiered.
+        let config = config.or_else(|error| {
+            draft.merge(&scope.root, Err(error));
+            ConfigResolver::read(&*self.backend, &scope.root, &ConfigSources::default())
+        });
+        let config = config.ok();
+        let mut context = Context {
+            scope: &scope,
+            snapshot,
+            config,
+            checkpoints: BTreeMap::new(),
+            ends: BTreeMap::new(),
+            replay,
+        };
+        for name in [RECOVERY_POINTS, HIGH_WATERMARKS, LOG_STARTS, CLEANER_OFFSETS] {
+            let bytes = snapshot.checkpoint_bytes(name)?;
+            context
+                .checkpoints
+                .insert(name, snapshot.checkpoint(name).ok().filter(|_| !lacks_count(bytes)).cloned());
+        }
+        draft.merge(&scope.root, super::identity::plan(&*self.backend, self, &scope));
+        for (n, (dir, id, kind)) in scope.partitions.iter().enumerate() {
+            progress(n, scope.partitions.len());
+            if context.replay.incomplete.contains(&scope.root.join(dir.file_name().unwrap_or_default())) {
+                continue;
+            }
+            let listing = || FolderStamps::of(&*self.backend, dir);
+            let (before, mut planned) = (listing(), self.partition(&mut context, dir, id, *kind));
+            if !planned.as_ref().is_ok_and(|draft| draft.steps.is_empty()) && listing() != before {
+                context.ends.remove(id);
+                planned = self.changing_partition(dir);
+            }
+            draft.merge(dir, planned);
+        }
+        draft.merge(&scope.root, self.topic_ids(&context));
+        for (&name, stored) in &context.checkpoints {
+            let mut offsets = stored.clone().unwrap_or_default();
+            offsets.retain(|_, offset| *offset >= Offset::ZERO);
+            for (id, &end) in &context.ends {
+                if offsets.get(id).is_some_and(|&offset| offset > end) {
+                    // A log start at the end would delete every record, and a cleaner offset there would skip them.
+                    let reset = name == CLEANER_OFFSETS || name == LOG_STARTS && !self.truncate;
+                    offsets.insert(id.clone(), if reset { Offset::ZERO } else { end });
+                }
+            }
+            if name == LOG_STARTS {
+                self.restore_tiered_starts(&context, stored.as_ref(), &mut offsets);
+            }
+            let message = match (stored, name) {
+                (Some(stored), _) if *stored == offsets => continue,
+                (_, LOG_STARTS) => {
+                    "reset the invalid entries; records that were deleted from a log's first segment may be readable again"
+                }
+                _ => "reset the invalid entries; they are recomputed after the next start",
+            };
+            draft.replace(
+                scope.root.join(name),
+                print_offsets(offsets.iter().map(|(id, &offset)| (id, offset))),
+                message,
+            );
+        }
+        let replay = context.replay;
+        Ok(self.finish(scope, draft, replay))
+    }
+
+    fn finish(&self, scope: Scope, draft: Draft, replay: JournalReplay) -> Plan {
+        let (backend, needs_second_pass) = (self.backend.clone(), replay.journal);
+        let replay = Some(replay).filter(|replay| !replay.is_empty());
+        Plan { backend, lock: scope.lock, draft, replay, needs_second_pass }
+    }
+
+    /// Sets the lost or invalid log start of each tiered partition to the start of its first leader epoch.
+    fn restore_tiered_starts(
+        &self,
+        context: &Context<'_>,
+        stored: Option<&BTreeMap<TopicPartition, Offset>>,
+        offsets: &mut BTreeMap<TopicPartition, Offset>,
+    ) {
+        let Some(config) = &context.config else { return };
+        for id in config.partitions() {
+            if stored.is_none_or(|stored| stored.get(&id) != offsets.get(&id))
+                && config.partition(&id).effective().remote_storage_enable
+                && let Some(first) =
+                    leader_epochs(&*self.backend, &context.scope.root.join(id.to_string())).first()
+                && context.ends.get(&id).is_none_or(|&end| first.start_offset <= end)
+            {
+                offsets.insert(id, first.start_offset);
+            }
+        }
+    }
+
+    /// Replaces the plan of a partition that a writer changed, because that plan mixes old and new files.
+    fn changing_partition(&self, dir: &Path) -> Result<Draft> {
+        if Verifier::new(&*self.backend).deep(self.deep).partition(dir)?.is_healthy() {
+            return Ok(Draft::default());
+        }
+        refuse(dir, "another process is changing the partition; stop it to get a plan")
+    }
+
+    fn partition(
+        &self,
+        context: &mut Context<'_>,
+        dir: &Path,
+        id: &TopicPartition,
+        kind: DirKind,
+    ) -> Result<Draft> {
+        let pending = context.replay.waiting(&*self.backend, dir, id)?.filter(|_| kind == DirKind::Current);
+        let mut draft = self.segments(context, dir, id, kind, pending.as_ref())?;
+        let Some(pending) = pending else { return Ok(draft) };
+
+        let end = match context.ends.get(id) {
+            Some(&end) => end,
+            None => log_end(&*self.backend, dir)?,
+        };
+        if !self.truncate || pending.coverage.last_run().contains(&end) {
+            context.ends.insert(id.clone(), end.max(pending.coverage.offsets().end));
+        }
+
+        context.replay.plan_pending(id, pending, end, &mut draft);
+        Ok(draft)
+    }
+
+    /// Plans the repair of a partition's own files. The `journalled` batches fill its holes, or are appended afterwards.
+    fn segments(
+        &self,
+        context: &mut Context<'_>,
+        dir: &Path,
+        id: &TopicPartition,
+        kind: DirKind,
+        journalled: Option<&PendingFile>,
+    ) -> Result<Draft> {
+        let (mut draft, mut backend) = (Draft::default(), self.backend.clone());
+        if Files::list(&*backend, dir)?.has_swap {
+            backend = Arc::new(Overlay::new(backend));
+            Action::FinishSwap(dir.to_owned()).apply(&backend)?;
+            draft.note(StepKind::Rewrite, dir, "finish an interrupted compaction");
+            draft.actions.push(Action::FinishSwap(dir.to_owned()));
+        }
+        let verifier = Verifier::new(&*backend).config(context.config.as_ref());
+        let mut report = verifier.deep(self.deep).for_repair(context.snapshot, dir)?;
+        // Only the archive shows where such a log starts, so its marker is neither rebuilt nor removed.
+        for marker in report.findings.extract_if(.., |finding| finding.path.ends_with(Offloaded::FILE_NAME)) {
+            if marker.severity == Severity::Error {
+                draft.note(StepKind::Refused, &marker.path, marker.message);
+            }
+        }
+        let resumed = backend.names().stat(&dir.join(REPAIR_UNFINISHED))?.is_some();
+        // Intact files can still fail to replay.
+        if id.topic == CLUSTER_METADATA_TOPIC
+            && report.is_healthy()
+            && let Err(error) = NodeAssignment::read(&*backend, parent(dir), -1)
+        {
+            return refuse(dir, format!("the metadata log cannot be replayed: {error}; {RESTORE_METADATA}"));
+        }
+        if report.findings.is_empty() && !resumed {
+            return Ok(draft);
+        }
+        for finding in &report.findings {
+            match finding.problem {
+                Problem::Unreadable => return refuse(&finding.path, &finding.message),
+                Problem::MissingLog if finding.path == dir && id.topic == CLUSTER_METADATA_TOPIC => {
+                    return refuse(dir, format!("{}; {RESTORE_METADATA}", finding.message));
+                }
+                _ if finding.path.extension().is_some_and(|extension| extension == "checkpoint") => {
+                    return refuse(
+                        &finding.path,
+                        "a metadata snapshot cannot be rebuilt; restore it, move it away if the log still starts at offset 0, or move the folder away so that the node fetches it from a healthy controller",
+                    );
+                }
+                Problem::FileName if finding.severity == Severity::Error && parent(&finding.path) == dir => {
+                    draft.set_aside(finding.path.clone(), &finding.message);
+                }
+                _ => {}
+            }
+        }
+        let stored =
+            |name| context.checkpoints[name].as_ref()?.get(id).copied().filter(|_| kind == DirKind::Current);
+        let config = context.config.as_ref().map(|config| config.partition(id));
+        let policy = config.as_ref().and_then(|config| config.get("cleanup.policy"));
+        let is_compacted = policy.is_some_and(|(policy, _)| policy.contains("compact"));
+        let files = Files::list(&*backend, dir)?;
+        let first_log = files.offsets(FileKind::Log).first().copied();
+        let is_metadata = id.topic == CLUSTER_METADATA_TOPIC;
+        let reached = match context.snapshot.claim(id).filter(|_| kind == DirKind::Current) {
+            // Unlike Kafka's checkpoints, the manifest has a checksum.
+            Some(claim) if claim.segments.is_some() => Vec::from_iter(context.snapshot.durable_end(id)),
+            claim => {
+                let checkpointed = [RECOVERY_POINTS, HIGH_WATERMARKS].into_iter().filter_map(stored);
+                checkpointed.chain(claim.and(context.snapshot.durable_end(id))).collect()
+            }
+        };
+        let partition = Partition {
+            closed_end: stored(RECOVERY_POINTS)
+                .filter(|_| context.snapshot.is_closed() && journalled.is_none()),
+            files,
+            report: &report,
+            reached,
+            journalled,
+            is_metadata,
+            tiered_start: config
+                .as_ref()
+                .filter(|config| config.effective().remote_storage_enable)
+                .map(|_| stored(LOG_STARTS).unwrap_or(Offset::ZERO)),
+            is_local: kind == DirKind::Current
+                && config.as_ref().is_some_and(|config| !config.effective().remote_storage_enable),
+            index_interval: config
+                .as_ref()
+                .map_or(4096, |config| config.effective().index_interval_bytes.unsigned_abs().into()),
+            resumed,
+            truncate: self.truncate && (!is_metadata || context.scope.single),
+            deep: self.deep,
+        };
+        let (mut changes, end) = partition.plan()?;
+        if let Some(pending) = journalled.filter(|pending| end < pending.coverage.offsets().end) {
+            // The plan of the pending file accounts for these offsets.
+            let replayed = end..pending.coverage.offsets().end;
+            changes.steps.retain_mut(|step| step.kind != StepKind::Lost || is_lost_despite(step, &replayed));
+        }
+        draft.merge(dir, Ok(changes));
+        if kind == DirKind::Current
+            && context.snapshot.claim(id).is_some()
+            && !(draft.actions.is_empty() && context.snapshot.partition_losses(&*backend, id)?.is_empty())
+        {
+            let lost = draft
+                .steps
+                .iter()
+                .filter(|step| step.kind == StepKind::Lost)
+                .filter_map(|step| step.offsets.clone());
+            let update = Update::Repaired { partition: id.clone(), end, lost: lost.collect() };
+            draft.actions.push(Action::UpdateManifest(context.scope.root.clone(), vec![update]));
+        }
+        if draft.steps.iter().any(|step| step.kind == StepKind::Lost) {
+            if id.is_internal() || is_compacted {
+                draft.note(
+                    StepKind::Advice,
+                    dir,
+                    "the topic is compacted: keys in the lost records revert to older values or disappear",
+                );
+            }
+            if !is_metadata && context.config.as_ref().is_none_or(|config| config.is_broker_topic(&id.topic))
+            {
+                draft.note(StepKind::Advice, dir, REPLICATE);
+            }
+        }
+        let is_zookeeper = context.config.as_ref().is_some_and(ConfigResolver::is_zookeeper_dir);
+        let unexplained = (report.findings.iter())
+            .filter(|finding| (finding.problem, finding.severity) == (Problem::OffsetGap, Severity::Warning));
+        let advice = format!("; to decide, {}", self.sources.advice());
+        for gap in unexplained.filter_map(|finding| finding.offsets.clone()) {
+            let (cause, next) = match (first_log.filter(|first| *first <= gap.start), policy) {
+                (None, _) if partition.is_local => {
+                    let message =
+                        "these records are lost unless retention removed them; the log starts after them";
+                    draft.range(StepKind::Rebuild, dir, gap, message);
+                    continue;
+                }
+                (None, _) => ("retention or tiered storage removed them", ""),
+                (_, Some(_)) => ("compaction removed them", ""),
+                _ if is_zookeeper => (
+                    "the topic is compacted",
+                    "; to decide, look up its cleanup.policy with kafka-configs.sh",
+                ),
+                _ => ("the topic is compacted", &*advice),
+            };
+            let message =
+                format!("these records are lost unless {cause}, and the gap is left as it is{next}");
+            draft.range(StepKind::Advice, dir, gap, message);
+        }
+        if kind == DirKind::Current {
+            context.ends.insert(id.clone(), end);
+        }
+        Ok(draft)
+    }
+
+    /// Restores missing or unreadable topic ids. A valid but different id may belong to an older topic, so it is only reported.
+    fn topic_ids(&self, context: &Context<'_>) -> Result<Draft> {
+        let (names, root) = (self.backend.names(), &context.scope.root);
+        let read = |dir: &Path| {
+            let bytes = names.read(&dir.join(PartitionMetadata::FILE_NAME), SIDE_FILE_MAX).ok()??;
+            Some(partition_metadata(&bytes).map(|metadata| metadata.topic_id))
+        };
+        let mut ids: BTreeMap<String, BTreeSet<[u8; 16]>> = BTreeMap::new();
+        let mut witnesses: BTreeMap<[u8; 16], usize> = BTreeMap::new();
+        let others = self.other_dirs.iter().filter_map(|dir| Some((dir, names.list(dir).ok()?)));
+        for (dir, entries) in [(root, names.list(root)?)].into_iter().chain(others) {
+            for entry in entries {
+                if let Some(Ok((partition, DirKind::Current))) = entry.name.to_str().map(parse_dir_name)
+                    && let Some(Ok(id)) = read(&dir.join(&entry.name))
+                {
+                    ids.entry(partition.topic).or_default().insert(id.to_bytes());
+                    *witnesses.entry(id.to_bytes()).or_default() += 1;
+                }
+            }
+        }
+        // A KRaft node may have other directories that contradict this one.
+        let meta = names.read(&root.join(MetaProperties::FILE_NAME), SIDE_FILE_MAX).ok().flatten();
+        let is_kraft = meta
+            .is_some_and(|bytes| MetaProperties::parse(&bytes).is_ok_and(|meta| meta.directory_id.is_some()));
+        let sees_node = !is_kraft || self.sources.server_properties.is_some() || !self.other_dirs.is_empty();
+        let cluster = std::cell::LazyCell::new(|| {
+            ClusterMetadata::read(&*self.backend, self.sources.metadata_dir.as_ref().unwrap_or(root))
+                .ok()
+                .flatten()
+        });
+        let mut draft = Draft::default();
+        if let Some(Err(shared)) = context.config.as_ref().map(|config| config.check_unique_ids(root)) {
+            draft.note(StepKind::Refused, root, shared.to_string());
+        }
+        for (dir, TopicPartition { topic, .. }, _) in &context.scope.partitions {
+            let (path, siblings) = (dir.join(PartitionMetadata::FILE_NAME), ids.get(topic));
+            let assigned = || {
+                cluster
+                    .as_ref()?
+                    .topic_id(topic)
+                    .filter(|_| context.config.as_ref().is_none_or(|config| config.is_broker_topic(topic)))
+            };
+            let known = || {
+                let agreed = siblings
+                    .filter(|ids| ids.len() == 1)
+                    .and_then(|ids| ids.first())
+                    .filter(|id| sees_node || witnesses[*id] > 1)
+                    .filter(|id| ids.values().filter(|of_topic| of_topic.contains(*id)).count() == 1)
+                    .map(|id| Uuid::from_bytes(*id));
+                let own = context.config.as_ref().and_then(|config| config.required_id(topic));
+                own.or_else(|| cluster.as_ref()?.topic_id(topic)).or(agreed)
+            };
+            match read(dir) {
+                None if siblings.is_none() && assigned().is_none() => {}
+None | Some(Err(_)) => match known() {
+                    Some(id) => draft.replace(path, PartitionMetadata::new(id).to_bytes(), format!("restore the topic id {id}")),
+                    None if siblings.is_none() && (topic == CLUSTER_METADATA_TOPIC || context.config.as_ref().is_some_and(|config| !config.is_broker_dir())) => {
+                        draft.set_aside(path, "it is damaged and not required");
+                    }
+                    None if context.config.as_ref().is_some_and(ConfigResolver::is_zookeeper_dir) => {
+                        draft.set_aside(path, "it is damaged, and a ZooKeeper broker gets the topic id from its controller");
+                    }
+                    None => draft.note(StepKind::Refused, &path, format!("the topic id is unknown, and a broker discards a partition without one; {}, or copy this file from another replica", self.sources.advice())),
+                },
+                Some(Ok(id)) if assigned().is_some_and(|assigned| assigned != id) => {
+                    draft.note(StepKind::Refused, &path, "the metadata log has another id for this topic, so a broker sets the folder aside; if it is not from a deleted topic, empty this file and repair again");
+                }
+                Some(Ok(id)) if siblings.is_some_and(|ids| ids.len() > 1) && known() != Some(id) => {
+                    draft.note(StepKind::Refused, &path, "the topic's partitions have different ids; if this folder is not from a deleted topic, empty this file and repair again");
+                }
+                _ => {}
+            }
+        }
+        Ok(draft)
+    }
+}
+
+/// Removes the `replayed` offsets from a loss at the end of a log, and returns whether any of it remains.
+fn is_lost_despite(step: &mut Step, replayed: &Range<Offset>) -> bool {
+    let Some(offsets) = &mut step.offsets else { return false };
+    if replayed.contains(&offsets.start) {
+        offsets.start = replayed.end;
+    }
+    offsets.start < offsets.end
+}

@@ -1,0 +1,206 @@
+//! The parts of a repair or trim that use or update a store's manifest.
+
+use std::collections::BTreeSet;
+use std::ops::Range;
+use std::path::Path;
+use std::sync::Arc;
+
+use kseg_format::{Offset, PartitionMetadata, TopicPartition, Uuid};
+use kseg_io_backends::Backend;
+use kseg_segment::FileKind;
+
+use super::action::Action;
+use super::files::{Files, Scope};
+use super::plan::{Draft, StepKind};
+use crate::error::{Error, Result};
+use crate::inspect::read_only::losses::LossKind;
+use crate::inspect::read_only::snapshot::DirSnapshot;
+use crate::inspect::read_only::snapshot::DirState;
+use crate::kafka::config::SavedConfig;
+use crate::kafka::config::topics_file::Topics;
+use crate::kafka::dir::left_over::{LEFT_OVER, left_over_in};
+use crate::kafka::topic_name::DirKind;
+use crate::store::manifest::{Change, ManifestWriter, PartitionClaim, TopicClaim};
+use crate::store::own_files::{CONFIG, MANIFEST, TOPIC_CHANGES, TOPICS};
+
+/// The saved configuration of a new store.
+const STORE_DEFAULTS: &str = r#"{"version":1,"defaults":{"retention.ms":"-1"}}"#;
+
+/// A change of the manifest.
+#[derive(Clone, Debug)]
+pub(super) enum Update {
+    /// The partition's files are valid up to `end`, without the `lost` records.
+    Repaired { partition: TopicPartition, end: Offset, lost: Vec<Range<Offset>> },
+    /// The segments below `start` are about to be deleted.
+    Trimmed { partition: TopicPartition, start: Offset },
+}
+
+/// Plans the changes that the rest of a repair depends on, and adds the partitions with lost folders to `scope`.
+pub(super) fn plan_directory(
+    backend: &dyn Backend,
+    snapshot: &DirSnapshot,
+    scope: &mut Scope,
+) -> Result<Draft> {
+    let root = scope.root.clone();
+    let mut draft = Draft::default();
+
+    if snapshot.state() == DirState::CopyOverOpen {
+        draft.note(
+            StepKind::SetAside,
+            &root,
+            "rename the files and folders that remain from an earlier copy of the store",
+        );
+        draft.actions.push(Action::SetAsideLeftOver(snapshot.clone()));
+    }
+    for (folder, partition, _) in scope.partitions.iter().filter(|(.., kind)| *kind == DirKind::Current) {
+        // The plan of the partition reports an unreadable folder.
+        let paths = left_over_in(backend, folder, snapshot.final_claim(partition)).unwrap_or_default();
+        paths.into_iter().for_each(|path| draft.set_aside(path, LEFT_OVER));
+    }
+
+    if snapshot.manifest_damage().is_some() {
+        draft.note(StepKind::Rebuild, &root.join(MANIFEST), "rebuild from the checkpoints");
+        draft.actions.push(Action::UpdateManifest(root.clone(), Vec::new()));
+    }
+    if snapshot.stored.manifest.is_store
+        && matches!(SavedConfig::read(backend, &root), Err(Error::Topics { .. }))
+    {
+        let message = "reset the damaged defaults to those of a new store, which keep all records";
+        draft.replace(root.join(CONFIG), STORE_DEFAULTS.into(), message);
+    }
+    let topics = plan_topics(backend, snapshot, &mut draft)?;
+
+    for partition in snapshot.partitions() {
+        if scope.single && scope.partitions.iter().all(|(_, selected, _)| selected != partition) {
+            continue;
+        }
+        let losses = snapshot.partition_losses(backend, partition)?;
+        let id = topics.0.get(&partition.topic).map(|topic| topic.id);
+        let restore = Action::RestoreFolder { root: root.clone(), partition: partition.clone(), id };
+        for loss in losses {
+            match (&loss.kind, id) {
+                (LossKind::Folder, _) => {
+                    draft.note(
+                        StepKind::Rebuild,
+                        &loss.path,
+                        "create the missing folder; put it back first if you have it",
+                    );
+                    draft.actions.push(restore.clone());
+                    scope.partitions.push((loss.path, partition.clone(), DirKind::Current));
+                }
+                (LossKind::Pending, _) => draft.actions.push(restore.clone()),
+                (LossKind::TopicId(found), Some(id)) if is_damaged_copy(*found, id) => {
+                    draft.replace(
+                        loss.path,
+                        PartitionMetadata::new(id).to_bytes(),
+                        format!("restore the topic id {id}"),
+                    );
+                }
+                (LossKind::TopicId(_), _) => {
+                    let message = format!(
+                        "{}; if the folder belongs to it, empty this file and repair again",
+                        loss.cause()
+                    );
+                    draft.note(StepKind::Refused, &loss.path, message);
+                }
+                _ => {}
+            }
+        }
+    }
+    Ok(draft)
+}
+
+/// Returns whether two ids have more in common than those of two topics can have by chance.
+fn is_damaged_copy(found: Uuid, id: Uuid) -> bool {
+    found.to_bytes().into_iter().zip(id.to_bytes()).filter(|(a, b)| a == b).count() >= 12
+}
+
+/// Plans to restore the entries of topics from the manifest, and returns the resulting topics.
+fn plan_topics(backend: &dyn Backend, snapshot: &DirSnapshot, draft: &mut Draft) -> Result<Topics> {
+    let root = snapshot.root();
+    let manifest = &snapshot.stored.manifest;
+    let mut topics = snapshot.valid_topics()?.clone();
+    let losses = snapshot.topic_losses(backend)?;
+    if losses.is_empty() {
+        return Ok(topics);
+    }
+
+    // An older copy can list deleted topics, and a changed name leaves its id.
+    let mut stale: BTreeSet<_> = manifest.deleted.iter().copied().collect();
+    let mut restored = Vec::new();
+    for loss in losses {
+        if let LossKind::Topic(name) = loss.kind
+            && let Some(TopicClaim::Exact(topic)) = manifest.topics.get(&name)
+        {
+            stale.insert(topic.id);
+            restored.push((name, topic.clone()));
+        }
+    }
+    let names: Vec<_> = restored.iter().map(|(name, _)| name.as_str()).collect();
+    let message =
+        format!("restore the ids and settings of these topics from the manifest: {}", names.join(", "));
+    topics.0.retain(|_, topic| topic.id.is_reserved() || !stale.contains(&topic.id));
+    topics.0.extend(restored);
+    draft.replace(root.join(TOPICS), topics.to_bytes(root)?, message);
+
+    // Damaged or older lines would override the restored file.
+    let changes = root.join(TOPIC_CHANGES);
+    if backend.names().stat(&changes)?.is_some() {
+        draft.actions.push(Action::Replace(changes, snapshot.stored.seal_line()));
+    }
+    Ok(topics)
+}
+
+/// Applies `updates` durably to the manifest in `root`, if the directory is a store.
+pub(super) fn apply(backend: &Arc<dyn Backend>, root: &Path, updates: Vec<Update>) -> Result<()> {
+    let stored = DirSnapshot::read(&**backend, root)?.infer_if_store(&**backend)?.stored;
+    if !stored.manifest.is_store {
+        return Ok(());
+    }
+    let before = stored.manifest.clone();
+
+    // A trim repeats its update once it has freed space.
+    let is_trim = matches!(updates.first(), Some(Update::Trimmed { .. }));
+    let mut changes = Vec::new();
+    for update in updates {
+        match update {
+            Update::Repaired { partition, end, lost } => {
+                if let Some(Range { start, end: claimed }) =
+                    before.partitions.get(&partition).map(|claim| &claim.offsets)
+                {
+                    let claim = claim_files(
+                        &**backend,
+                        &root.join(partition.to_string()),
+                        *start..end.min(*claimed),
+                    )?;
+                    changes.push(Change::Partition(partition.clone(), claim));
+                }
+                changes.extend(lost.into_iter().map(|offsets| Change::Accept(partition.clone(), offsets)));
+            }
+            Update::Trimmed { partition, start } => {
+                let Some(claim) = before.partitions.get(&partition) else { continue };
+                let offsets = claim.offsets.start.max(start)..claim.offsets.end;
+                changes.push(Change::Splice(
+                    partition,
+                    Range::default(),
+                    PartitionClaim { offsets, segments: None },
+                ));
+            }
+        }
+    }
+
+    let writer = ManifestWriter::new(backend.clone(), root, stored, false);
+    writer.record(changes);
+    if is_trim { writer.sync_if_space() } else { writer.sync() }
+}
+
+/// Returns a claim to the part of `offsets` that the segments in `folder` have.
+fn claim_files(backend: &dyn Backend, folder: &Path, offsets: Range<Offset>) -> Result<PartitionClaim> {
+    let files = Files::list(backend, folder)?;
+    let bases = files.offsets(FileKind::Log);
+    let start = bases.first().map_or(offsets.start, |&first| offsets.start.min(offsets.end).max(first));
+
+    let sizes: Vec<_> =
+        bases.iter().map(|&base| (base, files.size(base, FileKind::Log).unwrap_or(0))).collect();
+    Ok(PartitionClaim::of_files(start..offsets.end, &sizes))
+}

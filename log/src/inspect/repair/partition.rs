@@ -1,0 +1,360 @@
+//! Plans the repair of one partition.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::ops::Range;
+use std::path::Path;
+
+use bytes::Bytes;
+use kseg_format::checkpoint_files::LEADER_EPOCHS;
+use kseg_format::{AbortedTransaction, EpochEntry, LeaderEpoch, Offset, print_epochs};
+use kseg_segment::{FileKind, parse_file_name};
+
+use super::action::{Action, Edit};
+use super::files::{Files, epochs_within};
+use super::plan::{Draft, StepKind, refuse};
+use super::replay::Replay;
+use super::survey::{Expectations, Survey};
+use crate::error::{Error, Result};
+use crate::inspect::read_only::journal::PendingFile;
+use crate::inspect::verify::walk::leader_epochs;
+use crate::inspect::verify::{Finding, Problem, Report, Severity};
+use crate::kafka::partition::open::{Checkpoint, REPAIR_UNFINISHED, STATE_FILE};
+
+/// A partition and what is known about it.
+pub(super) struct Partition<'a> {
+    pub(super) files: Files<'a>,
+    pub(super) report: &'a Report,
+    /// The recovery point and high watermark in the data directory's checkpoints.
+    pub(super) reached: Vec<Offset>,
+    pub(super) journalled: Option<&'a PendingFile>,
+    /// The recovery point, if the data directory was shut down cleanly.
+    pub(super) closed_end: Option<Offset>,
+    pub(super) is_metadata: bool,
+    /// The checkpointed log start offset if the topic is tiered. Like a broker, this is 0 without an entry.
+    pub(super) tiered_start: Option<Offset>,
+    /// Whether the configuration rules out that offsets before the first segment are in remote storage.
+    pub(super) is_local: bool,
+    pub(super) index_interval: u64,
+    pub(super) resumed: bool,
+    pub(super) truncate: bool,
+    pub(super) deep: bool,
+}
+
+impl Partition<'_> {
+    fn is_damaged(&self, path: &Path) -> bool {
+        // A healthy follower's transaction index can have this warning.
+        let is_benign =
+            |finding: &Finding| (finding.problem, finding.severity) == (Problem::TxnRange, Severity::Warning);
+        self.report
+            .findings
+            .iter()
+            .any(|finding| finding.path.file_name() == path.file_name() && !is_benign(finding))
+    }
+
+    /// Returns the changes and the new log end offset.
+    pub(super) fn plan(&self) -> Result<(Draft, Offset)> {
+        let (files, dir) = (&self.files, self.files.dir);
+        let first_log = files.offsets(FileKind::Log).first().copied();
+        if self.tiered_start.is_some() && first_log.is_none() {
+            return refuse(
+                dir,
+                "the tiered partition has no local segment, and empty batches would hide its remote records; copy it from another replica",
+            );
+        }
+        let mut stored_epochs = leader_epochs(files.backend, dir);
+        let indexed = self.transaction_indexes()?;
+        let state = match Checkpoint::read(files.backend, dir) {
+            Err(Error::Metadata { .. }) => None,
+            state => Some(state?),
+        };
+        let survey = self.survey(&stored_epochs, &indexed, state.flatten())?;
+        let is_epoch_error =
+            |finding: &Finding| finding.severity == Severity::Error && finding.path.ends_with(LEADER_EPOCHS);
+        let start = survey.segments.first().map_or(Offset::ZERO, |segment| segment.base);
+        let remote_epochs = self.remote_epochs(&stored_epochs, start);
+        if self.report.findings.iter().any(is_epoch_error) {
+            stored_epochs.clear();
+        }
+        let cut = survey.holes.first().filter(|_| self.truncate).map(|hole| hole.offsets.clone());
+        let mut replay = Replay::new(files, start, &stored_epochs, &indexed, self.journalled, self.resumed)?;
+        let (mut rewrites, mut side) = (Vec::new(), Draft::default());
+        let mut last = start;
+        for (n, segment) in survey.segments.iter().enumerate() {
+            let (base, log) = (segment.base, files.path(segment.base, FileKind::Log));
+            let mut edits = replay.segment(segment, &survey.holes[segment.holes.clone()], self.truncate)?;
+            let bytes = segment.size..files.size(base, FileKind::Log).unwrap_or(0);
+            if n + 1 == survey.segments.len() {
+                let batches = replay.finish()?.freeze();
+                edits.extend((!batches.is_empty()).then_some(Edit { bytes, batches }));
+            } else if !bytes.is_empty() {
+                // Only the active segment may end with zeros.
+                edits.push(Edit { bytes, batches: Bytes::new() });
+            }
+            let is_stale =
+                |kind| self.resumed || self.report.omitted > 0 || self.is_damaged(&files.path(base, kind));
+            let (kinds, names): (Vec<_>, Vec<_>) =
+                [(FileKind::OffsetIndex, "the offset index"), (FileKind::TimeIndex, "the time index")]
+                    .into_iter()
+                    .filter(|&(kind, _)| !edits.is_empty() || is_stale(kind))
+                    .unzip();
+            if !kinds.is_empty() {
+                side.note(StepKind::Rebuild, &log, format!("rebuild {}", names.join(" and ")));
+                let interval = self.index_interval;
+                side.actions.push(Action::Reindex { log: log.clone(), kinds, base, interval });
+            }
+            if !edits.is_empty() {
+                let removed: u64 = edits.iter().map(|edit| edit.bytes.end - edit.bytes.start).sum();
+                let message = match removed {
+                    0 => "write batches that stand in for the missing data".to_owned(),
+                    _ => format!("remove {removed} bytes; the original data is saved in a .cut file"),
+                };
+                replay.draft.note(StepKind::Rewrite, &log, message);
+                // Damage at the end may include preallocated space, which stays sparse in a copy.
+                let copied = match &edits[..] {
+                    [only] if only.batches.is_empty() && only.bytes.end >= segment.size => 0,
+                    [.., last] if last.bytes.end >= segment.size => last.bytes.start,
+                    _ => segment.size,
+                };
+                replay.draft.copies.push(copied);
+                rewrites.push(Action::Rewrite(log.clone(), edits));
+            }
+            let (path, aborted) = (files.path(base, FileKind::TxnIndex), std::mem::take(&mut replay.aborted));
+            if (!rewrites.is_empty() || is_stale(FileKind::TxnIndex) || self.is_damaged(&log))
+                && files.read(&path)? != aborted
+            {
+                side.replace(path, aborted, "rebuild from the transaction markers");
+            }
+            last = base;
+        }
+
+        let (mut draft, end) = (std::mem::take(&mut replay.draft), replay.end);
+        if let Some(cut) = cut.clone().filter(|cut| !cut.is_empty()) {
+            draft.range(
+                StepKind::Lost,
+                dir,
+                cut,
+                "truncate at the first damage; new records will reuse these offsets",
+            );
+        }
+        if let Some(lost) =
+            draft.steps.iter().find(|step| step.kind == StepKind::Lost).and_then(|step| step.offsets.as_ref())
+            && self.is_metadata
+            && !self.truncate
+        {
+            return refuse(
+                dir,
+                format!(
+                    "the metadata log is damaged at offset {}, and later records depend on the lost ones. If a healthy controller has a copy, move this folder out of the data directory so that the node fetches it again. Otherwise restore a backup, or as a last resort repair this folder alone with --truncate",
+                    lost.start
+                ),
+            );
+        }
+        let lost_start = (self.report.findings.iter())
+            .filter(|finding| (finding.problem, finding.severity) == (Problem::OffsetGap, Severity::Error))
+            .find_map(|finding| finding.offsets.as_ref().filter(|gap| Some(gap.end) == first_log));
+        if let Some(missing) = self
+            .missing_segments()
+            .first()
+            .or(lost_start.map(|gap| &gap.start))
+            .zip(first_log)
+            .map(|(&from, to)| from..to.min(start))
+            .filter(|range| !range.is_empty())
+        {
+            draft.range(
+                StepKind::Lost,
+                dir,
+                missing,
+                match self.tiered_start {
+                    Some(_) => {
+                        "the first local segment is missing; its records are lost unless they were uploaded"
+                    }
+                    None => "the first segment is missing; the log starts after it",
+                },
+            );
+        }
+        if survey.written_end > survey.end {
+            draft.range(StepKind::Lost, dir, survey.end..survey.written_end, "the end of the log is incomplete; a follower fetches these offsets again, and a leader reuses them");
+        }
+        if survey.end_is_unknown {
+            let from = survey.written_end.max(survey.end);
+            draft.note(StepKind::Lost, dir, format!("the former log end is unknown: any records from offset {from} on are lost too, and their offsets are reused"));
+        }
+        // Newest first: a crash leaves no gap after a truncation, and a hole is filled only after the markers that depend on it.
+        let (kept_end, bases) = (
+            cut.map_or(end, |cut| cut.start),
+            BTreeSet::from_iter(survey.segments.iter().map(|segment| segment.base)),
+        );
+        let missing = self.missing_segments();
+        let may_have_finding = self.resumed || self.report.omitted > 0 || !rewrites.is_empty();
+        for &(offset, kind) in files.sizes.keys().rev() {
+            let path = files.path(offset, kind);
+            match kind {
+                FileKind::Snapshot if offset > kept_end || offset < start && self.is_damaged(&path) => {
+                    side.set_aside(path, "it is outside the log")
+                }
+                FileKind::Snapshot => {}
+                _ if offset > last => draft.set_aside(path, "it is after the end of the log"),
+                _ if !bases.contains(&offset) && (may_have_finding || missing.contains(&offset)) => {
+                    side.set_aside(path, "it has no segment")
+                }
+                _ => {}
+            }
+        }
+        for producer in replay.open().into_iter().filter(|_| !rewrites.is_empty() || survey.end_is_unknown) {
+            let (id, first) = (producer.id(), producer.transaction_start().unwrap_or(end));
+            side.note(StepKind::Advice, dir, format!("the transaction of producer {id} at offset {first} is still open; if its coordinator does not end it, use kafka-transactions.sh find-hanging and abort"));
+        }
+        draft.actions.extend(rewrites.into_iter().rev());
+        for (offset, contents) in replay.snapshots {
+            side.replace(files.path(offset, FileKind::Snapshot), contents, "rebuild the producer state");
+        }
+        let path = dir.join(LEADER_EPOCHS);
+        // An epoch before the first segment would be reported as a gap again, or taken for tiered storage.
+        let is_before_start =
+            |finding: &Finding| finding.offsets.as_ref().is_some_and(|offsets| offsets.start < start);
+        let epochs_from = if self.is_local && self.report.findings.iter().any(is_before_start) {
+            start
+        } else {
+            Offset::ZERO
+        };
+        let epochs = match remote_epochs {
+            _ if !self.is_damaged(&path) => Some(epochs_within(&stored_epochs, epochs_from..end.next()))
+                .filter(|kept| *kept != stored_epochs),
+            Some(mut epochs) => {
+                let latest = epochs.last().map(|entry| entry.epoch);
+                epochs.extend(replay.epochs.into_iter().filter(|entry| Some(entry.epoch) > latest));
+                Some(epochs)
+            }
+            None => {
+                side.note(StepKind::Refused, &path, "the epochs of the remote segments cannot be rebuilt from local batches, and a broker deletes remote segments whose epochs it does not know; copy this file from another replica");
+                None
+            }
+        };
+        if let Some(contents) = epochs.map(|epochs| print_epochs(&epochs))
+            && files.read(&path)? != contents
+        {
+            side.replace(path, contents, "rebuild the leader epochs");
+        }
+        match state {
+            None => {
+                side.set_aside(dir.join(STATE_FILE), "it is damaged; the log will start at its first segment")
+            }
+            Some(Some(state)) if state.recovery_point() > end => side.replace(
+                dir.join(STATE_FILE),
+                state.truncated_to(end).into_bytes(),
+                "lower the offsets to the log end",
+            ),
+            Some(_) => {}
+        }
+        if self.resumed || !draft.actions.is_empty() {
+            draft.actions.insert(0, Action::Replace(dir.join(REPAIR_UNFINISHED), Vec::new()));
+            side.actions.push(Action::Delete(vec![dir.join(REPAIR_UNFINISHED)]));
+        }
+        draft.merge(dir, Ok(side));
+        Ok((draft, end))
+    }
+
+    /// Returns the epochs that only remote segments confirm, or `None` if they are lost. The first local segment is at `start`.
+    fn remote_epochs(&self, stored: &[EpochEntry], start: Offset) -> Option<Vec<EpochEntry>> {
+        let Some(log_start) = self.tiered_start else { return Some(Vec::new()) };
+        let earlier: Vec<_> = stored.iter().copied().take_while(|entry| entry.start_offset < start).collect();
+        let first_local = self.first_batch_epoch(start);
+        let continues = |last: &EpochEntry| first_local.is_none_or(|epoch| last.epoch <= epoch);
+        match earlier.last() {
+            Some(last) => continues(last).then_some(earlier),
+            None => (log_start >= start).then_some(earlier),
+        }
+    }
+
+    fn first_batch_epoch(&self, base: Offset) -> Option<LeaderEpoch> {
+        let mut epoch = None;
+        let _ = self.files.scan(base, |_, _, header| {
+            epoch = epoch.or(header.leader_epoch());
+            Ok(())
+        });
+        epoch
+    }
+
+    fn missing_segments(&self) -> BTreeSet<Offset> {
+        let missing = self.report.findings.iter().filter(|finding| finding.problem == Problem::MissingLog);
+        missing
+            .filter_map(|finding| Some(parse_file_name(finding.path.file_name()?.to_str()?)?.offset))
+            .collect()
+    }
+
+    fn transaction_indexes(&self) -> Result<BTreeMap<Offset, Vec<AbortedTransaction>>> {
+        let mut indexes = BTreeMap::new();
+        for base in self.files.offsets(FileKind::TxnIndex) {
+            let path = self.files.path(base, FileKind::TxnIndex);
+            if !self.is_damaged(&path) {
+                indexes.insert(
+                    base,
+                    AbortedTransaction::decode_all(&self.files.read(&path)?).map_while(Result::ok).collect(),
+                );
+            }
+        }
+        Ok(indexes)
+    }
+
+    fn survey(
+        &self,
+        epochs: &[EpochEntry],
+        indexed: &BTreeMap<Offset, Vec<AbortedTransaction>>,
+        state: Option<Checkpoint>,
+    ) -> Result<Survey> {
+        let files = &self.files;
+        let mut reached = self.reached.clone();
+        reached.extend(state.map(|state| state.recovery_point()));
+        reached.extend(indexed.values().flatten().map(|entry| entry.last_offset.next()).max());
+        for offset in files.offsets(FileKind::Snapshot).into_iter().rev().take(2) {
+            reached.extend(files.snapshot(offset)?.map(|_| offset));
+        }
+        let mut bases = files.offsets(FileKind::Log);
+        let first = bases.first().copied();
+        // A lost first segment is rebuilt only if the journal has some of its records.
+        let is_journalled = |base| {
+            self.journalled
+                .zip(first)
+                .is_some_and(|(pending, first)| pending.first_within(base..first).is_some())
+        };
+        bases.extend(
+            self.missing_segments().into_iter().filter(|&base| Some(base) > first || is_journalled(base)),
+        );
+        bases.sort();
+        if bases.is_empty() && reached.iter().any(|&offset| offset > Offset::ZERO) {
+            bases.push(epochs.first().map_or(Offset::ZERO, |entry| entry.start_offset));
+        }
+        let is_loss = |gap: Range<Offset>| {
+            self.report.findings.iter().any(|finding| {
+                (finding.problem, finding.severity) == (Problem::OffsetGap, Severity::Error)
+                    && finding.offsets.as_ref().is_some_and(|offsets| offsets.contains(&gap.start))
+            })
+        };
+        let expected = Expectations {
+            bases: &bases,
+            epochs,
+            reached,
+            journalled: self.journalled,
+            is_loss: &is_loss,
+            deep: self.deep,
+            truncate: self.truncate,
+        };
+        let mut survey = Survey::run(files, &expected)?;
+        // A clean shutdown records the exact log end. It is stale if any other file shows a later write.
+        // A broker ignores the state file, so that counts only for a log without checkpoints in its data directory.
+        let closed_end = if self.reached.is_empty() {
+            state.and_then(|state| state.closed_end())
+        } else {
+            self.closed_end
+        };
+        survey.end_is_unknown &= closed_end != Some(survey.written_end.max(survey.end));
+        if let Some(n) = survey.segments.iter().position(|segment| self.truncate && !segment.holes.is_empty())
+        {
+            survey.segments.truncate(n + 1);
+            let (segment, hole) = (&mut survey.segments[n], &mut survey.holes[0]);
+            (segment.holes, segment.size) = (0..1, files.size(segment.base, FileKind::Log).unwrap_or(0));
+            (hole.bytes.end, hole.offsets.end) = (segment.size, survey.end);
+        }
+        Ok(survey)
+    }
+}

@@ -1,0 +1,151 @@
+//! The [rule for change](crate::inspect::read_only::snapshot) for the findings about one partition.
+
+use std::collections::BTreeMap;
+use std::ffi::OsString;
+use std::path::Path;
+
+use kseg_format::checkpoint_files::{CLEANER_OFFSETS, HIGH_WATERMARKS, LOG_STARTS, RECOVERY_POINTS};
+use kseg_format::{Offset, PartitionMetadata, TopicPartition};
+use kseg_io_backends::{Backend, Entry, IoError};
+use kseg_segment::{FileKind, FileName, Suffix, file_name, parse_file_name};
+
+use super::problem::Problem;
+use super::report::Finding;
+use crate::inspect::read_only::snapshot::{DirSnapshot, Stamp};
+use crate::store::manifest::TopicClaim;
+
+/// The stamps of the files in a folder, by name.
+#[derive(Default, PartialEq)]
+pub(crate) struct FolderStamps(BTreeMap<OsString, Stamp>);
+
+impl FolderStamps {
+    /// Lists `dir`, and returns its entries with their stamps.
+    pub(crate) fn list(backend: &dyn Backend, dir: &Path) -> Result<(Vec<Entry>, FolderStamps), IoError> {
+        let entries = backend.names().list(dir)?;
+        let stamp = |entry: &Entry| {
+            (entry.name.clone(), Stamp::of(backend, &dir.join(&entry.name)).unwrap_or_default())
+        };
+        let stamps = FolderStamps(entries.iter().map(stamp).collect());
+        Ok((entries, stamps))
+    }
+
+    /// Returns the stamps of `dir`, or none if it cannot be listed.
+    pub(crate) fn of(backend: &dyn Backend, dir: &Path) -> FolderStamps {
+        FolderStamps::list(backend, dir).unwrap_or_default().1
+    }
+
+    fn get(&self, name: impl Into<OsString>) -> Stamp {
+        self.0.get(&name.into()).copied().unwrap_or_default()
+    }
+
+    /// Returns the files of the segment at `base`, and the base offset of the next one.
+    fn segment(&self, base: Offset) -> (Vec<(FileName, Stamp)>, Option<Offset>) {
+        let from = OsString::from(format!("{:020}", base.get()));
+        let mut files =
+            self.0.range(from..).filter_map(|(name, stamp)| Some((parse_file_name(name.to_str()?)?, *stamp)));
+
+        let own = files.clone().take_while(|(file, _)| file.offset == base).collect();
+        let next = files.find(|(file, _)| {
+            file.offset > base && (file.kind, file.suffix) == (FileKind::Log, Suffix::None)
+        });
+        (own, next.map(|(file, _)| file.offset))
+    }
+}
+
+/// The state of a partition before and after its check.
+pub(super) struct Change<'a> {
+    pub(super) key: Option<&'a TopicPartition>,
+    pub(super) snapshots: [&'a DirSnapshot; 2],
+    pub(super) stamps: [&'a FolderStamps; 2],
+}
+
+fn file_of(finding: &Finding) -> Option<FileName> {
+    parse_file_name(finding.path.file_name()?.to_str()?)
+}
+
+/// Returns whether a finding comes from comparing the segments with each other or with a checkpoint.
+fn is_comparison(finding: &Finding) -> bool {
+    matches!(
+        finding.problem,
+        Problem::OffsetGap | Problem::MissingLog | Problem::CheckpointOffset | Problem::SnapshotOffset
+    )
+}
+
+impl Change<'_> {
+    /// Returns whether the files of `finding` have kept their identity.
+    pub(super) fn keeps(&self, finding: &Finding) -> bool {
+        let [before, after] = self.stamps;
+        let keeps_file = |name: &std::ffi::OsStr| before.get(name) == after.get(name);
+        let keeps_partition = self.snapshots[0].has_same_marker(self.snapshots[1])
+            && keeps_file(PartitionMetadata::FILE_NAME.as_ref());
+        if !keeps_partition || (is_comparison(finding) && !self.keeps_checkpoints()) {
+            return false;
+        }
+
+        let Some(file) = file_of(finding) else {
+            let is_about_contents = matches!(
+                finding.problem,
+                Problem::Content
+                    | Problem::FileName
+                    | Problem::Unreadable
+                    | Problem::EpochOrder
+                    | Problem::Offloaded
+            );
+            return if is_about_contents {
+                finding.path.file_name().is_some_and(keeps_file)
+            } else {
+                before == after
+            };
+        };
+
+        // Appends to the active segment do not change the batches that were read.
+        let log = file_name(file.offset, FileKind::Log, Suffix::None);
+        let segment = before.segment(file.offset);
+        let is_about_batch = file.kind == FileKind::Log
+            && !is_comparison(finding)
+            && !matches!(finding.problem, Problem::TornTail | Problem::PreallocTail);
+        let was_extended = segment.1.is_none() && before.get(&log).is_continued_by(&after.get(&log));
+        segment == after.segment(file.offset) || (is_about_batch && was_extended)
+    }
+
+    /// Returns whether the checkpoints still describe the same log. Its end may have grown.
+    fn keeps_checkpoints(&self) -> bool {
+        let entries = |name| self.snapshots.map(|snapshot| snapshot.checkpointed(name, self.key?));
+        let is_same = |name| matches!(entries(name), [before, after] if before == after);
+        is_same(LOG_STARTS)
+            && is_same(CLEANER_OFFSETS)
+            && entries(RECOVERY_POINTS).is_sorted()
+            && entries(HIGH_WATERMARKS).is_sorted()
+    }
+
+    /// Returns whether `finding` is about work that a running store has not finished, however long that takes.
+    ///
+    /// Its manifest lists the finished segments. It also reveals each loss, whereas Kafka's checkpoints lag behind.
+    pub(super) fn is_unfinished(&self, finding: &Finding) -> bool {
+        let (Some(key), true) = (self.key, self.snapshots.iter().any(|snapshot| snapshot.stored.is_sealed))
+        else {
+            return false;
+        };
+        let ids = self
+            .snapshots
+            .map(|snapshot| snapshot.stored.manifest.topics.get(&key.topic).map(TopicClaim::id));
+        if is_comparison(finding) || finding.problem == Problem::EpochMismatch || ids[0] != ids[1] {
+            return true;
+        }
+        let Some(file) = file_of(finding).filter(|_| finding.problem != Problem::Unreadable) else {
+            return false;
+        };
+
+        self.snapshots.iter().any(|snapshot| {
+            let Some(claim) = snapshot.claim(key) else { return true };
+            let segment =
+                claim.segments.iter().flatten().find(|segment| segment.offsets.start == file.offset);
+            let Some(segment) = segment else { return true };
+
+            // The side files of a segment are complete once a later record is durable.
+            let is_synced = finding.offsets.as_ref().is_none_or(|offsets| offsets.start < claim.offsets.end)
+                && finding.bytes.as_ref().is_some_and(|bytes| bytes.start < segment.size);
+            segment.offsets.end == claim.offsets.end && !(file.kind == FileKind::Log && is_synced)
+        })
+    }
+}

@@ -1,0 +1,217 @@
+//! A scan of one `.log` file that separates valid batches from damaged ranges.
+
+mod blame;
+pub(crate) mod reframe;
+
+use std::io;
+use std::ops::Range;
+use std::path::Path;
+
+use kseg_format::checkpoint_files::LEADER_EPOCHS;
+use kseg_format::{
+    Batch, BatchHeader, ControlKey, ControlType, DecodeError, EpochEntry, LeaderEpoch, Offset,
+};
+use kseg_io_backends::{Backend, IoError};
+
+use super::problem::Problem;
+use super::report::Report;
+use super::side_files;
+use crate::inspect::read_only::file::{BufferedFile, Result};
+use crate::inspect::read_only::scanner::resync::width;
+use crate::inspect::read_only::scanner::{DECOMPRESSED_MAX, Scanner};
+
+pub(super) use crate::inspect::read_only::scanner::resync::span;
+
+/// A part of a `.log` file. Consecutive items cover the whole file.
+#[derive(Debug)]
+pub(crate) enum Item {
+    Batch {
+        position: u64,
+        header: BatchHeader,
+    },
+    Damage(Damage),
+    /// Zeros up to the end of the file.
+    Zeros(Range<u64>),
+}
+
+/// A range without a valid batch.
+#[derive(Debug, Clone)]
+pub(crate) struct Damage {
+    pub(crate) problem: Problem,
+    pub(crate) bytes: Range<u64>,
+    /// The offsets that the range may have held. Empty at the end of the log if they are unknown.
+    pub(crate) offsets: Range<Offset>,
+    /// The unverified header at the start of the range.
+    pub(crate) header: Option<BatchHeader>,
+    /// Whether the range is one batch with a valid checksum.
+    pub(crate) intact: bool,
+    pub(crate) message: String,
+}
+
+/// Returns the leader epochs of a partition, or none if the checkpoint is absent or invalid.
+pub(crate) fn leader_epochs(backend: &dyn Backend, dir: &Path) -> Vec<EpochEntry> {
+    side_files::epochs(backend, &dir.join(LEADER_EPOCHS), &mut Report::default()).unwrap_or_default()
+}
+
+/// A scan in progress.
+pub(crate) struct Walk<'a> {
+    backend: &'a dyn Backend,
+    scanner: Scanner,
+    base: i64,
+    epochs: &'a [EpochEntry],
+    deep: bool,
+    /// The leader epoch of the last valid batch.
+    epoch: Option<LeaderEpoch>,
+    /// The end of the last damaged range whose offsets are uncertain.
+    resumed_at: Option<u64>,
+}
+
+impl<'a> Walk<'a> {
+    pub(crate) fn open(
+        backend: &'a dyn Backend,
+        path: &Path,
+        base: Offset,
+        next_base: Option<Offset>,
+        epochs: &'a [EpochEntry],
+        deep: bool,
+    ) -> Result<Self> {
+        let mut scanner = Scanner::new(BufferedFile::open_to_verify(backend, path)?);
+        (scanner.floor, scanner.next_base) = (base.get(), next_base.map(Offset::get));
+        Ok(Self { backend, scanner, base: base.get(), epochs, deep, epoch: None, resumed_at: None })
+    }
+
+    pub(crate) fn size(&self) -> u64 {
+        self.scanner.end()
+    }
+
+    pub(crate) fn bytes(&mut self, position: u64, len: usize) -> Result<&[u8]> {
+        self.scanner.file.bytes(position, len)
+    }
+
+    /// Returns a batch's bytes for decoding. Fails if its codec is disabled, which must not look like damage.
+    pub(crate) fn decodable(&mut self, position: u64, header: &BatchHeader) -> Result<&[u8]> {
+        match header.codec() {
+            Ok(codec) if !codec.is_enabled() => Err(IoError::new(
+                "decode",
+                self.scanner.path(),
+                io::Error::other(DecodeError::CodecDisabled { codec }),
+            )),
+            _ => self.bytes(position, header.size()),
+        }
+    }
+
+    /// Returns the type of a control batch, or `None` for a data batch or an empty one.
+    pub(crate) fn marker(&mut self, position: u64, header: &BatchHeader) -> Result<Option<ControlType>> {
+        let parse = |bytes| {
+            let mut records = Batch::parse(bytes).ok()?.stream_records(DECOMPRESSED_MAX).ok()?;
+            Some(ControlKey::parse(records.next()?.ok()?.key()?).ok()?.kind)
+        };
+        Ok(if header.is_control() { parse(self.decodable(position, header)?) } else { None })
+    }
+
+    /// Reads the file again and returns whether a valid batch now starts at `position`.
+    pub(super) fn was_appended(&mut self, position: u64) -> Result<bool> {
+        self.scanner.file.refresh()?;
+        Ok(self.scanner.checked(position)?.is_some())
+    }
+
+    #[inline]
+    pub(crate) fn next(&mut self) -> Result<Option<Item>> {
+        let position = self.scanner.position;
+        if position >= self.size() {
+            return Ok(None);
+        }
+        let Some(header) = self.scanner.checked(position)? else { return self.skip_invalid().map(Some) };
+        self.scanner.position += header.size() as u64;
+        let offsets = span(&header);
+        let ordinary = offsets.start == self.scanner.floor
+            && self.scanner.fits(&offsets)
+            && header.leader_epoch() == self.epoch
+            && header.codec().is_ok();
+        if (self.deep || !ordinary)
+            && let Some(damage) = self.inspect(position, &header)?
+        {
+            return Ok(Some(Item::Damage(damage)));
+        }
+        (self.scanner.floor, self.epoch) = (offsets.end, header.leader_epoch());
+        Ok(Some(Item::Batch { position, header }))
+    }
+
+    /// Checks what a valid checksum does not prove. The position is already after the batch.
+    fn inspect(&mut self, position: u64, header: &BatchHeader) -> Result<Option<Damage>> {
+        let mut offsets = span(header);
+        let (problem, message) = if self.is_misplaced(header)? {
+            let message = format!(
+                "base offset {} does not fit: the next free offset is {}",
+                offsets.start, self.scanner.floor
+            );
+            offsets = self.scanner.floor
+                ..self
+                    .offset_at(self.scanner.position)?
+                    .unwrap_or(self.scanner.floor.saturating_add(width(header).max(0)));
+            // The floor stays, because the batch may be a stray copy. The next batch then seems to follow a gap.
+            self.resumed_at = Some(self.scanner.position);
+            (Problem::OffsetOrder, message)
+        } else {
+            let fault = if let Some(next) = self.scanner.next_base.filter(|next| offsets.end > *next) {
+                (
+                    Problem::SegmentOverlap,
+                    format!("the batch overlaps the next segment, which starts at offset {next}"),
+                )
+            } else if let Err(error) = header.codec() {
+                (Problem::Attributes, error.to_string())
+            } else if let Some(message) = self.wrong_epoch(header)? {
+                (Problem::BatchEpoch, message)
+            } else if self.deep
+                && let Some(message) = self.wrong_records(position, header)?
+            {
+                (Problem::Record, message)
+            } else {
+                return Ok(None);
+            };
+            self.scanner.floor = offsets.end;
+            fault
+        };
+        let (bytes, offsets) =
+            (position..self.scanner.position, Offset::new(offsets.start)..Offset::new(offsets.end));
+        Ok(Some(Damage { problem, bytes, offsets, header: Some(*header), intact: true, message }))
+    }
+
+    /// Returns the first offset of the batch at `at`, or of the next segment if the data ends there.
+    fn offset_at(&mut self, at: u64) -> Result<Option<i64>> {
+        Ok(match self.scanner.file.header(at)? {
+            Some(header) => {
+                Some(span(&header)).filter(|offsets| self.scanner.fits(offsets)).map(|offsets| offsets.start)
+            }
+            None if at >= self.scanner.file.data_end()? => {
+                self.scanner.next_base.map(|next| next.max(self.scanner.floor))
+            }
+            None => None,
+        })
+    }
+
+    fn wrong_records(&mut self, position: u64, header: &BatchHeader) -> Result<Option<String>> {
+        let mut allowed = header.base_offset().map_or(self.scanner.floor, Offset::get)..span(header).end;
+        let mut decode = |bytes| {
+            let mut records = Batch::parse(bytes)?.stream_records(DECOMPRESSED_MAX)?;
+            while let Some(record) = records.next() {
+                let record = record?;
+                let offset = record.offset().get();
+                if !allowed.contains(&offset) {
+                    return Ok(Some(format!(
+                        "expected a record offset from {} to {}, found {offset}",
+                        allowed.start,
+                        allowed.end - 1
+                    )));
+                }
+                allowed.start = offset + 1;
+                if header.is_control() {
+                    ControlKey::parse(record.key().unwrap_or_default())?;
+                }
+            }
+            Ok(None)
+        };
+        Ok(decode(self.decodable(position, header)?)
+            .unwrap_or_else(|error: DecodeError| Some(error.to_string())))
+    }
+}

@@ -1,0 +1,172 @@
+//! Checks of the base offset and leader epoch, which the checksum does not cover.
+//!
+//! A wrong value appears as a conflict between two batches. Other batches and side files decide which one is damaged.
+
+use std::path::PathBuf;
+
+use kseg_format::{BatchHeader, LeaderEpoch, Offset, Timestamp};
+use kseg_segment::{FileKind, Suffix, file_name};
+
+use super::{Walk, span, width};
+use crate::inspect::read_only::file::{BufferedFile, Result, field};
+use crate::inspect::read_only::losses::is_claimed;
+use crate::store::manifest::SegmentClaim;
+
+/// The largest number of leader elections that is believed to have happened without a checkpoint entry.
+const EPOCH_JUMP_MAX: i32 = 10_000;
+
+impl Walk<'_> {
+    /// Returns whether the base offset of the batch before the current position is wrong.
+    pub(super) fn is_misplaced(&mut self, header: &BatchHeader) -> Result<bool> {
+        let offsets = span(header);
+        if offsets.start < self.scanner.floor || offsets.is_empty() {
+            return Ok(true);
+        }
+        if offsets.start == self.scanner.floor {
+            return Ok(false);
+        }
+        // The batch follows a gap. Without the gap it would end here.
+        let packed_end = self.scanner.floor.saturating_add(width(header));
+        let next = self.scanner.file.header(self.scanner.position)?;
+        let Some(next) = next.filter(|next| span(next).start >= packed_end) else {
+            if offsets.start - self.scanner.floor > i64::from(i32::MAX) || !self.scanner.fits(&offsets) {
+                return Ok(true);
+            }
+            if self.scanner.next_base.is_none() && self.was_flushed_at(packed_end) {
+                return Ok(true);
+            }
+            // The next batch may be damaged too. A wrong offset here would reject every batch after that one.
+            let later = self.next_valid()?.map(|later| span(&later).start);
+            return Ok(later.is_some_and(|later| (packed_end..offsets.end).contains(&later))
+                || (self.scanner.next_base.is_none() && self.was_closed_at(packed_end, header)));
+        };
+        let following = span(&next);
+        if following.start >= offsets.end {
+            // Both batches moved up if the third and fourth continue the log without a gap.
+            let at = self.scanner.position + next.size() as u64;
+            let packed = packed_end.saturating_add(width(&next));
+            let Some(third) = self.scanner.file.header(at)?.filter(|third| span(third).start == packed)
+            else {
+                return Ok(false);
+            };
+            return Ok(self.offset_at(at + third.size() as u64)? == Some(span(&third).end));
+        }
+        // Either this batch moved up or the next one moved down.
+        let after = self.offset_at(self.scanner.position + next.size() as u64)?;
+        let next_moved_to = offsets.end.saturating_add(width(&next));
+        Ok(match after {
+            Some(after) if after <= next_moved_to => after < next_moved_to,
+            _ => following.start == packed_end || offsets.start - self.scanner.floor > i64::from(i32::MAX),
+        })
+    }
+
+    /// Returns the header of the first valid batch from the current position on.
+    fn next_valid(&mut self) -> Result<Option<BatchHeader>> {
+        let rest = self.scanner.position..self.scanner.file.data_end()?;
+        Ok(self.scanner.find(rest)?.map(|(_, header)| header))
+    }
+
+    /// Returns whether a store's manifest shows that the segment ended at the offset `end` at the current position.
+    fn was_flushed_at(&self, end: i64) -> bool {
+        let claim =
+            SegmentClaim { offsets: Offset::new(self.base)..Offset::new(end), size: self.scanner.position };
+        self.scanner.path().parent().is_some_and(|folder| is_claimed(self.backend, folder, &claim))
+    }
+
+    /// Returns whether a snapshot or the last time index entry shows that the batch ended at `end`.
+    fn was_closed_at(&self, end: i64, header: &BatchHeader) -> bool {
+        let indexed = || {
+            let mut index =
+                BufferedFile::open(self.backend, &self.sibling(self.base, FileKind::TimeIndex)).ok()?;
+            let entry = index.bytes(index.size().checked_sub(12)?, 12).ok()?;
+            Some((i64::from_be_bytes(field(entry, 0)), i64::from(i32::from_be_bytes(field(entry, 8)))))
+        };
+        // After damage, the side files can describe a lost batch instead.
+        self.resumed_at != Some(self.scanner.position - header.size() as u64)
+            && header.base_offset().is_some()
+            && match indexed() {
+                Some((_, last)) if last == span(header).end - 1 - self.base => false,
+                Some(entry) if entry == (Timestamp::to_raw(header.max_timestamp()), end - 1 - self.base) => {
+                    true
+                }
+                _ => matches!(self.backend.names().stat(&self.sibling(end, FileKind::Snapshot)), Ok(Some(_))),
+            }
+    }
+
+    /// Returns the leader epoch of the first batch of the next segment.
+    fn next_segment_epoch(&self) -> Option<i32> {
+        let path = self.sibling(self.scanner.next_base?, FileKind::Log);
+        BufferedFile::open(self.backend, &path).ok()?.header(0).ok()??.leader_epoch().map(LeaderEpoch::get)
+    }
+
+    fn sibling(&self, offset: i64, kind: FileKind) -> PathBuf {
+        self.scanner.path().with_file_name(file_name(Offset::new(offset), kind, Suffix::None))
+    }
+
+    /// Describes the fault if the leader epoch of the batch before the current position is wrong.
+    pub(super) fn wrong_epoch(&mut self, header: &BatchHeader) -> Result<Option<String>> {
+        let epochs = self.epochs;
+        let entry =
+            |offset: i64| epochs[..epochs.partition_point(|entry| entry.start_offset.get() <= offset)].last();
+        let listed = |offset| entry(offset).map(|entry| entry.epoch.get());
+        let offsets = span(header);
+        let (expected, before) = (listed(offsets.start), self.epoch.map(LeaderEpoch::get));
+        let found = LeaderEpoch::to_raw(header.leader_epoch());
+        if found == -1 || [expected, before].contains(&Some(found)) {
+            return Ok(None);
+        }
+        let next =
+            self.scanner.file.header(self.scanner.position)?.filter(|next| span(next).start >= offsets.end);
+        let next = if next.is_some() { next } else { self.next_valid()? };
+        let after =
+            next.and_then(|next| next.leader_epoch()).map(LeaderEpoch::get).filter(|after| *after >= 0);
+        let far_from = |epoch: i32| found.saturating_sub(epoch) > EPOCH_JUMP_MAX;
+        let is_listed = epochs.binary_search_by_key(&found, |entry| entry.epoch.get()).is_ok();
+        let wrong = match (before, after) {
+            _ if found < 0 => true,
+            (_, None)
+                if expected
+                    .or(before)
+                    .zip(self.next_segment_epoch())
+                    .is_some_and(|(earlier, later)| (earlier..found).contains(&later)) =>
+            {
+                true
+            }
+            (_, Some(after)) if after == found => false,
+            (Some(before), Some(after)) => {
+                let third = self
+                    .scanner
+                    .file
+                    .header(self.scanner.position + next.map_or(0, |next| next.size() as u64))?;
+                // The next epoch may be wrong too, if neither is listed and the log then returns to the old one.
+                let returns = third.is_some_and(|third| LeaderEpoch::to_raw(third.leader_epoch()) == before);
+                found < before || (before..found).contains(&after) || (returns && !is_listed)
+            }
+            // The checkpoint can lag behind the active segment, and the start offset of an entry can be the damaged value.
+            (Some(before), None) => {
+                found < before
+                    || (expected == Some(before)
+                        && !is_listed
+                        && (self.scanner.next_base.is_some() || far_from(before)))
+            }
+            (None, Some(after)) => match next.and_then(|next| listed(span(&next).start)) {
+                Some(listed) => listed == after && (found > after || (expected == Some(after) && !is_listed)),
+                None => {
+                    let third = self
+                        .scanner
+                        .file
+                        .header(self.scanner.position + next.map_or(0, |next| next.size() as u64))?;
+                    found > after
+                        && third.map_or(far_from(after), |third| {
+                            LeaderEpoch::to_raw(third.leader_epoch()) == after
+                        })
+                }
+            },
+            (None, None) => expected.is_some_and(far_from),
+        };
+        Ok(wrong.then(|| match expected.or(before).or(after) {
+            Some(expected) => format!("expected leader epoch {expected}, found {found}"),
+            None => format!("invalid leader epoch {found}"),
+        }))
+    }
+}

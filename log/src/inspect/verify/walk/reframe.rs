@@ -1,0 +1,101 @@
+//! Describes invalid bytes, and recognizes a v2 batch whose only damage is in the length or the magic.
+
+use kseg_format::header_positions::{ATTRIBUTES, CRC, LENGTH, MAGIC};
+use kseg_format::{BATCH_OVERHEAD, BatchHeader, LOG_OVERHEAD, Offset};
+
+use super::{Damage, Item, Walk, span};
+use crate::inspect::read_only::file::{Result, field};
+use crate::inspect::read_only::scanner::resync::Claims;
+use crate::inspect::verify::problem::Problem;
+
+/// The number of zeros that a batch may end with before preallocated space, if its length is unknown.
+const TRAILING_ZEROS_MAX: u64 = 64;
+
+/// Writes the length and magic of a v2 batch of `size` bytes into its header.
+pub(crate) fn set_frame(header: &mut [u8; BATCH_OVERHEAD], size: u64) {
+    let length = i32::try_from(size.saturating_sub(LOG_OVERHEAD as u64)).unwrap_or(-1);
+    header[LENGTH..LOG_OVERHEAD].copy_from_slice(&length.to_be_bytes());
+    header[MAGIC] = 2;
+}
+
+impl Walk<'_> {
+    /// Moves past the invalid bytes at the current position and describes them.
+    #[cold]
+    pub(super) fn skip_invalid(&mut self) -> Result<Item> {
+        let (start, size) = (self.scanner.position, self.size());
+        let parsed = BatchHeader::read(self.scanner.file.bytes(start, BatchHeader::MAX_LEN)?);
+        let data_end = self.scanner.file.data_end()?;
+        if start >= data_end {
+            self.scanner.position = size;
+            return Ok(Item::Zeros(start..size));
+        }
+        let claims = self.scanner.claims()?;
+        let found = self.scanner.resume(&claims)?;
+        let Claims { header, end: declared, offsets: claimed } = claims;
+        let reframed = self.reframe(start, found)?;
+        let found = found.or(reframed.map(|header| start + header.size() as u64));
+        let claimed =
+            reframed.map(|header| span(&header)).filter(|offsets| self.scanner.fits(offsets)).or(claimed);
+        let (header, intact) = (reframed.or(header), reframed.is_some());
+        let end = found.unwrap_or(if (data_end..=size).contains(&declared) { declared } else { size });
+        // A complete batch usually ends with zeros: its header count, an empty value, or the value of a marker.
+        let usual_zeros =
+            if declared == size || header.is_some_and(|header| header.is_control()) { 8 } else { 2 };
+        let unwritten = self.scanner.next_base.is_none() && data_end + usual_zeros < declared;
+        let torn = found.is_none() && (declared > size || unwritten);
+        let (problem, message) = match parsed {
+            _ if intact => (
+                Problem::Framing,
+                "the batch has a wrong length or magic, but its records are intact".to_owned(),
+            ),
+            Ok(header) if torn => (
+                Problem::TornTail,
+                format!(
+                    "incomplete batch: expected {} bytes, found {}",
+                    header.size(),
+                    if declared > size { size } else { data_end } - start
+                ),
+            ),
+            Ok(header) if declared > end => (
+                Problem::Framing,
+                format!(
+                    "the batch claims {} bytes, but the next one starts after {}",
+                    header.size(),
+                    end - start
+                ),
+            ),
+            Ok(header) => {
+                (Problem::Checksum, format!("the batch does not match its checksum {:#010x}", header.crc()))
+            }
+            Err(_) if found.is_none() && data_end - start < BatchHeader::MAX_LEN as u64 => {
+                (Problem::TornTail, "incomplete batch header".to_owned())
+            }
+            Err(error) => (Problem::Framing, error.to_string()),
+        };
+        let until = self.offset_at(end)?.or(claimed.map(|offsets| offsets.end)).unwrap_or(self.scanner.floor);
+        (self.scanner.position, self.resumed_at) = (end, Some(end));
+        let offsets = Offset::new(self.scanner.floor)..Offset::new(until);
+        Ok(Item::Damage(Damage { problem, bytes: start..end, offsets, header, intact, message }))
+    }
+
+    /// Returns the corrected header at `start`, if the checksum matches up to the `next` batch or the end of the data.
+    fn reframe(&mut self, start: u64, next: Option<u64>) -> Result<Option<BatchHeader>> {
+        let stored: [u8; BATCH_OVERHEAD] = field(self.scanner.file.bytes(start, BATCH_OVERHEAD)?, 0);
+        let first = next.unwrap_or(self.scanner.file.data_end()?).max(start + BATCH_OVERHEAD as u64);
+        let last = next.unwrap_or(self.size().min(first + TRAILING_ZEROS_MAX));
+        let (mut summed, mut crc) = (start + ATTRIBUTES as u64, 0);
+        for end in first..=last {
+            self.scanner.file.stream(summed..end, |piece| crc = crc32c::crc32c_append(crc, piece))?;
+            summed = end;
+            if crc == u32::from_be_bytes(field(&stored, CRC)) {
+                let mut corrected = stored;
+                set_frame(&mut corrected, end - start);
+                // An unchanged header means that a writer has just completed the batch.
+                return Ok(BatchHeader::read(&corrected)
+                    .ok()
+                    .filter(|header| corrected != stored && header.codec().is_ok()));
+            }
+        }
+        Ok(None)
+    }
+}

@@ -1,0 +1,11 @@
+//! Kafka's log: partitions, data directories, producers and topic configuration.
+
+pub mod config;
+pub(crate) mod dir;
+pub(crate) mod dir_shared;
+pub(crate) mod leader_epoch;
+pub(crate) mod manager;
+pub(crate) mod partition;
+pub(crate) mod producer;
+pub(crate) mod record_reader;
+pub(crate) mod topic_name;

@@ -1,0 +1,561 @@
+//! Determines the configuration of each topic in a data directory, and whether it is known.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::path::Path;
+
+use kseg_format::{PartitionMetadata, TopicPartition, Uuid};
+use kseg_io_backends::{Backend, Kind};
+
+use super::folders::{folder_id, new_topics};
+use super::resolved::{KAFKA_DEFAULTS, Layer, Settings, TIERED, pairs};
+use super::saved::{BrokerState, CONFIG_FILE, Entry, SavedConfig, protective_settings};
+use super::sources::{BrokerSources, has_broker_files};
+use super::tiering::{Evidence, log_starts};
+use super::{ConfigOrigin, ConfigSources, LogConfig, ResolvedConfig, seal};
+use crate::error::Result;
+use crate::kafka::config::topic_changes::ChangeLog;
+use crate::kafka::config::topics_file::{TOPICS, Topic, Topics, colliding};
+use crate::kafka::topic_name::{CLUSTER_METADATA_TOPIC, DirKind, check_topic_name, parse_dir_name};
+
+/// The topic configuration of a data directory, merged from the sources listed in [`ConfigOrigin`].
+///
+/// The configuration of a topic that this crate created is always known. For a broker's topic, a value is known only if
+/// every source that could override it has been read:
+///
+/// | available | known keys |
+/// |---|---|
+/// | nothing, or only `server.properties` | those that the caller set for the topic or partition |
+/// | the metadata log, with a matching topic id | also the topic's settings and the dynamic broker defaults |
+/// | the metadata log and `server.properties` | all |
+///
+/// Unknown values disable retention and compaction, see [`ResolvedConfig::effective`].
+///
+/// A broker's topic is tiered if the metadata log says so. Without the metadata log, it is treated as tiered if a partition has
+/// a leader epoch below its first segment, or a checkpointed log start that is not above that segment. The override
+/// `remote.storage.enable=false` rejects this evidence.
+#[derive(Clone, Debug)]
+pub struct ConfigResolver {
+    pub(crate) topics: Topics,
+    pub(crate) change_log: ChangeLog,
+    /// The previous entries of the topics that the current change has touched, oldest first.
+    pub(crate) undo: Vec<(String, Option<Topic>)>,
+    pub(crate) saved: SavedConfig,
+    broker: BrokerSources,
+    /// Defaults passed by the caller since the directory was opened.
+    defaults: Settings,
+    overrides: Settings,
+    /// The id in each folder, by topic and partition. An unreadable id is [`Uuid::ZERO`], which matches no topic.
+    folder_ids: BTreeMap<String, BTreeMap<i32, Option<Uuid>>>,
+    /// The topics with unknown settings whose files show tiered storage.
+    seemingly_tiered: BTreeSet<String>,
+}
+
+impl ConfigResolver {
+    /// Reads the configuration of the data directory `dir` without locking or modifying it.
+    ///
+    /// # Errors
+    /// [`Error::Metadata`](crate::Error::Metadata) if a file in `sources` is missing, invalid, or from another cluster or
+    /// node. [`Error::Config`](crate::Error::Config) for an invalid override. [`Error::Topics`](crate::Error::Topics) for
+    /// a malformed `kseg-topics.json` or `kseg-config.json`. [`Error::Io`](crate::Error::Io).
+    pub fn read(backend: &dyn Backend, dir: &Path, sources: &ConfigSources) -> Result<Self> {
+        let mut resolver = Self::with_defaults(backend, dir, sources, &LogConfig::default())?;
+        resolver.omit_new_topics(backend, dir)?;
+        Ok(resolver)
+    }
+
+    /// Leaves out the topics that a running store created after its entries were read. Their folders look like a broker's.
+    fn omit_new_topics(&mut self, backend: &dyn Backend, dir: &Path) -> Result<()> {
+        let unlisted = self.folder_ids.iter().filter(|(topic, _)| !self.topics.0.contains_key(*topic));
+        let identified = unlisted.filter_map(|(topic, ids)| {
+            ids.iter().find_map(|(&index, &id)| Some((TopicPartition::new(topic, index), id?)))
+        });
+
+        for topic in new_topics(backend, dir, identified.collect())? {
+            self.folder_ids.remove(&topic);
+            self.seemingly_tiered.remove(&topic);
+        }
+        Ok(())
+    }
+
+    pub(crate) fn with_defaults(
+        backend: &dyn Backend,
+        dir: &Path,
+        sources: &ConfigSources,
+        defaults: &LogConfig,
+    ) -> Result<Self> {
+        Self::with_known_ids(backend, dir, sources, defaults, |_| None)
+    }
+
+    /// Works like [`with_defaults`](Self::with_defaults), but does not read a folder's id if `known_id` returns it.
+    pub(crate) fn with_known_ids(
+        backend: &dyn Backend,
+        dir: &Path,
+        sources: &ConfigSources,
+        defaults: &LogConfig,
+        known_id: impl Fn(&TopicPartition) -> Option<Uuid>,
+    ) -> Result<Self> {
+        LogConfig::from_pairs(pairs(&sources.overrides))?;
+        let (topics, change_log) = Topics::read_with_log(backend, dir, defaults)?;
+        let mut resolver = ConfigResolver {
+            topics,
+            change_log,
+            undo: Vec::new(),
+            saved: SavedConfig::read(backend, dir)?,
+            broker: BrokerSources::read(backend, dir, sources)?,
+            defaults: defaults.non_default_settings(),
+            overrides: sources.overrides.clone(),
+            folder_ids: BTreeMap::new(),
+            seemingly_tiered: BTreeSet::new(),
+        };
+        for entry in backend.names().list_names(dir)?.into_iter().filter(|entry| entry.kind == Kind::Dir) {
+            let Some(Ok((partition, DirKind::Current))) = entry.name.to_str().map(parse_dir_name) else {
+                continue;
+            };
+            if check_topic_name(&partition.topic).is_err() {
+                continue;
+            }
+            if let id @ Some(_) =
+                known_id(&partition).filter(|&id| resolver.listed_id(&partition.topic) == Some(id))
+            {
+                resolver.set_folder_id(&partition, id);
+                continue;
+            }
+
+            let id = folder_id(backend, &dir.join(&entry.name))?;
+            resolver.broker.present |=
+                partition.is_internal() && id.is_some() && resolver.listed_id(&partition.topic).is_none();
+            resolver.set_folder_id(&partition, id);
+        }
+        resolver.find_tiered(backend, dir);
+
+        if resolver.saved.is_absent && !resolver.broker.present && seal::read(backend, dir)?.is_some() {
+            // A store has saved this default. Without it, other tools would delete records after Kafka's seven days.
+            resolver.saved.defaults.insert("retention.ms".to_owned(), "-1".to_owned());
+        }
+        Ok(resolver)
+    }
+
+    fn find_tiered(&mut self, backend: &dyn Backend, dir: &Path) {
+        let starts = std::cell::LazyCell::new(|| log_starts(backend, dir));
+        for partition in self.partitions() {
+            // Kafka never tiers its internal topics.
+            if partition.is_internal()
+                || partition.topic == CLUSTER_METADATA_TOPIC
+                || self.seemingly_tiered.contains(&partition.topic)
+                || self.partition_state(&partition).is_none_or(|state| state.config.is_some())
+            {
+                continue;
+            }
+            let found =
+                Evidence::of(backend, &dir.join(partition.to_string()), starts.get(&partition).copied());
+            if found.earlier_epoch || found.checkpointed_start {
+                self.seemingly_tiered.insert(partition.topic);
+            }
+        }
+    }
+
+    /// Returns whether `folder` is a tiered partition of a broker, for a caller that stores its own checkpoints.
+    ///
+    /// Such a caller also supplies the configuration, so only both kinds of evidence together overrule it.
+    pub(crate) fn is_tiered_folder(
+        backend: &dyn Backend,
+        folder: &Path,
+        partition: &TopicPartition,
+    ) -> Result<bool> {
+        let dir = data_dir(folder);
+        if !has_broker_files(backend, dir)? {
+            return Ok(false);
+        }
+        let found = Evidence::of(backend, folder, log_starts(backend, dir).remove(partition));
+        Ok(found.earlier_epoch
+            && found.checkpointed_start
+            && Self::read(backend, dir, &ConfigSources::default())?
+                .partition(partition)
+                .effective()
+                .remote_storage_enable)
+    }
+
+    /// Returns the configuration for a log that is opened without its data directory.
+    ///
+    /// Values of `config` that differ from Kafka's defaults take precedence over the directory's configuration.
+    pub(crate) fn for_single_log(
+        backend: &dyn Backend,
+        folder: &Path,
+        partition: &TopicPartition,
+        config: LogConfig,
+    ) -> Result<LogConfig> {
+        let dir = data_dir(folder);
+        let mut managed = has_broker_files(backend, dir)?;
+        for path in [folder.join(PartitionMetadata::FILE_NAME), dir.join(TOPICS), dir.join(CONFIG_FILE)] {
+            managed |= backend.names().stat(&path)?.is_some();
+        }
+        if !managed {
+            return Ok(config);
+        }
+        let sources = ConfigSources { overrides: config.non_default_settings(), ..ConfigSources::default() };
+        let resolved = Self::read(backend, dir, &sources)?.partition(partition);
+        for warning in resolved.warnings() {
+            tracing::warn!(dir = %folder.display(), "{warning}");
+        }
+        Ok(resolved.effective().clone())
+    }
+
+    /// Returns whether the directory has a broker's files, or holds only a broker's topics.
+    pub fn is_broker_dir(&self) -> bool {
+        let identified =
+            || self.folder_ids.values().flat_map(BTreeMap::values).flatten().any(|&id| id != Uuid::ZERO);
+        self.broker.present
+            || (identified() && self.folder_ids.keys().all(|topic| self.is_broker_topic(topic)))
+    }
+
+    /// Returns whether the directory belongs to a broker that keeps its metadata in ZooKeeper, and so has no metadata log.
+    ///
+    /// A broker that has migrated to KRaft is recognized only by its metadata log or its `server.properties`.
+    pub fn is_zookeeper_dir(&self) -> bool {
+        self.broker.is_zookeeper && self.broker.metadata.is_none()
+    }
+
+    /// Returns whether a Kafka cluster manages the topic's configuration.
+    ///
+    /// Outside a broker's directory, this is true for internal topics and folders with a topic id that this crate did
+    /// not create.
+    pub fn is_broker_topic(&self, topic: &str) -> bool {
+        let mut ids = self.ids_of(topic).flatten();
+        if let Some(local) = self.saved.local_topics.get(topic) {
+            return ids.any(|id| id.to_string() != *local);
+        }
+        self.broker.present
+            || self.saved.broker_topics.contains_key(topic)
+            || (self.listed_id(topic).is_none()
+                && (ids.next().is_some() || TopicPartition::new(topic, 0).is_internal()))
+    }
+
+    /// Returns the problems found while reading the sources, such as a damaged metadata log.
+    pub fn warnings(&self) -> &[String] {
+        &self.broker.warnings
+    }
+
+    /// Returns the configuration of a topic, without the settings of single partitions.
+    pub fn topic(&self, topic: &str) -> ResolvedConfig {
+        self.resolve(topic, self.topic_state(topic).as_ref(), None)
+    }
+
+    /// Returns the configuration of a partition.
+    pub fn partition(&self, partition: &TopicPartition) -> ResolvedConfig {
+        let entry = self.saved.partitions.get(&partition.to_string());
+        self.resolve(&partition.topic, self.partition_state(partition).as_ref(), entry)
+    }
+
+    fn resolve(
+        &self,
+        topic: &str,
+        broker: Option<&BrokerState>,
+        partition: Option<&Entry>,
+    ) -> ResolvedConfig {
+        let local = broker.is_none();
+        let cluster_topic = broker.and_then(|state| state.config.as_ref());
+        let cluster_broker = self.broker.dynamic_defaults.as_ref().filter(|_| !local);
+        let defaults_known = local || (cluster_topic.is_some() && cluster_broker.is_some());
+        let server = self.broker.static_defaults.as_ref();
+        let kafka = &*KAFKA_DEFAULTS;
+        let own = self.topic_settings(topic, broker);
+        let partition = partition.map(|entry| {
+            let mut base = kafka.clone();
+            if local {
+                // A value left at Kafka's default must not shorten the topic's retention.
+                let protective = protective_settings(self.resolve(topic, None, None).effective());
+                base.retain(|key, _| !protective.contains_key(key));
+            }
+            entry.settings(base, broker)
+        });
+        let sources = [
+            (Some(kafka), ConfigOrigin::Default, local || (defaults_known && server.is_some())),
+            (server, ConfigOrigin::ServerProperties, defaults_known),
+            (local.then_some(&self.saved.defaults), ConfigOrigin::Directory, true),
+            (Some(&self.defaults), ConfigOrigin::Directory, defaults_known),
+            (cluster_broker, ConfigOrigin::ClusterBroker, defaults_known),
+            (cluster_topic, ConfigOrigin::ClusterTopic, true),
+            (Some(&own), ConfigOrigin::Topic, true),
+            (partition.as_ref(), ConfigOrigin::Partition, true),
+            (Some(&self.overrides), ConfigOrigin::Override, true),
+        ];
+        let layers: Vec<_> = sources
+            .into_iter()
+            .filter_map(|(settings, origin, known)| {
+                Some(Layer { settings: settings?, origin: known.then_some(origin) })
+            })
+            .collect();
+        let mut resolved = ResolvedConfig::merge(&layers);
+        // Only the cluster knows whether segments are in remote storage, so no other layer can overrule it.
+        match cluster_topic {
+            Some(config) if config.get(TIERED).is_some_and(|on| on.trim().eq_ignore_ascii_case("true")) => {
+                resolved.set_tiered(Some(ConfigOrigin::ClusterTopic));
+            }
+            None if !local
+                && self.seemingly_tiered.contains(topic)
+                && !self.overrides.contains_key(TIERED) =>
+            {
+                resolved.set_tiered(None);
+            }
+            _ => {}
+        }
+        resolved
+    }
+
+    /// Returns the settings made through this crate. Those from before a broker adopted the topic no longer apply.
+    fn topic_settings(&self, topic: &str, broker: Option<&BrokerState>) -> Settings {
+        match broker {
+            None => self.topics.0.get(topic).map(|topic| topic.config.clone()),
+            Some(_) => {
+                self.saved.broker_topics.get(topic).map(|entry| entry.settings(Settings::new(), broker))
+            }
+        }
+        .unwrap_or_default()
+    }
+
+    fn ids_of(&self, topic: &str) -> impl Iterator<Item = Option<Uuid>> {
+        self.folder_ids.get(topic).into_iter().flat_map(BTreeMap::values).copied()
+    }
+
+    fn listed_id(&self, topic: &str) -> Option<Uuid> {
+        self.topics.0.get(topic).map(|topic| topic.id).filter(|&id| id != Uuid::ZERO)
+    }
+
+    fn cluster_topic_id(&self, topic: &str) -> Option<Uuid> {
+        self.broker.metadata.as_ref()?.topic_id(topic)
+    }
+
+    fn topic_state(&self, topic: &str) -> Option<BrokerState> {
+        let mut ids = self.ids_of(topic).flatten();
+        let id = match ids.next() {
+            Some(first) => ids.all(|id| id == first).then_some(first),
+            None if self.folder_ids.contains_key(topic) => None,
+            None => self.cluster_topic_id(topic).or_else(|| self.listed_id(topic)),
+        };
+        self.broker_state(topic, id)
+    }
+
+    fn partition_state(&self, partition: &TopicPartition) -> Option<BrokerState> {
+        match self.folder_ids.get(&partition.topic).and_then(|ids| ids.get(&partition.partition)) {
+            Some(&id) => self.broker_state(&partition.topic, id),
+            None => self.topic_state(&partition.topic),
+        }
+    }
+
+    /// Returns `None` for a topic that does not belong to a broker.
+    fn broker_state(&self, topic: &str, id: Option<Uuid>) -> Option<BrokerState> {
+        let metadata =
+            self.broker.metadata.as_ref().filter(|_| id.is_some() && id == self.cluster_topic_id(topic));
+        // An entry in `kseg-topics.json` does not describe folders with another id.
+        let other_id = id.zip(self.listed_id(topic)).is_some_and(|(found, listed)| found != listed);
+        (other_id || self.is_broker_topic(topic)).then(|| BrokerState {
+            topic_id: id.map(|id| id.to_string()),
+            config: metadata.and_then(|metadata| metadata.topic_config(topic)).cloned(),
+        })
+    }
+
+    /// Returns a topic's entry in `kseg-topics.json`, corrected if a broker has adopted the topic.
+    pub(crate) fn entry(&self, name: &str) -> Option<Topic> {
+        let mut topic = self.topics.0.get(name)?.clone();
+        if let Some(state) = self.topic_state(name) {
+            topic.id = self.ids_of(name).flatten().next().unwrap_or(topic.id);
+            topic.config = self.topic_settings(name, Some(&state));
+        }
+        Some(topic)
+    }
+
+    /// Checks that no two topics in the data directory `dir`, which this resolver has read, have the same id.
+    ///
+    /// A directory with a broker's files passes, because a broker finds its partitions by name.
+    ///
+    /// # Errors
+    /// [`Error::SharedTopicId`](crate::Error::SharedTopicId) with a folder of each.
+    pub fn check_unique_ids(&self, dir: &Path) -> Result<()> {
+        if self.broker.present { Ok(()) } else { self.require_unique_ids(dir) }
+    }
+
+    /// Works like [`check_unique_ids`](Self::check_unique_ids), also in a broker's directory.
+    pub(crate) fn require_unique_ids(&self, dir: &Path) -> Result<()> {
+        // A missing folder is created with the listed id.
+        let listed =
+            self.topics.0.keys().filter_map(|topic| Some((topic.as_str(), 0, self.required_id(topic)?)));
+        let found = self.folder_ids.iter().flat_map(|(topic, ids)| {
+            ids.iter().filter_map(move |(&partition, &id)| Some((topic.as_str(), partition, id?)))
+        });
+        super::unique_ids::check(dir, found.chain(listed))
+    }
+
+    /// Works like [`check_unique_ids`](Self::check_unique_ids) with one more folder. A known folder costs no search.
+    pub(crate) fn check_new_folder(
+        &mut self,
+        dir: &Path,
+        partition: &TopicPartition,
+        id: Option<Uuid>,
+    ) -> Result<()> {
+        let is_known = id.is_none()
+            || id == self.listed_id(&partition.topic)
+            || self.ids_of(&partition.topic).any(|known| known == id);
+        self.set_folder_id(partition, id);
+        if is_known {
+            return Ok(());
+        }
+        self.check_unique_ids(dir).inspect_err(|_| self.remove_folder(partition))
+    }
+
+    /// Returns the id that a topic's folders must have. A broker's folders are never checked or rewritten.
+    pub(crate) fn required_id(&self, topic: &str) -> Option<Uuid> {
+        self.listed_id(topic).filter(|_| !self.is_broker_topic(topic))
+    }
+
+    /// Returns the partitions that were present at startup or have been opened since.
+    pub(crate) fn partitions(&self) -> Vec<TopicPartition> {
+        let topics = self.folder_ids.iter();
+        topics
+            .flat_map(|(topic, ids)| ids.keys().map(move |&n| TopicPartition::new(topic.as_str(), n)))
+            .collect()
+    }
+
+    /// Returns the topic id in the folder of one of those partitions.
+    pub(crate) fn folder_id(&self, partition: &TopicPartition) -> Option<Uuid> {
+        *self.folder_ids.get(&partition.topic)?.get(&partition.partition)?
+    }
+
+    /// Returns the indexes of the topic's partitions among [`partitions`](Self::partitions).
+    pub(crate) fn partitions_of(&self, topic: &str) -> impl Iterator<Item = i32> {
+        self.folder_ids.get(topic).into_iter().flat_map(BTreeMap::keys).copied()
+    }
+
+    /// Returns the topics among [`partitions`](Self::partitions) that equal `name` or collide with it.
+    pub(crate) fn folder_topics_like(&self, name: &str) -> BTreeSet<String> {
+        colliding(&self.folder_ids, name).into_iter().map(str::to_owned).collect()
+    }
+
+    pub(crate) fn set_folder_id(&mut self, partition: &TopicPartition, id: Option<Uuid>) {
+        self.folder_ids.entry(partition.topic.clone()).or_default().insert(partition.partition, id);
+    }
+
+    pub(crate) fn remove_folder(&mut self, partition: &TopicPartition) {
+        if let Some(ids) = self.folder_ids.get_mut(&partition.topic) {
+            ids.remove(&partition.partition);
+            if ids.is_empty() {
+                self.folder_ids.remove(&partition.topic);
+                self.seemingly_tiered.remove(&partition.topic);
+            }
+        }
+    }
+
+    /// Adds what another data directory of the same node knows.
+    pub(crate) fn share_from(&mut self, other: &Self) {
+        self.broker.present |= other.broker.present;
+        if self.broker.metadata.is_none()
+            && self.broker.cluster_id == other.broker.cluster_id
+            && let Some(metadata) = &other.broker.metadata
+        {
+            self.broker.set_metadata(metadata.clone());
+        }
+        self.seemingly_tiered.extend(other.seemingly_tiered.iter().cloned());
+        add_missing(&mut self.saved.defaults, &other.saved.defaults);
+        add_missing(&mut self.saved.local_topics, &other.saved.local_topics);
+        add_missing(&mut self.saved.broker_topics, &other.saved.broker_topics);
+    }
+
+    /// Applies the values of `config` that differ from Kafka's defaults as directory defaults.
+    pub(crate) fn add_defaults(&mut self, config: &LogConfig) -> Result<()> {
+        let added = config.non_default_settings();
+        LogConfig::from_pairs(pairs(&self.defaults).chain(pairs(&added)))?;
+        self.defaults.extend(added);
+        Ok(())
+    }
+}
+
+/// Changes to the saved configuration. The directory writes them to disk.
+impl ConfigResolver {
+    pub(crate) fn save_defaults(&mut self) {
+        if !self.is_broker_dir() {
+            let kafka = LogConfig::default().settings();
+            let layers = [&kafka, &self.saved.defaults, &self.defaults]
+                .map(|settings| Layer { settings, origin: Some(ConfigOrigin::Directory) });
+            let merged = ResolvedConfig::merge(&layers);
+            self.saved.set_defaults(merged.effective());
+        }
+    }
+
+    pub(crate) fn clear_saved(&mut self) {
+        self.saved.partitions.clear();
+        self.saved.defaults.clear();
+        self.save_defaults();
+    }
+
+    /// Returns whether [`save_partition`](Self::save_partition) would change nothing.
+    pub(crate) fn is_saved(&self, partition: &TopicPartition, config: Option<&LogConfig>) -> bool {
+        let entry = config.map(|config| Entry::for_partition(config, self.partition_state(partition)));
+        self.saved.partitions.get(&partition.to_string()) == entry.as_ref()
+    }
+
+    pub(crate) fn save_partition(&mut self, partition: &TopicPartition, config: Option<&LogConfig>) {
+        let entry = config.map(|config| Entry::for_partition(config, self.partition_state(partition)));
+        self.set_partition_entry(partition, entry);
+    }
+
+    /// Takes over the settings of a partition that moves here from the directory of `source`.
+    pub(crate) fn save_moved_partition(&mut self, partition: &TopicPartition, source: &SavedConfig) {
+        self.set_partition_entry(partition, source.partitions.get(&partition.to_string()).cloned());
+    }
+
+    fn set_partition_entry(&mut self, partition: &TopicPartition, entry: Option<Entry>) {
+        match entry {
+            Some(entry) => self.saved.partitions.insert(partition.to_string(), entry),
+            None => self.saved.partitions.remove(&partition.to_string()),
+        };
+    }
+
+    pub(crate) fn save_new_topic(&mut self, name: &str, topic: &Topic) {
+        self.remove_topic(name);
+        if self.broker.present {
+            self.saved.local_topics.insert(name.to_owned(), topic.id.to_string());
+        }
+        self.set_topic(name, Some(topic.clone()));
+    }
+
+    fn set_topic(&mut self, name: &str, topic: Option<Topic>) {
+        if self.topics.0.get(name) != topic.as_ref() {
+            let previous = self.topics.set(name.to_owned(), topic);
+            self.undo.push((name.to_owned(), previous));
+        }
+    }
+
+    /// Records that a topic belongs to a broker, which its entry in `kseg-topics.json` would otherwise hide.
+    pub(crate) fn mark_broker_topic(&mut self, name: &str) {
+        self.saved.broker_topics.entry(name.to_owned()).or_default();
+    }
+
+    /// Stores an altered topic. The altered `keys` also replace the values saved for its partitions.
+    pub(crate) fn save_altered_topic(&mut self, name: &str, topic: &Topic, keys: &[&str]) {
+        if let broker @ Some(_) = self.topic_state(name) {
+            let entry = Entry { config: topic.config.clone(), broker, ..Entry::default() };
+            self.saved.broker_topics.insert(name.to_owned(), entry);
+        }
+        self.set_topic(name, Some(topic.clone()));
+        for (folder, entry) in &mut self.saved.partitions {
+            if folder.rsplit_once('-').is_some_and(|(topic, _)| topic == name) {
+                entry.inherited.extend(keys.iter().map(|&key| key.to_owned()));
+            }
+        }
+    }
+
+    pub(crate) fn remove_topic(&mut self, name: &str) {
+        self.set_topic(name, None);
+        self.saved.local_topics.remove(name);
+        self.saved.broker_topics.remove(name);
+    }
+}
+
+fn data_dir(folder: &Path) -> &Path {
+    folder.parent().filter(|dir| !dir.as_os_str().is_empty()).unwrap_or(Path::new("."))
+}
+
+fn add_missing<T: Clone>(to: &mut BTreeMap<String, T>, from: &BTreeMap<String, T>) {
+    for (key, value) in from {
+        to.entry(key.clone()).or_insert_with(|| value.clone());
+    }
+}

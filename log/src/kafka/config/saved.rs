@@ -1,0 +1,168 @@
+//! `kseg-config.json`: configuration passed by callers that must still apply after a restart.
+//!
+//! The file is separate from `kseg-topics.json`, whose readers reject unknown fields. Kafka ignores both.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::path::Path;
+
+use kseg_io_backends::Backend;
+use serde::{Deserialize, Serialize};
+
+use super::LogConfig;
+use super::resolved::{COMPACTION_KEYS, POLICY, RETENTION_KEYS, Settings, pairs};
+use crate::error::{Error, Result};
+use crate::store::own_files;
+
+pub(crate) const CONFIG_FILE: &str = own_files::CONFIG;
+const SIZE_MAX: u64 = 64 * 1024 * 1024;
+const VERSION: u32 = 1;
+
+/// The contents of the file.
+#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
+#[serde(default, deny_unknown_fields)]
+pub(crate) struct SavedConfig {
+    version: u32,
+    /// Whether the file did not exist, and no defaults have been set since.
+    #[serde(skip)]
+    pub(super) is_absent: bool,
+    /// Directory defaults that keep data longer than Kafka's defaults do.
+    pub(crate) defaults: Settings,
+    /// Topics created in a broker's directory, with their ids. The cluster has no configuration for them.
+    pub(super) local_topics: BTreeMap<String, String>,
+    /// Changes to a broker's topics.
+    pub(super) broker_topics: BTreeMap<String, Entry>,
+    /// Configurations of single partitions, by folder name.
+    pub(super) partitions: BTreeMap<String, Entry>,
+}
+
+/// The saved settings of a topic or partition.
+#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
+#[serde(default, deny_unknown_fields)]
+pub(super) struct Entry {
+    pub(super) config: Settings,
+    /// For a partition, the keys that follow the topic. Other keys absent from `config` have Kafka's defaults.
+    #[serde(skip_serializing_if = "BTreeSet::is_empty")]
+    pub(super) inherited: BTreeSet<String>,
+    /// `None` if the topic did not belong to a broker when the entry was saved.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub(super) broker: Option<BrokerState>,
+}
+
+/// The state of a broker's topic, recorded to detect later changes by the cluster.
+#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
+#[serde(deny_unknown_fields)]
+pub(super) struct BrokerState {
+    pub(super) topic_id: Option<String>,
+    /// The topic's settings in the metadata log, if known.
+    pub(super) config: Option<Settings>,
+}
+
+impl Entry {
+    /// Creates the entry for a partition's configuration.
+    ///
+    /// A `LogConfig` has a value for every key. For a broker's topic, cleanup settings that the caller left at their
+    /// defaults are not treated as a request to delete.
+    pub(super) fn for_partition(config: &LogConfig, broker: Option<BrokerState>) -> Entry {
+        let config = config.non_default_settings();
+        let mut inherited = BTreeSet::new();
+        if let Some(state) = &broker {
+            let has_policy = state.config.as_ref().is_some_and(|config| config.contains_key(POLICY));
+            let sets_limit =
+                RETENTION_KEYS.iter().any(|&key| config.get(key).is_some_and(|v| !v.starts_with('-')));
+            let keys = RETENTION_KEYS
+                .into_iter()
+                .chain(COMPACTION_KEYS)
+                .chain((has_policy || !sets_limit).then_some(POLICY));
+            inherited.extend(keys.filter(|&key| !config.contains_key(key)).map(str::to_owned));
+        }
+        Entry { config, inherited, broker }
+    }
+
+    /// Returns the entry's settings on top of `base`, without those that the cluster has superseded.
+    pub(super) fn settings(&self, mut base: Settings, now: Option<&BrokerState>) -> Settings {
+        base.extend(self.config.clone());
+        base.retain(|key, _| !self.inherited.contains(key));
+        let Some(now) = now else { return base };
+        // A broker has adopted or recreated the topic since the entry was saved.
+        let Some(then) = self.broker.as_ref().filter(|then| then.topic_id == now.topic_id) else {
+            return Settings::new();
+        };
+        if let Some(current) = &now.config {
+            base.retain(|key, _| current.get(key) == then.config.as_ref().and_then(|config| config.get(key)));
+        }
+        base
+    }
+}
+
+impl Default for SavedConfig {
+    fn default() -> Self {
+        SavedConfig {
+            version: VERSION,
+            is_absent: false,
+            defaults: Settings::new(),
+            local_topics: BTreeMap::new(),
+            broker_topics: BTreeMap::new(),
+            partitions: BTreeMap::new(),
+        }
+    }
+}
+
+impl SavedConfig {
+    pub(crate) fn read(backend: &dyn Backend, dir: &Path) -> Result<Self> {
+        let path = dir.join(CONFIG_FILE);
+        let Some(bytes) = backend.names().read(&path, SIZE_MAX)? else {
+            return Ok(Self { is_absent: true, ..Self::default() });
+        };
+        let invalid = |what| Error::Topics { path: path.clone(), what };
+        let saved: Self = serde_json::from_slice(&bytes).map_err(|error| invalid(error.to_string()))?;
+        if saved.version != VERSION {
+            return Err(invalid(format!("unsupported version {}", saved.version)));
+        }
+        let entries = saved.broker_topics.iter().chain(&saved.partitions);
+        let entries = entries.map(|(name, entry)| (name.as_str(), &entry.config));
+        for (name, settings) in entries.chain([("defaults", &saved.defaults)]) {
+            LogConfig::from_pairs(pairs(settings)).map_err(|error| invalid(format!("{name:?}: {error}")))?;
+        }
+        Ok(saved)
+    }
+
+    /// Replaces the file atomically and durably.
+    pub(crate) fn write(&self, backend: &dyn Backend, dir: &Path) -> Result<()> {
+        let path = dir.join(CONFIG_FILE);
+        let mut text = serde_json::to_vec_pretty(self)
+            .map_err(|error| Error::Topics { path: path.clone(), what: error.to_string() })?;
+        text.push(b'\n');
+        Ok(backend.names().replace(&path, &text)?)
+    }
+
+    /// Copies the topic entries of `other`, but not its partitions or defaults.
+    pub(crate) fn copy_topics_from(&mut self, other: &Self) {
+        self.local_topics.clone_from(&other.local_topics);
+        self.broker_topics.clone_from(&other.broker_topics);
+    }
+
+    /// Records the defaults that protect data. A shorter retention is not saved, because it would keep deleting
+    /// after the caller stopped passing it.
+    pub(super) fn set_defaults(&mut self, config: &LogConfig) {
+        let mut config = config.clone();
+        // Compaction removes records too, so only the absence of retention is saved.
+        config.cleanup_policy.compact = false;
+        self.defaults = protective_settings(&config);
+        // Defaults that were only presumed must differ from these, so that the file is written.
+        self.is_absent &= self.defaults.is_empty();
+    }
+}
+
+/// Returns the settings of `config` that keep data longer than Kafka's defaults.
+pub(super) fn protective_settings(config: &LogConfig) -> Settings {
+    let kafka = LogConfig::default();
+    let mut settings = config.non_default_settings();
+    settings.retain(|key, _| match key.as_str() {
+        POLICY => !config.cleanup_policy.delete,
+        "retention.ms" => config.retention_age_ms_max().is_none_or(|ms| ms > kafka.retention_ms),
+        "delete.retention.ms" => config.delete_retention_ms > kafka.delete_retention_ms,
+        "min.compaction.lag.ms" => true,
+        _ => false,
+    });
+    settings
+}

@@ -1,0 +1,297 @@
+//! `kseg-topics.changes`: the changes to the topics since `kseg-topics.json` was written.
+//!
+//! ```text
+//! 5d1c02aa ["orders",{"id":"Vb0Tcq3IRd2gqDXp4Fh9zA","partitions":3,"config":{}}]
+//! 0b7f19c4 ["orders",null]
+//! ```
+//!
+//! A line has the CRC-32C of its JSON, a topic name, and the new entry or `null` for a deletion. Each line is synced before
+//! the next is written, so only the last one can be torn. Applying the lines again to a newer `kseg-topics.json` is harmless.
+//!
+//! The log exists only while a store is open, or after a crash. Only a store with many topics logs its changes, but every
+//! store keeps the seal of its manifest here. To earlier releases, that line deletes a topic that does not exist.
+//! So does the line after it, which has the identity of the directory and reveals a copy.
+
+use std::io;
+use std::path::Path;
+
+use bytes::Bytes;
+use kseg_io_backends::{Backend, IoError, Op, OpenHow, Verdict, write_all};
+
+use super::LogConfig;
+use super::topics_file::{Entry, SIZE_MAX, Topic, Topics};
+use crate::error::{Error, Result};
+use crate::store::own_files;
+
+pub(crate) const TOPIC_CHANGES: &str = own_files::TOPIC_CHANGES;
+/// The number of topics up to which every change rewrites `kseg-topics.json`.
+const REWRITE_MAX: usize = 64;
+/// The start of the name in a seal, which the sequence number follows. No topic name has a space.
+const SEAL: &str = "kseg-manifest ";
+/// The start of the name that the identity of the directory follows.
+const IDENTITY: &str = "kseg-directory ";
+
+/// The state of the file.
+#[derive(Clone, Debug, Default)]
+pub(crate) struct ChangeLog {
+    /// Whether the file may exist.
+    exists: bool,
+    /// The length and number of its valid lines. Those with an identity are not counted.
+    len: u64,
+    lines: usize,
+    /// The number of topics in `kseg-topics.json`.
+    listed: usize,
+    /// The CRC-32C of `kseg-topics.json`.
+    checksum: u32,
+    /// Whether a rewrite has failed, after which the files may differ from the topics in memory.
+    pub(crate) in_doubt: bool,
+    /// The latest seal in the file.
+    seal: Option<u64>,
+    /// The latest identity in the file.
+    identity: Option<u64>,
+}
+
+impl ChangeLog {
+    /// Applies the contents of the file, if it exists, to the topics of the `kseg-topics.json` with this checksum.
+    pub(super) fn apply(
+        bytes: Option<&[u8]>,
+        checksum: u32,
+        topics: &mut Topics,
+        dir: &Path,
+        defaults: &LogConfig,
+    ) -> Result<ChangeLog> {
+        let mut log =
+            ChangeLog { exists: bytes.is_some(), listed: topics.0.len(), checksum, ..ChangeLog::default() };
+        let mut lines = bytes.unwrap_or_default().split_inclusive(|&byte| byte == b'\n');
+        let mut number = 0;
+        while let Some(line) = lines.next() {
+            number += 1;
+            let refuse = |what| Error::Topics {
+                path: dir.join(TOPIC_CHANGES),
+                what: format!("line {number}: {what}"),
+            };
+            let Some(json) = checked(line) else {
+                if lines.any(|later| checked(later).is_some()) {
+                    return Err(refuse("the checksum does not match".to_owned()));
+                }
+                break;
+            };
+            match serde_json::from_slice::<(String, Option<Entry>)>(json)
+                .map_err(|e| refuse(e.to_string()))?
+            {
+                (name, None) => {
+                    log.seal = parse_number(json, SEAL).or(log.seal);
+                    topics.0.remove(&name)
+                }
+                (name, Some(entry)) => {
+                    let topic = entry.into_topic(&name, defaults).map_err(refuse)?;
+                    topics.0.insert(name, topic)
+                }
+            };
+
+            let identity = parse_number(json, IDENTITY);
+            log.identity = identity.or(log.identity);
+            log.lines += usize::from(identity.is_none());
+            log.len += line.len() as u64;
+        }
+        Ok(log)
+    }
+
+    /// Returns the latest seal in the file.
+    pub(crate) fn parse_seal(file: &[u8]) -> Option<u64> {
+        latest_number(file, SEAL)
+    }
+
+    /// Returns the identity of the directory in which the file was last sealed.
+    pub(crate) fn parse_identity(file: &[u8]) -> Option<u64> {
+        latest_number(file, IDENTITY)
+    }
+
+    pub(crate) fn seal_line(sequence: u64) -> Vec<u8> {
+        number_line(SEAL, sequence).into()
+    }
+
+    pub(crate) fn is_sealed(&self) -> bool {
+        self.seal.is_some()
+    }
+
+    /// Durably notes the identity of a sealed directory, if the file has none or that of another one.
+    pub(crate) fn note_identity(&mut self, backend: &dyn Backend, dir: &Path) -> Result<()> {
+        if self.is_sealed() { self.append_with_identity(backend, dir, None) } else { Ok(()) }
+    }
+
+    /// Returns the checksum of `kseg-topics.json` if that file lacks changes that only this one has.
+    pub(crate) fn outdated_checksum(&self) -> Option<u32> {
+        (self.lines > 0 && !self.has_only_seal()).then_some(self.checksum)
+    }
+
+    /// Returns whether the file is missing, although the `kseg-topics.json` with the `outdated` checksum is still there.
+    pub(crate) fn is_lost(&self, outdated: u32) -> bool {
+        !self.exists && self.checksum == outdated
+    }
+
+    /// Returns whether the file has a seal and no other line.
+    pub(super) fn has_only_seal(&self) -> bool {
+        self.seal.is_some() && self.lines == 1
+    }
+
+    /// Durably adds a seal, unless the disk is full or there is no topic. Earlier releases require `kseg-topics.json` next
+    /// to this file.
+    pub(crate) fn seal(&mut self, backend: &dyn Backend, dir: &Path, sequence: u64) -> Result<()> {
+        self.append_with_identity(backend, dir, Some(sequence))
+    }
+
+    fn append_with_identity(&mut self, backend: &dyn Backend, dir: &Path, seal: Option<u64>) -> Result<()> {
+        if self.listed == 0 || self.in_doubt {
+            return Ok(());
+        }
+
+        // Both lines fit in the first sector of a new file. Later, one of them could be torn before a valid one.
+        let identity = backend.names().stat(dir)?.and_then(|stat| stat.identity);
+        let identity = identity.filter(|_| identity != self.identity && (self.len == 0 || seal.is_none()));
+        let lines = [seal.map(|seal| number_line(SEAL, seal)), identity.map(|id| number_line(IDENTITY, id))];
+        let lines = lines.map(Option::unwrap_or_default).concat();
+        if lines.is_empty() {
+            return Ok(());
+        }
+
+        match self.append_lines(backend, dir, lines.into()) {
+            Err(error) if is_full(&error) => return Ok(()),
+            appended => appended?,
+        }
+        self.lines += usize::from(seal.is_some());
+        self.seal = seal.or(self.seal);
+        self.identity = identity.or(self.identity);
+        Ok(())
+    }
+
+    /// Removes the file if it has only the seal. The caller syncs the directory.
+    pub(crate) fn remove_seal(&mut self, backend: &dyn Backend, dir: &Path) -> Result<()> {
+        if self.has_only_seal() {
+            backend.names().remove(&dir.join(TOPIC_CHANGES))?;
+            *self = ChangeLog { exists: false, len: 0, lines: 0, seal: None, identity: None, ..*self };
+        }
+        Ok(())
+    }
+
+    /// Durably saves `topics`, in which only the topic `name` has changed. The amortized cost is constant.
+    pub(crate) fn save(
+        &mut self,
+        backend: &dyn Backend,
+        dir: &Path,
+        topics: &Topics,
+        name: &str,
+    ) -> Result<()> {
+        if self.listed <= REWRITE_MAX || self.in_doubt {
+            return self.rewrite(backend, dir, topics);
+        }
+        self.append(backend, dir, name, topics.0.get(name))?;
+        if self.lines >= self.listed || self.len >= SIZE_MAX / 2 {
+            self.merge(backend, dir, topics)?;
+        }
+        Ok(())
+    }
+
+    /// Durably saves `topics` to `kseg-topics.json` alone.
+    pub(crate) fn rewrite(&mut self, backend: &dyn Backend, dir: &Path, topics: &Topics) -> Result<()> {
+        let in_doubt = std::mem::replace(&mut self.in_doubt, true);
+        // After a full disk the old file is still in place.
+        self.checksum =
+            topics.write(backend, dir).inspect_err(|error| self.in_doubt = in_doubt || !is_full(error))?;
+        if self.has_only_seal() && !in_doubt {
+            self.listed = topics.0.len();
+            self.in_doubt = false;
+            return Ok(());
+        }
+
+        let seal = self.seal;
+        if self.exists {
+            backend.names().remove(&dir.join(TOPIC_CHANGES))?;
+            backend.names().sync_dir(dir)?;
+        }
+        *self = ChangeLog { listed: topics.0.len(), checksum: self.checksum, ..ChangeLog::default() };
+        seal.map_or(Ok(()), |sequence| self.seal(backend, dir, sequence))
+    }
+
+    /// Moves the changes to `kseg-topics.json`. On a full disk they stay in the log.
+    pub(crate) fn merge(&mut self, backend: &dyn Backend, dir: &Path, topics: &Topics) -> Result<()> {
+        if !self.exists || self.has_only_seal() {
+            return Ok(());
+        }
+        match self.rewrite(backend, dir, topics) {
+            Err(error) if is_full(&error) && !self.in_doubt => {
+                // A killed process may have left the last line unsynced.
+                backend.names().sync_file(&dir.join(TOPIC_CHANGES))?;
+                Ok(backend.names().sync_dir(dir)?)
+            }
+            rewritten => rewritten,
+        }
+    }
+
+    fn append(&mut self, backend: &dyn Backend, dir: &Path, name: &str, topic: Option<&Topic>) -> Result<()> {
+        let path = dir.join(TOPIC_CHANGES);
+        let json = serde_json::to_string(&(name, topic.map(Entry::of)))
+            .map_err(|error| Error::Topics { path: path.clone(), what: error.to_string() })?;
+        self.append_lines(backend, dir, line(&json))?;
+        self.lines += 1;
+        Ok(())
+    }
+
+    fn append_lines(&mut self, backend: &dyn Backend, dir: &Path, line: Bytes) -> Result<()> {
+        let path = dir.join(TOPIC_CHANGES);
+        let end = self.len + line.len() as u64;
+
+        // An appender may preallocate, which on a full disk would use up a store's reserve.
+        let file = backend.open(&path, OpenHow::Create)?;
+        let found = file.len()?;
+        if found < self.len {
+            let why = format!("the file has {found} bytes, expected {}", self.len);
+            return Err(
+                IoError::new("append", path, io::Error::new(io::ErrorKind::UnexpectedEof, why)).into()
+            );
+        }
+        self.exists = true;
+        if self.lines == 0 {
+            backend.names().sync_dir(dir)?;
+        }
+
+        let remove_torn_line = || file.submit(Op::SetLen { len: self.len }).wait().result;
+        if found > self.len {
+            remove_torn_line()?;
+        }
+        write_all(&*file, self.len, line.into()).inspect_err(|_| drop(remove_torn_line()))?;
+
+        // A sync that fails for lack of space has lost its writes like any other.
+        let synced = file.submit(Op::Flush { metadata: true }).wait().result;
+        synced.map_err(|error| error.with_verdict(Verdict::Damaged))?;
+        self.len = end;
+        Ok(())
+    }
+}
+
+/// Returns the JSON of a complete line with the right checksum.
+fn checked(line: &[u8]) -> Option<&[u8]> {
+    let (prefix, json) = line.strip_suffix(b"\n")?.split_at_checked(9)?;
+    (prefix == format!("{:08x} ", crc32c::crc32c(json)).as_bytes()).then_some(json)
+}
+
+fn line(json: &str) -> Bytes {
+    Bytes::from(format!("{:08x} {json}\n", crc32c::crc32c(json.as_bytes())))
+}
+
+fn number_line(prefix: &str, number: u64) -> Bytes {
+    line(&format!("[\"{prefix}{number:020}\",null]"))
+}
+
+fn latest_number(file: &[u8], prefix: &str) -> Option<u64> {
+    file.split_inclusive(|&byte| byte == b'\n').rev().find_map(|line| parse_number(checked(line)?, prefix))
+}
+
+fn parse_number(json: &[u8], prefix: &str) -> Option<u64> {
+    let (name, ()) = serde_json::from_slice::<(&str, ())>(json).ok()?;
+    name.strip_prefix(prefix)?.parse().ok()
+}
+
+fn is_full(error: &Error) -> bool {
+    matches!(error, Error::Io(error) if error.verdict() == Verdict::NoSpace)
+}

@@ -1,0 +1,330 @@
+//! `kseg-topics.json`: the topics of a standalone data directory.
+//!
+//! ```json
+//! { "version": 1,
+//!   "topics": { "orders": { "id": "Vb0Tcq3IRd2gqDXp4Fh9zA", "partitions": 3, "config": { "cleanup.policy": "compact" } } } }
+//! ```
+//!
+//! The file is replaced atomically and durably. Kafka ignores it and uses the metadata log instead. Recent changes to a
+//! directory with many topics are in a [change log](super::topic_changes).
+
+use std::collections::BTreeMap;
+use std::ops::Bound;
+use std::path::Path;
+
+use kseg_format::Uuid;
+use kseg_io_backends::Backend;
+use serde::{Deserialize, Serialize};
+
+use super::topic_changes::{self, ChangeLog};
+use crate::error::{Error, Result, TopicProblem};
+use crate::kafka::config::LogConfig;
+use crate::kafka::topic_name::{check_topic_name, topic_names_collide};
+use crate::runtime::random::unique;
+use crate::store::own_files;
+
+/// The file's name.
+pub(crate) const TOPICS: &str = own_files::TOPICS;
+/// The size limit for reading the file, ample for 100,000 topics.
+pub(super) const SIZE_MAX: u64 = 64 * 1024 * 1024;
+const VERSION: u32 = 1;
+
+/// The id, partition count and configuration of a topic.
+#[derive(Clone, Debug, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct Topic {
+    /// The id in the `partition.metadata` of its partitions, or [`Uuid::ZERO`] if they have none.
+    pub id: Uuid,
+    /// The number of partitions, which are numbered from 0.
+    pub partitions: i32,
+    /// The topic's configuration overrides. Other keys use the directory's defaults.
+    pub config: BTreeMap<String, String>,
+}
+
+impl Topic {
+    /// Creates a topic with a random id. Fails if `partitions` is below 1.
+    pub(crate) fn new<'a>(
+        name: &str,
+        partitions: i32,
+        config: impl IntoIterator<Item = (&'a str, &'a str)>,
+    ) -> Result<Topic> {
+        if partitions < 1 {
+            return Err(problem(name, TopicProblem::Partitions { asked: partitions, at_least: 1 }));
+        }
+        let config = config.into_iter().map(|(k, v)| (k.to_owned(), v.to_owned())).collect();
+        Ok(Topic { id: new_id(), partitions, config })
+    }
+
+    /// Returns `defaults` with the topic's overrides applied.
+    ///
+    /// # Errors
+    /// [`Error::Config`] if the resulting configuration is invalid.
+    pub fn log_config(&self, defaults: &LogConfig) -> Result<LogConfig> {
+        let pairs = self.config.iter().map(|(key, value)| (key.as_str(), value.as_str()));
+        Ok(defaults.clone().with_pairs(pairs)?)
+    }
+
+    /// Applies `set` and then removes the keys in `unset`. Fails if such a key is not set or the result is
+    /// invalid.
+    pub(crate) fn changed<'a>(
+        mut self,
+        name: &str,
+        set: impl IntoIterator<Item = (&'a str, &'a str)>,
+        unset: impl IntoIterator<Item = &'a str>,
+        defaults: &LogConfig,
+    ) -> Result<Topic> {
+        self.config.extend(set.into_iter().map(|(k, v)| (k.to_owned(), v.to_owned())));
+        for key in unset {
+            if self.config.remove(key).is_none() {
+                return Err(problem(name, TopicProblem::NoSuchKey { key: key.to_owned() }));
+            }
+        }
+        self.log_config(defaults)?;
+        Ok(self)
+    }
+}
+
+#[derive(Serialize, Deserialize)]
+#[serde(deny_unknown_fields)]
+struct File {
+    version: u32,
+    topics: BTreeMap<String, Entry>,
+}
+
+#[derive(Serialize, Deserialize)]
+#[serde(deny_unknown_fields)]
+pub(super) struct Entry {
+    id: String,
+    partitions: i32,
+    #[serde(default)]
+    config: BTreeMap<String, String>,
+}
+
+impl Entry {
+    pub(super) fn of(topic: &Topic) -> Entry {
+        Entry { id: topic.id.to_string(), partitions: topic.partitions, config: topic.config.clone() }
+    }
+
+    /// Validates an entry that was read from a file.
+    pub(super) fn into_topic(self, name: &str, defaults: &LogConfig) -> Result<Topic, String> {
+        let refuse = |what: String| format!("topic {name}: {what}");
+        check_topic_name(name).map_err(|e| refuse(e.to_string()))?;
+        let id = self.id.parse().map_err(|e: kseg_format::UuidError| refuse(e.to_string()))?;
+        if self.partitions < 1 {
+            return Err(refuse(format!("{} partitions: expected at least 1", self.partitions)));
+        }
+        let topic = Topic { id, partitions: self.partitions, config: self.config };
+        topic.log_config(defaults).map_err(|e| refuse(e.to_string()))?;
+        Ok(topic)
+    }
+}
+
+/// The file's content, by topic.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub(crate) struct Topics(pub(crate) BTreeMap<String, Topic>);
+
+impl Topics {
+    pub(crate) fn read(backend: &dyn Backend, dir: &Path, defaults: &LogConfig) -> Result<Topics> {
+        Ok(Self::read_with_log(backend, dir, defaults)?.0)
+    }
+
+    /// Works like [`read`](Self::read), but treats malformed files as empty.
+    pub(crate) fn read_or_empty(backend: &dyn Backend, dir: &Path) -> Result<Topics> {
+        match Topics::read(backend, dir, &LogConfig::default()) {
+            Err(Error::Topics { .. }) => Ok(Topics::default()),
+            topics => topics,
+        }
+    }
+
+    /// Reads the file and applies the change log. Also returns the state of that log.
+    pub(crate) fn read_with_log(
+        backend: &dyn Backend,
+        dir: &Path,
+        defaults: &LogConfig,
+    ) -> Result<(Topics, ChangeLog)> {
+        // A writer replaces the file before it removes the log, so this order misses no change.
+        let changes = backend.names().read(&dir.join(topic_changes::TOPIC_CHANGES), SIZE_MAX)?;
+        let file = backend.names().read(&dir.join(TOPICS), SIZE_MAX)?;
+        Topics::parse_with_log(file.as_deref(), changes.as_deref(), dir, defaults)
+    }
+
+    /// Parses the contents of both files in `dir`. Either may be missing.
+    pub(crate) fn parse_with_log(
+        file: Option<&[u8]>,
+        changes: Option<&[u8]>,
+        dir: &Path,
+        defaults: &LogConfig,
+    ) -> Result<(Topics, ChangeLog)> {
+        let path = dir.join(TOPICS);
+        let mut topics = match &file {
+            Some(bytes) => Self::parse(bytes, &path, defaults)?,
+            None => Topics::default(),
+        };
+
+        let checksum = crc32c::crc32c(file.unwrap_or_default());
+        let log = ChangeLog::apply(changes, checksum, &mut topics, dir, defaults)?;
+        if file.is_none() && changes.is_some() && !log.has_only_seal() {
+            let what =
+                format!("the file is missing, but {} exists; restore it", topic_changes::TOPIC_CHANGES);
+            return Err(Error::Topics { path, what });
+        }
+        Ok((topics, log))
+    }
+
+    pub(crate) fn parse(bytes: &[u8], path: &Path, defaults: &LogConfig) -> Result<Topics> {
+        let refuse = |what: String| Error::Topics { path: path.to_path_buf(), what };
+        let file: File = serde_json::from_slice(bytes).map_err(|error| {
+            // An unfinished backup or restore leaves a notice as the only key.
+            let notice = serde_json::from_slice::<BTreeMap<String, bool>>(bytes)
+                .ok()
+                .and_then(|mut keys| keys.pop_first());
+            refuse(
+                notice
+                    .filter(|(text, _)| text.starts_with("this "))
+                    .map_or(error.to_string(), |(text, _)| text.escape_debug().to_string()),
+            )
+        })?;
+        if file.version != VERSION {
+            return Err(refuse(format!("unsupported version {}: expected {VERSION}", file.version)));
+        }
+        let mut topics = BTreeMap::new();
+        for (name, entry) in file.topics {
+            let topic = entry.into_topic(&name, defaults).map_err(refuse)?;
+            topics.insert(name, topic);
+        }
+        Ok(Topics(topics))
+    }
+
+    /// Replaces the file durably, and returns its CRC-32C.
+    pub(crate) fn write(&self, backend: &dyn Backend, dir: &Path) -> Result<u32> {
+        let bytes = self.to_bytes(dir)?;
+        backend.names().replace(&dir.join(TOPICS), &bytes)?;
+        Ok(crc32c::crc32c(&bytes))
+    }
+
+    /// Returns the contents of the file in `dir`.
+    pub(crate) fn to_bytes(&self, dir: &Path) -> Result<Vec<u8>> {
+        let topics = self.0.iter().map(|(name, topic)| (name.clone(), Entry::of(topic))).collect();
+        let path = dir.join(TOPICS);
+        let mut text = serde_json::to_vec_pretty(&File { version: VERSION, topics })
+            .map_err(|e| Error::Topics { path: path.clone(), what: e.to_string() })?;
+        text.push(b'\n');
+        Ok(text)
+    }
+
+    /// Sets or removes an entry, and returns the previous one.
+    pub(crate) fn set(&mut self, name: String, topic: Option<Topic>) -> Option<Topic> {
+        match topic {
+            Some(topic) => self.0.insert(name, topic),
+            None => self.0.remove(&name),
+        }
+    }
+
+    /// Checks that `name` is valid and collides with neither a registered topic nor one in `others`.
+    pub(crate) fn check_new<'a>(&'a self, name: &str, others: impl Iterator<Item = &'a str>) -> Result<()> {
+        check_topic_name(name).map_err(|source| Error::TopicName { topic: name.to_owned(), source })?;
+        for other in colliding(&self.0, name).into_iter().chain(others) {
+            if other == name {
+                return Err(problem(name, TopicProblem::Exists));
+            }
+            if topic_names_collide(name, other) {
+                return Err(problem(name, TopicProblem::Collides { with: other.to_owned() }));
+            }
+        }
+        Ok(())
+    }
+}
+
+/// Returns the keys that equal `name` if `.` and `_` count as the same character, without visiting the others.
+pub(super) fn colliding<'m, T>(map: &'m BTreeMap<String, T>, name: &str) -> Vec<&'m str> {
+    let first_from = |prefix: &str| {
+        map.range::<str, _>((Bound::Included(prefix), Bound::Unbounded)).next().map(|(key, _)| key.as_str())
+    };
+    let mut parts = name.split(['.', '_']);
+    let mut prefixes = vec![parts.next().unwrap_or_default().to_owned()];
+    for part in parts {
+        let longer =
+            prefixes.iter().flat_map(|prefix| ['.', '_'].map(|mark| format!("{prefix}{mark}{part}")));
+        prefixes =
+            longer.filter(|prefix| first_from(prefix).is_some_and(|key| key.starts_with(prefix))).collect();
+    }
+    prefixes.iter().filter_map(|prefix| first_from(prefix).filter(|key| key == prefix)).collect()
+}
+
+/// Returns a random id that is not reserved and does not start with a dash, which tools would parse as an
+/// option.
+///
+/// Source: Kafka `Uuid.randomUuid`.
+fn new_id() -> Uuid {
+    loop {
+        let id = Uuid::from_bytes(unique().to_be_bytes());
+        if !id.is_reserved() && !id.to_string().starts_with('-') {
+            return id;
+        }
+    }
+}
+
+pub(crate) fn problem(topic: &str, problem: TopicProblem) -> Error {
+    Error::Topic { topic: topic.to_owned(), problem }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn parse(text: &str) -> Result<Topics> {
+        Topics::parse(text.as_bytes(), Path::new("/d/kseg-topics.json"), &LogConfig::default())
+    }
+
+    #[test]
+    fn topics_file_round_trips() {
+        let backend = kseg_io_backends::open("memory").expect("memory");
+        let topic = Topic {
+            id: Uuid::from_bytes([7; 16]),
+            partitions: 3,
+            config: BTreeMap::from([("cleanup.policy".to_owned(), "compact".to_owned())]),
+        };
+        let topics = Topics(BTreeMap::from([("orders".to_owned(), topic)]));
+        topics.write(&*backend, Path::new("/")).expect("written");
+        let read = Topics::read(&*backend, Path::new("/"), &LogConfig::default()).expect("read");
+        assert_eq!(read, topics);
+        assert!(read.0["orders"].log_config(&LogConfig::default()).expect("config").cleanup_policy.compact);
+    }
+
+    #[test]
+    fn corrupt_file_error_has_the_location() {
+        let id = Uuid::from_bytes([7; 16]);
+        let one = |entry: &str| format!(r#"{{"version":1,"topics":{{"t":{entry}}}}}"#);
+        for (text, expected) in [
+            ("".to_owned(), "EOF"),
+            ("{\"version\":1,\n\"topics\":[]}".to_owned(), "line 2"),
+            (r#"{"version":2,"topics":{}}"#.to_owned(), "version 2: expected 1"),
+            (r#"{"version":1,"topics":{},"more":1}"#.to_owned(), "more"),
+            (one(r#"{"id":"short","partitions":1}"#), "topic t: "),
+            (one(&format!(r#"{{"id":"{id}","partitions":0}}"#)), "0 partitions: expected at least 1"),
+            (
+                one(&format!(r#"{{"id":"{id}","partitions":1,"config":{{"segment.bytes":"x"}}}}"#)),
+                "segment.bytes",
+            ),
+        ] {
+            let error = parse(&text).expect_err("refused").to_string();
+            assert!(error.contains(expected) && error.contains("/d/kseg-topics.json"), "{text}: {error}");
+        }
+    }
+
+    #[test]
+    fn names_that_collide_are_refused() {
+        let topics = Topics(BTreeMap::from([(
+            "a.b".to_owned(),
+            Topic { id: Uuid::ZERO, partitions: 1, config: BTreeMap::new() },
+        )]));
+        let name = |topic: &str, others: &[&str]| {
+            topics.check_new(topic, others.iter().copied()).map_err(|e| e.kafka_name())
+        };
+        assert_eq!(name("a.b", &[]), Err("TopicExistsException"));
+        assert_eq!(name("a_b", &[]), Err("InvalidTopicException"));
+        assert_eq!(name("c", &["c"]), Err("TopicExistsException"));
+        assert_eq!(name("a/b", &[]), Err("InvalidTopicException"));
+        assert_eq!(name("c", &["d"]), Ok(()));
+    }
+}

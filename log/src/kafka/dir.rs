@@ -1,0 +1,271 @@
+//! A data directory: partition logs with a shared lock, checkpoints and clean shutdown marker.
+//!
+//! | File | Purpose |
+//! |---|---|
+//! | `.lock` | Locked while the directory is open |
+//! | `.kafka_cleanshutdown` | Written by a clean shutdown and removed on open |
+//! | `recovery-point-offset-checkpoint` | The first offset of each partition that is not known to be durable |
+//! | `log-start-offset-checkpoint` | Log start offsets that are above the first segment's base offset |
+//! | `replication-offset-checkpoint` | The high watermark of each partition |
+//! | `kseg-manifest` | The resume points, and the topics, segments and journal that a store must have |
+//! | `kseg-topics.json` | The topics of a standalone directory and their configuration |
+//! | `kseg-topics.changes` | Recent changes to the topics of a large embedded directory. Merged on open and shutdown |
+//! | `kseg-config.json` | Saved directory defaults and partition configurations |
+//! | `kseg-journal.0`, `kseg-journal.1` | Recent commits to several logs. Replayed on open and removed on shutdown |
+//!
+//! Logs are opened on demand, or all at once by [`LogDir::load_all`]. Checkpoint entries of unopened logs are
+//! preserved.
+//!
+//! The first device error takes the whole directory offline. Calls then fail with [`Error::Offline`] until it
+//! is reopened.
+//!
+//! Lock order: the partition lock, the configuration, then the maps. A map's lock is never held across I/O.
+//!
+//! Source: Kafka `LogManager`.
+
+mod active_calls;
+mod background;
+mod checkpoints;
+mod compaction;
+mod configure;
+mod folders;
+mod future_logs;
+mod import;
+mod inspect;
+mod journal;
+pub(crate) mod left_over;
+mod load;
+mod logs;
+mod manifest;
+mod metrics;
+mod offline_replay;
+mod open;
+mod options;
+mod remove;
+mod replay;
+mod resume;
+mod shutdown;
+mod topic_admin;
+mod truncate;
+
+pub use compaction::Compaction;
+pub use inspect::DirContents;
+pub use load::{LoadOptions, LoadProgress, LoadSummary};
+pub use metrics::{DirMetrics, LogMetrics, Metrics};
+pub use options::LogDirOptions;
+pub use shutdown::ShutdownReport;
+pub use topic_admin::TopicSurvey;
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::fmt;
+use std::path::{Path, PathBuf};
+use std::sync::Arc;
+
+use kseg_format::{CheckpointError, CleanShutdown, MetaProperties, TopicPartition};
+use kseg_io_backends::DirAnchor;
+
+use self::active_calls::ActiveCalls;
+pub(crate) use self::active_calls::CallGuard;
+use self::checkpoints::{CheckpointedOffsets, Checkpoints};
+pub(crate) use self::compaction::paused;
+pub(crate) use self::offline_replay::OfflineReplay;
+pub(crate) use self::open::LockedDir;
+pub(crate) use self::replay::is_io;
+use crate::error::{Error, Result};
+use crate::kafka::config::ConfigResolver;
+use crate::kafka::dir_shared::DirShared;
+use crate::kafka::partition::{DirLock, Log};
+use crate::runtime::background_error::BackgroundErrors;
+use crate::store::journal::SharedJournal;
+use crate::sync::Mutex;
+
+const LOCK: &str = ".lock";
+
+const MARKER_SIZE_MAX: u64 = 64 * 1024;
+
+/// An open data directory, locked against brokers and other processes.
+///
+/// All methods, including [`shutdown`](Self::shutdown), take `&self`, so it can be shared in an `Arc`.
+/// Dropping it without a shutdown is equivalent to a crash: the next open runs recovery.
+///
+/// # Examples
+///
+/// ```rust
+/// use std::path::Path;
+/// use std::sync::Arc;
+/// use kseg_log::append::WriterOptions;
+/// use kseg_log::config::BrokerConfig;
+/// use kseg_log::directory::{LoadOptions, TopicPartition};
+/// use kseg_log::{BatchWriter, LogDir, LogDirOptions};
+///
+/// fn main() -> Result<(), Box<dyn std::error::Error>> {
+///     let backend = kseg_io_backends::open("memory")?;
+///     backend.names().create_dir_all(Path::new("/data"))?;
+///     let dir = LogDir::open(Path::new("/data"), LogDirOptions::new(backend))?;
+///     dir.load_all(LoadOptions::default())?; // opens and recovers logs in parallel
+///     dir.start_background(&BrokerConfig::default()); // retention, flushes, checkpoints, on a thread
+///
+///     if !dir.topics()?.contains_key("orders") {
+///         dir.create_topic("orders", 3, [("retention.ms", "86400000")])?;
+///     }
+///     let log = dir.get_or_create(&TopicPartition::new("orders", 0), None)?;
+///     log.advance_high_watermark(log.log_end_offset()); // commit recovered records
+///     let mut writer = BatchWriter::new(Arc::clone(&log), WriterOptions::default());
+///     writer.append(None, Some(b"key"), Some(b"value"), &[])?;
+///     writer.flush()?;
+///     log.advance_high_watermark(log.log_end_offset());
+///     dir.shutdown()?; // flushes, and writes the clean shutdown marker
+///     Ok(())
+/// }
+/// ```
+pub struct LogDir {
+    pub(crate) inner: Arc<DirInner>,
+}
+
+/// The state shared between a [`LogDir`] and its background tasks.
+pub(crate) struct DirInner {
+    pub(crate) path: PathBuf,
+    pub(crate) options: LogDirOptions,
+    clean: bool,
+    marker: CleanShutdown,
+    damaged_checkpoints: Vec<CheckpointError>,
+    /// Whether the manifest of a store was missing, invalid or too old.
+    had_damaged_manifest: bool,
+    /// Whether all claims in the stored manifest still applied.
+    was_sealed: bool,
+    /// Whether the manifest stands for the folders of partitions until they are opened.
+    trusts_folders: bool,
+    /// Set by `enable_journal`.
+    pub(crate) journal: Arc<SharedJournal>,
+    /// Set by `enable_resume_points`, or else 0. Held while the points are saved.
+    resume_size: Mutex<u64>,
+    /// The partitions that need no recovery, and have not been opened.
+    untouched: Mutex<BTreeSet<TopicPartition>>,
+    /// The attached cleaner.
+    compaction: Mutex<Option<Arc<dyn Compaction>>>,
+    /// The checkpointed offsets, used for logs that are not open.
+    marks: Mutex<CheckpointedOffsets>,
+    pub(crate) config: Mutex<ConfigResolver>,
+    /// Whether the directory belonged to a broker when it was opened. Housekeeping is then left to the broker.
+    is_broker_dir: bool,
+    /// Whether the directory was opened with [`LogDir::open_embedded`].
+    embedded: bool,
+    /// Whether the directory had a copy from an interrupted move when it was opened.
+    found_futures: bool,
+    warnings: Mutex<BTreeSet<String>>,
+    /// The warnings about parts of the journal that the replay dropped.
+    journal_losses: Vec<String>,
+    pub(crate) shared: Arc<DirShared>,
+    pub(crate) background_errors: BackgroundErrors,
+    /// The calls that a shutdown must wait for.
+    calls: ActiveCalls,
+    /// After a shutdown, whether the marker was written. Locked during the shutdown.
+    stopped: Mutex<Option<bool>>,
+    /// The logs that are open. Held for a lookup, never across I/O.
+    pub(crate) logs: Mutex<BTreeMap<TopicPartition, Arc<Log>>>,
+    /// Future logs: copies of partitions being moved into this directory.
+    pub(crate) futures: Mutex<BTreeMap<TopicPartition, Arc<Log>>>,
+    /// Per-partition locks, so that a slow recovery does not block other partitions.
+    opening: Mutex<BTreeMap<TopicPartition, Arc<Mutex<()>>>>,
+    /// Partitions with a conflicting copy in another data directory, and that directory's path.
+    duplicates: Mutex<BTreeMap<TopicPartition, PathBuf>>,
+    /// Released once this has been shut down or dropped, and every log in it closed or dropped.
+    lock: Mutex<Option<DirLock>>,
+    /// Held while the checkpoints are written.
+    checkpoints: Mutex<Checkpoints>,
+    /// Unrecognized entries found when the directory was opened.
+    pub(crate) unknown: Vec<String>,
+}
+
+impl LogDir {
+    /// Returns the path of the data directory.
+    pub fn path(&self) -> &Path {
+        &self.inner.path
+    }
+
+    /// Returns the identity of the directory. A caller that keeps its own files there should [wrap](DirAnchor::wrap) its
+    /// backend.
+    pub fn anchor(&self) -> &DirAnchor {
+        &self.inner.shared.anchor
+    }
+
+    /// Returns an error, with file and line, for each checkpoint that was malformed when the directory was
+    /// opened.
+    pub fn damaged_checkpoints(&self) -> &[CheckpointError] {
+        &self.inner.damaged_checkpoints
+    }
+
+    /// Returns the broker epoch from the clean shutdown marker found on open, if any. The next clean shutdown
+    /// writes the same epoch.
+    pub fn broker_epoch(&self) -> Option<i64> {
+        self.inner.marker.broker_epoch
+    }
+
+    /// Returns whether the directory was new or had been shut down cleanly when it was opened.
+    pub fn was_clean(&self) -> bool {
+        self.inner.clean
+    }
+
+    /// Returns the reason the directory is offline, or `None` if it is online.
+    pub fn offline(&self) -> Option<String> {
+        self.inner.shared.health.cause()
+    }
+
+    /// Returns the names of unrecognized files and directories found on open. They are never modified.
+    pub fn unknown(&self) -> &[String] {
+        &self.inner.unknown
+    }
+
+    /// Reads the directory and node ids from `meta.properties`. Returns `None` if the file does not exist.
+    ///
+    /// # Errors
+    /// [`Error::SmallFile`] if the file is malformed, or [`Error::Io`] if it cannot be read.
+    pub fn meta_properties(&self) -> Result<Option<MetaProperties>> {
+        let _call = self.inner.enter()?;
+        let path = self.inner.path.join(MetaProperties::FILE_NAME);
+        let Some(bytes) = self.inner.options.backend.names().read(&path, MARKER_SIZE_MAX)? else {
+            return Ok(None);
+        };
+        let parsed = MetaProperties::parse(&bytes);
+        parsed.map(Some).map_err(|source| Error::SmallFile { path, source })
+    }
+}
+
+impl Drop for LogDir {
+    fn drop(&mut self) {
+        // The cleaner's references to the logs would keep the directory locked.
+        self.set_compaction(None);
+        self.inner.journal.close();
+    }
+}
+
+impl DirInner {
+    /// Registers a call that a shutdown must wait for. Fails once a shutdown has started, unless the call is
+    /// nested.
+    pub(crate) fn enter(&self) -> Result<CallGuard<'_>> {
+        self.calls.enter().ok_or_else(|| Error::ShutDown { dir: self.path.clone() })
+    }
+
+    /// Registers a call like `enter`, but also fails if the directory is offline.
+    pub(crate) fn serve(&self) -> Result<CallGuard<'_>> {
+        self.shared.health.check()?;
+        self.enter()
+    }
+
+    /// Returns `result`, first taking the directory offline if it is a device failure.
+    pub(crate) fn track_health<T>(&self, result: Result<T>) -> Result<T> {
+        if let Err(e) = &result {
+            self.shared.health.note(e);
+        }
+        result
+    }
+}
+
+impl fmt::Debug for LogDir {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_struct("LogDir")
+            .field("path", &self.inner.path)
+            .field("clean", &self.inner.clean)
+            .finish_non_exhaustive()
+    }
+}

@@ -1,0 +1,233 @@
+//! The periodic tasks of a data directory: retention, flushes, checkpoints and producer expiration.
+
+use std::sync::Arc;
+
+use kseg_format::checkpoint_files::{HIGH_WATERMARKS, LOG_STARTS, RECOVERY_POINTS};
+
+use super::{DirInner, LogDir};
+use crate::error::Result;
+use crate::kafka::config::BrokerConfig;
+use crate::runtime::background_error::BackgroundError;
+
+/// The longest time before the flusher notices a new log or a changed `flush.ms`.
+const FLUSH_POLL_MS: i64 = 100;
+
+/// A periodic task.
+#[derive(Clone, Copy)]
+struct Periodic {
+    name: &'static str,
+    every_ms: u64,
+    work: fn(&DirInner),
+}
+
+impl LogDir {
+    /// Starts the periodic tasks on the directory's scheduler. They first run after
+    /// `log.initial.task.delay.ms`, and repeat until the directory is shut down, dropped or offline.
+    ///
+    /// | Task | Interval |
+    /// |---|---|
+    /// | Apply retention, except to compacted logs handled by a running cleaner | `log.retention.check.interval.ms` |
+    /// | Flush logs whose `flush.ms` has passed | `log.flush.scheduler.interval.ms` if set, otherwise when due |
+    /// | Checkpoint recovery points | `log.flush.offset.checkpoint.interval.ms` |
+    /// | Checkpoint log start offsets | `log.flush.start.offset.checkpoint.interval.ms` |
+    /// | Checkpoint high watermarks | `replica.high.watermark.checkpoint.interval.ms` |
+    /// | Close sealed segments not read since the previous run | `log.retention.check.interval.ms` |
+    /// | Expire idle producers | `producer.id.expiration.check.interval.ms` |
+    ///
+    /// Topic defaults in `config` that differ from Kafka's are applied first, like
+    /// [`LogDirOptions::config`](crate::LogDirOptions::config). If that fails, retention is not started. Settings without
+    /// effect are listed in [`warnings`](Self::warnings).
+    ///
+    /// An error does not stop a task. The most recent one is available from
+    /// [`last_background_error`](Self::last_background_error).
+    ///
+    /// Source: Kafka `LogManager.startupWithConfigOverrides`.
+    pub fn start_background(&self, config: &BrokerConfig) {
+        self.inner.warn_of_unused_settings(config);
+        let configured = self.inner.add_defaults(&config.topic_defaults);
+        let retain: fn(&DirInner) = if configured.is_ok() { DirInner::retain } else { |_| () };
+        self.inner
+            .background_errors
+            .note("kafka-log-retention", configured.map_err(|error| format!("not started: {error}")));
+        if config.log_flush_scheduler_interval_ms == i64::MAX {
+            self.inner.schedule_flush(1);
+        }
+        let ms = |value: i64| u64::try_from(value).unwrap_or(0);
+        let all = [
+            ("kafka-log-retention", config.log_retention_check_interval_ms, retain),
+            ("idle-segments", config.log_retention_check_interval_ms, DirInner::release_idle_segments),
+            ("kafka-log-flusher", config.log_flush_scheduler_interval_ms, DirInner::flush_due),
+            (
+                "kafka-recovery-point-checkpoint",
+                i64::from(config.log_flush_offset_checkpoint_interval_ms),
+                DirInner::write_recovery_points,
+            ),
+            (
+                "kafka-log-start-offset-checkpoint",
+                i64::from(config.log_flush_start_offset_checkpoint_interval_ms),
+                DirInner::write_log_starts,
+            ),
+            (
+                "highwatermark-checkpoint",
+                config.replica_high_watermark_checkpoint_interval_ms,
+                DirInner::write_high_watermarks,
+            ),
+            (
+                "producer-id-expiration",
+                i64::from(config.producer_id_expiration_check_interval_ms),
+                DirInner::expire_producers,
+            ),
+        ];
+        for (name, every_ms, work) in all {
+            // An interval of 0 would starve other tasks.
+            let periodic = Periodic { name, every_ms: ms(every_ms).max(1), work };
+            self.inner.again(periodic, ms(config.log_initial_task_delay_ms).max(1));
+        }
+    }
+
+    /// Returns the most recent error from the directory's background tasks.
+    pub fn last_background_error(&self) -> Option<BackgroundError> {
+        self.inner.background_errors.last()
+    }
+
+    /// The former name of [`last_background_error`](Self::last_background_error).
+    #[deprecated(note = "renamed to `last_background_error`")]
+    pub fn last_trouble(&self) -> Option<BackgroundError> {
+        self.last_background_error()
+    }
+}
+
+impl DirInner {
+    fn again(self: &Arc<Self>, periodic: Periodic, delay_ms: u64) {
+        let dir = Arc::downgrade(self);
+        let task = move || {
+            if let Some(dir) = dir.upgrade()
+                && let Ok(inside) = dir.serve()
+            {
+                (periodic.work)(&dir);
+                drop(inside);
+                dir.again(periodic, periodic.every_ms);
+            }
+        };
+        self.options.scheduler.schedule(periodic.name, delay_ms, Box::new(task));
+    }
+
+    fn note(&self, task: &'static str, result: Result<()>) {
+        self.background_errors.note(task, self.track_health(result));
+    }
+
+    fn warn_of_unused_settings(&self, config: &BrokerConfig) {
+        let default = BrokerConfig::default();
+        let applied = self.options.clone().for_broker(config);
+        let at_open = "pass it to LogDirOptions::for_broker";
+        let settings = [
+            (
+                "background.threads",
+                config.background_threads != default.background_threads,
+                "the scheduler runs one task at a time",
+            ),
+            (
+                "transaction.max.timeout.ms",
+                config.transaction_max_timeout_ms != default.transaction_max_timeout_ms,
+                "kseg has no transaction coordinator",
+            ),
+            (
+                "producer.id.expiration.ms",
+                config.producer_id_expiration_ms != default.producer_id_expiration_ms
+                    && applied.producer_expiration_ms != self.options.producer_expiration_ms,
+                at_open,
+            ),
+            (
+                "transaction.partition.verification.enable",
+                !applied.verify_transactions && self.options.verify_transactions,
+                at_open,
+            ),
+            (
+                "num.recovery.threads.per.data.dir",
+                config.num_recovery_threads_per_data_dir != default.num_recovery_threads_per_data_dir
+                    && applied.shutdown_threads != self.options.shutdown_threads,
+                "set LoadOptions::threads and LogDirOptions::shutdown_threads",
+            ),
+        ];
+        for (key, _, advice) in settings.into_iter().filter(|&(_, unused, _)| unused) {
+            self.warn(format!("{key} has no effect in start_background: {advice}"));
+        }
+    }
+
+    fn retain(&self) {
+        let cleaner = self.compaction();
+        for (partition, log) in self.open_logs() {
+            let policy = log.config().cleanup_policy;
+            if policy.compact {
+                if cleaner.as_ref().is_some_and(|cleaner| cleaner.serves(&partition)) {
+                    continue;
+                }
+                self.warn(format!(
+                    "topic {}: compaction needs a running cleaner attached with LogDir::set_compaction",
+                    partition.topic
+                ));
+            }
+            if policy.delete || !policy.compact {
+                self.note("kafka-log-retention", log.delete_old_segments().map(drop));
+            }
+        }
+    }
+
+    /// Runs the flusher after `delay_ms`, and then whenever the `flush.ms` of a log expires.
+    fn schedule_flush(self: &Arc<Self>, delay_ms: u64) {
+        let dir = Arc::downgrade(self);
+        let task = move || {
+            let Some(dir) = dir.upgrade() else { return };
+            let Ok(inside) = dir.serve() else { return };
+            let logs: Vec<_> =
+                dir.logs.lock().values().filter(|log| log.config().flush_ms < i64::MAX).cloned().collect();
+            let mut next_ms = FLUSH_POLL_MS;
+            for log in logs {
+                let interval = log.config().flush_ms;
+                let elapsed = dir.options.clock.now_ms().saturating_sub(log.last_flush_ms());
+                let remaining = interval.saturating_sub(elapsed);
+                if remaining <= 0 && log.recovery_point() < log.log_end_offset() {
+                    dir.note("kafka-log-flusher", log.flush(false));
+                }
+                next_ms = next_ms.min(if remaining > 0 { remaining } else { interval });
+            }
+            drop(inside);
+            dir.schedule_flush(next_ms.max(1).unsigned_abs());
+        };
+        self.options.scheduler.schedule("kafka-log-flusher", delay_ms, Box::new(task));
+    }
+
+    fn release_idle_segments(&self) {
+        for (_, log) in self.open_logs() {
+            self.note("idle-segments", log.release_idle_segments().map(drop));
+        }
+    }
+
+    fn flush_due(&self) {
+        let now_ms = self.options.clock.now_ms();
+        for (_, log) in self.open_logs() {
+            let since = now_ms.saturating_sub(log.inner.last_flush_ms());
+            if since >= log.config().flush_ms {
+                self.note("kafka-log-flusher", log.flush(false));
+            }
+        }
+    }
+
+    fn write_recovery_points(&self) {
+        self.note("kafka-recovery-point-checkpoint", self.write_checkpoints(&[RECOVERY_POINTS]));
+    }
+
+    fn write_log_starts(&self) {
+        self.note("kafka-log-start-offset-checkpoint", self.write_checkpoints(&[LOG_STARTS]));
+    }
+
+    fn write_high_watermarks(&self) {
+        self.note("highwatermark-checkpoint", self.write_checkpoints(&[HIGH_WATERMARKS]));
+    }
+
+    fn expire_producers(&self) {
+        for (_, log) in self.open_logs() {
+            log.expire_producers();
+        }
+    }
+}

@@ -1,0 +1,251 @@
+//! The recovery point, log start offset and high watermark checkpoints of a data directory.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::ops::Range;
+use std::path::Path;
+
+use kseg_format::checkpoint_files::{CLEANER_OFFSETS, HIGH_WATERMARKS, LOG_STARTS, RECOVERY_POINTS};
+use kseg_format::{CheckpointError, Offset, TopicPartition};
+use kseg_io_backends::Namespace;
+
+use super::{DirInner, LogDir};
+use crate::error::Result;
+use crate::kafka::partition::Log;
+use crate::kafka::partition::offset_checkpoint::OffsetCheckpoint;
+
+pub(super) type Offsets = BTreeMap<TopicPartition, Offset>;
+
+#[derive(Clone, Debug, Default)]
+pub(super) struct CheckpointedOffsets {
+    pub(super) recovery_points: Offsets,
+    pub(super) log_starts: Offsets,
+    pub(super) high_watermarks: Offsets,
+}
+
+impl CheckpointedOffsets {
+    /// Returns the offsets of the checkpoint file `name`.
+    fn of(&self, name: &str) -> &Offsets {
+        match name {
+            RECOVERY_POINTS => &self.recovery_points,
+            LOG_STARTS => &self.log_starts,
+            _ => &self.high_watermarks,
+        }
+    }
+
+    /// Returns the partitions whose offsets in the file `name` would be wrong for a new partition of the same name.
+    fn advanced(&self, name: &str) -> Offsets {
+        let advanced = self.of(name).iter().filter(|(_, offset)| **offset > Offset::ZERO);
+        advanced.map(|(partition, offset)| (partition.clone(), *offset)).collect()
+    }
+
+    /// Keeps only the partitions that `keep` accepts.
+    pub(super) fn retain(&mut self, keep: impl Fn(&TopicPartition) -> bool) {
+        for offsets in [&mut self.recovery_points, &mut self.log_starts, &mut self.high_watermarks] {
+            offsets.retain(|partition, _| keep(partition));
+        }
+    }
+
+    /// Takes over the current offsets of `log`.
+    fn update(&mut self, partition: TopicPartition, log: &Log) {
+        let marks = log.inner.marks();
+        let ceiling = marks.ceiling.unwrap_or(Offset::new(i64::MAX));
+        self.recovery_points.insert(partition.clone(), marks.recovery_point.min(ceiling));
+        self.high_watermarks.insert(partition.clone(), marks.high_watermark.offset.min(ceiling));
+        // The stored start of a tiered log is in remote storage, and stays as the broker wrote it.
+        if log.inner.is_tiered() {
+            return;
+        }
+        let first = log.inner.segments().as_slice().first().map(|first| first.base_offset());
+        if first.is_some_and(|base| marks.log_start > base) && marks.log_start <= ceiling {
+            self.log_starts.insert(partition, marks.log_start);
+        } else {
+            self.log_starts.remove(&partition);
+        }
+    }
+}
+
+/// The checkpoint files owned by the directory.
+#[derive(Debug)]
+pub(super) struct Checkpoints([CheckpointFile; 3]);
+
+#[derive(Debug)]
+struct CheckpointFile {
+    name: &'static str,
+    file: OffsetCheckpoint,
+    /// The partitions that may have an offset above 0 in the file, with the highest one that it may have.
+    stored: Offsets,
+    /// Whether the file is known to be durable, valid and without entries.
+    is_empty: bool,
+}
+
+impl Checkpoints {
+    /// Reads the files. They are durable if the last shutdown `was_clean`.
+    pub(super) fn read(
+        names: &dyn Namespace,
+        dir: &Path,
+        was_clean: bool,
+    ) -> Result<(Checkpoints, CheckpointedOffsets)> {
+        let mut files = [RECOVERY_POINTS, LOG_STARTS, HIGH_WATERMARKS].map(|name| CheckpointFile {
+            name,
+            file: OffsetCheckpoint::new(dir.join(name)),
+            stored: Offsets::new(),
+            is_empty: false,
+        });
+        let offsets = CheckpointedOffsets {
+            recovery_points: files[0].file.read(names)?,
+            log_starts: files[1].file.read(names)?,
+            high_watermarks: files[2].file.read(names)?,
+        };
+        for one in &mut files {
+            one.stored = offsets.advanced(one.name);
+            one.is_empty = was_clean
+                && offsets.of(one.name).is_empty()
+                && one.file.damage().is_none()
+                && names.stat(one.file.path())?.is_some();
+        }
+        Ok((Checkpoints(files), offsets))
+    }
+
+    pub(super) fn damaged(&self) -> Vec<CheckpointError> {
+        self.0.iter().filter_map(|one| one.file.damage()).cloned().collect()
+    }
+}
+
+impl LogDir {
+    /// Writes the recovery point, log start offset and high watermark checkpoints, each atomically and
+    /// durably.
+    ///
+    /// # Errors
+    /// [`Error::Io`](crate::Error::Io) if a write fails, in which case that file keeps its old contents.
+    /// [`Error::Offline`](crate::Error::Offline) if the directory is offline.
+    pub fn checkpoint(&self) -> Result<()> {
+        self.inner.checkpoint(&[RECOVERY_POINTS, LOG_STARTS, HIGH_WATERMARKS])
+    }
+}
+
+impl DirInner {
+    /// Registers a call and writes the named checkpoints.
+    pub(crate) fn checkpoint(&self, which: &[&str]) -> Result<()> {
+        let _call = self.serve()?;
+        self.write_checkpoints(which)
+    }
+
+    /// Writes the named checkpoints.
+    pub(crate) fn write_checkpoints(&self, which: &[&str]) -> Result<()> {
+        self.shared.health.check()?;
+        let mut files = self.checkpoints.lock();
+        let mut now = self.marks.lock().clone();
+        for (partition, log) in self.open_logs() {
+            now.update(partition, &log);
+        }
+        // The manifest confirms these offsets, so it goes first.
+        self.checkpoint_manifest()?;
+        let names = self.options.backend.names();
+        for CheckpointFile { name, file, stored, is_empty } in
+            files.0.iter_mut().filter(|one| which.contains(&one.name))
+        {
+            let (offsets, advanced) = (now.of(name), now.advanced(name));
+            // A failed write may have replaced the file.
+            for (partition, &offset) in &advanced {
+                let highest = stored.entry(partition.clone()).or_default();
+                *highest = offset.max(*highest);
+            }
+            let is_current = match self.is_broker_dir {
+                true => self.track_health(file.holds(names, offsets))?,
+                false => self.embedded && offsets.is_empty() && *is_empty,
+            };
+            if !is_current {
+                *is_empty = false;
+                self.track_health(file.write(names, offsets.iter().map(|(p, &o)| (p, o))))?;
+                *is_empty = offsets.is_empty();
+            }
+            *stored = advanced;
+        }
+        Ok(())
+    }
+
+    /// Returns whether the checkpoint `name` may have an offset above `offset` for `partition`.
+    pub(super) fn may_exceed(&self, name: &str, partition: &TopicPartition, offset: Offset) -> bool {
+        let files = self.checkpoints.lock();
+        files.0.iter().any(|one| one.name == name && one.stored.get(partition) > Some(&offset))
+    }
+
+    /// Writes the checkpoints that may have an offset above `end` for `partition`.
+    pub(super) fn lower_checkpoints(&self, partition: &TopicPartition, end: Offset) -> Result<()> {
+        let mut stale = vec![RECOVERY_POINTS, LOG_STARTS, HIGH_WATERMARKS];
+        stale.retain(|name| self.may_exceed(name, partition, end));
+        if stale.is_empty() { Ok(()) } else { self.write_checkpoints(&stale) }
+    }
+
+    /// Discards the offsets of an earlier partition, also from the files, before a new one takes its name.
+    pub(super) fn drop_stale_offsets(&self, partition: &TopicPartition) -> Result<()> {
+        self.forget(partition);
+        let stale: Vec<_> = {
+            let files = self.checkpoints.lock();
+            files.0.iter().filter(|one| one.stored.contains_key(partition)).map(|one| one.name).collect()
+        };
+        if self.is_broker_dir || stale.is_empty() {
+            return Ok(());
+        }
+        // The folder may have been removed by another program.
+        self.notify_removal(partition)?;
+        self.write_checkpoints(&stale)
+    }
+
+    /// Calls [`drop_stale_offsets`](Self::drop_stale_offsets) for partitions that are about to be registered. Readers take
+    /// a registered partition with offsets and no folder for a lost one.
+    pub(super) fn drop_stale_offsets_of(&self, topic: &str, partitions: Range<i32>) -> Result<()> {
+        if partitions.is_empty() {
+            return Ok(());
+        }
+        let range = TopicPartition::new(topic, partitions.start)..TopicPartition::new(topic, partitions.end);
+        let stale: BTreeSet<_> = self
+            .checkpoints
+            .lock()
+            .0
+            .iter()
+            .flat_map(|one| one.stored.range(range.clone()).map(|(partition, _)| partition.clone()))
+            .collect();
+        stale.iter().try_for_each(|partition| {
+            self.with_partition_lock(partition, || {
+                match self.options.backend.names().stat(&self.folder(partition))? {
+                    None => self.drop_stale_offsets(partition),
+                    Some(_) => Ok(()),
+                }
+            })
+        })
+    }
+
+    /// Reads the offset up to which a partition was compacted from the cleaner checkpoint.
+    pub(crate) fn compacted(&self, partition: &TopicPartition) -> Result<Option<Offset>> {
+        let mut file = OffsetCheckpoint::new(self.path.join(CLEANER_OFFSETS));
+        Ok(file.read(self.options.backend.names())?.get(partition).copied())
+    }
+
+    /// Sets or removes a partition's cleaner checkpoint entry. Used only when no cleaner is attached.
+    pub(crate) fn set_cleaner_offset(
+        &self,
+        partition: &TopicPartition,
+        offset: Option<Offset>,
+    ) -> Result<()> {
+        let _one_at_a_time = self.checkpoints.lock();
+        let mut file = OffsetCheckpoint::new(self.path.join(CLEANER_OFFSETS));
+        file.set(self.options.backend.names(), partition, offset)
+    }
+
+    /// Removes the in-memory state of a partition, so that later checkpoints omit it.
+    pub(crate) fn forget(&self, partition: &TopicPartition) {
+        self.config.lock().remove_folder(partition);
+        self.duplicates.lock().remove(partition);
+        self.untouched.lock().remove(partition);
+        let mut marks = self.marks.lock();
+        marks.recovery_points.remove(partition);
+        marks.log_starts.remove(partition);
+        marks.high_watermarks.remove(partition);
+    }
+
+    /// Records a log's offsets, so that checkpoints include them while the log is closed.
+    pub(crate) fn remember(&self, partition: &TopicPartition, log: &Log) {
+        self.marks.lock().update(partition.clone(), log);
+    }
+}

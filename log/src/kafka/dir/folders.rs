@@ -1,0 +1,254 @@
+//! Listing, naming and creating partition directories.
+
+use std::path::{Path, PathBuf};
+
+use kseg_format::checkpoint_files::{
+    CLEANER_OFFSETS, HIGH_WATERMARKS, LEADER_EPOCHS, LOG_STARTS, RECOVERY_POINTS,
+};
+use kseg_format::{
+    CleanShutdown, EpochEntry, LeaderEpoch, MetaProperties, Offset, PartitionMetadata, TopicPartition, Uuid,
+    print_epochs,
+};
+use kseg_io_backends::{Entry, IoError, Kind, wait_all};
+use tracing::info;
+
+use super::{DirInner, LOCK, LogDir};
+use crate::error::{Error, Result};
+use crate::kafka::partition::offset_checkpoint::OffsetCheckpoint;
+use crate::kafka::topic_name::{
+    CLUSTER_METADATA_TOPIC, DirKind, REMOTE_LOG_INDEX_CACHE, check_topic_name, parse_dir_name,
+};
+use crate::store::own_files::{self, Place};
+
+impl LogDir {
+    /// Returns the partitions in this data directory, sorted. Skips `-delete`, `-stray` and `-future`
+    /// directories.
+    ///
+    /// # Errors
+    /// [`Error::Io`] if the directory cannot be listed.
+    pub fn partitions(&self) -> Result<Vec<TopicPartition>> {
+        let _call = self.inner.enter()?;
+        self.inner.partitions()
+    }
+
+    /// Returns whether the partition exists in this data directory.
+    ///
+    /// # Errors
+    /// [`Error::Io`] if the lookup fails.
+    pub fn has(&self, partition: &TopicPartition) -> Result<bool> {
+        check_partition(partition)?;
+        let dir = &self.inner;
+        let _call = dir.enter()?;
+        Ok(dir
+            .track_health(dir.options.backend.names().stat(&dir.folder(partition)).map_err(Error::from))?
+            .is_some())
+    }
+
+    /// Returns the number of partitions, including those being moved in.
+    pub(crate) fn load(&self) -> Result<usize> {
+        let _call = self.inner.enter()?;
+        let counts = |kind: &DirKind| matches!(kind, DirKind::Current | DirKind::Future);
+        Ok(self.inner.folders()?.iter().filter(|(.., kind)| counts(kind)).count())
+    }
+}
+
+impl DirInner {
+    pub(crate) fn folder(&self, partition: &TopicPartition) -> PathBuf {
+        self.path.join(partition.to_string())
+    }
+
+    /// Lists the partition directories that have canonical names.
+    pub(crate) fn folders(&self) -> Result<Vec<(String, TopicPartition, DirKind)>> {
+        Ok(canonical_folders(&self.options.backend.names().list_names(&self.path)?))
+    }
+
+    /// Renames directories such as `t-007` or `t-+7`, which Kafka accepts, to `t-7`, unless that name is
+    /// taken. Updates the directory's `entries`.
+    pub(super) fn normalize_folder_names(&self, entries: &mut Vec<Entry>) -> Result<()> {
+        let names = self.options.backend.names();
+        let mut renamed = false;
+        for (name, partition, kind) in all_folders(entries) {
+            let folder = self.folder(&partition);
+            if !has_canonical_name(&name, &partition, kind) && names.stat(&folder)?.is_none() {
+                names.rename(&self.path.join(&name), &folder)?;
+                info!(dir = %self.path.display(), name, to = %partition, "renamed partition directory to its canonical name");
+                renamed = true;
+            }
+        }
+        if renamed {
+            names.sync_dir(&self.path)?;
+            *entries = names.list(&self.path)?;
+        }
+        Ok(())
+    }
+
+    pub(crate) fn partitions(&self) -> Result<Vec<TopicPartition>> {
+        let folders = self.folders()?.into_iter();
+        let mut found: Vec<_> =
+            folders.filter(|(.., kind)| *kind == DirKind::Current).map(|(_, p, _)| p).collect();
+        found.sort();
+        Ok(found)
+    }
+
+    /// Works like [`partitions`](Self::partitions). A large store does not list its directory again, so it misses a folder
+    /// that was copied into it while it was open.
+    pub(crate) fn known_partitions(&self) -> Result<Vec<TopicPartition>> {
+        let _call = self.enter()?;
+        if self.trusts_folders { Ok(self.config.lock().partitions()) } else { self.partitions() }
+    }
+
+    /// Durably creates a partition directory, and discards the offsets and configuration of any earlier log
+    /// of that name.
+    pub(crate) fn make_folder(&self, partition: &TopicPartition, id: Option<Uuid>) -> Result<()> {
+        self.forget_earlier_log(partition)?;
+        self.make_folder_at(&self.folder(partition), id)
+    }
+
+    /// Works like [`make_folder`](Self::make_folder) for many partitions, with concurrent syncs.
+    pub(crate) fn make_folders_together(&self, partitions: &[&TopicPartition], id: Uuid) -> Result<()> {
+        if partitions.is_empty() || (partitions.len() == 1 && !self.embedded) || id == Uuid::ZERO {
+            return partitions.iter().try_for_each(|partition| self.make_folder(partition, Some(id)));
+        }
+        partitions.iter().try_for_each(|partition| self.forget_earlier_log(partition))?;
+        self.journal.forget_deleted()?;
+
+        let folders: Vec<_> = partitions.iter().map(|partition| self.folder(partition)).collect();
+        let mut files = vec![(PartitionMetadata::FILE_NAME, PartitionMetadata::new(id).to_bytes())];
+        if self.embedded {
+            // The first write would otherwise take two more syncs.
+            let first = EpochEntry { epoch: LeaderEpoch::new(0), start_offset: Offset::ZERO };
+            files.push((LEADER_EPOCHS, print_epochs(&[first])));
+        }
+        let created = self.create_with_files(&folders, &files);
+
+        // After a failure, a later call takes the folders that exist for durable ones.
+        let named = self.options.backend.names().sync_dir(&self.path);
+        Ok(named.and(created)?)
+    }
+
+    /// Creates `folders`, each with these names and contents. The steps are those of `Namespace::replace`.
+    ///
+    /// A store syncs a folder once it has a segment. If the files are lost before that, opening the log restores them.
+    fn create_with_files(&self, folders: &[PathBuf], files: &[(&str, Vec<u8>)]) -> Result<(), IoError> {
+        let names = self.options.backend.names();
+        let sync_all = |paths: &[PathBuf], kind| {
+            let synced = wait_all(paths.iter().map(|path| names.start_sync(path, kind)));
+            synced.into_iter().try_for_each(|done| done.result.map(drop))
+        };
+
+        let mut temporaries = Vec::new();
+        for folder in folders {
+            names.create_dir_all(folder)?;
+            for (name, contents) in files {
+                let temporary = folder.join(format!("{name}.tmp"));
+                names.write(&temporary, contents, false)?;
+                temporaries.push(temporary);
+            }
+        }
+        sync_all(&temporaries, Kind::File)?;
+
+        for temporary in &temporaries {
+            names.rename(temporary, &temporary.with_extension(""))?;
+        }
+        if self.embedded { Ok(()) } else { sync_all(folders, Kind::Dir) }
+    }
+
+    fn forget_earlier_log(&self, partition: &TopicPartition) -> Result<()> {
+        self.check_claim(partition)?;
+        self.drop_stale_offsets(partition)?;
+        self.save_partition_config(partition, None)?;
+        Ok(())
+    }
+
+    pub(crate) fn make_folder_at(&self, folder: &Path, id: Option<Uuid>) -> Result<()> {
+        self.journal.forget_deleted()?;
+        let names = self.options.backend.names();
+        names.create_dir_all(folder)?;
+        if let Some(id) = id.filter(|&id| id != Uuid::ZERO) {
+            self.write_id(folder, id)?;
+        }
+        names.sync_dir(&self.path)?;
+        Ok(())
+    }
+
+    /// Writes the topic's id to a partition's folder, durably.
+    pub(super) fn write_id(&self, folder: &Path, id: Uuid) -> Result<()> {
+        let path = folder.join(PartitionMetadata::FILE_NAME);
+        Ok(self.options.backend.names().replace(&path, &PartitionMetadata::new(id).to_bytes())?)
+    }
+}
+
+/// Returns the partition directories among `entries`.
+fn all_folders(entries: &[Entry]) -> impl Iterator<Item = (String, TopicPartition, DirKind)> {
+    entries.iter().filter(|entry| entry.kind == Kind::Dir).filter_map(|entry| {
+        let name = entry.name.to_str()?;
+        let (partition, kind) = parse_dir_name(name).ok()?;
+        check_topic_name(&partition.topic).is_ok().then(|| (name.to_owned(), partition, kind))
+    })
+}
+
+/// Returns the partition directories among `entries` that have canonical names.
+pub(super) fn canonical_folders(entries: &[Entry]) -> Vec<(String, TopicPartition, DirKind)> {
+    all_folders(entries)
+        .filter(|(name, partition, kind)| has_canonical_name(name, partition, *kind))
+        .collect()
+}
+
+/// Rejects invalid topic names and negative partition numbers before they are used in a path.
+pub(super) fn check_partition(partition: &TopicPartition) -> Result<()> {
+    let topic = &partition.topic;
+    check_topic_name(topic).map_err(|source| Error::TopicName { topic: topic.clone(), source })?;
+    if partition.partition < 0 {
+        return Err(Error::InvalidArgument {
+            what: format!("partition {partition}: the partition number must not be negative"),
+        });
+    }
+    Ok(())
+}
+
+/// All checkpoint files of a data directory, including the cleaner's.
+const CHECKPOINTS: [&str; 4] = [RECOVERY_POINTS, LOG_STARTS, HIGH_WATERMARKS, CLEANER_OFFSETS];
+
+/// Returns whether `name` is a standard data directory entry other than a partition.
+pub(super) fn is_known_name(name: &str) -> bool {
+    let others = [
+        LOCK,
+        CleanShutdown::FILE_NAME,
+        MetaProperties::FILE_NAME,
+        "bootstrap.checkpoint",
+        REMOTE_LOG_INDEX_CACHE,
+    ];
+    let plain = name.strip_suffix(".tmp").unwrap_or(name);
+    others.contains(&plain)
+        || own_files::contains(Place::DataDir, name)
+        || CHECKPOINTS.iter().any(|ours| *ours == plain || OffsetCheckpoint::is_backup_name(plain, ours))
+}
+
+/// Lists the entries that are neither partitions nor standard files.
+pub(super) fn unknown_names(entries: &[Entry]) -> Vec<String> {
+    let mut unknown = Vec::new();
+    for entry in entries {
+        let name = entry.name.to_string_lossy().into_owned();
+        let partitions = || {
+            parse_dir_name(&name).is_ok_and(|(partition, kind)| has_canonical_name(&name, &partition, kind))
+        };
+        let known = is_known_name(&name) || (entry.kind == Kind::Dir && partitions());
+        if !known {
+            unknown.push(name);
+        }
+    }
+    unknown
+}
+
+/// Returns whether the directory contains a partition other than the KRaft metadata log.
+pub(super) fn has_partitions(entries: &[Entry]) -> bool {
+    let is_one = |name: &str| {
+        parse_dir_name(name).is_ok_and(|(partition, _)| partition.topic != CLUSTER_METADATA_TOPIC)
+    };
+    entries.iter().any(|e| e.kind == Kind::Dir && e.name.to_str().is_some_and(is_one))
+}
+
+/// Returns false for a current partition directory that is not named exactly `<topic>-<partition>`.
+fn has_canonical_name(name: &str, partition: &TopicPartition, kind: DirKind) -> bool {
+    kind != DirKind::Current || *name == partition.to_string()
+}

@@ -1,0 +1,132 @@
+//! Classifying a path from its directory listing.
+
+use std::path::Path;
+
+use kseg_format::PartitionMetadata;
+use kseg_format::checkpoint_files::LEADER_EPOCHS;
+use kseg_io_backends::{Backend, Entry, Kind};
+use kseg_segment::{FileKind, parse_file_name};
+
+use super::LogDir;
+use super::folders::is_known_name;
+use crate::error::Result;
+use crate::kafka::topic_name::{check_topic_name, parse_dir_name};
+
+/// The contents of a path, as classified by [`LogDir::inspect`].
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[non_exhaustive]
+pub enum DirContents {
+    /// The path does not exist.
+    Missing,
+    /// The path exists but is not a directory.
+    File,
+    /// An empty directory.
+    Empty,
+    /// A data directory: it contains partitions, or Kafka or kseg metadata files.
+    DataDir,
+    /// The directory of a single partition.
+    Partition,
+    /// A directory with unrelated contents.
+    Other,
+}
+
+impl LogDir {
+    /// Classifies the contents of `path` without modifying it.
+    ///
+    /// Use this to check a path before [`open`](Self::open), which turns any directory except a partition's
+    /// into a data directory.
+    ///
+    /// # Errors
+    /// [`Error::Io`](crate::Error::Io) if the directory cannot be listed.
+    pub fn inspect(backend: &dyn Backend, path: &Path) -> Result<DirContents> {
+        let names = backend.names();
+        match names.stat(path)? {
+            None => return Ok(DirContents::Missing),
+            Some(stat) if stat.kind != Kind::Dir => return Ok(DirContents::File),
+            Some(_) => {}
+        }
+        // This saves the listing of a large directory.
+        if matches!(names.stat(&path.join(LogDir::TOPICS_FILE)), Ok(Some(_))) {
+            return Ok(DirContents::DataDir);
+        }
+        let entries = names.list(path)?;
+        let folders = || entries.iter().filter(|entry| is_partition(entry));
+        if folders().next().is_none() && holds_log(&entries) {
+            return Ok(DirContents::Partition);
+        }
+        let ours = entries.iter().any(|entry| is_known_name(&entry.name.to_string_lossy()));
+        // A name such as `linux-6` does not prove a partition. An unreadable directory is assumed to be one.
+        if ours || folders().any(|entry| names.list(&path.join(&entry.name)).map_or(true, |e| proves_log(&e)))
+        {
+            return Ok(DirContents::DataDir);
+        }
+        // A new file system contains `lost+found`.
+        let empty = entries.iter().all(|entry| entry.name == "lost+found");
+        Ok(if empty { DirContents::Empty } else { DirContents::Other })
+    }
+
+    /// The former name of [`inspect`](Self::inspect).
+    #[deprecated(note = "renamed to `inspect`")]
+    pub fn look(backend: &dyn Backend, path: &Path) -> Result<DirContents> {
+        Self::inspect(backend, path)
+    }
+}
+
+/// Whether an entry is a folder with a partition's name.
+fn is_partition(entry: &Entry) -> bool {
+    let parsed = entry.name.to_str().filter(|_| entry.kind == Kind::Dir).map(parse_dir_name);
+    parsed.is_some_and(|parsed| parsed.is_ok_and(|(p, _)| check_topic_name(&p.topic).is_ok()))
+}
+
+/// Whether a directory with these entries holds a log.
+pub(super) fn holds_log(entries: &[Entry]) -> bool {
+    entries.iter().filter(|entry| entry.kind == Kind::File).filter_map(|entry| entry.name.to_str()).any(
+        |name| {
+            name == PartitionMetadata::FILE_NAME
+                || name == LEADER_EPOCHS
+                || parse_file_name(name).is_some_and(|name| name.kind == FileKind::Log)
+        },
+    )
+}
+
+/// Works like [`holds_log`], but requires a name that only Kafka writes. `20240101.log` also parses as a segment.
+fn proves_log(entries: &[Entry]) -> bool {
+    entries.iter().any(|entry| holds_log(std::slice::from_ref(entry)) && !is_foreign(entry))
+}
+
+/// Returns whether an entry would be taken for a file of a segment, although no log gives a file that name.
+fn is_foreign(entry: &Entry) -> bool {
+    let parsed = entry.name.to_str().and_then(parse_file_name);
+    parsed.is_some_and(|file| entry.name != *kseg_segment::file_name(file.offset, file.kind, file.suffix))
+}
+
+/// Fails if nothing shows that Kafka or kseg has written `path`, and opening it would change another program's files.
+pub(super) fn refuse_foreign_files(backend: &dyn Backend, path: &Path) -> Result<()> {
+    let names = backend.names();
+    if names.stat(&path.join(LogDir::TOPICS_FILE))?.is_some() {
+        return Ok(());
+    }
+
+    // Many programs have a `.lock` file.
+    let entries = names.list_names(path)?;
+    if entries.iter().any(|entry| entry.name != ".lock" && is_known_name(&entry.name.to_string_lossy())) {
+        return Ok(());
+    }
+
+    for folder in entries.iter().filter(|entry| is_partition(entry)).map(|entry| path.join(&entry.name)) {
+        // Opening the partition reports an unreadable folder.
+        let files = match names.list_names(&folder) {
+            Err(error) if error.kind() == std::io::ErrorKind::PermissionDenied => continue,
+            files => files?,
+        };
+        if let Some(file) = files.iter().find(|file| is_foreign(file)).filter(|_| !proves_log(&files)) {
+            let what = format!(
+                "{}: not a data directory of Kafka or kseg, and {:?} would be mistaken for a segment's file; use a new directory",
+                path.display(),
+                folder.join(&file.name),
+            );
+            return Err(crate::error::Error::InvalidArgument { what });
+        }
+    }
+    Ok(())
+}

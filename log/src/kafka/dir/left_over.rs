@@ -1,0 +1,55 @@
+//! Setting aside the files that remain when a store is copied over an earlier copy, as by two runs of `rsync`.
+
+use std::path::{Path, PathBuf};
+
+use kseg_io_backends::Backend;
+use kseg_segment::unused_cut_name;
+use tracing::warn;
+
+use crate::error::Result;
+use crate::inspect::read_only::snapshot::{DirSnapshot, DirState, take_left_over};
+use crate::kafka::topic_name::{DirKind, dir_name};
+use crate::runtime::random::unique;
+use crate::store::manifest::PartitionClaim;
+
+/// The reason that is reported for each such file.
+pub(crate) const LEFT_OVER: &str = "it remains from an earlier copy of the store";
+
+/// Sets aside the shared files and the folders of an earlier copy, and returns whether there were any.
+pub(crate) fn set_aside_left_over(backend: &dyn Backend, snapshot: &DirSnapshot) -> Result<bool> {
+    if snapshot.state() != DirState::CopyOverOpen {
+        return Ok(false);
+    }
+
+    for folder in snapshot.folders()? {
+        if folder.kind == DirKind::Current && snapshot.is_left_over(&folder.partition) {
+            let name = dir_name(&folder.partition, DirKind::Stray, unique());
+            rename(backend, &folder.path, &folder.path.with_file_name(name))?;
+        }
+    }
+    set_aside(backend, snapshot.left_over_files().iter().map(|name| snapshot.root().join(name)).collect())?;
+    Ok(true)
+}
+
+/// Returns the files of an earlier copy in the `folder` of a closed store.
+pub(crate) fn left_over_in(
+    backend: &dyn Backend,
+    folder: &Path,
+    claim: Option<&PartitionClaim>,
+) -> Result<Vec<PathBuf>> {
+    let mut entries = if claim.is_some() { backend.names().list(folder)? } else { Vec::new() };
+    Ok(take_left_over(claim, &mut entries).iter().map(|entry| folder.join(&entry.name)).collect())
+}
+
+/// Renames each file to a `.cut` file.
+pub(super) fn set_aside(backend: &dyn Backend, paths: Vec<PathBuf>) -> Result<()> {
+    paths.iter().try_for_each(|path| rename(backend, path, &unused_cut_name(backend.names(), path)?))
+}
+
+fn rename(backend: &dyn Backend, from: &Path, to: &Path) -> Result<()> {
+    backend.names().rename(from, to)?;
+    backend.names().sync_dir(from.parent().unwrap_or(from))?;
+
+    warn!(from = %from.display(), to = %to.display(), "renamed, because {LEFT_OVER}");
+    Ok(())
+}

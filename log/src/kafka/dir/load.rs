@@ -1,0 +1,170 @@
+//! Opening all logs of a directory at once, on several threads.
+
+use std::fmt;
+use std::sync::Arc;
+
+use kseg_format::{TopicPartition, Uuid};
+
+use super::LogDir;
+use tracing::{error, info};
+
+use crate::error::{Error, Result};
+use crate::kafka::partition::Log;
+use crate::sync::{AtomicUsize, Mutex, Ordering, for_each};
+
+/// Options for [`LogDir::load_all`].
+#[derive(Clone, Copy)]
+pub struct LoadOptions<'a> {
+    /// The number of threads that open logs (`num.recovery.threads.per.data.dir`). Default: 2. 0 is treated
+    /// as 1.
+    pub threads: usize,
+    /// A predicate called with each partition and its stored topic id. If it returns true, the partition is
+    /// renamed to `-stray` instead of being opened. Default: always false.
+    pub is_stray: &'a (dyn Fn(&TopicPartition, Option<Uuid>) -> bool + Sync),
+    /// A callback invoked on the loading thread after each attempt to open a log. Default: does nothing.
+    pub progress: &'a (dyn Fn(LoadProgress<'_>) + Sync),
+}
+
+impl Default for LoadOptions<'_> {
+    fn default() -> Self {
+        LoadOptions { threads: 2, is_stray: &|_, _| false, progress: &|_| () }
+    }
+}
+
+impl fmt::Debug for LoadOptions<'_> {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_struct("LoadOptions").field("threads", &self.threads).finish_non_exhaustive()
+    }
+}
+
+/// A progress report for one attempt to open a log.
+#[derive(Clone, Copy, Debug)]
+pub struct LoadProgress<'a> {
+    /// The partition.
+    pub partition: &'a TopicPartition,
+    /// The number of logs processed so far in this data directory, including this one.
+    pub done: usize,
+    /// The total number of logs in this data directory.
+    pub of: usize,
+    /// The opened log, or the error from opening it.
+    pub result: Result<&'a Log, &'a Error>,
+}
+
+/// The outcome of [`LogDir::load_all`].
+#[derive(Debug, Default)]
+#[non_exhaustive]
+pub struct LoadSummary {
+    /// The number of logs opened.
+    pub opened: usize,
+    /// The partitions that were renamed to `-stray`.
+    pub stray: Vec<TopicPartition>,
+    /// Logs that could not be opened, with the error.
+    pub failed: Vec<(TopicPartition, Error)>,
+}
+
+impl LoadSummary {
+    /// Sorts by partition, so that the result does not depend on thread timing.
+    pub(crate) fn sort(&mut self) {
+        self.stray.sort();
+        self.failed.sort_by(|a, b| a.0.cmp(&b.0));
+    }
+}
+
+impl LogDir {
+    /// Makes logs fail to open with [`Error::DurableRecordsCorrupt`] if recovery finds damage below the recovery point.
+    ///
+    /// A crash cannot cause such damage. By default, as in Kafka, recovery truncates there and relies on a replica for the
+    /// later records. Call this before opening logs that have no replica.
+    pub fn protect_durable_records(&self) {
+        self.inner.shared.change_policy(|policy| policy.protect_durable = true);
+    }
+
+    /// Makes logs sync a segment before they create the next one. Appends wait for that sync.
+    ///
+    /// By default, as in Kafka, the sync follows the roll. A power loss in between can leave a gap in the offsets, which
+    /// looks like a lost file.
+    pub fn sync_before_roll(&self) {
+        self.inner.shared.change_policy(|policy| policy.sync_before_roll = true);
+    }
+
+    /// Opens all logs of the directory in parallel. A log that fails does not stop the others.
+    ///
+    /// After a clean shutdown no recovery is needed. Otherwise each log is recovered from its recovery point.
+    ///
+    /// # Errors
+    /// [`Error::Io`] if the directory cannot be listed, or [`Error::Offline`]. Errors of individual logs are
+    /// returned in the summary.
+    ///
+    /// Source: Kafka `LogManager.loadLogs`.
+    ///
+    /// # Examples
+    /// ```
+    /// # mod fixture { include!(concat!(env!("CARGO_MANIFEST_DIR"), "/doctest/fixture.rs")); }
+    /// # let dir = fixture::dir()?;
+    /// use kseg_log::directory::LoadOptions;
+    ///
+    /// let summary = dir.load_all(LoadOptions { threads: 4, ..LoadOptions::default() })?;
+    /// for (partition, error) in &summary.failed {
+    ///     eprintln!("cannot open {partition}: {error}");
+    /// }
+    /// # Ok::<(), Box<dyn std::error::Error>>(())
+    /// ```
+    pub fn load_all(&self, options: LoadOptions<'_>) -> Result<LoadSummary> {
+        let _call = self.inner.serve()?;
+        self.load_partitions(&self.inner.track_health(self.partitions())?, options)
+    }
+
+    /// Works like [`load_all`](Self::load_all) for some partitions. Those without a folder are not created.
+    ///
+    /// # Errors
+    /// [`Error::Offline`]. Errors of individual logs are returned in the summary.
+    pub fn load_partitions(
+        &self,
+        partitions: &[TopicPartition],
+        options: LoadOptions<'_>,
+    ) -> Result<LoadSummary> {
+        let inside = self.inner.serve()?;
+        let done = AtomicUsize::new(0);
+        let summary = Mutex::new(LoadSummary::default());
+        for_each(options.threads, partitions, |partition| {
+            let _call = inside.here();
+            let loaded = self.load_one(partition, &options);
+            // Relaxed: the counter publishes no other data.
+            let done = done.fetch_add(1, Ordering::Relaxed) + 1;
+            let log = match &loaded {
+                Ok(Loaded::Stray) => return summary.lock().stray.push(partition.clone()),
+                Ok(Loaded::Absent) => return,
+                Ok(Loaded::Log(log)) => Ok(&**log),
+                Err(error) => Err(error),
+            };
+            (options.progress)(LoadProgress { partition, done, of: partitions.len(), result: log });
+            let mut summary = summary.lock();
+            match loaded {
+                Ok(_) => summary.opened += 1,
+                Err(error) => summary.failed.push((partition.clone(), error)),
+            }
+        });
+        let mut summary = std::mem::take(&mut *summary.lock());
+        for (partition, error) in &summary.failed {
+            error!(%partition, %error, "failed to open log");
+        }
+        let (dir, opened) = (self.path().display(), summary.opened);
+        info!(%dir, opened, failed = summary.failed.len(), clean = self.was_clean(), "all logs loaded");
+        summary.sort();
+        Ok(summary)
+    }
+
+    fn load_one(&self, partition: &TopicPartition, options: &LoadOptions<'_>) -> Result<Loaded> {
+        if (options.is_stray)(partition, self.inner.track_health(self.topic_id(partition))?) {
+            self.mark_stray(partition)?;
+            return Ok(Loaded::Stray);
+        }
+        Ok(self.get(partition)?.map_or(Loaded::Absent, Loaded::Log))
+    }
+}
+
+enum Loaded {
+    Log(Arc<Log>),
+    Stray,
+    Absent,
+}

@@ -1,0 +1,288 @@
+//! Opening and creating partition logs on demand.
+
+use std::path::Path;
+use std::sync::Arc;
+
+use kseg_format::checkpoint_files::RECOVERY_POINTS;
+use kseg_format::{Offset, TopicPartition};
+use kseg_io_backends::Verdict;
+use tracing::warn;
+
+use super::checkpoints::Offsets;
+use super::folders::check_partition;
+use super::left_over::{left_over_in, set_aside};
+use super::{DirInner, LogDir};
+use crate::error::{Error, Result};
+use crate::inspect::read_only::losses::{check_last_batch, first_epoch_start};
+use crate::inspect::read_only::snapshot::log_start;
+use crate::kafka::config::LogConfig;
+use crate::kafka::partition::Log;
+use crate::kafka::partition::open::OpenOptions;
+use crate::sync::Mutex;
+
+impl LogDir {
+    /// Returns a partition's log, opening it if necessary, or `None` if the partition does not exist.
+    ///
+    /// Blocks while another thread is opening the same log.
+    ///
+    /// # Errors
+    /// Those of [`Log::open`], or [`Error::Offline`].
+    pub fn get(&self, partition: &TopicPartition) -> Result<Option<Arc<Log>>> {
+        self.inner.get(partition)
+    }
+
+    /// Returns a partition's log, creating it with `config` if it does not exist.
+    ///
+    /// A `config` is applied even if the log is already open. It is saved, so it also applies after a restart, until it is
+    /// replaced, the same keys are altered for the topic, or [`clear_saved_config`](Self::clear_saved_config) is called.
+    /// A cleanup setting left at Kafka's default is ignored for a broker's topic, and if the topic keeps data longer.
+    /// `None` changes nothing. Waits as
+    /// [`get`](Self::get) does. The folder's name is durable on return.
+    ///
+    /// # Errors
+    /// [`Error::TopicName`] for an invalid topic name, [`Error::Offline`], or an error from [`Log::open`].
+    ///
+    /// # Examples
+    /// ```
+    /// # mod fixture { include!(concat!(env!("CARGO_MANIFEST_DIR"), "/doctest/fixture.rs")); }
+    /// # let dir = fixture::dir()?;
+    /// use kseg_log::directory::TopicPartition;
+    ///
+    /// let partition = TopicPartition::new("orders", 0);
+    /// assert!(dir.get(&partition)?.is_none());
+    /// let log = dir.get_or_create(&partition, None)?;
+    /// assert!(log.dir().ends_with("orders-0"));
+    /// # Ok::<(), Box<dyn std::error::Error>>(())
+    /// ```
+    pub fn get_or_create(&self, partition: &TopicPartition, config: Option<LogConfig>) -> Result<Arc<Log>> {
+        self.inner.get_or_create(partition, config)
+    }
+}
+
+impl DirInner {
+    pub(crate) fn open_logs(&self) -> Vec<(TopicPartition, Arc<Log>)> {
+        self.logs.lock().iter().map(|(p, log)| (p.clone(), log.clone())).collect()
+    }
+
+    pub(super) fn open_logs_of(&self, topic: &str) -> Vec<(TopicPartition, Arc<Log>)> {
+        let range = TopicPartition::new(topic, 0)..=TopicPartition::new(topic, i32::MAX);
+        self.logs.lock().range(range).map(|(p, log)| (p.clone(), log.clone())).collect()
+    }
+
+    pub(crate) fn get(&self, partition: &TopicPartition) -> Result<Option<Arc<Log>>> {
+        check_partition(partition)?;
+        let folder = self.folder(partition);
+        self.opened_once(partition, || match self.options.backend.names().stat(&folder)? {
+            None => self.check_claim(partition).map(|_| None),
+            Some(_) => self.open_log(partition, None).map(Some),
+        })
+    }
+
+    pub(crate) fn get_or_create(
+        &self,
+        partition: &TopicPartition,
+        config: Option<LogConfig>,
+    ) -> Result<Arc<Log>> {
+        check_partition(partition)?;
+        let folder = self.folder(partition);
+        if let Some(config) = &config {
+            let is_tiered = || self.config.lock().partition(partition).effective().remote_storage_enable;
+            config.validate_if_tiered(config.remote_storage_enable && is_tiered())?;
+        }
+        let mut was_open = true;
+        let opened = self.opened_once(partition, || {
+            was_open = false;
+            let names = self.options.backend.names();
+            if names.stat(&folder)?.is_none() {
+                let id = self.config.lock().entry(&partition.topic).map(|topic| topic.id);
+                self.make_folder(partition, id)?;
+            }
+            self.open_log(partition, config.as_ref()).map(Some)
+        })?;
+        // The closure above never returns `None`.
+        let log = opened.ok_or(Error::Closed { dir: folder })?;
+        if was_open && config.is_some() {
+            self.save_partition_config(partition, config.as_ref())?;
+            self.reconfigure_log(partition, &log)?;
+        }
+        Ok(log)
+    }
+
+    /// Returns the log if it is open. Otherwise calls `open` under the partition lock and registers the
+    /// result.
+    fn opened_once(
+        &self,
+        partition: &TopicPartition,
+        open: impl FnOnce() -> Result<Option<Arc<Log>>>,
+    ) -> Result<Option<Arc<Log>>> {
+        self.shared.health.check()?;
+        if let Some(other) = self.duplicates.lock().get(partition) {
+            let dirs = [self.path.clone(), other.clone()];
+            return Err(Error::Duplicate { partition: partition.clone(), dirs });
+        }
+        let known = || self.logs.lock().get(partition).cloned();
+        if let Some(log) = known() {
+            return Ok(Some(log));
+        }
+        let _call = self.enter()?;
+        self.with_partition_lock(partition, || {
+            if let Some(log) = known() {
+                return Ok(Some(log));
+            }
+            let opened = self.track_health(open());
+            if let Ok(Some(log)) = &opened {
+                {
+                    // A configuration change during recovery did not find this log in the table.
+                    let resolver = self.config.lock();
+                    log.update_config(self.effective_config(&resolver, partition))?;
+                    self.logs.lock().insert(partition.clone(), log.clone());
+                }
+                if let Some(compaction) = self.compaction() {
+                    self.background_errors.note("attach-cleaner", compaction.opened(&self.path, log));
+                }
+            }
+            opened
+        })
+    }
+
+    /// Runs `f` under the lock that serializes opening and removing a partition.
+    pub(crate) fn with_partition_lock<T>(
+        &self,
+        partition: &TopicPartition,
+        f: impl FnOnce() -> Result<T>,
+    ) -> Result<T> {
+        loop {
+            let turn = self.partition_lock(partition);
+            let _held = turn.lock();
+            // The previous holder may have removed this lock from the map while we waited.
+            if !Arc::ptr_eq(&turn, &self.partition_lock(partition)) {
+                continue;
+            }
+            let done = f();
+            self.opening.lock().remove(partition);
+            return done;
+        }
+    }
+
+    /// Runs `f` under the locks of all `partitions`, which must be in ascending order.
+    pub(super) fn with_partition_locks(
+        &self,
+        partitions: &[TopicPartition],
+        f: &dyn Fn() -> Result<()>,
+    ) -> Result<()> {
+        debug_assert!(partitions.is_sorted(), "two callers could wait for each other");
+        match partitions {
+            [] => f(),
+            [first, later @ ..] => self.with_partition_lock(first, || self.with_partition_locks(later, f)),
+        }
+    }
+
+    /// Returns the partition's lock, creating it if necessary.
+    fn partition_lock(&self, partition: &TopicPartition) -> Arc<Mutex<()>> {
+        let mut opening = self.opening.lock();
+        opening.entry(partition.clone()).or_insert_with(|| Arc::new(Mutex::new(()))).clone()
+    }
+
+    pub(super) fn open_log(
+        &self,
+        partition: &TopicPartition,
+        config: Option<&LogConfig>,
+    ) -> Result<Arc<Log>> {
+        let claim = self.check_claim(partition)?;
+        self.check_id(partition)?;
+        if config.is_some() {
+            self.save_partition_config(partition, config)?;
+        }
+        let config = self.config.lock().partition(partition).effective().clone();
+        let (recovery_point, log_start_offset, high_watermark) = {
+            let marks = self.marks.lock();
+            let at = |offsets: &Offsets| offsets.get(partition).copied();
+            (at(&marks.recovery_points), at(&marks.log_starts), at(&marks.high_watermarks))
+        };
+        let folder = self.folder(partition);
+        let backend = &*self.options.backend;
+        let final_claim = claim.as_ref().filter(|_| self.clean && self.was_sealed);
+        set_aside(backend, left_over_in(backend, &folder, final_claim)?)?;
+        check_last_batch(backend, &folder, claim.as_ref())?;
+        let recovery_point = recovery_point.max(claim.as_ref().map(|claim| claim.offsets.end));
+        let has_loss = self
+            .shared
+            .manifest
+            .read(|manifest| manifest.accepted.get(partition).is_some_and(|lost| !lost.is_empty()));
+        let checkpointed = log_start_offset.unwrap_or_default();
+        let log_start_offset =
+            log_start(claim.as_ref(), has_loss, checkpointed, || first_epoch_start(backend, &folder))?;
+        let options = OpenOptions {
+            config,
+            clean: self.untouched.lock().remove(partition) || self.clean,
+            recovery_point: recovery_point.unwrap_or(Offset::ZERO),
+            log_start_offset,
+            ..self.log_options()
+        };
+        let log = self.open_at(&folder, options)?;
+        self.adopt_log(&log, claim.as_ref())?;
+        if let Some(high_watermark) = high_watermark {
+            log.advance_high_watermark(high_watermark);
+        }
+        if log.load_report().missing_up_to.is_some() {
+            // The stored recovery point would cover the next appends before they are durable.
+            self.remember(partition, &log);
+            match self.write_checkpoints(&[RECOVERY_POINTS]) {
+                Err(Error::Io(error)) if error.verdict() == Verdict::NoSpace => {}
+                written => written?,
+            }
+        }
+        Ok(log)
+    }
+
+    /// Checks the id in `partition.metadata` against the topic's id, and restores the file if it is missing.
+    ///
+    /// # Errors
+    /// [`Error::TopicId`] on a mismatch. [`Error::SmallFile`] if the file is malformed, because the records'
+    /// topic is then unknown.
+    ///
+    /// Source: Kafka `UnifiedLog.initializeTopicId`.
+    fn check_id(&self, partition: &TopicPartition) -> Result<()> {
+        let found = self.topic_id(partition)?;
+        let expected = {
+            let mut config = self.config.lock();
+            config.check_new_folder(&self.path, partition, found)?;
+            config.required_id(&partition.topic)
+        };
+        match (expected, found) {
+            (Some(expected), Some(found)) if expected != found => {
+                Err(Error::TopicId { dir: self.folder(partition), expected, found })
+            }
+            (Some(expected), None) => {
+                let folder = self.folder(partition);
+                warn!(dir = %folder.display(), id = %expected, "partition.metadata was missing and is being restored");
+                self.write_id(&folder, expected)
+            }
+            _ => Ok(()),
+        }
+    }
+
+    /// Returns the options for a new or cleanly closed log.
+    pub(crate) fn log_options(&self) -> OpenOptions {
+        OpenOptions {
+            config: self.options.config.clone(),
+            clock: self.options.clock.clone(),
+            scheduler: self.options.scheduler.clone(),
+            producer_expiration_ms: self.options.producer_expiration_ms,
+            producer_expiration_check_ms: self.options.producer_expiration_check_ms,
+            verify_transactions: self.options.verify_transactions,
+            ..OpenOptions::new(self.options.backend.clone())
+        }
+    }
+
+    pub(crate) fn open_at(&self, folder: &Path, options: OpenOptions) -> Result<Arc<Log>> {
+        let lock = self.lock.lock().clone();
+        let log = Log::open_under(folder, options, lock, Some(self.shared.clone()))?;
+        Ok(Arc::new(log))
+    }
+
+    /// Blocks access to a partition that also exists in the data directory `other`.
+    pub(crate) fn mark_duplicate(&self, partition: &TopicPartition, other: &Path) {
+        self.duplicates.lock().insert(partition.clone(), other.to_path_buf());
+    }
+}

@@ -1,0 +1,251 @@
+//! Checking a store against its manifest when it is opened, and keeping the claims about its topics up to date.
+
+use std::path::Path;
+use std::sync::Arc;
+
+use kseg_format::{Offset, TopicPartition};
+use kseg_io_backends::Backend;
+
+use super::{DirInner, LogDir};
+use crate::error::{Error, Result};
+use crate::inspect::read_only::losses::{self, LossKind, REMEDY};
+use crate::inspect::read_only::snapshot::DirSnapshot;
+use crate::kafka::config::ConfigResolver;
+use crate::kafka::dir_shared::policy::OnGap;
+use crate::kafka::dir_shared::resume::ClosedLog;
+use crate::kafka::partition::Log;
+use crate::store::journal::claim::After;
+use crate::store::journal::parked;
+use crate::store::manifest::{Change, ManifestWriter, PartitionClaim, TopicClaim};
+use crate::store::own_files::{MANIFEST, OLD_RESUME_POINTS};
+
+impl LogDir {
+    /// See [`StoreDir::forget_journal`](crate::store_api::StoreDir::forget_journal).
+    pub(crate) fn withdraw_journal_claim(backend: &Arc<dyn Backend>, root: &Path) -> Result<()> {
+        let stored = DirSnapshot::read(&**backend, root)?.stored;
+        if stored.manifest.journal.is_none() {
+            return Ok(());
+        }
+        ManifestWriter::new(backend.clone(), root, stored, false).withdraw(Change::Journal(None))
+    }
+}
+
+impl DirInner {
+    /// Returns the partitions that must exist, with their last durable state.
+    pub(crate) fn claimed_logs(&self) -> Vec<(TopicPartition, ClosedLog)> {
+        self.shared.manifest.read(|manifest| {
+            let claims = manifest.partitions.iter();
+            claims.map(|(partition, claim)| (partition.clone(), ClosedLog::claimed(claim))).collect()
+        })
+    }
+
+    pub(crate) fn manifest_warning(&self) -> Option<String> {
+        let path = self.path.join(MANIFEST);
+        let cause = "the file was missing, damaged or an older copy; rebuilt it from the checkpoints";
+        self.had_damaged_manifest.then(|| format!("{}: {cause}", path.display()))
+    }
+
+    /// Fails if the store has lost its journal or the entry of a topic. Either can affect any partition.
+    pub(super) fn check_shared_files(&self) -> Result<()> {
+        let config = self.config.lock();
+        let loss = self.shared.manifest.read(|manifest| {
+            match losses::of_topics(&self.path, manifest, &config.topics).into_iter().next() {
+                Some(loss) => Ok(Some(loss)),
+                None => losses::of_journal(&*self.options.backend, &self.path, manifest),
+            }
+        })?;
+        loss.map_or(Ok(()), |loss| Err(loss.into()))
+    }
+
+    /// Stores and seals the manifest. Call it before the clean shutdown marker is removed.
+    pub(super) fn begin_manifest(&self) -> Result<()> {
+        let backend = &*self.options.backend;
+        let manifest = &self.shared.manifest;
+        let has_old_points = self.shared.resume.load(backend.names(), &self.path, manifest)?;
+        if let Some(warning) = self.manifest_warning() {
+            self.warn(warning);
+        }
+
+        let mut config = self.config.lock();
+        if manifest.is_store() {
+            // Another writer, or an interrupted call, may have created, changed or deleted topics.
+            let mut names: Vec<_> = config.topics.0.keys().cloned().collect();
+            manifest.read(|manifest| {
+                let unknown =
+                    manifest.topics.iter().filter(|(_, claim)| matches!(claim, TopicClaim::Unknown(_)));
+                names.extend(unknown.map(|(name, _)| name.clone()));
+            });
+            self.claim_topics(&config, &names);
+
+            // The replay of a repair needs the offsets that a lost journal had.
+            let loss = manifest.read(|manifest| losses::of_journal(backend, &self.path, manifest))?;
+            if loss.is_none() && !kseg_journal::exists(backend, &self.path)? {
+                manifest.record([Change::Journal(None)]);
+            }
+        }
+        if self.was_sealed && !has_old_points {
+            manifest.sync_if_space()?;
+        } else if manifest.is_store() || has_old_points {
+            // The new seal must not make the old claims valid again.
+            manifest.sync_before_removal()?;
+        }
+        if has_old_points {
+            backend.names().remove(&self.path.join(OLD_RESUME_POINTS))?;
+            backend.names().sync_dir(&self.path)?;
+        }
+        self.seal_manifest(&mut config)
+    }
+
+    /// Stores the seal of an open store, unless it is there already.
+    pub(super) fn seal_manifest(&self, config: &mut ConfigResolver) -> Result<()> {
+        match self.shared.manifest.seal().filter(|_| !config.change_log.is_sealed()) {
+            Some(sequence) => config.change_log.seal(&*self.options.backend, &self.path, sequence),
+            None => Ok(()),
+        }
+    }
+
+    /// Durably withdraws the claim to a topic's entry before that entry changes.
+    pub(super) fn withdraw_topic(&self, config: &mut ConfigResolver, name: &str) -> Result<()> {
+        let manifest = &self.shared.manifest;
+        let Some(id) = manifest.read(|manifest| manifest.topics.get(name).map(TopicClaim::id)) else {
+            return Ok(());
+        };
+        manifest.withdraw(Change::Topic(name.to_owned(), TopicClaim::Unknown(id)))?;
+
+        // A repair must not restore the old settings from an older copy of the manifest.
+        let Some(sequence) = manifest.seal() else { return Ok(()) };
+        config.change_log.seal(&*self.options.backend, &self.path, sequence)
+    }
+
+    /// Claims the durable entries of the named topics, and records the deletion of the topics that they replace.
+    ///
+    /// Also records whether the entries depend on `kseg-topics.changes`.
+    pub(super) fn claim_topics(&self, config: &ConfigResolver, names: &[String]) {
+        let manifest = &self.shared.manifest;
+        if !manifest.is_store() {
+            return;
+        }
+
+        manifest.record([Change::OutdatedTopics(config.change_log.outdated_checksum())]);
+        for name in names {
+            let current = config.topics.0.get(name);
+            let claimed = manifest.read(|manifest| manifest.topics.get(name).map(TopicClaim::id));
+            if claimed.is_some() && claimed != current.map(|topic| topic.id) {
+                manifest.record([Change::DeleteTopic(name.clone())]);
+            }
+            manifest
+                .record(current.map(|topic| Change::Topic(name.clone(), TopicClaim::Exact(topic.clone()))));
+        }
+    }
+
+    /// Returns the claim about a partition, or fails if its folder lacks claimed records. Changes no segment.
+    pub(super) fn check_claim(&self, partition: &TopicPartition) -> Result<Option<PartitionClaim>> {
+        let manifest = &self.shared.manifest;
+        if !manifest.is_store() {
+            return Ok(None);
+        }
+        let backend = &*self.options.backend;
+        let claim = manifest.read(|manifest| manifest.partitions.get(partition).cloned());
+        let id = self.config.lock().required_id(&partition.topic);
+
+        let end = manifest.read(|manifest| manifest.known_end(partition));
+        for loss in losses::of_partition(backend, &self.path, partition, id, claim.as_ref(), end)? {
+            match (&loss.kind, id) {
+                (LossKind::Pending, Some(id)) => parked::deliver(backend, &self.path, partition, id)?,
+                _ => {
+                    self.mark_unresolved(partition, Offset::ZERO);
+                    return Err(loss.into());
+                }
+            }
+        }
+        Ok(claim)
+    }
+
+    pub(super) fn is_claimed(&self, partition: &TopicPartition) -> bool {
+        self.shared.manifest.read(|manifest| manifest.partitions.contains_key(partition))
+    }
+
+    /// Records that a partition of a store cannot be opened, and that journalled records up to `end` wait for it.
+    pub(super) fn mark_unresolved(&self, partition: &TopicPartition, end: Offset) {
+        let manifest = &self.shared.manifest;
+        if !manifest.is_store() {
+            return;
+        }
+        if !self.is_claimed(partition) {
+            manifest.record([Change::Partition(partition.clone(), PartitionClaim::default())]);
+        }
+        manifest.record([Change::Unresolved(partition.clone(), end)]);
+    }
+
+    /// Durably records the deletion of a topic, and removes the pending files of its lost folders.
+    pub(super) fn record_deletion(&self, name: &str) -> Result<()> {
+        let manifest = &self.shared.manifest;
+        if !manifest.is_store() {
+            return Ok(());
+        }
+
+        let config = self.config.lock();
+        let id = config.required_id(name);
+        let mut lost = manifest.read(|manifest| manifest.partitions_of(name));
+        lost.retain(|partition| config.folder_id(partition).is_none());
+        drop(config);
+
+        manifest.withdraw(Change::DeleteTopic(name.to_owned()))?;
+        for path in
+            lost.iter().filter_map(|partition| Some(parked::path(&self.path, id?, partition.partition)))
+        {
+            self.options.backend.names().remove(&path)?;
+        }
+        Ok(())
+    }
+
+    /// Fails if a topic that was never registered has lost a folder. A new topic would reuse its offsets.
+    pub(super) fn check_name_is_free(&self, topic: &str) -> Result<()> {
+        let claimed = self.shared.manifest.read(|manifest| match manifest.topics.contains_key(topic) {
+            true => Vec::new(),
+            false => manifest.partitions_of(topic),
+        });
+        claimed.iter().try_for_each(|partition| self.check_claim(partition).map(drop))
+    }
+
+    /// Returns whether the manifest lists the segments of a partition as `log` describes them.
+    pub(super) fn has_exact_claim(&self, partition: &TopicPartition, log: &ClosedLog) -> bool {
+        self.shared.manifest.read(|manifest| {
+            let claim = manifest.partitions.get(partition);
+            claim.is_some_and(|claim| claim.segments.is_some() && claim.offsets == (log.start..log.end))
+        })
+    }
+
+    /// Replaces the `claim` about a log that has just been opened, unless recovery has removed claimed records.
+    pub(super) fn adopt_log(&self, log: &Log, claim: Option<&PartitionClaim>) -> Result<()> {
+        let end = log.log_end_offset();
+        let known = match self.shared.policy().on_gap {
+            OnGap::Truncate => claim.map(|claim| claim.offsets.end),
+            OnGap::Wait | OnGap::Fill => {
+                self.shared.manifest.read(|manifest| manifest.known_end(log.partition()))
+            }
+        };
+        if let Some(known) = known.filter(|&known| end < known) {
+            log.abandon();
+            let report = log.load_report().to_string().replace('\n', "; ");
+            let cause = format!("offsets {end} to {} are lost; {report}{REMEDY}", known.get() - 1);
+            return Err(Error::Lost { path: log.dir().to_owned(), cause });
+        }
+
+        log.inner.start_claims(self.shared.manifest.clone());
+        Ok(())
+    }
+
+    /// Records the current offsets of the open logs and of the journal, and syncs the manifest of a store.
+    pub(super) fn checkpoint_manifest(&self) -> Result<()> {
+        if !self.shared.manifest.is_store() {
+            return Ok(());
+        }
+
+        for (_, log) in self.open_logs() {
+            log.inner.claim_current();
+        }
+        self.journal.claim_progress(After::Checkpoint);
+        self.track_health(self.shared.manifest.sync_if_space())
+    }
+}

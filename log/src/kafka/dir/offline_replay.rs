@@ -1,0 +1,68 @@
+//! Opens a data directory for a repair, only to replay its journal and pending files.
+
+use std::collections::BTreeSet;
+use std::path::Path;
+use std::sync::Arc;
+
+use kseg_format::{CleanShutdown, TopicPartition};
+use kseg_io_backends::{Backend, Held};
+
+use super::open::Usage;
+use super::replay::{Losses, OnDamage};
+use super::{DirInner, LockedDir, LogDir, LogDirOptions};
+use crate::error::Result;
+use crate::kafka::config::ConfigSources;
+use crate::kafka::dir_shared::policy::OnGap;
+use crate::kafka::partition::Log;
+
+/// A placeholder for the lock that the caller holds.
+#[derive(Debug)]
+struct HeldByCaller;
+
+impl Held for HeldByCaller {}
+
+/// A data directory that the caller has locked. Unlike a [`LogDir`], it renames and deletes no folder and keeps `.lock`.
+pub(crate) struct OfflineReplay(DirInner);
+
+impl OfflineReplay {
+    pub(crate) fn open(
+        backend: Arc<dyn Backend>,
+        path: &Path,
+        sources: &ConfigSources,
+        on_gap: OnGap,
+    ) -> Result<Self> {
+        let options = LogDirOptions::new(backend);
+        let LockedDir(mut dir) =
+            LogDir::prepare_with(path, options, sources, Usage::General, |_, _| Ok(Box::new(HeldByCaller)))?;
+        let is_broker_dir = dir.config.lock().is_broker_dir();
+        dir.is_broker_dir = is_broker_dir;
+        dir.begin_manifest()?;
+        // A repair may have moved batches, and checks all of them.
+        dir.shared.resume.table.lock().clear();
+        if dir.options.backend.names().remove(&path.join(CleanShutdown::FILE_NAME))? {
+            dir.options.backend.names().sync_dir(path)?;
+        }
+        // A journal can have records for more partitions than the process has descriptors.
+        dir.shared.change_policy(|policy| policy.lean_segments = !is_broker_dir);
+        dir.shared.change_policy(|policy| policy.on_gap = on_gap);
+        Ok(OfflineReplay(dir))
+    }
+
+    /// Replays the journal and removes it. The `deferred` partitions get a pending file instead.
+    pub(crate) fn journal(&self, deferred: &BTreeSet<TopicPartition>) -> Result<Losses> {
+        self.0.apply_journal(OnDamage::Skip { deferred })
+    }
+
+    /// Opens a log, which applies its pending file.
+    pub(crate) fn pending(&self, partition: &TopicPartition) -> Result<()> {
+        self.0.shared.change_policy(|policy| policy.protect_durable = true);
+        self.0.shared.change_policy(|policy| policy.sync_before_roll = true);
+        self.0.get(partition).map(drop)
+    }
+
+    /// Closes the logs that were opened and returns them.
+    pub(crate) fn close(self) -> Result<Vec<Arc<Log>>> {
+        let close = |(_, log): (_, Arc<Log>)| log.flush(true).and(log.close()).map(|()| log);
+        self.0.open_logs().into_iter().map(close).collect()
+    }
+}

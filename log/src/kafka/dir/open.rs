@@ -1,0 +1,279 @@
+//! Opening a data directory: taking its lock and reading its checkpoints and clean shutdown marker.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::path::Path;
+use std::sync::Arc;
+
+use kseg_format::{CleanShutdown, TopicPartition};
+use kseg_io_backends::{DirAnchor, Held, IoError, Kind, Namespace};
+use tracing::{info, warn};
+
+use super::active_calls::ActiveCalls;
+use super::checkpoints::Checkpoints;
+use super::folders::{canonical_folders, has_partitions, unknown_names};
+use super::left_over::set_aside_left_over;
+use super::resume::trusts_folders;
+use super::{DirContents, DirInner, LOCK, LogDir, LogDirOptions};
+use crate::error::{Error, Result};
+use crate::inspect::read_only::remains::Inspector;
+use crate::inspect::read_only::snapshot::DirSnapshot;
+use crate::kafka::config::{ConfigResolver, ConfigSources, has_broker_files};
+use crate::kafka::dir_shared::DirShared;
+use crate::kafka::dir_shared::policy::OnGap;
+use crate::kafka::topic_name::DirKind;
+use crate::runtime::background_error::BackgroundErrors;
+use crate::store::journal::SharedJournal;
+use crate::store::manifest::{ManifestWriter, check_version};
+use crate::sync::Mutex;
+
+/// The way in which a directory is opened.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(super) enum Usage {
+    General,
+    /// With [`LogDir::open_embedded`].
+    Embedded,
+}
+
+impl LogDir {
+    /// Opens and locks the data directory at `path`, creating it if necessary.
+    ///
+    /// A malformed checkpoint is treated as empty, so recovery starts at offset 0 and each log starts at its
+    /// first segment. The file is listed in [`damaged_checkpoints`](Self::damaged_checkpoints) and saved as
+    /// `<name>.damaged` before it is overwritten.
+    ///
+    /// If another directory later takes the path, its files are not accessed. See [`DirAnchor`].
+    ///
+    /// # Errors
+    /// - [`Error::Locked`] if the directory is already open in any process.
+    /// - [`Error::NotADirectory`] or [`Error::PartitionFolder`] if `path` is a file or a partition directory.
+    /// - [`Error::Topics`] if `kseg-topics.json` is malformed.
+    /// - [`Error::SharedTopicId`] if two topics have the same id, as after a partition directory was copied.
+    /// - [`Error::Metadata`] if the journal is damaged. [`Repair`](crate::repair::Repair) replays the rest of it.
+    /// - [`Error::Lost`] if a store has lost its journal or the entry of a topic.
+    /// - [`Error::InvalidArgument`] if the directory has a later format version.
+    /// - [`Error::Io`] on an I/O failure.
+    ///
+    /// A failed open leaves the clean shutdown marker in place, unless it failed while removing the marker.
+    pub fn open(path: &Path, options: LogDirOptions) -> Result<LogDir> {
+        LogDir::open_with(path, options, &ConfigSources::default())
+    }
+
+    /// Opens the data directory like [`open`](Self::open), for a program that may have thousands of topics.
+    ///
+    /// - Segments are [lean](kseg_segment::Segment::lean): index files grow with their entries, and
+    ///   [`Log::release_idle_segments`](crate::Log::release_idle_segments) also closes an idle active segment.
+    /// - Creating, altering and deleting a topic neither lists the directory nor rewrites a file that has all topics.
+    ///   Changes are logged, and merged into `kseg-topics.json` at the latest by the shutdown or the next open.
+    /// - The directory gets a manifest of its topics, segments and journal. From then on, however it is opened, the loss
+    ///   of one of them causes [`Error::Lost`].
+    /// - The shutdown leaves the unlocked `.lock` file, which the next open could not create on a full disk.
+    ///
+    /// # Errors
+    /// Those of [`open`](Self::open).
+    pub fn open_embedded(path: &Path, options: LogDirOptions) -> Result<LogDir> {
+        LogDir::open_for_store(path, options, false)
+    }
+
+    /// See [`StoreDir::open_store`](crate::store_api::StoreDir::open_store).
+    pub(crate) fn open_for_store(path: &Path, options: LogDirOptions, accept_loss: bool) -> Result<LogDir> {
+        let sources = ConfigSources::default();
+        let locked =
+            LogDir::prepare_with(path, options, &sources, Usage::Embedded, |names, file| names.lock(file))?;
+        if accept_loss {
+            locked.0.shared.change_policy(|policy| policy.on_gap = OnGap::Fill);
+        }
+        locked.begin()
+    }
+
+    /// Opens the data directory like [`open`](Self::open), with additional sources of topic configuration.
+    ///
+    /// A broker's topics get no retention and no compaction until their configuration is known, see [`ConfigResolver`].
+    ///
+    /// # Errors
+    /// Those of [`open`](Self::open) and [`ConfigResolver::read`].
+    pub fn open_with(path: &Path, options: LogDirOptions, sources: &ConfigSources) -> Result<LogDir> {
+        LogDir::prepare(path, options, sources)?.begin()
+    }
+
+    /// Runs the first phase of opening: creates, locks and reads the directory without changing its data.
+    pub(crate) fn prepare(path: &Path, options: LogDirOptions, sources: &ConfigSources) -> Result<LockedDir> {
+        LogDir::prepare_with(path, options, sources, Usage::General, |names, file| names.lock(file))
+    }
+
+    /// Works like [`prepare`](Self::prepare), and calls `lock` to lock the directory's lock file.
+    pub(super) fn prepare_with(
+        path: &Path,
+        mut options: LogDirOptions,
+        sources: &ConfigSources,
+        usage: Usage,
+        lock: impl Fn(&dyn Namespace, &Path) -> Result<Box<dyn Held>, IoError>,
+    ) -> Result<LockedDir> {
+        options.config.validate()?;
+        let names = options.backend.names();
+        let stat = names.stat(path)?;
+        match stat {
+            Some(stat) if stat.kind != Kind::Dir => {
+                return Err(Error::NotADirectory { path: path.to_path_buf(), found: "a file" });
+            }
+            Some(_) if LogDir::inspect(&*options.backend, path)? == DirContents::Partition => {
+                return Err(Error::PartitionFolder { path: path.to_path_buf() });
+            }
+            Some(_) => {
+                super::inspect::refuse_foreign_files(&*options.backend, path)?;
+                check_version(&*options.backend, path)?;
+            }
+            None => {}
+        }
+        options.backend.check_dir(path)?;
+        if stat.is_none() {
+            names.create_dir_all(path)?;
+        }
+
+        let lock_path = path.join(LOCK);
+        let locked = DirAnchor::lock(&options.backend, path, |names| lock(names, &lock_path));
+        let (anchor, lock) = locked.map_err(|e| match e.kind() {
+            std::io::ErrorKind::WouldBlock => Error::Locked { path: lock_path.clone() },
+            _ => Error::Io(e),
+        })?;
+        options.backend = anchor.wrap(options.backend);
+        let names = options.backend.names();
+        let mut snapshot = DirSnapshot::read(&*options.backend, path)?;
+        if set_aside_left_over(&*options.backend, &snapshot)? {
+            snapshot = DirSnapshot::read(&*options.backend, path)?;
+        }
+        let marker = snapshot.marker().map(<[u8]>::to_vec);
+        let clean = marker.is_some() || !has_partitions(snapshot.entries()?);
+        if marker.is_none() {
+            names.sync_ancestors(path)?;
+        }
+        let (checkpoints, marks) = Checkpoints::read(names, path, marker.is_some())?;
+        if snapshot.stored.manifest.is_store
+            || (usage == Usage::Embedded && !has_broker_files(&*options.backend, path)?)
+        {
+            snapshot = snapshot.assume_store(&*options.backend)?;
+        }
+        let stored = snapshot.stored;
+        let was_sealed = stored.is_sealed;
+        let trusts_folders = usage == Usage::Embedded && marker.is_some() && trusts_folders(&stored);
+        let known_id =
+            |partition: &TopicPartition| stored.manifest.claimed_id(partition).filter(|_| trusts_folders);
+        let config =
+            ConfigResolver::with_known_ids(&*options.backend, path, sources, &options.config, known_id)?;
+
+        let had_damaged_manifest = stored.is_damaged && stored.manifest.is_store;
+        let manifest = ManifestWriter::new(options.backend.clone(), path, stored, marker.is_some());
+        let background_errors = BackgroundErrors::new(options.clock.clone());
+        let inspector = Box::new(Inspector::new(options.backend.clone(), path));
+        let shared = Arc::new(DirShared::new(path, anchor, inspector, manifest));
+        let dir = DirInner {
+            damaged_checkpoints: checkpoints.damaged(),
+            had_damaged_manifest,
+            was_sealed,
+            trusts_folders,
+            journal: SharedJournal::new(
+                options.backend.clone(),
+                path,
+                options.scheduler.clone(),
+                shared.clone(),
+                background_errors.clone(),
+            ),
+            resume_size: Mutex::new(0),
+            untouched: Mutex::default(),
+            compaction: Mutex::new(None),
+            marks: Mutex::new(marks),
+            config: Mutex::new(config),
+            is_broker_dir: false,
+            embedded: usage == Usage::Embedded,
+            found_futures: false,
+            warnings: Mutex::new(BTreeSet::new()),
+            journal_losses: Vec::new(),
+            shared,
+            background_errors,
+            calls: ActiveCalls::default(),
+            stopped: Mutex::new(None),
+            path: path.to_path_buf(),
+            clean,
+            marker: CleanShutdown::parse(&marker.unwrap_or_default()),
+            logs: Mutex::new(BTreeMap::new()),
+            futures: Mutex::new(BTreeMap::new()),
+            opening: Mutex::new(BTreeMap::new()),
+            unknown: Vec::new(),
+            options,
+            duplicates: Mutex::new(BTreeMap::new()),
+            lock: Mutex::new(Some(Arc::new(lock))),
+            checkpoints: Mutex::new(checkpoints),
+        };
+        Ok(LockedDir(dir))
+    }
+}
+
+/// A directory that is locked and has been read; nothing in it has been changed.
+pub(crate) struct LockedDir(pub(super) DirInner);
+
+impl LockedDir {
+    pub(crate) fn config(&self) -> &Mutex<ConfigResolver> {
+        &self.0.config
+    }
+
+    /// Finishes opening: removes the clean shutdown marker, replays the journal and resumes pending deletions.
+    pub(crate) fn begin(self) -> Result<LogDir> {
+        let LockedDir(mut dir) = self;
+        let (is_broker_dir, warnings) = {
+            let config = dir.config.lock();
+            (config.is_broker_dir(), config.warnings().to_vec())
+        };
+        dir.is_broker_dir = is_broker_dir;
+        dir.check_shared_files()?;
+        dir.config.lock().check_unique_ids(&dir.path)?;
+        warnings.into_iter().for_each(|warning| dir.warn(warning));
+        let mut entries = dir.options.backend.names().list_names(&dir.path)?;
+        if !is_broker_dir {
+            dir.normalize_folder_names(&mut entries)?;
+            dir.merge_topic_changes()?;
+            dir.save_config(ConfigResolver::save_defaults)?;
+        }
+        dir.unknown = unknown_names(&entries);
+        let folders = canonical_folders(&entries);
+        drop(entries);
+        dir.found_futures = folders.iter().any(|(.., kind)| *kind == DirKind::Future);
+        if dir.embedded {
+            // A crash can leave the offsets of deleted topics.
+            let config = dir.config.lock();
+            let exists = |topic: &str| {
+                config.topics.0.contains_key(topic) || config.partitions_of(topic).next().is_some()
+            };
+            dir.marks.lock().retain(|partition| exists(&partition.topic));
+        }
+        dir.begin_manifest()?;
+        // From here on, the next open recovers unless a clean shutdown happens first.
+        if dir.options.backend.names().remove(&dir.path.join(CleanShutdown::FILE_NAME))? {
+            dir.options.backend.names().sync_dir(&dir.path)?;
+        }
+        let path = dir.path.display();
+        if dir.clean {
+            info!(dir = %path, "previous shutdown was clean: skipping recovery");
+        } else {
+            info!(dir = %path, "unclean shutdown detected: logs will be recovered when opened");
+        }
+        for name in &dir.unknown {
+            warn!(dir = %path, name, "ignoring unrecognized entry in the data directory");
+        }
+        dir.shared.change_policy(|policy| policy.is_embedded = dir.embedded);
+        // A journal can have records for more partitions than the process has descriptors.
+        dir.shared.change_policy(|policy| policy.lean_segments = !is_broker_dir);
+        dir.journal_losses = dir.replay_journal()?;
+        dir.shared.change_policy(|policy| policy.lean_segments = dir.embedded);
+        let dir = Arc::new(dir);
+        for (name, _, kind) in folders {
+            match kind {
+                DirKind::Deleted if !is_broker_dir => dir.remove_later(name),
+                DirKind::Future => {
+                    let dir = dir.path.display();
+                    info!(%dir, name, "found a copy from an interrupted move; moving or deleting the partition removes it");
+                }
+                DirKind::Current | DirKind::Stray | DirKind::Deleted => {}
+            }
+        }
+        Ok(LogDir { inner: dir })
+    }
+}

@@ -1,0 +1,211 @@
+//! Deleting partitions and marking them as stray.
+
+use std::sync::{Arc, Weak};
+
+use kseg_format::checkpoint_files::{LOG_STARTS, RECOVERY_POINTS};
+use kseg_format::{PartitionMetadata, TopicPartition, Uuid};
+use kseg_io_backends::Kind;
+
+use super::folders::check_partition;
+use super::{DirInner, LogDir};
+use crate::store::manifest::Change;
+use tracing::{info, warn};
+
+use crate::error::{Error, Result};
+use crate::kafka::topic_name::{DirKind, dir_name};
+use crate::runtime::random::unique;
+
+impl LogDir {
+    /// Deletes a partition and any copy of it being moved in. Returns whether the partition existed.
+    ///
+    /// The partition directory is renamed immediately, and removed after the data directory's
+    /// `file.delete.delay.ms`. After a crash, the next open finishes the removal.
+    ///
+    /// The log is closed, but regions already returned to readers stay readable. The partition can be
+    /// recreated immediately.
+    ///
+    /// # Errors
+    /// - [`Error::Io`] on an I/O failure. The log is closed, but its files remain.
+    /// - [`Error::NotADirectory`] if the partition's path is a file, which is left in place.
+    /// - [`Error::Offline`] if the directory is offline.
+    ///
+    /// Source: Kafka `LogManager.asyncDelete`.
+    pub fn delete(&self, partition: &TopicPartition) -> Result<bool> {
+        self.inner.delete(partition, true)
+    }
+
+    /// Closes a partition and renames its directory to `-stray`, keeping the data. Returns whether the
+    /// partition existed.
+    ///
+    /// # Errors
+    /// Those of [`delete`](Self::delete).
+    ///
+    /// Source: Kafka `LogManager.asyncDelete` with `isStray`.
+    pub fn mark_stray(&self, partition: &TopicPartition) -> Result<bool> {
+        Ok(self.inner.rename_away(partition, DirKind::Stray, true)?.is_some())
+    }
+
+    /// The former name of [`mark_stray`](Self::mark_stray).
+    #[deprecated(note = "renamed to `mark_stray`")]
+    pub fn set_aside(&self, partition: &TopicPartition) -> Result<bool> {
+        self.mark_stray(partition)
+    }
+
+    /// Reads the topic id from the partition's `partition.metadata`. Returns `None` if the file does not
+    /// exist.
+    ///
+    /// # Errors
+    /// [`Error::SmallFile`] if the file is malformed, or [`Error::Io`] if it cannot be read.
+    pub fn topic_id(&self, partition: &TopicPartition) -> Result<Option<Uuid>> {
+        let _call = self.inner.enter()?;
+        self.inner.topic_id(partition)
+    }
+}
+
+impl DirInner {
+    /// The size limit for reading `partition.metadata`.
+    const METADATA_SIZE_MAX: u64 = 64 * 1024;
+
+    pub(super) fn topic_id(&self, partition: &TopicPartition) -> Result<Option<Uuid>> {
+        let path = self.folder(partition).join(PartitionMetadata::FILE_NAME);
+        let Some(bytes) = self.options.backend.names().read(&path, Self::METADATA_SIZE_MAX)? else {
+            return Ok(None);
+        };
+        match PartitionMetadata::parse(&bytes) {
+            Ok(metadata) => Ok(Some(metadata.topic_id)),
+            Err(source) => Err(Error::SmallFile { path, source }),
+        }
+    }
+
+    /// Deletes a partition and its future logs. `notify` is false after a move, which the cleaner already
+    /// knows about.
+    pub(crate) fn delete(self: &Arc<Self>, partition: &TopicPartition, notify: bool) -> Result<bool> {
+        let _call = self.serve()?;
+        self.delete_future(partition)?;
+        self.delete_current(partition, notify)
+    }
+
+    pub(super) fn delete_current(self: &Arc<Self>, partition: &TopicPartition, notify: bool) -> Result<bool> {
+        let Some(name) = self.rename_away(partition, DirKind::Deleted, notify)? else { return Ok(false) };
+        self.remove_later(name);
+        Ok(true)
+    }
+
+    /// Closes a log and durably renames its directory with the suffix of `kind`. Returns the new name if the
+    /// partition existed. Notifies the cleaner if `notify` is set.
+    fn rename_away(
+        self: &Arc<Self>,
+        partition: &TopicPartition,
+        kind: DirKind,
+        notify: bool,
+    ) -> Result<Option<String>> {
+        let _call = self.serve()?;
+        let renamed = self.rename_folder(partition, kind, notify, true)?;
+        if let Some(name) = &renamed {
+            let written = self.write_checkpoints(&[RECOVERY_POINTS, LOG_STARTS]);
+            if written.is_err() && kind == DirKind::Deleted {
+                self.retry_removal(name.clone());
+            }
+            written?;
+        }
+        Ok(renamed)
+    }
+
+    /// Works like [`rename_away`](Self::rename_away), but leaves the partition in the checkpoint files. Without
+    /// `sync`, the caller must sync the data directory.
+    pub(super) fn rename_folder(
+        self: &Arc<Self>,
+        partition: &TopicPartition,
+        kind: DirKind,
+        notify: bool,
+        sync: bool,
+    ) -> Result<Option<String>> {
+        check_partition(partition)?;
+        let _call = self.serve()?;
+        self.with_partition_lock(partition, || {
+            let names = self.options.backend.names();
+            let folder = self.folder(partition);
+            let found = self.track_health(names.stat(&folder).map_err(Error::from))?;
+            if found.as_ref().is_some_and(|stat| stat.kind != Kind::Dir) {
+                return Err(Error::NotADirectory { path: folder, found: "a file" });
+            }
+            let open = self.logs.lock().get(partition).cloned();
+            open.iter().try_for_each(|log| self.journal.expel(&log.inner))?;
+            if let Some(log) = &open {
+                log.inner.stop_claims();
+            }
+            self.track_health(self.shared.manifest.withdraw(Change::DeletePartition(partition.clone())))?;
+            self.logs.lock().remove(partition);
+            let notified = if notify { self.notify_removal(partition) } else { Ok(()) };
+            if let Some(log) = &open {
+                log.abandon();
+            }
+            self.track_health(notified)?;
+            if found.is_none() {
+                self.config.lock().remove_folder(partition);
+                return Ok(None);
+            }
+            let name = dir_name(partition, kind, unique());
+            self.track_health(names.rename(&folder, &self.path.join(&name)).map_err(Error::from))?;
+            // Saved settings must outlive the folder.
+            if sync || !self.config.lock().is_saved(partition, None) {
+                let synced = self.track_health(names.sync_dir(&self.path).map_err(Error::from));
+                if synced.is_err() && kind == DirKind::Deleted {
+                    self.retry_removal(name.clone());
+                }
+                synced?;
+            }
+            self.forget(partition);
+            self.save_partition_config(partition, None)?;
+            match kind {
+                DirKind::Stray => warn!(dir = %folder.display(), to = name, "partition renamed as stray"),
+                _ => info!(dir = %folder.display(), to = name, "partition renamed for deletion"),
+            }
+            Ok(Some(name))
+        })
+    }
+
+    /// Discards compaction progress, so that a recreated partition is not treated as already compacted.
+    ///
+    /// Source: Kafka `LogManager.asyncDelete`, `LogCleaner.updateCheckpoints`.
+    pub(super) fn notify_removal(&self, partition: &TopicPartition) -> Result<()> {
+        match self.compaction() {
+            // An attached cleaner is the only writer of its checkpoint.
+            Some(compaction) => compaction.leaves(partition, &self.path),
+            None => self.set_cleaner_offset(partition, None),
+        }
+    }
+
+    pub(super) fn remove_later(self: &Arc<Self>, name: String) {
+        let delay = u64::try_from(self.options.config.file_delete_delay_ms).unwrap_or(0);
+        self.schedule_removal(name, delay, false);
+    }
+
+    /// Works like [`remove_later`](Self::remove_later) after a lack of descriptors. The rename may still need its sync.
+    pub(crate) fn retry_removal(self: &Arc<Self>, name: String) {
+        const DELAY_MS: u64 = 10_000;
+        self.schedule_removal(name, DELAY_MS, true);
+    }
+
+    fn schedule_removal(self: &Arc<Self>, name: String, delay_ms: u64, needs_sync: bool) {
+        let dir: Weak<DirInner> = Arc::downgrade(self);
+        let task = move || {
+            let Some(dir) = dir.upgrade() else { return };
+            let Ok(_call) = dir.serve() else { return };
+
+            let names = dir.options.backend.names();
+            let synced = if needs_sync { names.sync_dir(&dir.path) } else { Ok(()) };
+            let removed = synced.and_then(|()| names.remove_dir_all(&dir.path.join(&name)));
+
+            // After any other error, the next open removes the leftovers.
+            if removed.as_ref().is_err_and(|error| error.is_resource_limit()) {
+                dir.retry_removal(name.clone());
+            }
+            match dir.track_health(removed.map_err(Error::from)) {
+                Ok(()) => info!(dir = %dir.path.display(), name, "partition deleted"),
+                Err(error) => dir.background_errors.note("kafka-delete-logs", Err::<(), _>(error)),
+            }
+        };
+        self.options.scheduler.schedule("kafka-delete-logs", delay_ms, Box::new(task));
+    }
+}

@@ -1,0 +1,537 @@
+//! Replays the journal when a data directory is opened, and then removes it.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::ops::Range;
+use std::path::Path;
+use std::sync::Arc;
+
+use bytes::Bytes;
+use kseg_format::checkpoint_files::CLEANER_OFFSETS;
+use kseg_format::{Offset, TopicPartition, Uuid};
+use kseg_io_backends::{OpenHow, Verdict};
+use kseg_journal::Event;
+use kseg_segment::{persist_cached, unused_cut_name};
+
+use super::checkpoints::Offsets;
+use super::{DirInner, LogDir};
+use crate::error::class::is_permission_denied;
+use crate::error::{Error, Result};
+use crate::inspect::read_only::journal::{Summary, is_lost, lost_chunks, take_valid_chunk};
+use crate::kafka::dir_shared::policy::OnGap;
+use crate::kafka::partition::Log;
+use crate::kafka::partition::flush_together::{Include, flush_together};
+use crate::kafka::partition::metadata::read_topic_id;
+use crate::kafka::partition::offset_checkpoint::OffsetCheckpoint;
+use crate::kafka::partition::restore::{Applied, PENDING_FILE, Restore, SideFile};
+use crate::store::chunk::{Chunk, ChunkKind};
+use crate::store::journal::parked;
+use crate::store::manifest::Change;
+use crate::sync::{Mutex, for_each};
+
+/// The number of bytes that are sorted by partition before they are applied. It bounds the memory of a replay.
+const BUFFER_BYTES: usize = 16 << 20;
+/// The threads mostly wait for the device.
+const THREADS: usize = if cfg!(loom) { 1 } else { 8 };
+
+/// The action to take on a journal with unreadable frames.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum OnDamage<'a> {
+    Refuse,
+    /// Applies the readable frames. A lost folder is created again.
+    Skip {
+        /// The partitions that get a pending file without an attempt to open them.
+        deferred: &'a BTreeSet<TopicPartition>,
+    },
+}
+
+/// The parts of a journal that a replay did not apply.
+#[derive(Debug, Default)]
+pub(crate) struct Losses {
+    warnings: Vec<String>,
+    /// Whether damage was skipped, so that the journal's files must be saved.
+    skipped: bool,
+    /// Whether a log rejected valid batches.
+    pub(crate) rejected: bool,
+}
+
+/// A partition that the journal may have chunks for.
+struct Target {
+    partition: TopicPartition,
+    /// Runs of consecutive batches that are not applied yet.
+    runs: Vec<Run>,
+    /// The offset of the latest deletion. It is applied after all batches.
+    deletion: Option<Offset>,
+    /// The end of the batches in the pending file.
+    pending_end: Offset,
+    sink: Option<Sink>,
+}
+
+impl Target {
+    fn new(partition: TopicPartition) -> Target {
+        Target { partition, runs: Vec::new(), deletion: None, pending_end: Offset::ZERO, sink: None }
+    }
+}
+
+struct Run {
+    offsets: Range<Offset>,
+    batches: Vec<u8>,
+    kind: ChunkKind,
+}
+
+enum Sink {
+    Log(Box<Log>, Restore),
+    /// The log cannot be opened now. Its next open applies the file.
+    Pending(SideFile),
+    /// The folder is unwritable, or it or a segment is lost and the user may replace the folder.
+    Parked(SideFile),
+    /// The log has rejected a batch, so the later ones are skipped.
+    Rejected(Box<Log>, Restore),
+}
+
+struct Replay<'d> {
+    dir: &'d DirInner,
+    on_damage: OnDamage<'d>,
+    losses: Mutex<Losses>,
+    /// The chunks of damaged frames. They are applied last, so that they never take the offsets of a valid one.
+    lost: Vec<((Uuid, i32), Range<Offset>)>,
+    compacted: Offsets,
+    targets: BTreeMap<(Uuid, i32), Mutex<Target>>,
+    /// The partitions that have chunks and no folder.
+    absent: BTreeSet<(Uuid, i32)>,
+    buffered: usize,
+    /// The number of entries so far.
+    entries: u64,
+    /// The number of the entry with each partition's last release. They are searched for before batches are applied early.
+    releases: Option<BTreeMap<(Uuid, i32), u64>>,
+}
+
+impl LogDir {
+    /// Returns the [`warnings`](Self::warnings) about parts of the journal that were dropped when the directory was opened.
+    pub fn journal_losses(&self) -> &[String] {
+        &self.inner.journal_losses
+    }
+}
+
+impl DirInner {
+    /// Restores the records that exist only in the journal, and returns warnings. The logs that it opens stay open.
+    pub(super) fn replay_journal(&self) -> Result<Vec<String>> {
+        let backend = &*self.options.backend;
+        if !kseg_journal::exists(backend, &self.path)? {
+            return Ok(Vec::new());
+        }
+
+        let deferred = &BTreeSet::new();
+        let accepts_loss = self.shared.policy().on_gap == OnGap::Fill;
+        let mut on_damage = OnDamage::Refuse;
+        if accepts_loss {
+            let summary = Summary::scan(backend, &self.path)?;
+            if summary.needs_repair() || !summary.lost_folders(backend, &self.path).is_empty() {
+                on_damage = OnDamage::Skip { deferred };
+            }
+        }
+
+        let Losses { warnings, .. } = self.apply_journal(on_damage)?;
+        for warning in &warnings {
+            self.warn(warning.clone());
+        }
+        Ok(warnings)
+    }
+
+    /// Applies the journal and removes it, unless its records do not fit on the disk. A damaged one is renamed instead.
+    pub(super) fn apply_journal(&self, on_damage: OnDamage<'_>) -> Result<Losses> {
+        let backend = &*self.options.backend;
+        self.config.lock().require_unique_ids(&self.path)?;
+        let compacted = OffsetCheckpoint::new(self.path.join(CLEANER_OFFSETS)).read(backend.names())?;
+        let mut replay = Replay {
+            dir: self,
+            on_damage,
+            losses: Mutex::default(),
+            lost: Vec::new(),
+            compacted,
+            targets: BTreeMap::new(),
+            absent: BTreeSet::new(),
+            buffered: 0,
+            entries: 0,
+            // A store commits no releases, and only a store claims its journal.
+            releases: self.shared.manifest.read(|manifest| manifest.journal.map(|_| BTreeMap::new())),
+        };
+        for partition in self.partitions()? {
+            let stored = read_topic_id(backend, &self.folder(&partition))?;
+            let required = self.config.lock().required_id(&partition.topic);
+            // With a changed id in the folder, the records must wait instead of counting as those of a deleted topic.
+            let id = if self.is_claimed(&partition) { required.or(stored) } else { stored.or(required) };
+            if let Some(id) = id {
+                let key = (id, partition.partition);
+                replay.targets.insert(key, Mutex::new(Target::new(partition)));
+            }
+        }
+        // An atomic commit that is only in the page cache could be half applied when the power fails.
+        for path in kseg_journal::FILE_NAMES.map(|name| self.path.join(name)) {
+            for range in kseg_journal::unsynced_ranges(backend, &path)? {
+                persist_cached(&*backend.open(&path, OpenHow::Write)?, range)?;
+            }
+        }
+        // The caller has not yet been able to say whether recovery may truncate durable records.
+        self.shared.change_policy(|policy| policy.protect_durable = true);
+        // A replay that rolls must not leave a gap for the next one.
+        self.shared.change_policy(|policy| policy.sync_before_roll = true);
+        kseg_journal::replay_with_losses(backend, &self.path, |event| match event {
+            Event::Entry(entry) => replay.add(entry),
+            Event::Damage { path, position, .. } => replay.damage(path, &format!("at position {position}")),
+            Event::InvalidLastFrame { path, position, bytes, .. } => {
+                replay.drop_last_frame(path, position, bytes)
+            }
+            Event::LostEntry(entry) => {
+                replay.lost.extend(lost_chunks(entry));
+                Ok(())
+            }
+            _ => Ok(()),
+        })?;
+        replay.add_claimed();
+        replay.finish()?;
+        for target in replay.targets.values() {
+            let target = target.lock();
+            if target.pending_end > Offset::ZERO {
+                self.mark_unresolved(&target.partition, target.pending_end);
+            }
+        }
+        self.shared.change_policy(|policy| policy.protect_durable = false);
+        self.shared.change_policy(|policy| policy.sync_before_roll = false);
+
+        let losses = std::mem::take(&mut *replay.losses.lock());
+        if losses.skipped {
+            self.set_journal_aside()?;
+        } else if !self.journal.has_replayed() {
+            self.journal.remove_files()?;
+        }
+        Ok(losses)
+    }
+
+    fn set_journal_aside(&self) -> Result<()> {
+        debug_assert!(!self.journal.has_replayed(), "a log still needs the journal");
+        self.shared.manifest.withdraw(Change::Journal(None))?;
+        let names = self.options.backend.names();
+        for path in kseg_journal::FILE_NAMES.map(|name| self.path.join(name)) {
+            if names.stat(&path)?.is_some() {
+                names.rename(&path, &unused_cut_name(names, &path)?)?;
+            }
+        }
+        Ok(names.sync_dir(&self.path)?)
+    }
+}
+
+/// Returns whether `error` comes from the device or the system instead of the data.
+pub(crate) fn is_io(error: &Error) -> bool {
+    matches!(
+        error,
+        Error::Io(_) | Error::Segment { source: kseg_segment::Error::Io(_), .. } | Error::Offline { .. }
+    )
+}
+
+impl Replay<'_> {
+    /// Refuses or skips damage.
+    fn damage(&self, path: &Path, detail: &str) -> Result<()> {
+        let cause = format!("the journal is damaged {detail}, so acknowledged records may be missing");
+        if self.on_damage == OnDamage::Refuse {
+            return Err(Error::Metadata {
+                path: path.to_owned(),
+                cause: format!("{cause}; run `kseg repair`"),
+            });
+        }
+
+        let mut losses = self.losses.lock();
+        losses.skipped = true;
+        losses.warnings.push(format!("{}: {cause}; it is saved in .cut files", path.display()));
+        Ok(())
+    }
+
+    /// Saves and reports an invalid last frame.
+    fn drop_last_frame(&self, path: &Path, position: u64, frame: &[u8]) -> Result<()> {
+        // A repeated replay chooses the same name.
+        let saved = self.dir.path.join(format!("kseg-journal-{:08x}.cut", crc32c::crc32c(frame)));
+        let outcome = match self.dir.options.backend.names().replace(&saved, frame) {
+            Ok(()) => format!("saved to {}", saved.display()),
+            Err(error) if error.verdict() == Verdict::NoSpace => {
+                "the disk has no space to save it".to_owned()
+            }
+            Err(error) => return Err(error.into()),
+        };
+
+        self.losses.lock().warnings.push(format!(
+            "{}: dropped the invalid last frame at position {position}; its records were acknowledged unless a crash \
+             interrupted the write; {outcome}",
+            path.display()
+        ));
+        Ok(())
+    }
+
+    /// Handles the records of a partition without a folder. Unless it was deleted, that is damage to a store.
+    fn resolve_absent(&mut self, id: Uuid, index: i32) -> Result<()> {
+        let config = self.dir.config.lock();
+        let name = config.topics.0.iter().find(|(_, topic)| topic.id == id).map(|(name, _)| name.clone());
+        drop(config);
+        let partition = name.map(|name| TopicPartition::new(name, index));
+        match partition
+            .filter(|partition| is_lost(&*self.dir.options.backend, &self.dir.folder(partition), id))
+        {
+            Some(partition) if self.on_damage != OnDamage::Refuse => {
+                self.dir.make_folder_at(&self.dir.folder(&partition), Some(id))?;
+                let warning =
+                    format!("{partition}: the folder was missing; restored only its journalled records");
+                self.losses.lock().warnings.push(warning);
+                self.targets.insert((id, index), Mutex::new(Target::new(partition)));
+            }
+            // Other callers may delete a single partition.
+            Some(partition) if self.dir.embedded || self.dir.is_claimed(&partition) => {
+                let sink = Some(self.park((id, index))?);
+                let target = Target { sink, ..Target::new(partition) };
+                self.targets.insert((id, index), Mutex::new(target));
+            }
+            _ => self.dir.warn(format!(
+                "dropped journalled records of partition {index} of the topic {id}, which was deleted or has no folder"
+            )),
+        }
+        Ok(())
+    }
+
+    fn add(&mut self, mut entry: &[u8]) -> Result<()> {
+        self.buffered += entry.len();
+        self.entries += 1;
+        while !entry.is_empty() {
+            let Some(chunk) = take_valid_chunk(&mut entry) else {
+                return self.damage(&self.dir.path, "(an entry is invalid or from a later version)");
+            };
+            let key = (chunk.topic_id, chunk.partition);
+            if !self.targets.contains_key(&key) && self.absent.insert(key) {
+                self.resolve_absent(chunk.topic_id, chunk.partition)?;
+            }
+            let Some(target) = self.targets.get(&key) else { continue };
+            let mut target = target.lock();
+            if chunk.kind == ChunkKind::Release || self.is_released_later(key) {
+                target.runs.clear();
+                continue;
+            }
+            if chunk.kind == ChunkKind::Deletion {
+                target.deletion = target.deletion.max(chunk.deleted_before());
+                continue;
+            }
+
+            let runs = &mut target.runs;
+            match runs.last_mut() {
+                Some(run) if (run.offsets.end, run.kind) == (chunk.offsets.start, chunk.kind) => {
+                    run.offsets.end = chunk.offsets.end;
+                    run.batches.extend_from_slice(chunk.batches);
+                }
+                _ => runs.push(Run {
+                    offsets: chunk.offsets,
+                    batches: chunk.batches.to_vec(),
+                    kind: chunk.kind,
+                }),
+            }
+        }
+        if self.buffered >= BUFFER_BYTES {
+            self.buffered = 0;
+            self.find_releases()?;
+            self.each_target(|key, target| self.apply(key, target))?;
+        }
+        Ok(())
+    }
+
+    /// Returns whether a later entry is known to void the chunks of a partition.
+    fn is_released_later(&self, key: (Uuid, i32)) -> bool {
+        self.releases.as_ref().and_then(|releases| releases.get(&key)).is_some_and(|&at| at > self.entries)
+    }
+
+    /// Reads the whole journal once to find its releases, and drops the buffered batches that they void.
+    fn find_releases(&mut self) -> Result<()> {
+        if self.releases.is_some() {
+            return Ok(());
+        }
+
+        let mut releases = BTreeMap::new();
+        let mut entries = 0;
+        kseg_journal::replay_with_losses(&*self.dir.options.backend, &self.dir.path, |event| {
+            if let Event::Entry(entry) = event {
+                entries += 1;
+                let found = Chunk::all(entry).filter(|chunk| chunk.kind == ChunkKind::Release);
+                releases.extend(found.map(|chunk| ((chunk.topic_id, chunk.partition), entries)));
+            }
+            Ok::<_, Error>(())
+        })?;
+        self.releases = Some(releases);
+
+        for (_, target) in self.targets.iter().filter(|(key, _)| self.is_released_later(**key)) {
+            target.lock().runs.clear();
+        }
+        Ok(())
+    }
+
+    /// Runs `work` for all partitions on several threads, and returns the first error.
+    fn each_target(&self, work: impl Fn((Uuid, i32), &mut Target) -> Result<()> + Sync) -> Result<()> {
+        let first_error = Mutex::new(None);
+        for_each(THREADS, &self.targets.iter().collect::<Vec<_>>(), |(key, target)| {
+            if let Err(error) = work(**key, &mut target.lock()) {
+                first_error.lock().get_or_insert(error);
+            }
+        });
+        first_error.lock().take().map_or(Ok(()), Err)
+    }
+
+    fn apply(&self, key: (Uuid, i32), target: &mut Target) -> Result<()> {
+        for Run { offsets, batches, kind } in std::mem::take(&mut target.runs) {
+            let batches = Bytes::from(batches);
+            let sink = match target.sink.take() {
+                Some(sink) => sink,
+                None => self.open(key, &target.partition)?,
+            };
+
+            let mut sink = match sink {
+                Sink::Log(mut log, mut restore) => {
+                    match restore.apply(&mut log, offsets.clone(), batches.clone(), kind) {
+                        Ok(Applied::Done) => Sink::Log(log, restore),
+                        Ok(Applied::Gap(offset)) => self.wait_at_gap(*log, restore, offset)?,
+                        Err(error) if self.parks_after(&error) && log.inner.tail.size() == 0 => {
+                            restore.finish(&mut log)?;
+                            log.abandon();
+                            self.park(key)?
+                        }
+                        Err(error) if is_io(&error) => return Err(error),
+                        Err(error) => {
+                            self.damage(log.dir(), &format!("({error})"))?;
+                            self.losses.lock().rejected = true;
+                            Sink::Rejected(log, restore)
+                        }
+                    }
+                }
+                other => other,
+            };
+
+            if let Sink::Pending(file) | Sink::Parked(file) = &mut sink {
+                if !batches.is_empty() {
+                    target.pending_end = target.pending_end.max(offsets.end);
+                }
+                file.write(Bytes::copy_from_slice(&Chunk::header(key, &offsets, batches.len(), kind)))?;
+                file.write(batches)?;
+            }
+            target.sink = Some(sink);
+        }
+        Ok(())
+    }
+
+    /// Closes a log that lacks `offset`, and returns the pending file for its remaining batches.
+    fn wait_at_gap(&self, mut log: Log, restore: Restore, offset: Offset) -> Result<Sink> {
+        if log.inner.tail.size() > 0 {
+            let cause =
+                format!("records are missing at offset {offset}; free disk space and run `kseg repair`");
+            return Err(Error::Metadata { path: log.dir().to_owned(), cause });
+        }
+
+        restore.finish(&mut log)?;
+        log.abandon();
+        self.defer(log.partition())
+    }
+
+    fn defer(&self, partition: &TopicPartition) -> Result<Sink> {
+        let path = self.dir.folder(partition).join(PENDING_FILE);
+        SideFile::create(&*self.dir.options.backend, &path).map(Sink::Pending)
+    }
+
+    /// Returns whether `error` leaves the other topics of a store usable.
+    fn parks_after(&self, error: &Error) -> bool {
+        self.dir.embedded && is_permission_denied(error)
+    }
+
+    fn park(&self, (id, index): (Uuid, i32)) -> Result<Sink> {
+        SideFile::create(&*self.dir.options.backend, &parked::path(&self.dir.path, id, index))
+            .map(Sink::Parked)
+    }
+
+    fn open(&self, key: (Uuid, i32), partition: &TopicPartition) -> Result<Sink> {
+        let compacted = self.compacted.get(partition).copied().unwrap_or(Offset::ZERO);
+        let opened = match self.on_damage {
+            OnDamage::Skip { deferred } if deferred.contains(partition) => Ok(None),
+            _ => self.dir.open_log(partition, None).map(Arc::into_inner),
+        };
+        match opened {
+            Ok(Some(log)) => {
+                // A repair removes the journal afterwards.
+                let journal =
+                    (self.on_damage == OnDamage::Refuse).then(|| Arc::clone(&self.dir.journal) as _);
+                Ok(Sink::Log(Box::new(log), Restore::new(compacted, journal, self.dir.embedded)))
+            }
+            Err(error) if self.parks_after(&error) => self.park(key),
+            Err(error) if is_io(&error) => Err(error),
+            Err(Error::Lost { .. })
+                if self.dir.config.lock().required_id(&partition.topic) == Some(key.0) =>
+            {
+                self.park(key)
+            }
+            // The caller gets the error when it opens the log. The other partitions stay usable.
+            _ => self.defer(partition),
+        }
+    }
+
+    /// Adds the journalled offsets in the manifest to the lost chunks, if frames may be missing.
+    fn add_claimed(&mut self) {
+        if self.on_damage == OnDamage::Refuse && self.losses.lock().warnings.is_empty() {
+            return;
+        }
+
+        for (key, target) in &self.targets {
+            let partition = &target.lock().partition;
+            let offsets = self.dir.shared.manifest.read(|manifest| manifest.journalled_offsets(partition));
+            self.lost.extend(offsets.map(|offsets| (*key, offsets)));
+        }
+    }
+
+    /// Makes the restored records durable, with concurrent syncs.
+    fn flush_logs(&self) -> Result<()> {
+        let log_of = |target: &Mutex<Target>| match &target.lock().sink {
+            Some(Sink::Log(log, _) | Sink::Rejected(log, _)) => Some(Arc::clone(&log.inner)),
+            _ => None,
+        };
+        // A tail has the records that do not fit on the disk, and must stay as it is.
+        let logs: Vec<_> =
+            self.targets.values().filter_map(log_of).filter(|log| log.tail.size() == 0).collect();
+
+        flush_together(&Vec::from_iter(&logs), Include::Unflushed).into_iter().collect()
+    }
+
+    fn finish(&self) -> Result<()> {
+        for (key, offsets) in &self.lost {
+            if let Some(target) = self.targets.get(key) {
+                target.lock().runs.push(Run {
+                    offsets: offsets.clone(),
+                    batches: Vec::new(),
+                    kind: ChunkKind::Exact,
+                });
+            }
+        }
+        for target in self.targets.values() {
+            let mut target = target.lock();
+            if let Some(offset) = target.deletion {
+                target.runs.push(Run {
+                    offsets: offset..offset,
+                    batches: Vec::new(),
+                    kind: ChunkKind::Deletion,
+                });
+            }
+        }
+
+        self.each_target(|key, target| self.apply(key, target))?;
+        self.flush_logs()?;
+
+        self.each_target(|_, target| match target.sink.take() {
+            None => Ok(()),
+            Some(Sink::Parked(file)) => file.finish(&*self.dir.options.backend, &self.dir.path),
+            Some(Sink::Pending(file)) => {
+                file.finish(&*self.dir.options.backend, &self.dir.folder(&target.partition))
+            }
+            Some(Sink::Log(mut log, restore) | Sink::Rejected(mut log, restore)) => {
+                restore.finish(&mut log)?;
+                self.dir.logs.lock().insert(target.partition.clone(), Arc::from(log));
+                Ok(())
+            }
+        })
+    }
+}

@@ -1,0 +1,194 @@
+//! Clean shutdown of a data directory.
+
+use std::path::PathBuf;
+use std::sync::Arc;
+
+use kseg_format::checkpoint_files::{HIGH_WATERMARKS, LOG_STARTS, RECOVERY_POINTS};
+use kseg_format::{CleanShutdown, TopicPartition};
+use kseg_io_backends::{Kind, wait_all};
+use tracing::warn;
+
+use super::{DirInner, LOCK, LogDir};
+use crate::error::{Error, Result};
+use crate::kafka::config::seal::marker_bytes;
+use crate::kafka::dir_shared::resume::Key;
+use crate::kafka::partition::Log;
+use crate::kafka::partition::flush_together::{Include, flush_together};
+use crate::kafka::partition::resume::UnsyncedPoint;
+use crate::sync::{Mutex, for_each};
+
+/// The outcome of [`LogDir::shutdown`].
+#[derive(Debug, Default)]
+#[non_exhaustive]
+pub struct ShutdownReport {
+    /// The logs that failed to close, with their errors. Any failure prevents the clean shutdown marker.
+    pub failed: Vec<(TopicPartition, Error)>,
+    /// Whether the clean shutdown marker was written.
+    pub clean: bool,
+}
+
+impl LogDir {
+    /// Shuts the directory down cleanly.
+    ///
+    /// 1. Waits for calls in progress on other threads.
+    /// 2. Flushes all open logs with concurrent syncs, and closes them on
+    ///    [`shutdown_threads`](crate::LogDirOptions::shutdown_threads) threads.
+    /// 3. Removes the journal, writes the checkpoints and then the clean shutdown marker.
+    /// 4. Releases the lock.
+    ///
+    /// If the previous shutdown was unclean, the marker is written only if every partition has since been
+    /// opened and recovered. An offline directory releases its logs without writing anything.
+    ///
+    /// Later calls fail with [`Error::ShutDown`], even if the shutdown failed. A second shutdown does
+    /// nothing. Do not call this from one of the directory's callbacks, such as a
+    /// [`Compaction`](crate::Compaction) method.
+    ///
+    /// # Errors
+    /// [`Error::Io`] if a checkpoint or the marker cannot be written. Logs that fail to close are listed in
+    /// the report.
+    ///
+    /// # Examples
+    /// ```
+    /// # mod fixture { include!(concat!(env!("CARGO_MANIFEST_DIR"), "/doctest/fixture.rs")); }
+    /// # let dir = fixture::dir()?;
+    /// let report = dir.shutdown()?;
+    /// assert!(report.clean); // the next open needs no recovery
+    /// # Ok::<(), Box<dyn std::error::Error>>(())
+    /// ```
+    pub fn shutdown(&self) -> Result<ShutdownReport> {
+        let dir = &self.inner;
+        let mut stopped = dir.stopped.lock();
+        if let Some(clean) = *stopped {
+            return Ok(ShutdownReport { failed: Vec::new(), clean });
+        }
+        dir.calls.end();
+        self.set_compaction(None);
+        let done = dir.stop();
+        *stopped = Some(done.as_ref().is_ok_and(|report| report.clean));
+        dir.logs.lock().clear();
+        dir.futures.lock().clear();
+        dir.shared.manifest.close();
+        *dir.lock.lock() = None;
+        done
+    }
+}
+
+/// The outcome of closing the logs of a directory.
+#[derive(Default)]
+struct Closed {
+    failed: Vec<(TopicPartition, Error)>,
+    /// The logs that are closed cleanly, but whose tails or deletions could not be written.
+    unwritten: Vec<(TopicPartition, Error)>,
+    points: Vec<(Key, UnsyncedPoint)>,
+    /// The indexes and snapshots that still need a sync.
+    unsynced: Vec<(TopicPartition, PathBuf)>,
+}
+
+impl DirInner {
+    /// Flushes and closes `logs`. Continues with the others after a failure.
+    fn close_logs(&self, logs: &[&(TopicPartition, Arc<Log>)]) -> Closed {
+        let inners: Vec<_> = logs.iter().map(|(_, log)| &log.inner).collect();
+        let flushed = flush_together(&inners, Include::NewSegments);
+
+        let closed = Mutex::new(Closed::default());
+        let jobs: Vec<_> =
+            logs.iter().zip(flushed.into_iter().map(|flushed| Mutex::new(flushed.err()))).collect();
+        for_each(self.options.shutdown_threads, &jobs, |((partition, log), flush_error)| {
+            let flushed = flush_error.lock().take().map_or(Ok(()), Err);
+            self.close_log(partition, log, flushed, &closed);
+        });
+
+        let mut closed = std::mem::take(&mut *closed.lock());
+        self.sync_closed(&mut closed);
+        closed
+    }
+
+    fn close_log(&self, partition: &TopicPartition, log: &Log, flushed: Result<()>, closed: &Mutex<Closed>) {
+        let deletion = log.inner.journalled_deletion();
+        let written = log.inner.write_tail();
+        let written =
+            written.and_then(|()| deletion.map_or(Ok(()), |offset| log.inner.store_deletion(offset)));
+        let point = self.point_before_close(log).map(|point| closed.lock().points.extend(point));
+        let flushed = flushed.and(point).and(log.inner.flush_to(log.log_end_offset(), true));
+        log.inner.settle_durable();
+
+        // Close even if the flush fails, so that the log releases the directory lock.
+        let mut unsynced = Vec::new();
+        let result = flushed.and(log.close_with(Some(&mut unsynced)));
+
+        let mut closed = closed.lock();
+        match result {
+            Ok(()) => {
+                closed.unwritten.extend(written.err().map(|error| (partition.clone(), error)));
+                closed.unsynced.extend(unsynced.into_iter().map(|path| (partition.clone(), path)));
+            }
+            Err(error) => closed.failed.push((partition.clone(), written.err().unwrap_or(error))),
+        }
+    }
+
+    /// Syncs the files of the closed logs together, and notes each log that fails once.
+    fn sync_closed(&self, closed: &mut Closed) {
+        let names = self.options.backend.names();
+        let synced = wait_all(closed.unsynced.iter().map(|(_, path)| names.start_sync(path, Kind::File)));
+
+        for ((partition, _), done) in closed.unsynced.drain(..).zip(synced) {
+            if let Err(error) = self.track_health(done.result.map_err(Error::from))
+                && closed.failed.last().is_none_or(|(last, _)| *last != partition)
+            {
+                closed.failed.push((partition, error));
+            }
+        }
+    }
+
+    /// Closes the logs and writes the checkpoints and marker. No other call may be active.
+    fn stop(&self) -> Result<ShutdownReport> {
+        let mut report = ShutdownReport::default();
+        self.journal.close();
+        let logs = self.open_logs();
+        let futures: Vec<_> = self.futures.lock().iter().map(|(p, log)| (p.clone(), log.clone())).collect();
+        if self.shared.health.check().is_err() {
+            logs.iter().chain(&futures).for_each(|(_, log)| log.abandon());
+            return Ok(report);
+        }
+        let all: Vec<_> = logs.iter().chain(&futures).collect();
+        let Closed { failed, unwritten, points, .. } = self.close_logs(&all);
+        report.failed = failed;
+        report.failed.sort_by(|a, b| a.0.cmp(&b.0));
+        if !report.failed.is_empty() {
+            for (partition, error) in &report.failed {
+                warn!(dir = %self.path.display(), %partition, %error, "failed to close log; skipping the clean shutdown marker");
+            }
+            return Ok(report);
+        }
+        // The segments are clean even if the journal must stay, so the next open needs no space for a recovery.
+        report.failed = unwritten;
+        report.failed.sort_by(|a, b| a.0.cmp(&b.0));
+        if let Some((_, error)) = report.failed.first() {
+            warn!(dir = %self.path.display(), %error, "some records stay in the journal until the next open");
+        } else if self.journal.is_enabled() || self.journal.has_replayed() {
+            self.journal.remove_files()?;
+        }
+        self.shared.manifest.compact();
+        self.write_checkpoints(&[RECOVERY_POINTS, LOG_STARTS, HIGH_WATERMARKS])?;
+        self.merge_topic_changes()?;
+        self.save_closed(points, &logs)?;
+        let is_open = |partition: &TopicPartition| {
+            logs.binary_search_by(|(open, _)| open.cmp(partition)).is_ok()
+                || self.untouched.lock().contains(partition)
+        };
+        let all_opened = || Ok::<_, Error>(self.partitions()?.iter().all(is_open));
+        let names = self.options.backend.names();
+        if self.clean || all_opened()? {
+            let marker = marker_bytes(&self.marker, self.shared.manifest.seal());
+            names.write(&self.path.join(CleanShutdown::FILE_NAME), &marker, true)?;
+            self.config.lock().change_log.remove_seal(&*self.options.backend, &self.path)?;
+            names.sync_dir(&self.path)?;
+            report.clean = true;
+        }
+        // Like Kafka, remove the file before releasing its lock. A store keeps it, because it must open on a full disk.
+        if !self.embedded {
+            names.remove(&self.path.join(LOCK))?;
+        }
+        Ok(report)
+    }
+}

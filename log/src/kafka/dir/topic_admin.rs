@@ -1,0 +1,390 @@
+//! Listing, creating, altering and deleting the topics of a data directory.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
+
+use kseg_format::checkpoint_files::{LOG_STARTS, RECOVERY_POINTS};
+use kseg_format::{TopicPartition, Uuid};
+use kseg_io_backends::{Kind, group_size};
+use tracing::warn;
+
+use super::{DirInner, LogDir};
+use crate::error::{Error, Result, TopicProblem};
+use crate::kafka::config::topics_file::{TOPICS, Topic, problem};
+use crate::kafka::config::{ConfigResolver, LogConfig};
+
+use crate::kafka::topic_name::{DirKind, check_topic_name};
+
+/// The topics found by [`LogDir::survey`], with any errors from reading their ids.
+#[derive(Debug, Default)]
+#[non_exhaustive]
+pub struct TopicSurvey {
+    /// The topics by name. An unknown id is [`Uuid::ZERO`].
+    pub topics: BTreeMap<String, Topic>,
+    /// The partitions whose topic id could not be read, with their errors.
+    pub failed: Vec<(TopicPartition, Error)>,
+}
+
+impl LogDir {
+    /// The name of the file that stores a standalone directory's topics and their configuration.
+    pub const TOPICS_FILE: &str = TOPICS;
+
+    /// Returns the topics by name: those in `kseg-topics.json`, and those that only have partition
+    /// directories, such as a broker's. An unknown id is [`Uuid::ZERO`].
+    ///
+    /// # Errors
+    /// [`Error::Io`], or [`Error::SmallFile`] for a malformed `partition.metadata`. Use
+    /// [`survey`](Self::survey) to list topics despite such files.
+    pub fn topics(&self) -> Result<BTreeMap<String, Topic>> {
+        let TopicSurvey { topics, failed } = self.survey()?;
+        failed.into_iter().next().map_or(Ok(topics), |(_, error)| Err(error))
+    }
+
+    /// Lists topics like [`topics`](Self::topics), but collects per-partition errors instead of failing.
+    ///
+    /// # Errors
+    /// [`Error::Io`] if the directory cannot be listed.
+    pub fn survey(&self) -> Result<TopicSurvey> {
+        self.survey_of(&self.partitions()?)
+    }
+
+    /// Works like [`survey`](Self::survey) for a directory that has these `partitions`.
+    pub(crate) fn survey_of(&self, partitions: &[TopicPartition]) -> Result<TopicSurvey> {
+        let _call = self.inner.enter()?;
+        let entries: BTreeMap<_, _> = {
+            let config = self.inner.config.lock();
+            config.topics.0.keys().filter_map(|name| Some((name.clone(), config.entry(name)?))).collect()
+        };
+        let mut found = self.inner.topics_of_folders(partitions, |topic| !entries.contains_key(topic));
+        found.topics.extend(entries);
+        Ok(found)
+    }
+
+    /// Returns one of the [`topics`](Self::topics), or `None` if it does not exist.
+    ///
+    /// # Errors
+    /// Those of [`topics`](Self::topics).
+    pub fn topic(&self, name: &str) -> Result<Option<Topic>> {
+        let _call = self.inner.enter()?;
+        self.inner.find_topic(name)
+    }
+
+    /// Returns [`ConfigResolver::is_broker_topic`] without copying the [`resolver`](Self::resolver).
+    pub fn is_broker_topic(&self, name: &str) -> bool {
+        self.inner.config.lock().is_broker_topic(name)
+    }
+
+    /// Returns the [effective configuration](crate::ResolvedConfig::effective) of a topic.
+    /// [`resolver`](Self::resolver) shows which values are known.
+    ///
+    /// # Errors
+    /// [`Error::ShutDown`].
+    pub fn config_of(&self, topic: &str) -> Result<LogConfig> {
+        let _call = self.inner.enter()?;
+        Ok(self.inner.config.lock().topic(topic).effective().clone())
+    }
+
+    /// Durably creates a topic and its partition directories.
+    ///
+    /// # Errors
+    /// These errors change nothing:
+    /// - [`Error::TopicName`] or [`Error::Config`] for an invalid name or configuration.
+    /// - [`Error::Topic`] if the topic exists, its name collides with another, or `partitions` is below 1.
+    ///
+    /// After [`Error::Io`], or [`Error::NotADirectory`] for a file at a partition's path, the topic may
+    /// already be registered. [`get_or_create`](Self::get_or_create) then creates the missing partitions.
+    ///
+    /// # Examples
+    /// ```
+    /// # mod fixture { include!(concat!(env!("CARGO_MANIFEST_DIR"), "/doctest/fixture.rs")); }
+    /// # let dir = fixture::dir()?;
+    /// use kseg_log::directory::TopicPartition;
+    ///
+    /// dir.create_topic("orders", 3, [("retention.ms", "86400000")])?;
+    /// let log = dir.get(&TopicPartition::new("orders", 2))?.expect("the partition exists");
+    /// assert_eq!(log.config().retention_ms, 86_400_000);
+    /// # Ok::<(), Box<dyn std::error::Error>>(())
+    /// ```
+    pub fn create_topic<'a>(
+        &self,
+        name: &str,
+        partitions: i32,
+        config: impl IntoIterator<Item = (&'a str, &'a str)>,
+    ) -> Result<Topic> {
+        let topic = Topic::new(name, partitions, config)?;
+        let _call = self.inner.enter()?;
+        self.inner.check_name_is_free(name)?;
+        let folders = match self.inner.is_tracked(name)? {
+            true => self.inner.config.lock().folder_topics_like(name),
+            false => self.partitions()?.into_iter().map(|p| p.topic).collect(),
+        };
+        self.inner.note_topic(name, &topic, &folders)?;
+        self.inner.make_folders(name, 0..partitions, topic.id)?;
+        Ok(topic)
+    }
+
+    /// Changes a topic's configuration by applying `set` and then removing the keys in `unset`. Open logs are
+    /// updated immediately, as by [`Log::update_config`](crate::Log::update_config).
+    ///
+    /// A topic that has only folders gets an entry and keeps its id, or lack of one. A broker does not see the change,
+    /// and a later change of the same key in the metadata log takes precedence.
+    ///
+    /// # Errors
+    /// [`Error::Topic`] if the topic does not exist or a key in `unset` is not set, and [`Error::Config`] for
+    /// an invalid configuration. Neither changes anything. [`Error::Io`] if a write fails.
+    ///
+    /// Source: Kafka `kafka-configs --alter`.
+    ///
+    /// # Examples
+    /// ```
+    /// # mod fixture { include!(concat!(env!("CARGO_MANIFEST_DIR"), "/doctest/fixture.rs")); }
+    /// # let dir = fixture::dir()?;
+    /// dir.create_topic("orders", 1, [("retention.ms", "86400000")])?;
+    /// let topic = dir.alter_topic("orders", [("cleanup.policy", "compact")], ["retention.ms"])?;
+    /// assert_eq!(Vec::from_iter(topic.config.keys()), ["cleanup.policy"]);
+    /// # Ok::<(), Box<dyn std::error::Error>>(())
+    /// ```
+    pub fn alter_topic<'a>(
+        &self,
+        name: &str,
+        set: impl IntoIterator<Item = (&'a str, &'a str)>,
+        unset: impl IntoIterator<Item = &'a str>,
+    ) -> Result<Topic> {
+        self.change_topic(name, set, unset, None)
+    }
+
+    /// Changes a topic's configuration and, optionally, its partition count in one atomic update.
+    ///
+    /// # Errors
+    /// Those of [`alter_topic`](Self::alter_topic) and [`add_partitions`](Self::add_partitions).
+    pub fn change_topic<'a>(
+        &self,
+        name: &str,
+        set: impl IntoIterator<Item = (&'a str, &'a str)>,
+        unset: impl IntoIterator<Item = &'a str>,
+        partitions: Option<i32>,
+    ) -> Result<Topic> {
+        let _call = self.inner.enter()?;
+        let known = self.inner.find_topic(name)?.ok_or_else(|| problem(name, TopicProblem::Unknown))?;
+        self.inner.drop_stale_offsets_of(name, known.partitions..partitions.unwrap_or(0))?;
+        let defaults = &self.inner.options.config;
+        let (set, unset): (Vec<_>, Vec<_>) = (set.into_iter().collect(), unset.into_iter().collect());
+        let keys: Vec<_> = set.iter().map(|&(key, _)| key).chain(unset.iter().copied()).collect();
+        let (before, topic) = self.inner.try_save_config(|config| {
+            let mut topic = config.entry(name).unwrap_or(known).changed(name, set, unset, defaults)?;
+            let before = topic.partitions;
+            if let Some(asked) = partitions {
+                if asked <= before {
+                    let at_least = before.saturating_add(1);
+                    return Err(problem(name, TopicProblem::Partitions { asked, at_least }));
+                }
+                topic.partitions = asked;
+            }
+            config.save_altered_topic(name, &topic, &keys);
+            Ok((before, topic))
+        })?;
+        self.inner.make_folders(name, before..topic.partitions, topic.id)?;
+        self.inner.reconfigure(&self.inner.open_logs_of(name))?;
+        Ok(topic)
+    }
+
+    /// Increases a topic's partition count to `partitions` and creates the new partition directories.
+    ///
+    /// # Errors
+    /// [`Error::Topic`] if the topic does not exist or already has at least that many partitions.
+    /// [`Error::Io`] if a write fails.
+    ///
+    /// Source: Kafka `kafka-topics --alter --partitions`.
+    pub fn add_partitions(&self, name: &str, partitions: i32) -> Result<Topic> {
+        self.change_topic(name, [], [], Some(partitions))
+    }
+
+    /// Deletes a topic and all its partitions. See [`delete`](Self::delete).
+    ///
+    /// # Errors
+    /// [`Error::Topic`] if the topic does not exist. After [`Error::Io`] some partitions may remain; call
+    /// again to delete them.
+    pub fn delete_topic(&self, name: &str) -> Result<()> {
+        let _call = self.inner.enter()?;
+        if !self.inner.knows(name)? {
+            return Err(problem(name, TopicProblem::Unknown));
+        }
+        self.inner.delete_topic(name)
+    }
+}
+
+impl DirInner {
+    /// Returns whether the topic is registered or has a partition directory.
+    pub(crate) fn knows(&self, topic: &str) -> Result<bool> {
+        let _call = self.enter()?;
+        Ok(self.config.lock().topics.0.contains_key(topic)
+            || !self.shared.manifest.read(|manifest| manifest.partitions_of(topic)).is_empty()
+            || (!self.is_known_absent(topic)? && self.partitions()?.iter().any(|p| p.topic == topic)))
+    }
+
+    /// Returns whether the tables in memory show all folders of a topic, so that no listing is needed.
+    fn is_tracked(&self, topic: &str) -> Result<bool> {
+        if !self.embedded || self.found_futures || check_topic_name(topic).is_err() {
+            return Ok(false);
+        }
+        let is_listed = self.config.lock().topics.0.contains_key(topic);
+        // A topic may have been copied into the open directory.
+        Ok(is_listed
+            || self.options.backend.names().stat(&self.folder(&TopicPartition::new(topic, 0)))?.is_none())
+    }
+
+    /// Returns whether a topic without an entry is known to have no folder.
+    fn is_known_absent(&self, topic: &str) -> Result<bool> {
+        Ok(self.is_tracked(topic)? && self.config.lock().partitions_of(topic).next().is_none())
+    }
+
+    /// Returns the folders that a topic may have.
+    fn folders_of(&self, name: &str) -> Result<Vec<(String, TopicPartition, DirKind)>> {
+        if !self.is_tracked(name)? {
+            return Ok(self.folders()?.into_iter().filter(|(_, p, _)| p.topic == name).collect());
+        }
+        let config = self.config.lock();
+        let (mut indexes, count): (BTreeSet<_>, _) = (
+            config.partitions_of(name).collect(),
+            config.topics.0.get(name).map_or(0, |topic| topic.partitions),
+        );
+        drop(config);
+        // Folders are created in order, so a failed creation leaves those up to the first missing one.
+        for index in 0..count {
+            let folder = || self.folder(&TopicPartition::new(name, index));
+            if indexes.insert(index) && self.options.backend.names().stat(&folder())?.is_none() {
+                break;
+            }
+        }
+        let partitions = indexes.into_iter().map(|index| TopicPartition::new(name, index));
+        Ok(partitions.map(|partition| (partition.to_string(), partition, DirKind::Current)).collect())
+    }
+
+    /// Deletes a topic's partitions, future logs and entry, if any.
+    pub(crate) fn delete_topic(self: &Arc<Self>, name: &str) -> Result<()> {
+        let _call = self.serve()?;
+        self.track_health(self.record_deletion(name))?;
+        let mut moved = Vec::new();
+        let renamed = self.folders_of(name)?.into_iter().try_for_each(|(folder, partition, kind)| {
+            match kind {
+                DirKind::Current => {
+                    moved.extend(self.rename_folder(&partition, DirKind::Deleted, true, !self.embedded)?)
+                }
+                DirKind::Future => self.discard_future_log(&partition, &folder)?,
+                DirKind::Deleted | DirKind::Stray => {}
+            }
+            Ok(())
+        });
+        let finished = match self.embedded {
+            // One sync covers all renames. The checkpoints are corrected before a partition's name is used again.
+            true => self.track_health(self.options.backend.names().sync_dir(&self.path).map_err(Error::from)),
+            false => Ok(()),
+        };
+        if finished.is_ok() {
+            moved.into_iter().for_each(|folder| self.remove_later(folder));
+        } else {
+            moved.into_iter().for_each(|folder| self.retry_removal(folder));
+        }
+        // Write these once and last, because they need space that only the removals may provide.
+        renamed.and(if self.embedded {
+            finished
+        } else {
+            self.write_checkpoints(&[RECOVERY_POINTS, LOG_STARTS])
+        })?;
+        self.save_config(|config| config.remove_topic(name))
+    }
+
+    /// Registers a new topic. `folders` names the topics that have partition directories.
+    pub(crate) fn note_topic(&self, name: &str, topic: &Topic, folders: &BTreeSet<String>) -> Result<()> {
+        topic.log_config(&self.options.config)?;
+        if !self.config.lock().topics.0.contains_key(name) {
+            self.drop_stale_offsets_of(name, 0..topic.partitions)?;
+        }
+        self.try_save_config(|config| {
+            config.topics.check_new(name, folders.iter().map(String::as_str))?;
+            config.save_new_topic(name, topic);
+            Ok(())
+        })
+    }
+
+    /// Overwrites local topic entries with the node's, because their partitions may be placed here. If the
+    /// write fails they still apply, and the next change saves them.
+    pub(crate) fn adopt_topics(&self, all: &BTreeMap<String, Topic>) {
+        let mut config = self.config.lock();
+        for (name, topic) in all {
+            if config.topics.0.get(name) != Some(topic) {
+                self.background_errors.note("manifest", self.withdraw_topic(&mut config, name));
+            }
+        }
+
+        let ConfigResolver { topics, change_log, .. } = &mut *config;
+        let before = topics.clone();
+        topics.0.extend(all.iter().map(|(name, topic)| (name.clone(), topic.clone())));
+        if *topics != before
+            && !self.is_broker_dir
+            && let Err(error) =
+                self.track_health(change_log.rewrite(&*self.options.backend, &self.path, topics))
+        {
+            warn!(dir = %self.path.display(), %error, "failed to save topics from the other data directories");
+        }
+    }
+
+    fn make_folders(&self, topic: &str, partitions: std::ops::Range<i32>, id: Uuid) -> Result<()> {
+        let _call = self.serve()?;
+        let group_size = group_size();
+        for first in partitions.clone().step_by(group_size) {
+            let indexes = (first..partitions.end).take(group_size);
+            let group: Vec<_> = indexes.map(|index| TopicPartition::new(topic, index)).collect();
+            self.with_partition_locks(&group, &|| self.make_missing_folders(&group, id))?;
+        }
+        Ok(())
+    }
+
+    /// The caller holds the locks of `partitions`.
+    fn make_missing_folders(&self, partitions: &[TopicPartition], id: Uuid) -> Result<()> {
+        let mut missing = Vec::new();
+        for partition in partitions {
+            let path = self.folder(partition);
+            match self.track_health(self.options.backend.names().stat(&path).map_err(Error::from))? {
+                None => missing.push(partition),
+                Some(stat) if stat.kind != Kind::Dir => {
+                    return Err(Error::NotADirectory { path, found: "a file" });
+                }
+                Some(_) => {}
+            }
+        }
+        self.track_health(self.make_folders_together(&missing, id))
+    }
+
+    /// Looks up a topic's entry, falling back to its partition directories.
+    fn find_topic(&self, name: &str) -> Result<Option<Topic>> {
+        let entry = self.config.lock().entry(name);
+        if entry.is_some() || self.is_known_absent(name)? {
+            return Ok(entry);
+        }
+        let TopicSurvey { mut topics, failed } =
+            self.topics_of_folders(&self.partitions()?, |topic| topic == name);
+        if let Some((_, error)) = failed.into_iter().next() {
+            return Err(error);
+        }
+        Ok(topics.remove(name))
+    }
+
+    /// Derives the topics selected by `asked` from their partition directories.
+    fn topics_of_folders(&self, partitions: &[TopicPartition], asked: impl Fn(&str) -> bool) -> TopicSurvey {
+        let mut found = TopicSurvey::default();
+        for partition in partitions.iter().filter(|partition| asked(&partition.topic)) {
+            let unknown = || Topic { id: Uuid::ZERO, partitions: 1, config: BTreeMap::new() };
+            let topic = found.topics.entry(partition.topic.clone()).or_insert_with(unknown);
+            topic.partitions = topic.partitions.max(partition.partition.saturating_add(1));
+            if topic.id != Uuid::ZERO {
+                continue;
+            }
+            match self.topic_id(partition) {
+                Ok(id) => topic.id = id.unwrap_or(Uuid::ZERO),
+                Err(error) => found.failed.push((partition.clone(), error)),
+            }
+        }
+        found
+    }
+}

@@ -1,0 +1,70 @@
+//! The state that a data directory shares with its logs.
+
+pub(crate) mod counters;
+pub(crate) mod health;
+pub(crate) mod policy;
+pub(crate) mod pressure;
+pub(crate) mod resume;
+
+use std::fmt;
+use std::path::Path;
+use std::sync::Arc;
+
+use kseg_io_backends::DirAnchor;
+
+use self::counters::Counters;
+use self::health::DirHealth;
+use self::policy::{InspectDamage, Policy};
+use self::pressure::PressureGauge;
+use self::resume::ResumePoints;
+use crate::store::manifest::ManifestWriter;
+use crate::sync::Mutex;
+
+/// The parts of a data directory that its logs use. It holds no log.
+pub(crate) struct DirShared {
+    /// The identity of the directory that was locked.
+    pub(crate) anchor: DirAnchor,
+    pub(crate) health: DirHealth,
+    policy: Mutex<Policy>,
+    pub(crate) inspector: Box<dyn InspectDamage>,
+    /// Append and flush latency.
+    pub(crate) pressure: Arc<PressureGauge>,
+    /// Rejection and flush counters.
+    pub(crate) counters: Counters,
+    pub(crate) resume: ResumePoints,
+    pub(crate) manifest: Arc<ManifestWriter>,
+}
+
+impl DirShared {
+    pub(crate) fn new(
+        dir: &Path,
+        anchor: DirAnchor,
+        inspector: Box<dyn InspectDamage>,
+        manifest: ManifestWriter,
+    ) -> Self {
+        DirShared {
+            anchor,
+            health: DirHealth::new(dir),
+            policy: Mutex::default(),
+            inspector,
+            pressure: Arc::default(),
+            counters: Counters::default(),
+            resume: ResumePoints::new(),
+            manifest: Arc::new(manifest),
+        }
+    }
+
+    pub(crate) fn policy(&self) -> Policy {
+        *self.policy.lock()
+    }
+
+    pub(crate) fn change_policy(&self, change: impl FnOnce(&mut Policy)) {
+        change(&mut self.policy.lock());
+    }
+}
+
+impl fmt::Debug for DirShared {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_struct("DirShared").field("health", &self.health).finish_non_exhaustive()
+    }
+}

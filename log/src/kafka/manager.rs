@@ -1,0 +1,585 @@
+//! Partition placement and failure handling across several data directories.
+
+mod duplicates;
+mod move_partition;
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::fmt;
+use std::path::{Path, PathBuf};
+use std::sync::Arc;
+
+use kseg_format::{TopicPartition, Uuid};
+use kseg_io_backends::IoError;
+use tracing::warn;
+
+use self::move_partition::Moves;
+use crate::error::{Error, Result, TopicProblem};
+use crate::kafka::config::topics_file::{TOPICS, Topic, problem};
+use crate::kafka::config::{BrokerConfig, ConfigSources};
+use crate::kafka::dir::{
+    CallGuard, Compaction, DirMetrics, LoadOptions, LoadSummary, LockedDir, LogDir, LogDirOptions, Metrics,
+    ShutdownReport,
+};
+use crate::kafka::partition::Log;
+use crate::sync::{Mutex, for_each};
+
+/// The data directories of one node.
+///
+/// Each partition is stored in one directory, and new partitions go to the directory with the fewest. Every
+/// directory lists all topics. If the lists disagree, the first directory takes precedence.
+///
+/// A directory that cannot be opened or fails later goes offline while the others keep working. No partition
+/// is created while a directory is offline, because it might already exist there.
+///
+/// Source: Kafka `LogManager`.
+pub struct LogManager {
+    dirs: Vec<ManagedDir>,
+    /// Held while a partition is placed, moved or deleted.
+    placing: Mutex<Moves>,
+}
+
+struct ManagedDir {
+    path: PathBuf,
+    /// The open directory, or the reason it could not be opened.
+    dir: Result<LogDir, String>,
+    /// Whether the directory is closed to new partitions.
+    cordoned: Mutex<bool>,
+}
+
+/// The status of one data directory of a [`LogManager`].
+#[derive(Clone, Debug, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct DirStatus {
+    /// The path of the directory.
+    pub path: PathBuf,
+    /// The reason the directory is offline, or `None` if it is online.
+    pub offline: Option<String>,
+    /// The number of partitions, including those being moved in. 0 if the directory is offline.
+    pub partitions: usize,
+    /// Whether the directory is closed to new partitions.
+    pub cordoned: bool,
+}
+
+impl From<DirStatus> for DirMetrics {
+    fn from(status: DirStatus) -> Self {
+        DirMetrics {
+            path: status.path,
+            offline: status.offline.is_some(),
+            cordoned: status.cordoned,
+            partitions: status.partitions,
+        }
+    }
+}
+
+impl LogManager {
+    /// Opens the data directories at `paths`, creating them if necessary.
+    ///
+    /// A directory that fails with a file system error starts offline. See [`dirs`](Self::dirs).
+    ///
+    /// A crash at the end of a move can leave a partition in two directories. If one copy contains all the
+    /// data of the other, the redundant copy is deleted. Otherwise access to that partition fails with
+    /// [`Error::Duplicate`].
+    ///
+    /// # Errors
+    /// These errors leave all directories unchanged, including their clean shutdown markers:
+    /// - [`Error::InvalidArgument`] if `paths` is empty or lists a directory twice.
+    /// - [`Error::Locked`] if a directory is in use.
+    /// - [`Error::PartitionFolder`] if a path is a partition directory.
+    /// - [`Error::Topics`] if a topics file is malformed, or two directories disagree on a topic id.
+    ///
+    /// If no directory can be opened, returns the first error.
+    pub fn open(paths: &[PathBuf], options: &LogDirOptions) -> Result<LogManager> {
+        LogManager::open_with(paths, options, &ConfigSources::default())
+    }
+
+    /// Opens the directories like [`open`](Self::open), with additional sources of topic configuration.
+    /// A metadata log in one directory is used for all directories of the same cluster.
+    ///
+    /// # Errors
+    /// Those of [`open`](Self::open) and [`LogDir::open_with`].
+    pub fn open_with(
+        paths: &[PathBuf],
+        options: &LogDirOptions,
+        sources: &ConfigSources,
+    ) -> Result<LogManager> {
+        let mut found: Vec<(PathBuf, Result<LockedDir, String>)> = Vec::new();
+        let mut first = None;
+        let mut cause_of = |error: Error| {
+            let cause = error.to_string();
+            first.get_or_insert(error);
+            cause
+        };
+        // Lock and read all directories before changing any, so that a failure leaves them untouched.
+        for path in paths {
+            let path = plain(path);
+            if found.iter().any(|(other, _)| *other == path) {
+                let what = format!("{}: the data directory is given twice", path.display());
+                return Err(Error::InvalidArgument { what });
+            }
+            let prepared = match LogDir::prepare(&path, options.clone(), sources) {
+                Ok(prepared) => Ok(prepared),
+                Err(Error::Io(error)) if error.is_resource_limit() => return Err(error.into()),
+                Err(error @ (Error::Io(_) | Error::NotADirectory { .. })) => Err(cause_of(error)),
+                Err(error) => return Err(error),
+            };
+            found.push((path, prepared));
+        }
+        one_id_for_each(&found)?;
+        let configs = || found.iter().filter_map(|(_, dir)| dir.as_ref().ok()).map(LockedDir::config);
+        for source in configs() {
+            let source = source.lock().clone();
+            configs().for_each(|config| config.lock().share_from(&source));
+        }
+        let mut dirs = Vec::new();
+        for (path, prepared) in found {
+            let dir = match prepared.map(LockedDir::begin) {
+                Ok(Err(Error::Io(error))) if error.is_resource_limit() => return Err(error.into()),
+                begun => begun.and_then(|dir| dir.map_err(&mut cause_of)),
+            };
+            dirs.push(ManagedDir { path, dir, cordoned: Mutex::new(false) });
+        }
+        if dirs.iter().all(|place| place.dir.is_err()) {
+            let none =
+                || Error::InvalidArgument { what: "at least one data directory is required".to_owned() };
+            return Err(first.unwrap_or_else(none));
+        }
+        let manager = LogManager { dirs, placing: Mutex::default() };
+        manager.share_topics();
+        manager.resolve_duplicates()?;
+        Ok(manager)
+    }
+
+    /// Gives every directory the same topic list.
+    ///
+    /// A crash during an update can leave later directories stale, so the first one wins. The largest
+    /// partition count is kept, because those partitions may already exist.
+    fn share_topics(&self) {
+        let mut all: BTreeMap<String, (Topic, &LogDir)> = BTreeMap::new();
+        for dir in self.live() {
+            for (name, topic) in &dir.inner.config.lock().topics.0 {
+                let (known, first) = all.entry(name.clone()).or_insert_with(|| (topic.clone(), dir));
+                if known == topic {
+                    continue;
+                }
+                let (file, other) = (first.path().join(TOPICS), dir.path().join(TOPICS));
+                let (file, other) = (file.display(), other.display());
+                warn!(topic = name, %file, has = ?known, %other, found = ?topic, "data directories disagree about a topic; using the first");
+                known.partitions = known.partitions.max(topic.partitions);
+            }
+        }
+        let all = all.into_iter().map(|(name, (topic, _))| (name, topic)).collect();
+        self.live().for_each(|dir| dir.inner.adopt_topics(&all));
+    }
+
+    /// Looks up a topic's entry, falling back to its partition directories.
+    fn topic(&self, name: &str) -> Result<Option<Topic>> {
+        let entry = self.live().find_map(|dir| dir.inner.config.lock().entry(name));
+        if entry.is_some() {
+            return Ok(entry);
+        }
+        let (mut id, mut partitions) = (None, 0);
+        for dir in self.live() {
+            for partition in dir.partitions()?.iter().filter(|p| p.topic == name) {
+                id = id.or(dir.topic_id(partition)?);
+                partitions = partitions.max(partition.partition.saturating_add(1));
+            }
+        }
+        let id = id.unwrap_or(Uuid::ZERO);
+        Ok((partitions > 0).then_some(Topic { id, partitions, config: BTreeMap::new() }))
+    }
+
+    /// Returns the online directories, in the order passed to [`open`](Self::open).
+    pub fn live(&self) -> impl Iterator<Item = &LogDir> {
+        self.dirs.iter().filter_map(|place| place.dir.as_ref().ok()).filter(|dir| dir.offline().is_none())
+    }
+
+    /// Returns the status of every directory, in the order passed to [`open`](Self::open).
+    ///
+    /// # Errors
+    /// [`Error::Io`] if an online directory cannot be listed.
+    pub fn dirs(&self) -> Result<Vec<DirStatus>> {
+        self.dirs
+            .iter()
+            .map(|place| {
+                let offline = match &place.dir {
+                    Ok(dir) => dir.offline(),
+                    Err(cause) => Some(cause.clone()),
+                };
+                let partitions = match &place.dir {
+                    Ok(dir) if offline.is_none() => dir.load()?,
+                    _ => 0,
+                };
+                let cordoned = *place.cordoned.lock();
+                Ok(DirStatus { path: place.path.clone(), offline, partitions, cordoned })
+            })
+            .collect()
+    }
+
+    /// Registers a call on all online directories, so that a shutdown cannot interrupt it halfway.
+    fn enter(&self) -> Result<Vec<CallGuard<'_>>> {
+        self.live().map(|dir| dir.inner.enter()).collect()
+    }
+
+    fn any_offline(&self) -> Option<Error> {
+        self.dirs.iter().find_map(|place| {
+            let cause = match &place.dir {
+                Ok(dir) => dir.offline()?,
+                Err(cause) => cause.clone(),
+            };
+            Some(Error::Offline { dir: place.path.clone(), cause })
+        })
+    }
+
+    /// Sets whether a directory is cordoned, that is, closed to new partitions.
+    ///
+    /// If all online directories are cordoned, the first one still receives new partitions.
+    ///
+    /// # Errors
+    /// [`Error::InvalidArgument`] if `path` is not one of the manager's directories.
+    pub fn set_cordoned(&self, path: &Path, cordoned: bool) -> Result<()> {
+        *self.place(path)?.cordoned.lock() = cordoned;
+        Ok(())
+    }
+
+    /// Closes the directories in `list` to new partitions, and opens all others to them.
+    ///
+    /// `list` has the format of `cordoned.log.dirs`: comma-separated paths, `*` for all, or empty for none.
+    ///
+    /// # Errors
+    /// [`Error::InvalidArgument`] for an unknown path, or `*` combined with a path. Nothing is changed.
+    pub fn set_cordoned_list(&self, list: &str) -> Result<()> {
+        let items: Vec<&str> = list.split(',').map(str::trim).filter(|item| !item.is_empty()).collect();
+        if items.contains(&"*") && items.len() > 1 {
+            let what = format!("cordoned.log.dirs={list}: * cannot be combined with directory paths");
+            return Err(Error::InvalidArgument { what });
+        }
+        let all = items == ["*"];
+        let named: Vec<&Path> = match all {
+            true => Vec::new(),
+            false => items
+                .iter()
+                .map(|item| Ok(self.place(Path::new(item))?.path.as_path()))
+                .collect::<Result<_>>()?,
+        };
+        for place in &self.dirs {
+            *place.cordoned.lock() = all || named.contains(&place.path.as_path());
+        }
+        Ok(())
+    }
+
+    /// Returns the broker epoch recorded by the last clean shutdown. Returns `None` unless all directories
+    /// are online and recorded the same epoch.
+    pub fn broker_epoch(&self) -> Option<i64> {
+        let mut epochs = self.dirs.iter().map(|place| {
+            let dir = place.dir.as_ref().ok().filter(|dir| dir.offline().is_none());
+            dir.and_then(LogDir::broker_epoch)
+        });
+        let first = epochs.next()??;
+        epochs.all(|epoch| epoch == Some(first)).then_some(first)
+    }
+
+    fn place(&self, path: &Path) -> Result<&ManagedDir> {
+        let path = plain(path);
+        self.dirs.iter().find(|place| place.path == path).ok_or_else(|| Error::InvalidArgument {
+            what: format!("{}: not one of the configured data directories", path.display()),
+        })
+    }
+
+    /// Opens all logs of all online directories in parallel, with `options.threads` threads per directory.
+    ///
+    /// Logs that cannot be opened are listed in the summary. A directory that fails goes offline.
+    pub fn load_all(&self, options: LoadOptions<'_>) -> LoadSummary {
+        let dirs: Vec<_> = self.live().collect();
+        let all = Mutex::new(LoadSummary::default());
+        for_each(dirs.len(), &dirs, |dir| match dir.load_all(options) {
+            Ok(summary) => {
+                let mut all = all.lock();
+                all.opened += summary.opened;
+                all.stray.extend(summary.stray);
+                all.failed.extend(summary.failed);
+            }
+            // A concurrent shutdown is not a failure.
+            Err(Error::ShutDown { .. }) => {}
+            Err(Error::Io(error)) if error.is_resource_limit() => {
+                let partitions = dir.inner.config.lock().partitions();
+                all.lock().failed.extend(partitions.into_iter().map(|partition| {
+                    let cause = error
+                        .io_error()
+                        .raw_os_error()
+                        .map_or_else(|| error.kind().into(), std::io::Error::from_raw_os_error);
+                    (partition, Error::Io(IoError::new(error.op(), error.path(), cause)))
+                }));
+            }
+            Err(error) => dir.inner.shared.health.fail(error.to_string()),
+        });
+        let mut all = std::mem::take(&mut *all.lock());
+        all.sort();
+        all
+    }
+
+    /// Starts the periodic tasks of every online directory. See [`LogDir::start_background`].
+    pub fn start_background(&self, config: &BrokerConfig) {
+        self.live().for_each(|dir| dir.start_background(config));
+    }
+
+    /// Returns the online directory that contains the partition, if any.
+    ///
+    /// # Errors
+    /// [`Error::Io`] if a lookup fails.
+    pub fn dir_of(&self, partition: &TopicPartition) -> Result<Option<&LogDir>> {
+        for dir in self.live() {
+            if dir.has(partition)? {
+                return Ok(Some(dir));
+            }
+        }
+        Ok(None)
+    }
+
+    /// Returns a partition's log, or `None` if no online directory contains it.
+    ///
+    /// # Errors
+    /// Those of [`LogDir::get`].
+    pub fn get(&self, partition: &TopicPartition) -> Result<Option<Arc<Log>>> {
+        match self.dir_of(partition)? {
+            Some(dir) => dir.get(partition),
+            None => Ok(None),
+        }
+    }
+
+    /// Returns a partition's log, creating it in the directory with the fewest partitions if necessary. If
+    /// that directory goes offline, the next one is tried.
+    ///
+    /// # Errors
+    /// [`Error::Offline`] if the partition is not found and any directory is offline. Otherwise those of
+    /// [`LogDir::get_or_create`].
+    pub fn get_or_create(&self, partition: &TopicPartition) -> Result<Arc<Log>> {
+        self.get_or_place(partition, &mut Vec::new())
+    }
+
+    /// Implements `get_or_create`. `candidates` starts empty and caches the partition counts across calls.
+    fn get_or_place<'a>(
+        &'a self,
+        partition: &TopicPartition,
+        candidates: &mut Vec<(usize, &'a LogDir)>,
+    ) -> Result<Arc<Log>> {
+        let _call = self.enter()?;
+        if let Some(log) = self.get(partition)? {
+            return Ok(log);
+        }
+        let _placing = self.placing.lock();
+        if let Some(log) = self.get(partition)? {
+            return Ok(log);
+        }
+        if let Some(offline) = self.any_offline() {
+            return Err(offline);
+        }
+        if candidates.is_empty() {
+            *candidates = self.candidates()?;
+        }
+        // The sort is stable, so ties keep their order.
+        candidates.sort_by_key(|(partitions, _)| *partitions);
+        let mut last = None;
+        for (partitions, dir) in candidates {
+            match dir.get_or_create(partition, None) {
+                Err(error) if dir.offline().is_some() => last = Some(error),
+                made => {
+                    *partitions += 1;
+                    return made;
+                }
+            }
+        }
+        let gone = || self.any_offline().unwrap_or(Error::Closed { dir: PathBuf::new() });
+        Err(last.unwrap_or_else(gone))
+    }
+
+    /// Returns the directories that accept new partitions, with their partition counts.
+    fn candidates(&self) -> Result<Vec<(usize, &LogDir)>> {
+        let mut open = Vec::new();
+        for place in &self.dirs {
+            if let Ok(dir) = &place.dir
+                && dir.offline().is_none()
+                && !*place.cordoned.lock()
+            {
+                open.push((dir.load()?, dir));
+            }
+        }
+        if open.is_empty() {
+            open.extend(self.live().take(1).map(|dir| (0, dir)));
+        }
+        Ok(open)
+    }
+
+    /// Deletes a partition and cancels any move of it. Returns whether the partition existed.
+    ///
+    /// # Errors
+    /// [`Error::Offline`] if the partition is not found and any directory is offline. Otherwise those of
+    /// [`LogDir::delete`].
+    pub fn delete(&self, partition: &TopicPartition) -> Result<bool> {
+        let _call = self.enter()?;
+        let mut moves = self.placing.lock();
+        self.discard_future_logs(&mut moves, partition)?;
+        let mut deleted = false;
+        for dir in self.live() {
+            if dir.has(partition)? {
+                deleted |= dir.delete(partition)?;
+            }
+        }
+        if deleted { Ok(true) } else { self.any_offline().map_or(Ok(false), Err) }
+    }
+
+    /// Attaches a cleaner to every online directory. See [`LogDir::set_compaction`].
+    pub fn set_compaction(&self, compaction: Option<&Arc<dyn Compaction>>) {
+        self.live().for_each(|dir| dir.set_compaction(compaction.cloned()));
+    }
+
+    /// Returns the partitions of all online directories, sorted.
+    ///
+    /// # Errors
+    /// [`Error::Io`] if a directory cannot be listed.
+    pub fn partitions(&self) -> Result<Vec<TopicPartition>> {
+        let mut all = Vec::new();
+        for dir in self.live() {
+            all.extend(dir.partitions()?);
+        }
+        all.sort();
+        // An interrupted move can leave a partition in two directories.
+        all.dedup();
+        Ok(all)
+    }
+
+    /// Creates a topic and distributes its partitions across the directories. Every directory lists the
+    /// topic, so each can also be opened alone.
+    ///
+    /// # Errors
+    /// [`Error::Offline`] if any directory is offline. Otherwise those of [`LogDir::create_topic`].
+    pub fn create_topic<'a>(
+        &self,
+        name: &str,
+        partitions: i32,
+        config: impl IntoIterator<Item = (&'a str, &'a str)>,
+    ) -> Result<Topic> {
+        let _call = self.enter()?;
+        if let Some(offline) = self.any_offline() {
+            return Err(offline);
+        }
+        let topic = Topic::new(name, partitions, config)?;
+        let folders: BTreeSet<String> = self.partitions()?.into_iter().map(|p| p.topic).collect();
+        for dir in self.live() {
+            dir.inner.note_topic(name, &topic, &folders)?;
+        }
+        let mut candidates = Vec::new();
+        for partition in 0..partitions {
+            self.get_or_place(&TopicPartition::new(name, partition), &mut candidates)?;
+        }
+        Ok(topic)
+    }
+
+    /// Changes a topic's configuration in every directory.
+    ///
+    /// # Errors
+    /// [`Error::Offline`] if any directory is offline. Otherwise those of [`LogDir::alter_topic`].
+    pub fn alter_topic(&self, name: &str, set: &[(&str, &str)], unset: &[&str]) -> Result<()> {
+        let _call = self.enter()?;
+        if let Some(offline) = self.any_offline() {
+            return Err(offline);
+        }
+        let topic = self.topic(name)?.ok_or_else(|| problem(name, TopicProblem::Unknown))?;
+        let one = BTreeMap::from([(name.to_owned(), topic.clone())]);
+        for dir in self.live() {
+            // Validate before changing anything.
+            let (set, unset) = (set.iter().copied(), unset.iter().copied());
+            topic.clone().changed(name, set, unset, &dir.inner.options.config)?;
+        }
+        if self.live().any(|dir| dir.inner.config.lock().is_broker_topic(name)) {
+            self.live().try_for_each(|dir| dir.inner.save_config(|config| config.mark_broker_topic(name)))?;
+        }
+        for dir in self.live() {
+            dir.inner.adopt_topics(&one);
+            dir.alter_topic(name, set.iter().copied(), unset.iter().copied())?;
+        }
+        Ok(())
+    }
+
+    /// Deletes a topic from every directory.
+    ///
+    /// # Errors
+    /// [`Error::Offline`] if any directory is offline. Otherwise those of [`LogDir::delete_topic`].
+    pub fn delete_topic(&self, name: &str) -> Result<()> {
+        let _call = self.enter()?;
+        if let Some(offline) = self.any_offline() {
+            return Err(offline);
+        }
+        let mut moves = self.placing.lock();
+        let mut known = false;
+        for dir in self.live() {
+            known |= dir.inner.knows(name)?;
+        }
+        if !known {
+            return Err(problem(name, TopicProblem::Unknown));
+        }
+        moves.retain(|partition, _| partition.topic != name);
+        // Include directories that only have a future log of the topic.
+        self.live().try_for_each(|dir| dir.inner.delete_topic(name))
+    }
+
+    /// Returns the metrics of all directories and open logs.
+    ///
+    /// # Errors
+    /// [`Error::Io`] if an online directory cannot be listed.
+    pub fn metrics(&self) -> Result<Metrics> {
+        let mut metrics = Metrics::default();
+        for status in self.dirs()? {
+            metrics.dirs.push(status.into());
+        }
+        for dir in self.live() {
+            metrics.add(&dir.metrics());
+        }
+        Ok(metrics)
+    }
+
+    /// Shuts down all directories in parallel with [`LogDir::shutdown`]. A failure in one does not stop the
+    /// others.
+    ///
+    /// Returns one result per opened directory, in the order passed to [`open`](Self::open).
+    pub fn shutdown(&self) -> Vec<(PathBuf, Result<ShutdownReport>)> {
+        let opened: Vec<_> =
+            self.dirs.iter().filter_map(|place| place.dir.as_ref().ok()).enumerate().collect();
+        let reports = Mutex::new(Vec::new());
+        for_each(opened.len(), &opened, |&(n, dir)| {
+            let report = dir.shutdown();
+            reports.lock().push((n, dir.path().to_path_buf(), report));
+        });
+        let mut reports = std::mem::take(&mut *reports.lock());
+        reports.sort_by_key(|&(n, ..)| n);
+        reports.into_iter().map(|(_, path, report)| (path, report)).collect()
+    }
+}
+
+impl fmt::Debug for LogManager {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_list().entries(self.dirs.iter().map(|place| &place.path)).finish()
+    }
+}
+
+/// Checks that each topic has the same id in all directories.
+fn one_id_for_each(found: &[(PathBuf, Result<LockedDir, String>)]) -> Result<()> {
+    let mut ids = BTreeMap::new();
+    for (path, prepared) in found {
+        let Ok(prepared) = prepared else { continue };
+        for (name, topic) in &prepared.config().lock().topics.0 {
+            let (id, other) = ids.entry(name.clone()).or_insert((topic.id, path));
+            if *id != topic.id {
+                let other = other.join(TOPICS);
+                let what =
+                    format!("topic {name}: id {} differs from id {id} in {}", topic.id, other.display());
+                return Err(Error::Topics { path: path.join(TOPICS), what });
+            }
+        }
+    }
+    Ok(())
+}
+
+/// Normalizes a path by removing `.` components and trailing slashes. Symlinks are not resolved.
+fn plain(path: &Path) -> PathBuf {
+    path.components().filter(|part| !matches!(part, std::path::Component::CurDir)).collect()
+}

@@ -1,0 +1,478 @@
+//! The log of one partition: the [`Log`] handle and its shared state. Each operation has its own submodule.
+
+pub(crate) mod append;
+mod append_cache;
+mod background;
+pub(crate) mod batch_writer;
+mod claims;
+mod close;
+
+mod deletion;
+mod epochs;
+mod fence;
+mod flush;
+pub(crate) mod flush_together;
+pub(crate) mod group_commit;
+mod lease;
+pub(crate) mod marks;
+pub(crate) mod membership;
+pub(crate) mod metadata;
+pub(crate) mod observer;
+pub(crate) mod offloaded;
+pub(crate) mod offset_checkpoint;
+mod offsets;
+pub(crate) mod open;
+mod pressure;
+pub(crate) mod producer_tracking;
+pub(crate) mod read;
+pub(crate) mod replay_warnings;
+pub(crate) mod restore;
+pub(crate) mod resume;
+pub(crate) mod retention;
+mod roll;
+mod segment_list;
+pub(crate) mod segment_swap;
+pub(crate) mod start_file;
+pub(crate) mod state;
+pub(crate) mod tail;
+pub(crate) mod timestamp_lookup;
+mod truncate;
+pub(crate) mod truncations;
+mod versioned;
+pub(crate) mod waiters;
+
+use std::fmt;
+use std::path::{Path, PathBuf};
+use std::sync::Arc;
+
+use kseg_format::{Offset, TopicPartition};
+use kseg_io_backends::{Backend, Held};
+use kseg_segment::{Segment, SegmentConfig};
+
+use crate::error::{Error, Result, is_lease_ended};
+use crate::kafka::config::LogConfig;
+use crate::kafka::dir_shared::DirShared;
+use crate::kafka::dir_shared::policy::Policy;
+use crate::kafka::dir_shared::pressure::PressureGauge;
+use crate::kafka::leader_epoch::LeaderEpochCache;
+use crate::kafka::partition::append_cache::AppendCache;
+use crate::kafka::partition::background::Deferred;
+use crate::kafka::partition::fence::Fence;
+use crate::kafka::partition::group_commit::GroupCommit;
+use crate::kafka::partition::lease::Lease;
+use crate::kafka::partition::marks::Marks;
+use crate::kafka::partition::observer::Observer;
+use crate::kafka::partition::open::{Checkpoint, LoadReport};
+use crate::kafka::partition::segment_list::Segments;
+use crate::kafka::partition::truncations::Truncations;
+use crate::kafka::partition::versioned::Versioned;
+use crate::kafka::partition::waiters::Waiters;
+use crate::kafka::producer::ProducerState;
+use crate::runtime::background_error::{BackgroundError, BackgroundErrors};
+use crate::runtime::clock::Clock;
+use crate::runtime::random::random;
+use crate::runtime::scheduler::Scheduler;
+use crate::sync::{AtomicBool, AtomicI64, AtomicU64, Mutex, Ordering, RwLock};
+
+/// The log of one partition: a sequence of segments ordered by base offset. Appends go to the last, or
+/// active, segment.
+///
+/// Share a log between threads with an `Arc`. An internal mutex serializes writes. Reads run concurrently and
+/// do not wait for an append, flush or roll.
+///
+/// Records are readable as soon as the append returns. They are durable after [`flush`](Log::flush), or after
+/// the background flush that follows a roll. A failed flush *fences* the log: it rejects all changes until it
+/// is reopened.
+///
+/// Source: Kafka `UnifiedLog` over `LocalLog`.
+pub struct Log {
+    pub(crate) inner: Arc<Inner>,
+    pub(crate) report: LoadReport,
+    /// The resume point at which recovery started, or 0. No other program has changed the earlier records.
+    resumed_at: Offset,
+    /// Must be dropped after `inner`.
+    pub(crate) _flush_task: group_commit::FlushTaskGuard,
+}
+
+/// The state shared between a [`Log`] and its background tasks.
+pub(crate) struct Inner {
+    pub(crate) dir: PathBuf,
+    pub(crate) partition: TopicPartition,
+    /// Rejects all calls by path once `folder_lock` is released.
+    pub(crate) backend: Arc<dyn Backend>,
+    /// The backend for readers that continue after a close. They change nothing, and check the folder's topic id.
+    pub(crate) reader_backend: Arc<dyn Backend>,
+    pub(crate) clock: Arc<dyn Clock>,
+    pub(crate) scheduler: Arc<dyn Scheduler>,
+    pub(crate) producer_expiration_ms: i64,
+    pub(crate) config: Versioned<Arc<LogConfig>>,
+    /// A copy of `max.message.bytes` that can be read without a lock.
+    pub(crate) batch_size_max: AtomicU64,
+    /// The log's offsets. The lock is never held across I/O.
+    pub(crate) marks: Versioned<Marks>,
+    /// The copy-on-write segment list. Readers must load `marks` first and this list second. That order is
+    /// safe because a segment is added before any mark points into it, and removed only after the log start
+    /// has passed it.
+    pub(crate) segments: Versioned<Arc<Segments>>,
+    pub(crate) epochs: Versioned<LeaderEpochCache>,
+    /// Held while removing, renaming, truncating or replacing sealed segments, including across syncs.
+    /// Appends and rolls do not take it. Lock it before `writer`.
+    pub(crate) sealed: Mutex<()>,
+    /// The writer lock, held for every change to the log.
+    pub(crate) writer: Mutex<Writer>,
+    /// Set once by the first failed sync or write; the log is read-only from then on.
+    pub(crate) fence: Fence,
+    /// The time of the last flush, or of opening. Relaxed, because it orders nothing. It is outside `writer`
+    /// so that producers woken by the same sync do not contend for that lock.
+    pub(crate) last_flush_ms: AtomicI64,
+    /// The timestamp of the segment at which time-based retention last stopped. Relaxed: it publishes no data.
+    pub(crate) oldest_retained_ms: AtomicI64,
+    /// The callers waiting for durability.
+    pub(crate) group_commit: GroupCommit,
+    pub(crate) journal: membership::Membership,
+    pub(crate) tail: tail::Tail,
+    pub(crate) start_file: start_file::StartFile,
+    pub(crate) deleted: deletion::Deleted,
+    /// Present in a store.
+    claims: Option<claims::Claims>,
+    /// The readers waiting for records.
+    pub(crate) waiters: Arc<Waiters>,
+    /// Write-locked during a truncation, after `writer`. Read-locked while a record reader fills its buffer.
+    pub(crate) truncations: RwLock<Truncations>,
+    /// Errors from background tasks.
+    pub(crate) background_errors: BackgroundErrors,
+    pub(crate) closed: AtomicBool,
+    /// Closed without a write, as if the process had died.
+    pub(crate) abandoned: AtomicBool,
+    /// Whether starting a transaction requires a verification guard.
+    pub(crate) verify_transactions: AtomicBool,
+    /// Serializes foreground and background writes of the leader epoch checkpoint.
+    pub(crate) epoch_file: Mutex<()>,
+    /// A background task that modifies files holds the read lock and first checks `closed`. Closing takes the
+    /// write lock once to wait for those tasks, after which another log may reuse the directory.
+    pub(crate) file_tasks: RwLock<()>,
+    /// The number of changes to the directory's entries, from segment creation and swaps.
+    pub(crate) dir_changes: AtomicU64,
+    /// The value of `dir_changes` when the last successful directory sync started.
+    pub(crate) dir_changes_synced: AtomicU64,
+    /// Append and flush latency, shared by all logs in the data directory.
+    pub(crate) pressure: Arc<PressureGauge>,
+    /// The state of the data directory, or `None` for a standalone log.
+    pub(crate) shared: Option<Arc<DirShared>>,
+    /// Present if the log has its own checkpoint file. Holds the last value written, and is locked before `marks`.
+    pub(crate) checkpoint: Option<Mutex<Checkpoint>>,
+    /// Excludes other writers until the log is closed or abandoned. Declared last so that it is dropped last.
+    pub(crate) folder_lock: Mutex<Option<FolderLock>>,
+}
+
+/// The locks that give a log exclusive access to its partition directory.
+#[derive(Debug)]
+pub(crate) struct FolderLock {
+    /// Declared first, so that the log loses its access before another one can gain it.
+    _lease: Lease,
+    /// Excludes other logs in this process.
+    pub(crate) _claim: Box<dyn Held>,
+    /// Excludes other processes.
+    pub(crate) _lock: Option<DirLock>,
+}
+
+/// A data directory's lock, shared by the directory and the logs that are open in it.
+pub(crate) type DirLock = Arc<Box<dyn Held>>;
+
+/// The state protected by the writer lock.
+#[derive(Debug)]
+pub(crate) struct Writer {
+    pub(crate) producers: ProducerState,
+    /// Counts truncations that reached a sealed segment.
+    pub(crate) cuts: u64,
+    /// Counts appends.
+    pub(crate) appends: u64,
+    pub(crate) observer: Option<Observer>,
+    /// State cached by the last append.
+    pub(crate) cache: Option<Box<AppendCache>>,
+}
+
+impl Inner {
+    /// Runs `f` under the writer lock, then submits its deferred tasks.
+    pub(crate) fn locked<T>(&self, f: impl FnOnce(&mut Writer, &mut Deferred) -> Result<T>) -> Result<T> {
+        let mut deferred = Deferred::default();
+        let mut writer = self.writer.lock();
+        let before = writer.observer.as_ref().map(|_| self.marks().high_watermark.offset);
+        // Build the result in place: it is as large as an error, so each move would be a sizable copy.
+        let result = match self.check_health() {
+            Ok(()) => self.fence.guarding(|| f(&mut writer, &mut deferred)),
+            Err(offline) => Err(offline),
+        };
+        self.note(&result);
+        if let (Some(before), Some(observer)) = (before, &writer.observer) {
+            let now = self.marks().high_watermark.offset;
+            if now != before {
+                observer.notify(now);
+            }
+        }
+        drop(writer);
+        self.wake_readers();
+        self.submit_deferred(deferred);
+        result
+    }
+
+    /// Like [`locked`](Self::locked), but also allows `f` to remove, rename or truncate sealed segments.
+    pub(crate) fn locked_with_sealed<T>(
+        &self,
+        f: impl FnOnce(&mut Writer, &mut Deferred) -> Result<T>,
+    ) -> Result<T> {
+        let _sealed = self.sealed.lock();
+        self.locked(f)
+    }
+
+    /// Returns [`Error::Offline`] if the data directory has failed.
+    #[inline]
+    pub(crate) fn check_health(&self) -> Result<()> {
+        match &self.shared {
+            Some(shared) => shared.health.check(),
+            None => Ok(()),
+        }
+    }
+
+    /// Returns the policy of the data directory, or the default for a standalone log.
+    pub(crate) fn policy(&self) -> Policy {
+        self.shared.as_ref().map_or_else(Policy::default, |shared| shared.policy())
+    }
+
+    /// Reports an error in `result` to the data directory, which may go offline.
+    #[inline]
+    fn note<T>(&self, result: &Result<T>) {
+        if let (Err(error), Some(shared)) = (result, &self.shared) {
+            shared.health.note(error);
+        }
+    }
+
+    /// Calls [`note`](Self::note) and passes `result` through.
+    #[inline]
+    pub(crate) fn track_health<T>(&self, result: Result<T>) -> Result<T> {
+        self.note(&result);
+        result
+    }
+
+    pub(crate) fn last_flush_ms(&self) -> i64 {
+        self.last_flush_ms.load(Ordering::Relaxed)
+    }
+
+    pub(crate) fn marks(&self) -> Marks {
+        *self.marks.read()
+    }
+
+    /// Returns the log end offset without copying the other marks.
+    #[inline]
+    pub(crate) fn log_end(&self) -> Offset {
+        self.marks.read().log_end.offset
+    }
+
+    /// Returns the offset after the last record in the segments or the tail.
+    pub(crate) fn appended_end(&self) -> Offset {
+        self.marks.read().appended_end()
+    }
+
+    pub(crate) fn segments(&self) -> Arc<Segments> {
+        self.segments.read().clone()
+    }
+
+    pub(crate) fn config(&self) -> Arc<LogConfig> {
+        self.config.read().clone()
+    }
+
+    /// Returns the maximum batch size in bytes.
+    #[inline]
+    pub(crate) fn batch_size_max(&self) -> u64 {
+        // Relaxed: the value publishes no other data.
+        self.batch_size_max.load(Ordering::Relaxed)
+    }
+
+    pub(crate) fn set_config(&self, mut config: LogConfig) {
+        let batch_size_max = batch_size_max(&config);
+        let mut in_force = self.config.write();
+        if in_force.remote_storage_enable {
+            config.set_tiered();
+        }
+        *in_force = Arc::new(config);
+        // Store under the lock, so that concurrent updates leave both values consistent.
+        self.batch_size_max.store(batch_size_max, Ordering::Relaxed);
+    }
+
+    /// Returns whether a broker keeps part of the log in remote storage. The log start offset in the marks is then the local one.
+    pub(crate) fn is_tiered(&self) -> bool {
+        self.config().remote_storage_enable
+    }
+
+    /// Fails for a tiered log. A broker deletes the remote segments that its log start and leader epochs do not cover.
+    pub(crate) fn check_not_tiered(&self) -> Result<()> {
+        if self.is_tiered() {
+            return Err(Error::Policy { dir: self.dir.clone(), reason: crate::error::PolicyReason::Tiered });
+        }
+        Ok(())
+    }
+
+    pub(crate) fn active(&self) -> Result<Arc<Segment>> {
+        let active = self.segments.read().active().cloned();
+        active.ok_or_else(|| Error::Closed { dir: self.dir.clone() })
+    }
+
+    /// Fails if the log is closed.
+    #[inline]
+    pub(crate) fn check_open(&self) -> Result<()> {
+        if self.closed.load(Ordering::Acquire) { Err(self.closed_error()) } else { Ok(()) }
+    }
+
+    /// Fails if the log is closed or fenced.
+    pub(crate) fn check_writable(&self) -> Result<()> {
+        // Both flags are set under the writer lock, which the caller holds, or by a concurrent flush, whose
+        // failure an earlier append need not see. Acquire is needed only for callers without the lock.
+        if self.closed.load(Ordering::Acquire) {
+            return Err(self.closed_error());
+        }
+        if self.fence.is_set() {
+            return Err(self.fenced());
+        }
+        Ok(())
+    }
+
+    #[cold]
+    fn closed_error(&self) -> Error {
+        Error::Closed { dir: self.dir.clone() }
+    }
+
+    /// Builds the error returned by a fenced log.
+    #[cold]
+    pub(crate) fn fenced(&self) -> Error {
+        Error::Fenced { dir: self.dir.clone(), cause: self.fence.cause() }
+    }
+
+    /// Fences the log if `result` is a write or sync error that leaves the files in an unknown state.
+    pub(crate) fn fence_on<T>(&self, result: Result<T>) -> Result<T> {
+        if let Err(error) = &result
+            && error.fences()
+        {
+            self.fence.set(error);
+        }
+        result
+    }
+
+    pub(crate) fn segment_config(&self) -> SegmentConfig {
+        segment_config(&self.config())
+    }
+
+    pub(crate) fn new_segment(&self, base: Offset) -> Result<Arc<Segment>> {
+        let config = self.segment_config();
+        let segment = Segment::create(self.backend.clone(), &self.dir, base, config, self.clock.now_ms());
+        // Increment before the segment is published, so a flush that sees the segment also sees the count.
+        // Pairs with `sync_dir_changes`.
+        self.dir_changes.fetch_add(1, Ordering::Release);
+        Ok(self.share_segment(segment.map_err(|e| self.wrap(e))?))
+    }
+
+    /// Prepares a new or reopened segment for the segment list.
+    pub(crate) fn share_segment(&self, segment: Segment) -> Arc<Segment> {
+        Arc::new(if self.policy().lean_segments { segment.lean() } else { segment })
+    }
+
+    #[cold]
+    pub(crate) fn wrap(&self, source: kseg_segment::Error) -> Error {
+        match source {
+            kseg_segment::Error::Io(io) if is_lease_ended(&io) => self.closed_error(),
+            kseg_segment::Error::Closed { .. } if self.check_open().is_err() => self.closed_error(),
+            source => Error::Segment { dir: self.dir.clone(), source },
+        }
+    }
+}
+
+/// Extracts the segment settings from a topic configuration.
+pub(crate) fn segment_config(config: &LogConfig) -> SegmentConfig {
+    SegmentConfig {
+        index_interval_bytes: u32::try_from(config.index_interval_bytes).unwrap_or(0),
+        index_size_max: u32::try_from(config.segment_index_bytes).unwrap_or(0),
+        preallocate: config.preallocate.then(|| u64::try_from(config.segment_size_max()).unwrap_or(0)),
+        roll_jitter_ms: config.segment_jitter(random() as u32),
+        ..SegmentConfig::default()
+    }
+}
+
+/// `max.message.bytes`.
+pub(crate) fn batch_size_max(config: &LogConfig) -> u64 {
+    u64::try_from(config.max_message_bytes).unwrap_or(0)
+}
+
+/// # Properties and configuration
+impl Log {
+    /// Returns the partition directory.
+    pub fn dir(&self) -> &Path {
+        &self.inner.dir
+    }
+
+    /// Returns the backend for other files in the partition directory.
+    ///
+    /// Its calls fail once the log is closed or deleted, so they never reach another partition that takes the name.
+    pub fn backend(&self) -> &dyn Backend {
+        &*self.inner.backend
+    }
+
+    /// Returns the topic and partition, as parsed from the directory name.
+    pub fn partition(&self) -> &TopicPartition {
+        &self.inner.partition
+    }
+
+    /// Returns the problems found and repairs made when the log was opened.
+    pub fn load_report(&self) -> &LoadReport {
+        &self.report
+    }
+
+    /// Returns the total size of the segments in bytes.
+    pub fn size(&self) -> u64 {
+        self.inner.segments().size()
+    }
+
+    /// Returns the most recent error from a background task, such as the flush after a roll, a file deletion
+    /// or a checkpoint write. Only reopening the log clears it.
+    pub fn last_background_error(&self) -> Option<BackgroundError> {
+        self.inner.background_errors.last()
+    }
+
+    /// The former name of [`last_background_error`](Self::last_background_error).
+    #[deprecated(note = "renamed to `last_background_error`")]
+    pub fn last_trouble(&self) -> Option<BackgroundError> {
+        self.last_background_error()
+    }
+
+    /// Returns the current configuration.
+    pub fn config(&self) -> Arc<LogConfig> {
+        self.inner.config()
+    }
+
+    /// Returns the time of the last flush in Unix milliseconds. Initially this is the time the log was
+    /// opened.
+    pub fn last_flush_ms(&self) -> i64 {
+        self.inner.last_flush_ms()
+    }
+
+    /// Replaces the configuration. Roll, retention and flush settings apply immediately. Index size and
+    /// interval apply from the next segment.
+    ///
+    /// # Errors
+    /// [`Error::Config`] if a value is out of range or conflicts with another. The old configuration is kept.
+    pub fn update_config(&self, config: LogConfig) -> Result<()> {
+        config.validate_if_tiered(self.inner.is_tiered())?;
+        self.inner.set_config(config);
+        Ok(())
+    }
+}
+
+impl fmt::Debug for Log {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let marks = self.inner.marks();
+        f.debug_struct("Log")
+            .field("dir", &self.inner.dir)
+            .field("log_start", &marks.log_start)
+            .field("log_end", &marks.log_end.offset)
+            .field("high_watermark", &marks.high_watermark.offset)
+            .finish_non_exhaustive()
+    }
+}

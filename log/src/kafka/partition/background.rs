@@ -1,0 +1,119 @@
+//! Work that a log hands to its scheduler: delayed file deletion and producer expiration.
+
+use std::sync::Arc;
+
+use kseg_format::Offset;
+use kseg_segment::{FileKind, Segment, Suffix, file_name};
+use tracing::info;
+
+use crate::error::Result;
+use crate::kafka::partition::{Inner, Writer};
+use crate::runtime::scheduler::{EXPIRE_PRODUCERS, Task};
+use crate::sync::Ordering;
+
+/// Tasks to submit to the scheduler after the writer lock is released.
+#[derive(Default)]
+pub(crate) struct Deferred(Vec<(&'static str, u64, Task)>);
+
+impl Deferred {
+    pub(crate) fn push(&mut self, name: &'static str, delay_ms: u64, task: impl FnOnce() + Send + 'static) {
+        self.0.push((name, delay_ms, Box::new(task)));
+    }
+}
+
+impl Inner {
+    #[inline]
+    pub(crate) fn submit_deferred(&self, deferred: Deferred) {
+        if !deferred.0.is_empty() {
+            self.schedule(deferred);
+        }
+    }
+
+    #[cold]
+    fn schedule(&self, deferred: Deferred) {
+        for (name, delay_ms, task) in deferred.0 {
+            self.scheduler.schedule(name, delay_ms, task);
+        }
+    }
+
+    /// Renames the files of `segments` to `.deleted` now, and removes them after `file.delete.delay.ms`.
+    pub(crate) fn delete_later(
+        self: &Arc<Self>,
+        segments: Vec<Arc<Segment>>,
+        deferred: &mut Deferred,
+    ) -> Result<()> {
+        let delay = u64::try_from(self.config().file_delete_delay_ms).unwrap_or(0);
+        let mut renamed = Ok(());
+        for segment in segments {
+            if let Err(e) = segment.rename(Suffix::Deleted) {
+                // Do not delete a file that was not renamed: a new segment may have its name by then.
+                renamed = renamed.and(Err(self.wrap(e)));
+                continue;
+            }
+            info!(file = %segment.path().display(), delay_ms = delay, "segment will be deleted");
+            self.defer_file_task(deferred, "delete-file", delay, move |log| {
+                segment.remove().map_err(|e| log.wrap(e))
+            });
+        }
+        renamed
+    }
+
+    /// Renames the snapshots at `offsets` to `.deleted` now, and removes them after `file.delete.delay.ms`.
+    pub(crate) fn delete_snapshots_later(
+        self: &Arc<Self>,
+        writer: &mut Writer,
+        offsets: &[Offset],
+        deferred: &mut Deferred,
+    ) -> Result<()> {
+        let delay = u64::try_from(self.config().file_delete_delay_ms).unwrap_or(0);
+        for &offset in offsets {
+            if !writer.producers.mark_snapshot_deleted(&mut self.snapshots(), offset)? {
+                continue;
+            }
+            let to = self.dir.join(file_name(offset, FileKind::Snapshot, Suffix::Deleted));
+            self.defer_file_task(deferred, "delete-producer-snapshot", delay, move |log| {
+                Ok(log.backend.names().remove(&to).map(drop)?)
+            });
+        }
+        Ok(())
+    }
+
+    /// Defers a task that modifies files. It is skipped if the log is closed or dropped first, and the next
+    /// open removes any leftovers.
+    pub(crate) fn defer_file_task(
+        self: &Arc<Self>,
+        deferred: &mut Deferred,
+        task: &'static str,
+        delay_ms: u64,
+        work: impl FnOnce(&Inner) -> Result<()> + Send + 'static,
+    ) {
+        let log = Arc::downgrade(self);
+        deferred.push(task, delay_ms, move || {
+            let Some(log) = log.upgrade() else { return };
+            let _not_closed_meanwhile = log.file_tasks.read();
+            if !log.closed.load(Ordering::Acquire) {
+                log.background_errors.note(task, work(&log));
+            }
+        });
+    }
+
+    /// Waits for running file tasks. The log must be closed, so that no new ones start.
+    pub(super) fn wait_for_file_tasks(&self) {
+        drop(self.file_tasks.write());
+    }
+
+    /// Expires idle producers periodically, until the log is closed or dropped.
+    pub(crate) fn expire_producers_every(self: &Arc<Self>, interval_ms: u64) {
+        let log = Arc::downgrade(self);
+        let task = move || {
+            let Some(log) = log.upgrade() else { return };
+            if log.closed.load(Ordering::Acquire) {
+                return;
+            }
+            log.expire_producers();
+            log.expire_producers_every(interval_ms);
+        };
+        // `ManualScheduler` runs a task with no delay inline, which would recurse forever.
+        self.scheduler.schedule(EXPIRE_PRODUCERS, interval_ms.max(1), Box::new(task));
+    }
+}

@@ -1,0 +1,129 @@
+//! Closing and abandoning a log.
+
+use std::path::PathBuf;
+
+use crate::error::{Error, Result};
+use crate::kafka::partition::Log;
+use crate::sync::Ordering;
+
+/// # Closing
+impl Log {
+    /// Runs `f` and marks the log closed, with no append in between. If `f` fails, the log stays open and its
+    /// data directory stays online.
+    pub(crate) fn close_after(&self, f: impl FnOnce() -> Result<()>) -> Result<()> {
+        self.inner.locked_with_sealed(|_, _| {
+            let done = f();
+            if done.is_ok() {
+                self.inner.closed.store(true, Ordering::Release);
+                self.inner.wait_for_file_tasks();
+                self.inner.settle_failed(&"the partition has moved to another data directory");
+            }
+            Ok(done)
+        })??;
+        self.inner.waiters.wake_all();
+        Ok(())
+    }
+
+    /// Makes all records durable and closes the log. Calling it again does nothing.
+    ///
+    /// This writes a producer snapshot, finalizes and trims the indexes, syncs the segments, and completes
+    /// all pending durability handles.
+    ///
+    /// # Errors
+    /// Returns the first error, but still closes every file. Returns [`Error::Closed`] if the log was
+    /// abandoned. Returns [`Error::Fenced`], without writing anything, if an earlier write or flush failed.
+    ///
+    /// Source: Kafka `UnifiedLog.close`.
+    pub fn close(&self) -> Result<()> {
+        self.close_with(None)
+    }
+
+    /// Closes the log. With `unsynced`, the files that only a clean shutdown relies on are added to it instead of synced.
+    pub(crate) fn close_with(&self, unsynced: Option<&mut Vec<PathBuf>>) -> Result<()> {
+        // A log with a checkpoint file of its own records the clean close itself.
+        let mut unsynced = unsynced.filter(|_| self.inner.checkpoint.is_none());
+
+        let closed = self.inner.locked_with_sealed(|writer, _| {
+            if self.inner.abandoned.load(Ordering::Acquire) {
+                return Err(Error::Closed { dir: self.inner.dir.clone() });
+            }
+            if self.inner.closed.swap(true, Ordering::AcqRel) {
+                return Ok(());
+            }
+            self.inner.wait_for_file_tasks();
+            writer.observer = None;
+            if self.inner.fence.is_set() {
+                // The files may not match the in-memory state. Write nothing and leave the repair to
+                // recovery.
+                for segment in self.inner.segments().as_slice() {
+                    segment.abandon();
+                }
+                *self.inner.folder_lock.lock() = None;
+                let fenced = self.inner.fenced();
+                self.inner.settle_failed(&fenced);
+                return Err(fenced);
+            }
+            let mut first = match &mut unsynced {
+                _ if self.inner.needs_no_snapshot(writer) => Ok(()),
+                Some(unsynced) => self.inner.write_snapshot(writer).map(|path| unsynced.extend(path)),
+                None => self.inner.take_snapshot(writer, true),
+            };
+            // The flush after a roll or a recovery may not have run yet.
+            let (segments, durable) = (self.inner.segments(), self.inner.marks().durable);
+            if let Some(active) = segments.active().map(|s| s.base_offset()).filter(|&base| base >= durable) {
+                first = first
+                    .and(self.inner.sync_segments(&segments, durable, active))
+                    .and(self.inner.sync_snapshots(&segments, durable, active.next()));
+            }
+            for segment in segments.as_slice() {
+                let closed = match &mut unsynced {
+                    Some(unsynced) => segment.close_unsynced(unsynced),
+                    None => segment.close(),
+                };
+                first = first.and(closed.map_err(|e| self.inner.wrap(e)));
+            }
+            first = first.and_then(|()| self.inner.sync_dir_changes());
+            match &first {
+                Ok(()) => {
+                    let end = self.inner.log_end();
+                    let mut marks = self.inner.marks.write();
+                    let begun = *marks;
+                    marks.flushed(end, &begun);
+                    drop(marks);
+                    self.inner.settle_durable();
+                    first = self.inner.checkpoint_closed();
+                }
+                Err(error) => {
+                    self.inner.fence.set(error);
+                    self.inner.settle_failed(error);
+                }
+            }
+            *self.inner.folder_lock.lock() = None;
+            first
+        });
+        if matches!(closed, Err(Error::Offline { .. })) {
+            // The directory is offline, so release the files without writing.
+            self.abandon();
+        }
+        self.inner.waiters.wake_all();
+        closed
+    }
+
+    /// Closes all files without writing or syncing, as if the process had crashed.
+    pub fn abandon(&self) {
+        let sealed = self.inner.sealed.lock();
+        let mut writer = self.inner.writer.lock();
+        if !self.inner.closed.swap(true, Ordering::AcqRel) {
+            self.inner.abandoned.store(true, Ordering::Release);
+        }
+        self.inner.wait_for_file_tasks();
+        writer.observer = None;
+        for segment in self.inner.segments().as_slice() {
+            segment.abandon();
+        }
+        self.inner.settle_failed(&"the log was abandoned");
+        *self.inner.folder_lock.lock() = None;
+        drop((writer, sealed));
+        self.inner.waiters.wake_all();
+    }
+}

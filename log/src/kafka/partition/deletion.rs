@@ -1,0 +1,196 @@
+//! Durable deletions of a log's first records, and the size of those that are still on disk.
+//!
+//! A store commits a deletion to the journal, which hides the records from record readers. A checkpoint later *stores* it:
+//! it syncs the records, writes the [start file](super::start_file) and raises the log start offset. Only then can
+//! retention remove their segments.
+
+use std::sync::{Arc, Weak};
+
+use kseg_format::{BATCH_OVERHEAD, Batch, Offset};
+use kseg_segment::{BatchPlace, Segment};
+
+use crate::error::Result;
+use crate::kafka::partition::segment_list::Segments;
+use crate::kafka::partition::{Inner, Log};
+use crate::sync::Mutex;
+
+/// The largest batch whose deleted records are measured. No batch that combines commits is larger.
+const MEASURED_BATCH_MAX: usize = 32 << 10;
+
+/// The end of the deleted records in the segments.
+#[derive(Debug, Default)]
+pub(crate) struct Deleted {
+    /// Held during a search, so that an older result never replaces a newer one.
+    searching: Mutex<()>,
+    /// Never held across I/O.
+    place: Mutex<Option<Place>>,
+}
+
+/// The batch that holds the first readable offset.
+#[derive(Clone, Debug)]
+struct Place {
+    segment: Weak<Segment>,
+    position: u64,
+    /// The bytes of that batch that belong to deleted records.
+    deleted: u64,
+}
+
+impl Deleted {
+    /// Counts all records as readable again, after a truncation.
+    pub(super) fn forget(&self) {
+        *self.place.lock() = None;
+    }
+}
+
+/// # Deleting records durably
+impl Log {
+    /// Works like [`delete_records_before`](Self::delete_records_before), but the deletion is durable on return, also in a
+    /// data directory. It takes one sync, and another if the deleted records are not in a synced segment yet.
+    ///
+    /// # Errors
+    /// Those of `delete_records_before` and [`flush`](Self::flush). After a failed write, the records may be deleted when the
+    /// log is reopened.
+    pub fn delete_records_before_durable(&self, offset: Offset) -> Result<Offset> {
+        self.inner.check_deletion(offset)?;
+        self.inner.store_deletion(offset)?;
+        Ok(self.log_start_offset())
+    }
+
+    /// Returns the [size](Self::size) without the batches that were deleted before the log was opened, or since
+    /// then by [`delete_records_before_durable`](Self::delete_records_before_durable). Does no I/O.
+    pub fn readable_size(&self) -> u64 {
+        let segments = self.inner.segments();
+        segments.size().saturating_sub(self.inner.deleted_size(&segments).0)
+    }
+}
+
+impl Inner {
+    /// Fails unless the records below `offset` may be deleted. Does no I/O.
+    pub(crate) fn check_deletion(&self, offset: Offset) -> Result<()> {
+        self.check_deletable()?;
+        self.check_usable()?;
+
+        let marks = self.marks();
+        let end = marks.high_watermark.offset.max(marks.tail_end);
+        if !(Offset::ZERO..=end).contains(&offset) {
+            return Err(self.out_of_range(offset, marks.readable_start(), end));
+        }
+        Ok(())
+    }
+
+    /// Hides the records below `offset`, whose deletion is durable. Call [`locate_start`](Self::locate_start) afterwards.
+    pub(crate) fn hide_before(&self, offset: Offset) {
+        let mut marks = self.marks.write();
+        marks.deleted_before = marks.deleted_before.max(offset);
+    }
+
+    /// Returns the offset of a deletion that only the journal has.
+    pub(crate) fn journalled_deletion(&self) -> Option<Offset> {
+        let offset = self.marks().deleted_before;
+        (offset > Offset::ZERO && Some(offset) > self.start_file.offset()).then_some(offset)
+    }
+
+    /// Makes the deletion of the committed records below `offset` durable in the log's own files.
+    pub(crate) fn store_deletion(self: &Arc<Self>, offset: Offset) -> Result<()> {
+        self.check_usable()?;
+        if offset > self.marks().high_watermark.offset {
+            self.force_tail()?;
+            // A replay can precede the high watermark.
+            self.advance_high_watermark(offset);
+        }
+        // Recovery empties a log that ends below its start.
+        if offset > self.marks().durable {
+            self.flush_for(self.log_end())?;
+        }
+
+        self.track_health(self.raise_start_file(offset))?;
+        self.hide_before(offset);
+        self.locked(|writer, deferred| {
+            self.increment_log_start(writer, deferred, offset)?;
+            self.checkpoint_log_start()
+        })?;
+
+        self.claim_current();
+        self.locate_start()
+    }
+
+    /// Returns the number of bytes in `segments` before the batch with the first readable offset, and of deleted records in it.
+    pub(crate) fn deleted_size(&self, segments: &Segments) -> (u64, u64) {
+        let Some(place) = self.deleted.place.lock().clone() else { return (0, 0) };
+        let list = segments.as_slice();
+        let Some(index) = list.iter().position(|segment| place.segment.as_ptr() == Arc::as_ptr(segment))
+        else {
+            return (0, 0);
+        };
+
+        let earlier: u64 = list[..index].iter().map(|segment| segment.size()).sum();
+        (earlier + place.position, place.deleted)
+    }
+
+    /// Finds the position of the first readable offset, in the tail and in the segments.
+    pub(crate) fn locate_start(&self) -> Result<()> {
+        let _searching = self.deleted.searching.lock();
+        let start = self.marks().readable_start();
+        self.tail.measure_deleted(start);
+
+        let segments = self.segments();
+        let Some(segment) = segments.as_slice().iter().rfind(|segment| segment.base_offset() <= start) else {
+            return Ok(());
+        };
+        // An append after the search must not count as deleted.
+        let size = segment.size();
+        let found = if start > self.log_end() { Ok(None) } else { segment.translate(start) };
+
+        let (position, deleted) = match found {
+            Ok(None) => (size, 0),
+            Ok(Some(batch)) => (batch.position, read_deleted_part(segment, &batch, start).unwrap_or(0)),
+            // Retention or compaction has removed the segment.
+            Err(_) if !self.segments().as_slice().iter().any(|live| Arc::ptr_eq(live, segment)) => {
+                return Ok(());
+            }
+            Err(error) => return Err(self.wrap(error)),
+        };
+        *self.deleted.place.lock() = Some(Place { segment: Arc::downgrade(segment), position, deleted });
+        Ok(())
+    }
+
+    /// Works like [`locate_start`](Self::locate_start). After a failure, deleted batches count as readable.
+    pub(crate) fn locate_start_or_report(&self) {
+        self.background_errors.note("locate-log-start", self.locate_start());
+    }
+}
+
+/// Reads a small batch that spans `start`, and returns its [`deleted_part`].
+fn read_deleted_part(segment: &Segment, place: &BatchPlace, start: Offset) -> Option<u64> {
+    let size = place.header.size();
+    if size > MEASURED_BATCH_MAX || place.header.base_offset()? >= start {
+        return None;
+    }
+
+    let bytes = segment.region_from(None).ok()?.slice(place.position as usize, size).ok()?.to_bytes().ok()?;
+    deleted_part(&Batch::parse(&bytes).ok()?, start)
+}
+
+/// Returns the share of a small batch's size that its records below `start` take, or `None` if it is not known.
+pub(super) fn deleted_part(batch: &Batch<'_>, start: Offset) -> Option<u64> {
+    if batch.size() > MEASURED_BATCH_MAX || batch.base_offset()? >= start {
+        return None;
+    }
+
+    let mut scratch = Vec::new();
+    let mut deleted = 0;
+    let mut total = 0;
+    for record in batch.verify().ok()?.records(&mut scratch, 32 * MEASURED_BATCH_MAX).ok()? {
+        let record = record.ok()?;
+        let len = |field: Option<&[u8]>| field.map_or(0, <[u8]>::len);
+        let headers: usize = record.headers().map(|header| header.key.len() + len(header.value)).sum();
+        // A record's other fields take at least this much.
+        let len = 7 + len(record.key()) + len(record.value()) + headers;
+
+        total += len;
+        if record.offset() < start {
+            deleted += len;
+        }
+    }
+    (batch.size().saturating_sub(BATCH_OVERHEAD) as u64 * deleted as u64).checked_div(total as u64)
+}

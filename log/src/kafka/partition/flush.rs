@@ -1,0 +1,154 @@
+//! Flushing: syncing segments and their directory, then advancing the recovery point.
+
+use std::sync::Arc;
+
+use kseg_format::Offset;
+use kseg_io_backends::Verdict;
+
+use crate::error::{Error, Result};
+use crate::kafka::partition::segment_list::Segments;
+use crate::kafka::partition::{Inner, Log};
+use crate::sync::env::Instant;
+use crate::sync::{Ordering, unless_panics};
+
+/// # Flushing
+impl Log {
+    /// Makes all records appended so far durable, and advances the recovery point past them.
+    ///
+    /// With `force_active`, the active segment is synced even if it is empty, as on a clean shutdown. Appends
+    /// continue during the flush but are not guaranteed to be covered. Concurrent flushes and durability
+    /// handles share syncs.
+    ///
+    /// # Errors
+    /// [`Error::Segment`] if a sync fails. The recovery point is unchanged, and the log rejects appends until
+    /// it is reopened.
+    ///
+    /// Source: Kafka `UnifiedLog.flush`.
+    ///
+    /// # Examples
+    /// ```
+    /// # mod fixture { include!(concat!(env!("CARGO_MANIFEST_DIR"), "/doctest/fixture.rs")); }
+    /// # let log = fixture::log(&["a", "b", "c"])?;
+    /// log.flush(false)?;
+    /// assert_eq!(log.durable_offset(), log.log_end_offset());
+    /// # Ok::<(), Box<dyn std::error::Error>>(())
+    /// ```
+    pub fn flush(&self, force_active: bool) -> Result<()> {
+        self.inner.write_tail()?;
+        let log_end = self.log_end_offset();
+        if force_active {
+            let flushed = self.inner.flush_to(log_end, true);
+            self.inner.settle_durable();
+            return flushed;
+        }
+        self.inner.flush_for(log_end)
+    }
+}
+
+impl Inner {
+    /// Syncs the records below `end` and advances the recovery point. With `inclusive`, also syncs a segment
+    /// that starts at `end`. Holds no lock across I/O and does not wake waiters.
+    pub(crate) fn flush_to(&self, end: Offset, inclusive: bool) -> Result<()> {
+        self.check_health()?;
+        if self.closed.load(Ordering::Acquire) {
+            // Wait for a close in progress, which makes the log durable.
+            drop(self.writer.lock());
+        }
+        let flushed = unless_panics(|| self.flush_once(end, inclusive));
+        let flushed = self.track_health(flushed.unwrap_or_else(|| Err(self.fence_after_panic())));
+        // Pairs with the store in `close`. A concurrent close may have released the files during the flush.
+        if flushed.is_err() && self.closed.load(Ordering::Acquire) {
+            drop(self.writer.lock());
+            return if self.marks.read().durable >= end { Ok(()) } else { flushed };
+        }
+        flushed
+    }
+
+    /// Treats a backend's panic as a failed sync. Unwinding would leave the waiters of a group commit without a leader.
+    #[cold]
+    fn fence_after_panic(&self) -> Error {
+        self.fence.set(&"a flush panicked");
+        self.fenced()
+    }
+
+    /// Runs one round of syncs. The marks do not advance if a truncation happened meanwhile.
+    fn flush_once(&self, end: Offset, inclusive: bool) -> Result<()> {
+        // Copy the marks first, so that any later truncation is detected after the sync.
+        let begun = self.marks();
+        let flush_end = if inclusive { end.next() } else { end };
+        if flush_end <= begun.durable {
+            return Ok(());
+        }
+        if self.fence.is_set() {
+            return Err(self.fenced());
+        }
+        if self.closed.load(Ordering::Acquire) && !self.abandoned.load(Ordering::Acquire) {
+            // The partition has moved to another data directory.
+            return Ok(());
+        }
+        let segments = self.segments();
+        let active = segments.active().map_or(Offset::ZERO, |s| s.base_offset());
+        // A truncation may have gone below `end`; a roll may have gone above the log end.
+        let reached = end.min(begun.log_end.offset.max(active));
+        self.sync_segments(&segments, begun.durable, flush_end)?;
+        self.sync_snapshots(&segments, begun.durable, flush_end)?;
+        self.sync_dir_changes()?;
+        self.claim_flushed(reached, &begun);
+        if self.marks.write().flushed(reached, &begun) {
+            self.last_flush_ms.store(self.clock.now_ms(), Ordering::Relaxed);
+        }
+        Ok(())
+    }
+
+    /// Flushes the segments that overlap `[from, to)`.
+    pub(super) fn sync_segments(&self, segments: &Segments, from: Offset, to: Offset) -> Result<()> {
+        let active = segments.active().map(|s| s.base_offset());
+        for segment in segments.range(from, to)? {
+            let sealed = active != Some(segment.base_offset());
+            let begin = Instant::now();
+            let flushed = self.fence_on(segment.flush(sealed).map_err(|e| self.wrap(e)));
+            // A segment removed meanwhile need not be durable, and its files may be gone.
+            let left = || !self.segments().as_slice().iter().any(|s| Arc::ptr_eq(s, segment));
+            if flushed.is_err() && !self.fence.is_set() && left() {
+                continue;
+            }
+            flushed?;
+            let took = begin.elapsed();
+            self.pressure.flushed(took);
+            if let Some(shared) = &self.shared {
+                shared.counters.flushed(took);
+            }
+        }
+        Ok(())
+    }
+
+    /// Syncs the producer snapshots of the rolls in `[from, to)`. Recovery starts from such a snapshot.
+    pub(super) fn sync_snapshots(&self, segments: &Segments, from: Offset, to: Offset) -> Result<()> {
+        let bases = segments.range(from, to)?.iter().map(|segment| segment.base_offset());
+        bases
+            .filter(|&base| base >= from && base > Offset::ZERO)
+            .try_for_each(|base| self.sync_snapshot(base))
+    }
+
+    /// Returns the number of changes to the directory's entries, unless all of them are synced.
+    pub(super) fn unsynced_dir_changes(&self) -> Option<u64> {
+        // Pairs with the increments, each of which follows its change.
+        let made = self.dir_changes.load(Ordering::Acquire);
+        (self.dir_changes_synced.load(Ordering::Acquire) < made).then_some(made)
+    }
+
+    /// Syncs the directory if its entries have changed since the last sync.
+    pub(crate) fn sync_dir_changes(&self) -> Result<()> {
+        let Some(made) = self.unsynced_dir_changes() else { return Ok(()) };
+        let synced = match self.backend.names().sync_dir(&self.dir) {
+            // The directory was renamed or removed, so this log is being deleted.
+            Err(e) if e.verdict() == Verdict::Absent => Ok(()),
+            synced => synced.map_err(Error::from),
+        };
+        if synced.is_ok() {
+            // Concurrent syncs can finish out of order, hence `fetch_max`. Pairs with the load above.
+            self.dir_changes_synced.fetch_max(made, Ordering::Release);
+        }
+        self.fence_on(synced)
+    }
+}

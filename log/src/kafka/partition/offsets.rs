@@ -1,0 +1,183 @@
+//! Reading and moving the log start offset, the high watermark and the last stable offset.
+
+use std::sync::Arc;
+
+use kseg_format::Offset;
+use tracing::{info, warn};
+
+use crate::error::{Error, Result};
+use crate::kafka::leader_epoch::FileWrite;
+use crate::kafka::partition::background::Deferred;
+use crate::kafka::partition::marks::Mark;
+use crate::kafka::partition::observer::Observer;
+use crate::kafka::partition::{Inner, Log, Writer};
+
+/// # Offsets and the high watermark
+impl Log {
+    /// Returns the first readable offset. For a tiered topic, earlier records may be in remote storage.
+    pub fn log_start_offset(&self) -> Offset {
+        self.inner.marks().log_start
+    }
+
+    /// Returns the offset that the next appended record will get.
+    pub fn log_end_offset(&self) -> Offset {
+        self.inner.marks().log_end.offset
+    }
+
+    /// Returns the high watermark. Records below it are committed.
+    pub fn high_watermark(&self) -> Offset {
+        self.inner.marks().high_watermark.offset
+    }
+
+    /// Returns the offset at which read-committed consumers stop: the lower of the high watermark and the
+    /// [first unstable offset](Log::first_unstable_offset).
+    pub fn last_stable_offset(&self) -> Offset {
+        self.inner.marks().last_stable().offset
+    }
+
+    /// Returns the first offset of the earliest transaction that is still open, or whose commit or abort
+    /// marker is at or above the high watermark.
+    pub fn first_unstable_offset(&self) -> Option<Offset> {
+        self.inner.marks().first_unstable.map(|m| m.offset)
+    }
+
+    /// Returns the first offset not known to be durable. Crash recovery starts at the segment containing it.
+    pub fn recovery_point(&self) -> Offset {
+        self.inner.marks().recovery_point
+    }
+
+    /// Raises the high watermark to `offset`, at most to the log end offset, and returns its new value.
+    ///
+    /// It never moves backwards, so concurrent producers can call this in any order.
+    ///
+    /// # Examples
+    /// ```
+    /// # mod fixture { include!(concat!(env!("CARGO_MANIFEST_DIR"), "/doctest/fixture.rs")); }
+    /// # let log = fixture::log(&["a", "b", "c"])?;
+    /// use kseg_log::Offset;
+    ///
+    /// // The log holds "a", "b" and "c" at offsets 0 to 2.
+    /// assert_eq!(log.advance_high_watermark(Offset::new(2)), Offset::new(2));
+    /// assert_eq!(log.advance_high_watermark(Offset::new(1)), Offset::new(2));
+    /// assert_eq!(log.advance_high_watermark(Offset::new(9)), Offset::new(3));
+    /// # Ok::<(), Box<dyn std::error::Error>>(())
+    /// ```
+    pub fn advance_high_watermark(&self, offset: Offset) -> Offset {
+        self.inner.advance_high_watermark(offset)
+    }
+
+    /// Sets the high watermark, clamped to the log, and returns its new value.
+    ///
+    /// A lower value hides committed records again. This is for followers; writers use
+    /// [`advance_high_watermark`](Log::advance_high_watermark).
+    ///
+    /// Source: Kafka `UnifiedLog.updateHighWatermark`. Unlike in Kafka, a later read never adjusts the value.
+    pub fn update_high_watermark(&self, offset: Offset) -> Offset {
+        self.inner.move_high_watermark(|_| offset)
+    }
+
+    /// Sets or removes the high watermark observer. A new observer is first called on the next change.
+    pub fn observe(&self, observer: Option<Observer>) {
+        self.inner.writer.lock().observer = observer;
+    }
+
+    /// Raises the log start offset and returns `true` if it changed.
+    ///
+    /// Earlier records become unreadable, and the next retention pass deletes segments entirely below the
+    /// offset. A standalone log persists the offset before returning, unless the disk is full. A data
+    /// directory persists it with its next checkpoint.
+    ///
+    /// # Errors
+    /// [`Error::OffsetOutOfRange`] if `offset` is above the high watermark. [`Error::Policy`] for a tiered topic.
+    ///
+    /// Source: Kafka `UnifiedLog.maybeIncrementLogStartOffset`.
+    pub fn increment_log_start_offset(&self, offset: Offset) -> Result<bool> {
+        self.inner.locked(|writer, deferred| {
+            let moved = self.inner.increment_log_start(writer, deferred, offset)?;
+            self.inner.checkpoint_log_start().map(|()| moved)
+        })
+    }
+
+    /// Returns the lowest truncation offset since the previous call.
+    pub(crate) fn take_dropped(&self) -> Option<Offset> {
+        self.inner.marks.write().dropped_from.take()
+    }
+}
+
+impl Inner {
+    pub(crate) fn advance_high_watermark(&self, offset: Offset) -> Offset {
+        self.move_high_watermark(|current| current.max(offset))
+    }
+
+    fn move_high_watermark(&self, target: impl FnOnce(Offset) -> Offset) -> Offset {
+        let set = self.locked(|writer, _| {
+            let (before, set) = {
+                let mut marks = self.marks.write();
+                let before = marks.high_watermark.offset;
+                (before, marks.set_high_watermark(target(before)))
+            };
+            if set < before {
+                let dir = self.dir.display();
+                warn!(%dir, before = before.get(), now = set.get(), "the high watermark has moved backwards");
+            }
+            self.high_watermark_moved(writer);
+            Ok(set)
+        });
+        // The update fails if the directory is offline. Return the unchanged value.
+        set.unwrap_or_else(|_| self.marks().high_watermark.offset)
+    }
+
+    pub(crate) fn increment_log_start(
+        self: &Arc<Self>,
+        writer: &mut Writer,
+        deferred: &mut Deferred,
+        offset: Offset,
+    ) -> Result<bool> {
+        self.check_writable()?;
+        let not_tiered = self.check_not_tiered();
+        // Recovery empties a log that ends below its start, and a replay could not restore a batch that spans it.
+        let before = self.marks();
+        if offset > before.durable.max(before.log_start) {
+            self.flush_journalled()?;
+        }
+        {
+            let mut marks = self.marks.write();
+            if offset > marks.high_watermark.offset {
+                let (dir, log_start, log_end) =
+                    (self.dir.clone(), marks.log_start, marks.high_watermark.offset);
+                return Err(Error::OffsetOutOfRange { dir, offset, log_start, log_end });
+            }
+            if offset <= marks.log_start {
+                return Ok(false);
+            }
+            not_tiered?;
+            marks.log_start = offset;
+            if marks.high_watermark.offset < offset {
+                marks.high_watermark = Mark::at(offset);
+            }
+            marks.recovery_point = marks.recovery_point.max(offset);
+        }
+        info!(dir = %self.dir.display(), offset = offset.get(), "log start offset raised");
+        if self.epochs.write().truncate_from_start(offset).write == FileWrite::Background {
+            self.write_epochs_later(deferred);
+        }
+        writer.producers.log_start_moved(offset);
+        self.refresh_first_unstable(writer);
+        Ok(true)
+    }
+
+    /// Updates the transaction state after the high watermark changes.
+    pub(crate) fn high_watermark_moved(&self, writer: &mut Writer) {
+        let high_watermark = self.marks().high_watermark.offset;
+        writer.producers.high_watermark_moved(high_watermark);
+        self.refresh_first_unstable(writer);
+    }
+
+    pub(crate) fn refresh_first_unstable(&self, writer: &Writer) {
+        let first = self.first_unstable_mark(writer);
+        let mut marks = self.marks.write();
+        let log_start = marks.log_start;
+        marks.first_unstable =
+            first.map(|mark| if mark.offset < log_start { Mark::at(log_start) } else { mark });
+    }
+}

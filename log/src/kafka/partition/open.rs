@@ -1,0 +1,560 @@
+//! Opening a log: finish or roll back interrupted operations, load and recover the segments, and set the
+//! offsets.
+//!
+//! Source: Kafka `LogLoader`. Unlike Kafka, kseg saves the data it truncates and tolerates unrecognized
+//! files. `docs/recovery.md` lists every case.
+
+mod checkpoint;
+mod recovery;
+mod replacements;
+mod report;
+mod segments;
+
+use std::collections::BTreeSet;
+use std::path::{Path, PathBuf};
+use std::sync::Arc;
+
+use kseg_format::checkpoint_files::LEADER_EPOCHS;
+use kseg_format::{Offset, parse_epochs};
+use kseg_io_backends::{Backend, DirAnchor, Kind, OpenHow};
+use kseg_segment::FileKind;
+use tracing::{info, warn};
+
+use crate::error::{Error, Result};
+use crate::kafka::config::{ConfigResolver, LogConfig};
+use crate::kafka::dir_shared::DirShared;
+use crate::kafka::leader_epoch::{FileWrite, LeaderEpochCache};
+use crate::kafka::partition::background::Deferred;
+use crate::kafka::partition::fence::Fence;
+use crate::kafka::partition::group_commit::GroupCommit;
+use crate::kafka::partition::lease::Lease;
+use crate::kafka::partition::marks::{LogPosition, Mark, Marks};
+use crate::kafka::partition::membership::Membership;
+use crate::kafka::partition::observer::Observer;
+use crate::kafka::partition::producer_tracking::{EXPIRATION_CHECK_MS, EXPIRATION_MS, no_producers};
+use crate::kafka::partition::replay_warnings::ReplayWarnings;
+use crate::kafka::partition::segment_list::Segments;
+use crate::kafka::partition::start_file::StartFile;
+use crate::kafka::partition::tail::Tail;
+use crate::kafka::partition::versioned::Versioned;
+use crate::kafka::partition::waiters::Waiters;
+use crate::kafka::partition::{DirLock, FolderLock, Inner, Log, Writer, batch_size_max};
+use crate::kafka::topic_name::{DirKind, parse_dir_name};
+use crate::runtime::background_error::BackgroundErrors;
+use crate::runtime::clock::{Clock, SystemClock};
+use crate::runtime::scheduler::{LazyScheduler, Scheduler};
+use crate::store::manifest::check_version;
+use crate::store::own_files;
+use crate::sync::{AtomicBool, AtomicI64, AtomicU64, Mutex, Ordering, RwLock};
+
+pub(crate) use self::checkpoint::{Checkpoint, FILE_NAME as STATE_FILE, stored_log_start};
+pub(crate) use self::replacements::Folder;
+use self::replacements::SegmentFile;
+pub use self::report::LoadReport;
+
+/// The lock file of a data directory.
+const DIR_LOCK: &str = ".lock";
+
+/// Options for opening a log. With [`Log::open`], the defaults are safe after a crash.
+#[derive(Clone, Debug)]
+pub struct OpenOptions {
+    /// The I/O backend.
+    pub backend: Arc<dyn Backend>,
+    /// The topic's configuration.
+    pub config: LogConfig,
+    /// Whether recovery may be skipped. [`Log::open`] only skips it if the log's checkpoint confirms a clean close. Set this to
+    /// `false` to check every batch from `recovery_point` on in any case. Default: `true`.
+    pub clean: bool,
+    /// The first offset that is not known to be durable. Default: 0, which selects the stored value if `clean` is set.
+    pub recovery_point: Offset,
+    /// A lower bound for the log start offset. Default: 0.
+    pub log_start_offset: Offset,
+    /// The time source. Default: the system clock.
+    pub clock: Arc<dyn Clock>,
+    /// The scheduler for background work. The default has no thread: immediate tasks run in the call that causes them.
+    /// Deleted files are removed at the first roll or deletion after their delay. Idle producers do not expire.
+    pub scheduler: Arc<dyn Scheduler>,
+    /// How long an idle producer is remembered, in milliseconds (`producer.id.expiration.ms`). Default: 86400000, a day.
+    pub producer_expiration_ms: i64,
+    /// The interval between checks for idle producers, in milliseconds
+    /// (`producer.id.expiration.check.interval.ms`). Default: 600000.
+    pub producer_expiration_check_ms: u64,
+    /// Whether transactions must be verified before they start (`transaction.partition.verification.enable`).
+    /// Default: `false`, because verification requires a transaction coordinator.
+    pub verify_transactions: bool,
+    /// A callback invoked with the high watermark on open and after every change. Default: `None`.
+    pub observer: Option<Observer>,
+}
+
+impl OpenOptions {
+    /// Creates the default options for `backend`.
+    pub fn new(backend: Arc<dyn Backend>) -> Self {
+        OpenOptions {
+            backend,
+            config: LogConfig::default(),
+            clean: true,
+            recovery_point: Offset::ZERO,
+            log_start_offset: Offset::ZERO,
+            clock: Arc::new(SystemClock),
+            scheduler: LazyScheduler::new(),
+            producer_expiration_ms: EXPIRATION_MS,
+            producer_expiration_check_ms: EXPIRATION_CHECK_MS,
+            verify_transactions: false,
+            observer: None,
+        }
+    }
+}
+
+/// The party that stores a log's recovery point, log start offset and shutdown state.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Owner {
+    Log,
+    DataDir,
+    Caller,
+}
+
+/// # Opening
+impl Log {
+    /// Opens or creates the log in `dir`, which must be named `topic-partition`, and recovers it unless it was closed cleanly.
+    ///
+    /// The log excludes other writers until it is closed or dropped: another `Log` on the same folder, and a
+    /// [`LogDir`](crate::LogDir) or broker on its parent, in any process. Share it through an [`Arc`]. If another
+    /// folder later takes the path, its files are not accessed: see [`DirAnchor`].
+    ///
+    /// The log start offset is stored whenever the caller raises it. The recovery point and high watermark are stored at each
+    /// roll and on close. [`load_report`](Log::load_report) lists what recovery changed.
+    ///
+    /// # Errors
+    /// [`Error::AlreadyOpen`] or [`Error::Locked`] if there is another writer. [`Error::DirName`], [`Error::NotADirectory`] or
+    /// [`Error::Config`] for invalid arguments. [`Error::Checkpoint`] or [`Error::Metadata`] for a damaged checkpoint file.
+    /// [`Error::Segment`] or [`Error::Io`] for an I/O error, which never truncates or removes data.
+    ///
+    /// Source: Kafka `LogLoader.load`.
+    ///
+    /// # Examples
+    /// ```
+    /// use kseg_log::{Log, OpenOptions};
+    ///
+    /// let mut options = OpenOptions::new(kseg_io_backends::open("memory")?); // "std" for files
+    /// options.config.segment_bytes = 64 << 20;
+    /// let log = Log::open("/data/orders-0".as_ref(), options)?;
+    /// eprint!("{}", log.load_report());
+    /// assert_eq!(log.config().segment_bytes, 64 << 20);
+    /// # Ok::<(), Box<dyn std::error::Error>>(())
+    /// ```
+    pub fn open(dir: &Path, options: OpenOptions) -> Result<Log> {
+        Log::load(dir, options, Owner::Log, None, None)
+    }
+
+    /// Opens a log whose checkpoints the caller stores, as a broker does.
+    ///
+    /// Unlike [`open`](Log::open), this trusts `clean`, `recovery_point` and `log_start_offset` in `options` and neither reads
+    /// nor writes `kseg-state`. The caller must set `clean` to `false` unless the last [`close`](Log::close) succeeded.
+    ///
+    /// # Errors
+    /// The same as [`open`](Log::open).
+    pub fn open_with_checkpoints(dir: &Path, options: OpenOptions) -> Result<Log> {
+        Log::load(dir, options, Owner::Caller, None, None)
+    }
+
+    /// Opens a log that keeps its data directory's lock until it is closed.
+    pub(crate) fn open_under(
+        dir: &Path,
+        options: OpenOptions,
+        lock: Option<DirLock>,
+        shared: Option<Arc<DirShared>>,
+    ) -> Result<Log> {
+        Log::load(dir, options, Owner::DataDir, lock, shared)
+    }
+
+    fn load(
+        dir: &Path,
+        mut options: OpenOptions,
+        owner: Owner,
+        lock: Option<DirLock>,
+        shared: Option<Arc<DirShared>>,
+    ) -> Result<Log> {
+        let mut tiered = options.config.remote_storage_enable;
+        options.config.validate_if_tiered(tiered)?;
+        let name = dir.file_name().map(|n| n.to_string_lossy().into_owned()).unwrap_or_default();
+        let (partition, kind) =
+            parse_dir_name(&name).map_err(|source| Error::DirName { dir: dir.to_path_buf(), source })?;
+        let names = options.backend.names();
+        match names.stat(dir)? {
+            None => names.create_dir_durably(dir)?,
+            Some(stat) if stat.kind != Kind::Dir => {
+                return Err(Error::NotADirectory { path: dir.to_path_buf(), found: "a file" });
+            }
+            Some(_) => {}
+        }
+        let claim = names.claim(dir).map_err(|error| match error.kind() {
+            std::io::ErrorKind::WouldBlock => Error::AlreadyOpen { dir: dir.to_path_buf() },
+            _ => Error::Io(error),
+        })?;
+        let lock = match owner {
+            Owner::DataDir => lock,
+            Owner::Log | Owner::Caller => {
+                let locked = DirAnchor::lock(&options.backend, dir, |names| names.lock_subdir(dir, DIR_LOCK));
+                let (anchor, lock) = locked.map_err(|error| match error.kind() {
+                    std::io::ErrorKind::WouldBlock => Error::Locked { path: error.path().to_path_buf() },
+                    _ => Error::Io(error),
+                })?;
+                options.backend = anchor.wrap(options.backend);
+                Some(Arc::new(lock))
+            }
+        };
+        let names = options.backend.names();
+        // Like the lock, the journal is next to the target of a symbolic link.
+        let target = (owner != Owner::DataDir && dir.is_symlink()).then(|| dir.canonicalize().ok()).flatten();
+        let parent = target.as_deref().unwrap_or(dir).parent().filter(|_| owner != Owner::DataDir);
+        if let Some(parent) = parent {
+            check_version(&*options.backend, parent)?;
+        }
+        if let Some(parent) = parent
+            && kseg_journal::exists(&*options.backend, parent)?
+        {
+            let cause = "its journal may hold records of this partition; open the directory as a store or `LogDir` \
+                         first, or run `kseg repair --write` on it";
+            return Err(Error::Metadata { path: parent.to_owned(), cause: cause.to_owned() });
+        }
+        let marker = dir.join(REPAIR_UNFINISHED);
+        if names.stat(&marker)?.is_some() {
+            let cause = "a repair was interrupted; run `kseg repair --write` again".to_owned();
+            return Err(Error::Metadata { path: marker, cause });
+        }
+        if owner == Owner::Log && names.stat(&dir.join(LEADER_EPOCHS))?.is_none() {
+            // This is the first open, and the caller may have created the directories.
+            names.sync_ancestors(dir)?;
+        }
+        let mut report = LoadReport::default();
+        let start_file = StartFile::read(&*options.backend, dir)?;
+        let is_start_unsynced = !options.clean && start_file.offset() > Some(options.log_start_offset);
+        options.log_start_offset = options.log_start_offset.max(start_file.offset().unwrap_or(Offset::ZERO));
+        let checkpoint = match owner {
+            Owner::Log => {
+                options.config =
+                    ConfigResolver::for_single_log(&*options.backend, dir, &partition, options.config)?;
+                checkpoint::remove_parent_marker(&*options.backend, dir, &mut report)?;
+                Some(Checkpoint::load(dir, &partition, &mut options)?)
+            }
+            Owner::DataDir => Checkpoint::adopt(dir, &mut options)?,
+            Owner::Caller => {
+                tiered = tiered || ConfigResolver::is_tiered_folder(&*options.backend, dir, &partition)?;
+                None
+            }
+        };
+        if tiered {
+            options.config.set_tiered();
+        }
+        if owner == Owner::Log && options.config.flush_ms < i64::MAX {
+            warn!(dir = %dir.display(), "flush.ms is only checked on append; use a LogDir to also flush an idle log");
+        }
+        let epochs = read_epochs(&*options.backend, dir)?;
+        let zero =
+            Mark { offset: Offset::ZERO, place: Some(LogPosition { segment: Offset::ZERO, position: 0 }) };
+        let lease = Lease::new(options.backend.clone(), dir);
+        let inner = Arc::new(Inner {
+            dir: dir.to_path_buf(),
+            partition,
+            backend: lease.backend(),
+            reader_backend: options.backend,
+            background_errors: BackgroundErrors::new(options.clock.clone()),
+            clock: options.clock,
+            scheduler: options.scheduler,
+            producer_expiration_ms: options.producer_expiration_ms,
+            batch_size_max: AtomicU64::new(batch_size_max(&options.config)),
+            config: Versioned::new(Arc::new(options.config)),
+            marks: Versioned::new(Marks {
+                log_start: options.log_start_offset,
+                deleted_before: Offset::ZERO,
+                log_end: zero,
+                high_watermark: zero,
+                tail_end: Offset::ZERO,
+                first_unstable: None,
+                recovery_point: options.recovery_point,
+                durable: options.recovery_point,
+                swaps: 0,
+                truncations: 0,
+                dropped_from: None,
+                ceiling: None,
+            }),
+            segments: Versioned::new(Arc::new(Segments::default())),
+            epochs: Versioned::new(epochs),
+            sealed: Mutex::new(()),
+            writer: Mutex::new(Writer {
+                producers: no_producers(options.producer_expiration_ms),
+                cuts: 0,
+                appends: 0,
+                observer: None,
+                cache: None,
+            }),
+            fence: Fence::default(),
+            last_flush_ms: AtomicI64::new(0),
+            oldest_retained_ms: AtomicI64::new(i64::MIN),
+            group_commit: GroupCommit::new(),
+            journal: Membership::new(),
+            tail: Tail::new(),
+            start_file,
+            deleted: Default::default(),
+            claims: shared.as_ref().filter(|shared| shared.manifest.is_store()).map(|_| Mutex::new(None)),
+            waiters: Waiters::new(shared.as_deref()),
+            truncations: RwLock::new(Default::default()),
+            closed: AtomicBool::new(false),
+            abandoned: AtomicBool::new(false),
+            verify_transactions: AtomicBool::new(options.verify_transactions),
+            epoch_file: Mutex::new(()),
+            file_tasks: RwLock::new(()),
+            // Start at 1, because the previous owner may not have synced the directory.
+            dir_changes: AtomicU64::new(1),
+            dir_changes_synced: AtomicU64::new(0),
+            pressure: shared.as_ref().map_or_else(Arc::default, |shared| shared.pressure.clone()),
+            shared,
+            checkpoint: checkpoint.map(Mutex::new),
+            folder_lock: Mutex::new(Some(FolderLock { _lease: lease, _claim: claim, _lock: lock })),
+        });
+        let mut resumed_at = Offset::ZERO;
+        inner.locked(|writer, deferred| {
+            let mut loading = Loading {
+                log: &inner,
+                clean: options.clean,
+                log_start: options.log_start_offset,
+                recovery_point: options.recovery_point,
+                unflushed: options.recovery_point,
+                report: &mut report,
+                doubts: ReplayWarnings::default(),
+                present: BTreeSet::new(),
+                emptied: BTreeSet::new(),
+                overflowed: None,
+                appended_part: None,
+                may_resume: !options.clean && kind == DirKind::Current,
+                resumed_at: &mut resumed_at,
+                has_no_producers: false,
+            };
+            let loaded =
+                loading.finish_swaps().and_then(|files| loading.load(writer, deferred, kind, &files));
+            let loaded = loaded.and_then(|()| {
+                let Some(checkpoint) = checkpoint else { return Ok(()) };
+                inner.marks.write().set_high_watermark(checkpoint.high_watermark);
+                inner.high_watermark_moved(writer);
+                inner.checkpoint_opened()
+            });
+            let doubts = std::mem::take(&mut loading.doubts);
+            (report.doubts, report.more_doubts) = doubts.into_parts();
+            if loaded.is_err() {
+                for segment in inner.segments().as_slice() {
+                    segment.abandon();
+                }
+            }
+            loaded?;
+            if let Some(observer) = options.observer {
+                observer.notify(inner.marks().high_watermark.offset);
+                writer.observer = Some(observer);
+            }
+            Ok(())
+        })?;
+        // The start may come from the start file or from a checkpoint, as it does in a restored directory.
+        if inner
+            .segments()
+            .as_slice()
+            .first()
+            .is_some_and(|first| first.base_offset() < inner.marks().log_start)
+        {
+            inner.locate_start_or_report();
+        }
+        inner.expire_producers_every(options.producer_expiration_check_ms);
+        report.log_events(dir);
+        let marks = inner.marks();
+        info!(
+            dir = %dir.display(),
+            segments = inner.segments().as_slice().len(),
+            log_start = marks.log_start.get(),
+            log_end = marks.log_end.offset.get(),
+            clean = options.clean,
+            "log loaded"
+        );
+        let mut log = Log { _flush_task: inner.group_commit.task_guard(), inner, report, resumed_at };
+        if is_start_unsynced {
+            log.inner.persist_start_file().inspect_err(|_| log.abandon())?;
+        }
+        log.restore_pending().inspect_err(|_| log.abandon())?;
+        log.inner.active()?.suspend();
+        Ok(log)
+    }
+}
+
+/// The file that exists in a partition folder while it is being repaired.
+pub(crate) const REPAIR_UNFINISHED: &str = own_files::REPAIR_UNFINISHED;
+
+fn read_epochs(backend: &dyn Backend, dir: &Path) -> Result<LeaderEpochCache> {
+    /// A sanity limit on the file size. Each epoch takes at most 32 bytes.
+    const LIMIT: u64 = 64 * 1024 * 1024;
+    let path = dir.join(LEADER_EPOCHS);
+    let Some(bytes) = backend.names().read(&path, LIMIT)? else {
+        backend.open(&path, OpenHow::CreateNew)?;
+        return Ok(LeaderEpochCache::new());
+    };
+    let entries = parse_epochs(&bytes).map_err(|e| Error::Checkpoint(e.in_file(&path)))?;
+    LeaderEpochCache::from_entries(entries)
+        .map_err(|e| Error::InvalidArgument { what: format!("{}: {e}", path.display()) })
+}
+
+struct Loading<'l> {
+    log: &'l Arc<Inner>,
+    /// Whether the log was closed cleanly and its tail is intact.
+    clean: bool,
+    log_start: Offset,
+    recovery_point: Offset,
+    /// The offset where recovery starts, unless `clean` is set.
+    unflushed: Offset,
+    report: &'l mut LoadReport,
+    doubts: ReplayWarnings,
+    /// The segment files in the latest directory listing.
+    present: BTreeSet<(Offset, FileKind)>,
+    /// Segments with an empty transaction index file.
+    emptied: BTreeSet<Offset>,
+    /// The last segment's base offset, if recovery split it and the parts are ready to be swapped in.
+    overflowed: Option<Offset>,
+    /// The base offset of the last part of a segment split by recovery. To match Kafka, its index interval
+    /// continues from its last index entry.
+    appended_part: Option<Offset>,
+    /// Whether the next segment to recover is the first, and may have a resume point.
+    may_resume: bool,
+    resumed_at: &'l mut Offset,
+    /// Whether recovery found no producer state at the log end, and wrote no snapshot there.
+    has_no_producers: bool,
+}
+
+impl Loading<'_> {
+    fn folder(&mut self) -> Folder<'_> {
+        Folder { backend: &*self.log.backend, dir: &self.log.dir, report: self.report }
+    }
+
+    /// Resolves interrupted swaps, and returns the remaining files. One may have restarted the log at a lower offset.
+    fn finish_swaps(&mut self) -> Result<Vec<SegmentFile>> {
+        let (files, start) = self.folder().finish_swaps()?;
+        let Some(start) = start else { return Ok(files) };
+
+        self.log_start = start;
+        self.recovery_point = start;
+        self.unflushed = start;
+        self.log.marks.write().log_start = start;
+
+        // This brings the copies in memory up to date.
+        self.log.checkpoint_truncated()?;
+        self.log.lower_start_file()?;
+        Ok(files)
+    }
+
+    fn path(&self, name: &str) -> PathBuf {
+        self.log.dir.join(name)
+    }
+
+    /// Opens and recovers the segments, then initializes the offsets, leader epochs and producer state.
+    fn load(
+        &mut self,
+        writer: &mut Writer,
+        deferred: &mut Deferred,
+        kind: DirKind,
+        files: &[SegmentFile],
+    ) -> Result<()> {
+        self.open_segments(files)?;
+        if kind != DirKind::Deleted {
+            self.verify_log_tail()?;
+        }
+        let stored_start = self.log_start;
+        if self.log.is_tiered()
+            && let Some(first) = self.log.segments().as_slice().first()
+        {
+            // Recovery empties a log that ends below its start, which would drop the epochs of the remote segments.
+            self.log_start = stored_start.min(first.base_offset());
+        }
+        let known_end = loop {
+            while let Some(split) = self.split_one()? {
+                self.finish_split(split, deferred)?;
+            }
+            self.rebuild_missing(writer)?;
+            let known_end = if kind == DirKind::Deleted { None } else { self.recover(writer)? };
+            let Some(split) = self.overflowed.take() else { break known_end };
+            self.finish_split(split, deferred)?;
+            self.report.recovered.clear();
+        };
+        self.log_start = stored_start;
+        let log = self.log;
+        if log.is_tiered() && known_end.is_some_and(|end| end < stored_start) {
+            let cause =
+                format!("the tiered partition ends below its log start {stored_start}; run `kseg repair`");
+            return Err(Error::Metadata { path: log.dir.clone(), cause });
+        }
+        if log.segments().active().is_none() {
+            let latest_epoch_start = log.epochs.read().latest().map_or(Offset::ZERO, |e| e.start_offset);
+            if log.is_tiered() && self.recovery_point.max(latest_epoch_start) > self.log_start {
+                // A segment at the log start would reuse the remote offsets and drop their epochs.
+                let cause =
+                    "the tiered partition has no local segment; copy it from another replica".to_owned();
+                return Err(Error::Metadata { path: log.dir.clone(), cause });
+            }
+            let segment = log.new_segment(self.log_start)?;
+            *log.segments.write() = Arc::new(Segments::default().with(segment));
+        }
+        let active = log.active()?;
+        active.activate().map_err(|e| log.wrap(e))?;
+        if self.appended_part == Some(active.base_offset()) {
+            active.count_from_last_entry().map_err(|e| log.wrap(e))?;
+        }
+        let log_end = match (kind, known_end) {
+            (DirKind::Deleted, _) => Offset::ZERO,
+            (_, Some(end)) => end,
+            (_, None) => active.next_offset().map_err(|e| log.wrap(e))?,
+        };
+        if kind != DirKind::Deleted {
+            self.check_aborted(log_end)?;
+        }
+        let first = log.segments().as_slice().first().map_or(Offset::ZERO, |s| s.base_offset());
+        let log_start = self.log_start.max(first);
+        if kind != DirKind::Deleted && log_end < self.recovery_point && !self.report.emptied {
+            self.report.missing_up_to = Some(self.recovery_point);
+        }
+        if self.clean && self.recovery_point > Offset::ZERO && log_end > self.recovery_point {
+            self.report.left_at = Some(self.recovery_point);
+        }
+        let recovery_point =
+            if self.clean && known_end.is_some() { log_end } else { self.recovery_point.min(log_end) };
+        // A store's empty partition keeps its first epoch. Removing it and adding it again would take four syncs.
+        let keeps_epoch = log_end == Offset::ZERO
+            && log.policy().is_embedded
+            && log
+                .epochs
+                .read()
+                .latest()
+                .is_some_and(|last| (last.epoch.get(), last.start_offset) == (0, log_end));
+        if !keeps_epoch && log.epochs.write().truncate_from_end(log_end).write == FileWrite::Background {
+            log.write_epochs_later(deferred);
+        }
+        if !log.is_tiered()
+            && log.epochs.write().truncate_from_start(self.log_start).write == FileWrite::Background
+        {
+            log.write_epochs_later(deferred);
+        }
+        {
+            let mut marks = log.marks.write();
+            marks.log_start = log_start;
+            let place = LogPosition { segment: active.base_offset(), position: active.size() };
+            marks.log_end = Mark { offset: log_end, place: Some(place) };
+            marks.high_watermark = Mark::at(log_start);
+            marks.recovery_point = recovery_point.max(log_start).min(log_end.max(log_start));
+            marks.durable = recovery_point;
+        }
+        let bases: BTreeSet<Offset> = log.segments().as_slice().iter().map(|s| s.base_offset()).collect();
+        // Removing the strays lists the snapshots.
+        writer.producers = no_producers(log.producer_expiration_ms);
+        log.remove_stray_snapshots(writer, &bases)?;
+        if self.has_no_producers {
+            log.restart_without_producers(writer, log_start, log_end)?;
+        } else {
+            log.rebuild_producers(writer, log_start, log_end, self.clean, &mut self.doubts)?;
+        }
+        log.last_flush_ms.store(log.clock.now_ms(), Ordering::Relaxed);
+        log.refresh_first_unstable(writer);
+        Ok(())
+    }
+}

@@ -1,0 +1,342 @@
+//! Crash recovery: validating unflushed segments, truncating a torn tail and repairing transaction indexes.
+
+use std::collections::BTreeSet;
+use std::sync::Arc;
+
+use kseg_format::{AbortedTransaction, CheckedBatch, Magic, Offset};
+use kseg_segment::{BatchReader, Checked, Cut, CutReason, FileKind, Overflow, Segment, Suffix, file_name};
+
+use super::Loading;
+use crate::error::{Error, Result};
+use crate::kafka::dir_shared::policy::OnGap;
+use crate::kafka::leader_epoch::FileWrite;
+use crate::kafka::partition::marks::LogPosition;
+use crate::kafka::partition::producer_tracking::{aborted_entry, observe};
+use crate::kafka::partition::restore::PENDING_FILE;
+use crate::kafka::partition::segment_list::Segments;
+use crate::kafka::partition::{Writer, batch_size_max};
+
+impl Loading<'_> {
+    /// Returns whether recovery will validate every batch of the segment at `base`.
+    pub(super) fn is_to_recover(&self, segments: &Segments, base: Offset) -> bool {
+        !self.clean && base >= self.first_unflushed(segments)
+    }
+
+    /// Checks that a cleanly closed log ends at its recovery point, because checksums do not cover base
+    /// offsets. If it does not and the last segment is corrupt, marks that segment for recovery.
+    ///
+    /// Kafka trusts the end offset, so it can reuse offsets or leave valid batches below the log start.
+    pub(super) fn verify_log_tail(&mut self) -> Result<()> {
+        let log = self.log;
+        let segments = log.segments();
+        let (Some(last), true) = (segments.active(), self.clean) else { return Ok(()) };
+        let expected = Some(self.recovery_point).filter(|&point| point > Offset::ZERO);
+        if !last.is_as_left(expected).map_err(|e| log.wrap(e))? {
+            self.clean = false;
+            self.unflushed = last.base_offset();
+        }
+        Ok(())
+    }
+
+    /// Returns the base offset of the first segment to recover.
+    fn first_unflushed(&self, segments: &Segments) -> Offset {
+        let index = segments.floor_index(self.unflushed).unwrap_or(0);
+        segments.as_slice().get(index).map_or(Offset::ZERO, |s| s.base_offset())
+    }
+
+    /// Recovers the unflushed segments, or only the tail after a clean shutdown. Returns the log end offset,
+    /// or `None` if no segment remains or a split is pending.
+    pub(super) fn recover(&mut self, writer: &mut Writer) -> Result<Option<Offset>> {
+        let log = self.log;
+        let segments = log.segments();
+        let mut end = None;
+        if self.clean {
+            if let Some(last) = segments.active() {
+                let recovered = last.recover_tail().map_err(|e| log.wrap(e))?;
+                end = Some(recovered.next_offset);
+                self.report.cuts.extend(recovered.cut);
+            }
+        } else {
+            let unflushed = segments.range(self.unflushed, Offset::new(i64::MAX))?.to_vec();
+            for (n, segment) in unflushed.iter().enumerate() {
+                let (next_offset, cut) = self.recover_segment(writer, segment, &unflushed[n + 1..])?;
+                if self.overflowed.is_some() {
+                    return Ok(None);
+                }
+                end = Some(next_offset);
+                self.report.recovered.push(segment.base_offset());
+                if let Some(cut) = cut {
+                    self.report.cuts.push(cut);
+                    break;
+                }
+            }
+            // Syncing the newest snapshot is enough. The next flush moves the recovery point to it or beyond,
+            // and a crash before then rebuilds all of them.
+            let wrote_snapshot = end.is_some() && !(self.has_no_producers && unflushed.len() == 1);
+            if let (true, Some(newest)) = (wrote_snapshot, writer.producers.latest_snapshot()) {
+                log.sync_snapshot(newest)?;
+            }
+            if end.is_none() {
+                end = match log.segments().active() {
+                    Some(last) => Some(last.next_offset().map_err(|e| log.wrap(e))?),
+                    None => None,
+                };
+            }
+        }
+        if end.is_some_and(|end| end < self.log_start) {
+            self.report.emptied = true;
+            let all = log.segments().as_slice().to_vec();
+            self.set_aside(&all)?;
+            if log.epochs.write().clear_and_flush().write != FileWrite::None {
+                log.write_epochs()?;
+            }
+            writer.producers = log.list_producers()?;
+            log.reset_producers(writer, self.log_start)?;
+            return Ok(None);
+        }
+        Ok(end)
+    }
+
+    /// Rebuilds invalid transaction indexes, which would expose aborted records to readers. An empty index
+    /// can result from truncation or corruption, so it is checked against the markers. Recovered segments are
+    /// skipped, because their indexes are new.
+    pub(super) fn check_aborted(&mut self, log_end: Offset) -> Result<()> {
+        let log = self.log;
+        let segments = log.segments();
+        for (n, segment) in segments.as_slice().iter().enumerate() {
+            let base = segment.base_offset();
+            if !self.present.contains(&(base, FileKind::TxnIndex)) || self.report.recovered.contains(&base) {
+                continue;
+            }
+            let end = segments.as_slice().get(n + 1).map_or(log_end, |next| next.base_offset());
+            let emptied = self.emptied.contains(&base) && segment.size() > 0;
+            if !emptied && segment.aborted_are_sound(end).map_err(|e| log.wrap(e))? {
+                continue;
+            }
+            let aborted = self.aborted_of(segment)?;
+            if emptied && aborted.is_empty() {
+                continue;
+            }
+            segment.replace_aborted(&aborted).map_err(|e| log.wrap(e))?;
+            self.report.aborted_rebuilt.push(base);
+        }
+        Ok(())
+    }
+
+    /// Replays a segment and returns the aborted transactions that end in it.
+    pub(super) fn aborted_of(&mut self, segment: &Segment) -> Result<Vec<AbortedTransaction>> {
+        let log = self.log;
+        let base = segment.base_offset();
+        let mut state = log.producers_at(self.log_start, base, &mut self.doubts)?;
+        let mut aborted = Vec::new();
+        let all = segment.region_from(None).map_err(|e| log.wrap(e))?;
+        let mut walk = BatchReader::new(&**all.file(), 0, segment.size());
+        // Skip corrupt batches. A read that reaches one reports it.
+        while let Some((position, batch)) = walk.next_readable(&mut |_, _| {}).map_err(|e| log.wrap(e))? {
+            // Replay warnings are recorded later, when the producer state is rebuilt.
+            let ended = observe(&mut state, &batch, LogPosition { segment: base, position });
+            aborted.extend(ended.unwrap_or_default().iter().filter_map(aborted_entry));
+        }
+        Ok(aborted)
+    }
+
+    /// Validates one segment and replays its leader epochs and producers. If it is corrupt, the `later`
+    /// segments are removed before it is truncated, so that a crash in between cannot leave a gap.
+    fn recover_segment(
+        &mut self,
+        writer: &mut Writer,
+        segment: &Segment,
+        later: &[Arc<Segment>],
+    ) -> Result<(Offset, Option<Cut>)> {
+        let log = self.log;
+        // Listing the directory for each segment would make recovery quadratic.
+        if self.report.recovered.is_empty() {
+            writer.producers = log.list_producers()?;
+        } else {
+            writer.producers.restart_from(crate::kafka::partition::producer_tracking::no_producers(
+                log.producer_expiration_ms,
+            ));
+        }
+        let base = segment.base_offset();
+        let mut known = log.segments();
+        if !self.present.contains(&(base, FileKind::OffsetIndex)) {
+            // Match Kafka, which recovers such a segment while it has loaded only the earlier ones.
+            known = Arc::new(known.without(|s| s.base_offset() >= base));
+        }
+        let point = if self.may_resume { log.resume_in(segment, self.recovery_point)? } else { None };
+        let start = point.map_or(base, |point| point.segment.next_offset());
+        if point.is_some() {
+            *self.resumed_at = start;
+        }
+        if point.is_some_and(|point| !point.has_producers) {
+            log.restart_without_producers(writer, self.log_start, start)?;
+        } else {
+            log.rebuild_producers_over(&known, writer, self.log_start, start, false, &mut self.doubts)?;
+        }
+        let producers = &mut writer.producers;
+        let mut latest = log.epochs.read().latest().map(|entry| entry.epoch);
+        let mut epochs_changed = false;
+        let mut indexed = Ok(());
+        let doubts = &mut self.doubts;
+        // The position and expected offset of the latest batch, if a gap precedes it.
+        let (mut expected, mut after_gap) = (start, None);
+        // Overflowing segments other than the last were already split, so overflow in them is corruption.
+        // The recovery point also advances with the log start, over records that were never synced.
+        let unsynced = if self.recovery_point > self.log_start { self.recovery_point } else { base };
+        let mut each = |position, batch: CheckedBatch<'_>| {
+            let header = batch.header();
+            after_gap = (header.base_offset() > Some(expected)).then_some((position, expected));
+            expected = header.next_offset();
+            if header.magic() != Magic::V2 {
+                return;
+            }
+            if let (Some(epoch), Some(base)) = (header.leader_epoch(), header.base_offset())
+                && latest.is_none_or(|latest| epoch > latest)
+                && log.epochs.write().assign(epoch, base).is_ok()
+            {
+                latest = Some(epoch);
+                epochs_changed = true;
+            }
+            let place = LogPosition { segment: segment.base_offset(), position };
+            let ended = observe(producers, &batch.into(), place).unwrap_or_else(|reason| {
+                let offset = header.base_offset().unwrap_or(header.last_offset());
+                doubts.add(segment.path(), Some(position), offset, reason);
+                Vec::new()
+            });
+            for ended in ended {
+                if let (Some(aborted), true) = (aborted_entry(&ended), indexed.is_ok()) {
+                    indexed = segment.append_aborted(&aborted);
+                }
+            }
+        };
+        let checked = match point {
+            Some(point) => segment.check_after(&point.segment, unsynced, Overflow::Cut, &mut each),
+            None => segment.check_unsynced(unsynced, Overflow::Cut, &mut each),
+        };
+        self.may_resume = false;
+        indexed.map_err(|e| log.wrap(e))?;
+        let checked = checked.map_err(|e| log.wrap(e))?;
+        if later.is_empty() && matches!(checked.damage, Some(CutReason::TooFar { .. })) {
+            let parts = segment.overflow(None).map_err(|e| log.wrap(e))?;
+            if !parts.is_empty() {
+                segment.split(&parts).map_err(|e| log.wrap(e))?;
+                self.overflowed = Some(base);
+                // Without an index, Kafka splits while loading and reopens the parts, resetting the index
+                // interval.
+                let with_index = self.present.contains(&(base, FileKind::OffsetIndex));
+                self.appended_part = parts.last().filter(|_| with_index).map(|part| part.base);
+                return Ok((base, None));
+            }
+        }
+        if let Some((position, offset)) = after_gap
+            && later.is_empty()
+            && self.is_gap_damage(offset)
+            && !matches!(checked.damage, Some(CutReason::OffsetsGoBack { .. }))
+        {
+            // The index that was just built would confirm the wrong offset to a repair.
+            log.backend
+                .names()
+                .replace(&self.path(&file_name(base, FileKind::OffsetIndex, Suffix::None)), &[])?;
+            return Err(Error::DurableRecordsCorrupt { path: segment.path(), position, offset });
+        }
+        if checked.damage.is_some() {
+            // A raised base offset passes the check, and makes the next batch look out of order.
+            let (position, offset) = after_gap
+                .filter(|_| matches!(checked.damage, Some(CutReason::OffsetsGoBack { .. })))
+                .unwrap_or((checked.valid_bytes, checked.next_offset));
+            if !self.may_truncate(segment, later, &checked, position, offset)? {
+                return Err(Error::DurableRecordsCorrupt { path: segment.path(), position, offset });
+            }
+            self.set_aside(later)?;
+        }
+        let recovered = segment.cut(checked).map_err(|e| log.wrap(e))?;
+        if epochs_changed {
+            log.write_epochs()?;
+        }
+        writer.producers.set_map_end(recovered.next_offset.max(writer.producers.map_end()));
+        // Do not recreate the snapshot of a removed segment. A snapshot holds one batch per producer, whereas
+        // replay recovers five.
+        let left = recovered.cut.is_some() && later.iter().any(|s| s.base_offset() == recovered.next_offset);
+        // An empty snapshot would cost a store's partition a third of its recovery.
+        let is_store = log.policy().is_embedded;
+        self.has_no_producers = is_store && later.is_empty() && writer.producers.is_empty();
+        if !left && !self.has_no_producers {
+            log.take_snapshot(writer, false)?;
+        }
+        Ok((recovered.next_offset, recovered.cut))
+    }
+
+    /// Returns whether a gap at `offset`, before the last batch of the log, shows that its base offset has changed.
+    fn is_gap_damage(&self, offset: Offset) -> bool {
+        let policy = self.log.policy();
+
+        // A store appends without gaps.
+        policy.is_embedded
+            && policy.protect_durable
+            && offset >= self.recovery_point.max(self.log_start)
+            && !self.log.config().cleanup_policy.compact
+    }
+
+    /// Returns whether the log may be truncated for the damage at `position`, where `offset` should start.
+    fn may_truncate(
+        &mut self,
+        segment: &Segment,
+        later: &[Arc<Segment>],
+        checked: &Checked,
+        position: u64,
+        offset: Offset,
+    ) -> Result<bool> {
+        let log = self.log;
+        let Some(dir) = &log.shared else { return Ok(true) };
+        let policy = dir.policy();
+        let has_pending = log.backend.names().stat(&self.path(PENDING_FILE))?.is_some();
+        let is_waiting = has_pending && policy.on_gap == OnGap::Wait;
+        if !is_waiting && !policy.protect_durable {
+            return Ok(true);
+        }
+
+        // A copy of a log that was being written can be older than its checkpoint.
+        let is_last = later.iter().all(|segment| segment.size() == 0);
+        let size_max = batch_size_max(&log.config());
+        if is_last && segment.has_unwritten_tail(checked, size_max).map_err(|e| log.wrap(e))? {
+            self.report.truncated_end = Some(offset);
+            return Ok(true);
+        }
+        if offset < self.recovery_point {
+            return Ok(false);
+        }
+
+        // The checkpointed recovery point lags behind the flushes, so the files must show what else was durable.
+        if !is_waiting && !policy.sync_before_roll {
+            return Ok(true);
+        }
+        // A truncation would also keep a batch whose base offset was raised.
+        if !is_last || position < checked.valid_bytes {
+            return Ok(false);
+        }
+
+        let remains = dir.inspector.inspect(&segment.path(), position, offset)?;
+        self.report.truncated_end = Some(remains.end);
+        Ok(!remains.is_durable)
+    }
+
+    /// Removes segments from the log, saving their data as `.cut` files and deleting their indexes.
+    fn set_aside(&mut self, gone: &[Arc<Segment>]) -> Result<()> {
+        if gone.is_empty() {
+            return Ok(());
+        }
+        let log = self.log;
+        let names = log.backend.names();
+        for segment in gone {
+            self.report.set_aside.extend(segment.set_aside().map_err(|e| log.wrap(e))?);
+            let snapshot = self.path(&file_name(segment.base_offset(), FileKind::Snapshot, Suffix::None));
+            names.remove(&snapshot)?;
+        }
+        // Sync before any new write. If the segments reappeared after a crash, the log would have a gap.
+        names.sync_dir(&log.dir)?;
+        let gone: BTreeSet<Offset> = gone.iter().map(|s| s.base_offset()).collect();
+        let kept = log.segments().without(|s| gone.contains(&s.base_offset()));
+        *log.segments.write() = Arc::new(kept);
+        Ok(())
+    }
+}

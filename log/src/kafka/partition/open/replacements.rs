@@ -1,0 +1,142 @@
+//! Finishing or rolling back interrupted deletions, compactions, swaps and splits.
+
+use std::path::{Path, PathBuf};
+
+use kseg_format::checkpoint_files::LEADER_EPOCHS;
+use kseg_format::{Offset, PartitionMetadata};
+use kseg_io_backends::{Backend, Entry, Kind};
+use kseg_segment::{FileName, Suffix, file_name, parse_file_name};
+
+use super::{Checkpoint, LoadReport, STATE_FILE};
+use crate::error::Result;
+use crate::kafka::partition::segment_swap::outcome::SwapOutcome;
+use crate::kafka::partition::segment_swap::parse_list_name;
+use crate::kafka::partition::start_file::StartFile;
+use crate::store::own_files::{self, Place};
+
+/// The name of a segment's file, its parsed form, and the file's size.
+pub(crate) type SegmentFile = (String, FileName, u64);
+
+/// A partition folder whose segments are not open.
+pub(crate) struct Folder<'a> {
+    pub(crate) backend: &'a dyn Backend,
+    pub(crate) dir: &'a Path,
+    pub(crate) report: &'a mut LoadReport,
+}
+
+impl Folder<'_> {
+    fn path(&self, name: &str) -> PathBuf {
+        self.dir.join(name)
+    }
+
+    /// Lists the segment files with their parsed names and sizes. Reports unrecognized files and
+    /// subdirectories.
+    fn files_among(&mut self, entries: Vec<Entry>) -> Result<Vec<SegmentFile>> {
+        let mut files = Vec::new();
+        let mut unknown = Vec::new();
+        for entry in entries {
+            let Some(name) = entry.name.to_str().filter(|_| entry.kind == Kind::File) else {
+                unknown.push(self.dir.join(&entry.name));
+                continue;
+            };
+            match parse_file_name(name) {
+                Some(parsed) => files.push((name.to_string(), parsed, entry.len)),
+                // An unfinished checkpoint write. The original file is still valid.
+                None if name.strip_suffix(".tmp") == Some(LEADER_EPOCHS) => self.remove(name)?,
+                None if is_auxiliary_file(name) || parse_list_name(name).is_some() => {}
+                None => unknown.push(self.path(name)),
+            }
+        }
+        unknown.sort();
+        self.report.unknown = unknown;
+        files.sort();
+        Ok(files)
+    }
+
+    /// Resolves interrupted operations as [`SwapOutcome`] decides. Returns the files that remain.
+    pub(crate) fn finish_replacements(&mut self) -> Result<Vec<SegmentFile>> {
+        self.finish_swaps().map(|(files, _)| files)
+    }
+
+    /// Works like [`finish_replacements`](Self::finish_replacements). Also returns the log start offset if a swap has lowered it.
+    pub(super) fn finish_swaps(&mut self) -> Result<(Vec<SegmentFile>, Option<Offset>)> {
+        let names = self.backend.names();
+        let entries = names.list(self.dir)?;
+        let list = |name: &str| Some((parse_list_name(name)?.1, name.to_owned()));
+        let lists: Vec<_> = entries.iter().filter_map(|entry| list(entry.name.to_str()?)).collect();
+        let mut files = self.files_among(entries)?;
+        if lists.is_empty() && files.iter().all(|file| file.1.suffix == Suffix::None) {
+            return Ok((files, None));
+        }
+        let outcome = SwapOutcome::read(
+            self.backend,
+            self.dir,
+            files.iter().map(|(name, file, _)| (name.as_str(), *file)),
+            lists.iter().map(|(suffix, name)| (name.as_str(), *suffix)),
+        )?;
+        // After another crash, a `.cleaned` file must still mark the `.swap` files that are incomplete.
+        files.sort_by_key(|(_, file, _)| (file.suffix == Suffix::Cleaned, *file));
+        let (mut kept, discarded): (Vec<_>, Vec<_>) =
+            files.into_iter().partition(|file| outcome.keeps(file.1));
+        for (name, ..) in discarded {
+            self.remove(&name)?;
+        }
+        kept.retain(|file| file.1.suffix == Suffix::Swap);
+        for (name, file, _) in &kept {
+            let to = self.path(&file_name(file.offset, file.kind, Suffix::None));
+            names.rename(&self.path(name), &to)?;
+            self.report.completed.push(to);
+        }
+        let start = if let SwapOutcome::Listed(list) = &outcome { list.start } else { None };
+        if let Some(start) = start {
+            self.lower_stored_start(start)?;
+        }
+        // Make the outcome durable before deleting the manifests.
+        if !kept.is_empty() || !lists.is_empty() {
+            names.sync_dir(self.dir)?;
+        }
+        if !lists.is_empty() {
+            lists.iter().try_for_each(|(_, name)| names.remove(&self.path(name)).map(drop))?;
+            names.sync_dir(self.dir)?;
+        }
+        Ok((self.files_among(names.list(self.dir)?)?, start))
+    }
+
+    /// Lowers the offsets in the folder's own files to `start`, where the log is now empty.
+    fn lower_stored_start(&self, start: Offset) -> Result<()> {
+        if StartFile::read(self.backend, self.dir)?.offset() > Some(start) {
+            StartFile::create(self.backend, self.dir, start)?;
+        }
+        if let Some(state) = Checkpoint::read(self.backend, self.dir)? {
+            self.backend.names().replace(&self.path(STATE_FILE), state.truncated_to(start).as_bytes())?;
+        }
+        Ok(())
+    }
+
+    pub(super) fn remove(&mut self, name: &str) -> Result<()> {
+        let path = self.path(name);
+        self.backend.names().remove(&path)?;
+        self.report.removed.push(path);
+        Ok(())
+    }
+}
+
+/// Returns whether `name` is a known non-segment file: metadata, a checkpoint, its temporary file or a `.cut`
+/// file.
+fn is_auxiliary_file(name: &str) -> bool {
+    let base = name.strip_suffix(".tmp").unwrap_or(name);
+    base == LEADER_EPOCHS
+        || base == PartitionMetadata::FILE_NAME
+        || own_files::contains(Place::Partition, name)
+        || name.ends_with(".checkpoint")
+        || is_cut(base)
+}
+
+/// Returns whether `name` ends in `.cut` or `.cut.N`.
+fn is_cut(name: &str) -> bool {
+    let base = match name.rsplit_once('.') {
+        Some((base, number)) if !number.is_empty() && number.bytes().all(|b| b.is_ascii_digit()) => base,
+        _ => name,
+    };
+    base.ends_with(".cut")
+}

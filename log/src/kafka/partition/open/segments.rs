@@ -1,0 +1,159 @@
+//! Loading segments, rebuilding missing indexes and splitting segments with offset overflow.
+
+use std::collections::BTreeSet;
+use std::sync::Arc;
+
+use kseg_format::Offset;
+use kseg_segment::{FileKind, Segment, Suffix, file_name};
+
+use super::{Loading, SegmentFile};
+use crate::error::Result;
+use crate::kafka::partition::Writer;
+use crate::kafka::partition::background::Deferred;
+
+impl Loading<'_> {
+    /// Opens each `.log` file as a segment, and deletes orphaned index files.
+    pub(super) fn open_segments(&mut self, files: &[SegmentFile]) -> Result<()> {
+        let present: BTreeSet<(Offset, FileKind)> = files.iter().map(|f| (f.1.offset, f.1.kind)).collect();
+        let log = self.log;
+        let config = log.segment_config();
+        let mut segments = Vec::new();
+        for (name, parsed, size) in files {
+            match parsed.kind {
+                FileKind::Log => {
+                    let now_ms = log.clock.now_ms();
+                    let canonical = file_name(parsed.offset, FileKind::Log, Suffix::None);
+                    if *name != canonical && files.iter().any(|(other, ..)| *other == canonical) {
+                        // Two files have the same base offset. Use the one with the canonical name.
+                        self.report.unknown.push(self.path(name));
+                        continue;
+                    }
+                    if *name != canonical {
+                        log.backend.names().rename(&self.path(name), &self.path(&canonical))?;
+                    }
+                    let segment = Segment::open(
+                        log.backend.clone(),
+                        &log.dir,
+                        parsed.offset,
+                        config.clone(),
+                        now_ms,
+                        *size,
+                    );
+                    segments.push(log.share_segment(segment.map_err(|e| log.wrap(e))?));
+                }
+                FileKind::OffsetIndex | FileKind::TimeIndex | FileKind::TxnIndex
+                    if !present.contains(&(parsed.offset, FileKind::Log)) =>
+                {
+                    self.folder().remove(name)?;
+                }
+                _ => {}
+            }
+        }
+        self.present = present;
+        let is_emptied = |(_, name, size): &&SegmentFile| name.kind == FileKind::TxnIndex && *size == 0;
+        self.emptied = files.iter().filter(is_emptied).map(|(_, name, _)| name.offset).collect();
+        *log.segments.write() = Arc::new(segments.into_iter().collect());
+        Ok(())
+    }
+
+    /// Returns whether the segment's offset index or time index is missing.
+    pub(super) fn lacks_index(&self, base: Offset) -> bool {
+        [FileKind::OffsetIndex, FileKind::TimeIndex].iter().any(|&kind| !self.present.contains(&(base, kind)))
+    }
+
+    /// Rebuilds missing indexes, except for segments that will be recovered anyway.
+    ///
+    /// If the offset index is missing, the segment's producers are also replayed and later snapshots are
+    /// discarded. A snapshot holds one batch per producer, whereas replay recovers five. This includes an
+    /// empty segment left by a roll, whose producer state comes from earlier batches if there is no snapshot.
+    ///
+    /// Source: Kafka `LogLoader.loadSegmentFiles`, which recovers such a segment.
+    pub(super) fn rebuild_missing(&mut self, writer: &mut Writer) -> Result<()> {
+        let log = self.log;
+        let segments = log.segments();
+        for (n, segment) in segments.as_slice().iter().enumerate() {
+            let base = segment.base_offset();
+            let to_recover = self.is_to_recover(&segments, base);
+            if !self.lacks_index(base) || to_recover {
+                continue;
+            }
+            if segment.size() > 0 {
+                segment.rebuild_indexes().map_err(|e| log.wrap(e))?;
+                self.report.rebuilt.push(base);
+            }
+            if self.present.contains(&(base, FileKind::OffsetIndex)) {
+                continue;
+            }
+            // The transaction index may have been lost too. Only a replay can show whether there was one.
+            if !self.present.contains(&(base, FileKind::TxnIndex)) {
+                let aborted = self.aborted_of(segment)?;
+                if !aborted.is_empty() {
+                    segment.replace_aborted(&aborted).map_err(|e| log.wrap(e))?;
+                    self.report.aborted_rebuilt.push(base);
+                }
+            }
+            if !self.clean {
+                continue;
+            }
+            let end = match segments.as_slice().get(n + 1) {
+                Some(next) => next.base_offset(),
+                None => segment.next_offset().map_err(|e| log.wrap(e))?,
+            };
+            if end <= self.log_start {
+                // The segment is below the log start. Later snapshots may be the only record of its
+                // producers.
+                continue;
+            }
+            writer.producers = log.list_producers()?;
+            let known = segments.without(|s| s.base_offset() >= base);
+            log.rebuild_producers_over(&known, writer, self.log_start, base, false, &mut self.doubts)?;
+            // Like recovery, scan the whole segment, including batches below the log start.
+            log.scan_producers(&mut writer.producers, segment, base, end, &mut self.doubts)?;
+            writer.producers.set_map_end(end.max(writer.producers.map_end()));
+            log.take_snapshot(writer, true)?;
+        }
+        Ok(())
+    }
+
+    /// Splits the first segment that needs a full scan and has offset overflow. Returns its base offset. The
+    /// last segment is handled during recovery instead.
+    ///
+    /// Source: Kafka `LogLoader.retryOnOffsetOverflow`.
+    pub(super) fn split_one(&mut self) -> Result<Option<Offset>> {
+        let log = self.log;
+        let segments = log.segments();
+        for pair in segments.as_slice().windows(2) {
+            let [segment, next] = pair else { continue };
+            let (base, limit) = (segment.base_offset(), next.base_offset());
+            let looked_at = self.lacks_index(base) || self.is_to_recover(&segments, base);
+            let may_overflow = limit.get().saturating_sub(base.get()) > i64::from(i32::MAX) + 1;
+            if !looked_at || !may_overflow {
+                continue;
+            }
+            let parts = segment.overflow(Some(limit)).map_err(|e| log.wrap(e))?;
+            if parts.is_empty() {
+                continue;
+            }
+            segment.split(&parts).map_err(|e| log.wrap(e))?;
+            return Ok(Some(base));
+        }
+        Ok(None)
+    }
+
+    /// Replaces a split segment with its parts. The first part keeps the original base offset, which makes
+    /// the swap crash-safe. It is deleted afterwards if it is empty.
+    pub(super) fn finish_split(&mut self, base: Offset, deferred: &mut Deferred) -> Result<()> {
+        self.report.split.push(base);
+        for segment in self.log.segments().as_slice() {
+            segment.abandon();
+        }
+        let files = self.folder().finish_replacements()?;
+        self.open_segments(&files)?;
+        let segments = self.log.segments();
+        if let Some(first) = segments.get(base).filter(|first| first.size() == 0) {
+            *self.log.segments.write() = Arc::new(segments.without(|s| s.base_offset() == base));
+            self.log.delete_later(vec![first.clone()], deferred)?;
+        }
+        Ok(())
+    }
+}

@@ -1,0 +1,533 @@
+//! Connects a log to its producer state: validating appends, storing snapshots and replaying batches.
+
+use std::collections::BTreeSet;
+use std::path::{Path, PathBuf};
+
+use kseg_format::{
+    AbortedTransaction, Batch, BatchHeader, Batches, Offset, Origin, ProducerEpoch, ProducerId, Sequence,
+};
+use kseg_io_backends::{Backend, IoError, Kind};
+use kseg_segment::{BatchReader, FileKind, Segment, Suffix, file_name, parse_file_name};
+
+use crate::error::{Error, Result};
+use crate::kafka::partition::marks::{LogPosition, Mark};
+use crate::kafka::partition::replay_warnings::{ProducerWarningReason, ReplayWarnings};
+use crate::kafka::partition::segment_list::Segments;
+use crate::kafka::partition::{Inner, Log, Writer};
+use crate::kafka::producer::{
+    BatchEffect, CompletedTransaction, EndMarker, ProducerBatch, ProducerState, ProducerUpdate,
+    SegmentPosition, SnapshotStore, TransactionRequest, TransactionVersion, VerificationGuard,
+};
+use crate::runtime::random::random;
+use crate::sync::Ordering;
+
+/// Kafka's defaults for `producer.id.expiration.ms`, `producer.id.expiration.check.interval.ms` and
+/// `transaction.max.timeout.ms`.
+pub(crate) const EXPIRATION_MS: i64 = 86_400_000;
+pub(crate) const EXPIRATION_CHECK_MS: u64 = 600_000;
+const TRANSACTION_TIMEOUT_MS_MAX: i64 = 900_000;
+
+/// A sanity limit on the file size. Each producer takes 46 bytes.
+const SNAPSHOT_SIZE_MAX: u64 = i32::MAX as u64;
+
+/// Creates an empty producer state.
+pub(crate) fn no_producers(expiration_ms: i64) -> ProducerState {
+    ProducerState::new(expiration_ms, TRANSACTION_TIMEOUT_MS_MAX)
+}
+
+/// The snapshot files of one partition directory.
+pub(crate) struct Snapshots<'l> {
+    backend: &'l dyn Backend,
+    dir: &'l Path,
+}
+
+impl<'l> Snapshots<'l> {
+    pub(crate) fn new(backend: &'l dyn Backend, dir: &'l Path) -> Self {
+        Snapshots { backend, dir }
+    }
+
+    fn path(&self, offset: Offset, suffix: Suffix) -> PathBuf {
+        self.dir.join(file_name(offset, FileKind::Snapshot, suffix))
+    }
+}
+
+impl SnapshotStore for Snapshots<'_> {
+    type Error = IoError;
+
+    fn list(&mut self) -> Result<Vec<Offset>, IoError> {
+        let entries = self.backend.names().list_names(self.dir)?;
+        let snapshots = entries.iter().filter(|e| e.kind == Kind::File).filter_map(|e| {
+            let name = parse_file_name(e.name.to_str()?)?;
+            (name.kind == FileKind::Snapshot && name.suffix == Suffix::None).then_some(name.offset)
+        });
+        Ok(snapshots.collect())
+    }
+
+    fn read(&mut self, offset: Offset) -> Result<Vec<u8>, IoError> {
+        // Treat a missing file as empty. It then fails to parse, and the previous snapshot is tried.
+        let bytes = self.backend.names().read(&self.path(offset, Suffix::None), SNAPSHOT_SIZE_MAX)?;
+        Ok(bytes.unwrap_or_default())
+    }
+
+    fn write(&mut self, offset: Offset, bytes: &[u8], durable: bool) -> Result<(), IoError> {
+        let (names, path) = (self.backend.names(), self.path(offset, Suffix::None));
+        let written = names.write(&path, bytes, durable);
+
+        // The log stays open on a full disk, and a later open would report the partial file as damage.
+        if written.as_ref().is_err_and(|error| error.verdict() == kseg_io_backends::Verdict::NoSpace) {
+            names.remove(&path)?;
+        }
+        written
+    }
+
+    fn delete(&mut self, offset: Offset) -> Result<(), IoError> {
+        self.backend.names().remove(&self.path(offset, Suffix::None)).map(|_| ())
+    }
+
+    fn mark_deleted(&mut self, offset: Offset) -> Result<bool, IoError> {
+        let from = self.path(offset, Suffix::None);
+        if self.backend.names().stat(&from)?.is_none() {
+            return Ok(false);
+        }
+        self.backend.names().rename(&from, &self.path(offset, Suffix::Deleted))?;
+        Ok(true)
+    }
+}
+
+/// A snapshot store that ignores writes and deletions.
+struct ReadOnly<'l>(Snapshots<'l>);
+
+impl SnapshotStore for ReadOnly<'_> {
+    type Error = IoError;
+
+    fn list(&mut self) -> Result<Vec<Offset>, IoError> {
+        self.0.list()
+    }
+
+    fn read(&mut self, offset: Offset) -> Result<Vec<u8>, IoError> {
+        self.0.read(offset)
+    }
+
+    fn write(&mut self, _: Offset, _: &[u8], _: bool) -> Result<(), IoError> {
+        Ok(())
+    }
+
+    fn delete(&mut self, _: Offset) -> Result<(), IoError> {
+        Ok(())
+    }
+
+    fn mark_deleted(&mut self, _: Offset) -> Result<bool, IoError> {
+        Ok(false)
+    }
+}
+
+/// The result of validating an append against the producer state.
+pub(crate) enum ProducerCheck {
+    /// The append is valid. Commit the update, if any, after writing.
+    Append(Option<ProducerUpdate>),
+    /// The append duplicates this batch.
+    Duplicate(ProducerBatch),
+}
+
+/// Parses the transaction marker of a control batch, whether or not it is flagged transactional. Returns
+/// `None` for a data batch, an empty batch or a batch without a producer ID.
+pub(crate) fn marker_of(batch: &Batch<'_>) -> Result<Option<EndMarker>, kseg_format::DecodeError> {
+    /// A generous decompression limit. Control records are tiny and normally uncompressed.
+    const LIMIT: usize = 1 << 20;
+    let header = batch.header();
+    if !header.is_control() || header.producer_id().is_none_or(|id| id.get() < 0) {
+        return Ok(None);
+    }
+    let mut scratch = Vec::new();
+    let Some(record) = batch.records(&mut scratch, LIMIT)?.next() else { return Ok(None) };
+    EndMarker::of(&record?).map(Some)
+}
+
+/// Replays a stored batch into `state`. Returns the transactions it ends, each with the last stable offset at
+/// that point.
+///
+/// # Errors
+/// Returns the reason if the batch was skipped. It remains in the log.
+pub(crate) fn observe(
+    state: &mut ProducerState,
+    batch: &Batch<'_>,
+    place: LogPosition,
+) -> Result<Vec<(CompletedTransaction, Offset)>, ProducerWarningReason> {
+    let mut ended = Vec::new();
+    if batch.header().producer_id().is_none() {
+        return Ok(ended);
+    }
+    let marker = marker_of(batch).map_err(ProducerWarningReason::Marker)?;
+    let mut update = ProducerUpdate::new(Origin::Replication, None);
+    let _ = update
+        .append_batch(state, batch.header(), marker.as_ref(), position(place))
+        .map_err(ProducerWarningReason::Producer)?;
+    for completed in state.commit(update) {
+        ended.push((completed, state.last_stable_offset(&completed)));
+        // This fails if the transaction was lost with a corrupt snapshot, which is reported separately.
+        let _ = state.complete(&completed);
+    }
+    Ok(ended)
+}
+
+/// Returns the transaction index entry for a transaction, if it was aborted.
+pub(crate) fn aborted_entry((ended, stable): &(CompletedTransaction, Offset)) -> Option<AbortedTransaction> {
+    ended.aborted.then_some(AbortedTransaction {
+        producer_id: ended.producer,
+        first_offset: ended.first_offset,
+        last_offset: ended.last_offset,
+        last_stable_offset: *stable,
+    })
+}
+
+fn position(place: LogPosition) -> Option<SegmentPosition> {
+    Some(SegmentPosition { segment_base: place.segment, position: u32::try_from(place.position).ok()? })
+}
+
+/// # Verifying transactions
+impl Log {
+    /// Starts or continues the verification of a producer's next transaction, and returns its guard.
+    ///
+    /// `sequence` is the base sequence of the transaction's first batch. Confirm the transaction with its
+    /// coordinator, then pass the guard when appending that batch. Returns `None` if the producer already has
+    /// an open transaction in this epoch.
+    ///
+    /// If [`verify_transactions`](Log::verify_transactions) is off, guards are still issued but appends do
+    /// not check them.
+    ///
+    /// # Errors
+    /// [`Error::Producer`] if `epoch` is below the producer's current epoch.
+    ///
+    /// Source: Kafka `UnifiedLog.maybeStartTransactionVerification`.
+    pub fn start_verification(
+        &self,
+        producer: ProducerId,
+        epoch: ProducerEpoch,
+        sequence: Sequence,
+        version: TransactionVersion,
+    ) -> Result<Option<VerificationGuard>> {
+        let log = &self.inner;
+        let (fresh, now_ms) = (VerificationGuard::new(random()), log.clock.now_ms());
+        let mut writer = log.writer.lock();
+        let guard = writer.producers.start_verification(producer, (epoch, sequence), version, fresh, now_ms);
+        guard.map_err(|source| Error::Producer { dir: log.dir.clone(), source })
+    }
+
+    /// Returns the guard of the producer's pending verification, if any.
+    pub fn verification_guard(&self, producer: ProducerId) -> Option<VerificationGuard> {
+        self.inner.writer.lock().producers.verification_guard(producer)
+    }
+
+    /// Sets whether starting a transaction requires a guard from
+    /// [`start_verification`](Log::start_verification). Applies from the next append.
+    pub fn verify_transactions(&self, on: bool) {
+        self.inner.verify_transactions.store(on, Ordering::Relaxed);
+    }
+}
+
+impl Inner {
+    /// Validates an append against the producer state. `place` is where it will be written.
+    pub(crate) fn check_producers(
+        &self,
+        writer: &Writer,
+        batches: &[u8],
+        origin: Origin,
+        request: TransactionRequest,
+        place: LogPosition,
+    ) -> Result<ProducerCheck> {
+        let version = (origin != Origin::Replication).then_some(request.version);
+        let mut update = ProducerUpdate::new(origin, version);
+        // Relaxed: a change only needs to affect later appends.
+        if self.verify_transactions.load(Ordering::Relaxed) {
+            update = update.verified_by(request.guard);
+        }
+        let mut walk = Batches::new(batches);
+        loop {
+            let at = walk.position();
+            let decode = |source| Error::Decode { dir: self.dir.clone(), position: at, source };
+            let Some(batch) = walk.next() else { break };
+            let batch = batch.map_err(decode)?;
+            if batch.header().producer_id().is_none() {
+                continue;
+            }
+            let marker = marker_of(&batch).map_err(decode)?;
+            let place = LogPosition { position: place.position + at as u64, ..place };
+            let effect =
+                update.append_batch(&writer.producers, batch.header(), marker.as_ref(), position(place));
+            match effect.map_err(|source| Error::Producer { dir: self.dir.clone(), source })? {
+                BatchEffect::Duplicate(batch) => return Ok(ProducerCheck::Duplicate(batch)),
+                BatchEffect::Nothing | BatchEffect::Data | BatchEffect::Marker(_) => {}
+            }
+        }
+        Ok(ProducerCheck::Append(Some(update)))
+    }
+
+    /// Applies an append that was written to `active` and ends before `next`. An aborted transaction is
+    /// indexed before it is completed, so that readers always know to skip its records.
+    pub(crate) fn commit_producers(
+        &self,
+        writer: &mut Writer,
+        active: &Segment,
+        update: Option<ProducerUpdate>,
+        next: Offset,
+    ) -> Result<()> {
+        let state = &mut writer.producers;
+        if let Some(update) = update {
+            for completed in state.commit(update) {
+                let stable = state.last_stable_offset(&completed);
+                if let Some(aborted) = aborted_entry(&(completed, stable)) {
+                    active.append_aborted(&aborted).map_err(|e| self.wrap(e))?;
+                }
+                // This fails if the transaction was lost with a corrupt snapshot.
+                let _ = state.complete(&completed);
+            }
+        }
+        state.set_map_end(next);
+        Ok(())
+    }
+
+    pub(crate) fn snapshots(&self) -> Snapshots<'_> {
+        Snapshots::new(&*self.backend, &self.dir)
+    }
+
+    /// Writes a snapshot of the current producer state, unless one exists.
+    pub(crate) fn take_snapshot(&self, writer: &mut Writer, durable: bool) -> Result<()> {
+        writer.producers.take_snapshot(&mut self.snapshots(), durable)?;
+        Ok(())
+    }
+
+    /// Works like [`take_snapshot`](Self::take_snapshot) without a sync. Returns the path of a new snapshot.
+    pub(crate) fn write_snapshot(&self, writer: &mut Writer) -> Result<Option<std::path::PathBuf>> {
+        let offset = writer.producers.take_snapshot(&mut self.snapshots(), false)?;
+        Ok(offset.map(|offset| self.snapshots().path(offset, Suffix::None)))
+    }
+
+    /// Returns whether a clean shutdown needs no snapshot. Without any, kseg and Kafka assume that there are no producers.
+    ///
+    /// A log with several segments keeps its snapshots, because they shorten the recovery after a crash.
+    pub(crate) fn needs_no_snapshot(&self, writer: &Writer) -> bool {
+        self.policy().is_embedded
+            && writer.producers.is_empty()
+            && writer.producers.latest_snapshot().is_none()
+            && self.segments().as_slice().len() == 1
+    }
+
+    /// Syncs the snapshot at `offset`, if it still exists.
+    pub(crate) fn sync_snapshot(&self, offset: Offset) -> Result<()> {
+        match self.backend.names().sync_file(&self.snapshots().path(offset, Suffix::None)) {
+            Err(error) if error.verdict() == kseg_io_backends::Verdict::Absent => Ok(()),
+            synced => self.fence_on(synced.map_err(Error::from)),
+        }
+    }
+
+    pub(crate) fn remove_stray_snapshots(&self, writer: &mut Writer, bases: &BTreeSet<Offset>) -> Result<()> {
+        writer.producers.remove_stray_snapshots(&mut self.snapshots(), bases)?;
+        Ok(())
+    }
+
+    /// Clears the producer state and deletes all snapshots.
+    pub(crate) fn reset_producers(&self, writer: &mut Writer, offset: Offset) -> Result<()> {
+        writer.producers.truncate_fully_and_start_at(&mut self.snapshots(), offset)?;
+        Ok(())
+    }
+
+    /// Creates an empty producer state with the directory's list of snapshots.
+    pub(crate) fn list_producers(&self) -> Result<ProducerState> {
+        let mut state = no_producers(self.producer_expiration_ms);
+        state.list_snapshots(&mut self.snapshots())?;
+        Ok(state)
+    }
+
+    /// Rebuilds the producer state up to `end` from the newest snapshot and later batches. Takes snapshots at
+    /// `end` and at the base offsets of the last two segments.
+    ///
+    /// Source: Kafka `UnifiedLog.rebuildProducerState`.
+    pub(crate) fn rebuild_producers(
+        &self,
+        writer: &mut Writer,
+        log_start: Offset,
+        end: Offset,
+        clean: bool,
+        doubts: &mut ReplayWarnings,
+    ) -> Result<()> {
+        self.rebuild_producers_over(&self.segments(), writer, log_start, end, clean, doubts)
+    }
+
+    /// Like [`rebuild_producers`](Self::rebuild_producers) for an empty state that is known to stay empty up to `end`.
+    pub(crate) fn restart_without_producers(
+        &self,
+        writer: &mut Writer,
+        log_start: Offset,
+        end: Offset,
+    ) -> Result<()> {
+        writer.producers.set_map_end(end);
+        writer.producers.truncate_and_reload(&mut self.snapshots(), log_start, end, self.clock.now_ms())?;
+        Ok(())
+    }
+
+    /// Like [`rebuild_producers`](Self::rebuild_producers), but uses only `segments`.
+    pub(crate) fn rebuild_producers_over(
+        &self,
+        segments: &Segments,
+        writer: &mut Writer,
+        log_start: Offset,
+        end: Offset,
+        clean: bool,
+        doubts: &mut ReplayWarnings,
+    ) -> Result<()> {
+        let last_two: Vec<Offset> = segments
+            .as_slice()
+            .iter()
+            .rev()
+            .take(2)
+            .map(|s| s.base_offset())
+            .collect::<Vec<_>>()
+            .into_iter()
+            .rev()
+            .collect();
+        if clean && self.needs_no_snapshot(writer) {
+            writer.producers.set_map_end(end);
+            return Ok(());
+        }
+        if clean && writer.producers.latest_snapshot().is_none() {
+            for offset in last_two.into_iter().chain([end]) {
+                writer.producers.set_map_end(offset);
+                self.take_snapshot(writer, true)?;
+            }
+            return Ok(());
+        }
+        let nothing_to_lose = writer.producers.is_empty() && writer.producers.map_end() >= end;
+        let now_ms = self.clock.now_ms();
+        for discarded in
+            writer.producers.truncate_and_reload(&mut self.snapshots(), log_start, end, now_ms)?
+        {
+            let path = self.dir.join(file_name(discarded.offset, FileKind::Snapshot, Suffix::None));
+            doubts.add(path, None, discarded.offset, ProducerWarningReason::Snapshot(discarded));
+        }
+        let from = writer.producers.map_end();
+        if end > from && !nothing_to_lose {
+            for segment in segments.range(from, end)? {
+                let map_end = writer.producers.map_end();
+                let start = segment.base_offset().max(map_end).max(log_start);
+                writer.producers.set_map_end(start);
+                if last_two.contains(&segment.base_offset()) {
+                    self.take_snapshot(writer, true)?;
+                }
+                self.scan_producers(&mut writer.producers, segment, start, end, doubts)?;
+            }
+        }
+        writer.producers.set_map_end(end);
+        self.take_snapshot(writer, true)
+    }
+
+    /// Like [`rebuild_producers`](Self::rebuild_producers) for an open log. Warnings are reported as
+    /// background errors.
+    pub(crate) fn rebuild_producers_again(
+        &self,
+        writer: &mut Writer,
+        log_start: Offset,
+        end: Offset,
+    ) -> Result<()> {
+        let mut doubts = ReplayWarnings::default();
+        match self.rebuild_producers(writer, log_start, end, false, &mut doubts) {
+            // A snapshot only shortens recovery, so a truncation works on a full disk.
+            Err(Error::Io(error)) if error.verdict() == kseg_io_backends::Verdict::NoSpace => {
+                self.backend
+                    .names()
+                    .remove(&self.snapshots().path(writer.producers.map_end(), Suffix::None))?;
+                writer.producers = self.producers_at(log_start, end, &mut doubts)?;
+                writer.producers.set_map_end(end);
+            }
+            rebuilt => rebuilt?,
+        }
+        for doubt in doubts.into_parts().0 {
+            self.background_errors.note("rebuild-producers", Err::<(), _>(doubt.to_string()));
+        }
+        Ok(())
+    }
+
+    /// Computes the producer state at `end` from the newest usable snapshot and later batches, without
+    /// modifying files.
+    pub(crate) fn producers_at(
+        &self,
+        log_start: Offset,
+        end: Offset,
+        doubts: &mut ReplayWarnings,
+    ) -> Result<ProducerState> {
+        let mut store = ReadOnly(self.snapshots());
+        let mut state = no_producers(self.producer_expiration_ms);
+        state.list_snapshots(&mut store)?;
+        // A corrupt snapshot is reported later, when it is deleted.
+        let _ = state.truncate_and_reload(&mut store, log_start, end, self.clock.now_ms())?;
+        for segment in self.segments().range(state.map_end(), end.max(state.map_end()))? {
+            let start = segment.base_offset().max(state.map_end()).max(log_start);
+            self.scan_producers(&mut state, segment, start, end, doubts)?;
+        }
+        Ok(state)
+    }
+
+    /// Replays a segment's batches in `start..end` as a single update.
+    pub(crate) fn scan_producers(
+        &self,
+        state: &mut ProducerState,
+        segment: &Segment,
+        start: Offset,
+        end: Offset,
+        doubts: &mut ReplayWarnings,
+    ) -> Result<()> {
+        let from = match segment.translate(start) {
+            Ok(Some(found)) => found.position,
+            Ok(None) => return Ok(()),
+            // Scan from the beginning and skip batches below `start`.
+            Err(kseg_segment::Error::Corrupt { .. }) => 0,
+            Err(e) => return Err(self.wrap(e)),
+        };
+        let all = segment.region_from(None).map_err(|e| self.wrap(e))?;
+        let mut walk = BatchReader::new(&**all.file(), from, segment.size());
+        let mut update = ProducerUpdate::new(Origin::Replication, None);
+        let mut next = start;
+        loop {
+            // Report an unreadable batch and continue with the next.
+            let mut passed =
+                |at, e| doubts.add(segment.path(), Some(at), next, ProducerWarningReason::Batch(e));
+            let found = walk.next_readable(&mut passed).map_err(|e| self.wrap(e))?;
+            let Some((position_in_file, batch)) = found else { break };
+            let header: BatchHeader = *batch.header();
+            if header.last_offset() >= end && header.base_offset().is_none_or(|base| base >= end) {
+                break;
+            }
+            if header.last_offset() < start {
+                continue;
+            }
+            next = header.next_offset();
+            if header.producer_id().is_none() {
+                continue;
+            }
+            let place = LogPosition { segment: segment.base_offset(), position: position_in_file };
+            let added = marker_of(&batch).map_err(ProducerWarningReason::Marker).and_then(|marker| {
+                update
+                    .append_batch(state, &header, marker.as_ref(), position(place))
+                    .map_err(ProducerWarningReason::Producer)
+            });
+            // A batch that conflicts with the state is reported but stays in the log.
+            if let Err(reason) = added {
+                let offset = header.base_offset().unwrap_or(header.last_offset());
+                doubts.add(segment.path(), Some(position_in_file), offset, reason);
+            }
+        }
+        for completed in state.commit(update) {
+            let _ = state.complete(&completed);
+        }
+        Ok(())
+    }
+
+    /// Returns the first unstable offset and its location.
+    pub(crate) fn first_unstable_mark(&self, writer: &Writer) -> Option<Mark> {
+        writer.producers.first_unstable().map(|start| Mark {
+            offset: start.offset,
+            place: start
+                .position
+                .map(|p| LogPosition { segment: p.segment_base, position: u64::from(p.position) }),
+        })
+    }
+}

@@ -1,0 +1,345 @@
+//! The read path: resolving an offset to a region of a segment file.
+
+use std::sync::Arc;
+
+use kseg_format::{AbortedTransaction, Offset};
+use kseg_segment::{FileRegion, Segment, SegmentRead};
+
+use crate::error::{Error, Result};
+use crate::kafka::partition::marks::{LogPosition, Mark, Marks};
+use crate::kafka::partition::segment_list::Segments;
+use crate::kafka::partition::{Inner, Log};
+use crate::sync::yield_now;
+
+/// The isolation level of a read, which determines the offset where it stops.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
+pub enum Isolation {
+    /// Reads up to the log end offset. Used by followers.
+    LogEnd,
+    /// Reads up to the high watermark. Used by `read_uncommitted` consumers.
+    HighWatermark,
+    /// Reads up to the last stable offset and lists aborted transactions. Used by `read_committed` consumers.
+    Committed,
+}
+
+/// The result of [`Log::read`].
+#[derive(Clone, Debug)]
+#[non_exhaustive]
+pub struct Fetch {
+    /// The base offset of the first batch. It is at or below the requested offset, unless that offset is in a
+    /// gap. For a read at the end of the readable range, it is that end offset.
+    pub offset: Offset,
+    /// The segment and byte position of `offset`, if known.
+    pub place: Option<LogPosition>,
+    /// The data, or `None` if there is nothing to read. It starts at a batch boundary and may end with a
+    /// partial batch.
+    pub region: Option<FileRegion>,
+    /// Whether the region is too short to hold its first batch.
+    pub first_incomplete: bool,
+    /// All aborted transactions with records in the region, and possibly others. Only set for
+    /// [`Isolation::Committed`].
+    pub aborted: Option<Vec<AbortedTransaction>>,
+}
+
+impl Fetch {
+    /// Returns the size of the data in bytes.
+    pub fn len(&self) -> usize {
+        self.region.as_ref().map_or(0, FileRegion::len)
+    }
+
+    /// Returns `true` if the read returned no data.
+    pub fn is_empty(&self) -> bool {
+        self.len() == 0
+    }
+
+    fn nothing(mark: Mark, isolation: Isolation) -> Self {
+        let aborted = (isolation == Isolation::Committed).then(Vec::new);
+        Fetch { offset: mark.offset, place: mark.place, region: None, first_incomplete: false, aborted }
+    }
+}
+
+/// # Reading raw batches
+impl Log {
+    /// Reads up to `max_bytes` from one segment, starting with the batch that contains `start`.
+    ///
+    /// With `min_one`, the first batch is returned in full even if it exceeds `max_bytes`. That batch may
+    /// include records below `start`. If `start` is in a gap, the read begins at the next batch.
+    ///
+    /// A read does not wait for the I/O of an append, roll or flush. The returned region stays readable after
+    /// the segment is deleted or the log is closed.
+    ///
+    /// # Errors
+    /// [`Error::OffsetOutOfRange`] if `start` is below the log start offset or above the log end offset.
+    /// [`Error::Segment`] if a batch header cannot be read.
+    ///
+    /// Source: Kafka `UnifiedLog.read`.
+    ///
+    /// # Examples
+    /// ```
+    /// # mod fixture { include!(concat!(env!("CARGO_MANIFEST_DIR"), "/doctest/fixture.rs")); }
+    /// # let log = fixture::log(&["a", "b", "c"])?;
+    /// use kseg_log::{Isolation, Offset};
+    ///
+    /// // The log holds "a", "b" and "c" at offsets 0 to 2.
+    /// let fetch = log.read(Offset::ZERO, 1 << 20, Isolation::LogEnd, true)?;
+    /// let batches = fetch.region.expect("the log is not empty").to_bytes()?;
+    /// assert_eq!(batches.len() as u64, log.size());
+    /// # Ok::<(), Box<dyn std::error::Error>>(())
+    /// ```
+    pub fn read(
+        &self,
+        start: Offset,
+        max_bytes: usize,
+        isolation: Isolation,
+        min_one: bool,
+    ) -> Result<Fetch> {
+        self.inner.check_health()?;
+        self.inner.track_health(self.inner.read(start, max_bytes, isolation, min_one))
+    }
+
+    /// Returns the aborted transactions that start below `to`, searching from the segment that contains
+    /// `from`.
+    ///
+    /// The result includes transactions that ended before `from` in that segment. It is empty if `from` is
+    /// below the first segment.
+    ///
+    /// # Errors
+    /// [`Error::Segment`] if a transaction index cannot be read.
+    ///
+    /// Source: Kafka `UnifiedLog.collectAbortedTransactions`.
+    pub fn aborted_transactions(&self, from: Offset, to: Offset) -> Result<Vec<AbortedTransaction>> {
+        self.inner.aborted_from_segment_of(from, self.log_start_offset(), to)
+    }
+}
+
+impl Inner {
+    pub(crate) fn read(
+        &self,
+        start: Offset,
+        max_bytes: usize,
+        isolation: Isolation,
+        min_one: bool,
+    ) -> Result<Fetch> {
+        loop {
+            let (marks, segments) = (self.marks(), self.segments());
+            if marks.swaps != segments.swaps() {
+                // A swap has updated the list but not yet the marks. It does no I/O in between, so yield and
+                // retry.
+                yield_now();
+                continue;
+            }
+            let read = self.read_in(&segments, marks, start, max_bytes, isolation, min_one);
+            // A segment that was replaced or deleted may be gone by the time it is opened.
+            if read.is_ok() || Arc::ptr_eq(&segments, &self.segments()) {
+                return read;
+            }
+        }
+    }
+
+    fn read_in(
+        &self,
+        segments: &Segments,
+        marks: Marks,
+        start: Offset,
+        max_bytes: usize,
+        isolation: Isolation,
+        min_one: bool,
+    ) -> Result<Fetch> {
+        if start < marks.log_start {
+            return Err(self.out_of_range(start, marks.log_start, marks.log_end.offset));
+        }
+        let end = match isolation {
+            Isolation::LogEnd => marks.log_end,
+            Isolation::HighWatermark => self.locate_mark(segments, marks.high_watermark)?,
+            Isolation::Committed => self.locate_mark(segments, marks.last_stable())?,
+        };
+        let floor = segments.floor_index(start);
+        let (Some(floor), true) = (floor, start <= marks.log_end.offset) else {
+            return Err(self.out_of_range(start, marks.log_start, marks.log_end.offset));
+        };
+        if start == end.offset {
+            return Ok(Fetch::nothing(end, isolation));
+        }
+        if start > end.offset {
+            return Ok(Fetch::nothing(self.look_up(segments, start)?, isolation));
+        }
+        for segment in &segments.as_slice()[floor..] {
+            let next = segments.above(segment.base_offset()).first().map(|next| next.base_offset());
+            let limit = next.unwrap_or(marks.log_end.offset);
+            if let Some(fetch) =
+                self.read_segment(segment, start, max_bytes, (end, limit), isolation, min_one)?
+            {
+                return Ok(fetch);
+            }
+        }
+        Ok(Fetch { aborted: None, ..Fetch::nothing(marks.log_end, isolation) })
+    }
+
+    /// Reads from one segment, retrying after a concurrent truncation.
+    fn read_segment(
+        &self,
+        segment: &Segment,
+        start: Offset,
+        max_bytes: usize,
+        (end, limit): (Mark, Offset),
+        isolation: Isolation,
+        min_one: bool,
+    ) -> Result<Option<Fetch>> {
+        loop {
+            let truncations = segment.truncations();
+            let base = segment.base_offset();
+            let until = match end.place {
+                Some(place) if base < place.segment => Some(segment.size()),
+                Some(place) if base == place.segment => Some(place.position.min(segment.size())),
+                _ => None,
+            };
+            let read = segment.read_before(start, max_bytes, until, min_one, Some(limit));
+            if segment.truncations() != truncations {
+                continue;
+            }
+            let Some(read) = read.map_err(|e| self.wrap(e))? else { return Ok(None) };
+            let aborted = match isolation {
+                Isolation::Committed => Some(self.aborted_in(segment, start, &read)?),
+                _ => None,
+            };
+            return Ok(Some(Fetch {
+                offset: read.batch_base_offset,
+                place: Some(LogPosition { segment: base, position: read.position }),
+                first_incomplete: read.first_incomplete,
+                region: Some(read.region).filter(|r| !r.is_empty()),
+                aborted,
+            }));
+        }
+    }
+
+    /// Returns the aborted transactions that may overlap `read` at or after `start`.
+    fn aborted_in(
+        &self,
+        segment: &Segment,
+        start: Offset,
+        read: &SegmentRead,
+    ) -> Result<Vec<AbortedTransaction>> {
+        let position = u32::try_from(read.position).unwrap_or(u32::MAX);
+        let bound =
+            segment.upper_bound_offset(position, read.region.len() as u64).map_err(|e| self.wrap(e))?;
+        let segments = self.segments();
+        let next = segments.above(segment.base_offset()).first().map(|s| s.base_offset());
+        let upper = bound.or(next).unwrap_or_else(|| self.marks().log_end.offset);
+        self.collect_aborted(&segments, segment.base_offset(), start, upper)
+    }
+
+    /// Collects the aborted transactions that overlap `from..upper`, searching from the segment at `base`.
+    fn collect_aborted(
+        &self,
+        segments: &Segments,
+        base: Offset,
+        from: Offset,
+        upper: Offset,
+    ) -> Result<Vec<AbortedTransaction>> {
+        let mut found = Vec::new();
+        for segment in segments.as_slice().iter().filter(|s| s.base_offset() >= base) {
+            let entries = segment.aborted().map_err(|e| self.wrap(e))?;
+            if AbortedTransaction::collect(entries, from, upper, &mut found) {
+                break;
+            }
+        }
+        Ok(found)
+    }
+
+    /// Collects the aborted transactions that overlap `least..to`, searching from the segment that contains
+    /// `from`.
+    pub(crate) fn aborted_from_segment_of(
+        &self,
+        from: Offset,
+        least: Offset,
+        to: Offset,
+    ) -> Result<Vec<AbortedTransaction>> {
+        let segments = self.segments();
+        let Some(floor) = segments.floor_index(from) else { return Ok(Vec::new()) };
+        let base = segments.as_slice()[floor].base_offset();
+        self.collect_aborted(&segments, base, least, to)
+    }
+
+    /// Resolves and caches the location of `mark`, without changing its offset.
+    fn locate_mark(&self, segments: &Segments, mark: Mark) -> Result<Mark> {
+        if mark.place.is_some() {
+            return Ok(mark);
+        }
+        let found = Mark { offset: mark.offset, ..self.look_up(segments, mark.offset)? };
+        let mut marks = self.marks.write();
+        if marks.swaps != segments.swaps() {
+            return Ok(found);
+        }
+        if marks.high_watermark == mark {
+            marks.high_watermark = found;
+        }
+        if marks.first_unstable == Some(mark) {
+            marks.first_unstable = Some(found);
+        }
+        Ok(found)
+    }
+
+    /// Locates the first batch that contains or follows `offset`, or else the log end. The result has no
+    /// location if `offset` is out of range.
+    fn look_up(&self, segments: &Segments, offset: Offset) -> Result<Mark> {
+        let log_end = self.marks().log_end;
+        if offset >= log_end.offset {
+            return Ok(if offset == log_end.offset { log_end } else { Mark::at(offset) });
+        }
+        let Some(floor) = segments.floor_index(offset) else { return Ok(Mark::at(offset)) };
+        for segment in &segments.as_slice()[floor..] {
+            if let Some(read) = segment.read(offset, 1, None, false).map_err(|e| self.wrap(e))? {
+                let place = LogPosition { segment: segment.base_offset(), position: read.position };
+                return Ok(Mark { offset: read.batch_base_offset, place: Some(place) });
+            }
+        }
+        Ok(log_end)
+    }
+
+    pub(crate) fn out_of_range(&self, offset: Offset, log_start: Offset, log_end: Offset) -> Error {
+        Error::OffsetOutOfRange { dir: self.dir.clone(), offset, log_start, log_end }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use kseg_format::{BatchOptions, LeaderEpoch, Origin, RecordBatchBuilder};
+
+    use super::*;
+    use crate::kafka::partition::open::OpenOptions;
+
+    #[test]
+    fn read_without_a_bound_position_returns_no_data() {
+        let backend = kseg_io_backends::open("memory").expect("memory is always there");
+        let log = Log::open(std::path::Path::new("/data/t-0"), OpenOptions::new(backend)).expect("a log");
+        for n in 0..6 {
+            if n == 2 || n == 4 {
+                log.roll(None).expect("a roll");
+            }
+            let mut batch = RecordBatchBuilder::new(BatchOptions::default());
+            batch.append(None, None, Some(b"v"), &[]).expect("a record");
+            let mut bytes = bytes::BytesMut::new();
+            batch.finish(&mut bytes).expect("a batch");
+            log.append_as_leader(bytes, LeaderEpoch::new(0), Origin::Client).expect("an append");
+        }
+        let segment = log.inner.segments().get(Offset::new(2)).expect("a segment").clone();
+        let first = Some(LogPosition { segment: Offset::ZERO, position: 0 });
+        for place in [None, first] {
+            let end = Mark { offset: Offset::new(4), place };
+            let fetch = log
+                .inner
+                .read_segment(
+                    &segment,
+                    Offset::new(3),
+                    100,
+                    (end, Offset::new(4)),
+                    Isolation::HighWatermark,
+                    true,
+                )
+                .expect("a read")
+                .expect("a batch");
+            let at = LogPosition { segment: Offset::new(2), position: segment.size() / 2 };
+            assert_eq!((fetch.offset.get(), fetch.place, fetch.len()), (3, Some(at), 0));
+        }
+    }
+}

@@ -1,0 +1,242 @@
+//! Deleting old segments and records. `retention/policy.rs` selects the segments.
+
+pub(crate) mod policy;
+
+use std::sync::Arc;
+
+use kseg_format::Offset;
+use kseg_segment::{Segment, Suffix};
+use tracing::info;
+
+use crate::error::{Error, PolicyReason, Result};
+use crate::kafka::partition::background::Deferred;
+use crate::kafka::partition::offloaded::Offloaded;
+use crate::kafka::partition::retention::policy::{KeepReason, RetentionLimit, SegmentFacts, plan_retention};
+use crate::kafka::partition::{Inner, Log, Writer};
+use crate::sync::Ordering;
+
+/// The result of a retention pass.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct RetentionReport {
+    /// Number of segments that were removed.
+    pub deleted: usize,
+    /// For each limit applied, the base offset of the oldest segment kept and the reason. Use this to find a
+    /// segment whose future timestamp blocks retention.
+    pub held_back: Vec<(RetentionLimit, Offset, KeepReason)>,
+}
+
+/// # Retention
+impl Log {
+    /// Deletes the oldest segments that are below the log start offset or exceed `retention.bytes` or
+    /// `retention.ms`.
+    ///
+    /// The size and time limits apply only if `cleanup.policy` includes `delete`. Only a prefix of the log is
+    /// deleted, and never a segment with records at or above the high watermark. If every segment qualifies,
+    /// the log rolls first. A tiered topic loses nothing, because only its broker knows which segments are uploaded.
+    /// The limits also do not apply to a store's partition that has segments in an archive.
+    ///
+    /// The log start offset is raised before segments are removed. Files are renamed immediately and deleted
+    /// after `file.delete.delay.ms`. Regions from earlier reads stay readable.
+    ///
+    /// # Errors
+    /// [`Error::Segment`] or [`Error::Io`] if a file operation fails.
+    ///
+    /// Source: Kafka `UnifiedLog.deleteOldSegments`.
+    ///
+    /// # Examples
+    /// ```
+    /// # mod fixture { include!(concat!(env!("CARGO_MANIFEST_DIR"), "/doctest/fixture.rs")); }
+    /// # let log = fixture::log(&["a", "b", "c"])?;
+    /// // The log has one segment, whose records are older than `retention.ms`.
+    /// assert_eq!(log.delete_old_segments()?.deleted, 0); // they are not committed yet
+    /// log.advance_high_watermark(log.log_end_offset());
+    /// assert_eq!(log.delete_old_segments()?.deleted, 1);
+    /// # Ok::<(), Box<dyn std::error::Error>>(())
+    /// ```
+    pub fn delete_old_segments(&self) -> Result<RetentionReport> {
+        self.apply_retention(true)
+    }
+
+    /// Deletes the segments below the log start offset, and with `apply_limits` those that retention selects.
+    pub(crate) fn apply_retention(&self, apply_limits: bool) -> Result<RetentionReport> {
+        self.inner.locked_with_sealed(|writer, deferred| {
+            self.inner.check_writable()?;
+            let config = self.inner.config();
+            let mut done = RetentionReport::default();
+            if config.remote_storage_enable {
+                return Ok(done);
+            }
+            let log_start = self.inner.marks().log_start;
+            self.inner.retain(writer, deferred, RetentionLimit::StartOffset(log_start), &mut done)?;
+            // Only its store knows which segments of an offloaded partition are archived.
+            let marker = self.inner.dir.join(Offloaded::FILE_NAME);
+            let has_limit = config.retention_ms >= 0 || config.retention_bytes >= 0;
+            if apply_limits
+                && config.cleanup_policy.delete
+                && has_limit
+                && self.inner.backend.names().stat(&marker)?.is_none()
+            {
+                let total = self.inner.segments().size();
+                self.inner.retain(
+                    writer,
+                    deferred,
+                    RetentionLimit::Size { total, limit: config.retention_bytes },
+                    &mut done,
+                )?;
+                let now_ms = self.inner.clock.now_ms();
+                self.inner.retain(
+                    writer,
+                    deferred,
+                    RetentionLimit::Time { now_ms, limit_ms: config.retention_ms },
+                    &mut done,
+                )?;
+            }
+            Ok(done)
+        })
+    }
+
+    /// Deletes the records below `offset`, or below the high watermark if it is `None`. Returns the new log
+    /// start offset.
+    ///
+    /// The records become unreadable immediately. Later retention passes free the space in whole segments.
+    ///
+    /// # Errors
+    /// [`Error::OffsetOutOfRange`] if `offset` is negative or above the high watermark. [`Error::Policy`] for
+    /// a Kafka internal topic, a tiered topic, or if `cleanup.policy` is `compact` without `delete`.
+    ///
+    /// Source: Kafka `Partition.deleteRecordsOnLeader`, `ReplicaManager.deleteRecordsOnLocalLog`.
+    ///
+    /// # Examples
+    /// ```
+    /// # mod fixture { include!(concat!(env!("CARGO_MANIFEST_DIR"), "/doctest/fixture.rs")); }
+    /// # let log = fixture::log(&["a", "b", "c"])?;
+    /// use kseg_log::Offset;
+    ///
+    /// // The log holds "a", "b" and "c" at offsets 0 to 2.
+    /// log.advance_high_watermark(log.log_end_offset());
+    /// log.delete_records_before(Some(Offset::new(2)))?;
+    /// assert_eq!(log.log_start_offset(), Offset::new(2));
+    /// # Ok::<(), Box<dyn std::error::Error>>(())
+    /// ```
+    pub fn delete_records_before(&self, offset: Option<Offset>) -> Result<Offset> {
+        let log = &self.inner;
+        log.check_deletable()?;
+        log.locked(|writer, deferred| {
+            let marks = log.marks();
+            let high_watermark = marks.high_watermark.offset;
+            let offset = offset.unwrap_or(high_watermark);
+            if offset < Offset::ZERO {
+                return Err(log.out_of_range(offset, marks.log_start, high_watermark));
+            }
+            log.increment_log_start(writer, deferred, offset)?;
+            log.checkpoint_log_start()?;
+            Ok(log.marks().log_start)
+        })
+    }
+}
+
+impl Inner {
+    /// Fails if the topic does not allow deleting records by offset.
+    pub(crate) fn check_deletable(&self) -> Result<()> {
+        self.check_not_tiered()?;
+        let policy = self.config().cleanup_policy;
+        let reason = if self.partition.is_internal() {
+            Some(PolicyReason::InternalTopic)
+        } else {
+            (policy.compact && !policy.delete).then_some(PolicyReason::CompactOnly)
+        };
+        if let Some(reason) = reason {
+            return Err(Error::Policy { dir: self.dir.clone(), reason });
+        }
+        Ok(())
+    }
+
+    fn retain(
+        self: &Arc<Self>,
+        writer: &mut Writer,
+        deferred: &mut Deferred,
+        limit: RetentionLimit,
+        done: &mut RetentionReport,
+    ) -> Result<()> {
+        let segments = self.segments();
+        let list = segments.as_slice();
+        let marks = self.marks();
+        let facts = list.iter().enumerate().map(|(n, segment)| {
+            let time_ms = match limit {
+                RetentionLimit::Time { now_ms, limit_ms } => match segment.retention_time_ms() {
+                    Ok(time_ms) if now_ms.saturating_sub(time_ms) > limit_ms => {
+                        segment.verified_retention_time_ms()
+                    }
+                    indexed => indexed,
+                }
+                .map_err(|e| self.wrap(e))?,
+                _ => 0,
+            };
+            Ok::<_, Error>(SegmentFacts {
+                base_offset: segment.base_offset(),
+                end_offset: list.get(n + 1).map_or(marks.log_end.offset, |next| next.base_offset()),
+                size: segment.size(),
+                last: n + 1 == list.len(),
+                time_ms,
+            })
+        });
+        let decision = plan_retention(facts, marks.high_watermark.offset, limit)?;
+        if let RetentionLimit::Time { .. } = limit {
+            let time_ms = match decision.held_back {
+                Some((_, KeepReason::WithinLimit { time_ms: Some(ms) })) => ms,
+                _ => i64::MIN,
+            };
+            self.oldest_retained_ms.store(time_ms, Ordering::Relaxed);
+        }
+        if let Some((base, why)) = decision.held_back {
+            done.held_back.push((limit, base, why));
+        }
+        if decision.count > 0 {
+            let gone = &list[..decision.count];
+            let bases: Vec<i64> = gone.iter().map(|s| s.base_offset().get()).collect();
+            info!(dir = %self.dir.display(), ?bases, ?limit, "deleting segments");
+            self.delete_oldest(writer, deferred, gone)?;
+        }
+        done.deleted += decision.count;
+        Ok(())
+    }
+
+    fn delete_oldest(
+        self: &Arc<Self>,
+        writer: &mut Writer,
+        deferred: &mut Deferred,
+        oldest: &[Arc<Segment>],
+    ) -> Result<()> {
+        if oldest.len() == self.segments().as_slice().len() {
+            self.roll(writer, deferred, None)?;
+        }
+        // A roll may have replaced an empty active segment in place; that one is no longer in the list.
+        let segments = self.segments();
+        let mut gone: Vec<_> = oldest
+            .iter()
+            .filter(|s| segments.get(s.base_offset()).is_some_and(|t| Arc::ptr_eq(s, t)))
+            .cloned()
+            .collect();
+        let mut bases: Vec<_> = gone.iter().map(|s| s.base_offset()).collect();
+        let without = |bases: &[Offset]| segments.without(|s| bases.binary_search(&s.base_offset()).is_ok());
+        if let Some(first) = without(&bases).as_slice().first() {
+            self.increment_log_start(writer, deferred, first.base_offset())?;
+        }
+        self.withdraw_deleted()?;
+        // A segment whose `.log` file keeps its name stays in the list for the next pass. Otherwise the log start offset would
+        // not be checkpointed, and the deleted records would be back after a restart.
+        let mut left = 0;
+        let renamed = gone.iter().try_for_each(|segment| {
+            let before = segment.path();
+            let renamed = segment.rename(Suffix::Deleted);
+            left += usize::from(segment.path() != before);
+            renamed
+        });
+        gone.truncate(left);
+        bases.truncate(left);
+        *self.segments.write() = Arc::new(without(&bases));
+        self.delete_later(gone, deferred)?;
+        self.delete_snapshots_later(writer, &bases, deferred)?;
+        renamed.map_err(|e| self.wrap(e))
+    }
+}

@@ -1,0 +1,181 @@
+//! Rolling: seal the active segment, start the next.
+
+use std::sync::Arc;
+
+use kseg_format::Offset;
+use kseg_segment::{FileKind, Segment, Suffix, file_name};
+use tracing::info;
+
+use crate::error::{Error, Result};
+use crate::kafka::partition::background::Deferred;
+use crate::kafka::partition::marks::LogPosition;
+use crate::kafka::partition::{Inner, Log, Writer};
+use crate::sync::Ordering;
+
+/// # Rolling segments
+impl Log {
+    /// Seals the active segment, starts a new one and returns its base offset.
+    ///
+    /// The base offset is the log end offset or `expected`, whichever is higher. An empty active segment with
+    /// the same base offset is replaced. The flush of the sealed segment is submitted to the log's scheduler.
+    ///
+    /// # Errors
+    /// [`Error::Roll`] if a non-empty segment already has the new base offset, or the active segment starts
+    /// above it.
+    ///
+    /// Source: Kafka `UnifiedLog.roll`, `LocalLog.roll`.
+    pub fn roll(&self, expected: Option<Offset>) -> Result<Offset> {
+        self.inner.locked(|writer, deferred| {
+            self.inner.check_writable()?;
+            self.inner.roll(writer, deferred, expected)
+        })
+    }
+
+    /// Rolls if the active segment has at least `size_min` bytes and is larger than the free disk space.
+    ///
+    /// Segments then get smaller as the disk fills, so a lowered retention limit can free space by deleting some.
+    ///
+    /// # Errors
+    /// The same as [`roll`](Self::roll).
+    pub fn roll_if_space_is_low(&self, size_min: u64) -> Result<()> {
+        let (size, names) = (self.active_size()?, self.inner.backend.names());
+        if size >= size_min && names.available_space(self.dir()).is_some_and(|free| free < size) {
+            self.roll(None)?;
+        }
+        Ok(())
+    }
+
+    /// Raises the log end to `offset` by rolling there, which preserves a trailing gap in the offsets.
+    pub(crate) fn end_at(&self, offset: Offset) -> Result<()> {
+        self.inner.locked(|writer, deferred| {
+            self.inner.check_writable()?;
+            if self.inner.log_end() < offset {
+                let base = self.inner.roll(writer, deferred, Some(offset))?;
+                self.inner.marks.write().set_log_end(base, LogPosition { segment: base, position: 0 });
+            }
+            Ok(())
+        })
+    }
+}
+
+impl Inner {
+    pub(crate) fn roll(
+        self: &Arc<Self>,
+        writer: &mut Writer,
+        deferred: &mut Deferred,
+        expected: Option<Offset>,
+    ) -> Result<Offset> {
+        let log_end = self.marks().log_end.offset;
+        let base = expected.map_or(log_end, |e| e.max(log_end));
+        let active = self.active()?;
+        let segments = self.segments();
+        let segment = if segments.get(base).is_some() {
+            if active.base_offset() != base || active.size() > 0 {
+                return Err(Error::Roll { dir: self.dir.clone(), base, active: active.base_offset() });
+            }
+            // An empty segment can have a full index, so replace it (KAFKA-6388). Kafka opens both indexes to
+            // log a warning, so create both files here too.
+            active.open_indexes().map_err(|e| self.wrap(e))?;
+
+            // Without its only segment, the log would reopen at offset 0.
+            let is_only = segments.as_slice().len() == 1 && base > Offset::ZERO;
+            if is_only {
+                self.finish_or_fence(self.begin_restart(&[], base))?;
+            }
+            let replaced = self.replace_empty(active, deferred);
+            if is_only && !self.fence.is_set() {
+                let synced = self.backend.names().sync_dir(&self.dir).map_err(Error::Io);
+                self.finish_or_fence(synced.and_then(|()| self.end_restart(base)))?;
+            }
+            replaced?
+        } else if base < active.base_offset() {
+            return Err(Error::Roll { dir: self.dir.clone(), base, active: active.base_offset() });
+        } else {
+            for kind in FileKind::OF_SEGMENT {
+                let path = self.dir.join(file_name(base, kind, Suffix::None));
+                if self.backend.names().remove(&path)? {
+                    let why = "deleted a stale file that had the new segment's name";
+                    self.background_errors.note("roll", Err::<(), _>(format!("{}: {why}", path.display())));
+                }
+            }
+            self.fence_on(active.seal().map_err(|e| self.wrap(e)))?;
+            if self.policy().sync_before_roll {
+                self.fence_on(active.flush(false).map_err(|e| self.wrap(e)))?;
+            }
+            self.new_segment(base)?
+        };
+        *self.segments.write() = Arc::new(segments.with(segment));
+        {
+            let mut marks = self.marks.write();
+            marks.log_end.place = Some(LogPosition { segment: base, position: 0 });
+            marks.refresh_high_watermark();
+        }
+        writer.producers.set_map_end(base);
+        self.take_snapshot(writer, false)?;
+        self.high_watermark_moved(writer);
+        info!(dir = %self.dir.display(), base = base.get(), "segment rolled");
+        let log = Arc::downgrade(self);
+        deferred.push("flush-log", 0, move || {
+            let Some(log) = log.upgrade() else { return };
+            // A closed log is already flushed or deleted.
+            let closed = || log.closed.load(Ordering::Acquire);
+            if closed() {
+                return;
+            }
+            // The snapshot must be durable before the recovery point advances.
+            let synced = log.sync_snapshot(base);
+            // A failed flush fences the log, so the next append or flush reports it.
+            let flushed = synced.and_then(|()| log.flush_to(base, false));
+            log.settle_durable();
+            let flushed = flushed.and_then(|()| log.release_left_behind());
+            if !matches!(flushed, Err(Error::Closed { .. })) {
+                log.background_errors.note("flush-log", flushed);
+            }
+        });
+        self.checkpoint_rolled(deferred);
+        Ok(base)
+    }
+
+    /// Replaces the empty active segment. On failure, restores the old segment's file names so that appends
+    /// can continue.
+    fn replace_empty(
+        self: &Arc<Self>,
+        active: Arc<Segment>,
+        deferred: &mut Deferred,
+    ) -> Result<Arc<Segment>> {
+        let rename = |suffix| active.rename(suffix).map_err(|e| self.wrap(e));
+        let created = rename(Suffix::Deleted).and_then(|()| self.new_segment(active.base_offset()));
+        if created.is_ok() {
+            self.finish_or_fence(self.delete_later(vec![active], deferred))?;
+        } else {
+            self.finish_or_fence(rename(Suffix::None))?;
+            // The next flush syncs the directory. Pairs with `sync_dir_changes`.
+            self.dir_changes.fetch_add(1, Ordering::Release);
+        }
+        created
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use kseg_format::{BatchOptions, LeaderEpoch, Origin, RecordBatchBuilder};
+
+    use super::*;
+    use crate::kafka::partition::open::OpenOptions;
+
+    #[test]
+    fn roll_never_replaces_a_segment_with_data() {
+        let backend = kseg_io_backends::open("memory").expect("memory is always there");
+        let log = Log::open(std::path::Path::new("/data/t-0"), OpenOptions::new(backend)).expect("a log");
+        let mut batch = RecordBatchBuilder::new(BatchOptions::default());
+        batch.append(None, None, Some(b"v"), &[]).expect("a record");
+        let mut bytes = bytes::BytesMut::new();
+        batch.finish(&mut bytes).expect("a batch");
+        log.append_as_leader(bytes, LeaderEpoch::new(0), Origin::Client).expect("an append");
+        // Force a state that the API cannot produce: data beyond the log end offset.
+        log.inner.marks.write().log_end.offset = Offset::ZERO;
+        let refused = log.roll(None).expect_err("the base is taken");
+        assert_eq!((refused.kafka_name(), log.size()), ("KafkaException", 69));
+        assert_eq!(log.inner.segments().as_slice().len(), 1);
+    }
+}

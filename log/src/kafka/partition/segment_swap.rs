@@ -1,0 +1,584 @@
+//! The log's interface for compaction: listing sealed segments and producers, and swapping segments
+//! atomically.
+//!
+//! | Step | Action | After a crash |
+//! |---|---|---|
+//! | 1 | Write the new segments as `.cleaned` | Rolled back |
+//! | 2 | Write the manifest, `.sources.cleaned`, and sync the directory | Rolled back |
+//! | 3 | Rename `.cleaned` to `.swap` in descending order, the manifest last | Rolled back while the manifest is `.cleaned` |
+//! | 4 | Sync the directory. **The swap is now committed** | Finished |
+//! | 5 | Rename the old segments to `.deleted` | Finished |
+//! | 6 | Remove the `.swap` suffixes in ascending order, `.log` first | Finished |
+//! | 7 | Sync the directory and delete the manifest | Finished |
+//!
+//! The manifest ([`SwapList`]) makes recovery independent of the new segments' contents and of the order in
+//! which renames reach the disk. Without it, an old segment with no surviving records would remain, and a
+//! `.txnindex` could belong to either segment.
+//!
+//! Kafka has no manifest. It uses the offsets in the `.swap` files, which is correct if renames reach the
+//! disk in order. It treats kseg's manifest like any other swap file: it deletes it on rollback, or else
+//! renames it to `.sources` and ignores it.
+//!
+//! Source: Kafka `LocalLog.replaceSegments`, `LogLoader`.
+
+pub(crate) mod outcome;
+
+use std::collections::{BTreeMap, HashMap};
+use std::fmt::Write;
+use std::path::PathBuf;
+use std::sync::Arc;
+
+use kseg_format::{AbortedTransaction, Offset, ProducerEpoch, ProducerId};
+use kseg_segment::{FileKind, Finished, Replacement, Segment, Suffix, file_name, parse_file_name};
+
+use crate::error::{Error, Result};
+use crate::kafka::partition::background::Deferred;
+use crate::kafka::partition::{Inner, Log, Writer};
+use crate::sync::Ordering;
+
+/// The file extension of a swap manifest.
+const LIST: &str = "sources";
+
+/// A reference to a sealed (no longer active) segment. [`Log::replace_segments`] rejects it if the segment
+/// has changed since it was listed.
+#[derive(Clone, Debug)]
+pub struct SealedSegment {
+    segment: Arc<Segment>,
+    end: Offset,
+    size: u64,
+    cuts: u64,
+}
+
+impl SealedSegment {
+    /// Returns the segment.
+    pub fn segment(&self) -> &Arc<Segment> {
+        &self.segment
+    }
+
+    /// Returns the segment's base offset.
+    pub fn base_offset(&self) -> Offset {
+        self.segment.base_offset()
+    }
+
+    /// Returns the segment's exclusive end offset, which is the next segment's base offset.
+    pub fn end_offset(&self) -> Offset {
+        self.end
+    }
+
+    /// Returns the size of the segment's `.log` file in bytes.
+    pub fn size(&self) -> u64 {
+        self.size
+    }
+}
+
+/// A producer's last data offset and epoch, which compaction uses to preserve its state.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[allow(clippy::exhaustive_structs, reason = "compaction needs exactly these two fields")]
+pub struct LastRecord {
+    /// The last offset of the producer's latest data batch. `None` if unknown, for example after a
+    /// transaction marker bumped the epoch.
+    pub data: Option<Offset>,
+    /// The producer's current epoch.
+    pub epoch: Option<ProducerEpoch>,
+}
+
+/// # Compaction: replacing segments
+impl Log {
+    /// Returns the sealed segments, oldest first, and the active segment's base offset.
+    ///
+    /// # Errors
+    /// [`Error::Closed`] if the log has no active segment.
+    pub fn sealed_segments(&self) -> Result<(Vec<SealedSegment>, Offset)> {
+        let writer = self.inner.writer.lock();
+        let segments = self.inner.segments();
+        let active = self.inner.active()?.base_offset();
+        let list = segments.as_slice();
+        let sealed = list.windows(2).map(|pair| SealedSegment {
+            segment: pair[0].clone(),
+            end: pair[1].base_offset(),
+            size: pair[0].size(),
+            cuts: writer.cuts,
+        });
+        Ok((sealed.collect(), active))
+    }
+
+    /// Releases a sealed segment's file descriptor, and returns `true` if one was released.
+    ///
+    /// Call this while scanning many segments to stay within the descriptor limit. A segment that is not yet
+    /// durable stays open.
+    pub fn release_file(&self, sealed: &SealedSegment) -> bool {
+        let log = &self.inner;
+        if sealed.end > log.marks().recovery_point {
+            return false;
+        }
+        // Take the writer lock, because a truncation could make the segment active.
+        let _writer = log.writer.lock();
+        log.check_writable().is_ok() && sealed.segment.release_file()
+    }
+
+    /// The former name of [`release_file`](Self::release_file).
+    #[deprecated(note = "renamed to `release_file`")]
+    pub fn let_go(&self, sealed: &SealedSegment) -> bool {
+        self.release_file(sealed)
+    }
+
+    /// Returns the current time of the log's clock in Unix milliseconds.
+    pub fn now_ms(&self) -> i64 {
+        self.inner.clock.now_ms()
+    }
+
+    /// Returns the active segment's base offset.
+    ///
+    /// # Errors
+    /// [`Error::Closed`] if the log has no active segment.
+    pub fn active_base_offset(&self) -> Result<Offset> {
+        Ok(self.inner.active()?.base_offset())
+    }
+
+    /// Returns the active segment's size in bytes.
+    ///
+    /// # Errors
+    /// [`Error::Closed`] if the log has no active segment.
+    pub fn active_size(&self) -> Result<u64> {
+        Ok(self.inner.active()?.size())
+    }
+
+    /// Returns the last data offset and epoch of every tracked producer.
+    ///
+    /// Source: Kafka `UnifiedLog.lastRecordsOfActiveProducers`.
+    pub fn last_records_of_producers(&self) -> HashMap<ProducerId, LastRecord> {
+        let writer = self.inner.writer.lock();
+        let known = writer.producers.producers().into_iter();
+        known
+            .map(|p| {
+                (p.id(), LastRecord { data: p.batches().last().map(|b| b.last_offset()), epoch: p.epoch() })
+            })
+            .collect()
+    }
+
+    /// Returns the same as [`aborted_transactions`](Log::aborted_transactions), plus transactions that end
+    /// below the log start offset. Compaction needs them to remove aborted data together with its marker.
+    ///
+    /// # Errors
+    /// [`Error::Segment`] if a transaction index cannot be read.
+    pub fn aborted_for_cleaning(&self, from: Offset, to: Offset) -> Result<Vec<AbortedTransaction>> {
+        self.inner.aborted_from_segment_of(from, Offset::ZERO, to)
+    }
+
+    /// Creates a temporary `.cleaned` segment with base offset `base`, for use with
+    /// [`replace_segments`](Log::replace_segments).
+    ///
+    /// # Errors
+    /// [`Error::Closed`] or [`Error::Fenced`] if the log is not writable. [`Error::Segment`] if the files
+    /// cannot be created. [`Error::Policy`] for a tiered topic.
+    pub fn begin_replacement(&self, base: Offset) -> Result<Replacement> {
+        self.inner.check_writable()?;
+        self.inner.check_not_tiered()?;
+        let (backend, dir) = (self.inner.backend.clone(), &self.inner.dir);
+        let now_ms = self.inner.clock.now_ms();
+        Replacement::create(backend, dir, base, self.inner.segment_config(), now_ms)
+            .map_err(|e| self.inner.wrap(e))
+    }
+
+    /// Deletes the files of abandoned replacement segments and returns their number. Do not call this while a
+    /// replacement is being written.
+    ///
+    /// After a crash, a leftover file could make a committed swap look incomplete.
+    ///
+    /// # Errors
+    /// [`Error::Closed`] or [`Error::Fenced`] if the log is not writable. [`Error::Io`] if a deletion fails,
+    /// which is also recorded in [`last_background_error`](Log::last_background_error).
+    pub fn remove_unfinished_replacements(&self) -> Result<usize> {
+        self.inner.locked_with_sealed(|_, _| {
+            self.inner.check_writable()?;
+            let removed = self.inner.remove_with(Suffix::Cleaned);
+            let removed = removed.and_then(|removed| Ok(removed + self.inner.remove_lists()?));
+            // Record the error, because a caller that is handling another error may discard it.
+            self.inner.background_errors.note("remove-unfinished-replacements", removed.as_ref());
+            removed
+        })
+    }
+
+    /// Replaces the `old` segments with `new`, atomically and durably.
+    ///
+    /// Both must be in ascending order. `new` must be non-empty and within the offset range of `old`. Old
+    /// segments that retention has already deleted are skipped.
+    ///
+    /// Appends and reads continue during the swap, and regions from earlier reads stay readable. Truncation,
+    /// retention and close wait for it.
+    ///
+    /// # Errors
+    /// - [`Error::InvalidArgument`] if a new segment is outside the range of `old`. No file is touched.
+    /// - [`Error::Replaced`] if an old segment was truncated or replaced after it was listed.
+    /// - [`Error::Closed`] or [`Error::Fenced`] if the log is not writable.
+    /// - [`Error::Io`] or [`Error::Segment`] if a file operation fails.
+    ///
+    /// A swap that fails before it commits leaves the log unchanged and deletes the files of `new`. If it
+    /// fails during or after the commit, the log becomes read-only. Reopening it finishes or rolls back the
+    /// swap.
+    ///
+    /// Source: Kafka `LocalLog.replaceSegments`.
+    pub fn replace_segments(&self, old: &[SealedSegment], new: &[Finished]) -> Result<()> {
+        let log = &self.inner;
+        let range = old.first().zip(old.last()).map(|(first, last)| first.base_offset()..last.end);
+        if let Some(outside) =
+            new.iter().find(|n| range.as_ref().is_none_or(|range| !range.contains(&n.base)))
+        {
+            let range = range.map_or_else(|| "empty".to_owned(), |r| format!("{}..{}", r.start, r.end));
+            let what = format!(
+                "{}: replacement segment {} is outside the offset range of the segments it replaces ({range})",
+                log.dir.display(),
+                outside.base
+            );
+            return Err(Error::InvalidArgument { what });
+        }
+        // A replay could not tell the compacted batches from another program's. Only the active segment gets new chunks.
+        let left = log.leave_journal().map(drop);
+        let _sealed = log.sealed.lock();
+        let prepared = left.and_then(|()| log.withdraw_segments(range.unwrap_or_default()));
+        let replaced = log.replace(old, new, prepared);
+        // Only the next open knows the segments of a fenced log.
+        if !log.fence.is_set() {
+            log.renew_claim();
+        }
+        log.track_health(replaced)
+    }
+}
+
+/// A failure to commit a swap.
+enum SwapFailure {
+    /// The swap was not committed.
+    Before(Error),
+    /// The outcome is unknown until the log is reopened.
+    Unknown(Error),
+}
+
+impl From<Error> for SwapFailure {
+    fn from(error: Error) -> Self {
+        SwapFailure::Before(error)
+    }
+}
+
+impl Inner {
+    fn list_path(&self, base: Offset, suffix: Suffix) -> PathBuf {
+        self.dir.join(list_name(base, suffix))
+    }
+
+    /// Performs a swap. The caller holds the `sealed` lock, so no old segment can be removed meanwhile. The
+    /// writer lock is taken only to validate `old` and to publish the new list.
+    fn replace(
+        self: &Arc<Self>,
+        old: &[SealedSegment],
+        new: &[Finished],
+        prepared: Result<()>,
+    ) -> Result<()> {
+        let there = self.locked(|writer, _| {
+            self.check_writable()?;
+            Ok(self.unchanged_segments(writer, old))
+        })?;
+        if let Err(error) = self.check_descriptors() {
+            // By name, because listing the directory takes a descriptor.
+            for segment in new {
+                for &kind in &segment.kinds {
+                    let path = self.dir.join(file_name(segment.base, kind, Suffix::Cleaned));
+                    self.finish_or_fence(self.backend.names().remove(&path).map_err(Error::Io))?;
+                }
+            }
+            return Err(error);
+        }
+        let swapped = prepared.and(there).map_err(SwapFailure::Before).and_then(|going| {
+            self.begin_swap(&going, new)?;
+            Ok(going)
+        });
+        let going = match swapped {
+            Ok(going) => going,
+            Err(SwapFailure::Before(error)) => {
+                let undone = self.undo_swap();
+                if let Err(error) = &undone {
+                    // After further directory changes, the leftovers could look like a committed swap.
+                    self.fence.set(error);
+                }
+                return Err(error);
+            }
+            Err(SwapFailure::Unknown(error)) => {
+                self.fence.set(&error);
+                return Err(error);
+            }
+        };
+        // Submit deletions only on success, because a half-swapped log still reads the old files.
+        let mut later = Deferred::default();
+        self.finish_or_fence(self.finish_swap(&mut later, going, new))?;
+        self.submit_deferred(later);
+        Ok(())
+    }
+
+    /// Runs the swap up to and including its commit.
+    fn begin_swap(&self, going: &[Arc<Segment>], new: &[Finished]) -> Result<(), SwapFailure> {
+        let Some(first) = new.first() else {
+            return Err(Error::InvalidArgument {
+                what: "a segment swap requires at least one new segment".to_owned(),
+            }
+            .into());
+        };
+        let list = SwapList {
+            old: going.iter().map(|s| s.base_offset()).collect(),
+            new: new.iter().map(|n| (n.base, n.kinds.clone())).collect(),
+            start: None,
+        };
+        self.commit_swap(first.base, &list)
+    }
+
+    /// Commits a swap of the `old` segments for an empty one at `offset`. Until [`end_restart`](Self::end_restart), an open
+    /// finishes it.
+    pub(super) fn begin_restart(&self, old: &[Arc<Segment>], offset: Offset) -> Result<()> {
+        let names = self.backend.names();
+        let empty = self.dir.join(file_name(offset, FileKind::Log, Suffix::Cleaned));
+        // The cleaner may be writing a file of that name.
+        names.remove(&empty)?;
+        names.write(&empty, &[], false)?;
+
+        let list = SwapList {
+            old: old.iter().map(|segment| segment.base_offset()).collect(),
+            new: BTreeMap::from([(offset, vec![FileKind::Log])]),
+            start: Some(offset).filter(|_| offset < self.marks().log_start),
+        };
+        self.commit_swap(offset, &list)
+            .map_err(|(SwapFailure::Before(error) | SwapFailure::Unknown(error))| error)
+    }
+
+    /// Removes the files of a restart whose segment and offsets are durable.
+    pub(super) fn end_restart(&self, offset: Offset) -> Result<()> {
+        let names = self.backend.names();
+        names.remove(&self.dir.join(file_name(offset, FileKind::Log, Suffix::Swap)))?;
+        names.remove(&self.list_path(offset, Suffix::Swap))?;
+        Ok(names.sync_dir(&self.dir)?)
+    }
+
+    /// Writes the manifest, which is named after `base`, and commits it with its `.cleaned` files.
+    fn commit_swap(&self, base: Offset, list: &SwapList) -> Result<(), SwapFailure> {
+        let names = self.backend.names();
+        let io = |e| Error::Io(e);
+        let path = self.list_path(base, Suffix::Cleaned);
+        names.write(&path, list.print().as_bytes(), true).map_err(io)?;
+        names.sync_dir(&self.dir).map_err(io)?;
+        for (&base, kinds) in list.new.iter().rev() {
+            for &kind in kinds {
+                let name = |suffix| self.dir.join(file_name(base, kind, suffix));
+                names.rename(&name(Suffix::Cleaned), &name(Suffix::Swap)).map_err(io)?;
+            }
+        }
+        names.rename(&path, &self.list_path(base, Suffix::Swap)).map_err(io)?;
+        names.sync_dir(&self.dir).map_err(|e| SwapFailure::Unknown(Error::Io(e)))
+    }
+
+    /// Returns the segments of `old` that are still in the log. Fails if one has changed, or is missing but
+    /// not below the log start.
+    fn unchanged_segments(&self, writer: &Writer, old: &[SealedSegment]) -> Result<Vec<Arc<Segment>>> {
+        let (segments, log_start) = (self.segments(), self.marks().log_start);
+        let mut there = Vec::new();
+        for sealed in old {
+            let base = sealed.base_offset();
+            let same = segments.get(base).is_some_and(|s| Arc::ptr_eq(s, &sealed.segment));
+            let uncut = sealed.cuts == writer.cuts && sealed.segment.size() == sealed.size;
+            if same && uncut {
+                there.push(sealed.segment.clone());
+            } else if same || !uncut || segments.get(base).is_some() || sealed.end > log_start {
+                return Err(Error::Replaced { dir: self.dir.clone(), base });
+            }
+        }
+        Ok(there)
+    }
+
+    /// Rolls back an uncommitted swap.
+    fn undo_swap(&self) -> Result<()> {
+        self.remove_with(Suffix::Swap)?;
+        self.remove_with(Suffix::Cleaned)?;
+        // Delete the manifest last, because its `.cleaned` suffix marks the swap as uncommitted.
+        self.backend.names().sync_dir(&self.dir)?;
+        self.remove_lists()?;
+        Ok(())
+    }
+
+    /// Removes the files of segments that have this suffix.
+    fn remove_with(&self, suffix: Suffix) -> Result<usize> {
+        self.remove_named(|name| parse_file_name(name).is_some_and(|p| p.suffix == suffix))
+    }
+
+    pub(crate) fn remove_lists(&self) -> Result<usize> {
+        self.remove_named(|name| parse_list_name(name).is_some())
+    }
+
+    fn remove_named(&self, named: impl Fn(&str) -> bool) -> Result<usize> {
+        let names = self.backend.names();
+        let mut removed = 0;
+        for entry in names.list(&self.dir)? {
+            if entry.name.to_str().is_some_and(&named) {
+                removed += usize::from(names.remove(&self.dir.join(&entry.name))?);
+            }
+        }
+        Ok(removed)
+    }
+
+    /// Runs the steps after the commit.
+    fn finish_swap(
+        self: &Arc<Self>,
+        later: &mut Deferred,
+        old: Vec<Arc<Segment>>,
+        new: &[Finished],
+    ) -> Result<()> {
+        let gone: Vec<Offset> = old.iter().map(|s| s.base_offset()).collect();
+        self.delete_later(old.clone(), later)?;
+        let names = self.backend.names();
+        let mut segments = Vec::new();
+        for finished in new {
+            for &kind in &finished.kinds {
+                let name = |suffix| self.dir.join(file_name(finished.base, kind, suffix));
+                names.rename(&name(Suffix::Swap), &name(Suffix::None))?;
+            }
+            let segment = Segment::open(
+                self.backend.clone(),
+                &self.dir,
+                finished.base,
+                self.segment_config(),
+                self.clock.now_ms(),
+                finished.size,
+            );
+            segments.push(Arc::new(segment.map_err(|e| self.wrap(e))?));
+        }
+        names.sync_dir(&self.dir)?;
+        self.locked(|writer, _| {
+            // Update the list, then the marks. A reader that sees different swap counts retries.
+            let list = Arc::new(self.segments().swapped(&old, segments));
+            let swaps = list.swaps();
+            *self.segments.write() = list;
+            self.marks.write().forget_places(&gone, swaps);
+            writer.producers.forget_positions(&gone);
+            let lost: Vec<Offset> =
+                gone.iter().copied().filter(|base| new.iter().all(|n| n.base != *base)).collect();
+            // A failure here only leaves unused files.
+            let deleted = self.delete_snapshots_later(writer, &lost, later);
+            self.background_errors.note("delete-producer-snapshot", deleted);
+            Ok(())
+        })?;
+        // A leftover manifest would make the next open delete any new segment at an old base offset, so a
+        // failure here fences the log. No such segment can be created while the `sealed` lock is held.
+        if let Some(first) = new.first() {
+            names.remove(&self.list_path(first.base, Suffix::Swap))?;
+        }
+        // The next flush syncs the manifest's deletion before acknowledging data that replaying it could
+        // delete.
+        self.dir_changes.fetch_add(1, Ordering::Release);
+        Ok(())
+    }
+}
+
+/// The manifest of a swap, which lists its old and new segments.
+///
+/// ```text
+/// 0                              version
+/// old 0                          a segment to delete
+/// old 100
+/// new 0 log index timeindex      a new segment and its files
+/// start 0                        a lower log start offset, if the swap has one
+/// end
+/// ```
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub(crate) struct SwapList {
+    pub(crate) old: Vec<Offset>,
+    pub(crate) new: BTreeMap<Offset, Vec<FileKind>>,
+    pub(crate) start: Option<Offset>,
+}
+
+impl SwapList {
+    fn print(&self) -> String {
+        let mut text = String::from("0\n");
+        for base in &self.old {
+            let _ = writeln!(text, "old {base}");
+        }
+        for (base, kinds) in &self.new {
+            let _ = write!(text, "new {base}");
+            for kind in kinds {
+                let _ = write!(text, " {}", kind.extension());
+            }
+            text.push('\n');
+        }
+        if let Some(start) = self.start {
+            let _ = writeln!(text, "start {start}");
+        }
+        text.push_str("end\n");
+        text
+    }
+
+    /// Parses a manifest. Returns `None` if it is invalid or incomplete.
+    pub(crate) fn parse(bytes: &[u8]) -> Option<SwapList> {
+        let text = std::str::from_utf8(bytes).ok()?;
+        let mut lines = text.lines();
+        if lines.next()? != "0" {
+            return None;
+        }
+        let mut list = SwapList { old: Vec::new(), new: BTreeMap::new(), start: None };
+        let offset = |text: &str| text.parse().ok().filter(|&o| o >= 0).map(Offset::new);
+        loop {
+            let mut words = lines.next()?.split(' ');
+            match (words.next()?, words.next()) {
+                ("end", None) => return (!list.new.is_empty()).then_some(list),
+                ("old", Some(base)) => list.old.push(offset(base)?),
+                ("start", Some(start)) => list.start = Some(offset(start)?),
+                ("new", Some(base)) => {
+                    let kind = |word: &str| FileKind::OF_SEGMENT.into_iter().find(|k| k.extension() == word);
+                    list.new.insert(offset(base)?, words.map(kind).collect::<Option<_>>()?);
+                }
+                _ => return None,
+            }
+        }
+    }
+}
+
+/// Returns the file name of a manifest.
+pub(crate) fn list_name(base: Offset, suffix: Suffix) -> String {
+    format!("{:020}.{LIST}{}", base.get(), suffix.as_str())
+}
+
+/// Parses a manifest's file name into its base offset and suffix. Kafka may have removed the suffix.
+pub(crate) fn parse_list_name(name: &str) -> Option<(Offset, Suffix)> {
+    let (number, rest) = name.split_once('.')?;
+    if !number.bytes().all(|b| b.is_ascii_digit()) {
+        return None;
+    }
+    let suffix = rest.strip_prefix(LIST)?;
+    let suffix = [Suffix::None, Suffix::Cleaned, Suffix::Swap].into_iter().find(|s| s.as_str() == suffix)?;
+    Some((Offset::new(number.parse().ok()?), suffix))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn swap_list_round_trips_and_rejects_partial_input() {
+        let kinds = vec![FileKind::Log, FileKind::OffsetIndex, FileKind::TimeIndex, FileKind::TxnIndex];
+        let list = SwapList {
+            old: vec![Offset::new(0), Offset::new(7)],
+            new: [(Offset::new(0), kinds), (Offset::new(5), vec![FileKind::Log])].into(),
+            start: Some(Offset::ZERO),
+        };
+        let text = list.print();
+        assert_eq!(SwapList::parse(text.as_bytes()), Some(list));
+        for len in 0..text.len() - 1 {
+            assert_eq!(SwapList::parse(&text.as_bytes()[..len]), None, "{len}");
+        }
+        for wrong in ["1\nend\n", "0\nend\n", "0\nold -1\nnew 0 log\nend\n", "0\nnew 0 exe\nend\n"] {
+            assert_eq!(SwapList::parse(wrong.as_bytes()), None, "{wrong}");
+        }
+    }
+
+    #[test]
+    fn swap_list_names_round_trip() {
+        for suffix in [Suffix::None, Suffix::Cleaned, Suffix::Swap] {
+            let name = list_name(Offset::new(42), suffix);
+            assert_eq!(parse_list_name(&name), Some((Offset::new(42), suffix)));
+            assert_eq!(kseg_segment::parse_file_name(&name), None);
+        }
+        assert_eq!(parse_list_name("00000000000000000042.log.swap"), None);
+    }
+}

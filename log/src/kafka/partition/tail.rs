@@ -1,0 +1,419 @@
+//! The records of a log that are durable in the journal and not yet in a segment.
+//!
+//! A log is its segments plus this tail. The tail holds the small batches of the commits, as the journal does, and
+//! [`write_tail`](Inner::write_tail) combines them into larger ones. A batch leaves the tail only after the high watermark
+//! has passed it, so a reader that misses it here finds it in a segment.
+//!
+//! Lock order: `writing`, the log's writer lock, `blocks`, the log's marks.
+
+mod merge;
+pub(crate) mod recut;
+#[cfg(test)]
+#[cfg(not(loom))]
+mod tests;
+
+use std::collections::VecDeque;
+use std::io::ErrorKind;
+use std::ops::Range;
+use std::sync::Arc;
+
+use bytes::Bytes;
+use kseg_format::{Batch, Batches, Offset};
+use kseg_io_backends::IoError;
+
+use crate::error::Result;
+use crate::kafka::dir_shared::health::offline_on_panic;
+use crate::kafka::partition::Inner;
+use crate::kafka::partition::deletion::deleted_part;
+use crate::kafka::partition::marks::LogPosition;
+use crate::kafka::partition::read::Isolation;
+use crate::sync::{AtomicBool, AtomicUsize, Mutex, Ordering};
+
+/// The range of [`Budget::block_bytes`]. A read searches one block.
+pub(crate) const BLOCK_BYTES: Range<usize> = 512..16 << 10;
+
+#[derive(Debug)]
+pub(crate) struct Tail {
+    blocks: Mutex<Blocks>,
+    /// The size of the batches. It becomes 0 with Release after they are in the segments.
+    size: AtomicUsize,
+    /// Whether the last write failed. Relaxed: it only makes the next commit repeat that write.
+    failed: AtomicBool,
+    /// Held while the batches are written.
+    writing: Mutex<()>,
+}
+
+/// The settings and the memory that the tails of a directory share.
+#[derive(Debug)]
+pub(crate) struct Budget {
+    /// The bytes that are allocated. Relaxed: it publishes no other data.
+    pub(crate) used: AtomicUsize,
+    /// The size of a new block, unless one batch is larger. Relaxed: only commits use it.
+    pub(crate) block_bytes: AtomicUsize,
+    /// The size limit of a combined batch. Relaxed: it is set before the first commit.
+    pub(crate) batch_bytes: AtomicUsize,
+}
+
+impl Budget {
+    pub(crate) fn new() -> Budget {
+        Budget {
+            used: AtomicUsize::new(0),
+            block_bytes: AtomicUsize::new(BLOCK_BYTES.start),
+            batch_bytes: AtomicUsize::new(64 << 10),
+        }
+    }
+}
+
+#[derive(Debug, Default)]
+struct Blocks {
+    closed: VecDeque<Block>,
+    open: Vec<u8>,
+    open_offsets: Range<Offset>,
+    /// The end of the segments before the running write. Later bytes are copies of those in the blocks.
+    written_from: Option<LogPosition>,
+    /// The size of the deleted records in the blocks.
+    deleted: u64,
+    /// Set while the directory has this tail in its list.
+    budget: Option<Arc<Budget>>,
+}
+
+/// Consecutive batches.
+#[derive(Clone, Debug)]
+pub(crate) struct Block {
+    offsets: Range<Offset>,
+    bytes: Bytes,
+    allocated: usize,
+    combine: Combine,
+}
+
+/// The batches with which those of a block may be combined.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Combine {
+    Freely,
+    /// No batch of a segment may span the end of the block.
+    NotWithLater,
+    /// The batches were in a segment before a power loss, and must return unchanged.
+    Never,
+}
+
+impl Block {
+    pub(crate) fn new(offsets: Range<Offset>, bytes: Bytes, combine: Combine) -> Block {
+        Block { offsets, allocated: bytes.len(), bytes, combine }
+    }
+}
+
+/// Returns the batches in `bytes`, which this process has built or verified.
+fn batches(bytes: &[u8]) -> impl Iterator<Item = Batch<'_>> {
+    Batches::new(bytes).map_while(Result::ok)
+}
+
+impl Blocks {
+    /// Adds batches, and returns the number of bytes that it has allocated for them.
+    #[inline]
+    fn push(&mut self, offsets: Range<Offset>, bytes: &[u8], combine: Combine, budget: &Budget) -> usize {
+        if combine != Combine::Freely {
+            self.close_open();
+            self.closed.push_back(Block::new(offsets, Bytes::copy_from_slice(bytes), combine));
+            return bytes.len();
+        }
+
+        let mut allocated = 0;
+        if self.open.capacity() - self.open.len() < bytes.len() {
+            self.close_open();
+            // Later batches are likely to have this size too.
+            let count = budget.block_bytes.load(Ordering::Relaxed) / bytes.len();
+            self.open = Vec::with_capacity(count.max(1) * bytes.len());
+            self.open_offsets.start = offsets.start;
+            allocated = self.open.capacity();
+        }
+
+        self.open.extend_from_slice(bytes);
+        self.open_offsets.end = offsets.end;
+        allocated
+    }
+
+    fn close_open(&mut self) {
+        if self.open.is_empty() {
+            return;
+        }
+
+        let allocated = self.open.capacity();
+        let bytes = Bytes::from(std::mem::take(&mut self.open));
+        let offsets = self.open_offsets.clone();
+        self.closed.push_back(Block { offsets, bytes, allocated, combine: Combine::Freely });
+    }
+
+    /// Returns all batches. Later ones go into a new block.
+    fn freeze(&mut self) -> Frozen {
+        self.close_open();
+        Frozen(self.closed.iter().cloned().collect())
+    }
+
+    /// Returns the contents of the blocks from the one with `offset` on, or `None` if no block has that offset.
+    fn from(&self, offset: Offset) -> Option<impl Iterator<Item = &[u8]>> {
+        let first = self.closed.partition_point(|block| block.offsets.end <= offset);
+        let has_offset = match self.closed.get(first) {
+            Some(block) => block.offsets.contains(&offset),
+            None => !self.open.is_empty() && self.open_offsets.contains(&offset),
+        };
+
+        let closed = self.closed.range(first..).map(|block| &block.bytes[..]);
+        has_offset.then(|| closed.chain([&self.open[..]]))
+    }
+
+    /// Sets the size of the records below `start`.
+    fn measure_deleted(&mut self, start: Offset) {
+        let first = self.closed.partition_point(|block| block.offsets.end <= start);
+        let mut deleted: u64 = self.closed.range(..first).map(|block| block.bytes.len() as u64).sum();
+
+        let spanning = self.closed.get(first).map_or(&self.open[..], |block| &block.bytes);
+        for batch in batches(spanning) {
+            if batch.last_offset() >= start {
+                deleted += deleted_part(&batch, start).unwrap_or(0);
+                break;
+            }
+            deleted += batch.size() as u64;
+        }
+        self.deleted = deleted;
+    }
+
+    /// Removes the closed blocks that end at or before `end`, and returns the size of their batches.
+    fn remove_before(&mut self, end: Offset) -> usize {
+        let count = self.closed.partition_point(|block| block.offsets.end <= end);
+        let mut size = 0;
+        let mut allocated = 0;
+        for block in self.closed.drain(..count) {
+            size += block.bytes.len();
+            allocated += block.allocated;
+        }
+
+        self.free(allocated);
+        size
+    }
+
+    fn free(&self, bytes: usize) {
+        if let Some(budget) = &self.budget {
+            let used = budget.used.fetch_sub(bytes, Ordering::Relaxed);
+            debug_assert!(used >= bytes, "freed more than was allocated");
+        }
+    }
+}
+
+impl Drop for Blocks {
+    fn drop(&mut self) {
+        let closed: usize = self.closed.iter().map(|block| block.allocated).sum();
+        let allocated = closed + self.open.capacity();
+        if allocated > 0 {
+            self.free(allocated);
+        }
+    }
+}
+
+impl Tail {
+    pub(crate) fn new() -> Tail {
+        Tail {
+            blocks: Mutex::default(),
+            size: AtomicUsize::new(0),
+            failed: AtomicBool::new(false),
+            writing: Mutex::default(),
+        }
+    }
+
+    /// Returns the size of the batches in bytes.
+    #[inline]
+    pub(crate) fn size(&self) -> usize {
+        self.size.load(Ordering::Acquire)
+    }
+
+    #[inline]
+    pub(crate) fn has_failed(&self) -> bool {
+        self.failed.load(Ordering::Relaxed) && self.size() > 0
+    }
+
+    /// Returns whether the tail must stay in its directory's list. Otherwise, the next push asks for a new entry.
+    pub(crate) fn stays_listed(&self) -> bool {
+        let mut blocks = self.blocks.lock();
+        if self.size() == 0 {
+            blocks.budget = None;
+        }
+        blocks.budget.is_some()
+    }
+
+    /// Adds the batch with `offset` to `out`, and later ones until it has about `size` bytes. Returns the offset after
+    /// them, or `None` if the tail does not have `offset`.
+    pub(crate) fn copy(&self, offset: Offset, size: usize, out: &mut Vec<u8>) -> Option<Offset> {
+        let blocks = self.blocks.lock();
+        let mut end = offset;
+        for batch in blocks.from(offset)?.flat_map(batches).skip_while(|batch| batch.last_offset() < offset) {
+            out.extend_from_slice(batch.as_bytes());
+            end = batch.next_offset();
+            if out.len() >= size {
+                break;
+            }
+        }
+        Some(end)
+    }
+
+    /// Notes that the records below `start` are deleted.
+    pub(super) fn measure_deleted(&self, start: Offset) {
+        self.blocks.lock().measure_deleted(start);
+    }
+
+    /// Returns the current batches.
+    pub(crate) fn freeze(&self) -> Frozen {
+        self.blocks.lock().freeze()
+    }
+
+    /// Returns the current batches. No batch of a segment will span their end.
+    pub(crate) fn cut(&self) -> Frozen {
+        let mut blocks = self.blocks.lock();
+        blocks.close_open();
+        if let Some(last) = blocks.closed.back_mut()
+            && last.combine == Combine::Freely
+        {
+            last.combine = Combine::NotWithLater;
+        }
+        blocks.freeze()
+    }
+}
+
+/// The batches of a tail at one moment.
+#[derive(Debug, Default)]
+pub struct Frozen(Vec<Block>);
+
+impl Frozen {
+    /// Returns the offset after the batches, if there are any.
+    pub fn end(&self) -> Option<Offset> {
+        self.0.last().map(|last| last.offsets.end)
+    }
+
+    /// Returns the batches that end at or after `offset`.
+    pub fn batches_from(&self, offset: Offset) -> impl Iterator<Item = Batch<'_>> {
+        self.0
+            .iter()
+            .flat_map(|block| batches(&block.bytes))
+            .filter(move |batch| batch.last_offset() >= offset)
+    }
+}
+
+impl Inner {
+    /// Adds durable batches and makes them visible. Returns whether the caller must add the log to the directory's list.
+    #[inline]
+    pub(crate) fn push_tail(
+        &self,
+        budget: &Arc<Budget>,
+        offsets: Range<Offset>,
+        bytes: &[u8],
+        combine: Combine,
+    ) -> bool {
+        assert!(!bytes.is_empty(), "a tail has no empty blocks");
+        debug_assert_eq!(batches(bytes).last().map(|last| last.next_offset()), Some(offsets.end));
+
+        let mut blocks = self.tail.blocks.lock();
+        let is_new = blocks.budget.is_none();
+        if is_new {
+            blocks.budget = Some(Arc::clone(budget));
+        }
+
+        let allocated = blocks.push(offsets.clone(), bytes, combine, budget);
+        if allocated > 0 {
+            budget.used.fetch_add(allocated, Ordering::Relaxed);
+        }
+        self.tail.size.store(self.tail.size() + bytes.len(), Ordering::Release);
+
+        let mut marks = self.marks.write();
+        assert_eq!(offsets.start, marks.appended_end(), "the offsets of a tail are consecutive");
+        debug_assert_eq!(
+            offsets.start,
+            marks.readable_end(Isolation::HighWatermark),
+            "no record below a tail is hidden"
+        );
+        marks.tail_end = offsets.end;
+        is_new
+    }
+
+    /// Writes the tail to the segments, without a sync. After an error, the rest stays in the tail.
+    #[inline]
+    pub(crate) fn write_tail(self: &Arc<Self>) -> Result<()> {
+        let size = self.tail.size();
+        if size == 0 {
+            return Ok(());
+        }
+
+        self.check_space(size).inspect_err(|error| self.track_stall(&self.tail.failed, Some(error)))?;
+        self.force_tail()
+    }
+
+    /// Fails if the disk is too full for `size` bytes. A write that is bound to fail could use up a store's reserve.
+    pub(crate) fn check_space(&self, size: usize) -> Result<()> {
+        match self.backend.names().available_space(&self.dir) {
+            Some(free) if free < size as u64 => {
+                Err(IoError::new("write", &self.dir, ErrorKind::StorageFull.into()).into())
+            }
+            _ => Ok(()),
+        }
+    }
+
+    /// Works like [`write_tail`](Self::write_tail), but also tries on a full disk.
+    pub(crate) fn force_tail(self: &Arc<Self>) -> Result<()> {
+        let _writing = self.tail.writing.lock();
+        let mut blocks = self.tail.blocks.lock();
+        let frozen = blocks.freeze();
+        let Some(end) = frozen.end() else { return Ok(()) };
+        let start = frozen.0[0].offsets.start;
+        let budget = blocks.budget.clone().expect("a tail with batches is listed");
+        blocks.written_from = self.marks().log_end.place;
+        drop(blocks);
+
+        let health = self.shared.as_ref().map(|shared| &shared.health);
+        let written = offline_on_panic(health, || self.append_combined(&frozen.0, &budget));
+        debug_assert!(written.is_err() || self.log_end() >= end, "the segments have the whole tail");
+        self.track_stall(&self.tail.failed, written.as_ref().err());
+
+        // A batch leaves the tail only after the high watermark has passed it.
+        let visible_end = self.advance_high_watermark(end);
+        if self.marks().deleted_before > start {
+            self.locate_start_or_report();
+        }
+
+        let mut blocks = self.tail.blocks.lock();
+        let size = self.tail.size() - blocks.remove_before(visible_end);
+        blocks.measure_deleted(self.marks().deleted_before);
+        blocks.written_from = None;
+        if size == 0 {
+            blocks.closed = VecDeque::new();
+            self.marks.write().tail_end = Offset::ZERO;
+        }
+        self.tail.size.store(size, Ordering::Release);
+        written
+    }
+
+    /// Returns the sizes of the segments and the tail together. A batch counts once, even while it is being written.
+    pub(crate) fn sizes(&self) -> Sizes {
+        let blocks = self.tail.blocks.lock();
+        let marks = self.marks();
+        let segments = self.segments();
+
+        let segments_end = blocks.written_from.or(marks.log_end.place);
+        let in_segments = segments_end.map_or_else(|| segments.size(), |end| segments.size_before(end));
+        let total = in_segments + self.tail.size() as u64;
+
+        let (deleted_batches, deleted_records) = self.deleted_size(&segments);
+        let in_tail = if blocks.deleted > 0 { in_segments + blocks.deleted } else { 0 };
+        let readable =
+            total.saturating_sub(in_tail.max((deleted_batches + deleted_records).min(in_segments)));
+        Sizes { end: marks.appended_end(), total, readable }
+    }
+}
+
+/// The size of a log with its tail at one moment.
+#[derive(Clone, Copy, Debug)]
+#[non_exhaustive]
+pub struct Sizes {
+    /// The offset after the batches that were counted.
+    pub end: Offset,
+    /// The size in bytes.
+    pub total: u64,
+    /// The size without deleted records, even if they were combined with later ones.
+    pub readable: u64,
+}

@@ -1,0 +1,152 @@
+//! Looking up offsets by timestamp.
+
+use std::sync::Arc;
+
+use kseg_format::{Batch, Offset, Timestamp};
+use kseg_segment::TimestampedOffset;
+
+use crate::error::Result;
+use crate::kafka::partition::segment_list::Segments;
+use crate::kafka::partition::{Inner, Log};
+
+/// A query for [`Log::offset_for_timestamp`].
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
+pub enum TimestampQuery {
+    /// The first record whose timestamp is at or above this one.
+    At(Timestamp),
+    /// The log end offset.
+    Latest,
+    /// The log start offset.
+    Earliest,
+    /// The first locally stored offset. kseg has no tiered storage, so this is the log start offset.
+    EarliestLocal,
+    /// The last offset in remote storage. kseg has no tiered storage, so the result is always `None`.
+    LatestTiered,
+    /// The first offset awaiting upload to remote storage. kseg has no tiered storage, so the result is
+    /// always `None`.
+    EarliestPendingUpload,
+    /// The first record with the log's largest timestamp.
+    Max,
+}
+
+/// # Searching by time
+impl Log {
+    /// Returns the offset that matches `query`, or `None` (-1 in Kafka's protocol) if there is no match.
+    ///
+    /// - [`TimestampQuery::At`] searches only the first segment whose largest timestamp is at or above the
+    ///   target. For a segment without timestamps, the file modification time is used.
+    /// - [`TimestampQuery::Max`] can return an offset below the log start offset, until its segment is
+    ///   deleted.
+    /// - The other queries return no timestamp.
+    ///
+    /// # Errors
+    /// [`Error::Segment`](crate::Error::Segment) if an index or batch cannot be read.
+    ///
+    /// Source: Kafka `UnifiedLog.fetchOffsetByTimestamp`.
+    ///
+    /// # Examples
+    /// ```
+    /// # mod fixture { include!(concat!(env!("CARGO_MANIFEST_DIR"), "/doctest/fixture.rs")); }
+    /// # let log = fixture::log(&["a", "b", "c"])?;
+    /// use kseg_log::read::TimestampQuery;
+    /// use kseg_log::record::Timestamp;
+    /// use kseg_log::Offset;
+    ///
+    /// // The records at offsets 0 to 2 have the timestamps 1000, 2000 and 3000.
+    /// let found = log.offset_for_timestamp(TimestampQuery::At(Timestamp::new(1500)))?;
+    /// assert_eq!(found.map(|found| found.offset), Some(Offset::new(1)));
+    /// # Ok::<(), Box<dyn std::error::Error>>(())
+    /// ```
+    pub fn offset_for_timestamp(&self, query: TimestampQuery) -> Result<Option<TimestampedOffset>> {
+        let log = &self.inner;
+        log.check_health()?;
+        let marks = log.marks();
+        let named =
+            |offset, leader_epoch| Ok(Some(TimestampedOffset { timestamp: None, offset, leader_epoch }));
+        match query {
+            TimestampQuery::Latest => {
+                named(marks.log_end.offset, log.epochs.read().latest().map(|e| e.epoch))
+            }
+            TimestampQuery::Earliest | TimestampQuery::EarliestLocal => {
+                let earliest = log.epochs.read().earliest().filter(|e| e.start_offset <= marks.log_start);
+                named(marks.log_start, earliest.map(|e| e.epoch))
+            }
+            TimestampQuery::LatestTiered | TimestampQuery::EarliestPendingUpload => Ok(None),
+            TimestampQuery::Max => log.track_health(self.largest_timestamp()),
+            TimestampQuery::At(timestamp) => log.track_health(self.at(timestamp, marks.log_start)),
+        }
+    }
+
+    fn at(&self, timestamp: Timestamp, log_start: Offset) -> Result<Option<TimestampedOffset>> {
+        let log = &self.inner;
+        log.on_segments(|segments| {
+            for segment in segments.as_slice() {
+                if segment.retention_time_ms().map_err(|e| log.wrap(e))? >= timestamp.get() {
+                    return segment.find_by_timestamp(timestamp, log_start).map_err(|e| log.wrap(e));
+                }
+            }
+            Ok(None)
+        })
+    }
+
+    fn largest_timestamp(&self) -> Result<Option<TimestampedOffset>> {
+        let log = &self.inner;
+        log.on_segments(|segments| {
+            let mut best: Option<(Option<Timestamp>, usize)> = None;
+            for (n, segment) in segments.as_slice().iter().enumerate() {
+                let largest = segment.largest().map_err(|e| log.wrap(e))?.timestamp;
+                if best.is_none_or(|(so_far, _)| largest > so_far) {
+                    best = Some((largest, n));
+                }
+            }
+            match best {
+                Some((_, n)) => segments.as_slice()[n].find_largest_timestamp().map_err(|e| log.wrap(e)),
+                None => Ok(None),
+            }
+        })
+    }
+}
+
+impl Inner {
+    /// Returns the offset of the first record at or after `timestamp`, or else the log end offset. Unlike
+    /// Kafka's lookup, this continues after a segment whose only matches are below the log start offset.
+    pub(crate) fn first_offset_since(&self, timestamp: Timestamp) -> Result<Offset> {
+        // Records only move from the tail to the segments, so the tail is copied first.
+        let tail = self.tail.freeze();
+        let marks = self.marks();
+        let start = marks.readable_start();
+        self.on_segments(|segments| {
+            for segment in segments.as_slice() {
+                if segment.largest().map_err(|e| self.wrap(e))?.timestamp >= Some(timestamp)
+                    && let Some(found) =
+                        segment.find_by_timestamp(timestamp, start).map_err(|e| self.wrap(e))?
+                {
+                    return Ok(found.offset);
+                }
+            }
+            let end = tail.end().unwrap_or_default().max(marks.log_end.offset).max(start);
+            let mut batches = tail.batches_from(start);
+            Ok(batches.find_map(|batch| first_since(&batch, start, timestamp)).unwrap_or(end))
+        })
+    }
+
+    /// Runs `look` on the segment list. Retries on error if the list has changed, because a segment may have
+    /// been replaced or deleted before it was opened.
+    fn on_segments<T>(&self, look: impl Fn(&Segments) -> Result<T>) -> Result<T> {
+        loop {
+            let segments = self.segments();
+            let found = look(&segments);
+            if found.is_ok() || Arc::ptr_eq(&segments, &self.segments()) {
+                return found;
+            }
+        }
+    }
+}
+
+/// Returns the first offset from `start` on whose record in the verified `batch` has at least `timestamp`.
+pub(crate) fn first_since(batch: &Batch<'_>, start: Offset, timestamp: Timestamp) -> Option<Offset> {
+    batch.max_timestamp().filter(|&newest| newest >= timestamp)?;
+    let mut scratch = Vec::new();
+    let mut records = batch.records(&mut scratch, i32::MAX as usize).ok()?.map_while(Result::ok);
+    Some(records.find(|record| record.offset() >= start && record.timestamp() >= Some(timestamp))?.offset())
+}

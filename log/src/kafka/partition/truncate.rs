@@ -1,0 +1,285 @@
+//! Truncating a log, partially or fully.
+
+mod exact;
+
+use std::sync::Arc;
+
+use kseg_format::Offset;
+use kseg_io_backends::{OpenHow, Verdict};
+use kseg_segment::Segment;
+use tracing::{info, warn};
+
+use crate::error::{Error, Result};
+use crate::kafka::leader_epoch::FileWrite;
+use crate::kafka::partition::background::Deferred;
+use crate::kafka::partition::marks::{LogPosition, Mark};
+use crate::kafka::partition::{Inner, Log, Writer};
+
+/// # Truncating
+impl Log {
+    /// Truncates the log so that it ends at `offset`. A batch that contains `offset` is removed entirely.
+    ///
+    /// As in Kafka, the log end offset is then still `offset`. The earlier records of that batch leave a gap, or
+    /// their offsets are used again if the log is reopened first. [`truncate_exactly_to`](Self::truncate_exactly_to) keeps them.
+    ///
+    /// Returns `false` if `offset` is at or above the log end. In that case only leader epochs without
+    /// records are removed.
+    ///
+    /// The truncation is durable on return. Removed segments are renamed immediately and deleted after
+    /// `file.delete.delay.ms`. A region from an earlier read may return different bytes if it overlaps the
+    /// truncated part of the last remaining segment.
+    ///
+    /// # Errors
+    /// [`Error::InvalidArgument`] if `offset` is negative. [`Error::Segment`] or [`Error::Io`] if a file
+    /// operation fails. [`Error::Policy`] if the topic is tiered and `offset` is below the log start offset.
+    ///
+    /// Source: Kafka `UnifiedLog.truncateTo`.
+    ///
+    /// # Examples
+    /// ```
+    /// # mod fixture { include!(concat!(env!("CARGO_MANIFEST_DIR"), "/doctest/fixture.rs")); }
+    /// # let log = fixture::log(&["a", "b", "c"])?;
+    /// use kseg_log::Offset;
+    ///
+    /// // The log holds three batches with one record each.
+    /// assert!(log.truncate_to(Offset::new(1))?);
+    /// assert_eq!(log.log_end_offset(), Offset::new(1));
+    /// # Ok::<(), Box<dyn std::error::Error>>(())
+    /// ```
+    pub fn truncate_to(&self, offset: Offset) -> Result<bool> {
+        if offset < Offset::ZERO {
+            return Err(Error::InvalidArgument {
+                what: format!("cannot truncate to offset {offset}: offsets must not be negative"),
+            });
+        }
+        let _gate = self.inner.void_chunks()?;
+        self.inner.locked_with_sealed(|writer, deferred| {
+            self.inner.check_writable()?;
+            if offset < self.log_start_offset() {
+                self.inner.check_not_tiered()?;
+            }
+            self.inner.check_descriptors()?;
+            let truncate = || self.inner.truncate_to(writer, deferred, offset);
+            self.inner.finish_or_fence(self.inner.truncate_unclaimed(offset, truncate))
+        })
+    }
+
+    /// Truncates like [`truncate_to`](Self::truncate_to), but only within the active segment. Returns `None`
+    /// and changes nothing if `offset` is below that segment.
+    ///
+    /// # Errors
+    /// [`Error::Segment`] or [`Error::Io`] if a file operation fails.
+    pub fn truncate_active_to(&self, offset: Offset) -> Result<Option<bool>> {
+        let _gate = self.inner.void_chunks()?;
+        self.inner.locked(|writer, deferred| {
+            self.inner.check_writable()?;
+            if offset < self.inner.active()?.base_offset() {
+                return Ok(None);
+            }
+            if offset < self.log_start_offset() {
+                self.inner.check_not_tiered()?;
+            }
+            self.inner.check_descriptors()?;
+            let truncate = || self.inner.truncate_to(writer, deferred, offset);
+            self.inner.finish_or_fence(self.inner.truncate_unclaimed(offset, truncate)).map(Some)
+        })
+    }
+
+    /// Deletes all records and sets the log end offset to `offset`. The log start offset becomes `log_start`,
+    /// which defaults to `offset`. As in Kafka, it may be higher: the records appended below it then count as deleted.
+    ///
+    /// The change is durable on return. If it is interrupted, the log reopens either unchanged or empty at `offset`.
+    /// For a log in a [`LogDir`](crate::LogDir), call its method of this name instead, which also lowers the checkpoints.
+    ///
+    /// # Errors
+    /// [`Error::InvalidArgument`] if either offset is negative. [`Error::Segment`] or [`Error::Io`] if a file
+    /// operation fails. [`Error::Policy`] for a tiered topic.
+    ///
+    /// Source: Kafka `UnifiedLog.truncateFullyAndStartAt`.
+    pub fn truncate_fully_and_start_at(&self, offset: Offset, log_start: Option<Offset>) -> Result<()> {
+        if offset < Offset::ZERO || log_start.is_some_and(|s| s < Offset::ZERO) {
+            return Err(Error::InvalidArgument {
+                what: format!("cannot truncate to offset {offset}: offsets must not be negative"),
+            });
+        }
+        let _gate = self.inner.void_chunks()?;
+        self.inner.locked_with_sealed(|writer, deferred| {
+            self.inner.check_writable()?;
+            self.inner.check_not_tiered()?;
+            self.inner.check_descriptors()?;
+            let truncate = || self.inner.truncate_fully(writer, deferred, offset, log_start);
+            self.inner.finish_or_fence(self.inner.truncate_unclaimed(Offset::ZERO, truncate))
+        })
+    }
+}
+
+impl Inner {
+    /// Fails if the process is short of descriptors. Called before a change that fences the log if it stops halfway.
+    pub(crate) fn check_descriptors(&self) -> Result<()> {
+        /// Two `.log` files and an index, with two descriptors each under direct I/O.
+        const NEEDED: usize = 6;
+        let path = self.active()?.path();
+        match (0..NEEDED).map(|_| self.backend.open(&path, OpenHow::Read)).collect::<Result<Vec<_>, _>>() {
+            Err(error) if error.verdict() != Verdict::Absent => Err(error.into()),
+            _ => Ok(()),
+        }
+    }
+
+    /// Completes a multi-step change by lowering the checkpoint if needed. Any error fences the log, because
+    /// only reopening can repair a partial change.
+    pub(crate) fn finish_or_fence<T>(&self, result: Result<T>) -> Result<T> {
+        let result = result.and_then(|value| self.checkpoint_truncated().map(|()| value));
+        let result = result.and_then(|value| self.lower_resume_point().map(|()| value));
+        let result = result.and_then(|value| self.lower_start_file().map(|()| value));
+        if let Err(error) = &result {
+            self.fence.set(error);
+        }
+        result
+    }
+
+    fn truncate_to(
+        self: &Arc<Self>,
+        writer: &mut Writer,
+        deferred: &mut Deferred,
+        offset: Offset,
+    ) -> Result<bool> {
+        let log_end = self.marks().log_end.offset;
+        let dir = self.dir.display();
+        let high_watermark = self.marks().high_watermark.offset;
+        if offset < high_watermark {
+            let (offset, high_watermark) = (offset.get(), high_watermark.get());
+            warn!(%dir, offset, high_watermark, "truncating below the high watermark");
+        }
+        if offset >= log_end {
+            info!(%dir, offset = offset.get(), log_end = log_end.get(), "truncation has no effect");
+            if self.epochs.write().truncate_from_end(log_end).write == FileWrite::Background {
+                self.write_epochs_later(deferred);
+            }
+            return Ok(false);
+        }
+        info!(%dir, offset = offset.get(), log_end = log_end.get(), "truncating");
+        let segments = self.segments();
+        let first = segments.as_slice().first().map(|s| s.base_offset());
+        if first.is_none_or(|base| base > offset) {
+            self.truncate_fully(writer, deferred, offset, None)?;
+            return Ok(true);
+        }
+        let gone: Vec<_> = segments.as_slice().iter().filter(|s| s.base_offset() > offset).cloned().collect();
+        let bases: Vec<_> = gone.iter().map(|s| s.base_offset()).collect();
+        self.withdraw_offsets_above(writer, deferred, offset, &bases)?;
+        writer.cuts += u64::from(!gone.is_empty());
+        self.settle_cut(offset);
+        let mut truncations = self.truncations.write();
+        truncations.push(self.marks().truncations, offset);
+        let kept = Arc::new(segments.without(|s| s.base_offset() > offset));
+        *self.segments.write() = kept;
+        let active = self.active()?;
+        {
+            // Lower the end offset first, so that readers stop there. Its position is known only after
+            // truncating.
+            let mut marks = self.marks.write();
+            let position = active.size();
+            marks.truncate(offset, offset, LogPosition { segment: active.base_offset(), position });
+        }
+        if !gone.is_empty() {
+            // Remove from the end, so that a crash leaves no gap.
+            self.delete_later(gone.into_iter().rev().collect(), deferred)?;
+            self.backend.names().sync_dir(&self.dir)?;
+        }
+        let now_ms = self.clock.now_ms();
+        self.fence_on(active.truncate_to(offset, now_ms).map_err(|e| self.wrap(e)))?;
+        {
+            let mut marks = self.marks.write();
+            let place = LogPosition { segment: active.base_offset(), position: active.size() };
+            marks.set_log_end(offset, place);
+            marks.log_start = marks.log_start.min(offset);
+        }
+        self.sync_truncation(&active)?;
+
+        // Assuming a gap costs only a roll, so damage in the remaining batches need not fail the truncation.
+        let is_contiguous = active.next_offset().is_ok_and(|stored_end| stored_end >= offset);
+        self.journal.set_gap_end((!is_contiguous).then_some(offset));
+
+        if self.epochs.write().truncate_from_end(offset).write == FileWrite::Background {
+            self.write_epochs_later(deferred);
+        }
+        let log_start = self.marks().log_start;
+        self.rebuild_producers_again(writer, log_start, offset)?;
+        let refreshed = self.marks.write().refresh_high_watermark();
+        if refreshed {
+            self.high_watermark_moved(writer);
+        }
+        Ok(true)
+    }
+
+    /// Durably removes the evidence in the folder that the log has passed `end`. After a crash, a repair would take the
+    /// truncated records for lost ones. Like Kafka, it only renames the snapshots at the `delayed` offsets for now.
+    fn withdraw_offsets_above(
+        self: &Arc<Self>,
+        writer: &mut Writer,
+        deferred: &mut Deferred,
+        end: Offset,
+        delayed: &[Offset],
+    ) -> Result<()> {
+        self.checkpoint_before_truncation(end)?;
+
+        if writer.producers.latest_snapshot() <= Some(end) {
+            return Ok(());
+        }
+
+        self.delete_snapshots_later(writer, delayed, deferred)?;
+        for offset in Vec::from_iter(writer.producers.snapshots().filter(|&offset| offset > end)) {
+            writer.producers.delete_snapshot(&mut self.snapshots(), offset)?;
+        }
+        Ok(self.backend.names().sync_dir(&self.dir)?)
+    }
+
+    /// Syncs a truncation. Otherwise, after a power failure, removed batches could reappear among newer ones.
+    fn sync_truncation(&self, active: &Segment) -> Result<()> {
+        self.backend.names().sync_dir(&self.dir)?;
+        self.fence_on(active.flush(false).map_err(|e| self.wrap(e)))
+    }
+
+    fn truncate_fully(
+        self: &Arc<Self>,
+        writer: &mut Writer,
+        deferred: &mut Deferred,
+        offset: Offset,
+        log_start: Option<Offset>,
+    ) -> Result<()> {
+        writer.cuts += 1;
+        self.settle_cut(Offset::ZERO);
+        self.journal.set_gap_end(None);
+        let mut truncations = self.truncations.write();
+        let segments = self.segments();
+        let all = segments.as_slice().to_vec();
+        self.withdraw_offsets_above(writer, deferred, offset, &[])?;
+        self.begin_restart(&all, offset)?;
+        // Rename the old files first, because one segment may have the new base offset.
+        self.delete_later(all, deferred)?;
+        let segment = self.new_segment(offset)?;
+        self.backend.names().sync_dir(&self.dir)?;
+        let list = segments.without(|_| true).with(segment);
+        let log_start = log_start.unwrap_or(offset);
+        truncations.push(self.marks().truncations, Offset::ZERO);
+        *self.segments.write() = Arc::new(list);
+        {
+            let mut marks = self.marks.write();
+            marks.log_start = log_start;
+            marks.truncate(Offset::ZERO, offset, LogPosition { segment: offset, position: 0 });
+            marks.high_watermark = Mark::at(log_start);
+            marks.set_high_watermark(offset);
+            marks.first_unstable = None;
+        }
+        if self.epochs.write().clear_and_flush().write != FileWrite::None {
+            self.write_epochs()?;
+        }
+        self.reset_producers(writer, offset)?;
+        self.rebuild_producers_again(writer, log_start, offset)?;
+        self.high_watermark_moved(writer);
+
+        self.checkpoint_truncated()?;
+        self.lower_start_file()?;
+        self.end_restart(offset)
+    }
+}

@@ -1,0 +1,345 @@
+//! Reading a log record by record.
+
+mod buffer;
+pub(crate) mod files;
+mod gaps;
+mod point;
+mod started;
+
+use std::fmt;
+use std::sync::Arc;
+
+use kseg_format::{Batches, Offset, OwnedRecord, Record, Timestamp};
+use kseg_segment::{FileKind, Suffix, file_name};
+
+pub use self::buffer::RecordBuffer;
+pub use self::started::StartedFill;
+use crate::error::{Error, Result};
+use crate::kafka::partition::read::Isolation;
+use crate::kafka::partition::waiters::{Condition, Readable};
+use crate::kafka::partition::{Inner, Log};
+
+/// # Reading records
+impl Log {
+    /// Returns a reader of the records from `offset` on.
+    ///
+    /// # Errors
+    /// [`Error::OffsetOutOfRange`] if `offset` is below the log start offset or above the log end offset.
+    /// [`Error::Closed`] if the log is closed.
+    ///
+    /// # Examples
+    /// ```
+    /// # mod fixture { include!(concat!(env!("CARGO_MANIFEST_DIR"), "/doctest/fixture.rs")); }
+    /// # let log = fixture::log(&["a", "b", "c"])?;
+    /// use kseg_log::{Isolation, Offset};
+    ///
+    /// // The log holds "a", "b" and "c" at offsets 0 to 2.
+    /// let records: Vec<_> = log.records(Offset::new(1), Isolation::LogEnd)?.collect::<Result<_, _>>()?;
+    /// assert_eq!(records.len(), 2);
+    /// assert_eq!(records[0].value, Some("b".into()));
+    /// # Ok::<(), Box<dyn std::error::Error>>(())
+    /// ```
+    pub fn records(&self, offset: Offset, isolation: Isolation) -> Result<RecordReader> {
+        RecordReader::new(self.inner.clone(), offset, isolation)
+    }
+
+    /// Returns a reader that starts at the first record whose timestamp is at least `timestamp`, or at the
+    /// log end offset if there is none. Later records are returned regardless of their timestamps.
+    ///
+    /// # Errors
+    /// [`Error::Segment`] if an index or batch cannot be read. [`Error::Closed`] if the log is closed.
+    ///
+    /// # Examples
+    /// ```
+    /// # mod fixture { include!(concat!(env!("CARGO_MANIFEST_DIR"), "/doctest/fixture.rs")); }
+    /// # let log = fixture::log(&["a", "b", "c"])?;
+    /// use kseg_log::record::Timestamp;
+    /// use kseg_log::{Isolation, Offset};
+    ///
+    /// // The records at offsets 0 to 2 have the timestamps 1000, 2000 and 3000.
+    /// let reader = log.records_since(Timestamp::new(1500), Isolation::LogEnd)?;
+    /// assert_eq!(reader.next_offset(), Offset::new(1));
+    /// # Ok::<(), Box<dyn std::error::Error>>(())
+    /// ```
+    pub fn records_since(&self, timestamp: Timestamp, isolation: Isolation) -> Result<RecordReader> {
+        self.inner.check_open()?;
+        let removals = || {
+            let marks = self.inner.marks();
+            (marks.readable_start(), marks.truncations)
+        };
+        loop {
+            let before = removals();
+            match self.records(self.inner.track_health(self.inner.first_offset_since(timestamp))?, isolation)
+            {
+                // Retention or truncation removed the record during the search.
+                Err(Error::OffsetOutOfRange { .. }) if removals() != before => {}
+                reader => return reader,
+            }
+        }
+    }
+}
+
+/// A reader of a log's records in offset order, created by [`Log::records`] or [`Log::records_since`].
+///
+/// The reader verifies checksums and skips control records. Under [`Isolation::Committed`] it also skips
+/// aborted records. It holds a read buffer of 256 KiB or one batch, whichever is larger, and one decompressed
+/// batch. It notices retention and truncation when it refills that buffer.
+///
+/// [`next_ref`](Self::next_ref) borrows each record, and the [`Iterator`] copies it. Both return `None` at the
+/// end of the readable range and continue when the log grows. The iterator ends after an error, until the
+/// next [`seek`](Self::seek).
+///
+/// If the log is dropped without being closed, its files and locks are held until its readers are dropped.
+pub struct RecordReader {
+    source: LogSource,
+    buffer: RecordBuffer,
+    failed: bool,
+}
+
+impl RecordReader {
+    fn new(log: Arc<Inner>, offset: Offset, isolation: Isolation) -> Result<Self> {
+        log.check_health()?;
+        log.check_open()?;
+        let marks = log.marks();
+        let start = marks.readable_start();
+        if offset < start || offset > marks.appended_end().max(start) {
+            return Err(log.out_of_range(offset, start, marks.appended_end()));
+        }
+        let seen = Condition { offset, isolation, truncations: marks.truncations };
+        let source = LogSource { log, seen, transactional: false };
+        Ok(RecordReader { source, buffer: RecordBuffer::new(offset), failed: false })
+    }
+
+    /// Returns the next record without copying it, or `None` at the end of the readable range.
+    ///
+    /// # Errors
+    /// An error skips nothing, so the call can be retried.
+    ///
+    /// | Error | Cause |
+    /// |---|---|
+    /// | [`Error::Overtaken`] | Retention or truncation passed the reader. [`seek`](Self::seek) to the offset in the error. |
+    /// | [`Error::Segment`], [`Error::Io`] | A batch is corrupt or cannot be read. |
+    /// | [`Error::Closed`] | The log was closed before the reader reached its end. |
+    ///
+    /// # Examples
+    /// ```
+    /// # mod fixture { include!(concat!(env!("CARGO_MANIFEST_DIR"), "/doctest/fixture.rs")); }
+    /// # let log = fixture::log(&["a", "b", "c"])?;
+    /// use kseg_log::{Isolation, Offset};
+    ///
+    /// // The log holds "a", "b" and "c" at offsets 0 to 2.
+    /// let mut reader = log.records(Offset::ZERO, Isolation::LogEnd)?;
+    /// let mut values = Vec::new();
+    /// while let Some(record) = reader.next_ref()? {
+    ///     values.extend_from_slice(record.value().unwrap_or_default());
+    /// }
+    /// assert_eq!(values, b"abc");
+    /// # Ok::<(), Box<dyn std::error::Error>>(())
+    /// ```
+    #[inline(always)]
+    pub fn next_ref(&mut self) -> Result<Option<Record<'_>>> {
+        if !self.buffer.has_record() && !self.advance().map_err(|error| *error)? {
+            return Ok(None);
+        }
+        self.buffer.take().map_err(|error| *error)
+    }
+
+    #[inline(never)]
+    fn advance(&mut self) -> Result<bool, Box<Error>> {
+        while !self.buffer.advance(None)? {
+            if !self.source.fill(&mut self.buffer)? {
+                return Ok(false);
+            }
+        }
+        Ok(true)
+    }
+
+    /// Returns the offset from which reading continues.
+    pub fn next_offset(&self) -> Offset {
+        self.buffer.position()
+    }
+
+    /// Moves to `offset`.
+    ///
+    /// # Errors
+    /// See [`Log::records`].
+    ///
+    /// # Examples
+    /// ```
+    /// # mod fixture { include!(concat!(env!("CARGO_MANIFEST_DIR"), "/doctest/fixture.rs")); }
+    /// # let log = fixture::log(&["a", "b", "c"])?;
+    /// use kseg_log::{Isolation, Offset};
+    ///
+    /// // The log holds "a", "b" and "c" at offsets 0 to 2.
+    /// let mut reader = log.records(Offset::ZERO, Isolation::LogEnd)?;
+    /// reader.seek(Offset::new(2))?;
+    /// assert_eq!(reader.next_ref()?.and_then(|record| record.value()), Some(&b"c"[..]));
+    /// # Ok::<(), Box<dyn std::error::Error>>(())
+    /// ```
+    pub fn seek(&mut self, offset: Offset) -> Result<()> {
+        *self = Self::new(self.source.log.clone(), offset, self.source.seen.isolation)?;
+        Ok(())
+    }
+
+    /// Returns a handle that completes when the reader can make progress. The next read may still return
+    /// `None`, for example if the log grew only by a transaction marker.
+    ///
+    /// # Examples
+    /// ```
+    /// # mod fixture { include!(concat!(env!("CARGO_MANIFEST_DIR"), "/doctest/fixture.rs")); }
+    /// # let log = fixture::log(&["a", "b", "c"])?;
+    /// use kseg_log::{Isolation, Offset};
+    ///
+    /// let mut reader = log.records(Offset::ZERO, Isolation::HighWatermark)?;
+    /// assert!(reader.next_ref()?.is_none()); // no record is committed yet
+    ///
+    /// let shared = log.clone();
+    /// let committer = std::thread::spawn(move || shared.advance_high_watermark(shared.log_end_offset()));
+    /// reader.readable().wait()?; // or `.await`
+    /// assert!(reader.next_ref()?.is_some());
+    /// # committer.join().unwrap();
+    /// # Ok::<(), Box<dyn std::error::Error>>(())
+    /// ```
+    pub fn readable(&self) -> Readable {
+        self.source.readable(&self.buffer)
+    }
+}
+
+/// Separates the I/O of `reader` from its decoding.
+pub fn split_reader(reader: RecordReader) -> (LogSource, RecordBuffer) {
+    (reader.source, reader.buffer)
+}
+
+impl Iterator for RecordReader {
+    type Item = Result<OwnedRecord>;
+
+    fn next(&mut self) -> Option<Self::Item> {
+        if self.failed {
+            return None;
+        }
+        let next = self.next_ref().transpose()?.map(OwnedRecord::from);
+        self.failed = next.is_err();
+        Some(next)
+    }
+}
+
+impl fmt::Debug for RecordReader {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_struct("RecordReader")
+            .field("dir", &self.source.log.dir)
+            .field("next_offset", &self.next_offset())
+            .finish_non_exhaustive()
+    }
+}
+
+/// A source of batches from an open log.
+pub struct LogSource {
+    log: Arc<Inner>,
+    /// The offset below which nothing remains to be read, and the truncations already checked.
+    seen: Condition,
+    /// Whether a transactional batch was found. Until then, reads skip the transaction indexes.
+    transactional: bool,
+}
+
+impl LogSource {
+    /// Returns the offset at which reads currently stop.
+    pub fn readable_end(&self) -> Offset {
+        self.log.marks().readable_end(self.seen.isolation)
+    }
+
+    /// Returns a handle that completes when there is more to read.
+    pub fn readable(&self, buffer: &RecordBuffer) -> Readable {
+        Readable::new(
+            self.log.clone(),
+            Condition { offset: self.seen.offset.max(buffer.position()), ..self.seen },
+        )
+    }
+
+    /// Refills an exhausted buffer. Returns `false` at the end of the readable range.
+    pub fn fill(&mut self, buffer: &mut RecordBuffer) -> Result<bool> {
+        self.log.check_health()?;
+        let filled = self.read(buffer);
+        if filled.is_err() {
+            buffer.clear();
+            if let Err(closed) = self.log.check_open() {
+                // Wait for the close to finish, so that the caller finds complete files.
+                drop(self.log.writer.lock());
+                return Err(closed);
+            }
+        }
+        self.log.track_health(filled)
+    }
+
+    fn read(&mut self, buffer: &mut RecordBuffer) -> Result<bool> {
+        let (log, offset) = (&*self.log, buffer.position());
+        let overtaken = |resume_from| Error::Overtaken { dir: log.dir.clone(), offset, resume_from };
+        let truncations = log.truncations.read();
+        let marks = log.marks();
+        if let Some(lowest) = truncations.lowest_since(self.seen.truncations) {
+            if lowest < offset {
+                return Err(overtaken(lowest.max(marks.readable_start())));
+            }
+            self.seen = Condition { offset, truncations: marks.truncations, ..self.seen };
+        }
+        if offset < marks.readable_start() {
+            return Err(overtaken(marks.readable_start()));
+        }
+        let end = marks.readable_end(self.seen.isolation);
+        if end <= offset.max(self.seen.offset) {
+            return Ok(false);
+        }
+        // If the tail no longer has the offset, a segment has it.
+        if marks.is_in_tail(offset) && buffer.load_tail(&log.tail) {
+            return Ok(true);
+        }
+        loop {
+            let isolation = match self.seen.isolation {
+                Isolation::Committed if !self.transactional && marks.first_unstable.is_none() => {
+                    Isolation::HighWatermark
+                }
+                other => other,
+            };
+            let segments = log.segments();
+            let fetch =
+                log.read(offset, buffer.read_size(), isolation, true).map_err(|error| match error {
+                    Error::OffsetOutOfRange { log_start, .. } => overtaken(log_start),
+                    other => other,
+                })?;
+            if isolation == Isolation::Committed && !Arc::ptr_eq(&segments, &log.segments()) {
+                // Compaction may have dropped aborted transactions whose records are still in the region.
+                continue;
+            }
+            let (Some(region), Some(place)) = (fetch.region, fetch.place) else {
+                // Compaction may have removed the records before the tail.
+                if marks.tail_end > offset && marks.high_watermark.offset > offset {
+                    if buffer.skip_to_tail(&log.tail, marks.high_watermark.offset) {
+                        return Ok(true);
+                    }
+                    continue;
+                }
+                self.seen.offset = end;
+                return Ok(false);
+            };
+            let path = log.dir.join(file_name(place.segment, FileKind::Log, Suffix::None));
+            // Compaction may have merged segments, so the list bounds the offsets only if it is still current.
+            let next =
+                segments.floor_index(place.segment).and_then(|index| segments.as_slice().get(index + 1));
+            let next = next.filter(|_| Arc::ptr_eq(&segments, &log.segments()));
+            let offsets = place.segment..next.map_or_else(|| log.log_end(), |next| next.base_offset());
+            let bytes = buffer.load(path, &region, fetch.aborted.unwrap_or_default(), offsets)?;
+            if isolation == self.seen.isolation
+                || !Batches::new(bytes).map_while(Result::ok).any(|batch| batch.is_transactional())
+            {
+                return Ok(true);
+            }
+            self.transactional = true;
+            buffer.clear();
+        }
+    }
+}
+
+impl fmt::Debug for LogSource {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_struct("LogSource").field("dir", &self.log.dir).finish_non_exhaustive()
+    }
+}

@@ -1,0 +1,313 @@
+//! Decoding and filtering of buffered batches.
+
+use std::fmt;
+use std::io::ErrorKind;
+use std::ops::Range;
+use std::path::{Path, PathBuf};
+
+use kseg_format::{
+    AbortedTransaction, Batch, BatchHeader, DecodeError, Expected, Found, Offset, Place, Record, RecordCursor,
+};
+use kseg_io_backends::IoError;
+use kseg_segment::FileRegion;
+
+use crate::error::{Error, Result};
+use crate::inspect::read_only::file_scan::DECOMPRESSED_MAX;
+use crate::kafka::partition::tail::Tail;
+
+/// The largest read, unless one batch is larger.
+const READ_MAX: usize = 256 * 1024;
+
+/// Consecutive batches of one segment, and a position among their records.
+///
+/// Errors are boxed to keep the per-record results small.
+#[derive(Default)]
+pub struct RecordBuffer {
+    cursor: RecordCursor,
+    position: Offset,
+    /// Valid up to `len + lookahead`. The rest is kept to avoid zeroing it again.
+    bytes: Vec<u8>,
+    len: usize,
+    /// The number of bytes after `len`, which are read only to see the next header.
+    lookahead: usize,
+    /// The start of the next batch in `bytes`.
+    next_batch: usize,
+    /// The start and the size of the current batch.
+    batch_start: usize,
+    batch_size: usize,
+    /// A batch may begin before a position up to this one, because its first records were read separately.
+    overlap_until: Offset,
+    /// The offset after the current batch.
+    batch_end: Offset,
+    /// The offsets that the segment can hold.
+    offsets: Range<Offset>,
+    /// The total size of the batches opened so far.
+    consumed: usize,
+    /// Sorted by producer and offset.
+    aborted: Vec<AbortedTransaction>,
+    path: PathBuf,
+    file_position: u64,
+    stop_at_gaps: bool,
+    /// The offsets missing before the next batch, if the buffer has stopped there.
+    gap: Option<Range<Offset>>,
+    skipped: bool,
+}
+
+impl RecordBuffer {
+    /// Creates an empty buffer whose first record will be at or after `position`.
+    pub fn new(position: Offset) -> Self {
+        RecordBuffer { position, batch_end: position, ..Self::default() }
+    }
+
+    /// Returns the offset from which reading continues.
+    #[inline]
+    pub fn position(&self) -> Offset {
+        if self.has_record() { self.position } else { self.batch_end }
+    }
+
+    /// Sets whether [`advance`](Self::advance) returns `false` at a gap between batches.
+    pub fn stop_at_gaps(&mut self, stop: bool) {
+        (self.stop_at_gaps, self.gap) = (stop, None);
+    }
+
+    /// Returns the gap at which the buffer has stopped.
+    pub fn gap(&self) -> Option<Range<Offset>> {
+        self.gap.clone()
+    }
+
+    /// Returns whether offsets were missing, between or inside batches, since the flag was cleared.
+    pub fn skipped(&self) -> bool {
+        self.skipped
+    }
+
+    /// Clears the flag that [`skipped`](Self::skipped) returns.
+    pub fn clear_skipped(&mut self) {
+        self.skipped = false;
+    }
+
+    /// Returns whether the current batch has another record.
+    #[inline(always)]
+    pub fn has_record(&self) -> bool {
+        self.cursor.has_next()
+    }
+
+    /// Returns the next record of the current batch.
+    #[inline(always)]
+    pub fn take(&mut self) -> Result<Option<Record<'_>>, Box<Error>> {
+        match self.cursor.next(&self.bytes) {
+            Ok(Some(record)) => {
+                self.position = record.offset().next();
+                Ok(Some(record))
+            }
+            Ok(None) => Ok(None),
+            Err(error) => Err(corrupt(&self.path, self.file_position + self.batch_start as u64, *error)),
+        }
+    }
+
+    /// Moves to a batch that has a record to return. Returns `false` if the buffer is exhausted, or if the next
+    /// batch starts at or after `end`.
+    #[inline]
+    pub fn advance(&mut self, end: Option<Offset>) -> Result<bool, Box<Error>> {
+        while !self.has_record() {
+            match self.open_batch(end) {
+                Ok(true) => {}
+                Ok(false) => return Ok(false),
+                Err(error) => {
+                    return Err(corrupt(&self.path, self.file_position + self.next_batch as u64, error));
+                }
+            }
+        }
+        Ok(true)
+    }
+
+    #[inline]
+    fn open_batch(&mut self, end: Option<Offset>) -> Result<bool, DecodeError> {
+        let (start, from) = (self.next_batch, self.batch_end);
+        if end.is_some_and(|end| from >= end) {
+            return Ok(false);
+        }
+        let batch = match Batch::parse(&self.bytes[start..self.len]) {
+            Ok(batch) => batch,
+            // Only the first batch is known to be complete. The next read starts with this one.
+            Err(_) if start > 0 || self.len == 0 => return Ok(false),
+            Err(error) => return Err(error),
+        };
+        batch.verify()?;
+        // The checksum does not cover the base offset.
+        let last = batch.last_offset();
+        let first = batch.base_offset().unwrap_or(last);
+        let follows_batch =
+            (start > 0 || (self.stop_at_gaps && self.consumed > 0)) && from > self.overlap_until;
+        let misplaced = |expected| DecodeError::Corrupt {
+            field: "base offset",
+            place: Place::Batch(0),
+            expected,
+            found: Found::Value(first.get()),
+        };
+        if !(from..self.offsets.end).contains(&last) || (follows_batch && first < from) {
+            return Err(misplaced(Expected::Between(from.get(), self.offsets.end.get().saturating_sub(1))));
+        }
+        if self.stop_at_gaps && batch.base_offset() > Some(from) {
+            self.gap = Some(from..first);
+            return Ok(false);
+        }
+        let is_confirmed = (first == from && self.consumed > 0) || first == self.offsets.start;
+        if !is_confirmed
+            && batch.header().overlaps_next(&self.bytes[start + batch.size()..self.len + self.lookahead])
+        {
+            return Err(misplaced(Expected::Words("offsets below those of the next batch")));
+        }
+        self.skipped |=
+            first > from || batch.records_count().is_some_and(|count| count <= batch.last_offset_delta());
+        if let Some(end) = end.filter(|&end| first >= end) {
+            self.batch_end = end;
+            return Ok(false);
+        }
+        if !(batch.is_control() || batch.is_transactional() && self.is_aborted(&batch)) {
+            self.cursor.open(&batch, &self.bytes, start, from, DECOMPRESSED_MAX)?;
+        }
+        (self.position, self.batch_end) = (from, batch.next_offset());
+        (self.batch_start, self.batch_size) = (start, batch.size());
+        self.consumed = self.consumed.saturating_add(batch.size());
+        match end.filter(|&end| end <= last && batch.records_count().is_some()) {
+            // The batch has received later records since the end was chosen. It is opened again if the end moves.
+            Some(end) => {
+                self.cursor.end_at(&self.bytes, end);
+                (self.batch_end, self.overlap_until) = (end, self.overlap_until.max(end));
+            }
+            None => self.next_batch += batch.size(),
+        }
+        Ok(true)
+    }
+
+    fn is_aborted(&self, batch: &Batch<'_>) -> bool {
+        let (producer, offset) = (batch.producer_id(), batch.last_offset());
+        let index =
+            self.aborted.partition_point(|txn| (Some(txn.producer_id), txn.last_offset) < (producer, offset));
+        self.aborted
+            .get(index)
+            .is_some_and(|txn| Some(txn.producer_id) == producer && txn.first_offset <= offset)
+    }
+
+    /// Returns the number of bytes to read next. It starts at one batch, which suits point reads, and grows.
+    /// It is a multiple of the last batch size, because a partial batch has to be read again.
+    pub(super) fn read_size(&self) -> usize {
+        let size = self.consumed.saturating_mul(8).min(READ_MAX);
+        if (1..READ_MAX / 4).contains(&self.batch_size) { size - size % self.batch_size } else { 1 }
+    }
+
+    /// Frees the memory of an exhausted buffer. The next fill continues at the same position.
+    pub fn release(&mut self) {
+        self.position = self.position();
+        self.clear();
+        (self.cursor, self.bytes, self.aborted) = Default::default();
+    }
+
+    /// Returns the memory that the batches take, in bytes.
+    pub fn capacity(&self) -> usize {
+        self.bytes.capacity()
+    }
+
+    /// Moves an exhausted buffer forward to `offset`, after the caller has got the records before it elsewhere.
+    pub fn skip_to(&mut self, offset: Offset) {
+        assert!(!self.has_record() && offset >= self.position(), "only an exhausted buffer skips records");
+        self.clear();
+        self.position = offset;
+        self.batch_end = offset;
+        self.allow_overlap();
+    }
+
+    /// Removes the batches of an exhausted buffer.
+    pub fn clear(&mut self) {
+        (self.len, self.lookahead, self.next_batch) = (0, 0, 0);
+    }
+
+    /// Replaces the contents with `region` of the file at `path`, and returns the bytes read.
+    pub(super) fn load(
+        &mut self,
+        path: PathBuf,
+        region: &FileRegion,
+        mut aborted: Vec<AbortedTransaction>,
+        offsets: Range<Offset>,
+    ) -> Result<&[u8]> {
+        self.clear();
+        let len = region.len();
+        let error = |kind: ErrorKind| {
+            IoError::new("read", &path, kind.into()).with_range(region.position(), len as u64)
+        };
+        let wanted = len + BatchHeader::MAX_LEN;
+        if let Some(more) = wanted.checked_sub(self.bytes.len()) {
+            self.bytes.try_reserve_exact(more).map_err(|_| error(ErrorKind::OutOfMemory))?;
+            self.bytes.resize(wanted, 0);
+        }
+        let read = region.file().read_at(&mut self.bytes[..wanted], region.position())?;
+        self.lookahead = read.checked_sub(len).ok_or_else(|| error(ErrorKind::UnexpectedEof))?;
+        aborted.sort_unstable_by_key(|txn| (txn.producer_id, txn.last_offset));
+        (self.path, self.file_position) = (path, region.position());
+        (self.len, self.aborted, self.offsets) = (len, aborted, offsets);
+        Ok(&self.bytes[..len])
+    }
+
+    /// Replaces the contents with the first `len` of `bytes`, which are whole batches from `position` of the file at `path`.
+    pub(super) fn load_bytes(
+        &mut self,
+        path: PathBuf,
+        position: u64,
+        bytes: &[u8],
+        len: usize,
+        offsets: Range<Offset>,
+    ) {
+        self.clear();
+        self.bytes.clear();
+        self.aborted.clear();
+
+        self.lookahead = (bytes.len() - len).min(BatchHeader::MAX_LEN);
+        self.bytes.reserve_exact(len + self.lookahead);
+        self.bytes.extend_from_slice(&bytes[..len + self.lookahead]);
+        (self.path, self.file_position) = (path, position);
+        (self.len, self.offsets) = (len, offsets);
+    }
+
+    /// Replaces the contents with the next batches of `tail`. Returns `false` if it does not have them.
+    pub(super) fn load_tail(&mut self, tail: &Tail) -> bool {
+        self.skip_to_tail(tail, self.position())
+    }
+
+    /// Works like [`load_tail`](Self::load_tail), but starts at `offset`.
+    pub(super) fn skip_to_tail(&mut self, tail: &Tail, offset: Offset) -> bool {
+        let size = self.read_size();
+        self.clear();
+        self.bytes.clear();
+        let Some(end) = tail.copy(offset, size, &mut self.bytes) else { return false };
+        (self.len, self.offsets, self.overlap_until) = (self.bytes.len(), offset..end, end);
+        true
+    }
+
+    /// Lets the next batch begin before the position. The source must have checked its offsets.
+    pub(super) fn allow_overlap(&mut self) {
+        self.overlap_until = self.overlap_until.max(self.position());
+    }
+
+    /// Adds the batch at `position` of the file at `path`. Returns whether there is room for more.
+    pub fn push(&mut self, batch: &Batch<'_>, path: &Path, position: u64) -> bool {
+        if self.len == 0 {
+            self.bytes.clear();
+            (self.path, self.file_position) = (path.to_owned(), position);
+        }
+        self.bytes.extend_from_slice(batch.as_bytes());
+        (self.len, self.offsets.end) = (self.bytes.len(), batch.next_offset());
+        self.len < READ_MAX
+    }
+}
+
+#[cold]
+fn corrupt(path: &Path, position: u64, source: DecodeError) -> Box<Error> {
+    let source = kseg_segment::Error::Corrupt { path: path.to_owned(), position, source };
+    Box::new(Error::Segment { dir: path.parent().unwrap_or(path).to_owned(), source })
+}
+
+impl fmt::Debug for RecordBuffer {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_struct("RecordBuffer").field("position", &self.position()).finish_non_exhaustive()
+    }
+}

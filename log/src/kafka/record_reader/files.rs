@@ -1,0 +1,137 @@
+//! Reading durable records from the files of a log that is closed, or open in another process.
+
+use std::sync::Arc;
+
+use kseg_format::{Offset, Uuid};
+use kseg_io_backends::Backend;
+use tracing::warn;
+
+use super::{LogSource, RecordBuffer};
+use crate::error::Error;
+use crate::inspect::read_only::{LogReader, ReadError, ReadEvent, ReadWarning};
+use crate::kafka::partition::Log;
+use crate::kafka::partition::metadata::read_topic_id;
+
+/// A source of batches from a [`LogReader`]. It syncs the batches that it reads, so a power loss cannot remove them.
+#[derive(Debug)]
+pub struct FileSource {
+    reader: LogReader,
+    pub(super) backend: Arc<dyn Backend>,
+    /// The offset below which the log is known to be durable.
+    durable: Option<Offset>,
+    /// Whether `reader` is ahead of the buffer, because the last fill failed.
+    rewind: bool,
+    /// The last position at which the end of the log was checked for damage.
+    checked: Option<Offset>,
+    /// The loss that stopped the source.
+    loss: Option<ReadWarning>,
+}
+
+impl LogSource {
+    /// Reads the topic id of the open log.
+    pub fn topic_id(&self) -> Result<Option<Uuid>, Error> {
+        let id = read_topic_id(&*self.log.backend, &self.log.dir)?;
+        // After a close, the directory may belong to another topic.
+        self.log.check_open()?;
+        Ok(id)
+    }
+
+    /// Continues at `offset` in the files of the closed log. Returns `None` if they are gone or no longer
+    /// belong to the topic `topic_id`.
+    pub fn reopen(&self, offset: Offset, topic_id: Uuid) -> Option<FileSource> {
+        let mut reader = Log::open_read_only(&self.log.dir, self.log.reader_backend.clone()).ok()?;
+        reader.seek(offset).ok()?;
+        let durable = Some(self.log.marks().durable);
+        (reader.topic_id() == Some(topic_id))
+            .then(|| FileSource { durable, ..FileSource::new(reader, self.log.reader_backend.clone()) })
+    }
+}
+
+impl FileSource {
+    /// Creates a source that starts at the reader's position.
+    pub fn new(reader: LogReader, backend: Arc<dyn Backend>) -> Self {
+        FileSource { reader, backend, durable: None, rewind: false, checked: None, loss: None }
+    }
+
+    /// Returns the underlying reader.
+    pub fn reader(&self) -> &LogReader {
+        &self.reader
+    }
+
+    /// Refills an exhausted buffer. Returns `false` at the current end of the log.
+    pub fn fill(&mut self, buffer: &mut RecordBuffer) -> Result<bool, ReadError> {
+        buffer.clear();
+        self.read(buffer).inspect_err(|_| buffer.clear())
+    }
+
+    /// Fails if damage or a lost file has shortened the log. Call it instead of a last [`fill`](Self::fill).
+    pub fn check_end(&mut self, buffer: &RecordBuffer) -> Result<(), ReadError> {
+        if self.reader.position() > buffer.position() {
+            return Ok(());
+        }
+        match self.fill(&mut RecordBuffer::new(buffer.position())) {
+            // The deleted records were not requested.
+            Err(_) if matches!(self.loss, Some(ReadWarning::Deleted(_) | ReadWarning::Offloaded { .. })) => {
+                Ok(())
+            }
+            filled => filled.map(drop),
+        }
+    }
+
+    fn read(&mut self, buffer: &mut RecordBuffer) -> Result<bool, ReadError> {
+        if self.rewind {
+            self.reader.seek(buffer.position())?;
+            self.rewind = false;
+        }
+        let mut event = loop {
+            self.check_loss(buffer.position()).map_err(ReadError::Log)?;
+            match self.reader.next_event()? {
+                None => return self.check_tail().map(|()| false),
+                Some(ReadEvent::Warning(
+                    warning @ (ReadWarning::UnexplainedGap(_) | ReadWarning::UnknownLogStart { .. }),
+                )) => warn!(dir = %self.reader.dir().display(), "{warning}"),
+                Some(ReadEvent::Warning(loss)) => self.loss = Some(loss),
+                batch => break batch,
+            }
+        };
+        self.rewind = true;
+        buffer.allow_overlap();
+        while let Some(ReadEvent::Batch { batch, path, position, .. }) = event {
+            if batch.is_transactional() {
+                let what = format!(
+                    "{}: the batch at position {position} is transactional, and a read-only store cannot filter aborted records",
+                    path.display()
+                );
+                return Err(ReadError::Log(Error::InvalidArgument { what }));
+            }
+            event = if buffer.push(&batch, path, position) { self.reader.next_in_segment()? } else { None };
+        }
+        self.durable = Some(self.reader.sync(self.durable)?);
+        self.rewind = false;
+        Ok(true)
+    }
+
+    /// Distinguishes a corrupt batch size from an unfinished append, once per position.
+    fn check_tail(&mut self) -> Result<(), ReadError> {
+        let position = Some(self.reader.position());
+        if self.checked != position {
+            self.reader.check_tail_with(false)?;
+            self.checked = position;
+        }
+        Ok(())
+    }
+
+    fn check_loss(&self, offset: Offset) -> Result<(), Error> {
+        let Some(loss) = &self.loss else { return Ok(()) };
+        let dir = self.reader.dir().to_owned();
+        Err(match loss {
+            ReadWarning::Deleted(_) | ReadWarning::Truncated { .. } | ReadWarning::Recreated => {
+                Error::Overtaken { dir, offset, resume_from: self.reader.position() }
+            }
+            missing => {
+                let cause = std::io::Error::new(std::io::ErrorKind::InvalidData, missing.to_string());
+                kseg_io_backends::IoError::new("read", dir, cause).into()
+            }
+        })
+    }
+}

@@ -1,0 +1,67 @@
+//! The facts that a reader needs when it finds that offsets are missing.
+
+use std::io::ErrorKind;
+use std::ops::Range;
+use std::path::Path;
+
+use kseg_format::checkpoint_files::CLEANER_OFFSETS;
+use kseg_format::{Offset, Uuid};
+use kseg_io_backends::{Backend, IoError};
+use kseg_segment::{FileKind, parse_file_name};
+
+use super::LogSource;
+use super::files::FileSource;
+use crate::error::Result;
+use crate::inspect::gap::{Gap, Marks, Verdict};
+use crate::inspect::read_only::journal::locate;
+use crate::kafka::config::LogConfig;
+use crate::kafka::config::topics_file::Topics;
+use crate::kafka::partition::offset_checkpoint::OffsetCheckpoint;
+
+impl LogSource {
+    /// Fails unless compaction may have removed the offsets in `gap`.
+    pub fn check_gap(&self, gap: Range<Offset>) -> Result<()> {
+        if self.log.config().cleanup_policy.compact {
+            return Ok(());
+        }
+        check_gap(&*self.log.backend, &self.log.dir, gap)
+    }
+
+    /// Returns an offset that compaction has not read beyond.
+    pub fn compaction_bound(&self) -> Option<Offset> {
+        Some(self.log.segments().active()?.base_offset().min(self.readable_end()))
+    }
+}
+
+impl FileSource {
+    /// Fails unless compaction may have removed the offsets in `gap`.
+    pub fn check_gap(&self, gap: Range<Offset>) -> Result<()> {
+        check_gap(&*self.backend, self.reader().dir(), gap)
+    }
+
+    /// Returns an offset that compaction has not read beyond.
+    pub fn compaction_bound(&self) -> Result<Option<Offset>> {
+        let entries = self.backend.names().list(self.reader().dir())?;
+        let files = entries.iter().filter_map(|entry| parse_file_name(entry.name.to_str()?));
+        Ok(files.filter(|file| file.kind == FileKind::Log).map(|file| file.offset).max())
+    }
+}
+
+/// Fails if the offsets are lost. A record reader cannot warn, so it accepts a topic that may once have been compacted.
+fn check_gap(backend: &dyn Backend, dir: &Path, gap: Range<Offset>) -> Result<()> {
+    let Some((parent, partition)) = locate(dir) else { return Ok(()) };
+    let topics = Topics::read(backend, &parent, &LogConfig::default())?;
+    // A store keeps the key after compaction is switched off.
+    let never_compacted = (topics.0.get(&partition.topic))
+        .is_some_and(|topic| topic.id != Uuid::ZERO && !topic.config.contains_key("cleanup.policy"));
+    let mut checkpoint = OffsetCheckpoint::new(parent.join(CLEANER_OFFSETS));
+    let cleaned = if never_compacted { checkpoint.read(backend.names())?.remove(&partition) } else { None };
+    let evidence = Gap { offsets: gap.clone(), segment: Some(gap.start), cleaned, ..Gap::default() };
+    let Verdict::Lost(_) = evidence.judge(|| Marks::None, || never_compacted) else { return Ok(()) };
+    let message = format!(
+        "offsets {} to {} are missing from a topic that was never compacted: a segment file is lost or damaged",
+        gap.start,
+        gap.end.get() - 1
+    );
+    Err(IoError::new("read", dir, std::io::Error::new(ErrorKind::InvalidData, message)).into())
+}

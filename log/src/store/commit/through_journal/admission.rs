@@ -1,0 +1,178 @@
+//! Deciding whether a commit can use the journal, and journalling the earlier records of its log.
+
+use std::ops::Range;
+use std::sync::Arc;
+
+use super::Group;
+use crate::error::{Error, Result};
+use crate::kafka::partition::Log;
+use crate::kafka::partition::membership::{Admission, DirJournal, Gate, Recovery, Ticket};
+use crate::kafka::partition::metadata::read_topic_id;
+use crate::kafka::partition::read::Isolation;
+use crate::store::chunk::Chunk;
+use crate::store::commit::{Buffered, Commit, Delivery, Route, SHARED_BYTES_MAX};
+use crate::store::journal::SharedJournal;
+
+/// The most bytes of earlier records in a chunk. Syncing more in their segment is cheaper than writing them twice.
+const EARLIER_BYTES_MAX: u64 = 256 << 10;
+
+impl<B: Buffered> Commit<'_, B> {
+    /// Locks the gate. Only a transaction waits for it, because the cleaner holds it during a whole checkpoint.
+    #[inline]
+    pub(super) fn lock_gate(&mut self) {
+        let gate = &self.log.inner.journal.gate;
+        self.gate = if self.first_atomic.is_some() { Some(gate.lock()) } else { gate.try_lock() };
+    }
+
+    /// Returns whether the plain batches before a transaction are too large to be written twice.
+    #[inline]
+    pub(super) fn has_large_prefix(&mut self) -> bool {
+        let Some(count) = self.first_atomic else { return false };
+        let sizes = self.batches[..count].iter_mut().map(|batch| batch.writer().buffered_size());
+        sizes.sum::<usize>() >= SHARED_BYTES_MAX
+    }
+
+    pub(super) fn has_records(&mut self, batches: Range<usize>) -> bool {
+        self.batches[batches].iter_mut().any(|batch| batch.writer().waiting() > 0)
+    }
+}
+
+impl<B: Buffered> Group<'_, '_, B> {
+    /// Sends a commit through the journal if its log is ready for chunks, and adds the log's earlier records to the entry.
+    #[inline]
+    pub(super) fn admit(&mut self, index: usize) -> Result<()> {
+        let commit = &mut self.commits[index];
+        let log = commit.log;
+        let Some(gate) = commit.gate.as_deref_mut().filter(|_| self.journal.owns(&log.inner)) else {
+            return Ok(());
+        };
+
+        match check(log, gate, self.delivery).and_then(|()| grant(self.journal, log, gate)) {
+            Ok(true) => {}
+            Ok(false) => return Ok(()),
+            Err(error) => {
+                // The earlier records may be durable even so. The segment's route finds that out.
+                let has_only_those = commit.first_atomic.is_none() && !commit.has_records(commit.plain());
+                return if has_only_those { Ok(()) } else { Err(error) };
+            }
+        }
+        if self.delivery == Delivery::Segment {
+            // The log may have been truncated before the gate was locked.
+            commit.end = log.log_end_offset();
+            commit.next = commit.end;
+        }
+
+        let follows_last_chunk = log.inner.journal.end() == commit.end;
+        if follows_last_chunk || self.add_earlier_records(index)? {
+            self.commits[index].route = Route::Journal;
+        }
+        Ok(())
+    }
+
+    /// Adds the records that are neither durable nor journalled to the entry. Returns `false` if that is not possible.
+    #[cold]
+    fn add_earlier_records(&mut self, index: usize) -> Result<bool> {
+        let commit = &mut self.commits[index];
+        let log = &commit.log.inner;
+        let writer = log.writer.lock();
+        let marks = log.marks();
+        let active = log.active();
+        drop(writer);
+
+        // A reader takes everything below the tail from the segments. A failed commit can leave hidden records there.
+        if self.delivery == Delivery::Tail && marks.readable_end(Isolation::HighWatermark) < commit.end {
+            return Ok(false);
+        }
+        if marks.recovery_point.max(log.journal.end()) >= marks.log_end.offset {
+            return Ok(true);
+        }
+
+        let offsets = log.journal.end().max(marks.durable)..marks.log_end.offset;
+        let (Ok(active), Some(end)) = (active, marks.log_end.place) else { return Ok(false) };
+        if end.segment != active.base_offset() || offsets.start < end.segment {
+            return Ok(false);
+        }
+
+        let checked = |error| log.track_health(log.fence_on(Err::<bool, _>(error)));
+        // As without the journal, the records then survive a killed process, and other processes can read them.
+        let first = match active.write_out().and_then(|()| active.translate(offsets.start)) {
+            Ok(first) => first,
+            Err(error) => return checked(log.wrap(error)),
+        };
+        let len = first.and_then(|first| end.position.checked_sub(first.position));
+        let Some(len) = len.filter(|&len| len <= EARLIER_BYTES_MAX) else { return Ok(false) };
+
+        let region =
+            active.region_from(None).and_then(|all| all.slice((end.position - len) as usize, len as usize));
+        let written = region.map_err(|error| log.wrap(error)).and_then(|region| {
+            Ok(Chunk::write(&mut self.entry, commit.ticket().key, offsets.clone(), &region)?)
+        });
+        if let Err(error) = written {
+            return checked(error);
+        }
+
+        // Without batches of its own, a commit allows concurrent appends.
+        debug_assert!(offsets.end >= commit.end, "the gate excludes truncations");
+        commit.end = offsets.end;
+        commit.next = offsets.end;
+        self.owners.push(index);
+        Ok(true)
+    }
+}
+
+/// Fails if `log` can take no batches.
+#[inline]
+fn check(log: &Log, gate: &Gate, delivery: Delivery) -> Result<()> {
+    let inner = &log.inner;
+    inner.check_usable()?;
+    if let Admission::Deleted = gate.admission {
+        return Err(Error::Closed { dir: log.dir().to_owned() });
+    }
+
+    if inner.is_stalled() {
+        inner.track_health(inner.flush_for_checkpoint())?;
+    }
+    match delivery {
+        Delivery::Tail => Ok(()),
+        Delivery::Segment => inner.write_tail(),
+    }
+}
+
+/// Returns whether `log` may add chunks to `journal`.
+#[inline]
+fn grant(journal: &Arc<SharedJournal>, log: &Log, gate: &mut Gate) -> Result<bool> {
+    if let Admission::Unchecked = gate.admission {
+        let Some(ticket) = log.inner.track_health(issue_ticket(log, gate))? else { return Ok(false) };
+        gate.admission = Admission::Granted(ticket);
+        gate.journal = Some(Arc::clone(journal) as Arc<dyn DirJournal>);
+        gate.is_released = false;
+    }
+    Ok(true)
+}
+
+/// Prepares `log` for its first chunk. Returns `None` if it has no topic id, or if its records must be flushed first.
+#[cold]
+fn issue_ticket(log: &Log, gate: &mut Gate) -> Result<Option<Ticket>> {
+    let inner = &log.inner;
+    let Some(topic_id) = read_topic_id(&*inner.backend, &inner.dir)? else { return Ok(None) };
+
+    // The files must show that the log continues after the gap, or a replay would take the gap for lost records.
+    if let Some(gap_end) = inner.journal.gap_end() {
+        if inner.active()?.base_offset() < gap_end && log.log_end_offset() == gap_end {
+            log.roll(None)?;
+        }
+        log.flush(true)?;
+        inner.journal.set_gap_end(None);
+    }
+
+    if gate.awaits_flush(log) {
+        if log.recovery_point() < log.log_end_offset() {
+            return Ok(None);
+        }
+        log.flush(true)?;
+        gate.recovery = Recovery::Flushed;
+    }
+
+    *inner.journal.topic_id.lock() = Some(topic_id);
+    Ok(Some(Ticket { key: (topic_id, log.partition().partition), epoch: log.epoch_or_first() }))
+}

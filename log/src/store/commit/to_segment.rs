@@ -1,0 +1,62 @@
+//! The route straight to a segment: append the batches, flush the log, and make the records visible.
+
+use super::{Buffered, Commit, Delivery, Route};
+use crate::error::Result;
+use crate::kafka::partition::Log;
+use crate::kafka::partition::flush_together::{Include, flush_together};
+
+/// The point at which a commit to a segment succeeds.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Until {
+    /// The records survive the end of the process.
+    Written,
+    /// The records and all earlier ones survive a power loss.
+    Durable,
+}
+
+/// Runs those of `commits` that take this route. The batches of a transaction are left out.
+///
+/// The batches before a failed one still succeed.
+pub(crate) fn commit<B: Buffered>(commits: &mut [Commit<'_, B>], delivery: Delivery, until: Until) {
+    let mut commits: Vec<_> = commits.iter_mut().filter(|commit| commit.route == Route::Segment).collect();
+    for commit in &mut commits {
+        commit.route = Route::Finished;
+        if let Err(error) = append(commit) {
+            commit.fail(error);
+        }
+    }
+
+    let logs: Vec<_> = commits.iter().map(|commit| commit.log).collect();
+    for (commit, flushed) in commits.into_iter().zip(flush(&logs, until)) {
+        if let Err(error) = flushed {
+            commit.fail(error);
+            continue;
+        }
+
+        commit.end = commit.next;
+        if delivery == Delivery::Tail {
+            commit.log.advance_high_watermark(commit.end);
+        }
+    }
+}
+
+/// Appends the plain batches up to the first failure.
+fn append<B: Buffered>(commit: &mut Commit<'_, B>) -> Result<()> {
+    commit.next = commit.end;
+    for index in commit.plain() {
+        let Some(info) = commit.batches[index].writer().flush()? else { continue };
+        assert_eq!(info.first_offset, Some(commit.next), "another writer has appended to the log");
+        commit.next = info.last_offset.map_or(commit.next, |last| last.next());
+    }
+    Ok(())
+}
+
+/// Returns the result for each log.
+fn flush(logs: &[&Log], until: Until) -> Vec<Result<()>> {
+    if until == Until::Written {
+        return logs.iter().map(|_| Ok(())).collect();
+    }
+
+    let logs: Vec<_> = logs.iter().map(|log| &log.inner).collect();
+    flush_together(&logs, Include::Unflushed)
+}

@@ -1,0 +1,145 @@
+//! Checkpoints of the shared journal: flushing its logs, and freeing their entries.
+
+use std::sync::{Arc, Weak};
+
+use super::stalled::{Stalled, first_error};
+use super::{SharedJournal, for_each_log};
+use crate::error::{Error, Result};
+use crate::kafka::dir_shared::health::offline_on_panic;
+use crate::kafka::partition::Inner;
+use crate::kafka::partition::membership::Admission;
+use crate::sync::Mutex;
+
+/// The number of partitions that were deleted while the journal held their chunks.
+#[derive(Clone, Copy, Default)]
+pub(super) struct Deletions {
+    total: u64,
+    /// The number of those whose chunks have been freed.
+    forgotten: u64,
+}
+
+/// The entries that a checkpoint frees.
+#[derive(Clone, Copy)]
+pub(super) enum Scope {
+    /// Those in the full half of the journal, if there is one.
+    Sealed,
+    All,
+}
+
+/// The reason why a checkpoint stopped.
+pub(super) enum Stop {
+    Journal(kseg_journal::Error),
+    Dir(Error),
+    /// A log could not be flushed.
+    Stalled(Error),
+}
+
+impl From<kseg_journal::Error> for Stop {
+    fn from(error: kseg_journal::Error) -> Self {
+        Stop::Journal(error)
+    }
+}
+
+impl SharedJournal {
+    /// Runs a checkpoint and records its failure. A stalled log records its own error.
+    pub(super) fn free_in_background(self: &Arc<Self>, scope: Scope) {
+        match self.free(scope) {
+            Ok(stalled) if stalled.is_empty() => return,
+            Err(Error::ShutDown { .. } | Error::Offline { .. }) => return,
+            freed => self.errors.note("journal-checkpoint", freed),
+        }
+        self.retry_later();
+    }
+
+    /// Flushes the journalled logs and frees all entries committed so far. Fails if the journal must keep any records.
+    pub(crate) fn checkpoint(&self) -> Result<()> {
+        first_error(self.free(Scope::All)?)
+    }
+
+    /// Flushes the journalled logs and frees entries. Returns the logs whose records stay in the journal.
+    pub(super) fn free(&self, scope: Scope) -> Result<Vec<Stalled>> {
+        self.free_replayed()?;
+        let Some(journal) = self.created() else { return Ok(Vec::new()) };
+
+        let _freeing = self.freeing.lock();
+        let flush = || {
+            // The flush must cover the commits whose entries are about to be freed.
+            drop(self.applying.write());
+            let stalled = self.flush_touched().map_err(Stop::Dir)?;
+            first_error(stalled).map_err(Stop::Stalled)
+        };
+        let freed = match scope {
+            Scope::Sealed => journal.recycle(flush),
+            Scope::All => journal.checkpoint(flush),
+        };
+
+        let freed = match freed {
+            Err(Stop::Stalled(_)) if self.can_copy_tails() => self.retain_stalled(&journal),
+            freed => freed.map(|()| Vec::new()),
+        };
+        freed.map_err(|stop| match stop {
+            Stop::Journal(error) => self.convert(&error),
+            Stop::Dir(error) | Stop::Stalled(error) => error,
+        })
+    }
+
+    /// Frees the chunks of a log that is being deleted, and keeps new ones out.
+    ///
+    /// The deletion must succeed even if the checkpoint fails, as on a full disk. A replay skips the chunks of a partition
+    /// that does not exist. The gate is not held afterwards, because the deletion waits for the cleaner, which may need it.
+    pub(crate) fn expel(&self, log: &Arc<Inner>) -> Result<()> {
+        log.journal.gate.lock().admission = Admission::Deleted;
+        if log.leave_journal().is_ok() {
+            return Ok(());
+        }
+
+        // The rest of the deletion can still fail, and no checkpoint flushes this log any more.
+        let _ = log.write_tail().and(log.flush_journalled());
+        let _ = log.journalled_deletion().map(|offset| log.store_deletion(offset));
+        log.check_health()?;
+
+        // A running checkpoint would set the flag again.
+        let _freeing = self.freeing.lock();
+        log.journal.swap_touched(false);
+        self.deletions.lock().total += 1;
+        Ok(())
+    }
+
+    /// Frees any chunks of deleted partitions, which a new partition with the same topic id must not receive.
+    pub(crate) fn forget_deleted(&self) -> Result<()> {
+        let Deletions { total, forgotten } = *self.deletions.lock();
+        if forgotten < total {
+            self.free(Scope::All)?;
+            self.deletions.lock().forgotten = total;
+        }
+        Ok(())
+    }
+
+    /// Writes the tails of the journalled logs and flushes them. Returns those that fail. The caller holds `freeing`.
+    pub(super) fn flush_touched(&self) -> Result<Vec<Stalled>> {
+        self.shared.health.check()?;
+        let touched = std::mem::take(&mut *self.touched.lock());
+        let mut logs: Vec<_> = touched.iter().filter_map(Weak::upgrade).collect();
+        // The flag is already clear if the partition was deleted.
+        logs.retain(|log| log.journal.swap_touched(false));
+
+        let stalled = Mutex::new(Vec::new());
+        // After a panic, the next checkpoint would not know the logs that this one has left out.
+        offline_on_panic(Some(&self.shared.health), || {
+            for_each_log(logs, |log| {
+                let flushed = log.flush_for_checkpoint();
+                log.settle_durable();
+                if let Err(error) = flushed {
+                    self.touch(log);
+                    stalled.lock().push(Stalled { log: Arc::clone(log), error });
+                }
+            });
+        });
+
+        let mut stalled = std::mem::take(&mut *stalled.lock());
+        if !stalled.is_empty() && self.shared.health.check().is_err() {
+            return Err(stalled.swap_remove(0).error);
+        }
+        Ok(stalled)
+    }
+}

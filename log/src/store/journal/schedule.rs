@@ -1,0 +1,164 @@
+//! The background tasks of the shared journal, and when they start.
+
+use std::mem;
+use std::sync::Arc;
+
+use kseg_journal::Journal;
+
+use super::SharedJournal;
+use super::checkpoint::Scope;
+use super::claim::Pace;
+use crate::kafka::dir_shared::resume::Due;
+
+/// The bytes between checkpoints, and the additional ones for each log that a checkpoint must sync.
+const CHECKPOINT_BYTES: u64 = 4 << 20;
+const CHECKPOINT_BYTES_PER_LOG: u64 = 1 << 20;
+/// The least additional bytes for each open log. A backup in another process must list all of them between two checkpoints.
+const CHECKPOINT_BYTES_PER_OPEN_LOG: u64 = 256 << 10;
+/// The time without a commit after which the journal is checkpointed.
+const IDLE_MS: u64 = 1000;
+/// The number of times that this period repeats while records wait for others to be compressed with.
+const IDLE_PERIODS_MAX: u32 = 30;
+/// The number of periods after which a checkpoint starts in any case, so that it ends within about a minute.
+const AGE_PERIODS_MAX: u32 = 50;
+
+#[derive(Default)]
+pub(super) struct Schedule {
+    /// The state of the checkpoint timer, while it is armed.
+    timer: Option<Timer>,
+    /// Whether a tail may hold records that wait for others to be compressed with.
+    compresses_later: bool,
+    /// Whether each [`Task`] is waiting or running.
+    is_pending: [bool; Task::COUNT],
+    pub(super) pace: Pace,
+}
+
+#[derive(Default)]
+struct Timer {
+    /// Whether there was a commit in the current period.
+    saw_commit: bool,
+    /// The number of periods without a commit.
+    idle_periods: u32,
+    /// The number of periods for which the oldest record has waited for a checkpoint.
+    age_periods: u32,
+}
+
+/// A background task of which at most one is pending.
+#[derive(Clone, Copy)]
+pub(super) enum Task {
+    /// Frees the full half of the journal.
+    Recycle,
+    WriteZeros,
+    WriteTails,
+    /// Flushes the stalled logs.
+    Retry,
+}
+
+impl Task {
+    const COUNT: usize = Task::Retry as usize + 1;
+}
+
+impl SharedJournal {
+    /// Marks `task` as pending. Returns `false` if it already is.
+    pub(super) fn begin(&self, task: Task) -> bool {
+        !mem::replace(&mut self.schedule.lock().is_pending[task as usize], true)
+    }
+
+    pub(super) fn end(&self, task: Task) {
+        self.schedule.lock().is_pending[task as usize] = false;
+    }
+
+    /// Runs `work` in the background, unless the directory is dropped first.
+    pub(super) fn spawn(self: &Arc<Self>, name: &'static str, work: fn(&Arc<Self>)) {
+        let this = Arc::downgrade(self);
+        let task = move || {
+            if let Some(this) = this.upgrade() {
+                work(&this);
+            }
+        };
+        self.scheduler.spawn_blocking(name, Box::new(task));
+    }
+
+    /// Calls `expire` on the scheduler's thread after `delay_ms`, unless the directory is dropped first.
+    pub(super) fn after(self: &Arc<Self>, name: &'static str, delay_ms: u64, expire: fn(&Arc<Self>)) {
+        let this = Arc::downgrade(self);
+        let task = move || {
+            if let Some(this) = this.upgrade() {
+                expire(&this);
+            }
+        };
+        self.scheduler.schedule(name, delay_ms, Box::new(task));
+    }
+
+    /// Delays the checkpoint of an idle journal, so that more records can be compressed together.
+    pub(crate) fn expect_compression(&self) {
+        self.schedule.lock().compresses_later = true;
+    }
+
+    /// Records a commit and starts the tasks that it has made necessary. A scheduler may run them on this thread.
+    pub(super) fn schedule_tasks(self: &Arc<Self>, journal: &Journal) {
+        let for_syncs = self.touched.lock().len() as u64 * CHECKPOINT_BYTES_PER_LOG;
+        let for_backups = self.shared.health.log_count() as u64 * CHECKPOINT_BYTES_PER_OPEN_LOG;
+        journal.recycle_after(CHECKPOINT_BYTES + for_syncs.max(for_backups));
+        let recycles = journal.needs_checkpoint() && self.begin(Task::Recycle);
+
+        let mut schedule = self.schedule.lock();
+        let timing = schedule.pace.admit();
+        let arms = schedule.timer.is_none();
+        let timer = schedule.timer.get_or_insert_default();
+        timer.saw_commit = true;
+        if recycles {
+            timer.age_periods = 0;
+        }
+        drop(schedule);
+
+        self.claim_commit(timing);
+        if recycles {
+            self.spawn("journal-checkpoint", Self::recycle);
+        }
+        if arms {
+            self.after("journal-idle", IDLE_MS, Self::end_period);
+        }
+        if journal.needs_zeros() && self.begin(Task::WriteZeros) {
+            self.spawn("journal-zeros", Self::write_zeros);
+        }
+    }
+
+    fn recycle(self: &Arc<Self>) {
+        // A device error takes the directory offline. After another error, the next commit tries again.
+        self.free_in_background(Scope::Sealed);
+        self.end(Task::Recycle);
+        self.shared.resume.task(Due::Flushed)();
+    }
+
+    fn write_zeros(self: &Arc<Self>) {
+        if let Some(Err(error)) = self.created().map(|journal| journal.write_zeros()) {
+            // This takes the directory offline after a device error. No other error affects a record.
+            self.convert(&error);
+        }
+        self.end(Task::WriteZeros);
+    }
+
+    /// Starts a checkpoint if the journal is idle or old, and otherwise the next period.
+    fn end_period(self: &Arc<Self>) {
+        let mut schedule = self.schedule.lock();
+        schedule.pace.start_period();
+        let waits = schedule.compresses_later && self.tails.used() > 0;
+        let idle_periods_max = if waits { IDLE_PERIODS_MAX } else { 1 };
+
+        let mut timer = schedule.timer.take().expect("only its own expiry disarms the timer");
+        timer.idle_periods = if mem::take(&mut timer.saw_commit) { 0 } else { timer.idle_periods + 1 };
+        timer.age_periods += 1;
+
+        let continues = timer.idle_periods < idle_periods_max && timer.age_periods < AGE_PERIODS_MAX;
+        schedule.timer = continues.then_some(timer);
+        schedule.compresses_later = waits && continues;
+        drop(schedule);
+
+        if continues {
+            self.after("journal-idle", IDLE_MS, Self::end_period);
+        } else {
+            self.spawn("journal-checkpoint", |this| this.free_in_background(Scope::All));
+        }
+    }
+}

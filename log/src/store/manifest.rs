@@ -1,0 +1,348 @@
+//! `kseg-manifest`: the record of the topics, segments and journal that a store must have.
+//!
+//! The manifest may lag behind the files, but it never claims more than they durably hold:
+//!
+//! - New data is recorded after its own sync, without another one. The journal's progress overwrites the same frame.
+//! - A removal is recorded and synced before any file changes.
+//!
+//! Brokers and earlier releases do not maintain it. The [seal](crate::config::seal) shows whether one of them has opened the directory, and
+//! the claims are then replaced by those that Kafka's checkpoints support. `read_only/losses.rs` compares the claims
+//! with the files, and `docs/on-disk-format.md` describes the format.
+
+mod codec;
+mod copy;
+mod read;
+mod writer;
+
+use std::collections::{BTreeMap, VecDeque};
+use std::ops::Range;
+
+use bytes::Bytes;
+use kseg_format::{Offset, TopicPartition, Uuid};
+use kseg_journal::Mark;
+
+pub use self::copy::CopyManifest;
+pub(crate) use self::read::Stored;
+pub use self::read::check_version;
+pub(crate) use self::writer::ManifestWriter;
+use crate::kafka::config::topics_file::{Topic, Topics};
+use crate::runtime::random::random;
+
+/// The number of deleted topics whose ids are kept.
+const DELETED_MAX: usize = 4096;
+/// A difference between two counts of deletions that only a restart of the count explains.
+const DELETIONS_RESTARTED: u64 = 1 << 32;
+/// The number of partitions whose journalled end is kept. It bounds the size of the progress frame.
+const JOURNALLED_MAX: usize = 128;
+/// Every base offset.
+pub(crate) const ALL_SEGMENTS: Range<Offset> = Offset::ZERO..Offset::new(i64::MAX);
+
+/// The contents of a manifest.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub(crate) struct Manifest {
+    /// Whether the directory is a store. Other directories keep only their resume points here.
+    pub(crate) is_store: bool,
+    pub(crate) topics: BTreeMap<String, TopicClaim>,
+    /// The checksum of `kseg-topics.json`, while it lacks changes that only `kseg-topics.changes` has.
+    pub(crate) outdated_topics: Option<u32>,
+    pub(crate) partitions: BTreeMap<TopicPartition, PartitionClaim>,
+    /// The partitions that failed to open, with the end of the journalled records that wait for them, or 0. Their claims
+    /// outlast other writers.
+    pub(crate) unresolved: BTreeMap<TopicPartition, Offset>,
+    /// A frame that the journal has reached, while there is a journal.
+    pub(crate) journal: Option<Mark>,
+    /// The end of the journalled records of partitions whose claim ends earlier.
+    journalled: BTreeMap<TopicPartition, Offset>,
+    /// The offsets whose loss a repair or a replay has accepted. A backup that still has them must keep them.
+    pub(crate) accepted: BTreeMap<TopicPartition, Vec<Range<Offset>>>,
+    /// The ids of the latest deleted topics, oldest first.
+    pub(crate) deleted: VecDeque<Uuid>,
+    /// A counter of deleted topics.
+    pub(crate) deletions: u64,
+    /// The encoded table of resume points.
+    pub(crate) resume_points: Bytes,
+}
+
+/// The claim about a topic's entry in `kseg-topics.json`.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(crate) enum TopicClaim {
+    Exact(Topic),
+    /// The topic with this id existed, and may have been changed or deleted since.
+    Unknown(Uuid),
+}
+
+impl TopicClaim {
+    pub(crate) fn id(&self) -> Uuid {
+        match self {
+            TopicClaim::Exact(topic) => topic.id,
+            TopicClaim::Unknown(id) => *id,
+        }
+    }
+}
+
+/// The claim about a partition's folder.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub(crate) struct PartitionClaim {
+    /// The log start offset and the end of the durable records in the segments.
+    pub(crate) offsets: Range<Offset>,
+    /// The segments with such records, in order. `None` if the claim comes from Kafka's checkpoints.
+    pub(crate) segments: Option<Vec<SegmentClaim>>,
+}
+
+impl PartitionClaim {
+    /// Claims `offsets` in the segments with these base offsets and sizes.
+    pub(crate) fn of_files(offsets: Range<Offset>, files: &[(Offset, u64)]) -> PartitionClaim {
+        let mut segments = Vec::new();
+        for (index, &(base, size)) in files.iter().enumerate() {
+            let end = files.get(index + 1).map_or(offsets.end, |next| next.0.min(offsets.end));
+            if end > base.max(offsets.start) {
+                segments.push(SegmentClaim { offsets: base..end, size });
+            }
+        }
+        PartitionClaim { offsets, segments: Some(segments) }
+    }
+}
+
+/// The claim about a `.log` file.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(crate) struct SegmentClaim {
+    /// The base offset, and the next one or the durable end.
+    pub(crate) offsets: Range<Offset>,
+    /// The size of the batches. A file of this size need not be read.
+    pub(crate) size: u64,
+}
+
+/// A change of the manifest.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(crate) enum Change {
+    MarkStore,
+    Topic(String, TopicClaim),
+    /// Removes a topic with its partitions, and remembers its id.
+    DeleteTopic(String),
+    OutdatedTopics(Option<u32>),
+    Partition(TopicPartition, PartitionClaim),
+    /// Sets the offsets of a partition, and replaces its segments whose base offsets are in the range.
+    Splice(TopicPartition, Range<Offset>, PartitionClaim),
+    DeletePartition(TopicPartition),
+    Unresolved(TopicPartition, Offset),
+    Journal(Option<Mark>),
+    Journalled(BTreeMap<TopicPartition, Offset>),
+    Accept(TopicPartition, Range<Offset>),
+    Deleted(u64, Vec<Uuid>),
+    ResumePoints(Bytes),
+}
+
+impl Manifest {
+    /// Applies `change`, and returns whether it had an effect.
+    fn apply(&mut self, change: Change) -> bool {
+        match change {
+            Change::MarkStore => set(&mut self.is_store, true),
+            Change::Topic(name, claim) => self.topics.insert(name, claim.clone()) != Some(claim),
+            Change::DeleteTopic(name) => self.delete_topic(&name),
+            Change::OutdatedTopics(checksum) => set(&mut self.outdated_topics, checksum),
+            Change::Partition(partition, claim) => self.set_partition(partition, claim),
+            Change::Unresolved(partition, end) => {
+                let end = self.unresolved.get(&partition).map_or(end, |&known| known.max(end));
+                self.unresolved.insert(partition, end) != Some(end)
+            }
+            Change::Splice(partition, bases, claim) => self.splice(&partition, bases, claim),
+            Change::DeletePartition(partition) => self.delete_partition(&partition),
+            Change::Journal(Some(mark)) => {
+                // An equal mark may be only in the progress frame.
+                self.journal = Some(mark);
+                true
+            }
+            Change::Journal(None) => {
+                let had_ends = set(&mut self.journalled, BTreeMap::new());
+                self.journal.take().is_some() || had_ends
+            }
+            Change::Journalled(ends) => set(&mut self.journalled, ends),
+            Change::Accept(partition, offsets) => self.accept(partition, offsets),
+            Change::Deleted(count, ids) => {
+                self.deletions = count;
+                self.deleted = ids.into();
+                true
+            }
+            Change::ResumePoints(table) => set(&mut self.resume_points, table),
+        }
+    }
+
+    /// Returns the claimed partitions of a topic.
+    pub(crate) fn partitions_of(&self, topic: &str) -> Vec<TopicPartition> {
+        let all = TopicPartition::new(topic, 0)..=TopicPartition::new(topic, i32::MAX);
+        self.partitions.range(all).map(|(partition, _)| partition.clone()).collect()
+    }
+
+    /// Returns the topic id that the folder of a claimed partition must have.
+    pub(crate) fn claimed_id(&self, partition: &TopicPartition) -> Option<Uuid> {
+        let TopicClaim::Exact(topic) = self.topics.get(&partition.topic)? else { return None };
+        let is_claimed = self.partitions.contains_key(partition) && !self.unresolved.contains_key(partition);
+        (is_claimed && topic.id != Uuid::ZERO).then_some(topic.id)
+    }
+
+    fn delete_topic(&mut self, name: &str) -> bool {
+        let partitions = self.partitions_of(name);
+        for partition in &partitions {
+            self.delete_partition(partition);
+        }
+
+        let Some(topic) = self.topics.remove(name) else { return !partitions.is_empty() };
+        self.deleted.push_back(topic.id());
+        self.deletions = self.deletions.saturating_add(1);
+        if self.deleted.len() > DELETED_MAX {
+            self.deleted.pop_front();
+        }
+        true
+    }
+
+    fn set_partition(&mut self, partition: TopicPartition, claim: PartitionClaim) -> bool {
+        // The start moves back only if lost segments have returned.
+        if let Some(old) = self.partitions.get(&partition)
+            && let Some(accepted) = self.accepted.get_mut(&partition)
+        {
+            accepted.retain(|lost| lost.start < claim.offsets.start || lost.end > old.offsets.start);
+        }
+
+        self.forget_journalled(&partition, claim.offsets.end);
+        let was_unresolved = self.unresolved.remove(&partition).is_some();
+        self.partitions.insert(partition, claim.clone()) != Some(claim) || was_unresolved
+    }
+
+    fn accept(&mut self, partition: TopicPartition, offsets: Range<Offset>) -> bool {
+        let accepted = self.accepted.entry(partition).or_default();
+        let is_new = !accepted.contains(&offsets);
+        if is_new {
+            accepted.push(offsets);
+        }
+        is_new
+    }
+
+    /// Returns the offset that a partition must reach once its pending records are restored.
+    pub(crate) fn known_end(&self, partition: &TopicPartition) -> Option<Offset> {
+        let durable = self.partitions.get(partition).map(|claim| claim.offsets.end);
+        durable.max(self.unresolved.get(partition).copied())
+    }
+
+    /// Returns the offsets of a partition that only the journal is known to have had.
+    pub(crate) fn journalled_offsets(&self, partition: &TopicPartition) -> Option<Range<Offset>> {
+        Some(self.partitions.get(partition)?.offsets.end..*self.journalled.get(partition)?)
+    }
+
+    /// Notes that the journal has the records of a partition up to `end`, unless the table is full.
+    fn note_journalled(&mut self, partition: &TopicPartition, end: Offset) {
+        if let Some(known) = self.journalled.get_mut(partition) {
+            *known = end;
+        } else if self.journalled.len() < JOURNALLED_MAX
+            && self.partitions.get(partition).is_some_and(|claim| claim.offsets.end < end)
+        {
+            self.journalled.insert(partition.clone(), end);
+        }
+    }
+
+    /// Removes the journalled end of a partition if its segments, which end at `durable`, have reached it.
+    fn forget_journalled(&mut self, partition: &TopicPartition, durable: Offset) {
+        if self.journalled.get(partition).is_some_and(|&end| end <= durable) {
+            self.journalled.remove(partition);
+        }
+    }
+
+    fn delete_partition(&mut self, partition: &TopicPartition) -> bool {
+        self.unresolved.remove(partition);
+        self.journalled.remove(partition);
+        let had_losses = self.accepted.remove(partition).is_some();
+        self.partitions.remove(partition).is_some() || had_losses
+    }
+
+    fn splice(&mut self, partition: &TopicPartition, bases: Range<Offset>, new: PartitionClaim) -> bool {
+        self.forget_journalled(partition, new.offsets.end);
+
+        // The log of a partition that is being deleted can still flush.
+        let Some(PartitionClaim { offsets, segments: Some(segments) }) = self.partitions.get_mut(partition)
+        else {
+            return false;
+        };
+
+        let from = segments.partition_point(|segment| segment.offsets.start < bases.start);
+        let to = segments.partition_point(|segment| segment.offsets.start < bases.end).max(from);
+        let replacement = new.segments.unwrap_or_default();
+        if *offsets == new.offsets && segments[from..to] == replacement {
+            return false;
+        }
+
+        *offsets = new.offsets;
+        segments.splice(from..to, replacement);
+        let deleted = segments.partition_point(|segment| segment.offsets.end <= offsets.start);
+        segments.drain(..deleted);
+
+        // A loss of the first records moves the start to their end. Only a deletion moves it further.
+        if let Some(accepted) = self.accepted.get_mut(partition) {
+            accepted.retain(|lost| lost.end >= offsets.start);
+        }
+        true
+    }
+
+    /// Returns the changes that turn an empty manifest into this one.
+    fn snapshot(&self) -> Vec<Change> {
+        let mut changes = vec![
+            Change::Journal(self.journal),
+            Change::Journalled(self.journalled.clone()),
+            Change::Deleted(self.deletions, self.deleted.iter().copied().collect()),
+            Change::ResumePoints(self.resume_points.clone()),
+        ];
+        if self.is_store {
+            changes.push(Change::MarkStore);
+        }
+        if self.outdated_topics.is_some() {
+            changes.push(Change::OutdatedTopics(self.outdated_topics));
+        }
+        for (name, claim) in &self.topics {
+            changes.push(Change::Topic(name.clone(), claim.clone()));
+        }
+        for (partition, claim) in &self.partitions {
+            changes.push(Change::Partition(partition.clone(), claim.clone()));
+        }
+        for (partition, end) in &self.unresolved {
+            changes.push(Change::Unresolved(partition.clone(), *end));
+        }
+        for (partition, losses) in &self.accepted {
+            changes.extend(losses.iter().map(|offsets| Change::Accept(partition.clone(), offsets.clone())));
+        }
+        changes
+    }
+
+    /// Moves the count of deletions far from any earlier one, because ids of deleted topics may have been lost.
+    pub(crate) fn restart_deletions(&mut self) {
+        self.deletions = (random() >> 2) + 2 * DELETIONS_RESTARTED;
+    }
+
+    /// Returns whether this store can have deleted the topic `id` since it had counted `deletions`.
+    pub(crate) fn may_have_deleted(&self, id: Uuid, deletions: u64) -> bool {
+        let is_known = self.deleted.contains(&id) || self.topics.values().any(|claim| claim.id() == id);
+        let has_forgotten = self.deletions.saturating_sub(deletions) > self.deleted.len() as u64
+            || self.deletions.abs_diff(deletions) >= DELETIONS_RESTARTED;
+        is_known || has_forgotten
+    }
+
+    /// Drops the claims that another writer may have made false. `topics` are those that it has left.
+    pub(crate) fn drop_claims(&mut self, topics: &Topics) {
+        self.outdated_topics = None;
+        self.journal = None;
+        self.journalled.clear();
+        self.unresolved.retain(|partition, _| {
+            let id = topics.0.get(&partition.topic).map(|topic| topic.id);
+            id.is_some() && id == self.topics.get(&partition.topic).map(TopicClaim::id)
+        });
+        self.partitions.retain(|partition, _| self.unresolved.contains_key(partition));
+
+        for claim in self.topics.values_mut() {
+            *claim = TopicClaim::Unknown(claim.id());
+        }
+    }
+}
+
+/// Assigns `value`, and returns whether it differs from the old one.
+fn set<T: PartialEq>(field: &mut T, value: T) -> bool {
+    let differs = *field != value;
+    *field = value;
+    differs
+}

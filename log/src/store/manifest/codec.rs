@@ -1,0 +1,414 @@
+//! The manifest as bytes: a header, a frame with a snapshot, and a frame for each later group of changes.
+//!
+//! A *progress frame* may follow. It repeats the last sequence number, and the next write replaces it.
+
+use std::collections::BTreeMap;
+use std::ops::Range;
+
+use bytes::{Buf, BufMut, Bytes};
+use kseg_format::{Offset, TopicPartition, Uuid, crc32c_append};
+use kseg_journal::Mark;
+
+use super::{Change, Manifest, PartitionClaim, SegmentClaim, TopicClaim};
+use crate::kafka::config::topics_file::Topic;
+use crate::kafka::topic_name::check_topic_name;
+
+/// The version of all files that kseg adds to a data directory.
+pub(super) const FORMAT_VERSION: u32 = 4;
+pub(super) const HEADER_LEN: usize = 16;
+const MAGIC: &[u8; 8] = b"ksegmnfs";
+
+/// Returns the header, whose layout is the same in every version.
+pub(super) fn header(version: u32) -> Vec<u8> {
+    let mut out = MAGIC.to_vec();
+    out.put_u32(version);
+    out.put_u32(crc32c_append(0, &out));
+    out
+}
+
+/// Returns the format version, if `file` starts with a valid header.
+pub(super) fn version(file: &[u8]) -> Option<u32> {
+    let version = file.get(MAGIC.len()..)?.try_get_u32().ok()?;
+    file.starts_with(&header(version)).then_some(version)
+}
+
+/// Returns the frame for `changes`, which [`put_change`] has encoded.
+pub(super) fn frame(sequence: u64, changes: &[u8]) -> Vec<u8> {
+    let mut out = Vec::with_capacity(changes.len() + 16);
+    out.put_u64(sequence);
+    put_bytes(&mut out, changes);
+    out.put_u32(crc32c_append(0, &out));
+    out
+}
+
+/// Returns the progress frame that follows the frame `sequence`, or nothing if there is no journal.
+pub(super) fn progress_frame(sequence: u64, manifest: &Manifest) -> Vec<u8> {
+    if manifest.journal.is_none() {
+        return Vec::new();
+    }
+
+    let mut changes = Vec::new();
+    put_change(&mut changes, &Change::Journal(manifest.journal));
+    put_journalled(&mut changes, &manifest.journalled);
+    frame(sequence, &changes)
+}
+
+/// Returns a whole file.
+pub(super) fn encode(sequence: u64, manifest: &Manifest) -> Vec<u8> {
+    let mut changes = Vec::new();
+    for change in manifest.snapshot() {
+        put_change(&mut changes, &change);
+    }
+    [header(FORMAT_VERSION), frame(sequence, &changes)].concat()
+}
+
+/// The valid start of a file.
+#[derive(Debug, PartialEq, Eq)]
+pub(super) struct Decoded {
+    pub(super) manifest: Manifest,
+    /// The sequence number of the last frame.
+    pub(super) sequence: u64,
+    /// The length without the progress frame.
+    pub(super) len: usize,
+}
+
+/// Applies the frames up to the first invalid one. Returns `None` if the header or the snapshot is invalid.
+pub(super) fn decode(file: &[u8]) -> Option<Decoded> {
+    let mut rest = file.strip_prefix(&header(FORMAT_VERSION)[..])?;
+    let mut manifest = Manifest::default();
+    let mut last = None::<u64>;
+
+    while let Some((sequence, changes, len)) = read_frame(rest)
+        && last.is_none_or(|last| last.checked_add(1) == Some(sequence))
+    {
+        for change in changes {
+            manifest.apply(change);
+        }
+        last = Some(sequence);
+        rest = &rest[len..];
+    }
+
+    if let Some((sequence, progress, _)) = read_frame(rest)
+        && Some(sequence) == last
+    {
+        for change in progress {
+            manifest.apply(change);
+        }
+    }
+    Some(Decoded { manifest, sequence: last?, len: file.len() - rest.len() })
+}
+
+/// Returns the sequence number, the changes and the length of the frame at the start of `bytes`.
+fn read_frame(bytes: &[u8]) -> Option<(u64, Vec<Change>, usize)> {
+    let mut frame = Decoder(bytes);
+    let sequence = frame.u64()?;
+    let mut body = Decoder(frame.bytes()?);
+    let covered = bytes.len() - frame.0.len();
+    if frame.u32()? != crc32c_append(0, &bytes[..covered]) {
+        return None;
+    }
+
+    let mut changes = Vec::new();
+    while !body.0.is_empty() {
+        changes.push(body.change()?);
+    }
+    Some((sequence, changes, bytes.len() - frame.0.len()))
+}
+
+pub(super) fn put_change(out: &mut Vec<u8>, change: &Change) {
+    match change {
+        Change::MarkStore => out.put_u8(b'K'),
+        Change::Topic(name, TopicClaim::Exact(topic)) => {
+            out.put_u8(b'T');
+            put_bytes(out, name.as_bytes());
+            out.put_slice(&topic.id.to_bytes());
+            out.put_i32(topic.partitions);
+            out.put_u32(topic.config.len() as u32);
+            for (key, value) in &topic.config {
+                put_bytes(out, key.as_bytes());
+                put_bytes(out, value.as_bytes());
+            }
+        }
+        Change::Topic(name, TopicClaim::Unknown(id)) => {
+            out.put_u8(b'U');
+            put_bytes(out, name.as_bytes());
+            out.put_slice(&id.to_bytes());
+        }
+        Change::DeleteTopic(name) => {
+            out.put_u8(b't');
+            put_bytes(out, name.as_bytes());
+        }
+        Change::OutdatedTopics(Some(checksum)) => {
+            out.put_u8(b'C');
+            out.put_u32(*checksum);
+        }
+        Change::OutdatedTopics(None) => out.put_u8(b'c'),
+        Change::Partition(partition, claim) => {
+            out.put_u8(b'P');
+            put_partition(out, partition);
+            put_claim(out, claim);
+        }
+        Change::Splice(partition, bases, claim) => {
+            out.put_u8(b'S');
+            put_partition(out, partition);
+            put_offsets(out, bases);
+            put_claim(out, claim);
+        }
+        Change::DeletePartition(partition) => {
+            out.put_u8(b'p');
+            put_partition(out, partition);
+        }
+        Change::Journal(Some(mark)) => {
+            out.put_u8(b'J');
+            out.put_slice(&mark.to_bytes());
+        }
+        Change::Unresolved(partition, end) => {
+            out.put_u8(b'L');
+            put_partition(out, partition);
+            out.put_i64(end.get());
+        }
+        Change::Journal(None) => out.put_u8(b'j'),
+        Change::Journalled(ends) => put_journalled(out, ends),
+        Change::Accept(partition, offsets) => {
+            out.put_u8(b'A');
+            put_partition(out, partition);
+            put_offsets(out, offsets);
+        }
+        Change::Deleted(count, ids) => {
+            out.put_u8(b'D');
+            out.put_u64(*count);
+            out.put_u32(ids.len() as u32);
+            for id in ids {
+                out.put_slice(&id.to_bytes());
+            }
+        }
+        Change::ResumePoints(table) => {
+            out.put_u8(b'R');
+            put_bytes(out, table);
+        }
+    }
+}
+
+fn put_journalled(out: &mut Vec<u8>, ends: &BTreeMap<TopicPartition, Offset>) {
+    out.put_u8(b'E');
+    out.put_u32(ends.len() as u32);
+    for (partition, end) in ends {
+        put_partition(out, partition);
+        out.put_i64(end.get());
+    }
+}
+
+fn put_bytes(out: &mut Vec<u8>, bytes: &[u8]) {
+    out.put_u32(bytes.len() as u32);
+    out.put_slice(bytes);
+}
+
+fn put_partition(out: &mut Vec<u8>, partition: &TopicPartition) {
+    put_bytes(out, partition.topic.as_bytes());
+    out.put_i32(partition.partition);
+}
+
+fn put_offsets(out: &mut Vec<u8>, offsets: &Range<Offset>) {
+    out.put_i64(offsets.start.get());
+    out.put_i64(offsets.end.get());
+}
+
+fn put_claim(out: &mut Vec<u8>, claim: &PartitionClaim) {
+    put_offsets(out, &claim.offsets);
+    out.put_u8(claim.segments.is_some().into());
+
+    let Some(segments) = &claim.segments else { return };
+    out.put_u32(segments.len() as u32);
+    for segment in segments {
+        put_offsets(out, &segment.offsets);
+        out.put_u64(segment.size);
+    }
+}
+
+/// The unread bytes of a frame. Each method returns `None` if they are too short or invalid.
+struct Decoder<'b>(&'b [u8]);
+
+impl<'b> Decoder<'b> {
+    fn change(&mut self) -> Option<Change> {
+        Some(match self.0.try_get_u8().ok()? {
+            b'K' => Change::MarkStore,
+            b'T' => Change::Topic(self.name()?, TopicClaim::Exact(self.topic()?)),
+            b'U' => Change::Topic(self.name()?, TopicClaim::Unknown(self.id()?)),
+            b't' => Change::DeleteTopic(self.name()?),
+            b'C' => Change::OutdatedTopics(Some(self.u32()?)),
+            b'c' => Change::OutdatedTopics(None),
+            b'P' => Change::Partition(self.partition()?, self.claim()?),
+            b'S' => Change::Splice(self.partition()?, self.offsets()?, self.claim()?),
+            b'p' => Change::DeletePartition(self.partition()?),
+            b'J' => Change::Journal(Some(Mark::from_bytes(&self.array()?))),
+            b'L' => Change::Unresolved(self.partition()?, self.offset()?),
+            b'j' => Change::Journal(None),
+            b'E' => {
+                let ends = self.list(|one| Some((one.partition()?, one.offset()?)))?;
+                Change::Journalled(BTreeMap::from_iter(ends))
+            }
+            b'A' => Change::Accept(self.partition()?, self.offsets()?),
+            b'D' => Change::Deleted(self.u64()?, self.list(Self::id)?),
+            b'R' => Change::ResumePoints(Bytes::copy_from_slice(self.bytes()?)),
+            _ => return None,
+        })
+    }
+
+    fn topic(&mut self) -> Option<Topic> {
+        let id = self.id()?;
+        let partitions = self.u32()?.try_into().ok()?;
+        let config = self.list(|pair| Some((pair.text()?, pair.text()?)))?;
+        Some(Topic { id, partitions, config: config.into_iter().collect() })
+    }
+
+    fn claim(&mut self) -> Option<PartitionClaim> {
+        let offsets = self.offsets()?;
+        let segments = match self.array()? {
+            [0] => None,
+            [_] => Some(self.list(|one| Some(SegmentClaim { offsets: one.offsets()?, size: one.u64()? }))?),
+        };
+        Some(PartitionClaim { offsets, segments })
+    }
+
+    fn partition(&mut self) -> Option<TopicPartition> {
+        Some(TopicPartition::new(self.name()?, self.u32()?.try_into().ok()?))
+    }
+
+    /// Reads a topic name. It is checked because it becomes part of a path.
+    fn name(&mut self) -> Option<String> {
+        self.text().filter(|name| check_topic_name(name).is_ok())
+    }
+
+    fn offsets(&mut self) -> Option<Range<Offset>> {
+        Some(self.offset()?..self.offset()?)
+    }
+
+    fn offset(&mut self) -> Option<Offset> {
+        self.u64()?.try_into().ok().map(Offset::new)
+    }
+
+    /// Reads a count and that many items. The list grows with the items, so a wrong count allocates nothing.
+    fn list<T>(&mut self, item: impl Fn(&mut Self) -> Option<T>) -> Option<Vec<T>> {
+        let mut items = Vec::new();
+        for _ in 0..self.u32()? {
+            items.push(item(self)?);
+        }
+        Some(items)
+    }
+
+    fn text(&mut self) -> Option<String> {
+        Some(str::from_utf8(self.bytes()?).ok()?.to_owned())
+    }
+
+    fn bytes(&mut self) -> Option<&'b [u8]> {
+        let len = self.u32()? as usize;
+        self.0.split_off(..len)
+    }
+
+    fn id(&mut self) -> Option<Uuid> {
+        self.array().map(Uuid::from_bytes)
+    }
+
+    fn u32(&mut self) -> Option<u32> {
+        self.array().map(u32::from_be_bytes)
+    }
+
+    fn u64(&mut self) -> Option<u64> {
+        self.array().map(u64::from_be_bytes)
+    }
+
+    fn array<const N: usize>(&mut self) -> Option<[u8; N]> {
+        self.0.split_off(..N)?.try_into().ok()
+    }
+}
+
+#[cfg(all(test, not(loom)))]
+mod tests {
+    use super::*;
+
+    fn offsets(start: i64, end: i64) -> Range<Offset> {
+        Offset::new(start)..Offset::new(end)
+    }
+
+    fn claim(start: i64, bounds: &[i64]) -> PartitionClaim {
+        let segments =
+            bounds.windows(2).map(|pair| SegmentClaim { offsets: offsets(pair[0], pair[1]), size: 9 });
+        PartitionClaim {
+            offsets: offsets(start, bounds[bounds.len() - 1]),
+            segments: Some(segments.collect()),
+        }
+    }
+
+    /// Returns a file with a frame for each kind of change, and its state after each frame.
+    fn history() -> (Vec<u8>, Vec<Decoded>) {
+        let [first, second] = [0, 1].map(|index| TopicPartition::new("t", index));
+        let topic = Topic::new("t", 2, [("retention.ms", "-1")]).expect("a topic");
+        let changes = [
+            Change::MarkStore,
+            Change::Deleted(3, vec![Uuid::from_bytes([1; 16])]),
+            Change::Topic("t".to_owned(), TopicClaim::Exact(topic)),
+            Change::Topic("u".to_owned(), TopicClaim::Unknown(Uuid::from_bytes([2; 16]))),
+            Change::DeleteTopic("u".to_owned()),
+            Change::OutdatedTopics(Some(1)),
+            Change::OutdatedTopics(None),
+            Change::OutdatedTopics(Some(2)),
+            Change::Partition(first.clone(), claim(0, &[0, 10, 20, 25])),
+            Change::Partition(second.clone(), PartitionClaim { offsets: offsets(0, 4), segments: None }),
+            Change::DeletePartition(second),
+            Change::Unresolved(first.clone(), Offset::new(40)),
+            Change::Accept(first.clone(), offsets(12, 14)),
+            Change::Journalled([(first.clone(), Offset::new(35))].into()),
+            Change::Splice(first, offsets(20, i64::MAX), claim(10, &[20, 30, 31])),
+            Change::Journal(Some(Mark::from_bytes(&[5; Mark::LEN]))),
+            Change::ResumePoints(Bytes::from_static(b"points")),
+        ];
+
+        let mut manifest = Manifest::default();
+        let mut file = encode(7, &manifest);
+        let mut states = vec![Decoded { manifest: manifest.clone(), sequence: 7, len: file.len() }];
+        for (sequence, change) in (8..).zip(changes) {
+            let mut body = Vec::new();
+            put_change(&mut body, &change);
+            file.extend(frame(sequence, &body));
+            assert!(manifest.apply(change));
+            states.push(Decoded { manifest: manifest.clone(), sequence, len: file.len() });
+        }
+        (file, states)
+    }
+
+    #[test]
+    fn a_snapshot_equals_the_changes_that_it_replaces() {
+        let manifest = decode(&history().0).expect("a manifest").manifest;
+
+        assert_eq!(Vec::from_iter(manifest.partitions.values()), [&claim(10, &[10, 20, 30, 31])]);
+        assert_eq!((manifest.deletions, manifest.deleted.len()), (4, 2));
+        assert_eq!(decode(&encode(1, &manifest)).expect("a manifest").manifest, manifest);
+    }
+
+    #[test]
+    fn a_progress_frame_applies_only_after_its_own_frame() {
+        let (file, mut states) = history();
+        let last = states.pop().expect("a state");
+        let mut manifest = last.manifest.clone();
+        manifest.journal = Some(Mark::from_bytes(&[6; Mark::LEN]));
+        manifest.note_journalled(&TopicPartition::new("t", 0), Offset::new(36));
+        let with_progress = |sequence| decode(&[file.clone(), progress_frame(sequence, &manifest)].concat());
+
+        assert_eq!(with_progress(last.sequence - 1).as_ref(), Some(&last));
+        assert_eq!(with_progress(last.sequence), Some(Decoded { manifest, ..last }));
+    }
+
+    #[test]
+    fn damage_and_truncation_leave_the_earlier_frames() {
+        let (file, states) = history();
+        for at in 0..file.len() {
+            let expected = states.iter().rfind(|state| state.len <= at);
+            let mut damaged = file.clone();
+            damaged[at] ^= 1;
+
+            assert_eq!(decode(&damaged).as_ref(), expected, "byte {at}");
+            assert_eq!(decode(&file[..at]).as_ref(), expected, "length {at}");
+            assert_eq!(version(&damaged), (at >= HEADER_LEN).then_some(FORMAT_VERSION));
+        }
+    }
+}

@@ -1,0 +1,80 @@
+//! Decoding a manifest, and checking its format version.
+
+use std::io::ErrorKind;
+use std::path::Path;
+use std::sync::Arc;
+
+use kseg_io_backends::{Backend, OpenHow};
+
+use super::Manifest;
+use super::codec::{self, FORMAT_VERSION, HEADER_LEN};
+use crate::error::{Error, Result};
+use crate::kafka::config::topic_changes::ChangeLog;
+use crate::store::own_files::MANIFEST;
+
+/// The manifest of a data directory, without the claims that another writer may have made false.
+#[derive(Clone, Debug, Default)]
+pub(crate) struct Stored {
+    pub(crate) manifest: Arc<Manifest>,
+    /// Whether only writers that maintain the manifest have opened the store since it was written.
+    pub(crate) is_sealed: bool,
+    /// Whether the file is missing, invalid or older than the store.
+    pub(crate) is_damaged: bool,
+    /// Whether the file could be decoded.
+    pub(crate) is_valid: bool,
+    /// Whether a writer has emptied the file on a full disk.
+    pub(crate) is_cleared: bool,
+    /// The highest sequence number in the file and the seal.
+    pub(crate) sequence: u64,
+    /// The length of the file, if it holds exactly `manifest`.
+    pub(crate) len: Option<u64>,
+}
+
+impl Stored {
+    /// Returns the contents of a `kseg-topics.changes` that only seals this manifest.
+    pub(crate) fn seal_line(&self) -> Vec<u8> {
+        ChangeLog::seal_line(self.sequence)
+    }
+
+    /// Decodes the manifest of the directory `root`. A missing or invalid file gives an empty one.
+    ///
+    /// # Errors
+    /// [`Error::InvalidArgument`] if a later release has written it.
+    pub(crate) fn decode(root: &Path, file: Option<&[u8]>) -> Result<Stored> {
+        let bytes = file.unwrap_or_default();
+        refuse_newer(root, bytes)?;
+
+        let empty = Stored { is_cleared: bytes == codec::header(FORMAT_VERSION), ..Stored::default() };
+        let Some(decoded) = codec::decode(bytes) else { return Ok(empty) };
+        Ok(Stored {
+            manifest: Arc::new(decoded.manifest),
+            is_valid: true,
+            sequence: decoded.sequence,
+            len: (decoded.len == bytes.len()).then_some(decoded.len as u64),
+            ..empty
+        })
+    }
+}
+
+/// Fails if a later release has written the data directory `root`. Reads only the manifest's header.
+pub fn check_version(backend: &dyn Backend, root: &Path) -> Result<()> {
+    let file = match backend.open(&root.join(MANIFEST), OpenHow::Read) {
+        Err(error) if matches!(error.kind(), ErrorKind::NotFound | ErrorKind::NotADirectory) => return Ok(()),
+        file => file?,
+    };
+    let mut header = [0; HEADER_LEN];
+    file.read_at(&mut header, 0)?;
+    refuse_newer(root, &header)
+}
+
+fn refuse_newer(root: &Path, file: &[u8]) -> Result<()> {
+    let Some(version) = codec::version(file).filter(|&version| version > FORMAT_VERSION) else {
+        return Ok(());
+    };
+    let what = format!(
+        "{}: the store has format version {version}, and this release supports up to {FORMAT_VERSION}; use a newer \
+         release of kseg",
+        root.display()
+    );
+    Err(Error::InvalidArgument { what })
+}

@@ -1,0 +1,277 @@
+//! Writing the manifest of a locked data directory.
+//!
+//! Lock order: `syncing`, `state`. No other lock of the directory or a log is taken under them.
+
+use std::path::{Path, PathBuf};
+use std::sync::Arc;
+
+use bytes::Bytes;
+use kseg_format::{Offset, TopicPartition};
+use kseg_io_backends::{Backend, IoError, Op, OpenHow, RawFile, Verdict, write_all};
+use kseg_journal::Mark;
+
+use super::codec::{self, HEADER_LEN};
+use super::{Change, JOURNALLED_MAX, Manifest, Stored};
+use crate::error::{Error, Result};
+use crate::store::own_files::MANIFEST;
+use crate::sync::Mutex;
+
+/// The growth beyond twice the snapshot at which a sync replaces the file with a new snapshot.
+const GROWTH_AT_SYNC: u64 = 256 << 10;
+/// The growth at which any change does so, in a directory without checkpoints.
+const GROWTH_MAX: u64 = 16 << 20;
+/// The growth beyond a new snapshot that a shutdown leaves in the file.
+const GROWTH_AT_CLOSE: u64 = 4 << 10;
+
+/// The manifest of a data directory in memory, and its file.
+#[derive(Debug)]
+pub(crate) struct ManifestWriter {
+    backend: Arc<dyn Backend>,
+    path: PathBuf,
+    is_store: bool,
+    /// Held during a sync, so that only one caller can receive its error.
+    syncing: Mutex<()>,
+    /// Held during a write or a replacement, but not during the sync of appended frames.
+    state: Mutex<State>,
+}
+
+#[derive(Debug)]
+struct State {
+    manifest: Manifest,
+    /// The sequence number of the latest change, and of the latest durable one.
+    sequence: u64,
+    synced: Option<u64>,
+    /// The length of the file without its progress frame, or `None` if it lacks changes and must be replaced.
+    len: Option<u64>,
+    snapshot_len: u64,
+    file: Option<Arc<dyn RawFile>>,
+    is_closed: bool,
+}
+
+impl State {
+    fn has_grown_by(&self, bytes: u64) -> bool {
+        self.len.is_some_and(|len| len > 2 * self.snapshot_len + bytes)
+    }
+}
+
+impl ManifestWriter {
+    /// Continues the manifest in `root`. Does no I/O.
+    ///
+    /// Unless the last shutdown `was_clean`, the first sync replaces the file, whose end may be only in the page cache.
+    pub(crate) fn new(backend: Arc<dyn Backend>, root: &Path, stored: Stored, was_clean: bool) -> Self {
+        let len = stored.len.filter(|_| was_clean);
+        let state = State {
+            manifest: Arc::unwrap_or_clone(stored.manifest),
+            sequence: stored.sequence,
+            synced: len.map(|_| stored.sequence),
+            len,
+            snapshot_len: len.unwrap_or(0),
+            file: None,
+            is_closed: false,
+        };
+        ManifestWriter {
+            backend,
+            path: root.join(MANIFEST),
+            is_store: state.manifest.is_store,
+            syncing: Mutex::new(()),
+            state: Mutex::new(state),
+        }
+    }
+
+    /// Returns whether the manifest has claims about the directory's files.
+    pub(crate) fn is_store(&self) -> bool {
+        self.is_store
+    }
+
+    /// Passes the current contents to `read`.
+    pub(crate) fn read<T>(&self, read: impl FnOnce(&Manifest) -> T) -> T {
+        read(&self.state.lock().manifest)
+    }
+
+    /// Returns the sequence number for a seal, unless the manifest of this store has never been stored.
+    pub(crate) fn seal(&self) -> Option<u64> {
+        self.state.lock().synced.filter(|_| self.is_store)
+    }
+
+    /// Writes changes without a sync, so that they survive the end of the process.
+    ///
+    /// A manifest that lacks a new claim is still true, so a failed write is left to the next sync.
+    pub(crate) fn record(&self, changes: impl IntoIterator<Item = Change>) {
+        let mut state = self.state.lock();
+        let mut body = Vec::new();
+        for change in changes {
+            let len = body.len();
+            codec::put_change(&mut body, &change);
+            if !state.manifest.apply(change) {
+                body.truncate(len);
+            }
+        }
+        if body.is_empty() || state.is_closed {
+            return;
+        }
+
+        state.sequence = state.sequence.saturating_add(1);
+        let written = match state.has_grown_by(GROWTH_MAX) {
+            true => self.replace(&mut state),
+            false => {
+                let frame = codec::frame(state.sequence, &body);
+                self.append(&mut state, frame)
+            }
+        };
+        warn_if_failed(written);
+    }
+
+    /// Notes the ends of the records in a durable entry of the journal. The next write stores them.
+    pub(crate) fn note_journalled<'p>(&self, ends: impl Iterator<Item = (&'p TopicPartition, Offset)>) {
+        if !self.is_store {
+            return;
+        }
+
+        let mut state = self.state.lock();
+        for (partition, end) in ends.take(JOURNALLED_MAX) {
+            state.manifest.note_journalled(partition, end);
+        }
+    }
+
+    /// Advances the recorded mark of the journal. This takes one write, no sync and no further space in the file.
+    pub(crate) fn record_progress(&self, mark: Mark) {
+        let mut state = self.state.lock();
+        state.manifest.journal = Some(mark);
+        if !state.is_closed {
+            warn_if_failed(self.append(&mut state, Vec::new()));
+        }
+    }
+
+    /// Makes the recorded changes durable.
+    pub(crate) fn sync(&self) -> Result<()> {
+        let _syncing = self.syncing.lock();
+        let mut state = self.state.lock();
+        if state.is_closed {
+            return Err(Error::Closed { dir: self.path.clone() });
+        }
+        if state.len.is_none() || state.has_grown_by(GROWTH_AT_SYNC) {
+            return Ok(self.replace(&mut state)?);
+        }
+        let sequence = Some(state.sequence);
+        if state.synced == sequence {
+            return Ok(());
+        }
+        let file = self.file(&mut state)?;
+        drop(state);
+
+        let synced = sync_file(&*file);
+
+        let mut state = self.state.lock();
+        match &synced {
+            Ok(()) => state.synced = state.synced.max(sequence),
+            Err(_) => state.len = None,
+        }
+        Ok(synced?)
+    }
+
+    /// Works like [`sync`](Self::sync), but leaves the file as it is on a full disk.
+    pub(crate) fn sync_if_space(&self) -> Result<()> {
+        match self.sync() {
+            Err(Error::Io(error)) if error.verdict() == Verdict::NoSpace => Ok(()),
+            synced => synced,
+        }
+    }
+
+    /// Works like [`sync`](Self::sync) after claims were withdrawn, so that their files may be removed.
+    ///
+    /// A deletion must work on a full disk. The file then loses all of its claims until the next successful sync.
+    pub(crate) fn sync_before_removal(&self) -> Result<()> {
+        match self.sync() {
+            Err(Error::Io(error)) if error.verdict() == Verdict::NoSpace => Ok(self.clear()?),
+            synced => synced,
+        }
+    }
+
+    /// Durably records a change that withdraws a claim. Does nothing unless the directory is a store.
+    pub(crate) fn withdraw(&self, change: Change) -> Result<()> {
+        if !self.is_store {
+            return Ok(());
+        }
+        self.record([change]);
+        self.sync_before_removal()
+    }
+
+    /// Makes the next sync replace the file if it has grown by [`GROWTH_AT_CLOSE`], or ends with an old progress frame.
+    pub(crate) fn compact(&self) {
+        let mut state = self.state.lock();
+        let Some(file) = &state.file else { return };
+
+        let len_max = codec::encode(state.sequence, &state.manifest).len() as u64 + GROWTH_AT_CLOSE;
+        if state.len > Some(len_max) || state.len != file.len().ok() {
+            state.len = None;
+        }
+    }
+
+    /// Closes the file. Another process may own it from now on.
+    pub(crate) fn close(&self) {
+        let _syncing = self.syncing.lock();
+        let mut state = self.state.lock();
+        state.is_closed = true;
+        state.file = None;
+    }
+
+    fn file(&self, state: &mut State) -> Result<Arc<dyn RawFile>, IoError> {
+        if let Some(file) = &state.file {
+            return Ok(file.clone());
+        }
+        let file = self.backend.open(&self.path, OpenHow::Write)?;
+        state.file = Some(file.clone());
+        Ok(file)
+    }
+
+    /// Writes `frames` and a new progress frame over the old one.
+    fn append(&self, state: &mut State, mut frames: Vec<u8>) -> Result<(), IoError> {
+        let Some(len) = state.len.take() else { return Ok(()) };
+        let end = len + frames.len() as u64;
+        frames.extend(codec::progress_frame(state.sequence, &state.manifest));
+
+        write_all(&*self.file(state)?, len, Bytes::from(frames).into())?;
+        state.len = Some(end);
+        Ok(())
+    }
+
+    fn replace(&self, state: &mut State) -> Result<(), IoError> {
+        // A failed call may have replaced the file.
+        state.len = None;
+        state.file = None;
+        state.sequence = state.sequence.saturating_add(1);
+
+        let bytes = codec::encode(state.sequence, &state.manifest);
+        self.backend.names().replace(&self.path, &bytes)?;
+
+        state.snapshot_len = bytes.len() as u64;
+        state.len = Some(state.snapshot_len);
+        state.synced = Some(state.sequence);
+        Ok(())
+    }
+
+    /// Truncates the file after its header, which needs no space.
+    fn clear(&self) -> Result<(), IoError> {
+        let _syncing = self.syncing.lock();
+        let mut state = self.state.lock();
+        state.len = None;
+
+        let file = match self.file(&mut state) {
+            Err(error) if error.verdict() == Verdict::Absent => return Ok(()),
+            file => file?,
+        };
+        file.submit(Op::SetLen { len: HEADER_LEN as u64 }).wait().result?;
+        sync_file(&*file)
+    }
+}
+
+fn warn_if_failed(written: Result<(), IoError>) {
+    if let Err(error) = written {
+        tracing::warn!(%error, "cannot update the manifest; the next checkpoint tries again");
+    }
+}
+
+/// Includes the metadata, because a reduced length must be durable too.
+fn sync_file(file: &dyn RawFile) -> Result<(), IoError> {
+    file.submit(Op::Flush { metadata: true }).wait().result.map(drop)
+}
