@@ -177,7 +177,7 @@ impl Target {
         }
 
         let mut journalled = BTreeMap::<_, Vec<u8>>::new();
-        let mut add = |entry: &[image::Chunk<'_>]| {
+        let mut add = |entry: &[image::CheckedChunk<'_>]| {
             for chunk in entry {
                 journalled.entry(chunk.key).or_default().extend_from_slice(chunk.batches);
             }

@@ -25,7 +25,7 @@ const LAYERS: &[(&str, &[&str])] = &[
     ("kseg-log", &["kseg-journal", "kseg-segment", "kseg-index", "kseg-format", "kseg-io-backends"]),
     ("kseg-cleaner", &["kseg-log", "kseg-segment", "kseg-index", "kseg-format", "kseg-io-backends"]),
     ("kseg-store", &["kseg-cleaner", "kseg-log", "kseg-format", "kseg-io-backends"]),
-    ("kseg-forward", &["kseg-store", "kseg-format"]),
+    ("kseg-forward", &["kseg-store", "kseg-format", "kseg-io-backends"]),
     ("kseg-archive", &["kseg-store", "kseg-log", "kseg-format", "kseg-io-backends"]),
 ];
 

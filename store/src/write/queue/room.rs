@@ -9,6 +9,8 @@ use std::sync::{Arc, Weak};
 use std::task::{Poll, Waker};
 use std::time::Duration;
 
+use kseg_log::store_api::StoreLog;
+
 use super::Queue;
 use crate::error::{Error, Result};
 use crate::sync::{Instant, wake_all};
