@@ -18,7 +18,7 @@ use kseg_log::{DirKind, ReadWarning};
 
 use crate::error::{Error, Result};
 use crate::read::open_log;
-use crate::target::{Partition, Target, is_marked, lost_partitions};
+use crate::target::{Partition, Target, is_marked, partitions_of};
 use crate::time;
 use filter::Filter;
 use output::{Output, pause};
@@ -188,7 +188,7 @@ fn print_all(args: &CatArgs, partitions: &[Partition], out: &mut Output<'_>) -> 
                 out.message(&error.to_string())?;
                 // A running broker may delete a partition at any time.
                 matches!(partition.path.try_exists(), Ok(false))
-                    && !lost_partitions(&args.path)?.iter().any(|lost| lost.name == partition.name)
+                    && !partitions_of(&args.path)?.iter().flatten().any(|lost| lost.name == partition.name)
             }
         };
     }

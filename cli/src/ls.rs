@@ -1,16 +1,15 @@
 //! `kseg ls`: lists topics, partitions or segments.
 
+use std::io;
 use std::sync::Arc;
-use std::{fs, io};
 
 use clap::{Args, ValueEnum};
-use kseg_format::Offset;
 use kseg_format::checkpoint_files::LOG_STARTS;
 use kseg_io_backends::StdBackend;
 use kseg_log::file_scan::{SegmentFile, SegmentSummary, Survey};
 use kseg_log::{DirKind, ReadError, ReadWarning};
 
-use crate::error::{Error, Result};
+use crate::error::Result;
 use crate::rows::{Cell, Rows};
 use crate::source::{Scan, Source};
 use crate::target::Target;

@@ -134,7 +134,7 @@ impl Target {
 }
 
 /// Returns the partitions of a data directory, including the lost ones. Reading one of those reports the loss.
-fn partitions_of(dir: &Path) -> Result<Option<Vec<Partition>>> {
+pub(crate) fn partitions_of(dir: &Path) -> Result<Option<Vec<Partition>>> {
     let snapshot = match DirSnapshot::load(&StdBackend::new(), dir) {
         // Other steps report an unreadable file.
         Err(kseg_log::Error::Io(_)) => return Ok(None),

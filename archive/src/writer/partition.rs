@@ -64,6 +64,14 @@ impl Upload<'_> {
         self.reopen_compacted_gaps(local, &mut next);
         self.repair(local, &mut next)?;
         self.fill(local, &mut next, local.segments.len())?;
+
+        // The last segment of the cut may have been sealed and compacted since, so that it lacks its last records.
+        let ends_early =
+            self.found.iter().any(|(gap, _)| gap.base < gap.end && gap.end == local.span.stored_end.get());
+        if ends_early && local.has_sealed_more()? && settings.config(partition)?.cleanup_policy.compact {
+            return Err(local.changed());
+        }
+
         self.add_tail(local, settings, &mut next)?;
         self.replace_compacted(local, settings, &mut next)?;
         self.recover_compacted(local, &mut next)?;

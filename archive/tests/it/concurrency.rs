@@ -5,13 +5,12 @@ use std::sync::{Arc, mpsc};
 use std::time::Duration;
 
 use kseg_archive::{Archive, Error};
-use kseg_io_backends::{PowerLoss, env};
+use kseg_io_backends::PowerLoss;
 use kseg_store::{Record, Store, TopicConfig};
 
 use crate::fixture::{Fixture, MIB, assert_records, fill, partition, small_segments, time};
 use crate::scratch::scratch;
 use crate::server::Client;
-use crate::simulation::simulate;
 use crate::stores::{CONSUMER, add_segment, copy, open, rolling, try_open, uploaded, view, with_restored};
 
 #[test]
@@ -158,7 +157,7 @@ fn process(store: &Store, stop: &AtomicBool) {
         transaction.save_position(&input, CONSUMER, offset + 1).unwrap();
         transaction.commit().unwrap().wait().unwrap();
         input.delete_before(offset + 1).unwrap();
-        env::sleep(Duration::from_millis(3));
+        std::thread::sleep(Duration::from_millis(3));
     }
 }
 
@@ -181,50 +180,44 @@ fn restore_during_transactions(store: &Store, archive: &Archive, mut upload: imp
     store.topic_with("input", rolling().local_retention_bytes(1)).unwrap();
     store.topic_with("output", rolling().retention_bytes(4000).local_retention_bytes(1000)).unwrap();
     store.topic_with("table", rolling().compacted(true)).unwrap();
-
-    let stop = Arc::new(AtomicBool::new(false));
-    let writer = {
-        let store = store.clone();
-        let stop = stop.clone();
-        env::spawn("writer", move || process(&store, &stop)).unwrap()
-    };
-
-    let (mut rounds, mut is_cleaned) = (0, false);
-    while (rounds < 20 || !is_cleaned) && !writer.is_finished() {
-        upload();
-        is_cleaned = with_restored(archive, |restored| {
-            let (done, view) = (assert_whole(restored), view(restored));
-            let is_compacted = (partition(restored, "table").read_all().unwrap().count() as u64) < done;
-            is_compacted && view["output"].offsets.start > 0
-        });
-        rounds += 1;
-        assert!(rounds < 2000, "compaction or retention did not reach the archive");
+    struct Stop<'s>(&'s AtomicBool);
+    impl Drop for Stop<'_> {
+        fn drop(&mut self) {
+            self.0.store(true, Ordering::Relaxed);
+        }
     }
-
-    stop.store(true, Ordering::Relaxed);
-    writer.join().unwrap();
+    let stop = AtomicBool::new(false);
+    std::thread::scope(|scope| {
+        let (writer, _stop) = (scope.spawn(|| process(store, &stop)), Stop(&stop));
+        let (mut rounds, mut is_cleaned) = (0, false);
+        while (rounds < 20 || !is_cleaned) && !writer.is_finished() {
+            upload();
+            is_cleaned = with_restored(archive, |restored| {
+                let (done, view) = (assert_whole(restored), view(restored));
+                let is_compacted = (partition(restored, "table").read_all().unwrap().count() as u64) < done;
+                is_compacted && view["output"].offsets.start > 0
+            });
+            rounds += 1;
+            assert!(rounds < 2000, "compaction or retention did not reach the archive");
+        }
+    });
 }
 
 #[test]
 fn transactions_are_whole_in_every_restore_of_an_attached_store() {
-    simulate(0, || {
-        let (archive, dir) =
-            (Client::default().archive().upload_interval(Duration::from_millis(30)), scratch());
-        let builder = Store::builder().maintenance_interval(Duration::from_millis(50));
-        let store = builder.archive(archive.clone()).open(dir.path()).unwrap();
-        restore_during_transactions(&store, &archive, || store.flush_archive().unwrap());
-    });
+    let (archive, dir) = (Client::default().archive().upload_interval(Duration::from_millis(30)), scratch());
+    let builder = Store::builder().maintenance_interval(Duration::from_millis(50));
+    let store = builder.archive(archive.clone()).open(dir.path()).unwrap();
+    restore_during_transactions(&store, &archive, || store.flush_archive().unwrap());
 }
 
 #[test]
 fn transactions_are_whole_in_every_restore_of_a_pushed_store() {
-    simulate(0, || {
-        let (fixture, archive) = (Fixture::new(), Client::default().archive());
-        let builder = Store::builder().maintenance_interval(Duration::from_millis(50));
-        let store = builder.open(fixture.path("data")).unwrap();
-        let mut pusher = archive.pusher(fixture.path("data")).unwrap();
-        restore_during_transactions(&store, &archive, || drop(pusher.push(|_| {}).unwrap()));
-    });
+    let (fixture, archive) = (Fixture::new(), Client::default().archive());
+    let builder = Store::builder().maintenance_interval(Duration::from_millis(50));
+    let store = builder.open(fixture.path("data")).unwrap();
+    let mut pusher = archive.pusher(fixture.path("data")).unwrap();
+    restore_during_transactions(&store, &archive, || drop(pusher.push(|_| {}).unwrap()));
 }
 
 #[test]
@@ -245,4 +238,39 @@ fn a_deletion_during_an_upload_waits_for_the_position_that_allowed_it() {
         let position = input.position(CONSUMER).unwrap().unwrap();
         assert_records(input.read_from(position).unwrap(), position..10);
     });
+}
+
+#[test]
+fn a_compaction_beyond_the_cut_costs_the_archive_no_key() {
+    for skip in 0.. {
+        let (fixture, client) = (Fixture::new(), Client::default());
+        let store = Store::builder().maintenance_interval(Duration::MAX).open(fixture.path("data")).unwrap();
+        let table = store.topic_with("table", TopicConfig::new().compacted(true)).unwrap();
+        let write =
+            move || table.append(Record::new("value").key("key").timestamp(time(0))).unwrap().wait().unwrap();
+
+        // The requests for the other topics come between the cut and the read of the table.
+        for topic in 0..20 {
+            add_segment(&store, &format!("other{topic}")).unwrap();
+        }
+        write();
+        store.flush_to_segments().unwrap();
+
+        let archive = client.archive();
+        let mut pusher = archive.pusher(fixture.path("data")).unwrap();
+        let writer = store.clone();
+        client.interleave(4 * skip, move || {
+            write();
+            writer.run_maintenance().unwrap();
+        });
+        pusher.push(|_| {}).unwrap();
+
+        let has_ended = client.state().action.take().is_some();
+        let count =
+            with_restored(&archive, |restored| partition(restored, "table").read_all().unwrap().count());
+        assert_eq!(count, 1, "request {}", 4 * skip);
+        if has_ended {
+            return assert!(skip > 2);
+        }
+    }
 }

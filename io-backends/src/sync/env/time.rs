@@ -56,6 +56,14 @@ impl Add<Duration> for Instant {
     }
 }
 
+impl Sub<Duration> for Instant {
+    type Output = Instant;
+
+    fn sub(self, time: Duration) -> Instant {
+        Instant(self.0 - time)
+    }
+}
+
 impl Sub for Instant {
     type Output = Duration;
 

@@ -130,7 +130,12 @@ impl<'a> Partition<'a> {
             && !partition.segments.is_empty()
             && let Some(epoch) = partition.epochs.iter().flatten().next()
         {
-            let offsets = epoch.start_offset.get().max(partition.log_start)..first;
+            // The epochs lag behind retention, whereas a store's manifest records it first.
+            let key = partition.key.as_ref().filter(|key| directory.snapshot.accepted_losses(key).is_empty());
+            let claim =
+                key.and_then(|key| directory.snapshot.claim(key)).filter(|claim| claim.segments.is_some());
+            let start = epoch.start_offset.max(claim.map_or(Offset::ZERO, |claim| claim.offsets.start));
+            let offsets = start.get().max(partition.log_start)..first;
             partition.gap(None, offsets, false).into_iter().for_each(|found| report.add(found));
         }
         partition.report_offloaded(&mut report);
