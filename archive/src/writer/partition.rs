@@ -66,8 +66,7 @@ impl Upload<'_> {
         self.fill(local, &mut next, local.segments.len())?;
 
         // The last segment of the cut may have been sealed and compacted since, so that it lacks its last records.
-        let ends_early =
-            self.found.iter().any(|(gap, _)| gap.base < gap.end && gap.end == local.span.stored_end.get());
+        let ends_early = next.end() < local.span.stored_end.get();
         if ends_early && local.has_sealed_more()? && settings.config(partition)?.cleanup_policy.compact {
             return Err(local.changed());
         }

@@ -73,7 +73,7 @@ fn capture(root: &Path) -> Tree {
     loop {
         let tree = read();
         if tree == read() {
-            return tree;
+            return as_original(tree);
         }
     }
 }
@@ -168,4 +168,13 @@ impl Template {
         }
         fixture
     }
+}
+
+/// Removes the identity of the directory, so that each trial's store counts as the original and not as a copy.
+fn as_original(mut tree: Tree) -> Tree {
+    for (_, contents) in tree.iter_mut().filter(|(path, _)| path.ends_with("kseg-topics.changes")) {
+        let lines = str::from_utf8(contents).unwrap().split_inclusive('\n');
+        *contents = lines.filter(|line| !line.contains("kseg-directory")).collect::<String>().into();
+    }
+    tree
 }
