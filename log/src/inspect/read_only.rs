@@ -45,10 +45,10 @@ pub mod file_scan {
     pub mod image {
         pub use crate::inspect::read_only::growth::{JournalCursor, ValidEnd};
         pub use crate::inspect::read_only::image::{
-            BACKUP_NOTICE, CheckedChunk, end_after_damage, find_batch, find_batch_in, gap_at_start,
-            is_unfinished_backup, journal_version, judge_gap, layout, read_journal, read_pending, topic_id,
-            valid_end,
+            BACKUP_NOTICE, end_after_damage, find_batch, find_batch_in, gap_at_start, is_unfinished_backup,
+            journal_version, judge_gap, layout, topic_id, valid_end,
         };
+        pub use crate::inspect::read_only::journal::Backlog;
         pub use crate::inspect::read_only::losses::Loss;
         pub use crate::inspect::read_only::offloaded::{deleted_before, stored_deletion};
         pub use crate::inspect::read_only::runs::{BatchRuns, Run, memory_file};

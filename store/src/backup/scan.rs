@@ -14,10 +14,10 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use kseg_format::checkpoint_files::{CLEANER_OFFSETS, RECOVERY_POINTS};
-use kseg_format::{Batches, Offset, TopicPartition, Uuid};
+use kseg_format::{Offset, TopicPartition, Uuid};
 use kseg_io_backends::{IoError, OpenHow, RawFile};
 use kseg_log::file_scan::SegmentFile;
-use kseg_log::file_scan::image::{self, CheckedChunk, DirSnapshot, Folder, FolderState, JournalView};
+use kseg_log::file_scan::image::{self, Backlog, DirSnapshot, Folder, FolderState, JournalView};
 use kseg_log::{
     ConfigResolver, ConfigSources, DirKind, OffsetCheckpoint, ReadError, check_topic_name, parse_dir_name,
 };
@@ -260,8 +260,9 @@ impl Directory {
         let mut cut = self.find_moment(&listed, &durable)?;
         durable.extend(claimed);
         durable.retain(|partition, (id, _)| self.tracks.get(partition).is_some_and(|track| track.id == *id));
-        let (replay, intact) = self.read_journal(&mut cut)?;
-        let gaps = self.locate_records(&mut cut, &replay)?;
+        let backlog = self.read_journal(&mut cut)?;
+        let intact = backlog.is_intact;
+        let gaps = self.locate_records(&mut cut, &backlog)?;
 
         let is_short = |(partition, span): &(&TopicPartition, &Span)| {
             span.end < span.start
@@ -302,47 +303,39 @@ impl Directory {
         .into())
     }
 
-    /// Returns the journalled records that follow the segments, and whether the journal is intact.
+    /// Returns the journalled records that follow the segments.
     ///
     /// Extends `cut` with the records that a crash has left in a partition's folder, or after damage in the journal.
-    fn read_journal(&self, cut: &mut Cut) -> Result<(Replay, bool), Failure> {
-        let (mut replay, mut intact) = (Replay::default(), true);
-        for (span, (partition, track)) in cut.partitions.values_mut().zip(&self.tracks) {
-            if track.id == Uuid::ZERO {
-                continue;
-            }
-            let key = (track.id, partition.partition);
-            replay.tails.insert(
-                key,
-                Tail { start: track.end(), end: track.end(), batches: Vec::new(), deletion: None },
-            );
+    fn read_journal(&self, cut: &mut Cut) -> Result<Backlog, Failure> {
+        let keys =
+            Vec::from_iter(self.tracks.iter().map(|(partition, track)| (track.id, partition.partition)));
+        let ends = keys.iter().copied().zip(self.tracks.values().map(Track::end));
+        let mut backlog = Backlog::of(ends.filter(|((id, _), _)| *id != Uuid::ZERO));
+
+        for ((partition, span), &key) in cut.partitions.iter_mut().zip(&keys) {
             let folder = self.path.join(partition.to_string());
-            intact &= image::read_pending(&*self.backend, &folder, |entry| replay.add(entry))
-                .map_err(Failure::of_source)?;
-            replay.include(key, span);
+            backlog.read_pending(&*self.backend, key, &folder).map_err(Failure::of_source)?;
+            include(&backlog, key, span);
         }
 
-        intact &= image::read_journal(&*self.backend, &self.path, |entry| replay.add(entry))
-            .map_err(Failure::of_source)?;
-        if !intact {
-            for (span, (partition, track)) in cut.partitions.values_mut().zip(&self.tracks) {
-                replay.include((track.id, partition.partition), span);
-            }
+        backlog.read_journal(&*self.backend, &self.path).map_err(Failure::of_source)?;
+        if !backlog.is_intact {
+            cut.partitions.values_mut().zip(keys).for_each(|(span, key)| include(&backlog, key, span));
         }
-        Ok((replay, intact))
+        Ok(backlog)
     }
 
     /// Divides each partition of `cut` between its segments and the journal. Returns those that lack records.
     fn locate_records(
         &mut self,
         cut: &mut Cut,
-        replay: &Replay,
+        backlog: &Backlog,
     ) -> Result<BTreeSet<TopicPartition>, Failure> {
         let mut gaps = BTreeSet::new();
         for (span, (partition, track)) in cut.partitions.values_mut().zip(&mut self.tracks) {
             let (key, end) = ((track.id, partition.partition), span.end);
             track.cut_end = end;
-            if track.end() <= end && replay.fill(key, track.end()..end, span) {
+            if track.end() <= end && fill(backlog, key, track.end()..end, span) {
                 continue;
             }
 
@@ -350,7 +343,7 @@ impl Directory {
             track.advance_to(end)?;
             if track.end() > end {
                 track.end_at(span, end)?;
-            } else if !replay.fill(key, track.end()..end, span) {
+            } else if !fill(backlog, key, track.end()..end, span) {
                 gaps.insert(partition.clone());
             }
         }
@@ -392,67 +385,31 @@ fn check_id(backend: &dyn Backend, folder: &Path, id: Uuid) -> Result<(), Failur
     Ok(())
 }
 
-/// The records that the journal has beyond the scanned ends.
-#[derive(Default)]
-struct Replay {
-    tails: BTreeMap<Key, Tail>,
+/// Raises the end of `span` to that of the partition's batches, and applies its deletion.
+fn include(backlog: &Backlog, key: Key, span: &mut Span) {
+    if let Some(last) = backlog.batches(key).next_back() {
+        span.end = span.end.max(last.next_offset());
+    }
+    if let Some(offset) = backlog.deleted_before(key) {
+        span.delete_before(offset);
+    }
 }
 
-struct Tail {
-    /// The end of the partition's segments.
-    start: Offset,
-    end: Offset,
-    batches: Vec<u8>,
-    deletion: Option<Offset>,
-}
-
-impl Replay {
-    fn add(&mut self, entry: &[CheckedChunk<'_>]) {
-        for chunk in entry {
-            let Some(tail) = self.tails.get_mut(&chunk.key) else { continue };
-            if chunk.is_release {
-                tail.batches.clear();
-                tail.end = tail.start;
-            }
-
-            tail.deletion = tail.deletion.max(chunk.deleted_before);
-            for batch in Batches::new(chunk.batches).flatten() {
-                if batch.next_offset() > tail.end {
-                    tail.batches.extend_from_slice(batch.as_bytes());
-                    tail.end = batch.next_offset();
-                }
-            }
+/// Gives `span` the batches with `offsets`, which follow its segments. Returns whether none is missing.
+fn fill(backlog: &Backlog, key: Key, offsets: Range<Offset>, span: &mut Span) -> bool {
+    let (mut journalled, mut end, mut is_dense) = (Vec::new(), offsets.start, true);
+    for batch in backlog.batches(key) {
+        if offsets.contains(&batch.header().last_offset()) {
+            is_dense &= batch.base_offset().is_none_or(|base| base == end);
+            journalled.extend_from_slice(batch.as_bytes());
+            end = batch.next_offset();
         }
     }
 
-    /// Raises the end of `span` to that of the partition's batches, and applies its deletion.
-    fn include(&self, key: Key, span: &mut Span) {
-        let Some(tail) = self.tails.get(&key) else { return };
-        if !tail.batches.is_empty() {
-            span.end = span.end.max(tail.end);
-        }
-        if let Some(offset) = tail.deletion {
-            span.delete_before(offset);
-        }
-    }
-
-    /// Gives `span` the batches with `offsets`, which follow its segments. Returns whether none is missing.
-    fn fill(&self, key: Key, offsets: Range<Offset>, span: &mut Span) -> bool {
-        let batches = self.tails.get(&key).map_or(&[][..], |tail| &tail.batches);
-        let (mut journalled, mut end, mut is_dense) = (Vec::new(), offsets.start, true);
-        for batch in Batches::new(batches).flatten() {
-            if offsets.contains(&batch.header().last_offset()) {
-                is_dense &= batch.base_offset().is_none_or(|base| base == end);
-                journalled.extend_from_slice(batch.as_bytes());
-                end = batch.next_offset();
-            }
-        }
-
-        span.stored_end = offsets.start;
-        span.journalled = journalled.into();
-        span.end = end;
-        is_dense && end == offsets.end
-    }
+    span.stored_end = offsets.start;
+    span.journalled = journalled.into();
+    span.end = end;
+    is_dense && end == offsets.end
 }
 
 impl Source for Directory {

@@ -176,18 +176,16 @@ impl Target {
             return Err(written(&format!("topic {name} was created, changed or deleted")));
         }
 
-        let mut journalled = BTreeMap::<_, Vec<u8>>::new();
-        let mut add = |entry: &[image::CheckedChunk<'_>]| {
-            for chunk in entry {
-                journalled.entry(chunk.key).or_default().extend_from_slice(chunk.batches);
-            }
-        };
-        let mut intact = image::read_journal(&*self.backend, &self.path, &mut add).map_err(Error::storage)?;
+        let key = |partition: &TopicPartition| (found.topics[&partition.topic].id, partition.partition);
+        let mut backlog = image::Backlog::of(
+            found.partitions.keys().map(|partition| (key(partition), kseg_format::Offset::ZERO)),
+        );
         for partition in found.partitions.keys() {
             let folder = self.path.join(partition.to_string());
-            intact &= image::read_pending(&*self.backend, &folder, &mut add).map_err(Error::storage)?;
+            backlog.read_pending(&*self.backend, key(partition), &folder).map_err(Error::storage)?;
         }
-        if !intact {
+        backlog.read_journal(&*self.backend, &self.path).map_err(Error::storage)?;
+        if !backlog.is_intact {
             return Err(written("it has a damaged journal"));
         }
 
@@ -195,8 +193,8 @@ impl Target {
         let has_crashed = marker.map_err(Error::storage)?.is_none();
         for partition in found.partitions.keys() {
             let folder = self.path.join(partition.to_string());
-            let key = (found.topics[&partition.topic].id, partition.partition);
-            let journalled = journalled.remove(&key).unwrap_or_default();
+            let journalled =
+                Vec::from_iter(backlog.batches(key(partition)).map(|batch| batch.as_bytes())).concat();
             let copy = previous.partitions.entry(partition.to_string()).or_default();
             let entries = match self.backend.names().list(&folder) {
                 Err(error) if error.kind() == std::io::ErrorKind::NotFound => Vec::new(),

@@ -10,8 +10,10 @@ use crate::ticket::{Completer, Driver, Ticket};
 
 /// One in this many polls completes a write.
 const POLLS_PER_COMPLETION: u64 = 4;
-/// The longest time for which a write stays in flight in a simulation.
+/// The longest time for which a write usually stays in flight in a simulation.
 const LATENCY_MAX_MICROS: u64 = 2000;
+/// One in this many writes stalls, and takes this many times as long.
+const STALL: u64 = 100;
 
 type Write = Box<dyn FnOnce() -> Done + Send>;
 
@@ -44,7 +46,8 @@ impl WriteQueue {
     /// Completes one write after a delay, as a device does without being polled.
     fn complete_later(self: Arc<Self>) {
         let device = move || {
-            env::sleep(Duration::from_micros(env::random() % LATENCY_MAX_MICROS));
+            let factor = if env::random().is_multiple_of(STALL) { STALL } else { 1 };
+            env::sleep(Duration::from_micros(env::random() % LATENCY_MAX_MICROS * factor));
             self.0.lock().complete_one();
         };
         env::spawn("device", device).expect("a simulated thread always starts");

@@ -7,21 +7,18 @@ use std::sync::Arc;
 
 use kseg_format::{BatchHeader, Offset, Uuid};
 use kseg_io_backends::{Backend, IoError, OpenHow, RawFile, Verdict};
-use kseg_journal::Event;
 
 use super::event::{ReadWarning, Result};
 use super::file::BufferedFile;
 use super::gaps;
 use super::growth::ValidEnd;
 use super::hints::seek_offset;
-use super::journal::take_valid_chunk;
 use super::layout::{Layout, SegmentFile};
 use super::partition::Partition;
 use super::runs::{BatchRuns, Run};
 use super::scanner::Scanner;
 use crate::error::Error;
 use crate::kafka::config::topics_file::TOPICS;
-use crate::kafka::partition::restore::{PENDING_FILE, PENDING_SIZE_MAX};
 
 /// The contents of `kseg-topics.json` while a backup is unfinished. A parser reports the unknown field by its name.
 pub const BACKUP_NOTICE: &[u8] = b"{\"this backup is unfinished; run the backup again\": true}\n";
@@ -38,22 +35,6 @@ pub fn is_unfinished_backup(backend: &dyn Backend, root: &Path) -> Result<bool, 
         Some(Err(error)) if error.kind() == ErrorKind::FileTooLarge => Ok(false),
         contents => Ok(contents.transpose()?.flatten().is_some_and(|contents| contents == BACKUP_NOTICE)),
     }
-}
-
-/// The journalled batches of one partition, or a deletion.
-#[derive(Debug)]
-#[non_exhaustive]
-pub struct CheckedChunk<'e> {
-    /// The topic id and the partition number.
-    pub key: (Uuid, i32),
-    /// The log end offsets before and after the batches.
-    pub offsets: Range<Offset>,
-    /// The batches, with verified checksums.
-    pub batches: &'e [u8],
-    /// Set if the chunk has no batches, and deletes the records below this offset.
-    pub deleted_before: Option<Offset>,
-    /// Whether the chunk has no batches, and voids the earlier chunks of its partition.
-    pub is_release: bool,
 }
 
 /// Returns the topic id in a partition's folder, if it has one.
@@ -157,44 +138,4 @@ pub fn journal_version(backend: &dyn Backend, root: &Path) -> Result<Vec<[u8; 32
         headers.push(header);
     }
     Ok(headers)
-}
-
-/// Passes the chunks of each journal entry to `each`, oldest first. Returns `false` if the journal is damaged.
-pub fn read_journal(
-    backend: &dyn Backend,
-    root: &Path,
-    mut each: impl FnMut(&[CheckedChunk<'_>]),
-) -> Result<bool, IoError> {
-    let mut intact = true;
-    kseg_journal::replay(backend, root, |event| {
-        match event {
-            Event::Entry(entry) => intact &= split(entry, &mut each),
-            Event::Damage { .. } => intact = false,
-            _ => {}
-        }
-        Ok::<_, IoError>(())
-    })?;
-    Ok(intact)
-}
-
-/// Works like [`read_journal`] for the chunks that an earlier replay left in a partition's folder.
-pub fn read_pending(
-    backend: &dyn Backend,
-    folder: &Path,
-    each: impl FnMut(&[CheckedChunk<'_>]),
-) -> Result<bool, IoError> {
-    let bytes = backend.names().read(&folder.join(PENDING_FILE), PENDING_SIZE_MAX)?;
-    Ok(bytes.is_none_or(|bytes| split(&bytes, each)))
-}
-
-fn split(mut entry: &[u8], mut each: impl FnMut(&[CheckedChunk<'_>])) -> bool {
-    let chunks = std::iter::from_fn(|| take_valid_chunk(&mut entry)).map(|chunk| CheckedChunk {
-        key: (chunk.topic_id, chunk.partition),
-        deleted_before: chunk.deleted_before(),
-        is_release: chunk.kind == crate::store::chunk::ChunkKind::Release,
-        offsets: chunk.offsets,
-        batches: chunk.batches,
-    });
-    each(&chunks.collect::<Vec<_>>());
-    entry.is_empty()
 }

@@ -7,6 +7,7 @@
 //! | No journal, or a writer holds the lock | A few `stat` calls and a query of the lock |
 //! | A journal without a writer | One scan of the journal and of the partition's journalled batches, which is cached |
 
+mod backlog;
 mod coverage;
 mod pending;
 
@@ -18,10 +19,11 @@ use std::sync::Arc;
 use std::time::SystemTime;
 
 use kseg_format::{Batches, Offset, TopicPartition, Uuid};
-use kseg_io_backends::{Backend, Entry, IoError, OpenHow};
+use kseg_io_backends::{Backend, IoError, OpenHow};
 use kseg_journal::Event;
 use kseg_segment::{FileKind, Suffix, parse_file_name};
 
+pub use self::backlog::Backlog;
 pub(crate) use self::coverage::Coverage;
 pub(crate) use self::pending::PendingFile;
 use super::event::ReadError;
@@ -37,8 +39,7 @@ use crate::kafka::dir_shared::policy::Remains;
 use crate::kafka::partition::metadata::read_topic_id;
 use crate::kafka::partition::restore::PENDING_FILE;
 use crate::kafka::topic_name::{DirKind, parse_dir_name};
-use crate::store::chunk::{Chunk, ChunkKind};
-use crate::store::own_files::DELETING_PREFIX;
+use crate::store::chunk::Chunk;
 use crate::sync::StaticMutex;
 use crate::sync::env::ProcessLocal;
 
@@ -136,6 +137,7 @@ impl Summary {
             Ok::<_, IoError>(())
         })?;
 
+        summary.partitions.retain(|_, coverage| !coverage.is_empty());
         summary.damage.dedup();
         Ok(summary)
     }
@@ -143,17 +145,8 @@ impl Summary {
     fn add(&mut self, root: &Path, event: Event<'_>) {
         match event {
             Event::Entry(mut entry) => {
-                while let Some(Chunk { topic_id, partition, offsets, kind, .. }) =
-                    take_valid_chunk(&mut entry)
-                {
-                    let key = (topic_id, partition);
-                    match kind {
-                        ChunkKind::Exact | ChunkKind::Tail => {
-                            self.partitions.entry(key).or_default().add(offsets)
-                        }
-                        ChunkKind::Release => _ = self.partitions.remove(&key),
-                        ChunkKind::Deletion => {}
-                    }
+                while let Some(chunk) = take_valid_chunk(&mut entry) {
+                    self.partitions.entry((chunk.topic_id, chunk.partition)).or_default().apply(&chunk);
                 }
                 if !entry.is_empty() {
                     self.damage.push(Damage { path: root.to_owned(), ..Damage::default() });
@@ -229,14 +222,6 @@ impl Summary {
         }
         Ok(missing)
     }
-}
-
-/// Returns whether a folder of the registered topic `id` is missing, although no store has begun to delete that topic.
-pub(crate) fn is_lost(backend: &dyn Backend, folder: &Path, id: Uuid) -> bool {
-    let (names, marker) = (backend.names(), format!("{DELETING_PREFIX}{id}"));
-    let is_marker = |entry: &Entry| entry.name.as_encoded_bytes().starts_with(marker.as_bytes());
-    matches!(names.stat(folder), Ok(None))
-        && folder.parent().is_some_and(|root| names.list(root).is_ok_and(|all| !all.iter().any(is_marker)))
 }
 
 /// Journalled records that are not readable in their log.

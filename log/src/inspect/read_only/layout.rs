@@ -75,18 +75,28 @@ impl Layout {
         self.journalled.as_ref().map_or(Offset::ZERO, |journalled| journalled.offsets.end)
     }
 
-    /// Treats damage in the active segment as its end if the journal has the records, as after a torn write.
-    pub(super) fn unless_journalled<T: Default>(&self, result: Result<T>) -> Result<T> {
-        match &result {
-            Err(
-                ReadError::InvalidBatch { path, offset, .. } | ReadError::InvalidSegment { path, offset, .. },
-            ) if self.segments.last().is_some_and(|active| active.path == *path)
-                && self.journalled.as_ref().is_some_and(|journalled| journalled.offsets.contains(offset)) =>
-            {
-                Ok(T::default())
-            }
-            _ => result,
+    /// Treats damage in the active segment as its end if the journal has the records, as after a torn write, or if a
+    /// running store is still writing them.
+    pub(super) fn unless_unfinished<T: Default>(
+        &self,
+        partition: &Partition,
+        result: Result<T>,
+    ) -> Result<T> {
+        let Err(
+            ReadError::InvalidBatch { path, position, offset, .. }
+            | ReadError::InvalidSegment { path, position, offset, .. },
+        ) = &result
+        else {
+            return result;
+        };
+
+        let is_active = self.segments.last().is_some_and(|active| active.path == *path);
+        let is_journalled =
+            self.journalled.as_ref().is_some_and(|journalled| journalled.offsets.contains(offset));
+        if is_active && (is_journalled || partition.is_being_written(path, *position, *offset)?) {
+            return Ok(T::default());
         }
+        result
     }
 
     fn of_file(partition: &Partition) -> Result<Layout> {

@@ -371,7 +371,7 @@ impl LogReader {
             cursor.skip_to(self.next)?;
             let search_zeros =
                 strict && *searched != base && matches!(cursor.scanner.peek(), Ok(Step::Zeros { .. }));
-            self.layout.unless_journalled(cursor.check_active_end(strict, search_zeros))?;
+            self.layout.unless_unfinished(&self.partition, cursor.check_active_end(strict, search_zeros))?;
             if search_zeros {
                 *searched = base;
             }
@@ -419,7 +419,7 @@ impl LogReader {
                 self.stale = true;
             } else if let Some(header) = {
                 let found = self.find_in_segment();
-                self.layout.unless_journalled(found)?
+                self.layout.unless_unfinished(&self.partition, found)?
             } {
                 return Ok(Some(header));
             } else if !self.leave_sealed_segment()? {

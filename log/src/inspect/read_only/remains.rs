@@ -83,7 +83,7 @@ pub(super) fn examine(scanner: &mut Scanner, offset: Offset, journal: &Coverage)
 }
 
 /// Returns whether a power loss explains the invalid `bytes`, which should start with the base offset `offset`.
-fn is_torn(file: &mut BufferedFile, bytes: Range<u64>, offset: Offset) -> Result<bool, IoError> {
+pub(super) fn is_torn(file: &mut BufferedFile, bytes: Range<u64>, offset: Offset) -> Result<bool, IoError> {
     let sector_ends = ((bytes.start + 1).next_multiple_of(SECTOR)..=bytes.end).step_by(SECTOR as usize);
     // The batch may also lack its part of a sector that it shares with the next one.
     let size = file.header(bytes.start)?.map_or(BATCH_OVERHEAD, |header| header.size());

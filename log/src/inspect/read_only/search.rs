@@ -38,7 +38,7 @@ impl From<Cursor> for LookupStep {
 pub(super) fn log_end(partition: &Partition, layout: &Layout) -> Result<Offset> {
     let Some(active) = layout.segments.last() else { return Ok(layout.start()) };
     let mut cursor = Cursor::open(partition, active, Offset::new(i64::MAX))?;
-    while let Some(header) = layout.unless_journalled(cursor.header())? {
+    while let Some(header) = layout.unless_unfinished(partition, cursor.header())? {
         if cursor.is_unwritten()? {
             break;
         }
@@ -81,9 +81,9 @@ pub(super) fn first_record(
             Some(target) => open_before(partition, segment, target)?,
             None => Cursor::open(partition, segment, start)?,
         };
-        while let Some(header) = layout.unless_journalled(cursor.header())? {
+        while let Some(header) = layout.unless_unfinished(partition, cursor.header())? {
             if header.next_offset() > start && header.max_timestamp() >= target {
-                if !layout.unless_journalled(cursor.verify(&header))? {
+                if !layout.unless_unfinished(partition, cursor.verify(&header))? {
                     break;
                 }
                 let found = first_match(&mut cursor.scanner, &header, target, start);

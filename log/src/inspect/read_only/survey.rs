@@ -70,7 +70,8 @@ impl Survey {
         let first_of = |header: BatchHeader| {
             header.base_timestamp().filter(|_| has_first_timestamp(&header)).or(header.max_timestamp())
         };
-        let mut first_timestamp = self.layout.unless_journalled(cursor.header())?.and_then(first_of);
+        let mut first_timestamp =
+            self.layout.unless_unfinished(&self.partition, cursor.header())?.and_then(first_of);
         let mut max_timestamp = None;
         if segment.size > SCAN_WHOLE_MAX {
             if cursor.is_active() {
@@ -80,7 +81,7 @@ impl Survey {
                 hints::seek_offset(backend, &mut cursor.scanner, segment, Offset::new(i64::MAX))?;
             }
         }
-        while let Some(header) = self.layout.unless_journalled(cursor.header())? {
+        while let Some(header) = self.layout.unless_unfinished(&self.partition, cursor.header())? {
             if cursor.is_unwritten()? {
                 break;
             }

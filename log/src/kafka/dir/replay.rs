@@ -16,7 +16,8 @@ use super::checkpoints::Offsets;
 use super::{DirInner, LogDir};
 use crate::error::class::is_permission_denied;
 use crate::error::{Error, Result};
-use crate::inspect::read_only::journal::{Summary, is_lost, lost_chunks, take_valid_chunk};
+use crate::inspect::read_only::journal::{Summary, lost_chunks, take_valid_chunk};
+use crate::inspect::read_only::snapshot::DirSnapshot;
 use crate::kafka::dir_shared::policy::OnGap;
 use crate::kafka::partition::Log;
 use crate::kafka::partition::flush_together::{Include, flush_together};
@@ -113,6 +114,14 @@ impl LogDir {
 }
 
 impl DirInner {
+    /// Returns whether the folder of a registered partition is missing, although its topic is not being deleted.
+    fn has_lost_folder(&self, partition: &TopicPartition) -> bool {
+        let backend = &*self.options.backend;
+        matches!(backend.names().stat(&self.folder(partition)), Ok(None))
+            && !DirSnapshot::load(backend, &self.path)
+                .is_ok_and(|snapshot| snapshot.is_being_deleted(&partition.topic))
+    }
+
     /// Restores the records that exist only in the journal, and returns warnings. The logs that it opens stay open.
     pub(super) fn replay_journal(&self) -> Result<Vec<String>> {
         let backend = &*self.options.backend;
@@ -272,7 +281,7 @@ impl Replay<'_> {
         drop(config);
         let partition = name.map(|name| TopicPartition::new(name, index));
         match partition
-            .filter(|partition| is_lost(&*self.dir.options.backend, &self.dir.folder(partition), id))
+            .filter(|partition| self.dir.has_lost_folder(partition))
         {
             Some(partition) if self.on_damage != OnDamage::Refuse => {
                 self.dir.make_folder_at(&self.dir.folder(&partition), Some(id))?;

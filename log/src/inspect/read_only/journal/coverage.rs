@@ -4,6 +4,8 @@ use std::ops::Range;
 
 use kseg_format::Offset;
 
+use crate::store::chunk::{Chunk, ChunkKind};
+
 /// The offsets of a partition's chunks.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct Coverage {
@@ -14,6 +16,20 @@ pub(crate) struct Coverage {
 }
 
 impl Coverage {
+    /// Applies the next chunk of the partition.
+    pub(super) fn apply(&mut self, chunk: &Chunk<'_>) {
+        match chunk.kind {
+            ChunkKind::Deletion => {}
+            ChunkKind::Release => *self = Coverage::default(),
+            _ if chunk.batches.is_empty() => self.add_lost(chunk.offsets.clone()),
+            ChunkKind::Exact | ChunkKind::Tail => self.add(chunk.offsets.clone()),
+        }
+    }
+
+    pub(super) fn is_empty(&self) -> bool {
+        self.runs.is_empty() && self.lost.is_empty()
+    }
+
     pub(super) fn add(&mut self, offsets: Range<Offset>) {
         match self.runs.last_mut() {
             Some(last) if offsets.start <= last.end => last.end = last.end.max(offsets.end),

@@ -7,11 +7,10 @@ use std::path::{Path, PathBuf};
 use bytes::Bytes;
 use kseg_format::{Batches, Offset};
 use kseg_io_backends::{Backend, IoError};
-use kseg_journal::Event;
 
-use super::{Coverage, Missing, active_segment, key, take_valid_chunk};
+use super::{Backlog, Coverage, Missing, active_segment, key, take_valid_chunk};
 use crate::kafka::partition::restore::{PENDING_FILE, PENDING_SIZE_MAX};
-use crate::store::chunk::{Chunk, ChunkKind};
+use crate::store::chunk::Chunk;
 
 /// The file that holds a partition's journalled records until its log can be opened.
 #[derive(Debug, Default)]
@@ -21,7 +20,10 @@ pub(crate) struct PendingFile {
     /// The position of the first damage, and a replacement file with the intact batches.
     pub(crate) salvaged: Option<(u64, Vec<u8>)>,
     /// The end offset and bytes of each batch, by base offset.
-    batches: BTreeMap<Offset, (Offset, Bytes)>,
+    pub(super) batches: BTreeMap<Offset, (Offset, Bytes)>,
+    /// The offset below which batches are not kept.
+    pub(super) floor: Offset,
+    pub(super) deleted_before: Option<Offset>,
 }
 
 impl PendingFile {
@@ -45,36 +47,23 @@ impl PendingFile {
 
     /// Returns the file that a replay of the journal in `root` would write to `folder`.
     pub(crate) fn preview(backend: &dyn Backend, root: &Path, folder: &Path) -> Result<PendingFile, IoError> {
-        let key = key(backend, folder);
-        let mut pending = PendingFile { path: folder.join(PENDING_FILE), ..PendingFile::default() };
+        let mut backlog = Backlog::of(key(backend, folder).map(|key| (key, Offset::ZERO)));
+        backlog.read_journal(backend, root)?;
 
-        kseg_journal::replay(backend, root, |event| {
-            let Event::Entry(mut entry) = event else { return Ok(()) };
-            while let Some(chunk) = take_valid_chunk(&mut entry) {
-                if Some((chunk.topic_id, chunk.partition)) == key {
-                    pending.add(&chunk);
-                }
-            }
-            Ok::<_, IoError>(())
-        })?;
-        Ok(pending)
+        let records = backlog.partitions.into_values().next().unwrap_or_default();
+        Ok(PendingFile { path: folder.join(PENDING_FILE), ..records })
     }
 
-    fn add(&mut self, chunk: &Chunk<'_>) {
-        if chunk.kind == ChunkKind::Deletion {
-            return;
-        }
-        if chunk.kind == ChunkKind::Release {
-            self.coverage = Coverage::default();
-            return self.batches.clear();
-        }
-        if chunk.batches.is_empty() {
-            return self.coverage.add_lost(chunk.offsets.clone());
+    pub(super) fn add(&mut self, chunk: &Chunk<'_>) {
+        self.deleted_before = self.deleted_before.max(chunk.deleted_before());
+        self.coverage.apply(chunk);
+        if self.coverage.is_empty() {
+            self.batches.clear();
         }
 
-        self.coverage.add(chunk.offsets.clone());
         for batch in Batches::new(chunk.batches).flatten() {
-            if let Some(base) = batch.base_offset().filter(|&base| base < batch.next_offset()) {
+            if let Some(base) = batch.base_offset().filter(|&base| base.max(self.floor) < batch.next_offset())
+            {
                 self.batches.insert(base, (batch.next_offset(), Bytes::copy_from_slice(batch.as_bytes())));
             }
         }
