@@ -53,7 +53,7 @@ impl ReadOnlyStore {
     /// # Errors
     /// Fails if the directory cannot be listed.
     pub fn topics(&self) -> Result<Vec<String>> {
-        Ok(self.list()?.into_keys().collect())
+        Ok(self.list("")?.into_keys().collect())
     }
 
     /// Returns an existing topic.
@@ -61,7 +61,7 @@ impl ReadOnlyStore {
     /// # Errors
     /// [`Error::InvalidInput`] if there is no such topic.
     pub fn topic(&self, name: &str) -> Result<ReadOnlyTopic> {
-        let mut partitions = self.list()?.remove(name).ok_or_else(|| Error::InvalidInput {
+        let mut partitions = self.list(name)?.remove(name).ok_or_else(|| Error::InvalidInput {
             message: format!("{}: topic {name:?} does not exist", self.path.display()),
         })?;
         partitions.sort_by_key(ReadOnlyPartition::index);
@@ -79,9 +79,12 @@ impl ReadOnlyStore {
         Ok(found.map(|_| ReadOnlyPartition { path, index: 0, topic_id: None, backend }))
     }
 
-    fn list(&self) -> Result<BTreeMap<String, Vec<ReadOnlyPartition>>> {
+    /// Returns the partitions whose folders start with `prefix`, by topic.
+    fn list(&self, prefix: &str) -> Result<BTreeMap<String, Vec<ReadOnlyPartition>>> {
         let mut topics = BTreeMap::<_, Vec<_>>::new();
-        let folders = DirSnapshot::load(&*self.backend, &self.path)?.folders().map_err(Error::storage)?;
+        let folders = DirSnapshot::load(&*self.backend, &self.path)?
+            .folders_with_prefix(prefix)
+            .map_err(Error::storage)?;
 
         // Reading a partition reports its lost folder.
         for Folder { path, partition, kind, state } in folders {

@@ -130,8 +130,13 @@ impl Partition {
 
     /// Returns the partition's entry in a checkpoint file of the data directory.
     pub(super) fn checkpoint(&self, name: &str) -> Result<Option<Offset>, Error> {
-        let Some((snapshot, partition)) = self.snapshot()? else { return Ok(None) };
-        Ok(snapshot.checkpoint(name)?.get(partition).copied())
+        let Some((parent, partition)) = &self.parent else { return Ok(None) };
+        DirSnapshot::load_entry(&*self.backend, parent, name, partition)
+    }
+
+    fn is_closed(&self) -> Result<bool, Error> {
+        let Some((parent, _)) = &self.parent else { return Ok(false) };
+        Ok(self.backend.names().stat(&parent.join(kseg_format::CleanShutdown::FILE_NAME))?.is_some())
     }
 
     /// Returns the highest stored log start offset, a warning if a file that stores one is unreadable, and the claim that
@@ -139,8 +144,13 @@ impl Partition {
     pub(super) fn stored_start(&self) -> (Offset, Option<ReadWarning>, Option<PartitionClaim>) {
         let own = stored_log_start(&*self.backend, &self.dir);
         let mut final_claim = None;
-        let checkpointed = self.snapshot().and_then(|snapshot| {
-            let Some((snapshot, id)) = snapshot else { return Ok(None) };
+        let checkpointed = self.checkpoint(LOG_STARTS).and_then(|checkpointed| {
+            // An open store has no segments from an earlier copy, so its manifest only has to confirm a checkpoint.
+            if own.as_ref().is_ok_and(|&own| checkpointed <= own) && !self.is_closed()? {
+                return Ok(checkpointed);
+            }
+
+            let Some((snapshot, id)) = self.snapshot()? else { return Ok(None) };
             let claim = snapshot.claim(id).filter(|_| locate(&self.dir).is_some());
             final_claim = claim.and(snapshot.final_claim(id)).cloned();
 

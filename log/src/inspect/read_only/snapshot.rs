@@ -95,20 +95,36 @@ impl DirSnapshot {
     /// Fails if the manifest or its seal is unreadable, or if a later release has written the directory.
     pub fn load(backend: &dyn Backend, root: &Path) -> Result<DirSnapshot> {
         let root = if root.as_os_str().is_empty() { Path::new(".") } else { root };
-        let is_same = |snapshot: &DirSnapshot| snapshot.root().as_os_str() == root.as_os_str();
-        let latest = LATEST.get();
-        let previous = latest.lock().iter().find(|snapshot| is_same(snapshot)).cloned();
-
-        let snapshot = match previous {
+        let snapshot = match DirSnapshot::latest(root) {
             Some(previous) => previous.refreshed(backend)?,
             None => DirSnapshot::read(backend, root)?,
         };
 
+        let latest = LATEST.get();
         let mut latest = latest.lock();
-        latest.retain(|snapshot| !is_same(snapshot));
+        latest.retain(|snapshot| snapshot.root().as_os_str() != root.as_os_str());
         latest.truncate(CACHED - 1);
         latest.push_front(snapshot.clone());
         Ok(snapshot)
+    }
+
+    fn latest(root: &Path) -> Option<DirSnapshot> {
+        LATEST.get().lock().iter().find(|snapshot| snapshot.root().as_os_str() == root.as_os_str()).cloned()
+    }
+
+    /// Returns a partition's current entry in a checkpoint. While that file is unchanged, this skips the manifest, which a
+    /// busy store changes with each commit.
+    pub(crate) fn load_entry(
+        backend: &dyn Backend,
+        root: &Path,
+        name: &str,
+        partition: &TopicPartition,
+    ) -> Result<Option<Offset>> {
+        let snapshot = match DirSnapshot::latest(root) {
+            Some(latest) if !latest.files.has_checkpoint_changed(backend, name)? => latest,
+            _ => DirSnapshot::load(backend, root)?,
+        };
+        Ok(snapshot.checkpoint(name)?.get(partition).copied())
     }
 
     /// Works like [`load`](Self::load), but reads all files and keeps nothing. This suits a writer.

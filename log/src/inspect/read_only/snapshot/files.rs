@@ -177,6 +177,10 @@ impl Files {
             [CHECKPOINTS.iter().position(|known| *known == name).expect("the name of a checkpoint")]
     }
 
+    pub(super) fn has_checkpoint_changed(&self, backend: &dyn Backend, name: &str) -> Result<bool, IoError> {
+        self.checkpoint_file(name).clone().read(backend, self.root.join(name), TEXT_MAX)
+    }
+
     pub(super) fn checkpoint(&self, name: &str) -> Result<&Offsets> {
         self.checkpoint_file(name).parse(|bytes| {
             parse_offsets(bytes.unwrap_or_default())

@@ -85,12 +85,12 @@ impl DirSnapshot {
     /// Returns whether a store has committed the deletion of the topic `name`, and has not finished it.
     pub fn is_being_deleted(&self, name: &str) -> bool {
         let entries = self.files.entries().unwrap_or_default();
-        let first = entries.partition_point(|entry| *entry.name < *deletion_marker::PREFIX);
-        let names = entries[first..].iter().filter_map(|entry| entry.name.to_str());
+        let mut markers =
+            with_prefix(entries, deletion_marker::PREFIX).filter_map(|entry| entry.name.to_str());
 
         // A marker does not apply to a topic that another tool has created since.
         let id = || Some(valid_topics(&self.files).ok()?.0.get(name)?.id).filter(|&id| id != Uuid::ZERO);
-        names.take_while(|file| deletion_marker::is_marker(file)).any(|file| {
+        markers.any(|file| {
             deletion_marker::marks(file, name)
                 && id().is_none_or(|id| deletion_marker::name(name, id) == file)
         })
@@ -98,10 +98,18 @@ impl DirSnapshot {
 
     /// Returns the folders with a partition's name, and those that a store has lost, sorted by partition.
     pub fn folders(&self) -> Result<Vec<Folder>, IoError> {
-        let claims = &self.stored.manifest.partitions;
-        let listed = self.files.entries()?.iter().filter(|entry| entry.kind == Kind::Dir);
+        self.folders_with_prefix("")
+    }
+
+    /// Returns those of the [`folders`](Self::folders) whose topics start with `prefix`, and perhaps some others.
+    pub fn folders_with_prefix(&self, prefix: &str) -> Result<Vec<Folder>, IoError> {
+        let claims = self.stored.manifest.partitions.range(TopicPartition::new(prefix, i32::MIN)..);
+        let claims = claims
+            .map(|(partition, _)| partition)
+            .take_while(|partition| partition.topic.starts_with(prefix));
+        let listed = with_prefix(self.files.entries()?, prefix).filter(|entry| entry.kind == Kind::Dir);
         let listed = listed.filter_map(|entry| Some((entry.name.to_str()?.to_owned(), FolderState::Present)));
-        let lost = claims.keys().map(ToString::to_string).filter(|name| !self.files.has(name));
+        let lost = claims.map(ToString::to_string).filter(|name| !self.files.has(name));
 
         let mut folders = Vec::new();
         for (name, mut state) in listed.chain(lost.map(|name| (name, FolderState::Lost))) {
@@ -168,6 +176,14 @@ impl DirSnapshot {
         }
         Ok(claims)
     }
+}
+
+/// Returns those of the sorted `entries` whose names start with `prefix`.
+fn with_prefix<'e>(entries: &'e [Entry], prefix: &str) -> impl Iterator<Item = &'e Entry> {
+    let first = entries.partition_point(|entry| *entry.name < *prefix);
+    entries[first..]
+        .iter()
+        .take_while(move |entry| entry.name.as_encoded_bytes().starts_with(prefix.as_bytes()))
 }
 
 fn may_expire(topic: &Topic) -> bool {
