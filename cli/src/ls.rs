@@ -1,15 +1,15 @@
 //! `kseg ls`: lists topics, partitions or segments.
 
-use std::io;
 use std::sync::Arc;
+use std::{fs, io};
 
 use clap::{Args, ValueEnum};
 use kseg_format::checkpoint_files::LOG_STARTS;
-use kseg_io_backends::StdBackend;
+use kseg_io_backends::{Entry, Kind, StdBackend};
 use kseg_log::file_scan::{SegmentFile, SegmentSummary, Survey};
 use kseg_log::{DirKind, ReadError, ReadWarning};
 
-use crate::error::Result;
+use crate::error::{Error, Result};
 use crate::rows::{Cell, Rows};
 use crate::source::{Scan, Source};
 use crate::target::Target;
@@ -210,7 +210,42 @@ fn summary(
 
 fn survey(source: &Source) -> Result<Survey> {
     let (path, backend) = (source.path(), Arc::new(StdBackend::new()));
-    Ok(if source.file.is_some() { Survey::of_file(path, backend) } else { Survey::new(path, backend) }?)
+    if source.file.is_some() {
+        return Ok(Survey::of_file(path, backend)?);
+    }
+    if !path.exists()
+        && let Err(loss @ ReadError::Log(kseg_log::Error::Lost { .. })) = source.open()
+    {
+        return Err(loss.into());
+    }
+    let list = || {
+        let mut files = Vec::new();
+        for entry in if_present(fs::read_dir(path))?.into_iter().flatten() {
+            let entry = entry?;
+            // Skipping indexes and snapshots saves most of the system calls.
+            if let Ok(name) = entry.file_name().into_string()
+                && !name.ends_with("index")
+                && !name.ends_with(".snapshot")
+            {
+                let is_link = entry.file_type().is_ok_and(|kind| kind.is_symlink());
+                let metadata = if_present(if is_link { entry.path().metadata() } else { entry.metadata() })?;
+                files.extend(
+                    metadata
+                        .filter(fs::Metadata::is_file)
+                        .map(|metadata| Entry::new(name, Kind::File, metadata.len())),
+                );
+            }
+        }
+        Ok(files)
+    };
+    let attempt = || -> Result<_> {
+        Ok(Survey::new(path, backend.clone(), list().map_err(|error| Error::io(path, "list", error))?))
+    };
+    Ok(match attempt()? {
+        // The cleaner finished a swap after the listing.
+        Err(ReadError::Changed { .. }) => attempt()??,
+        survey => survey?,
+    })
 }
 
 /// Maps the error for a file that no longer exists to `None`.

@@ -551,7 +551,7 @@ fn differs(old: Option<Uuid>, new: Option<Uuid>) -> bool {
 }
 
 /// Repeats `attempt` a bounded number of times while it fails in a way that a concurrent writer can cause.
-pub(super) fn retry<T>(mut attempt: impl FnMut() -> Result<T>) -> Result<T> {
+fn retry<T>(mut attempt: impl FnMut() -> Result<T>) -> Result<T> {
     let (mut changes, mut damages) = (0, 0);
     loop {
         match attempt() {

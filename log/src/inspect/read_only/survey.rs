@@ -32,11 +32,22 @@ pub struct SegmentSummary {
 }
 
 impl Survey {
-    /// Lists the partition in `dir`, as a reader sees it.
-    pub fn new(dir: &Path, backend: Arc<dyn Backend>) -> Result<Self> {
+    /// Creates a survey from the caller's listing of `dir`, which may leave out indexes and snapshots.
+    pub fn new(
+        dir: &Path,
+        backend: Arc<dyn Backend>,
+        mut files: Vec<kseg_io_backends::Entry>,
+    ) -> Result<Self> {
         super::journal::check(&*backend, dir)?;
         let partition = Partition::with_journal(dir, backend).checked()?;
-        let layout = super::reader::retry(|| Layout::default().reload(&partition))?;
+        let polled = partition.poll_journal()?;
+        let (start, _, final_claim) = partition.stored_start();
+        super::snapshot::take_left_over(final_claim.as_ref(), &mut files);
+
+        let listing =
+            files.into_iter().filter_map(|file| Some((file.name.into_string().ok()?, file.len))).collect();
+        let mut layout = Layout::from_listing(&partition, listing, start.max(polled.deleted_before), None)?;
+        layout.journalled = polled.journalled;
         Ok(Self { partition, layout })
     }
 
