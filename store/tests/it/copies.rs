@@ -92,6 +92,27 @@ fn a_second_copy_over_the_first_has_the_contents_of_the_store() {
 }
 
 #[test]
+fn a_deletion_in_the_first_copy_does_not_apply_to_a_later_topic_of_that_name() {
+    let dir = tempfile::tempdir().unwrap();
+    let [data, target] = ["data", "copy"].map(|name| dir.path().join(name));
+    let store = open(&data);
+    let earlier = first(&store, "events", TopicConfig::new());
+    append(&earlier, 3);
+    earlier.delete_before(2).unwrap();
+    copy(&data, &target);
+    assert!(target.join("events-0/kseg-log-start").exists());
+
+    store.delete_topic("events").unwrap();
+    append(&first(&store, "events", TopicConfig::new()), 4);
+    store.close().unwrap();
+    copy(&data, &target);
+
+    let opened = open(&target);
+    let events = first(&opened, "events", TopicConfig::new());
+    assert_eq!(events.read_all().unwrap().map(Result::unwrap).count(), 4);
+}
+
+#[test]
 fn a_directory_with_another_programs_logs_is_refused_unchanged() {
     let dir = tempfile::tempdir().unwrap();
     let folder = dir.path().join("app-2024");

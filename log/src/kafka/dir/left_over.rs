@@ -8,6 +8,7 @@ use tracing::warn;
 
 use crate::error::Result;
 use crate::inspect::read_only::snapshot::{DirSnapshot, DirState, take_left_over};
+use crate::kafka::partition::start_file::{self, StartFile};
 use crate::kafka::topic_name::{DirKind, dir_name};
 use crate::runtime::random::unique;
 use crate::store::manifest::PartitionClaim;
@@ -22,9 +23,18 @@ pub(crate) fn set_aside_left_over(backend: &dyn Backend, snapshot: &DirSnapshot)
     }
 
     for folder in snapshot.folders()? {
-        if folder.kind == DirKind::Current && snapshot.is_left_over(&folder.partition) {
+        if folder.kind != DirKind::Current {
+            continue;
+        }
+
+        if snapshot.is_left_over(&folder.partition) {
             let name = dir_name(&folder.partition, DirKind::Stray, unique());
             rename(backend, &folder.path, &folder.path.with_file_name(name))?;
+        } else if let Some(claim) = snapshot.final_claim(&folder.partition)
+            && StartFile::read(backend, &folder.path)?.offset() > Some(claim.offsets.start)
+        {
+            // The file belongs to an earlier topic of this name, and would delete records of the current one.
+            set_aside(backend, vec![folder.path.join(start_file::FILE_NAME)])?;
         }
     }
     set_aside(backend, snapshot.left_over_files().iter().map(|name| snapshot.root().join(name)).collect())?;
