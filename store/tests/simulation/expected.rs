@@ -14,6 +14,9 @@ pub(crate) fn known_fault(config: &Config, outcome: &Outcome) -> Option<&'static
     let is_unattended = is_damaged && config.operator == Operator::Absent;
     let has_failed_open = outcome.paths.contains(&RarePath::FailedOpenAfterDamage);
     let has_cancelled = outcome.paths.contains(&RarePath::CancelledCall);
+    let compactions = [RarePath::Compaction, RarePath::PositionsCompaction, RarePath::SwapRecovery];
+    let has_compacted = compactions.iter().any(|path| outcome.paths.contains(path));
+    let has_struck = |fault| outcome.history.iter().any(|line| line.contains(fault));
 
     Some(match rule {
         Rule::Errors if says("message.timestamp.after.max.ms") => "clock-reset-stops-processor",
@@ -25,6 +28,22 @@ pub(crate) fn known_fault(config: &Config, outcome: &Outcome) -> Option<&'static
         Rule::Topics | Rule::Errors if has_cancelled && says("topic ") => "cancelled-topic-change-comes-late",
 
         Rule::Errors if is_damaged && says("ReopenRequired") => "removed-old-segment-stops-store",
+        Rule::Records if is_damaged && config.queues_writes() && says("expected an end") => {
+            "damage-hides-queued-appends"
+        }
+
+        Rule::NoFalseAlarm if says("Warning OffsetGap") && says("after compaction") && has_compacted => {
+            "verify-warns-after-interrupted-compaction"
+        }
+        Rule::NoFalseAlarm
+            if says("Warning OffsetGap") && says("after retention") && has_struck("FullDisk") =>
+        {
+            "verify-warns-after-retention-on-full-disk"
+        }
+        Rule::NoFalseAlarm if says("TimeLength") && has_struck("PowerLoss") => "torn-time-index-stays",
+        Rule::Opens if says("outside Copy") && says("ends before its durable records") => {
+            "copy-during-retention-needs-repair"
+        }
 
         Rule::Opens | Rule::Records if outcome.has_harmless_damage => "deleted-record-blocks-open",
         Rule::Opens | Rule::Progress if is_unattended && says("repair was interrupted") => {
