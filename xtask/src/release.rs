@@ -70,7 +70,11 @@ fn compile_tests(staging: &Staging, workspace: &Workspace) -> Outcome {
         })
         .try_for_each(|package| {
             let mut cargo = staging.cargo(&staging.package(&package.name));
-            shell::run(cargo.args(["check", "--locked", "--tests", "--examples"]))
+            cargo.args(["check", "--locked", "--tests", "--examples"]);
+            if package.features.contains_key("testing") {
+                cargo.args(["--features", "testing"]);
+            }
+            shell::run(&mut cargo)
         })
 }
 

@@ -98,7 +98,8 @@ fn manifest(package: &Package, found: &mut Vec<String>) {
         found.push(format!("{name}: no [package.metadata.docs.rs]"));
     }
     let layer = LAYERS.iter().find(|(crate_name, _)| *crate_name == name);
-    for dependency in package.dependencies.iter().filter(|d| d.path.is_some()) {
+    // A crate depends on itself only to enable a feature for its tests.
+    for dependency in package.dependencies.iter().filter(|d| d.path.is_some() && d.name != name) {
         let asked = &dependency.name;
         // This includes dev-dependencies, which Cargo drops from the package if they have no version.
         if workspace::is_published(package) && dependency.req.comparators.is_empty() {
@@ -189,7 +190,7 @@ fn source(package: &Package, file: &Path, text: &str, found: &mut Vec<String>) {
     }
     let suite = file.components().any(|c| c.as_os_str() == "conformance");
     let tests = name.starts_with("test") || name.ends_with("_test.rs") || name.ends_with("_tests.rs");
-    if name == "sync.rs" || file.parent().is_some_and(|dir| dir.ends_with("src/sync")) || suite || tests {
+    if name == "sync.rs" || file.ancestors().any(|dir| dir.ends_with("src/sync")) || suite || tests {
         return;
     }
     let tests_begin =

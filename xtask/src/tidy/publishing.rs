@@ -54,7 +54,7 @@ pub(super) fn check_pins(workspace: &Workspace, texts: &[(&Path, String)], found
         };
         let Some((file, _)) = texts.iter().find(is_hiding) else { continue };
 
-        for user in published() {
+        for user in published().filter(|user| user.name != package.name) {
             let mut uses =
                 user.dependencies.iter().filter(|dependency| dependency.name == package.name.as_str());
             if uses.any(|dependency| !dependency.req.to_string().starts_with('=')) {
