@@ -88,7 +88,7 @@ fn last_segment(folder: &Path) -> Option<PathBuf> {
 
 #[cfg(test)]
 mod tests {
-    use kseg_log::file_scan::image;
+    use kseg_log::file_scan::image::DirSnapshot;
     use kseg_store::{Record, Store, TopicConfig};
 
     use super::*;
@@ -125,7 +125,8 @@ mod tests {
         for _run in 0..2 {
             let store = Store::open(&dir).unwrap();
             let topic = store.topic_with("t", TopicConfig::new().partitions(2)).unwrap();
-            let id = image::topics(&StdBackend::new(), dir.path()).unwrap()["t"].id;
+            let snapshot = DirSnapshot::read(&StdBackend::new(), dir.path()).unwrap();
+            let id = snapshot.topics().unwrap()["t"].id;
             let mut transaction = store.transaction();
             transaction.append(&topic.partition(1).unwrap(), Record::new("value")).unwrap();
             transaction
