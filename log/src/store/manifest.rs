@@ -6,7 +6,7 @@
 //! - A removal is recorded and synced before any file changes.
 //!
 //! Brokers and earlier releases do not maintain it. The [seal](crate::config::seal) shows whether one of them has opened the directory, and
-//! the claims are then replaced by those that Kafka's checkpoints support. `read_only/losses.rs` compares the claims
+//! the claims are then replaced by those that Kafka's checkpoints support. `DirSnapshot` compares the claims
 //! with the files, and `docs/on-disk-format.md` describes the format.
 
 mod codec;
