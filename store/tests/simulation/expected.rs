@@ -16,7 +16,7 @@ pub(crate) fn known_fault(config: &Config, outcome: &Outcome) -> Option<&'static
     let has_cancelled = outcome.paths.contains(&RarePath::CancelledCall);
     let compactions = [RarePath::Compaction, RarePath::PositionsCompaction, RarePath::SwapRecovery];
     let has_compacted = compactions.iter().any(|path| outcome.paths.contains(path));
-    let has_struck = |fault| outcome.history.iter().any(|line| line.contains(fault));
+    let history_has = |text| outcome.history.iter().any(|line| line.contains(text));
 
     Some(match rule {
         Rule::Errors if says("message.timestamp.after.max.ms") => "clock-reset-stops-processor",
@@ -28,19 +28,20 @@ pub(crate) fn known_fault(config: &Config, outcome: &Outcome) -> Option<&'static
         Rule::Topics | Rule::Errors if has_cancelled && says("topic ") => "cancelled-topic-change-comes-late",
 
         Rule::Errors if is_damaged && says("ReopenRequired") => "removed-old-segment-stops-store",
-        Rule::Records if is_damaged && config.queues_writes() && says("expected an end") => {
-            "damage-hides-queued-appends"
+        // An append that is running when the store stops does not become visible.
+        Rule::Records if is_damaged && says("expected an end") && history_has("entity not found") => {
+            "removed-old-segment-stops-store"
         }
 
         Rule::NoFalseAlarm if says("Warning OffsetGap") && says("after compaction") && has_compacted => {
             "verify-warns-after-interrupted-compaction"
         }
         Rule::NoFalseAlarm
-            if says("Warning OffsetGap") && says("after retention") && has_struck("FullDisk") =>
+            if says("Warning OffsetGap") && says("after retention") && history_has("FullDisk") =>
         {
             "verify-warns-after-retention-on-full-disk"
         }
-        Rule::NoFalseAlarm if says("TimeLength") && has_struck("PowerLoss") => "torn-time-index-stays",
+        Rule::NoFalseAlarm if says("TimeLength") && history_has("PowerLoss") => "torn-time-index-stays",
         Rule::Opens if says("outside Copy") && says("ends before its durable records") => {
             "copy-during-retention-needs-repair"
         }
