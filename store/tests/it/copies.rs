@@ -92,7 +92,7 @@ fn a_second_copy_over_the_first_has_the_contents_of_the_store() {
 }
 
 #[test]
-fn a_deletion_in_the_first_copy_does_not_apply_to_a_later_topic_of_that_name() {
+fn a_deletion_in_the_first_copy_does_not_apply_to_a_recreated_topic() {
     let dir = tempfile::tempdir().unwrap();
     let [data, target] = ["data", "copy"].map(|name| dir.path().join(name));
     let store = open(&data);
