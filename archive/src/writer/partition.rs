@@ -68,6 +68,8 @@ impl Upload<'_> {
         // The last segment of the cut may have been sealed and compacted since, so that it lacks its last records.
         let ends_early = next.end() < local.span.stored_end.get();
         if ends_early && local.has_sealed_more()? && settings.config(partition)?.cleanup_policy.compact {
+            // Without these uploads, each attempt would take longer than the last, and meet another compaction.
+            *archived = next;
             return Err(local.changed());
         }
 
