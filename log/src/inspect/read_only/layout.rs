@@ -242,14 +242,8 @@ impl Listing {
     }
 
     fn read(partition: &Partition, final_claim: Option<&PartitionClaim>) -> Result<Listing> {
-        let not_a_directory =
-            |found| ReadError::Log(Error::NotADirectory { path: partition.dir.clone(), found });
         let mut entries =
-            partition.backend.names().list(&partition.dir).map_err(|error| match error.kind() {
-                ErrorKind::NotFound => not_a_directory("nothing: it does not exist"),
-                ErrorKind::NotADirectory => not_a_directory("a file"),
-                _ => error.into(),
-            })?;
+            partition.backend.names().list(&partition.dir).map_err(|error| partition.folder_error(error))?;
 
         // A writer may have opened the store since the claim was read.
         let left_over = take_left_over(final_claim, &mut entries);

@@ -91,6 +91,16 @@ impl Partition {
         }
     }
 
+    /// Converts the error of a call on the folder itself, which a writer may have deleted.
+    pub(super) fn folder_error(&self, error: kseg_io_backends::IoError) -> ReadError {
+        let found = match error.kind() {
+            ErrorKind::NotFound => "nothing: it does not exist",
+            ErrorKind::NotADirectory => "a file",
+            _ => return error.into(),
+        };
+        ReadError::Log(Error::NotADirectory { path: self.dir.clone(), found })
+    }
+
     /// Opens a `.log` file for a header scan. Fails with [`ReadError::Changed`] if it no longer exists.
     pub(super) fn scan(&self, path: &Path) -> Result<Scanner> {
         let mut file = BufferedFile::open(&*self.backend, path).map_err(|error| match error.kind() {

@@ -308,7 +308,7 @@ impl LogReader {
             }
         }
         if new_file {
-            names.sync_dir(self.dir())?;
+            names.sync_dir(self.dir()).map_err(|error| self.partition.folder_error(error))?;
         }
         Ok(reached)
     }
