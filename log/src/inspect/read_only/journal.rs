@@ -123,7 +123,9 @@ impl Summary {
             return Ok(Some(Arc::clone(cached)));
         }
         let summary = Summary { files, ..Summary::scan(backend, root)? };
-        let (summary, mut cache) = (Arc::new(summary), summaries.lock());
+        let summary = Arc::new(summary);
+
+        let mut cache = summaries.lock();
         cache.truncate(CACHED - 1);
         cache.push_front(Arc::clone(&summary));
         Ok(Some(summary))
