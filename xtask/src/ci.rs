@@ -70,12 +70,16 @@ const STEPS: &[Step] = &[
     },
     Step {
         name: "semver",
-        about: "the library APIs are compatible with every release",
-        run: |c| semver::check(&c.workspace),
+        about: "the library APIs are compatible with the latest release",
+        run: |c| semver::check(&c.workspace, semver::LATEST),
     },
     Step { name: "loom", about: "concurrency models", run: |c| loom::models(&c.workspace, None, 2, None) },
     Step { name: "loom-example", about: "the example of docs/loom.md", run: |c| loom::example(&c.workspace) },
-    Step { name: "raft", about: "openraft's suite and a cluster on examples/raft", run: raft },
+    Step {
+        name: "raft",
+        about: "openraft's suite and a cluster on examples/raft",
+        run: |c| raft(&c.workspace),
+    },
     Step {
         name: "portable",
         about: "other targets compile; the portable code passes its tests",
@@ -101,7 +105,7 @@ const FIRST_STEPS: [&str; 4] = ["fmt", "tidy", "test", "backend"];
 /// The steps that run in a second process, next to the rest.
 const WAITING_STEPS: [&str; 3] = ["s3", "kills", "conformance"];
 /// The steps that are too slow for every change. They run only with `--only`, and in `nightly`.
-const NIGHTLY_STEPS: [&str; 4] = ["features", "msrv", "portable", "rivals"];
+const NIGHTLY_STEPS: [&str; 7] = ["features", "msrv", "loom-example", "raft", "portable", "fuzz", "rivals"];
 
 pub(crate) fn run(Args { list, only, from, without_tests, skip_live }: Args) -> Outcome {
     if list {
@@ -267,10 +271,10 @@ pub(crate) fn msrv() -> Outcome {
     shell::run(&mut cargo)
 }
 
-fn raft(context: &Context) -> Outcome {
+pub(crate) fn raft(workspace: &Workspace) -> Outcome {
     let cargo = |task| {
         let mut cargo = shell::cargo([task, "--manifest-path", "examples/raft/Cargo.toml"]);
-        cargo.env("CARGO_TARGET_DIR", context.workspace.target.join("raft"));
+        cargo.env("CARGO_TARGET_DIR", workspace.target.join("raft"));
         cargo
     };
 

@@ -10,8 +10,8 @@ use crate::conformance::Selection;
 use crate::test_program::TestProgram;
 use crate::workspace::{LIBRARIES, Workspace};
 use crate::{
-    Outcome, backends, ci, conformance, crash, fuzz, loom, portable, power_cut, release, rivals, shell,
-    workspace,
+    Outcome, backends, ci, conformance, crash, fuzz, loom, portable, power_cut, release, rivals, semver,
+    shell, workspace,
 };
 
 #[derive(clap::Args)]
@@ -129,6 +129,17 @@ const PARTS: &[Part] = &[
         about: "the storage crates' tests under qemu-user",
         run: |_| portable::test_arm64(),
     },
+    Part {
+        name: "semver",
+        about: "the library APIs are compatible with every release",
+        run: |o| semver::check(&o.workspace, semver::BASELINES),
+    },
+    Part {
+        name: "raft",
+        about: "openraft's suite and a cluster on examples/raft",
+        run: |o| ci::raft(&o.workspace),
+    },
+    Part { name: "loom-example", about: "the example of docs/loom.md", run: |o| loom::example(&o.workspace) },
     Part { name: "rivals", about: "the comparison benchmarks compile", run: |_| rivals::compile() },
     Part { name: "loom", about: "concurrency models with more preemptions", run: models },
     Part {
@@ -287,9 +298,12 @@ fn simulation(options: &Options) -> Outcome {
     let mut store = vec![("KSEG_SEEDS", options.seeds(10_000))];
     // A shortened run has too few seeds for the rarest paths.
     store.extend((options.args.percent == 100).then(|| ("KSEG_REQUIRE_PATHS", "1".to_owned())));
+    // These seeds repeat the damage in a store that repairs itself.
+    let unattended = 1_000_000_000..1_000_000_000 + options.share(10_000);
     let mut others = optimized(&["--lib", "--tests", "simulation::"]);
 
     selected("store", "simulation", &[], &store)
+        .and(selected("store", "simulation", &[], &[("KSEG_SEEDS", format!("{unattended:?}"))]))
         .and(shell::run(others.env("KSEG_SEEDS", options.seeds(1000))))
 }
 

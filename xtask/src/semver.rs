@@ -14,13 +14,16 @@ use crate::workspace::{self, Package, Workspace};
 use crate::{Outcome, shell};
 
 /// The commit of each release.
-const BASELINES: &[&str] = &[
+pub(crate) const BASELINES: &[&str] = &[
     "c5a4a6de6e6c07fb07346d1fd8ba10e5fcbf2ee6",
     "7cae65826556bec04f0d6457ac123b9a3abc8234",
     "5750bfbb941ea8c7906b4c074fdbcf78e4d27b72",
     "f5199a03bc8f0ee566bc7c1d90c07a115413c461",
     "5ada60c483869f8046d2f844ef6f040dd0da6eab",
 ];
+
+/// The latest release, which has the API of all earlier ones.
+pub(crate) const LATEST: &[&str] = &[BASELINES[BASELINES.len() - 1]];
 
 /// The flags with which `cargo-semver-checks` runs rustdoc.
 const RUSTDOC_FLAGS: &str = "-Z unstable-options --output-format=json --document-private-items \
@@ -32,13 +35,13 @@ type Features = BTreeMap<String, Vec<String>>;
 ///
 /// # Errors
 /// An API change breaks existing callers, or the tool or a baseline is missing.
-pub(crate) fn check(workspace: &Workspace) -> Outcome {
+pub(crate) fn check(workspace: &Workspace, baselines: &[&str]) -> Outcome {
     shell::output(&mut shell::cargo(["semver-checks", "--version"]))
         .map_err(|_| "cargo-semver-checks is missing; run `cargo install --locked cargo-semver-checks`")?;
     let scratch = workspace.target.join("semver");
     let current = document(&mut shell::cargo(["doc"]), &scratch.join("current"), workspace)?;
     let mut problems = Vec::new();
-    for commit in BASELINES {
+    for commit in baselines {
         let dir = scratch.join(commit);
         let source = export(commit, &dir)?;
         // Cargo would otherwise give a baseline's crates and the current ones the same file names. It includes the path

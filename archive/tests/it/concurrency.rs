@@ -190,7 +190,7 @@ fn restore_during_transactions(store: &Store, archive: &Archive, mut upload: imp
     std::thread::scope(|scope| {
         let (writer, _stop) = (scope.spawn(|| process(store, &stop)), Stop(&stop));
         let (mut rounds, mut is_cleaned) = (0, false);
-        while (rounds < 20 || !is_cleaned) && !writer.is_finished() {
+        while (rounds < crate::sweep::share(20, 3) || !is_cleaned) && !writer.is_finished() {
             upload();
             is_cleaned = with_restored(archive, |restored| {
                 let (done, view) = (assert_whole(restored), view(restored));

@@ -280,18 +280,18 @@ fn concerns_dormant(file: &Path) -> bool {
 
 #[test]
 fn no_damaged_file_of_a_closed_store_loses_records_in_silence() {
-    sweep_files(Ending::Closed, 1, 40, |_| true);
+    sweep_files(Ending::Closed, 1, 80, |_| true);
 }
 
 #[test]
 fn no_damaged_file_of_a_killed_store_loses_records_in_silence() {
-    sweep_files(Ending::Killed, 1, 40, |_| true);
+    sweep_files(Ending::Killed, 1, 80, |_| true);
 }
 
 #[test]
 fn no_damaged_file_of_a_dormant_topic_loses_records_in_silence() {
-    sweep_files(Ending::Closed, 65, 80, concerns_dormant);
-    sweep_files(Ending::Killed, 65, 80, concerns_dormant);
+    sweep_files(Ending::Closed, 65, 160, concerns_dormant);
+    sweep_files(Ending::Killed, 65, 160, concerns_dormant);
 }
 
 #[test]

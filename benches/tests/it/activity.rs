@@ -64,7 +64,8 @@ fn the_reported_system_calls_match_strace() {
         return skip("strace", "strace is missing or may not trace");
     }
 
-    for backend in ["std", "std+direct", "uring", "uring+direct"] {
+    let backends = ["std", "std+direct", "uring", "uring+direct"];
+    for backend in crate::sweep::points(0..4, 4).map(|index| backends[index as usize]) {
         let dir = tempfile::tempdir_in(env!("CARGO_TARGET_TMPDIR")).unwrap();
         if let Err(error) = backend.parse::<BackendSpec>().unwrap().open_in(dir.path()) {
             skip(error.unavailable().unwrap_or_else(|| panic!("{error}")).what, &error);

@@ -87,7 +87,7 @@ fn values(offsets: Range<i64>, value: &str) -> Vec<(i64, String)> {
 
 /// Cuts the power at each call of `change`, which turns 102..110 into `wanted`.
 fn interrupt(change: impl Fn(&Groups) -> Result<()>, wanted: Range<i64>) {
-    sweep(0.., 4, |call| {
+    sweep(0.., 8, |call| {
         let disk = Arc::new(simulated_disk());
         let groups = Groups::open(disk.clone(), 1);
         groups.dir.truncate_fully_and_start_at(groups.first(), Offset::new(100), None).unwrap();
@@ -145,7 +145,7 @@ fn an_interrupted_purge_deletes_all_or_nothing() {
 
 #[test]
 fn an_interrupted_roll_of_an_empty_log_keeps_its_offset() {
-    sweep(0.., 4, |call| {
+    sweep(0.., 8, |call| {
         let disk = Arc::new(simulated_disk());
         let groups = Groups::open(disk.clone(), 1);
         groups.dir.truncate_fully_and_start_at(groups.first(), Offset::new(17), None).unwrap();
@@ -172,7 +172,7 @@ fn a_standalone_log_restarts_atomically_below_its_start() {
         Arc::new(Log::open("/data/raft-0".as_ref(), options).unwrap())
     };
 
-    sweep(0.., 4, |call| {
+    sweep(0.., 8, |call| {
         let disk = Arc::new(simulated_disk());
         let log = open(&disk);
         append(&log, b"entry");

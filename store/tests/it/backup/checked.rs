@@ -36,7 +36,7 @@ fn untidy_backup(has_positions_topic: bool) -> Arc<PowerLoss> {
 #[test]
 fn backup_is_updated_after_a_crash_at_any_call_of_a_check() {
     for has_positions_topic in [false, true] {
-        sweep(0.., 30, |call| {
+        sweep(0.., 60, |call| {
             let disk = untidy_backup(has_positions_topic);
             disk.cut_at(disk.calls() + call);
             let opened = builder(disk.clone()).open("/backup");
