@@ -38,6 +38,7 @@ mod readme {}
 
 mod append;
 mod config;
+mod detours;
 mod error;
 mod eviction;
 mod file_names;

@@ -305,7 +305,8 @@ impl Segment {
         if suffix == Suffix::Deleted {
             self.log.write_buffered()?;
         }
-        self.log.rename(&to(FileKind::Log))?;
+        // A file that is already gone needs no deletion.
+        self.log.rename(&to(FileKind::Log), suffix == Suffix::Deleted)?;
         let mut indexes = self.indexes_mut();
         indexes.offset.rename(&to(FileKind::OffsetIndex))?;
         indexes.time.rename(&to(FileKind::TimeIndex))?;

@@ -379,10 +379,13 @@ impl LogFile {
         (state.open, state.closed, state.durable) = (None, true, false);
     }
 
-    pub(crate) fn rename(&self, to: &Path) -> Result<()> {
+    pub(crate) fn rename(&self, to: &Path, may_be_missing: bool) -> Result<()> {
         let mut state = self.state.write();
         if state.path != to {
-            self.backend.names().rename(&state.path, to)?;
+            match self.backend.names().rename(&state.path, to) {
+                Err(error) if may_be_missing && error.verdict() == kseg_io_backends::Verdict::Absent => {}
+                renamed => renamed?,
+            }
         }
         state.path = to.to_path_buf();
         Ok(())

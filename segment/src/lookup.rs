@@ -83,6 +83,21 @@ impl Segment {
             };
             // An append publishes its size before its index entry, so this size covers both entries.
             let size = self.size();
+            if let Some(start) = self.detours.start_for(offset).filter(|&start| start > entry.position.into())
+            {
+                let unchecked = OffsetPosition { offset: self.base, position: 0 };
+                return match self.first_reaching(
+                    &mut Headers::new(file, start, size),
+                    unchecked,
+                    offset,
+                    limit,
+                ) {
+                    Ok(found) => Ok(found),
+                    Err(ScanError::Error(error)) => Err(error),
+                    Err(ScanError::Index) => unreachable!("the scan uses no index entry"),
+                };
+            }
+
             let own = entry.position > 0 && entry.offset == offset;
             // The last position at which the requested batch can start.
             let last =

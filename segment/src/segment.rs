@@ -9,6 +9,7 @@ use kseg_io_backends::Backend;
 
 use crate::append::NEXT_UNKNOWN;
 use crate::config::SegmentConfig;
+use crate::detours::Detours;
 use crate::error::Result;
 use crate::file_names::{FileKind, Suffix, file_name};
 use crate::indexes::cell::IndexCell;
@@ -52,6 +53,7 @@ pub struct Segment {
     pub(crate) pending_aborts: PendingAborts,
     /// The lowest offset that the next batch may have. Only the appending side uses it, so Relaxed.
     pub(crate) next_append: AtomicU64,
+    pub(crate) detours: Detours,
 }
 
 /// State that the writer updates on each append.
@@ -147,6 +149,7 @@ impl Segment {
             truncations: AtomicU64::new(0),
             aborted_end: AtomicU64::new(0),
             pending_aborts: PendingAborts::new(),
+            detours: Detours::new(),
             next_append: AtomicU64::new(if new { base.get() as u64 } else { NEXT_UNKNOWN }),
         }
     }

@@ -2,10 +2,13 @@
 
 use std::time::SystemTime;
 
+use kseg_format::BatchHeader;
 use kseg_format::Timestamp;
 use kseg_index::TimestampOffset;
+use kseg_io_backends::Appender;
 
 use crate::error::{Error, Result};
+use crate::scan::BatchReader;
 use crate::scan::Headers;
 use crate::segment::{AppendState, Segment};
 use crate::sync::{AtomicU64, Ordering};
@@ -139,8 +142,10 @@ impl Segment {
     pub(crate) fn raise_largest(&self, position: u64, largest: &mut TimestampOffset) -> Result<()> {
         let file = self.log.open()?;
         let mut walk = Headers::new(&*file, position, self.size());
-        while let Some((_, header)) = walk.next()? {
-            if header.max_timestamp() > largest.timestamp {
+        while let Some((position, header)) = walk.next()? {
+            if header.max_timestamp() > largest.timestamp
+                && !has_damaged_timestamp(&*file, position, &header)?
+            {
                 *largest =
                     TimestampOffset { timestamp: header.max_timestamp(), offset: header.last_offset() };
             }
@@ -154,5 +159,27 @@ impl Segment {
     /// [`Error::Io`] if the file's metadata cannot be read.
     pub fn modified(&self) -> Result<Option<SystemTime>> {
         Ok(self.backend.names().stat(&self.path())?.map(|s| s.modified))
+    }
+}
+
+/// Returns whether the largest timestamp of a batch is far after its first one, and fails the checksum.
+///
+/// One changed bit there could otherwise hold back retention for ever.
+pub(crate) fn has_damaged_timestamp(
+    file: &dyn Appender,
+    position: u64,
+    header: &BatchHeader,
+) -> Result<bool> {
+    const PLAUSIBLE_MS: i64 = 10 * 60 * 1000;
+
+    let times = header.base_timestamp().zip(header.max_timestamp());
+    if times.is_none_or(|(first, largest)| largest.get().saturating_sub(first.get()) <= PLAUSIBLE_MS) {
+        return Ok(false);
+    }
+
+    match BatchReader::new(file, position, position + header.size() as u64).next() {
+        Ok(found) => Ok(found.is_none_or(|(_, batch)| batch.verify().is_err())),
+        Err(Error::Corrupt { .. }) => Ok(true),
+        Err(error) => Err(error),
     }
 }

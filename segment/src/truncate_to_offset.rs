@@ -30,6 +30,7 @@ impl Segment {
         let largest = self.largest_in(&mut tail)?;
         // Pairs with the Acquire in `truncations`. Incremented before and after, so that any concurrent
         // reader retries.
+        self.detours.clear();
         self.truncations.fetch_add(1, Ordering::Release);
         {
             let mut indexes = self.indexes_mut();

@@ -461,10 +461,9 @@ impl<I: Index> LazyIndex<I> {
     /// Syncs the entries and the file's length.
     pub(crate) fn flush(&self) -> Result<()> {
         match (self.sync(), &self.open) {
-            // The map needs neither a descriptor nor a name.
+            // The map needs no name. Its sync may leave out a trimmed length, so it cannot replace a descriptor.
             (Err(Error::Io(error)), Some(index))
-                if (error.is_resource_limit() || error.verdict() == Verdict::Absent)
-                    && !index.on().map.is_empty() =>
+                if error.verdict() == Verdict::Absent && !index.on().map.is_empty() =>
             {
                 Ok(index.on().flush()?)
             }

@@ -8,6 +8,7 @@ use crate::indexes::Indexes;
 use crate::indexes::file::MapRegion;
 use crate::scan::Headers;
 use crate::segment::Segment;
+use crate::timestamps::has_damaged_timestamp;
 
 impl Segment {
     /// Rebuilds the offset index and time index from the batch headers.
@@ -45,6 +46,7 @@ impl Segment {
         loop {
             let next = match walk.next() {
                 Ok(Some((_, header))) if !self.can_hold(header.last_offset()) => continue,
+                Ok(Some((position, header))) if has_damaged_timestamp(&*file, position, &header)? => continue,
                 Ok(Some(next)) => ascending.push(next),
                 Ok(None) => break,
                 Err(Error::Corrupt { .. }) if walk.skip()? => continue,
