@@ -83,7 +83,7 @@ fn lacks_last_block(frame: &[u8], position: u64, payload_len: usize) -> bool {
 
 /// Returns the bit among `len` bytes whose change alters their CRC-32C by `difference`.
 ///
-/// Other damage also has a result, with a probability of `len` in 2^29. It is therefore no way to restore data.
+/// Other damage also has a result, with a probability of `len` in 2^29. Alone, it is therefore no way to restore data.
 pub fn changed_bit(difference: u32, len: u64) -> Option<u64> {
     let mut effect = 1;
     for bit in (0..len.saturating_mul(8)).rev() {

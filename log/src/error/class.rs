@@ -1,7 +1,8 @@
-//! Classifying errors by the response that they require.
+//! Classifying errors by the response that they require, and by how far they reach.
 
 use std::error::Error as StdError;
 use std::io;
+use std::path::Path;
 
 use kseg_format::DecodeError;
 use kseg_io_backends::{IoError, Verdict};
@@ -30,6 +31,41 @@ impl ErrorClass {
     }
 }
 
+/// The part of a store that a failed I/O call affects.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) enum Reach {
+    /// Only the call fails. The cause can pass, like a full disk or a lack of descriptors or permissions.
+    Call,
+    /// A file of one partition is missing or too short. Like a corrupt batch, it affects no other partition.
+    Partition,
+    /// The device has failed or become read-only, or a shared file is gone. The store goes offline.
+    Store,
+}
+
+impl Reach {
+    pub(crate) fn of(error: &IoError) -> Reach {
+        use io::ErrorKind::{InvalidData, NotFound, PermissionDenied, UnexpectedEof, WouldBlock};
+
+        match (error.verdict(), error.kind()) {
+            (Verdict::NoSpace | Verdict::Unsupported | Verdict::Misuse | Verdict::Fenced, _) => Reach::Call,
+            (_, PermissionDenied | WouldBlock) => Reach::Call,
+            _ if error.is_resource_limit() => Reach::Call,
+            (_, NotFound | UnexpectedEof | InvalidData) if is_in_partition(error.path()) => Reach::Partition,
+            _ => Reach::Store,
+        }
+    }
+}
+
+/// Returns whether `path` is a partition's folder, or one of the files that such a folder has.
+fn is_in_partition(path: &Path) -> bool {
+    let name = |path: &Path| path.file_name().unwrap_or_default().to_string_lossy().into_owned();
+    let is_folder = |path| name(path).rsplit_once('-').is_some_and(|(_, index)| index.parse::<u32>().is_ok());
+
+    // A store can have a name like `data-1`.
+    let is_shared = ["kseg-journal.", "kseg-manifest"].iter().any(|file| name(path).starts_with(file));
+    is_folder(path) || (path.parent().is_some_and(is_folder) && !is_shared)
+}
+
 /// Returns whether `error` shows that the process lacks the permission for a file.
 pub fn is_permission_denied(error: &Error) -> bool {
     match error {
@@ -44,6 +80,7 @@ pub fn is_permission_denied(error: &Error) -> bool {
 fn own(error: &(dyn StdError + 'static)) -> Option<ErrorClass> {
     if let Some(error) = error.downcast_ref::<Error>() {
         return match error {
+            Error::Io(io) if Reach::of(io) == Reach::Partition => Some(ErrorClass::Corrupt),
             Error::Io(io) => Some(of_io(io)),
             Error::Fenced { .. } | Error::NotDurable { .. } | Error::Offline { .. } => {
                 Some(ErrorClass::ReopenRequired)
@@ -65,6 +102,7 @@ fn own(error: &(dyn StdError + 'static)) -> Option<ErrorClass> {
     if let Some(error) = error.downcast_ref::<kseg_segment::Error>() {
         use kseg_segment::Error as E;
         return match error {
+            E::Io(io) if io.verdict() == Verdict::Absent => Some(ErrorClass::Corrupt),
             E::Io(io) => Some(of_io(io)),
             E::Aborted { .. } | E::OffsetOverflow { .. } => Some(ErrorClass::Corrupt),
             _ => None,
@@ -88,5 +126,12 @@ fn of_io(error: &IoError) -> ErrorClass {
         (Verdict::NoSpace, _) => ErrorClass::DiskFull,
         _ if error.is_resource_limit() => ErrorClass::ProcessLimit,
         _ => ErrorClass::Other,
+    }
+}
+
+impl Error {
+    /// Returns whether stored data is damaged or missing.
+    pub(crate) fn is_damage(&self) -> bool {
+        ErrorClass::of(self) == ErrorClass::Corrupt
     }
 }

@@ -32,6 +32,8 @@ mod replay;
 mod salvage;
 mod survey;
 mod trim;
+#[doc(hidden)]
+pub mod unattended;
 
 pub use directory::Repair;
 pub use plan::{Plan, Step, StepKind};

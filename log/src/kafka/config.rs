@@ -133,6 +133,9 @@ pub struct LogConfig {
     pub follower_replication_throttled_replicas: ThrottledReplicas,
 }
 
+/// The default of `message.timestamp.after.max.ms`.
+pub(crate) const FUTURE_LIMIT_MS: i64 = 60 * 60 * 1000;
+
 impl Default for LogConfig {
     fn default() -> LogConfig {
         LogConfig {
@@ -160,7 +163,7 @@ impl Default for LogConfig {
             preallocate: false,
             message_timestamp_type: TimestampType::CreateTime,
             message_timestamp_before_max_ms: i64::MAX,
-            message_timestamp_after_max_ms: 60 * 60 * 1000,
+            message_timestamp_after_max_ms: FUTURE_LIMIT_MS,
             min_insync_replicas: 1,
             unclean_leader_election_enable: false,
             remote_storage_enable: false,

@@ -18,7 +18,7 @@ use self::policy::{InspectDamage, Policy};
 use self::pressure::PressureGauge;
 use self::resume::ResumePoints;
 use crate::store::manifest::ManifestWriter;
-use crate::sync::Mutex;
+use crate::sync::{AtomicI64, Mutex};
 
 /// The parts of a data directory that its logs use. It holds no log.
 pub(crate) struct DirShared {
@@ -33,6 +33,8 @@ pub(crate) struct DirShared {
     pub(crate) counters: Counters,
     pub(crate) resume: ResumePoints,
     pub(crate) manifest: Arc<ManifestWriter>,
+    /// The latest timestamp that a store's readers have seen. Relaxed: the caller orders a read and the append of its copy.
+    pub(crate) newest_read_ms: AtomicI64,
 }
 
 impl DirShared {
@@ -44,13 +46,14 @@ impl DirShared {
     ) -> Self {
         DirShared {
             anchor,
-            health: DirHealth::new(dir),
+            health: DirHealth::new(dir, manifest.is_store()),
             policy: Mutex::default(),
             inspector,
             pressure: Arc::default(),
             counters: Counters::default(),
             resume: ResumePoints::new(),
             manifest: Arc::new(manifest),
+            newest_read_ms: AtomicI64::new(i64::MIN),
         }
     }
 

@@ -118,6 +118,8 @@ pub(crate) struct Inner {
     /// Held while removing, renaming, truncating or replacing sealed segments, including across syncs.
     /// Appends and rolls do not take it. Lock it before `writer`.
     pub(crate) sealed: Mutex<()>,
+    /// Whether a lack of descriptors has kept a swap from removing its files. Changed under `sealed`, so Relaxed.
+    pub(crate) has_unsettled_swap: AtomicBool,
     /// The writer lock, held for every change to the log.
     pub(crate) writer: Mutex<Writer>,
     /// Set once by the first failed sync or write; the log is read-only from then on.

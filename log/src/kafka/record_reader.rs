@@ -2,7 +2,7 @@
 
 mod buffer;
 pub(crate) mod files;
-mod gaps;
+pub(crate) mod gaps;
 mod point;
 mod started;
 
@@ -253,6 +253,12 @@ impl LogSource {
             self.log.clone(),
             Condition { offset: self.seen.offset.max(buffer.position()), ..self.seen },
         )
+    }
+
+    /// Lets the store accept the timestamps of the current batch of `buffer` again, whatever the clock shows.
+    #[inline]
+    pub fn note_read(&self, buffer: &RecordBuffer) {
+        self.log.note_read(buffer.newest);
     }
 
     /// Refills an exhausted buffer. Returns `false` at the end of the readable range.

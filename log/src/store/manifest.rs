@@ -34,6 +34,8 @@ const DELETED_MAX: usize = 4096;
 const DELETIONS_RESTARTED: u64 = 1 << 32;
 /// The number of partitions whose journalled end is kept. It bounds the size of the progress frame.
 const JOURNALLED_MAX: usize = 128;
+/// The number of losses below a partition's log start that are kept for the application.
+const PASSED_LOSSES_MAX: usize = 100;
 /// Every base offset.
 pub(crate) const ALL_SEGMENTS: Range<Offset> = Offset::ZERO..Offset::new(i64::MAX);
 
@@ -53,7 +55,7 @@ pub(crate) struct Manifest {
     pub(crate) journal: Option<Mark>,
     /// The end of the journalled records of partitions whose claim ends earlier.
     journalled: BTreeMap<TopicPartition, Offset>,
-    /// The offsets whose loss a repair or a replay has accepted. A backup that still has them must keep them.
+    /// The offsets whose loss a repair or a replay has accepted, by their ends. A backup that still has them must keep them.
     pub(crate) accepted: BTreeMap<TopicPartition, Vec<Range<Offset>>>,
     /// The ids of the latest deleted topics, oldest first.
     pub(crate) deleted: VecDeque<Uuid>,
@@ -210,11 +212,20 @@ impl Manifest {
 
     fn accept(&mut self, partition: TopicPartition, offsets: Range<Offset>) -> bool {
         let accepted = self.accepted.entry(partition).or_default();
-        let is_new = !accepted.contains(&offsets);
+        let is_new = !accepted.iter().any(|known| known.start <= offsets.start && offsets.end <= known.end);
         if is_new {
-            accepted.push(offsets);
+            accepted.insert(accepted.partition_point(|known| known.end <= offsets.end), offsets);
         }
         is_new
+    }
+
+    /// Returns the accepted losses of a partition that no deletion has passed.
+    pub(crate) fn current_losses(&self, partition: &TopicPartition) -> &[Range<Offset>] {
+        let accepted = self.accepted.get(partition).map_or(&[][..], Vec::as_slice);
+        let start = self.partitions.get(partition).map_or(Offset::ZERO, |claim| claim.offsets.start);
+
+        // A loss of the first records moves the start to their end. Only a deletion moves it further.
+        &accepted[accepted.partition_point(|lost| lost.end < start)..]
     }
 
     /// Returns the offset that a partition must reach once its pending records are restored.
@@ -274,9 +285,9 @@ impl Manifest {
         let deleted = segments.partition_point(|segment| segment.offsets.end <= offsets.start);
         segments.drain(..deleted);
 
-        // A loss of the first records moves the start to their end. Only a deletion moves it further.
         if let Some(accepted) = self.accepted.get_mut(partition) {
-            accepted.retain(|lost| lost.end >= offsets.start);
+            let passed = accepted.partition_point(|lost| lost.end < offsets.start);
+            accepted.drain(..passed.saturating_sub(PASSED_LOSSES_MAX));
         }
         true
     }

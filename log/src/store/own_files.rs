@@ -7,6 +7,9 @@ mod murmur;
 
 pub use self::murmur::murmur2;
 
+/// The internal topic in which a store saves the positions of consumers.
+pub const POSITIONS_TOPIC: &str = "__kseg_positions";
+
 /// The folder that holds a file.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Place {

@@ -16,6 +16,7 @@
 //! offsets and sizes of [`Log`] describe only the segments. Those of [`StoreLog`] include the tail.
 
 use std::collections::BTreeMap;
+use std::ops::Range;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
@@ -88,6 +89,9 @@ pub trait StoreDir {
 
     /// Works like [`LogDir::partitions`] and [`LogDir::survey`] for a directory that has just been opened.
     fn contents_at_open(&self) -> Result<(Vec<TopicPartition>, TopicSurvey)>;
+
+    /// Returns the offsets that repairs and replays have given up.
+    fn accepted_losses(&self) -> BTreeMap<TopicPartition, Vec<Range<Offset>>>;
 
     /// Returns the logs that are open.
     fn loaded_logs(&self) -> Vec<Arc<Log>>;
@@ -182,6 +186,10 @@ pub trait StoreLog {
 }
 
 impl StoreDir for LogDir {
+    fn accepted_losses(&self) -> BTreeMap<TopicPartition, Vec<Range<Offset>>> {
+        self.inner.shared.manifest.read(|manifest| manifest.accepted.clone())
+    }
+
     fn note_identity(&self) -> Result<()> {
         self.inner.config.lock().change_log.note_identity(&*self.inner.options.backend, self.path())
     }

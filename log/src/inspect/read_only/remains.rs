@@ -49,6 +49,10 @@ impl Inspector {
 }
 
 impl InspectDamage for Inspector {
+    fn deleted_before(&self, folder: &Path) -> crate::Result<Offset> {
+        super::offloaded::deleted_before(&*self.backend, folder)
+    }
+
     fn inspect(&self, segment: &Path, position: u64, offset: Offset) -> Result<Remains, IoError> {
         let coverage = self.coverage(segment.parent().unwrap_or(segment))?;
         let mut scanner = Scanner::new(BufferedFile::open(&*self.backend, segment)?);

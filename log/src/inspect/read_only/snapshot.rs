@@ -259,7 +259,7 @@ impl DirSnapshot {
 
     /// Returns the offsets of `partition` whose loss a repair has accepted.
     pub fn accepted_losses(&self, partition: &TopicPartition) -> &[Range<Offset>] {
-        self.stored.manifest.accepted.get(partition).map_or(&[], Vec::as_slice)
+        self.stored.manifest.current_losses(partition)
     }
 
     /// Starts the manifest of a copy of this store.

@@ -18,6 +18,17 @@ use crate::store::journal::parked;
 
 const COPY_BYTES: u64 = 1 << 20;
 
+/// The most bytes of one segment that [`Save::Damage`] keeps.
+const SAVED_DAMAGE_MAX: u64 = 2 << 20;
+
+/// The part of a rewritten segment that goes to a `.cut` file.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(super) enum Save {
+    File,
+    /// Only the replaced bytes, as far as there is room.
+    Damage,
+}
+
 /// A byte range of a segment and the batches that replace it.
 #[derive(Clone, Debug)]
 pub(super) struct Edit {
@@ -30,7 +41,7 @@ pub(super) enum Action {
     /// Finishes or rolls back the interrupted compaction in a folder.
     FinishSwap(PathBuf),
     /// Edits or creates a segment and saves the original. The edits are in file order.
-    Rewrite(PathBuf, Vec<Edit>),
+    Rewrite(PathBuf, Vec<Edit>, Save),
     /// Builds the offset index, the time index or both for a valid segment.
     Reindex {
         log: PathBuf,
@@ -66,7 +77,7 @@ impl Action {
                 Folder { backend, dir: &dir, report: &mut LoadReport::default() }.finish_replacements()?;
                 names.sync_dir(&dir)?;
             }
-            Action::Rewrite(path, edits) => rewrite(backend, &path, edits)?,
+            Action::Rewrite(path, edits, saved) => rewrite(backend, &path, edits, saved)?,
             Action::Reindex { log, kinds, base, interval } => reindex(backend, &log, &kinds, base, interval)?,
             Action::Replace(path, contents) => {
                 save(backend, &path, 0)?;
@@ -96,7 +107,7 @@ impl Action {
     }
 }
 
-fn restore_folder(
+pub(super) fn restore_folder(
     backend: &dyn Backend,
     root: &Path,
     partition: &TopicPartition,
@@ -179,19 +190,44 @@ fn save(backend: &dyn Backend, path: &Path, position: u64) -> Result<()> {
     })
 }
 
-fn rewrite(backend: &dyn Backend, path: &Path, edits: Vec<Edit>) -> Result<()> {
+/// Saves the bytes that `edits` replace, up to a limit. Zeros are not worth a file.
+pub(super) fn save_damage(backend: &dyn Backend, path: &Path, edits: &[Edit]) -> Result<()> {
+    let free = backend.names().available_space(parent(path)).unwrap_or(u64::MAX);
+    let limit = SAVED_DAMAGE_MAX.min(free / 16);
+    let file = backend.open(path, OpenHow::Read)?;
+
+    let mut saved = Vec::new();
+    for Edit { bytes, .. } in edits {
+        let start = saved.len();
+        let len = (bytes.end - bytes.start).min(limit - start as u64);
+        saved.resize(start + len as usize, 0);
+        file.read_at(&mut saved[start..], bytes.start)?;
+    }
+
+    if saved.iter().any(|&byte| byte != 0) {
+        backend.names().write(&backup_path(backend, path)?, &saved, true)?;
+    }
+    Ok(())
+}
+
+fn rewrite(backend: &dyn Backend, path: &Path, edits: Vec<Edit>, saved: Save) -> Result<()> {
     let file = backend.open(path, OpenHow::Create)?;
     let size = file.len()?;
+    let save_from = |position| match saved {
+        Save::File => save(backend, path, position),
+        Save::Damage => save_damage(backend, path, &edits),
+    };
+
     if let [Edit { bytes, batches }] = &edits[..]
         && batches.is_empty()
         && bytes.end == size
     {
-        save(backend, path, bytes.start)?;
+        save_from(bytes.start)?;
         file.submit(Op::SetLen { len: bytes.start }).wait().result?;
         file.submit(Op::Flush { metadata: true }).wait().result?;
         return Ok(());
     }
-    save(backend, path, 0)?;
+    save_from(0)?;
     publish(backend, path, path, |to| {
         let (mut read, mut written) = (0, 0);
         for Edit { bytes, batches } in edits {

@@ -18,6 +18,7 @@ use super::partition::Partition;
 use super::plan::{Draft, Plan, Step, StepKind, refuse};
 use crate::error::Result;
 use crate::inspect::read_only::journal::PendingFile;
+use crate::inspect::read_only::offloaded::deleted_before;
 use crate::inspect::read_only::snapshot::DirSnapshot;
 use crate::inspect::verify::change::FolderStamps;
 use crate::inspect::verify::side_files::{lacks_count, partition_metadata};
@@ -48,6 +49,8 @@ pub struct Repair {
     pub sources: ConfigSources,
     /// The node's other directories, which are read to restore `meta.properties`. Default: none.
     pub other_dirs: Vec<PathBuf>,
+    /// Whether no person reviews the plan. It then saves only damaged bytes, and keeps data that may have a later format.
+    pub(super) is_unattended: bool,
 }
 
 /// The state shared by the partitions of one plan.
@@ -62,6 +65,22 @@ struct Context<'a> {
     replay: JournalReplay,
 }
 
+impl<'a> Context<'a> {
+    fn new(
+        scope: &'a Scope,
+        snapshot: &'a DirSnapshot,
+        config: Option<ConfigResolver>,
+        replay: JournalReplay,
+    ) -> Result<Self> {
+        let mut checkpoints = BTreeMap::new();
+        for name in [RECOVERY_POINTS, HIGH_WATERMARKS, LOG_STARTS, CLEANER_OFFSETS] {
+            let bytes = snapshot.checkpoint_bytes(name)?;
+            checkpoints.insert(name, snapshot.checkpoint(name).ok().filter(|_| !lacks_count(bytes)).cloned());
+        }
+        Ok(Context { scope, snapshot, config, checkpoints, ends: BTreeMap::new(), replay })
+    }
+}
+
 impl Repair {
     /// Creates the default options. The backend must use buffered I/O.
     pub fn new(backend: Arc<dyn Backend>) -> Self {
@@ -72,6 +91,7 @@ impl Repair {
             dry_run: false,
             sources: ConfigSources::default(),
             other_dirs: Vec::new(),
+            is_unattended: false,
         }
     }
 
@@ -89,7 +109,12 @@ impl Repair {
         let snapshot = scope.snapshot.clone();
         let draft = manifest::plan_directory(&*self.backend, &snapshot, &mut scope)?;
 
-        // The rest of the plan sees the directory as these actions leave it.
+        let plan = self.after(&draft)?.plan_partitions(scope, &snapshot, draft, progress)?;
+        Ok(Plan { backend: self.backend.clone(), ..plan })
+    }
+
+    /// Returns options for the rest of a plan, which sees the directory as the actions of `draft` leave it.
+    fn after(&self, draft: &Draft) -> Result<Repair> {
         let mut preview = self.clone();
         if !draft.actions.is_empty() {
             preview.backend = Arc::new(Overlay::new(self.backend.clone()));
@@ -97,9 +122,33 @@ impl Repair {
         for action in &draft.actions {
             action.clone().apply(&preview.backend)?;
         }
+        Ok(preview)
+    }
 
-        let plan = preview.plan_partitions(scope, &snapshot, draft, progress)?;
-        Ok(Plan { backend: self.backend.clone(), ..plan })
+    /// Plans the repair of a partition that the running store in `root` has not opened. The shared files are left to that store.
+    pub(super) fn plan_unopened(
+        &self,
+        root: &Path,
+        id: &TopicPartition,
+        config: ConfigResolver,
+    ) -> Result<Draft> {
+        let snapshot = DirSnapshot::read(&*self.backend, root)?.infer_if_store(&*self.backend)?;
+        let folder = root.join(id.to_string());
+        let partitions = vec![(folder.clone(), id.clone(), DirKind::Current)];
+        let mut scope =
+            Scope { root: root.to_owned(), partitions, snapshot: snapshot.clone(), single: true, lock: None };
+
+        let mut draft =
+            manifest::plan_folders(&*self.backend, &snapshot, &config.topics, &mut scope, Draft::default())?;
+        scope.partitions.dedup();
+
+        let preview = self.after(&draft)?;
+        let replay = JournalReplay::new(root, &self.sources, false);
+        let mut context = Context::new(&scope, &snapshot, Some(config), replay)?;
+        let planned = preview.partition(&mut context, &folder, id, DirKind::Current)?;
+        draft.merge(&folder, Ok(planned));
+        draft.merge(root, preview.topic_ids(&context));
+        Ok(draft)
     }
 
     fn plan_partitions(
@@ -110,7 +159,7 @@ impl Repair {
         mut progress: impl FnMut(usize, usize),
     ) -> Result<Plan> {
         let mut replay = JournalReplay::new(&scope.root, &self.sources, self.truncate);
-        replay.plan_journal(&*self.backend, snapshot, self.dry_run, &mut draft)?;
+        replay.plan_journal(&*self.backend, snapshot, self, &mut draft)?;
         // A dry run also previews the partitions to which the replay adds nothing.
         if replay.journal && !self.dry_run {
             return Ok(self.finish(scope, draft, replay));
@@ -121,21 +170,7 @@ impl Repair {
             draft.merge(&scope.root, Err(error));
             ConfigResolver::read(&*self.backend, &scope.root, &ConfigSources::default())
         });
-        let config = config.ok();
-        let mut context = Context {
-            scope: &scope,
-            snapshot,
-            config,
-            checkpoints: BTreeMap::new(),
-            ends: BTreeMap::new(),
-            replay,
-        };
-        for name in [RECOVERY_POINTS, HIGH_WATERMARKS, LOG_STARTS, CLEANER_OFFSETS] {
-            let bytes = snapshot.checkpoint_bytes(name)?;
-            context
-                .checkpoints
-                .insert(name, snapshot.checkpoint(name).ok().filter(|_| !lacks_count(bytes)).cloned());
-        }
+        let mut context = Context::new(&scope, snapshot, config.ok(), replay)?;
         draft.merge(&scope.root, super::identity::plan(&*self.backend, self, &scope));
         for (n, (dir, id, kind)) in scope.partitions.iter().enumerate() {
             progress(n, scope.partitions.len());
@@ -327,6 +362,7 @@ impl Repair {
             resumed,
             truncate: self.truncate && (!is_metadata || context.scope.single),
             deep: self.deep,
+            is_unattended: self.is_unattended,
         };
         let (mut changes, end) = partition.plan()?;
         if let Some(pending) = journalled.filter(|pending| end < pending.coverage.offsets().end) {
@@ -339,15 +375,18 @@ impl Repair {
             && context.snapshot.claim(id).is_some()
             && !(draft.actions.is_empty() && context.snapshot.partition_losses(&*backend, id)?.is_empty())
         {
-            let lost = draft
-                .steps
-                .iter()
-                .filter(|step| step.kind == StepKind::Lost)
-                .filter_map(|step| step.offsets.clone());
-            let update = Update::Repaired { partition: id.clone(), end, lost: lost.collect() };
+            let update = Update::Repaired { partition: id.clone(), end };
             draft.actions.push(Action::UpdateManifest(context.scope.root.clone(), vec![update]));
         }
         if draft.steps.iter().any(|step| step.kind == StepKind::Lost) {
+            if kind == DirKind::Current && context.snapshot.stored.manifest.is_store {
+                // New records take the offsets of an incomplete write.
+                let until =
+                    if self.is_unattended && journalled.is_none() { end } else { Offset::new(i64::MAX) };
+                let offsets = draft.lost_within(deleted_before(&*backend, dir)?..until);
+                let update = Update::Lost { partition: id.clone(), offsets };
+                draft.actions.insert(0, Action::UpdateManifest(context.scope.root.clone(), vec![update]));
+            }
             if id.is_internal() || is_compacted {
                 draft.note(
                     StepKind::Advice,

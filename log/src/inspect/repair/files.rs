@@ -110,6 +110,22 @@ impl<'a> Files<'a> {
         Ok(files)
     }
 
+    /// Lists only the segment at `base` of an open log, whose batches take `size` bytes.
+    pub(super) fn of_segment(
+        backend: &'a dyn Backend,
+        dir: &'a Path,
+        base: Offset,
+        size: u64,
+    ) -> Result<Self> {
+        let mut files = Files { backend, dir, sizes: BTreeMap::new(), has_swap: false, deleted: Vec::new() };
+        for kind in [FileKind::Log, FileKind::TxnIndex] {
+            if let Some(stat) = backend.names().stat(&files.path(base, kind))? {
+                files.sizes.insert((base, kind), if kind == FileKind::Log { size } else { stat.len });
+            }
+        }
+        Ok(files)
+    }
+
     pub(super) fn path(&self, offset: Offset, kind: FileKind) -> PathBuf {
         self.dir.join(file_name(offset, kind, Suffix::None))
     }

@@ -8,8 +8,10 @@ use kseg_format::checkpoint_files::LOG_STARTS;
 use kseg_format::{Offset, TopicPartition};
 use kseg_io_backends::Backend;
 
+use super::Repair;
 use super::action::backup_path;
 use super::plan::{Draft, Step, StepKind};
+use super::plan::{NEWER_FORMAT, refuse};
 use crate::error::Result;
 use crate::inspect::read_only::journal::{Coverage, Damage, PendingFile, Summary, locate, valid_end};
 use crate::inspect::read_only::snapshot::DirSnapshot;
@@ -67,7 +69,7 @@ impl JournalReplay {
         &mut self,
         backend: &dyn Backend,
         snapshot: &DirSnapshot,
-        dry_run: bool,
+        &Repair { dry_run, is_unattended, .. }: &Repair,
         draft: &mut Draft,
     ) -> Result<()> {
         let read = if dry_run { Summary::of_idle } else { Summary::of };
@@ -77,6 +79,9 @@ impl JournalReplay {
             return Ok(());
         }
         let summary = summary.unwrap_or_default();
+        if let Some(entry) = summary.damage.iter().find(|damage| is_unattended && damage.position.is_none()) {
+            return refuse(&entry.path, NEWER_FORMAT);
+        }
         let lacks_frames = loss.is_some() || !summary.damage.is_empty();
         if let Some(loss) = loss {
             draft.note(StepKind::Lost, &loss.path, format!("{}; {UNRECORDED}", loss.cause()));

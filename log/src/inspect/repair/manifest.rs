@@ -29,8 +29,10 @@ const STORE_DEFAULTS: &str = r#"{"version":1,"defaults":{"retention.ms":"-1"}}"#
 /// A change of the manifest.
 #[derive(Clone, Debug)]
 pub(super) enum Update {
-    /// The partition's files are valid up to `end`, without the `lost` records.
-    Repaired { partition: TopicPartition, end: Offset, lost: Vec<Range<Offset>> },
+    /// These records are about to be given up. A repeated repair would not find them missing.
+    Lost { partition: TopicPartition, offsets: Vec<Range<Offset>> },
+    /// The partition's files are valid up to `end`.
+    Repaired { partition: TopicPartition, end: Offset },
     /// The segments below `start` are about to be deleted.
     Trimmed { partition: TopicPartition, start: Offset },
 }
@@ -69,6 +71,18 @@ pub(super) fn plan_directory(
         draft.replace(root.join(CONFIG), STORE_DEFAULTS.into(), message);
     }
     let topics = plan_topics(backend, snapshot, &mut draft)?;
+    plan_folders(backend, snapshot, &topics, scope, draft)
+}
+
+/// Adds the lost folders, pending files and topic ids of the partitions in `scope` to `draft`.
+pub(super) fn plan_folders(
+    backend: &dyn Backend,
+    snapshot: &DirSnapshot,
+    topics: &Topics,
+    scope: &mut Scope,
+    mut draft: Draft,
+) -> Result<Draft> {
+    let root = scope.root.clone();
 
     for partition in snapshot.partitions() {
         if scope.single && scope.partitions.iter().all(|(_, selected, _)| selected != partition) {
@@ -157,29 +171,38 @@ pub(super) fn apply(backend: &Arc<dyn Backend>, root: &Path, updates: Vec<Update
     if !stored.manifest.is_store {
         return Ok(());
     }
-    let before = stored.manifest.clone();
+    record(&**backend, root, &ManifestWriter::new(backend.clone(), root, stored, false), updates)
+}
+
+/// Applies `updates` durably through `writer`.
+pub(super) fn record(
+    backend: &dyn Backend,
+    root: &Path,
+    writer: &ManifestWriter,
+    updates: Vec<Update>,
+) -> Result<()> {
+    let claimed = |partition: &TopicPartition| {
+        writer.read(|manifest| Some(manifest.partitions.get(partition)?.offsets.clone()))
+    };
 
     // A trim repeats its update once it has freed space.
     let is_trim = matches!(updates.first(), Some(Update::Trimmed { .. }));
     let mut changes = Vec::new();
     for update in updates {
         match update {
-            Update::Repaired { partition, end, lost } => {
-                if let Some(Range { start, end: claimed }) =
-                    before.partitions.get(&partition).map(|claim| &claim.offsets)
-                {
-                    let claim = claim_files(
-                        &**backend,
-                        &root.join(partition.to_string()),
-                        *start..end.min(*claimed),
-                    )?;
+            Update::Lost { partition, offsets } => {
+                changes.extend(offsets.into_iter().map(|offsets| Change::Accept(partition.clone(), offsets)));
+            }
+            Update::Repaired { partition, end } => {
+                if let Some(Range { start, end: claimed }) = claimed(&partition) {
+                    let claim =
+                        claim_files(backend, &root.join(partition.to_string()), start..end.min(claimed))?;
                     changes.push(Change::Partition(partition.clone(), claim));
                 }
-                changes.extend(lost.into_iter().map(|offsets| Change::Accept(partition.clone(), offsets)));
             }
             Update::Trimmed { partition, start } => {
-                let Some(claim) = before.partitions.get(&partition) else { continue };
-                let offsets = claim.offsets.start.max(start)..claim.offsets.end;
+                let Some(claim) = claimed(&partition) else { continue };
+                let offsets = claim.start.max(start)..claim.end;
                 changes.push(Change::Splice(
                     partition,
                     Range::default(),
@@ -189,7 +212,6 @@ pub(super) fn apply(backend: &Arc<dyn Backend>, root: &Path, updates: Vec<Update
         }
     }
 
-    let writer = ManifestWriter::new(backend.clone(), root, stored, false);
     writer.record(changes);
     if is_trim { writer.sync_if_space() } else { writer.sync() }
 }

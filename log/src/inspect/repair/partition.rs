@@ -9,8 +9,10 @@ use kseg_format::checkpoint_files::LEADER_EPOCHS;
 use kseg_format::{AbortedTransaction, EpochEntry, LeaderEpoch, Offset, print_epochs};
 use kseg_segment::{FileKind, parse_file_name};
 
+use super::action::Save;
 use super::action::{Action, Edit};
 use super::files::{Files, epochs_within};
+use super::plan::NEWER_FORMAT;
 use super::plan::{Draft, StepKind, refuse};
 use super::replay::Replay;
 use super::survey::{Expectations, Survey};
@@ -38,6 +40,7 @@ pub(super) struct Partition<'a> {
     pub(super) resumed: bool,
     pub(super) truncate: bool,
     pub(super) deep: bool,
+    pub(super) is_unattended: bool,
 }
 
 impl Partition<'_> {
@@ -68,6 +71,9 @@ impl Partition<'_> {
             state => Some(state?),
         };
         let survey = self.survey(&stored_epochs, &indexed, state.flatten())?;
+        if self.is_unattended && survey.holes.iter().any(|hole| hole.may_be_newer) {
+            return refuse(dir, NEWER_FORMAT);
+        }
         let is_epoch_error =
             |finding: &Finding| finding.severity == Severity::Error && finding.path.ends_with(LEADER_EPOCHS);
         let start = survey.segments.first().map_or(Offset::ZERO, |segment| segment.base);
@@ -116,7 +122,11 @@ impl Partition<'_> {
                     _ => segment.size,
                 };
                 replay.draft.copies.push(copied);
-                rewrites.push(Action::Rewrite(log.clone(), edits));
+                rewrites.push(Action::Rewrite(
+                    log.clone(),
+                    edits,
+                    if self.is_unattended { Save::Damage } else { Save::File },
+                ));
             }
             let (path, aborted) = (files.path(base, FileKind::TxnIndex), std::mem::take(&mut replay.aborted));
             if (!rewrites.is_empty() || is_stale(FileKind::TxnIndex) || self.is_damaged(&log))
@@ -327,11 +337,15 @@ impl Partition<'_> {
         let is_loss = |gap: Range<Offset>| {
             self.report.findings.iter().any(|finding| {
                 (finding.problem, finding.severity) == (Problem::OffsetGap, Severity::Error)
-                    && finding.offsets.as_ref().is_some_and(|offsets| offsets.contains(&gap.start))
+                    && finding
+                        .offsets
+                        .as_ref()
+                        .is_some_and(|offsets| offsets.start < gap.end && gap.start < offsets.end)
             })
         };
         let expected = Expectations {
             bases: &bases,
+            next_base: None,
             epochs,
             reached,
             journalled: self.journalled,

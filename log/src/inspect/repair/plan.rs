@@ -11,6 +11,8 @@ use super::action::Action;
 use super::journal::JournalReplay;
 use crate::error::{Error, Result};
 
+pub(super) const NEWER_FORMAT: &str = "it has data with a valid checksum that this release cannot read; use a newer release, or remove that data with `kseg repair`";
+
 /// The category of a [`Step`].
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 #[non_exhaustive]
@@ -97,6 +99,17 @@ impl Draft {
     pub(super) fn set_aside(&mut self, path: PathBuf, reason: &str) {
         self.note(StepKind::SetAside, &path, format!("rename to a .cut file: {reason}"));
         self.actions.push(Action::SetAside(path));
+    }
+
+    /// Returns the lost offsets that are among `offsets`.
+    pub(super) fn lost_within(&self, offsets: Range<Offset>) -> Vec<Range<Offset>> {
+        let lost = self
+            .steps
+            .iter()
+            .filter(|step| step.kind == StepKind::Lost)
+            .filter_map(|step| step.offsets.as_ref());
+        let within = lost.map(|lost| lost.start.max(offsets.start)..lost.end.min(offsets.end));
+        within.filter(|lost| !lost.is_empty()).collect()
     }
 
     /// Adds the changes for `path`, or the reason that there are none.

@@ -22,6 +22,7 @@ use crate::inspect::read_only::journal::PendingFile;
 use crate::kafka::partition::marks::LogPosition;
 use crate::kafka::partition::producer_tracking::{aborted_entry, marker_of, observe};
 use crate::kafka::producer::{ProducerEntry, ProducerState};
+use crate::store::own_files::POSITIONS_TOPIC;
 
 /// A marker that replaces a lost one.
 #[derive(Clone, Copy)]
@@ -295,6 +296,9 @@ impl<'a> Replay<'a> {
         if !hole.bytes.is_empty() {
             let mut file = BufferedFile::open(self.files.backend, &path)?;
             let mut restored = salvage::batch(&mut file, hole, self.epoch_at(start))?;
+            if restored.is_none() && self.files.dir.ends_with(format!("{POSITIONS_TOPIC}-0")) {
+                restored = salvage::positions(&mut file, hole)?;
+            }
             // Compaction can leave unused offsets around a marker.
             let is_one_marker =
                 hole.bytes.end - hole.bytes.start == MARKER_BYTES as u64 && hole.bytes.end < file.size();

@@ -48,6 +48,46 @@ pub(super) fn batch(
     Ok(corrected.then_some(bytes))
 }
 
+/// Corrects one changed bit in a batch of consumer positions, whose loss would affect all consumers.
+///
+/// The checksum alone is too weak for that, so the result must also consist of well-formed positions.
+pub(super) fn positions(file: &mut BufferedFile, hole: &Hole) -> Result<Option<BytesMut>> {
+    const SIZE_MAX: u64 = 128 << 10;
+
+    let size = hole.bytes.end - hole.bytes.start;
+    let mut bytes = BytesMut::from(file.bytes(hole.bytes.start, size.min(SIZE_MAX) as usize)?);
+    if bytes.len() < BATCH_OVERHEAD {
+        return Ok(None);
+    }
+    // Preallocated space can follow the batch.
+    let length = u32::from_be_bytes(field(&bytes, LENGTH)) as usize;
+    let rest = bytes.split_off(length.saturating_add(LOG_OVERHEAD).clamp(BATCH_OVERHEAD, bytes.len()));
+
+    let checksum = crc32c::crc32c(&bytes[ATTRIBUTES..]);
+    let difference = checksum ^ u32::from_be_bytes(field(&bytes, CRC));
+    match kseg_journal::changed_bit(difference, (bytes.len() - ATTRIBUTES) as u64) {
+        Some(bit) => bytes[ATTRIBUTES + bit as usize / 8] ^= 1 << (bit % 8),
+        None if difference.is_power_of_two() => {
+            bytes[CRC..ATTRIBUTES].copy_from_slice(&checksum.to_be_bytes())
+        }
+        None => return Ok(None),
+    }
+
+    let is_valid = || {
+        let batch = Batch::parse(&bytes).ok()?;
+        let offsets = batch.base_offset()?..batch.next_offset();
+        for record in batch.verify().ok()?.records(&mut Vec::new(), SIZE_MAX as usize).ok()? {
+            let record = record.ok()?;
+            str::from_utf8(record.key()?).ok()?.split(':').nth(3)?;
+            str::from_utf8(record.value().unwrap_or(b"0")).ok()?.parse::<u64>().ok()?;
+        }
+        let is_alone =
+            rest.is_empty() && hole.offsets.start <= offsets.start && offsets.end <= hole.offsets.end;
+        Some(is_alone || offsets == hole.offsets)
+    };
+    Ok((is_valid() == Some(true)).then_some(bytes))
+}
+
 /// Encodes every marker that could end an `open` transaction, and returns the one with the damaged batch's checksum.
 ///
 /// If none has it, the checksum itself may be damaged, and the marker with identical contents is returned.

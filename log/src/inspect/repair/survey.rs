@@ -22,6 +22,10 @@ pub(super) struct Hole {
     pub(super) bytes: Range<u64>,
     pub(super) offsets: Range<Offset>,
     pub(super) cause: String,
+    /// The offset after the previous batch, or the base offset of the segment.
+    pub(super) after: Offset,
+    /// Whether a batch has a valid checksum and unknown attributes, as one in a later format would.
+    pub(super) may_be_newer: bool,
     /// The header, if the bytes are one batch with a valid checksum.
     pub(super) intact: Option<BatchHeader>,
     /// The continuation of each transaction that was open before the hole.
@@ -32,7 +36,14 @@ impl Hole {
     /// Returns a hole for some of the offsets. It has no bytes, because their place is unknown.
     pub(super) fn part(&self, offsets: Range<Offset>) -> Hole {
         let bytes = self.bytes.start..self.bytes.start;
-        Hole { bytes, offsets, cause: self.cause.clone(), intact: None, sequels: self.sequels.clone() }
+        Hole {
+            bytes,
+            offsets,
+            cause: self.cause.clone(),
+            intact: None,
+            sequels: self.sequels.clone(),
+            ..*self
+        }
     }
 }
 
@@ -65,6 +76,8 @@ pub(super) struct Survey {
     pub(super) written_end: Offset,
     /// Whether more records may have been lost at the end of the log.
     pub(super) end_is_unknown: bool,
+    /// Whether the next hole [may be newer](Hole::may_be_newer).
+    has_unknown_batch: bool,
     /// For each open transaction, the number of holes before its first batch.
     open: BTreeMap<ProducerId, usize>,
 }
@@ -73,6 +86,8 @@ pub(super) struct Survey {
 pub(super) struct Expectations<'a> {
     /// The base offsets, including those of missing segments.
     pub(super) bases: &'a [Offset],
+    /// The offset after the last of those segments, if it is known.
+    pub(super) next_base: Option<Offset>,
     pub(super) epochs: &'a [EpochEntry],
     /// Offsets that the log is known to have reached.
     pub(super) reached: Vec<Offset>,
@@ -95,7 +110,12 @@ impl Survey {
                         .map(|entry| (entry.producer_id, 0)),
                 );
             }
-            survey.segment(files, expected, base, expected.bases.get(n + 1).copied())?;
+            survey.segment(
+                files,
+                expected,
+                base,
+                expected.bases.get(n + 1).copied().or(expected.next_base),
+            )?;
         }
         Ok(survey)
     }
@@ -113,7 +133,11 @@ impl Survey {
         self.end = base;
         if file_size.is_some() {
             let mut walk = Walk::open(files.backend, &path, base, next_base, expected.epochs, expected.deep)?;
-            while let Some(item) = walk.next()? {
+            // An open log can have appended more since its size was taken.
+            while Some(walk.position()) < file_size
+                && let Some(item) = walk.next()?
+            {
+                self.has_unknown_batch |= matches!(&item, Item::Damage(found) if found.intact && found.problem == Problem::Attributes);
                 match (item, &mut damage) {
                     (Item::Batch { position, header }, _) => {
                         let start = match header.base_offset() {
@@ -251,6 +275,8 @@ impl Survey {
 
     /// Adds a hole that extends to offset `end`. It is `enclosed` if a batch or segment follows it.
     fn add_hole(&mut self, bytes: Range<u64>, end: Offset, damage: Option<Damage>, enclosed: bool) {
+        let after = self.end;
+        let may_be_newer = std::mem::take(&mut self.has_unknown_batch);
         let mut offsets = self.end..end.max(self.end);
         self.end = offsets.end;
         let whole = damage.as_ref().filter(|damage| {
@@ -274,7 +300,15 @@ impl Survey {
                 (sequel.has_data, sequel.has_hole) = (true, true);
             }
         }
-        self.holes.push(Hole { bytes, offsets, cause, intact, sequels: BTreeMap::new() });
+        self.holes.push(Hole {
+            bytes,
+            offsets,
+            cause,
+            after,
+            may_be_newer,
+            intact,
+            sequels: BTreeMap::new(),
+        });
     }
 
     fn track(&mut self, header: &BatchHeader, marker: Option<ControlType>) {

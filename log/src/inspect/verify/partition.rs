@@ -418,6 +418,7 @@ impl<'a> Partition<'a> {
         let verdict = gap.judge(|| Marks::read(self.backend, &gap.offsets, segment_of), uncompacted);
         let message = match verdict {
             Verdict::Explained => return None,
+            Verdict::Unexplained if self.is_left_by_store(segment, end) => return None,
             Verdict::Unexplained if base.is_none() => {
                 "offsets are missing before the first segment, which is expected only after retention"
                     .to_owned()
@@ -434,6 +435,23 @@ impl<'a> Partition<'a> {
                 .covering(offsets)
                 .error_if(verdict != Verdict::Unexplained),
         )
+    }
+
+    /// Returns whether a store's manifest explains a gap up to `end`. Kafka's checkpoints can lag behind it for ever.
+    fn is_left_by_store(&self, segment: Option<usize>, end: Offset) -> bool {
+        let snapshot = &self.directory.snapshot;
+        let Some(key) = &self.key else { return false };
+        // Retention on a full disk empties the manifest, and cannot update the leader epochs.
+        let Some(segment) = segment else { return snapshot.stored.is_cleared };
+
+        let base = Offset::new(self.segments[segment].0);
+        let size = self.backend.names().stat(&self.path(segment)).ok().flatten().map(|stat| stat.len);
+        let claims = snapshot.claim(key).and_then(|claim| claim.segments.as_deref());
+        // A swap withdraws the claim to its segments.
+        let claim = claims.map(|claims| claims.iter().find(|claim| claim.offsets.start == base));
+        let is_as_written =
+            claim.is_some_and(|own| own.is_none_or(|own| Some(own.size) == size && end <= own.offsets.end));
+        (is_as_written || snapshot.stored.is_cleared) && !self.directory.is_uncompacted(key)
     }
 
     fn snapshot(&self, offset: i64) -> Option<Vec<SnapshotEntry>> {

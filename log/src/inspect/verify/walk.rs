@@ -80,6 +80,10 @@ impl<'a> Walk<'a> {
         Ok(Self { backend, scanner, base: base.get(), epochs, deep, epoch: None, resumed_at: None })
     }
 
+    pub(crate) fn position(&self) -> u64 {
+        self.scanner.position
+    }
+
     pub(crate) fn size(&self) -> u64 {
         self.scanner.end()
     }

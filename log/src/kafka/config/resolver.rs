@@ -357,7 +357,10 @@ impl ConfigResolver {
     /// Returns a topic's entry in `kseg-topics.json`, corrected if a broker has adopted the topic.
     pub(crate) fn entry(&self, name: &str) -> Option<Topic> {
         let mut topic = self.topics.0.get(name)?.clone();
-        if let Some(state) = self.topic_state(name) {
+        // A folder with another id than the required one is damaged, and does not open.
+        let is_damaged =
+            self.required_id(name).is_some_and(|id| self.ids_of(name).flatten().any(|found| found != id));
+        if let Some(state) = self.topic_state(name).filter(|_| !is_damaged) {
             topic.id = self.ids_of(name).flatten().next().unwrap_or(topic.id);
             topic.config = self.topic_settings(name, Some(&state));
         }

@@ -205,10 +205,7 @@ impl DirInner {
         set_aside(backend, left_over_in(backend, &folder, final_claim)?)?;
         check_last_batch(backend, &folder, claim.as_ref())?;
         let recovery_point = recovery_point.max(claim.as_ref().map(|claim| claim.offsets.end));
-        let has_loss = self
-            .shared
-            .manifest
-            .read(|manifest| manifest.accepted.get(partition).is_some_and(|lost| !lost.is_empty()));
+        let has_loss = self.shared.manifest.read(|manifest| !manifest.current_losses(partition).is_empty());
         let checkpointed = log_start_offset.unwrap_or_default();
         let log_start_offset =
             log_start(claim.as_ref(), has_loss, checkpointed, || first_epoch_start(backend, &folder))?;

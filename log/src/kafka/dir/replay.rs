@@ -233,7 +233,11 @@ impl DirInner {
 pub(crate) fn is_io(error: &Error) -> bool {
     matches!(
         error,
-        Error::Io(_) | Error::Segment { source: kseg_segment::Error::Io(_), .. } | Error::Offline { .. }
+        Error::Io(_)
+            | Error::Segment { source: kseg_segment::Error::Io(_), .. }
+            | Error::Offline { .. }
+            | Error::Fenced { .. }
+            | Error::NotDurable { .. }
     )
 }
 
@@ -405,6 +409,10 @@ impl Replay<'_> {
                             self.park(key)?
                         }
                         Err(error) if is_io(&error) => return Err(error),
+                        // The damage is in the partition, whose next open reports it.
+                        Err(error @ Error::Segment { .. }) if error.is_damage() => {
+                            self.wait_at_gap(*log, restore, offsets.start)?
+                        }
                         Err(error) => {
                             self.damage(log.dir(), &format!("({error})"))?;
                             self.losses.lock().rejected = true;

@@ -5,9 +5,9 @@ use std::path::{Path, PathBuf};
 use std::sync::Weak;
 use std::task::Waker;
 
-use kseg_io_backends::{IoError, Verdict};
 use tracing::error;
 
+use crate::error::class::Reach;
 use crate::error::{Error, Result};
 use crate::sync::env::spawn;
 use crate::sync::{AtomicBool, Mutex, Ordering};
@@ -21,6 +21,7 @@ pub(crate) trait WaitingReaders: Send + Sync {
 /// The health of a data directory, shared by its logs.
 pub(crate) struct DirHealth {
     dir: PathBuf,
+    is_store: bool,
     /// Set once, after `cause` is stored.
     offline: AtomicBool,
     cause: Mutex<Option<String>>,
@@ -50,9 +51,10 @@ pub(crate) fn offline_on_panic<T>(health: Option<&DirHealth>, work: impl FnOnce(
 }
 
 impl DirHealth {
-    pub(crate) fn new(dir: &Path) -> Self {
+    pub(crate) fn new(dir: &Path, is_store: bool) -> Self {
         DirHealth {
             dir: dir.to_path_buf(),
+            is_store,
             offline: AtomicBool::new(false),
             cause: Mutex::new(None),
             waiters: Mutex::default(),
@@ -88,7 +90,13 @@ impl DirHealth {
             Error::Io(io) | Error::Segment { source: kseg_segment::Error::Io(io), .. } => io,
             _ => return,
         };
-        if is_failure(io) {
+        let is_failure = match Reach::of(io) {
+            Reach::Call => false,
+            // A broker relies on its replicas instead.
+            Reach::Partition => !self.is_store || io.path() == self.dir,
+            Reach::Store => true,
+        };
+        if is_failure {
             self.fail(error.to_string());
         }
     }
@@ -124,16 +132,6 @@ impl DirHealth {
             }
         }
     }
-}
-
-/// Returns whether `io` is a device failure, which includes a file system that became read-only. Unlike in
-/// Kafka, a full disk, an invalid call, a permission error, and running out of descriptors or memory do not
-/// count.
-fn is_failure(io: &IoError) -> bool {
-    use std::io::ErrorKind::{PermissionDenied, WouldBlock};
-    !matches!(io.verdict(), Verdict::NoSpace | Verdict::Unsupported | Verdict::Misuse | Verdict::Fenced)
-        && !matches!(io.kind(), PermissionDenied | WouldBlock)
-        && !io.is_resource_limit()
 }
 
 impl fmt::Debug for DirHealth {

@@ -44,4 +44,7 @@ pub(crate) struct Remains {
 pub(crate) trait InspectDamage: Send + Sync {
     /// Examines `segment` from the invalid batch at `position`, which should start at `offset`.
     fn inspect(&self, segment: &Path, position: u64, offset: Offset) -> Result<Remains, IoError>;
+
+    /// Returns the offset of the latest deletion in `folder`, which may not have been replayed yet.
+    fn deleted_before(&self, folder: &Path) -> crate::Result<Offset>;
 }

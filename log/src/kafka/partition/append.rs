@@ -11,6 +11,7 @@ use kseg_segment::{Segment, roll_reason};
 use tracing::info;
 
 use crate::error::{Error, Result};
+use crate::kafka::config::{FUTURE_LIMIT_MS, LogConfig};
 use crate::kafka::partition::append_cache::{AppendCache, rules};
 use crate::kafka::partition::background::Deferred;
 use crate::kafka::partition::group_commit::FlushHandle;
@@ -18,6 +19,7 @@ use crate::kafka::partition::marks::LogPosition;
 use crate::kafka::partition::producer_tracking::ProducerCheck;
 use crate::kafka::partition::{Inner, Log, Writer};
 use crate::kafka::producer::{ProducerBatch, TransactionRequest, TransactionVersion};
+use crate::sync::Ordering;
 
 const MAGIC_POSITION: usize = 16;
 
@@ -555,6 +557,9 @@ impl Inner {
             let first = cache.log_end;
             cache.rules.origin = origin;
             cache.rules.now = Timestamp::new(seen.now_ms);
+            if self.newest_read_ms() > i64::MIN {
+                cache.rules.timestamp_after_max_ms = self.future_limit_ms(&self.config(), seen.now_ms);
+            }
             cache.rules.leader_epoch = leader_epoch;
             let assigned = self.assign(&mut batches, first, seen.source_codec, &cache.rules)?;
             if batches.is_empty() {
@@ -593,7 +598,36 @@ impl Inner {
     /// Checks an uncommitted batch from the batching writer against the topic's rules and size limits.
     pub(crate) fn validate_built(&self, batch: &mut BytesMut, codec: Codec) -> Result<()> {
         self.check_sizes(batch)?;
-        self.assign_by(rules(&self.config()), batch, codec, Offset::ZERO).map(drop)
+        let config = self.config();
+        let timestamp_after_max_ms = self.future_limit_ms(&config, self.clock.now_ms());
+        self.assign_by(LeaderRules { timestamp_after_max_ms, ..rules(&config) }, batch, codec, Offset::ZERO)
+            .map(drop)
+    }
+
+    /// Returns how far after `now_ms` a timestamp may be. By default, a store accepts the timestamps that it has returned,
+    /// because the clock may have been set back since they were written.
+    #[inline]
+    pub(crate) fn future_limit_ms(&self, config: &LogConfig, now_ms: i64) -> i64 {
+        match config.message_timestamp_after_max_ms {
+            FUTURE_LIMIT_MS => FUTURE_LIMIT_MS.max(self.newest_read_ms().saturating_sub(now_ms)),
+            chosen => chosen,
+        }
+    }
+
+    #[inline]
+    fn newest_read_ms(&self) -> i64 {
+        self.shared.as_ref().map_or(i64::MIN, |shared| shared.newest_read_ms.load(Ordering::Relaxed))
+    }
+
+    /// Notes the largest timestamp of a verified batch that a store's reader has got.
+    #[inline]
+    pub(crate) fn note_read(&self, timestamp: Option<Timestamp>) {
+        if let Some((time, shared)) = timestamp.zip(self.shared.as_ref())
+            && time.get() > self.newest_read_ms()
+            && self.config.read().message_timestamp_after_max_ms == FUTURE_LIMIT_MS
+        {
+            shared.newest_read_ms.fetch_max(time.get(), Ordering::Relaxed);
+        }
     }
 
     /// Gives a batch of accepted records the form in which it is stored at `first`, and returns the offset after it.

@@ -47,6 +47,14 @@ impl Inner {
         }
     }
 
+    /// Records `change`, unless the deletion of the log has begun.
+    pub(crate) fn record_while_claimed(&self, change: Change) {
+        let Some(claims) = &self.claims else { return };
+        if let Some(claimed) = &*claims.lock() {
+            claimed.manifest.record([change]);
+        }
+    }
+
     /// Claims the records below `end` after a sync. `begun` holds the marks from before that sync.
     pub(crate) fn claim_flushed(&self, end: Offset, begun: &Marks) {
         self.update_claim(|claimed| {

@@ -68,6 +68,7 @@ impl Log {
                 Some(unsynced) => self.inner.write_snapshot(writer).map(|path| unsynced.extend(path)),
                 None => self.inner.take_snapshot(writer, true),
             };
+            first = first.and(self.inner.settle_swap());
             // The flush after a roll or a recovery may not have run yet.
             let (segments, durable) = (self.inner.segments(), self.inner.marks().durable);
             if let Some(active) = segments.active().map(|s| s.base_offset()).filter(|&base| base >= durable) {

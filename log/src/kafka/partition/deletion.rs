@@ -10,6 +10,7 @@ use kseg_format::{BATCH_OVERHEAD, Batch, Offset};
 use kseg_segment::{BatchPlace, Segment};
 
 use crate::error::Result;
+use crate::error::class::ErrorClass;
 use crate::kafka::partition::segment_list::Segments;
 use crate::kafka::partition::{Inner, Log};
 use crate::sync::Mutex;
@@ -139,7 +140,10 @@ impl Inner {
         };
         // An append after the search must not count as deleted.
         let size = segment.size();
-        let found = if start > self.log_end() { Ok(None) } else { segment.translate(start) };
+        let end = self.marks().log_end;
+        let is_after_last = start > end.offset
+            || (start == end.offset && end.place.is_some_and(|place| place.position == size));
+        let found = if is_after_last { Ok(None) } else { segment.translate(start) };
 
         let (position, deleted) = match found {
             Ok(None) => (size, 0),
@@ -148,6 +152,9 @@ impl Inner {
             Err(_) if !self.segments().as_slice().iter().any(|live| Arc::ptr_eq(live, segment)) => {
                 return Ok(());
             }
+            // The deletion stands. The bytes from the damage on count as readable.
+            Err(kseg_segment::Error::Corrupt { position, .. }) => (position, 0),
+            Err(error) if ErrorClass::of(&error) == ErrorClass::Corrupt => (0, 0),
             Err(error) => return Err(self.wrap(error)),
         };
         *self.deleted.place.lock() = Some(Place { segment: Arc::downgrade(segment), position, deleted });

@@ -249,7 +249,13 @@ impl Log {
         if owner == Owner::Log && options.config.flush_ms < i64::MAX {
             warn!(dir = %dir.display(), "flush.ms is only checked on append; use a LogDir to also flush an idle log");
         }
-        let epochs = read_epochs(&*options.backend, dir)?;
+        let is_store = shared.as_ref().is_some_and(|shared| shared.policy().is_embedded);
+        let epochs = read_epochs(&*options.backend, dir).map_err(|error| match error {
+            Error::InvalidArgument { what } if is_store => {
+                Error::Metadata { path: dir.to_owned(), cause: what }
+            }
+            other => other,
+        })?;
         let zero =
             Mark { offset: Offset::ZERO, place: Some(LogPosition { segment: Offset::ZERO, position: 0 }) };
         let lease = Lease::new(options.backend.clone(), dir);
@@ -281,6 +287,8 @@ impl Log {
             segments: Versioned::new(Arc::new(Segments::default())),
             epochs: Versioned::new(epochs),
             sealed: Mutex::new(()),
+            has_unsettled_swap: AtomicBool::new(false),
+
             writer: Mutex::new(Writer {
                 producers: no_producers(options.producer_expiration_ms),
                 cuts: 0,

@@ -61,6 +61,7 @@ impl Log {
     pub(crate) fn apply_retention(&self, apply_limits: bool) -> Result<RetentionReport> {
         self.inner.locked_with_sealed(|writer, deferred| {
             self.inner.check_writable()?;
+            self.inner.settle_swap()?;
             let config = self.inner.config();
             let mut done = RetentionReport::default();
             if config.remote_storage_enable {
@@ -163,13 +164,9 @@ impl Inner {
         let marks = self.marks();
         let facts = list.iter().enumerate().map(|(n, segment)| {
             let time_ms = match limit {
-                RetentionLimit::Time { now_ms, limit_ms } => match segment.retention_time_ms() {
-                    Ok(time_ms) if now_ms.saturating_sub(time_ms) > limit_ms => {
-                        segment.verified_retention_time_ms()
-                    }
-                    indexed => indexed,
+                RetentionLimit::Time { now_ms, limit_ms } => {
+                    self.retention_time(&list[n..], now_ms, limit_ms)?
                 }
-                .map_err(|e| self.wrap(e))?,
                 _ => 0,
             };
             Ok::<_, Error>(SegmentFacts {
@@ -199,6 +196,23 @@ impl Inner {
         }
         done.deleted += decision.count;
         Ok(())
+    }
+
+    /// Returns the time by which the first of `segments` expires. In a store, an unreadable one expires with the next.
+    fn retention_time(&self, segments: &[Arc<Segment>], now_ms: i64, limit_ms: i64) -> Result<i64> {
+        for segment in segments {
+            let time = match segment.retention_time_ms() {
+                Ok(time_ms) if now_ms.saturating_sub(time_ms) > limit_ms => {
+                    segment.verified_retention_time_ms()
+                }
+                indexed => indexed,
+            };
+            match time.map_err(|error| self.wrap(error)) {
+                Err(error) if error.is_damage() && self.policy().is_embedded => {}
+                time => return time,
+            }
+        }
+        Ok(now_ms)
     }
 
     fn delete_oldest(

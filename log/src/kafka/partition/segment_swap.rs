@@ -174,6 +174,10 @@ impl Log {
     pub fn begin_replacement(&self, base: Offset) -> Result<Replacement> {
         self.inner.check_writable()?;
         self.inner.check_not_tiered()?;
+        if self.inner.has_unsettled_swap.load(Ordering::Relaxed) {
+            self.inner.locked_with_sealed(|_, _| self.inner.settle_swap())?;
+        }
+
         let (backend, dir) = (self.inner.backend.clone(), &self.inner.dir);
         let now_ms = self.inner.clock.now_ms();
         Replacement::create(backend, dir, base, self.inner.segment_config(), now_ms)
@@ -191,6 +195,7 @@ impl Log {
     pub fn remove_unfinished_replacements(&self) -> Result<usize> {
         self.inner.locked_with_sealed(|_, _| {
             self.inner.check_writable()?;
+            self.inner.settle_swap()?;
             let removed = self.inner.remove_with(Suffix::Cleaned);
             let removed = removed.and_then(|removed| Ok(removed + self.inner.remove_lists()?));
             // Record the error, because a caller that is handling another error may discard it.
@@ -215,7 +220,7 @@ impl Log {
     ///
     /// A swap that fails before it commits leaves the log unchanged and deletes the files of `new`. If it
     /// fails during or after the commit, the log becomes read-only. Reopening it finishes or rolls back the
-    /// swap.
+    /// swap. A lack of descriptors never has that effect.
     ///
     /// Source: Kafka `LocalLog.replaceSegments`.
     pub fn replace_segments(&self, old: &[SealedSegment], new: &[Finished]) -> Result<()> {
@@ -235,10 +240,11 @@ impl Log {
         // A replay could not tell the compacted batches from another program's. Only the active segment gets new chunks.
         let left = log.leave_journal().map(drop);
         let _sealed = log.sealed.lock();
+        log.track_health(log.settle_swap())?;
         let prepared = left.and_then(|()| log.withdraw_segments(range.unwrap_or_default()));
         let replaced = log.replace(old, new, prepared);
         // Only the next open knows the segments of a fenced log.
-        if !log.fence.is_set() {
+        if !log.fence.is_set() && !log.has_unsettled_swap.load(Ordering::Relaxed) {
             log.renew_claim();
         }
         log.track_health(replaced)
@@ -293,11 +299,9 @@ impl Inner {
         let going = match swapped {
             Ok(going) => going,
             Err(SwapFailure::Before(error)) => {
-                let undone = self.undo_swap();
-                if let Err(error) = &undone {
-                    // After further directory changes, the leftovers could look like a committed swap.
-                    self.fence.set(error);
-                }
+                self.has_unsettled_swap.store(true, Ordering::Relaxed);
+                // A failure fences the log, or leaves the work to the next change.
+                let _ = self.settle_swap();
                 return Err(error);
             }
             Err(SwapFailure::Unknown(error)) => {
@@ -368,7 +372,12 @@ impl Inner {
             }
         }
         names.rename(&path, &self.list_path(base, Suffix::Swap)).map_err(io)?;
-        names.sync_dir(&self.dir).map_err(|e| SwapFailure::Unknown(Error::Io(e)))
+        let Err(error) = names.sync_dir(&self.dir) else { return Ok(()) };
+
+        // A sync that never started leaves the directory usable, and a rename needs no descriptor.
+        let is_revoked =
+            error.is_resource_limit() && names.rename(&self.list_path(base, Suffix::Swap), &path).is_ok();
+        Err(if is_revoked { SwapFailure::Before(io(error)) } else { SwapFailure::Unknown(io(error)) })
     }
 
     /// Returns the segments of `old` that are still in the log. Fails if one has changed, or is missing but
@@ -389,8 +398,30 @@ impl Inner {
         Ok(there)
     }
 
-    /// Rolls back an uncommitted swap.
-    fn undo_swap(&self) -> Result<()> {
+    /// Removes the files of a swap that has failed, or lacked a descriptor for its last step. This must succeed before other
+    /// sealed segments change, because a crash could still reveal that swap. The caller holds the `sealed` lock.
+    pub(crate) fn settle_swap(&self) -> Result<()> {
+        if !self.has_unsettled_swap.load(Ordering::Relaxed) {
+            return Ok(());
+        }
+
+        match self.remove_swap_files() {
+            Ok(()) => {}
+            Err(Error::Io(error)) if error.is_resource_limit() => return Err(error.into()),
+            Err(error) => {
+                self.fence.set(&error);
+                return Err(error);
+            }
+        }
+
+        self.has_unsettled_swap.store(false, Ordering::Relaxed);
+        self.dir_changes.fetch_add(1, Ordering::Release);
+        self.renew_claim();
+        Ok(())
+    }
+
+    fn remove_swap_files(&self) -> Result<()> {
+        self.backend.names().sync_dir(&self.dir)?;
         self.remove_with(Suffix::Swap)?;
         self.remove_with(Suffix::Cleaned)?;
         // Delete the manifest last, because its `.cleaned` suffix marks the swap as uncommitted.
@@ -445,7 +476,12 @@ impl Inner {
             );
             segments.push(Arc::new(segment.map_err(|e| self.wrap(e))?));
         }
-        names.sync_dir(&self.dir)?;
+        let is_synced = match names.sync_dir(&self.dir) {
+            Err(error) if error.is_resource_limit() => false,
+            synced => synced.map(|()| true)?,
+        };
+        self.has_unsettled_swap.store(!is_synced, Ordering::Relaxed);
+
         self.locked(|writer, _| {
             // Update the list, then the marks. A reader that sees different swap counts retries.
             let list = Arc::new(self.segments().swapped(&old, segments));
@@ -462,7 +498,7 @@ impl Inner {
         })?;
         // A leftover manifest would make the next open delete any new segment at an old base offset, so a
         // failure here fences the log. No such segment can be created while the `sealed` lock is held.
-        if let Some(first) = new.first() {
+        if let Some(first) = new.first().filter(|_| is_synced) {
             names.remove(&self.list_path(first.base, Suffix::Swap))?;
         }
         // The next flush syncs the manifest's deletion before acknowledging data that replaying it could

@@ -59,6 +59,7 @@ impl Log {
                 self.inner.check_not_tiered()?;
             }
             self.inner.check_descriptors()?;
+            self.inner.settle_swap()?;
             let truncate = || self.inner.truncate_to(writer, deferred, offset);
             self.inner.finish_or_fence(self.inner.truncate_unclaimed(offset, truncate))
         })
@@ -80,6 +81,7 @@ impl Log {
                 self.inner.check_not_tiered()?;
             }
             self.inner.check_descriptors()?;
+            self.inner.settle_swap()?;
             let truncate = || self.inner.truncate_to(writer, deferred, offset);
             self.inner.finish_or_fence(self.inner.truncate_unclaimed(offset, truncate)).map(Some)
         })
@@ -107,6 +109,7 @@ impl Log {
             self.inner.check_writable()?;
             self.inner.check_not_tiered()?;
             self.inner.check_descriptors()?;
+            self.inner.settle_swap()?;
             let truncate = || self.inner.truncate_fully(writer, deferred, offset, log_start);
             self.inner.finish_or_fence(self.inner.truncate_unclaimed(Offset::ZERO, truncate))
         })

@@ -51,6 +51,8 @@ pub struct RecordBuffer {
     /// The offsets missing before the next batch, if the buffer has stopped there.
     gap: Option<Range<Offset>>,
     skipped: bool,
+    /// The largest timestamp of the current batch.
+    pub(super) newest: Option<kseg_format::Timestamp>,
 }
 
 impl RecordBuffer {
@@ -168,6 +170,7 @@ impl RecordBuffer {
         }
         (self.position, self.batch_end) = (from, batch.next_offset());
         (self.batch_start, self.batch_size) = (start, batch.size());
+        self.newest = batch.max_timestamp();
         self.consumed = self.consumed.saturating_add(batch.size());
         match end.filter(|&end| end <= last && batch.records_count().is_some()) {
             // The batch has received later records since the end was chosen. It is opened again if the end moves.

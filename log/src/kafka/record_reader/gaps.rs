@@ -47,6 +47,11 @@ impl FileSource {
     }
 }
 
+/// Returns whether a record reader takes `gap` for a loss.
+pub(crate) fn is_loss(backend: &dyn Backend, dir: &Path, gap: Range<Offset>) -> bool {
+    matches!(check_gap(backend, dir, gap), Err(crate::Error::Io(error)) if error.kind() == ErrorKind::InvalidData)
+}
+
 /// Fails if the offsets are lost. A record reader cannot warn, so it accepts a topic that may once have been compacted.
 fn check_gap(backend: &dyn Backend, dir: &Path, gap: Range<Offset>) -> Result<()> {
     let Some((parent, partition)) = locate(dir) else { return Ok(()) };

@@ -42,6 +42,7 @@ impl Log {
         }
         let records = batch.verify().ok()?.records(scratch, DECOMPRESSED_MAX).ok()?;
         let record = records.map_while(Result::ok).find(|record| record.offset() >= offset)?;
+        log.note_read(record.timestamp());
         (record.offset() == offset).then_some(record)
     }
 }

@@ -33,10 +33,15 @@ pub(crate) fn commit<B: Buffered>(commits: &mut [Commit<'_, B>], delivery: Deliv
             continue;
         }
 
-        commit.end = commit.next;
-        if delivery == Delivery::Tail {
-            commit.log.advance_high_watermark(commit.end);
+        // The records stay hidden if the directory has gone offline meanwhile.
+        if delivery == Delivery::Tail
+            && commit.log.advance_high_watermark(commit.next) < commit.next
+            && let Err(error) = commit.log.inner.check_health()
+        {
+            commit.fail(error);
+            continue;
         }
+        commit.end = commit.next;
     }
 }
 

@@ -70,10 +70,16 @@ pub(super) fn valid_topics(files: &Files) -> Result<&Topics> {
     }
 }
 
-/// Returns whether `kseg-topics.changes` is lost, with the seal and with changes of topics.
+/// Returns whether `kseg-topics.changes` has a damaged seal, or is lost with the seal and with changes of topics.
 ///
 /// Another writer would have moved those changes to `kseg-topics.json` before removing the file.
 fn has_lost_seal(files: &Files, manifest: &Manifest) -> Result<bool> {
+    // Only a writer that maintains the manifest notes its identity, so the damaged line before it was a seal.
+    let has_identity = ChangeLog::parse_identity(files.changes.get()?.unwrap_or_default()).is_some();
+    if has_identity && files.marker.get()?.is_none() && matches!(files.topics(), Err(Error::Topics { .. })) {
+        return Ok(true);
+    }
+
     let (Some(outdated), None) = (manifest.outdated_topics, files.marker.get()?) else { return Ok(false) };
     match files.topics() {
         Err(Error::Topics { .. }) => Ok(false),

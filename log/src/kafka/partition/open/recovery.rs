@@ -291,7 +291,11 @@ impl Loading<'_> {
         let policy = dir.policy();
         let has_pending = log.backend.names().stat(&self.path(PENDING_FILE))?.is_some();
         let is_waiting = has_pending && policy.on_gap == OnGap::Wait;
-        if !is_waiting && !policy.protect_durable {
+        // Damage to deleted records must not cost the later ones.
+        let is_deleted = policy.is_embedded
+            && !policy.protect_durable
+            && offset < self.log_start.max(dir.inspector.deleted_before(&log.dir)?);
+        if !is_waiting && !policy.protect_durable && !is_deleted {
             return Ok(true);
         }
 

@@ -154,7 +154,13 @@ fn grant(journal: &Arc<SharedJournal>, log: &Log, gate: &mut Gate) -> Result<boo
 #[cold]
 fn issue_ticket(log: &Log, gate: &mut Gate) -> Result<Option<Ticket>> {
     let inner = &log.inner;
-    let Some(topic_id) = read_topic_id(&*inner.backend, &inner.dir)? else { return Ok(None) };
+    // Unlike the file, the manifest has a checksum.
+    let claimed = inner
+        .shared
+        .as_ref()
+        .and_then(|dir| dir.manifest.read(|manifest| manifest.claimed_id(&inner.partition)));
+    let topic_id = if claimed.is_some() { claimed } else { read_topic_id(&*inner.backend, &inner.dir)? };
+    let Some(topic_id) = topic_id else { return Ok(None) };
 
     // The files must show that the log continues after the gap, or a replay would take the gap for lost records.
     if let Some(gap_end) = inner.journal.gap_end() {

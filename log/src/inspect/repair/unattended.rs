@@ -1,0 +1,198 @@
+//! The repairs that a store makes by itself. They are not part of the stable API.
+//!
+//! | The damage is in | Use |
+//! |---|---|
+//! | A store that does not open | [`repair_store`] |
+//! | A partition that a running store cannot open | [`repair_unopened`] |
+//! | An open partition | [`KnownDamage`] |
+//!
+//! All of them find and fill holes as [`Repair`] does. They record a loss in the manifest before they change a segment.
+
+mod known;
+mod rewrite;
+mod segment;
+
+use std::io::ErrorKind;
+use std::path::{Path, PathBuf};
+use std::sync::Arc;
+
+use kseg_format::{Offset, TopicPartition};
+use kseg_io_backends::{Backend, IoError, Kind};
+use kseg_segment::FileKind;
+
+pub use self::known::{Damage, KnownDamage};
+use self::segment::SegmentPlan;
+use super::action::{Action, Save};
+use super::files::Files;
+use super::plan::Draft;
+use super::{Repair, Step, manifest};
+use crate::error::Result;
+use crate::inspect::read_only::offloaded::deleted_before;
+use crate::kafka::dir::LogDir;
+use crate::kafka::dir_shared::policy::OnGap;
+use crate::kafka::partition::start_file::StartFile;
+
+/// The size limit for all `.cut` files of a store that repairs itself.
+const SAVED_MAX: u64 = 64 << 20;
+/// The space that a repair leaves free, in addition to a quarter of the segment that it copies.
+const SPARE_BYTES: u64 = 256 << 10;
+
+/// The records that a repair may remove.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Extent {
+    /// Only damaged records below the log start.
+    Deleted,
+    /// All damaged records.
+    Damaged,
+}
+
+/// Repairs the closed store at `path`. The backend must use buffered I/O.
+pub fn repair_store(backend: Arc<dyn Backend>, path: &Path) -> Result<Vec<Step>> {
+    let repair = options(&backend);
+    let mut steps = Vec::new();
+
+    // The first plan may only replay the journal.
+    for _ in 0..2 {
+        let mut plan = repair.plan(path)?;
+        check_space(&*backend, path, plan.draft.copies.iter().copied().max())?;
+        plan.apply()?;
+
+        steps.extend_from_slice(plan.steps());
+        if !plan.needs_second_pass() {
+            break;
+        }
+    }
+    Ok(steps)
+}
+
+/// Repairs a partition that `dir` has failed to open. The caller must keep others from opening it meanwhile.
+pub fn repair_unopened(
+    dir: &LogDir,
+    buffered: Arc<dyn Backend>,
+    partition: &TopicPartition,
+    extent: Extent,
+) -> Result<Vec<Step>> {
+    let backend = dir.anchor().wrap(buffered);
+    let shared = &dir.inner.shared;
+    shared.health.check()?;
+
+    let draft = match extent {
+        Extent::Deleted => plan_deleted(dir, &*backend, partition)?,
+        Extent::Damaged => {
+            // The plan reads the manifest's file.
+            shared.manifest.sync()?;
+            let config = dir.inner.config.lock().clone();
+            options(&backend).plan_unopened(dir.path(), partition, config)?
+        }
+    };
+    check_space(&*backend, dir.path(), draft.copies.iter().copied().max())?;
+
+    for action in draft.actions {
+        match action {
+            Action::UpdateManifest(root, updates) => {
+                manifest::record(&*backend, &root, &shared.manifest, updates)?
+            }
+            other => other.apply(&backend)?,
+        }
+    }
+
+    if extent == Extent::Damaged {
+        // The next open applies the partition's pending file.
+        shared.change_policy(|policy| policy.on_gap = OnGap::Fill);
+    }
+    Ok(draft.steps)
+}
+
+fn options(backend: &Arc<dyn Backend>) -> Repair {
+    let mut repair = Repair::new(Arc::clone(backend));
+    repair.is_unattended = true;
+    repair
+}
+
+/// Plans to replace the damaged batches below the log start, and stores their deletion.
+fn plan_deleted(dir: &LogDir, backend: &dyn Backend, partition: &TopicPartition) -> Result<Draft> {
+    let folder = dir.path().join(partition.to_string());
+    let claim = dir.inner.shared.manifest.read(|manifest| manifest.partitions.get(partition).cloned());
+    let claimed = claim.unwrap_or_default().offsets;
+    let start = claimed.start.max(deleted_before(backend, &folder)?);
+
+    let files = Files::list(backend, &folder)?;
+    let bases = files.offsets(FileKind::Log);
+    let mut draft = Draft::default();
+
+    for (index, &base) in bases.iter().enumerate().filter(|(_, base)| **base < start && !files.has_swap) {
+        let plan = SegmentPlan::new(&files, base, bases.get(index + 1).copied(), claimed.end, &|_| false)?;
+        let is_deleted = |damage: &&Damage| damage.offsets.start < start && damage.offsets.end <= start;
+        let deleted: Vec<_> = plan.damage.iter().take_while(is_deleted).collect();
+        let Some(last) = deleted.last().filter(|_| plan.refusal.is_none()) else { continue };
+
+        // A replay would otherwise miss the records that the new batches replace.
+        if StartFile::read(backend, &folder)?.offset().unwrap_or(Offset::ZERO) < last.offsets.end {
+            StartFile::create(backend, &folder, last.offsets.end)?;
+        }
+
+        let path = files.path(base, FileKind::Log);
+        let edits = deleted.iter().map(|damage| damage.edit.clone()).collect();
+        draft.note(super::StepKind::Rebuild, &path, "remove damaged records that were already deleted");
+        draft.copies.extend(files.size(base, FileKind::Log));
+        draft.actions.push(Action::Rewrite(path, edits, Save::Damage));
+    }
+    Ok(draft)
+}
+
+/// Fails unless the disk stays usable while it holds the copy of a segment of `size` bytes.
+fn check_space(backend: &dyn Backend, dir: &Path, size: Option<u64>) -> Result<()> {
+    match size.filter(|&size| size > 0).zip(backend.names().available_space(dir)) {
+        Some((size, free)) if free < size + size / 4 + SPARE_BYTES => {
+            Err(IoError::new("repair", dir, ErrorKind::StorageFull.into()).into())
+        }
+        _ => Ok(()),
+    }
+}
+
+/// Removes `.cut` files from the store in `root` until they are within their limit, and returns their paths.
+///
+/// The newest ones that fit are kept. The limit is lower if they would take more than an eighth of the remaining space.
+pub fn limit_saved_files(backend: &dyn Backend, root: &Path) -> Result<Vec<PathBuf>> {
+    let names = backend.names();
+    let mut saved = Vec::new();
+    let mut folders = vec![root.to_owned()];
+
+    while let Some(folder) = folders.pop() {
+        let entries = match names.list_names(&folder) {
+            // The topic has just been deleted.
+            Err(error) if error.kind() == ErrorKind::NotFound => continue,
+            entries => entries?,
+        };
+        for entry in entries {
+            let (name, path) = (entry.name.to_string_lossy(), folder.join(&entry.name));
+            let stem = name.trim_end_matches(|last: char| last.is_ascii_digit() || last == '.');
+            match entry.kind {
+                Kind::Dir if folder == root && crate::kafka::topic_name::parse_dir_name(&name).is_ok() => {
+                    folders.push(path)
+                }
+                Kind::File if stem.ends_with(".cut") => {
+                    saved.extend(names.stat(&path)?.map(|stat| (stat, path)))
+                }
+                _ => {}
+            }
+        }
+    }
+
+    let total: u64 = saved.iter().map(|(stat, _)| stat.len).sum();
+    let space = names.available_space(root).unwrap_or(u64::MAX).saturating_add(total);
+    let mut room = SAVED_MAX.min(space / 8);
+    saved.sort_by_key(|(stat, _)| std::cmp::Reverse(stat.modified));
+
+    let mut removed = Vec::new();
+    for (stat, path) in saved {
+        // Even a small file takes a block.
+        if let Some(rest) = room.checked_sub(stat.len.max(4096)) {
+            room = rest;
+        } else {
+            names.remove(&path)?;
+            removed.push(path);
+        }
+    }
+    Ok(removed)
+}

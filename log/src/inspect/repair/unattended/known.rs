@@ -1,0 +1,205 @@
+//! The damage that has been found in an open log.
+//!
+//! Lock order: the log's `sealed` lock, then the list of surveys.
+
+use std::fmt;
+use std::ops::Range;
+use std::path::PathBuf;
+use std::sync::{Arc, Weak};
+
+use kseg_format::{Batches, Offset};
+use kseg_segment::{FileKind, Segment};
+
+use super::segment::SegmentPlan;
+use crate::error::Result;
+use crate::inspect::repair::action::Edit;
+use crate::inspect::repair::files::Files;
+use crate::kafka::partition::Log;
+use crate::kafka::record_reader::{RecordBuffer, gaps};
+use crate::store::manifest::Change;
+use crate::sync::Mutex;
+
+/// Damaged or missing batches between two intact ones.
+#[derive(Debug, Clone)]
+pub struct Damage {
+    /// The offsets that cannot be read. Reading can continue at their end.
+    pub offsets: Range<Offset>,
+    pub(super) path: PathBuf,
+    pub(super) cause: String,
+    /// The offset after the previous batch. In a compacted log, it can be below `offsets`.
+    pub(super) after: Offset,
+    pub(super) edit: Edit,
+    /// Whether the edit has empty batches instead of restored ones.
+    pub(super) is_lost: bool,
+    pub(super) is_repairable: bool,
+}
+
+impl Damage {
+    /// Records the loss, and fills an exhausted `buffer` with the batches that a repair writes here.
+    ///
+    /// Returns `false` if the store may not repair this damage.
+    pub fn bridge(&self, log: &Log, buffer: &mut RecordBuffer) -> Result<bool> {
+        if !self.is_repairable {
+            return Ok(false);
+        }
+        self.accept(log)?;
+
+        let position = buffer.position();
+        let batches = Batches::new(&self.edit.batches).flatten();
+        let mut restored =
+            batches.filter(|batch| !self.is_lost && batch.last_offset() >= position).peekable();
+        buffer.skip_to(if restored.peek().is_some() { position } else { self.offsets.end });
+        for batch in restored {
+            buffer.push(&batch, &self.path, self.edit.bytes.start);
+        }
+        Ok(true)
+    }
+
+    /// Durably records the loss of the records that are not deleted. On a full disk, a later checkpoint stores it.
+    pub(super) fn accept(&self, log: &Log) -> Result<()> {
+        let log = &log.inner;
+        let offsets = self.offsets.start.max(log.marks().readable_start())..self.offsets.end;
+        let Some(shared) = log.shared.as_ref().filter(|_| self.is_lost && !offsets.is_empty()) else {
+            return Ok(());
+        };
+
+        log.record_while_claimed(Change::Accept(log.partition.clone(), offsets));
+        log.track_health(shared.manifest.sync_if_space())
+    }
+}
+
+impl fmt::Display for Damage {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let Range { start, end } = self.offsets;
+        write!(f, "{}: offsets {start} to {} are damaged: {}", self.path.display(), end.get() - 1, self.cause)
+    }
+}
+
+/// The damaged segments of one log. An entry ends when its segment leaves the log.
+#[derive(Debug, Default)]
+pub struct KnownDamage(Mutex<Vec<Surveyed>>);
+
+#[derive(Debug, Clone)]
+struct Surveyed {
+    segment: Weak<Segment>,
+    plan: Arc<SegmentPlan>,
+    was_missing: bool,
+}
+
+impl KnownDamage {
+    /// Returns the known damage to records that are not deleted, in offset order. Does no I/O.
+    pub fn list(&self, log: &Log) -> Vec<Damage> {
+        let surveys = self.current(log);
+        let all = surveys.iter().flat_map(|(_, survey)| &survey.plan.damage);
+        let is_visible = |damage: &&Damage| {
+            damage.offsets.end > damage.offsets.start.max(log.inner.marks().readable_start())
+        };
+
+        let mut found: Vec<_> = all.filter(is_visible).cloned().collect();
+        found.sort_by_key(|damage| damage.offsets.start);
+        found
+    }
+
+    /// Returns the damage that stops a read at `offset`. If there is none, another read gets past any earlier damage.
+    pub fn at(&self, log: &Log, offset: Offset) -> Result<Option<Damage>> {
+        let _sealed = log.inner.sealed.lock();
+        let known =
+            self.list(log).into_iter().find(|damage| (damage.after..damage.offsets.end).contains(&offset));
+        if known.is_some() {
+            return Ok(known);
+        }
+
+        let segments = log.inner.segments();
+        let Some(first) = segments.floor_index(offset) else { return Ok(None) };
+        for segment in &segments.as_slice()[first..] {
+            let plan = self.survey(log, segment)?;
+            let next = offset.max(segment.base_offset());
+            // Compaction can leave a gap at the end of a segment.
+            if plan.end > next {
+                return Ok(plan
+                    .damage
+                    .iter()
+                    .find(|damage| (damage.after..damage.offsets.end).contains(&next))
+                    .cloned());
+            }
+        }
+        Ok(None)
+    }
+
+    /// Reads the segments that start below `end`.
+    pub fn search(&self, log: &Log, end: Offset) -> Result<()> {
+        let _sealed = log.inner.sealed.lock();
+        let segments = log.inner.segments();
+        let mut selected = segments.as_slice().iter().take_while(|segment| segment.base_offset() < end);
+        selected.try_for_each(|segment| self.survey(log, segment).map(drop))
+    }
+
+    /// Reads the segments whose files have been put back. With `check_active`, also notices the removal of the active one,
+    /// which appends through an open descriptor do not.
+    pub fn check_files(&self, log: &Log, check_active: bool) -> Result<()> {
+        let _sealed = log.inner.sealed.lock();
+        let exists =
+            |segment: &Segment| log.backend().names().stat(&segment.path()).map(|stat| stat.is_some());
+
+        for (segment, survey) in self.current(log) {
+            if survey.was_missing && exists(&segment)? {
+                self.survey(log, &segment)?;
+            }
+        }
+
+        let active = log.inner.active()?;
+        if check_active && !exists(&active)? {
+            self.survey(log, &active)?;
+        }
+        Ok(())
+    }
+
+    /// Returns the damaged segments and their last plans.
+    pub(super) fn segments(&self, log: &Log) -> Vec<(Arc<Segment>, Arc<SegmentPlan>)> {
+        self.current(log).into_iter().map(|(segment, survey)| (segment, survey.plan)).collect()
+    }
+
+    fn current(&self, log: &Log) -> Vec<(Arc<Segment>, Surveyed)> {
+        let mut found = Vec::new();
+        self.0.lock().retain(|survey| {
+            let segment = survey.segment.upgrade().filter(|segment| is_listed(log, segment));
+            segment.map(|segment| found.push((segment, survey.clone()))).is_some()
+        });
+        found
+    }
+
+    /// Reads a segment of the log, and remembers its damage. The caller holds the `sealed` lock.
+    pub(super) fn survey(&self, log: &Log, segment: &Arc<Segment>) -> Result<Arc<SegmentPlan>> {
+        let inner = &log.inner;
+        let base = segment.base_offset();
+        let (size, end) = inner.locked(|_, _| {
+            inner.check_writable()?;
+            if segment.is_open() {
+                inner.fence_on(segment.write_out().map_err(|error| inner.wrap(error)))?;
+            }
+            let next = inner.segments().above(base).first().map(|next| next.base_offset());
+            Ok((segment.size(), next.unwrap_or(inner.log_end())))
+        })?;
+
+        let files = Files::of_segment(log.backend(), log.dir(), base, size)?;
+        let is_loss =
+            |gap| !inner.config().cleanup_policy.compact && gaps::is_loss(log.backend(), log.dir(), gap);
+        let plan = Arc::new(SegmentPlan::new(&files, base, Some(end), end, &is_loss)?);
+        let was_missing = files.size(base, FileKind::Log).is_none();
+
+        let mut surveys = self.0.lock();
+        surveys.retain(|survey| survey.segment.as_ptr() != Arc::as_ptr(segment));
+        for damage in &plan.damage {
+            tracing::warn!("{damage}");
+            segment.skip_damage(damage.offsets.end, damage.edit.bytes.end);
+        }
+        if !plan.damage.is_empty() {
+            surveys.push(Surveyed { segment: Arc::downgrade(segment), plan: Arc::clone(&plan), was_missing });
+        }
+        Ok(plan)
+    }
+}
+
+pub(super) fn is_listed(log: &Log, segment: &Arc<Segment>) -> bool {
+    log.inner.segments().get(segment.base_offset()).is_some_and(|listed| Arc::ptr_eq(listed, segment))
+}
