@@ -92,14 +92,26 @@ impl Store {
     /// - [`Error::Storage`] after an I/O error, or if a record to copy is corrupt or lost.
     pub fn backup(&self, path: impl AsRef<Path>) -> Result<BackupReport> {
         let catalog = &self.shared.catalog;
-        let (mut source, backend) = (Snapshot::new(&self.shared), catalog.reserve.outside.clone());
         let missing = |_, path: &Path| {
             Some(format!(
                 "{}: records to back up are missing; if the disk was full, try again, or else run `kseg verify`",
                 path.display()
             ))
         };
-        let result = run(&mut source, backend, path.as_ref(), &mut |_, _| {}, missing);
+        let copy = || {
+            let mut source = Snapshot::new(&self.shared);
+            run(&mut source, catalog.reserve.outside.clone(), path.as_ref(), &mut |_, _| {}, missing)
+        };
+
+        let result = match copy() {
+            Err(error)
+                if error.kind() == crate::ErrorKind::Corrupt
+                    && matches!(self.shared.maintenance.repair_all(), Ok(true)) =>
+            {
+                copy()
+            }
+            result => result,
+        };
         result.map_err(|error| match error.kind() {
             // The device of the copy has failed, and the store is unaffected.
             crate::ErrorKind::ReopenRequired if catalog.dir.offline().is_none() => {

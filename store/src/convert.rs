@@ -1,5 +1,6 @@
 //! Conversions from the offsets and times of the API to those of a log.
 
+use std::ops::Range;
 use std::time::{SystemTime, UNIX_EPOCH};
 
 use kseg_log::{Offset, Timestamp};
@@ -24,4 +25,8 @@ pub(crate) fn to_timestamp(time: SystemTime) -> Timestamp {
     Timestamp::new(
         time.duration_since(UNIX_EPOCH).unwrap_or_default().as_millis().try_into().unwrap_or(i64::MAX),
     )
+}
+
+pub(crate) fn from_offsets(offsets: &Range<Offset>) -> Range<u64> {
+    offsets.start.get().unsigned_abs()..offsets.end.get().unsigned_abs()
 }

@@ -1,5 +1,6 @@
 //! The error type of this crate.
 
+mod damage;
 mod kind;
 
 use std::fmt;

@@ -2,6 +2,7 @@
 
 pub(crate) mod consumers;
 mod flush;
+pub(crate) mod losses;
 pub(crate) mod partition;
 pub(crate) mod stats;
 pub(crate) mod store;

@@ -23,6 +23,7 @@ mod write;
 pub use backup::BackupReport;
 pub use backup::archive::ArchiveHook;
 pub use error::{Error, ErrorKind, Result};
+pub use handles::losses::Loss;
 pub use handles::partition::Partition;
 pub use handles::stats::{ArchiveStats, PartitionStats, StoreStats};
 pub use handles::store::RecoveryReport;

@@ -6,4 +6,5 @@ pub(crate) mod dormant;
 pub(crate) mod interval_flush;
 pub(crate) mod partitioner;
 pub(crate) mod positions;
+pub(crate) mod repair;
 pub(crate) mod retention;

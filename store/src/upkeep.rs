@@ -3,3 +3,4 @@
 pub(crate) mod deletion;
 pub(crate) mod maintenance;
 pub(crate) mod oversized;
+mod repair;

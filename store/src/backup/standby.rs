@@ -33,6 +33,10 @@ impl Standby {
         Arc::new_cyclic(|this| Standby { this: this.clone(), inner, backup: Arc::new(Mutex::new(None)) })
     }
 
+    pub(crate) fn is_postponing(&self) -> bool {
+        self.backup.lock().as_ref().is_some_and(Backup::is_unchanged)
+    }
+
     /// Starts to postpone tasks if the recovered store is a backup.
     pub(crate) fn watch(&self, catalog: &Arc<Catalog>, positions: &Arc<Positions>) {
         // No backup can update a directory with an unreadable manifest, so it is an ordinary store.

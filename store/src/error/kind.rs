@@ -17,7 +17,8 @@ pub enum ErrorKind {
     ///
     /// From a read-only store, it can also mean that a writer must open the store to recover it.
     ReopenRequired,
-    /// Stored data is damaged or missing. Close the store and run `kseg repair`.
+    /// Stored data is damaged or missing. Continue at [`Error::resume_offset`], use
+    /// [`self_repair`](crate::StoreBuilder::self_repair), or close the store and run `kseg repair`.
     Corrupt,
     /// The process has run out of file descriptors, memory maps, memory or threads, or has reached its file size limit.
     /// Raise the limit or release resources, and retry.
@@ -89,6 +90,9 @@ impl StdError for Message {}
 fn kind_of(error: &(dyn StdError + 'static)) -> ErrorKind {
     if let Some(message) = error.downcast_ref::<Message>() {
         return message.kind;
+    }
+    if error.is::<super::damage::DamagedRead>() {
+        return ErrorKind::Corrupt;
     }
     match error.downcast_ref::<ReadError>() {
         Some(ReadError::Log(error)) => return kind_of(error),

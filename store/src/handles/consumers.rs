@@ -7,6 +7,7 @@ use kseg_log::TopicPartition;
 use kseg_log::store_api::StoreLog;
 
 use crate::handles::store::Shared;
+use crate::tasks::worker::Lane;
 use crate::topics::positions::{TOPIC, create, first_queue};
 use crate::write::queue::Queue;
 use crate::write::save::Save;
@@ -28,6 +29,7 @@ impl Partition {
         if !self.is_durable_below(next_offset) {
             self.log().ensure_durable()?;
         }
+        self.store.catalog.worker.wait_for_cancelled(Lane::Short);
         save(&self.store, &key, next_offset)
     }
 
@@ -43,6 +45,7 @@ impl Partition {
             self.log().durability()?.await?;
         }
         let (catalog, overflow) = (&self.store.catalog, self.store.overflow.clone());
+        catalog.worker.after_cancelled(Lane::Short).await;
         if overflow.overrides(&key) {
             let (overflow, key) = (overflow.clone(), key.clone());
             if catalog.worker.call(move || overflow.save_if_overriding(&key, next_offset)).await? {
@@ -85,12 +88,13 @@ impl Partition {
     /// # Errors
     /// The same as [`position`](Self::position), and those of an append. Unlike a save, it can fail on a full disk.
     pub fn delete_position(&self, name: &str) -> Result<bool> {
+        self.store.catalog.worker.wait_for_cancelled(Lane::Short);
         self.store.positions.delete(&self.store.catalog, &self.position_key(name)?)
     }
 
     /// Deletes a position like [`delete_position`](Self::delete_position) without blocking the thread.
     ///
-    /// If the future is dropped, the position may still be deleted.
+    /// If the future is dropped, the position may still be deleted, but not after a later save.
     ///
     /// # Errors
     /// The same as [`delete_position`](Self::delete_position).
@@ -158,6 +162,7 @@ pub(crate) async fn prepare_transaction(
         let folder = [fields.next(), fields.nth(1)].map(Option::unwrap_or_default).join("-");
         return Err(Error::Closed { path: store.catalog.dir.path().join(folder) });
     }
+    store.catalog.worker.after_cancelled(Lane::Short).await;
     if keys.any(|key| store.overflow.overrides(key)) {
         let (positions, catalog) = (store.positions.clone(), store.catalog.clone());
         store.catalog.worker.call(move || positions.drain(&catalog)).await?;

@@ -9,6 +9,7 @@ use kseg_log::Isolation;
 use kseg_log::store_api::{ClosedLog, StoreDir, StoreLog};
 
 use crate::Store;
+use crate::convert::from_offsets;
 use crate::topics::catalog::{Catalog, TopicState, Topics};
 use crate::topics::positions;
 use crate::write::queue::{Health, Queue};
@@ -82,6 +83,8 @@ pub struct PartitionStats {
     /// Whether the last maintenance run kept the oldest segment, and so all later ones, from expiring because it has a
     /// timestamp that is still in the future.
     pub retention_blocked: bool,
+    /// The offsets that a read or maintenance has found damaged or missing, until they are deleted or repaired.
+    pub damaged: Vec<Range<u64>>,
 }
 
 impl Store {
@@ -199,6 +202,7 @@ fn snapshot(
         queued_bytes: queue.queued_bytes() as u64,
         lag: lag((&topic.name, topic.id), index, start_offset..end_offset, positions),
         retention_blocked: log.is_retention_blocked(),
+        damaged: queue.damage.list(log).iter().map(|damage| from_offsets(&damage.offsets)).collect(),
     }
 }
 
@@ -224,6 +228,7 @@ fn closed(
         queued_bytes: 0,
         lag: lag(topic, index, start_offset..end_offset, positions),
         retention_blocked: false,
+        damaged: Vec::new(),
     }
 }
 

@@ -8,6 +8,7 @@ use std::sync::Arc;
 use kseg_log::Scheduler;
 
 use crate::sync::Mutex;
+use crate::tasks::worker::Lane;
 use crate::topics::catalog::Catalog;
 use crate::topics::positions::{self, Overflow, Positions};
 use crate::upkeep::maintenance::Maintenance;
@@ -75,6 +76,7 @@ impl Store {
     /// partition count. Nothing is changed in these cases.
     pub fn topic_with(&self, name: &str, config: TopicConfig) -> Result<Topic> {
         check_not_reserved(name)?;
+        self.shared.catalog.worker.wait_for_cancelled(Lane::Topics);
         Ok(Topic { state: self.shared.catalog.configure(name, &config)?, store: self.shared.clone() })
     }
 
@@ -91,6 +93,11 @@ impl Store {
     /// # Errors
     /// [`Error::InvalidInput`] if the topic does not exist.
     pub fn delete_topic(&self, name: &str) -> Result<()> {
+        self.shared.catalog.worker.wait_for_cancelled(Lane::Topics);
+        self.delete_topic_now(name)
+    }
+
+    pub(crate) fn delete_topic_now(&self, name: &str) -> Result<()> {
         check_not_reserved(name)?;
         self.shared.catalog.delete(name)?;
         crate::handles::consumers::forget_topic(&self.shared, name)
@@ -103,7 +110,7 @@ impl Store {
 
     /// Runs the retention, compaction and checkpoints that are due, and waits for them.
     ///
-    /// The store does this in the background. Call it in programs that exit too soon for that. The space of deleted
+    /// The store does this in the background. The space of deleted
     /// segments is free when the call returns. Work that does not fit on a full disk is left for a later run.
     /// With an archive, the call also uploads, because retention deletes only archived records.
     ///

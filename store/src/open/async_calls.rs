@@ -36,6 +36,7 @@ impl Store {
     /// The same as [`topic`](Self::topic).
     pub async fn topic_async(&self, name: &str) -> Result<Topic> {
         check_not_reserved(name)?;
+        self.shared.catalog.worker.after_cancelled(Lane::Topics).await;
         match self.shared.catalog.get(name).filter(|topic| topic.logs().take(1).any(|log| log.is_open())) {
             Some(state) => Ok(Topic { state, store: self.shared.clone() }),
             None => self.topic_with_async(name, TopicConfig::new()).await,
@@ -64,7 +65,7 @@ impl Store {
     /// The same as [`delete_topic`](Self::delete_topic).
     pub async fn delete_topic_async(&self, name: &str) -> Result<()> {
         let (store, name) = (self.clone(), name.to_owned());
-        self.shared.catalog.worker.call_in(Lane::Topics, move || store.delete_topic(&name)).await
+        self.shared.catalog.worker.call_in(Lane::Topics, move || store.delete_topic_now(&name)).await
     }
 
     /// Works like [`run_maintenance`](Self::run_maintenance) without blocking the thread or other async calls.

@@ -6,6 +6,7 @@ use std::time::Duration;
 
 use kseg_io_backends::{BackendSpec, Engine, Kind, StdBackend};
 use kseg_log::file_scan::image::{DirSnapshot, DirState, check_version};
+use kseg_log::repair::unattended::repair_store;
 use kseg_log::store_api::StoreDir;
 use kseg_log::{
     ConfigOrigin, ConfigResolver, ConfigSources, DirContents, LogConfig, LogDir, LogDirOptions, ManualClock,
@@ -21,8 +22,10 @@ use crate::sync::Mutex;
 use crate::topics::catalog::Catalog;
 use crate::topics::config::{base_config, millis};
 use crate::topics::positions::{Overflow, Positions};
+use crate::topics::repair::describe;
 use crate::upkeep::maintenance::Maintenance;
 use crate::write::queue::Limits;
+use crate::write::queue::OnDamage;
 use crate::{ArchiveHook, Backend, Error, ErrorKind, ReadOnlyStore, Result, Store, backup};
 
 /// Options for opening a [`Store`]. Unlike topic settings, they are not persisted.
@@ -34,6 +37,7 @@ pub struct StoreBuilder {
     maintenance_interval: Duration,
     recovery_bytes: u64,
     truncate_corrupt: bool,
+    self_repair: bool,
     create: bool,
     archive: Option<Arc<dyn ArchiveHook>>,
 }
@@ -60,6 +64,7 @@ impl Default for StoreBuilder {
             maintenance_interval: Duration::from_secs(10),
             recovery_bytes: 256 << 20,
             truncate_corrupt: false,
+            self_repair: false,
             create: true,
             archive: None,
         }
@@ -157,7 +162,8 @@ impl StoreBuilder {
 
     /// Sets the interval between checks for retention, compaction and checkpoints. Default: 10 seconds.
     ///
-    /// The first check runs after a tenth of the interval.
+    /// The first check runs after a tenth of the interval. If the store is closed before that, and the interval is at most a
+    /// minute, the shutdown applies retention and compaction to the open topics.
     pub fn maintenance_interval(mut self, interval: Duration) -> Self {
         self.maintenance_interval = interval;
         self
@@ -166,13 +172,35 @@ impl StoreBuilder {
     /// Accepts the loss of durable records. Default: `false`.
     ///
     /// Recovery then truncates a partition at a corrupt record, and moves all later records to `.cut` files. After that or
-    /// a lost file, the store is repaired as by `kseg repair`, which reads all of it. Known offsets are not used again. By
+    /// a lost file, the partition is repaired as by `kseg repair`, which reads all of it. Known offsets are not used again. By
     /// default, a corrupt record makes opening fail, and a lost file makes its topic unavailable.
     /// An incomplete write from a crash is always truncated.
     ///
     /// It also skips the damaged parts of the journal. Intact journalled records keep their offsets.
     pub fn truncate_corrupt(mut self, allow: bool) -> Self {
         self.truncate_corrupt = allow;
+        self
+    }
+
+    /// Repairs damage as `kseg repair --write` would, for a store that has no operator. Default: `false`.
+    ///
+    /// Only the damaged batches are lost, and their offsets are not used again. [`Store::losses`] lists them. The option
+    /// takes precedence over [`truncate_corrupt`](Self::truncate_corrupt).
+    ///
+    /// | Damage is found by | Response |
+    /// |---|---|
+    /// | `open`, or the first use of a topic | The partition is repaired. After damage to a shared file, all partitions are read. |
+    /// | A reader | It records the loss and continues. The next maintenance check rewrites the segment. |
+    /// | Compaction or retention | The segment is rewritten, and the work continues. |
+    ///
+    /// Up to 2 MiB of a segment's damaged bytes are saved in a `.cut` file. The store then removes older `.cut` files beyond 64 MiB
+    /// or an eighth of the free space. A repair waits until the disk has room for a copy of the segment. An I/O error or a newer
+    /// format never causes a repair.
+    ///
+    /// If saves of positions are lost, each consumer that has not saved since returns to the start of its partition at the next
+    /// `open`, because a lost save may have moved it back.
+    pub fn self_repair(mut self, repair: bool) -> Self {
+        self.self_repair = repair;
         self
     }
 
@@ -221,7 +249,7 @@ impl StoreBuilder {
         let mut is_live_copy = false;
         let loss = match self.clone().open_once(path, Purpose::Serve, &mut is_live_copy) {
             Err(error) if self.truncate_corrupt && losses::is_loss(&error) => error,
-            Err(error) if is_live_copy && error.kind() == ErrorKind::Corrupt => error,
+            Err(error) if (is_live_copy || self.self_repair) && error.kind() == ErrorKind::Corrupt => error,
             opened => return opened,
         };
 
@@ -231,10 +259,15 @@ impl StoreBuilder {
         };
         let reason = if is_live_copy { " in a copy of a store that was open" } else { "" };
         let mut warnings = vec![format!("accepted this loss{reason}: {loss}")];
-        warnings.extend(losses::accept(backend, path)?);
+        if self.self_repair {
+            warnings.extend(describe(&repair_store(backend, path)?));
+        } else {
+            warnings.extend(losses::accept(backend, path)?);
+        }
         tracing::warn!(dir = %path.display(), ?warnings, "repaired the store");
 
         let mut store = self.open_for(path, Purpose::Serve)?;
+        warnings.extend(store.shared.catalog.limit_saved_files());
         Arc::make_mut(&mut store.recovery).warnings.splice(..0, warnings);
         Ok(store)
     }
@@ -255,6 +288,13 @@ impl StoreBuilder {
                 return Err(Error::invalid(format!("{name} must be greater than zero")));
             }
         }
+        let on_damage = match (self.self_repair, self.truncate_corrupt) {
+            (true, _) => OnDamage::Repair,
+            (false, true) => OnDamage::Truncate,
+            (false, false) => OnDamage::Report,
+        };
+        let truncates = on_damage == OnDamage::Truncate;
+
         let backend = self.open_backend(|spec| {
             // The probe writes a temporary file, so it must not run in a directory that is refused.
             backup::finish_interrupted(&StdBackend::new(), path)?;
@@ -280,7 +320,7 @@ impl StoreBuilder {
             ..LogDirOptions::new(backend.clone())
         };
         let (timer, scheduler) = (start_scheduler()?, backup::Standby::new(start_scheduler()?));
-        let dir = LogDir::open_store(path, options, self.truncate_corrupt).map_err(|error| match error {
+        let dir = LogDir::open_store(path, options, truncates).map_err(|error| match error {
             kseg_log::Error::Topics { .. } => explain(&*backend, path, error.into()),
             other => other.into(),
         })?;
@@ -297,11 +337,11 @@ impl StoreBuilder {
             reserve,
             removals,
             timer,
-            self.limits,
+            Limits { on_damage, ..self.limits },
             archive.clone().map(|archive| archive as _),
         ));
         catalog.dir.sync_before_roll();
-        if !self.truncate_corrupt {
+        if !truncates {
             catalog.dir.protect_durable_records();
         }
         let positions = Positions::new(overflow.clone());
@@ -313,7 +353,7 @@ impl StoreBuilder {
             overflow,
             closed: Mutex::new(None),
         });
-        let repairs_losses = self.truncate_corrupt || (*is_live_copy && purpose == Purpose::Serve);
+        let repairs_losses = truncates || (*is_live_copy && purpose == Purpose::Serve);
         let recovery = Arc::new(recovery::recover(&shared, &*backend, &entries, repairs_losses)?);
         shared.catalog.dir.note_identity()?;
         if purpose == Purpose::Import {
@@ -335,7 +375,13 @@ impl StoreBuilder {
         shared.catalog.dir.enable_resume_points(self.recovery_bytes);
         if !cfg!(loom) {
             scheduler.watch(&shared.catalog, &shared.positions);
-            shared.maintenance.start(&shared.scheduler, millis(self.maintenance_interval).unsigned_abs());
+            let standby = Arc::downgrade(&scheduler);
+            let is_postponed = move || standby.upgrade().is_none_or(|standby| standby.is_postponing());
+            shared.maintenance.start(
+                &shared.scheduler,
+                millis(self.maintenance_interval).unsigned_abs(),
+                Box::new(is_postponed),
+            );
         }
         Ok(Store { shared, recovery })
     }

@@ -10,6 +10,7 @@ use kseg_log::store_api::StoreLog;
 use crate::backup::{OpenStore, Source};
 use crate::handles::consumers::resolve;
 use crate::open::recovery::read_table;
+use crate::tasks::worker::Lane;
 use crate::topics::positions::Overflow;
 use crate::write::save::Table;
 use crate::{Error, Partition, ReadOnlyStore, Result, Store, Topic};
@@ -56,6 +57,7 @@ impl Store {
     /// Returns a topic without creating it.
     pub fn find_topic(&self, name: &str) -> Result<Option<Topic>> {
         let catalog = &self.shared.catalog;
+        catalog.worker.wait_for_cancelled(Lane::Topics);
         if catalog.get(name).is_none() {
             catalog.wake(name)?;
         }

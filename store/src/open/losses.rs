@@ -6,11 +6,12 @@ use std::sync::Arc;
 
 use kseg_format::Uuid;
 use kseg_log::TopicPartition;
-use kseg_log::repair::{Repair, StepKind};
+use kseg_log::repair::Repair;
 use kseg_log::store_api::{ClosedLog, StoreDir};
 
 use crate::topics::catalog::Catalog;
 use crate::topics::dormant::Dormant;
+use crate::topics::repair::describe;
 use crate::{Backend, Error, Result};
 
 /// Makes the topics of the `failed` partitions unavailable. Each use of such a topic tries to open it again.
@@ -55,18 +56,7 @@ pub(super) fn accept(backend: Arc<dyn Backend>, path: &Path) -> Result<Vec<Strin
         let mut plan = repair.plan(path)?;
         plan.apply()?;
 
-        for step in
-            plan.steps().iter().filter(|step| !matches!(step.kind, StepKind::Rebuild | StepKind::Advice))
-        {
-            let lost = step.offsets.as_ref().filter(|_| step.kind == StepKind::Lost);
-            let offsets = lost.map(|lost| format!("lost offsets {} to {}: ", lost.start, lost.end.get() - 1));
-            warnings.push(format!(
-                "{}: {}{}",
-                step.path.display(),
-                offsets.unwrap_or_default(),
-                step.message
-            ));
-        }
+        warnings.extend(describe(plan.steps()));
         if !plan.needs_second_pass() {
             break;
         }

@@ -6,15 +6,18 @@ use std::sync::Arc;
 
 use kseg_format::Uuid;
 use kseg_io_backends::Entry;
+use kseg_log::store_api::ErrorClass;
 use kseg_log::store_api::{StoreDir, ensure_all_durable, is_permission_denied};
 use kseg_log::{LoadOptions, TopicPartition};
 
+use crate::convert::from_offsets;
 use crate::handles::consumers::{remove_orphans, resolve, save};
 use crate::handles::store::Shared;
 use crate::open::losses;
 use crate::topics::catalog::{EXTRA_FOLDER, LOAD_THREADS};
 use crate::topics::dormant::Dormant;
 use crate::topics::positions::TOPIC;
+use crate::write::queue::OnDamage;
 use crate::write::save::Table;
 use crate::{Backend, Error, Reader, RecoveryReport, Result, Topic};
 
@@ -54,7 +57,24 @@ pub(crate) fn recover(
     let needed: Vec<_> = needed.into_iter().filter(|one| !dormant.contains_key(&one.topic)).collect();
     let options = LoadOptions { threads: LOAD_THREADS, ..LoadOptions::default() };
     let mut loaded = dir.load_partitions(&needed, options)?;
+    let mut warnings = Vec::new();
+    let mut damaged = BTreeSet::new();
+    for (partition, error) in std::mem::take(&mut loaded.failed) {
+        if ErrorClass::of(&error) == ErrorClass::Corrupt {
+            damaged.insert(partition.clone());
+        }
+        if let Err(error) = store.catalog.repair_and_open(&partition, error, &mut warnings) {
+            loaded.failed.push((partition, error));
+        }
+    }
+
+    let repairs_itself = store.catalog.limits.on_damage == OnDamage::Repair;
     let spares_others = |(partition, error): &(TopicPartition, kseg_log::Error)| match error {
+        // The topic's first use continues the repair.
+        _ if repairs_itself && damaged.contains(partition) => match ErrorClass::of(error) {
+            ErrorClass::Corrupt | ErrorClass::DiskFull => true,
+            _ => is_permission_denied(error),
+        },
         kseg_log::Error::Lost { .. } => !repairs_losses,
         _ => is_permission_denied(error) && partition.topic != TOPIC,
     };
@@ -68,7 +88,7 @@ pub(crate) fn recover(
     // The catalog repeats a flush that fails, and reports its error.
     drop(ensure_all_durable(&dir.loaded_logs()));
 
-    let mut warnings: Vec<_> = dir.damaged_checkpoints().iter().map(ToString::to_string).collect();
+    warnings.extend(dir.damaged_checkpoints().iter().map(ToString::to_string));
     warnings.extend_from_slice(dir.journal_losses());
     warnings.extend(dir.manifest_warning());
     warnings.extend(
@@ -101,6 +121,10 @@ pub(crate) fn recover(
     warnings.extend(present.iter().filter(is_extra).map(|partition| format!("{partition}: {EXTRA_FOLDER}")));
     warnings.extend(reconcile_positions(store)?);
     store.catalog.removals.run();
+    if !warnings.is_empty() {
+        warnings.extend(store.catalog.limit_saved_files());
+    }
+
     let report = RecoveryReport { clean_shutdown: dir.was_clean(), warnings };
     if !report.warnings.is_empty() {
         tracing::warn!(dir = %dir.path().display(), %report, "opened the store with warnings");
@@ -112,9 +136,22 @@ pub(crate) fn recover(
 /// truncated partition. Returns a warning for each lowered position.
 fn reconcile_positions(store: &Arc<Shared>) -> Result<Vec<String>> {
     let mut warnings = Vec::new();
+    let mut doubtful = BTreeSet::new();
     if let Some(topic) = store.catalog.get(TOPIC) {
         let internal = Topic { state: topic, store: store.clone() }.partition(0)?;
-        let saved = internal.read_all().and_then(|reader| read_table(reader, internal.log().dir()));
+        let read = internal.read_all().and_then(|reader| read_saves(reader, internal.log().dir()));
+        if let Ok(entries) = &read
+            && internal.queue.repairs_itself()
+        {
+            let lost = store.catalog.dir.accepted_losses().remove(internal.log().partition());
+            let lost_until =
+                lost.iter().flatten().map(|offsets| from_offsets(offsets).end).max().unwrap_or(0);
+            let older = entries
+                .iter()
+                .filter(|(key, entry)| entry.saved_at < lost_until && store.overflow.get(key).is_none());
+            doubtful.extend(older.map(|(key, _)| key.clone()));
+        }
+        let saved = read.map(to_table);
         let keys = saved.iter().flat_map(Table::keys).cloned().collect();
         // The topics stay usable, and `position` returns the error.
         let failure = saved.as_ref().err();
@@ -130,7 +167,14 @@ fn reconcile_positions(store: &Arc<Shared>) -> Result<Vec<String>> {
         remove_orphans(store, Vec::new())?;
     }
     for (key, position) in store.positions.all() {
-        if let Some((partition, end, name)) = resolve(store, &key)
+        if doubtful.contains(&key)
+            && let Some((partition, _, name)) = resolve(store, &key)
+        {
+            // A lost save may have been lower. Saving an unchanged position ends the doubt too.
+            let start = store.catalog.start_offset(&partition).min(position);
+            warnings.push(format!("{partition}: lowered position {name:?} from {position} to {start}, because later saves may be lost"));
+            save(store, &key, start)?;
+        } else if let Some((partition, end, name)) = resolve(store, &key)
             && position > end
             && !store.catalog.is_unavailable(&partition.topic)
         {
@@ -143,9 +187,23 @@ fn reconcile_positions(store: &Arc<Shared>) -> Result<Vec<String>> {
     Ok(warnings)
 }
 
+/// A position, and the offset of its record in the internal topic.
+struct SavedPosition {
+    position: u64,
+    saved_at: u64,
+}
+
 /// Reads the internal topic, whose partition is in `dir`.
-pub(super) fn read_table(mut reader: Reader, dir: &Path) -> Result<Table> {
-    let mut saved = Table::new();
+pub(super) fn read_table(reader: Reader, dir: &Path) -> Result<Table> {
+    read_saves(reader, dir).map(to_table)
+}
+
+fn to_table(saves: BTreeMap<String, SavedPosition>) -> Table {
+    saves.into_iter().map(|(key, save)| (key, save.position)).collect()
+}
+
+fn read_saves(mut reader: Reader, dir: &Path) -> Result<BTreeMap<String, SavedPosition>> {
+    let mut saved = BTreeMap::new();
     while let Some(record) = reader.next_ref()? {
         let invalid = || {
             let (dir, offset) = (dir.display(), record.offset());
@@ -156,7 +214,10 @@ pub(super) fn read_table(mut reader: Reader, dir: &Path) -> Result<Table> {
         };
         let key = record.key().and_then(|key| str::from_utf8(key).ok()).ok_or_else(invalid)?;
         match record.value().map(|value| str::from_utf8(value).ok()?.parse().ok()) {
-            Some(position) => saved.insert(key.to_owned(), position.ok_or_else(invalid)?),
+            Some(position) => saved.insert(
+                key.to_owned(),
+                SavedPosition { position: position.ok_or_else(invalid)?, saved_at: record.offset() },
+            ),
             None => saved.remove(key),
         };
     }

@@ -70,10 +70,23 @@ impl Partition {
             match search() {
                 // Retention has removed the record, or moved it to the part that was searched first.
                 Err(_) if self.start_offset() != start => {}
+                Err(error) if error.kind() == crate::ErrorKind::Corrupt => return self.scan_since(time),
                 Ok(_) if self.queue.offload.is_some() && self.log().log_start_offset() != local_start => {}
                 reader => return reader,
             }
         }
+    }
+
+    /// Works like [`read_since`](Self::read_since) without the time index, whose search stops at any damage.
+    #[cold]
+    fn scan_since(&self, time: kseg_format::Timestamp) -> Result<Reader> {
+        let mut reader = self.read_all()?;
+        while let Some(record) = reader.next_ref()? {
+            if record.0.timestamp() >= Some(time) {
+                return self.read_from(record.offset());
+            }
+        }
+        Ok(reader)
     }
 
     /// Returns the record at `offset`, or `None` if it was removed or has not been acknowledged yet.
@@ -108,7 +121,7 @@ impl Partition {
         let mut cursor = Box::new(Cursor::of(self, offset, None)?);
 
         let is_filled = poll_fn(|context| cursor.poll_fill(context)).await;
-        if !(is_filled && cursor.advance_buffered()?) {
+        if !(is_filled && cursor.advance_buffered()) {
             let has_record;
             (has_record, cursor) = Load::start(self, cursor).await;
             if !has_record? {
@@ -142,7 +155,8 @@ impl Partition {
 /// Reads block on disk I/O; async code should use [`Partition::stream_from`].
 ///
 /// If retention deletes records before the reader reaches them, it returns [`Error::OffsetOutOfRange`] with
-/// the offset to resume from. The iterator ends after any error.
+/// the offset to resume from. An error about damage has a [resume offset](Error::resume_offset) too. The iterator
+/// ends after any error.
 ///
 /// Compaction may remove an unread record whose key was written again after the reader was created. A reader
 /// that has skipped compacted offsets therefore also reads the segments completed since then, and misses no

@@ -17,6 +17,8 @@ use crate::sync::{Mutex, spawn};
 pub(crate) struct Worker {
     /// Indexed by [`Lane`]. `None` while no thread runs.
     lanes: [Arc<Mutex<Option<VecDeque<Task>>>>; 4],
+    /// The number of calls in each lane whose futures were dropped, and that have not finished.
+    cancelled: [Arc<Mutex<usize>>; 4],
 }
 
 /// A queue of the worker. Long calls have their own, so that they do not delay short ones.
@@ -26,6 +28,36 @@ pub(crate) enum Lane {
     Topics,
     Maintenance,
     Close,
+}
+
+/// The state that a call shares with its task.
+struct Slot<T> {
+    result: Option<std::thread::Result<T>>,
+    waker: Waker,
+    state: CallState,
+}
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+enum CallState {
+    Awaited,
+    Cancelled,
+    Finished,
+}
+
+/// A guard that counts its call as cancelled if it is dropped before the task has finished.
+struct Call<'w, T> {
+    slot: Arc<Mutex<Slot<T>>>,
+    cancelled: &'w Mutex<usize>,
+}
+
+impl<T> Drop for Call<'_, T> {
+    fn drop(&mut self) {
+        let mut slot = self.slot.lock();
+        if slot.state == CallState::Awaited {
+            slot.state = CallState::Cancelled;
+            *self.cancelled.lock() += 1;
+        }
+    }
 }
 
 impl Worker {
@@ -45,21 +77,53 @@ impl Worker {
         lane: Lane,
         work: impl FnOnce() -> T + Send + 'static,
     ) -> T {
-        let slot = Arc::new(Mutex::new((None, Waker::noop().clone())));
-        let task_slot = slot.clone();
+        let slot = Arc::new(Mutex::new(Slot {
+            result: None,
+            waker: Waker::noop().clone(),
+            state: CallState::Awaited,
+        }));
+        let call = Call { slot: Arc::clone(&slot), cancelled: &self.cancelled[lane as usize] };
+        let cancelled = Arc::clone(&self.cancelled[lane as usize]);
+
         let task = move || {
             let result = catch_unwind(AssertUnwindSafe(work));
-            let (_, waker) = std::mem::replace(&mut *task_slot.lock(), (Some(result), Waker::noop().clone()));
+            let mut slot = slot.lock();
+            slot.result = Some(result);
+            if std::mem::replace(&mut slot.state, CallState::Finished) == CallState::Cancelled {
+                *cancelled.lock() -= 1;
+            }
+
+            let waker = std::mem::replace(&mut slot.waker, Waker::noop().clone());
+            drop(slot);
             waker.wake();
         };
         self.run(lane, Box::new(task));
+
         poll_fn(|context| {
-            let (result, waker) = &mut *slot.lock();
-            waker.clone_from(context.waker());
-            result.take().map_or(Poll::Pending, Poll::Ready)
+            let mut slot = call.slot.lock();
+            slot.waker.clone_from(context.waker());
+            slot.result.take().map_or(Poll::Pending, Poll::Ready)
         })
         .await
         .unwrap_or_else(|panic| resume_unwind(panic))
+    }
+
+    /// Waits for the cancelled calls in `lane`. A call that does not use the lane could otherwise overtake them.
+    pub(crate) async fn after_cancelled(&self, lane: Lane) {
+        if self.has_cancelled(lane) {
+            Box::pin(self.call_in(lane, || ())).await;
+        }
+    }
+
+    /// Works like [`after_cancelled`](Self::after_cancelled), and blocks. A task of that lane must not call it.
+    pub(crate) fn wait_for_cancelled(&self, lane: Lane) {
+        if self.has_cancelled(lane) {
+            crate::sync::block_on(self.call_in(lane, || ()));
+        }
+    }
+
+    fn has_cancelled(&self, lane: Lane) -> bool {
+        *self.cancelled[lane as usize].lock() > 0
     }
 
     /// Queues `task`. Runs it on the calling thread if no thread can be started.

@@ -42,7 +42,7 @@ pub(crate) struct Catalog {
     pub(crate) timer: Arc<dyn Scheduler>,
     pub(crate) worker: Worker,
     pub(crate) archive: Option<Arc<dyn Remote>>,
-    limits: Limits,
+    pub(crate) limits: Limits,
     /// Whether the catalog is closed. Held while a topic is created, altered or deleted.
     pub(crate) closed: Mutex<bool>,
     /// The marker of each topic whose deletion is not finished. Changed only while `closed` is held.
@@ -305,7 +305,7 @@ impl Catalog {
     }
 
     /// Returns whether the topic's current settings, inherited ones included, enable compaction.
-    fn compacts(&self, name: &str) -> bool {
+    pub(crate) fn compacts(&self, name: &str) -> bool {
         self.dir.config_of(name).is_ok_and(|config| config.cleanup_policy.compact)
     }
 

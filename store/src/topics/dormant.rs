@@ -7,6 +7,7 @@ use kseg_log::store_api::{ClosedLog, StoreLog};
 use kseg_log::{Isolation, LoadReport, Log, TopicPartition};
 
 use crate::topics::catalog::Catalog;
+use crate::write::queue::OnDamage;
 use crate::{Error, ErrorKind, Result};
 
 /// A topic whose logs are not open.
@@ -49,6 +50,14 @@ impl Catalog {
         (found.to_string() == id).then_some(end.get().unsigned_abs())
     }
 
+    /// Returns the start offset of a partition, or 0 if it does not exist.
+    pub(crate) fn start_offset(&self, partition: &TopicPartition) -> u64 {
+        let (topics, index) = (self.topics.lock(), partition.partition.unsigned_abs());
+        let open = || Some(topics.open.get(&partition.topic)?.queues.get(&index)?.start_offset());
+        let dormant = || Some(topics.dormant.get(&partition.topic)?.logs.get(index as usize)?.start);
+        open().or_else(dormant).map_or(0, |start| start.get().unsigned_abs())
+    }
+
     /// Returns the reason why a dormant topic could not be opened.
     pub(crate) fn failure(&self, name: &str) -> Option<String> {
         self.topics.lock().failed.get(name).cloned()
@@ -79,15 +88,38 @@ impl Catalog {
 
     fn open_dormant(&self, partition: &TopicPartition) -> Result<Arc<Log>> {
         let folder = self.dir.path().join(partition.to_string());
-        let Some(log) = self.dir.get(partition)? else {
+        let mut warnings = Vec::new();
+        let opened = match self.dir.get(partition) {
+            Err(error) => self.repair_and_open(partition, error, &mut warnings).map(Some),
+            // The manifest knows of no records in it.
+            Ok(None) if self.limits.on_damage == OnDamage::Repair => {
+                self.dir.get_or_create(partition, None).map(Some)
+            }
+            opened => opened,
+        };
+        self.report_repairs(warnings);
+
+        let Some(log) = opened? else {
             let what = format!("{}: the folder was removed while the store was open", folder.display());
             return Err(Error::with_kind(ErrorKind::Corrupt, what));
         };
         let harmless = harmless_warnings(log.load_report());
-        for line in log.load_report().to_string().lines().filter(|line| !harmless.contains(line)) {
-            self.errors.push(Error::with_kind(ErrorKind::Corrupt, format!("{partition}: {line}")));
-        }
+        let report = log.load_report().to_string();
+        let lines = report.lines().filter(|line| !harmless.contains(line));
+        self.report_repairs(lines.map(|line| format!("{partition}: {line}")).collect());
         Ok(log)
+    }
+
+    /// In a store that repairs itself, a repair is no error. `Store::losses` has its cost.
+    fn report_repairs(&self, warnings: Vec<String>) {
+        if self.limits.on_damage != OnDamage::Repair {
+            warnings
+                .iter()
+                .for_each(|warning| self.errors.push(Error::with_kind(ErrorKind::Corrupt, warning)));
+        } else if !warnings.is_empty() {
+            tracing::warn!(?warnings, "repaired a partition");
+            self.limit_saved_files();
+        }
     }
 
     /// Opens all dormant topics. No topic becomes dormant afterwards.

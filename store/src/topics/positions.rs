@@ -17,7 +17,7 @@ use crate::write::save::{Save, Saved, Table};
 use crate::{Error, Result, TopicConfig};
 
 /// The internal topic. The first save creates it.
-pub const TOPIC: &str = "__kseg_positions";
+pub const TOPIC: &str = kseg_log::own_files::POSITIONS_TOPIC;
 
 /// The saved positions. A commit of the internal topic updates them, so reading them needs no I/O.
 pub(crate) struct Positions {
@@ -88,6 +88,9 @@ impl Positions {
 
     /// Durably removes a position. Returns whether it existed.
     pub(crate) fn delete(self: &Arc<Self>, catalog: &Catalog, key: &str) -> Result<bool> {
+        // A cancelled save may still be queued.
+        catalog.get(TOPIC).iter().flat_map(|topic| topic.queues.values()).for_each(Queue::commit_queued);
+
         let existed = self.get(key)?.is_some();
         let remove_from_topic = || {
             let is_in_topic = self.saved.lock().as_ref().is_ok_and(|saved| saved.contains_key(key));

@@ -5,9 +5,11 @@ use std::sync::Arc;
 
 use kseg_cleaner::{Cleaner, Manager, ManagerOptions, Rules, Sections};
 use kseg_format::{Offset, Timestamp, Uuid};
+use kseg_log::store_api::ErrorClass;
 use kseg_log::store_api::StoreLog;
 use kseg_log::{Log, LogConfig, Scheduler, SystemClock, TopicPartition};
 
+use super::repair::{Repairs, repair_known};
 use crate::space::reserve::Permit;
 use crate::sync::{AtomicBool, Mutex, Ordering};
 use crate::topics::catalog::Catalog;
@@ -16,12 +18,26 @@ use crate::topics::positions::Positions;
 use crate::topics::retention::{SEGMENTS_PER_LIMIT, retention_limits};
 use crate::upkeep::deletion;
 use crate::upkeep::oversized;
+use crate::write::queue::Queue;
 use crate::{Backend, Error, ErrorKind, Result};
 
 /// The age at which the active segment of a compacted log is rolled.
 const COMPACTION_ROLL_MS: i64 = 60 * 60 * 1000;
 /// The smallest active segment of a compacted log that is rolled because of its size.
 const COMPACTION_ROLL_BYTES: u64 = 1 << 20;
+/// The longest interval at which a shutdown makes up for the first run. A longer one is a way to switch maintenance off.
+const CATCH_UP_INTERVAL_MS: u64 = 60_000;
+
+/// Returns whether the store is a backup whose records must not expire.
+type IsPostponed = Box<dyn Fn() -> bool + Send>;
+
+/// The work of a run.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+enum Work {
+    All,
+    /// Only the open topics with retention or compaction, without a checkpoint.
+    Limits,
+}
 
 pub(crate) struct Maintenance {
     catalog: Arc<Catalog>,
@@ -36,6 +52,9 @@ pub(crate) struct Maintenance {
 #[derive(Default)]
 struct State {
     stopped: bool,
+    /// Set until the first run, if a shutdown before it must apply the limits.
+    catch_up: Option<IsPostponed>,
+    repairs: Repairs,
     /// Whether the dormant topics that need maintenance have been opened.
     has_woken: bool,
     /// The offsets of all logs at the last checkpoint.
@@ -58,8 +77,26 @@ impl Maintenance {
         Ok(Arc::new(Maintenance { catalog, positions, manager, is_stopping, state }))
     }
 
-    pub(crate) fn start(self: &Arc<Self>, scheduler: &Arc<dyn Scheduler>, interval_ms: u64) {
+    pub(crate) fn start(
+        self: &Arc<Self>,
+        scheduler: &Arc<dyn Scheduler>,
+        interval_ms: u64,
+        is_postponed: IsPostponed,
+    ) {
         self.catalog.dir.set_compaction(Some(self.manager.clone()));
+        if interval_ms <= CATCH_UP_INTERVAL_MS {
+            let mut state = self.state.lock();
+            state.catch_up = Some(is_postponed);
+
+            // The program may never get as far as a run or a shutdown.
+            let is_oversized = |queue: &Arc<Queue>| {
+                queue.offload.is_none() && oversized::excess_bytes(queue.log()).is_some()
+            };
+            if !self.catalog.dir.was_clean() && self.queues().iter().any(is_oversized) {
+                self.catch_up(&mut state);
+            }
+        }
+
         self.schedule(scheduler, interval_ms.div_ceil(10), interval_ms);
     }
 
@@ -70,7 +107,9 @@ impl Maintenance {
             if state.stopped || this.catalog.dir.offline().is_some() {
                 return;
             }
-            this.run_locked(&mut state).into_iter().for_each(|error| this.catalog.errors.push(error));
+            this.run_locked(&mut state, Work::All)
+                .into_iter()
+                .for_each(|error| this.catalog.errors.push(error));
             this.positions
                 .drain_if_space(&this.catalog)
                 .unwrap_or_else(|error| this.catalog.errors.push(error));
@@ -85,8 +124,54 @@ impl Maintenance {
     /// Aborts a running compaction, waits for the current run and prevents further ones.
     pub(crate) fn stop(&self) {
         self.is_stopping.store(true, Ordering::Relaxed);
+        if let Some(mut state) = self.state.try_lock() {
+            self.catch_up(&mut state);
+        }
         self.catalog.dir.set_compaction(None);
-        self.state.lock().stopped = true;
+
+        let mut state = self.state.lock();
+        state.stopped = true;
+        state.catch_up = None;
+        for queue in self.queues().iter().filter(|queue| queue.repairs_itself()) {
+            // The loss is recorded, and the next reader finds the damage again.
+            if let Err(error) = repair_known(&self.catalog, queue) {
+                tracing::warn!(%error, "cannot repair a partition before the shutdown");
+            }
+        }
+    }
+
+    /// Applies the limits if no run has done so. The caller has not asked for that, so errors are only logged.
+    fn catch_up(&self, state: &mut State) {
+        if self.catalog.dir.offline().is_some()
+            || state.catch_up.as_ref().is_none_or(|is_postponed| is_postponed())
+        {
+            return;
+        }
+        for error in self.run_locked(state, Work::Limits) {
+            tracing::warn!(%error, "cannot apply retention or compaction");
+        }
+    }
+
+    fn queues(&self) -> Vec<Arc<Queue>> {
+        self.catalog.topics().iter().flat_map(|topic| topic.queues.values().cloned()).collect()
+    }
+
+    /// Searches for the damage that has stopped a backup, and returns whether the store's options allowed a repair.
+    pub(crate) fn repair_all(&self) -> Result<bool> {
+        let _state = self.state.lock();
+        let mut has_changed = false;
+
+        for queue in self.queues() {
+            deletion::store_journalled(&self.catalog, &queue)?;
+            let end =
+                if queue.repairs_itself() { Offset::new(i64::MAX) } else { queue.log().log_start_offset() };
+            queue.damage.search(queue.log(), end)?;
+            if repair_known(&self.catalog, &queue)? {
+                self.manager.clear_uncleanable(queue.log().partition());
+                has_changed = true;
+            }
+        }
+        Ok(has_changed)
     }
 
     /// Waits for the current run, and calls `work` before the next one starts.
@@ -100,26 +185,75 @@ impl Maintenance {
         if state.stopped {
             return Err(self.catalog.closed_error());
         }
-        let errors = self.run_locked(&mut state).into_iter();
+        let errors = self.run_locked(&mut state, Work::All).into_iter();
         Error::combine(errors.filter_map(|error| self.catalog.unless_disk_full(Err(error)).err()).collect())
     }
 
-    fn run_locked(&self, state: &mut State) -> Vec<Error> {
-        let (mut errors, mut offsets) = (Vec::new(), Vec::new());
-        let mut compactable = 0;
-        let mut failed = Vec::new();
-        while self.catalog.reserve.restore_blocks() {}
-        errors.extend(self.catalog.finish_deletions().err());
-        if !state.has_woken {
+    fn run_locked(&self, state: &mut State, work: Work) -> Vec<Error> {
+        let mut errors = Vec::new();
+        if work == Work::All {
+            state.catch_up = None;
+            while self.catalog.reserve.restore_blocks() {}
+            errors.extend(self.catalog.finish_deletions().err());
+        }
+        if work == Work::All && !state.has_woken {
             let failed = self.wake_managed();
             state.has_woken = failed.is_empty();
             errors.extend(failed);
         }
+
+        let mut failed = self.maintain_partitions(state, work, &mut errors);
+        if self.search_failed(state, &failed) {
+            failed = self.maintain_partitions(state, work, &mut errors);
+        }
+
+        self.note_outcomes(&failed);
+        errors.extend(failed.into_iter().map(|(_, error)| error));
+        errors
+    }
+
+    /// Searches the partitions whose maintenance has met damage. Returns whether that work may succeed now.
+    fn search_failed(&self, state: &mut State, failed: &[(TopicPartition, Error)]) -> bool {
+        let mut has_news = false;
+        for (partition, error) in failed.iter().filter(|(_, error)| error.kind() == ErrorKind::Corrupt) {
+            let Some(topic) = self.catalog.get(&partition.topic) else { continue };
+            let Some(queue) = topic.queues.get(&partition.partition.unsigned_abs()) else { continue };
+
+            // After a failed search, the next compaction must meet the damage again.
+            let searched = state.repairs.search(queue, error);
+            if !matches!(searched, Ok(false)) {
+                self.manager.clear_uncleanable(partition);
+            }
+            has_news |= matches!(searched, Ok(true));
+        }
+        has_news
+    }
+
+    /// Returns the errors of single partitions, and adds the others to `errors`.
+    fn maintain_partitions(
+        &self,
+        state: &mut State,
+        work: Work,
+        errors: &mut Vec<Error>,
+    ) -> Vec<(TopicPartition, Error)> {
+        let mut offsets = Vec::new();
+        let mut compactable = 0;
+        let mut failed = Vec::new();
+
+        state.repairs.forget_deleted(&self.catalog);
         state.clean.retain(|partition, _| self.catalog.get(&partition.topic).is_some());
         for topic in self.catalog.topics() {
             for queue in topic.queues.values() {
                 let log = queue.log();
-                let stored = deletion::store_journalled(&self.catalog, queue);
+                if work == Work::Limits && !is_managed(&log.config(), queue.offload.is_some()) {
+                    continue;
+                }
+
+                let repaired = state.repairs.repair(&self.catalog, queue);
+                if matches!(repaired, Ok(true)) {
+                    self.manager.clear_uncleanable(log.partition());
+                }
+                let stored = repaired.and(deletion::store_journalled(&self.catalog, queue));
                 let _reclaiming = queue.reclaiming.lock();
                 // With an archive, the uploader applies the retention limits.
                 let archived = queue.offload.is_some();
@@ -148,7 +282,7 @@ impl Maintenance {
             }
         }
         // A checkpoint only shortens recovery, so it does not use the reserve.
-        if offsets != state.checkpointed {
+        if work == Work::All && offsets != state.checkpointed {
             match self.catalog.dir.checkpoint() {
                 Ok(()) => state.checkpointed = offsets,
                 Err(error) => errors.push(error.into()),
@@ -169,9 +303,7 @@ impl Maintenance {
             self.catalog.free_space();
         }
         self.catalog.free_space();
-        self.note_outcomes(&failed);
-        errors.extend(failed.into_iter().map(|(_, error)| error));
-        errors
+        failed
     }
 
     /// Updates the state of each partition after a run.
@@ -262,6 +394,10 @@ fn needs_roll(log: &Log, archived: bool) -> Result<bool> {
     if size == 0 || max_age_ms == i64::MAX || size > max_size {
         return Ok(size > max_size);
     }
-    let first_ms = log.active_first_timestamp()?.map(Timestamp::get);
+    let first_ms = match log.active_first_timestamp() {
+        // The age is unknown, and a new segment lets this one expire.
+        Err(error) if ErrorClass::of(&error) == ErrorClass::Corrupt => return Ok(true),
+        first => first?.map(Timestamp::get),
+    };
     Ok(first_ms.is_some_and(|ms| log.now_ms().saturating_sub(ms) >= max_age_ms.min(config.segment_ms)))
 }

@@ -13,7 +13,7 @@ const CHUNK_BYTES: usize = 1 << 20;
 
 /// Returns the number of bytes above the size limit, if the log exceeds both twice the limit and the limit plus one
 /// minimum segment.
-fn excess_bytes(log: &Log) -> Option<u64> {
+pub(super) fn excess_bytes(log: &Log) -> Option<u64> {
     let config = log.config();
     let limit = config.retention_size_max().filter(|_| config.cleanup_policy.delete)?;
     Some(log.size().saturating_sub(limit))

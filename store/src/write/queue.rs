@@ -33,6 +33,7 @@ use std::ops::Range;
 use std::sync::{Arc, Weak};
 use std::task::Waker;
 
+use kseg_log::repair::unattended::KnownDamage;
 use kseg_log::store_api::{Deletions, SHARED_BYTES_MAX, StoreLog};
 use kseg_log::{Log, Offset, Scheduler};
 
@@ -63,11 +64,28 @@ pub(crate) struct Limits {
     pub(crate) journal_bytes: u64,
     /// The memory for records that are in the journal and not yet in their segments.
     pub(crate) tail_bytes: usize,
+    pub(crate) on_damage: OnDamage,
+}
+
+/// The response to damaged or missing records.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) enum OnDamage {
+    Report,
+    /// See [`truncate_corrupt`](crate::StoreBuilder::truncate_corrupt).
+    Truncate,
+    /// See [`self_repair`](crate::StoreBuilder::self_repair).
+    Repair,
 }
 
 impl Default for Limits {
     fn default() -> Self {
-        Limits { batch_bytes: 64 << 10, queue_bytes: 1 << 20, journal_bytes: 128 << 20, tail_bytes: 32 << 20 }
+        Limits {
+            batch_bytes: 64 << 10,
+            queue_bytes: 1 << 20,
+            journal_bytes: 128 << 20,
+            tail_bytes: 32 << 20,
+            on_damage: OnDamage::Report,
+        }
     }
 }
 
@@ -81,6 +99,7 @@ pub(crate) struct Queue {
     state: Mutex<State>,
     /// Held while old segments are deleted or shrunk.
     pub(crate) reclaiming: Mutex<()>,
+    pub(crate) damage: KnownDamage,
     pub(crate) offload: Option<Arc<Offload>>,
     /// The records that the partition's streams share, while it has any.
     pub(crate) recent: Mutex<Weak<Recent>>,
@@ -244,6 +263,7 @@ impl Queue {
                 limits,
                 state: Mutex::new(state),
                 reclaiming: Mutex::default(),
+                damage: KnownDamage::default(),
                 offload,
                 recent: Mutex::default(),
             }
@@ -257,6 +277,10 @@ impl Queue {
     /// Returns the first offset that has not been deleted, which may be only in the archive.
     pub(crate) fn start_offset(&self) -> Offset {
         self.offload.as_ref().map_or_else(|| self.log.readable_start(), |offload| offload.starts().0)
+    }
+
+    pub(crate) fn repairs_itself(&self) -> bool {
+        self.limits.on_damage == OnDamage::Repair
     }
 
     pub(crate) fn timer(&self) -> &Arc<dyn Scheduler> {

@@ -88,7 +88,8 @@ impl<'a> Record<'a> {
 
     /// Sets the timestamp, rounded down to a millisecond. Default: the time of the append.
     ///
-    /// The append fails if it is before 1970 or, by default, more than an hour in the future.
+    /// The append fails if it is before 1970 or, by default, more than an hour in the future and later than all records
+    /// that the store has returned. Stored records can therefore be copied after the clock was set back.
     pub fn timestamp(mut self, time: SystemTime) -> Self {
         let millis = |time: std::time::Duration| i64::try_from(time.as_millis()).unwrap_or(i64::MAX);
         // -1 would be accepted as "no timestamp".

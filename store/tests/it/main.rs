@@ -41,4 +41,5 @@ mod subscribers;
 mod sweep;
 mod topics;
 mod transactions;
+mod unattended;
 mod zeroed;

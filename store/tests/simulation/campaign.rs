@@ -9,7 +9,6 @@ use parking_lot::Mutex;
 
 use crate::coverage::{RARE_PATHS, RarePath};
 use crate::driver::execute;
-use crate::expected::known_fault;
 use crate::plan::Plan;
 use crate::run::{Outcome, Violation};
 
@@ -20,8 +19,6 @@ const SHRINK_RUNS: u32 = 200;
 pub(crate) struct Summary {
     pub(crate) failed: Vec<u64>,
     passed: u64,
-    /// The seeds that ended at each known fault.
-    known: BTreeMap<&'static str, Vec<u64>>,
     /// The number of seeds that reached each path.
     paths: BTreeMap<RarePath, u64>,
     time: Duration,
@@ -68,10 +65,10 @@ fn print_history(plan: Plan) {
 fn shrink(mut plan: Plan) -> Plan {
     let failure = |plan: &Plan| {
         let outcome = execute(plan);
-        let known = known_fault(&plan.config, &outcome);
+
         let Violation { rule, message } = outcome.violation?;
         let words = message.split(' ').filter(|word| word.chars().all(char::is_alphabetic));
-        Some((rule, known, words.take(8).collect::<String>()))
+        Some((rule, words.take(8).collect::<String>()))
     };
     let Some(original) = failure(&plan) else { return plan };
 
@@ -98,10 +95,9 @@ impl Summary {
     fn add(&mut self, plan: &Plan, outcome: &Outcome) {
         outcome.paths.iter().for_each(|&path| *self.paths.entry(path).or_default() += 1);
 
-        match (&outcome.violation, known_fault(&plan.config, outcome)) {
-            (None, _) => self.passed += 1,
-            (Some(_), Some(name)) => self.known.entry(name).or_default().push(plan.seed),
-            (Some(Violation { rule, message }), None) => {
+        match &outcome.violation {
+            None => self.passed += 1,
+            Some(Violation { rule, message }) => {
                 let damage: Vec<_> = outcome.damage.iter().map(|damage| damage.target).collect();
                 println!(
                     "seed {} violates {rule:?} with damage {damage:?}: {}",
@@ -124,22 +120,8 @@ impl fmt::Display for Summary {
         for (path, description) in RARE_PATHS {
             writeln!(f, "{:6}  {description}", self.paths.get(path).unwrap_or(&0))?;
         }
-        for (name, seeds) in &self.known {
-            writeln!(
-                f,
-                "{:6}  known fault {name}, first with seed {}",
-                seeds.len(),
-                seeds.iter().min().unwrap()
-            )?;
-        }
 
-        let known: usize = self.known.values().map(Vec::len).sum();
-        let rate = (self.passed as usize + known + self.failed.len()) as f64 * 60.0 / self.time.as_secs_f64();
-        write!(
-            f,
-            "{} passed, {known} met a known fault, {} failed; {rate:.0} seeds per minute",
-            self.passed,
-            self.failed.len()
-        )
+        let rate = (self.passed as usize + self.failed.len()) as f64 * 60.0 / self.time.as_secs_f64();
+        write!(f, "{} passed, {} failed; {rate:.0} seeds per minute", self.passed, self.failed.len())
     }
 }

@@ -112,13 +112,16 @@ impl Driver {
         let (run, rng) = (&self.run, &mut self.rng);
         let was_closed = std::mem::take(&mut self.is_closed);
         let journal_size = rng.pick(&run.config.journal_sizes);
-        let truncates = run.config.operator == Operator::Absent;
+        let truncates = run.config.operator == Operator::Truncates;
+        let repairs_itself = run.config.operator == Operator::Absent;
+        run.oracle.get().repairs_itself = repairs_itself;
         run.note(format_args!("open with a journal of {journal_size} bytes"));
 
         let options = Store::builder()
             .custom_backend(run.start_writer())
             .maintenance_interval(run.config.maintenance_interval)
             .truncate_corrupt(truncates)
+            .self_repair(repairs_itself)
             .journal_size(journal_size)
             .recovery_size(rng.pick(&[0, 64 << 10, 4 << 20, 256 << 20]))
             .write_buffer_size(rng.pick(&[16 << 10, 32 << 20, 32 << 20]))
@@ -136,6 +139,7 @@ impl Driver {
         let store = opened?;
         self.refusals = 0;
         self.check_warnings(&store, was_closed);
+        self.run.report_losses(&store);
 
         // Reading would open the topics that a large store leaves closed.
         let is_known = was_closed && !self.run.is_damaged();
@@ -167,6 +171,7 @@ impl Driver {
             self.run.explain(&error);
         }
 
+        self.run.report_losses(store);
         self.run.judge(|oracle| oracle.recover(&view));
         Ok(())
     }
@@ -188,7 +193,10 @@ impl Driver {
     fn respond_to_refusal(&mut self, error: &Error, was_closed: bool) {
         let oracle = self.run.oracle.get();
         let mut harmful = oracle.damage.iter().filter(|damage| !oracle.is_harmless(damage));
-        let is_documented = harmful.any(|damage| !was_closed || damage.target != Target::Segment);
+        // After a clean shutdown, only the end of a log is checked.
+        let is_at_end = ["durable", "to end at offset"].iter().any(|words| error.to_string().contains(words));
+        let is_documented = !oracle.repairs_itself
+            && harmful.any(|damage| !was_closed || damage.target != Target::Segment || is_at_end);
         drop(oracle);
 
         self.refusals += 1;
@@ -196,7 +204,7 @@ impl Driver {
             self.run.fail(Rule::Opens, error);
         } else if self.refusals > RESTARTS {
             self.run.fail(Rule::Progress, format_args!("the store never opens: {error}"));
-        } else if self.run.config.operator == Operator::Repairs {
+        } else {
             self.repair();
         }
     }

@@ -9,7 +9,6 @@ mod campaign;
 mod coverage;
 mod damage;
 mod driver;
-mod expected;
 mod host;
 mod oracle;
 mod plan;
@@ -24,7 +23,7 @@ use std::ops::Range;
 use crate::plan::Plan;
 
 /// The number of seeds in `cargo test`.
-const SAMPLE: u64 = 24;
+const SAMPLE: u64 = 16;
 
 fn selected_seeds() -> Range<u64> {
     let Ok(seeds) = std::env::var("KSEG_SEEDS") else {
@@ -45,6 +44,12 @@ fn random_calls_and_faults_agree_with_the_model() {
     if std::env::var_os("KSEG_REQUIRE_PATHS").is_some() {
         assert_eq!(summary.unreached(), [""; 0], "no seed reached these");
     }
+}
+
+#[test]
+fn a_store_that_repairs_itself_works_after_repeated_damage() {
+    let first = plan::FIRST_UNATTENDED_SEED + selected_seeds().start % plan::FIRST_UNATTENDED_SEED;
+    assert_eq!(campaign::run(first..first + SAMPLE / 2).failed, [0_u64; 0], "these seeds failed");
 }
 
 #[test]

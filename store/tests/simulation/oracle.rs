@@ -7,12 +7,13 @@ mod partition;
 mod register;
 mod store;
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::{BTreeMap, BTreeSet, HashSet};
 use std::fmt;
 use std::time::SystemTime;
 
 use kseg_io_backends::env;
 use kseg_store::Durability;
+use kseg_store::Loss;
 
 pub(crate) use self::partition::{Demand, PartitionView};
 pub(crate) use self::register::Tick;
@@ -41,8 +42,12 @@ pub(crate) struct Oracle {
     pub(crate) damage: Vec<Damage>,
     /// When earlier damage was last forgotten.
     pub(crate) healthy_since: Tick,
+    /// Whether the store repairs itself, and must therefore list each lost offset.
+    pub(crate) repairs_itself: bool,
     /// The errors and warnings since that damage.
-    reports: Vec<String>,
+    pub(crate) reports: Vec<String>,
+    /// The store's typed reports.
+    losses: HashSet<Loss>,
     /// Whether the manifest may lack records or its seal, because of a fault since the last clean shutdown without damage.
     pub(crate) may_lack_claims: bool,
     /// When a writer last began to end.
@@ -358,6 +363,21 @@ impl Oracle {
         if !self.damage.is_empty() {
             self.reports.push(message);
         }
+    }
+
+    pub(crate) fn note_losses(&mut self, losses: Vec<Loss>) -> Verdict {
+        for loss in losses {
+            let has_had_damage = !self.damage.is_empty() || self.healthy_since > 0;
+            require!(NoFalseAlarm, has_had_damage, "an undamaged store reports {loss}");
+            let is_compacted = ["table", "__kseg_positions"].contains(&&*loss.topic);
+            require!(
+                Records,
+                loss.keys_may_be_stale == is_compacted || self.has_deletion(&loss.topic, 0),
+                "wrong report {loss:?}"
+            );
+            self.losses.insert(loss);
+        }
+        Ok(())
     }
 
     /// Records that the store is healthy again, so that earlier damage explains nothing from now on.

@@ -7,6 +7,9 @@ use fastrand::Rng;
 pub(crate) const HOUR: Duration = Duration::from_secs(3600);
 pub(crate) const DAY: Duration = Duration::from_secs(24 * 3600);
 
+/// From this seed on, the store repairs itself and is damaged repeatedly.
+pub(crate) const FIRST_UNATTENDED_SEED: u64 = 1_000_000_000;
+
 /// The backends whose appenders the disk imitates. Small chunks put several writes in flight.
 const BACKENDS: [&str; 9] = [
     kseg_store::StoreBuilder::DEFAULT_BACKEND,
@@ -56,7 +59,9 @@ pub(crate) struct Config {
 pub(crate) enum Operator {
     /// A person closes the store and runs `kseg repair --write`.
     Repairs,
-    /// The program always opens the store with `truncate_corrupt`, and can only restart.
+    /// The program always opens the store with `truncate_corrupt`, and a person repairs the rest.
+    Truncates,
+    /// The program always opens the store with `self_repair`, and can only restart.
     Absent,
 }
 
@@ -175,8 +180,15 @@ impl Choose for Rng {
 impl Plan {
     pub(crate) fn new(seed: u64) -> Plan {
         let rng = &mut Rng::with_seed(seed);
-        let config = Config::new(rng);
-        let actions = enabled_actions(rng, &config);
+        let mut config = Config::new(rng);
+        let mut actions = enabled_actions(rng, &config);
+        if seed >= FIRST_UNATTENDED_SEED {
+            config.operator = Operator::Absent;
+            let restart = Action::Restart(rng.pick(&[Stop::Close, Stop::Kill]), Some(Trouble::Damage));
+            let extra = [Action::Arm(Trouble::Damage), restart, Action::Settle];
+            actions.extend(extra.repeat(actions.len().div_ceil(40)));
+        }
+
         let overlap_percent = rng.pick(&[0, 20, 70]);
         let length = rng.pick(&[30, 60, 120]) / if config.is_wide { 2 } else { 1 };
 
@@ -208,7 +220,7 @@ impl Config {
             cancels: rng.one_in(4),
             stalls: rng.one_in(3),
             has_short_runs: rng.one_in(16),
-            operator: rng.pick(&[Operator::Repairs, Operator::Absent]),
+            operator: rng.pick(&[Operator::Repairs, Operator::Truncates, Operator::Absent]),
         }
     }
 

@@ -62,7 +62,7 @@ impl Driver {
     /// Checks the progress of new processes, and then the closed store.
     pub(crate) fn settle_with_restarts(&mut self) {
         let run = Arc::clone(&self.run);
-        if run.is_damaged() && run.config.operator == Operator::Repairs {
+        if run.is_damaged() && run.config.operator != Operator::Absent {
             self.repair();
         }
         if run.config.has_short_runs {
@@ -85,6 +85,8 @@ impl Driver {
         if !run.is_damaged() {
             run.judge(|_| verified);
         } else if verified.is_ok() {
+            // Lost saves of positions show only in the next process.
+            self.live(|_, _| Stop::Close);
             run.reach(RarePath::ProgressAfterDamage);
             run.oracle.get().forget_damage();
         }

@@ -82,6 +82,7 @@ impl Caller {
     }
 
     fn check_view(&self, Handle { place, .. }: &Handle, view: &PartitionView, since: Tick) {
+        self.run.report_losses(&self.program.store);
         self.run.judge(|oracle| {
             let demand = if oracle.may_be_deleted(*place) { Demand::Nothing } else { Demand::Acknowledged };
             oracle.check_partition(*place, view, since, demand)?;

@@ -5,7 +5,7 @@ use std::fmt::Display;
 use std::sync::Arc;
 
 use kseg_io_backends::env::Instant;
-use kseg_store::{Error, ErrorKind};
+use kseg_store::{Error, ErrorKind, Store};
 use parking_lot::{Mutex, MutexGuard};
 
 use crate::coverage::RarePath;
@@ -73,8 +73,6 @@ pub(crate) struct Outcome {
     pub(crate) violation: Option<Violation>,
     /// The damage that had not been repaired at that time.
     pub(crate) damage: Vec<Damage>,
-    /// Whether some of it has hit only an index or deleted records.
-    pub(crate) has_harmless_damage: bool,
     pub(crate) history: Vec<String>,
     pub(crate) paths: BTreeSet<RarePath>,
 }
@@ -141,7 +139,6 @@ impl Run {
         outcome.violation = rule.broken(message).err();
         let oracle = self.oracle.get();
         outcome.damage.clone_from(&oracle.damage);
-        outcome.has_harmless_damage = oracle.damage.iter().any(|damage| oracle.is_harmless(damage));
         self.host.get().writer.is_dead = true;
     }
 
@@ -165,6 +162,18 @@ impl Run {
     pub(crate) fn report(&self, message: impl Display) {
         self.note(format_args!("  reported: {message}"));
         self.oracle.get().note_report(message.to_string());
+    }
+
+    /// Passes the store's reports of losses to the oracle.
+    pub(crate) fn report_losses(&self, store: &Store) {
+        let losses = store.losses();
+        for loss in &losses {
+            let is_new = !self.oracle.get().reports.contains(&loss.to_string());
+            if is_new && self.is_damaged() {
+                self.report(loss);
+            }
+        }
+        self.judge(|oracle| oracle.note_losses(losses));
     }
 
     /// Returns whether a fault of the machine explains an error of the writer.

@@ -4,6 +4,7 @@
 //! the next window follows from the size of the last one.
 
 use kseg_log::Isolation;
+use kseg_log::store_api::ErrorClass;
 
 use super::StoredRecord;
 use super::cursor::Cursor;
@@ -96,6 +97,7 @@ impl Backward {
         match self.partition.log().read(to_offset(offset), 1, Isolation::HighWatermark, false) {
             // The offset may be in the archive. The cursor reports it otherwise.
             Err(kseg_log::Error::OffsetOutOfRange { .. }) => Ok(offset),
+            Err(error) if ErrorClass::of(&error) == ErrorClass::Corrupt => Ok(offset),
             fetch => Ok(fetch?.offset.get().cast_unsigned().min(offset)),
         }
     }

@@ -3,7 +3,7 @@
 use std::collections::VecDeque;
 use std::ops::Range;
 use std::path::PathBuf;
-use std::sync::Arc;
+use std::sync::{Arc, Weak};
 use std::task::{Context, Poll, ready};
 
 use kseg_format::OwnedRecord;
@@ -12,11 +12,13 @@ use kseg_log::store_api::{FileSource, LogSource, RecordBuffer, StartedFill, spli
 use kseg_log::{Isolation, LogReader, Offset, ReadError, Uuid};
 
 use super::RecordRef;
+use crate::ErrorKind;
 use crate::convert::at_offset;
 use crate::error::{Error, Result};
 use crate::handles::partition::Partition;
 use crate::recent::Recent;
 use crate::space::offload::ArchiveSource;
+use crate::write::queue::Queue;
 
 /// The number of other partitions for which a reader of a topic starts reads while it waits for the device.
 pub(crate) const READ_AHEAD_PARTITIONS: usize = 15;
@@ -32,6 +34,8 @@ pub(crate) struct Cursor {
     archive: Option<Box<ArchiveSource>>,
     /// A read for the batches after the buffer, which is then exhausted.
     started: Option<Box<StartedFill>>,
+    /// The partition of an open store.
+    queue: Weak<Queue>,
 }
 
 #[derive(Debug)]
@@ -47,7 +51,7 @@ pub(crate) enum RecordOrigin {
 impl Cursor {
     pub(crate) fn new(source: RecordOrigin, mut buffer: RecordBuffer) -> Self {
         buffer.stop_at_gaps(true);
-        Cursor { buffer, source, end: None, archive: None, started: None }
+        Cursor { buffer, source, end: None, archive: None, started: None, queue: Weak::new() }
     }
 
     /// Creates a cursor that continues after the store is closed. Reads one small file.
@@ -77,6 +81,7 @@ impl Cursor {
             let archive = offload.cloned().map(ArchiveSource::new);
             Ok(Cursor {
                 archive,
+                queue: Arc::downgrade(&partition.queue),
                 ..Cursor::new(RecordOrigin::Open(log, topic_id), RecordBuffer::new(offset))
             })
         })
@@ -97,7 +102,7 @@ impl Cursor {
         // An error is returned again by the next read.
         let exhausted = matches!(self.source, RecordOrigin::Open(..))
             && !self.is_in_archive()
-            && matches!(self.advance_buffered(), Ok(false));
+            && matches!(self.open_batch(), Ok(false));
         if exhausted {
             self.buffer.release();
         }
@@ -118,16 +123,62 @@ impl Cursor {
         self.end.is_some_and(|end| self.buffer.position() >= end)
     }
 
-    /// Moves to the next buffered record, and returns whether there is one.
+    /// Moves to the next buffered record, and returns whether there is one. Leaves damage to [`advance`](Self::advance).
     #[inline]
-    pub(crate) fn advance_buffered(&mut self) -> Result<bool> {
-        self.buffer.advance(self.end).map_err(|error| log_error(*error))
+    pub(crate) fn advance_buffered(&mut self) -> bool {
+        matches!(self.open_batch(), Ok(true))
+    }
+
+    #[inline]
+    fn open_batch(&mut self) -> Result<bool> {
+        let has_record = self.buffer.advance(self.end).map_err(|error| log_error(*error))?;
+        if let (true, RecordOrigin::Open(log, _)) = (has_record, &self.source) {
+            log.note_read(&self.buffer);
+        }
+        Ok(has_record)
     }
 
     /// Moves to the next record, and returns whether there is one.
     #[inline(never)]
     pub(crate) fn advance(&mut self) -> Result<bool> {
-        while !self.advance_buffered()? {
+        let mut checked = None;
+        loop {
+            match self.advance_to_damage() {
+                Err(error) if error.kind() == ErrorKind::Corrupt => self.pass_damage(error, &mut checked)?,
+                advanced => return advanced,
+            }
+        }
+    }
+
+    /// Prepares to read on after `error`, or returns it with the offset after its damage.
+    ///
+    /// If the position is intact, the read has failed at earlier damage, which lookups skip from now on. `checked` is the
+    /// position of the previous call. A second error there is final.
+    #[cold]
+    fn pass_damage(&mut self, error: Error, checked: &mut Option<Offset>) -> Result<()> {
+        let position = self.buffer.position();
+        let is_local = matches!(self.source, RecordOrigin::Open(..)) && !self.is_in_archive();
+        let Some(queue) = self.queue.upgrade().filter(|_| is_local) else { return Err(error) };
+
+        self.buffer.skip_to(position);
+        if self.buffer.gap().is_some() {
+            self.buffer.stop_at_gaps(true);
+        }
+
+        let Some(damage) = queue.damage.at(queue.log(), position)? else {
+            return if checked.replace(position) == Some(position) { Err(error) } else { Ok(()) };
+        };
+        if queue.repairs_itself()
+            && checked.replace(position) != Some(position)
+            && damage.bridge(queue.log(), &mut self.buffer)?
+        {
+            return Ok(());
+        }
+        Err(error.resuming_from(damage.offsets.end.get().unsigned_abs()))
+    }
+
+    fn advance_to_damage(&mut self) -> Result<bool> {
+        while !self.open_batch()? {
             if let Some(gap) = self.buffer.gap() {
                 self.check_gap(gap)?;
                 self.buffer.stop_at_gaps(false);
@@ -228,7 +279,7 @@ impl Cursor {
     /// Returns whether the next step is to refill the buffer from the local log.
     fn is_exhausted(&mut self) -> bool {
         // An error is returned again by the next read.
-        matches!(self.advance_buffered(), Ok(false))
+        matches!(self.open_batch(), Ok(false))
             && self.buffer.gap().is_none()
             && !self.at_end()
             && !self.is_in_archive()

@@ -160,7 +160,7 @@ impl Stream for RecordStream {
             // An error leaves the stream ended.
             self.state = match mem::replace(&mut self.state, State::Ended) {
                 State::Buffered(mut cursor) => {
-                    if cursor.advance_buffered()? {
+                    if cursor.advance_buffered() {
                         let record = cursor.take()?.map(StoredRecord::from);
                         if let Some(record) = record.as_ref().filter(|_| self.recent.is_shared()) {
                             self.recent.offer(&record.0);

@@ -13,7 +13,8 @@ pub enum Health {
     /// No failure is known, or a later attempt has succeeded.
     Healthy,
     /// The last write or maintenance of a partition has failed, as on a full disk or without write permission. Its records
-    /// stay readable, and it recovers without a reopen.
+    /// stay readable, and it recovers without a reopen. A partition is also degraded while it has
+    /// [known damage](crate::PartitionStats::damaged).
     ///
     /// A store is degraded while any of its partitions is not healthy.
     Degraded,
@@ -65,6 +66,11 @@ impl Queue {
         }
     }
 
+    /// Returns whether the last write of the partition has failed.
+    pub(crate) fn has_failed_write(&self) -> bool {
+        !self.is_writable(&self.state.lock())
+    }
+
     /// Returns whether the last writes of the partition have succeeded.
     pub(super) fn is_writable(&self, state: &State) -> bool {
         !state.failures.commit_failed && !self.log.is_stalled()
@@ -73,10 +79,12 @@ impl Queue {
     /// Returns the state and the last error. Does no I/O.
     pub(crate) fn health(&self) -> (Health, Option<String>) {
         let usable = self.log.check_usable();
+        let damage = self.damage.list(&self.log);
         let state = self.state.lock();
         let health = match usable {
             _ if state.closed => Health::Closed,
             Err(error) => return (Health::Offline, Some(error.to_string())),
+            Ok(()) if !damage.is_empty() => return (Health::Degraded, Some(damage[0].to_string())),
             Ok(()) if state.failures.maintenance_failed || !self.is_writable(&state) => Health::Degraded,
             Ok(()) => Health::Healthy,
         };

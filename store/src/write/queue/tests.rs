@@ -16,8 +16,13 @@ use crate::sync::block_on;
 use crate::write::ack::Ack;
 use crate::write::record::Record;
 
-const LIMITS: Limits =
-    Limits { batch_bytes: 8192, queue_bytes: 160_000, journal_bytes: 64 << 20, tail_bytes: 32 << 20 };
+const LIMITS: Limits = Limits {
+    batch_bytes: 8192,
+    queue_bytes: 160_000,
+    journal_bytes: 64 << 20,
+    tail_bytes: 32 << 20,
+    on_damage: super::OnDamage::Report,
+};
 
 struct Fixture {
     faulty: Arc<Faulty>,

@@ -188,6 +188,14 @@ impl Oracle {
             }
             require!(Records, self.may_be_missing(place, offset), "{place}: offset {offset} is missing");
 
+            let is_listed = self.losses.iter().any(|loss| {
+                loss.topic == place.name && loss.partition == place.index && loss.offsets.contains(&offset)
+            });
+            let must_be_listed = self.repairs_itself
+                && !self.topics[place.topic].plan.is_compacted
+                && !self.partition(place).lost.contains(&offset);
+            require!(Records, is_listed || !must_be_listed, "{place}: the losses lack offset {offset}");
+
             // Compaction may have removed the record for a later one that is now lost.
             if !self.damage.is_empty() {
                 self.partition_mut(place).lost.insert(offset);
@@ -208,7 +216,16 @@ impl Oracle {
 
         let has_lost_saves =
             self.is_reported(Target::Positions, "position") || self.is_reported(Target::Journal, "");
-        let is_older = has_lost_saves && register.values(0).contains(&found);
+        let is_older = match self.repairs_itself && !self.may_lack_claims {
+            true => allowed
+                .iter()
+                .any(|saved| found <= Some(saved.unwrap_or(0).max(self.partition(place).checked_start))),
+            false => register
+                .values(0)
+                .iter()
+                .any(|&saved| saved == found || (self.repairs_itself && saved > found)),
+        };
+        let is_older = has_lost_saves && is_older;
         let is_lowered = found.is_some_and(|end| self.is_reported_lost(place, end))
             && register.values(0).iter().any(|&saved| saved > found);
 

@@ -1,0 +1,68 @@
+//! Repairing a partition that cannot be opened, while the others work.
+
+use std::sync::Arc;
+
+use kseg_log::repair::unattended::{Extent, limit_saved_files, repair_unopened};
+use kseg_log::repair::{Step, StepKind};
+use kseg_log::store_api::ErrorClass;
+use kseg_log::{Log, TopicPartition};
+
+use super::catalog::Catalog;
+use crate::write::queue::OnDamage;
+
+impl Catalog {
+    /// Repairs a partition that has failed to open with `error`, as far as the store's options allow, and opens it.
+    ///
+    /// Adds the changes to `warnings`. Damage to deleted records is always repaired, and is worth no warning.
+    pub(crate) fn repair_and_open(
+        &self,
+        partition: &TopicPartition,
+        error: kseg_log::Error,
+        warnings: &mut Vec<String>,
+    ) -> kseg_log::Result<Arc<Log>> {
+        if ErrorClass::of(&error) != ErrorClass::Corrupt {
+            return Err(error);
+        }
+
+        let repair =
+            |extent| repair_unopened(&self.dir, Arc::clone(&self.reserve.outside), partition, extent);
+        if self.limits.on_damage == OnDamage::Report {
+            return match repair(Extent::Deleted) {
+                Ok(steps) if !steps.is_empty() => self.dir.get_or_create(partition, None),
+                Err(failure) if ErrorClass::of(&failure) != ErrorClass::Corrupt => Err(failure),
+                _ => Err(error),
+            };
+        }
+
+        let steps = repair(Extent::Damaged)?;
+        warnings.push(format!("accepted this loss: {error}"));
+        warnings.extend(describe(&steps));
+        self.dir.get_or_create(partition, None)
+    }
+
+    /// Keeps the `.cut` files of a store that repairs itself within their limit. Returns a warning for each that it removes.
+    pub(crate) fn limit_saved_files(&self) -> Vec<String> {
+        if self.limits.on_damage != OnDamage::Repair {
+            return Vec::new();
+        }
+
+        let warnings: Vec<_> = match limit_saved_files(&*self.backend, self.dir.path()) {
+            Ok(removed) => removed
+                .iter()
+                .map(|path| format!("{}: removed to limit the size of the .cut files", path.display()))
+                .collect(),
+            Err(error) => vec![format!("cannot limit the size of the .cut files: {error}")],
+        };
+        warnings.iter().for_each(|warning| tracing::warn!("{warning}"));
+        warnings
+    }
+}
+
+/// Returns a warning for each step that changes records.
+pub(crate) fn describe(steps: &[Step]) -> impl Iterator<Item = String> {
+    steps.iter().filter(|step| !matches!(step.kind, StepKind::Rebuild | StepKind::Advice)).map(|step| {
+        let lost = step.offsets.as_ref().filter(|_| step.kind == StepKind::Lost);
+        let offsets = lost.map(|lost| format!("lost offsets {} to {}: ", lost.start, lost.end.get() - 1));
+        format!("{}: {}{}", step.path.display(), offsets.unwrap_or_default(), step.message)
+    })
+}

@@ -1,0 +1,120 @@
+//! Damage in a store that does not repair itself.
+
+use std::time::UNIX_EPOCH;
+
+use kseg_store::{ErrorKind, Health};
+
+use super::*;
+
+#[test]
+fn a_read_error_names_the_offset_at_which_reading_continues() {
+    for position in [0, 7, 8, 11, MAGIC, 26, VALUE] {
+        let disk = closed_store(TopicConfig::new(), |_| {});
+        flip(&disk, 5, position);
+        let store = open(&disk);
+        let jobs = first(&store, "jobs");
+
+        let error = jobs.read_all().unwrap().find_map(Result::err).unwrap();
+        assert_eq!(
+            (error.kind(), error.resume_offset()),
+            (ErrorKind::Corrupt, Some(6)),
+            "{position}: {error}"
+        );
+        assert!(error.to_string().ends_with("resume from offset 6"), "{error}");
+        assert_eq!(jobs.read_from(6).unwrap().map(Result::unwrap).count(), 34);
+
+        let stats = store.stats();
+        assert_eq!(stats.state, Health::Degraded);
+        assert_eq!(stats.partitions[0].damaged, [Range { start: 5, end: 6 }]);
+        assert_eq!(store.losses(), []);
+
+        jobs.delete_before(6).unwrap();
+        assert_eq!(store.stats().state, Health::Healthy);
+    }
+}
+
+#[test]
+fn a_consumer_that_stops_at_damage_leaves_a_store_that_opens() {
+    let disk = closed_store(TopicConfig::new(), |_| {});
+    flip(&disk, 5, MAGIC);
+
+    let store = open(&disk);
+    append(&first(&store, "other"), 2);
+    let jobs = first(&store, "jobs");
+    jobs.read_all().unwrap().try_for_each(|job| jobs.delete_before(job?.offset() + 1)).unwrap_err();
+    store.close().unwrap();
+
+    let store = open(&disk);
+    assert_eq!(offsets(&first(&store, "other")), [0, 1]);
+    assert_eq!(first(&store, "jobs").start_offset(), 5);
+}
+
+#[test]
+fn damage_to_deleted_records_matters_to_no_call() {
+    for (position, truncates) in [(8, false), (MAGIC, true), (VALUE, false), (VALUE, true)] {
+        let disk = closed_store(TopicConfig::new(), |_| {});
+        let store = open(&disk);
+        first(&store, "jobs").delete_before(3).unwrap();
+        first(&store, "jobs").delete_before(7).unwrap();
+        flip(&disk, 5, position);
+        let crashed = killed(&disk);
+        store.close().unwrap();
+
+        for disk in [crashed, disk] {
+            let store = builder(disk).truncate_corrupt(truncates).open(ROOT).unwrap();
+            let jobs = first(&store, "jobs");
+            assert_eq!(jobs.read_since(UNIX_EPOCH).unwrap().next_offset(), 7);
+            assert_eq!(offsets(&jobs), all_but(0..7));
+            assert_eq!(jobs.read_backward(40).unwrap().map(Result::unwrap).count(), 33);
+
+            store.backup("/backup").unwrap();
+            store.run_maintenance().unwrap();
+            assert_eq!((store.stats().state, store.losses()), (Health::Healthy, Vec::new()));
+            store.close().unwrap();
+        }
+    }
+}
+
+#[test]
+fn retention_passes_a_segment_that_was_removed_from_a_running_store() {
+    for limit in [TopicConfig::new().retention_bytes(1), TopicConfig::new().retention(Duration::ZERO)] {
+        let disk = closed_store(rolling(), |_| {});
+        let store = open(&disk);
+        let lost = remove_segment(&disk, 0);
+
+        let jobs = first(&store, "jobs");
+        assert_eq!(jobs.get(0).unwrap_err().resume_offset(), Some(lost.end));
+        assert_eq!(append(&first(&store, "other"), 1), 0);
+
+        store.topic_with("jobs", limit).unwrap();
+        store.run_maintenance().unwrap();
+        assert!(jobs.start_offset() > lost.end);
+        assert_eq!(store.stats().state, Health::Healthy);
+
+        store.close().unwrap();
+        assert_eq!(append(&first(&open(&disk), "jobs"), 1), 40);
+    }
+}
+
+#[test]
+fn a_damaged_timestamp_does_not_hold_back_retention() {
+    let disk = closed_store(rolling(), |_| {});
+    (1..3).for_each(|batch| flip(&disk, batch, 35));
+    disk.names().remove(&Path::new(FIRST_SEGMENT).with_extension("timeindex")).unwrap();
+
+    let store = open(&disk);
+    store.topic_with("jobs", TopicConfig::new().retention(Duration::ZERO)).unwrap();
+    store.run_maintenance().unwrap();
+    assert!(first(&store, "jobs").start_offset() > 3);
+}
+
+#[test]
+fn truncate_corrupt_accepts_a_loss_in_a_topic_that_opens_on_first_use() {
+    let disk = closed_store(rolling(), widen);
+    let lost = remove_segment(&disk, 1);
+
+    let store = builder(disk).truncate_corrupt(true).open(ROOT).unwrap();
+    assert_eq!(offsets(&first(&store, "jobs")), all_but(lost.clone()));
+    assert_eq!(lost_offsets(&store), Vec::from_iter(lost));
+    assert_eq!(append(&first(&store, "jobs"), 1), 40);
+}

@@ -1,0 +1,93 @@
+//! Conditions that must leave no lasting failure.
+
+use std::time::UNIX_EPOCH;
+
+use futures::FutureExt;
+use kseg_io_backends::{Call, Fault, Faulty};
+use kseg_store::testing::simulate;
+use kseg_store::{ErrorKind, Health};
+
+use super::*;
+use crate::sweep::sweep_copies;
+
+#[test]
+fn a_lack_of_descriptors_at_any_step_of_a_swap_passes() {
+    let base = closed_store(rolling().compacted(true), |_| {});
+
+    sweep_copies(&base, 1, |disk, sync| {
+        let faulty = Arc::new(Faulty::new(disk.clone()));
+        let store = builder(faulty.clone()).open(ROOT).unwrap();
+        faulty.inject(
+            Fault::on(Call::SyncDir).under("/data/jobs-0").nth(sync + 1).always().error(Fault::EMFILE),
+        );
+        let has_failed = store.run_maintenance().is_err() || faulty.fired() > 0;
+        faulty.clear();
+
+        let crashed = open(&Arc::new(disk.after(Loss::Random(sync))));
+        assert!(offsets(&first(&crashed, "jobs")).ends_with(&[35, 36, 37, 38, 39]));
+
+        assert_eq!(append(&first(&store, "jobs"), 1), 40);
+        store.run_maintenance().unwrap();
+        assert_eq!(store.stats().state, Health::Healthy);
+        assert!(offsets(&first(&store, "jobs"))[0] > 20);
+        assert_eq!([files(&*disk, ROOT, ".swap"), files(&*disk, ROOT, ".cleaned")].concat(), []);
+        has_failed
+    });
+}
+
+#[test]
+fn stored_records_can_be_copied_after_the_clock_is_set_back() {
+    simulate(0..1, |machine| {
+        let store = machine.open()?;
+        let (orders, audit) = (first(&store, "orders"), first(&store, "audit"));
+        let order = orders.get(append(&orders, 1))?.unwrap();
+        machine.set_clock(UNIX_EPOCH + Duration::from_secs(30));
+
+        let refused = audit
+            .append(Record::new("new").timestamp(order.timestamp() + Duration::from_secs(1)))
+            .unwrap_err();
+        assert_eq!(refused.kind(), ErrorKind::InvalidInput);
+
+        let mut transaction = store.transaction();
+        transaction.append(&audit, Record::from(&order))?;
+        transaction.commit()?.wait()?;
+        assert_eq!(audit.get(0)?.unwrap().timestamp(), order.timestamp());
+        Ok(store.close()?)
+    });
+}
+
+#[test]
+fn short_runs_apply_retention_whether_or_not_they_close_the_store() {
+    simulate(0..2, |machine| {
+        for _ in 0..12 {
+            let store = machine.open()?;
+            let events = store.topic_with("events", TopicConfig::new().retention_bytes(1 << 20))?;
+            assert!(store.stats().partitions[0].bytes <= 2 << 20);
+
+            events.append(Record::new(vec![0; 300_000]))?.wait()?;
+            if machine.seed() == 0 { store.close()? } else { machine.cut_power() }
+        }
+        Ok(())
+    });
+}
+
+#[test]
+fn a_cancelled_call_takes_effect_before_the_next_one() {
+    simulate(0..5, |machine| {
+        let store = machine.open()?;
+        let jobs = first(&store, "jobs");
+        jobs.save_position("reader", append(&jobs, 2))?;
+
+        drop(jobs.delete_position_async("reader").now_or_never());
+        jobs.save_position("reader", 2)?;
+        drop(jobs.save_position_async("gone", 1).now_or_never());
+        jobs.delete_position("gone")?;
+        drop(store.delete_topic_async("other").now_or_never());
+        append(&first(&store, "other"), 1);
+
+        machine.advance(Duration::from_secs(5));
+        assert_eq!(jobs.positions()?, [("reader".to_owned(), 2)].into());
+        assert_eq!(offsets(&first(&store, "other")), [0]);
+        Ok(store.close()?)
+    });
+}

@@ -1,0 +1,229 @@
+//! `StoreBuilder::self_repair`.
+
+use futures::StreamExt;
+use futures::executor::block_on;
+use kseg_io_backends::{Call, Fault, Faulty};
+use kseg_log::verify::Verifier;
+use kseg_store::Health;
+
+use super::*;
+use crate::sweep::{points, sweep_copies};
+
+fn assert_healthy(disk: &PowerLoss) {
+    let report = Verifier::new(disk).directory(ROOT.as_ref()).unwrap();
+    assert!(report.findings.is_empty(), "{:?}", report.findings);
+}
+
+#[test]
+fn a_queue_loses_only_the_damaged_batch_and_keeps_the_report() {
+    let disk = closed_store(TopicConfig::new(), |_| {});
+    flip(&disk, 5, VALUE);
+    let store = open_repairing(&disk);
+    let jobs = first(&store, "jobs");
+
+    let streamed = jobs.stream_from(0).unwrap().take(39).map(|job| job.unwrap().offset());
+    assert_eq!(block_on(streamed.collect::<Vec<_>>()), all_but(5..6));
+    assert_eq!(lost_offsets(&open_repairing(&Arc::new(disk.after(Loss::Everything)))), [5]);
+
+    store.run_maintenance().unwrap();
+    assert_eq!(store.stats().state, Health::Healthy);
+    assert_eq!(offsets(&jobs), all_but(5..6));
+    assert_eq!(files(&*disk, ROOT, ".cut"), [(format!("{FIRST_SEGMENT}.cut").into(), 271)]);
+
+    jobs.delete_before(append(&jobs, 1)).unwrap();
+    store.close().unwrap();
+    assert_healthy(&disk);
+    assert_eq!(
+        Vec::from_iter(open(&disk).losses().iter().map(ToString::to_string)),
+        ["jobs-0: lost offsets 5 to 5"]
+    );
+}
+
+#[test]
+fn a_batch_with_a_valid_checksum_is_restored() {
+    for position in [0, 7, 8, MAGIC] {
+        let disk = closed_store(TopicConfig::new(), |_| {});
+        flip(&disk, 5, position);
+
+        let store = open_repairing(&disk);
+        assert_eq!(offsets(&first(&store, "jobs")), all_but(0..0));
+        assert_eq!(store.losses(), []);
+        store.close().unwrap();
+        assert_healthy(&disk);
+    }
+}
+
+#[test]
+fn compaction_continues_and_the_report_warns_about_keys() {
+    let disk = closed_store(rolling().compacted(true), |_| {});
+    flip(&disk, 2, VALUE);
+
+    let store = open_repairing(&disk);
+    store.run_maintenance().unwrap();
+    assert_eq!(lost_offsets(&store), [2]);
+    assert!(store.losses()[0].keys_may_be_stale);
+    assert!(offsets(&first(&store, "jobs"))[0] > 20);
+}
+
+#[test]
+fn a_lost_save_never_moves_a_position_forward() {
+    let base = closed_store(TopicConfig::new(), |store| {
+        for (name, offset) in [("rewound", 30), ("rewound", 10), ("later", 20)] {
+            first(store, "jobs").save_position(name, offset).unwrap();
+        }
+    });
+
+    // One changed bit is corrected.
+    for (mask, expected) in [(1, 10), (3, 0)] {
+        let disk = killed(&base);
+        edit(&*disk, POSITIONS_SEGMENT, 1, |bytes| bytes[VALUE] ^= mask);
+        for _ in 0..2 {
+            let positions = first(&open_repairing(&disk), "jobs").positions().unwrap();
+            assert_eq!((positions["rewound"], positions["later"]), (expected, 20));
+        }
+        assert_healthy(&disk);
+    }
+}
+
+#[test]
+fn the_store_works_after_any_file_is_emptied_zeroed_or_removed() {
+    let running = closed_store(TopicConfig::new(), |_| {});
+    let store = open(&running);
+    first(&store, "jobs").delete_before(10).unwrap();
+    first(&store, "jobs").save_position("reader", 20).unwrap();
+    store.run_maintenance().unwrap();
+    append(&first(&store, "jobs"), 3);
+
+    let base = killed(&running);
+    let mut all = files(&*base, ROOT, "");
+    all.retain(|(path, _)| !path.to_str().unwrap().contains("reserve"));
+
+    for point in points(0..3 * all.len() as u64, 3) {
+        let (disk, (path, len)) = (killed(&base), &all[point as usize / 3]);
+        println!("{point}: {}", path.display());
+        match point % 3 {
+            0 => drop(disk.names().remove(path).unwrap()),
+            how => disk.names().replace(path, &vec![0; (len * (how - 1)) as usize]).unwrap(),
+        }
+
+        let store = open_repairing(&disk);
+        let jobs = first(&store, "jobs");
+        let mut accounted = [
+            offsets(&jobs),
+            Vec::from_iter(
+                store.losses().into_iter().filter(|loss| loss.topic == "jobs").flat_map(|loss| loss.offsets),
+            ),
+        ]
+        .concat();
+        accounted.sort_unstable();
+        assert_eq!(accounted, Vec::from_iter(10..43));
+        assert_eq!(append(&jobs, 1), 43);
+        assert!(jobs.position("reader").unwrap() <= Some(20));
+        jobs.save_position("reader", 44).unwrap();
+        store.close().unwrap();
+    }
+}
+
+#[test]
+fn both_options_finish_a_repair_that_a_power_loss_has_interrupted() {
+    let base = closed_store(rolling(), |_| {});
+    let lost = remove_segment(&base, 1);
+
+    for repairs in [false, true] {
+        let open = |disk| builder(disk).truncate_corrupt(!repairs).self_repair(repairs).open(ROOT);
+        sweep_copies(&base, 10, |disk, call| {
+            disk.cut_at(disk.calls() + call);
+            drop(open(disk.clone()));
+
+            let store = open(Arc::new(disk.after(Loss::Random(call)))).unwrap();
+            assert_eq!(offsets(&first(&store, "jobs")), all_but(lost.clone()));
+            assert_eq!(lost_offsets(&store), Vec::from_iter(lost.clone()));
+            disk.is_off()
+        });
+    }
+}
+
+#[test]
+fn a_removed_folder_is_rebuilt_while_the_store_runs() {
+    let disk = closed_store(rolling(), |_| {});
+    let store = open_repairing(&disk);
+    let jobs = first(&store, "jobs");
+    disk.names().remove_dir_all("/data/jobs-0".as_ref()).unwrap();
+
+    store.run_maintenance().unwrap();
+    assert_eq!(append(&jobs, 1), 40);
+    assert_eq!(offsets(&jobs), [40]);
+    assert_eq!(lost_offsets(&store), all_but(0..0));
+    store.close().unwrap();
+    assert_eq!(offsets(&first(&open(&disk), "jobs")), [40]);
+}
+
+#[test]
+fn readers_pass_damage_while_the_disk_has_no_room_for_its_repair() {
+    let disk = closed_store(TopicConfig::new(), |_| {});
+    flip(&disk, 5, VALUE);
+    let faulty = Arc::new(Faulty::new(disk.clone()));
+    let store = builder(faulty.clone()).self_repair(true).open(ROOT).unwrap();
+
+    faulty.report_space(Some(100_000));
+    assert_eq!(offsets(&first(&store, "jobs")), all_but(5..6));
+    store.run_maintenance().unwrap();
+    assert_eq!((store.stats().state, files(&*disk, ROOT, ".cut")), (Health::Degraded, Vec::new()));
+
+    // An older file exceeds an eighth of the space.
+    faulty.report_space(Some(1 << 20));
+    disk.names().write("/data/kseg-journal.0.cut".as_ref(), &vec![1; 200_000], false).unwrap();
+    store.run_maintenance().unwrap();
+    assert_eq!(store.stats().state, Health::Healthy);
+    assert_eq!(files(&*disk, ROOT, ".cut"), [(format!("{FIRST_SEGMENT}.cut").into(), 271)]);
+}
+
+#[test]
+fn an_io_error_removes_no_record() {
+    let base = closed_store(TopicConfig::new(), |_| {});
+    flip(&base, 5, VALUE);
+
+    sweep_copies(&base, 2, |disk, read| {
+        let faulty = Arc::new(Faulty::new(disk.clone()));
+        faulty.inject(Fault::on(Call::Read).nth(read + 1));
+        let opened = builder(faulty.clone()).self_repair(true).open(ROOT);
+        let _ = opened.and_then(|store| Ok(store.topic("jobs")?.partition(0)?.read_all()?.count()));
+
+        let store = open_repairing(&disk);
+        assert_eq!(offsets(&first(&store, "jobs")), all_but(5..6));
+        assert_eq!(lost_offsets(&store), [5]);
+        faulty.fired() > 0
+    });
+}
+
+#[test]
+fn a_valid_batch_with_an_unknown_codec_is_kept() {
+    let disk = closed_store(TopicConfig::new(), |_| {});
+    edit(&*disk, FIRST_SEGMENT, 5, |bytes| {
+        bytes[22] |= 7;
+        let checksum = kseg_format::crc32c_append(0, &bytes[21..]);
+        bytes[17..21].copy_from_slice(&checksum.to_be_bytes());
+    });
+    let contents = || disk.names().read(FIRST_SEGMENT.as_ref(), u64::MAX).unwrap();
+    let before = contents();
+
+    let store = open_repairing(&disk);
+    assert_eq!(first(&store, "jobs").get(5).unwrap_err().resume_offset(), Some(6));
+    store.run_maintenance().unwrap();
+    store.close().unwrap();
+    assert_eq!((contents(), store.losses()), (before, Vec::new()));
+}
+
+#[test]
+fn a_backup_keeps_its_copy_of_a_lost_record() {
+    let disk = closed_store(TopicConfig::new(), |store| drop(store.backup("/old").unwrap()));
+    flip(&disk, 5, VALUE);
+
+    let store = open_repairing(&disk);
+    store.backup("/new").unwrap();
+    assert!(store.backup("/old").unwrap_err().to_string().contains("last copy of offsets 5 to 5"));
+
+    for (path, lost) in [("/old", 0..0), ("/new", 5..6)] {
+        assert_eq!(offsets(&first(&builder(disk.clone()).open(path).unwrap(), "jobs")), all_but(lost));
+    }
+}
