@@ -149,6 +149,7 @@ impl Target {
         if policy.is_some_and(|policy| policy.contains("compact"))
             || segment.is_prefix_of(file).map_err(Error::storage)?
             || source.find_compacted(&[partition])?.is_some()
+            || is_repaired_below(file, cut.partitions[partition].start)
         {
             return Ok(());
         }
@@ -303,6 +304,13 @@ fn check_kind(backend: &dyn Backend, path: &Path) -> Result<bool> {
         return Ok(is_empty);
     }
     Err(refusal(path, "it is not empty and is not a backup"))
+}
+
+/// Returns whether a segment has an empty batch below the log `start`, with which a repair has replaced deleted records.
+fn is_repaired_below(file: &dyn RawFile, start: kseg_log::Offset) -> bool {
+    let mut walk = kseg_log::kseg_segment::Headers::new(file, 0, file.len().unwrap_or(0));
+    let headers = std::iter::from_fn(|| Some(walk.next().ok()??.1));
+    headers.take_while(|header| header.last_offset() < start).any(|header| header.records_count() == Some(0))
 }
 
 pub(super) fn refusal(path: &Path, reason: &str) -> Error {

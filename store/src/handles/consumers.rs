@@ -29,7 +29,7 @@ impl Partition {
         if !self.is_durable_below(next_offset) {
             self.log().ensure_durable()?;
         }
-        self.store.catalog.worker.wait_for_cancelled(Lane::Short);
+        self.store.catalog.worker.wait_for_cancelled(Lane::Short, &key);
         save(&self.store, &key, next_offset)
     }
 
@@ -45,10 +45,14 @@ impl Partition {
             self.log().durability()?.await?;
         }
         let (catalog, overflow) = (&self.store.catalog, self.store.overflow.clone());
-        catalog.worker.after_cancelled(Lane::Short).await;
+        catalog.worker.after_cancelled(Lane::Short, &key).await;
         if overflow.overrides(&key) {
             let (overflow, key) = (overflow.clone(), key.clone());
-            if catalog.worker.call(move || overflow.save_if_overriding(&key, next_offset)).await? {
+            if catalog
+                .worker
+                .change(Lane::Short, key.clone(), move || overflow.save_if_overriding(&key, next_offset))
+                .await?
+            {
                 return Ok(());
             }
         }
@@ -58,7 +62,7 @@ impl Partition {
         };
         match append.await {
             Err(error) if error.is_disk_full() => {
-                catalog.worker.call(move || overflow.save(key, next_offset)).await
+                catalog.worker.change(Lane::Short, key.clone(), move || overflow.save(key, next_offset)).await
             }
             appended => appended.map(drop),
         }
@@ -88,8 +92,9 @@ impl Partition {
     /// # Errors
     /// The same as [`position`](Self::position), and those of an append. Unlike a save, it can fail on a full disk.
     pub fn delete_position(&self, name: &str) -> Result<bool> {
-        self.store.catalog.worker.wait_for_cancelled(Lane::Short);
-        self.store.positions.delete(&self.store.catalog, &self.position_key(name)?)
+        let key = self.position_key(name)?;
+        self.store.catalog.worker.wait_for_cancelled(Lane::Short, &key);
+        self.store.positions.delete(&self.store.catalog, &key)
     }
 
     /// Deletes a position like [`delete_position`](Self::delete_position) without blocking the thread.
@@ -102,7 +107,11 @@ impl Partition {
         let key = self.position_key(name)?;
         let positions = Arc::clone(&self.store.positions);
         let catalog = Arc::clone(&self.store.catalog);
-        self.store.catalog.worker.call(move || positions.delete(&catalog, &key)).await
+        self.store
+            .catalog
+            .worker
+            .change(Lane::Short, key.clone(), move || positions.delete(&catalog, &key))
+            .await
     }
 
     pub(crate) fn is_durable_below(&self, offset: u64) -> bool {
@@ -162,7 +171,9 @@ pub(crate) async fn prepare_transaction(
         let folder = [fields.next(), fields.nth(1)].map(Option::unwrap_or_default).join("-");
         return Err(Error::Closed { path: store.catalog.dir.path().join(folder) });
     }
-    store.catalog.worker.after_cancelled(Lane::Short).await;
+    for key in keys.clone() {
+        store.catalog.worker.after_cancelled(Lane::Short, key).await;
+    }
     if keys.any(|key| store.overflow.overrides(key)) {
         let (positions, catalog) = (store.positions.clone(), store.catalog.clone());
         store.catalog.worker.call(move || positions.drain(&catalog)).await?;

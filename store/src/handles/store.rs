@@ -76,7 +76,7 @@ impl Store {
     /// partition count. Nothing is changed in these cases.
     pub fn topic_with(&self, name: &str, config: TopicConfig) -> Result<Topic> {
         check_not_reserved(name)?;
-        self.shared.catalog.worker.wait_for_cancelled(Lane::Topics);
+        self.shared.catalog.worker.wait_for_cancelled(Lane::Topics, name);
         Ok(Topic { state: self.shared.catalog.configure(name, &config)?, store: self.shared.clone() })
     }
 
@@ -93,7 +93,7 @@ impl Store {
     /// # Errors
     /// [`Error::InvalidInput`] if the topic does not exist.
     pub fn delete_topic(&self, name: &str) -> Result<()> {
-        self.shared.catalog.worker.wait_for_cancelled(Lane::Topics);
+        self.shared.catalog.worker.wait_for_cancelled(Lane::Topics, name);
         self.delete_topic_now(name)
     }
 

@@ -36,7 +36,7 @@ impl Store {
     /// The same as [`topic`](Self::topic).
     pub async fn topic_async(&self, name: &str) -> Result<Topic> {
         check_not_reserved(name)?;
-        self.shared.catalog.worker.after_cancelled(Lane::Topics).await;
+        self.shared.catalog.worker.after_cancelled(Lane::Topics, name).await;
         match self.shared.catalog.get(name).filter(|topic| topic.logs().take(1).any(|log| log.is_open())) {
             Some(state) => Ok(Topic { state, store: self.shared.clone() }),
             None => self.topic_with_async(name, TopicConfig::new()).await,
@@ -52,8 +52,9 @@ impl Store {
     pub async fn topic_with_async(&self, name: &str, config: TopicConfig) -> Result<Topic> {
         check_not_reserved(name)?;
         let (catalog, name) = (self.shared.catalog.clone(), name.to_owned());
+        let subject = name.clone();
         let configure = move || catalog.configure(&name, &config);
-        let state = self.shared.catalog.worker.call_in(Lane::Topics, configure).await?;
+        let state = self.shared.catalog.worker.change(Lane::Topics, subject, configure).await?;
         Ok(Topic { state, store: self.shared.clone() })
     }
 
@@ -65,7 +66,11 @@ impl Store {
     /// The same as [`delete_topic`](Self::delete_topic).
     pub async fn delete_topic_async(&self, name: &str) -> Result<()> {
         let (store, name) = (self.clone(), name.to_owned());
-        self.shared.catalog.worker.call_in(Lane::Topics, move || store.delete_topic_now(&name)).await
+        self.shared
+            .catalog
+            .worker
+            .change(Lane::Topics, name.clone(), move || store.delete_topic_now(&name))
+            .await
     }
 
     /// Works like [`run_maintenance`](Self::run_maintenance) without blocking the thread or other async calls.

@@ -57,7 +57,7 @@ impl Store {
     /// Returns a topic without creating it.
     pub fn find_topic(&self, name: &str) -> Result<Option<Topic>> {
         let catalog = &self.shared.catalog;
-        catalog.worker.wait_for_cancelled(Lane::Topics);
+        catalog.worker.wait_for_cancelled(Lane::Topics, name);
         if catalog.get(name).is_none() {
             catalog.wake(name)?;
         }

@@ -17,8 +17,8 @@ use crate::sync::{Mutex, spawn};
 pub(crate) struct Worker {
     /// Indexed by [`Lane`]. `None` while no thread runs.
     lanes: [Arc<Mutex<Option<VecDeque<Task>>>>; 4],
-    /// The number of calls in each lane whose futures were dropped, and that have not finished.
-    cancelled: [Arc<Mutex<usize>>; 4],
+    /// The topics and positions of the calls whose futures were dropped, and that have not finished.
+    cancelled: Arc<Mutex<Vec<String>>>,
 }
 
 /// A queue of the worker. Long calls have their own, so that they do not delay short ones.
@@ -35,6 +35,8 @@ struct Slot<T> {
     result: Option<std::thread::Result<T>>,
     waker: Waker,
     state: CallState,
+    /// The name of the topic, or the key of the position, that the call changes. It is empty for other calls.
+    subject: String,
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -47,7 +49,7 @@ enum CallState {
 /// A guard that counts its call as cancelled if it is dropped before the task has finished.
 struct Call<'w, T> {
     slot: Arc<Mutex<Slot<T>>>,
-    cancelled: &'w Mutex<usize>,
+    cancelled: &'w Mutex<Vec<String>>,
 }
 
 impl<T> Drop for Call<'_, T> {
@@ -55,7 +57,7 @@ impl<T> Drop for Call<'_, T> {
         let mut slot = self.slot.lock();
         if slot.state == CallState::Awaited {
             slot.state = CallState::Cancelled;
-            *self.cancelled.lock() += 1;
+            self.cancelled.lock().push(slot.subject.clone());
         }
     }
 }
@@ -77,20 +79,31 @@ impl Worker {
         lane: Lane,
         work: impl FnOnce() -> T + Send + 'static,
     ) -> T {
+        self.change(lane, String::new(), work).await
+    }
+
+    /// Works like [`call_in`](Self::call_in) for a change of the topic or position `subject`.
+    pub(crate) async fn change<T: Send + 'static>(
+        &self,
+        lane: Lane,
+        subject: String,
+        work: impl FnOnce() -> T + Send + 'static,
+    ) -> T {
         let slot = Arc::new(Mutex::new(Slot {
+            subject,
             result: None,
             waker: Waker::noop().clone(),
             state: CallState::Awaited,
         }));
-        let call = Call { slot: Arc::clone(&slot), cancelled: &self.cancelled[lane as usize] };
-        let cancelled = Arc::clone(&self.cancelled[lane as usize]);
+        let call = Call { slot: Arc::clone(&slot), cancelled: &self.cancelled };
+        let cancelled = Arc::clone(&self.cancelled);
 
         let task = move || {
             let result = catch_unwind(AssertUnwindSafe(work));
             let mut slot = slot.lock();
             slot.result = Some(result);
             if std::mem::replace(&mut slot.state, CallState::Finished) == CallState::Cancelled {
-                *cancelled.lock() -= 1;
+                cancelled.lock().extract_if(.., |subject| *subject == slot.subject).next();
             }
 
             let waker = std::mem::replace(&mut slot.waker, Waker::noop().clone());
@@ -108,22 +121,22 @@ impl Worker {
         .unwrap_or_else(|panic| resume_unwind(panic))
     }
 
-    /// Waits for the cancelled calls in `lane`. A call that does not use the lane could otherwise overtake them.
-    pub(crate) async fn after_cancelled(&self, lane: Lane) {
-        if self.has_cancelled(lane) {
+    /// Waits for the cancelled changes of `subject`. A call that does not use the lane could otherwise overtake them.
+    pub(crate) async fn after_cancelled(&self, lane: Lane, subject: &str) {
+        if self.has_cancelled(subject) {
             Box::pin(self.call_in(lane, || ())).await;
         }
     }
 
     /// Works like [`after_cancelled`](Self::after_cancelled), and blocks. A task of that lane must not call it.
-    pub(crate) fn wait_for_cancelled(&self, lane: Lane) {
-        if self.has_cancelled(lane) {
+    pub(crate) fn wait_for_cancelled(&self, lane: Lane, subject: &str) {
+        if self.has_cancelled(subject) {
             crate::sync::block_on(self.call_in(lane, || ()));
         }
     }
 
-    fn has_cancelled(&self, lane: Lane) -> bool {
-        *self.cancelled[lane as usize].lock() > 0
+    fn has_cancelled(&self, subject: &str) -> bool {
+        self.cancelled.lock().iter().any(|cancelled| cancelled == subject)
     }
 
     /// Queues `task`. Runs it on the calling thread if no thread can be started.

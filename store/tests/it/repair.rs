@@ -13,14 +13,14 @@ use kseg_store::{Record, TopicConfig};
 fn a_repaired_store_serves_the_undamaged_records() {
     let segment = |base: u64, extension| format!("/s/events-0/{base:020}.{extension}");
     let whole = ["log", "index", "timeindex", "snapshot"];
-    for (flipped, removed, lost, position) in [
-        (Some(segment(3, "log")), vec![], 5..6, 2),
-        (Some(segment(6, "log")), vec![], 8..9, 2),
-        (None, vec![segment(0, "log")], 0..3, 2),
-        (None, vec![segment(3, "log")], 3..6, 2),
-        (None, whole.map(|kind| segment(3, kind)).into(), 3..6, 2),
-        (None, whole.map(|kind| segment(6, kind)).into(), 6..9, 2),
-        (Some(format!("/s/__kseg_positions-0/{:020}.log", 0)), vec![], 0..0, 1),
+    for (flipped, removed, lost) in [
+        (Some(segment(3, "log")), vec![], 5..6),
+        (Some(segment(6, "log")), vec![], 8..9),
+        (None, vec![segment(0, "log")], 0..3),
+        (None, vec![segment(3, "log")], 3..6),
+        (None, whole.map(|kind| segment(3, kind)).into(), 3..6),
+        (None, whole.map(|kind| segment(6, kind)).into(), 6..9),
+        (Some(format!("/s/__kseg_positions-0/{:020}.log", 0)), vec![], 0..0),
     ] {
         let disk = Arc::new(MemoryBackend::new());
         let open = || {
@@ -52,6 +52,10 @@ fn a_repaired_store_serves_the_undamaged_records() {
             offsets.push(record.offset());
         }
         assert_eq!(offsets, Vec::from_iter((0..10).filter(|offset| !lost.contains(offset))));
-        assert_eq!(events.position("reader").unwrap(), Some(position));
+        assert_eq!(
+            events.position("reader").unwrap(),
+            Some(2),
+            "a changed bit in the positions is corrected"
+        );
     }
 }

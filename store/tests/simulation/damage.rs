@@ -111,6 +111,9 @@ impl Run {
         let offsets = if target == Segment { damaged_offsets(&path, &bytes, harm) } else { 0..0 };
         self.note(format_args!("DAMAGE {harm:?} in {}, offsets {offsets:?}", path.display()));
         self.reach(RarePath::Damage);
+        if self.oracle.get().healthy_since > 0 {
+            self.reach(RarePath::RepeatedDamage);
+        }
         self.oracle.get().damage.push(Damage {
             path: path.clone(),
             target,

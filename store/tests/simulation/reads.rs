@@ -10,7 +10,7 @@ use crate::oracle::{Demand, PartitionView, StoreView, Tick, TopicView};
 use crate::plan::{Choose, Config};
 use crate::run::require;
 
-/// Reads a whole partition. The view covers the offsets before the error, if there is one.
+/// Reads a whole partition. Returns the first error. Without a resume offset, the view ends there.
 fn view_partition(partition: &Partition) -> (PartitionView, Result<()>) {
     let mut view = PartitionView { end: partition.end_offset(), ..PartitionView::default() };
 
@@ -25,8 +25,20 @@ fn view_partition(partition: &Partition) -> (PartitionView, Result<()>) {
             read => break read,
         }
     };
+    let mut rest = read.clone();
+    while let Some(offset) = rest
+        .as_ref()
+        .err()
+        .filter(|error| error.kind() == kseg_store::ErrorKind::Corrupt)
+        .and_then(Error::resume_offset)
+    {
+        rest = partition.read_from(offset).and_then(|mut reader| {
+            reader.try_for_each(|record| record.map(|record| view.records.push(record)))
+        });
+    }
+
     view.covered.end =
-        if read.is_ok() { view.end } else { view.records.last().map_or(0, StoredRecord::offset) };
+        if rest.is_ok() { view.end } else { view.records.last().map_or(0, StoredRecord::offset) };
     view.start = partition.start_offset();
 
     let positions = partition.positions().map(|positions| view.positions = Some(positions));

@@ -209,7 +209,9 @@ impl Run {
 
         let promised = if is_complete { Some(backup) } else { previous };
         if let Some(Backup { path, since, demand, era }) = &promised
-            && let Err(found) = self.check_copy(path, Loss::Everything, *since, *demand)
+            && let Err(found) = self
+                .check_copy(path, Loss::Everything, *since, *demand)
+                .and_then(|()| if is_complete && since % 4 == 0 { self.check_restore(path) } else { Ok(()) })
             && *era == self.era()
             && !self.is_damaged()
         {
@@ -219,6 +221,36 @@ impl Run {
         let mut tools = self.tools.get();
         tools.backup = promised;
         tools.is_backing_up = false;
+    }
+
+    /// Restores one topic of a backup into a new store on another disk, and compares the two after a power loss.
+    fn check_restore(&self, backup: &str) -> Verdict {
+        let disk = Arc::new(self.disk().after(Loss::Everything));
+        let compared = simulation::process(simulation::DESCRIPTOR_LIMIT, || {
+            let source = builder(disk.clone()).open_read_only(backup)?;
+            let name = self.config.topics[0].name;
+            if source.topic(name).is_err() {
+                return Ok(true);
+            }
+
+            builder(disk.clone()).open("/restored")?.topic("other")?;
+            source.restore_topic(name, "/restored")?;
+            self.reach(RarePath::RestoredTopic);
+
+            let disk = Arc::new(disk.after(Loss::Everything));
+            let contents = |path| {
+                let mut found = Vec::new();
+                for partition in builder(disk.clone()).open(path)?.topic(name)?.partitions() {
+                    let records = partition.read_all()?.collect::<Result<Vec<_>, _>>()?;
+                    found.push((records, partition.end_offset(), partition.positions()?));
+                }
+                Ok::<_, Error>(found)
+            };
+            Ok::<_, Error>(contents(backup)? == contents("/restored")?)
+        });
+
+        require!(Records, matches!(compared, Ok(true)), "the restored topic differs: {compared:?}");
+        Ok(())
     }
 
     /// Opens a copy on another disk, compares it with the model, and appends to it.

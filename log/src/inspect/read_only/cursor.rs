@@ -74,6 +74,32 @@ impl Cursor {
         Ok(None)
     }
 
+    /// Moves past any damage before the batch that holds the log `start`. Stays where it is if later records are damaged too.
+    pub(super) fn pass_deleted_damage(&mut self, start: Offset) -> Result<()> {
+        let (opened_at, floor) = (self.scanner.position(), self.floor);
+        let is_intact = floor >= start || self.skip_to(start)?.is_some() || self.floor >= start;
+        self.floor = floor;
+        self.scanner.seek(opened_at);
+        if is_intact {
+            return Ok(());
+        }
+
+        self.scanner.floor = floor.get();
+        while self.scanner.position() < self.scanner.file.data_end()? {
+            match self.scanner.checked(self.scanner.position())? {
+                Some(header) if header.last_offset() < start => {
+                    self.scanner.floor = header.next_offset().get();
+                    self.scanner.advance(&header);
+                }
+                Some(header) if header.base_offset().is_some_and(|base| base <= start) => return Ok(()),
+                None if self.scanner.skip_damage()?.is_some() => {}
+                _ => break,
+            }
+        }
+        self.scanner.seek(opened_at);
+        Ok(())
+    }
+
     /// Returns the current header, or `None` after the last complete batch.
     pub(super) fn header(&mut self) -> Result<Option<BatchHeader>> {
         let checked = match self.scanner.peek() {

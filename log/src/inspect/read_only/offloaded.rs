@@ -17,7 +17,8 @@ use crate::kafka::partition::start_file::StartFile;
 pub fn deleted_before(backend: &dyn Backend, folder: &Path) -> Result<Offset> {
     // A checkpoint frees a deletion only after it is in the start file.
     let journalled = JournalView::poll_folder(backend, folder)?.deleted_before;
-    Ok(stored_deletion(backend, folder)?.max(journalled))
+    let pending = super::journal::PendingFile::read(backend, folder)?.and_then(|file| file.deleted_before);
+    Ok(stored_deletion(backend, folder)?.max(journalled).max(pending.unwrap_or_default()))
 }
 
 /// Works like [`deleted_before`] without the journal.

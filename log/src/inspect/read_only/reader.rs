@@ -462,6 +462,7 @@ impl LogReader {
                 let mut cursor = Cursor::open(&self.partition, segment, self.next)?;
                 self.history.resume(&mut cursor)?;
                 cursor.scanner.headers_only(false);
+                cursor.pass_deleted_damage(self.layout.start())?;
                 closed.insert(cursor)
             }
         };

@@ -54,6 +54,7 @@ fn damage_to_deleted_records_matters_to_no_call() {
     for (position, truncates) in [(8, false), (MAGIC, true), (VALUE, false), (VALUE, true)] {
         let disk = closed_store(TopicConfig::new(), |_| {});
         let store = open(&disk);
+        store.backup("/old").unwrap();
         first(&store, "jobs").delete_before(3).unwrap();
         first(&store, "jobs").delete_before(7).unwrap();
         flip(&disk, 5, position);
@@ -61,13 +62,17 @@ fn damage_to_deleted_records_matters_to_no_call() {
         store.close().unwrap();
 
         for disk in [crashed, disk] {
+            let outside = builder(disk.clone()).open_read_only(ROOT).unwrap().topic("jobs").unwrap();
+            assert_eq!(outside.partition(0).unwrap().read_all().unwrap().map(Result::unwrap).count(), 33);
+
             let store = builder(disk).truncate_corrupt(truncates).open(ROOT).unwrap();
             let jobs = first(&store, "jobs");
             assert_eq!(jobs.read_since(UNIX_EPOCH).unwrap().next_offset(), 7);
             assert_eq!(offsets(&jobs), all_but(0..7));
             assert_eq!(jobs.read_backward(40).unwrap().map(Result::unwrap).count(), 33);
 
-            store.backup("/backup").unwrap();
+            store.backup("/new").unwrap();
+            store.backup("/old").unwrap();
             store.run_maintenance().unwrap();
             assert_eq!((store.stats().state, store.losses()), (Health::Healthy, Vec::new()));
             store.close().unwrap();

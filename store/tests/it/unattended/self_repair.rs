@@ -221,7 +221,7 @@ fn a_backup_keeps_its_copy_of_a_lost_record() {
 
     let store = open_repairing(&disk);
     store.backup("/new").unwrap();
-    assert!(store.backup("/old").unwrap_err().to_string().contains("last copy of offsets 5 to 5"));
+    assert!(store.backup("/old").unwrap_err().to_string().contains("other records than the store's"));
 
     for (path, lost) in [("/old", 0..0), ("/new", 5..6)] {
         assert_eq!(offsets(&first(&builder(disk.clone()).open(path).unwrap(), "jobs")), all_but(lost));

@@ -23,7 +23,7 @@ pub(crate) struct PendingFile {
     pub(super) batches: BTreeMap<Offset, (Offset, Bytes)>,
     /// The offset below which batches are not kept.
     pub(super) floor: Offset,
-    pub(super) deleted_before: Option<Offset>,
+    pub(crate) deleted_before: Option<Offset>,
 }
 
 impl PendingFile {
