@@ -200,6 +200,10 @@ impl Uploader {
             let (Some(archived), folder) = (partition(&manifest, tier.key()), folder_of(tier.key())) else {
                 continue;
             };
+            for gap in archived.gaps.iter().filter(|gap| gap.cause >= crate::manifest::Cause::Missing) {
+                tier.examine(Offset::new(gap.base));
+            }
+
             let start = archived.retained_from(&tier.config(), SystemClock.now_ms());
             if start > archived.start && !outcome.is_ahead {
                 tier.delete_before(Offset::new(start))?;

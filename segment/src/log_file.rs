@@ -5,7 +5,7 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 use bytes::Bytes;
-use kseg_io_backends::{Appender, Backend, IoError, Op, OpenHow, RawFile, Space, appender};
+use kseg_io_backends::{Appender, Backend, IoError, Op, OpenHow, RawFile, Space, Verdict, appender};
 
 use crate::config::MAX_SEGMENT_SIZE;
 use crate::error::{Error, Result};
@@ -190,7 +190,11 @@ impl LogFile {
             return Err(Error::Closed { path: state.path.clone() });
         }
         let file = open_file(&*self.backend, &state.path, OpenHow::Write)?;
-        let open = appender(file, self.size())?;
+        let open = appender(file, self.size()).map_err(|error| match error.kind() {
+            // A part of the file is missing. No write has failed, so the state of the segment is still known.
+            std::io::ErrorKind::UnexpectedEof => error.with_verdict(Verdict::Absent),
+            _ => error,
+        })?;
         (state.open, state.durable) = (Some(open.clone()), false);
         drop(state);
         self.admit();
@@ -383,7 +387,7 @@ impl LogFile {
         let mut state = self.state.write();
         if state.path != to {
             match self.backend.names().rename(&state.path, to) {
-                Err(error) if may_be_missing && error.verdict() == kseg_io_backends::Verdict::Absent => {}
+                Err(error) if may_be_missing && error.verdict() == Verdict::Absent => {}
                 renamed => renamed?,
             }
         }

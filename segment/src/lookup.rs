@@ -134,7 +134,7 @@ impl Segment {
 
     /// Builds the error for a batch that extends past the segment. Only complete batches are published, so
     /// this is corruption.
-    fn torn(&self, position: u64, end: u64) -> Error {
+    pub(crate) fn torn(&self, position: u64, end: u64) -> Error {
         let source = DecodeError::Corrupt {
             field: "batch length",
             place: Place::Batch(8),
@@ -274,7 +274,8 @@ impl Segment {
         let Some(from) = self.scan_start(entry.offset.max(start))? else { return Ok(None) };
         let file = self.log.open()?;
         let mut scratch = Vec::new();
-        let mut walk = BatchReader::new(&*file, from, self.size());
+        let size = self.size();
+        let mut walk = BatchReader::new(&*file, from, size);
         while let Some((position, batch)) = walk.next()? {
             if batch.header().max_timestamp() < Some(timestamp) {
                 continue;
@@ -289,7 +290,8 @@ impl Segment {
                 }
             }
         }
-        Ok(None)
+        // A truncation may have shortened the segment meanwhile.
+        if walk.position() < size.min(self.size()) { Err(self.torn(walk.position(), size)) } else { Ok(None) }
     }
 
     /// Finds the first record that has the segment's largest timestamp.

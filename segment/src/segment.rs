@@ -54,6 +54,8 @@ pub struct Segment {
     /// The lowest offset that the next batch may have. Only the appending side uses it, so Relaxed.
     pub(crate) next_append: AtomicU64,
     pub(crate) detours: Detours,
+    /// Whether a scan for the indexes has ended before the batches did. The index lock orders it, so Relaxed.
+    pub(crate) has_stopped_early: AtomicBool,
 }
 
 /// State that the writer updates on each append.
@@ -150,6 +152,7 @@ impl Segment {
             aborted_end: AtomicU64::new(0),
             pending_aborts: PendingAborts::new(),
             detours: Detours::new(),
+            has_stopped_early: AtomicBool::new(false),
             next_append: AtomicU64::new(if new { base.get() as u64 } else { NEXT_UNKNOWN }),
         }
     }

@@ -126,6 +126,23 @@ impl Segment {
         self.retention_time_ms()
     }
 
+    /// Fails if damage hides the last batches from the indexes, so that [`largest`](Self::largest) may be too low.
+    ///
+    /// # Errors
+    /// [`Error::Corrupt`] in that case, or [`Error::Io`] if a file cannot be read.
+    pub fn check_largest(&self) -> Result<()> {
+        self.largest()?;
+        if !self.has_stopped_early.load(Ordering::Relaxed) {
+            return Ok(());
+        }
+
+        let entry = self.with_offset_index(|index| Ok(index.lookup(index.last_offset())))?;
+        let file = self.log.open()?;
+        let mut walk = Headers::new(&*file, entry.position.into(), self.size());
+        while walk.next()?.is_some() {}
+        if walk.position() < walk.end() { Err(self.torn(walk.position(), walk.end())) } else { Ok(()) }
+    }
+
     /// Raises `largest` to the newest timestamp between `position` and the first unreadable header.
     pub(crate) fn largest_from(
         &self,
@@ -133,7 +150,11 @@ impl Segment {
         mut largest: TimestampOffset,
     ) -> Result<TimestampOffset> {
         match self.raise_largest(position, &mut largest) {
-            Ok(()) | Err(Error::Corrupt { .. }) => Ok(largest),
+            Ok(()) => Ok(largest),
+            Err(Error::Corrupt { .. }) => {
+                self.has_stopped_early.store(true, Ordering::Relaxed);
+                Ok(largest)
+            }
             Err(error) => Err(error),
         }
     }
@@ -149,6 +170,9 @@ impl Segment {
                 *largest =
                     TimestampOffset { timestamp: header.max_timestamp(), offset: header.last_offset() };
             }
+        }
+        if walk.position() < walk.end() {
+            self.has_stopped_early.store(true, Ordering::Relaxed);
         }
         Ok(())
     }

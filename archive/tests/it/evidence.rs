@@ -307,3 +307,30 @@ fn nothing_is_offloaded_from_damage_on_until_it_is_repaired() {
         assert_eq!(records(&store)["events"], expected["events"]);
     }
 }
+
+#[test]
+fn a_store_repairs_damage_that_its_upload_finds_and_continues() {
+    let (archive, dir) = (crate::server::Client::default().archive(), crate::scratch::scratch());
+    let builder = || Store::builder().journal_size(0).maintenance_interval(std::time::Duration::MAX);
+    let append = |store: Store| {
+        (0..5).for_each(|_| {
+            _ = partition(&store, "jobs").append(Record::new([1; 4930])).unwrap().wait().unwrap()
+        });
+        store.close().unwrap();
+    };
+    append(builder().archive(archive.clone()).open(dir.path()).unwrap());
+    append(builder().open(dir.path()).unwrap());
+
+    // The last archived batch and the next one are damaged.
+    edit(&dir.path().join("jobs-0/00000000000000000000.log"), |bytes| bytes[24_000..26_000].fill(0));
+    let store = builder().self_repair(true).archive(archive.clone()).open(dir.path()).unwrap();
+    store.flush_archive().unwrap_err();
+    store.run_maintenance().unwrap();
+    store.flush_archive().unwrap();
+    assert_eq!(store.losses()[0].offsets, 4..6);
+
+    crate::stores::with_restored(&archive, |restored| {
+        let offsets = partition(restored, "jobs").read_all().unwrap().map(|job| job.unwrap().offset());
+        assert_eq!(Vec::from_iter(offsets), [0, 1, 2, 3, 4, 6, 7, 8, 9]);
+    });
+}

@@ -365,7 +365,14 @@ impl<I: Index> LazyIndex<I> {
             }
             return Ok(());
         }
-        let file = self.file()?;
+        let file = match self.file() {
+            // The file was deleted externally. Opening the index again rebuilds it.
+            Err(Error::Io(error)) if error.verdict() == Verdict::Absent => {
+                self.release();
+                return Ok(());
+            }
+            file => file?,
+        };
         self.changed.store(true, Ordering::Relaxed);
         // Unmap first: a mapping must not extend past the end of the file.
         self.open = None;

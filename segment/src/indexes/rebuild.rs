@@ -57,6 +57,10 @@ impl Segment {
                 writer.add(position, &header, indexes)?;
             }
         }
+        if walk.position() < size {
+            self.has_stopped_early.store(true, crate::sync::Ordering::Relaxed);
+        }
+
         match (ascending.held, ascending.conflicting) {
             // The last two batches conflict, and no third shows which is wrong. Appends continue from the
             // later one, so its timestamp counts. An entry for its offset could make readers skip the earlier

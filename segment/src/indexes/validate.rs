@@ -93,7 +93,11 @@ impl Segment {
             let file = self.log.open()?;
             return match Headers::new(&*file, 0, self.size()).next() {
                 Err(e @ Error::Io(_)) => Err(e),
-                first => Ok(!matches!(first, Ok(Some((_, h))) if h.max_timestamp().is_some())),
+                Ok(Some((_, header))) => Ok(header.max_timestamp().is_none()),
+                _ => {
+                    self.has_stopped_early.store(self.size() > 0, crate::sync::Ordering::Relaxed);
+                    Ok(true)
+                }
             };
         }
         self.open_offset_index(indexes)?;

@@ -94,6 +94,12 @@ impl Tier<'_> {
         self.offload.is_over_limit()
     }
 
+    /// Makes the store examine an offset that an upload could not read, so that it reports or repairs the damage.
+    pub fn examine(&self, offset: Offset) {
+        // After an error, the next upload asks again.
+        drop(self.queue.damage.at(self.queue.log(), offset));
+    }
+
     /// Deletes the records below `offset`, also from the archive.
     pub fn delete_before(&self, offset: Offset) -> Result<()> {
         self.unless_deleted(crate::upkeep::deletion::delete_before(

@@ -25,6 +25,12 @@ impl Error {
         }
     }
 
+    /// Removes the resume offset from the error of an internal topic.
+    pub(crate) fn without_resume_offset(self) -> Error {
+        let Error::Storage(source) = &self else { return self };
+        source.downcast_ref::<DamagedRead>().map(|read| read.cause.clone()).unwrap_or(self)
+    }
+
     pub(crate) fn resuming_from(self, resume_from: u64) -> Error {
         Error::storage(DamagedRead { cause: self, resume_from })
     }

@@ -28,6 +28,8 @@ use crate::write::queue::Limits;
 use crate::write::queue::OnDamage;
 use crate::{ArchiveHook, Backend, Error, ErrorKind, ReadOnlyStore, Result, Store, backup};
 
+const MISSING_TOPICS: &str = "kseg-topics.json is missing; restore it, or use Store::open_read_only";
+
 /// Options for opening a [`Store`]. Unlike topic settings, they are not persisted.
 #[derive(Clone, Debug)]
 #[must_use]
@@ -250,6 +252,7 @@ impl StoreBuilder {
         let loss = match self.clone().open_once(path, Purpose::Serve, &mut is_live_copy) {
             Err(error) if self.truncate_corrupt && losses::is_loss(&error) => error,
             Err(error) if (is_live_copy || self.self_repair) && error.kind() == ErrorKind::Corrupt => error,
+            Err(error) if self.self_repair && error.to_string().ends_with(MISSING_TOPICS) => error,
             opened => return opened,
         };
 
@@ -468,7 +471,7 @@ fn inspect(
                     && !has(path, LogDir::TOPICS_FILE)
                     && !has(path, "meta.properties")
                 {
-                    return refuse("kseg-topics.json is missing; restore it, or use Store::open_read_only");
+                    return refuse(MISSING_TOPICS);
                 }
                 return refuse("the directory belongs to a Kafka broker; use Store::open_read_only");
             }

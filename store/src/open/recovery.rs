@@ -151,7 +151,7 @@ fn reconcile_positions(store: &Arc<Shared>) -> Result<Vec<String>> {
                 .filter(|(key, entry)| entry.saved_at < lost_until && store.overflow.get(key).is_none());
             doubtful.extend(older.map(|(key, _)| key.clone()));
         }
-        let saved = read.map(to_table);
+        let saved = read.map(to_table).map_err(Error::without_resume_offset);
         let keys = saved.iter().flat_map(Table::keys).cloned().collect();
         // The topics stay usable, and `position` returns the error.
         let failure = saved.as_ref().err();

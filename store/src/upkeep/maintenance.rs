@@ -134,7 +134,7 @@ impl Maintenance {
         state.catch_up = None;
         for queue in self.queues().iter().filter(|queue| queue.repairs_itself()) {
             // The loss is recorded, and the next reader finds the damage again.
-            if let Err(error) = repair_known(&self.catalog, queue) {
+            if let Err(error) = state.repairs.repair(&self.catalog, queue) {
                 tracing::warn!(%error, "cannot repair a partition before the shutdown");
             }
         }
@@ -163,9 +163,7 @@ impl Maintenance {
 
         for queue in self.queues() {
             deletion::store_journalled(&self.catalog, &queue)?;
-            let end =
-                if queue.repairs_itself() { Offset::new(i64::MAX) } else { queue.log().log_start_offset() };
-            queue.damage.search(queue.log(), end)?;
+            queue.damage.search(queue.log())?;
             if repair_known(&self.catalog, &queue)? {
                 self.manager.clear_uncleanable(queue.log().partition());
                 has_changed = true;

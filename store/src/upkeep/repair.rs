@@ -33,7 +33,7 @@ impl Repairs {
             return Ok(false);
         }
 
-        queue.damage.search(queue.log(), Offset::new(i64::MAX))?;
+        queue.damage.search(queue.log())?;
         checked.searched_for = message;
         Ok(true)
     }
@@ -43,7 +43,8 @@ impl Repairs {
         let log = queue.log();
         let checked = self.0.entry(log.partition().clone()).or_default();
         let end = log.log_end_offset();
-        queue.damage.check_files(log, checked.end != end || queue.has_failed_write())?;
+        let is_written = checked.end != end || queue.has_failed_write();
+        queue.damage.check_files(log, is_written.then_some(checked.end))?;
         checked.end = end;
 
         let has_changed = repair_known(catalog, queue)?;

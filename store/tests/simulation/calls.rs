@@ -8,11 +8,11 @@ use std::time::Duration;
 
 use fastrand::Rng;
 use kseg_io_backends::env::{self, simulation::block_on};
-use kseg_store::{Codec, Durability, Error, ErrorKind, Partition, Store, Topic, TopicConfig};
+use kseg_store::{Codec, Durability, Error, ErrorKind, Partition, Store, Topic};
 
 use crate::coverage::RarePath;
 use crate::oracle::{CONSUMERS, Change, Demand, Effect, Place, Settings, Tick};
-use crate::plan::{Api, Choose, DAY, TopicPlan};
+use crate::plan::{Api, Choose, TopicPlan};
 use crate::run::{Rule, Run, Shared};
 
 /// An open store, and the handles that the application keeps.
@@ -246,17 +246,7 @@ impl Caller {
         let codec = self.rng.pick(&[Codec::Gzip, Codec::Snappy, Codec::Lz4, Codec::Zstd]);
         let codec = if codec.is_enabled() && self.rng.one_in(3) { codec } else { Codec::None };
 
-        let mut config = TopicConfig::new().partitions(plan.partitions).compacted(plan.is_compacted);
-        config = config.codec(codec).durability(durability).max_bytes(cap.unwrap_or(u64::MAX));
-        if plan.expires {
-            config = config.retention(DAY);
-        }
-        if let Some(bytes) = plan.retention_bytes {
-            config = config.retention_bytes(bytes);
-        }
-        if plan.rolls_often {
-            config = config.set("segment.index.bytes", 48).set("index.interval.bytes", 1000);
-        }
+        let config = plan.config(Settings { durability, cap }).codec(codec);
 
         let store = self.program.store.clone();
         let call = self.begin(&mut [Change::Configure(plan.name, Settings { durability, cap })], false);

@@ -141,12 +141,46 @@ impl Driver {
         self.check_warnings(&store, was_closed);
         self.run.report_losses(&store);
 
+        self.restore_settings(&store)?;
         // Reading would open the topics that a large store leaves closed.
         let is_known = was_closed && !self.run.is_damaged();
         if !is_known || self.rng.one_in(3) {
             self.check_contents(&store)?;
         }
         Ok(Arc::new(Program { store, has_journal: journal_size > 0, handles: Shared::default() }))
+    }
+
+    /// Sets the topics' settings again if a repair has had to drop them, as a program does that names them at each start.
+    fn restore_settings(&self, store: &Store) -> Result<(), Error> {
+        if !self
+            .run
+            .oracle
+            .get()
+            .damage
+            .iter()
+            .any(|damage| damage.path.to_str().unwrap().contains("kseg-topics"))
+        {
+            return Ok(());
+        }
+
+        let oracle = self.run.oracle.get();
+        // Without its claims, the manifest cannot reveal a changed limit either.
+        let is_needed =
+            oracle.may_lack_claims || oracle.reports.iter().any(|report| report.contains("set them again"));
+        drop(oracle);
+
+        for plan in self
+            .run
+            .config
+            .topics
+            .iter()
+            .filter(|plan| is_needed && store.topics().iter().any(|name| name == plan.name))
+        {
+            let now = self.run.oracle.get().tick();
+            let settings = self.run.oracle.get().settings(plan.name, now).pop();
+            store.topic_with(plan.name, plan.config(settings.expect("the topic was configured")))?;
+        }
+        Ok(())
     }
 
     fn check_warnings(&self, store: &Store, was_closed: bool) {

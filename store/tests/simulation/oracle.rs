@@ -212,7 +212,7 @@ impl Oracle {
         calls.any(|call| matches!(call.changes[..], [Change::DeleteTopic(deleted)] if deleted == name))
     }
 
-    fn settings(&self, name: &str, since: Tick) -> Vec<Settings> {
+    pub(crate) fn settings(&self, name: &str, since: Tick) -> Vec<Settings> {
         self.settings.get(name).into_iter().flat_map(|register| register.values(since)).flatten().collect()
     }
 

@@ -3,6 +3,9 @@
 use std::time::Duration;
 
 use fastrand::Rng;
+use kseg_store::TopicConfig;
+
+use crate::oracle::Settings;
 
 pub(crate) const HOUR: Duration = Duration::from_secs(3600);
 pub(crate) const DAY: Duration = Duration::from_secs(24 * 3600);
@@ -243,6 +246,21 @@ impl TopicPlan {
             has_cap: name == "queue" && rng.bool(),
             rolls_often: !rng.one_in(4),
         }
+    }
+
+    pub(crate) fn config(&self, Settings { durability, cap }: Settings) -> TopicConfig {
+        let mut config = TopicConfig::new().partitions(self.partitions).compacted(self.is_compacted);
+        config = config.durability(durability).max_bytes(cap.unwrap_or(u64::MAX));
+        if self.expires {
+            config = config.retention(DAY);
+        }
+        if let Some(bytes) = self.retention_bytes {
+            config = config.retention_bytes(bytes);
+        }
+        if self.rolls_often {
+            config = config.set("segment.index.bytes", 48).set("index.interval.bytes", 1000);
+        }
+        config
     }
 
     pub(crate) fn allows_deletion(&self) -> bool {

@@ -5,7 +5,7 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 use bytes::Bytes;
-use kseg_format::{Batch, BatchHeader, Batches, Offset};
+use kseg_format::{Batch, BatchHeader, BatchOptions, Batches, Offset, RecordBatchBuilder};
 use kseg_io_backends::{Backend, IoError, MemoryBackend, OpenHow, RawFile};
 
 use super::file::BufferedFile;
@@ -61,6 +61,20 @@ pub fn memory_file(contents: &[u8]) -> Result<Arc<dyn RawFile>, IoError> {
     let (backend, path) = (MemoryBackend::new(), Path::new("/kseg-journal"));
     backend.names().write(path, contents, false)?;
     backend.open(path, OpenHow::Read)
+}
+
+/// Returns a part of an empty batch that stands in for lost records. A copy without it would have a gap.
+fn empty_part(header: &BatchHeader, offsets: Range<Offset>) -> Option<Bytes> {
+    let options = BatchOptions {
+        base_offset: offsets.start,
+        leader_epoch: header.leader_epoch(),
+        ..BatchOptions::default()
+    };
+    let mut part = bytes::BytesMut::new();
+    RecordBatchBuilder::new(options)
+        .finish_empty(&mut part, offsets.end.checked_add(-1)?, header.max_timestamp())
+        .ok()?;
+    Some(part.freeze())
 }
 
 fn first_offset(header: &BatchHeader) -> Offset {
@@ -224,7 +238,10 @@ impl BatchRuns {
     fn divide(&mut self, header: &BatchHeader, bytes: &[u8]) -> Option<Bytes> {
         let (Range { start, end }, next) = (self.remaining(), header.next_offset());
         (self.damage.is_none() && (first_offset(header)..next).contains(&start)).then_some(())?;
-        let part = split_last(&Batch::parse(bytes).ok()?, start..end.min(next))?;
+        let part = match header.records_count() {
+            Some(0) if header.producer_id().is_none() => empty_part(header, start..end.min(next))?,
+            _ => split_last(&Batch::parse(bytes).ok()?, start..end.min(next))?,
+        };
         (self.floor, self.position) = (next, self.position + header.size() as u64);
         Some(part)
     }

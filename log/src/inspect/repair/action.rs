@@ -29,6 +29,15 @@ pub(super) enum Save {
     Damage,
 }
 
+impl Save {
+    /// Returns whether `edits` change only the end of a file of `size` bytes, which then needs no copy.
+    pub(super) fn is_in_place(self, edits: &[Edit], size: u64) -> bool {
+        // An empty batch has nothing that an interrupted write could lose.
+        let written_max = if self == Save::Damage { kseg_format::BATCH_OVERHEAD } else { 0 };
+        matches!(edits, [only] if only.bytes.end >= size && only.batches.len() <= written_max)
+    }
+}
+
 /// A byte range of a segment and the batches that replace it.
 #[derive(Clone, Debug)]
 pub(super) struct Edit {
@@ -219,11 +228,13 @@ fn rewrite(backend: &dyn Backend, path: &Path, edits: Vec<Edit>, saved: Save) ->
     };
 
     if let [Edit { bytes, batches }] = &edits[..]
-        && batches.is_empty()
-        && bytes.end == size
+        && saved.is_in_place(&edits, size)
     {
         save_from(bytes.start)?;
-        file.submit(Op::SetLen { len: bytes.start }).wait().result?;
+        if !batches.is_empty() {
+            write_all(&*file, bytes.start, batches.clone().into())?;
+        }
+        file.submit(Op::SetLen { len: bytes.start + batches.len() as u64 }).wait().result?;
         file.submit(Op::Flush { metadata: true }).wait().result?;
         return Ok(());
     }

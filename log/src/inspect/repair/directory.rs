@@ -16,6 +16,7 @@ use super::journal::{JournalReplay, log_end};
 use super::manifest::{self, Update};
 use super::partition::Partition;
 use super::plan::{Draft, Plan, Step, StepKind, refuse};
+use super::unattended::check_space;
 use crate::error::Result;
 use crate::inspect::read_only::journal::PendingFile;
 use crate::inspect::read_only::offloaded::deleted_before;
@@ -49,8 +50,10 @@ pub struct Repair {
     pub sources: ConfigSources,
     /// The node's other directories, which are read to restore `meta.properties`. Default: none.
     pub other_dirs: Vec<PathBuf>,
-    /// Whether no person reviews the plan. It then saves only damaged bytes, and keeps data that may have a later format.
-    pub(super) is_unattended: bool,
+    /// Set if no person reviews the plan. It then saves only damaged bytes, and keeps data that may have a later format.
+    ///
+    /// The value is the real disk, whose free space a preview does not know.
+    pub(super) unattended: Option<Arc<dyn Backend>>,
 }
 
 /// The state shared by the partitions of one plan.
@@ -63,6 +66,8 @@ struct Context<'a> {
     /// The new end offsets of the repaired partitions.
     ends: BTreeMap<TopicPartition, Offset>,
     replay: JournalReplay,
+    /// Whether the partitions are as a clean shutdown has left them.
+    is_closed: bool,
 }
 
 impl<'a> Context<'a> {
@@ -77,7 +82,15 @@ impl<'a> Context<'a> {
             let bytes = snapshot.checkpoint_bytes(name)?;
             checkpoints.insert(name, snapshot.checkpoint(name).ok().filter(|_| !lacks_count(bytes)).cloned());
         }
-        Ok(Context { scope, snapshot, config, checkpoints, ends: BTreeMap::new(), replay })
+        Ok(Context {
+            scope,
+            snapshot,
+            config,
+            checkpoints,
+            ends: BTreeMap::new(),
+            replay,
+            is_closed: snapshot.is_closed(),
+        })
     }
 }
 
@@ -91,7 +104,7 @@ impl Repair {
             dry_run: false,
             sources: ConfigSources::default(),
             other_dirs: Vec::new(),
-            is_unattended: false,
+            unattended: None,
         }
     }
 
@@ -131,6 +144,7 @@ impl Repair {
         root: &Path,
         id: &TopicPartition,
         config: ConfigResolver,
+        was_clean: bool,
     ) -> Result<Draft> {
         let snapshot = DirSnapshot::read(&*self.backend, root)?.infer_if_store(&*self.backend)?;
         let folder = root.join(id.to_string());
@@ -145,6 +159,7 @@ impl Repair {
         let preview = self.after(&draft)?;
         let replay = JournalReplay::new(root, &self.sources, false);
         let mut context = Context::new(&scope, &snapshot, Some(config), replay)?;
+        context.is_closed = was_clean;
         let planned = preview.partition(&mut context, &folder, id, DirKind::Current)?;
         draft.merge(&folder, Ok(planned));
         draft.merge(root, preview.topic_ids(&context));
@@ -343,8 +358,7 @@ impl Repair {
             }
         };
         let partition = Partition {
-            closed_end: stored(RECOVERY_POINTS)
-                .filter(|_| context.snapshot.is_closed() && journalled.is_none()),
+            closed_end: stored(RECOVERY_POINTS).filter(|_| context.is_closed && journalled.is_none()),
             files,
             report: &report,
             reached,
@@ -362,9 +376,13 @@ impl Repair {
             resumed,
             truncate: self.truncate && (!is_metadata || context.scope.single),
             deep: self.deep,
-            is_unattended: self.is_unattended,
+            is_unattended: self.unattended.is_some(),
         };
         let (mut changes, end) = partition.plan()?;
+        if let Some(disk) = &self.unattended {
+            check_space(&**disk, &context.scope.root, changes.copies.iter().copied().max())?;
+        }
+
         if let Some(pending) = journalled.filter(|pending| end < pending.coverage.offsets().end) {
             // The plan of the pending file accounts for these offsets.
             let replayed = end..pending.coverage.offsets().end;
@@ -381,8 +399,11 @@ impl Repair {
         if draft.steps.iter().any(|step| step.kind == StepKind::Lost) {
             if kind == DirKind::Current && context.snapshot.stored.manifest.is_store {
                 // New records take the offsets of an incomplete write.
-                let until =
-                    if self.is_unattended && journalled.is_none() { end } else { Offset::new(i64::MAX) };
+                let until = if self.unattended.is_some() && journalled.is_none() {
+                    end
+                } else {
+                    Offset::new(i64::MAX)
+                };
                 let offsets = draft.lost_within(deleted_before(&*backend, dir)?..until);
                 let update = Update::Lost { partition: id.clone(), offsets };
                 draft.actions.insert(0, Action::UpdateManifest(context.scope.root.clone(), vec![update]));

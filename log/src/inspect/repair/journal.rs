@@ -69,9 +69,10 @@ impl JournalReplay {
         &mut self,
         backend: &dyn Backend,
         snapshot: &DirSnapshot,
-        &Repair { dry_run, is_unattended, .. }: &Repair,
+        repair: &Repair,
         draft: &mut Draft,
     ) -> Result<()> {
+        let dry_run = repair.dry_run;
         let read = if dry_run { Summary::of_idle } else { Summary::of };
         let summary = read(backend, &self.root)?;
         let loss = snapshot.journal_loss(backend)?;
@@ -79,7 +80,9 @@ impl JournalReplay {
             return Ok(());
         }
         let summary = summary.unwrap_or_default();
-        if let Some(entry) = summary.damage.iter().find(|damage| is_unattended && damage.position.is_none()) {
+        if let Some(entry) =
+            summary.damage.iter().find(|damage| repair.unattended.is_some() && damage.position.is_none())
+        {
             return refuse(&entry.path, NEWER_FORMAT);
         }
         let lacks_frames = loss.is_some() || !summary.damage.is_empty();

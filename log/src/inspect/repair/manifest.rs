@@ -10,17 +10,23 @@ use kseg_io_backends::Backend;
 use kseg_segment::FileKind;
 
 use super::action::Action;
+use super::files::SIDE_FILE_MAX;
 use super::files::{Files, Scope};
 use super::plan::{Draft, StepKind};
 use crate::error::{Error, Result};
 use crate::inspect::read_only::losses::LossKind;
 use crate::inspect::read_only::snapshot::DirSnapshot;
 use crate::inspect::read_only::snapshot::DirState;
+use crate::kafka::config::LogConfig;
 use crate::kafka::config::SavedConfig;
+use crate::kafka::config::topics_file::Topic;
 use crate::kafka::config::topics_file::Topics;
 use crate::kafka::dir::left_over::{LEFT_OVER, left_over_in};
+use crate::kafka::partition::metadata::read_topic_id;
 use crate::kafka::topic_name::DirKind;
+use crate::store::manifest::Stored;
 use crate::store::manifest::{Change, ManifestWriter, PartitionClaim, TopicClaim};
+use crate::store::own_files::POSITIONS_TOPIC;
 use crate::store::own_files::{CONFIG, MANIFEST, TOPIC_CHANGES, TOPICS};
 
 /// The saved configuration of a new store.
@@ -135,7 +141,12 @@ fn plan_topics(backend: &dyn Backend, snapshot: &DirSnapshot, draft: &mut Draft)
     let manifest = &snapshot.stored.manifest;
     let mut topics = snapshot.valid_topics()?.clone();
     let losses = snapshot.topic_losses(backend)?;
-    if losses.is_empty() {
+    let unlisted = if manifest.is_store && has_unusable_topics(backend, root)? {
+        Some(topics_of_folders(backend, snapshot)?)
+    } else {
+        None
+    };
+    if losses.is_empty() && unlisted.as_ref().is_none_or(|unlisted| unlisted.0.is_empty()) {
         return Ok(topics);
     }
 
@@ -155,13 +166,60 @@ fn plan_topics(backend: &dyn Backend, snapshot: &DirSnapshot, draft: &mut Draft)
         format!("restore the ids and settings of these topics from the manifest: {}", names.join(", "));
     topics.0.retain(|_, topic| topic.id.is_reserved() || !stale.contains(&topic.id));
     topics.0.extend(restored);
+    for (name, topic) in unlisted.into_iter().flat_map(|unlisted| unlisted.0) {
+        if !topics.0.contains_key(&name) && !stale.contains(&topic.id) {
+            let message = format!(
+                "restore topic {name} without retention limits, because its settings are lost; set them again"
+            );
+            draft.note(StepKind::Rewrite, &root.join(TOPICS), message);
+            topics.0.insert(name, topic);
+        }
+    }
+
     draft.replace(root.join(TOPICS), topics.to_bytes(root)?, message);
 
     // Damaged or older lines would override the restored file.
     let changes = root.join(TOPIC_CHANGES);
     if backend.names().stat(&changes)?.is_some() {
-        draft.actions.push(Action::Replace(changes, snapshot.stored.seal_line()));
+        draft.actions.push(Action::Replace(
+            changes,
+            if snapshot.stored.is_sealed { snapshot.stored.seal_line() } else { Vec::new() },
+        ));
     }
+    Ok(topics)
+}
+
+/// Returns whether the list of topics is missing or malformed. One with a later version is neither.
+fn has_unusable_topics(backend: &dyn Backend, root: &Path) -> Result<bool> {
+    let Some(bytes) = backend.names().read(&root.join(TOPICS), SIDE_FILE_MAX)? else { return Ok(true) };
+    let is_newer = serde_json::from_slice::<serde_json::Value>(&bytes)
+        .is_ok_and(|file| file["version"].as_u64() > Some(1));
+    Ok(!is_newer && matches!(Topics::read(backend, root, &LogConfig::default()), Err(Error::Topics { .. })))
+}
+
+/// Returns the topics whose folders have an id, with their last known settings. An outdated limit could delete records.
+fn topics_of_folders(backend: &dyn Backend, snapshot: &DirSnapshot) -> Result<Topics> {
+    let file = backend.names().read(&snapshot.root().join(MANIFEST), SIDE_FILE_MAX)?;
+    let outdated = Stored::decode(snapshot.root(), file.as_deref())?.manifest;
+    let mut topics = Topics::default();
+
+    for folder in snapshot.folders()?.into_iter().filter(|folder| folder.kind == DirKind::Current) {
+        let Some(id) = read_topic_id(backend, &folder.path)? else { continue };
+        let name = folder.partition.topic;
+        let mut config = match outdated.topics.get(&name) {
+            Some(TopicClaim::Exact(topic)) if topic.id == id => topic.config.clone(),
+            _ if name == POSITIONS_TOPIC => [("cleanup.policy".to_owned(), "compact".to_owned())].into(),
+            _ => [].into(),
+        };
+        config.retain(|key, _| !key.contains("retention."));
+        config.insert("retention.ms".to_owned(), "-1".to_owned());
+
+        let topic = topics.0.entry(name).or_insert(Topic { id, partitions: 0, config });
+        // A folder like `orders-20250101` is a copy.
+        topic.partitions += i32::from(folder.partition.partition == topic.partitions);
+    }
+
+    topics.0.retain(|_, topic| topic.partitions > 0);
     Ok(topics)
 }
 

@@ -115,18 +115,15 @@ impl Partition<'_> {
                     _ => format!("remove {removed} bytes; the original data is saved in a .cut file"),
                 };
                 replay.draft.note(StepKind::Rewrite, &log, message);
+                let save = if self.is_unattended { Save::Damage } else { Save::File };
                 // Damage at the end may include preallocated space, which stays sparse in a copy.
                 let copied = match &edits[..] {
-                    [only] if only.batches.is_empty() && only.bytes.end >= segment.size => 0,
+                    edits if save.is_in_place(edits, segment.size) => 0,
                     [.., last] if last.bytes.end >= segment.size => last.bytes.start,
                     _ => segment.size,
                 };
                 replay.draft.copies.push(copied);
-                rewrites.push(Action::Rewrite(
-                    log.clone(),
-                    edits,
-                    if self.is_unattended { Save::Damage } else { Save::File },
-                ));
+                rewrites.push(Action::Rewrite(log.clone(), edits, save));
             }
             let (path, aborted) = (files.path(base, FileKind::TxnIndex), std::mem::take(&mut replay.aborted));
             if (!rewrites.is_empty() || is_stale(FileKind::TxnIndex) || self.is_damaged(&log))

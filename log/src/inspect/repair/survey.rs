@@ -213,7 +213,7 @@ impl Survey {
                 let known =
                     expected.reached.iter().copied().filter(|&end| end > self.end && end <= limit).max();
                 let guessed =
-                    damage.as_ref().and_then(|damage| self.end.checked_add(self.tail_offsets(damage)));
+                    damage.as_ref().and_then(|damage| self.end.checked_add(self.tail_offsets(damage, known)));
                 if let Some(damage) = &mut damage {
                     // The batch could be a stray copy of an earlier one.
                     let is_copy =
@@ -256,7 +256,7 @@ impl Survey {
     }
 
     /// Estimates the number of offsets to fill for damage at the end of the log. An incomplete write has none.
-    fn tail_offsets(&self, damage: &Damage) -> i64 {
+    fn tail_offsets(&self, damage: &Damage, known_end: Option<Offset>) -> i64 {
         let len = damage.bytes.end - damage.bytes.start;
         match damage.header {
             _ if damage.problem == Problem::TornTail => 0,
@@ -264,6 +264,12 @@ impl Survey {
                 // Either field may be the damaged one.
                 let counts =
                     [i64::from(header.last_offset_delta()) + 1, header.records_count().map_or(1, i64::from)];
+                if let Some(&confirmed) = counts
+                    .iter()
+                    .find(|&&count| known_end.is_some() && self.end.checked_add(count) == known_end)
+                {
+                    return confirmed;
+                }
                 counts
                     .into_iter()
                     .filter(|&count| counts[0] == counts[1] || count <= len as i64)

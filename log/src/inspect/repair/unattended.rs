@@ -54,7 +54,7 @@ pub fn repair_store(backend: Arc<dyn Backend>, path: &Path) -> Result<Vec<Step>>
     // The first plan may only replay the journal.
     for _ in 0..2 {
         let mut plan = repair.plan(path)?;
-        check_space(&*backend, path, plan.draft.copies.iter().copied().max())?;
+
         plan.apply()?;
 
         steps.extend_from_slice(plan.steps());
@@ -82,10 +82,9 @@ pub fn repair_unopened(
             // The plan reads the manifest's file.
             shared.manifest.sync()?;
             let config = dir.inner.config.lock().clone();
-            options(&backend).plan_unopened(dir.path(), partition, config)?
+            options(&backend).plan_unopened(dir.path(), partition, config, dir.was_clean())?
         }
     };
-    check_space(&*backend, dir.path(), draft.copies.iter().copied().max())?;
 
     for action in draft.actions {
         match action {
@@ -105,7 +104,7 @@ pub fn repair_unopened(
 
 fn options(backend: &Arc<dyn Backend>) -> Repair {
     let mut repair = Repair::new(Arc::clone(backend));
-    repair.is_unattended = true;
+    repair.unattended = Some(Arc::clone(backend));
     repair
 }
 
@@ -134,14 +133,14 @@ fn plan_deleted(dir: &LogDir, backend: &dyn Backend, partition: &TopicPartition)
         let path = files.path(base, FileKind::Log);
         let edits = deleted.iter().map(|damage| damage.edit.clone()).collect();
         draft.note(super::StepKind::Rebuild, &path, "remove damaged records that were already deleted");
-        draft.copies.extend(files.size(base, FileKind::Log));
+        check_space(backend, dir.path(), files.size(base, FileKind::Log))?;
         draft.actions.push(Action::Rewrite(path, edits, Save::Damage));
     }
     Ok(draft)
 }
 
 /// Fails unless the disk stays usable while it holds the copy of a segment of `size` bytes.
-fn check_space(backend: &dyn Backend, dir: &Path, size: Option<u64>) -> Result<()> {
+pub(super) fn check_space(backend: &dyn Backend, dir: &Path, size: Option<u64>) -> Result<()> {
     match size.filter(|&size| size > 0).zip(backend.names().available_space(dir)) {
         Some((size, free)) if free < size + size / 4 + SPARE_BYTES => {
             Err(IoError::new("repair", dir, ErrorKind::StorageFull.into()).into())
@@ -166,12 +165,11 @@ pub fn limit_saved_files(backend: &dyn Backend, root: &Path) -> Result<Vec<PathB
         };
         for entry in entries {
             let (name, path) = (entry.name.to_string_lossy(), folder.join(&entry.name));
-            let stem = name.trim_end_matches(|last: char| last.is_ascii_digit() || last == '.');
             match entry.kind {
                 Kind::Dir if folder == root && crate::kafka::topic_name::parse_dir_name(&name).is_ok() => {
                     folders.push(path)
                 }
-                Kind::File if stem.ends_with(".cut") => {
+                Kind::File if is_saved_file(&name) => {
                     saved.extend(names.stat(&path)?.map(|stat| (stat, path)))
                 }
                 _ => {}
@@ -195,4 +193,14 @@ pub fn limit_saved_files(backend: &dyn Backend, root: &Path) -> Result<Vec<PathB
         }
     }
     Ok(removed)
+}
+
+/// Returns whether a repair or a recovery has chosen this name. Other programs can have `.cut` files too.
+fn is_saved_file(name: &str) -> bool {
+    let has_offset = name.get(..20).is_some_and(|offset| offset.bytes().all(|byte| byte.is_ascii_digit()));
+    let is_own = has_offset
+        || ["kseg-", "partition.metadata", "leader-epoch-checkpoint"]
+            .iter()
+            .any(|start| name.starts_with(start));
+    is_own && name.trim_end_matches(|last: char| last.is_ascii_digit() || last == '.').ends_with(".cut")
 }

@@ -55,7 +55,11 @@ impl<'a> Directory<'a> {
 
     /// Returns whether the configuration shows that a partition is not compacted.
     pub(super) fn is_uncompacted(&self, partition: &TopicPartition) -> bool {
-        gap::is_uncompacted(self.config(), partition, self.get(RECOVERY_POINTS, partition).is_some())
+        gap::is_uncompacted(
+            self.config(),
+            partition,
+            self.snapshot.stored.manifest.is_store || self.get(RECOVERY_POINTS, partition).is_some(),
+        )
     }
 
     /// Returns the configuration, or `None` if it is unreadable.

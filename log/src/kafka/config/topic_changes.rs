@@ -43,7 +43,7 @@ pub(crate) struct ChangeLog {
     listed: usize,
     /// The CRC-32C of `kseg-topics.json`.
     checksum: u32,
-    /// Whether a rewrite has failed, after which the files may differ from the topics in memory.
+    /// Whether a rewrite has failed or lines are gone, so that the files may differ from the topics in memory.
     pub(crate) in_doubt: bool,
     /// The latest seal in the file.
     seal: Option<u64>,
@@ -156,7 +156,7 @@ impl ChangeLog {
         }
 
         match self.append_lines(backend, dir, lines.into()) {
-            Err(error) if is_full(&error) => return Ok(()),
+            Err(error) if is_full(&error) || self.in_doubt => return Ok(()),
             appended => appended?,
         }
         self.lines += usize::from(seal.is_some());
@@ -185,7 +185,10 @@ impl ChangeLog {
         if self.listed <= REWRITE_MAX || self.in_doubt {
             return self.rewrite(backend, dir, topics);
         }
-        self.append(backend, dir, name, topics.0.get(name))?;
+        match self.append(backend, dir, name, topics.0.get(name)) {
+            Err(_) if self.in_doubt => return self.rewrite(backend, dir, topics),
+            appended => appended?,
+        }
         if self.lines >= self.listed || self.len >= SIZE_MAX / 2 {
             self.merge(backend, dir, topics)?;
         }
@@ -245,6 +248,8 @@ impl ChangeLog {
         let file = backend.open(&path, OpenHow::Create)?;
         let found = file.len()?;
         if found < self.len {
+            // Another program has removed lines. A rewrite restores them from memory.
+            self.in_doubt = true;
             let why = format!("the file has {found} bytes, expected {}", self.len);
             return Err(
                 IoError::new("append", path, io::Error::new(io::ErrorKind::UnexpectedEof, why)).into()

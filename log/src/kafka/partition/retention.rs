@@ -207,8 +207,11 @@ impl Inner {
                 }
                 indexed => indexed,
             };
+            let is_store = self.policy().is_embedded;
+            let time = time
+                .and_then(|time| if is_store { segment.check_largest().map(|()| time) } else { Ok(time) });
             match time.map_err(|error| self.wrap(error)) {
-                Err(error) if error.is_damage() && self.policy().is_embedded => {}
+                Err(error) if error.is_damage() && is_store => {}
                 time => return time,
             }
         }

@@ -123,6 +123,7 @@ impl Inner {
                 {
                     return Ok(found.offset);
                 }
+                segment.check_largest().map_err(|e| self.wrap(e))?;
             }
             let end = tail.end().unwrap_or_default().max(marks.log_end.offset).max(start);
             let mut batches = tail.batches_from(start);

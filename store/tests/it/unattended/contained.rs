@@ -123,3 +123,44 @@ fn truncate_corrupt_accepts_a_loss_in_a_topic_that_opens_on_first_use() {
     assert_eq!(lost_offsets(&store), Vec::from_iter(lost));
     assert_eq!(append(&first(&store, "jobs"), 1), 40);
 }
+
+#[test]
+fn records_after_a_destroyed_header_do_not_look_older_than_they_are() {
+    let hour = Duration::from_secs(3600);
+    let disk = Arc::new(PowerLoss::new());
+    let store = builder(disk.clone()).journal_size(0).open(ROOT).unwrap();
+    let jobs = store
+        .topic_with("jobs", TopicConfig::new().set("segment.ms", i64::MAX))
+        .unwrap()
+        .partition(0)
+        .unwrap();
+    jobs.append(Record::new("old").timestamp(UNIX_EPOCH + hour)).unwrap().wait().unwrap();
+    append(&jobs, 39);
+    store.topic_with("jobs", TopicConfig::new().set("segment.ms", 1)).unwrap();
+    append(&jobs, 1);
+    store.close().unwrap();
+
+    edit(&*disk, FIRST_SEGMENT, 1, |bytes| bytes.fill(0));
+    disk.names().remove(&Path::new(FIRST_SEGMENT).with_extension("timeindex")).unwrap();
+    for _ in 0..2 {
+        let store = open(&disk);
+        let jobs =
+            store.topic_with("jobs", TopicConfig::new().retention(hour)).unwrap().partition(0).unwrap();
+        store.run_maintenance().unwrap();
+        assert_eq!(jobs.read_since(UNIX_EPOCH + 2 * hour).unwrap_err().resume_offset(), Some(2));
+        assert_eq!(jobs.read_from(2).unwrap().map(Result::unwrap).count(), 39);
+    }
+}
+
+#[test]
+fn appends_continue_after_the_indexes_are_removed() {
+    let disk = closed_store(rolling(), |_| {});
+    let store = builder(disk.clone()).journal_size(0).open(ROOT).unwrap();
+    let jobs = first(&store, "jobs");
+    append(&jobs, 5);
+    files(&*disk, ROOT, "index").iter().for_each(|(path, _)| drop(disk.names().remove(path)));
+
+    append(&jobs, 30);
+    assert_eq!(offsets(&jobs), Vec::from_iter(0..75));
+    store.close().unwrap();
+}

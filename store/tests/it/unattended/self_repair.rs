@@ -227,3 +227,30 @@ fn a_backup_keeps_its_copy_of_a_lost_record() {
         assert_eq!(offsets(&first(&builder(disk.clone()).open(path).unwrap(), "jobs")), all_but(lost));
     }
 }
+
+#[test]
+fn topics_survive_the_loss_of_both_their_list_and_the_manifest() {
+    let disk =
+        closed_store(TopicConfig::new(), |store| first(store, "jobs").save_position("reader", 7).unwrap());
+    for path in ["/data/kseg-topics.json", "/data/kseg-manifest"] {
+        disk.names().replace(path.as_ref(), &[]).unwrap();
+    }
+
+    let store = open_repairing(&disk);
+    assert!(store.recovery().to_string().contains("jobs without retention limits"), "{}", store.recovery());
+    assert_eq!(offsets(&first(&store, "jobs")), all_but(0..0));
+    assert_eq!(first(&store, "jobs").position("reader").unwrap(), Some(7));
+}
+
+#[test]
+fn a_damaged_end_is_repaired_without_room_for_a_copy() {
+    let disk = closed_store(TopicConfig::new(), |_| {});
+    let bytes = disk.names().read(FIRST_SEGMENT.as_ref(), u64::MAX).unwrap().unwrap();
+    disk.names().replace(FIRST_SEGMENT.as_ref(), &bytes[..bytes.len() - 10]).unwrap();
+    let faulty = Arc::new(Faulty::new(disk));
+    faulty.report_space(Some(100_000));
+
+    let store = builder(faulty).self_repair(true).open(ROOT).unwrap();
+    assert_eq!(offsets(&first(&store, "jobs")), all_but(39..40));
+    assert_eq!(lost_offsets(&store), [39]);
+}

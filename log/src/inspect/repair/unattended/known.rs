@@ -126,30 +126,37 @@ impl KnownDamage {
         Ok(None)
     }
 
-    /// Reads the segments that start below `end`.
-    pub fn search(&self, log: &Log, end: Offset) -> Result<()> {
+    /// Reads all segments.
+    pub fn search(&self, log: &Log) -> Result<()> {
         let _sealed = log.inner.sealed.lock();
         let segments = log.inner.segments();
-        let mut selected = segments.as_slice().iter().take_while(|segment| segment.base_offset() < end);
-        selected.try_for_each(|segment| self.survey(log, segment).map(drop))
+        segments.as_slice().iter().try_for_each(|segment| self.survey(log, segment).map(drop))
     }
 
-    /// Reads the segments whose files have been put back. With `check_active`, also notices the removal of the active one,
-    /// which appends through an open descriptor do not.
-    pub fn check_files(&self, log: &Log, check_active: bool) -> Result<()> {
+    /// Reads the segments whose files have been put back, and those from the offset `written` on that are missing or too short.
+    /// Appends through an open descriptor do not notice a removal.
+    pub fn check_files(&self, log: &Log, written: Option<Offset>) -> Result<()> {
         let _sealed = log.inner.sealed.lock();
-        let exists =
-            |segment: &Segment| log.backend().names().stat(&segment.path()).map(|stat| stat.is_some());
+        let is_whole = |segment: &Segment| {
+            // An open file can have queued writes.
+            let size_min = if segment.is_open() { 0 } else { segment.size() };
+            log.backend()
+                .names()
+                .stat(&segment.path())
+                .map(|stat| stat.is_some_and(|stat| stat.len >= size_min))
+        };
 
         for (segment, survey) in self.current(log) {
-            if survey.was_missing && exists(&segment)? {
+            if survey.was_missing && is_whole(&segment)? {
                 self.survey(log, &segment)?;
             }
         }
 
-        let active = log.inner.active()?;
-        if check_active && !exists(&active)? {
-            self.survey(log, &active)?;
+        let Some(written) = written else { return Ok(()) };
+        for segment in log.inner.segments().range(written, Offset::new(i64::MAX))? {
+            if !is_whole(segment)? {
+                self.survey(log, segment)?;
+            }
         }
         Ok(())
     }

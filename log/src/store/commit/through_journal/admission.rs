@@ -5,6 +5,7 @@ use std::sync::Arc;
 
 use super::Group;
 use crate::error::{Error, Result};
+use crate::inspect::read_only::journal::take_valid_chunk;
 use crate::kafka::partition::Log;
 use crate::kafka::partition::membership::{Admission, DirJournal, Gate, Recovery, Ticket};
 use crate::kafka::partition::metadata::read_topic_id;
@@ -97,6 +98,7 @@ impl<B: Buffered> Group<'_, '_, B> {
         // As without the journal, the records then survive a killed process, and other processes can read them.
         let first = match active.write_out().and_then(|()| active.translate(offsets.start)) {
             Ok(first) => first,
+            Err(kseg_segment::Error::Corrupt { .. }) => return Ok(false),
             Err(error) => return checked(log.wrap(error)),
         };
         let len = first.and_then(|first| end.position.checked_sub(first.position));
@@ -104,11 +106,18 @@ impl<B: Buffered> Group<'_, '_, B> {
 
         let region =
             active.region_from(None).and_then(|all| all.slice((end.position - len) as usize, len as usize));
+        let entry_len = self.entry.len();
         let written = region.map_err(|error| log.wrap(error)).and_then(|region| {
             Ok(Chunk::write(&mut self.entry, commit.ticket().key, offsets.clone(), &region)?)
         });
         if let Err(error) = written {
             return checked(error);
+        }
+
+        // A copy of damaged batches would make the journal invalid for all partitions.
+        if take_valid_chunk(&mut &self.entry[entry_len..]).is_none() {
+            self.entry.truncate(entry_len);
+            return Ok(false);
         }
 
         // Without batches of its own, a commit allows concurrent appends.
