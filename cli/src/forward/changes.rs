@@ -8,7 +8,7 @@ use std::time::{Duration, Instant};
 
 use kseg_format::Uuid;
 use kseg_io_backends::StdBackend;
-use kseg_log::file_scan::image::JournalCursor;
+use kseg_log::file_scan::image::JournalIndex;
 
 /// The time for which a change is reported. A second write within the same tick does not advance a file's time.
 const SETTLING: Duration = Duration::from_secs(2);
@@ -18,7 +18,7 @@ const RECHECK: Duration = Duration::from_secs(60);
 /// The partitions that got records in the journal between the last two polls.
 #[derive(Default)]
 pub(super) struct JournalChanges {
-    cursor: JournalCursor,
+    index: JournalIndex,
     /// `None` if the journal could not be read.
     changed: Option<BTreeSet<(Uuid, i32)>>,
 }
@@ -27,7 +27,7 @@ impl JournalChanges {
     /// Reads the new entries. An entry that was freed in the meantime has changed a segment.
     pub(super) fn poll(&mut self, root: &Path) {
         let mut changed = BTreeSet::new();
-        let polled = self.cursor.poll(&StdBackend::new(), root, |partition, _| {
+        let polled = self.index.poll(&StdBackend::new(), root, |partition| {
             changed.insert(partition);
         });
         self.changed = polled.is_ok().then_some(changed);

@@ -43,7 +43,7 @@ pub mod file_scan {
 
     /// Reads for backups, shared with `kseg-store`.
     pub mod image {
-        pub use crate::inspect::read_only::growth::{JournalCursor, ValidEnd};
+        pub use crate::inspect::read_only::growth::ValidEnd;
         pub use crate::inspect::read_only::image::{
             BACKUP_NOTICE, end_after_damage, find_batch, find_batch_in, gap_at_start, is_unfinished_backup,
             journal_version, judge_gap, layout, topic_id, valid_end,
@@ -53,7 +53,7 @@ pub mod file_scan {
         pub use crate::inspect::read_only::offloaded::{deleted_before, stored_deletion};
         pub use crate::inspect::read_only::runs::{BatchRuns, Run, memory_file};
         pub use crate::inspect::read_only::snapshot::{DirSnapshot, DirState, Folder, FolderState};
-        pub use crate::inspect::read_only::tail::JournalView;
+        pub use crate::inspect::read_only::tail::{JournalIndex, JournalView};
         pub use crate::kafka::config::folders::new_topics;
         pub use crate::kafka::partition::offloaded::Offloaded;
         pub use crate::kafka::partition::tail::recut::split_last;

@@ -24,7 +24,7 @@ use kseg_journal::Event;
 use kseg_segment::{FileKind, Suffix, parse_file_name};
 
 pub use self::backlog::Backlog;
-pub(crate) use self::coverage::Coverage;
+pub(crate) use self::coverage::{Coverage, PlacedCoverage};
 pub(crate) use self::pending::PendingFile;
 use super::event::ReadError;
 use super::file::BufferedFile;
@@ -148,7 +148,7 @@ impl Summary {
         match event {
             Event::Entry(mut entry) => {
                 while let Some(chunk) = take_valid_chunk(&mut entry) {
-                    self.partitions.entry((chunk.topic_id, chunk.partition)).or_default().apply(&chunk);
+                    self.partitions.entry((chunk.topic_id, chunk.partition)).or_default().apply(&chunk, ());
                 }
                 if !entry.is_empty() {
                     self.damage.push(Damage { path: root.to_owned(), ..Damage::default() });
@@ -278,7 +278,7 @@ pub(crate) fn valid_end(backend: &dyn Backend, folder: &Path) -> Result<Option<O
 pub fn only_in_journal(backend: &dyn Backend, folder: &Path) -> Result<Option<Range<Offset>>, IoError> {
     let Some(journalled) = JournalView::poll_folder(backend, folder)?.journalled else { return Ok(None) };
     let mut coverage = Coverage::default();
-    coverage.add(journalled.offsets);
+    coverage.add(journalled.offsets, ());
     match Missing::find(backend, active_segment(backend, folder)?.as_ref(), &coverage) {
         // A writer has deleted the segment.
         Err(error) if error.kind() == ErrorKind::NotFound => Ok(None),

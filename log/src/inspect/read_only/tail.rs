@@ -15,8 +15,8 @@ use kseg_io_backends::{Backend, IoError};
 use kseg_journal::{Follower, Location};
 
 use super::event::{ReadError, Result};
-use super::journal::{key, locate};
-use crate::store::chunk::{Chunk, ChunkKind};
+use super::journal::{PlacedCoverage, key, locate};
+use crate::store::chunk::Chunk;
 use crate::sync::StaticMutex;
 use crate::sync::env::ProcessLocal;
 
@@ -25,7 +25,7 @@ const CACHED: usize = 4;
 /// The size from which a read takes no further chunk.
 const READ_BYTES: usize = 256 << 10;
 
-type Shared = Arc<StaticMutex<Index>>;
+type Shared = Arc<StaticMutex<JournalIndex>>;
 /// A topic id and a partition number.
 type Key = (Uuid, i32);
 
@@ -34,19 +34,20 @@ static INDEXES: ProcessLocal<StaticMutex<VecDeque<(PathBuf, Shared)>>> =
 
 /// The places of a journal's chunks, in about 40 bytes each.
 #[derive(Debug, Default)]
-struct Index {
+pub struct JournalIndex {
     follower: Follower,
-    chunks: HashMap<Key, Vec<(Range<Offset>, Location)>>,
-    /// All deletions. The highest one may be discarded first, if another journal has taken the place of its own.
-    deletions: Vec<(Key, Offset, Location)>,
-    /// The highest of those offsets for each partition.
-    deleted_before: HashMap<Key, Offset>,
+    partitions: HashMap<Key, PlacedCoverage<Location>>,
 }
 
-impl Index {
-    fn poll(&mut self, backend: &dyn Backend, root: &Path) -> Result<(), IoError> {
-        let Index { follower, chunks, deletions, deleted_before } = self;
-        let mut known = deletions.len();
+impl JournalIndex {
+    /// Reads the new entries and forgets the freed ones. Passes the partition of each new chunk with records to `each`.
+    pub fn poll(
+        &mut self,
+        backend: &dyn Backend,
+        root: &Path,
+        mut each: impl FnMut(Key),
+    ) -> Result<(), IoError> {
+        let JournalIndex { follower, partitions } = self;
         let discards = follower.discards();
         let polled = follower.poll(backend, root, |entry, location| {
             let mut rest = entry;
@@ -54,34 +55,32 @@ impl Index {
                 let len = chunk.batches.len();
                 let place = location.slice(entry.len() - rest.len() - len, len);
                 let key = (chunk.topic_id, chunk.partition);
-                match chunk.deleted_before() {
-                    None if chunk.kind == ChunkKind::Release => _ = chunks.remove(&key),
-                    None => chunks.entry(key).or_default().push((chunk.offsets, place)),
-                    Some(offset) => deletions.push((key, offset, place)),
+                partitions.entry(key).or_default().apply(&chunk, place);
+                if len > 0 {
+                    each(key);
                 }
             }
         });
-        if follower.discards() != discards {
-            chunks.retain(|_, places| {
-                places.retain(|(_, place)| follower.holds(*place));
-                !places.is_empty()
-            });
-            deletions.retain(|(.., place)| follower.holds(*place));
-            deleted_before.clear();
-            known = 0;
-        }
 
-        for &(key, offset, _) in &deletions[known..] {
-            let highest = deleted_before.entry(key).or_default();
-            *highest = offset.max(*highest);
+        if follower.discards() != discards {
+            partitions.retain(|_, coverage| coverage.retain(|place| follower.holds(place)));
         }
         polled
     }
 
+    /// Returns the range from a partition's first journalled offset to its last.
+    pub fn offsets(&self, key: Key) -> Option<Range<Offset>> {
+        Some(self.partitions.get(&key)?.offsets()).filter(|offsets| !offsets.is_empty())
+    }
+
+    /// Returns the offset of a partition's latest deletion.
+    pub fn deleted_before(&self, key: Key) -> Option<Offset> {
+        self.partitions.get(&key)?.deleted_before()
+    }
+
     /// Returns the chunks that end after `offset`.
-    fn after(&self, key: Key, offset: Offset) -> &[(Range<Offset>, Location)] {
-        let all = self.chunks.get(&key).map_or(&[][..], |places| places);
-        &all[all.partition_point(|(offsets, _)| offsets.end <= offset)..]
+    pub fn after(&self, key: Key, offset: Offset) -> &[(Range<Offset>, Location)] {
+        self.partitions.get(&key).map_or(&[], |coverage| coverage.after(offset))
     }
 }
 
@@ -151,18 +150,15 @@ impl JournalView {
     /// Reads the new entries, and returns the state of the partition in `folder`.
     pub(super) fn poll(&self, backend: &dyn Backend, folder: &Path) -> Result<Polled, IoError> {
         let mut index = self.index.lock();
-        index.poll(backend, &self.root)?;
-        let is_empty = index.chunks.is_empty() && index.deletions.is_empty();
-        let Some(key) = (!is_empty).then(|| key(backend, folder)).flatten() else {
+        index.poll(backend, &self.root, drop)?;
+        let Some(key) = (!index.partitions.is_empty()).then(|| key(backend, folder)).flatten() else {
             return Ok(Polled::default());
         };
 
-        let places = index.after(key, Offset::new(-1));
-        let offsets = places.first().zip(places.last()).map(|(first, last)| first.0.start..last.0.end);
         let discards = index.follower.discards();
         Ok(Polled {
-            journalled: offsets.map(|offsets| Journalled { key, offsets, discards }),
-            deleted_before: index.deleted_before.get(&key).copied().unwrap_or_default(),
+            journalled: index.offsets(key).map(|offsets| Journalled { key, offsets, discards }),
+            deleted_before: index.deleted_before(key).unwrap_or_default(),
         })
     }
 
@@ -179,7 +175,7 @@ impl JournalView {
         let mut index = self.index.lock();
         if index.follower.discards() != seen.discards {
             // The index may now describe the journal of another backend.
-            index.poll(backend, &self.root)?;
+            index.poll(backend, &self.root, drop)?;
         }
 
         let (mut places, mut end, mut size) = (Vec::new(), offset, 0);

@@ -14,7 +14,7 @@ use std::time::SystemTime;
 
 use kseg_format::checkpoint_files::CLEANER_OFFSETS;
 use kseg_format::{Offset, TopicPartition, Uuid};
-use kseg_log::file_scan::image::{self, JournalCursor, JournalView};
+use kseg_log::file_scan::image::{self, JournalIndex, JournalView};
 use kseg_log::{ConfigResolver, ConfigSources, OffsetCheckpoint};
 
 use super::track::{Activity, Track};
@@ -30,32 +30,6 @@ const TRIES: u32 = 100;
 /// The recovery point of each partition, with the topic id that it belongs to.
 pub(super) type Durable = BTreeMap<TopicPartition, (Uuid, Offset)>;
 
-/// The end offsets that the journal has shown so far.
-#[derive(Default)]
-struct Journalled {
-    cursor: JournalCursor,
-    ends: BTreeMap<Key, Offset>,
-}
-
-impl Journalled {
-    /// Reads the new entries. Adds the first new offset of each partition to `firsts`, unless it has one.
-    fn poll(&mut self, directory: &Directory, firsts: &mut BTreeMap<Key, Offset>) -> Result<(), Failure> {
-        let polled = self.cursor.poll(&*directory.backend, &directory.path, |key, offsets| {
-            let Some(offsets) = offsets else {
-                self.ends.remove(&key);
-                return;
-            };
-
-            let end = self.ends.entry(key).or_default();
-            if offsets.end > *end {
-                *end = offsets.end;
-                firsts.entry(key).or_insert(offsets.start);
-            }
-        });
-        polled.map_err(Failure::of_source)
-    }
-}
-
 impl Directory {
     /// Returns a cut with the start and the end of each partition. `listed` has the topics from shortly before.
     pub(super) fn find_moment(&mut self, listed: &Cut, durable: &Durable) -> Result<Cut, Failure> {
@@ -67,11 +41,11 @@ impl Directory {
             track.compacts = resolver.partition(partition).effective().cleanup_policy.compact;
         }
 
-        let mut journal = Journalled::default();
+        let mut journal = JournalIndex::default();
         repeat(TRIES, || self.try_moment(&mut journal, durable))
     }
 
-    fn try_moment(&mut self, journal: &mut Journalled, durable: &Durable) -> Result<Cut, Failure> {
+    fn try_moment(&mut self, journal: &mut JournalIndex, durable: &Durable) -> Result<Cut, Failure> {
         self.load_tracks(durable)?;
         for track in self.tracks.values_mut().filter(|track| track.activity != Activity::Idle) {
             if track.is_current()? {
@@ -81,7 +55,7 @@ impl Directory {
             }
         }
         self.load_tracks(durable)?;
-        journal.poll(self, &mut BTreeMap::new())?;
+        self.poll(journal)?;
 
         // Step 1.
         let version = self.journal_version()?;
@@ -97,24 +71,23 @@ impl Directory {
         }
 
         // Step 2.
-        let mut recent = BTreeMap::new();
-        journal.poll(self, &mut recent)?;
-        let deletions = journal.cursor.deletions().clone();
+        let recent = self.poll(journal)?;
         for (span, track) in cut.partitions.values_mut().zip(self.tracks.values()) {
             span.start = track.start;
             span.end = track.end();
             span.offloaded.clone_from(&track.offloaded);
         }
-        self.add_new_partitions(&mut cut, recent.into_keys().collect(), durable)?;
+        self.add_new_partitions(&mut cut, recent, durable)?;
+        let mut deletions = BTreeMap::new();
         for (span, (partition, track)) in cut.partitions.values_mut().zip(&self.tracks) {
-            let journalled = journal.ends.get(&(track.id, partition.partition));
-            span.end = span.end.max(journalled.copied().unwrap_or_default());
+            let key = (track.id, partition.partition);
+            span.end = span.end.max(journal.offsets(key).unwrap_or_default().end);
+            deletions.extend(journal.deleted_before(key).map(|offset| (key, offset)));
         }
 
         // Steps 3 and 4. A newer position could be ahead of its records.
         let public = self.tracks.iter().filter(|(partition, _)| partition.topic != positions::TOPIC);
         let busy = Vec::from_iter(public.map(|(_, track)| track.activity != Activity::Idle));
-        let mut later = BTreeMap::new();
         for is_busy in [true, false] {
             let public = self.tracks.iter_mut().filter(|(partition, _)| partition.topic != positions::TOPIC);
             let mut has_grown = false;
@@ -123,7 +96,7 @@ impl Directory {
             }
             // An idle partition had the same end at the moment, however long it takes to check that.
             if is_busy || has_grown {
-                journal.poll(self, &mut later)?;
+                self.poll(journal)?;
                 if self.journal_version()? != version {
                     return Err(self.changed());
                 }
@@ -134,7 +107,8 @@ impl Directory {
 
         for (span, (partition, track)) in cut.partitions.values_mut().zip(&self.tracks) {
             if partition.topic != positions::TOPIC {
-                let limit = later.get(&(track.id, partition.partition)).copied().unwrap_or(track.end());
+                let later = journal.after((track.id, partition.partition), span.end).first();
+                let limit = later.map_or(track.end(), |(offsets, _)| offsets.start);
                 span.end = span.end.max(track.end().min(limit));
             }
             let journalled = deletions.get(&(track.id, partition.partition)).copied().unwrap_or_default();
@@ -146,6 +120,13 @@ impl Directory {
             JournalView::new(&self.path).sync(&*self.backend).map_err(Error::storage)?;
         }
         Ok(cut)
+    }
+
+    /// Reads the new entries of the journal, and returns the partitions that they have records for.
+    fn poll(&self, journal: &mut JournalIndex) -> Result<BTreeSet<Key>, Failure> {
+        let mut keys = BTreeSet::new();
+        journal.poll(&*self.backend, &self.path, |key| _ = keys.insert(key)).map_err(Failure::of_source)?;
+        Ok(keys)
     }
 
     /// Fails if a partition that seemed idle has stored a deletion, which may precede the moment.

@@ -62,6 +62,6 @@ impl Backlog {
 
     /// Returns the offset of a partition's latest deletion.
     pub fn deleted_before(&self, key: Key) -> Option<Offset> {
-        self.partitions.get(&key)?.deleted_before
+        self.partitions.get(&key)?.coverage.deleted_before()
     }
 }

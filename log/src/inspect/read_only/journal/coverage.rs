@@ -1,4 +1,6 @@
 //! The offsets that a journal or a pending file has for one partition.
+//!
+//! [`PlacedCoverage::apply`] interprets chunks for all code that only reads.
 
 use std::ops::Range;
 
@@ -6,54 +8,94 @@ use kseg_format::Offset;
 
 use crate::store::chunk::{Chunk, ChunkKind};
 
-/// The offsets of a partition's chunks.
-#[derive(Clone, Debug, Default)]
-pub(crate) struct Coverage {
+/// The offsets of a partition's chunks, each with its place in the journal if the caller needs that.
+#[derive(Clone, Debug)]
+pub(crate) struct PlacedCoverage<Place> {
     /// Ascending ranges. The offsets between them were either synced in their segment or lost to damage.
-    runs: Vec<Range<Offset>>,
+    runs: Vec<(Range<Offset>, Place)>,
     /// The offsets of the chunks in damaged frames, as far as they are known.
-    lost: Vec<Range<Offset>>,
+    lost: Vec<(Range<Offset>, Place)>,
+    /// Ascending offsets. The highest one may be discarded first, if another journal has taken the place of its own.
+    deletions: Vec<(Offset, Place)>,
 }
 
-impl Coverage {
+/// The offsets of a partition's chunks. Consecutive ones form one run.
+pub(crate) type Coverage = PlacedCoverage<()>;
+
+impl<Place> Default for PlacedCoverage<Place> {
+    fn default() -> Self {
+        PlacedCoverage { runs: Vec::new(), lost: Vec::new(), deletions: Vec::new() }
+    }
+}
+
+impl<Place: Copy + PartialEq> PlacedCoverage<Place> {
     /// Applies the next chunk of the partition.
-    pub(super) fn apply(&mut self, chunk: &Chunk<'_>) {
+    pub(crate) fn apply(&mut self, chunk: &Chunk<'_>, place: Place) {
         match chunk.kind {
-            ChunkKind::Deletion => {}
-            ChunkKind::Release => *self = Coverage::default(),
-            _ if chunk.batches.is_empty() => self.add_lost(chunk.offsets.clone()),
-            ChunkKind::Exact | ChunkKind::Tail => self.add(chunk.offsets.clone()),
+            ChunkKind::Deletion => {
+                let at = self.deletions.partition_point(|&(offset, _)| offset <= chunk.offsets.end);
+                self.deletions.insert(at, (chunk.offsets.end, place));
+            }
+            ChunkKind::Release => {
+                self.runs.clear();
+                self.lost.clear();
+            }
+            _ if chunk.batches.is_empty() => self.lost.push((chunk.offsets.clone(), place)),
+            ChunkKind::Exact | ChunkKind::Tail => self.add(chunk.offsets.clone(), place),
         }
     }
 
+    /// Forgets the chunks that the journal has freed. Returns whether any remain.
+    pub(crate) fn retain(&mut self, holds: impl Fn(Place) -> bool) -> bool {
+        self.runs.retain(|&(_, place)| holds(place));
+        self.lost.retain(|&(_, place)| holds(place));
+        self.deletions.retain(|&(_, place)| holds(place));
+        !self.is_empty() || !self.deletions.is_empty()
+    }
+
+    /// Returns whether there are no records, either readable or lost.
     pub(super) fn is_empty(&self) -> bool {
         self.runs.is_empty() && self.lost.is_empty()
     }
 
-    pub(super) fn add(&mut self, offsets: Range<Offset>) {
+    pub(super) fn add(&mut self, offsets: Range<Offset>, place: Place) {
         match self.runs.last_mut() {
-            Some(last) if offsets.start <= last.end => last.end = last.end.max(offsets.end),
-            _ => self.runs.push(offsets),
+            Some((last, at)) if *at == place && offsets.start <= last.end => {
+                last.end = last.end.max(offsets.end)
+            }
+            _ => self.runs.push((offsets, place)),
         }
     }
 
-    pub(crate) fn add_lost(&mut self, offsets: Range<Offset>) {
-        self.lost.push(offsets);
+    /// Returns the offset of the latest deletion.
+    pub(crate) fn deleted_before(&self) -> Option<Offset> {
+        self.deletions.last().map(|&(offset, _)| offset)
     }
 
     /// Returns the range from the first readable offset to the last.
     pub(crate) fn offsets(&self) -> Range<Offset> {
-        self.runs.first().map_or(Offset::ZERO, |first| first.start)..self.last_run().end
+        self.runs.first().map_or(Offset::ZERO, |(first, _)| first.start)..self.last_run().end
     }
 
-    /// Returns the offsets after the last gap.
+    /// Returns the offsets after the last gap or change of place.
     pub(crate) fn last_run(&self) -> Range<Offset> {
-        self.runs.last().cloned().unwrap_or_default()
+        self.runs.last().map(|(last, _)| last.clone()).unwrap_or_default()
+    }
+
+    /// Returns the runs that end after `offset`.
+    pub(crate) fn after(&self, offset: Offset) -> &[(Range<Offset>, Place)] {
+        &self.runs[self.runs.partition_point(|(run, _)| run.end <= offset)..]
+    }
+}
+
+impl Coverage {
+    pub(crate) fn add_lost(&mut self, offsets: Range<Offset>) {
+        self.lost.push((offsets, ()));
     }
 
     /// Returns the offsets that a replay appends to a log that ends at `end`.
     pub(crate) fn restored_after(&self, end: Offset) -> impl Iterator<Item = Range<Offset>> {
-        self.runs.iter().filter(move |run| run.end > end).map(move |run| run.start.max(end)..run.end)
+        self.after(end).iter().map(move |(run, ())| run.start.max(end)..run.end)
     }
 
     /// Returns the offsets that such a replay has no records for.
@@ -66,7 +108,7 @@ impl Coverage {
             end = run.end;
         }
 
-        for lost in &self.lost {
+        for (lost, ()) in &self.lost {
             if lost.contains(&end) {
                 gaps.push(end..lost.end);
                 end = lost.end;

@@ -23,7 +23,6 @@ pub(crate) struct PendingFile {
     pub(super) batches: BTreeMap<Offset, (Offset, Bytes)>,
     /// The offset below which batches are not kept.
     pub(super) floor: Offset,
-    pub(super) deleted_before: Option<Offset>,
 }
 
 impl PendingFile {
@@ -55,8 +54,7 @@ impl PendingFile {
     }
 
     pub(super) fn add(&mut self, chunk: &Chunk<'_>) {
-        self.deleted_before = self.deleted_before.max(chunk.deleted_before());
-        self.coverage.apply(chunk);
+        self.coverage.apply(chunk, ());
         if self.coverage.is_empty() {
             self.batches.clear();
         }
