@@ -13,7 +13,7 @@ mod image;
 pub(crate) mod journal;
 mod layout;
 pub(crate) mod losses;
-mod offloaded;
+pub(crate) mod offloaded;
 mod partition;
 mod reader;
 pub(crate) mod remains;

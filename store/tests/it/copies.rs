@@ -107,9 +107,18 @@ fn a_deletion_in_the_first_copy_does_not_apply_to_a_recreated_topic() {
     store.close().unwrap();
     copy(&data, &target);
 
-    let opened = open(&target);
-    let events = first(&opened, "events", TopicConfig::new());
+    let backup = dir.path().join("backup");
+    let files = Store::open_read_only(&target).unwrap();
+    let events = files.topic("events").unwrap().partition(0).unwrap();
+    assert_eq!(events.start_offset().unwrap(), 0);
     assert_eq!(events.read_all().unwrap().map(Result::unwrap).count(), 4);
+    files.backup(&backup, |_, _| {}).unwrap();
+
+    for path in [&target, &backup] {
+        let opened = open(path);
+        let events = first(&opened, "events", TopicConfig::new());
+        assert_eq!(events.read_all().unwrap().map(Result::unwrap).count(), 4);
+    }
 }
 
 #[test]

@@ -3,15 +3,19 @@
 use std::ops::Range;
 use std::path::Path;
 
-use kseg_format::{Offset, Timestamp};
+use kseg_format::{CleanShutdown, Offset, Timestamp};
 use kseg_io_backends::Backend;
 
 use super::event::{ReadError, ReadWarning};
+use super::journal::locate;
 use super::partition::Partition;
+use super::snapshot::DirSnapshot;
 use super::tail::JournalView;
 use crate::error::{Error, Result};
 use crate::kafka::partition::offloaded::Offloaded;
+use crate::kafka::partition::open::Checkpoint;
 use crate::kafka::partition::start_file::StartFile;
+use crate::store::own_files::{LOG_START, TOPIC_CHANGES};
 
 /// Returns the offset below which records were deleted on request. Lost files and offloading do not raise it.
 pub fn deleted_before(backend: &dyn Backend, folder: &Path) -> Result<Offset> {
@@ -22,7 +26,32 @@ pub fn deleted_before(backend: &dyn Backend, folder: &Path) -> Result<Offset> {
 
 /// Works like [`deleted_before`] without the journal.
 pub fn stored_deletion(backend: &dyn Backend, folder: &Path) -> Result<Offset> {
-    Ok(StartFile::read(backend, folder)?.offset().unwrap_or_default())
+    Ok(read_start_file(backend, folder)?.unwrap_or_default())
+}
+
+/// Returns the log start offset that a log stored in its own `folder`.
+pub(crate) fn stored_log_start(backend: &dyn Backend, folder: &Path) -> Result<Option<Offset>> {
+    let checkpointed = Checkpoint::read(backend, folder)?.map(|stored| stored.log_start);
+    Ok(checkpointed.max(read_start_file(backend, folder)?))
+}
+
+/// Returns the offset in the start file of `folder`, unless an earlier copy has left that file behind.
+fn read_start_file(backend: &dyn Backend, folder: &Path) -> Result<Option<Offset>> {
+    let has = |dir: &Path, name| backend.names().stat(&dir.join(name)).map(|stat| stat.is_some());
+    if !has(folder, LOG_START)? {
+        return Ok(None);
+    }
+
+    // The snapshot comes first, because an open sets the file aside before it removes the evidence.
+    let copy = match locate(folder) {
+        Some((root, id)) if has(&root, CleanShutdown::FILE_NAME)? && has(&root, TOPIC_CHANGES)? => {
+            Some((DirSnapshot::load(backend, &root)?, id))
+        }
+        _ => None,
+    };
+    let offset = StartFile::read(backend, folder)?.offset();
+    let is_left_over = copy.is_some_and(|(snapshot, id)| snapshot.is_left_over_start(&id, offset));
+    Ok(offset.filter(|_| !is_left_over))
 }
 
 impl Offloaded {

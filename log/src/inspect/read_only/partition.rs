@@ -13,6 +13,7 @@ use super::file::BufferedFile;
 use super::journal::locate;
 use super::layout::Layout;
 use super::losses::{Loss, LossKind, first_epoch_start};
+use super::offloaded::stored_log_start;
 use super::scanner::Scanner;
 use super::snapshot::{DirSnapshot, log_start};
 use super::tail::{JournalView, Loaded, Polled};
@@ -20,7 +21,6 @@ use crate::error::Error;
 use crate::inspect::gap;
 use crate::kafka::config::{ConfigResolver, ConfigSources};
 use crate::kafka::partition::metadata::read_topic_id;
-use crate::kafka::partition::open::stored_log_start;
 use crate::kafka::topic_name::parse_dir_name;
 use crate::store::manifest::PartitionClaim;
 

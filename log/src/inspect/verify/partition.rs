@@ -19,9 +19,10 @@ use super::transactions::Transactions;
 use crate::error::Error;
 use crate::inspect::gap::{self, Gap, Marks, Verdict};
 use crate::inspect::read_only::file::Result;
+use crate::inspect::read_only::offloaded::stored_log_start;
 use crate::inspect::read_only::snapshot::{CHECKPOINTS, take_left_over};
 use crate::kafka::partition::offloaded::Offloaded;
-use crate::kafka::partition::open::{REPAIR_UNFINISHED, STATE_FILE, stored_log_start};
+use crate::kafka::partition::open::{REPAIR_UNFINISHED, STATE_FILE};
 use crate::kafka::topic_name::{CLUSTER_METADATA_TOPIC, DirKind, parse_dir_name};
 use crate::sync::Mutex;
 

@@ -30,10 +30,9 @@ pub(crate) fn set_aside_left_over(backend: &dyn Backend, snapshot: &DirSnapshot)
         if snapshot.is_left_over(&folder.partition) {
             let name = dir_name(&folder.partition, DirKind::Stray, unique());
             rename(backend, &folder.path, &folder.path.with_file_name(name))?;
-        } else if let Some(claim) = snapshot.final_claim(&folder.partition)
-            && StartFile::read(backend, &folder.path)?.offset() > Some(claim.offsets.start)
+        } else if snapshot
+            .is_left_over_start(&folder.partition, StartFile::read(backend, &folder.path)?.offset())
         {
-            // The file belongs to an earlier topic of this name, and would delete records of the current one.
             set_aside(backend, vec![folder.path.join(start_file::FILE_NAME)])?;
         }
     }

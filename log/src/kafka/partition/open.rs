@@ -47,7 +47,7 @@ use crate::store::manifest::check_version;
 use crate::store::own_files;
 use crate::sync::{AtomicBool, AtomicI64, AtomicU64, Mutex, Ordering, RwLock};
 
-pub(crate) use self::checkpoint::{Checkpoint, FILE_NAME as STATE_FILE, stored_log_start};
+pub(crate) use self::checkpoint::{Checkpoint, FILE_NAME as STATE_FILE};
 pub(crate) use self::replacements::Folder;
 use self::replacements::SegmentFile;
 pub use self::report::LoadReport;

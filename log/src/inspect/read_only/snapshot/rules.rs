@@ -133,6 +133,12 @@ impl DirSnapshot {
         self.state == DirState::CopyOverOpen && !is_known && !manifest.deleted.is_empty()
     }
 
+    /// Returns whether the `offset` in a partition's start file remains from an earlier topic of that name.
+    pub(crate) fn is_left_over_start(&self, partition: &TopicPartition, offset: Option<Offset>) -> bool {
+        self.state == DirState::CopyOverOpen
+            && self.claim(partition).is_some_and(|claim| offset > Some(claim.offsets.start))
+    }
+
     /// Returns the shared files that remain from an earlier copy. The one that reveals this comes last.
     pub(crate) fn left_over_files(&self) -> Vec<&'static str> {
         let manifest = &self.stored.manifest;

@@ -16,7 +16,6 @@ use crate::error::{Error, Result};
 use crate::kafka::partition::Inner;
 use crate::kafka::partition::background::Deferred;
 use crate::kafka::partition::offset_checkpoint::OffsetCheckpoint;
-use crate::kafka::partition::start_file::StartFile;
 use crate::store::own_files;
 
 pub(crate) const FILE_NAME: &str = own_files::STATE;
@@ -25,7 +24,7 @@ const MAX_FILE_BYTES: u64 = 4096;
 /// The contents of the checkpoint file.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct Checkpoint {
-    log_start: Offset,
+    pub(crate) log_start: Offset,
     recovery_point: Offset,
     pub(super) high_watermark: Offset,
     /// The base offset and size of the last segment at a clean close. They reveal later writes by other programs.
@@ -138,13 +137,6 @@ impl Checkpoint {
             }
         }))
     }
-}
-
-/// Returns the log start offset that a log stored in its own folder `dir`.
-pub(crate) fn stored_log_start(backend: &dyn Backend, dir: &Path) -> Result<Option<Offset>> {
-    Ok(Checkpoint::read(backend, dir)?
-        .map(|stored| stored.log_start)
-        .max(StartFile::read(backend, dir)?.offset()))
 }
 
 /// Removes the parent's clean-shutdown marker, which stops being true once a standalone log writes below it.
