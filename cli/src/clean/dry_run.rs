@@ -5,15 +5,13 @@
 //! retried.
 
 use std::collections::BTreeMap;
-use std::ffi::OsString;
-use std::os::unix::fs::MetadataExt;
-use std::path::Path;
 use std::sync::Arc;
 use std::thread;
-use std::time::{Duration, SystemTime};
+use std::time::Duration;
 
 use kseg_cleaner::{Cleaner, Next};
 use kseg_io_backends::StdBackend;
+use kseg_log::file_scan::image::FolderStamps;
 use kseg_log::{Log, LogDirOptions, TopicPartition};
 
 use super::output::Output;
@@ -31,8 +29,9 @@ const PAUSE_MAX: Duration = Duration::from_millis(200);
 /// Prints the status or plan of each selected partition. Returns whether all of them could be read.
 pub(super) fn run(work: &CleanCommand<'_>, stop: &StopSignal) -> Result<bool> {
     let path = &work.common.dir;
+    let disk = StdBackend::new();
     let cleaner = (work.mode == Mode::Plan).then(|| work.cleaner()).transpose()?;
-    data_dir::check(path, Access::ReadOnly, &StdBackend::new())?;
+    data_dir::check(path, Access::ReadOnly, &disk)?;
     let mut view = View::open(work)?;
     view.data.report_opening();
     let mut all = Output::new(work);
@@ -43,7 +42,7 @@ pub(super) fn run(work: &CleanCommand<'_>, stop: &StopSignal) -> Result<bool> {
         let mut again = Vec::new();
         for partition in left {
             let folder = path.join(partition.to_string());
-            let before = FolderSnapshot::of(&folder);
+            let before = FolderStamps::of(&disk, &folder);
             let mut out = Output::new(work);
             if let Err(error) = inspector.partition(&view, &partition, &mut out) {
                 out.error(&partition, error);
@@ -52,10 +51,10 @@ pub(super) fn run(work: &CleanCommand<'_>, stop: &StopSignal) -> Result<bool> {
             if stop.received().is_some() {
                 return Ok(false);
             }
-            let after = FolderSnapshot::of(&folder);
+            let after = FolderStamps::of(&disk, &folder);
             // Any concurrent change may have caused a failure.
             if attempt < MAX_ATTEMPTS
-                && (if out.failed { before != after } else { before.invalidated_by(&after) })
+                && (if out.failed { before != after } else { !before.keeps_segments(&after) })
             {
                 again.push(partition);
             } else {
@@ -83,13 +82,14 @@ struct View {
 impl View {
     fn open(work: &CleanCommand<'_>) -> Result<View> {
         let path = &work.common.dir;
+        let disk = StdBackend::new();
         let mut attempt = 1;
         loop {
-            let before = FolderSnapshot::of(path);
+            let before = FolderStamps::of(&disk, path);
             let scratch = Arc::new(Scratch::new());
             match DataDir::open(path, Access::ReadOnly, LogDirOptions::new(scratch.clone()), &work.sources) {
                 Ok(data) => return Ok(View { scratch, partitions: data.dir.partitions()?, data }),
-                Err(_) if attempt < MAX_ATTEMPTS && FolderSnapshot::of(path) != before => attempt += 1,
+                Err(_) if attempt < MAX_ATTEMPTS && FolderStamps::of(&disk, path) != before => attempt += 1,
                 Err(error) => return Err(error),
             }
         }
@@ -161,29 +161,5 @@ impl Inspector<'_> {
             }
         }
         Ok(())
-    }
-}
-
-/// The inode, length and modification time of each file in a folder, for detecting concurrent changes.
-#[derive(Debug, PartialEq)]
-struct FolderSnapshot(BTreeMap<OsString, (u64, u64, Option<SystemTime>)>);
-
-impl FolderSnapshot {
-    fn of(folder: &Path) -> FolderSnapshot {
-        let entries = std::fs::read_dir(folder).into_iter().flatten().flatten();
-        // Skip files deleted since the listing.
-        let seen = entries.filter_map(|entry| {
-            let meta = entry.metadata().ok()?;
-            Some((entry.file_name(), (meta.ino(), meta.len(), meta.modified().ok())))
-        });
-        FolderSnapshot(seen.collect())
-    }
-
-    /// Returns whether a `.log` file was deleted, replaced or truncated.
-    fn invalidated_by(&self, after: &FolderSnapshot) -> bool {
-        let logs = self.0.iter().filter(|(name, _)| name.to_string_lossy().ends_with(".log"));
-        logs.into_iter().any(|(name, (file, len, _))| {
-            after.0.get(name).is_none_or(|(now, now_len, _)| now != file || now_len < len)
-        })
     }
 }

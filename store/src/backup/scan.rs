@@ -17,7 +17,9 @@ use kseg_format::checkpoint_files::{CLEANER_OFFSETS, RECOVERY_POINTS};
 use kseg_format::{Offset, TopicPartition, Uuid};
 use kseg_io_backends::{IoError, OpenHow, RawFile};
 use kseg_log::file_scan::SegmentFile;
-use kseg_log::file_scan::image::{self, Backlog, DirSnapshot, Folder, FolderState, JournalView};
+use kseg_log::file_scan::image::{
+    self, Backlog, DirSnapshot, Folder, FolderStamps, FolderState, JournalView,
+};
 use kseg_log::{
     ConfigResolver, ConfigSources, DirKind, OffsetCheckpoint, ReadError, check_topic_name, parse_dir_name,
 };
@@ -48,8 +50,8 @@ type Key = (Uuid, i32);
 pub struct Directory {
     backend: Arc<dyn Backend>,
     path: PathBuf,
-    /// The previous scan, with the journal, and the time when it first had that result.
-    previous: Option<(Cut, Instant)>,
+    /// The stamps of the files after a scan that lacked records, and the time when they were first seen.
+    suspected: Option<(Vec<FolderStamps>, Instant)>,
     /// The partitions of the latest scan. They make the next one short.
     tracks: BTreeMap<TopicPartition, Track>,
     accepts_damage: bool,
@@ -95,7 +97,7 @@ impl Directory {
         Directory {
             backend,
             path: path.to_owned(),
-            previous: None,
+            suspected: None,
             tracks: BTreeMap::new(),
             accepts_damage: false,
             only: None,
@@ -272,8 +274,14 @@ impl Directory {
         if intact && !cut.partitions.iter().any(|entry| is_short(&entry)) {
             return Ok(cut);
         }
-        let Some((_, since)) = self.previous.as_ref().filter(|previous| previous.0 == cut) else {
-            self.previous = Some((cut, Instant::now()));
+
+        // The rule for change: the finding counts only if its files had the same stamps before this scan.
+        let folders =
+            cut.partitions.iter().filter(is_short).map(|(short, _)| self.path.join(short.to_string()));
+        let stamps =
+            folders.chain([self.path.clone()]).map(|dir| FolderStamps::of(&*self.backend, &dir)).collect();
+        let Some((_, since)) = self.suspected.as_ref().filter(|(before, _)| *before == stamps) else {
+            self.suspected = Some((stamps, Instant::now()));
             return Err(self.changed());
         };
         if since.elapsed() < STALL && self.is_locked() {

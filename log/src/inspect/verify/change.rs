@@ -15,8 +15,8 @@ use crate::inspect::read_only::snapshot::{DirSnapshot, Stamp};
 use crate::store::manifest::TopicClaim;
 
 /// The stamps of the files in a folder, by name.
-#[derive(Default, PartialEq)]
-pub(crate) struct FolderStamps(BTreeMap<OsString, Stamp>);
+#[derive(Debug, Default, PartialEq)]
+pub struct FolderStamps(BTreeMap<OsString, Stamp>);
 
 impl FolderStamps {
     /// Lists `dir`, and returns its entries with their stamps.
@@ -30,8 +30,14 @@ impl FolderStamps {
     }
 
     /// Returns the stamps of `dir`, or none if it cannot be listed.
-    pub(crate) fn of(backend: &dyn Backend, dir: &Path) -> FolderStamps {
+    pub fn of(backend: &dyn Backend, dir: &Path) -> FolderStamps {
         FolderStamps::list(backend, dir).unwrap_or_default().1
+    }
+
+    /// Returns whether no `.log` file was deleted, replaced or truncated before the `later` stamps were taken.
+    pub fn keeps_segments(&self, later: &FolderStamps) -> bool {
+        let mut logs = self.0.iter().filter(|(name, _)| name.as_encoded_bytes().ends_with(b".log"));
+        logs.all(|(name, stamp)| stamp.is_continued_by(&later.get(name)))
     }
 
     fn get(&self, name: impl Into<OsString>) -> Stamp {
