@@ -10,9 +10,11 @@ use std::thread;
 use std::time::Duration;
 
 use kseg_cleaner::{Cleaner, Next};
-use kseg_io_backends::StdBackend;
+use kseg_format::Offset;
+use kseg_format::checkpoint_files::CLEANER_OFFSETS;
+use kseg_io_backends::{Backend, StdBackend};
 use kseg_log::file_scan::image::FolderStamps;
-use kseg_log::{Log, LogDirOptions, TopicPartition};
+use kseg_log::{Log, LogDirOptions, OffsetCheckpoint, TopicPartition};
 
 use super::output::Output;
 use super::scratch::Scratch;
@@ -76,7 +78,8 @@ pub(super) fn run(work: &CleanCommand<'_>, stop: &StopSignal) -> Result<bool> {
 struct View {
     scratch: Arc<Scratch>,
     data: DataDir,
-    partitions: Vec<TopicPartition>,
+    /// The cleaner's checkpoint when the directory was opened.
+    compacted: BTreeMap<TopicPartition, Offset>,
 }
 
 impl View {
@@ -88,11 +91,26 @@ impl View {
             let before = FolderStamps::of(&disk, path);
             let scratch = Arc::new(Scratch::new());
             match DataDir::open(path, Access::ReadOnly, LogDirOptions::new(scratch.clone()), &work.sources) {
-                Ok(data) => return Ok(View { scratch, partitions: data.dir.partitions()?, data }),
+                Ok(data) => {
+                    // The cleaner reports an unreadable file.
+                    let mut checkpoint = OffsetCheckpoint::new(path.join(CLEANER_OFFSETS));
+                    let compacted = checkpoint.read(scratch.names()).unwrap_or_default();
+                    return Ok(View { scratch, data, compacted });
+                }
                 Err(_) if attempt < MAX_ATTEMPTS && FolderStamps::of(&disk, path) != before => attempt += 1,
                 Err(error) => return Err(error),
             }
         }
+    }
+
+    /// Leaves only the entry of `partition` in the simulated checkpoint, which the cleaner parses for each log.
+    fn select(&self, partition: &TopicPartition) -> Result<()> {
+        if self.compacted.is_empty() {
+            return Ok(());
+        }
+        let entry = self.compacted.get(partition).map(|&offset| (partition, offset));
+        let mut checkpoint = OffsetCheckpoint::new(self.data.dir.path().join(CLEANER_OFFSETS));
+        Ok(checkpoint.write(self.scratch.names(), entry)?)
     }
 }
 
@@ -115,6 +133,7 @@ impl Inspector<'_> {
                 return Ok(());
             }
         }
+        view.select(partition)?;
         let log = view.data.open_log(partition, |change| out.change(change))?;
         let done = self.log(view, &log, out);
         log.abandon();
@@ -146,10 +165,6 @@ impl Inspector<'_> {
                 }
                 if !matches!(status.next, Next::Waiting { .. }) {
                     out.skipped(partition, &status.next.to_string());
-                }
-                // The simulated checkpoint must keep the entries of the partitions that are planned later.
-                for other in &view.partitions {
-                    manager.keep_checkpoint(data.dir.path(), other);
                 }
                 let cleaned = self.stop.run_cancellable(
                     || end_rounds(&manager),
