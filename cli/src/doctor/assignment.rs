@@ -4,7 +4,6 @@
 
 use std::cell::LazyCell;
 use std::collections::{BTreeMap, BTreeSet};
-use std::fs;
 use std::path::{Path, PathBuf};
 
 use kseg_format::checkpoint_files::{HIGH_WATERMARKS, RECOVERY_POINTS};
@@ -15,6 +14,7 @@ use kseg_log::{CLUSTER_METADATA_TOPIC, DirKind, parse_dir_name};
 use super::identity::{Dir, Ensemble};
 use super::quorum;
 use super::report::{Kind, Report, Severity, some_of};
+use super::survey::{entries, subfolders};
 use super::unused;
 use crate::node::read_small;
 
@@ -183,10 +183,9 @@ pub(super) fn check(ensemble: &Ensemble<'_>, log: Option<&(NodeAssignment, bool)
 fn list<'a>(ensemble: &'a Ensemble<'_>, report: &mut Report) -> Listing<'a> {
     let mut listing = Listing::default();
     for dir in ensemble.dirs.iter().filter(|dir| dir.is_log_dir) {
-        let paths: BTreeSet<_> =
-            fs::read_dir(&dir.path).into_iter().flatten().flatten().map(|entry| entry.path()).collect();
-        for path in paths.into_iter().filter(|path| path.is_dir()) {
-            match parse_dir_name(&path.file_name().unwrap_or_default().to_string_lossy()) {
+        for name in subfolders(&dir.path) {
+            let path = dir.path.join(&name);
+            match parse_dir_name(&name.to_string_lossy()) {
                 Ok((partition, _)) if partition.topic == CLUSTER_METADATA_TOPIC => {}
                 Ok((partition, kind @ (DirKind::Current | DirKind::Future))) => {
                     listing.folders.entry(partition).or_default().push(Folder {
@@ -333,21 +332,15 @@ pub(super) fn topic_id(folder: &Path) -> Result<Option<Uuid>, String> {
     Ok(file.map_err(|error| error.to_string())?.map(|file| file.topic_id))
 }
 
-fn segments(folder: &Path) -> impl Iterator<Item = fs::DirEntry> {
-    let is_segment = |name: &str| name.ends_with(".log") || name.ends_with(".log.swap");
-    fs::read_dir(folder)
-        .into_iter()
-        .flatten()
-        .flatten()
-        .filter(move |entry| is_segment(&entry.file_name().to_string_lossy()))
+fn segment_sizes(folder: &Path) -> impl Iterator<Item = u64> {
+    let segments = entries(folder).filter(|(name, ..)| name.ends_with(".log") || name.ends_with(".log.swap"));
+    segments.map(|(.., metadata)| metadata.len())
 }
 
 pub(super) fn has_segment(folder: &Path) -> bool {
-    segments(folder).next().is_some()
+    segment_sizes(folder).next().is_some()
 }
 
 fn log_bytes(folder: &Path) -> u64 {
-    segments(folder)
-        .filter_map(|entry| entry.metadata().ok())
-        .fold(0, |sum, file| sum.saturating_add(file.len()))
+    segment_sizes(folder).fold(0, u64::saturating_add)
 }

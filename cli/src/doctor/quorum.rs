@@ -2,7 +2,6 @@
 //!
 //! Source: Kafka `BootstrapDirectory`, `FileQuorumStateStore`, `KafkaRaftLog.createLog`, `MetadataVersion`.
 
-use std::fs;
 use std::ops::RangeInclusive;
 use std::path::Path;
 
@@ -15,6 +14,7 @@ use serde_json::Value;
 use super::assignment::{has_segment, topic_id};
 use super::identity::{BOOTSTRAP, Dir, Ensemble};
 use super::report::{KAFKA, Kind, Report, Severity};
+use super::survey::subfolders;
 use crate::node::{METADATA_FOLDER, read_small};
 
 const QUORUM_STATE: &str = "quorum-state";
@@ -78,8 +78,7 @@ pub(super) fn check(ensemble: &Ensemble<'_>, report: &mut Report) -> Option<(Nod
 fn check_files(ensemble: &Ensemble<'_>, dir: &Dir, log: Option<&NodeAssignment>, report: &mut Report) {
     let folder = dir.path.join(METADATA_FOLDER);
     let has_partitions = |dir: &Dir| {
-        let mut names =
-            fs::read_dir(&dir.path).into_iter().flatten().flatten().map(|entry| entry.file_name());
+        let mut names = subfolders(&dir.path).into_iter();
         names.any(|name| name != METADATA_FOLDER && parse_dir_name(&name.to_string_lossy()).is_ok())
     };
     // A node that has only been formatted has no records yet, and possibly no folder.

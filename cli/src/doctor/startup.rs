@@ -1,12 +1,10 @@
 //! Finds what prevents or delays the start of a broker, apart from damaged files.
 
-use std::fs;
-
 use kseg_format::CleanShutdown;
 use kseg_log::{REMOTE_LOG_INDEX_CACHE, parse_dir_name};
 
 use super::report::{Kind, Report, Severity, quote};
-use super::survey::{Folder, Survey, size_of};
+use super::survey::{Folder, Survey, size_of, subfolders};
 use crate::ui;
 
 const SLOW_RECOVERY_BYTES: u64 = 1 << 30;
@@ -16,13 +14,9 @@ const SMALL_SEGMENT_BYTES: u64 = 1 << 20;
 pub(super) fn blockers(survey: &Survey<'_>, report: &mut Report) {
     let dir = &survey.dir;
     let severity = if survey.is_broker { Severity::Error } else { Severity::Warning };
-    let mut names: Vec<_> =
-        fs::read_dir(dir).into_iter().flatten().flatten().map(|entry| entry.file_name()).collect();
-    names.sort();
-    for name in names {
+    for name in subfolders(dir) {
         let path = dir.join(&name);
-        if name == REMOTE_LOG_INDEX_CACHE || parse_dir_name(&name.to_string_lossy()).is_ok() || !path.is_dir()
-        {
+        if name == REMOTE_LOG_INDEX_CACHE || parse_dir_name(&name.to_string_lossy()).is_ok() {
             continue;
         }
         let finding =

@@ -1,6 +1,7 @@
 //! The facts that the checks share: listings, checkpoints, configuration and the broker's process.
 
 use std::collections::BTreeMap;
+use std::ffi::OsString;
 use std::fs::{self, Metadata};
 use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
@@ -9,10 +10,9 @@ use kseg_format::checkpoint_files::{
     CLEANER_OFFSETS, HIGH_WATERMARKS, LEADER_EPOCHS, LOG_STARTS, RECOVERY_POINTS,
 };
 use kseg_format::{MetaProperties, Offset, PartitionMetadata};
-use kseg_io_backends::{Backend, StdBackend};
-use kseg_log::{
-    CLUSTER_METADATA_TOPIC, Clock, ConfigResolver, ConfigSources, DirKind, OffsetCheckpoint, SystemClock,
-};
+use kseg_io_backends::{Kind, StdBackend};
+use kseg_log::file_scan::image::DirSnapshot;
+use kseg_log::{CLUSTER_METADATA_TOPIC, Clock, ConfigResolver, ConfigSources, DirKind, SystemClock};
 use kseg_segment::{FileKind, Suffix, file_name, parse_file_name};
 
 use super::identity::BOOTSTRAP;
@@ -135,14 +135,13 @@ impl<'a> Survey<'a> {
             add(name, need);
         }
         // The damage check reports unreadable checkpoints and folders.
-        let checkpoints = CHECKPOINTS
-            .map(|name| OffsetCheckpoint::new(dir.join(name)).read(backend.names()).unwrap_or_default());
+        let snapshot = DirSnapshot::without_claims(&backend, &dir);
+        let checkpoints = CHECKPOINTS.map(|name| snapshot.checkpoint(name).ok());
         let progress = ui::progress("listing", target.partitions().len() as u64);
         let folders: Vec<_> = progress
             .wrap_iter(target.partitions().iter())
             .map(|partition| {
-                let offsets =
-                    checkpoints.each_ref().map(|offsets| offsets.get(partition.id.as_ref()?).copied());
+                let offsets = checkpoints.map(|offsets| offsets?.get(partition.id.as_ref()?).copied());
                 list(partition, offsets, is_broker, &mut owners)
             })
             .collect();
@@ -194,6 +193,21 @@ pub(super) fn with_sources(sources: &ConfigSources, mut command: String) -> Stri
     command
 }
 
+/// Returns the folders in a data directory, sorted by name. The damage check reports one that is unreadable.
+pub(super) fn subfolders(dir: &Path) -> Vec<OsString> {
+    let snapshot = DirSnapshot::without_claims(&StdBackend::new(), dir);
+    let entries = snapshot.entries().unwrap_or_default().iter();
+    entries.filter(|entry| entry.kind == Kind::Dir).map(|entry| entry.name.clone()).collect()
+}
+
+/// Returns the name, path and metadata of each accessible entry in a partition folder.
+pub(super) fn entries(folder: &Path) -> impl Iterator<Item = (String, PathBuf, Metadata)> {
+    fs::read_dir(folder).into_iter().flatten().flatten().filter_map(|entry| {
+        let metadata = fs::metadata(entry.path()).ok()?;
+        Some((entry.file_name().to_string_lossy().into_owned(), entry.path(), metadata))
+    })
+}
+
 /// Lists a partition folder. `offsets` are its entries in [`CHECKPOINTS`].
 fn list<'a>(
     partition: &'a Partition,
@@ -204,13 +218,9 @@ fn list<'a>(
     let mut files = BTreeMap::<Offset, (Option<u64>, i64)>::new();
     let (mut latest_snapshot, mut suspect_index) = (None, None);
     let mut misnamed = Vec::new();
-    for entry in fs::read_dir(&partition.path).into_iter().flatten().flatten() {
-        let path = entry.path();
-        let Ok(metadata) = fs::metadata(&path) else { continue };
-        let name = entry.file_name();
-        let name = name.to_string_lossy();
+    for (name, path, metadata) in entries(&partition.path) {
         if is_broker && metadata.is_file() && is_misnamed(&name) {
-            misnamed.push(name.to_string());
+            misnamed.push(name.clone());
         }
         let parsed = parse_file_name(&name);
         let is_side_file = |name| PARTITION_FILES.contains(&name);

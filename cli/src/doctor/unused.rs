@@ -3,7 +3,6 @@
 //! Source: Kafka `LogManager.loadLog`, `LogLoader.load`, `LogSegment.readNextOffset`.
 
 use std::collections::BTreeSet;
-use std::fs;
 use std::path::Path;
 
 use kseg_format::checkpoint_files::LEADER_EPOCHS;
@@ -12,13 +11,13 @@ use kseg_log::DirKind;
 
 use super::assignment::topic_id;
 use super::report::{Kind, Report, Severity};
-use super::survey::is_misnamed;
+use super::survey::{entries, is_misnamed};
 use crate::node::read_small;
 use crate::read::{Scanner, Step, open_file};
 
 pub(super) fn check(folder: &Path, kind: DirKind, report: &mut Report) {
-    let files = fs::read_dir(folder).into_iter().flatten().flatten().filter(|file| file.path().is_file());
-    let names: BTreeSet<_> = files.map(|file| file.file_name().to_string_lossy().into_owned()).collect();
+    let files = entries(folder).filter(|(.., metadata)| metadata.is_file());
+    let names: BTreeSet<_> = files.map(|(name, ..)| name).collect();
     let misnamed = names
         .iter()
         .find(|name| is_misnamed(name))

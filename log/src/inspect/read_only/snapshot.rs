@@ -170,7 +170,7 @@ impl DirSnapshot {
     }
 
     /// Returns a snapshot without claims, for a caller that reports why [`load`](Self::load) has failed and continues.
-    pub(crate) fn without_claims(backend: &dyn Backend, root: &Path) -> DirSnapshot {
+    pub fn without_claims(backend: &dyn Backend, root: &Path) -> DirSnapshot {
         let mut files = Files { root: root.to_owned(), ..Files::default() };
         drop(files.refresh(backend));
 
@@ -192,7 +192,7 @@ impl DirSnapshot {
     }
 
     /// Returns the entries of the directory, sorted by name.
-    pub(crate) fn entries(&self) -> Result<&[Entry], IoError> {
+    pub fn entries(&self) -> Result<&[Entry], IoError> {
         self.files.entries()
     }
 
