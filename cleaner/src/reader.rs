@@ -22,7 +22,7 @@ const BUFFERS: usize = 4;
 
 /// A chunk of whole batches from one segment.
 #[derive(Debug, Clone, Copy)]
-pub(crate) struct Chunk<'p> {
+pub(crate) struct ReadBlock<'p> {
     /// The file position of the first batch.
     pub(crate) at: u64,
     pub(crate) bytes: &'p [u8],
@@ -82,7 +82,7 @@ impl<'s> ChunkStream<'s> {
     ///
     /// # Errors
     /// [`Error::Corrupt`] if no whole batch follows, or [`Error::Io`] or [`Error::Thread`] if reading fails.
-    pub(crate) fn next(&mut self) -> Result<Option<Chunk<'_>>> {
+    pub(crate) fn next(&mut self) -> Result<Option<ReadBlock<'_>>> {
         let (at, len, verified) = match &mut self.how {
             ReadMode::Inline(reader) => match reader.step(&mut self.buffer)? {
                 Some((at, len)) => (at, len, false),
@@ -110,7 +110,7 @@ impl<'s> ChunkStream<'s> {
                 }
             }
         };
-        Ok(Some(Chunk { at, bytes: &self.buffer[..len], verified }))
+        Ok(Some(ReadBlock { at, bytes: &self.buffer[..len], verified }))
     }
 }
 

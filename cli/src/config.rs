@@ -30,8 +30,8 @@ impl SourceArgs {
         let is_pipe = |path: &Path| path.metadata().is_ok_and(|file| !file.is_file() && !file.is_dir());
         let properties = self.server_properties.as_deref().filter(|path| !is_pipe(path));
         let mut sources = properties
-            .and_then(|path| Source::ServerProperties.mistake(path, dir))
-            .or_else(|| Source::MetadataDir.mistake(self.metadata_dir.as_deref()?, dir))
+            .and_then(|path| ConfigOption::ServerProperties.mistake(path, dir))
+            .or_else(|| ConfigOption::MetadataDir.mistake(self.metadata_dir.as_deref()?, dir))
             .map_or_else(|| self.sources(settings), |mistake| Err(Error::Source(mistake)))?;
         if sources.metadata_dir.is_none() {
             sources.metadata_dir = self.node_dirs(dir).map(|dirs| dirs.metadata_dir);
@@ -73,23 +73,23 @@ impl SourceArgs {
 
 /// An option that names a configuration source.
 #[derive(Clone, Copy)]
-pub(crate) enum Source {
+pub(crate) enum ConfigOption {
     MetadataDir,
     ServerProperties,
 }
 
-impl Source {
+impl ConfigOption {
     /// Describes why `path` is the wrong value for the data directory `dir`. A damaged metadata log is not a mistake.
     pub(crate) fn mistake(self, path: &Path, dir: &Path) -> Option<String> {
         let mut one = ConfigSources::default();
         let (option, value) = match self {
-            Source::MetadataDir => ("--metadata-dir", &mut one.metadata_dir),
-            Source::ServerProperties => ("--server-properties", &mut one.server_properties),
+            ConfigOption::MetadataDir => ("--metadata-dir", &mut one.metadata_dir),
+            ConfigOption::ServerProperties => ("--server-properties", &mut one.server_properties),
         };
         *value = Some(path.to_owned());
         let cause = match (path.metadata(), self) {
             (Err(error), _) => error.to_string(),
-            (Ok(file), Source::MetadataDir) if !file.is_dir() => "not a directory".to_owned(),
+            (Ok(file), ConfigOption::MetadataDir) if !file.is_dir() => "not a directory".to_owned(),
             _ => match ConfigResolver::read(&StdBackend::new(), dir, &one).err()? {
                 kseg_log::Error::Io(error) if error.path() == path => error.io_error().to_string(),
                 kseg_log::Error::Metadata { path: at, cause }

@@ -13,7 +13,7 @@ use kseg_log::DirKind;
 
 use crate::error::{Error, Result};
 use crate::json::Line;
-use crate::source::{Scan, Source};
+use crate::source::{Scan, SelectedLog};
 use crate::target::Target;
 use crate::ui::{self, Tone};
 use compare::{Comparison, Difference, compare};
@@ -59,10 +59,10 @@ enum Status {
 pub(crate) fn run(args: &DiffArgs) -> Result<bool> {
     let targets = [Target::resolve(&args.a)?, Target::resolve(&args.b)?];
     let is_dir = targets.each_ref().map(|target| matches!(target, Target::DataDir { .. }));
-    let sources = [Source::all(&targets[0])?, Source::all(&targets[1])?];
+    let sources = [SelectedLog::all(&targets[0])?, SelectedLog::all(&targets[1])?];
     let mut scan = Scan::new(ui::progress("comparing", 0));
     let mut checkpoints = [BTreeMap::new(), BTreeMap::new()];
-    let mut pairs = BTreeMap::<_, [Option<&Source>; 2]>::new();
+    let mut pairs = BTreeMap::<_, [Option<&SelectedLog>; 2]>::new();
     for (side, sources) in sources.iter().enumerate() {
         if let Some(source) = sources.first().filter(|_| !args.strict) {
             checkpoints[side] = scan.check(source.checkpoint(CLEANER_OFFSETS))?.unwrap_or_default();
@@ -136,7 +136,7 @@ fn judge(result: &mut Comparison, strict: bool) -> Status {
     }
 }
 
-fn json(pair: [&Source; 2], status: Status, result: &Comparison) -> Vec<u8> {
+fn json(pair: [&SelectedLog; 2], status: Status, result: &Comparison) -> Vec<u8> {
     let status = match status {
         Status::Match => "match",
         Status::Different => "different",
@@ -160,7 +160,7 @@ fn json(pair: [&Source; 2], status: Status, result: &Comparison) -> Vec<u8> {
     out
 }
 
-fn text(pair: [&Source; 2], status: Status, result: &Comparison) -> String {
+fn text(pair: [&SelectedLog; 2], status: Status, result: &Comparison) -> String {
     let verdict = match &result.difference {
         Some(Difference { offset, .. }) => {
             ui::paint(Tone::Bad, format!("first difference at offset {offset}"))

@@ -25,7 +25,7 @@ use clap::Args;
 use kseg_log::ConfigSources;
 use kseg_log::verify::NodeAssignment;
 
-use crate::config::{KnownSources, Source, SourceArgs};
+use crate::config::{ConfigOption, KnownSources, SourceArgs};
 use crate::error::Result;
 use crate::node::{self, Node};
 use crate::target::{self, Target};
@@ -125,7 +125,7 @@ pub(crate) fn run(args: &DoctorArgs) -> Result<bool> {
         let id = node::identity(&dir).and_then(|meta| meta.node_id);
         let has_wrong_id = node.dirs.is_some() && node.id().zip(id).is_some_and(|(a, b)| a != b);
         usable.server_properties.take_if(|path| {
-            (is_invalid || has_wrong_id) && Source::ServerProperties.mistake(path, &dir).is_some()
+            (is_invalid || has_wrong_id) && ConfigOption::ServerProperties.mistake(path, &dir).is_some()
         });
         node.sources(&usable, &dir)
     };

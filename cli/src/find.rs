@@ -12,7 +12,7 @@ use kseg_log::file_scan::{self, LookupStep};
 use crate::error::{Error, Result};
 use crate::json::Line;
 use crate::rows::{Cell, Rows};
-use crate::source::{Located, Scan, Selection, Source};
+use crate::source::{Located, Scan, SelectedLog, Selection};
 use crate::ui::{self, Tone};
 use crate::{read, time};
 
@@ -128,7 +128,12 @@ pub(crate) fn run(args: &FindArgs) -> Result<bool> {
     Ok(any && scan.complete)
 }
 
-fn print_match(rows: &mut Rows, source: &Source, found: &Located<'_>, record: &Record<'_>) -> Result<()> {
+fn print_match(
+    rows: &mut Rows,
+    source: &SelectedLog,
+    found: &Located<'_>,
+    record: &Record<'_>,
+) -> Result<()> {
     let cells = [
         ("partition", Cell::Text(&source.partition.name)),
         ("offset", Cell::Offset(Some(record.offset()))),

@@ -11,7 +11,7 @@ use kseg_log::{DirKind, ReadError, ReadWarning};
 
 use crate::error::{Error, Result};
 use crate::rows::{Cell, Rows};
-use crate::source::{Scan, Source};
+use crate::source::{Scan, SelectedLog};
 use crate::target::Target;
 use crate::targets::{PathArgs, Targets};
 use crate::{read, ui};
@@ -75,7 +75,7 @@ pub(crate) fn run(args: &LsArgs) -> Result<bool> {
     let mut scan = Scan::new(ui::progress("listing", 0));
     let (mut rows, mut total) = (Rows::new(args.listing.json, &scan.bar), Total::default());
     for target in std::mem::take(&mut targets.found) {
-        let Some(mut sources) = targets.check(&target, Source::all(&target))? else { continue };
+        let Some(mut sources) = targets.check(&target, SelectedLog::all(&target))? else { continue };
         sources.retain(|source| unit != Unit::Topic || source.partition.kind == DirKind::Current);
         if sources.is_empty() {
             scan.note(format_args!("{}: no partitions", target.path().display()));
@@ -96,7 +96,7 @@ pub(crate) fn run(args: &LsArgs) -> Result<bool> {
 /// Lists the logs of one directory and adds them to `total`.
 fn list(
     dir: Option<&str>,
-    sources: &[Source],
+    sources: &[SelectedLog],
     unit: Unit,
     total: &mut Total,
     scan: &mut Scan,
@@ -175,7 +175,7 @@ fn list(
 
 fn list_segments(
     dir: Option<&str>,
-    source: &Source,
+    source: &SelectedLog,
     survey: &Survey,
     scan: &mut Scan,
     rows: &mut Rows,
@@ -208,7 +208,7 @@ fn summary(
     }
 }
 
-fn survey(source: &Source) -> Result<Survey> {
+fn survey(source: &SelectedLog) -> Result<Survey> {
     let (path, backend) = (source.path(), Arc::new(StdBackend::new()));
     if source.file.is_some() {
         return Ok(Survey::of_file(path, backend)?);

@@ -7,7 +7,7 @@ use kseg_format::MetaProperties;
 use kseg_io_backends::{Backend, IoError, StdBackend};
 use kseg_log::ConfigSources;
 
-use crate::config::Source;
+use crate::config::ConfigOption;
 use crate::error::{Error, Result};
 use crate::node_dirs::{self, NodeDirs};
 
@@ -57,7 +57,7 @@ impl Node {
     pub(crate) fn sources(&self, given: &ConfigSources, dir: &Path) -> Result<ConfigSources> {
         let mut sources = given.clone();
         if let Some(path) = &given.server_properties
-            && let Some(error) = Source::ServerProperties.mistake(path, dir)
+            && let Some(error) = ConfigOption::ServerProperties.mistake(path, dir)
         {
             let id_in = |dir: &Path| identity(dir).and_then(|meta| meta.node_id);
             let is_own_file = self.dirs.iter().flat_map(NodeDirs::all).any(|dir| id_in(&dir) == self.id());
@@ -68,7 +68,7 @@ impl Node {
         }
         let own = self.dirs.as_ref().map(|dirs| &dirs.metadata_dir);
         if let Some(path) = given.metadata_dir.as_ref().or(own.filter(|own| !is_same(own, dir))) {
-            sources.metadata_dir = match Source::MetadataDir.mistake(path, dir) {
+            sources.metadata_dir = match ConfigOption::MetadataDir.mistake(path, dir) {
                 None => Some(path.clone()),
                 Some(_) if own.is_some_and(|own| own == path || is_same(own, path)) => None,
                 Some(error) => return Err(Error::Usage(error)),

@@ -32,7 +32,7 @@ pub(crate) struct Selection {
 
 impl Selection {
     /// Returns the selected logs, without a data directory's deleted, stray and future folders.
-    pub(crate) fn served(&self) -> Result<Vec<Source>> {
+    pub(crate) fn served(&self) -> Result<Vec<SelectedLog>> {
         let mut target = Target::resolve(&self.path)?;
         if let Some(topic) = self.topic.iter().find(|topic| !target.has_topic(topic)) {
             return Err(Error::invalid(&self.path, format!("contains no topic {topic:?}")));
@@ -41,23 +41,23 @@ impl Selection {
         if let Target::DataDir { partitions, .. } = &mut target {
             partitions.retain(|partition| partition.kind == DirKind::Current);
         }
-        Source::all(&target)
+        SelectedLog::all(&target)
     }
 }
 
 /// A partition, or one segment that is read as a log of its own.
 #[derive(Debug)]
-pub(crate) struct Source {
+pub(crate) struct SelectedLog {
     pub(crate) partition: Partition,
     pub(crate) file: Option<PathBuf>,
 }
 
-impl Source {
+impl SelectedLog {
     /// Returns the logs in `target`. An index file selects its segment.
-    pub(crate) fn all(target: &Target) -> Result<Vec<Source>> {
+    pub(crate) fn all(target: &Target) -> Result<Vec<SelectedLog>> {
         let Target::File(path) = target else {
             let partitions = target.partitions().iter().cloned();
-            return Ok(partitions.map(|partition| Source { partition, file: None }).collect());
+            return Ok(partitions.map(|partition| SelectedLog { partition, file: None }).collect());
         };
         let is_index =
             path.extension().is_some_and(|extension| extension.as_encoded_bytes().ends_with(b"index"));
@@ -66,7 +66,7 @@ impl Source {
         if !file.is_file() || !name.split('.').skip(1).any(|part| part == "log") {
             return Err(Error::invalid(path, "not a .log file or the index of one; try `kseg dump`"));
         }
-        Ok(vec![Source { partition: Partition::at(parent(path)), file: Some(file) }])
+        Ok(vec![SelectedLog { partition: Partition::at(parent(path)), file: Some(file) }])
     }
 
     pub(crate) fn path(&self) -> &Path {
@@ -177,7 +177,7 @@ impl Scan {
     }
 
     /// Opens a log and restarts the progress bar. Skips a partition that is being created or was just deleted.
-    pub(crate) fn open(&mut self, source: &Source) -> Result<Option<LogReader>> {
+    pub(crate) fn open(&mut self, source: &SelectedLog) -> Result<Option<LogReader>> {
         let reader = match source.open() {
             Err(ReadError::NoSegments { .. }) => None,
             Err(ReadError::Log(kseg_log::Error::NotADirectory { .. })) => None,
@@ -192,7 +192,7 @@ impl Scan {
     /// Visits batches up to the current log end, or until `visit` returns `false`. Resumes at the next segment after damage.
     pub(crate) fn batches(
         &mut self,
-        source: &Source,
+        source: &SelectedLog,
         reader: &mut LogReader,
         mut visit: impl FnMut(&Located<'_>) -> Result<bool>,
     ) -> Result<()> {

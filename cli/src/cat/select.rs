@@ -6,7 +6,7 @@ use std::ops::Range;
 use kseg_format::{BatchHeader, Offset, Record};
 use kseg_log::ReadWarning;
 
-use super::source::{Event, Input, Source};
+use super::source::{BatchStream, Event, Input};
 use super::transactions::{Lookahead, Outcome, Transaction, open_before};
 use super::{CatArgs, Isolation, StartPosition};
 use crate::error::Result;
@@ -29,7 +29,7 @@ pub(super) enum Status {
 pub(super) struct Selection<'a> {
     args: &'a CatArgs,
     input: &'a Input,
-    source: Source,
+    source: BatchStream,
     end: Offset,
     lookahead: Lookahead,
     /// The transactions that must end before reading continues, newest first.
@@ -39,7 +39,7 @@ pub(super) struct Selection<'a> {
 
 impl<'a> Selection<'a> {
     fn new(args: &'a CatArgs, input: &'a Input) -> Result<Self> {
-        let (source, lookahead) = (Source::open(input)?, Lookahead::new(input));
+        let (source, lookahead) = (BatchStream::open(input)?, Lookahead::new(input));
         let end = Offset::new(args.end_offset.unwrap_or(i64::MAX));
         Ok(Self { args, input, source, end, lookahead, waiting: Vec::new(), scratch: Vec::new() })
     }

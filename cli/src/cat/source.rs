@@ -36,74 +36,74 @@ impl Input {
     }
 }
 
-pub(crate) enum Source {
+pub(crate) enum BatchStream {
     /// A reader, and the segment file if it is read without its partition.
     Local(Box<LogReader>, Option<PathBuf>),
     Archived(Box<Archived>),
 }
 
-impl Source {
-    pub(crate) fn open(Input { path, archived }: &Input) -> Result<Source> {
+impl BatchStream {
+    pub(crate) fn open(Input { path, archived }: &Input) -> Result<BatchStream> {
         if let Some(archived) = archived {
-            return Ok(Source::Archived(archived.fork().into()));
+            return Ok(BatchStream::Archived(archived.fork().into()));
         }
         // Include renamed segments, such as `.log.deleted`.
         let name = path.file_name().unwrap_or_default().to_string_lossy();
         if path.is_file() && name.split('.').skip(1).any(|suffix| suffix == "log") {
-            return Ok(Source::Local(open_segment(path)?.into(), Some(path.clone())));
+            return Ok(BatchStream::Local(open_segment(path)?.into(), Some(path.clone())));
         }
-        Ok(Source::Local(open_log(path)?.into(), None))
+        Ok(BatchStream::Local(open_log(path)?.into(), None))
     }
 
     pub(crate) fn position(&self) -> Offset {
         match self {
-            Source::Local(reader, _) => reader.position(),
-            Source::Archived(archived) => archived.cursor.position(),
+            BatchStream::Local(reader, _) => reader.position(),
+            BatchStream::Archived(archived) => archived.cursor.position(),
         }
     }
 
     pub(crate) fn start(&self) -> Result<Offset> {
         match self {
-            Source::Local(reader, _) => Ok(reader.log_start_offset()?),
-            Source::Archived(archived) => Ok(archived.cursor.range().start),
+            BatchStream::Local(reader, _) => Ok(reader.log_start_offset()?),
+            BatchStream::Archived(archived) => Ok(archived.cursor.range().start),
         }
     }
 
     /// Returns the current start and end offsets.
     pub(crate) fn range(&self) -> Result<Range<Offset>> {
         match self {
-            Source::Local(reader, _) => Ok(self.start()?..reader.log_end_offset()?),
-            Source::Archived(archived) => Ok(archived.cursor.range()),
+            BatchStream::Local(reader, _) => Ok(self.start()?..reader.log_end_offset()?),
+            BatchStream::Archived(archived) => Ok(archived.cursor.range()),
         }
     }
 
     pub(crate) fn seek(&mut self, offset: Offset) -> Result<()> {
         match self {
-            Source::Local(reader, _) => Ok(reader.seek(offset)?),
-            Source::Archived(archived) => Ok(archived.cursor.seek(offset)?),
+            BatchStream::Local(reader, _) => Ok(reader.seek(offset)?),
+            BatchStream::Archived(archived) => Ok(archived.cursor.seek(offset)?),
         }
     }
 
     /// Moves to the first record at or after `time`, or to the end.
     pub(crate) fn seek_to_timestamp(&mut self, time: Timestamp) -> Result<()> {
         match self {
-            Source::Local(reader, _) => Ok(reader.seek_to_timestamp(time)?),
-            Source::Archived(archived) => Ok(archived.cursor.seek_to_timestamp(time)?),
+            BatchStream::Local(reader, _) => Ok(reader.seek_to_timestamp(time)?),
+            BatchStream::Archived(archived) => Ok(archived.cursor.seek_to_timestamp(time)?),
         }
     }
 
     /// Returns the next event, or `None` at the current end.
     pub(crate) fn read(&mut self) -> Result<Option<Event<'_>>> {
         let reader = match self {
-            Source::Local(reader, _) => reader,
-            Source::Archived(archived) => return archived.read(),
+            BatchStream::Local(reader, _) => reader,
+            BatchStream::Archived(archived) => return archived.read(),
         };
         Ok(reader.next_event()?.map(Event::from))
     }
 
     /// Fails if the apparent end is damage rather than an append in progress.
     pub(crate) fn check_tail(&self) -> Result<()> {
-        let Source::Local(reader, file) = self else { return Ok(()) };
+        let BatchStream::Local(reader, file) = self else { return Ok(()) };
         reader.check_tail()?;
         file.as_deref().map_or(Ok(()), check_sealed_file)
     }

@@ -11,7 +11,7 @@ use std::path::Path;
 use kseg_format::{BatchHeader, ControlKey, ControlType, Offset, ProducerId, decode_snapshot};
 use kseg_log::ReadWarning;
 
-use super::source::{Event, Input, Source};
+use super::source::{BatchStream, Event, Input};
 use crate::error::{Error, Result};
 use crate::source::Located;
 use crate::target::parent;
@@ -52,7 +52,7 @@ pub(crate) enum Outcome {
 /// A reader of the transaction markers after the main reader's position.
 pub(crate) struct Lookahead {
     input: Input,
-    source: Option<Source>,
+    source: Option<BatchStream>,
     markers: BTreeMap<(ProducerId, Offset), Outcome>,
     /// The first marker that did not fit in the cache.
     overflow: Option<Offset>,
@@ -83,7 +83,7 @@ impl Lookahead {
     }
 
     pub(crate) fn check_tail(&self) -> Result<()> {
-        self.source.as_ref().map_or(Ok(()), Source::check_tail)
+        self.source.as_ref().map_or(Ok(()), BatchStream::check_tail)
     }
 
     /// Returns the outcome of the transaction that `producer` has open at offset `at`, which must not decrease between calls.
@@ -167,9 +167,9 @@ impl Lookahead {
 }
 
 /// Opens `input` at `offset`. Prefers the partition of a segment file, because a marker can be in a later segment.
-fn open_at(input: &Input, offset: Offset) -> Result<Source> {
+fn open_at(input: &Input, offset: Offset) -> Result<BatchStream> {
     let open =
-        |input: &Input| Source::open(input).and_then(|mut source| source.seek(offset).map(|()| source));
+        |input: &Input| BatchStream::open(input).and_then(|mut source| source.seek(offset).map(|()| source));
     let path = &input.path;
     if path.is_file()
         && named_offset(path, ".log").is_some()
@@ -208,7 +208,7 @@ fn marker(found: &Located<'_>) -> Result<Option<(ProducerId, Outcome)>> {
 
 /// Returns the transactions that have records but no marker before `end`, newest first.
 pub(crate) fn open_before(input: &Input, end: Offset) -> Result<Vec<Transaction>> {
-    let mut source = Source::open(input)?;
+    let mut source = BatchStream::open(input)?;
     let mut open = HashMap::new();
     if let Some((offset, transactions)) = snapshot(&input.path, source.position(), end) {
         source.seek(offset)?;

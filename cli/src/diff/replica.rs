@@ -9,7 +9,7 @@ use kseg_format::{BatchHeader, Offset, OwnedRecord};
 use kseg_log::{LogReader, ReadError, ReadEvent, ReadWarning};
 
 use crate::error::{Error, Result};
-use crate::source::{Located, Source};
+use crate::source::{Located, SelectedLog};
 
 /// A record with the header of its batch.
 #[derive(Debug)]
@@ -19,7 +19,7 @@ pub(super) struct Entry {
 }
 
 pub(super) struct Replica<'a> {
-    source: &'a Source,
+    source: &'a SelectedLog,
     reader: LogReader,
     /// The log start and end offsets when the replica was opened.
     pub(super) range: Range<Offset>,
@@ -30,7 +30,7 @@ pub(super) struct Replica<'a> {
 }
 
 impl<'a> Replica<'a> {
-    pub(super) fn open(source: &'a Source) -> Result<Self> {
+    pub(super) fn open(source: &'a SelectedLog) -> Result<Self> {
         let reader = source.open()?;
         let range = reader.position()..reader.log_end_offset()?;
         Ok(Replica { source, reader, range, records: VecDeque::new(), exhausted: false, scratch: Vec::new() })

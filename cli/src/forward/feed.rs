@@ -15,7 +15,7 @@ use kseg_log::ReadWarning;
 use kseg_log::file_scan::image::{self, BatchRuns, Offloaded, Run};
 
 use super::changes::{FolderWatch, JournalChanges};
-use crate::cat::source::{Event, Input, Source};
+use crate::cat::source::{BatchStream, Event, Input};
 use crate::cat::transactions::{Lookahead, Outcome, Transaction};
 use crate::error::Error;
 
@@ -29,7 +29,7 @@ pub(super) struct Files {
     /// Whether a store may have records there that are not durable.
     needs_sync: bool,
     input: Option<Input>,
-    open: Option<(Source, Lookahead)>,
+    open: Option<(BatchStream, Lookahead)>,
     /// The offset below which the folder is durable, and the last one at which its end was checked for damage.
     durable: Option<Offset>,
     checked: Option<Offset>,
@@ -78,19 +78,19 @@ impl Files {
     }
 
     /// Opens the log at its start.
-    fn open(&mut self) -> Result<(Source, Lookahead), Fault> {
+    fn open(&mut self) -> Result<(BatchStream, Lookahead), Fault> {
         let input = match &self.input {
             Some(input) => input,
             None => self.input.insert(Input::new(&self.path, self.follow).map_err(fault)?),
         };
-        let source = Source::open(input).map_err(|error| Fault::Unavailable(error.to_string()))?;
+        let source = BatchStream::open(input).map_err(|error| Fault::Unavailable(error.to_string()))?;
         match &source {
-            Source::Local(reader, _)
+            BatchStream::Local(reader, _)
                 if self.topic_id.zip(reader.topic_id()).is_some_and(|(own, found)| own != found) =>
             {
                 return Err(Fault::Unavailable(REPLACED.to_owned()));
             }
-            Source::Archived(archived) if self.follow => {
+            BatchStream::Archived(archived) if self.follow => {
                 archived.cursor.refresh().map_err(|error| fault(error.into()))?
             }
             _ => {}
@@ -99,8 +99,8 @@ impl Files {
     }
 
     /// Returns the first offset and the cause if the records before `start` are missing without having been deleted.
-    fn missing_before(&self, source: &Source, start: Offset) -> Result<Option<(Offset, String)>, Fault> {
-        if start == Offset::ZERO || matches!(source, Source::Archived(_)) {
+    fn missing_before(&self, source: &BatchStream, start: Offset) -> Result<Option<(Offset, String)>, Fault> {
+        if start == Offset::ZERO || matches!(source, BatchStream::Archived(_)) {
             return Ok(None);
         }
         let backend: Arc<dyn Backend> = Arc::new(StdBackend::new());
@@ -118,7 +118,7 @@ impl Files {
         }))
     }
 
-    fn open_at(&mut self, from: Offset) -> Result<(Source, Lookahead), Fault> {
+    fn open_at(&mut self, from: Offset) -> Result<(BatchStream, Lookahead), Fault> {
         let (mut source, lookahead) = self.open()?;
         let start = source.position();
         if from < start {
@@ -232,7 +232,7 @@ impl Feed for Files {
             // Only a reader that has returned the last record knows whether it is in the journal.
             self.read(number(offset).saturating_sub(1), &mut |_| {}).ok();
         }
-        if let Some((Source::Local(reader, _), _)) = &self.open {
+        if let Some((BatchStream::Local(reader, _), _)) = &self.open {
             match reader.sync(self.durable) {
                 // A medium that cannot be synced has no writer.
                 Err(kseg_log::ReadError::Log(kseg_log::Error::Io(error)))
