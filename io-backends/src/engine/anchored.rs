@@ -167,7 +167,7 @@ impl Namespace for Anchored {
 
     fn rename(&self, from: &Path, to: &Path) -> Result<(), IoError> {
         let inside = if from.starts_with(&self.dir) { from } else { to };
-        self.call("rename", inside, |names| names.rename(from, to))
+        self.attempt("rename", inside, |()| true, |names| names.rename(from, to))
     }
 
     fn remove(&self, path: &Path) -> Result<bool, IoError> {

@@ -26,7 +26,7 @@ use crate::error::{IoError, Verdict};
 use crate::op::{Advice, Done, Gather, Op, Reserve, Through};
 use crate::os::activity::count_other_calls;
 use crate::os::anchor::resolve;
-use crate::os::create;
+use crate::os::create::{self, Opened};
 use crate::os::direct_io::Direct;
 use crate::os::file_read::FileRead;
 use crate::os::file_sync::FileSync;
@@ -132,12 +132,13 @@ impl StdFile {
         options.read(true).write(how != OpenHow::Read);
         let real = &*resolve(path);
         let opened = || {
-            let (file, created) = match how {
-                OpenHow::Read | OpenHow::Write => (options.open(real)?, false),
+            let opened = match how {
+                OpenHow::Read | OpenHow::Write => Opened::existing(options.open(real)?)?,
                 OpenHow::Create => create::open_or_create(real, &options)?,
-                OpenHow::CreateNew => (create::new_file(real)?, true),
+                OpenHow::CreateNew => create::new_file(real)?,
             };
-            StdFile::of(file, path, real, how, modes).inspect_err(|_| {
+            let created = opened.is_new;
+            StdFile::of(opened, path, real, how, modes).inspect_err(|_| {
                 if created {
                     // A failed open should not leave a new file. At worst, an empty one remains.
                     let _ = std::fs::remove_file(real);
@@ -148,9 +149,9 @@ impl StdFile {
     }
 
     /// Wraps a file that was opened at `path`, which resolves to `real`.
-    fn of(file: File, path: &Path, real: &Path, how: OpenHow, modes: FileModes) -> io::Result<Self> {
+    fn of(opened: Opened, path: &Path, real: &Path, how: OpenHow, modes: FileModes) -> io::Result<Self> {
         let writable = how != OpenHow::Read;
-        let metadata = file.metadata()?;
+        let Opened { file, metadata, .. } = opened;
         if metadata.is_dir() {
             return Err(Errno::ISDIR.into());
         }

@@ -126,8 +126,8 @@ impl Namespace for StdNames {
 
     fn write(&self, path: &Path, contents: &[u8], sync: bool) -> Result<(), IoError> {
         let file = named("write", path, |path| {
-            let (file, _) = create::open_or_create(path, OpenOptions::new().write(true))?;
-            let metadata = file.metadata()?;
+            let create::Opened { file, metadata, .. } =
+                create::open_or_create(path, OpenOptions::new().write(true))?;
             let inode = Inode::of(&metadata);
             let len = contents.len() as u64;
             if metadata.len() > len {

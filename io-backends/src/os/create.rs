@@ -18,29 +18,42 @@ const SAMPLE: usize = 16;
 const STICKY: u32 = 0o1000;
 const SETGID: u32 = 0o2000;
 
+/// An open file.
+pub(crate) struct Opened {
+    pub(crate) file: File,
+    /// For a new file, this precedes the change of its owner and mode.
+    pub(crate) metadata: Metadata,
+    pub(crate) is_new: bool,
+}
+
+impl Opened {
+    pub(crate) fn existing(file: File) -> io::Result<Opened> {
+        Ok(Opened { metadata: file.metadata()?, file, is_new: false })
+    }
+}
+
 /// Creates a file for reading and writing. Fails if the name exists.
-pub(crate) fn new_file(path: &Path) -> io::Result<File> {
+pub(crate) fn new_file(path: &Path) -> io::Result<Opened> {
     let template = Template::for_entry(path, false)?;
     let mode = template.map_or(0o666, Template::initial_mode);
     let file = OpenOptions::new().read(true).write(true).create_new(true).mode(mode).open(path)?;
-    if let Some(template) = template {
-        template.apply(&file).inspect_err(|_| drop(fs::remove_file(path)))?;
-    }
-    Ok(file)
+    let applied = template.map_or_else(|| file.metadata(), |template| template.apply(&file));
+    let metadata = applied.inspect_err(|_| drop(fs::remove_file(path)))?;
+    Ok(Opened { file, metadata, is_new: true })
 }
 
-/// Opens a file with `options`, or creates it. Also returns whether it was created.
-pub(crate) fn open_or_create(path: &Path, options: &OpenOptions) -> io::Result<(File, bool)> {
+/// Opens a file with `options`, or creates it.
+pub(crate) fn open_or_create(path: &Path, options: &OpenOptions) -> io::Result<Opened> {
     loop {
         match options.open(path) {
             Err(error) if error.kind() == ErrorKind::NotFound => {}
-            opened => return Ok((opened?, false)),
+            opened => return Opened::existing(opened?),
         }
         match new_file(path) {
             // The target of a dangling link is not created.
-            Err(_) if path.is_symlink() => return Ok((options.open(path)?, false)),
+            Err(_) if path.is_symlink() => return Opened::existing(options.open(path)?),
             Err(error) if error.kind() == ErrorKind::AlreadyExists => {}
-            created => return Ok((created?, true)),
+            created => return created,
         }
     }
 }
@@ -63,7 +76,7 @@ fn new_dir(path: &Path) -> io::Result<()> {
     let Some(template) = Template::for_entry(path, true)? else { return fs::create_dir(path) };
     DirBuilder::new().mode(template.initial_mode()).create(path)?;
     let applied = open_dir(path, OFlags::NOFOLLOW).and_then(|dir| template.apply(&dir));
-    applied.inspect_err(|_| drop(fs::remove_dir(path)))
+    applied.map(drop).inspect_err(|_| drop(fs::remove_dir(path)))
 }
 
 /// Opens `path`, which must be a directory.
@@ -103,9 +116,9 @@ impl Template {
         }
         // A mounted volume often belongs to root, and the service writes to it through the group.
         let is_volume = parent.uid() == 0 && parent.mode() & 0o022 == 0o020;
-        let peers: Vec<Self> = sample(dir, if is_dir { FileType::Directory } else { FileType::RegularFile })?
+        let wanted = if is_dir { FileType::Directory } else { FileType::RegularFile };
+        let peers: Vec<Self> = sample(dir, wanted, |uid| is_volume || uid == parent.uid())?
             .into_iter()
-            .filter(|peer| is_volume || peer.uid == parent.uid())
             .map(|peer| Self { ignore_umask: peer.uid != user, ..peer })
             .collect();
         let rank = |peer: &Self| (peers.iter().filter(|other| *other == peer).count(), Reverse(peer.mode));
@@ -118,7 +131,8 @@ impl Template {
         if self.ignore_umask { self.mode & 0o700 } else { self.mode }
     }
 
-    fn apply(self, file: &File) -> io::Result<()> {
+    /// Returns the metadata from before the change.
+    fn apply(self, file: &File) -> io::Result<Metadata> {
         let created = file.metadata()?;
         let mut mode = if self.ignore_umask { self.mode } else { created.mode() & 0o777 };
         if created.gid() != self.gid && !permitted(fchown(file, None, Some(self.gid)))? {
@@ -131,34 +145,43 @@ impl Template {
         if created.uid() != self.uid {
             permitted(fchown(file, Some(self.uid), None))?;
         }
-        Ok(())
+        Ok(created)
     }
 }
 
-/// Returns the owner and mode of those of the first entries of `dir` that have the type `wanted`, or nothing if it may not be
-/// listed.
-fn sample(dir: &Path, wanted: FileType) -> io::Result<Vec<Template>> {
+/// Returns the owner and mode of the peers among the first entries of `dir`, or nothing if it may not be listed.
+///
+/// Stops when one combination has a majority, because the other entries cannot change the most common one.
+fn sample(dir: &Path, wanted: FileType, is_peer: impl Fn(u32) -> bool) -> io::Result<Vec<Template>> {
     let mut entries = match open_dir(dir, OFlags::empty()) {
         Err(error) if error.kind() == ErrorKind::PermissionDenied => return Ok(Vec::new()),
         opened => Dir::new(opened?)?,
     };
 
-    let mut found = Vec::new();
+    let mut candidates = Vec::new();
     for _ in 0..SAMPLE {
         let Some(entry) = entries.next().transpose()? else { break };
         let name = entry.file_name();
         let is_hidden = name.to_bytes().starts_with(b".") || name == c"lost+found";
-        if is_hidden || ![wanted, FileType::Unknown].contains(&entry.file_type()) {
-            continue;
+        if !is_hidden && [wanted, FileType::Unknown].contains(&entry.file_type()) {
+            candidates.push(entry);
         }
+    }
 
+    let mut found = Vec::new();
+    for entry in &candidates {
         // The entry may have been removed concurrently.
-        if let Ok(stat) = statat(entries.fd()?, name, AtFlags::SYMLINK_NOFOLLOW)
+        if let Ok(stat) = statat(entries.fd()?, entry.file_name(), AtFlags::SYMLINK_NOFOLLOW)
             && FileType::from_raw_mode(stat.st_mode) == wanted
+            && is_peer(stat.st_uid)
         {
             #[allow(clippy::useless_conversion, reason = "the mode has 16 bits on macOS")]
             let mode = u32::from(stat.st_mode) & 0o777;
-            found.push(Template { uid: stat.st_uid, gid: stat.st_gid, mode, ignore_umask: false });
+            let peer = Template { uid: stat.st_uid, gid: stat.st_gid, mode, ignore_umask: false };
+            found.push(peer);
+            if 2 * found.iter().filter(|other| **other == peer).count() > candidates.len() {
+                break;
+            }
         }
     }
     Ok(found)

@@ -69,7 +69,7 @@ impl FileLock {
         // Without O_NONBLOCK, opening a FIFO of this name would hang.
         options.read(true).write(mode == LockMode::Exclusive).custom_flags(OFlags::NONBLOCK.bits() as i32);
         loop {
-            if let Some(lock) = FileLock::claim(open_or_create(path, &options)?.0, path, mode)? {
+            if let Some(lock) = FileLock::claim(open_or_create(path, &options)?.file, path, mode)? {
                 return Ok(lock);
             }
         }

@@ -317,7 +317,8 @@ impl<I: Index> LazyIndex<I> {
     }
 
     fn map_file(&mut self, base: Offset, size_max: u32, existed: bool) -> Result<()> {
-        let file = open_file(&*self.backend, &self.path, OpenHow::Create)?;
+        let how = if existed { OpenHow::Create } else { OpenHow::CreateNew };
+        let file = open_file(&*self.backend, &self.path, how)?;
         let len = if existed {
             match file.len()? {
                 // Unused entries make the index invalid, and they may be in a hole. So does a partial entry, which
