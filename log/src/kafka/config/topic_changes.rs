@@ -45,6 +45,8 @@ pub(crate) struct ChangeLog {
     checksum: u32,
     /// Whether a rewrite has failed, after which the files may differ from the topics in memory.
     pub(crate) in_doubt: bool,
+    /// Whether the directory is being opened, which syncs it before any topic can change.
+    pub(crate) is_opening: bool,
     /// The latest seal in the file.
     seal: Option<u64>,
     /// The latest identity in the file.
@@ -251,7 +253,7 @@ impl ChangeLog {
             );
         }
         self.exists = true;
-        if self.lines == 0 {
+        if self.lines == 0 && !self.is_opening {
             backend.names().sync_dir(dir)?;
         }
 

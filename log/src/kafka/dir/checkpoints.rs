@@ -132,6 +132,12 @@ impl DirInner {
 
     /// Writes the named checkpoints.
     pub(crate) fn write_checkpoints(&self, which: &[&str]) -> Result<()> {
+        self.write_checkpoints_with(which, &[])
+    }
+
+    /// Writes the named checkpoints. The caller's next sync of the directory makes the `lagging` ones durable, if their
+    /// offsets have only grown. Until then a power loss leaves the old offsets, which are still true.
+    pub(super) fn write_checkpoints_with(&self, which: &[&str], lagging: &[&str]) -> Result<()> {
         self.shared.health.check()?;
         let mut files = self.checkpoints.lock();
         let mut now = self.marks.lock().clone();
@@ -145,6 +151,8 @@ impl DirInner {
             files.0.iter_mut().filter(|one| which.contains(&one.name))
         {
             let (offsets, advanced) = (now.of(name), now.advanced(name));
+            let has_grown = advanced != *stored
+                && stored.iter().all(|(partition, old)| advanced.get(partition) >= Some(old));
             // A failed write may have replaced the file.
             for (partition, &offset) in &advanced {
                 let highest = stored.entry(partition.clone()).or_default();
@@ -156,7 +164,10 @@ impl DirInner {
             };
             if !is_current {
                 *is_empty = false;
-                self.track_health(file.write(names, offsets.iter().map(|(p, &o)| (p, o))))?;
+                self.track_health(match has_grown && lagging.contains(name) {
+                    true => file.write_before_sync(names, offsets),
+                    false => file.write(names, offsets.iter().map(|(p, &o)| (p, o))),
+                })?;
                 *is_empty = offsets.is_empty();
             }
             *stored = advanced;

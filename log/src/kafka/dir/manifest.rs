@@ -57,7 +57,7 @@ impl DirInner {
         loss.map_or(Ok(()), |loss| Err(loss.into()))
     }
 
-    /// Stores and seals the manifest. Call it before the clean shutdown marker is removed.
+    /// Stores and seals the manifest. Call it before the clean shutdown marker is removed, and then sync the directory.
     pub(super) fn begin_manifest(&self) -> Result<()> {
         let backend = &*self.options.backend;
         let manifest = &self.shared.manifest;
@@ -93,7 +93,11 @@ impl DirInner {
             backend.names().remove(&self.path.join(OLD_RESUME_POINTS))?;
             backend.names().sync_dir(&self.path)?;
         }
-        self.seal_manifest(&mut config)
+
+        config.change_log.is_opening = true;
+        let sealed = self.seal_manifest(&mut config);
+        config.change_log.is_opening = false;
+        sealed
     }
 
     /// Stores the seal of an open store, unless it is there already.

@@ -246,7 +246,9 @@ impl LockedDir {
         }
         dir.begin_manifest()?;
         // From here on, the next open recovers unless a clean shutdown happens first.
-        if dir.options.backend.names().remove(&dir.path.join(CleanShutdown::FILE_NAME))? {
+        let had_marker = dir.options.backend.names().remove(&dir.path.join(CleanShutdown::FILE_NAME))?;
+        // The name of the seal's file is new, or a killed process may have left it unsynced.
+        if had_marker || dir.config.lock().change_log.is_sealed() {
             dir.options.backend.names().sync_dir(&dir.path)?;
         }
         let path = dir.path.display();

@@ -169,7 +169,10 @@ impl DirInner {
             self.journal.remove_files()?;
         }
         self.shared.manifest.compact();
-        self.write_checkpoints(&[RECOVERY_POINTS, LOG_STARTS, HIGH_WATERMARKS])?;
+        // A store's manifest has the ends of its logs, so these two files can share the marker's sync.
+        let is_sealed = self.clean && self.embedded && self.shared.manifest.seal().is_some();
+        let lagging: &[_] = if is_sealed { &[RECOVERY_POINTS, HIGH_WATERMARKS] } else { &[] };
+        self.write_checkpoints_with(&[RECOVERY_POINTS, LOG_STARTS, HIGH_WATERMARKS], lagging)?;
         self.merge_topic_changes()?;
         self.save_closed(points, &logs)?;
         let is_open = |partition: &TopicPartition| {

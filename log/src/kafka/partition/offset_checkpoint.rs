@@ -12,6 +12,9 @@ use crate::error::Result;
 /// The maximum file size to read, ample for a million partitions.
 const SIZE_MAX: u64 = 512 * 1024 * 1024;
 
+/// The free space below which a disk counts as full.
+const SPACE_MIN: u64 = 16 << 20;
+
 /// The suffix for the backup of a corrupt checkpoint.
 const DAMAGED: &str = ".damaged";
 
@@ -80,6 +83,24 @@ impl OffsetCheckpoint {
         names.replace(&self.path, &print_offsets(offsets))?;
         self.damage = None;
         Ok(())
+    }
+
+    /// Works like [`write`](Self::write), but a power loss can restore the old entries until the caller syncs the directory.
+    pub(crate) fn write_before_sync(
+        &mut self,
+        names: &dyn Namespace,
+        offsets: &BTreeMap<TopicPartition, Offset>,
+    ) -> Result<()> {
+        let entries = offsets.iter().map(|(partition, &offset)| (partition, offset));
+        // On a full disk, a store's reserve takes the blocks of the old file, which only the sync frees.
+        if self.damage.is_some() || names.available_space(&self.path).is_some_and(|space| space < SPACE_MIN) {
+            return self.write(names, entries);
+        }
+
+        let temporary = self.path.with_extension("tmp");
+        names.remove(&temporary)?;
+        names.write(&temporary, &print_offsets(entries), true)?;
+        Ok(names.rename(&temporary, &self.path)?)
     }
 
     /// Sets a partition's offset, or removes its entry if `offset` is `None`. Writes the file only if the

@@ -16,7 +16,7 @@ fn run(disk: &Arc<Metered>, topic: &str) {
 }
 
 #[test]
-fn a_run_with_one_append_takes_thirteen_syncs() {
+fn a_run_with_one_append_takes_ten_syncs() {
     let disk = Arc::new(Metered::new(memory()));
     run(&disk, "t");
     run(&disk, "t");
@@ -28,7 +28,7 @@ fn a_run_with_one_append_takes_thirteen_syncs() {
     };
     let tallies = disk.tallies();
     let syncs: u64 = tallies.iter().map(|((call, _), tally)| syncs_of(*call) * tally.calls).sum();
-    assert_eq!(syncs, 13, "{tallies:?}");
+    assert_eq!(syncs, 10, "{tallies:?}");
 }
 
 #[test]
