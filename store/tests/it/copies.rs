@@ -93,13 +93,29 @@ fn a_second_copy_over_the_first_has_the_contents_of_the_store() {
 
 #[test]
 fn a_deletion_in_the_first_copy_does_not_apply_to_a_recreated_topic() {
+    copy_over_an_earlier_topic(|store, from, to| {
+        copy(from, to);
+        store
+    });
+}
+
+#[test]
+fn a_deletion_in_a_closed_first_copy_does_not_apply_to_a_later_topic() {
+    copy_over_an_earlier_topic(|store, from, to| {
+        store.close().unwrap();
+        copy(from, to);
+        open(from)
+    });
+}
+
+fn copy_over_an_earlier_topic(first_copy: fn(Store, &Path, &Path) -> Store) {
     let dir = tempfile::tempdir().unwrap();
     let [data, target] = ["data", "copy"].map(|name| dir.path().join(name));
     let store = open(&data);
     let earlier = first(&store, "events", TopicConfig::new());
     append(&earlier, 3);
     earlier.delete_before(2).unwrap();
-    copy(&data, &target);
+    let store = first_copy(store, &data, &target);
     assert!(target.join("events-0/kseg-log-start").exists());
 
     store.delete_topic("events").unwrap();

@@ -15,7 +15,7 @@ use crate::error::{Error, Result};
 use crate::kafka::partition::offloaded::Offloaded;
 use crate::kafka::partition::open::Checkpoint;
 use crate::kafka::partition::start_file::StartFile;
-use crate::store::own_files::{LOG_START, TOPIC_CHANGES};
+use crate::store::own_files::LOG_START;
 
 /// Returns the offset below which records were deleted on request. Lost files and offloading do not raise it.
 pub fn deleted_before(backend: &dyn Backend, folder: &Path) -> Result<Offset> {
@@ -44,8 +44,9 @@ fn read_start_file(backend: &dyn Backend, folder: &Path) -> Result<Option<Offset
 
     // The snapshot comes first, because an open sets the file aside before it removes the evidence.
     let copy = match locate(folder) {
-        Some((root, id)) if has(&root, CleanShutdown::FILE_NAME)? && has(&root, TOPIC_CHANGES)? => {
-            Some((DirSnapshot::load(backend, &root)?, id))
+        Some((root, id)) if has(&root, CleanShutdown::FILE_NAME)? => {
+            // Other checks report an unreadable manifest.
+            DirSnapshot::load(backend, &root).ok().zip(Some(id))
         }
         _ => None,
     };

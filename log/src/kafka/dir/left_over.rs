@@ -6,6 +6,7 @@ use kseg_io_backends::Backend;
 use kseg_segment::unused_cut_name;
 use tracing::warn;
 
+use super::resume::trusts_folders;
 use crate::error::Result;
 use crate::inspect::read_only::snapshot::{DirSnapshot, DirState, take_left_over};
 use crate::kafka::partition::start_file::{self, StartFile};
@@ -16,9 +17,10 @@ use crate::store::manifest::PartitionClaim;
 /// The reason that is reported for each such file.
 pub(crate) const LEFT_OVER: &str = "it remains from an earlier copy of the store";
 
-/// Sets aside the shared files and the folders of an earlier copy, and returns whether there were any.
+/// Sets aside the shared files and the folders of an earlier copy, and returns whether `snapshot` is outdated.
 pub(crate) fn set_aside_left_over(backend: &dyn Backend, snapshot: &DirSnapshot) -> Result<bool> {
-    if snapshot.state() != DirState::CopyOverOpen {
+    let is_copy = snapshot.state() == DirState::CopyOverOpen;
+    if !is_copy && (!snapshot.may_have_left_over_starts() || trusts_folders(&snapshot.stored)) {
         return Ok(false);
     }
 
@@ -30,14 +32,20 @@ pub(crate) fn set_aside_left_over(backend: &dyn Backend, snapshot: &DirSnapshot)
         if snapshot.is_left_over(&folder.partition) {
             let name = dir_name(&folder.partition, DirKind::Stray, unique());
             rename(backend, &folder.path, &folder.path.with_file_name(name))?;
-        } else if snapshot
-            .is_left_over_start(&folder.partition, StartFile::read(backend, &folder.path)?.offset())
-        {
+            continue;
+        }
+
+        let offset = match StartFile::read(backend, &folder.path) {
+            // Opening the log reports this, and the other topics stay usable.
+            Err(_) if !is_copy => None,
+            file => file?.offset(),
+        };
+        if snapshot.is_left_over_start(&folder.partition, offset) {
             set_aside(backend, vec![folder.path.join(start_file::FILE_NAME)])?;
         }
     }
     set_aside(backend, snapshot.left_over_files().iter().map(|name| snapshot.root().join(name)).collect())?;
-    Ok(true)
+    Ok(is_copy)
 }
 
 /// Returns the files of an earlier copy in the `folder` of a closed store.

@@ -133,10 +133,19 @@ impl DirSnapshot {
         self.state == DirState::CopyOverOpen && !is_known && !manifest.deleted.is_empty()
     }
 
+    /// Returns whether a folder can have the start file of an earlier topic, from a copy that this store was copied over.
+    pub(crate) fn may_have_left_over_starts(&self) -> bool {
+        let has_deleted = self.stored.is_sealed && !self.stored.manifest.deleted.is_empty();
+        self.state == DirState::CopyOverOpen || (self.state == DirState::Closed && has_deleted)
+    }
+
     /// Returns whether the `offset` in a partition's start file remains from an earlier topic of that name.
+    ///
+    /// The claim can lag after a shutdown on a full disk, but that shutdown has also written the checkpoint.
     pub(crate) fn is_left_over_start(&self, partition: &TopicPartition, offset: Option<Offset>) -> bool {
-        self.state == DirState::CopyOverOpen
+        self.may_have_left_over_starts()
             && self.claim(partition).is_some_and(|claim| offset > Some(claim.offsets.start))
+            && self.checkpoint(LOG_STARTS).is_ok_and(|starts| offset > starts.get(partition).copied())
     }
 
     /// Returns the shared files that remain from an earlier copy. The one that reveals this comes last.
