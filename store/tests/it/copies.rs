@@ -102,6 +102,8 @@ fn a_deletion_in_the_first_copy_does_not_apply_to_a_recreated_topic() {
 #[test]
 fn a_deletion_in_a_closed_first_copy_does_not_apply_to_a_later_topic() {
     copy_over_an_earlier_topic(|store, from, to| {
+        // Such a store otherwise opens without visiting its folders.
+        store.topic_with("idle", TopicConfig::new().partitions(64)).unwrap();
         store.close().unwrap();
         copy(from, to);
         open(from)

@@ -187,6 +187,10 @@ impl Run {
             {
                 true
             }
+            // An appender cannot continue a file that has shrunk while it was open.
+            ErrorKind::ReopenRequired if error.to_string().contains("truncated externally") => {
+                self.is_damaged()
+            }
             ErrorKind::ReopenRequired => writer.has_failed_sync,
             ErrorKind::DiskFull => writer.has_met_full_disk,
             ErrorKind::ProcessLimit => writer.has_lacked_descriptors,

@@ -14,6 +14,7 @@ use super::plan::{Draft, Step, StepKind};
 use super::plan::{NEWER_FORMAT, refuse};
 use crate::error::Result;
 use crate::inspect::read_only::journal::{Coverage, Damage, PendingFile, Summary, locate, valid_end};
+use crate::inspect::read_only::offloaded::stored_deletion;
 use crate::inspect::read_only::snapshot::DirSnapshot;
 use crate::inspect::verify::journal::is_fixed_by_replay;
 use crate::inspect::verify::{Finding, Problem, Severity, Verifier};
@@ -22,7 +23,6 @@ use crate::kafka::dir::OfflineReplay;
 use crate::kafka::dir_shared::policy::OnGap;
 use crate::kafka::partition::offset_checkpoint::OffsetCheckpoint;
 use crate::kafka::partition::restore::PENDING_FILE;
-use crate::kafka::partition::start_file::StartFile;
 use crate::kafka::topic_name::{DirKind, parse_dir_name};
 
 const MAY_BE_LOST: &str = "the extent of the damage is unknown: records that were acknowledged shortly before a power loss may be lost, their offsets reused, and their transactions incomplete";
@@ -276,7 +276,7 @@ pub(super) fn log_end(backend: &dyn Backend, folder: &Path) -> Result<Offset> {
 
     let Some((root, id)) = locate(folder) else { return Ok(Offset::ZERO) };
     let starts = OffsetCheckpoint::new(root.join(LOG_STARTS)).read(backend.names())?;
-    let own = StartFile::read(backend, folder)?.offset();
+    let own = Some(stored_deletion(backend, folder)?);
     Ok(starts.get(&id).copied().max(own).unwrap_or(Offset::ZERO))
 }
 

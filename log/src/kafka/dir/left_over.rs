@@ -6,7 +6,6 @@ use kseg_io_backends::Backend;
 use kseg_segment::unused_cut_name;
 use tracing::warn;
 
-use super::resume::trusts_folders;
 use crate::error::Result;
 use crate::inspect::read_only::snapshot::{DirSnapshot, DirState, take_left_over};
 use crate::kafka::partition::start_file::{self, StartFile};
@@ -20,7 +19,7 @@ pub(crate) const LEFT_OVER: &str = "it remains from an earlier copy of the store
 /// Sets aside the shared files and the folders of an earlier copy, and returns whether `snapshot` is outdated.
 pub(crate) fn set_aside_left_over(backend: &dyn Backend, snapshot: &DirSnapshot) -> Result<bool> {
     let is_copy = snapshot.state() == DirState::CopyOverOpen;
-    if !is_copy && (!snapshot.may_have_left_over_starts() || trusts_folders(&snapshot.stored)) {
+    if !snapshot.may_have_left_over_starts() {
         return Ok(false);
     }
 

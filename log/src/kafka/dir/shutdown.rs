@@ -14,6 +14,7 @@ use crate::kafka::config::seal::marker_bytes;
 use crate::kafka::dir_shared::resume::Key;
 use crate::kafka::partition::Log;
 use crate::kafka::partition::flush_together::{Include, flush_together};
+use crate::kafka::partition::producer_tracking::discard_unsaved;
 use crate::kafka::partition::resume::UnsyncedPoint;
 use crate::sync::{Mutex, for_each};
 
@@ -131,8 +132,10 @@ impl DirInner {
         let names = self.options.backend.names();
         let synced = wait_all(closed.unsynced.iter().map(|(_, path)| names.start_sync(path, Kind::File)));
 
-        for ((partition, _), done) in closed.unsynced.drain(..).zip(synced) {
-            if let Err(error) = self.track_health(done.result.map_err(Error::from))
+        for ((partition, path), done) in closed.unsynced.drain(..).zip(synced) {
+            let result =
+                done.result.inspect_err(|error| discard_unsaved(&*self.options.backend, &path, error));
+            if let Err(error) = self.track_health(result.map_err(Error::from))
                 && closed.failed.last().is_none_or(|(last, _)| *last != partition)
             {
                 closed.failed.push((partition, error));

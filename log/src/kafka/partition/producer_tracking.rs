@@ -73,11 +73,7 @@ impl SnapshotStore for Snapshots<'_> {
         let (names, path) = (self.backend.names(), self.path(offset, Suffix::None));
         let written = names.write(&path, bytes, durable);
 
-        // The log stays open on a full disk, and a later open would report the partial file as damage.
-        if written.as_ref().is_err_and(|error| error.verdict() == kseg_io_backends::Verdict::NoSpace) {
-            names.remove(&path)?;
-        }
-        written
+        written.inspect_err(|error| discard_unsaved(self.backend, &path, error))
     }
 
     fn delete(&mut self, offset: Offset) -> Result<(), IoError> {
@@ -225,6 +221,13 @@ impl Log {
     }
 }
 
+/// Removes a snapshot or index whose write or sync has failed. Recovery rebuilds a missing one, but would trust its cached pages.
+pub(crate) fn discard_unsaved(backend: &dyn Backend, path: &Path, error: &IoError) {
+    if matches!(error.verdict(), kseg_io_backends::Verdict::NoSpace | kseg_io_backends::Verdict::Damaged) {
+        drop(backend.names().remove(path));
+    }
+}
+
 impl Inner {
     /// Validates an append against the producer state. `place` is where it will be written.
     pub(crate) fn check_producers(
@@ -314,7 +317,13 @@ impl Inner {
 
     /// Syncs the snapshot at `offset`, if it still exists.
     pub(crate) fn sync_snapshot(&self, offset: Offset) -> Result<()> {
-        match self.backend.names().sync_file(&self.snapshots().path(offset, Suffix::None)) {
+        let path = self.snapshots().path(offset, Suffix::None);
+        match self
+            .backend
+            .names()
+            .sync_file(&path)
+            .inspect_err(|error| discard_unsaved(&*self.backend, &path, error))
+        {
             Err(error) if error.verdict() == kseg_io_backends::Verdict::Absent => Ok(()),
             synced => self.fence_on(synced.map_err(Error::from)),
         }

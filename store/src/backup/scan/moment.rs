@@ -70,6 +70,9 @@ impl Directory {
             track.read_deletion()?;
         }
 
+        let idle = self.tracks.iter().filter(|(_, track)| track.activity == Activity::Idle);
+        let idle = BTreeSet::from_iter(idle.map(|(partition, _)| partition.clone()));
+
         // Step 2.
         let recent = self.poll(journal)?;
         for (span, track) in cut.partitions.values_mut().zip(self.tracks.values()) {
@@ -102,7 +105,7 @@ impl Directory {
                 }
             }
         }
-        self.check_idle_deletions()?;
+        self.check_idle_deletions(&idle)?;
         self.check_removals(&cut)?;
 
         for (span, (partition, track)) in cut.partitions.values_mut().zip(&self.tracks) {
@@ -129,10 +132,10 @@ impl Directory {
         Ok(keys)
     }
 
-    /// Fails if a partition that seemed idle has stored a deletion, which may precede the moment.
-    fn check_idle_deletions(&mut self) -> Result<(), Failure> {
+    /// Fails if a partition that was `idle` in step 1 has stored a deletion, which may precede the moment.
+    fn check_idle_deletions(&mut self, idle: &BTreeSet<TopicPartition>) -> Result<(), Failure> {
         let mut has_changed = false;
-        for track in self.tracks.values_mut().filter(|track| track.activity == Activity::Idle) {
+        for (_, track) in self.tracks.iter_mut().filter(|(partition, _)| idle.contains(partition)) {
             if track.read_deletion()? {
                 track.activity = Activity::Volatile;
                 track.unload();

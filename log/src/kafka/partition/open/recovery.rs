@@ -272,7 +272,7 @@ impl Loading<'_> {
 
         // A store appends without gaps.
         policy.is_embedded
-            && policy.protect_durable
+            && (policy.protect_durable || policy.on_gap == OnGap::Fill)
             && offset >= self.recovery_point.max(self.log_start)
             && !self.log.config().cleanup_policy.compact
     }
