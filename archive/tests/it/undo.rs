@@ -94,7 +94,10 @@ fn expired_records_that_are_still_on_disk_are_not_uploaded_again() {
         .change(|store| store.topic_with("events", TopicConfig::new().retention_bytes(500)).map(drop))
         .unwrap();
     (0..2).for_each(|_| assert_eq!(fixture.push().uploaded_segments, 0));
-    let (objects, store) = (fixture.objects("log"), fixture.attached());
+    // Maintenance would roll the last segment, which changes the objects.
+    let builder = kseg_store::Store::builder().maintenance_interval(std::time::Duration::MAX);
+    let objects = fixture.objects("log");
+    let store = builder.archive(fixture.archive.clone()).open(fixture.path("data")).unwrap();
     (0..3).for_each(|_| store.flush_archive().unwrap());
     assert!(partition(&store, "events").start_offset() > 0);
     store.close().unwrap();

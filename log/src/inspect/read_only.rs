@@ -52,9 +52,9 @@ pub mod file_scan {
         pub use crate::inspect::read_only::losses::Loss;
         pub use crate::inspect::read_only::offloaded::{deleted_before, stored_deletion};
         pub use crate::inspect::read_only::runs::{BatchRuns, Run, memory_file};
+        pub use crate::inspect::read_only::snapshot::FolderStamps;
         pub use crate::inspect::read_only::snapshot::{DirSnapshot, DirState, Folder, FolderState};
         pub use crate::inspect::read_only::tail::{JournalIndex, JournalView};
-        pub use crate::inspect::verify::change::FolderStamps;
         pub use crate::kafka::config::folders::new_topics;
         pub use crate::kafka::partition::offloaded::Offloaded;
         pub use crate::kafka::partition::tail::recut::split_last;

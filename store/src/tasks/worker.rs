@@ -1,5 +1,6 @@
 //! Threads for the blocking parts of async calls that take a store-wide lock.
 
+use std::any::Any;
 use std::collections::VecDeque;
 use std::future::poll_fn;
 use std::panic::{AssertUnwindSafe, catch_unwind, resume_unwind};
@@ -32,7 +33,7 @@ pub(crate) enum Lane {
 
 /// The state that a call shares with its task.
 struct Slot<T> {
-    result: Option<std::thread::Result<T>>,
+    result: Option<Result<T, Box<dyn Any + Send>>>,
     waker: Waker,
     state: CallState,
     /// The name of the topic, or the key of the position, that the call changes. It is empty for other calls.

@@ -23,6 +23,7 @@ use kseg_segment::{FileKind, Suffix, parse_file_name};
 pub(crate) use self::files::CHECKPOINTS;
 use self::files::Files;
 pub(crate) use self::rules::{log_start, take_left_over};
+pub use self::stamp::FolderStamps;
 pub(crate) use self::stamp::Stamp;
 use crate::error::Result;
 use crate::kafka::config::topics_file::{Topic, Topics};

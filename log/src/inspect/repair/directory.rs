@@ -21,7 +21,7 @@ use crate::error::Result;
 use crate::inspect::read_only::journal::PendingFile;
 use crate::inspect::read_only::offloaded::deleted_before;
 use crate::inspect::read_only::snapshot::DirSnapshot;
-use crate::inspect::verify::change::FolderStamps;
+use crate::inspect::read_only::snapshot::FolderStamps;
 use crate::inspect::verify::side_files::{lacks_count, partition_metadata};
 use crate::inspect::verify::walk::leader_epochs;
 use crate::inspect::verify::{Problem, Severity, Verifier};

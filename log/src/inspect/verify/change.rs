@@ -1,49 +1,17 @@
 //! The [rule for change](crate::inspect::read_only::snapshot) for the findings about one partition.
 
-use std::collections::BTreeMap;
 use std::ffi::OsString;
-use std::path::Path;
 
 use kseg_format::checkpoint_files::{CLEANER_OFFSETS, HIGH_WATERMARKS, LOG_STARTS, RECOVERY_POINTS};
 use kseg_format::{Offset, PartitionMetadata, TopicPartition};
-use kseg_io_backends::{Backend, Entry, IoError};
 use kseg_segment::{FileKind, FileName, Suffix, file_name, parse_file_name};
 
 use super::problem::Problem;
 use super::report::Finding;
-use crate::inspect::read_only::snapshot::{DirSnapshot, Stamp};
+use crate::inspect::read_only::snapshot::{DirSnapshot, FolderStamps, Stamp};
 use crate::store::manifest::TopicClaim;
 
-/// The stamps of the files in a folder, by name.
-#[derive(Debug, Default, PartialEq)]
-pub struct FolderStamps(BTreeMap<OsString, Stamp>);
-
 impl FolderStamps {
-    /// Lists `dir`, and returns its entries with their stamps.
-    pub(crate) fn list(backend: &dyn Backend, dir: &Path) -> Result<(Vec<Entry>, FolderStamps), IoError> {
-        let entries = backend.names().list(dir)?;
-        let stamp = |entry: &Entry| {
-            (entry.name.clone(), Stamp::of(backend, &dir.join(&entry.name)).unwrap_or_default())
-        };
-        let stamps = FolderStamps(entries.iter().map(stamp).collect());
-        Ok((entries, stamps))
-    }
-
-    /// Returns the stamps of `dir`, or none if it cannot be listed.
-    pub fn of(backend: &dyn Backend, dir: &Path) -> FolderStamps {
-        FolderStamps::list(backend, dir).unwrap_or_default().1
-    }
-
-    /// Returns whether no `.log` file was deleted, replaced or truncated before the `later` stamps were taken.
-    pub fn keeps_segments(&self, later: &FolderStamps) -> bool {
-        let mut logs = self.0.iter().filter(|(name, _)| name.as_encoded_bytes().ends_with(b".log"));
-        logs.all(|(name, stamp)| stamp.is_continued_by(&later.get(name)))
-    }
-
-    fn get(&self, name: impl Into<OsString>) -> Stamp {
-        self.0.get(&name.into()).copied().unwrap_or_default()
-    }
-
     /// Returns the files of the segment at `base`, and the base offset of the next one.
     fn segment(&self, base: Offset) -> (Vec<(FileName, Stamp)>, Option<Offset>) {
         let from = OsString::from(format!("{:020}", base.get()));

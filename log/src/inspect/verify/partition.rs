@@ -9,7 +9,7 @@ use kseg_format::{EpochEntry, Offset, SnapshotEntry, TopicPartition, decode_snap
 use kseg_io_backends::{Backend, Kind};
 use kseg_segment::{FileKind, Suffix, file_name, parse_file_name};
 
-use super::change::{Change, FolderStamps};
+use super::change::Change;
 use super::directory::Directory;
 use super::problem::Problem;
 use super::report::{Finding, Report};
@@ -20,6 +20,7 @@ use crate::error::Error;
 use crate::inspect::gap::{self, Gap, Marks, Verdict};
 use crate::inspect::read_only::file::Result;
 use crate::inspect::read_only::offloaded::stored_log_start;
+use crate::inspect::read_only::snapshot::FolderStamps;
 use crate::inspect::read_only::snapshot::{CHECKPOINTS, take_left_over};
 use crate::kafka::partition::offloaded::Offloaded;
 use crate::kafka::partition::open::{REPAIR_UNFINISHED, STATE_FILE};

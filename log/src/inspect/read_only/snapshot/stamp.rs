@@ -1,10 +1,12 @@
 //! The identity of a file, which is the basis of the rule for change.
 
+use std::collections::BTreeMap;
+use std::ffi::OsString;
 use std::io::ErrorKind;
 use std::path::Path;
 use std::time::{Duration, UNIX_EPOCH};
 
-use kseg_io_backends::{Backend, IoError, Stat};
+use kseg_io_backends::{Backend, Entry, IoError, Stat};
 
 use crate::sync::env;
 
@@ -54,5 +56,36 @@ impl Stamp {
 impl PartialEq for Stamp {
     fn eq(&self, other: &Stamp) -> bool {
         self.0.map(|stat| (stat, stat.version)) == other.0.map(|stat| (stat, stat.version))
+    }
+}
+
+/// The stamps of the files in a folder, by name.
+#[derive(Debug, Default, PartialEq)]
+pub struct FolderStamps(pub(crate) BTreeMap<OsString, Stamp>);
+
+impl FolderStamps {
+    /// Lists `dir`, and returns its entries with their stamps.
+    pub(crate) fn list(backend: &dyn Backend, dir: &Path) -> Result<(Vec<Entry>, FolderStamps), IoError> {
+        let entries = backend.names().list(dir)?;
+        let stamp = |entry: &Entry| {
+            (entry.name.clone(), Stamp::of(backend, &dir.join(&entry.name)).unwrap_or_default())
+        };
+        let stamps = FolderStamps(entries.iter().map(stamp).collect());
+        Ok((entries, stamps))
+    }
+
+    /// Returns the stamps of `dir`, or none if it cannot be listed.
+    pub fn of(backend: &dyn Backend, dir: &Path) -> FolderStamps {
+        FolderStamps::list(backend, dir).unwrap_or_default().1
+    }
+
+    /// Returns whether no `.log` file was deleted, replaced or truncated before the `later` stamps were taken.
+    pub fn keeps_segments(&self, later: &FolderStamps) -> bool {
+        let mut logs = self.0.iter().filter(|(name, _)| name.as_encoded_bytes().ends_with(b".log"));
+        logs.all(|(name, stamp)| stamp.is_continued_by(&later.get(name)))
+    }
+
+    pub(crate) fn get(&self, name: impl Into<OsString>) -> Stamp {
+        self.0.get(&name.into()).copied().unwrap_or_default()
     }
 }
