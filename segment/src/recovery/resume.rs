@@ -88,9 +88,18 @@ impl Segment {
     /// [`Error::Io`] if a file cannot be opened or read.
     pub fn resume_point(&self) -> Result<Option<ResumePoint>> {
         let (size, largest) = (self.size(), self.largest()?);
-        let (indexed, indexes) = self.with_both(|indexes, offsets, _| {
-            Ok((offsets.lookup(offsets.last_offset()).position, [indexes.offset.end(), indexes.time.end()]))
+        let (indexed, last_time, indexes) = self.with_both(|indexes, offsets, times| {
+            Ok((
+                offsets.lookup(offsets.last_offset()).position,
+                times.last_entry(),
+                [indexes.offset.end(), indexes.time.end()],
+            ))
         })?;
+        // The point would vouch for a damaged entry.
+        if last_time.timestamp > largest.timestamp {
+            return Ok(None);
+        }
+
         let file = self.log.open()?;
         let (mut walk, mut last) = (Headers::new(&*file, indexed.into(), size), None);
         loop {

@@ -88,13 +88,13 @@ impl Positions {
 
     /// Durably removes a position. Returns whether it existed.
     pub(crate) fn delete(self: &Arc<Self>, catalog: &Catalog, key: &str) -> Result<bool> {
-        // A cancelled save may still be queued.
-        catalog.get(TOPIC).iter().flat_map(|topic| topic.queues.values()).for_each(Queue::commit_queued);
+        // A cancelled save may still be queued, and a failed one may be stored.
+        let is_in_doubt = catalog.get(TOPIC).is_some_and(|topic| topic.queues.values().any(Queue::settle));
 
         let existed = self.get(key)?.is_some();
         let remove_from_topic = || {
             let is_in_topic = self.saved.lock().as_ref().is_ok_and(|saved| saved.contains_key(key));
-            if is_in_topic { self.append(catalog, [(key.to_owned(), None)]) } else { Ok(()) }
+            if is_in_topic || is_in_doubt { self.append(catalog, [(key.to_owned(), None)]) } else { Ok(()) }
         };
 
         self.overflow.remove(key, remove_from_topic)?;

@@ -146,7 +146,9 @@ fn plan_topics(backend: &dyn Backend, snapshot: &DirSnapshot, draft: &mut Draft)
     } else {
         None
     };
-    if losses.is_empty() && unlisted.as_ref().is_none_or(|unlisted| unlisted.0.is_empty()) {
+    // A store without topics needs no such file.
+    let is_needed = |unlisted: &Topics| !unlisted.0.is_empty() || snapshot.topics().is_err();
+    if losses.is_empty() && !unlisted.as_ref().is_some_and(is_needed) {
         return Ok(topics);
     }
 

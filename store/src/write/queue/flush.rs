@@ -77,7 +77,13 @@ impl Queue {
 
     /// Waits for the records that are queued now. Their `Ack`s, the next flush and `close` report a failure.
     pub(crate) fn commit_queued(self: &Arc<Self>) {
+        self.settle();
+    }
+
+    /// Works like [`commit_queued`](Self::commit_queued). Returns whether a record may be stored although its commit has failed.
+    pub(crate) fn settle(self: &Arc<Self>) -> bool {
         let state = self.state.lock();
+        let has_failed = state.failures.has_any();
         let running = state.running.as_ref().map(|running| running.commit.number);
         let next = (state.demand != Demand::Empty).then_some(state.next.number);
         let ledger = Arc::clone(&state.ledger);
@@ -86,6 +92,7 @@ impl Queue {
         for number in running.into_iter().chain(next) {
             self.wait_for(number, &ledger);
         }
+        has_failed || (running.or(next).is_some() && self.state.lock().failures.has_any())
     }
 
     /// Rejects further appends to `queues` and makes their records durable. Returns the errors. A closed queue is skipped.

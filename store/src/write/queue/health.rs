@@ -36,6 +36,10 @@ pub(super) struct Failures {
 }
 
 impl Failures {
+    pub(super) fn has_any(&self) -> bool {
+        self.last.is_some()
+    }
+
     /// Notes a commit with records.
     #[inline]
     pub(super) fn note_success(&mut self) {

@@ -305,13 +305,17 @@ impl Oracle {
     /// After a power loss, the loss of a file's end can go unnoticed. See `docs/lost-files.md`.
     fn is_reported(&self, target: Target, word: &str) -> bool {
         let has_message = self.reports.iter().any(|report| report.contains(word));
-        let may_be_unnoticed =
-            |damage: &Damage| self.may_lack_claims && !matches!(damage.harm, Harm::FlipBit { .. });
+        // On a full disk, a failed recovery can truncate a segment and empty the manifest.
+        let was_emptied = self.reports.iter().any(|report| report.starts_with("open failed with DiskFull"));
+        let may_be_unnoticed = |damage: &Damage| {
+            self.may_lack_claims && (was_emptied || !matches!(damage.harm, Harm::FlipBit { .. }))
+        };
         self.damage.iter().any(|damage| damage.target == target && (has_message || may_be_unnoticed(damage)))
     }
 
     fn may_lose_deletions(&self) -> bool {
-        self.is_reported(Target::Journal, "")
+        let has_lost_start = self.damage.iter().any(|damage| damage.path.ends_with("kseg-log-start"));
+        (has_lost_start && self.may_lack_claims) || self.is_reported(Target::Journal, "")
     }
 
     /// Returns whether `damage` has hit only an index or deleted records.

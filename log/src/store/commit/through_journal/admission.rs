@@ -4,6 +4,9 @@ use std::ops::Range;
 use std::sync::Arc;
 
 use super::Group;
+use kseg_format::Batches;
+use kseg_segment::Error as SegmentError;
+
 use crate::error::{Error, Result};
 use crate::inspect::read_only::journal::take_valid_chunk;
 use crate::kafka::partition::Log;
@@ -94,11 +97,17 @@ impl<B: Buffered> Group<'_, '_, B> {
             return Ok(false);
         }
 
-        let checked = |error| log.track_health(log.fence_on(Err::<bool, _>(error)));
+        let checked = |error| match error {
+            // The segment is damaged, or has been rolled and replaced meanwhile. A flush needs no read.
+            Error::Segment { source: SegmentError::Corrupt { .. } | SegmentError::Closed { .. }, .. } => {
+                Ok(false)
+            }
+            error => log.track_health(log.fence_on(Err(error))),
+        };
         // As without the journal, the records then survive a killed process, and other processes can read them.
         let first = match active.write_out().and_then(|()| active.translate(offsets.start)) {
             Ok(first) => first,
-            Err(kseg_segment::Error::Corrupt { .. }) => return Ok(false),
+
             Err(error) => return checked(log.wrap(error)),
         };
         let len = first.and_then(|first| end.position.checked_sub(first.position));
@@ -115,7 +124,7 @@ impl<B: Buffered> Group<'_, '_, B> {
         }
 
         // A copy of damaged batches would make the journal invalid for all partitions.
-        if take_valid_chunk(&mut &self.entry[entry_len..]).is_none() {
+        if !take_valid_chunk(&mut &self.entry[entry_len..]).is_some_and(|chunk| has_its_offsets(&chunk)) {
             self.entry.truncate(entry_len);
             return Ok(false);
         }
@@ -127,6 +136,14 @@ impl<B: Buffered> Group<'_, '_, B> {
         self.owners.push(index);
         Ok(true)
     }
+}
+
+/// Returns whether the batches ascend to the end of the chunk. No checksum covers their base offsets.
+fn has_its_offsets(chunk: &Chunk<'_>) -> bool {
+    let end = Batches::new(chunk.batches).flatten().try_fold(None, |end, batch| {
+        (batch.base_offset().is_none_or(|base| Some(base) >= end)).then_some(Some(batch.next_offset()))
+    });
+    end.flatten() == Some(chunk.offsets.end)
 }
 
 /// Fails if `log` can take no batches.
