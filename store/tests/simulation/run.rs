@@ -191,6 +191,10 @@ impl Run {
             ErrorKind::ReopenRequired if error.to_string().contains("truncated externally") => {
                 self.is_damaged()
             }
+            // Only recovery can resolve a swap that has lost one of its files.
+            ErrorKind::ReopenRequired if error.to_string().contains(".swap: entity not found") => {
+                self.is_damaged()
+            }
             ErrorKind::ReopenRequired => writer.has_failed_sync,
             ErrorKind::DiskFull => writer.has_met_full_disk,
             ErrorKind::ProcessLimit => writer.has_lacked_descriptors,

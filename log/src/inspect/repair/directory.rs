@@ -492,6 +492,7 @@ impl Repair {
                     .topic_id(topic)
                     .filter(|_| context.config.as_ref().is_none_or(|config| config.is_broker_topic(topic)))
             };
+            let own = context.config.as_ref().and_then(|config| config.required_id(topic));
             let known = || {
                 let agreed = siblings
                     .filter(|ids| ids.len() == 1)
@@ -499,12 +500,11 @@ impl Repair {
                     .filter(|id| sees_node || witnesses[*id] > 1)
                     .filter(|id| ids.values().filter(|of_topic| of_topic.contains(*id)).count() == 1)
                     .map(|id| Uuid::from_bytes(*id));
-                let own = context.config.as_ref().and_then(|config| config.required_id(topic));
                 own.or_else(|| cluster.as_ref()?.topic_id(topic)).or(agreed)
             };
             match read(dir) {
                 None if siblings.is_none() && assigned().is_none() => {}
-None | Some(Err(_)) => match known() {
+                None | Some(Err(_)) => match known() {
                     Some(id) => draft.replace(path, PartitionMetadata::new(id).to_bytes(), format!("restore the topic id {id}")),
                     None if siblings.is_none() && (topic == CLUSTER_METADATA_TOPIC || context.config.as_ref().is_some_and(|config| !config.is_broker_dir())) => {
                         draft.set_aside(path, "it is damaged and not required");
@@ -517,6 +517,10 @@ None | Some(Err(_)) => match known() {
                 Some(Ok(id)) if assigned().is_some_and(|assigned| assigned != id) => {
                     draft.note(StepKind::Refused, &path, "the metadata log has another id for this topic, so a broker sets the folder aside; if it is not from a deleted topic, empty this file and repair again");
                 }
+                Some(Ok(id)) if own.is_some_and(|own| differs_in_one_character(own, id)) => {
+                    let id = own.unwrap_or(id);
+                    draft.replace(path, PartitionMetadata::new(id).to_bytes(), format!("restore the topic id {id}"));
+                }
                 Some(Ok(id)) if siblings.is_some_and(|ids| ids.len() > 1) && known() != Some(id) => {
                     draft.note(StepKind::Refused, &path, "the topic's partitions have different ids; if this folder is not from a deleted topic, empty this file and repair again");
                 }
@@ -525,6 +529,12 @@ None | Some(Err(_)) => match known() {
         }
         Ok(draft)
     }
+}
+
+/// Returns whether `found` is a damaged copy of `id`. The random ids of two topics differ in far more places.
+fn differs_in_one_character(id: Uuid, found: Uuid) -> bool {
+    let (id, found) = (id.to_string(), found.to_string());
+    id.bytes().zip(found.bytes()).filter(|(expected, actual)| expected != actual).count() == 1
 }
 
 /// Removes the `replayed` offsets from a loss at the end of a log, and returns whether any of it remains.

@@ -41,7 +41,7 @@ impl DirInner {
             // Write the topic id first: a broker refuses to start if a future log has none.
             self.track_health(self.make_folder_at(&folder, id))?;
             let options = OpenOptions { config, ..self.log_options() };
-            let log = self.track_health(self.open_at(&folder, options))?;
+            let log = Arc::new(self.track_health(self.open_at(&folder, options))?);
             if start > Offset::ZERO {
                 self.track_health(log.truncate_fully_and_start_at(start, None))?;
             }
@@ -119,7 +119,7 @@ impl DirInner {
         };
         let id = self.topic_id(partition)?;
         self.config.lock().set_folder_id(partition, id);
-        let log = self.open_at(&folder, options)?;
+        let log = Arc::new(self.open_at(&folder, options)?);
         log.update_high_watermark(future.high_watermark());
         self.logs.lock().insert(partition.clone(), log.clone());
         Ok(log)

@@ -216,7 +216,9 @@ impl DirInner {
             log_start_offset,
             ..self.log_options()
         };
-        let log = self.open_at(&folder, options)?;
+        let mut log = self.open_at(&folder, options)?;
+        self.report_lost_start(&mut log, claim.as_ref(), log_start_offset)?;
+        let log = Arc::new(log);
         self.adopt_log(&log, claim.as_ref())?;
         if let Some(high_watermark) = high_watermark {
             log.advance_high_watermark(high_watermark);
@@ -272,10 +274,9 @@ impl DirInner {
         }
     }
 
-    pub(crate) fn open_at(&self, folder: &Path, options: OpenOptions) -> Result<Arc<Log>> {
+    pub(crate) fn open_at(&self, folder: &Path, options: OpenOptions) -> Result<Log> {
         let lock = self.lock.lock().clone();
-        let log = Log::open_under(folder, options, lock, Some(self.shared.clone()))?;
-        Ok(Arc::new(log))
+        Log::open_under(folder, options, lock, Some(self.shared.clone()))
     }
 
     /// Blocks access to a partition that also exists in the data directory `other`.

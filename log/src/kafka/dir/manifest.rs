@@ -9,6 +9,7 @@ use kseg_io_backends::Backend;
 use super::{DirInner, LogDir};
 use crate::error::{Error, Result};
 use crate::inspect::read_only::losses::{self, LossKind, REMEDY};
+use crate::inspect::read_only::offloaded::deleted_before;
 use crate::inspect::read_only::snapshot::DirSnapshot;
 use crate::kafka::config::ConfigResolver;
 use crate::kafka::dir_shared::policy::OnGap;
@@ -218,6 +219,29 @@ impl DirInner {
             let claim = manifest.partitions.get(partition);
             claim.is_some_and(|claim| claim.segments.is_some() && claim.offsets == (log.start..log.end))
         })
+    }
+
+    /// Reports the first segments of a log as lost if they disappeared before the manifest could claim them.
+    ///
+    /// This is not an error, because a power loss can also remove such a segment.
+    pub(super) fn report_lost_start(
+        &self,
+        log: &mut Log,
+        claim: Option<&PartitionClaim>,
+        known_start: Offset,
+    ) -> Result<()> {
+        let Some(PartitionClaim { offsets, segments: Some(_) }) = claim else { return Ok(()) };
+        let mut lost = offsets.end.max(known_start)..log.log_start_offset();
+        if !offsets.is_empty() || lost.is_empty() {
+            return Ok(());
+        }
+
+        lost.start = lost.start.max(deleted_before(&*self.options.backend, log.dir())?);
+        if !lost.is_empty() {
+            self.shared.manifest.record([Change::Accept(log.partition().clone(), lost.clone())]);
+            log.report.lost_offsets.push(lost);
+        }
+        Ok(())
     }
 
     /// Replaces the `claim` about a log that has just been opened, unless recovery has removed claimed records.

@@ -254,3 +254,18 @@ fn a_damaged_end_is_repaired_without_room_for_a_copy() {
     assert_eq!(offsets(&first(&store, "jobs")), all_but(39..40));
     assert_eq!(lost_offsets(&store), [39]);
 }
+
+#[test]
+fn a_changed_topic_id_is_restored_without_the_manifest() {
+    let disk = closed_store(TopicConfig::new().partitions(2), |_| {});
+    let path = Path::new(ROOT).join("jobs-0/partition.metadata");
+    let original = disk.names().read(&path, u64::MAX).unwrap().unwrap();
+
+    let mut changed = original.clone();
+    changed[27] = if changed[27] == b'a' { b'c' } else { b'a' };
+    disk.names().write(&path, &changed, true).unwrap();
+    disk.names().remove(&Path::new(ROOT).join("kseg-manifest")).unwrap();
+
+    assert_eq!(offsets(&first(&open_repairing(&disk), "jobs")), all_but(0..0));
+    assert_eq!(disk.names().read(&path, u64::MAX).unwrap(), Some(original));
+}

@@ -186,7 +186,14 @@ impl Oracle {
             if view.records.binary_search_by_key(&offset, StoredRecord::offset).is_ok() {
                 continue;
             }
-            require!(Records, self.may_be_missing(place, offset), "{place}: offset {offset} is missing");
+            // Without the manifest's claims, a repair can take expired records for lost ones.
+            let has_expired =
+                self.may_lack_claims && !self.damage.is_empty() && self.may_have_expired(place, offset);
+            require!(
+                Records,
+                has_expired || self.may_be_missing(place, offset),
+                "{place}: offset {offset} is missing"
+            );
 
             let is_listed = self.losses.iter().any(|loss| {
                 loss.topic == place.name && loss.partition == place.index && loss.offsets.contains(&offset)

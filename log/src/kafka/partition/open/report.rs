@@ -51,7 +51,8 @@ pub struct LoadReport {
     /// The `.cut` files holding journalled batches that could not be restored, because the log has other records at
     /// their offsets or ends before them.
     pub journal_conflicts: Vec<PathBuf>,
-    /// The offsets of lost records that a replay of the journal covered with empty batches, so that they are not reused.
+    /// The offsets of lost records that a replay of the journal covered with empty batches, so that they are not reused,
+    /// or that lie before a store's first segment.
     pub lost_offsets: Vec<Range<Offset>>,
     /// The offset after the last intact batch that recovery truncated, if it has checked.
     pub(crate) truncated_end: Option<Offset>,
