@@ -197,8 +197,10 @@ fn of_folder(backend: &dyn Backend, folder: &Path, claim: &PartitionClaim) -> Re
         return Ok(losses);
     }
 
-    // `kseg trim` of an earlier release keeps the seal, and records its deletion only in the leader epochs.
+    // `kseg trim` of an earlier release keeps the seal, and records its deletion only in the leader epochs. Those
+    // also start late after the loss of their file, but only a trim removes the indexes too.
     let first = layout.segments.first().map_or(Offset::ZERO, |first| first.base);
+    let first = layout.orphans.iter().copied().fold(first, Offset::min);
     let trimmed = first_epoch_start(backend, folder)?.min(first);
     let start = claim.offsets.start.max(trimmed).max(deleted_before(backend, folder)?);
     losses.retain_mut(|loss| {

@@ -182,3 +182,13 @@ fn a_first_segment_that_the_manifest_never_claimed_is_reported() {
     assert_eq!(lost_offsets(&store), Vec::from_iter(lost.clone()));
     assert_eq!(offsets(&first(&store, "jobs")), all_but(lost));
 }
+
+#[test]
+fn late_leader_epochs_do_not_turn_a_lost_segment_into_a_deletion() {
+    let disk = closed_store(rolling(), |_| {});
+    let lost = remove_segment(&disk, 0);
+    let epochs = Path::new(ROOT).join("jobs-0/leader-epoch-checkpoint");
+    disk.names().write(&epochs, b"0\n1\n0 39\n", true).unwrap();
+
+    assert_eq!(lost_offsets(&open_repairing(&disk)), Vec::from_iter(lost));
+}
