@@ -266,7 +266,8 @@ fn many_partitions_expire_while_another_process_takes_all_space() {
 
         disk.fill();
         let store = disk.open(backend);
-        assert!(store.recovery().clean_shutdown);
+        // On XFS, each new file needs far more space than it keeps, so the shutdown may leave its work to recovery.
+        assert!(store.recovery().clean_shutdown || disk.rolls_need_space);
         disk.fill();
         store.delete_topic("t").unwrap();
         assert!(!disk.path("store/t-59").exists());
