@@ -294,8 +294,9 @@ fn records_that_wait_in_the_journal_are_read_and_deleted_on_a_full_disk() {
             partitions.iter().flat_map(|one| (0..4).map(|_| one.append(Record::new([7; 9000])).unwrap()));
         Vec::from_iter(acks).into_iter().for_each(|ack| _ = ack.wait().unwrap());
         disk.fill();
-        faulty.clear();
+        // The faults stay, because the shutdown can release enough preallocated space for a checkpoint.
         if crashes {
+            faulty.clear();
             faulty.inject(Fault::on_any().always());
         }
         assert_eq!(store.close().is_err(), crashes);
