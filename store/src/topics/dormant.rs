@@ -52,7 +52,9 @@ impl Catalog {
 
     /// Returns the start offset of a partition, or 0 if it does not exist.
     pub(crate) fn start_offset(&self, partition: &TopicPartition) -> u64 {
-        let (topics, index) = (self.topics.lock(), partition.partition.unsigned_abs());
+        let index = partition.partition.unsigned_abs();
+        let topics = self.topics.lock();
+
         let open = || Some(topics.open.get(&partition.topic)?.queues.get(&index)?.start_offset());
         let dormant = || Some(topics.dormant.get(&partition.topic)?.logs.get(index as usize)?.start);
         open().or_else(dormant).map_or(0, |start| start.get().unsigned_abs())
