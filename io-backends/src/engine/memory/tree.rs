@@ -1,8 +1,9 @@
 //! The namespace of the `memory` engine: a sorted map from paths to directories and files.
 //!
-//! Paths sort by component, so a directory's descendants directly follow it.
+//! Paths sort by their bytes, which is faster than by component. A directory's descendants are still adjacent.
 
 use std::collections::BTreeMap;
+use std::ffi::OsString;
 use std::io;
 use std::ops::Bound;
 use std::path::{Component, Path, PathBuf};
@@ -24,7 +25,7 @@ use crate::ticket::Ticket;
 #[derive(Debug)]
 pub(super) struct Tree {
     /// Keyed by normalized path. The root (the empty path) and the parent of every entry always exist.
-    nodes: Mutex<BTreeMap<PathBuf, Node>>,
+    nodes: Mutex<Nodes>,
     clock: Clock,
 }
 
@@ -65,18 +66,18 @@ impl Drop for MemoryClaim {
     }
 }
 
-type Nodes = BTreeMap<PathBuf, Node>;
+type Nodes = BTreeMap<OsString, Node>;
 
 impl Tree {
     pub(super) fn new(clock: Clock) -> Self {
-        let root = (PathBuf::new(), Node::Dir(Dir::new(&clock)));
+        let root = (OsString::new(), Node::Dir(Dir::new(&clock)));
         Self { nodes: Mutex::new(BTreeMap::from([root])), clock }
     }
 
     pub(super) fn open(&self, path: &Path, how: OpenHow) -> io::Result<Arc<Inode>> {
         let path = normal(path);
         let mut nodes = self.nodes.lock();
-        match nodes.get(&path) {
+        match nodes.get(path.as_os_str()) {
             Some(Node::Dir(_)) => Err(io::ErrorKind::IsADirectory.into()),
             Some(Node::File(_)) if how == OpenHow::CreateNew => Err(io::ErrorKind::AlreadyExists.into()),
             Some(Node::File(file)) => Ok(Arc::clone(file)),
@@ -88,7 +89,7 @@ impl Tree {
                 parent_is_dir(&nodes, &path)?;
                 let file = Arc::new(Inode::new(self.clock.clone()));
                 self.touch_parent(&mut nodes, &path);
-                nodes.insert(path, Node::File(Arc::clone(&file)));
+                nodes.insert(path.into(), Node::File(Arc::clone(&file)));
                 Ok(file)
             }
         }
@@ -96,14 +97,14 @@ impl Tree {
 
     /// Records that the entry at `path` has been added or removed.
     fn touch_parent(&self, nodes: &mut Nodes, path: &Path) {
-        if let Some(Node::Dir(dir)) = path.parent().and_then(|parent| nodes.get_mut(parent)) {
+        if let Some(Node::Dir(dir)) = path.parent().and_then(|parent| nodes.get_mut(parent.as_os_str())) {
             dir.modified = self.clock.now();
             dir.version = new_version();
         }
     }
 
     fn dir(&self, path: &Path) -> io::Result<Dir> {
-        match self.nodes.lock().get(&normal(path)) {
+        match self.nodes.lock().get(normal(path).as_os_str()) {
             Some(Node::Dir(dir)) => Ok(dir.clone()),
             Some(Node::File(_)) => Err(io::ErrorKind::NotADirectory.into()),
             None => Err(io::ErrorKind::NotFound.into()),
@@ -131,13 +132,13 @@ impl Namespace for Tree {
         let mut nodes = self.nodes.lock();
         let mut above: Vec<&Path> = path.ancestors().collect();
         above.reverse();
-        if above.iter().any(|dir| matches!(nodes.get(*dir), Some(Node::File(_)))) {
+        if above.iter().any(|dir| matches!(nodes.get(dir.as_os_str()), Some(Node::File(_)))) {
             return Err(IoError::new("make directory", dir, io::ErrorKind::NotADirectory.into()));
         }
         for dir in above {
-            if !nodes.contains_key(dir) {
+            if !nodes.contains_key(dir.as_os_str()) {
                 self.touch_parent(&mut nodes, dir);
-                nodes.insert(dir.to_path_buf(), Node::Dir(Dir::new(&self.clock)));
+                nodes.insert(dir.into(), Node::Dir(Dir::new(&self.clock)));
             }
         }
         Ok(())
@@ -150,7 +151,7 @@ impl Namespace for Tree {
     fn list(&self, dir: &Path) -> Result<Vec<Entry>, IoError> {
         let path = normal(dir);
         let nodes = self.nodes.lock();
-        match nodes.get(&path) {
+        match nodes.get(path.as_os_str()) {
             Some(Node::Dir(_)) => {}
             Some(Node::File(_)) => {
                 return Err(IoError::new("list", dir, io::ErrorKind::NotADirectory.into()));
@@ -158,7 +159,9 @@ impl Namespace for Tree {
             None => return Err(IoError::new("list", dir, io::ErrorKind::NotFound.into())),
         }
         let mut entries: Vec<Entry> = below(&nodes, &path)
-            .filter(|(name, _)| name.parent() == Some(&path))
+            .filter(|(name, _)| {
+                !name.as_os_str().as_encoded_bytes()[path.as_os_str().len() + 1..].contains(&b'/')
+            })
             .map(|(name, node)| {
                 let stat = node.stat();
                 Entry {
@@ -176,14 +179,14 @@ impl Namespace for Tree {
         // A simulated reboot builds a new tree, so only the path can identify an entry.
         let path = normal(path);
         let identity = Some(combine(path.as_os_str().as_encoded_bytes().iter().map(|&byte| byte.into())));
-        Ok(self.nodes.lock().get(&path).map(|node| Stat { identity, ..node.stat() }))
+        Ok(self.nodes.lock().get(path.as_os_str()).map(|node| Stat { identity, ..node.stat() }))
     }
 
     fn rename(&self, from: &Path, to: &Path) -> Result<(), IoError> {
         let failed = |kind: io::ErrorKind| Err(IoError::new("rename", from, kind.into()));
         let (old, new) = (normal(from), normal(to));
         let mut nodes = self.nodes.lock();
-        let Some(node) = nodes.get(&old).cloned() else { return failed(io::ErrorKind::NotFound) };
+        let Some(node) = nodes.get(old.as_os_str()).cloned() else { return failed(io::ErrorKind::NotFound) };
         if let Err(error) = parent_is_dir(&nodes, &new) {
             return Err(IoError::new("rename", from, error));
         }
@@ -193,7 +196,7 @@ impl Namespace for Tree {
         if new.starts_with(&old) || old.as_os_str().is_empty() {
             return failed(io::ErrorKind::InvalidInput);
         }
-        match (&node, nodes.get(&new)) {
+        match (&node, nodes.get(new.as_os_str())) {
             (Node::File(_), Some(Node::Dir(_))) => return failed(io::ErrorKind::IsADirectory),
             (Node::Dir(_), Some(Node::File(_))) => return failed(io::ErrorKind::NotADirectory),
             (Node::Dir(_), Some(Node::Dir(_))) if below(&nodes, &new).next().is_some() => {
@@ -201,14 +204,14 @@ impl Namespace for Tree {
             }
             _ => {}
         }
-        let moved: Vec<PathBuf> = below(&nodes, &old).map(|(name, _)| name.clone()).collect();
+        let moved: Vec<PathBuf> = below(&nodes, &old).map(|(name, _)| name.to_owned()).collect();
         self.touch_parent(&mut nodes, &old);
         self.touch_parent(&mut nodes, &new);
-        nodes.remove(&old);
-        nodes.insert(new.clone(), node);
+        nodes.remove(old.as_os_str());
+        nodes.insert(new.clone().into(), node);
         for name in moved {
-            if let (Some(node), Ok(rest)) = (nodes.remove(&name), name.strip_prefix(&old)) {
-                nodes.insert(new.join(rest), node);
+            if let (Some(node), Ok(rest)) = (nodes.remove(name.as_os_str()), name.strip_prefix(&old)) {
+                nodes.insert(new.join(rest).into(), node);
             }
         }
         Ok(())
@@ -217,12 +220,12 @@ impl Namespace for Tree {
     fn remove(&self, path: &Path) -> Result<bool, IoError> {
         let name = normal(path);
         let mut nodes = self.nodes.lock();
-        match nodes.get(&name) {
+        match nodes.get(name.as_os_str()) {
             None => Ok(false),
             Some(Node::Dir(_)) => Err(IoError::new("remove", path, io::ErrorKind::IsADirectory.into())),
             Some(Node::File(_)) => {
                 self.touch_parent(&mut nodes, &name);
-                Ok(nodes.remove(&name).is_some())
+                Ok(nodes.remove(name.as_os_str()).is_some())
             }
         }
     }
@@ -230,22 +233,22 @@ impl Namespace for Tree {
     fn remove_dir_all(&self, dir: &Path) -> Result<(), IoError> {
         let path = normal(dir);
         let mut nodes = self.nodes.lock();
-        if let Some(Node::File(_)) = nodes.get(&path) {
+        if let Some(Node::File(_)) = nodes.get(path.as_os_str()) {
             return Err(IoError::new("remove directory", dir, io::ErrorKind::NotADirectory.into()));
         }
-        let gone: Vec<PathBuf> = below(&nodes, &path).map(|(name, _)| name.clone()).collect();
+        let gone: Vec<PathBuf> = below(&nodes, &path).map(|(name, _)| name.to_owned()).collect();
         for name in gone {
-            nodes.remove(&name);
+            nodes.remove(name.as_os_str());
         }
         if !path.as_os_str().is_empty() {
             self.touch_parent(&mut nodes, &path);
-            nodes.remove(&path);
+            nodes.remove(path.as_os_str());
         }
         Ok(())
     }
 
     fn sync_dir(&self, dir: &Path) -> Result<(), IoError> {
-        let kind = match self.nodes.lock().get(&normal(dir)) {
+        let kind = match self.nodes.lock().get(normal(dir).as_os_str()) {
             Some(Node::Dir(_)) => return Ok(()),
             Some(Node::File(_)) => io::ErrorKind::NotADirectory,
             None => io::ErrorKind::NotFound,
@@ -328,7 +331,7 @@ impl Namespace for Tree {
     }
 
     fn set_modified(&self, path: &Path, to: SystemTime) -> Result<(), IoError> {
-        match self.nodes.lock().get_mut(&normal(path)) {
+        match self.nodes.lock().get_mut(normal(path).as_os_str()) {
             Some(Node::File(file)) => file.contents.write().modified = to,
             Some(Node::Dir(dir)) => dir.modified = to,
             None => return Err(IoError::new("set time", path, io::ErrorKind::NotFound.into())),
@@ -354,7 +357,7 @@ impl Node {
 
 /// The path from the root, without `.` and `..`.
 fn normal(path: &Path) -> PathBuf {
-    let mut normal = PathBuf::new();
+    let mut normal = PathBuf::with_capacity(path.as_os_str().len());
     for part in path.components() {
         match part {
             Component::Normal(name) => normal.push(name),
@@ -366,7 +369,7 @@ fn normal(path: &Path) -> PathBuf {
 }
 
 fn parent_is_dir(nodes: &Nodes, path: &Path) -> io::Result<()> {
-    match path.parent().map(|dir| nodes.get(dir)) {
+    match path.parent().map(|dir| nodes.get(dir.as_os_str())) {
         Some(Some(Node::Dir(_))) => Ok(()),
         Some(Some(Node::File(_))) => Err(io::ErrorKind::NotADirectory.into()),
         Some(None) => Err(io::ErrorKind::NotFound.into()),
@@ -375,8 +378,10 @@ fn parent_is_dir(nodes: &Nodes, path: &Path) -> io::Result<()> {
 }
 
 /// Returns all descendants of a directory.
-fn below<'a>(nodes: &'a Nodes, dir: &'a Path) -> impl Iterator<Item = (&'a PathBuf, &'a Node)> {
+fn below<'a>(nodes: &'a Nodes, dir: &'a Path) -> impl Iterator<Item = (&'a Path, &'a Node)> {
+    let prefix = dir.join("").into_os_string();
     nodes
-        .range::<Path, _>((Bound::Excluded(dir), Bound::Unbounded))
-        .take_while(move |(name, _)| name.starts_with(dir))
+        .range((Bound::Excluded(prefix.clone()), Bound::Unbounded))
+        .take_while(move |(name, _)| name.as_encoded_bytes().starts_with(prefix.as_encoded_bytes()))
+        .map(|(name, node)| (Path::new(name), node))
 }
