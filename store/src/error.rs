@@ -163,7 +163,10 @@ impl fmt::Display for Error {
                  raise max_bytes",
                 path.display()
             ),
-            Error::Storage(source) => source.fmt(f),
+            Error::Storage(source) => match self.resume_offset() {
+                Some(offset) => write!(f, "{source}; resume from offset {offset}"),
+                None => source.fmt(f),
+            },
             Error::Multiple(errors) => {
                 write!(f, "{} errors:", errors.len())?;
                 errors.iter().try_for_each(|error| write!(f, "\n- {error}"))

@@ -10,6 +10,9 @@ pub(crate) use imp::{AtomicBool, AtomicU64, AtomicUsize, Mutex, MutexGuard, Once
 use kseg_io_backends::env;
 pub(crate) use kseg_io_backends::env::{Instant, random, sleep, with_local, yield_now};
 
+/// A mutex for a static table that is never held across a wait. Loom and the simulation do not see it.
+pub(crate) type StaticMutex<T> = parking_lot::Mutex<T>;
+
 #[cfg(not(loom))]
 mod imp {
     pub(crate) use std::sync::atomic::{AtomicBool, AtomicU64, AtomicUsize};

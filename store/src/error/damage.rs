@@ -1,15 +1,26 @@
-//! The error of a read that has reached damage.
+//! The resume offset of a read that has reached damage.
+//!
+//! Programs downcast the source of an [`Error::Storage`], so no wrapper can carry the offset. A table has it instead.
 
 use std::error::Error as StdError;
-use std::fmt;
+use std::sync::{Arc, Weak};
 
 use super::Error;
+use crate::sync::StaticMutex;
+
+static DAMAGED_READS: StaticMutex<Vec<DamagedRead>> = StaticMutex::new(Vec::new());
 
 /// A read error, with the offset after its damage.
-#[derive(Debug)]
-pub(super) struct DamagedRead {
-    cause: Error,
+struct DamagedRead {
+    /// The reference keeps another error from getting the same address.
+    source: Weak<dyn StdError + Send + Sync>,
     resume_from: u64,
+}
+
+impl DamagedRead {
+    fn is_of(&self, error: &Error) -> bool {
+        matches!(error, Error::Storage(source) if std::ptr::addr_eq(Arc::as_ptr(source), self.source.as_ptr()))
+    }
 }
 
 impl Error {
@@ -20,30 +31,25 @@ impl Error {
     pub fn resume_offset(&self) -> Option<u64> {
         match self {
             Error::OffsetOutOfRange { resume_from, .. } => Some(*resume_from),
-            Error::Storage(source) => Some(source.downcast_ref::<DamagedRead>()?.resume_from),
+            Error::Storage(_) => {
+                Some(DAMAGED_READS.lock().iter().rfind(|read| read.is_of(self))?.resume_from)
+            }
             _ => None,
         }
     }
 
     /// Removes the resume offset from the error of an internal topic.
     pub(crate) fn without_resume_offset(self) -> Error {
-        let Error::Storage(source) = &self else { return self };
-        source.downcast_ref::<DamagedRead>().map(|read| read.cause.clone()).unwrap_or(self)
+        DAMAGED_READS.lock().retain(|read| !read.is_of(&self));
+        self
     }
 
     pub(crate) fn resuming_from(self, resume_from: u64) -> Error {
-        Error::storage(DamagedRead { cause: self, resume_from })
-    }
-}
+        let Error::Storage(source) = &self else { return self };
 
-impl fmt::Display for DamagedRead {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "{}; resume from offset {}", self.cause, self.resume_from)
-    }
-}
-
-impl StdError for DamagedRead {
-    fn source(&self) -> Option<&(dyn StdError + 'static)> {
-        self.cause.source()
+        let mut reads = DAMAGED_READS.lock();
+        reads.retain(|read| read.source.strong_count() > 0);
+        reads.push(DamagedRead { source: Arc::downgrade(source), resume_from });
+        self
     }
 }

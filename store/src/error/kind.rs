@@ -91,9 +91,6 @@ fn kind_of(error: &(dyn StdError + 'static)) -> ErrorKind {
     if let Some(message) = error.downcast_ref::<Message>() {
         return message.kind;
     }
-    if error.is::<super::damage::DamagedRead>() {
-        return ErrorKind::Corrupt;
-    }
     match error.downcast_ref::<ReadError>() {
         Some(ReadError::Log(error)) => return kind_of(error),
         Some(ReadError::NoSegments { .. } | ReadError::InvalidSegment { .. }) => return ErrorKind::Corrupt,

@@ -21,6 +21,7 @@ fn a_read_error_names_the_offset_at_which_reading_continues() {
             "{position}: {error}"
         );
         assert!(error.to_string().ends_with("resume from offset 6"), "{error}");
+        assert!(matches!(&error, kseg_store::Error::Storage(source) if source.is::<kseg_log::Error>()));
         assert_eq!(jobs.read_from(6).unwrap().map(Result::unwrap).count(), 34);
 
         let stats = store.stats();
