@@ -238,7 +238,7 @@ fn positions_are_saved_while_another_process_takes_all_space() {
             }
             let store = disk.open(if has_space { real_backend() } else { backend.clone() });
             assert_eq!(first(&store, "t", TopicConfig::new()).position("consumer 9").unwrap(), Some(3));
-            assert_eq!(disk.path("store/kseg-positions.1").exists(), !has_space);
+            assert_eq!(disk.path("store/kseg-positions.1").metadata().unwrap().len() == 0, has_space);
             store.close().unwrap();
         }
     }

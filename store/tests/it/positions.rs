@@ -146,7 +146,9 @@ fn background_maintenance_moves_the_position_of_a_busy_consumer() {
         let partition = without_space(&store, &faulty);
         let has_file = || {
             let files = ["/data/kseg-positions.0", "/data/kseg-positions.1"];
-            files.iter().any(|file| faulty.names().stat(Path::new(file)).unwrap().is_some())
+            files
+                .iter()
+                .any(|file| faulty.names().stat(Path::new(file)).unwrap().is_some_and(|stat| stat.len > 0))
         };
         partition.save_position("c", 1).unwrap();
         assert!(has_file());
@@ -178,4 +180,24 @@ fn positions_are_listed_and_deleted_for_their_own_partition() {
     let store = open(Arc::new(disk.after(Loss::Everything)));
     let all = store.topic("t").unwrap().partitions();
     assert_eq!([0, 1, 10].map(|index| names(&all[index])), [&[][..], &["b:c"], &["a"]]);
+}
+
+#[test]
+fn a_second_copy_replaces_positions_that_were_saved_on_a_full_disk() {
+    let faulty = Arc::new(Faulty::new(memory()));
+    let store = open(faulty.clone());
+    let partition = without_space(&store, &faulty);
+    partition.save_position("c", 3).unwrap();
+    let path = Path::new("/data/kseg-positions.1");
+    let first_copy = faulty.names().read(path, u64::MAX).unwrap().unwrap();
+    faulty.clear();
+    store.close().unwrap();
+
+    let store = open(faulty.clone());
+    first(&store, "t", TopicConfig::new()).save_position("c", 1).unwrap();
+    store.close().unwrap();
+    let second_copy = faulty.names().read(path, u64::MAX).unwrap();
+    faulty.names().write(path, &second_copy.unwrap_or(first_copy), true).unwrap();
+
+    assert_eq!(first(&open(faulty), "t", TopicConfig::new()).position("c").unwrap(), Some(1));
 }

@@ -172,12 +172,15 @@ impl Files {
         let (backend, _permit) = (self.backend.clone(), Permit::new());
         let (names, next) = (backend.names(), self.sequence.wrapping_add(1));
         if table.is_empty() {
-            // Remove the older table first, so that it cannot become the newest.
-            for sequence in [next, self.sequence] {
-                names.remove(&self.path(sequence)).map_err(Error::storage)?;
-                names.sync_dir(&self.dir).map_err(Error::storage)?;
-                self.named = 0;
+            // Empty the older table first, so that it cannot become the newest. The files stay, because a second copy of
+            // the store would not remove those of the first.
+            for path in [next, self.sequence].map(|sequence| self.path(sequence)) {
+                if names.stat(&path).map_err(Error::storage)?.is_some() {
+                    names.write(&path, &[], true).map_err(Error::storage)?;
+                }
             }
+
+            self.named = 0;
             (self.sequence, self.len) = (0, 0);
             return Ok(());
         }
