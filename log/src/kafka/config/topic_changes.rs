@@ -210,11 +210,27 @@ impl ChangeLog {
         }
 
         let seal = self.seal;
+        let empty = ChangeLog { listed: topics.0.len(), checksum: self.checksum, ..ChangeLog::default() };
+        if let (Some(sequence), Some(identity), 1..) = (seal, self.identity, empty.listed) {
+            // A copy of the running store must find the identity at any moment.
+            let lines = [number_line(SEAL, sequence), number_line(IDENTITY, identity)].concat();
+            match backend.names().replace(&dir.join(TOPIC_CHANGES), &lines) {
+                Err(error) if error.verdict() == Verdict::NoSpace => {}
+                replaced => {
+                    replaced?;
+                    let len = lines.len() as u64;
+                    *self =
+                        ChangeLog { exists: true, len, lines: 1, seal, identity: Some(identity), ..empty };
+                    return Ok(());
+                }
+            }
+        }
+
         if self.exists {
             backend.names().remove(&dir.join(TOPIC_CHANGES))?;
             backend.names().sync_dir(dir)?;
         }
-        *self = ChangeLog { listed: topics.0.len(), checksum: self.checksum, ..ChangeLog::default() };
+        *self = empty;
         seal.map_or(Ok(()), |sequence| self.seal(backend, dir, sequence))
     }
 
