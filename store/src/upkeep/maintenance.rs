@@ -397,5 +397,6 @@ fn needs_roll(log: &Log, archived: bool) -> Result<bool> {
         Err(error) if ErrorClass::of(&error) == ErrorClass::Corrupt => return Ok(true),
         first => first?.map(Timestamp::get),
     };
-    Ok(first_ms.is_some_and(|ms| log.now_ms().saturating_sub(ms) >= max_age_ms.min(config.segment_ms)))
+    // The batch that stands in for lost records has no timestamp.
+    Ok(first_ms.is_none_or(|ms| log.now_ms().saturating_sub(ms) >= max_age_ms.min(config.segment_ms)))
 }

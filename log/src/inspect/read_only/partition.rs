@@ -165,9 +165,8 @@ impl Partition {
             final_claim = claim.and(snapshot.final_claim(id)).cloned();
 
             let checkpointed = snapshot.checkpoint(LOG_STARTS)?.get(id).copied().unwrap_or_default();
-            let has_loss = !snapshot.accepted_losses(id).is_empty();
-            log_start(claim, has_loss, checkpointed, || first_epoch_start(&*self.backend, &self.dir))
-                .map(Some)
+            let losses = snapshot.accepted_losses(id);
+            log_start(claim, losses, checkpointed, || first_epoch_start(&*self.backend, &self.dir)).map(Some)
         });
 
         let (mut start, mut warning) = (Offset::ZERO, None);

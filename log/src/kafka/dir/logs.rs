@@ -205,10 +205,10 @@ impl DirInner {
         set_aside(backend, left_over_in(backend, &folder, final_claim)?)?;
         check_last_batch(backend, &folder, claim.as_ref())?;
         let recovery_point = recovery_point.max(claim.as_ref().map(|claim| claim.offsets.end));
-        let has_loss = self.shared.manifest.read(|manifest| !manifest.current_losses(partition).is_empty());
+        let losses = self.shared.manifest.read(|manifest| manifest.current_losses(partition).to_vec());
         let checkpointed = log_start_offset.unwrap_or_default();
         let log_start_offset =
-            log_start(claim.as_ref(), has_loss, checkpointed, || first_epoch_start(backend, &folder))?;
+            log_start(claim.as_ref(), &losses, checkpointed, || first_epoch_start(backend, &folder))?;
         let options = OpenOptions {
             config,
             clean: self.untouched.lock().remove(partition) || self.clean,
@@ -217,6 +217,10 @@ impl DirInner {
             ..self.log_options()
         };
         let mut log = self.open_at(&folder, options)?;
+        if log.load_report().left_at.is_some() {
+            // The file has changed since the first check.
+            check_last_batch(backend, &folder, claim.as_ref()).inspect_err(|_| log.abandon())?;
+        }
         self.report_lost_start(&mut log, claim.as_ref(), log_start_offset)?;
         let log = Arc::new(log);
         self.adopt_log(&log, claim.as_ref())?;

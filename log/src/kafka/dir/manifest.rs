@@ -117,8 +117,12 @@ impl DirInner {
         };
         manifest.withdraw(Change::Topic(name.to_owned(), TopicClaim::Unknown(id)))?;
 
-        // A repair must not restore the old settings from an older copy of the manifest.
-        let Some(sequence) = manifest.seal() else { return Ok(()) };
+        self.advance_seal(config)
+    }
+
+    /// Seals the latest changes, so that a repair cannot restore a topic's old entry from an older or damaged manifest.
+    fn advance_seal(&self, config: &mut ConfigResolver) -> Result<()> {
+        let Some(sequence) = self.shared.manifest.seal() else { return Ok(()) };
         config.change_log.seal(&*self.options.backend, &self.path, sequence)
     }
 
@@ -196,6 +200,7 @@ impl DirInner {
         drop(config);
 
         manifest.withdraw(Change::DeleteTopic(name.to_owned()))?;
+        self.advance_seal(&mut self.config.lock())?;
         for path in
             lost.iter().filter_map(|partition| Some(parked::path(&self.path, id?, partition.partition)))
         {

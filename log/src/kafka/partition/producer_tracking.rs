@@ -410,6 +410,10 @@ impl Inner {
         for discarded in
             writer.producers.truncate_and_reload(&mut self.snapshots(), log_start, end, now_ms)?
         {
+            // A crash can leave a snapshot unwritten, and a store's own records have no producer state.
+            if !clean && self.policy().is_embedded {
+                continue;
+            }
             let path = self.dir.join(file_name(discarded.offset, FileKind::Snapshot, Suffix::None));
             doubts.add(path, None, discarded.offset, ProducerWarningReason::Snapshot(discarded));
         }

@@ -269,3 +269,40 @@ fn a_changed_topic_id_is_restored_without_the_manifest() {
     assert_eq!(offsets(&first(&open_repairing(&disk), "jobs")), all_but(0..0));
     assert_eq!(disk.names().read(&path, u64::MAX).unwrap(), Some(original));
 }
+
+#[test]
+fn a_changed_last_base_offset_is_found_without_the_manifest() {
+    let disk = closed_store(TopicConfig::new(), |_| {});
+    flip(&disk, 39, 6);
+    for file in ["/data/kseg-manifest", "/data/.kafka_cleanshutdown"] {
+        disk.names().remove(file.as_ref()).unwrap();
+    }
+
+    let jobs = first(&open_repairing(&disk), "jobs");
+    assert_eq!(append(&jobs, 1), 40);
+}
+
+#[test]
+fn a_segment_that_starts_with_lost_records_is_compacted() {
+    let disk = closed_store(TopicConfig::new().compacted(true), |_| {});
+    disk.names().remove(FIRST_SEGMENT.as_ref()).unwrap();
+    let store = open_repairing(&disk);
+    let jobs = first(&store, "jobs");
+    append(&jobs, 20);
+
+    store.run_maintenance().unwrap();
+    assert_eq!(offsets(&jobs), [55, 56, 57, 58, 59]);
+}
+
+#[test]
+fn an_older_manifest_does_not_bring_a_deleted_topic_back() {
+    let disk = closed_store(TopicConfig::new(), |store| drop(first(store, "other")));
+    let store = open(&disk);
+    let path = Path::new("/data/kseg-manifest");
+    let older = disk.names().read(path, u64::MAX).unwrap().unwrap();
+    store.delete_topic("jobs").unwrap();
+
+    let disk = killed(&disk);
+    disk.names().write(path, &older, true).unwrap();
+    assert_eq!(open_repairing(&disk).topics(), ["other"]);
+}

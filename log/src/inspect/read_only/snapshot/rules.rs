@@ -5,6 +5,7 @@
 mod tests;
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::ops::Range;
 use std::sync::Arc;
 
 use kseg_format::checkpoint_files::{LOG_STARTS, RECOVERY_POINTS};
@@ -214,10 +215,10 @@ fn may_expire(topic: &Topic) -> bool {
 
 /// Returns the log start offset to use in place of the `checkpointed` one, which has no checksum.
 ///
-/// After an accepted loss, a start at the base offset of the first segment is 0, so that lost segments can be put back.
+/// A start that an accepted loss has moved to the base offset of the first segment is 0, so that lost segments can be put back.
 pub(crate) fn log_start(
     claim: Option<&PartitionClaim>,
-    has_accepted_loss: bool,
+    accepted_losses: &[Range<Offset>],
     checkpointed: Offset,
     first_epoch_start: impl FnOnce() -> Result<Offset>,
 ) -> Result<Offset> {
@@ -228,7 +229,8 @@ pub(crate) fn log_start(
     }
 
     let is_base = segments.first().is_some_and(|first| first.offsets.start == offsets.start);
-    Ok(if is_base && has_accepted_loss { checkpointed.min(offsets.start) } else { offsets.start })
+    let is_after_loss = accepted_losses.iter().any(|lost| lost.start < offsets.start);
+    Ok(if is_base && is_after_loss { checkpointed.min(offsets.start) } else { offsets.start })
 }
 
 /// Removes and returns the entries of a partition's folder that remain from an earlier copy of a closed store.

@@ -230,7 +230,7 @@ impl Loading<'_> {
         }
         if let Some((position, offset)) = after_gap
             && later.is_empty()
-            && self.is_gap_damage(offset)
+            && self.is_gap_damage(offset, checked.next_offset)
             && !matches!(checked.damage, Some(CutReason::OffsetsGoBack { .. }))
         {
             // The index that was just built would confirm the wrong offset to a repair.
@@ -266,14 +266,15 @@ impl Loading<'_> {
         Ok((recovered.next_offset, recovered.cut))
     }
 
-    /// Returns whether a gap at `offset`, before the last batch of the log, shows that its base offset has changed.
-    fn is_gap_damage(&self, offset: Offset) -> bool {
+    /// Returns whether a gap at `offset` shows that the base offset of the last batch, which reaches `end`, has changed.
+    fn is_gap_damage(&self, offset: Offset, end: Offset) -> bool {
         let policy = self.log.policy();
 
         // A store appends without gaps.
         policy.is_embedded
             && (policy.protect_durable || policy.on_gap == OnGap::Fill)
-            && offset >= self.recovery_point.max(self.log_start)
+            && offset >= self.log_start
+            && end > self.recovery_point
             && !self.log.config().cleanup_policy.compact
     }
 

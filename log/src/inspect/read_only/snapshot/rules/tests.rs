@@ -93,11 +93,12 @@ fn claim() -> PartitionClaim {
 
 #[test]
 fn the_manifest_decides_the_log_start_unless_the_epochs_confirm_a_trim() {
-    // An accepted loss, the checkpoint, the first epoch, and the result.
-    for (has_loss, checkpointed, epoch, start) in
-        [(false, 0, 0, 10), (true, 0, 0, 0), (false, 25, 10, 10), (false, 25, 25, 25)]
+    // The start of an accepted loss, the checkpoint, the first epoch, and the result.
+    for (loss, checkpointed, epoch, start) in
+        [(None, 0, 0, 10), (Some(5), 0, 0, 0), (Some(10), 0, 0, 10), (None, 25, 10, 10), (None, 25, 25, 25)]
     {
-        let found = log_start(Some(&claim()), has_loss, Offset::new(checkpointed), || Ok(Offset::new(epoch)));
+        let losses = Vec::from_iter(loss.map(|start| Offset::new(start)..Offset::new(start + 5)));
+        let found = log_start(Some(&claim()), &losses, Offset::new(checkpointed), || Ok(Offset::new(epoch)));
         assert_eq!(found.unwrap().get(), start);
     }
 }
