@@ -33,6 +33,21 @@ pub(crate) enum Inner<'s> {
 }
 
 impl<'s> Records<'s> {
+    /// Passes up to `count` records by their lengths alone, which is faster than decoding them and does not validate them.
+    ///
+    /// Stops early at an invalid length, which the next call of `next` reports, and does nothing for a legacy batch.
+    #[inline]
+    pub fn pass(&mut self, count: usize) {
+        let Inner::V2(records) = &mut self.inner else { return };
+        for _ in 0..count.min(records.left as usize) {
+            let mut rest = records.data;
+            let len = crate::varint::take_i32(&mut rest).ok().and_then(|len| usize::try_from(len).ok());
+            let Some(rest) = len.and_then(|len| rest.get(len..)) else { return };
+            records.data = rest;
+            records.left -= 1;
+        }
+    }
+
     #[inline]
     pub(crate) fn new(inner: Inner<'s>) -> Records<'s> {
         Records { inner }

@@ -7,6 +7,7 @@
 
 mod copy;
 mod estimate;
+mod series;
 
 use std::mem;
 
@@ -104,6 +105,8 @@ pub struct RecordBatchBuilder {
     /// timestamp.
     fast_path_base: i64,
     max_timestamp: i64,
+    /// The batches before the current one in `buffer`.
+    earlier: series::EarlierBatches,
 }
 
 const NO_BASE: i64 = i64::MIN;
@@ -126,6 +129,7 @@ impl RecordBatchBuilder {
             base_timestamp: 0,
             fast_path_base: NO_BASE,
             max_timestamp: -1,
+            earlier: series::EarlierBatches::default(),
         }
     }
 
@@ -153,7 +157,7 @@ impl RecordBatchBuilder {
         self.next_delta.wrapping_sub(self.skipped) as usize
     }
 
-    /// Returns the size of the current batch in bytes before compression, including the header.
+    /// Returns the size in bytes before compression, including the header and any [earlier batches](Self::append_to_next_batch).
     #[inline]
     pub fn uncompressed_size(&self) -> usize {
         self.len
@@ -251,9 +255,33 @@ impl RecordBatchBuilder {
         value: Option<&[u8]>,
         headers: &[(&[u8], Option<&[u8]>)],
     ) -> Result<Offset, EncodeError> {
+        if self.is_empty()
+            && headers.is_empty()
+            && let Some(offset) = self.append_first(Timestamp::to_raw(timestamp), key, value)
+        {
+            return Ok(offset);
+        }
+
         let offset = self.last_offset().map_or(self.options.base_offset, Offset::next);
         self.append_at(offset, timestamp, key, value, headers)?;
         Ok(offset)
+    }
+
+    /// Works like [`append_fast`](Self::append_fast) for the first record, which is the only one of a small write.
+    #[inline]
+    fn append_first(&mut self, time: i64, key: Option<&[u8]>, value: Option<&[u8]>) -> Option<Offset> {
+        if time < -1 || self.options.delete_horizon.is_some() {
+            return None;
+        }
+
+        self.base_offset = self.options.base_offset.get();
+        self.base_timestamp = time;
+        self.fast_path_base = time;
+        let offset = self.append_fast(time, key, value);
+        if offset.is_none() {
+            self.fast_path_base = NO_BASE;
+        }
+        offset
     }
 
     #[inline]
@@ -359,11 +387,14 @@ impl RecordBatchBuilder {
     #[cold]
     fn grow(&mut self, needed: usize) {
         self.buffer.resize((needed + SLACK).max(self.buffer.len() * 2).max(FIRST_CAPACITY), 0);
+        // This gives the buffer a reference count for good. Otherwise, each write after an `exchange` would allocate one.
+        drop(self.buffer.split_off(self.buffer.capacity()));
     }
 
     /// Discards the records of the current batch, keeping the allocated buffer.
     pub fn clear(&mut self) {
         self.len = BATCH_OVERHEAD;
+        self.earlier.clear();
         self.next_delta = 0;
         self.skipped = 0;
         self.fast_path_base = NO_BASE;
@@ -403,6 +434,7 @@ impl RecordBatchBuilder {
     fn seal(&mut self) -> Result<Option<usize>, EncodeError> {
         match self.options.codec {
             _ if self.is_empty() => Ok(None),
+            _ if self.batch_count() > 1 => self.seal_series().map(Some),
             Codec::None => self.seal_records().map(Some),
             _ => self.compress().map(Some),
         }
@@ -468,9 +500,15 @@ impl RecordBatchBuilder {
         }))
     }
 
+    #[inline(always)]
     fn header(&self) -> Result<[u8; BATCH_OVERHEAD], EncodeError> {
+        check_producer(&self.options)?;
+        Ok(self.header_fields()?.encode(&self.options))
+    }
+
+    #[inline]
+    fn header_fields(&self) -> Result<HeaderFields, EncodeError> {
         let options = &self.options;
-        check_producer(options)?;
         let last_offset = options.last_offset.unwrap_or(self.offset_of(self.next_delta.wrapping_sub(1)));
         let header = HeaderFields {
             codec: options.codec,
@@ -481,7 +519,7 @@ impl RecordBatchBuilder {
             delete_horizon: options.delete_horizon.is_some(),
             count: self.record_count() as u32,
         };
-        Ok(header.encode(options))
+        Ok(header)
     }
 
     /// Writes the header before the records and returns the batch size.
@@ -535,6 +573,7 @@ impl RecordBatchBuilder {
 }
 
 /// Header fields that are computed rather than copied from the options.
+#[derive(Clone, Copy, Debug)]
 struct HeaderFields {
     codec: Codec,
     base_offset: i64,
