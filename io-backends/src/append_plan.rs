@@ -70,6 +70,9 @@ pub struct AppendPlan {
     /// The zeros stay until the file is sealed or truncated, even if its appender is dropped. Ignored for files
     /// with aligned or concurrent writes.
     pub zeroed_auto: bool,
+    /// The size below which a run of appends without a sync gets zeros and [`Advice::WillWrite`](crate::Advice::WillWrite) ahead
+    /// of it, or 0 for never. Ignored for files with aligned or concurrent writes.
+    pub prepare_below: u32,
 }
 
 impl AppendPlan {
@@ -85,6 +88,7 @@ impl AppendPlan {
         through_commits: false,
         write_behind: 0,
         zeroed_auto: false,
+        prepare_below: 0,
     };
 }
 

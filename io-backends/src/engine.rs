@@ -1,6 +1,7 @@
 //! The implementations of [`Backend`](crate::Backend). A new backend goes here: see `docs/backend-internals.md`.
 
 pub(crate) mod anchored;
+pub(crate) mod mapped;
 pub(crate) mod memory;
 pub(crate) mod overlay;
 pub(crate) mod probe_dir;

@@ -122,6 +122,9 @@ pub enum Advice {
     /// The file is written by background work, whatever the range. With the option `dirty`, its writes slow down while
     /// other files have small syncs.
     Background,
+    /// The range holds written zeros, which small writes will replace in ascending order. The `mmap` engine copies those writes
+    /// into a map, until the next sync or change of length.
+    WillWrite,
 }
 
 /// An operation on one file, as given to [`RawFile::submit`](crate::RawFile::submit).

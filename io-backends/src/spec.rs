@@ -21,6 +21,9 @@ use crate::spec::options::Options;
 /// metadata sync, which cost more than the copy.
 const UNALIGNED_MAX: u32 = 64 << 10;
 
+/// With `mmap`, an append of this size is faster with a system call, which needs no zeros first.
+const COPIED_MAX: u32 = 2 << 10;
+
 /// The I/O mechanism that a backend uses.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Hash)]
 #[non_exhaustive]
@@ -34,6 +37,10 @@ pub enum Engine {
     Memory,
     /// The first of `uring+direct`, `std+direct` and `std` that the kernel and file system support.
     Auto,
+    /// Like `Std`, but small appends and lookups copy to and from memory maps. Needs Linux 5.14, and ext4, XFS or tmpfs.
+    ///
+    /// A full disk is an error. **A device error, or a truncation by another program, can raise `SIGBUS`**, which ends the process.
+    Mmap,
 }
 
 /// The way in which writes use the page cache.
@@ -74,13 +81,14 @@ pub struct BackendSpec {
 }
 
 /// The valid backend names, in the order used by benchmark reports.
-const NAMES: [(&str, Engine, Cache); 8] = [
+const NAMES: [(&str, Engine, Cache); 9] = [
     ("std", Engine::Std, Cache::Buffered),
     ("std+direct", Engine::Std, Cache::Direct),
     ("std+dontcache", Engine::Std, Cache::DontCache),
     ("uring", Engine::Uring, Cache::Buffered),
     ("uring+direct", Engine::Uring, Cache::Direct),
     ("uring+dontcache", Engine::Uring, Cache::DontCache),
+    ("mmap", Engine::Mmap, Cache::Buffered),
     ("memory", Engine::Memory, Cache::Buffered),
     ("auto", Engine::Auto, Cache::Buffered),
 ];
@@ -178,7 +186,9 @@ impl BackendSpec {
             probe_dir::check(dir, &modes).map_err(|error| self.probe_error(error))?;
         }
         match self.engine {
-            Engine::Std | Engine::Auto => Ok(Arc::new(StdBackend::with(self.to_string(), modes))),
+            Engine::Std | Engine::Mmap | Engine::Auto => {
+                Ok(Arc::new(StdBackend::with(self.to_string(), modes)))
+            }
             #[cfg(uring)]
             Engine::Uring => {
                 let entries = self.options.entries.unwrap_or(64);
@@ -226,6 +236,7 @@ impl BackendSpec {
         FileModes {
             direct: self.cache == Cache::Direct,
             dont_cache: self.cache == Cache::DontCache,
+            mapped: self.engine == Engine::Mmap,
             dirty: self.options.dirty,
             plan: self.plan(),
             backend: (self.engine == Engine::Uring || self.cache == Cache::Direct).then(BackendId::new),
@@ -273,6 +284,7 @@ impl BackendSpec {
             through_commits: if self.engine == Engine::Uring { self.uses_ring_for_all() } else { direct },
             write_behind: write_behind.unwrap_or(base.write_behind),
             zeroed_auto: self.options.zeroed_auto,
+            prepare_below: if self.engine == Engine::Mmap { COPIED_MAX } else { 0 },
         }
     }
 }

@@ -218,6 +218,8 @@ pub(crate) use imp::*;
 
 /// Types for state shared with the kernel or the whole process. Neither loom nor a simulation replaces them.
 pub(crate) mod real {
+    pub(crate) use std::sync::atomic::{AtomicBool, fence};
+    pub(crate) type RwLock<T> = parking_lot::RwLock<T>;
     pub(crate) type AtomicU32 = std::sync::atomic::AtomicU32;
     pub(crate) type AtomicU64 = std::sync::atomic::AtomicU64;
     pub(crate) type Mutex<T> = parking_lot::Mutex<T>;

@@ -355,7 +355,8 @@ impl LogFile {
         let state = self.state.read();
         let Some(open) = &state.open else { return Ok(()) };
         let unsynced = open.marks().stable() < open.marks().accepted();
-        if unsynced || is_ahead(open.file().caps().plan.space) {
+        let plan = open.file().caps().plan;
+        if unsynced || plan.prepare_below > 0 || is_ahead(plan.space) {
             open.seal()?;
         }
         Ok(())

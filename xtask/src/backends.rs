@@ -8,9 +8,9 @@ use crate::test_program::TestProgram;
 use crate::{Outcome, shell};
 
 /// The backends that CI takes in turn.
-const PER_COMMIT: [&str; 3] = ["uring", "std+direct", "uring+direct"];
+const PER_COMMIT: [&str; 4] = ["uring", "std+direct", "mmap", "uring+direct"];
 /// The backends of the nightly run. The first one is the store's default.
-const ALL: [&str; 7] = [
+const ALL: [&str; 8] = [
     kseg_store::StoreBuilder::DEFAULT_BACKEND,
     "std",
     "std+direct",
@@ -18,6 +18,7 @@ const ALL: [&str; 7] = [
     "uring",
     "uring+direct",
     "uring+dontcache",
+    "mmap",
 ];
 /// The values of `KSEG_SWEEP_BACKEND` in the nightly run.
 const IMITATED: [&str; 4] = ["uring+direct", "std+direct", "uring", "uring,inline=0"];

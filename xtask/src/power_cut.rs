@@ -13,8 +13,8 @@ pub(crate) struct Args {
     rolls: u64,
 }
 
-const BACKENDS: [&str; 5] =
-    ["std", "uring", "std+direct", "uring+direct", kseg_store::StoreBuilder::DEFAULT_BACKEND];
+const BACKENDS: [&str; 6] =
+    ["std", "uring", "std+direct", "uring+direct", "mmap", kseg_store::StoreBuilder::DEFAULT_BACKEND];
 
 pub(crate) fn run(Args { backend, rolls }: Args) -> Outcome {
     backend.map_or_else(|| check(rolls, &BACKENDS), |backend| check(rolls, &[&backend]))

@@ -56,7 +56,9 @@ impl FolderWatch {
     /// Returns whether the caller must read the partition again. Takes two `stat` calls if it need not.
     pub(super) fn poll(&mut self, folder: &Path, is_journalled: bool, now: Instant) -> bool {
         let is_settled = self.reported_at >= self.changed_at + SETTLING;
-        let is_same = !is_journalled && self.stamps.iter().all(|(path, known)| stamp(path) == *known);
+        let is_same = !is_journalled
+            && !self.may_be_mapped()
+            && self.stamps.iter().all(|(path, known)| stamp(path) == *known);
         if is_same && is_settled && now < self.reported_at + RECHECK {
             return false;
         }
@@ -71,6 +73,11 @@ impl FolderWatch {
         self.stamps = stamps;
         self.reported_at = now;
         true
+    }
+
+    /// Returns whether the last segment may end in zeros that a writer fills through a map, which changes no stamp.
+    fn may_be_mapped(&self) -> bool {
+        matches!(self.stamps[..], [_, (_, Some((_, len @ 1.., ..)))] if len.is_multiple_of(4096))
     }
 }
 

@@ -99,6 +99,11 @@ impl Appender for PlainAppender {
             let prepared = writer.zeros.prepare(&*self.state.file, start, end, self.state.marks.durable());
             prepared.map_err(|error| self.state.fence("append", error))?;
         }
+        if size < self.plan.prepare_below.into() {
+            let prepared =
+                writer.zeros.prepare_map(&*self.state.file, start..end, self.state.marks.durable());
+            prepared.map_err(|error| self.state.fence("append", error))?;
+        }
         let through = if self.plan.through { Through::Data } else { Through::No };
         match write_through(&*self.state.file, start, data, through) {
             Ok(_) => {
@@ -197,7 +202,8 @@ impl Drop for PlainAppender {
         // Wait for background zeroing, so that its range is released too.
         let settled = writer.reserved.settle().is_ok();
         let len = writer.accepted;
-        let ahead = writer.reserved.is_ahead() || writer.reserved.holds_behind(len);
+        let ahead =
+            writer.reserved.is_ahead() || writer.reserved.holds_behind(len) || writer.zeros.is_for_map();
         if settled && ahead && !self.state.marks.fenced() {
             // The error cannot be reported, and recovery tolerates trailing zeros.
             let _ = self.cut_file(&mut writer, len);

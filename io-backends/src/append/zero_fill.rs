@@ -1,13 +1,17 @@
-//! Writes zeros ahead of a file that receives repeated small syncs.
+//! Writes zeros ahead of a file that receives repeated small syncs, or small appends that its engine copies into a map.
 //!
 //! Syncing an overwrite changes no metadata, so it needs no journal commit. The appending thread writes the
 //! zeros under the writer lock, so they cannot overwrite data. The next sync makes them durable.
+
+use std::ops::Range;
+use std::sync::LazyLock;
 
 use bytes::Bytes;
 
 use crate::backend::RawFile;
 use crate::error::IoError;
-use crate::op::Through;
+use crate::op::{Advice, Op, Through};
+use crate::os::limits::{Slot, Slots};
 
 /// The most bytes in a small sync. For much larger ones, writing twice costs more than the journal commit.
 const SMALL_SYNC: u64 = 16 << 10;
@@ -19,7 +23,14 @@ const PAGE: u64 = 4096;
 /// Zeros stop at the maximum size of a Kafka segment, because a longer file could not be opened after a crash.
 const END_MAX: u64 = i32::MAX as u64;
 
-/// The state of [`AppendPlan::zeroed_auto`](crate::AppendPlan::zeroed_auto) for one file.
+/// The number of small appends without a sync after which a map is worth its system calls.
+const APPENDS_MIN: u32 = 32;
+
+/// The files that have zeros for a map, which are at most 65 MiB in all.
+static PREPARED_FILES: Slots = Slots::new(256);
+static ZEROS: LazyLock<Bytes> = LazyLock::new(|| vec![0; 2 * STEP_MAX as usize].into());
+
+/// The state of [`zeroed_auto`](crate::AppendPlan::zeroed_auto) and [`prepare_below`](crate::AppendPlan::prepare_below) for one file.
 #[derive(Debug, Default)]
 pub(super) struct ZeroFill {
     /// The end of the zeros written so far.
@@ -29,6 +40,19 @@ pub(super) struct ZeroFill {
     /// The number of consecutive small syncs, and the position of the first.
     syncs: u32,
     first_sync: u64,
+    run: SmallAppends,
+    /// Held from the first zeros for a map until the file is truncated.
+    slot: Option<Slot>,
+}
+
+/// Consecutive small appends without a sync between them.
+#[derive(Debug, Default)]
+struct SmallAppends {
+    bytes: Range<u64>,
+    count: u32,
+    durable: u64,
+    /// The end of the range that the engine was asked to map.
+    mapped_end: u64,
 }
 
 impl ZeroFill {
@@ -55,16 +79,79 @@ impl ZeroFill {
         if self.syncs < SYNCS_MIN || end < self.end || end >= END_MAX {
             return Ok(());
         }
-        // The step grows with the data, so a small file stays small.
-        let step = end.saturating_sub(self.first_sync).min(STEP_MAX);
-        let (from, to) = (start.max(self.end), (end + step).next_multiple_of(PAGE).min(END_MAX));
-        let zeros = Bytes::from(vec![0; (to - from) as usize]);
-        // A short write is not continued, because it indicates a full disk or a file size limit.
-        match file.write(from, zeros.into(), Through::No).result {
-            Ok(written) => self.end = from + written,
-            Err(error) if error.is_shortage() => self.syncs = 0,
-            Err(error) => return Err(error),
+        if !self.write_ahead(file, start..end, self.first_sync)? {
+            self.syncs = 0;
         }
         Ok(())
     }
+
+    /// Lets the engine map zeros for the small append at `bytes`, if enough of those precede it.
+    ///
+    /// # Errors
+    /// The same as [`prepare`](Self::prepare).
+    #[inline]
+    pub(super) fn prepare_map(
+        &mut self,
+        file: &dyn RawFile,
+        bytes: Range<u64>,
+        durable: u64,
+    ) -> Result<(), IoError> {
+        let run = &mut self.run;
+        if run.bytes.end != bytes.start || run.durable != durable {
+            *run = SmallAppends { bytes: bytes.clone(), durable, ..SmallAppends::default() };
+        }
+        run.bytes.end = bytes.end;
+        run.count = run.count.saturating_add(1);
+
+        // Zeros must follow the append, or other processes would not take a part of it for an unfinished write.
+        if bytes.end < run.mapped_end || run.count < APPENDS_MIN || bytes.end >= END_MAX {
+            return Ok(());
+        }
+        self.map_ahead(file, bytes)
+    }
+
+    #[cold]
+    fn map_ahead(&mut self, file: &dyn RawFile, bytes: Range<u64>) -> Result<(), IoError> {
+        self.slot = self.slot.take().or_else(|| PREPARED_FILES.take());
+        let has_zeros = self.slot.is_some() && self.write_ahead(file, bytes.clone(), self.run.bytes.start)?;
+        if !has_zeros {
+            self.run = SmallAppends::default();
+            return Ok(());
+        }
+
+        // Each mapped page becomes dirty, so earlier zeros beyond this step stay out.
+        self.run.mapped_end = self.end.min(step_end(bytes.end, self.run.bytes.start));
+        drop(
+            file.submit(Op::Advise { range: bytes.start..self.run.mapped_end, how: Advice::WillWrite })
+                .wait(),
+        );
+        Ok(())
+    }
+
+    /// Returns whether the file may have zeros that were written for a map.
+    pub(super) fn is_for_map(&self) -> bool {
+        self.slot.is_some()
+    }
+
+    /// Writes the next step of zeros for an append at `bytes`. Returns `false` after a shortage.
+    fn write_ahead(&mut self, file: &dyn RawFile, bytes: Range<u64>, origin: u64) -> Result<bool, IoError> {
+        let from = bytes.start.max(self.end);
+        let len = step_end(bytes.end, origin).saturating_sub(from).min(ZEROS.len() as u64);
+        if len == 0 {
+            return Ok(true);
+        }
+
+        // A short write is not continued, because it indicates a full disk or a file size limit.
+        match file.write(from, ZEROS.slice(..len as usize).into(), Through::No).result {
+            Ok(written) => self.end = from + written,
+            Err(error) if error.is_shortage() => return Ok(false),
+            Err(error) => return Err(error),
+        }
+        Ok(true)
+    }
+}
+
+/// Returns the end of the zeros after `end`. The step grows with the data since `origin`, so a small file stays small.
+fn step_end(end: u64, origin: u64) -> u64 {
+    (end + end.saturating_sub(origin).min(STEP_MAX)).next_multiple_of(PAGE).min(END_MAX)
 }

@@ -21,13 +21,13 @@ static NEXT_PROBE_ID: real::AtomicU64 = real::AtomicU64::new(0);
 /// # Errors
 /// Fails if the mode is unsupported or the temporary file cannot be created.
 pub(crate) fn check(dir: &Path, modes: &FileModes) -> Result<(), IoError> {
-    let FileModes { direct, dont_cache, .. } = *modes;
-    if !direct && !dont_cache {
+    let FileModes { direct, dont_cache, mapped, .. } = *modes;
+    if !direct && !dont_cache && !mapped {
         return Ok(());
     }
 
     let there = dir.ancestors().find(|dir| dir.is_dir()).unwrap_or(Path::new("."));
-    let modes = FileModes { direct, dont_cache, ..FileModes::default() };
+    let modes = FileModes { direct, dont_cache, mapped, ..FileModes::default() };
     let probed = loop {
         // Use a unique name, because probes can run concurrently.
         let number = NEXT_PROBE_ID.fetch_add(1, Ordering::Relaxed);

@@ -20,6 +20,7 @@ use crate::align::Align;
 use crate::append::LEN_MAX;
 use crate::append_plan::{AppendPlan, Space};
 use crate::backend::{Backend, BackendId, FileCaps, Namespace, OpenHow, RawFile, check_read};
+use crate::engine::mapped::MappedFile;
 use crate::engine::probe_dir;
 use crate::engine::std_namespace::StdNames;
 use crate::error::{IoError, Verdict};
@@ -66,6 +67,8 @@ pub(crate) struct FileModes {
     pub(crate) direct: bool,
     /// Written pages do not stay in the page cache.
     pub(crate) dont_cache: bool,
+    /// Whether writable files use the `mmap` engine.
+    pub(crate) mapped: bool,
     /// The limit on the unwritten bytes of all files.
     pub(crate) dirty: Option<u32>,
     pub(crate) plan: AppendPlan,
@@ -100,7 +103,9 @@ impl Backend for StdBackend {
     }
 
     fn open(&self, path: &Path, how: OpenHow) -> Result<Arc<dyn RawFile>, IoError> {
-        Ok(Arc::new(StdFile::open(path, how, self.modes)?.counted_by(&self.names)))
+        let file = StdFile::open(path, how, self.modes)?.counted_by(&self.names);
+        // The writer of a file that is only read here may truncate it at any time.
+        Ok(if self.modes.mapped && file.writable { Arc::new(MappedFile::new(file)) } else { Arc::new(file) })
     }
 
     fn check_dir(&self, dir: &Path) -> Result<(), IoError> {
@@ -163,6 +168,9 @@ impl StdFile {
         };
         if modes.dont_cache && writable {
             platform::dont_cache(&file)?;
+        }
+        if modes.mapped && writable {
+            platform::check_mapped_writes(&file)?;
         }
         let file = Arc::new(file);
         Ok(StdFile {

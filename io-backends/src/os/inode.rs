@@ -16,6 +16,7 @@ use std::time::{Duration, Instant};
 
 use bytes::Bytes;
 
+use crate::os::copy_map::Detachable;
 use crate::os::mmap::{MapAccess, MappedRegion, Mapping, MappingCache, View};
 use crate::sync::{Ordering, real};
 
@@ -41,6 +42,8 @@ pub(crate) struct Inode {
 #[derive(Debug, Default)]
 struct Maps {
     regions: Vec<Weak<Mapping>>,
+    /// The maps of the `mmap` engine, whose writes register like any other.
+    copied: Vec<Weak<Detachable>>,
     views: Vec<(u64, Range<u64>)>,
     last_id: u64,
 }
@@ -102,7 +105,25 @@ impl Inode {
         for mapping in maps.live() {
             mapping.cut(len)?;
         }
+        maps.copied.iter().filter_map(Weak::upgrade).try_for_each(|pages| pages.detach())?;
+        maps.copied.clear();
         set_len()
+    }
+
+    /// Creates a map that the next [`resize`](Self::resize) detaches. Fails if `file` is shorter than `len_min`.
+    pub(crate) fn register(
+        &self,
+        file: &File,
+        len_min: u64,
+        map: impl FnOnce() -> io::Result<Detachable>,
+    ) -> io::Result<Arc<Detachable>> {
+        let mut maps = self.maps.lock();
+        inside(len_min, file)?;
+
+        let pages = Arc::new(map()?);
+        maps.copied.retain(|pages| pages.strong_count() > 0);
+        maps.copied.push(Arc::downgrade(&pages));
+        Ok(pages)
     }
 
     /// Maps the first `len` bytes of `file`, whose inode this is.

@@ -48,7 +48,7 @@ pub struct Options {
     /// Conflicts with `preallocate`.
     pub zeroed: Option<u32>,
     /// `zeroed=auto`: writes zeros in advance only on ext4 and XFS, after eight consecutive syncs of at most 16 KiB.
-    /// The step grows with the data, up to 256 KiB. Requires `std` without a cache mode or `dsync`.
+    /// The step grows with the data, up to 256 KiB. Requires `mmap`, or `std` without a cache mode or `dsync`.
     pub zeroed_auto: bool,
     /// `dsync`: whether every write is durable on completion (`RWF_DSYNC`). Default: `off`.
     pub dsync: Option<bool>,
@@ -69,8 +69,12 @@ impl Options {
         let (uring, direct) = (engine == Engine::Uring, cache == Cache::Direct);
         let auto = engine == Engine::Auto;
         let files = engine != Engine::Memory;
-        let plain = (engine, cache) == (Engine::Std, Cache::Buffered) && self.dsync != Some(true);
+        let plain = matches!((engine, cache), (Engine::Std | Engine::Mmap, Cache::Buffered))
+            && self.dsync != Some(true);
         let is_bounded = files && !auto && cache != Cache::DontCache && self.dsync != Some(true);
+        if engine == Engine::Mmap && (self.zeroed.is_some() || self.dsync == Some(true)) {
+            return Err("a size for zeroed, and dsync, require std or uring".to_owned());
+        }
         let misplaced = [
             ("depth", self.depth.is_some(), uring || auto, "uring"),
             ("entries", self.entries.is_some(), uring || auto, "uring"),

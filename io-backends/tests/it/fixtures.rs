@@ -9,12 +9,14 @@ use kseg_io_backends::{Backend, BackendSpec};
 use crate::skip::skip;
 
 /// Backends over the operating system's files, of every kind and with each option that changes how they append.
-pub(crate) const SPECS: [&str; 17] = [
+pub(crate) const SPECS: [&str; 19] = [
     "std",
     "std,preallocate=1m",
     "std,zeroed=64k",
     "std,zeroed=1m,dsync=on",
     "std,writebehind=64k",
+    "mmap",
+    "mmap,zeroed=auto,dirty=1m",
     "std+dontcache",
     "std+direct",
     "std+direct,chunk=16k,zeroed=64k,tail=8k",

@@ -8,9 +8,10 @@ use kseg_io_backends::{Backend, BackendSpec};
 use crate::skip::skip;
 
 /// Small chunks and queues, so that little data fills them.
-pub(crate) const SPECS: [&str; 8] = [
+pub(crate) const SPECS: [&str; 9] = [
     "memory",
     "std",
+    "mmap",
     "std,zeroed=64k,dsync=on",
     "std+direct,chunk=16k,zeroed=64k,tail=8k",
     "std+direct",

@@ -106,55 +106,61 @@ fn held_sync(backend: Arc<dyn Backend>, otherwise: &'static str) -> HeldSync {
 
 #[test]
 fn no_lock_is_held_across_a_sync() {
-    backends::with(&["memory", "std", "std+direct", "uring", "uring+direct"], |spec, backend, dir| {
-        let HeldSync { watched, armed, at_sync, resume } =
-            held_sync(backend, "a lock is held across the sync");
-        let log = Bench::below(dir, Arc::new(watched), &[]).open();
-        lead(&log, 1, 1, 100);
-        armed.store(true, Ordering::SeqCst);
-        thread::scope(|scope| {
-            let flush = scope.spawn(|| log.flush(false));
-            at_sync.recv_timeout(TIMEOUT).expect(spec);
-            // Operations that need no sync proceed while the sync is blocked.
+    backends::with(
+        &["memory", "std", "mmap", "std+direct", "uring", "uring+direct"],
+        |spec, backend, dir| {
+            let HeldSync { watched, armed, at_sync, resume } =
+                held_sync(backend, "a lock is held across the sync");
+            let log = Bench::below(dir, Arc::new(watched), &[]).open();
             lead(&log, 1, 1, 100);
-            assert_eq!(spans(&log, 0).len(), 2, "{spec}");
-            log.update_high_watermark(Offset::new(2));
-            assert!(log.increment_log_start_offset(Offset::new(1)).expect(spec), "{spec}");
-            assert!(
-                log.state(false).is_ok() && log.offset_for_timestamp(TimestampQuery::Max).is_ok(),
-                "{spec}"
-            );
-            resume.send(()).expect("the receiver is alive");
-            flush.join().expect("no panic").expect(spec);
-        });
-    });
+            armed.store(true, Ordering::SeqCst);
+            thread::scope(|scope| {
+                let flush = scope.spawn(|| log.flush(false));
+                at_sync.recv_timeout(TIMEOUT).expect(spec);
+                // Operations that need no sync proceed while the sync is blocked.
+                lead(&log, 1, 1, 100);
+                assert_eq!(spans(&log, 0).len(), 2, "{spec}");
+                log.update_high_watermark(Offset::new(2));
+                assert!(log.increment_log_start_offset(Offset::new(1)).expect(spec), "{spec}");
+                assert!(
+                    log.state(false).is_ok() && log.offset_for_timestamp(TimestampQuery::Max).is_ok(),
+                    "{spec}"
+                );
+                resume.send(()).expect("the receiver is alive");
+                flush.join().expect("no panic").expect(spec);
+            });
+        },
+    );
 }
 
 #[test]
 fn deleting_a_partition_during_a_flush_is_not_an_error() {
-    backends::with(&["memory", "std", "std+direct", "uring", "uring+direct"], |spec, backend, dir| {
-        let HeldSync { watched, armed, at_sync, resume } =
-            held_sync(backend, "the deletion waits for the flush");
-        let scheduler = ThreadScheduler::start().expect("a thread");
-        let options = LogDirOptions { scheduler, ..LogDirOptions::new(Arc::new(watched)) };
-        let data = LogDir::open(&dir.join("data"), options).expect(spec);
-        let (going, staying) = (TopicPartition::new("t", 0), TopicPartition::new("t", 1));
-        let log = data.get_or_create(&going, None).expect(spec);
-        lead(&log, 1, 1, 100);
-        armed.store(true, Ordering::SeqCst);
-        log.roll(None).expect(spec);
-        at_sync.recv_timeout(TIMEOUT).expect(spec);
-        assert!(data.delete(&going).expect(spec), "{spec}");
-        resume.send(()).expect("the receiver is alive");
-        // Once this request completes, the scheduler has finished the flush.
-        let other = data.get_or_create(&staying, None).expect(spec);
-        lead(&other, 1, 1, 100);
-        other.roll(None).expect(spec);
-        other.flush(false).expect(spec);
-        let report = data.shutdown().expect(spec);
-        assert!(report.clean && report.failed.is_empty(), "{spec}");
-        assert_eq!(log.last_background_error().map(|t| t.to_string()), None, "{spec}");
-    });
+    backends::with(
+        &["memory", "std", "mmap", "std+direct", "uring", "uring+direct"],
+        |spec, backend, dir| {
+            let HeldSync { watched, armed, at_sync, resume } =
+                held_sync(backend, "the deletion waits for the flush");
+            let scheduler = ThreadScheduler::start().expect("a thread");
+            let options = LogDirOptions { scheduler, ..LogDirOptions::new(Arc::new(watched)) };
+            let data = LogDir::open(&dir.join("data"), options).expect(spec);
+            let (going, staying) = (TopicPartition::new("t", 0), TopicPartition::new("t", 1));
+            let log = data.get_or_create(&going, None).expect(spec);
+            lead(&log, 1, 1, 100);
+            armed.store(true, Ordering::SeqCst);
+            log.roll(None).expect(spec);
+            at_sync.recv_timeout(TIMEOUT).expect(spec);
+            assert!(data.delete(&going).expect(spec), "{spec}");
+            resume.send(()).expect("the receiver is alive");
+            // Once this request completes, the scheduler has finished the flush.
+            let other = data.get_or_create(&staying, None).expect(spec);
+            lead(&other, 1, 1, 100);
+            other.roll(None).expect(spec);
+            other.flush(false).expect(spec);
+            let report = data.shutdown().expect(spec);
+            assert!(report.clean && report.failed.is_empty(), "{spec}");
+            assert_eq!(log.last_background_error().map(|t| t.to_string()), None, "{spec}");
+        },
+    );
 }
 
 /// A record of the files that a backend opened.
@@ -186,91 +192,97 @@ impl Opens {
 
 #[test]
 fn racing_readers_open_a_sealed_index_at_most_once() {
-    backends::with(&["memory", "std", "std+direct", "uring", "uring+direct"], |spec, backend, dir| {
-        let opens = Opens::over(backend);
-        let options = || {
-            let config = config(&[
-                ("index.interval.bytes", "100"),
-                ("file.delete.delay.ms", "0"),
-                ("retention.ms", "-1"),
-            ]);
-            LogDirOptions { config, ..LogDirOptions::new(opens.watched.clone()) }
-        };
-        let partition = TopicPartition::new("t", 0);
-        for round in 0..9 {
-            let above = dir.join(round.to_string());
-            let data = LogDir::open(&above, options()).expect(spec);
-            let log = data.get_or_create(&partition, None).expect(spec);
-            for n in 0..20 {
-                if n == 10 {
-                    log.roll(None).expect(spec);
+    backends::with(
+        &["memory", "std", "mmap", "std+direct", "uring", "uring+direct"],
+        |spec, backend, dir| {
+            let opens = Opens::over(backend);
+            let options = || {
+                let config = config(&[
+                    ("index.interval.bytes", "100"),
+                    ("file.delete.delay.ms", "0"),
+                    ("retention.ms", "-1"),
+                ]);
+                LogDirOptions { config, ..LogDirOptions::new(opens.watched.clone()) }
+            };
+            let partition = TopicPartition::new("t", 0);
+            for round in 0..9 {
+                let above = dir.join(round.to_string());
+                let data = LogDir::open(&above, options()).expect(spec);
+                let log = data.get_or_create(&partition, None).expect(spec);
+                for n in 0..20 {
+                    if n == 10 {
+                        log.roll(None).expect(spec);
+                    }
+                    lead(&log, 1, 10 + n, 300);
                 }
-                lead(&log, 1, 10 + n, 300);
-            }
-            drop(log);
-            assert!(data.shutdown().expect(spec).clean, "{spec}");
-            let data = LogDir::open(&above, options()).expect(spec);
-            let log = data.get(&partition).expect(spec).expect("there");
-            log.update_high_watermark(log.log_end_offset());
-            opens.forget();
-            let start = Barrier::new(4);
-            thread::scope(|scope| {
-                for reader in 0..2 {
-                    let (log, start) = (&log, &start);
-                    scope.spawn(move || {
-                        start.wait();
-                        let looked_up = |offset: i64| -> kseg_log::Result<()> {
-                            let fetch = log.read(Offset::new(offset), 1, Isolation::LogEnd, true)?;
-                            assert_eq!(fetch.offset.get(), offset, "{spec}: a wrong position");
-                            let time = TimestampQuery::At(Timestamp::new(10 + offset));
-                            match log.offset_for_timestamp(time)? {
-                                // If the segment was deleted meanwhile, the first remaining one is used.
-                                Some(found) => {
-                                    assert!([offset, 10].contains(&found.offset.get()), "{spec}: {found:?}");
+                drop(log);
+                assert!(data.shutdown().expect(spec).clean, "{spec}");
+                let data = LogDir::open(&above, options()).expect(spec);
+                let log = data.get(&partition).expect(spec).expect("there");
+                log.update_high_watermark(log.log_end_offset());
+                opens.forget();
+                let start = Barrier::new(4);
+                thread::scope(|scope| {
+                    for reader in 0..2 {
+                        let (log, start) = (&log, &start);
+                        scope.spawn(move || {
+                            start.wait();
+                            let looked_up = |offset: i64| -> kseg_log::Result<()> {
+                                let fetch = log.read(Offset::new(offset), 1, Isolation::LogEnd, true)?;
+                                assert_eq!(fetch.offset.get(), offset, "{spec}: a wrong position");
+                                let time = TimestampQuery::At(Timestamp::new(10 + offset));
+                                match log.offset_for_timestamp(time)? {
+                                    // If the segment was deleted meanwhile, the first remaining one is used.
+                                    Some(found) => {
+                                        assert!(
+                                            [offset, 10].contains(&found.offset.get()),
+                                            "{spec}: {found:?}"
+                                        );
+                                    }
+                                    // One segment is searched, and all of it may be below the log start by now.
+                                    None => assert_eq!(log.log_start_offset().get(), 10, "{spec}"),
                                 }
-                                // One segment is searched, and all of it may be below the log start by now.
-                                None => assert_eq!(log.log_start_offset().get(), 10, "{spec}"),
+                                Ok(())
+                            };
+                            for offset in [7, 3 + reader, 9] {
+                                if let Err(error) = looked_up(offset) {
+                                    let name = error.kafka_name();
+                                    let clean = ["OffsetOutOfRangeException", "KafkaStorageException"];
+                                    assert!(clean.contains(&name), "{spec}, round {round}: {name}: {error}");
+                                }
                             }
-                            Ok(())
-                        };
-                        for offset in [7, 3 + reader, 9] {
-                            if let Err(error) = looked_up(offset) {
-                                let name = error.kafka_name();
-                                let clean = ["OffsetOutOfRangeException", "KafkaStorageException"];
-                                assert!(clean.contains(&name), "{spec}, round {round}: {name}: {error}");
-                            }
+                        });
+                    }
+                    scope.spawn(|| {
+                        start.wait();
+                        // Renames the partition's folder and closes the log.
+                        if round % 3 == 0 {
+                            assert!(data.delete(&partition).expect(spec));
                         }
                     });
+                    scope.spawn(|| {
+                        start.wait();
+                        if round % 3 == 1 {
+                            log.increment_log_start_offset(Offset::new(10)).expect(spec);
+                            assert_eq!(log.delete_old_segments().expect(spec).deleted, 1, "{spec}");
+                        }
+                    });
+                });
+                for kind in ["index", "timeindex"] {
+                    let opened = opens.ending(&name(0, kind));
+                    assert!(opened <= 1, "{spec}, round {round}: the {kind} was opened {opened} times");
+                    assert!(opened == 1 || round % 3 != 2, "{spec}: the index was never opened");
                 }
-                scope.spawn(|| {
-                    start.wait();
-                    // Renames the partition's folder and closes the log.
-                    if round % 3 == 0 {
-                        assert!(data.delete(&partition).expect(spec));
-                    }
-                });
-                scope.spawn(|| {
-                    start.wait();
-                    if round % 3 == 1 {
-                        log.increment_log_start_offset(Offset::new(10)).expect(spec);
-                        assert_eq!(log.delete_old_segments().expect(spec).deleted, 1, "{spec}");
-                    }
-                });
-            });
-            for kind in ["index", "timeindex"] {
-                let opened = opens.ending(&name(0, kind));
-                assert!(opened <= 1, "{spec}, round {round}: the {kind} was opened {opened} times");
-                assert!(opened == 1 || round % 3 != 2, "{spec}: the index was never opened");
+                assert_eq!(data.offline(), None, "{spec}");
+                if round % 3 != 0 {
+                    assert_eq!(lead(&log, 1, 99, 300).first_offset, Some(Offset::new(20)), "{spec}");
+                    assert_eq!(log.read(Offset::new(20), 1, Isolation::LogEnd, true).expect(spec).len(), 300);
+                }
+                drop(log);
+                data.shutdown().expect(spec);
             }
-            assert_eq!(data.offline(), None, "{spec}");
-            if round % 3 != 0 {
-                assert_eq!(lead(&log, 1, 99, 300).first_offset, Some(Offset::new(20)), "{spec}");
-                assert_eq!(log.read(Offset::new(20), 1, Isolation::LogEnd, true).expect(spec).len(), 300);
-            }
-            drop(log);
-            data.shutdown().expect(spec);
-        }
-    });
+        },
+    );
 }
 
 #[test]
@@ -278,86 +290,91 @@ fn concurrent_operations_do_not_deadlock() {
     // Ten seconds in the nightly run, which sets `KSEG_LIVES`.
     let long = std::env::var_os("KSEG_LIVES").is_some();
     let within = Duration::from_millis(if long { 10_000 } else { 400 });
-    backends::with(&["memory", "std", "std+direct", "uring", "uring+direct"], |spec, backend, dir| {
-        let config = config(&[
-            ("internal.segment.bytes", "20000"),
-            ("index.interval.bytes", "500"),
-            ("retention.bytes", "60000"),
-            ("retention.ms", "-1"),
-            ("file.delete.delay.ms", "1"),
-        ]);
-        let options = LogDirOptions {
-            config,
-            scheduler: ThreadScheduler::start().expect("a thread"),
-            ..LogDirOptions::new(backend)
-        };
-        let (path, spec) = (dir.join("data"), spec.to_owned());
-        let (done, ended) = mpsc::channel();
-        let stress = thread::spawn(move || {
-            let data = LogDir::open(&path, options).expect(&spec);
-            let log = data.get_or_create(&TopicPartition::new("t", 0), None).expect(&spec);
-            let until = Instant::now() + within;
-            let tally = [const { AtomicU64::new(0) }; 8];
-            thread::scope(|scope| {
-                let run = |which: usize, work: &'static (dyn Fn(&LogDir, &Log) + Sync)| {
-                    let (data, log, tally) = (&data, &log, &tally);
-                    scope.spawn(move || {
-                        while Instant::now() < until {
-                            work(data, log);
-                            tally[which].fetch_add(1, Ordering::Relaxed);
-                        }
+    backends::with(
+        &["memory", "std", "mmap", "std+direct", "uring", "uring+direct"],
+        |spec, backend, dir| {
+            let config = config(&[
+                ("internal.segment.bytes", "20000"),
+                ("index.interval.bytes", "500"),
+                ("retention.bytes", "60000"),
+                ("retention.ms", "-1"),
+                ("file.delete.delay.ms", "1"),
+            ]);
+            let options = LogDirOptions {
+                config,
+                scheduler: ThreadScheduler::start().expect("a thread"),
+                ..LogDirOptions::new(backend)
+            };
+            let (path, spec) = (dir.join("data"), spec.to_owned());
+            let (done, ended) = mpsc::channel();
+            let stress = thread::spawn(move || {
+                let data = LogDir::open(&path, options).expect(&spec);
+                let log = data.get_or_create(&TopicPartition::new("t", 0), None).expect(&spec);
+                let until = Instant::now() + within;
+                let tally = [const { AtomicU64::new(0) }; 8];
+                thread::scope(|scope| {
+                    let run = |which: usize, work: &'static (dyn Fn(&LogDir, &Log) + Sync)| {
+                        let (data, log, tally) = (&data, &log, &tally);
+                        scope.spawn(move || {
+                            while Instant::now() < until {
+                                work(data, log);
+                                tally[which].fetch_add(1, Ordering::Relaxed);
+                            }
+                        });
+                    };
+                    run(0, &|_, log| {
+                        lead(log, 1, 1, 500);
                     });
-                };
-                run(0, &|_, log| {
-                    lead(log, 1, 1, 500);
+                    // Only this thread moves the high watermark, so it never decreases.
+                    run(1, &|_, log| {
+                        let last = lead(log, 1, 1, 500).last_offset.expect("one");
+                        log.update_high_watermark(last.next());
+                    });
+                    run(2, &|_, log| {
+                        log.roll(None).expect("a roll");
+                    });
+                    run(3, &|data, _| data.checkpoint().expect("a checkpoint"));
+                    run(4, &|_, log| {
+                        let start = log.log_start_offset().get() + 1;
+                        log.increment_log_start_offset(Offset::new(start).min(log.high_watermark()))
+                            .expect("moved");
+                        log.delete_old_segments().expect("retention");
+                    });
+                    run(5, &|_, log| log.flush(false).expect("a flush"));
+                    run(6, &|_, log| {
+                        let version = kseg_log::TransactionVersion::V0;
+                        let (_, handle) = log
+                            .append_as_leader_durable(
+                                batch(1, 1, 300),
+                                LeaderEpoch::new(0),
+                                Origin::Client,
+                                version,
+                            )
+                            .expect("an append");
+                        handle.wait().expect("durable");
+                    });
+                    run(7, &|_, log| {
+                        let start = log.log_start_offset();
+                        match log.read(start, 1 << 16, Isolation::HighWatermark, true) {
+                            Ok(fetch) => drop(fetch.region.map(|region| region.to_bytes().expect("bytes"))),
+                            Err(error) => {
+                                assert_eq!(error.kafka_name(), "OffsetOutOfRangeException", "{error}")
+                            }
+                        }
+                        log.offset_for_timestamp(TimestampQuery::Max).expect("a time");
+                    });
                 });
-                // Only this thread moves the high watermark, so it never decreases.
-                run(1, &|_, log| {
-                    let last = lead(log, 1, 1, 500).last_offset.expect("one");
-                    log.update_high_watermark(last.next());
-                });
-                run(2, &|_, log| {
-                    log.roll(None).expect("a roll");
-                });
-                run(3, &|data, _| data.checkpoint().expect("a checkpoint"));
-                run(4, &|_, log| {
-                    let start = log.log_start_offset().get() + 1;
-                    log.increment_log_start_offset(Offset::new(start).min(log.high_watermark()))
-                        .expect("moved");
-                    log.delete_old_segments().expect("retention");
-                });
-                run(5, &|_, log| log.flush(false).expect("a flush"));
-                run(6, &|_, log| {
-                    let version = kseg_log::TransactionVersion::V0;
-                    let (_, handle) = log
-                        .append_as_leader_durable(
-                            batch(1, 1, 300),
-                            LeaderEpoch::new(0),
-                            Origin::Client,
-                            version,
-                        )
-                        .expect("an append");
-                    handle.wait().expect("durable");
-                });
-                run(7, &|_, log| {
-                    let start = log.log_start_offset();
-                    match log.read(start, 1 << 16, Isolation::HighWatermark, true) {
-                        Ok(fetch) => drop(fetch.region.map(|region| region.to_bytes().expect("bytes"))),
-                        Err(error) => assert_eq!(error.kafka_name(), "OffsetOutOfRangeException", "{error}"),
-                    }
-                    log.offset_for_timestamp(TimestampQuery::Max).expect("a time");
-                });
+                let tally = tally.map(AtomicU64::into_inner);
+                assert!(tally.iter().all(|count| *count > 0), "{spec}: a thread made no progress: {tally:?}");
+                assert_eq!(data.offline(), None, "{spec}");
+                drop(log);
+                assert!(data.shutdown().expect(&spec).clean, "{spec}");
+                done.send(()).expect("the receiver is alive");
             });
-            let tally = tally.map(AtomicU64::into_inner);
-            assert!(tally.iter().all(|count| *count > 0), "{spec}: a thread made no progress: {tally:?}");
-            assert_eq!(data.offline(), None, "{spec}");
-            drop(log);
-            assert!(data.shutdown().expect(&spec).clean, "{spec}");
-            done.send(()).expect("the receiver is alive");
-        });
-        if ended.recv_timeout(within + TIMEOUT) == Err(mpsc::RecvTimeoutError::Timeout) {
-            panic!("deadlock");
-        }
-        stress.join().expect("no panic");
-    });
+            if ended.recv_timeout(within + TIMEOUT) == Err(mpsc::RecvTimeoutError::Timeout) {
+                panic!("deadlock");
+            }
+            stress.join().expect("no panic");
+        },
+    );
 }

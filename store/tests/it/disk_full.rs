@@ -415,9 +415,13 @@ fn fill_at_each_call(disk: &Arc<Disk>, stride: u64) {
 #[test]
 fn every_backend_recovers_from_a_disk_that_its_buffered_appends_filled() {
     let Some(disk) = Disk::mount("ext4", 32) else { return };
-    for (spec, facility) in
-        [("std", "ext4"), ("std+direct", "direct"), ("uring", "io_uring"), ("uring+direct", "io_uring")]
-    {
+    for (spec, facility) in [
+        ("std", "ext4"),
+        ("mmap", "ext4"),
+        ("std+direct", "direct"),
+        ("uring", "io_uring"),
+        ("uring+direct", "io_uring"),
+    ] {
         let backend = match kseg_io_backends::open(spec) {
             Ok(backend) => backend,
             Err(error) => {

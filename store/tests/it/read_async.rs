@@ -45,7 +45,7 @@ fn evict(root: &Path) {
 
 /// Calls `test` with a filled topic on each kind of backend. Each record has a batch of its own.
 fn with_filled_topic(test: impl Fn(&Store, &Topic)) {
-    for spec in ["std", "uring", "uring+direct"] {
+    for spec in ["std", "mmap", "uring", "uring+direct"] {
         let dir = tempfile::tempdir().unwrap();
         let backend = match spec.parse::<BackendSpec>().unwrap().open_in(dir.path()) {
             Ok(opened) => opened.backend,

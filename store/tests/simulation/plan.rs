@@ -14,12 +14,13 @@ pub(crate) const DAY: Duration = Duration::from_secs(24 * 3600);
 pub(crate) const FIRST_UNATTENDED_SEED: u64 = 1_000_000_000;
 
 /// The backends whose appenders the disk imitates. Small chunks put several writes in flight.
-const BACKENDS: [&str; 9] = [
+const BACKENDS: [&str; 10] = [
     kseg_store::StoreBuilder::DEFAULT_BACKEND,
     kseg_store::StoreBuilder::DEFAULT_BACKEND,
     "std",
     "std,zeroed=auto,dirty=1m",
     "through",
+    "mmap",
     "std+direct,chunk=4k",
     "uring,chunk=4k",
     "uring,inline=0,chunk=4k",

@@ -136,7 +136,7 @@ pub(crate) fn run(args: Args) -> Outcome {
 }
 
 /// Additional backends for the recorded scenarios. The ones that CI uses come first.
-const BACKENDS: &[&str] = &["uring+direct", "memory", "uring", "std+direct", "std+dontcache"];
+const BACKENDS: &[&str] = &["uring+direct", "memory", "uring", "std+direct", "mmap", "std+dontcache"];
 /// The number of [`BACKENDS`] that CI uses.
 const BACKENDS_OF_CI: usize = 2;
 

@@ -20,6 +20,7 @@ use crate::{Outcome, shell};
 /// Every persistent backend, and every option that changes how writes become durable.
 pub(crate) const BACKENDS: &[&str] = &[
     "std",
+    "mmap",
     "std,zeroed=1m,dsync=on",
     "std+direct",
     "std+dontcache",

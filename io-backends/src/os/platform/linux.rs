@@ -120,7 +120,7 @@ pub(crate) fn advise(file: &File, range: &Range<u64>, advice: Advice) -> io::Res
         Advice::Random => OsAdvice::Random,
         Advice::WillNeed => OsAdvice::WillNeed,
         Advice::DontNeed => OsAdvice::DontNeed,
-        Advice::Background => return Ok(()),
+        Advice::Background | Advice::WillWrite => return Ok(()),
         Advice::WriteBack => return syscalls::write_back(file, range),
     };
     // The system call treats a length of 0 as "to the end of the file".
@@ -232,4 +232,40 @@ pub(crate) fn file_system(file: &File) -> FileSystem {
         Ok(0x794c_7630) => FileSystem::Overlay,
         _ => FileSystem::Other,
     }
+}
+
+/// Fails unless a store to a populated map of `file` is sure to need no further disk space.
+pub(crate) fn check_mapped_writes(file: &File) -> io::Result<()> {
+    /// `FS_EXTENT_FL`, which only ext4 reports. overlayfs hides the type of its upper file system, but not this flag.
+    const HAS_EXTENTS: u32 = 0x8_0000;
+    static POPULATE_ERRNO: crate::sync::real::OnceLock<Option<i32>> = crate::sync::real::OnceLock::new();
+
+    let overwrites_in_place = match file_system(file) {
+        FileSystem::Overlay => {
+            rustix::fs::ioctl_getflags(file).is_ok_and(|flags| flags.bits() & HAS_EXTENTS != 0)
+        }
+        other => other == FileSystem::Tmpfs || other.overwrites_in_place(),
+    };
+    if !overwrites_in_place {
+        let remedy = "a full disk could raise SIGBUS here, so use ext4, XFS or tmpfs, or the std backend";
+        return Err(Unavailable { what: "mmap", probe: "the file system", errno: None, remedy }.into());
+    }
+
+    let probe = || populate(&memmap2::MmapMut::map_anon(1).ok()?.into()).err()?.raw_os_error();
+    if let errno @ Some(libc::EINVAL) = *POPULATE_ERRNO.get_or_init(probe) {
+        let remedy = "use Linux 5.14 or later, or the std backend";
+        return Err(Unavailable { what: "mmap", probe: "madvise(MADV_POPULATE_WRITE)", errno, remedy }.into());
+    }
+    Ok(())
+}
+
+/// Makes all pages of `map` present and writable, and returns an error where a store would raise `SIGBUS` (madvise(2)).
+pub(crate) fn populate(map: &memmap2::MmapRaw) -> io::Result<()> {
+    map.advise(memmap2::Advice::PopulateWrite)
+}
+
+/// Returns the start of the first hole at or after `from`. The end of the file counts as one.
+pub(crate) fn next_hole(file: &File, from: u64) -> Option<u64> {
+    count_other_calls(1);
+    rustix::fs::seek(file, SeekFrom::Hole(from)).ok()
 }

@@ -121,3 +121,15 @@ pub(crate) fn await_write_back(_file: &File, _range: &Range<u64>) -> io::Result<
 pub(crate) fn is_only_opener(_file: &File) -> bool {
     false
 }
+
+pub(crate) fn check_mapped_writes(_: &File) -> io::Result<()> {
+    Err(linux_only("mmap"))
+}
+
+pub(crate) fn populate(_: &memmap2::MmapRaw) -> io::Result<()> {
+    Err(linux_only("mmap"))
+}
+
+pub(crate) fn next_hole(_: &File, _: u64) -> Option<u64> {
+    None
+}

@@ -38,9 +38,11 @@ fn read(log: &dyn Appender, at: u64, len: usize) -> Vec<u8> {
 /// Asserts that a flushed file ends at the accepted mark, unless the engine preallocates by writing zeros.
 fn assert_exact(log: &dyn Appender) {
     let len = log.file().len().unwrap();
-    match log.file().caps().plan.space {
-        Space::Zeroed(_) => assert!(len >= log.marks().accepted()),
-        _ => assert_eq!(len, log.marks().accepted()),
+    let plan = log.file().caps().plan;
+    if matches!(plan.space, Space::Zeroed(_)) || plan.prepare_below > 0 {
+        assert!(len >= log.marks().accepted());
+    } else {
+        assert_eq!(len, log.marks().accepted());
     }
 }
 

@@ -236,7 +236,8 @@ impl Segment<'_> {
         if self.next_base.is_some() || self.flushed || damage.intact {
             return Ok(false);
         }
-        let stat = self.backend.names().stat(self.path)?;
+        // Writes through a map do not update the time. Their file has whole pages.
+        let stat = self.backend.names().stat(self.path)?.filter(|stat| !stat.len.is_multiple_of(4096));
         if stat
             .is_some_and(|stat| env::now().duration_since(stat.modified).is_ok_and(|age| age > WRITER_IDLE))
         {
