@@ -28,6 +28,9 @@ const COMPACTION_ROLL_BYTES: u64 = 1 << 20;
 /// The longest interval at which a shutdown makes up for the first run. A longer one is a way to switch maintenance off.
 const CATCH_UP_INTERVAL_MS: u64 = 60_000;
 
+/// The number of scheduled runs in a row that leave changed offsets to a later checkpoint, which spares the device.
+const CHECKPOINT_SKIPS: u32 = 5;
+
 /// Returns whether the store is a backup whose records must not expire.
 type IsPostponed = Box<dyn Fn() -> bool + Send>;
 
@@ -59,6 +62,8 @@ struct State {
     has_woken: bool,
     /// The offsets of all logs at the last checkpoint.
     checkpointed: Vec<(Uuid, [Offset; 3])>,
+    /// The number of runs that must still pass before the next checkpoint.
+    checkpoint_skips: u32,
     /// The logs that need no compaction until these offsets or their configuration change.
     clean: BTreeMap<TopicPartition, ([Offset; 3], Arc<LogConfig>)>,
 }
@@ -183,6 +188,7 @@ impl Maintenance {
         if state.stopped {
             return Err(self.catalog.closed_error());
         }
+        state.checkpoint_skips = 0;
         let errors = self.run_locked(&mut state, Work::All).into_iter();
         Error::combine(errors.filter_map(|error| self.catalog.unless_disk_full(Err(error)).err()).collect())
     }
@@ -280,9 +286,14 @@ impl Maintenance {
             }
         }
         // A checkpoint only shortens recovery, so it does not use the reserve.
-        if work == Work::All && offsets != state.checkpointed {
+        if state.checkpoint_skips > 0 {
+            state.checkpoint_skips -= 1;
+        } else if work == Work::All && offsets != state.checkpointed {
             match self.catalog.dir.checkpoint() {
-                Ok(()) => state.checkpointed = offsets,
+                Ok(()) => {
+                    state.checkpointed = offsets;
+                    state.checkpoint_skips = CHECKPOINT_SKIPS;
+                }
                 Err(error) => errors.push(error.into()),
             }
         }

@@ -17,6 +17,8 @@ const CHECKPOINT_BYTES_PER_LOG: u64 = 1 << 20;
 const CHECKPOINT_BYTES_PER_OPEN_LOG: u64 = 256 << 10;
 /// The time without a commit after which the journal is checkpointed.
 const IDLE_MS: u64 = 1000;
+/// The time after such a checkpoint during which a pause starts no other. A light writer pauses after every commit.
+const HOLD_OFF_MS: u64 = AGE_PERIODS_MAX as u64 * IDLE_MS;
 /// The number of times that this period repeats while records wait for others to be compressed with.
 const IDLE_PERIODS_MAX: u32 = 30;
 /// The number of periods after which a checkpoint starts in any case, so that it ends within about a minute.
@@ -28,6 +30,8 @@ pub(super) struct Schedule {
     timer: Option<Timer>,
     /// Whether a tail may hold records that wait for others to be compressed with.
     compresses_later: bool,
+    /// The number of checkpoints that the timer has started in the last [`HOLD_OFF_MS`].
+    recent_checkpoints: u32,
     /// Whether each [`Task`] is waiting or running.
     is_pending: [bool; Task::COUNT],
     pub(super) pace: Pace,
@@ -150,14 +154,17 @@ impl SharedJournal {
         timer.idle_periods = if mem::take(&mut timer.saw_commit) { 0 } else { timer.idle_periods + 1 };
         timer.age_periods += 1;
 
-        let continues = timer.idle_periods < idle_periods_max && timer.age_periods < AGE_PERIODS_MAX;
+        let is_idle = timer.idle_periods >= idle_periods_max && schedule.recent_checkpoints == 0;
+        let continues = !is_idle && timer.age_periods < AGE_PERIODS_MAX;
         schedule.timer = continues.then_some(timer);
         schedule.compresses_later = waits && continues;
+        schedule.recent_checkpoints += u32::from(!continues);
         drop(schedule);
 
         if continues {
             self.after("journal-idle", IDLE_MS, Self::end_period);
         } else {
+            self.after("journal-hold-off", HOLD_OFF_MS, |this| this.schedule.lock().recent_checkpoints -= 1);
             self.spawn("journal-checkpoint", |this| this.free_in_background(Scope::All));
         }
     }
