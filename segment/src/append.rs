@@ -150,6 +150,7 @@ impl Segment {
             tail.largest = Some(so_far);
         }
         if tail.bytes_since_index_entry > u64::from(self.config.index_interval_bytes) {
+            self.note_batch_size(batch.size);
             match self.rebuild_if_rejected(self.add_entry(batch.last, position as u32, so_far)) {
                 Ok(()) => tail.bytes_since_index_entry = 0,
                 // The batch is written and the indexes are sparse: the next batch gets the entry.

@@ -11,6 +11,7 @@ use kseg_io_backends::{Done, RawFile, Ticket};
 
 use crate::lookup::SINGLE_READ_MAX;
 use crate::segment::Segment;
+use crate::sync::Ordering;
 
 /// The largest range to read. Above this size, a separate lookup costs little in comparison.
 const RANGE_MAX: u64 = 256 * 1024;
@@ -27,9 +28,14 @@ struct Span {
 }
 
 impl Span {
-    /// Returns the spans to search for `offset` in a file of `size` bytes, in order.
+    /// Returns the spans to search for `offset` in a file of `size` bytes, in order. `is_dense` is a guess that each batch has an entry.
     #[inline]
-    fn candidates((before, at, after): Entries, offset: Offset, size: u64) -> [Option<Span>; 2] {
+    fn candidates(
+        (before, at, after): Entries,
+        offset: Offset,
+        size: u64,
+        is_dense: bool,
+    ) -> [Option<Span>; 2] {
         let span = |entry: OffsetPosition, to: Option<OffsetPosition>| {
             let end = to.map_or(size, |to| size.min(u64::from(to.position) + BatchHeader::MAX_LEN as u64));
             let len = end.checked_sub(entry.position.into())?;
@@ -39,7 +45,9 @@ impl Span {
         match at {
             Some(at) if at.offset == offset => [span(at, after), None],
             // A long interval usually holds only the batch of `before`, which ends below `offset`.
-            Some(at) if u64::from(at.position.saturating_sub(before.position)) > SINGLE_READ_MAX => {
+            Some(at)
+                if is_dense || u64::from(at.position.saturating_sub(before.position)) > SINGLE_READ_MAX =>
+            {
                 [span(at, after), span(before, Some(at))]
             }
             _ => [span(before, after), None],
@@ -90,8 +98,24 @@ impl Segment {
             let len = file.read_at(&mut buffer[..span.len()], span.start()).ok()?;
             span.find_batch(&buffer[..len], self.base, offset)
         };
-        let start = Span::candidates(entries, offset, self.size()).into_iter().flatten().find_map(search)?;
-        Batch::parse(&buffer[start..]).ok()
+        let start = Span::candidates(entries, offset, self.size(), self.is_dense())
+            .into_iter()
+            .flatten()
+            .find_map(search)?;
+        Batch::parse(&buffer[start..]).ok().inspect(|batch| self.note_batch_size(batch.size()))
+    }
+
+    fn is_dense(&self) -> bool {
+        self.has_dense_index.load(Ordering::Relaxed)
+    }
+
+    /// Assumes that the next lookup is for a batch of about this size.
+    #[inline]
+    pub(crate) fn note_batch_size(&self, size: usize) {
+        let is_dense = size > self.config.index_interval_bytes as usize;
+        if is_dense != self.is_dense() {
+            self.has_dense_index.store(is_dense, Ordering::Relaxed);
+        }
     }
 
     /// Starts reading the batch that contains `offset`, and later ones up to about `size` bytes or 256 KiB. Does not wait
@@ -111,7 +135,10 @@ impl Segment {
             let end = span.end.max(stable.min(span.start() + size));
             (end <= stable).then_some(Span { end, ..span })
         };
-        let mut spans = Span::candidates(entries, offset, file_size).into_iter().flatten().filter_map(extend);
+        let mut spans = Span::candidates(entries, offset, file_size, self.is_dense())
+            .into_iter()
+            .flatten()
+            .filter_map(extend);
 
         let span = spans.next()?;
         let ticket = appender.start_stable_read(span.start(), span.len());

@@ -53,6 +53,8 @@ pub struct Segment {
     pub(crate) pending_aborts: PendingAborts,
     /// The lowest offset that the next batch may have. Only the appending side uses it, so Relaxed.
     pub(crate) next_append: AtomicU64,
+    /// Whether each batch seems to have an index entry. Relaxed: it only decides which range a lookup reads first.
+    pub(crate) has_dense_index: AtomicBool,
     pub(crate) detours: Detours,
     /// Whether a scan for the indexes has ended before the batches did. The index lock orders it, so Relaxed.
     pub(crate) has_stopped_early: AtomicBool,
@@ -153,6 +155,7 @@ impl Segment {
             pending_aborts: PendingAborts::new(),
             detours: Detours::new(),
             has_stopped_early: AtomicBool::new(false),
+            has_dense_index: AtomicBool::new(false),
             next_append: AtomicU64::new(if new { base.get() as u64 } else { NEXT_UNKNOWN }),
         }
     }

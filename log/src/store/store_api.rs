@@ -30,7 +30,7 @@ use crate::kafka::config::topics_file::Topic;
 use crate::kafka::dir::{LogDir, LogDirOptions, TopicSurvey};
 pub use crate::kafka::dir_shared::resume::ClosedLog;
 use crate::kafka::partition::Log;
-pub use crate::kafka::partition::batch_writer::options_for_topic;
+pub use crate::kafka::partition::batch_writer::{options_for_topic, set_splitting, split_overhead};
 use crate::kafka::partition::flush_together::{Include, flush_together, sync_folders_together};
 use crate::kafka::partition::read::Isolation;
 use crate::kafka::partition::retention::RetentionReport;

@@ -119,9 +119,13 @@ impl StoreBuilder {
         self
     }
 
-    /// Sets the size in bytes up to which records are combined into one batch. Default: 64 KiB.
+    /// Sets the size in bytes up to which records are combined into one batch. A lookup reads a whole batch.
+    ///
+    /// By default, an uncompressed batch ends once it exceeds the topic's `index.interval.bytes`, which is 4 KiB, and 64 KiB of
+    /// them share a write. A compressed batch takes up to 64 KiB of records. An atomic append is never divided.
     pub fn batch_size(mut self, bytes: usize) -> Self {
         self.limits.batch_bytes = bytes;
+        self.limits.splits_batches = false;
         self
     }
 

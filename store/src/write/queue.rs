@@ -57,7 +57,10 @@ const LINGER_MS: u64 = 10;
 
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Limits {
+    /// The size up to which records share a write.
     pub(crate) batch_bytes: usize,
+    /// Whether such a write consists of batches that suit the index, instead of one.
+    pub(crate) splits_batches: bool,
     /// Appends wait while this many bytes are queued. The running commit holds at most as many again.
     pub(crate) queue_bytes: usize,
     /// 0 disables the journal.
@@ -81,6 +84,7 @@ impl Default for Limits {
     fn default() -> Self {
         Limits {
             batch_bytes: 64 << 10,
+            splits_batches: true,
             queue_bytes: 1 << 20,
             journal_bytes: 128 << 20,
             tail_bytes: 32 << 20,

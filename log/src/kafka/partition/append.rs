@@ -4,8 +4,8 @@ use std::sync::Arc;
 
 use bytes::{Bytes, BytesMut};
 use kseg_format::{
-    Assigned, BatchMut, Batches, Codec, LeaderEpoch, LeaderRules, Magic, Offset, Origin, ScanError,
-    ScanRules, Timestamp, TimestampType, ValidationError, assign_offsets, scan_append,
+    Assigned, Batches, Codec, LeaderEpoch, LeaderRules, Magic, Offset, Origin, ScanError, ScanRules,
+    Timestamp, TimestampType, ValidationError, assign_offsets, scan_append,
 };
 use kseg_segment::{Segment, roll_reason};
 use tracing::info;
@@ -252,7 +252,7 @@ impl Log {
         })
     }
 
-    /// Appends the batch in `bytes[..size]`, built by a `BatchWriter`, without validating its contents.
+    /// Appends the batches in `bytes[..size]`, built by a `BatchWriter`, without validating their contents.
     ///
     /// The batch must have a valid checksum, offsets from 0 and no producer ID, and must satisfy the topic's
     /// timestamp and key rules. `leader_epoch` defaults to the latest epoch. Also returns the buffer for
@@ -266,7 +266,6 @@ impl Log {
         durable: bool,
     ) -> (Result<Appended>, Option<BytesMut>) {
         let log = &self.inner;
-        let decode = |source| Error::Decode { dir: log.dir.clone(), position: 0, source };
         let mut lent = None;
         if let Err(error) = log.write_tail() {
             return (Err(error), Some(bytes));
@@ -279,14 +278,7 @@ impl Log {
             let cache = log.take_append_cache(writer)?;
             let leader_epoch = leader_epoch.or(cache.epoch).unwrap_or_else(|| self.epoch_or_first());
             let first = cache.log_end;
-            let mut batch = BatchMut::parse(&mut bytes[..size]).map_err(decode)?;
-            let last_offset_delta = i64::from(batch.header().last_offset_delta());
-            let last = Offset::new(first.get().saturating_add(last_offset_delta));
-            let max_timestamp = batch.header().max_timestamp();
-            batch.set_last_offset(last);
-            batch
-                .set_leader_epoch(Some(leader_epoch))
-                .map_err(|e| Error::InvalidArgument { what: format!("{}: {e}", log.dir.display()) })?;
+            let (last, max_timestamp) = super::batch_writer::place(&mut bytes[..size], first, leader_epoch);
             let seen = Analysis {
                 first_offset: Some(first),
                 first_batch_last: last,

@@ -6,9 +6,10 @@ use std::ops::RangeInclusive;
 use std::sync::Arc;
 
 use bytes::BytesMut;
+use kseg_format::header_positions::{BASE_OFFSET, EPOCH};
 use kseg_format::{
-    BATCH_OVERHEAD, BatchOptions, Codec, EncodeError, LeaderEpoch, Offset, Origin, RecordBatchBuilder,
-    Timestamp, TimestampType,
+    BATCH_OVERHEAD, BatchOptions, Batches, Codec, EncodeError, LeaderEpoch, Offset, Origin,
+    RecordBatchBuilder, Timestamp, TimestampType,
 };
 
 use crate::error::{Error, Result};
@@ -52,6 +53,25 @@ pub fn options_for_topic(config: &LogConfig, batch_size: usize) -> WriterOptions
         limit = (limit - limit / 6).saturating_sub(CODEC_FRAMING_MAX);
     }
     WriterOptions { batch_size: batch_size.min(limit), codec, level, ..WriterOptions::default() }
+}
+
+/// Returns the size above which an uncompressed batch is complete. Each such batch gets an index entry, so a lookup reads only
+/// that one. The lower limit keeps the share of the headers small.
+pub(crate) fn indexed_batch_size(config: &LogConfig) -> usize {
+    usize::try_from(config.index_interval_bytes).unwrap_or(0).max(1 << 10)
+}
+
+/// Sets whether an uncompressed `writer` divides each of its writes into batches that suit the index.
+#[inline]
+pub fn set_splitting(writer: &mut BatchWriter, splits: bool) {
+    let splits = splits && writer.options.codec == Codec::None;
+    writer.split_above = if splits { indexed_batch_size(&writer.config.1) } else { usize::MAX };
+}
+
+/// Returns the size of the header that the next record of `writer` needs because it starts another batch, or 0.
+#[inline]
+pub fn split_overhead(writer: &BatchWriter) -> usize {
+    if writer.builder.last_batch_size() > writer.split_above { BATCH_OVERHEAD } else { 0 }
 }
 
 impl Default for WriterOptions {
@@ -105,6 +125,8 @@ pub struct BatchWriter {
     limits: Limits,
     /// The last batch that was appended.
     last: Option<AppendInfo>,
+    /// The size above which the next record starts another batch of the same write.
+    split_above: usize,
 }
 
 /// The topic's rules, cached per batch. A record within them needs no further validation.
@@ -162,6 +184,7 @@ impl BatchWriter {
             config,
             since_ms: None,
             last: None,
+            split_above: usize::MAX,
         }
     }
 
@@ -235,10 +258,20 @@ impl BatchWriter {
             self.validate(|alone| alone.append(timestamp, key, value, headers).map(drop))?;
         }
         let size_max = self.options.batch_size.min(self.limits.batch_bytes);
-        if !self.builder.is_empty() && self.builder.uncompressed_size() + size > size_max {
+        let header = split_overhead(self);
+        if !self.builder.is_empty() && self.builder.uncompressed_size() + header + size > size_max {
             return Ok(false);
         }
-        self.builder.append(timestamp, key, value, headers).map_err(|error| self.unencodable(&error))?;
+        // A write that ended in a short batch would make the lookups of two batches read more.
+        if header > 0 && self.builder.uncompressed_size() + self.builder.last_batch_size() > size_max {
+            return Ok(false);
+        }
+
+        let appended = match header {
+            0 => self.builder.append(timestamp, key, value, headers),
+            _ => self.builder.append_to_next_batch(timestamp, key, value, headers),
+        };
+        appended.map_err(|error| self.unencodable(&error))?;
         if self.since_ms.is_none() {
             // Without a linger time, the age does not matter.
             let lingers = self.options.linger_ms > 0;
@@ -395,7 +428,7 @@ impl BatchWriter {
         if self.builder.is_empty() {
             return Ok(first);
         }
-        let Some(end) = first.get().checked_add(self.builder.record_count() as i64) else {
+        let Some(end) = first.get().checked_add(self.builder.total_record_count() as i64) else {
             return Err(self.log.inner.no_offsets(first, Offset::new(i64::MAX)));
         };
         if self.refresh_config() {
@@ -418,22 +451,32 @@ impl BatchWriter {
         *self.builder.options_mut() = usual;
         copied.map_err(|error| self.unencodable(&error))?;
 
-        // The checksum does not cover the base offset.
-        out[start..][..8].copy_from_slice(&first.get().to_be_bytes());
+        place(&mut out[start..], first, epoch);
         Ok(Offset::new(end))
     }
 
     fn send(&mut self, durable: bool) -> Result<Option<Appended>> {
         self.since_ms = None;
+        if self.builder.is_empty() {
+            return Ok(None);
+        }
+        let now_ms = self.log.inner.clock.now_ms();
+        self.refresh_config();
+        self.limits = Limits::new(&self.config.1, now_ms);
+
+        // The log encodes only a single batch again, so a series gets its append time here, and ignores a new codec.
+        let is_series = self.builder.batch_count() > 1;
+        let options = self.builder.options_mut();
+        options.timestamp_type =
+            if is_series { self.limits.timestamp_type } else { TimestampType::CreateTime };
+        options.log_append_time = Some(Timestamp::new(now_ms));
         let encoded = self.builder.exchange(&mut self.buffer).map_err(|e| Error::InvalidArgument {
             what: format!("cannot encode a batch for {}: {e}", self.log.partition()),
         })?;
         let Some(size) = encoded else { return Ok(None) };
+
         let leader_epoch = self.options.leader_epoch;
-        let now_ms = self.log.inner.clock.now_ms();
-        self.refresh_config();
-        self.limits = Limits::new(&self.config.1, now_ms);
-        let appended = if self.is_stored_as_built() {
+        let appended = if is_series || self.is_stored_as_built() {
             let bytes = mem::take(&mut self.buffer);
             let len = bytes.len();
             let (appended, bytes) = self.log.append_built(bytes, size, leader_epoch, now_ms, durable);
@@ -460,7 +503,7 @@ impl BatchWriter {
 
     /// Returns the number of buffered records.
     pub fn waiting(&self) -> usize {
-        self.builder.record_count()
+        self.builder.total_record_count()
     }
 
     /// Returns the log that this writer appends to.
@@ -474,6 +517,32 @@ impl Log {
     pub(crate) fn epoch_or_first(&self) -> LeaderEpoch {
         self.latest_epoch().unwrap_or(LeaderEpoch::new(0))
     }
+}
+
+/// Sets the offsets and the epoch of built `batches`, which no checksum covers. Returns their last offset and largest timestamp.
+#[inline]
+pub(super) fn place(
+    mut batches: &mut [u8],
+    first: Offset,
+    epoch: LeaderEpoch,
+) -> (Offset, Option<Timestamp>) {
+    let mut last = first.get() - 1;
+    let mut max_timestamp = None;
+    while !batches.is_empty() {
+        let batch = Batches::new(batches)
+            .next()
+            .and_then(|batch| batch.ok())
+            .expect("a builder writes whole batches");
+        let size = batch.size();
+        let base = last.saturating_add(1);
+        last = base.saturating_add(batch.last_offset_delta().into());
+        max_timestamp = max_timestamp.max(batch.max_timestamp());
+
+        batches[BASE_OFFSET..][..8].copy_from_slice(&base.to_be_bytes());
+        batches[EPOCH..][..4].copy_from_slice(&epoch.get().to_be_bytes());
+        batches = &mut batches[size..];
+    }
+    (Offset::new(last), max_timestamp)
 }
 
 fn builder_for(options: WriterOptions) -> RecordBatchBuilder {

@@ -111,16 +111,18 @@ impl Inner {
 
     fn move_high_watermark(&self, target: impl FnOnce(Offset) -> Offset) -> Offset {
         let set = self.locked(|writer, _| {
-            let (before, set) = {
+            let (before, set, is_stable) = {
                 let mut marks = self.marks.write();
                 let before = marks.high_watermark.offset;
-                (before, marks.set_high_watermark(target(before)))
+                (before, marks.set_high_watermark(target(before)), marks.first_unstable.is_none())
             };
             if set < before {
                 let dir = self.dir.display();
                 warn!(%dir, before = before.get(), now = set.get(), "the high watermark has moved backwards");
             }
-            self.high_watermark_moved(writer);
+            if !is_stable || !writer.producers.is_empty() {
+                self.high_watermark_moved(writer);
+            }
             Ok(set)
         });
         // The update fails if the directory is offline. Return the unchanged value.

@@ -40,7 +40,10 @@ impl Log {
         if batch.last_offset() >= end || batch.is_transactional() || batch.is_control() {
             return None;
         }
-        let records = batch.verify().ok()?.records(scratch, DECOMPRESSED_MAX).ok()?;
+        let mut records = batch.verify().ok()?.records(scratch, DECOMPRESSED_MAX).ok()?;
+        if batch.records_count() > Some(batch.last_offset_delta()) {
+            records.pass(usize::try_from(offset.get() - batch.base_offset()?.get()).ok()?);
+        }
         let record = records.map_while(Result::ok).find(|record| record.offset() >= offset)?;
         log.note_read(record.timestamp());
         (record.offset() == offset).then_some(record)

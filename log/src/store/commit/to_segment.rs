@@ -2,7 +2,6 @@
 
 use super::{Buffered, Commit, Delivery, Route};
 use crate::error::Result;
-use crate::kafka::partition::Log;
 use crate::kafka::partition::flush_together::{Include, flush_together};
 
 /// The point at which a commit to a segment succeeds.
@@ -18,31 +17,39 @@ pub enum Until {
 ///
 /// The batches before a failed one still succeed.
 pub(crate) fn commit<B: Buffered>(commits: &mut [Commit<'_, B>], delivery: Delivery, until: Until) {
-    let mut commits: Vec<_> = commits.iter_mut().filter(|commit| commit.route == Route::Segment).collect();
-    for commit in &mut commits {
+    let mut unflushed = Vec::new();
+    for commit in commits.iter_mut().filter(|commit| commit.route == Route::Segment) {
         commit.route = Route::Finished;
         if let Err(error) = append(commit) {
             commit.fail(error);
         }
+        match until {
+            Until::Written => publish(commit, delivery),
+            Until::Durable => unflushed.push(commit),
+        }
+    }
+    if unflushed.is_empty() {
+        return;
     }
 
-    let logs: Vec<_> = commits.iter().map(|commit| commit.log).collect();
-    for (commit, flushed) in commits.into_iter().zip(flush(&logs, until)) {
-        if let Err(error) = flushed {
-            commit.fail(error);
-            continue;
+    let logs: Vec<_> = unflushed.iter().map(|commit| &commit.log.inner).collect();
+    for (commit, flushed) in unflushed.into_iter().zip(flush_together(&logs, Include::Unflushed)) {
+        match flushed {
+            Ok(()) => publish(commit, delivery),
+            Err(error) => commit.fail(error),
         }
-
-        // The records stay hidden if the directory has gone offline meanwhile.
-        if delivery == Delivery::Tail
-            && commit.log.advance_high_watermark(commit.next) < commit.next
-            && let Err(error) = commit.log.inner.check_health()
-        {
-            commit.fail(error);
-            continue;
-        }
-        commit.end = commit.next;
     }
+}
+
+/// Lets the appended records succeed. They stay hidden if the directory has gone offline meanwhile.
+fn publish<B: Buffered>(commit: &mut Commit<'_, B>, delivery: Delivery) {
+    if delivery == Delivery::Tail
+        && commit.log.advance_high_watermark(commit.next) < commit.next
+        && let Err(error) = commit.log.inner.check_health()
+    {
+        return commit.fail(error);
+    }
+    commit.end = commit.next;
 }
 
 /// Appends the plain batches up to the first failure.
@@ -54,14 +61,4 @@ fn append<B: Buffered>(commit: &mut Commit<'_, B>) -> Result<()> {
         commit.next = info.last_offset.map_or(commit.next, |last| last.next());
     }
     Ok(())
-}
-
-/// Returns the result for each log.
-fn flush(logs: &[&Log], until: Until) -> Vec<Result<()>> {
-    if until == Until::Written {
-        return logs.iter().map(|_| Ok(())).collect();
-    }
-
-    let logs: Vec<_> = logs.iter().map(|log| &log.inner).collect();
-    flush_together(&logs, Include::Unflushed)
 }

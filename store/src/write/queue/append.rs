@@ -75,7 +75,7 @@ impl Queue {
                 let mut state = self.lock_open()?;
                 if self.admit(&mut state, size)? {
                     let time = record.timestamp_or(|| SystemClock.now_ms());
-                    state.batches.push(&self.log, self.limits.batch_bytes, (&record, size), time)?;
+                    let size = state.batches.push(&self.log, &self.limits, (&record, size), time)?;
 
                     let offset = state.next.offsets.end;
                     state.next.saves.push((offset, save));
@@ -119,7 +119,7 @@ impl Queue {
         if !self.admit(&mut state, size)? {
             return Ok(None);
         }
-        state.batches.push(&self.log, self.limits.batch_bytes, (record, size), time)?;
+        let size = state.batches.push(&self.log, &self.limits, (record, size), time)?;
         let ack = self.join(&mut state, 1, size);
 
         if state.batches.has_full_batch()

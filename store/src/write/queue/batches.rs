@@ -4,7 +4,7 @@ use std::mem;
 use std::sync::Arc;
 
 use kseg_format::{BATCH_OVERHEAD, Timestamp};
-use kseg_log::store_api::{Buffered, StoreLog, options_for_topic};
+use kseg_log::store_api::{Buffered, StoreLog, options_for_topic, set_splitting, split_overhead};
 use kseg_log::{BatchWriter, Clock, Log, LogConfig, SystemClock};
 
 use super::Limits;
@@ -14,7 +14,7 @@ use crate::write::record::Record;
 /// The smallest buffer that a batch allocates.
 const MIN_ALLOCATION: usize = 4096;
 
-/// An unwritten batch. Unlike a bare `BatchWriter`, it discards its records when dropped.
+/// The records of one write, in one batch or a series. Unlike a bare `BatchWriter`, it discards its records when dropped.
 #[derive(Debug)]
 pub(super) struct Batch {
     pub(super) writer: BatchWriter,
@@ -36,6 +36,7 @@ impl Batch {
     #[inline]
     pub(super) fn reuse(&mut self, log: &Log, batch_size: usize) -> bool {
         self.writer.clear();
+        set_splitting(&mut self.writer, false);
         self.made_for == (batch_size, log.config_version())
     }
 }
@@ -112,39 +113,43 @@ enum Last {
 }
 
 impl Batches {
+    /// Adds a record of `size` bytes. Returns that size, with the header if it starts another batch of a series.
     #[inline]
     pub(super) fn push(
         &mut self,
         log: &Arc<Log>,
-        batch_size: usize,
+        limits: &Limits,
         (record, size): (&Record<'_>, usize),
         time: Timestamp,
-    ) -> Result<()> {
+    ) -> Result<usize> {
+        let batch_size = limits.batch_bytes;
         if self.last == Last::Used && self.queued[0].reuse(log, batch_size) {
-            self.open();
+            self.open(limits);
         }
 
         loop {
             if self.last == Last::Open
                 && let Some(open) = self.queued.last_mut()
+                && let header = split_overhead(&open.writer)
                 && record.add_to(&mut open.writer, time)?
             {
                 self.size += size;
-                return Ok(());
+                return Ok(header + size);
             }
 
             self.seal();
             let batch = self.empty_batch(log, batch_size);
             self.queued.push(batch);
-            self.open();
+            self.open(limits);
         }
     }
 
     /// Lets the last batch, which is empty, take records.
     #[inline]
-    fn open(&mut self) {
-        let size_max = self.queued.last().map_or(0, |open| open.size_max);
-        self.size += MIN_ALLOCATION.saturating_sub(size_max);
+    fn open(&mut self, limits: &Limits) {
+        let open = self.queued.last_mut().expect("a batch has been queued");
+        set_splitting(&mut open.writer, limits.splits_batches);
+        self.size += MIN_ALLOCATION.saturating_sub(open.size_max);
         self.last = Last::Open;
     }
 

@@ -7,6 +7,7 @@ use std::task::Waker;
 
 use kseg_log::store_api::{Commit, Deletions, Outcome, StoreDir, StoreLog, Until, commit_to_segments};
 use kseg_log::{LogDir, Offset};
+use smallvec::SmallVec;
 
 use super::batches::Batch;
 use super::waiters::Wakeups;
@@ -29,9 +30,9 @@ pub(super) enum Route<'q> {
 /// The commits that one leader runs together. No other commit of their queues starts until they are finished.
 pub(super) struct Group<'q> {
     route: Route<'q>,
-    commits: Vec<Commit<'q, Batch>>,
+    commits: SmallVec<[Commit<'q, Batch>; 1]>,
     /// The queue of each commit.
-    queues: Vec<&'q Arc<Queue>>,
+    queues: SmallVec<[&'q Arc<Queue>; 1]>,
     /// The appends that have waited for space in those queues.
     blocked: Vec<Waker>,
     /// The queues that are due for a check of the free disk space.
@@ -57,8 +58,8 @@ impl<'q> Group<'q> {
     pub(super) fn new(route: Route<'q>, capacity: usize) -> Self {
         Group {
             route,
-            commits: Vec::with_capacity(capacity),
-            queues: Vec::with_capacity(capacity),
+            commits: SmallVec::with_capacity(capacity),
+            queues: SmallVec::with_capacity(capacity),
             blocked: Vec::new(),
             space_checks: Vec::new(),
             abort: None,
@@ -111,7 +112,9 @@ impl<'q> Group<'q> {
 
     /// Writes the commits and publishes their results. Returns their waiters.
     pub(super) fn run(mut self) -> Wakeups {
-        wake_all(mem::take(&mut self.blocked));
+        if !self.blocked.is_empty() {
+            wake_all(mem::take(&mut self.blocked));
+        }
         let has_panicked = panics(|| self.write());
 
         let mut wakeups = Wakeups::default();

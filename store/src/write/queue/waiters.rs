@@ -49,7 +49,9 @@ impl Wakeups {
             let was_unset = signal.set(()).is_ok();
             debug_assert!(was_unset, "a commit finishes once");
         }
-        wake_all(self.tasks);
+        if !self.tasks.is_empty() {
+            wake_all(self.tasks);
+        }
     }
 }
 

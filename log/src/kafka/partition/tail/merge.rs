@@ -13,12 +13,11 @@ use super::{Block, Budget, Combine, batches};
 use crate::error::Result;
 use crate::kafka::config::LogConfig;
 use crate::kafka::partition::Inner;
-use crate::kafka::partition::batch_writer::{WriterOptions, options_for_topic};
+use crate::kafka::partition::batch_writer::{WriterOptions, indexed_batch_size, options_for_topic};
 use crate::sync::Ordering;
 
-/// The range of the size above which an uncompressed batch is complete. Within it, that is the spacing of the index, so
-/// that a read of one record covers as many bytes as it would without combining.
-const PLAIN_BYTES: (usize, usize) = (1 << 10, 16 << 10);
+/// The size above which an uncompressed batch is complete, even if the entries of the index are further apart.
+const PLAIN_BYTES: usize = 16 << 10;
 /// That size for a batch that will be compressed. A read of one record decompresses all of it.
 const COMPRESSED_BYTES: usize = 8 << 10;
 /// The most bytes in one write.
@@ -40,7 +39,7 @@ impl Limits {
     fn new(config: &LogConfig, batch_bytes: usize) -> Limits {
         let batch = options_for_topic(config, batch_bytes);
         let size = |bytes: i32| usize::try_from(bytes).unwrap_or(0);
-        let plain = size(config.index_interval_bytes).clamp(PLAIN_BYTES.0, PLAIN_BYTES.1);
+        let plain = indexed_batch_size(config).min(PLAIN_BYTES);
         Limits {
             batch,
             size_max: options_for_topic(config, usize::MAX).batch_size,
