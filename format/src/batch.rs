@@ -52,6 +52,12 @@ impl<'a> Batch<'a> {
         }
     }
 
+    /// Works like [`parse`](Self::parse) for a loop over small batches. Returns `None` instead of an error or a legacy batch.
+    #[inline(always)]
+    pub fn parse_v2(bytes: &'a [u8]) -> Option<Batch<'a>> {
+        Batch::whole_v2(bytes, i32::MAX)
+    }
+
     /// Parses a complete magic 2 batch whose size field is at most `limit`. On `None`, the caller must use
     /// the slow path.
     #[inline(always)]

@@ -1,5 +1,8 @@
 //! The two checksums and the bytes they cover.
 
+mod joint;
+
+pub use self::joint::verified_len;
 use crate::batch::header::{ATTRIBUTES, BatchHeader, MAGIC};
 use crate::batch::wrong_checksum;
 use crate::codec::Magic;
@@ -18,9 +21,9 @@ pub(crate) fn of_batch(magic: Magic, batch: &[u8]) -> u32 {
 /// Computes CRC-32C with the implementation selected by the Cargo features.
 #[inline]
 pub(crate) fn crc32c(bytes: &[u8]) -> u32 {
-    // `crc-fast` takes longer to start.
+    // Above the size of its path for small inputs, `crc-fast` takes longer to start.
     #[cfg(feature = "crc-fast")]
-    if bytes.len() >= 512 {
+    if !(257..512).contains(&bytes.len()) {
         return crc_fast::crc32_iscsi(bytes);
     }
     crc32c::crc32c(bytes)

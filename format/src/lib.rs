@@ -88,7 +88,7 @@ pub use checkpoint::{
 pub use codec::{Codec, Magic, TimestampType, UnknownCodecName};
 pub use control::{ControlKey, ControlType, EndTransactionMarker};
 pub use crc::BatchChecksum;
-pub use crc::crc32c_append;
+pub use crc::{crc32c_append, verified_len};
 pub use error::{DecodeError, EncodeError, Expected, Found, Place};
 pub use filter::{BatchFate, BatchFilter, FilterError, FilterOptions, Filtered, Retention};
 pub use framing::{Framed, first_batch_size, frame};

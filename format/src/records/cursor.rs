@@ -4,6 +4,8 @@ use std::ops::Range;
 
 use super::{Inner, V2Records};
 use crate::batch::Batch;
+use crate::batch::header::BATCH_OVERHEAD;
+use crate::codec::Magic;
 use crate::error::DecodeError;
 use crate::legacy::read::{Single, Wrapped};
 use crate::number::Offset;
@@ -34,10 +36,36 @@ enum Legacy {
 impl RecordCursor {
     /// Moves to the first record at or after `from` in `batch`, which was parsed from `buffer[start..]`.
     /// `limit` is the maximum decompressed size. After an error, the cursor is empty.
-    #[inline]
+    #[inline(always)]
     pub fn open(
         &mut self,
         batch: &Batch<'_>,
+        buffer: &[u8],
+        start: usize,
+        from: Offset,
+        limit: usize,
+    ) -> Result<(), DecodeError> {
+        let count = batch.raw_records_count();
+        if batch.magic() != Magic::V2
+            || batch.attributes().is_compressed()
+            || count <= 0
+            || batch.base_offset() < Some(from)
+        {
+            return self.open_slow(*batch, buffer, start, from, limit);
+        }
+
+        let payload = &batch.as_bytes()[BATCH_OVERHEAD..];
+        self.state.decoder =
+            V2Records { total: payload.len(), ..V2Records::over(batch.header(), &[], count) };
+        self.state.unread = start + BATCH_OVERHEAD..start + batch.size();
+        self.state.legacy = None;
+        Ok(())
+    }
+
+    #[inline(never)]
+    fn open_slow(
+        &mut self,
+        batch: Batch<'_>,
         buffer: &[u8],
         start: usize,
         from: Offset,

@@ -333,9 +333,7 @@ impl LogSource {
             let next = next.filter(|_| Arc::ptr_eq(&segments, &log.segments()));
             let offsets = place.segment..next.map_or_else(|| log.log_end(), |next| next.base_offset());
             let bytes = buffer.load(path, &region, fetch.aborted.unwrap_or_default(), offsets)?;
-            if isolation == self.seen.isolation
-                || !Batches::new(bytes).map_while(Result::ok).any(|batch| batch.is_transactional())
-            {
+            if isolation == self.seen.isolation || !has_transaction(bytes) {
                 return Ok(true);
             }
             self.transactional = true;
@@ -348,4 +346,11 @@ impl fmt::Debug for LogSource {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.debug_struct("LogSource").field("dir", &self.log.dir).finish_non_exhaustive()
     }
+}
+
+fn has_transaction(mut bytes: &[u8]) -> bool {
+    while let Some(batch) = kseg_format::Batch::parse_v2(bytes).filter(|batch| !batch.is_transactional()) {
+        bytes = &bytes[batch.size()..];
+    }
+    Batches::new(bytes).map_while(Result::ok).any(|batch| batch.is_transactional())
 }

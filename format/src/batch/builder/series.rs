@@ -72,12 +72,16 @@ impl RecordBatchBuilder {
 
         self.len += BATCH_OVERHEAD;
         self.base_offset = offset.get();
-        self.next_delta = 1;
+        self.next_delta = 0;
         self.skipped = 0;
         self.base_timestamp = time;
         self.fast_path_base = time;
         self.max_timestamp = time;
-        self.write(0, 0, key, value, headers).map(|()| offset)
+        if headers.0 > 0 || self.append_fast(time, key, value).is_none() {
+            self.write(0, 0, key, value, headers)?;
+            self.next_delta = 1;
+        }
+        Ok(offset)
     }
 
     /// Returns the number of batches that have records.

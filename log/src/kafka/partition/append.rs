@@ -99,6 +99,22 @@ impl Appended {
     }
 }
 
+/// A writer's buffer while an append shares it. A guard returns it, so that the append's large result is not moved.
+struct Lent<'b> {
+    frozen: Bytes,
+    owner: &'b mut BytesMut,
+}
+
+impl Drop for Lent<'_> {
+    #[inline]
+    fn drop(&mut self) {
+        // The owner gets a new buffer if the backend is still writing from this one.
+        *self.owner = std::mem::take(&mut self.frozen)
+            .try_into_mut()
+            .unwrap_or_else(|shared| BytesMut::zeroed(shared.len()));
+    }
+}
+
 /// # Appending
 impl Log {
     /// Appends batches as the partition leader, assigning offsets from the log end and setting `leader_epoch`
@@ -254,23 +270,19 @@ impl Log {
 
     /// Appends the batches in `bytes[..size]`, built by a `BatchWriter`, without validating their contents.
     ///
-    /// The batch must have a valid checksum, offsets from 0 and no producer ID, and must satisfy the topic's
-    /// timestamp and key rules. `leader_epoch` defaults to the latest epoch. Also returns the buffer for
-    /// reuse, unless it is still shared.
+    /// Each must have a valid checksum and no producer ID, and must satisfy the topic's timestamp and key rules.
+    /// `leader_epoch` defaults to the latest epoch.
     pub(crate) fn append_built(
         &self,
-        mut bytes: BytesMut,
+        bytes: &mut BytesMut,
         size: usize,
         leader_epoch: Option<LeaderEpoch>,
         now_ms: i64,
         durable: bool,
-    ) -> (Result<Appended>, Option<BytesMut>) {
+    ) -> Result<Appended> {
         let log = &self.inner;
-        let mut lent = None;
-        if let Err(error) = log.write_tail() {
-            return (Err(error), Some(bytes));
-        }
-        let appended = log.locked(|writer, deferred| {
+        log.write_tail()?;
+        log.locked(|writer, deferred| {
             if size as u64 > log.batch_size_max() {
                 return Err(log.too_large(size));
             }
@@ -293,10 +305,9 @@ impl Log {
                 durable,
             };
             let origin = (Origin::Client, TransactionRequest::default());
-            let batch = lent.insert(bytes.freeze()).slice(..size);
-            log.append_checked(writer, deferred, batch, &seen, origin, cache)
-        });
-        (appended, lent.and_then(|bytes| bytes.try_into_mut().ok()))
+            let lent = Lent { frozen: std::mem::take(bytes).freeze(), owner: bytes };
+            log.append_checked(writer, deferred, lent.frozen.slice(..size), &seen, origin, cache)
+        })
     }
 
     /// Appends batches as a follower, keeping their offsets and leader epochs. Gaps in the offsets are

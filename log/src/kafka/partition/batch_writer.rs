@@ -1,15 +1,14 @@
 //! Buffering individual records into batches.
 
 use std::fmt;
-use std::mem;
 use std::ops::RangeInclusive;
 use std::sync::Arc;
 
 use bytes::BytesMut;
 use kseg_format::header_positions::{BASE_OFFSET, EPOCH};
 use kseg_format::{
-    BATCH_OVERHEAD, BatchOptions, Batches, Codec, EncodeError, LeaderEpoch, Offset, Origin,
-    RecordBatchBuilder, Timestamp, TimestampType,
+    BATCH_OVERHEAD, Batch, BatchOptions, Codec, EncodeError, LeaderEpoch, Offset, Origin, RecordBatchBuilder,
+    Timestamp, TimestampType,
 };
 
 use crate::error::{Error, Result};
@@ -262,16 +261,17 @@ impl BatchWriter {
         if !self.builder.is_empty() && self.builder.uncompressed_size() + header + size > size_max {
             return Ok(false);
         }
-        // A write that ended in a short batch would make the lookups of two batches read more.
-        if header > 0 && self.builder.uncompressed_size() + self.builder.last_batch_size() > size_max {
-            return Ok(false);
-        }
 
-        let appended = match header {
-            0 => self.builder.append(timestamp, key, value, headers),
-            _ => self.builder.append_to_next_batch(timestamp, key, value, headers),
-        };
-        appended.map_err(|error| self.unencodable(&error))?;
+        if header == 0 {
+            self.builder.append(timestamp, key, value, headers).map_err(|error| self.unencodable(&error))?;
+        } else if self.builder.uncompressed_size() + self.builder.last_batch_size() > size_max {
+            // A write that ended in a short batch would make the lookups of two batches read more.
+            return Ok(false);
+        } else {
+            self.builder
+                .append_to_next_batch(timestamp, key, value, headers)
+                .map_err(|error| self.unencodable(&error))?;
+        }
         if self.since_ms.is_none() {
             // Without a linger time, the age does not matter.
             let lingers = self.options.linger_ms > 0;
@@ -455,6 +455,7 @@ impl BatchWriter {
         Ok(Offset::new(end))
     }
 
+    #[inline(always)]
     fn send(&mut self, durable: bool) -> Result<Option<Appended>> {
         self.since_ms = None;
         if self.builder.is_empty() {
@@ -477,12 +478,7 @@ impl BatchWriter {
 
         let leader_epoch = self.options.leader_epoch;
         let appended = if is_series || self.is_stored_as_built() {
-            let bytes = mem::take(&mut self.buffer);
-            let len = bytes.len();
-            let (appended, bytes) = self.log.append_built(bytes, size, leader_epoch, now_ms, durable);
-            // Allocate a new buffer if the backend is still writing from the old one.
-            self.buffer = bytes.unwrap_or_else(|| BytesMut::zeroed(len));
-            appended
+            self.log.append_built(&mut self.buffer, size, leader_epoch, now_ms, durable)
         } else {
             let batch = BytesMut::from(&self.buffer[..size]);
             let request = TransactionRequest::default();
@@ -491,7 +487,9 @@ impl BatchWriter {
             self.log.inner.meter(size, &appended);
             appended
         };
-        appended.inspect(|appended| self.last = Some(appended.info)).map(Some)
+        let appended = appended?;
+        self.last = Some(appended.info);
+        Ok(Some(appended))
     }
 
     /// Returns whether the topic needs neither another codec nor append timestamps.
@@ -529,10 +527,7 @@ pub(super) fn place(
     let mut last = first.get() - 1;
     let mut max_timestamp = None;
     while !batches.is_empty() {
-        let batch = Batches::new(batches)
-            .next()
-            .and_then(|batch| batch.ok())
-            .expect("a builder writes whole batches");
+        let batch = Batch::parse_v2(batches).expect("a builder writes whole batches");
         let size = batch.size();
         let base = last.saturating_add(1);
         last = base.saturating_add(batch.last_offset_delta().into());

@@ -6,7 +6,8 @@ use std::ops::Range;
 use std::path::{Path, PathBuf};
 
 use kseg_format::{
-    AbortedTransaction, Batch, BatchHeader, DecodeError, Expected, Found, Offset, Place, Record, RecordCursor,
+    AbortedTransaction, Batch, BatchHeader, DecodeError, Expected, Found, Offset, Place, Record,
+    RecordCursor, verified_len,
 };
 use kseg_io_backends::IoError;
 use kseg_segment::FileRegion;
@@ -17,6 +18,7 @@ use crate::kafka::partition::tail::Tail;
 
 /// The largest read, unless one batch is larger.
 const READ_MAX: usize = 256 * 1024;
+const CACHE_LINE: usize = 64;
 
 /// Consecutive batches of one segment, and a position among their records.
 ///
@@ -25,11 +27,14 @@ const READ_MAX: usize = 256 * 1024;
 pub struct RecordBuffer {
     cursor: RecordCursor,
     position: Offset,
-    /// Valid up to `len + lookahead`. The rest is kept to avoid zeroing it again.
+    /// Valid from `origin` to `len + lookahead`. The rest is kept to avoid zeroing it again.
     bytes: Vec<u8>,
+    origin: usize,
     len: usize,
     /// The number of bytes after `len`, which are read only to see the next header.
     lookahead: usize,
+    /// The length up to which the checksums are known to be correct.
+    verified: usize,
     /// The start of the next batch in `bytes`.
     next_batch: usize,
     /// The start and the size of the current batch.
@@ -102,7 +107,9 @@ impl RecordBuffer {
                 Ok(Some(record))
             }
             Ok(None) => Ok(None),
-            Err(error) => Err(corrupt(&self.path, self.file_position + self.batch_start as u64, *error)),
+            Err(error) => {
+                Err(corrupt(&self.path, self.file_position + (self.batch_start - self.origin) as u64, *error))
+            }
         }
     }
 
@@ -110,36 +117,71 @@ impl RecordBuffer {
     /// batch starts at or after `end`.
     #[inline]
     pub fn advance(&mut self, end: Option<Offset>) -> Result<bool, Box<Error>> {
-        while !self.has_record() {
+        while !self.has_record() && !self.open_following(end) {
             match self.open_batch(end) {
                 Ok(true) => {}
                 Ok(false) => return Ok(false),
                 Err(error) => {
-                    return Err(corrupt(&self.path, self.file_position + self.next_batch as u64, error));
+                    return Err(corrupt(
+                        &self.path,
+                        self.file_position + (self.next_batch - self.origin) as u64,
+                        error,
+                    ));
                 }
             }
         }
         Ok(true)
     }
 
+    /// Opens the next batch if it needs none of the special cases of [`open_batch`](Self::open_batch).
     #[inline]
+    fn open_following(&mut self, end: Option<Offset>) -> bool {
+        let (start, from) = (self.next_batch, self.batch_end);
+        let Some(batch) = self.bytes.get(start..self.verified).and_then(Batch::parse_v2) else {
+            return false;
+        };
+
+        let is_usual = start > self.origin
+            && batch.base_offset() == Some(from)
+            && (from..end.map_or(self.offsets.end, |end| end.min(self.offsets.end)))
+                .contains(&batch.last_offset())
+            && batch.records_count() > Some(batch.last_offset_delta().max(0))
+            && !(batch.is_control() || batch.is_transactional() || batch.attributes().is_compressed());
+        if !is_usual || self.cursor.open(&batch, &self.bytes, start, from, DECOMPRESSED_MAX).is_err() {
+            return false;
+        }
+
+        (self.position, self.batch_end) = (from, batch.next_offset());
+        (self.batch_start, self.batch_size) = (start, batch.size());
+        self.newest = batch.max_timestamp();
+        self.consumed = self.consumed.saturating_add(batch.size());
+        self.next_batch += batch.size();
+        true
+    }
+
+    #[inline(never)]
     fn open_batch(&mut self, end: Option<Offset>) -> Result<bool, DecodeError> {
         let (start, from) = (self.next_batch, self.batch_end);
         if end.is_some_and(|end| from >= end) {
             return Ok(false);
         }
+        if start == self.origin && self.verified == 0 {
+            self.verified = start + verified_len(&mut self.bytes[start..self.len]);
+        }
         let batch = match Batch::parse(&self.bytes[start..self.len]) {
             Ok(batch) => batch,
             // Only the first batch is known to be complete. The next read starts with this one.
-            Err(_) if start > 0 || self.len == 0 => return Ok(false),
+            Err(_) if start > self.origin || self.len == start => return Ok(false),
             Err(error) => return Err(error),
         };
-        batch.verify()?;
+        if start >= self.verified {
+            batch.verify()?;
+        }
         // The checksum does not cover the base offset.
         let last = batch.last_offset();
         let first = batch.base_offset().unwrap_or(last);
         let follows_batch =
-            (start > 0 || (self.stop_at_gaps && self.consumed > 0)) && from > self.overlap_until;
+            (start > self.origin || (self.stop_at_gaps && self.consumed > 0)) && from > self.overlap_until;
         let misplaced = |expected| DecodeError::Corrupt {
             field: "base offset",
             place: Place::Batch(0),
@@ -223,6 +265,7 @@ impl RecordBuffer {
     /// Removes the batches of an exhausted buffer.
     pub fn clear(&mut self) {
         (self.len, self.lookahead, self.next_batch) = (0, 0, 0);
+        (self.origin, self.verified) = (0, 0);
     }
 
     /// Replaces the contents with `region` of the file at `path`, and returns the bytes read.
@@ -239,16 +282,20 @@ impl RecordBuffer {
             IoError::new("read", &path, kind.into()).with_range(region.position(), len as u64)
         };
         let wanted = len + BatchHeader::MAX_LEN;
-        if let Some(more) = wanted.checked_sub(self.bytes.len()) {
+        if let Some(more) = (wanted + CACHE_LINE).checked_sub(self.bytes.len()) {
             self.bytes.try_reserve_exact(more).map_err(|_| error(ErrorKind::OutOfMemory))?;
-            self.bytes.resize(wanted, 0);
+            self.bytes.resize(wanted + CACHE_LINE, 0);
         }
-        let read = region.file().read_at(&mut self.bytes[..wanted], region.position())?;
+
+        // The kernel copies a tenth faster if both sides have the same place in a cache line.
+        let origin = (region.position() as usize).wrapping_sub(self.bytes.as_ptr().addr()) % CACHE_LINE;
+        let read = region.file().read_at(&mut self.bytes[origin..][..wanted], region.position())?;
         self.lookahead = read.checked_sub(len).ok_or_else(|| error(ErrorKind::UnexpectedEof))?;
         aborted.sort_unstable_by_key(|txn| (txn.producer_id, txn.last_offset));
         (self.path, self.file_position) = (path, region.position());
-        (self.len, self.aborted, self.offsets) = (len, aborted, offsets);
-        Ok(&self.bytes[..len])
+        (self.len, self.aborted, self.offsets) = (origin + len, aborted, offsets);
+        (self.origin, self.next_batch) = (origin, origin);
+        Ok(&self.bytes[origin..self.len])
     }
 
     /// Replaces the contents with the first `len` of `bytes`, which are whole batches from `position` of the file at `path`.

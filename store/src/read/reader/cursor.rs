@@ -129,7 +129,7 @@ impl Cursor {
         matches!(self.open_batch(), Ok(true))
     }
 
-    #[inline]
+    #[inline(always)]
     fn open_batch(&mut self) -> Result<bool> {
         let has_record = self.buffer.advance(self.end).map_err(|error| log_error(*error))?;
         if let (true, RecordOrigin::Open(log, _)) = (has_record, &self.source) {
@@ -141,6 +141,11 @@ impl Cursor {
     /// Moves to the next record, and returns whether there is one.
     #[inline(never)]
     pub(crate) fn advance(&mut self) -> Result<bool> {
+        // An error is returned again below.
+        if self.advance_buffered() {
+            return Ok(true);
+        }
+
         let mut checked = None;
         loop {
             match self.advance_to_damage() {
