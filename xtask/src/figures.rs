@@ -92,6 +92,8 @@ const PARTS: &[Part] = &[
         f.xtask_section(CODECS, "kafka", "rivals --kafka --rounds 6 --seconds 0.1")
     }),
     ("logs", |f| f.logs("--kafka --rows short,power-loss,restart")),
+    ("small", |f| f.logs("--rows small")),
+    ("life", |f| f.logs("--rows life")),
     ("apps", |f| f.logs("--rows app-*")),
     ("partitions", |f| f.logs("--seconds 3 --rows single-1,fan-out-*,threads-*,tasks-500")),
     ("tmpfs", |f| {

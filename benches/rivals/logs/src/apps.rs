@@ -4,8 +4,8 @@
 
 mod delivery;
 #[cfg(feature = "peers")]
-mod sqlite;
-mod storage;
+pub(crate) mod sqlite;
+pub(crate) mod storage;
 
 use std::path::PathBuf;
 use std::time::{Duration, Instant};
@@ -14,9 +14,8 @@ use serde::{Deserialize, Serialize};
 
 use crate::idle::{run_child, status_field};
 use crate::measure::{cpu_seconds, scratch};
-use crate::report::{cell, summary};
+use crate::report::{cell, median_cell, summary};
 use crate::rounds::paired;
-use crate::stats::Summary;
 use crate::{Args, Result, summary};
 
 /// The environment variable that marks a child process. It holds a [`Task`].
@@ -163,8 +162,7 @@ pub(crate) fn run(args: &Args, rows: &[Row]) -> Result<String> {
 
 fn line(row: &Row, store: &[Sample], reference: &[Sample]) -> Vec<String> {
     let medians = |figure: fn(&Sample) -> f64| {
-        let median = |samples: &[Sample]| summary(samples.iter().map(figure));
-        [store, reference].map(|samples| cell(median(samples).map(|one| Summary { interval: None, ..one })))
+        [store, reference].map(|samples| median_cell(samples.iter().map(figure)))
     };
     let [own, other] = medians(|sample| sample.figure);
     let ratio = summary(store.iter().zip(reference).map(|(own, other)| own.figure / other.figure));

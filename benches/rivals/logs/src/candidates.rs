@@ -156,18 +156,34 @@ pub(crate) struct Receipt {
 pub(crate) struct Values {
     noise: Arc<[u8]>,
     len: usize,
+    /// The distance between two values in `noise`.
+    stride: usize,
 }
 
 impl Values {
     const PERIOD: usize = 1 << 16;
 
     pub(crate) fn new(len: usize) -> Values {
-        Values { noise: Random::new(1).noise(Self::PERIOD + len).into(), len }
+        Values { noise: Random::new(1).noise(Self::PERIOD + len).into(), len, stride: 1 }
+    }
+
+    /// Returns text with random numbers. The values of a batch do not overlap, so it compresses like real records.
+    pub(crate) fn text(len: usize) -> Values {
+        let mut random = Random::new(1);
+        let event = || {
+            format!(
+                r#"{{"user":{},"cents":{},"state":"paid"}},"#,
+                random.below(1 << 40),
+                random.below(100_000)
+            )
+        };
+        let text = std::iter::repeat_with(event).flat_map(String::into_bytes);
+        Values { noise: text.take(Self::PERIOD + len).collect(), len, stride: len }
     }
 
     #[inline]
     pub(crate) fn get(&self, number: u64) -> &[u8] {
-        &self.noise[number as usize % Self::PERIOD..][..self.len]
+        &self.noise[number as usize * self.stride % Self::PERIOD..][..self.len]
     }
 }
 
@@ -180,6 +196,8 @@ pub(crate) struct Job {
     pub(crate) backend: Option<String>,
     /// Whether a store may use its journal.
     pub(crate) journal: bool,
+    /// Whether a store compresses with LZ4.
+    pub(crate) compresses: bool,
     /// The limit on the partitions of [`Workload::Spread`].
     pub(crate) partitions_max: u32,
     pub(crate) time: Duration,

@@ -4,11 +4,17 @@
 mod apps;
 mod candidates;
 mod idle;
+#[cfg(feature = "peers")]
+mod life;
+#[cfg(feature = "peers")]
+mod light;
 mod measure;
 mod power_loss;
 mod report;
 mod restart;
 mod rows;
+#[cfg(feature = "peers")]
+mod small;
 mod summary;
 mod sync_check;
 
@@ -99,6 +105,26 @@ impl Args {
     }
 }
 
+/// A row that has a section of its own.
+struct Study {
+    name: &'static str,
+    title: &'static str,
+    rounds: u16,
+    /// Measures the given number of rounds, and returns the table.
+    run: fn(&Args, usize) -> Result<String>,
+}
+
+const STUDIES: &[Study] = &[
+    #[cfg(feature = "peers")]
+    Study { name: "small", title: "Lookups and single writes", rounds: 12, run: small::run },
+    #[cfg(feature = "peers")]
+    Study { name: "light", title: "Light writers", rounds: 1, run: light::run },
+    #[cfg(feature = "peers")]
+    Study { name: "life", title: "Reading one of many partitions", rounds: 6, run: life::run },
+    Study { name: "power-loss", title: "Recovery after a power loss", rounds: 6, run: power_loss::run },
+    Study { name: "restart", title: "Restart after a killed process", rounds: 6, run: restart::run },
+];
+
 /// The item of `--rows` that selects [`Section::Logs`].
 const SHORT: &str = "short";
 
@@ -127,6 +153,10 @@ fn run(args: &Args) -> Result<()> {
     if let Ok(task) = std::env::var(restart::CHILD) {
         return restart::child(args, &task);
     }
+    #[cfg(feature = "peers")]
+    if let Ok(task) = std::env::var(life::CHILD) {
+        return Ok(write!(io::stdout(), "{}", life::child(args, &task)?)?);
+    }
     if let Ok(task) = std::env::var(apps::CHILD) {
         return Ok(write!(io::stdout(), "{}", apps::child(args, &task)?)?);
     }
@@ -141,7 +171,11 @@ fn run(args: &Args) -> Result<()> {
     rows.retain(|(row, _)| args.selects_row(row.name, Some(row.workload.section())));
     let mut apps = apps::rows();
     let row_names = all.iter().map(|row| row.name).chain(apps.iter().map(|row| row.name));
-    check_names("row", &args.rows, row_names.chain([idle::NAME, power_loss::NAME, restart::NAME, SHORT]))?;
+    check_names(
+        "row",
+        &args.rows,
+        row_names.chain(STUDIES.iter().map(|study| study.name)).chain([idle::NAME, SHORT]),
+    )?;
     apps.retain(|row| args.selects_row(row.name, None) && args.selects_candidate(rows::STORE));
     let names = rows.iter().flat_map(|(_, entries)| entries).map(|entry| entry.name);
     check_names("candidate", &args.candidates, names.chain([rows::STORE]))?;
@@ -155,12 +189,9 @@ fn run(args: &Args) -> Result<()> {
         for row in apps {
             writeln!(io::stdout(), "{}: {}", row.name, row.about)?;
         }
-        writeln!(io::stdout(), "{}: Recovery of 500 partitions from a full journal.", power_loss::NAME)?;
-        writeln!(
-            io::stdout(),
-            "{}: Restart after a killed process, by the size of the data.",
-            restart::NAME
-        )?;
+        for study in STUDIES {
+            writeln!(io::stdout(), "{}: {}", study.name, study.title)?;
+        }
         return Ok(writeln!(io::stdout(), "{}: CPU time and memory of an idle store.", idle::NAME)?);
     }
 
@@ -220,13 +251,11 @@ fn run(args: &Args) -> Result<()> {
         let rounds = args.rounds.unwrap_or(apps::ROUNDS);
         publish("kseg-bench-logs-apps", "Applications", rounds, &mut || apps::run(args, &apps))?;
     }
-    if with_store(power_loss::NAME, None) {
-        let (title, rounds) = ("Recovery after a power loss", args.rounds.unwrap_or(power_loss::ROUNDS));
-        publish("kseg-bench-logs-power-loss", title, rounds, &mut || power_loss::run(args))?;
-    }
-    if with_store(restart::NAME, None) {
-        let (title, rounds) = ("Restart after a killed process", args.rounds.unwrap_or(restart::ROUNDS));
-        publish("kseg-bench-logs-restart", title, rounds, &mut || restart::run(args))?;
+    for study in STUDIES.iter().filter(|study| with_store(study.name, None)) {
+        let rounds = args.rounds.unwrap_or(study.rounds);
+        publish(&format!("kseg-bench-logs-{}", study.name), study.title, rounds, &mut || {
+            (study.run)(args, rounds.into())
+        })?;
     }
     Ok(())
 }

@@ -58,7 +58,10 @@ pub(crate) fn scratch(args: &Args) -> Result<TempDir> {
 }
 
 pub(crate) fn job(args: &Args, row: &Row, scratch: &Path) -> Job {
-    let mib = if row.workload.has_peers() { 64 } else { 128 };
+    let (mib, values) = match row.workload {
+        Workload::LOOKUP => (256, Values::text(row.value_len)),
+        other => (if other.has_peers() { 64 } else { 128 }, Values::new(row.value_len)),
+    };
     Job {
         dir: scratch.join("data"),
         workload: row.workload,
@@ -66,7 +69,8 @@ pub(crate) fn job(args: &Args, row: &Row, scratch: &Path) -> Job {
         journal: true,
         partitions_max: args.partitions_max(),
         time: args.seconds.unwrap_or(row.time),
-        values: Values::new(row.value_len),
+        values,
+        compresses: false,
         stored: (if args.tiny { 2 } else { mib } << 20) / row.value_len as u64,
     }
 }
@@ -145,13 +149,22 @@ fn damage(path: &Path, position: u64) -> Result<()> {
     Ok(())
 }
 
-/// Syncs the file system of `dir`, and returns the bytes that all processes have written to its block device.
-fn sync_and_count(dir: &Path) -> Result<Option<u64>> {
+/// The work that all processes have given a block device.
+#[derive(Clone, Copy)]
+pub(crate) struct DeviceWork {
+    pub(crate) bytes: u64,
+    #[cfg_attr(not(feature = "peers"), expect(dead_code))]
+    pub(crate) flushes: u64,
+}
+
+/// Syncs the file system of `dir`, and returns the writes of its block device so far.
+pub(crate) fn sync_and_count(dir: &Path) -> Result<Option<DeviceWork>> {
     rustix::fs::syncfs(File::open(dir)?)?;
     let device = dir.metadata()?.dev();
     let path = format!("/sys/dev/block/{}:{}/stat", rustix::fs::major(device), rustix::fs::minor(device));
-    let sectors = || fs::read_to_string(path).ok()?.split_whitespace().nth(6)?.parse::<u64>().ok();
-    Ok(sectors().map(|sectors| sectors * 512))
+    let stat = fs::read_to_string(path).unwrap_or_default();
+    let field = |index| stat.split_whitespace().nth(index)?.parse::<u64>().ok();
+    Ok(field(6).zip(field(15)).map(|(sectors, flushes)| DeviceWork { bytes: sectors * 512, flushes }))
 }
 
 fn p99_ms(latencies: &mut [Duration]) -> Option<f64> {
@@ -181,7 +194,9 @@ fn time(candidate: &mut dyn Candidate, job: &Job) -> Result<(Work, Sample)> {
         p99_ms: p99_ms(&mut latencies),
         max_ms: latencies.iter().max().map(|max| max.as_secs_f64() * 1e3),
         p99_ms_by_second,
-        amplification: before.zip(after).map(|(before, after)| (after - before) as f64 / appended),
+        amplification: before
+            .zip(after)
+            .map(|(before, after)| (after.bytes - before.bytes) as f64 / appended),
     };
     Ok((work, sample))
 }

@@ -21,8 +21,6 @@ use crate::report::{cell, summary};
 use crate::rounds::paired;
 use crate::{Args, Result, summary};
 
-pub(crate) const NAME: &str = "power-loss";
-pub(crate) const ROUNDS: u16 = 6;
 /// The environment variable that marks the child process. It holds the number of records and the data directory.
 pub(crate) const CHILD: &str = "KSEG_BENCH_LOGS_RECOVER";
 
@@ -122,13 +120,18 @@ fn record(args: &Args, dir: &Path, sizes: [u64; 2]) -> Result<(Images, Vec<Crash
 fn restore(dir: &Path, synced: &Images, crash: &Crash) -> Result<()> {
     files(dir)?.iter().filter(|path| !synced.contains_key(*path)).try_for_each(fs::remove_file)?;
     synced.iter().chain(&crash.journal).try_for_each(|(path, image)| image.write(path))?;
+    evict(dir)
+}
+
+/// Removes the files under `dir` from the page cache.
+pub(crate) fn evict(dir: &Path) -> Result<()> {
     syncfs(File::open(dir)?)?;
     files(dir)?.iter().try_for_each(|path| Ok(fadvise(File::open(path)?, 0, None, Advice::DontNeed)?))
 }
 
-pub(crate) fn run(args: &Args) -> Result<String> {
+pub(crate) fn run(args: &Args, rounds: usize) -> Result<String> {
     let (scratch, full) = (scratch(args)?, if args.tiny { TINY_JOURNAL_BYTES } else { JOURNAL_BYTES });
-    let (dir, rounds) = (scratch.path(), usize::from(args.rounds.unwrap_or(ROUNDS)));
+    let dir = scratch.path();
     let (synced, crashes) = record(args, dir, [full / 4, full])?;
     let turn = |index: usize, _| -> Result<(f64, f64)> {
         restore(dir, &synced, &crashes[index])?;

@@ -83,6 +83,11 @@ pub(crate) fn cell(summary: Option<Summary>) -> String {
     format!("{summary:.decimals$}")
 }
 
+/// Returns the median of `values` without its interval.
+pub(crate) fn median_cell(values: impl Iterator<Item = f64>) -> String {
+    cell(summary(values).map(|one| Summary { interval: None, ..one }))
+}
+
 /// Replaces the section `name` of a page, or appends it. A section ends at the next marker.
 pub(crate) fn update(path: &Path, name: &str, section: &str) -> io::Result<()> {
     let (page, marker) = (fs::read_to_string(path)?, format!("{SECTION}{name} -->"));

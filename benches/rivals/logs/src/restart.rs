@@ -15,8 +15,6 @@ use crate::report::{cell, summary};
 use crate::rounds::paired;
 use crate::{Args, Result, summary};
 
-pub(crate) const NAME: &str = "restart";
-pub(crate) const ROUNDS: u16 = 6;
 /// The environment variable that marks a child process. It holds a [`Task`].
 pub(crate) const CHILD: &str = "KSEG_BENCH_LOGS_RESTART";
 /// The records of 1 KiB in one durable commit, which is about 1 MiB.
@@ -42,7 +40,7 @@ struct Task {
     commits: (u64, u64),
 }
 
-pub(crate) fn run(args: &Args) -> Result<String> {
+pub(crate) fn run(args: &Args, rounds: usize) -> Result<String> {
     let mut rows = vec![
         ("2,000 MiB, 50 partitions", Log::Store, 50, 2000_u64),
         ("20,000 MiB, 50 partitions", Log::Store, 50, 20_000),
@@ -55,7 +53,7 @@ pub(crate) fn run(args: &Args) -> Result<String> {
         50,
         2000,
     )));
-    let (scratch, rounds) = (scratch(args)?, usize::from(args.rounds.unwrap_or(ROUNDS)));
+    let scratch = scratch(args)?;
     let scale = |commits: u64| if args.tiny { commits.div_ceil(1000) } else { commits };
     let child = |index: usize, commits| {
         let ((_, log, partitions, _), dir) = (rows[index], scratch.path().join(index.to_string()));

@@ -6,7 +6,7 @@ use std::time::Duration;
 pub(crate) enum Workload {
     /// Each thread passes `batch` records per call.
     Append { threads: u64, batch: u64, ack: Ack },
-    /// Verified reads of random records from a cached log with `batch` records per batch.
+    /// Verified reads of random records from a cached log with `batch` records per batch, or with the batches of a store for 0.
     Get { batch: u64 },
     /// Verified passes over each candidate's own cached log.
     Replay,
@@ -57,6 +57,9 @@ impl Section {
 }
 
 impl Workload {
+    /// Random reads of records that were appended with default settings.
+    pub(crate) const LOOKUP: Workload = Workload::Get { batch: 0 };
+
     pub(crate) fn section(self) -> Section {
         match self {
             Self::Spread { producers: Producers::Paced(_), .. } => Section::Steady,
@@ -77,7 +80,7 @@ impl Workload {
     /// Returns the number of records per append call in a workload with peers.
     pub(crate) fn batch(self) -> u64 {
         match self {
-            Self::Append { batch, .. } | Self::Get { batch } => batch,
+            Self::Append { batch, .. } | Self::Get { batch } => batch.max(1),
             _ => 16,
         }
     }

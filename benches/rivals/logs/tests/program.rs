@@ -81,3 +81,13 @@ fn applications_verify_their_work_on_both_sides() {
     assert_eq!(lines, if cfg!(feature = "peers") { 19 } else { 8 }, "{printed}");
     assert_eq!(fs::read_dir(dir.path()).unwrap().count(), 0);
 }
+
+#[test]
+#[cfg(feature = "peers")]
+fn lookups_light_writers_and_cold_reads_verify_their_work() {
+    let dir = tempfile::tempdir().unwrap();
+    for (row, lines) in [("small", 11), ("light", 3), ("life", 6)] {
+        let printed = run(dir.path(), &format!("--rows {row}")).unwrap();
+        assert_eq!(printed.lines().filter(|line| line.starts_with("| ")).count(), lines, "{printed}");
+    }
+}

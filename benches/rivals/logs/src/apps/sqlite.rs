@@ -11,7 +11,7 @@ use super::storage::{Queue, Storage};
 use crate::Result;
 use crate::candidates::Values;
 
-pub(super) struct Sqlite;
+pub(crate) struct Sqlite;
 
 /// A table with one connection. Concurrent producers share a transaction, as they share a sync in a store.
 struct Table {
@@ -55,6 +55,17 @@ impl Storage for Sqlite {
             transaction.commit()?;
         }
         Ok(connection.close().map_err(|(_, error)| error)?)
+    }
+
+    fn writer(&self, dir: &Path, topics: u64) -> Result<impl FnMut(&[u8]) -> Result<()>> {
+        let mut connection = open(dir)?;
+        Ok(move |value: &[u8]| {
+            let transaction = connection.transaction()?;
+            for topic in 0..topics {
+                transaction.execute(&format!("insert into t{topic} values(?)"), [value])?;
+            }
+            Ok(transaction.commit()?)
+        })
     }
 
     fn count(&self, dir: &Path, topics: u64) -> Result<u64> {

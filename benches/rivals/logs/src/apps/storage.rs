@@ -18,18 +18,22 @@ use crate::error::expect;
 const CONSUMER_JOBS: u64 = 1000;
 
 /// A place for durable data.
-pub(super) trait Storage {
+pub(crate) trait Storage {
     fn queue(&self, dir: &Path) -> Result<impl Queue>;
 
     /// Opens the storage, durably adds `value` to each of the first `topics` topics in turn, and closes it.
     fn visit(&self, dir: &Path, topics: u64, value: &[u8]) -> Result<()>;
+
+    /// Opens the storage, and returns a function that adds a value to each of the first `topics` topics with one commit.
+    #[cfg(feature = "peers")]
+    fn writer(&self, dir: &Path, topics: u64) -> Result<impl FnMut(&[u8]) -> Result<()>>;
 
     /// Returns the number of values in all topics.
     fn count(&self, dir: &Path, topics: u64) -> Result<u64>;
 }
 
 /// A durable queue of jobs.
-pub(super) trait Queue: Sync {
+pub(crate) trait Queue: Sync {
     /// Adds the jobs with these numbers, and waits until they are durable.
     fn add(&self, values: &Values, numbers: Range<u64>) -> Result<()>;
 
@@ -119,7 +123,7 @@ fn produce(queue: &impl Queue, values: &Values, time: Duration, threads: u64) ->
     })
 }
 
-pub(super) struct Kseg(pub(super) StoreBuilder);
+pub(crate) struct Kseg(pub(crate) StoreBuilder);
 
 struct KsegQueue {
     jobs: Partition,
@@ -144,6 +148,16 @@ impl Storage for Kseg {
             store.topic(&format!("t{topic}"))?.append(Record::new(value))?.wait()?;
         }
         Ok(store.close()?)
+    }
+
+    #[cfg(feature = "peers")]
+    fn writer(&self, dir: &Path, topics: u64) -> Result<impl FnMut(&[u8]) -> Result<()>> {
+        let store = self.open(dir)?;
+        Ok(move |value: &[u8]| {
+            let append = |topic| store.topic(&format!("t{topic}"))?.append(Record::new(value));
+            let acks: Vec<_> = (0..topics).map(append).collect();
+            Ok(acks.into_iter().try_for_each(|ack| ack?.wait().map(drop))?)
+        })
     }
 
     fn count(&self, dir: &Path, _: u64) -> Result<u64> {

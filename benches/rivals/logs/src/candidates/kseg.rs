@@ -51,6 +51,9 @@ impl Adapter for Store {
         if job.workload.ack() != Ack::Synced {
             config = config.durability(Durability::Buffered);
         }
+        if job.compresses {
+            config = config.set("compression.type", "lz4");
+        }
         let store = builder.open(dir)?;
         Ok(Store { partition: store.topic_with(store::TOPIC, config)?.partition(0)?, _store: store })
     }
@@ -72,6 +75,17 @@ impl Adapter for Store {
     fn append_last(&self, job: &Job, _: u64, numbers: Range<u64>) -> Result<()> {
         self.partition.append_all(numbers.map(|number| Record::new(job.values.get(number))))?.wait()?;
         Ok(())
+    }
+
+    fn fill(&mut self, job: &Job) -> Result<()> {
+        if job.workload != Workload::LOOKUP {
+            return job.batches(job.workload.batch()).try_for_each(self.appender(job, 0));
+        }
+
+        for number in 0..job.stored {
+            drop(self.partition.append(Record::new(job.values.get(number)))?);
+        }
+        Ok(self.partition.flush_to_segments()?)
     }
 
     fn scan(&mut self, _: &Job, mut visit: impl FnMut(&[u8])) -> Result<()> {

@@ -7,7 +7,7 @@ mod raft_spread;
 mod seglog;
 mod wal_db;
 
-pub(crate) use self::raft_engine::restart;
+pub(crate) use self::raft_engine::{Groups, restart};
 use super::Entry;
 use super::driver::entry;
 use crate::rows::{Ack, Workload};

@@ -88,7 +88,7 @@ impl Opened {
     }
 }
 
-pub(super) fn read(partition: &Partition, mut visit: impl FnMut(u64, &[u8])) -> Result<()> {
+pub(crate) fn read(partition: &Partition, mut visit: impl FnMut(u64, &[u8])) -> Result<()> {
     let mut reader = partition.read_from(0)?;
     while let Some(record) = reader.next_ref()? {
         visit(record.offset(), record.value().unwrap_or_default());

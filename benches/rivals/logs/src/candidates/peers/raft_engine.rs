@@ -10,6 +10,7 @@ use raft_engine::{Config, Engine, LogBatch, MessageExt, ReadableSize};
 use crate::Result;
 use crate::candidates::driver::Adapter;
 use crate::candidates::{Job, Values};
+use crate::life::{self, PARTITIONS, Partitioned};
 use crate::restart::COMMIT_RECORDS;
 use crate::rows::Ack;
 
@@ -119,4 +120,47 @@ pub(crate) fn restart(
             .ok_or("a last entry is wrong")?;
     }
     finish()
+}
+
+/// An engine with a Raft group for each partition.
+pub(crate) struct Groups {
+    engine: Engine,
+    batch: LogBatch,
+    entries: Vec<Message>,
+    /// The engine reads a whole batch for an entry, so separate batches favour its reads. They still share a sync.
+    batch_per_group: bool,
+}
+
+impl Groups {
+    pub(crate) fn open(dir: &Path, batch_per_group: bool) -> Result<Groups> {
+        let entries = vec![Message::new(); life::COMMIT_RECORDS as usize];
+        Ok(Groups {
+            engine: Engine::open(config(dir)?)?,
+            batch: LogBatch::default(),
+            entries,
+            batch_per_group,
+        })
+    }
+}
+
+impl Partitioned for Groups {
+    fn commit(&mut self, first: u64, values: &Values) -> Result<()> {
+        for group in 0..PARTITIONS {
+            for (entry, offset) in self.entries.iter_mut().zip(first..) {
+                entry.set_positive_int_value(offset + 1);
+                values.get(offset * PARTITIONS + group).clone_into(entry.mut_string_value());
+            }
+            self.batch.add_entries::<Indexed>(group, &self.entries)?;
+
+            let is_last = group + 1 == PARTITIONS;
+            if is_last || self.batch_per_group {
+                self.engine.write(&mut self.batch, is_last)?;
+            }
+        }
+        Ok(())
+    }
+
+    fn read(&self, partition: u64, visit: impl FnMut(u64, &[u8])) -> Result<()> {
+        read_group(&self.engine, partition, 0..u64::MAX, visit)
+    }
 }
