@@ -23,9 +23,6 @@ const PAGE: u64 = 4096;
 /// Zeros stop at the maximum size of a Kafka segment, because a longer file could not be opened after a crash.
 const END_MAX: u64 = i32::MAX as u64;
 
-/// The number of small appends without a sync after which a map is worth its system calls.
-const APPENDS_MIN: u32 = 32;
-
 /// The files that have zeros for a map, which are at most 65 MiB in all.
 static PREPARED_FILES: Slots = Slots::new(256);
 static ZEROS: LazyLock<Bytes> = LazyLock::new(|| vec![0; 2 * STEP_MAX as usize].into());
@@ -104,7 +101,7 @@ impl ZeroFill {
         run.count = run.count.saturating_add(1);
 
         // Zeros must follow the append, or other processes would not take a part of it for an unfinished write.
-        if bytes.end < run.mapped_end || run.count < APPENDS_MIN || bytes.end >= END_MAX {
+        if bytes.end < run.mapped_end || run.count < appends_min() || bytes.end >= END_MAX {
             return Ok(());
         }
         self.map_ahead(file, bytes)
@@ -149,6 +146,12 @@ impl ZeroFill {
         }
         Ok(true)
     }
+}
+
+/// Returns the number of small appends without a sync after which a map is worth its system calls.
+fn appends_min() -> u32 {
+    // A simulation would rarely get that far.
+    if crate::sync::env::is_simulated() { 2 } else { 32 }
 }
 
 /// Returns the end of the zeros after `end`. The step grows with the data since `origin`, so a small file stays small.

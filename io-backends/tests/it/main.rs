@@ -22,6 +22,7 @@ mod fixtures;
 #[cfg(feature = "testing")]
 mod groups;
 mod locks;
+mod mapped;
 mod maps;
 #[cfg(feature = "testing")]
 mod metering;
