@@ -13,6 +13,7 @@ pub(crate) use self::work_dir::WorkDir;
 use crate::contest::{self, Deadline, Entrant};
 use crate::error::BenchError;
 use crate::filled::Filled;
+use crate::mapped::is_mmap;
 use crate::medium::Medium;
 
 const MAX_SOAK: Duration = Duration::from_secs(86_400);
@@ -230,6 +231,16 @@ impl Bench {
         }
         if backends.is_empty() {
             return Err(BenchError::Unsuited("none of the backends stores data in files".to_owned()));
+        }
+        Ok(backends)
+    }
+
+    /// Returns the file backends except `mmap`, for a scenario that evicts pages or whose reference has no maps.
+    pub(crate) fn unmapped_backends(&self) -> Result<Vec<Arc<dyn Backend>>, BenchError> {
+        let mut backends = self.file_backends()?;
+        backends.retain(|backend| !is_mmap(backend.name()));
+        if backends.is_empty() {
+            return Err(BenchError::Unsuited("it has no fair reference for mmap".to_owned()));
         }
         Ok(backends)
     }

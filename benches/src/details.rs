@@ -5,6 +5,7 @@ use std::time::Duration;
 use hdrhistogram::Histogram;
 use serde::Serialize;
 
+use crate::device::DeviceWork;
 use crate::series::Series;
 use crate::stats::Summary;
 use crate::usage::Usage;
@@ -32,6 +33,14 @@ pub struct Details {
     pub io_calls_per_gib: Option<Summary>,
     /// The growth of the machine's page cache over a run, in bytes.
     pub page_cache_bytes: Option<Summary>,
+    /// The bytes written to the block device per byte of the workload. `None` without a device.
+    pub device_bytes_per_byte: Option<Summary>,
+    /// The cache flushes of the disk per GiB of the workload. `None` without a device.
+    pub device_flushes_per_gib: Option<Summary>,
+    /// The number of verified reads of a [`Workload`](crate::Workload), over all rounds.
+    pub reads: u64,
+    /// Pairs of a percentile and the latency of those reads in microseconds. Empty without reads.
+    pub read_latency_percentiles_us: Vec<(f64, f64)>,
     /// The measurements that the figures summarise.
     #[serde(skip)]
     samples: Recorder,
@@ -58,6 +67,9 @@ pub(crate) struct Recorder {
     ring_share: Vec<f64>,
     io_calls: Vec<f64>,
     cache_bytes: Vec<f64>,
+    device_bytes: Vec<f64>,
+    device_flushes: Vec<f64>,
+    read_ns: Option<Histogram<u64>>,
 }
 
 impl Recorder {
@@ -101,8 +113,39 @@ impl Recorder {
         }
     }
 
+    /// Records the work of the device for a run that has moved `bytes`.
+    pub(crate) fn record_device(&mut self, bytes: u64, work: DeviceWork) {
+        if bytes == 0 {
+            return;
+        }
+        let per_byte = |count: u64| count as f64 / bytes as f64;
+        self.device_bytes.extend(work.bytes.map(per_byte));
+        self.device_flushes.extend(work.flushes.map(|flushes| per_byte(flushes) * f64::from(1 << 30)));
+    }
+
+    /// Adds the latencies of reads, in nanoseconds.
+    pub(crate) fn record_reads(&mut self, read_ns: Option<Histogram<u64>>) {
+        let Some(later) = read_ns.filter(|ns| !ns.is_empty()) else { return };
+        match &mut self.read_ns {
+            Some(all) => all.add(later).expect("the histograms have the same range"),
+            None => self.read_ns = Some(later),
+        }
+    }
+
     fn extend(&mut self, later: Recorder) {
-        let Recorder { bytes, units, cpu, cache, latency_ns, ring_share, io_calls, cache_bytes } = later;
+        let Recorder {
+            bytes,
+            units,
+            cpu,
+            cache,
+            latency_ns,
+            ring_share,
+            io_calls,
+            cache_bytes,
+            device_bytes,
+            device_flushes,
+            read_ns,
+        } = later;
         self.bytes += bytes;
         self.units += units;
         self.cpu.extend(cpu);
@@ -110,6 +153,9 @@ impl Recorder {
         self.ring_share.extend(ring_share);
         self.io_calls.extend(io_calls);
         self.cache_bytes.extend(cache_bytes);
+        self.device_bytes.extend(device_bytes);
+        self.device_flushes.extend(device_flushes);
+        self.record_reads(read_ns);
 
         if let Some((all, later)) = self.latency_ns.as_mut().zip(latency_ns) {
             all.add(later).expect("the histograms have the same range");
@@ -128,6 +174,10 @@ impl Recorder {
             ring_share: Summary::of(&self.ring_share),
             io_calls_per_gib: Summary::of(&self.io_calls),
             page_cache_bytes: Summary::of(&self.cache_bytes),
+            device_bytes_per_byte: Summary::of(&self.device_bytes),
+            device_flushes_per_gib: Summary::of(&self.device_flushes),
+            reads: self.read_ns.as_ref().map_or(0, Histogram::len),
+            read_latency_percentiles_us: self.read_ns.iter().flat_map(percentiles).collect(),
             samples: self,
         }
     }

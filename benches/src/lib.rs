@@ -30,10 +30,12 @@
 mod bench;
 mod contest;
 mod details;
+mod device;
 mod environment;
 mod error;
 mod filled;
 mod fio;
+mod mapped;
 mod medium;
 mod payload;
 mod program;

@@ -58,6 +58,8 @@ pub enum Category {
     Mixed,
     /// The rate of syncs or reads of which many are in flight at once.
     Concurrent,
+    /// The rate of small appends or cached lookups, one at a time.
+    Small,
 }
 
 type FromBench<T> = Box<dyn Fn(&Bench) -> T>;

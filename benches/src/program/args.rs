@@ -25,6 +25,7 @@ pub(crate) const PATH_FLAGS: [&str; 5] = ["--dir", "--out", "--json", "--baselin
 const EXAMPLES: &str = "Examples:
   kseg-bench --dir /mnt/data
   kseg-bench --batch-size 4k --producers 32 --sync always
+  kseg-bench --batch-size 100 --reads 80 --read-depth 16
   kseg-bench --replay /var/lib/kafka/orders-0
   kseg-bench --soak 60s
   kseg-bench --baseline target/report.json
@@ -39,9 +40,9 @@ Exit status: 0 on success, 1 if a scenario failed, 2 for bad flags or a failed s
 #[command(name = "kseg-bench", version, after_help = EXAMPLES)]
 pub(crate) struct Args {
     /// Comma-separated backends, each followed by its options, as in std,uring+direct,depth=16. Available: std, std+direct,
-    /// std+dontcache, uring, uring+direct, uring+dontcache, memory, and default for the store's default. Fails if one is unavailable; `auto` fails with the name of
+    /// std+dontcache, uring, uring+direct, uring+dontcache, mmap, memory, and default for the store's default. Fails if one is unavailable; `auto` fails with the name of
     /// the backend it would select [default: std, the store's default, and every usable one of uring, std+direct
-    /// and uring+direct with dirty=32m]
+    /// and uring+direct with dirty=32m, and mmap with the store's tuning]
     #[arg(long, value_name = "NAMES")]
     pub(crate) backends: Option<String>,
     /// Comma-separated scenarios: names, `default`, `all`, or a prefix followed by `*`
@@ -65,7 +66,7 @@ pub(crate) struct Args {
     #[arg(long)]
     pub(crate) list: bool,
 
-    /// Run fewer and shorter rounds, without flush-partitions; expect more ties
+    /// Run fewer and shorter rounds; expect more ties
     #[arg(long, conflicts_with_all = ["full", "tiny"], help_heading = "Duration")]
     pub(crate) quick: bool,
     /// Run longer rounds. Unless scenarios or a workload are given, run all scenarios and sweep batch size and producer count
@@ -79,7 +80,7 @@ pub(crate) struct Args {
     #[arg(long, value_name = "DURATION", value_parser = duration, help_heading = "Duration")]
     #[arg(conflicts_with_all = ["quick", "full", "tiny", "seconds", "render"])]
     pub(crate) soak: Option<Duration>,
-    /// Override the base length of a slice: the time that one candidate runs in one round. The default scenarios run 4 to 20
+    /// Override the base length of a slice: the time that one candidate runs in one round. The default scenarios run 2 to 20
     /// times as long, but are not extended beyond 3 s [default: 0.05]
     #[arg(long, value_name = "SECONDS", help_heading = "Duration")]
     seconds: Option<f64>,
@@ -139,6 +140,13 @@ struct CustomWorkload {
     /// Append batches sampled from this Kafka partition, which is only read
     #[arg(long, value_name = "PARTITION_DIR", conflicts_with_all = ["record_size", "batch_size", "codec"])]
     replay: Option<PathBuf>,
+    /// Percentage of the operations that read one random record instead of appending a batch, up to 99. Reads imply --store
+    /// [default: 0]
+    #[arg(long, value_name = "PERCENT", value_parser = percent)]
+    reads: Option<usize>,
+    /// Reads in flight for each producer. 1 is a blocking read, and more are asynchronous [default: 1]
+    #[arg(long, value_name = "COUNT", requires = "reads")]
+    read_depth: Option<usize>,
 }
 
 impl Args {
@@ -188,6 +196,8 @@ impl Args {
         workload.partitions = flags.partitions.unwrap_or(workload.partitions);
         workload.codec = flags.codec.unwrap_or(workload.codec);
         workload.sync = flags.sync.unwrap_or(workload.sync);
+        workload.read_percent = flags.reads.unwrap_or(workload.read_percent);
+        workload.read_depth = flags.read_depth.unwrap_or(workload.read_depth);
         workload.rate = self.rate;
         workload.replay.clone_from(&flags.replay);
         Some(workload)
@@ -202,6 +212,10 @@ pub(crate) fn default_dir() -> PathBuf {
 fn size(text: &str) -> std::result::Result<usize, &'static str> {
     let bytes = parse_size::Config::new().with_binary().parse_size(text.trim()).ok();
     bytes.and_then(|bytes| bytes.try_into().ok()).ok_or("use a size such as 4096, 4k or 4KiB")
+}
+
+fn percent(text: &str) -> std::result::Result<usize, &'static str> {
+    text.trim().trim_end_matches(['%', ' ']).parse().map_err(|_| "use a whole percentage such as 80 or 80%")
 }
 
 fn mib_per_second(text: &str) -> std::result::Result<f64, &'static str> {

@@ -2,9 +2,14 @@
 
 use kseg_io_backends::{BackendSpec, Cache, Engine};
 
+use crate::mapped::is_mmap;
 use crate::program::model::{Candidate, Run, Scenario};
 use crate::program::units;
 use crate::program::verdict::paired;
+
+/// The warning that accompanies all advice to use `mmap`.
+pub(crate) const SIGBUS: &str =
+    "With mmap, a device error or a truncation by another program raises SIGBUS, which ends the process.";
 
 /// Returns the notes that apply to the rows and columns of `run`.
 pub(crate) fn notes(run: &Run) -> Vec<String> {
@@ -13,11 +18,20 @@ pub(crate) fn notes(run: &Run) -> Vec<String> {
         notes
             .push("+direct: a segment's flush of less than 64 KiB is written through the page cache.".into());
     }
+    if run.measured().flat_map(Scenario::backends).any(|backend| is_mmap(&backend.name)) {
+        notes.push(SIGBUS.into());
+    }
 
     for scenario in run.measured() {
         let sentences = match scenario.name.as_str() {
             "flush-partitions" => flush(scenario),
             "uncached-reads" => reads(run, scenario),
+            "small-appends" if has_direct(scenario) => {
+                vec!["+direct can combine appends in the memory of the process before it writes them.".into()]
+            }
+            "cached-lookups" if has_direct(scenario) => {
+                vec!["the files are loaded into the page cache first, also for +direct.".into()]
+            }
             _ => continue,
         };
         notes.push(format!("{}: {}", scenario.title(), sentences.join(" ")));

@@ -199,6 +199,7 @@ fn colour(label: &str) -> RGBAColor {
         "uring" => RGBColor(0xF0, 0xA5, 0x3A),
         "std+direct" => RGBColor(0x3F, 0xC2, 0x9A),
         "uring+direct" => RGBColor(0xE5, 0x86, 0xB8),
+        "mmap" => RGBColor(0xE0, 0x6C, 0x5A),
         BARE_LOOP => RGBColor(0xAA, 0xB2, 0xBD),
         _ => RGBColor(0xA3, 0x93, 0xF0),
     };

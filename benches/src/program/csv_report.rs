@@ -56,6 +56,8 @@ pub(crate) fn render(run: &Run) -> Result<String> {
                 ("page_cache_bytes".into(), candidate.page_cache_bytes()),
                 ("ring_share".into(), candidate.ring_share()),
                 ("io_calls_per_gib".into(), candidate.io_calls_per_gib()),
+                ("device_bytes_per_byte".into(), candidate.device_bytes_per_byte()),
+                ("device_flushes_per_gib".into(), candidate.device_flushes_per_gib()),
                 ("longest_stall_us".into(), candidate.longest_stall().and_then(|us| Summary::of(&[us]))),
                 (
                     "neighbour_share".into(),
@@ -66,7 +68,11 @@ pub(crate) fn render(run: &Run) -> Result<String> {
                 .percentiles()
                 .iter()
                 .map(|&(p, us)| (format!("pooled_p{p}_us"), Summary::of(&[us])));
-            for (metric, summary) in metrics.into_iter().chain(pooled) {
+            let reads = candidate
+                .read_percentiles()
+                .iter()
+                .map(|&(p, us)| (format!("read_p{p}_us"), Summary::of(&[us])));
+            for (metric, summary) in metrics.into_iter().chain(pooled).chain(reads) {
                 let Some(Summary { median, interval, .. }) = summary else { continue };
                 writer.serialize(Record {
                     candidate: text(&candidate.label),

@@ -57,6 +57,7 @@ pub(crate) fn render(run: &Run) -> String {
         }
         text += &format!("\n{}", table(&list));
     }
+    text.extend(run.measured().filter_map(read_latencies));
     text.extend(caveats::notes(run).iter().map(|note| format!("\n{}\n", escape(note))));
     for activity in activity::tables(run, usize::MAX) {
         text += &format!("\n### {}\n\n{}", activity::TITLE, table(&activity));
@@ -67,6 +68,19 @@ pub(crate) fn render(run: &Run) -> String {
         text += &format!("\n## {}\n\n{status} in this run.\n", escape(&scenario.name));
     }
     text
+}
+
+/// Returns a table of the latencies of reads, or `None` if the scenario has none.
+fn read_latencies(scenario: &Scenario) -> Option<String> {
+    let mut latencies = Table::new([scenario.name.as_str(), "read p50", "read p99"]);
+    for one in scenario.candidates().iter().filter(|one| !one.read_percentiles().is_empty()) {
+        latencies.row([
+            one.label.clone(),
+            summary::read_latency(one, 50.0),
+            summary::read_latency(one, 99.0),
+        ]);
+    }
+    (!latencies.rows.is_empty()).then(|| format!("\n{}", table(&latencies)))
 }
 
 /// Returns whether there are several scenarios, all with the same candidates.

@@ -10,6 +10,7 @@ use encoding_rs_io::DecodeReaderBytesBuilder;
 use serde::{Deserialize, Serialize};
 use serde_json::Value;
 
+use crate::mapped::{TUNED_MMAP, is_mmap};
 use crate::program::Result;
 use crate::program::units::Unit;
 
@@ -177,6 +178,10 @@ struct Details {
     ring_share: Option<Summary>,
     io_calls_per_gib: Option<Summary>,
     page_cache_bytes: Option<Summary>,
+    device_bytes_per_byte: Option<Summary>,
+    device_flushes_per_gib: Option<Summary>,
+    #[serde(default)]
+    read_latency_percentiles_us: Vec<(f64, f64)>,
 }
 
 #[derive(Deserialize)]
@@ -252,6 +257,8 @@ impl Run {
         let has = |name: &&str| self.scenarios.iter().any(|scenario| scenario.candidate(name).is_some());
         match self.is_store_default(label) {
             true => "default",
+            false if label == TUNED_MMAP && !has(&"mmap") => "mmap",
+            false if is_mmap(label) => label,
             false => label
                 .strip_suffix(crate::program::preflight::TUNING)
                 .filter(|base| *base != "std" && !has(base))
@@ -289,7 +296,8 @@ impl Scenario {
 
     /// Returns whether a ranked scenario ran through a store. It uses only what earlier reports have too.
     pub(crate) fn uses_store(&self) -> bool {
-        matches!(self.category(), Category::Mixed | Category::Concurrent) || self.about.starts_with("Store ")
+        matches!(self.category(), Category::Mixed | Category::Concurrent | Category::Small)
+            || self.about.starts_with("Store ")
     }
 
     pub(crate) fn is_continuous(&self) -> bool {
@@ -359,6 +367,18 @@ impl Candidate {
 
     pub(crate) fn page_cache_bytes(&self) -> Option<Summary> {
         self.details.as_ref()?.page_cache_bytes
+    }
+
+    pub(crate) fn device_bytes_per_byte(&self) -> Option<Summary> {
+        self.details.as_ref()?.device_bytes_per_byte
+    }
+
+    pub(crate) fn device_flushes_per_gib(&self) -> Option<Summary> {
+        self.details.as_ref()?.device_flushes_per_gib
+    }
+
+    pub(crate) fn read_percentiles(&self) -> &[(f64, f64)] {
+        self.details.as_ref().map_or(&[], |details| &details.read_latency_percentiles_us)
     }
 
     /// Returns the time series of each round of a continuous workload.

@@ -8,10 +8,13 @@ use kseg_io_backends::{Backend, BackendSpec};
 use kseg_store::StoreBuilder;
 use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
 
+use crate::mapped::TUNED_MMAP;
 use crate::program::Result;
 
-/// Plain `std` behaves like Kafka. The others have the store's tuning, of which `zeroed=auto` applies only to `std`.
-const PROBED: &str = "std,default,uring,dirty=32m,std+direct,dirty=32m,uring+direct,dirty=32m";
+/// Plain `std` behaves like Kafka. The others have the store's tuning, of which `zeroed=auto` applies only to `std`
+/// and `mmap`.
+const PROBED: [&str; 6] =
+    ["std", "default", "uring,dirty=32m", "std+direct,dirty=32m", "uring+direct,dirty=32m", TUNED_MMAP];
 pub(crate) const TUNING: &str = ",dirty=32m";
 /// The option that is also tried with each probed backend in durable workloads on a log.
 pub(crate) const ZEROED: &str = "zeroed=1m";
@@ -63,7 +66,8 @@ pub(crate) fn is_custom(name: &str) -> bool {
 /// Opens the requested backends, or probes the default ones.
 pub(crate) fn backends(requested: Option<&str>, dir: &Path) -> Result<Backends> {
     let mut backends = Backends::default();
-    let items = requested.unwrap_or(PROBED).split(',');
+    let probed = PROBED.join(",");
+    let items = requested.unwrap_or(&probed).split(',');
     let list: Vec<_> = items
         .map(|item| if item.trim() == "default" { StoreBuilder::DEFAULT_BACKEND } else { item })
         .collect();

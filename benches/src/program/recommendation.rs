@@ -6,6 +6,8 @@ use std::collections::BTreeSet;
 use crate::Category;
 use serde::Serialize;
 
+use crate::mapped::is_mmap;
+use crate::program::caveats::SIGBUS;
 use crate::program::model::{Candidate, Run, Scenario};
 use crate::program::preflight::is_custom;
 use crate::program::units::{self, Unit};
@@ -64,12 +66,14 @@ pub(crate) fn overall(run: &Run) -> Option<Recommendation<'_>> {
 
     let exception = |scenario: &Scenario| {
         let chosen = scenario.candidate(&choice.label)?;
-        let leaders = scenario.file_backends().filter(|c| contends(run, scenario, c));
+        let leaders =
+            scenario.file_backends().filter(|c| contends(run, scenario, c) && is_eligible(run, scenario, c));
         let better = leaders.filter(|c| is_clearly_better(c, chosen) && ratio(c, chosen) > LARGE_RATIO);
         let better = better.min_by_key(|c| complexity(&c.name))?;
         let layer = if uses_store && !scenario.uses_store() { " (on kseg-log)" } else { "" };
+        let warning = if is_mmap(&better.name) { format!(". {SIGBUS}") } else { String::new() };
         Some(format!(
-            "{}: \"{}\" has {}{layer}",
+            "{}: \"{}\" has {}{layer}{warning}",
             scenario.title(),
             better.name,
             gain(scenario, better, chosen)?
@@ -101,7 +105,9 @@ pub(crate) fn close_rows(run: &Run) -> Vec<String> {
 /// Returns the backend that leads most of `rows`. Among equals it prefers the default, and then one that is clearly better.
 fn choose<'a>(run: &Run, rows: &[&'a Scenario]) -> Option<&'a Candidate> {
     let all = all_ranked(run);
-    let backends = rows.iter().flat_map(|scenario| scenario.file_backends());
+    let backends = rows.iter().flat_map(|&scenario| {
+        scenario.file_backends().filter(move |backend| is_eligible(run, scenario, backend))
+    });
 
     backends.min_by_key(|&backend| {
         let improves = |scenario: &&Scenario| {
@@ -109,10 +115,21 @@ fn choose<'a>(run: &Run, rows: &[&'a Scenario]) -> Option<&'a Candidate> {
             pair.is_some_and(|(own, default)| is_clearly_better(own, default))
         };
         let is_default = run.is_store_default(&backend.name);
-        let merit =
-            (leads(run, rows, backend), is_default, rows.iter().any(improves), leads(run, &all, backend));
+        let merit = (
+            leads(run, rows, backend),
+            is_default,
+            !is_mmap(&backend.name),
+            rows.iter().any(improves),
+            leads(run, &all, backend),
+        );
         (Reverse(merit), complexity(&backend.name))
     })
+}
+
+/// Returns whether a row can select `backend`. It selects `mmap` only if no other engine is a leader.
+fn is_eligible(run: &Run, row: &Scenario, backend: &Candidate) -> bool {
+    let mut other_engines = row.file_backends().filter(|other| !is_mmap(&other.name));
+    !is_mmap(&backend.name) || !other_engines.any(|other| contends(run, row, other))
 }
 
 /// Returns the number of `rows` in which `backend` is a leader.
@@ -205,6 +222,9 @@ fn evidence<'a>(run: &Run, workload: &str, scenarios: &[&'a Scenario], choice: &
     evidence.extend(labels(better).map(|better| {
         format!("{status}: most rounds were over 10 % better with {better}. Raise --rounds above {rounds}.")
     }));
+    if is_mmap(&choice.name) {
+        evidence.push(SIGBUS.into());
+    }
     evidence
 }
 
@@ -237,8 +257,15 @@ fn gain(scenario: &Scenario, a: &Candidate, b: &Candidate) -> Option<String> {
     Some(format!("{} times the {quantity} of {}", units::interval(ratio), b.name))
 }
 
-/// Orders backends by their number of departures from `std`, then by what they require of the system. Custom ones are last.
-fn complexity(name: &str) -> (bool, usize, bool, bool) {
+/// Orders backends by their number of departures from `std`, then by what they require of the system. Custom ones follow,
+/// and `mmap` is last.
+fn complexity(name: &str) -> (bool, bool, usize, bool, bool) {
     let uring = name.starts_with("uring");
-    (is_custom(name), usize::from(uring) + name.matches(['+', ',']).count(), uring, name.contains('+'))
+    (
+        is_mmap(name),
+        is_custom(name),
+        usize::from(uring) + name.matches(['+', ',']).count(),
+        uring,
+        name.contains('+'),
+    )
 }

@@ -23,10 +23,6 @@ pub(crate) fn scenarios(args: &Args) -> Result<Vec<(Scenario, Option<Sweep>)>> {
     let list = args.scenarios.as_deref().unwrap_or(preset);
     let mut scenarios: Vec<_> =
         named(list)?.into_iter().map(|scenario| (scenario.titled_for(args.rate), None)).collect();
-    if args.quick && args.scenarios.is_none() {
-        // Its set-up alone takes as long as the rest of a quick run.
-        scenarios.retain(|(scenario, _)| scenario.name != "flush-partitions");
-    }
     if args.full && args.scenarios.is_none() {
         for value in SWEEP_BATCH_KIB {
             let workload = Workload { batch_bytes: value << 10, ..Workload::default() };

@@ -3,6 +3,7 @@
 use crate::{Category, Series};
 use indicatif::HumanBytes;
 
+use crate::mapped::{TUNED_MMAP, is_mmap};
 use crate::program::caveats;
 use crate::program::model::{Candidate, Plan, Run, Scenario};
 use crate::program::preflight::{TUNING, ZEROED};
@@ -13,12 +14,13 @@ use crate::program::verdict::{self, KEPT_UP, MIN_ROUNDS, Verdict};
 /// The mark of the figures that share the lead in a tie.
 const TIED: &str = "*";
 
-pub(crate) const GROUPS: [(Category, &str); 6] = [
+pub(crate) const GROUPS: [(Category, &str); 7] = [
     (Category::Mixed, "p99 latency of a durable writer next to a stream (lower is better)"),
     (Category::Sustained, "Throughput, with a writer's final sync"),
     (Category::Durable, "Durable appends per second"),
     (Category::Latency, "p99 latency of a durable writer alone (lower is better)"),
     (Category::Concurrent, "Syncs and reads per second, with many in flight"),
+    (Category::Small, "Small appends and lookups per second, one at a time"),
     (Category::Burst, "Page-cache burst, no sync"),
 ];
 
@@ -47,9 +49,11 @@ pub(crate) fn overview(run: &Run, max_backends: usize) -> Vec<Table> {
         columns.chunks(max_backends).map(|columns| overview_part(run, columns)).collect();
     let backends = || run.measured().flat_map(Scenario::backends);
     let default = columns.iter().find(|column| run.is_store_default(column));
-    let is_tuned = |column: &String| run.short(column) != column && !run.is_store_default(column);
+    let is_tuned =
+        |column: &String| run.short(column) != column && !run.is_store_default(column) && !is_mmap(column);
     let tuned = columns.iter().any(is_tuned).then(|| format!("uring and +direct have its {}.", &TUNING[1..]));
     let names = default.map(|name| format!("default: the store's {name}. {}", tuned.unwrap_or_default()));
+    let mmap = format!("mmap: {TUNED_MMAP}.");
     let notes = [
         (
             run.measured().any(|scenario| !matches!(Verdict::of(run, scenario), Verdict::Unranked)),
@@ -58,10 +62,11 @@ pub(crate) fn overview(run: &Run, max_backends: usize) -> Vec<Table> {
         ),
         (run.soak, "In a soak, these are medians over windows. Each scenario's table covers the whole run."),
         (names.is_some(), names.as_deref().unwrap_or_default().trim_end()),
+        (columns.iter().any(|column| column == TUNED_MMAP && run.short(column) != column), &mmap),
         (
             has_bare_loop(run),
             "bare loop: the same writes and reads without a log. It is a reference, not the disk's limit. Next to a store, \
-             it always uses the default backend.",
+             it uses the default backend, or maps where an mmap candidate does.",
         ),
         (
             run.measured()
@@ -124,6 +129,8 @@ fn overview_part(run: &Run, columns: &[String]) -> Table {
             add(scenario.title(), false, &figure);
             add(&format!("  with {ZEROED}"), true, &figure);
             add("  consumer's p99", false, &delivery);
+            add("  read p50", false, &|one| read_latency(one, 50.0));
+            add("  read p99", false, &|one| read_latency(one, 99.0));
             if category == Category::Mixed {
                 add("  longest stall", false, &longest_stall);
             }
@@ -158,6 +165,11 @@ fn longest_stall(candidate: &Candidate) -> String {
 
 fn delivery(candidate: &Candidate) -> String {
     candidate.median(|series| series.delivery_p99_us).map_or("-".into(), |us| Unit::Arrivals.format(us))
+}
+
+pub(crate) fn read_latency(candidate: &Candidate, percentile: f64) -> String {
+    let found = candidate.read_percentiles().iter().find(|(p, _)| *p == percentile);
+    found.map_or("-".into(), |&(_, us)| Unit::Arrivals.format(us))
 }
 
 fn neighbours(candidate: &Candidate) -> String {

@@ -12,10 +12,11 @@ use crate::program::table::{Row, Table};
 use crate::program::{activity, store_targets, summary};
 
 const WIDTH: usize = 100;
-const GAP: &str = "  ";
+/// The most columns that are two spaces apart. With more, the figures would wrap.
+const SPACED_COLUMNS_MAX: usize = 8;
 /// The width below which the first column does not wrap. It fits the titles of the default rows.
 const LABEL_WIDTH: usize = 16;
-const BACKENDS_PER_TABLE: usize = 5;
+const BACKENDS_PER_TABLE: usize = 6;
 /// The most scenarios whose activity is printed. A longer table would push the recommendation off the screen.
 const ACTIVITY_SCENARIOS_MAX: usize = 3;
 
@@ -85,7 +86,7 @@ pub(crate) fn results(run: &Run, changes: Option<&Table>) -> String {
         sections.extend(activity.iter().map(|table| line(activity::TITLE) + &layout(table)));
     } else if !activity.is_empty() {
         sections
-            .push(line("The reports also show each backend's system calls, use of io_uring and page cache."));
+            .push(line("The reports also show each backend's system calls, use of io_uring, page cache and device writes."));
     }
 
     sections.push(summary::warnings(run).into_iter().map(line).collect());
@@ -109,7 +110,7 @@ fn layout(table: &Table) -> String {
             *width = display_width(cell).max(*width).min(WIDTH);
         }
     }
-    let gaps = GAP.len() * widths.len().saturating_sub(1);
+    let gaps = gap(widths.len()).len() * widths.len().saturating_sub(1);
     while widths.iter().sum::<usize>() + gaps > WIDTH {
         let can_shrink =
             |&(index, &mut width): &(_, &mut usize)| width > if index == 0 { LABEL_WIDTH } else { 1 };
@@ -132,14 +133,24 @@ fn layout(table: &Table) -> String {
     text
 }
 
+fn gap(columns: usize) -> &'static str {
+    if columns <= SPACED_COLUMNS_MAX { "  " } else { " " }
+}
+
+/// Wraps a cell. The name of a backend breaks before its cache mode.
+fn wrap(cell: &str, width: usize) -> Vec<String> {
+    let is_long_name = display_width(cell) > width && !cell.contains([' ', ',']);
+    let text = if is_long_name { cell.replace('+', "\n+") } else { cell.to_owned() };
+    textwrap::wrap(&text, width).into_iter().map(String::from).collect()
+}
+
 fn layout_row(cells: &[String], widths: &[usize]) -> String {
-    let wrapped: Vec<_> =
-        cells.iter().zip(widths).map(|(cell, &width)| textwrap::wrap(cell, width)).collect();
+    let wrapped: Vec<_> = cells.iter().zip(widths).map(|(cell, &width)| wrap(cell, width)).collect();
     let mut text = String::new();
     for index in 0..wrapped.iter().map(Vec::len).max().unwrap_or(0) {
         let parts = wrapped.iter().map(|lines| lines.get(index).map_or("", |part| part));
         let padded: Vec<_> = parts.zip(widths).map(|(part, &width)| format!("{part:width$}")).collect();
-        text.extend([padded.join(GAP).trim_end(), "\n"]);
+        text.extend([padded.join(gap(widths.len())).trim_end(), "\n"]);
     }
     text
 }
@@ -147,6 +158,12 @@ fn layout_row(cells: &[String], widths: &[usize]) -> String {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn a_backend_wraps_before_its_cache_mode() {
+        assert_eq!(wrap("uring+direct", 12), ["uring+direct"]);
+        assert_eq!(wrap("uring+direct", 11), ["uring", "+direct"]);
+    }
 
     #[test]
     fn a_wide_table_wraps_its_verdicts_and_not_its_labels() {

@@ -3,6 +3,7 @@
 use crate::{Category, Summary};
 use serde::Serialize;
 
+use crate::mapped::is_mmap;
 use crate::program::model::{Candidate, Run, Scenario};
 
 /// The fewest rounds that give a 95 % interval.
@@ -18,12 +19,13 @@ const TIE_RATIO: f64 = 1.5;
 const T_95: f64 = 2.571;
 
 /// The categories whose candidates are equally durable, with their display names.
-pub(crate) const RANKED: [(Category, &str); 5] = [
+pub(crate) const RANKED: [(Category, &str); 6] = [
     (Category::Mixed, "Mixed load"),
     (Category::Sustained, "Sustained appends"),
     (Category::Durable, "Durable appends"),
     (Category::Latency, "Tail latency"),
     (Category::Concurrent, "Concurrent syncs and reads"),
+    (Category::Small, "Small appends and lookups"),
 ];
 
 #[derive(Clone, Copy, Serialize)]
@@ -86,11 +88,16 @@ pub(crate) fn is_unbeaten(run: &Run, scenario: &Scenario, label: &str) -> bool {
 /// Returns whether a backend leads a row: it is unbeaten and close to the best. One lucky round can leave a slow one unbeaten.
 ///
 /// The tables mark these backends, and all advice names one of them. The store's default loses the lead only on a conclusive
-/// result, because the advice is then to change a program.
+/// result, because the advice is then to change a program. `mmap` takes the lead only on such a result, because it adds a risk.
 pub(crate) fn contends(run: &Run, scenario: &Scenario, candidate: &Candidate) -> bool {
-    let displaces = if run.is_store_default(&candidate.name) { is_clearly_better } else { is_far_better };
-    is_unbeaten(run, scenario, &candidate.label)
-        && !scenario.file_backends().any(|other| displaces(other, candidate))
+    let displaces = |other: &Candidate| {
+        if run.is_store_default(&candidate.name) || is_mmap(&other.name) {
+            is_clearly_better(other, candidate)
+        } else {
+            is_far_better(other, candidate)
+        }
+    };
+    is_unbeaten(run, scenario, &candidate.label) && !scenario.file_backends().any(displaces)
 }
 
 fn is_far_better(a: &Candidate, b: &Candidate) -> bool {

@@ -84,7 +84,11 @@ pub(super) fn on_each_backend() -> Vec<Scenario> {
         let mut scenario =
             load.scenario(name, Load::on_each_backend).titled(title).in_category(category).stretched(stretch);
         scenario.is_titled_by_rate = category == Category::Latency;
-        if matches!(name, "catch-up" | "durable-64-partitions") { scenario.on_request() } else { scenario }
+        if matches!(name, "catch-up" | "durable-64-partitions" | "durable-latency") {
+            scenario.on_request()
+        } else {
+            scenario
+        }
     };
     table.map(scenario).into()
 }

@@ -10,6 +10,7 @@ use crate::bench::Bench;
 use crate::contest::{Entrant, Slice, Unit, Work};
 use crate::error::{BenchError, expect};
 use crate::filled::Filled;
+use crate::mapped::is_mmap;
 use crate::medium::Medium;
 use crate::payload::Random;
 use crate::reference::{CHECKED_LOOKUPS, LOOKUP_SEED, LOOKUPS, SearchLoop, repeat};
@@ -33,11 +34,18 @@ fn entrants(bench: &mut Bench) -> Result<Vec<Entrant>, BenchError> {
         &[Medium::File, Medium::Memory],
         |bench, medium, backend| {
             let filled = bench.filled(backend)?;
+            let mut indexed = filled.indexed()?;
+            let is_mapped = is_mmap(backend.name());
+            if is_mapped {
+                indexed.store = filled.in_memory()?;
+            }
+
             let name = match medium {
+                Medium::File if is_mapped => "search + mapped copy",
                 Medium::File => "search + pread",
                 Medium::Memory => "search + memory copy",
             };
-            let work = Box::new(SearchLoop::new(vec![filled.indexed()?], filled.end()));
+            let work = Box::new(SearchLoop::new(vec![indexed], filled.end()));
             Ok(Entrant { name: name.to_owned(), reference: None, goal: None, work })
         },
         |bench, backend| {

@@ -6,9 +6,11 @@ mod codec;
 mod concurrent;
 mod continuous;
 mod lookup;
+mod passes;
 mod read;
 mod recover;
 mod scale;
+mod small;
 mod writer;
 
 pub(crate) use self::continuous::rolling_stream;
@@ -39,7 +41,8 @@ pub fn all() -> Vec<Scenario> {
         group(clean::scenarios(), false, |scale, _| scale.log_bytes / 5 * 3),
         codec::scenarios(),
     ];
-    let defaults = continuous::on_each_backend().into_iter().chain(concurrent::scenarios());
+    let defaults =
+        continuous::on_each_backend().into_iter().chain(concurrent::scenarios()).chain(small::scenarios());
     defaults.chain(others.into_iter().flatten().map(Scenario::on_request)).collect()
 }
 

@@ -84,7 +84,7 @@ const COLD: u64 = 256 << 20;
 fn cold(bench: &mut Bench) -> Result<Vec<Entrant>, BenchError> {
     let bytes = bench.scale().log_bytes.min(COLD);
     let mut entrants = Vec::new();
-    for backend in bench.file_backends()? {
+    for backend in bench.unmapped_backends()? {
         let name = backend.name().to_owned();
         // The log shared by the other scenarios may be mapped, and mapped pages cannot be evicted.
         let filled = Arc::new(Filled::new(backend, Medium::File, bench.dir(), bytes)?);

@@ -176,10 +176,18 @@ fn one_and_many(
     Ok(entrants)
 }
 
+/// Returns the backends to measure. The bare files of [`Spread::All`] have no maps, so they would flatter `mmap`.
+fn backends_for(bench: &Bench, spread: Spread) -> Result<Vec<Arc<dyn Backend>>, BenchError> {
+    match spread {
+        Spread::Few => bench.file_backends(),
+        Spread::All => bench.unmapped_backends(),
+    }
+}
+
 fn partitions_of(bench: &Bench, spread: Spread) -> Result<Vec<Entrant>, BenchError> {
     let (parent, cap) = (bench.dir(), bench.scale().file_cap);
     let mut backends = Vec::new();
-    for backend in bench.file_backends()? {
+    for backend in backends_for(bench, spread)? {
         // Direct writes are not comparable with a page-cache reference, and 10,000 preallocations can fill the disk.
         if spread == Spread::Few
             || (!filled::is_direct(&backend, parent)? && initial_preallocation(&backend, parent)? == 0)
@@ -447,7 +455,7 @@ fn read_from(log: &Log, offset: Offset) -> Result<Vec<u8>, BenchError> {
 }
 
 fn segments_of(bench: &Bench, spread: Spread) -> Result<Vec<Entrant>, BenchError> {
-    let backends = bench.file_backends()?;
+    let backends = backends_for(bench, spread)?;
     let many = many_files(bench, &backends)?;
     // A reference shares its log with the next candidate, which is the first backend.
     let mut shared = None;

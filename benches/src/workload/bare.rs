@@ -1,7 +1,7 @@
 //! The bare loop: checks a batch's CRC, assigns its offset and writes it, with no log, index or group commit.
 //!
 //! It uses the same techniques as kseg: preallocation, zeroing in the background, one write for all batches of a sync,
-//! several writes in flight, and registered files and buffers.
+//! several writes in flight, memory maps, and registered files and buffers.
 
 use std::collections::VecDeque;
 use std::fs::File;
@@ -22,6 +22,7 @@ use super::partition::{Opener, Partition};
 use super::source::{Source, assign_offset};
 use crate::error::{BenchError, expect};
 use crate::filled::segment_file;
+use crate::mapped::MapAhead;
 use crate::reference::{crc_is_right, wrong_crc};
 
 /// The most buffers in one vectored write (`IOV_MAX`).
@@ -54,6 +55,7 @@ struct State {
     drained: u64,
     written_back: u64,
     reserved: u64,
+    map: MapAhead,
     zeroing: Option<RemoteHandle<Result<u64, IoError>>>,
     in_flight: VecDeque<(Ticket, u64)>,
 }
@@ -111,6 +113,11 @@ impl BareFile {
         &self.path
     }
 
+    /// Returns the number of bytes that have been passed to the backend.
+    pub(super) fn written(&self) -> u64 {
+        self.state.lock().written
+    }
+
     fn reserve(&self, state: &mut State) -> Result<(), BenchError> {
         let needed = state.end.next_multiple_of(self.block as u64);
         let (step, how) = match self.plan.space {
@@ -153,6 +160,10 @@ impl BareFile {
     fn write(&self, state: &mut State, data: Gather) -> Result<(), BenchError> {
         let (at, len) = (state.written, data.len());
         state.written += len;
+        if !self.frequent_syncs && len < u64::from(self.plan.prepare_below) {
+            state.map.prepare(&*self.raw, at..at + len)?;
+        }
+
         if let (Some(file), Gather::One(bytes)) = (&self.plain, &data) {
             file.write_all_at(bytes, at).map_err(BenchError::io("write", &self.path))?;
         } else {
@@ -247,6 +258,7 @@ impl Partition for BareFile {
             self.write_pending(state)?;
         }
         state.drained = state.end;
+        state.map.restart(state.end);
         state.wait_for_writes(0)
     }
 

@@ -14,6 +14,7 @@ use super::{bare, log, replay};
 use crate::bench::Bench;
 use crate::contest::{Entrant, Unit};
 use crate::error::BenchError;
+use crate::mapped::{COPIED_BELOW, is_mmap};
 use crate::medium::Medium;
 use crate::scenario::Scenario;
 
@@ -58,8 +59,9 @@ impl Job {
 
     /// Returns the continuous form of the job, if `bench` runs workloads continuously.
     fn load(&self, bench: &Bench) -> Option<Load> {
-        let subject = if bench.uses_store() { Subject::Store } else { Subject::Log };
-        bench.is_continuous().then(|| Load::new(subject, Lane::of(self.clone())))
+        let uses_store = bench.uses_store() || self.has_reads();
+        let subject = if uses_store { Subject::Store } else { Subject::Log };
+        (uses_store || bench.is_continuous()).then(|| Load::new(subject, Lane::of(self.clone())))
     }
 
     /// Returns a scenario whose candidates come from `make`, usually [`Job::candidates`].
@@ -111,6 +113,10 @@ impl Job {
             if medium == Medium::Memory && self.unit() != Unit::Bytes {
                 continue;
             }
+            // `mmap` cannot zero a given size ahead.
+            if is_mmap(&name) && self.prepared.is_some_and(|prepared| prepared.zeroed) {
+                continue;
+            }
             let backend =
                 self.prepared.map_or(Ok(backend.clone()), |prepared| prepared.apply(backend, bench))?;
             let spec = match medium {
@@ -137,7 +143,9 @@ impl Job {
             });
         }
         if entrants.is_empty() {
-            return Err(BenchError::Unsuited("none of the backends stores its data in files".to_owned()));
+            return Err(BenchError::Unsuited(
+                "none of the backends stores its data in files in the way that it needs".to_owned(),
+            ));
         }
         Ok(entrants)
     }
@@ -200,6 +208,10 @@ impl Job {
             }
             // A ring only helps with several writes in flight.
             Cache::Direct => preferred.engine = if small_syncs { Engine::Std } else { Engine::Uring },
+            Cache::Buffered
+                if spec.engine == Engine::Mmap
+                    && !self.is_durable()
+                    && shared.source.smallest() < COPIED_BELOW => {}
             Cache::Buffered if batch < inline => preferred.engine = Engine::Std,
             _ => {}
         }

@@ -21,6 +21,7 @@ use super::spec::{SyncPolicy, Workload};
 use super::verify::{Totals, verify};
 use crate::contest::{Latency, Slice, Unit, Watch, Work};
 use crate::details::{Details, Recorder};
+use crate::device::{DeviceMeter, DeviceWork};
 use crate::error::BenchError;
 use crate::usage::page_cache_bytes;
 
@@ -51,11 +52,17 @@ struct Measurement {
     watch: Watch,
     produced: Produced,
     cache_growth: Option<u64>,
+    device: DeviceWork,
 }
 
 impl Measurement {
     fn new(time: Duration) -> Measurement {
-        Measurement { watch: Watch::new(time), produced: Produced::default(), cache_growth: Some(0) }
+        Measurement {
+            watch: Watch::new(time),
+            produced: Produced::default(),
+            cache_growth: Some(0),
+            device: DeviceWork::ZERO,
+        }
     }
 }
 
@@ -124,6 +131,7 @@ impl Driver {
         self.with_partitions(partitions, |partitions| {
             let mut totals = self.warm_up(&partitions)?;
             let first = if self.job.readers > 0 { totals.batches as usize } else { self.position };
+            let device = DeviceMeter::start(&self.shared.dir);
             let cached = page_cache_bytes();
             let mut produced = Produced::default();
             let close = |partitions: Vec<Box<dyn Partition>>, synced| {
@@ -136,6 +144,7 @@ impl Driver {
             } else {
                 close(partitions, true)?;
             }
+            into.device.add(device.stop());
             let growth = page_cache_bytes().zip(cached).map(|(after, before)| after.saturating_sub(before));
             into.cache_growth = into.cache_growth.zip(growth).map(|(sum, growth)| sum + growth);
             totals.merge(produced.totals);
@@ -305,7 +314,7 @@ impl Work for Driver {
                 }
             }
         }
-        let Measurement { watch, mut produced, cache_growth } = measurement;
+        let Measurement { watch, mut produced, cache_growth, device } = measurement;
         let mut slice = watch.stop();
         // The floor keeps CPU ratios finite if a spinning producer was preempted.
         slice.cpu_seconds = (slice.cpu_seconds - produced.pacing_cpu.as_secs_f64()).max(1e-6);
@@ -317,6 +326,7 @@ impl Work for Driver {
             cache_growth,
             &produced.latencies,
         );
+        self.recorder.record_device(produced.totals.bytes, device);
         Ok(slice)
     }
 

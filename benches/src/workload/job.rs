@@ -13,6 +13,7 @@ use super::with_space::WithSpace;
 use crate::bench::{Bench, Scale};
 use crate::contest::Unit;
 use crate::error::BenchError;
+use crate::mapped::COPIED_BELOW;
 use crate::scenario::Category;
 
 /// The highest rates assumed for estimating disk use: commits per second of one producer, and bytes per second.
@@ -94,6 +95,16 @@ impl Job {
         self.workload.sync == SyncPolicy::EveryAppend
     }
 
+    pub(super) fn has_reads(&self) -> bool {
+        self.workload.read_percent > 0
+    }
+
+    /// Returns whether `mmap` can use its maps for the appends or the reads.
+    pub(super) fn suits_maps(&self) -> Result<bool, BenchError> {
+        let has_small_appends = !self.is_durable() && self.source()?.smallest() < COPIED_BELOW;
+        Ok(has_small_appends || self.has_reads())
+    }
+
     pub(super) fn unit(&self) -> Unit {
         match self.workload.rate {
             Some(_) => Unit::Arrivals,
@@ -163,6 +174,9 @@ impl Job {
             Some(count(producers, if self.tasks { "async task" } else { "producer" })),
             Some(count(partitions, "partition")),
             (self.readers > 0).then(|| count(self.readers, "tailing reader")),
+            self.has_reads().then(|| {
+                format!("{} % reads at depth {}", self.workload.read_percent, self.workload.read_depth)
+            }),
             rate.map(|rate| format!("{rate} arrivals per second")),
             Some(match sync {
                 SyncPolicy::Never => "no sync".to_owned(),

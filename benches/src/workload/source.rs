@@ -51,6 +51,10 @@ impl Source {
         self.0.iter().map(Bytes::len).sum::<usize>() / self.len()
     }
 
+    pub(super) fn smallest(&self) -> usize {
+        self.0.iter().map(Bytes::len).min().unwrap_or(0)
+    }
+
     pub(super) fn largest(&self) -> usize {
         self.0.iter().map(Bytes::len).max().unwrap_or(0)
     }

@@ -34,6 +34,12 @@ pub struct Workload {
     pub rate: Option<f64>,
     /// A partition directory to take the batches from. If set, the sizes and the codec are not used.
     pub replay: Option<PathBuf>,
+    /// The percentage of a producer's operations that read one random record, at most 99. Default: 0.
+    ///
+    /// The other operations each append a batch. A workload with reads always runs through a store.
+    pub read_percent: usize,
+    /// The number of reads that a producer starts together, at most 1,024. Default: 1, which is a blocking read.
+    pub read_depth: usize,
 }
 
 impl Default for Workload {
@@ -47,6 +53,8 @@ impl Default for Workload {
             sync: SyncPolicy::AtEnd,
             rate: None,
             replay: None,
+            read_percent: 0,
+            read_depth: 1,
         }
     }
 }
@@ -58,11 +66,16 @@ impl Workload {
             ("the record size in bytes, which the batch size limits,", self.record_bytes, self.batch_bytes),
             ("the number of producers", self.producers, 4096),
             ("the number of partitions", self.partitions, 4096),
+            ("the read depth", self.read_depth, 1024),
         ];
         for (what, value, max) in ranges {
             if !(1..=max).contains(&value) {
                 return Err(BenchError::Asked(format!("{what} must be between 1 and {max}, not {value}")));
             }
+        }
+        if self.read_percent > 99 {
+            let message = format!("the share of reads must be between 0 and 99 %, not {}", self.read_percent);
+            return Err(BenchError::Asked(message));
         }
         if let SyncPolicy::Interval(interval) = self.sync
             && !(Duration::from_millis(1)..=MAX_SYNC_INTERVAL).contains(&interval)
@@ -149,6 +162,8 @@ mod tests {
         let base = Workload::default;
         let cases = [
             (Workload { producers: 0, ..base() }, "producers"),
+            (Workload { read_percent: 100, ..base() }, "share of reads"),
+            (Workload { read_depth: 0, ..base() }, "read depth"),
             (Workload { record_bytes: 1 << 20, ..base() }, "record size"),
             (Workload { rate: Some(f64::NAN), ..base() }, "rate"),
             (Workload { sync: SyncPolicy::Interval(Duration::ZERO), ..base() }, "interval"),

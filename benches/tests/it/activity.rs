@@ -106,3 +106,25 @@ fn concurrent_reads_from_memory_are_not_reported_as_cold() {
 
     assert!(printed.contains("of 8388608 bytes came from a device"), "{printed}");
 }
+
+#[test]
+fn the_work_of_the_device_is_reported_exactly_if_there_is_one() {
+    let on_disk = tempfile::tempdir_in(env!("CARGO_TARGET_TMPDIR")).unwrap();
+    for dir in [on_disk, scratch()] {
+        let device = rustix::fs::stat(dir.path()).unwrap().st_dev;
+        let stat = format!("/sys/dev/block/{}:{}/stat", rustix::fs::major(device), rustix::fs::minor(device));
+        let has_device = fs::exists(stat).unwrap();
+        let flags =
+            "--scenarios durable-1,append-durable-4k,small-appends --backends std --rounds 1 --seconds 0.001";
+
+        let done = Finished::run(&format!("{flags} --dir {}", dir.path().display()), &[]);
+
+        for row in done.json()["scenarios"].as_array().unwrap() {
+            let written =
+                row["measured"]["entrants"][0]["details"]["device_bytes_per_byte"]["median"].as_f64();
+            assert_eq!(written.map(|ratio| ratio >= 1.0), has_device.then_some(true), "{}", row["scenario"]);
+        }
+        assert_eq!(done.printed.contains("Device flushes"), has_device);
+        assert_eq!(done.file("report.csv").contains("device_flushes_per_gib"), has_device);
+    }
+}

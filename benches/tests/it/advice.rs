@@ -106,3 +106,37 @@ fn the_concurrent_rows_say_how_their_columns_differ() {
         }
     }
 }
+
+#[test]
+fn a_tie_never_selects_mmap() {
+    for rates in [[100; 6], [120, 120, 120, 120, 120, 99], [200, 180, 30, 220, 60, 170]] {
+        let run = with_rates("small", &[("mmap", rates), (DEFAULT, [10; 6]), ("uring+direct", [100; 6])]);
+
+        let json = Finished::render(&run, "").json();
+
+        assert_eq!(json["recommendation"]["backend"], "uring+direct");
+        assert_eq!(json["recommendations"][0]["backend"], "uring+direct");
+        assert_eq!(json["recommendation"]["exceptions"], json!([]));
+    }
+}
+
+#[test]
+fn all_advice_to_use_mmap_warns_of_sigbus() {
+    let won = with_rates("small", &[(DEFAULT, [100; 6]), ("mmap", [200; 6])]);
+    let mut excepted = with_rates("mixed", &[(DEFAULT, [100; 6]), ("mmap", [100; 6])]);
+    excepted["scenarios"].as_array_mut().unwrap().push(won["scenarios"][0].clone());
+
+    for (run, backend, field) in [(won, "mmap", "evidence"), (excepted, DEFAULT, "exceptions")] {
+        let done = Finished::render(&run, "");
+
+        let json = done.json();
+        assert_eq!(json["recommendation"]["backend"], backend);
+        assert!(json["recommendation"][field].to_string().contains("SIGBUS"));
+        for advice in json["recommendations"].as_array().unwrap() {
+            assert_eq!(advice.to_string().contains("SIGBUS"), advice["backend"] == "mmap");
+        }
+        for report in [done.printed.clone(), done.file("report.html"), done.file("figures.md")] {
+            assert_eq!(report.matches("SIGBUS").count(), 2, "below the table and in the advice: {report}");
+        }
+    }
+}

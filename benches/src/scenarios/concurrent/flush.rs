@@ -96,7 +96,7 @@ fn with_partitions(
     Ok(Box::new(OnStore {
         store,
         partitions,
-        values: Values::new(),
+        values: Values::new(VALUE_BYTES),
         progress: Progress::default(),
         _dir: StoreDir(dir),
     }))
@@ -142,7 +142,7 @@ pub(super) fn bare(backend: &Arc<dyn Backend>, bench: &Bench) -> Result<Box<dyn 
     let dir = ScratchDir::new(backend, bench.dir())?;
     let create = |index: usize| appender(backend.open(&dir.join(index.to_string()), OpenHow::CreateNew)?, 0);
     let files = (0..partitions(bench)).map(create).collect::<Result<_, _>>()?;
-    Ok(Box::new(Bare { files, values: Values::new(), progress: Progress::default(), _dir: dir }))
+    Ok(Box::new(Bare { files, values: Values::new(VALUE_BYTES), progress: Progress::default(), _dir: dir }))
 }
 
 impl Passes for Bare {

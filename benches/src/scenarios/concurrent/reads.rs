@@ -61,7 +61,7 @@ pub(super) fn on_store(backend: &Arc<dyn Backend>, bench: &Bench) -> Result<Box<
     let partition =
         store.topic_with("t", TopicConfig::new().durability(Durability::Buffered))?.partition(0)?;
 
-    let mut values = Values::new();
+    let mut values = Values::new(VALUE_BYTES);
     for offset in 0..records(bench) {
         // The flush reports a failure.
         drop(partition.append(Record::new(values.get(offset)))?);
@@ -105,7 +105,7 @@ pub(super) fn bare(backend: &Arc<dyn Backend>, bench: &Bench) -> Result<Box<dyn 
     let dir = ScratchDir::new(backend, bench.dir())?;
     let file = backend.open(&segment_file(dir.path(), 0, "log"), OpenHow::CreateNew)?;
 
-    let mut values = Values::new();
+    let mut values = Values::new(VALUE_BYTES);
     for number in 0..records(bench) {
         write_all(&*file, number * VALUE_BYTES as u64, Bytes::copy_from_slice(values.get(number)).into())?;
     }

@@ -7,11 +7,13 @@ use std::sync::{Arc, OnceLock};
 
 use bytes::BytesMut;
 use futures::executor::ThreadPool;
+use futures::future::LocalBoxFuture;
+use kseg_format::BATCH_OVERHEAD;
 use kseg_io_backends::Backend;
 use parking_lot::{Condvar, Mutex};
 
 use super::load::Topic;
-use super::topics::{IDLE, Topics};
+use super::topics::{IDLE, Lookup, Topics};
 use crate::error::{BenchError, expect};
 use crate::filled::segment_file;
 use crate::reference::{crc_is_right, wrong_crc};
@@ -36,6 +38,7 @@ pub(super) struct BareTopics {
 struct BareLane {
     source: Source,
     is_durable: bool,
+    has_reads: bool,
     segment_bytes: u64,
     retention_bytes: u64,
     partitions: Vec<Partition>,
@@ -62,6 +65,8 @@ struct Segment {
     file: Arc<BareFile>,
     first_batch: u64,
     size: u64,
+    /// The position of each batch and its index in the source, if the workload has reads.
+    batches: Vec<(u32, u32)>,
 }
 
 impl BareTopics {
@@ -72,8 +77,15 @@ impl BareTopics {
         for Topic { lane, dirs, segment_bytes, retention_bytes, source, .. } in topics {
             let (segment_bytes, retention_bytes) = (*segment_bytes, *retention_bytes);
             let (source, is_durable) = (source.clone(), lane.job.is_durable());
-            let mut lane =
-                BareLane { source, is_durable, segment_bytes, retention_bytes, partitions: Vec::new() };
+            let has_reads = lane.job.has_reads();
+            let mut lane = BareLane {
+                source,
+                is_durable,
+                has_reads,
+                segment_bytes,
+                retention_bytes,
+                partitions: Vec::new(),
+            };
             for dir in dirs {
                 backend.names().create_dir_all(dir)?;
                 let (state, appended, syncing) = Default::default();
@@ -97,12 +109,34 @@ impl BareTopics {
         if lane.is_durable && lane.source.largest() <= SMALL_BATCH {
             file.zero_ahead_by(ZEROED);
         }
-        state.segments.push_back(Segment { file: Arc::new(file), first_batch: state.batches, size: 0 });
+        state.segments.push_back(Segment {
+            file: Arc::new(file),
+            first_batch: state.batches,
+            size: 0,
+            batches: Vec::new(),
+        });
         Ok(self.backend.names().sync_dir(&partition.dir)?)
     }
 }
 
 impl Partition {
+    /// Returns the file, the position and the source index of the retained batch that `choice` selects.
+    fn locate(&self, choice: u64) -> (Arc<BareFile>, u64, usize) {
+        let state = self.state.lock();
+        let last = state.segments.back().expect("a partition has a segment");
+        // Durable batches of other producers may still wait for their write.
+        let written = last.file.written();
+        let readable = last.batches.iter().rposition(|&(position, _)| u64::from(position) < written);
+        let end = last.first_batch + readable.map_or(0, |index| index as u64 + 1);
+
+        let first = state.segments[0].first_batch;
+        let number = first + choice % (end - first);
+        let segment =
+            &state.segments[state.segments.partition_point(|segment| segment.first_batch <= number) - 1];
+        let (position, index) = segment.batches[(number - segment.first_batch) as usize];
+        (Arc::clone(&segment.file), position.into(), index as usize)
+    }
+
     /// Makes the batches so far durable. The first waiter syncs for all, and its error fails the run.
     fn sync(&self) -> Result<(), BenchError> {
         let mut state = self.state.lock();
@@ -143,7 +177,8 @@ impl Topics for BareTopics {
     ) -> Result<(), BenchError> {
         let lane = &self.lanes[lane];
         let partition = &lane.partitions[partition];
-        for batch in batches.map(|index| lane.source.get(index)) {
+        for index in batches {
+            let batch = lane.source.get(index);
             let (copy, size, state) =
                 (BytesMut::from(&batch[..]), batch.len() as u64, &mut *partition.state.lock());
             if state
@@ -155,6 +190,9 @@ impl Topics for BareTopics {
             }
             let last = state.segments.back_mut().expect("a partition has a segment");
             last.file.append(copy)?;
+            if lane.has_reads {
+                last.batches.push((last.size as u32, (index % lane.source.len()) as u32));
+            }
             last.size += size;
             (state.batches, state.next_offset) = (state.batches + 1, state.next_offset + offset_count(batch));
         }
@@ -207,6 +245,28 @@ impl Topics for BareTopics {
                 return Ok(());
             }
         }
+    }
+
+    /// Reads only one record's share of a batch.
+    fn read(&self, lookup: Lookup) -> LocalBoxFuture<'_, Result<(), BenchError>> {
+        Box::pin(async move {
+            let lane = &self.lanes[lookup.lane];
+            let (file, position, index) = lane.partitions[lookup.partition].locate(lookup.choice);
+            let batch = lane.source.get(index);
+            let len = (batch.len() - BATCH_OVERHEAD).div_ceil(offset_count(batch) as usize);
+            let at = position + BATCH_OVERHEAD as u64;
+            let expected = &batch[BATCH_OVERHEAD..][..len];
+
+            let is_right = if lookup.blocks {
+                let mut found = vec![0; len];
+                let count = file.raw.read_at(&mut found, at)?;
+                found[..count] == *expected
+            } else {
+                let found = Arc::clone(&file.raw).start_read(at, len).await.into_bytes()?;
+                found == expected
+            };
+            expect("the number of wrong records returned by a read", 0, u64::from(!is_right))
+        })
     }
 
     fn maintain(&self) -> Result<(), BenchError> {

@@ -3,15 +3,14 @@
 use std::sync::Arc;
 
 use kseg_io_backends::Backend;
-use kseg_store::StoreBuilder;
 
 use super::load::Load;
 use super::run::Continuous;
 use crate::bench::Bench;
 use crate::contest::Entrant;
 use crate::error::BenchError;
+use crate::mapped::reference_backend;
 use crate::scenario::Scenario;
-use crate::workload::job::unsuited;
 
 impl Load {
     /// Returns a candidate without a reference.
@@ -36,7 +35,7 @@ impl Load {
             reference,
             ..self.entrant(backend.name(), backend, bench)
         };
-        let tuned = kseg_io_backends::open(StoreBuilder::DEFAULT_BACKEND).map_err(unsuited)?;
+        let tuned = reference_backend(backends, self.lanes[0].job.suits_maps()?)?;
         Ok(backends.iter().map(entrant).chain([self.bare().entrant("bare loop", &tuned, bench)]).collect())
     }
 

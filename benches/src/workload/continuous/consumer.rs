@@ -47,7 +47,7 @@ pub(super) fn catch_up(run: &Writer<'_>, batches: usize) -> Result<Written, Benc
             evict(&run.topic.dirs[0])?;
         }
     }
-    Ok(Written { batches: vec![(0, 0..batches)], elapsed: last })
+    Ok(Written { batches: vec![(0, 0..batches)], elapsed: last, read_ns: None })
 }
 
 /// Follows the producer `run`. Returns the p99 in microseconds of the time from a batch's due time to its delivery.

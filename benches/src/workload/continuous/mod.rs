@@ -6,6 +6,7 @@ mod consumer;
 mod load;
 mod logs;
 mod monitor;
+mod reads;
 mod run;
 mod settle;
 mod store;

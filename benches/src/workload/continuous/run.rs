@@ -20,6 +20,7 @@ use super::{consumer, monitor, settle, verify};
 use crate::bench::Bench;
 use crate::contest::{Latency, Slice, Unit, Work};
 use crate::details::{Details, Recorder};
+use crate::device::{DeviceMeter, DeviceWork};
 use crate::error::BenchError;
 use crate::series::{Point, Series};
 use crate::usage::{Meter, Usage};
@@ -44,6 +45,7 @@ struct Recording {
     timelines: Vec<Timeline>,
     written: Vec<Vec<Written>>,
     usage: Usage,
+    device: DeviceWork,
 }
 
 impl Continuous {
@@ -62,6 +64,10 @@ impl Continuous {
         let usage = recording.usage;
         let bytes =
             recording.timelines.iter().flat_map(|timeline| &timeline.steps).map(|step| step.bytes).sum();
+        self.recorder.record_device(bytes, recording.device);
+        for written in &mut recording.written[0] {
+            self.recorder.record_reads(written.read_ns.take());
+        }
         let (series, slices) = recording.summarise(&layout, schedule);
 
         let cpu_seconds_per_gib = |points: &[Point]| {
@@ -125,6 +131,7 @@ impl Continuous {
         };
         let tail = |lane| consumer::tail(&writer(lane, 0), schedule).inspect_err(fail);
         let no_thread = |error| BenchError::io("start a thread for", &self.dir)(error);
+        let device = DeviceMeter::start(&self.dir);
         let meter = Meter::start();
         let (series, written) = thread::scope(|scope| {
             let (rolled, rolls) = mpsc::sync_channel(1);
@@ -149,6 +156,7 @@ impl Continuous {
             join(maintenance).map(|()| (series, written))
         })?;
         let usage = meter.stop();
+        let device = device.stop();
         if stopped() {
             return Err(BenchError::Stopped);
         }
@@ -157,6 +165,7 @@ impl Continuous {
             timelines: timelines.into_iter().map(Mutex::into_inner).collect(),
             written,
             usage,
+            device,
         })
     }
 }

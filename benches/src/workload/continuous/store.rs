@@ -1,16 +1,20 @@
 //! A store as the subject of a continuous run.
 
+mod lookups;
+
 use std::ops::Range;
 use std::path::Path;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 
+use futures::future::LocalBoxFuture;
 use kseg_format::Batch;
 use kseg_io_backends::Backend;
 use kseg_store::{Durability, Partition, Record, Store, TopicConfig};
 
+use self::lookups::Lookups;
 use super::load::{KEYS, Topic};
-use super::topics::{IDLE, Topics};
+use super::topics::{IDLE, Lookup, Topics};
 use crate::error::BenchError;
 use crate::workload::source::Source;
 use crate::workload::spec::{MAX_BATCH_BYTES, SyncPolicy};
@@ -28,6 +32,7 @@ struct StoreLane {
     values: Vec<Vec<Vec<u8>>>,
     /// The number of records appended, if the topic is compacted. A record's key is its offset modulo [`KEYS`].
     keyed: Option<AtomicU64>,
+    lookups: Option<Lookups>,
 }
 
 /// Returns the record values of each batch of `source`. A null value becomes an empty one.
@@ -69,9 +74,11 @@ impl StoreTopics {
             } else {
                 config.retention_bytes(topic.retention_bytes)
             };
+            let values = values(&topic.source)?;
             lanes.push(StoreLane {
                 partitions: store.topic_with(&topic.name, config)?.partitions(),
-                values: values(&topic.source)?,
+                lookups: topic.lane.job.has_reads().then(|| Lookups::new(workload, values.concat())),
+                values,
                 keyed: compacted.then(AtomicU64::default),
             });
         }
@@ -90,7 +97,7 @@ impl Topics for StoreTopics {
         batches: Range<usize>,
         durable: bool,
     ) -> Result<(), BenchError> {
-        let StoreLane { partitions, values, keyed } = &self.lanes[lane];
+        let StoreLane { partitions, values, keyed, lookups } = &self.lanes[lane];
         let mut last = None;
         for value in batches.flat_map(|index| &values[index % values.len()]) {
             // Relaxed: a compacted topic has one writer.
@@ -103,8 +110,11 @@ impl Topics for StoreTopics {
             })?);
         }
         // A failed write also fails all later records, so the last acknowledgement covers the others.
-        if let Some(ack) = last.filter(|_| durable) {
-            ack.wait()?;
+        if let Some(ack) = last.filter(|_| durable || lookups.is_some()) {
+            let offset = ack.wait()?;
+            if let Some(lookups) = lookups {
+                lookups.acknowledge(partition, offset);
+            }
         }
         Ok(())
     }
@@ -148,6 +158,12 @@ impl Topics for StoreTopics {
                 }
             }
         }
+    }
+
+    fn read(&self, lookup: Lookup) -> LocalBoxFuture<'_, Result<(), BenchError>> {
+        let lane = &self.lanes[lookup.lane];
+        let lookups = lane.lookups.as_ref().expect("the workload has reads");
+        Box::pin(lookups.read(&lane.partitions[lookup.partition], lookup))
     }
 
     fn maintain(&self) -> Result<(), BenchError> {

@@ -2,10 +2,23 @@
 
 use std::ops::Range;
 
+use futures::future::LocalBoxFuture;
+
 use crate::error::BenchError;
 
 /// The longest time for which a consumer waits before it checks whether the run has ended.
 pub(super) const IDLE: std::time::Duration = std::time::Duration::from_millis(10);
+
+/// A read of one record from a partition that has had an append.
+#[derive(Clone, Copy)]
+pub(super) struct Lookup {
+    pub(super) lane: usize,
+    pub(super) partition: usize,
+    /// A random number that selects one of the retained records.
+    pub(super) choice: u64,
+    /// Whether it may block the thread, because no other read is in flight.
+    pub(super) blocks: bool,
+}
 
 /// The open topics of a run, addressed by the indexes of their lane and partition.
 pub(super) trait Topics: Sync {
@@ -33,6 +46,11 @@ pub(super) trait Topics: Sync {
         _each: &mut dyn FnMut(Option<u64>) -> bool,
     ) -> Result<(), BenchError> {
         Err(BenchError::Unsuited("consumers need a store".to_owned()))
+    }
+
+    /// Reads one record and verifies it.
+    fn read(&self, _lookup: Lookup) -> LocalBoxFuture<'_, Result<(), BenchError>> {
+        Box::pin(async { Err(BenchError::Unsuited("reads need a store".to_owned())) })
     }
 
     /// Applies retention and compaction.

@@ -3,9 +3,11 @@
 use std::ops::Range;
 use std::time::{Duration, Instant};
 
+use hdrhistogram::Histogram;
 use parking_lot::Mutex;
 
 use super::load::Topic;
+use super::reads::Reads;
 use super::timeline::Timeline;
 use super::topics::Topics;
 use crate::error::BenchError;
@@ -32,6 +34,8 @@ pub(super) struct Written {
     pub(super) batches: Vec<(usize, Range<usize>)>,
     /// The time from the start until its final sync had completed.
     pub(super) elapsed: Duration,
+    /// The latencies of its reads.
+    pub(super) read_ns: Option<Histogram<u64>>,
 }
 
 impl Writer<'_> {
@@ -43,6 +47,7 @@ impl Writer<'_> {
         let own = (self.producer % partitions..partitions).step_by(producers);
         let mut batches: Vec<_> = own.map(|partition| (partition, first..first)).collect();
         let (mut done, mut synced, mut last_sync) = (0, 0, Duration::ZERO);
+        let mut reads = Reads::of(&self.topic.lane.job.workload, self.producer);
         while let Some(begin) = self.wait_for(done) {
             let durable = sync == SyncPolicy::EveryAppend;
             // One sync serves all batches that have queued.
@@ -70,13 +75,22 @@ impl Writer<'_> {
                 let latency = now.saturating_sub(self.due(number).unwrap_or(begin));
                 timeline.record(now, latency, source.get(index).len() as u64);
             }
+            drop(timeline);
             done += count;
+
+            if let Some(reads) = &mut reads {
+                reads.catch_up(self.topics, self.lane, batches[turn].0, done, false)?;
+            }
         }
+        if let Some(reads) = &mut reads {
+            reads.catch_up(self.topics, self.lane, batches[0].0, done, true)?;
+        }
+
         self.record_backlog(done);
         if sync != SyncPolicy::Never {
             self.sync(batches.iter().map(|(partition, _)| *partition))?;
         }
-        Ok(Written { batches, elapsed: self.start.elapsed() })
+        Ok(Written { batches, elapsed: self.start.elapsed(), read_ns: reads.map(|reads| reads.latency_ns) })
     }
 
     fn sync(&self, mut partitions: impl Iterator<Item = usize>) -> Result<(), BenchError> {

@@ -1,0 +1,166 @@
+//! Candidates that repeat one step on a store or on bare files.
+
+use std::path::PathBuf;
+use std::sync::Arc;
+use std::time::{Duration, Instant};
+
+use kseg_io_backends::Backend;
+
+use crate::bench::{Bench, Scale};
+use crate::contest::{Entrant, Slice, Watch, Work};
+use crate::details::{Details, Recorder};
+use crate::device::DeviceMeter;
+use crate::environment::require_device_reads;
+use crate::error::BenchError;
+use crate::mapped::reference_backend;
+use crate::usage::Meter;
+
+/// The properties of a workload that all candidates share.
+#[derive(Clone, Copy)]
+pub(super) struct Shape {
+    pub(super) value_bytes: usize,
+    /// Whether `mmap` uses its maps for it.
+    pub(super) suits_maps: bool,
+}
+
+/// The files of one candidate, and a step that is repeated on them.
+pub(super) trait Passes {
+    /// Returns whether a pass must read its records from the device.
+    fn is_cold(&self) -> bool {
+        false
+    }
+
+    /// Does the untimed work before a pass.
+    fn prepare(&mut self) -> Result<(), BenchError> {
+        Ok(())
+    }
+
+    /// Runs the timed step, and returns the number of records.
+    fn pass(&mut self) -> Result<u64, BenchError>;
+
+    /// Does the timed work after the last pass of a slice.
+    fn finish(&mut self) -> Result<(), BenchError> {
+        Ok(())
+    }
+
+    /// Checks the results of the passes since the last call, unless they have done so themselves.
+    fn verify(&mut self) -> Result<(), BenchError> {
+        Ok(())
+    }
+}
+
+type Create = fn(&Arc<dyn Backend>, &Bench) -> Result<Box<dyn Passes>, BenchError>;
+
+/// Returns a candidate for each file backend, followed by their bare loop.
+pub(super) fn entrants(
+    bench: &Bench,
+    shape: Shape,
+    on_store: Create,
+    bare: Create,
+) -> Result<Vec<Entrant>, BenchError> {
+    let entrant = |name: &str, reference, passes| Entrant {
+        name: name.to_owned(),
+        reference,
+        goal: None,
+        work: Box::new(Repeated {
+            passes,
+            value_bytes: shape.value_bytes as u64,
+            dir: bench.dir().to_owned(),
+            only_verifies: bench.scale() == Scale::TINY,
+            recorder: Recorder::default(),
+        }),
+    };
+
+    let backends = bench.file_backends()?;
+    let mut entrants = Vec::new();
+    let start = Instant::now();
+    for backend in &backends {
+        entrants.push(entrant(backend.name(), Some(backends.len()), on_store(backend, bench)?));
+
+        // On a slow disk, creating and removing the files of all candidates can take minutes.
+        let spent = start.elapsed();
+        let set_up = spent * (backends.len() as u32 + 1) / entrants.len() as u32;
+        bench.deadline.require(set_up - spent + set_up.max(bench.clean_up_time))?;
+    }
+
+    let reference = reference_backend(&backends, shape.suits_maps)?;
+    entrants.push(entrant("bare loop", None, bare(&reference, bench)?));
+    Ok(entrants)
+}
+
+struct Repeated {
+    passes: Box<dyn Passes>,
+    value_bytes: u64,
+    dir: PathBuf,
+    /// Whether the figures are unused, so that any file system will do.
+    only_verifies: bool,
+    recorder: Recorder,
+}
+
+impl Work for Repeated {
+    /// Returns the number of records in a pass. Each pass is verified against the expected values.
+    fn check(&mut self) -> Result<u64, BenchError> {
+        Ok(self.slice(Duration::ZERO)?.units)
+    }
+
+    fn slice(&mut self, at_least: Duration) -> Result<Slice, BenchError> {
+        self.passes.prepare()?;
+        let device = DeviceMeter::start(&self.dir);
+        let meter = Meter::start();
+        let mut watch = Watch::new(at_least);
+
+        watch.time(|| self.passes.pass())?;
+        while watch.runs() {
+            self.passes.prepare()?;
+            watch.time(|| self.passes.pass())?;
+        }
+        watch.time(|| self.passes.finish().map(|()| 0))?;
+        let usage = meter.stop();
+        let device = device.stop();
+        let slice = watch.stop();
+
+        self.passes.verify()?;
+        let bytes = slice.units * self.value_bytes;
+        if let Some(from_devices) = usage.device_reads
+            && self.passes.is_cold()
+            && !self.only_verifies
+        {
+            require_device_reads(from_devices, bytes)?;
+        }
+
+        let cpu_seconds_per_gib = slice.cpu_seconds * f64::from(1 << 30) / bytes as f64;
+        self.recorder.record_usage(slice.units, bytes, &[cpu_seconds_per_gib], usage);
+        self.recorder.record_device(bytes, device);
+        Ok(slice)
+    }
+
+    fn take_details(&mut self) -> Option<Details> {
+        Some(std::mem::take(&mut self.recorder).finish())
+    }
+}
+
+/// Incompressible values that each start with their number.
+pub(super) struct Values(Vec<u8>);
+
+impl Values {
+    pub(super) fn new(len: usize) -> Values {
+        Values(crate::payload::Random::new(1).noise(len))
+    }
+
+    pub(super) fn get(&mut self, number: u64) -> &[u8] {
+        self.0[..8].copy_from_slice(&number.to_be_bytes());
+        &self.0
+    }
+
+    /// Fails unless `found` is the value with that number.
+    pub(super) fn check(&mut self, number: u64, found: Option<&[u8]>) -> Result<(), BenchError> {
+        if found == Some(self.get(number)) {
+            return Ok(());
+        }
+        Err(BenchError::Wrong {
+            what: format!("whether record {number} has its value"),
+            expected: 1,
+            found: 0,
+        })
+    }
+}

@@ -1,0 +1,66 @@
+//! The reads that a producer makes between its appends.
+
+use std::time::Instant;
+
+use futures::executor::{block_on, block_on_stream};
+use futures::stream::FuturesUnordered;
+use hdrhistogram::Histogram;
+
+use super::topics::{Lookup, Topics};
+use crate::error::BenchError;
+use crate::payload::Random;
+use crate::workload::spec::Workload;
+
+pub(super) struct Reads {
+    percent: u64,
+    depth: u64,
+    random: Random,
+    /// One value for each completed read.
+    pub(super) latency_ns: Histogram<u64>,
+}
+
+impl Reads {
+    /// Returns `None` if the workload has no reads.
+    pub(super) fn of(workload: &Workload, producer: usize) -> Option<Reads> {
+        (workload.read_percent > 0).then(|| Reads {
+            percent: workload.read_percent as u64,
+            depth: workload.read_depth as u64,
+            random: Random::new(producer as u64),
+            latency_ns: Histogram::new_with_max(u64::MAX, 2).expect("two digits are a valid precision"),
+        })
+    }
+
+    /// Makes the reads that are due after a total of `appends`, in groups of the depth. `is_last` also allows a smaller group.
+    pub(super) fn catch_up(
+        &mut self,
+        topics: &dyn Topics,
+        lane: usize,
+        partition: usize,
+        appends: u64,
+        is_last: bool,
+    ) -> Result<(), BenchError> {
+        let due = appends * self.percent / (100 - self.percent);
+        let smallest_group = if is_last { 1 } else { self.depth };
+        let blocks = self.depth == 1;
+        let timed = |choice| async move {
+            let start = Instant::now();
+            topics.read(Lookup { lane, partition, choice, blocks }).await?;
+            Ok::<_, BenchError>(start.elapsed().as_nanos() as u64)
+        };
+
+        while self.latency_ns.len() + smallest_group <= due {
+            if blocks {
+                let ns = block_on(timed(self.random.next()))?;
+                self.latency_ns.saturating_record(ns);
+                continue;
+            }
+
+            let count = self.depth.min(due - self.latency_ns.len());
+            let group: FuturesUnordered<_> = (0..count).map(|_| timed(self.random.next())).collect();
+            for ns in block_on_stream(group) {
+                self.latency_ns.saturating_record(ns?);
+            }
+        }
+        Ok(())
+    }
+}
