@@ -28,6 +28,14 @@ impl BatchSummary {
     }
 }
 
+/// The entries of both indexes for one batch.
+#[derive(Clone, Copy)]
+struct Entry {
+    last: Offset,
+    position: u32,
+    largest: TimestampOffset,
+}
+
 impl Segment {
     /// Appends complete batches in one write, updates the indexes and returns the position of the first byte
     /// written.
@@ -62,7 +70,7 @@ impl Segment {
             self.open_indexes()?;
         }
         if self.reserved_entries.load(Ordering::Relaxed) == 0 {
-            // Loads the largest timestamp, so that `index_batch` needs no I/O for it after the write.
+            // Loads the largest timestamp, so that `note_batch` needs no I/O for it after the write.
             self.largest()?;
         }
         let first = self.validate(largest, &batches)?;
@@ -77,17 +85,23 @@ impl Segment {
             // Fast path for a single batch: move the buffer instead of sharing it.
             let start = write(batches)?;
             let mut tail = self.tail.lock();
-            self.index_batch(&mut tail, start, first)?;
+            if let Some(entry) = self.note_batch(&mut tail, start, first)? {
+                self.index(&mut tail, &[entry])?;
+            }
             return Ok(start);
         }
         let start = write(batches.clone())?;
         let mut tail = self.tail.lock();
+        let mut entries = Vec::new();
         let mut walk = Batches::new(&batches);
         loop {
             let at = walk.position();
             let Some(batch) = walk.next() else { break };
             let batch = BatchSummary::of(batch.map_err(corrupt(at))?.header());
-            self.index_batch(&mut tail, start + at as u64, batch)?;
+            entries.extend(self.note_batch(&mut tail, start + at as u64, batch)?);
+        }
+        if !entries.is_empty() {
+            self.index(&mut tail, &entries)?;
         }
         Ok(start)
     }
@@ -138,8 +152,13 @@ impl Segment {
         self.next_append.store(NEXT_UNKNOWN, Ordering::Relaxed);
     }
 
-    /// Updates the cached timestamps for a written batch, and adds index entries if they are due.
-    fn index_batch(&self, tail: &mut AppendState, position: u64, batch: BatchSummary) -> Result<()> {
+    /// Updates the cached timestamps for a written batch, and returns its entry if one is due.
+    fn note_batch(
+        &self,
+        tail: &mut AppendState,
+        position: u64,
+        batch: BatchSummary,
+    ) -> Result<Option<Entry>> {
         if position == 0 {
             self.first_timestamp.note(tail, batch.newest);
         }
@@ -149,17 +168,26 @@ impl Segment {
             so_far = TimestampOffset { timestamp: batch.newest, offset: batch.last };
             tail.largest = Some(so_far);
         }
-        if tail.bytes_since_index_entry > u64::from(self.config.index_interval_bytes) {
+
+        let is_due = tail.bytes_since_index_entry > u64::from(self.config.index_interval_bytes);
+        if is_due {
             self.note_batch_size(batch.size);
-            match self.rebuild_if_rejected(self.add_entry(batch.last, position as u32, so_far)) {
-                Ok(()) => tail.bytes_since_index_entry = 0,
-                // The batch is written and the indexes are sparse: the next batch gets the entry.
-                Err(error) if error.is_resource_limit() => {}
-                Err(error) => return Err(error),
-            }
+            tail.bytes_since_index_entry = 0;
         }
         tail.bytes_since_index_entry += batch.size as u64;
-        Ok(())
+        Ok(is_due.then_some(Entry { last: batch.last, position: position as u32, largest: so_far }))
+    }
+
+    /// Adds the entries of one write.
+    fn index(&self, tail: &mut AppendState, entries: &[Entry]) -> Result<()> {
+        match self.rebuild_if_rejected(self.add_entries(entries)) {
+            // The batches are written and the indexes are sparse: the next batch gets an entry.
+            Err(error) if error.is_resource_limit() => {
+                tail.bytes_since_index_entry += u64::from(self.config.index_interval_bytes);
+                Ok(())
+            }
+            added => added,
+        }
     }
 
     /// Allocates disk space for the index entries that `len` bytes of batches may need, plus the final time
@@ -208,20 +236,22 @@ impl Segment {
         }
     }
 
-    /// Adds a batch's entry to each index that is not full.
-    fn add_entry(&self, last: Offset, position: u32, largest: TimestampOffset) -> Result<()> {
+    /// Adds the entries to each index that is not full.
+    fn add_entries(&self, entries: &[Entry]) -> Result<()> {
         let ahead = self.reserved_entries.load(Ordering::Relaxed);
-        self.reserved_entries.store(ahead.saturating_sub(1), Ordering::Relaxed);
-        self.with_room([1, 1], |indexes, offsets, times| {
-            if !offsets.is_full() {
-                indexes.offset.reserve(1)?;
-                offsets.append(last, position).map_err(|e| Error::index(indexes.offset.path(), e))?;
-            }
-            if !times.is_full() {
-                indexes.time.reserve(1)?;
-                times
-                    .maybe_append(largest.timestamp, largest.offset, false)
-                    .map_err(|e| Error::index(indexes.time.path(), e))?;
+        self.reserved_entries.store(ahead.saturating_sub(entries.len() as u64), Ordering::Relaxed);
+        self.with_room([entries.len(); 2], |indexes, offsets, times| {
+            for &Entry { last, position, largest } in entries {
+                if !offsets.is_full() {
+                    indexes.offset.reserve(1)?;
+                    offsets.append(last, position).map_err(|e| Error::index(indexes.offset.path(), e))?;
+                }
+                if !times.is_full() {
+                    indexes.time.reserve(1)?;
+                    times
+                        .maybe_append(largest.timestamp, largest.offset, false)
+                        .map_err(|e| Error::index(indexes.time.path(), e))?;
+                }
             }
             self.fullness.note(offsets, times);
             Ok(())

@@ -43,7 +43,7 @@ pub struct Segment {
     /// close, which is detected when the files are used.
     pub(crate) indexes_open: AtomicBool,
     /// A lower bound on the entries that both indexes can take without allocating disk space. A hint for the
-    /// writer, so Relaxed. `add_entry` checks again, because a reader may have rebuilt the indexes.
+    /// writer, so Relaxed. `add_entries` checks again, because a reader may have rebuilt the indexes.
     pub(crate) reserved_entries: AtomicU64,
     /// Incremented by truncations, so that a reader can detect a concurrent one.
     pub(crate) truncations: AtomicU64,
