@@ -552,7 +552,11 @@ impl Loading<'_> {
             marks.recovery_point = recovery_point.max(log_start).min(log_end.max(log_start));
             marks.durable = recovery_point;
         }
-        let bases: BTreeSet<Offset> = log.segments().as_slice().iter().map(|s| s.base_offset()).collect();
+        let mut bases: BTreeSet<Offset> = log.segments().as_slice().iter().map(|s| s.base_offset()).collect();
+        if self.has_no_producers {
+            // Makes the newest snapshot a stray too. It may be torn, and this recovery has not read it.
+            bases.insert(Offset::new(i64::MAX));
+        }
         // Removing the strays lists the snapshots.
         writer.producers = no_producers(log.producer_expiration_ms);
         log.remove_stray_snapshots(writer, &bases)?;
