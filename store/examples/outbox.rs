@@ -31,7 +31,7 @@ pub(crate) async fn main() -> Result<(), Box<dyn std::error::Error>> {
             let mail = mail?;
             let delivered = mail.offset() % 100 != 0; // Send the mail here.
             if !delivered {
-                transaction.append(&dead, Record::from(&mail))?;
+                transaction.append(&dead, Record::from(&mail).reset_timestamp())?;
             }
             next = mail.offset() + 1;
         }

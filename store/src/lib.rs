@@ -33,6 +33,7 @@ pub use handles::transaction::Transaction;
 pub use kseg_format::Codec;
 pub use kseg_io_backends::Backend;
 pub use open::builder::StoreBuilder;
+pub use read::consumer::{Consumer, ConsumerBatch, ConsumerBuilder};
 pub use read::read_only::{ReadOnlyPartition, ReadOnlyStore, ReadOnlyTopic};
 pub use read::reader::{Reader, RecordRef, StoredRecord};
 pub use read::tail::{RecordStream, Tail};

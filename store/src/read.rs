@@ -1,5 +1,6 @@
 //! Reading records, from an open store or from the files of another process's.
 
+pub(crate) mod consumer;
 pub(crate) mod read_only;
 pub(crate) mod reader;
 pub(crate) mod tail;

@@ -5,10 +5,31 @@ use std::pin::pin;
 use std::sync::Arc;
 pub(crate) use std::sync::atomic::Ordering;
 use std::task::{Context, Poll, Wake, Waker};
+use std::time::Duration;
 
 pub(crate) use imp::{AtomicBool, AtomicU64, AtomicUsize, Mutex, MutexGuard, OnceLock};
 use kseg_io_backends::env;
 pub(crate) use kseg_io_backends::env::{Instant, random, sleep, with_local, yield_now};
+
+/// Polls on this thread until `poll` is ready. It is also called when `timeout` expires, and its flag is set from then on.
+///
+/// In a loom model, only a timeout of zero expires.
+pub(crate) fn poll_with_timeout<T>(
+    timeout: Duration,
+    mut poll: impl FnMut(&mut Context<'_>, bool) -> Poll<T>,
+) -> T {
+    let started = Instant::now();
+    let thread = Arc::new(ThreadWaker(imp::Parker::new()));
+    let waker = Waker::from(Arc::clone(&thread));
+    loop {
+        let left = if cfg!(loom) { timeout } else { timeout.saturating_sub(started.elapsed()) };
+        match poll(&mut Context::from_waker(&waker), left.is_zero()) {
+            Poll::Ready(output) => return output,
+            Poll::Pending if cfg!(loom) || left.is_zero() || timeout == Duration::MAX => thread.0.wait(),
+            Poll::Pending => env::park_timeout(left),
+        }
+    }
+}
 
 /// A mutex for a static table that is never held across a wait. Loom and the simulation do not see it.
 pub(crate) type StaticMutex<T> = parking_lot::Mutex<T>;

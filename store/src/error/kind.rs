@@ -35,7 +35,7 @@ pub enum ErrorKind {
     RecordTooLarge,
     /// See [`Error::InvalidInput`].
     InvalidInput,
-    /// See [`Error::Locked`].
+    /// See [`Error::Locked`]. It is also the kind for a position that another [`Consumer`](crate::Consumer) owns.
     Locked,
     /// See [`Error::Closed`].
     Closed,
@@ -86,6 +86,21 @@ impl fmt::Display for Message {
 }
 
 impl StdError for Message {}
+
+/// Keeps the error as the inner one, and selects the nearest kind.
+impl From<Error> for io::Error {
+    fn from(error: Error) -> io::Error {
+        let kind = match error.kind() {
+            ErrorKind::Corrupt => io::ErrorKind::InvalidData,
+            ErrorKind::DiskFull => io::ErrorKind::StorageFull,
+            ErrorKind::PartitionFull => io::ErrorKind::QuotaExceeded,
+            ErrorKind::InvalidInput | ErrorKind::RecordTooLarge => io::ErrorKind::InvalidInput,
+            ErrorKind::Locked => io::ErrorKind::ResourceBusy,
+            _ => io::ErrorKind::Other,
+        };
+        io::Error::new(kind, error)
+    }
+}
 
 fn kind_of(error: &(dyn StdError + 'static)) -> ErrorKind {
     if let Some(message) = error.downcast_ref::<Message>() {

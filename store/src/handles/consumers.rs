@@ -8,9 +8,9 @@ use kseg_log::store_api::StoreLog;
 
 use crate::handles::store::Shared;
 use crate::tasks::worker::Lane;
-use crate::topics::positions::{TOPIC, create, first_queue};
+use crate::topics::positions::{Access, TOPIC, create, first_queue, pending_save};
 use crate::write::queue::Queue;
-use crate::write::save::Save;
+use crate::write::save::{Interest, Save};
 use crate::{Error, Partition, Result};
 
 const MAX_NAME_BYTES: usize = 255;
@@ -23,9 +23,11 @@ impl Partition {
     ///
     /// # Errors
     /// [`Error::OffsetOutOfRange`] if `next_offset` is above [`end_offset`](Self::end_offset).
-    /// [`Error::InvalidInput`] if `name` is empty or longer than 255 bytes.
+    /// [`Error::InvalidInput`] if `name` is empty or longer than 255 bytes. The kind [`Locked`](crate::ErrorKind::Locked) if a
+    /// [`Consumer`](crate::Consumer) owns the position.
     pub fn save_position(&self, name: &str, next_offset: u64) -> Result<()> {
         let key = self.checked_key(name, next_offset)?;
+        let _lease = self.store.positions.owners.lease(&key, Access::Shared)?;
         if !self.is_durable_below(next_offset) {
             self.log().ensure_durable()?;
         }
@@ -41,6 +43,12 @@ impl Partition {
     /// The same as [`save_position`](Self::save_position).
     pub async fn save_position_async(&self, name: &str, next_offset: u64) -> Result<()> {
         let key = self.checked_key(name, next_offset)?;
+        let _lease = self.store.positions.owners.lease(&key, Access::Shared)?;
+        self.save_leased(key, next_offset).await
+    }
+
+    /// Saves a checked position on which the caller has a lease.
+    pub(crate) async fn save_leased(&self, key: String, next_offset: u64) -> Result<()> {
         if !self.is_durable_below(next_offset) {
             self.log().durability()?.await?;
         }
@@ -57,7 +65,9 @@ impl Partition {
             }
         }
         let append = async {
-            let save = Save::new(&self.store.positions.saved, key.clone(), Some(next_offset));
+            let interest = Interest::default();
+            let save =
+                Save::new(&self.store.positions.saved, key.clone(), Some(next_offset)).watched_by(&interest);
             internal_queue(&self.store).await?.append_save(save).await?.await
         };
         match append.await {
@@ -68,7 +78,10 @@ impl Partition {
         }
     }
 
-    /// Returns the position last saved for the consumer `name`, if any. Does no I/O.
+    /// Returns the position last saved for the consumer `name`, if any.
+    ///
+    /// If a transaction's `Ack` or the future of a save was dropped and its commit is still running, this waits for that
+    /// commit, so that a restarted worker repeats nothing. Otherwise it does no I/O.
     ///
     /// Positions do not hold back retention, so the result can be below [`start_offset`](Self::start_offset).
     ///
@@ -76,15 +89,24 @@ impl Partition {
     /// [`Error::InvalidInput`] for an invalid name, and [`Error::Closed`] if the topic was deleted. Also fails if the
     /// positions were unreadable when the store was opened.
     pub fn position(&self, name: &str) -> Result<Option<u64>> {
-        self.store.positions.get(&self.position_key(name)?)
+        let key = self.position_key(name)?;
+        self.wait_for_abandoned(|other| other == key);
+        self.store.positions.get(&key)
     }
 
-    /// Returns the positions of all consumers of this partition, by name. Does no I/O.
+    /// Returns the positions of all consumers of this partition, by name. Waits only where [`position`](Self::position) would.
     ///
     /// # Errors
     /// The same as [`position`](Self::position).
     pub fn positions(&self) -> Result<BTreeMap<String, u64>> {
-        self.store.positions.with_prefix(&self.position_prefix()?)
+        let prefix = self.position_prefix()?;
+        self.wait_for_abandoned(|key| key.starts_with(&prefix));
+        self.store.positions.with_prefix(&prefix)
+    }
+
+    fn wait_for_abandoned(&self, has_key: impl Fn(&str) -> bool) {
+        // After a failure the position is unchanged, and the next append reports the error.
+        let _ = pending_save(&self.store.catalog, |save| save.is_abandoned() && has_key(save.key())).wait();
     }
 
     /// Durably deletes the position of the consumer `name`, and returns whether it had one.
@@ -93,6 +115,7 @@ impl Partition {
     /// The same as [`position`](Self::position), and those of an append. Unlike a save, it can fail on a full disk.
     pub fn delete_position(&self, name: &str) -> Result<bool> {
         let key = self.position_key(name)?;
+        let _lease = self.store.positions.owners.lease(&key, Access::Shared)?;
         self.store.catalog.worker.wait_for_cancelled(Lane::Short, &key);
         self.store.positions.delete(&self.store.catalog, &key)
     }
@@ -105,6 +128,7 @@ impl Partition {
     /// The same as [`delete_position`](Self::delete_position).
     pub async fn delete_position_async(&self, name: &str) -> Result<bool> {
         let key = self.position_key(name)?;
+        let _lease = self.store.positions.owners.lease(&key, Access::Shared)?;
         let positions = Arc::clone(&self.store.positions);
         let catalog = Arc::clone(&self.store.catalog);
         self.store
@@ -118,7 +142,7 @@ impl Partition {
         offset <= self.log().durable_offset().get().unsigned_abs()
     }
 
-    fn position_key(&self, name: &str) -> Result<String> {
+    pub(crate) fn position_key(&self, name: &str) -> Result<String> {
         let (dir, len) = (self.log().dir(), name.len());
         if !(1..=MAX_NAME_BYTES).contains(&len) {
             return Err(Error::invalid(format!(
@@ -130,7 +154,7 @@ impl Partition {
     }
 
     /// Returns the start of all keys of this partition.
-    fn position_prefix(&self) -> Result<String> {
+    pub(crate) fn position_prefix(&self) -> Result<String> {
         let closed = || Error::Closed { path: self.log().dir().to_owned() };
         let topic = self.store.catalog.topic_of(self.log()).ok_or_else(closed)?;
         Ok(format!("{}:{}:{}:", topic.name, topic.id, self.index()))

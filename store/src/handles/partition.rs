@@ -25,6 +25,11 @@ pub struct Partition {
 }
 
 impl Partition {
+    /// Returns the name of the partition's topic.
+    pub fn topic(&self) -> &str {
+        &self.log().partition().topic
+    }
+
     /// Queues a record. Wait for the returned [`Ack`], or await it, to know that the record is stored.
     ///
     /// Records are stored in the order of the calls. This does no I/O, but blocks while the

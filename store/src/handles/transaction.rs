@@ -9,17 +9,19 @@ use kseg_log::TopicPartition;
 use crate::handles::consumers;
 use crate::handles::store::Shared;
 use crate::sync::block_on;
-use crate::topics::positions;
+use crate::topics::positions::{self, Access, Lease};
 use crate::upkeep::deletion;
 use crate::write::queue::{Part, Queue, TRANSACTION_BYTES_MAX};
-use crate::write::save::Save;
-use crate::{Ack, Error, Partition, Record, Result, Store};
+use crate::write::save::{Interest, Save};
+use crate::{Ack, Error, Partition, Record, Result, Store, Topic};
+
+/// The room that [`Transaction::fits`] leaves for positions and for the header of a batch.
+const SPARE_BYTES: usize = 128 << 10;
 
 impl Store {
     /// Starts a transaction. It takes no lock and writes nothing until it is committed.
     pub fn transaction(&self) -> Transaction {
-        let (parts, saves) = Default::default();
-        Transaction { store: self.shared.clone(), parts, saves, first: None, size: 0, failed: None }
+        Transaction::new(&self.shared)
     }
 }
 
@@ -63,6 +65,28 @@ pub struct Transaction {
 }
 
 impl Transaction {
+    pub(crate) fn new(store: &Arc<Shared>) -> Transaction {
+        let (parts, saves) = Default::default();
+        Transaction { store: Arc::clone(store), parts, saves, first: None, size: 0, failed: None }
+    }
+
+    /// Returns whether the transaction has room for `record`, and then for at least 100 positions.
+    ///
+    /// The size limit of the record's topic applies too.
+    pub fn fits(&self, record: &Record<'_>) -> bool {
+        self.size + record.size() + SPARE_BYTES <= TRANSACTION_BYTES_MAX
+    }
+
+    /// Appends a record to the partition that [`Topic::append`] would select.
+    ///
+    /// # Errors
+    ///
+    /// The same as [`append`](Self::append).
+    pub fn append_to(&mut self, topic: &Topic, record: Record<'_>) -> Result<()> {
+        let partition = self.note(topic.partition(topic.state.partitioner.select(record.key_bytes())))?;
+        self.append(&partition, record)
+    }
+
     /// Validates a record and copies it into the transaction. Never waits.
     ///
     /// # Errors
@@ -143,7 +167,19 @@ impl Transaction {
     ///
     /// # Errors
     /// The same as [`commit`](Self::commit).
-    pub async fn commit_async(mut self) -> Result<Ack> {
+    pub async fn commit_async(self) -> Result<Ack> {
+        let _leases = self.lease_positions()?;
+        self.commit_leased().await
+    }
+
+    /// Keeps consumers from taking the positions that were added so far.
+    pub(crate) fn lease_positions(&self) -> Result<Vec<Lease>> {
+        self.saves.keys().map(|key| self.store.positions.owners.lease(key, Access::Shared)).collect()
+    }
+
+    /// Commits while the caller has a lease on each position.
+    pub(crate) async fn commit_leased(mut self) -> Result<Ack> {
+        let interest = Interest::default();
         self.failed.take().map_or(Ok(()), Err)?;
         let store = &self.store;
         let Some(committer) = &store.catalog.committer else {
@@ -154,7 +190,7 @@ impl Transaction {
             let queue = consumers::prepare_transaction(store, self.saves.keys()).await?;
             let part = part_of(&mut self.parts, &queue)?;
             for (key, offset) in self.saves {
-                part.push_save(Save::new(&store.positions.saved, key, Some(offset)))?;
+                part.push_save(Save::new(&store.positions.saved, key, Some(offset)).watched_by(&interest))?;
             }
         }
         if self.parts.is_empty() {
@@ -165,7 +201,8 @@ impl Transaction {
             deletion::reclaim_later(&store.catalog, queue);
         }
         let lead = self.parts.keys().position(|partition| Some(partition) == self.first.as_ref());
-        committer.submit(self.parts.into_values().collect(), lead.unwrap_or(0)).await
+        let ack = committer.submit(self.parts.into_values().collect(), lead.unwrap_or(0)).await?;
+        Ok(ack.with_interest(interest))
     }
 
     /// Applies `change`, which returns the number of bytes that it added, to the part for `partition`.

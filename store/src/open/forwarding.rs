@@ -127,3 +127,18 @@ impl Partition {
         if self.is_durable_below(offset) { Ok(()) } else { Ok(self.log().ensure_durable()?) }
     }
 }
+
+impl ReadOnlyStore {
+    /// Returns the positions that the consumer `name` has saved for `topic`, by partition index. Reads all saved positions.
+    ///
+    /// # Errors
+    ///
+    /// Fails if the topic does not exist, or the positions cannot be read.
+    pub fn positions(&self, topic: &str, name: &str) -> Result<BTreeMap<u32, u64>> {
+        self.topic(topic)?;
+        let of_topic = self.saved_positions()?.into_iter().filter(|((other, _), _)| other == topic);
+        Ok(of_topic
+            .filter_map(|((_, index), all)| Some((index, all.iter().find(|(other, _)| other == name)?.1)))
+            .collect())
+    }
+}

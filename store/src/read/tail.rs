@@ -6,6 +6,7 @@ mod topic;
 use std::time::Duration;
 
 pub use self::stream::RecordStream;
+pub(crate) use self::topic::TopicStream;
 use crate::error::{Error, Result};
 use crate::handles::partition::Partition;
 use crate::read::reader::StoredRecord;

@@ -6,15 +6,17 @@
 //! On a full disk a position goes to the [`Overflow`] table, and so do its later saves until the table is drained.
 
 mod overflow;
+mod owners;
 
 use std::sync::Arc;
 
 pub(crate) use self::overflow::Overflow;
+pub(crate) use self::owners::{Access, Lease, Owners};
 use crate::sync::{Mutex, block_on};
 use crate::topics::catalog::{Catalog, TopicState};
 use crate::write::queue::Queue;
 use crate::write::save::{Save, Saved, Table};
-use crate::{Error, Result, TopicConfig};
+use crate::{Ack, Error, Result, TopicConfig};
 
 /// The internal topic. The first save creates it.
 pub const TOPIC: &str = kseg_log::own_files::POSITIONS_TOPIC;
@@ -23,11 +25,16 @@ pub const TOPIC: &str = kseg_log::own_files::POSITIONS_TOPIC;
 pub(crate) struct Positions {
     pub(crate) saved: Arc<Saved>,
     overflow: Arc<Overflow>,
+    pub(crate) owners: Arc<Owners>,
 }
 
 impl Positions {
     pub(crate) fn new(overflow: Arc<Overflow>) -> Arc<Self> {
-        Arc::new(Positions { saved: Arc::new(Mutex::new(Ok(Table::new()))), overflow })
+        Arc::new(Positions {
+            saved: Arc::new(Mutex::new(Ok(Table::new()))),
+            overflow,
+            owners: Arc::default(),
+        })
     }
 
     /// Returns all positions that are known, by key.
@@ -112,6 +119,12 @@ impl Positions {
     pub(crate) fn drain(self: &Arc<Self>, catalog: &Catalog) -> Result<()> {
         self.overflow.drain(|table| self.append(catalog, table.into_iter().map(|(key, at)| (key, Some(at)))))
     }
+}
+
+/// Returns an `Ack` for the last commit in flight that has a save for which `select` is true.
+pub(crate) fn pending_save(catalog: &Catalog, select: impl Fn(&Save) -> bool) -> Ack {
+    let internal = catalog.get(TOPIC);
+    internal.and_then(|topic| topic.queues.get(&0)?.pending_save(select)).unwrap_or_else(Ack::empty)
 }
 
 pub(crate) fn create(catalog: &Catalog) -> Result<Arc<TopicState>> {

@@ -11,6 +11,7 @@ use kseg_log::Log;
 use crate::error::{Error, Result};
 use crate::sync::{AtomicU64, OnceLock, Ordering};
 use crate::write::queue::Queue;
+use crate::write::save::Interest;
 
 /// The results of a queue's commits, which its `Ack`s read without a lock.
 ///
@@ -88,8 +89,8 @@ pub struct Ack {
 enum Special {
     /// The append was refused, because the next offset was not this one.
     Conflict { expected: u64 },
-    /// The other partitions of a transaction.
-    Parts(Vec<Ack>),
+    /// The other partitions of a transaction, and the token of its positions.
+    Parts { parts: Vec<Ack>, interest: Option<Interest> },
 }
 
 impl Ack {
@@ -108,7 +109,15 @@ impl Ack {
     }
 
     pub(crate) fn with_parts(self, parts: Vec<Ack>) -> Ack {
-        Ack { special: Some(Box::new(Special::Parts(parts))), ..self }
+        Ack { special: Some(Box::new(Special::Parts { parts, interest: None })), ..self }
+    }
+
+    /// Makes the `Ack` of a transaction hold `token`.
+    pub(crate) fn with_interest(mut self, token: Interest) -> Ack {
+        if let Some(Special::Parts { interest, .. }) = self.special.as_deref_mut() {
+            *interest = Some(token);
+        }
+        self
     }
 
     /// Returns the index of the partition that the first record was appended to.
@@ -134,7 +143,7 @@ impl Ack {
 
     fn parts(&mut self) -> &mut [Ack] {
         match self.special.as_deref_mut() {
-            Some(Special::Parts(parts)) => parts,
+            Some(Special::Parts { parts, .. }) => parts,
             _ => &mut [],
         }
     }

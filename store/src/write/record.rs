@@ -3,12 +3,14 @@
 use std::borrow::Cow;
 use std::time::{SystemTime, UNIX_EPOCH};
 
-use kseg_format::Timestamp;
+use bytes::Bytes;
+use kseg_format::{Offset, OwnedHeader, OwnedRecord, Timestamp};
 use kseg_log::BatchWriter;
+use kseg_log::{Clock, SystemClock};
 
 use crate::error::Result;
 
-/// Borrowed or owned bytes for a key, value or header: `&str`, `&[u8]`, `String`, `Vec<u8>`, an array, or a reference
+/// Borrowed or owned bytes for a key, value or header: `&str`, `&[u8]`, `String`, `Vec<u8>`, `Bytes`, an array, or a reference
 /// to any of them.
 pub trait IntoBytes<'a> {
     /// Returns the bytes.
@@ -24,6 +26,12 @@ impl<'a, T: AsRef<[u8]> + ?Sized> IntoBytes<'a> for &'a T {
 impl<'a> IntoBytes<'a> for Vec<u8> {
     fn into_cow(self) -> Cow<'a, [u8]> {
         Cow::Owned(self)
+    }
+}
+
+impl<'a> IntoBytes<'a> for Bytes {
+    fn into_cow(self) -> Cow<'a, [u8]> {
+        Cow::Owned(self.into())
     }
 }
 
@@ -97,6 +105,30 @@ impl<'a> Record<'a> {
             time.duration_since(UNIX_EPOCH).map_or_else(|early| -millis(early.duration()).max(2), millis);
         self.timestamp_ms = Some(ms);
         self
+    }
+
+    /// Makes the record take the time of its append. Otherwise, the copy of an old record can expire at once.
+    #[must_use]
+    pub fn reset_timestamp(mut self) -> Self {
+        self.timestamp_ms = None;
+        self
+    }
+
+    pub(crate) fn into_owned(self, offset: Offset) -> OwnedRecord {
+        let timestamp = Timestamp::from_raw(self.timestamp_or(|| SystemClock.now_ms()).get());
+        let owned = |bytes: Cow<'_, [u8]>| Bytes::from(bytes.into_owned());
+        let headers = self
+            .headers
+            .into_iter()
+            .map(|(name, value)| OwnedHeader { key: owned(name), value: value.map(owned) });
+        OwnedRecord {
+            offset,
+            timestamp,
+            sequence: None,
+            key: self.key.map(owned),
+            value: self.value.map(owned),
+            headers: headers.collect(),
+        }
     }
 
     /// Creates a copy of a stored record. A missing timestamp stays missing.

@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 use std::fmt;
-use std::sync::Arc;
+use std::sync::{Arc, Weak};
 
 use crate::error::Result;
 use crate::sync::Mutex;
@@ -13,17 +13,36 @@ pub(crate) type Table = BTreeMap<String, u64>;
 /// The contents of the internal topic, or the error from reading it when the store was opened.
 pub(crate) type Saved = Mutex<Result<Table>>;
 
+/// A token that the caller of a save holds while it can still get the result.
+#[derive(Debug, Default)]
+pub(crate) struct Interest(Arc<()>);
+
 /// A change of one position.
 pub(crate) struct Save {
     table: Arc<Saved>,
     key: String,
     /// `None` removes the position.
     offset: Option<u64>,
+    /// `None` if the caller always waits.
+    interest: Option<Weak<()>>,
 }
 
 impl Save {
     pub(crate) fn new(table: &Arc<Saved>, key: String, offset: Option<u64>) -> Save {
-        Save { table: table.clone(), key, offset }
+        Save { table: table.clone(), key, offset, interest: None }
+    }
+
+    pub(crate) fn watched_by(self, interest: &Interest) -> Save {
+        Save { interest: Some(Arc::downgrade(&interest.0)), ..self }
+    }
+
+    /// Returns whether the caller has dropped its future or its `Ack`.
+    pub(crate) fn is_abandoned(&self) -> bool {
+        self.interest.as_ref().is_some_and(|interest| interest.strong_count() == 0)
+    }
+
+    pub(crate) fn key(&self) -> &str {
+        &self.key
     }
 
     pub(crate) fn record(&self) -> Record<'_> {

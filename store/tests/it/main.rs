@@ -5,6 +5,8 @@ mod append;
 mod async_calls;
 mod backup;
 mod batches;
+mod consumer;
+mod conveniences;
 mod copies;
 mod deletion;
 mod disk_full;

@@ -128,6 +128,15 @@ fn a_transaction_with_a_position_runs_in_a_model() {
 }
 
 #[test]
+fn a_consumer_runs_in_a_model() {
+    check(Some(1), |Fixture { store, topic, partition, .. }| {
+        partition.save_position("c", 0)?;
+        topic.consumer("c").open()?.next_batch(1)?.commit_with(store.transaction())?;
+        partition.position("c")
+    });
+}
+
+#[test]
 fn topic_changes_and_deletions_run_in_a_model() {
     check(2, |f| block_on(f.store.topic_with_async("u", config())).map(|_| f.store.topics().len()));
     check(2, |f| block_on(f.store.topic_async("u")).map(|_| f.store.topics().len()));

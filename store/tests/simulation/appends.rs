@@ -24,7 +24,7 @@ struct Queued<'a> {
 }
 
 impl Caller {
-    fn entry(&mut self) -> Entry {
+    pub(crate) fn entry(&mut self) -> Entry {
         let now = env::now().duration_since(UNIX_EPOCH).unwrap();
         let age = self.rng.pick(&[Duration::ZERO, Duration::ZERO, 30 * DAY]);
         let size_max = if self.rng.one_in(100) { 70_000 } else { self.run.config.record_size_max };

@@ -104,6 +104,7 @@ impl Caller {
             Api::Append => self.some_handles().and_then(|handles| self.append(&handles)),
             Api::Transact => self.some_handles().and_then(|handles| self.transact(&handles)),
             Api::Process => self.some_handles().and_then(|handles| self.process(&handles)),
+            Api::Consume => self.some_handles().and_then(|handles| self.consume(&handles)),
             Api::Drain => self.any_handle().and_then(|handle| self.drain(&handle)),
             Api::Flush => self.any_handle().and_then(|handle| self.flush(&handle)),
             Api::SavePosition => self.any_handle().and_then(|handle| self.save_position(&handle)),
@@ -152,7 +153,7 @@ impl Caller {
     }
 
     /// Records the end of a call whose effect is unknown unless it has succeeded.
-    fn end<T>(&self, call: Tick, result: Called<T>) -> Called<T> {
+    pub(crate) fn end<T>(&self, call: Tick, result: Called<T>) -> Called<T> {
         self.conclude(call, &result, if result.is_ok() { Effect::Applied } else { Effect::Unknown });
         result
     }

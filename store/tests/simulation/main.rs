@@ -6,6 +6,7 @@
 mod appends;
 mod calls;
 mod campaign;
+mod consume;
 mod coverage;
 mod damage;
 mod driver;

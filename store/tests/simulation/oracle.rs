@@ -24,7 +24,7 @@ use crate::plan::TopicPlan;
 use crate::records::Entry;
 use crate::run::{Verdict, require};
 
-pub(crate) const CONSUMERS: [&str; 2] = ["a", "b:c"];
+pub(crate) const CONSUMERS: [&str; 3] = ["a", "b:c", "owned"];
 
 #[derive(Clone, Default)]
 pub(crate) struct Oracle {

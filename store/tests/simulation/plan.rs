@@ -117,6 +117,7 @@ pub(crate) enum Api {
     Transact,
     /// The guide's loop that copies records exactly once.
     Process,
+    Consume,
     /// The guide's loop that deletes each record after reading it.
     Drain,
     Flush,
@@ -285,6 +286,7 @@ fn enabled_actions(rng: &mut Rng, config: &Config) -> Vec<Action> {
         (Api::DeleteTopic, 30, 2),
         (Api::Transact, 60, 8),
         (Api::Process, 40, 3),
+        (Api::Consume, 40, 3),
         (Api::Drain, 30, 2),
         (Api::Flush, 60, 3),
         (Api::SavePosition, 60, 5),

@@ -30,6 +30,8 @@ pub(crate) enum App {
     Queue { jobs: u64, waiting: u64 },
     /// Each thread adds one job at a time, and one more thread reads and deletes them.
     Producers(u64),
+    /// Copies a backlog of `records` to another topic exactly once, with a commit for each `batch` of them.
+    Process { records: u64, batch: u64 },
     /// Creates topics with one record each, and closes the store.
     Tenants(u64),
     /// Opens a store with this many topics, appends one record and closes it.
@@ -83,6 +85,8 @@ pub(crate) fn rows() -> Vec<Row> {
         row("app-backlog-100",       "100 jobs at a time, behind 100,000",         Queue { jobs: 100, waiting: 100_000 }),
         row("app-backlog-large",     "100 jobs at a time, behind 1,000,000",       Queue { jobs: 100, waiting: 1_000_000 }),
         row("app-producers",         "Queue with 64 producers and a consumer",     Producers(64)),
+        row("app-process-100",       "Process a backlog once, 100 per commit",     Process { records: 200_000, batch: 100 }),
+        row("app-process-1000",      "The same with 1,000 per commit",             Process { records: 500_000, batch: 1000 }),
         row("app-tenants-500",       "Create 500 topics with a record, and close", Tenants(500)),
         row("app-tenants-5000",      "The same with 5,000 topics",                 Tenants(5000)),
         row("app-script-1",          "Open, append and close, with 1 topic",       Script(1)),
@@ -106,6 +110,7 @@ impl App {
         match self {
             App::Queue { jobs, waiting } => App::Queue { jobs, waiting: waiting.min(1000) },
             App::Producers(threads) => App::Producers(few(threads)),
+            App::Process { batch, .. } => App::Process { records: 2000, batch },
             App::Tenants(topics) => App::Tenants(few(topics)),
             App::Script(topics) => App::Script(few(topics)),
             App::Delivery { subscribers, partitions, records, is_durable } => App::Delivery {

@@ -78,7 +78,7 @@ fn applications_verify_their_work_on_both_sides() {
 
     // Each of the two tables has a head.
     let lines = printed.lines().filter(|line| line.starts_with("| ")).count();
-    assert_eq!(lines, if cfg!(feature = "peers") { 19 } else { 8 }, "{printed}");
+    assert_eq!(lines, if cfg!(feature = "peers") { 21 } else { 8 }, "{printed}");
     assert_eq!(fs::read_dir(dir.path()).unwrap().count(), 0);
 }
 

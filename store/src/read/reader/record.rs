@@ -48,6 +48,11 @@ impl<'a> RecordRef<'a> {
     pub fn headers(&self) -> impl ExactSizeIterator<Item = (&'a [u8], Option<&'a [u8]>)> + use<'a> {
         self.0.headers().map(|header| (header.key, header.value))
     }
+
+    /// Returns the value of the last header called `name`, unless there is none or it has no value.
+    pub fn header(&self, name: &str) -> Option<&'a [u8]> {
+        self.headers().filter(|(own, _)| *own == name.as_bytes()).last()?.1
+    }
 }
 
 /// A record that was read from a partition and owns its data.
@@ -55,6 +60,11 @@ impl<'a> RecordRef<'a> {
 pub struct StoredRecord(pub(in crate::read) OwnedRecord);
 
 impl StoredRecord {
+    /// Creates a record as if it had been read at `offset`, for example to test a handler.
+    pub fn new(offset: u64, record: Record<'_>) -> StoredRecord {
+        StoredRecord(record.into_owned(crate::convert::to_offset(offset)))
+    }
+
     /// Returns the record's offset in its partition.
     pub fn offset(&self) -> u64 {
         self.0.offset.get().cast_unsigned()
@@ -80,8 +90,18 @@ impl StoredRecord {
         self.0.headers.iter().map(|header| (&*header.key, header.value.as_deref()))
     }
 
+    /// Returns the value of the last header called `name`, unless there is none or it has no value.
+    pub fn header(&self, name: &str) -> Option<&[u8]> {
+        self.headers().filter(|(own, _)| *own == name.as_bytes()).last()?.1
+    }
+
+    /// Returns the value without copying it, or `None` for a tombstone.
+    pub fn into_value(self) -> Option<bytes::Bytes> {
+        self.0.value
+    }
+
     /// Returns the approximate memory use in bytes.
-    pub(super) fn memory_size(&self) -> usize {
+    pub(in crate::read) fn memory_size(&self) -> usize {
         crate::recent::memory_size(&self.0)
     }
 }

@@ -36,7 +36,20 @@ impl Topic {
         self.reader(offsets.into_iter().collect())
     }
 
-    /// Returns the positions saved for the consumer `name`, by partition index. Does no I/O.
+    /// Returns the records of each partition from the first whose timestamp is at least `time`.
+    ///
+    /// # Errors
+    ///
+    /// The same as [`Partition::read_since`].
+    pub fn read_since(
+        &self,
+        time: std::time::SystemTime,
+    ) -> Result<impl Iterator<Item = Result<(u32, StoredRecord)>> + Send + use<>> {
+        let find = |partition: &Partition| Ok((partition.index(), partition.read_since(time)?.next_offset()));
+        self.reader(self.partitions().iter().map(find).collect::<Result<_>>()?)
+    }
+
+    /// Returns the positions saved for the consumer `name`, by partition index. See [`Partition::position`].
     ///
     /// # Errors
     /// The same as [`Partition::position`].

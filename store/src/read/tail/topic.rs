@@ -1,6 +1,7 @@
 //! Following all partitions of a topic from async code.
 
 use std::collections::VecDeque;
+use std::future::poll_fn;
 use std::mem;
 use std::pin::Pin;
 use std::sync::Arc;
@@ -9,9 +10,9 @@ use std::task::{Context, Poll, Wake, Waker};
 use futures_core::{FusedStream, Stream};
 
 use super::RecordStream;
-use crate::read::reader::cursor::READ_AHEAD_PARTITIONS;
-use crate::sync::Mutex;
-use crate::{Result, StoredRecord, Topic};
+use crate::read::reader::cursor::{Cursor, READ_AHEAD_PARTITIONS};
+use crate::sync::{Mutex, block_on};
+use crate::{Partition, Result, StoredRecord, Topic};
 
 /// The most turns between two returns to the executor. Cached records are always ready.
 const TURNS_MAX: usize = 16;
@@ -46,26 +47,24 @@ impl Topic {
         offsets: I,
     ) -> Result<impl FusedStream<Item = Result<(u32, StoredRecord)>> + Send + Unpin + use<I>> {
         let cursors = self.cursors(&offsets.into_iter().collect())?;
-        let count = cursors.len();
-        let ready = Ready { slots: (0..count).collect(), listed: vec![true; count], task: None };
-        let ready = Arc::new(Mutex::new(ready));
-        let members = cursors.into_iter().enumerate().map(|(slot, (partition, cursor))| Member {
-            index: partition.index(),
-            stream: RecordStream::new(partition, cursor),
-            waker: Arc::new(SlotWaker { ready: ready.clone(), slot }).into(),
-        });
-        Ok(TopicStream {
-            members: members.collect(),
-            ready,
-            turn: None,
-            served: false,
-            turns_left: TURNS_MAX,
-            live: count,
-        })
+        Ok(TopicStream::new(cursors))
+    }
+
+    /// Works like [`stream_from`](Self::stream_from), as an iterator that blocks until the next record is acknowledged.
+    ///
+    /// # Errors
+    ///
+    /// The same as [`stream_from`](Self::stream_from).
+    pub fn tail_from<I: IntoIterator<Item = (u32, u64)>>(
+        &self,
+        offsets: I,
+    ) -> Result<impl Iterator<Item = Result<(u32, StoredRecord)>> + Send + use<I>> {
+        let mut stream = self.stream_from(offsets)?;
+        Ok(std::iter::from_fn(move || block_on(poll_fn(|context| Pin::new(&mut stream).poll_next(context)))))
     }
 }
 
-struct TopicStream {
+pub(crate) struct TopicStream {
     members: Vec<Member>,
     ready: Arc<Mutex<Ready>>,
     /// The only member that may hold a buffer. The next ones may have started their reads.
@@ -120,6 +119,30 @@ impl Wake for SlotWaker {
 }
 
 impl TopicStream {
+    pub(crate) fn new(cursors: Vec<(Partition, Box<Cursor>)>) -> TopicStream {
+        let count = cursors.len();
+        let ready = Ready { slots: (0..count).collect(), listed: vec![true; count], task: None };
+        let ready = Arc::new(Mutex::new(ready));
+        let members = cursors.into_iter().enumerate().map(|(slot, (partition, cursor))| Member {
+            index: partition.index(),
+            stream: RecordStream::new(partition, cursor),
+            waker: Arc::new(SlotWaker { ready: ready.clone(), slot }).into(),
+        });
+        TopicStream {
+            members: members.collect(),
+            ready,
+            turn: None,
+            served: false,
+            turns_left: TURNS_MAX,
+            live: count,
+        }
+    }
+
+    /// Returns whether the stream waits for an append, and not for a read or for its next poll.
+    pub(crate) fn is_idle(&self) -> bool {
+        self.turn.is_none() && self.ready.lock().slots.is_empty()
+    }
+
     /// Gives the turn to the next member that is ready. If it has to wait for the device, starts later members' reads too.
     fn begin_turn(&mut self) {
         self.turn = self.ready.lock().pop();

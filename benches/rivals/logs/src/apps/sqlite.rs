@@ -97,6 +97,43 @@ impl Table {
 }
 
 impl Queue for Table {
+    fn process(&self, batch: u64) -> Result<()> {
+        let connection = self.connection.lock();
+        connection.execute_batch(
+            "create table results(value blob); create table position(id); insert into position values(0)",
+        )?;
+        let mut select = connection.prepare("select id, value from jobs where id > ? order by id limit ?")?;
+        let mut insert = connection.prepare("insert into results values(?)")?;
+        let mut save = connection.prepare("update position set id = ?")?;
+
+        let mut position = 0;
+        loop {
+            let transaction = connection.unchecked_transaction()?;
+            let before = position;
+            let mut rows = select.query([position, batch])?;
+            while let Some(row) = rows.next()? {
+                insert.execute([row.get_ref(1)?.as_blob()?])?;
+                position = row.get(0)?;
+            }
+            if position == before {
+                return Ok(());
+            }
+
+            save.execute([position])?;
+            transaction.commit()?;
+        }
+    }
+
+    fn results(&self, mut visit: impl FnMut(&[u8])) -> Result<()> {
+        let connection = self.connection.lock();
+        let mut select = connection.prepare("select value from results order by rowid")?;
+        let mut rows = select.query([])?;
+        while let Some(row) = rows.next()? {
+            visit(row.get_ref(0)?.as_blob()?);
+        }
+        Ok(())
+    }
+
     fn add(&self, values: &Values, numbers: Range<u64>) -> Result<()> {
         let mut group = self.group.lock();
         let own = group.started + 1;

@@ -39,6 +39,12 @@ pub(crate) trait Queue: Sync {
 
     /// Passes up to `limit` of the oldest jobs to `handle`, deletes them durably and returns their number.
     fn consume(&self, limit: u64, handle: impl FnMut(&[u8])) -> Result<u64>;
+
+    /// Copies all jobs to the results. Each commit has `batch` of them and the position.
+    fn process(&self, batch: u64) -> Result<()>;
+
+    /// Passes the results to `visit`, in order.
+    fn results(&self, visit: impl FnMut(&[u8])) -> Result<()>;
 }
 
 pub(super) fn measure(storage: &impl Storage, task: &Task) -> Result<Sample> {
@@ -48,6 +54,7 @@ pub(super) fn measure(storage: &impl Storage, task: &Task) -> Result<Sample> {
     match task.app {
         App::Queue { jobs, waiting } => cycle(&storage.queue(&task.dir)?, &values, task.time, jobs, waiting),
         App::Producers(threads) => produce(&storage.queue(&task.dir)?, &values, task.time, threads),
+        App::Process { records, batch } => process(&storage.queue(&task.dir)?, &values, records, batch),
         App::Tenants(topics) => {
             let sample = timed(|| visit(topics).map(|()| topics))?;
             expect("the number of values", topics, storage.count(&task.dir, topics)?)?;
@@ -82,6 +89,22 @@ fn cycle(queue: &impl Queue, values: &Values, time: Duration, jobs: u64, waiting
         Ok(expect("the number of correct jobs", jobs, correct)?)
     };
     timed(|| Ok(jobs * repeat(time, step)?))
+}
+
+fn process(queue: &impl Queue, values: &Values, records: u64, batch: u64) -> Result<Sample> {
+    for first in (0..records).step_by(10_000) {
+        queue.add(values, first..records.min(first + 10_000))?;
+    }
+    let sample = timed(|| queue.process(batch).map(|()| records))?;
+
+    let (mut next, mut correct) = (0, 0);
+    queue.results(|value| {
+        correct += u64::from(value == values.get(next));
+        next += 1;
+    })?;
+    expect("the number of results", records, next)?;
+    expect("the number of correct results", records, correct)?;
+    Ok(sample)
 }
 
 /// Counts the jobs that were both added and deleted.
@@ -126,6 +149,7 @@ fn produce(queue: &impl Queue, values: &Values, time: Duration, threads: u64) ->
 pub(crate) struct Kseg(pub(crate) StoreBuilder);
 
 struct KsegQueue {
+    store: Store,
     jobs: Partition,
     tail: Mutex<Tail>,
 }
@@ -138,8 +162,9 @@ impl Kseg {
 
 impl Storage for Kseg {
     fn queue(&self, dir: &Path) -> Result<impl Queue> {
-        let jobs = self.open(dir)?.topic("jobs")?.partition(0)?;
-        Ok(KsegQueue { tail: Mutex::new(jobs.tail_from(0)?), jobs })
+        let store = self.open(dir)?;
+        let jobs = store.topic("jobs")?.partition(0)?;
+        Ok(KsegQueue { tail: Mutex::new(jobs.tail_from(0)?), jobs, store })
     }
 
     fn visit(&self, dir: &Path, topics: u64, value: &[u8]) -> Result<()> {
@@ -166,6 +191,22 @@ impl Storage for Kseg {
 }
 
 impl Queue for KsegQueue {
+    fn process(&self, batch: u64) -> Result<()> {
+        let results = self.store.topic("results")?.partition(0)?;
+        let mut consumer = self.store.consumer("worker", "jobs").open()?;
+        while consumer.lag() > 0 {
+            let jobs = consumer.next_batch(batch as usize)?;
+            let mut transaction = self.store.transaction();
+            jobs.iter().try_for_each(|(_, job)| transaction.append(&results, job.into()))?;
+            jobs.commit_with(transaction)?;
+        }
+        Ok(())
+    }
+
+    fn results(&self, mut visit: impl FnMut(&[u8])) -> Result<()> {
+        crate::candidates::store::read(&self.store.topic("results")?.partition(0)?, |_, value| visit(value))
+    }
+
     fn add(&self, values: &Values, numbers: Range<u64>) -> Result<()> {
         let mut last = None;
         for number in numbers {

@@ -1,0 +1,274 @@
+//! A named reader of a topic that saves and resumes its own positions.
+//!
+//! A record stays in the consumer's buffer until it is done, and the consumer keeps the `Ack` of its running commit. Every
+//! call first learns the result of that commit, so dropping a future loses no state.
+
+mod batch;
+mod builder;
+mod commit;
+
+use std::collections::{BTreeMap, VecDeque};
+use std::fmt;
+use std::future::poll_fn;
+use std::ops::Range;
+use std::pin::Pin;
+use std::task::{Context, Poll, ready};
+use std::time::Duration;
+
+use futures_core::Stream;
+
+pub use self::batch::ConsumerBatch;
+pub use self::builder::ConsumerBuilder;
+use self::commit::RunningCommit;
+use super::reader::cursor::Cursor;
+use super::tail::TopicStream;
+use crate::sync::{block_on, poll_with_timeout};
+use crate::topics::positions::Lease;
+use crate::{Error, Partition, Result, StoredRecord, Topic};
+
+/// The memory at which a batch is complete. A transaction then has room for outputs of about the same size.
+const BATCH_BYTES: usize = 1 << 20;
+
+/// A named reader of a topic, which continues after the records that it has committed.
+///
+/// ```
+/// # use kseg_store::{Record, Store};
+/// # fn main() -> kseg_store::Result<()> {
+/// # let store = Store::builder().backend("memory").open("data")?;
+/// # store.topic("orders")?.append(Record::new("2 coffees"))?.wait()?;
+/// let invoices = store.topic("invoices")?;
+/// let mut billing = store.consumer("billing", "orders").open()?;
+///
+/// let batch = billing.next_batch(1000)?;
+/// let mut transaction = store.transaction();
+/// for (_partition, order) in &batch {
+///     transaction.append_to(&invoices, Record::new(format!("invoice {}", order.offset())))?;
+/// }
+/// batch.commit_with(transaction)?; // the invoices and the positions, with one sync
+/// assert_eq!(billing.lag(), 0);
+/// # Ok(())
+/// # }
+/// ```
+///
+/// The records of one partition are in order, and partitions take turns. Each future can be dropped at any time. Dropping the
+/// consumer commits nothing.
+///
+/// While a consumer exists, it is the only owner of its name in its partitions. Another consumer, or a call that changes
+/// those positions, fails with the kind [`Locked`](crate::ErrorKind::Locked).
+pub struct Consumer {
+    name: String,
+    /// Dropped before the leases, so that the next owner finds it abandoned.
+    running: Option<RunningCommit>,
+    members: BTreeMap<u32, Member>,
+    /// The records that have been read and are not done.
+    buffer: VecDeque<(u32, StoredRecord)>,
+    buffer_bytes: usize,
+    /// Continues after the buffer. After an error, a new one is opened once the buffer is empty.
+    stream: Option<TopicStream>,
+    skips_deleted: bool,
+    skipped: Vec<(u32, Range<u64>)>,
+    topic: Topic,
+}
+
+/// One partition of a consumer.
+struct Member {
+    partition: Partition,
+    _lease: Lease,
+    /// The offset after the records that are done.
+    done: u64,
+    /// The saved position, if it is known.
+    saved: Option<u64>,
+}
+
+impl Consumer {
+    /// Waits for a record, and returns up to `max` records or about 1 MiB, as far as they are available.
+    ///
+    /// A batch that is dropped without a commit is delivered again.
+    ///
+    /// # Errors
+    ///
+    /// [`Error::Closed`] if the store was closed or the topic was deleted. [`Error::OffsetOutOfRange`] if the next records were
+    /// deleted, unless the consumer [skips them](ConsumerBuilder::skip_deleted). Also the errors of a read, and that of a
+    /// commit whose future was dropped. No error skips a record, so the call can be repeated.
+    pub fn next_batch(&mut self, max: usize) -> Result<ConsumerBatch<'_>> {
+        self.next_batch_timeout(max, Duration::MAX)
+    }
+
+    /// Works like [`next_batch`](Self::next_batch), but returns an empty batch if no record is appended within `timeout`.
+    ///
+    /// # Errors
+    ///
+    /// The same as [`next_batch`](Self::next_batch).
+    pub fn next_batch_timeout(&mut self, max: usize, timeout: Duration) -> Result<ConsumerBatch<'_>> {
+        poll_with_timeout(timeout, |context, has_expired| self.poll_fill(context, max, has_expired))?;
+        Ok(ConsumerBatch::new(self, max))
+    }
+
+    /// Works like [`next_batch`](Self::next_batch) without blocking the thread.
+    ///
+    /// # Errors
+    ///
+    /// The same as [`next_batch`](Self::next_batch).
+    pub async fn next_batch_async(&mut self, max: usize) -> Result<ConsumerBatch<'_>> {
+        poll_fn(|context| self.poll_fill(context, max, false)).await?;
+        Ok(ConsumerBatch::new(self, max))
+    }
+
+    /// Waits for the next record, and returns it with the index of its partition. The next commit covers it.
+    ///
+    /// # Errors
+    ///
+    /// The same as [`next_batch`](Self::next_batch).
+    pub fn recv(&mut self) -> Result<(u32, StoredRecord)> {
+        block_on(self.recv_async())
+    }
+
+    /// Works like [`recv`](Self::recv) without blocking the thread.
+    ///
+    /// # Errors
+    ///
+    /// The same as [`next_batch`](Self::next_batch).
+    pub async fn recv_async(&mut self) -> Result<(u32, StoredRecord)> {
+        poll_fn(|context| self.poll_fill(context, 1, false)).await?;
+        Ok(self.finish_record())
+    }
+
+    /// Returns the number of offsets in all of the consumer's partitions that it has not received or committed. Does no I/O.
+    pub fn lag(&self) -> u64 {
+        self.members.values().map(|member| member.partition.end_offset().saturating_sub(member.done)).sum()
+    }
+
+    /// Returns the offset at which each partition continues.
+    pub fn next_offsets(&self) -> BTreeMap<u32, u64> {
+        self.members.iter().map(|(&index, member)| (index, member.done)).collect()
+    }
+
+    /// Continues a partition at `offset`, which the next commit saves. First waits for a commit whose future was dropped.
+    ///
+    /// # Errors
+    ///
+    /// [`Error::InvalidInput`] if the consumer does not have the partition. [`Error::OffsetOutOfRange`] if `offset` is beyond
+    /// its end.
+    pub fn seek(&mut self, partition: u32, offset: u64) -> Result<()> {
+        self.wait_for_commit()?;
+        let foreign =
+            || Error::invalid(format!("consumer {:?} does not have partition {partition}", self.name));
+        let member = self.members.get_mut(&partition).ok_or_else(foreign)?;
+        member.partition.checked_key(&self.name, offset)?;
+
+        member.done = offset;
+        self.stream = None;
+        self.buffer.clear();
+        self.buffer_bytes = 0;
+        Ok(())
+    }
+
+    /// Removes and returns the partitions and offsets that were [skipped](ConsumerBuilder::skip_deleted).
+    ///
+    /// At most 1,000 ranges are kept. After that, the last one of a partition grows to cover its later ones.
+    pub fn take_skipped(&mut self) -> Vec<(u32, Range<u64>)> {
+        std::mem::take(&mut self.skipped)
+    }
+
+    /// Reads up to `max` records into the buffer. Waits for an append only if the buffer is empty and that is not allowed.
+    fn poll_fill(&mut self, context: &mut Context<'_>, max: usize, allows_none: bool) -> Poll<Result<()>> {
+        ready!(self.poll_commit(context))?;
+
+        while self.buffer.len() < max && self.buffer_bytes < BATCH_BYTES {
+            let stream = match &mut self.stream {
+                Some(stream) => stream,
+                None if self.buffer.is_empty() => {
+                    self.stream = Some(self.open_stream()?);
+                    continue;
+                }
+                None => break,
+            };
+
+            let error = match Pin::new(&mut *stream).poll_next(context) {
+                Poll::Ready(Some(Ok(delivery))) => {
+                    self.buffer_bytes += delivery.1.memory_size();
+                    self.buffer.push_back(delivery);
+                    continue;
+                }
+                Poll::Ready(Some(Err(error))) => error,
+                Poll::Ready(None) => self.topic.store.catalog.closed_error(),
+                Poll::Pending if (allows_none || !self.buffer.is_empty()) && stream.is_idle() => break,
+                Poll::Pending => return Poll::Pending,
+            };
+
+            // Earlier records come first. The next stream then meets the error again.
+            self.stream = None;
+            let is_skipped = self.skips_deleted
+                && matches!(error, Error::OffsetOutOfRange { .. })
+                && self.members.values().any(Member::is_passed);
+            if self.buffer.is_empty() && !is_skipped {
+                return Poll::Ready(Err(error));
+            }
+        }
+        Poll::Ready(Ok(()))
+    }
+
+    fn open_stream(&mut self) -> Result<TopicStream> {
+        let mut cursors = Vec::new();
+        for (&index, member) in &mut self.members {
+            let cursor = loop {
+                match Cursor::of(&member.partition, member.done, None) {
+                    Err(Error::OffsetOutOfRange { offset, resume_from, .. })
+                        if self.skips_deleted && offset < resume_from =>
+                    {
+                        let topic = self.topic.name();
+                        tracing::warn!(
+                            consumer = self.name,
+                            topic,
+                            index,
+                            offset,
+                            resume_from,
+                            "skipped deleted records"
+                        );
+                        note_skipped(&mut self.skipped, index, offset..resume_from);
+                        member.done = resume_from;
+                    }
+                    cursor => break cursor?,
+                }
+            };
+            cursors.push((member.partition.clone(), Box::new(cursor)));
+        }
+        Ok(TopicStream::new(cursors))
+    }
+
+    /// Removes the first record of the buffer, and counts it as done.
+    fn finish_record(&mut self) -> (u32, StoredRecord) {
+        let (index, record) = self.buffer.pop_front().expect("only a buffered record is delivered");
+        self.buffer_bytes -= record.memory_size();
+        self.member(index).done = record.offset() + 1;
+        (index, record)
+    }
+
+    fn member(&mut self, index: u32) -> &mut Member {
+        self.members.get_mut(&index).expect("the consumer has the partition")
+    }
+}
+
+impl Member {
+    fn is_passed(&self) -> bool {
+        self.done < self.partition.start_offset()
+    }
+}
+
+fn note_skipped(skipped: &mut Vec<(u32, Range<u64>)>, index: u32, offsets: Range<u64>) {
+    let is_full = skipped.len() >= 1000;
+    match skipped.iter_mut().rfind(|(other, _)| *other == index) {
+        Some((_, last)) if is_full || last.end == offsets.start => last.end = offsets.end,
+        _ => skipped.push((index, offsets)),
+    }
+}
+
+impl fmt::Debug for Consumer {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_struct("Consumer")
+            .field("name", &self.name)
+            .field("topic", &self.topic.name())
+            .field("next_offsets", &self.next_offsets())
+            .finish_non_exhaustive()
+    }
+}

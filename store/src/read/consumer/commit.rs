@@ -1,0 +1,104 @@
+//! Saving the positions of a consumer.
+
+use std::collections::BTreeMap;
+use std::future::poll_fn;
+use std::pin::Pin;
+use std::task::{Context, Poll, ready};
+
+use super::Consumer;
+use crate::sync::block_on;
+use crate::{Ack, Result, Transaction};
+
+/// A transaction whose result the consumer has not seen.
+pub(super) struct RunningCommit {
+    ack: Ack,
+    /// The number of buffered records that it covers.
+    records: usize,
+}
+
+impl Consumer {
+    /// Durably saves the positions after the records that [`recv`](Self::recv) has returned, with one sync.
+    ///
+    /// On a full disk or without a journal, each partition takes a sync of its own.
+    ///
+    /// # Errors
+    ///
+    /// The same as [`Partition::save_position`](crate::Partition::save_position). The next commit includes these positions.
+    pub fn commit(&mut self) -> Result<()> {
+        block_on(self.commit_async())
+    }
+
+    /// Works like [`commit`](Self::commit) without blocking the thread.
+    ///
+    /// # Errors
+    ///
+    /// The same as [`commit`](Self::commit).
+    pub async fn commit_async(&mut self) -> Result<()> {
+        poll_fn(|context| self.poll_commit(context)).await?;
+
+        if self.topic.store.catalog.committer.is_some() && self.unsaved(0).len() > 1 {
+            match self.commit_records(0, Transaction::new(&self.topic.store)).await {
+                Err(error) if error.is_disk_full() => {}
+                committed => return committed,
+            }
+        }
+
+        for (index, offset) in self.unsaved(0) {
+            let key = self.members[&index].partition.checked_key(&self.name, offset)?;
+            let member = self.member(index);
+            member.saved = None;
+            member.partition.save_leased(key, offset).await?;
+            member.saved = Some(offset);
+        }
+        Ok(())
+    }
+
+    pub(super) async fn commit_records(&mut self, records: usize, transaction: Transaction) -> Result<()> {
+        self.begin_commit(records, transaction).await?;
+        poll_fn(|context| self.poll_commit(context)).await
+    }
+
+    /// Queues `transaction` with the positions after the first `records` of the buffer.
+    pub(super) async fn begin_commit(&mut self, records: usize, mut transaction: Transaction) -> Result<()> {
+        assert!(self.running.is_none(), "a consumer has one commit at a time");
+        let _leases = transaction.lease_positions()?;
+        for (index, offset) in self.unsaved(records) {
+            transaction.save_position(&self.members[&index].partition, &self.name, offset)?;
+        }
+
+        let ack = transaction.commit_leased().await?;
+        self.running = Some(RunningCommit { ack, records });
+        Ok(())
+    }
+
+    /// Waits for the running commit, if there is one. This thread runs it if no other does.
+    pub(super) fn wait_for_commit(&mut self) -> Result<()> {
+        let Some(RunningCommit { ack, records }) = self.running.take() else { return Ok(()) };
+        ack.wait()?;
+
+        for _ in 0..records {
+            self.finish_record();
+        }
+        for member in self.members.values_mut() {
+            member.saved = Some(member.done);
+        }
+        Ok(())
+    }
+
+    /// Works like [`wait_for_commit`](Self::wait_for_commit) without blocking.
+    pub(super) fn poll_commit(&mut self, context: &mut Context<'_>) -> Poll<Result<()>> {
+        if let Some(running) = &mut self.running {
+            // A finished `Ack` returns its result again.
+            let _ = ready!(Pin::new(&mut running.ack).poll(context));
+        }
+        Poll::Ready(self.wait_for_commit())
+    }
+
+    /// Returns the positions that must be saved once the first `records` of the buffer are done.
+    fn unsaved(&self, records: usize) -> BTreeMap<u32, u64> {
+        let changed = self.members.iter().filter(|(_, member)| member.saved != Some(member.done));
+        let mut positions: BTreeMap<_, _> = changed.map(|(&index, member)| (index, member.done)).collect();
+        positions.extend(self.buffer.range(..records).map(|(index, record)| (*index, record.offset() + 1)));
+        positions
+    }
+}
