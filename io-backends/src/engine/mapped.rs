@@ -22,7 +22,7 @@ use crate::error::IoError;
 use crate::op::{Advice, Done, Gather, Op, Through};
 use crate::os::copy_map::{ReadMap, WriteMap};
 use crate::os::inode::Inode;
-use crate::os::limits::{Slot, Slots};
+use crate::os::limits::{Slot, Slots, is_address_space_limited};
 use crate::os::mmap::{MapAccess, MappedRegion};
 use crate::sync::{Ordering, real};
 use crate::ticket::Ticket;
@@ -99,7 +99,7 @@ impl MappedFile {
     #[cold]
     fn map_for_lookups(&self) {
         let map = || {
-            let slot = READ_MAPS.take()?;
+            let slot = READ_MAPS.take().filter(|_| !is_address_space_limited())?;
             let len = self.file.len().ok()?;
             let map = ReadMap::new(self.file.usual_target(), self.file.inode(), READ_MAP_MIN + len + len / 2);
             Some((map.ok()?, slot))

@@ -13,6 +13,11 @@ pub fn descriptor_limit() -> Option<u64> {
     getrlimit(Resource::Nofile).current
 }
 
+/// Returns whether maps of whole files could leave the application too little address space (`ulimit -v`).
+pub(crate) fn is_address_space_limited() -> bool {
+    usize::BITS < 64 || getrlimit(Resource::As).current.is_some()
+}
+
 /// A limit on the number of files in the process that use an optional resource.
 #[derive(Debug)]
 pub(crate) struct Slots {

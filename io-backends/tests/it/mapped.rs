@@ -163,4 +163,12 @@ fn maps_and_prepared_space_are_bounded_for_any_number_of_files() {
 
     let prepared = logs.iter().filter(|log| log.file().len().unwrap() > log.marks().accepted()).count();
     assert_eq!((prepared, maps_in(&dir)), (256, 256 + 1024));
+
+    drop(logs);
+    let limited = rustix::process::Rlimit { current: Some(1 << 40), maximum: None };
+    rustix::process::setrlimit(rustix::process::Resource::As, limited).unwrap();
+    let log = create(&*backend, &dir.join("limited"));
+    append(&*log, 40).unwrap();
+    look_up(&*log, 40);
+    assert_eq!(maps_in(&dir), 1);
 }
