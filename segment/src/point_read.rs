@@ -28,7 +28,7 @@ struct Span {
 }
 
 impl Span {
-    /// Returns the spans to search for `offset` in a file of `size` bytes, in order. `is_dense` is a guess that each batch has an entry.
+    /// Returns the spans to search for `offset` in a file of `size` bytes, in order. `is_dense` is a guess that each batch but the first has an entry.
     #[inline]
     fn candidates(
         (before, at, after): Entries,
@@ -46,7 +46,8 @@ impl Span {
             Some(at) if at.offset == offset => [span(at, after), None],
             // A long interval usually holds only the batch of `before`, which ends below `offset`.
             Some(at)
-                if is_dense || u64::from(at.position.saturating_sub(before.position)) > SINGLE_READ_MAX =>
+                if (is_dense && before.position > 0)
+                    || u64::from(at.position.saturating_sub(before.position)) > SINGLE_READ_MAX =>
             {
                 [span(at, after), span(before, Some(at))]
             }

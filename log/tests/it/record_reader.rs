@@ -215,11 +215,16 @@ fn going_offline_wakes_the_waiters_of_every_log() {
 
 /// Returns the offsets that the point read answers, after comparing each answer with the reader's.
 fn point_reads(log: &Log) -> Vec<i64> {
+    point_reads_like(log, log)
+}
+
+/// Works like [`point_reads`] with a reader of `intact`. A reader of `log` can stop at damage that the point read does not cover.
+fn point_reads_like(log: &Log, intact: &Log) -> Vec<i64> {
     let (mut buffer, mut scratch) = (Vec::new(), Vec::new());
     let answered = |&offset: &i64| {
         let offset = Offset::new(offset);
         let Some(record) = log.try_record_at(offset, &mut buffer, &mut scratch) else { return false };
-        assert_eq!(log.records(offset, Committed).unwrap().next().unwrap().unwrap(), record.into());
+        assert_eq!(intact.records(offset, Committed).unwrap().next().unwrap().unwrap(), record.into());
         true
     };
     let offsets = (-1..log.log_end_offset().get() + 2).filter(answered).collect();
@@ -254,7 +259,11 @@ fn point_reads_respect_gaps_bounds_transactions_and_truncation() {
 }
 
 #[test]
-fn point_reads_agree_with_the_reader_on_damaged_files() {
+fn point_reads_of_damaged_files_return_only_the_original_records() {
+    let intact = Bench::new(&[]).open();
+    (0..8).for_each(|time| _ = lead(&intact, 2, time, 100));
+    intact.advance_high_watermark(intact.log_end_offset());
+
     for (extension, positions) in [("log", 200..400), ("index", 0..24)] {
         for (at, mask) in positions.flat_map(|at| [(at, 1), (at, 4), (at, 0x80)]) {
             let bench = Bench::new(&[("index.interval.bytes", "150"), ("segment.index.bytes", "120")]);
@@ -265,7 +274,7 @@ fn point_reads_agree_with_the_reader_on_damaged_files() {
             let mut byte = [0];
             file.read_at(&mut byte, at).unwrap();
             file.write(at, Bytes::from(vec![byte[0] ^ mask]).into(), Through::No).result.unwrap();
-            assert!(point_reads(&log).len() >= 2, "{extension} {at} {mask}");
+            assert!(point_reads_like(&log, &intact).len() >= 2, "{extension} {at} {mask}");
         }
     }
 }

@@ -88,3 +88,14 @@ fn each_batch_of_a_write_gets_the_append_time() {
         headers(&*disk).iter().all(|header| header.timestamp_type() == Some(TimestampType::LogAppendTime))
     );
 }
+
+#[test]
+fn a_lower_size_limit_applies_to_each_batch_of_a_queued_write() {
+    simulated(|| {
+        let store = builder(memory()).open("/data").unwrap();
+        let partition = first(&store, "t", TopicConfig::new().durability(Durability::Buffered));
+        let acks = Vec::from_iter((0..300).map(|offset| partition.append(record(offset)).unwrap()));
+        store.topic_with("t", TopicConfig::new().set("max.message.bytes", 10_000)).unwrap();
+        assert!(acks.into_iter().map(|ack| ack.wait().unwrap()).eq(0..300));
+    });
+}

@@ -24,7 +24,7 @@ const ORDERS: &[(&str, &str)] = &[
     (
         "benches/src",
         "program > runner > report, scenarios > workload > scenario > bench > filled, fio > reference, supply > contest \
-         > details > environment, medium, payload, series > error, rounds, stats, usage",
+         > details > device, environment, mapped, medium, payload, series > error, rounds, stats, usage",
     ),
     (
         "io-backends/src",

@@ -284,7 +284,7 @@ impl Log {
         log.write_tail()?;
         log.locked(|writer, deferred| {
             if size as u64 > log.batch_size_max() {
-                return Err(log.too_large(size));
+                log.check_sizes(&bytes[..size])?;
             }
             log.check_writable()?;
             let cache = log.take_append_cache(writer)?;

@@ -31,7 +31,7 @@ fn a_checkpoint_starts_at_a_size_that_grows_with_the_logs() {
 }
 
 #[test]
-fn an_idle_journal_waits_longer_only_for_records_to_compress() {
+fn an_idle_journal_waits_longer_to_compress_and_after_a_checkpoint() {
     let fixture = Fixture::new(1, &[("compression.type", "lz4")]);
     let seconds_until_checkpoint = || {
         let waits = |_: &u32| {
@@ -44,12 +44,17 @@ fn an_idle_journal_waits_longer_only_for_records_to_compress() {
     fixture.commit(0, 10);
     assert_eq!(seconds_until_checkpoint(), 31);
 
+    fixture.timer.advance(50_000);
     fixture.commit(0, 10_000);
     assert_eq!(seconds_until_checkpoint(), 2);
 
+    fixture.timer.advance(50_000);
     fixture.commit(0, 10);
     fixture.logs[0].write_tail().unwrap();
     assert_eq!(seconds_until_checkpoint(), 2);
+
+    fixture.commit(0, 10_000);
+    assert_eq!(seconds_until_checkpoint(), 50);
 }
 
 #[test]

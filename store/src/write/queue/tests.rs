@@ -18,7 +18,7 @@ use crate::write::record::Record;
 
 const LIMITS: Limits = Limits {
     batch_bytes: 8192,
-    splits_batches: true,
+    splits_batches: false,
     queue_bytes: 160_000,
     journal_bytes: 64 << 20,
     tail_bytes: 32 << 20,
