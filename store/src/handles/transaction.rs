@@ -16,7 +16,7 @@ use crate::write::save::{Interest, Save};
 use crate::{Ack, Error, Partition, Record, Result, Store, Topic};
 
 /// The room that [`Transaction::fits`] leaves for positions and for the header of a batch.
-const SPARE_BYTES: usize = 128 << 10;
+pub(crate) const SPARE_BYTES: usize = 128 << 10;
 
 impl Store {
     /// Starts a transaction. It takes no lock and writes nothing until it is committed.
@@ -70,7 +70,7 @@ impl Transaction {
         Transaction { store: Arc::clone(store), parts, saves, first: None, size: 0, failed: None }
     }
 
-    /// Returns whether the transaction has room for `record`, and then for at least 100 positions.
+    /// Returns whether the transaction has room for `record`, and then for 100 positions or those of a consumer's batch.
     ///
     /// The size limit of the record's topic applies too.
     pub fn fits(&self, record: &Record<'_>) -> bool {

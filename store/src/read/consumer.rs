@@ -65,6 +65,7 @@ pub struct Consumer {
     buffer_bytes: usize,
     /// Continues after the buffer. After an error, a new one is opened once the buffer is empty.
     stream: Option<TopicStream>,
+    failed_partition: Option<u32>,
     skips_deleted: bool,
     skipped: Vec<(u32, Range<u64>)>,
     topic: Topic,
@@ -135,7 +136,18 @@ impl Consumer {
 
     /// Returns the number of offsets in all of the consumer's partitions that it has not received or committed. Does no I/O.
     pub fn lag(&self) -> u64 {
-        self.members.values().map(|member| member.partition.end_offset().saturating_sub(member.done)).sum()
+        let lag = |Member { partition, done, .. }: &Member| {
+            let start = if self.skips_deleted { partition.start_offset() } else { 0 };
+            partition.end_offset().saturating_sub(start.max(*done))
+        };
+        self.members.values().map(lag).sum()
+    }
+
+    /// Returns the partition in which the last read has failed, if any.
+    ///
+    /// Such an error stops all partitions. To continue, [`seek`](Self::seek) to its [resume offset](Error::resume_offset).
+    pub fn failed_partition(&self) -> Option<u32> {
+        self.failed_partition
     }
 
     /// Returns the offset at which each partition continues.
@@ -172,8 +184,15 @@ impl Consumer {
 
     /// Reads up to `max` records into the buffer. Waits for an append only if the buffer is empty and that is not allowed.
     fn poll_fill(&mut self, context: &mut Context<'_>, max: usize, allows_none: bool) -> Poll<Result<()>> {
+        self.failed_partition = None;
         ready!(self.poll_commit(context))?;
 
+        let polled = self.poll_stream(context, max, allows_none);
+        self.pass_gaps();
+        polled
+    }
+
+    fn poll_stream(&mut self, context: &mut Context<'_>, max: usize, allows_none: bool) -> Poll<Result<()>> {
         while self.buffer.len() < max && self.buffer_bytes < BATCH_BYTES {
             let stream = match &mut self.stream {
                 Some(stream) => stream,
@@ -197,11 +216,12 @@ impl Consumer {
             };
 
             // Earlier records come first. The next stream then meets the error again.
-            self.stream = None;
+            let failed = self.stream.take().and_then(|stream| stream.failed);
             let is_skipped = self.skips_deleted
                 && matches!(error, Error::OffsetOutOfRange { .. })
                 && self.members.values().any(Member::is_passed);
             if self.buffer.is_empty() && !is_skipped {
+                self.failed_partition = failed;
                 return Poll::Ready(Err(error));
             }
         }
@@ -228,7 +248,7 @@ impl Consumer {
                         note_skipped(&mut self.skipped, index, offset..resume_from);
                         member.done = resume_from;
                     }
-                    cursor => break cursor?,
+                    cursor => break cursor.inspect_err(|_| self.failed_partition = Some(index))?,
                 }
             };
             cursors.push((member.partition.clone(), Box::new(cursor)));
@@ -241,7 +261,19 @@ impl Consumer {
         let (index, record) = self.buffer.pop_front().expect("only a buffered record is delivered");
         self.buffer_bytes -= record.memory_size();
         self.member(index).done = record.offset() + 1;
+        self.pass_gaps();
         (index, record)
+    }
+
+    /// Counts the gaps at the ends of partitions as done, once all records before them are.
+    fn pass_gaps(&mut self) {
+        while self.buffer.is_empty()
+            && let Some((index, offset)) =
+                self.stream.as_mut().and_then(|stream| stream.passed_gaps.pop_first())
+        {
+            let member = self.member(index);
+            member.done = member.done.max(offset);
+        }
     }
 
     fn member(&mut self, index: u32) -> &mut Member {

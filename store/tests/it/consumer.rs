@@ -161,6 +161,7 @@ fn deleted_records_are_an_error_or_are_skipped_and_reported() {
     assert_eq!(billing(&store).recv().unwrap_err().kind(), ErrorKind::OffsetOutOfRange);
 
     let mut consumer = topic.consumer("billing").skip_deleted(true).open().unwrap();
+    assert_eq!(consumer.lag(), 23);
     assert_eq!(consumer.recv().unwrap().0, 0);
     topic.partition(1).unwrap().delete_before(10).unwrap();
     let mut count = 1;
@@ -235,4 +236,21 @@ fn a_task_on_any_thread_wakes_for_a_new_record() {
     topic.append(Record::new("order")).unwrap().wait().unwrap();
     worker.join().unwrap().unwrap();
     assert_eq!(invoices.read_all().unwrap().count(), 1);
+}
+
+#[test]
+fn the_positions_of_a_batch_fit_in_a_full_transaction() {
+    let store = open(memory());
+    let topic = store.topic_with(&"t".repeat(200), TopicConfig::new().partitions(260)).unwrap();
+    topic.partitions().iter().for_each(|partition| drop(partition.append(Record::new("order")).unwrap()));
+    store.flush().unwrap();
+    let mut consumer = topic.consumer(&"c".repeat(255)).open().unwrap();
+
+    let output = first(&store, "output", TopicConfig::new());
+    let mut transaction = store.transaction();
+    while transaction.fits(&Record::new([7; 2000])) {
+        transaction.append(&output, Record::new([7; 2000])).unwrap();
+    }
+    consumer.next_batch(1000).unwrap().commit_with(transaction).unwrap();
+    assert_eq!(consumer.lag(), 24);
 }

@@ -3,8 +3,12 @@
 use std::ops::Deref;
 
 use super::Consumer;
+use crate::handles::transaction::SPARE_BYTES;
 use crate::sync::block_on;
 use crate::{Result, StoredRecord, Transaction};
+
+/// An upper bound for the size of a position in a transaction, without the names of its consumer and its topic.
+const POSITION_OVERHEAD: usize = 100;
 
 /// Records of a [`Consumer`], each with the index of its partition. They are delivered again unless the batch is committed.
 #[derive(Debug)]
@@ -16,7 +20,11 @@ pub struct ConsumerBatch<'c> {
 
 impl<'c> ConsumerBatch<'c> {
     pub(super) fn new(consumer: &'c mut Consumer, max: usize) -> Self {
-        let len = consumer.buffer.make_contiguous().len().min(max);
+        // The positions must fit in the room that `Transaction::fits` leaves.
+        let partitions_max =
+            SPARE_BYTES / (POSITION_OVERHEAD + consumer.name.len() + consumer.topic.name().len());
+        let turns = consumer.buffer.make_contiguous().chunk_by(|a, b| a.0 == b.0).take(partitions_max);
+        let len = max.min(turns.map(<[_]>::len).sum());
         ConsumerBatch { consumer, len }
     }
 

@@ -73,7 +73,7 @@ impl ConsumerBuilder {
         self
     }
 
-    /// Starts each partition without a saved position at the first record whose timestamp is at least `time`.
+    /// Starts each partition without a saved position at the first record whose timestamp is at least `time`, or else at its end.
     pub fn start_at_time(mut self, time: SystemTime) -> Self {
         self.start = Start::Time(time);
         self
@@ -123,6 +123,7 @@ impl ConsumerBuilder {
             buffer: VecDeque::new(),
             buffer_bytes: 0,
             stream: None,
+            failed_partition: None,
             skips_deleted: self.skips_deleted,
             skipped: Vec::new(),
             topic,

@@ -99,6 +99,12 @@ impl Consumer {
         let changed = self.members.iter().filter(|(_, member)| member.saved != Some(member.done));
         let mut positions: BTreeMap<_, _> = changed.map(|(&index, member)| (index, member.done)).collect();
         positions.extend(self.buffer.range(..records).map(|(index, record)| (*index, record.offset() + 1)));
+        if let Some(stream) = self.stream.as_ref().filter(|_| records == self.buffer.len()) {
+            for (&index, &offset) in &stream.passed_gaps {
+                let position = positions.entry(index).or_insert(self.members[&index].done);
+                *position = offset.max(*position);
+            }
+        }
         positions
     }
 }

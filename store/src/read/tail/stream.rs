@@ -109,6 +109,12 @@ impl RecordStream {
         self.next_offset
     }
 
+    /// Returns the offset at which the stream waits, if a gap without records precedes it.
+    pub(super) fn after_gap(&self) -> Option<u64> {
+        let State::Waiting(cursor, _) = &self.state else { return None };
+        Some(cursor.position()).filter(|&position| position > self.next_offset)
+    }
+
     /// Takes the next records from another stream if possible. Returns whether the stream has such records.
     fn take_shared(&mut self) -> bool {
         if !self.shared.is_empty() || !self.recent.is_shared() {

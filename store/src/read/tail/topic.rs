@@ -1,6 +1,6 @@
 //! Following all partitions of a topic from async code.
 
-use std::collections::VecDeque;
+use std::collections::{BTreeMap, VecDeque};
 use std::future::poll_fn;
 use std::mem;
 use std::pin::Pin;
@@ -75,6 +75,10 @@ pub(crate) struct TopicStream {
     turns_left: usize,
     /// The number of members that have not ended.
     live: usize,
+    /// The offsets after the gaps at which partitions have waited for their next record.
+    pub(crate) passed_gaps: BTreeMap<u32, u64>,
+    /// The partition whose error has ended the stream.
+    pub(crate) failed: Option<u32>,
 }
 
 struct Member {
@@ -135,6 +139,8 @@ impl TopicStream {
             served: false,
             turns_left: TURNS_MAX,
             live: count,
+            passed_gaps: BTreeMap::new(),
+            failed: None,
         }
     }
 
@@ -202,11 +208,13 @@ impl Stream for TopicStream {
                         return Poll::Ready(Some(Ok((*index, record))));
                     }
                     Poll::Ready(Some(Err(error))) => {
+                        this.failed = Some(*index);
                         (this.members, this.turn, this.live) = (Vec::new(), None, 0);
                         return Poll::Ready(Some(Err(error)));
                     }
                     Poll::Pending if stream.is_loading() => this.served = false,
                     idle => {
+                        this.passed_gaps.extend(stream.after_gap().map(|offset| (*index, offset)));
                         this.live -= usize::from(idle.is_ready() && !had_ended);
                         stream.release_if_exhausted();
                         (this.turn, this.served) = (None, false);

@@ -193,3 +193,16 @@ fn late_leader_epochs_do_not_turn_a_lost_segment_into_a_deletion() {
 
     assert_eq!(lost_offsets(&open_repairing(&disk)), Vec::from_iter(lost));
 }
+
+#[test]
+fn a_consumer_delivers_the_records_before_damage_and_can_seek_past_it() {
+    let disk = closed_store(TopicConfig::new(), |_| {});
+    flip(&disk, 5, VALUE);
+    let mut consumer = open(&disk).consumer("worker", "jobs").open().unwrap();
+    consumer.next_batch(100).unwrap().commit().unwrap();
+    assert_eq!(consumer.lag(), 35);
+
+    let error = consumer.recv().unwrap_err();
+    consumer.seek(consumer.failed_partition().unwrap(), error.resume_offset().unwrap()).unwrap();
+    assert_eq!(consumer.recv().unwrap().1.offset(), 6);
+}

@@ -306,3 +306,16 @@ fn an_older_manifest_does_not_bring_a_deleted_topic_back() {
     disk.names().write(path, &older, true).unwrap();
     assert_eq!(open_repairing(&disk).topics(), ["other"]);
 }
+
+#[test]
+fn a_consumer_passes_a_lost_last_batch() {
+    let disk = closed_store(TopicConfig::new(), |_| {});
+    edit(&*disk, FIRST_SEGMENT, 39, |bytes| bytes[VALUE..VALUE + 20].fill(0xff));
+    let store = open_repairing(&disk);
+    let mut consumer = store.consumer("worker", "jobs").open().unwrap();
+
+    let batch = consumer.next_batch(100).unwrap();
+    assert_eq!(batch.len(), 39);
+    batch.commit_with(store.transaction()).unwrap();
+    assert_eq!((consumer.lag(), first(&store, "jobs").position("worker").unwrap()), (0, Some(40)));
+}
