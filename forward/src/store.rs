@@ -12,7 +12,7 @@ const STEP: usize = 16;
 
 pub(crate) struct OpenStore {
     store: Store,
-    id: Option<String>,
+    pub(crate) id: Option<String>,
     unreadable: BTreeMap<String, String>,
 }
 

@@ -59,6 +59,8 @@ pub(super) struct Device {
     pub(super) settings: Settings,
     pub(super) link: Rc<RefCell<Link>>,
     pub(super) keeps_ledger: bool,
+    /// Whether the source has an id. A directory that only tools have written has none.
+    pub(super) has_id: bool,
     cluster: SharedCluster,
     shared: Arc<Shared>,
     /// `None` after a kill or the end.
@@ -76,6 +78,7 @@ impl Device {
             settings,
             link: Rc::default(),
             keeps_ledger: true,
+            has_id: true,
             cluster: cluster.clone(),
             worker: None,
             result: None,
@@ -87,7 +90,10 @@ impl Device {
         self.result = None;
         self.shared = Arc::new(Shared::new(self.settings.clone(), request));
 
-        let source = OpenStore::new(&self.store).unwrap();
+        let mut source = OpenStore::new(&self.store).unwrap();
+        if !self.has_id {
+            source.id = None;
+        }
         let ledger = Membership::join(&source, &self.settings, may_write).unwrap();
         let client = Simulated::new(self.cluster.clone(), self.link.clone(), !self.settings.at_least_once);
         Worker::new(self.shared.clone(), Box::new(client), Box::new(source), ledger).unwrap()

@@ -489,3 +489,48 @@ fn a_named_topic_that_does_not_exist_fails_after_the_others_were_sent() {
     assert_eq!(device.finish(), Err(crate::ErrorKind::InvalidInput));
     assert_has(&cluster, "events", 0..10);
 }
+
+fn unnamed_device(store: &Store, cluster: &SharedCluster, topic: Option<&str>) -> Device {
+    let mut device = Device::new(store, cluster);
+    device.has_id = false;
+    device.keeps_ledger = false;
+    device.settings.topics.extend(topic.map(str::to_owned));
+    device
+}
+
+#[test]
+fn forwarders_of_an_unnamed_source_fence_each_other_whatever_they_select() {
+    for (first_topic, second_topic) in [(None, Some("orders")), (Some("orders"), None)] {
+        let (cluster, store, _) = setup();
+        fill(&store, "orders", 0..10);
+        let mut first = unnamed_device(&store, &cluster, first_topic);
+        first.start();
+        first.await_sent(10);
+
+        // This becomes the source's first topic.
+        fill(&store, "alerts", 0..1);
+        first.run_for(Duration::from_secs(5));
+        let mut second = unnamed_device(&store, &cluster, second_topic);
+        second.start();
+        second.run_for(Duration::from_secs(5));
+
+        fill(&store, "orders", 10..20);
+        assert_eq!(first.finish(), Err(Fenced));
+        assert_eq!(second.finish(), Ok(()));
+        assert_has(&cluster, "orders", 0..20);
+    }
+}
+
+#[test]
+fn an_unnamed_source_keeps_its_progress_when_its_owner_key_changes() {
+    let (cluster, store, _) = setup();
+    let mut device = unnamed_device(&store, &cluster, Some("orders"));
+    fill(&store, "orders", 0..10);
+    assert_eq!(device.finish(), Ok(()));
+
+    fill(&store, "alerts", 0..1);
+    fill(&store, "orders", 10..15);
+    assert_eq!(device.finish(), Ok(()));
+    assert_eq!(device.status().sent, 5);
+    assert_has(&cluster, "orders", 0..15);
+}

@@ -6,7 +6,7 @@ use std::time::Duration;
 use kseg_format::Uuid;
 
 use super::topics::Topic;
-use super::{UNNAMED, Worker};
+use super::{Connection, UNNAMED, Worker};
 use crate::error::{Error, ErrorKind, Result, Stop};
 use crate::lane::{Lane, Stage};
 use crate::status::Problem;
@@ -22,11 +22,19 @@ pub(super) struct Listing {
     pub(super) is_finishing: bool,
     /// The topics that the source has and cannot open.
     pub(super) unreadable: BTreeMap<String, Problem>,
+    /// The id of the first topic that has one, selected or not. It identifies a source without an id.
+    pub(super) first_topic_id: Option<String>,
 }
 
 impl Listing {
     pub(super) fn new(now: Instant) -> Listing {
-        Listing { next: now, is_first: true, is_finishing: false, unreadable: BTreeMap::new() }
+        Listing {
+            next: now,
+            is_first: true,
+            is_finishing: false,
+            unreadable: BTreeMap::new(),
+            first_topic_id: None,
+        }
     }
 }
 
@@ -38,10 +46,10 @@ impl Worker {
             return Ok(());
         }
 
-        let shared = self.shared.clone();
-        let listed = self.source.topics(&|name| shared.settings.wants(name));
-        let listed = listed.map_err(|cause| Stop::fatal(ErrorKind::Source, cause))?;
+        let owner_key = self.owner_key();
+        let listed = self.list_selected()?;
         let mut unreadable = self.source.unreadable();
+        unreadable.retain(|name, _| self.shared.settings.wants(name));
         self.topics
             .retain(|name, topic| listed.get(name) == Some(&topic.id) || unreadable.contains_key(name));
         self.remove_deleted_lanes();
@@ -78,7 +86,27 @@ impl Worker {
         self.listing.is_first = false;
         self.listing.is_finishing = is_finishing;
         self.publish();
+
+        // A later forwarder would not fence a claim under the old key.
+        if self.owner_key() != owner_key && matches!(self.connection, Connection::Claimed(_)) {
+            return Err(Stop::Reconnect);
+        }
         Ok(())
+    }
+
+    /// Returns the id of each selected topic, and updates the identity of a source without an id.
+    fn list_selected(&mut self) -> Result<BTreeMap<String, String>, Stop> {
+        let settings = &self.shared.settings;
+        let is_unnamed = self.source_id == UNNAMED;
+        let listed = self.source.topics(&|name| is_unnamed || settings.wants(name));
+        let mut listed = listed.map_err(|cause| Stop::fatal(ErrorKind::Source, cause))?;
+
+        if is_unnamed {
+            let no_id = Uuid::ZERO.to_string();
+            self.listing.first_topic_id = listed.values().find(|id| **id != no_id).cloned();
+            listed.retain(|name, _| settings.wants(name));
+        }
+        Ok(listed)
     }
 
     /// Fails if the user has named a topic that the source does not have.

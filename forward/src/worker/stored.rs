@@ -116,9 +116,9 @@ impl Stored {
 impl Worker {
     /// Returns the id under which forwarders fence each other. Unrelated sources without an id must not.
     pub(super) fn owner_key(&self) -> String {
-        match self.topics.values().next().filter(|_| self.source_id == UNNAMED) {
-            Some(first) => format!("{UNNAMED}-{}", first.id),
-            None => self.source_id.clone(),
+        match &self.listing.first_topic_id {
+            Some(id) if self.source_id == UNNAMED => format!("{UNNAMED}-{id}"),
+            _ => self.source_id.clone(),
         }
     }
 
