@@ -161,3 +161,15 @@ fn deleting_a_topic_needs_write_for_any_sign_of_a_broker() {
     assert!(String::from_utf8_lossy(&output.stderr).contains("--write"), "{output:?}");
     assert_eq!(f.count("t-0"), 30);
 }
+
+#[test]
+fn the_error_for_a_broker_key_names_the_topic_key() {
+    let f = Fixture::new();
+    for (key, hint) in [
+        ("log.retention.bytes", "is retention.bytes\n"),
+        ("log.roll.hours", "is segment.ms, in milliseconds\n"),
+        ("message.max.bytes", "is max.message.bytes\n"),
+    ] {
+        assert_has(&f.run(&format!("topics create d t --config {key}=1"), "", 1).err, hint);
+    }
+}

@@ -322,8 +322,11 @@ impl LogConfig {
             "message.format.version",
             "message.downconversion.enable",
         ];
-        let allowed =
-            if gone.contains(&key) { "Kafka 4.0 removed it".to_owned() } else { nearest(key, Self::KEYS) };
+        let allowed = if gone.contains(&key) {
+            "Kafka 4.0 removed it".to_owned()
+        } else {
+            broker::topic_key_hint(key).unwrap_or_else(|| nearest(key, Self::KEYS))
+        };
         ConfigError::UnknownKey { key: key.to_owned(), value: value.to_owned(), allowed }
     }
 }

@@ -103,6 +103,15 @@ const SYNONYMS: &[(&str, &[(&str, i64)])] = &[
 
 const HOUR_MS: i64 = 60 * 60 * 1000;
 
+/// Returns a hint that names the topic key, if `key` is a broker's synonym for one.
+pub(super) fn topic_key_hint(key: &str) -> Option<String> {
+    SYNONYMS.iter().find_map(|(topic_key, synonyms)| {
+        let (_, factor) = synonyms.iter().find(|(synonym, _)| *synonym == key)?;
+        let unit = if *factor == 1 { "" } else { ", in milliseconds" };
+        Some(format!("it is a broker setting, and the topic setting is {topic_key}{unit}"))
+    })
+}
+
 impl BrokerConfig {
     /// Parses a configuration from key-value pairs. Missing keys keep their defaults.
     ///
