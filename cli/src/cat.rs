@@ -16,6 +16,7 @@ use clap::{Args, ValueEnum};
 use kseg_format::{Offset, Timestamp};
 use kseg_log::{DirKind, ReadWarning};
 
+use crate::archive::as_url;
 use crate::error::{Error, Result};
 use crate::read::open_log;
 use crate::target::{Partition, Target, is_marked, partitions_of};
@@ -49,6 +50,9 @@ use transactions::Transaction;
 pub(crate) struct CatArgs {
     /// A partition folder such as data/topic-0, a .log file, a data directory, or URL/topic-0 in an archive
     path: PathBuf,
+    /// Print only this topic of a data directory (repeatable)
+    #[arg(long, short, value_name = "NAME")]
+    topic: Vec<String>,
     /// Start position: an offset, earliest, latest, or -N for the last N records that the other options select
     #[arg(long, short, default_value = "earliest", value_name = "OFFSET", allow_negative_numbers = true)]
     offset: StartPosition,
@@ -96,6 +100,7 @@ Examples:
   kseg cat data/orders-0 -o -10 --isolation read_committed
   kseg cat data/orders-0 --time 2024-10-05 --end-time 2024-10-06 --value-contains refund
   kseg cat s3://backups/app/orders-0 --time 2024-10-05
+  kseg cat data --topic orders
   kseg cat data --key-equals customer-42 --offsets
   kseg cat data/words-0 --offset latest --follow --json";
 
@@ -148,10 +153,15 @@ pub(crate) fn run(args: &CatArgs) -> Result<bool> {
     if args.time.zip(args.end_time).is_some_and(|(start, end)| end < start) {
         return Err(Error::Usage("--end-time is before --time".into()));
     }
+
+    let target =
+        if args.topic.is_empty() { Target::resolve(&args.path).ok() } else { Some(select_topics(args)?) };
     let mut out = Output::new(args);
-    let complete = match Target::resolve(&args.path) {
-        Ok(Target::DataDir { partitions, .. })
-            if (is_marked(&args.path) && !partitions.is_empty()) || open_log(&args.path).is_err() =>
+    let complete = match target {
+        Some(Target::DataDir { partitions, .. })
+            if !args.topic.is_empty()
+                || (is_marked(&args.path) && !partitions.is_empty())
+                || open_log(&args.path).is_err() =>
         {
             print_all(args, &partitions, &mut out)
         }
@@ -161,6 +171,25 @@ pub(crate) fn run(args: &CatArgs) -> Result<bool> {
     // Records read before an error are still printed.
     out.flush()?;
     complete
+}
+
+/// Resolves the path and keeps only the partitions of `--topic`.
+fn select_topics(args: &CatArgs) -> Result<Target> {
+    if as_url(&args.path).is_some() || args.path.is_file() {
+        return Err(Error::Usage("--topic requires a local data directory or partition folder".into()));
+    }
+
+    let mut target = Target::resolve(&args.path)?;
+    for topic in &args.topic {
+        let is_selected =
+            |partition: &Partition| partition.kind == DirKind::Current && partition.topic() == topic;
+        if !target.partitions().iter().any(is_selected) {
+            return Err(Error::invalid(&args.path, format!("contains no topic {topic:?}")));
+        }
+    }
+
+    target.keep_topics(&args.topic);
+    Ok(target)
 }
 
 fn refuse_follow(args: &CatArgs) -> Result<()> {

@@ -213,3 +213,15 @@ fn a_sealed_segment_that_ends_inside_a_batch_is_incomplete() {
     fs::write(f.path(file), &bytes[..70]).unwrap();
     assert_has(&f.run("stats d", "", 1).err, "offsets 10 to 19 were not read");
 }
+
+#[test]
+fn cat_selects_topics() {
+    let f = Fixture::new();
+    for partition in ["a-0", "a-1", "b-0", "c-0"] {
+        f.run(&format!("append d/{partition}"), "x\n", 0);
+    }
+
+    assert_eq!(f.ok("cat d --topic a --topic c").out, "a-0\tx\na-1\tx\nc-0\tx\n");
+    assert_has(&f.run("cat d --topic a --topic typo", "", 1).err, "no topic \"typo\"");
+    assert_has(&f.run("cat d/b-0 --topic a", "", 1).err, "no topic \"a\"");
+}
