@@ -29,6 +29,8 @@ use output::Output;
 /// cleanup.policy=compact,delete, retention also deletes old segments. For a broker's directory, pass --metadata-dir and
 /// --server-properties: a log whose policy is unknown is left alone, and an unknown retention limit deletes nothing.
 ///
+/// For topics with cleanup.policy=delete, use `kseg trim --retention`.
+///
 /// Cleaning stops at the first open transaction. In a broker's directory it also stops at the high watermark.
 ///
 /// Exit codes: 0 success, 1 failure (a failed log does not stop the others), 2 usage error.

@@ -17,7 +17,7 @@ use crate::target::{self, Partition};
 use crate::time::TimeArg;
 use crate::{groups, time, ui};
 
-/// Deletes the oldest segments by time, size or offset, even on a full disk
+/// Deletes the oldest segments by time, size, offset or retention, even on a full disk
 ///
 /// Prints a plan and changes nothing without --write. Stop the broker first. Deletion is permanent.
 ///
@@ -29,6 +29,7 @@ use crate::{groups, time, ui};
 #[derive(Debug, Args)]
 #[command(group = ArgGroup::new("limit").required(true).multiple(true), after_help = "Examples:
   kseg trim data --older-than 7d --server-properties config/server.properties
+  kseg trim data --retention
   kseg trim data --topic orders --max-size 10GiB
   kseg trim data/orders-0 --before-offset 5000 --write")]
 pub(crate) struct TrimArgs {
@@ -46,6 +47,9 @@ pub(crate) struct TrimArgs {
     /// Delete one partition's records below this offset
     #[arg(long, group = "limit", value_name = "OFFSET", value_parser = clap::value_parser!(i64).range(0..))]
     before_offset: Option<i64>,
+    /// Apply each topic's own retention.ms and retention.bytes
+    #[arg(long, group = "limit")]
+    retention: bool,
     /// Trim only this topic (repeatable)
     #[arg(long)]
     topic: Vec<String>,
@@ -77,6 +81,7 @@ pub(crate) fn run(args: &TrimArgs) -> Result<bool> {
     trim.before_time = before.max(args.older_than.map(|age| Timestamp::new(now_ms.saturating_sub(age))));
     (trim.max_bytes, trim.before_offset) = (args.max_size, args.before_offset.map(Offset::new));
     (trim.topics, trim.force, trim.dry_run) = (args.topic.clone(), args.force, !args.write);
+    trim.retention_at = args.retention.then_some(Timestamp::new(now_ms));
     trim.sources = args.sources.checked(&[], target.data_dir())?;
     let bar = ui::progress("checking", target.partitions().len() as u64);
     let mut plan = trim.plan_with_progress(target.path(), |done, _| bar.set_position(done as u64))?;

@@ -11,6 +11,8 @@ use super::{CleanCommand, end_rounds, steps, tombstones};
 use crate::data_dir::{self, Access, DataDir};
 use crate::error::Result;
 use crate::signal::StopSignal;
+use crate::stderr::errln;
+use crate::ui;
 
 /// Opens the directory, cleans it and shuts it down. Returns whether every log succeeded.
 pub(super) fn run(work: &CleanCommand<'_>, stop: &StopSignal) -> Result<bool> {
@@ -42,7 +44,9 @@ fn open_logs(
         manager.keep_checkpoint(data.dir.path(), &partition);
     }
     let mut logs = BTreeMap::new();
+    let mut untrimmed = 0;
     for partition in work.partitions(data, out)? {
+        untrimmed += u64::from(steps::needs_trim(data, &partition));
         let exclusion = steps::exclusion(data, &partition);
         if let Some(reason) = &exclusion {
             steps::report_exclusion(work, data, &partition, reason, out);
@@ -63,6 +67,14 @@ fn open_logs(
             Err(error) if data.dir.offline().is_some() => return Err(error),
             Err(error) => out.error(&partition, error),
         }
+    }
+
+    if untrimmed > 0 {
+        errln!(
+            "kseg: clean does not apply the retention of {} with cleanup.policy=delete; use `kseg trim {} --retention`",
+            ui::count(untrimmed, "partition"),
+            ui::shell_word(&work.common.dir)
+        );
     }
     Ok(logs)
 }

@@ -78,3 +78,41 @@ fn plans_show_the_time_limit_in_utc() {
     let summary = fixture.ok("trim d --before 2020-01-01 --json").json().pop().unwrap();
     assert_eq!(summary["before"], "2020-01-01T00:00:00.000Z");
 }
+
+#[test]
+fn retention_applies_the_limits_of_each_topic() {
+    let fixture = Fixture::new();
+    let topics = [
+        ("aged", "retention.ms=1000", 10),
+        ("young", "retention.ms=9000000000000", 30),
+        ("sized", "retention.bytes=300", 20),
+        ("unset", "cleanup.policy=delete", 30),
+        ("table", "cleanup.policy=compact --config retention.ms=1000", 30),
+    ];
+    for (topic, config, _) in topics {
+        fixture.ok(&format!("topics create d {topic} --config {config}"));
+        fixture.fill(&format!("{topic}-0"), 30);
+    }
+
+    let advice = "3 partitions with cleanup.policy=delete; use `kseg trim d --retention`";
+    assert_has(&fixture.ok("clean run d --write").err, advice);
+    assert_has(&fixture.ok("trim d --retention").out, "aged-0: offsets 0 to 19");
+    assert_eq!(fixture.count("aged-0"), 30);
+
+    fixture.ok("trim d --retention --write");
+    fixture.ok("trim d --topic table --retention --force --write");
+    for (topic, _, left) in topics {
+        assert_eq!(fixture.count(&format!("{topic}-0")), left, "{topic}");
+    }
+}
+
+#[test]
+fn an_unknown_retention_deletes_nothing_even_with_force() {
+    let fixture = Fixture::new();
+    fixture.fill("t-0", 30);
+    fixture.mark_as_broker();
+
+    fixture.run("trim d --retention --write", "", 1);
+    assert_has(&fixture.run("trim d/t-0 --retention --force --write", "", 1).out, "retention.ms is unknown");
+    assert_eq!(fixture.count("t-0"), 30);
+}

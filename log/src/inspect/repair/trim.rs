@@ -16,7 +16,7 @@ use super::plan::{Draft, Plan, StepKind, refuse};
 use crate::error::Result;
 use crate::inspect::read_only::journal::{PendingFile, Summary};
 use crate::inspect::verify::walk::leader_epochs;
-use crate::kafka::config::{ConfigResolver, ConfigSources};
+use crate::kafka::config::{ConfigOrigin, ConfigResolver, ConfigSources, ResolvedConfig};
 use crate::kafka::partition::marks::LogPosition;
 use crate::kafka::partition::offloaded::Offloaded;
 use crate::kafka::partition::offset_checkpoint::OffsetCheckpoint;
@@ -37,6 +37,9 @@ pub struct Trim {
     pub before_offset: Option<Offset>,
     /// Selects segments until the `.log` files of each partition total at most this size.
     pub max_bytes: Option<u64>,
+    /// Selects segments that their topic's `retention.ms` or `retention.bytes` has expired at this time. An unknown limit selects
+    /// nothing. Kafka's default of seven days applies only in a broker's directory.
+    pub retention_at: Option<Timestamp>,
     /// The topics to trim. Default: empty, which means all.
     pub topics: Vec<String>,
     /// Whether to also trim compacted, tiered, offloaded and internal topics, open transactions, unreplicated records and
@@ -50,6 +53,14 @@ pub struct Trim {
     pub sources: ConfigSources,
 }
 
+/// The limits that a topic's configuration sets.
+#[derive(Clone, Copy, Default)]
+struct Retention {
+    before_time: Option<Timestamp>,
+    /// As in Kafka, a deletion leaves at least this size.
+    bytes: Option<u64>,
+}
+
 impl Trim {
     /// Creates options with no limits.
     pub fn new(backend: Arc<dyn Backend>) -> Self {
@@ -58,6 +69,7 @@ impl Trim {
             before_time: None,
             before_offset: None,
             max_bytes: None,
+            retention_at: None,
             topics: Vec::new(),
             force: false,
             dry_run: false,
@@ -160,10 +172,11 @@ impl Trim {
                         let advice = "trimmed offsets will count as offloaded, and the store cannot use its archive if that lacks them; run kseg archive push first";
                         draft.note(StepKind::Advice, dir, advice);
                     }
-                    draft.merge(
-                        dir,
-                        files.and_then(|files| self.partition(&files, id, watermark, tiered, &mut updates)),
-                    )
+                    let retention = self.retention(&config, resolver.is_broker_dir(), dir, &mut draft);
+                    let deletions = files.and_then(|files| {
+                        self.partition(&files, id, watermark, tiered, retention, &mut updates)
+                    });
+                    draft.merge(dir, deletions);
                 }
             }
         }
@@ -183,12 +196,48 @@ impl Trim {
         })
     }
 
+    /// Returns the limits of the partition at `dir`, and reports those that cannot be applied.
+    fn retention(
+        &self,
+        config: &ResolvedConfig,
+        is_broker: bool,
+        dir: &Path,
+        draft: &mut Draft,
+    ) -> Retention {
+        let Some(now) = self.retention_at else { return Retention::default() };
+
+        // The effective configuration has these limits switched off.
+        for key in ["cleanup.policy", "retention.ms", "retention.bytes"] {
+            if config.get(key).is_none() {
+                let message = format!("{key} is unknown, so it deletes nothing; {}", self.sources.advice());
+                draft.note(StepKind::Refused, dir, message);
+            }
+        }
+        let effective = config.effective();
+        if !effective.cleanup_policy.delete || effective.remote_storage_enable {
+            return Retention::default();
+        }
+
+        let mut age_ms = effective.retention_age_ms_max();
+        if !is_broker && matches!(config.get("retention.ms"), Some((_, ConfigOrigin::Default))) {
+            // A store that opens this directory keeps these records too.
+            draft.note(StepKind::Advice, dir, "retention.ms is not set, so no record is deleted for its age");
+            age_ms = None;
+        }
+
+        Retention {
+            before_time: age_ms.map(|age| Timestamp::new(now.get().saturating_sub(age))),
+            bytes: effective.retention_size_max(),
+        }
+    }
+
     fn partition(
         &self,
         files: &Files<'_>,
         id: &TopicPartition,
         watermark: Option<Offset>,
         tiered: bool,
+        retention: Retention,
         updates: &mut Vec<Update>,
     ) -> Result<Draft> {
         if files.has_swap {
@@ -201,10 +250,12 @@ impl Trim {
         let Some(&first) = bases.first() else { return Ok(draft) };
         let size = |base| files.size(base, FileKind::Log).unwrap_or(0);
         let (mut total, mut count) = (bases.iter().copied().map(size).sum::<u64>(), 0);
+        let before_time = self.before_time.max(retention.before_time);
         while let [base, next, ..] = bases[count..]
             && (self.max_bytes.is_some_and(|max| total > max)
                 || self.before_offset.is_some_and(|offset| next <= offset)
-                || self.is_expired(files, base, &mut draft)?)
+                || retention.bytes.is_some_and(|bytes| total - size(base) >= bytes)
+                || self.is_expired(files, base, before_time, &mut draft)?)
         {
             total -= size(base);
             count += 1;
@@ -271,8 +322,14 @@ impl Trim {
     }
 
     /// Checks the batches, because a damaged time index must not cause a deletion.
-    fn is_expired(&self, files: &Files<'_>, base: Offset, draft: &mut Draft) -> Result<bool> {
-        let Some(limit) = self.before_time else { return Ok(false) };
+    fn is_expired(
+        &self,
+        files: &Files<'_>,
+        base: Offset,
+        limit: Option<Timestamp>,
+        draft: &mut Draft,
+    ) -> Result<bool> {
+        let Some(limit) = limit else { return Ok(false) };
         let (path, mut newest) = (files.path(base, FileKind::Log), None);
         let damaged = files.scan(base, |_, _, header| {
             newest = newest.max(header.max_timestamp());
