@@ -1,6 +1,9 @@
 //! `kseg groups`: committed offsets and lag.
 
 mod replay;
+mod report;
+mod reset;
+mod store;
 
 use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
@@ -10,30 +13,33 @@ use kseg_format::{PartitionMetadata, TopicPartition, Uuid};
 use kseg_log::DirKind;
 
 use crate::error::{Error, Result};
-use crate::json::Line;
 use crate::read::{open_log, open_segment};
 use crate::stderr::errln;
 use crate::target::{self, Partition, Target};
-use crate::ui::{self, Table, Tone};
-use crate::{read, time};
+use crate::{read, ui};
 use replay::{Commits, Key, Replay};
+use report::{Row, lag_of};
+use reset::ResetArgs;
 
 const OFFSETS_TOPIC: &str = "__consumer_offsets";
 
-/// Shows the committed offsets and lag of consumer groups.
+/// Shows the committed offsets and lag of consumer groups, or resets a store's consumer.
 ///
 /// Reads the __consumer_offsets partitions in the given paths, so groups stored on other brokers are not listed.
 /// Lag is the log end offset of the local replica minus the committed offset. It is unknown if the partition is not
 /// in these data directories. An offset in an open transaction is shown as pending.
+///
+/// In a store, a group is the name of a consumer. A reset prints a plan and changes nothing without --write.
 ///
 /// Exit codes: 0 success, 1 data is missing or unreadable, 2 usage error.
 #[derive(Debug, Args)]
 #[command(after_help = "Examples:
   kseg groups /var/lib/kafka/data
   kseg groups /disk1/kafka /disk2/kafka --group billing
+  kseg groups store --group billing --topic orders --reset-to earliest --write
   kseg groups data --json | jq 'select(.lag > 1000)'")]
 pub(crate) struct GroupsArgs {
-    /// A broker's data directories, or folders or .log files of __consumer_offsets
+    /// One store, a broker's data directories, or folders or .log files of __consumer_offsets
     #[arg(required = true, value_name = "PATH")]
     paths: Vec<PathBuf>,
     /// Show only this group
@@ -45,10 +51,30 @@ pub(crate) struct GroupsArgs {
     /// Print JSON lines
     #[arg(long)]
     json: bool,
+    #[command(flatten)]
+    reset: ResetArgs,
+}
+
+impl GroupsArgs {
+    fn selects(&self, group: &str, topic: &str) -> bool {
+        self.group.as_ref().is_none_or(|only| only == group)
+            && self.topic.as_ref().is_none_or(|only| only == topic)
+    }
 }
 
 /// Runs the command. Returns whether all data was readable.
 pub(crate) fn run(args: &GroupsArgs) -> Result<bool> {
+    if let Some(goal) = args.reset.goal() {
+        return reset::run(args, goal).map(|()| true);
+    }
+
+    match args.paths.as_slice() {
+        [dir] if store::is_store(dir) => store::show(args, dir),
+        _ => show_broker(args),
+    }
+}
+
+fn show_broker(args: &GroupsArgs) -> Result<bool> {
     let Inputs { sources, folders } = Inputs::find(&args.paths)?;
     let (mut rows, mut complete) = (BTreeMap::new(), true);
     let progress = ui::progress("reading offsets", sources.len() as u64);
@@ -63,19 +89,12 @@ pub(crate) fn run(args: &GroupsArgs) -> Result<bool> {
             errln!("kseg: offsets may be missing or outdated; run kseg verify {}", ui::shell_word(dir));
             complete = false;
         }
-        rows.extend(replay.offsets.into_iter().filter(|((group, id), _)| {
-            args.group.as_ref().is_none_or(|only| only == group)
-                && args.topic.as_ref().is_none_or(|only| *only == id.topic)
-        }));
+        rows.extend(replay.offsets.into_iter().filter(|((group, id), _)| args.selects(group, &id.topic)));
     }
     drop(progress);
-    if rows.is_empty() {
-        errln!("kseg: no committed offsets found");
-        return Ok(complete);
-    }
+
     let mut replicas = BTreeMap::new();
-    let mut table =
-        Table::new(&["GROUP", "TOPIC", ">PARTITION", ">COMMITTED", ">END", ">LAG", "COMMIT TIME", "NOTE"]);
+    let mut compared = Vec::new();
     for (key, commits) in &rows {
         let replica = replicas.entry(&key.1).or_insert_with(|| {
             Replica::read(folders.get(&key.1).ok_or("partition not here")?).map_err(|error| {
@@ -84,17 +103,25 @@ pub(crate) fn run(args: &GroupsArgs) -> Result<bool> {
                 "partition unreadable"
             })
         });
-        print_row(key, commits, *replica, (!args.json).then_some(&mut table))?;
+        compared.push(broker_row(key, commits, *replica));
     }
-    if !args.json {
-        table.print()?;
-    }
+
+    report::print(&compared, args.json)?;
     Ok(complete)
 }
 
 /// Returns the groups and committed offsets of each partition, as far as the data directory `dir` stores them.
 pub(crate) fn positions(dir: &Path) -> BTreeMap<TopicPartition, Vec<(String, i64)>> {
     let mut positions = BTreeMap::<_, Vec<_>>::new();
+    if store::is_store(dir) {
+        let saved = store::positions(dir)
+            .inspect_err(|error| errln!("kseg: warning: the consumers were not checked: {error}"));
+        for ((group, id), offset) in saved.unwrap_or_default() {
+            positions.entry(id).or_default().push((group, offset));
+        }
+        return positions;
+    }
+
     for folder in Inputs::find(&[dir.to_owned()]).unwrap_or_default().sources.keys() {
         let mut replay = Replay::default();
         if let Err(error) = open_log(folder).and_then(|reader| replay.log(folder, reader)) {
@@ -144,7 +171,8 @@ impl Inputs {
             files.sort();
         }
         if inputs.sources.is_empty() {
-            let message = format!("no {OFFSETS_TOPIC} partitions; pass all of the broker's log.dirs");
+            let message =
+                format!("no {OFFSETS_TOPIC} partitions; pass all of the broker's log.dirs, or one store");
             return Err(Error::invalid(&paths[0], message));
         }
         Ok(inputs)
@@ -179,13 +207,12 @@ impl Replica {
     }
 }
 
-/// Adds a row to `table`, or prints a JSON line if there is no table.
-fn print_row(
-    (group, id): &Key,
-    commits: &Commits,
-    replica: Result<Replica, &str>,
-    table: Option<&mut Table>,
-) -> Result<()> {
+/// Compares the commits of a broker's group with the local replica.
+fn broker_row<'a>(
+    (group, id): &'a Key,
+    commits: &'a Commits,
+    replica: Result<Replica, &'static str>,
+) -> Row<'a> {
     let commit = commits.committed.as_ref();
     let (lag, note) = match (commit.filter(|commit| commit.offset >= 0), replica) {
         (_, Err(note)) => (None, Some(note)),
@@ -193,41 +220,19 @@ fn print_row(
         (Some(commit), Ok(log)) if commit.topic_id.zip(log.topic_id).is_some_and(|(a, b)| a != b) => {
             (None, Some("topic recreated"))
         }
-        (Some(commit), Ok(log)) if commit.offset > log.end => (None, Some("after log end")),
-        (Some(commit), Ok(log)) => {
-            (Some(log.end - commit.offset), (commit.offset < log.start).then_some("before log start"))
-        }
+        (Some(commit), Ok(log)) => lag_of(commit.offset, &(log.start..log.end)),
     };
-    let (offset, timestamp) =
-        (commit.map(|commit| commit.offset), commit.and_then(|commit| commit.timestamp));
-    let end = replica.ok().map(|log| log.end);
-    let pending = commits.pending.last().map(|(_, commit)| commit.offset);
-    let Some(table) = table else {
-        let mut line = Vec::new();
-        Line::new(&mut line, "group_offset")
-            .text("group", group)
-            .text("topic", &id.topic)
-            .number("partition", id.partition)
-            .maybe("committed", offset)
-            .maybe("end", end)
-            .maybe("lag", lag)
-            .maybe("ts", timestamp)
-            .maybe("pending", pending)
-            .maybe_text("metadata", commit.map(|commit| commit.metadata.as_str()))
-            .maybe_text("note", note)
-            .end();
-        return ui::print(line);
-    };
-    let tone = if note.is_some() && end.is_some() { Tone::Warning } else { Tone::Plain };
-    let notes: Vec<_> = note
-        .map(str::to_owned)
-        .into_iter()
-        .chain(pending.map(|offset| format!("{offset} pending")))
-        .collect();
-    let [number, offset, end] =
-        [Some(id.partition.into()), offset, end].map(|n| n.map_or("-".to_owned(), |n| n.to_string()));
-    let lag = lag.map_or("unknown".to_owned(), |lag| lag.to_string());
-    let time = timestamp.map_or("-".to_owned(), time::format);
-    table.toned_row(tone, [group, &id.topic, &number, &offset, &end, &lag, &time, &notes.join(", ")]);
-    Ok(())
+
+    Row {
+        group,
+        topic: &id.topic,
+        partition: id.partition,
+        committed: commit.map(|commit| commit.offset),
+        end: replica.ok().map(|log| log.end),
+        lag,
+        timestamp: commit.and_then(|commit| commit.timestamp),
+        pending: commits.pending.last().map(|(_, commit)| commit.offset),
+        metadata: commit.map(|commit| commit.metadata.as_str()),
+        note,
+    }
 }

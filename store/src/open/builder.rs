@@ -54,7 +54,7 @@ enum BackendChoice {
 #[derive(Clone, Copy, PartialEq)]
 pub(super) enum Purpose {
     Serve,
-    /// Topics are added. The directory keeps its defaults and its lack of an id, and no maintenance runs.
+    /// Topics or positions are added. The directory keeps its defaults and its lack of an id, and no maintenance runs.
     Import,
 }
 
@@ -277,6 +277,12 @@ impl StoreBuilder {
         warnings.extend(store.shared.catalog.limit_saved_files());
         Arc::make_mut(&mut store.recovery).warnings.splice(..0, warnings);
         Ok(store)
+    }
+
+    /// Opens an existing store for a tool. No retention or compaction runs, and the directory keeps its defaults and its id.
+    #[doc(hidden)]
+    pub fn open_without_maintenance(self, path: &Path) -> Result<Store> {
+        self.create(false).open_for(path, Purpose::Import)
     }
 
     pub(super) fn open_for(self, path: &Path, purpose: Purpose) -> Result<Store> {
