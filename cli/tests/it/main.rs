@@ -30,6 +30,7 @@ mod scratch;
 mod several_dirs;
 mod skip;
 mod startup;
+mod storage;
 mod store_groups;
 mod tiered;
 mod tombstones;
