@@ -77,7 +77,7 @@ use crate::kafka::dir_shared::DirShared;
 use crate::kafka::partition::{DirLock, Log};
 use crate::runtime::background_error::BackgroundErrors;
 use crate::store::journal::SharedJournal;
-use crate::sync::Mutex;
+use crate::sync::{AtomicBool, Mutex};
 
 const LOCK: &str = ".lock";
 
@@ -131,6 +131,8 @@ pub(crate) struct DirInner {
     damaged_checkpoints: Vec<CheckpointError>,
     /// Whether the manifest of a store was missing, invalid or too old.
     had_damaged_manifest: bool,
+    /// Whether the creation of a folder has ever failed, which can leave its name unsynced. The partition's lock orders it.
+    may_have_unsynced_folder: AtomicBool,
     /// Whether all claims in the stored manifest still applied.
     was_sealed: bool,
     /// Whether the manifest stands for the folders of partitions until they are opened.

@@ -19,6 +19,7 @@ use crate::kafka::topic_name::{
     CLUSTER_METADATA_TOPIC, DirKind, REMOTE_LOG_INDEX_CACHE, check_topic_name, parse_dir_name,
 };
 use crate::store::own_files::{self, Place};
+use crate::sync::Ordering;
 
 impl LogDir {
     /// Returns the partitions in this data directory, sorted. Skips `-delete`, `-stray` and `-future`
@@ -101,7 +102,8 @@ impl DirInner {
     /// of that name.
     pub(crate) fn make_folder(&self, partition: &TopicPartition, id: Option<Uuid>) -> Result<()> {
         self.forget_earlier_log(partition)?;
-        self.make_folder_at(&self.folder(partition), id)
+        let made = self.make_folder_at(&self.folder(partition), id);
+        made.inspect_err(|_| self.may_have_unsynced_folder.store(true, Ordering::Relaxed))
     }
 
     /// Works like [`make_folder`](Self::make_folder) for many partitions, with concurrent syncs.

@@ -18,7 +18,8 @@ use crate::inspect::read_only::snapshot::log_start;
 use crate::kafka::config::LogConfig;
 use crate::kafka::partition::Log;
 use crate::kafka::partition::open::OpenOptions;
-use crate::sync::Mutex;
+use crate::store::manifest::PartitionClaim;
+use crate::sync::{Mutex, Ordering};
 
 impl LogDir {
     /// Returns a partition's log, opening it if necessary, or `None` if the partition does not exist.
@@ -190,6 +191,9 @@ impl DirInner {
     ) -> Result<Arc<Log>> {
         let claim = self.check_claim(partition)?;
         self.check_id(partition)?;
+        if self.may_have_unsynced_folder.load(Ordering::Relaxed) {
+            self.options.backend.names().sync_dir(&self.path)?;
+        }
         if config.is_some() {
             self.save_partition_config(partition, config)?;
         }
@@ -217,10 +221,7 @@ impl DirInner {
             ..self.log_options()
         };
         let mut log = self.open_at(&folder, options)?;
-        if log.load_report().left_at.is_some() {
-            // The file has changed since the first check.
-            check_last_batch(backend, &folder, claim.as_ref()).inspect_err(|_| log.abandon())?;
-        }
+        self.recheck_claim(&log, claim.as_ref()).inspect_err(|_| log.abandon())?;
         self.report_lost_start(&mut log, claim.as_ref(), log_start_offset)?;
         let log = Arc::new(log);
         self.adopt_log(&log, claim.as_ref())?;
@@ -236,6 +237,23 @@ impl DirInner {
             }
         }
         Ok(log)
+    }
+
+    /// Fails if the files have stopped meeting their `claim` between its check and the opening of `log`.
+    fn recheck_claim(&self, log: &Log, claim: Option<&PartitionClaim>) -> Result<()> {
+        let report = log.load_report();
+        if report.left_at.is_some() {
+            check_last_batch(&*self.options.backend, log.dir(), claim)?;
+        }
+
+        // Recovery reports the segments that it has removed itself.
+        let segments = log.inner.segments();
+        let mut claimed = claim.iter().flat_map(|claim| claim.segments.iter().flatten());
+        if report.set_aside.is_empty() && claimed.any(|segment| segments.get(segment.offsets.start).is_none())
+        {
+            self.check_claim(log.partition())?;
+        }
+        Ok(())
     }
 
     /// Checks the id in `partition.metadata` against the topic's id, and restores the file if it is missing.

@@ -24,7 +24,7 @@ use crate::kafka::topic_name::DirKind;
 use crate::runtime::background_error::BackgroundErrors;
 use crate::store::journal::SharedJournal;
 use crate::store::manifest::{ManifestWriter, check_version};
-use crate::sync::Mutex;
+use crate::sync::{AtomicBool, Mutex};
 
 /// The way in which a directory is opened.
 #[derive(Clone, Copy, PartialEq, Eq)]
@@ -168,6 +168,7 @@ impl LogDir {
         let dir = DirInner {
             damaged_checkpoints: checkpoints.damaged(),
             had_damaged_manifest,
+            may_have_unsynced_folder: AtomicBool::new(false),
             was_sealed,
             trusts_folders,
             journal: SharedJournal::new(

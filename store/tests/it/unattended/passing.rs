@@ -91,3 +91,16 @@ fn a_cancelled_call_takes_effect_before_the_next_one() {
         Ok(store.close()?)
     });
 }
+
+#[test]
+fn a_topic_whose_creation_failed_at_first_survives_a_power_loss() {
+    let disk = Arc::new(crate::sweep::simulated_disk());
+    let faulty = Arc::new(Faulty::new(disk.clone()));
+    let store = builder(faulty.clone()).journal_size(0).open(ROOT).unwrap();
+    first(&store, "other");
+    faulty.inject(Fault::on(Call::Replace).role("metadata").error(24));
+    store.topic("jobs").unwrap_err();
+
+    append(&first(&store, "jobs"), 1);
+    assert_eq!(offsets(&first(&open(&Arc::new(disk.after(Loss::Everything))), "jobs")), [0]);
+}

@@ -180,12 +180,14 @@ impl Loading<'_> {
         let doubts = &mut self.doubts;
         // The position and expected offset of the latest batch, if a gap precedes it.
         let (mut expected, mut after_gap) = (start, None);
+        let mut last_batch = start..start;
         // Overflowing segments other than the last were already split, so overflow in them is corruption.
         // The recovery point also advances with the log start, over records that were never synced.
         let unsynced = if self.recovery_point > self.log_start { self.recovery_point } else { base };
         let mut each = |position, batch: CheckedBatch<'_>| {
             let header = batch.header();
             after_gap = (header.base_offset() > Some(expected)).then_some((position, expected));
+            last_batch = header.base_offset().unwrap_or(expected)..header.next_offset();
             expected = header.next_offset();
             if header.magic() != Magic::V2 {
                 return;
@@ -230,7 +232,7 @@ impl Loading<'_> {
         }
         if let Some((position, offset)) = after_gap
             && later.is_empty()
-            && self.is_gap_damage(offset, checked.next_offset)
+            && self.is_gap_damage(last_batch)
             && !matches!(checked.damage, Some(CutReason::OffsetsGoBack { .. }))
         {
             // The index that was just built would confirm the wrong offset to a repair.
@@ -266,15 +268,15 @@ impl Loading<'_> {
         Ok((recovered.next_offset, recovered.cut))
     }
 
-    /// Returns whether a gap at `offset` shows that the base offset of the last batch, which reaches `end`, has changed.
-    fn is_gap_damage(&self, offset: Offset, end: Offset) -> bool {
+    /// Returns whether a gap before the last batch, which has these `offsets`, shows that its base offset has changed.
+    fn is_gap_damage(&self, offsets: std::ops::Range<Offset>) -> bool {
         let policy = self.log.policy();
 
         // A store appends without gaps.
         policy.is_embedded
             && (policy.protect_durable || policy.on_gap == OnGap::Fill)
-            && offset >= self.log_start
-            && end > self.recovery_point
+            && offsets.start > self.log_start
+            && offsets.end > self.recovery_point
             && !self.log.config().cleanup_policy.compact
     }
 
