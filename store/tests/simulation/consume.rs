@@ -43,10 +43,12 @@ impl Caller {
         let batch = consumer.next_batch_timeout(self.rng.usize(1..6), Duration::ZERO)?;
         let (Some((_, first)), Some((_, last))) = (batch.first(), batch.last()) else { return Ok(()) };
         if self.program.has_journal {
-            self.check_start(input, first.offset())?;
+            self.check_gap(input, input.partition.position(CONSUMERS[OWNED])?.unwrap_or(0), first.offset())?;
         }
+        let next = batch.positions()[&input.place.index];
+        self.check_gap(input, last.offset() + 1, next)?;
 
-        let save = Change::Position(input.place, OWNED, Some(last.offset() + 1));
+        let save = Change::Position(input.place, OWNED, Some(next));
         if !self.program.has_journal {
             let call = self.begin(&mut [save], false);
             let result = either!(self, batch.commit(), batch.commit_async());
@@ -68,9 +70,8 @@ impl Caller {
         self.end(call, result)
     }
 
-    /// Checks that a batch neither repeats committed records nor passes readable ones.
-    fn check_start(&self, Handle { place, partition, .. }: &Handle, first: u64) -> Called {
-        let position = partition.position(CONSUMERS[OWNED])?.unwrap_or(0);
+    /// Checks that a consumer that moves from `position` to `first` neither repeats committed records nor passes readable ones.
+    fn check_gap(&self, Handle { place, partition, .. }: &Handle, position: u64, first: u64) -> Called {
         let is_next = position == first || (position < first && partition.get(first - 1)?.is_none());
         self.run.judge(|_| {
             require!(Positions, is_next, "{place}: a consumer at {position} got offset {first}");

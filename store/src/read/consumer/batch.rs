@@ -1,5 +1,6 @@
 //! The records that a consumer delivers and commits together.
 
+use std::collections::BTreeMap;
 use std::ops::Deref;
 
 use super::Consumer;
@@ -31,6 +32,11 @@ impl<'c> ConsumerBatch<'c> {
     /// Keeps the first `len` records, and leaves the others to the next batch. Use it when no more [fit](Transaction::fits).
     pub fn truncate(&mut self, len: usize) {
         self.len = self.len.min(len);
+    }
+
+    /// Returns the positions that a commit of the batch changes, by partition. They can pass a gap after the last record.
+    pub fn positions(&self) -> BTreeMap<u32, u64> {
+        self.consumer.unsaved(self.len)
     }
 
     /// Counts the records as received, and calls [`Consumer::commit`].

@@ -95,7 +95,7 @@ impl Consumer {
     }
 
     /// Returns the positions that must be saved once the first `records` of the buffer are done.
-    fn unsaved(&self, records: usize) -> BTreeMap<u32, u64> {
+    pub(super) fn unsaved(&self, records: usize) -> BTreeMap<u32, u64> {
         let changed = self.members.iter().filter(|(_, member)| member.saved != Some(member.done));
         let mut positions: BTreeMap<_, _> = changed.map(|(&index, member)| (index, member.done)).collect();
         positions.extend(self.buffer.range(..records).map(|(index, record)| (*index, record.offset() + 1)));
