@@ -3,7 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Range;
 use std::path::Path;
-use std::sync::Arc;
+use std::sync::{Arc, Weak};
 
 use bytes::Bytes;
 use kseg_format::checkpoint_files::CLEANER_OFFSETS;
@@ -19,6 +19,7 @@ use crate::error::{Error, Result};
 use crate::inspect::read_only::journal::{Summary, lost_chunks, take_valid_chunk};
 use crate::inspect::read_only::snapshot::DirSnapshot;
 use crate::kafka::dir_shared::policy::OnGap;
+use crate::kafka::partition::Inner;
 use crate::kafka::partition::Log;
 use crate::kafka::partition::flush_together::{Include, flush_together};
 use crate::kafka::partition::metadata::read_topic_id;
@@ -65,11 +66,20 @@ struct Target {
     /// The end of the batches in the pending file.
     pending_end: Offset,
     sink: Option<Sink>,
+    /// The log, even after an error has dropped the sink.
+    opened: Weak<Inner>,
 }
 
 impl Target {
     fn new(partition: TopicPartition) -> Target {
-        Target { partition, runs: Vec::new(), deletion: None, pending_end: Offset::ZERO, sink: None }
+        Target {
+            partition,
+            runs: Vec::new(),
+            deletion: None,
+            pending_end: Offset::ZERO,
+            sink: None,
+            opened: Weak::new(),
+        }
     }
 }
 
@@ -195,9 +205,10 @@ impl DirInner {
                 Ok(())
             }
             _ => Ok(()),
-        })?;
+        })
+        .inspect_err(|_| replay.abandon())?;
         replay.add_claimed();
-        replay.finish()?;
+        replay.finish().inspect_err(|_| replay.abandon())?;
         for target in replay.targets.values() {
             let target = target.lock();
             if target.pending_end > Offset::ZERO {
@@ -209,9 +220,9 @@ impl DirInner {
 
         let losses = std::mem::take(&mut *replay.losses.lock());
         if losses.skipped {
-            self.set_journal_aside()?;
+            self.set_journal_aside().inspect_err(|_| replay.abandon())?;
         } else if !self.journal.has_replayed() {
-            self.journal.remove_files()?;
+            self.journal.remove_files().inspect_err(|_| replay.abandon())?;
         }
         Ok(losses)
     }
@@ -242,6 +253,14 @@ pub(crate) fn is_io(error: &Error) -> bool {
 }
 
 impl Replay<'_> {
+    /// Stops the logs after a failure. Their background tasks would keep the directory locked for the next open.
+    fn abandon(&self) {
+        self.targets
+            .values()
+            .filter_map(|target| target.lock().opened.upgrade())
+            .for_each(|log| log.abandon());
+    }
+
     /// Refuses or skips damage.
     fn damage(&self, path: &Path, detail: &str) -> Result<()> {
         let cause = format!("the journal is damaged {detail}, so acknowledged records may be missing");
@@ -400,6 +419,7 @@ impl Replay<'_> {
 
             let mut sink = match sink {
                 Sink::Log(mut log, mut restore) => {
+                    target.opened = Arc::downgrade(&log.inner);
                     match restore.apply(&mut log, offsets.clone(), batches.clone(), kind) {
                         Ok(Applied::Done) => Sink::Log(log, restore),
                         Ok(Applied::Gap(offset)) => self.wait_at_gap(*log, restore, offset)?,

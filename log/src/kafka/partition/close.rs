@@ -3,7 +3,7 @@
 use std::path::PathBuf;
 
 use crate::error::{Error, Result};
-use crate::kafka::partition::Log;
+use crate::kafka::partition::{Inner, Log};
 use crate::sync::Ordering;
 
 /// # Closing
@@ -112,19 +112,26 @@ impl Log {
 
     /// Closes all files without writing or syncing, as if the process had crashed.
     pub fn abandon(&self) {
-        let sealed = self.inner.sealed.lock();
-        let mut writer = self.inner.writer.lock();
-        if !self.inner.closed.swap(true, Ordering::AcqRel) {
-            self.inner.abandoned.store(true, Ordering::Release);
+        self.inner.abandon();
+    }
+}
+
+impl Inner {
+    /// See [`Log::abandon`].
+    pub(crate) fn abandon(&self) {
+        let sealed = self.sealed.lock();
+        let mut writer = self.writer.lock();
+        if !self.closed.swap(true, Ordering::AcqRel) {
+            self.abandoned.store(true, Ordering::Release);
         }
-        self.inner.wait_for_file_tasks();
+        self.wait_for_file_tasks();
         writer.observer = None;
-        for segment in self.inner.segments().as_slice() {
+        for segment in self.segments().as_slice() {
             segment.abandon();
         }
-        self.inner.settle_failed(&"the log was abandoned");
-        *self.inner.folder_lock.lock() = None;
+        self.settle_failed(&"the log was abandoned");
+        *self.folder_lock.lock() = None;
         drop((writer, sealed));
-        self.inner.waiters.wake_all();
+        self.waiters.wake_all();
     }
 }
