@@ -72,7 +72,14 @@ impl Caller {
 
     /// Checks that a consumer that moves from `position` to `first` neither repeats committed records nor passes readable ones.
     fn check_gap(&self, Handle { place, partition, .. }: &Handle, position: u64, first: u64) -> Called {
-        let is_next = position == first || (position < first && partition.get(first - 1)?.is_none());
+        // A buffer of the backend can still have a record that is reported as lost.
+        let is_lost = |offset| {
+            self.program.store.losses().iter().any(|loss| {
+                (&*loss.topic, loss.partition) == (place.name, place.index) && loss.offsets.contains(&offset)
+            })
+        };
+        let is_next = position == first
+            || (position < first && (partition.get(first - 1)?.is_none() || is_lost(first - 1)));
         self.run.judge(|_| {
             require!(Positions, is_next, "{place}: a consumer at {position} got offset {first}");
             Ok(())

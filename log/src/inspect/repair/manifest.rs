@@ -206,8 +206,10 @@ fn topics_of_folders(backend: &dyn Backend, snapshot: &DirSnapshot) -> Result<To
     let mut topics = Topics::default();
 
     for folder in snapshot.folders()?.into_iter().filter(|folder| folder.kind == DirKind::Current) {
-        let Some(id) = read_topic_id(backend, &folder.path)? else { continue };
+        // A crash can leave the last folder of a new topic without its id.
         let name = folder.partition.topic;
+        let known = topics.0.get(&name).map(|topic| topic.id);
+        let Some(id) = read_topic_id(backend, &folder.path)?.or(known) else { continue };
         let mut config = match outdated.topics.get(&name) {
             Some(TopicClaim::Exact(topic)) if topic.id == id => topic.config.clone(),
             _ if name == POSITIONS_TOPIC => [("cleanup.policy".to_owned(), "compact".to_owned())].into(),

@@ -53,6 +53,11 @@ pub(crate) fn leader_epochs(backend: &dyn Backend, dir: &Path) -> Vec<EpochEntry
     side_files::epochs(backend, &dir.join(LEADER_EPOCHS), &mut Report::default()).unwrap_or_default()
 }
 
+/// Returns whether a power loss can zero the base offset of the batch at `position`, and keep what its checksum covers.
+fn may_have_torn_offset(position: u64) -> bool {
+    (8..12).contains(&(position.next_multiple_of(512) - position))
+}
+
 /// A scan in progress.
 pub(crate) struct Walk<'a> {
     backend: &'a dyn Backend,
@@ -128,6 +133,19 @@ impl<'a> Walk<'a> {
         let Some(header) = self.scanner.checked(position)? else { return self.skip_invalid().map(Some) };
         self.scanner.position += header.size() as u64;
         let offsets = span(&header);
+        if offsets.start == 0 && self.scanner.floor == 0 && may_have_torn_offset(position) {
+            let message = "the base offset is in a sector that was not written".to_owned();
+            let (bytes, offsets) = (position..self.scanner.position, Offset::ZERO..Offset::ZERO);
+            return Ok(Some(Item::Damage(Damage {
+                problem: Problem::Framing,
+                bytes,
+                offsets,
+                header: None,
+                intact: false,
+                message,
+            })));
+        }
+
         let ordinary = offsets.start == self.scanner.floor
             && self.scanner.fits(&offsets)
             && header.leader_epoch() == self.epoch

@@ -319,3 +319,17 @@ fn a_consumer_passes_a_lost_last_batch() {
     batch.commit_with(store.transaction()).unwrap();
     assert_eq!((consumer.lag(), first(&store, "jobs").position("worker").unwrap()), (0, Some(40)));
 }
+
+#[test]
+fn a_batch_with_a_torn_base_offset_is_not_renumbered() {
+    let disk = Arc::new(crate::sweep::simulated_disk());
+    let store = builder(disk.clone()).journal_size(0).open(ROOT).unwrap();
+    let jobs = first(&store, "jobs");
+    jobs.append(Record::new([7; 433])).unwrap().wait().unwrap();
+    append(&jobs, 2);
+    store.close().unwrap();
+
+    edit(&*disk, FIRST_SEGMENT, 1, |bytes| bytes[..9].fill(0));
+    edit(&*disk, FIRST_SEGMENT, 0, |bytes| bytes.copy_from_slice(&[0; 512 - 9]));
+    assert_eq!(offsets(&first(&open_repairing(&disk), "jobs")), [2]);
+}
