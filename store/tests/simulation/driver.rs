@@ -190,7 +190,9 @@ impl Driver {
             // After a crash, the store describes the incomplete writes that it has removed.
             let claims_loss =
                 ["lost", "loss", "unavailable", "lowered"].iter().any(|word| warning.contains(word));
-            if !self.run.is_damaged() && (claims_loss || was_closed) && !warning.contains("(os error") {
+            // The open finishes a topic's creation that failed and could not be undone.
+            let is_unexpected = was_closed && !warning.ends_with("created an empty partition");
+            if !self.run.is_damaged() && (claims_loss || is_unexpected) && !warning.contains("(os error") {
                 self.run.judge(|_| Rule::NoFalseAlarm.broken(format_args!("open warned: {warning}")));
             }
         }

@@ -125,6 +125,9 @@ impl DirInner {
 
         // After a failure, a later call takes the folders that exist for durable ones.
         let named = self.options.backend.names().sync_dir(&self.path);
+        if named.is_err() {
+            self.may_have_unsynced_folder.store(true, Ordering::Relaxed);
+        }
         Ok(named.and(created)?)
     }
 

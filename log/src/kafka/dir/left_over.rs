@@ -2,8 +2,9 @@
 
 use std::path::{Path, PathBuf};
 
+use kseg_format::Offset;
 use kseg_io_backends::Backend;
-use kseg_segment::unused_cut_name;
+use kseg_segment::{FileKind, Suffix, file_name, unused_cut_name};
 use tracing::warn;
 
 use crate::error::Result;
@@ -42,9 +43,25 @@ pub(crate) fn set_aside_left_over(backend: &dyn Backend, snapshot: &DirSnapshot)
         if snapshot.is_left_over_start(&folder.partition, offset) {
             set_aside(backend, vec![folder.path.join(start_file::FILE_NAME)])?;
         }
+        if let Some(base) = snapshot.left_over_base(&folder.partition) {
+            set_aside_segment(backend, &folder.path, base)?;
+        }
     }
     set_aside(backend, snapshot.left_over_files().iter().map(|name| snapshot.root().join(name)).collect())?;
     Ok(is_copy)
+}
+
+/// Sets aside the segment at `base` unless it is empty. Its log file goes last, so that an interrupted call is repeated.
+fn set_aside_segment(backend: &dyn Backend, folder: &Path, base: Offset) -> Result<()> {
+    let path = |kind| folder.join(file_name(base, kind, Suffix::None));
+    if backend.names().stat(&path(FileKind::Log))?.is_none_or(|log| log.len == 0) {
+        return Ok(());
+    }
+
+    for kind in FileKind::OF_SEGMENT.into_iter().filter(|&kind| kind != FileKind::Log) {
+        backend.names().remove(&path(kind))?;
+    }
+    set_aside(backend, vec![path(FileKind::Log)])
 }
 
 /// Returns the files of an earlier copy in the `folder` of a closed store.

@@ -80,7 +80,7 @@ impl Inner {
             // Without its only segment, the log would reopen at offset 0.
             let is_only = segments.as_slice().len() == 1 && base > Offset::ZERO;
             if is_only {
-                self.finish_or_fence(self.begin_restart(&[], base))?;
+                self.begin_replacement(base)?;
             }
             let replaced = self.replace_empty(active, deferred);
             if is_only && !self.fence.is_set() {
@@ -134,6 +134,17 @@ impl Inner {
         });
         self.checkpoint_rolled(deferred);
         Ok(base)
+    }
+
+    /// Records that the log's only segment, which is empty, is being replaced. A full disk leaves the log writable.
+    fn begin_replacement(&self, base: Offset) -> Result<()> {
+        match self.begin_restart(&[], base) {
+            Err(error) if !error.fences() => {
+                self.finish_or_fence(self.cancel_restart(base))?;
+                Err(error)
+            }
+            begun => self.finish_or_fence(begun),
+        }
     }
 
     /// Replaces the empty active segment. On failure, restores the old segment's file names so that appends

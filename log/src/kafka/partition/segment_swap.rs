@@ -380,6 +380,16 @@ impl Inner {
         Err(if is_revoked { SwapFailure::Before(io(error)) } else { SwapFailure::Unknown(io(error)) })
     }
 
+    /// Durably removes the files of a [`begin_restart`](Self::begin_restart) that failed and listed no old segments.
+    pub(super) fn cancel_restart(&self, offset: Offset) -> Result<()> {
+        self.end_restart(offset)?;
+
+        let names = self.backend.names();
+        names.remove(&self.dir.join(file_name(offset, FileKind::Log, Suffix::Cleaned)))?;
+        names.remove(&self.list_path(offset, Suffix::Cleaned))?;
+        Ok(())
+    }
+
     /// Returns the segments of `old` that are still in the log. Fails if one has changed, or is missing but
     /// not below the log start.
     fn unchanged_segments(&self, writer: &Writer, old: &[SealedSegment]) -> Result<Vec<Arc<Segment>>> {

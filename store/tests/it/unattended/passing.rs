@@ -94,13 +94,17 @@ fn a_cancelled_call_takes_effect_before_the_next_one() {
 
 #[test]
 fn a_topic_whose_creation_failed_at_first_survives_a_power_loss() {
-    let disk = Arc::new(crate::sweep::simulated_disk());
-    let faulty = Arc::new(Faulty::new(disk.clone()));
-    let store = builder(faulty.clone()).journal_size(0).open(ROOT).unwrap();
-    first(&store, "other");
-    faulty.inject(Fault::on(Call::Replace).role("metadata").error(24));
-    store.topic("jobs").unwrap_err();
+    for nth in 1..=2 {
+        let disk = Arc::new(crate::sweep::simulated_disk());
+        let faulty = Arc::new(Faulty::new(disk.clone()));
+        let store = builder(faulty.clone()).journal_size(0).open(ROOT).unwrap();
+        first(&store, "other");
 
-    append(&first(&store, "jobs"), 1);
-    assert_eq!(offsets(&first(&open(&Arc::new(disk.after(Loss::Everything))), "jobs")), [0]);
+        faulty.inject(Fault::on(Call::SyncDir).nth(nth).error(24));
+        let topic = store.topic("jobs").or_else(|_| store.topic("jobs")).unwrap();
+        assert_eq!(faulty.fired(), 1);
+        append(&topic.partition(0).unwrap(), 1);
+
+        assert_eq!(offsets(&first(&open(&Arc::new(disk.after(Loss::Everything))), "jobs")), [0]);
+    }
 }

@@ -74,6 +74,16 @@ impl Oracle {
         for topic in self.topics.iter_mut().filter(|topic| !view.may_have(topic.plan.name, &topic.id)) {
             topic.deleted = topic.deleted.min(now);
         }
+
+        // An unavailable topic may have lost its unsynced records, which a later flush does not bring back.
+        let is_available = |name: &str| view.topics.iter().any(|topic| topic.plan.name == name);
+        for topic in
+            self.topics.iter_mut().filter(|topic| topic.deleted > now && !is_available(topic.plan.name))
+        {
+            for partition in &mut topic.partitions {
+                partition.visible.lower(partition.durable.at(now));
+            }
+        }
         Ok(())
     }
 

@@ -155,6 +155,14 @@ impl DirSnapshot {
             && self.checkpoint(LOG_STARTS).is_ok_and(|starts| offset > starts.get(partition).copied())
     }
 
+    /// Returns a partition's end, if records in a segment with that base offset can only remain from an earlier topic.
+    pub(crate) fn left_over_base(&self, partition: &TopicPartition) -> Option<Offset> {
+        let offsets = &self.claim(partition)?.offsets;
+        let has_deleted = self.state == DirState::CopyOverOpen && !self.stored.manifest.deleted.is_empty();
+        let is_confirmed = self.checkpointed(RECOVERY_POINTS, partition) == Some(offsets.end);
+        (has_deleted && is_confirmed && !offsets.is_empty()).then_some(offsets.end)
+    }
+
     /// Returns the shared files that remain from an earlier copy. The one that reveals this comes last.
     pub(crate) fn left_over_files(&self) -> Vec<&'static str> {
         let manifest = &self.stored.manifest;

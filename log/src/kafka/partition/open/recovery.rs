@@ -292,6 +292,12 @@ impl Loading<'_> {
         let log = self.log;
         let Some(dir) = &log.shared else { return Ok(true) };
         let policy = dir.policy();
+        // A truncation would keep a batch whose base offset was raised.
+        let keeps_damage = position < checked.valid_bytes;
+        if keeps_damage && policy.is_embedded && policy.on_gap == OnGap::Fill {
+            return Ok(false);
+        }
+
         let has_pending = log.backend.names().stat(&self.path(PENDING_FILE))?.is_some();
         let is_waiting = has_pending && policy.on_gap == OnGap::Wait;
         // Damage to deleted records must not cost the later ones.
@@ -317,8 +323,7 @@ impl Loading<'_> {
         if !is_waiting && !policy.sync_before_roll {
             return Ok(true);
         }
-        // A truncation would also keep a batch whose base offset was raised.
-        if !is_last || position < checked.valid_bytes {
+        if !is_last || keeps_damage {
             return Ok(false);
         }
 
