@@ -108,7 +108,6 @@ impl<'a> Record<'a> {
     }
 
     /// Makes the record take the time of its append. Otherwise, the copy of an old record can expire at once.
-    #[must_use]
     pub fn reset_timestamp(mut self) -> Self {
         self.timestamp_ms = None;
         self
