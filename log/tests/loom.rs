@@ -387,9 +387,11 @@ fn a_commit_wakes_a_waiting_reader() {
     model(|| {
         let log = log();
         append(&log, 0);
-        let readable = log.readable(Offset::ZERO, Isolation::HighWatermark);
+        append(&log, 1);
+        let readable = log.readable(Offset::new(1), Isolation::HighWatermark);
         let reader = model::spawn(move || block_on(readable));
         log.advance_high_watermark(Offset::new(1));
+        log.advance_high_watermark(Offset::new(2));
         reader.join().expect("no panic").expect("readable");
     });
 }
