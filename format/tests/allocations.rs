@@ -114,9 +114,9 @@ fn a_builder_allocates_its_buffer_once() {
         fill(&mut builder, 50);
         assert!(builder.build().unwrap().is_some());
     });
-    // The buffer is the only allocation and grows by doubling.
-    assert_eq!(first.count_current, 1);
-    assert!(first.count_total <= 4, "{first:?}");
+    // The only allocations are the buffer, which grows by doubling, and its reference count.
+    assert_eq!(first.count_current, 2);
+    assert!(first.count_total <= 5, "{first:?}");
     for _ in 0..3 {
         let again = allocations(|| {
             fill(&mut builder, 50);
