@@ -84,7 +84,10 @@ impl Disk {
     /// Gives back everything that the other process has taken.
     fn clear(&self) {
         let mut ballast = self.ballast.lock().unwrap();
-        *ballast = None;
+        // A child that another test has forked can still have the file open, which would keep its blocks after the removal.
+        if let Some(file) = ballast.take() {
+            file.set_len(0).unwrap();
+        }
         let _ = fs::remove_dir_all(self.path("other"));
         fs::create_dir(self.path("other")).unwrap();
         *ballast = Some(File::create(self.path("other/ballast")).unwrap());
