@@ -3,6 +3,7 @@
 pub(crate) mod class;
 mod config;
 mod producer;
+mod protocol;
 mod topic;
 
 use std::path::PathBuf;

@@ -1,6 +1,7 @@
 //! A segment's `.log` file, which is opened on first use and publishes its size to readers.
 
 use std::ops::Range;
+use std::os::fd::AsFd;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
@@ -491,7 +492,25 @@ impl FileRegion {
         }
     }
 
-    /// Returns the underlying file, for example to send the region to a socket without copying.
+    /// Sends the region to a socket, pipe or file, with `sendfile` where possible. Returns the number of bytes sent.
+    ///
+    /// The result is short if the socket is full and does not block or has timed out, or if the log was truncated. Continue
+    /// with the remaining [`slice`](Self::slice).
+    ///
+    /// # Errors
+    /// `WouldBlock` if the socket accepts nothing, `UnexpectedEof` if a truncation has removed the region, and the errors of
+    /// the file and the socket.
+    pub fn send_to(&self, socket: impl AsFd) -> Result<usize, IoError> {
+        let sent = self.file.send_to(socket.as_fd(), self.range.clone())?;
+        if sent == 0 && !self.is_empty() {
+            let cause = std::io::Error::from(std::io::ErrorKind::UnexpectedEof);
+            let error = IoError::new("send", self.file.file().path(), cause);
+            return Err(error.with_range(self.range.start, self.len() as u64));
+        }
+        Ok(sent as usize)
+    }
+
+    /// Returns the underlying file.
     pub fn file(&self) -> &Arc<dyn Appender> {
         &self.file
     }

@@ -47,6 +47,8 @@ mod resume;
 mod shutdown;
 mod topic_admin;
 mod truncate;
+#[cfg(not(loom))]
+mod unreplicated;
 
 pub use compaction::Compaction;
 pub use inspect::DirContents;

@@ -5,6 +5,7 @@ mod append_cache;
 mod background;
 pub(crate) mod batch_writer;
 mod claims;
+mod client;
 mod close;
 
 mod deletion;
@@ -192,6 +193,8 @@ pub(crate) struct Writer {
     pub(crate) observer: Option<Observer>,
     /// State cached by the last append.
     pub(crate) cache: Option<Box<AppendCache>>,
+    /// See [`Log::limit_decompression`].
+    pub(crate) decompressed_limit: Option<usize>,
 }
 
 impl Inner {

@@ -324,11 +324,11 @@ fn a_log_keeps_its_directory_locked_until_it_is_closed() {
 fn partition_name_cannot_escape_the_directory() {
     let bench = Bench::new(&[]);
     let dir = LogDir::open(Path::new(DATA), options(&bench)).expect("open");
-    for partition in
-        [TopicPartition::new("../t", 0), TopicPartition::new("x", -1), TopicPartition::new("a b", 0)]
-    {
+    for partition in [TopicPartition::new("../t", 0), TopicPartition::new("a b", 0)] {
         assert!(dir.get(&partition).is_err() && dir.get_or_create(&partition, None).is_err(), "{partition}");
     }
+    let negative = TopicPartition::new("x", -1);
+    assert!(dir.get(&negative).unwrap().is_none() && dir.get_or_create(&negative, None).is_err());
     // An unrelated folder is not treated as a partition or checkpointed.
     bench.backend.names().create_dir_all(&Path::new(DATA).join("my topic-0")).expect("a folder");
     assert!(dir.partitions().expect("list").is_empty());

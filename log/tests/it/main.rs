@@ -33,6 +33,7 @@ mod retain;
 mod rolls;
 mod safe_defaults;
 mod scratch;
+mod serving;
 mod skip;
 mod split;
 mod support;

@@ -87,6 +87,11 @@ impl LogDir {
         self.inner.shared.change_policy(|policy| policy.sync_before_roll = true);
     }
 
+    /// Sets the default of [`Log::limit_decompression`] for all logs of the directory, including open ones.
+    pub fn limit_decompression(&self, bytes: usize) {
+        self.inner.shared.change_policy(|policy| policy.decompressed_limit = Some(bytes));
+    }
+
     /// Opens all logs of the directory in parallel. A log that fails does not stop the others.
     ///
     /// After a clean shutdown no recovery is needed. Otherwise each log is recovered from its recovery point.

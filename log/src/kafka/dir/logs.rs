@@ -29,6 +29,9 @@ impl LogDir {
     /// # Errors
     /// Those of [`Log::open`], or [`Error::Offline`].
     pub fn get(&self, partition: &TopicPartition) -> Result<Option<Arc<Log>>> {
+        if partition.partition < 0 {
+            return Ok(None);
+        }
         self.inner.get(partition)
     }
 

@@ -1,4 +1,4 @@
-//! The choices of a data directory that change how its logs recover and roll.
+//! The choices of a data directory that change how its logs recover, roll and validate.
 
 use std::path::Path;
 
@@ -17,6 +17,8 @@ pub(crate) struct Policy {
     /// Whether a segment is synced before its successor is created.
     pub(crate) sync_before_roll: bool,
     pub(crate) on_gap: OnGap,
+    /// The largest decompressed size of a batch in a leader's append, for logs without a limit of their own.
+    pub(crate) decompressed_limit: Option<usize>,
 }
 
 /// The action to take if a log lacks records before a journalled batch.

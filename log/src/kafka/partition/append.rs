@@ -121,8 +121,8 @@ impl Log {
     /// on each.
     ///
     /// `batches` is a producer's payload: one magic 2 batch with base offset 0, or legacy messages, which are
-    /// converted to magic 2. Other input is rejected. As in Kafka, a partial batch at the end is ignored,
-    /// although the durable variant rejects it. With [`Origin::RaftLeader`], the batches must already have
+    /// converted to magic 2. Other input is rejected. As in Kafka, a partial batch at the end is ignored.
+    /// [`append_from_client`](Log::append_from_client) and the durable variant reject it. With [`Origin::RaftLeader`], the batches must already have
     /// their offsets and epochs.
     ///
     /// The records are readable on return and durable after [`flush`](Log::flush). The bytes go to the
@@ -433,7 +433,7 @@ impl Inner {
     }
 
     #[cold]
-    fn incomplete(&self, batches: &[u8], position: usize) -> Error {
+    pub(super) fn incomplete(&self, batches: &[u8], position: usize) -> Error {
         Error::InvalidRecord {
             dir: self.dir.clone(),
             expected: "a complete record batch (build one with RecordBatchBuilder or BatchWriter)".to_owned(),
@@ -564,6 +564,9 @@ impl Inner {
                 cache.rules.timestamp_after_max_ms = self.future_limit_ms(&self.config(), seen.now_ms);
             }
             cache.rules.leader_epoch = leader_epoch;
+            if seen.source_codec != Codec::None {
+                cache.rules.decompressed_limit = self.decompressed_limit(writer);
+            }
             let assigned = self.assign(&mut batches, first, seen.source_codec, &cache.rules)?;
             if batches.is_empty() {
                 // Re-encoding a batch without records produces no output.

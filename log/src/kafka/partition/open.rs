@@ -295,6 +295,7 @@ impl Log {
                 appends: 0,
                 observer: None,
                 cache: None,
+                decompressed_limit: None,
             }),
             fence: Fence::default(),
             last_flush_ms: AtomicI64::new(0),

@@ -39,6 +39,12 @@ pub struct Fetch {
     /// All aborted transactions with records in the region, and possibly others. Only set for
     /// [`Isolation::Committed`].
     pub aborted: Option<Vec<AbortedTransaction>>,
+    /// The log start offset at the time of the read.
+    pub log_start_offset: Offset,
+    /// The last stable offset at the time of the read.
+    pub last_stable_offset: Offset,
+    /// The high watermark at the time of the read.
+    pub high_watermark: Offset,
 }
 
 impl Fetch {
@@ -52,9 +58,19 @@ impl Fetch {
         self.len() == 0
     }
 
+    /// Returns a result without data. [`Inner::read`] sets the log's offsets.
     fn nothing(mark: Mark, isolation: Isolation) -> Self {
         let aborted = (isolation == Isolation::Committed).then(Vec::new);
-        Fetch { offset: mark.offset, place: mark.place, region: None, first_incomplete: false, aborted }
+        Fetch {
+            offset: mark.offset,
+            place: mark.place,
+            region: None,
+            first_incomplete: false,
+            aborted,
+            log_start_offset: Offset::ZERO,
+            last_stable_offset: Offset::ZERO,
+            high_watermark: Offset::ZERO,
+        }
     }
 }
 
@@ -131,7 +147,12 @@ impl Inner {
             let read = self.read_in(&segments, marks, start, max_bytes, isolation, min_one);
             // A segment that was replaced or deleted may be gone by the time it is opened.
             if read.is_ok() || Arc::ptr_eq(&segments, &self.segments()) {
-                return read;
+                return read.map(|fetch| Fetch {
+                    log_start_offset: marks.log_start,
+                    last_stable_offset: marks.last_stable().offset,
+                    high_watermark: marks.high_watermark.offset,
+                    ..fetch
+                });
             }
         }
     }
@@ -208,6 +229,7 @@ impl Inner {
                 first_incomplete: read.first_incomplete,
                 region: Some(read.region).filter(|r| !r.is_empty()),
                 aborted,
+                ..Fetch::nothing(end, isolation)
             }));
         }
     }

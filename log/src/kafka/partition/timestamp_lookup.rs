@@ -6,6 +6,7 @@ use kseg_format::{Batch, Offset, Timestamp};
 use kseg_segment::TimestampedOffset;
 
 use crate::error::Result;
+use crate::kafka::partition::read::Isolation;
 use crate::kafka::partition::segment_list::Segments;
 use crate::kafka::partition::{Inner, Log};
 
@@ -75,6 +76,30 @@ impl Log {
             TimestampQuery::Max => log.track_health(self.largest_timestamp()),
             TimestampQuery::At(timestamp) => log.track_health(self.at(timestamp, marks.log_start)),
         }
+    }
+
+    /// Like [`offset_for_timestamp`](Log::offset_for_timestamp), for a reader with `isolation`.
+    ///
+    /// [`TimestampQuery::Latest`] returns the offset at which that reader stops. A search by time returns `None` if its
+    /// match is at or above that offset.
+    ///
+    /// # Errors
+    /// The same as [`offset_for_timestamp`](Log::offset_for_timestamp).
+    ///
+    /// Source: Kafka `Partition.fetchOffsetForTimestamp`.
+    pub fn visible_offset_for_timestamp(
+        &self,
+        query: TimestampQuery,
+        isolation: Isolation,
+    ) -> Result<Option<TimestampedOffset>> {
+        let end = self.inner.marks().readable_end(isolation);
+        let found = self.offset_for_timestamp(query)?;
+
+        Ok(match query {
+            TimestampQuery::Latest => found.map(|found| TimestampedOffset { offset: end, ..found }),
+            TimestampQuery::At(_) | TimestampQuery::Max => found.filter(|found| found.offset < end),
+            _ => found,
+        })
     }
 
     fn at(&self, timestamp: Timestamp, log_start: Offset) -> Result<Option<TimestampedOffset>> {

@@ -151,7 +151,7 @@ impl Readable {
     /// # Errors
     /// Fails if the log is closed or offline.
     pub fn wait(self) -> Result<()> {
-        self.block(None).map(drop)
+        Self::block(&mut [self], None).map(drop)
     }
 
     /// Blocks for at most `timeout`. Returns `false` if the timeout expired.
@@ -159,19 +159,32 @@ impl Readable {
     /// # Errors
     /// Fails if the log is closed or offline.
     pub fn wait_timeout(self, timeout: Duration) -> Result<bool> {
-        self.block(Some(timeout))
+        Self::block(&mut [self], Some(timeout)).map(|index| index.is_some())
     }
 
-    fn block(mut self, timeout: Option<Duration>) -> Result<bool> {
+    /// Blocks until one of `waits` completes, and returns its index. Returns `None` if `timeout` expired.
+    ///
+    /// # Errors
+    /// Fails if one of the logs is closed or offline.
+    pub fn wait_any(waits: impl IntoIterator<Item = Readable>, timeout: Duration) -> Result<Option<usize>> {
+        Self::block(&mut Vec::from_iter(waits), Some(timeout))
+    }
+
+    fn block(waits: &mut [Readable], timeout: Option<Duration>) -> Result<Option<usize>> {
         let (started, waker) = (Moment::now(), Waker::from(Arc::new(Unpark(current()))));
-        while Pin::new(&mut self).poll(&mut Context::from_waker(&waker))?.is_pending() {
+        loop {
+            for (index, wait) in waits.iter_mut().enumerate() {
+                if Pin::new(wait).poll(&mut Context::from_waker(&waker))?.is_ready() {
+                    return Ok(Some(index));
+                }
+            }
+
             match timeout.map(|timeout| timeout.saturating_sub(started.elapsed())) {
                 None => park(),
-                Some(Duration::ZERO) => return Ok(false),
+                Some(Duration::ZERO) => return Ok(None),
                 Some(left) => park_timeout(left),
             }
         }
-        Ok(true)
     }
 
     fn is_ready(&self) -> Result<bool> {

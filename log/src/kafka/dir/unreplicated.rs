@@ -1,0 +1,66 @@
+//! Opening the directory of a broker that has no replicas.
+
+use std::path::Path;
+use std::sync::Arc;
+
+use kseg_io_backends::{Backend, IoError};
+
+use super::{LoadOptions, LogDir, LogDirOptions};
+use crate::error::{Error, Result};
+use crate::kafka::config::BrokerConfig;
+use crate::runtime::scheduler::ThreadScheduler;
+
+const JOURNAL_BYTES: u64 = 64 << 20;
+const DECOMPRESSED_BYTES: usize = 32 << 20;
+
+impl LogDir {
+    /// Opens a directory whose logs have no replicas, and makes it ready to serve clients.
+    ///
+    /// | Step | Equivalent call |
+    /// |---|---|
+    /// | Apply `config`, and run background work on a thread | [`LogDirOptions::for_broker`], [`ThreadScheduler`] |
+    /// | Never truncate durable records | [`protect_durable_records`](Self::protect_durable_records) |
+    /// | Share the syncs of commits, through a journal of 64 MiB | [`enable_journal`](Self::enable_journal) |
+    /// | Reject batches that decompress to more than 32 MiB | [`limit_decompression`](Self::limit_decompression) |
+    /// | Recover every log, and make its records durable and then visible | [`load_all`](Self::load_all), [`Log::flush`](crate::Log::flush), [`Log::advance_high_watermark`](crate::Log::advance_high_watermark) |
+    /// | Start retention and checkpoints | [`start_background`](Self::start_background) |
+    ///
+    /// Compaction needs a cleaner: see [`set_compaction`](Self::set_compaction). `examples/broker` in the repository is a
+    /// complete program.
+    ///
+    /// # Errors
+    /// Those of [`open`](Self::open), and that of the first log that cannot be opened or flushed.
+    /// [`Error::InvalidArgument`] for a directory of a Kafka cluster, whose newest records may be uncommitted.
+    pub fn open_unreplicated(
+        path: &Path,
+        backend: Arc<dyn Backend>,
+        config: &BrokerConfig,
+    ) -> Result<LogDir> {
+        if backend.names().stat(&path.join("meta.properties"))?.is_some() {
+            let cause = "belongs to a Kafka cluster, because it has meta.properties; use another directory";
+            return Err(Error::InvalidArgument { what: format!("{} {cause}", path.display()) });
+        }
+
+        let mut options = LogDirOptions::new(backend).for_broker(config);
+        options.scheduler =
+            ThreadScheduler::start().map_err(|error| IoError::new("start a thread for", path, error))?;
+        let threads = options.shutdown_threads;
+        let dir = LogDir::open(path, options)?;
+        dir.protect_durable_records();
+        dir.enable_journal(JOURNAL_BYTES);
+        dir.limit_decompression(DECOMPRESSED_BYTES);
+
+        let loaded = dir.load_all(LoadOptions { threads, ..LoadOptions::default() })?;
+        if let Some((_, error)) = loaded.failed.into_iter().next() {
+            return Err(error);
+        }
+        for (_, log) in dir.inner.open_logs() {
+            // After a kill, the last records may be only in the page cache.
+            log.flush(false)?;
+            log.advance_high_watermark(log.log_end_offset());
+        }
+
+        dir.start_background(config);
+        Ok(dir)
+    }
+}

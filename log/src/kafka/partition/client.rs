@@ -1,0 +1,57 @@
+//! Appends of batches from untrusted clients.
+
+use bytes::BytesMut;
+use kseg_format::{Batches, LeaderEpoch, Origin};
+
+use crate::error::Result;
+use crate::kafka::partition::append::AppendInfo;
+use crate::kafka::partition::{Inner, Log, Writer};
+use crate::kafka::producer::TransactionRequest;
+
+/// # Serving producers
+impl Log {
+    /// Appends the records of one partition in a produce request.
+    ///
+    /// Unlike [`append_as_leader_in`](Log::append_as_leader_in), this rejects input that is empty or ends with a partial
+    /// batch, which Kafka checks before it calls the log. Make the records durable with
+    /// [`LogDir::commit`](crate::LogDir::commit) or [`flush`](Log::flush).
+    ///
+    /// # Errors
+    /// Those of [`append_as_leader`](Log::append_as_leader), and [`Error::InvalidRecord`](crate::Error::InvalidRecord) for
+    /// incomplete input. [`Error::protocol_code`](crate::Error::protocol_code) returns the code for the response.
+    pub fn append_from_client(
+        &self,
+        batches: BytesMut,
+        leader_epoch: LeaderEpoch,
+        request: impl Into<TransactionRequest>,
+    ) -> Result<AppendInfo> {
+        // The append itself reports invalid framing.
+        let sizes = Batches::new(&batches).map(|batch| batch.map(|batch| batch.as_bytes().len()));
+        if let Ok(complete) = sizes.sum::<Result<usize, _>>()
+            && (complete == 0 || complete < batches.len())
+        {
+            let rejected = Err(self.inner.incomplete(&batches, complete));
+            self.inner.meter(batches.len(), &rejected);
+            return rejected;
+        }
+
+        self.append_as_leader_in(batches, leader_epoch, Origin::Client, request)
+    }
+
+    /// Makes a leader's appends reject a batch whose records decompress to more than `bytes`.
+    ///
+    /// By default, as in Kafka, the limit is 2 GiB, so a batch of a few kilobytes can take hundreds of megabytes of memory.
+    /// This overrides [`LogDir::limit_decompression`](crate::LogDir::limit_decompression). It is not stored, and does not
+    /// apply to a follower's appends or to records that the log already has.
+    pub fn limit_decompression(&self, bytes: usize) {
+        self.inner.writer.lock().decompressed_limit = Some(bytes);
+    }
+}
+
+impl Inner {
+    /// Returns the largest decompressed size of a batch in a leader's append.
+    pub(super) fn decompressed_limit(&self, writer: &Writer) -> usize {
+        let limit = writer.decompressed_limit.or_else(|| self.policy().decompressed_limit);
+        limit.unwrap_or(usize::MAX).min(i32::MAX as usize)
+    }
+}
