@@ -78,7 +78,12 @@ const STEPS: &[Step] = &[
     Step {
         name: "raft",
         about: "openraft's suite and a cluster on examples/raft",
-        run: |c| raft(&c.workspace),
+        run: |c| example(&c.workspace, "raft"),
+    },
+    Step {
+        name: "broker",
+        about: "kcat and Kafka's Java client on examples/broker, across a kill",
+        run: |c| example(&c.workspace, "broker"),
     },
     Step {
         name: "portable",
@@ -127,6 +132,7 @@ pub(crate) fn run(Args { list, only, from, without_tests, skip_live }: Args) -> 
         steps.retain(|s| !NIGHTLY_STEPS.contains(&s.name));
     }
     steps.retain(|s| !(without_tests && s.name == "test"));
+    steps.retain(|s| !(skip_live && s.name == "broker"));
 
     let context = Context { workspace: workspace::load()?, skip_live };
     let (first, rest): (Vec<_>, Vec<_>) = steps.into_iter().partition(|s| FIRST_STEPS.contains(&s.name));
@@ -271,10 +277,11 @@ pub(crate) fn msrv() -> Outcome {
     shell::run(&mut cargo)
 }
 
-pub(crate) fn raft(workspace: &Workspace) -> Outcome {
+/// Checks and tests a separate workspace in `examples/`.
+pub(crate) fn example(workspace: &Workspace, name: &str) -> Outcome {
     let cargo = |task| {
-        let mut cargo = shell::cargo([task, "--manifest-path", "examples/raft/Cargo.toml"]);
-        cargo.env("CARGO_TARGET_DIR", workspace.target.join("raft"));
+        let mut cargo = shell::cargo([task, "--manifest-path", &format!("examples/{name}/Cargo.toml")]);
+        cargo.env("CARGO_TARGET_DIR", workspace.target.join(name));
         cargo
     };
 

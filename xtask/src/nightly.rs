@@ -137,7 +137,7 @@ const PARTS: &[Part] = &[
     Part {
         name: "raft",
         about: "openraft's suite and a cluster on examples/raft",
-        run: |o| ci::raft(&o.workspace),
+        run: |o| ci::example(&o.workspace, "raft"),
     },
     Part { name: "loom-example", about: "the example of docs/loom.md", run: |o| loom::example(&o.workspace) },
     Part { name: "rivals", about: "the comparison benchmarks compile", run: |_| rivals::compile() },
