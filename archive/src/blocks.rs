@@ -1,6 +1,8 @@
 //! Block tables, which let a reader fetch and verify any part of a segment with one request.
 //!
 //! A block is a run of whole batches. Unlike the checksum of a batch, that of a block also covers offsets and lengths.
+//!
+//! Kafka's indexes cannot do this job, because they can be stale or several MiB large.
 
 use bytes::{Buf, BufMut, Bytes};
 use kseg_format::{BatchHeader, crc32c_append};

@@ -2,6 +2,11 @@
 //!
 //! The name of an object is built from validated fields, so a manifest cannot name a path outside the archive or the
 //! target of a restore.
+//!
+//! - Manifests are numbered and created, not overwritten. Every object store can refuse to replace an object, and a local
+//!   directory can too.
+//! - The newest manifest is stored twice. An older one lacks the offloaded records, and nothing else would show that a newer
+//!   one existed.
 
 mod history;
 mod partition;

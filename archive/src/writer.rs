@@ -3,6 +3,9 @@
 //! An upload takes a consistent cut of the directory, stores the objects that the archive lacks, commits a manifest with a
 //! conditional put, and removes the objects that no state needs any longer. If the directory changes under it, it takes a new cut
 //! and keeps what it has stored.
+//!
+//! An archive removes an object only on evidence, and then keeps it as history. Absence cannot distinguish a lost file from
+//! a deleted one, and evidence cannot distinguish a mistake from an intention.
 
 mod ahead;
 mod broker;

@@ -1,6 +1,9 @@
 //! The records of a progress topic. Only partition 0 is used, and `docs/forwarding-internals.md` has the format.
 //!
 //! Group offsets cannot hold the progress, because they expire during a long outage.
+//!
+//! Each source has its own progress topic. An open transaction hides all later records of a partition, so sources that share
+//! one wait for each other.
 
 use std::fmt;
 use std::ops::Range;

@@ -1,4 +1,6 @@
 //! Examining a frame that fails its checksum.
+//!
+//! A journal frame with one changed bit is reported, not corrected. Other damage can have the same checksum.
 
 use kseg_io_backends::IoError;
 

@@ -1,4 +1,7 @@
 //! The error types of this crate.
+//!
+//! Only `log`, `cleaner` and `archive` derive errors with `thiserror`. Lower crates build no procedural macro, and `format`
+//! has a dependency limit. Elsewhere the source is in an `Arc` or a `Box`, and a derived `source()` would break downcasts.
 
 pub(crate) mod class;
 mod config;

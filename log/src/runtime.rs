@@ -2,6 +2,9 @@
 //!
 //! [`OpenOptions`](crate::OpenOptions) takes a [`Backend`], a [`Clock`] and a [`Scheduler`]. Use [`ManualClock`] and
 //! [`ManualScheduler`] for deterministic tests.
+//!
+//! The crate starts threads of its own to load, replay, write, sync, close or verify many logs at once, and to wake readers
+//! when a directory fails. Timeouts use real time.
 
 pub(crate) mod background_error;
 pub(crate) mod blocking;

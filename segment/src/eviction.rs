@@ -1,4 +1,10 @@
 //! Process-wide bounds on the descriptors and index maps of sealed and lean segments, enforced by second-chance eviction.
+//!
+//! Kafka keeps a descriptor and two maps open for every segment, and two sparse 10 MiB files for every active one. That
+//! limits the number of segments and topics.
+//!
+//! A file with unsynced changes is synced before its descriptor is closed. After a failed sync it stays open, so that the
+//! next append or flush reports the error.
 
 mod queue;
 

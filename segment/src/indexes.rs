@@ -2,6 +2,9 @@
 //!
 //! The indexes are caches of the `.log` file. They are validated when opened and on each lookup, and are
 //! rebuilt from the batches if a check fails.
+//!
+//! A short offset index is not rebuilt. It only slows lookups, and a correct index can be short after a reopen or
+//! truncation.
 
 pub(crate) mod cell;
 pub(crate) mod file;

@@ -1,4 +1,7 @@
 //! Classifying errors by the response that they require, and by how far they reach.
+//!
+//! A full disk or a process limit does not take a directory offline, and nor does a store's missing segment. A device error
+//! does. `Reach` decides. The data is intact, and the next call can succeed.
 
 use std::error::Error as StdError;
 use std::io;

@@ -19,7 +19,8 @@
 //! The first device error takes the whole directory offline. Calls then fail with [`Error::Offline`] until it
 //! is reopened.
 //!
-//! Lock order: the partition lock, the configuration, then the maps. A map's lock is never held across I/O.
+//! Lock order: the locks of partitions in ascending order, the configuration, then the maps. A map's lock is never held
+//! across I/O. The table of resume points and then the manifest are, after a log's mutex.
 //!
 //! Source: Kafka `LogManager`.
 

@@ -1,4 +1,7 @@
 //! The log of one partition: the [`Log`] handle and its shared state. Each operation has its own submodule.
+//!
+//! Lock order in a log: the journal gate, sealed segments, the write of the tail, the log's mutex, the group commit table,
+//! the tail, the offsets.
 
 pub(crate) mod append;
 mod append_cache;

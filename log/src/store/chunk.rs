@@ -1,4 +1,7 @@
 //! The part of a journal entry that belongs to one partition.
+//!
+//! The journal holds ordinary batches. Readers, backups and a replay need no second format. Each partition costs 101 bytes
+//! of headers per commit.
 
 use std::ops::Range;
 

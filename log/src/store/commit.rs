@@ -6,7 +6,14 @@
 //! | [`to_segment`] | Append the batches, and flush the log | One for each log |
 //!
 //! A commit that the journal cannot take falls back to its segment, unless it is part of a transaction. `ARCHITECTURE.md`
-//! has a diagram and the invariants.
+//! has a diagram.
+//!
+//! `LogDir::commit` and `commit_atomically` call the same routes as a store. Their callers control the high watermark, so
+//! their batches bypass the tail: they are in the segment before the entry is written, or go there directly after it.
+//!
+//! If the journal is full, a commit waits for a checkpoint. If that frees too little, or the disk is almost full, a commit
+//! outside a transaction goes straight to its segment. So does the first commit after a clean shutdown if it is alone, so
+//! that a program that appends once never creates the journal.
 
 #[cfg(test)]
 #[cfg(not(loom))]

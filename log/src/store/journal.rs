@@ -1,7 +1,14 @@
 //! The journal that the logs of a data directory share. One sync of it makes recent appends to all of them durable.
 //!
 //! An entry holds a [`Chunk`] for each log of a [commit](crate::store::commit). A checkpoint writes the
-//! tails, flushes the logs that have chunks and then frees the entries. `ARCHITECTURE.md` lists the invariants.
+//! tails, flushes the logs that have chunks and then frees the entries.
+//!
+//! - A batch is journalled only if everything before it in its partition is durable or journalled. A roll therefore syncs
+//!   its segment first.
+//! - The recovery point describes segments only. `Log::durable_offset` also counts the journal.
+//! - Nothing can fail between a durable entry and its tails, so a store never undoes a commit. No checkpoint runs between
+//!   the two.
+//! - A single partition uses the journal too. It is as fast as a zeroed segment, and its records can be compressed together.
 //!
 //! Lock order: a log's gate, `freeing`, `applying`, `publishing`, the log's other locks.
 

@@ -1,4 +1,7 @@
 //! Stages the segments and metadata files of a cut.
+//!
+//! A backup or an upload checks where its previous copy ended by comparing the last record, not the last batch. Records from
+//! the journal are later combined into other batches, with other checksums.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::io::ErrorKind;

@@ -1,4 +1,7 @@
 //! Store options and opening.
+//!
+//! A store refuses to open a broker's directory for writing. It would commit unreplicated records and add topics that the
+//! cluster does not know.
 
 use std::path::{Path, PathBuf};
 use std::sync::Arc;

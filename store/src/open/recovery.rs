@@ -1,4 +1,6 @@
 //! Loading the topics of a store and reporting repairs.
+//!
+//! A store syncs recovered records before it makes them visible, and syncs records before it saves a position after them.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::Path;

@@ -3,6 +3,9 @@
 //! The store's backend reports every rename and removal here. A held file is followed through the renames of itself and
 //! of its folder. When it would be removed or replaced, it moves to the store's directory until its last [`Hold`] is
 //! dropped. Only files that existed when they were held can stay, which bounds the space.
+//!
+//! A backup thus never blocks a deletion, and finishes under any load. A backup by another process cannot use this, so it
+//! takes a new cut and keeps the segments at risk open.
 
 use std::collections::BTreeMap;
 use std::io::ErrorKind;

@@ -1,4 +1,7 @@
 //! Threads for the blocking parts of async calls that take a store-wide lock.
+//!
+//! A job of the blocking pool never waits for a queued one. Work that takes a store-wide lock runs on the store's `worker`
+//! thread, and closing a queue needs no pool thread.
 
 use std::any::Any;
 use std::collections::VecDeque;

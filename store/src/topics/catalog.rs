@@ -1,4 +1,9 @@
 //! The open topics of a store: loading, creating, altering, deleting and closing them.
+//!
+//! A store's deletion of a topic commits when its marker file is durable. The next open finishes it.
+//!
+//! Lock order in a store: maintenance, the catalog, each queue's `reclaiming`, the journal's `publishing`, the queues in
+//! partition order. A call that removes a live segment holds one of the first three, so a backup can take its cut.
 
 use std::collections::BTreeMap;
 use std::path::PathBuf;

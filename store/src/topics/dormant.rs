@@ -1,4 +1,7 @@
 //! Topics that have not changed since a clean shutdown. The catalog opens them when they are first used.
+//!
+//! A large store that was closed cleanly trusts its manifest, and checks a topic's files on first use. A visit to each
+//! folder would make every open pay for all topics.
 
 use std::sync::Arc;
 

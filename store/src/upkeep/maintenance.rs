@@ -1,4 +1,7 @@
 //! Periodic segment rolls, retention, compaction and checkpoints. A run with nothing to do writes nothing.
+//!
+//! A store runs its own maintenance task instead of `LogDir::start_background` and cleaner threads. An idle store then
+//! writes no checkpoints and holds no offset map.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;

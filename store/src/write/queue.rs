@@ -11,6 +11,11 @@
 //! The leader is a thread that waits for the commit while no other one is running, or else a job on the blocking pool.
 //!
 //! The queue must be the log's only writer. No lock is held across I/O, or while a waker is called or dropped.
+//!
+//! - A record gets its offset when it is queued. Its `Ack` then needs no object for the commit. A failure fails all queued
+//!   records, so no offset has to change.
+//! - A failed store write also fails the records queued after it. A producer that waits only for its last record would
+//!   otherwise miss a gap.
 
 mod append;
 mod atomic;

@@ -1,4 +1,17 @@
 //! A scanner over the batches of one `.log` file, which may be damaged or incomplete.
+//!
+//! It has the only search for the next batch after damage, and serves `LogReader`, the verifier, repair and the tool. An
+//! open log uses `BatchReader` of `kseg-segment`, which stops at damage as Kafka does. Prefer these two to a new reader.
+//!
+//! | Separate reader | Why its job differs |
+//! |---|---|
+//! | `log/src/kafka/record_reader/buffer.rs` | Decodes records in place from a region that the log has already located |
+//! | `segment/src/point_read.rs`, `log/src/kafka/record_reader/point.rs` | Read the batch of one record with one system call |
+//! | `log/src/inspect/read_only/runs.rs` | Returns large runs of verified batches and the gaps between them, for backups and archives. Uses `Scanner` after damage. |
+//! | `archive/src/read.rs` | Reads objects in verified blocks, with read-ahead |
+//! | `log/src/kafka/config/cluster/files.rs` | Limits the size of a metadata batch before reading it, and rejects any damage |
+//! | `cleaner/src/reader.rs` | Passes buffers of whole batches between threads |
+//! | `cli/src/compat/log_file.rs` | Reproduces the output and errors of Kafka's tool |
 
 pub(crate) mod resync;
 

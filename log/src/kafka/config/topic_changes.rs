@@ -11,6 +11,8 @@
 //! The log exists only while a store is open, or after a crash. Only a store with many topics logs its changes, but every
 //! store keeps the seal of its manifest here. To earlier releases, that line deletes a topic that does not exist.
 //! So does the line after it, which has the identity of the directory and reveals a copy.
+//!
+//! The log avoids a rewrite of all topics for each change, which takes quadratic time.
 
 use std::io;
 use std::path::Path;

@@ -1,4 +1,6 @@
 //! The interface between a data directory and a log cleaner.
+//!
+//! It is a trait, so that this crate does not depend on `kseg-cleaner`.
 
 use std::fmt::Debug;
 use std::path::Path;

@@ -1,4 +1,7 @@
 //! Opening all logs of a directory at once, on several threads.
+//!
+//! A directory opens logs on demand, or all at once with `load_all`. Tools touch only what they need. After a crash, it is
+//! clean again only when every log has been opened.
 
 use std::fmt;
 use std::sync::Arc;

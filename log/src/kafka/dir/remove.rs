@@ -1,4 +1,7 @@
 //! Deleting partitions and marking them as stray.
+//!
+//! - Deleting or moving a partition is a rename that is durable before the call returns.
+//! - The offsets of a deleted partition leave the checkpoint files before its name is registered again.
 
 use std::sync::{Arc, Weak};
 

@@ -1,4 +1,11 @@
 //! Replays the journal when a data directory is opened, and then removes it.
+//!
+//! - A replay first makes the journal itself durable, so that a power loss cannot leave half of a transaction applied.
+//! - Entries are keyed by topic id and partition, so two topics never share an id. A replay can be repeated, and saves a
+//!   conflicting batch instead of overwriting records.
+//! - After a gap, entries wait in a pending file until the loss is accepted. Empty batches then cover the gap.
+//! - Opening a directory replays and removes the journal. A clean shutdown removes it too. Both keep it while its records do
+//!   not fit on the disk.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Range;

@@ -1,4 +1,7 @@
 //! Clean shutdown of a data directory.
+//!
+//! Shutdown takes `&self`. Other threads may hold handles. It rejects new calls, waits for active ones, closes the logs,
+//! then writes the checkpoints and marker.
 
 use std::path::PathBuf;
 use std::sync::Arc;

@@ -1,4 +1,7 @@
 //! Resolving partitions left in two data directories by a crash between the final renames of a move.
+//!
+//! If a partition is in two directories, a redundant copy is deleted. If the copies diverge, only that partition fails to
+//! open. Kafka refuses to start, although a crash during a move can cause this state.
 
 use std::collections::BTreeMap;
 

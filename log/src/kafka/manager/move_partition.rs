@@ -1,4 +1,8 @@
 //! Moving a partition between data directories by copying it in steps and then switching to the copy.
+//!
+//! - A move closes the copy, renames it and reopens it. An open log never changes its path.
+//! - An interrupted move restarts after a crash, where Kafka resumes it. Verifying the partial copy would read as much as
+//!   copying it again.
 
 use std::collections::BTreeMap;
 use std::path::Path;

@@ -1,4 +1,7 @@
 //! Buffering individual records into batches.
+//!
+//! `BatchWriter` encodes and writes on the caller's thread. A second thread costs more CPU per record. The store uses one,
+//! so that an append never does I/O.
 
 use std::fmt;
 use std::ops::RangeInclusive;

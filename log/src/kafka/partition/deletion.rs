@@ -3,6 +3,9 @@
 //! A store commits a deletion to the journal, which hides the records from record readers. A checkpoint later *stores* it:
 //! it syncs the records, writes the [start file](super::start_file) and raises the log start offset. Only then can
 //! retention remove their segments.
+//!
+//! A deletion is also stored by maintenance, or when it can free 1 MiB. On a full disk, one outside a transaction is stored
+//! directly.
 
 use std::sync::{Arc, Weak};
 

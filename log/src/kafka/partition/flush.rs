@@ -1,4 +1,12 @@
 //! Flushing: syncing segments and their directory, then advancing the recovery point.
+//!
+//! - A flush that overlaps a truncation does not advance the durable offset.
+//! - The durable offset does not advance with the log start offset, because recovery may still scan deleted records.
+//! - No recovery point or clean shutdown marker passes a sealed segment whose indexes or producer snapshot are not synced.
+//! - The count of file names that need a directory sync increases before a segment enters the list. A flush reads the list
+//!   first and the count second.
+//! - A flush does not sync the active segment's indexes. Recovery rebuilds them after the last resume point. Only a resume
+//!   point and a clean close sync them.
 
 use std::sync::Arc;
 

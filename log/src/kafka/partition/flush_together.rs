@@ -1,6 +1,8 @@
 //! Flushing many logs with concurrent syncs, for a caller that waits for all of them.
 //!
 //! The active segments and the folders are synced first. The usual flush of each log then finds them durable, and does the rest.
+//!
+//! Its callers are a flush or a close of a store, recovery, a backup and the creation of partitions.
 
 use std::mem;
 use std::sync::Arc;

@@ -1,4 +1,7 @@
 //! A log's access to its folder by path. The access ends when the log is closed, because another log may take the path.
+//!
+//! Closing waits for running changes and rejects later calls. Readers that continue after a close check the topic id
+//! instead.
 
 use std::path::{Path, PathBuf};
 use std::sync::Arc;

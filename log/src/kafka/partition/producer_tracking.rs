@@ -1,4 +1,6 @@
 //! Connects a log to its producer state: validating appends, storing snapshots and replaying batches.
+//!
+//! Producer state is always tracked. A snapshot without it would make a broker forget its producers.
 
 use std::collections::BTreeSet;
 use std::path::{Path, PathBuf};

@@ -1,4 +1,8 @@
 //! The resume point of one log: taking it, using it in a recovery, and removing it after a truncation.
+//!
+//! - A resume point is stored only after its batches, indexes, producer snapshot and recovery point. A truncation below it
+//!   removes it first.
+//! - Resume points are rarer than checkpoints of the journal. Each costs two more syncs per partition.
 
 use std::sync::Arc;
 

@@ -1,4 +1,7 @@
 //! Rolling: seal the active segment, start the next.
+//!
+//! A store bounds its unwritten data with `dirty`, and a roll syncs before it continues. The sync is then short, and a power
+//! loss leaves no gap. Plain `std` keeps Kafka's behaviour.
 
 use std::sync::Arc;
 

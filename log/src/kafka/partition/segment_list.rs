@@ -1,4 +1,6 @@
 //! The copy-on-write list of a log's segments.
+//!
+//! A segment enters the list before any offset points into it, and the log start moves before a segment leaves.
 
 use std::cmp::Ordering;
 use std::sync::Arc;

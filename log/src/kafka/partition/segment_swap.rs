@@ -19,6 +19,9 @@
 //! disk in order. It treats kseg's manifest like any other swap file: it deletes it on rollback, or else
 //! renames it to `.sources` and ignores it.
 //!
+//! Compaction reads only sealed segments. A swap fails if they were truncated, and holds the log's mutex only to replace the
+//! list.
+//!
 //! Source: Kafka `LocalLog.replaceSegments`, `LogLoader`.
 
 pub(crate) mod outcome;

@@ -4,6 +4,16 @@
 //! [`write_tail`](Inner::write_tail) combines them into larger ones. A batch leaves the tail only after the high watermark
 //! has passed it, so a reader that misses it here finds it in a segment.
 //!
+//! The offsets of the tail follow those of the segments without a gap. If its write fails, it stays, and the log refuses
+//! appends.
+//!
+//! | A tail is written | By |
+//! |---|---|
+//! | At 256 KiB, or when all tails use half of their memory limit | A background task |
+//! | At the limit, or when the disk is almost full | The leader, before its entry |
+//! | Before any other write to the segment, and by `flush_to_segments`, a backup, retention, compaction or shutdown | That call |
+//! | At a checkpoint, which then syncs the logs and frees the entries | A background task |
+//!
 //! Lock order: `writing`, the log's writer lock, `blocks`, the log's marks.
 
 mod merge;

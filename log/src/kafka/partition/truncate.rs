@@ -1,4 +1,8 @@
 //! Truncating a log, partially or fully.
+//!
+//! - A truncation is durable before the next append. Otherwise, removed batches could reappear between new ones.
+//! - A truncation first flushes its log and commits a *release*, which voids that log's earlier chunks. In a store, it frees
+//!   all entries instead.
 
 mod exact;
 

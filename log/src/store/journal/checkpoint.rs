@@ -1,4 +1,10 @@
 //! Checkpoints of the shared journal: flushing its logs, and freeing their entries.
+//!
+//! - An entry is freed only after its logs' tails are written and flushed, or its chunks are copied. A deletion of the log
+//!   frees its entries first, so a replay cannot undo it.
+//! - An entry with a deletion of records is freed only after the deletion is stored or copied. A replay applies it after all
+//!   batches.
+//! - Background checkpoints sync one log at a time. Concurrent syncs delay the commits by more than they save.
 
 use std::sync::{Arc, Weak};
 

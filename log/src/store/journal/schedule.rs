@@ -1,4 +1,13 @@
 //! The background tasks of the shared journal, and when they start.
+//!
+//! | A checkpoint starts | After |
+//! |---|---|
+//! | By size | 4 MiB of entries plus up to 1 MiB per partition, or half of the journal if that is less |
+//! | When the store is idle | One to two seconds without a commit, or 30 seconds if a tail is still too small to compress well. At most once in 50 seconds, which spares the device of a light writer. |
+//! | By age | 50 seconds |
+//!
+//! Zeros for the journal are written in small steps without a sync. A sync of them takes longer than the pause between two
+//! commits of a light writer.
 
 use std::mem;
 use std::sync::Arc;

@@ -2,6 +2,8 @@
 //!
 //! Such a log is *stalled*. It takes no further commits. Each checkpoint copies its chunks to the start of the journal and
 //! frees all others, so that the other logs continue. Its next commit and a timer try it again.
+//!
+//! A replay can therefore meet a chunk twice.
 
 use std::collections::BTreeMap;
 use std::ops::Range;

@@ -1,5 +1,8 @@
 //! Writing the manifest of a locked data directory.
 //!
+//! The manifest is a log of changes, and new claims are not synced. A change costs the same in a store of any size, and a
+//! commit needs no second sync.
+//!
 //! Lock order: `syncing`, `state`. No other lock of the directory or a log is taken under them.
 
 use std::path::{Path, PathBuf};

@@ -1,4 +1,8 @@
 //! Following a partition from async code.
+//!
+//! An async reader takes the tail and cached bytes on the polling thread. It starts any other read through the backend and
+//! awaits it. If a file is closed, an index is not in memory or anything is unusual, it runs the blocking read on the pool,
+//! which also reports all errors.
 
 use std::collections::VecDeque;
 use std::mem;

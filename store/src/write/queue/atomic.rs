@@ -2,6 +2,8 @@
 //!
 //! A transaction locks all of its queues at once and adds a [`Part`] to the next commit of each. Those commits are then
 //! *atomic*: the committer takes all of them together, and from the first part on they succeed or fail as one.
+//!
+//! A transaction is validated before it is queued, and never again, because it shares its entry with others.
 
 use std::mem;
 use std::sync::Arc;

@@ -1,4 +1,8 @@
 //! Flushing and closing a queue.
+//!
+//! A `flush` is a commit without records, and does nothing if all records are durable. A flush of a single partition goes to
+//! the segment while the journal does not exist. A close also sends the queued records there, unless they are part of a
+//! transaction.
 
 use std::mem;
 use std::sync::Arc;

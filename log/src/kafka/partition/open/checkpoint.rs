@@ -2,6 +2,8 @@
 //!
 //! Kafka stores these offsets per data directory. A standalone log stores them in `kseg-state` in its own folder, which a broker
 //! ignores. The file is replaced atomically. `docs/on-disk-format.md` describes its format.
+//!
+//! The file lets such a log recover safely by default without scanning every segment.
 
 use std::path::Path;
 use std::sync::Arc;

@@ -1,4 +1,7 @@
 //! Crash recovery: validating unflushed segments, truncating a torn tail and repairing transaction indexes.
+//!
+//! After an unclean open, bytes past the recovery point count as durable only once they are read from the device or written
+//! again.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;

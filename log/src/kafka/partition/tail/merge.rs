@@ -1,6 +1,8 @@
 //! Combining the batches of many commits into those of a segment.
 //!
 //! The batch of a commit is never divided, so the records of an atomic append still share one batch.
+//!
+//! Batches are combined up to the spacing of the index, or compressed in groups of 8 KiB.
 
 use std::sync::Arc;
 
