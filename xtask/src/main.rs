@@ -55,7 +55,7 @@ enum Task {
     ForwardBench(conformance::forward_bench::Args),
     /// Fuzz the parsers, verify and repair
     Fuzz(fuzz::Args),
-    /// Copy pages of the manual into the rustdoc of their crates
+    /// Update the links of the guides in rustdoc
     Guides,
     /// Run the loom concurrency models
     Loom(loom::Args),
