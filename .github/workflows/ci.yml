@@ -1,0 +1,37 @@
+name: CI
+
+on:
+  push:
+    branches: [main]
+  pull_request:
+  schedule:
+    - cron: "17 2 * * *"
+  workflow_dispatch:
+
+permissions:
+  contents: read
+
+jobs:
+  check:
+    runs-on: ubuntu-24.04
+    timeout-minutes: 360
+    container:
+      image: rust:1-bookworm
+      # The tests use io_uring and mount file systems on loop devices.
+      options: --privileged --init --shm-size 2g --volume /dev:/dev
+    steps:
+      - uses: actions/checkout@v4
+        with:
+          # The API is compared with earlier releases.
+          fetch-depth: 0
+      - uses: mamba-org/setup-micromamba@v2
+        with:
+          init-shell: none
+          micromamba-binary-path: /usr/local/bin/micromamba
+      - run: git config --global --add safe.directory "$PWD"
+      - run: .ci/run
+      - if: github.event_name == 'schedule' || github.event_name == 'workflow_dispatch'
+        # A job may run for six hours, so each night takes another sample of the random cases.
+        run: |
+          rustup toolchain install nightly --profile minimal
+          PATH="$PATH:$PWD/target/tools/bin" cargo xtask nightly --percent 2
