@@ -59,7 +59,10 @@ fn files() -> Result<Vec<(PathBuf, String)>, String> {
             let text = shell::text(&workspace::root().join(format!("docs/{page}.md")))?;
             let links = definitions(shelf, &text).map_err(|problem| format!("docs/{page}.md: {problem}"))?;
             let name = module_name(page);
-            let _ = write!(module, "\n{links}#[doc = include_str!(\"../guides/{page}.md\")]\npub mod {name} {{}}\n");
+            let _ = write!(
+                module,
+                "\n{links}#[doc = include_str!(\"../guides/{page}.md\")]\npub mod {name} {{}}\n"
+            );
         }
         files.push((PathBuf::from(shelf.folder).join("src/guides.rs"), module));
     }
