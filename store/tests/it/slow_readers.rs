@@ -4,6 +4,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 
 use kseg_io_backends::{Backend, Moment, Watched};
+use kseg_log::file_scan::image::DirSnapshot;
 use kseg_log::verify::{Finding, Problem, Severity, Verifier};
 use kseg_log::{Log, ReadError};
 use kseg_store::{ErrorKind, Record, Result, Store, TopicConfig};
@@ -171,6 +172,23 @@ fn a_topic_that_comes_and_goes_raises_no_alarm() {
 #[test]
 fn changed_settings_raise_no_alarm() {
     assert_no_alarm(TopicConfig::new(), |writer, step| writer.change_settings(step));
+}
+
+#[test]
+fn settings_that_change_back_raise_no_alarm_among_many_topics() {
+    let writer = Writer::new(TopicConfig::new());
+    (0..70).for_each(|number| drop(writer.store.topic(&format!("other{number}")).unwrap()));
+
+    // The reader always finds one value in the log of changes, and the other in the manifest.
+    let disk = Watched::new(writer.disk.clone(), move |moment, _, path| {
+        let step = ["kseg-topics.changes", "kseg-manifest"].iter().position(|name| path.ends_with(name));
+        if let (Moment::Before, Some(step)) = (moment, step) {
+            writer.change_settings(step as u64);
+        }
+    });
+
+    let snapshot = DirSnapshot::load(&disk, "/data".as_ref()).unwrap();
+    assert_eq!(snapshot.topic_losses(&disk).unwrap(), []);
 }
 
 #[test]

@@ -326,7 +326,8 @@ pub(crate) fn first_epoch_start(backend: &dyn Backend, folder: &Path) -> Result<
 impl DirSnapshot {
     /// Returns the losses of a partition.
     pub fn partition_losses(&self, backend: &dyn Backend, partition: &TopicPartition) -> Result<Vec<Loss>> {
-        let is_unchanged = |loss: &Loss, before: &Manifest, after: &Manifest| {
+        let is_unchanged = |loss: &Loss, before: &DirSnapshot, after: &DirSnapshot| {
+            let (before, after) = (&*before.stored.manifest, &*after.stored.manifest);
             let id = |manifest: &Manifest| manifest.topics.get(&partition.topic).map(TopicClaim::id);
             let is_of_segment = matches!(loss.kind, LossKind::Segment | LossKind::SegmentEnd);
             id(before) == id(after)
@@ -366,8 +367,8 @@ impl DirSnapshot {
 
     /// Returns the loss of the journal, which can affect any partition.
     pub fn journal_loss(&self, backend: &dyn Backend) -> Result<Option<Loss>> {
-        let is_unchanged = |_: &Loss, before: &Manifest, after: &Manifest| {
-            let marks = before.journal.zip(after.journal);
+        let is_unchanged = |_: &Loss, before: &DirSnapshot, after: &DirSnapshot| {
+            let marks = before.stored.manifest.journal.zip(after.stored.manifest.journal);
             marks.is_some_and(|(before, after)| after.bytes_since(before).is_some())
         };
         let find = |snapshot: &DirSnapshot| {
@@ -379,8 +380,8 @@ impl DirSnapshot {
 
     /// Returns the lost or changed entries of topics.
     pub fn topic_losses(&self, backend: &dyn Backend) -> Result<Vec<Loss>> {
-        let is_unchanged = |loss: &Loss, before: &Manifest, after: &Manifest| match &loss.kind {
-            LossKind::Topic(name) => before.topics.get(name) == after.topics.get(name),
+        let is_unchanged = |loss: &Loss, before: &DirSnapshot, after: &DirSnapshot| match &loss.kind {
+            LossKind::Topic(name) => before.has_same_topic(after, name),
             _ => unreachable!("only entries of topics are checked"),
         };
 
@@ -397,7 +398,7 @@ impl DirSnapshot {
     fn confirmed(
         &self,
         backend: &dyn Backend,
-        is_unchanged: impl Fn(&Loss, &Manifest, &Manifest) -> bool,
+        is_unchanged: impl Fn(&Loss, &DirSnapshot, &DirSnapshot) -> bool,
         find: impl Fn(&DirSnapshot) -> Result<Vec<Loss>>,
     ) -> Result<Vec<Loss>> {
         let find = |snapshot: &DirSnapshot| match find(snapshot) {
@@ -423,10 +424,7 @@ impl DirSnapshot {
             let after = before.refreshed(backend)?;
 
             confirmed.clear();
-            for loss in suspected
-                .iter()
-                .filter(|loss| is_unchanged(loss, &before.stored.manifest, &after.stored.manifest))
-            {
+            for loss in suspected.iter().filter(|loss| is_unchanged(loss, &before, &after)) {
                 let now = Stamp::of(backend, &loss.path)?;
                 let may_grow = matches!(loss.kind, LossKind::SegmentEnd | LossKind::Journal);
                 if stamps

@@ -26,6 +26,7 @@ pub(crate) use self::rules::{log_start, take_left_over};
 pub use self::stamp::FolderStamps;
 pub(crate) use self::stamp::Stamp;
 use crate::error::Result;
+use crate::kafka::config::topic_changes::ChangeLog;
 use crate::kafka::config::topics_file::{Topic, Topics};
 use crate::kafka::topic_name::DirKind;
 use crate::store::manifest::{CopyManifest, PartitionClaim, Stored};
@@ -205,6 +206,21 @@ impl DirSnapshot {
     /// Returns whether no writer has opened or closed the directory between this snapshot and a `later` one.
     pub(crate) fn has_same_marker(&self, later: &DirSnapshot) -> bool {
         self.files.marker.stamp == later.files.marker.stamp
+    }
+
+    /// Returns whether no writer has claimed or logged a change of the topic `name` before a `later` snapshot.
+    ///
+    /// Equal claims alone do not show that, because the settings can have changed back.
+    pub(crate) fn has_same_topic(&self, later: &DirSnapshot, name: &str) -> bool {
+        let [logged, logged_later] = [self, later].map(|snapshot| {
+            let file = &snapshot.files.changes;
+            (
+                file.stamp.identity(),
+                ChangeLog::count_changes(file.get().unwrap_or_default().unwrap_or_default(), name),
+            )
+        });
+        logged == logged_later
+            && self.stored.manifest.topics.get(name) == later.stored.manifest.topics.get(name)
     }
 
     /// Returns the registered topics, including those that are being deleted.

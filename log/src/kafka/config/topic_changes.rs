@@ -111,6 +111,13 @@ impl ChangeLog {
         latest_number(file, IDENTITY)
     }
 
+    /// Returns the number of valid lines about the topic `name`.
+    pub(crate) fn count_changes(file: &[u8], name: &str) -> usize {
+        let start = format!("[\"{name}\",");
+        let lines = file.split_inclusive(|&byte| byte == b'\n').filter_map(checked);
+        lines.filter(|json| json.starts_with(start.as_bytes())).count()
+    }
+
     pub(crate) fn seal_line(sequence: u64) -> Vec<u8> {
         number_line(SEAL, sequence).into()
     }
