@@ -1,5 +1,6 @@
 //! The state that all connections share.
 
+use std::error::Error;
 use std::net::SocketAddr;
 use std::sync::Arc;
 
@@ -28,8 +29,15 @@ impl From<ResponseError> for ErrorCode {
 impl From<kseg_log::Error> for ErrorCode {
     /// Prints the error, because the client gets only its code.
     fn from(error: kseg_log::Error) -> Self {
-        eprintln!("{}", error.to_string().escape_debug());
-        ErrorCode(error.protocol_code())
+        let code = error.protocol_code();
+        let causes = std::iter::successors(error.source(), |&cause| cause.source());
+        let mut message = error.to_string();
+        if let Some(cause) = causes.last().filter(|cause| !message.contains(&cause.to_string())) {
+            message += &format!(": {cause}");
+        }
+
+        eprintln!("{}", message.escape_debug());
+        ErrorCode(code)
     }
 }
 
