@@ -383,6 +383,7 @@ impl Manager {
             failures,
             retry_ms: wait_ms.map(|wait_ms| now_ms.saturating_add(wait_ms)),
         };
+        tracing::warn!(%partition, %error, "compaction failed");
         shared.totals.troubles += 1;
         shared.last_failure = Some((partition.clone(), failure.clone()));
         if error.io().is_some_and(IoError::is_resource_limit) {

@@ -131,12 +131,12 @@ pub enum Error {
         /// The last offset allowed.
         log_end: Offset,
     },
-    /// This topic does not allow deleting records by offset.
+    /// This topic does not allow the call, such as deleting records by offset.
     #[error("{dir}: {}", reason.message())]
     Policy {
         /// The partition's directory.
         dir: PathBuf,
-        /// The reason deletion is not allowed.
+        /// The reason the call is not allowed.
         reason: PolicyReason,
     },
     /// A roll failed because the new base offset is already in use or is below the active segment.
@@ -360,7 +360,7 @@ pub enum Error {
     },
 }
 
-/// The reason a topic does not allow deleting records or changing its history.
+/// The reason a topic does not allow appending, deleting records or changing its history.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 #[non_exhaustive]
 pub enum PolicyReason {
@@ -370,6 +370,8 @@ pub enum PolicyReason {
     InternalTopic,
     /// The topic uses tiered storage, and the change would orphan or delete its remote segments.
     Tiered,
+    /// A client tried to append to an internal topic of Kafka or of a store.
+    InternalAppend,
 }
 
 impl PolicyReason {
@@ -381,6 +383,7 @@ impl PolicyReason {
             PolicyReason::InternalTopic => {
                 "records cannot be deleted by offset: this is a Kafka internal topic"
             }
+            PolicyReason::InternalAppend => "append rejected: a client cannot write to an internal topic",
             PolicyReason::Tiered => {
                 "cannot change the history of a topic in tiered storage; let the broker do it, \
                  or provide the metadata log if the topic is not tiered"
@@ -430,7 +433,9 @@ impl Error {
             Error::Policy { reason: PolicyReason::CompactOnly | PolicyReason::Tiered, .. } => {
                 "PolicyViolationException"
             }
-            Error::Policy { reason: PolicyReason::InternalTopic, .. } => "InvalidTopicException",
+            Error::Policy { reason: PolicyReason::InternalTopic | PolicyReason::InternalAppend, .. } => {
+                "InvalidTopicException"
+            }
             Error::Roll { .. } | Error::DirName { .. } | Error::AlreadyOpen { .. } | Error::Locked { .. } => {
                 "KafkaException"
             }

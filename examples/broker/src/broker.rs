@@ -42,10 +42,6 @@ impl From<kseg_log::Error> for ErrorCode {
 }
 
 impl Broker {
-    pub fn new(dir: LogDir, address: SocketAddr) -> Self {
-        Broker { dir, address }
-    }
-
     /// Returns the log of a partition that a request names.
     pub fn log(&self, topic: &str, index: i32) -> Result<Arc<Log>, ErrorCode> {
         let log = self.dir.get(&TopicPartition::new(topic, index))?;
@@ -65,14 +61,11 @@ impl Broker {
         Ok(())
     }
 
-    /// Prints the data that recovery has truncated or found missing.
-    pub fn report_recovery(&self) -> Result<()> {
+    /// Opens the logs of new topics, including those whose creation a crash has interrupted.
+    pub fn open_partitions(&self) -> Result<()> {
         for (name, topic) in self.dir.topics()? {
             for index in 0..topic.partitions {
-                match self.dir.get(&TopicPartition::new(&name, index))? {
-                    Some(log) => eprint!("{}", log.load_report()),
-                    None => eprintln!("{name}-{index} is unavailable, because its folder is missing"),
-                }
+                self.dir.get_or_create(&TopicPartition::new(&name, index), None)?;
             }
         }
         Ok(())

@@ -76,7 +76,14 @@ fn answer(broker: &Broker, socket: &TcpStream, header: RequestHeader, body: &mut
             let request = ProduceRequest::decode(body, version)?;
             let wants_response = request.acks != 0;
             let response = produce::handle(broker, request);
-            if wants_response { respond(socket, &header, response) } else { Ok(()) }
+            if wants_response {
+                return respond(socket, &header, response);
+            }
+
+            // A closed connection is the only sign that such a producer gets.
+            let mut results = response.responses.iter().flat_map(|topic| &topic.partition_responses);
+            ensure!(results.all(|result| result.error_code == 0), "a request with acks=0 has failed");
+            Ok(())
         }
         ApiKey::Fetch => fetch::handle(broker, socket, &header, &Decodable::decode(body, version)?),
         ApiKey::ListOffsets => {

@@ -62,6 +62,9 @@ fn read(broker: &Broker, request: &FetchRequest) -> Reads {
                 if fetch.first_incomplete {
                     fetch.region = None;
                 }
+                // A read ends with its segment, so a wait cannot add to one that is sealed.
+                let active = log.active_base_offset()?;
+                reads.is_urgent |= !fetch.is_empty() && fetch.offset < active;
                 reads.bytes += fetch.len();
                 reads.waits.push(log.readable(fetch.high_watermark, ISOLATION));
                 Ok(fetch)

@@ -24,12 +24,15 @@ use kseg_log::runtime::SystemClock;
 use kseg_log::{LogDir, kseg_io_backends};
 use signal_hook::consts::{SIGINT, SIGTERM};
 use signal_hook::iterator::Signals;
+use tracing_subscriber::filter::LevelFilter;
 
 use crate::broker::Broker;
 use crate::options::Options;
 
 fn main() -> Result<()> {
     let options = Options::parse();
+    // The libraries report the findings of recovery and the errors of background work as events.
+    tracing_subscriber::fmt().with_writer(std::io::stderr).with_max_level(LevelFilter::WARN).init();
     let listener = TcpListener::bind((Ipv4Addr::LOCALHOST, options.port))
         .with_context(|| format!("cannot listen on port {}", options.port))?;
 
@@ -40,9 +43,9 @@ fn main() -> Result<()> {
     let config = BrokerConfig::from_pairs(keys.map(|key| (key, interval.as_str())))?;
     let dir = LogDir::open_unreplicated(&options.dir, backend.clone(), &config)?;
 
-    let broker = Arc::new(Broker::new(dir, listener.local_addr()?));
+    let broker = Arc::new(Broker { dir, address: listener.local_addr()? });
     options.topics.iter().try_for_each(|topic| broker.configure_topic(topic))?;
-    broker.report_recovery()?;
+    broker.open_partitions()?;
 
     let mut cleaner_options = ManagerOptions::default();
     cleaner_options.backoff_ms = options.cleanup_interval_ms;
@@ -59,7 +62,7 @@ fn main() -> Result<()> {
     });
     signals.forever().next();
 
-    drop(cleaner_threads);
+    cleaner_threads.stop();
     match broker.dir.shutdown()?.failed.pop() {
         Some((_, error)) => Err(error.into()),
         None => Ok(()),

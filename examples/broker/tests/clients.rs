@@ -161,3 +161,21 @@ fn a_signal_causes_a_clean_shutdown() {
     assert!(broker.process.wait().unwrap().success());
     assert!(broker.dir.path().join(".kafka_cleanshutdown").exists());
 }
+
+#[test]
+fn a_lost_file_stops_the_next_start() {
+    for lost in ["orders-0/00000000000000000000.log", "orders-0", "kseg-topics.json"] {
+        let mut broker = Broker::start("--topic orders:1");
+        // A batch of this size is not in the journal, from which it would be restored.
+        broker.kcat("-P -t orders", &"x".repeat(500_000));
+        broker.process.kill().unwrap();
+        broker.process.wait().unwrap();
+        std::fs::rename(broker.dir.path().join(lost), broker.dir.path().join("moved")).unwrap();
+
+        let mut restart = Command::new("timeout");
+        restart.args(["30", env!("CARGO_BIN_EXE_broker"), "--port=0"]).arg(broker.dir.path());
+        let output = restart.output().unwrap();
+        assert_eq!(output.status.code(), Some(1), "{lost}: {output:?}");
+        assert!(String::from_utf8_lossy(&output.stderr).contains(lost), "{output:?}");
+    }
+}

@@ -6,6 +6,7 @@ use std::time::Duration;
 
 use kseg_log::broker::TransactionVersion;
 use kseg_log::config::BrokerConfig;
+use kseg_log::directory::TopicPartition;
 use kseg_log::read::{Readable, TimestampQuery};
 use kseg_log::record::{BytesMut, Codec, LeaderEpoch, Timestamp};
 use kseg_log::{Isolation, Log, LogDir, Offset};
@@ -153,4 +154,13 @@ fn an_unreplicated_directory_shows_its_records_after_a_restart() {
 
     bench.backend.names().write(Path::new("/data/meta.properties"), b"", true).unwrap();
     assert!(open().unwrap_err().to_string().contains("belongs to a Kafka cluster"));
+}
+
+#[test]
+fn a_client_cannot_append_to_an_internal_topic() {
+    let dir = LogDir::open(Path::new("/data"), options(&Bench::new(&[]))).unwrap();
+    for topic in ["__consumer_offsets", "__kseg_positions"] {
+        let log = dir.get_or_create(&TopicPartition::new(topic, 0), None).unwrap();
+        assert_eq!(produce(&log, Draft::new(1).bytes()), 17);
+    }
 }

@@ -19,6 +19,7 @@ impl LogDir {
     /// | Step | Equivalent call |
     /// |---|---|
     /// | Apply `config`, and run background work on a thread | [`LogDirOptions::for_broker`], [`ThreadScheduler`] |
+    /// | Notice lost files, and close idle ones at the descriptor limit | [`open_embedded`](Self::open_embedded) |
     /// | Never truncate durable records | [`protect_durable_records`](Self::protect_durable_records) |
     /// | Share the syncs of commits, through a journal of 64 MiB | [`enable_journal`](Self::enable_journal) |
     /// | Reject batches that decompress to more than 32 MiB | [`limit_decompression`](Self::limit_decompression) |
@@ -29,7 +30,8 @@ impl LogDir {
     /// complete program.
     ///
     /// # Errors
-    /// Those of [`open`](Self::open), and that of the first log that cannot be opened or flushed.
+    /// Those of [`open`](Self::open), and that of the first log that cannot be opened or flushed. A lost
+    /// file or damage fails the call until `kseg repair` has accepted the loss, so that no offset is reused.
     /// [`Error::InvalidArgument`] for a directory of a Kafka cluster, whose newest records may be uncommitted.
     pub fn open_unreplicated(
         path: &Path,
@@ -45,7 +47,7 @@ impl LogDir {
         options.scheduler =
             ThreadScheduler::start().map_err(|error| IoError::new("start a thread for", path, error))?;
         let threads = options.shutdown_threads;
-        let dir = LogDir::open(path, options)?;
+        let dir = LogDir::open_embedded(path, options)?;
         dir.protect_durable_records();
         dir.enable_journal(JOURNAL_BYTES);
         dir.limit_decompression(DECOMPRESSED_BYTES);
@@ -54,6 +56,11 @@ impl LogDir {
         if let Some((_, error)) = loaded.failed.into_iter().next() {
             return Err(error);
         }
+        for (partition, _) in dir.inner.claimed_logs() {
+            // This fails for a lost folder.
+            dir.get(&partition)?;
+        }
+
         for (_, log) in dir.inner.open_logs() {
             // After a kill, the last records may be only in the page cache.
             log.flush(false)?;

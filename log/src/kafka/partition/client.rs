@@ -3,10 +3,11 @@
 use bytes::BytesMut;
 use kseg_format::{Batches, LeaderEpoch, Origin};
 
-use crate::error::Result;
+use crate::error::{Error, PolicyReason, Result};
 use crate::kafka::partition::append::AppendInfo;
 use crate::kafka::partition::{Inner, Log, Writer};
 use crate::kafka::producer::TransactionRequest;
+use crate::store::own_files::POSITIONS_TOPIC;
 
 /// # Serving producers
 impl Log {
@@ -17,14 +18,18 @@ impl Log {
     /// [`LogDir::commit`](crate::LogDir::commit) or [`flush`](Log::flush).
     ///
     /// # Errors
-    /// Those of [`append_as_leader`](Log::append_as_leader), and [`Error::InvalidRecord`](crate::Error::InvalidRecord) for
-    /// incomplete input. [`Error::protocol_code`](crate::Error::protocol_code) returns the code for the response.
+    /// Those of [`append_as_leader`](Log::append_as_leader), [`Error::InvalidRecord`] for incomplete input, and
+    /// [`Error::Policy`] for an internal topic. [`Error::protocol_code`] returns the code for the response.
     pub fn append_from_client(
         &self,
         batches: BytesMut,
         leader_epoch: LeaderEpoch,
         request: impl Into<TransactionRequest>,
     ) -> Result<AppendInfo> {
+        if self.partition().is_internal() || self.partition().topic == POSITIONS_TOPIC {
+            return Err(Error::Policy { dir: self.dir().to_owned(), reason: PolicyReason::InternalAppend });
+        }
+
         // The append itself reports invalid framing.
         let sizes = Batches::new(&batches).map(|batch| batch.map(|batch| batch.as_bytes().len()));
         if let Ok(complete) = sizes.sum::<Result<usize, _>>()
