@@ -65,6 +65,8 @@ pub struct Consumer {
     buffer_bytes: usize,
     /// Continues after the buffer. After an error, a new one is opened once the buffer is empty.
     stream: Option<TopicStream>,
+    /// The number of seeks. Each one gives another partition the first turn.
+    seeks: u64,
     failed_partition: Option<u32>,
     skips_deleted: bool,
     skipped: Vec<(u32, Range<u64>)>,
@@ -169,6 +171,7 @@ impl Consumer {
         member.partition.checked_key(&self.name, offset)?;
 
         member.done = offset;
+        self.seeks += 1;
         self.stream = None;
         self.buffer.clear();
         self.buffer_bytes = 0;
@@ -253,7 +256,22 @@ impl Consumer {
             };
             cursors.push((member.partition.clone(), Box::new(cursor)));
         }
+
+        cursors.rotate_left(self.first_turn());
         Ok(TopicStream::new(cursors))
+    }
+
+    /// Returns the member with which a new stream starts.
+    ///
+    /// It varies with the progress, so that a consumer that often restarts or seeks does not starve the later partitions.
+    fn first_turn(&self) -> usize {
+        let progress = self.members.values().map(|member| member.done).fold(0, u64::wrapping_add);
+        let count = self.members.len().max(1) as u64;
+
+        // Fibonacci hashing, so that batches of a constant size do not select the same member each time.
+        let fraction = progress.wrapping_mul(0x9E37_79B9_7F4A_7C15) >> 32;
+        let member = (fraction * count) >> 32;
+        ((member + self.seeks) % count) as usize
     }
 
     /// Removes the first record of the buffer, and counts it as done.

@@ -254,3 +254,22 @@ fn the_positions_of_a_batch_fit_in_a_full_transaction() {
     consumer.next_batch(1000).unwrap().commit_with(transaction).unwrap();
     assert_eq!(consumer.lag(), 24);
 }
+
+#[test]
+fn partitions_take_turns_across_restarts_and_seeks() {
+    let store = Store::builder().backend("memory").open("data").unwrap();
+    orders(&store);
+    for _ in 0..9 {
+        billing(&store).next_batch(1).unwrap().commit().unwrap();
+    }
+    let mut consumer = billing(&store);
+    assert!(consumer.next_offsets().values().all(|&offset| offset > 0), "{consumer:?}");
+
+    let mut retried = [(); 3].map(|()| {
+        let (partition, record) = consumer.recv().unwrap();
+        consumer.seek(partition, record.offset()).unwrap();
+        partition
+    });
+    retried.sort_unstable();
+    assert_eq!(retried, [0, 1, 2]);
+}

@@ -123,6 +123,7 @@ impl ConsumerBuilder {
             buffer: VecDeque::new(),
             buffer_bytes: 0,
             stream: None,
+            seeks: 0,
             failed_partition: None,
             skips_deleted: self.skips_deleted,
             skipped: Vec::new(),
