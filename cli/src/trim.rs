@@ -110,11 +110,13 @@ pub(crate) fn run(args: &TrimArgs) -> Result<bool> {
     } else if plan.is_empty() && !plan.steps().is_empty() {
         out = "Nothing was deleted: see the reasons above.\n".into();
     } else if plan.is_empty() {
-        out = "Nothing to delete. The limit must cover a whole segment; `kseg ls --by segment` shows them.\n"
+        out = "Nothing to delete. The limit must cover a whole segment before the active one; `kseg ls --by segment` shows them.\n"
             .into();
     } else {
-        out = format!("Nothing was changed. Stop the broker and add --write to delete {size} permanently.\n")
-            .into();
+        out = format!(
+            "Nothing was changed. Stop the broker or store, and add --write to delete {size} permanently.\n"
+        )
+        .into();
     }
     ui::print_verdict(out)?;
     Ok(!refused)

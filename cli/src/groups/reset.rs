@@ -24,7 +24,7 @@ pub(super) struct ResetArgs {
     #[arg(long, group = "goal", value_name = "OFFSET", value_parser = parse_goal, allow_negative_numbers = true)]
     reset_to: Option<Goal>,
     /// Move a store's consumer to the first record at or after this time, or else to the end
-    #[arg(long, group = "goal", value_name = "TIME", value_parser = time::parse_arg)]
+    #[arg(long, group = "goal", value_name = "TIME", value_parser = parse_time)]
     reset_to_time: Option<Timestamp>,
     /// Reset only this partition
     #[arg(long, requires = "goal", value_name = "N")]
@@ -56,6 +56,12 @@ fn parse_goal(text: &str) -> Result<Goal, &'static str> {
         (_, Ok(offset @ 0..)) => Ok(Goal::Offset(offset)),
         _ => Err("expected an offset, earliest or latest; for a time, use --reset-to-time"),
     }
+}
+
+/// Refuses a number that seems to be in another unit, because the consumer would repeat or skip everything.
+fn parse_time(text: &str) -> Result<Timestamp, String> {
+    let parsed = time::parse_checked(text)?;
+    parsed.doubt.map_or(Ok(parsed.time), Err)
 }
 
 /// The new positions of one consumer in one topic.
@@ -120,9 +126,10 @@ impl<'a> Plan<'a> {
         let mut moves = Vec::new();
         for partition in &partitions {
             let id = TopicPartition::new(topic.as_str(), partition.index().cast_signed());
-            let log = store::offsets(partition)?;
+            let log = store::offsets(dir, topic, partition)?;
             let to = match goal {
                 Goal::Earliest => log.start,
+                Goal::Time(_) if log.is_empty() => log.end,
                 Goal::Latest => log.end,
                 Goal::Time(time) => {
                     first_offset_since(partition, time).map_err(Error::Store)?.unwrap_or(log.end)

@@ -8,6 +8,7 @@ use std::sync::Arc;
 use kseg_format::{MetaProperties, TopicPartition};
 use kseg_io_backends::StdBackend;
 use kseg_log::DirKind;
+use kseg_log::file_scan::image::DirSnapshot;
 use kseg_store::archive_parts::{Directory, POSITIONS_TOPIC, Source as _};
 use kseg_store::{ReadOnlyPartition, Store};
 
@@ -16,7 +17,7 @@ use super::report::{self, Row, lag_of};
 use super::{GroupsArgs, OFFSETS_TOPIC};
 use crate::error::{Error, Result};
 use crate::stderr::errln;
-use crate::target::Target;
+use crate::target::{Partition, Target};
 use crate::ui;
 
 /// Returns whether `dir` is a store that no broker has adopted.
@@ -45,8 +46,17 @@ pub(super) fn positions(dir: &Path) -> Result<BTreeMap<Key, i64>> {
     Ok(positions)
 }
 
-/// Returns the offsets of a partition, including those that are only in its archive.
-pub(super) fn offsets(partition: &ReadOnlyPartition) -> Result<Range<i64>> {
+/// Returns the offsets of a partition, including those that are only in its archive. Fails if it has lost records.
+pub(super) fn offsets(dir: &Path, topic: &str, partition: &ReadOnlyPartition) -> Result<Range<i64>> {
+    let backend = StdBackend::new();
+    let id = TopicPartition::new(topic, partition.index().cast_signed());
+    if let Some(loss) = DirSnapshot::load(&backend, dir)?.partition_losses(&backend, &id)?.pop() {
+        return Err(kseg_log::Error::from(loss).into());
+    }
+    if Partition::at(&dir.join(id.to_string())).is_unwritten() {
+        return Ok(0..0);
+    }
+
     let start = partition.start_offset().map_err(Error::Store)?;
     let end = partition.end_offset().map_err(Error::Store)?;
     Ok(start.cast_signed()..end.cast_signed())
@@ -67,7 +77,7 @@ pub(super) fn show(args: &GroupsArgs, dir: &Path) -> Result<bool> {
     for topic in BTreeSet::from_iter(subscriptions.iter().map(|&(_, topic)| topic)) {
         let mut of_topic = Vec::new();
         for partition in store.topic(topic).map_err(Error::Store)?.partitions() {
-            let log = offsets(&partition).inspect_err(|error| errln!("kseg: {error}"));
+            let log = offsets(dir, topic, &partition).inspect_err(|error| errln!("kseg: {error}"));
             complete &= log.is_ok();
             of_topic.push((partition.index().cast_signed(), log.ok()));
         }

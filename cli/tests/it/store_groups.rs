@@ -72,6 +72,7 @@ fn a_plan_or_a_refused_reset_changes_nothing() {
     assert_eq!(json!([plan[0]["repeats"], plan[1]["skips"], plan[2]["written"]]), json!([2, 10, false]));
     for (args, code, message) in [
         ("--reset-to 5", 2, "pass --partition"),
+        ("--reset-to-time 1600000000", 2, "seconds"),
         ("--reset-to -1", 2, "earliest or latest"),
         ("--reset-to 31 --partition 0", 1, "from 0 to 30"),
         ("--reset-to 0 --partition 2", 1, "no partition 2"),
@@ -83,4 +84,24 @@ fn a_plan_or_a_refused_reset_changes_nothing() {
 
     f.mark_as_broker();
     assert_has(&f.run(&format!("{RESET} --reset-to latest"), "", 1).err, "kafka-consumer-groups.sh");
+}
+
+#[test]
+fn a_lost_last_segment_is_not_taken_for_the_end() {
+    let (f, store) = open_store();
+    store.close().unwrap();
+    fs::remove_file(f.path("d/t-0/00000000000000000020.log")).unwrap();
+
+    assert_has(&f.run("groups d", "", 1).err, "offsets 20 to 29 are lost");
+    assert_has(&f.run(&format!("{RESET} --reset-to latest"), "", 1).err, "offsets 20 to 29 are lost");
+}
+
+#[test]
+fn a_topic_that_was_only_created_is_empty() {
+    let f = Fixture::new();
+    f.ok("topics create d t");
+
+    assert_eq!(f.ok("cat d --topic t").out, "");
+    f.ok(&format!("{RESET} --reset-to-time 2024-01-01 --write"));
+    assert_eq!(lags(&f), json!([[0, 0]]));
 }
