@@ -498,6 +498,16 @@ impl Block {
         let mut place = at;
         let mut left = from;
         while !left.is_empty() {
+            if let Some(words) = self.0.get().filter(|_| place.is_multiple_of(WORD) && left.len() >= WORD) {
+                let (whole, rest) = left.as_chunks::<WORD>();
+                for (word, bytes) in words[place / WORD..][..whole.len()].iter().zip(whole) {
+                    word.store(word_of(*bytes), Ordering::Relaxed);
+                }
+                place += whole.len() * WORD;
+                left = rest;
+                continue;
+            }
+
             let (within, count) = Self::step(place, left.len());
             let (now, rest) = left.split_at(count);
             let mut word = if count == WORD { [0; WORD] } else { self.load(place / WORD) };
