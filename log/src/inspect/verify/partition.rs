@@ -134,8 +134,9 @@ impl<'a> Partition<'a> {
         {
             // The epochs lag behind retention, whereas a store's manifest records it first.
             let key = partition.key.as_ref().filter(|key| directory.snapshot.accepted_losses(key).is_empty());
-            let claim =
-                key.and_then(|key| directory.snapshot.claim(key)).filter(|claim| claim.segments.is_some());
+            let claim = key
+                .and_then(|key| directory.snapshot.recorded_claim(key))
+                .filter(|claim| claim.segments.is_some());
             let start = epoch.start_offset.max(claim.map_or(Offset::ZERO, |claim| claim.offsets.start));
             let offsets = start.get().max(partition.log_start)..first;
             partition.gap(None, offsets, false).into_iter().for_each(|found| report.add(found));
@@ -448,7 +449,7 @@ impl<'a> Partition<'a> {
 
         let base = Offset::new(self.segments[segment].0);
         let size = self.backend.names().stat(&self.path(segment)).ok().flatten().map(|stat| stat.len);
-        let claims = snapshot.claim(key).and_then(|claim| claim.segments.as_deref());
+        let claims = snapshot.recorded_claim(key).and_then(|claim| claim.segments.as_deref());
         // A swap withdraws the claim to its segments.
         let claim = claims.map(|claims| claims.iter().find(|claim| claim.offsets.start == base));
         let is_as_written =

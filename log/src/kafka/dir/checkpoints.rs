@@ -127,7 +127,10 @@ impl DirInner {
     /// Registers a call and writes the named checkpoints.
     pub(crate) fn checkpoint(&self, which: &[&str]) -> Result<()> {
         let _call = self.serve()?;
-        self.write_checkpoints(which)
+        self.write_checkpoints(which)?;
+
+        // A full disk may have left a store without its seal.
+        self.track_health(self.seal_manifest(&mut self.config.lock()))
     }
 
     /// Writes the named checkpoints.

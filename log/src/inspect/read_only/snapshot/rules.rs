@@ -132,6 +132,19 @@ impl DirSnapshot {
         Ok(folders)
     }
 
+    /// Returns the latest claim about a partition, even if a full disk has left the open store without its seal.
+    ///
+    /// Such a claim can explain a gap. It cannot prove a loss, because an earlier release removes the seal too.
+    pub(crate) fn recorded_claim(&self, partition: &TopicPartition) -> Option<&PartitionClaim> {
+        let stored = &self.stored;
+        if stored.is_sealed || stored.is_damaged || !stored.manifest.is_store || self.is_closed() {
+            return self.claim(partition);
+        }
+
+        let recorded = self.files.manifest.parse(|bytes| Stored::decode(self.root(), bytes)).ok()?;
+        recorded.manifest.partitions.get(partition)
+    }
+
     /// Returns whether a partition's folder remains from an earlier copy, because the store has since deleted its topic.
     pub(crate) fn is_left_over(&self, partition: &TopicPartition) -> bool {
         let manifest = &self.stored.manifest;
