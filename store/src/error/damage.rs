@@ -26,8 +26,9 @@ impl DamagedRead {
 impl Error {
     /// Returns the offset at which a new reader can continue after this error.
     ///
-    /// For [`OffsetOutOfRange`](Error::OffsetOutOfRange), it is the nearest valid offset. If a reader of an open
-    /// [`Store`](crate::Store) has reached damaged or missing records, it is the offset after them.
+    /// For [`OffsetOutOfRange`](Error::OffsetOutOfRange), it is the nearest valid offset. If a reader has reached damaged
+    /// or missing records, it is the offset after them. A [`ReadOnlyStore`](crate::ReadOnlyStore) gives none if the damage
+    /// is at the end of the log, or hides the start of the next batch.
     pub fn resume_offset(&self) -> Option<u64> {
         match self {
             Error::OffsetOutOfRange { resume_from, .. } => Some(*resume_from),

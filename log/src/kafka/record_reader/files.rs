@@ -3,11 +3,13 @@
 use std::sync::Arc;
 
 use kseg_format::{Offset, Uuid};
-use kseg_io_backends::Backend;
+use kseg_io_backends::{Backend, OpenHow};
 use tracing::warn;
 
 use super::{LogSource, RecordBuffer};
 use crate::error::Error;
+use crate::inspect::read_only::file_scan::image::{BatchRuns, Run};
+use crate::inspect::read_only::file_scan::segments;
 use crate::inspect::read_only::{LogReader, ReadError, ReadEvent, ReadWarning};
 use crate::kafka::partition::Log;
 use crate::kafka::partition::metadata::read_topic_id;
@@ -75,6 +77,35 @@ impl FileSource {
                 Ok(())
             }
             filled => filled.map(drop),
+        }
+    }
+
+    /// Returns the offset after the damaged or missing records at `offset`, if a new reader can start there.
+    pub fn resume_offset(&self, offset: Offset) -> Option<Offset> {
+        let end = match self.loss {
+            Some(ReadWarning::MissingSegment { until, .. }) => until?,
+            _ => self.end_of_damage(offset)?,
+        };
+
+        // Without an index entry, a damaged header hides the batches after it.
+        let mut reader = Log::open_read_only(self.reader.dir(), self.backend.clone()).ok()?;
+        reader.seek(end).ok()?;
+        if reader.next_event().ok()?.is_none() {
+            reader.check_tail().ok()?;
+        }
+        Some(end)
+    }
+
+    fn end_of_damage(&self, offset: Offset) -> Option<Offset> {
+        let segment = segments(&self.reader).iter().rfind(|segment| segment.base <= offset)?;
+        let file = self.backend.open(&segment.path, OpenHow::Read).ok()?;
+        let wanted = offset..segment.next_base.unwrap_or(Offset::new(i64::MAX));
+
+        let mut runs =
+            BatchRuns::seek(&*self.backend, file, &(segment.base, segment.path.clone()), wanted).ok()?;
+        match runs.next(&mut Vec::new()).ok()?? {
+            Run::Damage(offsets, _) | Run::Hole(offsets) => Some(offsets.end),
+            Run::Batches(_) => None,
         }
     }
 

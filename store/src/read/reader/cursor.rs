@@ -162,6 +162,12 @@ impl Cursor {
     #[cold]
     fn pass_damage(&mut self, error: Error, checked: &mut Option<Offset>) -> Result<()> {
         let position = self.buffer.position();
+        if let RecordOrigin::ReadOnly(files) = &self.source
+            && let Some(offset) = files.resume_offset(position)
+        {
+            return Err(error.resuming_from(offset.get().unsigned_abs()));
+        }
+
         let is_local = matches!(self.source, RecordOrigin::Open(..)) && !self.is_in_archive();
         let Some(queue) = self.queue.upgrade().filter(|_| is_local) else { return Err(error) };
 

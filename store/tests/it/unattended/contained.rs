@@ -206,3 +206,23 @@ fn a_consumer_delivers_the_records_before_damage_and_can_seek_past_it() {
     consumer.seek(consumer.failed_partition().unwrap(), error.resume_offset().unwrap()).unwrap();
     assert_eq!(consumer.recv().unwrap().1.offset(), 6);
 }
+
+#[test]
+fn a_read_only_store_names_the_offset_after_damage() {
+    let disk = closed_store(rolling(), |_| {});
+    flip(&disk, 2, VALUE);
+    let removed = remove_segment(&disk, 2);
+    let store = builder(disk).open_read_only(ROOT).unwrap();
+    let jobs = store.topic("jobs").unwrap().partition(0).unwrap();
+
+    for (from, damage) in [(0, 2..3), (3, removed.clone())] {
+        let mut reader = jobs.read_from(from).unwrap();
+        for offset in from..damage.start {
+            assert_eq!(reader.next().unwrap().unwrap().offset(), offset);
+        }
+        assert_eq!(reader.next().unwrap().unwrap_err().resume_offset(), Some(damage.end));
+    }
+
+    let rest = jobs.read_from(removed.end).unwrap().map(|record| record.unwrap().offset());
+    assert!(rest.eq(removed.end..40));
+}
