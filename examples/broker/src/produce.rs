@@ -3,6 +3,7 @@
 use std::hash::{BuildHasher, RandomState};
 use std::sync::Arc;
 
+use kafka_protocol::ResponseError;
 use kafka_protocol::messages::produce_request::PartitionProduceData;
 use kafka_protocol::messages::produce_response::{PartitionProduceResponse, TopicProduceResponse};
 use kafka_protocol::messages::{InitProducerIdResponse, ProduceRequest, ProduceResponse};
@@ -19,7 +20,11 @@ pub fn handle(broker: &Broker, request: ProduceRequest) -> ProduceResponse {
         let mut entry = TopicProduceResponse::default();
         for data in topic.partition_data {
             let mut result = PartitionProduceResponse::default().with_index(data.index).with_base_offset(-1);
-            match append(broker, &topic.name, data, &mut result) {
+            let appended = match request.acks {
+                -1..=1 => append(broker, &topic.name, data, &mut result),
+                _ => Err(ResponseError::InvalidRequiredAcks.into()),
+            };
+            match appended {
                 Ok(log) => logs.push(log),
                 Err(ErrorCode(code)) => result.error_code = code,
             }

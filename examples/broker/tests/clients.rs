@@ -148,6 +148,9 @@ fn invalid_requests_affect_only_their_client() {
     let output = broker.try_kcat(&format!("{arguments} {}", large.display()), "");
     assert!(String::from_utf8_lossy(&output.stderr).contains("failed to validate record"), "{output:?}");
 
+    let output = broker.try_kcat("-P -t orders -X acks=2", "refused\n");
+    assert!(String::from_utf8_lossy(&output.stderr).contains("Invalid required acks"), "{output:?}");
+
     broker.kcat("-P -t orders", "valid\n");
     assert_eq!(broker.consume("orders"), "valid\n");
 }
