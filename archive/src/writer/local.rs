@@ -6,6 +6,7 @@ use std::path::{Path, PathBuf};
 use std::time::UNIX_EPOCH;
 
 use kseg_format::{Batch, BatchHeader, Batches, Offset, TopicPartition, Uuid};
+use kseg_io_backends::IoError;
 use kseg_log::ReadWarning;
 use kseg_log::file_scan::image::{
     BatchRuns, Run, deleted_before, find_batch, gap_at_start, memory_file, split_last,
@@ -48,6 +49,12 @@ pub(super) enum Match {
 pub(super) fn is_compacted(header: &BatchHeader) -> bool {
     header.delete_horizon().is_some()
         || header.records_count().is_some_and(|count| count <= header.last_offset_delta())
+}
+
+/// Returns the next run. An upload continues past a bad sector and lists its records as damaged, so an error counts only if
+/// a second read confirms it.
+pub(super) fn next_run(runs: &mut BatchRuns, headers: &mut Vec<BatchHeader>) -> Result<Option<Run>, IoError> {
+    runs.next(headers).or_else(|_| runs.next(headers))
 }
 
 pub(super) fn to_offsets(range: &Range<i64>) -> Range<Offset> {
@@ -252,7 +259,7 @@ impl<'c> Local<'c> {
             let (index, mut runs) = opened?;
             runs.accept_holes_below(Offset::new(i64::MAX));
             loop {
-                match runs.next(&mut headers) {
+                match next_run(&mut runs, &mut headers) {
                     Ok(Some(Run::Batches(bytes))) if each(&bytes, &headers).is_break() => return Ok(damage),
                     Ok(Some(Run::Damage(_, message))) => {
                         index.map_or(Ok(()), |index| self.check_unchanged(index, runs.file_size()))?;

@@ -9,7 +9,7 @@ use kseg_format::{BatchHeader, Offset};
 use kseg_io_backends::OpenHow;
 use kseg_log::file_scan::image::{BatchRuns, Run};
 
-use super::local::{Local, Match, is_compacted};
+use super::local::{Local, Match, is_compacted, next_run};
 use super::transfers::NewObject;
 use super::{Stop, Upload};
 use crate::Error;
@@ -142,7 +142,7 @@ impl Upload<'_> {
         while !has_ended {
             let mut step = || {
                 let numbers = |offsets: Range<Offset>| offsets.start.get()..offsets.end.get();
-                let run = runs.next(&mut headers);
+                let run = next_run(&mut runs, &mut headers);
                 has_ended = !matches!(run, Ok(Some(_)));
                 Ok::<_, Stop>(match run {
                     Ok(Some(Run::Batches(bytes))) => {

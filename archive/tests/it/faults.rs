@@ -2,20 +2,46 @@
 
 use std::io::{BufRead, BufReader, Read};
 use std::process::{Command, Stdio};
+use std::sync::Arc;
 use std::time::Duration;
 
 use kseg_archive::Archive;
+use kseg_io_backends::{Call, Faulty};
 use kseg_store::{Record, Store};
 
 use crate::fixture::{Fixture, assert_records, partition, time};
 use crate::server::{Client, FAULTS, Fault};
-use crate::stores::{add_segment, assert_exact, rolling, view, with_restored};
-use crate::sweep::points;
+use crate::stores::{CONSUMER, add_segment, assert_exact, rolling, try_open, uploaded, view, with_restored};
+use crate::sweep::{points, sweep};
 
 fn add_segments(store: &Store, topic: &str, count: usize) {
     for _ in 0..count {
         add_segment(store, topic).unwrap();
     }
+}
+
+#[test]
+fn one_failed_read_leaves_no_gap_and_no_old_position() {
+    sweep(1.., 1, |read| {
+        let (disk, client) = uploaded();
+        let faulty = Arc::new(Faulty::new(disk));
+        let store = try_open(faulty.clone(), &client).unwrap();
+        store.flush_archive().unwrap();
+        let previous = view(&store);
+
+        add_segment(&store, "events").unwrap();
+        partition(&store, "events").save_position(CONSUMER, 13).unwrap();
+        store.flush_to_segments().unwrap();
+        let new = view(&store);
+
+        faulty.inject(kseg_io_backends::Fault::on(Call::Read).nth(read));
+        let flushed = futures::executor::block_on(store.flush_archive_async());
+
+        let restored = with_restored(&client.fork().archive(), view);
+        assert!(restored == new || (restored == previous && flushed.is_err()), "read {read}: {restored:?}");
+        assert!(faulty.fired() > 0 || read > 2);
+        faulty.fired() > 0
+    });
 }
 
 #[test]
