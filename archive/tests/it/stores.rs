@@ -25,6 +25,15 @@ pub(crate) struct View {
     config: BTreeMap<String, String>,
 }
 
+impl View {
+    /// Returns whether this is `compacted`, except that it has more records.
+    pub(crate) fn is_less_compacted_than(&self, compacted: &View) -> bool {
+        self.records > compacted.records
+            && (&self.offsets, self.position, &self.config)
+                == (&compacted.offsets, compacted.position, &compacted.config)
+    }
+}
+
 pub(crate) fn view(store: &Store) -> BTreeMap<String, View> {
     let view = |name: String| {
         let (log, mut records, mut checksum) = (partition(store, &name), 0, 0);

@@ -34,6 +34,8 @@ struct Driver {
     /// The bounds for the store after a power loss.
     durable: Point,
     attempted: Point,
+    maintenance_runs: u32,
+    has_disturbed_compaction: bool,
     snapshots: Vec<Snapshot>,
 }
 
@@ -67,6 +69,8 @@ impl Driver {
             archived: None,
             durable: Point::default(),
             attempted: Point::default(),
+            maintenance_runs: 0,
+            has_disturbed_compaction: false,
             snapshots: Vec::new(),
             rng,
         }
@@ -142,7 +146,13 @@ impl Driver {
     }
 
     fn snapshot(&mut self, client: Client, views: Vec<BTreeMap<String, View>>) {
-        self.snapshots.push(Snapshot { client, archived: self.archived, attempted: self.attempted, views });
+        self.snapshots.push(Snapshot {
+            client,
+            archived: self.archived,
+            attempted: self.attempted,
+            views,
+            has_disturbed_compaction: self.has_disturbed_compaction,
+        });
     }
 
     fn change(&mut self, store: &Store) -> Result<()> {
@@ -150,7 +160,10 @@ impl Driver {
             0..4 => ("append", self.append(store)),
             4..8 => ("transaction", self.transact(store)),
             8 => ("deletion", self.delete(store)),
-            9 => ("maintenance", store.run_maintenance()),
+            9 => {
+                self.maintenance_runs += 1;
+                ("maintenance", store.run_maintenance())
+            }
             _ => ("spare topic", change_spare_topic(store)),
         };
         println!("{name}: {result:?}, {:?}", self.attempted);
@@ -271,9 +284,11 @@ impl Driver {
             _ => self.disk.cut_at(self.disk.calls() + calls),
         }
 
+        let runs_before = self.maintenance_runs;
         let result = (0..12)
             .try_for_each(|_| if self.rng.u8(..3) == 0 { self.flush(&store) } else { self.change(&store) });
         println!("disk fault: {result:?}");
+        self.has_disturbed_compaction |= self.maintenance_runs > runs_before;
 
         // A partition that has gone offline may fail a read, but must not skip a record.
         if let Ok(events) = store.topic("events").and_then(|topic| topic.partition(0))

@@ -55,9 +55,19 @@ pub(super) struct Snapshot {
     pub(super) attempted: Point,
     /// The restore must equal one of these, unless there are none.
     pub(super) views: Vec<BTreeMap<String, View>>,
+    /// Whether a compaction may have ended without its checkpoint. The archive then keeps the replaced values of `table`.
+    pub(super) has_disturbed_compaction: bool,
 }
 
 impl Snapshot {
+    fn is_match(&self, found: &BTreeMap<String, View>, expected: &BTreeMap<String, View>) -> bool {
+        let is_equal = |(name, view): (&String, &View)| {
+            let may_lag = self.has_disturbed_compaction && name == "table";
+            *view == expected[name] || (may_lag && view.is_less_compacted_than(&expected[name]))
+        };
+        found.keys().eq(expected.keys()) && found.iter().all(is_equal)
+    }
+
     pub(super) fn check(&self) {
         let archive = self.client.archive();
         if self.archived.is_none() && !archive.contents().is_ok_and(|contents| contents.warnings.is_empty()) {
@@ -71,7 +81,7 @@ impl Snapshot {
         with_restored(&archive, |store| {
             let found = view(store);
             assert!(
-                self.views.is_empty() || self.views.contains(&found),
+                self.views.is_empty() || self.views.iter().any(|expected| self.is_match(&found, expected)),
                 "expected one of {:?}, found {found:?}",
                 self.views
             );
