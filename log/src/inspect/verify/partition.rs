@@ -514,11 +514,12 @@ impl<'a> Partition<'a> {
                 .covering(end..offset);
                 let line = self.directory.line(name, key);
                 // The other two can be ahead of the flushed data after a power failure.
-                report.add(
-                    Finding { line, ..finding }
-                        .error_if(clean || [RECOVERY_POINTS, LOG_STARTS].contains(&name)),
-                );
-                later.extend((offset > end).then_some(offset));
+                let is_durable = clean || [RECOVERY_POINTS, LOG_STARTS].contains(&name);
+                report.add(Finding { line, ..finding }.error_if(is_durable));
+
+                // A store's manifest shows whether such records were ever synced.
+                let is_evidence = is_durable || !self.directory.snapshot.stored.is_sealed;
+                later.extend((offset > end && is_evidence).then_some(offset));
             }
         }
         later.iter().copied().min().filter(|_| later.len() + summary.overrun_indexes.min(1) > 1)
