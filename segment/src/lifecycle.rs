@@ -302,7 +302,8 @@ impl Segment {
         let dir = self.dir();
         let to = |kind| dir.join(file_name(self.base, kind, suffix));
         let txn_before = self.txn_path();
-        if suffix == Suffix::Deleted {
+        // Repeating a finished rename does no I/O, so it cannot fail.
+        if suffix == Suffix::Deleted && self.path() != to(FileKind::Log) {
             self.log.write_buffered()?;
         }
         // A file that is already gone needs no deletion.

@@ -122,6 +122,11 @@ fn a_limit_at_any_call_on_real_files_fails_one_call() {
 }
 
 #[test]
+fn a_limit_while_padding_is_removed_fails_one_call() {
+    sweep(1.., 1, |n| survives("mmap", Fault::on(Call::Len).nth(n).error(Fault::EMFILE)));
+}
+
+#[test]
 fn a_sync_that_runs_out_of_memory_still_fences() {
     for call in [Call::Flush, Call::SyncDir] {
         let faulty = Arc::new(Faulty::new(open("memory").expect("memory")));
