@@ -57,7 +57,7 @@ fn the_guide_shows_the_tested_example() {
     let (_, source) = include_str!("machine/guide.rs").split_once("\n\n").unwrap();
     let lines = source.split_inclusive('\n').filter(|line| !line.starts_with("#[should_panic"));
 
-    assert!(include_str!("../../../docs/store-guide.md").contains(&String::from_iter(lines)));
+    assert!(include_str!("../../guides/store-guide.md").contains(&String::from_iter(lines)));
 }
 
 #[test]
