@@ -76,6 +76,11 @@ fn space_is_free_when_the_call_returns() {
     assert_eq!(used(dir.path()) / MIB, 0);
 }
 
+fn is_xfs(path: &std::path::Path) -> bool {
+    let stat = std::process::Command::new("stat").args(["-f", "-c", "%T"]).arg(path).output().unwrap();
+    stat.stdout == b"xfs\n"
+}
+
 #[test]
 fn retention_reduces_a_burst_to_the_size_limit() {
     for (limit, set_first) in [(4 * MIB, true), (MIB / 10, true), (4 * MIB, false), (MIB / 10, false)] {
@@ -92,7 +97,6 @@ fn retention_reduces_a_burst_to_the_size_limit() {
         let folder = dir.path().join("t-0");
         let (size, allocated) = (segment_bytes(&folder), used(&folder));
         assert!(size <= (2 * limit).max(limit + MIB), "{size} bytes with a limit of {limit}");
-        assert!(allocated <= size + MIB / 8, "{allocated} bytes on disk for {size} in segments");
 
         let kept = offsets(&partition);
         assert!(kept.len() as u64 * 10_100 >= limit, "{} records", kept.len());
@@ -102,6 +106,10 @@ fn retention_reduces_a_burst_to_the_size_limit() {
             ["flush.ms", "retention.bytes", "retention.ms"]
         );
         store.close().unwrap();
+
+        // XFS preallocates blocks after the end of a growing file by itself, and frees them when it is closed.
+        let allocated = if is_xfs(&folder) { used(&folder) } else { allocated };
+        assert!(allocated <= size + MIB / 8, "{allocated} bytes on disk for {size} in segments");
         assert_eq!(offsets(&first(&on_disk(&dir), "t", TopicConfig::new())), kept);
     }
 }
