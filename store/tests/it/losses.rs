@@ -274,6 +274,7 @@ fn a_newer_format_version_is_refused_without_a_change() {
 
     for error in [
         builder(disk.clone()).truncate_corrupt(true).open("/data").unwrap_err().to_string(),
+        builder(disk.clone()).self_repair(true).open("/data").unwrap_err().to_string(),
         builder(disk.clone()).open_read_only("/data").unwrap_err().to_string(),
         LogDir::open("/data".as_ref(), LogDirOptions::new(disk.clone())).unwrap_err().to_string(),
         Repair::new(disk.clone()).plan("/data".as_ref()).unwrap_err().to_string(),
