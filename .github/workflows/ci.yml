@@ -34,4 +34,5 @@ jobs:
         # A job may run for six hours, so each night takes another sample of the random cases.
         run: |
           rustup toolchain install nightly --profile minimal
+          cargo install --locked cargo-semver-checks
           PATH="$PATH:$PWD/target/tools/bin" cargo xtask nightly --percent 2

@@ -110,7 +110,8 @@ const FIRST_STEPS: [&str; 4] = ["fmt", "tidy", "test", "backend"];
 /// The steps that run in a second process, next to the rest.
 const WAITING_STEPS: [&str; 3] = ["s3", "kills", "conformance"];
 /// The steps that are too slow for every change. They run only with `--only`, and in `nightly`.
-const NIGHTLY_STEPS: [&str; 7] = ["features", "msrv", "loom-example", "raft", "portable", "fuzz", "rivals"];
+const NIGHTLY_STEPS: [&str; 8] =
+    ["features", "msrv", "semver", "loom-example", "raft", "portable", "fuzz", "rivals"];
 
 pub(crate) fn run(Args { list, only, from, without_tests, skip_live }: Args) -> Outcome {
     if list {
