@@ -4,7 +4,7 @@ use std::fs::{self, File};
 use std::os::unix::fs::FileExt;
 use std::path::{Path, PathBuf};
 
-use kseg_format::{Batches, Offset, RecordCursor};
+use kseg_format::{Batch, Offset, RecordCursor, verified_len};
 use kseg_io_backends::OpenHow;
 
 use super::{Candidate, Entry, Job, Visit, Work, store};
@@ -55,7 +55,8 @@ impl Loop {
                 let (file, mut filled) = (File::open(path)?, 0);
                 while let read @ 1.. = file.read_at(&mut buffer[filled..], position + filled as u64)? {
                     filled += read;
-                    let used = decode(&buffer[..filled], &mut visit)?;
+                    let verified = verified_len(&mut buffer[..filled]);
+                    let used = decode(&buffer[..filled], verified, &mut visit)?;
                     buffer.copy_within(used..filled, 0);
                     filled -= used;
                     position += used as u64;
@@ -65,7 +66,8 @@ impl Loop {
                 #[expect(unsafe_code, reason = "measures mapped reads")]
                 // SAFETY: the benchmark created this segment in its own directory, and does not modify it while reading.
                 let view = unsafe { file.map_view(0..len) }?;
-                position = decode(&view, &mut visit)? as u64;
+                // A joint checksum needs writable bytes.
+                position = decode(&view, 0, &mut visit)? as u64;
             }
             expect("the bytes decoded from a segment", len, position)?;
         }
@@ -73,13 +75,14 @@ impl Loop {
     }
 }
 
-/// Verifies and visits the whole batches in `bytes`, and returns their size.
-pub(super) fn decode(bytes: &[u8], visit: &mut impl FnMut(u64, &[u8])) -> Result<usize> {
+/// Visits the whole batches in `bytes`, and returns their size. Verifies those after the first `verified` bytes.
+pub(super) fn decode(bytes: &[u8], verified: usize, visit: &mut impl FnMut(u64, &[u8])) -> Result<usize> {
     // The store uses this cursor too. It is always inlined, unlike the `Records` iterator.
     let (mut cursor, mut start) = (RecordCursor::default(), 0);
-    for batch in Batches::new(bytes) {
-        let batch = batch?;
-        batch.verify()?;
+    while let Some(batch) = Batch::parse_v2(&bytes[start..]) {
+        if start >= verified {
+            batch.verify()?;
+        }
         cursor.open(&batch, bytes, start, Offset::ZERO, 1 << 20)?;
         start += batch.size();
         while let Some(record) = cursor.next(bytes)? {

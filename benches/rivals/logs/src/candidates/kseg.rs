@@ -155,7 +155,9 @@ impl Adapter for BareLog {
         let bytes = fs::read(self.dir.join(FIRST_SEGMENT))?;
         self.batch = bytes[..Batches::new(&bytes).next().ok_or("the log is empty")??.size()].to_vec();
         let start = self.batch.as_ptr().addr();
-        batch_loop::decode(&self.batch, &mut |_, value| self.values.push(value.as_ptr().addr() - start))?;
+        let mut visit = |_, value: &[u8]| self.values.push(value.as_ptr().addr() - start);
+        let decoded = batch_loop::decode(&self.batch, 0, &mut visit)?;
+        crate::error::expect("the bytes decoded from a batch", self.batch.len() as u64, decoded as u64)?;
         Ok(())
     }
 
