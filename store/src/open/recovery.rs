@@ -135,16 +135,14 @@ pub(crate) fn recover(
 }
 
 /// Reads the positions when the store opens. Removes those of deleted topics, and lowers those beyond the end of a
-/// truncated partition. Returns a warning for each lowered position.
+/// truncated partition. Returns a warning for each position that is lowered or may be outdated.
 fn reconcile_positions(store: &Arc<Shared>) -> Result<Vec<String>> {
     let mut warnings = Vec::new();
     let mut doubtful = BTreeSet::new();
     if let Some(topic) = store.catalog.get(TOPIC) {
         let internal = Topic { state: topic, store: store.clone() }.partition(0)?;
         let read = internal.read_all().and_then(|reader| read_saves(reader, internal.log().dir()));
-        if let Ok(entries) = &read
-            && internal.queue.repairs_itself()
-        {
+        if let Ok(entries) = &read {
             let lost = store.catalog.dir.accepted_losses().remove(internal.log().partition());
             let lost_until =
                 lost.iter().flatten().map(|offsets| from_offsets(offsets).end).max().unwrap_or(0);
@@ -169,22 +167,35 @@ fn reconcile_positions(store: &Arc<Shared>) -> Result<Vec<String>> {
         remove_orphans(store, Vec::new())?;
     }
     for (key, position) in store.positions.all() {
-        if doubtful.contains(&key)
-            && let Some((partition, _, name)) = resolve(store, &key)
-        {
-            // A lost save may have been lower. Saving an unchanged position ends the doubt too.
+        let Some((partition, end, name)) = resolve(store, &key) else { continue };
+        let is_doubtful = doubtful.contains(&key);
+        let is_beyond_end = position > end && !store.catalog.is_unavailable(&partition.topic);
+
+        let (saved, warning) = if is_doubtful && store.catalog.limits.on_damage == OnDamage::Repair {
+            // A lost save may have been lower.
             let start = store.catalog.start_offset(&partition).min(position);
-            warnings.push(format!("{partition}: lowered position {name:?} from {position} to {start}, because later saves may be lost"));
-            save(store, &key, start)?;
-        } else if let Some((partition, end, name)) = resolve(store, &key)
-            && position > end
-            && !store.catalog.is_unavailable(&partition.topic)
-        {
-            warnings.push(format!(
-                "{partition}: lowered position {name:?} from {position} to the end offset {end}"
-            ));
-            save(store, &key, end)?;
-        }
+            (
+                start,
+                format!(
+                    "lowered position {name:?} from {position} to {start}, because later saves may be lost"
+                ),
+            )
+        } else if is_beyond_end {
+            (end, format!("lowered position {name:?} from {position} to the end offset {end}"))
+        } else if is_doubtful {
+            (
+                position,
+                format!(
+                    "position {name:?} is {position}, but later saves may be lost; if one had moved it back, move it back again"
+                ),
+            )
+        } else {
+            continue;
+        };
+
+        // Saving an unchanged position ends the doubt too.
+        warnings.push(format!("{partition}: {warning}"));
+        save(store, &key, saved)?;
     }
     Ok(warnings)
 }

@@ -3,6 +3,7 @@
 use futures::StreamExt;
 use futures::executor::block_on;
 use kseg_io_backends::{Call, Fault, Faulty};
+use kseg_log::repair::Repair;
 use kseg_log::verify::Verifier;
 use kseg_store::Health;
 
@@ -83,6 +84,27 @@ fn a_lost_save_never_moves_a_position_forward() {
         }
         assert_healthy(&disk);
     }
+}
+
+#[test]
+fn after_a_manual_repair_the_next_open_names_the_positions_in_doubt() {
+    let disk = closed_store(TopicConfig::new(), |store| {
+        for (name, offset) in [("rewound", 30), ("rewound", 10), ("later", 20)] {
+            first(store, "jobs").save_position(name, offset).unwrap();
+        }
+    });
+    edit(&*disk, POSITIONS_SEGMENT, 1, |bytes| bytes[VALUE] ^= 3);
+    Repair::new(disk.clone()).plan(ROOT.as_ref()).unwrap().apply().unwrap();
+
+    let store = open(&disk);
+    let [warning] = &store.recovery().warnings[..] else { panic!("{}", store.recovery()) };
+    assert!(
+        warning.starts_with(r#"jobs-0: position "rewound" is 30, but later saves may be lost"#),
+        "{warning}"
+    );
+    store.close().unwrap();
+
+    assert_eq!(open(&disk).recovery().warnings, [""; 0]);
 }
 
 #[test]
