@@ -269,11 +269,7 @@ impl StoreBuilder {
         };
         let reason = if is_live_copy { " in a copy of a store that was open" } else { "" };
         let mut warnings = vec![format!("accepted this loss{reason}: {loss}")];
-        if self.self_repair {
-            warnings.extend(describe(&repair_store(backend, path)?));
-        } else {
-            warnings.extend(losses::accept(backend, path)?);
-        }
+        warnings.extend(describe(&repair_store(backend, path, self.self_repair)?));
         tracing::warn!(dir = %path.display(), ?warnings, "repaired the store");
 
         let mut store = self.open_for(path, Purpose::Serve)?;

@@ -1,18 +1,14 @@
-//! Opening a store that has lost files: keeping their topics unavailable, or accepting the loss.
+//! Opening a store that has lost files: recognizing the loss, and keeping their topics unavailable.
 
 use std::collections::BTreeMap;
-use std::path::Path;
-use std::sync::Arc;
 
 use kseg_format::Uuid;
 use kseg_log::TopicPartition;
-use kseg_log::repair::Repair;
 use kseg_log::store_api::{ClosedLog, StoreDir};
 
 use crate::topics::catalog::Catalog;
 use crate::topics::dormant::Dormant;
-use crate::topics::repair::describe;
-use crate::{Backend, Error, Result};
+use crate::{Error, Result};
 
 /// Makes the topics of the `failed` partitions unavailable. Each use of such a topic tries to open it again.
 pub(super) fn set_aside(catalog: &Catalog, failed: &[(TopicPartition, kseg_log::Error)]) -> Result<()> {
@@ -44,22 +40,4 @@ pub(super) fn is_loss(error: &Error) -> bool {
         Error::Storage(source) => matches!(source.downcast_ref(), Some(kseg_log::Error::Lost { .. })),
         _ => false,
     }
-}
-
-/// Repairs the closed store at `path`, and returns a warning for each change of its records.
-pub(super) fn accept(backend: Arc<dyn Backend>, path: &Path) -> Result<Vec<String>> {
-    let repair = Repair::new(backend);
-    let mut warnings = Vec::new();
-
-    // The first plan may only replay the journal.
-    for _ in 0..2 {
-        let mut plan = repair.plan(path)?;
-        plan.apply()?;
-
-        warnings.extend(describe(plan.steps()));
-        if !plan.needs_second_pass() {
-            break;
-        }
-    }
-    Ok(warnings)
 }

@@ -20,8 +20,7 @@ use super::unattended::check_space;
 use crate::error::Result;
 use crate::inspect::read_only::journal::PendingFile;
 use crate::inspect::read_only::offloaded::deleted_before;
-use crate::inspect::read_only::snapshot::DirSnapshot;
-use crate::inspect::read_only::snapshot::FolderStamps;
+use crate::inspect::read_only::snapshot::{CHECKPOINTS, DirSnapshot, FolderStamps};
 use crate::inspect::verify::side_files::{lacks_count, partition_metadata};
 use crate::inspect::verify::walk::leader_epochs;
 use crate::inspect::verify::{Problem, Severity, Verifier};
@@ -78,7 +77,7 @@ impl<'a> Context<'a> {
         replay: JournalReplay,
     ) -> Result<Self> {
         let mut checkpoints = BTreeMap::new();
-        for name in [RECOVERY_POINTS, HIGH_WATERMARKS, LOG_STARTS, CLEANER_OFFSETS] {
+        for name in CHECKPOINTS {
             let bytes = snapshot.checkpoint_bytes(name)?;
             checkpoints.insert(name, snapshot.checkpoint(name).ok().filter(|_| !lacks_count(bytes)).cloned());
         }
@@ -517,7 +516,7 @@ impl Repair {
                 Some(Ok(id)) if assigned().is_some_and(|assigned| assigned != id) => {
                     draft.note(StepKind::Refused, &path, "the metadata log has another id for this topic, so a broker sets the folder aside; if it is not from a deleted topic, empty this file and repair again");
                 }
-                Some(Ok(id)) if own.is_some_and(|own| differs_in_one_character(own, id)) => {
+                Some(Ok(id)) if own.is_some_and(|own| manifest::is_damaged_copy(id, own)) => {
                     let id = own.unwrap_or(id);
                     draft.replace(path, PartitionMetadata::new(id).to_bytes(), format!("restore the topic id {id}"));
                 }
@@ -529,12 +528,6 @@ impl Repair {
         }
         Ok(draft)
     }
-}
-
-/// Returns whether `found` is a damaged copy of `id`. The random ids of two topics differ in far more places.
-fn differs_in_one_character(id: Uuid, found: Uuid) -> bool {
-    let (id, found) = (id.to_string(), found.to_string());
-    id.bytes().zip(found.bytes()).filter(|(expected, actual)| expected != actual).count() == 1
 }
 
 /// Removes the `replayed` offsets from a loss at the end of a log, and returns whether any of it remains.

@@ -130,9 +130,9 @@ pub(super) fn plan_folders(
     Ok(draft)
 }
 
-/// Returns whether two ids have more in common than those of two topics can have by chance.
-fn is_damaged_copy(found: Uuid, id: Uuid) -> bool {
-    found.to_bytes().into_iter().zip(id.to_bytes()).filter(|(a, b)| a == b).count() >= 12
+/// Returns whether two ids differ, but have more in common than those of two topics can have by chance.
+pub(super) fn is_damaged_copy(found: Uuid, id: Uuid) -> bool {
+    found != id && found.to_bytes().into_iter().zip(id.to_bytes()).filter(|(a, b)| a == b).count() >= 12
 }
 
 /// Plans to restore the entries of topics from the manifest, and returns the resulting topics.

@@ -47,8 +47,10 @@ pub enum Extent {
 }
 
 /// Repairs the closed store at `path`. The backend must use buffered I/O.
-pub fn repair_store(backend: Arc<dyn Backend>, path: &Path) -> Result<Vec<Step>> {
-    let repair = options(&backend);
+///
+/// Unless it `is_unattended`, the repair saves whole segments, as `kseg repair` does.
+pub fn repair_store(backend: Arc<dyn Backend>, path: &Path, is_unattended: bool) -> Result<Vec<Step>> {
+    let repair = if is_unattended { options(&backend) } else { Repair::new(backend) };
     let mut steps = Vec::new();
 
     // The first plan may only replay the journal.

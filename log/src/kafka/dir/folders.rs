@@ -2,9 +2,7 @@
 
 use std::path::{Path, PathBuf};
 
-use kseg_format::checkpoint_files::{
-    CLEANER_OFFSETS, HIGH_WATERMARKS, LEADER_EPOCHS, LOG_STARTS, RECOVERY_POINTS,
-};
+use kseg_format::checkpoint_files::LEADER_EPOCHS;
 use kseg_format::{
     CleanShutdown, EpochEntry, LeaderEpoch, MetaProperties, Offset, PartitionMetadata, TopicPartition, Uuid,
     print_epochs,
@@ -14,6 +12,7 @@ use tracing::info;
 
 use super::{DirInner, LOCK, LogDir};
 use crate::error::{Error, Result};
+use crate::inspect::read_only::snapshot::CHECKPOINTS;
 use crate::kafka::partition::offset_checkpoint::OffsetCheckpoint;
 use crate::kafka::topic_name::{
     CLUSTER_METADATA_TOPIC, DirKind, REMOTE_LOG_INDEX_CACHE, check_topic_name, parse_dir_name,
@@ -210,9 +209,6 @@ pub(super) fn check_partition(partition: &TopicPartition) -> Result<()> {
     }
     Ok(())
 }
-
-/// All checkpoint files of a data directory, including the cleaner's.
-const CHECKPOINTS: [&str; 4] = [RECOVERY_POINTS, LOG_STARTS, HIGH_WATERMARKS, CLEANER_OFFSETS];
 
 /// Returns whether `name` is a standard data directory entry other than a partition.
 pub(super) fn is_known_name(name: &str) -> bool {
