@@ -53,20 +53,26 @@ const ORDERS: [[Action; 4]; 4] = [
     [Action::Repair, Push, Backup, Open],
 ];
 
+/// Returns the positions that are not followed by eight zeros. Most of a journal or an active segment can be unused.
+fn used(bytes: &[u8]) -> Vec<usize> {
+    const STEP: usize = 512;
+    let has_data = |at: usize, len: usize| ![0; STEP + 8].starts_with(&bytes[at..bytes.len().min(at + len)]);
+
+    let steps = (0..bytes.len()).step_by(STEP).filter(|&at| has_data(at, STEP + 8));
+    steps.flat_map(|at| at..bytes.len().min(at + STEP)).filter(|&at| has_data(at, 8)).collect()
+}
+
 /// Returns the new contents of a file, or `None` if it is removed.
 fn damaged(template: &Template, file: &Path, damage: Damage, seed: u64) -> Option<Vec<u8>> {
     let mut bytes = template.tree[file].clone();
-    // Most of a journal or an active segment can be unused zeros.
-    let used: Vec<_> =
-        (0..bytes.len()).filter(|&at| bytes[at..].iter().take(8).any(|&byte| byte != 0)).collect();
     let mut random = fastrand::Rng::with_seed(seed);
 
     match damage {
         Damage::Remove => return None,
         Damage::Empty => bytes.clear(),
-        Damage::Halve => bytes.truncate(used.last().unwrap_or(&bytes.len()) / 2),
+        Damage::Halve => bytes.truncate(used(&bytes).last().unwrap_or(&bytes.len()) / 2),
         Damage::ChangeBit => {
-            if let Some(at) = random.choice(used).or(random.choice(0..bytes.len())) {
+            if let Some(at) = random.choice(used(&bytes)).or(random.choice(0..bytes.len())) {
                 bytes[at] ^= 1 << random.u8(..8);
             }
         }

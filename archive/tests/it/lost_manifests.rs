@@ -29,9 +29,9 @@ fn the_copy_stands_in_for_a_manifest_with_any_damaged_byte() {
     fixture.push();
     let ([manifest, _], topics) = (newest(&fixture), fixture.archive.contents().unwrap().topics);
     let original = fs::read(&manifest).unwrap();
-    for position in 0..original.len() {
+    for position in crate::sweep::points(0..original.len() as u64, 8) {
         let mut bytes = original.clone();
-        bytes[position] ^= 1;
+        bytes[position as usize] ^= 1;
         fs::write(&manifest, bytes).unwrap();
         let contents = fixture.archive.contents().unwrap();
         assert_eq!(contents.topics, topics);

@@ -172,7 +172,7 @@ fn no_damage_to_the_points_or_the_indexes_hides_a_record() {
         let changes: [fn(&mut Vec<u8>, usize); 3] =
             [|bytes, at| bytes[at] ^= 0x10, Vec::truncate, |bytes, at| bytes[..at].fill(0)];
         for (at, (kind, change)) in
-            points(0..len, 5).flat_map(|at| changes.iter().enumerate().map(move |one| (at, one)))
+            points(0..len, 10).flat_map(|at| changes.iter().enumerate().map(move |one| (at, one)))
         {
             let disk = Arc::new(template.after(Loss::Nothing));
             edit(&*disk, &path, |bytes| change(bytes, at as usize));

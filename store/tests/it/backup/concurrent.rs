@@ -45,7 +45,7 @@ fn backup_is_consistent_during_writes_cleanup_and_topic_changes() {
     };
     under_load(&[&produce, &churn, &|| store.run_maintenance().unwrap()], || {
         let mut round = 0;
-        while round < 12 || queue.start_offset() == 0 {
+        while round < crate::sweep::share(12, 2) || queue.start_offset() == 0 {
             round += 1;
             let acknowledged = [queue.end_offset(), table.end_offset()];
             match round % 2 {

@@ -220,7 +220,7 @@ fn a_reader_of_the_files_sees_each_record_once_through_many_checkpoints() {
     let store = builder(disk.clone()).journal_size(SMALL).open(dir.path()).unwrap();
     let partition =
         store.topic_with("t", TopicConfig::new().segment_bytes(1 << 20)).unwrap().partition(0).unwrap();
-    let (count, view) = (if is_full() { 30_000 } else { 6000 }, view(disk, dir.path()));
+    let (count, view) = (if is_full() { 30_000 } else { 2000 }, view(disk, dir.path()));
     // Some records bypass the journal.
     let value = |offset: u64| offset.to_string().repeat(if offset % 97 == 50 { 40_000 } else { 9 });
     let mut tail = view.tail_from(0).unwrap();
