@@ -165,7 +165,6 @@ pub(crate) fn run(args: &CatArgs) -> Result<bool> {
         {
             print_all(args, &partitions, &mut out)
         }
-        Some(Target::Partition(partition)) if !args.follow && partition.is_unwritten() => Ok(true),
         // Opening the path reports why it is unusable.
         _ => print_log(args, &args.path, None, &mut out),
     };
@@ -207,9 +206,7 @@ fn refuse_follow(args: &CatArgs) -> Result<()> {
 fn print_all(args: &CatArgs, partitions: &[Partition], out: &mut Output<'_>) -> Result<bool> {
     refuse_follow(args)?;
     let mut complete = true;
-    for partition in
-        partitions.iter().filter(|partition| partition.kind == DirKind::Current && !partition.is_unwritten())
-    {
+    for partition in partitions.iter().filter(|partition| partition.kind == DirKind::Current) {
         if out.left == 0 {
             break;
         }

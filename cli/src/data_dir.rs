@@ -4,14 +4,14 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::path::Path;
 use std::sync::{Arc, Mutex, PoisonError};
 
-use kseg_format::checkpoint_files::RECOVERY_POINTS;
 use kseg_format::{Offset, PartitionMetadata};
 use kseg_io_backends::{Backend, Overlay, StdBackend};
 use kseg_log::directory::DirContents;
+use kseg_log::file_scan::image::DirSnapshot;
 use kseg_log::store_api::StoreDir;
 use kseg_log::{
-    ConfigResolver, ConfigSources, DirKind, Log, LogConfig, LogDir, LogDirOptions, OffsetCheckpoint,
-    TopicPartition, parse_dir_name,
+    ConfigResolver, ConfigSources, DirKind, Log, LogConfig, LogDir, LogDirOptions, TopicPartition,
+    parse_dir_name,
 };
 
 use crate::changes::{self, Change, Kind};
@@ -130,28 +130,19 @@ impl DataDir {
         .collect()
     }
 
-    /// Returns a finding for each selected partition that has records according to the checkpoint, but no folder.
+    /// Returns a finding for each selected partition that had records and has no folder.
     pub(crate) fn missing_partitions(
         &self,
         selected: impl Fn(&TopicPartition) -> bool,
     ) -> Result<Vec<Change>> {
-        let present = self.dir.partitions()?;
-        let points =
-            OffsetCheckpoint::new(self.dir.path().join(RECOVERY_POINTS)).read(self.backend.names())?;
-        let mut missing = Vec::new();
-        for (partition, point) in points {
-            if point > Offset::ZERO && selected(&partition) && present.binary_search(&partition).is_err() {
-                let message = format!(
-                    "the folder is missing, but {RECOVERY_POINTS} lists records up to offset {point}"
-                );
-                missing.push(Change::new(
-                    Kind::Missing,
-                    &self.dir.path().join(partition.to_string()),
-                    message,
-                ));
-            }
-        }
-        Ok(missing)
+        let (disk, root) = (StdBackend::new(), self.dir.path());
+        let missing = DirSnapshot::load(&disk, root)?.missing_folders(&disk)?;
+
+        let change = |(partition, end): &(TopicPartition, Offset)| {
+            let message = format!("the folder is missing, but the partition had records up to offset {end}");
+            Change::new(Kind::Missing, &root.join(partition.to_string()), message)
+        };
+        Ok(missing.iter().filter(|(partition, _)| selected(partition)).map(change).collect())
     }
 
     /// Refuses `--set` values that contradict the rest of the partition's configuration.

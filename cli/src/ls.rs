@@ -213,11 +213,6 @@ fn survey(source: &SelectedLog) -> Result<Survey> {
     if source.file.is_some() {
         return Ok(Survey::of_file(path, backend)?);
     }
-    if !path.exists()
-        && let Err(loss @ ReadError::Log(kseg_log::Error::Lost { .. })) = source.open()
-    {
-        return Err(loss.into());
-    }
     let list = || {
         let mut files = Vec::new();
         for entry in if_present(fs::read_dir(path))?.into_iter().flatten() {
@@ -241,11 +236,17 @@ fn survey(source: &SelectedLog) -> Result<Survey> {
     let attempt = || -> Result<_> {
         Ok(Survey::new(path, backend.clone(), list().map_err(|error| Error::io(path, "list", error))?))
     };
-    Ok(match attempt()? {
+    let survey = match attempt()? {
         // The cleaner finished a swap after the listing.
-        Err(ReadError::Changed { .. }) => attempt()??,
-        survey => survey?,
-    })
+        Err(ReadError::Changed { .. }) => attempt()?,
+        survey => survey,
+    };
+
+    let has_segments = survey.as_ref().is_ok_and(|survey| !survey.segments().is_empty());
+    if !has_segments && let Err(loss @ ReadError::Log(kseg_log::Error::Lost { .. })) = source.open() {
+        return Err(loss.into());
+    }
+    Ok(survey?)
 }
 
 /// Maps the error for a file that no longer exists to `None`.

@@ -3,8 +3,7 @@
 use std::path::{Path, PathBuf};
 use std::{fs, io};
 
-use kseg_format::checkpoint_files::RECOVERY_POINTS;
-use kseg_format::{PartitionMetadata, TopicPartition};
+use kseg_format::TopicPartition;
 use kseg_io_backends::StdBackend;
 use kseg_log::file_scan::image::{DirSnapshot, FolderState, is_unfinished_backup};
 use kseg_log::{DirKind, parse_dir_name};
@@ -53,19 +52,6 @@ impl Partition {
     /// Returns the topic, or the folder's name if it contains no topic.
     pub(crate) fn topic(&self) -> &str {
         self.id.as_ref().map_or(&self.name, |id| &id.topic)
-    }
-
-    /// Returns whether the partition was created and never opened, so that it has no segment yet.
-    pub(crate) fn is_unwritten(&self) -> bool {
-        let has_only_id =
-            list(&self.path).is_ok_and(|files| files == [self.path.join(PartitionMetadata::FILE_NAME)]);
-        let Some(id) = self.id.as_ref().filter(|_| has_only_id) else { return false };
-        let Ok(snapshot) = DirSnapshot::load(&StdBackend::new(), parent(&self.path)) else { return false };
-
-        // The files may also be lost.
-        let has_no_checkpoint =
-            snapshot.checkpoint(RECOVERY_POINTS).is_ok_and(|points| !points.contains_key(id));
-        has_no_checkpoint && snapshot.durable_end(id).is_none()
     }
 
     /// Returns the partition number.

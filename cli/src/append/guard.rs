@@ -1,6 +1,7 @@
 //! Checks before appending to a broker's data directory.
 
-use kseg_io_backends::Backend;
+use kseg_io_backends::{Backend, StdBackend};
+use kseg_log::file_scan::image::DirSnapshot;
 use kseg_log::{ConfigResolver, ConfigSources, TopicPartition};
 
 use super::{AppendArgs, split_partition_path};
@@ -37,12 +38,7 @@ pub(super) fn refuse_internal_topic(
 /// Refuses a topic that the store deletes when it is next opened, together with any appended records.
 pub(super) fn refuse_deleted_topic(data: &DataDir, partition: &TopicPartition) -> Result<()> {
     let (dir, topic) = (data.dir.path(), &partition.topic);
-    // Opening the log reports a directory or an id that is unreadable.
-    let (Ok(entries), Ok(Some(entry))) = (std::fs::read_dir(dir), data.dir.topic(topic)) else {
-        return Ok(());
-    };
-    let marker = format!("kseg-deleting-{}-{topic:.200}.", entry.id);
-    if entries.flatten().any(|file| file.file_name().to_string_lossy().starts_with(&marker)) {
+    if DirSnapshot::load(&StdBackend::new(), dir)?.is_being_deleted(topic) {
         let cause = format!(
             "a restore or deletion of topic {topic} was interrupted; repeat the restore, or run `kseg topics delete`"
         );

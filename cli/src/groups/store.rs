@@ -7,7 +7,6 @@ use std::sync::Arc;
 
 use kseg_format::{MetaProperties, TopicPartition};
 use kseg_io_backends::StdBackend;
-use kseg_log::DirKind;
 use kseg_log::file_scan::image::DirSnapshot;
 use kseg_store::archive_parts::{Directory, POSITIONS_TOPIC, Source as _};
 use kseg_store::{ReadOnlyPartition, Store};
@@ -17,8 +16,7 @@ use super::report::{self, Row, lag_of};
 use super::{GroupsArgs, OFFSETS_TOPIC};
 use crate::error::{Error, Result};
 use crate::stderr::errln;
-use crate::target::{Partition, Target};
-use crate::ui;
+use crate::target::Target;
 
 /// Returns whether `dir` is a store that no broker has adopted.
 pub(super) fn is_store(dir: &Path) -> bool {
@@ -53,9 +51,6 @@ pub(super) fn offsets(dir: &Path, topic: &str, partition: &ReadOnlyPartition) ->
     if let Some(loss) = DirSnapshot::load(&backend, dir)?.partition_losses(&backend, &id)?.pop() {
         return Err(kseg_log::Error::from(loss).into());
     }
-    if Partition::at(&dir.join(id.to_string())).is_unwritten() {
-        return Ok(0..0);
-    }
 
     let start = partition.start_offset().map_err(Error::Store)?;
     let end = partition.end_offset().map_err(Error::Store)?;
@@ -65,7 +60,6 @@ pub(super) fn offsets(dir: &Path, topic: &str, partition: &ReadOnlyPartition) ->
 /// Prints every partition of each topic in which a consumer has a position. Returns whether all data was readable.
 pub(super) fn show(args: &GroupsArgs, dir: &Path) -> Result<bool> {
     let store = Store::open_read_only(dir).map_err(Error::Store)?;
-    let mut complete = check_folders(dir)?;
 
     // The positions are read before the end offsets, so that a running consumer cannot appear to be after the end.
     let saved = positions(dir)?;
@@ -73,6 +67,7 @@ pub(super) fn show(args: &GroupsArgs, dir: &Path) -> Result<bool> {
         BTreeSet::from_iter(saved.keys().map(|(group, id)| (group.as_str(), id.topic.as_str())));
     subscriptions.retain(|(group, topic)| args.selects(group, topic));
 
+    let mut complete = true;
     let mut logs = BTreeMap::new();
     for topic in BTreeSet::from_iter(subscriptions.iter().map(|&(_, topic)| topic)) {
         let mut of_topic = Vec::new();
@@ -99,21 +94,5 @@ pub(super) fn show(args: &GroupsArgs, dir: &Path) -> Result<bool> {
     }
 
     report::print(&rows, args.json)?;
-    Ok(complete)
-}
-
-/// Reports the lost partition folders, which hide positions. Returns whether there are none.
-fn check_folders(dir: &Path) -> Result<bool> {
-    let mut complete = true;
-    for folder in Target::resolve(dir)?.partitions() {
-        if folder.kind == DirKind::Current && !folder.path.exists() {
-            errln!(
-                "kseg: {}: the folder is lost, so positions may be missing; run kseg verify {}",
-                ui::path(&folder.path),
-                ui::shell_word(dir)
-            );
-            complete = false;
-        }
-    }
     Ok(complete)
 }

@@ -483,7 +483,8 @@ fn an_earlier_state_of_a_topic_returns_to_its_store() {
 fn append_refuses_a_topic_whose_restore_was_interrupted() {
     let (f, _) = pushed();
     let id = f.read("d/events-0/partition.metadata");
-    f.write(&format!("d/kseg-deleting-{}-events.0", id.split_whitespace().last().unwrap()), "");
+    let id = id.split_whitespace().last().unwrap().parse().unwrap();
+    f.write(&format!("d/{}", kseg_log::own_files::deletion_marker::name("events", id)), "");
     assert_has(&f.run("append d/events-0", "lost\n", 1).err, "was interrupted");
 }
 

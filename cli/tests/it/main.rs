@@ -1,5 +1,6 @@
 //! Behaviour of the built program.
 
+mod agreement;
 mod append;
 mod archive;
 mod backup;

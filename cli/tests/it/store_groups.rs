@@ -40,7 +40,7 @@ fn lag_covers_every_partition_of_an_open_store() {
 
     store.close().unwrap();
     fs::remove_dir_all(f.path("d/__kseg_positions-0")).unwrap();
-    assert_has(&f.run("groups d", "", 1).err, "positions may be missing");
+    assert_has(&f.run("groups d", "", 1).err, "__kseg_positions-0: the folder is missing");
 }
 
 #[test]

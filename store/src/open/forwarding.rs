@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-use kseg_log::file_scan::image;
+use kseg_log::file_scan::image::{self, DirSnapshot};
 use kseg_log::own_files::FORWARDED;
 use kseg_log::store_api::StoreLog;
 
@@ -11,9 +11,9 @@ use crate::backup::{OpenStore, Source};
 use crate::handles::consumers::resolve;
 use crate::open::recovery::read_table;
 use crate::tasks::worker::Lane;
-use crate::topics::positions::Overflow;
+use crate::topics::positions::{Overflow, TOPIC};
 use crate::write::save::Table;
-use crate::{Error, Partition, ReadOnlyStore, Result, Store, Topic};
+use crate::{Error, Partition, ReadOnlyPartition, ReadOnlyStore, Result, Store, Topic};
 
 /// The name and position of each consumer, by topic and partition.
 type Positions = BTreeMap<(String, u32), Vec<(String, u64)>>;
@@ -90,14 +90,24 @@ impl ReadOnlyStore {
 
     /// Returns all saved positions.
     pub fn saved_positions(&self) -> Result<Positions> {
-        let read = |internal: crate::ReadOnlyPartition| read_table(internal.read_all()?, &internal.path);
-        let mut table = self.positions_partition()?.map_or(Ok(Table::new()), read)?;
+        let topics = self.list("")?;
+        let find =
+            |topic: &str, index| topics.get(topic)?.iter().find(|partition| partition.index() == index);
+
+        let read = |internal: &ReadOnlyPartition| read_table(internal.read_all()?, &internal.path);
+        let mut table = find(TOPIC, 0).map_or(Ok(Table::new()), read)?;
         table.extend(Overflow::read(self.backend.clone(), &self.path)?);
+
+        // A partition keeps its positions while its folder or its id is lost.
+        let snapshot = DirSnapshot::load(&*self.backend, &self.path)?;
+        let registered = |topic: &str| Some(snapshot.topics().ok()?.get(topic)?.id);
+
         let mut positions = Positions::new();
         for (key, position) in table {
             if let [topic, id, index, name] = key.splitn(4, ':').collect::<Vec<_>>()[..]
-                && let (Ok(()), Ok(index)) = (kseg_log::check_topic_name(topic), index.parse())
-                && let found = image::topic_id(&*self.backend, &self.path.join(format!("{topic}-{index}")))?
+                && let Ok(index) = index.parse()
+                && let Some(partition) = find(topic, index)
+                && let found = image::topic_id(&*self.backend, &partition.path)?.or_else(|| registered(topic))
                 && found.unwrap_or(kseg_log::Uuid::ZERO).to_string() == id
             {
                 positions.entry((topic.to_owned(), index)).or_default().push((name.to_owned(), position));

@@ -53,7 +53,7 @@ impl ReadOnlyStore {
     /// # Errors
     /// Fails if the directory cannot be listed.
     pub fn topics(&self) -> Result<Vec<String>> {
-        Ok(self.list("")?.into_keys().collect())
+        Ok(self.list("")?.into_keys().filter(|name| name != positions::TOPIC).collect())
     }
 
     /// Returns an existing topic.
@@ -61,7 +61,8 @@ impl ReadOnlyStore {
     /// # Errors
     /// [`Error::InvalidInput`] if there is no such topic.
     pub fn topic(&self, name: &str) -> Result<ReadOnlyTopic> {
-        let mut partitions = self.list(name)?.remove(name).ok_or_else(|| Error::InvalidInput {
+        let found = self.list(name)?.remove(name).filter(|_| name != positions::TOPIC);
+        let mut partitions = found.ok_or_else(|| Error::InvalidInput {
             message: format!("{}: topic {name:?} does not exist", self.path.display()),
         })?;
         partitions.sort_by_key(ReadOnlyPartition::index);
@@ -72,15 +73,8 @@ impl ReadOnlyStore {
         Ok(ReadOnlyTopic { name: name.to_owned(), partitions })
     }
 
-    /// Returns the partition of the internal topic that holds the positions, if it exists.
-    pub(crate) fn positions_partition(&self) -> Result<Option<ReadOnlyPartition>> {
-        let (path, backend) = (self.path.join(format!("{}-0", positions::TOPIC)), self.backend.clone());
-        let found = backend.names().stat(&path).map_err(Error::storage)?;
-        Ok(found.map(|_| ReadOnlyPartition { path, index: 0, topic_id: None, backend }))
-    }
-
-    /// Returns the partitions whose folders start with `prefix`, by topic.
-    fn list(&self, prefix: &str) -> Result<BTreeMap<String, Vec<ReadOnlyPartition>>> {
+    /// Returns the partitions whose folders start with `prefix`, by topic. They include the internal topic.
+    pub(crate) fn list(&self, prefix: &str) -> Result<BTreeMap<String, Vec<ReadOnlyPartition>>> {
         let mut topics = BTreeMap::<_, Vec<_>>::new();
         let folders = DirSnapshot::load(&*self.backend, &self.path)?
             .folders_with_prefix(prefix)
@@ -88,10 +82,7 @@ impl ReadOnlyStore {
 
         // Reading a partition reports its lost folder.
         for Folder { path, partition, kind, state } in folders {
-            if kind == DirKind::Current
-                && state != FolderState::Deleted
-                && partition.topic != positions::TOPIC
-            {
+            if kind == DirKind::Current && state != FolderState::Deleted {
                 let (index, backend) = (partition.partition.unsigned_abs(), self.backend.clone());
                 topics.entry(partition.topic).or_default().push(ReadOnlyPartition {
                     path,

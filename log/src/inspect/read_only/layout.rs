@@ -175,6 +175,11 @@ impl Layout {
         Ok(Layout { segments, orphans, retired, last_snapshot, listing, ..Layout::default() })
     }
 
+    /// Returns whether the folder has any segment, index or producer snapshot.
+    pub(super) fn has_files(&self) -> bool {
+        !self.listing.files.is_empty()
+    }
+
     /// Returns the log start offset.
     pub(super) fn start(&self) -> Offset {
         self.segments.first().map_or(self.stored_start, |first| first.base.max(self.stored_start))

@@ -19,7 +19,7 @@ use super::journal::{PendingFile, locate};
 use super::layout::{Layout, SegmentFile};
 use super::offloaded::deleted_before;
 use super::scanner::Scanner;
-use super::snapshot::{DirSnapshot, LOADS, Stamp};
+use super::snapshot::{DirSnapshot, FolderState, LOADS, Stamp};
 use crate::error::{Error, Result};
 use crate::kafka::config::topics_file::Topics;
 use crate::kafka::partition::metadata::read_topic_id;
@@ -201,7 +201,7 @@ fn of_folder(backend: &dyn Backend, folder: &Path, claim: &PartitionClaim) -> Re
     // also start late after the loss of their file, but only a trim removes the indexes too.
     let first = layout.segments.first().map_or(Offset::ZERO, |first| first.base);
     let first = layout.orphans.iter().copied().fold(first, Offset::min);
-    let trimmed = first_epoch_start(backend, folder)?.min(first);
+    let trimmed = first_epoch_start(backend, folder)?.unwrap_or_default().min(first);
     let start = claim.offsets.start.max(trimmed).max(deleted_before(backend, folder)?);
     losses.retain_mut(|loss| {
         loss.offsets.start = loss.offsets.start.max(start);
@@ -315,11 +315,11 @@ pub(crate) fn is_claimed(backend: &dyn Backend, folder: &Path, segment: &Segment
     segments.is_some_and(|segments| segments.contains(segment))
 }
 
-/// Returns the start of the oldest leader epoch, or 0. Every writer advances it with the log start offset.
-pub(crate) fn first_epoch_start(backend: &dyn Backend, folder: &Path) -> Result<Offset> {
+/// Returns the start of the oldest leader epoch. Every writer advances it with the log start offset.
+pub(crate) fn first_epoch_start(backend: &dyn Backend, folder: &Path) -> Result<Option<Offset>> {
     let bytes = backend.names().read(&folder.join(LEADER_EPOCHS), EPOCHS_SIZE_MAX)?;
     let epochs = parse_epochs(&bytes.unwrap_or_default()).unwrap_or_default();
-    Ok(epochs.first().map_or(Offset::ZERO, |epoch| epoch.start_offset))
+    Ok(epochs.first().map(|epoch| epoch.start_offset))
 }
 
 /// # Losses
@@ -357,6 +357,20 @@ impl DirSnapshot {
             }
             Ok(losses)
         })
+    }
+
+    /// Returns the partitions that had records and have no folder, with the offsets that they had reached.
+    pub fn missing_folders(&self, backend: &dyn Backend) -> Result<Vec<(TopicPartition, Offset)>> {
+        let snapshot = self.clone().infer_if_store(backend)?;
+        let folders = snapshot.folders()?;
+        let mut missing = snapshot.checkpointed_without_folder(&folders);
+
+        for folder in folders.into_iter().filter(|folder| folder.state == FolderState::Lost) {
+            let loss = snapshot.partition_losses(backend, &folder.partition)?.pop();
+            let end = loss.and(snapshot.durable_end(&folder.partition));
+            missing.extend(end.map(|end| (folder.partition, end)));
+        }
+        Ok(missing)
     }
 
     /// Fails if the last durable batch of a partition has other offsets than it was written with. No checksum covers them,

@@ -4,15 +4,15 @@ use std::io::ErrorKind;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
-use kseg_format::checkpoint_files::{LEADER_EPOCHS, LOG_STARTS, RECOVERY_POINTS};
-use kseg_format::{Offset, TopicPartition, Uuid, parse_epochs};
+use kseg_format::checkpoint_files::{LOG_STARTS, RECOVERY_POINTS};
+use kseg_format::{Offset, TopicPartition, Uuid};
 use kseg_io_backends::Backend;
 
 use super::event::{ReadError, ReadWarning, Result};
 use super::file::BufferedFile;
 use super::journal::locate;
 use super::layout::Layout;
-use super::losses::{Loss, LossKind, first_epoch_start};
+use super::losses::{Loss, LossKind, REMEDY, first_epoch_start};
 use super::offloaded::stored_log_start;
 use super::scanner::Scanner;
 use super::snapshot::{DirSnapshot, log_start};
@@ -23,9 +23,6 @@ use crate::kafka::config::{ConfigResolver, ConfigSources};
 use crate::kafka::partition::metadata::read_topic_id;
 use crate::kafka::topic_name::parse_dir_name;
 use crate::store::manifest::PartitionClaim;
-
-/// The size limit for checkpoints and other files that are read whole.
-const SMALL_FILE_MAX: u64 = 64 * 1024 * 1024;
 
 /// The location of a partition.
 #[derive(Debug)]
@@ -127,11 +124,6 @@ impl Partition {
         Ok(position < end && super::remains::is_torn(file, position..end, offset)?)
     }
 
-    /// Reads a small file in the partition directory, if it exists.
-    pub(super) fn read(&self, name: impl AsRef<Path>) -> Result<Option<Vec<u8>>> {
-        Ok(self.backend.names().read(&self.dir.join(name), SMALL_FILE_MAX)?)
-    }
-
     /// Returns the current state of the data directory, and the partition's key in it.
     pub(super) fn snapshot(&self) -> Result<Option<(DirSnapshot, &TopicPartition)>, Error> {
         let load = |parent| DirSnapshot::load(&*self.backend, parent);
@@ -202,6 +194,36 @@ impl Partition {
         }
     }
 
+    /// Fails unless a partition without segments has never had one. `topic_id` and `reached` are from before `layout`.
+    pub(super) fn check_unwritten(
+        &self,
+        layout: &Layout,
+        topic_id: Option<Uuid>,
+        reached: Option<Offset>,
+    ) -> Result<()> {
+        if let Some(loss) = self.losses.first() {
+            return Err(ReadError::Log(loss.clone().into()));
+        }
+
+        let no_segments = || ReadError::NoSegments { dir: self.dir.clone() };
+        let Some((snapshot, _)) = self.snapshot().map_err(ReadError::Log)? else { return Err(no_segments()) };
+
+        // The checkpoints of a store can still describe a deleted topic.
+        let is_store = snapshot.stored.is_sealed;
+        if let Some(end) =
+            reached.filter(|&end| !is_store && end > layout.start() && self.topic_id() == topic_id)
+        {
+            let cause = format!("all segments are missing, but the log had reached offset {end}; {REMEDY}");
+            return Err(ReadError::Log(Error::Lost { path: self.dir.clone(), cause }));
+        }
+
+        // Only a store writes the leader epochs before the first segment.
+        let has_no_history =
+            is_store || (self.first_epoch_start().is_none() && snapshot.checkpoint(RECOVERY_POINTS).is_ok());
+        let is_new = topic_id.is_some() && !layout.has_files() && layout.start() == Offset::ZERO;
+        if is_new && has_no_history { Ok(()) } else { Err(no_segments()) }
+    }
+
     /// Returns the topic id, if the partition has a readable one.
     pub(super) fn topic_id(&self) -> Option<Uuid> {
         read_topic_id(&*self.backend, &self.dir).ok()?
@@ -209,7 +231,7 @@ impl Partition {
 
     /// Returns the start of the oldest leader epoch. Writers advance it with the log start offset.
     pub(super) fn first_epoch_start(&self) -> Option<Offset> {
-        Some(parse_epochs(&self.read(LEADER_EPOCHS).ok()??).ok()?.first()?.start_offset)
+        first_epoch_start(&*self.backend, &self.dir).ok()?
     }
 
     /// Returns whether the data directory's configuration shows that the partition is not compacted.

@@ -66,7 +66,7 @@ impl Log {
     ///
     /// # Errors
     /// Fails if `dir` cannot be listed or contains no segments, and with [`ReadError::ReplayNeeded`] if a crash has left
-    /// records that only a repair can reach.
+    /// records that only a repair can reach. A partition that has a topic id and has never had a segment is an empty log.
     pub fn open_read_only(dir: &Path, backend: Arc<dyn Backend>) -> Result<LogReader, ReadError> {
         journal::check(&*backend, dir)?;
         LogReader::open(Partition::with_journal(dir, backend).checked()?)
@@ -111,8 +111,9 @@ impl LogReader {
         let recovery_point = partition.checkpoint(RECOVERY_POINTS).ok().flatten().max(partition.durable_end);
         let layout = retry(|| Layout::default().reload(&partition))?;
         if layout.segments.is_empty() {
-            return Err(ReadError::NoSegments { dir: partition.dir });
+            partition.check_unwritten(&layout, topic_id, recovery_point)?;
         }
+
         Ok(LogReader {
             next: layout.start(),
             warnings: layout

@@ -23,8 +23,6 @@ use crate::kafka::config::{ConfigResolver, ConfigSources};
 use crate::kafka::partition::restore::PENDING_FILE;
 use crate::kafka::topic_name::{DirKind, REMOTE_LOG_INDEX_CACHE, parse_dir_name};
 use crate::sync::{AtomicU64, AtomicUsize, Ordering, for_each};
-use kseg_format::Offset;
-use kseg_format::checkpoint_files::RECOVERY_POINTS;
 
 /// The thread limit, which bounds memory and open files.
 const THREADS_MAX: usize = 32;
@@ -183,13 +181,8 @@ impl<'a> Verifier<'a> {
             }
         }
 
-        // A store's manifest decides which partitions must exist. Its checkpoints can still list deleted ones.
         let mut folders = snapshot.folders()?;
-        let points = snapshot.checkpoint(RECOVERY_POINTS).ok().filter(|_| !snapshot.stored.manifest.is_store);
-        let flushed = points.into_iter().flatten().filter(|(_, point)| **point > Offset::ZERO);
-        for (partition, _) in
-            flushed.filter(|(key, _)| folders.binary_search_by(|folder| folder.partition.cmp(key)).is_err())
-        {
+        for (partition, _) in snapshot.checkpointed_without_folder(&folders) {
             let message = "the partition has a recovery point but no folder; its records are lost unless it was moved or deleted";
             report.add(
                 Finding::new(Problem::MissingLog, &dir.join(partition.to_string()), message).error_if(false),

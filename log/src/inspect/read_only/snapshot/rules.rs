@@ -132,6 +132,18 @@ impl DirSnapshot {
         Ok(folders)
     }
 
+    /// Returns the recovery points of the partitions that have none of the sorted `folders`.
+    ///
+    /// A store has no such points. Its manifest decides which partitions must exist, and its checkpoints can list deleted ones.
+    pub(crate) fn checkpointed_without_folder(&self, folders: &[Folder]) -> Vec<(TopicPartition, Offset)> {
+        let has_folder =
+            |key: &TopicPartition| folders.binary_search_by(|folder| folder.partition.cmp(key)).is_ok();
+        let points = self.checkpoint(RECOVERY_POINTS).ok().filter(|_| !self.stored.manifest.is_store);
+        let missing =
+            points.into_iter().flatten().filter(|(key, point)| **point > Offset::ZERO && !has_folder(key));
+        missing.map(|(key, &point)| (key.clone(), point)).collect()
+    }
+
     /// Returns the latest claim about a partition, even if a full disk has left the open store without its seal.
     ///
     /// Such a claim can explain a gap. It cannot prove a loss, because an earlier release removes the seal too.
@@ -241,11 +253,11 @@ pub(crate) fn log_start(
     claim: Option<&PartitionClaim>,
     accepted_losses: &[Range<Offset>],
     checkpointed: Offset,
-    first_epoch_start: impl FnOnce() -> Result<Offset>,
+    first_epoch_start: impl FnOnce() -> Result<Option<Offset>>,
 ) -> Result<Offset> {
     let Some(PartitionClaim { offsets, segments }) = claim else { return Ok(checkpointed) };
     let Some(segments) = segments else { return Ok(checkpointed.max(offsets.start)) };
-    if checkpointed > offsets.start && first_epoch_start()? >= checkpointed {
+    if checkpointed > offsets.start && first_epoch_start()? >= Some(checkpointed) {
         return Ok(checkpointed);
     }
 

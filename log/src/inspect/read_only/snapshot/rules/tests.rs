@@ -98,7 +98,8 @@ fn the_manifest_decides_the_log_start_unless_the_epochs_confirm_a_trim() {
         [(None, 0, 0, 10), (Some(5), 0, 0, 0), (Some(10), 0, 0, 10), (None, 25, 10, 10), (None, 25, 25, 25)]
     {
         let losses = Vec::from_iter(loss.map(|start| Offset::new(start)..Offset::new(start + 5)));
-        let found = log_start(Some(&claim()), &losses, Offset::new(checkpointed), || Ok(Offset::new(epoch)));
+        let found =
+            log_start(Some(&claim()), &losses, Offset::new(checkpointed), || Ok(Some(Offset::new(epoch))));
         assert_eq!(found.unwrap().get(), start);
     }
 }
