@@ -106,9 +106,10 @@ const STEPS: &[Step] = &[
 ];
 
 /// The steps that run before all others.
-const FIRST_STEPS: [&str; 4] = ["fmt", "tidy", "test", "backend"];
-/// The steps that run in a second process, next to the rest.
-const WAITING_STEPS: [&str; 3] = ["s3", "kills", "conformance"];
+const FIRST_STEPS: [&str; 3] = ["fmt", "tidy", "test"];
+/// The steps that run in a second process, next to the rest. Those that start with a build come last, because clippy
+/// holds the lock of the build directory for minutes.
+const WAITING_STEPS: [&str; 4] = ["conformance", "kills", "backend", "s3"];
 /// The steps that are too slow for every change. They run only with `--only`, and in `nightly`.
 const NIGHTLY_STEPS: [&str; 8] =
     ["features", "msrv", "semver", "loom-example", "raft", "portable", "fuzz", "rivals"];
@@ -138,8 +139,10 @@ pub(crate) fn run(Args { list, only, from, without_tests, skip_live }: Args) -> 
     let context = Context { workspace: workspace::load()?, skip_live };
     let (first, rest): (Vec<_>, Vec<_>) = steps.into_iter().partition(|s| FIRST_STEPS.contains(&s.name));
     let has_lanes = rest.len() > 1;
-    let (waiting, compiling): (Vec<_>, Vec<_>) =
+    let (mut waiting, compiling): (Vec<_>, Vec<_>) =
         rest.into_iter().partition(|s| has_lanes && WAITING_STEPS.contains(&s.name));
+    waiting.sort_by_key(|step| WAITING_STEPS.iter().position(|name| *name == step.name));
+
     let (start, progress) = (Instant::now(), Progress::default());
     progress.run(&first, |step| (step.run)(&context))?;
     std::thread::scope(|scope| {
@@ -287,8 +290,11 @@ pub(crate) fn example(workspace: &Workspace, name: &str) -> Outcome {
     };
 
     shell::run(cargo("fmt").arg("--check"))?;
-    shell::run(cargo("clippy").args(["--locked", "--all-targets", "--", "-D", "warnings"]))?;
-    shell::run(cargo("test").arg("--locked"))
+
+    // Clippy compiles the example for its tests, so the dependencies need no separate check. Cargo caps the lints of
+    // those from a registry.
+    let lints = [("RUSTC_WORKSPACE_WRAPPER", "clippy-driver"), ("RUSTFLAGS", "-D warnings")];
+    shell::run(cargo("test").arg("--locked").envs(lints))
 }
 
 fn kills(_: &Context) -> Outcome {
