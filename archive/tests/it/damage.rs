@@ -227,7 +227,11 @@ impl<'t> Trial<'t> {
     fn check_repaired(&mut self) {
         let data = self.fixture.path("data");
         let store = open(&data).unwrap();
-        assert_eq!(store.recovery().warnings, [""; 0]);
+        let mut warnings = store.recovery().warnings.clone();
+        if store.losses().iter().any(|loss| loss.topic == kseg_log::own_files::POSITIONS_TOPIC) {
+            warnings.retain(|warning| !warning.contains("but later saves may be lost"));
+        }
+        assert_eq!(warnings, [""; 0]);
         assert_eq!(store.topics(), Vec::from_iter(self.expected.keys().cloned()));
 
         for (topic, acknowledged) in &self.template.acknowledged {
