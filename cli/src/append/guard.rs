@@ -2,6 +2,7 @@
 
 use kseg_io_backends::{Backend, StdBackend};
 use kseg_log::file_scan::image::DirSnapshot;
+use kseg_log::own_files::deletion_marker;
 use kseg_log::{ConfigResolver, ConfigSources, TopicPartition};
 
 use super::{AppendArgs, split_partition_path};
@@ -36,13 +37,23 @@ pub(super) fn refuse_internal_topic(
 }
 
 /// Refuses a topic that the store deletes when it is next opened, together with any appended records.
+///
+/// Removes the marker of a finished deletion, as a store does. It would hide a new topic without an id from readers.
 pub(super) fn refuse_deleted_topic(data: &DataDir, partition: &TopicPartition) -> Result<()> {
-    let (dir, topic) = (data.dir.path(), &partition.topic);
-    if DirSnapshot::load(&StdBackend::new(), dir)?.is_being_deleted(topic) {
-        let cause = format!(
-            "a restore or deletion of topic {topic} was interrupted; repeat the restore, or run `kseg topics delete`"
-        );
-        return Err(Error::invalid(dir, cause));
+    let (disk, dir, topic) = (StdBackend::new(), data.dir.path(), &partition.topic);
+    let snapshot = DirSnapshot::load(&disk, dir)?;
+    let files = snapshot.entries()?.iter().filter_map(|entry| entry.name.to_str());
+
+    for marker in files.filter(|file| deletion_marker::marks(file, topic)) {
+        if data.dir.topic(topic)?.is_some_and(|entry| deletion_marker::name(topic, entry.id) == marker) {
+            let cause = format!(
+                "a restore or deletion of topic {topic} was interrupted; repeat the restore, or run `kseg topics delete`"
+            );
+            return Err(Error::invalid(dir, cause));
+        }
+
+        disk.names().remove(&dir.join(marker))?;
+        disk.names().sync_dir(dir)?;
     }
     Ok(())
 }

@@ -486,6 +486,10 @@ fn append_refuses_a_topic_whose_restore_was_interrupted() {
     let id = id.split_whitespace().last().unwrap().parse().unwrap();
     f.write(&format!("d/{}", kseg_log::own_files::deletion_marker::name("events", id)), "");
     assert_has(&f.run("append d/events-0", "lost\n", 1).err, "was interrupted");
+
+    f.ok("topics delete d events --write");
+    f.run("append d/events-0", "new\n", 0);
+    assert_eq!(f.ok("cat d --topic events").out, "events-0\tnew\n");
 }
 
 #[test]
