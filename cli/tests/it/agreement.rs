@@ -112,6 +112,9 @@ fn a_lost_folder_is_reported_and_keeps_its_positions() {
 
     let positions = Store::open_read_only(&root).unwrap().positions("events", "reader");
     assert_eq!(positions.unwrap(), BTreeMap::from([(0, 1)]));
+
+    fs::write(root.join("kseg-topics.json"), "damaged").unwrap();
+    assert_reported(&dir, &["groups store"], "kseg-topics.json");
 }
 
 #[test]

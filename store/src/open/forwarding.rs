@@ -100,14 +100,20 @@ impl ReadOnlyStore {
 
         // A partition keeps its positions while its folder or its id is lost.
         let snapshot = DirSnapshot::load(&*self.backend, &self.path)?;
-        let registered = |topic: &str| Some(snapshot.topics().ok()?.get(topic)?.id);
+        let id_of = |topic: &str, partition: &ReadOnlyPartition| match image::topic_id(
+            &*self.backend,
+            &partition.path,
+        ) {
+            Ok(None) => snapshot.topics().map(|topics| topics.get(topic).map(|entry| entry.id)),
+            stored => stored,
+        };
 
         let mut positions = Positions::new();
         for (key, position) in table {
             if let [topic, id, index, name] = key.splitn(4, ':').collect::<Vec<_>>()[..]
                 && let Ok(index) = index.parse()
                 && let Some(partition) = find(topic, index)
-                && let found = image::topic_id(&*self.backend, &partition.path)?.or_else(|| registered(topic))
+                && let found = id_of(topic, partition)?
                 && found.unwrap_or(kseg_log::Uuid::ZERO).to_string() == id
             {
                 positions.entry((topic.to_owned(), index)).or_default().push((name.to_owned(), position));

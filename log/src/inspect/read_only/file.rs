@@ -15,8 +15,6 @@ const CACHED: usize = 128 * 1024;
 /// The read-ahead for scattered reads, in bytes.
 const SCATTERED: usize = 4096;
 
-static ZEROS: [u8; CACHED] = [0; CACHED];
-
 pub(crate) type Result<T> = std::result::Result<T, IoError>;
 
 /// A read-only file with one read buffer.
@@ -122,13 +120,7 @@ impl BufferedFile {
         self.buffer
             .try_reserve_exact(len.saturating_sub(self.buffer.len()))
             .map_err(|_| IoError::new("read", &*self.path, io::ErrorKind::OutOfMemory.into()))?;
-
-        // Without optimization, `resize` takes far longer than the read.
-        self.buffer.truncate(len);
-        while self.buffer.len() < len {
-            self.buffer.extend_from_slice(&ZEROS[..CACHED.min(len - self.buffer.len())]);
-        }
-
+        self.buffer.resize(len, 0);
         self.buffer_at = at;
         self.refilled = true;
         let read = self.file.read_at(&mut self.buffer, at)?;
@@ -172,6 +164,7 @@ impl BufferedFile {
 
     /// Returns the position after the last byte that is not zero.
     pub(crate) fn data_end(&mut self) -> Result<u64> {
+        static ZEROS: [u8; CACHED] = [0; CACHED];
         let mut end = self.size;
         while self.data_end.is_none() && end > 0 {
             let start = end.saturating_sub(CACHED as u64);
