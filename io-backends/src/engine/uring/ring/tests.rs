@@ -150,15 +150,19 @@ fn a_dropped_read_keeps_its_buffer_until_completion() {
 
 #[test]
 fn a_broken_ring_fails_each_operation() {
+    // A broken ring leaks the files that the kernel may still use. LeakSanitizer accepts one that stays reachable.
+    static FILE: std::sync::OnceLock<Arc<File>> = std::sync::OnceLock::new();
+
     let Ok(ring) = Ring::new(8, false) else {
         return super::skip::skip("io_uring", "cannot create a ring");
     };
     with_timeout(move || {
-        let (ring, file) = (Arc::new(ring), Arc::new(tempfile::tempfile().unwrap()));
+        let ring = Arc::new(ring);
+        let file = FILE.get_or_init(|| Arc::new(tempfile::tempfile().unwrap()));
         ring.mailbox.injected.lock().refusal = Some(|_| Some(Errno::PERM));
 
         for _ in 0..20 {
-            let (file, path) = (Arc::clone(&file), Path::new("0.log").into());
+            let (file, path) = (Arc::clone(file), Path::new("0.log").into());
             let sync = FileSync { file, path, op: "fsync", metadata: true, account: None };
             let error = ring.queue(Operation::sync(sync)).wait().result.unwrap_err();
             assert_eq!((error.op(), error.verdict()), ("fsync", crate::Verdict::Damaged));
