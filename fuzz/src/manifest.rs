@@ -61,7 +61,8 @@ fn closed_store() -> Arc<dyn Backend> {
 
     let dir = open(&backend).unwrap();
     let log = dir.get_or_create(&TopicPartition::new("t", 0), None).unwrap();
-    let batch = batches::encode(BatchOptions::default(), &[b"value"]);
+    let options = BatchOptions { leader_epoch: Some(LeaderEpoch::new(0)), ..BatchOptions::default() };
+    let batch = batches::encode(options, &[b"value"]);
     log.append_as_follower(batch.to_vec().into(), LeaderEpoch::new(0)).unwrap();
     dir.shutdown().unwrap();
     backend
