@@ -4,7 +4,7 @@ use std::fs;
 use std::path::Path;
 use std::sync::Arc;
 
-use kseg_io_backends::Loss;
+use kseg_io_backends::{Cache, Engine, Loss};
 use kseg_log::{LogDir, LogDirOptions};
 use kseg_store::{Durability, Partition, Record, Store, TopicConfig};
 
@@ -108,7 +108,10 @@ fn retention_reduces_a_burst_to_the_size_limit() {
         store.close().unwrap();
 
         // XFS preallocates blocks after the end of a growing file by itself, and frees them when it is closed.
-        let allocated = if is_xfs(&folder) { used(&folder) } else { allocated };
+        // `uring+dontcache` also preallocates for small files, because it queues its writes.
+        let spec = real_files::selected();
+        let preallocates = is_xfs(&folder) || (spec.engine, spec.cache) == (Engine::Uring, Cache::DontCache);
+        let allocated = if preallocates { used(&folder) } else { allocated };
         assert!(allocated <= size + MIB / 8, "{allocated} bytes on disk for {size} in segments");
         assert_eq!(offsets(&first(&on_disk(&dir), "t", TopicConfig::new())), kept);
     }

@@ -13,7 +13,7 @@ use kseg_io_backends::{Advice, Backend, BackendSpec, Call, Fault, Faulty, Op, Op
 use kseg_store::{Durability, ErrorKind, Record, Store, StoredRecord, Topic, TopicConfig};
 
 use crate::read::{append, memory, open, small_segments};
-use crate::real_store;
+use crate::{real_files, real_store};
 
 const PARTITIONS: u32 = 20;
 const RECORDS: u64 = 60;
@@ -120,6 +120,10 @@ fn a_cached_record_is_returned_at_the_first_poll() {
     append(&partition, 0..20, 1000);
     store.flush_to_segments().unwrap();
     append(&partition, 20..21, 1000);
+    if real_files::selected().cache == kseg_io_backends::Cache::DontCache {
+        // The flush has evicted the records.
+        fs::read(dir.path().join("t-0/00000000000000000000.log")).unwrap();
+    }
 
     for offset in [0, 19, 20] {
         let record = partition.get_async(offset).now_or_never().expect("the read took a thread");
