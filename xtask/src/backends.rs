@@ -100,27 +100,17 @@ pub(crate) fn test_one(seed: &str) -> Outcome {
     shell::run(tests.env("KSEG_SWEEP", seed).env("KSEG_TEST_BACKEND", backend))
 }
 
-/// Returns `percent` of `items`, rounded up. The sample starts at the index `first` and wraps around.
-fn sample<T>(items: &[T], percent: u64, first: u64) -> impl Iterator<Item = &T> {
-    assert!((1..=100).contains(&percent));
-
-    let len = items.len() as u64;
-    let count = (len * percent).div_ceil(100);
-    items.iter().cycle().skip((first % len) as usize).take(count as usize)
-}
-
-/// Runs every suite on every backend, each on `percent` of the file systems. Continues after a failure.
-pub(crate) fn test_all(seed: u64, percent: u64) -> Outcome {
+/// Runs every suite on every backend and file system. Continues after a failure.
+pub(crate) fn test_all(seed: u64) -> Outcome {
     let mut suites = Vec::new();
     for (package, target, filters) in SUITES {
         suites.push((package, TestProgram::build("nightly", package, target)?.command(filters)?));
     }
 
     let mut failed = Vec::new();
-    for (index, backend) in (0..).zip(ALL) {
-        for (file_system, script) in sample(&FILE_SYSTEMS, percent, seed.wrapping_add(index)) {
-            println!("{backend} on {file_system}");
-            let mounted = Mounted::new(script)?;
+    for (file_system, script) in FILE_SYSTEMS {
+        let mounted = Mounted::new(script)?;
+        for backend in ALL {
             if let Some(reason) = mounted.lacks_uncached_io(backend) {
                 println!("SKIPPED {backend} on {file_system}: {reason}");
                 continue;
@@ -138,12 +128,12 @@ pub(crate) fn test_all(seed: u64, percent: u64) -> Outcome {
     if failed.is_empty() { Ok(()) } else { Err(failed.join("\n")) }
 }
 
-/// Runs every point of the sweeps on a simulated disk that imitates `percent` of the backends with queued writes.
-pub(crate) fn sweep_all(seed: u64, percent: u64) -> Outcome {
+/// Runs every point of the sweeps on a simulated disk that imitates each backend with queued writes.
+pub(crate) fn sweep_all() -> Outcome {
     let mut failed = Vec::new();
     for package in ["log", "cleaner", "store"] {
         let mut tests = TestProgram::build("nightly", package, "it")?.command(&[])?;
-        for backend in sample(&IMITATED, percent, seed) {
+        for backend in IMITATED {
             tests.env("KSEG_SWEEP", "all").env("KSEG_SWEEP_BACKEND", backend);
             failed.extend(shell::run(&mut tests).err());
         }
@@ -186,15 +176,6 @@ impl Drop for Mounted {
 mod tests {
     use super::*;
     use crate::workspace;
-
-    #[test]
-    fn a_sample_is_never_empty_and_a_full_one_has_every_item() {
-        let letters = |percent, first| sample(&['a', 'b', 'c'], percent, first).collect::<String>();
-
-        assert_eq!(letters(1, 4), "b");
-        assert_eq!(letters(50, 2), "ca");
-        assert_eq!(letters(100, u64::MAX), "abc");
-    }
 
     #[test]
     fn each_store_module_that_uses_real_files_has_a_filter() {

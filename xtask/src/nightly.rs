@@ -23,8 +23,8 @@ pub(crate) struct Args {
     #[arg(long, value_name = "PARTS", value_delimiter = ',')]
     #[arg(value_parser = conformance::part_parser(PARTS.iter().map(|part| part.name)))]
     only: Vec<String>,
-    /// Run this share of the random cases, feature sets, file systems, simulated backends, mutants, keys and fuzzing time.
-    /// Below 100, benchmarks only verify their results
+    /// Run this share of the random cases, feature sets, mutants, keys and fuzzing time. Below 100, benchmarks only verify
+    /// their results
     #[arg(long, default_value_t = 100, value_parser = clap::value_parser!(u64).range(1..=100))]
     percent: u64,
     /// Random seed (default: differs per run, and is printed)
@@ -101,12 +101,12 @@ const PARTS: &[Part] = &[
     Part {
         name: "backends",
         about: "the tests with real files on every backend, on ext4, XFS and overlayfs (needs root)",
-        run: |o| backends::test_all(o.seed, o.args.percent),
+        run: |o| backends::test_all(o.seed),
     },
     Part {
         name: "queued",
         about: "every point of each sweep, on simulated io_uring and direct I/O",
-        run: |o| backends::sweep_all(o.seed, o.args.percent),
+        run: |_| backends::sweep_all(),
     },
     Part {
         name: "features",

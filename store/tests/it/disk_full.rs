@@ -195,7 +195,7 @@ fn a_store_is_drained_after_another_file_has_filled_the_disk() {
             fs::remove_file(disk.path("store/.lock")).unwrap();
         }
 
-        // A few restarts must not use up the reserve.
+        // Restarts must not use up the reserve.
         for _ in 0..5 {
             disk.fill();
             disk.open(real_backend()).close().expect(ending);
