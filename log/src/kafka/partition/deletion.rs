@@ -98,7 +98,7 @@ impl Inner {
     pub(crate) fn store_deletion(self: &Arc<Self>, offset: Offset) -> Result<()> {
         self.check_usable()?;
         if offset > self.marks().high_watermark.offset {
-            self.force_tail()?;
+            self.force_tail(offset)?;
             // A replay can precede the high watermark.
             self.advance_high_watermark(offset);
         }

@@ -110,6 +110,27 @@ impl Block {
     pub(crate) fn new(offsets: Range<Offset>, bytes: Bytes, combine: Combine) -> Block {
         Block { offsets, allocated: bytes.len(), bytes, combine }
     }
+
+    /// Keeps the batches that have records below `offset`, and returns the others, if there are any.
+    fn split_off(&mut self, offset: Offset) -> Option<Block> {
+        debug_assert!(self.offsets.start < offset, "a tail has no empty blocks");
+        if offset >= self.offsets.end {
+            return None;
+        }
+
+        let mut walk = Batches::new(&self.bytes);
+        let end = walk.by_ref().flatten().map(|batch| batch.next_offset()).find(|&end| end >= offset)?;
+        let position = walk.position();
+        if end == self.offsets.end {
+            return None;
+        }
+
+        // Both parts share one allocation, which is freed with the later part.
+        let allocated = std::mem::take(&mut self.allocated);
+        let offsets = end..self.offsets.end;
+        self.offsets.end = end;
+        Some(Block { offsets, bytes: self.bytes.split_off(position), allocated, combine: self.combine })
+    }
 }
 
 /// Returns the batches in `bytes`, which this process has built or verified.
@@ -157,6 +178,18 @@ impl Blocks {
     fn freeze(&mut self) -> Frozen {
         self.close_open();
         Frozen(self.closed.iter().cloned().collect())
+    }
+
+    /// Returns the batches that have records below `offset`, and makes their end that of a block.
+    fn freeze_before(&mut self, offset: Offset) -> Frozen {
+        self.close_open();
+        let count = self.closed.partition_point(|block| block.offsets.start < offset);
+        if let Some(last) = count.checked_sub(1)
+            && let Some(rest) = self.closed[last].split_off(offset)
+        {
+            self.closed.insert(count, rest);
+        }
+        Frozen(self.closed.range(..count).cloned().collect())
     }
 
     /// Returns the contents of the blocks from the one with `offset` on, or `None` if no block has that offset.
@@ -351,7 +384,7 @@ impl Inner {
         }
 
         self.check_space(size).inspect_err(|error| self.track_stall(&self.tail.failed, Some(error)))?;
-        self.force_tail()
+        self.force_tail(Offset::new(i64::MAX))
     }
 
     /// Fails if the disk is too full for `size` bytes. A write that is bound to fail could use up a store's reserve.
@@ -364,11 +397,13 @@ impl Inner {
         }
     }
 
-    /// Works like [`write_tail`](Self::write_tail), but also tries on a full disk.
-    pub(crate) fn force_tail(self: &Arc<Self>) -> Result<()> {
+    /// Works like [`write_tail`](Self::write_tail), but also tries on a full disk, and writes only the batches that have
+    /// records below `offset`.
+    pub(crate) fn force_tail(self: &Arc<Self>, offset: Offset) -> Result<()> {
         let _writing = self.tail.writing.lock();
         let mut blocks = self.tail.blocks.lock();
-        let frozen = blocks.freeze();
+        let frozen = blocks.freeze_before(offset);
+        let is_whole = frozen.0.len() == blocks.closed.len();
         let Some(end) = frozen.end() else { return Ok(()) };
         let start = frozen.0[0].offsets.start;
         let budget = blocks.budget.clone().expect("a tail with batches is listed");
@@ -377,8 +412,10 @@ impl Inner {
 
         let health = self.shared.as_ref().map(|shared| &shared.health);
         let written = offline_on_panic(health, || self.append_combined(&frozen.0, &budget));
-        debug_assert!(written.is_err() || self.log_end() >= end, "the segments have the whole tail");
-        self.track_stall(&self.tail.failed, written.as_ref().err());
+        debug_assert!(written.is_err() || self.log_end() >= end, "the segments have all of the batches");
+        if is_whole || written.is_err() {
+            self.track_stall(&self.tail.failed, written.as_ref().err());
+        }
 
         // A batch leaves the tail only after the high watermark has passed it.
         let visible_end = self.advance_high_watermark(end);

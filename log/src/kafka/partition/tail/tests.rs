@@ -51,6 +51,27 @@ fn a_read_of_the_tail_starts_at_its_offset_and_stops_at_its_size() {
 }
 
 #[test]
+fn a_deletion_writes_only_the_batches_that_it_covers() {
+    let fixture = Fixture::new(1, &[]);
+    (0..5).for_each(|_| fixture.commit(0, 10));
+    let log = &fixture.logs[0];
+    let batch_size = log.tail_size() / 5;
+    let memory = fixture.journal().tails.used();
+    fixture.faulty.report_space(Some(0));
+    log.write_tail().unwrap_err();
+
+    log.store_deletion(Offset::new(2)).unwrap();
+
+    assert_eq!((log.log_end_offset(), log.tail_size()), (Offset::new(2), 3 * batch_size));
+    assert_eq!(log.inner.tail.copy(Offset::new(2), usize::MAX, &mut Vec::new()), Some(Offset::new(5)));
+    assert_eq!((fixture.journal().tails.used(), log.inner.is_stalled()), (memory, true));
+
+    log.store_deletion(Offset::new(5)).unwrap();
+
+    assert_eq!((fixture.journal().tails.used(), log.inner.is_stalled()), (0, false));
+}
+
+#[test]
 fn no_batch_spans_a_cut() {
     let fixture = Fixture::new(1, &[]);
     let tail = &fixture.logs[0].inner.tail;
