@@ -169,7 +169,8 @@ impl Partition {
     ///
     /// # Errors
     /// [`Error::OffsetOutOfRange`](crate::Error::OffsetOutOfRange) if `offset` is above [`end_offset`](Self::end_offset).
-    /// [`Error::InvalidInput`](crate::Error::InvalidInput) if the topic is compacted and has no retention limit.
+    /// [`Error::InvalidInput`](crate::Error::InvalidInput) if the topic is compacted and has no retention limit. After an
+    /// I/O error or a crash, the start offset can be anywhere between its old value and `offset`.
     pub fn delete_before(&self, offset: u64) -> Result<()> {
         delete_before(&self.store.catalog, &self.queue, offset)
     }

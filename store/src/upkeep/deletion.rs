@@ -17,6 +17,8 @@ use crate::{Error, Result};
 
 /// The size of the deleted records from which `delete_before` frees their space. A roll costs several syncs.
 pub(crate) const RECLAIM_BYTES: u64 = 1 << 20;
+/// The size of the steps in which a tail is deleted on a full disk. The reserve holds two of them and a roll.
+const STEP_BYTES: u64 = 64 << 10;
 
 pub(crate) fn delete_before(catalog: &Catalog, queue: &Arc<Queue>, offset: u64) -> Result<()> {
     let offset = check(queue, offset)?;
@@ -100,26 +102,54 @@ pub(crate) fn store_journalled(catalog: &Catalog, queue: &Queue) -> Result<()> {
 /// Makes a deletion durable in the log's files, and frees the space if there is enough.
 fn store(catalog: &Catalog, queue: &Queue, offset: Offset) -> Result<()> {
     let log = queue.log();
-    let is_in_tail = offset > log.high_watermark();
-    let mut stored = Ok(());
-    if is_in_tail && log.write_tail().is_err() {
-        // The last records are only in the journal. Deleting the earlier ones makes room for them in their segment.
-        stored = store_once(catalog, queue, log.high_watermark().min(offset));
-    }
-    let stored = stored.and_then(|()| store_once(catalog, queue, offset));
+    let stored = match reaches_segments(log, offset) {
+        true => store_once(catalog, queue, offset, RECLAIM_BYTES),
+        false => store_in_steps(catalog, queue, offset),
+    };
     queue.notify_room();
 
     // Only the space is missing if the deletion is durable.
     if log.deleted_before() >= offset { catalog.unless_disk_full(stored) } else { stored }
 }
 
-fn store_once(catalog: &Catalog, queue: &Queue, offset: Offset) -> Result<()> {
+/// Writes the tail if it has records below `offset`. Returns whether the segments then have all of those.
+fn reaches_segments(log: &Log, offset: Offset) -> bool {
+    offset <= log.high_watermark() || log.write_tail().is_ok()
+}
+
+/// Deletes records that are only in the journal, because they do not fit on the disk.
+///
+/// A log cannot start after the end of its segments, so they must pass through a segment. Each step makes room for the next.
+fn store_in_steps(catalog: &Catalog, queue: &Queue, offset: Offset) -> Result<()> {
+    let log = queue.log();
+    let mut end = log.high_watermark();
+    while end < offset {
+        store_once(catalog, queue, end, STEP_BYTES)?;
+        end = if reaches_segments(log, offset) { offset } else { step_end(log, end).unwrap_or(offset) };
+    }
+    store_once(catalog, queue, offset, STEP_BYTES)
+}
+
+/// Returns the offset after the first [`STEP_BYTES`] of the tail from `start` on, or `None` if it has less.
+fn step_end(log: &Log, start: Offset) -> Option<Offset> {
+    let mut size = 0;
+    for batch in log.cut_tail().batches_from(start) {
+        size += batch.size() as u64;
+        if size >= STEP_BYTES {
+            return Some(batch.next_offset());
+        }
+    }
+    None
+}
+
+/// Stores a deletion, and frees the space if the deleted records take at least `reclaim_bytes`.
+fn store_once(catalog: &Catalog, queue: &Queue, offset: Offset, reclaim_bytes: u64) -> Result<()> {
     let log = queue.log();
     let _permit = Permit::for_records();
     let _reclaiming = queue.reclaiming.lock();
     log.store_deletion(offset)?;
 
-    if deleted_bytes(log) < RECLAIM_BYTES || log.config().cleanup_policy.compact {
+    if deleted_bytes(log) < reclaim_bytes || log.config().cleanup_policy.compact {
         return Ok(());
     }
     let rolled = if should_roll(log)? { log.roll(None).map(drop) } else { Ok(()) };

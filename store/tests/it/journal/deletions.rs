@@ -9,7 +9,7 @@ use kseg_log::repair::Repair;
 use kseg_store::{Durability, Error, ErrorKind, Partition, Record, Result, Store, TopicConfig};
 
 use super::{ROOT, SMALL, has_journal, losses};
-use crate::sweep::{simulated_disk, sweep_copies};
+use crate::sweep::{simulated_disk, sweep, sweep_copies};
 use crate::topics::{builder, eventually, first, memory, offsets, open, simulated};
 
 const EACCES: i32 = 13;
@@ -95,6 +95,41 @@ fn every_reader_and_backup_sees_a_deletion_in_the_tail_at_once() {
             (vec![8, 9], String::new())
         );
     }
+}
+
+#[test]
+fn power_loss_between_the_steps_of_a_deletion_on_a_full_disk_keeps_the_later_records() {
+    sweep(0.., 7, |call| {
+        let disk = Arc::new(simulated_disk());
+        let faulty = Arc::new(Faulty::new(disk.clone()));
+        let store = builder(faulty.clone()).journal_size(1 << 20).open(ROOT).unwrap();
+        let jobs = first(&store, "jobs", TopicConfig::new().set("segment.index.bytes", 1200));
+        let mut transaction = store.transaction();
+        (0..20).for_each(|_| _ = transaction.append(&jobs, Record::new([7; 10_000])).unwrap());
+        transaction.commit().unwrap().wait().unwrap();
+        faulty.report_space(Some(0));
+        jobs.flush_to_segments().unwrap_err();
+
+        disk.cut_at(disk.calls() + call);
+        let starts = if jobs.delete_before(17).is_ok() { 17..=17 } else { 0..=17 };
+        let was_cut = disk.is_off();
+
+        for loss in losses(call).into_iter().chain([Loss::Nothing]) {
+            let case = format!("{loss:?} at call {call}");
+            let recovered = open(Arc::new(disk.after(loss)));
+            let jobs = partition(&recovered, "jobs");
+            assert!(starts.contains(&jobs.start_offset()), "{case}");
+            assert_eq!(offsets(&jobs), Vec::from_iter(jobs.start_offset()..20), "{case}");
+            assert!(recovered.losses().is_empty(), "{case}");
+        }
+        if !was_cut {
+            // Two steps of seven records have each ended with a roll.
+            let files = disk.after(Loss::Nothing);
+            let last = files.names().stat("/data/jobs-0/00000000000000000014.log".as_ref()).unwrap();
+            assert_eq!((jobs.start_offset(), last.is_some()), (17, true));
+        }
+        was_cut
+    });
 }
 
 #[test]
