@@ -5,6 +5,9 @@
 //! If an existing file must grow, it removes spares and retries. Appends fail until the reserve is complete again.
 
 mod backend;
+#[cfg(test)]
+#[cfg(not(loom))]
+mod tests;
 
 use std::cell::Cell;
 use std::collections::BTreeSet;
@@ -29,6 +32,8 @@ const SMALL_BYTES: u64 = 4 << 10;
 const SMALL: usize = 32;
 /// The small spares for each partition: retention writes a producer snapshot and the leader epochs.
 const PER_PARTITION: usize = 2;
+/// The number of spares that the [optional files](is_optional) of a restart leave for deletions and positions.
+const ESSENTIAL: usize = LARGE + 8;
 /// The number of attempts after which a call fails, because another process takes the released space.
 const ATTEMPTS: usize = 8;
 /// The number of spares whose blocks are allocated while a copy of a store opens. Maintenance checks the rest.
@@ -59,6 +64,10 @@ impl Permit {
     /// Works like [`new`](Self::new), and also lets segments grow.
     pub(crate) fn for_records() -> Permit {
         Permit(with_local(&PERMITTED, |permitted| permitted.replace(Use::Records)))
+    }
+
+    fn is_held() -> bool {
+        with_local(&PERMITTED, Cell::get) > Use::Nothing
     }
 
     #[inline]
@@ -104,6 +113,14 @@ struct Spares {
 
 fn size_of_spare(index: usize) -> u64 {
     if index < LARGE { LARGE_BYTES } else { SMALL_BYTES }
+}
+
+/// Returns whether `path` is a file that each restart writes, and that a store can do without.
+///
+/// Without the marker, the next open runs recovery. Without a new manifest, the old one stays. Their spares do not return
+/// while another process takes each freed block, so repeated restarts would use up the reserve.
+fn is_optional(path: &Path) -> bool {
+    path.file_stem().is_some_and(|stem| stem == CleanShutdown::FILE_NAME || stem == own_files::MANIFEST)
 }
 
 /// Returns whether `error` means that the disk or a quota has no blocks or inodes left. A failed sync does not count.
@@ -261,7 +278,7 @@ impl Reserve {
     }
 
     fn is_permitted(&self) -> bool {
-        with_local(&PERMITTED, Cell::get) > Use::Nothing || !self.spares.lock().serving
+        Permit::is_held() || !self.spares.lock().serving
     }
 
     /// Removes from the set the spare that best fits `bytes`, and returns its index.
@@ -272,6 +289,15 @@ impl Reserve {
         Some(index)
     }
 
+    /// Runs `call`, which may need space. While spares are missing, such calls run one at a time.
+    ///
+    /// On XFS, a concurrent call would hold the space that [`make_room`](Self::make_room) has just released.
+    #[inline]
+    fn in_turn<T>(&self, call: impl FnOnce() -> T) -> T {
+        let _turn = (self.short.load(Ordering::Relaxed) != 0).then(|| self.spares.lock());
+        call()
+    }
+
     /// Runs `call`, which needs up to `bytes` for `path`. While the disk is full, removes spares and runs it again.
     fn retry<T>(
         &self,
@@ -279,7 +305,7 @@ impl Reserve {
         bytes: u64,
         mut call: impl FnMut() -> Result<T, IoError>,
     ) -> Result<T, IoError> {
-        match call() {
+        match self.in_turn(&mut call) {
             Err(error) if is_full(&error) && self.is_permitted() => {
                 self.make_room(&mut self.spares.lock(), path, bytes, error, call)
             }
@@ -343,7 +369,7 @@ impl Reserve {
     /// Moves a spare for `bytes` to `path` if `error` shows a full disk, replacing any file there.
     ///
     /// # Errors
-    /// Returns `error` if it has another cause, or if the caller may not use the reserve or it is empty.
+    /// Returns `error` if it has another cause, or if the caller may not use the reserve or it has no spare for `path`.
     fn supply(&self, path: &Path, bytes: u64, error: IoError) -> Result<(), IoError> {
         if !is_full(&error) || !self.is_permitted() {
             return Err(error);
@@ -351,6 +377,10 @@ impl Reserve {
         loop {
             let backend = self.own_backend();
             let (mut spares, names) = (self.spares.lock(), backend.names());
+            if spares.present.len() <= ESSENTIAL && is_optional(path) && !Permit::is_held() {
+                return Err(error);
+            }
+
             let Some(index) = self.take(&mut spares, bytes) else { return Err(error) };
             // Rename under the lock, because a refill would replace the spare.
             let rename = || names.rename(&self.path(index), path);

@@ -48,15 +48,17 @@ impl Backend for ReserveBackend {
 
     fn open(&self, path: &Path, how: OpenHow) -> Result<Arc<dyn RawFile>, IoError> {
         let backend = &self.0.backend;
-        let inner = match backend.open(path, how) {
+        let creates = matches!(how, OpenHow::Create | OpenHow::CreateNew);
+        let open = || backend.open(path, how);
+        let opened = if creates { self.0.in_turn(open) } else { open() };
+        let inner = match opened {
             Ok(file) if how == OpenHow::Read => return Ok(file),
             Err(error) if is_full(&error) => {
-                let creates = matches!(how, OpenHow::Create | OpenHow::CreateNew);
                 if creates && self.inner().stat(path)?.is_none() {
                     self.0.supply(path, 0, error)?;
                     backend.open(path, OpenHow::Write)?
                 } else {
-                    self.0.retry(path, 0, || backend.open(path, how))?
+                    self.0.retry(path, 0, open)?
                 }
             }
             opened => opened?,
@@ -77,7 +79,7 @@ impl Backend for ReserveBackend {
 #[deny(clippy::missing_trait_methods)]
 impl Namespace for ReserveBackend {
     fn write(&self, path: &Path, contents: &[u8], sync: bool) -> Result<(), IoError> {
-        let Err(error) = self.inner().write(path, contents, sync) else { return Ok(()) };
+        let Err(error) = self.0.in_turn(|| self.inner().write(path, contents, sync)) else { return Ok(()) };
         // A copy-on-write file system needs space even to overwrite. An empty spare must not replace the old contents.
         if is_full(&error)
             && self.stat(path)?.is_some_and(|old| old.len > 0 && old.len == contents.len() as u64)
@@ -91,7 +93,7 @@ impl Namespace for ReserveBackend {
 
     fn replace(&self, path: &Path, contents: &[u8]) -> Result<(), IoError> {
         let (names, len) = (self.inner(), contents.len() as u64);
-        let error = match names.replace(path, contents) {
+        let error = match self.0.in_turn(|| names.replace(path, contents)) {
             Err(error) if is_full(&error) => error,
             replaced => return replaced,
         };

@@ -1,0 +1,36 @@
+//! The order of the calls that need space.
+
+use std::sync::{OnceLock, Weak};
+
+use kseg_io_backends::{Moment, Namespace, PowerLoss, Watched};
+
+use super::*;
+
+#[test]
+fn calls_that_need_space_exclude_each_other_only_while_spares_are_missing() {
+    let observed = Arc::new(OnceLock::<Weak<Reserve>>::new());
+    let exclusive = Arc::new(Mutex::new(Vec::new()));
+    let (slot, calls) = (observed.clone(), exclusive.clone());
+    let disk = Arc::new(Watched::new(Arc::new(PowerLoss::new()), move |moment, _, _| {
+        if let (Moment::Before, Some(reserve)) = (moment, slot.get().and_then(Weak::upgrade)) {
+            calls.lock().push(reserve.spares.try_lock().is_none());
+        }
+    }));
+    let dir = Path::new("/data");
+    let reserve = Reserve::find(disk.clone(), disk, dir);
+    observed.set(Arc::downgrade(&reserve)).unwrap();
+    let backend = ReserveBackend(reserve.clone());
+
+    for is_short in [false, true] {
+        reserve.short.store(usize::from(is_short), Ordering::Relaxed);
+
+        backend.create_dir_all(dir).unwrap();
+        backend.open(&dir.join("a"), OpenHow::Create).unwrap();
+        backend.write(&dir.join("a"), b"first", false).unwrap();
+        backend.replace(&dir.join("a"), b"second").unwrap();
+        backend.rename(&dir.join("a"), &dir.join("b")).unwrap();
+        backend.remove(&dir.join("b")).unwrap();
+
+        assert_eq!(std::mem::take(&mut *exclusive.lock()), [is_short; 6]);
+    }
+}
