@@ -10,8 +10,9 @@ use std::sync::{Arc, Mutex};
 
 use futures::executor::block_on;
 use kseg_io_backends::{Backend, Cache, Call, Fault, Faulty, Moment, Watched};
-use kseg_store::{Partition, Record, Result, Store, TopicConfig};
+use kseg_store::{ErrorKind, Partition, Record, Result, Store, TopicConfig};
 
+use crate::limits::passed_in_own_process;
 use crate::real_files;
 use crate::skip::skip;
 use crate::sweep::sweep;
@@ -29,7 +30,14 @@ struct Disk {
 }
 
 impl Disk {
+    /// Returns a new disk in the test's own process. In the shared process, runs that one and returns `None`.
+    ///
+    /// A child that another test starts holds all open files until its `exec`, so a deletion would free no space yet.
     fn mount(kind: &str, mib: u64) -> Option<Arc<Disk>> {
+        if passed_in_own_process() {
+            return None;
+        }
+
         let dir = tempfile::tempdir().unwrap();
         let script = match kind {
             "ext4" => format!(
@@ -84,7 +92,7 @@ impl Disk {
     /// Gives back everything that the other process has taken.
     fn clear(&self) {
         let mut ballast = self.ballast.lock().unwrap();
-        // A child that another test has forked can still have the file open, which would keep its blocks after the removal.
+        // XFS frees the blocks of a removed file in the background.
         if let Some(file) = ballast.take() {
             file.set_len(0).unwrap();
         }
@@ -214,6 +222,79 @@ fn a_store_is_drained_after_another_file_has_filled_the_disk() {
         store.delete_topic("jobs").expect(ending);
         disk.fill();
         store.close().expect(ending);
+    }
+}
+
+#[test]
+fn many_restarts_leave_enough_of_the_reserve_for_a_deletion() {
+    for (disk, crashes) in
+        [false, true].into_iter().flat_map(|crashes| Disk::each().map(move |disk| (disk, crashes)))
+    {
+        let store = disk.open(real_backend());
+        let jobs = first(&store, "jobs", TopicConfig::new());
+        (0..20).for_each(|_| _ = put(&jobs, 100_000).unwrap());
+        append(&first(&store, "lost", TopicConfig::new()), 0);
+        store.close().unwrap();
+        drop((jobs, store));
+
+        // More restarts than the reserve has files.
+        for restart in 0..48 {
+            disk.fill();
+            let faulty = Arc::new(Faulty::new(real_backend()));
+            let store = disk.open(faulty.clone());
+            first(&store, "jobs", TopicConfig::new()).save_position("c", restart % 20).unwrap();
+            store.run_maintenance().unwrap();
+            if crashes {
+                faulty.inject(Fault::on_any().always());
+            }
+            assert_eq!(store.close().is_err(), crashes);
+        }
+
+        fs::remove_dir_all(disk.path("store/lost-0")).unwrap();
+        disk.fill();
+        let store = disk.open(real_backend());
+        assert_eq!(store.topic("lost").unwrap_err().kind(), ErrorKind::Corrupt);
+        let jobs = first(&store, "jobs", TopicConfig::new());
+        assert_eq!((offsets(&jobs), jobs.position("c").unwrap()), (Vec::from_iter(0..20), Some(7)));
+        jobs.delete_before(20).unwrap();
+        assert_eq!(put(&jobs, 100_000).unwrap(), 20);
+    }
+}
+
+#[test]
+fn a_deletion_passes_more_journalled_records_than_the_reserve_holds() {
+    for (disk, restarts) in
+        [false, true].into_iter().flat_map(|restarts| Disk::each().map(move |disk| (disk, restarts)))
+    {
+        let faulty = Arc::new(Faulty::new(real_backend()));
+        let mut store = disk.open(faulty.clone());
+        let mut jobs = first(&store, "jobs", TopicConfig::new());
+        let mut transaction = store.transaction();
+        (0..150).for_each(|_| _ = transaction.append(&jobs, Record::new([7; 10_000])).unwrap());
+        // The records must not reach their segment before the disk is full.
+        for call in [Call::Write, Call::Reserve] {
+            faulty.inject(Fault::on(call).role("log").always().error(Fault::ENOSPC));
+        }
+        transaction.commit().unwrap().wait().unwrap();
+        disk.fill();
+        faulty.clear();
+        if restarts {
+            store.close().unwrap();
+            disk.fill();
+            store = disk.open(real_backend());
+            jobs = first(&store, "jobs", TopicConfig::new());
+        }
+        assert!(store.stats().write_buffer_bytes > MIB);
+
+        jobs.delete_before(140).unwrap();
+        jobs.save_position("c", 140).unwrap();
+        store.close().unwrap();
+
+        disk.fill();
+        let store = disk.open(real_backend());
+        assert_eq!(offsets(&first(&store, "jobs", TopicConfig::new())), Vec::from_iter(140..150));
+        store.delete_topic("jobs").unwrap();
+        store.close().unwrap();
     }
 }
 
@@ -522,6 +603,8 @@ fn a_full_queue_refuses_transactions_until_records_are_deleted() {
             transaction.commit()?.wait()
         };
         (0..20).for_each(|_| _ = enqueue().unwrap());
+        // Deleting records that are only in the journal would free no space.
+        queue.flush_to_segments().unwrap();
         disk.fill();
         // The segment may have preallocated space.
         let error = (0..20).find_map(|_| enqueue().err()).unwrap();

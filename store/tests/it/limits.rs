@@ -1,7 +1,8 @@
-//! Running a test under a process limit.
+//! Running a test in its own process, with or without a limit.
 
+use std::cell::Cell;
 use std::path::Path;
-use std::process::Command;
+use std::process::{Command, Stdio};
 use std::{env, thread};
 
 use crate::scratch::scratch;
@@ -14,12 +15,32 @@ pub(crate) fn with_descriptors(limit: u32, body: impl FnOnce(&Path)) {
     if let Some(dir) = env::var_os(CHILD) {
         return body(dir.as_ref());
     }
+    run_again(&format!("ulimit -n {limit}"));
+}
+
+/// Runs the current test in a child process on the first call, and returns `true`. In that child, returns `false`.
+pub(crate) fn passed_in_own_process() -> bool {
+    thread_local! {
+        static HAS_RUN: Cell<bool> = const { Cell::new(false) };
+    }
+
+    let is_parent = env::var_os(CHILD).is_none();
+    if is_parent && !HAS_RUN.replace(true) {
+        run_again("true");
+    }
+    is_parent
+}
+
+/// Runs the current test in a child process after the shell command `setup`, and checks that it passes.
+fn run_again(setup: &str) {
     let dir = scratch();
     let output = Command::new("sh")
-        .args(["-c", &format!("ulimit -n {limit} && exec \"$@\""), "sh"])
+        .args(["-c", &format!("{setup} && exec \"$@\""), "sh"])
         .arg(env::current_exe().unwrap())
         .args(["--exact", thread::current().name().unwrap()])
         .env(CHILD, dir.path())
+        // A skip is reported there.
+        .stderr(Stdio::inherit())
         .output()
         .unwrap();
     let report = String::from_utf8_lossy(&output.stdout);
