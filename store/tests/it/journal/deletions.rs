@@ -106,8 +106,12 @@ fn power_loss_between_the_steps_of_a_deletion_on_a_full_disk_keeps_the_later_rec
         let jobs = first(&store, "jobs", TopicConfig::new().set("segment.index.bytes", 1200));
         let mut transaction = store.transaction();
         (0..20).for_each(|_| _ = transaction.append(&jobs, Record::new([7; 10_000])).unwrap());
+        // The records must not reach their segment before the disk is full.
+        faulty.inject(Fault::on(Call::Write).role("log").always().error(Fault::ENOSPC));
+        faulty.inject(Fault::on(Call::Reserve).role("log").always().error(Fault::ENOSPC));
         transaction.commit().unwrap().wait().unwrap();
         faulty.report_space(Some(0));
+        faulty.clear();
         jobs.flush_to_segments().unwrap_err();
 
         disk.cut_at(disk.calls() + call);
@@ -123,9 +127,9 @@ fn power_loss_between_the_steps_of_a_deletion_on_a_full_disk_keeps_the_later_rec
             assert!(recovered.losses().is_empty(), "{case}");
         }
         if !was_cut {
-            // Two steps of seven records have each ended with a roll.
+            // The first step takes two batches of six records, and ends with a roll.
             let files = disk.after(Loss::Nothing);
-            let last = files.names().stat("/data/jobs-0/00000000000000000014.log".as_ref()).unwrap();
+            let last = files.names().stat("/data/jobs-0/00000000000000000012.log".as_ref()).unwrap();
             assert_eq!((jobs.start_offset(), last.is_some()), (17, true));
         }
         was_cut
