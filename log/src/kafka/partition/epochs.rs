@@ -10,6 +10,9 @@ use crate::kafka::leader_epoch::{EpochEnd, FileWrite};
 use crate::kafka::partition::background::Deferred;
 use crate::kafka::partition::{Inner, Log};
 
+/// The free disk space from which a store removes deleted records from its epoch checkpoint.
+const TRIM_SPACE_MIN: usize = 1 << 20;
+
 /// # Leader epochs
 impl Log {
     /// Records that leader epoch `epoch` starts at `offset`, and writes the leader epoch checkpoint.
@@ -70,6 +73,17 @@ impl Inner {
             return Err(e);
         }
         Ok(())
+    }
+
+    /// Removes the offsets below `start` from the epochs, and from their file in the background.
+    ///
+    /// On a full disk, a store leaves the file as it is, to save its reserve. Each open trims the epochs again.
+    pub(crate) fn trim_epochs(self: &Arc<Self>, start: Offset, deferred: &mut Deferred) {
+        let has_changed = self.epochs.write().truncate_from_start(start).write == FileWrite::Background;
+        let saves_space = || self.policy().is_embedded && self.check_space(TRIM_SPACE_MIN).is_err();
+        if has_changed && !saves_space() {
+            self.write_epochs_later(deferred);
+        }
     }
 
     /// Writes the epoch checkpoint in the background. Use this only for removals: the file may have stale

@@ -6,7 +6,6 @@ use kseg_format::Offset;
 use tracing::{info, warn};
 
 use crate::error::{Error, Result};
-use crate::kafka::leader_epoch::FileWrite;
 use crate::kafka::partition::background::Deferred;
 use crate::kafka::partition::marks::Mark;
 use crate::kafka::partition::observer::Observer;
@@ -160,9 +159,7 @@ impl Inner {
             marks.recovery_point = marks.recovery_point.max(offset);
         }
         info!(dir = %self.dir.display(), offset = offset.get(), "log start offset raised");
-        if self.epochs.write().truncate_from_start(offset).write == FileWrite::Background {
-            self.write_epochs_later(deferred);
-        }
+        self.trim_epochs(offset, deferred);
         writer.producers.log_start_moved(offset);
         self.refresh_first_unstable(writer);
         Ok(true)

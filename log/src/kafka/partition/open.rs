@@ -539,10 +539,8 @@ impl Loading<'_> {
         if !keeps_epoch && log.epochs.write().truncate_from_end(log_end).write == FileWrite::Background {
             log.write_epochs_later(deferred);
         }
-        if !log.is_tiered()
-            && log.epochs.write().truncate_from_start(self.log_start).write == FileWrite::Background
-        {
-            log.write_epochs_later(deferred);
+        if !log.is_tiered() {
+            log.trim_epochs(self.log_start, deferred);
         }
         {
             let mut marks = log.marks.write();
