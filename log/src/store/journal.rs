@@ -42,7 +42,7 @@ use crate::error::class::ErrorClass;
 use crate::error::{Error, Result};
 use crate::kafka::dir_shared::DirShared;
 use crate::kafka::partition::Inner;
-use crate::kafka::partition::membership::DirJournal;
+use crate::kafka::partition::membership::{DirJournal, Ticket};
 use crate::kafka::partition::tail::Combine;
 use crate::runtime::background_error::BackgroundErrors;
 use crate::runtime::scheduler::Scheduler;
@@ -235,6 +235,22 @@ impl DirJournal for SharedJournal {
         match self.commit_entry(&release, EntryKind::Plain, || ()) {
             Err(error) if ErrorClass::of(&error) == ErrorClass::DiskFull => Ok(false),
             committed => committed.map(|()| true),
+        }
+    }
+
+    fn delete_alone(self: Arc<Self>, log: &Arc<Inner>, ticket: Ticket, offset: Offset) -> Result<()> {
+        // A replayed journal takes no entries.
+        if self.created().is_none() {
+            return Ok(());
+        }
+
+        let deliver = || {
+            self.between_commits(|| log.hide_before(offset));
+            self.touch(log);
+        };
+        match self.commit_entry(&Chunk::deletion(ticket.key, offset), EntryKind::Plain, deliver) {
+            Err(error) if ErrorClass::of(&error) == ErrorClass::DiskFull => log.check_usable(),
+            committed => committed,
         }
     }
 

@@ -137,6 +137,10 @@ pub trait StoreLog {
     /// Fails unless the records below `offset` may be deleted. Does no I/O.
     fn check_deletion(&self, offset: Offset) -> Result<()>;
 
+    /// Commits a checked deletion of records in the tail to the journal, if that has room. [`deleted_before`](Self::deleted_before)
+    /// shows whether it had.
+    fn journal_deletion(&self, offset: Offset) -> Result<()>;
+
     /// Makes a checked deletion durable without the journal, and raises the log start offset.
     fn store_deletion(&self, offset: Offset) -> Result<()>;
 
@@ -274,6 +278,10 @@ impl StoreLog for Log {
 
     fn check_deletion(&self, offset: Offset) -> Result<()> {
         self.inner.check_deletion(offset)
+    }
+
+    fn journal_deletion(&self, offset: Offset) -> Result<()> {
+        self.inner.journal_deletion(offset)
     }
 
     fn store_deletion(&self, offset: Offset) -> Result<()> {

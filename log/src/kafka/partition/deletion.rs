@@ -5,7 +5,7 @@
 //! retention remove their segments.
 //!
 //! A deletion is also stored by maintenance, or when it can free 1 MiB. On a full disk, one outside a transaction is stored
-//! directly.
+//! directly, unless its records are still in the tail. It then gets its own entry in the journal.
 
 use std::sync::{Arc, Weak};
 
@@ -14,6 +14,7 @@ use kseg_segment::{BatchPlace, Segment};
 
 use crate::error::Result;
 use crate::error::class::ErrorClass;
+use crate::kafka::partition::membership::Admission;
 use crate::kafka::partition::segment_list::Segments;
 use crate::kafka::partition::{Inner, Log};
 use crate::sync::Mutex;
@@ -92,6 +93,26 @@ impl Inner {
     pub(crate) fn journalled_deletion(&self) -> Option<Offset> {
         let offset = self.marks().deleted_before;
         (offset > Offset::ZERO && Some(offset) > self.start_file.offset()).then_some(offset)
+    }
+
+    /// Commits the deletion of journalled records to the journal, if that has room. Unlike a commit of batches, it needs
+    /// neither free disk space nor a writable segment.
+    pub(crate) fn journal_deletion(self: &Arc<Self>, offset: Offset) -> Result<()> {
+        let gate = self.journal.gate.lock();
+        self.check_usable()?;
+        let (Some(journal), Admission::Granted(ticket)) = (gate.journal.clone(), gate.admission) else {
+            return Ok(());
+        };
+        if offset <= self.marks().deleted_before || offset > self.journal.end() {
+            return Ok(());
+        }
+
+        journal.delete_alone(self, ticket, offset)?;
+        drop(gate);
+
+        self.wake_readers();
+        self.locate_start_or_report();
+        Ok(())
     }
 
     /// Makes the deletion of the committed records below `offset` durable in the log's own files.

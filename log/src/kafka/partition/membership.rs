@@ -19,6 +19,9 @@ pub(crate) trait DirJournal: fmt::Debug + Send + Sync {
     /// Flushes only `log`, and commits an entry that voids its chunks. Returns `false` if that is not possible.
     fn release_alone(self: Arc<Self>, log: &Inner) -> Result<bool>;
 
+    /// Commits an entry that only deletes the records of `log` below `offset`. Does nothing if the entry does not fit.
+    fn delete_alone(self: Arc<Self>, log: &Arc<Inner>, ticket: Ticket, offset: Offset) -> Result<()>;
+
     /// Puts replayed batches into a log's tail. The old journal must be kept until they are flushed.
     fn restore_to_tail(&self, log: &Arc<Inner>, offsets: Range<Offset>, bytes: &[u8], how: Combine);
 

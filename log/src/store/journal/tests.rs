@@ -1,5 +1,6 @@
 //! Checkpoints, stalled logs and the manifest's claim.
 
+use kseg_format::Offset;
 use kseg_io_backends::{Backend, Call, Fault, Loss};
 
 use super::claim::After;
@@ -55,6 +56,18 @@ fn an_idle_journal_waits_longer_to_compress_and_after_a_checkpoint() {
 
     fixture.commit(0, 10_000);
     assert_eq!(seconds_until_checkpoint(), 50);
+}
+
+#[test]
+fn a_journal_that_is_never_idle_has_a_checkpoint_after_50_seconds() {
+    let fixture = Fixture::new(1, &[]);
+    let is_empty_after_commit = |_: &u32| {
+        fixture.commit(0, 10);
+        fixture.timer.advance(1000);
+        fixture.dir.journal_bytes() == 0
+    };
+
+    assert_eq!((1..100).find(is_empty_after_commit), Some(50));
 }
 
 #[test]
@@ -114,6 +127,25 @@ fn a_stalled_log_is_reported_and_tried_until_it_works() {
     fixture.faulty.clear();
     fixture.timer.advance(2000);
     assert_eq!((fixture.ends(1), fixture.dir.journal_bytes()), ([1, 1, 1], 0));
+}
+
+#[test]
+fn a_stalled_log_commits_a_deletion_that_a_later_checkpoint_stores() {
+    let fixture = stalling();
+    let log = &fixture.logs[1];
+    let end = Offset::new(1);
+    fixture.faulty.report_space(Some(0));
+    fixture.timer.advance(2000);
+
+    log.journal_deletion(end).unwrap();
+
+    assert_eq!((log.readable_start(), log.sizes().readable, log.log_start_offset()), (end, 0, Offset::ZERO));
+    assert_eq!(fixture.restart(Loss::Everything, |_| {}).logs[1].log_start_offset(), end);
+
+    fixture.faulty.clear();
+    fixture.faulty.report_space(None);
+    fixture.timer.advance(2000);
+    assert_eq!((log.log_start_offset(), fixture.dir.journal_bytes()), (end, 0));
 }
 
 #[test]
