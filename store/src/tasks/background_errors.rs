@@ -5,9 +5,9 @@ use std::path::{Path, PathBuf};
 
 use kseg_log::BackgroundError;
 
-use crate::Error;
 use crate::error::kind_of_class;
 use crate::sync::Mutex;
+use crate::{Error, ErrorKind};
 
 const MAX_ERRORS: usize = 100;
 
@@ -17,6 +17,8 @@ pub(crate) struct BackgroundErrors(Mutex<State>);
 struct State {
     errors: Vec<Error>,
     omitted: u64,
+    /// Whether one of the omitted errors has another cause than a full disk.
+    omits_other_cause: bool,
     /// The message of the last error, even if it has been taken.
     last: Option<String>,
     /// The last error polled from each log or directory.
@@ -51,7 +53,9 @@ impl BackgroundErrors {
         let mut state = self.0.lock();
         let omitted = std::mem::take(&mut state.omitted);
         if omitted > 0 {
-            state.errors.push(Error::storage(format!("{omitted} more background errors omitted")));
+            let has_other_cause = std::mem::take(&mut state.omits_other_cause);
+            let kind = if has_other_cause { ErrorKind::Other } else { ErrorKind::DiskFull };
+            state.errors.push(Error::with_kind(kind, format!("{omitted} more background errors omitted")));
         }
         std::mem::take(&mut state.errors)
     }
@@ -62,9 +66,29 @@ impl State {
         let message = error.to_string();
         if self.errors.len() == MAX_ERRORS {
             self.omitted += 1;
+            self.omits_other_cause |= !error.is_disk_full();
         } else if self.errors.iter().all(|known| known.to_string() != message) {
             self.errors.push(error);
         }
         self.last = Some(message);
+    }
+}
+
+#[cfg(test)]
+#[cfg(not(loom))]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn omitted_errors_count_as_a_full_disk_only_if_all_of_them_do() {
+        let errors = BackgroundErrors::new();
+        for kind in [ErrorKind::Other, ErrorKind::DiskFull] {
+            (0..MAX_ERRORS).for_each(|number| errors.push(Error::with_kind(ErrorKind::DiskFull, number)));
+            errors.push(Error::with_kind(kind, "first omitted"));
+            errors.push(Error::with_kind(ErrorKind::DiskFull, "second omitted"));
+
+            let summary = errors.take().pop().unwrap();
+            assert_eq!((summary.kind(), &*summary.to_string()), (kind, "2 more background errors omitted"));
+        }
     }
 }
