@@ -34,6 +34,8 @@ const SMALL: usize = 32;
 const PER_PARTITION: usize = 2;
 /// The number of spares that the [optional files](is_optional) of a restart leave for deletions and positions.
 const ESSENTIAL: usize = LARGE + 8;
+/// The number of small spares that are never released as free space. The deletion of a topic needs them as files.
+const KEPT: usize = 4;
 /// The number of attempts after which a call fails, because another process takes the released space.
 const ATTEMPTS: usize = 8;
 /// The number of spares whose blocks are allocated while a copy of a store opens. Maintenance checks the rest.
@@ -226,6 +228,21 @@ impl Reserve {
         if self.short.load(Ordering::Relaxed) == 0 { Ok(()) } else { self.fill(&mut self.spares.lock()) }
     }
 
+    /// Fails unless half of the reserve remains after `bytes` of records are written in `folder`.
+    ///
+    /// Records can keep their space, and the store needs the rest to roll, to open and to delete other records.
+    pub(crate) fn check_loan(&self, folder: &Path, bytes: u64) -> Result<(), IoError> {
+        let spares = self.spares.lock();
+        let complete: u64 = (0..spares.target).map(size_of_spare).sum();
+        let present: u64 = spares.present.iter().copied().map(size_of_spare).sum();
+        let free = self.own_backend().names().available_space(&self.dir).unwrap_or(u64::MAX);
+
+        if free.saturating_add(present) < bytes + complete / 2 {
+            return Err(IoError::new("write", folder, ErrorKind::StorageFull.into()));
+        }
+        Ok(())
+    }
+
     #[cold]
     fn fill(&self, spares: &mut Spares) -> Result<(), IoError> {
         let backend = self.own_backend();
@@ -336,7 +353,7 @@ impl Reserve {
         while attempts > 0 {
             let available = match spares.present.range(..LARGE).count() {
                 large if is_rewrite => large.saturating_sub(LARGE / 2) as u64 * LARGE_BYTES,
-                _ => spares.present.iter().map(|&index| size_of_spare(index)).sum(),
+                _ => spares.present.iter().rev().skip(KEPT).map(|&index| size_of_spare(index)).sum(),
             };
             let mut missing = if is_accumulating { available.clamp(1, LARGE_BYTES) } else { needed };
             if missing > available {

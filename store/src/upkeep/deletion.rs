@@ -17,8 +17,10 @@ use crate::{Error, Result};
 
 /// The size of the deleted records from which `delete_before` frees their space. A roll costs several syncs.
 pub(crate) const RECLAIM_BYTES: u64 = 1 << 20;
-/// The size of the steps in which a tail is deleted on a full disk. The reserve holds two of them and a roll.
+/// The size of the steps in which a tail is deleted on a full disk. Each borrows its space from the reserve.
 const STEP_BYTES: u64 = 64 << 10;
+/// The size of the deleted records from which a step returns their space. The files of a roll take almost as much.
+const STEP_RECLAIM_BYTES: u64 = 16 << 10;
 
 pub(crate) fn delete_before(catalog: &Catalog, queue: &Arc<Queue>, offset: u64) -> Result<()> {
     let offset = check(queue, offset)?;
@@ -99,12 +101,12 @@ pub(crate) fn store_journalled(catalog: &Catalog, queue: &Queue) -> Result<()> {
     if offset <= queue.log().log_start_offset() { Ok(()) } else { store(catalog, queue, offset) }
 }
 
-/// Makes a deletion durable in the log's files, and frees the space if there is enough.
+/// Makes a deletion durable, in the log's files if its records fit there, and frees the space if there is enough.
 fn store(catalog: &Catalog, queue: &Queue, offset: Offset) -> Result<()> {
     let log = queue.log();
     let stored = match reaches_segments(log, offset) {
         true => store_once(catalog, queue, offset, RECLAIM_BYTES),
-        false => store_in_steps(catalog, queue, offset),
+        false => delete_in_tail(catalog, queue, offset),
     };
     queue.notify_room();
 
@@ -118,28 +120,42 @@ fn reaches_segments(log: &Log, offset: Offset) -> bool {
 }
 
 /// Deletes records that are only in the journal, because they do not fit on the disk.
-///
-/// A log cannot start after the end of its segments, so they must pass through a segment. Each step makes room for the next.
-fn store_in_steps(catalog: &Catalog, queue: &Queue, offset: Offset) -> Result<()> {
+fn delete_in_tail(catalog: &Catalog, queue: &Queue, offset: Offset) -> Result<()> {
     let log = queue.log();
-    let mut end = log.high_watermark();
-    while end < offset {
-        store_once(catalog, queue, end, STEP_BYTES)?;
-        end = if reaches_segments(log, offset) { offset } else { step_end(log, end).unwrap_or(offset) };
+    log.journal_deletion(offset)?;
+
+    // Deleting the earlier records can make room for the tail.
+    let written = log.high_watermark().min(offset);
+    if written > log.log_start_offset() {
+        store_once(catalog, queue, written, RECLAIM_BYTES)?;
     }
-    store_once(catalog, queue, offset, STEP_BYTES)
+
+    // Without the journal, the records must pass through a segment, because a log cannot start after its segments.
+    while !reaches_segments(log, offset) {
+        if log.deleted_before() >= offset {
+            return Ok(());
+        }
+        let (end, size) = next_step(log, offset);
+        catalog.reserve.check_loan(log.dir(), size).map_err(Error::storage)?;
+        store_once(catalog, queue, end, STEP_RECLAIM_BYTES)?;
+    }
+    store_once(catalog, queue, offset, RECLAIM_BYTES)
 }
 
-/// Returns the offset after the first [`STEP_BYTES`] of the tail from `start` on, or `None` if it has less.
-fn step_end(log: &Log, start: Offset) -> Option<Offset> {
+/// Returns the offset up to which the next step deletes the tail, and the size of the batches that it must write.
+fn next_step(log: &Log, offset: Offset) -> (Offset, u64) {
+    let mut end = offset;
     let mut size = 0;
-    for batch in log.cut_tail().batches_from(start) {
-        size += batch.size() as u64;
-        if size >= STEP_BYTES {
-            return Some(batch.next_offset());
+    for batch in log.cut_tail().batches_from(log.high_watermark()) {
+        // A batch with later records gets its own step, because it keeps its segment.
+        let joins = size + batch.size() as u64 <= STEP_BYTES && batch.next_offset() <= offset;
+        if size > 0 && !joins {
+            break;
         }
+        end = batch.next_offset().min(offset);
+        size += batch.size() as u64;
     }
-    None
+    (end, size)
 }
 
 /// Stores a deletion, and frees the space if the deleted records take at least `reclaim_bytes`.

@@ -147,6 +147,13 @@ fn put(partition: &Partition, bytes: usize) -> Result<u64> {
     partition.append(Record::new(vec![b'x'; bytes]))?.wait()
 }
 
+/// Keeps records out of their segments, so that no checkpoint can come before the disk is full.
+pub(crate) fn keep_in_journal(faulty: &Faulty) {
+    for call in [Call::Write, Call::Reserve] {
+        faulty.inject(Fault::on(call).role("log").always().error(Fault::ENOSPC));
+    }
+}
+
 /// Appends until even a small record is refused.
 fn fill_with_records(partition: &Partition) {
     for size in [256 << 10, 4096, 500] {
@@ -242,7 +249,10 @@ fn many_restarts_leave_enough_of_the_reserve_for_a_deletion() {
             disk.fill();
             let faulty = Arc::new(Faulty::new(real_backend()));
             let store = disk.open(faulty.clone());
-            first(&store, "jobs", TopicConfig::new()).save_position("c", restart % 20).unwrap();
+            let jobs = first(&store, "jobs", TopicConfig::new());
+            jobs.save_position("c", restart % 20).unwrap();
+            // Too little to free space.
+            jobs.delete_before(restart / 6).unwrap();
             store.run_maintenance().unwrap();
             if crashes {
                 faulty.inject(Fault::on_any().always());
@@ -255,7 +265,7 @@ fn many_restarts_leave_enough_of_the_reserve_for_a_deletion() {
         let store = disk.open(real_backend());
         assert_eq!(store.topic("lost").unwrap_err().kind(), ErrorKind::Corrupt);
         let jobs = first(&store, "jobs", TopicConfig::new());
-        assert_eq!((offsets(&jobs), jobs.position("c").unwrap()), (Vec::from_iter(0..20), Some(7)));
+        assert_eq!((offsets(&jobs), jobs.position("c").unwrap()), (Vec::from_iter(7..20), Some(7)));
         jobs.delete_before(20).unwrap();
         assert_eq!(put(&jobs, 100_000).unwrap(), 20);
     }
@@ -270,11 +280,8 @@ fn a_deletion_passes_more_journalled_records_than_the_reserve_holds() {
         let mut store = disk.open(faulty.clone());
         let mut jobs = first(&store, "jobs", TopicConfig::new());
         let mut transaction = store.transaction();
-        (0..150).for_each(|_| _ = transaction.append(&jobs, Record::new([7; 10_000])).unwrap());
-        // The records must not reach their segment before the disk is full.
-        for call in [Call::Write, Call::Reserve] {
-            faulty.inject(Fault::on(call).role("log").always().error(Fault::ENOSPC));
-        }
+        (0..150).for_each(|_| transaction.append(&jobs, Record::new([7; 10_000])).unwrap());
+        keep_in_journal(&faulty);
         transaction.commit().unwrap().wait().unwrap();
         disk.fill();
         faulty.clear();
@@ -295,6 +302,65 @@ fn a_deletion_passes_more_journalled_records_than_the_reserve_holds() {
         assert_eq!(offsets(&first(&store, "jobs", TopicConfig::new())), Vec::from_iter(140..150));
         store.delete_topic("jobs").unwrap();
         store.close().unwrap();
+    }
+}
+
+#[test]
+fn journalled_records_of_many_partitions_are_deleted_without_the_reserve() {
+    for disk in Disk::each() {
+        let faulty = Arc::new(Faulty::new(real_backend()));
+        let store = disk.open(faulty.clone());
+        let partitions = store.topic_with("t", TopicConfig::new().partitions(30)).unwrap().partitions();
+        // The journal keeps the blocks that these commits have used.
+        (0..100).for_each(|_| _ = put(&first(&store, "earlier", TopicConfig::new()), 40_000).unwrap());
+        store.flush_to_segments().unwrap();
+        keep_in_journal(&faulty);
+        let mut transaction = store.transaction();
+        for partition in &partitions {
+            (0..30).for_each(|_| transaction.append(partition, Record::new([7; 1000])).unwrap());
+        }
+        transaction.commit().unwrap().wait().unwrap();
+        disk.fill();
+        faulty.clear();
+
+        partitions.iter().for_each(|partition| partition.delete_before(28).unwrap());
+        store.close().unwrap();
+
+        disk.fill();
+        let store = disk.open(real_backend());
+        let partitions = store.topic("t").unwrap().partitions();
+        assert_eq!(Vec::from_iter(partitions.iter().map(offsets)), [[28, 29]; 30]);
+        store.delete_topic("earlier").unwrap();
+        assert_eq!(put(&partitions[0], 10).unwrap(), 30);
+    }
+}
+
+#[test]
+fn a_deletion_that_cannot_free_space_leaves_enough_for_one_that_can() {
+    for disk in Disk::each() {
+        let faulty = Arc::new(Faulty::new(real_backend()));
+        let store = disk.open(faulty.clone());
+        let big = first(&store, "big", TopicConfig::new());
+        (0..8).for_each(|_| _ = put(&big, 500_000).unwrap());
+        let table = first(&store, "table", TopicConfig::new().compacted(true).retention(DAY));
+        keep_in_journal(&faulty);
+        let mut transaction = store.transaction();
+        (0..150).for_each(|_| transaction.append(&table, Record::new([7; 10_000]).key("key")).unwrap());
+        transaction.commit().unwrap().wait().unwrap();
+        store.close().unwrap();
+
+        disk.fill();
+        let store = disk.open(real_backend());
+        let refused = first(&store, "table", TopicConfig::new()).delete_before(149).unwrap_err();
+        assert_eq!(refused.kind(), ErrorKind::DiskFull);
+        store.close().unwrap();
+
+        disk.fill();
+        let store = disk.open(real_backend());
+        first(&store, "big", TopicConfig::new()).delete_before(8).unwrap();
+        let table = first(&store, "table", TopicConfig::new());
+        table.delete_before(149).unwrap();
+        assert_eq!(offsets(&table), [149]);
     }
 }
 
@@ -370,10 +436,7 @@ fn records_that_wait_in_the_journal_are_read_and_deleted_on_a_full_disk() {
         (0..4).for_each(|_| _ = put(&partitions[0], 500_000).unwrap());
         // The second run closes the idle segment, which releases its preallocated space.
         (0..2).for_each(|_| store.run_maintenance().unwrap());
-        // No checkpoint may come before the disk is full.
-        for call in [Call::Write, Call::Reserve] {
-            faulty.inject(Fault::on(call).role("log").always().error(Fault::ENOSPC));
-        }
+        keep_in_journal(&faulty);
         let acks =
             partitions.iter().flat_map(|one| (0..4).map(|_| one.append(Record::new([7; 9000])).unwrap()));
         Vec::from_iter(acks).into_iter().for_each(|ack| _ = ack.wait().unwrap());

@@ -9,6 +9,7 @@ use kseg_log::repair::Repair;
 use kseg_store::{Durability, Error, ErrorKind, Partition, Record, Result, Store, TopicConfig};
 
 use super::{ROOT, SMALL, has_journal, losses};
+use crate::disk_full::keep_in_journal;
 use crate::sweep::{simulated_disk, sweep, sweep_copies};
 use crate::topics::{builder, eventually, first, memory, offsets, open, simulated};
 
@@ -98,21 +99,22 @@ fn every_reader_and_backup_sees_a_deletion_in_the_tail_at_once() {
 }
 
 #[test]
-fn power_loss_between_the_steps_of_a_deletion_on_a_full_disk_keeps_the_later_records() {
+fn power_loss_between_the_steps_of_a_deletion_keeps_the_later_records() {
     sweep(0.., 7, |call| {
         let disk = Arc::new(simulated_disk());
         let faulty = Arc::new(Faulty::new(disk.clone()));
         let store = builder(faulty.clone()).journal_size(1 << 20).open(ROOT).unwrap();
         let jobs = first(&store, "jobs", TopicConfig::new().set("segment.index.bytes", 1200));
         let mut transaction = store.transaction();
-        (0..20).for_each(|_| _ = transaction.append(&jobs, Record::new([7; 10_000])).unwrap());
-        // The records must not reach their segment before the disk is full.
-        faulty.inject(Fault::on(Call::Write).role("log").always().error(Fault::ENOSPC));
-        faulty.inject(Fault::on(Call::Reserve).role("log").always().error(Fault::ENOSPC));
+        (0..20).for_each(|_| transaction.append(&jobs, Record::new([7; 10_000])).unwrap());
+        keep_in_journal(&faulty);
         transaction.commit().unwrap().wait().unwrap();
         faulty.report_space(Some(0));
+        // After a restart, the journal takes no deletion.
+        store.close().unwrap();
         faulty.clear();
-        jobs.flush_to_segments().unwrap_err();
+        let store = open(faulty.clone());
+        let jobs = partition(&store, "jobs");
 
         disk.cut_at(disk.calls() + call);
         let starts = if jobs.delete_before(17).is_ok() { 17..=17 } else { 0..=17 };
@@ -127,7 +129,7 @@ fn power_loss_between_the_steps_of_a_deletion_on_a_full_disk_keeps_the_later_rec
             assert!(recovered.losses().is_empty(), "{case}");
         }
         if !was_cut {
-            // The first step takes two batches of six records, and ends with a roll.
+            // The first two steps take a batch of six records each, and end with a roll.
             let files = disk.after(Loss::Nothing);
             let last = files.names().stat("/data/jobs-0/00000000000000000012.log".as_ref()).unwrap();
             assert_eq!((jobs.start_offset(), last.is_some()), (17, true));
