@@ -77,10 +77,15 @@ impl Inner {
 
     /// Removes the offsets below `start` from the epochs, and from their file in the background.
     ///
-    /// On a full disk, a store leaves the file as it is, to save its reserve. Each open trims the epochs again.
+    /// On a full disk, a store saves its reserve and leaves the file as it is, if the start file shows the deletion. Each
+    /// open trims the epochs again.
     pub(crate) fn trim_epochs(self: &Arc<Self>, start: Offset, deferred: &mut Deferred) {
         let has_changed = self.epochs.write().truncate_from_start(start).write == FileWrite::Background;
-        let saves_space = || self.policy().is_embedded && self.check_space(TRIM_SPACE_MIN).is_err();
+        let saves_space = || {
+            self.policy().is_embedded
+                && self.start_file.offset() >= Some(start)
+                && self.check_space(TRIM_SPACE_MIN).is_err()
+        };
         if has_changed && !saves_space() {
             self.write_epochs_later(deferred);
         }
