@@ -283,6 +283,18 @@ fn the_free_space_is_checked_after_each_mebibyte() {
 }
 
 #[test]
+fn a_lack_of_space_rolls_a_segment_only_from_four_mebibytes() {
+    let fixture = Fixture::new();
+    let queue = &fixture.queues[0];
+    fixture.faulty.report_space(Some(500_000));
+
+    (0..60).for_each(|_| _ = append(queue, 100_000).wait().unwrap());
+
+    // The fifth check is the first that finds more than 4 MiB.
+    assert_eq!(queue.log().active_base_offset().unwrap().get(), 52);
+}
+
+#[test]
 fn a_failed_commit_degrades_its_partition_until_one_succeeds() {
     let fixture = Fixture::new();
     let queue = &fixture.queues[0];
