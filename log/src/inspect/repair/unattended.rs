@@ -13,6 +13,7 @@ mod rewrite;
 mod segment;
 
 use std::io::ErrorKind;
+use std::ops::Range;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
@@ -120,9 +121,11 @@ fn plan_deleted(dir: &LogDir, backend: &dyn Backend, partition: &TopicPartition)
     let files = Files::list(backend, &folder)?;
     let bases = files.offsets(FileKind::Log);
     let mut draft = Draft::default();
+    // If all records are deleted, a gap across their end means that the last base offset was raised.
+    let is_loss = |gap: Range<Offset>| claimed.end == start && gap.start < start && gap.end > start;
 
     for (index, &base) in bases.iter().enumerate().filter(|(_, base)| **base < start && !files.has_swap) {
-        let plan = SegmentPlan::new(&files, base, bases.get(index + 1).copied(), claimed.end, &|_| false)?;
+        let plan = SegmentPlan::new(&files, base, bases.get(index + 1).copied(), claimed.end, &is_loss)?;
         let is_deleted = |damage: &&Damage| damage.offsets.start < start && damage.offsets.end <= start;
         let deleted: Vec<_> = plan.damage.iter().take_while(is_deleted).collect();
         let Some(last) = deleted.last().filter(|_| plan.refusal.is_none()) else { continue };

@@ -185,6 +185,27 @@ fn a_first_segment_that_the_manifest_never_claimed_is_reported() {
 }
 
 #[test]
+fn a_raised_base_offset_does_not_bring_a_deleted_record_back() {
+    let closed = closed_store(TopicConfig::new(), |store| first(store, "jobs").delete_before(40).unwrap());
+    let crashed = killed(&closed);
+    let _running = open(&crashed);
+
+    for (state, base) in [("closed", &closed), ("crashed", &crashed)] {
+        for (offset, self_repair) in
+            [41_u64, 1 << 25, 1 << 40].into_iter().flat_map(|at| [(at, false), (at, true)])
+        {
+            let case = format!("{state}, base offset {offset}, self_repair {self_repair}");
+            let disk = killed(base);
+            edit(&*disk, FIRST_SEGMENT, 39, |bytes| bytes[..8].copy_from_slice(&offset.to_be_bytes()));
+
+            let store = builder(disk).self_repair(self_repair).open(ROOT).expect(&case);
+            let jobs = first(&store, "jobs");
+            assert_eq!((append(&jobs, 1), offsets(&jobs)), (40, vec![40]), "{case}");
+        }
+    }
+}
+
+#[test]
 fn late_leader_epochs_do_not_turn_a_lost_segment_into_a_deletion() {
     let disk = closed_store(rolling(), |_| {});
     let lost = remove_segment(&disk, 0);

@@ -34,7 +34,15 @@ impl Loading<'_> {
         let segments = log.segments();
         let (Some(last), true) = (segments.active(), self.clean) else { return Ok(()) };
         let expected = Some(self.recovery_point).filter(|&point| point > Offset::ZERO);
-        if !last.is_as_left(expected).map_err(|e| log.wrap(e))? {
+        let mut is_intact = last.is_as_left(expected).map_err(|e| log.wrap(e))?;
+
+        // A store's manifest shows a raised last offset, unless all records are deleted. Recovery then finds the gap.
+        if is_intact && log.policy().is_embedded && expected == Some(self.log_start) {
+            is_intact = last.next_offset().map_err(|e| log.wrap(e))? <= self.log_start;
+            self.report.left_at = expected.filter(|_| !is_intact);
+        }
+
+        if !is_intact {
             self.clean = false;
             self.unflushed = last.base_offset();
         }
