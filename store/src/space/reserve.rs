@@ -252,21 +252,54 @@ impl Reserve {
         let count = spares.target.saturating_sub(spares.present.len());
         let missing: Vec<_> =
             (0..spares.target).rev().filter(|index| !spares.present.contains(index)).take(count).collect();
-        let filled = missing.into_iter().try_for_each(|index| {
+        let prepared = self.prepare_large(&missing);
+
+        let mut filled = Ok(());
+        for index in missing {
             let path = self.path(index);
-            let created = match self.allocate(index, OpenHow::CreateNew) {
-                Err(error) if error.kind() == ErrorKind::AlreadyExists => {
-                    names.remove(&path).and_then(|_| self.allocate(index, OpenHow::CreateNew))
-                }
-                created => created,
+            let created = if prepared.contains(&index) {
+                self.allocate(index, OpenHow::Create)
+            } else if filled.is_ok() {
+                self.create(index)
+            } else {
+                continue;
             };
-            created.inspect_err(|_| drop(names.remove(&path)))?;
-            spares.present.insert(index);
-            Ok(())
-        });
+            match created {
+                Ok(()) => drop(spares.present.insert(index)),
+                Err(_) => drop(names.remove(&path)),
+            }
+            filled = filled.and(created);
+        }
+
         spares.is_contended &= filled.is_err();
         self.short.store(usize::from(filled.is_err()), Ordering::Relaxed);
         filled
+    }
+
+    /// Creates empty files for as many of the `missing` large spares as fit on a disk that was full. Returns their indexes.
+    ///
+    /// XFS creates no file in its last 190 KiB, but it allocates them to an existing one.
+    fn prepare_large(&self, missing: &[usize]) -> Vec<usize> {
+        if self.short.load(Ordering::Relaxed) == 0 {
+            return Vec::new();
+        }
+
+        let backend = self.own_backend();
+        let fitting = backend.names().available_space(&self.dir).unwrap_or(0) / LARGE_BYTES;
+        let large =
+            missing.iter().copied().filter(|&index| index < LARGE).take(fitting.min(LARGE as u64) as usize);
+        large.take_while(|&index| backend.open(&self.path(index), OpenHow::CreateNew).is_ok()).collect()
+    }
+
+    /// Creates a spare, in place of any file with its name.
+    fn create(&self, index: usize) -> Result<(), IoError> {
+        match self.allocate(index, OpenHow::CreateNew) {
+            Err(error) if error.kind() == ErrorKind::AlreadyExists => {
+                self.own_backend().names().remove(&self.path(index))?;
+                self.allocate(index, OpenHow::CreateNew)
+            }
+            created => created,
+        }
     }
 
     fn allocate(&self, index: usize, how: OpenHow) -> Result<(), IoError> {

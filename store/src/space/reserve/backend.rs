@@ -124,7 +124,8 @@ impl Namespace for ReserveBackend {
 
     fn lock(&self, path: &Path) -> Result<Box<dyn Held>, IoError> {
         // Moving a spare here could replace a file that another process has just locked.
-        self.0.retry(path, 0, || self.inner().lock(path))
+        let held = self.0.retry(path, 0, || self.inner().lock(path))?;
+        Ok(Box::new(DirLock { reserve: self.0.clone(), _held: held }))
     }
 
     fn remove(&self, path: &Path) -> Result<bool, IoError> {
@@ -186,6 +187,22 @@ impl Namespace for ReserveBackend {
 
     fn available_space(&self, path: &Path) -> Option<u64> {
         self.0.backend.names().available_space(path)
+    }
+}
+
+/// The lock of a store's directory. Before its release, the reserve takes back the space that the shutdown has left.
+#[derive(Debug)]
+struct DirLock {
+    reserve: Arc<Reserve>,
+    _held: Box<dyn Held>,
+}
+
+impl Held for DirLock {}
+
+impl Drop for DirLock {
+    fn drop(&mut self) {
+        // The next open reports it if the reserve stays short.
+        let _ = self.reserve.refill();
     }
 }
 
