@@ -288,7 +288,9 @@ fn a_lack_of_space_rolls_a_segment_only_from_four_mebibytes() {
     let queue = &fixture.queues[0];
     fixture.faulty.report_space(Some(500_000));
 
-    (0..60).for_each(|_| _ = append(queue, 100_000).wait().unwrap());
+    for _ in 0..60 {
+        append(queue, 100_000).wait().unwrap();
+    }
 
     // The fifth check is the first that finds more than 4 MiB.
     assert_eq!(queue.log().active_base_offset().unwrap().get(), 52);
