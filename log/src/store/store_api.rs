@@ -138,8 +138,10 @@ pub trait StoreLog {
     fn check_deletion(&self, offset: Offset) -> Result<()>;
 
     /// Commits a checked deletion of records in the tail to the journal, if that has room. [`deleted_before`](Self::deleted_before)
-    /// shows whether it had.
-    fn journal_deletion(&self, offset: Offset) -> Result<()>;
+    /// shows whether it had. The default commits nothing.
+    fn journal_deletion(&self, _offset: Offset) -> Result<()> {
+        Ok(())
+    }
 
     /// Makes a checked deletion durable without the journal, and raises the log start offset.
     fn store_deletion(&self, offset: Offset) -> Result<()>;
