@@ -56,12 +56,14 @@ pub enum BenchError {
 
 impl BenchError {
     /// Returns a function that adds the operation and path to an I/O error.
+    #[inline]
     pub(crate) fn io(what: &'static str, path: &Path) -> impl FnOnce(io::Error) -> BenchError {
         move |source| BenchError::Io { what, path: path.to_owned(), source }
     }
 }
 
 /// Fails with [`BenchError::Wrong`] unless `found` is `expected`.
+#[inline]
 pub(crate) fn expect(what: &str, expected: u64, found: u64) -> Result<(), BenchError> {
     if expected == found {
         return Ok(());

@@ -47,6 +47,7 @@ pub(crate) struct MapAhead {
 
 impl MapAhead {
     /// Prepares `file` for a small append at `bytes`.
+    #[inline]
     pub(crate) fn prepare(&mut self, file: &dyn RawFile, bytes: Range<u64>) -> Result<(), BenchError> {
         if self.run.end != bytes.start {
             self.restart(bytes.start);

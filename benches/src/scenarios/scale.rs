@@ -91,8 +91,8 @@ impl Spread {
 /// Returns the number of partitions or segments per candidate: the scale's `many`, reduced to fit the limits on open files
 /// and memory mappings. Raises the soft limit on open files if needed.
 fn many_files(bench: &Bench, backends: &[Arc<dyn Backend>]) -> Result<usize, BenchError> {
-    // The reference holds one descriptor per file. A direct backend holds two.
-    let mut descriptors = 1;
+    // The reference holds two descriptors per file, and so does a direct backend.
+    let mut descriptors = 2;
     for backend in backends {
         // The active segment and two locks.
         descriptors += 3 + u64::from(filled::is_direct(backend, bench.dir())?);
@@ -361,7 +361,7 @@ impl Partitions for Bare {
 
     fn open(&mut self) -> Result<(), BenchError> {
         for n in 0..self.count {
-            self.files.push(BareFile::create(self.dir.join(n.to_string()))?);
+            self.files.push(BareFile::create_plain(self.dir.join(n.to_string()))?);
         }
         Ok(())
     }
@@ -369,9 +369,9 @@ impl Partitions for Bare {
     fn append(&mut self, to: usize, batch: BytesMut) -> Result<(), BenchError> {
         let file = &mut self.files[to];
         if !crc_is_right(&batch) {
-            return Err(wrong_crc(file.len()));
+            return Err(wrong_crc(file.written()));
         }
-        file.append(&batch)
+        file.write_slice(&batch)
     }
 
     fn read(&self, from: usize) -> Result<Vec<u8>, BenchError> {
@@ -380,7 +380,7 @@ impl Partitions for Bare {
 
     fn last(&self, from: usize, len: usize) -> Result<Vec<u8>, BenchError> {
         let file = &self.files[from];
-        file.read_from(file.len() - len as u64)
+        file.read_from(file.written() - len as u64)
     }
 
     fn remove(&mut self) -> Result<(), BenchError> {

@@ -183,15 +183,15 @@ struct EncodeAndWrite {
 
 impl EncodeAndWrite {
     fn fresh(&self) -> Result<BareFile, BenchError> {
-        Ok(BareFile::create(self.dir.join("reference"))?.with_write_behind())
+        Ok(BareFile::create_plain(self.dir.join("reference"))?.with_early_preallocation().with_write_behind())
     }
 }
 
 impl Work for EncodeAndWrite {
     fn check(&mut self) -> Result<u64, BenchError> {
         let mut file = self.fresh()?;
-        self.encode.encode(0, CHECKED, |batch| file.append(batch))?;
-        self.encode.finish(|batch| file.append(batch))?;
+        self.encode.encode(0, CHECKED, |batch| file.write_slice(batch))?;
+        self.encode.finish(|batch| file.write_slice(batch))?;
         let mut hash = 0;
         expect("the records read back", CHECKED, hash_values(&file.read_from(0)?, &mut hash)?)?;
         file.remove()?;
@@ -204,11 +204,11 @@ impl Work for EncodeAndWrite {
             let mut file = self.fresh()?;
             watch.time(|| {
                 let (start, mut record) = (Instant::now(), 0);
-                while record == 0 || (start.elapsed() < at_least && file.len() < self.cap) {
-                    self.encode.encode(record, record + GROUP, |batch| file.append(batch))?;
+                while record == 0 || (start.elapsed() < at_least && file.written() < self.cap) {
+                    self.encode.encode(record, record + GROUP, |batch| file.write_slice(batch))?;
                     record += GROUP;
                 }
-                self.encode.finish(|batch| file.append(batch))?;
+                self.encode.finish(|batch| file.write_slice(batch))?;
                 file.sync()?;
                 Ok(record)
             })?;

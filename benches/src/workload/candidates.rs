@@ -16,6 +16,7 @@ use crate::contest::{Entrant, Unit};
 use crate::error::BenchError;
 use crate::mapped::{COPIED_BELOW, is_mmap};
 use crate::medium::Medium;
+use crate::reference::Syncs;
 use crate::scenario::Scenario;
 
 /// The limit on one batch for each producer or partition, which bounds the memory and disk use of a slice.
@@ -239,8 +240,8 @@ impl Job {
             _ => "pwrite + fdatasync".to_owned(),
         };
         let backend = spec.open_in(&shared.dir).map_err(unsuited)?.backend;
-        let open = bare::opener(backend.clone(), plain, job.is_durable());
-        let open = open.map_err(BenchError::io("start a thread for", &shared.dir))?;
+        let syncs = if job.is_durable() { Syncs::Frequent } else { Syncs::Rare };
+        let open = bare::opener(backend.clone(), plain, syncs);
         let work = Box::new(Driver::new(job, shared.clone(), backend, open, threads));
         Ok(Entrant { name, reference: None, goal: None, work })
     }

@@ -12,9 +12,10 @@ use parking_lot::Mutex;
 
 use super::job::Job;
 use super::partition::{Opener, Partition};
-use super::source::{Source, assign_offset, offset_count};
+use super::source::Source;
 use crate::error::{BenchError, expect};
 use crate::filled;
+use crate::reference::{assign_offset, offset_count};
 
 const EPOCH: LeaderEpoch = LeaderEpoch::new(0);
 

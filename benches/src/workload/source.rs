@@ -13,7 +13,6 @@ use crate::payload::{self, Random};
 pub(super) const LEADER_EPOCH_AT: usize = 12;
 pub(super) const CRC_AT: usize = 17;
 pub(super) const ATTRIBUTES_AT: usize = 21;
-const LAST_OFFSET_DELTA_AT: usize = 23;
 
 /// A non-empty list of valid version 2 batches that repeats without end.
 #[derive(Clone, Debug)]
@@ -73,20 +72,10 @@ pub(super) fn stored_crc(batch: &[u8]) -> u32 {
     field(batch, CRC_AT)
 }
 
-/// Returns the number of offsets that a batch from a [`Source`] covers.
-pub(super) fn offset_count(batch: &[u8]) -> u64 {
-    u64::from(field(batch, LAST_OFFSET_DELTA_AT)) + 1
-}
-
-/// Writes `next_offset` into the batch as its base offset, and advances it past the batch.
-pub(super) fn assign_offset(batch: &mut [u8], next_offset: &mut u64) {
-    batch[..8].copy_from_slice(&next_offset.to_be_bytes());
-    *next_offset += offset_count(batch);
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::reference::offset_count;
 
     #[test]
     fn a_batch_has_the_record_count_closest_to_its_size() {

@@ -131,10 +131,12 @@ impl CompactionLoop {
             let (send, retained) = mpsc::sync_channel::<Vec<u8>>(BUFFERS);
             let (recycle, recycled) = mpsc::channel();
             let writer = scope.spawn(move || {
-                let mut file = BareFile::create(self.dirty.scratch.join("retained"))?.with_write_behind();
+                let mut file = BareFile::create_plain(self.dirty.scratch.join("retained"))?
+                    .with_early_preallocation()
+                    .with_write_behind();
                 for mut buffer in retained {
                     black_box(crc_fast::crc32_iscsi(&buffer));
-                    file.append(&buffer)?;
+                    file.write_slice(&buffer)?;
                     buffer.clear();
                     drop(recycle.send(buffer));
                 }

@@ -6,7 +6,7 @@ use std::path::PathBuf;
 use std::sync::Arc;
 
 use bytes::Bytes;
-use kseg_io_backends::{AppendPlan, Backend, Op, OpenHow, RawFile, Reserve, Space, Through};
+use kseg_io_backends::Backend;
 use kseg_store::{Partition, Record};
 
 use super::{PASS_RECORDS, buffered_partition};
@@ -14,9 +14,8 @@ use crate::bench::Bench;
 use crate::contest::Plan;
 use crate::error::{BenchError, expect};
 use crate::filled::ScratchDir;
-use crate::mapped::MapAhead;
 use crate::payload;
-use crate::reference::{READ_BYTES, crc_is_right, wrong_crc};
+use crate::reference::{BareFile, READ_BYTES, Syncs, crc_is_right, wrong_crc};
 use crate::scenarios::passes::{Passes, Shape, Values};
 
 const VALUE_BYTES: usize = 100;
@@ -127,58 +126,39 @@ impl Subject for OnStore {
 }
 
 struct Bare {
-    file: Arc<dyn RawFile>,
-    plan: AppendPlan,
+    file: BareFile,
     /// Encoded batches of one record, which all have the same size.
     batches: Vec<Bytes>,
-    reserved: u64,
-    map: MapAhead,
 }
 
 impl Subject for Bare {
     fn create(backend: &Arc<dyn Backend>, dir: &ScratchDir) -> Result<Self, BenchError> {
-        let file = backend.open(&dir.join("bare.log"), OpenHow::CreateNew)?;
+        let file = BareFile::create(&**backend, dir.join("bare.log"), 0, Syncs::Rare)?;
         let batches = payload::batches(1, BATCHES, VALUE_BYTES, VALUE_BYTES)?;
-        Ok(Bare { plan: file.caps().plan, file, batches, reserved: 0, map: MapAhead::default() })
+        Ok(Bare { file: file.with_early_preallocation(), batches })
     }
 
     fn append(&mut self, number: u64) -> Result<(), BenchError> {
         let batch = &self.batches[number as usize % BATCHES];
-        let len = batch.len() as u64;
-        let at = number * len;
         if !crc_is_right(batch) {
-            return Err(wrong_crc(at));
+            return Err(wrong_crc(self.file.written()));
         }
-
-        if at >= self.reserved
-            && let Space::Grown(step) = self.plan.space
-        {
-            self.reserved = at + u64::from(step);
-            // Preallocation is optional. The write reports a full disk.
-            drop(self.file.submit(Op::Reserve { range: at..self.reserved, how: Reserve::Blocks }).wait());
-        }
-        if len < u64::from(self.plan.prepare_below) {
-            self.map.prepare(&*self.file, at..at + len)?;
-        }
-
-        let written = self.file.write(at, batch.clone().into(), Through::No).result?;
-        expect("the size of a write", len, written)
+        self.file.write(batch.clone())
     }
 
     fn sync(&self) -> Result<(), BenchError> {
-        self.file.submit(Op::Flush { metadata: false }).wait().result?;
-        Ok(())
+        self.file.sync()
     }
 
     fn verify(self, records: u64) -> Result<(), BenchError> {
         let path = self.file.path();
-        let file = File::open(&path).map_err(BenchError::io("open", &path))?;
+        let file = File::open(path).map_err(BenchError::io("open", path))?;
         let mut reader = BufReader::with_capacity(READ_BYTES, file);
 
         let mut found = vec![0; self.batches[0].len()];
         let mut intact = 0;
         for batch in self.batches.iter().cycle().take(records as usize) {
-            reader.read_exact(&mut found).map_err(BenchError::io("read", &path))?;
+            reader.read_exact(&mut found).map_err(BenchError::io("read", path))?;
             intact += u64::from(*batch == found);
         }
         expect("the number of intact batches", records, intact)

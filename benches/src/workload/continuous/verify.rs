@@ -12,7 +12,8 @@ use super::load::{KEYS, Subject, Topic};
 use super::store::{MAX_RECORDS_BYTES, values};
 use crate::error::{BenchError, expect};
 use crate::filled::number;
-use crate::workload::source::{offset_count, stored_crc};
+use crate::reference::offset_count;
+use crate::workload::source::stored_crc;
 use crate::workload::verify::{for_each_batch, segment_files};
 
 /// The unit of verification: a batch of a log or a record of a store.
