@@ -243,6 +243,7 @@ mod tests {
     use kseg_io_backends::BackendSpec;
 
     use super::*;
+    use crate::test_sample::some;
     use crate::{Bench, Plan, RowResult, Scale, named};
 
     /// Returns `std` and every other file backend that is available in `dir`.
@@ -276,7 +277,9 @@ mod tests {
         let dir = tempfile::tempdir_in(".").unwrap();
         let scale = Scale { log_bytes: 4 << 20, many: 5, ..Scale::TINY };
         let mut bench = Bench::new(backends(dir.path()), dir.path(), scale, u64::MAX).unwrap();
-        for scenario in named("clean,recover,many-partitions*,many-segments*,batch-writer-100b").unwrap() {
+        for scenario in
+            some(1, named("clean,recover,many-partitions*,many-segments*,batch-writer-100b").unwrap())
+        {
             let row = bench.run(&scenario, Plan { rounds: 2, slice: Duration::from_millis(1) });
             assert!(matches!(row.result, RowResult::Measured(_)), "{}: {:?}", scenario.name, row.result);
             assert_eq!(fs::read_dir(bench.dir()).unwrap().count(), 0, "{}", scenario.name);

@@ -48,6 +48,8 @@ mod scenarios;
 mod series;
 mod stats;
 mod supply;
+#[cfg(test)]
+mod test_sample;
 mod usage;
 mod workload;
 

@@ -71,6 +71,8 @@ mod states;
 mod stats;
 mod status;
 mod sync;
+#[cfg(test)]
+mod test_sample;
 mod throttle;
 mod transactions;
 mod writer;

@@ -5,6 +5,8 @@
 
 #[path = "it/real_files.rs"]
 mod real_files;
+#[path = "it/sample.rs"]
+mod sample;
 
 use std::path::Path;
 use std::sync::Arc;
@@ -12,6 +14,8 @@ use std::sync::Arc;
 use kseg_cleaner::{Cleaner, CleanerOptions, Manager, ManagerOptions};
 use kseg_format::{BatchOptions, Batches, LeaderEpoch, Offset, Origin, testing};
 use kseg_log::{Isolation, Log, LogConfig, OpenOptions, SystemClock};
+
+use crate::sample::size;
 
 const KEY_LEN: usize = 100;
 const BATCH_RECORDS: u64 = 150;
@@ -33,7 +37,7 @@ fn rss_anon() -> u64 {
 
 #[test]
 fn more_keys_than_the_map_holds_are_cleaned_in_bounded_memory() {
-    let setting = std::env::var("KSEG_UNIQUE").unwrap_or_else(|_| "16/1".to_owned());
+    let setting = std::env::var("KSEG_UNIQUE").unwrap_or_else(|_| size("4/1", "16/1").to_owned());
     let (data, map) = setting.split_once('/').expect("KSEG_UNIQUE=DATA/MAP in MiB");
     let (data, map): (u64, usize) = (data.parse().unwrap(), map.parse().unwrap());
     let folder = tempfile::tempdir().unwrap();

@@ -70,6 +70,8 @@ mod number;
 mod producer_snapshot;
 mod record;
 mod records;
+#[cfg(test)]
+mod test_sample;
 #[cfg(feature = "testing")]
 pub mod testing;
 mod transaction_index;

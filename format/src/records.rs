@@ -351,6 +351,7 @@ mod tests {
     use crate::batch::builder::{BatchOptions, RecordBatchBuilder};
     use crate::batch::header::{BASE_TIMESTAMP, put_at};
     use crate::number::Timestamp;
+    use crate::test_sample::property_cases;
 
     type Row = (i64, Option<Vec<u8>>, Option<Vec<u8>>, bool);
 
@@ -391,6 +392,7 @@ mod tests {
     }
 
     proptest! {
+        #![proptest_config(ProptestConfig::with_cases(property_cases(256)))]
         #[test]
         fn summary_matches_full_decoding(
             records in proptest::collection::vec((0i64..5000, parts(), parts(), any::<bool>()), 1..8),

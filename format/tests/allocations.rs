@@ -1,5 +1,8 @@
 //! Allocation tests that use a counting allocator.
 
+#[path = "it/sample.rs"]
+mod sample;
+
 use std::hint::black_box;
 
 use allocation_counter::measure;
@@ -9,6 +12,8 @@ use kseg_format::{
     Batch, BatchOptions, Batches, Codec, LeaderRules, Magic, Offset, OwnedRecord, RecordBatchBuilder,
     Timestamp, assign_offsets, frame,
 };
+
+use crate::sample::some;
 
 const HEADERS: &[(&[u8], Option<&[u8]>)] = &[(b"name", Some(b"value")), (b"null", None)];
 
@@ -201,7 +206,7 @@ fn held(batch: &[u8], first: i64, count: usize, len: usize) -> u64 {
 
 #[test]
 fn streaming_a_compressed_batch_uses_bounded_memory() {
-    for codec in Codec::ALL.into_iter().filter(|codec| codec.is_enabled() && *codec != Codec::None) {
+    for codec in some(1, Codec::ALL.into_iter().filter(|codec| codec.is_enabled() && *codec != Codec::None)) {
         let mut builder = RecordBatchBuilder::new(BatchOptions { codec, ..BatchOptions::default() });
         // The smaller one fits the window of a zstd frame.
         for count in [200u32, 2_000] {

@@ -30,6 +30,8 @@ pub mod source;
 mod status;
 mod store;
 mod sync;
+#[cfg(test)]
+mod test_sample;
 mod token;
 mod worker;
 

@@ -66,9 +66,12 @@ mod kafka;
 #[cfg(loom)]
 pub mod model;
 mod old_paths;
+mod order;
 pub mod runtime;
 mod store;
 mod sync;
+#[cfg(test)]
+mod test_sample;
 
 pub use api::{append, broker, cleanup, diagnostics, directory, read, record};
 pub use error::{Error, Result};

@@ -5,6 +5,8 @@
 
 #[path = "it/real_files.rs"]
 mod real_files;
+#[path = "it/sample.rs"]
+mod sample;
 
 use std::path::Path;
 use std::sync::Arc;
@@ -16,6 +18,8 @@ use kseg_format::{LeaderEpoch, Offset, Origin, testing};
 use kseg_io_backends::{Backend, Call, Metered};
 use kseg_log::{Isolation, LoadOptions, Log, LogConfig, LogDir, LogDirOptions, OpenOptions, TopicPartition};
 
+use crate::sample::size;
+
 /// How many partitions, and how many segments, unless `KSEG_SCALE` says otherwise. Usage grows in proportion.
 const COUNT: usize = 1000;
 
@@ -25,7 +29,7 @@ const RECOVERED_MIB: usize = 96;
 const RECOVERY_MEMORY_MAX: usize = 32 << 20;
 
 fn count() -> usize {
-    number("KSEG_SCALE", COUNT)
+    number("KSEG_SCALE", size(COUNT / 4, COUNT))
 }
 
 fn number(variable: &str, default: usize) -> usize {
@@ -154,7 +158,7 @@ fn many_segments(path: &Path) {
 
 /// Recovers a log from the start while another thread samples memory usage.
 fn recovery(path: &Path) {
-    let bytes = (number("KSEG_RECOVER", RECOVERED_MIB) << 20) as u64;
+    let bytes = (number("KSEG_RECOVER", size(RECOVERED_MIB / 2, RECOVERED_MIB)) << 20) as u64;
     let options = OpenOptions::new(real_files::backend());
     let log = Log::open(path, options.clone()).expect("a log");
     while log.size() < bytes {

@@ -14,6 +14,8 @@ mod recent;
 mod space;
 mod sync;
 mod tasks;
+#[cfg(test)]
+mod test_sample;
 #[cfg(feature = "testing")]
 pub mod testing;
 mod topics;

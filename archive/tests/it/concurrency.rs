@@ -9,6 +9,7 @@ use kseg_io_backends::PowerLoss;
 use kseg_store::{Record, Store, TopicConfig};
 
 use crate::fixture::{Fixture, MIB, assert_records, fill, partition, small_segments, time};
+use crate::sample::{size, some};
 use crate::scratch::scratch;
 use crate::server::Client;
 use crate::stores::{CONSUMER, add_segment, copy, open, rolling, try_open, uploaded, view, with_restored};
@@ -17,7 +18,7 @@ use crate::stores::{CONSUMER, add_segment, copy, open, rolling, try_open, upload
 fn of_two_racing_writers_one_commits_and_the_other_removes_nothing() {
     let (disk, base) = uploaded();
     // With two uploads, the rival frees the name of the manifest that the first writer is about to write.
-    for uploads in [1, 2] {
+    for uploads in some(1, [1, 2]) {
         for skip in 0.. {
             let first = base.fork();
             let clients = [first.other(), first];
@@ -190,7 +191,7 @@ fn restore_during_transactions(store: &Store, archive: &Archive, mut upload: imp
     std::thread::scope(|scope| {
         let (writer, _stop) = (scope.spawn(|| process(store, &stop)), Stop(&stop));
         let (mut rounds, mut is_cleaned) = (0, false);
-        while (rounds < crate::sweep::share(20, 3) || !is_cleaned) && !writer.is_finished() {
+        while (rounds < crate::sample::share(20, 3) || !is_cleaned) && !writer.is_finished() {
             upload();
             is_cleaned = with_restored(archive, |restored| {
                 let (done, view) = (assert_whole(restored), view(restored));
@@ -242,7 +243,7 @@ fn a_deletion_during_an_upload_waits_for_the_position_that_allowed_it() {
 
 #[test]
 fn a_compaction_beyond_the_cut_costs_the_archive_no_key() {
-    for skip in 0.. {
+    for skip in (0..).step_by(size(6, 1)) {
         let (fixture, client) = (Fixture::new(), Client::default());
         let store = Store::builder().maintenance_interval(Duration::MAX).open(fixture.path("data")).unwrap();
         let table = store.topic_with("table", TopicConfig::new().compacted(true)).unwrap();

@@ -6,6 +6,7 @@ use kseg_store::{Record, Store, TopicConfig};
 
 use crate::fixture::{Fixture, MIB, assert_records, fill, partition, small_segments, value, wait_until};
 use crate::records::{add_keys, assert_has, records, restore};
+use crate::sample::some;
 use crate::scratch::scratch;
 use crate::server::Client;
 use crate::stores::{assert_exact, rolling};
@@ -72,7 +73,7 @@ fn offloading_one_partition_does_not_upload_the_quiet_ones() {
 fn small_segments_are_merged_within_a_quarter_of_the_retention() {
     let retention = 1000 * 86_400;
     // With the shorter step, all records are within a quarter of the retention.
-    for (step, segments) in [(2000, 1..33), (retention / 110, 4..33)] {
+    for (step, segments) in some(1, [(2000, 1..33), (retention / 110, 4..33)]) {
         let (client, dir) = (Client::default(), scratch());
         let store = open(dir.path(), &client);
         let config = rolling().local_retention_bytes(0).retention(Duration::from_secs(retention));

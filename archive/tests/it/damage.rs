@@ -16,7 +16,7 @@ use kseg_store::{Reader, Store};
 use self::Action::{Backup, Open, Push};
 use self::template::{Ending, Records, Template, open, value};
 use crate::fixture::{Fixture, partition};
-use crate::sweep::points;
+use crate::sample::{points, some};
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Damage {
@@ -300,14 +300,15 @@ fn no_damaged_file_of_a_killed_store_loses_records_in_silence() {
 
 #[test]
 fn no_damaged_file_of_a_dormant_topic_loses_records_in_silence() {
-    sweep_files(Ending::Closed, 65, 160, concerns_dormant);
-    sweep_files(Ending::Killed, 65, 160, concerns_dormant);
+    for ending in some(1, [Ending::Closed, Ending::Killed]) {
+        sweep_files(ending, 65, 160, concerns_dormant);
+    }
 }
 
 #[test]
 fn an_undamaged_store_raises_no_alarm() {
     for (ending, idle_partitions) in
-        [Ending::Closed, Ending::Killed].into_iter().flat_map(|one| [(one, 1), (one, 65)])
+        some(1, [Ending::Closed, Ending::Killed].into_iter().flat_map(|one| [(one, 1), (one, 65)]))
     {
         let template = Template::new(ending, idle_partitions);
         for order in points(0..4, 2).map(|index| ORDERS[index as usize]) {
@@ -325,7 +326,7 @@ fn a_damaged_last_batch_after_the_checkpoint_is_not_a_torn_write() {
     let (in_base_offset, in_records) = (5, 100);
 
     for position in [in_base_offset, in_records] {
-        for order in ORDERS {
+        for order in some(1, ORDERS) {
             let mut trial = Trial::new(&template);
             let mut bytes = template.tree[file].clone();
             bytes[position] ^= 1;

@@ -13,6 +13,7 @@ use crate::fixture::{Fixture, partition, time};
 use crate::records::{
     add_keys, assert_has, change_store, copy_dir, latest, records, remove_segment, restore,
 };
+use crate::sample::some;
 
 fn edit(path: &Path, change: impl FnOnce(&mut Vec<u8>)) {
     let mut bytes = fs::read(path).unwrap();
@@ -53,7 +54,7 @@ fn repair(fixture: &Fixture) {
 
 #[test]
 fn a_push_uploads_what_is_intact_and_fills_the_gap_later() {
-    for (damage, lost) in DAMAGE {
+    for (damage, lost) in some(1, DAMAGE) {
         let fixture = four_segments();
         let (all, segment) = (fixture.change(records), &fixture.segments("events")[1]);
         let original = fs::read(segment).unwrap();
@@ -104,7 +105,7 @@ fn a_store_that_has_lost_its_end_is_uploaded_with_a_gap() {
 #[test]
 fn later_damage_removes_nothing_even_after_a_repair_or_compaction() {
     for (topic, (damage, _)) in
-        ["events", "table"].into_iter().flat_map(|topic| DAMAGE.map(|one| (topic, one)))
+        some(1, ["events", "table"].into_iter().flat_map(|topic| DAMAGE.map(|one| (topic, one))))
     {
         let fixture = four_segments();
         fixture
@@ -125,7 +126,7 @@ fn later_damage_removes_nothing_even_after_a_repair_or_compaction() {
 
 #[test]
 fn a_lost_segment_that_compaction_has_merged_away_stays() {
-    for (damage, _) in &DAMAGE[..3] {
+    for (damage, _) in some(1, &DAMAGE[..3]) {
         let fixture = four_segments();
         fixture.push();
         let before = fixture.archived();
@@ -246,7 +247,7 @@ const CLEANUPS: [fn(&Store); 2] = [
 
 #[test]
 fn an_old_copy_stays_refused_after_it_has_grown_and_was_cleaned() {
-    for (cleanup, topic) in CLEANUPS.into_iter().zip(["table", "events"]) {
+    for (cleanup, topic) in some(1, CLEANUPS.into_iter().zip(["table", "events"])) {
         let fixture = four_segments();
         copy_dir(&fixture.path("data"), &fixture.path("old"));
         fixture.change(|store| add_keys(store, topic, 100..110));
@@ -264,9 +265,10 @@ fn an_old_copy_stays_refused_after_it_has_grown_and_was_cleaned() {
 
 #[test]
 fn the_same_a_renamed_or_a_restored_directory_continues_after_a_cleanup() {
-    for (cleanup, way) in
-        CLEANUPS.into_iter().flat_map(|cleanup| ["data", "renamed", "restored"].map(|way| (cleanup, way)))
-    {
+    for (cleanup, way) in some(
+        1,
+        CLEANUPS.into_iter().flat_map(|cleanup| ["data", "renamed", "restored"].map(|way| (cleanup, way))),
+    ) {
         let fixture = four_segments();
         fixture.push();
         match way {
@@ -281,7 +283,7 @@ fn the_same_a_renamed_or_a_restored_directory_continues_after_a_cleanup() {
 
 #[test]
 fn nothing_is_offloaded_from_damage_on_until_it_is_repaired() {
-    for (damage, lost) in DAMAGE {
+    for (damage, lost) in some(1, DAMAGE) {
         let fixture = four_segments();
         let mut expected = fixture.change(records);
         damage(&fixture.segments("events")[1]);

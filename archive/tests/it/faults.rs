@@ -10,9 +10,10 @@ use kseg_io_backends::{Call, Faulty};
 use kseg_store::{Record, Store};
 
 use crate::fixture::{Fixture, assert_records, partition, time};
+use crate::sample::{points, size};
 use crate::server::{Client, FAULTS, Fault};
 use crate::stores::{CONSUMER, add_segment, assert_exact, rolling, try_open, uploaded, view, with_restored};
-use crate::sweep::{points, sweep};
+use crate::sweep::sweep;
 
 fn add_segments(store: &Store, topic: &str, count: usize) {
     for _ in 0..count {
@@ -144,7 +145,7 @@ fn a_killed_process_leaves_an_archive_that_restores_and_continues() {
         child(&dir);
     }
     let (fixture, mut end) = (Fixture::new(), 0);
-    for _ in 0..6 {
+    for _ in 0..size(2, 6) {
         let mut child = Command::new(std::env::current_exe().unwrap())
             .args(["--exact", "faults::a_killed_process_leaves_an_archive_that_restores_and_continues"])
             .arg("--nocapture")

@@ -7,6 +7,7 @@ use kseg_store::{Record, Store, TopicConfig};
 
 use crate::fixture::{Fixture, MIB, files, fill, partition, small_segments};
 use crate::records::{add_keys, assert_has, moment, records, restore};
+use crate::sample::some;
 use crate::scratch::scratch;
 use crate::server::Client;
 use crate::stores::{CONSUMER, view};
@@ -39,7 +40,7 @@ fn is_in_bucket(fixture: &Fixture, value: &str) -> bool {
 
 #[test]
 fn the_state_before_a_mistake_is_restored() {
-    for mistake in MISTAKES {
+    for mistake in some(1, MISTAKES) {
         let (fixture, store) = filled();
         let (before, time) = (view(&store), moment());
         mistake(&store);
@@ -63,7 +64,7 @@ fn the_state_before_a_mistake_is_restored() {
 
 #[test]
 fn a_restore_up_to_a_time_fails_once_earlier_records_are_gone() {
-    for mistake in MISTAKES {
+    for mistake in some(1, MISTAKES) {
         let (fixture, store) = filled();
         let (before, time) = (records(&store), moment());
         // Compaction needs newer records to lose a key at that time.
@@ -260,7 +261,7 @@ fn points_are_thinned_out_with_age_except_before_a_deletion() {
 
 #[test]
 fn a_busy_queue_stays_within_the_limit_and_does_not_push_out_a_mistake() {
-    for (limit, rounds) in [(None, 45), (Some(3 * MIB), 8)] {
+    for (limit, rounds) in some(1, [(None, 45), (Some(3 * MIB), 8)]) {
         let (client, dir) = (Client::default(), scratch());
         let archive = client.default_archive().history_limit(limit);
         let store = open(dir.path(), &archive);

@@ -6,6 +6,7 @@ use kseg_store::{Codec, Record, Store, TopicConfig};
 
 use crate::fixture::{Fixture, partition};
 use crate::records::records;
+use crate::sample::some;
 
 fn append(store: &Store, count: u64) {
     let table = partition(store, "table");
@@ -24,7 +25,7 @@ fn push_and_compare(fixture: &Fixture, store: &Store) {
 
 #[test]
 fn a_push_continues_when_uploaded_records_are_combined_with_later_ones() {
-    for config in [TopicConfig::new(), TopicConfig::new().codec(Codec::Zstd)] {
+    for config in some(1, [TopicConfig::new(), TopicConfig::new().codec(Codec::Zstd)]) {
         let fixture = Fixture::new();
         let store = Store::builder().maintenance_interval(Duration::MAX).open(fixture.path("data")).unwrap();
         store.topic_with("table", config).unwrap();

@@ -7,6 +7,7 @@ use kseg_store::Store;
 
 use crate::fixture::{Fixture, MIB, assert_records, files, fill, partition, small_segments};
 use crate::records::{add_keys, assert_has, records, restore};
+use crate::sample::some;
 
 /// Returns the newest manifest and its copy.
 fn newest(fixture: &Fixture) -> [PathBuf; 2] {
@@ -29,7 +30,7 @@ fn the_copy_stands_in_for_a_manifest_with_any_damaged_byte() {
     fixture.push();
     let ([manifest, _], topics) = (newest(&fixture), fixture.archive.contents().unwrap().topics);
     let original = fs::read(&manifest).unwrap();
-    for position in crate::sweep::points(0..original.len() as u64, 8) {
+    for position in crate::sample::points(0..original.len() as u64, 8) {
         let mut bytes = original.clone();
         bytes[position as usize] ^= 1;
         fs::write(&manifest, bytes).unwrap();
@@ -94,8 +95,8 @@ fn objects_of_a_deleted_manifest_are_reported() {
 
 #[test]
 fn offloaded_records_survive_the_loss_of_manifests() {
-    for new in [Fixture::new, Fixture::with_history] {
-        for (is_running, count) in [(false, 1), (true, 1), (true, 2), (true, usize::MAX)] {
+    for new in some(1, [Fixture::new, Fixture::with_history]) {
+        for (is_running, count) in some(1, [(false, 1), (true, 1), (true, 2), (true, usize::MAX)]) {
             let fixture = new();
             let store = Some(offloaded(&fixture, 3000)).filter(|_| is_running);
             files(&fixture.path("bucket/manifests"))

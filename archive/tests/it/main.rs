@@ -18,6 +18,7 @@ mod outages;
 mod push;
 mod records;
 mod restore;
+mod sample;
 mod scratch;
 mod server;
 mod simulation;

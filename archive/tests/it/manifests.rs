@@ -8,10 +8,10 @@ use kseg_store::Store;
 use serde_json::{Value, json};
 
 use crate::fixture::{files, partition, time};
+use crate::sample::{points, share};
 use crate::scratch::scratch;
 use crate::server::Client;
 use crate::stores::{CONSUMER, add_segment, open, uploaded};
-use crate::sweep::{points, share};
 
 /// Returns an archive with a sealed segment, an active one and a position, and the contents of its manifest.
 fn archived() -> (Client, Value) {

@@ -13,7 +13,7 @@ use crate::fixture::{Fixture, partition};
 use crate::records::{
     Records, add_keys, change_store, copy_dir, latest, moment, records, remove_segment, restore,
 };
-use crate::sweep::points;
+use crate::sample::{points, size};
 
 const TOPICS: [&str; 2] = ["events", "table"];
 
@@ -192,7 +192,7 @@ fn every_state_restores_exactly_and_nothing_is_left_out_in_silence() {
             lost_objects,
         };
         model.append();
-        (0..36).for_each(|_| model.step());
+        (0..size(10, 36)).for_each(|_| model.step());
         model.push(false);
         model.check_states();
     }

@@ -6,6 +6,7 @@ use kseg_archive::{Archive, Error};
 use kseg_store::{Durability, Record, Store, TopicConfig};
 
 use crate::fixture::{Fixture, MIB, assert_records, files, fill, partition, small_segments, time};
+use crate::sample::{size, some};
 
 /// Returns an archive of a closed store whose topic has 3,500 records in four segments.
 fn pushed() -> Fixture {
@@ -82,15 +83,16 @@ fn frequent_uploads_of_the_active_segment_keep_few_objects() {
     let store = fixture.plain();
     store.topic_with("events", small_segments().segment_bytes(8 * MIB)).unwrap();
     let (mut pusher, mut uploaded) = (fixture.archive.pusher(fixture.path("data")).unwrap(), 0);
-    for _ in 0..64 {
+    let uploads = size(16, 64);
+    for _ in 0..uploads {
         fill(&partition(&store, "events"), 100);
         uploaded += pusher.push(|_| {}).unwrap().uploaded_bytes;
         assert!(fixture.objects("log").len() <= 8);
     }
     assert!(uploaded < 5 * store.stats().partitions[0].bytes, "{uploaded}");
-    assert_records(partition(&fixture.restored(), "events").read_all().unwrap(), 0..6400);
+    assert_records(partition(&fixture.restored(), "events").read_all().unwrap(), 0..100 * uploads);
     // The sealed segment replaces its pieces.
-    fill(&partition(&store, "events"), 2000);
+    fill(&partition(&store, "events"), 8400 - 100 * uploads);
     pusher.push(|_| {}).unwrap();
     assert_eq!((fixture.objects("log").len(), fixture.objects("json").len()), (2, 2));
     assert_records(partition(&fixture.restored(), "events").read_all().unwrap(), 0..8400);
@@ -107,7 +109,7 @@ fn losing_any_part_of_the_source_deletes_nothing() {
         |fixture| fs::remove_file(fixture.path("data/kseg-topics.json")).unwrap(),
         |fixture| files(&fixture.path("data")).iter().for_each(|file| fs::remove_file(file).unwrap()),
     ];
-    for lose in losses {
+    for lose in some(1, losses) {
         let fixture = pushed();
         lose(&fixture);
         // Each of these either succeeds or refuses.
@@ -217,7 +219,7 @@ fn a_restore_up_to_a_time_ends_at_that_record() {
     fill(&partition(&fixture.plain(), "other"), 1);
     fixture.archive.push(fixture.path("data")).unwrap();
     let second = local_segments(&fixture)[1].file_stem().unwrap().to_str().unwrap().parse().unwrap();
-    for end in [0, 1, second, second + 1, 2222, 3500] {
+    for end in some(2, [0, 1, second, second + 1, 2222, 3500]) {
         let (dir, until) =
             (fixture.path(&format!("until{end}")), time(end) - std::time::Duration::from_millis(1));
         fixture.archive.restorer().topic("events").until(until).run(&dir, |_| {}).unwrap();
@@ -235,10 +237,12 @@ fn a_missing_or_altered_object_is_reported_by_name() {
     assert_eq!(fixture.archive.verify(|_| {}).unwrap().objects, files(&fixture.path("bucket")).len() - 2);
     let changes: [fn(&mut Vec<u8>); 4] =
         [|bytes| bytes[3] ^= 1, |bytes| bytes.push(0), |bytes| bytes.truncate(1), Vec::clear];
-    for object in files(&fixture.path("bucket"))
-        .iter()
-        .filter(|path| !path.starts_with(fixture.path("bucket/manifests")))
-    {
+    for object in some(
+        2,
+        files(&fixture.path("bucket"))
+            .iter()
+            .filter(|path| !path.starts_with(fixture.path("bucket/manifests"))),
+    ) {
         let (original, name) = (fs::read(object).unwrap(), object.display().to_string());
         for change in changes.map(Some).into_iter().chain([None]) {
             let mut bytes = original.clone();

@@ -9,6 +9,7 @@ use kseg_store::{Store, TopicConfig};
 
 use crate::fixture::{Fixture, MIB, assert_records, fill, partition, small_segments, time};
 use crate::records::{assert_has, copy_dir};
+use crate::sample::some;
 use crate::server::{Client, Fault};
 
 /// Returns a closed store with `count` records of 1,000 bytes in batches of 10.
@@ -31,9 +32,10 @@ fn a_partial_restore_has_all_but_the_offsets_that_it_names() {
         (Some(|bytes| bytes[300_000] ^= 1), 100..300),
         (Some(|bytes| bytes.truncate(300_000)), 100..900),
     ];
-    for (number, (object, (change, size))) in
-        fixture.objects("log").iter().flat_map(|one| changes.clone().map(|change| (one, change))).enumerate()
-    {
+    for (number, (object, (change, size))) in some(
+        1,
+        fixture.objects("log").iter().flat_map(|one| changes.clone().map(|change| (one, change))).enumerate(),
+    ) {
         let (original, dir) = (fs::read(object).unwrap(), fixture.path(&format!("restored{number}")));
         let mut bytes = original.clone();
         change
@@ -96,7 +98,7 @@ fn an_interrupted_restore_does_not_open_and_is_continued() {
     let (fixture, base) = (written(small_segments().segment_bytes(64 * MIB), 10), Client::default());
     fill(&partition(&fixture.plain(), "events"), 25_990);
     base.archive().push(fixture.path("data")).unwrap();
-    for is_spoiled in [false, true] {
+    for is_spoiled in some(1, [false, true]) {
         let (client, dir) = (base.other(), fixture.path(&format!("restored-{is_spoiled}")));
         let interrupt = |progress: kseg_archive::Progress| {
             assert_has(base.archive().restore(&dir), "lock");

@@ -10,24 +10,10 @@ use std::panic::catch_unwind;
 
 use kseg_io_backends::env::simulation;
 
-/// The number of seeds in `cargo test`.
-const SAMPLE: u64 = 4;
+use crate::sample::simulation_seeds;
 
 fn seeds() -> Range<u64> {
-    if let Ok(seeds) = std::env::var("KSEG_SEEDS") {
-        let range =
-            seeds.split_once("..").and_then(|(first, end)| Some(first.parse().ok()?..end.parse().ok()?));
-        return range
-            .filter(|range| !range.is_empty())
-            .expect("KSEG_SEEDS must be first..end, with at least one seed");
-    }
-
-    let first: u64 = match std::env::var("KSEG_SWEEP").as_deref() {
-        Ok("all") => return 0..1000,
-        Ok(seed) => seed.parse().expect("KSEG_SWEEP must be `all` or a number"),
-        Err(_) => 0,
-    };
-    first..first.saturating_add(SAMPLE)
+    simulation_seeds(4, 1000)
 }
 
 /// Runs `test` with simulated clocks and threads. All of its threads must end without a panic.

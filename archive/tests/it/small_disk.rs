@@ -6,22 +6,30 @@ use std::process::Command;
 use kseg_store::{Partition, Record, Store, TopicConfig};
 
 use crate::fixture::{Fixture, MIB, partition};
+use crate::sample::{size, some};
 use crate::skip::skip;
 
 const VALUE_BYTES: usize = 16 << 10;
 
-/// A mounted file system of 128 MiB.
+/// Returns the size of the file system.
+fn disk_mib() -> u64 {
+    size(48, 128)
+}
+
+/// A mounted file system.
 struct Disk(PathBuf);
 
 impl Disk {
     fn mount(fixture: &Fixture, kind: &str) -> Option<Disk> {
         let script = match kind {
-            "ext4" => {
-                "mkdir disk && truncate -s 128M image && mkfs.ext4 -q image && mount -o loop image disk"
-            }
-            _ => "mkdir disk && mount -t tmpfs -o size=128m tmpfs disk",
+            "ext4" => "mkdir disk && truncate -s $0 image && mkfs.ext4 -q image && mount -o loop image disk",
+            _ => "mkdir disk && mount -t tmpfs -o size=$0 tmpfs disk",
         };
-        let output = Command::new("sh").args(["-c", script]).current_dir(&fixture.temp).output().unwrap();
+        let output = Command::new("sh")
+            .args(["-c", script, &format!("{}M", disk_mib())])
+            .current_dir(&fixture.temp)
+            .output()
+            .unwrap();
         if !output.status.success() {
             skip(kind, String::from_utf8_lossy(&output.stderr));
         }
@@ -47,13 +55,13 @@ fn assert_all(events: &Partition, count: u64) {
 /// `KSEG_ARCHIVE_MIB` sets the amount of data. The nightly run uses 2048.
 #[test]
 fn a_store_takes_more_than_its_disk_holds_and_is_restored() {
-    let mib = std::env::var("KSEG_ARCHIVE_MIB").map_or(160, |mib| mib.parse().unwrap());
+    let mib = std::env::var("KSEG_ARCHIVE_MIB").map_or(disk_mib() * 5 / 4, |mib| mib.parse().unwrap());
     let count = mib * MIB / VALUE_BYTES as u64;
-    for kind in ["tmpfs", "ext4"] {
+    for kind in some(1, ["tmpfs", "ext4"]) {
         let fixture = Fixture::new();
         let Some(disk) = Disk::mount(&fixture, kind) else { continue };
         let store = Store::builder().archive(fixture.archive.clone()).open(disk.0.join("data")).unwrap();
-        store.topic_with("events", TopicConfig::new().local_retention_bytes(16 * MIB)).unwrap();
+        store.topic_with("events", TopicConfig::new().local_retention_bytes(disk_mib() / 8 * MIB)).unwrap();
         let (events, mut value) = (partition(&store, "events"), vec![0; VALUE_BYTES]);
         // The producer does not wait, so only back-pressure keeps the disk from filling up.
         for offset in 0..count {
@@ -70,6 +78,6 @@ fn a_store_takes_more_than_its_disk_holds_and_is_restored() {
         assert_all(&events, count);
         assert_eq!(events.position("billing").unwrap(), Some(count - 1));
         let config = &fixture.archive.contents().unwrap().topics[0].config;
-        assert_eq!(config["local.retention.bytes"], (16 * MIB).to_string());
+        assert_eq!(config["local.retention.bytes"], (disk_mib() / 8 * MIB).to_string());
     }
 }

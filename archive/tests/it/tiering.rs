@@ -9,6 +9,7 @@ use kseg_store::{Error, ErrorKind, Partition, Record, Store, TopicConfig};
 use crate::fixture::{
     Fixture, MIB, assert_records, fill, partition, small_segments, time, value, wait_until,
 };
+use crate::sample::some;
 
 /// Returns a store with 8,000 records, of which at least the first 5,000 are only in the archive.
 fn offloaded(fixture: &Fixture) -> (Store, Partition) {
@@ -225,7 +226,7 @@ fn a_deleted_topic_leaves_the_archive_and_its_successor_starts_empty() {
 
 #[test]
 fn a_restored_store_continues_its_archive() {
-    for keep_offloaded in [false, true] {
+    for keep_offloaded in some(1, [false, true]) {
         let fixture = Fixture::new();
         let (store, events) = offloaded(&fixture);
         events.delete_before(5).unwrap();

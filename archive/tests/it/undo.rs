@@ -6,6 +6,7 @@ use kseg_store::{Store, TopicConfig};
 
 use crate::fixture::{Fixture, partition};
 use crate::records::{Records, add_keys, assert_has, moment, records, remove_segment};
+use crate::sample::some;
 
 fn compact(store: &Store) {
     store
@@ -44,7 +45,9 @@ fn undo(fixture: &Fixture, mistake: fn(&Store)) -> Records {
 
 #[test]
 fn recovered_records_are_uploaded_again_once() {
-    for (mistake, force) in MISTAKES.into_iter().flat_map(|mistake| [(mistake, false), (mistake, true)]) {
+    for (mistake, force) in
+        some(1, MISTAKES.into_iter().flat_map(|mistake| [(mistake, false), (mistake, true)]))
+    {
         let fixture = five_segments();
         let before = undo(&fixture, mistake);
         let report = fixture.archive.pusher(fixture.path("data")).unwrap().force(force).push(|_| {}).unwrap();
@@ -60,7 +63,7 @@ fn recovered_records_are_uploaded_again_once() {
 
 #[test]
 fn recovered_records_are_archived_before_they_are_offloaded() {
-    for mistake in MISTAKES {
+    for mistake in some(1, MISTAKES) {
         let fixture = five_segments();
         let before = undo(&fixture, mistake);
         let store = fixture.attached();

@@ -7,6 +7,7 @@ use kseg_io_backends::BackendSpec;
 use serde_json::Value;
 
 use crate::program::{Finished, text};
+use crate::sample::some;
 use crate::scratch::scratch;
 use crate::skip::skip;
 
@@ -65,18 +66,21 @@ fn the_reported_system_calls_match_strace() {
     }
 
     let backends = ["std", "std+direct", "uring", "uring+direct"];
-    for backend in crate::sweep::points(0..4, 4).map(|index| backends[index as usize]) {
+    for backend in crate::sample::points(0..4, 4).map(|index| backends[index as usize]) {
         let dir = tempfile::tempdir_in(env!("CARGO_TARGET_TMPDIR")).unwrap();
         if let Err(error) = backend.parse::<BackendSpec>().unwrap().open_in(dir.path()) {
             skip(error.unavailable().unwrap_or_else(|| panic!("{error}")).what, &error);
             continue;
         }
 
-        for flags in [
-            "--scenarios=uncached-reads",
-            "--scenarios=flush-partitions",
-            "--scenarios=durable-1 --seconds=0.02",
-        ] {
+        for flags in some(
+            1,
+            [
+                "--scenarios=uncached-reads",
+                "--scenarios=flush-partitions",
+                "--scenarios=durable-1 --seconds=0.02",
+            ],
+        ) {
             let (reported, least, most) = reported_and_traced(backend, flags);
             println!("{backend} {flags}: {reported:.0} reported, {least} to {most} traced");
 

@@ -3,6 +3,7 @@
 use serde_json::{Value, json};
 
 use crate::program::{Finished, recorded};
+use crate::sample::size;
 
 const DEFAULT: &str = "std,dirty=16m";
 const ROW: &str = "append-durable-4k";
@@ -41,7 +42,7 @@ fn only_a_conclusive_result_replaces_the_default() {
 #[test]
 fn all_advice_names_a_leader_of_the_table() {
     let mut random = fastrand::Rng::with_seed(1);
-    for _ in 0..60 {
+    for _ in 0..size(8, 60) {
         let backends = ["std", DEFAULT, "uring", "uring+direct"].map(|name| {
             let highest = random.u64(100..500);
             (name, [(); 6].map(|()| random.u64(50..highest)))

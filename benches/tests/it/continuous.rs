@@ -10,6 +10,7 @@ use kseg_io_backends::{Backend, Call, Fault, Faulty, Moment, Watched, open};
 use serde_json::{Value, json};
 
 use crate::program::{Finished, recorded};
+use crate::sample::{size, some};
 
 /// Soaks `scenario` for `ms` milliseconds and returns the series of the backend.
 fn soak(backend: Arc<dyn Backend>, scenario: &Scenario, ms: u64, store: bool) -> Result<Series, String> {
@@ -35,7 +36,7 @@ fn paced(batch_kib: usize, sync: &str, rate: f64) -> Workload {
 
 #[test]
 fn every_due_batch_is_appended_across_rolls_and_retention() {
-    for store in [false, true] {
+    for store in some(1, [false, true]) {
         let scenario = paced(128, "end", 200.0).scenario("custom").unwrap();
         let is_complete = |ms: u64| {
             let series = soak(open("std").unwrap(), &scenario, ms, store).unwrap();
@@ -49,13 +50,16 @@ fn every_due_batch_is_appended_across_rolls_and_retention() {
 
 #[test]
 fn every_sync_policy_soaks_with_several_producers_and_partitions() {
-    for (sync, producers, partitions, store) in [
-        ("never", 1, 3, true),
-        ("always", 5, 2, true),
-        ("always", 2, 5, false),
-        ("3", 2, 2, false),
-        ("5ms", 3, 1, true),
-    ] {
+    for (sync, producers, partitions, store) in some(
+        1,
+        [
+            ("never", 1, 3, true),
+            ("always", 5, 2, true),
+            ("always", 2, 5, false),
+            ("3", 2, 2, false),
+            ("5ms", 3, 1, true),
+        ],
+    ) {
         let mut workload = paced(4, sync, 500.0);
         (workload.producers, workload.partitions) = (producers, partitions);
         let series = soak(open("std").unwrap(), &workload.scenario("custom").unwrap(), 100, store).unwrap();
@@ -82,18 +86,23 @@ fn a_stalled_write_delays_the_batches_that_become_due_during_it() {
 
 #[test]
 fn a_slow_read_delays_the_consumers() {
+    let delay = Duration::from_millis(size(2, 20));
     let slow = || {
-        Arc::new(Watched::new(open("std").unwrap(), |moment, call, path: &Path| {
+        Arc::new(Watched::new(open("std").unwrap(), move |moment, call, path: &Path| {
             if (moment, call, path.extension()) == (Moment::Done, Call::Read, Some("log".as_ref())) {
-                std::thread::sleep(Duration::from_millis(20));
+                std::thread::sleep(delay);
             }
         }))
     };
     let mixed = soak(slow(), &named("mixed").unwrap()[0], 100, false).unwrap();
-    assert!(mixed.delivery_p99_us >= Some(2e4), "{:?}", mixed.delivery_p99_us);
+    assert!(mixed.delivery_p99_us >= Some(delay.as_secs_f64() * 1e6), "{:?}", mixed.delivery_p99_us);
     // A read returns at most 256 KiB.
     let reader = soak(slow(), &named("catch-up").unwrap()[0], 100, false).unwrap();
-    assert!((1.0..14e6).contains(&reader.bytes_per_second), "{}", reader.bytes_per_second);
+    assert!(
+        (1.0..280e3 / delay.as_secs_f64()).contains(&reader.bytes_per_second),
+        "{}",
+        reader.bytes_per_second
+    );
 }
 
 #[test]

@@ -3,6 +3,7 @@
 use serde_json::{Value, json};
 
 use crate::program::Finished;
+use crate::sample::size;
 
 fn rows(flags: &str) -> Vec<Value> {
     let json = Finished::run(&format!("--backends std {flags}"), &[]).json();
@@ -11,9 +12,10 @@ fn rows(flags: &str) -> Vec<Value> {
 
 #[test]
 fn every_scenario_runs_the_requested_rounds() {
-    for row in rows("--tiny --rounds 13 --scenarios durable-1,append-16k") {
-        assert_eq!(row["plan"]["rounds"], 13);
-        assert_eq!(row["measured"]["entrants"][0]["slices"].as_array().unwrap().len(), 13);
+    let rounds = size(3, 13);
+    for row in rows(&format!("--tiny --rounds {rounds} --scenarios durable-1,append-16k")) {
+        assert_eq!(row["plan"]["rounds"], rounds);
+        assert_eq!(row["measured"]["entrants"][0]["slices"].as_array().unwrap().len(), rounds);
     }
 }
 
@@ -55,8 +57,9 @@ fn scenarios_beyond_the_time_limit_are_skipped() {
 
 #[test]
 fn a_deciding_row_gets_more_rounds_exactly_if_it_is_close() {
-    let flags = "--scenarios durable-1 --backends std,std,std --seconds 0.001 --time-limit 1h";
-    let mut run = Finished::run(flags, &[]).json();
+    let backends = size("std,std", "std,std,std");
+    let flags = format!("--scenarios durable-1 --backends {backends} --seconds 0.001 --time-limit 1h");
+    let mut run = Finished::run(&flags, &[]).json();
     let rounds = run["scenarios"][0]["plan"]["rounds"].clone();
 
     for entrant in run["scenarios"][0]["measured"]["entrants"].as_array_mut().unwrap() {

@@ -6,6 +6,7 @@ use std::time::Duration;
 use kseg_bench::{Bench, Plan, Row, RowResult, Scale, named};
 use kseg_io_backends::Backend;
 
+use crate::sample::{size, some};
 use crate::scratch::scratch;
 use crate::skip::skip;
 
@@ -20,7 +21,9 @@ fn run(backends: &[&str], scenarios: &str) -> Vec<Row> {
 }
 
 fn run_in(backends: Vec<Arc<dyn Backend>>, scenarios: &str, dir: &std::path::Path, memory: u64) -> Vec<Row> {
-    let mut bench = Bench::new(backends, dir, Scale::TINY, memory).unwrap();
+    let mut scale = Scale::TINY;
+    scale.log_bytes = size(4 << 20, scale.log_bytes);
+    let mut bench = Bench::new(backends, dir, scale, memory).unwrap();
     named(scenarios).unwrap().iter().map(|scenario| bench.run(scenario, PLAN)).collect()
 }
 
@@ -35,11 +38,10 @@ fn names(row: &Row) -> Vec<&str> {
 
 #[test]
 fn every_scenario_gives_equal_results_on_std_and_memory() {
-    for row in run(
-        &["std", "memory"],
-        "default,append-128k-readers,append-durable-4k-64-tasks,batch-writer-100b,read-sequential,read-zero-copy,scan-crc,\
-         lookup,clean,encode-100x100b,encode-codecs-100x1k,decode-100x100b,decode-codecs-100x1k",
-    ) {
+    let scenarios = "default,append-128k-readers,append-durable-4k-64-tasks,batch-writer-100b,read-sequential,read-zero-copy,scan-crc,\
+         lookup,clean,encode-100x100b,encode-codecs-100x1k,decode-100x100b,decode-codecs-100x1k";
+    let selected = some(3, scenarios.split(','));
+    for row in run(&["std", "memory"], &Vec::from_iter(selected).join(",")) {
         // Continuous workloads have no bare loop and need files.
         let least = if matches!(row.scenario.as_str(), "mixed" | "stream-rolling") { 1 } else { 2 };
         assert!(names(&row).len() >= least, "{}", row.scenario);
@@ -141,7 +143,8 @@ fn file_scenarios_are_skipped_on_the_memory_backend() {
 #[test]
 fn a_hot_read_is_skipped_if_the_log_exceeds_memory() {
     let dir = scratch();
-    let rows = run_in(vec![kseg_io_backends::open("std").unwrap()], "lookup", dir.path(), 100 << 20);
+    let rows =
+        run_in(vec![kseg_io_backends::open("std").unwrap()], "lookup", dir.path(), size(6 << 20, 100 << 20));
     assert!(
         matches!(&rows[0].result, RowResult::Skipped(why) if why.contains("memory")),
         "{:?}",

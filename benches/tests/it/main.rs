@@ -10,7 +10,7 @@ mod harness;
 mod mapped;
 mod program;
 mod reads;
+mod sample;
 mod scratch;
 mod skip;
-mod sweep;
 mod workloads;

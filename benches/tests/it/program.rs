@@ -7,6 +7,8 @@ use std::process::{Command, Output, Stdio};
 use kseg_io_backends::BackendSpec;
 use serde_json::{Value, json};
 
+use crate::sample::size;
+
 pub(crate) fn bench(arguments: &[&str], dir: &Path) -> Output {
     Command::new(env!("CARGO_BIN_EXE_kseg-bench")).args(arguments).current_dir(dir).output().unwrap()
 }
@@ -38,10 +40,12 @@ fn a_tiny_run_prints_its_environment_and_writes_json() {
 #[test]
 fn two_runs_have_the_same_hashes() {
     let dir = tempfile::tempdir().unwrap();
+    // Both lists have a scenario that needs a direct backend, and is skipped.
+    let scenarios = size("append-16k,append-durable-4k,append-128k-direct", "append*,lookup");
     let hashes = || {
         let printed = text(
             &bench(
-                &["--tiny", "--rounds=1", "--scenarios", "append*,lookup", "--backends", "std,memory"],
+                &["--tiny", "--rounds=1", "--scenarios", scenarios, "--backends", "std,memory"],
                 dir.path(),
             )
             .stdout,
@@ -52,7 +56,7 @@ fn two_runs_have_the_same_hashes() {
             .map(|line| line.split(" (").next().unwrap().to_owned())
             .collect();
         // append-128k-direct is skipped, because neither backend uses direct I/O.
-        assert_eq!(lines.len(), kseg_bench::named("append*,lookup").unwrap().len() - 1, "{printed}");
+        assert_eq!(lines.len(), kseg_bench::named(scenarios).unwrap().len() - 1, "{printed}");
         lines
     };
     assert_eq!(hashes(), hashes());
@@ -62,7 +66,14 @@ fn two_runs_have_the_same_hashes() {
 fn scenarios_of_one_run_are_isolated() {
     let dir = tempfile::tempdir().unwrap();
     let output = bench(
-        &["--tiny", "--rounds=1", "--scenarios", "many*,append-16k", "--backends", "std,memory"],
+        &[
+            "--tiny",
+            "--rounds=1",
+            "--scenarios",
+            size("many-partitions,many-segments,append-16k", "many*,append-16k"),
+            "--backends",
+            "std,memory",
+        ],
         dir.path(),
     );
     assert!(output.status.success(), "{}{}", text(&output.stdout), text(&output.stderr));
@@ -441,8 +452,10 @@ fn a_custom_workload_runs_on_every_usable_backend() {
 
 #[test]
 fn the_reports_show_which_backend_used_the_ring() {
-    let run =
-        |flags: &str| Finished::run(&format!("--tiny --scenarios flush-partitions {flags}"), &[]).json();
+    let rounds = size("--rounds 1", "");
+    let run = |flags: &str| {
+        Finished::run(&format!("--tiny --scenarios flush-partitions {rounds} {flags}"), &[]).json()
+    };
     let share = |json: &Value, name: &str| {
         let entrants = json["scenarios"][0]["measured"]["entrants"].as_array().unwrap();
         let entrant = entrants.iter().find(|entrant| entrant["name"] == name)?;

@@ -10,8 +10,8 @@ use kseg_bench::{Bench, Category, Plan, RowResult, Scale, Workload};
 use kseg_format::Codec;
 use kseg_io_backends::{Backend, BackendSpec, Call, Fault, Faulty, Moment, Watched, open};
 
+use crate::sample::{points, some};
 use crate::skip::skip;
-use crate::sweep::points;
 
 /// The index of the first timed write. It follows 32 writes of the check and one of the warm-up.
 const TIMED_WRITE: usize = 33;
@@ -34,7 +34,7 @@ fn assert_runs(specs: &str, workload: &Workload) {
             .ok()
             .map(|opened| opened.backend)
     };
-    let backends: Vec<_> = BackendSpec::parse_list(specs).unwrap().into_iter().filter_map(open).collect();
+    let backends: Vec<_> = some(2, BackendSpec::parse_list(specs).unwrap()).filter_map(open).collect();
     let count = backends.len();
     let result = run(backends, workload);
     let RowResult::Measured(outcome) = result else { panic!("{workload:?}: {result:?}") };
@@ -104,7 +104,7 @@ fn every_partition_of_a_killed_broker_replays() {
         .map(|path| path.parent().unwrap().to_owned())
         .collect();
     assert!(partitions.len() >= 5, "{listing}");
-    for partition in partitions {
+    for partition in some(1, partitions) {
         let mut workload = Workload::default();
         (workload.replay, workload.producers) = (Some(partition), 2);
         assert_runs("std", &workload);

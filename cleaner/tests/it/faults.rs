@@ -8,7 +8,8 @@ use kseg_io_backends::{Backend, Call, Fault, Faulty, Loss, MemoryBackend, Moment
 use kseg_log::{Log, LogConfig, OpenOptions};
 
 use crate::fixture::*;
-use crate::sweep::{points, share, simulated_disk};
+use crate::sample::{points, share, size};
+use crate::sweep::simulated_disk;
 
 /// Returns three sealed segments, each its own group, with superseded keys and an aborted transaction.
 fn filled(backend: Arc<dyn Backend>, parallel: bool) -> Fixture {
@@ -70,7 +71,7 @@ fn fault_at_any_call(parallel: bool) {
     ];
     let (mut failed, mut fenced) = (0, 0);
     for call in calls {
-        for nth in 1..200 {
+        for nth in points(1.., 1).take_while(|&nth| nth < 200) {
             let faulty = Arc::new(Faulty::new(Arc::new(MemoryBackend::new())));
             let fixture = filled(faulty.clone(), parallel);
             faulty.inject(Fault::on(call).nth(nth));
@@ -103,7 +104,7 @@ fn fault_at_any_call(parallel: bool) {
             );
         }
     }
-    assert!(failed > 50 && fenced > 5, "{failed} {fenced}");
+    assert!(failed > size(5, 50) && fenced > size(0, 5), "{failed} {fenced}");
 }
 
 #[test]

@@ -8,6 +8,7 @@ mod manager;
 mod mapping;
 mod properties;
 mod rounds;
+mod sample;
 mod sections;
 mod selection;
 mod sweep;

@@ -5,6 +5,7 @@ use std::collections::{BTreeMap, HashMap};
 use proptest::prelude::*;
 
 use crate::fixture::*;
+use crate::sample::property_cases;
 
 /// A data record.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -177,7 +178,7 @@ fn play(fixture: &Fixture, ops: &[Op]) -> Played {
 }
 
 proptest! {
-    #![proptest_config(ProptestConfig { cases: 48, ..ProptestConfig::default() })]
+    #![proptest_config(ProptestConfig::with_cases(property_cases(48)))]
 
     #[test]
     fn compaction_preserves_the_invariants_of_random_logs(

@@ -11,6 +11,7 @@ use kseg_store::{ErrorKind, Record, Store, TopicConfig};
 use tempfile::TempDir;
 
 use crate::run::{folder, good, kseg_in};
+use crate::sample::some;
 
 const COMMANDS: [&str; 11] = [
     "ls store",
@@ -84,7 +85,7 @@ fn remove(folder: &Path, part: &str) {
 #[test]
 fn the_loss_of_the_only_segment_is_reported() {
     // The `.log` file, the files of the segment, and all files.
-    for part in [".log", "0000", ""] {
+    for part in some(1, [".log", "0000", ""]) {
         let (dir, root) = closed_store();
         remove(&root.join("events-0"), part);
 

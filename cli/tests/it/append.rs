@@ -6,6 +6,7 @@ use std::time::{Duration, Instant};
 
 use crate::fixture::{Fixture, assert_has};
 use crate::run::{good, kseg_in, writing};
+use crate::sample::some;
 
 const HIGH_WATERMARKS: &str = "d/replication-offset-checkpoint";
 
@@ -51,13 +52,16 @@ fn huge_lines_are_refused_within_a_memory_limit() {
     let f = Fixture::new();
     f.write("values", &format!("[{}0]", "0,".repeat(15_000_000)));
     f.write("timestamp", &format!("{}\tv", "\x01".repeat(1_000_000)));
-    for (options, expected) in [
-        ("--format lines < /dev/zero", "line exceeds 67108864 bytes"),
-        ("--format key-value < /dev/zero", "line exceeds 67108864 bytes"),
-        ("--format json --input /dev/zero", "line exceeds 67108864 bytes"),
-        ("--format json < values", "at most 500000 JSON values"),
-        ("--timestamps field < timestamp", "expected a timestamp"),
-    ] {
+    for (options, expected) in some(
+        1,
+        [
+            ("--format lines < /dev/zero", "line exceeds 67108864 bytes"),
+            ("--format key-value < /dev/zero", "line exceeds 67108864 bytes"),
+            ("--format json --input /dev/zero", "line exceeds 67108864 bytes"),
+            ("--format json < values", "at most 500000 JSON values"),
+            ("--timestamps field < timestamp", "expected a timestamp"),
+        ],
+    ) {
         let script = format!("ulimit -v 1000000 && exec \"$0\" append d/t-0 {options}");
         let mut shell = Command::new("sh");
         let output = shell

@@ -13,6 +13,7 @@ use serde_json::json;
 
 use crate::fixture::{Fixture, assert_has};
 use crate::run::{all, command, reading};
+use crate::sample::some;
 
 fn url(fixture: &Fixture) -> String {
     format!("file://{}", fixture.path("bucket/a").display())
@@ -411,7 +412,7 @@ fn a_push_continues_after_the_only_topic_is_deleted() {
 
 #[test]
 fn many_keys_are_erased_with_uploaded_tombstones_or_by_force() {
-    for are_uploaded in [true, false] {
+    for are_uploaded in some(1, [true, false]) {
         let f = Fixture::new();
         let (push, expire) =
             (format!("archive push d {}", url(&f)), format!("archive expire {} --topic c --write", url(&f)));

@@ -9,6 +9,7 @@ use std::thread;
 use rustix::process::{Pid, Resource, Rlimit, prlimit};
 
 use crate::run::{bad, command, folder, folder_on_disk, good, joined, kseg_in, lines, segments, writing};
+use crate::sample::some;
 use crate::skip::skip;
 
 /// A partition with some batches in more than one segment.
@@ -219,7 +220,7 @@ fn a_damaged_batch_gives_an_error_or_correct_output() {
     let log = dir.path().join("t-0/00000000000000000000.log");
     let whole = fs::read(&log).expect("log");
     let expected = good(dir.path(), &["cat", "t-0"], b"");
-    for n in 0..60 {
+    for n in some(6, 0..60) {
         let at = n * 37 % whole.len();
         let mut damaged = whole.clone();
         damaged[at] ^= 1 << (n % 8);

@@ -7,6 +7,7 @@ use serde_json::{Value, json};
 
 use crate::fixture::{Fixture, Printed, assert_has};
 use crate::run::{all, command};
+use crate::sample::some;
 
 /// Checks that plan and run print the same rounds, changes and messages. Returns the run's JSON lines.
 #[track_caller]
@@ -46,7 +47,7 @@ fn corrupt_first_batch(f: &Fixture) {
 
 #[test]
 fn a_plan_lists_retention() {
-    for options in ["", "--set min.cleanable.dirty.ratio=1"] {
+    for options in some(1, ["", "--set min.cleanable.dirty.ratio=1"]) {
         let f = topic("compact,delete", 30);
         assert_has(&f.ok(&format!("clean plan d {options}")).out, "d/t-0: retention deleted offsets 0..29");
         let last = plan_and_run(&f, options).pop().expect("a line");
@@ -58,7 +59,7 @@ fn a_plan_lists_retention() {
 #[test]
 fn size_retention_applies_to_the_compacted_log() {
     let options = "--roll --set retention.ms=-1 --set retention.bytes=150 --set internal.segment.bytes=250";
-    for (keys, left) in [(1, 1), (30, 10)] {
+    for (keys, left) in some(1, [(1, 1), (30, 10)]) {
         let f = topic("compact,delete", keys);
         let deletions = plan_and_run(&f, options).iter().filter(|line| line["kind"] == "retention").count();
         assert_eq!(deletions, if keys == 1 { 0 } else { 2 });
@@ -99,7 +100,7 @@ fn a_plan_lists_what_recovery_truncates() {
 #[test]
 fn every_command_reports_repairs_and_missing_data() {
     fn check(damage: impl Fn(&Fixture), expected: &str) {
-        for writer in ["append d/t-0 -q", "clean run d --write", "clean run d --write --json"] {
+        for writer in some(1, ["append d/t-0 -q", "clean run d --write", "clean run d --write --json"]) {
             let f = topic("delete", 30);
             damage(&f);
             assert_has(&f.ok("clean status d --json").err, expected);

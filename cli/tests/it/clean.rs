@@ -6,6 +6,7 @@ use kseg_format::Offset;
 use kseg_log::{LogDir, LogDirOptions, TopicPartition};
 
 use crate::run::*;
+use crate::sample::some;
 
 /// Creates a compacted topic with 40 records of one key.
 fn data(folder: &Path) {
@@ -268,7 +269,7 @@ fn limited(at: &Path, limit: &str, args: &[&str]) -> String {
 /// Cleaning, segment inspection and key lookups must not hold one descriptor per segment.
 #[test]
 fn segments_can_outnumber_the_descriptors() {
-    for lag in ["max.compaction.lag.ms=1", "min.compaction.lag.ms=1"] {
+    for lag in some(1, ["max.compaction.lag.ms=1", "min.compaction.lag.ms=1"]) {
         let folder = folder();
         let at = folder.path();
         many_segments(at, 90, &["--config", lag]);
@@ -313,7 +314,9 @@ fn inspection_does_not_load_preallocated_indexes() {
         }
     }
     for _ in ["after a clean shutdown", "after a crash"] {
-        for how in [&["clean", "status", "data"][..], &["clean", "plan", "data", "--map-bytes", "100000"]] {
+        for how in
+            some(1, [&["clean", "status", "data"][..], &["clean", "plan", "data", "--map-bytes", "100000"]])
+        {
             let printed = limited(at, "-v 400000", how);
             assert_eq!(printed.matches("active segment").count(), 60, "{printed}");
         }

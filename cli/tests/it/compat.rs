@@ -5,6 +5,7 @@ use std::path::{Path, PathBuf};
 use std::process::Output;
 
 use crate::run::kseg_in;
+use crate::sample::some;
 
 fn golden() -> PathBuf {
     let golden = Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/golden");
@@ -101,7 +102,7 @@ fn blocks(stderr: &str) -> Vec<String> {
 
 fn compare(prefix: &str) {
     let mut differences = Vec::new();
-    for (dir, runs) in cases(prefix) {
+    for (dir, runs) in some(3, cases(prefix)) {
         assert!(!runs.is_empty(), "nothing recorded in {}", dir.display());
         for run in runs {
             let mut args = vec!["compat", "dump-log"];

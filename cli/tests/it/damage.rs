@@ -23,6 +23,7 @@ use serde_json::Value;
 
 use crate::fixture::Fixture;
 use crate::run::{all, kseg_in};
+use crate::sample::some;
 use generator::{CONFIG, RECORDS, Step, Target};
 use oracle::Role;
 
@@ -114,7 +115,8 @@ fn partition_damage_is_found_and_repaired() {
     let mut failures = Vec::new();
     for seed in seeds() {
         let mut fail = |failure: String| failures.push(format!("seed {seed}: {failure}"));
-        let (cases, mut rng) = (generator::cases(), Rng::with_seed(seed));
+        let cases = some(12, generator::cases());
+        let mut rng = Rng::with_seed(seed);
         let (fixture, folders) = directory(cases.len() + 1);
         let healthy = &folders[cases.len()];
         let untouched = all(healthy);

@@ -6,6 +6,7 @@ use std::path::Path;
 use kseg_log::{LogDir, LogDirOptions};
 
 use crate::run::{Unprivileged, all, bad, folder, good, kseg_in, segments};
+use crate::sample::some;
 
 const MARKER: &str = "data/.kafka_cleanshutdown";
 
@@ -48,7 +49,7 @@ const CHECKPOINTS: [&str; 4] = [
 
 #[test]
 fn a_damaged_checkpoint_is_reported_and_saved_before_a_rewrite() {
-    for name in CHECKPOINTS {
+    for name in some(1, CHECKPOINTS) {
         let dir = folder();
         let at = dir.path();
         data(at);

@@ -9,6 +9,7 @@ use std::thread;
 use rustix::process::{Pid, Signal, kill_process};
 
 use crate::run::{bad, command, folder, good, joined, kseg_in, lines, reading, segments, writing};
+use crate::sample::some;
 
 #[test]
 fn a_follower_sees_every_line_of_a_writer_that_rolls() {
@@ -65,7 +66,7 @@ fn an_incomplete_tail_is_not_an_error() {
     let log = dir.path().join("t-0/00000000000000000000.log");
     let whole = fs::read(&log).expect("log");
     let last = whole.len() / 3 * 2;
-    for end in last..whole.len() {
+    for end in some(6, last..whole.len()) {
         fs::write(&log, &whole[..end]).expect("truncate");
         let shown = good(dir.path(), &["cat", "t-0"], b"");
         assert!(shown == b"one\ntwo\n" || shown == b"one\n", "{end}: {shown:?}");
@@ -87,7 +88,7 @@ fn a_batch_torn_at_a_block_boundary_is_not_an_error() {
     let long = [&b"9\t"[..], &[b'x'; 3000], b"\n"].concat();
     good(dir.path(), &["append", "t-0", "--batch-size", "1", "--timestamps", "field"], &long);
     let whole = fs::read(&log).expect("log");
-    for blocks in 1..=whole.len() / 512 {
+    for blocks in some(1, 1..=whole.len() / 512) {
         let written = blocks * 512;
         fs::write(&log, [&whole[..written], &vec![0; 20_000]].concat()).expect("a partial batch");
         for args in [&["cat", "t-0"][..], &["cat", "t-0", "--time", "7"]] {
@@ -124,7 +125,7 @@ fn a_header_torn_at_a_block_boundary_is_not_an_error() {
     let overhead = size_with(300, folder().path()) - 300;
     // Header bytes before the block boundary, which falls in the offset, size or leader epoch, or after the
     // magic byte.
-    for written in [1, 7, 8, 9, 10, 12, 15, 16, 17, 30, 60] {
+    for written in some(2, [1, 7, 8, 9, 10, 12, 15, 16, 17, 30, 60]) {
         let dir = folder();
         assert_eq!(size_with(512 - written - overhead, dir.path()), 512 - written);
         good(dir.path(), &["append", "t-0"], &joined(&lines(100)));
@@ -338,7 +339,7 @@ fn a_follower_reports_and_reads_a_replaced_partition() {
 #[test]
 fn a_follower_sees_records_that_overwrite_a_zero_tail() {
     const EXT4_AND_XFS: [i128; 2] = [0xef53, 0x5846_5342];
-    for backend in ["std,zeroed=auto", "std,zeroed=64k"] {
+    for backend in some(1, ["std,zeroed=auto", "std,zeroed=64k"]) {
         let dir = tempfile::tempdir_in(env!("CARGO_TARGET_TMPDIR")).expect("folder");
         good(dir.path(), &["append", "t-0"], b"");
         let (mut reader, stdout) = reading(dir.path(), &["cat", "t-0", "--follow", "--count", "200"]);

@@ -14,6 +14,7 @@ use kseg_store::Store;
 
 use crate::fixture::{Fixture, assert_has};
 use crate::run::all;
+use crate::sample::some;
 
 const SEGMENT: &str = "d/t-0/00000000000000000005.log";
 const JOURNAL: &str = "d/kseg-journal.0";
@@ -195,14 +196,17 @@ fn verify_and_doctor_do_not_call_a_restorable_tail_damage() {
 
 #[test]
 fn writing_commands_replay_first() {
-    for (command, expected) in [
-        ("repair d --write", "offsets 12 to 14: restore from the journal"),
-        ("repair d/t-1 --write", "Repaired and verified: 0 offsets lost"),
-        ("append d/t-1", "restored 3 records from the journal"),
-        ("append d/t-0", "restored 3 records from the journal"),
-        ("clean run d --write", "restored 3 records from the journal"),
-        ("topics create d other", "restored 3 records from the journal"),
-    ] {
+    for (command, expected) in some(
+        1,
+        [
+            ("repair d --write", "offsets 12 to 14: restore from the journal"),
+            ("repair d/t-1 --write", "Repaired and verified: 0 offsets lost"),
+            ("append d/t-1", "restored 3 records from the journal"),
+            ("append d/t-0", "restored 3 records from the journal"),
+            ("clean run d --write", "restored 3 records from the journal"),
+            ("topics create d other", "restored 3 records from the journal"),
+        ],
+    ) {
         let f = power_lost();
         let printed = f.ok(command);
         assert_eq!((printed.out + &printed.err).matches(expected).count(), 1, "{command}");
@@ -273,7 +277,8 @@ fn repair_replays_the_rest_of_a_damaged_journal_and_keeps_it() {
 
 #[test]
 fn every_command_that_drops_a_damaged_last_frame_reports_it() {
-    for (command, expected) in [("repair d --write", "1 offset lost"), ("append d/t-1", "invalid last frame")]
+    for (command, expected) in
+        some(1, [("repair d --write", "1 offset lost"), ("append d/t-1", "invalid last frame")])
     {
         let f = power_lost();
         edit(&f, JOURNAL, |bytes| bytes[5 * 4096 + 100] ^= 1);
@@ -318,7 +323,7 @@ fn repair_keeps_the_records_after_a_lost_journal_file() {
 #[test]
 fn repair_skips_an_entry_with_a_valid_checksum_and_invalid_contents() {
     // Positions in the second chunk header of an entry: its length, and the value of its record.
-    for position in [BATCH as usize + 40 + 36, 2 * (BATCH as usize + 40) - 2] {
+    for position in some(1, [BATCH as usize + 40 + 36, 2 * (BATCH as usize + 40) - 2]) {
         let f = power_lost();
         rewrite_journal(&f, 1 << 20, |entries| entries[1][position] ^= 0x40);
 
@@ -332,7 +337,7 @@ fn repair_skips_an_entry_with_a_valid_checksum_and_invalid_contents() {
 
 #[test]
 fn repair_fixes_a_damaged_segment_without_losing_the_journalled_records() {
-    for opened_first in [false, true] {
+    for opened_first in some(1, [false, true]) {
         let f = power_lost();
         edit(&f, SEGMENT, |bytes| bytes[2 * BATCH as usize - 2] ^= 1);
         if opened_first {

@@ -27,6 +27,7 @@ mod offloaded;
 mod repair;
 mod round_trip;
 mod run;
+mod sample;
 mod scratch;
 mod several_dirs;
 mod skip;

@@ -7,6 +7,7 @@ use serde_json::Value;
 
 use crate::fixture::{Fixture, assert_has};
 use crate::run::all;
+use crate::sample::some;
 
 pub(crate) const NODE: &str = "--server-properties server.properties";
 const OTHER_ID: &str = "version: 0\ntopic_id: jF8s79t9SrG_PNqlwv7bAA";
@@ -107,12 +108,15 @@ fn a_lost_metadata_log_or_segment_is_an_error() {
 
 #[test]
 fn conflicts_between_directories_are_errors() {
-    for (script, expected) in [
-        ("cp -a disk-a/orders-0 disk-b", "error duplicate-partition disk-b/orders-0"),
-        ("cp disk-a/meta.properties disk-b", "error node-identity disk-b/meta.properties"),
-        ("rm disk-b/meta.properties", "error node-identity disk-b/meta.properties"),
-        ("cp -a disk-a/__cluster_metadata-0 disk-b", "error metadata-log disk-b/__cluster_metadata-0"),
-    ] {
+    for (script, expected) in some(
+        1,
+        [
+            ("cp -a disk-a/orders-0 disk-b", "error duplicate-partition disk-b/orders-0"),
+            ("cp disk-a/meta.properties disk-b", "error node-identity disk-b/meta.properties"),
+            ("rm disk-b/meta.properties", "error node-identity disk-b/meta.properties"),
+            ("cp -a disk-a/__cluster_metadata-0 disk-b", "error metadata-log disk-b/__cluster_metadata-0"),
+        ],
+    ) {
         for args in [NODE, "disk-a disk-b"] {
             assert_eq!(findings(&changed(script), args, 1)[0], expected, "{script}");
         }

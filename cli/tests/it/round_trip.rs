@@ -6,6 +6,7 @@ use std::path::Path;
 use kseg_io_backends::BackendSpec;
 
 use crate::run::{folder, folder_on_disk, good, joined, kseg_in, lines, segments};
+use crate::sample::some;
 use crate::skip::skip;
 
 /// Small segments, so that a few thousand lines fill several.
@@ -18,7 +19,7 @@ fn append<'a>(dir: &'a str, more: &[&'a str]) -> Vec<&'a str> {
 #[test]
 fn lines_round_trip_with_every_codec() {
     let lines = lines(4000);
-    for codec in ["none", "gzip", "snappy", "lz4", "zstd"] {
+    for codec in some(1, ["none", "gzip", "snappy", "lz4", "zstd"]) {
         let dir = folder();
         good(dir.path(), &append("data/t-0", &[&SMALL[..], &["--codec", codec]].concat()), &joined(&lines));
         assert!(codec != "none" || segments(&dir.path().join("data/t-0")).len() > 3);

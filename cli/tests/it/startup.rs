@@ -5,6 +5,7 @@ use std::os::unix::fs::MetadataExt;
 
 use crate::fixture::{Fixture, assert_has};
 use crate::node::{NODE, UNIQUE, assert_healthy, changed, doctor, findings, not_checked, shell};
+use crate::sample::some;
 
 const WHOLE: &str = "\
 process.roles=broker,controller
@@ -24,31 +25,34 @@ fn configure(f: &Fixture, change: &str) {
 #[test]
 fn a_setting_that_kafka_rejects_is_one_error() {
     let f = changed("ln -s disk-b link");
-    for (change, evidence) in [
-        ("node.id=1 # first", "node.id=1 # first is invalid"),
-        ("node.id=-1", "node.id=-1 is invalid"),
-        ("-node.id", "node.id is missing"),
-        ("broker.id=0", "node.id=1 and broker.id=0 differ"),
-        ("-process.roles", "process.roles is missing"),
-        ("process.roles=broker,Controller", "process.roles=broker,Controller is invalid"),
-        ("process.roles=broker", "node 1 is only a broker"),
-        ("controller.quorum.voters=2@h:1", "node 1 is a controller"),
-        ("controller.quorum.voters=1@h", "ID@HOST:PORT"),
-        ("-controller.quorum.voters", "neither controller.quorum.voters nor"),
-        ("log.dirs=disk-a,disk-b,", "trailing comma"),
-        ("controller.quorum.voters=1@${HOST}:1", "ID@HOST:PORT"),
-        ("cordoned.log.dirs=disk-c", "entries of log.dirs"),
-        ("log.dir=", "log.dir= is invalid"),
-        ("log.dirs=disk-a,disk-b,disk-b/", "disk-b and disk-b/ are the same directory"),
-        ("log.dirs=disk-a,disk-b,link", "disk-b and link are the same directory"),
-        ("metadata.log.dir=./disk-a", "./disk-a and disk-a are the same directory"),
-        ("log.segment.bytes=1024", "log.segment.bytes=1024 is invalid"),
-        ("log.retention.hours=0", "log.retention.hours=0 is invalid"),
-        ("log.retention.hours=7d", "log.retention.hours=7d is invalid"),
-        ("log.retention.ms=1\nlog.retention.minutes=3000000000", "a 32-bit integer"),
-        ("log.cleaner.min.compaction.lag.ms=2\nlog.cleaner.max.compaction.lag.ms=1", "must not exceed"),
-        ("ssl.key.password=C:\\users", "\"ssl.key.password has a"),
-    ] {
+    for (change, evidence) in some(
+        4,
+        [
+            ("node.id=1 # first", "node.id=1 # first is invalid"),
+            ("node.id=-1", "node.id=-1 is invalid"),
+            ("-node.id", "node.id is missing"),
+            ("broker.id=0", "node.id=1 and broker.id=0 differ"),
+            ("-process.roles", "process.roles is missing"),
+            ("process.roles=broker,Controller", "process.roles=broker,Controller is invalid"),
+            ("process.roles=broker", "node 1 is only a broker"),
+            ("controller.quorum.voters=2@h:1", "node 1 is a controller"),
+            ("controller.quorum.voters=1@h", "ID@HOST:PORT"),
+            ("-controller.quorum.voters", "neither controller.quorum.voters nor"),
+            ("log.dirs=disk-a,disk-b,", "trailing comma"),
+            ("controller.quorum.voters=1@${HOST}:1", "ID@HOST:PORT"),
+            ("cordoned.log.dirs=disk-c", "entries of log.dirs"),
+            ("log.dir=", "log.dir= is invalid"),
+            ("log.dirs=disk-a,disk-b,disk-b/", "disk-b and disk-b/ are the same directory"),
+            ("log.dirs=disk-a,disk-b,link", "disk-b and link are the same directory"),
+            ("metadata.log.dir=./disk-a", "./disk-a and disk-a are the same directory"),
+            ("log.segment.bytes=1024", "log.segment.bytes=1024 is invalid"),
+            ("log.retention.hours=0", "log.retention.hours=0 is invalid"),
+            ("log.retention.hours=7d", "log.retention.hours=7d is invalid"),
+            ("log.retention.ms=1\nlog.retention.minutes=3000000000", "a 32-bit integer"),
+            ("log.cleaner.min.compaction.lag.ms=2\nlog.cleaner.max.compaction.lag.ms=1", "must not exceed"),
+            ("ssl.key.password=C:\\users", "\"ssl.key.password has a"),
+        ],
+    ) {
         configure(&f, change);
         let lines = doctor(&f, NODE, 1);
         assert_eq!(
@@ -64,15 +68,18 @@ fn a_setting_that_kafka_rejects_is_one_error() {
 #[test]
 fn settings_that_kafka_accepts_have_no_finding() {
     let f = changed("");
-    for change in [
-        "",
-        "broker.id = 1 \r",
-        "log.dirs=disk-a , disk-b,disk-a",
-        "log.retention.ms=-5\nlog.retention.hours=0",
-        "controller.quorum.voters=1@[::1]:9093, 2@h:1",
-        "controller.quorum.voters=\ncontroller.quorum.bootstrap.servers=h:1",
-        "config.providers=env\ncontroller.quorum.voters=${env:VOTERS}",
-    ] {
+    for change in some(
+        3,
+        [
+            "",
+            "broker.id = 1 \r",
+            "log.dirs=disk-a , disk-b,disk-a",
+            "log.retention.ms=-5\nlog.retention.hours=0",
+            "controller.quorum.voters=1@[::1]:9093, 2@h:1",
+            "controller.quorum.voters=\ncontroller.quorum.bootstrap.servers=h:1",
+            "config.providers=env\ncontroller.quorum.voters=${env:VOTERS}",
+        ],
+    ) {
         configure(&f, change);
         assert_healthy(&f, NODE);
     }
@@ -118,17 +125,20 @@ fn every_file_that_the_broker_opens_needs_access() {
         shell(&f, "chown -R 54321:54321 disk-?");
     }
     assert_healthy(&f, NODE);
-    for (file, mode) in [
-        ("__cluster_metadata-0/quorum-state", "200"),
-        ("__cluster_metadata-0/*.checkpoint", "000"),
-        ("bootstrap.checkpoint", "200"),
-        ("meta.properties", "200"),
-        (".lock", "444"),
-        ("replication-offset-checkpoint.tmp", "444"),
-        ("orders-0/notes", "200"),
-        ("orders-0/*15.index", "444"),
-        ("orders-0", "555"),
-    ] {
+    for (file, mode) in some(
+        2,
+        [
+            ("__cluster_metadata-0/quorum-state", "200"),
+            ("__cluster_metadata-0/*.checkpoint", "000"),
+            ("bootstrap.checkpoint", "200"),
+            ("meta.properties", "200"),
+            (".lock", "444"),
+            ("replication-offset-checkpoint.tmp", "444"),
+            ("orders-0/notes", "200"),
+            ("orders-0/*15.index", "444"),
+            ("orders-0", "555"),
+        ],
+    ) {
         shell(&f, &format!("chmod {mode} disk-a/{file}"));
         assert!(findings(&f, NODE, 1).contains(&"error file-owner disk-a".to_owned()), "{file}");
         shell(&f, "chmod -R u+rwX disk-a");
@@ -158,7 +168,7 @@ fn the_holder_of_the_lock_is_named() {
 
 #[test]
 fn a_name_without_an_offset_is_an_error_in_every_loaded_folder() {
-    for suffix in ["delete", "stray", "future"] {
+    for suffix in some(1, ["delete", "stray", "future"]) {
         let folder = format!("disk-b/orders-0.{UNIQUE}-{suffix}");
         let f = changed(&format!(
             "cp -a disk-a/orders-0 {folder}; touch {folder}/abc.log.deleted {folder}/abc.txt"

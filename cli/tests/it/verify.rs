@@ -12,6 +12,7 @@ use kseg_io_backends::StdBackend;
 use kseg_log::verify::{Problem, Report, Verifier};
 
 use crate::fixture::{Fixture, assert_has};
+use crate::sample::some;
 
 const LOG: &str = "d/t-0/00000000000000000000.log";
 
@@ -72,7 +73,7 @@ fn every_flipped_bit_is_attributed_to_its_batch() {
     assert_eq!(log.len(), 6 * 128);
     let fixture = partition(&log, Some(12));
     let file = fs::File::options().write(true).open(fixture.path(LOG)).expect("open");
-    for (at, byte) in log.iter().enumerate().filter(|(at, _)| at % 128 < 64) {
+    for (at, byte) in some(32, log.iter().enumerate().filter(|(at, _)| at % 128 < 64)) {
         let (start, first) = (at / 128 * 128, at as i64 / 128 * 2);
         for bit in 0..8 {
             file.write_all_at(&[byte ^ (1 << bit)], at as u64).expect("write");

@@ -82,6 +82,7 @@ mod tests {
     use proptest::prelude::*;
 
     use super::*;
+    use crate::test_sample::property_cases;
 
     const ID: &str = "MDEyMzQ1Njc4OWFiY2RlZg";
 
@@ -135,7 +136,7 @@ mod tests {
     }
 
     proptest! {
-        #![proptest_config(ProptestConfig::with_cases(256))]
+        #![proptest_config(ProptestConfig::with_cases(property_cases(256)))]
 
         #[test]
         fn parsing_arbitrary_bytes_does_not_panic(bytes in prop::collection::vec(any::<u8>(), 0..64), text in "[a: \n0-]{0,32}") {

@@ -114,6 +114,7 @@ mod tests {
     use proptest::prelude::*;
 
     use super::*;
+    use crate::test_sample::property_cases;
 
     #[test]
     fn ids_are_written_as_kafka_writes_them() {
@@ -145,7 +146,7 @@ mod tests {
     }
 
     proptest! {
-        #![proptest_config(ProptestConfig::with_cases(128))]
+        #![proptest_config(ProptestConfig::with_cases(property_cases(128)))]
 
         #[test]
         fn ids_round_trip(bytes in any::<[u8; 16]>(), text in ".{0,24}") {

@@ -20,6 +20,7 @@ mod legacy;
 mod owned;
 mod properties;
 mod records;
+mod sample;
 mod scan;
 mod support;
 mod validate;

@@ -10,6 +10,7 @@ use crate::error::ErrorKind::{Fenced, Incomplete, Refused};
 use crate::progress;
 use crate::settings::PROGRESS_TOPIC;
 use crate::skipped::SKIPPED_TOPIC;
+use crate::test_sample::size;
 
 const MINUTE: Duration = Duration::from_secs(60);
 
@@ -78,7 +79,7 @@ fn a_record_that_needs_more_than_a_minute_arrives() {
 
 #[test]
 fn the_cost_of_connecting_does_not_depend_on_other_sources() {
-    let costs = [10, 1000].map(|count| {
+    let costs = [10, size(100, 1000)].map(|count| {
         let (cluster, store, mut device) = setup();
         device.link.borrow_mut().round_trip = Duration::from_millis(100);
         fill(&store, "t", 0..1);

@@ -17,30 +17,16 @@ use super::device::{Device, record};
 use super::disk::Disk;
 use crate::settings::PROGRESS_TOPIC;
 use crate::sync::rng;
+use crate::test_sample::simulation_seeds;
 
 /// The compacted topic. Its records with odd numbers share one key.
 const TABLE: &str = "table";
 const TOPICS: [&str; 3] = ["a", "b", TABLE];
 const PARTITIONS: u32 = 2;
 const STEPS: usize = 120;
-/// The number of seeds in `cargo test`.
-const SAMPLE: u64 = 5;
 
 fn seeds() -> Range<u64> {
-    if let Ok(seeds) = std::env::var("KSEG_SEEDS") {
-        let range =
-            seeds.split_once("..").and_then(|(first, end)| Some(first.parse().ok()?..end.parse().ok()?));
-        return range
-            .filter(|range| !range.is_empty())
-            .expect("KSEG_SEEDS must be first..end, with at least one seed");
-    }
-
-    let first: u64 = match std::env::var("KSEG_SWEEP").as_deref() {
-        Ok("all") => return 0..1000,
-        Ok(seed) => seed.parse().expect("KSEG_SWEEP must be `all` or a number"),
-        Err(_) => 0,
-    };
-    first..first.saturating_add(SAMPLE)
+    simulation_seeds(5, 1000)
 }
 
 /// Runs `test` on a new history, and returns the trace of the disk and the cluster.

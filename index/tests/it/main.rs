@@ -5,6 +5,7 @@ mod damage;
 mod model;
 mod offset_index;
 mod region;
+mod sample;
 mod time_index;
 
 use kseg_format::{Offset, Timestamp};

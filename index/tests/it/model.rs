@@ -6,6 +6,7 @@ use kseg_format::{Offset, Timestamp};
 use kseg_index::{MemoryRegion, OffsetIndex, TimeIndex};
 use proptest::prelude::*;
 
+use crate::sample::property_cases;
 use crate::{at, when};
 
 const BASE: i64 = 1000;
@@ -52,7 +53,7 @@ fn padding_is_zero(region: &MemoryRegion, valid: usize) -> bool {
 }
 
 proptest! {
-    #![proptest_config(ProptestConfig::with_cases(150))]
+    #![proptest_config(ProptestConfig::with_cases(property_cases(150)))]
 
     #[test]
     fn offset_index_is_a_sorted_map(steps in steps()) {

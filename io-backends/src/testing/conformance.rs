@@ -117,10 +117,18 @@ fn read(file: &Arc<dyn RawFile>, at: u64, len: usize) -> Vec<u8> {
 
 /// Returns test data derived from its file position, so that misplaced bytes are detected.
 fn pattern(at: u64, len: usize) -> Vec<u8> {
-    (at..)
-        .take(len)
-        .map(|place| (place.wrapping_add(1).wrapping_mul(0x9e37_79b9_7f4a_7c15) >> 56) as u8)
-        .collect()
+    const STEP: u64 = 0x9e37_79b9_7f4a_7c15;
+    let mut bytes = vec![0; len];
+    let mut state = at.wrapping_mul(STEP);
+
+    // The suite usually runs unoptimized, where an iterator would take most of its time.
+    let mut rest = &mut bytes[..];
+    while let [byte, others @ ..] = rest {
+        state = state.wrapping_add(STEP);
+        *byte = (state >> 56) as u8;
+        rest = others;
+    }
+    bytes
 }
 
 /// Sizes at and around sector, page and block boundaries.

@@ -9,7 +9,7 @@ use std::sync::Arc;
 use kseg_io_backends::{Backend, Call, Fault, Faulty, MemoryBackend, Metered, Overlay, conformance};
 
 use crate::fixtures;
-use crate::sweep::{points, share};
+use crate::sample::{points, share, size};
 
 /// Runs the suite for the available backends among one of every `stride`, and returns their number.
 fn run_in(dir: &Path, stride: u64) -> u64 {
@@ -24,19 +24,20 @@ fn run_in(dir: &Path, stride: u64) -> u64 {
         });
         true
     };
-    points(0..fixtures::SPECS.len() as u64, stride).filter(|&n| run(fixtures::SPECS[n as usize])).count()
-        as u64
+    // The first specifications need no special feature, so a quick run always has a backend.
+    let count = size(5, fixtures::SPECS.len() as u64);
+    points(0..count, stride).filter(|&n| run(fixtures::SPECS[n as usize])).count() as u64
 }
 
 #[test]
 fn every_backend_passes_the_suite_on_the_disk() {
-    assert!(run_in(fixtures::on_disk().path(), 1) >= 5, "the std engine is always available");
+    assert!(run_in(fixtures::on_disk().path(), 1) >= size(1, 5), "the std engine is always available");
 }
 
 #[test]
 fn every_backend_passes_the_suite_on_tmpfs() {
     if let Some(dir) = fixtures::on_tmpfs() {
-        assert!(run_in(dir.path(), 1) >= 5);
+        assert!(run_in(dir.path(), 1) >= size(1, 5));
     }
 }
 

@@ -12,6 +12,7 @@ use kseg_io_backends::{
 };
 
 use crate::fixtures;
+use crate::sample::size;
 use crate::skip::skip;
 
 /// A file that requires aligned writes.
@@ -97,11 +98,7 @@ fn preallocation_uses_whole_blocks() {
 
 /// Runs `test` for each available direct I/O backend.
 fn with_each_direct(test: impl Fn(&str, &dyn Backend, &Path)) {
-    fixtures::with_each(|spec, backend, dir| {
-        if spec.contains("direct") {
-            test(spec, &*backend, dir);
-        }
-    });
+    fixtures::with_each_of(|spec| spec.contains("direct"), |spec, backend, dir| test(spec, &*backend, dir));
 }
 
 fn strict(backend: &dyn Backend, path: &Path, len: u64) -> Arc<dyn Appender> {
@@ -111,7 +108,7 @@ fn strict(backend: &dyn Backend, path: &Path, len: u64) -> Arc<dyn Appender> {
 }
 
 fn bytes(from: usize, len: usize) -> Vec<u8> {
-    (from..from + len).map(|place| (place * 31 % 251) as u8).collect()
+    fixtures::pattern(from, len)
 }
 
 #[test]
@@ -229,7 +226,9 @@ fn a_buffered_handle_reads_all_flushed_bytes() {
             });
             let writer = scope.spawn(|| {
                 let mut end = 0;
-                for size in [1, 1000, 4096, 70_000, 3, 8191, 150_000, 513].into_iter().cycle().take(240) {
+                for size in
+                    [1, 1000, 4096, 70_000, 3, 8191, 150_000, 513].into_iter().cycle().take(size(32, 240))
+                {
                     log.append(Bytes::from(bytes(end, size)).into()).unwrap();
                     end += size;
                     log.flush().unwrap();

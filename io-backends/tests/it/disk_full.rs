@@ -11,6 +11,7 @@ use bytes::Bytes;
 use kseg_io_backends::{Appender, IoError, Op, OpenHow, RawFile, Reserve, Verdict, appender, open};
 
 use crate::fixtures;
+use crate::sample::{size, some};
 use crate::skip::skip;
 
 /// Creates a file that fills the disk except for about `left` bytes.
@@ -32,7 +33,7 @@ fn ballast(dir: &Path, left: u64) -> Arc<dyn RawFile> {
 }
 
 fn bytes(from: u64, len: usize) -> Vec<u8> {
-    (from..from + len as u64).map(|place| (place * 31 % 251) as u8).collect()
+    crate::fixtures::pattern(from as usize, len)
 }
 
 fn all(log: &dyn Appender) -> Vec<u8> {
@@ -49,9 +50,9 @@ fn append(log: &dyn Appender, len: usize) -> Result<(), IoError> {
 
 #[test]
 fn appends_fail_on_a_full_disk_and_resume_when_space_is_freed() {
-    for kind in ["ext4", "xfs"] {
+    for kind in some(1, ["ext4", "xfs"]) {
         let Some(disk) = fixtures::on_loop(kind, 512, 320 << 20) else { continue };
-        for (index, spec) in fixtures::SPECS.iter().enumerate() {
+        for (index, spec) in some(3, fixtures::SPECS.iter().enumerate()) {
             let Some(backend) = fixtures::backend(spec, disk.path()) else { continue };
             let what = format!("{spec} on {kind}");
             let path = disk.path().join(format!("{index}.log"));
@@ -108,9 +109,9 @@ fn appends_fail_on_a_full_disk_and_resume_when_space_is_freed() {
 #[test]
 fn accepted_bytes_have_space_even_if_another_file_takes_the_rest() {
     // Both have blocks of 1 KiB, which are smaller than those of direct I/O. ext3 cannot preallocate.
-    for kind in ["ext4", "ext3"] {
+    for kind in some(1, ["ext4", "ext3"]) {
         let Some(disk) = fixtures::on_loop(kind, 512, 8 << 20) else { continue };
-        for spec in ["std+direct", "uring", "uring+direct", "uring+direct,preallocate=0"] {
+        for spec in some(1, ["std+direct", "uring", "uring+direct", "uring+direct,preallocate=0"]) {
             let Some(backend) = fixtures::backend(spec, disk.path()) else { continue };
             let (path, filler) = (disk.path().join("0.log"), disk.path().join("filler"));
             for unflushed in [0, 2000, 100_000] {
@@ -150,10 +151,13 @@ const LIMITED: &str = "KSEG_LIMITED";
 fn a_file_size_limit_rejects_appends_without_fencing() {
     let name = "disk_full::a_file_size_limit_rejects_appends_without_fencing";
     if let Some(dir) = std::env::var_os(LIMITED) {
-        return fixtures::SPECS.iter().for_each(|spec| reach_the_limit(spec, Path::new(&dir)));
+        return fixtures::SPECS
+            .iter()
+            .step_by(size(6, 1))
+            .for_each(|spec| reach_the_limit(spec, Path::new(&dir)));
     }
     // The first limit is sector-aligned but not a multiple of the write size. The second is unaligned.
-    for limit in ["ulimit -f 2001", "prlimit --pid $$ --fsize=1000001"] {
+    for limit in some(1, ["ulimit -f 2001", "prlimit --pid $$ --fsize=1000001"]) {
         // The limit is per process, so use a child that ignores SIGXFSZ.
         let dir = fixtures::on_disk();
         let script = format!("{limit} || exit 77; trap '' XFSZ; exec \"$0\" --exact {name} --nocapture");

@@ -6,6 +6,7 @@ use std::sync::Arc;
 
 use kseg_io_backends::{Backend, BackendSpec};
 
+use crate::sample::some;
 use crate::skip::skip;
 
 /// Backends over the operating system's files, of every kind and with each option that changes how they append.
@@ -45,6 +46,15 @@ pub(crate) fn backend(spec: &str, dir: &Path) -> Option<Arc<dyn Backend>> {
             None
         }
     }
+}
+
+/// Returns the test data of a file from position `from`. It repeats after a prime number of bytes.
+pub(crate) fn pattern(from: usize, len: usize) -> Vec<u8> {
+    const PERIOD: usize = 251;
+    let period = Vec::from_iter((from..from + PERIOD).map(|place| (place * 31 % PERIOD) as u8));
+    let mut bytes = period.repeat(len.div_ceil(PERIOD));
+    bytes.truncate(len);
+    bytes
 }
 
 /// A new directory on the file system of the temporary directory, usually the disk's.
@@ -153,8 +163,22 @@ impl Drop for Mounted {
 
 /// Runs `test` for each backend available on the disk.
 pub(crate) fn with_each(test: impl Fn(&str, Arc<dyn Backend>, &Path)) {
+    with_each_of(|_| true, test);
+}
+
+/// Works like [`with_each`] for the specifications that `selects` accepts.
+pub(crate) fn with_each_of(selects: impl Fn(&str) -> bool, test: impl Fn(&str, Arc<dyn Backend>, &Path)) {
+    run_on(some(2, SPECS.into_iter().enumerate().filter(|(_, spec)| selects(spec))), test);
+}
+
+/// Works like [`with_each`], but leaves out no backend in a quick run.
+pub(crate) fn with_all(test: impl Fn(&str, Arc<dyn Backend>, &Path)) {
+    run_on(SPECS.into_iter().enumerate(), test);
+}
+
+fn run_on(specs: impl Iterator<Item = (usize, &'static str)>, test: impl Fn(&str, Arc<dyn Backend>, &Path)) {
     let dir = on_disk();
-    for (index, spec) in SPECS.iter().enumerate() {
+    for (index, spec) in specs {
         let dir = dir.path().join(index.to_string());
         std::fs::create_dir(&dir).unwrap();
         if let Some(backend) = backend(spec, &dir) {

@@ -35,6 +35,8 @@ mod ownership;
 mod power;
 mod read_ahead;
 mod reads;
+#[path = "../support/sample.rs"]
+mod sample;
 #[path = "../support/skip.rs"]
 mod skip;
 mod skipping;

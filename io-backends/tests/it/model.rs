@@ -12,6 +12,7 @@ use proptest::prelude::*;
 use proptest::test_runner::TestRunner;
 
 use crate::fixtures;
+use crate::sample::property_cases;
 
 #[derive(Clone)]
 enum Step {
@@ -159,6 +160,7 @@ fn run(backend: Arc<dyn Backend>, path: &std::path::Path, steps: &[Step]) {
 }
 
 fn for_all_steps(cases: u32, check: impl Fn(&[Step])) {
+    let cases = property_cases(cases);
     let config = ProptestConfig { cases, failure_persistence: None, ..ProptestConfig::default() };
     TestRunner::new(config)
         .run(&prop::collection::vec(step(), 0..60), |steps| {

@@ -10,7 +10,8 @@ use kseg_io_backends::{
     RawFile, Reserve, Space, Through, Ticket, Verdict, appender, conformance,
 };
 
-use crate::sweep::{QUEUED, imitation, points, sweep};
+use crate::sample::{points, some};
+use crate::sweep::{QUEUED, imitation, sweep};
 
 const FILE: &str = "/d/00000000000000000000.log";
 
@@ -400,7 +401,7 @@ fn flushed_bytes_survive_power_loss_with_writes_in_flight() {
 
 #[test]
 fn accepted_bytes_are_stored_whenever_the_disk_fills_up() {
-    for spec in QUEUED.into_iter().chain(["std", "uring+direct,zeroed=64k"]) {
+    for spec in some(1, QUEUED.into_iter().chain(["std", "uring+direct,zeroed=64k"])) {
         let mut refusals = 0;
         for call in 0..100 {
             let what = format!("{spec}: full from call {call}");

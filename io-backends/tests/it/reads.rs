@@ -12,7 +12,7 @@ use kseg_io_backends::{Appender, Backend, MemoryBackend, OpenHow, Verdict, appen
 use crate::fixtures;
 
 fn bytes(len: usize) -> Vec<u8> {
-    (0..len).map(|place| (place * 31 % 251) as u8).collect()
+    fixtures::pattern(0, len)
 }
 
 fn log(backend: &dyn Backend, dir: &Path, len: usize) -> Arc<dyn Appender> {
@@ -56,7 +56,7 @@ fn a_range_of_an_active_file_arrives_whole_on_every_backend() {
 
 #[test]
 fn a_sealed_file_is_sent_to_a_socket() {
-    fixtures::with_each(|spec, backend, dir| {
+    fixtures::with_all(|spec, backend, dir| {
         let log = log(&*backend, &dir.join("sent"), 200_000);
         log.seal().unwrap();
         let (arrived, sent) = received(|socket| send(&**log.file(), socket.as_fd(), 100..200_000).unwrap());

@@ -9,6 +9,7 @@ use bytes::Bytes;
 use kseg_io_backends::{Appender, Backend, OpenHow, Verdict, appender, open};
 
 use crate::fixtures;
+use crate::sample::some;
 
 /// Returns the disk space allocated to a file.
 fn allocated(path: &Path) -> u64 {
@@ -61,19 +62,22 @@ fn preallocation_is_proportional_and_off_with_frequent_flushes() {
     let path = disk.path().join("0.log");
     // Allow for the blocks of the extent tree.
     let bare = LEN..LEN + (64 << 10);
-    for (spec, flushed, preallocated) in [
-        ("std", 1000, true),
-        // Sixteen steps between two flushes are 1 MiB; a step is more than that.
-        ("std", 16, false),
-        ("std", 1, false),
-        ("std,preallocate=0", 1000, false),
-        ("std,dsync=on", 1000, false),
-        ("std+dontcache", 1000, true),
-        // `inline` makes the 64 KiB appends synchronous.
-        ("uring,inline=1m", 1000, true),
-        ("uring,inline=1m", 1, false),
-        ("uring,inline=1m,preallocate=0", 1000, false),
-    ] {
+    for (spec, flushed, preallocated) in some(
+        1,
+        [
+            ("std", 1000, true),
+            // Sixteen steps between two flushes are 1 MiB; a step is more than that.
+            ("std", 16, false),
+            ("std", 1, false),
+            ("std,preallocate=0", 1000, false),
+            ("std,dsync=on", 1000, false),
+            ("std+dontcache", 1000, true),
+            // `inline` makes the 64 KiB appends synchronous.
+            ("uring,inline=1m", 1000, true),
+            ("uring,inline=1m", 1, false),
+            ("uring,inline=1m,preallocate=0", 1000, false),
+        ],
+    ) {
         let what = format!("{spec}, flushed after {flushed}");
         let Some(backend) = fixtures::backend(spec, disk.path()) else { continue };
         let log = appended(&*backend, &path, flushed);

@@ -160,6 +160,7 @@ mod tests {
     use proptest::prelude::*;
 
     use super::*;
+    use crate::test_sample::property_cases;
 
     const UNIQUE: u128 = 0x0123_4567_89ab_cdef_0123_4567_89ab_cdef;
 
@@ -260,7 +261,7 @@ mod tests {
     }
 
     proptest! {
-        #![proptest_config(ProptestConfig::with_cases(256))]
+        #![proptest_config(ProptestConfig::with_cases(property_cases(256)))]
 
         #[test]
         fn any_text_is_parsed_or_refused(name in r"[-.a-z0-9 +é]{0,12}(-delete|-stray|-future)?") {

@@ -5,6 +5,7 @@ use std::sync::Arc;
 
 use kseg_io_backends::{Backend, BackendSpec};
 
+use crate::sample::some;
 use crate::skip::skip;
 
 /// Small chunks and queues, so that little data fills them.
@@ -39,7 +40,7 @@ pub(crate) fn with_each(test: impl FnMut(&str, Arc<dyn Backend>, &Path)) {
 /// As [`with_each`], for the given backends.
 pub(crate) fn with(specs: &[&str], mut test: impl FnMut(&str, Arc<dyn Backend>, &Path)) {
     let mut ran = 0;
-    for spec in specs {
+    for spec in some(1, specs) {
         let dir = tempfile::tempdir().expect("a directory");
         if let Some(backend) = backend(spec, dir.path()) {
             backend.names().create_dir_all(dir.path()).expect("a directory in memory");

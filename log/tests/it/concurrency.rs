@@ -11,6 +11,7 @@ use kseg_io_backends::{Backend, Call, Moment, Watched};
 use kseg_log::{Isolation, Log, LogDir, LogDirOptions, ThreadScheduler, TimestampQuery, TopicPartition};
 
 use crate::backends;
+use crate::sample::size;
 use crate::support::*;
 
 /// The timeout for detecting a hang.
@@ -205,7 +206,7 @@ fn racing_readers_open_a_sealed_index_at_most_once() {
                 LogDirOptions { config, ..LogDirOptions::new(opens.watched.clone()) }
             };
             let partition = TopicPartition::new("t", 0);
-            for round in 0..9 {
+            for round in 0..size(3, 9) {
                 let above = dir.join(round.to_string());
                 let data = LogDir::open(&above, options()).expect(spec);
                 let log = data.get_or_create(&partition, None).expect(spec);

@@ -10,8 +10,9 @@ use kseg_format::{Batches, LeaderEpoch, Offset, Origin};
 use kseg_io_backends::{Backend, Fault, Faulty, Loss, PowerLoss};
 use kseg_log::{Isolation, Log, LogDir, LogDirOptions, Result, TopicPartition};
 
+use crate::sample::points;
 use crate::support::*;
-use crate::sweep::{points, simulated_disk, sweep};
+use crate::sweep::{simulated_disk, sweep};
 
 const DATA: &str = "/mnt/disk/data";
 /// Random loss patterns per power loss. `KSEG_LIVES` increases this.

@@ -9,9 +9,9 @@ use kseg_io_backends::{Backend, BackendSpec, Call, Fault, Faulty, Metered};
 use kseg_log::{Isolation, Log, LogDir, LogDirOptions, OpenOptions, TimestampQuery, TopicPartition};
 
 use crate::backends;
+use crate::sample::{points, some};
 use crate::skip::skip;
 use crate::support::*;
-use crate::sweep::points;
 
 /// Counts this process's open descriptors under `dir`.
 fn descriptors(dir: &Path) -> usize {
@@ -78,7 +78,7 @@ fn short_writes_are_continued_and_empty_writes_fail() {
 #[test]
 fn thousands_of_tiny_batches_are_stored_in_order() {
     backends::with_each(|spec, backend, dir| {
-        for count in [1024, 1025, 2048, 3000] {
+        for count in some(2, [1024, 1025, 2048, 3000]) {
             let bench = Bench::below(&dir.join(count.to_string()), backend.clone(), &[]);
             let log = bench.open();
             for _ in 0..count {
@@ -275,7 +275,7 @@ impl Workload {
 #[test]
 fn io_errors_lose_no_acknowledged_data_and_leak_nothing() {
     backends::with(&["std", "std+direct", "uring", "uring+direct"], |spec, backend, dir| {
-        for (name, fault) in faults() {
+        for (name, fault) in some(2, faults()) {
             for n in points(1.., 90) {
                 let what = format!("{spec}: {name} at call {n}");
                 let above = dir.join(n.to_string());

@@ -32,6 +32,7 @@ mod resume;
 mod retain;
 mod rolls;
 mod safe_defaults;
+mod sample;
 mod scratch;
 mod serving;
 mod skip;

@@ -10,10 +10,10 @@ use kseg_io_backends::{Call, Fault, Faulty, open};
 use kseg_log::{Isolation, Log, LogDir, Result, TopicPartition};
 
 use crate::real_files;
+use crate::sample::{is_full, points, size};
 use crate::scratch::scratch;
 use crate::support::*;
-use crate::sweep::points;
-use crate::sweep::{is_full, sweep};
+use crate::sweep::sweep;
 
 const CONFIG: &[(&str, &str)] = &[("index.interval.bytes", "1"), ("retention.ms", "-1")];
 
@@ -195,7 +195,7 @@ fn eviction_does_not_hide_a_failed_sync() {
 
 #[test]
 fn segments_can_outnumber_the_descriptors_tenfold() {
-    let (count, limit) = if is_full() { (10_000, 1024) } else { (1000, 104) };
+    let (count, limit) = if is_full() { (10_000, 1024) } else { size((400, 40), (1000, 104)) };
     with_descriptors(limit, |path| {
         let per_file = real_files::descriptors_per_file();
         // Syncs are skipped for speed: the test loses no power.

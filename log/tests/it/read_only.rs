@@ -15,8 +15,9 @@ use kseg_log::repair::Repair;
 use kseg_log::verify::Verifier;
 use kseg_log::{Error, Finished, Isolation, Log, LogReader, OpenOptions, ReadError, ReadEvent, ReadWarning};
 
+use crate::sample::{is_quick, share, size};
 use crate::support::*;
-use crate::sweep::{share, simulated_disk, sweep};
+use crate::sweep::{simulated_disk, sweep};
 
 const CONFIG: &[(&str, &str)] = &[
     ("file.delete.delay.ms", "0"),
@@ -227,7 +228,8 @@ fn matches_recovery_after_power_loss_at_every_call() {
     }
     println!("{states} states, {truncations} truncated by recovery, {seen:?}");
     assert!(u64::from(truncations) > share(50, STRIDE));
-    assert!(seen.iter().all(|&(_, count)| u64::from(count) > share(20, STRIDE)));
+    // A quick run has too few points to meet every kind of file.
+    assert!(is_quick() || seen.iter().all(|&(_, count)| u64::from(count) > share(20, STRIDE)));
 }
 
 #[test]
@@ -278,7 +280,7 @@ fn follows_a_writer_when_polled_at_every_writer_call() {
 
 /// Applies `change` before each backend call of a reader in turn, and passes the final state to `check`.
 fn at_every_reader_call(change: fn(&Log) -> Outcome, check: impl Fn(&Follower, &Log)) {
-    for nth in 0.. {
+    for nth in (0..).step_by(size(7, 1)) {
         let bench = Bench::new(CONFIG);
         let log = Arc::new(filled(&bench));
         let calls = Arc::new(AtomicUsize::new(0));

@@ -14,6 +14,7 @@ use kseg_log::{
     Bytes, Codec, Error, LeaderEpoch, Log, LogDir, Offset, Readable, RecordReader, Timestamp, TopicPartition,
 };
 
+use crate::sample::some;
 use crate::support::{Bench, Draft, batch, lead, marker_bytes, messages, name, options};
 
 fn rest(reader: &mut RecordReader) -> Vec<i64> {
@@ -265,7 +266,7 @@ fn point_reads_of_damaged_files_return_only_the_original_records() {
     intact.advance_high_watermark(intact.log_end_offset());
 
     for (extension, positions) in [("log", 200..400), ("index", 0..24)] {
-        for (at, mask) in positions.flat_map(|at| [(at, 1), (at, 4), (at, 0x80)]) {
+        for (at, mask) in some(24, positions.flat_map(|at| [(at, 1), (at, 4), (at, 0x80)])) {
             let bench = Bench::new(&[("index.interval.bytes", "150"), ("segment.index.bytes", "120")]);
             let log = bench.open();
             (0..8).for_each(|time| _ = lead(&log, 2, time, 100));

@@ -13,6 +13,7 @@ use kseg_log::repair::{Plan, Repair, StepKind, Trim};
 use kseg_log::verify::{Problem, Severity, Verifier};
 use kseg_log::{BytesMut, Isolation, Offset};
 
+use crate::sample::some;
 use crate::support::{Bench, Draft, contents, lead, marker_bytes, name, overwrite, remove};
 use crate::sweep::{simulated_disk, sweep_copies};
 
@@ -172,7 +173,7 @@ fn a_lost_marker_never_commits_aborted_records() {
 fn one_flipped_bit_changes_no_transaction_outcome() {
     // The last byte of each field of a marker batch.
     let fields = [7, 11, 15, 16, 20, 22, 26, 34, 42, 50, 52, 56, 60, 61, 69, 76];
-    for (offset, byte) in (2..5).flat_map(|offset| fields.map(move |byte| (offset, byte))) {
+    for (offset, byte) in some(6, (2..5).flat_map(|offset| fields.map(move |byte| (offset, byte)))) {
         let script = Script::new("d2 d3 x c2 a3 d2 d3 a2 c3");
         script.damage(offset, |bytes| bytes[byte] ^= 1);
         remove(&script.bench, &name(0, "txnindex"));

@@ -14,6 +14,7 @@ use kseg_log::runtime::{ManualClock, ManualScheduler};
 use kseg_log::verify::Verifier;
 use kseg_log::{BatchWriter, Isolation, Log, LogDir, LogDirOptions, OpenOptions, Result};
 
+use crate::sample::some;
 use crate::support::{Bench, Draft, producers, spans};
 use crate::sweep::{simulated_disk, sweep};
 
@@ -121,7 +122,7 @@ fn interrupt(change: impl Fn(&Groups) -> Result<()>, wanted: Range<i64>) {
 
 #[test]
 fn an_interrupted_restart_leaves_the_old_log_or_the_new_one() {
-    for start in [200, 110, 104, 100, 50] {
+    for start in some(1, [200, 110, 104, 100, 50]) {
         let restart =
             |all: &Groups| all.dir.truncate_fully_and_start_at(all.first(), Offset::new(start), None);
         interrupt(restart, start..start);
@@ -130,7 +131,7 @@ fn an_interrupted_restart_leaves_the_old_log_or_the_new_one() {
 
 #[test]
 fn an_interrupted_exact_truncation_keeps_every_earlier_record() {
-    for end in [109, 105, 104, 102] {
+    for end in some(1, [109, 105, 104, 102]) {
         let truncate = |all: &Groups| all.dir.truncate_exactly_to(all.first(), Offset::new(end)).map(drop);
         interrupt(truncate, 102..end);
     }
@@ -138,7 +139,7 @@ fn an_interrupted_exact_truncation_keeps_every_earlier_record() {
 
 #[test]
 fn an_interrupted_purge_deletes_all_or_nothing() {
-    for start in [107, 110, 120] {
+    for start in some(1, [107, 110, 120]) {
         interrupt(|all| all.dir.purge_before(all.first(), Offset::new(start)), start..start.max(110));
     }
 }
@@ -233,7 +234,7 @@ fn truncating_one_log_takes_few_syncs_whatever_the_number_of_logs() {
 #[test]
 fn no_replay_or_reader_brings_back_truncated_records() {
     // A replay applies a large journal in several steps.
-    for (rounds, size) in [(2, 10), (5, 40_000)] {
+    for (rounds, size) in some(1, [(2, 10), (5, 40_000)]) {
         let disk = Arc::new(PowerLoss::new());
         let mut options = LogDirOptions::new(disk.clone());
         options.scheduler = ManualScheduler::new(Arc::new(ManualClock::new(0)));

@@ -12,6 +12,7 @@ use kseg_log::{
 };
 
 use crate::real_files;
+use crate::sample::some;
 use crate::support::*;
 
 fn open(bench: &Bench) -> Log {
@@ -34,7 +35,7 @@ fn assert_readable(log: &Log) {
 
 #[test]
 fn power_loss_never_leaves_a_log_unreadable() {
-    for seed in 0..200 {
+    for seed in some(25, 0..200) {
         let disk = Arc::new(PowerLoss::new());
         let bench = on(disk.clone());
         let mut log = open(&bench);

@@ -7,6 +7,7 @@ use kseg_format::{AbortedTransaction, Offset, ProducerId};
 use kseg_io_backends::{Call, Fault, Faulty};
 use kseg_log::{CutReason, Log, OpenOptions};
 
+use crate::sample::size;
 use crate::support::*;
 use crate::sweep::sweep;
 
@@ -120,7 +121,7 @@ fn interrupted_split_completes_on_the_next_open() {
             });
         }
     }
-    assert!(stopped > 30, "{stopped}");
+    assert!(stopped > size(10, 30), "{stopped}");
 }
 
 #[test]

@@ -12,6 +12,7 @@ use kseg_io_backends::{
 use kseg_log::cleanup::SealedSegment;
 use kseg_log::{Error, Finished, Isolation, Log};
 
+use crate::sample::{size, some};
 use crate::support::*;
 use crate::sweep::{simulated_disk, sweep};
 
@@ -286,7 +287,7 @@ fn failed_swap_leaves_the_log_unchanged_or_fenced() {
             true
         });
     }
-    assert!(unchanged > 10 && fenced > 5, "{unchanged} {fenced}");
+    assert!(unchanged > size(3, 10) && fenced > size(0, 5), "{unchanged} {fenced}");
 }
 
 /// A power loss at any call of a swap leaves the old or the new state.
@@ -308,7 +309,7 @@ fn swap_is_atomic_under_power_loss() {
     let (begun, swapped) = run(&whole, None);
     swapped.expect("a swap");
     let (calls, mut before, mut after) = (whole.calls() - begun, 0, 0);
-    for n in 0..=calls {
+    for n in some(6, 0..=calls) {
         let disk = Arc::new(simulated_disk());
         let (_, swapped) = run(&disk, Some(n));
         let losses = [Loss::Nothing, Loss::Everything, Loss::Names, Loss::Bytes];
@@ -330,7 +331,7 @@ fn swap_is_atomic_under_power_loss() {
             assert_eq!(leftovers(&bench), Vec::<String>::new(), "{what}");
         }
     }
-    assert!(before > 50 && after > 30, "{before} {after}");
+    assert!(before > size(0, 50) && after > size(0, 30), "{before} {after}");
 }
 
 fn rename(bench: &Bench, from: &str, to: &str) {

@@ -16,6 +16,7 @@ use kseg_log::{
 };
 
 use crate::real_files;
+use crate::sample::some;
 use crate::support::{Draft, bases, config};
 
 const EPOCHS: &str = "t-0/leader-epoch-checkpoint";
@@ -260,7 +261,7 @@ fn repair_of_records_epochs_or_checkpoints_keeps_the_history() {
         |broker| broker.write(STARTS, "0\n1\nt 0"),
         |broker| broker.write(STARTS, "0\n1\nt 0 99\n"),
     ];
-    for setting in TIERED_SETTINGS {
+    for setting in some(1, TIERED_SETTINGS) {
         for (n, damage) in damages.iter().enumerate() {
             for truncate in [false, true] {
                 let broker = Broker::new(setting);

@@ -8,6 +8,7 @@ mod indexes;
 mod lookup;
 mod recover;
 mod roll;
+mod sample;
 mod scan;
 mod support;
 mod truncate;

@@ -206,6 +206,7 @@ mod tests {
     use std::time::Duration;
 
     use super::*;
+    use crate::test_sample::size;
     use crate::{Durability, Record, Store, TopicConfig};
 
     /// A cut makes no backend call at which a test could stop it, so this one takes many cuts during appends.
@@ -217,14 +218,14 @@ mod tests {
         };
         let with = |name, durability| topic(name, TopicConfig::new().durability(durability));
         let (a, b) = (with("a", Durability::Sync), with("b", Durability::Buffered));
-        topic("idle", TopicConfig::new().partitions(500));
+        topic("idle", TopicConfig::new().partitions(size(100, 500)));
         let y = with("y", Durability::Interval(Duration::from_secs(3600)));
         let z = with("z", Durability::Buffered);
         a.save_position("consumer", 0).unwrap();
         let source = OpenStore::new(&store.shared);
         std::thread::scope(|scope| {
             let writer = scope.spawn(|| {
-                for round in 1..=1000 {
+                for round in 1..=size(100, 1000) {
                     for partition in [&b, &y] {
                         partition.append(Record::new("")).unwrap().wait().unwrap();
                     }

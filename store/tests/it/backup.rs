@@ -19,6 +19,7 @@ use kseg_log::verify::Verifier;
 use kseg_store::{BackupReport, Durability, Partition, Record, Result, Store, StoreBuilder, TopicConfig};
 
 use crate::real_files;
+use crate::sample::some;
 use crate::scratch::scratch;
 
 const CONSUMER: &str = "consumer";
@@ -108,7 +109,7 @@ fn files(backend: &dyn Backend, dir: impl AsRef<Path>) -> BTreeMap<std::path::Pa
 
 #[test]
 fn backup_holds_records_settings_and_positions_with_every_backend() {
-    for spec in [&real_files::spec_or(StoreBuilder::DEFAULT_BACKEND), "std", "auto"] {
+    for spec in some(1, [&real_files::spec_or(StoreBuilder::DEFAULT_BACKEND), "std", "auto"]) {
         let dir = scratch();
         let store = Store::builder().backend(spec).open(dir.path().join("store")).unwrap();
         let interval = Durability::Interval(std::time::Duration::from_secs(3600));

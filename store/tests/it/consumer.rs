@@ -10,6 +10,7 @@ use kseg_io_backends::{Call, Fault, Faulty, Metered, env};
 use kseg_store::testing::simulate;
 use kseg_store::{Consumer, ErrorKind, Record, Result, Store, Topic, TopicConfig};
 
+use crate::sample::size;
 use crate::topics::{first, memory, open, simulated};
 
 /// Creates three partitions of ten records, whose timestamps are their offsets in seconds.
@@ -53,7 +54,7 @@ async fn cancel_after<T>(mut polls: u32, future: impl Future<Output = T>) -> Opt
 
 #[test]
 fn each_record_is_processed_once_through_cancellations_and_power_loss() {
-    simulate(0..20, |machine| {
+    simulate(0..size(3, 20), |machine| {
         let mut rng = fastrand::Rng::with_seed(machine.seed());
         let mut work = |store: &Store| {
             let invoices = store.topic("invoices")?;

@@ -10,6 +10,7 @@ use kseg_store::{Durability, Partition, Record, Store, TopicConfig};
 
 use crate::disk_full::used;
 use crate::real_files;
+use crate::sample::some;
 use crate::sweep::{simulated_disk, sweep};
 use crate::topics::{DAY, append, builder, first, memory, offsets, open};
 
@@ -83,7 +84,9 @@ fn is_xfs(path: &std::path::Path) -> bool {
 
 #[test]
 fn retention_reduces_a_burst_to_the_size_limit() {
-    for (limit, set_first) in [(4 * MIB, true), (MIB / 10, true), (4 * MIB, false), (MIB / 10, false)] {
+    for (limit, set_first) in
+        some(1, [(4 * MIB, true), (MIB / 10, true), (4 * MIB, false), (MIB / 10, false)])
+    {
         let dir = tempfile::tempdir().unwrap();
         let store = on_disk(&dir);
         let config = TopicConfig::new().durability(Durability::Buffered);

@@ -14,6 +14,7 @@ use kseg_store::{ErrorKind, Partition, Record, Result, Store, TopicConfig};
 
 use crate::limits::passed_in_own_process;
 use crate::real_files;
+use crate::sample::some;
 use crate::skip::skip;
 use crate::sweep::sweep;
 use crate::topics::{DAY, append, builder, first, offsets};
@@ -64,7 +65,7 @@ impl Disk {
 
     fn each() -> impl Iterator<Item = Arc<Disk>> {
         let kinds = ["ext4", "xfs"].into_iter().chain(works_on_tmpfs().then_some("tmpfs"));
-        kinds.filter_map(|kind| Disk::mount(kind, 32))
+        some(1, kinds).filter_map(|kind| Disk::mount(kind, 32))
     }
 
     fn path(&self, name: &str) -> PathBuf {
@@ -191,7 +192,8 @@ fn a_consumer_drains_and_deletes_the_topic_that_filled_the_disk() {
 fn a_store_is_drained_after_another_file_has_filled_the_disk() {
     // Other tools and earlier releases remove the lock file.
     let endings = ["closed", "closed without a lock file", "killed"];
-    for (disk, ending) in Disk::each().flat_map(|disk| endings.map(|ending| (disk.clone(), ending))) {
+    for (disk, ending) in some(1, Disk::each().flat_map(|disk| endings.map(|ending| (disk.clone(), ending))))
+    {
         disk.clear();
         let faulty = Arc::new(Faulty::new(real_backend()));
         let store = disk.open(faulty.clone());
@@ -235,7 +237,7 @@ fn a_store_is_drained_after_another_file_has_filled_the_disk() {
 #[test]
 fn many_restarts_leave_enough_of_the_reserve_for_a_deletion() {
     for (disk, crashes) in
-        [false, true].into_iter().flat_map(|crashes| Disk::each().map(move |disk| (disk, crashes)))
+        some(1, [false, true].into_iter().flat_map(|crashes| Disk::each().map(move |disk| (disk, crashes))))
     {
         let store = disk.open(real_backend());
         let jobs = first(&store, "jobs", TopicConfig::new());
@@ -428,7 +430,7 @@ fn many_partitions_expire_while_another_process_takes_all_space() {
 #[test]
 fn records_that_wait_in_the_journal_are_read_and_deleted_on_a_full_disk() {
     for (disk, crashes) in
-        [false, true].into_iter().flat_map(|crashes| Disk::each().map(move |disk| (disk, crashes)))
+        some(1, [false, true].into_iter().flat_map(|crashes| Disk::each().map(move |disk| (disk, crashes))))
     {
         let faulty = Arc::new(Faulty::new(real_backend()));
         let store = disk.open(faulty.clone());
@@ -562,13 +564,16 @@ fn fill_at_each_call(disk: &Arc<Disk>, stride: u64) {
 #[test]
 fn every_backend_recovers_from_a_disk_that_its_buffered_appends_filled() {
     let Some(disk) = Disk::mount("ext4", 32) else { return };
-    for (spec, facility) in [
-        ("std", "ext4"),
-        ("mmap", "ext4"),
-        ("std+direct", "direct"),
-        ("uring", "io_uring"),
-        ("uring+direct", "io_uring"),
-    ] {
+    for (spec, facility) in some(
+        1,
+        [
+            ("std", "ext4"),
+            ("mmap", "ext4"),
+            ("std+direct", "direct"),
+            ("uring", "io_uring"),
+            ("uring+direct", "io_uring"),
+        ],
+    ) {
         let backend = match kseg_io_backends::open(spec) {
             Ok(backend) => backend,
             Err(error) => {

@@ -6,6 +6,7 @@ use kseg_io_backends::{Backend, Call, Fault, Faulty, Loss, Metered, PowerLoss};
 use kseg_log::verify::Verifier;
 use kseg_store::{ErrorKind, Partition, Store, TopicConfig};
 
+use crate::sample::some;
 use crate::topics::{DAY, append, builder, first, offsets, open};
 
 const TOPICS: usize = 70;
@@ -137,7 +138,7 @@ fn damage_after_a_clean_shutdown_is_reported_at_the_first_use() {
 #[test]
 fn a_loss_in_an_unused_topic_stays_visible_to_verify_and_to_its_first_use() {
     let segment = "/data/t3-0/00000000000000000000.log".as_ref();
-    for is_removed in [true, false] {
+    for is_removed in some(1, [true, false]) {
         let disk = closed();
         if is_removed {
             disk.names().remove(segment).unwrap();

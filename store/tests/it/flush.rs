@@ -7,6 +7,7 @@ use kseg_io_backends::{Backend, Call, Fault, Faulty, Loss, Metered, PowerLoss};
 use kseg_store::{Durability, Error, Health, Partition, Record, Store, TopicConfig};
 
 use crate::read::offsets;
+use crate::sample::some;
 use crate::sweep::simulated_disk;
 use crate::topics::builder;
 
@@ -98,7 +99,7 @@ fn flushing_many_durable_partitions_takes_one_sync() {
         |_, partitions| partitions.iter().for_each(|partition| partition.flush().unwrap()),
         |store, _| store.flush().unwrap(),
     ];
-    for flush in flushes {
+    for flush in some(1, flushes) {
         let fixture = Fixture::new();
         let partitions = fixture.topic("t", 100, Durability::Sync);
         fixture.metered.reset();
@@ -164,7 +165,7 @@ fn a_partition_that_fails_does_not_stop_the_flush_of_the_others() {
 #[test]
 fn a_failed_sync_among_many_is_reported_and_not_repeated() {
     for (call, folder) in
-        [(Call::Flush, "/data/t-1"), (Call::SyncDir, "/data/t-1"), (Call::Flush, "/data/t-69")]
+        some(1, [(Call::Flush, "/data/t-1"), (Call::SyncDir, "/data/t-1"), (Call::Flush, "/data/t-69")])
     {
         let (fixture, partitions) = Fixture::with_many_partitions();
         append_to_each(&partitions);

@@ -11,6 +11,7 @@ use kseg_log::verify::{Problem, Verifier};
 use kseg_log::{BatchWriter, LogDir, LogDirOptions, Offset, TopicPartition};
 use kseg_store::{Error, ErrorKind, Partition, Record, Store, TopicConfig};
 
+use crate::sample::size;
 use crate::sweep::{simulated_disk, sweep};
 use crate::topics::{builder, first, memory, offsets, open};
 
@@ -48,18 +49,22 @@ fn a_delayed_delete_before_never_reaches_a_new_topic_of_that_name() {
             let _ = resumed.lock().unwrap().recv_timeout(Duration::from_millis(100));
         }
     })));
-    let (old, other) = (filled(&store, "queue", 1000), filled(&store, "other", 1));
+    let count = size(100, 1000);
+    let (old, other) = (filled(&store, "queue", count), filled(&store, "other", 1));
     thread::scope(|scope| {
-        let deleting = scope.spawn(|| old.delete_before(1000));
+        let deleting = scope.spawn(|| old.delete_before(count as u64));
         has_started.recv().unwrap();
         store.delete_topic("queue").unwrap();
-        filled(&store, "queue", 500);
+        filled(&store, "queue", count / 2);
         drop(resume);
         assert!(matches!(deleting.join().unwrap(), Ok(()) | Err(Error::Closed { .. })));
     });
     other.append(Record::new("still online")).unwrap().wait().unwrap();
     store.close().unwrap();
-    assert_eq!(offsets(&first(&open(inner), "queue", TopicConfig::new())), Vec::from_iter(0..500));
+    assert_eq!(
+        offsets(&first(&open(inner), "queue", TopicConfig::new())),
+        Vec::from_iter(0..count as u64 / 2)
+    );
 }
 
 #[test]

@@ -10,6 +10,7 @@ use std::{env, fs, io, thread};
 
 use kseg_store::{Partition, Record, Store, StoredRecord, TopicConfig};
 
+use crate::sample::size;
 use crate::zeroed::{SEGMENT, is_supported};
 use crate::{real_files, real_store};
 
@@ -105,7 +106,7 @@ fn reported_records_survive_sigkill() {
     let dir = tempfile::tempdir().unwrap();
     let (mut reported, mut position) = (BTreeMap::<usize, String>::new(), None);
     let mut zero_tails = 0;
-    for round in 0..24 {
+    for round in 0..size(8, 24) {
         // Every fourth child is killed just after it starts to create or recover the store.
         let delay = Duration::from_micros(500 + round * 170);
         for line in
@@ -145,7 +146,7 @@ fn reported_records_survive_sigkill() {
     if real_files::spec_or(kseg_store::StoreBuilder::DEFAULT_BACKEND).contains("zeroed=auto") {
         assert_eq!(zero_tails > 0, is_supported(dir.path()));
     }
-    assert!(reported.len() > 500 && position.is_some());
+    assert!(reported.len() > size(100, 500) && position.is_some());
 }
 
 /// Opens four partitions that roll often, with a journal that is recycled often.
@@ -185,7 +186,7 @@ fn records_on_several_partitions_survive_sigkill() {
     }
     let (dir, test) = (tempfile::tempdir().unwrap(), "kill::records_on_several_partitions_survive_sigkill");
     let (mut reported, mut journals) = (BTreeMap::<(usize, usize), String>::new(), 0);
-    for round in 0..18 {
+    for round in 0..size(6, 18) {
         // Every fourth child is killed while it creates the store or replays the journal.
         let delay = Duration::from_micros(500 + round * 400);
         for line in run_and_kill(test, dir.path(), round % 4 * 60, delay).lines() {
@@ -216,5 +217,9 @@ fn records_on_several_partitions_survive_sigkill() {
             );
         }
     }
-    assert!(reported.len() > 1000 && journals > 6, "{} records, {journals} journals", reported.len());
+    assert!(
+        reported.len() > size(250, 1000) && journals > size(1, 6),
+        "{} records, {journals} journals",
+        reported.len()
+    );
 }

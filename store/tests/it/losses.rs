@@ -11,6 +11,7 @@ use kseg_log::{ConfigResolver, ConfigSources, Log, LogDir, LogDirOptions, Offset
 use kseg_store::{ErrorKind, Health, Record, Store, TopicConfig};
 
 use crate::read::{append, append_segments, open, small_segments};
+use crate::sample::some;
 use crate::topics::builder;
 
 const FIRST: &str = "/data/t-0/00000000000000000000.log";
@@ -84,7 +85,7 @@ fn is_healthy(disk: &PowerLoss) -> bool {
 
 #[test]
 fn a_loss_stays_reported_until_the_file_is_back() {
-    for lost in [FIRST, "/data/t-0/00000000000000000002.log", "/data/t-0"] {
+    for lost in some(1, [FIRST, "/data/t-0/00000000000000000002.log", "/data/t-0"]) {
         for disk in [closed(), killed()] {
             disk.names().rename(lost.as_ref(), "/aside".as_ref()).unwrap();
             for offset in 0..2 {

@@ -11,6 +11,8 @@ use futures::{FutureExt, StreamExt};
 use kseg_store::testing::{Machine, TestResult, simulate};
 use kseg_store::{Record, Store, TopicConfig};
 
+use crate::sample::size;
+
 /// Returns the message with which `test` fails for seed 7.
 fn failure(test: fn(&Machine) -> TestResult) -> String {
     let panic = catch_unwind(AssertUnwindSafe(|| simulate([7], test))).unwrap_err();
@@ -62,7 +64,7 @@ fn the_guide_shows_the_tested_example() {
 
 #[test]
 fn a_transactional_consumer_bills_each_order_once() {
-    simulate(0..10, |machine| {
+    simulate(0..size(2, 10), |machine| {
         let store = machine.open()?;
         place_orders(&store)?;
 

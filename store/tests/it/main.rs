@@ -36,6 +36,7 @@ mod real_files;
 mod real_store;
 mod repair;
 mod resume;
+mod sample;
 mod scratch;
 mod skip;
 mod slow_readers;

@@ -10,6 +10,7 @@ use kseg_log::{ConfigResolver, ConfigSources, LogDir, LogDirOptions};
 use kseg_store::{Backend, Durability, Partition, Record, Result, Store, TopicConfig};
 
 use crate::real_store;
+use crate::sample::size;
 use crate::sweep::{simulated_disk, sweep_copies};
 use crate::topics::{DAY, append, builder, first, memory, offsets, open};
 
@@ -134,8 +135,11 @@ mod descriptors {
     #[test]
     fn topics_can_outnumber_the_descriptors() {
         // `cargo xtask nightly` uses the usual limit.
-        let (count, limit) =
-            if env::var_os("KSEG_MANY_TOPICS").is_some() { (10_000, 1024) } else { (300, 128) };
+        let (count, limit) = if env::var_os("KSEG_MANY_TOPICS").is_some() {
+            (10_000, 1024)
+        } else {
+            size((100, 64), (300, 128))
+        };
         run_limited("topics_can_outnumber_the_descriptors", count, limit);
     }
 

@@ -6,12 +6,13 @@ use kseg_format::Batches;
 use kseg_io_backends::BackendSpec;
 use kseg_store::{Durability, Record, Store, TopicConfig};
 
+use crate::sample::size;
 use crate::skip::skip;
 use crate::topics::{builder, first};
 
 #[test]
 fn a_follower_of_mapped_appends_gets_each_record_and_no_error() {
-    const COUNT: u64 = 20_000;
+    let count = size(8_000, 20_000);
     let dir = tempfile::tempdir().unwrap();
     let store = match "mmap".parse::<BackendSpec>().unwrap().open_in(dir.path()) {
         Ok(opened) => builder(opened.backend).open(dir.path()).unwrap(),
@@ -24,7 +25,7 @@ fn a_follower_of_mapped_appends_gets_each_record_and_no_error() {
 
     std::thread::scope(|scope| {
         scope.spawn(|| {
-            for offset in 0..COUNT {
+            for offset in 0..count {
                 // With a header, the last byte of the batch is not zero.
                 partition
                     .append(Record::new(offset.to_string()).header("name", "value"))
@@ -33,7 +34,7 @@ fn a_follower_of_mapped_appends_gets_each_record_and_no_error() {
                     .unwrap();
             }
         });
-        for offset in 0..COUNT {
+        for offset in 0..count {
             let record = tail.next_timeout(Duration::from_secs(60)).unwrap().unwrap();
             assert_eq!(record.value(), Some(offset.to_string().as_bytes()));
         }

@@ -13,6 +13,7 @@ use kseg_io_backends::{Advice, Backend, BackendSpec, Call, Fault, Faulty, Op, Op
 use kseg_store::{Durability, ErrorKind, Record, Store, StoredRecord, Topic, TopicConfig};
 
 use crate::read::{append, memory, open, small_segments};
+use crate::sample::some;
 use crate::{real_files, real_store};
 
 const PARTITIONS: u32 = 20;
@@ -45,7 +46,7 @@ fn evict(root: &Path) {
 
 /// Calls `test` with a filled topic on each kind of backend. Each record has a batch of its own.
 fn with_filled_topic(test: impl Fn(&Store, &Topic)) {
-    for spec in ["std", "mmap", "uring", "uring+direct"] {
+    for spec in some(1, ["std", "mmap", "uring", "uring+direct"]) {
         let dir = tempfile::tempdir().unwrap();
         let backend = match spec.parse::<BackendSpec>().unwrap().open_in(dir.path()) {
             Ok(opened) => opened.backend,

@@ -7,10 +7,12 @@ use kseg_store::{Codec, ErrorKind, Record, TopicConfig};
 
 use crate::losses::remove_evidence;
 use crate::read::{append, append_segments, memory, offsets, open, small_segments};
+use crate::sample::some;
 
 #[test]
 fn backward_mirrors_forward_with_gaps_and_compression() {
-    for codec in [Codec::None, Codec::Lz4].into_iter().filter(|&c| c == Codec::None || cfg!(feature = "lz4"))
+    for codec in
+        some(1, [Codec::None, Codec::Lz4].into_iter().filter(|&c| c == Codec::None || cfg!(feature = "lz4")))
     {
         let (store, partition) = open(memory(), small_segments().compacted(true).codec(codec));
         assert_eq!(partition.read_backward(0).unwrap().count(), 0);

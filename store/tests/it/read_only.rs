@@ -13,7 +13,8 @@ use crate::read::{
     append, append_segments, memory, offsets, open, open_unbatched, open_with, small_segments,
 };
 use crate::real_store;
-use crate::sweep::{points, sweep};
+use crate::sample::{points, some};
+use crate::sweep::sweep;
 use crate::topics::builder;
 
 fn view(backend: Arc<dyn Backend>) -> ReadOnlyPartition {
@@ -211,7 +212,7 @@ fn a_damaged_base_offset_never_misnumbers_a_record() {
 
         let ((_store, writer), view) = (open(backend.clone(), config()), view(backend));
         // A read may rebuild the index from the damaged header, so a second pass can take another path.
-        for from in (0..24).chain(0..24) {
+        for from in some(8, (0..24).chain(0..24)) {
             let scanned = [writer.read_from(from), view.read_from(from)].into_iter().flatten().flatten();
             for record in scanned.chain(writer.get(from).transpose()).flatten() {
                 let time = UNIX_EPOCH + Duration::from_secs(record.offset());

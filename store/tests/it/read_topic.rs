@@ -7,6 +7,7 @@ use futures::{FutureExt, StreamExt};
 use kseg_store::{Durability, ErrorKind, Record, Result, Store, StoredRecord, Topic, TopicConfig};
 
 use crate::read::{append, memory};
+use crate::sample::size;
 
 type Item = Result<(u32, StoredRecord)>;
 
@@ -66,19 +67,19 @@ fn a_backlog_in_one_partition_does_not_starve_the_others() {
 
 #[test]
 fn thousands_of_partitions_share_one_buffer() {
-    const COUNT: usize = 2000;
-    let (_store, topic) = topic(COUNT as u32);
+    let count = size(400, 2000);
+    let (_store, topic) = topic(count as u32);
     for partition in topic.partitions() {
         (0..2).for_each(|n| append(&partition, n..n + 1, 20_000));
     }
     let read =
-        allocation_counter::measure(|| assert_eq!(topic.read_all().unwrap().flatten().count(), 2 * COUNT));
-    assert!(read.bytes_max < 3000 * COUNT as u64, "{read:?}");
+        allocation_counter::measure(|| assert_eq!(topic.read_all().unwrap().flatten().count(), 2 * count));
+    assert!(read.bytes_max < 3000 * count as u64, "{read:?}");
     // The pool allocates the stream's buffers, so count the bytes that dropping it frees.
     let mut stream = block_on_stream(topic.stream_from([]).unwrap());
-    assert_eq!(places(stream.by_ref().take(COUNT + 10)).len(), COUNT + 10);
+    assert_eq!(places(stream.by_ref().take(count + 10)).len(), count + 10);
     let held = -allocation_counter::measure(|| drop(stream)).bytes_current;
-    assert!((1..3000 * COUNT as i64).contains(&held), "{held}");
+    assert!((1..3000 * count as i64).contains(&held), "{held}");
 }
 
 #[test]

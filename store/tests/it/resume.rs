@@ -10,7 +10,8 @@ use kseg_log::{LogDir, LogDirOptions, Offset, TopicPartition};
 use kseg_store::{Durability, ErrorKind, Partition, Record, Result, Store, TopicConfig};
 
 use crate::journal::losses;
-use crate::sweep::{points, simulated_disk, sweep_copies};
+use crate::sample::points;
+use crate::sweep::{simulated_disk, sweep_copies};
 use crate::topics::{builder, eventually};
 
 const POINTS: &str = "/data/kseg-manifest";

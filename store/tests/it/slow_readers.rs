@@ -11,7 +11,8 @@ use kseg_store::{ErrorKind, Record, Result, Store, TopicConfig};
 use parking_lot::Mutex;
 
 use crate::read::{memory, offsets};
-use crate::sweep::{points, sweep};
+use crate::sample::points;
+use crate::sweep::sweep;
 use crate::topics::{builder, first};
 
 /// The number of changes after which the writer rests, so that every reader finishes.

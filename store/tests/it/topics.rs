@@ -38,7 +38,7 @@ pub(crate) fn offsets(partition: &Partition) -> Vec<u64> {
 
 /// Runs `test` with simulated clocks and threads. Its stores must be in memory.
 pub(crate) fn simulated(test: fn()) {
-    simulation::run(crate::sweep::seed().unwrap_or(0), test);
+    simulation::run(crate::sample::seed().unwrap_or(0), test);
 }
 
 /// Polls `condition` for up to 30 seconds. Inside [`simulated`], these are simulated seconds.

@@ -17,23 +17,20 @@ mod progress;
 mod reads;
 mod records;
 mod run;
+#[path = "../it/sample.rs"]
+mod sample;
 mod tools;
 
 use std::ops::Range;
 
 use crate::plan::Plan;
+use crate::sample::{simulation_seeds, size};
 
-/// The number of seeds in `cargo test`.
+/// The number of seeds in CI.
 const SAMPLE: u64 = 16;
 
 fn selected_seeds() -> Range<u64> {
-    let Ok(seeds) = std::env::var("KSEG_SEEDS") else {
-        let first = std::env::var("KSEG_SWEEP").ok().and_then(|seed| seed.parse().ok()).unwrap_or(0_u64);
-        return first..first.saturating_add(SAMPLE);
-    };
-
-    let range = seeds.split_once("..").and_then(|(first, end)| Some(first.parse().ok()?..end.parse().ok()?));
-    range.filter(|range| !range.is_empty()).expect("KSEG_SEEDS must be first..end, with at least one seed")
+    simulation_seeds(SAMPLE, SAMPLE)
 }
 
 #[test]
@@ -50,13 +47,13 @@ fn random_calls_and_faults_agree_with_the_model() {
 #[test]
 fn a_store_that_repairs_itself_works_after_repeated_damage() {
     let first = plan::FIRST_UNATTENDED_SEED + selected_seeds().start % plan::FIRST_UNATTENDED_SEED;
-    assert_eq!(campaign::run(first..first + SAMPLE / 2).failed, [0_u64; 0], "these seeds failed");
+    assert_eq!(campaign::run(first..first + size(1, SAMPLE / 2)).failed, [0_u64; 0], "these seeds failed");
 }
 
 #[test]
 fn the_same_seed_gives_the_same_backend_calls() {
     let seeds = selected_seeds();
-    let count = ((seeds.end - seeds.start) / 100).max(2);
+    let count = ((seeds.end - seeds.start) / 100).max(size(1, 2));
     let mut previous = Vec::new();
 
     for seed in (seeds.start..).take(count as usize) {

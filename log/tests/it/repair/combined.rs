@@ -4,6 +4,7 @@ use kseg_format::checkpoint_files::{CLEANER_OFFSETS, LOG_STARTS};
 use kseg_log::repair::StepKind;
 
 use super::{Script, committed, count, repair, verified};
+use crate::sample::some;
 use crate::support::{contents, name, overwrite, remove};
 
 impl Script {
@@ -34,7 +35,7 @@ const SEGMENT: [&str; 4] = ["log", "index", "timeindex", "txnindex"];
 fn two_damaged_neighbours_cost_no_other_batch() {
     // The base offset (raised, then lowered), the length, the leader epoch, the magic and the value.
     const FLIPS: [(usize, u8); 6] = [(7, 16), (0, 128), (11, 4), (15, 2), (16, 4), (90, 1)];
-    for (first, second) in FLIPS.into_iter().flat_map(|first| FLIPS.map(|second| (first, second))) {
+    for (first, second) in some(4, FLIPS.into_iter().flat_map(|first| FLIPS.map(|second| (first, second)))) {
         for offset in [1, 6] {
             let script = Script::new("x x x x x | x x x x x").killed();
             script.damage(offset, |bytes| bytes[first.0] ^= first.1);
@@ -55,9 +56,10 @@ fn two_damaged_neighbours_cost_no_other_batch() {
 fn a_damaged_index_entry_for_a_lost_marker_commits_nothing() {
     for words in ["x d1 a1 x d1 c1 d2 a2 x", "x d1 a1 x | d1 c1 d2 a2 x"] {
         // The first and last byte of each field.
-        for (byte, bit) in
-            [1, 2, 9, 10, 17, 18, 25, 26, 33].into_iter().flat_map(|byte| [1, 4, 128].map(|bit| (byte, bit)))
-        {
+        for (byte, bit) in some(
+            3,
+            [1, 2, 9, 10, 17, 18, 25, 26, 33].into_iter().flat_map(|byte| [1, 4, 128].map(|bit| (byte, bit))),
+        ) {
             let script = Script::new(words).destroy(&[2, 3]);
             script.remove_files(4, &["snapshot"]);
             let mut index = contents(&script.bench, &name(0, "txnindex"));

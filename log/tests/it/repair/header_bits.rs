@@ -4,8 +4,8 @@ use kseg_format::header_positions::CRC;
 use kseg_log::repair::StepKind;
 
 use super::{Script, verified};
+use crate::sample::points;
 use crate::support::{contents, name};
-use crate::sweep::points;
 
 /// Batches of different widths, so that a wrong base offset can be inside, before or after each neighbour.
 const LAYOUTS: [&str; 8] = [

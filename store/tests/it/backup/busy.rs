@@ -8,6 +8,7 @@ use kseg_store::{Record, Store};
 
 use super::concurrent::under_load;
 use super::{CONSUMER, Contents, back_up_directory, builder, contents, fill, open_clean, partition, small};
+use crate::sample::size;
 use crate::scratch::scratch;
 use crate::sweep::sweep;
 use crate::{real_files, real_store};
@@ -148,7 +149,7 @@ fn backup_finishes_next_to_a_busy_writer_with_80_partitions() {
         std::thread::sleep(std::time::Duration::from_millis(100));
     };
 
-    for _ in 0..3 {
+    for _ in 0..size(1, 3) {
         let acknowledged = store.topic("debits").unwrap().partition(0).unwrap().end_offset();
         under_load(&[&transfer, &recreate, &|| writer.consume(40_000), &|| writer.compact()], || {
             real_store::open_read_only(store.path()).unwrap().backup(&target, |_, _| {}).unwrap();

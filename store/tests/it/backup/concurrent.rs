@@ -7,6 +7,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use kseg_store::{Durability, Store};
 
 use super::{CONSUMER, builder, contents, fill, open_clean, partition, small};
+use crate::sample::size;
 use crate::{real_files, real_store};
 
 /// Calls each of `workers` in a loop on its own thread while `test` runs.
@@ -45,7 +46,7 @@ fn backup_is_consistent_during_writes_cleanup_and_topic_changes() {
     };
     under_load(&[&produce, &churn, &|| store.run_maintenance().unwrap()], || {
         let mut round = 0;
-        while round < crate::sweep::share(12, 2) || queue.start_offset() == 0 {
+        while round < size(2, crate::sample::share(12, 2)) || queue.start_offset() == 0 {
             round += 1;
             let acknowledged = [queue.end_offset(), table.end_offset()];
             match round % 2 {

@@ -6,6 +6,7 @@ use std::process::Command;
 
 use kseg_store::{Durability, Record, TopicConfig};
 
+use crate::sample::size;
 use crate::scratch::scratch;
 use crate::{real_files, real_store};
 
@@ -60,6 +61,7 @@ fn run_limited(test: &str, count: u32, limit: u32) {
 #[test]
 fn partitions_can_outnumber_the_descriptors() {
     // `cargo xtask nightly` uses the usual limit.
-    let (count, limit) = if env::var_os("KSEG_MANY_TOPICS").is_some() { (10_000, 1024) } else { (300, 128) };
+    let (count, limit) =
+        if env::var_os("KSEG_MANY_TOPICS").is_some() { (10_000, 1024) } else { size((100, 64), (300, 128)) };
     run_limited("partitions_can_outnumber_the_descriptors", count, limit);
 }

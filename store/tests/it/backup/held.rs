@@ -6,6 +6,7 @@ use kseg_io_backends::{Backend, Call, Fault, Faulty, Loss, MemoryBackend, Moment
 use kseg_store::{BackupReport, Result, Store, TopicConfig};
 
 use super::{Contents, builder, contents, files, fill, open_clean, partition, small};
+use crate::sample::some;
 
 type Change = Box<dyn FnOnce() + Send>;
 
@@ -80,7 +81,7 @@ fn backup_copies_its_cut_whatever_the_store_removes() {
             consume(store);
         }),
     ];
-    for (name, change) in changes {
+    for (name, change) in some(1, changes) {
         let disk: Arc<dyn Backend> = Arc::new(MemoryBackend::new());
         let (paused, inside) = (Paused::new(disk.clone()), disk.clone());
         let report = paused.back_up(move |store| {

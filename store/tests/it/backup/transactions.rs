@@ -9,6 +9,7 @@ use kseg_store::{Record, Result, Store};
 
 use super::concurrent::under_load;
 use super::{CONSUMER, Contents, back_up_directory, builder, contents, fill, open_clean, partition, small};
+use crate::sample::size;
 use crate::sweep::{simulated_disk, sweep};
 use crate::{real_files, real_store};
 
@@ -56,7 +57,7 @@ fn backups_of_a_running_processor_hold_whole_transactions() {
         process(&store).unwrap();
     };
     under_load(&[&step], || {
-        for round in 0..12 {
+        for round in 0..size(2, 12) {
             let acknowledged = input.position(CONSUMER).unwrap().unwrap();
             match round % 2 {
                 0 => store.backup(&target),

@@ -9,6 +9,7 @@ use kseg_io_backends::{Backend, PowerLoss};
 use kseg_store::{Ack, Partition, Record, Result, Store, TopicConfig};
 
 use super::{ROOT, SMALL, has_journal, losses};
+use crate::sample::size;
 use crate::sweep::{simulated_disk, sweep_copies};
 use crate::topics::{DAY, builder};
 
@@ -156,5 +157,5 @@ fn power_loss_at_any_call_keeps_acknowledged_records_and_deletions() {
         }
         true
     });
-    assert!(replays > 20, "only {replays} replays");
+    assert!(replays > size(0, 20), "only {replays} replays");
 }

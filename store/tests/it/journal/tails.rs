@@ -17,8 +17,9 @@ use kseg_store::{
 use super::{ROOT, SMALL, cut_files, has_journal, losses};
 use crate::read::{offsets, open, open_with};
 use crate::real_files;
+use crate::sample::{is_full, size};
 use crate::scratch::scratch;
-use crate::sweep::{is_full, simulated_disk, sweep};
+use crate::sweep::{simulated_disk, sweep};
 use crate::topics::{builder, memory, simulated};
 
 const SEGMENT: &str = "/data/t-0/00000000000000000000.log";
@@ -220,7 +221,7 @@ fn a_reader_of_the_files_sees_each_record_once_through_many_checkpoints() {
     let store = builder(disk.clone()).journal_size(SMALL).open(dir.path()).unwrap();
     let partition =
         store.topic_with("t", TopicConfig::new().segment_bytes(1 << 20)).unwrap().partition(0).unwrap();
-    let (count, view) = (if is_full() { 30_000 } else { 2000 }, view(disk, dir.path()));
+    let (count, view) = (if is_full() { 30_000 } else { size(500, 2000) }, view(disk, dir.path()));
     // Some records bypass the journal.
     let value = |offset: u64| offset.to_string().repeat(if offset % 97 == 50 { 40_000 } else { 9 });
     let mut tail = view.tail_from(0).unwrap();

@@ -12,6 +12,7 @@ use std::time::SystemTime;
 use kseg_io_backends::{BackendSpec, Call, Engine, Moment, Watched};
 use kseg_store::{Backend, Result, Store, TopicConfig};
 
+use crate::sample::some;
 use crate::topics::{append, builder, first, offsets};
 use crate::{real_files, real_store};
 
@@ -97,7 +98,7 @@ fn rename(root: &Path) -> PathBuf {
 
 #[test]
 fn every_backend_stays_in_a_renamed_directory() {
-    for spec in BackendSpec::all().filter(|spec| spec.engine != Engine::Memory) {
+    for spec in some(1, BackendSpec::all().filter(|spec| spec.engine != Engine::Memory)) {
         let root = tempfile::tempdir().unwrap();
         match spec.open_in(root.path()) {
             Ok(opened) => check(root.path(), opened.backend, rename),
@@ -135,7 +136,9 @@ fn a_deleted_store_fails_and_leaves_its_successor_alone() {
 
 #[test]
 fn a_replacement_in_the_middle_of_a_wrapped_call_is_not_touched() {
-    for at in [Call::Open, Call::CreateDir, Call::Rename, Call::Remove, Call::Replace, Call::ReadFile] {
+    for at in
+        some(1, [Call::Open, Call::CreateDir, Call::Rename, Call::Remove, Call::Replace, Call::ReadFile])
+    {
         let root = tempfile::tempdir().unwrap();
         let (path, moved) = (root.path().join("data"), root.path().join("moved"));
         let (armed, others) = (Arc::new(AtomicBool::new(false)), Arc::new(OnceLock::new()));

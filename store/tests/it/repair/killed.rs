@@ -12,7 +12,7 @@ use kseg_log::verify::{Problem, Verifier};
 use kseg_store::{Partition, Record, Result, Store, StoreBuilder, TopicConfig};
 
 use crate::losses::remove_evidence;
-use crate::sweep::points;
+use crate::sample::points;
 use crate::topics::builder;
 
 const SEGMENT: &str = "t-0/00000000000000000000.log";

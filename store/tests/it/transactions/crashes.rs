@@ -11,7 +11,8 @@ use kseg_store::{Durability, Partition, Record, Result, Store, TopicConfig};
 use super::values;
 use crate::kill::{CHILD, run_and_kill, start_child};
 use crate::real_store;
-use crate::sweep::{share, simulated_disk, sweep};
+use crate::sample::{share, size};
+use crate::sweep::{simulated_disk, sweep};
 use crate::topics::builder;
 
 fn topics(store: &Store) -> Result<[Partition; 3]> {
@@ -62,7 +63,7 @@ fn a_processor_copies_each_record_once_across_kills() {
         }
     }
     let (mut dir, mut acknowledged, mut total) = (tempfile::tempdir().unwrap(), 0, 0);
-    let rounds = share(200, 5);
+    let rounds = size(8, share(200, 5));
     for round in 1..=rounds {
         // Every fifth child is killed while it recovers the store.
         let output = run_and_kill(TEST, dir.path(), round % 5, Duration::from_micros(round * 37 % 3000));
@@ -71,7 +72,7 @@ fn a_processor_copies_each_record_once_across_kills() {
             acknowledged = check(&open(dir.path()), acknowledged, &format!("round {round}"));
         }
         // A new store keeps the rounds short.
-        if round % 40 == 0 {
+        if round % 40 == 0 || round == rounds {
             (dir, total, acknowledged) = (tempfile::tempdir().unwrap(), total + acknowledged, 0);
         }
     }

@@ -8,7 +8,8 @@ use kseg_log::verify::Verifier;
 use kseg_store::Health;
 
 use super::*;
-use crate::sweep::{points, sweep_copies};
+use crate::sample::points;
+use crate::sweep::sweep_copies;
 
 fn assert_healthy(disk: &PowerLoss) {
     let report = Verifier::new(disk).directory(ROOT.as_ref()).unwrap();

@@ -1,1 +1,0 @@
-../../../io-backends/tests/support/sweep.rs
