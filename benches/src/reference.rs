@@ -20,7 +20,7 @@ mod search;
 
 use std::time::{Duration, Instant};
 
-pub(crate) use self::batch::{assign_offset, crc_is_right, offset_count, wrong_crc};
+pub(crate) use self::batch::{assign_offset, crc, crc_is_right, offset_count, wrong_crc};
 pub(crate) use self::checksum::{CrcLoop, passes};
 pub(crate) use self::file::{BareFile, Syncs};
 pub(crate) use self::partition::{BarePartition, BatchPlace, Cursor, PartitionOptions};

@@ -19,7 +19,7 @@ pub(crate) fn of_batch(magic: Magic, batch: &[u8]) -> u32 {
 }
 
 /// Computes CRC-32C with the implementation selected by the Cargo features.
-#[inline]
+// Not `#[inline]`, which would compile the large kernels of `crc-fast` again in every crate that checks a batch.
 pub(crate) fn crc32c(bytes: &[u8]) -> u32 {
     // Above the size of its path for small inputs, `crc-fast` takes longer to start.
     #[cfg(feature = "crc-fast")]
@@ -30,7 +30,6 @@ pub(crate) fn crc32c(bytes: &[u8]) -> u32 {
 }
 
 /// Extends the CRC-32C value `crc` with `bytes`.
-#[inline]
 pub fn crc32c_append(crc: u32, bytes: &[u8]) -> u32 {
     #[cfg(not(feature = "crc-fast"))]
     return crc32c::crc32c_append(crc, bytes);

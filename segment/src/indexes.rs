@@ -71,6 +71,7 @@ impl Fullness {
     }
 
     /// Relaxed is enough: the index lock orders the updates, and only the thread that adds entries reads it.
+    #[inline]
     pub(crate) fn known(&self) -> Option<Full> {
         let bits = self.0.load(Ordering::Relaxed);
         (bits & Self::UNKNOWN == 0).then_some(Full { offset: bits & 1 != 0, time: bits & 2 != 0 })

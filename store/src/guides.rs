@@ -5,7 +5,6 @@
 
 #[doc = "[archive]: crate::guides 'docs/archive.md in the repository'"]
 #[doc = "[cli#backup]: crate::guides 'docs/cli.md in the repository'"]
-#[doc = "[figures#many-topics]: crate::guides 'docs/figures.md in the repository'"]
 #[doc = "[lost-files]: crate::guides::lost_files"]
 #[doc = "[other-logs-figures#applications]: crate::guides 'docs/other-logs-figures.md in the repository'"]
 #[doc = "[recovery#topics-that-are-opened-on-first-use]: crate::guides 'docs/recovery.md in the repository'"]

@@ -11,10 +11,15 @@ fn field(batch: &[u8], at: usize) -> u32 {
     u32::from_be_bytes([batch[at], batch[at + 1], batch[at + 2], batch[at + 3]])
 }
 
+/// Returns the CRC-32C of `bytes`. As in `kseg-format`, all callers share one copy of the large kernel.
+pub(crate) fn crc(bytes: &[u8]) -> u32 {
+    crc_fast::crc32_iscsi(bytes)
+}
+
 /// Returns whether the batch's CRC-32C is valid.
 #[inline]
 pub(crate) fn crc_is_right(batch: &[u8]) -> bool {
-    crc_fast::crc32_iscsi(&batch[ATTRIBUTES_AT..]) == field(batch, CRC_AT)
+    crc(&batch[ATTRIBUTES_AT..]) == field(batch, CRC_AT)
 }
 
 /// Returns the error for a corrupt batch at position `at`.

@@ -3,7 +3,7 @@
 use std::hint::black_box;
 use std::time::Duration;
 
-use super::repeat;
+use super::{crc, repeat};
 use crate::contest::{Slice, Work};
 use crate::error::BenchError;
 
@@ -28,9 +28,9 @@ impl CrcLoop {
 
     fn pass(&mut self) -> u32 {
         let values = black_box(&self.values);
-        let Some(copy) = &mut self.copy else { return crc_fast::crc32_iscsi(values) };
+        let Some(copy) = &mut self.copy else { return crc(values) };
         copy.copy_from_slice(values);
-        crc_fast::crc32_iscsi(copy)
+        crc(copy)
     }
 }
 

@@ -9,7 +9,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 
-use super::repeat;
+use super::{crc, repeat};
 use crate::contest::{Slice, Work};
 use crate::error::BenchError;
 
@@ -107,7 +107,7 @@ impl Reader for ReadLoop {
         }
         match self.how {
             Use::Copy => drop(black_box(&self.buffer)),
-            Use::CopyAndCrc => drop(black_box(crc_fast::crc32_iscsi(&self.buffer[..len]))),
+            Use::CopyAndCrc => drop(black_box(crc(&self.buffer[..len]))),
             Use::Sum if matches!(self.store, Store::File(..)) => drop(black_box(sum(&self.buffer[..len]))),
             Use::Sum => (),
         }

@@ -17,7 +17,7 @@ use crate::bench::Bench;
 use crate::contest::{Entrant, Slice, Unit, Watch, Work};
 use crate::error::{BenchError, expect};
 use crate::filled::{self, ScratchDir};
-use crate::reference::Store;
+use crate::reference::{Store, crc};
 use crate::scenario::Scenario;
 use crate::supply::Supply;
 
@@ -204,7 +204,7 @@ impl Work for ReadAndCheck {
             filled::evict_all(&self.log.dir)?;
             watch.time(|| {
                 self.pass(|chunk| {
-                    black_box(crc_fast::crc32_iscsi(chunk));
+                    black_box(crc(chunk));
                 })
             })?;
         }

@@ -76,7 +76,7 @@ fn without_producer(batch: &[u8]) -> Bytes {
     copy[LEADER_EPOCH_AT..][..4].fill(0);
     copy[PRODUCER_FIELDS].fill(0xff);
     copy[ATTRIBUTES_AT + 1] &= !TRANSACTIONAL_FLAG;
-    let crc = crc_fast::crc32_iscsi(&copy[ATTRIBUTES_AT..]);
+    let crc = crate::reference::crc(&copy[ATTRIBUTES_AT..]);
     copy[CRC_AT..ATTRIBUTES_AT].copy_from_slice(&crc.to_be_bytes());
     copy.freeze()
 }

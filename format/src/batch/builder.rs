@@ -414,6 +414,7 @@ impl RecordBatchBuilder {
     /// - [`EncodeError::Level`], [`EncodeError::Codec`] or [`EncodeError::CodecDisabled`] if compression
     ///   fails.
     /// - [`EncodeError::TooLarge`] if the batch exceeds `i32::MAX` bytes.
+    #[inline]
     pub fn build(&mut self) -> Result<Option<&[u8]>, EncodeError> {
         let sealed = self.seal();
         self.clear();
@@ -472,6 +473,7 @@ impl RecordBatchBuilder {
     ///
     /// # Errors
     /// See [`build`](RecordBatchBuilder::build). On error, `buffer` is unchanged.
+    #[inline]
     pub fn exchange(&mut self, buffer: &mut BytesMut) -> Result<Option<usize>, EncodeError> {
         if self.options.codec != Codec::None {
             let Some(batch) = self.build()? else { return Ok(None) };

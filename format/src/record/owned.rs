@@ -74,6 +74,7 @@ impl From<Header<'_>> for OwnedHeader {
 }
 
 impl From<Record<'_>> for OwnedRecord {
+    #[inline]
     fn from(record: Record<'_>) -> OwnedRecord {
         OwnedRecord {
             offset: record.offset(),

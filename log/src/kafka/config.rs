@@ -33,6 +33,8 @@ pub use value::{CleanupPolicy, CompressionType, ThrottledReplicas};
 
 use value::Value;
 
+use crate::order;
+
 /// The topic-level configuration of a log.
 ///
 /// Replication keys and the limits of tiered storage have no effect, but are preserved so that a topic's
@@ -344,7 +346,7 @@ fn nearest(key: &str, keys: &[&str]) -> String {
         }
     }
     // Ties keep the table order.
-    near.sort_by_key(|(distance, _)| *distance);
+    order::sort_by_key(&mut near, |(distance, _)| *distance);
     let shown = if near.first().is_some_and(|(distance, _)| *distance == 0) { 1 } else { SHOWN };
     let near: Vec<&str> = near.into_iter().take(shown).map(|(_, known)| known).collect();
     if near.is_empty() {

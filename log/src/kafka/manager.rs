@@ -21,6 +21,7 @@ use crate::kafka::dir::{
     ShutdownReport,
 };
 use crate::kafka::partition::Log;
+use crate::order;
 use crate::sync::{Mutex, for_each};
 
 /// The data directories of one node.
@@ -167,7 +168,7 @@ impl LogManager {
                 known.partitions = known.partitions.max(topic.partitions);
             }
         }
-        let all = all.into_iter().map(|(name, (topic, _))| (name, topic)).collect();
+        let all = order::collect_map(all.into_iter().map(|(name, (topic, _))| (name, topic)));
         self.live().for_each(|dir| dir.inner.adopt_topics(&all));
     }
 
@@ -377,7 +378,7 @@ impl LogManager {
             *candidates = self.candidates()?;
         }
         // The sort is stable, so ties keep their order.
-        candidates.sort_by_key(|(partitions, _)| *partitions);
+        order::sort_by_key(candidates, |(partitions, _)| *partitions);
         let mut last = None;
         for (partitions, dir) in candidates {
             match dir.get_or_create(partition, None) {
@@ -441,7 +442,7 @@ impl LogManager {
         for dir in self.live() {
             all.extend(dir.partitions()?);
         }
-        all.sort();
+        order::sort(&mut all);
         // An interrupted move can leave a partition in two directories.
         all.dedup();
         Ok(all)
@@ -484,7 +485,7 @@ impl LogManager {
             return Err(offline);
         }
         let topic = self.topic(name)?.ok_or_else(|| problem(name, TopicProblem::Unknown))?;
-        let one = BTreeMap::from([(name.to_owned(), topic.clone())]);
+        let one = order::collect_map([(name.to_owned(), topic.clone())]);
         for dir in self.live() {
             // Validate before changing anything.
             let (set, unset) = (set.iter().copied(), unset.iter().copied());
@@ -550,7 +551,7 @@ impl LogManager {
             reports.lock().push((n, dir.path().to_path_buf(), report));
         });
         let mut reports = std::mem::take(&mut *reports.lock());
-        reports.sort_by_key(|&(n, ..)| n);
+        order::sort_by_key(&mut reports, |&(n, ..)| n);
         reports.into_iter().map(|(_, path, report)| (path, report)).collect()
     }
 }

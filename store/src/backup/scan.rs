@@ -20,6 +20,7 @@ use kseg_log::file_scan::SegmentFile;
 use kseg_log::file_scan::image::{
     self, Backlog, DirSnapshot, Folder, FolderStamps, FolderState, JournalView,
 };
+use kseg_log::store_api::collect_map;
 use kseg_log::{
     ConfigResolver, ConfigSources, DirKind, OffsetCheckpoint, ReadError, check_topic_name, parse_dir_name,
 };
@@ -202,7 +203,7 @@ impl Directory {
             let id = listed.topics[&partition.topic].id;
             (partition, (id, point))
         };
-        Ok(points.into_iter().map(with_id).collect())
+        Ok(collect_map(points.into_iter().map(with_id)))
     }
 
     /// Returns the durable ends that only the manifest of a crashed store has. Damage before them is not a torn write.

@@ -6,6 +6,7 @@ use std::time::Duration;
 
 use kseg_format::Uuid;
 use kseg_log::Isolation;
+use kseg_log::store_api::collect_map;
 use kseg_log::store_api::{ClosedLog, StoreDir, StoreLog};
 
 use crate::Store;
@@ -242,5 +243,5 @@ fn lag(
     let lag = positions.range(prefix.clone()..).map_while(|(key, &position)| {
         Some((key.strip_prefix(&prefix)?.to_owned(), offsets.end.saturating_sub(position.max(offsets.start))))
     });
-    lag.collect()
+    collect_map(lag)
 }

@@ -6,6 +6,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use kseg_log::LogConfig;
+use kseg_log::store_api::collect_map;
 
 use crate::handles::store::Shared;
 use crate::sync::block_on;
@@ -92,7 +93,7 @@ impl Topic {
         let inherited = effective.filter(|pair| !defaults.contains(pair));
         let mut own = self.state.settings.lock().clone();
         own.remove(LogConfig::STORE_MAX_BYTES);
-        inherited.map(|(key, value)| (key.to_owned(), value)).chain(own).collect()
+        collect_map(inherited.map(|(key, value)| (key.to_owned(), value)).chain(own))
     }
 
     fn queue(&self, index: u32) -> Result<&Arc<Queue>> {

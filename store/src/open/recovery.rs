@@ -9,6 +9,7 @@ use std::sync::Arc;
 use kseg_format::Uuid;
 use kseg_io_backends::Entry;
 use kseg_log::store_api::ErrorClass;
+use kseg_log::store_api::collect_map;
 use kseg_log::store_api::{StoreDir, ensure_all_durable, is_permission_denied};
 use kseg_log::{LoadOptions, TopicPartition};
 
@@ -212,7 +213,7 @@ pub(super) fn read_table(reader: Reader, dir: &Path) -> Result<Table> {
 }
 
 fn to_table(saves: BTreeMap<String, SavedPosition>) -> Table {
-    saves.into_iter().map(|(key, save)| (key, save.position)).collect()
+    collect_map(saves.into_iter().map(|(key, save)| (key, save.position)))
 }
 
 fn read_saves(mut reader: Reader, dir: &Path) -> Result<BTreeMap<String, SavedPosition>> {

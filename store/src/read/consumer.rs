@@ -25,6 +25,7 @@ use super::tail::TopicStream;
 use crate::sync::{block_on, poll_with_timeout};
 use crate::topics::positions::Lease;
 use crate::{Error, Partition, Result, StoredRecord, Topic};
+use kseg_log::store_api::collect_map;
 
 /// The memory at which a batch is complete. A transaction then has room for outputs of about the same size.
 const BATCH_BYTES: usize = 1 << 20;
@@ -154,7 +155,7 @@ impl Consumer {
 
     /// Returns the offset at which each partition continues.
     pub fn next_offsets(&self) -> BTreeMap<u32, u64> {
-        self.members.iter().map(|(&index, member)| (index, member.done)).collect()
+        collect_map(self.members.iter().map(|(&index, member)| (index, member.done)))
     }
 
     /// Continues a partition at `offset`, which the next commit saves. First waits for a commit whose future was dropped.

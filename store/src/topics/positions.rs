@@ -18,6 +18,8 @@ use crate::write::queue::Queue;
 use crate::write::save::{Save, Saved, Table};
 use crate::{Ack, Error, Result, TopicConfig};
 
+use kseg_log::store_api::collect_map;
+
 /// The internal topic. The first save creates it.
 pub const TOPIC: &str = kseg_log::own_files::POSITIONS_TOPIC;
 
@@ -50,7 +52,7 @@ impl Positions {
     pub(crate) fn with_prefix(&self, prefix: &str) -> Result<Table> {
         let select = |table: &Table| -> Table {
             let from = table.range(prefix.to_owned()..);
-            from.map_while(|(key, &offset)| Some((key.strip_prefix(prefix)?.to_owned(), offset))).collect()
+            collect_map(from.map_while(|(key, &offset)| Some((key.strip_prefix(prefix)?.to_owned(), offset))))
         };
 
         // A drain moves positions in the other direction.

@@ -15,7 +15,7 @@ const ORDERS: &[(&str, &str)] = &[
         "guides > old_paths > api, repair > verify > manager, model, store_api > dir > record_reader, commit \
          > read_only > journal > gap, partition > dir_shared, chunk > manifest \
          > producer, leader_epoch, config > topic_name, own_files \
-         > runtime > error > sync",
+         > runtime > error > order, sync",
     ),
     (
         "store/src",

@@ -16,7 +16,7 @@ use super::{DirtyLog, sync};
 use crate::contest::{Slice, Watch, Work};
 use crate::error::{BenchError, expect};
 use crate::filled;
-use crate::reference::{BareFile, Store, crc_is_right, wrong_crc};
+use crate::reference::{BareFile, Store, crc, crc_is_right, wrong_crc};
 
 /// The cleaner's default I/O buffer size.
 const CHUNK_BYTES: usize = 256 << 10;
@@ -135,7 +135,7 @@ impl CompactionLoop {
                     .with_early_preallocation()
                     .with_write_behind();
                 for mut buffer in retained {
-                    black_box(crc_fast::crc32_iscsi(&buffer));
+                    black_box(crc(&buffer));
                     file.write_slice(&buffer)?;
                     buffer.clear();
                     drop(recycle.send(buffer));
@@ -166,7 +166,7 @@ impl CompactionLoop {
 impl Work for CompactionLoop {
     fn check(&mut self) -> Result<u64, BenchError> {
         let output = self.compact()?;
-        let hash = crc_fast::crc32_iscsi(&output.read_from(0)?);
+        let hash = crc(&output.read_from(0)?);
         output.remove()?;
         Ok(hash.into())
     }

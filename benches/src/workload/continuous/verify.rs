@@ -4,7 +4,6 @@ use std::collections::HashSet;
 use std::ops::Range;
 use std::path::Path;
 
-use crc_fast::crc32_iscsi;
 use kseg_format::Batch;
 use kseg_io_backends::Backend;
 
@@ -12,7 +11,7 @@ use super::load::{KEYS, Subject, Topic};
 use super::store::{MAX_RECORDS_BYTES, values};
 use crate::error::{BenchError, expect};
 use crate::filled::number;
-use crate::reference::offset_count;
+use crate::reference::{crc, offset_count};
 use crate::workload::source::stored_crc;
 use crate::workload::verify::{for_each_batch, segment_files};
 
@@ -39,7 +38,7 @@ pub(super) fn topic(
             (0..source.len()).map(|index| vec![item(source.get(index))]).collect()
         }
         Subject::Store => {
-            let item = |value: &Vec<u8>| Item { offsets: 1, crc: crc32_iscsi(value) };
+            let item = |value: &Vec<u8>| Item { offsets: 1, crc: crc(value) };
             values(source)?.iter().map(|batch| batch.iter().map(item).collect()).collect()
         }
     };
@@ -106,7 +105,7 @@ fn for_each_item(
             }
             for record in batch.records(&mut scratch, MAX_RECORDS_BYTES)? {
                 let record = record?;
-                let item = Item { offsets: 1, crc: crc32_iscsi(record.value().unwrap_or_default()) };
+                let item = Item { offsets: 1, crc: crc(record.value().unwrap_or_default()) };
                 visit(number(record.offset()), item)?;
             }
             Ok(true)

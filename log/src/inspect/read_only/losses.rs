@@ -23,6 +23,7 @@ use super::snapshot::{DirSnapshot, FolderState, LOADS, Stamp};
 use crate::error::{Error, Result};
 use crate::kafka::config::topics_file::Topics;
 use crate::kafka::partition::metadata::read_topic_id;
+use crate::order;
 use crate::store::journal::parked;
 use crate::store::manifest::{Manifest, PartitionClaim, SegmentClaim, TopicClaim};
 use crate::store::own_files::TOPICS;
@@ -214,7 +215,7 @@ fn of_folder(backend: &dyn Backend, folder: &Path, claim: &PartitionClaim) -> Re
 fn infer_segments(layout: &Layout, claim: &PartitionClaim) -> Vec<SegmentClaim> {
     let mut bases: Vec<_> = layout.segments.iter().map(|segment| segment.base).collect();
     bases.extend(&layout.orphans);
-    bases.sort();
+    order::sort(&mut bases);
     if bases.is_empty() {
         bases.push(claim.offsets.start);
     }
@@ -432,7 +433,7 @@ impl DirSnapshot {
                 break;
             }
             let stamp = |loss: &Loss| Ok((loss.path.clone(), Stamp::of(backend, &loss.path)?));
-            let stamps = suspected.iter().map(stamp).collect::<Result<std::collections::BTreeMap<_, _>>>()?;
+            let stamps = order::collect_map(suspected.iter().map(stamp).collect::<Result<Vec<_>>>()?);
             let before = self.refreshed(backend)?;
             suspected = find(&before)?;
             let after = before.refreshed(backend)?;

@@ -21,6 +21,7 @@ use crate::inspect::read_only::journal::PendingFile;
 use crate::inspect::verify::walk::leader_epochs;
 use crate::inspect::verify::{Finding, Problem, Report, Severity};
 use crate::kafka::partition::open::{Checkpoint, REPAIR_UNFINISHED, STATE_FILE};
+use crate::order;
 
 /// A partition and what is known about it.
 pub(super) struct Partition<'a> {
@@ -327,7 +328,7 @@ impl Partition<'_> {
         bases.extend(
             self.missing_segments().into_iter().filter(|&base| Some(base) > first || is_journalled(base)),
         );
-        bases.sort();
+        order::sort(&mut bases);
         if bases.is_empty() && reached.iter().any(|&offset| offset > Offset::ZERO) {
             bases.push(epochs.first().map_or(Offset::ZERO, |entry| entry.start_offset));
         }

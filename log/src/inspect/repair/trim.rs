@@ -22,6 +22,7 @@ use crate::kafka::partition::offloaded::Offloaded;
 use crate::kafka::partition::offset_checkpoint::OffsetCheckpoint;
 use crate::kafka::partition::producer_tracking::observe;
 use crate::kafka::topic_name::CLUSTER_METADATA_TOPIC;
+use crate::order;
 
 /// Options for deleting the oldest segments of a data directory or a partition folder.
 ///
@@ -181,7 +182,7 @@ impl Trim {
             }
         }
         // Free the space before anything is written.
-        draft.actions.sort_by_key(|action| !matches!(action, Action::Delete(_)));
+        order::sort_by_key(&mut draft.actions, |action| !matches!(action, Action::Delete(_)));
         if !updates.is_empty() {
             let update = Action::UpdateManifest(scope.root.clone(), updates);
             draft.actions.insert(0, update.clone());

@@ -25,6 +25,7 @@ use crate::inspect::read_only::snapshot::{CHECKPOINTS, take_left_over};
 use crate::kafka::partition::offloaded::Offloaded;
 use crate::kafka::partition::open::{REPAIR_UNFINISHED, STATE_FILE};
 use crate::kafka::topic_name::{CLUSTER_METADATA_TOPIC, DirKind, parse_dir_name};
+use crate::order;
 use crate::sync::Mutex;
 
 /// The size limit for a snapshot that is read whole to explain a gap.
@@ -110,7 +111,7 @@ impl<'a> Partition<'a> {
         for entry in entries.into_iter().filter(|entry| entry.kind == Kind::File) {
             partition.add_file(entry.name.to_string_lossy().into_owned(), &mut report);
         }
-        partition.segments.sort();
+        order::sort(&mut partition.segments);
         for base in partition.segments.iter().map(|(base, _)| base).chain(&partition.renamed) {
             partition.orphans.remove(base);
         }

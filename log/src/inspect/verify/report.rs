@@ -8,6 +8,7 @@ use kseg_format::Offset;
 use kseg_io_backends::IoError;
 
 use super::problem::Problem;
+use crate::order;
 
 /// The number of findings that are kept in total.
 pub(super) const FINDINGS_MAX: usize = 20_000;
@@ -183,7 +184,7 @@ impl Report {
     }
 
     pub(super) fn sorted(mut self) -> Self {
-        self.findings.sort_by(|a, b| a.key().cmp(&b.key()));
+        order::sort_by(&mut self.findings, |a, b| a.key().cmp(&b.key()));
         self
     }
 }

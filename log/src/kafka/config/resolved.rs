@@ -4,6 +4,7 @@ use std::collections::BTreeMap;
 use std::fmt;
 
 use super::{CleanupPolicy, LogConfig};
+use crate::order;
 
 /// Configuration values by topic key.
 pub(crate) type Settings = BTreeMap<String, String>;
@@ -214,7 +215,7 @@ impl ResolvedConfig {
 impl LogConfig {
     /// Returns every key that has a value.
     pub(crate) fn settings(&self) -> Settings {
-        self.to_pairs().into_iter().map(|(key, value)| (key.to_owned(), value)).collect()
+        order::collect_map(self.to_pairs().into_iter().map(|(key, value)| (key.to_owned(), value)))
     }
 
     /// Returns the settings that differ from Kafka's defaults. The others may simply not have been specified.

@@ -20,6 +20,7 @@ use super::topic_changes::{self, ChangeLog};
 use crate::error::{Error, Result, TopicProblem};
 use crate::kafka::config::LogConfig;
 use crate::kafka::topic_name::{check_topic_name, topic_names_collide};
+use crate::order;
 use crate::runtime::random::unique;
 use crate::store::own_files;
 
@@ -204,7 +205,7 @@ impl Topics {
 
     /// Returns the contents of the file in `dir`.
     pub(crate) fn to_bytes(&self, dir: &Path) -> Result<Vec<u8>> {
-        let topics = self.0.iter().map(|(name, topic)| (name.clone(), Entry::of(topic))).collect();
+        let topics = order::collect_map(self.0.iter().map(|(name, topic)| (name.clone(), Entry::of(topic))));
         let path = dir.join(TOPICS);
         let mut text = serde_json::to_vec_pretty(&File { version: VERSION, topics })
             .map_err(|e| Error::Topics { path: path.clone(), what: e.to_string() })?;

@@ -12,6 +12,7 @@ use super::{DirInner, LogDir};
 use crate::error::Result;
 use crate::kafka::partition::Log;
 use crate::kafka::partition::offset_checkpoint::OffsetCheckpoint;
+use crate::order;
 
 pub(super) type Offsets = BTreeMap<TopicPartition, Offset>;
 
@@ -35,7 +36,7 @@ impl CheckpointedOffsets {
     /// Returns the partitions whose offsets in the file `name` would be wrong for a new partition of the same name.
     fn advanced(&self, name: &str) -> Offsets {
         let advanced = self.of(name).iter().filter(|(_, offset)| **offset > Offset::ZERO);
-        advanced.map(|(partition, offset)| (partition.clone(), *offset)).collect()
+        order::collect_map(advanced.map(|(partition, offset)| (partition.clone(), *offset)))
     }
 
     /// Keeps only the partitions that `keep` accepts.

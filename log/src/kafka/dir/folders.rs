@@ -17,6 +17,7 @@ use crate::kafka::partition::offset_checkpoint::OffsetCheckpoint;
 use crate::kafka::topic_name::{
     CLUSTER_METADATA_TOPIC, DirKind, REMOTE_LOG_INDEX_CACHE, check_topic_name, parse_dir_name,
 };
+use crate::order;
 use crate::store::own_files::{self, Place};
 use crate::sync::Ordering;
 
@@ -86,7 +87,7 @@ impl DirInner {
         let folders = self.folders()?.into_iter();
         let mut found: Vec<_> =
             folders.filter(|(.., kind)| *kind == DirKind::Current).map(|(_, p, _)| p).collect();
-        found.sort();
+        order::sort(&mut found);
         Ok(found)
     }
 

@@ -33,7 +33,7 @@ impl OfflineReplay {
     ) -> Result<Self> {
         let options = LogDirOptions::new(backend);
         let LockedDir(mut dir) =
-            LogDir::prepare_with(path, options, sources, Usage::General, |_, _| Ok(Box::new(HeldByCaller)))?;
+            LogDir::prepare_with(path, options, sources, Usage::General, &|_, _| Ok(Box::new(HeldByCaller)))?;
         let is_broker_dir = dir.config.lock().is_broker_dir();
         dir.is_broker_dir = is_broker_dir;
         dir.begin_manifest()?;

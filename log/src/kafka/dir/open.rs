@@ -26,6 +26,9 @@ use crate::store::journal::SharedJournal;
 use crate::store::manifest::{ManifestWriter, check_version};
 use crate::sync::{AtomicBool, Mutex};
 
+/// A function that takes the lock file at a path.
+type Lock<'a> = dyn Fn(&dyn Namespace, &Path) -> Result<Box<dyn Held>, IoError> + 'a;
+
 /// The way in which a directory is opened.
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub(super) enum Usage {
@@ -78,7 +81,7 @@ impl LogDir {
     pub(crate) fn open_for_store(path: &Path, options: LogDirOptions, accept_loss: bool) -> Result<LogDir> {
         let sources = ConfigSources::default();
         let locked =
-            LogDir::prepare_with(path, options, &sources, Usage::Embedded, |names, file| names.lock(file))?;
+            LogDir::prepare_with(path, options, &sources, Usage::Embedded, &|names, file| names.lock(file))?;
         if accept_loss {
             locked.0.shared.change_policy(|policy| policy.on_gap = OnGap::Fill);
         }
@@ -97,7 +100,7 @@ impl LogDir {
 
     /// Runs the first phase of opening: creates, locks and reads the directory without changing its data.
     pub(crate) fn prepare(path: &Path, options: LogDirOptions, sources: &ConfigSources) -> Result<LockedDir> {
-        LogDir::prepare_with(path, options, sources, Usage::General, |names, file| names.lock(file))
+        LogDir::prepare_with(path, options, sources, Usage::General, &|names, file| names.lock(file))
     }
 
     /// Works like [`prepare`](Self::prepare), and calls `lock` to lock the directory's lock file.
@@ -106,7 +109,7 @@ impl LogDir {
         mut options: LogDirOptions,
         sources: &ConfigSources,
         usage: Usage,
-        lock: impl Fn(&dyn Namespace, &Path) -> Result<Box<dyn Held>, IoError>,
+        lock: &Lock<'_>,
     ) -> Result<LockedDir> {
         options.config.validate()?;
         let names = options.backend.names();

@@ -16,6 +16,7 @@ use crate::kafka::dir_shared::resume::{ClosedLog, Due, Entry, Key, Table, record
 use crate::kafka::partition::offloaded::Offloaded;
 use crate::kafka::partition::resume::UnsyncedPoint;
 use crate::kafka::partition::{Log, start_file};
+use crate::order;
 use crate::store::manifest::Stored;
 use crate::sync::{Mutex, Ordering, for_each};
 
@@ -123,7 +124,7 @@ impl DirInner {
     /// Returns the checksum of the names and sizes in a partition's folder, unless opening it takes more than its files.
     fn listing(&self, partition: &TopicPartition) -> Option<u32> {
         let mut files = self.options.backend.names().list(&self.folder(partition)).ok()?;
-        files.sort_unstable_by(|a, b| a.name.cmp(&b.name));
+        order::sort_by(&mut files, |a, b| a.name.cmp(&b.name));
         let mut bytes = Vec::new();
         for file in &files {
             if file.name == Offloaded::FILE_NAME {

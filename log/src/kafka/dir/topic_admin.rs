@@ -14,6 +14,7 @@ use crate::kafka::config::topics_file::{TOPICS, Topic, problem};
 use crate::kafka::config::{ConfigResolver, LogConfig};
 
 use crate::kafka::topic_name::{DirKind, check_topic_name};
+use crate::order;
 
 /// The topics found by [`LogDir::survey`], with any errors from reading their ids.
 #[derive(Debug, Default)]
@@ -53,7 +54,9 @@ impl LogDir {
         let _call = self.inner.enter()?;
         let entries: BTreeMap<_, _> = {
             let config = self.inner.config.lock();
-            config.topics.0.keys().filter_map(|name| Some((name.clone(), config.entry(name)?))).collect()
+            order::collect_map(
+                config.topics.0.keys().filter_map(|name| Some((name.clone(), config.entry(name)?))),
+            )
         };
         let mut found = self.inner.topics_of_folders(partitions, |topic| !entries.contains_key(topic));
         found.topics.extend(entries);

@@ -112,9 +112,14 @@ impl Segments {
 }
 
 impl FromIterator<Arc<Segment>> for Segments {
-    /// Sorts the segments. If several have the same base offset, keeps the last.
     fn from_iter<I: IntoIterator<Item = Arc<Segment>>>(segments: I) -> Self {
-        let mut list: Vec<Arc<Segment>> = segments.into_iter().collect();
+        Segments::from(Vec::from_iter(segments))
+    }
+}
+
+impl From<Vec<Arc<Segment>>> for Segments {
+    /// Sorts the segments. If several have the same base offset, keeps the last.
+    fn from(mut list: Vec<Arc<Segment>>) -> Self {
         list.sort_by_key(|segment| segment.base_offset());
         list.dedup_by(|later, kept| {
             let same = later.base_offset() == kept.base_offset();

@@ -37,6 +37,7 @@ use kseg_segment::{FileKind, Finished, Replacement, Segment, Suffix, file_name, 
 use crate::error::{Error, Result};
 use crate::kafka::partition::background::Deferred;
 use crate::kafka::partition::{Inner, Log, Writer};
+use crate::order;
 use crate::sync::Ordering;
 
 /// The file extension of a swap manifest.
@@ -329,7 +330,7 @@ impl Inner {
         };
         let list = SwapList {
             old: going.iter().map(|s| s.base_offset()).collect(),
-            new: new.iter().map(|n| (n.base, n.kinds.clone())).collect(),
+            new: order::collect_map(new.iter().map(|n| (n.base, n.kinds.clone()))),
             start: None,
         };
         self.commit_swap(first.base, &list)
@@ -346,7 +347,7 @@ impl Inner {
 
         let list = SwapList {
             old: old.iter().map(|segment| segment.base_offset()).collect(),
-            new: BTreeMap::from([(offset, vec![FileKind::Log])]),
+            new: order::collect_map([(offset, vec![FileKind::Log])]),
             start: Some(offset).filter(|_| offset < self.marks().log_start),
         };
         self.commit_swap(offset, &list)

@@ -16,6 +16,7 @@ use crate::error::{Error, Result};
 use crate::kafka::config::LogConfig;
 use crate::kafka::config::topic_changes::ChangeLog;
 use crate::kafka::config::topics_file::Topics;
+use crate::order;
 use crate::store::manifest::Stored;
 use crate::store::own_files::{MANIFEST, TOPIC_CHANGES, TOPICS};
 use crate::sync::env::OnceLock;
@@ -151,7 +152,7 @@ impl Files {
 
         has_changed |= self.listing.refresh(backend, root, || {
             let mut entries = backend.names().list_names(root)?;
-            entries.sort_by(|a, b| a.name.cmp(&b.name));
+            order::sort_by(&mut entries, |a, b| a.name.cmp(&b.name));
             Ok(Some(entries))
         })?;
         Ok(has_changed)

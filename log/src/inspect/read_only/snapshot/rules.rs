@@ -20,6 +20,7 @@ use crate::kafka::config::topic_changes::ChangeLog;
 use crate::kafka::config::topics_file::{Topic, Topics};
 use crate::kafka::config::{is_broker_dir, seal};
 use crate::kafka::topic_name::{DirKind, check_topic_name, parse_dir_name};
+use crate::order;
 use crate::store::manifest::{Manifest, PartitionClaim, Stored};
 use crate::store::own_files::{STORE_ID, TOPIC_CHANGES, deletion_marker};
 
@@ -128,7 +129,7 @@ impl DirSnapshot {
             }
             folders.push(Folder { path: self.root().join(name), partition, kind, state });
         }
-        folders.sort_by(|a, b| (&a.partition, &a.path).cmp(&(&b.partition, &b.path)));
+        order::sort_by(&mut folders, |a, b| (&a.partition, &a.path).cmp(&(&b.partition, &b.path)));
         Ok(folders)
     }
 

@@ -16,6 +16,7 @@ use crate::inspect::repair::action::Edit;
 use crate::inspect::repair::files::Files;
 use crate::kafka::partition::Log;
 use crate::kafka::record_reader::{RecordBuffer, gaps};
+use crate::order;
 use crate::store::manifest::Change;
 use crate::sync::Mutex;
 
@@ -96,7 +97,7 @@ impl KnownDamage {
         };
 
         let mut found: Vec<_> = all.filter(is_visible).cloned().collect();
-        found.sort_by_key(|damage| damage.offsets.start);
+        order::sort_by_key(&mut found, |damage| damage.offsets.start);
         found
     }
 

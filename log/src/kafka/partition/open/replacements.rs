@@ -12,6 +12,7 @@ use crate::error::Result;
 use crate::kafka::partition::segment_swap::outcome::SwapOutcome;
 use crate::kafka::partition::segment_swap::parse_list_name;
 use crate::kafka::partition::start_file::StartFile;
+use crate::order;
 use crate::store::own_files::{self, Place};
 
 /// The name of a segment's file, its parsed form, and the file's size.
@@ -47,9 +48,9 @@ impl Folder<'_> {
                 None => unknown.push(self.path(name)),
             }
         }
-        unknown.sort();
+        order::sort(&mut unknown);
         self.report.unknown = unknown;
-        files.sort();
+        order::sort(&mut files);
         Ok(files)
     }
 
@@ -75,7 +76,7 @@ impl Folder<'_> {
             lists.iter().map(|(suffix, name)| (name.as_str(), *suffix)),
         )?;
         // After another crash, a `.cleaned` file must still mark the `.swap` files that are incomplete.
-        files.sort_by_key(|(_, file, _)| (file.suffix == Suffix::Cleaned, *file));
+        order::sort_by_key(&mut files, |(_, file, _)| (file.suffix == Suffix::Cleaned, *file));
         let (mut kept, discarded): (Vec<_>, Vec<_>) =
             files.into_iter().partition(|file| outcome.keeps(file.1));
         for (name, ..) in discarded {

@@ -10,6 +10,7 @@ use kseg_io_backends::{Backend, Op, OpenHow, RawFile, write_all};
 
 use super::{PENDING_FILE, PENDING_SIZE_MAX};
 use crate::error::Result;
+use crate::order;
 use crate::store::chunk::{Chunk, ChunkKind};
 
 /// A file that is written sequentially, and gets its name only when it is complete and synced.
@@ -68,7 +69,9 @@ fn merge(mut files: [&[u8]; 2]) -> Vec<u8> {
     }
     let deletions = chunks.extract_if(.., |chunk| chunk.kind == ChunkKind::Deletion);
     let deletion = deletions.max_by_key(|chunk| chunk.offsets.end);
-    chunks.sort_by_key(|chunk| (chunk.batches.is_empty(), chunk.offsets.start, Reverse(chunk.offsets.end)));
+    order::sort_by_key(&mut chunks, |chunk| {
+        (chunk.batches.is_empty(), chunk.offsets.start, Reverse(chunk.offsets.end))
+    });
 
     let mut merged = Vec::new();
     let mut end = Offset::ZERO;
