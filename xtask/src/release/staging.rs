@@ -43,8 +43,10 @@ impl Staging {
         }
         let mut config = CONFIG.to_owned();
         let manifest = shell::text(&repository.join("Cargo.toml"))?;
-        for table in manifest.lines().filter(|line| line.starts_with("[profile.dev.package.")) {
-            config += &format!("{table}\nopt-level = 0\n");
+        let overrides =
+            manifest.split("\n[").find(|table| table.starts_with("profile.dev.package]")).unwrap_or_default();
+        for (package, _) in overrides.lines().filter_map(|line| line.split_once(".opt-level")) {
+            config += &format!("package.{package}.opt-level = 0\n");
         }
         write(&staging.path("cargo-home/config.toml"), &config)?;
         Ok(staging)
