@@ -3,22 +3,19 @@
 //! Everything is built before the first measurement. Each part replaces its own [sections](crate::page), and leaves
 //! the prose between them alone.
 
-use std::collections::HashMap;
 use std::fs;
 use std::path::{Path, PathBuf};
 use std::process::{Command, Stdio};
 use std::time::Instant;
 
-use cargo_metadata::Message;
-
 use crate::conformance::part_parser;
-use crate::{Outcome, page, rivals, s3, shell, workspace};
+use crate::{Outcome, page, rivals, shell, workspace};
 
 #[derive(clap::Args)]
 pub(crate) struct Args {
     /// Run only these parts, separated by commas
     #[arg(long, value_name = "PARTS", value_delimiter = ',')]
-    #[arg(value_parser = part_parser(PARTS.iter().map(|(name, _)| *name)))]
+    #[arg(value_parser = part_parser(parts().map(|(name, _)| *name)))]
     only: Vec<String>,
     /// Build the benchmarks, but do not run them
     #[arg(long, conflicts_with = "only")]
@@ -27,11 +24,11 @@ pub(crate) struct Args {
 
 const OWN: &str = "docs/figures.md";
 const LOGS: &str = "docs/other-logs-figures.md";
-const CODECS: &str = "docs/codec-figures.md";
 
 type Part = (&'static str, fn(&Figures) -> Outcome);
 
-const PARTS: &[Part] = &[
+/// The parts that `kseg-bench` measures.
+const OWN_PARTS: &[Part] = &[
     ("backends", |f| {
         // The rendered page keeps the other sections.
         copy(&workspace::root().join(OWN), &f.out.join("figures.md"))?;
@@ -53,44 +50,10 @@ const PARTS: &[Part] = &[
     ("log", |f| {
         f.bench_section("log", "--scenarios lookup,clean,recover,recover-cold --backends std --rounds 6")
     }),
-    ("kafka-clean", |f| f.xtask_section(OWN, "kafka-clean", "rivals --kafka-clean --rounds 6 --no-target")),
-    ("write-path", |f| {
-        let workloads = "zstd-size p99-at-2000 open-topics stream scan get transaction delete-before";
-        f.store_section("write-path", &[], "write_path", workloads)
-    }),
-    ("resume", |f| {
-        f.store_section(
-            "resume",
-            &[("KSEG_BENCH_NO_RESUME", "1")],
-            "write_path",
-            "fan-out-50 fan-out-500 stream",
-        )
-    }),
-    ("topics", |f| {
-        let once = [("KSEG_BENCH_ROUNDS", "1")];
-        f.store_section("topics", &once, "topics", "")?;
-        f.store_section("ten-thousand", &once, "write_path", "many-partitions many-partitions-single")
-    }),
-    ("backup", |f| f.store_section("backup", &[], "backup", "")),
-    ("archive", archive),
-    ("forwarding", |f| {
-        f.xtask_section(OWN, "forwarding", "forward-bench loopback")?;
-        f.xtask_section(OWN, "forwarding-links", "forward-bench links")?;
-        f.xtask_section(OWN, "forwarding-fleet", "forward-bench fleet")
-    }),
-    ("tool", |f| {
-        let mut xtask = f.program("xtask")?;
-        let output = printed(xtask.args(["tool-bench", "--kseg"]).arg(f.program("kseg")?.get_program()))?;
-        f.publish(OWN, "tool", &page::tables(&output), "cargo run --release -p xtask -- tool-bench")
-    }),
-    ("codecs", |f| {
-        let flags = "rivals --markdown --rounds 9 --seconds 0.03";
-        let tables = page::tables(&printed(f.program("xtask")?.args(flags.split(' ')))?);
-        for (name, table) in ["uncompressed", "compressed", "checksums"].into_iter().zip(tables) {
-            f.publish(CODECS, name, &[table], &format!("cargo xtask {flags}"))?;
-        }
-        f.xtask_section(CODECS, "kafka", "rivals --kafka --rounds 6 --seconds 0.1")
-    }),
+];
+
+/// The parts that `kseg-bench-logs` measures.
+const LOG_PARTS: &[Part] = &[
     ("logs", |f| f.logs("--kafka --rows short,power-loss,restart")),
     ("small", |f| f.logs("--rows small")),
     ("life", |f| f.logs("--rows life")),
@@ -103,6 +66,10 @@ const PARTS: &[Part] = &[
     }),
 ];
 
+fn parts() -> impl Iterator<Item = &'static Part> {
+    OWN_PARTS.iter().chain(LOG_PARTS)
+}
+
 pub(crate) fn run(Args { only, no_run }: Args) -> Outcome {
     let git = |arguments: &[&str]| shell::output(shell::command("git").args(arguments));
     let changed = git(&["status", "--porcelain", "--", ".", ":!*.md", ":!*.svg"])?;
@@ -110,17 +77,22 @@ pub(crate) fn run(Args { only, no_run }: Args) -> Outcome {
         return Err(format!("the figures name their commit, so commit these changes first:\n{changed}"));
     }
     let is_selected = |name: &str| only.is_empty() || only.iter().any(|one| one == name);
-    for (part, program, argument) in [("fio", "fio", "--version"), ("archive", "weed", "version")] {
-        if is_selected(part) && !no_run && !shell::succeeds(program, argument) {
-            return Err(format!("the part {part} needs {program} on the PATH"));
-        }
+    if is_selected("fio") && !no_run && !shell::succeeds("fio", "--version") {
+        return Err("the part fio needs fio on the PATH".to_owned());
     }
+
+    // This is the build of the README's first command.
+    shell::run(&mut shell::cargo(["build", "--release", "-p", "kseg-bench"]))?;
+    if LOG_PARTS.iter().any(|(name, _)| is_selected(name)) {
+        rivals::build()?;
+    }
+
     let target = workspace::load()?.target;
     let commit = git(&["rev-parse", "--short=12", "HEAD"])?.trim().to_owned();
-    let figures = Figures { programs: build()?, out: target.join("figures"), target, commit };
+    let figures = Figures { out: target.join("figures"), target, commit };
     fs::create_dir_all(&figures.out).map_err(|error| format!("{}: {error}", figures.out.display()))?;
     let mut failed = Vec::new();
-    for (name, measure) in PARTS.iter().filter(|(name, _)| is_selected(name) && !no_run) {
+    for (name, measure) in parts().filter(|(name, _)| is_selected(name) && !no_run) {
         // Writeback of the previous part would stall this one.
         shell::output(&mut shell::command("sync"))?;
         let (start, outcome) = (Instant::now(), measure(&figures));
@@ -131,22 +103,7 @@ pub(crate) fn run(Args { only, no_run }: Args) -> Outcome {
     if failed.is_empty() { Ok(()) } else { Err(failed.join("\n")) }
 }
 
-/// Builds all programs. Returns those of this workspace by the names of their targets.
-fn build() -> Result<HashMap<String, PathBuf>, String> {
-    let flags = "build --release --message-format json-render-diagnostics -p kseg-bench -p kseg -p xtask \
-        --bin kseg-bench --bin kseg --bin xtask \
-        --bench archive --bench backup --bench topics --bench write_path";
-    let messages = printed(&mut shell::cargo(flags.split(' ')))?;
-    rivals::build()?;
-    let programs = Message::parse_stream(messages.as_bytes()).filter_map(|message| match message {
-        Ok(Message::CompilerArtifact(artifact)) => Some((artifact.target.name, artifact.executable?.into())),
-        _ => None,
-    });
-    Ok(programs.collect())
-}
-
 struct Figures {
-    programs: HashMap<String, PathBuf>,
     target: PathBuf,
     /// The directory for the reports of `kseg-bench`.
     out: PathBuf,
@@ -154,11 +111,11 @@ struct Figures {
 }
 
 impl Figures {
-    /// Returns a command whose temporary files are on the disk of the build directory.
-    fn program(&self, name: &str) -> Result<Command, String> {
-        let mut command = shell::command(self.programs.get(name).ok_or(format!("{name} was not built"))?);
+    /// Returns a command that runs `kseg-bench`, with its temporary files on the disk of the build directory.
+    fn program(&self) -> Command {
+        let mut command = shell::command(self.target.join("release/kseg-bench"));
         command.env("TMPDIR", &self.target);
-        Ok(command)
+        command
     }
 
     fn publish(&self, path: &str, name: &str, tables: &[String], command: &str) -> Outcome {
@@ -176,8 +133,8 @@ impl Figures {
 
     /// Runs `kseg-bench`, and renders its report.
     fn bench(&self, flags: &str) -> Outcome {
-        shell::run(self.program("kseg-bench")?.arg("--out").arg(&self.out).args(flags.split_whitespace()))?;
-        let mut render = self.program("kseg-bench")?;
+        shell::run(self.program().arg("--out").arg(&self.out).args(flags.split_whitespace()))?;
+        let mut render = self.program();
         shell::output(render.arg("--out").arg(&self.out).arg("--render").arg(self.out.join("report.json")))
             .map(drop)
     }
@@ -197,20 +154,6 @@ impl Figures {
         self.publish(OWN, name, table.as_slice(), &format!("kseg-bench {flags}"))
     }
 
-    /// Runs one of the programs in `benches/benches`.
-    fn store_section(&self, name: &str, variables: &[(&str, &str)], bench: &str, workloads: &str) -> Outcome {
-        let mut program = self.program(bench)?;
-        program.envs(variables.iter().copied()).arg("--bench").args(workloads.split_whitespace());
-        let variables: String = variables.iter().map(|(name, value)| format!("{name}={value} ")).collect();
-        let command = format!("{variables}cargo bench -p kseg-bench --bench {bench} -- {workloads}");
-        self.publish(OWN, name, &page::tables(&printed(&mut program)?), command.trim_end_matches(" -- "))
-    }
-
-    fn xtask_section(&self, path: &str, name: &str, flags: &str) -> Outcome {
-        let output = printed(self.program("xtask")?.args(flags.split(' ')))?;
-        self.publish(path, name, &page::tables(&output), &format!("cargo run --release -p xtask -- {flags}"))
-    }
-
     /// Runs `kseg-bench-logs`, which writes its own sections.
     fn logs(&self, flags: &str) -> Outcome {
         shell::run(
@@ -226,24 +169,6 @@ fn soak(figures: &Figures) -> Outcome {
     let table = table.map(|table| page::without_column(&table, "speed / reference"));
     figures.publish(OWN, "soak", table.as_slice(), &format!("kseg-bench {flags}"))?;
     figures.copy_to_docs("latency.svg")
-}
-
-fn archive(figures: &Figures) -> Outcome {
-    let mut tables = Vec::new();
-    // In memory, the server does not compete for the disk. It frees deleted objects late, so each size gets a new one.
-    for mib in ["128", "384"] {
-        let output = s3::with_server(Path::new("/dev/shm"), |endpoint| {
-            printed(figures.program("archive")?.args(["--bench", mib]).envs([
-                ("KSEG_BENCH_BUCKET", s3::BUCKET),
-                ("AWS_ENDPOINT_URL", endpoint),
-                ("AWS_ACCESS_KEY_ID", s3::KEY_ID),
-                ("AWS_SECRET_ACCESS_KEY", s3::SECRET),
-            ]))
-        })?;
-        tables.extend(page::tables(&output));
-    }
-    let command = "cargo bench -p kseg-bench --bench archive -- 128 384";
-    figures.publish(OWN, "archive", page::joined(&tables).as_slice(), command)
 }
 
 /// Runs a command and returns its standard output. Its progress and errors go to the terminal.

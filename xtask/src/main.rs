@@ -6,14 +6,12 @@
 
 mod backends;
 mod ci;
-mod cleaner_bench;
 mod conformance;
 mod crash;
 mod figures;
 mod fuzz;
 mod guides;
 mod loom;
-mod measure;
 mod nightly;
 mod page;
 mod portable;
@@ -28,8 +26,9 @@ mod semver;
 mod shell;
 mod simulate;
 mod test_program;
+#[cfg(test)]
+mod test_sample;
 mod tidy;
-mod tool_bench;
 mod workspace;
 
 use std::process::ExitCode;
@@ -49,10 +48,8 @@ enum Task {
     Conformance(conformance::Args),
     /// Kill writers at random times and verify their logs
     Crash(crash::Args),
-    /// Measure again, and rewrite the figures in docs/ (needs an idle machine, Java, fio and SeaweedFS)
+    /// Measure again, and rewrite the figures in docs/ (needs an idle machine, Java and fio)
     Figures(figures::Args),
-    /// Measure the forwarder on loopback, behind slow links or in a fleet (needs Java)
-    ForwardBench(conformance::forward_bench::Args),
     /// Fuzz the parsers, verify and repair
     Fuzz(fuzz::Args),
     /// Update the links of the guides in rustdoc
@@ -74,12 +71,10 @@ enum Task {
     },
     /// Run replay operations from stdin and print the responses (see xtask/kafka/README.md)
     Replay(replay::Args),
-    /// Benchmark kseg against other record batch crates, other logs or Kafka
+    /// Benchmark kseg against other logs, SQLite and Kafka
     Rivals(rivals::Args),
     /// Check project conventions: layers, manifests, READMEs, paths, locks, test names and .gitignore
     Tidy,
-    /// Benchmark the kseg command (needs Java, GNU time and 6 GiB of disk and memory)
-    ToolBench(tool_bench::Args),
 }
 
 fn main() -> ExitCode {
@@ -97,7 +92,6 @@ fn main() -> ExitCode {
         Task::Conformance(args) => conformance::run(args),
         Task::Crash(args) => crash::run(args),
         Task::Figures(args) => figures::run(args),
-        Task::ForwardBench(args) => conformance::forward_bench::run(&args),
         Task::Fuzz(args) => fuzz::run(args),
         Task::Guides => guides::run(),
         Task::Loom(args) => loom::run(args),
@@ -108,7 +102,6 @@ fn main() -> ExitCode {
         Task::Replay(args) => replay::run(args),
         Task::Rivals(args) => rivals::run(args),
         Task::Tidy => tidy::check(),
-        Task::ToolBench(args) => tool_bench::run(args),
     };
     match outcome {
         Ok(()) => ExitCode::SUCCESS,
@@ -139,11 +132,6 @@ mod tests {
     fn the_dry_run_flag_is_required() {
         assert_eq!(error("xtask release"), Some(ErrorKind::MissingRequiredArgument));
         assert_eq!(error("xtask release --dry-run"), None);
-    }
-
-    #[test]
-    fn the_deprecated_crc_fast_flag_is_accepted() {
-        assert_eq!(error("xtask rivals --crc-fast --tiny"), None);
     }
 
     #[test]

@@ -25,13 +25,6 @@ pub(crate) fn tables(output: &str) -> Vec<String> {
     blocks.map(|block| block.join("\n") + "\n").collect()
 }
 
-/// Returns one table with the head of the first and the rows of all, or `None` if there are no tables.
-pub(crate) fn joined(tables: &[String]) -> Option<String> {
-    let (first, rest) = tables.split_first()?;
-    let rows = rest.iter().flat_map(|table| table.split_inclusive('\n').skip(2));
-    Some(first.clone() + &rows.collect::<String>())
-}
-
 /// Returns `table` without the column that has the heading `title`.
 pub(crate) fn without_column(table: &str, title: &str) -> String {
     let head = table.lines().next().unwrap_or_default();
@@ -45,7 +38,7 @@ pub(crate) fn without_column(table: &str, title: &str) -> String {
 
 #[cfg(test)]
 mod tests {
-    use super::{joined, tables, with_section, without_column};
+    use super::{tables, with_section, without_column};
 
     #[test]
     fn only_the_named_section_is_replaced() {
@@ -58,9 +51,8 @@ mod tests {
     }
 
     #[test]
-    fn tables_are_joined_and_lose_the_named_column() {
-        let tables = ["1 | 2", "3 | 4"].map(|row| format!("| a | b |\n|---|--:|\n| {row} |\n"));
-        assert_eq!(without_column(&joined(&tables).unwrap(), "a"), "| b |\n|--:|\n| 2 |\n| 4 |\n");
+    fn a_table_loses_the_named_column() {
+        assert_eq!(without_column("| a | b |\n|---|--:|\n| 1 | 2 |\n", "a"), "| b |\n|--:|\n| 2 |\n");
     }
 
     #[test]

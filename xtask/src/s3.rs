@@ -10,9 +10,9 @@ use std::time::{Duration, Instant};
 use crate::{Outcome, shell};
 
 const HOST: &str = "127.0.0.1";
-pub(crate) const BUCKET: &str = "kseg";
-pub(crate) const KEY_ID: &str = "kseg-test-key";
-pub(crate) const SECRET: &str = "kseg-test-secret";
+const BUCKET: &str = "kseg";
+const KEY_ID: &str = "kseg-test-key";
+const SECRET: &str = "kseg-test-secret";
 const START_WAIT: Duration = Duration::from_secs(120);
 /// Runs its arguments until standard input closes, which also happens if this process is killed.
 const SUPERVISOR: &str = r#"trap '' HUP INT TERM; "$@" & read -r _; kill -KILL $!; wait"#;
@@ -39,7 +39,7 @@ pub(crate) fn check() -> Outcome {
     // With `--workspace`, the dependencies have the same features as in the other tests, and are not built again.
     let tests = || shell::cargo(["test", "--workspace", "--features", "kseg-archive/s3", "--test", "s3"]);
     shell::run(tests().arg("--no-run"))?;
-    with_server(&std::env::temp_dir(), |endpoint| {
+    with_server(|endpoint| {
         shell::run(tests().envs([
             ("KSEG_S3_ENDPOINT", endpoint),
             ("KSEG_S3_BUCKET", BUCKET),
@@ -49,12 +49,9 @@ pub(crate) fn check() -> Outcome {
     })
 }
 
-/// Calls `work` with the endpoint of a new server that has its files under `parent`.
-pub(crate) fn with_server<T>(
-    parent: &Path,
-    work: impl FnOnce(&str) -> Result<T, String>,
-) -> Result<T, String> {
-    let dir = tempfile::tempdir_in(parent).map_err(|e| format!("temporary directory: {e}"))?;
+/// Calls `work` with the endpoint of a new server.
+fn with_server(work: impl FnOnce(&str) -> Outcome) -> Outcome {
+    let dir = tempfile::tempdir().map_err(|e| format!("temporary directory: {e}"))?;
     let (_server, port) = start(dir.path()).map_err(|error| {
         let log = shell::text(&dir.path().join("log")).unwrap_or_default();
         format!("SeaweedFS did not start: {error}\n{log}")

@@ -39,17 +39,6 @@ const PROBLEM_PATTERNS: &[&str] = &[
 /// The Kafka classes that load logs. Any warning from them fails the check.
 const LOADERS: &[&str] = &["LogLoader", "LogManager", "LogSegment", "UnifiedLog", "ProducerStateManager"];
 
-/// Calls `work` with the address of a new broker that has its files under `parent`.
-pub(super) fn with_broker<T>(
-    parent: &Path,
-    work: impl FnOnce(&str) -> Result<T, String>,
-) -> Result<T, String> {
-    let dir = tempfile::tempdir_in(parent).map_err(|e| format!("temporary directory: {e}"))?;
-    let mut broker = Broker::new(&dir.path().join("broker"))?;
-    broker.start()?;
-    work(&format!("127.0.0.1:{}", broker.port))
-}
-
 /// A broker process and its directory. Dropping it kills the process.
 pub(super) struct Broker {
     pub(super) folder: PathBuf,

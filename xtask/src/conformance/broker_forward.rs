@@ -12,7 +12,6 @@ use std::time::{Duration, SystemTime};
 use kseg_store::{Record, Store, TopicConfig};
 use serde_json::{Value, json};
 
-pub(super) use self::fleet::connection_costs;
 pub(crate) use self::fleet::run as run_fleet;
 use super::Oracle;
 use super::broker::{Broker, request};

@@ -21,7 +21,6 @@ pub(super) struct Link {
 pub(super) struct Traffic {
     pub(super) uploaded: u64,
     pub(super) downloaded: u64,
-    pub(super) connections: u64,
 }
 
 struct State {
@@ -93,7 +92,6 @@ fn connect(state: &Arc<Mutex<State>>, client: TcpStream, target: SocketAddr) -> 
 
     let handshake = {
         let mut state = lock(state);
-        state.traffic.connections += 1;
         state.sockets.retain(|socket| socket.strong_count() > 0);
         state.sockets.extend(sockets.iter().map(Arc::downgrade));
         state.round_trip

@@ -20,7 +20,6 @@ mod compare;
 mod differences;
 mod dump;
 mod folders;
-pub(crate) mod forward_bench;
 mod golden;
 mod link;
 mod live;
@@ -29,7 +28,7 @@ mod oracle;
 pub(crate) mod random;
 mod scenario;
 
-pub(crate) use oracle::Oracle;
+use oracle::Oracle;
 
 use clap::builder::{PossibleValue, PossibleValuesParser, TypedValueParser};
 use kseg_io_backends::BackendSpec;

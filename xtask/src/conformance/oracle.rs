@@ -37,14 +37,7 @@ impl Oracle {
     /// # Errors
     /// It cannot be started.
     pub(crate) fn start(arguments: &[&str]) -> Result<Oracle, String> {
-        Oracle::of(kafka(arguments))
-    }
-
-    /// Starts a command.
-    ///
-    /// # Errors
-    /// It cannot be started.
-    pub(crate) fn of(mut command: Command) -> Result<Oracle, String> {
+        let mut command = kafka(arguments);
         // Discard Kafka's logging. Responses arrive on standard output.
         command.stdin(Stdio::piped()).stdout(Stdio::piped()).stderr(Stdio::null());
         let mut child = command.spawn().map_err(|e| format!("{}: {e}", shell::shown(&command)))?;

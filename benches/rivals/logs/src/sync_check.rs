@@ -17,11 +17,11 @@ const CHILD: &str = "KSEG_BENCH_LOGS_TRACED";
 const MARKER: &str = "append-boundary";
 const APPENDS: usize = 20;
 
-/// Checks the candidates of `row`, which has one durable writer, and the flush calls known not to sync.
+/// Checks the candidates of `row`, which has one durable writer, and a flush call that is known not to sync.
 pub(crate) fn run(args: &Args, row: &Row, durable: Vec<Entry>) -> Result<()> {
     let entries = durable.into_iter().map(|entry| (entry, APPENDS));
     #[cfg(feature = "peers")]
-    let entries = entries.chain(crate::candidates::peers::unsynced().map(|entry| (entry, 0)));
+    let entries = entries.chain([(crate::candidates::peers::unsynced(), 0)]);
     let (scratch, traced) = (measure::scratch(args)?, env::var(CHILD).ok());
     let job = Job { time: Duration::ZERO, ..measure::job(args, row, scratch.path()) };
     let path = scratch.path().join("trace");

@@ -30,7 +30,7 @@ fn short_rows_verify_and_update_only_their_section() {
     // Two table heads, ten rows with peers and four without.
     assert_eq!(summary.lines().filter(|line| line.starts_with("| ")).count(), 16, "{summary}");
     assert_eq!(
-        summary.contains("| commitlog | okaywal | raft-engine | seglog | wal-db |"),
+        summary.contains("| raft-engine | seglog | wal-db |"),
         cfg!(feature = "peers")
     );
     assert_eq!(fs::read_to_string(path).unwrap(), page(machine, &format!("{header}{summary}")));

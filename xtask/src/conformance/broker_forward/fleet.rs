@@ -9,26 +9,26 @@ use kseg_store::{Record, Store};
 use serde_json::json;
 
 use super::{Broker, Link, Oracle, build, ensure, request, temp_dir, text};
-use crate::measure::median;
 use crate::replay::{base64, decode_base64};
 use crate::{Outcome, shell};
 
 const DEVICES: usize = 8;
-/// The numbers of other sources next to which one connects. Every tenth has an open transaction.
-const SOURCES: [usize; 2] = [10, 1000];
-const ROUNDS: usize = 6;
+/// The number of other sources in the small fleet. In each fleet, every tenth has an open transaction.
+const FEW_SOURCES: usize = 10;
+/// The number of runs from which a median is taken.
+const ROUNDS: usize = 3;
 
-pub(crate) fn run() -> Outcome {
+/// Checks a rolling restart, and that connecting costs no more next to `sources` other sources than next to a few.
+pub(crate) fn run(sources: usize) -> Outcome {
     let folder = temp_dir()?;
     let kseg = build(folder.path())?;
     rolling_restart(&kseg, folder.path())?;
 
-    let costs = connection_costs(&kseg, folder.path())?;
-    let (few, many) = (costs[0], costs[1]);
-    ensure(
-        many < few * 1.5,
-        format!("connecting downloads {few} bytes in a small fleet, and {many} in a large one"),
-    )
+    let [few, many] = connection_costs(&kseg, folder.path(), sources)?;
+    println!(
+        "forward: connecting downloads {few} bytes next to {FEW_SOURCES} sources, and {many} next to {sources}"
+    );
+    ensure(many < few + few / 2, "the cost of connecting grows with the fleet")
 }
 
 fn forward(kseg: &Path, source: &Path, address: impl ToString) -> Command {
@@ -126,17 +126,8 @@ fn numbers_by_device(java: &mut Oracle) -> Result<Vec<Vec<u64>>, String> {
     Ok(numbers)
 }
 
-/// The medians of a run that sends one record.
-struct Cost {
-    seconds: f64,
-    bytes: f64,
-    connections: f64,
-}
-
-/// Prints the cost of sending one record through a slow link, for each size of the fleet.
-///
-/// Returns the bytes that a source downloads if it has connected before.
-pub(crate) fn connection_costs(kseg: &Path, folder: &Path) -> Result<Vec<f64>, String> {
+/// Returns the bytes that a source downloads if it has connected before, in the small fleet and in one of `sources`.
+fn connection_costs(kseg: &Path, folder: &Path, sources: usize) -> Result<[u64; 2], String> {
     let link = Link::open()?;
     link.shape(2000, 100);
     let mut broker = Broker::behind_links(&folder.join("one"), &[std::slice::from_ref(&link)])?.remove(0);
@@ -149,36 +140,28 @@ pub(crate) fn connection_costs(kseg: &Path, folder: &Path) -> Result<Vec<f64>, S
     append(&store, "own", ["value".to_owned()].into_iter())?;
     shell::output(&mut forward(kseg, &own, link.address))?;
 
-    let mut costs = Vec::new();
-    let mut rows = Vec::new();
-    for (first, count) in [0, SOURCES[0]].into_iter().zip(SOURCES) {
-        add_sources(kseg, &others, broker.port, first..count)?;
-        for number in (first..count).step_by(10) {
+    let mut cost_after_adding = |numbers: std::ops::Range<usize>| {
+        add_sources(kseg, &others, broker.port, numbers.clone())?;
+        for number in numbers.clone().step_by(10) {
             open_transaction(&mut java, number)?;
         }
 
-        let known = measure(&link, |_| {
+        // The open transactions must not block a new source.
+        shell::output(
+            forward(kseg, &others, link.address).args(["--source-id", &format!("new-{}", numbers.end)]),
+        )?;
+
+        let mut downloads = [0; ROUNDS];
+        for download in &mut downloads {
             append(&store, "own", ["value".to_owned()].into_iter())?;
-            Ok(forward(kseg, &own, link.address))
-        })?;
-        let new = measure(&link, |round| {
-            let mut command = forward(kseg, &others, link.address);
-            command.args(["--source-id", &format!("new-{count}-{round}")]);
-            Ok(command)
-        })?;
-
-        let [known_cell, new_cell] = [&known, &new].map(|cost| {
-            format!("{:.1} s, {:.0} kB, {} connections", cost.seconds, cost.bytes / 1e3, cost.connections)
-        });
-        rows.push(format!("| {count} | {} | {known_cell} | {new_cell} |", count / 10));
-        costs.push(known.bytes);
-    }
-
-    println!(
-        "| Other sources | With an open transaction | A source that has connected before | A source's first run |"
-    );
-    println!("|--:|--:|---|---|\n{}", rows.join("\n"));
-    Ok(costs)
+            link.take_traffic();
+            shell::output(&mut forward(kseg, &own, link.address))?;
+            *download = link.take_traffic().downloaded;
+        }
+        downloads.sort_unstable();
+        Ok::<_, String>(downloads[ROUNDS / 2])
+    };
+    Ok([cost_after_adding(0..FEW_SOURCES)?, cost_after_adding(FEW_SOURCES..sources)?])
 }
 
 /// Runs the command once for each of the sources.
@@ -208,21 +191,4 @@ fn open_transaction(java: &mut Oracle, number: usize) -> Outcome {
         request(java, json!({"op": "send", "name": name, "topic": topic, "records": records}))?;
     }
     Ok(())
-}
-
-fn measure(link: &Link, prepare: impl Fn(usize) -> Result<Command, String>) -> Result<Cost, String> {
-    let mut samples = [const { Vec::new() }; 3];
-    for round in 0..ROUNDS {
-        let mut command = prepare(round)?;
-        link.take_traffic();
-        let started = Instant::now();
-        shell::output(&mut command)?;
-
-        let traffic = link.take_traffic();
-        let values = [started.elapsed().as_secs_f64(), traffic.downloaded as f64, traffic.connections as f64];
-        samples.iter_mut().zip(values).for_each(|(sample, value)| sample.push(value));
-    }
-
-    let [seconds, bytes, connections] = samples.map(|sample| median(&sample));
-    Ok(Cost { seconds, bytes, connections })
 }
