@@ -14,7 +14,7 @@ permissions:
 jobs:
   check:
     runs-on: ubuntu-24.04
-    timeout-minutes: 360
+    timeout-minutes: 180
     container:
       image: rust:1-bookworm
       # The tests use io_uring and mount file systems on loop devices.
@@ -31,8 +31,4 @@ jobs:
       - run: git config --global --add safe.directory "$PWD"
       - run: .ci/run
       - if: github.event_name == 'schedule' || github.event_name == 'workflow_dispatch'
-        # A job may run for six hours, so each night takes another sample of the random cases.
-        run: |
-          rustup toolchain install nightly --profile minimal
-          cargo install --locked cargo-semver-checks
-          PATH="$PATH:$PWD/target/tools/bin" cargo xtask nightly --percent 2
+        run: .ci/run --nightly

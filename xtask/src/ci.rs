@@ -97,7 +97,7 @@ const STEPS: &[Step] = &[
         run: compare_with_kafka,
     },
     Step { name: "fuzz", about: "the fuzz targets compile", run: |_| fuzz::compile() },
-    Step { name: "rivals", about: "the comparison benchmarks compile", run: |_| rivals::compile() },
+    Step { name: "rivals", about: "the comparison with other logs compiles", run: |_| rivals::compile() },
     Step {
         name: "package",
         about: "every crate can be packaged; licences are allowed",
@@ -243,7 +243,7 @@ fn doc(_: &Context) -> Outcome {
 }
 
 /// Runs clippy on each library crate that has features: with none, then with each feature alone.
-/// Higher crates only forward their features, so their combinations are left to the nightly part `powerset`.
+/// Higher crates only forward their features, so their combinations are left to the nightly run.
 pub(crate) fn features(workspace: &Workspace) -> Outcome {
     for package in workspace.packages.iter().filter(|p| LIBRARIES.contains(&p.name.as_str())) {
         let named: Vec<&str> =

@@ -1,11 +1,16 @@
 //! `cargo xtask nightly`: long-running versions of the CI checks.
 //!
-//! All parts run even if one fails, and failures are reported at the end. `--only` selects parts, and `--percent`
-//! shortens them.
+//! All parts run even if one fails, and failures are reported at the end. `--only` and `--night` select parts, and
+//! `--percent` shortens them.
+
+mod mutants;
 
 use std::process::Command;
 use std::time::Instant;
 
+use clap::builder::{PossibleValue, PossibleValuesParser, TypedValueParser};
+
+use self::Schedule::{Always, Night, OnRequest};
 use crate::conformance::Selection;
 use crate::test_program::TestProgram;
 use crate::workspace::{LIBRARIES, Workspace};
@@ -21,8 +26,11 @@ pub(crate) struct Args {
     list: bool,
     /// Run only these parts, separated by commas
     #[arg(long, value_name = "PARTS", value_delimiter = ',')]
-    #[arg(value_parser = conformance::part_parser(PARTS.iter().map(|part| part.name)))]
+    #[arg(value_parser = part_parser())]
     only: Vec<String>,
+    /// Run the parts of every night, and those of this night of the week. The number is taken modulo 7
+    #[arg(long, value_name = "N", conflicts_with = "only")]
+    night: Option<u64>,
     /// Run this share of the random cases, feature sets, mutants, keys and fuzzing time. Below 100, benchmarks only verify
     /// their results
     #[arg(long, default_value_t = 100, value_parser = clap::value_parser!(u64).range(1..=100))]
@@ -39,7 +47,7 @@ pub(crate) struct Args {
     /// kills: kill `kseg append` this often, and durable writers a tenth as often per backend
     #[arg(long, default_value_t = 2000)]
     kills: u64,
-    /// power: random data-loss patterns per power failure
+    /// tests: random data-loss patterns per power failure
     #[arg(long, default_value_t = 50)]
     losses: u64,
     /// scale: number of partitions and of segments
@@ -62,8 +70,20 @@ pub(crate) struct Args {
     shard: Option<String>,
 }
 
+/// The number of nights after which the schedule repeats.
+const NIGHTS: u64 = 7;
+
+/// The runs with `--night` that include a part.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Schedule {
+    Always,
+    Night(u64),
+    OnRequest,
+}
+
 struct Part {
     name: &'static str,
+    schedule: Schedule,
     about: &'static str,
     run: fn(&Options) -> Outcome,
 }
@@ -95,124 +115,206 @@ impl Options {
 const PARTS: &[Part] = &[
     Part {
         name: "tests",
+        schedule: Always,
         about: "all tests, optimized, with every point of each sweep and many random cases",
         run: tests,
     },
     Part {
+        name: "simulation",
+        schedule: Always,
+        about: "10,000 seeds of the store, which must reach every rare path, and 1,000 of the archive and the forwarder",
+        run: simulation,
+    },
+    Part {
+        name: "kills",
+        schedule: Always,
+        about: "writers killed at random times, on every backend",
+        run: kills,
+    },
+    Part {
         name: "backends",
+        schedule: Night(0),
         about: "the tests with real files on every backend, on ext4, XFS and overlayfs (needs root)",
         run: |o| backends::test_all(o.seed),
     },
     Part {
         name: "queued",
+        schedule: Night(1),
         about: "every point of each sweep, on simulated io_uring and direct I/O",
         run: |_| backends::sweep_all(),
     },
-    Part {
-        name: "features",
-        about: "no features; each feature of the lowest crates alone",
-        run: |o| ci::features(&o.workspace),
-    },
-    Part {
-        name: "msrv",
-        about: "the published crates compile with the minimum Rust version",
-        run: |_| ci::msrv(),
-    },
-    Part { name: "powerset", about: "every set of features of every library crate", run: powerset },
-    Part {
-        name: "portable",
-        about: "other targets compile; the portable code passes its tests",
-        run: |o| portable::check(&o.workspace),
-    },
-    Part {
-        name: "arm64",
-        about: "the storage crates' tests under qemu-user",
-        run: |_| portable::test_arm64(),
-    },
-    Part {
-        name: "semver",
-        about: "the library APIs are compatible with every release",
-        run: |o| semver::check(&o.workspace, semver::BASELINES),
-    },
-    Part {
-        name: "raft",
-        about: "openraft's suite and a cluster on examples/raft",
-        run: |o| ci::example(&o.workspace, "raft"),
-    },
-    Part { name: "loom-example", about: "the example of docs/loom.md", run: |o| loom::example(&o.workspace) },
-    Part { name: "rivals", about: "the comparison benchmarks compile", run: |_| rivals::compile() },
-    Part { name: "loom", about: "concurrency models with more preemptions", run: models },
+    Part { name: "loom", schedule: Night(2), about: "concurrency models with more preemptions", run: models },
     Part {
         name: "loom-mutants",
+        schedule: Night(2),
         about: "the models catch deliberate faults",
         run: |o| loom::mutants(&o.workspace),
     },
     Part {
-        name: "missing-codec",
-        about: "a disabled codec is not treated as corruption",
-        run: missing_codec,
+        name: "loom-example",
+        schedule: Night(2),
+        about: "the example of docs/loom.md",
+        run: |o| loom::example(&o.workspace),
     },
     Part {
-        name: "power-cut",
-        about: "power loss under ext4 on every backend (needs root)",
-        run: |_| power_cut::all(),
-    },
-    Part { name: "kills", about: "writers killed at random times, on every backend", run: kills },
-    Part { name: "power", about: "power loss and injected faults at every I/O call", run: power },
-    Part {
-        name: "simulation",
-        about: "10,000 seeds of the store, which must reach every rare path, and 1,000 of the archive and the forwarder",
-        run: simulation,
+        name: "raft",
+        schedule: Night(2),
+        about: "openraft's suite and a cluster on examples/raft",
+        run: |o| ci::example(&o.workspace, "raft"),
     },
     Part {
-        name: "sanitizer",
-        about: "io_uring, direct I/O and full-disk tests under AddressSanitizer",
-        run: sanitizer,
+        name: "scenarios",
+        schedule: Night(3),
+        about: "recorded scenarios on every backend; random scenarios against Kafka",
+        run: scenarios,
     },
-    Part { name: "tiered", about: "a broker with tiered storage keeps its remote segments", run: tiered },
+    Part {
+        name: "lines",
+        schedule: Night(3),
+        about: "a broker serves large partitions written by kseg",
+        run: lines,
+    },
+    Part {
+        name: "damage",
+        schedule: Night(3),
+        about: "verify and repair with 100 seeds; every case on a broker",
+        run: damage,
+    },
+    Part {
+        name: "doctor",
+        schedule: Night(3),
+        about: "doctor predicts what a broker does with a damaged node",
+        run: doctor,
+    },
+    Part {
+        name: "tiered",
+        schedule: Night(3),
+        about: "a broker with tiered storage keeps its remote segments",
+        run: tiered,
+    },
     Part {
         name: "forward",
+        schedule: Night(3),
         about: "100 kills of `kseg forward`, and 1 GiB through a small store, with broker outages",
         run: |_| conformance::broker_forward::run(conformance::broker_forward::LONG),
     },
     Part {
         name: "fleet",
+        schedule: Night(3),
         about: "8 forwarders behind slow links during a rolling restart of 3 brokers; connecting next to 1,000 sources",
-        run: |_| conformance::broker_forward::run_fleet(),
+        run: |o| conformance::broker_forward::run_fleet(o.share(1000).max(100) as usize),
     },
-    Part { name: "keys", about: "compact 8 GiB of unique keys with a 128 MiB map", run: keys },
+    Part {
+        name: "features",
+        schedule: Night(4),
+        about: "every set of features of every library crate; a disabled codec is not treated as corruption",
+        run: features,
+    },
+    Part {
+        name: "msrv",
+        schedule: Night(4),
+        about: "the published crates compile with the minimum Rust version",
+        run: |_| ci::msrv(),
+    },
+    Part {
+        name: "portable",
+        schedule: Night(4),
+        about: "other targets compile; the portable code passes its tests",
+        run: |o| portable::check(&o.workspace),
+    },
+    Part {
+        name: "semver",
+        schedule: Night(4),
+        about: "the library APIs are compatible with every release",
+        run: |o| install("semver-checks").and_then(|()| semver::check(&o.workspace, semver::BASELINES)),
+    },
+    Part {
+        name: "arm64",
+        schedule: Night(5),
+        about: "the storage crates' tests under qemu-user",
+        run: |o| portable::test_arm64(o.seed),
+    },
+    Part {
+        name: "power-cut",
+        schedule: Night(5),
+        about: "power loss under ext4 on every backend (needs root)",
+        run: |_| power_cut::all(),
+    },
+    Part {
+        name: "sanitizer",
+        schedule: Night(5),
+        about: "io_uring, direct I/O and full-disk tests under AddressSanitizer",
+        run: sanitizer,
+    },
     Part {
         name: "scale",
-        about: "resource use of idle partitions and sealed segments; recovery of 4 GiB; 2 GiB on a small disk",
+        schedule: Night(5),
+        about: "resource use of idle partitions and sealed segments; recovery of 4 GiB; 2 GiB on a small disk; compaction of 8 GiB of unique keys",
         run: scale,
     },
     Part {
-        name: "scenarios",
-        about: "recorded scenarios on every backend; random scenarios against Kafka",
-        run: scenarios,
+        name: "fuzz",
+        schedule: Night(5),
+        about: "each fuzz target for ten minutes",
+        run: |o| fuzz::all(o.share(600)),
     },
-    Part { name: "lines", about: "a broker serves large partitions written by kseg", run: lines },
-    Part { name: "damage", about: "verify and repair with 100 seeds; every case on a broker", run: damage },
-    Part { name: "doctor", about: "doctor predicts what a broker does with a damaged node", run: doctor },
-    Part { name: "fuzz", about: "each fuzz target for ten minutes", run: |o| fuzz::all(o.share(600)) },
-    Part { name: "mutants", about: "mutation testing", run: mutants },
     Part {
         name: "logs",
+        schedule: Night(6),
         about: "the comparison with other logs (needs Java and strace)",
-        run: |_| rivals::verify_logs(),
+        run: |_| rivals::verify(),
     },
-    Part { name: "bench", about: "the full benchmarks", run: bench },
-    Part { name: "kafka-clean", about: "cleaner throughput compared with Kafka's", run: kafka_clean },
-    Part { name: "package", about: "the release dry run", run: |o| release::dry_run(&o.workspace) },
+    Part { name: "bench", schedule: Night(6), about: "the full benchmarks", run: bench },
+    Part {
+        name: "package",
+        schedule: Night(6),
+        about: "the release dry run",
+        run: |o| release::dry_run(&o.workspace),
+    },
+    Part { name: "mutants", schedule: OnRequest, about: "mutation testing", run: mutants::run },
 ];
 
+/// Each name that `--only` still accepts, and the part that has its checks.
+const FORMER_NAMES: [(&str, &str); 6] = [
+    ("keys", "scale"),
+    ("missing-codec", "features"),
+    ("power", "tests"),
+    ("powerset", "features"),
+    ("rivals", "logs"),
+    ("stories", "scenarios"),
+];
+
+fn part_parser() -> impl TypedValueParser<Value = String> {
+    let current = PARTS.iter().map(|part| PossibleValue::new(part.name));
+    let former = FORMER_NAMES.map(|(name, _)| PossibleValue::new(name).hide(true));
+
+    PossibleValuesParser::new(current.chain(former)).map(|name| {
+        let renamed = FORMER_NAMES.iter().find(|(former, _)| *former == name);
+        renamed.map_or(name, |(_, current)| (*current).to_owned())
+    })
+}
+
+fn select(args: &Args) -> impl Iterator<Item = &'static Part> {
+    PARTS.iter().filter(|part| match args.night {
+        Some(night) => part.schedule == Always || part.schedule == Night(night % NIGHTS),
+        None => args.only.is_empty() || args.only.iter().any(|name| name == part.name),
+    })
+}
+
 pub(crate) fn run(args: Args) -> Outcome {
+    let parts = Vec::from_iter(select(&args));
     if args.list {
-        PARTS.iter().for_each(|part| println!("{:<14} {}", part.name, part.about));
+        for part in parts {
+            let schedule = match part.schedule {
+                Always => "every night".to_owned(),
+                Night(night) => format!("night {night}"),
+                OnRequest => "on request".to_owned(),
+            };
+            println!("{:<13} {schedule:<12} {}", part.name, part.about);
+        }
         return Ok(());
     }
-    let is_selected = |part: &&Part| args.only.is_empty() || args.only.iter().any(|name| name == part.name);
-    let parts: Vec<&Part> = PARTS.iter().filter(is_selected).collect();
+
     let seed = args.seed.unwrap_or_else(|| fastrand::u32(..).into());
     let options = Options { workspace: workspace::load()?, seed, args };
     println!("seed {}", options.seed);
@@ -242,12 +344,32 @@ fn selected(package: &str, target: &str, filters: &[&str], variables: &[(&str, S
     shell::run(tests.env("KSEG_SWEEP", "all").envs(variables.iter().cloned()))
 }
 
+/// Installs a subcommand of Cargo if it is missing.
+fn install(subcommand: &str) -> Outcome {
+    if shell::output(&mut shell::cargo([subcommand, "--version"])).is_ok() {
+        return Ok(());
+    }
+    shell::run(&mut shell::cargo(["install", "--locked", &format!("cargo-{subcommand}")]))
+}
+
 fn tests(options: &Options) -> Outcome {
     // Proptest's default is 256.
     let cases = options.share(options.args.cases).max(options.args.cases.min(256));
-    shell::run(optimized(&[]).env("PROPTEST_CASES", cases.to_string()))
-        .and(rivals::test())
-        .and(shell::run(&mut shell::cargo(["test", "-p", "kseg-forward", "--features", "client", "--doc"])))
+    let losses = options.share(options.args.losses).to_string();
+
+    // The simulations of the archive and the forwarder are in the next part.
+    let mut tests = optimized(&["--", "--skip", "simulation::"]);
+    tests.env("PROPTEST_CASES", cases.to_string()).env("KSEG_LIVES", &losses).env("KSEG_LOSSES", &losses);
+    shell::run(&mut tests)
+}
+
+fn features(options: &Options) -> Outcome {
+    let test = |flags: &str| shell::run(shell::cargo(["test"]).args(flags.split(' ')));
+
+    ci::features(&options.workspace)
+        .and(powerset(options))
+        .and(test("-p kseg-cleaner --no-default-features --test missing_codec"))
+        .and(test("-p kseg-forward --features client --doc"))
 }
 
 /// Runs clippy on each combination of features.
@@ -281,19 +403,6 @@ fn kills(options: &Options) -> Outcome {
     crash::BACKENDS.iter().try_for_each(each)
 }
 
-fn power(options: &Options) -> Outcome {
-    let losses = options.share(options.args.losses).to_string();
-    let log =
-        ["crash_points::", "io_errors_lose_no_acknowledged_data", "concurrent_operations_do_not_deadlock"];
-    let store = ["power_loss::", "journal::"];
-    selected("log", "it", &log, &[("KSEG_LIVES", losses.clone())]).and(selected(
-        "store",
-        "it",
-        &store,
-        &[("KSEG_LOSSES", losses)],
-    ))
-}
-
 fn simulation(options: &Options) -> Outcome {
     let mut store = vec![("KSEG_SEEDS", options.seeds(10_000))];
     // A shortened run has too few seeds for the rarest paths.
@@ -324,24 +433,17 @@ fn sanitizer(options: &Options) -> Outcome {
         "model::",
         "disk_full::",
     ]);
+    tests.env("KSEG_SWEEP", options.seed.to_string());
     shell::run(tests.env("RUSTFLAGS", "-Zsanitizer=address").env("CARGO_TARGET_DIR", target))
-}
-
-/// Every round copies the part that is already clean, so the time grows with the square of the size.
-fn keys(options: &Options) -> Outcome {
-    let sizes = format!("{}/128", options.share(8192).max(512));
-    selected("cleaner", "memory", &["more_keys_than_the_map_holds"], &[("KSEG_UNIQUE", sizes)])
-}
-
-/// Runs the cleaner benchmark, which needs a release build of xtask.
-fn kafka_clean(options: &Options) -> Outcome {
-    let mut cargo = shell::cargo(["run", "--release", "-p", "xtask", "--", "rivals", "--kafka-clean"]);
-    shell::run(cargo.args((options.args.percent < 100).then_some("--tiny")))
 }
 
 fn scale(options: &Options) -> Outcome {
     let sizes = [("KSEG_SCALE", options.args.scale.to_string()), ("KSEG_RECOVER", "4096".into())];
+    // Every round of compaction copies the part that is already clean, so the time grows with the square of the size.
+    let keys = format!("{}/128", options.share(8192).max(512));
+
     selected("log", "scale", &[], &sizes)
+        .and(selected("cleaner", "memory", &["more_keys_than_the_map_holds"], &[("KSEG_UNIQUE", keys)]))
         .and(selected("store", "it", &["outnumber"], &[("KSEG_MANY_TOPICS", "1".into())]))
         .and(selected("archive", "it", &["small_disk::"], &[("KSEG_ARCHIVE_MIB", "2048".into())]))
 }
@@ -386,99 +488,58 @@ fn doctor(options: &Options) -> Outcome {
     })
 }
 
-/// The default files for mutation testing: searches, offset arithmetic, the first stage of parsing, and the commit path.
-const CRITICAL: &[&str] = &[
-    "format/src/varint.rs",
-    "format/src/framing.rs",
-    "format/src/number.rs",
-    "index/src/*.rs",
-    "segment/src/lookup.rs",
-    "segment/src/indexes.rs",
-    "segment/src/indexes/rebuild.rs",
-    "segment/src/indexes/validate.rs",
-    "segment/src/recovery.rs",
-    "segment/src/truncate_to_offset.rs",
-    "segment/src/roll_decision.rs",
-    "segment/src/scan.rs",
-    "log/src/kafka/partition/marks.rs",
-    "log/src/kafka/partition/retention/policy.rs",
-    "log/src/kafka/partition/segment_list.rs",
-    "journal/src/file.rs",
-    "journal/src/journal.rs",
-    "journal/src/journal/*.rs",
-    "log/src/store/commit.rs",
-    "log/src/store/commit/*.rs",
-    "log/src/store/commit/through_journal/*.rs",
-    "log/src/kafka/dir/journal.rs",
-    "log/src/store/journal.rs",
-    "log/src/store/journal/*.rs",
-    "log/src/kafka/partition/membership.rs",
-    "log/src/kafka/partition/tail.rs",
-    "log/src/kafka/partition/tail/merge.rs",
-    "store/src/handles/flush.rs",
-    "store/src/write/ack.rs",
-    "store/src/write/queue.rs",
-    "store/src/write/queue/*.rs",
-];
-
-/// Runs `cargo mutants`, which tests the package after each small change to its code.
-fn mutants(options: &Options) -> Outcome {
-    if shell::output(&mut shell::cargo(["mutants", "--version"])).is_err() {
-        shell::run(&mut shell::cargo(["install", "--locked", "cargo-mutants"]))?;
-    }
-    let files: Vec<&str> = options.args.file.as_deref().map_or(CRITICAL.to_vec(), |file| vec![file]);
-    let (shard, shards) = options.shard();
-    let mut cargo = shell::cargo(["mutants", "--workspace", "--no-shuffle", "--sharding", "round-robin"]);
-    cargo.arg("--shard").arg(options.args.shard.clone().unwrap_or(format!("{shard}/{shards}")));
-    cargo.args(files.iter().flat_map(|file| ["--file", file]));
-    let status = shell::status(cargo.arg("--output").arg(&options.workspace.target))?;
-    // The codes 2 and 3 report missed mutants and timeouts. A mutant that makes the tests hang is caught.
-    if !matches!(status.code(), Some(0 | 2 | 3)) {
-        return Err(format!("{}: {status}", shell::shown(&cargo)));
-    }
-    match shell::text(&options.workspace.target.join("mutants.out/missed.txt"))?.as_str() {
-        "" => Ok(()),
-        missed => Err(format!("add tests for these mutants, or list them in .cargo/mutants.toml:\n{missed}")),
-    }
-}
-
 fn bench(options: &Options) -> Outcome {
     if options.args.percent < 100 {
-        return shell::run(&mut shell::cargo([
-            "run",
-            "--release",
-            "-p",
-            "kseg-bench",
-            "--",
-            "--full",
-            "--tiny",
-        ]))
-        .and(shell::run(&mut optimized(&["--bench", "*"])));
+        // Only the results are verified, so the build of the tests is fast enough.
+        shell::run(&mut optimized(&["--no-run"]))?;
+        shell::run(&mut optimized(&["--bench", "*"]))?;
+        return shell::run(
+            shell::command(options.workspace.target.join("nightly/kseg-bench")).args(["--full", "--tiny"]),
+        );
     }
+
     shell::run(&mut shell::cargo(["run", "--release", "-p", "kseg-bench", "--", "--full", "--check"]))?;
     shell::run(&mut shell::cargo(["bench", "--workspace", "--benches"]))
 }
 
-fn missing_codec(_: &Options) -> Outcome {
-    shell::run(&mut shell::cargo([
-        "test",
-        "-p",
-        "kseg-cleaner",
-        "--no-default-features",
-        "--test",
-        "missing_codec",
-    ]))
-}
-
 #[cfg(test)]
 mod tests {
-    use super::{CRITICAL, sets, workspace};
+    use clap::Parser;
+
+    use super::{Args, NIGHTS, PARTS, Schedule, select, sets};
+
+    #[derive(Parser)]
+    struct Line {
+        #[command(flatten)]
+        args: Args,
+    }
+
+    fn selected(flags: &str) -> Vec<&'static str> {
+        let line = Line::parse_from(["nightly"].into_iter().chain(flags.split_whitespace()));
+        select(&line.args).map(|part| part.name).collect()
+    }
 
     #[test]
-    fn the_files_to_mutate_exist() {
-        for file in CRITICAL {
-            assert!(workspace::root().join(file.trim_end_matches("*.rs")).exists(), "{file}");
+    fn a_week_of_nights_runs_every_part_but_mutants() {
+        let week =
+            Vec::from_iter((100..100 + NIGHTS).flat_map(|night| selected(&format!("--night {night}"))));
+
+        for part in PARTS {
+            let expected = if part.name == "mutants" {
+                0
+            } else if part.schedule == Schedule::Always {
+                7
+            } else {
+                1
+            };
+            assert_eq!(week.iter().filter(|name| **name == part.name).count(), expected, "{}", part.name);
         }
+        assert_eq!(selected("").len(), PARTS.len());
+    }
+
+    #[test]
+    fn a_former_name_selects_the_part_that_has_its_checks() {
+        assert_eq!(selected("--only power,powerset,missing-codec"), ["tests", "features"]);
     }
 
     #[test]

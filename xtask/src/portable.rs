@@ -39,7 +39,7 @@ pub(crate) fn check(_: &Workspace) -> Outcome {
 }
 
 /// Runs the tests of the storage crates for ARM64 Linux under `qemu-user`. `xtask/README.md` has its limits.
-pub(crate) fn test_arm64() -> Outcome {
+pub(crate) fn test_arm64(seed: u64) -> Outcome {
     const LINKER: &str = "aarch64-linux-gnu-gcc";
     install(ARM64)?;
     if !shell::succeeds(LINKER, "--version") || !shell::succeeds("qemu-aarch64", "--version") {
@@ -53,6 +53,7 @@ pub(crate) fn test_arm64() -> Outcome {
         cargo.args(["--features", "kseg-io-backends/testing", "-p", "kseg-io-backends"]);
         cargo.args(libraries.iter().flat_map(|library| ["-p", library])).arg("--");
 
+        cargo.env("KSEG_SWEEP", seed.to_string());
         cargo.env("CC_aarch64_unknown_linux_gnu", LINKER);
         cargo.env("CARGO_TARGET_AARCH64_UNKNOWN_LINUX_GNU_LINKER", LINKER);
         cargo.env("CARGO_TARGET_AARCH64_UNKNOWN_LINUX_GNU_RUNNER", "qemu-aarch64");

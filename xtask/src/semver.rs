@@ -20,6 +20,7 @@ pub(crate) const BASELINES: &[&str] = &[
     "5750bfbb941ea8c7906b4c074fdbcf78e4d27b72",
     "f5199a03bc8f0ee566bc7c1d90c07a115413c461",
     "5ada60c483869f8046d2f844ef6f040dd0da6eab",
+    "2129409deee1aad3ecc35ee539793eb6d33a97aa",
 ];
 
 /// The latest release, which has the API of all earlier ones.
