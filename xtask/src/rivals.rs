@@ -37,6 +37,7 @@ pub(crate) fn build() -> Outcome {
 
 /// Runs the program's tests, verifies every row including Kafka's, and checks that durable appends sync.
 pub(crate) fn verify() -> Outcome {
+    compile()?;
     shell::run(&mut cargo("test"))?;
     ["--tiny", "--check-sync"]
         .iter()

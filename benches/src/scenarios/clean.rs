@@ -22,7 +22,6 @@ use crate::filled::{self, ScratchDir};
 use crate::payload::Random;
 use crate::scenario::Scenario;
 
-// The log has the same shape as in the `clean` workload of `xtask/kafka/kafka bench`.
 const VALUE_LEN: usize = 1 << 10;
 const BATCH_RECORDS: usize = 15;
 const SEGMENT_BYTES: i32 = 64 << 20;

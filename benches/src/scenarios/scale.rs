@@ -361,7 +361,9 @@ impl Partitions for Bare {
 
     fn open(&mut self) -> Result<(), BenchError> {
         for n in 0..self.count {
-            self.files.push(BareFile::create_plain(self.dir.join(n.to_string()))?);
+            let file = BareFile::create_plain(self.dir.join(n.to_string()))?;
+            // Many files stay small, and preallocating for all of them could fill the disk.
+            self.files.push(if self.count == 1 { file.with_early_preallocation() } else { file });
         }
         Ok(())
     }

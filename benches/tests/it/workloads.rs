@@ -10,7 +10,7 @@ use kseg_bench::{Bench, Category, Plan, RowResult, Scale, Workload};
 use kseg_format::Codec;
 use kseg_io_backends::{Backend, BackendSpec, Call, Fault, Faulty, Moment, Watched, open};
 
-use crate::sample::{points, some};
+use crate::sample::{points, some, some_available};
 use crate::skip::skip;
 
 /// The index of the first timed write. It follows 32 writes of the check and one of the warm-up.
@@ -34,7 +34,7 @@ fn assert_runs(specs: &str, workload: &Workload) {
             .ok()
             .map(|opened| opened.backend)
     };
-    let backends: Vec<_> = some(2, BackendSpec::parse_list(specs).unwrap()).filter_map(open).collect();
+    let backends: Vec<_> = some_available(2, BackendSpec::parse_list(specs).unwrap(), open).collect();
     let count = backends.len();
     let result = run(backends, workload);
     let RowResult::Measured(outcome) = result else { panic!("{workload:?}: {result:?}") };

@@ -44,14 +44,14 @@ fn every_backend_passes_the_suite_on_tmpfs() {
 #[test]
 fn every_backend_passes_the_suite_on_xfs() {
     if let Some(xfs) = fixtures::on_loop("xfs", 512, 400 << 20) {
-        assert!(run_in(xfs.path(), 4) >= share(5, 4));
+        assert!(run_in(xfs.path(), 4) >= size(1, share(5, 4)));
     }
 }
 
 #[test]
 fn every_backend_passes_the_suite_on_ext4_with_large_sectors() {
     if let Some(ext4) = fixtures::on_loop("ext4", 4096, 400 << 20) {
-        assert!(run_in(ext4.path(), 4) >= share(5, 4));
+        assert!(run_in(ext4.path(), 4) >= size(1, share(5, 4)));
     }
 }
 

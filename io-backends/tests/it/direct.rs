@@ -140,13 +140,12 @@ fn writes_are_block_aligned_and_leave_no_gaps() {
 
 #[test]
 fn a_small_flush_writes_no_padding_and_does_not_truncate() {
-    with_each_direct(|spec, backend, dir| {
+    let applies = |spec: &str| spec.contains("direct") && !spec.contains("zeroed");
+    fixtures::with_each_of(applies, |spec, backend, dir| {
         let file =
             Arc::new(Recording(backend.open(&dir.join("0.log"), OpenHow::Create).unwrap(), Mutex::default()));
         let plan = file.caps().plan;
-        if matches!(plan.space, Space::Zeroed(_)) {
-            return;
-        }
+        assert!(!matches!(plan.space, Space::Zeroed(_)), "{spec}");
         let (block, chunk) = (u64::from(file.align().block.get()), u64::from(plan.chunk));
         let log = appender(Arc::clone(&file) as Arc<dyn RawFile>, 0).unwrap();
         let mut end = 0;

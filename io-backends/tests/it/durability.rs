@@ -242,10 +242,8 @@ fn busy_files_do_not_starve_an_awaited_handle() {
 
 #[test]
 fn preallocation_proceeds_while_background_threads_are_busy() {
-    fixtures::with_each(|spec, backend, dir| {
-        if !spec.contains("zeroed") {
-            return;
-        }
+    let zeroes = |spec: &str| spec.contains("zeroed");
+    fixtures::with_each_of(zeroes, |spec, backend, dir| {
         // More syncs than threads, all blocked until the end of the test.
         let gate = Arc::new(Barrier::new(2));
         let held = Arc::new(Mutex::new(()));

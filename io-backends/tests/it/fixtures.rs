@@ -6,7 +6,7 @@ use std::sync::Arc;
 
 use kseg_io_backends::{Backend, BackendSpec};
 
-use crate::sample::some;
+use crate::sample::some_available;
 use crate::skip::skip;
 
 /// Backends over the operating system's files, of every kind and with each option that changes how they append.
@@ -168,22 +168,25 @@ pub(crate) fn with_each(test: impl Fn(&str, Arc<dyn Backend>, &Path)) {
 
 /// Works like [`with_each`] for the specifications that `selects` accepts.
 pub(crate) fn with_each_of(selects: impl Fn(&str) -> bool, test: impl Fn(&str, Arc<dyn Backend>, &Path)) {
-    run_on(some(2, SPECS.into_iter().enumerate().filter(|(_, spec)| selects(spec))), test);
+    run_on(2, selects, test);
 }
 
 /// Works like [`with_each`], but leaves out no backend in a quick run.
 pub(crate) fn with_all(test: impl Fn(&str, Arc<dyn Backend>, &Path)) {
-    run_on(SPECS.into_iter().enumerate(), test);
+    run_on(SPECS.len(), |_| true, test);
 }
 
-fn run_on(specs: impl Iterator<Item = (usize, &'static str)>, test: impl Fn(&str, Arc<dyn Backend>, &Path)) {
+fn run_on(quick_count: usize, selects: impl Fn(&str) -> bool, test: impl Fn(&str, Arc<dyn Backend>, &Path)) {
     let dir = on_disk();
-    for (index, spec) in specs {
+    let specs = SPECS.into_iter().enumerate().filter(|(_, spec)| selects(spec));
+    let open = |(index, spec): (usize, &'static str)| {
         let dir = dir.path().join(index.to_string());
         std::fs::create_dir(&dir).unwrap();
-        if let Some(backend) = backend(spec, &dir) {
-            test(spec, backend, &dir);
-        }
+        backend(spec, &dir).map(|backend| (spec, backend, dir))
+    };
+
+    for (spec, backend, dir) in some_available(quick_count, specs, open) {
+        test(spec, backend, &dir);
     }
 }
 

@@ -9,7 +9,7 @@ use bytes::Bytes;
 use kseg_io_backends::{Appender, Backend, OpenHow, Verdict, appender, open};
 
 use crate::fixtures;
-use crate::sample::some;
+use crate::sample::size;
 
 /// Returns the disk space allocated to a file.
 fn allocated(path: &Path) -> u64 {
@@ -62,22 +62,20 @@ fn preallocation_is_proportional_and_off_with_frequent_flushes() {
     let path = disk.path().join("0.log");
     // Allow for the blocks of the extent tree.
     let bare = LEN..LEN + (64 << 10);
-    for (spec, flushed, preallocated) in some(
-        1,
-        [
-            ("std", 1000, true),
-            // Sixteen steps between two flushes are 1 MiB; a step is more than that.
-            ("std", 16, false),
-            ("std", 1, false),
-            ("std,preallocate=0", 1000, false),
-            ("std,dsync=on", 1000, false),
-            ("std+dontcache", 1000, true),
-            // `inline` makes the 64 KiB appends synchronous.
-            ("uring,inline=1m", 1000, true),
-            ("uring,inline=1m", 1, false),
-            ("uring,inline=1m,preallocate=0", 1000, false),
-        ],
-    ) {
+    let cases = [
+        ("std", 1000, true),
+        // Sixteen steps between two flushes are 1 MiB; a step is more than that.
+        ("std", 16, false),
+        ("std", 1, false),
+        ("std,preallocate=0", 1000, false),
+        ("std,dsync=on", 1000, false),
+        ("std+dontcache", 1000, true),
+        // `inline` makes the 64 KiB appends synchronous.
+        ("uring,inline=1m", 1000, true),
+        ("uring,inline=1m", 1, false),
+        ("uring,inline=1m,preallocate=0", 1000, false),
+    ];
+    for (spec, flushed, preallocated) in cases.into_iter().take(size(2, usize::MAX)) {
         let what = format!("{spec}, flushed after {flushed}");
         let Some(backend) = fixtures::backend(spec, disk.path()) else { continue };
         let log = appended(&*backend, &path, flushed);
@@ -203,11 +201,10 @@ fn a_panic_while_zeroing_in_the_background_fails_the_writer() {
 
 #[test]
 fn flushing_an_append_truncates_stale_trailing_bytes() {
-    fixtures::with_each(|spec, backend, dir| {
-        // Preallocated zeros remain. With synchronous writes, existing bytes remain until the file is sealed.
-        if spec.contains("zeroed") || !(spec.contains("direct") || spec.contains("uring")) {
-            return;
-        }
+    // Preallocated zeros remain. With synchronous writes, existing bytes remain until the file is sealed.
+    let applies =
+        |spec: &str| !spec.contains("zeroed") && (spec.contains("direct") || spec.contains("uring"));
+    fixtures::with_each_of(applies, |spec, backend, dir| {
         let path = dir.join("0.log");
         let reopened = |len| {
             fs::write(&path, [7; 20_000]).unwrap();

@@ -56,6 +56,22 @@ pub(crate) fn some<T>(count: usize, cases: impl IntoIterator<Item = T>) -> std::
     cases.into_iter()
 }
 
+/// Works like [`some`] for cases that a machine may be unable to run, and omits those for which `open` returns `None`.
+///
+/// A quick run opens further cases in their place. The iterator is lazy, so it does not open more than it needs.
+pub(crate) fn some_available<T, U>(
+    count: usize,
+    cases: impl IntoIterator<Item = T>,
+    open: impl FnMut(T) -> Option<U>,
+) -> impl Iterator<Item = U> {
+    let mut cases = Vec::from_iter(cases);
+    if is_quick() {
+        let first = for_this_test(0) as usize % cases.len().max(1);
+        cases.rotate_left(first);
+    }
+    cases.into_iter().filter_map(open).take(size(count, usize::MAX))
+}
+
 /// Returns the selected points in `range`. The last point of an inclusive range is always among them.
 ///
 /// The range is divided into windows of `stride` points, and each window gives one point. A quick run has wider windows.

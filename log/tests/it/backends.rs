@@ -5,7 +5,7 @@ use std::sync::Arc;
 
 use kseg_io_backends::{Backend, BackendSpec};
 
-use crate::sample::some;
+use crate::sample::some_available;
 use crate::skip::skip;
 
 /// Small chunks and queues, so that little data fills them.
@@ -38,15 +38,21 @@ pub(crate) fn with_each(test: impl FnMut(&str, Arc<dyn Backend>, &Path)) {
 }
 
 /// As [`with_each`], for the given backends.
-pub(crate) fn with(specs: &[&str], mut test: impl FnMut(&str, Arc<dyn Backend>, &Path)) {
-    let mut ran = 0;
-    for spec in some(1, specs) {
+pub(crate) fn with(specs: &[&'static str], mut test: impl FnMut(&str, Arc<dyn Backend>, &Path)) {
+    let open = |spec: &&'static str| {
         let dir = tempfile::tempdir().expect("a directory");
-        if let Some(backend) = backend(spec, dir.path()) {
-            backend.names().create_dir_all(dir.path()).expect("a directory in memory");
-            test(spec, backend, dir.path());
-            ran += 1;
-        }
+        backend(spec, dir.path()).map(|backend| (*spec, backend, dir))
+    };
+
+    // A quick run must not leave out real files, so `memory` does not count towards its sample.
+    let (in_memory, on_files): (Vec<_>, Vec<_>) = specs.iter().partition(|spec| spec.starts_with("memory"));
+    let mut ran = 0;
+    for (spec, backend, dir) in
+        in_memory.into_iter().filter_map(open).chain(some_available(1, on_files, open))
+    {
+        backend.names().create_dir_all(dir.path()).expect("a directory in memory");
+        test(spec, backend, dir.path());
+        ran += 1;
     }
     assert!(ran > 0, "none of {specs:?} is available");
 }

@@ -14,7 +14,7 @@ use kseg_store::{ErrorKind, Partition, Record, Result, Store, TopicConfig};
 
 use crate::limits::passed_in_own_process;
 use crate::real_files;
-use crate::sample::some;
+use crate::sample::{some, some_available};
 use crate::skip::skip;
 use crate::sweep::sweep;
 use crate::topics::{DAY, append, builder, first, offsets};
@@ -65,7 +65,7 @@ impl Disk {
 
     fn each() -> impl Iterator<Item = Arc<Disk>> {
         let kinds = ["ext4", "xfs"].into_iter().chain(works_on_tmpfs().then_some("tmpfs"));
-        some(1, kinds).filter_map(|kind| Disk::mount(kind, 32))
+        some_available(1, kinds, |kind| Disk::mount(kind, 32))
     }
 
     fn path(&self, name: &str) -> PathBuf {
@@ -564,23 +564,19 @@ fn fill_at_each_call(disk: &Arc<Disk>, stride: u64) {
 #[test]
 fn every_backend_recovers_from_a_disk_that_its_buffered_appends_filled() {
     let Some(disk) = Disk::mount("ext4", 32) else { return };
-    for (spec, facility) in some(
-        1,
-        [
-            ("std", "ext4"),
-            ("mmap", "ext4"),
-            ("std+direct", "direct"),
-            ("uring", "io_uring"),
-            ("uring+direct", "io_uring"),
-        ],
-    ) {
-        let backend = match kseg_io_backends::open(spec) {
-            Ok(backend) => backend,
-            Err(error) => {
-                skip(facility, error);
-                continue;
-            }
-        };
+    let specs = [
+        ("std", "ext4"),
+        ("mmap", "ext4"),
+        ("std+direct", "direct"),
+        ("uring", "io_uring"),
+        ("uring+direct", "io_uring"),
+    ];
+    let open = |(spec, facility)| {
+        let backend = kseg_io_backends::open(spec).inspect_err(|error| skip(facility, error));
+        Some((spec, backend.ok()?))
+    };
+
+    for (spec, backend) in some_available(1, specs, open) {
         let faulty = Arc::new(Faulty::new(backend.clone()));
         let store = disk.open(faulty.clone());
         let partition = first(&store, "t", TopicConfig::new().durability(kseg_store::Durability::Buffered));

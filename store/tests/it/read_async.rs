@@ -13,7 +13,7 @@ use kseg_io_backends::{Advice, Backend, BackendSpec, Call, Fault, Faulty, Op, Op
 use kseg_store::{Durability, ErrorKind, Record, Store, StoredRecord, Topic, TopicConfig};
 
 use crate::read::{append, memory, open, small_segments};
-use crate::sample::some;
+use crate::sample::some_available;
 use crate::{real_files, real_store};
 
 const PARTITIONS: u32 = 20;
@@ -46,15 +46,14 @@ fn evict(root: &Path) {
 
 /// Calls `test` with a filled topic on each kind of backend. Each record has a batch of its own.
 fn with_filled_topic(test: impl Fn(&Store, &Topic)) {
-    for spec in some(1, ["std", "mmap", "uring", "uring+direct"]) {
+    let open = |spec: &str| {
         let dir = tempfile::tempdir().unwrap();
-        let backend = match spec.parse::<BackendSpec>().unwrap().open_in(dir.path()) {
-            Ok(opened) => opened.backend,
-            Err(error) => {
-                crate::skip::skip(error.unavailable().unwrap().what, &error);
-                continue;
-            }
-        };
+        let opened = spec.parse::<BackendSpec>().unwrap().open_in(dir.path());
+        let opened = opened.inspect_err(|error| crate::skip::skip(error.unavailable().unwrap().what, error));
+        Some((opened.ok()?.backend, dir))
+    };
+
+    for (backend, dir) in some_available(1, ["std", "mmap", "uring", "uring+direct"], open) {
         let store = crate::topics::builder(backend).batch_size(1).open(dir.path()).unwrap();
         let config = small_segments().partitions(PARTITIONS).durability(Durability::Buffered);
         let topic = store.topic_with("t", config).unwrap();

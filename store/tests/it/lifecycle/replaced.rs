@@ -12,7 +12,7 @@ use std::time::SystemTime;
 use kseg_io_backends::{BackendSpec, Call, Engine, Moment, Watched};
 use kseg_store::{Backend, Result, Store, TopicConfig};
 
-use crate::sample::some;
+use crate::sample::{some, some_available};
 use crate::topics::{append, builder, first, offsets};
 use crate::{real_files, real_store};
 
@@ -98,12 +98,16 @@ fn rename(root: &Path) -> PathBuf {
 
 #[test]
 fn every_backend_stays_in_a_renamed_directory() {
-    for spec in some(1, BackendSpec::all().filter(|spec| spec.engine != Engine::Memory)) {
+    let specs = BackendSpec::all().filter(|spec| spec.engine != Engine::Memory);
+    let open = |spec: BackendSpec| {
         let root = tempfile::tempdir().unwrap();
-        match spec.open_in(root.path()) {
-            Ok(opened) => check(root.path(), opened.backend, rename),
-            Err(error) => assert!(error.unavailable().is_some(), "{error}"),
-        }
+        let opened =
+            spec.open_in(root.path()).inspect_err(|error| assert!(error.unavailable().is_some(), "{error}"));
+        Some((opened.ok()?.backend, root))
+    };
+
+    for (backend, root) in some_available(1, specs, open) {
+        check(root.path(), backend, rename);
     }
 }
 
