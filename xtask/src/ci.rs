@@ -107,12 +107,11 @@ const STEPS: &[Step] = &[
 
 /// The steps that run before all others.
 const FIRST_STEPS: [&str; 3] = ["fmt", "tidy", "test"];
-/// The steps that run in a second process, next to the rest. Those that start with a build come last, because clippy
-/// holds the lock of the build directory for minutes.
-const WAITING_STEPS: [&str; 4] = ["conformance", "kills", "backend", "s3"];
+/// The steps that run in a second process, next to the rest. Both processes take about the same time.
+const WAITING_STEPS: [&str; 2] = ["conformance", "kills"];
 /// The steps that are too slow for every change. They run only with `--only`, and in `nightly`.
-const NIGHTLY_STEPS: [&str; 8] =
-    ["features", "msrv", "semver", "loom-example", "raft", "portable", "fuzz", "rivals"];
+const NIGHTLY_STEPS: [&str; 9] =
+    ["features", "msrv", "semver", "loom-example", "raft", "broker", "portable", "fuzz", "rivals"];
 
 pub(crate) fn run(Args { list, only, from, without_tests, skip_live }: Args) -> Outcome {
     if list {

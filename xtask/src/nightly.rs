@@ -163,6 +163,12 @@ const PARTS: &[Part] = &[
         run: |o| ci::example(&o.workspace, "raft"),
     },
     Part {
+        name: "broker",
+        schedule: Night(2),
+        about: "kcat and Kafka's Java client on examples/broker, across a kill",
+        run: |o| ci::example(&o.workspace, "broker"),
+    },
+    Part {
         name: "scenarios",
         schedule: Night(3),
         about: "recorded scenarios on every backend; random scenarios against Kafka",
