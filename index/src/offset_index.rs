@@ -185,8 +185,8 @@ impl<R: Region> OffsetIndex<R> {
     ///
     /// Source: Kafka `OffsetIndex.fetchUpperBoundOffset`.
     pub fn upper_bound(&self, position: u32, size: u64) -> Option<OffsetPosition> {
-        let end = u64::from(position).saturating_add(size);
-        let key = |slot| u64::from(self.position(slot));
+        let end = i64::from(position).saturating_add_unsigned(size);
+        let key = |slot| i64::from(self.position(slot));
         search::upper_bound(self.entries(), WARM, end, key).map(|slot| self.at(slot))
     }
 

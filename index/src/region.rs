@@ -17,7 +17,7 @@ const WORD_LEN: usize = 4;
 /// several words is not atomic. Relaxed ordering is sufficient, because the indexes synchronize through their
 /// entry count.
 ///
-/// This crate provides [`MemoryRegion`]. `kseg-segment` uses memory-mapped files.
+/// This crate provides [`MemoryRegion`]. `kseg-segment` has a region for memory-mapped files.
 pub trait Region {
     /// The error returned by [`flush`](Region::flush).
     type Error;
@@ -56,6 +56,7 @@ impl<T: Region + ?Sized> Region for &T {
         T::len(self)
     }
 
+    #[inline(always)]
     fn load<const N: usize>(&self, at: usize) -> [u8; N] {
         T::load(self, at)
     }

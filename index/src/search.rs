@@ -5,6 +5,9 @@
 //! bytes of entries is searched for only there. This warm section spans at most three pages, which tail
 //! readers keep cached. The result equals that of a plain search.
 //!
+//! Keys usually grow at a steady rate, so a long range is first narrowed by interpolation. A lookup then touches one or two
+//! pages instead of about ten. If the keys are uneven, that wastes a constant number of probes.
+//!
 //! Keys are supplied by a function from slot to key, so only the compared keys are loaded. They must be
 //! sorted. If they are not, as in a corrupt file, the result is unspecified but in bounds. Among equal keys,
 //! the last is the lower bound.
@@ -16,6 +19,14 @@ use std::hint::select_unpredictable;
 /// The size of the warm section in bytes.
 const WARM_LEN: usize = 8192;
 
+/// For each round of interpolation, the distance of its two probes from the estimated slot.
+const RADII: [usize; 2] = [2, 16];
+
+/// The type of an entry's field.
+pub(crate) trait Key: Ord + Copy + Into<i64> {}
+
+impl<K: Ord + Copy + Into<i64>> Key for K {}
+
 /// Returns the number of entries in the warm section, excluding its first entry.
 pub(crate) const fn warm_entries(entry_len: usize) -> usize {
     WARM_LEN / entry_len
@@ -23,7 +34,7 @@ pub(crate) const fn warm_entries(entry_len: usize) -> usize {
 
 /// Returns the slot of the greatest key at or below `target`, if any.
 #[inline]
-pub(crate) fn lower_bound<K: Ord + Copy>(
+pub(crate) fn lower_bound<K: Key>(
     entries: usize,
     warm: usize,
     target: K,
@@ -32,17 +43,17 @@ pub(crate) fn lower_bound<K: Ord + Copy>(
     let last = entries.checked_sub(1)?;
     let first_warm = last.saturating_sub(warm);
     if key(first_warm) <= target {
-        return Some(last_at_or_below(first_warm, entries - first_warm, target, key));
+        return Some(if key(last) <= target { last } else { between(first_warm, last, target, key) });
     }
     if first_warm == 0 || key(0) > target {
         return None;
     }
-    Some(last_at_or_below(0, first_warm, target, key))
+    Some(between(0, first_warm, target, key))
 }
 
 /// Returns the slot of the smallest key at or above `target`, if any.
 #[inline]
-pub(crate) fn upper_bound<K: Ord + Copy>(
+pub(crate) fn upper_bound<K: Key>(
     entries: usize,
     warm: usize,
     target: K,
@@ -55,12 +66,38 @@ pub(crate) fn upper_bound<K: Ord + Copy>(
     }
 }
 
+/// Returns the last slot whose key is at or below `target`. Requires `key(low) <= target < key(high)`.
+#[inline]
+fn between<K: Key>(mut low: usize, mut high: usize, target: K, key: impl Fn(usize) -> K) -> usize {
+    let real = |key: K| key.into() as f64;
+
+    for radius in RADII {
+        if high - low <= 8 * radius {
+            break;
+        }
+
+        let first = real(key(low));
+        let share = (real(target) - first) / (real(key(high)) - first);
+        let estimate = low + ((share * (high - low) as f64) as usize).clamp(radius, high - low - radius);
+
+        let (before, after) = (estimate - radius, estimate + radius);
+        if key(before) > target {
+            high = before;
+        } else if key(after) <= target {
+            low = after;
+        } else {
+            (low, high) = (before, after);
+        }
+    }
+    last_at_or_below(low, high - low, target, key)
+}
+
 /// Returns the last slot in `first..first + count` whose key is at or below `target`. Requires `key(first) <=
 /// target`.
 ///
 /// The loop body is branchless and the iteration count depends only on `count`, which avoids mispredictions.
 #[inline]
-fn last_at_or_below<K: Ord + Copy>(first: usize, count: usize, target: K, key: impl Fn(usize) -> K) -> usize {
+fn last_at_or_below<K: Key>(first: usize, count: usize, target: K, key: impl Fn(usize) -> K) -> usize {
     let mut slot = first;
     let mut left = count;
     while left > 1 {
@@ -128,6 +165,25 @@ mod tests {
         };
         assert_eq!(lower_bound(1 << 20, 1024, 77, key), Some(77));
         assert!(*probes.borrow() <= 22, "{probes:?}");
+    }
+
+    #[test]
+    fn uneven_keys_cost_a_constant_number_of_extra_probes() {
+        let curves: [fn(i64) -> i64; 3] =
+            [|n| n * n * n, |n| n / 500, |n| if n < 4000 { n } else { n << 40 }];
+        for curve in curves {
+            let keys: Vec<i64> = (0..4096).map(curve).collect();
+            for target in keys.iter().flat_map(|&key| [key - 1, key]) {
+                let probes = RefCell::new(0);
+                let key = |slot: usize| {
+                    *probes.borrow_mut() += 1;
+                    keys[slot]
+                };
+                let expected = keys.partition_point(|&key| key <= target).checked_sub(1);
+                assert_eq!(lower_bound(keys.len(), 1024, target, key), expected);
+                assert!(*probes.borrow() <= 2 + 12 + 4 * RADII.len(), "{probes:?}");
+            }
+        }
     }
 
     #[test]
