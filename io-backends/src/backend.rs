@@ -520,6 +520,8 @@ pub struct FileCaps {
     pub parallel_append: bool,
     /// The settings for this file's appender.
     pub plan: AppendPlan,
+    /// Whether an index in this file is accessed through [`RawFile::map`], as in Kafka, instead of reads and writes.
+    pub mapped_indexes: bool,
     /// The built-in backend whose limits on memory the appender shares. It is here because every wrapper forwards it.
     pub(crate) backend: Option<BackendId>,
 }
@@ -543,6 +545,7 @@ impl FileCaps {
         descriptor: false,
         parallel_append: false,
         plan: AppendPlan::PLAIN,
+        mapped_indexes: false,
         backend: None,
     };
 }

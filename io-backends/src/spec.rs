@@ -237,6 +237,7 @@ impl BackendSpec {
             direct: self.cache == Cache::Direct,
             dont_cache: self.cache == Cache::DontCache,
             mapped: self.engine == Engine::Mmap,
+            mapped_indexes: self.options.mapped_indexes.unwrap_or(self.engine == Engine::Mmap),
             dirty: self.options.dirty,
             plan: self.plan(),
             backend: (self.engine == Engine::Uring || self.cache == Cache::Direct).then(BackendId::new),

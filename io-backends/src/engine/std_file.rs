@@ -69,6 +69,7 @@ pub(crate) struct FileModes {
     pub(crate) dont_cache: bool,
     /// Whether writable files use the `mmap` engine.
     pub(crate) mapped: bool,
+    pub(crate) mapped_indexes: bool,
     /// The limit on the unwritten bytes of all files.
     pub(crate) dirty: Option<u32>,
     pub(crate) plan: AppendPlan,
@@ -464,6 +465,7 @@ impl RawFile for StdFile {
             write_through: cfg!(not(portable)),
             descriptor: true,
             plan,
+            mapped_indexes: self.modes.mapped_indexes,
             backend: self.modes.backend,
             ..FileCaps::NONE
         }

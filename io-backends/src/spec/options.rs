@@ -59,6 +59,9 @@ pub struct Options {
     /// writes them continuously, and writes wait for it at the limit. Range: 1m to 1024m. Default: off. Requires `std` without a
     /// cache mode or `dsync`.
     pub dirty: Option<u32>,
+    /// `index`: whether the indexes of segments are memory maps, as in Kafka (`mmap`), or use reads, writes and a cache
+    /// (`cache`). Default: `mmap` with that engine, otherwise `cache`. **With a map, a disk fault can raise `SIGBUS`.**
+    pub mapped_indexes: Option<bool>,
 }
 
 const GIB: u32 = 1 << 30;
@@ -91,6 +94,7 @@ impl Options {
             ),
             ("zeroed=auto", self.zeroed_auto, plain, "std without a cache mode or dsync"),
             ("dirty", self.dirty.is_some(), is_bounded, "std or uring without +dontcache or dsync"),
+            ("index", self.mapped_indexes.is_some(), files, "a backend other than memory"),
             ("dsync", self.dsync.is_some(), files, "a backend other than memory"),
             (
                 "writebehind",
@@ -143,9 +147,11 @@ impl Options {
             "zeroed" => self.zeroed = number(4 << 10, GIB)?,
             "writebehind" => self.write_behind = number(64 << 10, GIB)?,
             "dirty" => self.dirty = number(1 << 20, GIB)?,
+            "index" if matches!(value, "mmap" | "cache") => self.mapped_indexes = Some(value == "mmap"),
+            "index" => return Err(format!("index must be mmap or cache, not {value:?}")),
             "dsync" => self.dsync = switch()?,
             _ => {
-                let known = "depth, entries, inline, registered, chunk, tail, preallocate, zeroed, dsync, writebehind, dirty";
+                let known = "depth, entries, inline, registered, chunk, tail, preallocate, zeroed, dsync, writebehind, dirty, index";
                 return Err(format!("unknown option {key:?}; valid options: {known}"));
             }
         }
@@ -218,6 +224,9 @@ impl fmt::Display for Options {
         if let Some(bytes) = self.dirty {
             write!(f, ",dirty={}", Size(bytes))?;
         }
+        if let Some(is_mapped) = self.mapped_indexes {
+            f.write_str(if is_mapped { ",index=mmap" } else { ",index=cache" })?;
+        }
         for (key, on) in [("registered", self.registered), ("dsync", self.dsync)] {
             if let Some(on) = on {
                 write!(f, ",{key}={}", if on { "on" } else { "off" })?;
@@ -238,6 +247,8 @@ mod tests {
             "std,zeroed=1m,dsync=on",
             "std,zeroed=auto,dirty=8m",
             "std,writebehind=1m",
+            "uring,index=mmap",
+            "mmap,index=cache",
             "std+direct,chunk=64k,tail=0",
             "uring,depth=16,entries=8,chunk=1000k,dsync=off",
             "uring+direct,depth=4,preallocate=0",
@@ -276,6 +287,8 @@ mod tests {
             ("uring,entries=4294967296", "is not a number"),
             ("std,zeroed=4194304k", "from 4k to 1024m"),
             ("std,zeroed=1g", "is not a number"),
+            ("std,index=on", "index must be mmap or cache"),
+            ("memory,index=mmap", "index requires"),
             ("std,dsync=yes", "dsync must be on or off"),
             ("uring,registered=1", "registered must be on or off"),
             ("std,registered=off", "registered requires"),

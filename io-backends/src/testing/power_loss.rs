@@ -91,6 +91,7 @@ struct Shape {
     align: Align,
     /// Whether [`RawFile::submit`] returns before a write completes.
     is_asynchronous: bool,
+    mapped_indexes: bool,
     backend: Option<BackendId>,
     /// The seed for the order of completions.
     seed: u64,
@@ -152,7 +153,14 @@ impl PowerLoss {
 
     /// Creates an empty file system whose appenders follow `plan`, also [`after`](Self::after) a power loss.
     pub fn with_plan(plan: AppendPlan) -> Self {
-        Self::with_shape(Shape { plan, align: Align::NONE, is_asynchronous: false, backend: None, seed: 0 })
+        Self::with_shape(Shape {
+            plan,
+            align: Align::NONE,
+            is_asynchronous: false,
+            mapped_indexes: false,
+            backend: None,
+            seed: 0,
+        })
     }
 
     /// Creates an empty file system that is written like the backend `spec`, also [`after`](Self::after) a power loss.
@@ -171,7 +179,14 @@ impl PowerLoss {
             if spec.cache == Cache::Direct { Align::new(sector, sector, sector) } else { Align::NONE };
         let is_asynchronous = spec.engine == Engine::Uring;
         let modes = spec.modes();
-        Self::with_shape(Shape { plan: modes.plan, align, is_asynchronous, backend: modes.backend, seed })
+        Self::with_shape(Shape {
+            plan: modes.plan,
+            align,
+            is_asynchronous,
+            mapped_indexes: modes.mapped_indexes,
+            backend: modes.backend,
+            seed,
+        })
     }
 
     fn with_shape(shape: Shape) -> Self {
@@ -547,6 +562,7 @@ impl RawFile for PowerFile {
         FileCaps {
             plan: self.shape.plan,
             parallel_append: self.shape.is_asynchronous,
+            mapped_indexes: self.shape.mapped_indexes,
             backend: self.shape.backend,
             ..self.inner.caps()
         }
