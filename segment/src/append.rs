@@ -3,9 +3,10 @@
 use bytes::Bytes;
 use kseg_format::{BatchHeader, Batches, HEADER_UP_TO_MAGIC, Offset, Timestamp};
 use kseg_index::TimestampOffset;
-use kseg_io_backends::Verdict;
 
 use crate::error::{Error, Result};
+use crate::indexes::blocks::BLOCK_LEN;
+use crate::indexes::{Full, Indexes};
 use crate::recovery::out_of_order_offset;
 use crate::segment::{AppendState, Segment};
 use crate::sync::Ordering;
@@ -50,7 +51,7 @@ impl Segment {
     ///   batch does not start after the previous one.
     /// - [`Error::Corrupt`] if a header is invalid.
     /// - [`Error::OffsetOverflow`] or [`Error::TooLarge`] if the batches do not fit in the segment.
-    /// - [`Error::Io`] if the disk has no space for the batches or their index entries.
+    /// - [`Error::Io`] if the disk has no space for the batches, or for the first entry of the time index.
     ///
     /// Any other failed write returns [`Error::Io`] and leaves the size unchanged. If it is unknown how much
     /// was written, the file rejects all later writes.
@@ -64,17 +65,10 @@ impl Segment {
             let (path, base_offset) = (self.path(), self.base);
             return Err(Error::OffsetOverflow { path, base_offset, offset: largest });
         }
-        // Open the indexes before the write: rebuilding a missing one afterwards would index these batches
-        // twice.
-        if !self.indexes_open.load(Ordering::Relaxed) {
-            self.open_indexes()?;
-        }
-        if self.reserved_entries.load(Ordering::Relaxed) == 0 {
-            // Loads the largest timestamp, so that `note_batch` needs no I/O for it after the write.
-            self.largest()?;
-        }
         let first = self.validate(largest, &batches)?;
-        self.reserve_index_entries(batches.len())?;
+        if !self.is_prepared.load(Ordering::Relaxed) {
+            self.prepare_indexes()?;
+        }
         let write = |batches| {
             self.log
                 .append(batches)
@@ -190,36 +184,19 @@ impl Segment {
         }
     }
 
-    /// Allocates disk space for the index entries that `len` bytes of batches may need, plus the final time
-    /// index entry.
-    #[inline]
-    fn reserve_index_entries(&self, len: usize) -> Result<()> {
-        let most = self.entries_for(len);
-        if self.reserved_entries.load(Ordering::Relaxed) >= most as u64 {
-            return Ok(());
-        }
+    /// Does the index work that can fail before a batch is written.
+    #[cold]
+    fn prepare_indexes(&self) -> Result<()> {
+        // Rebuilding a missing index after the write would index the new batches twice.
+        let has_slot = self.with_indexes(|indexes| Ok(indexes.time.has_slot()))?;
+        // `note_batch` then needs no I/O.
+        self.largest()?;
 
-        // An offset index that gets no entry stays unchanged, so the close neither trims nor syncs it.
-        let unindexed = self.tail.lock().bytes_since_index_entry + len as u64;
-        let is_early = self.log.is_lean() && unindexed <= u64::from(self.config.index_interval_bytes);
-        let offset_entries = if is_early { 0 } else { most };
-        let reserve = || {
-            self.with_room([offset_entries, most + 1], |indexes, _, _| {
-                indexes.offset.reserve(offset_entries)?;
-                indexes.time.reserve(most + 1)?;
-                let ahead = indexes.offset.ahead().min(indexes.time.ahead().saturating_sub(1));
-                self.reserved_entries.store(ahead, Ordering::Relaxed);
-                Ok(())
-            })
-        };
-        match reserve() {
-            // The log file's preallocation may have used up the disk. Release it and retry.
-            Err(Error::Io(full)) if full.verdict() == Verdict::NoSpace => {
-                self.log.release_preallocated()?;
-                reserve()
-            }
-            reserved => reserved,
+        if !has_slot {
+            self.indexes_mut().time.write_slot()?;
         }
+        self.is_prepared.store(true, Ordering::Relaxed);
+        Ok(())
     }
 
     /// Returns the most entries that `len` bytes of batches can add to an index.
@@ -228,7 +205,7 @@ impl Segment {
         len / (self.config.index_interval_bytes as usize).max(HEADER_UP_TO_MAGIC) + 1
     }
 
-    /// Rebuilds both indexes if one rejected a valid entry, which means that it does not match the segment.
+    /// Rebuilds both indexes if one rejected a valid entry or has lost entries, so that it does not match the segment.
     pub(crate) fn rebuild_if_rejected(&self, added: Result<()>) -> Result<()> {
         match added {
             Err(Error::Index { .. }) => self.rebuild_indexes(),
@@ -236,26 +213,36 @@ impl Segment {
         }
     }
 
-    /// Adds the entries to each index that is not full.
+    /// Adds the entries to each index that is not full, and writes the indexes when one starts another block.
     fn add_entries(&self, entries: &[Entry]) -> Result<()> {
-        let ahead = self.reserved_entries.load(Ordering::Relaxed);
-        self.reserved_entries.store(ahead.saturating_sub(entries.len() as u64), Ordering::Relaxed);
-        self.with_room([entries.len(); 2], |indexes, offsets, times| {
-            for &Entry { last, position, largest } in entries {
-                if !offsets.is_full() {
-                    indexes.offset.reserve(1)?;
-                    offsets.append(last, position).map_err(|e| Error::index(indexes.offset.path(), e))?;
+        let last_blocks = |indexes: &Indexes| {
+            [indexes.offset.used(), indexes.time.used()].map(|used| used.saturating_sub(1) / BLOCK_LEN)
+        };
+        let has_new_block = self.with_room([entries.len(); 2], |indexes| {
+            let before = last_blocks(indexes);
+            let offset = indexes.offset.at_end(|index| {
+                for entry in entries.iter().take_while(|_| !index.is_full()) {
+                    index.append(entry.last, entry.position)?;
                 }
-                if !times.is_full() {
-                    indexes.time.reserve(1)?;
-                    times
-                        .maybe_append(largest.timestamp, largest.offset, false)
-                        .map_err(|e| Error::index(indexes.time.path(), e))?;
+                Ok(index.is_full())
+            })?;
+            let time = indexes.time.at_end(|index| {
+                for entry in entries.iter().take_while(|_| !index.is_full()) {
+                    index.maybe_append(entry.largest.timestamp, entry.largest.offset, false)?;
                 }
-            }
-            self.fullness.note(offsets, times);
-            Ok(())
-        })
+                Ok(index.is_full())
+            })?;
+
+            self.fullness.note(Full { offset, time });
+            Ok(last_blocks(indexes) != before)
+        })?;
+
+        if has_new_block {
+            // The batches are written, so the append must succeed. Sealing reports an error that lasts.
+            let _ = self.write_indexes();
+            self.limit_cache();
+        }
+        Ok(())
     }
 
     /// Counts the existing bytes after the last index entry toward `index.interval.bytes`. Without this call,
@@ -264,7 +251,7 @@ impl Segment {
     /// # Errors
     /// [`Error::Io`] if an index cannot be opened.
     pub fn count_from_last_entry(&self) -> Result<()> {
-        let entry = self.with_indexes(|offsets, _| Ok(offsets.lookup(offsets.last_offset()).position))?;
+        let entry = self.with_indexes(Indexes::last_offset_entry)?.position;
         self.tail.lock().bytes_since_index_entry = self.size().saturating_sub(u64::from(entry));
         Ok(())
     }

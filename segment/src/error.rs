@@ -5,7 +5,7 @@ use std::path::{Path, PathBuf};
 
 use kseg_format::{AbortedError, DecodeError, Offset};
 use kseg_index::IndexError;
-use kseg_io_backends::IoError;
+use kseg_io_backends::{IoError, Verdict};
 
 /// The result of a segment operation.
 pub type Result<T, E = Error> = std::result::Result<T, E>;
@@ -94,6 +94,10 @@ impl Error {
 
     pub(crate) fn index(path: &Path, source: IndexError) -> Self {
         Error::Index { path: path.to_path_buf(), source }
+    }
+
+    pub(crate) fn has_verdict(&self, verdict: Verdict) -> bool {
+        matches!(self, Error::Io(error) if error.verdict() == verdict)
     }
 }
 

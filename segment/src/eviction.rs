@@ -1,4 +1,4 @@
-//! Process-wide bounds on the descriptors and index maps of sealed and lean segments, enforced by second-chance eviction.
+//! Process-wide bounds on the descriptors, maps and index memory of segments, enforced by second-chance eviction.
 //!
 //! Kafka keeps a descriptor and two maps open for every segment, and two sparse 10 MiB files for every active one. That
 //! limits the number of segments and topics.
@@ -14,7 +14,7 @@ pub(crate) use self::queue::{Evict, Queue, Usage};
 use crate::error::Error;
 use crate::sync::{ProcessLocal, is_simulated};
 
-/// The most segments in either queue. Each has two maps, and Linux allows a process 65,530 by default.
+/// The most segments in a queue. Each can have two maps, and Linux allows a process 65,530 by default.
 const SEGMENTS_MAX: usize = if cfg!(test) { 64 } else { 16_384 };
 
 /// Open `.log` files. With direct I/O, each takes two descriptors.
@@ -34,8 +34,14 @@ fn active_files_max(descriptors_each: u64) -> usize {
     (descriptor_limit().unwrap_or(u64::MAX) / 2 / descriptors_each).clamp(2, 1 << 20) as usize
 }
 
-/// Mapped pairs of indexes.
-pub(crate) static MAPS: ProcessLocal<Queue> = ProcessLocal::new(|| Queue::new(|| SEGMENTS_MAX));
+/// Open pairs of indexes.
+pub(crate) static OPEN_INDEXES: ProcessLocal<Queue> = ProcessLocal::new(|| Queue::new(|| SEGMENTS_MAX));
+
+/// The pairs of indexes that have cached blocks.
+pub(crate) static CACHED_INDEXES: ProcessLocal<Queue> = ProcessLocal::new(|| Queue::new(|| SEGMENTS_MAX));
+
+/// The limit for those blocks. It holds the offset indexes of at least 32 GiB of segments at the default interval.
+pub(crate) const CACHE_BYTES_MAX: usize = if cfg!(test) { 64 << 10 } else { 64 << 20 };
 
 /// Returns whether the backend's files count against the limits of the process.
 pub(crate) fn is_limited(backend: &dyn Backend) -> bool {
@@ -46,7 +52,7 @@ pub(crate) fn is_limited(backend: &dyn Backend) -> bool {
 /// Halves the queues if `error` is a resource limit, so that a retry can succeed even if the application frees nothing.
 pub(crate) fn relieve(backend: &dyn Backend, error: &Error) {
     if error.is_resource_limit() && is_limited(backend) {
-        for queue in [&FILES, &ACTIVE_FILES, &ACTIVE_DIRECT_FILES, &MAPS].map(ProcessLocal::get) {
+        for queue in [&FILES, &ACTIVE_FILES, &ACTIVE_DIRECT_FILES, &OPEN_INDEXES].map(ProcessLocal::get) {
             queue.shrink_to(queue.len() / 2);
         }
     }
@@ -56,12 +62,46 @@ pub(crate) fn relieve(backend: &dyn Backend, error: &Error) {
 mod tests {
     use kseg_format::{Offset, testing};
 
-    use super::SEGMENTS_MAX;
+    use super::{CACHE_BYTES_MAX, SEGMENTS_MAX};
+    use crate::indexes::blocks::cached_bytes;
     use crate::{Segment, SegmentConfig};
 
     #[test]
-    fn the_maps_of_sealed_segments_are_bounded() {
+    fn the_cache_is_bounded_for_active_and_sealed_segments() {
+        const BATCHES: i64 = 2000;
         let (dir, backend) = (tempfile::tempdir().unwrap(), kseg_io_backends::open("std").unwrap());
+        let config = SegmentConfig { index_interval_bytes: 0, ..SegmentConfig::default() };
+
+        let mut segments = Vec::new();
+        for number in 0..8 {
+            let base = number * BATCHES;
+            let segment =
+                Segment::create(backend.clone(), dir.path(), Offset::new(base), config.clone(), 0).unwrap();
+            for offset in base..base + BATCHES {
+                let batch = testing::padded(testing::stored(offset, 0), &[offset], 100);
+                segment.append(Offset::new(offset), batch.into()).unwrap();
+                assert!(cached_bytes() <= CACHE_BYTES_MAX);
+            }
+            if number % 2 == 0 {
+                segment.seal().unwrap();
+            }
+            segments.push(segment);
+        }
+
+        for number in (1..BATCHES).step_by(97) {
+            for segment in &segments {
+                let offset = Offset::new(segment.base_offset().get() + number);
+                let entry = segment.with_offset_index(|index| Ok(index.lookup(offset))).unwrap();
+                assert_eq!((entry.offset, entry.position), (offset, 100 * number as u32));
+                assert!(cached_bytes() <= CACHE_BYTES_MAX);
+            }
+        }
+    }
+
+    #[test]
+    fn the_maps_of_sealed_segments_are_bounded() {
+        let (dir, backend) =
+            (tempfile::tempdir().unwrap(), kseg_io_backends::open("std,index=mmap").unwrap());
         let sealed = |base| {
             let config = SegmentConfig { index_size_max: 120, ..SegmentConfig::default() };
             let segment = Segment::create(backend.clone(), dir.path(), base, config, 0).unwrap();

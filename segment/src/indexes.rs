@@ -3,29 +3,32 @@
 //! The indexes are caches of the `.log` file. They are validated when opened and on each lookup, and are
 //! rebuilt from the batches if a check fails.
 //!
-//! A short offset index is not rebuilt. It only slows lookups, and a correct index can be short after a reopen or
-//! truncation.
+//! An offset index that lacks a few entries is not rebuilt. That only slows lookups, and a correct index can be short after
+//! a reopen or truncation.
 
+pub(crate) mod blocks;
 pub(crate) mod cell;
 pub(crate) mod file;
+pub(crate) mod map_region;
 pub(crate) mod rebuild;
 mod validate;
 
 use std::ops::{Deref, DerefMut};
 
 use kseg_index::{IndexError, OffsetIndex, OffsetPosition, TimeIndex, TimestampOffset};
-use kseg_io_backends::Verdict;
 
 use crate::error::{Error, Result};
-use crate::eviction::{MAPS, is_limited};
-use crate::indexes::file::{LazyIndex, MapRegion};
+use crate::eviction::{CACHE_BYTES_MAX, CACHED_INDEXES, OPEN_INDEXES, is_limited};
+use crate::indexes::blocks::cached_bytes;
+use crate::indexes::file::LazyIndex;
+use crate::indexes::file::view::{Offsets, Times, View};
 use crate::segment::Segment;
 use crate::sync::{AtomicBool, AtomicU64, Ordering};
 
 #[derive(Debug)]
 pub(crate) struct Indexes {
-    pub(crate) offset: LazyIndex<OffsetIndex<MapRegion>>,
-    pub(crate) time: LazyIndex<TimeIndex<MapRegion>>,
+    pub(crate) offset: LazyIndex<Offsets>,
+    pub(crate) time: LazyIndex<Times>,
     /// Whether the segment accepts appends, in which case the indexes have their maximum capacity.
     pub(crate) active: bool,
     pub(crate) closed: bool,
@@ -34,20 +37,62 @@ pub(crate) struct Indexes {
 }
 
 impl Indexes {
-    /// Unmaps both indexes.
+    /// Closes both indexes without a write.
     pub(crate) fn release(&mut self) {
         self.offset.release();
         self.time.release();
     }
 
-    /// Unmaps the indexes of a sealed or lean segment. Unsynced entries stay in the page cache.
+    /// Closes the indexes of a sealed segment, or frees what an active lean segment can do without. Does no I/O.
     pub(crate) fn evict(&mut self) {
         if self.active {
-            self.offset.park();
-            self.time.park();
+            self.offset.suspend();
+            self.time.suspend();
         } else {
             self.release();
         }
+    }
+
+    pub(crate) fn is_any_open(&self) -> bool {
+        self.offset.is_open() || self.time.is_open()
+    }
+
+    /// Writes the entries that are only in memory.
+    ///
+    /// The time index comes first, because its validation scans only the batches after the last offset entry.
+    pub(crate) fn write(&self) -> Result<()> {
+        self.time.write()?;
+        self.offset.write()
+    }
+
+    /// Writes all entries, and removes the unused space of the files.
+    pub(crate) fn trim(&mut self) -> Result<()> {
+        self.time.trim()?;
+        self.offset.trim()
+    }
+
+    pub(crate) fn set_capacity(&mut self, size_max: u32) -> Result<()> {
+        self.offset.set_capacity(size_max)?;
+        self.time.set_capacity(size_max)
+    }
+
+    pub(crate) fn sync(&self) -> Result<()> {
+        self.offset.sync()?;
+        self.time.sync()
+    }
+
+    /// Returns the last entry of the open offset index, or the start of the segment.
+    pub(crate) fn last_offset_entry(&self) -> Result<OffsetPosition> {
+        self.offset.at_end(|index| match index.entries() {
+            0 => Ok(OffsetPosition { offset: index.base(), position: 0 }),
+            entries => index.entry(entries - 1),
+        })
+    }
+
+    pub(crate) fn full(&self) -> Result<Full> {
+        let offset = self.offset.at_end(|index| Ok(index.is_full()))?;
+        let time = self.time.at_end(|index| Ok(index.is_full()))?;
+        Ok(Full { offset, time })
     }
 }
 
@@ -77,8 +122,7 @@ impl Fullness {
         (bits & Self::UNKNOWN == 0).then_some(Full { offset: bits & 1 != 0, time: bits & 2 != 0 })
     }
 
-    pub(crate) fn note(&self, offsets: &OffsetIndex<MapRegion>, times: &TimeIndex<MapRegion>) -> Full {
-        let full = Full { offset: offsets.is_full(), time: times.is_full() };
+    pub(crate) fn note(&self, full: Full) -> Full {
         self.0.store(u64::from(full.offset) | u64::from(full.time) << 1, Ordering::Relaxed);
         full
     }
@@ -92,25 +136,43 @@ impl Segment {
     /// Opens the offset index and time index, creating any missing file.
     ///
     /// # Errors
-    /// [`Error::Io`] if a file cannot be opened, created or mapped.
+    /// [`Error::Io`] if a file cannot be opened, created or read.
     pub fn open_indexes(&self) -> Result<()> {
-        self.with_offset_index(|_| Ok(()))?;
-        self.with_time_index(|_| Ok(()))?;
-        self.indexes_open.store(true, Ordering::Relaxed);
-        Ok(())
+        self.with_indexes(|_| Ok(()))
+    }
+
+    /// Writes the index entries that are only in memory to their files, without a sync.
+    ///
+    /// An active segment otherwise writes them in blocks of a few hundred, and when it is sealed or closed.
+    ///
+    /// # Errors
+    /// [`Error::Io`] if a file cannot be written. The entries then stay in memory, and lookups still use them.
+    pub fn write_indexes(&self) -> Result<()> {
+        let written = self.indexes().write();
+        self.rebuild_if_rejected(written)
     }
 
     /// Takes the shared lock on the indexes, for lookups and appends.
     #[inline]
     pub(crate) fn indexes(&self) -> impl Deref<Target = Indexes> + '_ {
-        self.indexes.usage.touch();
+        self.indexes.touch();
         self.indexes.lock.read()
     }
 
-    /// Counts the index maps against the process-wide bound. The caller holds their write lock.
+    /// Counts the open indexes against the process-wide bound. The caller holds their write lock.
     pub(crate) fn admit_indexes(&self) {
         if is_limited(&*self.backend) {
-            MAPS.get().admit(self.indexes.clone());
+            OPEN_INDEXES.get().admit(self.indexes.clone());
+        }
+    }
+
+    /// Restores the limit of the cache after this segment has added a block. Does no I/O and waits for no index lock.
+    #[cold]
+    pub(crate) fn limit_cache(&self) {
+        if is_limited(&*self.backend) {
+            let queue = CACHED_INDEXES.get();
+            queue.admit(self.indexes.cache.clone());
+            queue.shrink_while(|_| cached_bytes() > CACHE_BYTES_MAX);
         }
     }
 
@@ -118,99 +180,96 @@ impl Segment {
     pub(crate) fn indexes_mut(&self) -> impl DerefMut<Target = Indexes> + '_ {
         let indexes = self.indexes.lock.write();
         self.fullness.forget();
-        self.reserved_entries.store(0, Ordering::Relaxed);
+        self.is_prepared.store(false, Ordering::Relaxed);
         indexes
+    }
+
+    /// Runs `f` under the shared lock once `is_ready` holds. Until then, calls `prepare` under the exclusive lock.
+    #[inline]
+    fn when_ready<T>(
+        &self,
+        is_ready: impl Fn(&Indexes) -> bool,
+        prepare: impl Fn(&mut Indexes) -> Result<()>,
+        f: impl FnOnce(&Indexes) -> Result<T>,
+    ) -> Result<T> {
+        loop {
+            let indexes = self.indexes();
+            if is_ready(&indexes) {
+                return f(&indexes);
+            }
+            drop(indexes);
+
+            prepare(&mut self.indexes_mut())?;
+        }
+    }
+
+    /// Runs a lookup, and repeats it after a rebuild if a file has lost entries.
+    #[inline]
+    fn or_rebuilt<T>(&self, lookup: impl Fn() -> Result<T>) -> Result<T> {
+        let mut is_rebuilt = false;
+        loop {
+            match lookup() {
+                Err(Error::Index { .. }) if !is_rebuilt => self.rebuild_indexes()?,
+                found => return found,
+            }
+            is_rebuilt = true;
+        }
     }
 
     /// Runs `f` on the offset index, opening and validating it first if necessary.
     #[inline]
     pub(crate) fn with_offset_index<T>(
         &self,
-        f: impl Fn(&OffsetIndex<MapRegion>) -> Result<T, IndexError>,
+        f: impl Fn(&OffsetIndex<&View<'_, Offsets>>) -> Result<T, IndexError>,
     ) -> Result<T> {
-        loop {
-            {
-                let indexes = self.indexes();
-                if let Some(index) = indexes.offset.get() {
-                    return f(index).map_err(|e| Error::index(indexes.offset.path(), e));
-                }
-            }
-            let mut indexes = self.indexes_mut();
-            self.open_offset_index(&mut indexes)?;
-        }
-    }
-
-    /// Runs `f` on both indexes, opening them first if necessary.
-    #[inline]
-    pub(crate) fn with_indexes<T>(
-        &self,
-        f: impl Fn(&OffsetIndex<MapRegion>, &TimeIndex<MapRegion>) -> Result<T, IndexError>,
-    ) -> Result<T> {
-        self.with_both(|indexes, offsets, times| {
-            f(offsets, times).map_err(|e| Error::index(indexes.offset.path(), e))
+        self.or_rebuilt(|| {
+            self.when_ready(
+                |indexes| indexes.offset.is_ready(),
+                |indexes| self.open_offset_index(indexes),
+                |indexes| indexes.offset.read(&|| self.limit_cache(), |index| f(index)),
+            )
         })
-    }
-
-    /// Runs `f` like [`with_indexes`](Self::with_indexes), and also passes the index files.
-    #[inline]
-    pub(crate) fn with_both<T>(
-        &self,
-        f: impl Fn(&Indexes, &OffsetIndex<MapRegion>, &TimeIndex<MapRegion>) -> Result<T>,
-    ) -> Result<T> {
-        loop {
-            {
-                let indexes = self.indexes();
-                if let (Some(offsets), Some(times)) = (indexes.offset.get(), indexes.time.get()) {
-                    return f(&indexes, offsets, times);
-                }
-            }
-            let mut indexes = self.indexes_mut();
-            self.open_offset_index(&mut indexes)?;
-            self.open_time_index(&mut indexes)?;
-        }
-    }
-
-    /// Runs `f` like [`with_both`](Self::with_both), once the files have room for these numbers of additional entries.
-    #[inline]
-    pub(crate) fn with_room<T>(
-        &self,
-        [offset_entries, time_entries]: [usize; 2],
-        f: impl Fn(&Indexes, &OffsetIndex<MapRegion>, &TimeIndex<MapRegion>) -> Result<T>,
-    ) -> Result<T> {
-        loop {
-            let done = self.with_both(|indexes, offsets, times| {
-                let fits = indexes.offset.has_room(offset_entries) && indexes.time.has_room(time_entries);
-                fits.then(|| f(indexes, offsets, times)).transpose()
-            })?;
-            if let Some(value) = done {
-                return Ok(value);
-            }
-            let mut indexes = self.indexes_mut();
-            let grown = indexes.offset.grow(self.base, offset_entries);
-            match grown.and_then(|()| indexes.time.grow(self.base, time_entries)) {
-                // A file was deleted externally. Opening the indexes again rebuilds them.
-                Err(Error::Io(error)) if error.verdict() == Verdict::Absent => indexes.release(),
-                grown => grown?,
-            }
-        }
     }
 
     /// Runs `f` on the time index, opening and validating it first if necessary.
     #[inline]
     pub(crate) fn with_time_index<T>(
         &self,
-        f: impl Fn(&TimeIndex<MapRegion>) -> Result<T, IndexError>,
+        f: impl Fn(&TimeIndex<&View<'_, Times>>) -> Result<T, IndexError>,
     ) -> Result<T> {
-        loop {
-            {
-                let indexes = self.indexes();
-                if let Some(index) = indexes.time.get() {
-                    return f(index).map_err(|e| Error::index(indexes.time.path(), e));
-                }
-            }
-            let mut indexes = self.indexes_mut();
-            self.open_time_index(&mut indexes)?;
-        }
+        self.or_rebuilt(|| {
+            self.when_ready(
+                |indexes| indexes.time.is_ready(),
+                |indexes| self.open_time_index(indexes),
+                |indexes| indexes.time.read(&|| self.limit_cache(), |index| f(index)),
+            )
+        })
+    }
+
+    /// Runs `f` on both indexes, opening them first if necessary.
+    #[inline]
+    pub(crate) fn with_indexes<T>(&self, f: impl FnOnce(&Indexes) -> Result<T>) -> Result<T> {
+        self.with_room([0, 0], f)
+    }
+
+    /// Runs `f` like [`with_indexes`](Self::with_indexes), once they have room for these numbers of additional entries.
+    #[inline]
+    pub(crate) fn with_room<T>(
+        &self,
+        [offset_entries, time_entries]: [usize; 2],
+        f: impl FnOnce(&Indexes) -> Result<T>,
+    ) -> Result<T> {
+        let has_room = |indexes: &Indexes| {
+            indexes.offset.has_room(offset_entries) && indexes.time.has_room(time_entries)
+        };
+        let make_room = |indexes: &mut Indexes| {
+            self.open_offset_index(indexes)?;
+            self.open_time_index(indexes)?;
+            indexes.offset.make_room(offset_entries);
+            indexes.time.make_room(time_entries);
+            Ok(())
+        };
+        self.when_ready(has_room, make_room, f)
     }
 
     /// Returns the bytes used by entries in the offset index and in the time index, excluding preallocated
@@ -219,7 +278,7 @@ impl Segment {
     /// # Errors
     /// [`Error::Io`] if an index cannot be opened.
     pub fn index_sizes(&self) -> Result<(u64, u64)> {
-        self.with_indexes(|offsets, times| Ok((offsets.valid_len() as u64, times.valid_len() as u64)))
+        self.with_indexes(|indexes| Ok((indexes.offset.used() as u64, indexes.time.used() as u64)))
     }
 
     /// Returns all entries of the offset index, oldest first.
@@ -247,19 +306,19 @@ mod tests {
     use crate::SegmentConfig;
 
     #[test]
-    fn sealed_indexes_are_unmapped_when_the_queue_shrinks() {
+    fn sealed_indexes_are_closed_when_the_queue_shrinks() {
         let (dir, backend) = (tempfile::tempdir().unwrap(), kseg_io_backends::open("std").unwrap());
         let segment =
             Segment::create(backend, dir.path(), Offset::ZERO, SegmentConfig::default(), 0).unwrap();
-        let mapped_after_shrinking = || {
-            MAPS.get().shrink_to(0);
+        let open_after_shrinking = || {
+            OPEN_INDEXES.get().shrink_to(0);
             let indexes = segment.indexes();
-            [indexes.offset.get().is_some(), indexes.time.get().is_some()]
+            [indexes.offset.is_open(), indexes.time.is_open()]
         };
         segment.open_indexes().unwrap();
-        assert_eq!(mapped_after_shrinking(), [true; 2]);
+        assert_eq!(open_after_shrinking(), [true; 2]);
         segment.seal().unwrap();
-        assert_eq!(mapped_after_shrinking(), [false; 2]);
+        assert_eq!(open_after_shrinking(), [false; 2]);
     }
 
     #[test]
@@ -267,7 +326,7 @@ mod tests {
         let backend = kseg_io_backends::open("memory").unwrap();
         let segment =
             Segment::create(backend, "/".as_ref(), Offset::ZERO, SegmentConfig::default(), 0).unwrap();
-        let full = segment.with_indexes(|offsets, times| Ok(segment.fullness.note(offsets, times))).unwrap();
+        let full = segment.with_indexes(|indexes| Ok(segment.fullness.note(indexes.full()?))).unwrap();
         assert_eq!(segment.fullness.known(), Some(full));
         drop(segment.indexes_mut());
         assert_eq!(segment.fullness.known(), None);

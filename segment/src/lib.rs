@@ -61,7 +61,7 @@ mod txn_index;
 pub use config::{MAX_SEGMENT_SIZE, SegmentConfig};
 pub use error::{Error, Result};
 pub use file_names::{FileKind, FileName, Suffix, file_name, parse_file_name};
-pub use indexes::file::MapRegion;
+pub use indexes::map_region::MapRegion;
 pub use log_file::FileRegion;
 pub use lookup::{BatchPlace, SegmentRead, TimestampedOffset};
 pub use point_read::BatchRead;

@@ -2,11 +2,14 @@
 
 use std::path::PathBuf;
 
-use kseg_io_backends::flush_all;
+use kseg_io_backends::{Verdict, flush_all};
 
-use crate::error::{Error, Result};
+#[cfg(doc)]
+use crate::error::Error;
+use crate::error::Result;
 use crate::eviction::Evict;
 use crate::file_names::{FileKind, Suffix, file_name};
+use crate::indexes::Indexes;
 use crate::segment::Segment;
 use crate::sync::Ordering;
 
@@ -24,10 +27,6 @@ impl Segment {
     /// Source: Kafka `LogSegment.flush`.
     pub fn flush(&self, with_indexes: bool) -> Result<()> {
         self.log.flush()?;
-        // Only an active segment has parked indexes.
-        if !with_indexes && self.log.is_lean() && self.indexes().offset.is_parked() {
-            return Ok(());
-        }
         let _pin = self.indexes.pin();
         self.open_indexes()?;
         // Checked after the sync and under the lock that `seal` holds: either this sees the flag, or `seal` sees that
@@ -62,8 +61,8 @@ impl Segment {
         let _pin = self.indexes.pin();
         self.open_indexes()?;
         self.flush_aborted()?;
-        let indexes = self.indexes();
-        indexes.offset.flush().and_then(|()| indexes.time.flush())
+        self.write_indexes()?;
+        self.indexes().sync()
     }
 
     /// Writes the batches that the backend still holds in memory to the `.log` file, without a sync.
@@ -77,9 +76,9 @@ impl Segment {
     /// Syncs the transaction index and the open offset and time indexes.
     fn sync_indexes(&self) -> Result<()> {
         self.flush_aborted()?;
+        self.write_indexes()?;
         let indexes = self.indexes();
-        indexes.offset.flush()?;
-        indexes.time.flush()?;
+        indexes.sync()?;
         indexes.unsynced.store(false, Ordering::Relaxed);
         Ok(())
     }
@@ -100,8 +99,7 @@ impl Segment {
         self.add_last_time_entry()?;
         self.with_offset_index(|_| Ok(()))?;
         let mut indexes = self.indexes_mut();
-        indexes.offset.trim(self.base)?;
-        indexes.time.trim(self.base)?;
+        self.trim_indexes(&mut indexes)?;
         self.log.seal()?;
         indexes.active = false;
         indexes.unsynced.store(true, Ordering::Relaxed);
@@ -115,13 +113,18 @@ impl Segment {
         if self.with_time_index(|index| Ok(index.last_entry().timestamp >= largest.timestamp))? {
             return Ok(());
         }
-        self.rebuild_if_rejected(self.with_room([0, 1], |indexes, _, times| {
-            indexes.time.reserve(1)?;
-            times
-                .maybe_append(largest.timestamp, largest.offset, true)
-                .map_err(|e| Error::index(indexes.time.path(), e))?;
-            Ok(())
+        self.rebuild_if_rejected(self.with_room([0, 1], |indexes| {
+            indexes.time.at_end(|index| index.maybe_append(largest.timestamp, largest.offset, true).map(drop))
         }))
+    }
+
+    fn trim_indexes(&self, indexes: &mut Indexes) -> Result<()> {
+        match self.change_indexes(indexes, Indexes::trim) {
+            // The folder is gone. If it returns, opening the indexes rebuilds them.
+            Err(error) if error.has_verdict(Verdict::Absent) => indexes.release(),
+            trimmed => trimmed?,
+        }
+        Ok(())
     }
 
     /// Prepares the segment for appends by raising the capacity of both indexes to the maximum.
@@ -135,9 +138,7 @@ impl Segment {
         let mut indexes = self.indexes_mut();
         indexes.active = true;
         indexes.unsynced.store(false, Ordering::Relaxed);
-        let size = self.config.index_size_max as usize;
-        indexes.offset.resize(self.base, size)?;
-        indexes.time.resize(self.base, size)
+        self.change_indexes(&mut indexes, |indexes| indexes.set_capacity(self.config.index_size_max))
     }
 
     /// Returns whether the segment currently has its `.log` file open.
@@ -158,16 +159,16 @@ impl Segment {
             return Ok(false);
         }
         let indexes = self.indexes();
-        let mapped = indexes.offset.get().is_some() || indexes.time.get().is_some();
-        if indexes.active || !(mapped || self.log.is_open()) {
+        if indexes.active || !(indexes.is_any_open() || self.log.is_open()) {
             return Ok(false);
         }
-        indexes.offset.flush()?;
-        indexes.time.flush()?;
+        if indexes.offset.has_changed() || indexes.time.has_changed() {
+            indexes.sync()?;
+        }
         Ok(true)
     }
 
-    /// Releases the file descriptor and index mappings of an idle segment. Returns whether anything was
+    /// Releases the file descriptor and the indexes of an idle segment. Returns whether anything was
     /// released.
     ///
     /// Call this after [`is_idle`](Self::is_idle) has returned `true` and the batches are durable. It does
@@ -182,14 +183,13 @@ impl Segment {
         if indexes.active {
             return false;
         }
-        let mapped = indexes.offset.get().is_some() || indexes.time.get().is_some();
+        let had_indexes = indexes.is_any_open();
         indexes.release();
-        self.indexes_open.store(false, Ordering::Relaxed);
         drop(indexes);
-        self.log.rest() || mapped
+        self.log.rest() || had_indexes
     }
 
-    /// Closes the descriptor and maps of an active [lean](Self::lean) segment, unless it is in use. Does nothing for
+    /// Frees the descriptor and index cache of an active [lean](Self::lean) segment, unless it is in use. Does nothing for
     /// other segments.
     ///
     /// Appended batches are synced first. If that fails, the file stays open and the next append or flush returns the
@@ -197,6 +197,8 @@ impl Segment {
     pub fn suspend(&self) {
         if self.log.is_lean() && self.indexes().active {
             self.log.try_evict();
+            // Entries that cannot be written stay in memory.
+            let _ = self.indexes().write();
             self.indexes.try_evict();
         }
     }
@@ -209,7 +211,7 @@ impl Segment {
     /// Releases the file descriptor of a sealed segment. Returns whether one was released.
     ///
     /// Use this after scanning a segment whose batches are durable. The file is reopened on demand. The
-    /// indexes stay mapped, and existing [`FileRegion`](crate::FileRegion)s stay readable.
+    /// indexes stay open, and existing [`FileRegion`](crate::FileRegion)s stay readable.
     pub fn release_file(&self) -> bool {
         !self.indexes().active && self.log.rest()
     }
@@ -256,13 +258,8 @@ impl Segment {
         let known = self.tail.lock().largest.is_some();
         let entry = if known { self.add_last_time_entry() } else { Ok(()) };
         let mut indexes = self.indexes_mut();
-        let changed = indexes.offset.may_have_changed() || indexes.time.may_have_changed();
-        let mut trims = Vec::new();
-        if changed {
-            trims.extend([indexes.offset.unpark(self.base), indexes.time.unpark(self.base)]);
-        }
-        trims.extend([indexes.offset.trim(self.base), indexes.time.trim(self.base)]);
-        if indexes.active && changed {
+        let mut trims = vec![self.trim_indexes(&mut indexes)];
+        if indexes.active && (indexes.offset.has_changed() || indexes.time.has_changed()) {
             // The indexes are trusted after a clean shutdown, and this is their only sync.
             match to_sync {
                 Some(paths) => {

@@ -344,20 +344,11 @@ impl LogFile {
     /// Writes data buffered by the engine and removes the engine's padding. Otherwise, preallocated space is
     /// kept.
     pub(crate) fn write_buffered(&self) -> Result<()> {
-        self.seal_if(|space| matches!(space, Space::Ahead(_) | Space::Zeroed(_)))
-    }
-
-    /// Works like [`write_buffered`](Self::write_buffered), and also releases blocks reserved past the end of the file.
-    pub(crate) fn release_preallocated(&self) -> Result<()> {
-        self.seal_if(|space| space != Space::None)
-    }
-
-    fn seal_if(&self, is_ahead: impl FnOnce(Space) -> bool) -> Result<()> {
         let state = self.state.read();
         let Some(open) = &state.open else { return Ok(()) };
         let unsynced = open.marks().stable() < open.marks().accepted();
         let plan = open.file().caps().plan;
-        if unsynced || plan.prepare_below > 0 || is_ahead(plan.space) {
+        if unsynced || plan.prepare_below > 0 || matches!(plan.space, Space::Ahead(_) | Space::Zeroed(_)) {
             open.seal()?;
         }
         Ok(())

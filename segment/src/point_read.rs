@@ -125,8 +125,9 @@ impl Segment {
     /// Returns `None` if it would have to, because a file is closed or the index is not in memory, and if the batch is too
     /// large or not yet in the file. The caller must then use [`read`](Self::read).
     pub fn start_read(&self, offset: Offset, size: usize) -> Option<BatchRead> {
-        self.indexes.usage.touch();
-        let entries = self.indexes.lock.try_read()?.offset.get_resident()?.entries_around(offset);
+        self.indexes.touch();
+        let entries =
+            self.indexes.lock.try_read()?.offset.read_cached(|index| index.entries_around(offset))?;
         let appender = self.log.try_open()?;
         let file_size = self.size();
         let stable = appender.marks().stable().min(file_size);

@@ -8,6 +8,7 @@ mod unwritten;
 use kseg_format::{BatchHeader, CheckedBatch, Offset};
 
 use crate::error::{Error, Result};
+use crate::indexes::file::IndexEnd;
 use crate::indexes::rebuild::IndexWriter;
 use crate::recovery::resume::ResumePoint;
 use crate::recovery::truncate_torn_tail::{Cut, CutReason};
@@ -133,10 +134,11 @@ impl Segment {
         let (start, mut next) = point.map_or((0, self.base), |point| (point.size, point.next_offset));
         let mut after = point.map(|_| Offset::new(next.get() - 1));
         if let Some(point) = point {
-            self.open_indexes_after(point)?;
-            writer = writer.after(&self.indexes(), point.largest);
+            self.truncate_aborted(point.next_offset)?;
+            self.open_indexes_at(point.indexes, start)?;
+            writer = writer.after(&self.indexes(), point.largest)?;
         } else {
-            self.with_fresh_indexes()?;
+            self.open_indexes_at([IndexEnd::default(); 2], start)?;
             self.reset_aborted()?;
         }
         let file = self.log.open()?;
@@ -191,9 +193,8 @@ impl Segment {
         tail.largest = Some(largest);
         tail.bytes_since_index_entry = 0;
         drop(tail);
-        let mut indexes = self.indexes_mut();
-        indexes.offset.trim(self.base)?;
-        indexes.time.trim(self.base)?;
+        self.indexes_mut().trim()?;
+        self.limit_cache();
         Ok(Checked { valid_bytes: valid, next_offset: next, damage: reason })
     }
 
@@ -276,18 +277,17 @@ impl Segment {
         }
     }
 
-    /// Opens both indexes at their maximum size and discards their contents.
-    fn with_fresh_indexes(&self) -> Result<()> {
+    /// Opens the indexes with the entries up to their ends, for a scan from position `start`. Those entries are checked only
+    /// when a lookup uses them.
+    fn open_indexes_at(&self, [offsets, times]: [IndexEnd; 2], start: u64) -> Result<()> {
         let mut indexes = self.indexes_mut();
+        indexes.release();
         self.admit_indexes();
-        let size = self.config.index_size_max;
-        if indexes.offset.get().is_none() {
-            indexes.offset.open(self.base, size)?;
-        }
-        if indexes.time.get().is_none() {
-            indexes.time.open(self.base, size)?;
-        }
-        self.reset_indexes(&mut indexes, self.size())
+
+        indexes.offset.open_at(offsets, self.config.index_size_max)?;
+        indexes.time.open_at(times, self.config.index_size_max).inspect_err(|_| indexes.release())?;
+        self.begin_scan(&mut indexes, self.size() - start);
+        Ok(())
     }
 }
 

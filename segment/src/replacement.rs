@@ -81,9 +81,10 @@ impl Replacement {
         let segment = &self.segment;
         let tail = segment.append_snapshot()?;
         let (mut largest, mut since_entry) = (tail.largest, tail.bytes_since_index_entry);
-        let (mut offset_room, mut time_room, mut last_time) = segment.with_indexes(|offsets, times| {
-            let times_left = times.max_entries().saturating_sub(1).saturating_sub(times.entries());
-            Ok((offsets.max_entries() - offsets.entries(), times_left, times.last_entry().timestamp))
+        let mut offset_room = segment.with_offset_index(|index| Ok(index.max_entries() - index.entries()))?;
+        let (mut time_room, mut last_time) = segment.with_time_index(|index| {
+            let room = index.max_entries().saturating_sub(1).saturating_sub(index.entries());
+            Ok((room, index.last_entry().timestamp))
         })?;
         let mut walk = Batches::new(batches);
         loop {

@@ -95,7 +95,7 @@ impl Segment {
         let size = self.size();
         let full = match self.fullness.known() {
             Some(known) => known,
-            None => self.with_indexes(|offsets, times| Ok(self.fullness.note(offsets, times)))?,
+            None => self.with_indexes(|indexes| Ok(self.fullness.note(indexes.full()?)))?,
         };
         Ok(RollCheck {
             size,

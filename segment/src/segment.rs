@@ -39,12 +39,8 @@ pub struct Segment {
     pub(crate) fullness: Fullness,
     pub(crate) tail: Mutex<AppendState>,
     pub(crate) first_timestamp: FirstTimestamp,
-    /// Whether both indexes have been opened. Only the writer reads it, so Relaxed. It stays set after a
-    /// close, which is detected when the files are used.
-    pub(crate) indexes_open: AtomicBool,
-    /// A lower bound on the entries that both indexes can take without allocating disk space. A hint for the
-    /// writer, so Relaxed. `add_entries` checks again, because a reader may have rebuilt the indexes.
-    pub(crate) reserved_entries: AtomicU64,
+    /// Whether the indexes are prepared for an append. The exclusive index lock clears it. A hint for the writer, so Relaxed.
+    pub(crate) is_prepared: AtomicBool,
     /// Incremented by truncations, so that a reader can detect a concurrent one.
     pub(crate) truncations: AtomicU64,
     /// The offset after the last abort marker added since the segment was opened, or 0. Only the writer uses
@@ -140,16 +136,15 @@ impl Segment {
             log: Arc::new(log),
             fullness: Fullness::new(),
             indexes: IndexCell::new(Indexes {
-                offset: LazyIndex::new(backend.clone(), path(FileKind::OffsetIndex)),
-                time: LazyIndex::new(backend.clone(), path(FileKind::TimeIndex)),
+                offset: LazyIndex::new(backend.clone(), path(FileKind::OffsetIndex), base),
+                time: LazyIndex::new(backend.clone(), path(FileKind::TimeIndex), base),
                 active: new,
                 closed: false,
                 unsynced: AtomicBool::new(false),
             }),
             tail: Mutex::new(AppendState { bytes_since_index_entry: 0, largest: None, created_ms: now_ms }),
             first_timestamp: FirstTimestamp::new(),
-            indexes_open: AtomicBool::new(false),
-            reserved_entries: AtomicU64::new(0),
+            is_prepared: AtomicBool::new(false),
             truncations: AtomicU64::new(0),
             aborted_end: AtomicU64::new(0),
             pending_aborts: PendingAborts::new(),
@@ -165,7 +160,7 @@ impl Segment {
     /// | while the segment is active | default, as in Kafka | lean |
     /// |---|---|---|
     /// | index files | sparse files of the maximum size | grow with their entries |
-    /// | descriptor and maps | stay open | closed by [`suspend`](Self::suspend) or near the limits of the process, and reopened on demand |
+    /// | descriptor and any maps | stay open | closed by [`suspend`](Self::suspend) or near the limits of the process, and reopened on demand |
     #[must_use]
     pub fn lean(self) -> Segment {
         let mut indexes = self.indexes_mut();

@@ -2,14 +2,14 @@
 
 #[cfg(not(loom))]
 mod imp {
-    pub(crate) use std::sync::atomic::{AtomicBool, AtomicU64};
+    pub(crate) use std::sync::atomic::{AtomicBool, AtomicU64, AtomicUsize};
 
     pub(crate) use kseg_io_backends::env::{Mutex, RwLock};
 }
 
 #[cfg(loom)]
 mod imp {
-    pub(crate) use loom::sync::atomic::{AtomicBool, AtomicU64};
+    pub(crate) use loom::sync::atomic::{AtomicBool, AtomicU64, AtomicUsize};
 
     #[derive(Debug)]
     pub(crate) struct Mutex<T>(loom::sync::Mutex<T>);
@@ -50,9 +50,15 @@ mod imp {
     }
 }
 
-pub(crate) use imp::{AtomicBool, AtomicU64, Mutex, RwLock};
+pub(crate) use imp::{AtomicBool, AtomicU64, AtomicUsize, Mutex, RwLock};
 pub(crate) use kseg_io_backends::env::{ProcessLocal, is_simulated};
 pub(crate) use std::sync::atomic::Ordering;
+
+/// Types that loom does not replace. The model of `kseg-index` covers the words of an index.
+pub(crate) mod real {
+    pub(crate) use std::sync::OnceLock;
+    pub(crate) use std::sync::atomic::{AtomicU32, AtomicUsize};
+}
 
 /// Runs `work` on the caller's thread and on up to `threads - 1` others, and returns the results. Loom models use none.
 pub(crate) fn on_threads<T: Send>(threads: usize, work: impl Fn() -> T + Sync) -> Vec<T> {

@@ -22,29 +22,14 @@ impl Segment {
         self.write_pending_aborts()?;
         self.forget_next_offset();
         let place = self.translate(offset)?;
-        self.with_time_index(|_| Ok(()))?;
-        if self.indexes().offset.is_parked() {
-            self.with_offset_index(|_| Ok(()))?;
-        }
+        self.open_indexes()?;
         let mut tail = self.tail.lock();
         let largest = self.largest_in(&mut tail)?;
         // Pairs with the Acquire in `truncations`. Incremented before and after, so that any concurrent
         // reader retries.
         self.detours.clear();
         self.truncations.fetch_add(1, Ordering::Release);
-        {
-            let mut indexes = self.indexes_mut();
-            if let Some(index) = indexes.offset.get() {
-                index.truncate_to(offset);
-            }
-            if let Some(index) = indexes.time.get() {
-                index.truncate_to(offset);
-            }
-            indexes.active = true;
-            let size = self.config.index_size_max as usize;
-            indexes.offset.resize(self.base, size)?;
-            indexes.time.resize(self.base, size)?;
-        }
+        self.truncate_indexes(offset)?;
         self.truncate_aborted(offset)?;
         let before = self.size();
         if let Some(place) = place {
@@ -60,6 +45,21 @@ impl Segment {
             tail.largest = Some(self.largest_by_walk()?);
         }
         Ok(before - self.size())
+    }
+
+    /// Removes the entries at or above `offset`, and makes the indexes active.
+    fn truncate_indexes(&self, offset: Offset) -> Result<()> {
+        let mut indexes = self.indexes_mut();
+        self.open_offset_index(&mut indexes)?;
+        self.open_time_index(&mut indexes)?;
+        indexes.active = true;
+
+        let truncated = self.change_indexes(&mut indexes, |indexes| {
+            indexes.offset.truncate_to(&|| self.limit_cache(), offset)?;
+            indexes.time.truncate_to(&|| self.limit_cache(), offset)?;
+            indexes.set_capacity(self.config.index_size_max)
+        });
+        truncated.inspect_err(|_| indexes.release())
     }
 
     /// Recomputes the largest timestamp from the last time index entry and the headers after it.

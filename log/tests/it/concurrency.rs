@@ -271,8 +271,13 @@ fn racing_readers_open_a_sealed_index_at_most_once() {
                 });
                 for kind in ["index", "timeindex"] {
                     let opened = opens.ending(&name(0, kind));
-                    assert!(opened <= 1, "{spec}, round {round}: the {kind} was opened {opened} times");
-                    assert!(opened == 1 || round % 3 != 2, "{spec}: the index was never opened");
+                    // An index is mapped after its validation.
+                    let expected = 1 + usize::from(spec.contains("mmap"));
+                    assert!(
+                        opened <= expected,
+                        "{spec}, round {round}: the {kind} was opened {opened} times"
+                    );
+                    assert!(opened == expected || round % 3 != 2, "{spec}: the index was never opened");
                 }
                 assert_eq!(data.offline(), None, "{spec}");
                 if round % 3 != 0 {

@@ -327,8 +327,8 @@ fn full_disk_is_reported_and_the_log_stays_readable() {
         let log = bench.open();
         let acknowledged = || acknowledged(&log);
         acknowledged().expect(spec);
-        // The epoch file is already written. Direct I/O needs extra space for whole blocks.
-        faulty.set_space(Some(if spec.contains("direct") { 60_000 } else { 9_000 }));
+        // The epoch file is already written, and an index entry takes a few bytes. Direct I/O needs extra space for whole blocks.
+        faulty.set_space(Some(if spec.contains("direct") { 60_000 } else { 9_100 }));
         let mut count = 1;
         while acknowledged().is_ok() {
             count += 1;

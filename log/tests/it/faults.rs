@@ -1,8 +1,7 @@
 use std::sync::Arc;
-use std::sync::atomic::{AtomicUsize, Ordering};
 
 use kseg_format::{LeaderEpoch, Offset, Origin};
-use kseg_io_backends::{Call, Fault, Faulty, Metered, Moment, Watched};
+use kseg_io_backends::{Call, Fault, Faulty, Metered, PowerLoss};
 
 use crate::support::*;
 
@@ -138,128 +137,64 @@ fn background_errors_are_recorded() {
     assert!(log.append_as_leader(batch(1, 1, 100), LeaderEpoch::new(0), Origin::Client).is_err());
 }
 
-/// A log with an index entry for each batch: 512 of them fill a page of the offset index.
+/// A log with an index entry for each batch: 384 of them fill a block of the offset index.
 fn densely_indexed(faulty: &Arc<Faulty>) -> Bench {
     Bench::on(faulty.clone(), &[("index.interval.bytes", "1")])
 }
 
 #[test]
-fn append_is_rejected_without_space_for_index_entries() {
+fn first_append_is_rejected_without_space_for_a_time_index_entry() {
     let faulty = Arc::new(Faulty::new(kseg_io_backends::open("memory").expect("memory")));
-    let bench = densely_indexed(&faulty);
-    let log = bench.open();
-    let mut refusals = 0;
-    for n in 0..1200 {
-        faulty.inject(Fault::on(Call::Reserve).always().error(Fault::ENOSPC));
-        let appended = log.append_as_leader(batch(1, n, 100), LeaderEpoch::new(0), Origin::Client);
-        if let Err(full) = appended {
-            assert_eq!(full.kafka_name(), "IOException");
-            assert!(full.to_string().contains("index: No space"), "{full}");
-            assert_eq!((log.log_end_offset().get(), log.size()), (n, n as u64 * 100));
-            refusals += 1;
-            faulty.clear();
-            assert_eq!(lead(&log, 1, n, 100).first_offset, Some(Offset::new(n)));
-        }
-        faulty.clear();
-        assert_eq!(read(&log, n), (n, 100));
-    }
-    // Both indexes grow at the first entry, then the offset index once and the time index twice.
-    assert!((4..=5).contains(&refusals), "{refusals}");
-    // Space for the final time index entry is reserved too.
-    faulty.inject(Fault::on(Call::Reserve).error(Fault::ENOSPC));
-    log.close().expect("closed");
+    let log = densely_indexed(&faulty).open();
+
+    faulty.inject(Fault::on(Call::WriteFile).role("timeindex").always().error(Fault::ENOSPC));
+    let full = log.append_as_leader(batch(1, 0, 100), LeaderEpoch::new(0), Origin::Client).expect_err("full");
+    assert!(full.to_string().contains("timeindex: No space"), "{full}");
+    assert_eq!((full.kafka_name(), log.log_end_offset().get(), log.size()), ("IOException", 0, 0));
+
     faulty.clear();
-    let log = bench.open_at(true, 1200, 0);
-    assert!(log.load_report().is_quiet(), "{}", log.load_report());
-    assert_eq!(spans(&log, 0).len(), 1200);
-    assert_eq!(log.close().map_err(|e| e.to_string()), Ok(()));
+    assert_eq!(lead(&log, 1, 0, 100).first_offset, Some(Offset::ZERO));
 }
 
 #[test]
-fn index_reservation_falls_back_to_one_page() {
+fn flush_writes_the_index_entries_that_a_close_would() {
+    let bench = densely_indexed(&Arc::new(Faulty::new(kseg_io_backends::open("memory").expect("memory"))));
+    let log = bench.open();
+    (0..500).for_each(|n| _ = lead(&log, 1, n, 100));
+    let files = || ["index", "timeindex"].map(|kind| contents(&bench, &name(0, kind)));
+
+    log.flush(false).expect("flushed");
+    let flushed = files();
+    log.close().expect("closed");
+
+    let closed = files();
+    assert_eq!([closed[0].len(), closed[1].len()], [499 * 8, 499 * 12]);
+    assert!(flushed[0].starts_with(&closed[0]) && flushed[1].starts_with(&closed[1]));
+}
+
+#[test]
+fn log_opens_without_space_for_its_lost_indexes() {
     let faulty = Arc::new(Faulty::new(kseg_io_backends::open("memory").expect("memory")));
     let bench = densely_indexed(&faulty);
     let log = bench.open();
-    lead(&log, 1, 0, 100);
-    let mut refused = 0;
-    for n in 1..1200 {
-        let before = faulty.fired();
-        // Only the next reservation fails. The single-page retry succeeds.
-        faulty.inject(Fault::on(Call::Reserve).error(Fault::ENOSPC));
-        lead(&log, 1, n, 100);
-        refused += faulty.fired() - before;
-        faulty.clear();
-    }
-    assert!(refused >= 3, "{refused}");
+    (0..20).for_each(|n| _ = lead(&log, 1, n, 100));
     log.close().expect("closed");
-    let log = bench.open_at(true, 1200, 0);
-    assert_eq!((spans(&log, 0).len(), log.load_report().is_quiet()), (1200, true));
-}
 
-/// Simulates a small disk filled by the log file's preallocation.
-#[test]
-fn preallocated_space_is_released_for_index_entries() {
-    let above = tempfile::tempdir().expect("a folder");
-    let spec = "std,zeroed=64k";
-    let faulty = Arc::new(Faulty::new(kseg_io_backends::open(spec).expect(spec)));
-    let (full, released) = (faulty.clone(), Arc::new(AtomicUsize::new(0)));
-    let count = released.clone();
-    let watched = Watched::new(faulty.clone(), move |moment, call, path| {
-        if (moment, call) == (Moment::Done, Call::SetLen) && path.ends_with(name(0, "log")) {
-            full.clear();
-            count.fetch_add(1, Ordering::Relaxed);
-        }
-    });
-    let bench = Bench::below(above.path(), Arc::new(watched), &[("index.interval.bytes", "1")]);
-    let log = bench.open();
-    lead(&log, 1, 0, 100);
-    for kind in ["index", "timeindex"] {
-        faulty.inject(Fault::on(Call::Reserve).role(kind).always().error(Fault::ENOSPC));
-    }
-    for n in 1..1200 {
-        lead(&log, 1, n, 100);
-    }
-    assert_eq!(released.load(Ordering::Relaxed), 1);
-    assert_eq!((log.log_end_offset().get(), log.size()), (1200, 120_000));
-    log.close().expect("closed");
-    let log = bench.open_at(true, 1200, 0);
-    assert_eq!((spans(&log, 0).len(), log.load_report().is_quiet()), (1200, true));
-}
-
-#[test]
-fn index_rebuild_reserves_space_first() {
-    let faulty = Arc::new(Faulty::new(kseg_io_backends::open("memory").expect("memory")));
-    let bench = densely_indexed(&faulty);
-    let log = bench.open();
-    for n in 0..20 {
-        lead(&log, 1, n, 100);
-    }
-    log.close().expect("closed");
-    let open = |clean| {
-        let options = kseg_log::OpenOptions { clean, recovery_point: Offset::new(20), ..bench.options() };
-        kseg_log::Log::open(&bench.dir, options)
-    };
-    let before = contents(&bench, &name(0, "log"));
     for clean in [true, false] {
-        remove(&bench, &name(0, "index"));
-        remove(&bench, &name(0, "timeindex"));
-        faulty.inject(Fault::on(Call::Reserve).error(Fault::ENOSPC));
-        let full = open(clean).map(drop).expect_err("no space");
-        assert!(full.to_string().contains("index: No space"), "{full}");
-        faulty.clear();
-        assert_eq!(contents(&bench, &name(0, "log")), before);
-        let log = open(clean).expect("a log");
-        assert_eq!(spans(&log, 0).len(), 20);
-        // No space is reserved if the remaining batches are already indexed.
-        faulty.inject(Fault::on(Call::Reserve).error(Fault::ENOSPC));
+        for kind in ["index", "timeindex"] {
+            remove(&bench, &name(0, kind));
+            faulty.inject(Fault::on(Call::Write).role(kind).always().error(Fault::ENOSPC));
+        }
+        let log = bench.open_at(clean, 20, 0);
+        assert_eq!((spans(&log, 0).len(), read(&log, 19)), (20, (19, 100)));
         log.close().expect("closed");
-        faulty.clear();
     }
 }
 
 #[test]
-fn indexes_grow_without_fallocate_support() {
-    let faulty = Arc::new(Faulty::new(kseg_io_backends::open("memory").expect("memory")));
+fn mapped_indexes_grow_without_fallocate_support() {
+    let disk = PowerLoss::imitating("std,index=mmap".parse().expect("a backend"), 0);
+    let faulty = Arc::new(Faulty::new(Arc::new(disk)));
     let bench = densely_indexed(&faulty);
     let log = bench.open();
     lead(&log, 1, 0, 100);

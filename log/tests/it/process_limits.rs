@@ -163,8 +163,9 @@ fn a_real_shortage_leaves_the_log_usable() {
         Draft::new(1).of(7, 0, 0).transactional().lead(&log).expect("an append");
         let held: Vec<_> = std::iter::from_fn(|| File::open(path).ok()).collect();
         abort(&log).expect("the index entry waits in memory");
-        let appended = (0..100_000).take_while(|_| append(&log).is_ok()).count() as i64;
-        assert!(appended < 100_000 && log.roll(None).is_err() && log.truncate_to(Offset::ZERO).is_err());
+        // These fill more than a block of the offset index, which waits in memory too.
+        let appended = (0..20_000).take_while(|_| append(&log).is_ok()).count() as i64;
+        assert!(appended == 20_000 && log.roll(None).is_err() && log.truncate_to(Offset::ZERO).is_err());
         assert!(log.flush(false).is_err() && dir.checkpoint().is_err());
         drop(held);
         append(&log).expect("an append");

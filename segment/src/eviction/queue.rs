@@ -64,10 +64,15 @@ impl Queue {
     }
 
     pub(crate) fn shrink_to(&self, len: usize) {
+        self.shrink_while(|queued| queued > len);
+    }
+
+    /// Evicts resources while `is_over`, which gets the length of the queue, returns `true`.
+    pub(crate) fn shrink_while(&self, is_over: impl Fn(usize) -> bool) {
         // Two passes: the first may only clear the hints.
         for _ in 0..2 * self.len() {
             let mut entries = self.entries.lock();
-            if entries.len() <= len {
+            if !is_over(entries.len()) {
                 return;
             }
             let Some(victim) = entries.pop_front().and_then(|entry| entry.upgrade()) else { continue };

@@ -1,137 +1,84 @@
-//! A memory-mapped index file that is opened on first use.
+//! An index file that is opened on first use.
 //!
-//! No descriptor is kept after mapping, so indexes do not count against the descriptor limit. The file is
-//! reopened to resize it.
+//! | Module | Job |
+//! |---|---|
+//! | [`view`] | Lookups and appends in memory, and reading the blocks that are missing there |
+//! | [`write`] | Writing entries and resizing the file |
+//! | [`mapped`] | A memory map in place of the blocks, if the backend selects it |
 //!
-//! An active index is a sparse file of the maximum size. Storing to an unallocated page on a full disk would
-//! kill the process, so blocks are allocated first: one page initially, then in growing steps.
+//! No descriptor is kept, so indexes do not count against the descriptor limit.
 //!
-//! The index of a [lean](crate::Segment::lean) segment has the same capacity, but its file starts empty and doubles
-//! when it fills up. It can also be *parked*: unmapped while its entry count stays in memory.
+//! The block of the last written entry and all later ones stay in memory, so an append never reads. Earlier blocks are a cache.
 //!
 //! The file does not store its entry count. As in Kafka's `AbstractIndex`, a new file is empty and an
 //! existing file is assumed to be full. `validate.rs` checks that assumption.
 
+mod mapped;
+pub(crate) mod view;
+mod write;
+
+use std::marker::PhantomData;
+use std::ops::Range;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 use kseg_format::{Offset, crc32c_append};
-use kseg_index::{OffsetIndex, Region, TimeIndex, entries_in, round_down};
-use kseg_io_backends::{
-    Backend, IoError, MapAccess, MappedRegion, Op, OpenHow, RawFile, Reserve, Verdict, page_size,
-};
+use kseg_index::{Expected, Field, IndexError, round_down};
+use kseg_io_backends::{Backend, MappedRegion, OpenHow, RawFile, Verdict};
 
+use self::view::Kind;
+use crate::config::MAX_SEGMENT_SIZE;
 use crate::error::{Error, Result};
+use crate::indexes::blocks::{BLOCK_LEN, Blocks, WORD_LEN};
 use crate::log_file::open_file;
-use crate::sync::{AtomicBool, AtomicU64, Ordering};
+use crate::sync::{AtomicBool, AtomicUsize, Mutex, Ordering};
 
-/// The size in bytes of the smallest store to a region.
-const WORD: usize = 4;
-
-/// The maximum number of bytes that an index preallocates.
-const AHEAD_MAX: u64 = 64 << 10;
-
-/// An index storage [`Region`] backed by a memory-mapped file.
+/// An index file that is opened when it is needed.
+///
+/// Source: Kafka `LazyIndex`.
 #[derive(Debug)]
-pub struct MapRegion {
-    map: MappedRegion,
-    /// The capacity in bytes. It exceeds the map while the file can still grow.
-    capacity: usize,
-}
-
-impl MapRegion {
-    /// Wraps a memory mapping for use as index storage.
-    pub fn new(map: MappedRegion) -> Self {
-        MapRegion { capacity: map.len(), map }
-    }
-}
-
-impl Region for MapRegion {
-    type Error = IoError;
-
-    #[inline]
-    fn len(&self) -> usize {
-        self.capacity
-    }
-
-    #[inline(always)]
-    fn load<const N: usize>(&self, at: usize) -> [u8; N] {
-        self.map.load(at)
-    }
-
-    #[inline]
-    fn store<const N: usize>(&self, at: usize, bytes: [u8; N]) {
-        self.map.store(at, bytes);
-    }
-
-    fn flush(&self) -> Result<(), IoError> {
-        self.map.flush()
-    }
-}
-
-/// The interface shared by the offset index and time index.
-pub(crate) trait Index: Sized {
-    const ENTRY_LEN: usize;
-    fn build(base: Offset, region: MapRegion, entries: usize) -> Self;
-    fn used(&self) -> usize;
-    fn on(&self) -> &MapRegion;
-    fn into_map(self) -> MappedRegion;
-}
-
-impl Index for OffsetIndex<MapRegion> {
-    const ENTRY_LEN: usize = OffsetIndex::<MapRegion>::ENTRY_LEN;
-
-    fn build(base: Offset, region: MapRegion, entries: usize) -> Self {
-        OffsetIndex::new(base, region, entries)
-    }
-
-    fn used(&self) -> usize {
-        self.entries()
-    }
-
-    fn on(&self) -> &MapRegion {
-        self.region()
-    }
-
-    fn into_map(self) -> MappedRegion {
-        self.into_region().map
-    }
-}
-
-impl Index for TimeIndex<MapRegion> {
-    const ENTRY_LEN: usize = TimeIndex::<MapRegion>::ENTRY_LEN;
-
-    fn build(base: Offset, region: MapRegion, entries: usize) -> Self {
-        TimeIndex::new(base, region, entries)
-    }
-
-    fn used(&self) -> usize {
-        self.entries()
-    }
-
-    fn on(&self) -> &MapRegion {
-        self.region()
-    }
-
-    fn into_map(self) -> MappedRegion {
-        self.into_region().map
-    }
-}
-
-/// An index file that is opened when it is needed (`LazyIndex`).
-#[derive(Debug)]
-pub(crate) struct LazyIndex<I> {
+pub(crate) struct LazyIndex<K> {
     backend: Arc<dyn Backend>,
     path: PathBuf,
-    open: Option<I>,
-    /// The position up to which disk blocks are known to be allocated. Only the thread that adds entries uses
-    /// it, so Relaxed.
-    backed: AtomicU64,
-    /// Whether the file grows with its entries.
+    base: Offset,
+    open: Option<OpenIndex>,
+    /// Whether the file grows with its entries. Otherwise an active index is a sparse file of the maximum size.
     grows: bool,
-    parked: Option<Parked>,
     /// Whether the file may have changed since the segment was opened. The index lock orders it.
     changed: AtomicBool,
+    kind: PhantomData<K>,
+}
+
+/// The state of an open index. Sizes are in bytes, and `written <= used <= capacity`.
+#[derive(Debug)]
+struct OpenIndex {
+    storage: Storage,
+    /// The size of the entries. Stored with Release after an entry, and loaded with Acquire.
+    used: AtomicUsize,
+    /// The size up to which the storage takes entries.
+    room: usize,
+    capacity: usize,
+    /// Whether the backend selects memory maps.
+    prefers_map: bool,
+    /// Whether the index is to be mapped before its next use.
+    is_map_due: bool,
+    /// Held during a write, because a flush can run concurrently with an append.
+    file: Mutex<FileState>,
+}
+
+#[derive(Debug)]
+enum Storage {
+    Blocks(Blocks),
+    Mapped(MappedRegion),
+}
+
+#[derive(Debug)]
+struct FileState {
+    len: u64,
+    /// The size of the entries that the file has. It is not updated while they are stored to a map.
+    written: usize,
+    /// Whether the first entry is known to have disk space.
+    has_slot: bool,
 }
 
 /// The number of entries in an index, and a checksum of the last one.
@@ -141,18 +88,40 @@ pub(crate) struct IndexEnd {
     pub(crate) checksum: u32,
 }
 
-/// The state of an active index that is not mapped.
-#[derive(Clone, Copy, Debug)]
-struct Parked {
-    entries: usize,
-    file_len: usize,
-    capacity: usize,
+impl OpenIndex {
+    #[inline]
+    fn used(&self) -> usize {
+        self.used.load(Ordering::Acquire)
+    }
+
+    /// Returns a copy of entries that cannot be evicted.
+    fn copy(&self, range: Range<usize>) -> Vec<u8> {
+        let word = |at| match &self.storage {
+            Storage::Blocks(blocks) => blocks.get(at).expect("the block stays in memory").load(at),
+            Storage::Mapped(map) => map.load::<WORD_LEN>(at),
+        };
+        range.step_by(WORD_LEN).map(word).collect::<Vec<_>>().into_flattened()
+    }
+
+    /// Makes an index without a map take entries up to `room` bytes.
+    fn set_room(&mut self, room: usize) {
+        debug_assert!(room >= self.used());
+        if let Storage::Blocks(blocks) = &mut self.storage {
+            blocks.resize(room);
+            self.room = room;
+        }
+    }
 }
 
-impl<I: Index> LazyIndex<I> {
-    pub(crate) fn new(backend: Arc<dyn Backend>, path: PathBuf) -> Self {
-        let (backed, changed) = (AtomicU64::new(0), AtomicBool::new(false));
-        LazyIndex { backend, path, open: None, backed, grows: false, parked: None, changed }
+/// Returns the range of the last block of `used` bytes of entries.
+fn last_block(used: usize) -> Range<usize> {
+    round_down(used.saturating_sub(1), BLOCK_LEN)..used
+}
+
+impl<K: Kind> LazyIndex<K> {
+    pub(crate) fn new(backend: Arc<dyn Backend>, path: PathBuf, base: Offset) -> Self {
+        let changed = AtomicBool::new(false);
+        LazyIndex { backend, path, base, open: None, grows: false, changed, kind: PhantomData }
     }
 
     /// Makes the file grow with its entries from now on.
@@ -160,297 +129,196 @@ impl<I: Index> LazyIndex<I> {
         self.grows = true;
     }
 
-    fn set(&mut self, base: Offset, map: MappedRegion, capacity: usize, entries: usize) {
-        self.open = Some(I::build(base, MapRegion { map, capacity }, entries));
-        self.parked = None;
-        self.backed.store(0, Ordering::Relaxed);
+    pub(crate) fn is_open(&self) -> bool {
+        self.open.is_some()
     }
 
-    /// Returns the file length that `more` additional entries need, up to the capacity.
+    /// Returns whether the index is open, and mapped if it should be.
     #[inline]
-    fn end_of(index: &I, more: usize) -> usize {
-        more.saturating_add(index.used()).saturating_mul(I::ENTRY_LEN).min(index.on().capacity)
+    pub(crate) fn is_ready(&self) -> bool {
+        self.open.as_ref().is_some_and(|open| !open.is_map_due)
     }
 
-    /// Returns whether the file is mapped, and is long enough for `more` additional entries or cannot grow.
+    /// Returns the size of the entries of an open index.
     #[inline]
-    pub(crate) fn has_room(&self, more: usize) -> bool {
-        self.open.as_ref().is_some_and(|index| Self::end_of(index, more) <= index.on().map.len())
+    pub(crate) fn used(&self) -> usize {
+        self.open.as_ref().map_or(0, OpenIndex::used)
     }
 
-    /// Extends the file for `more` additional entries. The new part is a hole until [`reserve`](Self::reserve).
-    pub(crate) fn grow(&mut self, base: Offset, more: usize) -> Result<()> {
-        let Some(index) = self.open.as_ref().filter(|_| !self.has_room(more)) else { return Ok(()) };
-        let (used, capacity) = (index.used(), index.on().capacity);
-        let wanted = Self::end_of(index, more).max(2 * index.on().map.len());
-        let len = round_down(wanted.next_multiple_of(page_size() as usize), I::ENTRY_LEN).min(capacity);
-        let file = self.file()?;
-        self.changed.store(true, Ordering::Relaxed);
-        // The old map stays valid if one of these steps fails.
-        file.submit(Op::SetLen { len: len as u64 }).wait().result?;
-        self.set(base, map(&*file, len as u64)?, capacity, used);
-        Ok(())
+    pub(crate) fn has_changed(&self) -> bool {
+        self.changed.load(Ordering::Relaxed)
     }
 
-    /// Unmaps an active index and remembers its entry count, which the file does not show.
-    pub(crate) fn park(&mut self) {
-        if let Some(index) = self.open.take_if(|_| self.grows) {
-            let MapRegion { map, capacity } = index.on();
-            self.parked = Some(Parked { entries: index.used(), file_len: map.len(), capacity: *capacity });
-        }
-    }
-
-    pub(crate) fn is_parked(&self) -> bool {
-        self.parked.is_some()
-    }
-
-    /// Maps a parked index again. It stays closed if its file was removed or truncated in the meantime.
-    pub(crate) fn unpark(&mut self, base: Offset) -> Result<()> {
-        let Some(Parked { entries, file_len, capacity }) = self.parked else { return Ok(()) };
-        if self.file_len()?.is_none_or(|len| len < file_len as u64) {
-            self.parked = None;
-            return Ok(());
-        }
-        let map = if file_len == 0 { MappedRegion::heap(0) } else { map(&*self.file()?, file_len as u64)? };
-        // The allocated blocks are the same as before.
-        (self.open, self.parked) = (Some(I::build(base, MapRegion { map, capacity }, entries)), None);
-        Ok(())
-    }
-
-    /// Returns `false` if the file is known to be as it was when the segment was opened.
-    pub(crate) fn may_have_changed(&self) -> bool {
-        !self.grows || self.changed.load(Ordering::Relaxed)
-    }
-
-    /// Allocates disk space for `more` additional entries, up to the index's capacity. The file must
-    /// [have room](Self::has_room) for them.
-    ///
-    /// # Errors
-    /// [`Error::Io`] if the disk is full. The caller must then not store the entries.
-    #[inline]
-    pub(crate) fn reserve(&self, more: usize) -> Result<()> {
-        let Some(index) = &self.open else { return Ok(()) };
-        let (used, len) = (index.used() * I::ENTRY_LEN, index.on().map.len());
-        let end = Self::end_of(index, more) as u64;
-        if more == 0 || end <= self.backed.load(Ordering::Relaxed) {
-            Ok(())
-        } else {
-            self.allocate(used as u64, end, len as u64)
-        }
-    }
-
-    #[cold]
-    fn allocate(&self, used: u64, end: u64, len: u64) -> Result<()> {
-        if end > len {
-            let what = format!("{}: the index was not extended to {end} bytes", self.path.display());
-            return Err(Error::InvalidArgument { what });
-        }
-        self.changed.store(true, Ordering::Relaxed);
-        let needed = end.next_multiple_of(page_size()).min(len);
-        // Proportional growth keeps allocations rare for a busy index, and an idle one uses a single page.
-        let wanted = (needed + used.min(AHEAD_MAX)).next_multiple_of(page_size()).min(len);
-        let file = match self.file() {
-            Ok(file) => file,
-            // The file was deleted externally, so it cannot be reopened to allocate space.
-            Err(Error::Io(e)) if e.verdict() == Verdict::Absent => return Ok(()),
-            Err(e) => return Err(e),
-        };
-        let end = match allocate_blocks(&*file, used, wanted) {
-            // Retry with the minimum.
-            Err(e) if e.verdict() == Verdict::NoSpace && wanted > needed => {
-                allocate_blocks(&*file, used, needed)?;
-                needed
-            }
-            taken => {
-                taken?;
-                wanted
-            }
-        };
-        self.backed.store(end, Ordering::Relaxed);
-        Ok(())
-    }
-
-    /// Returns how many more entries have disk space allocated, or `u64::MAX` if the whole file has.
-    pub(crate) fn ahead(&self) -> u64 {
-        let Some(index) = &self.open else { return 0 };
-        let (used, backed) = (index.used() * I::ENTRY_LEN, self.backed.load(Ordering::Relaxed));
-        if backed >= index.on().len() as u64 {
-            return u64::MAX;
-        }
-        backed.saturating_sub(used as u64) / I::ENTRY_LEN as u64
-    }
-
-    /// Reopens the existing file.
-    fn file(&self) -> Result<Arc<dyn RawFile>> {
-        open_file(&*self.backend, &self.path, OpenHow::Write)
-    }
-
-    pub(crate) fn path(&self) -> &Path {
-        &self.path
-    }
-
-    /// Returns the path if the index is open and may have changed.
+    /// Returns the path if the index is open and has changed.
     pub(crate) fn changed_path(&self) -> Option<PathBuf> {
-        (self.open.is_some() && self.may_have_changed()).then(|| self.path.clone())
-    }
-
-    /// Returns the index if a lookup would not wait for the device. Otherwise starts loading its entries, if it is open.
-    pub(crate) fn get_resident(&self) -> Option<&I> {
-        self.open.as_ref().filter(|index| index.on().map.prefetch(index.used() * I::ENTRY_LEN))
-    }
-
-    #[inline]
-    pub(crate) fn get(&self) -> Option<&I> {
-        self.open.as_ref()
+        (self.is_open() && self.has_changed()).then(|| self.path.clone())
     }
 
     /// Opens the file, or creates it with a capacity of `size_max` bytes. Returns whether it existed.
-    pub(crate) fn open(&mut self, base: Offset, size_max: u32) -> Result<bool> {
-        debug_assert!(self.open.is_none());
-        let existed = self.backend.names().stat(&self.path)?.is_some();
-        let opened = self.map_file(base, size_max, existed);
-        if opened.is_err() && !existed {
-            // The next attempt would take a leftover file for a complete index.
-            let _ = self.backend.names().remove(&self.path);
-        }
-        opened.map(|()| existed)
+    pub(crate) fn open(&mut self, size_max: u32) -> Result<bool> {
+        let Some(len) = self.file_len()? else { return self.create(size_max).map(|()| false) };
+
+        // No valid index is larger than its segment.
+        let used = if len > MAX_SEGMENT_SIZE { 0 } else { round_down(len as usize, K::ENTRY_LEN) };
+        self.load(&*self.open_file(OpenHow::Read)?, len, used)?;
+        Ok(true)
     }
 
-    fn map_file(&mut self, base: Offset, size_max: u32, existed: bool) -> Result<()> {
-        let how = if existed { OpenHow::Create } else { OpenHow::CreateNew };
-        let file = open_file(&*self.backend, &self.path, how)?;
-        let len = if existed {
-            match file.len()? {
-                // Unused entries make the index invalid, and they may be in a hole. So does a partial entry, which
-                // validation rejects without a load.
-                len if len > page_size() && is_zero(&*file, len - I::ENTRY_LEN as u64, I::ENTRY_LEN)? => {
-                    file.submit(Op::SetLen { len: 1 }).wait().result?;
-                    1
-                }
-                len => len,
-            }
-        } else {
-            let len = round_down(size_max as usize, I::ENTRY_LEN) as u64;
-            if len == 0 {
-                let what = format!(
-                    "{}: segment.index.bytes is {size_max}, but must be at least {} to fit one index entry",
-                    self.path.display(),
-                    I::ENTRY_LEN
-                );
-                return Err(Error::InvalidArgument { what });
-            }
-            if self.grows {
-                self.set(base, MappedRegion::heap(0), len as usize, 0);
-                return Ok(());
-            }
-            self.changed.store(true, Ordering::Relaxed);
-            file.submit(Op::SetLen { len }).wait().result?;
-            len
-        };
-        let entries = if existed { entries_in(len, I::ENTRY_LEN) } else { 0 };
-        let map = map(&*file, len)?;
-        let capacity = map.len();
-        self.set(base, map, capacity, entries);
+    /// Opens the file with the entries up to `end`, or creates it. The caller must [trim](Self::trim) it later.
+    pub(crate) fn open_at(&mut self, end: IndexEnd, size_max: u32) -> Result<()> {
+        let Some(len) = self.file_len()? else { return self.create(size_max) };
+        self.load(&*self.open_file(OpenHow::Read)?, len, end.entries as usize * K::ENTRY_LEN)
+    }
+
+    fn create(&mut self, size_max: u32) -> Result<()> {
+        if (size_max as usize) < K::ENTRY_LEN {
+            let what = format!(
+                "{}: segment.index.bytes is {size_max}, but must be at least {} to fit one index entry",
+                self.path.display(),
+                K::ENTRY_LEN
+            );
+            return Err(Error::InvalidArgument { what });
+        }
+
+        let created = self.open_file(OpenHow::CreateNew).and_then(|file| self.load(&*file, 0, 0));
+        created.and_then(|()| self.set_capacity(size_max)).inspect_err(|_| self.discard())
+    }
+
+    /// Opens the index with the first `used` bytes of a file of `len` bytes.
+    fn load(&mut self, file: &dyn RawFile, len: u64, used: usize) -> Result<()> {
+        let blocks = Blocks::new(used);
+        if used > 0 {
+            // If the file has become shorter, the zeros fail the validation.
+            let last = last_block(used);
+            let mut bytes = vec![0; last.len()];
+            file.read_at(&mut bytes, last.start as u64)?;
+            blocks.insert(last.start, &bytes);
+        }
+
+        let prefers_map = file.caps().mapped_indexes;
+        self.open = Some(OpenIndex {
+            storage: Storage::Blocks(blocks),
+            used: AtomicUsize::new(used),
+            room: used,
+            capacity: used,
+            prefers_map,
+            is_map_due: prefers_map,
+            file: Mutex::new(FileState { len, written: used, has_slot: used > 0 }),
+        });
         Ok(())
     }
 
-    /// Sets the capacity to `size` bytes, rounded down to whole entries. Never removes entries in use.
-    pub(crate) fn resize(&mut self, base: Offset, size: usize) -> Result<()> {
-        let Some(index) = &self.open else { return Ok(()) };
-        let used = index.used();
-        let capacity = round_down(size, I::ENTRY_LEN).max(used * I::ENTRY_LEN);
-        let len = if self.grows { used * I::ENTRY_LEN } else { capacity };
-        if len == index.on().map.len() && (!self.may_have_changed() || self.file_len()? == Some(len as u64)) {
-            if let Some(index) = self.open.take_if(|index| index.on().capacity != capacity) {
-                self.set(base, index.into_map(), capacity, used);
-            }
-            return Ok(());
-        }
-        let file = match self.file() {
-            // The file was deleted externally. Opening the index again rebuilds it.
-            Err(Error::Io(error)) if error.verdict() == Verdict::Absent => {
-                self.release();
-                return Ok(());
-            }
-            file => file?,
-        };
+    /// Returns whether a file that was just opened consists of whole entries.
+    pub(crate) fn is_whole(&self) -> bool {
+        self.open.as_ref().is_none_or(|open| open.file.lock().len == open.used() as u64)
+    }
+
+    /// Removes all entries from memory. The file keeps its disk space until [`trim`](Self::trim) overwrites it.
+    pub(crate) fn clear(&mut self) {
+        let Some(open) = &mut self.open else { return };
+        open.storage = Storage::Blocks(Blocks::new(0));
+        open.used.store(0, Ordering::Release);
+        open.room = 0;
+        open.is_map_due = open.prefers_map;
+        open.file.lock().written = 0;
+    }
+
+    /// Prepares an index that was just opened or cleared for `more` entries from a scan, up to `size_max` bytes.
+    pub(crate) fn begin_scan(&mut self, size_max: u32, more: usize) {
+        let Some(open) = &mut self.open else { return };
+        open.capacity = round_down(size_max as usize, K::ENTRY_LEN).max(open.used());
+        open.set_room(Self::size_with(open, more));
         self.changed.store(true, Ordering::Relaxed);
-        // Unmap first: a mapping must not extend past the end of the file.
-        self.open = None;
-        file.submit(Op::SetLen { len: len as u64 }).wait().result?;
-        self.set(base, map(&*file, len as u64)?, capacity, used);
-        Ok(())
     }
 
-    /// Zeroes the file and sets its capacity to `size` bytes. A growing file gets room for `entries` entries.
-    ///
-    /// The file is truncated to one word, which is then overwritten. Truncating to zero would make ext4
-    /// (`auto_da_alloc`) and XFS write the file back on close, and the next truncation would wait for that.
-    pub(crate) fn reset(&mut self, base: Offset, size: usize, entries: usize) -> Result<()> {
-        if self.open.is_none() {
-            return Ok(());
+    /// Returns the size with `more` additional entries, up to the capacity.
+    #[inline]
+    fn size_with(open: &OpenIndex, more: usize) -> usize {
+        more.saturating_mul(K::ENTRY_LEN).saturating_add(open.used()).min(open.capacity)
+    }
+
+    /// Returns whether the index is open, and takes `more` entries or as many as its capacity allows.
+    #[inline]
+    pub(crate) fn has_room(&self, more: usize) -> bool {
+        self.open.as_ref().is_some_and(|open| Self::size_with(open, more) <= open.room)
+    }
+
+    /// Makes [`has_room`](Self::has_room) true for an open index.
+    pub(crate) fn make_room(&mut self, more: usize) {
+        if self.has_room(more) || self.map_for_appends(more) {
+            return;
         }
-        let file = self.file()?;
-        self.open = None;
-        self.changed.store(true, Ordering::Relaxed);
-        let capacity = round_down(size, I::ENTRY_LEN);
-        let len =
-            if self.grows { entries.saturating_mul(I::ENTRY_LEN).min(capacity) } else { capacity } as u64;
-        for len in [len.min(WORD as u64), len] {
-            file.submit(Op::SetLen { len }).wait().result?;
+
+        let Some(open) = &mut self.open else { return };
+        let needed = Self::size_with(open, more);
+        let step = if 4 * needed < BLOCK_LEN { (4 * needed).max(WORD_LEN) } else { BLOCK_LEN };
+        open.set_room((needed + needed / 8).next_multiple_of(step));
+    }
+
+    /// Frees the blocks that can be read again.
+    pub(crate) fn evict_blocks(&mut self) {
+        if let Some(OpenIndex { storage: Storage::Blocks(blocks), file, .. }) = &mut self.open {
+            blocks.evict_before(last_block(file.lock().written).start);
         }
-        let region = map(&*file, len)?;
-        // Do not store to a zero word: it may be in a hole.
-        if len > 0 && !is_zero(&*file, 0, WORD)? {
-            region.store(0, [0; WORD]);
+    }
+
+    /// Frees the map and the cached blocks of the active index of a lean segment.
+    pub(crate) fn suspend(&mut self) {
+        if self.grows {
+            self.unmap();
+            self.evict_blocks();
         }
-        self.set(base, region, capacity, 0);
-        Ok(())
     }
 
     /// Returns the end of an open index.
     pub(crate) fn end(&self) -> IndexEnd {
-        let Some(index) = self.open.as_ref().filter(|index| index.used() > 0) else {
-            return IndexEnd::default();
-        };
-        let words = ((index.used() - 1) * I::ENTRY_LEN..index.used() * I::ENTRY_LEN).step_by(WORD);
-        let last: Vec<u8> = words.flat_map(|at| index.on().load::<WORD>(at)).collect();
-        IndexEnd { entries: index.used() as u32, checksum: crc32c_append(0, &last) }
+        let used = self.used();
+        let Some(open) = self.open.as_ref().filter(|_| used > 0) else { return IndexEnd::default() };
+
+        let last = open.copy(used - K::ENTRY_LEN..used);
+        IndexEnd { entries: (used / K::ENTRY_LEN) as u32, checksum: crc32c_append(0, &last) }
     }
 
     /// Returns whether the file has the entries up to `end`, judging by the last one.
     pub(crate) fn has(&self, end: IndexEnd) -> Result<bool> {
-        let (len, mut last) = (u64::from(end.entries) * I::ENTRY_LEN as u64, vec![0; I::ENTRY_LEN]);
+        let len = u64::from(end.entries) * K::ENTRY_LEN as u64;
         if self.file_len()?.is_none_or(|found| found < len) {
             return Ok(false);
         }
-        let Some(at) = len.checked_sub(I::ENTRY_LEN as u64) else { return Ok(true) };
-        self.file()?.read_at(&mut last, at)?;
+
+        let Some(at) = len.checked_sub(K::ENTRY_LEN as u64) else { return Ok(true) };
+        let mut last = vec![0; K::ENTRY_LEN];
+        self.open_file(OpenHow::Read)?.read_at(&mut last, at)?;
         Ok(crc32c_append(0, &last) == end.checksum)
     }
 
-    /// Opens the file with the entries up to `end`, a capacity of `size` bytes and room for `more` entries.
-    pub(crate) fn open_at(&mut self, base: Offset, end: IndexEnd, size: usize, more: usize) -> Result<()> {
-        let (file, entries) = (self.file()?, end.entries as usize);
-        let used = entries * I::ENTRY_LEN;
-        let capacity = round_down(size, I::ENTRY_LEN).max(used);
-        let len = if self.grows { (used + more * I::ENTRY_LEN).min(capacity) } else { capacity };
-        self.changed.store(true, Ordering::Relaxed);
-        for len in [used, len] {
-            file.submit(Op::SetLen { len: len as u64 }).wait().result?;
-        }
-        self.set(base, map(&*file, len as u64)?, capacity, entries);
-        Ok(())
+    fn open_file(&self, how: OpenHow) -> Result<Arc<dyn RawFile>> {
+        open_file(&*self.backend, &self.path, how)
     }
 
-    /// Truncates the file to the entries in use.
-    pub(crate) fn trim(&mut self, base: Offset) -> Result<()> {
-        self.resize(base, 0)
+    /// Opens the file, which must still have the `expected` bytes of entries, and returns its length too.
+    ///
+    /// # Errors
+    /// [`Error::Index`] if another program has shortened or removed it. The caller rebuilds the index.
+    fn reopen(&self, how: OpenHow, expected: usize) -> Result<(Arc<dyn RawFile>, u64)> {
+        let file = match self.open_file(how) {
+            Err(error) if error.has_verdict(Verdict::Absent) && expected == 0 => {
+                self.open_file(OpenHow::Create)?
+            }
+            Err(error) if error.has_verdict(Verdict::Absent) => return Err(self.shortened(expected, 0)),
+            file => file?,
+        };
+
+        let len = file.len()?;
+        if len < expected as u64 { Err(self.shortened(expected, len)) } else { Ok((file, len)) }
     }
 
-    /// Returns whether the length of a file that was just opened is a multiple of the entry size.
-    pub(crate) fn is_whole(&self) -> bool {
-        self.open.as_ref().is_none_or(|index| index.on().map.len().is_multiple_of(I::ENTRY_LEN))
+    #[cold]
+    fn shortened(&self, expected: usize, found: u64) -> Error {
+        let expected = Expected::AtLeast(expected as i64);
+        let cause =
+            IndexError::Corrupt { position: found, field: Field::Length, expected, found: found as i64 };
+        Error::index(&self.path, cause)
     }
 
     /// Returns the file's length, or `None` if it does not exist.
@@ -458,30 +326,15 @@ impl<I: Index> LazyIndex<I> {
         Ok(self.backend.names().stat(&self.path)?.map(|stat| stat.len))
     }
 
-    /// Syncs the file's contents and metadata after a truncation.
-    pub(crate) fn sync(&self) -> Result<()> {
-        if self.open.is_some() {
-            self.file()?.submit(Op::Flush { metadata: true }).wait().result?;
-        }
-        Ok(())
-    }
-
-    /// Syncs the entries and the file's length.
-    pub(crate) fn flush(&self) -> Result<()> {
-        match (self.sync(), &self.open) {
-            // The map needs no name. Its sync may leave out a trimmed length, so it cannot replace a descriptor.
-            (Err(Error::Io(error)), Some(index))
-                if error.verdict() == Verdict::Absent && !index.on().map.is_empty() =>
-            {
-                Ok(index.on().flush()?)
-            }
-            (synced, _) => synced,
-        }
-    }
-
-    /// Unmaps the file without a write.
+    /// Closes the index without a write.
     pub(crate) fn release(&mut self) {
-        (self.open, self.parked) = (None, None);
+        self.open = None;
+    }
+
+    /// Closes and removes a new file after an error. The next attempt would take it for a complete index.
+    pub(crate) fn discard(&mut self) {
+        self.release();
+        let _ = self.backend.names().remove(&self.path);
     }
 
     /// Renames the file. A missing file is ignored, because it can be rebuilt from the batches.
@@ -493,33 +346,4 @@ impl<I: Index> LazyIndex<I> {
         self.path = to.to_path_buf();
         Ok(())
     }
-}
-
-/// Allocates disk space for the bytes in `used..end`.
-fn allocate_blocks(file: &dyn RawFile, used: u64, end: u64) -> Result<(), IoError> {
-    // If blocks are smaller than pages, the last entry's page may be only partly allocated.
-    let range = used / page_size() * page_size()..end;
-    match file.submit(Op::Reserve { range, how: Reserve::Blocks }).wait().result {
-        // Fall back to writing zeros after the last entry.
-        Err(e) if e.verdict() == Verdict::Unsupported => {
-            file.submit(Op::Reserve { range: used..end, how: Reserve::Zeroed }).wait().result?
-        }
-        taken => taken?,
-    };
-    Ok(())
-}
-
-/// Returns whether `len` bytes at `at` are zero. Uses no map, because loading from a hole raises `SIGBUS` on a full tmpfs.
-fn is_zero(file: &dyn RawFile, at: u64, len: usize) -> Result<bool> {
-    let mut bytes = vec![0; len];
-    file.read_at(&mut bytes, at)?;
-    Ok(bytes.iter().all(|&byte| byte == 0))
-}
-
-fn map(file: &dyn RawFile, len: u64) -> Result<MappedRegion> {
-    let len = usize::try_from(len).unwrap_or(usize::MAX);
-    if len == 0 {
-        return Ok(MappedRegion::heap(0));
-    }
-    Ok(file.map(len, MapAccess::Write)?)
 }

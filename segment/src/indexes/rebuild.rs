@@ -1,11 +1,10 @@
 //! Rebuilds the offset index and time index from batch headers.
 
 use kseg_format::{BatchHeader, Offset};
-use kseg_index::{TimeIndex, TimestampOffset};
+use kseg_index::TimestampOffset;
 
 use crate::error::{Error, Result};
 use crate::indexes::Indexes;
-use crate::indexes::file::MapRegion;
 use crate::scan::Headers;
 use crate::segment::Segment;
 use crate::timestamps::has_damaged_timestamp;
@@ -24,21 +23,35 @@ impl Segment {
 
     /// Rebuilds the open indexes, skipping batches that are unreadable or have out-of-range offsets.
     pub(crate) fn rebuild_into(&self, indexes: &mut Indexes) -> Result<()> {
-        // A partial index ends in zeros, so it fails its check when it is opened again.
         self.fill_indexes(indexes).inspect_err(|_| indexes.release())
     }
 
-    /// Empties the open indexes, and makes room for the entries of `size` bytes of batches.
-    pub(crate) fn reset_indexes(&self, indexes: &mut Indexes, size: u64) -> Result<()> {
-        // One more for the final time index entry, and one that stays zero until the index is trimmed.
-        let (size_max, entries) = (self.config.index_size_max as usize, self.entries_for(size as usize) + 2);
-        indexes.offset.reset(self.base, size_max, entries)?;
-        indexes.time.reset(self.base, size_max, entries)
+    /// Applies `change` to the open indexes, after a rebuild if a file has lost entries.
+    pub(crate) fn change_indexes(
+        &self,
+        indexes: &mut Indexes,
+        change: impl Fn(&mut Indexes) -> Result<()>,
+    ) -> Result<()> {
+        match change(indexes) {
+            Err(Error::Index { .. }) => self.rebuild_into(indexes).and_then(|()| change(indexes)),
+            changed => changed,
+        }
+    }
+
+    /// Makes room in the open indexes for the entries of `size` bytes of batches.
+    pub(crate) fn begin_scan(&self, indexes: &mut Indexes, size: u64) {
+        // One more for the final time index entry.
+        let entries = self.entries_for(size as usize) + 1;
+        indexes.offset.begin_scan(self.config.index_size_max, entries);
+        indexes.time.begin_scan(self.config.index_size_max, entries);
     }
 
     fn fill_indexes(&self, indexes: &mut Indexes) -> Result<()> {
         let size = self.size();
-        self.reset_indexes(indexes, size)?;
+        indexes.offset.clear();
+        indexes.time.clear();
+        self.begin_scan(indexes, size);
+
         let file = self.log.open()?;
         let mut walk = Headers::new(&*file, 0, size);
         let mut writer = IndexWriter::new(self.base, self.config.index_interval_bytes);
@@ -70,14 +83,14 @@ impl Segment {
             (None, _) => {}
         }
         writer.finish(indexes)?;
-        if !indexes.active {
-            indexes.offset.trim(self.base)?;
-            indexes.time.trim(self.base)?;
-            // The recovery point may already be past this segment.
-            indexes.offset.flush()?;
-            indexes.time.flush()?;
+
+        indexes.trim()?;
+        self.limit_cache();
+        if indexes.active {
+            return indexes.set_capacity(self.config.index_size_max);
         }
-        Ok(())
+        // The recovery point may already be past this segment.
+        indexes.sync()
     }
 }
 
@@ -137,9 +150,8 @@ impl IndexWriter {
     }
 
     /// Creates a writer that continues the open `indexes`, after batches with the `largest` timestamp.
-    pub(crate) fn after(self, indexes: &Indexes, largest: TimestampOffset) -> Self {
-        let last_indexed = indexes.offset.get().map_or(0, |index| index.lookup(index.last_offset()).position);
-        IndexWriter { last_indexed: last_indexed.into(), largest, ..self }
+    pub(crate) fn after(self, indexes: &Indexes, largest: TimestampOffset) -> Result<Self> {
+        Ok(IndexWriter { last_indexed: indexes.last_offset_entry()?.position.into(), largest, ..self })
     }
 
     /// Updates the largest timestamp without adding an entry.
@@ -152,37 +164,41 @@ impl IndexWriter {
 
     pub(crate) fn add(&mut self, position: u64, header: &BatchHeader, indexes: &Indexes) -> Result<()> {
         self.note_time(header);
-        if position.saturating_sub(self.last_indexed) > self.interval {
-            if let Some(index) = indexes.offset.get().filter(|i| !i.is_full())
-                && (index.entries() == 0 || header.last_offset() > index.last_offset())
-            {
-                indexes.offset.reserve(1)?;
-                index
-                    .append(header.last_offset(), position as u32)
-                    .map_err(|e| Error::index(indexes.offset.path(), e))?;
-            }
-            let times = indexes.time.get().filter(|i| !i.is_full());
-            self.add_time(times, indexes, false)?;
-            self.last_indexed = position;
+        if position.saturating_sub(self.last_indexed) <= self.interval {
+            return Ok(());
         }
-        Ok(())
+
+        self.last_indexed = position;
+        if indexes.offset.is_open() {
+            indexes.offset.at_end(|index| {
+                let is_new = index.entries() == 0 || header.last_offset() > index.last_offset();
+                if is_new && !index.is_full() {
+                    index.append(header.last_offset(), position as u32)?;
+                }
+                Ok(())
+            })?;
+        }
+        self.add_time(indexes, false)
     }
 
     /// Adds the final time index entry and returns the largest timestamp.
     pub(crate) fn finish(&self, indexes: &Indexes) -> Result<TimestampOffset> {
         debug_assert!(self.largest.offset >= self.base);
-        self.add_time(indexes.time.get(), indexes, true)?;
+        self.add_time(indexes, true)?;
         Ok(self.largest)
     }
 
-    fn add_time(&self, index: Option<&TimeIndex<MapRegion>>, indexes: &Indexes, last: bool) -> Result<()> {
-        if let Some(index) = index.filter(|i| self.largest.offset >= i.last_entry().offset) {
-            indexes.time.reserve(1)?;
-            index
-                .maybe_append(self.largest.timestamp, self.largest.offset, last)
-                .map_err(|e| Error::index(indexes.time.path(), e))?;
+    fn add_time(&self, indexes: &Indexes, is_last: bool) -> Result<()> {
+        if !indexes.time.is_open() {
+            return Ok(());
         }
-        Ok(())
+
+        indexes.time.at_end(|index| {
+            if (is_last || !index.is_full()) && self.largest.offset >= index.last_entry().offset {
+                index.maybe_append(self.largest.timestamp, self.largest.offset, is_last)?;
+            }
+            Ok(())
+        })
     }
 }
 
@@ -198,7 +214,7 @@ mod tests {
         let backend = kseg_io_backends::open("memory").unwrap();
         let segment =
             Segment::create(backend, "/".as_ref(), Offset::ZERO, SegmentConfig::default(), 0).unwrap();
-        segment.open_indexes().unwrap();
+        segment.with_room([2, 2], |_| Ok(())).unwrap();
         let header = BatchHeader::read(&testing::padded(testing::stored(5, 0), &[1], 100)).unwrap();
         for _ in 0..2 {
             IndexWriter::new(Offset::ZERO, 0).add(100, &header, &segment.indexes()).unwrap();

@@ -7,29 +7,26 @@ use crate::indexes::Indexes;
 use crate::scan::Headers;
 use crate::segment::Segment;
 
+/// The bytes after the last entry, in addition to one interval, from which a short offset index is rebuilt.
+const UNINDEXED_MAX: u64 = 16 << 20;
+
 impl Segment {
     pub(crate) fn open_offset_index(&self, indexes: &mut Indexes) -> Result<()> {
         if indexes.closed {
             return Err(Error::Closed { path: self.path() });
         }
-        if indexes.offset.get().is_some() {
+        if indexes.offset.is_ready() {
             return Ok(());
         }
-        self.admit_indexes();
-        indexes.offset.unpark(self.base)?;
-        if indexes.offset.get().is_some() {
-            return Ok(());
-        }
-        // An index that could not be checked must not be used.
-        self.load_offset_index(indexes).inspect_err(|_| indexes.offset.release())
-    }
 
-    fn load_offset_index(&self, indexes: &mut Indexes) -> Result<()> {
-        let existed = indexes.offset.open(self.base, self.config.index_size_max)?;
-        let missing = !existed && self.size() > 0;
-        if missing || (existed && !self.offset_index_is_sound(indexes)?) {
-            self.rebuild_into(indexes)?;
+        self.admit_indexes();
+        if !indexes.offset.is_open() {
+            let existed = indexes.offset.open(self.config.index_size_max)?;
+            // An index that could not be checked must not be used.
+            self.rebuild_unless_sound(indexes, existed, Self::offset_index_is_sound)
+                .inspect_err(|_| if existed { indexes.offset.release() } else { indexes.offset.discard() })?;
         }
+        indexes.offset.map_for_lookups();
         Ok(())
     }
 
@@ -37,43 +34,69 @@ impl Segment {
         if indexes.closed {
             return Err(Error::Closed { path: self.path() });
         }
-        if indexes.time.get().is_some() {
+        if indexes.time.is_ready() {
             return Ok(());
         }
+
         self.admit_indexes();
-        indexes.time.unpark(self.base)?;
-        if indexes.time.get().is_some() {
-            return Ok(());
+        if !indexes.time.is_open() {
+            if self.size() > 0 {
+                self.open_offset_index(indexes)?;
+            }
+            let existed = indexes.time.open(self.config.index_size_max)?;
+            self.rebuild_unless_sound(indexes, existed, Self::time_index_is_sound)
+                .inspect_err(|_| if existed { indexes.time.release() } else { indexes.time.discard() })?;
         }
-        self.load_time_index(indexes).inspect_err(|_| indexes.time.release())
+        indexes.time.map_for_lookups();
+        Ok(())
     }
 
-    fn load_time_index(&self, indexes: &mut Indexes) -> Result<()> {
-        let existed = indexes.time.open(self.base, self.config.index_size_max)?;
-        let missing = !existed && self.size() > 0;
-        if missing || (existed && !self.time_index_is_sound(indexes)?) {
-            self.open_offset_index(indexes)?;
-            self.rebuild_into(indexes)?;
+    /// Rebuilds the open indexes if the one that was just opened is incomplete or invalid.
+    fn rebuild_unless_sound(
+        &self,
+        indexes: &mut Indexes,
+        existed: bool,
+        check: fn(&Segment, &Indexes) -> Result<bool>,
+    ) -> Result<()> {
+        let is_sound = match (existed, indexes.active) {
+            (false, _) => Ok(self.size() == 0),
+            // An error has closed the index, and its last entries were only in memory.
+            (true, true) => Ok(false),
+            (true, false) => check(self, indexes),
+        };
+
+        match is_sound {
+            Ok(true) => Ok(()),
+            Ok(false) | Err(Error::Index { .. }) => self.rebuild_into(indexes),
+            Err(error) => Err(error),
         }
-        Ok(())
     }
 
     /// Checks that the entries are complete and ordered, and that the last one matches its batch.
     fn offset_index_is_sound(&self, indexes: &Indexes) -> Result<bool> {
-        let Some(index) = indexes.offset.get() else { return Ok(true) };
-        if !indexes.offset.is_whole() || index.check_against(self.size()).is_err() {
+        if !indexes.offset.is_whole() {
             return Ok(false);
         }
-        if index.entries() == 0 {
-            // Valid: the interval restarts on every open, so a frequently reopened segment may have no
-            // entries.
+        indexes.offset.read(&|| self.limit_cache(), |index| index.check_against(self.size()))?;
+
+        let last = indexes.last_offset_entry()?;
+        let unindexed = self.size() - u64::from(last.position);
+        let is_short = |last_batch: usize| {
+            unindexed > UNINDEXED_MAX + last_batch as u64 + u64::from(self.config.index_interval_bytes)
+        };
+        // The interval restarts on every open, so a frequently reopened segment may have no entries.
+        let is_empty = indexes.offset.used() == 0;
+        if is_empty && !is_short(0) {
             return Ok(true);
         }
-        let last = index.lookup(index.last_offset());
+
         let file = self.log.open()?;
         let mut walk = Headers::new(&*file, u64::from(last.position), self.size());
         match walk.next() {
-            Ok(Some((_, header))) => Ok((self.base..=last.offset).contains(&header.last_offset())),
+            Ok(Some((_, header))) if is_short(header.size()) => Ok(false),
+            Ok(Some((_, header))) => {
+                Ok(is_empty || (self.base..=last.offset).contains(&header.last_offset()))
+            }
             Ok(None) | Err(Error::Corrupt { .. }) => Ok(false),
             Err(e) => Err(e),
         }
@@ -81,16 +104,17 @@ impl Segment {
 
     /// Checks that the entries are complete and ordered, that the last one matches its batch, and that none of the
     /// last batches is newer.
-    fn time_index_is_sound(&self, indexes: &mut Indexes) -> Result<bool> {
-        let Some(index) = indexes.time.get() else { return Ok(true) };
-        let last = index.last_entry();
-        let beyond = Offset::new(self.base.get().saturating_add(i64::from(i32::MAX)).saturating_add(1));
-        if !indexes.time.is_whole() || index.check_against(beyond).is_err() {
+    fn time_index_is_sound(&self, indexes: &Indexes) -> Result<bool> {
+        let is_empty = indexes.time.used() == 0;
+        if !indexes.time.is_whole() || (self.size() == 0 && !is_empty) {
             return Ok(false);
         }
-        if index.entries() == 0 {
+        let beyond = Offset::new(self.base.get().saturating_add(i64::from(i32::MAX)).saturating_add(1));
+        indexes.time.read(&|| self.limit_cache(), |index| index.check_against(beyond))?;
+
+        let file = self.log.open()?;
+        if is_empty {
             // Valid only if no batch has a timestamp. Checking the first batch is almost always enough.
-            let file = self.log.open()?;
             return match Headers::new(&*file, 0, self.size()).next() {
                 Err(e @ Error::Io(_)) => Err(e),
                 Ok(Some((_, header))) => Ok(header.max_timestamp().is_none()),
@@ -100,18 +124,18 @@ impl Segment {
                 }
             };
         }
-        self.open_offset_index(indexes)?;
-        let Some(index) = indexes.offset.get() else { return Ok(true) };
-        let entry = index.lookup(last.offset);
-        let file = self.log.open()?;
+
+        let last = indexes.time.at_end(|index| Ok(index.last_entry()))?;
+        let entry = indexes.offset.read(&|| self.limit_cache(), |index| Ok(index.lookup(last.offset)))?;
         let mut walk = Headers::new(&*file, u64::from(entry.position), self.size());
         let mut headers = std::iter::from_fn(|| Some(walk.next().ok()??.1));
         let indexed = headers.find(|header| header.last_offset() >= last.offset);
         if !indexed.is_some_and(|h| h.last_offset() == last.offset && h.max_timestamp() == last.timestamp) {
             return Ok(false);
         }
+
         // An index that missed its last writes is valid, but ends early.
-        let tail = u64::from(index.lookup(index.last_offset()).position);
+        let tail = u64::from(indexes.last_offset_entry()?.position);
         Ok(self.largest_from(tail, last)? == last)
     }
 }

@@ -78,13 +78,13 @@ fn is_stored(file: &dyn RawFile, at: u64, bytes: &[u8], piece: &mut Vec<u8>) -> 
 }
 
 /// Writes `bytes` at `at` in whole blocks, which a file may require. Only the file's last block can be partial.
-fn rewrite(file: &dyn RawFile, at: u64, bytes: &[u8], block: u64) -> Result<(), IoError> {
+pub(crate) fn rewrite(file: &dyn RawFile, at: u64, bytes: &[u8], block: u64) -> Result<(), IoError> {
     let padded = bytes.len().next_multiple_of(block as usize);
     let blocks = aligned_bytes(padded, |buffer| {
         buffer[..bytes.len()].copy_from_slice(bytes);
         buffer[bytes.len()..].fill(0);
     });
-    let len = file.len()?;
+    let len = file.len()?.max(at + bytes.len() as u64);
     write_all(file, at, blocks.into())?;
     if at + padded as u64 > len {
         file.submit(Op::SetLen { len }).wait().result?;

@@ -22,7 +22,7 @@ pub struct ResumePoint {
     last_batch: (u32, u32),
     pub(super) largest: TimestampOffset,
     /// The ends of the offset index and the time index.
-    indexes: [IndexEnd; 2],
+    pub(super) indexes: [IndexEnd; 2],
 }
 
 impl ResumePoint {
@@ -88,10 +88,10 @@ impl Segment {
     /// [`Error::Io`] if a file cannot be opened or read.
     pub fn resume_point(&self) -> Result<Option<ResumePoint>> {
         let (size, largest) = (self.size(), self.largest()?);
-        let (indexed, last_time, indexes) = self.with_both(|indexes, offsets, times| {
+        let (indexed, last_time, indexes) = self.with_indexes(|indexes| {
             Ok((
-                offsets.lookup(offsets.last_offset()).position,
-                times.last_entry(),
+                indexes.last_offset_entry()?.position,
+                indexes.time.at_end(|index| Ok(index.last_entry()))?,
                 [indexes.offset.end(), indexes.time.end()],
             ))
         })?;
@@ -142,19 +142,6 @@ impl Segment {
         Ok(indexes.offset.has(point.indexes[0])?
             && indexes.time.has(point.indexes[1])?
             && self.aborted_are_sound(Offset::new(i64::MAX))?)
-    }
-
-    /// Opens the indexes without the entries after `point`. Earlier entries are checked only when a lookup uses them.
-    pub(super) fn open_indexes_after(&self, point: &ResumePoint) -> Result<()> {
-        self.truncate_aborted(point.next_offset)?;
-        let mut indexes = self.indexes_mut();
-        let ([offsets, times], capacity) = (point.indexes, self.config.index_size_max as usize);
-        indexes.release();
-        self.admit_indexes();
-        // One more for the final time index entry, and one that stays zero until the index is trimmed.
-        let more = self.entries_for((self.size() - point.size) as usize) + 2;
-        indexes.offset.open_at(self.base, offsets, capacity, more)?;
-        indexes.time.open_at(self.base, times, capacity, more)
     }
 
     /// Returns the header of the batch in `position..end` and a checksum of it, if exactly one batch is there.

@@ -180,14 +180,13 @@ fn rebuild_trims_the_indexes_only_of_a_sealed_segment() {
 }
 
 #[test]
-fn lean_rebuild_leaves_room_for_a_final_and_an_unused_entry() {
+fn lean_rebuild_leaves_no_unused_space() {
     let backend = memory();
     let segment = lean(backend.clone(), 4096);
     append_twelve_batches(&segment);
     segment.rebuild_indexes().expect("rebuilt");
-    // 12,000 bytes can add three entries.
     let lengths = [FileKind::OffsetIndex, FileKind::TimeIndex].map(|kind| len(&*backend, 0, kind));
-    assert_eq!(lengths, [Some(5 * 8), Some(5 * 12)]);
+    assert_eq!(lengths, [Some(2 * 8), Some(3 * 12)]);
 }
 
 fn lean(backend: Arc<dyn Backend>, interval: u32) -> Segment {
@@ -212,13 +211,4 @@ fn lean_index_that_was_deleted_is_rebuilt_when_it_must_grow() {
     // Offset 1 has the timestamp 100, so offset 601 has 700.
     assert_eq!((offset_entries(&segment).len(), at_time(&segment, 700, 0)), (1199, Some((700, 601))));
     assert!(len(&*backend, 0, FileKind::TimeIndex) >= Some(1199 * 12));
-}
-
-#[test]
-fn append_fails_if_a_lean_index_cannot_grow() {
-    let faulty = Arc::new(Faulty::new(memory()));
-    let segment = lean(faulty.clone(), 0);
-    faulty.inject(Fault::on(Call::SetLen).role("timeindex"));
-    let error = segment.append(Offset::ZERO, sized(0, 1, 1, 69)).expect_err("a failed resize");
-    assert!(matches!(error, Error::Io(_)) && segment.size() == 0, "{error}");
 }

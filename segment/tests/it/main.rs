@@ -4,6 +4,7 @@ mod aborted;
 mod append;
 mod damage;
 mod file;
+mod index_files;
 mod indexes;
 mod lookup;
 mod recover;

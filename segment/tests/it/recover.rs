@@ -140,27 +140,21 @@ fn tail_recovery_checks_only_the_framing() {
 }
 
 #[test]
-fn index_rebuild_clears_the_old_contents_first() {
+fn index_rebuild_leaves_nothing_of_the_old_contents() {
     let backend = memory();
     overwrite(&*backend, 0, FileKind::Log, &ten());
     let kinds = [FileKind::OffsetIndex, FileKind::TimeIndex];
+    reopen(backend.clone(), 0, config(300, 1020)).recover(&mut |_, _| {}).expect("a recovery");
+    let expected = kinds.map(|kind| contents(&*backend, 0, kind));
+    assert_eq!(expected[0].len(), 2 * 8);
+
     for old in [0, 3, 600, 5000] {
         for kind in kinds {
             overwrite(&*backend, 0, kind, &vec![0xee; old]);
         }
-        let segment = reopen(backend.clone(), 0, config(4096, 1020));
-        let mut visited = 0;
-        let each = &mut |_, _: kseg_format::CheckedBatch<'_>| {
-            visited += 1;
-            for kind in kinds {
-                let bytes = contents(&*backend, 0, kind);
-                assert!(bytes.iter().all(|&b| b == 0), "{kind:?} of {old} bytes: {bytes:?}");
-                assert!(bytes.len() >= 1016, "{kind:?}");
-            }
-        };
-        let recovered = segment.recover(each).expect("a recovery");
-        assert!(recovered.cut.is_none());
-        assert_eq!(visited, 10);
+        let segment = reopen(backend.clone(), 0, config(300, 1020));
+        assert!(segment.recover(&mut |_, _| {}).expect("a recovery").cut.is_none());
+        assert_eq!(kinds.map(|kind| contents(&*backend, 0, kind)), expected, "{old} bytes");
     }
 }
 

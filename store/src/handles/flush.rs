@@ -53,6 +53,10 @@ impl Store {
         let catalog = &self.shared.catalog;
         let flushed = flush(catalog, Goal::InSegment);
         let moved = catalog.dir.checkpoint_journal().map_err(Error::from);
+
+        for topic in catalog.topics() {
+            topic.queues.values().for_each(|queue| queue.log().write_indexes());
+        }
         flushed.and(moved)
     }
 }

@@ -15,6 +15,7 @@ use kseg_store::{ErrorKind, Partition, Record, Result, Store, TopicConfig};
 use crate::limits::passed_in_own_process;
 use crate::real_files;
 use crate::sample::{some, some_available};
+use crate::signals::densely_indexed;
 use crate::skip::skip;
 use crate::sweep::sweep;
 use crate::topics::{DAY, append, builder, first, offsets};
@@ -44,9 +45,13 @@ impl Disk {
             "ext4" => format!(
                 "truncate -s {mib}M image && mkfs.ext4 -q -b 4096 -m 0 -N 1024 image && mount -o loop image disk"
             ),
-            // XFS has a minimum size, so a file takes the excess.
+            // XFS and btrfs have a minimum size, so a file takes the excess.
             "xfs" => format!(
                 "truncate -s 320M image && mkfs.xfs -q -i maxpct=1 image && mount -o loop image disk && \
+                 fallocate -l $(($(stat -f -c '%a * %S' disk) - {mib} * {MIB})) disk/excess"
+            ),
+            "btrfs" => format!(
+                "truncate -s 256M image && mkfs.btrfs -q image && mount -o loop image disk && \
                  fallocate -l $(($(stat -f -c '%a * %S' disk) - {mib} * {MIB})) disk/excess"
             ),
             _ => format!("mount -t tmpfs -o size={mib}m,nr_inodes=1024 tmpfs disk"),
@@ -58,13 +63,22 @@ impl Disk {
             return None;
         }
         println!("mounted {kind}");
-        let disk = Disk { dir, rolls_need_space: kind == "xfs", ballast: Mutex::new(None) };
+        let disk = Disk { dir, rolls_need_space: matches!(kind, "xfs" | "btrfs"), ballast: Mutex::new(None) };
         disk.clear();
         Some(Arc::new(disk))
     }
 
     fn each() -> impl Iterator<Item = Arc<Disk>> {
-        let kinds = ["ext4", "xfs"].into_iter().chain(works_on_tmpfs().then_some("tmpfs"));
+        Disk::each_of(&["ext4", "xfs", "btrfs", "tmpfs"])
+    }
+
+    /// Leaves out btrfs, which needs free space to overwrite a block, and has no fixed number of inodes.
+    fn each_in_place() -> impl Iterator<Item = Arc<Disk>> {
+        Disk::each_of(&["ext4", "xfs", "tmpfs"])
+    }
+
+    fn each_of(kinds: &'static [&str]) -> impl Iterator<Item = Arc<Disk>> {
+        let kinds = kinds.iter().filter(|&&kind| kind != "tmpfs" || works_on_tmpfs());
         some_available(1, kinds, |kind| Disk::mount(kind, 32))
     }
 
@@ -368,7 +382,7 @@ fn a_deletion_that_cannot_free_space_leaves_enough_for_one_that_can() {
 
 #[test]
 fn positions_are_saved_while_another_process_takes_all_space() {
-    for disk in Disk::each() {
+    for disk in Disk::each_in_place() {
         let (backend, calls) = disk.contended(u64::MAX);
         let store = disk.open(backend.clone());
         let partition = first(&store, "t", TopicConfig::new());
@@ -468,8 +482,9 @@ fn records_that_wait_in_the_journal_are_read_and_deleted_on_a_full_disk() {
 
 #[test]
 fn a_crashed_store_opens_without_free_blocks_or_inodes() {
-    let shortages = [Disk::fill, Disk::exhaust_inodes];
-    for (disk, exhaust) in shortages.into_iter().flat_map(|f| Disk::each().map(move |disk| (disk, f))) {
+    let without_blocks = Disk::each().map(|disk| (disk, Disk::fill as fn(&Disk)));
+    let without_inodes = Disk::each_in_place().map(|disk| (disk, Disk::exhaust_inodes as fn(&Disk)));
+    for (disk, exhaust) in without_blocks.chain(without_inodes) {
         let faulty = Arc::new(Faulty::new(real_backend()));
         let store = disk.open(faulty.clone());
         let partitions = store.topic_with("t", TopicConfig::new().partitions(40)).unwrap().partitions();
@@ -606,7 +621,7 @@ fn every_backend_recovers_from_a_disk_that_its_buffered_appends_filled() {
 
 #[test]
 fn lowering_the_size_limit_frees_a_full_disk() {
-    for (disk, limit) in Disk::each().zip([MIB, 2 * MIB, 4 * MIB]) {
+    for (disk, limit) in Disk::each().zip([MIB, 2 * MIB, 2 * MIB, 4 * MIB]) {
         let store = disk.open(real_backend());
         let partition = first(&store, "t", TopicConfig::new());
         fill_with_records(&partition);
@@ -679,5 +694,35 @@ fn a_full_queue_refuses_transactions_until_records_are_deleted() {
         queue.delete_before(end).unwrap();
         assert_eq!((enqueue().unwrap(), queue.position("reader").unwrap()), (end, Some(end)));
         store.close().unwrap();
+    }
+}
+
+#[test]
+fn an_almost_full_disk_raises_no_signal_after_a_copy_of_the_store() {
+    // The segments of that engine are mapped.
+    let is_mapped = real_files::selected().engine == kseg_io_backends::Engine::Mmap;
+    let backend = || if is_mapped { kseg_io_backends::open("std").unwrap() } else { real_backend() };
+
+    for disk in Disk::each() {
+        let store = disk.open(backend());
+        let partition = densely_indexed(&store);
+        (0..1500).for_each(|_| _ = put(&partition, 1000).unwrap());
+        partition.flush_to_segments().unwrap();
+        // The copy shares the blocks on XFS and btrfs, and reads the indexes elsewhere.
+        let mut copy = Command::new("cp");
+        copy.args(["-r", "--reflink=auto", "store", "copy"]).current_dir(disk.path(""));
+        assert!(copy.status().unwrap().success());
+
+        disk.fill();
+        for _ in 0..8 {
+            let ballast = File::options().write(true).open(disk.path("other/ballast")).unwrap();
+            ballast.set_len(ballast.metadata().unwrap().len() - (60 << 10)).unwrap();
+            let error = std::iter::repeat_with(|| put(&partition, 1000)).find_map(Result::err).unwrap();
+            assert_eq!(error.kind(), ErrorKind::DiskFull, "{error}");
+        }
+
+        let end = partition.end_offset();
+        store.close().unwrap();
+        assert_eq!(offsets(&densely_indexed(&disk.open(backend()))), Vec::from_iter(0..end));
     }
 }

@@ -94,9 +94,9 @@ fn a_panic_in_the_backend_requires_a_reopen() {
 }
 
 #[test]
-fn descriptor_and_map_limits_are_process_limits() {
+fn descriptor_and_memory_limits_are_process_limits() {
     for (call, number) in
-        [(Call::Open, Fault::EMFILE), (Call::Open, Fault::ENFILE), (Call::Map, Fault::ENOMEM)]
+        [(Call::Open, Fault::EMFILE), (Call::Open, Fault::ENFILE), (Call::Open, Fault::ENOMEM)]
     {
         let (backend, store, _) = faulty();
         // A record of this size goes straight to its segment.

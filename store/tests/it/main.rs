@@ -38,6 +38,8 @@ mod repair;
 mod resume;
 mod sample;
 mod scratch;
+#[cfg(target_os = "linux")]
+mod signals;
 mod skip;
 mod slow_readers;
 mod stale_files;

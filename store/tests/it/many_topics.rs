@@ -234,21 +234,21 @@ fn indexes_grow_with_their_entries() {
 }
 
 #[test]
-fn an_index_that_cannot_grow_fails_the_append_cleanly() {
-    for call in [Call::SetLen, Call::Reserve] {
-        let faulty = Arc::new(Faulty::new(memory()));
-        // The appends exceed this buffer, so one must fail even if the background write is late.
-        let store = builder(faulty.clone()).write_buffer_size(512 << 10).open("/data").unwrap();
-        let partition = first(&store, "events", TopicConfig::new());
-        append_indexed(&partition).unwrap();
-        faulty.inject(Fault::on(call).role("timeindex").always().error(Fault::ENOSPC));
-        let error = (0..1000).find_map(|_| append_indexed(&partition).err()).unwrap();
-        assert!(error.to_string().contains("No space left"), "{error}");
-        let end = partition.end_offset();
-        faulty.clear();
-        assert_eq!(append_indexed(&partition).unwrap(), end);
-        assert_eq!(offsets(&partition), Vec::from_iter(0..=end));
+fn an_index_that_cannot_grow_fails_no_append() {
+    let faulty = Arc::new(Faulty::new(memory()));
+    let store = builder(faulty.clone()).open("/data").unwrap();
+    let partition = first(&store, "events", TopicConfig::new());
+    for role in ["index", "timeindex"] {
+        faulty.inject(Fault::on(Call::Write).role(role).always().error(Fault::ENOSPC));
     }
+
+    (0..1000).for_each(|offset| assert_eq!(append_indexed(&partition).unwrap(), offset));
+    store.close().unwrap();
+    assert!(faulty.fired() > 0);
+
+    let store = open(faulty);
+    assert!(store.recovery().clean_shutdown);
+    assert_eq!(offsets(&first(&store, "events", TopicConfig::new())), Vec::from_iter(0..1000));
 }
 
 #[test]

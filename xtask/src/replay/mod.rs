@@ -108,7 +108,13 @@ impl Replay {
     }
 
     fn apply(&mut self, op: Fields<'_>) -> Answer {
-        match op.need_text("op")? {
+        let name = op.need_text("op")?;
+        // Kafka's maps show each index entry at once (row 42). A flush, a roll and a close must write them by themselves.
+        if !matches!(name, "append" | "flush" | "roll" | "close") {
+            self.logs.values().for_each(Log::write_indexes);
+        }
+
+        match name {
             "build" => Ok(json!({"bytes": base64(&batch::build(op)?)})),
             "marker" => Ok(json!({"bytes": base64(&batch::marker(op)?)})),
             "kraft" => Ok(json!({"bytes": base64(&batch::kraft(op)?)})),

@@ -43,6 +43,7 @@ impl Log {
     /// ```
     pub fn flush(&self, force_active: bool) -> Result<()> {
         self.inner.write_tail()?;
+        self.write_indexes();
         let log_end = self.log_end_offset();
         if force_active {
             let flushed = self.inner.flush_to(log_end, true);
@@ -50,6 +51,16 @@ impl Log {
             return flushed;
         }
         self.inner.flush_for(log_end)
+    }
+
+    /// Writes the newest index entries to their files, for other programs that read them. [`flush`](Self::flush) does so too.
+    ///
+    /// The files of the active segment can otherwise lack a few hundred entries. Entries that cannot be written stay in
+    /// memory, and the next roll or close reports an error that lasts.
+    pub fn write_indexes(&self) {
+        if let (Ok(()), Some(active)) = (self.inner.check_writable(), self.inner.segments().active()) {
+            let _ = active.write_indexes();
+        }
     }
 }
 

@@ -64,7 +64,9 @@ impl Backend for ReserveBackend {
             opened => opened?,
         };
         let is_segment = path.extension().is_some_and(|extension| extension == "log");
-        Ok(Arc::new(File { inner, reserve: self.0.clone(), is_segment }))
+        let is_index =
+            path.extension().is_some_and(|extension| extension == "index" || extension == "timeindex");
+        Ok(Arc::new(File { inner, reserve: self.0.clone(), is_segment, is_index }))
     }
 
     fn check_dir(&self, dir: &Path) -> Result<(), IoError> {
@@ -213,6 +215,8 @@ struct File {
     reserve: Arc<Reserve>,
     /// Whether it is a `.log` file. These grow only while the reserve is complete, and use it only for a deletion.
     is_segment: bool,
+    /// Whether it is an offset or time index. These leave out the entries that do not fit, and never grow into the reserve.
+    is_index: bool,
 }
 
 impl File {
@@ -253,6 +257,9 @@ impl RawFile for File {
             Op::Write { .. } if self.is_segment && !Permit::covers_records() => {
                 return self.inner.submit(op);
             }
+            Op::Write { .. } | Op::Reserve { .. } if self.is_index => {
+                return self.reserve.in_turn(|| self.inner.submit(op));
+            }
             Op::Write { data, .. } => data.len(),
             Op::Reserve { range, .. } => range.end.saturating_sub(range.start),
             Op::SetLen { .. } => 0,
@@ -266,6 +273,9 @@ impl RawFile for File {
     }
 
     fn write(&self, at: u64, data: Gather, through: Through) -> Done {
+        if self.is_index {
+            return self.reserve.in_turn(|| self.inner.write(at, data, through));
+        }
         if !self.is_segment || Permit::covers_records() {
             let write = || self.inner.write(at, data.clone(), through).result;
             let result = self.reserve.retry(&self.path(), data.len(), write);

@@ -1,0 +1,205 @@
+//! Writes the entries of an index to its file, and resizes the file.
+//!
+//! A segment must roll and close on a full disk. An index is valid with any subset of its entries, so [`trim`](LazyIndex::trim)
+//! leaves out those that do not fit. The exception is the last entry of a time index, which then overwrites an earlier one.
+
+use std::sync::Arc;
+
+use bytes::Bytes;
+use kseg_index::round_down;
+use kseg_io_backends::{Op, OpenHow, RawFile, Verdict, write_all};
+
+use super::view::Kind;
+use super::{FileState, LazyIndex, Storage};
+use crate::error::Result;
+use crate::indexes::blocks::BLOCK_LEN;
+use crate::recovery::persist::rewrite;
+use crate::sync::Ordering;
+
+/// The size of the largest write. On a full disk, the writes before the failed one are kept.
+const WRITE_MAX: usize = 2 * BLOCK_LEN;
+
+impl<K: Kind> LazyIndex<K> {
+    /// Writes the entries that are only in memory. After an error they stay there.
+    pub(crate) fn write(&self) -> Result<()> {
+        let Some(open) = self.open.as_ref().filter(|open| matches!(open.storage, Storage::Blocks(_))) else {
+            return Ok(());
+        };
+        let mut state = open.file.lock();
+        let used = open.used();
+        if state.written == used {
+            return Ok(());
+        }
+
+        let file = self.open_for_change(&mut state)?;
+        while state.written < used {
+            let end = used.min(state.written + WRITE_MAX);
+            if let Err(error) = write_at(&*file, state.written, open.copy(state.written..end)) {
+                // A reader would take a part of an entry for damage.
+                let kept = state.len.min(state.written.max(K::ENTRY_LEN) as u64);
+                let _ = set_len(&*file, kept).and_then(|()| set_len(&*file, state.len));
+                return Err(error);
+            }
+            *state = FileState { len: state.len.max(end as u64), written: end, has_slot: true };
+        }
+        Ok(())
+    }
+
+    /// Returns whether the file has disk space for at least one entry.
+    pub(crate) fn has_slot(&self) -> bool {
+        self.open.as_ref().is_some_and(|open| open.capacity == 0 || open.file.lock().has_slot)
+    }
+
+    /// Writes one entry of zeros to a file without entries, so that a full disk cannot keep the last entry out of it.
+    pub(crate) fn write_slot(&mut self) -> Result<()> {
+        if self.has_slot() {
+            return Ok(());
+        }
+
+        self.overwrite(&vec![0; K::ENTRY_LEN])?;
+        self.pad()
+    }
+
+    /// Makes `entry` the only contents of the file. For this call, a store can use its reserve.
+    fn overwrite(&self, entry: &[u8]) -> Result<()> {
+        let Some(open) = &self.open else { return Ok(()) };
+        self.changed.store(true, Ordering::Relaxed);
+        self.backend.names().write(&self.path, entry, false)?;
+        *open.file.lock() = FileState { len: entry.len() as u64, written: 0, has_slot: true };
+        Ok(())
+    }
+
+    /// Sets the capacity to `size_max` bytes, rounded down to whole entries. Never removes entries.
+    pub(crate) fn set_capacity(&mut self, size_max: u32) -> Result<()> {
+        self.unmap();
+        let Some(open) = &mut self.open else { return Ok(()) };
+        open.capacity = round_down(size_max as usize, K::ENTRY_LEN).max(open.used());
+        self.pad()
+    }
+
+    /// Extends the file to its capacity, as Kafka does, unless it grows with its entries.
+    fn pad(&self) -> Result<()> {
+        match &self.open {
+            Some(open) if !self.grows => self.set_file_len(open.capacity),
+            _ => Ok(()),
+        }
+    }
+
+    /// Writes the entries, and reduces the file and the capacity to them.
+    pub(crate) fn trim(&mut self) -> Result<()> {
+        self.unmap();
+        match self.write() {
+            Err(error) if error.has_verdict(Verdict::NoSpace) => self.drop_unwritten()?,
+            written => written?,
+        }
+
+        let Some(open) = &self.open else { return Ok(()) };
+        let used = open.used();
+        if self.has_changed() {
+            // Another program may have changed the length too.
+            let found = self.file_len()?;
+            open.file.lock().len = found.unwrap_or(u64::MAX);
+        }
+        self.set_file_len(used)?;
+
+        let open = self.open.as_mut().expect("the index is open");
+        open.capacity = used;
+        open.set_room(used);
+        Ok(())
+    }
+
+    /// Removes the entries for which the disk has no space.
+    #[cold]
+    fn drop_unwritten(&mut self) -> Result<()> {
+        let open = self.open.as_ref().expect("a write has failed");
+        let mut kept = open.file.lock().written;
+
+        if K::NEEDS_LAST_ENTRY {
+            let last = open.copy(open.used() - K::ENTRY_LEN..open.used());
+            kept = kept.max(K::ENTRY_LEN);
+            let file = self.open_for_change(&mut open.file.lock());
+            match file.and_then(|file| write_at(&*file, kept - K::ENTRY_LEN, last.clone())) {
+                // A copy-on-write file system needs space even to overwrite.
+                Err(error) if error.has_verdict(Verdict::NoSpace) => {
+                    self.overwrite(&last)?;
+                    kept = K::ENTRY_LEN;
+                }
+                written => written?,
+            }
+
+            let Storage::Blocks(blocks) = &open.storage else { unreachable!("a map needs no write") };
+            blocks.store(kept - K::ENTRY_LEN, &last);
+            open.file.lock().written = kept;
+        }
+
+        self.shorten(kept)
+    }
+
+    /// Keeps the first `used` bytes of entries, the last block of which must be in memory.
+    pub(super) fn shorten(&mut self, used: usize) -> Result<()> {
+        let Some(open) = &mut self.open else { return Ok(()) };
+        open.used.store(used, Ordering::Release);
+        open.set_room(used);
+
+        let mut state = open.file.lock();
+        if state.written <= used {
+            return Ok(());
+        }
+        state.written = used;
+        drop(state);
+        self.set_file_len(used)
+    }
+
+    fn set_file_len(&self, len: usize) -> Result<()> {
+        let Some(open) = &self.open else { return Ok(()) };
+        let mut state = open.file.lock();
+        debug_assert!(len >= state.written);
+        if state.len == len as u64 {
+            return Ok(());
+        }
+
+        set_len(&*self.open_for_change(&mut state)?, len as u64)?;
+        state.len = len as u64;
+        state.has_slot &= len > 0;
+        Ok(())
+    }
+
+    pub(super) fn open_for_change(&self, state: &mut FileState) -> Result<Arc<dyn RawFile>> {
+        let (file, len) = self.reopen(OpenHow::Write, state.written)?;
+        state.len = len;
+        self.changed.store(true, Ordering::Relaxed);
+        Ok(file)
+    }
+
+    /// Syncs the written entries and the length of an open index. A missing file is ignored, because it is rebuilt.
+    pub(crate) fn sync(&self) -> Result<()> {
+        if !self.is_open() {
+            return Ok(());
+        }
+
+        match self.open_file(OpenHow::Write) {
+            Err(error) if error.has_verdict(Verdict::Absent) => Ok(()),
+            file => Ok(file?.submit(Op::Flush { metadata: true }).wait().result.map(drop)?),
+        }
+    }
+}
+
+pub(super) fn set_len(file: &dyn RawFile, len: u64) -> Result<()> {
+    file.submit(Op::SetLen { len }).wait().result?;
+    Ok(())
+}
+
+/// Writes the last entries of a file, in whole blocks if the file requires that.
+fn write_at(file: &dyn RawFile, at: usize, entries: Vec<u8>) -> Result<()> {
+    if file.align().is_none() || file.caps().plan.unaligned > 0 {
+        write_all(file, at as u64, Bytes::from(entries).into())?;
+        return Ok(());
+    }
+
+    let block = file.align().block.get();
+    let start = round_down(at, block as usize);
+    let mut bytes = vec![0; at - start];
+    file.read_at(&mut bytes, start as u64)?;
+    bytes.extend(entries);
+    Ok(rewrite(file, start as u64, &bytes, block.into())?)
+}

@@ -1,0 +1,179 @@
+//! Index files that are written late, are not in memory, or change under an open segment.
+
+use std::path::Path;
+use std::sync::Arc;
+
+use kseg_format::Offset;
+use kseg_io_backends::{Backend, Call, Fault, Faulty, Metered, PowerLoss};
+use kseg_segment::{Error, FileKind, Segment};
+
+use crate::support::*;
+
+/// Enough for several blocks of each index.
+const BATCHES: i64 = 1200;
+const KINDS: [FileKind; 2] = [FileKind::OffsetIndex, FileKind::TimeIndex];
+const ROLES: [&str; 2] = ["index", "timeindex"];
+
+fn disk(spec: &str) -> Arc<PowerLoss> {
+    let disk = Arc::new(PowerLoss::imitating(spec.parse().expect(spec), 0));
+    disk.names().create_dir_all(Path::new(DIR)).expect("a folder");
+    disk
+}
+
+/// Appends batches of 100 bytes whose timestamps equal their offsets.
+fn fill(segment: &Segment, offsets: std::ops::Range<i64>) {
+    offsets.for_each(|offset| append(segment, offset, &sized(offset, 1, offset, 100)));
+}
+
+/// Returns a lean segment with an entry for each batch but the first.
+fn filled(backend: Arc<dyn Backend>) -> Segment {
+    let created = Segment::create(backend, Path::new(DIR), Offset::ZERO, config(0, 1 << 20), 0);
+    let segment = created.expect("a new segment").lean();
+    fill(&segment, 0..BATCHES);
+    segment
+}
+
+fn files(backend: &dyn Backend) -> [Vec<u8>; 2] {
+    KINDS.map(|kind| contents(backend, 0, kind))
+}
+
+fn expected_files(batches: i64) -> [Vec<u8>; 2] {
+    let backend = memory();
+    write_offset_index(&*backend, &Vec::from_iter((1..batches).map(|n| (n, 100 * n as u32))));
+    write_time_index(&*backend, &Vec::from_iter((1..batches).map(|n| (n, n))));
+    files(&*backend)
+}
+
+#[test]
+fn every_way_to_write_an_index_gives_the_same_files() {
+    for spec in ["std", "mmap", "std,index=mmap", "mmap,index=cache", "uring+direct", "std+direct,zeroed=4k"]
+    {
+        let metered = Arc::new(Metered::new(disk(spec)));
+        let segment = filled(metered.clone());
+        // The first two leave an index that ends with a whole block.
+        for offset in [769, 385, 100, 0] {
+            segment.suspend();
+            segment.truncate_to(Offset::new(offset), 0).expect(spec);
+            fill(&segment, offset..offset + 1);
+            segment.rebuild_indexes().expect(spec);
+        }
+        segment.truncate_to(Offset::ZERO, 0).expect(spec);
+        fill(&segment, 0..BATCHES);
+        segment.close().expect(spec);
+
+        assert!(files(&*metered) == expected_files(BATCHES), "{spec}");
+        for call in [Call::Map, Call::Reserve] {
+            assert_eq!(metered.calls(call, "index").calls > 0, spec.ends_with("mmap"), "{spec}: {call:?}");
+        }
+    }
+}
+
+#[test]
+fn entries_are_written_in_blocks() {
+    let metered = Arc::new(Metered::new(memory()));
+    let segment = filled(metered.clone());
+    assert_eq!(ROLES.map(|role| metered.calls(Call::Write, role).calls), [6, 6]);
+    assert!(files(&*metered) == expected_files(3 * 384 + 2));
+
+    segment.write_indexes().expect("written");
+    assert!(files(&*metered) == expected_files(BATCHES));
+}
+
+#[test]
+fn started_read_never_reads_an_index() {
+    let metered = Arc::new(Metered::new(memory()));
+    let segment = filled(metered.clone());
+    segment.suspend();
+    segment.region_from(None).expect("the open file");
+
+    assert!(segment.start_read(Offset::new(500), 100).is_none());
+    assert_eq!(metered.calls(Call::Read, "index").calls, 0);
+
+    segment.translate(Offset::new(500)).expect("a lookup");
+    let read = segment.start_read(Offset::new(500), 100).expect("the blocks are cached");
+    assert_eq!(read.wait().expect("the batch").0, 50_000);
+}
+
+#[test]
+fn unreadable_block_fails_a_lookup_and_no_append() {
+    let faulty = Arc::new(Faulty::new(memory()));
+    let segment = filled(faulty.clone());
+    segment.suspend();
+    ROLES.into_iter().for_each(|role| faulty.inject(Fault::on(Call::Read).role(role).always()));
+
+    assert!(matches!(segment.translate(Offset::new(500)), Err(Error::Io(_))));
+    fill(&segment, BATCHES..2 * BATCHES);
+
+    faulty.clear();
+    assert_eq!(at_time(&segment, 500, 0), Some((500, 500)));
+}
+
+#[test]
+fn index_that_another_program_shortens_is_rebuilt() {
+    let next_steps: [fn(&Segment); 4] = [
+        |_| {},
+        |segment| assert_eq!(at_time(segment, 500, 0), Some((500, 500))),
+        |segment| fill(segment, BATCHES..BATCHES + 400),
+        |segment| _ = segment.truncate_to(Offset::new(700), 0).expect("truncated"),
+    ];
+    for (number, next_step) in next_steps.into_iter().enumerate() {
+        for (kind, kept) in
+            KINDS.into_iter().flat_map(|kind| [(kind, None), (kind, Some(0)), (kind, Some(3100))])
+        {
+            let backend = memory();
+            let segment = filled(backend.clone());
+            segment.suspend();
+            match kept {
+                Some(kept) => overwrite(&*backend, 0, kind, &contents(&*backend, 0, kind)[..kept]),
+                None => assert!(backend.names().remove(&path(0, kind)).expect("removed")),
+            }
+
+            next_step(&segment);
+            segment.close().expect("closed");
+            let expected = expected_files(segment.size() as i64 / 100);
+            assert!(files(&*backend) == expected, "step {number}, {kind:?}, {kept:?}");
+        }
+    }
+}
+
+#[test]
+fn entries_that_could_not_be_written_are_written_later() {
+    for spec in ["std", "std,index=mmap"] {
+        let faulty = Arc::new(Faulty::new(disk(spec)));
+        for call in [Call::Write, Call::Reserve] {
+            faulty.inject(Fault::on(call).role("timeindex").always());
+        }
+        let segment = filled(faulty.clone());
+        segment.suspend();
+        assert_eq!(at_time(&segment, 500, 0), Some((500, 500)));
+        assert!(matches!(segment.seal(), Err(Error::Io(_))));
+
+        faulty.clear();
+        segment.seal().expect(spec);
+        assert!(files(&*faulty) == expected_files(BATCHES), "{spec}");
+    }
+}
+
+#[test]
+fn segment_that_is_sealed_on_a_full_disk_keeps_its_largest_timestamp() {
+    let disk = disk("std");
+    let segment = filled(disk.clone());
+    disk.fill_at(0);
+    segment.seal().expect("sealed");
+    segment.close().expect("closed");
+    let sealed = files(&*disk);
+
+    let segment = reopen(disk.clone(), 0, config(0, 1 << 20));
+    let expected = (1..=3 * 384).chain([BATCHES - 1]).map(|n| (n, n));
+    assert_eq!(time_entries(&segment), Vec::from_iter(expected));
+    assert_eq!(at_time(&segment, 1190, 0), Some((1190, 1190)));
+    assert!(files(&*disk) == sealed, "the files are valid, so they are not rebuilt");
+}
+
+#[test]
+fn offset_index_that_lacks_most_entries_is_rebuilt() {
+    let backend = memory();
+    write_offset_index(&*backend, &[]);
+    let segment = with_log(backend, &log_of(0..19, 1_000_000), config(4096, 1024));
+    assert_eq!(offset_entries(&segment).len(), 18);
+}
