@@ -28,7 +28,7 @@ use crate::op::{Done, Gather, Op, Through};
 use crate::os::aligned_buf::shared_buffer;
 use crate::os::lock::Held;
 use crate::os::mmap::{MapAccess, MappedRegion};
-use crate::sync::{JobKind, Ordering, real};
+use crate::sync::{DiskId, JobKind, Ordering, real};
 use crate::ticket::Ticket;
 
 /// The largest read for which a backend allocates the buffer.
@@ -379,7 +379,7 @@ pub trait RawFile: Debug + Send + Sync {
         Self: 'static,
     {
         match op {
-            Op::Flush { .. } => Ticket::spawn(move || self.submit(op).wait()),
+            Op::Flush { .. } => Ticket::spawn(self.caps().disk, move || self.submit(op).wait()),
             op => self.submit(op),
         }
     }
@@ -396,7 +396,7 @@ pub trait RawFile: Debug + Send + Sync {
     where
         Self: 'static,
     {
-        Ticket::spawn_as(JobKind::Read, move || read_now(&*self, at, len))
+        Ticket::spawn_as(JobKind::Read, self.caps().disk, move || read_now(&*self, at, len))
     }
 
     /// Reads at position `at` until `into` is full or the file ends, and returns the number of bytes read.
@@ -524,6 +524,8 @@ pub struct FileCaps {
     pub mapped_indexes: bool,
     /// The built-in backend whose limits on memory the appender shares. It is here because every wrapper forwards it.
     pub(crate) backend: Option<BackendId>,
+    /// The disk whose threads do the file's background work.
+    pub(crate) disk: DiskId,
 }
 
 /// The identity of one backend in this process.
@@ -547,6 +549,7 @@ impl FileCaps {
         plan: AppendPlan::PLAIN,
         mapped_indexes: false,
         backend: None,
+        disk: DiskId::UNKNOWN,
     };
 }
 

@@ -28,16 +28,17 @@ mod imp {
 
     /// Runs `job` on the lazily started background pool, or on the calling thread if no thread can be
     /// spawned.
-    pub(crate) fn in_background(job: impl FnOnce() + Send + 'static) {
-        repeat_in_background(super::pool::once(job));
+    pub(crate) fn in_background(disk: super::DiskId, job: impl FnOnce() + Send + 'static) {
+        repeat_in_background(disk, super::pool::once(job));
     }
 
     /// Runs `job` in the background until it returns `false`, requeueing it after each run.
-    pub(crate) fn repeat_in_background(job: impl FnMut() -> bool + Send + 'static) {
-        super::pool::INTERNAL.run(Box::new(job));
+    pub(crate) fn repeat_in_background(disk: super::DiskId, job: impl FnMut() -> bool + Send + 'static) {
+        super::pool::INTERNAL.run(disk, Box::new(job));
     }
 }
 
+mod disk;
 pub mod env;
 #[allow(unsafe_code, reason = "registers a fork handler")]
 pub(crate) mod fork;
@@ -51,17 +52,17 @@ mod pool;
 /// thread can be spawned. A job must not wait for another job that has not started.
 pub fn spawn_blocking(job: impl FnMut() -> bool + Send + 'static) {
     #[cfg(not(loom))]
-    pool::CALLERS.run(Box::new(job));
+    pool::CALLERS.run(DiskId::UNKNOWN, Box::new(job));
     #[cfg(loom)]
-    repeat_in_background(job);
+    repeat_in_background(DiskId::UNKNOWN, job);
 }
 
 /// Repeats a writeback job until it returns `false`. Jobs of the other pools wait for these, so they have their own.
-pub(crate) fn repeat_write_back(job: impl FnMut() -> bool + Send + 'static) {
+pub(crate) fn repeat_write_back(disk: DiskId, job: impl FnMut() -> bool + Send + 'static) {
     #[cfg(not(loom))]
-    pool::WRITEBACK.run(Box::new(job));
+    pool::WRITEBACK.run(disk, Box::new(job));
     #[cfg(loom)]
-    repeat_in_background(job);
+    repeat_in_background(disk, job);
 }
 
 /// The kind of a short background job. Each kind has its own threads, so that it never waits behind another.
@@ -76,7 +77,7 @@ pub(crate) enum JobKind {
 }
 
 /// Runs a short job in the background. Jobs of the other pools wait for these.
-pub(crate) fn spawn_job(kind: JobKind, job: impl FnOnce() + Send + 'static) {
+pub(crate) fn spawn_job(kind: JobKind, disk: DiskId, job: impl FnOnce() + Send + 'static) {
     #[cfg(not(loom))]
     {
         let pool = match kind {
@@ -84,12 +85,12 @@ pub(crate) fn spawn_job(kind: JobKind, job: impl FnOnce() + Send + 'static) {
             JobKind::Read => &pool::READS,
             JobKind::Relay => &pool::RELAYS,
         };
-        pool.run(Box::new(pool::once(job)));
+        pool.run(disk, Box::new(pool::once(job)));
     }
     #[cfg(loom)]
     {
         let _ = kind;
-        in_background(job);
+        in_background(disk, job);
     }
 }
 
@@ -128,14 +129,14 @@ mod imp {
     }
 
     /// Runs `job` on a thread of its own.
-    pub(crate) fn in_background(job: impl FnOnce() + Send + 'static) {
+    pub(crate) fn in_background(_disk: super::DiskId, job: impl FnOnce() + Send + 'static) {
         // The size is in words. The default is too small for a debug build.
         loom::thread::Builder::new().stack_size(1 << 17).spawn(job).expect("loom threads always start");
     }
 
     /// Runs `job` on a new thread until it returns `false`.
-    pub(crate) fn repeat_in_background(mut job: impl FnMut() -> bool + Send + 'static) {
-        in_background(move || while job() {});
+    pub(crate) fn repeat_in_background(disk: super::DiskId, mut job: impl FnMut() -> bool + Send + 'static) {
+        in_background(disk, move || while job() {});
     }
 
     /// loom's mutex with parking_lot's signatures.
@@ -153,6 +154,10 @@ mod imp {
 
         pub(crate) fn lock(&self) -> MutexGuard<'_, T> {
             MutexGuard(Some(self.0.lock().expect("loom's mutex is not poisoned")))
+        }
+
+        pub(crate) fn try_lock(&self) -> Option<MutexGuard<'_, T>> {
+            self.0.try_lock().ok().map(|guard| MutexGuard(Some(guard)))
         }
     }
 
@@ -214,6 +219,7 @@ mod imp {
     }
 }
 
+pub(crate) use disk::DiskId;
 pub(crate) use imp::*;
 
 /// Types for state shared with the kernel or the whole process. Neither loom nor a simulation replaces them.

@@ -11,7 +11,7 @@ use std::task::{Context, Poll, Waker};
 
 use crate::error::IoError;
 use crate::op::Done;
-use crate::sync::{Condvar, JobKind, Mutex, spawn_job};
+use crate::sync::{Condvar, DiskId, JobKind, Mutex, spawn_job};
 
 /// Calls `waker`. If it panics, this thread must still serve other tickets.
 pub(crate) fn wake(waker: Waker) {
@@ -62,14 +62,18 @@ impl Ticket {
     }
 
     /// Runs a blocking write or sync on a background thread.
-    pub(crate) fn spawn(operation: impl FnOnce() -> Done + Send + 'static) -> Ticket {
-        Ticket::spawn_as(JobKind::Write, operation)
+    pub(crate) fn spawn(disk: DiskId, operation: impl FnOnce() -> Done + Send + 'static) -> Ticket {
+        Ticket::spawn_as(JobKind::Write, disk, operation)
     }
 
     /// Runs a blocking operation on a background thread for its `kind`.
-    pub(crate) fn spawn_as(kind: JobKind, operation: impl FnOnce() -> Done + Send + 'static) -> Ticket {
+    pub(crate) fn spawn_as(
+        kind: JobKind,
+        disk: DiskId,
+        operation: impl FnOnce() -> Done + Send + 'static,
+    ) -> Ticket {
         let (completer, ticket) = Ticket::pending();
-        spawn_job(kind, move || completer.complete(operation()));
+        spawn_job(kind, disk, move || completer.complete(operation()));
         ticket
     }
 

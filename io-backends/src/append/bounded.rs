@@ -20,6 +20,8 @@ use crate::ticket::Ticket;
 
 /// The limit on the write buffers of a backend, unless its options need more for two files.
 const WRITE_MEMORY: u64 = 16 << 20;
+/// The most files in which one append looks for written bytes to free. Those of a stalled disk have none.
+const FREED_FILES_MAX: usize = 16;
 
 #[derive(Debug)]
 pub(super) struct BoundedAppender {
@@ -40,8 +42,8 @@ struct WriteBuffers {
 
 impl Buffers for WriteBuffers {
     fn free(&self) {
-        if let Some(queued) = &*self.queued.lock() {
-            queued.free_buffers();
+        if let Some(Some(queued)) = self.queued.try_lock().as_deref() {
+            queued.free_written();
             self.account.update(|| queued.buffer_memory());
         }
     }
@@ -68,6 +70,18 @@ impl BoundedAppender {
         result
     }
 
+    /// Frees memory if an append has exceeded the backend's limit. Waits only for the writes of this file.
+    fn keep_limit(&self) {
+        let account = &self.buffers.account;
+        account.make_room(FREED_FILES_MAX);
+        if account.is_over() {
+            self.accounted(QueuedAppender::free_written);
+        }
+        if account.is_over() {
+            self.accounted(QueuedAppender::free_all);
+        }
+    }
+
     /// Returns the windows with the leading bytes of a read, if it is part of a scan. `cutting` is from [`Marks::cutting`].
     fn windows(&self, at: u64, len: usize, cutting: u64) -> Option<Windows> {
         let read_ahead = self.read_ahead.as_ref()?;
@@ -84,8 +98,9 @@ impl BoundedAppender {
 #[deny(clippy::missing_trait_methods)]
 impl Appender for BoundedAppender {
     fn append(&self, data: Gather) -> Result<Range<u64>, IoError> {
-        self.buffers.account.make_room();
-        self.accounted(|queued| queued.append(data))
+        let range = self.accounted(|queued| queued.append(data))?;
+        self.keep_limit();
+        Ok(range)
     }
 
     fn marks(&self) -> &Marks {

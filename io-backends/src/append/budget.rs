@@ -1,6 +1,7 @@
 //! A limit on the memory that all files of one backend hold together.
 //!
-//! A thread that finds the limit exceeded frees the memory of the files in turn, so an idle file cannot keep its share.
+//! A thread that finds the limit exceeded frees the memory of the files in turn, so an idle file cannot keep its share. It never
+//! waits for another file, whose disk may have stalled.
 
 use std::collections::BTreeMap;
 use std::sync::{Arc, Weak};
@@ -25,7 +26,7 @@ pub(super) enum Purpose {
 
 /// The buffers of one file.
 pub(super) trait Buffers: Send + Sync {
-    /// Frees some memory and updates the account. Two calls free all of it, unless a write fails.
+    /// Frees the memory that needs no I/O to be freed, and updates the account. Does not wait for the device.
     fn free(&self);
 }
 
@@ -99,16 +100,21 @@ impl Account {
         }
     }
 
-    /// Frees the memory of any files until the budget is within its limit. The caller must hold no lock of its own buffers.
-    pub(super) fn make_room(&self) {
-        let budget = &*self.budget;
-        let is_over = || budget.used.load(Ordering::Relaxed) > budget.limit;
-        if !is_over() {
+    /// Returns whether all files together exceed the limit.
+    pub(super) fn is_over(&self) -> bool {
+        self.budget.used.load(Ordering::Relaxed) > self.budget.limit
+    }
+
+    /// Frees the memory of up to `files_max` files, until the budget is within its limit. The caller must hold no lock of its
+    /// own buffers.
+    pub(super) fn make_room(&self, files_max: usize) {
+        if !self.is_over() {
             return;
         }
 
-        let turns = 2 * budget.files.lock().holding.len();
-        for _ in (0..turns).take_while(|_| is_over()) {
+        let budget = &*self.budget;
+        let turns = budget.files.lock().holding.len().min(files_max);
+        for _ in (0..turns).take_while(|_| self.is_over()) {
             let next = budget.files.lock().next_to_free();
             if let Some(buffers) = next {
                 buffers.free();

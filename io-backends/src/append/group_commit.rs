@@ -373,7 +373,7 @@ impl Future for SyncHandle {
             let on = Arc::clone(&on);
             drop(state);
             // One sync per turn, so that other files are not starved.
-            repeat_in_background(move || GroupCommit::attend(&*on));
+            repeat_in_background(on.state().file.caps().disk, move || GroupCommit::attend(&*on));
         }
         Poll::Pending
     }

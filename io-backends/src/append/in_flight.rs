@@ -90,6 +90,16 @@ impl InFlightWrites {
         state.full.is_some()
     }
 
+    /// Works like [`collect`](Self::collect) for the writer of another file. Leaves a short write alone, because resuming it
+    /// can block.
+    pub(crate) fn try_collect(&self, file: &dyn RawFile, marks: &Marks) {
+        if let Some(mut state) = self.state.try_lock() {
+            self.land_while(&mut state, file, marks, |write, done| {
+                done.result.as_ref().is_ok_and(|&count| count == write.size)
+            });
+        }
+    }
+
     /// Waits until bytes below `upto` are stable, or nothing is in flight.
     ///
     /// # Errors
@@ -170,6 +180,17 @@ impl InFlightWrites {
 
     /// Removes completed writes from the front of the queue.
     fn land(&self, state: &mut State, file: &dyn RawFile, marks: &Marks) {
+        self.land_while(state, file, marks, |_, _| true);
+    }
+
+    /// Works like [`land`](Self::land), and stops at the first completion that it does not `accept`.
+    fn land_while(
+        &self,
+        state: &mut State,
+        file: &dyn RawFile,
+        marks: &Marks,
+        accept: impl Fn(&InFlightWrite, &Done) -> bool,
+    ) {
         let State { queue, full } = state;
         while let Some(front) = queue.front_mut() {
             let done = match mem::replace(&mut front.stage, Stage::Awaited) {
@@ -183,6 +204,11 @@ impl InFlightWrites {
                 },
                 Stage::Awaited => return,
             };
+            if !accept(front, &done) {
+                front.stage = Stage::Landed(done);
+                return;
+            }
+
             let (at, size, end) = (front.at, front.size, front.end);
             match front.landed(file, done) {
                 Some(Ok(())) if !marks.fenced() && full.is_none() => marks.settle(end),

@@ -258,7 +258,7 @@ impl Preallocator {
             Arc::new(ZeroFillJob { range, stage: Mutex::new(Stage::Asked), changed: Condvar::new() });
         self.coming = Some(Arc::clone(&coming));
         let file = Arc::clone(file);
-        in_background(move || {
+        in_background(file.caps().disk, move || {
             match &mut *coming.stage.lock() {
                 stage @ Stage::Asked => *stage = Stage::Begun,
                 _ => return,

@@ -398,13 +398,19 @@ impl QueuedAppender {
         self.tail.read().memory()
     }
 
-    /// Drops the buffered bytes that are written. If there are none, writes the others and drops them.
-    pub(super) fn free_buffers(&self) {
+    /// Drops the buffered bytes that are written. Does not wait for the device or the writer lock.
+    pub(super) fn free_written(&self) {
+        self.in_flight.try_collect(&*self.state.file, &self.state.marks);
+
+        // The mark is loaded under the lock, so that it is not from before a truncation and new appends.
+        let mut tail = self.tail.write();
+        tail.forget_below(self.state.marks.stable());
+    }
+
+    /// Writes all buffered bytes and drops them.
+    pub(super) fn free_all(&self) {
         let mut writer = self.writer.lock();
-        self.in_flight.collect(&*self.state.file, &self.state.marks);
-        let start = self.buffer_start();
-        self.tail.write().forget_below(self.state.marks.stable());
-        if self.buffer_start() > start || self.state.marks.fenced() {
+        if self.state.marks.fenced() {
             return;
         }
 

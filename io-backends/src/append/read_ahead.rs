@@ -126,7 +126,7 @@ impl ReadAhead {
         self.account.update(|| memory);
         drop(state);
 
-        self.account.make_room();
+        self.account.make_room(usize::MAX);
         windows
     }
 }
@@ -276,7 +276,7 @@ impl Windows {
         if self.windows.iter().all(|window| window.is_complete()) {
             Ticket::ready(self.read(&*file))
         } else {
-            Ticket::spawn_as(JobKind::Relay, move || self.read(&*file))
+            Ticket::spawn_as(JobKind::Relay, file.caps().disk, move || self.read(&*file))
         }
     }
 

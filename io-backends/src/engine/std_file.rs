@@ -35,8 +35,8 @@ use crate::os::file_system::{FileSystem, LazyFileSystem};
 use crate::os::inode::Inode;
 use crate::os::mmap::{MapAccess, MappedRegion, MappingCache, page_size};
 use crate::os::platform::{self, write_slices};
-use crate::os::writeback::{TrackedFile, Writeback};
-use crate::sync::JobKind;
+use crate::os::writeback::{DirtyLimit, TrackedFile};
+use crate::sync::{DiskId, JobKind};
 use crate::ticket::Ticket;
 
 /// The maximum number of buffers per call: Linux's `IOV_MAX`.
@@ -70,7 +70,7 @@ pub(crate) struct FileModes {
     /// Whether writable files use the `mmap` engine.
     pub(crate) mapped: bool,
     pub(crate) mapped_indexes: bool,
-    /// The limit on the unwritten bytes of all files.
+    /// The limit on the unwritten bytes of all files on one disk.
     pub(crate) dirty: Option<u32>,
     pub(crate) plan: AppendPlan,
     /// Set if the appenders of the backend have buffers.
@@ -80,7 +80,7 @@ pub(crate) struct FileModes {
 impl FileModes {
     /// Returns the namespace of a new backend, which holds the account of its unwritten bytes.
     pub(crate) fn names(&self) -> StdNames {
-        StdNames { writeback: self.dirty.map(|limit| Writeback::new(limit.into())), queue: None }
+        StdNames { writeback: self.dirty.map(|limit| DirtyLimit::new(limit.into())), queue: None }
     }
 }
 
@@ -125,6 +125,7 @@ pub(crate) struct StdFile {
     direct: Option<Direct>,
     path: Arc<Path>,
     inode: Arc<Inode>,
+    disk: DiskId,
     file_system: LazyFileSystem,
     mapping_cache: MappingCache,
     writable: bool,
@@ -179,6 +180,7 @@ impl StdFile {
             direct,
             path: path.into(),
             inode,
+            disk: DiskId::of(&metadata),
             file_system: LazyFileSystem::default(),
             mapping_cache: MappingCache::default(),
             writable,
@@ -189,7 +191,8 @@ impl StdFile {
 
     /// Makes the file's writes count towards the limit of `names`, if there is one.
     pub(crate) fn counted_by(self, names: &StdNames) -> Self {
-        let tracked = names.writeback.as_ref().map(|writeback| writeback.track(Arc::clone(&self.file)));
+        let tracked =
+            names.writeback.as_ref().map(|writeback| writeback.of(self.disk).track(Arc::clone(&self.file)));
         Self { tracked, ..self }
     }
 
@@ -217,6 +220,11 @@ impl StdFile {
 
     pub(crate) fn inode(&self) -> &Arc<Inode> {
         &self.inode
+    }
+
+    #[cfg(uring)]
+    pub(crate) fn disk(&self) -> DiskId {
+        self.disk
     }
 
     pub(crate) fn shared_path(&self) -> &Arc<Path> {
@@ -467,6 +475,7 @@ impl RawFile for StdFile {
             plan,
             mapped_indexes: self.modes.mapped_indexes,
             backend: self.modes.backend,
+            disk: self.disk,
             ..FileCaps::NONE
         }
     }
@@ -498,11 +507,15 @@ impl RawFile for StdFile {
             Op::Write { at, data, .. } => self.direct.as_ref().is_some_and(|direct| direct.takes(*at, data)),
             _ => false,
         };
-        if waits_for_device { Ticket::spawn(move || self.submit(op).wait()) } else { self.submit(op) }
+        if waits_for_device {
+            Ticket::spawn(self.disk, move || self.submit(op).wait())
+        } else {
+            self.submit(op)
+        }
     }
 
     fn start_read(self: Arc<Self>, at: u64, len: usize) -> Ticket {
-        self.start_read_by(at, len, |read| Ticket::spawn_as(JobKind::Read, move || read.run()))
+        self.start_read_by(at, len, |read| Ticket::spawn_as(JobKind::Read, self.disk, move || read.run()))
     }
 
     fn write(&self, at: u64, data: Gather, through: Through) -> Done {

@@ -21,20 +21,21 @@ use crate::os::file_sync::FileSync;
 use crate::os::inode::Inode;
 use crate::os::lock::{Claim, Held, LockMode, SubdirLock, lock_file};
 use crate::os::unlink;
-use crate::os::writeback::Writeback;
+use crate::os::writeback::DirtyLimit;
+use crate::sync::DiskId;
 use crate::ticket::Ticket;
 
 #[derive(Debug, Clone, Default)]
 pub(crate) struct StdNames {
     /// Set with the option `dirty`, which also frees large files gradually.
-    pub(crate) writeback: Option<Arc<Writeback>>,
+    pub(crate) writeback: Option<Arc<DirtyLimit>>,
     /// The engine's own way to run concurrent syncs. Without one, they run on threads.
     pub(crate) queue: Option<Arc<dyn SyncQueue>>,
 }
 
 /// An engine that runs syncs asynchronously.
 pub(crate) trait SyncQueue: Debug + Send + Sync + RefUnwindSafe {
-    fn start_sync(self: Arc<Self>, sync: FileSync) -> Ticket;
+    fn start_sync(&self, disk: DiskId, sync: FileSync) -> Ticket;
 }
 
 impl StdNames {
@@ -92,10 +93,15 @@ impl Namespace for StdNames {
     }
 
     fn start_sync(&self, path: &Path, kind: Kind) -> Ticket {
-        match (open_for_sync(path, kind), &self.queue) {
-            (Ok(sync), Some(queue)) => Arc::clone(queue).start_sync(sync),
-            (Ok(sync), None) => Ticket::spawn(move || sync.run()),
-            (Err(error), _) => Ticket::ready(Done::new(Err(error))),
+        let sync = match open_for_sync(path, kind) {
+            Ok(sync) => sync,
+            Err(error) => return Ticket::ready(Done::new(Err(error))),
+        };
+
+        let disk = sync.file.metadata().map_or(DiskId::UNKNOWN, |metadata| DiskId::of(&metadata));
+        match &self.queue {
+            Some(queue) => queue.start_sync(disk, sync),
+            None => Ticket::spawn(disk, move || sync.run()),
         }
     }
 

@@ -5,11 +5,12 @@
 //! | A sync, a write-through write, a large write, or a started read that is not cached | The ring |
 //! | A small write, a blocking read, resizing and hints | A system call, because a kernel worker would cost more |
 //!
-//! One [`ring`] serves all files of a backend. It has its own thread, so that the kernel never interrupts a thread of the
+//! One [`ring`] serves all files of a backend on one disk. It has its own thread, so that the kernel never interrupts a thread of the
 //! application.
 
 #[allow(unsafe_code, reason = "shares buffers and queues with the kernel")]
 mod ring;
+mod rings;
 
 use std::ops::Range;
 use std::os::fd::BorrowedFd;
@@ -26,6 +27,7 @@ use crate::engine::probe_dir;
 use crate::engine::std_file::{FileModes, StdFile};
 use crate::engine::std_namespace::{StdNames, SyncQueue};
 use crate::engine::uring::ring::{Operation, Ring, Write};
+use crate::engine::uring::rings::Rings;
 use crate::error::IoError;
 use crate::op::{Done, Gather, Op, Through};
 use crate::os::inode::Inode;
@@ -64,14 +66,14 @@ struct Limits {
 pub struct UringBackend {
     name: String,
     names: StdNames,
-    ring: Arc<Ring>,
+    rings: Arc<Rings>,
     modes: FileModes,
     limits: Limits,
 }
 
 impl UringBackend {
     pub(crate) fn with(name: String, modes: FileModes, setup: Setup) -> Result<Self, Unavailable> {
-        let ring = Arc::new(Ring::new(setup.entries, setup.registered && modes.direct)?);
+        let rings = Arc::new(Rings::new(setup.entries, setup.registered && modes.direct)?);
         let limits = Limits {
             // `RWF_DONTCACHE` starts writeback immediately, which can block for long.
             inline: if modes.dont_cache { 0 } else { setup.inline.into() },
@@ -80,8 +82,8 @@ impl UringBackend {
             all_in_ring: setup.all_in_ring,
         };
 
-        let queue = setup.all_in_ring.then(|| Arc::clone(&ring) as Arc<dyn SyncQueue>);
-        Ok(Self { name, names: StdNames { queue, ..modes.names() }, ring, modes, limits })
+        let queue = setup.all_in_ring.then(|| Arc::clone(&rings) as Arc<dyn SyncQueue>);
+        Ok(Self { name, names: StdNames { queue, ..modes.names() }, rings, modes, limits })
     }
 }
 
@@ -100,7 +102,7 @@ impl Backend for UringBackend {
 
     fn open(&self, path: &Path, how: OpenHow) -> Result<Arc<dyn RawFile>, IoError> {
         let file = StdFile::open(path, how, self.modes)?.counted_by(&self.names);
-        let ring = Arc::clone(&self.ring);
+        let ring = self.rings.of(file.disk());
         Ok(Arc::new(UringFile { file: Arc::new(file), ring, limits: self.limits }))
     }
 
@@ -109,7 +111,7 @@ impl Backend for UringBackend {
     }
 
     fn drive(&self, max_wait: Duration) -> Result<usize, IoError> {
-        Ok(self.ring.drive(max_wait))
+        Ok(self.rings.drive(max_wait))
     }
 }
 
@@ -181,7 +183,7 @@ impl RawFile for UringFile {
     fn start(self: Arc<Self>, op: Op) -> Ticket {
         match op {
             Op::Flush { metadata } if self.limits.all_in_ring => {
-                Arc::clone(&self.ring).start_sync(self.file.begin_sync(metadata))
+                self.ring.start_sync(self.file.begin_sync(metadata))
             }
             Op::Write { at, data, through } => self.begin_write(at, data, through),
             op => Arc::clone(&self.file).start(op),

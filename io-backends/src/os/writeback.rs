@@ -1,4 +1,4 @@
-//! Bounds the unwritten data of all files of one backend: the option `dirty`.
+//! Bounds the unwritten data that the files of one backend have on each disk: the option `dirty`.
 //!
 //! Linux lets dirty pages accumulate to a tenth of memory and then writes them all at once, and a device can cache
 //! as much again. A sync then waits for gigabytes of its own file, or queues behind those of other files. Here a
@@ -28,7 +28,7 @@ use crate::os::activity::count_sync_call;
 use crate::os::file_system::{FileSystem, LazyFileSystem};
 use crate::os::platform;
 use crate::sync::real::{AtomicU64, Condvar, Mutex, OnceLock, sleep};
-use crate::sync::{Ordering, repeat_write_back};
+use crate::sync::{DiskId, Ordering, repeat_write_back};
 
 /// The smallest round. A sync of another file can queue behind one round.
 const STEP: u64 = 256 << 10;
@@ -42,9 +42,37 @@ const SMALL_SYNC: u64 = 1 << 20;
 /// The bytes per second of a background file next to a durable writer, whose syncs also flush those bytes.
 const BACKGROUND_RATE: f64 = (128 << 20) as f64;
 
-/// The account of one backend.
+/// The accounts of one backend. Each disk has its own, so that a write waits only for the disk that it goes to.
+#[derive(Debug)]
+pub(crate) struct DirtyLimit {
+    limit: u64,
+    accounts: Mutex<BTreeMap<DiskId, Arc<Writeback>>>,
+}
+
+// No caller code runs under the lock.
+impl std::panic::RefUnwindSafe for DirtyLimit {}
+
+impl DirtyLimit {
+    pub(crate) fn new(limit: u64) -> Arc<Self> {
+        Arc::new(DirtyLimit { limit, accounts: Mutex::default() })
+    }
+
+    /// Returns the account of `disk`.
+    pub(crate) fn of(&self, disk: DiskId) -> Arc<Writeback> {
+        let mut accounts = self.accounts.lock();
+        Arc::clone(accounts.entry(disk).or_insert_with(|| Writeback::new(disk, self.limit)))
+    }
+
+    /// Returns whether a file on any disk had a small sync within the last second.
+    pub(crate) fn has_durable_writer(&self) -> bool {
+        self.accounts.lock().values().any(|account| account.has_durable_writer())
+    }
+}
+
+/// The account of one backend on one disk.
 #[derive(Debug)]
 pub(crate) struct Writeback {
+    disk: DiskId,
     limit: u64,
     state: Mutex<State>,
     /// Notified when `new_bytes` decreases.
@@ -123,8 +151,8 @@ impl RunningSync {
 }
 
 impl Writeback {
-    pub(crate) fn new(limit: u64) -> Arc<Self> {
-        Arc::new(Writeback { limit, state: Mutex::default(), room: Condvar::new() })
+    fn new(disk: DiskId, limit: u64) -> Arc<Self> {
+        Arc::new(Writeback { disk, limit, state: Mutex::default(), room: Condvar::new() })
     }
 
     pub(crate) fn track(self: &Arc<Self>, file: Arc<File>) -> Arc<TrackedFile> {
@@ -224,7 +252,7 @@ impl State {
 }
 
 impl TrackedFile {
-    /// Counts a completed write. Blocks while the backend is over its limit.
+    /// Counts a completed write. Blocks while the disk is over its limit.
     pub(crate) fn wrote(self: &Arc<Self>, range: Range<u64>) {
         let (writeback, bytes) = (&self.writeback, range.end - range.start);
         let mut state = writeback.state.lock();
@@ -234,7 +262,7 @@ impl TrackedFile {
         if is_due && !std::mem::replace(&mut state.running, true) {
             drop(state);
             let (job, mut previous) = (Arc::clone(writeback), Vec::new());
-            repeat_write_back(move || job.round(&mut previous));
+            repeat_write_back(writeback.disk, move || job.round(&mut previous));
             state = writeback.state.lock();
         }
         if self.unsynced.fetch_add(bytes, Ordering::Relaxed) + bytes > EXEMPT {
@@ -332,7 +360,7 @@ mod tests {
     use super::*;
 
     fn files(limit: u64, count: usize) -> (Arc<Writeback>, Vec<Arc<TrackedFile>>) {
-        let writeback = Writeback::new(limit);
+        let writeback = Writeback::new(DiskId::UNKNOWN, limit);
         let files = (0..count).map(|_| writeback.track(Arc::new(tempfile::tempfile().unwrap()))).collect();
         (writeback, files)
     }

@@ -1,17 +1,17 @@
-//! Bounded thread pools for blocking I/O.
+//! Bounded thread pools for blocking I/O. A pool has a separate queue and separate threads for each disk.
 //!
 //! Idle threads outlive every store, so a program can fork while they wait. They use the locks of `std`, because
 //! parking_lot links its waiters into one table for the process, and a child reuses the memory of those entries.
 
-use std::collections::VecDeque;
+use std::collections::{BTreeMap, VecDeque};
 use std::panic::{AssertUnwindSafe, catch_unwind};
-use std::sync::{Condvar, Mutex, MutexGuard, PoisonError};
+use std::sync::{Arc, Condvar, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
 use rustix::process::{Resource, getrlimit};
 
-use super::env;
 use super::fork::PerProcess;
+use super::{DiskId, env};
 
 /// Runs this crate's own jobs.
 pub(super) static INTERNAL: Pool = Pool::new("kseg-io", 4);
@@ -50,8 +50,9 @@ pub(super) fn once(work: impl FnOnce()) -> impl FnMut() -> bool {
 
 pub(super) struct Pool {
     name: &'static str,
+    /// The limit for one disk.
     max_threads: usize,
-    queue: PerProcess<Queue>,
+    queues: PerProcess<Mutex<BTreeMap<DiskId, Arc<Queue>>>>,
 }
 
 #[derive(Default)]
@@ -69,17 +70,30 @@ struct State {
 
 impl Pool {
     const fn new(name: &'static str, max_threads: usize) -> Pool {
-        Pool { name, max_threads, queue: PerProcess::new() }
+        Pool { name, max_threads, queues: PerProcess::new() }
     }
 
-    pub(super) fn run(&'static self, mut job: Job) {
+    fn queue(&self, disk: DiskId) -> Arc<Queue> {
+        let mut queues = self.queues.get().lock().unwrap_or_else(PoisonError::into_inner);
+        Arc::clone(queues.entry(disk).or_default())
+    }
+
+    /// Queues `job`, or runs it on the calling thread if no thread can be spawned.
+    pub(super) fn run(&self, disk: DiskId, job: Job) {
+        if let Err(mut job) = self.try_run(disk, job) {
+            while job() {}
+        }
+    }
+
+    /// Queues `job`, or returns it if no thread can be spawned.
+    pub(super) fn try_run(&self, disk: DiskId, mut job: Job) -> Result<(), Job> {
         // The pool's threads outlive a simulation, so each simulated job gets its own.
         if env::is_simulated() {
             env::spawn(self.name, move || while job() {}).expect("a simulated thread always starts");
-            return;
+            return Ok(());
         }
 
-        let queue = self.queue.get();
+        let queue = self.queue(disk);
         let mut state = queue.lock();
         state.jobs.push_back(job);
 
@@ -87,14 +101,14 @@ impl Pool {
             drop(state);
             queue.more.notify_one();
         } else if state.threads < self.max_threads && state.threads < threads_with_descriptors() {
-            if std::thread::Builder::new().name(self.name.into()).spawn(|| queue.work()).is_ok() {
+            let own = Arc::clone(&queue);
+            if std::thread::Builder::new().name(self.name.into()).spawn(move || own.work()).is_ok() {
                 state.threads += 1;
             } else if state.threads == 0 {
-                let job = state.jobs.pop_back();
-                drop(state);
-                job.into_iter().for_each(|mut job| while job() {});
+                return Err(state.jobs.pop_back().expect("the job was just added"));
             }
         }
+        Ok(())
     }
 }
 

@@ -25,13 +25,12 @@ use self::mailbox::{Mailbox, Queued};
 pub(super) use self::operation::Operation;
 pub(super) use self::request::Write;
 use self::setup::unavailable;
-use crate::engine::std_namespace::SyncQueue;
 use crate::os::file_read::FileRead;
 use crate::os::file_sync::FileSync;
 use crate::os::probe::Unavailable;
-use crate::sync::JobKind;
 use crate::sync::fork::fork_depth;
 use crate::sync::real::{mpsc, thread};
+use crate::sync::{DiskId, JobKind};
 use crate::ticket::Ticket;
 
 /// How long dropping a ring waits for its operations. After that, the issuer finishes them in the background.
@@ -72,6 +71,11 @@ impl Ring {
         Ok(Ring { mailbox, capacity, issuer: Some(issuer), fork_depth: fork_depth() })
     }
 
+    /// Sets the disk whose threads run the operations that the ring cannot.
+    pub(super) fn assign(&self, disk: DiskId) {
+        self.mailbox.disk.set(disk).expect("a ring is assigned once");
+    }
+
     /// Returns whether this is a forked child, which has neither the ring nor its thread.
     fn is_inherited(&self) -> bool {
         self.fork_depth != fork_depth()
@@ -80,7 +84,7 @@ impl Ring {
     /// Starts an operation. Waits while the ring is full.
     pub(super) fn queue(&self, operation: Operation) -> Ticket {
         if self.is_inherited() {
-            return Ticket::spawn(move || operation.run());
+            return Ticket::spawn(self.mailbox.disk(), move || operation.run());
         }
         let (completer, ticket) = Ticket::pending();
 
@@ -100,7 +104,7 @@ impl Ring {
                 return ticket;
             }
         }
-        Ticket::spawn_as(JobKind::Read, move || read.run())
+        Ticket::spawn_as(JobKind::Read, self.mailbox.disk(), move || read.run())
     }
 
     /// Implements [`Backend::drive`](crate::Backend::drive). Does not wait if nothing is in flight.
@@ -124,10 +128,9 @@ impl Ring {
         }
         0
     }
-}
 
-impl SyncQueue for Ring {
-    fn start_sync(self: Arc<Self>, sync: FileSync) -> Ticket {
+    /// Starts a sync as one of several.
+    pub(super) fn start_sync(&self, sync: FileSync) -> Ticket {
         // Kernel workers would otherwise start one after another, each when the previous one blocks.
         sync.start_writeback();
         self.queue(Operation::sync(sync))

@@ -225,7 +225,7 @@ impl Issuer {
     fn finish_on_thread(&self, queued: Queued, step: impl FnOnce(Operation) -> Done + Send + 'static) {
         let mailbox = Arc::clone(&self.mailbox);
         let to_wake = self.to_wake.clone();
-        spawn_job(queued.operation.job_kind(), move || {
+        spawn_job(queued.operation.job_kind(), mailbox.disk(), move || {
             let waker = mailbox.finish(queued.completer, step(queued.operation));
             to_wake.send(Vec::from_iter(waker)).expect("the receiver outlives its senders");
         });

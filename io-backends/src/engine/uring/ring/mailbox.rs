@@ -10,7 +10,8 @@ use rustix::event::{EventfdFlags, eventfd};
 use super::Operation;
 use crate::op::Done;
 use crate::os::activity::{count_ring_operation, count_ring_wake};
-use crate::sync::real::{Condvar, Mutex, MutexGuard, thread};
+use crate::sync::DiskId;
+use crate::sync::real::{Condvar, Mutex, MutexGuard, OnceLock, thread};
 use crate::ticket::{Completer, Receipt};
 
 /// An operation and the sender of its result.
@@ -25,6 +26,7 @@ pub(super) struct Mailbox {
     pub(super) progress: Condvar,
     /// An eventfd that the ring reads. It wakes an issuer that waits for completions.
     pub(super) event: OwnedFd,
+    pub(super) disk: OnceLock<DiskId>,
     /// Kernel errors injected by tests.
     #[cfg(all(test, not(loom)))]
     pub(super) injected: Mutex<super::tests::InjectedErrors>,
@@ -58,9 +60,14 @@ impl Mailbox {
             state: Mutex::default(),
             progress: Condvar::new(),
             event: eventfd(0, EventfdFlags::CLOEXEC)?,
+            disk: OnceLock::new(),
             #[cfg(all(test, not(loom)))]
             injected: Mutex::default(),
         })
+    }
+
+    pub(super) fn disk(&self) -> DiskId {
+        self.disk.get().copied().unwrap_or(DiskId::UNKNOWN)
     }
 
     /// Adds an operation, releases the lock and wakes the issuer.
