@@ -47,6 +47,8 @@ pub trait Appender: Debug + Send + Sync {
     /// next [`Appender::flush`]. An append makes one write call, unless the data is too large or the write is
     /// short. Concurrent appends run one at a time, so the caller must order them if order matters.
     ///
+    /// With `uring` and `+direct`, the bytes may still be in memory. They reach the file within 100 ms, unless its disk stalls.
+    ///
     /// # Errors
     /// After [`Verdict::NoSpace`](crate::Verdict::NoSpace) or a [resource limit](IoError::is_resource_limit),
     /// nothing was appended and a later append may succeed. Any other write error fences the file, because
@@ -168,7 +170,7 @@ pub fn appender(file: Arc<dyn RawFile>, len: u64) -> Result<Arc<dyn Appender>, I
 
     let queued = Arc::new(QueuedAppender::new(file, len, physical > len)?);
     match caps.backend {
-        Some(backend) => Ok(Arc::new(BoundedAppender::new(queued, backend, &caps.plan))),
+        Some(backend) => Ok(Arc::new(BoundedAppender::new(queued, backend, &caps))),
         None => Ok(queued),
     }
 }

@@ -65,6 +65,25 @@ pub(crate) fn repeat_write_back(disk: DiskId, job: impl FnMut() -> bool + Send +
     repeat_in_background(disk, job);
 }
 
+/// Runs `job` in the background after 30 ms. Returns `false` and drops it if no thread can be spawned.
+#[cfg(not(loom))]
+pub(crate) fn spawn_delayed(disk: DiskId, job: impl FnOnce() + Send + 'static) -> bool {
+    const DELAY: std::time::Duration = std::time::Duration::from_millis(30);
+
+    let due = env::Instant::now() + DELAY;
+    let wait = move || {
+        env::sleep(due.saturating_duration_since(env::Instant::now()));
+        pool::DELAYED.run(disk, Box::new(pool::once(job)));
+    };
+    pool::TIMER.try_run(DiskId::UNKNOWN, Box::new(pool::once(wait))).is_ok()
+}
+
+/// Refuses the job, because loom has no clock.
+#[cfg(loom)]
+pub(crate) fn spawn_delayed(_disk: DiskId, _job: impl FnOnce() + Send + 'static) -> bool {
+    false
+}
+
 /// The kind of a short background job. Each kind has its own threads, so that it never waits behind another.
 #[derive(Debug, Clone, Copy)]
 pub(crate) enum JobKind {

@@ -1,4 +1,8 @@
 //! The appender of `uring` and `+direct`: a queued appender and its read-ahead, within the memory limits of their backend.
+//!
+//! **Accepted bytes reach the file within 100 ms.** An append that leaves bytes in memory starts the file's timer, unless it is
+//! running. If those bytes are unwritten 30 ms later, a background job writes all accepted bytes. Otherwise the timer starts
+//! again for the later ones. A write therefore starts within two periods, and a fast stream gets no extra write.
 
 use std::ops::Range;
 use std::sync::{Arc, Weak};
@@ -11,11 +15,11 @@ use crate::append::marks::Marks;
 use crate::append::queued::QueuedAppender;
 use crate::append::read_ahead::{Immutable, ReadAhead, Windows};
 use crate::append::state::FileState;
-use crate::append_plan::AppendPlan;
-use crate::backend::{BackendId, RawFile};
+use crate::backend::{BackendId, FileCaps, RawFile};
 use crate::error::IoError;
 use crate::op::Gather;
-use crate::sync::env::Mutex;
+use crate::sync::env::{Mutex, is_simulated};
+use crate::sync::{AtomicBool, DiskId, Ordering, spawn_delayed};
 use crate::ticket::Ticket;
 
 /// The limit on the write buffers of a backend, unless its options need more for two files.
@@ -31,13 +35,56 @@ pub(super) struct BoundedAppender {
     read_ahead: Option<Arc<ReadAhead>>,
 }
 
-/// The access that the writers of other files have to an appender's memory.
+/// The access that the timer and the writers of other files have to an appender's memory.
 #[derive(Debug)]
 struct WriteBuffers {
     /// Locked during its use, and `None` after the drop. Another thread must never hold the last reference, because a late
     /// drop would trim a file that has a new appender.
     queued: Mutex<Option<Arc<QueuedAppender>>>,
     account: Account,
+    disk: DiskId,
+    /// Whether the timer or its job is running. The appender's writer lock orders it, so it is Relaxed.
+    is_timed: AtomicBool,
+}
+
+impl WriteBuffers {
+    /// Starts the timer if it is not running and `queued` has unwritten bytes.
+    fn start_timer(self: &Arc<Self>, queued: &QueuedAppender) {
+        let due = queued.marks().accepted();
+        if self.is_timed.load(Ordering::Relaxed) || queued.marks().stable() >= due {
+            return;
+        }
+        // The calls to a simulated disk must not depend on the real clock.
+        if self.disk == DiskId::UNKNOWN && !is_simulated() {
+            return;
+        }
+        if self.is_timed.swap(true, Ordering::Relaxed) {
+            return;
+        }
+
+        let this = Arc::clone(self);
+        if !spawn_delayed(self.disk, move || this.expire(due)) {
+            self.is_timed.store(false, Ordering::Relaxed);
+            // The owner's next call retries the write or reports the fence.
+            drop(queued.write_out());
+        }
+    }
+
+    /// Ends a period of the timer, at whose start `due` bytes were accepted.
+    fn expire(self: &Arc<Self>, due: u64) {
+        let Some(queued) = &*self.queued.lock() else { return };
+        let written = queued.write_overdue(due);
+        self.account.update(|| queued.buffer_memory());
+
+        // An append either sees the cleared flag, or has published its bytes before the lock is free.
+        self.is_timed.store(false, Ordering::Relaxed);
+        queued.await_append();
+
+        // After an error, the owner's next call retries the write or reports the fence.
+        if written.is_ok() {
+            self.start_timer(queued);
+        }
+    }
 }
 
 impl Buffers for WriteBuffers {
@@ -50,12 +97,15 @@ impl Buffers for WriteBuffers {
 }
 
 impl BoundedAppender {
-    pub(super) fn new(queued: Arc<QueuedAppender>, backend: BackendId, plan: &AppendPlan) -> Self {
+    pub(super) fn new(queued: Arc<QueuedAppender>, backend: BackendId, caps: &FileCaps) -> Self {
+        let plan = &caps.plan;
         let per_file = u64::from(plan.tail) + u64::from(plan.depth) * u64::from(plan.chunk);
         let limit = WRITE_MEMORY.max(per_file.saturating_mul(2));
         let buffers = Arc::new_cyclic(|buffers: &Weak<WriteBuffers>| WriteBuffers {
             queued: Mutex::new(Some(Arc::clone(&queued))),
             account: Account::new(backend, Purpose::Writes, limit, buffers.clone()),
+            disk: caps.disk,
+            is_timed: AtomicBool::new(false),
         });
 
         let align = queued.file().align();
@@ -100,6 +150,7 @@ impl Appender for BoundedAppender {
     fn append(&self, data: Gather) -> Result<Range<u64>, IoError> {
         let range = self.accounted(|queued| queued.append(data))?;
         self.keep_limit();
+        self.buffers.start_timer(&self.queued);
         Ok(range)
     }
 

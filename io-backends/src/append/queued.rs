@@ -5,7 +5,7 @@
 //!
 //! - **Inline writes** (`AppendPlan::at_once`) bypass the buffer if no write is pending. If several occur
 //!   between two flushes, later ones are buffered and the flush writes them together.
-//! - **Aligned writes** carry whole blocks and start when a chunk is full. A flush, seal or truncation writes
+//! - **Aligned writes** carry whole blocks and start when a chunk is full. A flush, seal, truncation or timer writes
 //!   the partial last block through the page cache (`AppendPlan::unaligned`), or pads it if the plan forbids
 //!   that. The block is rewritten with the next data.
 //! - **Large appends to an aligned file** are copied once, into the aligned chunk that the write and the readers then share.
@@ -112,6 +112,13 @@ enum SubmitMode {
     Commit { durable: u64 },
 }
 
+/// The thread on which a blocking engine performs a write.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+enum Runs {
+    Inline,
+    InBackground,
+}
+
 impl QueuedAppender {
     /// Creates an appender for a file of `len` bytes, or more if `longer` is set.
     pub(crate) fn new(file: Arc<dyn RawFile>, len: u64, longer: bool) -> Result<Self, IoError> {
@@ -170,6 +177,17 @@ impl QueuedAppender {
 
     /// Submits writes for bytes that are accepted but not yet submitted.
     fn send(&self, writer: &mut Writer, accepted: u64, how: SubmitMode) -> Result<(), IoError> {
+        let runs = if how == SubmitMode::Ready { Runs::InBackground } else { Runs::Inline };
+        self.send_as(writer, accepted, how, runs)
+    }
+
+    fn send_as(
+        &self,
+        writer: &mut Writer,
+        accepted: u64,
+        how: SubmitMode,
+        runs: Runs,
+    ) -> Result<(), IoError> {
         let block = self.block();
         let chunk = self.chunk();
         let (how, durable) = match how {
@@ -234,7 +252,7 @@ impl QueuedAppender {
             }
 
             let file = &self.state.file;
-            let overlaps = self.starts_writes && how == SubmitMode::Ready;
+            let overlaps = self.starts_writes && runs == Runs::InBackground;
             let submit = |op| if overlaps { Arc::clone(file).start(op) } else { file.submit(op) };
             self.in_flight.start(submit, at, data, end, unit.into(), through);
         }
@@ -312,6 +330,56 @@ impl QueuedAppender {
             }
         }
         self.send(&mut writer, accepted, how)
+    }
+
+    /// Writes all accepted bytes, unless those before `due` are in the file. Appends continue while it waits.
+    pub(super) fn write_overdue(&self, due: u64) -> Result<(), IoError> {
+        let FileState { file, marks, .. } = &self.state;
+        self.in_flight.collect(&**file, marks);
+        if marks.stable() >= due {
+            return Ok(());
+        }
+
+        let target = marks.accepted();
+        let first = if self.plan.unaligned > 0 { SubmitMode::Blocks } else { SubmitMode::All };
+        for how in [first, SubmitMode::All] {
+            let mut writer = self.writer.lock();
+            self.state.check("write")?;
+            self.back_off(&mut writer)?;
+
+            // A truncation may have removed some of the bytes.
+            let end = target.min(writer.accepted);
+            self.send_as(&mut writer, end, how, Runs::InBackground)?;
+            let sent = writer.sent.min(end);
+            drop(writer);
+
+            self.in_flight.settle(&**file, marks, sent)?;
+        }
+
+        self.write_back_tails();
+        Ok(())
+    }
+
+    /// Starts the writeback of recent unaligned writes and evicts earlier ones, so that a slow stream does not fill the cache.
+    fn write_back_tails(&self) {
+        let mut writer = self.writer.lock();
+        self.forget();
+        let stable = self.state.marks.stable();
+        let end = stable - stable % self.block();
+        if self.plan.unaligned == 0 || end < writer.advised + u64::from(self.plan.unaligned) {
+            return;
+        }
+
+        let start = mem::replace(&mut writer.advised, end).saturating_sub(self.chunk());
+        drop(writer);
+
+        // Only a hint: the next sync covers anything it misses.
+        drop(self.state.file.submit(Op::Advise { range: start..end, how: Advice::DontNeed }).wait());
+    }
+
+    /// Waits for a running append.
+    pub(super) fn await_append(&self) {
+        drop(self.writer.lock());
     }
 
     /// Evicts the unaligned writes of a direct I/O file from the page cache once they are durable.

@@ -25,6 +25,10 @@ pub(super) static DEVICE: Pool = Pool::new("kseg-device", 32);
 pub(super) static READS: Pool = Pool::new("kseg-read", 32);
 /// Passes the results of read-ahead on to tasks. Its jobs wait for single reads.
 pub(super) static RELAYS: Pool = Pool::new("kseg-relay", 32);
+/// Waits until delayed jobs are due, and does no I/O. They all have the same delay, so one thread serves them in order.
+pub(super) static TIMER: Pool = Pool::new("kseg-timer", 1);
+/// Runs delayed jobs, which wait for single writes.
+pub(super) static DELAYED: Pool = Pool::new("kseg-tail", 16);
 
 const KEEP_ALIVE: Duration = Duration::from_secs(10);
 
