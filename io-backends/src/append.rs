@@ -2,6 +2,7 @@
 
 mod bounded;
 mod budget;
+pub(crate) mod flush_mark;
 mod fsync;
 pub(crate) mod group_commit;
 mod in_flight;

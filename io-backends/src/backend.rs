@@ -175,7 +175,8 @@ pub trait Namespace: Debug + Send + Sync {
     /// Returns [`WouldBlock`](std::io::ErrorKind::WouldBlock) if the lock is already held.
     fn lock(&self, path: &Path) -> Result<Box<dyn Held>, IoError>;
 
-    /// Returns `true` if `path` is known to have an exclusive [`lock`](Self::lock), in any process. Takes no lock and creates no file.
+    /// Returns `true` if `path` is known to have an exclusive [`lock`](Self::lock), or to be the directory of a
+    /// [`lock_subdir`](Self::lock_subdir), in any process. Takes no lock and creates no file.
     ///
     /// This is a hint: `false` can also mean that the state is unknown, and the default always returns it.
     fn is_locked(&self, _path: &Path) -> bool {

@@ -65,6 +65,8 @@ mod testing;
 mod ticket;
 
 #[doc(hidden)]
+pub use crate::append::flush_mark::unflushed_from;
+#[doc(hidden)]
 pub use crate::sync::env;
 pub use crate::sync::spawn_blocking;
 pub use crate::{

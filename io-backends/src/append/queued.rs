@@ -38,7 +38,7 @@ use crate::append::preallocate::Preallocator;
 use crate::append::state::FileState;
 use crate::append::tail_buffer::TailBuffer;
 use crate::append::truncate::{self, Truncate};
-use crate::append::{Appender, append_failed, end_of, read_accepted, write_behind};
+use crate::append::{Appender, append_failed, end_of, flush_mark, read_accepted, write_behind};
 use crate::append_plan::AppendPlan;
 use crate::backend::{RawFile, write_through};
 use crate::error::{IoError, Verdict};
@@ -141,6 +141,8 @@ impl QueuedAppender {
             appends: 0,
             gathers: false,
         };
+
+        flush_mark::lower(&*file, len);
         Ok(Self {
             state: FileState::new(file, len),
             align,
@@ -640,6 +642,7 @@ impl Truncate for QueuedAppender {
     fn shrink(&self, writer: &mut Writer, len: u64, stable: u64) -> Result<(), IoError> {
         let cut = self.cut_file(writer, stable);
         self.or_fence("truncate", cut)?;
+        flush_mark::lower(&*self.state.file, stable);
         // Resume preallocation after the bytes that are still buffered.
         writer.reserved.cut(len);
         let begun = begun_block(&*self.state.file, &self.align, stable);
@@ -704,7 +707,12 @@ impl SyncTarget for QueuedAppender {
             self.plan.through || (may_commit && writer.unsynced_end <= synced.durable)
         };
 
-        synced.bring_to(target, &self.state, is_written_through, meanwhile)
+        let before = synced.durable;
+        let durable = synced.bring_to(target, &self.state, is_written_through, meanwhile)?;
+        if durable > before {
+            flush_mark::raise(&*self.state.file, durable);
+        }
+        Ok(durable)
     }
 }
 
@@ -723,6 +731,7 @@ impl Drop for QueuedAppender {
             }
         }
         self.in_flight.drain(&*self.state.file, &self.state.marks);
+        flush_mark::clear(&*self.state.file);
     }
 }
 

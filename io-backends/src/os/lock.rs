@@ -8,12 +8,14 @@
 //!
 //! A claim is an exclusive lock on a directory that applies only within this process.
 
+pub(crate) mod mark;
 #[cfg(portable)]
 mod table;
 
 use std::collections::HashSet;
 use std::fs::{self, File, Metadata, OpenOptions};
 use std::io;
+use std::os::fd::AsFd;
 use std::os::unix::fs::{MetadataExt, OpenOptionsExt};
 use std::path::Path;
 use std::sync::LazyLock;
@@ -52,10 +54,13 @@ pub(crate) fn lock_file(path: &Path, mode: LockMode) -> io::Result<Box<dyn Held>
     Ok(Box::new(lock))
 }
 
-/// Returns whether the file at `path` has an exclusive lock.
+/// Returns whether the file or directory at `path` has an exclusive lock.
 #[cfg(not(portable))]
 pub(crate) fn is_locked(path: &Path) -> io::Result<bool> {
     let file = OpenOptions::new().read(true).custom_flags(OFlags::NONBLOCK.bits() as i32).open(path)?;
+    if file.metadata()?.is_dir() {
+        return Ok(mark::get(file.as_fd()).is_some());
+    }
     crate::os::syscalls::has_exclusive_lock(&file)
 }
 
@@ -117,6 +122,9 @@ impl SubdirLock {
         };
         flock(&dir, FlockOperation::NonBlockingLockExclusive)
             .map_err(|e| failed(explain_conflict(e.into())))?;
+
+        // A reader could query the `flock` only by taking it.
+        mark::lower(dir.as_fd(), 0);
         Ok(SubdirLock { dir, _parent: parent })
     }
 }
@@ -125,6 +133,7 @@ impl Held for SubdirLock {}
 
 impl Drop for SubdirLock {
     fn drop(&mut self) {
+        mark::raise(self.dir.as_fd(), u64::MAX);
         // If this fails, closing the last descriptor releases the lock.
         let _ = flock(&self.dir, FlockOperation::Unlock);
     }

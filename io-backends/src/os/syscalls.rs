@@ -142,26 +142,50 @@ pub(crate) fn can_lease(file: &File) -> bool {
 /// Takes an open-file-description lock on the whole file without waiting. `None` releases it.
 #[cfg(not(portable))]
 pub(crate) fn set_lock(file: &File, mode: Option<LockMode>) -> io::Result<()> {
-    lock_command(file, libc::F_OFD_SETLK, mode).map(drop)
+    lock_command(file, libc::F_OFD_SETLK, mode, 0..0).map(drop)
 }
 
 /// Returns whether another open file description or process has an exclusive lock on the file.
 #[cfg(not(portable))]
 pub(crate) fn has_exclusive_lock(file: &File) -> io::Result<bool> {
-    Ok(lock_command(file, libc::F_OFD_GETLK, Some(LockMode::Shared))? == libc::F_WRLCK)
+    Ok(lock_command(file, libc::F_OFD_GETLK, Some(LockMode::Shared), 0..0)?.0 == libc::F_WRLCK)
 }
 
-/// Runs `F_OFD_SETLK` or `F_OFD_GETLK` on the whole file, and returns the resulting lock type.
+/// Works like [`set_lock`] for a range that is not empty.
 #[cfg(not(portable))]
-fn lock_command(file: &File, command: libc::c_int, mode: Option<LockMode>) -> io::Result<libc::c_int> {
+pub(crate) fn set_range_lock(
+    file: impl AsRawFd,
+    mode: Option<LockMode>,
+    range: Range<u64>,
+) -> io::Result<()> {
+    lock_command(&file, libc::F_OFD_SETLK, mode, range).map(drop)
+}
+
+/// Returns the start of a lock in `range` that another open file description or process holds.
+#[cfg(not(portable))]
+pub(crate) fn first_locked(file: impl AsRawFd, range: Range<u64>) -> io::Result<Option<u64>> {
+    let (kind, start) = lock_command(&file, libc::F_OFD_GETLK, Some(LockMode::Exclusive), range)?;
+    Ok((kind != libc::F_UNLCK).then_some(start))
+}
+
+/// Runs `F_OFD_SETLK` or `F_OFD_GETLK`, and returns the resulting lock's type and start. `0..0` is the whole file.
+#[cfg(not(portable))]
+fn lock_command(
+    file: &impl AsRawFd,
+    command: libc::c_int,
+    mode: Option<LockMode>,
+    range: Range<u64>,
+) -> io::Result<(libc::c_int, u64)> {
     // The kernel expects 64-bit offsets, which glibc's `flock` lacks on 32-bit targets.
     #[cfg(not(target_env = "gnu"))]
     use libc::flock;
     #[cfg(target_env = "gnu")]
     use libc::flock64 as flock;
 
-    // SAFETY: `flock` consists of integers, for which zero is valid. A zero origin, start and length cover the whole file.
+    // SAFETY: `flock` consists of integers, for which zero is valid.
     let mut lock: flock = unsafe { std::mem::zeroed() };
+    lock.l_start = range.start.cast_signed();
+    lock.l_len = (range.end - range.start).cast_signed();
     lock.l_type = match mode {
         Some(LockMode::Shared) => libc::F_RDLCK,
         Some(LockMode::Exclusive) => libc::F_WRLCK,
@@ -169,5 +193,9 @@ fn lock_command(file: &File, command: libc::c_int, mode: Option<LockMode>) -> io
     } as libc::c_short;
     // SAFETY: the descriptor is open, and both commands access only `lock`, which outlives the call.
     let result = unsafe { libc::fcntl(file.as_raw_fd(), command, &raw mut lock) };
-    if result == 0 { Ok(lock.l_type.into()) } else { Err(io::Error::last_os_error()) }
+    if result == 0 {
+        Ok((lock.l_type.into(), lock.l_start.cast_unsigned()))
+    } else {
+        Err(io::Error::last_os_error())
+    }
 }

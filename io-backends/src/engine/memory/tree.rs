@@ -314,6 +314,7 @@ impl Namespace for Tree {
 
     fn is_locked(&self, path: &Path) -> bool {
         self.open(path, OpenHow::Read).is_ok_and(|file| file.lock.is_exclusive())
+            || self.dir(path).is_ok_and(|dir| dir.lock.is_exclusive())
     }
 
     fn available_space(&self, _path: &Path) -> Option<u64> {

@@ -1,0 +1,50 @@
+//! A number that an open file shows to other processes, as the start of a shared lock.
+//!
+//! A mark is only a hint, so errors are ignored. Platforms without open-file-description locks have no marks.
+
+use std::ops::Range;
+use std::os::fd::BorrowedFd;
+
+use super::LockMode;
+#[cfg(not(portable))]
+use crate::os::syscalls::{first_locked, set_range_lock};
+
+/// The position that stands for 0. It is beyond all data, because a shared lock blocks writes on SMB.
+const ORIGIN: u64 = 1 << 62;
+const END: u64 = i64::MAX as u64;
+
+/// Sets the mark to `value`, unless it is lower.
+pub(crate) fn lower(file: BorrowedFd<'_>, value: u64) {
+    set(file, Some(LockMode::Shared), position(value)..END);
+}
+
+/// Raises an existing mark to `value`. `u64::MAX` removes it.
+pub(crate) fn raise(file: BorrowedFd<'_>, value: u64) {
+    set(file, None, ORIGIN..position(value));
+}
+
+/// Returns the mark that another descriptor has set.
+#[cfg(not(portable))]
+pub(crate) fn get(file: BorrowedFd<'_>) -> Option<u64> {
+    // Another program's lock on the whole file starts before the origin.
+    first_locked(file, ORIGIN..END).ok()??.checked_sub(ORIGIN)
+}
+
+#[cfg(portable)]
+pub(crate) fn get(_file: BorrowedFd<'_>) -> Option<u64> {
+    None
+}
+
+fn position(value: u64) -> u64 {
+    ORIGIN.saturating_add(value).min(END)
+}
+
+#[cfg(not(portable))]
+fn set(file: BorrowedFd<'_>, mode: Option<LockMode>, range: Range<u64>) {
+    if !range.is_empty() {
+        let _ = set_range_lock(file, mode, range);
+    }
+}
+
+#[cfg(portable)]
+fn set(_file: BorrowedFd<'_>, _mode: Option<LockMode>, _range: Range<u64>) {}
