@@ -23,6 +23,7 @@ mod search;
 pub(crate) mod snapshot;
 mod survey;
 mod tail;
+pub(crate) mod unfinished;
 
 pub use event::{ReadError, ReadEvent, ReadWarning};
 pub use reader::LogReader;

@@ -70,6 +70,10 @@ impl BufferedFile {
         self.size
     }
 
+    pub(super) fn raw(&self) -> &Arc<dyn RawFile> {
+        &self.file
+    }
+
     pub(crate) fn path(&self) -> &Arc<Path> {
         &self.path
     }

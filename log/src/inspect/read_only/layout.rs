@@ -12,6 +12,7 @@ use super::event::{ReadError, ReadWarning, Result};
 use super::partition::Partition;
 use super::snapshot::take_left_over;
 use super::tail::{Journalled, Polled};
+use super::unfinished::{Progress, progress};
 use crate::error::Error;
 use crate::kafka::partition::segment_swap::outcome::SwapOutcome;
 use crate::kafka::partition::segment_swap::parse_list_name;
@@ -76,7 +77,7 @@ impl Layout {
     }
 
     /// Treats damage in the active segment as its end if the journal has the records, as after a torn write, or if a
-    /// running store is still writing them.
+    /// running writer is still writing them.
     pub(super) fn unless_unfinished<T: Default>(
         &self,
         partition: &Partition,
@@ -93,10 +94,19 @@ impl Layout {
         let is_active = self.segments.last().is_some_and(|active| active.path == *path);
         let is_journalled =
             self.journalled.as_ref().is_some_and(|journalled| journalled.offsets.contains(offset));
-        if is_active && (is_journalled || partition.is_being_written(path, *position, *offset)?) {
+        if !is_active {
+            return result;
+        }
+        if is_journalled {
             return Ok(T::default());
         }
-        result
+
+        match progress(&*partition.backend, &partition.scan(path)?.file, *position, *offset)? {
+            Progress::Unfinished => Ok(T::default()),
+            // The checksum does not cover the offsets, so it refutes only an invalid batch.
+            Progress::Complete if matches!(result, Err(ReadError::InvalidBatch { .. })) => Ok(T::default()),
+            Progress::Complete | Progress::Unexplained => result,
+        }
     }
 
     fn of_file(partition: &Partition) -> Result<Layout> {

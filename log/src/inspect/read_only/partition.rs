@@ -108,22 +108,6 @@ impl Partition {
         Ok(Scanner::new(file))
     }
 
-    /// Returns whether the invalid batch at `position` has a hole that a running store has not synced yet.
-    ///
-    /// With io_uring or direct I/O, writes complete in any order, and the device can stall one for any time.
-    pub(super) fn is_being_written(&self, segment: &Path, position: u64, offset: Offset) -> Result<bool> {
-        let Ok(Some((snapshot, id))) = self.snapshot() else { return Ok(false) };
-        let is_unsynced = snapshot.stored.is_sealed && snapshot.durable_end(id) <= Some(offset);
-        if !is_unsynced || !self.backend.names().is_locked(&snapshot.root().join(".lock")) {
-            return Ok(false);
-        }
-
-        let file = &mut self.scan(segment)?.file;
-        let size = file.header(position)?.map_or(kseg_format::BatchHeader::MAX_LEN, |header| header.size());
-        let end = file.size().min(position + size as u64);
-        Ok(position < end && super::remains::is_torn(file, position..end, offset)?)
-    }
-
     /// Returns the current state of the data directory, and the partition's key in it.
     pub(super) fn snapshot(&self) -> Result<Option<(DirSnapshot, &TopicPartition)>, Error> {
         let load = |parent| DirSnapshot::load(&*self.backend, parent);

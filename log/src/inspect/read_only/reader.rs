@@ -4,7 +4,6 @@ use std::collections::VecDeque;
 use std::io::ErrorKind;
 use std::path::Path;
 use std::sync::Arc;
-use std::time::Duration;
 
 use kseg_format::checkpoint_files::RECOVERY_POINTS;
 use kseg_format::{Batch, BatchHeader, Offset, Timestamp, Uuid};
@@ -19,11 +18,10 @@ use super::scanner::Step;
 use super::tail::Loaded;
 use super::{gaps, journal, offloaded, search};
 use crate::kafka::partition::Log;
-use crate::sync::{Mutex, park_timeout};
+use crate::sync::Mutex;
 
-/// Apparent damage is read again this many times, because a write in progress can extend a file before its data is visible.
+/// Apparent damage is read again this many times, because the buffered bytes can be older than a flush or a truncation.
 const DAMAGE_RETRIES: u32 = 3;
-const DAMAGE_PAUSE: Duration = Duration::from_millis(10);
 
 /// # Opening read-only
 impl Log {
@@ -562,7 +560,6 @@ fn retry<T>(mut attempt: impl FnMut() -> Result<T>) -> Result<T> {
                 if damages < DAMAGE_RETRIES =>
             {
                 damages += 1;
-                park_timeout(DAMAGE_PAUSE);
             }
             result => return result,
         }

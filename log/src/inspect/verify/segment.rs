@@ -2,7 +2,6 @@
 
 use std::ops::Range;
 use std::path::{Path, PathBuf};
-use std::time::Duration;
 
 use kseg_format::checkpoint_files::LEADER_EPOCHS;
 use kseg_format::{Batch, BatchHeader, ControlKey, ControlType, EpochEntry, Offset, Timestamp};
@@ -17,12 +16,7 @@ use super::side_files::FIRST_ENTRY_LINE;
 use super::transactions::{Transactions, TxnEntry};
 use super::walk::{Damage, Item, Walk, span};
 use crate::inspect::read_only::file::Result;
-use crate::sync::{env, park_timeout};
 
-/// The time that a writer gets to complete a batch.
-const WRITER_WAIT: Duration = Duration::from_millis(50);
-/// A file that was not modified for this long has no write in progress.
-const WRITER_IDLE: Duration = Duration::from_secs(5);
 /// The number of bytes between progress updates.
 const PROGRESS_STEP: u64 = 16 * 1024 * 1024;
 
@@ -186,7 +180,7 @@ impl Segment<'_> {
                 }
                 Item::Damage(damage) => {
                     summary.open_ended = true;
-                    if self.is_being_written(&mut walk, &damage, report)? {
+                    if self.next_base.is_none() && !self.flushed && walk.is_being_written(&damage)? {
                         break;
                     }
                     summary.transactions.interrupt(damage.offsets.end.get());
@@ -225,31 +219,11 @@ impl Segment<'_> {
             }
         }
         progress(summary.tail.end.saturating_sub(reported));
-        summary.open_ended =
-            summary.open_ended || (self.next_base.is_none() && walk.was_appended(summary.tail.start)?);
+        summary.open_ended = summary.open_ended
+            || (self.next_base.is_none()
+                && walk.may_continue(summary.tail.start, Offset::new(summary.end))?);
         self.finish(indexes, &mut summary, report);
         Ok(summary)
-    }
-
-    /// Returns whether apparent damage is a batch that a writer has completed since, or space that it has released.
-    fn is_being_written(&self, walk: &mut Walk<'_>, damage: &Damage, report: &Report) -> Result<bool> {
-        if self.next_base.is_some() || self.flushed || damage.intact {
-            return Ok(false);
-        }
-        // Writes through a map do not update the time. Their file has whole pages.
-        let stat = self.backend.names().stat(self.path)?.filter(|stat| !stat.len.is_multiple_of(4096));
-        if stat
-            .is_some_and(|stat| env::now().duration_since(stat.modified).is_ok_and(|age| age > WRITER_IDLE))
-        {
-            return Ok(false);
-        }
-        if report.is_healthy() || damage.problem == Problem::TornTail {
-            if walk.was_appended(damage.bytes.start)? {
-                return Ok(true);
-            }
-            park_timeout(WRITER_WAIT);
-        }
-        Ok(walk.was_appended(damage.bytes.start)? || walk.size() <= damage.bytes.start)
     }
 
     /// Compares a batch with the leader epoch checkpoint. Returns the offset at which the next entry starts.

@@ -49,6 +49,7 @@ pub fn batches<E: From<IoError>>(
                 last = Some((position, header.size()));
                 (position..position + header.size() as u64, Some(header), None)
             }
+            Item::Damage(damage) if walk.is_being_written(&damage)? => break,
             Item::Damage(mut damage) => {
                 is_damaged = true;
                 // The scan has corrected the header of an intact batch. Show the stored value too.

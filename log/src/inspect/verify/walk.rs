@@ -19,6 +19,7 @@ use super::side_files;
 use crate::inspect::read_only::file::{BufferedFile, Result};
 use crate::inspect::read_only::scanner::resync::width;
 use crate::inspect::read_only::scanner::{DECOMPRESSED_MAX, Scanner};
+use crate::inspect::read_only::unfinished::{Progress, WriteOrder, pending_writer, progress};
 
 pub(super) use crate::inspect::read_only::scanner::resync::span;
 
@@ -118,8 +119,28 @@ impl<'a> Walk<'a> {
         Ok(if header.is_control() { parse(self.decodable(position, header)?) } else { None })
     }
 
+    /// Returns whether `damage` in an active segment is a write in progress, a batch that a writer has completed since, or
+    /// space that it has released.
+    pub(super) fn is_being_written(&mut self, damage: &Damage) -> Result<bool> {
+        let position = damage.bytes.start;
+        // Such a batch matches its checksum, although its base offset is lost.
+        let has_torn_offset = damage.offsets.end == Offset::ZERO && may_have_torn_offset(position);
+        if damage.intact || has_torn_offset {
+            return Ok(false);
+        }
+
+        let progress = progress(self.backend, &self.scanner.file, position, damage.offsets.start)?;
+        Ok(progress == Progress::Unfinished || self.was_appended(position)? || self.size() <= position)
+    }
+
+    /// Returns whether a writer may have accepted a batch at `position` and `offset`, where the scan has found the end.
+    pub(super) fn may_continue(&mut self, position: u64, offset: Offset) -> Result<bool> {
+        let writer = pending_writer(self.backend, &self.scanner.file, position, offset);
+        Ok(writer == Some(WriteOrder::Any) || self.was_appended(position)?)
+    }
+
     /// Reads the file again and returns whether a valid batch now starts at `position`.
-    pub(super) fn was_appended(&mut self, position: u64) -> Result<bool> {
+    fn was_appended(&mut self, position: u64) -> Result<bool> {
         self.scanner.file.refresh()?;
         Ok(self.scanner.checked(position)?.is_some())
     }
