@@ -30,15 +30,13 @@ use self::track::Track;
 use super::cut::{Cut, Listing, Source, Span};
 use super::manifest::TopicEntry;
 use super::{Failure, commit};
-use crate::sync::{Instant, sleep};
+use crate::sync::sleep;
 use crate::topics::catalog::EXTRA_FOLDER;
 use crate::topics::positions;
 use crate::{Backend, Error, Result};
 
 /// The pause before a scan is repeated, in which a writer can finish its commit.
 const PAUSE: Duration = Duration::from_millis(10);
-/// The time for which a writer must change nothing for its missing records to count as lost.
-const STALL: Duration = Duration::from_secs(1);
 /// The number of times that a folder is listed in a row, if it changes before its files are open.
 const LISTINGS: u32 = 4;
 
@@ -51,8 +49,8 @@ type Key = (Uuid, i32);
 pub struct Directory {
     backend: Arc<dyn Backend>,
     path: PathBuf,
-    /// The stamps of the files after a scan that lacked records, and the time when they were first seen.
-    suspected: Option<(Vec<FolderStamps>, Instant)>,
+    /// The stamps of the files after a scan that lacked records.
+    suspected: Option<Vec<FolderStamps>>,
     /// The partitions of the latest scan. They make the next one short.
     tracks: BTreeMap<TopicPartition, Track>,
     accepts_damage: bool,
@@ -199,6 +197,15 @@ impl Directory {
     fn read_durable(&self, listed: &Cut) -> Result<Durable> {
         let mut points = OffsetCheckpoint::new(self.path.join(RECOVERY_POINTS)).read(self.backend.names())?;
         points.retain(|partition, _| listed.partitions.contains_key(partition));
+
+        // The checkpoint of a running store can still describe a deleted topic. Its manifest has what it has flushed.
+        let snapshot = self.snapshot()?;
+        if self.is_locked() && snapshot.deletions().is_some() {
+            for (partition, point) in &mut points {
+                *point = snapshot.durable_end(partition).unwrap_or_default().min(*point);
+            }
+        }
+
         let with_id = |(partition, point): (TopicPartition, Offset)| {
             let id = listed.topics[&partition.topic].id;
             (partition, (id, point))
@@ -281,11 +288,8 @@ impl Directory {
             cut.partitions.iter().filter(is_short).map(|(short, _)| self.path.join(short.to_string()));
         let stamps =
             folders.chain([self.path.clone()]).map(|dir| FolderStamps::of(&*self.backend, &dir)).collect();
-        let Some((_, since)) = self.suspected.as_ref().filter(|(before, _)| *before == stamps) else {
-            self.suspected = Some((stamps, Instant::now()));
-            return Err(self.changed());
-        };
-        if since.elapsed() < STALL && self.is_locked() {
+        if self.suspected.as_ref() != Some(&stamps) {
+            self.suspected = Some(stamps);
             return Err(self.changed());
         }
         if self.accepts_damage {
