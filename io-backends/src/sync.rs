@@ -46,15 +46,15 @@ pub(crate) mod fork;
 mod pool;
 
 /// Runs blocking I/O on a process-wide pool of at most 64 threads, which start on demand and exit when idle.
-/// There are fewer if `ulimit -n` is below 1,024.
+/// There are fewer if `ulimit -n` is below 1,024. The jobs of logs and stores have such a pool for each disk.
 ///
 /// `job` returns `true` to run again after the jobs that are already queued. It runs on the calling thread if no
 /// thread can be spawned. A job must not wait for another job that has not started.
 pub fn spawn_blocking(job: impl FnMut() -> bool + Send + 'static) {
     #[cfg(not(loom))]
-    pool::CALLERS.run(DiskId::UNKNOWN, Box::new(job));
+    pool::CALLERS.run(DiskId::current(), Box::new(job));
     #[cfg(loom)]
-    repeat_in_background(DiskId::UNKNOWN, job);
+    repeat_in_background(DiskId::current(), job);
 }
 
 /// Repeats a writeback job until it returns `false`. Jobs of the other pools wait for these, so they have their own.

@@ -64,6 +64,16 @@ impl DirAnchor {
         Ok((this, Box::new(guard)))
     }
 
+    /// Calls `spawn`, and runs the jobs that it passes to [`spawn_blocking`](crate::spawn_blocking) on the threads of this
+    /// directory's disk. Not part of the stable API.
+    #[doc(hidden)]
+    pub fn on_own_disk<T>(&self, spawn: impl FnOnce() -> T) -> T {
+        match &self.anchor {
+            Some(anchor) => anchor.disk().scope(spawn),
+            None => spawn(),
+        }
+    }
+
     /// Returns a backend that forwards to `backend` and applies this anchor to the paths in the directory.
     pub fn wrap(&self, backend: Arc<dyn Backend>) -> Arc<dyn Backend> {
         match self.anchor.clone() {

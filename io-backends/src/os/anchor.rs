@@ -16,6 +16,7 @@ use std::time::SystemTime;
 use rustix::fs::OFlags;
 
 use crate::os::create::open_dir;
+use crate::sync::DiskId;
 use crate::sync::real;
 
 /// Opens a directory without requiring read permission, if the platform can.
@@ -103,6 +104,10 @@ impl Anchor {
             redirects,
             handle: real::Mutex::new(Handle::Open(Arc::new(dir))),
         })
+    }
+
+    pub(crate) fn disk(&self) -> DiskId {
+        DiskId::of_device(self.key.0)
     }
 
     /// Closes the descriptor, which would otherwise keep the file system mounted.

@@ -1,5 +1,6 @@
 //! The identity of a disk. Each disk has its own threads and queues, so that a stalled one cannot use up those of another.
 
+use std::cell::Cell;
 use std::fs::Metadata;
 use std::os::unix::fs::MetadataExt;
 
@@ -12,6 +13,33 @@ impl DiskId {
     pub(crate) const UNKNOWN: DiskId = DiskId(None);
 
     pub(crate) fn of(metadata: &Metadata) -> DiskId {
-        DiskId(Some(metadata.dev()))
+        DiskId::of_device(metadata.dev())
     }
+
+    pub(crate) fn of_device(number: u64) -> DiskId {
+        DiskId(Some(number))
+    }
+
+    /// Returns the disk of the enclosing [`scope`](Self::scope).
+    pub(super) fn current() -> DiskId {
+        CURRENT.get()
+    }
+
+    /// Calls `spawn`, whose blocking jobs then run on this disk's threads. A scope reaches through any scheduler.
+    pub(crate) fn scope<T>(self, spawn: impl FnOnce() -> T) -> T {
+        struct Restore(DiskId);
+
+        impl Drop for Restore {
+            fn drop(&mut self) {
+                CURRENT.set(self.0);
+            }
+        }
+
+        let _restore = Restore(CURRENT.replace(self));
+        spawn()
+    }
+}
+
+thread_local! {
+    static CURRENT: Cell<DiskId> = const { Cell::new(DiskId::UNKNOWN) };
 }

@@ -6,6 +6,7 @@ use std::fmt;
 use std::sync::Arc;
 use std::time::Duration;
 
+use kseg_io_backends::DirAnchor;
 use tracing::warn;
 
 use crate::runtime::clock::{Clock, ManualClock};
@@ -41,6 +42,29 @@ fn run_on_pool(task: Task) {
         }
         false
     });
+}
+
+/// A scheduler whose blocking tasks use the threads of one directory's disk, so that a stalled disk cannot delay them.
+#[derive(Debug)]
+pub(crate) struct DiskScheduler {
+    inner: Arc<dyn Scheduler>,
+    anchor: DirAnchor,
+}
+
+impl DiskScheduler {
+    pub(crate) fn wrap(inner: Arc<dyn Scheduler>, anchor: &DirAnchor) -> Arc<dyn Scheduler> {
+        Arc::new(DiskScheduler { inner, anchor: anchor.clone() })
+    }
+}
+
+impl Scheduler for DiskScheduler {
+    fn schedule(&self, name: &'static str, delay_ms: u64, task: Task) {
+        self.inner.schedule(name, delay_ms, task);
+    }
+
+    fn spawn_blocking(&self, name: &'static str, task: Task) {
+        self.anchor.on_own_disk(|| self.inner.spawn_blocking(name, task));
+    }
 }
 
 /// A scheduler that runs tasks on a dedicated thread.

@@ -123,6 +123,9 @@ pub trait StoreDir {
 
 /// The calls that a store makes to its logs. Only those that return a `Result`, and `try_record_at`, do I/O.
 pub trait StoreLog {
+    /// Calls `spawn`, whose blocking jobs then run on the threads of this log's disk.
+    fn on_own_disk(&self, spawn: impl FnOnce());
+
     /// Returns the offset after the last record in the segments or the tail.
     fn appended_end(&self) -> Offset;
 
@@ -263,6 +266,13 @@ impl StoreDir for LogDir {
 }
 
 impl StoreLog for Log {
+    fn on_own_disk(&self, spawn: impl FnOnce()) {
+        match self.dir_anchor() {
+            Some(anchor) => anchor.on_own_disk(spawn),
+            None => spawn(),
+        }
+    }
+
     fn appended_end(&self) -> Offset {
         self.inner.appended_end()
     }

@@ -29,10 +29,11 @@ impl Store {
 
         let unshared = unshared(&flushes);
         if !unshared.is_empty() {
-            kseg_io_backends::spawn_blocking(move || {
+            let lead = move || {
                 Queue::lead_together(&unshared);
                 false
-            });
+            };
+            catalog.dir.anchor().on_own_disk(|| kseg_io_backends::spawn_blocking(lead));
         }
 
         let mut results = Vec::new();

@@ -46,7 +46,8 @@ impl Flusher {
         (state.timer_armed, state.due) = (false, true);
         if !mem::replace(&mut state.scheduled, true) {
             drop(state);
-            kseg_io_backends::spawn_blocking(move || self.flush());
+            let Some(log) = self.log.upgrade() else { return };
+            log.on_own_disk(|| kseg_io_backends::spawn_blocking(move || self.flush()));
         }
     }
 

@@ -70,7 +70,8 @@ impl LogDir {
     pub fn commit_async(&self, logs: &[Arc<Log>]) -> impl Future<Output = Vec<Result<()>>> + Send + use<> {
         let journal = Arc::clone(&self.inner.journal);
         let logs = logs.to_vec();
-        run_blocking(move || commit_logs(&journal, &Vec::from_iter(logs.iter().map(|log| &**log))))
+        let commit = move || commit_logs(&journal, &Vec::from_iter(logs.iter().map(|log| &**log)));
+        self.anchor().on_own_disk(|| run_blocking(commit))
     }
 
     /// Appends the records buffered in `writers` to their logs and makes them durable, all or none, even after a crash.

@@ -22,6 +22,7 @@ use crate::kafka::dir_shared::DirShared;
 use crate::kafka::dir_shared::policy::OnGap;
 use crate::kafka::topic_name::DirKind;
 use crate::runtime::background_error::BackgroundErrors;
+use crate::runtime::scheduler::DiskScheduler;
 use crate::store::journal::SharedJournal;
 use crate::store::manifest::{ManifestWriter, check_version};
 use crate::sync::{AtomicBool, Mutex};
@@ -139,6 +140,7 @@ impl LogDir {
             _ => Error::Io(e),
         })?;
         options.backend = anchor.wrap(options.backend);
+        options.scheduler = DiskScheduler::wrap(options.scheduler, &anchor);
         let names = options.backend.names();
         let mut snapshot = DirSnapshot::read(&*options.backend, path)?;
         if set_aside_left_over(&*options.backend, &snapshot)? {

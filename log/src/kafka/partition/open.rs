@@ -42,7 +42,7 @@ use crate::kafka::partition::{DirLock, FolderLock, Inner, Log, Writer, batch_siz
 use crate::kafka::topic_name::{DirKind, parse_dir_name};
 use crate::runtime::background_error::BackgroundErrors;
 use crate::runtime::clock::{Clock, SystemClock};
-use crate::runtime::scheduler::{LazyScheduler, Scheduler};
+use crate::runtime::scheduler::{DiskScheduler, LazyScheduler, Scheduler};
 use crate::store::manifest::check_version;
 use crate::store::own_files;
 use crate::sync::{AtomicBool, AtomicI64, AtomicU64, Mutex, Ordering, RwLock};
@@ -200,6 +200,7 @@ impl Log {
                     _ => Error::Io(error),
                 })?;
                 options.backend = anchor.wrap(options.backend);
+                options.scheduler = DiskScheduler::wrap(options.scheduler, &anchor);
                 Some(Arc::new(lock))
             }
         };

@@ -6,6 +6,8 @@ use std::sync::Arc;
 use std::task::{Context, Poll, Waker};
 use std::{mem, thread};
 
+use kseg_log::store_api::StoreLog;
+
 use super::cursor::Cursor;
 use crate::error::Result;
 use crate::handles::partition::Partition;
@@ -37,7 +39,10 @@ impl Load {
             }
         };
 
-        partition.queue.timer().spawn_blocking("read-records", Box::new(task));
+        partition
+            .queue
+            .log()
+            .on_own_disk(|| partition.queue.timer().spawn_blocking("read-records", Box::new(task)));
         load
     }
 }

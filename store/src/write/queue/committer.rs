@@ -149,7 +149,7 @@ impl Committer {
         drop(state);
 
         let this = Arc::clone(self);
-        kseg_io_backends::spawn_blocking(move || this.run_job());
+        self.dir.anchor().on_own_disk(|| kseg_io_backends::spawn_blocking(move || this.run_job()));
     }
 
     /// Leads the next group if it is still due. Returns whether the job must run again.

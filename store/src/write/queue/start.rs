@@ -4,6 +4,7 @@ use std::mem;
 use std::sync::Arc;
 use std::task::{Poll, Waker};
 
+use kseg_log::store_api::StoreLog;
 use kseg_log::store_api::Until;
 
 use super::group::{Group, Route};
@@ -94,7 +95,7 @@ impl Queue {
         } else if !mem::replace(&mut state.has_job, true) {
             drop(state);
             let queue = Arc::clone(self);
-            kseg_io_backends::spawn_blocking(move || queue.run_job());
+            self.log.on_own_disk(|| kseg_io_backends::spawn_blocking(move || queue.run_job()));
         }
     }
 
