@@ -270,7 +270,7 @@ impl<'a> Partition<'a> {
         std::mem::take(&mut self.state.lock().report)
     }
 
-    pub(super) fn run(&self, job: Job, deep: bool, progress: &dyn Fn(u64)) -> Report {
+    pub(super) fn run(&self, job: Job, deep: bool, expects_writer: bool, progress: &dyn Fn(u64)) -> Report {
         let mut report = Report::default();
         let result = match job {
             Job::Batches(index) => {
@@ -281,7 +281,9 @@ impl<'a> Partition<'a> {
                 side_files::snapshot(self.backend, &self.dir.join(name), Offset::new(*end), &mut report)
             }
             Job::Segment(index) => {
-                let summary = self.segment(index, &self.path(index), deep).check(&mut report, progress);
+                let path = self.path(index);
+                let segment = Segment { expects_writer, ..self.segment(index, &path, deep) };
+                let summary = segment.check(&mut report, progress);
                 let state = &mut *self.state.lock();
                 state.waiting.insert(index, report.readable(summary));
                 while let Some(summary) = state.waiting.remove(&state.joined) {
@@ -329,6 +331,7 @@ impl<'a> Partition<'a> {
             log_start: self.log_start,
             epochs: self.epochs.as_deref(),
             flushed,
+            expects_writer: true,
             needs_indexes: !self.renamed.contains(&base),
             deep,
         }

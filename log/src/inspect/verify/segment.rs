@@ -31,6 +31,8 @@ pub(super) struct Segment<'a> {
     pub(super) epochs: Option<&'a [EpochEntry]>,
     /// Whether the segment was closed and flushed, so that a broker trusts it without recovery.
     pub(super) flushed: bool,
+    /// Whether a lock can belong to a running writer.
+    pub(super) expects_writer: bool,
     /// Whether missing indexes are an error. They are not while a writer renames the files.
     pub(super) needs_indexes: bool,
     pub(super) deep: bool,
@@ -163,6 +165,7 @@ impl Segment<'_> {
         report.bytes += walk.size();
         let mut summary = Summary { end: base, tail: 0..walk.size(), ..Summary::default() };
         summary.transactions.dense_from = base;
+        let may_grow = self.next_base.is_none() && self.expects_writer;
         let limit = self.next_base.unwrap_or(base.saturating_add(i32::MAX.into()));
         let (mut reported, mut epoch, mut epoch_end) = (0, None, 0);
         while let Some(item) = walk.next()? {
@@ -180,7 +183,7 @@ impl Segment<'_> {
                 }
                 Item::Damage(damage) => {
                     summary.open_ended = true;
-                    if self.next_base.is_none() && !self.flushed && walk.is_being_written(&damage)? {
+                    if may_grow && !self.flushed && walk.is_being_written(&damage)? {
                         break;
                     }
                     summary.transactions.interrupt(damage.offsets.end.get());
@@ -220,8 +223,7 @@ impl Segment<'_> {
         }
         progress(summary.tail.end.saturating_sub(reported));
         summary.open_ended = summary.open_ended
-            || (self.next_base.is_none()
-                && walk.may_continue(summary.tail.start, Offset::new(summary.end))?);
+            || (may_grow && walk.may_continue(summary.tail.start, Offset::new(summary.end))?);
         self.finish(indexes, &mut summary, report);
         Ok(summary)
     }

@@ -168,6 +168,7 @@ fn segment(backend: &dyn Backend, path: &Path, base: i64) -> Result<Report, IoEr
         log_start: 0,
         epochs: None,
         flushed: false,
+        expects_writer: true,
         needs_indexes: false,
         deep: false,
     };

@@ -36,13 +36,19 @@ pub struct Verifier<'a> {
     config: Option<&'a ConfigResolver>,
     deep: bool,
     threads: usize,
+    expects_writer: bool,
     progress: Option<&'a (dyn Fn(u64, u64) + Sync)>,
 }
 
 impl<'a> Verifier<'a> {
     /// Creates a verifier that uses one thread and does not decode records.
     pub fn new(backend: &'a dyn Backend) -> Self {
-        Self { backend, config: None, deep: false, threads: 1, progress: None }
+        Self { backend, config: None, deep: false, threads: 1, expects_writer: true, progress: None }
+    }
+
+    /// Reports unfinished writes as damage. A repair holds the directory's lock, and would take itself for their writer.
+    fn without_writer(self) -> Self {
+        Self { expects_writer: false, ..self }
     }
 
     /// Sets whether records are decompressed and decoded. Each thread then holds a whole batch in memory.
@@ -76,7 +82,7 @@ impl<'a> Verifier<'a> {
         let mut report = Report::default();
         self.check_topic_ids(&[dir.to_owned()], &mut report);
 
-        report.merge(self.run_one(&Partition::list(self.backend, dir, &directory)?));
+        report.merge(self.without_writer().run_one(&Partition::list(self.backend, dir, &directory)?));
         manifest::partition(self.backend, snapshot, dir, &mut report);
         Ok(report.sorted())
     }
@@ -251,7 +257,7 @@ impl<'a> Verifier<'a> {
             group.iter().flat_map(|partition| partition.jobs().map(move |job| (partition, job))).collect();
         let findings = AtomicUsize::new(0);
         for_each(self.threads, &jobs, |(partition, job)| {
-            let mut report = partition.run(*job, self.deep, progress);
+            let mut report = partition.run(*job, self.deep, self.expects_writer, progress);
             report.truncate(
                 FINDINGS_MAX.saturating_sub(findings.fetch_add(report.findings.len(), Ordering::Relaxed)),
             );
