@@ -379,6 +379,21 @@ mod tests {
     }
 
     #[test]
+    fn a_stalled_job_does_not_block_the_writes_to_another_disk() {
+        let limit = DirtyLimit::new(4 << 20);
+        let [stalled, healthy] = [1, 2]
+            .map(|device| limit.of(DiskId::of_device(device)).track(Arc::new(tempfile::tempfile().unwrap())));
+
+        // The job needs this lock to wait for the file.
+        let _stall = stalled.failure.lock();
+        stalled.wrote(0..2 << 20);
+        for n in 0..20 {
+            healthy.wrote(n << 20..(n + 1) << 20);
+        }
+        assert!(healthy.writeback.state.lock().written > 0);
+    }
+
+    #[test]
     fn a_burst_is_split_into_small_rounds() {
         let (_, files) = files(32 << 20, 1);
         let mut state = State::default();

@@ -41,7 +41,9 @@ mod sample;
 mod skip;
 mod skipping;
 mod space;
+mod stalls;
 #[cfg(feature = "testing")]
 #[path = "../support/sweep.rs"]
 mod sweep;
+mod tails;
 mod uring;

@@ -43,5 +43,6 @@ mod sweep;
 mod tiered;
 mod transactions;
 mod truncate;
+mod unfinished;
 mod verification;
 mod writer;
