@@ -51,6 +51,9 @@ pub trait Backend: Debug + Send + Sync + 'static {
 
     /// Opens a file without changing its contents.
     ///
+    /// On overlayfs, the built-in backends copy a file from a lower layer only at its first write, resize, map or
+    /// [`Op::Reserve`], which may be empty. That call needs the space for the copy and a free descriptor.
+    ///
     /// # Errors
     /// - [`Verdict::Absent`](crate::Verdict::Absent) if the file or its directory does not exist.
     /// - [`Verdict::Misuse`](crate::Verdict::Misuse) if the path is a directory, or exists with
@@ -222,6 +225,13 @@ pub trait Namespace: Debug + Send + Sync {
     /// An engine on real files must override it, and a wrapper must forward it. A store needs it to prepare for a full disk.
     fn available_space(&self, _path: &Path) -> Option<u64> {
         None
+    }
+
+    /// Returns whether the first change of the file at `path`, even a rename, may copy all of it, as on overlayfs.
+    ///
+    /// This is a hint, with which a log removes a segment without renaming it first. A wrapper should forward it.
+    fn copies_on_change(&self, _path: &Path) -> bool {
+        false
     }
 }
 

@@ -6,6 +6,7 @@ pub(crate) mod aligned_buf;
 pub(crate) mod anchor;
 #[allow(unsafe_code, reason = "copies to and from memory-mapped files")]
 pub(crate) mod copy_map;
+pub(crate) mod copy_up;
 pub(crate) mod create;
 pub(crate) mod direct_io;
 pub(crate) mod file_read;

@@ -6,7 +6,7 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 use bytes::Bytes;
-use kseg_io_backends::{Appender, Backend, IoError, Op, OpenHow, RawFile, Space, Verdict, appender};
+use kseg_io_backends::{Appender, Backend, IoError, Op, OpenHow, RawFile, Reserve, Space, Verdict, appender};
 
 use crate::config::MAX_SEGMENT_SIZE;
 use crate::error::{Error, Result};
@@ -138,6 +138,12 @@ impl LogFile {
 
     pub(crate) fn path(&self) -> PathBuf {
         self.state.read().path.clone()
+    }
+
+    /// Returns whether the file may still be in a lower layer of overlayfs, so that a change or a rename would copy it.
+    pub(crate) fn may_be_copied(&self) -> bool {
+        let is_unchanged = self.initial_size > 0 && self.size() == self.initial_size;
+        is_unchanged && self.backend.names().copies_on_change(&self.path())
     }
 
     /// Allows eviction before the file is sealed. A new file needs no sync, unless it is `preallocated`.
@@ -293,6 +299,11 @@ impl LogFile {
             return Err(Error::InvalidArgument { what });
         }
         let open = self.open_for_change()?;
+        if len < size && self.may_be_copied() {
+            // A truncation that finds no space for the copy would fence the file.
+            open.file().submit(Op::Reserve { range: 0..0, how: Reserve::Blocks }).wait().result?;
+        }
+
         // Hide the bytes from readers before removing them.
         self.size.store(len, Ordering::Release);
         open.truncate(len)?;

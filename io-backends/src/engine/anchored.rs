@@ -226,6 +226,10 @@ impl Namespace for Anchored {
         self.call("lock", dir, |names| names.lock_subdir(dir, parent_lock))
     }
 
+    fn copies_on_change(&self, path: &Path) -> bool {
+        self.call("stat", path, |names| Ok(names.copies_on_change(path))).unwrap_or(false)
+    }
+
     fn claim(&self, dir: &Path) -> Result<Box<dyn Held>, IoError> {
         self.attempt("claim", dir, |_| true, |names| names.claim(dir))
     }

@@ -60,7 +60,7 @@ impl MappedFile {
     fn prepare_for(&self, op: &Op) {
         let next = match op {
             // Without a map, the write itself reports a full disk.
-            Op::Advise { range, how: Advice::WillWrite } => {
+            Op::Advise { range, how: Advice::WillWrite } if self.file.prepare_change().is_ok() => {
                 WriteMap::new(self.file.usual_target(), self.file.inode(), range.clone()).ok()
             }
             // After a sync, each store would fault, and could make a whole large folio dirty again.

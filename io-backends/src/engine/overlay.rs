@@ -500,6 +500,10 @@ impl Namespace for Names {
         None
     }
 
+    fn copies_on_change(&self, _path: &Path) -> bool {
+        false
+    }
+
     fn claim(&self, dir: &Path) -> Result<Box<dyn Held>, IoError> {
         self.mirror_dir("claim", dir)?;
         self.0.above.names().claim(&plain(dir))

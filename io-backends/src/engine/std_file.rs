@@ -27,6 +27,7 @@ use crate::error::{IoError, Verdict};
 use crate::op::{Advice, Done, Gather, Op, Reserve, Through};
 use crate::os::activity::count_other_calls;
 use crate::os::anchor::resolve;
+use crate::os::copy_up::{CopyUp, open_uncopied};
 use crate::os::create::{self, Opened};
 use crate::os::direct_io::Direct;
 use crate::os::file_read::FileRead;
@@ -129,6 +130,8 @@ pub(crate) struct StdFile {
     file_system: LazyFileSystem,
     mapping_cache: MappingCache,
     writable: bool,
+    /// Set if the file is writable, and its descriptors were opened read-only.
+    copy_up: Option<CopyUp>,
     tracked: Option<Arc<TrackedFile>>,
     modes: FileModes,
 }
@@ -138,6 +141,13 @@ impl StdFile {
         let mut options = OpenOptions::new();
         options.read(true).write(how != OpenHow::Read);
         let real = &*resolve(path);
+        if matches!(how, OpenHow::Write | OpenHow::Create)
+            && platform::file_system_at(real).copies_on_change()
+            && let Some(file) = StdFile::uncopied(path, real, modes)
+        {
+            return Ok(file);
+        }
+
         let opened = || {
             let opened = match how {
                 OpenHow::Read | OpenHow::Write => Opened::existing(options.open(real)?)?,
@@ -153,6 +163,42 @@ impl StdFile {
             })
         };
         opened().map_err(|error| IoError::new("open", path, error))
+    }
+
+    /// Opens a file that gets write access at its first change. Returns `None` if it needs that access now.
+    fn uncopied(path: &Path, real: &Path, modes: FileModes) -> Option<Self> {
+        let file = StdFile::of(open_uncopied(real)?, path, real, OpenHow::Read, modes).ok()?;
+        // The lower layer may lack a cache mode that the upper one has.
+        if modes.direct != file.direct.is_some()
+            || (modes.dont_cache && platform::dont_cache(&file.file).is_err())
+        {
+            return None;
+        }
+
+        let direct = file.direct.map(Direct::with_whole_blocks);
+        Some(StdFile { direct, writable: true, copy_up: Some(CopyUp::default()), ..file })
+    }
+
+    /// Gives the descriptors of a writable file their write access, if they still lack it.
+    #[inline]
+    pub(crate) fn prepare_change(&self) -> io::Result<()> {
+        match &self.copy_up {
+            Some(copy_up) if !copy_up.is_done() => copy_up.run(|| self.reopen_writable()),
+            _ => Ok(()),
+        }
+    }
+
+    fn reopen_writable(&self) -> io::Result<()> {
+        platform::reopen_writable(&self.file)?;
+        if let Some(direct) = &self.direct {
+            platform::reopen_writable(direct.file())?;
+        }
+        if self.modes.mapped {
+            platform::check_mapped_writes(&self.file)?;
+        }
+
+        // A map of the lower file would never show a change.
+        self.inode.detach_copied()
     }
 
     /// Wraps a file that was opened at `path`, which resolves to `real`.
@@ -184,6 +230,7 @@ impl StdFile {
             file_system: LazyFileSystem::default(),
             mapping_cache: MappingCache::default(),
             writable,
+            copy_up: None,
             tracked: None,
             modes,
         })
@@ -231,8 +278,9 @@ impl StdFile {
         &self.path
     }
 
+    /// Returns whether the descriptors have write access now.
     pub(crate) fn is_writable(&self) -> bool {
-        self.writable
+        self.writable && self.copy_up.as_ref().is_none_or(CopyUp::is_done)
     }
 
     pub(crate) fn modes(&self) -> &FileModes {
@@ -247,6 +295,7 @@ impl StdFile {
                 "the file would exceed the maximum length of 2^63 - 1 bytes",
             ));
         }
+        self.prepare_change()?;
         let _writing = match Inode::writing(&*self.inode, at) {
             Err(error) => return self.write_behind_views(at, data, through, error),
             writing => writing,
@@ -374,6 +423,7 @@ impl StdFile {
         if !self.writable {
             return Err(Errno::BADF.into());
         }
+        self.prepare_change()?;
         count_other_calls(1);
         self.inode.resize(len, || self.file.set_len(len))?;
         Ok(len)
@@ -385,6 +435,7 @@ impl StdFile {
         if how == Reserve::Blocks && beyond_limit(range.end) {
             return Err(Errno::FBIG.into());
         }
+        self.prepare_change()?;
         if size > 0 {
             if !self.writable {
                 return Err(Errno::BADF.into());
@@ -541,12 +592,15 @@ impl RawFile for StdFile {
     }
 
     fn map(&self, len: usize, access: MapAccess) -> Result<MappedRegion, IoError> {
+        // Even a read-only map must show later writes.
+        self.prepare_change().map_err(|source| self.error("map", source))?;
         self.inode
             .map(&self.file, &self.path, len, access)
             .map_err(|source| self.error("map", source).with_range(0, len as u64))
     }
 
     fn map_bytes(&self, range: Range<u64>) -> Result<Bytes, IoError> {
+        self.prepare_change().map_err(|source| self.error("map", source))?;
         self.inode.map_bytes(&self.file, &self.mapping_cache, range.clone()).map_err(|source| {
             self.error("map", source).with_range(range.start, range.end.saturating_sub(range.start))
         })

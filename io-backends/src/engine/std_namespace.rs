@@ -20,6 +20,7 @@ use crate::os::create;
 use crate::os::file_sync::FileSync;
 use crate::os::inode::Inode;
 use crate::os::lock::{Claim, Held, LockMode, SubdirLock, lock_file};
+use crate::os::platform;
 use crate::os::unlink;
 use crate::os::writeback::DirtyLimit;
 use crate::sync::DiskId;
@@ -167,6 +168,10 @@ impl Namespace for StdNames {
 
     fn lock_subdir(&self, dir: &Path, parent_lock: &str) -> Result<Box<dyn Held>, IoError> {
         Ok(Box::new(SubdirLock::take(dir, parent_lock)?))
+    }
+
+    fn copies_on_change(&self, path: &Path) -> bool {
+        platform::file_system_at(&resolve(path)).copies_on_change()
     }
 
     fn claim(&self, dir: &Path) -> Result<Box<dyn Held>, IoError> {

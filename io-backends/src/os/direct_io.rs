@@ -14,6 +14,7 @@ use rustix::io::Errno;
 
 use crate::align::Align;
 use crate::op::Gather;
+use crate::os::aligned_buf::ALIGN;
 use crate::os::platform;
 
 /// Clamps the block size that a file system reports to a useful range.
@@ -42,6 +43,12 @@ impl Direct {
         let block = block_size(ours.blksize());
         let block = NonZeroU32::new(block.next_multiple_of(align.offset.get())).unwrap_or(align.offset);
         Ok(Self { file: Arc::new(direct), align: Align::new(align.offset, align.memory, block) })
+    }
+
+    /// Requires whole blocks, for a file that may move to a device with larger sectors.
+    pub(crate) fn with_whole_blocks(self) -> Self {
+        let memory = NonZeroU32::new(ALIGN as u32).expect("a power of two");
+        Self { align: Align::new(self.align.block, memory, self.align.block), ..self }
     }
 
     pub(crate) fn align(&self) -> Align {

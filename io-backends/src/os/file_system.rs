@@ -30,6 +30,11 @@ impl FileSystem {
         matches!(self, FileSystem::Ext4 | FileSystem::Xfs)
     }
 
+    /// Returns whether renaming a file or opening it for writing can copy all of it.
+    pub(crate) fn copies_on_change(self) -> bool {
+        self == FileSystem::Overlay
+    }
+
     /// Returns the hint that starts the writeback of a range that was just written.
     ///
     /// overlayfs ignores `sync_file_range(2)`. It forwards `POSIX_FADV_DONTNEED`, which starts writeback too, and evicts only

@@ -105,9 +105,13 @@ impl Inode {
         for mapping in maps.live() {
             mapping.cut(len)?;
         }
-        maps.copied.iter().filter_map(Weak::upgrade).try_for_each(|pages| pages.detach())?;
-        maps.copied.clear();
+        maps.detach_copied()?;
         set_len()
+    }
+
+    /// Detaches the maps of the `mmap` engine, which then maps the file again.
+    pub(crate) fn detach_copied(&self) -> io::Result<()> {
+        self.maps.lock().detach_copied()
     }
 
     /// Creates a map that the next [`resize`](Self::resize) detaches. Fails if `file` is shorter than `len_min`.
@@ -213,6 +217,12 @@ impl Drop for Inode {
 }
 
 impl Maps {
+    fn detach_copied(&mut self) -> io::Result<()> {
+        self.copied.iter().filter_map(Weak::upgrade).try_for_each(|pages| pages.detach())?;
+        self.copied.clear();
+        Ok(())
+    }
+
     /// Returns the live mappings and removes the entries of dropped ones.
     fn live(&mut self) -> impl Iterator<Item = Arc<Mapping>> {
         self.regions.retain(|mapping| mapping.strong_count() > 0);

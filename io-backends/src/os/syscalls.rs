@@ -22,6 +22,14 @@ pub(crate) unsafe fn detach(base: *mut u8, len: usize, writable: bool) -> io::Re
     mapped.map(drop).map_err(io::Error::from)
 }
 
+/// Atomically makes the descriptor `file` refer to the open file description of `with`.
+#[cfg(not(portable))]
+pub(crate) fn replace_description(file: &File, with: &File) -> io::Result<()> {
+    // SAFETY: both descriptors are open, and stay open with their owners. The call takes no pointers.
+    let result = unsafe { libc::dup3(with.as_raw_fd(), file.as_raw_fd(), libc::O_CLOEXEC) };
+    if result >= 0 { Ok(()) } else { Err(io::Error::last_os_error()) }
+}
+
 /// Starts write-back of the range with `sync_file_range(2)`, without waiting for it.
 #[cfg(not(portable))]
 pub(crate) fn write_back(file: &File, range: &Range<u64>) -> io::Result<()> {

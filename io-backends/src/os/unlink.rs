@@ -23,7 +23,9 @@ const PAUSE: Duration = Duration::from_micros(300);
 pub(crate) fn gradually(path: &Path, is_busy: impl Fn() -> bool) -> io::Result<()> {
     let is_large =
         fs::symlink_metadata(path).is_ok_and(|file| file.is_file() && file.blocks() * 512 > 2 * STEP);
-    let file = is_large.then(|| OpenOptions::new().write(true).open(path).ok()).flatten();
+    // On overlayfs, opening the file for writing could also copy it.
+    let has_steps = is_large && platform::file_system_at(path).owns_pages();
+    let file = has_steps.then(|| OpenOptions::new().write(true).open(path).ok()).flatten();
     fs::remove_file(path)?;
     let Some(file) = file else { return Ok(()) };
     // A concurrent `open` that has already found the name gets time to finish.
@@ -61,7 +63,7 @@ mod tests {
         };
         fs::write(&path, &contents).unwrap();
         let shows_maps = platform::file_system(&fs::File::open(&path).unwrap()).owns_pages();
-        assert_eq!(remove(), if shows_maps { 3 } else { 1 });
+        assert_eq!(remove(), if shows_maps { 3 } else { 0 });
 
         fs::write(&path, &contents).unwrap();
         fs::hard_link(&path, &link).unwrap();

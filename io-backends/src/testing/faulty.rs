@@ -79,6 +79,7 @@ struct State {
     fired: u64,
     space: Option<u64>,
     reported_space: Option<u64>,
+    reports_copies: bool,
 }
 
 impl Faulty {
@@ -126,6 +127,11 @@ impl Faulty {
     pub fn report_space(&self, bytes: Option<u64>) {
         self.inner.hook().0.lock().reported_space = bytes;
     }
+
+    /// Makes [`copies_on_change`](crate::Namespace::copies_on_change) return `true`, as on overlayfs.
+    pub fn report_copies_on_change(&self) {
+        self.inner.hook().0.lock().reports_copies = true;
+    }
 }
 
 backend_by_field!(Faulty, inner);
@@ -143,6 +149,8 @@ impl Fault {
     pub const ENFILE: i32 = Errno::NFILE.raw_os_error();
     /// The error number for a failed memory allocation or mapping.
     pub const ENOMEM: i32 = Errno::NOMEM.raw_os_error();
+    /// The error number with which overlayfs refuses to rename a directory of a lower layer.
+    pub const EXDEV: i32 = Errno::XDEV.raw_os_error();
 
     /// Creates a fault that matches calls of the given kind.
     pub fn on(call: Call) -> Self {
@@ -224,6 +232,10 @@ impl Fault {
 }
 
 impl Hook for Faults {
+    fn copies_on_change(&self) -> bool {
+        self.0.lock().reports_copies
+    }
+
     fn available_space(&self) -> Option<u64> {
         self.0.lock().reported_space
     }

@@ -91,6 +91,11 @@ pub(crate) trait Hook: fmt::Debug + Send + Sync + 'static {
     /// Receives the outcome of a call: the bytes transferred, or `None` if it failed.
     fn after(&self, call: Call, path: &Path, bytes: Option<u64>);
 
+    /// Returns whether to report that a change copies any file.
+    fn copies_on_change(&self) -> bool {
+        false
+    }
+
     /// Returns the free space to report in place of the real one.
     fn available_space(&self) -> Option<u64> {
         None
@@ -381,6 +386,10 @@ impl<H: Hook> Namespace for HookedNames<H> {
 
     fn is_locked(&self, path: &Path) -> bool {
         self.names().is_locked(path)
+    }
+
+    fn copies_on_change(&self, path: &Path) -> bool {
+        self.hook.copies_on_change() || self.names().copies_on_change(path)
     }
 
     fn claim(&self, dir: &Path) -> Result<Box<dyn Held>, IoError> {

@@ -463,6 +463,10 @@ impl Namespace for PowerLoss {
         self.inner.names().available_space(path)
     }
 
+    fn copies_on_change(&self, path: &Path) -> bool {
+        self.inner.names().copies_on_change(path)
+    }
+
     fn claim(&self, dir: &Path) -> Result<Box<dyn Held>, IoError> {
         self.look("claim", dir, || self.inner.names().claim(dir))?
     }

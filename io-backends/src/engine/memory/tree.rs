@@ -321,6 +321,10 @@ impl Namespace for Tree {
         None
     }
 
+    fn copies_on_change(&self, _path: &Path) -> bool {
+        false
+    }
+
     fn claim(&self, dir: &Path) -> Result<Box<dyn Held>, IoError> {
         let failed = |source: io::Error| IoError::new("claim", dir, source);
         let flag = self.dir(dir).map_err(failed)?.claimed;

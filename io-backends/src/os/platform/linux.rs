@@ -4,11 +4,13 @@ use std::fs::{File, OpenOptions};
 use std::io::{self, IoSlice, IoSliceMut};
 use std::num::NonZeroU32;
 use std::ops::Range;
-use std::os::fd::BorrowedFd;
+use std::os::fd::{AsRawFd, BorrowedFd};
 use std::os::unix::fs::{MetadataExt, OpenOptionsExt};
 use std::path::Path;
 
-use rustix::fs::{Advice as OsAdvice, AtFlags, FallocateFlags, OFlags, SeekFrom, StatxFlags};
+use rustix::fs::{
+    Access, Advice as OsAdvice, AtFlags, CWD, FallocateFlags, Mode, OFlags, SeekFrom, StatFs, StatxFlags,
+};
 use rustix::io::{Errno, ReadWriteFlags, retry_on_intr};
 
 use crate::align::Align;
@@ -100,7 +102,7 @@ fn resident_pages(file: &File, range: &Range<u64>) -> io::Result<impl Iterator<I
     if !rustix::fs::fcntl_getfl(file)?.contains(OFlags::RDWR) {
         count_other_calls(2);
         let user = rustix::process::geteuid();
-        if file.metadata()?.uid() != user.as_raw() && !user.is_root() {
+        if file.metadata()?.uid() != user.as_raw() && !user.is_root() && !can_reopen_writable(file) {
             return Err(Errno::PERM.into());
         }
     }
@@ -110,6 +112,27 @@ fn resident_pages(file: &File, range: &Range<u64>) -> io::Result<impl Iterator<I
 /// Returns whether `file` is known to be the only open description of its inode in any process. Maps count as descriptions.
 pub(crate) fn is_only_opener(file: &File) -> bool {
     file_system(file).owns_pages() && syscalls::can_lease(file)
+}
+
+/// Returns a path that leads to `file`, even after a rename.
+fn link_to(file: &File) -> String {
+    format!("/proc/thread-self/fd/{}", file.as_raw_fd())
+}
+
+/// Returns whether `/proc` is mounted and the process may write to `file`.
+pub(crate) fn can_reopen_writable(file: &File) -> bool {
+    count_other_calls(1);
+    rustix::fs::accessat(CWD, link_to(file), Access::WRITE_OK, AtFlags::EACCESS).is_ok()
+}
+
+/// Gives the descriptor `file` write access. It keeps its number and its cache mode.
+pub(crate) fn reopen_writable(file: &File) -> io::Result<()> {
+    count_other_calls(4);
+    let cache_mode = rustix::fs::fcntl_getfl(file)? & OFlags::DIRECT;
+    let flags = cache_mode | OFlags::RDWR | OFlags::CLOEXEC;
+
+    let writable = retry_on_intr(|| rustix::fs::open(link_to(file), flags, Mode::empty()))?;
+    syscalls::replace_description(file, &writable.into())
 }
 
 /// Passes a hint about `range` to the kernel.
@@ -223,8 +246,17 @@ pub(crate) fn dont_cache(file: &File) -> io::Result<()> {
 /// Returns the type of the file system from `statfs(2)`.
 pub(crate) fn file_system(file: &File) -> FileSystem {
     count_other_calls(1);
+    file_system_from(rustix::fs::fstatfs(file))
+}
+
+/// Works like [`file_system`] without opening the file.
+pub(crate) fn file_system_at(path: &Path) -> FileSystem {
+    file_system_from(rustix::fs::statfs(path))
+}
+
+fn file_system_from(stat: Result<StatFs, Errno>) -> FileSystem {
     // The field's type depends on the target, and only its low 32 bits are used.
-    match rustix::fs::fstatfs(file).map(|stat| i128::from(stat.f_type) as u32) {
+    match stat.map(|stat| i128::from(stat.f_type) as u32) {
         Ok(0xef53) => FileSystem::Ext4,
         Ok(0x5846_5342) => FileSystem::Xfs,
         Ok(0x9123_683e) => FileSystem::Btrfs,

@@ -89,6 +89,18 @@ pub(crate) fn file_system(_: &File) -> FileSystem {
     FileSystem::Other
 }
 
+pub(crate) fn file_system_at(_: &Path) -> FileSystem {
+    FileSystem::Other
+}
+
+pub(crate) fn can_reopen_writable(_: &File) -> bool {
+    false
+}
+
+pub(crate) fn reopen_writable(_: &File) -> io::Result<()> {
+    Err(Errno::NOSYS.into())
+}
+
 pub(crate) fn cached_pages(_: &File, _: FileSystem, _: &Range<u64>) -> io::Result<u64> {
     Err(Errno::NOSYS.into())
 }

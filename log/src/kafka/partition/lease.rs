@@ -153,6 +153,10 @@ impl Namespace for LeasedBackend {
         self.change(|names| names.lock_subdir(dir, parent_lock))
     }
 
+    fn copies_on_change(&self, path: &Path) -> bool {
+        self.inner.names().copies_on_change(path)
+    }
+
     fn claim(&self, dir: &Path) -> Result<Box<dyn Held>, IoError> {
         self.change(|names| names.claim(dir))
     }

@@ -179,6 +179,10 @@ impl Namespace for ReserveBackend {
         self.inner().is_locked(path)
     }
 
+    fn copies_on_change(&self, path: &Path) -> bool {
+        self.inner().copies_on_change(path)
+    }
+
     fn claim(&self, dir: &Path) -> Result<Box<dyn Held>, IoError> {
         self.inner().claim(dir)
     }
