@@ -57,6 +57,7 @@ mod sync;
 mod timestamps;
 mod truncate_to_offset;
 mod txn_index;
+mod unlink;
 
 pub use config::{MAX_SEGMENT_SIZE, SegmentConfig};
 pub use error::{Error, Result};

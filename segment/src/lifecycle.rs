@@ -1,6 +1,6 @@
 //! Flushing, sealing, closing, renaming and removing a segment, and releasing its files while it is idle.
 
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 
 use kseg_io_backends::{Verdict, flush_all};
 
@@ -305,12 +305,19 @@ impl Segment {
         }
         // A file that is already gone needs no deletion.
         self.log.rename(&to(FileKind::Log), suffix == Suffix::Deleted)?;
+        self.rename_indexes(&txn_before, suffix)
+    }
+
+    /// Changes the suffix of the indexes that exist. The transaction index is at `txn_before`.
+    pub(crate) fn rename_indexes(&self, txn_before: &Path, suffix: Suffix) -> Result<()> {
+        let dir = self.dir();
+        let to = |kind| dir.join(file_name(self.base, kind, suffix));
         let mut indexes = self.indexes_mut();
         indexes.offset.rename(&to(FileKind::OffsetIndex))?;
         indexes.time.rename(&to(FileKind::TimeIndex))?;
         drop(indexes);
-        if txn_before != to(FileKind::TxnIndex) && self.backend.names().stat(&txn_before)?.is_some() {
-            self.backend.names().rename(&txn_before, &to(FileKind::TxnIndex))?;
+        if txn_before != to(FileKind::TxnIndex) && self.backend.names().stat(txn_before)?.is_some() {
+            self.backend.names().rename(txn_before, &to(FileKind::TxnIndex))?;
         }
         Ok(())
     }

@@ -42,6 +42,8 @@ struct State {
     synced_early: bool,
     /// Whether the file is closed, and was synced just before.
     durable: bool,
+    /// Whether the file has no name any more, so that it cannot be opened again.
+    unlinked: bool,
 }
 
 impl State {
@@ -56,6 +58,7 @@ impl State {
             last,
             synced_early: false,
             durable: false,
+            unlinked: false,
         })
     }
 }
@@ -81,7 +84,7 @@ impl Evict for LogFile {
         let (role, lean) = (state.role, state.lean);
         let Some(open) = state.open.as_ref().filter(|_| lean || role != Role::Active) else { return true };
         // After a failed sync the fenced appender stays, so that the next flush of the segment reports the failure.
-        let busy = Arc::strong_count(open) > 1 || open.marks().fenced();
+        let busy = Arc::strong_count(open) > 1 || open.marks().fenced() || state.unlinked;
         if busy
             || (role == Role::Active && open.seal().is_err())
             || (role != Role::Unchanged && open.flush().is_err())
@@ -252,7 +255,12 @@ impl LogFile {
 
     /// Closes the descriptor until the next access. Returns whether it was open.
     pub(crate) fn rest(&self) -> bool {
-        self.is_open() && self.state.write().open.take().is_some()
+        if !self.is_open() {
+            return false;
+        }
+
+        let mut state = self.state.write();
+        !state.unlinked && state.open.take().is_some()
     }
 
     pub(crate) fn is_open(&self) -> bool {
@@ -385,6 +393,18 @@ impl LogFile {
     pub(crate) fn release(&self) {
         let mut state = self.state.write();
         (state.open, state.closed, state.durable) = (None, true, false);
+    }
+
+    /// Removes the file in place of a rename to `to`. With a `kept` handle it stays readable, and otherwise it is closed.
+    pub(crate) fn unlink(&self, to: &Path, kept: Option<Arc<dyn Appender>>) -> Result<()> {
+        let mut state = self.state.write();
+        self.backend.names().remove(&state.path)?;
+
+        state.path = to.to_path_buf();
+        state.unlinked = true;
+        state.closed |= kept.is_none();
+        state.open = kept;
+        Ok(())
     }
 
     pub(crate) fn rename(&self, to: &Path, may_be_missing: bool) -> Result<()> {

@@ -3,6 +3,7 @@
 use std::sync::Arc;
 
 use kseg_format::Offset;
+use kseg_io_backends::group_size;
 use kseg_segment::{FileKind, Segment, Suffix, file_name};
 use tracing::info;
 
@@ -37,6 +38,9 @@ impl Inner {
     }
 
     /// Renames the files of `segments` to `.deleted` now, and removes them after `file.delete.delay.ms`.
+    ///
+    /// A file that the rename may copy is removed now. Readers retry only after the segment list has changed, so a listed
+    /// segment keeps a descriptor until the deferred tasks run.
     pub(crate) fn delete_later(
         self: &Arc<Self>,
         segments: Vec<Arc<Segment>>,
@@ -44,8 +48,21 @@ impl Inner {
     ) -> Result<()> {
         let delay = u64::try_from(self.config().file_delete_delay_ms).unwrap_or(0);
         let mut renamed = Ok(());
+        let listed = self.segments();
+        let mut kept_open = 0;
         for segment in segments {
-            if let Err(e) = segment.rename(Suffix::Deleted) {
+            let may_copy = segment.rename_may_copy();
+            let is_listed = listed.get(segment.base_offset()).is_some_and(|own| Arc::ptr_eq(own, &segment));
+            let (result, delay) = if may_copy && !is_listed {
+                (segment.unlink(), delay)
+            } else if may_copy && kept_open < group_size() {
+                kept_open += 1;
+                (segment.unlink_keeping_open(), 0)
+            } else {
+                (segment.rename(Suffix::Deleted), delay)
+            };
+
+            if let Err(e) = result {
                 // Do not delete a file that was not renamed: a new segment may have its name by then.
                 renamed = renamed.and(Err(self.wrap(e)));
                 continue;

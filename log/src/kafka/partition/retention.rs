@@ -240,12 +240,21 @@ impl Inner {
             self.increment_log_start(writer, deferred, first.base_offset())?;
         }
         self.withdraw_deleted()?;
+        let unlinks = gone.iter().any(|segment| segment.rename_may_copy());
+        if unlinks {
+            // A reader that finds its segment closed retries only if the list has changed.
+            *self.segments.write() = Arc::new(without(&bases));
+        }
         // A segment whose `.log` file keeps its name stays in the list for the next pass. Otherwise the log start offset would
         // not be checkpointed, and the deleted records would be back after a restart.
         let mut left = 0;
         let renamed = gone.iter().try_for_each(|segment| {
             let before = segment.path();
-            let renamed = segment.rename(Suffix::Deleted);
+            let renamed = if unlinks && segment.rename_may_copy() {
+                segment.unlink()
+            } else {
+                segment.rename(Suffix::Deleted)
+            };
             left += usize::from(segment.path() != before);
             renamed
         });
