@@ -47,6 +47,8 @@ pub use write::record::{IntoBytes, Record};
 /// The interface to `kseg-archive`. Not part of the stable API.
 #[doc(hidden)]
 pub mod archive_parts {
+    pub use kseg_log::store_api::move_entry;
+
     pub use crate::backup::archive::{Attached, Tier};
     pub use crate::backup::{
         CONFIG_FILE, Cut, Directory, Failure, ID_FILE, Listing, OpenStore, Source, Span, TopicEntry,

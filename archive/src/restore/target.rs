@@ -12,7 +12,7 @@ use kseg_io_backends::{Held, IoError, Kind, Op, OpenHow, StdBackend, write_all};
 use kseg_log::file_scan::image::Offloaded;
 use kseg_log::repair::Repair;
 use kseg_log::{CLUSTER_METADATA_TOPIC, LoadOptions, LogDir, LogDirOptions};
-use kseg_store::archive_parts::{ID_FILE, RESTORE_STAGING, positions_file, topics_file};
+use kseg_store::archive_parts::{ID_FILE, RESTORE_STAGING, move_entry, positions_file, topics_file};
 use kseg_store::{Backend, Store};
 
 use super::RestoreReport;
@@ -204,7 +204,7 @@ impl Target {
     fn publish(&self) -> Result<(), IoError> {
         let names = self.backend.names();
         for entry in names.list(&self.staging)? {
-            names.rename(&self.staging.join(&entry.name), &self.dir.join(&entry.name))?;
+            move_entry(&*self.backend, &self.staging.join(&entry.name), &self.dir.join(&entry.name))?;
         }
         names.remove_dir_all(&self.staging)?;
         names.sync_dir(&self.dir)

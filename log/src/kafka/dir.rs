@@ -39,10 +39,12 @@ mod load;
 mod logs;
 mod manifest;
 mod metrics;
+pub(crate) mod move_folder;
 mod offline_replay;
 mod open;
 mod options;
 mod remove;
+mod remove_in_place;
 mod replay;
 mod resume;
 mod shutdown;
@@ -174,6 +176,8 @@ pub(crate) struct DirInner {
     opening: Mutex<BTreeMap<TopicPartition, Arc<Mutex<()>>>>,
     /// Partitions with a conflicting copy in another data directory, and that directory's path.
     duplicates: Mutex<BTreeMap<TopicPartition, PathBuf>>,
+    /// Partitions whose folder may be partly removed.
+    unfinished_removals: Mutex<BTreeSet<TopicPartition>>,
     /// Released once this has been shut down or dropped, and every log in it closed or dropped.
     lock: Mutex<Option<DirLock>>,
     /// Held while the checkpoints are written.

@@ -4,6 +4,7 @@
 
 pub mod deletion_marker;
 mod murmur;
+pub(crate) mod removal_marker;
 
 pub use self::murmur::murmur2;
 
@@ -45,6 +46,7 @@ own_files! {
     POSITIONS_PREFIX       "kseg-positions."        Prefix DataDir   "Positions that were saved on a full disk.",
     RESERVE_PREFIX         ".kseg-reserve-"         Prefix DataDir   "Space for a full disk.",
     DELETING_PREFIX        "kseg-deleting-"         Prefix DataDir   "The commit of a topic's deletion.",
+    REMOVING_PREFIX        "kseg-removing-"         Prefix DataDir   "The deletion of a folder that cannot be renamed.",
     ARCHIVE_DELETED_PREFIX "kseg-archive-deleted."  Prefix DataDir   "A request to remove a topic from the archive.",
     RESTORED               "kseg-restored.json"     Name   DataDir   "The last batches at a restore from an archive.",
     RESTORE_STAGING        "kseg-restore.tmp"       Prefix DataDir   "The folder of an unfinished restore.",

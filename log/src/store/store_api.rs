@@ -27,6 +27,7 @@ use crate::error::Result;
 pub use crate::error::class::{ErrorClass, is_permission_denied};
 use crate::inspect::read_only::snapshot::DirSnapshot;
 use crate::kafka::config::topics_file::Topic;
+pub use crate::kafka::dir::move_folder::move_entry;
 use crate::kafka::dir::{LogDir, LogDirOptions, TopicSurvey};
 pub use crate::kafka::dir_shared::resume::ClosedLog;
 use crate::kafka::partition::Log;

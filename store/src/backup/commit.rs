@@ -22,6 +22,7 @@ use kseg_io_backends::{Entry, Held, IoError, Kind, Op, OpenHow, wait_all, write_
 use kseg_log::file_scan::image::{self, Offloaded};
 use kseg_log::kseg_segment::{FileKind, Suffix, file_name};
 use kseg_log::own_files;
+use kseg_log::store_api::move_entry;
 use kseg_log::{DirKind, LogDir, parse_dir_name};
 
 use super::manifest::{self, Manifest, PartitionCopy, is_partition};
@@ -179,7 +180,7 @@ fn apply(backend: &dyn Backend, dir: &Path, manifest: &Manifest, resumed: bool) 
     let (names, staging) = (backend.names(), dir.join(STAGING));
     for (name, &number) in &manifest.new_folders {
         if names.stat(&dir.join(name))?.is_none() {
-            names.rename(&dir.join(staged_folder(number)), &dir.join(name))?;
+            move_entry(backend, &dir.join(staged_folder(number)), &dir.join(name))?;
         }
     }
     for entry in names.list(dir)? {

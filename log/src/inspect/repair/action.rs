@@ -13,6 +13,7 @@ use kseg_segment::{FileKind, Headers};
 use super::files::{parent, segment_error};
 use super::manifest::{self, Update};
 use crate::error::Result;
+use crate::kafka::dir::move_folder::move_entry;
 use crate::kafka::partition::open::{Folder, LoadReport};
 use crate::store::journal::parked;
 
@@ -102,7 +103,7 @@ impl Action {
                 _ = crate::kafka::dir::left_over::set_aside_left_over(backend, &snapshot)?
             }
             Action::SetAside(path) => {
-                names.rename(&path, &backup_path(backend, &path)?)?;
+                move_entry(backend, &path, &backup_path(backend, &path)?)?;
                 names.sync_dir(parent(&path))?;
             }
             Action::RestoreFolder { root, partition, id } => restore_folder(backend, &root, &partition, id)?,

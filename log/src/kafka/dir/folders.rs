@@ -10,6 +10,7 @@ use kseg_format::{
 use kseg_io_backends::{Entry, IoError, Kind, wait_all};
 use tracing::info;
 
+use super::remove_in_place::move_partition_folder;
 use super::{DirInner, LOCK, LogDir};
 use crate::error::{Error, Result};
 use crate::inspect::read_only::snapshot::CHECKPOINTS;
@@ -71,7 +72,7 @@ impl DirInner {
         for (name, partition, kind) in all_folders(entries) {
             let folder = self.folder(&partition);
             if !has_canonical_name(&name, &partition, kind) && names.stat(&folder)?.is_none() {
-                names.rename(&self.path.join(&name), &folder)?;
+                move_partition_folder(&*self.options.backend, &self.path.join(&name), &folder)?;
                 info!(dir = %self.path.display(), name, to = %partition, "renamed partition directory to its canonical name");
                 renamed = true;
             }

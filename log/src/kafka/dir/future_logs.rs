@@ -7,6 +7,8 @@ use kseg_format::{Offset, TopicPartition, Uuid};
 use tracing::info;
 
 use super::DirInner;
+use super::move_folder::try_rename;
+use super::remove_in_place::remove_in_place;
 use crate::error::{Error, Result};
 use crate::kafka::config::LogConfig;
 use crate::kafka::partition::Log;
@@ -73,8 +75,11 @@ impl DirInner {
                 log.abandon();
             }
             let names = self.options.backend.names();
-            let renamed = names.rename(&self.path.join(folder), &self.path.join(&to));
-            self.track_health(renamed.and_then(|()| names.sync_dir(&self.path)).map_err(Error::from))
+            let from = self.path.join(folder);
+            let discarded = try_rename(names, &from, &self.path.join(&to)).and_then(|is_renamed| {
+                if is_renamed { names.sync_dir(&self.path) } else { remove_in_place(names, &from) }
+            });
+            self.track_health(discarded.map_err(Error::from))
         })?;
         info!(dir = %self.path.display(), folder, to, "copy of a partition renamed for deletion");
         self.remove_later(to);
@@ -109,6 +114,7 @@ impl DirInner {
         future.close()?;
         // Checkpoint before the rename, so that a crash cannot pair this log with stale offsets.
         self.write_checkpoints(&[RECOVERY_POINTS, LOG_STARTS, HIGH_WATERMARKS])?;
+        // This process has created the folder, so it is not in a lower layer of overlayfs.
         names.rename(future.dir(), &folder)?;
         names.sync_dir(&self.path)?;
         let options = OpenOptions {

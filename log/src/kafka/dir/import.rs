@@ -6,6 +6,7 @@ use kseg_format::{Offset, TopicPartition, Uuid};
 use kseg_io_backends::IoError;
 
 use super::LogDir;
+use super::move_folder::move_entry;
 use crate::error::Result;
 use crate::kafka::config::topics_file::Topic;
 use crate::kafka::partition::start_file::StartFile;
@@ -38,7 +39,7 @@ impl LogDir {
             dir.with_partition_lock(&partition, || {
                 dir.drop_stale_offsets(&partition)?;
                 dir.save_partition_config(&partition, None)?;
-                backend.names().rename(folder, &dir.folder(&partition))?;
+                move_entry(backend, folder, &dir.folder(&partition))?;
                 folder.parent().map_or(Ok(()), |parent| backend.names().sync_dir(parent))?;
                 dir.set_cleaner_offset(&partition, *compacted)
             })?;

@@ -7,6 +7,7 @@ use kseg_io_backends::Backend;
 use kseg_segment::{FileKind, Suffix, file_name, unused_cut_name};
 use tracing::warn;
 
+use super::remove_in_place::move_partition_folder;
 use crate::error::Result;
 use crate::inspect::read_only::snapshot::{DirSnapshot, DirState, take_left_over};
 use crate::kafka::partition::start_file::{self, StartFile};
@@ -80,7 +81,7 @@ pub(super) fn set_aside(backend: &dyn Backend, paths: Vec<PathBuf>) -> Result<()
 }
 
 fn rename(backend: &dyn Backend, from: &Path, to: &Path) -> Result<()> {
-    backend.names().rename(from, to)?;
+    move_partition_folder(backend, from, to)?;
     backend.names().sync_dir(from.parent().unwrap_or(from))?;
 
     warn!(from = %from.display(), to = %to.display(), "renamed, because {LEFT_OVER}");

@@ -162,7 +162,7 @@ impl DirInner {
             if !Arc::ptr_eq(&turn, &self.partition_lock(partition)) {
                 continue;
             }
-            let done = f();
+            let done = self.track_health(self.settle_removal(partition)).and_then(|()| f());
             self.opening.lock().remove(partition);
             return done;
         }

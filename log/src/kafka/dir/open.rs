@@ -12,6 +12,7 @@ use super::active_calls::ActiveCalls;
 use super::checkpoints::Checkpoints;
 use super::folders::{canonical_folders, has_partitions, unknown_names};
 use super::left_over::set_aside_left_over;
+use super::remove_in_place::{finish_removals, markers};
 use super::resume::trusts_folders;
 use super::{DirContents, DirInner, LOCK, LogDir, LogDirOptions};
 use crate::error::{Error, Result};
@@ -143,6 +144,11 @@ impl LogDir {
         options.scheduler = DiskScheduler::wrap(options.scheduler, &anchor);
         let names = options.backend.names();
         let mut snapshot = DirSnapshot::read(&*options.backend, path)?;
+        let entries = snapshot.entries()?;
+        let unfinished_removals = finish_removals(names, path, entries)?;
+        if markers(entries).next().is_some() {
+            snapshot = DirSnapshot::read(&*options.backend, path)?;
+        }
         if set_aside_left_over(&*options.backend, &snapshot)? {
             snapshot = DirSnapshot::read(&*options.backend, path)?;
         }
@@ -206,6 +212,7 @@ impl LogDir {
             unknown: Vec::new(),
             options,
             duplicates: Mutex::new(BTreeMap::new()),
+            unfinished_removals: Mutex::new(unfinished_removals),
             lock: Mutex::new(Some(Arc::new(lock))),
             checkpoints: Mutex::new(checkpoints),
         };

@@ -1,6 +1,7 @@
 //! Deleting partitions and marking them as stray.
 //!
 //! - Deleting or moving a partition is a rename that is durable before the call returns.
+//!   A folder that cannot be renamed is [removed in place](super::remove_in_place), after a copy if its data must stay.
 //! - The offsets of a deleted partition leave the checkpoint files before its name is registered again.
 
 use std::sync::{Arc, Weak};
@@ -10,6 +11,7 @@ use kseg_format::{PartitionMetadata, TopicPartition, Uuid};
 use kseg_io_backends::Kind;
 
 use super::folders::check_partition;
+use super::move_folder::{copy_atomically, try_rename};
 use super::{DirInner, LogDir};
 use crate::store::manifest::Change;
 use tracing::{info, warn};
@@ -23,6 +25,7 @@ impl LogDir {
     ///
     /// The partition directory is renamed immediately, and removed after the data directory's
     /// `file.delete.delay.ms`. After a crash, the next open finishes the removal.
+    /// A directory that cannot be renamed, such as one in a container's image, is removed immediately.
     ///
     /// The log is closed, but regions already returned to readers stay readable. The partition can be
     /// recreated immediately.
@@ -39,6 +42,8 @@ impl LogDir {
 
     /// Closes a partition and renames its directory to `-stray`, keeping the data. Returns whether the
     /// partition existed.
+    ///
+    /// A directory that cannot be renamed, such as one in a container's image, is copied. That needs disk space.
     ///
     /// # Errors
     /// Those of [`delete`](Self::delete).
@@ -67,7 +72,7 @@ impl LogDir {
 
 impl DirInner {
     /// The size limit for reading `partition.metadata`.
-    const METADATA_SIZE_MAX: u64 = 64 * 1024;
+    pub(super) const METADATA_SIZE_MAX: u64 = 64 * 1024;
 
     pub(super) fn topic_id(&self, partition: &TopicPartition) -> Result<Option<Uuid>> {
         let path = self.folder(partition).join(PartitionMetadata::FILE_NAME);
@@ -149,7 +154,17 @@ impl DirInner {
                 return Ok(None);
             }
             let name = dir_name(partition, kind, unique());
-            self.track_health(names.rename(&folder, &self.path.join(&name)).map_err(Error::from))?;
+            let to = self.path.join(&name);
+            let is_renamed = self.track_health(try_rename(names, &folder, &to).map_err(Error::from))?;
+            if !is_renamed {
+                if kind == DirKind::Stray {
+                    self.track_health(
+                        copy_atomically(&*self.options.backend, &folder, &to).map_err(Error::from),
+                    )?;
+                }
+                self.remove_partition_in_place(partition)?;
+            }
+
             // Saved settings must outlive the folder.
             if sync || !self.config.lock().is_saved(partition, None) {
                 let synced = self.track_health(names.sync_dir(&self.path).map_err(Error::from));
@@ -162,7 +177,10 @@ impl DirInner {
             self.save_partition_config(partition, None)?;
             match kind {
                 DirKind::Stray => warn!(dir = %folder.display(), to = name, "partition renamed as stray"),
-                _ => info!(dir = %folder.display(), to = name, "partition renamed for deletion"),
+                _ if is_renamed => {
+                    info!(dir = %folder.display(), to = name, "partition renamed for deletion")
+                }
+                _ => {}
             }
             Ok(Some(name))
         })

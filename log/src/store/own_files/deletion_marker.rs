@@ -22,6 +22,6 @@ pub fn marks(file: &str, topic: &str) -> bool {
 }
 
 /// Shortens the topic's name to fit a file name of 255 bytes, and adds a hash of the whole name.
-fn suffix(topic: &str) -> String {
+pub(super) fn suffix(topic: &str) -> String {
     format!("-{topic:.200}.{:08x}", murmur2(topic.as_bytes()))
 }

@@ -22,7 +22,7 @@ use crate::kafka::config::{is_broker_dir, seal};
 use crate::kafka::topic_name::{DirKind, check_topic_name, parse_dir_name};
 use crate::order;
 use crate::store::manifest::{Manifest, PartitionClaim, Stored};
-use crate::store::own_files::{STORE_ID, TOPIC_CHANGES, deletion_marker};
+use crate::store::own_files::{STORE_ID, TOPIC_CHANGES, deletion_marker, removal_marker};
 
 /// Decides the state of a directory, and which claims of its manifest still apply.
 pub(super) fn reconcile(files: Files) -> Result<DirSnapshot> {
@@ -104,6 +104,12 @@ impl DirSnapshot {
         })
     }
 
+    /// Returns whether a writer has committed the removal of a `folder` that it could not rename.
+    fn is_being_removed(&self, folder: &str) -> bool {
+        let markers = with_prefix(self.files.entries().unwrap_or_default(), removal_marker::PREFIX);
+        markers.filter_map(|entry| entry.name.to_str()).any(|file| removal_marker::marks(file, folder))
+    }
+
     /// Returns the folders with a partition's name, and those that a store has lost, sorted by partition.
     pub fn folders(&self) -> Result<Vec<Folder>, IoError> {
         self.folders_with_prefix("")
@@ -125,6 +131,9 @@ impl DirSnapshot {
             if kind == DirKind::Current
                 && (self.is_being_deleted(&partition.topic) || self.is_left_over(&partition))
             {
+                state = FolderState::Deleted;
+            }
+            if self.is_being_removed(&name) {
                 state = FolderState::Deleted;
             }
             folders.push(Folder { path: self.root().join(name), partition, kind, state });
