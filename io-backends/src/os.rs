@@ -19,6 +19,7 @@ pub(crate) mod lock;
 pub(crate) mod mmap;
 pub(crate) mod platform;
 pub(crate) mod probe;
+pub(crate) mod residency;
 #[allow(unsafe_code, reason = "makes system calls that have no safe wrapper")]
 pub(crate) mod syscalls;
 pub(crate) mod unlink;

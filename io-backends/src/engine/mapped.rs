@@ -3,7 +3,7 @@
 //! | Call | Uses a map if |
 //! |---|---|
 //! | A write | It is within the range of the last [`Advice::WillWrite`], and the file has not been synced since |
-//! | A blocking read | It is small, and the file has had several such reads |
+//! | A blocking read | It is small and cached, and the file has had several such reads |
 //!
 //! Everything else is a system call, and so is any call for which no map is available. A read that is only started never uses a
 //! map, because a page fault waits for the device.

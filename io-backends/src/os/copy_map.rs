@@ -6,7 +6,7 @@
 //! - Before this crate changes the length of a file, it detaches the file's maps. A copy checks that afterwards.
 //! - A `WriteMap` has populated pages, and a `ReadMap` stops before the first hole, so neither needs new disk space.
 //!
-//! A device error, or a truncation that bypasses this crate, raises `SIGBUS`.
+//! "Limits of `mmap`" in the crate's README lists the cases that still raise `SIGBUS`.
 
 use std::fs::File;
 use std::io;
@@ -19,6 +19,7 @@ use memmap2::{Advice, MmapOptions, MmapRaw};
 use crate::os::activity::count_other_calls;
 use crate::os::inode::Inode;
 use crate::os::mmap::page_size;
+use crate::os::residency::Residency;
 use crate::os::{platform, syscalls};
 use crate::sync::{Ordering, real};
 
@@ -112,6 +113,7 @@ pub(crate) struct ReadMap {
     /// The end of the bytes that are known to be stored. Loading from a hole allocates a page on tmpfs. Relaxed: an older
     /// value is true too.
     data_end: real::AtomicU64,
+    cached: Residency,
 }
 
 impl ReadMap {
@@ -122,7 +124,8 @@ impl ReadMap {
 
         let pages = inode.register(file, 0, map)?;
         pages.raw.advise(Advice::Random)?;
-        Ok(ReadMap { pages, data_end: real::AtomicU64::new(0) })
+        let cached = Residency::new(&pages.raw);
+        Ok(ReadMap { pages, data_end: real::AtomicU64::new(0), cached })
     }
 
     /// Returns whether the map can serve reads up to `end`, once the file has those bytes.
@@ -138,6 +141,9 @@ impl ReadMap {
         if !self.covers(end)
             || (end > self.data_end.load(Ordering::Relaxed) && end > self.find_data_end(file))
         {
+            return false;
+        }
+        if into.is_empty() || !self.cached.contains(&self.pages.raw, at as usize..end as usize) {
             return false;
         }
 

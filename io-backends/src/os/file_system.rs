@@ -25,7 +25,7 @@ impl FileSystem {
         self == FileSystem::Ext4
     }
 
-    /// Returns whether it is known to sync an overwrite without allocating blocks.
+    /// Returns whether it is known to sync an overwrite without allocating blocks, unless a reflink copy shares them.
     pub(crate) fn overwrites_in_place(self) -> bool {
         matches!(self, FileSystem::Ext4 | FileSystem::Xfs)
     }

@@ -81,6 +81,25 @@ pub(crate) fn write_dirty_pages(file: &File) -> io::Result<()> {
     if result == 0 { Ok(()) } else { Err(io::Error::last_os_error()) }
 }
 
+/// Returns a bit for each of the 64 pages of `map` from `first_page` on, which is set if the page is in memory.
+#[cfg(not(portable))]
+pub(crate) fn resident_mask(map: &memmap2::MmapRaw, first_page: usize) -> io::Result<u64> {
+    let page = crate::os::mmap::page_size() as usize;
+    let start = first_page * page;
+    assert!(start < map.len(), "the first page is within the mapping");
+    let mut pages = [0_u8; u64::BITS as usize];
+    let len = (map.len() - start).min(pages.len() * page);
+
+    count_other_calls(1);
+    // SAFETY: the range is within the mapping, and `pages` has one byte for each of its pages.
+    let result =
+        unsafe { libc::mincore(map.as_mut_ptr().wrapping_add(start).cast(), len, pages.as_mut_ptr()) };
+    if result != 0 {
+        return Err(io::Error::last_os_error());
+    }
+    Ok(pages.iter().rev().fold(0, |mask, page| (mask << 1) | u64::from(page & 1)))
+}
+
 /// Returns the number of pages of the non-empty `range` in the page cache, according to `cachestat(2)` of Linux 6.5.
 #[cfg(not(portable))]
 pub(crate) fn cachestat(file: &File, range: &Range<u64>) -> io::Result<u64> {

@@ -22,6 +22,7 @@ use crate::os::file_system::FileSystem;
 use crate::os::mmap::page_size;
 use crate::os::probe::Unavailable;
 use crate::os::syscalls;
+pub(crate) use crate::os::syscalls::resident_mask;
 pub(crate) use crate::os::syscalls::{await_write_back, is_resident, set_lock, write_dirty_pages};
 
 /// `RWF_DONTCACHE`, Linux 6.14.
@@ -270,25 +271,45 @@ fn file_system_from(stat: Result<StatFs, Errno>) -> FileSystem {
 pub(crate) fn check_mapped_writes(file: &File) -> io::Result<()> {
     /// `FS_EXTENT_FL`, which only ext4 reports. overlayfs hides the type of its upper file system, but not this flag.
     const HAS_EXTENTS: u32 = 0x8_0000;
-    static POPULATE_ERRNO: crate::sync::real::OnceLock<Option<i32>> = crate::sync::real::OnceLock::new();
+    static CAN_POPULATE: crate::sync::real::OnceLock<Result<(), Option<i32>>> =
+        crate::sync::real::OnceLock::new();
 
-    let overwrites_in_place = match file_system(file) {
+    let file_system = file_system(file);
+    let overwrites_in_place = match file_system {
         FileSystem::Overlay => {
             rustix::fs::ioctl_getflags(file).is_ok_and(|flags| flags.bits() & HAS_EXTENTS != 0)
         }
         other => other == FileSystem::Tmpfs || other.overwrites_in_place(),
     };
     if !overwrites_in_place {
-        let remedy = "a full disk could raise SIGBUS here, so use ext4, XFS or tmpfs, or the std backend";
+        let remedy = if file_system == FileSystem::Overlay {
+            "this is overlayfs, which hides whether a full disk could raise SIGBUS unless its upper layer is on ext4, so \
+             mount a volume here, or use the std backend"
+        } else {
+            "a full disk could raise SIGBUS here, so use ext4, XFS or tmpfs, or the std backend"
+        };
         return Err(Unavailable { what: "mmap", probe: "the file system", errno: None, remedy }.into());
     }
 
-    let probe = || populate(&memmap2::MmapMut::map_anon(1).ok()?.into()).err()?.raw_os_error();
-    if let errno @ Some(libc::EINVAL) = *POPULATE_ERRNO.get_or_init(probe) {
+    if let Err(errno) = *CAN_POPULATE.get_or_init(|| probe_populate(populate)) {
         let remedy = "use Linux 5.14 or later, or the std backend";
         return Err(Unavailable { what: "mmap", probe: "madvise(MADV_POPULATE_WRITE)", errno, remedy }.into());
     }
     Ok(())
+}
+
+/// Fails if `populate` is rejected, with that error number, or if it has no effect.
+///
+/// Some versions of Oracle's UEK accept the number of the advice as `MADV_DONTEXEC`.
+fn probe_populate(populate: fn(&memmap2::MmapRaw) -> io::Result<()>) -> Result<(), Option<i32>> {
+    // A lack of memory says nothing about the kernel.
+    let Ok(map) = memmap2::MmapMut::map_anon(1).map(memmap2::MmapRaw::from) else { return Ok(()) };
+
+    match populate(&map) {
+        Err(error) if error.raw_os_error() == Some(libc::EINVAL) => Err(error.raw_os_error()),
+        Ok(()) if resident_mask(&map, 0).is_ok_and(|mask| mask == 0) => Err(None),
+        _ => Ok(()),
+    }
 }
 
 /// Makes all pages of `map` present and writable, and returns an error where a store would raise `SIGBUS` (madvise(2)).
@@ -300,4 +321,16 @@ pub(crate) fn populate(map: &memmap2::MmapRaw) -> io::Result<()> {
 pub(crate) fn next_hole(file: &File, from: u64) -> Option<u64> {
     count_other_calls(1);
     rustix::fs::seek(file, SeekFrom::Hole(from)).ok()
+}
+
+#[cfg(all(test, not(loom)))]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn advice_that_is_accepted_must_also_populate() {
+        assert_eq!(probe_populate(|map| map.advise(memmap2::Advice::Normal)), Err(None));
+        assert_eq!(probe_populate(|_| Err(Errno::INVAL.into())), Err(Some(libc::EINVAL)));
+        assert_eq!(probe_populate(memmap2::MmapRaw::lock), Ok(()));
+    }
 }

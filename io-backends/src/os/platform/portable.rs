@@ -142,6 +142,10 @@ pub(crate) fn populate(_: &memmap2::MmapRaw) -> io::Result<()> {
     Err(linux_only("mmap"))
 }
 
+pub(crate) fn resident_mask(_: &memmap2::MmapRaw, _first_page: usize) -> io::Result<u64> {
+    Err(linux_only("mmap"))
+}
+
 pub(crate) fn next_hole(_: &File, _: u64) -> Option<u64> {
     None
 }
