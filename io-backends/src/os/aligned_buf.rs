@@ -1,4 +1,7 @@
 //! Pooled buffers that are aligned for direct I/O.
+//!
+//! A buffer has whole pages. After a fork, a store to other data in its page would give the process a copy, which a direct
+//! read in flight does not fill. `MADV_DONTFORK` is no alternative, because safe code in the child can still own a buffer.
 
 pub(crate) mod arena;
 
@@ -12,12 +15,18 @@ use std::sync::{Arc, LazyLock};
 
 use bytes::Bytes;
 
+use crate::os::mmap::page_size;
 use crate::sync::real::Mutex;
 
 /// The alignment of buffer addresses and capacities.
 pub(crate) const ALIGN: usize = 4096;
 /// The maximum number of bytes that a pool retains for reuse.
 const CACHED_MAX: usize = 8 << 20;
+
+/// Returns the alignment and the smallest capacity of a buffer on the heap.
+fn granule() -> usize {
+    ALIGN.max(page_size() as usize)
+}
 
 /// An owned, aligned buffer. It is zeroed on allocation but not on reuse.
 pub(crate) struct AlignedBuf {
@@ -37,7 +46,7 @@ unsafe impl Sync for AlignedBuf {}
 
 impl AlignedBuf {
     fn layout(capacity: usize) -> Layout {
-        Layout::from_size_align(capacity, ALIGN).expect("buffer capacity exceeds isize::MAX")
+        Layout::from_size_align(capacity, granule()).expect("buffer capacity exceeds isize::MAX")
     }
 
     fn zeroed(capacity: usize) -> Self {
@@ -140,7 +149,7 @@ struct Unused {
 impl Pool {
     /// Returns a buffer of `len` bytes with unspecified contents.
     fn take(self: &Arc<Self>, len: usize) -> AlignedBuf {
-        let capacity = len.max(ALIGN).next_power_of_two();
+        let capacity = len.max(granule()).next_power_of_two();
         let known = {
             let mut kept = self.kept.lock();
             let place = kept.buffers.iter().rposition(|buf| buf.capacity == capacity);

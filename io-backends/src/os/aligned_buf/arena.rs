@@ -69,12 +69,31 @@ fn slots(at: usize, capacity: usize) -> u16 {
     (u16::MAX >> ((PAGE - capacity) / SLOT)) << (at % PAGE / SLOT)
 }
 
+#[cfg(not(portable))]
+fn huge_page_advice() -> memmap2::Advice {
+    let release = std::fs::read_to_string("/proc/sys/kernel/osrelease").unwrap_or_default();
+    let suits = suits_huge_pages(crate::os::mmap::page_size(), &release);
+    if suits { memmap2::Advice::HugePage } else { memmap2::Advice::NoHugePage }
+}
+
+/// Returns whether several buffers can share a huge page with this base page size and kernel release.
+///
+/// - With larger base pages, a huge page can have 32 MiB or more, and a ring is charged for all of it as locked memory.
+/// - Before Linux 5.8, a store after a fork copies the whole huge page. A direct read that is in flight to another buffer
+///   then fills only the child's page. Source: Linux commit 3917c80280c9.
+#[cfg(not(portable))]
+fn suits_huge_pages(page_size: u64, release: &str) -> bool {
+    let mut numbers = release.split('.').map_while(|number| number.parse::<u32>().ok());
+    let version = numbers.next().zip(numbers.next());
+    page_size == 4096 && version >= Some((5, 8))
+}
+
 impl Arena {
     fn new() -> Option<Arena> {
         let map = MmapRaw::from(MmapMut::map_anon((PAGES + 1) * PAGE).ok()?);
         // Only a hint.
         #[cfg(not(portable))]
-        let _ = map.advise(memmap2::Advice::HugePage);
+        let _ = map.advise(huge_page_advice());
 
         let first = map.as_ptr().addr().wrapping_neg() % PAGE;
         Some(Arena { map, first, pages: Mutex::default() })
@@ -138,6 +157,14 @@ mod tests {
         let resident = arena.pages.lock().iter().filter(|page| page.is_resident).count();
         assert_eq!(resident, REGISTERED_PAGES + SPARE_PAGES);
         assert_eq!(arena.take(PAGE).unwrap().as_ptr(), arena.start());
+    }
+
+    #[test]
+    #[cfg(not(portable))]
+    fn huge_pages_need_small_base_pages_and_linux_5_8() {
+        assert!(suits_huge_pages(4096, "5.8.0-63-generic\n") && suits_huge_pages(4096, "6.1.0"));
+        assert!(!suits_huge_pages(4096, "5.4.17") && !suits_huge_pages(4096, ""));
+        assert!(!suits_huge_pages(16 << 10, "6.1.0"));
     }
 
     #[test]
