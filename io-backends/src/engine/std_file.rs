@@ -423,6 +423,11 @@ impl StdFile {
         if !self.writable {
             return Err(Errno::BADF.into());
         }
+        // This rolls back an append that found no space for the copy.
+        if !self.is_writable() && self.query_len()? == len {
+            return Ok(len);
+        }
+
         self.prepare_change()?;
         count_other_calls(1);
         self.inode.resize(len, || self.file.set_len(len))?;
