@@ -31,6 +31,7 @@ const STORE_TESTS: &[&str] = &[
     "backup::descriptors::",
     "backup::refused::target_that_overlaps",
     "backup::transactions::backups_of_a_running_processor",
+    "containers::",
     "deletion::retention_reduces_a_burst",
     "deletion::space_is_free",
     "disk_full::",

@@ -105,10 +105,16 @@ pub(crate) fn on_loop(kind: &str, sector: u32, size: u64) -> Option<Mounted> {
 
 /// Mounts an overlay, like the root of a container, that stores its files in `disk`. Requires root.
 pub(crate) fn on_overlay(disk: &Mounted) -> Option<Mounted> {
+    on_image(disk, |_| {})
+}
+
+/// Works like [`on_overlay`], after `build` has filled the lower layer.
+pub(crate) fn on_image(disk: &Mounted, build: impl FnOnce(&Path)) -> Option<Mounted> {
     let dir = tempfile::tempdir_in(disk.path()).unwrap();
     for name in ["lower", "upper", "work", "merged"] {
         std::fs::create_dir(dir.path().join(name)).unwrap();
     }
+    build(&dir.path().join("lower"));
 
     let args = ["-t", "overlay", "-o", "lowerdir=lower,upperdir=upper,workdir=work", "overlay", "merged"];
     let output = Command::new("mount").args(args).current_dir(dir.path()).output().unwrap();
@@ -132,6 +138,11 @@ impl Mounted {
     /// Returns the number of flush requests the device has received.
     pub(crate) fn flushes(&self) -> u64 {
         self.device_count(15)
+    }
+
+    /// Returns the number of read requests that the device has completed.
+    pub(crate) fn reads(&self) -> u64 {
+        self.device_count(0)
     }
 
     /// Returns the number of bytes that the device has received.

@@ -7,7 +7,7 @@ use std::process::{Command, Stdio};
 use std::sync::Arc;
 
 use bytes::Bytes;
-use kseg_io_backends::{Appender, Backend, IoError, Op, OpenHow, Verdict, appender};
+use kseg_io_backends::{Advice, Appender, Backend, IoError, Op, OpenHow, Verdict, appender};
 
 use crate::fixtures;
 
@@ -171,4 +171,27 @@ fn maps_and_prepared_space_are_bounded_for_any_number_of_files() {
     append(&*log, 40).unwrap();
     look_up(&*log, 40);
     assert_eq!(maps_in(&dir), 1);
+}
+
+#[test]
+fn uncached_reads_in_order_get_readahead() {
+    const LEN: usize = 16 << 20;
+    let Some(disk) = fixtures::on_loop("ext4", 512, 64 << 20) else { return };
+    let Some(backend) = fixtures::backend("mmap", disk.path()) else { return };
+    let path = disk.path().join("0.log");
+    let contents = fixtures::pattern(0, LEN);
+    fs::write(&path, &contents).unwrap();
+
+    let file = backend.open(&path, OpenHow::Write).unwrap();
+    file.submit(Op::Flush { metadata: true }).wait().result.unwrap();
+    file.submit(Op::Advise { range: 0..LEN as u64, how: Advice::DontNeed }).wait().result.unwrap();
+
+    let before = disk.reads();
+    for (index, expected) in contents.chunks_exact(4000).enumerate() {
+        let mut found = [0; 4000];
+        file.read_at(&mut found, index as u64 * 4000).unwrap();
+        assert!(found == expected);
+    }
+    let requests = disk.reads() - before;
+    assert!((1..512).contains(&requests), "{requests} requests");
 }

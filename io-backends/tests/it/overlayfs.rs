@@ -5,7 +5,7 @@ use std::path::Path;
 use std::sync::Arc;
 
 use bytes::Bytes;
-use kseg_io_backends::{Advice, MapAccess, Op, OpenHow, appender, open};
+use kseg_io_backends::{Advice, MapAccess, Op, OpenHow, Verdict, appender, open};
 
 use crate::fixtures::{self, Mounted};
 
@@ -70,4 +70,70 @@ fn a_map_outlives_the_removal_of_its_file_on_overlayfs() {
 
         assert_eq!(map.load::<4>(3 << 20), [7; 4]);
     });
+}
+
+#[test]
+fn a_file_of_the_image_is_copied_at_its_first_change() {
+    let Some(disk) = fixtures::on_loop("ext4", 512, 64 << 20) else { return };
+    let contents = fixtures::pattern(0, 100_000);
+
+    for spec in ["std,dirty=4m", "uring,inline=0", "std+direct", "uring+direct", "mmap"] {
+        let build = |lower: &Path| fs::write(lower.join("0.log"), &contents).unwrap();
+        let Some(overlay) = fixtures::on_image(&disk, build) else { return };
+        let Some(backend) = fixtures::backend(spec, overlay.path()) else { continue };
+        let copy = overlay.path().with_file_name("upper").join("0.log");
+
+        let file = backend.open(&overlay.path().join("0.log"), OpenHow::Write).unwrap();
+        let log = appender(file, 100_000).unwrap();
+        let look_up = |count: usize| {
+            for at in (0..count).map(|index| index * 1000) {
+                let mut found = [0; 1000];
+                log.read_at(&mut found, at as u64).unwrap();
+                assert!(found[..] == fixtures::pattern(at, 1000), "{spec} at {at}");
+            }
+        };
+        look_up(100);
+        log.seal().unwrap();
+        log.flush().unwrap();
+        assert!(!copy.exists(), "{spec}");
+
+        log.append(Bytes::from(fixtures::pattern(100_000, 100_000)).into()).unwrap();
+        look_up(200);
+        log.seal().unwrap();
+        assert!(fs::read(copy).unwrap() == fixtures::pattern(0, 200_000), "{spec}");
+    }
+}
+
+#[test]
+fn an_append_can_be_repeated_once_the_copy_of_its_file_fits() {
+    // The last block has room for the append.
+    let contents = vec![7; (10 << 20) - 100];
+
+    for spec in
+        ["std", "std,preallocate=1m", "std,zeroed=1m", "uring,inline=0", "std+direct", "uring+direct", "mmap"]
+    {
+        let Some(disk) = fixtures::on_loop("ext4", 512, 32 << 20) else { return };
+        let build = |lower: &Path| fs::write(lower.join("0.log"), &contents).unwrap();
+        let Some(overlay) = fixtures::on_image(&disk, build) else { return };
+        let Some(backend) = fixtures::backend(spec, overlay.path()) else { continue };
+        let ballast = disk.path().join("ballast");
+        fs::write(&ballast, &contents).unwrap();
+
+        let file = backend.open(&overlay.path().join("0.log"), OpenHow::Write).unwrap();
+        let log = appender(file, contents.len() as u64).unwrap();
+        let append = || log.append(Bytes::from_static(b"a batch").into());
+        assert_eq!(append().unwrap_err().verdict(), Verdict::NoSpace, "{spec}");
+
+        fs::remove_file(ballast).unwrap();
+        assert_eq!(append().unwrap().end, log.flush().unwrap(), "{spec}");
+    }
+}
+
+#[test]
+fn mmap_names_overlayfs_when_it_refuses_one_on_xfs() {
+    let Some(disk) = fixtures::on_loop("xfs", 512, 320 << 20) else { return };
+    let Some(overlay) = fixtures::on_overlay(&disk) else { return };
+
+    let message = open("mmap").unwrap().check_dir(overlay.path()).unwrap_err().to_string();
+    assert!(message.contains("this is overlayfs") && !message.contains(" XFS"), "{message}");
 }

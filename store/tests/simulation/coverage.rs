@@ -20,6 +20,7 @@ rare_paths! {
     PositionsCompaction "the positions are compacted",
     SwapRecovery "a recovery finishes a swap",
     DeletionRecovery "a recovery finishes the deletion of a topic",
+    RemovalInPlace "a folder that cannot be renamed is removed",
     Replay "a recovery writes records to a segment",
     SavedTail "a recovery saves a torn write",
     SavedFrame "a recovery saves an invalid frame of the journal",
@@ -56,6 +57,7 @@ impl RarePath {
             (Call::Rename, false) if has(".swap") && has("__kseg_positions") => RarePath::PositionsCompaction,
             (Call::Rename, false) if has(".swap") => RarePath::Compaction,
             (Call::Remove, true) if has("kseg-deleting-") => RarePath::DeletionRecovery,
+            (Call::Remove, _) if has("kseg-removing-") => RarePath::RemovalInPlace,
             (Call::Remove | Call::Rename, false) if has(".kseg-reserve") => RarePath::ReserveUse,
             (Call::Remove | Call::RemoveDir, _) if has("kseg-backup.held") => RarePath::HeldSegment,
             (Call::Write | Call::WriteFile | Call::Replace, _) => match is_recovering {

@@ -8,6 +8,7 @@ use fastrand::Rng;
 use kseg_io_backends::{AppendPlan, Backend, Call, Fault, Faulty, IoError, Kind, Loss, PowerLoss, env};
 
 use crate::coverage::RarePath;
+use crate::image::as_image;
 use crate::plan::{Choose, Plan, Trouble};
 use crate::run::Run;
 
@@ -155,7 +156,8 @@ impl Run {
         self.host.get().writer = Writer { is_recovering: true, ..Writer::default() };
 
         let run = Arc::clone(self);
-        Arc::new(Faulty::with_rule(self.disk(), move |call, path, size| run.intercept(call, path, size)))
+        let disk = if self.config.is_in_image { as_image(self.disk()) } else { self.disk() };
+        Arc::new(Faulty::with_rule(disk, move |call, path, size| run.intercept(call, path, size)))
     }
 
     /// Returns the backend of another process, whose calls take `slowness` times as long as the writer's.

@@ -11,6 +11,7 @@ mod coverage;
 mod damage;
 mod driver;
 mod host;
+mod image;
 mod oracle;
 mod plan;
 mod progress;

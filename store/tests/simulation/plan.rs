@@ -56,6 +56,8 @@ pub(crate) struct Config {
     /// Whether the program never runs for long, also after the faults.
     pub(crate) has_short_runs: bool,
     pub(crate) operator: Operator,
+    /// Whether the writer's disk behaves like a lower layer of overlayfs.
+    pub(crate) is_in_image: bool,
 }
 
 /// The response to damage.
@@ -226,6 +228,7 @@ impl Config {
             stalls: rng.one_in(3),
             has_short_runs: rng.one_in(16),
             operator: rng.pick(&[Operator::Repairs, Operator::Truncates, Operator::Absent]),
+            is_in_image: rng.one_in(4),
         }
     }
 
