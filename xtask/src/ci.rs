@@ -203,15 +203,15 @@ fn clippy(_: &Context) -> Outcome {
     })
 }
 
-/// Installs `mkfs.xfs` when running as root, so that tests can mount XFS as well as ext4. If the installation
+/// Installs the tools for XFS and btrfs when running as root, so that tests can mount both. If the installation
 /// fails, those tests report what they skip.
 fn file_systems() {
     let root = shell::output(shell::command("id").arg("-u")).is_ok_and(|id| id.trim() == "0");
-    if root && !shell::succeeds("mkfs.xfs", "-V") {
+    if root && !(shell::succeeds("mkfs.xfs", "-V") && shell::succeeds("mkfs.btrfs", "-V")) {
         let mut install = shell::command("apt-get");
-        install.args(["install", "--yes", "--no-install-recommends", "xfsprogs"]);
+        install.args(["install", "--yes", "--no-install-recommends", "xfsprogs", "btrfs-progs"]);
         if let Err(error) = shell::run(&mut install) {
-            println!("cannot install xfsprogs, so the XFS tests will be skipped: {error}");
+            println!("cannot install xfsprogs and btrfs-progs, so their tests will be skipped: {error}");
         }
     }
 }

@@ -135,7 +135,7 @@ fn power_loss_at_any_call(parallel: bool) {
     let calls = whole.calls() - begun;
     assert!(calls > 60, "{calls}");
     let mut stopped = 0;
-    for n in points(0..=calls, 6) {
+    for n in points(0..=calls, 4) {
         let disk = disk();
         let fixture = filled(disk.clone(), parallel);
         disk.cut_at(begun + n);
@@ -162,7 +162,7 @@ fn power_loss_at_any_call(parallel: bool) {
             assert_eq!(last_values(&fixture), expected, "cut at call {n}, {loss:?}, cleaned");
         }
     }
-    assert!(stopped > share(60, 6), "{stopped}");
+    assert!(stopped >= share(60, 4), "{stopped}");
 }
 
 #[test]

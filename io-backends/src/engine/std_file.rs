@@ -616,7 +616,7 @@ impl RawFile for StdFile {
     }
 
     fn may_be_cached(&self, range: Range<u64>) -> bool {
-        platform::is_cached(&self.file, &range).unwrap_or(true)
+        !range.is_empty() && !matches!(platform::cached_pages(&self.file, self.file_system(), &range), Ok(0))
     }
 }
 

@@ -113,3 +113,13 @@ fn indexes_may_be_ahead_of_the_unwritten_batches() {
     running.segment.set_len(SIZE).unwrap();
     assert_eq!(running.readable(), Some(1));
 }
+
+#[test]
+fn a_part_of_an_entry_in_an_active_index_is_not_damage() {
+    let running = Running::new("std").unwrap();
+    running.log.write_indexes();
+
+    let index = File::options().write(true).open(running.folder.join(name(0, "index"))).unwrap();
+    index.set_len(12).unwrap();
+    assert_eq!(running.readable(), Some(4));
+}

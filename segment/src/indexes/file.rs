@@ -129,6 +129,10 @@ impl<K: Kind> LazyIndex<K> {
         self.grows = true;
     }
 
+    pub(crate) fn path(&self) -> &Path {
+        &self.path
+    }
+
     pub(crate) fn is_open(&self) -> bool {
         self.open.is_some()
     }

@@ -98,6 +98,11 @@ impl Disk {
         }
     }
 
+    /// Commits the file system's transaction. btrfs reports new blocks as free until then, for up to 30 seconds.
+    fn update_free_space(&self) {
+        assert!(Command::new("sync").arg("-f").arg(self.path("")).status().unwrap().success());
+    }
+
     /// Takes every free inode.
     fn exhaust_inodes(&self) {
         let taken = fs::read_dir(self.path("other")).unwrap().count();
@@ -624,7 +629,11 @@ fn lowering_the_size_limit_frees_a_full_disk() {
     for (disk, limit) in Disk::each().zip([MIB, 2 * MIB, 2 * MIB, 4 * MIB]) {
         let store = disk.open(real_backend());
         let partition = first(&store, "t", TopicConfig::new());
+        while (0..4).all(|_| put(&partition, 256 << 10).is_ok()) {
+            disk.update_free_space();
+        }
         fill_with_records(&partition);
+
         first(&store, "t", TopicConfig::new().retention_bytes(limit));
         store.run_maintenance().unwrap();
         let size = used(&disk.path("store/t-0"));

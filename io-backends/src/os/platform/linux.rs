@@ -82,11 +82,6 @@ pub(crate) fn read_cached(
     if cached == 0 { Ok(0) } else { Ok(rustix::io::pread(file, &mut into[..cached], at)?) }
 }
 
-/// Returns whether a page of `range` may be in the page cache.
-pub(crate) fn is_cached(file: &File, range: &Range<u64>) -> io::Result<bool> {
-    Ok(syscalls::mincore(file, range)?.any(|is_resident| is_resident))
-}
-
 /// Returns the number of pages of the non-empty `range` that are in the page cache.
 pub(crate) fn cached_pages(file: &File, file_system: FileSystem, range: &Range<u64>) -> io::Result<u64> {
     if file_system.owns_pages()

@@ -114,11 +114,6 @@ fn linux_only(what: &'static str) -> io::Error {
     Unavailable { what, probe: "this platform", errno: None, remedy }.into()
 }
 
-/// Reports that the contents of the page cache are unknown.
-pub(crate) fn is_cached(_file: &File, _range: &Range<u64>) -> io::Result<bool> {
-    Err(io::ErrorKind::Unsupported.into())
-}
-
 /// Reports that the state of the pages is unknown.
 pub(crate) fn is_resident(_map: &memmap2::MmapRaw, _len: usize) -> io::Result<bool> {
     Err(io::ErrorKind::Unsupported.into())

@@ -181,10 +181,12 @@ impl<E: Entry> Entries<E> {
     }
 
     /// Checks the end of the file. `padding` says whether zeros there are an error, a warning or expected (`None`).
-    pub(super) fn finish(mut self, padding: Option<bool>) -> Report {
+    ///
+    /// Unless the file `is_complete`, a write in progress or a crash can leave a part of an entry.
+    pub(super) fn finish(mut self, padding: Option<bool>, is_complete: bool) -> Report {
         let size = self.file.as_ref().map_or(0, |file| file.size);
         let partial = size % E::LEN;
-        if partial > 0 {
+        if partial > 0 && is_complete {
             self.error(
                 E::LENGTH,
                 size - partial..size,

@@ -302,9 +302,10 @@ impl Segment<'_> {
                 report.add(Finding::new(Problem::MissingIndex, path, "the index file is missing"));
             }
         }
+        let is_complete = sealed || self.flushed;
         let padding = sealed.then_some(self.flushed);
-        report.merge(offsets.entries.finish(padding));
-        report.merge(times.finish(padding.filter(|_| largest > 0)));
-        report.merge(aborts.finish(None));
+        report.merge(offsets.entries.finish(padding, is_complete));
+        report.merge(times.finish(padding.filter(|_| largest > 0), is_complete));
+        report.merge(aborts.finish(None, true));
     }
 }

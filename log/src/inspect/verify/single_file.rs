@@ -130,7 +130,7 @@ fn index_of<E: Entry>(backend: &dyn Backend, path: &Path, base: i64) -> IndexChe
             while entries.before(i64::MAX).is_some() {
                 entries.accept();
             }
-            (entries.finish(None).findings, Some(error))
+            (entries.finish(None, true).findings, Some(error))
         }
     };
     findings.retain(|finding| finding.path == path);
