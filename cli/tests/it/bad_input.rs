@@ -343,12 +343,13 @@ fn assert_appended_is_readable(dir: &Path, stderr: &str, lines: &[Vec<u8>]) {
 /// log's folder before the close. Returns `None` if direct I/O is unavailable.
 fn append_with_failing_close(dir: &Path, lines: &[Vec<u8>], meanwhile: impl FnOnce(&Path)) -> Option<String> {
     let (mut writer, mut stdin) =
-        writing(dir, &["append", "t-0", "--backend", "std+direct", "--batch-size", "2000", "-q"]);
-    stdin.write_all(&joined(lines)).expect("written");
+        writing(dir, &["append", "t-0", "--backend", "std+direct,preallocate=1m", "-q"]);
+    let (last, written) = lines.split_last().expect("lines");
+    stdin.write_all(&joined(written)).expect("written");
     stdin.flush().expect("flushed");
-    // An index entry shows that its batch was accepted and space was preallocated. Half the lines are enough.
-    let index = dir.join("t-0/00000000000000000000.index");
-    while fs::read(&index).map_or(true, |index| index.iter().take(80).all(|byte| *byte == 0)) {
+
+    // The last line is then accepted into preallocated space, and its write fails.
+    while kseg_in(dir, &["cat", "t-0"], b"").stdout != joined(written) {
         if writer.try_wait().expect("a writer").is_some() {
             let output = writer.wait_with_output().expect("output");
             let stderr = String::from_utf8_lossy(&output.stderr);
@@ -362,6 +363,7 @@ fn append_with_failing_close(dir: &Path, lines: &[Vec<u8>], meanwhile: impl FnOn
     let pid = Pid::from_child(&writer);
     prlimit(Some(pid), Resource::Fsize, limit).expect("a limit");
     meanwhile(&dir.join("t-0"));
+    stdin.write_all(last).expect("written");
     drop(stdin);
     let output = writer.wait_with_output().expect("writer ends");
     let stderr = String::from_utf8_lossy(&output.stderr).into_owned();

@@ -119,7 +119,7 @@ fn a_part_of_an_entry_in_an_active_index_is_not_damage() {
     let running = Running::new("std").unwrap();
     running.log.write_indexes();
 
-    let index = File::options().write(true).open(running.folder.join(name(0, "index"))).unwrap();
-    index.set_len(12).unwrap();
+    let index = File::options().write(true).open(running.folder.join(name(0, "timeindex"))).unwrap();
+    index.set_len(4096).unwrap();
     assert_eq!(running.readable(), Some(4));
 }

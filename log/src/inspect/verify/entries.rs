@@ -10,6 +10,9 @@ use super::problem::Problem;
 use super::report::{Finding, Report};
 use crate::inspect::read_only::file::BufferedFile;
 
+/// The smallest step in which a write extends a file.
+const PAGE: u64 = 4096;
+
 /// An entry of one of the three indexes.
 pub(super) trait Entry: Copy {
     const LEN: u64;
@@ -182,11 +185,12 @@ impl<E: Entry> Entries<E> {
 
     /// Checks the end of the file. `padding` says whether zeros there are an error, a warning or expected (`None`).
     ///
-    /// Unless the file `is_complete`, a write in progress or a crash can leave a part of an entry.
+    /// Unless the file `is_complete`, a write in progress or a crash can end it at a page boundary within an entry.
     pub(super) fn finish(mut self, padding: Option<bool>, is_complete: bool) -> Report {
         let size = self.file.as_ref().map_or(0, |file| file.size);
         let partial = size % E::LEN;
-        if partial > 0 && is_complete {
+        let is_interrupted = !is_complete && size.is_multiple_of(PAGE);
+        if partial > 0 && !is_interrupted {
             self.error(
                 E::LENGTH,
                 size - partial..size,
