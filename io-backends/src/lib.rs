@@ -66,9 +66,9 @@ mod ticket;
 
 #[doc(hidden)]
 pub use crate::append::flush_mark::unflushed_from;
-#[doc(hidden)]
-pub use crate::sync::env;
 pub use crate::sync::spawn_blocking;
+#[doc(hidden)]
+pub use crate::sync::{DiskId, env};
 pub use crate::{
     align::Align,
     append::group_commit::SyncHandle,

@@ -238,7 +238,7 @@ mod imp {
     }
 }
 
-pub(crate) use disk::DiskId;
+pub use disk::DiskId;
 pub(crate) use imp::*;
 
 /// Types for state shared with the kernel or the whole process. Neither loom nor a simulation replaces them.

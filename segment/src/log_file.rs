@@ -6,7 +6,10 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 use bytes::Bytes;
-use kseg_io_backends::{Appender, Backend, IoError, Op, OpenHow, RawFile, Reserve, Space, Verdict, appender};
+use kseg_io_backends::{
+    Appender, Backend, DiskId, IoError, Op, OpenHow, RawFile, Reserve, Space, Verdict, appender,
+    spawn_blocking,
+};
 
 use crate::config::MAX_SEGMENT_SIZE;
 use crate::error::{Error, Result};
@@ -44,6 +47,8 @@ struct State {
     durable: bool,
     /// Whether the file has no name any more, so that it cannot be opened again.
     unlinked: bool,
+    /// Whether a background job is about to evict the file.
+    has_eviction_job: bool,
 }
 
 impl State {
@@ -59,6 +64,7 @@ impl State {
             synced_early: false,
             durable: false,
             unlinked: false,
+            has_eviction_job: false,
         })
     }
 }
@@ -95,6 +101,28 @@ impl Evict for LogFile {
         state.durable = role == Role::Active;
         (state.open, state.role) = (None, Role::Unchanged);
         true
+    }
+
+    fn waits_for(&self) -> Option<DiskId> {
+        let state = self.state.try_read()?;
+        let needs_sync = state.role == Role::Written || (state.lean && state.role == Role::Active);
+        state.open.as_ref().filter(|_| needs_sync).map(|open| DiskId::of_file(&**open.file()))
+    }
+
+    fn evict_in_background(self: Arc<Self>, disk: DiskId) {
+        let Some(mut state) = self.state.try_write().filter(|state| !state.has_eviction_job) else { return };
+        state.has_eviction_job = true;
+        drop(state);
+
+        let file = Arc::downgrade(&self);
+        let evict = move || {
+            if let Some(file) = file.upgrade() {
+                file.state.write().has_eviction_job = false;
+                file.try_evict();
+            }
+            false
+        };
+        disk.scope(|| spawn_blocking(evict));
     }
 }
 
@@ -216,14 +244,16 @@ impl LogFile {
             return;
         }
         let state = self.state.read();
-        let queue = match &state.open {
-            None => return,
-            Some(_) if !(state.lean && state.last) => &FILES,
-            Some(open) if open.file().align().is_none() => &ACTIVE_FILES,
-            Some(_) => &ACTIVE_DIRECT_FILES,
+        let Some(open) = &state.open else { return };
+        let queue = match (state.lean && state.last, open.file().align().is_none()) {
+            (false, _) => &FILES,
+            (true, true) => &ACTIVE_FILES,
+            (true, false) => &ACTIVE_DIRECT_FILES,
         };
+        let disk = DiskId::of_file(&**open.file());
         drop(state);
-        queue.get().admit(self.clone());
+
+        queue.get().admit_on(disk, self.clone());
     }
 
     /// Marks the segment as the last of its log. Unless the file is lean, it is not evicted until it is sealed.

@@ -63,6 +63,8 @@ pub(crate) struct AppendState {
     pub(crate) bytes_since_index_entry: u64,
     /// The largest batch timestamp and the last offset of the first batch that has it. Loaded on first use.
     pub(crate) largest: Option<TimestampOffset>,
+    /// Whether `largest` was checked against the batches after it.
+    pub(crate) is_largest_verified: bool,
     /// The time in milliseconds at which the segment was created, opened or last emptied.
     pub(crate) created_ms: i64,
 }
@@ -142,7 +144,12 @@ impl Segment {
                 closed: false,
                 unsynced: AtomicBool::new(false),
             }),
-            tail: Mutex::new(AppendState { bytes_since_index_entry: 0, largest: None, created_ms: now_ms }),
+            tail: Mutex::new(AppendState {
+                bytes_since_index_entry: 0,
+                largest: None,
+                is_largest_verified: false,
+                created_ms: now_ms,
+            }),
             first_timestamp: FirstTimestamp::new(),
             is_prepared: AtomicBool::new(false),
             truncations: AtomicU64::new(0),

@@ -116,6 +116,23 @@ impl Segment {
     /// # Errors
     /// [`Error::Io`] if the indexes or the `.log` file cannot be read.
     pub fn verified_retention_time_ms(&self) -> Result<i64> {
+        self.verify_largest()?;
+        self.retention_time_ms()
+    }
+
+    /// Returns [`largest`](Self::largest) of a sealed segment. The first call checks it against every later batch header, because
+    /// a time index that has lost its end is still valid. Use this before a search skips the segment.
+    ///
+    /// # Errors
+    /// [`Error::Io`] if the indexes or the `.log` file cannot be read.
+    pub fn verified_largest(&self) -> Result<TimestampOffset> {
+        if !self.tail.lock().is_largest_verified {
+            self.verify_largest()?;
+        }
+        self.largest()
+    }
+
+    fn verify_largest(&self) -> Result<()> {
         let indexed = self.largest()?;
         let entry = self.with_offset_index(|index| Ok(index.lookup(indexed.offset)))?;
         let largest = self.largest_from(u64::from(entry.position), indexed)?;
@@ -123,7 +140,9 @@ impl Segment {
             self.rebuild_indexes()?;
             self.tail.lock().largest = Some(largest);
         }
-        self.retention_time_ms()
+
+        self.tail.lock().is_largest_verified = true;
+        Ok(())
     }
 
     /// Fails if damage hides the last batches from the indexes, so that [`largest`](Self::largest) may be too low.

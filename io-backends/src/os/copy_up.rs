@@ -40,7 +40,13 @@ impl CopyUp {
     pub(crate) fn run(&self, make_writable: impl FnOnce() -> io::Result<()>) -> io::Result<()> {
         let _running = self.running.lock();
         if !self.is_done() {
-            make_writable()?;
+            make_writable().map_err(|error| match error.kind() {
+                kind @ io::ErrorKind::StorageFull => io::Error::new(
+                    kind,
+                    format!("{error}; overlayfs must first copy the whole file from the image"),
+                ),
+                _ => error,
+            })?;
             self.is_done.store(true, Ordering::Release);
         }
         Ok(())

@@ -4,9 +4,9 @@ use std::cell::Cell;
 use std::fs::Metadata;
 use std::os::unix::fs::MetadataExt;
 
-/// A mounted file system, identified by its device number.
+/// A mounted file system, identified by its device number. Not part of the stable API.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, PartialOrd, Ord, Hash)]
-pub(crate) struct DiskId(Option<u64>);
+pub struct DiskId(Option<u64>);
 
 impl DiskId {
     /// The disk of all files in memory and in custom engines.
@@ -14,6 +14,11 @@ impl DiskId {
 
     pub(crate) fn of(metadata: &Metadata) -> DiskId {
         DiskId::of_device(metadata.dev())
+    }
+
+    /// Returns the disk of `file`.
+    pub fn of_file(file: &dyn crate::RawFile) -> DiskId {
+        file.caps().disk
     }
 
     pub(crate) fn of_device(number: u64) -> DiskId {
@@ -26,7 +31,7 @@ impl DiskId {
     }
 
     /// Calls `spawn`, whose blocking jobs then run on this disk's threads. A scope reaches through any scheduler.
-    pub(crate) fn scope<T>(self, spawn: impl FnOnce() -> T) -> T {
+    pub fn scope<T>(self, spawn: impl FnOnce() -> T) -> T {
         struct Restore(DiskId);
 
         impl Drop for Restore {

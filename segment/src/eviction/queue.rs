@@ -2,9 +2,13 @@
 //!
 //! Every open resource of a sealed or lean segment is in a queue, or is being examined by an evicting thread that closes or requeues it.
 //! The evicting thread may hold locks of its own segment, so it only *tries* a victim's lock. It holds no queue lock meanwhile.
+//!
+//! A thread that adds a file never waits for another disk, which may have stalled. That disk's own threads close its files.
 
 use std::collections::VecDeque;
 use std::sync::{Arc, Weak};
+
+use kseg_io_backends::DiskId;
 
 use crate::sync::{AtomicBool, Mutex, Ordering};
 
@@ -14,6 +18,14 @@ pub(crate) trait Evict: Send + Sync + 'static {
 
     /// Closes the resource unless it is in use. Returns `false` if it has to stay in the queue.
     fn try_evict(&self) -> bool;
+
+    /// Returns the disk that [`try_evict`](Self::try_evict) would wait for, if any.
+    fn waits_for(&self) -> Option<DiskId> {
+        None
+    }
+
+    /// Calls [`try_evict`](Self::try_evict) on a thread of that `disk`.
+    fn evict_in_background(self: Arc<Self>, _disk: DiskId) {}
 }
 
 /// The queue's state for one resource.
@@ -52,6 +64,27 @@ impl Queue {
         self.shrink_to((self.capacity)());
     }
 
+    /// Works like [`admit`](Self::admit), and waits for no other disk than `disk`.
+    pub(crate) fn admit_on(&self, disk: DiskId, resource: Arc<dyn Evict>) {
+        self.push(&resource);
+
+        let capacity = (self.capacity)();
+        let mut has_delegated = false;
+        self.examine_while(
+            |queued| queued > capacity,
+            |victim| {
+                let Some(other) = victim.waits_for().filter(|&other| other != disk) else {
+                    return victim.try_evict();
+                };
+                if !std::mem::replace(&mut has_delegated, true) {
+                    Arc::clone(victim).evict_in_background(other);
+                }
+                // It counts against the limit until it is closed.
+                false
+            },
+        );
+    }
+
     pub(crate) fn len(&self) -> usize {
         self.entries.lock().len()
     }
@@ -69,6 +102,10 @@ impl Queue {
 
     /// Evicts resources while `is_over`, which gets the length of the queue, returns `true`.
     pub(crate) fn shrink_while(&self, is_over: impl Fn(usize) -> bool) {
+        self.examine_while(is_over, |victim| victim.try_evict());
+    }
+
+    fn examine_while(&self, is_over: impl Fn(usize) -> bool, mut evict: impl FnMut(&Arc<dyn Evict>) -> bool) {
         // Two passes: the first may only clear the hints.
         for _ in 0..2 * self.len() {
             let mut entries = self.entries.lock();
@@ -79,7 +116,7 @@ impl Queue {
             // Cleared before closing, so that a concurrent reopen queues the resource again.
             victim.usage().queued.store(false, Ordering::Relaxed);
             drop(entries);
-            if victim.usage().recent.swap(false, Ordering::Relaxed) || !victim.try_evict() {
+            if victim.usage().recent.swap(false, Ordering::Relaxed) || !evict(&victim) {
                 self.push(&victim);
             }
         }

@@ -2,6 +2,7 @@
 
 use kseg_format::{BatchHeader, Offset};
 use kseg_index::TimestampOffset;
+use kseg_io_backends::Verdict;
 
 use crate::error::{Error, Result};
 use crate::indexes::Indexes;
@@ -84,7 +85,11 @@ impl Segment {
         }
         writer.finish(indexes)?;
 
-        indexes.trim()?;
+        match indexes.trim() {
+            // Reads must work on a full disk. The entries stay in memory, and the file is checked when it is opened again.
+            Err(error) if error.has_verdict(Verdict::NoSpace) => return Ok(()),
+            trimmed => trimmed?,
+        }
         self.limit_cache();
         if indexes.active {
             return indexes.set_capacity(self.config.index_size_max);

@@ -177,3 +177,28 @@ fn offset_index_that_lacks_most_entries_is_rebuilt() {
     let segment = with_log(backend, &log_of(0..19, 1_000_000), config(4096, 1024));
     assert_eq!(offset_entries(&segment).len(), 18);
 }
+
+#[test]
+fn lost_index_is_rebuilt_in_memory_on_a_full_disk() {
+    let disk = disk("std");
+    filled(disk.clone()).close().expect("closed");
+    overwrite(&*disk, 0, FileKind::TimeIndex, &[]);
+    disk.fill_at(0);
+
+    let segment = reopen(disk, 0, config(0, 1 << 20));
+    assert_eq!(at_time(&segment, 500, 0), Some((500, 500)));
+}
+
+#[test]
+fn largest_timestamp_is_found_after_the_time_index_lost_it() {
+    let backend = memory();
+    let segment = filled(backend.clone());
+    for offset in BATCHES..BATCHES + 5 {
+        append(&segment, offset, &sized(offset, 1, 0, 100));
+    }
+    segment.close().expect("closed");
+    write_time_index(&*backend, &[(1, 1), (2, 2)]);
+
+    let segment = reopen(backend, 0, config(0, 1 << 20));
+    assert_eq!(segment.verified_largest().expect("checked").offset, Offset::new(BATCHES - 1));
+}

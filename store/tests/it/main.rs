@@ -45,6 +45,7 @@ mod signals;
 mod skip;
 mod slow_readers;
 mod stale_files;
+mod stalls;
 mod start_offset;
 mod stats;
 mod subscribers;

@@ -141,8 +141,10 @@ impl Inner {
         let marks = self.marks();
         let start = marks.readable_start();
         self.on_segments(|segments| {
-            for segment in segments.as_slice() {
-                if segment.largest().map_err(|e| self.wrap(e))?.timestamp >= Some(timestamp)
+            for (number, segment) in segments.as_slice().iter().enumerate() {
+                let is_sealed = number + 1 < segments.as_slice().len();
+                let largest = if is_sealed { segment.verified_largest() } else { segment.largest() };
+                if largest.map_err(|e| self.wrap(e))?.timestamp >= Some(timestamp)
                     && let Some(found) =
                         segment.find_by_timestamp(timestamp, start).map_err(|e| self.wrap(e))?
                 {
