@@ -1,7 +1,7 @@
 //! Recording the journal's progress in a store's manifest, which reveals a lost journal and the offsets that it had.
 //!
 //! The write takes a few microseconds, a tenth of a commit on a fast disk. A commit therefore does it only until the
-//! limit for the current second is reached. A timer records the later ones together.
+//! limit for the current second is reached. A timer records the later ones together, and all of them while that rate lasts.
 
 use std::sync::Arc;
 
@@ -43,16 +43,18 @@ pub(super) enum Timing {
 /// The rate limit for the writes that commits do themselves.
 #[derive(Default)]
 pub(super) struct Pace {
-    /// The number of those writes in the current period.
-    immediate: u32,
+    /// The number of commits in the current period.
+    commits: u32,
+    /// Whether the previous period has exceeded the limit.
+    was_busy: bool,
     timer_armed: bool,
 }
 
 impl Pace {
     /// Counts a commit, and returns when to record it.
     pub(super) fn admit(&mut self) -> Timing {
-        if self.immediate < IMMEDIATE_MAX {
-            self.immediate += 1;
+        self.commits = self.commits.saturating_add(1);
+        if self.commits <= IMMEDIATE_MAX && !self.was_busy {
             return Timing::Immediately;
         }
 
@@ -61,7 +63,7 @@ impl Pace {
     }
 
     pub(super) fn start_period(&mut self) {
-        self.immediate = 0;
+        self.was_busy = std::mem::take(&mut self.commits) > IMMEDIATE_MAX;
     }
 }
 
@@ -134,5 +136,10 @@ mod tests {
 
         assert!((0..IMMEDIATE_MAX).all(|_| matches!(pace.admit(), Timing::Immediately)));
         assert!(matches!([pace.admit(), pace.admit()], [Timing::WithNewTimer, Timing::WithArmedTimer]));
+
+        pace.start_period();
+        assert!(matches!(pace.admit(), Timing::WithArmedTimer));
+        pace.start_period();
+        assert!(matches!(pace.admit(), Timing::Immediately));
     }
 }

@@ -168,6 +168,10 @@ impl SharedJournal {
         schedule.timer = continues.then_some(timer);
         schedule.compresses_later = waits && continues;
         schedule.recent_checkpoints += u32::from(!continues);
+        if !continues {
+            // The next commit can come at any later time.
+            schedule.pace.start_period();
+        }
         drop(schedule);
 
         if continues {
