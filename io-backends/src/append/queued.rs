@@ -8,7 +8,7 @@
 //! - **Aligned writes** carry whole blocks and start when a chunk is full. A flush, seal, truncation or timer writes
 //!   the partial last block through the page cache (`AppendPlan::unaligned`), or pads it if the plan forbids
 //!   that. The block is rewritten with the next data.
-//! - **Large appends to an aligned file** are copied once, into the aligned chunk that the write and the readers then share.
+//! - **Appends to a busy aligned file** are copied once, into the aligned chunk that the write and the readers then share.
 //! - **A commit** to an aligned file is one write-through call if it needs one aligned write and everything before it is durable
 //!   (`AppendPlan::through_commits`). Such a call covers no other write, so every other flush syncs.
 //! - **No two in-flight writes touch the same block**, and an unaligned write is always alone in flight. The
@@ -45,17 +45,20 @@ use crate::error::{IoError, Verdict};
 use crate::op::{Advice, Gather, Op, Through};
 use crate::os::aligned_buf::direct_buffer;
 use crate::sync::{Mutex, RwLock};
+use crate::ticket::{Completer, Ticket};
 
 /// Attempts per call on a full disk. The first error may be a stale one from an earlier write.
 const NO_SPACE_TRIES: u32 = 2;
-/// The size from which an append to an aligned file opens a chunk. A file with only small appends takes no such memory.
-const CHUNKED_MIN: usize = 8 << 10;
+/// The size from which the tail shares an append's buffer. A smaller one is copied, so that its owner can reuse the buffer.
+const SHARED_MIN: usize = 2 << 10;
 
 #[derive(Debug)]
 pub(crate) struct QueuedAppender {
     state: FileState,
     align: Align,
     plan: AppendPlan,
+    /// The size of the largest write.
+    chunk: u64,
     /// Whether the file's writes block, so that they overlap only if they are [started](RawFile::start).
     starts_writes: bool,
     writer: Mutex<Writer>,
@@ -88,6 +91,15 @@ pub(super) struct Writer {
     appends: u64,
     /// Whether small appends are buffered until the next flush instead of written inline.
     gathers: bool,
+    /// Set only until the flush that has queued it releases the lock.
+    commit: Option<CommitWrite>,
+}
+
+/// The write-through call of a flush. That thread makes the call itself, while appends continue.
+struct CommitWrite {
+    at: u64,
+    data: Gather,
+    completer: Completer,
 }
 
 impl fmt::Debug for Writer {
@@ -140,6 +152,7 @@ impl QueuedAppender {
             flushed: len,
             appends: 0,
             gathers: false,
+            commit: None,
         };
 
         flush_mark::lower(&*file, len);
@@ -147,6 +160,7 @@ impl QueuedAppender {
             state: FileState::new(file, len),
             align,
             plan,
+            chunk: u64::from(plan.chunk.max(1)).next_multiple_of(align.block.get().into()),
             starts_writes: !caps.parallel_append && plan.depth > 1,
             writer: Mutex::new(writer),
             tail: RwLock::new(TailBuffer::new(len)),
@@ -158,19 +172,16 @@ impl QueuedAppender {
         u64::from(self.align.block.get())
     }
 
-    /// Returns the size of the largest write.
-    fn chunk(&self) -> u64 {
-        u64::from(self.plan.chunk).max(self.block()).next_multiple_of(self.block())
-    }
-
     /// Adds appended bytes to the tail buffer.
     fn buffer(&self, data: &Gather) {
         let mut tail = self.tail.write();
         for part in data.parts() {
             // A chunk would be mostly empty for a file with little data.
-            let is_large = part.len() >= CHUNKED_MIN && tail.memory() + part.len() as u64 >= self.chunk() / 2;
-            if self.block() > 1 && (is_large || tail.has_open_chunk()) {
-                tail.push_aligned(part, self.chunk());
+            let is_busy = tail.has_open_chunk() || tail.memory() + part.len() as u64 >= self.chunk / 2;
+            if self.block() > 1 && is_busy {
+                tail.push_aligned(part, self.chunk);
+            } else if part.len() < SHARED_MIN {
+                tail.push(Bytes::copy_from_slice(part));
             } else {
                 tail.push(part.clone());
             }
@@ -191,7 +202,7 @@ impl QueuedAppender {
         runs: Runs,
     ) -> Result<(), IoError> {
         let block = self.block();
-        let chunk = self.chunk();
+        let chunk = self.chunk;
         let (how, durable) = match how {
             SubmitMode::Commit { durable } => (SubmitMode::All, Some(durable)),
             how => (how, None),
@@ -255,7 +266,15 @@ impl QueuedAppender {
 
             let file = &self.state.file;
             let overlaps = self.starts_writes && runs == Runs::InBackground;
-            let submit = |op| if overlaps { Arc::clone(file).start(op) } else { file.submit(op) };
+            let submit = |op| match op {
+                Op::Write { at, data, .. } if is_commit => {
+                    let (completer, ticket) = Ticket::pending();
+                    writer.commit = Some(CommitWrite { at, data, completer });
+                    ticket
+                }
+                op if overlaps => Arc::clone(file).start(op),
+                op => file.submit(op),
+            };
             self.in_flight.start(submit, at, data, end, unit.into(), through);
         }
     }
@@ -331,7 +350,14 @@ impl QueuedAppender {
                 writer = self.writer.lock();
             }
         }
-        self.send(&mut writer, accepted, how)
+        let sent = self.send(&mut writer, accepted, how);
+        let commit = writer.commit.take();
+        drop(writer);
+
+        if let Some(CommitWrite { at, data, completer }) = commit {
+            completer.complete(self.state.file.write(at, data, Through::Data));
+        }
+        sent
     }
 
     /// Writes all accepted bytes, unless those before `due` are in the file. Appends continue while it waits.
@@ -372,7 +398,7 @@ impl QueuedAppender {
             return;
         }
 
-        let start = mem::replace(&mut writer.advised, end).saturating_sub(self.chunk());
+        let start = mem::replace(&mut writer.advised, end).saturating_sub(self.chunk);
         drop(writer);
 
         // Only a hint: the next sync covers anything it misses.
@@ -549,6 +575,10 @@ impl Appender for QueuedAppender {
         // Publish before submitting, so that the stable mark cannot pass the accepted mark.
         writer.accepted = end;
         self.state.marks.take(end);
+        if self.block() > 1 && end - writer.sent + (writer.begun.len() as u64) < self.chunk {
+            return Ok(start..end);
+        }
+
         match self.send(&mut writer, end, SubmitMode::Ready) {
             // An earlier write ran out of space. This append is buffered, and the next one fails.
             Err(error) if error.is_shortage() => {}
