@@ -6,7 +6,7 @@
 //! | A small write, a blocking read, resizing and hints | A system call, because a kernel worker would cost more |
 //!
 //! One [`ring`] serves all files of a backend on one disk. It has its own thread, so that the kernel never interrupts a thread of the
-//! application.
+//! application. A thread that waits for a commit has a ring of its own.
 
 #[allow(unsafe_code, reason = "shares buffers and queues with the kernel")]
 mod ring;
@@ -123,8 +123,18 @@ struct UringFile {
 }
 
 impl UringFile {
-    /// Runs a small write on this thread, and puts any other into the ring.
     fn begin_write(&self, at: u64, data: Gather, through: Through) -> Ticket {
+        self.write_by(at, data, through, |write| self.ring.queue(write))
+    }
+
+    /// Runs a small write as a system call, and passes any other to `in_ring`.
+    fn write_by(
+        &self,
+        at: u64,
+        data: Gather,
+        through: Through,
+        in_ring: impl FnOnce(Operation) -> Ticket,
+    ) -> Ticket {
         let size = data.len();
         let target = self.file.target(at, &data);
         let is_usual = Arc::ptr_eq(target, self.file.usual_target());
@@ -137,7 +147,7 @@ impl UringFile {
         let writing = (is_valid && !is_small).then(|| Inode::writing(Arc::clone(self.file.inode()), at));
         let Some(Ok(writing)) = writing else { return Ticket::ready(self.file.write(at, data, through)) };
 
-        let ticket = self.ring.queue(Operation::write(Write {
+        let ticket = in_ring(Operation::write(Write {
             target: Arc::clone(target),
             path: Arc::clone(self.file.shared_path()),
             writing,
@@ -173,7 +183,7 @@ impl RawFile for UringFile {
             // The ticket is ready, as with the other engines. `start` is the form that does not wait.
             Op::Flush { metadata } if self.limits.all_in_ring => {
                 let sync = Operation::sync(self.file.begin_sync(metadata));
-                Ticket::ready(self.ring.queue(sync).wait())
+                Ticket::ready(self.ring.run(sync))
             }
             Op::Write { at, data, through } => self.begin_write(at, data, through),
             op => self.file.submit(op),
@@ -199,7 +209,7 @@ impl RawFile for UringFile {
     }
 
     fn write(&self, at: u64, data: Gather, through: Through) -> Done {
-        self.begin_write(at, data, through).wait()
+        self.write_by(at, data, through, |write| Ticket::ready(self.ring.run(write))).wait()
     }
 
     fn read_at(&self, into: &mut [u8], at: u64) -> Result<usize, IoError> {

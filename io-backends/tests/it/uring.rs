@@ -149,6 +149,58 @@ fn a_completion_does_not_interrupt_the_submitting_thread() {
 }
 
 #[test]
+fn neither_a_new_worker_nor_a_closed_ring_interrupts_a_committer() {
+    /// Waits on a socket, also while its thread exits.
+    struct Listener(UnixStream, mpsc::Sender<ErrorKind>);
+
+    impl Listener {
+        fn wait(&self, ms: u64) {
+            self.0.set_read_timeout(Some(Duration::from_millis(ms))).unwrap();
+            self.1.send((&self.0).read(&mut [0]).unwrap_err().kind()).unwrap();
+        }
+    }
+
+    impl Drop for Listener {
+        fn drop(&mut self) {
+            self.wait(200);
+        }
+    }
+
+    thread_local! {
+        static LISTENER: std::cell::OnceCell<Listener> = const { std::cell::OnceCell::new() };
+    }
+
+    let commit_and_close = |listener: &Listener| {
+        with_uring("uring", |backend, dir| {
+            let file = backend.open(&dir.join("0.log"), OpenHow::CreateNew).unwrap();
+            for _ in 0..10 {
+                let written = file.write(0, Bytes::from(vec![7; 4096]).into(), Through::Data);
+                assert_eq!(written.result.unwrap(), 4096);
+                file.submit(Op::Flush { metadata: true }).wait().result.unwrap();
+                listener.wait(2);
+            }
+        });
+        listener.wait(200);
+    };
+
+    // More threads than can have a ring of their own.
+    let mut peers = Vec::new();
+    let (sender, waits) = mpsc::channel();
+    let spawn = |_| {
+        let (socket, peer) = UnixStream::pair().unwrap();
+        peers.push(peer);
+        let listener = Listener(socket, sender.clone());
+        std::thread::spawn(move || LISTENER.with(|slot| commit_and_close(slot.get_or_init(|| listener))))
+    };
+    for thread in Vec::from_iter((0..18).map(spawn)) {
+        thread.join().unwrap();
+    }
+
+    let waits = Vec::from_iter(waits.try_iter());
+    assert!(waits.len() >= 36 && waits.iter().all(|&kind| kind == ErrorKind::WouldBlock), "{waits:?}");
+}
+
+#[test]
 fn a_waker_can_wait_for_the_ring() {
     struct Syncing(Arc<dyn RawFile>, mpsc::Sender<bool>);
 

@@ -2,11 +2,13 @@
 //!
 //! The kernel ties an operation to the thread that submits it. A completion interrupts that thread's system calls as a signal
 //! would, each such thread gets its own kernel workers, and its exit cancels its operations. No thread of the application
-//! therefore enters the ring. Callers put their operations into a [`Mailbox`], and the [`issuer`] submits and completes them.
+//! therefore enters this ring. Callers put their operations into a [`Mailbox`], and the [`issuer`] submits and completes them.
+//! A caller that waits for its operation can use its [`own`] ring instead.
 
 mod issuer;
 mod mailbox;
 mod operation;
+mod own;
 mod request;
 mod setup;
 #[cfg(all(test, not(loom)))]
@@ -25,6 +27,7 @@ use self::mailbox::{Mailbox, Queued};
 pub(super) use self::operation::Operation;
 pub(super) use self::request::Write;
 use self::setup::unavailable;
+use crate::op::Done;
 use crate::os::file_read::FileRead;
 use crate::os::file_sync::FileSync;
 use crate::os::probe::Unavailable;
@@ -92,6 +95,11 @@ impl Ring {
         self.mailbox.progress.wait_while(&mut state, |state| state.unfinished >= self.capacity);
         self.mailbox.post(state, Queued { operation, completer });
         ticket
+    }
+
+    /// Runs an operation and waits for it.
+    pub(super) fn run(&self, operation: Operation) -> Done {
+        own::run(operation).unwrap_or_else(|operation| self.queue(operation).wait())
     }
 
     /// Starts a read without waiting. Reads leave half of the ring to commits, and otherwise run on threads.
