@@ -24,6 +24,9 @@ const UNALIGNED_MAX: u32 = 64 << 10;
 /// With `mmap`, an append of this size is faster with a system call, which needs no zeros first.
 const COPIED_MAX: u32 = 2 << 10;
 
+/// The specification that the name `default` stands for.
+const STORE_DEFAULT: &str = "std,zeroed=auto,dirty=32m";
+
 /// The I/O mechanism that a backend uses.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Hash)]
 #[non_exhaustive]
@@ -60,6 +63,8 @@ pub enum Cache {
 ///
 /// The text form is `ENGINE[+CACHE][,KEY=VALUE...]`, for example `std`, `std+dontcache`,
 /// `uring+direct,depth=16`, `memory` or `auto`. See [`Options`] for the keys.
+///
+/// The name `default` stands for a store's default, `std,zeroed=auto,dirty=32m`. [`BackendSpec::default`] is plain `std`.
 ///
 /// ```
 /// use kseg_io_backends::BackendSpec;
@@ -296,6 +301,11 @@ impl FromStr for BackendSpec {
     fn from_str(text: &str) -> Result<Self, SpecError> {
         let wrong = |why| SpecError { given: text.to_owned(), why };
         let (name, options) = text.split_once(',').map_or((text, None), |(name, rest)| (name, Some(rest)));
+        if name == "default" {
+            let expanded = text.replacen(name, STORE_DEFAULT, 1);
+            return expanded.parse().map_err(|error: SpecError| wrong(error.why));
+        }
+
         let (_, engine, cache) =
             NAMES.iter().find(|(known, ..)| *known == name).ok_or_else(|| wrong(Reason::Name))?;
         let options = match options {
@@ -382,7 +392,7 @@ impl fmt::Display for SpecError {
                 for (index, (name, ..)) in NAMES.iter().enumerate() {
                     write!(f, "{}{name}", if index == 0 { " " } else { ", " })?;
                 }
-                Ok(())
+                f.write_str(", default")
             }
             Reason::Option(why) => write!(f, "{}: {why}", self.given),
             Reason::Unavailable(unavailable, None) => write!(f, "backend {}: {unavailable}", self.given),

@@ -67,11 +67,7 @@ pub(crate) fn is_custom(name: &str) -> bool {
 pub(crate) fn backends(requested: Option<&str>, dir: &Path) -> Result<Backends> {
     let mut backends = Backends::default();
     let probed = PROBED.join(",");
-    let items = requested.unwrap_or(&probed).split(',');
-    let list: Vec<_> = items
-        .map(|item| if item.trim() == "default" { StoreBuilder::DEFAULT_BACKEND } else { item })
-        .collect();
-    for spec in BackendSpec::parse_list(&list.join(","))? {
+    for spec in BackendSpec::parse_list(requested.unwrap_or(&probed))? {
         match spec.open_in(dir) {
             Ok(opened) if opened.got != spec => {
                 return Err(format!("{spec} selects {} here: name that one in --backends", opened.got).into());
@@ -120,6 +116,18 @@ pub(crate) fn raise_open_files() {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn the_name_default_selects_the_backend_of_a_store() {
+        assert_eq!(kseg_io_backends::open("default").unwrap().name(), StoreBuilder::DEFAULT_BACKEND);
+
+        let extended = format!("{},index=mmap", StoreBuilder::DEFAULT_BACKEND);
+        assert_eq!(kseg_io_backends::open("default,index=mmap").unwrap().name(), extended);
+
+        for wrong in ["default+direct", "default,", "default,depth=4"] {
+            assert_eq!(kseg_io_backends::open(wrong).unwrap_err().given, wrong);
+        }
+    }
 
     #[test]
     fn a_full_disk_is_reported_with_both_sizes() {

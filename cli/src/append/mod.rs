@@ -85,7 +85,7 @@ pub(crate) struct AppendArgs {
     /// Source of the record timestamps
     #[arg(long, value_enum, ignore_case = true, default_value_t = Timestamps::Now)]
     timestamps: Timestamps,
-    /// I/O backend: std, std+direct, std+dontcache, uring, uring+direct, uring+dontcache, mmap, memory, auto,
+    /// I/O backend: std, std+direct, std+dontcache, uring, uring+direct, uring+dontcache, mmap, memory, auto, default (a store's),
     /// optionally followed by settings, as in uring+direct,depth=16,zeroed=1m (depth, entries, inline,
     /// registered, chunk, tail, preallocate, zeroed, dsync, writebehind, dirty); memory discards all data on exit
     #[arg(long, default_value = crate::data_dir::WRITE_BACKEND, value_name = "SPEC")]
