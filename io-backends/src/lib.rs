@@ -66,6 +66,8 @@ mod ticket;
 
 #[doc(hidden)]
 pub use crate::append::flush_mark::unflushed_from;
+#[doc(hidden)]
+pub use crate::os::bare_ring::{BareReads, bare_ring};
 pub use crate::sync::spawn_blocking;
 #[doc(hidden)]
 pub use crate::sync::{DiskId, env};

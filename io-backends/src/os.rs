@@ -4,6 +4,8 @@ pub(crate) mod activity;
 #[allow(unsafe_code, reason = "allocates aligned memory")]
 pub(crate) mod aligned_buf;
 pub(crate) mod anchor;
+#[allow(unsafe_code, reason = "lends buffers to io_uring")]
+pub(crate) mod bare_ring;
 #[allow(unsafe_code, reason = "copies to and from memory-mapped files")]
 pub(crate) mod copy_map;
 pub(crate) mod copy_up;
