@@ -4,7 +4,7 @@ mod work_dir;
 
 use std::path::Path;
 use std::sync::Arc;
-use std::sync::atomic::AtomicBool;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use kseg_io_backends::Backend;
@@ -15,6 +15,7 @@ use crate::error::BenchError;
 use crate::filled::Filled;
 use crate::mapped::is_mmap;
 use crate::medium::Medium;
+use crate::reference::Fastest;
 
 const MAX_SOAK: Duration = Duration::from_secs(86_400);
 /// The MiB per second of the stream in `mixed`, unless it is scaled to the disk.
@@ -214,6 +215,21 @@ impl Bench {
             return Err(BenchError::Unsuited(format!("none of the backends stores its data in {places}")));
         }
         Ok(entrants)
+    }
+
+    /// Returns a reference that uses the fastest of `variants`, which are named after their interfaces.
+    pub(crate) fn fastest(&self, variants: Vec<(String, Box<dyn contest::Work>)>) -> Entrant {
+        let stop = Arc::clone(&self.stop);
+        let deadline = self.deadline.with_grace();
+
+        Fastest::entrant(variants, self.scale == Scale::TINY, move || {
+            // Relaxed: the flag publishes no other data.
+            if stop.load(Ordering::Relaxed) {
+                Err(BenchError::Stopped)
+            } else {
+                deadline.require(Duration::ZERO)
+            }
+        })
     }
 
     /// Returns the backends under test.

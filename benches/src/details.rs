@@ -23,7 +23,8 @@ pub struct Details {
     pub cpu_seconds_per_gib: Option<Summary>,
     /// The growth of the machine's page cache per byte written.
     pub page_cache_growth: Option<Summary>,
-    /// Pairs of a percentile and its latency in microseconds, over all rounds. Empty without a fixed arrival rate.
+    /// Pairs of a percentile and its latency in microseconds, over all rounds. Empty unless appends arrive at a
+    /// fixed rate or are each synced.
     pub latency_percentiles_us: Vec<(f64, f64)>,
     /// The time series of each round of a continuous workload.
     pub series: Vec<Series>,
@@ -41,6 +42,12 @@ pub struct Details {
     pub reads: u64,
     /// Pairs of a percentile and the latency of those reads in microseconds. Empty without reads.
     pub read_latency_percentiles_us: Vec<(f64, f64)>,
+    /// The reads of a workload per second of its run, including the time of its appends.
+    pub reads_per_second: Option<Summary>,
+    /// The bytes that the process fetched from a device per read. It is 0 if all reads were cached.
+    pub device_bytes_per_read: Option<Summary>,
+    /// The interface that a bare loop chose as its fastest. Extra rounds choose again, and can add another.
+    pub interfaces: Vec<String>,
     /// The measurements that the figures summarise.
     #[serde(skip)]
     samples: Recorder,
@@ -49,10 +56,12 @@ pub struct Details {
 impl Details {
     /// Adds the rounds of a later run of the same candidate.
     pub(crate) fn extend(&mut self, later: Details) {
-        let Details { mut series, mut samples, .. } = std::mem::take(self);
+        let Details { mut series, mut samples, mut interfaces, .. } = std::mem::take(self);
         series.extend(later.series);
         samples.extend(later.samples);
-        *self = Details { series, ..samples.finish() };
+        interfaces.extend(later.interfaces);
+        interfaces.dedup();
+        *self = Details { series, interfaces, ..samples.finish() };
     }
 }
 
@@ -70,6 +79,8 @@ pub(crate) struct Recorder {
     device_bytes: Vec<f64>,
     device_flushes: Vec<f64>,
     read_ns: Option<Histogram<u64>>,
+    read_rates: Vec<f64>,
+    read_device_bytes: Vec<f64>,
 }
 
 impl Recorder {
@@ -125,10 +136,19 @@ impl Recorder {
 
     /// Adds the latencies of reads, in nanoseconds.
     pub(crate) fn record_reads(&mut self, read_ns: Option<Histogram<u64>>) {
-        let Some(later) = read_ns.filter(|ns| !ns.is_empty()) else { return };
-        match &mut self.read_ns {
-            Some(all) => all.add(later).expect("the histograms have the same range"),
-            None => self.read_ns = Some(later),
+        merge(&mut self.read_ns, read_ns);
+    }
+
+    /// Adds the latencies of appends, in nanoseconds.
+    pub(crate) fn record_appends(&mut self, latency_ns: Histogram<u64>) {
+        merge(&mut self.latency_ns, Some(latency_ns));
+    }
+
+    /// Records the number of reads in a run.
+    pub(crate) fn record_read_rate(&mut self, reads: u64, elapsed: Duration, usage: Usage) {
+        if reads > 0 {
+            self.read_rates.push(reads as f64 / elapsed.as_secs_f64());
+            self.read_device_bytes.extend(usage.device_reads.map(|bytes| bytes as f64 / reads as f64));
         }
     }
 
@@ -145,6 +165,8 @@ impl Recorder {
             device_bytes,
             device_flushes,
             read_ns,
+            read_rates,
+            read_device_bytes,
         } = later;
         self.bytes += bytes;
         self.units += units;
@@ -156,10 +178,9 @@ impl Recorder {
         self.device_bytes.extend(device_bytes);
         self.device_flushes.extend(device_flushes);
         self.record_reads(read_ns);
-
-        if let Some((all, later)) = self.latency_ns.as_mut().zip(latency_ns) {
-            all.add(later).expect("the histograms have the same range");
-        }
+        self.read_rates.extend(read_rates);
+        self.read_device_bytes.extend(read_device_bytes);
+        merge(&mut self.latency_ns, latency_ns);
     }
 
     pub(crate) fn finish(self) -> Details {
@@ -178,8 +199,19 @@ impl Recorder {
             device_flushes_per_gib: Summary::of(&self.device_flushes),
             reads: self.read_ns.as_ref().map_or(0, Histogram::len),
             read_latency_percentiles_us: self.read_ns.iter().flat_map(percentiles).collect(),
+            reads_per_second: Summary::of(&self.read_rates),
+            device_bytes_per_read: Summary::of(&self.read_device_bytes),
+            interfaces: Vec::new(),
             samples: self,
         }
+    }
+}
+
+fn merge(all: &mut Option<Histogram<u64>>, later: Option<Histogram<u64>>) {
+    let Some(later) = later.filter(|ns| !ns.is_empty()) else { return };
+    match all {
+        Some(all) => all.add(later).expect("the histograms have the same range"),
+        None => *all = Some(later),
     }
 }
 

@@ -1,11 +1,10 @@
 //! The techniques of the `mmap` backend, for bare loops.
 
 use std::ops::Range;
-use std::sync::{Arc, LazyLock};
+use std::sync::LazyLock;
 
 use bytes::Bytes;
-use kseg_io_backends::{Advice, Backend, BackendSpec, Engine, Op, RawFile, write_all};
-use kseg_store::StoreBuilder;
+use kseg_io_backends::{Advice, BackendSpec, Engine, Op, RawFile, write_all};
 
 use crate::error::BenchError;
 
@@ -23,16 +22,6 @@ static ZEROS: LazyLock<Bytes> = LazyLock::new(|| vec![0; 2 * STEP_MAX as usize].
 /// Returns whether `name` selects the `mmap` engine.
 pub(crate) fn is_mmap(name: &str) -> bool {
     name.parse::<BackendSpec>().is_ok_and(|spec| spec.engine == Engine::Mmap)
-}
-
-/// Opens the backend of the bare loop: the store's default, or `mmap` if a candidate can gain from maps.
-pub(crate) fn reference_backend(
-    candidates: &[Arc<dyn Backend>],
-    suits_maps: bool,
-) -> Result<Arc<dyn Backend>, BenchError> {
-    let uses_maps = suits_maps && candidates.iter().any(|backend| is_mmap(backend.name()));
-    let spec = if uses_maps { TUNED_MMAP } else { StoreBuilder::DEFAULT_BACKEND };
-    kseg_io_backends::open(spec).map_err(|error| BenchError::Unsuited(error.to_string()))
 }
 
 /// The zeros that are written and mapped ahead of consecutive small appends.

@@ -10,22 +10,29 @@
 //! | [`ReadLoop`] | Sequential reads |
 //! | [`SearchLoop`] | Lookups by offset |
 //! | [`CrcLoop`] | Encoding and decoding |
+//! | [`Fastest`] | A row whose loop can use several interfaces |
 
 mod batch;
 mod checksum;
+mod fastest;
 mod file;
+mod interfaces;
 mod partition;
 mod read;
 mod search;
+mod threads;
 
 use std::time::{Duration, Instant};
 
 pub(crate) use self::batch::{assign_offset, crc, crc_is_right, offset_count, wrong_crc};
 pub(crate) use self::checksum::{CrcLoop, passes};
+pub(crate) use self::fastest::Fastest;
 pub(crate) use self::file::{BareFile, Syncs};
+pub(crate) use self::interfaces::available;
 pub(crate) use self::partition::{BarePartition, BatchPlace, Cursor, PartitionOptions};
 pub(crate) use self::read::{READ_BYTES, ReadLoop, Reader, Store, Use, sum};
 pub(crate) use self::search::{CHECKED_LOOKUPS, IndexEntry, Indexed, LOOKUP_SEED, LOOKUPS, SearchLoop};
+pub(crate) use self::threads::read_on_threads;
 use crate::contest::{Slice, Watch};
 use crate::error::BenchError;
 

@@ -25,7 +25,7 @@ impl Deadline {
         Deadline(self.0.map(|end| end.checked_sub(time).unwrap_or(end)))
     }
 
-    pub(super) fn with_grace(self) -> Deadline {
+    pub(crate) fn with_grace(self) -> Deadline {
         Deadline(self.0.and_then(|end| end.checked_add(GRACE)))
     }
 

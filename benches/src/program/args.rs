@@ -25,7 +25,7 @@ pub(crate) const PATH_FLAGS: [&str; 5] = ["--dir", "--out", "--json", "--baselin
 const EXAMPLES: &str = "Examples:
   kseg-bench --dir /mnt/data
   kseg-bench --batch-size 4k --producers 32 --sync always
-  kseg-bench --batch-size 100 --reads 80 --read-depth 16
+  kseg-bench --batch-size 100 --reads 80 --read-depth 16 --evict
   kseg-bench --replay /var/lib/kafka/orders-0
   kseg-bench --soak 60s
   kseg-bench --baseline target/report.json
@@ -147,6 +147,9 @@ struct CustomWorkload {
     /// Reads in flight for each producer. 1 is a blocking read, and more are asynchronous [default: 1]
     #[arg(long, value_name = "COUNT", requires = "reads")]
     read_depth: Option<usize>,
+    /// Write up to 48 MiB first, and keep evicting the records from the page cache, so that most reads reach the disk
+    #[arg(long, requires = "reads")]
+    evict: bool,
 }
 
 impl Args {
@@ -198,6 +201,7 @@ impl Args {
         workload.sync = flags.sync.unwrap_or(workload.sync);
         workload.read_percent = flags.reads.unwrap_or(workload.read_percent);
         workload.read_depth = flags.read_depth.unwrap_or(workload.read_depth);
+        workload.evicts = flags.evict;
         workload.rate = self.rate;
         workload.replay.clone_from(&flags.replay);
         Some(workload)

@@ -13,7 +13,7 @@ pub(crate) const SIGBUS: &str =
 
 /// Returns the notes that apply to the rows and columns of `run`.
 pub(crate) fn notes(run: &Run) -> Vec<String> {
-    let mut notes = Vec::new();
+    let mut notes = Vec::from_iter(read_cache(run));
     if run.measured().any(has_direct) {
         notes
             .push("+direct: a segment's flush of less than 64 KiB is written through the page cache.".into());
@@ -36,7 +36,31 @@ pub(crate) fn notes(run: &Run) -> Vec<String> {
         };
         notes.push(format!("{}: {}", scenario.title(), sentences.join(" ")));
     }
+
+    notes.extend(interfaces(run));
     notes
+}
+
+/// Returns whether the reads of a custom workload were cached, or `None` without such reads.
+pub(crate) fn read_cache(run: &Run) -> Option<String> {
+    let has_reads = run.measured().flat_map(Scenario::backends).any(|one| !one.read_percentiles().is_empty());
+    let note = if run.evicts {
+        "The reads were of evicted records, but the latest appends stay in memory: see \"disk per read\". mmap is left out."
+    } else {
+        "The reads usually came from the page cache, except with +direct: see \"disk per read\". Add --evict for cold reads."
+    };
+    has_reads.then(|| note.to_owned())
+}
+
+/// Names the interface that the bare loop of each row chose.
+fn interfaces(run: &Run) -> Option<String> {
+    let of_row = |scenario: &Scenario| {
+        let names = scenario.bare_loop()?.interfaces();
+        (!names.is_empty()).then(|| format!("{}: {}", scenario.title(), names.join(", then ")))
+    };
+
+    let rows: Vec<_> = run.measured().filter_map(of_row).collect();
+    (!rows.is_empty()).then(|| format!("The bare loop's fastest interface in each row. {}.", rows.join("; ")))
 }
 
 fn flush(scenario: &Scenario) -> Vec<String> {
@@ -52,7 +76,7 @@ fn flush(scenario: &Scenario) -> Vec<String> {
 fn reads(run: &Run, scenario: &Scenario) -> Vec<String> {
     let mut sentences = vec![
         "a cache in the device or its host can serve them.".into(),
-        "Without +direct, as in the bare loop, the kernel may start a read on the calling thread.".into(),
+        "Without +direct, the kernel may start a read on the calling thread.".into(),
     ];
 
     let on = |engine| specs(scenario).filter(move |(_, spec)| spec.engine == engine);

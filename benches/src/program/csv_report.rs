@@ -54,6 +54,8 @@ pub(crate) fn render(run: &Run) -> Result<String> {
                 ("cpu_seconds_per_gib".into(), candidate.cpu()),
                 ("page_cache_growth".into(), candidate.page_cache()),
                 ("page_cache_bytes".into(), candidate.page_cache_bytes()),
+                ("reads_per_second".into(), candidate.reads_per_second()),
+                ("device_bytes_per_read".into(), candidate.device_bytes_per_read()),
                 ("ring_share".into(), candidate.ring_share()),
                 ("io_calls_per_gib".into(), candidate.io_calls_per_gib()),
                 ("device_bytes_per_byte".into(), candidate.device_bytes_per_byte()),

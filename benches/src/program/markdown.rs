@@ -72,10 +72,13 @@ pub(crate) fn render(run: &Run) -> String {
 
 /// Returns a table of the latencies of reads, or `None` if the scenario has none.
 fn read_latencies(scenario: &Scenario) -> Option<String> {
-    let mut latencies = Table::new([scenario.name.as_str(), "read p50", "read p99"]);
+    let mut latencies =
+        Table::new([scenario.name.as_str(), "reads", "disk per read", "read p50", "read p99"]);
     for one in scenario.candidates().iter().filter(|one| !one.read_percentiles().is_empty()) {
         latencies.row([
             one.label.clone(),
+            summary::read_rate(one),
+            summary::disk_per_read(one),
             summary::read_latency(one, 50.0),
             summary::read_latency(one, 99.0),
         ]);

@@ -101,6 +101,7 @@ pub(crate) fn run(
     json["arrival_rate"] = json!(args.rate);
     json["stream_mib_per_second"] = json!(has_stream.then_some(bench.stream_rate));
     json["soak"] = json!(args.soak.is_some());
+    json["evicts"] = json!(args.workload().is_some_and(|workload| workload.evicts));
     json["store_default"] = json!(preflight::store_default()?.to_string());
     json["unavailable"] = json!(backends.unavailable);
     json["in_memory"] = json!(in_memory);

@@ -15,7 +15,7 @@ use crate::program::Result;
 use crate::program::units::Unit;
 
 /// The version of the measuring method. Increase it when figures stop being comparable with earlier ones.
-pub(crate) const METHOD: u32 = 4;
+pub(crate) const METHOD: u32 = 5;
 
 #[derive(Deserialize)]
 pub(crate) struct Run {
@@ -38,6 +38,8 @@ pub(crate) struct Run {
     pub(crate) sync_is_noop: bool,
     #[serde(default)]
     pub(crate) soak: bool,
+    #[serde(default)]
+    pub(crate) evicts: bool,
     pub(crate) store_default: Option<String>,
     /// Whether the reports show the development targets.
     #[serde(skip)]
@@ -182,6 +184,10 @@ struct Details {
     device_flushes_per_gib: Option<Summary>,
     #[serde(default)]
     read_latency_percentiles_us: Vec<(f64, f64)>,
+    reads_per_second: Option<Summary>,
+    device_bytes_per_read: Option<Summary>,
+    #[serde(default)]
+    interfaces: Vec<String>,
 }
 
 #[derive(Deserialize)]
@@ -300,6 +306,11 @@ impl Scenario {
             || self.about.starts_with("Store ")
     }
 
+    /// Returns whether the user described the workload.
+    pub(crate) fn is_custom(&self) -> bool {
+        matches!(&*self.name, "custom" | "replay")
+    }
+
     pub(crate) fn is_continuous(&self) -> bool {
         self.candidates().iter().any(|candidate| !candidate.series().is_empty())
     }
@@ -328,9 +339,8 @@ impl Scenario {
         let memory = self.backends().find(|candidate| candidate.is_in_memory);
         let memory = memory.filter(|_| self.file_backends().next().is_some());
         let excluded = memory.and_then(|memory| memory.reference.as_ref());
-        let speed = |c: &Candidate| Summary::of(&c.speeds().collect::<Vec<_>>()).map_or(0.0, |s| s.median);
         let loops = self.candidates().iter().filter(|c| c.reference.is_none() && Some(&c.name) != excluded);
-        loops.max_by(|a, b| speed(a).total_cmp(&speed(b)))
+        loops.max_by(|a, b| a.median_speed().total_cmp(&b.median_speed()))
     }
 }
 
@@ -338,6 +348,10 @@ impl Candidate {
     /// Returns the speed in each round. Higher is better.
     pub(crate) fn speeds(&self) -> impl ExactSizeIterator<Item = f64> {
         self.slices.iter().map(Slice::speed)
+    }
+
+    pub(crate) fn median_speed(&self) -> f64 {
+        Summary::of(&self.speeds().collect::<Vec<_>>()).map_or(0.0, |speed| speed.median)
     }
 
     /// Returns units per second or, at a fixed arrival rate, the p99 latency in microseconds.
@@ -375,6 +389,18 @@ impl Candidate {
 
     pub(crate) fn device_flushes_per_gib(&self) -> Option<Summary> {
         self.details.as_ref()?.device_flushes_per_gib
+    }
+
+    pub(crate) fn reads_per_second(&self) -> Option<Summary> {
+        self.details.as_ref()?.reads_per_second
+    }
+
+    pub(crate) fn device_bytes_per_read(&self) -> Option<Summary> {
+        self.details.as_ref()?.device_bytes_per_read
+    }
+
+    pub(crate) fn interfaces(&self) -> &[String] {
+        self.details.as_ref().map_or(&[], |details| &details.interfaces)
     }
 
     pub(crate) fn read_percentiles(&self) -> &[(f64, f64)] {

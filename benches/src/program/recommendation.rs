@@ -52,11 +52,10 @@ pub(crate) fn overall(run: &Run) -> Option<Recommendation<'_>> {
         let others = scenario.file_backends().filter(|c| c.label != choice.label);
         let unbeaten = others.filter(|c| is_unbeaten(run, scenario, &c.label));
         let (tied, slow): (Vec<_>, Vec<_>) = unbeaten.partition(|c| contends(run, scenario, c));
-        evidence.extend(
-            labels(slow.into_iter())
-                .map(|slow| format!("Not a leader: most rounds, but not all, were far slower with {slow}.")),
-        );
         evidence.extend(labels(tied.into_iter()).map(|tied| format!("Tied with {tied}.")));
+        evidence.extend(labels(slow.into_iter()).map(|slow| {
+            format!("It is probably better than {slow}, with which most rounds were far slower.")
+        }));
     }
     if !uses_store {
         evidence.push("Add --store to get advice for a store, whose journal changes the result.".into());

@@ -3,16 +3,15 @@
 use crate::{Category, Series};
 use indicatif::HumanBytes;
 
-use crate::mapped::{TUNED_MMAP, is_mmap};
 use crate::program::caveats;
 use crate::program::model::{Candidate, Plan, Run, Scenario};
-use crate::program::preflight::{TUNING, ZEROED};
+use crate::program::preflight::ZEROED;
 use crate::program::table::Table;
 use crate::program::units::{self, Unit};
 use crate::program::verdict::{self, KEPT_UP, MIN_ROUNDS, Verdict};
 
-/// The mark of the figures that share the lead in a tie.
-const TIED: &str = "*";
+const FALLS_BEHIND: &str =
+    "stream written: the share of the planned rate. A backend that falls behind loses.";
 
 pub(crate) const GROUPS: [(Category, &str); 7] = [
     (Category::Mixed, "p99 latency of a durable writer next to a stream (lower is better)"),
@@ -48,41 +47,26 @@ pub(crate) fn overview(run: &Run, max_backends: usize) -> Vec<Table> {
     let mut tables: Vec<_> =
         columns.chunks(max_backends).map(|columns| overview_part(run, columns)).collect();
     let backends = || run.measured().flat_map(Scenario::backends);
-    let default = columns.iter().find(|column| run.is_store_default(column));
-    let is_tuned =
-        |column: &String| run.short(column) != column && !run.is_store_default(column) && !is_mmap(column);
-    let tuned = columns.iter().any(is_tuned).then(|| format!("uring and +direct have its {}.", &TUNING[1..]));
-    let names = default.map(|name| format!("default: the store's {name}. {}", tuned.unwrap_or_default()));
-    let mmap = format!("mmap: {TUNED_MMAP}.");
     let notes = [
         (
             run.measured().any(|scenario| !matches!(Verdict::of(run, scenario), Verdict::Unranked)),
-            "best: beats all others round by round (paired 95 % interval). A * marks the leaders of a tie; compare their CPU \
-             time.",
+            "best: beats all others round by round (paired 95 % interval). In a tie, compare the CPU time.",
         ),
         (run.soak, "In a soak, these are medians over windows. Each scenario's table covers the whole run."),
-        (names.is_some(), names.as_deref().unwrap_or_default().trim_end()),
-        (columns.iter().any(|column| column == TUNED_MMAP && run.short(column) != column), &mmap),
-        (
-            has_bare_loop(run),
-            "bare loop: the same writes and reads without a log. It is a reference, not the disk's limit. Next to a store, \
-             it uses the default backend, or maps where an mmap candidate does.",
-        ),
         (
             run.measured()
                 .any(|scenario| scenario.title().starts_with("new file") && !scenario.is_continuous()),
             "new file: a short write and one sync, without a roll or background writeback.",
         ),
-        (
-            backends().any(falls_behind),
-            "stream written: the share of the planned rate. A backend that falls behind loses.",
-        ),
+        (backends().any(falls_behind), FALLS_BEHIND),
         (
             backends().any(|backend| backend.label.contains(ZEROED)),
             "zeroed=1m: writes zeros 1 MiB ahead, so that a sync has no file metadata to update.",
         ),
     ];
     if let Some(last) = tables.last_mut() {
+        last.notes.extend(legend(run));
+        last.notes.extend(full_names(run));
         last.notes.extend(notes.into_iter().filter(|(applies, _)| *applies).map(|(_, note)| note.to_owned()));
         last.notes.extend(caveats::notes(run));
 
@@ -91,6 +75,47 @@ pub(crate) fn overview(run: &Run, max_backends: usize) -> Vec<Table> {
         last.notes.extend(unranked.map(|name| format!("{name} stores nothing on disk and is not ranked.")));
     }
     tables
+}
+
+/// Returns the notes that the terminal can show, the most important first.
+pub(crate) fn main_notes(run: &Run) -> Vec<String> {
+    let mut notes = Vec::from_iter(caveats::read_cache(run));
+    if run.measured().flat_map(Scenario::backends).any(falls_behind) {
+        notes.push(FALLS_BEHIND.to_owned());
+    }
+
+    notes.extend(result_warnings(run).into_iter().map(String::from));
+    notes.extend(legend(run));
+    notes.extend(full_names(run));
+    notes.extend(machine_warnings(run).into_iter().map(String::from));
+    notes
+}
+
+/// Explains the reference and the marks that the table has.
+fn legend(run: &Run) -> Option<String> {
+    let has_mark =
+        |mark| run.measured().any(|row| row.backends().any(|one| verdict::mark(run, row, one) == mark));
+    let sentences = [
+        (
+            has_bare_loop(run),
+            "bare loop: the same I/O without a log, on the fastest interface tried. Shares of its speed are paired by round.",
+        ),
+        (has_mark("*"), "* leads a tie."),
+        (has_mark("?"), "? has a worse median, but varied too much to lose."),
+    ];
+
+    let sentences: Vec<_> =
+        sentences.into_iter().filter_map(|(applies, text)| applies.then_some(text)).collect();
+    (!sentences.is_empty()).then(|| sentences.join(" "))
+}
+
+/// Lists the backends whose column has a shortened name. `default` is a valid name itself.
+fn full_names(run: &Run) -> Option<String> {
+    let shortened =
+        columns(run).into_iter().filter(|name| run.short(name) != name && !run.is_store_default(name));
+    let names: Vec<_> = shortened.map(|name| format!("\"{name}\"")).collect();
+    (!names.is_empty())
+        .then(|| format!("To get a column's backend, paste it with its options: {}.", names.join(", ")))
 }
 
 fn falls_behind(candidate: &Candidate) -> bool {
@@ -123,12 +148,22 @@ fn overview_part(run: &Run, columns: &[String]) -> Table {
             };
             let tied = verdict::tied(run, scenario);
             let figure = |candidate: &Candidate| {
-                let is_tied = candidate.reference.is_some() && tied.contains(&&*candidate.label);
-                scenario.unit.median(candidate.figure()) + if is_tied { TIED } else { "" }
+                scenario.unit.median(candidate.figure()) + verdict::mark(run, scenario, candidate)
             };
-            add(scenario.title(), false, &figure);
-            add(&format!("  with {ZEROED}"), true, &figure);
+            for (title, is_zeroed) in [(scenario.title(), false), (&format!("  with {ZEROED}"), true)] {
+                add(title, is_zeroed, &figure);
+                add("  of bare loop", is_zeroed, &|one| share(scenario, one));
+                if category == Category::Durable && scenario.is_custom() {
+                    for percentile in [50.0, 99.0, 99.9] {
+                        add(&format!("  sync p{percentile}"), is_zeroed, &|one| {
+                            latency(one.percentiles(), percentile)
+                        });
+                    }
+                }
+            }
             add("  consumer's p99", false, &delivery);
+            add("  reads", false, &read_rate);
+            add("  disk per read", false, &disk_per_read);
             add("  read p50", false, &|one| read_latency(one, 50.0));
             add("  read p99", false, &|one| read_latency(one, 99.0));
             if category == Category::Mixed {
@@ -168,7 +203,30 @@ fn delivery(candidate: &Candidate) -> String {
 }
 
 pub(crate) fn read_latency(candidate: &Candidate, percentile: f64) -> String {
-    let found = candidate.read_percentiles().iter().find(|(p, _)| *p == percentile);
+    latency(candidate.read_percentiles(), percentile)
+}
+
+pub(crate) fn read_rate(candidate: &Candidate) -> String {
+    Unit::Lookups.median(candidate.reads_per_second())
+}
+
+pub(crate) fn disk_per_read(candidate: &Candidate) -> String {
+    match candidate.device_bytes_per_read().map(|bytes| bytes.median as u64) {
+        None => "-".into(),
+        Some(0) => "cached".into(),
+        Some(bytes) => HumanBytes(bytes).to_string(),
+    }
+}
+
+/// Returns the speed of a file backend as a share of the fastest bare loop's.
+fn share(scenario: &Scenario, candidate: &Candidate) -> String {
+    let bare = scenario.bare_loop().filter(|_| candidate.reference.is_some() && !candidate.is_in_memory);
+    let ratio = bare.and_then(|bare| verdict::paired(candidate, bare));
+    ratio.map_or("-".into(), |ratio| format!("{:.0} %", 100.0 * ratio.median))
+}
+
+fn latency(percentiles: &[(f64, f64)], percentile: f64) -> String {
+    let found = percentiles.iter().find(|(p, _)| *p == percentile);
     found.map_or("-".into(), |&(_, us)| Unit::Arrivals.format(us))
 }
 
@@ -274,6 +332,31 @@ pub(crate) fn targets(run: &Run) -> Table {
 
 /// Returns the conditions that limit what the run shows.
 pub(crate) fn warnings(run: &Run) -> Vec<&'static str> {
+    [result_warnings(run), machine_warnings(run)].concat()
+}
+
+/// Returns the properties of the machine that affect valid figures.
+fn machine_warnings(run: &Run) -> Vec<&'static str> {
+    let machine = &run.environment;
+    let warnings = [
+        (
+            machine.cpu_usage.is_some_and(|usage| usage > 0.3),
+            "The machine was busy when the run started, which can widen the intervals.",
+        ),
+        (
+            machine.mount.has_journal == Some(false),
+            "This ext4 has no journal, unlike most. Syncs and new files cost more on ordinary ext4 and on XFS.",
+        ),
+        (
+            machine.sees_kernel_threads == Some(false),
+            "The kernel's threads are hidden here, so the CPU time leaves out their writeback.",
+        ),
+    ];
+    warnings.into_iter().filter_map(|(applies, text)| (applies && !run.tiny).then_some(text)).collect()
+}
+
+/// Returns the conditions that make figures incomplete or misleading.
+fn result_warnings(run: &Run) -> Vec<&'static str> {
     let machine = &run.environment;
     let failed = run.scenarios.iter().any(|scenario| scenario.failed.is_some());
     let mut series = run.measured().flat_map(Scenario::candidates).flat_map(Candidate::series);
@@ -305,24 +388,12 @@ pub(crate) fn warnings(run: &Run) -> Vec<&'static str> {
                 "Nothing is ranked: sync does nothing on this file system. Point --dir at a real disk.",
             ),
             (
-                machine.mount.has_journal == Some(false),
-                "This ext4 has no journal, unlike most. Syncs and new files cost more on ordinary ext4 and on XFS.",
-            ),
-            (
                 machine.mount.skips_flushes(),
                 "This file system is mounted with nobarrier or volatile, so a sync does not flush the device.",
             ),
             (
-                machine.sees_kernel_threads == Some(false),
-                "The kernel's threads are hidden here, so the CPU time leaves out their writeback.",
-            ),
-            (
                 machine.profile == "debug",
                 "This is a debug build, so the figures are not representative. Build with --release.",
-            ),
-            (
-                machine.cpu_usage.is_some_and(|usage| usage > 0.3),
-                "The machine was busy when the run started, which can widen the intervals.",
             ),
         ]);
     }

@@ -9,7 +9,7 @@ use textwrap::core::display_width;
 use crate::program::model::Run;
 use crate::program::recommendation::{self, Recommendation};
 use crate::program::table::{Row, Table};
-use crate::program::{activity, store_targets, summary};
+use crate::program::{store_targets, summary};
 
 const WIDTH: usize = 100;
 /// The most columns that are two spaces apart. With more, the figures would wrap.
@@ -17,8 +17,7 @@ const SPACED_COLUMNS_MAX: usize = 8;
 /// The width below which the first column does not wrap. It fits the titles of the default rows.
 const LABEL_WIDTH: usize = 16;
 const BACKENDS_PER_TABLE: usize = 6;
-/// The most scenarios whose activity is printed. A longer table would push the recommendation off the screen.
-const ACTIVITY_SCENARIOS_MAX: usize = 3;
+const NOTES_MAX: usize = 3;
 
 thread_local! {
     /// Whether the command on this thread writes JSON to standard output.
@@ -68,7 +67,9 @@ pub(crate) fn results(run: &Run, changes: Option<&Table>) -> String {
         sections.push(line("Development targets") + &layout(&summary::targets(run)));
     }
     sections.extend(changes.map(|changes| line("Changes since the baseline") + &layout(changes)));
-    sections.extend(summary::overview(run, BACKENDS_PER_TABLE).iter().map(layout));
+    for table in summary::overview(run, BACKENDS_PER_TABLE) {
+        sections.push(layout(&Table { notes: Vec::new(), ..table }));
+    }
     sections.extend(store_targets::table(run).map(|table| line("Targets for the store") + &layout(&table)));
     if let Some(Recommendation { advice, code, exceptions }) = recommendation::overall(run) {
         let mut text = line(&format!("Recommendation for {}: use \"{}\"", advice.workload, advice.backend));
@@ -81,16 +82,20 @@ pub(crate) fn results(run: &Run, changes: Option<&Table>) -> String {
         sections.push(text);
     }
 
-    let activity = activity::tables(run, BACKENDS_PER_TABLE);
-    if run.measured().count() <= ACTIVITY_SCENARIOS_MAX {
-        sections.extend(activity.iter().map(|table| line(activity::TITLE) + &layout(table)));
-    } else if !activity.is_empty() {
-        sections
-            .push(line("The reports also show each backend's system calls, use of io_uring, page cache and device writes."));
+    sections.push(notes(run));
+    sections.iter().filter(|section| !section.is_empty()).flat_map(|section| ["\n", section]).collect()
+}
+
+fn notes(run: &Run) -> String {
+    let mut notes = summary::main_notes(run);
+    notes.truncate(NOTES_MAX);
+    if notes.is_empty() || run.measured().next().is_none() {
+        return notes.iter().map(|note| line(note)).collect();
     }
 
-    sections.push(summary::warnings(run).into_iter().map(line).collect());
-    sections.iter().filter(|section| !section.is_empty()).flat_map(|section| ["\n", section]).collect()
+    let mut text = line("Notes (report.html has all of them, the intervals and what each backend did):");
+    text.extend(notes.iter().map(|note| item(note)));
+    text
 }
 
 fn line(text: &str) -> String {

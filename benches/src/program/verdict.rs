@@ -133,6 +133,20 @@ pub(crate) fn tied<'s>(run: &Run, scenario: &'s Scenario) -> Vec<&'s str> {
         .collect()
 }
 
+/// Returns the mark after a figure: `*` for a leader of a tie, or `?` if its median is worse than that of a backend that lost.
+///
+/// Such a leader is unbeaten only because its rounds varied.
+pub(crate) fn mark(run: &Run, scenario: &Scenario, candidate: &Candidate) -> &'static str {
+    let tied = tied(run, scenario);
+    let is_tied = |one: &Candidate| tied.contains(&&*one.label);
+    if !is_tied(candidate) {
+        return "";
+    }
+
+    let mut losers = scenario.file_backends().filter(|other| !is_tied(other) && keeps_up(other, candidate));
+    if losers.any(|loser| loser.median_speed() > candidate.median_speed()) { "?" } else { "*" }
+}
+
 /// Names the winner or the tied backends.
 pub(crate) fn best(run: &Run, scenario: &Scenario) -> String {
     let (tied, all) = (tied(run, scenario), scenario.file_backends().map(|backend| &*backend.label));

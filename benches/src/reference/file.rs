@@ -146,6 +146,10 @@ impl BareFile {
         &self.output.path
     }
 
+    pub(crate) fn is_direct(&self) -> bool {
+        self.output.block > 1
+    }
+
     pub(crate) fn raw(&self) -> &Arc<dyn RawFile> {
         &self.output.raw
     }
@@ -304,7 +308,12 @@ impl Output {
         } else {
             state.wait_for_writes(self.plan.depth.max(1) as usize - 1)?;
             let through = if self.plan.through { Through::Data } else { Through::No };
-            state.in_flight.push_back((self.raw.submit(Op::Write { at, data, through }), len));
+            let write = Op::Write { at, data, through };
+
+            // Without a ring, only threads can keep several direct writes in flight.
+            let overlaps = self.block > 1 && self.syncs == Syncs::Rare;
+            let ticket = if overlaps { Arc::clone(&self.raw).start(write) } else { self.raw.submit(write) };
+            state.in_flight.push_back((ticket, len));
         }
         self.write_behind(state, at)
     }

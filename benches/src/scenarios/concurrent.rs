@@ -3,14 +3,15 @@
 mod flush;
 mod reads;
 
-use super::passes::{Passes, Shape, Values, entrants};
+use super::passes::{Passes, Shape, Values, Variants, entrants, entrants_with};
 use crate::bench::Bench;
 use crate::contest::Unit;
 use crate::scenario::{Category, Scenario};
 
 /// The size of a record's value.
 const VALUE_BYTES: usize = 4096;
-const SHAPE: Shape = Shape { value_bytes: VALUE_BYTES, suits_maps: false };
+const FLUSH: Shape = Shape { value_bytes: VALUE_BYTES, interfaces: &["default", "uring,dirty=32m"] };
+const READS: Shape = Shape { value_bytes: VALUE_BYTES, interfaces: &["default"] };
 /// The factor by which slices are longer than those of the plan: 0.2 s by default.
 const STRETCH: u32 = 4;
 
@@ -25,7 +26,7 @@ pub(super) fn scenarios() -> Vec<Scenario> {
                 bench.clean_up_time = flush::clean_up_time(bench)?;
                 bench.deadline.require(bench.clean_up_time)?;
             }
-            entrants(bench, SHAPE, flush::on_store, flush::bare)
+            entrants(bench, FLUSH, flush::on_store, flush::bare)
         },
     );
     let reads = Scenario::new(
@@ -33,13 +34,14 @@ pub(super) fn scenarios() -> Vec<Scenario> {
         "One task keeps 32 reads of random 4 KiB records in flight, none of which is in the page cache. Reference: the same \
          reads of a bare file.",
         Unit::Lookups,
-        |bench| entrants(bench, SHAPE, reads::on_store, reads::bare),
+        |bench| entrants_with(bench, READS, reads::on_store, |backend| reads::bare(backend, bench)),
     );
 
-    let candidates = |bench: &Bench| bench.backends().len() as u64 + 1;
-    let flush = flush
-        .with_disk_bytes(move |bench, plan| flush::disk_bytes(bench, plan).saturating_mul(candidates(bench)));
-    let reads = reads.with_disk_bytes(move |bench, _| reads::disk_bytes(bench) * candidates(bench));
+    let candidates = |bench: &Bench, shape: Shape| (bench.backends().len() + shape.interfaces.len()) as u64;
+    let flush = flush.with_disk_bytes(move |bench, plan| {
+        flush::disk_bytes(bench, plan).saturating_mul(candidates(bench, FLUSH))
+    });
+    let reads = reads.with_disk_bytes(move |bench, _| reads::disk_bytes(bench) * candidates(bench, READS));
 
     let complete = |(scenario, title): (Scenario, _)| {
         scenario.titled(title).in_category(Category::Concurrent).stretched(STRETCH)

@@ -12,15 +12,15 @@ use crate::details::{Details, Recorder};
 use crate::device::DeviceMeter;
 use crate::environment::require_device_reads;
 use crate::error::BenchError;
-use crate::mapped::reference_backend;
+use crate::reference::available;
 use crate::usage::Meter;
 
 /// The properties of a workload that all candidates share.
 #[derive(Clone, Copy)]
 pub(super) struct Shape {
     pub(super) value_bytes: usize,
-    /// Whether `mmap` uses its maps for it.
-    pub(super) suits_maps: bool,
+    /// The backends on whose files the bare loop is tried.
+    pub(super) interfaces: &'static [&'static str],
 }
 
 /// The files of one candidate, and a step that is repeated on them.
@@ -51,6 +51,9 @@ pub(super) trait Passes {
 
 type Create = fn(&Arc<dyn Backend>, &Bench) -> Result<Box<dyn Passes>, BenchError>;
 
+/// The variants of a bare loop, each with the name of its interface.
+pub(super) type Variants = Vec<(String, Box<dyn Passes>)>;
+
 /// Returns a candidate for each file backend, followed by their bare loop.
 pub(super) fn entrants(
     bench: &Bench,
@@ -58,24 +61,39 @@ pub(super) fn entrants(
     on_store: Create,
     bare: Create,
 ) -> Result<Vec<Entrant>, BenchError> {
-    let entrant = |name: &str, reference, passes| Entrant {
-        name: name.to_owned(),
-        reference,
-        goal: None,
-        work: Box::new(Repeated {
+    entrants_with(bench, shape, on_store, |backend| {
+        Ok(vec![(backend.name().to_owned(), bare(backend, bench)?)])
+    })
+}
+
+/// Like [`entrants`], for a bare loop that has several variants on the files of one backend.
+pub(super) fn entrants_with(
+    bench: &Bench,
+    shape: Shape,
+    on_store: Create,
+    bare: impl Fn(&Arc<dyn Backend>) -> Result<Variants, BenchError>,
+) -> Result<Vec<Entrant>, BenchError> {
+    let repeated = |passes| -> Box<dyn Work> {
+        Box::new(Repeated {
             passes,
             value_bytes: shape.value_bytes as u64,
             dir: bench.dir().to_owned(),
             only_verifies: bench.scale() == Scale::TINY,
             recorder: Recorder::default(),
-        }),
+        })
     };
 
     let backends = bench.file_backends()?;
     let mut entrants = Vec::new();
     let start = Instant::now();
     for backend in &backends {
-        entrants.push(entrant(backend.name(), Some(backends.len()), on_store(backend, bench)?));
+        let work = repeated(on_store(backend, bench)?);
+        entrants.push(Entrant {
+            name: backend.name().to_owned(),
+            reference: Some(backends.len()),
+            goal: None,
+            work,
+        });
 
         // On a slow disk, creating and removing the files of all candidates can take minutes.
         let spent = start.elapsed();
@@ -83,8 +101,11 @@ pub(super) fn entrants(
         bench.deadline.require(set_up - spent + set_up.max(bench.clean_up_time))?;
     }
 
-    let reference = reference_backend(&backends, shape.suits_maps)?;
-    entrants.push(entrant("bare loop", None, bare(&reference, bench)?));
+    let mut variants = Vec::new();
+    for backend in available(shape.interfaces, bench.dir())? {
+        variants.extend(bare(&backend)?.into_iter().map(|(name, passes)| (name, repeated(passes))));
+    }
+    entrants.push(bench.fastest(variants));
     Ok(entrants)
 }
 
@@ -152,9 +173,14 @@ impl Values {
         &self.0
     }
 
+    /// Returns whether `found` is the value with that number.
+    pub(super) fn matches(&self, number: u64, found: &[u8]) -> bool {
+        found.strip_prefix(&number.to_be_bytes()) == Some(&self.0[8..])
+    }
+
     /// Fails unless `found` is the value with that number.
-    pub(super) fn check(&mut self, number: u64, found: Option<&[u8]>) -> Result<(), BenchError> {
-        if found == Some(self.get(number)) {
+    pub(super) fn check(&self, number: u64, found: Option<&[u8]>) -> Result<(), BenchError> {
+        if found.is_some_and(|found| self.matches(number, found)) {
             return Ok(());
         }
         Err(BenchError::Wrong {

@@ -12,8 +12,10 @@ use super::passes::entrants;
 use crate::contest::Unit;
 use crate::error::BenchError;
 use crate::filled::ScratchDir;
+use crate::mapped::TUNED_MMAP;
 use crate::scenario::{Category, Scenario};
 
+const INTERFACES: &[&str] = &[TUNED_MMAP, "default"];
 /// The operations between two readings of the clocks.
 const PASS_RECORDS: u64 = 1024;
 /// The factor by which slices are longer than those of the plan: 0.1 s by default.

@@ -318,7 +318,9 @@ impl Work for Driver {
         let mut slice = watch.stop();
         // The floor keeps CPU ratios finite if a spinning producer was preempted.
         slice.cpu_seconds = (slice.cpu_seconds - produced.pacing_cpu.as_secs_f64()).max(1e-6);
-        slice.latency = Latency::of(&mut produced.latencies);
+        if rate.is_some() {
+            slice.latency = Latency::of(&mut produced.latencies);
+        }
         self.recorder.record(
             slice.units,
             slice.cpu_seconds,

@@ -102,7 +102,7 @@ impl Job {
     /// Returns whether `mmap` can use its maps for the appends or the reads.
     pub(super) fn suits_maps(&self) -> Result<bool, BenchError> {
         let has_small_appends = !self.is_durable() && self.source()?.smallest() < COPIED_BELOW;
-        Ok(has_small_appends || self.has_reads())
+        Ok((has_small_appends || self.has_reads()) && !self.workload.evicts)
     }
 
     pub(super) fn unit(&self) -> Unit {
@@ -177,6 +177,7 @@ impl Job {
             self.has_reads().then(|| {
                 format!("{} % reads at depth {}", self.workload.read_percent, self.workload.read_depth)
             }),
+            self.workload.evicts.then(|| "evicted from the page cache".to_owned()),
             rate.map(|rate| format!("{rate} arrivals per second")),
             Some(match sync {
                 SyncPolicy::Never => "no sync".to_owned(),

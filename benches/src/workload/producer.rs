@@ -109,12 +109,18 @@ impl Producer<'_> {
     /// Appends as fast as possible.
     pub(super) fn run(mut self, start: Instant) -> Result<Produced, BenchError> {
         let mut last_sync = start;
+        let mut latencies = Vec::new();
         loop {
+            let begin = (self.sync == SyncPolicy::EveryAppend).then(Instant::now);
             self.append(self.group)?;
             let period_ended = self.sync_if_due(&mut last_sync)?;
+            if let Some(begin) = begin {
+                latencies.push(last_sync - begin);
+            }
+
             if self.is_done(start, period_ended) {
                 self.sync()?;
-                return Ok(Produced { totals: self.totals, ..Produced::default() });
+                return Ok(Produced { totals: self.totals, latencies, ..Produced::default() });
             }
         }
     }

@@ -40,6 +40,8 @@ pub struct Workload {
     pub read_percent: usize,
     /// The number of reads that a producer starts together, at most 1,024. Default: 1, which is a blocking read.
     pub read_depth: usize,
+    /// Whether the records are evicted from the page cache, so that most reads reach the device. Needs reads. Default: `false`.
+    pub evicts: bool,
 }
 
 impl Default for Workload {
@@ -55,6 +57,7 @@ impl Default for Workload {
             replay: None,
             read_percent: 0,
             read_depth: 1,
+            evicts: false,
         }
     }
 }
@@ -76,6 +79,9 @@ impl Workload {
         if self.read_percent > 99 {
             let message = format!("the share of reads must be between 0 and 99 %, not {}", self.read_percent);
             return Err(BenchError::Asked(message));
+        }
+        if self.evicts && self.read_percent == 0 {
+            return Err(BenchError::Asked("eviction needs a share of reads above 0 %".to_owned()));
         }
         if let SyncPolicy::Interval(interval) = self.sync
             && !(Duration::from_millis(1)..=MAX_SYNC_INTERVAL).contains(&interval)
@@ -164,6 +170,7 @@ mod tests {
             (Workload { producers: 0, ..base() }, "producers"),
             (Workload { read_percent: 100, ..base() }, "share of reads"),
             (Workload { read_depth: 0, ..base() }, "read depth"),
+            (Workload { evicts: true, ..base() }, "eviction"),
             (Workload { record_bytes: 1 << 20, ..base() }, "record size"),
             (Workload { rate: Some(f64::NAN), ..base() }, "rate"),
             (Workload { sync: SyncPolicy::Interval(Duration::ZERO), ..base() }, "interval"),

@@ -91,11 +91,12 @@ fn the_reported_system_calls_match_strace() {
 }
 
 #[test]
-fn the_activity_follows_the_results() {
-    let printed =
-        Finished::run("--scenarios durable-1 --backends std --rounds 1 --seconds 0.001", &[]).printed;
-    let (results, activity) = printed.split_once("What each backend did").unwrap();
-    assert!(results.contains("Durable appends per second") && activity.contains("mincore"), "{printed}");
+fn only_the_html_report_has_the_activity_and_the_interface_of_the_bare_loop() {
+    let done = Finished::run("--scenarios durable-1 --backends std --rounds 1 --seconds 0.001", &[]);
+
+    for phrase in ["mincore", "fastest interface in each row. 1 writer: "] {
+        assert!(done.file("report.html").contains(phrase) && !done.printed.contains(phrase), "{phrase}");
+    }
 }
 
 #[test]
@@ -128,7 +129,7 @@ fn the_work_of_the_device_is_reported_exactly_if_there_is_one() {
                 row["measured"]["entrants"][0]["details"]["device_bytes_per_byte"]["median"].as_f64();
             assert_eq!(written.map(|ratio| ratio >= 1.0), has_device.then_some(true), "{}", row["scenario"]);
         }
-        assert_eq!(done.printed.contains("Device flushes"), has_device);
+        assert_eq!(done.file("report.html").contains("Device flushes"), has_device);
         assert_eq!(done.file("report.csv").contains("device_flushes_per_gib"), has_device);
     }
 }

@@ -102,7 +102,7 @@ fn the_concurrent_rows_say_how_their_columns_differ() {
 
         let done = Finished::render(&run, "");
 
-        for report in [done.printed.replace('\n', " "), done.file("report.html"), done.file("figures.md")] {
+        for report in [done.file("report.html"), done.file("figures.md")] {
             assert!(report.contains(note), "{report}");
         }
     }
@@ -136,8 +136,44 @@ fn all_advice_to_use_mmap_warns_of_sigbus() {
         for advice in json["recommendations"].as_array().unwrap() {
             assert_eq!(advice.to_string().contains("SIGBUS"), advice["backend"] == "mmap");
         }
-        for report in [done.printed.clone(), done.file("report.html"), done.file("figures.md")] {
+        assert_eq!(done.printed.matches("SIGBUS").count(), 1);
+        for report in [done.file("report.html"), done.file("figures.md")] {
             assert_eq!(report.matches("SIGBUS").count(), 2, "below the table and in the advice: {report}");
         }
     }
+}
+
+#[test]
+fn a_star_is_never_on_a_worse_figure_than_one_without() {
+    let noisy = [579, 579, 579, 579, 400, 700];
+    let run = with_rates("durable", &[(DEFAULT, [600; 6]), ("std", [588; 6]), ("uring", noisy)]);
+
+    let printed = Finished::render(&run, "").printed;
+
+    for phrase in ["600/s*", "588/s ", "579/s?", "? has"] {
+        assert!(printed.contains(phrase), "{phrase} in {printed}");
+    }
+}
+
+#[test]
+fn the_terminal_has_shares_full_names_and_three_notes() {
+    let mut run = with_rates(
+        "durable",
+        &[(DEFAULT, [100; 6]), ("uring+direct,dirty=32m", [50; 6]), ("bare loop", [200; 6])],
+    );
+    run["scenarios"][0]["measured"]["entrants"][2]["reference"] = Value::Null;
+    run["environment"]["profile"] = json!("release");
+    run["environment"]["mount"]["has_journal"] = json!(false);
+    run["environment"]["sees_kernel_threads"] = json!(false);
+
+    let done = Finished::render(&run, "");
+
+    let (table, notes) = done.printed.split_once("\nNotes").unwrap();
+    let shares = table.lines().find_map(|line| line.strip_prefix("  of bare loop")).unwrap();
+    assert_eq!(shares.replace(' ', ""), "50%25%-");
+    assert!(table.contains("--\n\nRecommendation"), "{table}");
+
+    assert_eq!(notes.lines().filter(|line| line.starts_with("  ") && !line.starts_with("   ")).count(), 3);
+    assert!(notes.contains("\"uring+direct,dirty=32m\""), "{notes}");
+    assert!(!notes.contains("are hidden") && done.file("report.html").contains("are hidden"));
 }

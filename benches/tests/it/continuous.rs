@@ -217,10 +217,9 @@ fn a_tie_in_the_mixed_workload_keeps_the_default_and_claims_no_gain() {
 
 #[test]
 fn an_inconclusive_result_names_the_backend() {
-    for (p99, message) in [
-        (3000.0, "most rounds, but not all, were far slower with std."),
-        (250.0, "most rounds were over 10 % better with std."),
-    ] {
+    for (p99, message) in
+        [(3000.0, "It is probably better than std,"), (250.0, "most rounds were over 10 % better with std.")]
+    {
         let mut run = recorded_soak(&[("std", p99, false, 1.0), ("std,dirty=16m", 300.0, false, 1.0)]);
         // One round with the opposite result leaves both backends unbeaten.
         let round = &mut run["scenarios"][0]["measured"]["entrants"][0]["slices"][0];

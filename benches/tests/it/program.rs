@@ -563,3 +563,15 @@ fn the_csv_lists_unavailable_backends() {
     let csv = Finished::render(&run, "").file("report.csv");
     assert_eq!(csv.lines().last(), Some(",,uring,,,,,,,unavailable: it is disabled,,"));
 }
+
+#[test]
+fn syncs_have_percentiles_without_a_fixed_rate() {
+    for layer in ["", "--store"] {
+        let done =
+            Finished::run(&format!("--sync always --backends std --rounds 1 --seconds 0.001 {layer}"), &[]);
+
+        assert!(done.printed.contains("sync p50") && done.printed.contains("sync p99.9"), "{}", done.printed);
+        let slice = &done.json()["scenarios"][0]["measured"]["entrants"][0]["slices"][0];
+        assert_eq!(slice.get("latency"), Some(&Value::Null), "the row is still ranked by its rate");
+    }
+}

@@ -1,18 +1,22 @@
 //! Concurrent reads of single records that are not in the page cache.
 
+use std::fs::File;
+use std::rc::Rc;
 use std::sync::Arc;
 
 use bytes::Bytes;
 use futures::executor::block_on_stream;
 use futures::{StreamExt, stream};
-use kseg_io_backends::{Backend, Op, OpenHow, RawFile, write_all};
+use kseg_io_backends::{Backend, BareReads, Op, OpenHow, bare_ring, write_all};
 use kseg_store::{Durability, Partition, Record, Store, TopicConfig};
+use rustix::fs::{Advice, Mode, OFlags};
 
-use super::{Passes, VALUE_BYTES, Values};
+use super::{Passes, VALUE_BYTES, Values, Variants};
 use crate::bench::Bench;
-use crate::error::BenchError;
+use crate::error::{BenchError, expect};
 use crate::filled::{ScratchDir, evict_all, segment_file};
 use crate::payload::Random;
+use crate::reference::read_on_threads;
 
 const IN_FLIGHT: usize = 32;
 /// A pass reads one record in this many, so that no read finds the pages of an earlier one.
@@ -94,23 +98,55 @@ impl Passes for OnStore {
     }
 }
 
-struct Bare {
-    file: Arc<dyn RawFile>,
-    offsets: Vec<u64>,
-    values: Values,
-    dir: ScratchDir,
+enum Interface {
+    Ring(Box<dyn BareReads>),
+    Threads(File),
 }
 
-pub(super) fn bare(backend: &Arc<dyn Backend>, bench: &Bench) -> Result<Box<dyn Passes>, BenchError> {
-    let dir = ScratchDir::new(backend, bench.dir())?;
-    let file = backend.open(&segment_file(dir.path(), 0, "log"), OpenHow::CreateNew)?;
+struct Bare {
+    interface: Interface,
+    offsets: Vec<u64>,
+    values: Values,
+    dir: Rc<ScratchDir>,
+}
+
+/// Writes one file, and returns a loop for each available way to read it.
+pub(super) fn bare(backend: &Arc<dyn Backend>, bench: &Bench) -> Result<Variants, BenchError> {
+    let dir = Rc::new(ScratchDir::new(backend, bench.dir())?);
+    let path = segment_file(dir.path(), 0, "log");
+    let file = backend.open(&path, OpenHow::CreateNew)?;
 
     let mut values = Values::new(VALUE_BYTES);
     for number in 0..records(bench) {
         write_all(&*file, number * VALUE_BYTES as u64, Bytes::copy_from_slice(values.get(number)).into())?;
     }
     file.submit(Op::Flush { metadata: false }).wait().result?;
-    Ok(Box::new(Bare { file, offsets: offsets(bench), values, dir }))
+
+    let direct = rustix::fs::open(&path, OFlags::RDONLY | OFlags::CLOEXEC | OFlags::DIRECT, Mode::empty());
+    let buffered = File::open(&path).map_err(BenchError::io("open", &path))?;
+    // Without the hint, the loop is only slower.
+    let _ = rustix::fs::fadvise(&buffered, 0, None, Advice::Random);
+    let files =
+        [("direct", direct.ok().map(File::from), &[1, 8, 32][..]), ("buffered", Some(buffered), &[8])];
+
+    let mut variants = Variants::new();
+    let mut add = |name, interface| {
+        let values = Values::new(VALUE_BYTES);
+        variants.push((
+            name,
+            Box::new(Bare { interface, offsets: offsets(bench), values, dir: Rc::clone(&dir) }),
+        ));
+    };
+    for (cache, file, batches) in files {
+        let Some(file) = file else { continue };
+        for &batch in batches {
+            if let Ok(ring) = bare_ring(&file, VALUE_BYTES as u16, IN_FLIGHT as u8, batch) {
+                add(format!("{cache} io_uring reads, up to {batch} per call"), Interface::Ring(ring));
+            }
+        }
+        add(format!("{cache} pread on {IN_FLIGHT} threads"), Interface::Threads(file));
+    }
+    Ok(variants)
 }
 
 impl Passes for Bare {
@@ -124,17 +160,23 @@ impl Passes for Bare {
     }
 
     fn pass(&mut self) -> Result<u64, BenchError> {
-        let file = &self.file;
-        let read = |&number: &u64| async move {
-            (number, Arc::clone(file).start_read(number * VALUE_BYTES as u64, VALUE_BYTES).await)
+        let is_right = |number, found: &[u8]| self.values.matches(number, found);
+        let right = match &mut self.interface {
+            Interface::Threads(file) => {
+                read_on_threads(file, VALUE_BYTES, &self.offsets, IN_FLIGHT, is_right)
+            }
+            Interface::Ring(ring) => {
+                let mut right = 0;
+                let read = ring.read_each(&self.offsets, &mut |number, found| {
+                    right += u64::from(is_right(number, found))
+                });
+                read.map(|()| right)
+            }
         };
 
-        for (number, done) in
-            block_on_stream(stream::iter(&self.offsets).map(read).buffer_unordered(IN_FLIGHT))
-        {
-            self.values.check(number, Some(&done.into_bytes()?))?;
-        }
-        Ok(self.offsets.len() as u64)
+        let right = right.map_err(BenchError::io("read the file in", self.dir.path()))?;
+        expect("the number of correct records", self.offsets.len() as u64, right)?;
+        Ok(right)
     }
 }
 

@@ -9,7 +9,7 @@ use bytes::Bytes;
 use kseg_io_backends::Backend;
 use kseg_store::{Partition, Record};
 
-use super::{PASS_RECORDS, buffered_partition};
+use super::{INTERFACES, PASS_RECORDS, buffered_partition};
 use crate::bench::Bench;
 use crate::contest::Plan;
 use crate::error::{BenchError, expect};
@@ -19,7 +19,7 @@ use crate::reference::{BareFile, READ_BYTES, Syncs, crc_is_right, wrong_crc};
 use crate::scenarios::passes::{Passes, Shape, Values};
 
 const VALUE_BYTES: usize = 100;
-pub(super) const SHAPE: Shape = Shape { value_bytes: VALUE_BYTES, suits_maps: true };
+pub(super) const SHAPE: Shape = Shape { value_bytes: VALUE_BYTES, interfaces: INTERFACES };
 /// The bytes per second assumed for estimating disk use.
 const ASSUMED_RATE: f64 = 2e9;
 /// The number of distinct batches that the bare loop writes.
@@ -115,7 +115,7 @@ impl Subject for OnStore {
         Ok(self.partition.flush_to_segments()?)
     }
 
-    fn verify(mut self, records: u64) -> Result<(), BenchError> {
+    fn verify(self, records: u64) -> Result<(), BenchError> {
         expect("the end offset of the partition", records, self.partition.end_offset())?;
         let mut reader = self.partition.read_from(0)?;
         for offset in 0..records {

@@ -6,7 +6,7 @@ use bytes::Bytes;
 use kseg_io_backends::{Backend, Op, OpenHow, RawFile, write_all};
 use kseg_store::{Partition, Record};
 
-use super::{PASS_RECORDS, buffered_partition};
+use super::{INTERFACES, PASS_RECORDS, buffered_partition};
 use crate::bench::Bench;
 use crate::error::BenchError;
 use crate::filled::{ScratchDir, reload_cache, segment_file};
@@ -14,7 +14,7 @@ use crate::payload::Random;
 use crate::scenarios::passes::{Passes, Shape, Values};
 
 const VALUE_BYTES: usize = 1024;
-pub(super) const SHAPE: Shape = Shape { value_bytes: VALUE_BYTES, suits_maps: true };
+pub(super) const SHAPE: Shape = Shape { value_bytes: VALUE_BYTES, interfaces: INTERFACES };
 
 /// Returns the number of records: 32 MiB at full scale.
 fn records(bench: &Bench) -> u64 {
@@ -24,7 +24,7 @@ fn records(bench: &Bench) -> u64 {
 /// Estimates the disk use of all candidates, including preallocated space.
 pub(super) fn disk_bytes(bench: &Bench) -> u64 {
     let each = records(bench) * VALUE_BYTES as u64 + (20 << 20);
-    each * (bench.backends().len() as u64 + 1)
+    each * (bench.backends().len() + INTERFACES.len()) as u64
 }
 
 enum Subject {

@@ -95,14 +95,20 @@ impl Topics for BareTopics {
             };
 
             let batch = cursor.batch;
-            buffer.resize(source.get(batch as usize).len(), 0);
-            let count = file.raw().read_at(&mut buffer, position)?;
-            expect("the size of a read", buffer.len() as u64, count as u64)?;
+            let appended = source.get(batch as usize);
+            buffer.resize(appended.len(), 0);
+            if follow && file.is_direct() {
+                // Like kseg's tail cache, this does not wait for the write.
+                buffer.copy_from_slice(appended);
+            } else {
+                let count = file.raw().read_at(&mut buffer, position)?;
+                expect("the size of a read", buffer.len() as u64, count as u64)?;
+            }
             if !crc_is_right(&buffer) {
                 return Err(wrong_crc(position));
             }
 
-            cursor.advance(count);
+            cursor.advance(buffer.len());
             if !each(Some(batch)) {
                 return Ok(());
             }

@@ -9,7 +9,8 @@ use super::run::Continuous;
 use crate::bench::Bench;
 use crate::contest::Entrant;
 use crate::error::BenchError;
-use crate::mapped::reference_backend;
+use crate::mapped::TUNED_MMAP;
+use crate::reference::available;
 use crate::scenario::Scenario;
 
 impl Load {
@@ -21,10 +22,12 @@ impl Load {
 
     /// Returns a candidate for each file backend, and their bare loop.
     pub(crate) fn on_each_backend(&self, bench: &Bench) -> Result<Vec<Entrant>, BenchError> {
-        self.with_bare_loop(&bench.file_backends()?, bench)
+        let evicts = self.lanes[0].job.workload.evicts;
+        let backends = if evicts { bench.unmapped_backends()? } else { bench.file_backends()? };
+        self.with_bare_loop(&backends, bench)
     }
 
-    /// Returns a candidate for each of `backends`, followed by their reference: a bare loop with the store's tuning.
+    /// Returns a candidate for each of `backends`, followed by their reference: the fastest bare loop.
     pub(crate) fn with_bare_loop(
         &self,
         backends: &[Arc<dyn Backend>],
@@ -35,8 +38,36 @@ impl Load {
             reference,
             ..self.entrant(backend.name(), backend, bench)
         };
-        let tuned = reference_backend(backends, self.lanes[0].job.suits_maps()?)?;
-        Ok(backends.iter().map(entrant).chain([self.bare().entrant("bare loop", &tuned, bench)]).collect())
+
+        let bare = self.bare();
+        let variant = |backend: &Arc<dyn Backend>| {
+            let Entrant { name, work, .. } = bare.entrant(backend.name(), backend, bench);
+            (name, work)
+        };
+        let variants = available(&self.interfaces()?, bench.dir())?.iter().map(variant).collect();
+        Ok(backends.iter().map(entrant).chain([bench.fastest(variants)]).collect())
+    }
+
+    /// Returns the backends on whose files the bare loop is tried.
+    fn interfaces(&self) -> Result<Vec<&'static str>, BenchError> {
+        let job = &self.lanes[0].job;
+        let mut specs = vec!["default"];
+        if job.suits_maps()? {
+            specs.push(TUNED_MMAP);
+        }
+        if job.has_reads() {
+            // A bare file cannot serve a lookup from a direct write that is still queued.
+            specs.push("uring,dirty=32m");
+            return Ok(specs);
+        }
+
+        specs.extend(["std+direct,dirty=32m", "uring+direct,dirty=32m"]);
+        match self.lanes[..] {
+            [_] if job.is_durable() => specs.extend(["std+direct,dsync=on", "uring+direct,dsync=on"]),
+            [_] => specs.push("uring+direct,depth=4,chunk=1m"),
+            _ => {}
+        }
+        Ok(specs)
     }
 
     /// Returns a scenario whose candidates come from `make`, usually [`Load::on_each_backend`].

@@ -1,5 +1,6 @@
 //! The description of a continuous workload.
 
+use std::ops::Range;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
@@ -8,6 +9,7 @@ use crate::bench::{Bench, STREAM_RATE};
 use crate::error::BenchError;
 use crate::workload::job::Job;
 use crate::workload::source::Source;
+use crate::workload::spec::Workload;
 
 /// The default and the minimum of `segment.bytes`.
 const MAX_SEGMENT: u64 = 1 << 30;
@@ -22,8 +24,10 @@ const RETAINED_SEGMENTS: u64 = 4;
 const PREALLOCATED_BYTES: u64 = 17 << 20;
 /// The default limit of a store's journal.
 const JOURNAL_BYTES: u64 = 128 << 20;
-/// The largest backlog of a consumer that catches up.
+/// The largest backlog of a consumer that catches up, or of a workload that evicts.
 pub(super) const BACKLOG_BYTES: u64 = 48 << 20;
+/// The bytes that a workload that evicts writes beforehand, per second of its run.
+const PREFILL_RATE: f64 = (1 << 30) as f64;
 /// The number of distinct keys in a compacted topic.
 pub(super) const KEYS: u64 = 100_000;
 
@@ -75,7 +79,7 @@ impl Lane {
 
     /// Returns the segment size for a run of `duration`. The partitions share one default segment's worth of space.
     fn segment_bytes(&self, duration: Duration) -> u64 {
-        if self.default_segments || self.compacted {
+        if self.default_segments || self.compacted || self.job.workload.evicts {
             return MAX_SEGMENT;
         }
         let volume = self.bytes_per_second().unwrap_or(UNPACED_RATE) * duration.as_secs_f64();
@@ -168,7 +172,8 @@ impl Load {
                 return BACKLOG_BYTES + PREALLOCATED_BYTES;
             }
             let partitions = lane.job.workload.partitions as u64;
-            let volume = lane.job.volume(duration);
+            let prefilled = if lane.job.workload.evicts { BACKLOG_BYTES } else { 0 };
+            let volume = lane.job.volume(duration) + prefilled;
             let segments = volume.min((RETAINED_SEGMENTS + 3) * lane.segment_bytes(duration) * partitions);
             let preallocated = PREALLOCATED_BYTES * partitions;
             if !lane.job.is_durable() {
@@ -207,4 +212,18 @@ pub(super) struct Topic<'a> {
     /// The retention limit of each partition.
     pub(super) retention_bytes: u64,
     pub(super) source: Source,
+}
+
+impl Topic<'_> {
+    /// Returns each partition of a producer, with the batches that it gets before a run. The producer continues after them.
+    pub(super) fn prefilled(&self, producer: usize, duration: Duration) -> Vec<(usize, Range<usize>)> {
+        let Workload { producers, partitions, evicts, .. } = self.lane.job.workload;
+        let bytes =
+            if evicts { BACKLOG_BYTES.min((PREFILL_RATE * duration.as_secs_f64()) as u64) } else { 0 };
+        let count = bytes as usize / self.source.mean_bytes() / producers.max(partitions);
+
+        let first = producer * self.source.len() / producers;
+        let own = (producer % partitions..partitions).step_by(producers);
+        own.map(|partition| (partition, first..first + count)).collect()
+    }
 }

@@ -3,6 +3,7 @@
 mod bare;
 mod candidates;
 mod consumer;
+mod eviction;
 mod load;
 mod logs;
 mod monitor;

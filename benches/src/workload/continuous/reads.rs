@@ -1,33 +1,56 @@
 //! The reads that a producer makes between its appends.
 
+use std::collections::HashMap;
+use std::path::PathBuf;
 use std::time::Instant;
 
 use futures::executor::{block_on, block_on_stream};
 use futures::stream::FuturesUnordered;
 use hdrhistogram::Histogram;
 
+use super::eviction::{READS_PER_EVICTION, evict};
+use super::load::Topic;
 use super::topics::{Lookup, Topics};
 use crate::error::BenchError;
 use crate::payload::Random;
-use crate::workload::spec::Workload;
 
-pub(super) struct Reads {
+pub(super) struct Reads<'a> {
     percent: u64,
     depth: u64,
     random: Random,
+    /// The directory of each partition, if the workload evicts.
+    evicted_dirs: Option<&'a [PathBuf]>,
+    /// The reads of each partition since its last eviction.
+    warming: HashMap<usize, u64>,
     /// One value for each completed read.
     pub(super) latency_ns: Histogram<u64>,
 }
 
-impl Reads {
+impl<'a> Reads<'a> {
     /// Returns `None` if the workload has no reads.
-    pub(super) fn of(workload: &Workload, producer: usize) -> Option<Reads> {
+    pub(super) fn of(topic: &'a Topic<'_>, producer: usize) -> Option<Self> {
+        let workload = &topic.lane.job.workload;
         (workload.read_percent > 0).then(|| Reads {
             percent: workload.read_percent as u64,
             depth: workload.read_depth as u64,
             random: Random::new(producer as u64),
+            evicted_dirs: workload.evicts.then_some(&topic.dirs),
+            warming: HashMap::new(),
             latency_ns: Histogram::new_with_max(u64::MAX, 2).expect("two digits are a valid precision"),
         })
+    }
+
+    /// Counts the next group of reads, and first evicts the partition if earlier ones have cached enough of it.
+    fn evict_if_due(&mut self, partition: usize) -> Result<(), BenchError> {
+        let Some(dirs) = self.evicted_dirs else { return Ok(()) };
+        let reads = self.warming.entry(partition).or_default();
+
+        if *reads >= READS_PER_EVICTION {
+            evict(&dirs[partition])?;
+            *reads = 0;
+        }
+        *reads += self.depth;
+        Ok(())
     }
 
     /// Makes the reads that are due after a total of `appends`, in groups of the depth. `is_last` also allows a smaller group.
@@ -49,6 +72,7 @@ impl Reads {
         };
 
         while self.latency_ns.len() + smallest_group <= due {
+            self.evict_if_due(partition)?;
             if blocks {
                 let ns = block_on(timed(self.random.next()))?;
                 self.latency_ns.saturating_record(ns);

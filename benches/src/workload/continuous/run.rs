@@ -16,7 +16,7 @@ use super::store::StoreTopics;
 use super::timeline::{Period, Schedule, Timeline};
 use super::topics::Topics;
 use super::writer::{Writer, Written};
-use super::{consumer, monitor, settle, verify};
+use super::{consumer, eviction, monitor, settle, verify};
 use crate::bench::Bench;
 use crate::contest::{Latency, Slice, Unit, Work};
 use crate::details::{Details, Recorder};
@@ -65,7 +65,15 @@ impl Continuous {
         let bytes =
             recording.timelines.iter().flat_map(|timeline| &timeline.steps).map(|step| step.bytes).sum();
         self.recorder.record_device(bytes, recording.device);
-        for written in &mut recording.written[0] {
+        if layout[0].lane.job.is_durable() {
+            self.recorder.record_appends(recording.timelines[0].measured.latency_ns.clone());
+        }
+
+        let writers = &mut recording.written[0];
+        let reads = writers.iter().flat_map(|written| &written.read_ns).map(|ns| ns.len()).sum();
+        let elapsed = writers.iter().map(|written| written.elapsed).max().unwrap_or_default();
+        self.recorder.record_read_rate(reads, elapsed, usage);
+        for written in writers {
             self.recorder.record_reads(written.read_ns.take());
         }
         let (series, slices) = recording.summarise(&layout, schedule);
@@ -115,6 +123,7 @@ impl Continuous {
     ) -> Result<Recording, BenchError> {
         let timelines: Vec<_> = layout.iter().map(|_| Mutex::new(Timeline::new(schedule))).collect();
         let backlog = consumer::write_backlog(topics, &layout[0], schedule)?;
+        eviction::prefill(topics, &layout[0], schedule.after(schedule.steps))?;
         let (failed, start) = (AtomicBool::new(false), OnceLock::new());
         // Relaxed: the flags publish no other data.
         let stopped = || failed.load(Ordering::Relaxed) || self.stop.load(Ordering::Relaxed);

@@ -57,7 +57,7 @@ pub(super) struct Period {
 /// An accumulator for a [`Period`].
 pub(super) struct Tally {
     period: Period,
-    latency_ns: Histogram<u64>,
+    pub(super) latency_ns: Histogram<u64>,
     max: Duration,
 }
 

@@ -41,13 +41,11 @@ pub(super) struct Written {
 impl Writer<'_> {
     /// Appends to the producer's partitions in turn until the run ends, then syncs them.
     pub(super) fn run(self) -> Result<Written, BenchError> {
-        let Workload { producers, partitions, sync, .. } = self.topic.lane.job.workload;
+        let sync = self.topic.lane.job.workload.sync;
         let source = &self.topic.source;
-        let first = self.producer * source.len() / producers;
-        let own = (self.producer % partitions..partitions).step_by(producers);
-        let mut batches: Vec<_> = own.map(|partition| (partition, first..first)).collect();
+        let mut batches = self.topic.prefilled(self.producer, self.duration);
         let (mut done, mut synced, mut last_sync) = (0, 0, Duration::ZERO);
-        let mut reads = Reads::of(&self.topic.lane.job.workload, self.producer);
+        let mut reads = Reads::of(self.topic, self.producer);
         while let Some(begin) = self.wait_for(done) {
             let durable = sync == SyncPolicy::EveryAppend;
             // One sync serves all batches that have queued.

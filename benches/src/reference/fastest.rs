@@ -1,0 +1,125 @@
+//! A reference that tries its loop on several interfaces and keeps the fastest.
+
+use std::time::Duration;
+
+use crate::contest::{Entrant, Slice, Work};
+use crate::details::Details;
+use crate::error::{BenchError, expect};
+use crate::stats::Summary;
+
+/// The warm-up slices of each interface. Their median ignores one stall of the disk.
+const TRIALS: usize = 3;
+/// The share of a neighbouring stream that a trial must write. It allows for the last batch of a short slice.
+const KEPT_UP: f64 = 0.9;
+
+/// The variants of a bare loop, each with the name of its interface. Only one remains after the warm-up.
+///
+/// The trials are not part of the result, because the highest of several noisy figures would overstate the disk.
+pub(crate) struct Fastest {
+    variants: Vec<(String, Box<dyn Work>)>,
+    /// Whether the figures are unused. Each variant then runs once, and the first remains.
+    only_verifies: bool,
+    /// Returns an error if the run must end.
+    go_on: Box<dyn Fn() -> Result<(), BenchError>>,
+}
+
+impl Fastest {
+    /// Returns the bare loop of a row. `go_on` is called before each trial.
+    pub(crate) fn entrant(
+        variants: Vec<(String, Box<dyn Work>)>,
+        only_verifies: bool,
+        go_on: impl Fn() -> Result<(), BenchError> + 'static,
+    ) -> Entrant {
+        assert!(!variants.is_empty(), "buffered I/O is always available");
+        let work = Box::new(Fastest { variants, only_verifies, go_on: Box::new(go_on) });
+        Entrant { name: "bare loop".to_owned(), reference: None, goal: None, work }
+    }
+
+    fn choose(&mut self, slice: Duration) -> Result<(), BenchError> {
+        let trials = if self.only_verifies { 1 } else { TRIALS };
+        let mut speeds = vec![Vec::new(); self.variants.len()];
+        for _ in 0..trials {
+            for ((_, work), speeds) in self.variants.iter_mut().zip(&mut speeds) {
+                (self.go_on)()?;
+                speeds.push(trial(&mut **work, slice)?);
+            }
+        }
+
+        if !self.only_verifies {
+            let median = |index: usize| Summary::of(&speeds[index]).map_or(0.0, |speed| speed.median);
+            let fastest = (0..speeds.len()).min_by(|&a, &b| median(b).total_cmp(&median(a)));
+            self.variants.swap(0, fastest.unwrap_or(0));
+        }
+        self.variants.truncate(1);
+        Ok(())
+    }
+}
+
+/// Returns the speed of one slice, or 0 if it throttled a neighbouring stream.
+fn trial(work: &mut dyn Work, slice: Duration) -> Result<f64, BenchError> {
+    let speed = work.slice(slice)?.speed();
+    let series = work.take_details().unwrap_or_default().series;
+
+    let kept_up = series.iter().filter_map(|series| series.neighbour_share).all(|share| share >= KEPT_UP);
+    Ok(if kept_up { speed } else { 0.0 })
+}
+
+impl Work for Fastest {
+    fn check(&mut self) -> Result<u64, BenchError> {
+        let hash = self.variants[0].1.check()?;
+        for (name, work) in &mut self.variants[1..] {
+            expect(&format!("the hash of the bare loop on {name}"), hash, work.check()?)?;
+        }
+        Ok(hash)
+    }
+
+    fn slice(&mut self, at_least: Duration) -> Result<Slice, BenchError> {
+        if self.variants.len() > 1 {
+            self.choose(at_least)?;
+        }
+        self.variants[0].1.slice(at_least)
+    }
+
+    fn windows(&mut self, at_least: Duration) -> Result<Vec<Slice>, BenchError> {
+        debug_assert_eq!(self.variants.len(), 1, "the warm-up chooses a variant");
+        self.variants[0].1.windows(at_least)
+    }
+
+    fn take_details(&mut self) -> Option<Details> {
+        let (name, work) = &mut self.variants[0];
+        let mut details = work.take_details().unwrap_or_default();
+        details.interfaces = vec![name.clone()];
+        Some(details)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::contest::{Plan, run};
+
+    /// The units of its remaining slices.
+    struct Scripted(Vec<u64>);
+
+    impl Work for Scripted {
+        fn check(&mut self) -> Result<u64, BenchError> {
+            Ok(0)
+        }
+
+        fn slice(&mut self, _: Duration) -> Result<Slice, BenchError> {
+            Ok(Slice { units: self.0.remove(0), seconds: 1.0, cpu_seconds: 1.0, latency: None })
+        }
+    }
+
+    #[test]
+    fn the_variant_with_the_best_median_is_measured_again() {
+        let scripts = [("lucky", vec![99, 5, 5]), ("fast", vec![9, 1, 9, 9, 7]), ("slow", vec![4, 4, 4])];
+        let variants = scripts.map(|(name, units)| (name.to_owned(), Box::new(Scripted(units)) as _));
+        let mut entrants = [Fastest::entrant(variants.into(), false, || Ok(()))];
+
+        let outcome = run(&mut entrants, Plan { rounds: 1, slice: Duration::ZERO }).unwrap();
+
+        assert_eq!(outcome.entrants[0].slices[0].units, 7);
+        assert_eq!(entrants[0].work.take_details().unwrap().interfaces, ["fast"]);
+    }
+}
