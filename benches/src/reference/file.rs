@@ -225,6 +225,16 @@ impl BareFile {
         }
     }
 
+    /// Writes and syncs zeros for the first `bytes`, if the file writes zeros ahead.
+    pub(super) fn zero_first(&self, bytes: u64) -> Result<(), BenchError> {
+        let Space::Zeroed(step) = self.output.plan.space else { return Ok(()) };
+        let state = &mut *self.state.lock();
+
+        self.output.zero_ahead(state, bytes, step)?;
+        state.finish_zeroing()?;
+        Ok(self.raw().submit(Op::Flush { metadata: true }).wait().result.map(drop)?)
+    }
+
     /// Waits for the zeros that are being written.
     pub(crate) fn finish_zeroing(&self) -> Result<(), BenchError> {
         self.state.lock().finish_zeroing()

@@ -108,6 +108,11 @@ impl BarePartition {
         Ok(partition)
     }
 
+    /// Zeroes the first `bytes` for small durable appends, as a program that reuses its file would find them.
+    pub(crate) fn zero_first(&self, bytes: u64) -> Result<(), BenchError> {
+        self.state.lock().active().file.zero_first(bytes)
+    }
+
     /// Starts a segment. As in a store, the previous one is synced first.
     fn roll(&self, state: &mut State) -> Result<(), BenchError> {
         if let Some(last) = state.segments.back() {

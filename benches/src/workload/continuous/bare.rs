@@ -15,6 +15,9 @@ use crate::reference::{
 };
 use crate::workload::source::Source;
 
+/// The space of a lone durable partition that is zeroed before the clock starts. It lasts one writer for a default slice.
+const ZEROED_FIRST: u64 = 2 << 20;
+
 pub(super) struct BareTopics {
     lanes: Vec<BareLane>,
 }
@@ -37,8 +40,12 @@ impl BareTopics {
             };
             let partitions =
                 dirs.iter().map(|dir| BarePartition::create(Arc::clone(backend), dir.clone(), options));
-            lanes
-                .push(BareLane { source: source.clone(), partitions: partitions.collect::<Result<_, _>>()? });
+            let partitions: Vec<_> = partitions.collect::<Result<_, _>>()?;
+
+            if let [only] = &partitions[..] {
+                only.zero_first(ZEROED_FIRST)?;
+            }
+            lanes.push(BareLane { source: source.clone(), partitions });
         }
         Ok(BareTopics { lanes })
     }
