@@ -56,6 +56,7 @@ const OWN_PARTS: &[Part] = &[
 const LOG_PARTS: &[Part] = &[
     ("logs", |f| f.logs("--kafka --rows short,power-loss,restart")),
     ("small", |f| f.logs("--rows small")),
+    ("lz4", |f| f.logs("--rows lz4")),
     ("life", |f| f.logs("--rows life")),
     ("apps", |f| f.logs("--rows app-*")),
     ("partitions", |f| f.logs("--seconds 3 --rows single-1,fan-out-*,threads-*,tasks-500")),

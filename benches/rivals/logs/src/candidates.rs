@@ -196,8 +196,8 @@ pub(crate) struct Job {
     pub(crate) backend: Option<String>,
     /// Whether a store may use its journal.
     pub(crate) journal: bool,
-    /// Whether a store compresses with LZ4.
-    pub(crate) compresses: bool,
+    /// The batch size of a store that compresses with LZ4.
+    pub(crate) lz4_batch_bytes: Option<usize>,
     /// The limit on the partitions of [`Workload::Spread`].
     pub(crate) partitions_max: u32,
     pub(crate) time: Duration,

@@ -8,6 +8,7 @@ mod idle;
 mod life;
 #[cfg(feature = "peers")]
 mod light;
+mod lz4;
 mod measure;
 mod power_loss;
 mod report;
@@ -117,6 +118,7 @@ struct Study {
 const STUDIES: &[Study] = &[
     #[cfg(feature = "peers")]
     Study { name: "small", title: "Lookups and single writes", rounds: 12, run: small::run },
+    Study { name: "lz4", title: "The batch size of a compressed topic", rounds: 12, run: lz4::run },
     #[cfg(feature = "peers")]
     Study { name: "light", title: "Light writers", rounds: 1, run: light::run },
     #[cfg(feature = "peers")]

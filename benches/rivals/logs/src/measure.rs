@@ -70,7 +70,7 @@ pub(crate) fn job(args: &Args, row: &Row, scratch: &Path) -> Job {
         partitions_max: args.partitions_max(),
         time: args.seconds.unwrap_or(row.time),
         values,
-        compresses: false,
+        lz4_batch_bytes: None,
         stored: (if args.tiny { 2 } else { mib } << 20) / row.value_len as u64,
     }
 }

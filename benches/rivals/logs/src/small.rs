@@ -13,12 +13,11 @@ struct Variant {
     name: &'static str,
     of: &'static str,
     backend: Option<&'static str>,
-    compresses: bool,
 }
 
 impl Variant {
     fn plain(name: &'static str) -> Variant {
-        Variant { name, of: name, backend: None, compresses: false }
+        Variant { name, of: name, backend: None }
     }
 
     fn entry(self, row: &Row) -> Result<Entry> {
@@ -30,7 +29,7 @@ impl Variant {
             let dir = job.dir.join(self.name);
             std::fs::create_dir(&dir)?;
             let backend = self.backend.map(str::to_owned).or(job.backend.clone());
-            (entry.open)(&Job { dir, backend, compresses: self.compresses, ..job.clone() })
+            (entry.open)(&Job { dir, backend, ..job.clone() })
         };
         Ok(Entry { name: self.name, about: entry.about, open: Box::new(open) })
     }
@@ -39,8 +38,7 @@ impl Variant {
 pub(crate) fn run(args: &Args, _rounds: usize) -> Result<String> {
     let [store, log] = [STORE, LOG].map(Variant::plain);
     let mapped = |name, variant| Variant { name, backend: Some("mmap"), ..variant };
-    let compressed = Variant { name: "store, LZ4", compresses: true, ..store };
-    let readers = [Variant::plain("seglog"), store, mapped("store, mmap", store), compressed];
+    let readers = [Variant::plain("seglog"), store, mapped("store, mmap", store)];
     let writers =
         [Variant::plain("wal-db"), log, mapped("kseg-log, mmap", log), store, mapped("store, mmap", store)];
     let write = Workload::Append { threads: 1, batch: 1, ack: Ack::Written };

@@ -16,6 +16,8 @@ const CHILD: &str = "KSEG_BENCH_LOGS_TRACED";
 /// The line that the traced process prints before and after each append.
 const MARKER: &str = "append-boundary";
 const APPENDS: usize = 20;
+/// The part of a value that identifies its write. A log with pages puts checksums into a longer one.
+const PREFIX_BYTES: usize = 64;
 
 /// Checks the candidates of `row`, which has one durable writer, and a flush call that is known not to sync.
 pub(crate) fn run(args: &Args, row: &Row, durable: Vec<Entry>) -> Result<()> {
@@ -41,7 +43,7 @@ pub(crate) fn run(args: &Args, row: &Row, durable: Vec<Entry>) -> Result<()> {
         if !status.success() {
             return Err(format!("tracing {} failed: {status}", entry.name).into());
         }
-        let (trace, value) = (fs::read_to_string(&path)?, hex(job.values.get(0)));
+        let (trace, value) = (fs::read_to_string(&path)?, hex(&job.values.get(0)[..PREFIX_BYTES]));
         let marker = hex(MARKER.as_bytes());
         let calls: Vec<_> =
             trace.split(&marker).skip(1).take(APPENDS).filter_map(|trace| sync_call(trace, &value)).collect();
@@ -70,7 +72,12 @@ fn hex(bytes: &[u8]) -> String {
 fn sync_call<'a>(trace: &'a str, value: &str) -> Option<&'a str> {
     let file = |line: &'a str| line.split(['<', '>']).nth(1);
     let mut lines = trace.lines();
-    let written = file(lines.find(|line| line.contains(value))?)?;
+    let write = lines.find(|line| line.contains(value))?;
+    if write.contains("RWF_DSYNC") {
+        return Some("RWF_DSYNC");
+    }
+
+    let written = file(write)?;
     lines.filter(|line| file(line) == Some(written)).find_map(|line| {
         line.split('(').next()?.split_whitespace().last().filter(|call| call.ends_with("sync"))
     })

@@ -12,7 +12,7 @@ use crate::error::expect;
 use crate::payload::Random;
 use crate::rows::{Ack, Workload};
 
-/// A log library. All reads verify checksums.
+/// A log library. All reads of files verify checksums.
 pub(super) trait Adapter: Sized + Sync + 'static {
     /// Creates the log in an empty directory, or recovers it.
     fn open(job: &Job, dir: &Path) -> Result<Self>;

@@ -51,7 +51,8 @@ impl Adapter for Store {
         if job.workload.ack() != Ack::Synced {
             config = config.durability(Durability::Buffered);
         }
-        if job.compresses {
+        if let Some(bytes) = job.lz4_batch_bytes {
+            builder = builder.batch_size(bytes);
             config = config.set("compression.type", "lz4");
         }
         let store = builder.open(dir)?;

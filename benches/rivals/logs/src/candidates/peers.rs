@@ -1,5 +1,7 @@
 //! The other Rust logs. `docs/benchmark-method.md` explains their settings and the rows they do not run.
 
+#[cfg(feature = "commonware")]
+mod commonware;
 mod raft_engine;
 mod raft_spread;
 mod seglog;
@@ -13,6 +15,8 @@ use crate::rows::Workload;
 pub(super) fn entries(workload: Workload) -> Vec<Entry> {
     let recover = workload == Workload::Recover;
     let all = [
+        #[cfg(feature = "commonware")]
+        (commonware::runs(workload), entry::<commonware::Log>("commonware", "contiguous variable journal")),
         (!recover, entry::<raft_engine::Log>("raft-engine", "reused `LogBatch`, no compression")),
         (true, entry::<seglog::Log>("seglog", "one preallocated segment")),
         (true, entry::<wal_db::Log>("wal-db", "one file")),

@@ -11,7 +11,7 @@ use crate::rows::{STORE, STORE_URING, Workload};
 
 pub(crate) const TOPIC: &str = "bench";
 /// The partition's directory in [`Job::dir`].
-pub(super) const PARTITION: &str = "bench-0";
+pub(crate) const PARTITION: &str = "bench-0";
 
 pub(super) fn entries(workload: Workload) -> Vec<Entry> {
     match workload {
