@@ -4,6 +4,7 @@
 //! `--percent` shortens them.
 
 mod mutants;
+mod references;
 
 use std::process::Command;
 use std::time::Instant;
@@ -271,6 +272,12 @@ const PARTS: &[Part] = &[
         run: |_| rivals::verify(),
     },
     Part { name: "bench", schedule: Night(6), about: "the full benchmarks", run: bench },
+    Part {
+        name: "references",
+        schedule: Night(6),
+        about: "the benchmark's bare loops reach 0.9 of fio's best engine (needs fio)",
+        run: |o| references::check(&o.workspace),
+    },
     Part {
         name: "package",
         schedule: Night(6),
