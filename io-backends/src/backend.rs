@@ -574,6 +574,7 @@ pub fn write_all(file: &dyn RawFile, at: u64, data: Gather) -> Result<u32, IoErr
 }
 
 /// Like [`write_all`], with the given durability for each call.
+#[inline]
 pub(crate) fn write_through(
     file: &dyn RawFile,
     at: u64,

@@ -147,6 +147,7 @@ impl Segment {
     }
 
     /// Updates the cached timestamps for a written batch, and returns its entry if one is due.
+    #[inline]
     fn note_batch(
         &self,
         tail: &mut AppendState,

@@ -100,6 +100,11 @@ impl Account {
         }
     }
 
+    /// Returns whether the file had no memory at the last update.
+    pub(super) fn is_empty(&self) -> bool {
+        self.bytes.load(Ordering::Relaxed) == 0
+    }
+
     /// Returns whether all files together exceed the limit.
     pub(super) fn is_over(&self) -> bool {
         self.budget.used.load(Ordering::Relaxed) > self.budget.limit

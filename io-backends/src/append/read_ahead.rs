@@ -56,7 +56,7 @@ pub(super) struct ReadAhead {
 #[derive(Debug, Default)]
 struct State {
     /// The most recently used scan is the last.
-    scans: Vec<Scan>,
+    scans: VecDeque<Scan>,
     /// The truncation counter for which the windows are valid.
     cutting: u64,
 }
@@ -113,12 +113,14 @@ impl ReadAhead {
 
         let mut state = self.state.lock();
         if state.cutting != immutable.cutting {
-            *state = State { scans: Vec::new(), cutting: immutable.cutting };
+            *state = State { scans: VecDeque::new(), cutting: immutable.cutting };
         }
 
         let scan = state.scan_of(&read);
         if scan.advance(&read) && scan.reads >= READS_MIN {
             scan.start_windows(file, self.block, end);
+        } else if self.account.is_empty() {
+            return None;
         }
         let windows = state.scans.iter().rev().find_map(|scan| scan.windows_for(&read));
 
@@ -149,17 +151,17 @@ impl State {
         // A reader may have looked at a later header, which must not take over its scan.
         let continued = self.scans.iter().enumerate().filter(|(_, scan)| scan.is_continued_by(read));
         let scan = match continued.max_by_key(|(_, scan)| scan.reads.min(READS_MIN)) {
-            Some((index, _)) => self.scans.remove(index),
+            Some((index, _)) => self.scans.remove(index).expect("the index was just found"),
             None => Scan::new(read.start),
         };
 
         if self.scans.len() == SCANS_MAX {
             // Lookups replace each other, and not the scans between them.
-            let lookup = self.scans[..SCANS_MAX / 2].iter().position(|scan| scan.windows.is_empty());
+            let lookup = self.scans.range(..SCANS_MAX / 2).position(|scan| scan.windows.is_empty());
             self.scans.remove(lookup.unwrap_or(0));
         }
-        self.scans.push(scan);
-        self.scans.last_mut().expect("it was just added")
+        self.scans.push_back(scan);
+        self.scans.back_mut().expect("it was just added")
     }
 
     fn memory(&self) -> u64 {

@@ -22,6 +22,9 @@ use crate::sync::real::Mutex;
 pub(crate) const ALIGN: usize = 4096;
 /// The maximum number of bytes that a pool retains for reuse.
 const CACHED_MAX: usize = 8 << 20;
+/// The capacity of a buffer for a small direct read, and that of all of them.
+const LOOKUP_CAPACITY: usize = 16 << 10;
+const LOOKUP_BYTES: usize = 1 << 20;
 
 /// Returns the alignment and the smallest capacity of a buffer on the heap.
 fn granule() -> usize {
@@ -127,6 +130,14 @@ pub(crate) fn direct_buffer(len: usize) -> AlignedBuf {
     }
 }
 
+/// Works like [`direct_buffer`] for a read. Small buffers come from the arena too, while any is free.
+pub(crate) fn read_buffer(len: usize) -> AlignedBuf {
+    static POOL: LazyLock<Arc<Pool>> = LazyLock::new(Pool::for_lookups);
+
+    let reused = (len <= LOOKUP_CAPACITY).then(|| POOL.reuse(LOOKUP_CAPACITY)).flatten();
+    reused.map_or_else(|| direct_buffer(len), |buffer| POOL.lend(buffer, len))
+}
+
 /// Returns `len` bytes with unspecified contents from the pool of the process.
 pub(crate) fn shared_buffer(len: usize) -> AlignedBuf {
     static POOL: LazyLock<Arc<Pool>> = LazyLock::new(Arc::default);
@@ -147,17 +158,38 @@ struct Unused {
 }
 
 impl Pool {
+    /// Creates a pool of small buffers from one buffer of the arena. It must never be dropped or get another buffer.
+    fn for_lookups() -> Arc<Pool> {
+        // The arena could not take back a part, so the pool must retain all of them.
+        const { assert!(LOOKUP_BYTES <= CACHED_MAX) };
+        let pool = Arc::new(Pool::default());
+        let whole = (granule() <= LOOKUP_CAPACITY).then(|| arena::take(LOOKUP_BYTES)).flatten();
+        let Some(whole) = whole else { return pool };
+
+        for at in (0..LOOKUP_BYTES).step_by(LOOKUP_CAPACITY) {
+            // SAFETY: `at` is within the buffer.
+            let start = unsafe { whole.add(at) };
+            pool.keep(AlignedBuf { start, capacity: LOOKUP_CAPACITY, len: 0, home: None, lent: true });
+        }
+        pool
+    }
+
     /// Returns a buffer of `len` bytes with unspecified contents.
     fn take(self: &Arc<Self>, len: usize) -> AlignedBuf {
         let capacity = len.max(granule()).next_power_of_two();
-        let known = {
-            let mut kept = self.kept.lock();
-            let place = kept.buffers.iter().rposition(|buf| buf.capacity == capacity);
-            let known = place.and_then(|place| kept.buffers.remove(place));
-            kept.bytes -= known.as_ref().map_or(0, |buf| buf.capacity);
-            known
-        };
-        let mut buf = known.unwrap_or_else(|| AlignedBuf::zeroed(capacity));
+        let buf = self.reuse(capacity).unwrap_or_else(|| AlignedBuf::zeroed(capacity));
+        self.lend(buf, len)
+    }
+
+    fn reuse(&self, capacity: usize) -> Option<AlignedBuf> {
+        let mut kept = self.kept.lock();
+        let place = kept.buffers.iter().rposition(|buf| buf.capacity == capacity)?;
+        kept.bytes -= capacity;
+        kept.buffers.remove(place)
+    }
+
+    fn lend(self: &Arc<Self>, mut buf: AlignedBuf, len: usize) -> AlignedBuf {
+        assert!(len <= buf.capacity);
         buf.len = len;
         buf.home = Some(Arc::clone(self));
         buf

@@ -12,7 +12,7 @@ use bytes::Bytes;
 use crate::align::Align;
 use crate::error::IoError;
 use crate::op::Done;
-use crate::os::aligned_buf::{AlignedBuf, direct_buffer, shared_buffer};
+use crate::os::aligned_buf::{AlignedBuf, read_buffer, shared_buffer};
 use crate::os::file_system::FileSystem;
 use crate::os::platform;
 
@@ -32,7 +32,7 @@ pub(crate) struct FileRead {
 
 impl FileRead {
     pub(crate) fn new(file: Arc<File>, path: Arc<Path>, at: u64, len: usize, block: usize) -> FileRead {
-        let buffer = if block > 1 { direct_buffer(len) } else { shared_buffer(len) };
+        let buffer = if block > 1 { read_buffer(len) } else { shared_buffer(len) };
         FileRead { file, path, at, block, buffer, filled: 0, wanted: 0..len }
     }
 

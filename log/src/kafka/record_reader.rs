@@ -13,6 +13,7 @@ use kseg_format::{Batches, Offset, OwnedRecord, Record, Timestamp};
 use kseg_segment::{FileKind, Suffix, file_name};
 
 pub use self::buffer::RecordBuffer;
+pub use self::point::try_record_async;
 pub use self::started::StartedFill;
 use crate::error::{Error, Result};
 use crate::kafka::partition::read::Isolation;

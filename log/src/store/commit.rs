@@ -167,10 +167,15 @@ impl<'l, B: Buffered> Commit<'l, B> {
     }
 
     /// Returns the result.
+    pub fn into_outcome(mut self) -> Outcome<B> {
+        self.take_outcome()
+    }
+
+    /// Works like [`into_outcome`](Self::into_outcome) without moving the commit.
     #[inline]
-    pub fn into_outcome(self) -> Outcome<B> {
+    pub fn take_outcome(&mut self) -> Outcome<B> {
         debug_assert!(self.gate.is_none(), "a finished commit holds no gate");
-        Outcome { end: self.end, error: self.error, batches: self.batches }
+        Outcome { end: self.end, error: self.error.take(), batches: std::mem::take(&mut self.batches) }
     }
 
     /// Returns the indexes of the plain batches.

@@ -37,7 +37,7 @@ use crate::kafka::partition::read::Isolation;
 use crate::kafka::partition::retention::RetentionReport;
 pub use crate::kafka::partition::tail::{Frozen, Sizes};
 pub use crate::kafka::record_reader::files::FileSource;
-pub use crate::kafka::record_reader::{LogSource, RecordBuffer, StartedFill, split_reader};
+pub use crate::kafka::record_reader::{LogSource, RecordBuffer, StartedFill, split_reader, try_record_async};
 pub use crate::order::collect_map;
 pub use crate::store::commit::to_segment::Until;
 pub use crate::store::commit::{Abort, Buffered, Commit, Deletions, Outcome, SHARED_BYTES_MAX};

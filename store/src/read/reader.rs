@@ -11,7 +11,7 @@ use std::future::poll_fn;
 use std::time::SystemTime;
 
 use kseg_log::Isolation;
-use kseg_log::store_api::StoreLog;
+use kseg_log::store_api::{StoreLog, try_record_async};
 
 use self::cursor::Cursor;
 use self::load::Load;
@@ -109,6 +109,11 @@ impl Partition {
     /// # Errors
     /// The same as [`get`](Self::get).
     pub async fn get_async(&self, offset: u64) -> Result<Option<StoredRecord>> {
+        let found = try_record_async(self.log(), to_offset(offset), |record| RecordRef(record).into()).await;
+        if found.is_some() {
+            return Ok(found);
+        }
+
         match self.first_from(offset).await {
             Ok(record) => Ok(record.filter(|record| record.offset() == offset)),
             Err(Error::OffsetOutOfRange { .. }) => Ok(None),

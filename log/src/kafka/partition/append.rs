@@ -272,6 +272,7 @@ impl Log {
     ///
     /// Each must have a valid checksum and no producer ID, and must satisfy the topic's timestamp and key rules.
     /// `leader_epoch` defaults to the latest epoch.
+    #[inline]
     pub(crate) fn append_built(
         &self,
         bytes: &mut BytesMut,
@@ -912,6 +913,7 @@ impl Inner {
     }
 
     /// Returns whether the active segment must roll before appending `size` bytes.
+    #[inline]
     fn roll_is_due(&self, cache: &AppendCache, seen: &Analysis, size: usize) -> Result<bool> {
         let (size_max, age_max) = (cache.segment_size_max, cache.age_max_ms);
         let check = cache

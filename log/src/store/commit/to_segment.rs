@@ -16,6 +16,7 @@ pub enum Until {
 /// Runs those of `commits` that take this route. The batches of a transaction are left out.
 ///
 /// The batches before a failed one still succeed.
+#[inline]
 pub(crate) fn commit<B: Buffered>(commits: &mut [Commit<'_, B>], delivery: Delivery, until: Until) {
     let mut unflushed = Vec::new();
     for commit in commits.iter_mut().filter(|commit| commit.route == Route::Segment) {
@@ -42,6 +43,7 @@ pub(crate) fn commit<B: Buffered>(commits: &mut [Commit<'_, B>], delivery: Deliv
 }
 
 /// Lets the appended records succeed. They stay hidden if the directory has gone offline meanwhile.
+#[inline]
 fn publish<B: Buffered>(commit: &mut Commit<'_, B>, delivery: Delivery) {
     if delivery == Delivery::Tail
         && commit.log.advance_high_watermark(commit.next) < commit.next
@@ -53,6 +55,7 @@ fn publish<B: Buffered>(commit: &mut Commit<'_, B>, delivery: Delivery) {
 }
 
 /// Appends the plain batches up to the first failure.
+#[inline]
 fn append<B: Buffered>(commit: &mut Commit<'_, B>) -> Result<()> {
     commit.next = commit.end;
     for index in commit.plain() {

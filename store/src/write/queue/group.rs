@@ -55,6 +55,7 @@ enum Cause {
 }
 
 impl<'q> Group<'q> {
+    #[inline]
     pub(super) fn new(route: Route<'q>, capacity: usize) -> Self {
         Group {
             route,
@@ -111,7 +112,7 @@ impl<'q> Group<'q> {
     }
 
     /// Writes the commits and publishes their results. Returns their waiters.
-    pub(super) fn run(mut self) -> Wakeups {
+    pub(super) fn run(&mut self) -> Wakeups {
         if !self.blocked.is_empty() {
             wake_all(mem::take(&mut self.blocked));
         }
@@ -119,8 +120,8 @@ impl<'q> Group<'q> {
 
         let mut wakeups = Wakeups::default();
 
-        for (index, (queue, commit)) in self.queues.into_iter().zip(self.commits).enumerate() {
-            let Outcome { end, error, batches } = commit.into_outcome();
+        for (index, (queue, commit)) in self.queues.iter().zip(&mut self.commits).enumerate() {
+            let Outcome { end, error, batches } = commit.take_outcome();
             let mut end = end.get().unsigned_abs();
             let mut error = error.map(|error| Arc::new(Error::from(*error)));
             let mut aborted_by = None;
@@ -139,6 +140,7 @@ impl<'q> Group<'q> {
         wakeups
     }
 
+    #[inline]
     fn write(&mut self) {
         for queue in &self.space_checks {
             // If the failure matters, the write reports it too.

@@ -18,6 +18,7 @@ const IDLE_MS: u64 = 500;
 
 impl Queue {
     /// Blocks until the commit `number` of `ledger` has finished. Leads it if no other commit is running.
+    #[inline]
     pub(crate) fn wait_for(self: &Arc<Self>, number: u64, ledger: &Ledger) {
         let state = self.state.lock();
         if state.next.number == number {
@@ -60,6 +61,7 @@ impl Queue {
     }
 
     /// Ensures that the next commit starts. May run it on this thread, or wait for the committer's next group.
+    #[inline]
     fn lead_or_request(self: &Arc<Self>, mut state: MutexGuard<'_, State>) {
         debug_assert_ne!(state.demand, Demand::Empty, "the caller has joined the commit");
         state.demand = Demand::Due;
@@ -114,6 +116,7 @@ impl Queue {
     }
 
     /// Runs the next commit straight to the segment.
+    #[inline]
     fn lead(self: &Arc<Self>, state: MutexGuard<'_, State>) {
         let must_sync = state.durable || state.goal >= Goal::Durable;
         let until = if must_sync { Until::Durable } else { Until::Written };

@@ -44,8 +44,9 @@ impl Wakeups {
         self.threads.extend(signal);
     }
 
+    #[inline]
     pub(super) fn wake(self) {
-        for signal in self.threads {
+        for signal in &self.threads {
             let was_unset = signal.set(()).is_ok();
             debug_assert!(was_unset, "a commit finishes once");
         }

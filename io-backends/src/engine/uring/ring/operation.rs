@@ -11,6 +11,7 @@ use rustix::io::Errno;
 use super::request::{Request, Step, TRIES_MAX, Write};
 use crate::error::{IoError, Verdict};
 use crate::op::Done;
+use crate::os::aligned_buf::arena;
 use crate::os::file_read::FileRead;
 use crate::os::file_sync::FileSync;
 use crate::os::writeback::RunningSync;
@@ -49,7 +50,11 @@ impl Operation {
                 let (at, buffer) = read.remaining();
                 let len = u32::try_from(buffer.len()).expect("the size of a read is checked");
                 let flags = if *tries > 0 { squeue::Flags::ASYNC } else { squeue::Flags::empty() };
-                opcode::Read::new(fd, buffer.as_mut_ptr(), len).offset(at).build().flags(flags)
+                let entry = match has_buffers && arena::is_registered(buffer.as_ptr(), buffer.len()) {
+                    true => opcode::ReadFixed::new(fd, buffer.as_mut_ptr(), len, 0).offset(at).build(),
+                    false => opcode::Read::new(fd, buffer.as_mut_ptr(), len).offset(at).build(),
+                };
+                entry.flags(flags)
             }
         }
     }
