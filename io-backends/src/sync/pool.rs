@@ -6,7 +6,7 @@
 use std::collections::{BTreeMap, VecDeque};
 use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::sync::{Arc, Condvar, Mutex, MutexGuard, PoisonError};
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use rustix::process::{Resource, getrlimit};
 
@@ -31,6 +31,10 @@ pub(super) static TIMER: Pool = Pool::new("kseg-timer", 1);
 pub(super) static DELAYED: Pool = Pool::new("kseg-tail", 16);
 
 const KEEP_ALIVE: Duration = Duration::from_secs(10);
+/// How long one idle thread polls a busy queue. Waking a thread on an idle core takes about as long.
+const POLL_TIME: Duration = Duration::from_micros(50);
+/// A queue is busy if a job has arrived within this time after another one ended.
+const BUSY_GAP: Duration = Duration::from_micros(100);
 
 /// Returns the number of threads that `ulimit -n` leaves room for. A job can hold two descriptors that no cache can close.
 fn threads_with_descriptors() -> usize {
@@ -70,6 +74,11 @@ struct State {
     jobs: VecDeque<Job>,
     idle: usize,
     threads: usize,
+    /// The time at which a thread last found no job.
+    idle_since: Option<Instant>,
+    is_busy: bool,
+    /// Whether one of the idle threads takes the next job without a notification.
+    is_polled: bool,
 }
 
 impl Pool {
@@ -100,6 +109,12 @@ impl Pool {
         let queue = self.queue(disk);
         let mut state = queue.lock();
         state.jobs.push_back(job);
+        if let Some(since) = state.idle_since.take() {
+            state.is_busy = since.elapsed() < BUSY_GAP;
+        }
+        if state.is_polled && state.jobs.len() == 1 {
+            return Ok(());
+        }
 
         if state.idle >= state.jobs.len() {
             drop(state);
@@ -122,6 +137,27 @@ impl Queue {
         self.state.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
+    /// Waits briefly for a job without sleeping, if the queue is busy and no other thread does so.
+    fn poll<'a>(&'a self, mut state: MutexGuard<'a, State>) -> MutexGuard<'a, State> {
+        let start = Instant::now();
+        state.idle_since = Some(start);
+        if !state.is_busy || state.is_polled {
+            return state;
+        }
+
+        state.is_polled = true;
+        state.idle += 1;
+        while state.jobs.is_empty() && start.elapsed() < POLL_TIME {
+            drop(state);
+            std::thread::yield_now();
+            state = self.lock();
+        }
+
+        state.idle -= 1;
+        state.is_polled = false;
+        state
+    }
+
     fn work(&self) {
         let mut state = self.lock();
         loop {
@@ -131,6 +167,11 @@ impl Queue {
                 let again = catch_unwind(AssertUnwindSafe(move || job().then_some(job))).ok().flatten();
                 state = self.lock();
                 state.jobs.extend(again);
+                continue;
+            }
+
+            state = self.poll(state);
+            if !state.jobs.is_empty() {
                 continue;
             }
 

@@ -37,6 +37,9 @@ const EVENT_KEY: u64 = u64::MAX;
 /// The buffer of that read, which can outlive its ring. Only the kernel accesses it.
 static EVENT_COUNT: AtomicU64 = AtomicU64::new(0);
 
+/// The kernel holds back the requests of a call until it has prepared all of them, so a long batch leaves the device idle.
+const READS_PER_CALL: usize = 4;
+
 pub(super) struct Issuer {
     uring: IoUring,
     mailbox: Arc<Mailbox>,
@@ -116,7 +119,11 @@ impl Issuer {
             // An error leaves the rest in the batch.
             batch.reverse();
             while let Some(queued) = batch.pop() {
+                let is_read = matches!(queued.operation, Operation::Read { .. });
                 self.submit(queued)?;
+                if is_read && !batch.is_empty() && self.uring.submission().len() >= READS_PER_CALL {
+                    self.enter(0)?;
+                }
             }
             self.read_event()?;
 
