@@ -19,9 +19,13 @@ pub(crate) const CHILD: &str = "KSEG_KILL_STORE";
 
 /// The number of records in an atomic append. They all have the same value.
 const GROUP: usize = 3;
+/// A file that makes the child sync its segment for each commit, so that it writes zeros ahead.
+const NO_JOURNAL: &str = "no-journal";
 
 fn open(path: &Path) -> Partition {
-    real_store::open(path).unwrap().topic("events").unwrap().partition(0).unwrap()
+    let builder = real_store::builder();
+    let builder = if path.join(NO_JOURNAL).exists() { builder.journal_size(0) } else { builder };
+    builder.open(path).unwrap().topic("events").unwrap().partition(0).unwrap()
 }
 
 fn text(record: &StoredRecord) -> String {
@@ -109,6 +113,11 @@ fn reported_records_survive_sigkill() {
     for round in 0..size(8, 24) {
         // Every fourth child is killed just after it starts to create or recover the store.
         let delay = Duration::from_micros(500 + round * 170);
+        match round % 8 {
+            2 => fs::write(dir.path().join(NO_JOURNAL), "").unwrap(),
+            4 => fs::remove_file(dir.path().join(NO_JOURNAL)).unwrap(),
+            _ => {}
+        }
         for line in
             run_and_kill("kill::reported_records_survive_sigkill", dir.path(), round % 4 * 40, delay).lines()
         {

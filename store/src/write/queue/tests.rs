@@ -164,7 +164,7 @@ fn a_queue_keeps_the_batches_that_it_needs_when_it_is_full() {
     let fixture = Fixture::new();
     let queue = &fixture.queues[0];
     let unused = Arc::strong_count(queue.log());
-    let running = hold(queue);
+    let mut running = hold(queue);
     let append_whole = |_| block_on(queue.append_all(None, [record(10)])).unwrap();
     let acks: Vec<_> = (0..30).map(append_whole).collect();
     assert_eq!(queue.queued_bytes(), 30 * 4096);
@@ -212,7 +212,7 @@ fn the_cap_counts_a_running_commit_once() {
 
     queue.set_cap(Some(1 << 20));
     drop(append(queue, 100));
-    let running = hold(queue);
+    let mut running = hold(queue);
     assert!(matches!(fits(2 * size - 1, record(100).size()), Err(Error::PartitionFull { .. })));
     assert!(fits(2 * size, record(100).size()).is_ok());
 
@@ -317,7 +317,7 @@ fn a_failure_cancels_the_transaction_behind_it_and_nothing_else() {
     let fixture = Fixture::new();
     let [first, second, third] = &fixture.queues;
     let failing = append(first, 10);
-    let running = hold(first);
+    let mut running = hold(first);
     let before = append(second, 10);
     let transaction = fixture.transaction(&[0, 1], 10).unwrap();
     let after = append(second, 10);
@@ -396,7 +396,7 @@ fn a_waker_that_panics_affects_no_other_waiter() {
 
     for (queue, durable) in fixture.queues.iter().zip([true, false]) {
         queue.set_durable(durable);
-        let running = hold(queue);
+        let mut running = hold(queue);
         assert!(is_pending(append(queue, 170_000), &waker));
         assert!(is_pending(queue.append_async(&record(10)), &waker));
         running.run().wake();

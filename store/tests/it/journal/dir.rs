@@ -381,5 +381,9 @@ fn frequent_commits_enter_the_manifest_soon_afterwards() {
     }
 
     timer.advance(1000);
+    assert!(!changes_manifest(&commit), "the previous second was busy");
+    assert!(changes_manifest(&|| timer.advance(10)));
+
+    timer.advance(1000);
     assert!(changes_manifest(&commit));
 }
