@@ -3,7 +3,7 @@
 use std::mem;
 use std::sync::Arc;
 
-use kseg_format::{BATCH_OVERHEAD, Timestamp};
+use kseg_format::{BATCH_OVERHEAD, Codec, Timestamp};
 use kseg_log::store_api::{Buffered, StoreLog, options_for_topic, set_splitting, split_overhead};
 use kseg_log::{BatchWriter, Clock, Log, LogConfig, SystemClock};
 
@@ -13,6 +13,8 @@ use crate::write::record::Record;
 
 /// The smallest buffer that a batch allocates.
 const MIN_ALLOCATION: usize = 4096;
+/// The number of ordinary writes that one write of a large durable commit replaces.
+const BULK_WRITES: usize = 4;
 
 /// The records of one write, in one batch or a series. Unlike a bare `BatchWriter`, it discards its records when dropped.
 #[derive(Debug)]
@@ -97,6 +99,8 @@ pub(super) struct Batches {
     queued: Vec<Batch>,
     last: Last,
     spare: Vec<Batch>,
+    /// Whether the previous commit was durable, uncompressed and larger than a write. Nothing overlaps the writes of such a commit.
+    is_bulk: bool,
     /// The memory used by the queued records, in bytes.
     pub(super) size: usize,
 }
@@ -122,7 +126,7 @@ impl Batches {
         (record, size): (&Record<'_>, usize),
         time: Timestamp,
     ) -> Result<usize> {
-        let batch_size = limits.batch_bytes;
+        let batch_size = self.write_size(limits);
         if self.last == Last::Used && self.queued[0].reuse(log, batch_size) {
             self.open(limits);
         }
@@ -142,6 +146,11 @@ impl Batches {
             self.queued.push(batch);
             self.open(limits);
         }
+    }
+
+    #[inline]
+    fn write_size(&self, limits: &Limits) -> usize {
+        if self.is_bulk { BULK_WRITES * limits.batch_bytes } else { limits.batch_bytes }
     }
 
     /// Lets the last batch, which is empty, take records.
@@ -185,6 +194,13 @@ impl Batches {
         self.queued.len() > 1
     }
 
+    /// Sizes the writes of the next commit by the queued one.
+    #[inline]
+    pub(super) fn predict(&mut self, log: &Log, limits: &Limits, is_durable: bool) {
+        let is_large = is_durable && limits.splits_batches && self.size > limits.batch_bytes;
+        self.is_bulk = is_large && options_for_topic(&log.config(), 0).codec == Codec::None;
+    }
+
     /// Removes the queued batches.
     #[inline]
     pub(super) fn take(&mut self) -> Vec<Batch> {
@@ -204,7 +220,7 @@ impl Batches {
         }
 
         self.spare.append(&mut written);
-        self.spare.truncate(2 + limits.queue_bytes / limits.batch_bytes.max(MIN_ALLOCATION));
+        self.spare.truncate(2 + limits.queue_bytes / self.write_size(limits).max(MIN_ALLOCATION));
     }
 
     pub(super) fn release_buffers(&mut self) {

@@ -79,6 +79,9 @@ impl<'q> Group<'q> {
             self.space_checks.push(queue);
         }
 
+        let is_durable = state.durable && !is_shared;
+        state.batches.predict(&queue.log, &queue.limits, is_durable);
+
         let end = state.next.offsets.end;
         let mut commit = state.take_next(end);
         let mut batches = state.batches.take();
