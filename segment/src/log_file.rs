@@ -298,6 +298,7 @@ impl LogFile {
     }
 
     /// Appends `data` in one write and publishes the new size. Returns the position of the data.
+    #[inline(always)]
     pub(crate) fn append(self: &Arc<Self>, data: Bytes) -> Result<u64> {
         let (size, adding) = (self.size(), data.len() as u64);
         if size + adding > MAX_SEGMENT_SIZE {

@@ -157,7 +157,7 @@ pub(crate) fn block_on<F: Future>(future: F) -> F::Output {
 }
 
 /// Calls `work` and returns whether it has panicked.
-#[inline]
+#[inline(always)]
 pub(crate) fn panics(work: impl FnOnce()) -> bool {
     // Loom reports a failed model by panicking.
     if cfg!(loom) {

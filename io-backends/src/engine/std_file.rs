@@ -287,6 +287,7 @@ impl StdFile {
         &self.modes
     }
 
+    #[inline(always)]
     fn write_once(&self, at: u64, data: &Gather, through: Through) -> io::Result<u64> {
         if at.checked_add(data.len()).is_none_or(|end| end > LEN_MAX) {
             // `pwritev2` would treat `u64::MAX` as the current file offset.
@@ -302,7 +303,8 @@ impl StdFile {
         };
         let file = &**self.target(at, data);
         let count = match (data, through, self.modes.dont_cache) {
-            (Gather::One(part), Through::No, false) => retried(|| file.write_at(part, at))?,
+            // Not through libc, whose cancellation point adds two atomic operations and several calls.
+            (Gather::One(part), Through::No, false) => retried(|| Ok(rustix::io::pwrite(file, part, at)?))?,
             _ => with_slices(data.parts(), PARTS_MAX, BYTES_MAX, |slices| {
                 retried(|| write_slices(file, slices, at, through, self.modes.dont_cache))
             })?,
@@ -587,7 +589,7 @@ impl RawFile for StdFile {
         let size = into.len() as u64;
         let read = |into: &mut [u8], at| match self.read_directly(into, at) {
             Some(count) => Ok(count),
-            None => self.file.read_at(into, at),
+            None => Ok(rustix::io::pread(&*self.file, into, at)?),
         };
         read_full(into, at, read).map_err(|source| self.error("read", source).with_range(at, size))
     }
@@ -637,6 +639,7 @@ fn beyond_limit(end: u64) -> bool {
 }
 
 /// Reads until `into` is full or the file ends, resuming after short reads and interruptions.
+#[inline(always)]
 pub(crate) fn read_full(
     into: &mut [u8],
     at: u64,

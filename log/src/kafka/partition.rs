@@ -202,6 +202,7 @@ pub(crate) struct Writer {
 
 impl Inner {
     /// Runs `f` under the writer lock, then submits its deferred tasks.
+    #[inline(always)]
     pub(crate) fn locked<T>(&self, f: impl FnOnce(&mut Writer, &mut Deferred) -> Result<T>) -> Result<T> {
         let mut deferred = Deferred::default();
         let mut writer = self.writer.lock();

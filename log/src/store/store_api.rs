@@ -44,6 +44,7 @@ pub use crate::store::commit::{Abort, Buffered, Commit, Deletions, Outcome, SHAR
 use crate::store::commit::{Delivery, through_journal, to_segment};
 
 /// Appends the batches of `commits` to their segments and makes them visible. They must not be part of a transaction.
+#[inline(always)]
 pub fn commit_to_segments<B: Buffered>(commits: &mut [Commit<'_, B>], until: Until) {
     to_segment::commit(commits, Delivery::Tail, until);
 }

@@ -272,7 +272,7 @@ impl Log {
     ///
     /// Each must have a valid checksum and no producer ID, and must satisfy the topic's timestamp and key rules.
     /// `leader_epoch` defaults to the latest epoch.
-    #[inline]
+    #[inline(always)]
     pub(crate) fn append_built(
         &self,
         bytes: &mut BytesMut,

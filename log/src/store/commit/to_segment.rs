@@ -16,7 +16,7 @@ pub enum Until {
 /// Runs those of `commits` that take this route. The batches of a transaction are left out.
 ///
 /// The batches before a failed one still succeed.
-#[inline]
+#[inline(always)]
 pub(crate) fn commit<B: Buffered>(commits: &mut [Commit<'_, B>], delivery: Delivery, until: Until) {
     let mut unflushed = Vec::new();
     for commit in commits.iter_mut().filter(|commit| commit.route == Route::Segment) {
@@ -55,7 +55,7 @@ fn publish<B: Buffered>(commit: &mut Commit<'_, B>, delivery: Delivery) {
 }
 
 /// Appends the plain batches up to the first failure.
-#[inline]
+#[inline(always)]
 fn append<B: Buffered>(commit: &mut Commit<'_, B>) -> Result<()> {
     commit.next = commit.end;
     for index in commit.plain() {

@@ -143,7 +143,7 @@ impl<'q> Group<'q> {
         wakeups
     }
 
-    #[inline]
+    #[inline(always)]
     fn write(&mut self) {
         for queue in &self.space_checks {
             // If the failure matters, the write reports it too.

@@ -61,7 +61,7 @@ impl Queue {
     }
 
     /// Ensures that the next commit starts. May run it on this thread, or wait for the committer's next group.
-    #[inline]
+    #[inline(always)]
     fn lead_or_request(self: &Arc<Self>, mut state: MutexGuard<'_, State>) {
         debug_assert_ne!(state.demand, Demand::Empty, "the caller has joined the commit");
         state.demand = Demand::Due;
@@ -116,7 +116,7 @@ impl Queue {
     }
 
     /// Runs the next commit straight to the segment.
-    #[inline]
+    #[inline(always)]
     fn lead(self: &Arc<Self>, state: MutexGuard<'_, State>) {
         let must_sync = state.durable || state.goal >= Goal::Durable;
         let until = if must_sync { Until::Durable } else { Until::Written };
