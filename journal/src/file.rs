@@ -35,7 +35,7 @@ pub fn remove(backend: &dyn Backend, dir: &Path) -> Result<(), IoError> {
 
     // While a file has an extent, the absence of the other one is damage.
     for name in FILE_NAMES {
-        let opened = backend.open(&dir.join(name), OpenHow::Write).map(JournalFile);
+        let opened = JournalFile::open(backend, &dir.join(name));
         open_files.extend(opened.as_ref().ok().cloned());
         match opened.and_then(|file| file.clear_extent()) {
             Err(error) if matches!(error.verdict(), Verdict::Absent | Verdict::NoSpace) => {}
@@ -65,6 +65,10 @@ pub(crate) struct JournalFile(Arc<dyn RawFile>);
 impl JournalFile {
     pub(crate) fn create(backend: &dyn Backend, path: &Path) -> Result<JournalFile, IoError> {
         backend.open(path, OpenHow::CreateNew).map(JournalFile)
+    }
+
+    pub(crate) fn open(backend: &dyn Backend, path: &Path) -> Result<JournalFile, IoError> {
+        backend.open(path, OpenHow::Write).map(JournalFile)
     }
 
     /// Durably starts a generation, which discards the file's frames.

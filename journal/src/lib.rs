@@ -1,6 +1,7 @@
 #![doc = include_str!("../README.md")]
 #![forbid(unsafe_code)]
 
+mod append;
 mod error;
 mod file;
 mod follower;
@@ -11,6 +12,7 @@ mod mark;
 mod replay;
 mod sync;
 
+pub use append::append_to_closed;
 pub use error::Error;
 pub use file::{FILE_NAMES, exists, remove};
 pub use follower::{Follower, Location};

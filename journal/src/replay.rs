@@ -121,11 +121,7 @@ pub fn unsynced_ranges(backend: &dyn Backend, path: &Path) -> Result<Vec<Range<u
     let Opened::Valid(reader) = Opened::at(backend, path)? else { return Ok(Vec::new()) };
     // A frame is started only after the previous one is synced.
     let (first, len) = (BLOCK as u64, reader.file.len()?);
-    let synced = reader.extent.map_or(first, |extent| extent.end).clamp(first, len.max(first));
-    let mut last = synced..synced;
-    while let Some(header) = reader.read_start(last.end, &mut [0; BLOCK])? {
-        last = last.end..last.end + FrameHeader::frame_len(header.payload_len.min(PAYLOAD_MAX)) as u64;
-    }
+    let last = reader.last_frame()?;
     Ok(vec![0..first.min(len), last.start.min(len)..(last.end + ZEROS_MAX).min(len)])
 }
 
@@ -212,6 +208,17 @@ impl Reader {
                 position = next;
             }
         }
+    }
+
+    /// Returns the bytes of the last frame, valid or not. The range is empty if the extent covers that frame.
+    pub(crate) fn last_frame(&self) -> Result<Range<u64>, IoError> {
+        let (first, len) = (BLOCK as u64, self.file.len()?);
+        let synced = self.extent.map_or(first, |extent| extent.end).clamp(first, len.max(first));
+        let mut last = synced..synced;
+        while let Some(header) = self.read_start(last.end, &mut [0; BLOCK])? {
+            last = last.end..last.end + FrameHeader::frame_len(header.payload_len.min(PAYLOAD_MAX)) as u64;
+        }
+        Ok(last)
     }
 
     /// Returns the first position in `from..len` at which a frame of this generation starts, valid or not.
