@@ -147,6 +147,10 @@ impl Segment {
         let indexes = self.indexes();
         let (reason, valid) = loop {
             let at = walk.position();
+            if let Some(end) = self.detours.end_of(at).filter(|&end| end <= size) {
+                walk = BatchReader::new(&*file, end, size);
+                continue;
+            }
             let batch = match walk.next() {
                 Ok(Some((_, batch))) => batch.verify().map_err(|e| Error::corrupt(&self.path(), at, e)),
                 Ok(None) => break ((at < size).then_some(CutReason::TornTail), at),

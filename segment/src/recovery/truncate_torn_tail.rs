@@ -73,8 +73,8 @@ pub struct Cut {
     pub offset: Offset,
     /// The reason for the truncation.
     pub reason: CutReason,
-    /// The `.cut` file that contains the removed bytes, or `None` if they were all zero, or were one incomplete
-    /// batch for which the disk had no space.
+    /// The `.cut` file that contains the removed bytes, or `None` if they were all zero, were one incomplete
+    /// batch for which the disk had no space, or were removed by [`Segment::cut_unsaved`].
     pub kept: Option<PathBuf>,
 }
 
@@ -109,6 +109,16 @@ impl Segment {
         Ok(Recovered { valid_bytes, next_offset, cut })
     }
 
+    /// Works like [`cut`](Self::cut) without a `.cut` file, for a caller that has another copy of the records.
+    ///
+    /// # Errors
+    /// [`Error::Io`] if truncating fails.
+    pub fn cut_unsaved(&self, checked: Checked) -> Result<Recovered> {
+        let Checked { valid_bytes, next_offset, damage } = checked;
+        let cut = damage.map(|reason| self.truncate_invalid(valid_bytes, next_offset, reason)).transpose()?;
+        Ok(Recovered { valid_bytes, next_offset, cut })
+    }
+
     /// Truncates an incomplete or malformed tail. This is the fast recovery used after a clean shutdown.
     ///
     /// It scans only the headers after the last index entry, and does not verify checksums.
@@ -129,7 +139,7 @@ impl Segment {
 
     /// Saves the bytes from `position` onward to a `.cut` file, then truncates them.
     fn save_and_truncate(&self, position: u64, offset: Offset, reason: CutReason) -> Result<Cut> {
-        let (path, len) = (self.path(), self.size() - position);
+        let path = self.path();
         let file = self.log.open()?;
         let (kept, reason) = match save_to_cut_file(&*self.backend, &*file, &path, position, self.size()) {
             Ok(None) => (None, CutReason::ZeroTail),
@@ -141,11 +151,16 @@ impl Segment {
             }
             kept => (kept?, reason),
         };
+        Ok(Cut { kept, ..self.truncate_invalid(position, offset, reason)? })
+    }
+
+    fn truncate_invalid(&self, position: u64, offset: Offset, reason: CutReason) -> Result<Cut> {
+        let (path, len) = (self.path(), self.size() - position);
         self.forget_next_offset();
         self.log.truncate(position)?;
         // Otherwise, a power loss could bring back removed batches directly after newly appended ones.
         self.log.flush()?;
-        Ok(Cut { path, position, len, offset, reason, kept })
+        Ok(Cut { path, position, len, offset, reason, kept: None })
     }
 
     /// Removes the segment but preserves its data: renames the `.log` file to `<name>.cut` and deletes the
