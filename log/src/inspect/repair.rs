@@ -26,6 +26,7 @@ mod files;
 mod identity;
 mod journal;
 mod manifest;
+mod overlap;
 mod partition;
 mod plan;
 mod replay;

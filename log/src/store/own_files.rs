@@ -59,6 +59,7 @@ own_files! {
     LOG_START              "kseg-log-start"         Name   Partition "The offset of the latest durable deletion.",
     OFFLOADED              "kseg-offloaded.json"    Name   Partition "The archive that has the older segments.",
     PENDING                "kseg-journal-pending"   Name   Partition "Journalled records of a log that cannot be opened.",
+    DAMAGED_PREFIX         "kseg-damaged."          Prefix Partition "The marker of a segment with known damage.",
     REPAIR_UNFINISHED      "kseg-repair-unfinished" Name   Partition "The marker of a running repair.",
 }
 

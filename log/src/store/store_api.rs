@@ -4,7 +4,7 @@
 //!
 //! | To | Use |
 //! |---|---|
-//! | Open a store's directory | [`StoreDir::open_store`], then [`StoreDir::limit_tails`] |
+//! | Open a store's directory | [`StoreDir::open_store`] or `repair::unattended::open_store`, then [`StoreDir::limit_tails`] |
 //! | Commit to many logs with one sync | [`Commit`] with [`StoreDir::commit_through_journal`] |
 //! | Commit to a segment | [`Commit`] with [`commit_to_segments`] |
 //! | Flush many logs at once | [`ensure_all_durable`] |
@@ -211,7 +211,7 @@ impl StoreDir for LogDir {
     }
 
     fn open_store(path: &Path, options: LogDirOptions, accept_loss: bool) -> Result<LogDir> {
-        LogDir::open_for_store(path, options, accept_loss)
+        LogDir::open_for_store(path, options, accept_loss, None)
     }
 
     fn forget_journal(backend: &Arc<dyn Backend>, root: &Path) -> Result<()> {

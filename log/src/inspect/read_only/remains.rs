@@ -53,6 +53,10 @@ impl InspectDamage for Inspector {
         super::offloaded::deleted_before(&*self.backend, folder)
     }
 
+    fn replay_start(&self, folder: &Path) -> Result<Offset, IoError> {
+        Ok(self.coverage(folder)?.last_run().start)
+    }
+
     fn inspect(&self, segment: &Path, position: u64, offset: Offset) -> Result<Remains, IoError> {
         let coverage = self.coverage(segment.parent().unwrap_or(segment))?;
         let mut scanner = Scanner::new(BufferedFile::open(&*self.backend, segment)?);
@@ -83,7 +87,9 @@ pub(super) fn examine(scanner: &mut Scanner, offset: Offset, journal: &Coverage)
         Some(intact) if end > replayed.end => !is_torn(&mut scanner.file, start..intact, offset)?,
         _ => false,
     };
-    Ok(Remains { end, is_durable })
+    let is_journalled = replayed.contains(&offset) && end <= replayed.end;
+    let len = scanner.file.data_end()?.saturating_sub(start);
+    Ok(Remains { end, is_durable, is_journalled, len })
 }
 
 /// Returns whether a power loss explains the invalid `bytes`, which should start with the base offset `offset`.

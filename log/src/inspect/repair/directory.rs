@@ -14,6 +14,7 @@ use super::action::Action;
 use super::files::{Files, SIDE_FILE_MAX, Scope, parent};
 use super::journal::{JournalReplay, log_end};
 use super::manifest::{self, Update};
+use super::overlap;
 use super::partition::Partition;
 use super::plan::{Draft, Plan, Step, StepKind, refuse};
 use super::unattended::check_space;
@@ -303,6 +304,12 @@ impl Repair {
             draft.note(StepKind::Rewrite, dir, "finish an interrupted compaction");
             draft.actions.push(Action::FinishSwap(dir.to_owned()));
         }
+        let superseded = plan_superseded(context, &Files::list(&*backend, dir)?, id)?;
+        if !superseded.actions.is_empty() {
+            backend = Arc::new(Overlay::new(backend));
+            superseded.actions.iter().try_for_each(|action| action.clone().apply(&backend))?;
+            draft.merge(dir, Ok(superseded));
+        }
         let verifier = Verifier::new(&*backend).config(context.config.as_ref());
         let mut report = verifier.deep(self.deep).for_repair(context.snapshot, dir)?;
         // Only the archive shows where such a log starts, so its marker is neither rebuilt nor removed.
@@ -528,6 +535,35 @@ impl Repair {
         }
         Ok(draft)
     }
+}
+
+/// Plans to set aside the inputs of a compaction that a plain copy of a store has next to its result.
+fn plan_superseded(context: &Context<'_>, files: &Files<'_>, id: &TopicPartition) -> Result<Draft> {
+    let mut draft = Draft::default();
+    if !context.snapshot.stored.manifest.is_store {
+        return Ok(draft);
+    }
+
+    let logs = files.sizes.iter().filter(|((_, kind), _)| *kind == FileKind::Log);
+    let sizes = Vec::from_iter(logs.map(|(&(base, _), &size)| (base, size)));
+    let claims = context.snapshot.claim(id).and_then(|claim| claim.segments.as_deref()).unwrap_or_default();
+    let is_compacted =
+        context.config.as_ref().is_some_and(|config| config.partition(id).effective().cleanup_policy.compact);
+
+    let folder = overlap::Folder {
+        backend: files.backend,
+        path: files.dir,
+        claims,
+        is_compacted,
+        skips_claimed: false,
+    };
+    for base in folder.superseded(&sizes)? {
+        // An index without its segment would look like a loss after an interruption.
+        let derived = files.sizes.keys().filter(|&&(offset, kind)| offset == base && kind != FileKind::Log);
+        draft.actions.push(Action::Delete(derived.map(|&(_, kind)| files.path(base, kind)).collect()));
+        draft.set_aside(files.path(base, FileKind::Log), "it was merged into an earlier segment");
+    }
+    Ok(draft)
 }
 
 /// Removes the `replayed` offsets from a loss at the end of a log, and returns whether any of it remains.

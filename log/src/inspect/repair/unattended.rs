@@ -4,11 +4,14 @@
 //! |---|---|
 //! | A store that does not open | [`repair_store`] |
 //! | A partition that a running store cannot open | [`repair_unopened`] |
+//! | A partition whose repair does not fit on the disk | [`open_store`] leaves it to [`KnownDamage`] |
 //! | An open partition | [`KnownDamage`] |
 //!
 //! All of them find and fill holes as [`Repair`] does. They record a loss in the manifest before they change a segment.
 
 mod known;
+mod markers;
+mod open;
 mod rewrite;
 mod segment;
 
@@ -22,6 +25,7 @@ use kseg_io_backends::{Backend, IoError, Kind};
 use kseg_segment::FileKind;
 
 pub use self::known::{Damage, KnownDamage};
+pub use self::open::open_store;
 use self::segment::SegmentPlan;
 use super::action::{Action, Save};
 use super::files::Files;
@@ -30,14 +34,12 @@ use super::{Repair, Step, manifest};
 use crate::error::Result;
 use crate::inspect::read_only::offloaded::deleted_before;
 use crate::kafka::dir::LogDir;
-use crate::kafka::dir_shared::policy::OnGap;
+use crate::kafka::dir_shared::policy::{OnGap, space_for_repair};
 use crate::kafka::partition::start_file::StartFile;
 use crate::order;
 
 /// The size limit for all `.cut` files of a store that repairs itself.
 const SAVED_MAX: u64 = 64 << 20;
-/// The space that a repair leaves free, in addition to a quarter of the segment that it copies.
-const SPARE_BYTES: u64 = 256 << 10;
 
 /// The records that a repair may remove.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -148,7 +150,7 @@ fn plan_deleted(dir: &LogDir, backend: &dyn Backend, partition: &TopicPartition)
 /// Fails unless the disk stays usable while it holds the copy of a segment of `size` bytes.
 pub(super) fn check_space(backend: &dyn Backend, dir: &Path, size: Option<u64>) -> Result<()> {
     match size.filter(|&size| size > 0).zip(backend.names().available_space(dir)) {
-        Some((size, free)) if free < size + size / 4 + SPARE_BYTES => {
+        Some((size, free)) if free < space_for_repair(size) => {
             Err(IoError::new("repair", dir, ErrorKind::StorageFull.into()).into())
         }
         _ => Ok(()),

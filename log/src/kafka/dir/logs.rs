@@ -16,6 +16,7 @@ use crate::error::{Error, Result};
 use crate::inspect::read_only::losses::{check_last_batch, first_epoch_start};
 use crate::inspect::read_only::snapshot::log_start;
 use crate::kafka::config::LogConfig;
+use crate::kafka::dir_shared::policy::space_for_repair;
 use crate::kafka::partition::Log;
 use crate::kafka::partition::open::OpenOptions;
 use crate::store::manifest::PartitionClaim;
@@ -210,7 +211,12 @@ impl DirInner {
         let backend = &*self.options.backend;
         let final_claim = claim.as_ref().filter(|_| self.clean && self.was_sealed);
         set_aside(backend, left_over_in(backend, &folder, final_claim)?)?;
-        check_last_batch(backend, &folder, claim.as_ref())?;
+        let mut is_suspect = false;
+        match check_last_batch(backend, &folder, claim.as_ref()) {
+            // Recovery can leave the batch in place. Otherwise, `recheck_claim` reports it.
+            Err(Error::Metadata { .. }) if self.lacks_room_for_repair(claim.as_ref()) => is_suspect = true,
+            checked => checked?,
+        }
         let recovery_point = recovery_point.max(claim.as_ref().map(|claim| claim.offsets.end));
         let losses = self.shared.manifest.read(|manifest| manifest.current_losses(partition).to_vec());
         let checkpointed = log_start_offset.unwrap_or_default();
@@ -224,7 +230,7 @@ impl DirInner {
             ..self.log_options()
         };
         let mut log = self.open_at(&folder, options)?;
-        self.recheck_claim(&log, claim.as_ref()).inspect_err(|_| log.abandon())?;
+        self.recheck_claim(&log, claim.as_ref(), is_suspect).inspect_err(|_| log.abandon())?;
         self.report_lost_start(&mut log, claim.as_ref(), log_start_offset)?;
         let log = Arc::new(log);
         self.adopt_log(&log, claim.as_ref())?;
@@ -242,10 +248,23 @@ impl DirInner {
         Ok(log)
     }
 
+    /// Returns whether the directory is a store's, and a copy of the last claimed segment does not fit.
+    fn lacks_room_for_repair(&self, claim: Option<&PartitionClaim>) -> bool {
+        let last = claim.and_then(|claim| claim.segments.as_ref()?.last());
+        let free = self.options.backend.names().available_space(&self.path);
+        self.shared.policy().surveyor.is_some()
+            && last.zip(free).is_some_and(|(last, free)| free < space_for_repair(last.size))
+    }
+
     /// Fails if the files have stopped meeting their `claim` between its check and the opening of `log`.
-    fn recheck_claim(&self, log: &Log, claim: Option<&PartitionClaim>) -> Result<()> {
+    fn recheck_claim(&self, log: &Log, claim: Option<&PartitionClaim>, is_suspect: bool) -> Result<()> {
         let report = log.load_report();
-        if report.left_at.is_some() {
+        let last = claim.and_then(|claim| claim.segments.as_ref()?.last());
+        let is_known = last.is_some_and(|last| {
+            report.damaged_segments.contains(&last.offsets.start)
+                && log.inner.segments().get(last.offsets.end).is_some()
+        });
+        if (is_suspect || report.left_at.is_some()) && !is_known {
             check_last_batch(&*self.options.backend, log.dir(), claim)?;
         }
 

@@ -20,7 +20,7 @@ use crate::inspect::read_only::remains::Inspector;
 use crate::inspect::read_only::snapshot::DirSnapshot;
 use crate::kafka::config::{ConfigResolver, ConfigSources, has_broker_files};
 use crate::kafka::dir_shared::DirShared;
-use crate::kafka::dir_shared::policy::OnGap;
+use crate::kafka::dir_shared::policy::{OnGap, SurveySegments};
 use crate::kafka::topic_name::DirKind;
 use crate::runtime::background_error::BackgroundErrors;
 use crate::runtime::scheduler::DiskScheduler;
@@ -76,14 +76,20 @@ impl LogDir {
     /// # Errors
     /// Those of [`open`](Self::open).
     pub fn open_embedded(path: &Path, options: LogDirOptions) -> Result<LogDir> {
-        LogDir::open_for_store(path, options, false)
+        LogDir::open_for_store(path, options, false, None)
     }
 
     /// See [`StoreDir::open_store`](crate::store_api::StoreDir::open_store).
-    pub(crate) fn open_for_store(path: &Path, options: LogDirOptions, accept_loss: bool) -> Result<LogDir> {
+    pub(crate) fn open_for_store(
+        path: &Path,
+        options: LogDirOptions,
+        accept_loss: bool,
+        surveyor: Option<&'static dyn SurveySegments>,
+    ) -> Result<LogDir> {
         let sources = ConfigSources::default();
         let locked =
             LogDir::prepare_with(path, options, &sources, Usage::Embedded, &|names, file| names.lock(file))?;
+        locked.0.shared.change_policy(|policy| policy.surveyor = surveyor);
         if accept_loss {
             locked.0.shared.change_policy(|policy| policy.on_gap = OnGap::Fill);
         }

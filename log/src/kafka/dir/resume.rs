@@ -18,6 +18,7 @@ use crate::kafka::partition::resume::UnsyncedPoint;
 use crate::kafka::partition::{Log, start_file};
 use crate::order;
 use crate::store::manifest::Stored;
+use crate::store::own_files::DAMAGED_PREFIX;
 use crate::sync::{Mutex, Ordering, for_each};
 
 /// A partition gets a new point for this part of the size limit. Scanning less is cheaper than the syncs.
@@ -127,7 +128,9 @@ impl DirInner {
         order::sort_by(&mut files, |a, b| a.name.cmp(&b.name));
         let mut bytes = Vec::new();
         for file in &files {
-            if file.name == Offloaded::FILE_NAME {
+            if file.name == Offloaded::FILE_NAME
+                || file.name.as_encoded_bytes().starts_with(DAMAGED_PREFIX.as_bytes())
+            {
                 return None;
             }
             bytes.extend_from_slice(file.name.as_encoded_bytes());

@@ -1,9 +1,12 @@
 //! The choices of a data directory that change how its logs recover, roll and validate.
 
+use std::ops::Range;
 use std::path::Path;
 
 use kseg_format::Offset;
-use kseg_io_backends::IoError;
+use kseg_io_backends::{Backend, IoError};
+
+use crate::store::manifest::SegmentClaim;
 
 /// The deviations from Kafka's behaviour. A standalone log has the default, which has none.
 #[derive(Clone, Copy, Debug, Default)]
@@ -17,6 +20,8 @@ pub(crate) struct Policy {
     /// Whether a segment is synced before its successor is created.
     pub(crate) sync_before_roll: bool,
     pub(crate) on_gap: OnGap,
+    /// Set if recovery passes damage on a full disk, and resolves overlapping segments.
+    pub(crate) surveyor: Option<&'static dyn SurveySegments>,
     /// The largest decompressed size of a batch in a leader's append, for logs without a limit of their own.
     pub(crate) decompressed_limit: Option<usize>,
 }
@@ -40,12 +45,62 @@ pub(crate) struct Remains {
     pub(crate) end: Offset,
     /// Whether a truncation would remove records that may be acknowledged, and that a replay does not restore.
     pub(crate) is_durable: bool,
+    /// Whether a replay restores the invalid batch and all later ones.
+    pub(crate) is_journalled: bool,
+    /// The size without preallocated space.
+    pub(crate) len: u64,
+}
+
+/// Invalid bytes in a segment, and the offsets that they had.
+#[derive(Clone, Debug)]
+pub(crate) struct DamagedRange {
+    pub(crate) bytes: Range<u64>,
+    pub(crate) offsets: Range<Offset>,
+}
+
+/// The offset at which a segment should end.
+#[derive(Clone, Copy, Debug)]
+pub(crate) enum SegmentEnd {
+    NextBase(Offset),
+    /// The segment is the last one, and its log has reached this offset.
+    AtLeast(Offset),
+}
+
+/// Returns the free space with which a disk stays usable while a repair copies a segment of `size` bytes.
+pub(crate) fn space_for_repair(size: u64) -> u64 {
+    size + size / 4 + (256 << 10)
+}
+
+/// The analyses that recovery shares with repair, which is a higher layer.
+pub(crate) trait SurveySegments: std::fmt::Debug + Sync + std::panic::RefUnwindSafe {
+    /// Returns the damage in the segment at `base`, or nothing if only `kseg repair` may decide about it.
+    fn locate(
+        &self,
+        backend: &dyn Backend,
+        folder: &Path,
+        base: Offset,
+        end: SegmentEnd,
+        is_compacted: bool,
+    ) -> crate::Result<Vec<DamagedRange>>;
+
+    /// Returns those of the `segments` in `folder` that an earlier one has replaced. Each is a base offset and a size.
+    fn superseded(
+        &self,
+        backend: &dyn Backend,
+        folder: &Path,
+        segments: &[(Offset, u64)],
+        claims: &[SegmentClaim],
+        is_compacted: bool,
+    ) -> crate::Result<Vec<Offset>>;
 }
 
 /// A search for intact batches after damage. The data directory provides it, because it also reads the journal.
 pub(crate) trait InspectDamage: Send + Sync {
     /// Examines `segment` from the invalid batch at `position`, which should start at `offset`.
     fn inspect(&self, segment: &Path, position: u64, offset: Offset) -> Result<Remains, IoError>;
+
+    /// Returns the offset from which the journal has all records of `folder`, or 0 if it has none.
+    fn replay_start(&self, folder: &Path) -> Result<Offset, IoError>;
 
     /// Returns the offset of the latest deletion in `folder`, which may not have been replayed yet.
     fn deleted_before(&self, folder: &Path) -> crate::Result<Offset>;

@@ -5,6 +5,7 @@
 //! files. `docs/recovery.md` lists every case.
 
 mod checkpoint;
+mod kept_damage;
 mod recovery;
 mod replacements;
 mod report;
@@ -469,6 +470,7 @@ impl Loading<'_> {
     ) -> Result<()> {
         self.open_segments(files)?;
         if kind != DirKind::Deleted {
+            self.set_aside_superseded()?;
             self.verify_log_tail()?;
         }
         let stored_start = self.log_start;

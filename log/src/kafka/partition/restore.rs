@@ -100,6 +100,7 @@ impl Restore {
                 self.save(log, &first, batches.clone())?
             } else if first.last_offset() < log.log_start_offset().max(log.resumed_at)
                 || (log.log_end_offset()..end).contains(&base)
+                || log.report.kept_damage.values().any(|damaged| damaged.contains(&base))
             {
                 first.size()
             } else if base < end {

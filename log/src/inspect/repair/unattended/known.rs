@@ -1,6 +1,6 @@
 //! The damage that has been found in an open log.
 //!
-//! Lock order: the log's `sealed` lock, then the list of surveys.
+//! Lock order: the log's `sealed` lock, the markers, then the list of surveys.
 
 use std::fmt;
 use std::ops::Range;
@@ -10,6 +10,7 @@ use std::sync::{Arc, Weak};
 use kseg_format::{Batches, Offset};
 use kseg_segment::{FileKind, Segment};
 
+use super::markers::Markers;
 use super::segment::SegmentPlan;
 use crate::error::Result;
 use crate::inspect::repair::action::Edit;
@@ -78,7 +79,10 @@ impl fmt::Display for Damage {
 
 /// The damaged segments of one log. An entry ends when its segment leaves the log.
 #[derive(Debug, Default)]
-pub struct KnownDamage(Mutex<Vec<Surveyed>>);
+pub struct KnownDamage {
+    surveys: Mutex<Vec<Surveyed>>,
+    markers: Mutex<Markers>,
+}
 
 #[derive(Debug, Clone)]
 struct Surveyed {
@@ -88,6 +92,34 @@ struct Surveyed {
 }
 
 impl KnownDamage {
+    /// Reads the segments of a newly opened log in which recovery or an earlier run has found damage.
+    pub fn load(&self, log: &Log) {
+        let damaged = &log.load_report().damaged_segments;
+        if damaged.is_empty() {
+            return;
+        }
+
+        let _sealed = log.inner.sealed.lock();
+        let segments = log.inner.segments();
+        for &base in damaged {
+            match segments.get(base).map(|segment| self.survey(log, segment)) {
+                // The marker stays for the next open, and a reader gets the error.
+                Some(Err(error)) => tracing::warn!(%error, "cannot check a segment with known damage"),
+                _ => _ = self.markers.lock().possible.insert(base),
+            }
+        }
+        self.store(log);
+    }
+
+    /// Marks the damaged segments for the next open. The next maintenance run repeats a failed attempt.
+    pub(super) fn store(&self, log: &Log) {
+        let mut markers = self.markers.lock();
+        let damaged = self.current(log).iter().map(|(segment, _)| segment.base_offset()).collect();
+        if let Err(error) = markers.set(log, damaged) {
+            tracing::warn!(%error, "cannot record which segments are damaged");
+        }
+    }
+
     /// Returns the known damage to records that are not deleted, in offset order. Does no I/O.
     pub fn list(&self, log: &Log) -> Vec<Damage> {
         let surveys = self.current(log);
@@ -169,7 +201,7 @@ impl KnownDamage {
 
     fn current(&self, log: &Log) -> Vec<(Arc<Segment>, Surveyed)> {
         let mut found = Vec::new();
-        self.0.lock().retain(|survey| {
+        self.surveys.lock().retain(|survey| {
             let segment = survey.segment.upgrade().filter(|segment| is_listed(log, segment));
             segment.map(|segment| found.push((segment, survey.clone()))).is_some()
         });
@@ -195,7 +227,7 @@ impl KnownDamage {
         let plan = Arc::new(SegmentPlan::new(&files, base, Some(end), end, &is_loss)?);
         let was_missing = files.size(base, FileKind::Log).is_none();
 
-        let mut surveys = self.0.lock();
+        let mut surveys = self.surveys.lock();
         surveys.retain(|survey| survey.segment.as_ptr() != Arc::as_ptr(segment));
         for damage in &plan.damage {
             tracing::warn!("{damage}");
@@ -204,6 +236,9 @@ impl KnownDamage {
         if !plan.damage.is_empty() {
             surveys.push(Surveyed { segment: Arc::downgrade(segment), plan: Arc::clone(&plan), was_missing });
         }
+        drop(surveys);
+
+        self.store(log);
         Ok(plan)
     }
 }

@@ -25,6 +25,12 @@ impl KnownDamage {
     ///
     /// The caller must exclude compaction and retention.
     pub fn repair(&self, log: &Log, extent: Extent) -> Result<bool> {
+        let repaired = self.repair_segments(log, extent);
+        self.store(log);
+        repaired
+    }
+
+    fn repair_segments(&self, log: &Log, extent: Extent) -> Result<bool> {
         let mut has_changed = false;
         for (segment, plan) in self.segments(log) {
             if may_apply(log, &plan, extent) {

@@ -71,6 +71,7 @@ impl Loading<'_> {
             let unflushed = segments.range(self.unflushed, Offset::new(i64::MAX))?.to_vec();
             for (n, segment) in unflushed.iter().enumerate() {
                 let (next_offset, cut) = self.recover_segment(writer, segment, &unflushed[n + 1..])?;
+                self.may_resume = false;
                 if self.overflowed.is_some() {
                     return Ok(None);
                 }
@@ -80,6 +81,9 @@ impl Loading<'_> {
                     self.report.cuts.push(cut);
                     break;
                 }
+            }
+            if let Some(end) = end {
+                self.seal_damaged(end)?;
             }
             // Syncing the newest snapshot is enough. The next flush moves the recovery point to it or beyond,
             // and a crash before then rebuilds all of them.
@@ -226,7 +230,9 @@ impl Loading<'_> {
             Some(point) => segment.check_after(&point.segment, unsynced, Overflow::Cut, &mut each),
             None => segment.check_unsynced(unsynced, Overflow::Cut, &mut each),
         };
-        self.may_resume = false;
+        // Damage that stays in place explains the gap after it.
+        let after_gap =
+            after_gap.filter(|_| !self.report.kept_damage.values().any(|kept| kept.end == last_batch.start));
         indexed.map_err(|e| log.wrap(e))?;
         let checked = checked.map_err(|e| log.wrap(e))?;
         if later.is_empty() && matches!(checked.damage, Some(CutReason::TooFar { .. })) {
@@ -246,23 +252,47 @@ impl Loading<'_> {
             && self.is_gap_damage(last_batch)
             && !matches!(checked.damage, Some(CutReason::OffsetsGoBack { .. }))
         {
+            if self.lacks_room_for_repair()? && self.keep_damage(segment, later, position)? {
+                return self.recover_segment(writer, segment, later);
+            }
+
             // The index that was just built would confirm the wrong offset to a repair.
             log.backend
                 .names()
                 .replace(&self.path(&file_name(base, FileKind::OffsetIndex, Suffix::None)), &[])?;
             return Err(Error::DurableRecordsCorrupt { path: segment.path(), position, offset });
         }
+        let mut skips_saving = false;
         if checked.damage.is_some() {
             // A raised base offset passes the check, and makes the next batch look out of order.
             let (position, offset) = after_gap
                 .filter(|_| matches!(checked.damage, Some(CutReason::OffsetsGoBack { .. })))
                 .unwrap_or((checked.valid_bytes, checked.next_offset));
-            if !self.may_truncate(segment, later, &checked, position, offset)? {
+            let may_truncate = self.may_truncate(segment, later, &checked, position, offset)?;
+            let unsavable = if may_truncate { self.unsavable(segment, position, offset)? } else { None };
+            skips_saving = unsavable.is_some_and(|remains| remains.is_journalled);
+
+            // `cut` drops the start of one batch if it does not fit.
+            let is_incomplete = || {
+                segment.has_unwritten_tail(&checked, batch_size_max(&log.config())).map_err(|e| log.wrap(e))
+            };
+            let lacks_room = match unsavable {
+                Some(remains) => !remains.is_journalled && (remains.end > offset || !is_incomplete()?),
+                None => !may_truncate && self.lacks_room_for_repair()?,
+            };
+            if lacks_room && self.keep_damage(segment, later, position)? {
+                self.report.truncated_end = None;
+                return self.recover_segment(writer, segment, later);
+            }
+            if !may_truncate {
                 return Err(Error::DurableRecordsCorrupt { path: segment.path(), position, offset });
             }
             self.set_aside(later)?;
         }
-        let recovered = segment.cut(checked).map_err(|e| log.wrap(e))?;
+        let recovered = if skips_saving { segment.cut_unsaved(checked) } else { segment.cut(checked) };
+        let mut recovered = recovered.map_err(|e| log.wrap(e))?;
+        let kept_end = self.kept_end(base);
+        recovered.next_offset = recovered.next_offset.max(kept_end.unwrap_or(base));
         if epochs_changed {
             log.write_epochs()?;
         }
@@ -272,7 +302,8 @@ impl Loading<'_> {
         let left = recovered.cut.is_some() && later.iter().any(|s| s.base_offset() == recovered.next_offset);
         // An empty snapshot would cost a store's partition a third of its recovery.
         let is_store = log.policy().is_embedded;
-        self.has_no_producers = is_store && later.is_empty() && writer.producers.is_empty();
+        self.has_no_producers =
+            is_store && later.is_empty() && kept_end.is_none() && writer.producers.is_empty();
         if !left && !self.has_no_producers {
             log.take_snapshot(writer, false)?;
         }
@@ -344,7 +375,7 @@ impl Loading<'_> {
     }
 
     /// Removes segments from the log, saving their data as `.cut` files and deleting their indexes.
-    fn set_aside(&mut self, gone: &[Arc<Segment>]) -> Result<()> {
+    pub(super) fn set_aside(&mut self, gone: &[Arc<Segment>]) -> Result<()> {
         if gone.is_empty() {
             return Ok(());
         }

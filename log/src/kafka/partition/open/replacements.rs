@@ -40,6 +40,9 @@ impl Folder<'_> {
                 unknown.push(self.dir.join(&entry.name));
                 continue;
             };
+            let marked = name.strip_prefix(own_files::DAMAGED_PREFIX).and_then(|base| base.parse().ok());
+            self.report.damaged_segments.extend(marked.map(Offset::new));
+
             match parse_file_name(name) {
                 Some(parsed) => files.push((name.to_string(), parsed, entry.len)),
                 // An unfinished checkpoint write. The original file is still valid.

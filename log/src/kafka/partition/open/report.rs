@@ -1,5 +1,6 @@
 //! The report produced by opening a log.
 
+use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
 use std::ops::Range;
 use std::path::{Path, PathBuf};
@@ -56,6 +57,10 @@ pub struct LoadReport {
     pub lost_offsets: Vec<Range<Offset>>,
     /// The offset after the last intact batch that recovery truncated, if it has checked.
     pub(crate) truncated_end: Option<Offset>,
+    /// The offsets of the damage that recovery has left in place, by the base offset of its segment and its position.
+    pub(crate) kept_damage: BTreeMap<(Offset, u64), Range<Offset>>,
+    /// The base offsets of the segments with such damage, or with the marker of an earlier run.
+    pub(crate) damaged_segments: BTreeSet<Offset>,
 }
 
 impl LoadReport {

@@ -56,6 +56,26 @@ impl Loading<'_> {
         Ok(())
     }
 
+    /// Sets aside the inputs of a compaction that a plain copy of a store has next to its result.
+    pub(super) fn set_aside_superseded(&mut self) -> Result<()> {
+        let log = self.log;
+        let (Some(dir), Some(surveyor)) = (&log.shared, log.policy().surveyor) else { return Ok(()) };
+        let segments = log.segments();
+
+        let sizes = Vec::from_iter(segments.as_slice().iter().map(|one| (one.base_offset(), one.size())));
+        let claims = dir.manifest.read(|manifest| manifest.partitions.get(&log.partition)?.segments.clone());
+        let is_compacted = log.config().cleanup_policy.compact;
+        let bases = surveyor.superseded(
+            &*log.reader_backend,
+            &log.dir,
+            &sizes,
+            &claims.unwrap_or_default(),
+            is_compacted,
+        )?;
+
+        self.set_aside(&Vec::from_iter(bases.into_iter().filter_map(|base| segments.get(base).cloned())))
+    }
+
     /// Returns whether the segment's offset index or time index is missing.
     pub(super) fn lacks_index(&self, base: Offset) -> bool {
         [FileKind::OffsetIndex, FileKind::TimeIndex].iter().any(|&kind| !self.present.contains(&(base, kind)))

@@ -1,0 +1,54 @@
+//! The empty files that name the segments with known damage, so that the next open reads those segments again.
+//!
+//! A marker is only a hint, and needs no block. Earlier releases would take a new kind of entry in the manifest for damage.
+
+use std::collections::BTreeSet;
+use std::path::PathBuf;
+
+use kseg_format::Offset;
+use kseg_io_backends::OpenHow;
+
+use crate::error::Result;
+use crate::kafka::partition::Log;
+use crate::store::own_files::DAMAGED_PREFIX;
+
+/// The base offsets in the markers of one log.
+#[derive(Debug, Default)]
+pub(super) struct Markers {
+    /// The markers that may exist.
+    pub(super) possible: BTreeSet<Offset>,
+    /// The markers that this run has made durable.
+    durable: BTreeSet<Offset>,
+}
+
+impl Markers {
+    /// Leaves markers for exactly the `damaged` segments. Does no I/O if they are unchanged.
+    pub(super) fn set(&mut self, log: &Log, damaged: BTreeSet<Offset>) -> Result<()> {
+        if self.possible == damaged && self.durable == damaged {
+            return Ok(());
+        }
+        log.inner.check_usable()?;
+        let backend = &log.inner.backend;
+
+        self.durable.retain(|base| damaged.contains(base));
+        for &base in self.possible.difference(&damaged) {
+            backend.names().remove(&path(log, base))?;
+        }
+
+        self.possible.clone_from(&damaged);
+        for &base in damaged.difference(&self.durable) {
+            backend.open(&path(log, base), OpenHow::Create)?;
+        }
+
+        match backend.names().sync_dir(log.dir()) {
+            Err(error) if error.kind() == std::io::ErrorKind::NotFound => return Err(error.into()),
+            synced => log.inner.track_health(synced.map_err(Into::into))?,
+        }
+        self.durable = damaged;
+        Ok(())
+    }
+}
+
+fn path(log: &Log, base: Offset) -> PathBuf {
+    log.dir().join(format!("{DAMAGED_PREFIX}{:020}", base.get()))
+}

@@ -1,0 +1,57 @@
+//! Opening a store's directory with a recovery that can use the analyses of a repair.
+
+use std::path::Path;
+
+use kseg_format::Offset;
+use kseg_io_backends::Backend;
+
+use super::segment::SegmentPlan;
+use crate::error::Result;
+use crate::inspect::repair::files::Files;
+use crate::inspect::repair::overlap;
+use crate::kafka::dir::{LogDir, LogDirOptions};
+use crate::kafka::dir_shared::policy::{DamagedRange, SegmentEnd, SurveySegments};
+use crate::store::manifest::SegmentClaim;
+
+/// Works like [`StoreDir::open_store`](crate::store_api::StoreDir::open_store), but recovery also sets aside the inputs of a
+/// merged segment, and passes damage whose repair does not fit. Call [`KnownDamage::load`](super::KnownDamage::load) for each log.
+pub fn open_store(path: &Path, options: LogDirOptions, accept_loss: bool) -> Result<LogDir> {
+    LogDir::open_for_store(path, options, accept_loss, Some(&Surveyor))
+}
+
+#[derive(Debug)]
+struct Surveyor;
+
+impl SurveySegments for Surveyor {
+    fn locate(
+        &self,
+        backend: &dyn Backend,
+        folder: &Path,
+        base: Offset,
+        end: SegmentEnd,
+        is_compacted: bool,
+    ) -> Result<Vec<DamagedRange>> {
+        let (next_base, reached) = match end {
+            SegmentEnd::NextBase(next) => (Some(next), next),
+            SegmentEnd::AtLeast(reached) => (None, reached),
+        };
+        let plan =
+            SegmentPlan::new(&Files::list(backend, folder)?, base, next_base, reached, &|_| !is_compacted)?;
+
+        let damage =
+            plan.damage.into_iter().filter(|damage| damage.is_repairable && !damage.edit.bytes.is_empty());
+        Ok(damage.map(|damage| DamagedRange { bytes: damage.edit.bytes, offsets: damage.offsets }).collect())
+    }
+
+    fn superseded(
+        &self,
+        backend: &dyn Backend,
+        folder: &Path,
+        segments: &[(Offset, u64)],
+        claims: &[SegmentClaim],
+        is_compacted: bool,
+    ) -> Result<Vec<Offset>> {
+        overlap::Folder { backend, path: folder, claims, is_compacted, skips_claimed: true }
+            .superseded(segments)
+    }
+}
