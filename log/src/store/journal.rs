@@ -43,6 +43,7 @@ use crate::error::{Error, Result};
 use crate::kafka::dir_shared::DirShared;
 use crate::kafka::partition::Inner;
 use crate::kafka::partition::membership::{DirJournal, Ticket};
+use crate::kafka::partition::metadata::read_topic_id;
 use crate::kafka::partition::tail::Combine;
 use crate::runtime::background_error::BackgroundErrors;
 use crate::runtime::scheduler::Scheduler;
@@ -238,17 +239,19 @@ impl DirJournal for SharedJournal {
         }
     }
 
-    fn delete_alone(self: Arc<Self>, log: &Arc<Inner>, ticket: Ticket, offset: Offset) -> Result<()> {
-        // A replayed journal takes no entries.
-        if self.created().is_none() {
-            return Ok(());
-        }
-
+    fn delete_alone(self: Arc<Self>, log: &Arc<Inner>, ticket: Option<Ticket>, offset: Offset) -> Result<()> {
         let deliver = || {
             self.between_commits(|| log.hide_before(offset));
             self.touch(log);
         };
-        match self.commit_entry(&Chunk::deletion(ticket.key, offset), EntryKind::Plain, deliver) {
+        let committed = if let Some(ticket) = ticket.filter(|_| self.created().is_some()) {
+            self.commit_entry(&Chunk::deletion(ticket.key, offset), EntryKind::Plain, deliver)
+        } else {
+            let Some(topic_id) = read_topic_id(&*self.backend, &log.dir)? else { return Ok(()) };
+            self.commit_to_replayed(&Chunk::deletion((topic_id, log.partition.partition), offset), deliver)
+        };
+
+        match committed {
             Err(error) if ErrorClass::of(&error) == ErrorClass::DiskFull => log.check_usable(),
             committed => committed,
         }

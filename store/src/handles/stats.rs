@@ -85,6 +85,7 @@ pub struct PartitionStats {
     /// timestamp that is still in the future.
     pub retention_blocked: bool,
     /// The offsets that a read or maintenance has found damaged or missing, until they are deleted or repaired.
+    /// A restart keeps them.
     pub damaged: Vec<Range<u64>>,
 }
 

@@ -9,7 +9,7 @@ use std::time::Duration;
 
 use kseg_io_backends::{BackendSpec, Engine, Kind, StdBackend};
 use kseg_log::file_scan::image::{DirSnapshot, DirState, check_version};
-use kseg_log::repair::unattended::repair_store;
+use kseg_log::repair::unattended::{open_store, repair_store};
 use kseg_log::store_api::StoreDir;
 use kseg_log::{
     ConfigOrigin, ConfigResolver, ConfigSources, DirContents, LogConfig, LogDir, LogDirOptions, ManualClock,
@@ -184,7 +184,8 @@ impl StoreBuilder {
     /// Recovery then truncates a partition at a corrupt record, and moves all later records to `.cut` files. After that or
     /// a lost file, the partition is repaired as by `kseg repair`, which reads all of it. Known offsets are not used again. By
     /// default, a corrupt record makes opening fail, and a lost file makes its topic unavailable.
-    /// An incomplete write from a crash is always truncated.
+    /// An incomplete write from a crash is always truncated. If the disk has no room for a repair or the `.cut` file,
+    /// the partition opens with its [damage](crate::PartitionStats::damaged) in place.
     ///
     /// It also skips the damaged parts of the journal. Intact journalled records keep their offsets.
     pub fn truncate_corrupt(mut self, allow: bool) -> Self {
@@ -268,6 +269,7 @@ impl StoreBuilder {
             BackendChoice::Custom(backend) => backend.clone(),
             BackendChoice::Named(_) => Arc::new(StdBackend::new()),
         };
+        let backend = Arc::new(ReserveBackend::new(&Reserve::find(Arc::clone(&backend), backend, path)));
         let reason = if is_live_copy { " in a copy of a store that was open" } else { "" };
         let mut warnings = vec![format!("accepted this loss{reason}: {loss}")];
         warnings.extend(describe(&repair_store(backend, path, self.self_repair)?));
@@ -321,7 +323,7 @@ impl StoreBuilder {
         check_version(&*outside, path)?;
         backup::finish_interrupted(&*outside, path)?;
         let reserve = Reserve::find(backend, outside, path);
-        let backend: Arc<dyn Backend> = Arc::new(ReserveBackend(reserve.clone()));
+        let backend: Arc<dyn Backend> = Arc::new(ReserveBackend::new(&reserve));
         let removals = Removals::new(start_scheduler()?);
         let threads = if cfg!(loom) { 1 } else { 4 };
         let defaults = inspect(&*backend, path, self.create, is_live_copy)
@@ -333,7 +335,7 @@ impl StoreBuilder {
             ..LogDirOptions::new(backend.clone())
         };
         let (timer, scheduler) = (start_scheduler()?, backup::Standby::new(start_scheduler()?));
-        let dir = LogDir::open_store(path, options, truncates).map_err(|error| match error {
+        let dir = open_store(path, options, truncates).map_err(|error| match error {
             kseg_log::Error::Topics { .. } => explain(&*backend, path, error.into()),
             other => other.into(),
         })?;

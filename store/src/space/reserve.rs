@@ -233,15 +233,25 @@ impl Reserve {
     ///
     /// Records can keep their space, and the store needs the rest to roll, to open and to delete other records.
     pub(crate) fn check_loan(&self, folder: &Path, bytes: u64) -> Result<(), IoError> {
+        if !self.keeps_part(bytes, 2) {
+            return Err(IoError::new("write", folder, ErrorKind::StorageFull.into()));
+        }
+        Ok(())
+    }
+
+    /// Returns whether a quarter of the reserve remains after the journal has grown by the frame of a deletion.
+    pub(crate) fn can_extend_journal(&self) -> bool {
+        self.keeps_part(SMALL_BYTES, 4)
+    }
+
+    /// Returns whether one in `parts` of the reserve remains after a write of `bytes`.
+    fn keeps_part(&self, bytes: u64, parts: u64) -> bool {
         let spares = self.spares.lock();
         let complete: u64 = (0..spares.target).map(size_of_spare).sum();
         let present: u64 = spares.present.iter().copied().map(size_of_spare).sum();
         let free = self.own_backend().names().available_space(&self.dir).unwrap_or(u64::MAX);
 
-        if free.saturating_add(present) < bytes + complete / 2 {
-            return Err(IoError::new("write", folder, ErrorKind::StorageFull.into()));
-        }
-        Ok(())
+        free.saturating_add(present) >= bytes + complete / parts
     }
 
     #[cold]

@@ -65,6 +65,8 @@ pub(crate) struct Topics {
     pub(crate) dormant: BTreeMap<String, Dormant>,
     /// The last error of each dormant topic that could not be opened.
     pub(crate) failed: BTreeMap<String, String>,
+    /// The topics whose repair has failed for lack of space, with the free bytes at that time.
+    pub(crate) awaiting_space: BTreeMap<String, u64>,
     /// A copy of [`Catalog::closed`] for callers that must not wait for I/O.
     pub(crate) is_closed: bool,
 }
@@ -179,10 +181,9 @@ impl Catalog {
             log.advance_high_watermark(log.log_end_offset());
             records = records.wrapping_add(log.appended_end().get() as usize);
             let offload = Offload::open(&log, entry.id, self.archive.as_ref())?;
-            queues.insert(
-                partition.partition.unsigned_abs(),
-                Queue::new(log, self.timer.clone(), self.committer.clone(), self.limits, offload),
-            );
+            let queue = Queue::new(log, self.timer.clone(), self.committer.clone(), self.limits, offload);
+            queue.damage.load(queue.log());
+            queues.insert(partition.partition.unsigned_abs(), queue);
         }
         let topic = Arc::new(TopicState {
             name: name.to_owned(),

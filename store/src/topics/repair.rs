@@ -2,12 +2,15 @@
 
 use std::sync::Arc;
 
+use kseg_log::own_files::POSITIONS_TOPIC;
 use kseg_log::repair::unattended::{Extent, limit_saved_files, repair_unopened};
 use kseg_log::repair::{Step, StepKind};
 use kseg_log::store_api::ErrorClass;
 use kseg_log::{Log, TopicPartition};
 
 use super::catalog::Catalog;
+use crate::Error;
+use crate::space::reserve::{Permit, ReserveBackend};
 use crate::write::queue::OnDamage;
 
 impl Catalog {
@@ -24,8 +27,7 @@ impl Catalog {
             return Err(error);
         }
 
-        let repair =
-            |extent| repair_unopened(&self.dir, Arc::clone(&self.reserve.outside), partition, extent);
+        let repair = |extent| self.repair_files(partition, extent);
         if self.limits.on_damage == OnDamage::Report {
             return match repair(Extent::Deleted) {
                 Ok(steps) if !steps.is_empty() => self.dir.get_or_create(partition, None),
@@ -38,6 +40,36 @@ impl Catalog {
         warnings.push(format!("accepted this loss: {error}"));
         warnings.extend(describe(&steps));
         self.dir.get_or_create(partition, None)
+    }
+
+    /// Repairs a partition that is not open, and remembers a lack of space.
+    fn repair_files(&self, partition: &TopicPartition, extent: Extent) -> kseg_log::Result<Vec<Step>> {
+        // The reserve covers side files and empty batches. A repair copies a segment only into free space.
+        let _permit = Permit::for_records();
+        let repaired =
+            repair_unopened(&self.dir, Arc::new(ReserveBackend::buffered(&self.reserve)), partition, extent);
+
+        if repaired.as_ref().is_err_and(|error| ErrorClass::of(error) == ErrorClass::DiskFull) {
+            let free = self.backend.names().available_space(self.dir.path()).unwrap_or(0);
+            self.topics.lock().awaiting_space.insert(partition.topic.clone(), free);
+        }
+        repaired
+    }
+
+    /// Opens the topics whose repair has failed for lack of space, if the disk has more now. An attempt reads all their records.
+    pub(crate) fn resume_repairs(&self) -> Vec<Error> {
+        let mut waiting = self.topics.lock().awaiting_space.clone();
+        // The positions are read only while the store opens.
+        waiting.remove(POSITIONS_TOPIC);
+
+        let mut errors = Vec::new();
+        for (name, earlier) in waiting {
+            if self.backend.names().available_space(self.dir.path()).is_none_or(|free| free > earlier) {
+                self.topics.lock().awaiting_space.remove(&name);
+                errors.extend(self.wake(&name).err());
+            }
+        }
+        errors
     }
 
     /// Keeps the `.cut` files of a store that repairs itself within their limit. Returns a warning for each that it removes.

@@ -120,9 +120,28 @@ fn reaches_segments(log: &Log, offset: Offset) -> bool {
 }
 
 /// Deletes records that are only in the journal, because they do not fit on the disk.
+///
+/// The deletion can be durable despite an error for lack of space.
 fn delete_in_tail(catalog: &Catalog, queue: &Queue, offset: Offset) -> Result<()> {
     let log = queue.log();
     log.journal_deletion(offset)?;
+
+    match delete_in_steps(catalog, queue, offset) {
+        // Steps come first because they return their space, whereas the journal keeps its new block.
+        Err(error) if error.is_disk_full() && catalog.reserve.can_extend_journal() => {
+            let _permit = Permit::new();
+            log.journal_deletion(offset)?;
+            Err(error)
+        }
+        deleted => deleted,
+    }
+}
+
+/// Moves the records below `offset` through a segment, unless the journal has their deletion and must stay anyway.
+fn delete_in_steps(catalog: &Catalog, queue: &Queue, offset: Offset) -> Result<()> {
+    let log = queue.log();
+    // The journal of an earlier run is removed once the tails are empty.
+    let may_free_journal = catalog.dir.journal_bytes() == 0 && offset == log.appended_end();
 
     // Deleting the earlier records can make room for the tail.
     let written = log.high_watermark().min(offset);
@@ -132,7 +151,7 @@ fn delete_in_tail(catalog: &Catalog, queue: &Queue, offset: Offset) -> Result<()
 
     // Without the journal, the records must pass through a segment, because a log cannot start after its segments.
     while !reaches_segments(log, offset) {
-        if log.deleted_before() >= offset {
+        if log.deleted_before() >= offset && !may_free_journal {
             return Ok(());
         }
         let (end, size) = next_step(log, offset);

@@ -202,6 +202,7 @@ impl Maintenance {
             state.catch_up = None;
             while self.catalog.reserve.restore_blocks() {}
             errors.extend(self.catalog.finish_deletions().err());
+            errors.extend(self.catalog.resume_repairs());
         }
         if work == Work::All && !state.has_woken {
             let failed = self.wake_managed();

@@ -1,5 +1,7 @@
 //! File systems that are really full. Mounting them needs root.
 
+mod damaged;
+
 use std::fs::{self, File};
 use std::io::Write;
 use std::os::unix::fs::MetadataExt;
@@ -372,15 +374,13 @@ fn a_deletion_that_cannot_free_space_leaves_enough_for_one_that_can() {
 
         disk.fill();
         let store = disk.open(real_backend());
-        let refused = first(&store, "table", TopicConfig::new()).delete_before(149).unwrap_err();
-        assert_eq!(refused.kind(), ErrorKind::DiskFull);
+        first(&store, "table", TopicConfig::new()).delete_before(149).unwrap();
         store.close().unwrap();
 
         disk.fill();
         let store = disk.open(real_backend());
         first(&store, "big", TopicConfig::new()).delete_before(8).unwrap();
         let table = first(&store, "table", TopicConfig::new());
-        table.delete_before(149).unwrap();
         assert_eq!(offsets(&table), [149]);
     }
 }

@@ -1,6 +1,8 @@
 //! A store without an operator: damage stays in its partition, self-repair ends it, and passing conditions pass.
 
 mod contained;
+mod known_damage;
+mod overlap;
 mod passing;
 mod self_repair;
 

@@ -100,8 +100,11 @@ impl Inner {
     pub(crate) fn journal_deletion(self: &Arc<Self>, offset: Offset) -> Result<()> {
         let gate = self.journal.gate.lock();
         self.check_usable()?;
-        let (Some(journal), Admission::Granted(ticket)) = (gate.journal.clone(), gate.admission) else {
-            return Ok(());
+        let Some(journal) = gate.journal.clone() else { return Ok(()) };
+        let ticket = match gate.admission {
+            Admission::Granted(ticket) => Some(ticket),
+            Admission::Unchecked => None,
+            Admission::Deleted => return Ok(()),
         };
         if offset <= self.marks().deleted_before || offset > self.journal.end() {
             return Ok(());

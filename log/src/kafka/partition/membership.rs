@@ -20,7 +20,9 @@ pub(crate) trait DirJournal: fmt::Debug + Send + Sync {
     fn release_alone(self: Arc<Self>, log: &Inner) -> Result<bool>;
 
     /// Commits an entry that only deletes the records of `log` below `offset`. Does nothing if the entry does not fit.
-    fn delete_alone(self: Arc<Self>, log: &Arc<Inner>, ticket: Ticket, offset: Offset) -> Result<()>;
+    ///
+    /// Only a replayed journal takes the entry without a `ticket`.
+    fn delete_alone(self: Arc<Self>, log: &Arc<Inner>, ticket: Option<Ticket>, offset: Offset) -> Result<()>;
 
     /// Puts replayed batches into a log's tail. The old journal must be kept until they are flushed.
     fn restore_to_tail(&self, log: &Arc<Inner>, offsets: Range<Offset>, bytes: &[u8], how: Combine);

@@ -99,6 +99,24 @@ impl SharedJournal {
         Ok(journal)
     }
 
+    /// Adds `entry` to the journal of a crashed run, if that is still on disk and takes it, and then calls `deliver`.
+    pub(super) fn commit_to_replayed(&self, entry: &[u8], deliver: impl FnOnce()) -> Result<()> {
+        let _freeing = self.freeing.lock();
+        let files = self.files.lock();
+        if files.is_closed || !matches!(files.on_disk, OnDisk::Replayed) {
+            return Ok(());
+        }
+        self.shared.health.check()?;
+
+        let appended = kseg_journal::append_to_closed(&*self.backend, &self.dir, entry).map_err(Error::from);
+        drop(files);
+
+        if appended.inspect_err(|error| self.shared.health.note(error))? {
+            deliver();
+        }
+        Ok(())
+    }
+
     /// Flushes the records of a crashed run's journal and removes it, if it is still on disk.
     pub(super) fn free_replayed(&self) -> Result<()> {
         if !self.has_replayed() {

@@ -16,20 +16,33 @@ use super::{Permit, Reserve, is_full};
 
 /// A backend wrapper that takes space from the reserve when the disk is full.
 #[derive(Debug)]
-pub(crate) struct ReserveBackend(pub(crate) Arc<Reserve>);
+pub(crate) struct ReserveBackend {
+    reserve: Arc<Reserve>,
+    backend: Arc<dyn Backend>,
+}
 
 impl ReserveBackend {
+    /// Wraps the store's own backend.
+    pub(crate) fn new(reserve: &Arc<Reserve>) -> Self {
+        ReserveBackend { reserve: Arc::clone(reserve), backend: Arc::clone(&reserve.backend) }
+    }
+
+    /// Wraps the backend with buffered I/O, which a repair needs.
+    pub(crate) fn buffered(reserve: &Arc<Reserve>) -> Self {
+        ReserveBackend { reserve: Arc::clone(reserve), backend: Arc::clone(&reserve.outside) }
+    }
+
     fn inner(&self) -> &dyn Namespace {
-        self.0.backend.names()
+        self.backend.names()
     }
 
     /// Writes a file that has just received a spare, which may be too small.
     fn write_spare(&self, path: &Path, contents: &[u8], sync: bool) -> Result<(), IoError> {
-        self.0.retry(path, contents.len() as u64, || self.inner().write(path, contents, sync))
+        self.reserve.retry(path, contents.len() as u64, || self.inner().write(path, contents, sync))
     }
 
     fn move_file(&self, from: &Path, to: &Path) -> Result<(), IoError> {
-        self.0.retry(to, 0, || self.inner().rename(from, to))
+        self.reserve.retry(to, 0, || self.inner().rename(from, to))
     }
 
     fn sync_parent(&self, path: &Path) -> Result<(), IoError> {
@@ -39,7 +52,7 @@ impl ReserveBackend {
 
 impl Backend for ReserveBackend {
     fn name(&self) -> &str {
-        self.0.backend.name()
+        self.backend.name()
     }
 
     fn names(&self) -> &dyn Namespace {
@@ -47,18 +60,18 @@ impl Backend for ReserveBackend {
     }
 
     fn open(&self, path: &Path, how: OpenHow) -> Result<Arc<dyn RawFile>, IoError> {
-        let backend = &self.0.backend;
+        let backend = &self.backend;
         let creates = matches!(how, OpenHow::Create | OpenHow::CreateNew);
         let open = || backend.open(path, how);
-        let opened = if creates { self.0.in_turn(open) } else { open() };
+        let opened = if creates { self.reserve.in_turn(open) } else { open() };
         let inner = match opened {
             Ok(file) if how == OpenHow::Read => return Ok(file),
             Err(error) if is_full(&error) => {
                 if creates && self.inner().stat(path)?.is_none() {
-                    self.0.supply(path, 0, error)?;
+                    self.reserve.supply(path, 0, error)?;
                     backend.open(path, OpenHow::Write)?
                 } else {
-                    self.0.retry(path, 0, open)?
+                    self.reserve.retry(path, 0, open)?
                 }
             }
             opened => opened?,
@@ -66,36 +79,38 @@ impl Backend for ReserveBackend {
         let is_segment = path.extension().is_some_and(|extension| extension == "log");
         let is_index =
             path.extension().is_some_and(|extension| extension == "index" || extension == "timeindex");
-        Ok(Arc::new(File { inner, reserve: self.0.clone(), is_segment, is_index }))
+        Ok(Arc::new(File { inner, reserve: self.reserve.clone(), is_segment, is_index }))
     }
 
     fn check_dir(&self, dir: &Path) -> Result<(), IoError> {
-        self.0.backend.check_dir(dir)
+        self.backend.check_dir(dir)
     }
 
     fn drive(&self, max_wait: Duration) -> Result<usize, IoError> {
-        self.0.backend.drive(max_wait)
+        self.backend.drive(max_wait)
     }
 }
 
 #[deny(clippy::missing_trait_methods)]
 impl Namespace for ReserveBackend {
     fn write(&self, path: &Path, contents: &[u8], sync: bool) -> Result<(), IoError> {
-        let Err(error) = self.0.in_turn(|| self.inner().write(path, contents, sync)) else { return Ok(()) };
+        let Err(error) = self.reserve.in_turn(|| self.inner().write(path, contents, sync)) else {
+            return Ok(());
+        };
         // A copy-on-write file system needs space even to overwrite. An empty spare must not replace the old contents.
         if is_full(&error)
             && self.stat(path)?.is_some_and(|old| old.len > 0 && old.len == contents.len() as u64)
         {
             return self.replace(path, contents);
         }
-        self.0.supply(path, contents.len() as u64, error)?;
+        self.reserve.supply(path, contents.len() as u64, error)?;
         self.write_spare(path, contents, sync)?;
         if sync { self.sync_parent(path) } else { Ok(()) }
     }
 
     fn replace(&self, path: &Path, contents: &[u8]) -> Result<(), IoError> {
         let (names, len) = (self.inner(), contents.len() as u64);
-        let error = match self.0.in_turn(|| names.replace(path, contents)) {
+        let error = match self.reserve.in_turn(|| names.replace(path, contents)) {
             Err(error) if is_full(&error) => error,
             replaced => return replaced,
         };
@@ -107,40 +122,40 @@ impl Namespace for ReserveBackend {
             names.sync_file(path)?;
             return self.sync_parent(path);
         }
-        self.0.supply(temporary, len, error).inspect_err(|_| drop(names.remove(temporary)))?;
-        self.write_spare(temporary, contents, true)?;
+        self.reserve.supply(temporary, len, error).inspect_err(|_| drop(names.remove(temporary)))?;
+        self.write_spare(temporary, contents, true).inspect_err(|_| drop(names.remove(temporary)))?;
         self.rename(temporary, path)?;
         self.sync_parent(path)?;
         // Take the blocks of the old file. An append reports it if the reserve stays short.
-        let _ = self.0.refill();
+        let _ = self.reserve.refill();
         Ok(())
     }
 
     fn create_dir_all(&self, dir: &Path) -> Result<(), IoError> {
-        self.0.retry(dir, 0, || self.inner().create_dir_all(dir))
+        self.reserve.retry(dir, 0, || self.inner().create_dir_all(dir))
     }
 
     fn rename(&self, from: &Path, to: &Path) -> Result<(), IoError> {
-        self.0.holds.rename(from, to, &|from, to| self.move_file(from, to))
+        self.reserve.holds.rename(from, to, &|from, to| self.move_file(from, to))
     }
 
     fn lock(&self, path: &Path) -> Result<Box<dyn Held>, IoError> {
         // Moving a spare here could replace a file that another process has just locked.
-        let held = self.0.retry(path, 0, || self.inner().lock(path))?;
-        Ok(Box::new(DirLock { reserve: self.0.clone(), _held: held }))
+        let held = self.reserve.retry(path, 0, || self.inner().lock(path))?;
+        Ok(Box::new(DirLock { reserve: self.reserve.clone(), _held: held }))
     }
 
     fn remove(&self, path: &Path) -> Result<bool, IoError> {
-        if self.0.holds.move_away(path, &|from, to| self.move_file(from, to)) {
+        if self.reserve.holds.move_away(path, &|from, to| self.move_file(from, to)) {
             return Ok(true);
         }
         // A copy-on-write file system needs space to remove a file.
-        self.0.retry(path, 0, || self.inner().remove(path))
+        self.reserve.retry(path, 0, || self.inner().remove(path))
     }
 
     fn remove_dir_all(&self, dir: &Path) -> Result<(), IoError> {
-        self.0.holds.move_away(dir, &|from, to| self.move_file(from, to));
-        self.0.retry(dir, 0, || self.inner().remove_dir_all(dir))
+        self.reserve.holds.move_away(dir, &|from, to| self.move_file(from, to));
+        self.reserve.retry(dir, 0, || self.inner().remove_dir_all(dir))
     }
 
     fn list_names(&self, dir: &Path) -> Result<Vec<Entry>, IoError> {
@@ -192,7 +207,7 @@ impl Namespace for ReserveBackend {
     }
 
     fn available_space(&self, path: &Path) -> Option<u64> {
-        self.0.backend.names().available_space(path)
+        self.backend.names().available_space(path)
     }
 }
 

@@ -19,7 +19,7 @@ fn calls_that_need_space_exclude_each_other_only_while_spares_are_missing() {
     let dir = Path::new("/data");
     let reserve = Reserve::find(disk.clone(), disk, dir);
     observed.set(Arc::downgrade(&reserve)).unwrap();
-    let backend = ReserveBackend(reserve.clone());
+    let backend = ReserveBackend::new(&reserve);
 
     for is_short in [false, true] {
         reserve.short.store(usize::from(is_short), Ordering::Relaxed);

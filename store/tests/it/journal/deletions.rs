@@ -100,7 +100,16 @@ fn every_reader_and_backup_sees_a_deletion_in_the_tail_at_once() {
 
 #[test]
 fn power_loss_between_the_steps_of_a_deletion_keeps_the_later_records() {
-    sweep(0.., 7, |call| {
+    interrupt_deletion_after_restart(true);
+}
+
+#[test]
+fn power_loss_while_a_replayed_journal_takes_a_deletion_loses_nothing() {
+    interrupt_deletion_after_restart(false);
+}
+
+fn interrupt_deletion_after_restart(is_journal_full: bool) {
+    sweep(0.., if is_journal_full { 7 } else { 1 }, |call| {
         let disk = Arc::new(simulated_disk());
         let faulty = Arc::new(Faulty::new(disk.clone()));
         let store = builder(faulty.clone()).journal_size(1 << 20).open(ROOT).unwrap();
@@ -110,11 +119,13 @@ fn power_loss_between_the_steps_of_a_deletion_keeps_the_later_records() {
         keep_in_journal(&faulty);
         transaction.commit().unwrap().wait().unwrap();
         faulty.report_space(Some(0));
-        // After a restart, the journal takes no deletion.
         store.close().unwrap();
         faulty.clear();
         let store = open(faulty.clone());
         let jobs = partition(&store, "jobs");
+        if is_journal_full {
+            faulty.inject(Fault::on(Call::Write).under("/data/kseg-journal.0").error(Fault::ENOSPC));
+        }
 
         disk.cut_at(disk.calls() + call);
         let starts = if jobs.delete_before(17).is_ok() { 17..=17 } else { 0..=17 };
@@ -132,7 +143,7 @@ fn power_loss_between_the_steps_of_a_deletion_keeps_the_later_records() {
             // The first two steps take a batch of six records each, and end with a roll.
             let files = disk.after(Loss::Nothing);
             let last = files.names().stat("/data/jobs-0/00000000000000000012.log".as_ref()).unwrap();
-            assert_eq!((jobs.start_offset(), last.is_some()), (17, true));
+            assert_eq!((jobs.start_offset(), last.is_some()), (17, is_journal_full));
         }
         was_cut
     });

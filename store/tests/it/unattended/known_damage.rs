@@ -1,0 +1,50 @@
+//! Damage that waits for its repair.
+
+use kseg_io_backends::Faulty;
+use kseg_log::repair::Repair;
+use kseg_store::Health;
+
+use super::*;
+
+#[test]
+fn known_damage_outlasts_restarts_until_it_is_repaired() {
+    for more in [widen, |_: &Store| {}] {
+        let disk = closed_store(rolling(), more);
+        flip(&disk, 1, VALUE);
+        let store = open(&disk);
+        first(&store, "jobs").read_all().unwrap().find_map(Result::err).unwrap();
+        let crashed = Arc::new(disk.after(Loss::Everything));
+        store.close().unwrap();
+
+        for disk in [&crashed, &disk, &disk] {
+            let stats = open(disk).stats();
+            let damaged = stats.partitions.into_iter().flat_map(|one| one.damaged).flatten();
+            assert_eq!((stats.state, Vec::from_iter(damaged)), (Health::Degraded, vec![1]));
+        }
+
+        Repair::new(disk.clone()).plan(ROOT.as_ref()).unwrap().apply().unwrap();
+        open_repairing(&crashed).run_maintenance().unwrap();
+        for disk in [crashed, disk] {
+            assert_eq!(open(&disk).stats().state, Health::Healthy);
+            assert_eq!(files(&*disk, ROOT, "kseg-damaged"), []);
+        }
+    }
+}
+
+#[test]
+fn maintenance_repairs_an_unavailable_topic_once_there_is_space() {
+    let disk = closed_store(rolling(), |_| {});
+    flip(&disk, 1, VALUE);
+    let removed = remove_segment(&disk, 1);
+    let faulty = Arc::new(Faulty::new(disk));
+    faulty.report_space(Some(100_000));
+
+    let store = builder(faulty.clone()).self_repair(true).open(ROOT).unwrap();
+    store.run_maintenance().unwrap();
+    assert_eq!(store.stats().partitions[0].state, Health::Unavailable);
+
+    faulty.report_space(Some(1 << 30));
+    store.run_maintenance().unwrap();
+    assert_eq!(store.stats().state, Health::Healthy);
+    assert_eq!(lost_offsets(&store), Vec::from_iter((1..2).chain(removed)));
+}
