@@ -44,6 +44,7 @@ own_files! {
     JOURNAL_FRAME_PREFIX   "kseg-journal-"          Prefix DataDir   "A saved invalid frame of the journal.",
     PENDING_PREFIX         "kseg-journal-pending."  Prefix DataDir   "The pending file of a partition that has lost files.",
     POSITIONS_PREFIX       "kseg-positions."        Prefix DataDir   "Positions that were saved on a full disk.",
+    POSITIONS_SNAPSHOT     "kseg-positions.copy"    Name   DataDir   "The second copy of all positions.",
     RESERVE_PREFIX         ".kseg-reserve-"         Prefix DataDir   "Space for a full disk.",
     DELETING_PREFIX        "kseg-deleting-"         Prefix DataDir   "The commit of a topic's deletion.",
     REMOVING_PREFIX        "kseg-removing-"         Prefix DataDir   "The deletion of a folder that cannot be renamed.",
