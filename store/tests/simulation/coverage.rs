@@ -66,7 +66,7 @@ impl RarePath {
                 true if has(".cut") => RarePath::SavedTail,
                 false if has(".log.cut") => RarePath::RunningRepair,
                 true if has(".log") => RarePath::Replay,
-                false if has("kseg-positions.") => RarePath::OverflowSave,
+                false if has("kseg-positions.0") || has("kseg-positions.1") => RarePath::OverflowSave,
                 _ => return None,
             },
             _ => return None,
