@@ -13,6 +13,7 @@ mod cut;
 mod evidence;
 mod manifest;
 mod open_store;
+mod positions;
 mod scan;
 mod segment;
 mod snapshot;

@@ -25,7 +25,7 @@ mod write;
 pub use backup::BackupReport;
 pub use backup::archive::ArchiveHook;
 pub use error::{Error, ErrorKind, Result};
-pub use handles::losses::Loss;
+pub use handles::losses::{Loss, PositionLoss};
 pub use handles::partition::Partition;
 pub use handles::stats::{ArchiveStats, PartitionStats, StoreStats};
 pub use handles::store::RecoveryReport;
@@ -56,5 +56,5 @@ pub mod archive_parts {
     };
     pub use crate::open::import::{Import, RESTORE_STAGING};
     pub use crate::space::remote::{Chunk, Chunks, DELETED_TOPIC_PREFIX, Key, Remote, archive_error};
-    pub use crate::topics::positions::{TOPIC as POSITIONS_TOPIC, positions_file};
+    pub use crate::topics::positions::{Replay as PositionReplay, TOPIC as POSITIONS_TOPIC, positions_file};
 }

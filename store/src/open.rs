@@ -5,4 +5,5 @@ pub(crate) mod builder;
 mod forwarding;
 pub(crate) mod import;
 mod losses;
+mod positions;
 pub(crate) mod recovery;

@@ -24,6 +24,7 @@ use kseg_log::{LogConfig, LogDir, ReadWarning};
 use super::cut::{Cut, ID_FILE, Source, Span};
 use super::evidence::accepted_losses;
 use super::manifest::{self, Manifest, PartitionCopy};
+use super::positions::snapshot_at;
 use super::segment::{Extension, SegmentCopy, corrupt};
 use super::target::Target;
 use super::{BackupReport, FILE_SIZE_MAX, Failure, commit, read_file};
@@ -364,6 +365,7 @@ impl<'a> Copier<'a> {
         let config = read_file(source.backend(), &source.path().join(commit::CONFIG_FILE))?;
         files.extend(config.map(|config| (commit::CONFIG_FILE, config)));
         files.extend(Overflow::file(&cut.overflow));
+        files.extend(snapshot_at(source, cut)?.map(positions::Snapshot::into_file));
         let requests = deletion_requests(source, cut)?;
         files.extend(requests.iter().map(|name| (name.as_str(), Vec::new())));
         // An archive recognizes its store by the id, even if they no longer share a topic.

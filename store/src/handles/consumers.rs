@@ -14,12 +14,14 @@ use crate::write::save::{Interest, Save};
 use crate::{Error, Partition, Result};
 
 const MAX_NAME_BYTES: usize = 255;
+/// The third field of a key whose value is the topic's partition count at the consumer's first start.
+pub(crate) const COUNT_FIELD: &str = "partitions";
 
 impl Partition {
     /// Durably saves `next_offset` as the next offset that the consumer `name` will read from this partition.
     ///
     /// The records before it are made durable first, so a crash cannot leave the position beyond the end. Saving works
-    /// on a full disk.
+    /// on a full disk. The first save of a name, and one that moves it back, take one more sync.
     ///
     /// # Errors
     /// [`Error::OffsetOutOfRange`] if `next_offset` is above [`end_offset`](Self::end_offset).
@@ -52,30 +54,7 @@ impl Partition {
         if !self.is_durable_below(next_offset) {
             self.log().durability()?.await?;
         }
-        let (catalog, overflow) = (&self.store.catalog, self.store.overflow.clone());
-        catalog.worker.after_cancelled(Lane::Short, &key).await;
-        if overflow.overrides(&key) {
-            let (overflow, key) = (overflow.clone(), key.clone());
-            if catalog
-                .worker
-                .change(Lane::Short, key.clone(), move || overflow.save_if_overriding(&key, next_offset))
-                .await?
-            {
-                return Ok(());
-            }
-        }
-        let append = async {
-            let interest = Interest::default();
-            let save =
-                Save::new(&self.store.positions.saved, key.clone(), Some(next_offset)).watched_by(&interest);
-            internal_queue(&self.store).await?.append_save(save).await?.await
-        };
-        match append.await {
-            Err(error) if error.is_disk_full() => {
-                catalog.worker.change(Lane::Short, key.clone(), move || overflow.save(key, next_offset)).await
-            }
-            appended => appended.map(drop),
-        }
+        save_async(&self.store, key, next_offset).await
     }
 
     /// Returns the position last saved for the consumer `name`, if any.
@@ -179,8 +158,42 @@ pub(crate) fn save(store: &Shared, key: &str, offset: u64) -> Result<()> {
         return Ok(());
     }
     match store.positions.append(&store.catalog, [(key.to_owned(), Some(offset))]) {
-        Err(error) if error.is_disk_full() => store.overflow.save(key.to_owned(), offset),
+        Err(error) if error.is_disk_full() => {
+            store.overflow.save(key.to_owned(), offset, store.catalog.partition_count())
+        }
         appended => appended,
+    }
+}
+
+pub(crate) async fn save_async(store: &Arc<Shared>, key: String, offset: u64) -> Result<()> {
+    let (catalog, overflow) = (&store.catalog, store.overflow.clone());
+    catalog.worker.after_cancelled(Lane::Short, &key).await;
+    if overflow.overrides(&key) {
+        let (overflow, key) = (overflow.clone(), key.clone());
+        if catalog
+            .worker
+            .change(Lane::Short, key.clone(), move || overflow.save_if_overriding(&key, offset))
+            .await?
+        {
+            return Ok(());
+        }
+    }
+    let append = async {
+        let interest = Interest::default();
+        let mut save = Save::new(&store.positions.saved, key.clone(), Some(offset)).watched_by(&interest);
+        let queue = internal_queue(store).await?;
+        store.positions.announce(catalog, &queue, std::slice::from_mut(&mut save)).await?;
+        queue.append_save(save).await?.await
+    };
+    match append.await {
+        Err(error) if error.is_disk_full() => {
+            let partitions = catalog.partition_count();
+            catalog
+                .worker
+                .change(Lane::Short, key.clone(), move || overflow.save(key, offset, partitions))
+                .await
+        }
+        appended => appended.map(drop),
     }
 }
 
@@ -225,13 +238,19 @@ pub(crate) fn forget_topic(store: &Arc<Shared>, name: &str) -> Result<()> {
 
 /// Removes those of `keys`, and those in the overflow table, whose topic does not exist.
 pub(crate) fn remove_orphans(store: &Arc<Shared>, mut keys: Vec<String>) -> Result<()> {
-    keys.retain(|key| resolve(store, key).is_none());
+    keys.retain(|key| is_orphan(store, key));
     if !keys.is_empty() {
         // No topic will have their id again, so they can stay until there is space.
-        let removals = keys.into_iter().map(|key| (key, None));
-        store.catalog.unless_disk_full(store.positions.append(&store.catalog, removals))?;
+        store.catalog.unless_disk_full(store.positions.forget(&store.catalog, keys))?;
     }
-    store.catalog.unless_disk_full(store.overflow.retain(|key| resolve(store, key).is_some()))
+    store.catalog.unless_disk_full(store.overflow.retain(|key| !is_orphan(store, key)))
+}
+
+fn is_orphan(store: &Arc<Shared>, key: &str) -> bool {
+    match key.splitn(4, ':').collect::<Vec<_>>()[..] {
+        [topic, id, COUNT_FIELD, _] => store.catalog.end_offset(topic, id, 0).is_none(),
+        _ => resolve(store, key).is_none(),
+    }
 }
 
 /// Returns the partition, its end offset and the consumer name of a key, or `None` if the partition no longer exists.

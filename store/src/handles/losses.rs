@@ -12,7 +12,8 @@ use crate::convert::from_offsets;
 #[derive(Debug, Clone, PartialEq, Eq, Hash)]
 #[non_exhaustive]
 pub struct Loss {
-    /// The name of the topic. It is `__kseg_positions` if saves of consumer positions are lost.
+    /// The name of the topic. It is `__kseg_positions` if saves of consumer positions are lost. A consumer is affected only if
+    /// it has a [`PositionLoss`].
     pub topic: String,
     /// The index of the partition.
     pub partition: u32,
@@ -30,6 +31,27 @@ impl fmt::Display for Loss {
             f.write_str("; their keys may have older values, be missing, or return after a deletion")?;
         }
         Ok(())
+    }
+}
+
+/// A consumer position that a loss may have moved back, so that records can be delivered again. See [`Store::recovery`].
+#[derive(Debug, Clone, PartialEq, Eq, Hash)]
+#[non_exhaustive]
+pub struct PositionLoss {
+    /// The name of the topic that the consumer reads.
+    pub topic: String,
+    /// The index of the partition.
+    pub partition: u32,
+    /// The name of the consumer.
+    pub consumer: String,
+    /// The position that the consumer has now.
+    pub position: u64,
+}
+
+impl fmt::Display for PositionLoss {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let PositionLoss { topic, partition, consumer, position } = self;
+        write!(f, "{topic}-{partition}: position {consumer:?} is {position}, but later saves may be lost")
     }
 }
 

@@ -34,6 +34,8 @@ pub struct RecoveryReport {
     pub clean_shutdown: bool,
     /// Descriptions of truncated files, missing records and other repairs. Each is also logged through `tracing`.
     pub warnings: Vec<String>,
+    /// The consumer positions that may have moved back. Each also has a warning.
+    pub position_losses: Vec<crate::PositionLoss>,
 }
 
 impl fmt::Display for RecoveryReport {
@@ -173,7 +175,7 @@ impl Shared {
             self.catalog.commit_queued();
             archive.stop();
         }
-        self.overflow.close();
+        self.positions.close(&self.catalog);
         self.catalog.close()
     }
 }

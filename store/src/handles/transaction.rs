@@ -62,12 +62,27 @@ pub struct Transaction {
     first: Option<TopicPartition>,
     size: usize,
     failed: Option<Error>,
+    /// Whether it has only positions, which are [quiet](Save::is_quiet).
+    is_quiet: bool,
 }
 
 impl Transaction {
     pub(crate) fn new(store: &Arc<Shared>) -> Transaction {
         let (parts, saves) = Default::default();
-        Transaction { store: Arc::clone(store), parts, saves, first: None, size: 0, failed: None }
+        Transaction {
+            store: Arc::clone(store),
+            parts,
+            saves,
+            first: None,
+            size: 0,
+            failed: None,
+            is_quiet: false,
+        }
+    }
+
+    /// Creates a transaction for positions alone, whose failure only its `Ack` reports.
+    pub(crate) fn for_positions(store: &Arc<Shared>) -> Transaction {
+        Transaction { is_quiet: true, ..Transaction::new(store) }
     }
 
     /// Returns whether the transaction has room for `record`, and then for 100 positions or those of a consumer's batch.
@@ -150,7 +165,8 @@ impl Transaction {
 
     /// Queues the transaction after all earlier appends. The [`Ack`] returns the offset of the first record, if any.
     ///
-    /// This blocks while other transactions fill the next journal entry. Dropping the `Ack` does not cancel the commit.
+    /// This blocks while other transactions fill the next journal entry, and for one sync if it adds or lowers a position.
+    /// Dropping the `Ack` does not cancel the commit.
     ///
     /// # Errors
     /// Those of [`Partition::append`], also for a record that has become too old or that new settings reject.
@@ -188,9 +204,15 @@ impl Transaction {
         };
         if !self.saves.is_empty() {
             let queue = consumers::prepare_transaction(store, self.saves.keys()).await?;
+            let save =
+                |(key, offset)| Save::new(&store.positions.saved, key, Some(offset)).watched_by(&interest);
+            let mut saves: Vec<_> = self.saves.into_iter().map(save).collect();
+            store.positions.announce(&store.catalog, &queue, &mut saves).await?;
+
             let part = part_of(&mut self.parts, &queue)?;
-            for (key, offset) in self.saves {
-                part.push_save(Save::new(&store.positions.saved, key, Some(offset)).watched_by(&interest))?;
+            for mut save in saves {
+                save.is_quiet = self.is_quiet;
+                part.push_save(save)?;
             }
         }
         if self.parts.is_empty() {
@@ -202,6 +224,7 @@ impl Transaction {
         }
         let lead = self.parts.keys().position(|partition| Some(partition) == self.first.as_ref());
         let ack = committer.submit(self.parts.into_values().collect(), lead.unwrap_or(0)).await?;
+        let ack = if self.is_quiet { ack.quiet() } else { ack };
         Ok(ack.with_interest(interest))
     }
 

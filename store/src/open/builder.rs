@@ -208,8 +208,7 @@ impl StoreBuilder {
     /// or an eighth of the free space. A repair waits until the disk has room for a copy of the segment. An I/O error or a newer
     /// format never causes a repair.
     ///
-    /// If saves of positions are lost, each consumer that has not saved since returns to the start of its partition at the next
-    /// `open`, because a lost save may have moved it back.
+    /// Lost saves of positions are restored from a second copy. [`Store::recovery`] names each consumer that may have moved back.
     pub fn self_repair(mut self, repair: bool) -> Self {
         self.self_repair = repair;
         self
@@ -380,6 +379,7 @@ impl StoreBuilder {
             committer.skip_journal_once();
         }
         shared.catalog.reserve.start(shared.catalog.partition_count());
+        shared.positions.try_restore(&shared.catalog);
         shared.positions.drain_if_space(&shared.catalog)?;
         let source = backup::OpenStore::new(&shared);
         // Another process that uploads the store cannot assign the id.

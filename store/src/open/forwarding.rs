@@ -3,16 +3,15 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
+use kseg_log::TopicPartition;
 use kseg_log::file_scan::image::{self, DirSnapshot};
 use kseg_log::own_files::FORWARDED;
 use kseg_log::store_api::StoreLog;
 
 use crate::backup::{OpenStore, Source};
 use crate::handles::consumers::resolve;
-use crate::open::recovery::read_table;
 use crate::tasks::worker::Lane;
-use crate::topics::positions::{Overflow, TOPIC};
-use crate::write::save::Table;
+use crate::topics::positions::{Overflow, Replay, Snapshot, TOPIC};
 use crate::{Error, Partition, ReadOnlyPartition, ReadOnlyStore, Result, Store, Topic};
 
 /// The name and position of each consumer, by topic and partition.
@@ -94,12 +93,21 @@ impl ReadOnlyStore {
         let find =
             |topic: &str, index| topics.get(topic)?.iter().find(|partition| partition.index() == index);
 
-        let read = |internal: &ReadOnlyPartition| read_table(internal.read_all()?, &internal.path);
-        let mut table = find(TOPIC, 0).map_or(Ok(Table::new()), read)?;
+        // The records come last, so that the second copy of a running store is not ahead of them.
+        let snapshot = DirSnapshot::load(&*self.backend, &self.path)?;
+        let copy = Snapshot::read(&*self.backend, &self.path)?;
+        let mut replay = Replay::new(copy);
+        replay.add_losses(snapshot.accepted_losses(&TopicPartition::new(TOPIC, 0)));
+        if let Some(internal) = find(TOPIC, 0) {
+            replay.read(internal.read_all()?)?;
+        }
+
+        let start_of =
+            |id: &TopicPartition| find(&id.topic, id.partition.unsigned_abs())?.start_offset().ok();
+        let mut table = replay.positions(&start_of).table;
         table.extend(Overflow::read(self.backend.clone(), &self.path)?);
 
         // A partition keeps its positions while its folder or its id is lost.
-        let snapshot = DirSnapshot::load(&*self.backend, &self.path)?;
         let id_of = |topic: &str, partition: &ReadOnlyPartition| match image::topic_id(
             &*self.backend,
             &partition.path,

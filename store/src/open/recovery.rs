@@ -3,26 +3,21 @@
 //! A store syncs recovered records before it makes them visible, and syncs records before it saves a position after them.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::path::Path;
 use std::sync::Arc;
 
 use kseg_format::Uuid;
 use kseg_io_backends::Entry;
 use kseg_log::store_api::ErrorClass;
-use kseg_log::store_api::collect_map;
 use kseg_log::store_api::{StoreDir, ensure_all_durable, is_permission_denied};
 use kseg_log::{LoadOptions, TopicPartition};
 
-use crate::convert::from_offsets;
-use crate::handles::consumers::{remove_orphans, resolve, save};
 use crate::handles::store::Shared;
-use crate::open::losses;
+use crate::open::{losses, positions};
 use crate::topics::catalog::{EXTRA_FOLDER, LOAD_THREADS};
 use crate::topics::dormant::Dormant;
 use crate::topics::positions::TOPIC;
 use crate::write::queue::OnDamage;
-use crate::write::save::Table;
-use crate::{Backend, Error, Reader, RecoveryReport, Result, Topic};
+use crate::{Backend, Error, RecoveryReport, Result};
 
 /// Loads the topics. Unwritable ones become unavailable. So do those with lost files, unless the caller `repairs_losses`
 /// and needs the error. `entries` are those of the store's directory.
@@ -122,118 +117,15 @@ pub(crate) fn recover(
         topic.is_some_and(|topic| partition.partition >= topic.partitions)
     };
     warnings.extend(present.iter().filter(is_extra).map(|partition| format!("{partition}: {EXTRA_FOLDER}")));
-    warnings.extend(reconcile_positions(store)?);
+    let position_losses = positions::reconcile(store, &mut warnings)?;
     store.catalog.removals.run();
     if !warnings.is_empty() {
         warnings.extend(store.catalog.limit_saved_files());
     }
 
-    let report = RecoveryReport { clean_shutdown: dir.was_clean(), warnings };
+    let report = RecoveryReport { clean_shutdown: dir.was_clean(), warnings, position_losses };
     if !report.warnings.is_empty() {
         tracing::warn!(dir = %dir.path().display(), %report, "opened the store with warnings");
     }
     Ok(report)
-}
-
-/// Reads the positions when the store opens. Removes those of deleted topics, and lowers those beyond the end of a
-/// truncated partition. Returns a warning for each position that is lowered or may be outdated.
-fn reconcile_positions(store: &Arc<Shared>) -> Result<Vec<String>> {
-    let mut warnings = Vec::new();
-    let mut doubtful = BTreeSet::new();
-    if let Some(topic) = store.catalog.get(TOPIC) {
-        let internal = Topic { state: topic, store: store.clone() }.partition(0)?;
-        let read = internal.read_all().and_then(|reader| read_saves(reader, internal.log().dir()));
-        if let Ok(entries) = &read {
-            let lost = store.catalog.dir.accepted_losses().remove(internal.log().partition());
-            let lost_until =
-                lost.iter().flatten().map(|offsets| from_offsets(offsets).end).max().unwrap_or(0);
-            let older = entries
-                .iter()
-                .filter(|(key, entry)| entry.saved_at < lost_until && store.overflow.get(key).is_none());
-            doubtful.extend(older.map(|(key, _)| key.clone()));
-        }
-        let saved = read.map(to_table).map_err(Error::without_resume_offset);
-        let keys = saved.iter().flat_map(Table::keys).cloned().collect();
-        // The topics stay usable, and `position` returns the error.
-        let failure = saved.as_ref().err();
-        warnings.extend(
-            failure.map(|error| format!("cannot read the consumer positions; run `kseg repair`: {error}")),
-        );
-        *store.positions.saved.lock() = saved;
-        remove_orphans(store, keys)?;
-    } else if let Some(cause) = store.catalog.failure(TOPIC) {
-        *store.positions.saved.lock() = Err(Error::with_kind(crate::ErrorKind::Corrupt, cause));
-        return Ok(warnings);
-    } else {
-        remove_orphans(store, Vec::new())?;
-    }
-    for (key, position) in store.positions.all() {
-        let Some((partition, end, name)) = resolve(store, &key) else { continue };
-        let is_doubtful = doubtful.contains(&key);
-        let is_beyond_end = position > end && !store.catalog.is_unavailable(&partition.topic);
-
-        let (saved, warning) = if is_doubtful && store.catalog.limits.on_damage == OnDamage::Repair {
-            // A lost save may have been lower.
-            let start = store.catalog.start_offset(&partition).min(position);
-            (
-                start,
-                format!(
-                    "lowered position {name:?} from {position} to {start}, because later saves may be lost"
-                ),
-            )
-        } else if is_beyond_end {
-            (end, format!("lowered position {name:?} from {position} to the end offset {end}"))
-        } else if is_doubtful {
-            (
-                position,
-                format!(
-                    "position {name:?} is {position}, but later saves may be lost; if one had moved it back, move it back again"
-                ),
-            )
-        } else {
-            continue;
-        };
-
-        // Saving an unchanged position ends the doubt too.
-        warnings.push(format!("{partition}: {warning}"));
-        save(store, &key, saved)?;
-    }
-    Ok(warnings)
-}
-
-/// A position, and the offset of its record in the internal topic.
-struct SavedPosition {
-    position: u64,
-    saved_at: u64,
-}
-
-/// Reads the internal topic, whose partition is in `dir`.
-pub(super) fn read_table(reader: Reader, dir: &Path) -> Result<Table> {
-    read_saves(reader, dir).map(to_table)
-}
-
-fn to_table(saves: BTreeMap<String, SavedPosition>) -> Table {
-    collect_map(saves.into_iter().map(|(key, save)| (key, save.position)))
-}
-
-fn read_saves(mut reader: Reader, dir: &Path) -> Result<BTreeMap<String, SavedPosition>> {
-    let mut saved = BTreeMap::new();
-    while let Some(record) = reader.next_ref()? {
-        let invalid = || {
-            let (dir, offset) = (dir.display(), record.offset());
-            Error::with_kind(
-                crate::ErrorKind::Corrupt,
-                format!("{dir}: the record at offset {offset} is not a consumer position"),
-            )
-        };
-        let key = record.key().and_then(|key| str::from_utf8(key).ok()).ok_or_else(invalid)?;
-        match record.value().map(|value| str::from_utf8(value).ok()?.parse().ok()) {
-            Some(position) => saved.insert(
-                key.to_owned(),
-                SavedPosition { position: position.ok_or_else(invalid)?, saved_at: record.offset() },
-            ),
-            None => saved.remove(key),
-        };
-    }
-    Ok(saved)
 }

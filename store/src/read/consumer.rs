@@ -6,6 +6,7 @@
 mod batch;
 mod builder;
 mod commit;
+mod start;
 
 use std::collections::{BTreeMap, VecDeque};
 use std::fmt;
@@ -77,7 +78,7 @@ pub struct Consumer {
 /// One partition of a consumer.
 struct Member {
     partition: Partition,
-    _lease: Lease,
+    lease: Lease,
     /// The offset after the records that are done.
     done: u64,
     /// The saved position, if it is known.
@@ -87,13 +88,15 @@ struct Member {
 impl Consumer {
     /// Waits for a record, and returns up to `max` records or about 1 MiB, as far as they are available.
     ///
-    /// A batch that is dropped without a commit is delivered again.
+    /// A batch that is dropped without a commit is delivered again. The batch is empty if the consumer has only passed offsets
+    /// without records, such as lost ones. Its commit then saves that progress.
     ///
     /// # Errors
     ///
     /// [`Error::Closed`] if the store was closed or the topic was deleted. [`Error::OffsetOutOfRange`] if the next records were
     /// deleted, unless the consumer [skips them](ConsumerBuilder::skip_deleted). Also the errors of a read, and that of a
     /// commit whose future was dropped. No error skips a record, so the call can be repeated.
+    /// [`Error::InvalidInput`] if `max` is 0.
     pub fn next_batch(&mut self, max: usize) -> Result<ConsumerBatch<'_>> {
         self.next_batch_timeout(max, Duration::MAX)
     }
@@ -133,7 +136,9 @@ impl Consumer {
     ///
     /// The same as [`next_batch`](Self::next_batch).
     pub async fn recv_async(&mut self) -> Result<(u32, StoredRecord)> {
-        poll_fn(|context| self.poll_fill(context, 1, false)).await?;
+        while self.running.is_some() || self.buffer.is_empty() {
+            poll_fn(|context| self.poll_fill(context, 1, false)).await?;
+        }
         Ok(self.finish_record())
     }
 
@@ -186,14 +191,25 @@ impl Consumer {
         std::mem::take(&mut self.skipped)
     }
 
-    /// Reads up to `max` records into the buffer. Waits for an append only if the buffer is empty and that is not allowed.
+    /// Reads up to `max` records into the buffer. Unless it `allows_none`, waits until it has a record or has passed a gap.
     fn poll_fill(&mut self, context: &mut Context<'_>, max: usize, allows_none: bool) -> Poll<Result<()>> {
+        if max == 0 {
+            return Poll::Ready(Err(Error::invalid(format!(
+                "consumer {:?}: the limit of a batch must be at least 1",
+                self.name
+            ))));
+        }
+
         self.failed_partition = None;
         ready!(self.poll_commit(context))?;
 
         let polled = self.poll_stream(context, max, allows_none);
-        self.pass_gaps();
-        polled
+        if polled.is_pending() && self.stream.as_ref().is_some_and(|stream| !stream.is_idle()) {
+            return Poll::Pending;
+        }
+
+        let has_moved = self.pass_gaps();
+        if has_moved && polled.is_pending() { Poll::Ready(Ok(())) } else { polled }
     }
 
     fn poll_stream(&mut self, context: &mut Context<'_>, max: usize, allows_none: bool) -> Poll<Result<()>> {
@@ -284,15 +300,18 @@ impl Consumer {
         (index, record)
     }
 
-    /// Counts the gaps at the ends of partitions as done, once all records before them are.
-    fn pass_gaps(&mut self) {
+    /// Counts the gaps at the ends of partitions as done, once all records before them are. Returns whether there was one.
+    fn pass_gaps(&mut self) -> bool {
+        let mut has_moved = false;
         while self.buffer.is_empty()
             && let Some((index, offset)) =
                 self.stream.as_mut().and_then(|stream| stream.passed_gaps.pop_first())
         {
             let member = self.member(index);
+            has_moved |= offset > member.done;
             member.done = member.done.max(offset);
         }
+        has_moved
     }
 
     fn member(&mut self, index: u32) -> &mut Member {

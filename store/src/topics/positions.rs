@@ -4,20 +4,31 @@
 //! recreated topic from inheriting positions.
 //!
 //! On a full disk a position goes to the [`Overflow`] table, and so do its later saves until the table is drained.
+//! The [`Snapshot`] replaces saves that the topic has lost.
 
+mod encoding;
 mod overflow;
 mod owners;
+mod replay;
+mod restore;
+mod snapshot;
 
+use std::ops::Range;
 use std::sync::Arc;
 
 pub(crate) use self::overflow::Overflow;
 pub(crate) use self::owners::{Access, Lease, Owners};
+pub use self::replay::Replay;
+use self::restore::Doubts;
+pub(crate) use self::snapshot::Snapshot;
+use self::snapshot::SnapshotWriter;
 use crate::sync::{Mutex, block_on};
 use crate::topics::catalog::{Catalog, TopicState};
 use crate::write::queue::Queue;
 use crate::write::save::{Save, Saved, Table};
 use crate::{Ack, Error, Result, TopicConfig};
 
+use kseg_log::Offset;
 use kseg_log::store_api::collect_map;
 
 /// The internal topic. The first save creates it.
@@ -28,6 +39,11 @@ pub(crate) struct Positions {
     pub(crate) saved: Arc<Saved>,
     overflow: Arc<Overflow>,
     pub(crate) owners: Arc<Owners>,
+    /// Held during a write of the file. Locked after the overflow table, and before the queue and `saved`.
+    snapshot: Mutex<SnapshotWriter>,
+    /// The losses of the internal topic when it was last known to have all positions.
+    restored: Mutex<Option<Vec<Range<Offset>>>>,
+    pub(crate) doubts: Mutex<Doubts>,
 }
 
 impl Positions {
@@ -36,6 +52,9 @@ impl Positions {
             saved: Arc::new(Mutex::new(Ok(Table::new()))),
             overflow,
             owners: Arc::default(),
+            snapshot: Mutex::default(),
+            restored: Mutex::default(),
+            doubts: Mutex::default(),
         })
     }
 
@@ -87,12 +106,66 @@ impl Positions {
         catalog: &Catalog,
         changes: impl IntoIterator<Item = (String, Option<u64>)>,
     ) -> Result<()> {
-        let queue = first_queue(&*catalog.get(TOPIC).map_or_else(|| create(catalog), Ok)?)?;
-        let saves = changes.into_iter().map(|(key, offset)| Save::new(&self.saved, key, offset));
-        let acks: Vec<_> = saves.map(|save| block_on(queue.append_save(save))).collect();
-        // A failure whose `Ack` is dropped would be reported again by `close`.
-        let results: Vec<_> = acks.into_iter().map(|ack| ack?.wait()).collect();
-        results.into_iter().try_for_each(|result| result.map(drop))
+        let queue = ensure_queue(catalog)?;
+        let mut saves: Vec<_> =
+            changes.into_iter().map(|(key, offset)| Save::new(&self.saved, key, offset)).collect();
+        saves.sort_by(|a, b| a.key().cmp(b.key()));
+
+        let table = self.to_announce(&queue, &saves);
+        if !table.is_empty() {
+            let notice = self.snapshot.lock().announce(catalog, &queue, &self.saved, &table)?;
+            saves.iter_mut().for_each(|save| save.hold(&notice));
+        }
+        wait_for_all(saves.into_iter().map(|save| block_on(queue.append_save(save))).collect())
+    }
+
+    /// Removes the positions of deleted topics. The loss of such a removal is harmless, so it needs no notice.
+    pub(crate) fn forget(&self, catalog: &Catalog, keys: Vec<String>) -> Result<()> {
+        let queue = ensure_queue(catalog)?;
+        let saves = keys.into_iter().map(|key| Save::new(&self.saved, key, None));
+        wait_for_all(saves.map(|save| block_on(queue.append_save(save))).collect())
+    }
+
+    /// Prepares `saves`, which are sorted by key, for `queue`. Does no I/O if they only advance existing positions.
+    pub(crate) async fn announce(
+        self: &Arc<Self>,
+        catalog: &Arc<Catalog>,
+        queue: &Arc<Queue>,
+        saves: &mut [Save],
+    ) -> Result<()> {
+        let table = self.to_announce(queue, saves);
+        if table.is_empty() {
+            return Ok(());
+        }
+
+        let write = {
+            let (this, catalog, queue) = (Arc::clone(self), Arc::clone(catalog), Arc::clone(queue));
+            move || this.snapshot.lock().announce(&catalog, &queue, &this.saved, &table)
+        };
+        let notice = catalog.worker.call(write).await?;
+        saves.iter_mut().for_each(|save| save.hold(&notice));
+        Ok(())
+    }
+
+    /// Returns those of `saves` that may add, lower or delete a position.
+    fn to_announce(&self, queue: &Queue, saves: &[Save]) -> Table {
+        debug_assert!(saves.is_sorted_by_key(Save::key), "the saves are searched by key");
+        // The snapshot would only add steps to a loom model.
+        if cfg!(loom) {
+            return Table::new();
+        }
+
+        // The queue comes first, because a commit moves its saves from there to the table.
+        let is_undone = |queued: &Save| {
+            let found = saves.binary_search_by_key(&queued.key(), Save::key);
+            found.is_ok_and(|index| !saves[index].advances(queued.offset()))
+        };
+        let undoes_queued = queue.pending_save(is_undone).is_some();
+
+        let saved = self.saved.lock();
+        let current = |save: &Save| saved.as_ref().ok()?.get(save.key()).copied();
+        let selected = saves.iter().filter(|save| undoes_queued || !save.advances(current(save)));
+        collect_map(selected.map(|save| (save.key().to_owned(), save.offset().unwrap_or(0))))
     }
 
     /// Durably removes a position. Returns whether it existed.
@@ -127,6 +200,17 @@ impl Positions {
 pub(crate) fn pending_save(catalog: &Catalog, select: impl Fn(&Save) -> bool) -> Ack {
     let internal = catalog.get(TOPIC);
     internal.and_then(|topic| topic.queues.get(&0)?.pending_save(select)).unwrap_or_else(Ack::empty)
+}
+
+fn wait_for_all(acks: Vec<Result<Ack>>) -> Result<()> {
+    // No save may still be running when an error is returned.
+    let results: Vec<_> = acks.into_iter().map(|ack| ack?.wait()).collect();
+    results.into_iter().try_for_each(|result| result.map(drop))
+}
+
+/// Returns the queue of the internal topic, which is created if necessary.
+fn ensure_queue(catalog: &Catalog) -> Result<Arc<Queue>> {
+    first_queue(&*catalog.get(TOPIC).map_or_else(|| create(catalog), Ok)?)
 }
 
 pub(crate) fn create(catalog: &Catalog) -> Result<Arc<TopicState>> {

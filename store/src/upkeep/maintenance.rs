@@ -17,7 +17,7 @@ use crate::space::reserve::Permit;
 use crate::sync::{AtomicBool, Mutex, Ordering};
 use crate::topics::catalog::Catalog;
 use crate::topics::dormant::Dormant;
-use crate::topics::positions::Positions;
+use crate::topics::positions::{self, Positions};
 use crate::topics::retention::{SEGMENTS_PER_LIMIT, retention_limits};
 use crate::upkeep::deletion;
 use crate::upkeep::oversized;
@@ -257,7 +257,11 @@ impl Maintenance {
                     continue;
                 }
 
-                let repaired = state.repairs.repair(&self.catalog, queue);
+                let mut repaired = state.repairs.repair(&self.catalog, queue);
+                if topic.name == positions::TOPIC {
+                    let restored = self.positions.repair(&self.catalog, queue);
+                    repaired = repaired.and_then(|has_changed| Ok(restored? || has_changed));
+                }
                 if matches!(repaired, Ok(true)) {
                     self.manager.clear_uncleanable(log.partition());
                 }

@@ -112,6 +112,13 @@ impl Ack {
         Ack { special: Some(Box::new(Special::Parts { parts, interest: None })), ..self }
     }
 
+    /// Marks all records as [quiet saves](super::save::Save::is_quiet), which the queues do not count as lost.
+    pub(crate) fn quiet(mut self) -> Ack {
+        self.records = 0;
+        self.parts().iter_mut().for_each(|part| part.records = 0);
+        self
+    }
+
     /// Makes the `Ack` of a transaction hold `token`.
     pub(crate) fn with_interest(mut self, token: Interest) -> Ack {
         if let Some(Special::Parts { interest, .. }) = self.special.as_deref_mut() {

@@ -209,6 +209,10 @@ impl QueuedCommit {
             waiters: None,
         }
     }
+
+    fn quiet_saves(&self) -> u64 {
+        self.saves.iter().filter(|(_, save)| save.is_quiet).count() as u64
+    }
 }
 
 impl State {

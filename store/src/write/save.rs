@@ -25,11 +25,15 @@ pub(crate) struct Save {
     offset: Option<u64>,
     /// `None` if the caller always waits.
     interest: Option<Weak<()>>,
+    /// The notice of this save, which stays in the snapshot of the positions while it is held.
+    notice: Option<Arc<String>>,
+    /// Whether only its `Ack` reports a failure. A cancelled save promises nothing, so it is no lost record.
+    pub(crate) is_quiet: bool,
 }
 
 impl Save {
     pub(crate) fn new(table: &Arc<Saved>, key: String, offset: Option<u64>) -> Save {
-        Save { table: table.clone(), key, offset, interest: None }
+        Save { table: table.clone(), key, offset, interest: None, notice: None, is_quiet: false }
     }
 
     pub(crate) fn watched_by(self, interest: &Interest) -> Save {
@@ -43,6 +47,19 @@ impl Save {
 
     pub(crate) fn key(&self) -> &str {
         &self.key
+    }
+
+    pub(crate) fn offset(&self) -> Option<u64> {
+        self.offset
+    }
+
+    /// Returns whether this keeps or raises an existing position.
+    pub(crate) fn advances(&self, position: Option<u64>) -> bool {
+        position.is_some() && self.offset >= position
+    }
+
+    pub(crate) fn hold(&mut self, notice: &Arc<String>) {
+        self.notice = Some(Arc::clone(notice));
     }
 
     pub(crate) fn record(&self) -> Record<'_> {

@@ -1,6 +1,7 @@
 //! File systems that are really full. Mounting them needs root.
 
 mod damaged;
+mod positions;
 
 use std::fs::{self, File};
 use std::io::Write;

@@ -217,6 +217,7 @@ fn old_damage_does_not_truncate_later_records_after_a_crash() {
 #[test]
 fn corrupt_positions_leave_the_topics_usable() {
     let (dir, _) = corrupt_store("__kseg_positions-0", 65);
+    fs::remove_file(dir.path().join("kseg-positions.copy")).unwrap();
     let store = real_store::open(&dir).unwrap();
     assert!(store.recovery().to_string().contains("cannot read the consumer positions"));
     let partition = first(&store, "t", TopicConfig::new());

@@ -4,6 +4,7 @@ mod contained;
 mod known_damage;
 mod overlap;
 mod passing;
+mod positions;
 mod self_repair;
 
 use std::ops::Range;
@@ -18,6 +19,7 @@ use kseg_store::{Partition, Record, Store, StoreBuilder, TopicConfig};
 const ROOT: &str = "/data";
 const FIRST_SEGMENT: &str = "/data/jobs-0/00000000000000000000.log";
 const POSITIONS_SEGMENT: &str = "/data/__kseg_positions-0/00000000000000000000.log";
+const POSITIONS_COPY: &str = "/data/kseg-positions.copy";
 /// Positions in a batch.
 const MAGIC: usize = 16;
 const VALUE: usize = 90;

@@ -1,9 +1,11 @@
 //! Starting a consumer.
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
+use std::ops::Range;
 use std::sync::Arc;
 use std::time::SystemTime;
 
+use super::start::original_partitions;
 use super::{Consumer, Member};
 use crate::handles::store::{Shared, check_not_reserved};
 use crate::sync::block_on;
@@ -68,6 +70,9 @@ impl ConsumerBuilder {
     }
 
     /// Starts each partition without a saved position at its end. Default: at its first record.
+    ///
+    /// A partition that was added after the consumer's first start is read from its first record, also with
+    /// [`start_at_time`](Self::start_at_time).
     pub fn start_at_end(mut self) -> Self {
         self.start = Start::End;
         self
@@ -116,6 +121,18 @@ impl ConsumerBuilder {
             return Err(Error::invalid(format!("consumer {:?}: select at least one partition", self.name)));
         }
 
+        let lacks_position = members.values().any(|member| member.saved.is_none());
+        let original =
+            if lacks_position { original_partitions(&topic, &self.name, members.len()).await? } else { 0 };
+        let mut skipped = Vec::new();
+        for (&index, member) in &mut members {
+            if member.saved.is_some() {
+                skipped.extend(pass_deleted_after_loss(member).map(|offsets| (index, offsets)));
+            } else if u64::from(index) < original {
+                member.done = self.first_offset(&member.partition).await?;
+            }
+        }
+
         let mut consumer = Consumer {
             name: self.name,
             running: None,
@@ -126,11 +143,15 @@ impl ConsumerBuilder {
             seeks: 0,
             failed_partition: None,
             skips_deleted: self.skips_deleted,
-            skipped: Vec::new(),
+            skipped,
             topic,
         };
         // Otherwise, a restart before the first commit would miss the records in between.
         consumer.commit_async().await?;
+
+        for member in consumer.members.values() {
+            consumer.topic.store.positions.doubts.lock().keys.remove(member.lease.key());
+        }
         Ok(consumer)
     }
 
@@ -143,18 +164,34 @@ impl ConsumerBuilder {
         let _ = pending_save(catalog, |save| save.key() == lease.key()).await;
         let saved = positions.get(lease.key())?;
 
-        let done = match (saved, self.start) {
-            (Some(position), _) => position,
-            (None, Start::Beginning) => partition.start_offset(),
-            (None, Start::End) => partition.end_offset(),
-            (None, Start::Time(time)) => {
-                let partition = partition.clone();
-                let search = move || partition.read_since(time).map(|reader| reader.next_offset());
-                catalog.worker.call_in(Lane::Maintenance, search).await?
-            }
-        };
-        Ok(Member { partition, _lease: lease, done, saved })
+        let done = saved.unwrap_or_else(|| partition.start_offset());
+        Ok(Member { partition, lease, done, saved })
     }
+
+    /// Returns the offset at which a new consumer starts.
+    async fn first_offset(&self, partition: &Partition) -> Result<u64> {
+        match self.start {
+            Start::Beginning => Ok(partition.start_offset()),
+            Start::End => Ok(partition.end_offset()),
+            Start::Time(time) => {
+                let searched = partition.clone();
+                let search = move || searched.read_since(time).map(|reader| reader.next_offset());
+                partition.store.catalog.worker.call_in(Lane::Maintenance, search).await
+            }
+        }
+    }
+}
+
+/// Skips and returns the deleted offsets into which a loss may have moved the position back.
+fn pass_deleted_after_loss(member: &mut Member) -> Option<Range<u64>> {
+    let deleted = member.done..member.partition.start_offset();
+    if deleted.is_empty() || !member.partition.store.positions.doubts.lock().keys.contains(member.lease.key())
+    {
+        return None;
+    }
+
+    member.done = deleted.end;
+    Some(deleted)
 }
 
 async fn find_topic(store: &Arc<Shared>, name: &str) -> Result<Topic> {

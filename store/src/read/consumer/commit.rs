@@ -15,6 +15,8 @@ pub(super) struct RunningCommit {
     ack: Ack,
     /// The number of buffered records that it covers.
     records: usize,
+    /// Whether it has only positions, which can be saved one by one if the disk is full.
+    has_fallback: bool,
 }
 
 impl Consumer {
@@ -38,13 +40,16 @@ impl Consumer {
         poll_fn(|context| self.poll_commit(context)).await?;
 
         if self.topic.store.catalog.committer.is_some() && self.unsaved(0).len() > 1 {
-            match self.commit_records(0, Transaction::new(&self.topic.store)).await {
+            match self.submit(0, Transaction::for_positions(&self.topic.store)).await {
+                Ok(ack) => self.running = Some(RunningCommit { ack, records: 0, has_fallback: true }),
                 Err(error) if error.is_disk_full() => {}
-                committed => return committed,
+                Err(error) => return Err(error),
             }
+            poll_fn(|context| self.poll_commit(context)).await?;
         }
 
-        for (index, offset) in self.unsaved(0) {
+        // The highest partition comes first. After an interrupted first commit, it would otherwise count as added later.
+        for (index, offset) in self.unsaved(0).into_iter().rev() {
             let key = self.members[&index].partition.checked_key(&self.name, offset)?;
             let member = self.member(index);
             member.saved = None;
@@ -60,22 +65,30 @@ impl Consumer {
     }
 
     /// Queues `transaction` with the positions after the first `records` of the buffer.
-    pub(super) async fn begin_commit(&mut self, records: usize, mut transaction: Transaction) -> Result<()> {
+    pub(super) async fn begin_commit(&mut self, records: usize, transaction: Transaction) -> Result<()> {
+        let ack = self.submit(records, transaction).await?;
+        self.running = Some(RunningCommit { ack, records, has_fallback: false });
+        Ok(())
+    }
+
+    async fn submit(&mut self, records: usize, mut transaction: Transaction) -> Result<Ack> {
         assert!(self.running.is_none(), "a consumer has one commit at a time");
         let _leases = transaction.lease_positions()?;
         for (index, offset) in self.unsaved(records) {
             transaction.save_position(&self.members[&index].partition, &self.name, offset)?;
         }
 
-        let ack = transaction.commit_leased().await?;
-        self.running = Some(RunningCommit { ack, records });
-        Ok(())
+        transaction.commit_leased().await
     }
 
     /// Waits for the running commit, if there is one. This thread runs it if no other does.
     pub(super) fn wait_for_commit(&mut self) -> Result<()> {
-        let Some(RunningCommit { ack, records }) = self.running.take() else { return Ok(()) };
-        ack.wait()?;
+        let Some(RunningCommit { ack, records, has_fallback }) = self.running.take() else { return Ok(()) };
+        match ack.wait() {
+            // The positions still count as unsaved.
+            Err(error) if has_fallback && error.is_disk_full() => return Ok(()),
+            result => result?,
+        };
 
         for _ in 0..records {
             self.finish_record();

@@ -65,10 +65,15 @@ impl Cursor {
 
     /// Creates a cursor without I/O. It continues after the store is closed only if `topic_id` is given.
     pub(crate) fn of(partition: &Partition, offset: u64, topic_id: Option<Uuid>) -> Result<Self> {
+        Cursor::of_queue(&partition.queue, offset, topic_id)
+    }
+
+    /// Works like [`of`](Self::of) without a handle of the store.
+    pub(crate) fn of_queue(queue: &Arc<Queue>, offset: u64, topic_id: Option<Uuid>) -> Result<Self> {
         at_offset(offset, |offset| {
-            let (offload, mut local) = (partition.queue.offload.as_ref(), offset);
+            let (offload, mut local) = (queue.offload.as_ref(), offset);
             let log = loop {
-                match (partition.log().records(local, Isolation::Committed), offload) {
+                match (queue.log().records(local, Isolation::Committed), offload) {
                     (Err(kseg_log::Error::OffsetOutOfRange { log_start, .. }), Some(offload))
                         if local < log_start =>
                     {
@@ -81,7 +86,7 @@ impl Cursor {
             let archive = offload.cloned().map(ArchiveSource::new);
             Ok(Cursor {
                 archive,
-                queue: Arc::downgrade(&partition.queue),
+                queue: Arc::downgrade(queue),
                 ..Cursor::new(RecordOrigin::Open(log, topic_id), RecordBuffer::new(offset))
             })
         })

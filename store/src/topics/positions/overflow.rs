@@ -1,22 +1,25 @@
 //! Positions that were saved while the internal topic could not grow. They take precedence over the topic.
 //!
-//! The whole table is written in place to two files in turn, so any number of saves needs no new space, and a torn
-//! write leaves the previous table. `docs/on-disk-format.md` describes the files.
+//! The whole table is written in place to two files, one after the other. Any number of saves needs no new space, and a torn
+//! or damaged file leaves the other one. `docs/on-disk-format.md` describes the files.
 
-use std::fmt::Write;
+use std::io::ErrorKind;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
-use kseg_log::own_files::murmur2;
+use kseg_io_backends::IoError;
 
+use super::encoding::{SIZE_MAX, parse, print};
 use crate::space::reserve::Permit;
 use crate::sync::Mutex;
 
 use crate::write::save::Table;
 use crate::{Backend, Error, Result};
 
-/// The size limit for reading a file.
-const SIZE_MAX: u64 = 256 << 20;
+/// The size up to which the table takes new keys. The rest of the reserve is needed to open the store and to delete records.
+const TABLE_BYTES: usize = 64 << 10;
+/// The additional size for each partition, with which the reserve grows too.
+const PARTITION_BYTES: usize = 256;
 
 /// The bytes of a file and the table in them.
 type Contents = (Vec<u8>, Table);
@@ -83,8 +86,16 @@ impl Overflow {
         self.table.lock().table.clone()
     }
 
-    pub(crate) fn save(&self, key: String, offset: u64) -> Result<()> {
+    /// Saves a position in a store with this number of `partitions`. Fails as a full disk if the table has no room for it.
+    pub(crate) fn save(&self, key: String, offset: u64, partitions: usize) -> Result<()> {
         let _changing = self.changing.lock();
+        let mut table = self.table();
+        let is_new = table.insert(key.clone(), offset).is_none();
+        if is_new && print(0, &table).len() > TABLE_BYTES + partitions * PARTITION_BYTES {
+            let path = self.files.lock().path(0);
+            return Err(Error::storage(IoError::new("write", path, ErrorKind::StorageFull.into())));
+        }
+
         self.update(|table| table.extend([(key, offset)]))
     }
 
@@ -136,6 +147,12 @@ impl Overflow {
         }
         drop(durable);
         files.write(&table).inspect_err(|_| self.table.lock().in_doubt = true)?;
+        if !table.is_empty()
+            && let Err(error) = files.write(&table)
+        {
+            tracing::warn!(%error, "cannot write the second copy of the consumer positions");
+        }
+
         *self.table.lock() = Durable { table, in_doubt: false };
         Ok(())
     }
@@ -149,7 +166,7 @@ impl Files {
             let bytes = this.backend.names().read(&this.path(slot), SIZE_MAX).map_err(Error::storage)?;
             let bytes = bytes.unwrap_or_default();
             this.len = this.len.max(bytes.len());
-            if let Some((sequence, table)) = parse(&bytes)
+            if let Some((sequence, table, _)) = parse(&bytes)
                 && sequence > this.sequence
             {
                 (this.sequence, newest) = (sequence, Some((bytes, table)));
@@ -198,51 +215,5 @@ impl Files {
 
     fn path(&self, sequence: u64) -> PathBuf {
         self.dir.join(format!("kseg-positions.{}", sequence % 2))
-    }
-}
-
-fn print(sequence: u64, table: &Table) -> String {
-    let mut body = format!("{sequence}\n");
-    for (key, offset) in table {
-        // Writing to a string cannot fail.
-        let _ = writeln!(body, "{offset} {} {key}", key.len());
-    }
-    format!("{:08x} {}\n{body}", murmur2(body.as_bytes()), body.len())
-}
-
-/// Returns the sequence number and table, or `None` if the file was not written completely.
-fn parse(bytes: &[u8]) -> Option<(u64, Table)> {
-    let (header, rest) = bytes.split_at(bytes.iter().position(|&byte| byte == b'\n')?);
-    let (checksum, len) = str::from_utf8(header).ok()?.split_once(' ')?;
-    let body = rest.get(1..)?.get(..len.parse().ok()?)?;
-    if checksum != format!("{:08x}", murmur2(body)) {
-        return None;
-    }
-    let (sequence, mut entries) = str::from_utf8(body).ok()?.split_once('\n')?;
-    let mut table = Table::new();
-    while !entries.is_empty() {
-        let (offset, rest) = entries.split_once(' ')?;
-        let (len, rest) = rest.split_once(' ')?;
-        let (key, rest) = rest.split_at_checked(len.parse().ok()?)?;
-        table.insert(key.to_owned(), offset.parse().ok()?);
-        entries = rest.strip_prefix('\n')?;
-    }
-    Some((sequence.parse().ok()?, table))
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn only_a_complete_table_is_read() {
-        let table = Table::from([("t:id:0:a b\né\0".to_owned(), 7), ("u:id:1:c".to_owned(), u64::MAX)]);
-        let bytes = print(3, &table).into_bytes();
-        assert_eq!(parse(&[&bytes[..], &[0; 9]].concat()), Some((3, table)));
-        for at in 0..bytes.len() {
-            let mut damaged = bytes.clone();
-            damaged[at] ^= 1;
-            assert_eq!((parse(&bytes[..at]), parse(&damaged)), (None, None), "byte {at}");
-        }
     }
 }

@@ -16,7 +16,7 @@ use crate::error::{Error, Result};
 use crate::sync::{MutexGuard, block_on};
 use crate::write::ack::Ack;
 use crate::write::record::Record;
-use crate::write::save::Save;
+use crate::write::save::{Save, Saved};
 
 /// A durable commit costs a sync, so it starts early only if it fills one part in this many of the queue.
 const EARLY_START_PARTS: usize = 4;
@@ -71,19 +71,52 @@ impl Queue {
         loop {
             {
                 let record = save.record();
-                let size = record.size();
                 let mut state = self.lock_open()?;
-                if self.admit(&mut state, size)? {
-                    let time = record.timestamp_or(|| SystemClock.now_ms());
-                    let size = state.batches.push(&self.log, &self.limits, (&record, size), time)?;
-
-                    let offset = state.next.offsets.end;
-                    state.next.saves.push((offset, save));
-                    return Ok(self.join(&mut state, 1, size));
+                if let Some(size) = self.try_buffer_save(&mut state, &record)? {
+                    return Ok(self.join_save(&mut state, save, size));
                 }
             }
             self.space().await;
         }
+    }
+
+    /// Queues the current position of `key` again. Returns `None` if that would undo an unfinished save.
+    pub(crate) async fn repeat_save(self: &Arc<Self>, saved: &Arc<Saved>, key: &str) -> Result<Option<Ack>> {
+        loop {
+            {
+                let mut state = self.lock_open()?;
+                let running = state.running.iter().flat_map(|running| &running.commit.saves);
+                if running.chain(&state.next.saves).any(|(_, save)| save.key() == key) {
+                    return Ok(None);
+                }
+
+                let position = saved.lock().as_ref().map_err(Error::clone)?.get(key).copied();
+                let save = Save::new(saved, key.to_owned(), position);
+                let size = self.try_buffer_save(&mut state, &save.record())?;
+                if let Some(size) = size {
+                    return Ok(Some(self.join_save(&mut state, save, size)));
+                }
+            }
+            self.space().await;
+        }
+    }
+
+    /// Adds the record of a save to the next batch and returns its size, unless the queue is full.
+    fn try_buffer_save(self: &Arc<Self>, state: &mut State, record: &Record<'_>) -> Result<Option<usize>> {
+        let size = record.size();
+        if !self.admit(state, size)? {
+            return Ok(None);
+        }
+
+        let time = record.timestamp_or(|| SystemClock.now_ms());
+        state.batches.push(&self.log, &self.limits, (record, size), time).map(Some)
+    }
+
+    fn join_save(self: &Arc<Self>, state: &mut State, mut save: Save, size: usize) -> Ack {
+        save.is_quiet = true;
+        let offset = state.next.offsets.end;
+        state.next.saves.push((offset, save));
+        self.join(state, 1, size).quiet()
     }
 
     /// Adds a checked deletion to the next commit. Returns `None` if that commit cannot go through the journal.

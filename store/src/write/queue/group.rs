@@ -174,10 +174,9 @@ impl Queue {
         let Running { mut commit, .. } = state.running.take().expect("only its leader finishes a commit");
         let end = end.max(commit.offsets.start);
 
-        for (offset, save) in mem::take(&mut commit.saves) {
-            if offset < end {
-                save.apply();
-            }
+        let succeeded = commit.saves.partition_point(|(offset, _)| *offset < end);
+        for (_, save) in commit.saves.drain(..succeeded) {
+            save.apply();
         }
         wakeups.add(commit.waiters.take());
         if !commit.deletions.is_empty() || cause.is_some() {
@@ -217,7 +216,7 @@ impl Queue {
         wakeups: &mut Wakeups,
     ) {
         // The log may have more than that, if only the sync has failed.
-        let mut lost = commit.offsets.end - end.min(commit.offsets.end);
+        let mut lost = commit.offsets.end - end.min(commit.offsets.end) - commit.quiet_saves();
         state.ledger.fail(Failure { commit: commit.number, end, error: Arc::clone(&error) });
 
         if let Some(atomic) = &mut state.next.atomic {
@@ -227,7 +226,7 @@ impl Queue {
         } else {
             let cancelled = state.take_next(self.log_end());
             state.batches.take();
-            lost += cancelled.offsets.end - cancelled.offsets.start;
+            lost += cancelled.offsets.end - cancelled.offsets.start - cancelled.quiet_saves();
             wakeups.add(cancelled.waiters);
 
             let ended = mem::replace(&mut state.ledger, Ledger::new(Arc::downgrade(self), &self.log));

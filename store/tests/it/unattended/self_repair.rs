@@ -75,9 +75,10 @@ fn a_lost_save_never_moves_a_position_forward() {
         }
     });
 
-    // One changed bit is corrected.
+    // Without the second copy, only one changed bit is corrected.
     for (mask, expected) in [(1, 10), (3, 0)] {
         let disk = killed(&base);
+        disk.names().remove(POSITIONS_COPY.as_ref()).unwrap();
         edit(&*disk, POSITIONS_SEGMENT, 1, |bytes| bytes[VALUE] ^= mask);
         for _ in 0..2 {
             let positions = first(&open_repairing(&disk), "jobs").positions().unwrap();
@@ -95,12 +96,13 @@ fn after_a_manual_repair_the_next_open_names_the_positions_in_doubt() {
         }
     });
     edit(&*disk, POSITIONS_SEGMENT, 1, |bytes| bytes[VALUE] ^= 3);
+    disk.names().remove(POSITIONS_COPY.as_ref()).unwrap();
     Repair::new(disk.clone()).plan(ROOT.as_ref()).unwrap().apply().unwrap();
 
     let store = open(&disk);
     let [warning] = &store.recovery().warnings[..] else { panic!("{}", store.recovery()) };
     assert!(
-        warning.starts_with(r#"jobs-0: position "rewound" is 30, but later saves may be lost"#),
+        warning.starts_with(r#"jobs-0: position "rewound" is 0, but later saves may be lost"#),
         "{warning}"
     );
     store.close().unwrap();

@@ -1,0 +1,38 @@
+//! Distinguishing a new consumer from a known one whose topic has grown.
+//!
+//! A consumer's first start saves a position in each partition, so higher partitions were added later. The original partition
+//! count is saved too if the positions will not imply it: when workers share the partitions, or the topic has grown.
+
+use crate::handles::consumers::{COUNT_FIELD, save_async};
+use crate::{Result, Topic};
+
+/// Returns the number of partitions that `topic` had at the first start of the consumer `name`, which may be this one.
+///
+/// Returns 0 if a loss hides that start. `selected` is the number of partitions that the caller reads.
+pub(super) async fn original_partitions(topic: &Topic, name: &str, selected: usize) -> Result<u64> {
+    let Topic { state, store } = topic;
+    let key_of = |field: &dyn std::fmt::Display| format!("{}:{}:{field}:{name}", state.name, state.id);
+    let count_key = key_of(&COUNT_FIELD);
+    if store.positions.doubts.lock().lacks_names {
+        return Ok(0);
+    }
+
+    let mut known = None;
+    for &index in state.queues.keys().rev() {
+        if store.positions.get(&key_of(&index))?.is_some() {
+            known = Some(u64::from(index) + 1);
+            break;
+        }
+    }
+
+    // The count is saved before the positions, so it is read after them.
+    let saved = store.positions.get(&count_key)?;
+    let current = state.queues.keys().next_back().map_or(0, |&last| u64::from(last) + 1);
+    let original = known.map_or(current, |known| saved.unwrap_or(known));
+
+    let is_implied = original == current && (known.is_some() || selected == state.queues.len());
+    if saved.map_or(!is_implied, |saved| saved != original) {
+        save_async(store, count_key, original).await?;
+    }
+    Ok(original)
+}
