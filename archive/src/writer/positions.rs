@@ -5,7 +5,7 @@ use std::ops::ControlFlow;
 
 use kseg_format::{BatchHeader, Batches, Offset, TopicPartition, Uuid};
 use kseg_log::file_scan::DECOMPRESSED_MAX;
-use kseg_store::archive_parts::{Cut, POSITIONS_TOPIC, Source};
+use kseg_store::archive_parts::{Cut, POSITIONS_TOPIC, PositionReplay, Source};
 
 use super::Stop;
 use super::local::Local;
@@ -25,11 +25,12 @@ impl Cache {
             && let version = Some((cut.topics[POSITIONS_TOPIC].id, span.end))
             && self.read_to != version
         {
-            let (local, mut positions) = (Local::list(source, cut, partition)?, BTreeMap::new());
+            let mut replay = PositionReplay::at_cut(source, cut)?;
+            let local = Local::list(source, cut, partition)?;
             let (mut invalid, mut end) = (None, span.start);
             let damage = local.read(0..span.end.get(), |bytes, headers| {
                 end = headers.last().map_or(end, BatchHeader::next_offset);
-                invalid = apply(bytes, &mut positions).err();
+                invalid = apply(bytes, &mut replay).err();
                 if invalid.is_some() { ControlFlow::Break(()) } else { ControlFlow::Continue(()) }
             })?;
             let sealed_end = local.segments.last().map_or(span.start, |active| active.0);
@@ -48,7 +49,7 @@ impl Cache {
             if local.has_sealed_more()? {
                 return Err(local.changed());
             }
-            *self = Cache { read_to: version, positions };
+            *self = Cache { read_to: version, positions: replay.finish(cut) };
         }
         Ok(self
             .positions
@@ -59,17 +60,13 @@ impl Cache {
     }
 }
 
-fn apply(bytes: &[u8], positions: &mut BTreeMap<String, u64>) -> Result<(), String> {
+fn apply(bytes: &[u8], replay: &mut PositionReplay) -> Result<(), String> {
     let mut scratch = Vec::new();
     for batch in Batches::new(bytes).flatten() {
         let mut read = || -> Result<(), Box<dyn std::error::Error>> {
             for record in batch.records(&mut scratch, DECOMPRESSED_MAX)? {
                 let record = record?;
-                let key = str::from_utf8(record.key().ok_or("a record has no key")?)?.to_owned();
-                match record.value() {
-                    Some(value) => positions.insert(key, str::from_utf8(value)?.parse()?),
-                    None => positions.remove(&key),
-                };
+                replay.add(record.offset().get().unsigned_abs(), record.key(), record.value());
             }
             Ok(())
         };
