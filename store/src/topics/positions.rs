@@ -49,7 +49,8 @@ pub(crate) struct Positions {
 impl Positions {
     pub(crate) fn new(overflow: Arc<Overflow>) -> Arc<Self> {
         Arc::new(Positions {
-            saved: Arc::new(Mutex::new(Ok(Table::new()))),
+            // The shutdown after a failed open would restore the topic from an empty table.
+            saved: Arc::new(Mutex::new(Err(Error::storage("the consumer positions are not loaded yet")))),
             overflow,
             owners: Arc::default(),
             snapshot: Mutex::default(),
