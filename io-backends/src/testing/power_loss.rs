@@ -119,6 +119,7 @@ struct State {
     calls: u64,
     cut_at: u64,
     fill_at: u64,
+    capacity: Option<u64>,
     /// The number of file syncs that succeed before one fails.
     syncs_before_failure: Option<u64>,
     /// The files whose sync failed because the power was off.
@@ -126,6 +127,15 @@ struct State {
 }
 
 impl State {
+    fn free_space(&self) -> Option<u64> {
+        self.capacity.map(|capacity| capacity.saturating_sub(self.disk.used_space()))
+    }
+
+    fn has_space_for(&mut self, id: Id, op: &Op) -> bool {
+        let needed = self.disk.file_mut(id).needed_space(op);
+        needed == 0 || (self.calls <= self.fill_at && self.free_space().is_none_or(|free| needed <= free))
+    }
+
     fn sync(&mut self, id: Id, metadata: bool, path: &Path) -> Result<(), IoError> {
         let fails = self.syncs_before_failure == Some(0);
         self.syncs_before_failure = self.syncs_before_failure.and_then(|left| left.checked_sub(1));
@@ -195,6 +205,7 @@ impl PowerLoss {
             calls: 0,
             cut_at: u64::MAX,
             fill_at: u64::MAX,
+            capacity: None,
             syncs_before_failure: None,
             interrupted: Vec::new(),
         };
@@ -222,6 +233,19 @@ impl PowerLoss {
     /// file system.
     pub fn fill_at(&self, calls: u64) {
         self.state.lock().fill_at = calls;
+    }
+
+    /// Limits the [used space](Self::used_space) to `bytes`, or removes the limit.
+    ///
+    /// A write or preallocation that does not fit fails with `ENOSPC`. Unlike with [`fill_at`](Self::fill_at), released space can
+    /// be used again, and [`Namespace::available_space`] returns the rest. The copy from [`after`](Self::after) has no limit.
+    pub fn set_capacity(&self, bytes: Option<u64>) {
+        self.state.lock().capacity = bytes;
+    }
+
+    /// Returns the size in bytes of the written and preallocated sectors of all files that have a name.
+    pub fn used_space(&self) -> u64 {
+        self.state.lock().disk.used_space()
     }
 
     /// Makes the `nth` file sync from now fail with `EIO`, counting from 1. 0 cancels a scheduled failure.
@@ -460,7 +484,8 @@ impl Namespace for PowerLoss {
     }
 
     fn available_space(&self, path: &Path) -> Option<u64> {
-        self.inner.names().available_space(path)
+        let free = self.state.lock().free_space();
+        free.or_else(|| self.inner.names().available_space(path))
     }
 
     fn copies_on_change(&self, path: &Path) -> bool {
@@ -507,7 +532,7 @@ impl PowerFile {
         if let Op::Flush { metadata } = op {
             return Done::new(state.sync(self.id, metadata, &self.inner.path()).map(|()| 0));
         }
-        if state.calls > state.fill_at && state.disk.file_mut(self.id).needs_space(&op) {
+        if !state.has_space_for(self.id, &op) {
             let error = IoError::new(Call::of(&op).name(), self.inner.path(), Errno::NOSPC.into());
             return failed(op, error);
         }

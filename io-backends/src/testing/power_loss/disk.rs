@@ -90,6 +90,17 @@ impl Disk {
         })
     }
 
+    pub(super) fn used_space(&self) -> u64 {
+        self.space_of(0)
+    }
+
+    fn space_of(&self, id: Id) -> u64 {
+        match &self.nodes[id] {
+            Node::Dir(dir) => dir.now.values().map(|&id| self.space_of(id)).sum(),
+            Node::File(file) => file.used_space(),
+        }
+    }
+
     pub(super) fn file_mut(&mut self, id: Id) -> &mut File {
         match &mut self.nodes[id] {
             Node::File(file) => file,
@@ -281,8 +292,13 @@ impl File {
         }
     }
 
-    pub(super) fn needs_space(&self, op: &Op) -> bool {
-        self.allocated_after(op).div_ceil(SECTOR as u64) > self.allocated.div_ceil(SECTOR as u64)
+    pub(super) fn needed_space(&self, op: &Op) -> u64 {
+        let sectors = self.allocated_after(op).div_ceil(SECTOR as u64);
+        sectors.saturating_mul(SECTOR as u64).saturating_sub(self.used_space())
+    }
+
+    fn used_space(&self) -> u64 {
+        self.allocated.next_multiple_of(SECTOR as u64)
     }
 
     /// Records the space that a successful `op` has taken or released.
