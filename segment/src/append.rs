@@ -114,7 +114,9 @@ impl Segment {
                 return Err(self.rejected(at, format_args!("the remaining bytes are not a whole batch")));
             };
             let batch = batch.map_err(|e| Error::corrupt(&self.path(), at as u64, e))?;
-            if let Some(found) = out_of_order_offset(batch.header(), next) {
+            if let Some(found) = out_of_order_offset(batch.header(), next)
+                && !(at == 0 && self.has_damaged_end(found)?)
+            {
                 return Err(self.rejected(
                     at,
                     format_args!("offset {found} is out of order (the next free offset is {next})"),
@@ -132,6 +134,13 @@ impl Segment {
             }
             next = last.next();
         }
+    }
+
+    /// Returns whether a lean segment only seems to end after `offset`, because its end was read from a damaged header.
+    #[cold]
+    fn has_damaged_end(&self, offset: Offset) -> Result<bool> {
+        let was_read = self.next_append.load(Ordering::Relaxed) == NEXT_UNKNOWN;
+        Ok(was_read && self.log.is_lean() && offset > self.base && !self.is_as_left(Some(offset))?)
     }
 
     #[cold]

@@ -98,7 +98,7 @@ impl Evict for LogFile {
             return false;
         }
         state.synced_early |= role == Role::Active;
-        state.durable = role == Role::Active;
+        state.durable = role == Role::Active || (lean && role == Role::Written);
         (state.open, state.role) = (None, Role::Unchanged);
         true
     }

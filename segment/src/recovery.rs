@@ -1,5 +1,6 @@
 //! Segment recovery: validates the batches, finds where the valid data ends and rebuilds the indexes.
 
+pub(crate) mod eviction_marker;
 pub(crate) mod persist;
 pub(crate) mod resume;
 pub(crate) mod truncate_torn_tail;
@@ -163,7 +164,10 @@ impl Segment {
             };
             let last = batch.header().last_offset();
             if unsynced.take_if(|unsynced| last >= *unsynced).is_some() {
-                persist::persist_cached(&**file.file(), at..size)?;
+                match self.log.is_lean() {
+                    true => persist::persist_marked(&*self.backend, &self.path(), &**file.file(), at..size)?,
+                    false => persist::persist_cached(&**file.file(), at..size)?,
+                }
                 // Check the bytes as they are now. A page may have been evicted since it was read.
                 walk = BatchReader::new(&*file, at, size);
                 continue;

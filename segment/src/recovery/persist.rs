@@ -4,13 +4,15 @@
 //! succeed, in any process, although the device never received them.
 
 use std::ops::Range;
+use std::path::Path;
 
-use kseg_io_backends::{Advice, IoError, Op, RawFile, aligned_bytes, write_all};
+use kseg_io_backends::{Advice, Backend, IoError, Op, RawFile, aligned_bytes, write_all};
 
+use super::eviction_marker;
 use crate::sync::{Mutex, on_threads};
 
 /// The unit of eviction. Linux evicts only whole folios, which are at most this large with 4 KiB pages.
-const CHUNK: u64 = 2 << 20;
+pub(super) const CHUNK: u64 = 2 << 20;
 /// The unit of comparison, which fits in the CPU's cache.
 const PIECE: usize = 128 << 10;
 /// The most chunks of a file that are read from the device at once.
@@ -24,6 +26,27 @@ const THREADS: usize = 4;
 /// # Errors
 /// Fails if `file`, which must be open for writing, cannot be read, written or synced.
 pub fn persist_cached(file: &dyn RawFile, range: Range<u64>) -> Result<(), IoError> {
+    persist(file, range, None)
+}
+
+/// Works like [`persist_cached`] for the `file` at `path`, and lets [`finish_evictions`](crate::finish_evictions) follow an interruption.
+///
+/// # Errors
+/// The same as [`persist_cached`]. Also fails if the file's directory cannot be changed.
+pub fn persist_marked(
+    backend: &dyn Backend,
+    path: &Path,
+    file: &dyn RawFile,
+    range: Range<u64>,
+) -> Result<(), IoError> {
+    persist(file, range, Some((backend, path)))
+}
+
+fn persist(
+    file: &dyn RawFile,
+    range: Range<u64>,
+    place: Option<(&dyn Backend, &Path)>,
+) -> Result<(), IoError> {
     let block = u64::from(file.align().block.get());
     // The eviction takes the rest of the last chunk too.
     let range = range.start / block * block..range.end.next_multiple_of(CHUNK).min(file.len()?);
@@ -46,12 +69,19 @@ pub fn persist_cached(file: &dyn RawFile, range: Range<u64>) -> Result<(), IoErr
             bytes.resize((chunk.end - chunk.start) as usize, 0);
             let count = file.read_at(&mut bytes, chunk.start)?;
             let start = chunk.start / CHUNK * CHUNK;
+            let marker = place
+                .map(|(backend, path)| eviction_marker::create(backend, path, chunk.start))
+                .transpose()?;
+
             // Evict even before a rewrite: ext4 may treat the blocks of a page that stayed cached as initialized.
             advise(file, start..start + CHUNK, Advice::DontNeed)?;
             if file.may_be_cached(chunk.clone()) || !is_stored(file, chunk.start, &bytes[..count], &mut piece)
             {
                 rewrite(file, chunk.start, &bytes[..count], block)?;
                 rewritten = true;
+            }
+            if let Some(((backend, _), marker)) = place.zip(marker) {
+                backend.names().remove(&marker)?;
             }
         }
         Ok(rewritten)
