@@ -12,6 +12,7 @@ use std::sync::Arc;
 
 use kseg_format::Offset;
 use kseg_io_backends::Verdict;
+use kseg_segment::Segment;
 
 use crate::error::{Error, Result};
 use crate::kafka::partition::segment_list::Segments;
@@ -119,6 +120,20 @@ impl Inner {
         Ok(())
     }
 
+    /// Syncs only the active segment's batches, after a flush of a store's log has failed with `error`. Its name must be durable.
+    ///
+    /// Indexes and snapshots need descriptors and space, but recovery rebuilds them. Any error leaves the log unusable.
+    #[cold]
+    pub(crate) fn flush_batches_after(&self, error: Error) -> Result<()> {
+        if self.check_usable().is_err() || !self.policy().sync_before_roll {
+            return Err(error);
+        }
+
+        let Some(Err(error)) = Segment::flush_batches(&[&*self.active()?]).pop() else { return Ok(()) };
+        self.fence.set(&error);
+        self.track_health(Err(self.wrap(error))).map_err(|_| self.fenced())
+    }
+
     /// Flushes the segments that overlap `[from, to)`.
     pub(super) fn sync_segments(&self, segments: &Segments, from: Offset, to: Offset) -> Result<()> {
         let active = segments.active().map(|s| s.base_offset());
@@ -150,7 +165,7 @@ impl Inner {
     }
 
     /// Returns the number of changes to the directory's entries, unless all of them are synced.
-    pub(super) fn unsynced_dir_changes(&self) -> Option<u64> {
+    pub(crate) fn unsynced_dir_changes(&self) -> Option<u64> {
         // Pairs with the increments, each of which follows its change.
         let made = self.dir_changes.load(Ordering::Acquire);
         (self.dir_changes_synced.load(Ordering::Acquire) < made).then_some(made)

@@ -136,6 +136,10 @@ impl Inner {
             }
         });
         self.checkpoint_rolled(deferred);
+        if self.policy().is_embedded {
+            // A lack of descriptors must refuse the append that has caused the roll before it is written.
+            self.sync_dir_changes()?;
+        }
         Ok(base)
     }
 

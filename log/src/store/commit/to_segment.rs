@@ -2,7 +2,8 @@
 
 use super::{Buffered, Commit, Delivery, Route};
 use crate::error::Result;
-use crate::kafka::partition::flush_together::{Include, flush_together};
+use crate::error::class::ErrorClass;
+use crate::kafka::partition::flush_together::{Include, flush_together, sync_folders_together};
 
 /// The point at which a commit to a segment succeeds.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -18,6 +19,11 @@ pub enum Until {
 /// The batches before a failed one still succeed.
 #[inline(always)]
 pub(crate) fn commit<B: Buffered>(commits: &mut [Commit<'_, B>], delivery: Delivery, until: Until) {
+    let is_final = delivery == Delivery::Tail && until == Until::Durable;
+    if is_final {
+        sync_names(commits);
+    }
+
     let mut unflushed = Vec::new();
     for commit in commits.iter_mut().filter(|commit| commit.route == Route::Segment) {
         commit.route = Route::Finished;
@@ -37,7 +43,42 @@ pub(crate) fn commit<B: Buffered>(commits: &mut [Commit<'_, B>], delivery: Deliv
     for (commit, flushed) in unflushed.into_iter().zip(flush_together(&logs, Include::Unflushed)) {
         match flushed {
             Ok(()) => publish(commit, delivery),
+            Err(error) if is_final && commit.next > commit.end => {
+                match commit.log.inner.flush_batches_after(error) {
+                    Ok(()) => publish(commit, delivery),
+                    Err(error) => {
+                        // The refusal of a later batch must not hide that these may be stored.
+                        commit
+                            .error
+                            .take_if(|refusal| ErrorClass::of(&**refusal) != ErrorClass::ReopenRequired);
+                        commit.fail(error);
+                    }
+                }
+            }
             Err(error) => commit.fail(error),
+        }
+    }
+}
+
+/// Syncs the names of new segments before they get records. That takes a descriptor, and a written record cannot be refused.
+#[inline]
+fn sync_names<B: Buffered>(commits: &mut [Commit<'_, B>]) {
+    let is_due = |commit: &Commit<'_, B>| {
+        commit.route == Route::Segment
+            && !commit.plain().is_empty()
+            && commit.log.inner.unsynced_dir_changes().is_some()
+    };
+    let logs: Vec<_> =
+        commits.iter().filter(|commit| is_due(commit)).map(|commit| &commit.log.inner).collect();
+    if logs.is_empty() || sync_folders_together(&logs).is_ok() {
+        return;
+    }
+
+    // Only the logs that have failed are still due.
+    for commit in commits.iter_mut().filter(|commit| is_due(commit)) {
+        let log = &commit.log.inner;
+        if let Err(error) = log.check_usable().and_then(|()| sync_folders_together(&[log])) {
+            commit.fail(error);
         }
     }
 }
