@@ -136,6 +136,8 @@ pub(crate) struct DirInner {
     damaged_checkpoints: Vec<CheckpointError>,
     /// Whether the manifest of a store was missing, invalid or too old.
     had_damaged_manifest: bool,
+    /// Whether a store's list of topics failed its checksum.
+    had_altered_topics: bool,
     /// Whether the creation of a folder has ever failed, which can leave its name unsynced. The partition's lock orders it.
     may_have_unsynced_folder: AtomicBool,
     /// Whether all claims in the stored manifest still applied.

@@ -334,6 +334,40 @@ impl Manifest {
         is_known || has_forgotten
     }
 
+    /// Returns a manifest with only the evidence of losses, or `None` if there is none.
+    fn only_losses(&self) -> Option<Manifest> {
+        if self.unresolved.is_empty() && self.accepted.is_empty() {
+            return None;
+        }
+
+        let mut kept = Manifest {
+            is_store: true,
+            unresolved: self.unresolved.clone(),
+            accepted: self.accepted.clone(),
+            ..Manifest::default()
+        };
+        for partition in self.unresolved.keys().chain(self.accepted.keys()) {
+            let id = self.topics.get(&partition.topic).map(TopicClaim::id);
+            kept.topics.extend(id.map(|id| (partition.topic.clone(), TopicClaim::Unknown(id))));
+        }
+        for (partition, claim) in self.partitions.iter().filter(|(key, _)| self.unresolved.contains_key(key))
+        {
+            kept.partitions.insert(partition.clone(), claim.clone());
+        }
+        kept.restart_deletions();
+        Some(kept)
+    }
+
+    /// Returns whether this is a result of [`only_losses`](Self::only_losses).
+    fn has_only_losses(&self) -> bool {
+        let has_claims = self.journal.is_some()
+            || !self.resume_points.is_empty()
+            || self.topics.values().any(|claim| matches!(claim, TopicClaim::Exact(_)))
+            || self.partitions.keys().any(|partition| !self.unresolved.contains_key(partition));
+        let has_losses = !self.unresolved.is_empty() || !self.accepted.is_empty();
+        has_losses && !has_claims
+    }
+
     /// Drops the claims that another writer may have made false. `topics` are those that it has left.
     pub(crate) fn drop_claims(&mut self, topics: &Topics) {
         self.outdated_topics = None;

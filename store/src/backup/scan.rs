@@ -213,10 +213,11 @@ impl Directory {
         Ok(collect_map(points.into_iter().map(with_id)))
     }
 
-    /// Returns the durable ends that only the manifest of a crashed store has. Damage before them is not a torn write.
+    /// Returns the durable ends that only the manifest has. Damage before them is not a torn write.
     fn read_claimed(&self, listed: &Cut, checkpointed: &Durable) -> Result<Durable> {
         let mut claimed = Durable::new();
-        if self.is_locked() {
+        // An upload continues from the same offset the next time, but a backup would be short without a sign.
+        if self.accepts_damage && self.is_locked() {
             return Ok(claimed);
         }
 

@@ -36,6 +36,10 @@ pub struct RecoveryReport {
     pub warnings: Vec<String>,
     /// The consumer positions that may have moved back. Each also has a warning.
     pub position_losses: Vec<crate::PositionLoss>,
+    /// The topics whose settings were lost with a damaged file. They have no retention limit, and may lack their other settings.
+    ///
+    /// Each open lists such a topic until [`Store::topic_with`] has configured it again.
+    pub lost_settings: Vec<String>,
 }
 
 impl fmt::Display for RecoveryReport {

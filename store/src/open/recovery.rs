@@ -14,6 +14,7 @@ use kseg_log::{LoadOptions, TopicPartition};
 use crate::handles::store::Shared;
 use crate::open::{losses, positions};
 use crate::topics::catalog::{EXTRA_FOLDER, LOAD_THREADS};
+use crate::topics::config::are_lost;
 use crate::topics::dormant::Dormant;
 use crate::topics::positions::TOPIC;
 use crate::write::queue::OnDamage;
@@ -96,6 +97,13 @@ pub(crate) fn recover(
             .map(|(partition, error)| format!("topic {} is unavailable: {error}", partition.topic)),
     );
     let topics = topics?;
+    let without_settings =
+        topics.iter().filter(|(name, entry)| are_lost(&entry.config) && !store.catalog.is_deleted(name));
+    let lost_settings: Vec<_> = without_settings.map(|(name, _)| name.clone()).collect();
+    warnings.extend(
+        lost_settings.iter().map(|name| format!("topic {name} has lost its settings; set them again")),
+    );
+
     for (name, entry) in topics.iter().filter(|(name, _)| !store.catalog.is_deleted(name)) {
         if store.catalog.is_unavailable(name) {
             continue;
@@ -123,7 +131,7 @@ pub(crate) fn recover(
         warnings.extend(store.catalog.limit_saved_files());
     }
 
-    let report = RecoveryReport { clean_shutdown: dir.was_clean(), warnings, position_losses };
+    let report = RecoveryReport { clean_shutdown: dir.was_clean(), warnings, position_losses, lost_settings };
     if !report.warnings.is_empty() {
         tracing::warn!(dir = %dir.path().display(), %report, "opened the store with warnings");
     }

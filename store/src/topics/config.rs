@@ -4,6 +4,7 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use kseg_log::LogConfig;
+use kseg_log::store_api::LOST_SETTINGS;
 
 use crate::{Codec, Error, Result};
 
@@ -50,6 +51,11 @@ pub struct TopicConfig {
     limits_retention: bool,
     /// `None` removes a key.
     changes: BTreeMap<String, Option<String>>,
+}
+
+/// Returns whether a repair has put `settings` in the place of lost ones.
+pub(crate) fn are_lost(settings: &Settings) -> bool {
+    settings.get(LOST_SETTINGS.0).is_some_and(|value| value == LOST_SETTINGS.1)
 }
 
 impl TopicConfig {
@@ -167,6 +173,9 @@ impl TopicConfig {
         mut settings: Settings,
         inherits_compaction: impl FnOnce() -> bool,
     ) -> Result<Settings> {
+        if *self != TopicConfig::new() && are_lost(&settings) {
+            settings.remove(LOST_SETTINGS.0);
+        }
         for (key, value) in &self.changes {
             match value {
                 Some(value) => settings.insert(key.clone(), value.clone()),

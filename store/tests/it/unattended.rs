@@ -3,6 +3,7 @@
 mod contained;
 mod known_damage;
 mod overlap;
+mod evidence;
 mod passing;
 mod positions;
 mod self_repair;

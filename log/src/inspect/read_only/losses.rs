@@ -135,15 +135,22 @@ fn list(backend: &dyn Backend, folder: &Path) -> Result<Option<Layout>> {
 }
 
 /// Returns the entries that `topics` lacks or has changed. A changed retention limit would delete records.
-pub(crate) fn of_topics(root: &Path, manifest: &Manifest, topics: &Topics) -> Vec<Loss> {
-    let mut losses = Vec::new();
-    for (name, claim) in &manifest.topics {
-        if matches!(claim, TopicClaim::Exact(topic) if topics.0.get(name) != Some(topic)) {
-            let kind = LossKind::Topic(name.clone());
-            losses.push(Loss { path: root.join(TOPICS), offsets: Range::default(), kind });
-        }
-    }
-    losses
+///
+/// If their file `is_altered`, only the entries that the manifest confirms are valid.
+pub(crate) fn of_topics(root: &Path, manifest: &Manifest, topics: &Topics, is_altered: bool) -> Vec<Loss> {
+    let is_lost = |name: &&String| match manifest.topics.get(*name) {
+        Some(TopicClaim::Exact(topic)) => topics.0.get(*name) != Some(topic),
+        _ => is_altered && topics.0.contains_key(*name),
+    };
+    let unclaimed = topics.0.keys().filter(|name| is_altered && !manifest.topics.contains_key(*name));
+
+    let lost = manifest.topics.keys().chain(unclaimed).filter(is_lost);
+    lost.map(|name| Loss {
+        path: root.join(TOPICS),
+        offsets: Range::default(),
+        kind: LossKind::Topic(name.clone()),
+    })
+    .collect()
 }
 
 /// Returns the losses of a partition of the topic `id`. Its pending records must reach `known_end`.
@@ -401,8 +408,10 @@ impl DirSnapshot {
         };
 
         self.confirmed(backend, is_unchanged, |snapshot| match &snapshot.stored.manifest {
-            manifest if manifest.topics.is_empty() => Ok(Vec::new()),
-            manifest => Ok(of_topics(self.root(), manifest, snapshot.valid_topics()?)),
+            manifest if manifest.topics.is_empty() && !snapshot.has_altered_topics() => Ok(Vec::new()),
+            manifest => {
+                Ok(of_topics(self.root(), manifest, snapshot.valid_topics()?, snapshot.has_altered_topics()))
+            }
         })
     }
 

@@ -155,8 +155,9 @@ impl DirSnapshot {
             return Ok(self);
         }
 
-        let claims =
-            self.infer_claims(|partition| first_base(backend, &self.root().join(partition.to_string())))?;
+        let claims = self.infer_claims(|partition| {
+            first_base(backend, &self.root().join(partition.to_string()), self.is_closed())
+        })?;
         let manifest = Arc::make_mut(&mut self.stored.manifest);
         manifest.is_store = true;
         for (partition, claim) in claims {
@@ -295,14 +296,19 @@ impl DirSnapshot {
     }
 }
 
-/// Returns the base offset of the first segment in `folder`, even if it is being replaced, or else 0.
-fn first_base(backend: &dyn Backend, folder: &Path) -> Result<Offset> {
+/// Returns the base offset of the first segment that `folder` must have, or 0. A lost one leaves its indexes.
+fn first_base(backend: &dyn Backend, folder: &Path, is_closed: bool) -> Result<Offset> {
     let entries = match backend.names().list_names(folder) {
         Err(error) if matches!(error.kind(), ErrorKind::NotFound | ErrorKind::NotADirectory) => Vec::new(),
         entries => entries?,
     };
-
     let files = entries.iter().filter_map(|entry| parse_file_name(entry.name.to_str()?));
-    let logs = files.filter(|file| file.kind == FileKind::Log && file.suffix != Suffix::Deleted);
-    Ok(logs.map(|file| file.offset).min().unwrap_or_default())
+    let files = files.filter(|file| file.suffix != Suffix::Deleted && file.kind != FileKind::Snapshot);
+
+    Ok(match files.clone().filter(|file| file.kind == FileKind::Log).map(|file| file.offset).min() {
+        Some(_) if is_closed => Offset::ZERO,
+        // A power loss during retention can leave the indexes of deleted segments.
+        Some(base) => base,
+        None => files.map(|file| file.offset).min().unwrap_or_default(),
+    })
 }

@@ -120,6 +120,13 @@ impl Repair {
     pub fn plan_with_progress(&self, path: &Path, progress: impl FnMut(usize, usize)) -> Result<Plan> {
         let mut scope = Scope::open(&*self.backend, path, self.dry_run)?;
         let snapshot = scope.snapshot.clone();
+        if !self.dry_run && snapshot.stored.manifest.is_store {
+            for dir in scope.partitions.iter().map(|(dir, ..)| dir).chain([&scope.root]) {
+                // The plan reports a file that stays unreadable.
+                let _ = kseg_segment::finish_evictions(&*self.backend, dir);
+            }
+        }
+
         let draft = manifest::plan_directory(&*self.backend, &snapshot, &mut scope)?;
 
         let plan = self.after(&draft)?.plan_partitions(scope, &snapshot, draft, progress)?;
@@ -410,7 +417,8 @@ impl Repair {
                 } else {
                     Offset::new(i64::MAX)
                 };
-                let offsets = draft.lost_within(deleted_before(&*backend, dir)?..until);
+                let start = context.snapshot.claim(id).map_or(Offset::ZERO, |claim| claim.offsets.start);
+                let offsets = draft.lost_within(start.max(deleted_before(&*backend, dir)?)..until);
                 let update = Update::Lost { partition: id.clone(), offsets };
                 draft.actions.insert(0, Action::UpdateManifest(context.scope.root.clone(), vec![update]));
             }

@@ -19,8 +19,8 @@ use crate::inspect::read_only::snapshot::DirSnapshot;
 use crate::inspect::read_only::snapshot::DirState;
 use crate::kafka::config::LogConfig;
 use crate::kafka::config::SavedConfig;
-use crate::kafka::config::topics_file::Topic;
 use crate::kafka::config::topics_file::Topics;
+use crate::kafka::config::topics_file::{LOST_SETTINGS, Topic};
 use crate::kafka::dir::left_over::{LEFT_OVER, left_over_in};
 use crate::kafka::partition::metadata::read_topic_id;
 use crate::kafka::topic_name::DirKind;
@@ -141,7 +141,8 @@ fn plan_topics(backend: &dyn Backend, snapshot: &DirSnapshot, draft: &mut Draft)
     let manifest = &snapshot.stored.manifest;
     let mut topics = snapshot.valid_topics()?.clone();
     let losses = snapshot.topic_losses(backend)?;
-    let unlisted = if manifest.is_store && has_unusable_topics(backend, root)? {
+    let is_altered = snapshot.has_altered_topics() && (!losses.is_empty() || snapshot.topics().is_err());
+    let unlisted = if is_altered || (manifest.is_store && has_unusable_topics(backend, root)?) {
         Some(topics_of_folders(backend, snapshot)?)
     } else {
         None
@@ -156,9 +157,9 @@ fn plan_topics(backend: &dyn Backend, snapshot: &DirSnapshot, draft: &mut Draft)
     let mut stale: BTreeSet<_> = manifest.deleted.iter().copied().collect();
     let mut restored = Vec::new();
     for loss in losses {
-        if let LossKind::Topic(name) = loss.kind
-            && let Some(TopicClaim::Exact(topic)) = manifest.topics.get(&name)
-        {
+        let LossKind::Topic(name) = loss.kind else { continue };
+        topics.0.remove(&name);
+        if let Some(TopicClaim::Exact(topic)) = manifest.topics.get(&name) {
             stale.insert(topic.id);
             restored.push((name, topic.clone()));
         }
@@ -217,6 +218,9 @@ fn topics_of_folders(backend: &dyn Backend, snapshot: &DirSnapshot) -> Result<To
         };
         config.retain(|key, _| !key.contains("retention."));
         config.insert("retention.ms".to_owned(), "-1".to_owned());
+        if name != POSITIONS_TOPIC {
+            config.insert(LOST_SETTINGS.0.to_owned(), LOST_SETTINGS.1.to_owned());
+        }
 
         let topic = topics.0.entry(name).or_insert(Topic { id, partitions: 0, config });
         // A folder like `orders-20250101` is a copy.

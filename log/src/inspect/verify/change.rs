@@ -96,6 +96,17 @@ impl Change<'_> {
     ///
     /// Its manifest lists the finished segments. It also reveals each loss, whereas Kafka's checkpoints lag behind.
     pub(super) fn is_unfinished(&self, finding: &Finding) -> bool {
+        // A snapshot is empty from its creation until its write, or until its removal on a full disk.
+        if finding.problem == Problem::Snapshot
+            && finding.bytes.as_ref().is_none_or(|bytes| bytes.is_empty())
+            && self
+                .snapshots
+                .iter()
+                .all(|snapshot| snapshot.stored.manifest.is_store && !snapshot.stored.is_sealed)
+        {
+            return true;
+        }
+
         let (Some(key), true) = (self.key, self.snapshots.iter().any(|snapshot| snapshot.stored.is_sealed))
         else {
             return false;

@@ -193,6 +193,9 @@ impl DirInner {
         partition: &TopicPartition,
         config: Option<&LogConfig>,
     ) -> Result<Arc<Log>> {
+        if !self.clean {
+            kseg_segment::finish_evictions(&*self.options.backend, &self.folder(partition))?;
+        }
         let claim = self.check_claim(partition)?;
         self.check_id(partition)?;
         if self.may_have_unsynced_folder.load(Ordering::Relaxed) {
@@ -271,8 +274,12 @@ impl DirInner {
         // Recovery reports the segments that it has removed itself.
         let segments = log.inner.segments();
         let mut claimed = claim.iter().flat_map(|claim| claim.segments.iter().flatten());
-        if report.set_aside.is_empty() && claimed.any(|segment| segments.get(segment.offsets.start).is_none())
-        {
+        let lacks_data = claimed.any(|claim| {
+            segments
+                .get(claim.offsets.start)
+                .is_none_or(|segment| report.cuts.is_empty() && segment.size() < claim.size)
+        });
+        if report.set_aside.is_empty() && lacks_data {
             self.check_claim(log.partition())?;
         }
         Ok(())

@@ -50,7 +50,10 @@ impl DirInner {
     pub(super) fn check_shared_files(&self) -> Result<()> {
         let config = self.config.lock();
         let loss = self.shared.manifest.read(|manifest| {
-            match losses::of_topics(&self.path, manifest, &config.topics).into_iter().next() {
+            match losses::of_topics(&self.path, manifest, &config.topics, self.had_altered_topics)
+                .into_iter()
+                .next()
+            {
                 Some(loss) => Ok(Some(loss)),
                 None => losses::of_journal(&*self.options.backend, &self.path, manifest),
             }

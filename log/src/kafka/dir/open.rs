@@ -162,6 +162,7 @@ impl LogDir {
         let clean = marker.is_some() || !has_partitions(snapshot.entries()?);
         if marker.is_none() {
             names.sync_ancestors(path)?;
+            kseg_segment::finish_evictions(&*options.backend, path)?;
         }
         let (checkpoints, marks) = Checkpoints::read(names, path, marker.is_some())?;
         if snapshot.stored.manifest.is_store
@@ -169,6 +170,7 @@ impl LogDir {
         {
             snapshot = snapshot.assume_store(&*options.backend)?;
         }
+        let had_altered_topics = snapshot.has_altered_topics();
         let stored = snapshot.stored;
         let was_sealed = stored.is_sealed;
         let trusts_folders = usage == Usage::Embedded && marker.is_some() && trusts_folders(&stored);
@@ -185,6 +187,7 @@ impl LogDir {
         let dir = DirInner {
             damaged_checkpoints: checkpoints.damaged(),
             had_damaged_manifest,
+            had_altered_topics,
             may_have_unsynced_folder: AtomicBool::new(false),
             was_sealed,
             trusts_folders,

@@ -17,7 +17,7 @@ use kseg_format::checkpoint_files::CLEANER_OFFSETS;
 use kseg_format::{Offset, TopicPartition, Uuid};
 use kseg_io_backends::{OpenHow, Verdict};
 use kseg_journal::Event;
-use kseg_segment::{persist_cached, unused_cut_name};
+use kseg_segment::{persist_marked, unused_cut_name};
 
 use super::checkpoints::Offsets;
 use super::{DirInner, LogDir};
@@ -194,7 +194,7 @@ impl DirInner {
         // An atomic commit that is only in the page cache could be half applied when the power fails.
         for path in kseg_journal::FILE_NAMES.map(|name| self.path.join(name)) {
             for range in kseg_journal::unsynced_ranges(backend, &path)? {
-                persist_cached(&*backend.open(&path, OpenHow::Write)?, range)?;
+                persist_marked(backend, &path, &*backend.open(&path, OpenHow::Write)?, range)?;
             }
         }
         // The caller has not yet been able to say whether recovery may truncate durable records.

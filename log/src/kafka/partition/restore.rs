@@ -110,7 +110,10 @@ impl Restore {
                     None if on_gap == OnGap::Wait && !log.config().cleanup_policy.compact => {
                         return Ok(Applied::Gap(base));
                     }
-                    None => self.save(log, &first, batches.slice(..first.size()))?,
+                    None => {
+                        accept_loss(log, base..first.next_offset())?;
+                        self.save(log, &first, batches.slice(..first.size()))?
+                    }
                 }
             } else if start.min(base) > end && on_gap == OnGap::Wait {
                 return Ok(Applied::Gap(end));
@@ -182,12 +185,7 @@ impl Restore {
         }
 
         // A backup may have these records. A repeated replay would find no gap, so the evidence must come first.
-        if let Some(manifest) = log.inner.shared.as_ref().map(|dir| &dir.manifest)
-            && manifest.is_store()
-        {
-            manifest.record([Change::Accept(log.partition().clone(), start..end)]);
-            manifest.sync_if_space()?;
-        }
+        accept_loss(log, start..end)?;
 
         let leader_epoch = log.inner.epochs.read().latest().map(|entry| entry.epoch);
         for base in (start.get()..end.get()).step_by(FILL_STEP as usize) {
@@ -234,6 +232,17 @@ impl Restore {
             true => len_with_records_in(&stored, batches),
             false => prefix_len(batches, |from, to| stored.get(from..to) == Some(&batches[from..to])),
         };
+
+        // No checksum covers the leader epoch, which a store never changes.
+        let is_damaged = |own: Batch<'_>| {
+            own.verify().is_err()
+                || Batch::parse(batches).is_ok_and(|first| {
+                    (first.header().crc(), first.base_offset()) == (own.header().crc(), own.base_offset())
+                })
+        };
+        if len == 0 && self.is_store && Batch::parse(&stored).is_ok_and(is_damaged) {
+            return Ok(Some(prefix_len(batches, |from, _| from == 0)));
+        }
 
         let has_records = |own: Batch<'_>| own.base_offset() <= Some(base) && own.records_count() != Some(0);
         Ok((len > 0 || Batch::parse(&stored).is_ok_and(has_records)).then_some(len))
@@ -331,6 +340,17 @@ impl Log {
         backend.names().remove(&path)?;
         Ok(backend.names().sync_dir(self.dir())?)
     }
+}
+
+/// Lists `offsets` among the losses of a store.
+fn accept_loss(log: &Log, offsets: Range<Offset>) -> Result<()> {
+    if let Some(manifest) = log.inner.shared.as_ref().map(|dir| &dir.manifest)
+        && manifest.is_store()
+    {
+        manifest.record([Change::Accept(log.partition().clone(), offsets)]);
+        manifest.sync_if_space()?;
+    }
+    Ok(())
 }
 
 fn invalid_batch(log: &Log, cause: impl std::fmt::Display) -> Error {

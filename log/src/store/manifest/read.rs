@@ -22,7 +22,7 @@ pub(crate) struct Stored {
     pub(crate) is_damaged: bool,
     /// Whether the file could be decoded.
     pub(crate) is_valid: bool,
-    /// Whether a writer has emptied the file on a full disk.
+    /// Whether a writer has emptied the file on a full disk, except for its losses.
     pub(crate) is_cleared: bool,
     /// The highest sequence number in the file and the seal.
     pub(crate) sequence: u64,
@@ -47,6 +47,7 @@ impl Stored {
         let empty = Stored { is_cleared: bytes == codec::header(FORMAT_VERSION), ..Stored::default() };
         let Some(decoded) = codec::decode(bytes) else { return Ok(empty) };
         Ok(Stored {
+            is_cleared: decoded.manifest.has_only_losses(),
             manifest: Arc::new(decoded.manifest),
             is_valid: true,
             sequence: decoded.sequence,

@@ -182,7 +182,7 @@ impl ManifestWriter {
 
     /// Works like [`sync`](Self::sync) after claims were withdrawn, so that their files may be removed.
     ///
-    /// A deletion must work on a full disk. The file then loses all of its claims until the next successful sync.
+    /// A deletion must work on a full disk. The file then keeps only the evidence of losses until the next successful sync.
     pub(crate) fn sync_before_removal(&self) -> Result<()> {
         match self.sync() {
             Err(Error::Io(error)) if error.verdict() == Verdict::NoSpace => Ok(self.clear()?),
@@ -253,7 +253,9 @@ impl ManifestWriter {
         Ok(())
     }
 
-    /// Truncates the file after its header, which needs no space.
+    /// Reduces the file in place to the evidence of losses, or else to its header, which needs no space.
+    ///
+    /// Fails if that would hide a loss that has not been accepted.
     fn clear(&self) -> Result<(), IoError> {
         let _syncing = self.syncing.lock();
         let mut state = self.state.lock();
@@ -263,7 +265,17 @@ impl ManifestWriter {
             Err(error) if error.verdict() == Verdict::Absent => return Ok(()),
             file => file?,
         };
-        file.submit(Op::SetLen { len: HEADER_LEN as u64 }).wait().result?;
+
+        let mut len = HEADER_LEN as u64;
+        if let Some(losses) = state.manifest.only_losses() {
+            let bytes = Bytes::from(codec::encode(state.sequence, &losses));
+            match write_all(&*file, 0, bytes.clone().into()) {
+                Ok(_) => len = bytes.len() as u64,
+                Err(error) if error.verdict() == Verdict::NoSpace && losses.unresolved.is_empty() => {}
+                Err(error) => return Err(error),
+            }
+        }
+        file.submit(Op::SetLen { len }).wait().result?;
         sync_file(&*file)
     }
 }

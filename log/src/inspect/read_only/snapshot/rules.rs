@@ -17,7 +17,7 @@ use super::files::Files;
 use super::{DirSnapshot, DirState, Folder, FolderState};
 use crate::error::{Error, Result};
 use crate::kafka::config::topic_changes::ChangeLog;
-use crate::kafka::config::topics_file::{Topic, Topics};
+use crate::kafka::config::topics_file::{Topic, Topics, is_altered};
 use crate::kafka::config::{is_broker_dir, seal};
 use crate::kafka::topic_name::{DirKind, check_topic_name, parse_dir_name};
 use crate::order;
@@ -38,7 +38,10 @@ pub(super) fn reconcile(files: Files) -> Result<DirSnapshot> {
 
     let was_store = stored.manifest.is_store || seal.is_some() || files.has(STORE_ID);
     let is_store = was_store && !is_broker_dir(|name| Ok(files.has(name)), marker)?;
-    stored.is_sealed = is_store && is_current && (seal.is_some() || has_lost_seal(&files, &stored.manifest)?);
+    stored.is_sealed = is_store
+        && is_current
+        && !stored.is_cleared
+        && (seal.is_some() || has_lost_seal(&files, &stored.manifest)?);
 
     if was_store && !stored.is_sealed {
         let manifest = Arc::make_mut(&mut stored.manifest);
@@ -90,6 +93,14 @@ fn has_lost_seal(files: &Files, manifest: &Manifest) -> Result<bool> {
 }
 
 impl DirSnapshot {
+    /// Returns whether a store's list of topics fails its checksum. The user accepts an edit by deleting the manifest.
+    pub(crate) fn has_altered_topics(&self) -> bool {
+        let stored = &self.stored;
+        stored.manifest.is_store
+            && (stored.is_valid || stored.is_cleared)
+            && self.files.topics.get().is_ok_and(|file| file.is_some_and(is_altered))
+    }
+
     /// Returns whether a store has committed the deletion of the topic `name`, and has not finished it.
     pub fn is_being_deleted(&self, name: &str) -> bool {
         let entries = self.files.entries().unwrap_or_default();
@@ -211,7 +222,7 @@ impl DirSnapshot {
 
     /// Returns a claim for each partition that has a recovery point and has not been deleted.
     ///
-    /// `first_base` returns the base offset of a partition's first segment.
+    /// `first_base` returns the offset below which retention explains a partition's missing segments.
     pub(super) fn infer_claims(
         &self,
         first_base: impl Fn(&TopicPartition) -> Result<Offset>,
@@ -232,8 +243,8 @@ impl DirSnapshot {
 
             let mut start =
                 valid(LOG_STARTS)?.and_then(|starts| starts.get(partition).copied()).unwrap_or_default();
-            // A power loss during retention can leave the indexes of deleted segments.
-            if !self.is_closed() && topic.is_none_or(may_expire) {
+            // The checkpoint has no log start that is the base offset of a segment.
+            if topic.is_none_or(may_expire) {
                 start = start.max(first_base(partition)?);
             }
             let offsets = start.clamp(Offset::ZERO, end)..end;

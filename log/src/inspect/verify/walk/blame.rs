@@ -112,6 +112,19 @@ impl Walk<'_> {
         let offsets = span(header);
         let (expected, before) = (listed(offsets.start), self.epoch.map(LeaderEpoch::get));
         let found = LeaderEpoch::to_raw(header.leader_epoch());
+        // A recovery copies the raised epoch of a last batch to the file, so that confirms nothing if the next batch goes back.
+        let is_outlier = before == Some(0)
+            && found > 1
+            && found.count_ones() == 1
+            && self
+                .scanner
+                .file
+                .header(self.scanner.position)?
+                .is_some_and(|next| next.leader_epoch() == self.epoch)
+            && epochs.last().is_some_and(|last| last.start_offset.get() == offsets.start);
+        if is_outlier {
+            return Ok(Some(format!("expected leader epoch 0 as in the batches around it, found {found}")));
+        }
         if found == -1 || [expected, before].contains(&Some(found)) {
             return Ok(None);
         }

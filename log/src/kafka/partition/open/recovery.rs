@@ -18,6 +18,7 @@ use crate::kafka::partition::producer_tracking::{aborted_entry, observe};
 use crate::kafka::partition::restore::PENDING_FILE;
 use crate::kafka::partition::segment_list::Segments;
 use crate::kafka::partition::{Writer, batch_size_max};
+use crate::store::manifest::Change;
 
 impl Loading<'_> {
     /// Returns whether recovery will validate every batch of the segment at `base`.
@@ -287,6 +288,7 @@ impl Loading<'_> {
             if !may_truncate {
                 return Err(Error::DurableRecordsCorrupt { path: segment.path(), position, offset });
             }
+            self.keep_claim_beyond(checked.next_offset)?;
             self.set_aside(later)?;
         }
         let recovered = if skips_saving { segment.cut_unsaved(checked) } else { segment.cut(checked) };
@@ -308,6 +310,21 @@ impl Loading<'_> {
             log.take_snapshot(writer, false)?;
         }
         Ok((recovered.next_offset, recovered.cut))
+    }
+
+    /// Durably marks a store's partition as unresolved if a truncation at `end` removes claimed records.
+    ///
+    /// The claim is then the only evidence of the loss, and a full disk can otherwise void it.
+    fn keep_claim_beyond(&self, end: Offset) -> Result<()> {
+        let Some(dir) = &self.log.shared else { return Ok(()) };
+        let partition = &self.log.partition;
+        let claimed = dir.manifest.read(|manifest| Some(manifest.partitions.get(partition)?.offsets.end));
+        if claimed <= Some(end) {
+            return Ok(());
+        }
+
+        dir.manifest.record([Change::Unresolved(partition.clone(), Offset::ZERO)]);
+        dir.manifest.sync()
     }
 
     /// Returns whether a gap before the last batch, which has these `offsets`, shows that its base offset has changed.

@@ -47,6 +47,7 @@ impl Folder<'_> {
                 Some(parsed) => files.push((name.to_string(), parsed, entry.len)),
                 // An unfinished checkpoint write. The original file is still valid.
                 None if name.strip_suffix(".tmp") == Some(LEADER_EPOCHS) => self.remove(name)?,
+                None if name.strip_suffix(".tmp").is_some_and(is_index_or_snapshot) => self.remove(name)?,
                 None if is_auxiliary_file(name) || parse_list_name(name).is_some() => {}
                 None => unknown.push(self.path(name)),
             }
@@ -134,6 +135,10 @@ fn is_auxiliary_file(name: &str) -> bool {
         || own_files::contains(Place::Partition, name)
         || name.ends_with(".checkpoint")
         || is_cut(base)
+}
+
+fn is_index_or_snapshot(name: &str) -> bool {
+    parse_file_name(name).is_some_and(|file| file.kind != kseg_segment::FileKind::Log)
 }
 
 /// Returns whether `name` ends in `.cut` or `.cut.N`.

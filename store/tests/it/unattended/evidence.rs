@@ -1,0 +1,172 @@
+//! A second fault must not hide a loss, invent one, or change the outcome of a call.
+
+use std::sync::atomic::{AtomicU64, Ordering};
+
+use kseg_io_backends::{Call, Fault, Faulty};
+use kseg_log::verify::Verifier;
+use kseg_store::ErrorKind;
+
+use super::*;
+
+const TOPICS: &str = "/data/kseg-topics.json";
+const DAY: Duration = Duration::from_secs(86_400);
+
+/// Returns a crashed copy of the closed store, as an open on a full disk leaves it: its manifest has no seal.
+fn unsealed(disk: &PowerLoss) -> Arc<PowerLoss> {
+    let disk = killed(disk);
+    disk.names().remove("/data/.kafka_cleanshutdown".as_ref()).unwrap();
+    disk
+}
+
+#[test]
+fn a_recovery_that_fails_on_a_full_disk_hides_no_loss() {
+    let disk = Arc::new(PowerLoss::new());
+    let store = builder(disk.clone()).journal_size(0).open(ROOT).unwrap();
+    append(&first(&store, "jobs"), 40);
+    let crashed = killed(&disk);
+    flip(&crashed, 30, VALUE);
+
+    for replacements in 0..4 {
+        let disk = killed(&crashed);
+        let count = AtomicU64::new(0);
+        let full = Faulty::with_rule(disk.clone(), move |call, path, _| {
+            let is_manifest = path.file_stem().is_some_and(|stem| stem == "kseg-manifest");
+            let is_new_file = is_manifest && matches!(call, Call::Replace | Call::WriteFile);
+            (is_new_file && count.fetch_add(1, Ordering::Relaxed) >= replacements)
+                .then(|| Fault::on_any().error(Fault::ENOSPC))
+        });
+        let full = Arc::new(full);
+
+        // The second open finds no seal, and empties the manifest.
+        for _ in 0..2 {
+            drop(builder(full.clone()).truncate_corrupt(true).open(ROOT));
+            disk.names().remove("/data/kseg-topics.changes".as_ref()).unwrap();
+        }
+
+        let store = open_repairing(&killed(&disk));
+        let mut known = [offsets(&first(&store, "jobs")), lost_offsets(&store)].concat();
+        known.sort_unstable();
+        assert_eq!(known, all_but(0..0), "after {replacements} replacements");
+    }
+}
+
+#[test]
+fn a_changed_limit_is_reported_without_the_claims_of_the_manifest() {
+    let disk = unsealed(&closed_store(TopicConfig::new().retention(DAY), |_| {}));
+    let text = String::from_utf8(disk.names().read(TOPICS.as_ref(), u64::MAX).unwrap().unwrap()).unwrap();
+    disk.names().write(TOPICS.as_ref(), text.replace("86400000", "06400000").as_bytes(), true).unwrap();
+
+    assert!(!Verifier::new(&*disk).directory(ROOT.as_ref()).unwrap().is_healthy());
+    assert_eq!(builder(disk.clone()).open(ROOT).unwrap_err().kind(), ErrorKind::Corrupt);
+    for _ in 0..2 {
+        let store = open_repairing(&disk);
+        assert_eq!(store.recovery().lost_settings, ["jobs"]);
+        assert_eq!(store.topic("jobs").unwrap().kafka_config()["retention.ms"], "-1");
+        assert_eq!(offsets(&first(&store, "jobs")), all_but(0..0));
+    }
+
+    open(&disk).topic_with("jobs", TopicConfig::new().retention(DAY)).unwrap();
+    assert_eq!(open(&disk).recovery().lost_settings, [""; 0]);
+}
+
+#[test]
+fn an_interrupted_recovery_from_a_failed_sync_needs_no_remount() {
+    let disk = Arc::new(PowerLoss::new());
+    let store = builder(disk.clone()).journal_size(0).open(ROOT).unwrap();
+    append(&first(&store, "jobs"), 3);
+    disk.fail_sync(1);
+    first(&store, "jobs").append(Record::new([1; 10_000])).unwrap().wait().unwrap_err();
+    drop(store);
+
+    let faulty = Arc::new(Faulty::new(disk.clone()));
+    faulty.inject(Fault::on(Call::Write).under(FIRST_SEGMENT).always().error(Fault::ENOSPC));
+    builder(faulty).open(ROOT).unwrap_err();
+
+    let store = open(&disk);
+    assert_eq!(append(&first(&store, "jobs"), 1), 3);
+    assert_eq!(files(&*disk, ROOT, "kseg-evicting"), []);
+    assert_eq!(offsets(&first(&open(&Arc::new(disk.after(Loss::Everything))), "jobs")), [0, 1, 2, 3]);
+}
+
+#[test]
+fn a_repair_does_not_report_expired_records_as_lost() {
+    let disk = unsealed(&closed_store(rolling().retention(DAY), |_| {}));
+    let (last, _) = files(&*disk, "/data/jobs-0", ".log").pop().unwrap();
+    let base = last.file_stem().unwrap().to_str().unwrap().parse().unwrap();
+
+    // Retention on a full disk removes the older segments, and updates no other file.
+    for (path, _) in files(&*disk, "/data/jobs-0", "0000") {
+        if path.file_stem() < last.file_stem() || path == last {
+            disk.names().remove(&path).unwrap();
+        }
+    }
+
+    let store = open_repairing(&disk);
+    assert_eq!(lost_offsets(&store), Vec::from_iter(base..40));
+    assert_eq!(first(&store, "jobs").start_offset(), base);
+}
+
+#[test]
+fn an_append_that_lacks_a_descriptor_is_stored_only_if_it_succeeds() {
+    for call in [Call::SyncDir, Call::SyncFile, Call::Open] {
+        let disk = closed_store(rolling(), |_| {});
+        let faulty = Arc::new(Faulty::new(disk.clone()));
+        let store = builder(faulty.clone()).journal_size(0).open(ROOT).unwrap();
+        let jobs = first(&store, "jobs");
+        let mut last = append(&jobs, 1);
+
+        faulty.inject(Fault::on(call).always().error(Fault::EMFILE));
+        for _ in 0..20 {
+            match jobs.append(Record::new([0; 600])).and_then(|ack| ack.wait()) {
+                Ok(offset) => last = offset,
+                Err(error) => assert_eq!(error.kind(), ErrorKind::ProcessLimit, "{error}"),
+            }
+        }
+        assert!(faulty.fired() > 0, "{call:?}");
+
+        let restarted = open(&Arc::new(disk.after(Loss::Everything)));
+        assert_eq!(offsets(&first(&restarted, "jobs")), Vec::from_iter(0..=last), "{call:?}");
+        faulty.clear();
+        assert_eq!(append(&jobs, 1), last + 1, "{call:?}");
+    }
+}
+
+#[test]
+fn verify_accepts_the_unwritten_snapshot_of_a_store_on_a_full_disk() {
+    let disk = closed_store(rolling(), |_| {});
+    let faulty = Arc::new(Faulty::new(disk.clone()));
+    faulty.inject(Fault::on(Call::Write).under("/data/kseg-topics.changes").always().error(Fault::ENOSPC));
+    let _store = builder(faulty).open(ROOT).unwrap();
+
+    disk.names().write("/data/jobs-0/00000000000000000040.snapshot".as_ref(), &[], false).unwrap();
+
+    let report = Verifier::new(&*disk).directory(ROOT.as_ref()).unwrap();
+    assert!(report.is_healthy(), "{:?}", report.findings);
+}
+
+#[test]
+fn a_backup_of_a_running_store_does_not_end_at_damage() {
+    let disk = Arc::new(PowerLoss::new());
+    let store = builder(disk.clone()).journal_size(0).open(ROOT).unwrap();
+    append(&first(&store, "jobs"), 40);
+    flip(&disk, 30, VALUE);
+
+    let outside = builder(disk.clone()).open_read_only(ROOT).unwrap();
+    assert_eq!(outside.backup("/backup", |_, _| {}).unwrap_err().kind(), ErrorKind::Corrupt);
+}
+
+#[test]
+fn a_failed_open_keeps_the_positions() {
+    let disk = closed_store(TopicConfig::new(), |store| {
+        first(store, "jobs").save_position("reader", 7).unwrap();
+        first(store, "new");
+    });
+    let disk = unsealed(&disk);
+    disk.names().remove_dir_all("/data/new-0".as_ref()).unwrap();
+
+    let faulty = Arc::new(Faulty::new(disk.clone()));
+    faulty.inject(Fault::on(Call::CreateDir).always().error(Fault::ENOSPC));
+    builder(faulty).open(ROOT).unwrap_err();
+
+    assert_eq!(first(&open(&disk), "jobs").position("reader").unwrap(), Some(7));
+}
