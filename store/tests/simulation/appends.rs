@@ -20,7 +20,6 @@ struct Queued<'a> {
     targets: Vec<&'a Handle>,
     /// The offset that the first record must get.
     expected: Option<u64>,
-    is_transaction: bool,
 }
 
 impl Caller {
@@ -101,14 +100,11 @@ impl Caller {
                 }
             }
         };
-        Queued { call, ack, targets: vec![handle], expected, is_transaction: false }
+        Queued { call, ack, targets: vec![handle], expected }
     }
 
     /// Waits for a call and checks its result. Returns `false` if a cap or an expected offset has refused it.
-    fn finish(
-        &mut self,
-        Queued { call, ack, targets, expected, is_transaction }: Queued<'_>,
-    ) -> Called<bool> {
+    fn finish(&mut self, Queued { call, ack, targets, expected }: Queued<'_>) -> Called<bool> {
         let was_queued = ack.is_ok();
         let result = ack.and_then(|ack| either!(self, ack.wait(), ack));
 
@@ -118,8 +114,6 @@ impl Caller {
             Err(_) if self.run.host.get().writer.has_failed_sync => Effect::Unknown,
             Err(halt) => match halt.kind() {
                 None | Some(ErrorKind::ReopenRequired | ErrorKind::Closed) => Effect::Unknown,
-                // A plain append can fail between its write and its sync.
-                Some(ErrorKind::ProcessLimit) if !is_transaction => Effect::Unknown,
                 Some(_) => Effect::None,
             },
         };
@@ -238,7 +232,7 @@ impl Caller {
             Ok(()) if self.may_cancel && self.rng.one_in(12) => Err(Halt::Cancelled),
             Ok(()) => either!(self, transaction.commit(), transaction.commit_async()),
         };
-        match self.finish(Queued { call, ack, targets, expected, is_transaction: true }) {
+        match self.finish(Queued { call, ack, targets, expected }) {
             Ok(false) => Ok(()),
             result if !self.program.has_journal => self.refused(result, ErrorKind::InvalidInput),
             result => result.map(drop),

@@ -38,6 +38,8 @@ pub(crate) struct Caller {
     pub(crate) may_cancel: bool,
     /// The partitions that the caller has used.
     used: Vec<Place>,
+    /// The topics that it has used or tried to open.
+    topics: Vec<&'static str>,
 }
 
 /// The reason why a call has no result.
@@ -81,6 +83,7 @@ impl Caller {
             rng: Rng::with_seed(seed),
             may_cancel,
             used: Vec::new(),
+            topics: Vec::new(),
         }
     }
 
@@ -89,15 +92,24 @@ impl Caller {
         let Err(Halt::Failed(error)) = self.try_call(api) else { return };
 
         let may_be_deleted = self.used.iter().any(|&place| self.run.oracle.get().may_be_deleted(place));
+        if matches!(api, Api::SavePosition | Api::DeleteBefore | Api::Drain | Api::Read)
+            && !self.used.is_empty()
+        {
+            self.run.check_reserve(&format!("{api:?}"), &error);
+        }
+
         if error.kind() == ErrorKind::Closed && may_be_deleted {
             self.run.reach(RarePath::CallOnDeletedTopic);
-        } else {
+        } else if matches!(api, Api::Flush | Api::Maintain | Api::Backup) {
             self.run.explain(&error);
+        } else {
+            self.run.explain_in(&self.topics, &error);
         }
     }
 
     fn try_call(&mut self, api: Api) -> Called {
         let plan = self.rng.pick(&self.run.config.topics);
+        self.topics.extend(matches!(api, Api::Configure | Api::DeleteTopic).then_some(plan.name));
         match api {
             Api::Configure => self.configure(plan).map(drop),
             Api::DeleteTopic => self.delete_topic(plan.name),
@@ -200,6 +212,7 @@ impl Caller {
 
     fn handles_of(&mut self, plan: TopicPlan) -> Called<Vec<Handle>> {
         let since = self.tick();
+        self.topics.push(plan.name);
         match self.program.store.find_topic(plan.name)? {
             Some(topic) => self.register(plan, topic, since),
             None => self.configure(plan),
@@ -218,6 +231,7 @@ impl Caller {
         let recent = self.program.handles.get().last().cloned();
         if let Some(handle) = recent.filter(|_| self.rng.one_in(3)) {
             self.used.push(handle.place);
+            self.topics.push(handle.plan.name);
             return Ok(handle);
         }
 
@@ -382,7 +396,13 @@ impl Caller {
             {
                 Ok(())
             }
-            Err(halt) if halt.kind() == Some(ErrorKind::InvalidInput) && self.run.is_damaged() => Ok(()),
+            // It refuses to drop records from an earlier backup, and cannot know why a segment has disappeared.
+            Err(halt)
+                if matches!(halt.kind(), Some(ErrorKind::InvalidInput | ErrorKind::Other))
+                    && self.run.has_damage(|damage| !damage.extents.is_empty()) =>
+            {
+                Ok(())
+            }
             result => result.map(drop),
         }
     }

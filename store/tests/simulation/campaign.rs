@@ -3,6 +3,7 @@
 use std::collections::BTreeMap;
 use std::fmt;
 use std::ops::Range;
+use std::path::Path;
 use std::time::{Duration, Instant};
 
 use parking_lot::Mutex;
@@ -25,8 +26,11 @@ pub(crate) struct Summary {
 }
 
 /// Runs the seeds on all cores. Prints the history of the first that fails, or of the only one.
+///
+/// With `KSEG_FAIL_FAST`, it stops at the first failure and prints no history.
 pub(crate) fn run(seeds: Range<u64>) -> Summary {
     let started = Instant::now();
+    let is_brief = std::env::var_os("KSEG_FAIL_FAST").is_some();
     let remaining = Mutex::new(seeds.clone());
     let summary = Mutex::new(Summary::default());
 
@@ -35,6 +39,9 @@ pub(crate) fn run(seeds: Range<u64>) -> Summary {
         for plan in std::iter::from_fn(|| remaining.lock().next()).map(Plan::new) {
             let outcome = execute(&plan);
             summary.lock().add(&plan, &outcome);
+            if is_brief && outcome.violation.is_some() {
+                *remaining.lock() = 0..0;
+            }
         }
     });
 
@@ -43,7 +50,10 @@ pub(crate) fn run(seeds: Range<u64>) -> Summary {
     summary.failed.sort_unstable();
 
     let only = (seeds.end - seeds.start == 1).then_some(seeds.start);
-    if let Some(seed) = only.or(summary.failed.first().copied()) {
+    if let Some(seed) = only
+        .or(summary.failed.first().copied())
+        .filter(|_| !is_brief && std::env::var_os("KSEG_HISTORIES").is_none())
+    {
         print_history(shrink(Plan::new(seed)));
     }
     summary
@@ -105,6 +115,10 @@ impl Summary {
                     message.replace('\n', " ")
                 );
                 self.failed.push(plan.seed);
+                if let Some(dir) = std::env::var_os("KSEG_HISTORIES") {
+                    let history = format!("{:?}\n{}\n{message}\n", plan.config, outcome.history.join("\n"));
+                    std::fs::write(Path::new(&dir).join(plan.seed.to_string()), history).unwrap();
+                }
             }
         }
     }

@@ -1,26 +1,45 @@
 //! A `Consumer` that copies records. Only such consumers use its name, and several of them can compete for it.
 
-use std::time::Duration;
+use std::time::{Duration, SystemTime};
 
 use kseg_store::{Consumer, ErrorKind};
 
 use crate::calls::{Called, Caller, Halt, Handle, either};
-use crate::oracle::{CONSUMERS, Change, Effect};
+use crate::coverage::RarePath;
+use crate::oracle::{CONSUMERS, Change, Effect, Place, Tick, UNKNOWN_POSITION};
+use crate::plan::Choose;
 use crate::run::require;
 
 const OWNED: usize = 2;
+const NAME: &str = CONSUMERS[OWNED];
+
+#[derive(Clone, Copy, Debug)]
+enum Start {
+    Beginning,
+    End,
+    Time(SystemTime),
+}
 
 impl Caller {
     pub(crate) fn consume(&mut self, handles: &[Handle]) -> Called {
-        let (input, output) = (&handles[0], &handles[handles.len() - 1]);
-        let mut consumer = match self.open_consumer(input) {
+        let (first, output) = (&handles[0], &handles[handles.len() - 1]);
+        let mut inputs = Vec::new();
+        for (index, partition) in (0..).zip(first.topic.partitions()) {
+            if index == first.place.index || !self.rng.one_in(4) {
+                inputs.push(Handle { place: first.place.sibling(index), partition, ..first.clone() });
+            }
+        }
+
+        let mut consumer = match self.open_consumer(&inputs) {
             Err(halt) if halt.kind() == Some(ErrorKind::Locked) => return Ok(()),
             opened => opened?,
         };
 
         for _ in 0..self.rng.u32(1..4) {
-            match self.copy_batch(&mut consumer, input, output) {
-                Ok(()) | Err(Halt::Cancelled) => {}
+            let is_atomic = self.program.has_journal && !self.rng.one_in(3);
+            match self.copy_batch(&mut consumer, &inputs, is_atomic.then_some(output)) {
+                Ok(()) => {}
+                Err(Halt::Cancelled) if is_atomic => {}
                 Err(halt) if is_over_cap(&halt, output) => {}
                 failed => return failed,
             }
@@ -28,34 +47,84 @@ impl Caller {
         Ok(())
     }
 
-    fn open_consumer(&mut self, Handle { place, topic, partition, .. }: &Handle) -> Called<Consumer> {
-        // The model must know the first position before it is saved.
-        if partition.position(CONSUMERS[OWNED])?.is_none() {
-            let call = self.begin(&mut [Change::Position(*place, OWNED, Some(0))], false);
-            self.end(call, partition.save_position(CONSUMERS[OWNED], 0).map_err(Halt::from))?;
+    fn open_consumer(&mut self, inputs: &[Handle]) -> Called<Consumer> {
+        let time = self.entry().time;
+        let start = self.rng.pick(&[Start::Beginning, Start::Beginning, Start::End, Start::Time(time)]);
+        let indexes = inputs.iter().map(|input| input.place.index);
+        let options = inputs[0].topic.consumer(NAME).partitions(indexes).skip_deleted(true);
+        let options = match start {
+            Start::Beginning => options,
+            Start::End => options.start_at_end(),
+            Start::Time(time) => options.start_at_time(time),
+        };
+        self.run.note(format_args!("open a consumer at {start:?}"));
+
+        let since = self.tick();
+        let mut saves = Vec::new();
+        let mut ends = Vec::new();
+        for Handle { place, partition, .. } in inputs {
+            ends.push(partition.end_offset());
+            if self.may_be_new(*place, since) {
+                saves.push(Change::Position(*place, OWNED, UNKNOWN_POSITION));
+            }
         }
 
-        let options = topic.consumer(CONSUMERS[OWNED]).partitions([place.index]).skip_deleted(true);
-        either!(self, options.open(), options.open_async())
+        let call = self.begin(&mut saves, false);
+        let opened = either!(self, options.open(), options.open_async());
+        let is_refused = opened.as_ref().is_err_and(|halt| halt.kind() == Some(ErrorKind::Locked));
+        self.conclude(call, &opened, if is_refused { Effect::None } else { Effect::Unknown });
+        let consumer = opened?;
+        let before = self.run.oracle.get().without_call(call);
+
+        for (input, end) in inputs.iter().zip(ends) {
+            let offset = consumer.next_offsets()[&input.place.index];
+            // A known consumer takes a partition without a position for one that was added.
+            let is_added =
+                offset <= input.partition.start_offset() && before.may_be_known(input.place, OWNED);
+            let is_start =
+                is_added || (self.may_be_new(input.place, since) && is_start(input, start, end, offset)?);
+            self.run.judge(|oracle| match is_start || oracle.may_be_deleted(input.place) {
+                true => Ok(()),
+                false => before.check_position(input.place, OWNED, Some(offset), since),
+            });
+
+            let save = self.begin(&mut [Change::Position(input.place, OWNED, Some(offset))], false);
+            self.end(save, Ok(()))?;
+        }
+        Ok(consumer)
     }
 
-    fn copy_batch(&mut self, consumer: &mut Consumer, input: &Handle, output: &Handle) -> Called {
-        let batch = consumer.next_batch_timeout(self.rng.usize(1..6), Duration::ZERO)?;
-        let (Some((_, first)), Some((_, last))) = (batch.first(), batch.last()) else { return Ok(()) };
-        if self.program.has_journal {
-            self.check_gap(input, input.partition.position(CONSUMERS[OWNED])?.unwrap_or(0), first.offset())?;
-        }
-        let next = batch.positions()[&input.place.index];
-        self.check_gap(input, last.offset() + 1, next)?;
+    fn may_be_new(&self, place: Place, since: Tick) -> bool {
+        self.run.oracle.get().check_position(place, OWNED, None, since).is_ok()
+    }
 
-        let save = Change::Position(input.place, OWNED, Some(next));
-        if !self.program.has_journal {
-            let call = self.begin(&mut [save], false);
+    /// Commits the next batch, in a transaction with a record if there is an `output`.
+    fn copy_batch(&mut self, consumer: &mut Consumer, inputs: &[Handle], output: Option<&Handle>) -> Called {
+        let batch = consumer.next_batch_timeout(self.rng.pick(&[1, 2, 5, 100]), Duration::ZERO)?;
+        let mut changes = Vec::new();
+
+        for input in inputs {
+            let mut next = input.partition.position(NAME)?.unwrap_or(0);
+            for (_, record) in batch.iter().filter(|(index, _)| *index == input.place.index) {
+                self.check_gap(input, next, record.offset())?;
+                next = record.offset() + 1;
+            }
+
+            let position = batch.positions().get(&input.place.index).copied().unwrap_or(next);
+            self.check_gap(input, next, position)?;
+            changes.push(Change::Position(input.place, OWNED, Some(position)));
+        }
+        if batch.positions().len() > 1 {
+            self.run.reach(RarePath::WideCommit);
+        }
+
+        let Some(output) = output else {
+            let call = self.begin(&mut changes, false);
             let result = either!(self, batch.commit(), batch.commit_async());
             return self.end(call, result);
-        }
+        };
 
-        let mut changes = [Change::Append(output.place, vec![self.entry()]), save];
+        changes.insert(0, Change::Append(output.place, vec![self.entry()]));
         let call = self.begin(&mut changes, true);
         let Change::Append(_, entries) = &changes[0] else { unreachable!("the first change is the append") };
         let mut transaction = self.program.store.transaction();
@@ -90,4 +159,17 @@ impl Caller {
 
 fn is_over_cap(halt: &Halt, output: &Handle) -> bool {
     output.plan.has_cap && matches!(halt.kind(), Some(ErrorKind::PartitionFull | ErrorKind::RecordTooLarge))
+}
+
+/// Returns whether `start` can select `offset` in a partition that had reached `end` before.
+fn is_start(Handle { partition, .. }: &Handle, start: Start, end: u64, offset: u64) -> Called<bool> {
+    Ok(match start {
+        Start::Beginning => offset <= partition.start_offset(),
+        Start::End => (end..=partition.end_offset()).contains(&offset),
+        Start::Time(time) => {
+            let time_at = |offset| partition.get_with(offset, |record| record.timestamp());
+            let skips_none = offset == 0 || offset > end || time_at(offset - 1)? < Some(time);
+            skips_none && (offset >= end || time_at(offset)?.is_none_or(|first| first >= time))
+        }
+    })
 }

@@ -5,25 +5,44 @@ use std::path::{Path, PathBuf};
 
 use bytes::Bytes;
 use fastrand::Rng;
+use kseg_format::PartitionMetadata;
 use kseg_io_backends::{Backend, IoError, Op, OpenHow, Through};
 
 use crate::coverage::RarePath;
 use crate::host::files;
+use crate::layout::{Frame, batches, frames};
+use crate::oracle::Tick;
 use crate::plan::Choose;
 use crate::run::{ROOT, Run};
 
-const POSITIONS_FOLDER: &str = "__kseg_positions-0";
+pub(crate) const POSITIONS_FOLDER: &str = "__kseg_positions-0";
 
 #[derive(Clone, Debug)]
 pub(crate) struct Damage {
     pub(crate) path: PathBuf,
     pub(crate) target: Target,
     pub(crate) harm: Harm,
-    /// The offsets of the damaged batches of a segment.
-    pub(crate) offsets: Range<u64>,
+    /// All that the damage can destroy.
+    pub(crate) extents: Vec<Extent>,
+    /// When the last process ended that could write to the damaged file unawares. Later records are safe.
+    pub(crate) until: Tick,
+    /// When `truncate_corrupt` last allowed a recovery to drop the records after the damage.
+    pub(crate) truncated_at: Tick,
+    /// Whether a process was running.
+    pub(crate) is_live: bool,
+    /// Whether the file is the last segment with records, whose end each open checks.
+    pub(crate) is_at_end: bool,
     is_base_offset: bool,
-    /// Whether a recovery may since have truncated the partition there, as its documentation allows.
-    pub(crate) may_truncate: bool,
+    /// The contents of the file before the damage.
+    original: Bytes,
+}
+
+/// The part of one partition that is stored in damaged bytes.
+#[derive(Clone, Debug)]
+pub(crate) struct Extent {
+    pub(crate) folder: String,
+    pub(crate) offsets: Range<u64>,
+    pub(crate) has_deletion: bool,
 }
 
 /// The role of a damaged file.
@@ -50,7 +69,7 @@ impl Target {
         let path = path.to_str().unwrap();
         let is_segment = path.contains(".log");
 
-        if path.contains("kseg-journal") {
+        if path.contains("kseg-journal.") {
             Target::Journal
         } else if path.contains("kseg-positions.") || (is_segment && path.contains(POSITIONS_FOLDER)) {
             Target::Positions
@@ -65,6 +84,21 @@ impl Target {
 }
 
 impl Damage {
+    /// Returns whether calls on the topic `name` can meet the damage.
+    pub(crate) fn concerns(&self, name: &str) -> bool {
+        let is_shared = self.path.parent() == Some(Path::new(ROOT)) || self.is_in(POSITIONS_FOLDER);
+        is_shared || folder_of(&self.path).starts_with(name)
+    }
+
+    /// Restores the changed bit if `file` still has it, so that its batches can be found.
+    fn undo_flip(&self, file: &mut [u8]) {
+        let Harm::FlipBit { at, bit } = self.harm else { return };
+        let at = at as usize;
+        if file.starts_with(&self.original[..at]) && file.get(at) == Some(&(self.original[at] ^ 1 << bit)) {
+            file[at] = self.original[at];
+        }
+    }
+
     pub(crate) fn is_in(&self, folder: &str) -> bool {
         self.path.parent().is_some_and(|parent| parent.ends_with(folder))
     }
@@ -72,11 +106,15 @@ impl Damage {
 
 impl Run {
     /// Damages a random file. The store's promises cover one file, so further damage is limited to segments.
-    pub(crate) fn damage_a_file(&self, rng: &mut Rng) {
+    pub(crate) fn damage_a_file(&self, rng: &mut Rng, is_live: bool) {
         use Target::{Index, Journal, Metadata, Positions, Segment};
 
         let earlier = self.oracle.get().damage.clone();
+        let disk = self.disk();
+        let all = files(&*disk, Path::new(ROOT)).unwrap_or_default();
+        let has_journal = all.iter().any(|(path, _)| Target::of(path) == Journal);
         let target = match earlier[..] {
+            [] if has_journal && !is_live && rng.bool() => Journal,
             [] => {
                 rng.pick(&[Segment, Segment, Segment, Segment, Positions, Journal, Index, Metadata, Metadata])
             }
@@ -84,8 +122,7 @@ impl Run {
             _ => return,
         };
 
-        let disk = self.disk();
-        let mut candidates = files(&*disk, Path::new(ROOT)).unwrap_or_default();
+        let mut candidates = all.clone();
         candidates.retain(|(path, len)| {
             let name = path.to_str().unwrap();
             *len > 0
@@ -96,31 +133,53 @@ impl Run {
         if candidates.is_empty() {
             return;
         }
+        if target == Journal && !rng.one_in(4) {
+            // The other file seldom has frames.
+            candidates = Vec::from_iter(candidates.into_iter().max_by_key(|(_, len)| *len));
+        }
         let (path, _) = rng.pick(&candidates);
         let Ok(Some(bytes)) = disk.names().read(&path, u64::MAX) else { return };
 
-        let harm = choose_harm(rng, &bytes, target);
+        let mut intact = bytes.clone();
+        for damage in earlier.iter().filter(|damage| damage.path == path) {
+            damage.undo_flip(&mut intact);
+        }
+
+        let harm = choose_harm(rng, &intact, target);
         let is_base_offset = matches!(harm, Harm::FlipBit { at, .. }
-            if batches(&bytes).iter().any(|batch| (batch.bytes.start..batch.bytes.start + 8).contains(&at)));
+            if batches(&intact).iter().any(|batch| (batch.bytes.start..batch.bytes.start + 8).contains(&at)));
         // No checksum covers a base offset. Next to a gap or to other damage, nothing contradicts a wrong one.
         let has_gaps = target == Positions || path.to_str().unwrap().contains("/table-");
         if is_base_offset && (has_gaps || !earlier.is_empty()) {
             return;
         }
 
-        let offsets = if target == Segment { damaged_offsets(&path, &bytes, harm) } else { 0..0 };
-        self.note(format_args!("DAMAGE {harm:?} in {}, offsets {offsets:?}", path.display()));
+        let later = later_segments(&path, &all);
+        let extents = match target {
+            Journal => self.journal_extents(&all, &bytes, harm, is_live),
+            Segment | Positions => {
+                let offsets = damaged_offsets(&path, &intact, harm, later.first().map(|(base, _)| *base));
+                vec![Extent { folder: folder_of(&path), offsets, has_deletion: false }]
+            }
+            Index | Metadata => Vec::new(),
+        };
+        self.note(format_args!("DAMAGE {harm:?} in {}: {extents:?}", path.display()));
         self.reach(RarePath::Damage);
         if self.oracle.get().healthy_since > 0 {
             self.reach(RarePath::RepeatedDamage);
         }
+        let until = if is_live { Tick::MAX } else { self.oracle.get().tick() };
         self.oracle.get().damage.push(Damage {
             path: path.clone(),
             target,
             harm,
-            offsets,
+            extents,
+            until,
+            truncated_at: 0,
+            is_live,
+            is_at_end: later.iter().all(|(_, len)| *len == 0),
             is_base_offset,
-            may_truncate: false,
+            original: Bytes::from(bytes.clone()),
         });
 
         // It fails if the power is cut or the disk is full.
@@ -128,16 +187,65 @@ impl Run {
             self.note(format_args!("  the damage may be incomplete: {error}"));
         }
     }
+
+    /// Returns the contents of the frames that `harm` destroys. `all` are the store's files.
+    fn journal_extents(&self, all: &[(PathBuf, u64)], file: &[u8], harm: Harm, is_live: bool) -> Vec<Extent> {
+        let is_hit = |frame: &&Frame| match harm {
+            Harm::FlipBit { at, .. } => frame.bytes.contains(&at),
+            Harm::Truncate { len } => frame.padded_end() > len,
+            Harm::Zero | Harm::Remove => true,
+        };
+        let frames = frames(file);
+        if !is_live && frames.iter().rev().skip(1).any(|frame| is_hit(&frame)) {
+            self.reach(RarePath::DamagedInnerFrame);
+        }
+
+        let mut extents = Vec::new();
+        for (path, _) in all.iter().filter(|(path, _)| path.ends_with("partition.metadata")) {
+            let metadata = self.disk().names().read(path, u64::MAX).ok().flatten().unwrap_or_default();
+            let Ok(metadata) = PartitionMetadata::parse(&metadata) else { continue };
+
+            for chunk in frames.iter().filter(is_hit).flat_map(|frame| &frame.chunks) {
+                let folder = folder_of(path);
+                if chunk.topic_id == metadata.topic_id && folder.ends_with(&format!("-{}", chunk.partition)) {
+                    extents.push(Extent {
+                        folder,
+                        offsets: chunk.offsets.clone(),
+                        has_deletion: chunk.is_deletion,
+                    });
+                }
+            }
+        }
+
+        // The process continues to commit to a file without a name or a header.
+        if is_live && !matches!(harm, Harm::FlipBit { .. }) {
+            let mut add =
+                |folder, start| extents.push(Extent { folder, offsets: start..u64::MAX, has_deletion: true });
+            add(POSITIONS_FOLDER.to_owned(), 0);
+            for topic in &self.config.topics {
+                for index in 0..topic.partitions {
+                    add(format!("{}-{index}", topic.name), self.oracle.get().durable_end(topic.name, index));
+                }
+            }
+        }
+        extents
+    }
 }
 
 fn choose_harm(rng: &mut Rng, bytes: &[u8], target: Target) -> Harm {
     let used = bytes.iter().rposition(|&byte| byte != 0).unwrap_or(0) as u64;
     let batches = batches(bytes);
+    let frames = frames(bytes);
 
     // Headers are a small part of a segment, and no checksum covers their first fields.
     let at = match target {
         Target::Segment if !batches.is_empty() && rng.one_in(3) => {
             rng.pick(&batches).bytes.start + rng.u64(..27)
+        }
+        // Most of a frame is padding.
+        Target::Journal if !frames.is_empty() && !rng.one_in(8) => {
+            let frame = rng.pick(&frames);
+            rng.u64(frame.bytes)
         }
         _ => rng.u64(..=used),
     };
@@ -163,31 +271,34 @@ fn apply(disk: &dyn Backend, path: &Path, bytes: &[u8], harm: Harm) -> Result<()
     file.submit(Op::Flush { metadata: true }).wait().result.map(drop)
 }
 
-#[derive(Clone)]
-struct Batch {
-    bytes: Range<u64>,
-    offsets: Range<u64>,
+fn folder_of(path: &Path) -> String {
+    path.parent().and_then(Path::file_name).unwrap().to_str().unwrap().to_owned()
 }
 
-/// Returns the whole batches at the start of a segment.
-fn batches(segment: &[u8]) -> Vec<Batch> {
-    let number = |bytes: &[u8]| bytes.iter().fold(0, |number, &byte| number << 8 | u64::from(byte));
-    let mut found = Vec::new();
-    let mut at = 0;
-
-    while let Some(header) = segment.get(at as usize..at as usize + 61).filter(|header| header[16] == 2) {
-        let base = number(&header[..8]);
-        let end = at + 12 + number(&header[8..12]);
-        found.push(Batch { bytes: at..end, offsets: base..base.saturating_add(number(&header[23..27]) + 1) });
-        at = end;
-    }
-    found
+/// Returns the base offset of a segment that is part of its log.
+fn base_of(path: &Path) -> Option<u64> {
+    path.file_name()?.to_str()?.strip_suffix(".log")?.parse().ok()
 }
 
-/// Returns the offsets that `harm` destroys. A segment that is cut or removed can also take later appends with it.
-fn damaged_offsets(path: &Path, segment: &[u8], harm: Harm) -> Range<u64> {
+/// Returns the base offsets and sizes of the segments after the one at `path`.
+fn later_segments(path: &Path, all: &[(PathBuf, u64)]) -> Vec<(u64, u64)> {
+    let siblings = all.iter().filter(|(other, _)| other.parent() == path.parent());
+    let mut later: Vec<_> = siblings.filter_map(|(other, len)| Some((base_of(other)?, *len))).collect();
+
+    later.retain(|(base, _)| base_of(path).is_some_and(|own| own < *base));
+    later.sort_unstable();
+    later
+}
+
+/// Returns the offsets between the intact batches around `harm`. The last segment can take later appends with it.
+fn damaged_offsets(path: &Path, segment: &[u8], harm: Harm, next_base: Option<u64>) -> Range<u64> {
     let name = path.file_name().unwrap().to_str().unwrap();
+    if name.contains(".cut") {
+        return 0..0;
+    }
+
     let base = name.split('.').next().unwrap().parse().unwrap_or(0);
+    let end = next_base.unwrap_or(u64::MAX);
     let batches = batches(segment);
     let end_before =
         |at| batches.iter().rfind(|batch| batch.bytes.end <= at).map_or(base, |batch| batch.offsets.end);
@@ -195,9 +306,9 @@ fn damaged_offsets(path: &Path, segment: &[u8], harm: Harm) -> Range<u64> {
     match harm {
         Harm::FlipBit { at, .. } => {
             let batch = batches.iter().find(|batch| batch.bytes.contains(&at));
-            batch.map_or(end_before(at)..u64::MAX, |batch| batch.offsets.clone())
+            end_before(at)..batch.map_or(end, |batch| batch.offsets.end)
         }
-        Harm::Truncate { len } => end_before(len)..u64::MAX,
-        Harm::Zero | Harm::Remove => base..u64::MAX,
+        Harm::Truncate { len } => end_before(len)..end,
+        Harm::Zero | Harm::Remove => base..end,
     }
 }

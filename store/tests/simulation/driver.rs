@@ -17,7 +17,8 @@ use crate::coverage::RarePath;
 use crate::damage::Target;
 use crate::plan::{Action, Choose, DAY, HOUR, Operator, Plan, Step, Stop, Trouble};
 use crate::reads::view_store;
-use crate::run::{Outcome, ROOT, Rule, Run, Shared};
+use crate::run::{Outcome, ROOT, Rule, Run, Shared, Verdict};
+use crate::tools::verify;
 
 /// The most calls that overlap.
 const THREADS: usize = 4;
@@ -68,7 +69,9 @@ impl Driver {
             self.live(|driver, program| driver.take_steps(program, &mut last));
 
             match last {
-                Some(Action::Restart(_, Some(Trouble::Damage))) => self.run.damage_a_file(&mut self.rng),
+                Some(Action::Restart(_, Some(Trouble::Damage))) => {
+                    self.run.damage_a_file(&mut self.rng, false)
+                }
                 Some(Action::Restart(_, Some(trouble))) => self.run.arm(trouble, &mut self.rng),
                 Some(Action::Settle) => self.settle_with_restarts(),
                 _ => {}
@@ -130,18 +133,21 @@ impl Driver {
         let opened = if rng.bool() { options.open(ROOT) } else { block_on(options.open_async(ROOT)) };
 
         run.host.get().writer.is_recovering = false;
-        for damage in &mut run.oracle.get().damage {
-            damage.may_truncate |= truncates || !was_closed;
+        if truncates {
+            let now = run.oracle.get().tick();
+            run.oracle.get().damage.iter_mut().for_each(|damage| damage.truncated_at = now);
         }
         if run.is_damaged() && (opened.is_err() || run.is_dead()) {
             run.reach(RarePath::FailedOpenAfterDamage);
+            run.oracle.get().has_missed_report |= run.is_dead() || run.host.get().writer.has_fault();
         }
-        let store = opened?;
+        let store = opened.inspect_err(|error| run.check_reserve("open", error))?;
+        run.judge(|oracle| oracle.note_position_losses(&store.recovery().position_losses));
         self.refusals = 0;
         self.check_warnings(&store, was_closed);
+        self.restore_settings(&store)?;
         self.run.report_losses(&store);
 
-        self.restore_settings(&store)?;
         // Reading would open the topics that a large store leaves closed.
         let is_known = was_closed && !self.run.is_damaged();
         if !is_known || self.rng.one_in(3) {
@@ -150,61 +156,43 @@ impl Driver {
         Ok(Arc::new(Program { store, has_journal: journal_size > 0, handles: Shared::default() }))
     }
 
-    /// Sets the topics' settings again if a repair has had to drop them, as a program does that names them at each start.
+    /// Configures the topics again whose settings the store reports as lost.
     fn restore_settings(&self, store: &Store) -> Result<(), Error> {
-        if !self
-            .run
-            .oracle
-            .get()
-            .damage
-            .iter()
-            .any(|damage| damage.path.to_str().unwrap().contains("kseg-topics"))
-        {
-            return Ok(());
-        }
+        let run = &self.run;
+        let lost = &store.recovery().lost_settings;
 
-        let oracle = self.run.oracle.get();
-        // Without its claims, the manifest cannot reveal a changed limit either.
-        let is_needed =
-            oracle.may_lack_claims || oracle.reports.iter().any(|report| report.contains("set them again"));
-        drop(oracle);
+        for plan in run.config.topics.iter().filter(|plan| lost.iter().any(|name| name == plan.name)) {
+            if !run.has_damage(|damage| damage.path.file_stem().is_some_and(|stem| stem == "kseg-topics")) {
+                run.fail(Rule::Topics, format_args!("topic {} has lost its undamaged settings", plan.name));
+            }
 
-        for plan in self
-            .run
-            .config
-            .topics
-            .iter()
-            .filter(|plan| is_needed && store.topics().iter().any(|name| name == plan.name))
-        {
-            let now = self.run.oracle.get().tick();
-            let settings = self.run.oracle.get().settings(plan.name, now).pop();
+            let now = run.oracle.get().tick();
+            let settings = run.oracle.get().settings(plan.name, now).pop();
             store.topic_with(plan.name, plan.config(settings.expect("the topic was configured")))?;
         }
         Ok(())
     }
 
+    /// Checks that only a crash, a fault or damage causes a warning.
     fn check_warnings(&self, store: &Store, was_closed: bool) {
-        for warning in &store.recovery().warnings {
-            self.run.report(warning);
+        let run = &self.run;
+        let has_cause = !was_closed || run.is_damaged() || run.host.get().writer.has_fault();
 
-            // After a crash, the store describes the incomplete writes that it has removed.
-            let claims_loss =
-                ["lost", "loss", "unavailable", "lowered"].iter().any(|word| warning.contains(word));
-            // The open finishes a topic's creation that failed and could not be undone.
-            let is_unexpected = was_closed && !warning.ends_with("created an empty partition");
-            if !self.run.is_damaged() && (claims_loss || is_unexpected) && !warning.contains("(os error") {
-                self.run.judge(|_| Rule::NoFalseAlarm.broken(format_args!("open warned: {warning}")));
+        for warning in &store.recovery().warnings {
+            run.report(warning);
+            if !has_cause && !run.oracle.get().has_unfinished_creation() {
+                run.judge(|_| Rule::NoFalseAlarm.broken(format_args!("open warned: {warning}")));
             }
         }
     }
 
     fn check_contents(&self, store: &Store) -> Result<(), Error> {
         let (view, errors) = view_store(store, &self.run.config);
-        for error in errors {
+        for (topic, error) in errors {
             if self.run.has_fault_for(&error) {
                 return Err(error);
             }
-            self.run.explain(&error);
+            self.run.explain_in(&[topic], &error);
         }
 
         self.run.report_losses(store);
@@ -219,20 +207,17 @@ impl Driver {
         }
         self.run.report(format_args!("open failed with {:?}: {error}", error.kind()));
 
-        // Recovery evicts the pages of a failed sync to rewrite them. If it stops in between, their blocks are
-        // unreadable until the file system is mounted again, as the guide describes.
-        let needs_remount = self.run.host.get().has_unsaved_pages && error.to_string().contains("read of");
-        self.run.host.get().writer.loses_power |= needs_remount;
-        !needs_remount && !self.run.has_fault_for(error)
+        !self.run.has_fault_for(error)
     }
 
     fn respond_to_refusal(&mut self, error: &Error, was_closed: bool) {
         let oracle = self.run.oracle.get();
         let mut harmful = oracle.damage.iter().filter(|damage| !oracle.is_harmless(damage));
         // After a clean shutdown, only the end of a log is checked.
-        let is_at_end = ["durable", "to end at offset"].iter().any(|words| error.to_string().contains(words));
         let is_documented = !oracle.repairs_itself
-            && harmful.any(|damage| !was_closed || damage.target != Target::Segment || is_at_end);
+            && harmful.any(|damage| {
+                !was_closed || damage.target != Target::Segment || damage.is_at_end || damage.is_live
+            });
         drop(oracle);
 
         self.refusals += 1;
@@ -250,23 +235,31 @@ impl Driver {
         while !self.run.has_failed() {
             self.run.note("repair");
             self.run.reach(RarePath::Repair);
-            let was_closed = std::mem::take(&mut self.is_closed);
-            self.run.oracle.get().damage.iter_mut().for_each(|damage| damage.may_truncate |= !was_closed);
+            self.is_closed = false;
+            let damaged_files = self.run.oracle.get().damage.len();
 
             let result = simulation::process(simulation::DESCRIPTOR_LIMIT, || repair(&self.run));
             let writer = self.run.host.get().writer;
-            let has_fault =
-                writer.has_failed_sync || writer.has_met_full_disk || writer.has_lacked_descriptors;
-            let was_interrupted = self.run.is_dead() || has_fault;
+            let has_new_damage = self.run.oracle.get().damage.len() > damaged_files;
+            let was_interrupted =
+                writer.is_dead || writer.loses_power || writer.has_fault() || has_new_damage;
             self.clean_up();
 
             if !was_interrupted {
-                result.unwrap_or_else(|error| self.run.report(format_args!("repair failed: {error}")));
+                match (result, self.verify()) {
+                    (Err(error), _) => self.run.fail(Rule::Repairs, error),
+                    (_, Err(found)) => self.run.fail(Rule::Repairs, found.message),
+                    _ => {}
+                }
                 return;
             }
             self.run.reach(RarePath::InterruptedRepair);
             self.run.relieve();
         }
+    }
+
+    pub(crate) fn verify(&self) -> Verdict {
+        simulation::process(simulation::DESCRIPTOR_LIMIT, || verify(&*self.run.disk()))
     }
 
     /// Takes steps until the process has to end. `last` receives the step that ends it, if one does.
@@ -354,6 +347,7 @@ impl Driver {
         // In a dead process, this only ends the threads.
         let since = run.oracle.get().tick();
         run.oracle.get().last_stop = since;
+        run.host.get().writer.is_closing = true;
         match if self.rng.bool() { store.close() } else { block_on(store.close_async()) } {
             _ if run.is_dead() => {}
             Ok(()) => {
@@ -379,8 +373,7 @@ impl Driver {
             run.forget_copies();
             run.reboot(&mut self.rng);
         } else if self.is_closed {
-            let is_damaged = run.is_damaged();
-            run.oracle.get().may_lack_claims &= is_damaged;
+            run.oracle.get().note_clean_shutdown();
             run.repeat_copy(&mut self.rng);
         }
     }

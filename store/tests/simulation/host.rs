@@ -6,11 +6,13 @@ use std::time::Duration;
 
 use fastrand::Rng;
 use kseg_io_backends::{AppendPlan, Backend, Call, Fault, Faulty, IoError, Kind, Loss, PowerLoss, env};
+use kseg_store::{Error, ErrorKind};
 
 use crate::coverage::RarePath;
+use crate::damage::{Harm, Target};
 use crate::image::as_image;
 use crate::plan::{Choose, Plan, Trouble};
-use crate::run::Run;
+use crate::run::{Rule, Run};
 
 pub(crate) struct Host {
     pub(crate) disk: Arc<PowerLoss>,
@@ -21,6 +23,10 @@ pub(crate) struct Host {
     pub(crate) is_calm: bool,
     /// The number of writers that have ended without a clean shutdown.
     pub(crate) crashes: u32,
+    /// Whether the store had its whole reserve when the disk became small. A simulated reboot drops its blocks.
+    has_reserve: bool,
+    /// Whether copies and backups can take the space that the store releases.
+    pub(crate) is_shared: bool,
     armed: Vec<Armed>,
     full: Option<Fullness>,
 }
@@ -30,11 +36,12 @@ pub(crate) struct Host {
 pub(crate) struct Writer {
     pub(crate) is_dead: bool,
     pub(crate) is_recovering: bool,
+    pub(crate) is_closing: bool,
     pub(crate) must_reopen: bool,
     pub(crate) loses_power: bool,
     pub(crate) has_failed_sync: bool,
     pub(crate) has_met_full_disk: bool,
-    /// Whether a full copy-on-write disk has refused a write.
+    /// Whether a full copy-on-write disk has refused a write to the journal.
     pub(crate) has_failed_overwrite: bool,
     pub(crate) has_lacked_descriptors: bool,
     /// The number of further calls that find no free descriptor.
@@ -65,6 +72,14 @@ enum Fullness {
     InPlace,
     /// Every write needs new space, of which this many bytes remain.
     CopyOnWrite(u64),
+    /// The disk has this size. All space that the store releases, also from its reserve, is free again.
+    Small(u64),
+}
+
+impl Writer {
+    pub(crate) fn has_fault(self) -> bool {
+        self.has_failed_sync || self.has_met_full_disk || self.has_lacked_descriptors
+    }
 }
 
 impl Counted {
@@ -102,9 +117,15 @@ impl Host {
             has_unsaved_pages: false,
             is_calm: false,
             crashes: 0,
+            has_reserve: false,
+            is_shared: false,
             armed: Vec::new(),
             full: None,
         }
+    }
+
+    pub(crate) fn has_small_disk(&self) -> bool {
+        matches!(self.full, Some(Fullness::Small(_)))
     }
 
     /// Counts a call, and returns a fault that is due.
@@ -118,7 +139,7 @@ impl Host {
     }
 
     /// Returns the fault that a lack of descriptors or space causes in a call.
-    fn shortage(&mut self, call: Call, size: u64) -> Option<Fault> {
+    fn shortage(&mut self, call: Call, path: &Path, size: u64) -> Option<Fault> {
         if self.writer.descriptor_failures > 0 && needs_descriptor(call) {
             self.writer.descriptor_failures -= 1;
             return Some(Fault::on_any().error(Fault::EMFILE));
@@ -130,7 +151,8 @@ impl Host {
             return None;
         }
 
-        self.writer.has_failed_overwrite |= size > *space;
+        self.writer.has_failed_overwrite |=
+            size > *space && path.file_stem().is_some_and(|stem| stem == "kseg-journal");
         let written = size.min(*space);
         *space -= written;
         match call {
@@ -201,7 +223,7 @@ impl Run {
         self.trace("writer", call, path, size);
         let is_recovering = self.host.get().writer.is_recovering;
         RarePath::of_call(call, path, is_recovering).into_iter().for_each(|path| self.reach(path));
-        fault.or_else(|| self.host.get().shortage(call, size))
+        fault.or_else(|| self.host.get().shortage(call, path, size))
     }
 
     pub(crate) fn arm(&self, trouble: Trouble, rng: &mut Rng) {
@@ -219,7 +241,7 @@ impl Run {
             self.reach(RarePath::FaultInRecovery);
         }
         if trouble == Trouble::Damage {
-            self.damage_a_file(&mut rng);
+            self.damage_a_file(&mut rng, true);
             return None;
         }
 
@@ -242,6 +264,13 @@ impl Run {
                 }
                 return Some(Fault::on_any());
             }
+            Trouble::FullDisk if host.full.is_some() => {}
+            Trouble::FullDisk if rng.bool() => {
+                let size = host.disk.used_space() + rng.scaled(19);
+                host.disk.set_capacity(Some(size));
+                host.full = Some(Fullness::Small(size));
+                host.has_reserve = !host.writer.is_recovering && !host.writer.has_fault();
+            }
             // Backends that queue their writes rely on preallocated space.
             Trouble::FullDisk if self.config.queues_writes() || rng.bool() => {
                 host.disk.fill_at(0);
@@ -257,6 +286,23 @@ impl Run {
         None
     }
 
+    /// Fails the run if `work`, which the reserve is for, has failed for lack of space.
+    pub(crate) fn check_reserve(&self, work: &str, error: &Error) {
+        let host = self.host.get();
+        let has_reserve = host.has_small_disk() && host.has_reserve && !host.is_shared;
+        drop(host);
+
+        // The guide names these as larger than the reserve.
+        let needs_more = self.config.record_size_max > 8000
+            || self.has_damage(|damage| {
+                damage.target == Target::Journal || !matches!(damage.harm, Harm::FlipBit { .. })
+            });
+        let is_full = error.kind() == ErrorKind::DiskFull && !matches!(error, Error::RecordsLost { .. });
+        if has_reserve && is_full && !needs_more {
+            self.judge(|_| Rule::Progress.broken(format_args!("cannot {work} on a full disk: {error}")));
+        }
+    }
+
     /// Frees disk space and descriptors.
     pub(crate) fn relieve(&self) {
         let mut host = self.host.get();
@@ -264,6 +310,7 @@ impl Run {
             self.note("space and descriptors are free again");
         }
         host.disk.fill_at(u64::MAX);
+        host.disk.set_capacity(None);
         host.writer.descriptor_failures = 0;
     }
 
@@ -285,10 +332,13 @@ impl Run {
         self.oracle.get().may_lack_claims = true;
 
         let mut host = self.host.get();
-        if matches!(host.full, Some(Fullness::InPlace)) {
-            disk.fill_at(0);
+        match host.full {
+            Some(Fullness::InPlace) => disk.fill_at(0),
+            Some(Fullness::Small(size)) => disk.set_capacity(Some(size.max(disk.used_space()))),
+            Some(Fullness::CopyOnWrite(_)) | None => {}
         }
         host.disk = disk;
+        host.has_reserve = false;
         host.has_unsaved_pages = false;
     }
 }

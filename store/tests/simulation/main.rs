@@ -12,6 +12,7 @@ mod damage;
 mod driver;
 mod host;
 mod image;
+mod layout;
 mod oracle;
 mod plan;
 mod progress;

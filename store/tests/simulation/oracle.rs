@@ -3,7 +3,9 @@
 //! A call that overlaps a read, fails or is cancelled may or may not have taken effect. The model therefore holds bounds
 //! and sets of values, which each recovery narrows to the state that it finds.
 
+mod losses;
 mod partition;
+mod positions;
 mod register;
 mod store;
 
@@ -13,7 +15,7 @@ use std::time::SystemTime;
 
 use kseg_io_backends::env;
 use kseg_store::Durability;
-use kseg_store::Loss;
+use kseg_store::{Loss, PositionLoss};
 
 pub(crate) use self::partition::{Demand, PartitionView};
 pub(crate) use self::register::Tick;
@@ -25,6 +27,8 @@ use crate::records::Entry;
 use crate::run::{Verdict, require};
 
 pub(crate) const CONSUMERS: [&str; 3] = ["a", "b:c", "owned"];
+/// The position that an opening consumer saves, while the model does not know it.
+pub(crate) const UNKNOWN_POSITION: Option<u64> = Some(u64::MAX);
 
 #[derive(Clone, Default)]
 pub(crate) struct Oracle {
@@ -44,12 +48,18 @@ pub(crate) struct Oracle {
     pub(crate) healthy_since: Tick,
     /// Whether the store repairs itself, and must therefore list each lost offset.
     pub(crate) repairs_itself: bool,
-    /// The errors and warnings since that damage.
-    pub(crate) reports: Vec<String>,
     /// The store's typed reports.
-    losses: HashSet<Loss>,
+    pub(crate) losses: HashSet<Loss>,
     /// Whether the manifest may lack records or its seal, because of a fault since the last clean shutdown without damage.
     pub(crate) may_lack_claims: bool,
+    /// Whether the model is that of a reader without reports.
+    is_outside: bool,
+    position_losses: Vec<PositionLoss>,
+    /// Whether an open of the damaged store has ended before the application got its report.
+    pub(crate) has_missed_report: bool,
+    last_clean_shutdown: Tick,
+    /// The number of offsets that repairs have filled beyond all records.
+    unused_offsets: u64,
     /// When a writer last began to end.
     pub(crate) last_stop: Tick,
     /// The number of recoveries that have dropped records.
@@ -92,6 +102,8 @@ struct Partition {
     visible: Floor,
     durable: Floor,
     start: Floor,
+    /// The end at the last clean shutdown.
+    claimed: u64,
     /// The highest start offset that has been checked.
     checked_start: u64,
     positions: [Register<Option<u64>>; CONSUMERS.len()],
@@ -131,6 +143,13 @@ pub(crate) enum Change {
     /// Saves or deletes the position of the consumer with this index.
     Position(Place, usize, Option<u64>),
     DeleteBefore(Place, u64),
+}
+
+impl Place {
+    /// Returns another partition of the same topic.
+    pub(crate) fn sibling(self, index: u32) -> Place {
+        Place { index, ..self }
+    }
 }
 
 impl fmt::Display for Place {
@@ -322,6 +341,13 @@ impl Oracle {
         partition.durable.raise(offset, now);
     }
 
+    /// Returns the model as it would be if `call` had no effect.
+    pub(crate) fn without_call(&self, call: Tick) -> Oracle {
+        let mut oracle = self.clone();
+        oracle.abort(call);
+        oracle
+    }
+
     /// Records that `call` has no effect.
     fn abort(&mut self, call: Tick) {
         self.calls.get_mut(&call).unwrap().effect = Effect::None;
@@ -359,31 +385,9 @@ impl Oracle {
         env::now().max(self.latest_time.unwrap_or(SystemTime::UNIX_EPOCH))
     }
 
-    pub(crate) fn note_report(&mut self, message: String) {
-        if !self.damage.is_empty() {
-            self.reports.push(message);
-        }
-    }
-
-    pub(crate) fn note_losses(&mut self, losses: Vec<Loss>) -> Verdict {
-        for loss in losses {
-            let has_had_damage = !self.damage.is_empty() || self.healthy_since > 0;
-            require!(NoFalseAlarm, has_had_damage, "an undamaged store reports {loss}");
-            let is_compacted = ["table", "__kseg_positions"].contains(&&*loss.topic);
-            require!(
-                Records,
-                loss.keys_may_be_stale == is_compacted || self.has_deletion(&loss.topic, 0),
-                "wrong report {loss:?}"
-            );
-            self.losses.insert(loss);
-        }
-        Ok(())
-    }
-
-    /// Records that the store is healthy again, so that earlier damage explains nothing from now on.
-    pub(crate) fn forget_damage(&mut self) {
-        self.healthy_since = self.tick();
-        self.damage.clear();
-        self.reports.clear();
+    /// Returns whether a call that creates a topic can have been left unfinished.
+    pub(crate) fn has_unfinished_creation(&self) -> bool {
+        let mut unfinished = self.calls.values().filter(|call| call.effect == Effect::Unknown);
+        unfinished.any(|call| matches!(call.changes[..], [Change::Configure(..) | Change::Position(..)]))
     }
 }

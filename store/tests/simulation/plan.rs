@@ -194,6 +194,12 @@ impl Plan {
             let restart = Action::Restart(rng.pick(&[Stop::Close, Stop::Kill]), Some(Trouble::Damage));
             let extra = [Action::Arm(Trouble::Damage), restart, Action::Settle];
             actions.extend(extra.repeat(actions.len().div_ceil(40)));
+        } else if rng.one_in(5) {
+            let crash = Action::Restart(rng.pick(&[Stop::Kill, Stop::PowerLoss]), Some(Trouble::Damage));
+            actions.extend([crash, crash, Action::Settle].repeat(actions.len().div_ceil(50)));
+        }
+        if actions.contains(&Action::Arm(Trouble::Damage)) && rng.one_in(4) {
+            actions.extend([Action::Arm(Trouble::FullDisk); 3]);
         }
 
         let overlap_percent = rng.pick(&[0, 20, 70]);

@@ -13,7 +13,6 @@ use crate::driver::{Driver, RESTARTS};
 use crate::host::files;
 use crate::plan::{DAY, HOUR, Operator, Stop};
 use crate::run::{ROOT, Rule, Verdict, Violation, require};
-use crate::tools::verify;
 
 const MIB: u64 = 1 << 20;
 /// The endings and parts of the names that only unfinished work leaves.
@@ -81,10 +80,14 @@ impl Driver {
         }
         run.judge(|_| verdict);
 
-        let verified = simulation::process(simulation::DESCRIPTOR_LIMIT, || verify(&*run.disk()));
-        if !run.is_damaged() {
-            run.judge(|_| verified);
-        } else if verified.is_ok() {
+        // A store does not repair the files that it never reads.
+        if run.is_damaged() && run.config.operator == Operator::Absent && self.verify().is_err() {
+            self.repair();
+        }
+        let verified = self.verify();
+        run.judge(|_| verified);
+
+        if run.is_damaged() {
             // Lost saves of positions show only in the next process.
             self.live(|_, _| Stop::Close);
             run.reach(RarePath::ProgressAfterDamage);

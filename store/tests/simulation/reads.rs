@@ -32,6 +32,7 @@ fn view_partition(partition: &Partition) -> (PartitionView, Result<()>) {
         .filter(|error| error.kind() == kseg_store::ErrorKind::Corrupt)
         .and_then(Error::resume_offset)
     {
+        view.skipped.push(view.records.last().map_or(0, |last| last.offset() + 1)..offset);
         rest = partition.read_from(offset).and_then(|mut reader| {
             reader.try_for_each(|record| record.map(|record| view.records.push(record)))
         });
@@ -46,20 +47,29 @@ fn view_partition(partition: &Partition) -> (PartitionView, Result<()>) {
 }
 
 /// Reads all that a store can return, and collects the errors of the rest.
-pub(crate) fn view_store(store: &Store, config: &Config) -> (StoreView, Vec<Error>) {
-    let mut view = StoreView { names: store.topics(), topics: Vec::new() };
+pub(crate) fn view_store(store: &Store, config: &Config) -> (StoreView, Vec<(&'static str, Error)>) {
+    let mut view = StoreView { names: store.topics(), ..StoreView::default() };
     let mut errors = Vec::new();
 
     for &plan in config.topics.iter().filter(|plan| view.names.iter().any(|name| name == plan.name)) {
-        let Ok(topic) = store.topic(plan.name).map_err(|error| errors.push(error)) else { continue };
+        let Ok(topic) = store.topic(plan.name).map_err(|error| errors.push((plan.name, error))) else {
+            continue;
+        };
 
         let mut partitions = Vec::new();
         for (partition, read) in topic.partitions().iter().map(view_partition) {
             partitions.push(partition);
-            errors.extend(read.err());
+            errors.extend(read.err().map(|error| (plan.name, error)));
         }
-        view.topics.push(TopicView { plan, id: topic.id(), durability: topic.durability(), partitions });
+        view.topics.push(TopicView {
+            plan,
+            id: topic.id(),
+            durability: topic.durability(),
+            config: topic.kafka_config(),
+            partitions,
+        });
     }
+    view.losses = store.losses();
     (view, errors)
 }
 
@@ -192,7 +202,7 @@ impl Caller {
     ) -> Called {
         // The stream would wait for ever for last records that are lost, or are tombstones and expire.
         let last = handle.partition.get(view.end.saturating_sub(1))?;
-        if self.run.is_damaged() || last.is_none_or(|record| record.value().is_none()) {
+        if self.run.is_damaged_in(handle.plan.name) || last.is_none_or(|record| record.value().is_none()) {
             view.covered = 0..0;
         }
 
@@ -212,6 +222,7 @@ impl Caller {
     fn check_stats(&self, Handle { place, .. }: &Handle) {
         let since = self.tick();
         let stats = self.program.store.stats().partitions;
+        self.run.report_losses(&self.program.store);
         let own = stats.iter().find(|stats| stats.topic == place.name && stats.index == place.index);
 
         self.run.judge(|oracle| {

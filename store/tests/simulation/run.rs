@@ -9,9 +9,9 @@ use kseg_store::{Error, ErrorKind, Store};
 use parking_lot::{Mutex, MutexGuard};
 
 use crate::coverage::RarePath;
-use crate::damage::Damage;
+use crate::damage::{Damage, Harm};
 use crate::host::Host;
-use crate::oracle::Oracle;
+use crate::oracle::{Oracle, Tick};
 use crate::plan::{Config, Plan};
 use crate::tools::Tools;
 
@@ -23,6 +23,10 @@ pub(crate) const ROOT: &str = "/data";
 pub(crate) enum Rule {
     /// Each acknowledged record is readable once, or is reported as lost after damage to it.
     Records,
+    /// A loss is reported only for offsets whose bytes were damaged.
+    Losses,
+    /// A repair succeeds, and `verify` then finds no error.
+    Repairs,
     /// Offsets are not reused, and deleted records stay deleted.
     Offsets,
     /// Transactions and atomic appends are whole.
@@ -158,22 +162,27 @@ impl Run {
         !self.oracle.get().damage.is_empty()
     }
 
-    /// Records a message that the application or its operator has received.
+    pub(crate) fn is_damaged_in(&self, topic: &str) -> bool {
+        self.has_damage(|damage| damage.concerns(topic))
+    }
+
+    pub(crate) fn has_damage(&self, is_relevant: impl Fn(&Damage) -> bool) -> bool {
+        self.oracle.get().damage.iter().any(is_relevant)
+    }
+
+    /// Adds a message of the store to the history. No check reads it.
     pub(crate) fn report(&self, message: impl Display) {
         self.note(format_args!("  reported: {message}"));
-        self.oracle.get().note_report(message.to_string());
     }
 
     /// Passes the store's reports of losses to the oracle.
     pub(crate) fn report_losses(&self, store: &Store) {
-        let losses = store.losses();
-        for loss in &losses {
-            let is_new = !self.oracle.get().reports.contains(&loss.to_string());
-            if is_new && self.is_damaged() {
-                self.report(loss);
+        for loss in store.losses() {
+            if !self.oracle.get().losses.contains(&loss) {
+                self.report(&loss);
             }
+            self.judge(|oracle| oracle.check_loss(&loss));
         }
-        self.judge(|oracle| oracle.note_losses(losses));
     }
 
     /// Returns whether a fault of the machine explains an error of the writer.
@@ -182,20 +191,8 @@ impl Run {
         match error.kind() {
             _ if self.is_dead() => true,
             // Only a file system that overwrites in place keeps the journal usable.
-            ErrorKind::ReopenRequired
-                if writer.has_failed_overwrite && error.to_string().contains("free of journal") =>
-            {
-                true
-            }
-            // An appender cannot continue a file that has shrunk while it was open.
-            ErrorKind::ReopenRequired if error.to_string().contains("truncated externally") => {
-                self.is_damaged()
-            }
-            // Only recovery can resolve a swap that has lost one of its files.
-            ErrorKind::ReopenRequired if error.to_string().contains(".swap: entity not found") => {
-                self.is_damaged()
-            }
-            ErrorKind::ReopenRequired => writer.has_failed_sync,
+            ErrorKind::ReopenRequired if writer.has_failed_overwrite => true,
+            ErrorKind::ReopenRequired => writer.has_failed_sync || self.has_damage(needs_recovery),
             ErrorKind::DiskFull => writer.has_met_full_disk,
             ErrorKind::ProcessLimit => writer.has_lacked_descriptors,
             _ => false,
@@ -204,16 +201,35 @@ impl Run {
 
     /// Checks that a fault or damage explains an error of the writer.
     pub(crate) fn explain(&self, error: &Error) {
+        self.explain_in(&Vec::from_iter(self.config.topics.iter().map(|plan| plan.name)), error);
+    }
+
+    /// Works like [`explain`](Self::explain) for a call that has used only these `topics`.
+    pub(crate) fn explain_in(&self, topics: &[&str], error: &Error) {
         if self.is_dead() {
             return;
         }
         let kind = error.kind();
         self.report(format_args!("{kind:?}: {error}"));
 
-        let is_damage = self.is_damaged() && matches!(kind, ErrorKind::Corrupt | ErrorKind::Other);
+        let is_damage = kind == ErrorKind::Corrupt && topics.iter().any(|topic| self.is_damaged_in(topic));
+        if kind == ErrorKind::DiskFull && self.is_damaged() {
+            self.reach(RarePath::DamageOnFullDisk);
+        }
+        if kind == ErrorKind::DiskFull && self.host.get().has_small_disk() {
+            self.reach(RarePath::SmallDisk);
+        }
         if !is_damage && !self.has_fault_for(error) {
             self.fail(Rule::Errors, format_args!("no fault explains {kind:?}: {error}"));
         }
         self.host.get().writer.must_reopen |= kind == ErrorKind::ReopenRequired;
     }
+}
+
+/// Returns whether the running process has had a file shortened under its appender, or has lost a file of a swap.
+fn needs_recovery(damage: &Damage) -> bool {
+    let is_in_swap = damage.path.extension().is_some_and(|ending| ending == "swap" || ending == "cleaned");
+    let is_fatal =
+        matches!(damage.harm, Harm::Truncate { .. }) || (damage.harm == Harm::Remove && is_in_swap);
+    is_fatal && damage.until == Tick::MAX
 }

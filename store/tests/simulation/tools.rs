@@ -74,6 +74,8 @@ impl Run {
     }
 
     fn new_directory(&self, purpose: &str) -> String {
+        self.host.get().is_shared = true;
+
         let mut tools = self.tools.get();
         tools.directories += 1;
         format!("/{purpose}{}", tools.directories)
@@ -116,16 +118,27 @@ impl Run {
 
         // Until the store is reopened, other processes can see records that a failed sync has lost.
         let has_lost_records = self.era() != era || self.host.get().has_unsaved_pages;
-        if self.disk().is_off() || self.is_damaged() || has_lost_records {
+        if self.disk().is_off() || has_lost_records {
             return;
         }
-        let has_crashed = self.is_dead() || self.host.get().crashes != crashes;
+        // A shutdown on a full disk keeps the journal.
+        let writer = self.host.get().writer;
+        let has_crashed = self.is_dead()
+            || (writer.is_closing && writer.has_met_full_disk)
+            || self.host.get().crashes != crashes;
         match result {
             Ok(()) => {}
             Err(Complaint::Error(error)) if error.kind() == ErrorKind::DiskFull => {}
             // A crash leaves files that need a recovery.
             Err(Complaint::Error(error)) if has_crashed && error.kind() == ErrorKind::ReopenRequired => {}
-            Err(_) if has_crashed && tool == Tool::Verify => {}
+            Err(_) if tool == Tool::Verify && (has_crashed || self.is_damaged()) => {}
+            // A backup that has lost records refuses its update with `InvalidInput`.
+            Err(Complaint::Error(error))
+                if self.is_damaged()
+                    && matches!(
+                        error.kind(),
+                        ErrorKind::Corrupt | ErrorKind::ReopenRequired | ErrorKind::InvalidInput
+                    ) => {}
             Err(Complaint::Error(error)) => {
                 self.fail(Rule::NoFalseAlarm, format_args!("outside {tool:?}: {error}"))
             }
@@ -160,11 +173,17 @@ impl Run {
         view.start = match read() {
             _ if self.oracle.get().may_be_deleted(place) => return Ok(()),
             Err(Error::OffsetOutOfRange { offset, resume_from, .. }) if offset < resume_from => return Ok(()),
+            // To a reader, a shortened file is a truncation, and another id is a new topic.
+            Err(Error::OffsetOutOfRange { .. })
+                if self.has_damage(|damage| damage.is_in(&place.to_string())) =>
+            {
+                return Ok(());
+            }
             start => start?,
         };
 
         self.reach(RarePath::OutsideRead);
-        let mut oracle = self.oracle.get().clone();
+        let mut oracle = self.oracle.get().without_reports();
         Ok(oracle.check_partition(place, &view, since, self.outside_demand())?)
     }
 
@@ -209,11 +228,14 @@ impl Run {
 
         let promised = if is_complete { Some(backup) } else { previous };
         if let Some(Backup { path, since, demand, era }) = &promised
-            && let Err(found) = self
-                .check_copy(path, Loss::Everything, *since, *demand)
-                .and_then(|()| if is_complete && since % 4 == 0 { self.check_restore(path) } else { Ok(()) })
+            && let Err(found) = self.check_copy(path, Loss::Everything, *since, *demand).and_then(|()| {
+                if is_complete && since % 4 == 0 && !self.is_damaged() {
+                    self.check_restore(path)
+                } else {
+                    Ok(())
+                }
+            })
             && *era == self.era()
-            && !self.is_damaged()
         {
             self.fail(found.rule, format_args!("backup: {}", found.message));
         }
@@ -259,7 +281,7 @@ impl Run {
         let opened = simulation::process(simulation::DESCRIPTOR_LIMIT, || {
             let store = builder(disk).open(path)?;
             let (view, errors) = view_store(&store, &self.config);
-            errors.into_iter().try_for_each(Err)?;
+            errors.into_iter().try_for_each(|(_, error)| Err(error))?;
 
             for topic in view.topics.iter().filter(|topic| !topic.plan.has_cap) {
                 store.topic(topic.plan.name)?.append(Record::new("value").key("key"))?.wait()?;
@@ -269,6 +291,8 @@ impl Run {
 
         match opened {
             Ok(view) => self.oracle.get().check_copy(&view, since, demand),
+            // A copy can have the damage too.
+            Err(error) if error.kind() == ErrorKind::Corrupt && self.is_damaged() => Ok(()),
             Err(error) => Rule::Opens.broken(error),
         }
     }
@@ -286,7 +310,7 @@ impl Run {
         let is_promised = oracle.has_stayed_open(since)
             && !self.config.topics.iter().any(|topic| oracle.has_deletion(topic.name, since));
         drop(oracle);
-        if !is_promised || self.host.get().writer.is_recovering {
+        if !is_promised || self.is_damaged() || self.host.get().writer.is_recovering {
             return Ok(());
         }
 
@@ -295,7 +319,7 @@ impl Run {
             return Ok(());
         }
         self.reach(RarePath::LiveCopy);
-        Ok(self.check_copy(&path, Loss::Nothing, 0, Demand::Nothing)?)
+        Ok(self.check_copy(&path, Loss::Nothing, since, Demand::Nothing)?)
     }
 
     /// Copies the closed store over an earlier copy, which then has all of its records.

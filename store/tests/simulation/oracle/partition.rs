@@ -6,7 +6,7 @@ use std::ops::Range;
 use kseg_store::StoredRecord;
 
 use super::{CONSUMERS, Change, Effect, Oracle, Place, Tick, Written};
-use crate::damage::{Damage, Harm, Target};
+
 use crate::plan::DAY;
 use crate::records::number_of;
 use crate::run::{Rule, Verdict, require};
@@ -21,6 +21,8 @@ pub(crate) struct PartitionView {
     /// The offsets that the read has covered.
     pub(crate) covered: Range<u64>,
     pub(crate) records: Vec<StoredRecord>,
+    /// The offsets that errors have reported as unreadable.
+    pub(crate) skipped: Vec<Range<u64>>,
     pub(crate) positions: Option<BTreeMap<String, u64>>,
 }
 
@@ -55,7 +57,7 @@ impl Oracle {
         let first = view.records.first().map_or(deleted, StoredRecord::offset);
         require!(
             Offsets,
-            first >= deleted || self.may_lose_deletions(),
+            first >= deleted || self.can_destroy_deletion(place),
             "{place}: read the deleted offset {first}"
         );
 
@@ -128,8 +130,14 @@ impl Oracle {
         let partition = self.partition(place);
         let floor = if demand == Demand::Durable { &partition.durable } else { &partition.visible };
         let required = floor.at(since);
-        let may_be_cut =
-            self.damage.iter().any(|damage| damage.may_truncate) && self.is_reported_lost(place, end);
+        if self.is_known_short_backup(place, end, since) {
+            return Ok(());
+        }
+
+        let is_gone = |offset| self.can_destroy(place, offset) || self.may_be_missing(place, offset);
+        let may_be_cut = self.may_be_unclaimed(place, end)
+            && self.is_damaged_within(place, end..u64::MAX, 0)
+            && (end..required).all(is_gone);
         require!(
             Records,
             end >= required || may_be_cut,
@@ -145,7 +153,7 @@ impl Oracle {
 
     pub(crate) fn check_start(&mut self, place: Place, start: u64, since: Tick) -> Verdict {
         let required = self.partition(place).start.at(since);
-        let is_kept = start >= required || self.may_lose_deletions();
+        let is_kept = start >= required || self.can_destroy_deletion(place);
         require!(Offsets, is_kept, "{place}: expected a start of at least {required}, found {start}");
 
         let mut allowed = self.partition(place).checked_start;
@@ -160,7 +168,9 @@ impl Oracle {
         for &offset in
             self.partition(place).records.range(allowed.min(start)..start).map(|(offset, _)| offset)
         {
-            let may_be_gone = self.may_have_expired(place, offset) || self.may_be_missing(place, offset);
+            let is_unnoticed = self.can_destroy(place, offset) && self.may_be_unclaimed(place, offset);
+            let may_be_gone =
+                self.may_have_expired(place, offset) || is_unnoticed || self.may_be_missing(place, offset);
             require!(
                 Records,
                 may_be_gone,
@@ -173,8 +183,8 @@ impl Oracle {
         Ok(())
     }
 
-    fn check_gaps(&mut self, place: Place, view: &PartitionView) -> Verdict {
-        let written = self.records.len() as u64;
+    pub(super) fn check_gaps(&mut self, place: Place, view: &PartitionView) -> Verdict {
+        let written = self.end_max();
         require!(
             Offsets,
             view.end <= written,
@@ -186,59 +196,27 @@ impl Oracle {
             if view.records.binary_search_by_key(&offset, StoredRecord::offset).is_ok() {
                 continue;
             }
-            // Without the manifest's claims, a repair can take expired records for lost ones.
-            let has_expired =
-                self.may_lack_claims && !self.damage.is_empty() && self.may_have_expired(place, offset);
+            if view.skipped.iter().any(|skipped| skipped.contains(&offset)) && self.can_destroy(place, offset)
+            {
+                continue;
+            }
+            // Without a claim, a lost segment looks like the work of a compaction.
+            let is_unnoticed = self.topics[place.topic].plan.is_compacted
+                && self.may_be_unclaimed(place, offset)
+                && self.can_destroy(place, offset)
+                && self.has_lost_file(place);
             require!(
                 Records,
-                has_expired || self.may_be_missing(place, offset),
-                "{place}: offset {offset} is missing"
+                is_unnoticed || self.may_be_missing(place, offset),
+                "{place}: offset {offset} is missing; damaged: {}",
+                self.can_destroy(place, offset)
             );
-
-            let is_listed = self.losses.iter().any(|loss| {
-                loss.topic == place.name && loss.partition == place.index && loss.offsets.contains(&offset)
-            });
-            let must_be_listed = self.repairs_itself
-                && !self.topics[place.topic].plan.is_compacted
-                && !self.partition(place).lost.contains(&offset);
-            require!(Records, is_listed || !must_be_listed, "{place}: the losses lack offset {offset}");
 
             // Compaction may have removed the record for a later one that is now lost.
             if !self.damage.is_empty() {
                 self.partition_mut(place).lost.insert(offset);
             }
         }
-        Ok(())
-    }
-
-    pub(crate) fn check_position(
-        &self,
-        place: Place,
-        consumer: usize,
-        found: Option<u64>,
-        since: Tick,
-    ) -> Verdict {
-        let register = &self.partition(place).positions[consumer];
-        let allowed = register.values(since);
-
-        let has_lost_saves =
-            self.is_reported(Target::Positions, "position") || self.is_reported(Target::Journal, "");
-        let is_older = match self.repairs_itself && !self.may_lack_claims {
-            true => allowed
-                .iter()
-                .any(|saved| found <= Some(saved.unwrap_or(0).max(self.partition(place).checked_start))),
-            false => register
-                .values(0)
-                .iter()
-                .any(|&saved| saved == found || (self.repairs_itself && saved > found)),
-        };
-        let is_older = has_lost_saves && is_older;
-        let is_lowered = found.is_some_and(|end| self.is_reported_lost(place, end))
-            && register.values(0).iter().any(|&saved| saved > found);
-
-        let name = CONSUMERS[consumer];
-        let is_allowed = allowed.contains(&found) || is_older || is_lowered;
-        require!(Positions, is_allowed, "{place}: expected position {name} in {allowed:?}, found {found:?}");
         Ok(())
     }
 
@@ -250,7 +228,7 @@ impl Oracle {
         })
     }
 
-    fn record_at(&self, place: Place, offset: u64) -> Option<&Written> {
+    pub(super) fn record_at(&self, place: Place, offset: u64) -> Option<&Written> {
         self.partition(place).records.get(&offset).map(|&number| &self.records[number as usize])
     }
 
@@ -266,8 +244,8 @@ impl Oracle {
         (plan.expires && is_old) || plan.retention_bytes.is_some_and(|limit| bytes >= limit)
     }
 
-    fn may_be_missing(&self, place: Place, offset: u64) -> bool {
-        if self.partition(place).lost.contains(&offset) || self.is_reported_lost(place, offset) {
+    pub(super) fn may_be_missing(&self, place: Place, offset: u64) -> bool {
+        if self.partition(place).lost.contains(&offset) {
             return true;
         }
         if !self.topics[place.topic].plan.is_compacted {
@@ -282,58 +260,6 @@ impl Oracle {
     /// A tombstone's day starts with its first compaction, by the wall clock of that time.
     fn may_expire_tombstones(&self, written: std::time::SystemTime) -> bool {
         self.latest_time.is_some() || written + DAY <= self.latest_time()
-    }
-
-    /// Returns whether damage can have cost the record at `offset`, and a message has named its file or partition.
-    fn is_reported_lost(&self, place: Place, offset: u64) -> bool {
-        if self.damage.is_empty() {
-            return false;
-        }
-
-        let folder = place.to_string();
-        // A repair keeps the intact records after a torn write, and reports the others.
-        let is_unsynced = offset >= self.partition(place).durable.at(self.now);
-        if is_unsynced && self.may_lack_claims && self.reports.iter().any(|report| report.contains(&folder)) {
-            return true;
-        }
-
-        let costs_record = |damage: &Damage| {
-            // The end of a truncated, compacted partition is that of its last remaining batch.
-            let is_after = offset >= damage.offsets.start || self.topics[place.topic].plan.is_compacted;
-            let is_cut = damage.may_truncate && is_after && !self.is_harmless(damage);
-            damage.is_in(&folder) && (damage.offsets.contains(&offset) || is_cut)
-        };
-        (self.damage.iter().any(costs_record) && self.is_reported(Target::Segment, &folder))
-            || self.is_reported(Target::Journal, "")
-    }
-
-    /// Returns whether a file of the kind `target` is damaged, and a message since then contains `word`.
-    ///
-    /// After a power loss, the loss of a file's end can go unnoticed. See `docs/lost-files.md`.
-    fn is_reported(&self, target: Target, word: &str) -> bool {
-        let has_message = self.reports.iter().any(|report| report.contains(word));
-        // On a full disk, a failed recovery can truncate a segment and empty the manifest.
-        let was_emptied = self.reports.iter().any(|report| report.starts_with("open failed with DiskFull"));
-        let may_be_unnoticed = |damage: &Damage| {
-            self.may_lack_claims && (was_emptied || !matches!(damage.harm, Harm::FlipBit { .. }))
-        };
-        self.damage.iter().any(|damage| damage.target == target && (has_message || may_be_unnoticed(damage)))
-    }
-
-    fn may_lose_deletions(&self) -> bool {
-        let has_lost_start = self.damage.iter().any(|damage| damage.path.ends_with("kseg-log-start"));
-        (has_lost_start && self.may_lack_claims) || self.is_reported(Target::Journal, "")
-    }
-
-    /// Returns whether `damage` has hit only an index or deleted records.
-    pub(crate) fn is_harmless(&self, damage: &Damage) -> bool {
-        let is_deleted = self.topics.iter().filter(|topic| topic.deleted == Tick::MAX).any(|topic| {
-            (0..).zip(&topic.partitions).any(|(index, partition): (u32, _)| {
-                damage.is_in(&format!("{}-{index}", topic.plan.name))
-                    && damage.offsets.end <= partition.start.at(self.now)
-            })
-        });
-        damage.target == Target::Index || (damage.target == Target::Segment && is_deleted)
     }
 
     /// Returns whether the partition may have been too full for `call`.
@@ -356,7 +282,8 @@ impl Oracle {
     pub(crate) fn check_cap(&self, place: Place, call: Tick, start: u64) -> Verdict {
         let partition = self.partition(place);
         let earlier = partition.records.range(start..partition.visible.at(call).max(start));
-        let earlier = earlier.filter(|(offset, _)| !partition.lost.contains(offset));
+        let earlier = earlier
+            .filter(|(offset, _)| !partition.lost.contains(offset) && !self.can_destroy(place, **offset));
         let own = self.records.iter().filter(|record| record.call == call && record.place == place);
         let counted = earlier.map(|(_, &number)| &self.records[number as usize]).chain(own);
 
@@ -365,11 +292,7 @@ impl Oracle {
             .settings(place.name, call)
             .iter()
             .any(|settings| settings.cap.is_none_or(|cap| bytes <= cap));
-        require!(
-            DiskUse,
-            fits || !self.damage.is_empty(),
-            "{place}: call {call} exceeded the cap with {bytes} bytes"
-        );
+        require!(DiskUse, fits, "{place}: call {call} exceeded the cap with {bytes} bytes");
         Ok(())
     }
 }

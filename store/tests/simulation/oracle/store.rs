@@ -1,9 +1,11 @@
 //! Comparing a whole store with the model, after a recovery or in a copy.
 
-use kseg_store::Durability;
+use std::collections::BTreeMap;
+
+use kseg_store::{Durability, Loss};
 
 use super::{CONSUMERS, Change, Demand, Effect, Oracle, PartitionView, Place, Tick};
-use crate::plan::TopicPlan;
+use crate::plan::{DAY, TopicPlan};
 use crate::run::{Verdict, Violation, require};
 
 /// The contents of a store that no call is changing.
@@ -12,12 +14,14 @@ pub(crate) struct StoreView {
     pub(crate) names: Vec<String>,
     /// The topics that could be opened.
     pub(crate) topics: Vec<TopicView>,
+    pub(crate) losses: Vec<Loss>,
 }
 
 pub(crate) struct TopicView {
     pub(crate) plan: TopicPlan,
     pub(crate) id: String,
     pub(crate) durability: Durability,
+    pub(crate) config: BTreeMap<String, String>,
     pub(crate) partitions: Vec<PartitionView>,
 }
 
@@ -26,15 +30,30 @@ type Views<'a> = Vec<(Place, &'a PartitionView)>;
 impl Oracle {
     /// Checks a copy of the store that was begun at `since`.
     pub(crate) fn check_copy(&self, view: &StoreView, since: Tick, demand: Demand) -> Verdict {
-        let mut oracle = self.clone();
+        let mut oracle = self.without_reports();
         let views = oracle.identify_all(view, 0)?;
         if demand == Demand::Nothing {
-            return Ok(());
+            return oracle.check_live_copy(&views, &view.losses, since);
         }
 
         oracle.check_topics(view, since)?;
         oracle.decide_calls(&views, since)?;
         views.iter().try_for_each(|(place, view)| oracle.check_partition(*place, view, since, demand))
+    }
+
+    /// Checks that a copy of a running store has each record that was durable at `since`, or lists it among its `losses`.
+    fn check_live_copy(&mut self, views: &Views<'_>, losses: &[Loss], since: Tick) -> Verdict {
+        for &(place, view) in views {
+            let own = losses.iter().filter(|loss| loss.topic == place.name && loss.partition == place.index);
+            self.partition_mut(place).lost.extend(own.flat_map(|loss| loss.offsets.clone()));
+
+            if !self.may_be_unclaimed(place, view.end) {
+                self.check_end(place, view.end, since, Demand::Durable)?;
+            }
+            self.check_start(place, view.start, 0)?;
+            self.check_gaps(place, view)?;
+        }
+        Ok(())
     }
 
     /// Records that the writing process has ended, and with it all of its calls.
@@ -43,6 +62,11 @@ impl Oracle {
             self.calls.keys().copied().filter(|call| self.calls[call].ended == Tick::MAX).collect();
         for call in running {
             self.end(call, Effect::Unknown).expect("an unknown effect contradicts nothing");
+        }
+
+        let now = self.tick();
+        for damage in &mut self.damage {
+            damage.until = damage.until.min(now);
         }
     }
 
@@ -56,7 +80,7 @@ impl Oracle {
         for (place, view) in views {
             self.check_end(place, view.end, now, Demand::Durable)?;
             // A record that replaced another in a compaction must survive, unless it was damaged.
-            if self.damage.is_empty() {
+            if !self.is_damaged_within(place, view.end..u64::MAX, 0) {
                 self.roll_back(place, view.end);
             }
             self.check_partition(place, view, now, Demand::Durable)?;
@@ -98,11 +122,17 @@ impl Oracle {
 
         for number in dropped.into_values() {
             self.rollbacks += 1;
-            let call = self.calls.get_mut(&self.records[number as usize].call).unwrap();
-            if self.damage.is_empty() {
-                call.effect = Effect::None;
+            let call = self.records[number as usize].call;
+            if !self.is_call_damaged(call) {
+                self.calls.get_mut(&call).unwrap().effect = Effect::None;
             }
         }
+    }
+
+    /// Returns whether damage can have destroyed a record of `call`.
+    fn is_call_damaged(&self, call: Tick) -> bool {
+        !self.damage.is_empty()
+            && self.records.iter().any(|record| record.call == call && self.can_destroy_record(record))
     }
 
     fn identify_all<'a>(&mut self, view: &'a StoreView, confirmed: Tick) -> Result<Views<'a>, Violation> {
@@ -129,6 +159,15 @@ impl Oracle {
             let Some(found) = view.topics.iter().find(|found| found.id == topic.id) else { continue };
             require!(Topics, topic.deleted > since, "the deleted topic {name} exists");
 
+            let limit = |key| found.config.get(key).and_then(|value: &String| value.parse().ok());
+            let limits = (limit("retention.ms"), limit("retention.bytes"));
+            let expected = (topic.plan.expires.then_some(DAY.as_millis() as u64), topic.plan.retention_bytes);
+            require!(
+                Topics,
+                limits == expected,
+                "topic {name}: expected the limits {expected:?}, found {limits:?}"
+            );
+
             let allowed = self.settings(name, since);
             let is_allowed = allowed.iter().any(|settings| settings.durability == found.durability);
             require!(
@@ -143,12 +182,11 @@ impl Oracle {
 
     /// Determines from their records which calls have taken effect. Their other changes must then agree.
     fn decide_calls(&mut self, views: &Views<'_>, since: Tick) -> Verdict {
-        // Damage can split a transaction.
-        if !self.damage.is_empty() {
-            return Ok(());
-        }
-
         for (call, state) in self.calls.clone().split_off(&self.healthy_since) {
+            if self.is_call_damaged(call) {
+                continue;
+            }
+
             let parts: Vec<bool> =
                 state.changes.iter().filter_map(|change| self.is_present(change, views)).collect();
             let (has_some, lacks_some) = (parts.contains(&true), parts.contains(&false));
