@@ -14,6 +14,7 @@ mod guides;
 mod loom;
 mod nightly;
 mod page;
+mod planted;
 mod portable;
 mod power_cut;
 mod release;

@@ -127,6 +127,12 @@ const PARTS: &[Part] = &[
         run: simulation,
     },
     Part {
+        name: "simulation-mutants",
+        schedule: Night(2),
+        about: "the simulation catches deliberate faults",
+        run: |o| crate::simulate::mutation::check(&o.workspace.target),
+    },
+    Part {
         name: "kills",
         schedule: Always,
         about: "writers killed at random times, on every backend",

@@ -1,6 +1,10 @@
 //! `cargo xtask simulate`: runs seeds of the deterministic simulation in an optimized build.
 
+mod faults;
+pub(crate) mod mutation;
+
 use std::ops::Range;
+use std::process::Command;
 
 use crate::{Outcome, shell};
 
@@ -18,14 +22,17 @@ pub(crate) struct Args {
 }
 
 pub(crate) fn run(Args { seeds, trace, require_paths }: Args) -> Outcome {
-    let mut cargo =
-        shell::cargo(["test", "--profile", "nightly", "-p", "kseg-store", "--test", "simulation"]);
+    let mut cargo = test_command();
     cargo.args(["--", "--nocapture", "--test-threads=1"]);
 
     cargo.env("KSEG_SEEDS", format!("{seeds:?}"));
     cargo.envs(trace.then_some(("KSEG_TRACE", "1")));
     cargo.envs(require_paths.then_some(("KSEG_REQUIRE_PATHS", "1")));
     shell::run(&mut cargo)
+}
+
+fn test_command() -> Command {
+    shell::cargo(["test", "--profile", "nightly", "-p", "kseg-store", "--test", "simulation"])
 }
 
 fn parse_seeds(text: &str) -> Result<Range<u64>, String> {

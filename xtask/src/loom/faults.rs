@@ -1,15 +1,6 @@
 //! The deliberate faults that the loom models must catch.
 
-/// An edit to one source file, and the model of the same crate that must fail because of it.
-pub(super) struct Fault {
-    pub(super) name: &'static str,
-    pub(super) file: &'static str,
-    /// Text that occurs exactly once in the file.
-    pub(super) find: &'static str,
-    /// The new text. `$ON` is true while the fault is enabled, and `$OLD` stands for `find`.
-    pub(super) replace: &'static str,
-    pub(super) model: &'static str,
-}
+use crate::planted::Fault;
 
 pub(super) const FAULTS: &[Fault] = &[
     Fault {

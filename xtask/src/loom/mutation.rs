@@ -1,44 +1,22 @@
 //! Checks that the models catch the [`FAULTS`].
 //!
-//! All faults are compiled into one copy of the tree, and an environment variable enables one per run. A fault is
-//! caught if its model passes without it and panics with it.
+//! A fault is caught if its model, which is in the same crate, passes without it and panics with it.
 
-use std::fs;
-use std::io;
 use std::path::Path;
-use std::process::{Command, Stdio};
-
-use serde_json::Value;
+use std::process::Command;
 
 use super::PREEMPTIONS;
-use super::faults::{FAULTS, Fault};
-use crate::{Outcome, shell, workspace};
-
-const SWITCH: &str = "KSEG_MUTANT";
+use super::faults::FAULTS;
+use crate::planted::{self, Fault, SWITCH};
+use crate::{Outcome, shell};
 
 /// Builds a faulty copy of the tree under `scratch` with the `cargo test` command, and tries each fault.
-pub(super) fn check(mut cargo: Command, scratch: &Path) -> Outcome {
-    let tree = scratch.join("tree");
-    copy_tree(&tree)?;
-    for fault in FAULTS {
-        let file = tree.join(fault.file);
-        fs::write(&file, apply(fault, &shell::text(&file)?)?)
-            .map_err(|e| format!("{}: {e}", file.display()))?;
-    }
-    // In a shared target directory, Cargo would mistake the copy's artifacts for the checkout's.
-    cargo.current_dir(&tree).env("CARGO_TARGET_DIR", scratch.join("target"));
-    cargo.args(["--no-run", "--message-format", "json-render-diagnostics"]).stderr(Stdio::inherit());
-    let built = shell::output(&mut cargo).map_err(|e| format!("the faults do not compile: {e}"))?;
-    let artifacts: Vec<Value> = built.lines().filter_map(|line| serde_json::from_str(line).ok()).collect();
+pub(super) fn check(cargo: Command, scratch: &Path) -> Outcome {
+    let artifacts = planted::build(FAULTS, cargo, scratch)?;
 
     let mut failures = Vec::new();
     for fault in FAULTS {
-        let source = model_file(fault);
-        let binary = artifacts
-            .iter()
-            .find(|a| a["target"]["src_path"].as_str().is_some_and(|path| Path::new(path).ends_with(&source)))
-            .and_then(|artifact| artifact["executable"].as_str())
-            .ok_or_else(|| format!("{}: {source} was not built", fault.name))?;
+        let binary = planted::executable(&artifacts, &model_file(fault))?;
         match verdict(run(binary, fault.model, "")?, run(binary, fault.model, fault.name)?) {
             Ok(panic) => println!("caught {}: {panic:.100}", fault.name),
             Err(reason) => failures.push(format!("{} (model {}): {reason}", fault.name, fault.model)),
@@ -46,36 +24,6 @@ pub(super) fn check(mut cargo: Command, scratch: &Path) -> Outcome {
     }
     println!("{} of {} faults caught", FAULTS.len() - failures.len(), FAULTS.len());
     if failures.is_empty() { Ok(()) } else { Err(format!("faults not caught:\n  {}", failures.join("\n  "))) }
-}
-
-/// Replaces `tree` with a copy of the working tree, without the files that Git ignores.
-fn copy_tree(tree: &Path) -> Outcome {
-    let names = shell::output(shell::command("git").args(["ls-files", "-zco", "--exclude-standard"]))?;
-    let copy = || -> io::Result<()> {
-        if tree.exists() {
-            fs::remove_dir_all(tree)?;
-        }
-        for name in names.split('\0') {
-            let (from, to) = (workspace::root().join(name), tree.join(name));
-            if from.is_file() {
-                fs::create_dir_all(to.parent().unwrap_or(tree))?;
-                fs::copy(from, to)?;
-            }
-        }
-        Ok(())
-    };
-    copy().map_err(|e| format!("copying the sources to {}: {e}", tree.display()))
-}
-
-fn apply(fault: &Fault, source: &str) -> Result<String, String> {
-    let Fault { name, file, find, replace, .. } = fault;
-    let on = format!("std::env::var_os({SWITCH:?}).is_some_and(|name| name == {name:?})");
-    match source.matches(find).count() {
-        1 => Ok(source.replace(find, &replace.replace("$ON", &on).replace("$OLD", find))),
-        n => Err(format!(
-            "fault {name} no longer applies: `{find}` occurs {n} times in {file}; update xtask/src/loom/faults.rs"
-        )),
-    }
 }
 
 fn model_file(fault: &Fault) -> String {
@@ -113,6 +61,8 @@ fn verdict((passed, baseline): Run, (survived, output): Run) -> Result<String, S
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::planted::apply;
+    use crate::workspace;
 
     #[test]
     fn every_fault_applies_once_and_names_a_model() {

@@ -1,0 +1,71 @@
+//! The deliberate faults that the simulation must catch.
+
+use crate::planted::Fault;
+
+const MODEL: &str = "random_calls_and_faults_agree_with_the_model";
+
+pub(super) const FAULTS: &[Fault] = &[
+    Fault {
+        name: "replay-drops-later-frames",
+        file: "journal/src/replay.rs",
+        find: "if let Some((header, frame)) = invalid.and_then(",
+        replace: "if $ON { return Ok(()); } $OLD",
+        model: MODEL,
+    },
+    Fault {
+        name: "replay-hides-its-loss",
+        file: "log/src/kafka/partition/restore.rs",
+        find: "&& manifest.is_store()",
+        replace: "$OLD && !$ON",
+        model: MODEL,
+    },
+    Fault {
+        name: "replay-skips-deletions",
+        file: "log/src/kafka/dir/replay.rs",
+        find: "target.deletion = target.deletion.max(chunk.deleted_before());",
+        replace: "if !$ON { $OLD }",
+        model: MODEL,
+    },
+    Fault {
+        name: "repair-drops-later-batches",
+        file: "log/src/inspect/repair/survey.rs",
+        find: "(Item::Batch { position, header }, _) => {",
+        replace: "(Item::Batch { .. }, Some(first)) if $ON => first.intact = false, $OLD",
+        model: MODEL,
+    },
+    Fault {
+        name: "repair-hides-its-loss",
+        file: "log/src/inspect/repair/manifest.rs",
+        find: "Update::Lost { partition, offsets } => {",
+        replace: "Update::Lost { .. } if $ON => {} $OLD",
+        model: MODEL,
+    },
+    Fault {
+        name: "repair-keeps-a-damaged-index",
+        file: "log/src/inspect/repair/partition.rs",
+        find: "if !kinds.is_empty() {",
+        replace: "if !kinds.is_empty() && !$ON {",
+        model: MODEL,
+    },
+    Fault {
+        name: "report-names-intact-records",
+        file: "store/src/handles/losses.rs",
+        find: "offsets: from_offsets(offsets),",
+        replace: "offsets: if $ON { 0..from_offsets(offsets).end } else { from_offsets(offsets) },",
+        model: MODEL,
+    },
+    Fault {
+        name: "consumer-saves-one-partition",
+        file: "store/src/read/consumer/commit.rs",
+        find: "in self.unsaved(records)",
+        replace: "$OLD.into_iter().take(if $ON { 1 } else { usize::MAX })",
+        model: MODEL,
+    },
+    Fault {
+        name: "consumer-ignores-its-start",
+        file: "store/src/read/consumer/builder.rs",
+        find: "self.start = Start::Time(time);",
+        replace: "self.start = if $ON { Start::End } else { Start::Time(time) };",
+        model: MODEL,
+    },
+];
