@@ -150,6 +150,11 @@ impl Segment {
         }
     }
 
+    /// Keeps the end offset that a recovery has checked, so that later damage to the file cannot refuse an append.
+    pub(crate) fn remember_next_offset(&self, next: Offset) {
+        self.next_append.store(next.get().cast_unsigned(), Ordering::Relaxed);
+    }
+
     /// Makes the next append read the end offset from the file. Called before batches are removed.
     pub(crate) fn forget_next_offset(&self) {
         self.next_append.store(NEXT_UNKNOWN, Ordering::Relaxed);

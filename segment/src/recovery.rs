@@ -203,6 +203,9 @@ impl Segment {
         drop(tail);
         self.indexes_mut().trim()?;
         self.limit_cache();
+        if reason.is_none() {
+            self.remember_next_offset(next);
+        }
         Ok(Checked { valid_bytes: valid, next_offset: next, damage: reason })
     }
 
@@ -217,6 +220,9 @@ impl Segment {
     pub fn is_as_left(&self, expected: Option<Offset>) -> Result<bool> {
         let tail = self.scan_tail()?;
         if expected.map_or(tail.in_order, |end| end == tail.next_offset) {
+            if expected.is_some() {
+                self.remember_next_offset(tail.next_offset);
+            }
             return Ok(true);
         }
         let file = self.log.open()?;

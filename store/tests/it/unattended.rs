@@ -1,9 +1,9 @@
 //! A store without an operator: damage stays in its partition, self-repair ends it, and passing conditions pass.
 
 mod contained;
+mod evidence;
 mod known_damage;
 mod overlap;
-mod evidence;
 mod passing;
 mod positions;
 mod self_repair;
