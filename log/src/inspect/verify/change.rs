@@ -97,8 +97,11 @@ impl Change<'_> {
     /// Its manifest lists the finished segments. It also reveals each loss, whereas Kafka's checkpoints lag behind.
     pub(super) fn is_unfinished(&self, finding: &Finding) -> bool {
         // A snapshot is empty from its creation until its write, or until its removal on a full disk.
-        if finding.problem == Problem::Snapshot
-            && finding.bytes.as_ref().is_none_or(|bytes| bytes.is_empty())
+        let is_empty_snapshot = finding.problem == Problem::Snapshot
+            && finding.bytes.as_ref().is_none_or(|bytes| bytes.is_empty());
+        // A full disk can leave a part of an entry, until the writer removes it.
+        let is_partial_entry = matches!(finding.problem, Problem::IndexLength | Problem::TimeLength);
+        if (is_empty_snapshot || is_partial_entry)
             && self
                 .snapshots
                 .iter()

@@ -437,7 +437,12 @@ struct Loading<'l> {
 
 impl Loading<'_> {
     fn folder(&mut self) -> Folder<'_> {
-        Folder { backend: &*self.log.backend, dir: &self.log.dir, report: self.report }
+        Folder {
+            backend: &*self.log.backend,
+            dir: &self.log.dir,
+            report: self.report,
+            is_store: self.log.policy().is_embedded,
+        }
     }
 
     /// Resolves interrupted swaps, and returns the remaining files. One may have restarted the log at a lower offset.

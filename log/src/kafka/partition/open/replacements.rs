@@ -23,6 +23,8 @@ pub(crate) struct Folder<'a> {
     pub(crate) backend: &'a dyn Backend,
     pub(crate) dir: &'a Path,
     pub(crate) report: &'a mut LoadReport,
+    /// Whether a store is opening it.
+    pub(crate) is_store: bool,
 }
 
 impl Folder<'_> {
@@ -47,7 +49,10 @@ impl Folder<'_> {
                 Some(parsed) => files.push((name.to_string(), parsed, entry.len)),
                 // An unfinished checkpoint write. The original file is still valid.
                 None if name.strip_suffix(".tmp") == Some(LEADER_EPOCHS) => self.remove(name)?,
-                None if name.strip_suffix(".tmp").is_some_and(is_index_or_snapshot) => self.remove(name)?,
+                // A store's reserve writes these on a full disk. Kafka leaves such a file alone.
+                None if self.is_store && name.strip_suffix(".tmp").is_some_and(is_index_or_snapshot) => {
+                    self.remove(name)?
+                }
                 None if is_auxiliary_file(name) || parse_list_name(name).is_some() => {}
                 None => unknown.push(self.path(name)),
             }
