@@ -551,6 +551,13 @@ impl BackendId {
     }
 }
 
+impl DiskId {
+    /// Returns the disk of `file`.
+    pub fn of_file(file: &dyn RawFile) -> DiskId {
+        file.caps().disk
+    }
+}
+
 impl FileCaps {
     /// No optional capabilities.
     pub const NONE: FileCaps = FileCaps {

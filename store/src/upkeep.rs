@@ -3,4 +3,5 @@
 pub(crate) mod deletion;
 pub(crate) mod maintenance;
 pub(crate) mod oversized;
+mod positions;
 mod repair;

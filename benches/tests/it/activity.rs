@@ -91,7 +91,7 @@ fn the_reported_system_calls_match_strace() {
 }
 
 #[test]
-fn only_the_html_report_has_the_activity_and_the_interface_of_the_bare_loop() {
+fn only_the_html_report_has_the_activity_and_the_bare_interface() {
     let done = Finished::run("--scenarios durable-1 --backends std --rounds 1 --seconds 0.001", &[]);
 
     for phrase in ["mincore", "fastest interface in each row. 1 writer: "] {

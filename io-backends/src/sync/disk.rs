@@ -16,11 +16,6 @@ impl DiskId {
         DiskId::of_device(metadata.dev())
     }
 
-    /// Returns the disk of `file`.
-    pub fn of_file(file: &dyn crate::RawFile) -> DiskId {
-        file.caps().disk
-    }
-
     pub(crate) fn of_device(number: u64) -> DiskId {
         DiskId(Some(number))
     }

@@ -24,7 +24,7 @@ use crate::space::reserve::{Reserve, ReserveBackend};
 use crate::sync::Mutex;
 use crate::topics::catalog::Catalog;
 use crate::topics::config::{base_config, millis};
-use crate::topics::positions::{Overflow, Positions};
+use crate::topics::positions::{Overflow, Positions, Replay};
 use crate::topics::repair::describe;
 use crate::upkeep::maintenance::Maintenance;
 use crate::write::queue::Limits;
@@ -358,7 +358,7 @@ impl StoreBuilder {
         if !truncates {
             catalog.dir.protect_durable_records();
         }
-        let positions = Positions::new(overflow.clone());
+        let positions = Positions::new(overflow.clone(), Replay::read_queue);
         let shared = Arc::new(Shared {
             maintenance: Maintenance::new(catalog.clone(), positions.clone(), backend.clone())?,
             catalog,

@@ -186,6 +186,8 @@ impl Consumer {
 
     /// Removes and returns the partitions and offsets that were [skipped](ConsumerBuilder::skip_deleted).
     ///
+    /// They include the records of an added partition that were deleted before this consumer first opened it.
+    ///
     /// At most 1,000 ranges are kept. After that, the last one of a partition grows to cover its later ones.
     pub fn take_skipped(&mut self) -> Vec<(u32, Range<u64>)> {
         std::mem::take(&mut self.skipped)

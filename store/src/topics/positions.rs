@@ -9,17 +9,16 @@
 mod encoding;
 mod overflow;
 mod owners;
-mod replay;
-mod restore;
-mod snapshot;
+pub(crate) mod replay;
+pub(crate) mod snapshot;
 
+use std::collections::BTreeSet;
 use std::ops::Range;
 use std::sync::Arc;
 
 pub(crate) use self::overflow::Overflow;
 pub(crate) use self::owners::{Access, Lease, Owners};
 pub use self::replay::Replay;
-use self::restore::Doubts;
 pub(crate) use self::snapshot::Snapshot;
 use self::snapshot::SnapshotWriter;
 use crate::sync::{Mutex, block_on};
@@ -34,20 +33,33 @@ use kseg_log::store_api::collect_map;
 /// The internal topic. The first save creates it.
 pub const TOPIC: &str = kseg_log::own_files::POSITIONS_TOPIC;
 
+/// The doubts that a loss has left when the store was opened.
+#[derive(Default)]
+pub(crate) struct Doubts {
+    /// The keys whose positions may have moved back, until their consumers start.
+    pub(crate) keys: BTreeSet<String>,
+    /// Whether the snapshot was missing too, so that a consumer without a position may have had one.
+    pub(crate) lacks_names: bool,
+}
+
+/// A function that adds records of the internal topic to a replay. Readers belong to a higher layer.
+pub(crate) type ReadTopic = fn(&mut Replay, &Arc<Queue>, Range<u64>) -> Result<()>;
+
 /// The saved positions. A commit of the internal topic updates them, so reading them needs no I/O.
 pub(crate) struct Positions {
     pub(crate) saved: Arc<Saved>,
-    overflow: Arc<Overflow>,
+    pub(crate) overflow: Arc<Overflow>,
     pub(crate) owners: Arc<Owners>,
     /// Held during a write of the file. Locked after the overflow table, and before the queue and `saved`.
-    snapshot: Mutex<SnapshotWriter>,
+    pub(crate) snapshot: Mutex<SnapshotWriter>,
     /// The losses of the internal topic when it was last known to have all positions.
-    restored: Mutex<Option<Vec<Range<Offset>>>>,
+    pub(crate) restored: Mutex<Option<Vec<Range<Offset>>>>,
     pub(crate) doubts: Mutex<Doubts>,
+    pub(crate) read_topic: ReadTopic,
 }
 
 impl Positions {
-    pub(crate) fn new(overflow: Arc<Overflow>) -> Arc<Self> {
+    pub(crate) fn new(overflow: Arc<Overflow>, read_topic: ReadTopic) -> Arc<Self> {
         Arc::new(Positions {
             // The shutdown after a failed open would restore the topic from an empty table.
             saved: Arc::new(Mutex::new(Err(Error::storage("the consumer positions are not loaded yet")))),
@@ -56,6 +68,7 @@ impl Positions {
             snapshot: Mutex::default(),
             restored: Mutex::default(),
             doubts: Mutex::default(),
+            read_topic,
         })
     }
 
@@ -203,14 +216,14 @@ pub(crate) fn pending_save(catalog: &Catalog, select: impl Fn(&Save) -> bool) ->
     internal.and_then(|topic| topic.queues.get(&0)?.pending_save(select)).unwrap_or_else(Ack::empty)
 }
 
-fn wait_for_all(acks: Vec<Result<Ack>>) -> Result<()> {
+pub(crate) fn wait_for_all(acks: Vec<Result<Ack>>) -> Result<()> {
     // No save may still be running when an error is returned.
     let results: Vec<_> = acks.into_iter().map(|ack| ack?.wait()).collect();
     results.into_iter().try_for_each(|result| result.map(drop))
 }
 
 /// Returns the queue of the internal topic, which is created if necessary.
-fn ensure_queue(catalog: &Catalog) -> Result<Arc<Queue>> {
+pub(crate) fn ensure_queue(catalog: &Catalog) -> Result<Arc<Queue>> {
     first_queue(&*catalog.get(TOPIC).map_or_else(|| create(catalog), Ok)?)
 }
 

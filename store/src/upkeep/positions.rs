@@ -1,6 +1,5 @@
 //! Loading the positions past damage, and restoring the internal topic and the snapshot from memory.
 
-use std::collections::BTreeSet;
 use std::ops::Range;
 use std::sync::Arc;
 
@@ -8,26 +7,18 @@ use kseg_log::repair::unattended::Extent;
 use kseg_log::store_api::StoreDir;
 use kseg_log::{Offset, TopicPartition};
 
-use super::replay::StartOf;
-use super::snapshot::end_offset;
-use super::{Positions, Replay, Snapshot, TOPIC, ensure_queue, first_queue, wait_for_all};
-use crate::read::reader::cursor::Cursor;
 use crate::sync::block_on;
 use crate::topics::catalog::Catalog;
+use crate::topics::positions::replay::StartOf;
+use crate::topics::positions::snapshot::end_offset;
+use crate::topics::positions::{
+    Doubts, Positions, ReadTopic, Replay, Snapshot, TOPIC, ensure_queue, first_queue, wait_for_all,
+};
 use crate::write::queue::{OnDamage, Queue};
-use crate::{Error, ErrorKind, Reader, Result};
+use crate::{Error, ErrorKind, Result};
 
 /// The number of positions that are saved again in one commit. Each is compared with all queued ones.
 const RESTORE_STEP: usize = 1024;
-
-/// The doubts that a loss has left when the store was opened.
-#[derive(Default)]
-pub(crate) struct Doubts {
-    /// The keys whose positions may have moved back, until their consumers start.
-    pub(crate) keys: BTreeSet<String>,
-    /// Whether the snapshot was missing too, so that a consumer without a position may have had one.
-    pub(crate) lacks_names: bool,
-}
 
 impl Positions {
     /// Reads the positions when the store opens, and returns warnings. If they are unreadable, later calls return the error.
@@ -64,7 +55,7 @@ impl Positions {
         snapshot: Option<&Snapshot>,
         start_of: StartOf<'_>,
     ) -> Result<Vec<String>> {
-        let (replay, damage) = replay(catalog, queue, snapshot)?;
+        let (replay, damage) = replay(self.read_topic, catalog, queue, snapshot)?;
         let mut replayed = replay.positions(start_of);
         replayed.uncertain.retain(|key| self.overflow.get(key).is_none());
         let lacks_names = snapshot.is_none() && replay.lost_until > 0;
@@ -153,7 +144,7 @@ impl Positions {
             return Ok(());
         }
 
-        let (replay, _) = replay(catalog, Some(queue), None)?;
+        let (replay, _) = replay(self.read_topic, catalog, Some(queue), None)?;
         let table = self.saved.lock().clone()?;
         let keys = Vec::from_iter(replay.outdated_keys(&table));
 
@@ -176,6 +167,7 @@ impl Positions {
 
 /// Reads all intact records of the internal topic. Also returns the error for its first unrepaired damage.
 fn replay(
+    read: ReadTopic,
     catalog: &Catalog,
     queue: Option<&Arc<Queue>>,
     snapshot: Option<&Snapshot>,
@@ -187,8 +179,7 @@ fn replay(
     if let Some(queue) = queue {
         let mut next = queue.start_offset().get().unsigned_abs();
         while next < end {
-            let cursor = Cursor::of_queue(queue, next, None)?.until(Some(Offset::new(end.cast_signed())));
-            let Err(error) = replay.read(Reader::new(cursor, None)) else { break };
+            let Err(error) = read(&mut replay, queue, next..end) else { break };
             let Some(after) = error.resume_offset().filter(|&after| after > next) else { return Err(error) };
 
             next = after;

@@ -130,6 +130,9 @@ impl ConsumerBuilder {
                 skipped.extend(pass_deleted_after_loss(member).map(|offsets| (index, offsets)));
             } else if u64::from(index) < original {
                 member.done = self.first_offset(&member.partition).await?;
+            } else if member.done > 0 && original > 0 {
+                // The consumer had no position that could have kept these records.
+                skipped.push((index, 0..member.done));
             }
         }
 

@@ -8,7 +8,6 @@ use kseg_log::{Offset, TopicPartition};
 use super::snapshot::Snapshot;
 use crate::convert::from_offsets;
 use crate::write::save::Table;
-use crate::{Reader, Result};
 
 /// A function that returns the start offset of a partition, if it is known.
 pub(crate) type StartOf<'f> = &'f dyn Fn(&TopicPartition) -> Option<u64>;
@@ -19,7 +18,7 @@ pub struct Replay {
     snapshot: Option<Snapshot>,
     keys: BTreeMap<String, History>,
     /// The offset after the last lost or damaged record, or 0.
-    pub(super) lost_until: u64,
+    pub(crate) lost_until: u64,
     /// The end of the topic, if the snapshot shows that it was longer.
     truncated_at: Option<u64>,
 }
@@ -66,14 +65,6 @@ impl Replay {
             lost.iter().map(|offsets| from_offsets(offsets).end).fold(self.lost_until, u64::max);
     }
 
-    /// Adds the records of `reader`, up to its first error.
-    pub(crate) fn read(&mut self, mut reader: Reader) -> Result<()> {
-        while let Some(record) = reader.next_ref()? {
-            self.add(record.offset(), record.key(), record.value());
-        }
-        Ok(())
-    }
-
     /// Adds the next record of the topic.
     pub fn add(&mut self, offset: u64, key: Option<&[u8]>, value: Option<&[u8]>) {
         let Some(key) = key.and_then(|key| str::from_utf8(key).ok()) else { return };
@@ -86,7 +77,7 @@ impl Replay {
     }
 
     /// Notes the end offset of the topic.
-    pub(super) fn end_at(&mut self, end: u64) {
+    pub(crate) fn end_at(&mut self, end: u64) {
         let is_ahead = |snapshot: &Snapshot| {
             snapshot.end > end || snapshot.notices.iter().any(|notice| notice.from > end)
         };
@@ -142,7 +133,7 @@ impl Replay {
     }
 
     /// Returns the keys whose last record is no position.
-    pub(super) fn foreign_keys(&self) -> impl Iterator<Item = &String> {
+    pub(crate) fn foreign_keys(&self) -> impl Iterator<Item = &String> {
         self.keys
             .iter()
             .filter(|(_, history)| history.foreign_until > history.saved_until)
@@ -150,7 +141,7 @@ impl Replay {
     }
 
     /// Returns the keys that must be saved again, so that the topic alone yields `table`.
-    pub(super) fn outdated_keys(&self, table: &Table) -> BTreeSet<String> {
+    pub(crate) fn outdated_keys(&self, table: &Table) -> BTreeSet<String> {
         let is_outdated = |key: &&String| {
             self.keys.get(*key).is_none_or(|history| {
                 let precedes_loss = history.position.is_some() && history.saved_until < self.lost_until;

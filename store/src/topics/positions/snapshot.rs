@@ -22,19 +22,19 @@ use crate::{Backend, Error, Result};
 #[derive(Clone, Debug)]
 pub(crate) struct Snapshot {
     /// The offset of the internal topic below which `table` includes all saves.
-    pub(super) end: u64,
-    pub(super) table: Table,
-    pub(super) notices: Vec<Notice>,
+    pub(crate) end: u64,
+    pub(crate) table: Table,
+    pub(crate) notices: Vec<Notice>,
     len: u64,
 }
 
 /// Saves that were about to be queued. They may have failed.
 #[derive(Clone, Debug)]
-pub(super) struct Notice {
+pub(crate) struct Notice {
     /// A lower bound for their offsets in the internal topic.
-    pub(super) from: u64,
+    pub(crate) from: u64,
     /// A deletion has the position 0.
-    pub(super) table: Table,
+    pub(crate) table: Table,
 }
 
 impl Snapshot {
@@ -68,19 +68,19 @@ impl Snapshot {
 
 /// The writer of the file.
 #[derive(Default)]
-pub(super) struct SnapshotWriter {
+pub(crate) struct SnapshotWriter {
     /// The length of the valid contents, or `None` if the file must be replaced before the next notice.
     len: Option<u64>,
     /// The topic's end offset, if the file has exactly the positions at that offset.
     current_at: Option<u64>,
     /// The encoded notices. Each lives as long as one of its saves is unfinished, and a new file must repeat it until then.
     notices: Vec<Weak<String>>,
-    pub(super) is_closed: bool,
+    pub(crate) is_closed: bool,
 }
 
 impl SnapshotWriter {
     /// Continues the file that has `found`. The store has loaded `saved` from a topic that ends at `end`.
-    pub(super) fn resume(&mut self, found: &Snapshot, saved: &Result<Table>, end: u64) {
+    pub(crate) fn resume(&mut self, found: &Snapshot, saved: &Result<Table>, end: u64) {
         let is_same = saved.as_ref().is_ok_and(|table| *table == found.table);
         let is_current = is_same && found.end == end && found.notices.is_empty();
 
@@ -89,7 +89,7 @@ impl SnapshotWriter {
     }
 
     /// Replaces the file, unless it is up to date or the positions are unreadable.
-    pub(super) fn update(&mut self, catalog: &Catalog, queue: &Arc<Queue>, saved: &Saved) -> Result<()> {
+    pub(crate) fn update(&mut self, catalog: &Catalog, queue: &Arc<Queue>, saved: &Saved) -> Result<()> {
         // A save that finishes during these steps is in the notices, in the table, or in both.
         let notices: Vec<_> = self.notices.iter().filter_map(Weak::upgrade).collect();
         let end = end_offset(queue);
@@ -115,13 +115,13 @@ impl SnapshotWriter {
     }
 
     /// Works like [`update`](Self::update) without trusting the file.
-    pub(super) fn rewrite(&mut self, catalog: &Catalog, queue: &Arc<Queue>, saved: &Saved) -> Result<()> {
+    pub(crate) fn rewrite(&mut self, catalog: &Catalog, queue: &Arc<Queue>, saved: &Saved) -> Result<()> {
         self.current_at = None;
         self.update(catalog, queue, saved)
     }
 
     /// Durably adds a notice of the saves in `table`, which must hold the result until they finish.
-    pub(super) fn announce(
+    pub(crate) fn announce(
         &mut self,
         catalog: &Catalog,
         queue: &Arc<Queue>,
@@ -174,6 +174,6 @@ fn append(catalog: &Catalog, len: u64, text: &str) -> Result<bool, kseg_io_backe
 }
 
 /// Returns the offset after the committed saves, including those that only the journal has.
-pub(super) fn end_offset(queue: &Queue) -> u64 {
+pub(crate) fn end_offset(queue: &Queue) -> u64 {
     queue.log().readable_end(Isolation::Committed).get().unsigned_abs()
 }

@@ -225,6 +225,7 @@ fn a_known_consumer_reads_an_added_partition_from_its_start() {
     let disk = closed_store(TopicConfig::new().partitions(2), |store| {
         at_end(store, "whole").open().unwrap();
         at_end(store, "split").partitions([0]).open().unwrap();
+        at_end(store, "slow").open().unwrap();
     });
     let dir = LogDir::open(Path::new(ROOT), LogDirOptions::new(disk.clone())).unwrap();
     dir.add_partitions("jobs", 4).unwrap();
@@ -233,7 +234,11 @@ fn a_known_consumer_reads_an_added_partition_from_its_start() {
 
     let store = open(&disk);
     store.topic("jobs").unwrap().partitions().iter().for_each(|partition| _ = append(partition, 3));
+    let added = store.topic("jobs").unwrap().partition(3).unwrap();
     let lags =
         |name| [3, 2, 1, 0].map(|index| at_end(&store, name).partitions([index]).open().unwrap().lag());
     assert_eq!(["whole", "split", "new"].map(lags), [[3; 4], [3, 3, 0, 3], [0; 4]]);
+
+    added.delete_before(2).unwrap();
+    assert_eq!(at_end(&store, "slow").open().unwrap().take_skipped(), [(3, 0..2)]);
 }
