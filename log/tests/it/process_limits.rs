@@ -101,7 +101,7 @@ fn fail_each_call(spec: &str, errno: i32) {
     for call in calls {
         sweep(1.., 6, |n| {
             let reached = survives(spec, Fault::on(call).nth(n).error(errno));
-            let is_optional = matches!(call, Advise | MapBytes | CreateDir | List);
+            let is_optional = matches!(call, Advise | Reserve | Map | MapBytes | CreateDir | List);
             assert!(reached || n > 1 || is_optional, "the workload made no {call:?} call");
             reached
         });
@@ -119,6 +119,15 @@ fn a_limit_at_any_backend_call_fails_one_call() {
 #[test]
 fn a_limit_at_any_call_on_real_files_fails_one_call() {
     fail_each_call(&real_files::spec_or("std"), Fault::EMFILE);
+}
+
+#[test]
+fn a_limit_while_an_index_is_mapped_fails_at_most_one_call() {
+    for call in [Call::Reserve, Call::Map] {
+        let fails = |n| survives("std,index=mmap", Fault::on(call).nth(n).error(Fault::ENOMEM));
+        assert!(fails(1), "the workload made no {call:?} call");
+        sweep(2.., 6, fails);
+    }
 }
 
 #[test]
