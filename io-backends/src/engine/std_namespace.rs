@@ -213,7 +213,10 @@ fn usable_bytes(stat: &rustix::fs::StatVfs, is_root: impl FnOnce() -> bool) -> O
     // ext4 withholds 2% of the device, up to 4096 blocks, even from root. The device is larger than `f_blocks`.
     let withheld = (stat.f_blocks / 32).min(4096);
     let for_root = stat.f_bfree.saturating_sub(withheld);
-    let blocks = if for_root > stat.f_bavail && is_root() { for_root } else { stat.f_bavail };
+    // btrfs, which counts no inodes, has no blocks for root. Its other free blocks are for metadata.
+    let has_root_blocks = stat.f_files > 0 && for_root > stat.f_bavail;
+
+    let blocks = if has_root_blocks && is_root() { for_root } else { stat.f_bavail };
     Some(blocks.saturating_mul(stat.f_frsize))
 }
 
@@ -337,6 +340,7 @@ mod tests {
     fn zero_available_blocks_do_not_always_mean_a_full_disk() {
         let mut stat = rustix::fs::statvfs(".").unwrap();
         stat.f_frsize = 1000;
+        stat.f_files = 100;
         for (blocks, for_user, for_root) in [
             ([0, 0, 0], None, None),
             ([1 << 20, 5096, 0], Some(0), Some(1_000_000)),
