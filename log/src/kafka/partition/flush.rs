@@ -122,7 +122,8 @@ impl Inner {
 
     /// Syncs only the active segment's batches, after a flush of a store's log has failed with `error`. Its name must be durable.
     ///
-    /// Indexes and snapshots need descriptors and space, but recovery rebuilds them. Any error leaves the log unusable.
+    /// Indexes and snapshots need descriptors and space, but recovery rebuilds them. Any error but a full disk leaves
+    /// the log unusable.
     #[cold]
     pub(crate) fn flush_batches_after(&self, error: Error) -> Result<()> {
         if self.check_usable().is_err() || !self.policy().sync_before_roll {
@@ -130,6 +131,11 @@ impl Inner {
         }
 
         let Some(Err(error)) = Segment::flush_batches(&[&*self.active()?]).pop() else { return Ok(()) };
+        if matches!(&error, kseg_segment::Error::Io(cause) if cause.verdict() == Verdict::NoSpace) {
+            // Queued bytes can lack space on a copy-on-write file system. They stay in memory until they fit.
+            return Err(self.wrap(error));
+        }
+
         self.fence.set(&error);
         self.track_health(Err(self.wrap(error))).map_err(|_| self.fenced())
     }
