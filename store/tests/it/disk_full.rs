@@ -82,6 +82,7 @@ impl Disk {
 
     fn each_of(kinds: &'static [&str]) -> impl Iterator<Item = Arc<Disk>> {
         let kinds = kinds.iter().filter(|&&kind| kind != "tmpfs" || works_on_tmpfs());
+        let kinds = kinds.filter(|&&kind| kind != "btrfs" || works_on_full_btrfs());
         some_available(1, kinds, |kind| Disk::mount(kind, 32))
     }
 
@@ -122,6 +123,7 @@ impl Disk {
         let _ = fs::remove_dir_all(self.path("other"));
         fs::create_dir(self.path("other")).unwrap();
         *ballast = Some(File::create(self.path("other/ballast")).unwrap());
+        self.update_free_space();
     }
 
     fn open(&self, backend: Arc<dyn Backend>) -> Store {
@@ -156,6 +158,18 @@ fn real_backend() -> Arc<dyn Backend> {
 /// Returns whether the selected backend uses the page cache, as tmpfs requires.
 fn works_on_tmpfs() -> bool {
     real_files::selected().cache == Cache::Buffered
+}
+
+/// Returns whether the selected backend writes an append before it accepts it, with ordinary calls.
+///
+/// `mmap` refuses btrfs. `uring` and `+direct` are expected to fail there, because btrfs keeps no space for their queued bytes.
+fn works_on_full_btrfs() -> bool {
+    let selected = real_files::selected();
+    let works = selected.engine == kseg_io_backends::Engine::Std && selected.cache == Cache::Buffered;
+    if !works {
+        println!("left out btrfs, on which this backend cannot handle a full disk");
+    }
+    works
 }
 
 /// Returns the allocated bytes of the files under `path`.
