@@ -5,7 +5,7 @@ use std::path::Path;
 use std::sync::Arc;
 
 use bytes::Bytes;
-use kseg_io_backends::{Advice, MapAccess, Op, OpenHow, Verdict, appender, open};
+use kseg_io_backends::{Advice, MapAccess, Op, OpenHow, Verdict, appender, open, unflushed_from};
 
 use crate::fixtures::{self, Mounted};
 
@@ -99,6 +99,11 @@ fn a_file_of_the_image_is_copied_at_its_first_change() {
 
         log.append(Bytes::from(fixtures::pattern(100_000, 100_000)).into()).unwrap();
         look_up(200);
+        log.write_out().unwrap();
+        let reader = backend.open(&overlay.path().join("0.log"), OpenHow::Read).unwrap();
+        let is_queued = spec.contains("uring") || spec.contains("+direct");
+        assert_eq!(unflushed_from(&*reader), is_queued.then_some(100_000), "{spec}");
+
         log.seal().unwrap();
         assert!(fs::read(copy).unwrap() == fixtures::pattern(0, 200_000), "{spec}");
     }

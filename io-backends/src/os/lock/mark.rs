@@ -35,6 +35,17 @@ pub(crate) fn get(_file: BorrowedFd<'_>) -> Option<u64> {
     None
 }
 
+/// Gives `to` the mark of `from`, which has opened the same file.
+#[cfg(not(portable))]
+pub(crate) fn copy(from: BorrowedFd<'_>, to: BorrowedFd<'_>) {
+    // A descriptor sees every mark but its own.
+    if let Some(value) = get(to)
+        && get(from) != Some(value)
+    {
+        lower(to, value);
+    }
+}
+
 fn position(value: u64) -> u64 {
     ORIGIN.saturating_add(value).min(END)
 }

@@ -4,7 +4,7 @@ use std::fs::{File, OpenOptions};
 use std::io::{self, IoSlice, IoSliceMut};
 use std::num::NonZeroU32;
 use std::ops::Range;
-use std::os::fd::{AsRawFd, BorrowedFd};
+use std::os::fd::{AsFd, AsRawFd, BorrowedFd};
 use std::os::unix::fs::{MetadataExt, OpenOptionsExt};
 use std::path::Path;
 
@@ -19,6 +19,7 @@ use crate::os::activity::{count_other_calls, count_sync_call};
 use crate::os::aligned_buf::{ALIGN, shared_buffer};
 use crate::os::direct_io::block_size;
 use crate::os::file_system::FileSystem;
+use crate::os::lock::mark;
 use crate::os::mmap::page_size;
 use crate::os::probe::Unavailable;
 use crate::os::syscalls;
@@ -121,13 +122,14 @@ pub(crate) fn can_reopen_writable(file: &File) -> bool {
     rustix::fs::accessat(CWD, link_to(file), Access::WRITE_OK, AtFlags::EACCESS).is_ok()
 }
 
-/// Gives the descriptor `file` write access. It keeps its number and its cache mode.
+/// Gives the descriptor `file` write access. It keeps its number, its cache mode and its [`mark`].
 pub(crate) fn reopen_writable(file: &File) -> io::Result<()> {
     count_other_calls(4);
     let cache_mode = rustix::fs::fcntl_getfl(file)? & OFlags::DIRECT;
     let flags = cache_mode | OFlags::RDWR | OFlags::CLOEXEC;
 
     let writable = retry_on_intr(|| rustix::fs::open(link_to(file), flags, Mode::empty()))?;
+    mark::copy(file.as_fd(), writable.as_fd());
     syscalls::replace_description(file, &writable.into())
 }
 
