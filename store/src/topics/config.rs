@@ -173,7 +173,8 @@ impl TopicConfig {
         mut settings: Settings,
         inherits_compaction: impl FnOnce() -> bool,
     ) -> Result<Settings> {
-        if *self != TopicConfig::new() && are_lost(&settings) {
+        let names_settings = self.compacted.is_some() || !self.changes.is_empty();
+        if names_settings && are_lost(&settings) {
             settings.remove(LOST_SETTINGS.0);
         }
         for (key, value) in &self.changes {
