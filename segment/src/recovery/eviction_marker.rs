@@ -13,7 +13,7 @@ use kseg_io_backends::{Backend, Entry, IoError, Op, OpenHow, RawFile, Verdict};
 
 use super::persist::{CHUNK, rewrite};
 
-/// The position and the name of the file follow.
+/// The name of the file and the position follow. Kafka would fail to parse a name that ends in `.log`.
 const PREFIX: &str = "kseg-evicting.";
 const SECTOR: u64 = 512;
 const EIO: i32 = 5;
@@ -21,7 +21,7 @@ const EIO: i32 = 5;
 /// Marks the chunk of the file at `path` from `start` on, unless the disk has no inode left. Returns the marker's path.
 pub(super) fn create(backend: &dyn Backend, path: &Path, start: u64) -> Result<PathBuf, IoError> {
     let name = path.file_name().unwrap_or_default().display();
-    let marker = path.with_file_name(format!("{PREFIX}{start}.{name}"));
+    let marker = path.with_file_name(format!("{PREFIX}{name}.{start}"));
 
     match backend.open(&marker, OpenHow::Create) {
         Err(error) if error.verdict() != Verdict::NoSpace => Err(error),
@@ -30,7 +30,7 @@ pub(super) fn create(backend: &dyn Backend, path: &Path, start: u64) -> Result<P
 }
 
 fn parse(entry: &Entry) -> Option<(u64, &str)> {
-    let (start, name) = entry.name.to_str()?.strip_prefix(PREFIX)?.split_once('.')?;
+    let (name, start) = entry.name.to_str()?.strip_prefix(PREFIX)?.rsplit_once('.')?;
     Some((start.parse().ok()?, name))
 }
 

@@ -61,6 +61,7 @@ fn a_changed_limit_is_reported_without_the_claims_of_the_manifest() {
     for _ in 0..2 {
         let store = open_repairing(&disk);
         assert_eq!(store.recovery().lost_settings, ["jobs"]);
+        store.topic_with("jobs", TopicConfig::new().partitions(1)).unwrap();
         assert_eq!(store.topic("jobs").unwrap().kafka_config()["retention.ms"], "-1");
         assert_eq!(offsets(&first(&store, "jobs")), all_but(0..0));
     }
@@ -81,6 +82,8 @@ fn an_interrupted_recovery_from_a_failed_sync_needs_no_remount() {
     let faulty = Arc::new(Faulty::new(disk.clone()));
     faulty.inject(Fault::on(Call::Write).under(FIRST_SEGMENT).always().error(Fault::ENOSPC));
     builder(faulty).open(ROOT).unwrap_err();
+    let markers = files(&*disk, ROOT, "kseg-evicting");
+    assert_eq!(markers, [("/data/jobs-0/kseg-evicting.00000000000000000000.log.0".into(), 0)]);
 
     let store = open(&disk);
     assert_eq!(append(&first(&store, "jobs"), 1), 3);
