@@ -59,8 +59,10 @@ impl Log {
     /// The files of the active segment can otherwise lack a few hundred entries. Entries that cannot be written stay in
     /// memory, and the next roll or close reports an error that lasts.
     pub fn write_indexes(&self) {
-        if let (Ok(()), Some(active)) = (self.inner.check_writable(), self.inner.segments().active()) {
-            let _ = active.write_indexes();
+        if let (Ok(()), Some(active)) = (self.inner.check_writable(), self.inner.segments().active())
+            && let Err(error) = active.write_indexes()
+        {
+            tracing::debug!(%error, "cannot write the newest index entries; they stay in memory");
         }
     }
 }
