@@ -33,6 +33,10 @@ fn copied(source: &Config, settings: &Settings) -> Config {
         // These bound the buffer. The cluster has the only copy.
         config.retain(|key, _| !key.starts_with("retention."));
     }
+    if limit(&config, "retention.bytes").is_none() {
+        // Any negative size means no limit, but a service may accept only -1.
+        config.remove("retention.bytes");
+    }
     if limit(&config, "segment.bytes").is_some_and(|bytes| bytes < SEGMENT_BYTES_MIN) {
         config.insert("segment.bytes".to_owned(), SEGMENT_BYTES_MIN.to_string());
     }

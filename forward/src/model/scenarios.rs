@@ -192,6 +192,15 @@ fn a_store_deletes_only_what_both_of_its_clusters_have() {
 }
 
 #[test]
+fn any_negative_size_limit_is_forwarded_as_minus_one() {
+    let (cluster, store, mut device) = setup();
+    store.topic_with("t", TopicConfig::new().set("retention.bytes", -404)).unwrap();
+
+    assert_eq!(device.finish(), Ok(()));
+    assert_eq!(cluster.borrow().topics["t"].config["retention.bytes"], "-1");
+}
+
+#[test]
 fn the_limits_of_a_buffer_do_not_become_those_of_the_cluster() {
     for (delete_sent, expected) in [(true, "-1"), (false, "2097152")] {
         let (cluster, store, mut device) = setup();
