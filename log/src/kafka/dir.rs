@@ -75,7 +75,7 @@ use self::checkpoints::{CheckpointedOffsets, Checkpoints};
 pub(crate) use self::compaction::paused;
 pub(crate) use self::offline_replay::OfflineReplay;
 pub(crate) use self::open::LockedDir;
-pub(crate) use self::replay::is_io;
+pub(crate) use self::replay::{RepairLog, is_io};
 use crate::error::{Error, Result};
 use crate::kafka::config::ConfigResolver;
 use crate::kafka::dir_shared::DirShared;
@@ -131,7 +131,7 @@ pub struct LogDir {
 pub(crate) struct DirInner {
     pub(crate) path: PathBuf,
     pub(crate) options: LogDirOptions,
-    clean: bool,
+    pub(crate) clean: bool,
     marker: CleanShutdown,
     damaged_checkpoints: Vec<CheckpointError>,
     /// Whether the manifest of a store was missing, invalid or too old.

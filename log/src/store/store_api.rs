@@ -212,7 +212,7 @@ impl StoreDir for LogDir {
     }
 
     fn open_store(path: &Path, options: LogDirOptions, accept_loss: bool) -> Result<LogDir> {
-        LogDir::open_for_store(path, options, accept_loss, None)
+        LogDir::open_for_store(path, options, accept_loss, None, None)
     }
 
     fn forget_journal(backend: &Arc<dyn Backend>, root: &Path) -> Result<()> {

@@ -334,7 +334,8 @@ impl StoreBuilder {
             ..LogDirOptions::new(backend.clone())
         };
         let (timer, scheduler) = (start_scheduler()?, backup::Standby::new(start_scheduler()?));
-        let dir = open_store(path, options, truncates).map_err(|error| match error {
+        let repair_backend = self.self_repair.then(|| Arc::new(ReserveBackend::buffered(&reserve)) as _);
+        let dir = open_store(path, options, truncates, repair_backend).map_err(|error| match error {
             kseg_log::Error::Topics { .. } => explain(&*backend, path, error.into()),
             other => other.into(),
         })?;

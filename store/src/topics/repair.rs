@@ -45,7 +45,7 @@ impl Catalog {
     /// Repairs a partition that is not open, and remembers a lack of space.
     fn repair_files(&self, partition: &TopicPartition, extent: Extent) -> kseg_log::Result<Vec<Step>> {
         // The reserve covers side files and empty batches. A repair copies a segment only into free space.
-        let _permit = Permit::for_records();
+        let _permit = Permit::new();
         let repaired =
             repair_unopened(&self.dir, Arc::new(ReserveBackend::buffered(&self.reserve)), partition, extent);
 

@@ -158,7 +158,12 @@ fn delete_in_steps(catalog: &Catalog, queue: &Queue, offset: Offset) -> Result<(
         catalog.reserve.check_loan(log.dir(), size).map_err(Error::storage)?;
         store_once(catalog, queue, end, STEP_RECLAIM_BYTES)?;
     }
-    store_once(catalog, queue, offset, RECLAIM_BYTES)
+    store_once(catalog, queue, offset, RECLAIM_BYTES)?;
+
+    if may_free_journal && let Err(error) = catalog.dir.checkpoint_journal() {
+        tracing::warn!(%error, "cannot free the journal yet; a background task tries again");
+    }
+    Ok(())
 }
 
 /// Returns the offset up to which the next step deletes the tail, and the size of the batches that it must write.

@@ -28,13 +28,19 @@ pub(super) enum Save {
     File,
     /// Only the replaced bytes, as far as there is room.
     Damage,
+    /// Nothing, because the disk is full. The only edit replaces the end of the file.
+    Nothing,
 }
 
 impl Save {
     /// Returns whether `edits` change only the end of a file of `size` bytes, which then needs no copy.
     pub(super) fn is_in_place(self, edits: &[Edit], size: u64) -> bool {
-        // An empty batch has nothing that an interrupted write could lose.
-        let written_max = if self == Save::Damage { kseg_format::BATCH_OVERHEAD } else { 0 };
+        let written_max = match self {
+            Save::File => 0,
+            // An empty batch has nothing that an interrupted write could lose.
+            Save::Damage => kseg_format::BATCH_OVERHEAD,
+            Save::Nothing => return true,
+        };
         matches!(edits, [only] if only.bytes.end >= size && only.batches.len() <= written_max)
     }
 }
@@ -79,6 +85,12 @@ pub(super) enum Action {
 }
 
 impl Action {
+    /// Returns the size of the batches that the action adds to a segment.
+    pub(super) fn new_bytes(&self) -> u64 {
+        let Action::Rewrite(_, edits, _) = self else { return 0 };
+        edits.iter().map(|edit| edit.batches.len() as u64).sum()
+    }
+
     pub(super) fn apply(self, shared: &Arc<dyn Backend>) -> Result<()> {
         let backend = &**shared;
         let names = backend.names();
@@ -227,6 +239,7 @@ fn rewrite(backend: &dyn Backend, path: &Path, edits: Vec<Edit>, saved: Save) ->
     let save_from = |position| match saved {
         Save::File => save(backend, path, position),
         Save::Damage => save_damage(backend, path, &edits),
+        Save::Nothing => Ok(()),
     };
 
     if let [Edit { bytes, batches }] = &edits[..]

@@ -15,7 +15,7 @@ use super::files::{Files, SIDE_FILE_MAX, Scope, parent};
 use super::journal::{JournalReplay, log_end};
 use super::manifest::{self, Update};
 use super::overlap;
-use super::partition::Partition;
+use super::partition::{Partition, Room};
 use super::plan::{Draft, Plan, Step, StepKind, refuse};
 use super::unattended::check_space;
 use crate::error::Result;
@@ -34,6 +34,9 @@ const REPLICATE: &str = "if another broker has an in-sync replica, re-replicatin
 
 const RESTORE_METADATA: &str =
     "restore the folder from a backup, or move it away so that the node fetches it from a healthy controller";
+
+/// The most bytes of batches that the repair of one partition takes from a store's reserve.
+const FROM_RESERVE_MAX: u64 = 64 << 10;
 
 /// Options for repairing a data directory or a partition folder.
 #[derive(Clone, Debug)]
@@ -152,6 +155,7 @@ impl Repair {
         id: &TopicPartition,
         config: ConfigResolver,
         was_clean: bool,
+        awaits_replay: bool,
     ) -> Result<Draft> {
         let snapshot = DirSnapshot::read(&*self.backend, root)?.infer_if_store(&*self.backend)?;
         let folder = root.join(id.to_string());
@@ -164,7 +168,8 @@ impl Repair {
         scope.partitions.dedup();
 
         let preview = self.after(&draft)?;
-        let replay = JournalReplay::new(root, &self.sources, false);
+        let mut replay = JournalReplay::new(root, &self.sources, false);
+        replay.deferred.extend(awaits_replay.then(|| id.clone()));
         let mut context = Context::new(&scope, &snapshot, Some(config), replay)?;
         context.is_closed = was_clean;
         let planned = preview.partition(&mut context, &folder, id, DirKind::Current)?;
@@ -370,7 +375,7 @@ impl Repair {
                 checkpointed.chain(claim.and(context.snapshot.durable_end(id))).collect()
             }
         };
-        let partition = Partition {
+        let mut partition = Partition {
             closed_end: stored(RECOVERY_POINTS).filter(|_| context.is_closed && journalled.is_none()),
             files,
             report: &report,
@@ -386,15 +391,16 @@ impl Repair {
             index_interval: config
                 .as_ref()
                 .map_or(4096, |config| config.effective().index_interval_bytes.unsigned_abs().into()),
+            room: Room::Copies,
             resumed,
             truncate: self.truncate && (!is_metadata || context.scope.single),
             deep: self.deep,
             is_unattended: self.unattended.is_some(),
         };
-        let (mut changes, end) = partition.plan()?;
-        if let Some(disk) = &self.unattended {
-            check_space(&**disk, &context.scope.root, changes.copies.iter().copied().max())?;
-        }
+        let (mut changes, end) = match &self.unattended {
+            Some(disk) => plan_within_space(&**disk, context, id, &mut partition)?,
+            None => partition.plan()?,
+        };
 
         if let Some(pending) = journalled.filter(|pending| end < pending.coverage.offsets().end) {
             // The plan of the pending file accounts for these offsets.
@@ -543,6 +549,37 @@ impl Repair {
         }
         Ok(draft)
     }
+}
+
+/// Plans as much of a partition's repair as fits on `disk`, and returns it with the new log end offset.
+fn plan_within_space(
+    disk: &dyn Backend,
+    context: &Context<'_>,
+    id: &TopicPartition,
+    partition: &mut Partition<'_>,
+) -> Result<(Draft, Offset)> {
+    let root = &context.scope.root;
+    let backend = partition.files.backend;
+    let largest = partition.files.sizes.values().copied().max();
+
+    // A log opens with damage, but not without its claimed offsets.
+    if check_space(disk, root, largest).is_err()
+        && (partition.resumed || !context.snapshot.partition_losses(backend, id)?.is_empty())
+    {
+        partition.room = Room::Ends;
+    }
+    let (draft, end) = partition.plan()?;
+    check_space(disk, root, draft.copies.iter().copied().max())?;
+
+    let new_bytes: u64 = draft.actions.iter().map(Action::new_bytes).sum();
+    let fits = new_bytes <= FROM_RESERVE_MAX
+        || disk.names().available_space(root).is_none_or(|free| free > new_bytes);
+    if fits || !context.replay.deferred.contains(id) {
+        return Ok((draft, end));
+    }
+
+    partition.room = Room::EmptyBatches;
+    partition.plan()
 }
 
 /// Plans to set aside the inputs of a compaction that a plain copy of a store has next to its result.

@@ -40,7 +40,7 @@ pub(super) struct JournalReplay {
     /// Whether to replay the journal itself.
     pub(super) journal: bool,
     /// The damaged partitions. Recovery would truncate them, so their records wait in a pending file for the repair.
-    deferred: BTreeSet<TopicPartition>,
+    pub(super) deferred: BTreeSet<TopicPartition>,
     pending: Vec<TopicPartition>,
     /// The folders that cannot be planned before the replay.
     pub(super) incomplete: BTreeSet<PathBuf>,
@@ -173,7 +173,7 @@ impl JournalReplay {
         id: &TopicPartition,
     ) -> Result<Option<PendingFile>> {
         match PendingFile::read(backend, folder)? {
-            // Only a dry run plans a partition before the replay has written its file.
+            // A dry run and a replay on a full disk write no such file.
             None if self.deferred.contains(id) => {
                 Ok(Some(PendingFile::preview(backend, &self.root, folder)?))
             }

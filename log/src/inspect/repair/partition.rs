@@ -23,6 +23,19 @@ use crate::inspect::verify::{Finding, Problem, Report, Severity};
 use crate::kafka::partition::open::{Checkpoint, REPAIR_UNFINISHED, STATE_FILE};
 use crate::order;
 
+/// The most entries of an index that is rebuilt on a full disk.
+const SPARSE_ENTRIES: u64 = 1024;
+
+/// The largest thing that a repair has the disk space to write.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(super) enum Room {
+    Copies,
+    /// The ends of segments, in place. Earlier damage stays for recovery and readers to pass.
+    Ends,
+    /// Those ends without the journalled batches of sealed segments, which are then lost.
+    EmptyBatches,
+}
+
 /// A partition and what is known about it.
 pub(super) struct Partition<'a> {
     pub(super) files: Files<'a>,
@@ -38,6 +51,7 @@ pub(super) struct Partition<'a> {
     /// Whether the configuration rules out that offsets before the first segment are in remote storage.
     pub(super) is_local: bool,
     pub(super) index_interval: u64,
+    pub(super) room: Room,
     pub(super) resumed: bool,
     pub(super) truncate: bool,
     pub(super) deep: bool,
@@ -83,7 +97,8 @@ impl Partition<'_> {
             stored_epochs.clear();
         }
         let cut = survey.holes.first().filter(|_| self.truncate).map(|hole| hole.offsets.clone());
-        let mut replay = Replay::new(files, start, &stored_epochs, &indexed, self.journalled, self.resumed)?;
+        let restorable = self.journalled.filter(|_| self.room != Room::EmptyBatches);
+        let mut replay = Replay::new(files, start, &stored_epochs, &indexed, restorable, self.resumed)?;
         let (mut rewrites, mut side) = (Vec::new(), Draft::default());
         let mut last = start;
         for (n, segment) in survey.segments.iter().enumerate() {
@@ -97,6 +112,7 @@ impl Partition<'_> {
                 // Only the active segment may end with zeros.
                 edits.push(Edit { bytes, batches: Bytes::new() });
             }
+            let keeps_damage = self.room != Room::Copies && retain_end(&mut edits, segment.size);
             let is_stale =
                 |kind| self.resumed || self.report.omitted > 0 || self.is_damaged(&files.path(base, kind));
             let (kinds, names): (Vec<_>, Vec<_>) =
@@ -104,19 +120,25 @@ impl Partition<'_> {
                     .into_iter()
                     .filter(|&(kind, _)| !edits.is_empty() || is_stale(kind))
                     .unzip();
-            if !kinds.is_empty() {
+            if !kinds.is_empty() && !keeps_damage {
                 side.note(StepKind::Rebuild, &log, format!("rebuild {}", names.join(" and ")));
-                let interval = self.index_interval;
+                let interval_min = if self.room == Room::Copies { 0 } else { segment.size / SPARSE_ENTRIES };
+                let interval = self.index_interval.max(interval_min);
                 side.actions.push(Action::Reindex { log: log.clone(), kinds, base, interval });
             }
             if !edits.is_empty() {
                 let removed: u64 = edits.iter().map(|edit| edit.bytes.end - edit.bytes.start).sum();
                 let message = match removed {
                     0 => "write batches that stand in for the missing data".to_owned(),
+                    _ if self.room != Room::Copies => format!("remove {removed} bytes"),
                     _ => format!("remove {removed} bytes; the original data is saved in a .cut file"),
                 };
                 replay.draft.note(StepKind::Rewrite, &log, message);
-                let save = if self.is_unattended { Save::Damage } else { Save::File };
+                let save = match self.room {
+                    Room::Copies if self.is_unattended => Save::Damage,
+                    Room::Copies => Save::File,
+                    Room::Ends | Room::EmptyBatches => Save::Nothing,
+                };
                 // Damage at the end may include preallocated space, which stays sparse in a copy.
                 let copied = match &edits[..] {
                     edits if save.is_in_place(edits, segment.size) => 0,
@@ -369,4 +391,12 @@ impl Partition<'_> {
         }
         Ok(survey)
     }
+}
+
+/// Keeps only the edit at the end of a segment of `size` bytes. Returns whether there were others.
+fn retain_end(edits: &mut Vec<Edit>, size: u64) -> bool {
+    let last = edits.pop_if(|last| last.bytes.end >= size);
+    let had_others = !edits.is_empty();
+    *edits = Vec::from_iter(last);
+    had_others
 }

@@ -5,6 +5,7 @@
 //! | A store that does not open | [`repair_store`] |
 //! | A partition that a running store cannot open | [`repair_unopened`] |
 //! | A partition whose repair does not fit on the disk | [`open_store`] leaves it to [`KnownDamage`] |
+//! | The journal or one of its partitions, on a full disk | [`open_store`] |
 //! | An open partition | [`KnownDamage`] |
 //!
 //! All of them find and fill holes as [`Repair`] does. They record a loss in the manifest before they change a segment.
@@ -33,7 +34,7 @@ use super::plan::Draft;
 use super::{Repair, Step, manifest};
 use crate::error::Result;
 use crate::inspect::read_only::offloaded::deleted_before;
-use crate::kafka::dir::LogDir;
+use crate::kafka::dir::{DirInner, LogDir};
 use crate::kafka::dir_shared::policy::{OnGap, space_for_repair};
 use crate::kafka::partition::start_file::StartFile;
 use crate::order;
@@ -48,6 +49,8 @@ pub enum Extent {
     Deleted,
     /// All damaged records.
     Damaged,
+    /// All damaged records, of which the caller has a copy. The store still accepts no gap before journalled records.
+    Redundant,
 }
 
 /// Repairs the closed store at `path`. The backend must use buffered I/O.
@@ -84,28 +87,47 @@ pub fn repair_unopened(
 
     let draft = match extent {
         Extent::Deleted => plan_deleted(dir, &*backend, partition)?,
-        Extent::Damaged => {
-            // The plan reads the manifest's file.
-            shared.manifest.sync()?;
-            let config = dir.inner.config.lock().clone();
-            options(&backend).plan_unopened(dir.path(), partition, config, dir.was_clean())?
-        }
+        Extent::Damaged | Extent::Redundant => plan_damaged(&dir.inner, &backend, partition, false)?,
     };
-
-    for action in draft.actions {
-        match action {
-            Action::UpdateManifest(root, updates) => {
-                manifest::record(&*backend, &root, &shared.manifest, updates)?
-            }
-            other => other.apply(&backend)?,
-        }
-    }
+    apply(&dir.inner, &backend, draft.actions)?;
 
     if extent == Extent::Damaged {
         // The next open applies the partition's pending file.
         shared.change_policy(|policy| policy.on_gap = OnGap::Fill);
     }
     Ok(draft.steps)
+}
+
+/// Works like [`repair_unopened`] for a partition whose latest records are still in the journal.
+fn repair_before_replay(
+    dir: &DirInner,
+    buffered: Arc<dyn Backend>,
+    partition: &TopicPartition,
+) -> Result<()> {
+    let backend = dir.shared.anchor.wrap(buffered);
+    let draft = plan_damaged(dir, &backend, partition, true)?;
+    apply(dir, &backend, draft.actions)
+}
+
+fn plan_damaged(
+    dir: &DirInner,
+    backend: &Arc<dyn Backend>,
+    partition: &TopicPartition,
+    awaits_replay: bool,
+) -> Result<Draft> {
+    // The plan reads the manifest's file.
+    dir.shared.manifest.sync()?;
+    let config = dir.config.lock().clone();
+    options(backend).plan_unopened(&dir.path, partition, config, dir.clean, awaits_replay)
+}
+
+fn apply(dir: &DirInner, backend: &Arc<dyn Backend>, actions: Vec<Action>) -> Result<()> {
+    actions.into_iter().try_for_each(|action| match action {
+        Action::UpdateManifest(root, updates) => {
+            manifest::record(&**backend, &root, &dir.shared.manifest, updates)
+        }
+        other => other.apply(backend),
+    })
 }
 
 fn options(backend: &Arc<dyn Backend>) -> Repair {

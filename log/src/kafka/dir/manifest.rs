@@ -8,7 +8,7 @@ use kseg_io_backends::Backend;
 
 use super::{DirInner, LogDir};
 use crate::error::{Error, Result};
-use crate::inspect::read_only::losses::{self, LossKind, REMEDY};
+use crate::inspect::read_only::losses::{self, Loss, LossKind, REMEDY};
 use crate::inspect::read_only::offloaded::deleted_before;
 use crate::inspect::read_only::snapshot::DirSnapshot;
 use crate::kafka::config::ConfigResolver;
@@ -46,19 +46,19 @@ impl DirInner {
         self.had_damaged_manifest.then(|| format!("{}: {cause}", path.display()))
     }
 
-    /// Fails if the store has lost its journal or the entry of a topic. Either can affect any partition.
-    pub(super) fn check_shared_files(&self) -> Result<()> {
+    /// Fails if the store has lost the entry of a topic.
+    pub(super) fn check_topics(&self) -> Result<()> {
         let config = self.config.lock();
-        let loss = self.shared.manifest.read(|manifest| {
-            match losses::of_topics(&self.path, manifest, &config.topics, self.had_altered_topics)
-                .into_iter()
-                .next()
-            {
-                Some(loss) => Ok(Some(loss)),
-                None => losses::of_journal(&*self.options.backend, &self.path, manifest),
-            }
-        })?;
-        loss.map_or(Ok(()), |loss| Err(loss.into()))
+        let manifest = &self.shared.manifest;
+        let lost = manifest.read(|manifest| {
+            losses::of_topics(&self.path, manifest, &config.topics, self.had_altered_topics)
+        });
+        lost.into_iter().next().map_or(Ok(()), |loss| Err(loss.into()))
+    }
+
+    /// Returns the loss of the store's journal, which can affect any partition.
+    pub(super) fn journal_loss(&self) -> Result<Option<Loss>> {
+        self.shared.manifest.read(|manifest| losses::of_journal(&*self.options.backend, &self.path, manifest))
     }
 
     /// Stores and seals the manifest. Call it before the clean shutdown marker is removed, and then sync the directory.
@@ -82,8 +82,7 @@ impl DirInner {
             self.claim_topics(&config, &names);
 
             // The replay of a repair needs the offsets that a lost journal had.
-            let loss = manifest.read(|manifest| losses::of_journal(backend, &self.path, manifest))?;
-            if loss.is_none() && !kseg_journal::exists(backend, &self.path)? {
+            if self.journal_loss()?.is_none() && !kseg_journal::exists(backend, &self.path)? {
                 manifest.record([Change::Journal(None)]);
             }
         }

@@ -14,7 +14,7 @@ use super::folders::{canonical_folders, has_partitions, unknown_names};
 use super::left_over::set_aside_left_over;
 use super::remove_in_place::{finish_removals, markers};
 use super::resume::trusts_folders;
-use super::{DirContents, DirInner, LOCK, LogDir, LogDirOptions};
+use super::{DirContents, DirInner, LOCK, LogDir, LogDirOptions, RepairLog};
 use crate::error::{Error, Result};
 use crate::inspect::read_only::remains::Inspector;
 use crate::inspect::read_only::snapshot::DirSnapshot;
@@ -76,7 +76,7 @@ impl LogDir {
     /// # Errors
     /// Those of [`open`](Self::open).
     pub fn open_embedded(path: &Path, options: LogDirOptions) -> Result<LogDir> {
-        LogDir::open_for_store(path, options, false, None)
+        LogDir::open_for_store(path, options, false, None, None)
     }
 
     /// See [`StoreDir::open_store`](crate::store_api::StoreDir::open_store).
@@ -85,6 +85,7 @@ impl LogDir {
         options: LogDirOptions,
         accept_loss: bool,
         surveyor: Option<&'static dyn SurveySegments>,
+        repair: Option<RepairLog<'_>>,
     ) -> Result<LogDir> {
         let sources = ConfigSources::default();
         let locked =
@@ -93,7 +94,9 @@ impl LogDir {
         if accept_loss {
             locked.0.shared.change_policy(|policy| policy.on_gap = OnGap::Fill);
         }
-        locked.begin()
+
+        let lacks_room = repair.is_some() && locked.0.lacks_room_for_replay()?;
+        locked.begin_with(repair.filter(|_| lacks_room))
     }
 
     /// Opens the data directory like [`open`](Self::open), with additional sources of topic configuration.
@@ -239,13 +242,23 @@ impl LockedDir {
 
     /// Finishes opening: removes the clean shutdown marker, replays the journal and resumes pending deletions.
     pub(crate) fn begin(self) -> Result<LogDir> {
+        self.begin_with(None)
+    }
+
+    /// Works like [`begin`](Self::begin). With `repair`, the replay accepts losses instead of leaving them to a later repair.
+    fn begin_with(self, repair: Option<RepairLog<'_>>) -> Result<LogDir> {
         let LockedDir(mut dir) = self;
         let (is_broker_dir, warnings) = {
             let config = dir.config.lock();
             (config.is_broker_dir(), config.warnings().to_vec())
         };
         dir.is_broker_dir = is_broker_dir;
-        dir.check_shared_files()?;
+        dir.check_topics()?;
+        if repair.is_none()
+            && let Some(loss) = dir.journal_loss()?
+        {
+            return Err(loss.into());
+        }
         dir.config.lock().check_unique_ids(&dir.path)?;
         warnings.into_iter().for_each(|warning| dir.warn(warning));
         let mut entries = dir.options.backend.names().list_names(&dir.path)?;
@@ -285,7 +298,7 @@ impl LockedDir {
         dir.shared.change_policy(|policy| policy.is_embedded = dir.embedded);
         // A journal can have records for more partitions than the process has descriptors.
         dir.shared.change_policy(|policy| policy.lean_segments = !is_broker_dir);
-        dir.journal_losses = dir.replay_journal()?;
+        dir.journal_losses = dir.replay_journal(repair)?;
         dir.shared.change_policy(|policy| policy.lean_segments = dir.embedded);
         let dir = Arc::new(dir);
         for (name, _, kind) in folders {

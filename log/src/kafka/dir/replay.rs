@@ -21,11 +21,11 @@ use kseg_segment::{persist_marked, unused_cut_name};
 
 use super::checkpoints::Offsets;
 use super::{DirInner, LogDir};
-use crate::error::class::is_permission_denied;
+use crate::error::class::{ErrorClass, is_permission_denied};
 use crate::error::{Error, Result};
 use crate::inspect::read_only::journal::{Summary, lost_chunks, take_valid_chunk};
 use crate::inspect::read_only::snapshot::DirSnapshot;
-use crate::kafka::dir_shared::policy::OnGap;
+use crate::kafka::dir_shared::policy::{OnGap, space_for_repair};
 use crate::kafka::partition::Inner;
 use crate::kafka::partition::Log;
 use crate::kafka::partition::flush_together::{Include, flush_together};
@@ -42,8 +42,11 @@ const BUFFER_BYTES: usize = 16 << 20;
 /// The threads mostly wait for the device.
 const THREADS: usize = if cfg!(loom) { 1 } else { 8 };
 
+/// A function that repairs the files of a partition before their replay. Repairs belong to a higher layer.
+pub(crate) type RepairLog<'a> = &'a (dyn Fn(&DirInner, &TopicPartition) -> Result<()> + Sync);
+
 /// The action to take on a journal with unreadable frames.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[derive(Clone, Copy)]
 pub(super) enum OnDamage<'a> {
     Refuse,
     /// Applies the readable frames. A lost folder is created again.
@@ -51,6 +54,9 @@ pub(super) enum OnDamage<'a> {
         /// The partitions that get a pending file without an attempt to open them.
         deferred: &'a BTreeSet<TopicPartition>,
     },
+    /// Works like `Skip` on a full disk. Each damaged log is repaired at once, so its records need no pending file and can
+    /// stay in the journal.
+    Repair(RepairLog<'a>),
 }
 
 /// The parts of a journal that a replay did not apply.
@@ -139,17 +145,32 @@ impl DirInner {
                 .is_ok_and(|snapshot| snapshot.is_being_deleted(&partition.topic))
     }
 
+    /// Returns whether the disk may be too full to pass the journal's records through pending files to their segments.
+    pub(super) fn lacks_room_for_replay(&self) -> Result<bool> {
+        let names = self.options.backend.names();
+        let Some(free) = names.available_space(&self.path) else { return Ok(false) };
+
+        let mut size = 0;
+        for name in kseg_journal::FILE_NAMES {
+            size += names.stat(&self.path.join(name))?.map_or(0, |stat| stat.len);
+        }
+        Ok(free < space_for_repair(2 * size))
+    }
+
     /// Restores the records that exist only in the journal, and returns warnings. The logs that it opens stay open.
-    pub(super) fn replay_journal(&self) -> Result<Vec<String>> {
+    pub(super) fn replay_journal(&self, repair: Option<RepairLog<'_>>) -> Result<Vec<String>> {
         let backend = &*self.options.backend;
-        if !kseg_journal::exists(backend, &self.path)? {
+        if !kseg_journal::exists(backend, &self.path)? && self.journal_loss()?.is_none() {
             return Ok(Vec::new());
         }
 
         let deferred = &BTreeSet::new();
-        let accepts_loss = self.shared.policy().on_gap == OnGap::Fill;
+        let on_gap = self.shared.policy().on_gap;
         let mut on_damage = OnDamage::Refuse;
-        if accepts_loss {
+        if let Some(repair) = repair {
+            on_damage = OnDamage::Repair(repair);
+            self.shared.change_policy(|policy| policy.on_gap = OnGap::Fill);
+        } else if on_gap == OnGap::Fill {
             let summary = Summary::scan(backend, &self.path)?;
             if summary.needs_repair() || !summary.lost_folders(backend, &self.path).is_empty() {
                 on_damage = OnDamage::Skip { deferred };
@@ -157,6 +178,7 @@ impl DirInner {
         }
 
         let Losses { warnings, .. } = self.apply_journal(on_damage)?;
+        self.shared.change_policy(|policy| policy.on_gap = on_gap);
         for warning in &warnings {
             self.warn(warning.clone());
         }
@@ -181,6 +203,11 @@ impl DirInner {
             // A store commits no releases, and only a store claims its journal.
             releases: self.shared.manifest.read(|manifest| manifest.journal.map(|_| BTreeMap::new())),
         };
+        if matches!(on_damage, OnDamage::Repair(_))
+            && let Some(loss) = self.journal_loss()?
+        {
+            replay.losses.lock().warnings.push(format!("accepted this loss: {loss}"));
+        }
         for partition in self.partitions()? {
             let stored = read_topic_id(backend, &self.folder(&partition))?;
             let required = self.config.lock().required_id(&partition.topic);
@@ -226,9 +253,12 @@ impl DirInner {
         self.shared.change_policy(|policy| policy.sync_before_roll = false);
 
         let losses = std::mem::take(&mut *replay.losses.lock());
+        if self.journal.has_replayed() {
+            return Ok(losses);
+        }
         if losses.skipped {
             self.set_journal_aside().inspect_err(|_| replay.abandon())?;
-        } else if !self.journal.has_replayed() {
+        } else {
             self.journal.remove_files().inspect_err(|_| replay.abandon())?;
         }
         Ok(losses)
@@ -259,6 +289,17 @@ pub(crate) fn is_io(error: &Error) -> bool {
     )
 }
 
+fn describe_damage(detail: &str) -> String {
+    format!("the journal is damaged {detail}, so acknowledged records may be missing")
+}
+
+fn refusal(path: &Path, detail: &str) -> Error {
+    Error::Metadata {
+        path: path.to_owned(),
+        cause: format!("{}; run `kseg repair`", describe_damage(detail)),
+    }
+}
+
 impl Replay<'_> {
     /// Stops the logs after a failure. Their background tasks would keep the directory locked for the next open.
     fn abandon(&self) {
@@ -270,17 +311,15 @@ impl Replay<'_> {
 
     /// Refuses or skips damage.
     fn damage(&self, path: &Path, detail: &str) -> Result<()> {
-        let cause = format!("the journal is damaged {detail}, so acknowledged records may be missing");
-        if self.on_damage == OnDamage::Refuse {
-            return Err(Error::Metadata {
-                path: path.to_owned(),
-                cause: format!("{cause}; run `kseg repair`"),
-            });
-        }
+        let outcome = match self.on_damage {
+            OnDamage::Refuse => return Err(refusal(path, detail)),
+            OnDamage::Skip { .. } => "it is saved in .cut files",
+            OnDamage::Repair(_) => "the disk may be too full to save it",
+        };
 
         let mut losses = self.losses.lock();
         losses.skipped = true;
-        losses.warnings.push(format!("{}: {cause}; it is saved in .cut files", path.display()));
+        losses.warnings.push(format!("{}: {}; {outcome}", path.display(), describe_damage(detail)));
         Ok(())
     }
 
@@ -313,7 +352,7 @@ impl Replay<'_> {
         match partition
             .filter(|partition| self.dir.has_lost_folder(partition))
         {
-            Some(partition) if self.on_damage != OnDamage::Refuse => {
+            Some(partition) if !matches!(self.on_damage, OnDamage::Refuse) => {
                 self.dir.make_folder_at(&self.dir.folder(&partition), Some(id))?;
                 let warning =
                     format!("{partition}: the folder was missing; restored only its journalled records");
@@ -338,7 +377,11 @@ impl Replay<'_> {
         self.entries += 1;
         while !entry.is_empty() {
             let Some(chunk) = take_valid_chunk(&mut entry) else {
-                return self.damage(&self.dir.path, "(an entry is invalid or from a later version)");
+                let detail = "(an entry is invalid or from a later version)";
+                return match self.on_damage {
+                    OnDamage::Skip { .. } => self.damage(&self.dir.path, detail),
+                    OnDamage::Refuse | OnDamage::Repair(_) => Err(refusal(&self.dir.path, detail)),
+                };
             };
             let key = (chunk.topic_id, chunk.partition);
             if !self.targets.contains_key(&key) && self.absent.insert(key) {
@@ -494,13 +537,12 @@ impl Replay<'_> {
         let compacted = self.compacted.get(partition).copied().unwrap_or(Offset::ZERO);
         let opened = match self.on_damage {
             OnDamage::Skip { deferred } if deferred.contains(partition) => Ok(None),
-            _ => self.dir.open_log(partition, None).map(Arc::into_inner),
+            _ => self.open_log(partition).map(Arc::into_inner),
         };
         match opened {
             Ok(Some(log)) => {
-                // A repair removes the journal afterwards.
-                let journal =
-                    (self.on_damage == OnDamage::Refuse).then(|| Arc::clone(&self.dir.journal) as _);
+                let may_keep_journal = !matches!(self.on_damage, OnDamage::Skip { .. });
+                let journal = may_keep_journal.then(|| Arc::clone(&self.dir.journal) as _);
                 Ok(Sink::Log(Box::new(log), Restore::new(compacted, journal, self.dir.embedded)))
             }
             Err(error) if self.parks_after(&error) => self.park(key),
@@ -515,15 +557,40 @@ impl Replay<'_> {
         }
     }
 
+    /// Opens a log, after a repair if it needs one and the replay makes repairs.
+    fn open_log(&self, partition: &TopicPartition) -> Result<Arc<Log>> {
+        let (error, repair) = match (self.dir.open_log(partition, None), self.on_damage) {
+            (Err(error), OnDamage::Repair(repair)) if ErrorClass::of(&error) == ErrorClass::Corrupt => {
+                (error, repair)
+            }
+            (opened, _) => return opened,
+        };
+
+        match repair(self.dir, partition) {
+            // A pending file may still fit. The store then repeats the repair, and reports its failure.
+            Err(failure) if !is_io(&failure) || ErrorClass::of(&failure) == ErrorClass::DiskFull => {
+                return Err(error);
+            }
+            repaired => repaired?,
+        }
+        self.losses.lock().warnings.push(format!("accepted this loss: {error}"));
+        self.dir.open_log(partition, None)
+    }
+
     /// Adds the journalled offsets in the manifest to the lost chunks, if frames may be missing.
     fn add_claimed(&mut self) {
-        if self.on_damage == OnDamage::Refuse && self.losses.lock().warnings.is_empty() {
-            return;
-        }
+        let may_lack_frames =
+            matches!(self.on_damage, OnDamage::Skip { .. }) || !self.losses.lock().warnings.is_empty();
 
         for (key, target) in &self.targets {
             let partition = &target.lock().partition;
-            let offsets = self.dir.shared.manifest.read(|manifest| manifest.journalled_offsets(partition));
+            let offsets = self.dir.shared.manifest.read(|manifest| {
+                let offsets = manifest.journalled_offsets(partition)?;
+                // In a journal that an earlier replay has kept, deletions can take the place of the lost frames.
+                let is_accepted =
+                    manifest.current_losses(partition).iter().any(|lost| lost.end == offsets.end);
+                (may_lack_frames || is_accepted).then_some(offsets)
+            });
             self.lost.extend(offsets.map(|offsets| (*key, offsets)));
         }
     }

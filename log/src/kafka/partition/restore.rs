@@ -25,7 +25,7 @@ use kseg_io_backends::{OpenHow, RawFile};
 pub(crate) use self::side_file::SideFile;
 use crate::error::class::ErrorClass;
 use crate::error::{Error, Result};
-use crate::kafka::dir_shared::policy::OnGap;
+use crate::kafka::dir_shared::policy::{OnGap, space_for_repair};
 use crate::kafka::partition::Log;
 use crate::kafka::partition::membership::DirJournal;
 use crate::kafka::partition::read::Isolation;
@@ -112,7 +112,11 @@ impl Restore {
                     }
                     None => {
                         accept_loss(log, base..first.next_offset())?;
-                        self.save(log, &first, batches.slice(..first.size()))?
+                        if self.journal.is_some() && is_short_of_space(log, batches.len()) {
+                            first.size()
+                        } else {
+                            self.save(log, &first, batches.slice(..first.size()))?
+                        }
                     }
                 }
             } else if start.min(base) > end && on_gap == OnGap::Wait {
@@ -340,6 +344,12 @@ impl Log {
         backend.names().remove(&path)?;
         Ok(backend.names().sync_dir(self.dir())?)
     }
+}
+
+/// Returns whether a store needs the space that a `.cut` file of `size` bytes would take.
+fn is_short_of_space(log: &Log, size: usize) -> bool {
+    let free = log.inner.backend.names().available_space(log.dir());
+    log.inner.policy().is_embedded && free.is_some_and(|free| free < space_for_repair(size as u64))
 }
 
 /// Lists `offsets` among the losses of a store.

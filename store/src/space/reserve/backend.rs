@@ -19,17 +19,27 @@ use super::{Permit, Reserve, is_full};
 pub(crate) struct ReserveBackend {
     reserve: Arc<Reserve>,
     backend: Arc<dyn Backend>,
+    /// Whether segments use the reserve as other files do.
+    is_for_repair: bool,
 }
 
 impl ReserveBackend {
     /// Wraps the store's own backend.
     pub(crate) fn new(reserve: &Arc<Reserve>) -> Self {
-        ReserveBackend { reserve: Arc::clone(reserve), backend: Arc::clone(&reserve.backend) }
+        ReserveBackend {
+            reserve: Arc::clone(reserve),
+            backend: Arc::clone(&reserve.backend),
+            is_for_repair: false,
+        }
     }
 
     /// Wraps the backend with buffered I/O, which a repair needs.
     pub(crate) fn buffered(reserve: &Arc<Reserve>) -> Self {
-        ReserveBackend { reserve: Arc::clone(reserve), backend: Arc::clone(&reserve.outside) }
+        ReserveBackend {
+            reserve: Arc::clone(reserve),
+            backend: Arc::clone(&reserve.outside),
+            is_for_repair: true,
+        }
     }
 
     fn inner(&self) -> &dyn Namespace {
@@ -76,7 +86,7 @@ impl Backend for ReserveBackend {
             }
             opened => opened?,
         };
-        let is_segment = path.extension().is_some_and(|extension| extension == "log");
+        let is_segment = !self.is_for_repair && path.extension().is_some_and(|extension| extension == "log");
         let is_index =
             path.extension().is_some_and(|extension| extension == "index" || extension == "timeindex");
         Ok(Arc::new(File { inner, reserve: self.reserve.clone(), is_segment, is_index }))

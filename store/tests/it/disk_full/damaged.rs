@@ -1,5 +1,7 @@
 //! A crash, damage and a full disk together.
 
+mod lost_files;
+
 use std::ops::Range;
 use std::os::unix::fs::FileExt;
 use std::time::Duration;
@@ -7,6 +9,7 @@ use std::time::Duration;
 use kseg_store::Health;
 
 use super::*;
+use crate::sample::points;
 
 /// Positions in a batch.
 const BASE_OFFSET: u64 = 5;
@@ -60,6 +63,12 @@ impl Disk {
     }
 }
 
+/// Returns one in `stride` of the `cases`, or all of them in a full run. Each `turn` gets other ones.
+fn sample<T: Copy>(cases: impl Iterator<Item = T>, stride: u64, turn: usize) -> impl Iterator<Item = T> {
+    let cases = Vec::from_iter(cases);
+    points(0..cases.len() as u64, stride).map(move |point| cases[(point as usize + turn) % cases.len()])
+}
+
 fn jobs(store: &Store) -> Partition {
     first(store, "jobs", TopicConfig::new())
 }
@@ -68,6 +77,13 @@ fn add_jobs(store: &Store) {
     let jobs = jobs(store);
     (0..300).for_each(|_| drop(jobs.append(Record::new([7; 10_000])).unwrap()));
     store.flush_to_segments().unwrap();
+}
+
+/// Commits `count` jobs that consist of `byte` in one frame of the journal.
+fn commit_jobs(store: &Store, count: u64, byte: u8) {
+    let mut transaction = store.transaction();
+    (0..count).for_each(|_| transaction.append(&jobs(store), Record::new([byte; 10_000])).unwrap());
+    transaction.commit().unwrap().wait().unwrap();
 }
 
 /// Reads all jobs around any damage, saves a position after them and returns their offsets.
@@ -128,19 +144,17 @@ fn a_damaged_queue_that_filled_its_disk_is_drained() {
 
 #[test]
 fn damage_anywhere_is_passed_on_a_full_disk() {
-    for disk in Disk::each_in_place() {
+    for (turn, disk) in Disk::each_in_place().enumerate() {
         let places = [0, 150, 298, 299]
             .into_iter()
             .flat_map(|offset| [BASE_OFFSET, LENGTH, MAGIC, VALUE].map(|at| (offset, at)));
         let cases = places.flat_map(|place| [(place, false), (place, true)]);
-        for ((offset, position), self_repair) in some(6, cases) {
+        for ((offset, position), self_repair) in sample(cases, 11, turn) {
             println!("offset {offset}, position {position}, self_repair {self_repair}");
             disk.killed(|store, faulty| {
                 add_jobs(store);
                 keep_in_journal(faulty);
-                let mut transaction = store.transaction();
-                (0..80).for_each(|_| transaction.append(&jobs(store), Record::new([7; 10_000])).unwrap());
-                transaction.commit().unwrap().wait().unwrap();
+                commit_jobs(store, 80, 7);
             });
             let mut damaged = disk.damage(offset, position);
             // The checksum shows that the records are intact.

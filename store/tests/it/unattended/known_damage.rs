@@ -38,13 +38,40 @@ fn maintenance_repairs_an_unavailable_topic_once_there_is_space() {
     let removed = remove_segment(&disk, 1);
     let faulty = Arc::new(Faulty::new(disk));
     faulty.report_space(Some(100_000));
+    crate::disk_full::keep_in_journal(&faulty);
 
     let store = builder(faulty.clone()).self_repair(true).open(ROOT).unwrap();
     store.run_maintenance().unwrap();
     assert_eq!(store.stats().partitions[0].state, Health::Unavailable);
 
+    faulty.clear();
     faulty.report_space(Some(1 << 30));
     store.run_maintenance().unwrap();
     assert_eq!(store.stats().state, Health::Healthy);
     assert_eq!(lost_offsets(&store), Vec::from_iter((1..2).chain(removed)));
+}
+
+#[test]
+fn an_interrupted_repair_on_a_full_disk_loses_no_further_record() {
+    let running = closed_store(rolling(), |_| {});
+    let store = open(&running);
+    append(&first(&store, "jobs"), 5);
+    let base = killed(&running);
+    flip(&base, 1, VALUE);
+    let lost = Vec::from_iter((1..2).chain(remove_segment(&base, 1)));
+
+    let open_full = |faulty: Faulty| {
+        faulty.report_space(Some(0));
+        builder(Arc::new(faulty)).self_repair(true).open(ROOT)
+    };
+    crate::sweep::sweep_copies(&base, 16, |disk, point| {
+        let faulty = Faulty::new(disk.clone());
+        faulty.inject(kseg_io_backends::Fault::on_any().nth(point).always());
+        let is_interrupted = open_full(faulty).is_err();
+
+        let store = open_full(Faulty::new(killed(&disk))).unwrap();
+        let kept = Vec::from_iter((0..45).filter(|offset| !lost.contains(offset)));
+        assert_eq!((offsets(&first(&store, "jobs")), &lost_offsets(&store)), (kept, &lost), "point {point}");
+        is_interrupted
+    });
 }

@@ -1,22 +1,42 @@
 //! Opening a store's directory with a recovery that can use the analyses of a repair.
 
 use std::path::Path;
+use std::sync::Arc;
 
-use kseg_format::Offset;
+use kseg_format::{Offset, TopicPartition};
 use kseg_io_backends::Backend;
 
+use super::repair_before_replay;
 use super::segment::SegmentPlan;
 use crate::error::Result;
 use crate::inspect::repair::files::Files;
 use crate::inspect::repair::overlap;
-use crate::kafka::dir::{LogDir, LogDirOptions};
+use crate::kafka::dir::{DirInner, LogDir, LogDirOptions};
 use crate::kafka::dir_shared::policy::{DamagedRange, SegmentEnd, SurveySegments};
 use crate::store::manifest::SegmentClaim;
 
 /// Works like [`StoreDir::open_store`](crate::store_api::StoreDir::open_store), but recovery also sets aside the inputs of a
 /// merged segment, and passes damage whose repair does not fit. Call [`KnownDamage::load`](super::KnownDamage::load) for each log.
-pub fn open_store(path: &Path, options: LogDirOptions, accept_loss: bool) -> Result<LogDir> {
-    LogDir::open_for_store(path, options, accept_loss, Some(&Surveyor))
+///
+/// A store that repairs itself passes a `repair_backend` with buffered I/O. A replay on a full disk then makes the repairs.
+pub fn open_store(
+    path: &Path,
+    options: LogDirOptions,
+    accept_loss: bool,
+    repair_backend: Option<Arc<dyn Backend>>,
+) -> Result<LogDir> {
+    let repair = repair_backend.map(|buffered| {
+        move |dir: &DirInner, partition: &TopicPartition| {
+            repair_before_replay(dir, Arc::clone(&buffered), partition)
+        }
+    });
+    LogDir::open_for_store(
+        path,
+        options,
+        accept_loss,
+        Some(&Surveyor),
+        repair.as_ref().map(|repair| repair as _),
+    )
 }
 
 #[derive(Debug)]

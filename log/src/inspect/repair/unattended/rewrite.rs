@@ -95,7 +95,7 @@ impl KnownDamage {
 
 fn may_apply(log: &Log, plan: &SegmentPlan, extent: Extent) -> bool {
     let Some(last) = plan.damage.last().filter(|_| plan.refusal.is_none()) else { return false };
-    extent == Extent::Damaged || last.offsets.end <= log.log_start_offset()
+    extent != Extent::Deleted || last.offsets.end <= log.log_start_offset()
 }
 
 /// Gives a missing or shortened file its former length, so that the segment can be sealed and flushed.
