@@ -159,7 +159,7 @@ pub(crate) fn save(store: &Shared, key: &str, offset: u64) -> Result<()> {
     }
     match store.positions.append(&store.catalog, [(key.to_owned(), Some(offset))]) {
         Err(error) if error.is_disk_full() => {
-            store.overflow.save(key.to_owned(), offset, store.catalog.partition_count())
+            store.positions.save_overflowing(&store.catalog, key.to_owned(), offset)
         }
         appended => appended,
     }
@@ -187,11 +187,12 @@ pub(crate) async fn save_async(store: &Arc<Shared>, key: String, offset: u64) ->
     };
     match append.await {
         Err(error) if error.is_disk_full() => {
-            let partitions = catalog.partition_count();
-            catalog
-                .worker
-                .change(Lane::Short, key.clone(), move || overflow.save(key, offset, partitions))
-                .await
+            let save = {
+                let (positions, catalog, key) =
+                    (Arc::clone(&store.positions), Arc::clone(catalog), key.clone());
+                move || positions.save_overflowing(&catalog, key, offset)
+            };
+            catalog.worker.change(Lane::Short, key, save).await
         }
         appended => appended.map(drop),
     }

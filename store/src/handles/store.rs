@@ -34,7 +34,9 @@ pub struct RecoveryReport {
     pub clean_shutdown: bool,
     /// Descriptions of truncated files, missing records and other repairs. Each is also logged through `tracing`.
     pub warnings: Vec<String>,
-    /// The consumer positions that may have moved back. Each also has a warning.
+    /// The consumer positions that may have moved back. The open that finds one also has a warning.
+    ///
+    /// After the loss of a save, each open lists the position until it changes or its consumer starts.
     pub position_losses: Vec<crate::PositionLoss>,
     /// The topics whose settings were lost with a damaged file. They have no retention limit, and may lack their other settings.
     ///

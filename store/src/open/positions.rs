@@ -9,7 +9,7 @@ use crate::{PositionLoss, Result};
 
 /// Loads the positions. Removes those of deleted topics, and lowers those beyond the end of a truncated partition.
 ///
-/// Returns the positions that may have moved back, and adds a warning for each.
+/// Returns the positions that may have moved back, and adds a warning for each unless an earlier open has found them.
 pub(super) fn reconcile(store: &Arc<Shared>, warnings: &mut Vec<String>) -> Result<Vec<PositionLoss>> {
     let Shared { catalog, positions, .. } = &**store;
     warnings.extend(positions.load(catalog, &|partition| Some(catalog.start_offset(partition)))?);
@@ -36,8 +36,10 @@ pub(super) fn reconcile(store: &Arc<Shared>, warnings: &mut Vec<String>) -> Resu
                 "{partition}: lowered position {name:?} from {position} to the end offset {end}"
             ));
             losses.push(loss(end));
-        } else if positions.doubts.lock().keys.contains(&key) {
-            warnings.push(loss(position).to_string());
+        } else if positions.is_in_doubt(&key, position) {
+            if positions.doubts.lock().are_new {
+                warnings.push(loss(position).to_string());
+            }
             losses.push(loss(position));
         }
     }

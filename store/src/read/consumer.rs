@@ -85,6 +85,19 @@ struct Member {
     saved: Option<u64>,
 }
 
+/// The size at which a consumer's buffer is full.
+#[derive(Clone, Copy)]
+struct Limit {
+    records: usize,
+    bytes: usize,
+}
+
+impl Limit {
+    fn batch(records: usize) -> Limit {
+        Limit { records, bytes: BATCH_BYTES }
+    }
+}
+
 impl Consumer {
     /// Waits for a record, and returns up to `max` records or about 1 MiB, as far as they are available.
     ///
@@ -107,7 +120,9 @@ impl Consumer {
     ///
     /// The same as [`next_batch`](Self::next_batch).
     pub fn next_batch_timeout(&mut self, max: usize, timeout: Duration) -> Result<ConsumerBatch<'_>> {
-        poll_with_timeout(timeout, |context, has_expired| self.poll_fill(context, max, has_expired))?;
+        poll_with_timeout(timeout, |context, has_expired| {
+            self.poll_fill(context, Limit::batch(max), has_expired)
+        })?;
         Ok(ConsumerBatch::new(self, max))
     }
 
@@ -117,7 +132,7 @@ impl Consumer {
     ///
     /// The same as [`next_batch`](Self::next_batch).
     pub async fn next_batch_async(&mut self, max: usize) -> Result<ConsumerBatch<'_>> {
-        poll_fn(|context| self.poll_fill(context, max, false)).await?;
+        poll_fn(|context| self.poll_fill(context, Limit::batch(max), false)).await?;
         Ok(ConsumerBatch::new(self, max))
     }
 
@@ -136,10 +151,29 @@ impl Consumer {
     ///
     /// The same as [`next_batch`](Self::next_batch).
     pub async fn recv_async(&mut self) -> Result<(u32, StoredRecord)> {
-        while self.running.is_some() || self.buffer.is_empty() {
-            poll_fn(|context| self.poll_fill(context, 1, false)).await?;
+        // The search for a second record passes a lost tail, which would otherwise count as lag.
+        let limit = Limit { records: 2, bytes: usize::MAX };
+        loop {
+            poll_fn(|context| self.poll_fill(context, limit, false)).await?;
+            if !self.buffer.is_empty() {
+                return Ok(self.finish_record());
+            }
         }
-        Ok(self.finish_record())
+    }
+
+    /// Counts the lag of a starting consumer as done if it has no record. Keeps nothing that it reads.
+    async fn pass_lost_tails(&mut self) {
+        // A start must not wait for an archive.
+        let is_local =
+            |member: &Member| member.done >= member.partition.log().log_start_offset().get().unsigned_abs();
+        if self.lag() == 0 || !self.members.values().all(is_local) {
+            return;
+        }
+
+        // The first read meets an error again.
+        let _ = poll_fn(|context| self.poll_fill(context, Limit::batch(1), true)).await;
+        self.failed_partition = None;
+        self.discard_buffer();
     }
 
     /// Returns the number of offsets in all of the consumer's partitions that it has not received or committed. Does no I/O.
@@ -178,10 +212,14 @@ impl Consumer {
 
         member.done = offset;
         self.seeks += 1;
+        self.discard_buffer();
+        Ok(())
+    }
+
+    fn discard_buffer(&mut self) {
         self.stream = None;
         self.buffer.clear();
         self.buffer_bytes = 0;
-        Ok(())
     }
 
     /// Removes and returns the partitions and offsets that were [skipped](ConsumerBuilder::skip_deleted).
@@ -193,9 +231,9 @@ impl Consumer {
         std::mem::take(&mut self.skipped)
     }
 
-    /// Reads up to `max` records into the buffer. Unless it `allows_none`, waits until it has a record or has passed a gap.
-    fn poll_fill(&mut self, context: &mut Context<'_>, max: usize, allows_none: bool) -> Poll<Result<()>> {
-        if max == 0 {
+    /// Fills the buffer up to `limit`. Unless it `allows_none`, waits until it has a record or has passed a gap.
+    fn poll_fill(&mut self, context: &mut Context<'_>, limit: Limit, allows_none: bool) -> Poll<Result<()>> {
+        if limit.records == 0 {
             return Poll::Ready(Err(Error::invalid(format!(
                 "consumer {:?}: the limit of a batch must be at least 1",
                 self.name
@@ -205,7 +243,7 @@ impl Consumer {
         self.failed_partition = None;
         ready!(self.poll_commit(context))?;
 
-        let polled = self.poll_stream(context, max, allows_none);
+        let polled = self.poll_stream(context, limit, allows_none);
         if polled.is_pending() && self.stream.as_ref().is_some_and(|stream| !stream.is_idle()) {
             return Poll::Pending;
         }
@@ -214,8 +252,13 @@ impl Consumer {
         if has_moved && polled.is_pending() { Poll::Ready(Ok(())) } else { polled }
     }
 
-    fn poll_stream(&mut self, context: &mut Context<'_>, max: usize, allows_none: bool) -> Poll<Result<()>> {
-        while self.buffer.len() < max && self.buffer_bytes < BATCH_BYTES {
+    fn poll_stream(
+        &mut self,
+        context: &mut Context<'_>,
+        limit: Limit,
+        allows_none: bool,
+    ) -> Poll<Result<()>> {
+        while self.buffer.len() < limit.records && self.buffer_bytes < limit.bytes {
             let stream = match &mut self.stream {
                 Some(stream) => stream,
                 None if self.buffer.is_empty() => {

@@ -32,6 +32,8 @@ const SMALL_BYTES: u64 = 4 << 10;
 const SMALL: usize = 32;
 /// The small spares for each partition: retention writes a producer snapshot and the leader epochs.
 const PER_PARTITION: usize = 2;
+/// The size of the consumer positions for which the reserve grows at once.
+const POSITIONS_STEP: u64 = 16 << 10;
 /// The number of spares that the [optional files](is_optional) of a restart leave for deletions and positions.
 const ESSENTIAL: usize = LARGE + 8;
 /// The number of small spares that are never released as free space. The deletion of a topic needs them as files.
@@ -103,14 +105,23 @@ pub(crate) struct Reserve {
 #[derive(Debug, Default)]
 struct Spares {
     present: BTreeSet<usize>,
-    /// The number of spares in a complete reserve. It is 0 while the store opens.
+    /// The number of spares in a complete reserve, without `for_positions`. It is 0 while the store opens.
     target: usize,
+    /// The number of further small spares for the consumer positions.
+    for_positions: usize,
     /// The index below which the spares that were found on open are known to have their blocks.
     restored: usize,
     /// Whether the store accepts appends. While it opens or closes, every thread may use the reserve.
     serving: bool,
     /// Whether another process took the space that was last released. A call then gets one attempt, to save spares.
     is_contended: bool,
+}
+
+impl Spares {
+    /// Returns the number of spares in a complete reserve, or 0 while the store opens.
+    fn complete(&self) -> usize {
+        if self.target == 0 { 0 } else { self.target + self.for_positions }
+    }
 }
 
 fn size_of_spare(index: usize) -> u64 {
@@ -212,12 +223,27 @@ impl Reserve {
             return Ok(());
         }
         // The spares would only add steps to a loom model.
-        let target = if cfg!(loom) { 0 } else { LARGE + SMALL + PER_PARTITION * partitions };
-        spares.target = target;
-        for index in spares.present.split_off(&target) {
+        spares.target = if cfg!(loom) { 0 } else { LARGE + SMALL + PER_PARTITION * partitions };
+        self.fit(&mut spares)
+    }
+
+    /// Adapts the reserve to consumer positions of `bytes`, which a full disk must take twice.
+    ///
+    /// # Errors
+    /// Fails if the reserve cannot be completed.
+    pub(crate) fn cover_positions(&self, bytes: u64) -> Result<(), IoError> {
+        let count = (2 * (bytes - bytes % POSITIONS_STEP) / SMALL_BYTES) as usize;
+        let mut spares = self.spares.lock();
+        let earlier = std::mem::replace(&mut spares.for_positions, count);
+        if earlier == count || spares.target == 0 { Ok(()) } else { self.fit(&mut spares) }
+    }
+
+    /// Removes the surplus spares and creates the missing ones.
+    fn fit(&self, spares: &mut Spares) -> Result<(), IoError> {
+        for index in spares.present.split_off(&spares.complete()) {
             self.own_backend().names().remove(&self.path(index))?;
         }
-        self.fill(&mut spares)
+        self.fill(spares)
     }
 
     /// Creates the missing spares.
@@ -244,6 +270,11 @@ impl Reserve {
         self.keeps_part(SMALL_BYTES, 4)
     }
 
+    /// Returns whether half of the reserve remains after both files of positions have grown by a block.
+    pub(crate) fn can_extend_positions(&self) -> bool {
+        self.keeps_part(2 * SMALL_BYTES, 2)
+    }
+
     /// Returns whether one in `parts` of the reserve remains after a write of `bytes`.
     fn keeps_part(&self, bytes: u64, parts: u64) -> bool {
         let spares = self.spares.lock();
@@ -260,9 +291,12 @@ impl Reserve {
         let names = backend.names();
         // Small spares come first, because most calls need one.
         // Stopping at the last missing spare keeps the cost of a new partition constant.
-        let count = spares.target.saturating_sub(spares.present.len());
-        let missing: Vec<_> =
-            (0..spares.target).rev().filter(|index| !spares.present.contains(index)).take(count).collect();
+        let count = spares.complete().saturating_sub(spares.present.len());
+        let missing: Vec<_> = (0..spares.complete())
+            .rev()
+            .filter(|index| !spares.present.contains(index))
+            .take(count)
+            .collect();
         let prepared = self.prepare_large(&missing);
 
         let mut filled = Ok(());

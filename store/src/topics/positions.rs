@@ -12,7 +12,6 @@ mod owners;
 pub(crate) mod replay;
 pub(crate) mod snapshot;
 
-use std::collections::BTreeSet;
 use std::ops::Range;
 use std::sync::Arc;
 
@@ -36,8 +35,10 @@ pub const TOPIC: &str = kseg_log::own_files::POSITIONS_TOPIC;
 /// The doubts that a loss has left when the store was opened.
 #[derive(Default)]
 pub(crate) struct Doubts {
-    /// The keys whose positions may have moved back, until their consumers start.
-    pub(crate) keys: BTreeSet<String>,
+    /// The positions that may have moved back. Each counts until it changes or its consumer starts, also after a restart.
+    pub(crate) positions: Table,
+    /// Whether this open has found any of them.
+    pub(crate) are_new: bool,
     /// Whether the snapshot was missing too, so that a consumer without a position may have had one.
     pub(crate) lacks_names: bool,
 }
@@ -54,22 +55,28 @@ pub(crate) struct Positions {
     pub(crate) snapshot: Mutex<SnapshotWriter>,
     /// The losses of the internal topic when it was last known to have all positions.
     pub(crate) restored: Mutex<Option<Vec<Range<Offset>>>>,
-    pub(crate) doubts: Mutex<Doubts>,
+    pub(crate) doubts: Arc<Mutex<Doubts>>,
     pub(crate) read_topic: ReadTopic,
 }
 
 impl Positions {
     pub(crate) fn new(overflow: Arc<Overflow>, read_topic: ReadTopic) -> Arc<Self> {
+        let doubts = Arc::default();
         Arc::new(Positions {
             // The shutdown after a failed open would restore the topic from an empty table.
             saved: Arc::new(Mutex::new(Err(Error::storage("the consumer positions are not loaded yet")))),
             overflow,
             owners: Arc::default(),
-            snapshot: Mutex::default(),
+            snapshot: Mutex::new(SnapshotWriter::new(&doubts)),
             restored: Mutex::default(),
-            doubts: Mutex::default(),
+            doubts,
             read_topic,
         })
+    }
+
+    /// Returns whether a loss may have moved the consumer of `key` back to `position`.
+    pub(crate) fn is_in_doubt(&self, key: &str, position: u64) -> bool {
+        self.doubts.lock().positions.get(key) == Some(&position)
     }
 
     /// Returns all positions that are known, by key.
@@ -131,6 +138,15 @@ impl Positions {
             saves.iter_mut().for_each(|save| save.hold(&notice));
         }
         wait_for_all(saves.into_iter().map(|save| block_on(queue.append_save(save))).collect())
+    }
+
+    /// Saves a position in the overflow table, after the topic has had no space for it.
+    pub(crate) fn save_overflowing(&self, catalog: &Catalog, key: String, offset: u64) -> Result<()> {
+        let exists = self.saved.lock().as_ref().is_ok_and(|saved| saved.contains_key(&key));
+        // The reserve has grown with the existing positions, unless the disk was full by then.
+        let is_covered = exists && catalog.reserve.can_extend_positions();
+        let size_max = if is_covered { usize::MAX } else { Overflow::size_max(catalog.partition_count()) };
+        self.overflow.save(key, offset, size_max)
     }
 
     /// Removes the positions of deleted topics. The loss of such a removal is harmless, so it needs no notice.

@@ -5,10 +5,11 @@ use std::sync::Arc;
 use kseg_log::own_files::POSITIONS_TOPIC;
 use kseg_log::repair::unattended::{Extent, limit_saved_files, repair_unopened};
 use kseg_log::repair::{Step, StepKind};
-use kseg_log::store_api::ErrorClass;
+use kseg_log::store_api::{ErrorClass, StoreDir};
 use kseg_log::{Log, TopicPartition};
 
 use super::catalog::Catalog;
+use super::positions::Snapshot;
 use crate::Error;
 use crate::space::reserve::{Permit, ReserveBackend};
 use crate::write::queue::OnDamage;
@@ -28,7 +29,8 @@ impl Catalog {
         }
 
         let repair = |extent| self.repair_files(partition, extent);
-        if self.limits.on_damage == OnDamage::Report {
+        let is_strict = self.limits.on_damage == OnDamage::Report;
+        if is_strict && !self.has_current_copy(partition) {
             return match repair(Extent::Deleted) {
                 Ok(steps) if !steps.is_empty() => self.dir.get_or_create(partition, None),
                 Err(failure) if ErrorClass::of(&failure) != ErrorClass::Corrupt => Err(failure),
@@ -36,10 +38,22 @@ impl Catalog {
             };
         }
 
-        let steps = repair(Extent::Damaged)?;
+        let steps = repair(if is_strict { Extent::Redundant } else { Extent::Damaged })?;
         warnings.push(format!("accepted this loss: {error}"));
         warnings.extend(describe(&steps));
         self.dir.get_or_create(partition, None)
+    }
+
+    /// Returns whether `partition` holds the consumer positions, and their snapshot covers all saves in its segments.
+    fn has_current_copy(&self, partition: &TopicPartition) -> bool {
+        if partition.topic != POSITIONS_TOPIC {
+            return false;
+        }
+        // Loading the positions reports a read error.
+        let Ok(Some(snapshot)) = Snapshot::read(&*self.backend, self.dir.path()) else { return false };
+
+        let claimed = self.dir.claimed_logs();
+        claimed.iter().any(|(other, log)| other == partition && log.end.get().unsigned_abs() <= snapshot.end)
     }
 
     /// Repairs a partition that is not open, and remembers a lack of space.

@@ -23,8 +23,16 @@ const RESTORE_STEP: usize = 1024;
 impl Positions {
     /// Reads the positions when the store opens, and returns warnings. If they are unreadable, later calls return the error.
     pub(crate) fn load(&self, catalog: &Catalog, start_of: StartOf<'_>) -> Result<Vec<String>> {
-        let snapshot = Snapshot::read(&*catalog.backend, catalog.dir.path())?;
         let queue = catalog.get(TOPIC).map(|topic| first_queue(&topic)).transpose()?;
+        let snapshot = match Snapshot::read(&*catalog.backend, catalog.dir.path()) {
+            Err(error)
+                if error.kind() != ErrorKind::ProcessLimit && self.is_intact(catalog, queue.as_ref())? =>
+            {
+                tracing::warn!(%error, "cannot read the second copy of the consumer positions; rebuilding it");
+                None
+            }
+            read => read?,
+        };
 
         let warnings = match catalog.failure(TOPIC) {
             Some(cause) => {
@@ -43,9 +51,17 @@ impl Positions {
 
         if let Some(snapshot) = &snapshot {
             let end = queue.as_deref().map_or(0, end_offset);
-            self.snapshot.lock().resume(snapshot, &self.saved.lock(), end);
+            let mut writer = self.snapshot.lock();
+            writer.resume(snapshot, &self.saved.lock(), end);
+            writer.fit_reserve(catalog);
         }
         Ok(warnings)
+    }
+
+    /// Returns whether the internal topic has all of its saves, so that the snapshot is redundant.
+    fn is_intact(&self, catalog: &Catalog, queue: Option<&Arc<Queue>>) -> Result<bool> {
+        let (replay, _) = replay(self.read_topic, catalog, queue, None)?;
+        Ok(queue.is_some() && replay.lost_until == 0 && replay.foreign_keys().next().is_none())
     }
 
     fn load_table(
@@ -79,8 +95,11 @@ impl Positions {
         if replay.outdated_keys(&replayed.table).is_empty() {
             *self.restored.lock() = Some(losses(catalog));
         }
+
+        let mut positions = snapshot.map(|snapshot| snapshot.doubts.clone()).unwrap_or_default();
+        positions.extend(replayed.uncertain.iter().map(|key| (key.clone(), replayed.table[key])));
+        *self.doubts.lock() = Doubts { positions, are_new: !replayed.uncertain.is_empty(), lacks_names };
         *self.saved.lock() = Ok(replayed.table);
-        *self.doubts.lock() = Doubts { keys: replayed.uncertain, lacks_names };
         Ok(warnings)
     }
 
@@ -143,6 +162,8 @@ impl Positions {
         if *self.restored.lock() == lost {
             return Ok(());
         }
+
+        self.snapshot.lock().add_doubts(catalog, queue, &self.saved)?;
 
         let (replay, _) = replay(self.read_topic, catalog, Some(queue), None)?;
         let table = self.saved.lock().clone()?;

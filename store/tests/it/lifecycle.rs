@@ -150,7 +150,7 @@ fn close_returns_background_and_shutdown_errors() {
 }
 
 #[test]
-fn idle_maintenance_does_no_io() {
+fn idle_maintenance_only_checks_that_the_copy_of_positions_exists() {
     let metered = Arc::new(Metered::new(memory()));
     let store = open(metered.clone());
     let partition = first(&store, "t", TopicConfig::new().compacted(true));
@@ -160,7 +160,7 @@ fn idle_maintenance_does_no_io() {
     (0..2).for_each(|_| store.run_maintenance().unwrap());
     metered.reset();
     store.run_maintenance().unwrap();
-    assert_eq!(metered.total(), 0, "{:?}", metered.tallies());
+    assert_eq!((metered.total(), metered.calls(Call::Stat, "copy").calls), (1, 1), "{:?}", metered.tallies());
 }
 
 #[test]

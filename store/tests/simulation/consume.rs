@@ -64,7 +64,10 @@ impl Caller {
         let mut ends = Vec::new();
         for Handle { place, partition, .. } in inputs {
             ends.push(partition.end_offset());
-            if self.may_be_new(*place, since) {
+            if self.may_be_new(*place, since)
+                || self.run.is_damaged()
+                || !self.program.store.losses().is_empty()
+            {
                 saves.push(Change::Position(*place, OWNED, UNKNOWN_POSITION));
             }
         }
@@ -83,15 +86,28 @@ impl Caller {
                 offset <= input.partition.start_offset() && before.may_be_known(input.place, OWNED);
             let is_start =
                 is_added || (self.may_be_new(input.place, since) && is_start(input, start, end, offset)?);
-            self.run.judge(|oracle| match is_start || oracle.may_be_deleted(input.place) {
-                true => Ok(()),
-                false => before.check_position(input.place, OWNED, Some(offset), since),
+            let has_passed_loss = offset >= end
+                && (0..offset)
+                    .rev()
+                    .take_while(|&passed| self.is_lost(input.place, passed))
+                    .any(|saved| before.check_position(input.place, OWNED, Some(saved), since).is_ok());
+            self.run.judge(|oracle| {
+                match is_start || has_passed_loss || oracle.may_be_deleted(input.place) {
+                    true => Ok(()),
+                    false => before.check_position(input.place, OWNED, Some(offset), since),
+                }
             });
 
             let save = self.begin(&mut [Change::Position(input.place, OWNED, Some(offset))], false);
             self.end(save, Ok(()))?;
         }
         Ok(consumer)
+    }
+
+    fn is_lost(&self, place: Place, offset: u64) -> bool {
+        self.program.store.losses().iter().any(|loss| {
+            (&*loss.topic, loss.partition) == (place.name, place.index) && loss.offsets.contains(&offset)
+        })
     }
 
     fn may_be_new(&self, place: Place, since: Tick) -> bool {
@@ -142,13 +158,8 @@ impl Caller {
     /// Checks that a consumer that moves from `position` to `first` neither repeats committed records nor passes readable ones.
     fn check_gap(&self, Handle { place, partition, .. }: &Handle, position: u64, first: u64) -> Called {
         // A buffer of the backend can still have a record that is reported as lost.
-        let is_lost = |offset| {
-            self.program.store.losses().iter().any(|loss| {
-                (&*loss.topic, loss.partition) == (place.name, place.index) && loss.offsets.contains(&offset)
-            })
-        };
         let is_next = position == first
-            || (position < first && (partition.get(first - 1)?.is_none() || is_lost(first - 1)));
+            || (position < first && (partition.get(first - 1)?.is_none() || self.is_lost(*place, first - 1)));
         self.run.judge(|_| {
             require!(Positions, is_next, "{place}: a consumer at {position} got offset {first}");
             Ok(())

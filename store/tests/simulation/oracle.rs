@@ -55,6 +55,8 @@ pub(crate) struct Oracle {
     /// Whether the model is that of a reader without reports.
     is_outside: bool,
     position_losses: Vec<PositionLoss>,
+    /// Those of forgotten damage. An open may repeat them, but they excuse nothing.
+    old_position_losses: Vec<PositionLoss>,
     /// Whether an open of the damaged store has ended before the application got its report.
     pub(crate) has_missed_report: bool,
     last_clean_shutdown: Tick,

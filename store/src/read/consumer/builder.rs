@@ -94,6 +94,8 @@ impl ConsumerBuilder {
 
     /// Takes the name in the selected partitions, and durably saves the start of those that have no position.
     ///
+    /// If only lost offsets remain to be read, it saves the positions after them.
+    ///
     /// # Errors
     ///
     /// [`Error::InvalidInput`] if the topic or a partition does not exist. The kind [`Locked`](crate::ErrorKind::Locked) if one
@@ -145,15 +147,18 @@ impl ConsumerBuilder {
             stream: None,
             seeks: 0,
             failed_partition: None,
-            skips_deleted: self.skips_deleted,
+            skips_deleted: false,
             skipped,
             topic,
         };
+        consumer.pass_lost_tails().await;
+        consumer.skips_deleted = self.skips_deleted;
+
         // Otherwise, a restart before the first commit would miss the records in between.
         consumer.commit_async().await?;
 
         for member in consumer.members.values() {
-            consumer.topic.store.positions.doubts.lock().keys.remove(member.lease.key());
+            consumer.topic.store.positions.doubts.lock().positions.remove(member.lease.key());
         }
         Ok(consumer)
     }
@@ -188,8 +193,7 @@ impl ConsumerBuilder {
 /// Skips and returns the deleted offsets into which a loss may have moved the position back.
 fn pass_deleted_after_loss(member: &mut Member) -> Option<Range<u64>> {
     let deleted = member.done..member.partition.start_offset();
-    if deleted.is_empty() || !member.partition.store.positions.doubts.lock().keys.contains(member.lease.key())
-    {
+    if deleted.is_empty() || !member.partition.store.positions.is_in_doubt(member.lease.key(), member.done) {
         return None;
     }
 

@@ -16,7 +16,7 @@ use crate::sync::Mutex;
 use crate::write::save::Table;
 use crate::{Backend, Error, Result};
 
-/// The size up to which the table takes new keys. The rest of the reserve is needed to open the store and to delete records.
+/// The size up to which the table takes new consumers. The rest of the reserve is needed to open the store and to delete records.
 const TABLE_BYTES: usize = 64 << 10;
 /// The additional size for each partition, with which the reserve grows too.
 const PARTITION_BYTES: usize = 256;
@@ -86,12 +86,17 @@ impl Overflow {
         self.table.lock().table.clone()
     }
 
-    /// Saves a position in a store with this number of `partitions`. Fails as a full disk if the table has no room for it.
-    pub(crate) fn save(&self, key: String, offset: u64, partitions: usize) -> Result<()> {
+    /// Returns the size that any reserve of a store with this number of `partitions` covers.
+    pub(super) fn size_max(partitions: usize) -> usize {
+        TABLE_BYTES + partitions * PARTITION_BYTES
+    }
+
+    /// Saves a position. Fails as a full disk if a further key takes the table beyond `size_max`.
+    pub(super) fn save(&self, key: String, offset: u64, size_max: usize) -> Result<()> {
         let _changing = self.changing.lock();
         let mut table = self.table();
         let is_new = table.insert(key.clone(), offset).is_none();
-        if is_new && print(0, &table).len() > TABLE_BYTES + partitions * PARTITION_BYTES {
+        if is_new && print(0, &table).len() > size_max {
             let path = self.files.lock().path(0);
             return Err(Error::storage(IoError::new("write", path, ErrorKind::StorageFull.into())));
         }

@@ -7,16 +7,21 @@ use std::path::Path;
 use std::sync::{Arc, Weak};
 
 use bytes::Bytes;
-use kseg_io_backends::{Op, OpenHow, write_all};
+use kseg_io_backends::{IoError, Op, OpenHow, write_all};
 use kseg_log::Isolation;
 use kseg_log::own_files::POSITIONS_SNAPSHOT;
 use kseg_log::store_api::StoreLog;
 
+use super::Doubts;
 use super::encoding::{SIZE_MAX, parse, print};
+use crate::sync::Mutex;
 use crate::topics::catalog::Catalog;
 use crate::write::queue::Queue;
 use crate::write::save::{Saved, Table};
 use crate::{Backend, Error, Result};
+
+/// The number of a table that has [doubts](Doubts::positions). It is no valid offset.
+const DOUBTS: u64 = u64::MAX;
 
 /// The valid contents of the file.
 #[derive(Clone, Debug)]
@@ -25,6 +30,7 @@ pub(crate) struct Snapshot {
     pub(crate) end: u64,
     pub(crate) table: Table,
     pub(crate) notices: Vec<Notice>,
+    pub(crate) doubts: Table,
     len: u64,
 }
 
@@ -45,11 +51,15 @@ impl Snapshot {
         let Some((end, table, mut rest)) = parse(&bytes) else { return Ok(None) };
 
         let mut notices = Vec::new();
+        let mut doubts = Table::new();
         while let Some((from, table, after)) = parse(rest) {
-            notices.push(Notice { from, table });
+            match from {
+                DOUBTS => doubts = table,
+                _ => notices.push(Notice { from, table }),
+            }
             rest = after;
         }
-        Ok(Some(Snapshot { end, table, notices, len: (bytes.len() - rest.len()) as u64 }))
+        Ok(Some(Snapshot { end, table, notices, doubts, len: (bytes.len() - rest.len()) as u64 }))
     }
 
     /// Returns the part that applies to a copy of the topic up to `end`, or `None` if the table is newer.
@@ -60,7 +70,7 @@ impl Snapshot {
 
     /// Returns the name and contents of the file.
     pub(crate) fn into_file(self) -> (&'static str, Vec<u8>) {
-        let mut text = print(self.end, &self.table);
+        let mut text = print(self.end, &self.table) + &print_doubts(&self.doubts);
         text.extend(self.notices.iter().map(|notice| print(notice.from, &notice.table)));
         (POSITIONS_SNAPSHOT, text.into_bytes())
     }
@@ -69,8 +79,13 @@ impl Snapshot {
 /// The writer of the file.
 #[derive(Default)]
 pub(crate) struct SnapshotWriter {
-    /// The length of the valid contents, or `None` if the file must be replaced before the next notice.
+    /// The length of the valid contents, if there are any.
     len: Option<u64>,
+    /// Whether the file must be replaced before the next notice.
+    is_stale: bool,
+    doubts: Arc<Mutex<Doubts>>,
+    /// The doubts in the file.
+    written_doubts: Table,
     /// The topic's end offset, if the file has exactly the positions at that offset.
     current_at: Option<u64>,
     /// The encoded notices. Each lives as long as one of its saves is unfinished, and a new file must repeat it until then.
@@ -79,13 +94,34 @@ pub(crate) struct SnapshotWriter {
 }
 
 impl SnapshotWriter {
+    pub(super) fn new(doubts: &Arc<Mutex<Doubts>>) -> Self {
+        SnapshotWriter { doubts: Arc::clone(doubts), ..SnapshotWriter::default() }
+    }
+
     /// Continues the file that has `found`. The store has loaded `saved` from a topic that ends at `end`.
     pub(crate) fn resume(&mut self, found: &Snapshot, saved: &Result<Table>, end: u64) {
         let is_same = saved.as_ref().is_ok_and(|table| *table == found.table);
         let is_current = is_same && found.end == end && found.notices.is_empty();
 
         self.current_at = is_current.then_some(end);
-        self.len = (is_current || saved.is_err()).then_some(found.len);
+        self.len = Some(found.len);
+        self.is_stale = !is_current && saved.is_ok();
+        self.written_doubts.clone_from(&found.doubts);
+    }
+
+    /// Durably adds the doubts to the file. They cannot be computed again once the topic is restored.
+    pub(crate) fn add_doubts(&mut self, catalog: &Catalog, queue: &Arc<Queue>, saved: &Saved) -> Result<()> {
+        let doubts = self.doubts.lock().positions.clone();
+        if doubts.is_empty() || doubts == self.written_doubts {
+            return Ok(());
+        }
+        self.check_writable(catalog)?;
+
+        if !self.append(catalog, &print_doubts(&doubts)).map_err(Error::storage)? {
+            return self.rewrite(catalog, queue, saved);
+        }
+        self.written_doubts = doubts;
+        Ok(())
     }
 
     /// Replaces the file, unless it is up to date or the positions are unreadable.
@@ -93,7 +129,11 @@ impl SnapshotWriter {
         // A save that finishes during these steps is in the notices, in the table, or in both.
         let notices: Vec<_> = self.notices.iter().filter_map(Weak::upgrade).collect();
         let end = end_offset(queue);
-        if self.current_at == Some(end) {
+        let has_doubts = self.written_doubts == self.doubts.lock().positions;
+        if self.current_at == Some(end)
+            && has_doubts
+            && self.intact_len(catalog).map_err(Error::storage)?.is_some()
+        {
             return Ok(());
         }
         self.check_writable(catalog)?;
@@ -101,7 +141,9 @@ impl SnapshotWriter {
         // A record is visible shortly before its save takes effect.
         queue.commit_queued();
         let Ok(table) = saved.lock().clone() else { return Ok(()) };
-        let mut text = print(end, &table);
+        self.doubts.lock().positions.retain(|key, position| table.get(key) == Some(position));
+        let doubts = self.doubts.lock().positions.clone();
+        let mut text = print(end, &table) + &print_doubts(&doubts);
         text.extend(notices.iter().map(|notice| notice.as_str()));
 
         self.len = None;
@@ -110,7 +152,10 @@ impl SnapshotWriter {
         catalog.backend.names().replace(&path, text.as_bytes()).map_err(Error::storage)?;
 
         self.len = Some(text.len() as u64);
+        self.is_stale = false;
+        self.written_doubts = doubts;
         self.current_at = notices.is_empty().then_some(end);
+        self.fit_reserve(catalog);
         Ok(())
     }
 
@@ -134,14 +179,36 @@ impl SnapshotWriter {
         self.notices.push(Arc::downgrade(&notice));
         self.current_at = None;
 
-        let Some(len) = self.len else { return self.update(catalog, queue, saved).map(|()| notice) };
-        match append(catalog, len, &notice) {
-            Ok(true) => self.len = Some(len + notice.len() as u64),
-            Ok(false) => self.update(catalog, queue, saved)?,
-            // The next notice overwrites this one.
-            Err(error) => return Err(Error::storage(error)),
+        if self.is_stale || !self.append(catalog, &notice).map_err(Error::storage)? {
+            self.update(catalog, queue, saved)?;
         }
         Ok(notice)
+    }
+
+    /// Durably writes `text` after the valid contents, or returns `false` if they are missing. The next call overwrites a
+    /// failed write.
+    fn append(&mut self, catalog: &Catalog, text: &str) -> Result<bool, IoError> {
+        let Some(len) = self.intact_len(catalog)? else { return Ok(false) };
+
+        let file = catalog.backend.open(&catalog.dir.path().join(POSITIONS_SNAPSHOT), OpenHow::Write)?;
+        write_all(&*file, len, Bytes::copy_from_slice(text.as_bytes()).into())?;
+        file.submit(Op::Flush { metadata: false }).wait().result?;
+
+        self.len = Some(len + text.len() as u64);
+        self.fit_reserve(catalog);
+        Ok(true)
+    }
+
+    /// Returns the length of the valid contents, unless the file has been removed or shortened.
+    fn intact_len(&self, catalog: &Catalog) -> Result<Option<u64>, IoError> {
+        let Some(len) = self.len else { return Ok(None) };
+        let stat = catalog.backend.names().stat(&catalog.dir.path().join(POSITIONS_SNAPSHOT))?;
+        Ok(stat.is_some_and(|stat| stat.len >= len).then_some(len))
+    }
+
+    /// Reserves space for all positions, each of which is in the file. An append reports it if the reserve stays short.
+    pub(crate) fn fit_reserve(&self, catalog: &Catalog) {
+        let _ = catalog.reserve.cover_positions(self.len.unwrap_or(0));
     }
 
     fn check_writable(&self, catalog: &Catalog) -> Result<()> {
@@ -160,17 +227,8 @@ impl SnapshotWriter {
     }
 }
 
-/// Durably writes `text` after the first `len` bytes of the file. Returns `false` if those are missing.
-fn append(catalog: &Catalog, len: u64, text: &str) -> Result<bool, kseg_io_backends::IoError> {
-    let path = catalog.dir.path().join(POSITIONS_SNAPSHOT);
-    if catalog.backend.names().stat(&path)?.is_none_or(|stat| stat.len < len) {
-        return Ok(false);
-    }
-
-    let file = catalog.backend.open(&path, OpenHow::Write)?;
-    write_all(&*file, len, Bytes::copy_from_slice(text.as_bytes()).into())?;
-    file.submit(Op::Flush { metadata: false }).wait().result?;
-    Ok(true)
+fn print_doubts(doubts: &Table) -> String {
+    if doubts.is_empty() { String::new() } else { print(DOUBTS, doubts) }
 }
 
 /// Returns the offset after the committed saves, including those that only the journal has.

@@ -68,3 +68,33 @@ fn new_consumers_leave_enough_of_the_reserve_for_a_deletion() {
         store.close().unwrap();
     }
 }
+
+#[test]
+fn existing_consumers_commit_more_than_the_smallest_reserve_holds() {
+    for disk in Disk::each_of(&["tmpfs"]) {
+        prepare(&disk, 4);
+        let open = |store: &Store, number: usize| store.consumer(&format!("{number:255}"), "in").open();
+        let store = disk.open(real_backend());
+        (0..200).for_each(|number| drop(open(&store, number).unwrap()));
+        store.close().unwrap();
+        disk.fill();
+
+        let store = disk.open(real_backend());
+        disk.fill();
+        for number in 0..200 {
+            let mut consumer = open(&store, number).unwrap();
+            (0..4).for_each(|index| consumer.seek(index, 40).unwrap());
+            consumer.commit().unwrap();
+        }
+        assert_eq!(open(&store, 200).unwrap_err().kind(), ErrorKind::DiskFull);
+        store.close().unwrap();
+        disk.fill();
+
+        let store = disk.open(real_backend());
+        for partition in store.topic("in").unwrap().partitions() {
+            assert_eq!(Vec::from_iter(partition.positions().unwrap().into_values()), [40; 200]);
+            partition.delete_before(40).unwrap();
+            append(&partition, 0);
+        }
+    }
+}

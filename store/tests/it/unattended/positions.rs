@@ -130,7 +130,9 @@ fn saves_lost_after_a_crash_move_positions_back_and_are_reported() {
         assert_positions(&store, &expected);
         assert_eq!(reported(&store), expected);
         assert_eq!(store.consumer("new", "jobs").start_at_end().open().unwrap().lag(), 40 - new);
-        assert_eq!(reported(&open(&killed(&disk))), []);
+        save_all(&store, &[("busy", 20)]);
+        store.close().unwrap();
+        assert_eq!(reported(&open(&disk)), [("idle", 40), ("rewound", 10)]);
     }
 }
 
@@ -143,9 +145,68 @@ fn a_consumer_that_has_moved_back_passes_deleted_records() {
     let disk = killed(&disk);
     spoil(&disk, 1);
 
-    let mut consumer = open_repairing(&disk).consumer("c", "jobs").open().unwrap();
-    assert_eq!(consumer.recv().unwrap().1.offset(), 20);
-    assert_eq!(consumer.take_skipped(), [(0, 5..20)]);
+    // An earlier run stops at any point, without a start of the consumer.
+    crate::sweep::sweep_copies(&disk, 8, |disk, point| {
+        let faulty = Arc::new(Faulty::new(disk.clone()));
+        faulty.inject(Fault::on_any().nth(point).always());
+        let closed = builder(faulty).self_repair(true).open(ROOT).and_then(|store| store.close());
+
+        let store = open_repairing(&killed(&disk));
+        assert_eq!(reported(&store), [("c", 5)], "point {point}");
+        let mut consumer = store.consumer("c", "jobs").open().unwrap();
+        assert_eq!(consumer.recv().unwrap().1.offset(), 20);
+        assert_eq!(consumer.take_skipped(), [(0, 5..20)]);
+        closed.is_err()
+    });
+}
+
+#[test]
+fn a_lost_segment_needs_no_repair_if_the_copy_is_current() {
+    let base = closed_store(TopicConfig::new(), rewind_and_delete);
+    let bytes = base.names().read(POSITIONS_SEGMENT.as_ref(), u64::MAX).unwrap().unwrap();
+    let zeros = vec![0; bytes.len()];
+
+    for contents in [None, Some(&zeros[..]), Some(&bytes[..200])] {
+        let disk = killed(&base);
+        match contents {
+            Some(contents) => disk.names().write(POSITIONS_SEGMENT.as_ref(), contents, true).unwrap(),
+            None => remove(&disk, POSITIONS_SEGMENT),
+        }
+
+        let store = open(&disk);
+        assert_positions(&store, KEPT);
+        assert_eq!((reported(&store), store.stats().state), (vec![], Health::Healthy));
+    }
+
+    let store = open_without_journal(&base);
+    save_all(&store, &[("only", 21)]);
+    let disk = killed(&base);
+    remove(&disk, POSITIONS_SEGMENT);
+    assert_eq!(first(&open(&disk), "jobs").position("only").unwrap_err().kind(), ErrorKind::Corrupt);
+}
+
+#[test]
+fn an_idle_store_rebuilds_a_removed_copy() {
+    let disk = closed_store(TopicConfig::new(), rewind_and_delete);
+    let store = open(&disk);
+    remove(&disk, POSITIONS_COPY);
+    store.run_maintenance().unwrap();
+
+    let disk = killed(&disk);
+    remove(&disk, POSITIONS_SEGMENT);
+    assert_positions(&open(&disk), KEPT);
+}
+
+#[test]
+fn an_unreadable_copy_fails_the_open_only_if_it_is_needed() {
+    let disk = closed_store(TopicConfig::new(), rewind_and_delete);
+    let faulty = Arc::new(Faulty::new(disk.clone()));
+    faulty.inject(Fault::on(Call::ReadFile).under(POSITIONS_COPY).always());
+    assert_positions(&builder(faulty.clone()).open(ROOT).unwrap(), KEPT);
+
+    spoil(&disk, 2);
+    builder(faulty).self_repair(true).open(ROOT).unwrap_err();
+    assert_positions(&open(&disk), KEPT);
 }
 
 #[test]
@@ -200,16 +261,27 @@ fn a_foreign_record_is_reported_once_and_changes_no_position() {
 #[test]
 fn a_lost_tail_leaves_no_lag() {
     for is_repaired in [false, true] {
-        let disk = closed_store(TopicConfig::new(), |store| save_all(store, &[("c", 39)]));
+        let saves = [("at the tail", 39), ("batches", 37), ("records", 37)];
+        let disk = closed_store(TopicConfig::new(), |store| save_all(store, &saves));
         flip(&disk, 39, VALUE);
         if is_repaired {
             repair(&disk);
         }
 
-        let store = open_repairing(&disk);
-        let mut consumer = store.consumer("c", "jobs").open().unwrap();
-        consumer.next_batch(1000).unwrap().commit().unwrap();
-        assert_eq!((consumer.lag(), store.stats().partitions[0].lag["c"]), (0, 0));
+        for (name, position) in saves {
+            let store = open_repairing(&killed(&disk));
+            let mut consumer = store.consumer(name, "jobs").open().unwrap();
+            if name == "batches" {
+                consumer.next_batch(2).unwrap().commit().unwrap();
+                assert!(consumer.next_batch(2).unwrap().is_empty());
+            } else {
+                (position..39).for_each(|offset| assert_eq!(consumer.recv().unwrap().1.offset(), offset));
+            }
+
+            assert_eq!(consumer.lag(), 0, "{name}");
+            consumer.commit().unwrap();
+            assert_eq!(store.stats().partitions[0].lag[name], 0);
+        }
     }
 }
 
@@ -217,6 +289,24 @@ fn a_lost_tail_leaves_no_lag() {
 fn a_limit_of_zero_is_refused() {
     let mut consumer = open(&closed_store(TopicConfig::new(), |_| {})).consumer("c", "jobs").open().unwrap();
     assert_eq!(consumer.next_batch(0).unwrap_err().kind(), ErrorKind::InvalidInput);
+}
+
+/// The recipe of the store guide.
+fn delete_consumed(events: &kseg_store::Topic) -> kseg_store::Result<()> {
+    let mut consumers = std::collections::BTreeSet::new();
+    for partition in events.partitions() {
+        consumers.extend(partition.positions()?.into_keys());
+    }
+
+    for partition in events.partitions() {
+        // A consumer has no position in a partition that it has not opened yet, such as an added one.
+        let positions = partition.positions()?;
+        let names = consumers.iter().chain(positions.keys());
+        if let Some(slowest) = names.map(|name| positions.get(name).copied().unwrap_or(0)).min() {
+            partition.delete_before(slowest)?;
+        }
+    }
+    Ok(())
 }
 
 #[test]
@@ -238,6 +328,10 @@ fn a_known_consumer_reads_an_added_partition_from_its_start() {
     let lags =
         |name| [3, 2, 1, 0].map(|index| at_end(&store, name).partitions([index]).open().unwrap().lag());
     assert_eq!(["whole", "split", "new"].map(lags), [[3; 4], [3, 3, 0, 3], [0; 4]]);
+
+    ["whole", "split"].iter().for_each(|name| added.save_position(name, 3).unwrap());
+    delete_consumed(&store.topic("jobs").unwrap()).unwrap();
+    assert_eq!((first(&store, "jobs").start_offset(), added.start_offset()), (40, 0));
 
     added.delete_before(2).unwrap();
     assert_eq!(at_end(&store, "slow").open().unwrap().take_skipped(), [(3, 0..2)]);

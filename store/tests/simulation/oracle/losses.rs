@@ -188,7 +188,7 @@ impl Oracle {
     pub(crate) fn forget_damage(&mut self) {
         self.healthy_since = self.tick();
         self.damage.clear();
-        self.position_losses.clear();
+        self.old_position_losses.append(&mut self.position_losses);
         self.has_missed_report = false;
     }
 }

@@ -10,10 +10,12 @@ impl Oracle {
     pub(crate) fn note_position_losses(&mut self, losses: &[PositionLoss]) -> Verdict {
         require!(
             NoFalseAlarm,
-            losses.is_empty() || !self.damage.is_empty(),
+            losses.iter().all(|loss| self.old_position_losses.contains(loss)) || !self.damage.is_empty(),
             "an undamaged store reports {losses:?}"
         );
-        self.position_losses.extend_from_slice(losses);
+        if !self.damage.is_empty() {
+            self.position_losses.extend_from_slice(losses);
+        }
         Ok(())
     }
 
