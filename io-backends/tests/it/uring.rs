@@ -221,3 +221,31 @@ fn a_waker_can_wait_for_the_ring() {
         assert_eq!(woken.recv_timeout(Duration::from_secs(60)), Ok(true));
     });
 }
+
+#[test]
+fn an_idle_ring_keeps_no_synced_file_open() {
+    use rustix::fs::{FlockOperation, flock};
+
+    let sync_and_close = |backend: &dyn Backend, path: &Path| {
+        let file = backend.open(path, OpenHow::Create).unwrap();
+        // The lock lasts until the kernel releases the file.
+        flock(file.as_fd().unwrap(), FlockOperation::LockExclusive).unwrap();
+        file.write(0, Bytes::from_static(b"x").into(), Through::No).result.unwrap();
+        file.submit(Op::Flush { metadata: true }).wait().result.unwrap();
+    };
+
+    with_uring("uring", |backend, dir| {
+        let (sender, finished) = mpsc::channel();
+        for thread in 0..6 {
+            let (backend, path, sender) = (backend.clone(), dir.join(thread.to_string()), sender.clone());
+            std::thread::spawn(move || {
+                (0..500).for_each(|_| sync_and_close(&*backend, &path));
+                sender.send(()).unwrap();
+            });
+        }
+
+        for _ in 0..6 {
+            finished.recv_timeout(Duration::from_secs(120)).expect("a closed file is still locked");
+        }
+    });
+}

@@ -8,13 +8,16 @@
 //! | Start a worker | A worker is started only for a queued operation, for which the thread still waits |
 //! | Close the ring | The ring serves all backends, and is registered with the thread, so it stays open until the thread has exited |
 //!
-//! Sources: `io_req_local_work_add`, `io_wq_dec_running` and `io_ring_exit_work` in Linux.
+//! A worker can release a request after its completion. An idle ring would then keep the file open, and with it the space of a
+//! deleted one. Each request is therefore linked to a no-op, which completes only after that release.
+//!
+//! Sources: `io_req_local_work_add`, `io_wq_dec_running`, `io_wq_free_work` and `io_ring_exit_work` in Linux.
 
 use std::cell::Cell;
 use std::io;
 use std::mem::ManuallyDrop;
 
-use io_uring::IoUring;
+use io_uring::{IoUring, opcode, squeue};
 use rustix::io::Errno;
 
 use super::Operation;
@@ -30,6 +33,10 @@ static RINGS: Slots = Slots::new(16);
 const DESCRIPTORS_MIN: u64 = 512;
 /// The number of operations that a thread leaves to the issuer, because a ring costs more than it saves for so few.
 const SHARED_OPERATIONS: u8 = 8;
+/// The number of entries for one step of an operation: its request and the no-op.
+const ENTRIES: usize = 2;
+/// The user data that distinguishes the request from the no-op.
+const REQUEST: u64 = 1;
 
 thread_local! {
     static STATE: Cell<State> = const { Cell::new(State::Shared { operations: 0 }) };
@@ -85,7 +92,8 @@ impl OwnRing {
             return None;
         }
 
-        let built = IoUring::builder().dontfork().setup_single_issuer().setup_defer_taskrun().build(1);
+        let built =
+            IoUring::builder().dontfork().setup_single_issuer().setup_defer_taskrun().build(ENTRIES as u32);
         let uring: IoUring = built.ok()?;
         // If the thread has no free entry, the ring closes a little earlier: with the other thread-local values.
         let _ = uring.submitter().register_ring_fd();
@@ -95,14 +103,15 @@ impl OwnRing {
     /// Implements [`run`], and returns whether the ring is empty afterwards.
     fn run(&mut self, mut operation: Operation) -> (Result<Done, Operation>, bool) {
         loop {
-            let entry = operation.entry(false);
-            // SAFETY: the entry points into heap memory that the operation owns. The operation is released only after its
-            // completion, or if the kernel has not taken the entry and the ring is never entered again. Otherwise it is leaked.
-            unsafe { self.uring.submission().push(&entry) }.expect("the ring is empty");
+            let request = operation.entry(false).flags(squeue::Flags::IO_HARDLINK);
+            let entries: [_; ENTRIES] = [request.user_data(REQUEST), opcode::Nop::new().build()];
+            // SAFETY: the request points into heap memory that the operation owns. The operation is released only after its
+            // completion, or if the kernel has not taken the request and the ring is never entered again. Otherwise it is leaked.
+            unsafe { self.uring.submission().push_multiple(&entries) }.expect("the ring is empty");
 
             let result = match self.complete() {
                 Ok(result) => result,
-                Err(_) if !self.uring.submission().is_empty() => return (Err(operation), false),
+                Err(_) if self.uring.submission().len() == ENTRIES => return (Err(operation), false),
                 Err(error) => return (Ok(operation.abandon(error)), false),
             };
             // The kernel could not start a worker. The operation has not run.
@@ -117,13 +126,16 @@ impl OwnRing {
         }
     }
 
-    /// Submits the only entry, and returns its result.
+    /// Submits both entries, and returns the result of the request.
     fn complete(&mut self) -> io::Result<i32> {
         loop {
             count_ring_call();
-            let entered = self.uring.submit_and_wait(1);
-            if let Some(completion) = self.uring.completion().next() {
-                return Ok(completion.result());
+            let entered = self.uring.submit_and_wait(ENTRIES);
+            let mut completions = self.uring.completion();
+            if completions.len() == ENTRIES {
+                let both = [completions.next(), completions.next()];
+                let request = both.into_iter().flatten().find(|one| one.user_data() == REQUEST);
+                return Ok(request.expect("the request has completed").result());
             }
             if let Err(error) = entered
                 && error.kind() != io::ErrorKind::Interrupted
