@@ -42,7 +42,7 @@ const GRACE_MS: i64 = 60 * 60 * 1000;
 ///
 /// Lists findings, most urgent first: damaged logs and indexes, stray folders, wrong file owners, a filling disk,
 /// descriptor and mmap limits, hanging transactions, retention that does not delete, compaction that does not shrink,
-/// slow starts and tiny batches. It also repeats the storage checks of Kafka 4.3.1 at start-up: storage settings, locks, the
+/// slow starts and tiny batches. It also repeats the storage checks of Kafka 4.4.0 at start-up: storage settings, locks, the
 /// identity of each directory, the quorum state, the metadata log, and each folder against its assignment.
 ///
 /// It does not check networking, security or other settings, which can still stop a broker. The summary says which storage

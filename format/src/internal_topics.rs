@@ -1,6 +1,6 @@
 //! Decoders for the records of `__consumer_offsets`, `__transaction_state` and `__cluster_metadata`.
 //!
-//! Every record type and version of Kafka 4.3.1 is supported. Field names match the output of `kafka-dump-log`.
+//! Every record type and version of Kafka 4.4.0 is supported. Field names match the output of `kafka-dump-log`.
 //!
 //! ```
 //! use kseg_format::internal_topics::InternalTopic;

@@ -77,7 +77,7 @@ impl AbortedTransaction {
 
     /// Decodes the entry at the start of `bytes`. `at` is its file position, used in errors.
     ///
-    /// As in Kafka, only the high byte of the version is checked, so any version below 256 is read as version
+    /// As in Kafka 4.3, only the high byte of the version is checked, so any version below 256 is read as version
     /// 0.
     ///
     /// # Errors

@@ -12,10 +12,24 @@ use kseg_format::internal_topics::{InternalRecord, InternalRecordError, Internal
 
 use super::abort::Abort;
 use super::java;
+use super::options::Release;
+
+/// The names of the transaction states, by id.
+const TRANSACTION_STATES: [&str; 8] = [
+    "Empty",
+    "Ongoing",
+    "PrepareCommit",
+    "PrepareAbort",
+    "CompleteCommit",
+    "CompleteAbort",
+    "Dead",
+    "PrepareEpochFence",
+];
 
 /// Returns the key and payload to print.
 pub(super) fn key_and_payload(
     topic: InternalTopic,
+    release: Release,
     record: &Record<'_>,
 ) -> Result<[Option<String>; 2], Abort> {
     let (decoded, offset) = (topic.decode_lenient(record.key(), record.value()), record.offset());
@@ -27,7 +41,10 @@ pub(super) fn key_and_payload(
         return Ok([None, Some(payload)]);
     }
     let cause = match decoded {
-        Ok(InternalRecord { type_id, key, version, value, .. }) => {
+        Ok(InternalRecord { type_id, key, version, mut value, .. }) => {
+            if release == Release::V4_4 {
+                name_transaction_status(&mut value);
+            }
             let payload = match version {
                 Some(version) => format!(r#"{{"version":"{version}","data":{}}}"#, Json(&value)),
                 None => "<DELETE>".to_owned(),
@@ -52,6 +69,17 @@ pub(super) fn key_and_payload(
         Err(other) => other.to_string(),
     };
     Ok([Some(format!("Error at offset {offset}, skipping. {cause}")), None])
+}
+
+/// Replaces the id of a transaction's state with its name, or with its digits if it is unknown.
+fn name_transaction_status(value: &mut Value<'_>) {
+    let Value::Struct(fields) = value else { return };
+    for field in fields {
+        if let ("transactionStatus", Value::Int(id)) = *field {
+            let name = usize::try_from(id).ok().and_then(|id| TRANSACTION_STATES.get(id));
+            field.1 = Value::Text(name.map_or_else(|| id.to_string().into(), |&name| name.into()));
+        }
+    }
 }
 
 fn metadata(record: &InternalRecord<'_>) -> String {

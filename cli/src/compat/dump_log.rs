@@ -16,7 +16,7 @@ use crate::stderr::{errln, write_stderr};
 pub(super) fn run(args: &[OsString]) -> ExitCode {
     let options = match options::parse(args) {
         Ok(Parsed::Run(options)) => options,
-        Ok(Parsed::Version) => return print_version(),
+        Ok(Parsed::Version(release)) => return print_version(release.name()),
         Ok(Parsed::Usage { why }) => {
             write_stderr(format_args!("{why}\n{}", options::usage()));
             return ExitCode::FAILURE;
@@ -44,8 +44,8 @@ pub(super) fn run(args: &[OsString]) -> ExitCode {
     }
 }
 
-fn print_version() -> ExitCode {
-    match writeln!(io::stdout(), "4.3.1").map_err(Abort::from) {
+fn print_version(version: &str) -> ExitCode {
+    match writeln!(io::stdout(), "{version}").map_err(Abort::from) {
         Ok(()) | Err(Abort::Pipe) => ExitCode::SUCCESS,
         Err(abort) => {
             errln!("{abort}");
@@ -65,7 +65,7 @@ fn dump_files(options: &Options, out: &mut impl Write, findings: &mut Findings) 
             ".index" => indexes::dump_offsets(&file, options, out, findings)?,
             ".timeindex" => indexes::dump_times(&file, options, out, findings)?,
             ".snapshot" => producers::dump_snapshot(&file, out)?,
-            ".txnindex" => producers::dump_aborted(&file, out)?,
+            ".txnindex" => producers::dump_aborted(&file, options.release, out)?,
             _ => {
                 out.flush()?;
                 errln!("Ignoring unknown file {file}");

@@ -31,7 +31,7 @@ pub(crate) struct CompatArgs {
 
 #[derive(Debug, Subcommand)]
 enum Tool {
-    /// Emulates the output, options and exit codes of kafka-dump-log from Kafka 4.3.1.
+    /// Emulates the output, options and exit codes of kafka-dump-log from Kafka 4.3.1, or 4.4.0 with --kafka-version 4.4.0.
     ///
     /// Files are never modified. Differences: custom decoder classes and the remote log and share state decoders are
     /// not supported, and exceptions have no stack trace.

@@ -22,9 +22,35 @@ const VALUES: &[(&str, &str)] = &[
     ("files", "REQUIRED: comma-separated .log, .index, .timeindex, .txnindex, .snapshot, .checkpoint"),
     ("max-bytes", "read only this many bytes of a .log (default 2147483647)"),
     ("max-message-size", "bytes read at each entry of an .index (default 5242880)"),
+    ("kafka-version", "only in kseg: the release to emulate, 4.3.1 (default) or 4.4.0"),
 ];
 const UNSUPPORTED: &[&str] =
     &["key-decoder-class", "value-decoder-class", "remote-log-metadata-decoder", "share-group-state-decoder"];
+
+/// A Kafka release whose tool can be emulated.
+#[derive(Debug, Default, Clone, Copy, PartialEq, Eq)]
+pub(super) enum Release {
+    /// The default, because scripts depend on its output.
+    #[default]
+    V4_3,
+    V4_4,
+}
+
+impl Release {
+    pub(super) fn name(self) -> &'static str {
+        match self {
+            Release::V4_3 => "4.3.1",
+            Release::V4_4 => "4.4.0",
+        }
+    }
+
+    fn parse(name: &str) -> Result<Release, Abort> {
+        [Release::V4_3, Release::V4_4].into_iter().find(|release| release.name() == name).ok_or_else(|| {
+            let cause = format!("--kafka-version: expected 4.3.1 or 4.4.0, found {name:?}");
+            Abort::new("UnsupportedOperationException", cause)
+        })
+    }
+}
 
 /// The action that the command line requests.
 #[derive(Debug)]
@@ -35,7 +61,7 @@ pub(super) enum Parsed {
         why: String,
     },
     /// Print the version and succeed.
-    Version,
+    Version(Release),
     /// Dump the files.
     Run(Options),
 }
@@ -45,6 +71,7 @@ pub(super) enum Parsed {
 pub(super) struct Options {
     /// The files in order. A name may be empty.
     pub(super) files: Vec<String>,
+    pub(super) release: Release,
     pub(super) deep: bool,
     pub(super) print: bool,
     pub(super) decoder: Option<InternalTopic>,
@@ -100,6 +127,7 @@ pub(super) fn parse(args: &[OsString]) -> Result<Parsed, Abort> {
             };
             match name {
                 "files" => files.push(value),
+                "kafka-version" => options.release = Release::parse(&value)?,
                 "max-bytes" => max_bytes.push(value),
                 _ => max_message_size.push(value),
             }
@@ -128,7 +156,7 @@ pub(super) fn parse(args: &[OsString]) -> Result<Parsed, Abort> {
         return Ok(Parsed::Usage { why: why.to_owned() });
     }
     if version {
-        return Ok(Parsed::Version);
+        return Ok(Parsed::Version(options.release));
     }
     let Some(list) = single("files", files)? else {
         return Ok(Parsed::Usage { why: "Missing required argument \"[files]\"".to_owned() });

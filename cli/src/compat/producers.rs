@@ -9,6 +9,7 @@ use kseg_format::{
 
 use super::abort::Abort;
 use super::java;
+use super::options::Release;
 use super::put::put;
 use crate::stderr::errln;
 
@@ -69,14 +70,23 @@ fn snapshot_error(error: &SnapshotError, bytes: &[u8]) -> String {
 }
 
 /// Dumps a transaction index. A missing file and a partial last entry are ignored.
-pub(super) fn dump_aborted(file: &str, out: &mut impl Write) -> Result<(), Abort> {
+pub(super) fn dump_aborted(file: &str, release: Release, out: &mut impl Write) -> Result<(), Abort> {
     java::base_offset(file)?;
     let bytes = match java::read_all_bytes(file) {
         Err(error) if error.kind() == ErrorKind::NotFound => return Ok(()),
         read => read.map_err(|error| Abort::io(file, &error))?,
     };
     let entries = bytes.chunks_exact(AbortedTransaction::LEN).map(|entry| {
-        // Kafka reads only the high byte of the version.
+        let version = i16::from_be_bytes([entry[0], entry[1]]);
+        if release == Release::V4_4 && version != 0 {
+            let path = java::absolute(file);
+            return Err(Abort::kafka(format!(
+                "Unexpected aborted transaction version {version} in transaction index {path}, \
+                 supported version range is 0 to 0"
+            )));
+        }
+
+        // Kafka 4.3 reads only the high byte of the version.
         let version = entry[0].cast_signed();
         AbortedTransaction::decode(entry, 0).map(|entry| (version, entry)).map_err(|_| {
             let path = java::absolute(file);

@@ -197,7 +197,7 @@ impl RecordLines<'_> {
         if self.options.print && !kind.control {
             match self.options.decoder {
                 Some(topic) => {
-                    let text = decoded::key_and_payload(topic, record)?;
+                    let text = decoded::key_and_payload(topic, self.options.release, record)?;
                     contents(prefix, text.each_ref().map(|text| text.as_deref().map(str::as_bytes)), out)?;
                 }
                 None => contents(prefix, [record.key(), record.value()], out)?,

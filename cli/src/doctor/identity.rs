@@ -52,6 +52,13 @@ impl Dir {
         self.path.join(MetaProperties::FILE_NAME)
     }
 
+    /// Returns whether a KRaft node has used the directory. Since Kafka 4.4, only its broker epoch may show that.
+    fn has_kraft_files(&self) -> bool {
+        let marker = node::read_small(&self.path.join(CleanShutdown::FILE_NAME)).ok().flatten();
+        let epoch = marker.and_then(|bytes| CleanShutdown::parse(&bytes).broker_epoch);
+        self.has(BOOTSTRAP) || self.has(METADATA_FOLDER) || epoch >= Some(0)
+    }
+
     pub(super) fn has(&self, name: &str) -> bool {
         self.path.join(name).exists()
     }
@@ -78,9 +85,7 @@ impl<'a> Ensemble<'a> {
         let mut dirs: Vec<_> = paths.iter().map(|path| Dir::read(path, log_dirs.contains(path))).collect();
         let has_roles = node.get("process.roles").is_some();
         let configured = node.dirs.as_ref().filter(|_| has_roles);
-        let is_kafkas = |dir: &Dir| {
-            [MetaProperties::FILE_NAME, BOOTSTRAP, METADATA_FOLDER].iter().any(|name| dir.has(name))
-        };
+        let is_kafkas = |dir: &Dir| dir.has(MetaProperties::FILE_NAME) || dir.has_kraft_files();
         if configured.is_none() && !dirs.iter().any(is_kafkas) {
             return None;
         }
@@ -180,7 +185,7 @@ impl<'a> Ensemble<'a> {
                     .add(Severity::Error, Kind::NodeIdentity, &file, "a broker cannot use this directory")
                     .evidence("the file is malformed or unreadable")
                     .action(&restore);
-            } else if !file.exists() && (is_kraft || dir.has(BOOTSTRAP) || dir.has(METADATA_FOLDER)) {
+            } else if !file.exists() && (is_kraft || dir.has_kraft_files()) {
                 let finding = report
                     .add(
                         Severity::Error,

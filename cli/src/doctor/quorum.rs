@@ -19,7 +19,7 @@ use crate::node::{METADATA_FOLDER, read_small};
 
 const QUORUM_STATE: &str = "quorum-state";
 /// The `metadata.version` levels that [`KAFKA`] supports in production.
-const VERSIONS: RangeInclusive<i16> = 7..=30;
+const VERSIONS: RangeInclusive<i16> = 7..=33;
 const FIRST_JBOD_VERSION: i16 = 17;
 const METADATA_TOPIC_ID: Uuid = Uuid::from_bytes(1_u128.to_be_bytes());
 
@@ -220,7 +220,7 @@ fn check_version(ensemble: &Ensemble<'_>, path: &Path, level: Option<i16>, repor
             path,
             format!("{KAFKA} does not start with this metadata.version"),
         )
-        .evidence(format!("expected a level from {first} (3.3-IV3) to {last} (4.3-IV0), found {level}"))
+        .evidence(format!("expected a level from {first} (3.3-IV3) to {last} (4.4-IV2), found {level}"))
         .action(if level > last {
             "run the release that wrote it or a later one; kseg may not know all of that release's formats"
         } else if path.ends_with(BOOTSTRAP) {

@@ -11,7 +11,7 @@ use crate::ui::{self, Tone};
 /// The number of findings of one kind that the text output shows by default.
 const SHOWN: usize = 3;
 /// The Kafka release whose start-up checks are reproduced.
-pub(super) const KAFKA: &str = "Kafka 4.3.1";
+pub(super) const KAFKA: &str = "Kafka 4.4.0";
 /// The notes that say that a check was skipped.
 const SKIPPED: [&str; 7] = [
     "offloaded",

@@ -21,6 +21,7 @@ mod fixture;
 mod follow;
 mod groups;
 mod journal;
+mod kafka_4_4;
 mod losses;
 mod node;
 mod offloaded;

@@ -90,7 +90,7 @@ fn the_summary_states_the_limits_of_the_diagnosis() {
     let f = changed("");
     assert_has(&f.ok(&format!("doctor {NODE}")).out, "missing settings are not reported");
     configure(&f, "");
-    let scope = "storage only, by the rules of Kafka 4.3.1; networking, security and other settings can still stop a broker";
+    let scope = "storage only, by the rules of Kafka 4.4.0; networking, security and other settings can still stop a broker";
     assert_eq!(doctor(&f, NODE, 0).pop().expect("a summary")["scope"], scope);
 }
 
@@ -225,10 +225,10 @@ fn topic(byte: &str) -> Vec<String> {
 
 #[test]
 fn an_unsupported_metadata_version_is_an_error() {
-    for level in [7, 30] {
+    for level in [7, 33] {
         assert_healthy(&node_with(level, &[]), NODE);
     }
-    for level in [6, 31] {
+    for level in [6, 34] {
         assert_eq!(
             findings(&node_with(level, &[]), NODE, 1),
             ["error metadata-version d/__cluster_metadata-0"]

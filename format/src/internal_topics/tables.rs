@@ -1,4 +1,4 @@
-//! The layout of every record type in Kafka 4.3.1's internal topics.
+//! The layout of every record type in Kafka 4.4.0's internal topics.
 //!
 //! Source: the message definitions of Kafka's group coordinator, transaction coordinator and metadata modules.
 //! `cargo xtask conformance --part dump-tool` compares every type and version with Kafka's decoders.
@@ -122,6 +122,8 @@ pub(super) static CONSUMER_OFFSETS: &[RecordType] = &[
     record(17, "StreamsGroupMetadata", GROUP, &[
         field("epoch", I32), field("metadataHash", I64), field("validatedTopologyEpoch", I32).tag(0, Int(-1)),
         field("lastAssignmentConfigs", Array(&Struct(KEY_VALUE))).nullable().tag(1, Empty),
+        field("storedDescriptionTopologyEpoch", I32).tag(2, Int(-1)),
+        field("failedDescriptionTopologyEpoch", I32).tag(3, Int(-1)),
     ]),
     record(19, "StreamsGroupMemberMetadata", MEMBER, &[
         field("instanceId", Text).nullable(), field("rackId", Text).nullable(), field("clientId", Text),
@@ -250,4 +252,5 @@ pub(super) static CLUSTER_METADATA: &[RecordType] = &[
         field("endPoints", Array(&Struct(ENDPOINT))), field("features", Array(&Struct(FEATURE))),
     ]),
     record(28, "ClearElr", &[], &[field("topicName", Text)]),
+    record(29, "UnregisterController", &[], &[field("controllerId", I32)]),
 ];

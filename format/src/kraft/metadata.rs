@@ -79,14 +79,14 @@ impl MetadataRecord {
     /// Decodes a record value.
     ///
     /// # Errors
-    /// [`DecodeError::InvalidRecord`] if the value is malformed, or has a type or version that Kafka 4.3 does not define.
+    /// [`DecodeError::InvalidRecord`] if the value is malformed, or has a type or version that Kafka 4.4 does not define.
     pub fn parse(value: &[u8]) -> Result<MetadataRecord, DecodeError> {
         let mut reader = Reader::for_value(value);
         reader.unsigned_in("metadata frame version", FRAME_VERSION, FRAME_VERSION)?;
         let at_type = reader.clone();
         let record_type = reader.unsigned("metadata record type")?;
         let latest = InternalTopic::ClusterMetadata.latest_version(record_type).ok_or_else(|| {
-            let expected = Expected::Words("a type defined by Kafka 4.3");
+            let expected = Expected::Words("a type defined by Kafka 4.4");
             at_type.invalid("metadata record type", expected, Found::Value(record_type.into()))
         })?;
         reader.unsigned_in("metadata record version", 0, latest)?;

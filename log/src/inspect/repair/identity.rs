@@ -10,7 +10,7 @@ use super::directory::Repair;
 use super::files::{SIDE_FILE_MAX, Scope};
 use super::plan::{Draft, StepKind};
 use crate::error::Result;
-use crate::kafka::config::NodeAssignment;
+use crate::kafka::config::{NodeAssignment, has_broker_files};
 use crate::kafka::topic_name::{CLUSTER_METADATA_TOPIC, DirKind};
 
 const UNPROVEN: &str = "the node's identity cannot be rebuilt; restore the file, or write it again with this broker's cluster.id and node id";
@@ -21,7 +21,7 @@ pub(super) fn plan(backend: &dyn Backend, repair: &Repair, scope: &Scope) -> Res
     let stored = names.read(&path, SIDE_FILE_MAX)?.map(|bytes| MetaProperties::parse(&bytes).ok());
     // An empty file parses as version 0.
     let own = stored.clone().flatten().filter(|meta| meta.node_id.is_some());
-    let was_formatted = stored.is_some() || names.stat(&root.join("bootstrap.checkpoint"))?.is_some();
+    let was_formatted = has_broker_files(backend, root)?;
     let read = |dir: &Path| {
         MetaProperties::parse(&names.read(&dir.join(MetaProperties::FILE_NAME), SIDE_FILE_MAX).ok()??).ok()
     };
