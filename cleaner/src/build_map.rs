@@ -55,6 +55,7 @@ impl Cleaner {
                     if !chunk.verified {
                         batch.verify().map_err(corrupt)?;
                     }
+                    batch.check_known().map_err(corrupt)?;
                     check_offsets(sealed, &batch).map_err(corrupt)?;
                     if !indexing.batch(&batch).map_err(corrupt)? {
                         return Ok(());

@@ -175,6 +175,7 @@ impl RetentionRules<'_> {
         if !self.verified {
             batch.verify()?;
         }
+        batch.check_known()?;
         check_offsets(self.sealed, batch)?;
         let useless = if batch.is_control() {
             self.transactions.on_control(batch)?

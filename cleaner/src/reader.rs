@@ -4,8 +4,8 @@
 //! filtering, and verifies checksums while the caller is busy. It uses a fixed number of buffers.
 
 use kseg_format::{
-    Batch, BatchChecksum, Batches, DecodeError, Expected, Found, Framed, HEADER_UP_TO_MAGIC, Offset, Place,
-    frame,
+    Batch, BatchChecksum, Batches, DecodeError, Expected, Found, Framed, HEADER_UP_TO_MAGIC, NewerFormat,
+    Offset, Place, frame,
 };
 use kseg_log::cleanup::SealedSegment;
 use kseg_segment::FileRegion;
@@ -253,6 +253,9 @@ impl Cursor<'_> {
             Ok(Framed::Whole { size, .. }) => size,
             Ok(Framed::Torn { .. } | Framed::End) => return Err(self.truncated(want as u64)),
             Err(source) => {
+                let read = |bytes: &mut [u8]| self.region.read_at(bytes, self.position);
+                let newer = NewerFormat::of_magic(&buffer[..want], self.left as u64, read)?;
+                let source = newer.and_then(NewerFormat::unambiguous).map_or(source, DecodeError::Newer);
                 return Err(Error::corrupt(&self.sealed.segment().path(), self.position(), source));
             }
         };

@@ -104,6 +104,11 @@ impl ConfigOption {
     }
 }
 
+/// Returns the configuration of `dir` if its metadata log is readable and shows a newer Kafka.
+pub(crate) fn newer_node(dir: &Path, sources: &ConfigSources) -> Option<ConfigResolver> {
+    ConfigResolver::read(&StdBackend::new(), dir, sources).ok().filter(ConfigResolver::is_newer_node)
+}
+
 /// The sources that a command already has, for advice about unknown topic configuration.
 #[derive(Clone, Copy)]
 pub(crate) struct KnownSources {

@@ -32,7 +32,7 @@ use crate::target::{self, Target};
 use crate::ui;
 use identity::{BOOTSTRAP, Ensemble};
 use owners::{Owners, User};
-use report::{Report, Severity, some_of};
+use report::{Kind, Report, Severity, some_of};
 use survey::Survey;
 
 /// The allowance for background tasks and clock skew: one hour.
@@ -151,6 +151,7 @@ pub(crate) fn run(args: &DoctorArgs) -> Result<bool> {
             known.hint(true)
         };
         let mut part = Report::default();
+        part.is_newer_node = report.is_newer_node;
         // Each target gets an equal share of what the earlier ones left.
         let budget = args.max_read.saturating_sub(report.verified_bytes) / (targets.len() - index) as u64;
         owners.extend(check_target(target, sources, &node, budget, &hint, args, &mut part)?);
@@ -167,6 +168,9 @@ pub(crate) fn run(args: &DoctorArgs) -> Result<bool> {
     }
     if let Some((ensemble, log)) = ensemble.as_ref().zip(log) {
         changing::withdraw(ensemble, &log, &mut report);
+    }
+    if report.is_newer_node {
+        report.doubt(&[Kind::ServerProperties, Kind::StrayFolder]);
     }
     report.rank();
     ui::print_verdict(if args.json { report.json() } else { report.text(args.all) })?;
@@ -195,6 +199,14 @@ fn check_node(
     let log = quorum::check(ensemble, report);
     assignment::check(ensemble, log.as_ref(), report);
     let log = log.map(|(log, _)| log);
+    if log.as_ref().is_some_and(|log| log.skipped().is_some()) {
+        report.doubt(&[
+            Kind::TopicId,
+            Kind::MissingPartition,
+            Kind::UnassignedPartition,
+            Kind::MisplacedPartition,
+        ]);
+    }
     if !targets.is_empty() && !targets.iter().any(|target| matches!(target, Target::DataDir { .. })) {
         report.retain(|finding| {
             Some(&finding.path) == ensemble.sources.server_properties.as_ref()

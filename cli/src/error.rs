@@ -4,7 +4,8 @@ use std::fmt;
 use std::io;
 use std::path::{Path, PathBuf};
 
-use kseg_format::DecodeError;
+use kseg_format::internal_topics::InternalRecordError;
+use kseg_format::{DecodeError, NewerFormat};
 
 /// The result type of all commands.
 pub(crate) type Result<T, E = Error> = std::result::Result<T, E>;
@@ -92,8 +93,23 @@ impl Error {
 
     /// Creates an error for an undecodable batch at `position`.
     pub(crate) fn batch(path: &Path, position: u64, offset: Option<i64>, error: &DecodeError) -> Error {
-        let (expected, found) = expected_and_found(error);
-        Error::at(path, Some(position), offset, expected, found)
+        let newer = match *error {
+            DecodeError::Newer(newer) => newer,
+            DecodeError::UnknownCodec { id, .. } => NewerFormat::new("codec", id),
+            _ => {
+                let (expected, found) = expected_and_found(error);
+                return Error::at(path, Some(position), offset, expected, found);
+            }
+        };
+
+        let message = format!("{newer}; use a newer kseg");
+        Error::InvalidData(Box::new(InvalidData {
+            path: path.to_owned(),
+            position: Some(position),
+            offset,
+            line: None,
+            message,
+        }))
     }
 
     pub(crate) fn io(path: &Path, what: &'static str, source: io::Error) -> Error {
@@ -104,6 +120,12 @@ impl Error {
     pub(crate) fn output(error: io::Error) -> Error {
         if error.kind() == io::ErrorKind::BrokenPipe { Error::OutputClosed } else { Error::Output(error) }
     }
+}
+
+/// Explains why a record of an internal topic is not decoded.
+pub(crate) fn undecoded(error: &InternalRecordError) -> String {
+    let origin = if error.newer().is_some() { ", probably from a newer Kafka" } else { "" };
+    format!("{error}{origin}")
 }
 
 /// Returns the expected and actual values of a decoding error.
@@ -117,7 +139,6 @@ pub(crate) fn expected_and_found(error: &DecodeError) -> (String, String) {
         DecodeError::Checksum { stored, computed, .. } => {
             (format!("checksum {computed} for these bytes"), format!("{stored} stored"))
         }
-        DecodeError::UnknownCodec { id, place } => (format!("codec 0 to 4 ({place})"), format!("codec {id}")),
         DecodeError::Codec { codec, place, what } => {
             (format!("{codec} payload"), format!("{what} ({place})"))
         }

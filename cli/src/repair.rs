@@ -9,7 +9,7 @@ use kseg_log::repair::{Plan, Repair, Step, StepKind};
 use kseg_log::verify::{Severity, Verifier};
 
 use crate::changes::{print_plan, print_steps};
-use crate::config::SourceArgs;
+use crate::config::{SourceArgs, newer_node};
 use crate::data_dir::offline_target;
 use crate::doctor::process::lock_holder;
 use crate::error::{Error, Result};
@@ -87,7 +87,8 @@ pub(crate) fn run(args: &RepairArgs) -> Result<bool> {
             bar.set_length(total);
             bar.set_position(done);
         };
-        let verifier = Verifier::new(&*backend).deep(args.deep).progress(&progress);
+        let config = newer_node(dir, &repair.sources);
+        let verifier = Verifier::new(&*backend).config(config.as_ref()).deep(args.deep).progress(&progress);
         let report = match &target {
             Target::DataDir { path, .. } => verifier.directory(path),
             _ => verifier.partition(target.path()),

@@ -2,12 +2,16 @@
 
 use std::fmt::Write as _;
 use std::num::NonZeroUsize;
+use std::path::Path;
 
 use kseg_io_backends::StdBackend;
+use kseg_log::ConfigSources;
 use kseg_log::verify::{Finding, Problem, Report, Severity, Verifier};
 
+use crate::config::newer_node;
 use crate::error::Result;
 use crate::json::Line;
+use crate::node::METADATA_FOLDER;
 use crate::target::{self, Target};
 use crate::targets::{PathArgs, Targets};
 use crate::ui::{self, Tone};
@@ -47,8 +51,15 @@ pub(crate) struct VerifyArgs {
 pub(crate) fn run(args: &VerifyArgs) -> Result<bool> {
     let mut targets = args.paths.resolve(&[])?;
     let (mut reports, mut total) = (Vec::new(), Report::default());
+    let mut sources = ConfigSources::default();
+    sources.metadata_dir = targets
+        .found
+        .iter()
+        .map(Target::path)
+        .find(|dir| dir.join(METADATA_FOLDER).is_dir())
+        .map(Path::to_owned);
     for target in std::mem::take(&mut targets.found) {
-        let Some(report) = targets.check(&target, verify(args, &target))? else { continue };
+        let Some(report) = targets.check(&target, verify(args, &target, &sources))? else { continue };
         total.add_counts(&report);
         reports.push((target, report));
     }
@@ -60,14 +71,17 @@ pub(crate) fn run(args: &VerifyArgs) -> Result<bool> {
     Ok(total.is_healthy() && targets.unchecked.is_empty())
 }
 
-fn verify(args: &VerifyArgs, target: &Target) -> Result<Report> {
+fn verify(args: &VerifyArgs, target: &Target, sources: &ConfigSources) -> Result<Report> {
     let (backend, bar) = (StdBackend::new(), ui::progress_bytes("verifying", 0));
     let progress = |done, total| {
         bar.set_length(total);
         bar.set_position(done);
     };
     let threads = args.threads.or(std::thread::available_parallelism().ok()).map_or(1, NonZeroUsize::get);
-    let verifier = Verifier::new(&backend).deep(args.deep).threads(threads);
+    // The verifier finds a metadata log in the same directory by itself.
+    let other = sources.metadata_dir.as_deref().filter(|dir| *dir != target.path());
+    let config = other.and_then(|_| newer_node(target.data_dir(), sources));
+    let verifier = Verifier::new(&backend).config(config.as_ref()).deep(args.deep).threads(threads);
     let verifier = if bar.is_hidden() { verifier } else { verifier.progress(&progress) };
     Ok(match target {
         Target::File(path) => verifier.file(path),
@@ -184,15 +198,12 @@ fn text(reports: &[(Target, Report)], total: &Report, targets: &Targets) -> Stri
         let _ = writeln!(out, "Not checked: {}", ui::escape(error.to_string()));
     }
     for (target, report) in reports {
-        let dir = ui::shell_word(if let Target::File(path) = target {
-            target::parent(path)
-        } else {
-            target.path()
-        });
+        let folder = if let Target::File(path) = target { target::parent(path) } else { target.path() };
+        let dir = ui::shell_word(folder);
         if report.findings.iter().any(|finding| finding.problem == Problem::Unreadable) {
             let _ =
                 writeln!(out, "Some files could not be read. To check their owners, run: kseg doctor {dir}");
-        } else if !report.is_healthy() {
+        } else if !report.is_healthy() && Target::resolve(folder).is_ok() {
             let _ = writeln!(out, "To see a repair plan, run: kseg repair {dir}");
         }
     }

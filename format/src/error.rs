@@ -9,6 +9,7 @@ use std::error::Error;
 use std::fmt;
 
 use crate::codec::{Codec, Magic};
+use crate::newer::NewerFormat;
 use crate::number::{Offset, Timestamp};
 
 /// The location of a decoding error.
@@ -174,6 +175,8 @@ pub enum DecodeError {
         /// The disabled codec. Its Cargo feature has the same name.
         codec: Codec,
     },
+    /// The batch is intact, but has a format that this release does not know. Reported as `IllegalArgumentException`.
+    Newer(NewerFormat),
 }
 
 impl DecodeError {
@@ -218,9 +221,9 @@ impl DecodeError {
         match self {
             DecodeError::Corrupt { .. } | DecodeError::Checksum { .. } => "CorruptRecordException",
             DecodeError::InvalidRecord { .. } | DecodeError::TooLarge { .. } => "InvalidRecordException",
-            DecodeError::IllegalArgument { .. } | DecodeError::UnknownCodec { .. } => {
-                "IllegalArgumentException"
-            }
+            DecodeError::IllegalArgument { .. }
+            | DecodeError::UnknownCodec { .. }
+            | DecodeError::Newer(_) => "IllegalArgumentException",
             DecodeError::Codec { .. } => "KafkaException",
             DecodeError::CodecDisabled { .. } => "UnsupportedCompressionTypeException",
         }
@@ -243,6 +246,7 @@ impl fmt::Display for DecodeError {
             DecodeError::UnknownCodec { id, place } => {
                 write!(f, "unknown compression codec id at {place}: expected 0 to 4, found {id}")
             }
+            DecodeError::Newer(newer) => newer.fmt(f),
             DecodeError::Codec { codec, place, what } => write!(f, "{codec} at {place}: {what}"),
             DecodeError::TooLarge { codec, limit } => {
                 write!(f, "{codec}: decompressed records exceed the limit of {limit} bytes")

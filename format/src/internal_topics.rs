@@ -24,6 +24,7 @@ use std::fmt;
 
 use crate::error::DecodeError;
 use crate::kraft::wire::Reader;
+use crate::newer::NewerFormat;
 use schema::RecordType;
 pub use value::Value;
 
@@ -195,6 +196,20 @@ pub enum InternalRecordError {
         /// The message that Kafka reports for this record.
         kafka_message: String,
     },
+}
+
+impl InternalRecordError {
+    /// Returns the unknown value if a newer Kafka probably wrote the record.
+    pub fn newer(&self) -> Option<NewerFormat> {
+        match *self {
+            Self::UnknownFrame { version: version @ 2.. } => Some(NewerFormat::new("frame version", version)),
+            Self::UnknownType { type_id: id @ 0.. } => Some(NewerFormat::new("record type", id)),
+            Self::UnknownVersion { version: version @ 0.., .. } => {
+                Some(NewerFormat::new("record version", version))
+            }
+            _ => None,
+        }
+    }
 }
 
 impl fmt::Display for InternalRecordError {

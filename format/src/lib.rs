@@ -66,6 +66,7 @@ pub mod internal_topics;
 pub mod kraft;
 pub mod legacy;
 mod metadata_files;
+mod newer;
 mod number;
 mod producer_snapshot;
 mod record;
@@ -97,6 +98,7 @@ pub use framing::{Framed, first_batch_size, frame};
 pub use metadata_files::{
     CleanShutdown, MetaProperties, PartitionMetadata, SmallFileError, Uuid, UuidError, parse_properties,
 };
+pub use newer::NewerFormat;
 pub use number::{LeaderEpoch, Offset, ProducerEpoch, ProducerId, RelativeOffset, Sequence, Timestamp};
 pub use producer_snapshot::{SnapshotBatch, SnapshotEntry, SnapshotError, decode_snapshot, encode_snapshot};
 pub use record::{Header, Headers, OwnedHeader, OwnedRecord, Record};

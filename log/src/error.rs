@@ -9,10 +9,10 @@ mod producer;
 mod protocol;
 mod topic;
 
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 
 use kseg_format::{
-    CheckpointError, DecodeError, Offset, SmallFileError, TopicPartition, Uuid, ValidationError,
+    CheckpointError, DecodeError, NewerFormat, Offset, SmallFileError, TopicPartition, Uuid, ValidationError,
 };
 use kseg_io_backends::IoError;
 
@@ -358,6 +358,23 @@ pub enum Error {
         /// The offset at which to continue. Records already read from this offset on are no longer in the log.
         resume_from: Offset,
     },
+    /// A file has a format that this release does not know. It is not damaged, and was left unchanged.
+    #[error("{path}: {source}; use a newer kseg")]
+    #[non_exhaustive]
+    Newer {
+        /// The file.
+        path: PathBuf,
+        /// The unknown value.
+        source: NewerFormat,
+    },
+}
+
+/// Fails if the side file at `path`, which contains `bytes`, has a newer format.
+pub(crate) fn refuse_newer(path: &Path, bytes: &[u8]) -> Result<()> {
+    match NewerFormat::of_file(path, bytes).and_then(NewerFormat::unambiguous) {
+        Some(source) => Err(Error::Newer { path: path.to_owned(), source }),
+        None => Ok(()),
+    }
 }
 
 /// The reason a topic does not allow appending, deleting records or changing its history.
@@ -445,7 +462,7 @@ impl Error {
             | Error::Offline { .. }
             | Error::ShutDown { .. } => "KafkaStorageException",
             Error::Replaced { .. } => "LogCleaningAbortedException",
-            Error::Topics { .. } | Error::Metadata { .. } => "IOException",
+            Error::Topics { .. } | Error::Metadata { .. } | Error::Newer { .. } => "IOException",
             Error::Topic { problem, .. } => problem.kafka_name(),
             Error::TopicId { .. } | Error::SharedTopicId { .. } => "InconsistentTopicIdException",
             Error::Duplicate { .. } => "IllegalStateException",

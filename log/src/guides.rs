@@ -26,6 +26,7 @@ pub mod recovery {}
 #[doc = "[cli#a-brokers-directory]: crate::guides 'docs/cli.md in the repository'"]
 #[doc = "[cli#times]: crate::guides 'docs/cli.md in the repository'"]
 #[doc = "[lost-files#limits]: crate::guides 'docs/lost-files.md in the repository'"]
+#[doc = "[newer-kafka]: crate::guides 'docs/newer-kafka.md in the repository'"]
 #[doc = "[recovery#missing-offsets]: crate::guides::recovery#missing-offsets"]
 #[doc = "[recovery#the-journal]: crate::guides::recovery#the-journal"]
 #[doc = "[topic-configuration]: crate::guides::topic_configuration"]

@@ -3,7 +3,7 @@
 use std::fmt;
 use std::path::{Path, PathBuf};
 
-use kseg_format::{AbortedError, DecodeError, Offset};
+use kseg_format::{AbortedError, DecodeError, NewerFormat, Offset};
 use kseg_index::IndexError;
 use kseg_io_backends::{IoError, Verdict};
 
@@ -67,6 +67,14 @@ pub enum Error {
         /// The `.log` file.
         path: PathBuf,
     },
+    /// A file has a format that this release does not know. It is not damaged, and is neither truncated nor rebuilt.
+    #[non_exhaustive]
+    Newer {
+        /// The `.log` file or transaction index.
+        path: PathBuf,
+        /// The unknown value.
+        source: NewerFormat,
+    },
 }
 
 impl Error {
@@ -78,7 +86,7 @@ impl Error {
             Error::Index { source, .. } => source.kafka_name(),
             Error::Aborted { source, .. } => source.kafka_name(),
             Error::OffsetOverflow { .. } => "LogSegmentOffsetOverflowException",
-            Error::TooLarge { adding: 0, .. } => "KafkaException",
+            Error::TooLarge { adding: 0, .. } | Error::Newer { .. } => "KafkaException",
             Error::TooLarge { .. } | Error::InvalidArgument { .. } => "IllegalArgumentException",
             Error::Closed { .. } => "KafkaStorageException",
         }
@@ -122,6 +130,7 @@ impl fmt::Display for Error {
                 path.display(),
                 crate::MAX_SEGMENT_SIZE
             ),
+            Error::Newer { path, source } => write!(f, "{}: {source}; use a newer kseg", path.display()),
             Error::InvalidArgument { what } => f.write_str(what),
             Error::Closed { path } => write!(f, "{}: the segment is closed", path.display()),
         }
@@ -135,6 +144,7 @@ impl std::error::Error for Error {
             Error::Corrupt { source, .. } => Some(source),
             Error::Index { source, .. } => Some(source),
             Error::Aborted { source, .. } => Some(source),
+            Error::Newer { source, .. } => Some(source),
             _ => None,
         }
     }

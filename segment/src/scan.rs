@@ -2,11 +2,11 @@
 //!
 //! Both use buffered positional reads and never read past the given end. They follow the framing rules of
 //! Kafka's `FileLogInputStream`: an incomplete batch ends the scan without an error, and a size field below
-//! 14 or an unknown magic byte is corruption.
+//! 14 or an unknown magic byte is corruption, unless the batch has a [newer format](NewerFormat).
 
 use std::path::PathBuf;
 
-use kseg_format::{Batch, BatchHeader, Framed, HEADER_UP_TO_MAGIC, Magic, frame};
+use kseg_format::{Batch, BatchHeader, DecodeError, Framed, HEADER_UP_TO_MAGIC, Magic, NewerFormat, frame};
 use kseg_io_backends::{Appender, IoError, RawFile};
 
 use crate::error::{Error, Result};
@@ -209,7 +209,17 @@ impl<'f, F: ReadAt + ?Sized> BatchReader<'f, F> {
         match frame(prefix, remaining) {
             Ok(Framed::Whole { size, .. }) => Ok(Some(size)),
             Ok(Framed::Torn { .. } | Framed::End) => Ok(None),
-            Err(e) => Err(Error::corrupt(&self.file.path(), self.position, e)),
+            Err(e) => Err(self.framing_error(prefix, remaining, e)),
+        }
+    }
+
+    #[cold]
+    fn framing_error(&self, prefix: &[u8], remaining: u64, error: DecodeError) -> Error {
+        let newer = NewerFormat::of_magic(prefix, remaining, |bytes| self.file.read_at(bytes, self.position));
+        match newer {
+            Ok(Some(source)) if !source.is_ambiguous => Error::Newer { path: self.file.path(), source },
+            Ok(_) => Error::corrupt(&self.file.path(), self.position, error),
+            Err(error) => error.into(),
         }
     }
 

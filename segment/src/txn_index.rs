@@ -8,7 +8,7 @@
 use std::path::PathBuf;
 
 use bytes::Bytes;
-use kseg_format::{AbortedTransaction, Offset};
+use kseg_format::{AbortedTransaction, NewerFormat, Offset};
 use kseg_io_backends::{Op, OpenHow, RawFile, write_all};
 
 use crate::error::{Error, Result};
@@ -103,7 +103,12 @@ impl Segment {
 
     /// Reads the transaction index. Most segments have none, so a missing file counts as empty.
     fn aborted_bytes(&self) -> Result<Vec<u8>> {
-        Ok(self.backend.names().read(&self.txn_path(), FILE_LEN_MAX)?.unwrap_or_default())
+        let path = self.txn_path();
+        let bytes = self.backend.names().read(&path, FILE_LEN_MAX)?.unwrap_or_default();
+        match NewerFormat::of_file(&path, &bytes).and_then(NewerFormat::unambiguous) {
+            Some(source) => Err(Error::Newer { path, source }),
+            None => Ok(bytes),
+        }
     }
 
     fn decode_aborted(&self, bytes: &[u8]) -> Result<Vec<AbortedTransaction>> {
@@ -170,6 +175,8 @@ impl Segment {
     /// Drops all transactions.
     pub(crate) fn reset_aborted(&self) -> Result<()> {
         if let Some(file) = self.txn_file()? {
+            // Fails for a newer format, which the markers may not suffice to rebuild.
+            self.aborted_bytes()?;
             file.submit(Op::SetLen { len: 0 }).wait().result?;
         }
         self.pending_aborts.entries.lock().clear();

@@ -195,6 +195,9 @@ fn marker(found: &Located<'_>) -> Result<Option<(ProducerId, Outcome)>> {
     let Some(producer) = found.batch.producer_id().filter(|_| found.batch.is_control()) else {
         return Ok(None);
     };
+    // An unknown type may end the transaction, so the next marker does not show its outcome.
+    found.batch.check_known().map_err(|error| Error::batch(found.path, found.position, None, &error))?;
+
     found.each(&mut Vec::new(), |record| {
         let key = ControlKey::parse(record.key().unwrap_or_default())
             .map_err(|error| Error::batch(found.path, found.position, Some(record.offset().get()), &error))?;

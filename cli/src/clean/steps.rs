@@ -29,7 +29,10 @@ pub(super) fn exclusion(data: &DataDir, partition: &TopicPartition) -> Option<St
         Some(Next::NotCompacted.to_string())
     } else {
         let keys = config.missing_for_cleanup().join(", ");
-        Some(format!("not compacted: configuration unknown ({keys}); {}", data.known.hint(true)))
+        Some(match config.withheld() {
+            Some(cause) => format!("not compacted: {cause}; use a newer kseg, or confirm {keys} with --set"),
+            None => format!("not compacted: configuration unknown ({keys}); {}", data.known.hint(true)),
+        })
     }
 }
 

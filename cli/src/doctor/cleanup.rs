@@ -49,6 +49,10 @@ pub(super) fn check(
     if config.compacts() {
         cleanup.compaction(config.effective(), first_open, report);
     }
+    if let Some(cause) = config.withheld() {
+        report.newer(format!("retention and compaction, because {cause}"));
+        return true;
+    }
     config.missing_for_cleanup().is_empty()
 }
 

@@ -29,6 +29,8 @@ const SAMPLED_SEGMENTS: usize = 8;
 struct Damage {
     groups: BTreeMap<(PathBuf, Kind), Vec<String>>,
     data_dir: Option<PathBuf>,
+    /// The files of a newer format, by description.
+    newer: BTreeMap<String, BTreeSet<String>>,
     warnings: u64,
     omitted: u64,
 }
@@ -74,6 +76,10 @@ pub(super) fn check(
     }
     // The verifier has reported most of these, unless the partition was only sampled.
     for (folder, name) in misnamed {
+        if report.is_newer_node {
+            report.newer("the names of files, for which a newer Kafka may have other rules".to_owned());
+            break;
+        }
         let mut lines =
             damage.groups.iter().filter(|((path, _), _)| path == folder).flat_map(|(_, lines)| lines);
         if !lines.any(|line| line.starts_with(&format!("{name}: "))) {
@@ -82,6 +88,9 @@ pub(super) fn check(
                 .evidence(format!("{name} is not named after an offset"))
                 .action("move the file out of the folder");
         }
+    }
+    for (message, files) in &damage.newer {
+        report.newer(format!("{}: {message}", some_of(files.iter().map(String::as_str))));
     }
     for ((folder, kind), lines) in &damage.groups {
         describe(folder, *kind, lines, survey, report);
@@ -190,6 +199,13 @@ impl Damage {
         }
         self.omitted += found.omitted;
         for finding in found.findings.iter().filter(|finding| finding.problem != Problem::Offloaded) {
+            if finding.problem.is_newer() {
+                self.newer
+                    .entry(finding.message.clone())
+                    .or_default()
+                    .insert(finding.path.display().to_string());
+                continue;
+            }
             // The startup check reports stray folders.
             if finding.problem == Problem::FileName
                 && finding.path.is_dir()

@@ -4,7 +4,7 @@
 
 use std::path::{Path, PathBuf};
 
-use kseg_format::{CleanShutdown, MetaProperties, Uuid};
+use kseg_format::{CleanShutdown, MetaProperties, NewerFormat, Uuid};
 use kseg_log::ConfigSources;
 
 use super::process::is_locked;
@@ -181,6 +181,11 @@ impl<'a> Ensemble<'a> {
                         .action(&restore);
                 }
             } else if file.exists() && !node::contains(verified, &dir.path) {
+                let bytes = node::read_small(&file).ok().flatten().unwrap_or_default();
+                if let Some(newer) = NewerFormat::of_file(&file, &bytes).and_then(NewerFormat::unambiguous) {
+                    report.newer(format!("{}: {newer}", file.display()));
+                    continue;
+                }
                 report
                     .add(Severity::Error, Kind::NodeIdentity, &file, "a broker cannot use this directory")
                     .evidence("the file is malformed or unreadable")

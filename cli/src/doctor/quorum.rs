@@ -1,14 +1,13 @@
 //! Checks the metadata directory of a KRaft node, and reads the node's assignment from it.
 //!
-//! Source: Kafka `BootstrapDirectory`, `FileQuorumStateStore`, `KafkaRaftLog.createLog`, `MetadataVersion`.
+//! Source: Kafka `BootstrapMetadata`, `FileQuorumStateStore`, `KafkaRaftLog.createLog`, `MetadataVersion`.
 
-use std::ops::RangeInclusive;
 use std::path::Path;
 
-use kseg_format::{PartitionMetadata, Uuid};
+use kseg_format::{NewerFormat, PartitionMetadata, Uuid};
 use kseg_io_backends::StdBackend;
-use kseg_log::parse_dir_name;
 use kseg_log::verify::NodeAssignment;
+use kseg_log::{Error, parse_dir_name};
 use serde_json::Value;
 
 use super::assignment::{has_segment, topic_id};
@@ -18,8 +17,8 @@ use super::survey::subfolders;
 use crate::node::{METADATA_FOLDER, read_small};
 
 const QUORUM_STATE: &str = "quorum-state";
-/// The `metadata.version` levels that [`KAFKA`] supports in production.
-const VERSIONS: RangeInclusive<i16> = 7..=33;
+/// The lowest `metadata.version` level that [`KAFKA`] supports.
+const FIRST_VERSION: i16 = 7;
 const FIRST_JBOD_VERSION: i16 = 17;
 const METADATA_TOPIC_ID: Uuid = Uuid::from_bytes(1_u128.to_be_bytes());
 
@@ -43,9 +42,13 @@ pub(super) fn check(ensemble: &Ensemble<'_>, report: &mut Report) -> Option<(Nod
     if let Some(dir) = own.filter(|dir| dir.path.is_dir()) {
         match read(&dir.path) {
             Ok(log) => assignment = log,
+            Err(Error::Newer { source, .. }) => note_newer("the replay of the metadata log", source, report),
             Err(error) => {
                 lost_log(ensemble, dir, "the metadata log cannot be replayed", error.to_string(), report)
             }
+        }
+        if let Some(log) = &assignment {
+            check_newer(log, report);
         }
         check_files(ensemble, dir, assignment.as_ref(), report);
     } else if own.is_none() {
@@ -67,12 +70,27 @@ pub(super) fn check(ensemble: &Ensemble<'_>, report: &mut Report) -> Option<(Nod
     if let Some((log, false)) = &found
         && let Some(path) = &ensemble.sources.metadata_dir
     {
+        check_newer(log, report);
         check_version(ensemble, path, log.metadata_version(), report);
     }
     if found.is_none() {
         report.unchecked("assignment", "topic ids and replica assignments, which need the node's id and a readable metadata log with records");
     }
     found
+}
+
+fn check_newer(log: &NodeAssignment, report: &mut Report) {
+    if let Some(newer) = log.newer() {
+        note_newer(&format!("the rules of releases after {KAFKA}"), newer, report);
+    }
+    if let Some(skipped) = log.skipped() {
+        note_newer("metadata records that may change replica assignments", skipped, report);
+    }
+}
+
+fn note_newer(subject: &str, newer: NewerFormat, report: &mut Report) {
+    report.is_newer_node = true;
+    report.newer(format!("{subject}: {newer}"));
 }
 
 fn check_files(ensemble: &Ensemble<'_>, dir: &Dir, log: Option<&NodeAssignment>, report: &mut Report) {
@@ -117,7 +135,7 @@ fn check_files(ensemble: &Ensemble<'_>, dir: &Dir, log: Option<&NodeAssignment>,
             .evidence(evidence)
             .action(action);
     };
-    if let Err(cause) = check_quorum_state(&folder.join(QUORUM_STATE)) {
+    if let Err(cause) = check_quorum_state(&folder.join(QUORUM_STATE), report) {
         invalid(
             report,
             &folder.join(QUORUM_STATE),
@@ -156,6 +174,8 @@ fn check_files(ensemble: &Ensemble<'_>, dir: &Dir, log: Option<&NodeAssignment>,
         let version = NodeAssignment::bootstrap_version(&StdBackend::new(), &bootstrap);
         if let Ok(level @ Some(_)) = version {
             check_version(ensemble, &bootstrap, level, report);
+        } else if let Err(Error::Newer { source, .. }) = version {
+            note_newer(BOOTSTRAP, source, report);
         } else {
             let cause =
                 version.map_or_else(|error| error.to_string(), |_| "it has no metadata.version".to_owned());
@@ -209,10 +229,9 @@ fn check_files(ensemble: &Ensemble<'_>, dir: &Dir, log: Option<&NodeAssignment>,
 }
 
 fn check_version(ensemble: &Ensemble<'_>, path: &Path, level: Option<i16>, report: &mut Report) {
-    let Some(level) = level.filter(|level| !VERSIONS.contains(level)) else { return };
+    let Some(level) = level.filter(|level| *level < FIRST_VERSION) else { return };
     // A running node shows that its own release supports the level.
     let severity = if ensemble.is_running() { Severity::Warning } else { Severity::Error };
-    let (first, last) = VERSIONS.into_inner();
     report
         .add(
             severity,
@@ -220,10 +239,8 @@ fn check_version(ensemble: &Ensemble<'_>, path: &Path, level: Option<i16>, repor
             path,
             format!("{KAFKA} does not start with this metadata.version"),
         )
-        .evidence(format!("expected a level from {first} (3.3-IV3) to {last} (4.4-IV2), found {level}"))
-        .action(if level > last {
-            "run the release that wrote it or a later one; kseg may not know all of that release's formats"
-        } else if path.ends_with(BOOTSTRAP) {
+        .evidence(format!("expected a level of at least {FIRST_VERSION} (3.3-IV3), found {level}"))
+        .action(if path.ends_with(BOOTSTRAP) {
             "move the file away if the cluster has started before; otherwise format the node again"
         } else {
             "start the cluster with Kafka 3.9, and raise the version with `kafka-features.sh upgrade` first"
@@ -253,7 +270,7 @@ fn lost_log(ensemble: &Ensemble<'_>, dir: &Dir, message: &str, evidence: String,
 }
 
 /// Parses the file as Kafka does. A missing file is valid.
-fn check_quorum_state(path: &Path) -> Result<(), String> {
+fn check_quorum_state(path: &Path, report: &mut Report) -> Result<(), String> {
     let Some(bytes) = read_small(path).map_err(|error| error.to_string())? else { return Ok(()) };
     let line = bytes.split(|byte| b"\r\n".contains(byte)).next().unwrap_or_default();
     let first = serde_json::Deserializer::from_slice(line).into_iter::<Value>().next();
@@ -274,6 +291,10 @@ fn check_quorum_state(path: &Path) -> Result<(), String> {
             ),
         ],
         Some(1) => vec![("votedDirectoryId", state["votedDirectoryId"].as_str().is_some_and(is_id))],
+        Some(version @ 2..) => {
+            report.newer(format!("{}: {}", path.display(), NewerFormat::new("data_version", version)));
+            return Ok(());
+        }
         _ => vec![("data_version", false)],
     };
     let numbers = ["leaderId", "leaderEpoch", "votedId"]

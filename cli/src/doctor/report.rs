@@ -172,6 +172,8 @@ pub(super) struct Report {
     unchecked: Vec<(&'static str, String)>,
     /// Whether `server.properties` is too short to be a whole configuration.
     pub(super) is_excerpt: bool,
+    /// Whether the metadata log shows that a newer Kafka runs the node.
+    pub(super) is_newer_node: bool,
     pub(super) partitions: u64,
     pub(super) log_bytes: u64,
     pub(super) verified_bytes: u64,
@@ -207,6 +209,25 @@ impl Report {
         self.unchecked.push((name, text.into()));
     }
 
+    /// Records a check that was left out because of a newer Kafka's data.
+    pub(super) fn newer(&mut self, text: String) {
+        let entry = ("newer-format", text);
+        if !self.unchecked.contains(&entry) {
+            self.unchecked.push(entry);
+        }
+    }
+
+    /// Replaces the verdict and advice of the findings of these `kinds`, for which a newer Kafka may have other rules.
+    pub(super) fn doubt(&mut self, kinds: &[Kind]) {
+        for finding in self.findings.iter_mut().filter(|finding| kinds.contains(&finding.kind)) {
+            finding.severity = finding.severity.max(Severity::Warning);
+            finding.next.clear();
+            finding
+                .evidence(format!("this is the rule of {KAFKA}, but a newer Kafka probably runs the node"));
+            finding.action("confirm this with a newer kseg or the broker's log before changing anything");
+        }
+    }
+
     pub(super) fn retain(&mut self, keep: impl FnMut(&Finding) -> bool) {
         self.findings.retain(keep);
     }
@@ -228,6 +249,8 @@ impl Report {
         other.notes.retain(|note| !self.notes.contains(note));
         self.findings.extend(other.findings);
         self.notes.extend(other.notes);
+        other.unchecked.retain(|entry| !self.unchecked.contains(entry));
+        self.unchecked.extend(other.unchecked);
         self.partitions += other.partitions;
         self.log_bytes = self.log_bytes.saturating_add(other.log_bytes);
         self.verified_bytes = self.verified_bytes.saturating_add(other.verified_bytes);

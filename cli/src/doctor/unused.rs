@@ -27,6 +27,12 @@ pub(super) fn check(folder: &Path, kind: DirKind, report: &mut Report) {
     let reads_end = kind == DirKind::Stray && folder.with_file_name(CleanShutdown::FILE_NAME).exists();
     let end = || damaged_end(folder, names.iter().rfind(|name| reads_end && name.ends_with(".log"))?);
     if let Some(cause) = topic_id(folder).err().or(misnamed).or_else(epochs).or_else(end) {
+        if report.is_newer_node {
+            return report.newer(format!(
+                "the unused folder {}, which may have a newer Kafka's formats",
+                folder.display()
+            ));
+        }
         let message =
             "a broker also loads this unused folder, and then fails to start or takes the directory offline";
         report

@@ -51,6 +51,7 @@ pub(super) fn dump(path: &Path, kind: MetadataFile, report: &mut Report) -> Resu
     match kind {
         MetadataFile::LeaderEpochs => {
             let entries = single_file::epoch_entries(backend, path, &mut found);
+            single_file::mark_newer(backend, &mut found, &|| false);
             report.queue(std::mem::take(&mut found.findings));
             for (line, entry) in (single_file::FIRST_ENTRY_LINE as u64..).zip(entries) {
                 let (epoch, start) = (entry.epoch.get(), entry.start_offset.get());
@@ -100,6 +101,7 @@ pub(super) fn dump(path: &Path, kind: MetadataFile, report: &mut Report) -> Resu
             report.entry("clean_shutdown", path, &[Field::Maybe("broker_epoch", epoch)])?;
         }
     }
+    single_file::mark_newer(backend, &mut found, &|| false);
     report.queue(found.findings);
     report.file_end(path, "entries")
 }
@@ -110,6 +112,7 @@ pub(super) fn dump_snapshot(path: &Path, end: Option<Offset>, report: &mut Repor
     report.named(path, end, len)?;
     let (end, mut found) = (end.unwrap_or(Offset::new(i64::MAX)), verify::Report::default());
     let producers = single_file::producers(path, file.bytes(0, len as usize)?, end, &mut found);
+    single_file::mark_newer(&StdBackend::new(), &mut found, &|| false);
     report.queue(found.findings);
     for (index, producer) in producers.iter().enumerate() {
         let batch = producer.last_batch;

@@ -79,7 +79,7 @@ const PROBLEMS_AND_EXAMPLES: &str = r#"Problem codes (those marked info do not a
   K011 framing         a batch header is invalid
   K012 torn-tail       the last batch is incomplete
   K013 offset-order    offsets are out of order
-  K014 attributes      the compression codec is unknown
+  K014 attributes      info: the compression codec is unknown
   K016 batch-epoch     a leader epoch contradicts the neighbouring batches
   K017 prealloc-tail   info: the file ends with preallocated zeros
   K018 skipped         info: bytes were skipped to reach the next valid batch
@@ -103,6 +103,7 @@ const PROBLEMS_AND_EXAMPLES: &str = r#"Problem codes (those marked info do not a
   K060 snapshot        the producer snapshot cannot be decoded
   K061 snapshot-offset a producer's offset is not below the offset in the file name
   K070 epoch-order     epochs or their start offsets are out of order
+  K094 newer-format    info: a newer Kafka probably wrote the data, so it was not checked
 
 Examples:
   kseg dump data/words-0

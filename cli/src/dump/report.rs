@@ -13,7 +13,7 @@ use kseg_format::{
 use kseg_log::verify::{Finding, Problem, Severity, single_file};
 
 use crate::compat::Json;
-use crate::error::{Error, InvalidData, Result};
+use crate::error::{Error, InvalidData, Result, undecoded};
 use crate::json::Line;
 use crate::time;
 use crate::ui::{self, Tone};
@@ -238,7 +238,7 @@ impl Report {
             put(&mut line, format_args!(" value={}", self.shown(record.value())));
         }
         if let Some(Err(error)) = decoded {
-            put(&mut line, format_args!(" (not decoded: {error})"));
+            put(&mut line, format_args!(" (not decoded: {})", undecoded(&error)));
         }
         for header in record.headers() {
             put(
@@ -363,7 +363,7 @@ fn is_info(finding: &Finding) -> bool {
     match finding.problem {
         Problem::PreallocTail | Problem::Skipped | Problem::IndexPadding | Problem::TimePadding => true,
         Problem::TimeOffset => finding.severity == Severity::Warning,
-        _ => false,
+        other => other.is_newer(),
     }
 }
 

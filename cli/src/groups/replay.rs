@@ -9,7 +9,7 @@ use kseg_format::{
 };
 use kseg_log::{LogReader, ReadEvent, ReadWarning};
 
-use crate::error::{Error, Result};
+use crate::error::{Error, Result, undecoded};
 use crate::read::DECOMPRESSED_MAX;
 use crate::stderr::errln;
 use crate::ui;
@@ -82,6 +82,7 @@ impl Replay {
             }
             if batch.is_control() {
                 if let Some(producer) = producer {
+                    batch.check_known()?;
                     self.end_transaction(
                         producer,
                         EndTransactionMarker::parse(record.key(), record.value())?.committed,
@@ -91,9 +92,10 @@ impl Replay {
                 && !std::mem::replace(&mut self.incomplete, true)
             {
                 errln!(
-                    "kseg: {}: cannot decode the commit at offset {}: {error}",
+                    "kseg: {}: cannot decode the commit at offset {}: {}",
                     ui::path(path),
-                    record.offset()
+                    record.offset(),
+                    undecoded(&error)
                 );
             }
         }

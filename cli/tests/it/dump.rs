@@ -129,7 +129,7 @@ fn log_damage_is_reported_and_later_batches_are_shown() {
         ("damaged-empty", &[], 0),
         ("damaged-magic-9", &["K011", "K018"], 1),
         ("damaged-magic-minus", &["K011", "K018"], 1),
-        ("damaged-codec-7", &["K014"], 1),
+        ("damaged-codec-7", &["K014"], 0),
         ("damaged-codec-gzip", &["K020"], 1),
         ("damaged-size-13", &["K011", "K018"], 1),
         ("damaged-size-minus", &["K011", "K018"], 1),

@@ -129,7 +129,10 @@ fn unknown_versions_are_shown_raw_and_names_are_escaped() {
         OffsetsLog::default().commit("\x1b\u{9b}", 1, None).record("new", Some(b"\0\x09"), None).fixture();
     let (dump, groups) = (f.ok("dump d/__consumer_offsets-0 -r").out, f.run("groups d", "", 1));
     assert_has(&dump, r#"OffsetCommit v0 key={"group":"\u001B\u{9b}","topic":"t","partition":0}"#);
-    assert_has(&dump, "value=0x0009 (not decoded: unknown version 9 of record type 1)");
+    assert_has(
+        &dump,
+        "value=0x0009 (not decoded: unknown version 9 of record type 1, probably from a newer Kafka)",
+    );
     assert_has(&groups.out, r"\x1b\u{9b}");
     assert_has(&groups.err, "at offset 1: unknown version 9");
     fs::copy(f.path(SEGMENT), f.path("00000000000000000000.log")).expect("copy");

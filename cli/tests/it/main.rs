@@ -23,6 +23,7 @@ mod groups;
 mod journal;
 mod kafka_4_4;
 mod losses;
+mod newer_kafka;
 mod node;
 mod offloaded;
 mod repair;

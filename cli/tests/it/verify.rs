@@ -182,3 +182,33 @@ fn the_output_locates_damage_and_names_the_next_command() {
     );
     assert_eq!((&lines[1]["healthy"], &lines[1]["records"]), (&false.into(), &20.into()));
 }
+
+#[test]
+fn a_foreign_log_is_not_called_damaged() {
+    let f = Fixture::new();
+    f.write(
+        "server.log",
+        "[2024-01-01 00:00:00,000] INFO the broker has started and is waiting for clients\n",
+    );
+    f.write("0-1-v1.log", &format!("\x01\x02\x03\x04\x64{}", "\0".repeat(95)));
+
+    for (name, reason) in
+        [("server.log", "it has no record batches"), ("0-1-v1.log", "it is named like one of Redpanda")]
+    {
+        for command in ["verify", "doctor"] {
+            let printed = f.run(&format!("{command} {name}"), "", 1);
+            assert_has(&printed.err, &format!("not a Kafka segment: {reason}"));
+            assert_eq!(printed.out, "");
+        }
+    }
+}
+
+#[test]
+fn a_missing_epoch_file_has_one_finding_without_a_line() {
+    let f = Fixture::new();
+    f.fill("t-0", 1);
+    f.remove("d/t-0/leader-epoch-checkpoint");
+
+    let lines = f.ok("verify d --json").json();
+    assert_eq!((lines.len(), lines[0]["code"].as_str(), lines[0]["line"].as_u64()), (2, Some("K071"), None));
+}

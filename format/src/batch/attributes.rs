@@ -75,6 +75,12 @@ impl Attributes {
         Codec::from_id(self.codec_id()).ok_or(DecodeError::UnknownCodec { id: self.codec_id(), place })
     }
 
+    /// Returns the bits that are set and have no known meaning.
+    #[inline]
+    pub(crate) const fn unused_bits(self) -> i16 {
+        self.0 & !(CODEC | LOG_APPEND_TIME | TRANSACTIONAL | CONTROL | DELETE_HORIZON)
+    }
+
     /// Returns the timestamp type (bit 3).
     #[inline]
     pub const fn timestamp_type(self) -> TimestampType {

@@ -112,7 +112,7 @@ fn own(error: &(dyn StdError + 'static)) -> Option<ErrorClass> {
         };
     }
     match error.downcast_ref::<DecodeError>() {
-        Some(DecodeError::CodecDisabled { .. }) => Some(ErrorClass::Other),
+        Some(DecodeError::CodecDisabled { .. } | DecodeError::Newer(_)) => Some(ErrorClass::Other),
         Some(_) => Some(ErrorClass::Corrupt),
         None => error.downcast_ref::<IoError>().map(of_io),
     }

@@ -19,6 +19,7 @@ mod entries;
 mod indexes;
 pub(crate) mod journal;
 mod manifest;
+mod newer;
 pub(crate) mod partition;
 mod problem;
 mod report;

@@ -318,13 +318,12 @@ impl LogConfig {
         format!("{{{}}}", shown.join(", "))
     }
 
+    /// The keys that Kafka 4.0 removed.
+    const REMOVED_KEYS: [&str; 3] =
+        ["message.timestamp.difference.max.ms", "message.format.version", "message.downconversion.enable"];
+
     fn unknown(key: &str, value: &str) -> ConfigError {
-        let gone = [
-            "message.timestamp.difference.max.ms",
-            "message.format.version",
-            "message.downconversion.enable",
-        ];
-        let allowed = if gone.contains(&key) {
+        let allowed = if Self::REMOVED_KEYS.contains(&key) {
             "Kafka 4.0 removed it".to_owned()
         } else {
             broker::topic_key_hint(key).unwrap_or_else(|| nearest(key, Self::KEYS))

@@ -17,7 +17,9 @@ pub(crate) mod resync;
 
 use std::path::Path;
 
-use kseg_format::{Batch, BatchChecksum, BatchHeader, CheckedBatch, DecodeError, Framed, Offset, frame};
+use kseg_format::{
+    Batch, BatchChecksum, BatchHeader, CheckedBatch, DecodeError, Framed, NewerFormat, Offset, frame,
+};
 use kseg_io_backends::IoError;
 
 use super::event::ReadError;
@@ -146,10 +148,28 @@ impl Scanner {
         if have > 0 && prefix.iter().all(|byte| *byte == 0) {
             return Ok(Step::Zeros { have });
         }
-        Ok(match frame(prefix, have)? {
+        let framed = match frame(prefix, have) {
+            Ok(framed) => framed,
+            Err(error) => {
+                let newer = self.newer_magic()?.and_then(NewerFormat::unambiguous);
+                return Err(newer.map_or(error, DecodeError::Newer).into());
+            }
+        };
+        Ok(match framed {
             Framed::Whole { .. } => Step::Batch(BatchHeader::read(prefix)?),
             Framed::Torn { needed } => Step::Torn { have, needed },
             Framed::End => Step::End,
+        })
+    }
+
+    /// Returns the unknown magic of an intact batch at the current position.
+    #[cold]
+    pub(crate) fn newer_magic(&mut self) -> Result<Option<NewerFormat>, IoError> {
+        let prefix = self.file.bytes(self.position, BatchHeader::MAX_LEN)?.to_vec();
+        NewerFormat::of_magic(&prefix, self.end().saturating_sub(self.position), |into| {
+            let bytes = self.file.bytes(self.position, into.len())?;
+            into[..bytes.len()].copy_from_slice(bytes);
+            Ok(bytes.len())
         })
     }
 

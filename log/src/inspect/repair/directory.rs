@@ -6,7 +6,9 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 use kseg_format::checkpoint_files::{CLEANER_OFFSETS, HIGH_WATERMARKS, LOG_STARTS, RECOVERY_POINTS};
-use kseg_format::{MetaProperties, Offset, PartitionMetadata, TopicPartition, Uuid, print_offsets};
+use kseg_format::{
+    MetaProperties, NewerFormat, Offset, PartitionMetadata, TopicPartition, Uuid, print_offsets,
+};
 use kseg_io_backends::{Backend, Overlay};
 use kseg_segment::FileKind;
 
@@ -18,7 +20,7 @@ use super::overlap;
 use super::partition::Partition;
 use super::plan::{Draft, Plan, Step, StepKind, refuse};
 use super::unattended::check_space;
-use crate::error::Result;
+use crate::error::{Error, Result};
 use crate::inspect::read_only::journal::PendingFile;
 use crate::inspect::read_only::offloaded::deleted_before;
 use crate::inspect::read_only::snapshot::{CHECKPOINTS, DirSnapshot, FolderStamps};
@@ -193,7 +195,9 @@ impl Repair {
             ConfigResolver::read(&*self.backend, &scope.root, &ConfigSources::default())
         });
         let mut context = Context::new(&scope, snapshot, config.ok(), replay)?;
-        draft.merge(&scope.root, super::identity::plan(&*self.backend, self, &scope));
+        if !self.keeps_newer(&context, &scope.root.join(MetaProperties::FILE_NAME), &mut draft) {
+            draft.merge(&scope.root, super::identity::plan(&*self.backend, self, &scope));
+        }
         for (n, (dir, id, kind)) in scope.partitions.iter().enumerate() {
             progress(n, scope.partitions.len());
             if context.replay.incomplete.contains(&scope.root.join(dir.file_name().unwrap_or_default())) {
@@ -209,6 +213,9 @@ impl Repair {
         }
         draft.merge(&scope.root, self.topic_ids(&context));
         for (&name, stored) in &context.checkpoints {
+            if stored.is_none() && self.keeps_newer(&context, &scope.root.join(name), &mut draft) {
+                continue;
+            }
             let mut offsets = stored.clone().unwrap_or_default();
             offsets.retain(|_, offset| *offset >= Offset::ZERO);
             for (id, &end) in &context.ends {
@@ -236,6 +243,20 @@ impl Repair {
         }
         let replay = context.replay;
         Ok(self.finish(scope, draft, replay))
+    }
+
+    /// Returns whether a side file has a newer format, and notes that in `draft`. Other steps report an unreadable file.
+    fn keeps_newer(&self, context: &Context<'_>, path: &Path, draft: &mut Draft) -> bool {
+        let Ok(Some(bytes)) = self.backend.names().read(path, SIDE_FILE_MAX) else { return false };
+        let is_newer_node = context.config.as_ref().is_some_and(ConfigResolver::is_newer_node);
+        let Some(newer) =
+            NewerFormat::of_file(path, &bytes).filter(|newer| !newer.is_ambiguous || is_newer_node)
+        else {
+            return false;
+        };
+
+        draft.note(StepKind::Advice, path, format!("{newer}; the file is left unchanged"));
+        true
     }
 
     fn finish(&self, scope: Scope, draft: Draft, replay: JournalReplay) -> Plan {
@@ -326,12 +347,33 @@ impl Repair {
             }
         }
         let resumed = backend.names().stat(&dir.join(REPAIR_UNFINISHED))?.is_some();
+        if let Some(newer) = report.findings.iter().find(|finding| finding.problem.is_newer()) {
+            if !report.is_healthy() || resumed {
+                return refuse(
+                    &newer.path,
+                    format!("{}. Use a newer kseg to repair the partition's other findings", newer.message),
+                );
+            }
+            let mut unchanged = Draft::default();
+            unchanged.note(StepKind::Advice, &newer.path, &newer.message);
+            return Ok(unchanged);
+        }
         // Intact files can still fail to replay.
         if id.topic == CLUSTER_METADATA_TOPIC
             && report.is_healthy()
             && let Err(error) = NodeAssignment::read(&*backend, parent(dir), -1)
         {
-            return refuse(dir, format!("the metadata log cannot be replayed: {error}; {RESTORE_METADATA}"));
+            let Error::Newer { path, source } = error else {
+                return refuse(
+                    dir,
+                    format!("the metadata log cannot be replayed: {error}; {RESTORE_METADATA}"),
+                );
+            };
+            draft.note(
+                StepKind::Advice,
+                &path,
+                format!("{source}; the replay of the metadata log was not checked"),
+            );
         }
         if report.findings.is_empty() && !resumed {
             return Ok(draft);
@@ -493,6 +535,7 @@ impl Repair {
             ClusterMetadata::read(&*self.backend, self.sources.metadata_dir.as_ref().unwrap_or(root))
                 .ok()
                 .flatten()
+                .filter(|metadata| metadata.skipped().is_none())
         });
         let mut draft = Draft::default();
         if let Some(Err(shared)) = context.config.as_ref().map(|config| config.check_unique_ids(root)) {
@@ -518,6 +561,7 @@ impl Repair {
             };
             match read(dir) {
                 None if siblings.is_none() && assigned().is_none() => {}
+                Some(Err(_)) if self.keeps_newer(context, &path, &mut draft) => {}
                 None | Some(Err(_)) => match known() {
                     Some(id) => draft.replace(path, PartitionMetadata::new(id).to_bytes(), format!("restore the topic id {id}")),
                     None if siblings.is_none() && (topic == CLUSTER_METADATA_TOPIC || context.config.as_ref().is_some_and(|config| !config.is_broker_dir())) => {

@@ -202,6 +202,10 @@ impl<'a> Files<'a> {
                 Item::Batch { position, header } => {
                     visit(&mut walk, position, &header)?;
                 }
+                Item::Damage(found) if found.problem.is_newer() => match found.header {
+                    Some(header) => visit(&mut walk, found.bytes.start, &header)?,
+                    None => return refuse(&self.path(base, FileKind::Log), found.message),
+                },
                 Item::Damage(damage) => damaged |= damage.problem != Problem::TornTail,
                 Item::Zeros(_) => {}
             }

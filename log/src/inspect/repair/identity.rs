@@ -69,7 +69,9 @@ pub(super) fn plan(backend: &dyn Backend, repair: &Repair, scope: &Scope) -> Res
     });
     let log_dir = repair.sources.metadata_dir.as_ref().unwrap_or(root);
     let proven = own.as_ref().or(agreed).filter(|_| !scope.single).and_then(|meta| {
-        let log = NodeAssignment::read(backend, log_dir, meta.node_id?).ok()??;
+        let log = NodeAssignment::read(backend, log_dir, meta.node_id?)
+            .ok()?
+            .filter(|log| log.skipped().is_none())?;
         let directory_id = directory_id(backend, scope, &log)?;
         let is_taken = others
             .iter()

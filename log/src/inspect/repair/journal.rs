@@ -83,7 +83,7 @@ impl JournalReplay {
         if let Some(entry) =
             summary.damage.iter().find(|damage| repair.unattended.is_some() && damage.position.is_none())
         {
-            return refuse(&entry.path, NEWER_FORMAT);
+            return refuse(&entry.path, format!("{NEWER_FORMAT}, or remove that data with `kseg repair`"));
         }
         let lacks_frames = loss.is_some() || !summary.damage.is_empty();
         if let Some(loss) = loss {

@@ -72,7 +72,7 @@ impl Partition<'_> {
             state => Some(state?),
         };
         let survey = self.survey(&stored_epochs, &indexed, state.flatten())?;
-        if self.is_unattended && survey.holes.iter().any(|hole| hole.may_be_newer) {
+        if survey.holes.iter().any(|hole| hole.may_be_newer) {
             return refuse(dir, NEWER_FORMAT);
         }
         let is_epoch_error =

@@ -11,7 +11,8 @@ use super::action::Action;
 use super::journal::JournalReplay;
 use crate::error::{Error, Result};
 
-pub(super) const NEWER_FORMAT: &str = "it has data with a valid checksum that this release cannot read; use a newer release, or remove that data with `kseg repair`";
+pub(super) const NEWER_FORMAT: &str =
+    "it has data with a valid checksum that this release cannot read; use a newer release";
 
 /// The category of a [`Step`].
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

@@ -24,7 +24,7 @@ pub(super) struct Hole {
     pub(super) cause: String,
     /// The offset after the previous batch, or the base offset of the segment.
     pub(super) after: Offset,
-    /// Whether a batch has a valid checksum and unknown attributes, as one in a later format would.
+    /// Whether a batch has a valid checksum and a newer format.
     pub(super) may_be_newer: bool,
     /// The header, if the bytes are one batch with a valid checksum.
     pub(super) intact: Option<BatchHeader>,
@@ -137,7 +137,7 @@ impl Survey {
             while Some(walk.position()) < file_size
                 && let Some(item) = walk.next()?
             {
-                self.has_unknown_batch |= matches!(&item, Item::Damage(found) if found.intact && found.problem == Problem::Attributes);
+                self.has_unknown_batch |= matches!(&item, Item::Damage(found) if found.problem.is_newer());
                 match (item, &mut damage) {
                     (Item::Batch { position, header }, _) => {
                         let start = match header.base_offset() {
@@ -286,7 +286,7 @@ impl Survey {
         let mut offsets = self.end..end.max(self.end);
         self.end = offsets.end;
         let whole = damage.as_ref().filter(|damage| {
-            damage.intact && !matches!(damage.problem, Problem::Record | Problem::Attributes)
+            damage.intact && damage.problem != Problem::Record && !damage.problem.is_newer()
         });
         let intact = whole.and_then(|damage| damage.header);
         // In a compacted log, a batch need not cover all the offsets between its neighbours.

@@ -13,7 +13,7 @@ use super::action::Action;
 use super::files::{Files, Scope, epochs_within};
 use super::manifest::Update;
 use super::plan::{Draft, Plan, StepKind, refuse};
-use crate::error::Result;
+use crate::error::{Error, Result};
 use crate::inspect::read_only::journal::{PendingFile, Summary};
 use crate::inspect::verify::walk::leader_epochs;
 use crate::kafka::config::{ConfigOrigin, ConfigResolver, ConfigSources, ResolvedConfig};
@@ -106,7 +106,10 @@ impl Trim {
         let resolver = ConfigResolver::read(backend, &scope.root, &self.sources)?;
         let checkpoint = |name| {
             let mut file = OffsetCheckpoint::new(scope.root.join(name));
-            let offsets = file.read(backend.names())?;
+            let offsets = match file.read(backend.names()) {
+                Err(Error::Newer { .. }) if self.force => Default::default(),
+                read => read?,
+            };
             match file.damage().filter(|_| resolver.is_broker_dir() && !self.force) {
                 Some(damage) => {
                     refuse(&scope.root.join(name), format!("{damage}; --force trims without this checkpoint"))
@@ -213,6 +216,9 @@ impl Trim {
                 let message = format!("{key} is unknown, so it deletes nothing; {}", self.sources.advice());
                 draft.note(StepKind::Refused, dir, message);
             }
+        }
+        if let Some(cause) = config.withheld() {
+            draft.note(StepKind::Refused, dir, format!("the cluster's retention is not applied: {cause}"));
         }
         let effective = config.effective();
         if !effective.cleanup_policy.delete || effective.remote_storage_enable {

@@ -62,6 +62,13 @@ impl<'a> Directory<'a> {
         )
     }
 
+    /// Replaces the errors that the formats of a newer Kafka explain.
+    pub(super) fn mark_newer(&self, report: &mut Report) {
+        super::newer::mark_newer(self.backend, report, &|| {
+            self.config().is_some_and(ConfigResolver::is_newer_node)
+        });
+    }
+
     /// Returns the configuration, or `None` if it is unreadable.
     pub(super) fn config(&self) -> Option<&ConfigResolver> {
         let read =

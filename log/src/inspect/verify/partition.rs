@@ -68,6 +68,7 @@ struct State {
     waiting: BTreeMap<usize, Option<Summary>>,
     joined: usize,
     transactions: Transactions,
+    /// The line of the last epoch finding, or 0 if it has none.
     last_epoch_line: Option<u64>,
 }
 
@@ -267,7 +268,9 @@ impl<'a> Partition<'a> {
     }
 
     pub(super) fn take_report(&self) -> Report {
-        std::mem::take(&mut self.state.lock().report)
+        let mut report = std::mem::take(&mut self.state.lock().report);
+        self.directory.mark_newer(&mut report);
+        report
     }
 
     pub(super) fn run(&self, job: Job, deep: bool, expects_writer: bool, progress: &dyn Fn(u64)) -> Report {
@@ -352,9 +355,9 @@ impl<'a> Partition<'a> {
             report,
         );
         if let Some(finding) =
-            summary.epoch_mismatch.take().filter(|finding| finding.line != state.last_epoch_line)
+            summary.epoch_mismatch.take().filter(|finding| finding.line.or(Some(0)) != state.last_epoch_line)
         {
-            state.last_epoch_line = finding.line;
+            state.last_epoch_line = finding.line.or(Some(0));
             report.add(finding);
         }
         let explained_to = self.checkpoint(CLEANER_OFFSETS).unwrap_or(0).max(self.log_start);

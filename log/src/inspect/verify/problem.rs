@@ -69,14 +69,21 @@ problems! {
     JournalDamage "K091" "journal-damage" "A journal or pending file with unreadable or invalid entries.",
     Offloaded "K092" "offloaded" "Offsets that are only in a store's archive, and were not checked.",
     Unchecked "K093" "unchecked" "Files that a writer kept changing, so that they could not be checked.",
+    NewerFormat "K094" "newer-format" "Data that a newer Kafka probably wrote, and that was not checked.",
 }
 
 impl Problem {
+    /// Returns whether a newer Kafka probably wrote the data. Such a problem is never damage.
+    pub fn is_newer(self) -> bool {
+        matches!(self, Problem::Attributes | Problem::NewerFormat)
+    }
+
     /// Classifies an error in a batch's header or checksum.
     pub fn of_batch(error: &DecodeError) -> Problem {
         match error {
             DecodeError::Checksum { .. } => Problem::Checksum,
             DecodeError::UnknownCodec { .. } => Problem::Attributes,
+            DecodeError::Newer(_) => Problem::NewerFormat,
             _ => Problem::Framing,
         }
     }

@@ -13,7 +13,7 @@ use crate::order;
 /// The number of findings that are kept in total.
 pub(super) const FINDINGS_MAX: usize = 20_000;
 /// The number of consecutive findings that are kept for one file.
-const FILE_FINDINGS_MAX: usize = 100;
+pub(super) const FILE_FINDINGS_MAX: usize = 100;
 
 /// The severity of a finding.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash, PartialOrd, Ord)]
@@ -58,7 +58,8 @@ pub struct Finding {
 impl Finding {
     pub(super) fn new(problem: Problem, path: &Path, message: impl Into<String>) -> Self {
         let (path, message) = (path.to_owned(), message.into());
-        Self { problem, severity: Severity::Error, path, bytes: None, line: None, offsets: None, message }
+        let severity = if problem.is_newer() { Severity::Warning } else { Severity::Error };
+        Self { problem, severity, path, bytes: None, line: None, offsets: None, message }
     }
 
     pub(super) fn at(self, bytes: Range<u64>) -> Self {

@@ -168,9 +168,18 @@ impl Segment<'_> {
         let may_grow = self.next_base.is_none() && self.expects_writer;
         let limit = self.next_base.unwrap_or(base.saturating_add(i32::MAX.into()));
         let (mut reported, mut epoch, mut epoch_end) = (0, None, 0);
+        let mut newer = None;
         while let Some(item) = walk.next()? {
-            let (position, header) = match item {
-                Item::Batch { position, header } => (position, header),
+            let (position, header, is_known) = match item {
+                Item::Batch { position, header } => (position, header, true),
+                Item::Damage(found @ Damage { header: Some(header), .. }) if found.problem.is_newer() => {
+                    let position = found.bytes.start;
+                    // One finding covers all such batches, so that they do not displace the findings about damage.
+                    let ends = (found.bytes.end, found.offsets.end);
+                    let all: &mut Damage = newer.get_or_insert(found);
+                    (all.bytes.end, all.offsets.end) = ends;
+                    (position, header, false)
+                }
                 Item::Zeros(bytes) => {
                     if let Some(next) = self.next_base.filter(|_| !summary.open_ended) {
                         summary.open_ended = summary.end < next;
@@ -209,7 +218,11 @@ impl Segment<'_> {
             indexes.largest = indexes.largest.max(Timestamp::to_raw(header.max_timestamp()));
             indexes.offsets.batch(position, &header, &offsets);
             indexes.times.batch(&header, &offsets);
-            if header.is_transactional() {
+            if header.is_control() && !is_known {
+                // It may end a transaction.
+                indexes.aborts.skip(offsets.end);
+                summary.transactions.interrupt(offsets.end);
+            } else if header.is_transactional() {
                 let marker = walk.marker(position, &header)?;
                 summary.transactions.batch(&header, marker, &mut indexes.aborts, self.log_start..limit);
             }
@@ -225,6 +238,9 @@ impl Segment<'_> {
         summary.open_ended = summary.open_ended
             || (may_grow && walk.may_continue(summary.tail.start, Offset::new(summary.end))?);
         self.finish(indexes, &mut summary, report);
+        if let Some(batches) = newer {
+            report.add(finding(path, batches));
+        }
         Ok(summary)
     }
 
@@ -249,7 +265,9 @@ impl Segment<'_> {
                 ),
                 self.flushed || after < epochs.len() || found <= entry.epoch,
             )),
-            None => epochs.is_empty().then(|| (format!("leader epoch {found} has no entry"), false)),
+            None => epochs
+                .is_empty()
+                .then(|| (format!("leader epoch {found} has no entry: the file is missing or empty"), false)),
         };
         if let Some((message, damage)) = fault
             && mismatch.is_none()
@@ -257,12 +275,8 @@ impl Segment<'_> {
         {
             let finding =
                 Finding::new(Problem::EpochMismatch, &self.path.with_file_name(LEADER_EPOCHS), message);
-            *mismatch = Some(
-                finding
-                    .on_line(FIRST_ENTRY_LINE + after.saturating_sub(1))
-                    .covering(offsets)
-                    .error_if(damage),
-            );
+            let line = entry.map(|_| (FIRST_ENTRY_LINE + after - 1) as u64);
+            *mismatch = Some(Finding { line, ..finding }.covering(offsets).error_if(damage));
         }
         epochs.get(after).map_or(i64::MAX, |entry| entry.start_offset.get())
     }
@@ -284,6 +298,7 @@ impl Segment<'_> {
             && indexed < largest
             && !times.absent
             && report.is_healthy()
+            && !report.findings.iter().any(|finding| finding.problem.is_newer())
             && times.report.is_healthy()
         {
             let message = format!(

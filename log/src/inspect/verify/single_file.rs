@@ -12,6 +12,7 @@ use kseg_segment::FileKind;
 
 use super::entries::{Entries, Entry};
 use super::indexes::{OffsetEntry, TimeEntry};
+pub use super::newer::mark_newer;
 use super::problem::Problem;
 use super::report::{Finding, Report};
 use super::segment::{Segment, finding, sibling};
@@ -54,9 +55,12 @@ pub fn batches<E: From<IoError>>(
                 is_damaged = true;
                 // The scan has corrected the header of an intact batch. Show the stored value too.
                 let stored = BatchHeader::read(walk.bytes(damage.bytes.start, BatchHeader::MAX_LEN)?);
-                damage
-                    .message
-                    .extend(stored.err().filter(|_| damage.intact).map(|error| format!(": {error}")));
+                damage.message.extend(
+                    stored
+                        .err()
+                        .filter(|_| damage.intact && !damage.problem.is_newer())
+                        .map(|error| format!(": {error}")),
+                );
                 (damage.bytes.clone(), damage.header, Some(damage))
             }
             Item::Zeros(bytes) => {
@@ -74,7 +78,7 @@ pub fn batches<E: From<IoError>>(
             (offset, rest) = (span(&batch).start, rest - batch.size() as u64);
             visit(Part::Batch(batch, bytes.start))?;
         }
-        if rest > 0 {
+        if rest > 0 && !damage.as_ref().is_some_and(|damage| damage.problem.is_newer()) {
             let message = format!("{rest} invalid bytes were skipped");
             skipped = Some(Part::Finding(Finding::new(Problem::Skipped, path, message).at(bytes), offset));
         }
@@ -110,7 +114,7 @@ pub fn index(backend: &dyn Backend, path: &Path, kind: FileKind, base: Offset) -
 fn index_of<E: Entry>(backend: &dyn Backend, path: &Path, base: i64) -> IndexCheck {
     let mut entries = Entries::<E>::open(backend, path.to_owned(), base);
     let (end, padding) = (entries.end, entries.padding("the index ends with zeros, which are padding"));
-    let (mut findings, log_error) = match segment(backend, &sibling(path, FileKind::Log), base) {
+    let (mut report, log_error) = match segment(backend, &sibling(path, FileKind::Log), base) {
         Ok(mut report) => {
             // The verifier blames only the log for these entries, but the caller shows only the index.
             for keys in
@@ -121,19 +125,22 @@ fn index_of<E: Entry>(backend: &dyn Backend, path: &Path, base: i64) -> IndexChe
                     entries.reject(E::DANGLING, entry.dangling());
                 }
             }
-            report
-                .findings
-                .extend(entries.report.findings.into_iter().filter(|found| found.problem == E::DANGLING));
-            (report.findings, None)
+            entries.report.retain(|found| found.problem == E::DANGLING);
+            report.merge(entries.report);
+            (report, None)
         }
         Err(error) => {
             while entries.before(i64::MAX).is_some() {
                 entries.accept();
             }
-            (entries.finish(None, true).findings, Some(error))
+            (entries.finish(None, true), Some(error))
         }
     };
+    mark_newer(backend, &mut report, &|| false);
+
+    let mut findings = report.findings;
     findings.retain(|finding| finding.path == path);
+    let end = if findings.iter().any(|finding| finding.problem.is_newer()) { 0 } else { end };
     findings.extend(padding);
     IndexCheck { findings, end, log_error }
 }

@@ -17,6 +17,7 @@ use super::report::{FINDINGS_MAX, Finding, Report};
 use super::segment::batches_only;
 use super::side_files::{self};
 use super::{journal, manifest};
+use crate::inspect::read_only::file::BufferedFile;
 use crate::inspect::read_only::snapshot::DirSnapshot;
 use crate::inspect::read_only::snapshot::{CHECKPOINTS, FolderState, LOADS, Stamp};
 use crate::kafka::config::{ConfigResolver, ConfigSources};
@@ -57,7 +58,8 @@ impl<'a> Verifier<'a> {
         Self { deep, ..self }
     }
 
-    /// Sets the topic configuration that decides whether a gap is a loss. With `None`, the default, it is read from
+    /// Sets the topic configuration that decides whether a gap is a loss, and whether a newer Kafka runs the node.
+    /// With `None`, the default, it is read from
     /// the data directory alone.
     #[must_use]
     pub fn config(self, config: Option<&'a ConfigResolver>) -> Self {
@@ -81,6 +83,7 @@ impl<'a> Verifier<'a> {
         let directory = Directory::new(self.backend, snapshot.clone(), self.config);
         let mut report = Report::default();
         self.check_topic_ids(&[dir.to_owned()], &mut report);
+        directory.mark_newer(&mut report);
 
         report.merge(self.without_writer().run_one(&Partition::list(self.backend, dir, &directory)?));
         manifest::partition(self.backend, snapshot, dir, &mut report);
@@ -139,9 +142,21 @@ impl<'a> Verifier<'a> {
                 _ = side_files::checkpoint(backend, path, parse_offsets, &mut report)
             }
             _ if name.split('.').skip(1).any(|part| matches!(part, "log" | "checkpoint")) => {
-                batches_only(backend, path, self.deep, &mut report)?
+                batches_only(backend, path, self.deep, &mut report)?;
+                if report.batches == 0
+                    && !report.is_healthy()
+                    && let Some(reason) = foreign_format(backend, path, name)?
+                {
+                    return Err(refuse(reason));
+                }
             }
             _ => return Err(refuse("not a segment, index, snapshot, checkpoint or metadata file")),
+        }
+
+        let is_in_root = name == MetaProperties::FILE_NAME || CHECKPOINTS.contains(&name);
+        let root = if is_in_root { parent(path) } else { parent(&parent(path)) };
+        if !report.is_healthy() {
+            Directory::load(backend, &root, self.config, &mut Report::default()).mark_newer(&mut report);
         }
         Ok(report.sorted())
     }
@@ -224,6 +239,7 @@ impl<'a> Verifier<'a> {
         journal::damage(self.backend, directory.snapshot.root(), &mut report);
         manifest::journal(self.backend, &directory.snapshot, &mut report);
         report.merge(self.confirmed_topic_ids(folders));
+        directory.mark_newer(&mut report);
         let files = self
             .progress
             .iter()
@@ -366,6 +382,22 @@ impl<'a> Verifier<'a> {
             }
         }
     }
+}
+
+/// Describes a file without valid batches, unless its name or its first header suggests that it is Kafka's.
+fn foreign_format(backend: &dyn Backend, path: &Path, name: &str) -> Result<Option<&'static str>, IoError> {
+    let stem = name.split('.').next().unwrap_or_default();
+    let is_number = |text: &str| text.parse::<u64>().is_ok();
+    if is_number(stem) || name.contains(".checkpoint") {
+        return Ok(None);
+    }
+    if matches!(stem.split('-').collect::<Vec<_>>()[..], [offset, term, "v1"] if is_number(offset) && is_number(term))
+    {
+        return Ok(Some("not a Kafka segment: it is named like one of Redpanda, which has another format"));
+    }
+
+    let has_header = BufferedFile::open(backend, path)?.header(0)?.is_some();
+    Ok((!has_header).then_some("not a Kafka segment: it has no record batches, and is not named after an offset; segments are in the partition folders of log.dirs"))
 }
 
 fn is_log(file: &Entry) -> bool {

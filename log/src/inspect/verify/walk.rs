@@ -9,7 +9,7 @@ use std::path::Path;
 
 use kseg_format::checkpoint_files::LEADER_EPOCHS;
 use kseg_format::{
-    Batch, BatchHeader, ControlKey, ControlType, DecodeError, EpochEntry, LeaderEpoch, Offset,
+    Batch, BatchHeader, ControlKey, ControlType, DecodeError, EpochEntry, LeaderEpoch, NewerFormat, Offset,
 };
 use kseg_io_backends::{Backend, IoError};
 
@@ -35,7 +35,7 @@ pub(crate) enum Item {
     Zeros(Range<u64>),
 }
 
-/// A range without a valid batch.
+/// A range without a valid batch, or with batches of a [newer format](Problem::is_newer).
 #[derive(Debug, Clone)]
 pub(crate) struct Damage {
     pub(crate) problem: Problem,
@@ -170,7 +170,7 @@ impl<'a> Walk<'a> {
         let ordinary = offsets.start == self.scanner.floor
             && self.scanner.fits(&offsets)
             && header.leader_epoch() == self.epoch
-            && header.codec().is_ok();
+            && self.newer(position, &header)?.is_none();
         if (self.deep || !ordinary)
             && let Some(damage) = self.inspect(position, &header)?
         {
@@ -178,6 +178,18 @@ impl<'a> Walk<'a> {
         }
         (self.scanner.floor, self.epoch) = (offsets.end, header.leader_epoch());
         Ok(Some(Item::Batch { position, header }))
+    }
+
+    /// Returns the unknown value in a batch with a valid checksum.
+    #[inline]
+    fn newer(&mut self, position: u64, header: &BatchHeader) -> Result<Option<NewerFormat>> {
+        if !header.is_control() {
+            return Ok(NewerFormat::of_header(header));
+        }
+        match Batch::parse(self.bytes(position, header.size())?).and_then(|batch| batch.check_known()) {
+            Err(DecodeError::Newer(newer)) => Ok(Some(newer)),
+            _ => Ok(None),
+        }
     }
 
     /// Checks what a valid checksum does not prove. The position is already after the batch.
@@ -201,10 +213,13 @@ impl<'a> Walk<'a> {
                     Problem::SegmentOverlap,
                     format!("the batch overlaps the next segment, which starts at offset {next}"),
                 )
-            } else if let Err(error) = header.codec() {
-                (Problem::Attributes, error.to_string())
             } else if let Some(message) = self.wrong_epoch(header)? {
                 (Problem::BatchEpoch, message)
+            } else if let Some(newer) = self.newer(position, header)? {
+                self.epoch = header.leader_epoch();
+                let problem =
+                    if header.codec().is_err() { Problem::Attributes } else { Problem::NewerFormat };
+                (problem, format!("{newer}; the records were not checked"))
             } else if self.deep
                 && let Some(message) = self.wrong_records(position, header)?
             {

@@ -11,7 +11,7 @@ use std::fmt;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
-use kseg_format::{MetaProperties, Uuid};
+use kseg_format::{MetaProperties, NewerFormat, Uuid, parse_properties};
 use kseg_io_backends::Backend;
 
 use crate::error::{Error, Result};
@@ -45,8 +45,10 @@ impl ClusterMetadata {
     /// at a time.
     ///
     /// # Errors
-    /// - [`Error::Metadata`] if records are missing, damaged or of an unknown type or version. That includes an
+    /// - [`Error::Metadata`] if records are missing or damaged. That includes an
     ///   incomplete last batch that no broker is still writing. There is no fallback to an older state.
+    /// - [`Error::Newer`] if a batch, or a record about topics or configuration, has a newer format. Records of an unknown
+    ///   type are [skipped](Self::skipped).
     /// - [`Error::SmallFile`] if `meta.properties` is malformed.
     /// - [`Error::Io`] if a file cannot be read.
     pub fn read(backend: &dyn Backend, dir: &Path) -> Result<Option<ClusterMetadata>> {
@@ -62,6 +64,16 @@ impl ClusterMetadata {
     /// Returns the cluster id from the `meta.properties` file next to the metadata log, if there is one.
     pub fn cluster_id(&self) -> Option<&str> {
         self.cluster_id.as_deref()
+    }
+
+    /// Returns the first unknown record type. Such records may override settings, so delete nothing on their basis.
+    pub fn skipped(&self) -> Option<NewerFormat> {
+        self.image.skipped
+    }
+
+    /// Returns the first sign that a newer Kafka wrote the log.
+    pub(super) fn newer(&self) -> Option<NewerFormat> {
+        self.image.newer
     }
 
     /// Returns the id of a topic, or `None` if the topic does not exist.
@@ -124,5 +136,8 @@ fn replay_with_retries(backend: &dyn Backend, dir: &Path, mut listing: Listing) 
 fn read_cluster_id(backend: &dyn Backend, dir: &Path) -> Result<Option<String>> {
     let path = dir.join(MetaProperties::FILE_NAME);
     let Some(bytes) = backend.names().read(&path, MAX_META_PROPERTIES_BYTES)? else { return Ok(None) };
+    if NewerFormat::of_file(&path, &bytes).is_some() {
+        return Ok(parse_properties(&bytes).remove("cluster.id"));
+    }
     Ok(MetaProperties::parse(&bytes).map_err(|source| Error::SmallFile { path, source })?.cluster_id)
 }

@@ -61,6 +61,7 @@ pub struct ResolvedConfig {
     effective: LogConfig,
     missing: Vec<&'static str>,
     rejected: Vec<String>,
+    withheld: Option<String>,
 }
 
 /// The settings of [`LogConfig::default`].
@@ -82,6 +83,7 @@ impl ResolvedConfig {
             effective: LogConfig::default(),
             missing: Vec::new(),
             rejected: Vec::new(),
+            withheld: None,
         };
         for &key in LogConfig::KEYS {
             let found = layers.iter().rev().find_map(|layer| Some((layer.settings.get(key)?, layer.origin)));
@@ -114,6 +116,17 @@ impl ResolvedConfig {
             Some(origin) => self.known.insert(TIERED, ("true".to_owned(), origin)),
             None => self.known.remove(TIERED),
         };
+    }
+
+    /// Disables the cleanup that the caller has not configured. The values stay available for display.
+    pub(super) fn withhold_cleanup(&mut self, cause: String) {
+        let all = self.known.clone();
+        self.known.retain(|&key, (_, origin)| key == POLICY || *origin >= ConfigOrigin::Topic);
+        self.missing.clear();
+        self.disable_unknown_cleanup();
+
+        self.known = all;
+        self.withheld = Some(cause).filter(|_| !self.missing.is_empty());
     }
 
     fn disable_unknown_cleanup(&mut self) {
@@ -166,6 +179,13 @@ impl ResolvedConfig {
         &self.missing
     }
 
+    /// Describes the key or metadata record of a newer Kafka that disables cleanup, although the values may be known.
+    ///
+    /// Cleanup runs again once the caller sets the keys in [`missing_for_cleanup`](Self::missing_for_cleanup).
+    pub fn withheld(&self) -> Option<&str> {
+        self.withheld.as_deref()
+    }
+
     /// Returns whether the policy includes compaction and no unknown key disables it.
     pub fn compacts(&self) -> bool {
         self.effective.cleanup_policy.compact && !COMPACTION_KEYS.iter().any(|key| self.missing.contains(key))
@@ -191,6 +211,8 @@ impl ResolvedConfig {
                 None => "the files suggest tiered storage (provide the metadata log to confirm)",
             };
             warnings.push(format!("{cause}: retention and compaction are left to the broker"));
+        } else if let Some(cause) = &self.withheld {
+            warnings.push(format!("{cause}: cleanup is disabled unless you set {}", self.missing.join(", ")));
         } else if !self.missing.is_empty() {
             warnings.push(format!(
                 "unknown {}: the retention or compaction that depends on it is disabled; \

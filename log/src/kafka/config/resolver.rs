@@ -7,12 +7,12 @@ use kseg_format::{PartitionMetadata, TopicPartition, Uuid};
 use kseg_io_backends::{Backend, Kind};
 
 use super::folders::{folder_id, new_topics};
-use super::resolved::{KAFKA_DEFAULTS, Layer, Settings, TIERED, pairs};
+use super::resolved::{KAFKA_DEFAULTS, Layer, POLICY, Settings, TIERED, pairs};
 use super::saved::{BrokerState, CONFIG_FILE, Entry, SavedConfig, protective_settings};
 use super::sources::{BrokerSources, has_broker_files};
 use super::tiering::{Evidence, log_starts};
 use super::{ConfigOrigin, ConfigSources, LogConfig, ResolvedConfig, seal};
-use crate::error::Result;
+use crate::error::{ConfigError, Result};
 use crate::kafka::config::topic_changes::ChangeLog;
 use crate::kafka::config::topics_file::{TOPICS, Topic, Topics, colliding};
 use crate::kafka::topic_name::{CLUSTER_METADATA_TOPIC, DirKind, check_topic_name, parse_dir_name};
@@ -286,6 +286,9 @@ impl ConfigResolver {
             })
             .collect();
         let mut resolved = ResolvedConfig::merge(&layers);
+        if let Some(cause) = cluster_topic.and_then(|config| self.unknown_rule(topic, config)) {
+            resolved.withhold_cleanup(cause);
+        }
         // Only the cluster knows whether segments are in remote storage, so no other layer can overrule it.
         match cluster_topic {
             Some(config) if config.get(TIERED).is_some_and(|on| on.trim().eq_ignore_ascii_case("true")) => {
@@ -300,6 +303,27 @@ impl ConfigResolver {
             _ => {}
         }
         resolved
+    }
+
+    /// Describes a record or key of a newer Kafka that may protect the records of a topic with the settings `config`.
+    fn unknown_rule(&self, topic: &str, config: &Settings) -> Option<String> {
+        if let Some(skipped) = self.broker.metadata.as_ref()?.skipped() {
+            return Some(format!("the metadata log has the {skipped}"));
+        }
+
+        let unknown =
+            pairs(config).find_map(|(key, value)| match LogConfig::from_pairs([(key, value)]).err()? {
+                ConfigError::UnknownKey { .. } if !LogConfig::REMOVED_KEYS.contains(&key) => {
+                    Some(format!("key {key:?}"))
+                }
+                _ => (key == POLICY).then(|| format!("value {value:?} of {key}")),
+            })?;
+        Some(format!("topic {topic} has the unknown {unknown}, probably from a newer Kafka"))
+    }
+
+    /// Returns whether the metadata log shows that a newer Kafka owns the directory.
+    pub fn is_newer_node(&self) -> bool {
+        self.broker.newer.is_some()
     }
 
     /// Returns the settings made through this crate. Those from before a broker adopted the topic no longer apply.

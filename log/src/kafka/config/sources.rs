@@ -4,12 +4,12 @@ use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
-use kseg_format::{CleanShutdown, MetaProperties, parse_properties};
+use kseg_format::{CleanShutdown, MetaProperties, NewerFormat, parse_properties};
 use kseg_io_backends::Backend;
 
 use super::resolved::Settings;
 use super::{BrokerConfig, ClusterMetadata};
-use crate::error::{Error, Result};
+use crate::error::{Error, Result, refuse_newer};
 use crate::kafka::topic_name::CLUSTER_METADATA_TOPIC;
 
 const FILE_SIZE_MAX: u64 = 4 * 1024 * 1024;
@@ -53,6 +53,8 @@ pub(super) struct BrokerSources {
     pub(super) static_defaults: Option<Settings>,
     /// Topic defaults from the metadata log.
     pub(super) dynamic_defaults: Option<Settings>,
+    /// The first sign in the metadata log that a newer Kafka owns the directory.
+    pub(super) newer: Option<NewerFormat>,
     pub(super) warnings: Vec<String>,
     node_id: Option<i32>,
 }
@@ -78,12 +80,16 @@ impl BrokerSources {
     pub(super) fn read(backend: &dyn Backend, dir: &Path, sources: &ConfigSources) -> Result<Self> {
         let mut broker = BrokerSources { present: has_broker_files(backend, dir)?, ..Self::default() };
         let path = dir.join(MetaProperties::FILE_NAME);
-        match backend.names().read(&path, FILE_SIZE_MAX)?.map(|bytes| MetaProperties::parse(&bytes)) {
+        let parse = |bytes: Vec<u8>| {
+            refuse_newer(&path, &bytes)?;
+            MetaProperties::parse(&bytes).map_err(|source| Error::SmallFile { path: path.clone(), source })
+        };
+        match backend.names().read(&path, FILE_SIZE_MAX)?.map(parse) {
             Some(Ok(meta)) => {
                 broker.is_zookeeper = meta.version == 0 && meta.node_id.is_some();
                 (broker.cluster_id, broker.node_id) = (meta.cluster_id, meta.node_id);
             }
-            Some(Err(source)) => broker.warnings.push(Error::SmallFile { path, source }.to_string()),
+            Some(Err(error)) => broker.warnings.push(error.to_string()),
             None => {}
         }
         if let Some(path) = &sources.server_properties {
@@ -91,7 +97,7 @@ impl BrokerSources {
         }
         if let Some(path) = &sources.metadata_dir {
             broker.read_metadata(backend, path)?;
-            if broker.metadata.is_none() {
+            if broker.metadata.is_none() && broker.newer.is_none() {
                 return Err(invalid(path, "no KRaft metadata log found"));
             }
         } else if broker.present
@@ -137,7 +143,15 @@ impl BrokerSources {
     }
 
     fn read_metadata(&mut self, backend: &dyn Backend, path: &Path) -> Result<()> {
-        let Some(metadata) = ClusterMetadata::read(backend, path)? else { return Ok(()) };
+        let metadata = match ClusterMetadata::read(backend, path) {
+            Err(error @ Error::Newer { source, .. }) => {
+                self.newer = Some(source);
+                self.warnings.push(format!("topic configuration is unknown: {error}"));
+                None
+            }
+            read => read?,
+        };
+        let Some(metadata) = metadata else { return Ok(()) };
         if let Some((found, expected)) = metadata.cluster_id().zip(self.cluster_id.as_deref())
             && found != expected
         {
@@ -162,6 +176,7 @@ impl BrokerSources {
                 "broker defaults are unknown: no node.id in meta.properties or server.properties".to_owned(),
             ),
         }
+        self.newer = metadata.newer();
         self.metadata = Some(metadata);
     }
 }

@@ -56,6 +56,7 @@ impl LogDir {
     /// - [`Error::Metadata`] if the journal is damaged. [`Repair`](crate::repair::Repair) replays the rest of it.
     /// - [`Error::Lost`] if a store has lost its journal or the entry of a topic.
     /// - [`Error::InvalidArgument`] if the directory has a later format version.
+    /// - [`Error::Newer`] if a checkpoint has the format of a newer Kafka.
     /// - [`Error::Io`] on an I/O failure.
     ///
     /// A failed open leaves the clean shutdown marker in place, unless it failed while removing the marker.

@@ -7,7 +7,7 @@ use kseg_format::{CheckpointError, Offset, TopicPartition, parse_offsets, print_
 use kseg_io_backends::Namespace;
 use tracing::warn;
 
-use crate::error::Result;
+use crate::error::{Result, refuse_newer};
 
 /// The maximum file size to read, ample for a million partitions.
 const SIZE_MAX: u64 = 512 * 1024 * 1024;
@@ -48,7 +48,7 @@ impl OffsetCheckpoint {
     /// Reads the entries. Returns an empty map if the file is missing or corrupt.
     ///
     /// # Errors
-    /// [`Error::Io`](crate::Error::Io) if the read fails.
+    /// [`Error::Io`](crate::Error::Io) if the read fails, or [`Error::Newer`](crate::Error::Newer).
     pub fn read(&mut self, names: &dyn Namespace) -> Result<BTreeMap<TopicPartition, Offset>> {
         let bytes = names.read(&self.path, SIZE_MAX)?.unwrap_or_default();
         match parse_offsets(&bytes) {
@@ -57,6 +57,7 @@ impl OffsetCheckpoint {
                 Ok(offsets)
             }
             Err(error) => {
+                refuse_newer(&self.path, &bytes)?;
                 let error = error.in_file(&self.path);
                 if self.damage.as_ref() != Some(&error) {
                     warn!(%error, "treating corrupt checkpoint as empty");

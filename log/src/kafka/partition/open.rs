@@ -21,7 +21,7 @@ use kseg_io_backends::{Backend, DirAnchor, Kind, OpenHow};
 use kseg_segment::FileKind;
 use tracing::{info, warn};
 
-use crate::error::{Error, Result};
+use crate::error::{Error, Result, refuse_newer};
 use crate::kafka::config::{ConfigResolver, LogConfig};
 use crate::kafka::dir_shared::DirShared;
 use crate::kafka::leader_epoch::{FileWrite, LeaderEpochCache};
@@ -404,6 +404,7 @@ fn read_epochs(backend: &dyn Backend, dir: &Path) -> Result<LeaderEpochCache> {
         backend.open(&path, OpenHow::CreateNew)?;
         return Ok(LeaderEpochCache::new());
     };
+    refuse_newer(&path, &bytes)?;
     let entries = parse_epochs(&bytes).map_err(|e| Error::Checkpoint(e.in_file(&path)))?;
     LeaderEpochCache::from_entries(entries)
         .map_err(|e| Error::InvalidArgument { what: format!("{}: {e}", path.display()) })

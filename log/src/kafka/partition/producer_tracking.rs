@@ -11,7 +11,7 @@ use kseg_format::{
 use kseg_io_backends::{Backend, IoError, Kind};
 use kseg_segment::{BatchReader, FileKind, Segment, Suffix, file_name, parse_file_name};
 
-use crate::error::{Error, Result};
+use crate::error::{Error, Result, refuse_newer};
 use crate::kafka::partition::marks::{LogPosition, Mark};
 use crate::kafka::partition::replay_warnings::{ProducerWarningReason, ReplayWarnings};
 use crate::kafka::partition::segment_list::Segments;
@@ -54,9 +54,9 @@ impl<'l> Snapshots<'l> {
 }
 
 impl SnapshotStore for Snapshots<'_> {
-    type Error = IoError;
+    type Error = Error;
 
-    fn list(&mut self) -> Result<Vec<Offset>, IoError> {
+    fn list(&mut self) -> Result<Vec<Offset>> {
         let entries = self.backend.names().list_names(self.dir)?;
         let snapshots = entries.iter().filter(|e| e.kind == Kind::File).filter_map(|e| {
             let name = parse_file_name(e.name.to_str()?)?;
@@ -65,24 +65,27 @@ impl SnapshotStore for Snapshots<'_> {
         Ok(snapshots.collect())
     }
 
-    fn read(&mut self, offset: Offset) -> Result<Vec<u8>, IoError> {
+    fn read(&mut self, offset: Offset) -> Result<Vec<u8>> {
         // Treat a missing file as empty. It then fails to parse, and the previous snapshot is tried.
-        let bytes = self.backend.names().read(&self.path(offset, Suffix::None), SNAPSHOT_SIZE_MAX)?;
-        Ok(bytes.unwrap_or_default())
+        let path = self.path(offset, Suffix::None);
+        let bytes = self.backend.names().read(&path, SNAPSHOT_SIZE_MAX)?.unwrap_or_default();
+        refuse_newer(&path, &bytes)?;
+        Ok(bytes)
     }
 
-    fn write(&mut self, offset: Offset, bytes: &[u8], durable: bool) -> Result<(), IoError> {
+    fn write(&mut self, offset: Offset, bytes: &[u8], durable: bool) -> Result<()> {
         let (names, path) = (self.backend.names(), self.path(offset, Suffix::None));
         let written = names.write(&path, bytes, durable);
 
-        written.inspect_err(|error| discard_unsaved(self.backend, &path, error))
+        Ok(written.inspect_err(|error| discard_unsaved(self.backend, &path, error))?)
     }
 
-    fn delete(&mut self, offset: Offset) -> Result<(), IoError> {
-        self.backend.names().remove(&self.path(offset, Suffix::None)).map(|_| ())
+    fn delete(&mut self, offset: Offset) -> Result<()> {
+        self.backend.names().remove(&self.path(offset, Suffix::None))?;
+        Ok(())
     }
 
-    fn mark_deleted(&mut self, offset: Offset) -> Result<bool, IoError> {
+    fn mark_deleted(&mut self, offset: Offset) -> Result<bool> {
         let from = self.path(offset, Suffix::None);
         if self.backend.names().stat(&from)?.is_none() {
             return Ok(false);
@@ -96,25 +99,25 @@ impl SnapshotStore for Snapshots<'_> {
 struct ReadOnly<'l>(Snapshots<'l>);
 
 impl SnapshotStore for ReadOnly<'_> {
-    type Error = IoError;
+    type Error = Error;
 
-    fn list(&mut self) -> Result<Vec<Offset>, IoError> {
+    fn list(&mut self) -> Result<Vec<Offset>> {
         self.0.list()
     }
 
-    fn read(&mut self, offset: Offset) -> Result<Vec<u8>, IoError> {
+    fn read(&mut self, offset: Offset) -> Result<Vec<u8>> {
         self.0.read(offset)
     }
 
-    fn write(&mut self, _: Offset, _: &[u8], _: bool) -> Result<(), IoError> {
+    fn write(&mut self, _: Offset, _: &[u8], _: bool) -> Result<()> {
         Ok(())
     }
 
-    fn delete(&mut self, _: Offset) -> Result<(), IoError> {
+    fn delete(&mut self, _: Offset) -> Result<()> {
         Ok(())
     }
 
-    fn mark_deleted(&mut self, _: Offset) -> Result<bool, IoError> {
+    fn mark_deleted(&mut self, _: Offset) -> Result<bool> {
         Ok(false)
     }
 }

@@ -1,7 +1,7 @@
 //! Describes invalid bytes, and recognizes a v2 batch whose only damage is in the length or the magic.
 
 use kseg_format::header_positions::{ATTRIBUTES, CRC, LENGTH, MAGIC};
-use kseg_format::{BATCH_OVERHEAD, BatchHeader, LOG_OVERHEAD, Offset};
+use kseg_format::{BATCH_OVERHEAD, BatchHeader, LOG_OVERHEAD, NewerFormat, Offset};
 
 use super::{Damage, Item, Walk, span};
 use crate::inspect::read_only::file::{Result, field};
@@ -29,6 +29,10 @@ impl Walk<'_> {
             self.scanner.position = size;
             return Ok(Item::Zeros(start..size));
         }
+        if let Some(newer) = self.scanner.newer_magic()?.and_then(NewerFormat::unambiguous) {
+            return self.skip_newer(newer);
+        }
+
         let claims = self.scanner.claims()?;
         let found = self.scanner.resume(&claims)?;
         let Claims { header, end: declared, offsets: claimed } = claims;
@@ -76,6 +80,28 @@ impl Walk<'_> {
         (self.scanner.position, self.resumed_at) = (end, Some(end));
         let offsets = Offset::new(self.scanner.floor)..Offset::new(until);
         Ok(Item::Damage(Damage { problem, bytes: start..end, offsets, header, intact, message }))
+    }
+
+    /// Moves past consecutive batches with a newer magic.
+    fn skip_newer(&mut self, newer: NewerFormat) -> Result<Item> {
+        let start = self.scanner.position;
+        while self.scanner.newer_magic()?.is_some() {
+            let prefix = self.scanner.file.bytes(self.scanner.position, LOG_OVERHEAD)?;
+            self.scanner.position +=
+                LOG_OVERHEAD as u64 + u64::from(u32::from_be_bytes(field(prefix, LENGTH)));
+        }
+
+        let end = self.scanner.position;
+        let until = self.offset_at(end)?.unwrap_or(self.scanner.floor);
+        self.resumed_at = Some(end);
+        Ok(Item::Damage(Damage {
+            problem: Problem::NewerFormat,
+            bytes: start..end,
+            offsets: Offset::new(self.scanner.floor)..Offset::new(until),
+            header: None,
+            intact: true,
+            message: format!("{newer}; only the checksums were checked"),
+        }))
     }
 
     /// Returns the corrected header at `start`, if the checksum matches up to the `next` batch or the end of the data.

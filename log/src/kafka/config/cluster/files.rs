@@ -4,9 +4,10 @@
 
 use std::path::{Path, PathBuf};
 
-use kseg_format::kraft::{Message, MetadataRecord};
+use kseg_format::kraft::Message;
 use kseg_format::{
-    Batch, CheckedBatch, ControlKey, ControlType, Framed, HEADER_UP_TO_MAGIC, LeaderEpoch, Offset, frame,
+    Batch, CheckedBatch, ControlKey, ControlType, Framed, HEADER_UP_TO_MAGIC, LeaderEpoch, NewerFormat,
+    Offset, frame,
 };
 use kseg_io_backends::{Backend, Kind, OpenHow};
 
@@ -17,7 +18,7 @@ use crate::error::{Error, Result};
 const MAX_BATCH_BYTES: usize = 16 << 20;
 
 /// The reason a batch is rejected. [`ListedFile::scan`] adds the path and byte position.
-type Cause = Box<dyn std::error::Error>;
+pub(super) type Cause = Box<dyn std::error::Error>;
 
 /// The files of a metadata log at one point in time.
 #[derive(Default, PartialEq)]
@@ -26,6 +27,8 @@ pub(super) struct Listing {
     snapshot: Option<(ListedFile, LeaderEpoch)>,
     /// The snapshot at offset 0, which has the first voters of a dynamic quorum.
     bootstrap: Option<ListedFile>,
+    /// A `.checkpoint` file whose name stops Kafka at start-up.
+    misnamed: Option<PathBuf>,
     /// The segments in offset order.
     segments: Vec<ListedFile>,
     /// An offset that the log must reach, because a metadata or producer snapshot was taken there.
@@ -53,10 +56,8 @@ impl Listing {
                 && name.ends_with(".checkpoint")
                 && parts.and_then(|(_, suffix)| snapshot_epoch(suffix)).is_none()
             {
-                return Err(invalid(
-                    &dir.join(&entry.name),
-                    "not named OFFSET-EPOCH.checkpoint; move it away",
-                ));
+                listing.misnamed = Some(dir.join(&entry.name));
+                continue;
             }
             let Some((offset, suffix)) = parts else { continue };
             let file = ListedFile { path: dir.join(&entry.name), offset, len: entry.len };
@@ -109,6 +110,9 @@ impl Listing {
                 apply_batch(batch, Offset::new(start), &mut builder)
             })?;
         }
+        if let Some(path) = self.misnamed.as_ref().filter(|_| builder.newer().is_none()) {
+            return Err(invalid(path, "not named OFFSET-EPOCH.checkpoint; move it away"));
+        }
         if self.segments.is_empty() && self.min_end > 0 {
             return Err(invalid(dir, "the metadata log has a snapshot but its segments are missing"));
         }
@@ -134,12 +138,21 @@ impl ListedFile {
         let mut buffer = Vec::new();
         let mut position = 0;
         loop {
-            let reject = |cause: Cause| invalid(&self.path, format!("batch at byte {position}: {cause}"));
+            let reject = |cause: Cause| match cause.downcast_ref() {
+                Some(&source) => Error::Newer { path: self.path.clone(), source },
+                None => invalid(&self.path, format!("batch at byte {position}: {cause}")),
+            };
             let mut prefix = [0; HEADER_UP_TO_MAGIC];
             let read = file.read_at(&mut prefix, position)?;
-            let Some(size) = batch_size(&prefix[..read], self.len - position, may_be_torn).map_err(reject)?
-            else {
-                return Ok(next);
+            let (prefix, remaining) = (&prefix[..read], self.len - position);
+            let size = match batch_size(prefix, remaining, may_be_torn) {
+                Ok(Some(size)) => size,
+                Ok(None) => return Ok(next),
+                Err(cause) => {
+                    let newer =
+                        NewerFormat::of_magic(prefix, remaining, |bytes| file.read_at(bytes, position))?;
+                    return Err(reject(newer.and_then(NewerFormat::unambiguous).map_or(cause, Cause::from)));
+                }
             };
             buffer.resize(size, 0);
             let read = file.read_at(&mut buffer, position)?;
@@ -167,9 +180,12 @@ fn batch_size(prefix: &[u8], remaining: u64, may_be_torn: bool) -> Result<Option
 
 fn verify_batch(bytes: &[u8], expected: i64) -> Result<CheckedBatch<'_>, Cause> {
     let batch = Batch::parse(bytes)?.verify()?;
+    if let Some(newer) = NewerFormat::of_header(batch.header()) {
+        return Err(newer.into());
+    }
     // Kafka writes none, and they would let a small file expand into a large image.
     if batch.attributes().is_compressed() {
-        return Err("compressed metadata batches are not supported".into());
+        return Err(NewerFormat::new("metadata codec", batch.attributes().codec_id()).into());
     }
     let found = batch.base_offset().ok_or("no base offset")?;
     if found.get() != expected {
@@ -183,28 +199,50 @@ fn verify_batch(bytes: &[u8], expected: i64) -> Result<CheckedBatch<'_>, Cause> 
 
 /// Applies the data records at or after `start`.
 fn apply_batch(batch: &CheckedBatch<'_>, start: Offset, builder: &mut ImageBuilder) -> Result<(), Cause> {
-    match builder.node() {
-        Some(node) => node.now = batch.max_timestamp().map_or(node.now, |time| time.get()),
-        None if batch.is_control() => return Ok(()),
-        None => {}
+    if let Some(node) = builder.node() {
+        node.now = batch.max_timestamp().map_or(node.now, |time| time.get());
     }
     for record in batch.records(&mut Vec::new(), MAX_BATCH_BYTES)? {
         let record = record?;
         let value = record.value().unwrap_or_default();
-        if batch.is_control() {
-            let kind = ControlKey::parse(record.key().unwrap_or_default())?.kind;
-            if let Some(node) = builder.node().filter(|_| kind == ControlType::KraftVoters)
+        let applied = if batch.is_control() {
+            apply_control(record.key().unwrap_or_default(), value, builder)
+        } else if record.offset() >= start {
+            builder.apply_value(value)
+        } else {
+            continue;
+        };
+
+        // The checksum is valid, so in a newer Kafka's log, the record follows rules that this release does not know.
+        applied.map_err(|cause| match cause.downcast_ref().copied().or(builder.newer()) {
+            Some(newer) => Cause::from(newer),
+            None => format!("offset {}: {cause}", record.offset()).into(),
+        })?;
+    }
+    Ok(())
+}
+
+fn apply_control(key: &[u8], value: &[u8], builder: &mut ImageBuilder) -> Result<(), Cause> {
+    let kind = ControlKey::parse(key)?.kind;
+    let version = value.first_chunk().map_or(0, |version| i16::from_be_bytes(*version));
+    let newer = match kind {
+        ControlType::Unknown(id) => NewerFormat::new("control record type", id),
+        ControlType::KraftVoters if version > 0 => NewerFormat::new("voters record version", version),
+        ControlType::KraftVoters => {
+            if let Some(node) = builder.node()
                 && let Message::Voters(voters) = Message::parse(kind, value)?
             {
-                node.set_voters(&voters);
+                node.set_voters(&voters.voters);
             }
-        } else if record.offset() >= start {
-            MetadataRecord::parse(value)
-                .map_err(|error| error.to_string())
-                .and_then(|decoded| builder.apply(decoded))
-                .and_then(|()| builder.node().map_or(Ok(()), |node| node.apply(value)))
-                .map_err(|cause| format!("offset {}: {cause}", record.offset()))?;
+            return Ok(());
         }
+        _ => return Ok(()),
+    };
+
+    // Control records concern only the quorum, whose voters are now unknown.
+    builder.note(newer);
+    if let Some(node) = builder.node() {
+        node.set_voters(&[]);
     }
     Ok(())
 }

@@ -2,12 +2,23 @@
 
 use std::collections::BTreeMap;
 
-use kseg_format::Uuid;
+use kseg_format::internal_topics::{InternalRecordError, InternalTopic};
 use kseg_format::kraft::MetadataRecord;
+use kseg_format::{NewerFormat, Uuid};
 
+use super::files::Cause;
 use super::node::NodeState;
 
 type Config = BTreeMap<String, String>;
+
+/// The highest `metadata.version` level that Kafka 4.4.0 supports in production.
+const LATEST_METADATA_VERSION: i64 = 33;
+/// The record types that create, configure and remove topics, and those of metadata transactions.
+const CONFIG_TYPES: [i16; 6] = [2, 4, 9, 23, 24, 25];
+/// The record types that register a broker and assign its replicas.
+const NODE_TYPES: [i16; 3] = [0, 3, 5];
+/// The frame version and type of a feature level record.
+const FEATURE_LEVEL: [u8; 2] = [1, 12];
 
 /// Topics and dynamic configuration at one offset of the metadata log.
 #[derive(Clone, Default, PartialEq, Eq)]
@@ -19,6 +30,11 @@ pub(super) struct Image {
     pub(super) broker_configs: BTreeMap<String, Config>,
     /// The assignment of one node, if the caller asked for it.
     pub(super) node: Option<NodeState>,
+    pub(super) metadata_version: Option<i16>,
+    /// The first sign that a newer Kafka wrote the log.
+    pub(super) newer: Option<NewerFormat>,
+    /// The first skipped record that could have changed this image.
+    pub(super) skipped: Option<NewerFormat>,
 }
 
 /// An [`Image`] under construction.
@@ -41,8 +57,65 @@ impl ImageBuilder {
         self.image.node.as_mut()
     }
 
+    /// Applies the value of a data record, or skips it if it has a newer format.
+    pub(super) fn apply_value(&mut self, value: &[u8]) -> Result<(), Cause> {
+        let record = match MetadataRecord::parse(value) {
+            Ok(record) => record,
+            Err(malformed) => {
+                let error = InternalTopic::ClusterMetadata.decode(None, Some(value)).err();
+                return match error.as_ref().and_then(|error| Some((error, error.newer()?))) {
+                    Some((error, newer)) => self.skip(error, newer),
+                    None => Err(malformed.into()),
+                };
+            }
+        };
+
+        self.apply(record)?;
+        if value.starts_with(&FEATURE_LEVEL) {
+            self.apply_feature_level(value)?;
+        }
+        Ok(self.node().map_or(Ok(()), |node| node.apply(value))?)
+    }
+
+    fn apply_feature_level(&mut self, value: &[u8]) -> Result<(), Cause> {
+        let fields = InternalTopic::ClusterMetadata.decode(None, Some(value))?.value;
+        if let (Some("metadata.version"), Some(level)) = (fields.text("name"), fields.int("featureLevel")) {
+            self.image.metadata_version = Some(level as i16);
+            if level > LATEST_METADATA_VERSION {
+                self.note(NewerFormat::new("metadata.version", level));
+            }
+        }
+        Ok(())
+    }
+
+    /// Skips a record of a newer format. Fails if the image would be wrong without it.
+    fn skip(&mut self, error: &InternalRecordError, newer: NewerFormat) -> Result<(), Cause> {
+        let may_matter = match error {
+            InternalRecordError::UnknownType { .. } => true,
+            InternalRecordError::UnknownVersion { type_id, .. } if !CONFIG_TYPES.contains(type_id) => {
+                self.image.node.is_some() && NODE_TYPES.contains(type_id)
+            }
+            _ => return Err(newer.into()),
+        };
+
+        self.note(newer);
+        if may_matter {
+            self.image.skipped.get_or_insert(newer);
+        }
+        Ok(())
+    }
+
+    /// Records a sign of a newer Kafka.
+    pub(super) fn note(&mut self, newer: NewerFormat) {
+        self.image.newer.get_or_insert(newer);
+    }
+
+    pub(super) fn newer(&self) -> Option<NewerFormat> {
+        self.image.newer
+    }
+
     /// Applies a record, or explains how it contradicts the earlier records.
-    pub(super) fn apply(&mut self, record: MetadataRecord) -> Result<(), String> {
+    fn apply(&mut self, record: MetadataRecord) -> Result<(), String> {
         let image = &mut self.image;
         match record {
             MetadataRecord::Topic { name, id } => {

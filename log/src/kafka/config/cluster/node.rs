@@ -4,8 +4,8 @@ use std::collections::BTreeMap;
 use std::path::Path;
 
 use kseg_format::internal_topics::{InternalTopic, Value};
-use kseg_format::kraft::Voters;
-use kseg_format::{TopicPartition, Uuid};
+use kseg_format::kraft::Voter;
+use kseg_format::{NewerFormat, TopicPartition, Uuid};
 use kseg_io_backends::Backend;
 
 use super::files::Listing;
@@ -22,6 +22,9 @@ pub struct NodeAssignment {
     topic_ids: BTreeMap<String, Uuid>,
     topic_names: BTreeMap<Uuid, String>,
     state: NodeState,
+    metadata_version: Option<i16>,
+    newer: Option<NewerFormat>,
+    skipped: Option<NewerFormat>,
 }
 
 /// A replica that is assigned to a node.
@@ -52,9 +55,16 @@ impl NodeAssignment {
         if backend.names().stat(&folder)?.is_none() {
             return Ok(None);
         }
-        let Image { topic_ids, topic_names, node, .. } =
+        let Image { topic_ids, topic_names, node, metadata_version, newer, skipped, .. } =
             replay_with_retries(backend, &folder, Listing::read(backend, &folder, Some(node_id))?)?;
-        Ok(node.map(|state| NodeAssignment { topic_ids, topic_names, state }))
+        Ok(node.map(|state| NodeAssignment {
+            topic_ids,
+            topic_names,
+            state,
+            metadata_version,
+            newer,
+            skipped,
+        }))
     }
 
     /// Returns the `metadata.version` level in a `bootstrap.checkpoint` file. Kafka does not start without one.
@@ -62,17 +72,27 @@ impl NodeAssignment {
     /// # Errors
     /// Fails if the file is missing, unreadable or damaged.
     pub fn bootstrap_version(backend: &dyn Backend, path: &Path) -> Result<Option<i16>> {
-        Ok(super::files::read_bootstrap(backend, path)?.node.and_then(|state| state.metadata_version))
+        Ok(super::files::read_bootstrap(backend, path)?.metadata_version)
     }
 
     /// Returns the `metadata.version` level. Every log of Kafka 3.3 or later starts with one.
     pub fn metadata_version(&self) -> Option<i16> {
-        self.state.metadata_version
+        self.metadata_version
+    }
+
+    /// Returns the first sign that a newer Kafka wrote the log.
+    pub fn newer(&self) -> Option<NewerFormat> {
+        self.newer
+    }
+
+    /// Returns the first record of a newer format that was skipped, and that could have changed the assignment.
+    pub fn skipped(&self) -> Option<NewerFormat> {
+        self.skipped
     }
 
     /// Returns whether the log has neither a `metadata.version` nor topics, as before a node's first start.
     pub fn is_empty(&self) -> bool {
-        self.state.metadata_version.is_none() && self.topic_ids.is_empty()
+        self.metadata_version.is_none() && self.newer.is_none() && self.topic_ids.is_empty()
     }
 
     /// Returns the id of a topic, or `None` if the topic does not exist.
@@ -136,7 +156,6 @@ pub(super) struct NodeState {
     id: i32,
     /// The timestamp of the latest batch.
     pub(super) now: i64,
-    metadata_version: Option<i16>,
     log_dirs: Vec<Uuid>,
     voter_directory: Option<Uuid>,
     replicas: BTreeMap<(Uuid, i32), Replica>,
@@ -166,8 +185,8 @@ impl NodeState {
         self.now.saturating_sub(time) < APPLY_MS
     }
 
-    pub(super) fn set_voters(&mut self, voters: &Voters) {
-        let own = voters.voters.iter().find(|voter| voter.id == self.id);
+    pub(super) fn set_voters(&mut self, voters: &[Voter]) {
+        let own = voters.iter().find(|voter| voter.id == self.id);
         self.voter_directory = own.map(|voter| voter.directory_id).filter(|id| !id.is_reserved());
     }
 
@@ -178,9 +197,6 @@ impl NodeState {
         let fields = &record.value;
         let topic = fields.get("topicId").and_then(uuid).unwrap_or(Uuid::ZERO);
         match record.name {
-            "FeatureLevel" if fields.text("name") == Some("metadata.version") => {
-                self.metadata_version = fields.int("featureLevel").map(|level| level as i16);
-            }
             "RegisterBroker" if fields.int("brokerId") == Some(self.id.into()) => {
                 self.log_dirs = array(fields, "logDirs").iter().filter_map(uuid).collect();
             }

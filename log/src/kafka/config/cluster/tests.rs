@@ -145,9 +145,9 @@ fn missing_records_are_an_error() {
 }
 
 #[test]
-fn unknown_and_contradictory_records_are_an_error() {
+fn malformed_and_contradictory_records_are_an_error() {
     let cases: [(&[&[u8]], _); 6] = [
-        (&[&create(1), &[1, 4, 1, 0]], "offset 1: metadata record version"),
+        (&[&create(1), &[1, 4, 0, 2]], "offset 1: resource name"),
         (&[&create(1), &create(2)], "already exists"),
         (&[&remove(1)], "unknown topic id"),
         (&[BEGIN, BEGIN], "nested"),
