@@ -12,10 +12,16 @@ use serde_json::value::RawValue;
 use super::Timestamps;
 use super::line::{LineError, is_utf16, timestamp};
 use super::warnings::{Warning, Warnings};
+use crate::ui;
 
 /// The most array elements and object members in a JSON line. Each one takes far more memory parsed than as text.
 const JSON_VALUES_MAX: usize = 500_000;
 const FIELD_NAMES: [&str; 6] = ["key", "value", "payload", "headers", "ts", "timestamp"];
+/// The fields in which `kcat -J` describes the origin of a record.
+const KCAT_NAMES: [&str; 7] =
+    ["topic", "partition", "offset", "tstype", "broker", "key_schema_id", "value_schema_id"];
+/// The most fields that a warning names.
+const NAMES_MAX: usize = 10;
 
 type OwnedHeader = (Vec<u8>, Option<Vec<u8>>);
 
@@ -39,6 +45,17 @@ impl<'l> Object<'l> {
 
     fn string(&self, name: &str) -> Result<Option<String>, LineError> {
         self.get(name).filter(|json| json.starts_with('"')).map(|json| nested(name, json)).transpose()
+    }
+
+    fn is_from_kcat(&self) -> bool {
+        ["topic", "offset", "payload"].iter().all(|name| self.get(name).is_some())
+    }
+
+    /// Returns whether `cat`, `dump` or `find` printed this object.
+    fn is_from_kseg(&self) -> bool {
+        matches!(self.get("type"), Some(r#""record""# | r#""control""# | r#""match""#))
+            && self.get("v") == Some("1")
+            && self.get("offset").is_some()
     }
 }
 
@@ -84,7 +101,7 @@ pub(super) fn decode(
     };
     let object: Object<'_> = serde_json::from_str(text).map_err(|error| explain(line, &error))?;
     if let Some(column) = invalid
-        && ["topic", "offset", "payload"].iter().any(|name| object.get(name).is_none())
+        && !object.is_from_kcat()
     {
         return Err(LineError(format!(
             "invalid UTF-8 at column {column}; convert the input to UTF-8, or use {{\"enc\":\"base64\",\"data\":..}} for binary data"
@@ -97,9 +114,7 @@ pub(super) fn decode(
             )));
         }
     }
-    if object.0.iter().any(|(name, _)| {
-        FIELD_NAMES.iter().any(|known| name != known && name.trim().eq_ignore_ascii_case(known))
-    }) {
+    if object.0.iter().any(|(name, _)| record_field(name).is_some_and(|known| known != name)) {
         warnings.raise(Warning::FieldName);
     }
     let time = ["ts", "timestamp"]
@@ -124,6 +139,15 @@ pub(super) fn decode(
                 .into(),
         ));
     };
+
+    if !object.is_from_kseg() {
+        warn_of_dropped_fields(&object, warnings);
+        if timestamps == Timestamps::Now && time.is_some_and(|json| json != "null") && !object.is_from_kcat()
+        {
+            warnings.raise(Warning::DroppedTime);
+        }
+    }
+
     let decoder = Decoder { widened: invalid.is_some(), warnings: RefCell::new(warnings) };
     Ok(Fields {
         timestamp,
@@ -131,6 +155,36 @@ pub(super) fn decode(
         value: decoder.bytes("value", value)?,
         headers: decoder.headers(object.get("headers").unwrap_or("null"))?,
     })
+}
+
+/// Returns the field of a record that `name` matches, ignoring case and spaces around it.
+fn record_field(name: &str) -> Option<&'static str> {
+    FIELD_NAMES.into_iter().find(|known| name.trim().eq_ignore_ascii_case(known))
+}
+
+fn warn_of_dropped_fields(object: &Object<'_>, warnings: &mut Warnings) {
+    if warnings.has_dropped_fields() {
+        return;
+    }
+
+    let is_from_kcat = object.is_from_kcat();
+    let has_value = object.get("value").is_some();
+    let has_ts = object.get("ts").is_some_and(|json| json != "null");
+    let mut dropped = object.0.iter().map(|(name, _)| name.as_str()).filter(|&name| match name {
+        "payload" => has_value,
+        "timestamp" => has_ts,
+        _ if KCAT_NAMES.contains(&name) => !is_from_kcat,
+        _ => record_field(name).is_none(),
+    });
+
+    let quote = |name: &str| format!("\"{}\"", ui::preview(Some(name.as_bytes())));
+    let mut names = Vec::from_iter(dropped.by_ref().take(NAMES_MAX).map(quote));
+    if let more @ 1.. = dropped.count() {
+        names.push(format!("and {more} more"));
+    }
+    if !names.is_empty() {
+        warnings.raise(Warning::DroppedFields(names.join(", ")));
+    }
 }
 
 /// Names the likely cause of a syntax error.

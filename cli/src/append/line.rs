@@ -125,16 +125,46 @@ fn at_tab(line: &[u8]) -> Option<(&[u8], &[u8])> {
 /// Parses milliseconds since the Unix epoch, or RFC 3339. As in the output of `cat`, -1 means no timestamp.
 pub(super) fn timestamp(text: &str, warnings: &mut Warnings) -> Result<Option<Timestamp>, LineError> {
     let text = text.trim();
-    let text = text.strip_suffix(".0").unwrap_or(text);
-    let parsed = time::parse(text);
+    let text = text.strip_prefix('"').and_then(|rest| rest.strip_suffix('"')).unwrap_or(text).trim();
+    let number = text.parse().ok().or_else(|| whole_number(text, warnings));
+    let parsed = number.or_else(|| time::parse(text.strip_suffix(".0").unwrap_or(text)));
     let Some(ms) = parsed.filter(|ms| *ms >= -1) else {
-        let expected = "a timestamp in milliseconds, a time such as 2024-10-05T02:00:00Z, or -1 for none";
+        let expected =
+            "a timestamp in whole milliseconds, a time such as 2024-10-05T02:00:00Z, or -1 for none";
         return Err(LineError::mismatch(expected, format_args!("{text:?}")));
     };
-    if time::likely_unit(ms).is_some() && text.parse() == Ok(ms) {
+    if number.and_then(time::likely_unit).is_some() {
         warnings.raise(Warning::TimeUnit);
     }
     Ok(Timestamp::from_raw(ms))
+}
+
+/// Parses a number with a fraction or an exponent, such as `1.728093600123E+12`, if its value is an integer.
+fn whole_number(text: &str, warnings: &mut Warnings) -> Option<i64> {
+    let (mantissa, exponent) = text.split_once(['e', 'E']).unwrap_or((text, "0"));
+    // Without an exponent, a comma may separate thousands.
+    let has_exponent = mantissa.len() < text.len();
+    let is_point = |c| c == '.' || (c == ',' && has_exponent);
+    let (whole, fraction) = mantissa.split_once(is_point).unwrap_or((mantissa, ""));
+    if whole.is_empty() {
+        return None;
+    }
+
+    let digits: i128 = [whole, fraction].concat().parse().ok()?;
+    let zeros = exponent.parse::<i32>().ok()?.checked_sub(fraction.len().try_into().ok()?)?;
+    let scale = 10_i128.checked_pow(zeros.unsigned_abs())?;
+    let value = match zeros {
+        0.. => digits.checked_mul(scale)?,
+        _ if digits % scale == 0 => digits / scale,
+        _ => return None,
+    };
+    let value = i64::try_from(value).ok()?;
+
+    // The digits end before the seconds.
+    if zeros > 3 {
+        warnings.raise(Warning::RoundedTime);
+    }
+    Some(value)
 }
 
 #[cfg(test)]
@@ -167,6 +197,28 @@ mod tests {
         assert_eq!((parsed.key, parsed.value), (Some(&b"k"[..]), Some(&b""[..])));
         for line in [&b"x\tv"[..], b"-2\tv", b"v", b"\xff\tv"] {
             assert!(parse(line, Format::Lines, Timestamps::Field, &mut Fields::default()).is_err());
+        }
+    }
+
+    #[test]
+    fn quoted_and_exponent_timestamps_must_be_whole_milliseconds() {
+        let read = |text| timestamp(text, &mut Warnings::default()).ok().flatten().map(Timestamp::get);
+        for text in [
+            "\"1728093600123\"",
+            "\"2024-10-05T02:00:00.123Z\"",
+            "1.728093600123e12",
+            "\"1,728093600123E+12\"",
+            "1.728093600123000000e+12",
+            "17280936001230e-1",
+            "1728093600123.00",
+        ] {
+            assert_eq!(read(text), Some(1_728_093_600_123), "{text}");
+        }
+        assert_eq!(read("9.007199254740993e15"), Some((1 << 53) + 1));
+        for text in
+            ["1.7280936001235e12", "1.5", "1,000", "1e19", "1e-2147483648", "-2e0", ".+1e3", "1e", "\"1"]
+        {
+            assert!(timestamp(text, &mut Warnings::default()).is_err(), "{text}");
         }
     }
 

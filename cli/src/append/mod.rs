@@ -49,7 +49,7 @@ use warnings::Warnings;
 /// offsets is printed to standard error.
 ///
 /// In JSON input, blank lines are skipped. A key or value that is a number, boolean, array or object is stored as its
-/// JSON text. Write binary data as {"enc":"base64","data":"..."}.
+/// JSON text. Write binary data as {"enc":"base64","data":"..."}. Other fields are dropped with a warning.
 ///
 /// Exit codes: 0 all lines were appended, 1 failure (records reported as appended are in the log), 2 usage
 /// error.

@@ -1,17 +1,21 @@
 //! Warnings about valid input that is probably not what the user intended.
 
-use std::fmt;
+use std::{fmt, mem};
 
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+#[derive(Debug, Clone)]
 pub(super) enum Warning {
     Crlf,
     BareCr,
     ByteOrderMark,
     Utf16,
     FieldName,
+    /// A printable list of the fields.
+    DroppedFields(String),
+    DroppedTime,
     ExtraMembers,
     NoTimeField,
     TimeUnit,
+    RoundedTime,
 }
 
 impl fmt::Display for Warning {
@@ -22,9 +26,12 @@ impl fmt::Display for Warning {
             Self::ByteOrderMark => "a byte order mark is stored in the record; pass --strip-bom to remove it",
             Self::Utf16 => "the input looks like UTF-16; convert it with: iconv -f UTF-16 -t UTF-8",
             Self::FieldName => "a field is ignored; write key, value, payload, headers, ts and timestamp in lowercase, without spaces",
+            Self::DroppedFields(names) => return write!(f, "fields are dropped: {names}; pass --format lines to store whole lines"),
+            Self::DroppedTime => "the line's timestamp is replaced by the current time; pass --timestamps field to keep it",
             Self::ExtraMembers => "an object with \"enc\" and \"data\" is decoded, and its other members are dropped; write it as a string to keep them",
             Self::NoTimeField => "no \"ts\" or \"timestamp\" field; such records are stored without a timestamp",
             Self::TimeUnit => "the timestamp is read as milliseconds, but looks like another unit; this affects retention",
+            Self::RoundedTime => "the timestamp has an exponent and few digits; if a spreadsheet rounded it, export the column as whole numbers",
         })
     }
 }
@@ -38,13 +45,17 @@ pub(super) struct Warnings {
 
 impl Warnings {
     pub(super) fn raise(&mut self, warning: Warning) {
-        if !self.raised.contains(&warning) {
+        if !self.raised.iter().any(|raised| mem::discriminant(raised) == mem::discriminant(&warning)) {
             self.raised.push(warning);
         }
     }
 
+    pub(super) fn has_dropped_fields(&self) -> bool {
+        self.raised.iter().any(|raised| matches!(raised, Warning::DroppedFields(_)))
+    }
+
     /// Returns the warnings that were first raised since the previous call.
     pub(super) fn take_new(&mut self) -> &[Warning] {
-        &self.raised[std::mem::replace(&mut self.reported, self.raised.len())..]
+        &self.raised[mem::replace(&mut self.reported, self.raised.len())..]
     }
 }

@@ -82,7 +82,7 @@ fn json_is_accepted_as_people_and_kcat_write_it() {
         (b"\xef\xbb\xbf{\"value\":\"a\",\"timestamp\":1700000000000}\r\n\n \t\r", b"1700000000000\t\t\ta"),
         (br#"{"key":1.50,"value": {"b": 1e400,"a":"\u00e9"} ,"ts":"5"}"#, b"5\t\t1.50\t{\"b\": 1e400,\"a\":\"\\u00e9\"}"),
         (br#"{"key":true,"value":[123456789012345678901],"ts":7.0}"#, b"7\t\ttrue\t[123456789012345678901]"),
-        (br#"{"value":"v","payload":"p","timestamp":"2023-11-14T23:13:20+0100"}"#, b"1700000000000\t\t\tv"),
+        (br#"{"value":"v","timestamp":"2023-11-14T23:13:20+0100"}"#, b"1700000000000\t\t\tv"),
         (br#"{"topic":"t","partition":0,"offset":3,"tstype":"create","ts":9,"broker":1,"headers":["a","b","a",null],"key":"k","payload":"p"}"#, b"9\ta=b,a=\tk\tp"),
         (b"{\"topic\":\"t\",\"offset\":4,\"ts\":9,\"key\":\"\xc3\xa9\",\"payload\":\"\\u0000\xff\"}", b"9\t\t\xc3\xa9\t\0\xff"),
         (br#"{"value":"","headers":{"z":1,"a":"x"},"ts":null}"#, b"-1\tz=1,a=x\t\t"),
@@ -133,6 +133,18 @@ fn suspicious_input_is_reported_once() {
         ("--format json --timestamps field", "{\"value\":1}\n", "1\n", "without a timestamp"),
         ("--format json", "{\"Key\":1,\"value\":1}\n", "1\n", "a field is ignored"),
         ("--format json", "{\"value\":{\"enc\":\"hex\",\"data\":\"61\",\"n\":1}}\n", "a\n", "other members"),
+        (
+            "--format json",
+            "{\"sensor\":\"b\",\"unit\":\"C\",\"value\":21.5}\n",
+            "21.5\n",
+            r#"at line 1: fields are dropped: "sensor", "unit"; pass --format lines"#,
+        ),
+        ("--format json", "{\"topic\":1,\"\\u001b\":1,\"payload\":1}\n", "1\n", r#": "topic", "\x1b";"#),
+        ("--format json", "{\"value\":1,\"payload\":2}\n", "1\n", r#"dropped: "payload";"#),
+        ("--format json", "{\"value\":1,\"ts\":2}\n", "1\n", "pass --timestamps field"),
+        ("--timestamps field", "1.72809E+12\ta\n", "a\n", "if a spreadsheet rounded it"),
+        ("--timestamps field", "1.728093601e9\ta\n", "a\n", "another unit"),
+        ("--format json --timestamps field", "{\"value\":1,\"ts\":1.728093601e+12}\n", "1\n", ""),
     ] {
         let f = Fixture::new();
         let messages = f.run(&format!("append d/t-0 -q {args}"), &line.repeat(2), 0).err;
@@ -140,6 +152,18 @@ fn suspicious_input_is_reported_once() {
         assert_has(&messages, warning);
         assert_eq!(f.ok("cat d/t-0").out, stored.repeat(2));
     }
+}
+
+#[test]
+fn records_printed_by_the_tool_load_without_a_warning() {
+    let f = Fixture::new();
+    f.run("append d/t-0", "a\n", 0);
+    for command in ["cat d/t-0", "cat d", "find d -o 0", "dump d/t-0 --records"] {
+        let printed = f.ok(&format!("{command} --json")).out;
+        let line = printed.lines().find(|line| line.contains("\"value\"")).expect("a record");
+        assert_eq!(f.run("append e/t-0 -q --format json", line, 0).err, "", "{command}");
+    }
+    assert_eq!(f.ok("cat e/t-0").out, "a\n".repeat(4));
 }
 
 #[test]
