@@ -74,6 +74,12 @@ impl<'o> Line<'o> {
         self
     }
 
+    /// Writes a value that is already compact JSON.
+    pub(crate) fn json(&mut self, name: &str, json: &str) -> &mut Self {
+        escape_unprintable(self.name(name), json);
+        self
+    }
+
     /// Writes a list of `[name, value]` pairs. A name that is valid UTF-8 is a plain string.
     pub(crate) fn pairs<'p>(
         &mut self,
@@ -111,7 +117,11 @@ fn string(out: &mut Vec<u8>, text: &str) {
 
 /// Also escapes the control characters that JSON allows in a string.
 fn terminal_string(out: &mut Vec<u8>, text: &str) {
-    for c in serde_json::Value::from(text).to_string().chars() {
+    escape_unprintable(out, &serde_json::Value::from(text).to_string());
+}
+
+fn escape_unprintable(out: &mut Vec<u8>, json: &str) {
+    for c in json.chars() {
         let _ = if is_unprintable(c) { write!(out, "\\u{:04x}", u32::from(c)) } else { write!(out, "{c}") };
     }
 }

@@ -17,6 +17,8 @@ const JSON_BYTES: usize = 64 * 1024;
 #[derive(Clone, Copy, Debug)]
 pub(crate) enum Cell<'a> {
     Text(&'a str),
+    /// A value that is already compact JSON.
+    Json(&'a str),
     /// A path, of which a table shows only the last component.
     File(&'a Path),
     Bytes(Option<&'a [u8]>),
@@ -67,6 +69,7 @@ impl Rows {
             for &(name, cell) in cells {
                 match cell {
                     Cell::Text(text) => line.text(name, text),
+                    Cell::Json(json) => line.json(name, json),
                     Cell::File(path) => line.text(name, &path.to_string_lossy()),
                     Cell::Bytes(bytes) => line.bytes(name, bytes),
                     Cell::Count(n) | Cell::Size(n) => line.number(name, n),
@@ -84,7 +87,7 @@ impl Rows {
         }
         let (table, rows) = self.table.get_or_insert_with(|| (table_for(cells), 0));
         table.row(cells.iter().map(|&(_, cell)| match cell {
-            Cell::Text(text) => text.to_owned(),
+            Cell::Text(text) | Cell::Json(text) => text.to_owned(),
             Cell::File(path) => ui::path(path.file_name().map_or(path, Path::new)),
             Cell::Bytes(bytes) => ui::preview(bytes),
             Cell::Count(n) => n.to_string(),

@@ -5,17 +5,21 @@ mod top_keys;
 use std::collections::BTreeMap;
 
 use clap::Args;
+use kseg_format::internal_topics::InternalTopic;
 use kseg_format::{Codec, Timestamp};
 use kseg_io_backends::StdBackend;
 use kseg_log::file_scan;
 
+use crate::compat::Json;
 use crate::error::Result;
 use crate::rows::{Cell, Rows};
 use crate::source::{Located, Scan, Selection};
 use crate::ui;
-use top_keys::TopKeys;
+use top_keys::{Counter, TopKeys};
 
 /// Shows record counts, batch sizes, codecs, index density and the most frequent keys.
+///
+/// Sizes and codecs are also shown for each topic. Keys of __consumer_offsets and __transaction_state are decoded.
 ///
 /// Reads every record from the log start offset on, including those of aborted transactions. Key counts are exact up to
 /// --max-keys distinct keys. Beyond that they are marked as approximate: the true count is between RECORDS and AT_MOST.
@@ -41,9 +45,26 @@ struct Volume {
     size: u64,
     /// The uncompressed size of keys, values and headers.
     payload: u64,
+    max_batch: u64,
 }
 
 impl Volume {
+    fn add(&mut self, other: &Volume) {
+        self.batches += other.batches;
+        self.records += other.records;
+        self.size += other.size;
+        self.payload += other.payload;
+        self.max_batch = self.max_batch.max(other.max_batch);
+    }
+
+    fn bytes_per(&self, count: u64) -> Cell<'static> {
+        Cell::Size(self.size.checked_div(count).unwrap_or(0))
+    }
+
+    fn batch_cells(&self) -> [(&'static str, Cell<'static>); 2] {
+        [("mean_batch", self.bytes_per(self.batches)), ("max_batch", Cell::Size(self.max_batch))]
+    }
+
     fn cells(&self) -> [(&'static str, Cell<'static>); 4] {
         [
             ("batches", Cell::Count(self.batches)),
@@ -54,13 +75,18 @@ impl Volume {
     }
 }
 
+/// A total and its share for each codec.
 #[derive(Default)]
-struct Stats {
+struct Volumes {
     total: Volume,
     codecs: BTreeMap<&'static str, Volume>,
+}
+
+#[derive(Default)]
+struct Stats {
+    all: Volumes,
     /// Batches by size, rounded up to a power of two.
     sizes: BTreeMap<u64, Volume>,
-    max_batch: u64,
     null_keys: u64,
     tombstones: u64,
     control_records: u64,
@@ -71,7 +97,13 @@ struct Stats {
 }
 
 impl Stats {
-    fn add(&mut self, found: &Located<'_>, scratch: &mut Vec<u8>, mut key: impl FnMut(&[u8])) -> Result<()> {
+    fn add(
+        &mut self,
+        topic: &mut Volumes,
+        found: &Located<'_>,
+        scratch: &mut Vec<u8>,
+        mut key: impl FnMut(&[u8]),
+    ) -> Result<()> {
         let (mut records, mut payload) = (0, 0);
         let len = |bytes: Option<&[u8]>| bytes.map_or(0, <[u8]>::len);
         found.records(scratch, |record| {
@@ -92,22 +124,20 @@ impl Stats {
             Ok(())
         })?;
         let size = found.batch.size() as u64;
-        self.max_batch = self.max_batch.max(size);
-        let codec = self.codecs.entry(found.batch.codec().map_or("unknown", Codec::name)).or_default();
-        for volume in [&mut self.total, codec, self.sizes.entry(size.next_power_of_two()).or_default()] {
-            volume.batches += 1;
-            volume.records += records;
-            volume.size += size;
-            volume.payload += payload as u64;
+        let batch = Volume { batches: 1, records, size, payload: payload as u64, max_batch: size };
+        let codec = found.batch.codec().map_or("unknown", Codec::name);
+
+        for volumes in [&mut self.all, topic] {
+            volumes.total.add(&batch);
+            volumes.codecs.entry(codec).or_default().add(&batch);
         }
+        self.sizes.entry(size.next_power_of_two()).or_default().add(&batch);
         Ok(())
     }
 
     fn print(&self, rows: &mut Rows) -> Result<()> {
-        let bytes_per = |n| Cell::Size(self.total.size.checked_div(n).unwrap_or(0));
-        let batches =
-            [("mean_batch", bytes_per(self.total.batches)), ("max_batch", Cell::Size(self.max_batch))];
-        rows.push("total", &[&self.total.cells()[..], &batches].concat())?;
+        let Volumes { total, codecs } = &self.all;
+        rows.push("total", &[&total.cells()[..], &total.batch_cells()].concat())?;
         let records = [
             ("null_keys", Cell::Count(self.null_keys)),
             ("tombstones", Cell::Count(self.tombstones)),
@@ -120,10 +150,10 @@ impl Stats {
             ("segments", Cell::Count(self.segments)),
             ("index_entries", Cell::Count(self.index_entries)),
             // The entries divide each segment into one more interval than it has entries.
-            ("mean_interval", bytes_per(self.index_entries + self.segments)),
+            ("mean_interval", total.bytes_per(self.index_entries + self.segments)),
         ];
         rows.push("index", &index)?;
-        for (name, volume) in &self.codecs {
+        for (name, volume) in codecs {
             rows.push("codec", &[&[("codec", Cell::Text(name))][..], &volume.cells()].concat())?;
         }
         for (size, volume) in &self.sizes {
@@ -133,20 +163,61 @@ impl Stats {
     }
 }
 
+fn print_topics(rows: &mut Rows, topics: &BTreeMap<&str, Volumes>) -> Result<()> {
+    for (topic, Volumes { total, .. }) in topics {
+        let name = [("topic", Cell::Text(topic))];
+        rows.push("topic", &[&name[..], &total.cells(), &total.batch_cells()].concat())?;
+    }
+
+    for (topic, Volumes { codecs, .. }) in topics {
+        for (codec, volume) in codecs {
+            let names = [("topic", Cell::Text(topic)), ("codec", Cell::Text(codec))];
+            rows.push("topic_codec", &[&names[..], &volume.cells()].concat())?;
+        }
+    }
+    Ok(())
+}
+
+fn print_key(rows: &mut Rows, counter: &Counter, is_approximate: bool) -> Result<()> {
+    // A key that is unknown or longer than the prefix is shown as bytes.
+    let record = counter.topic.and_then(|topic| topic.decode(Some(&counter.prefix), None).ok());
+    let decoded = record.map(|record| (record.name, Json(&record.key).to_string()));
+    let label = decoded.as_ref().filter(|_| !rows.is_json()).map(|(name, key)| format!("{name} {key}"));
+
+    let mut cells = vec![
+        ("key", label.as_deref().map_or(Cell::Bytes(Some(&counter.prefix)), Cell::Text)),
+        ("key_size", Cell::Size(counter.key_size as u64)),
+        ("records", Cell::Count(counter.min)),
+    ];
+    if rows.is_json() || is_approximate {
+        cells.extend([("at_most", Cell::Count(counter.max)), ("approximate", Cell::Flag(is_approximate))]);
+    }
+    if rows.is_json()
+        && let Some((name, key)) = &decoded
+    {
+        cells.extend([("record_type", Cell::Text(name)), ("decoded_key", Cell::Json(key))]);
+    }
+    rows.push("key", &cells)
+}
+
 pub(crate) fn run(args: &StatsArgs) -> Result<bool> {
     let sources = args.selection.served()?;
     let mut scan = Scan::new(ui::progress_bytes("reading", 0));
     let (mut stats, mut keys, mut scratch) = (Stats::default(), TopKeys::new(args.max_keys), Vec::new());
+    let mut topics: BTreeMap<&str, Volumes> = BTreeMap::new();
     for source in &sources {
         let Some(mut reader) = scan.open(source)? else { continue };
         for segment in file_scan::segments(&reader) {
             stats.segments += 1;
             stats.index_entries += file_scan::index_entries(&StdBackend::new(), segment);
         }
+
+        let topic = topics.entry(source.partition.topic()).or_default();
+        let internal = InternalTopic::from_name(source.partition.topic());
         scan.batches(source, &mut reader, |found| {
-            stats.add(found, &mut scratch, |key| {
+            stats.add(topic, found, &mut scratch, |key| {
                 if args.top > 0 {
-                    keys.add(key);
+                    keys.add(key, internal);
                 }
             })?;
             Ok(true)
@@ -154,15 +225,11 @@ pub(crate) fn run(args: &StatsArgs) -> Result<bool> {
     }
     let mut rows = Rows::new(args.selection.json, &scan.bar);
     stats.print(&mut rows)?;
+    if rows.is_json() || topics.len() > 1 {
+        print_topics(&mut rows, &topics)?;
+    }
     for counter in keys.ranked().into_iter().take(args.top) {
-        let cells = [
-            ("key", Cell::Bytes(Some(&counter.prefix))),
-            ("key_size", Cell::Size(counter.key_size as u64)),
-            ("records", Cell::Count(counter.min)),
-            ("at_most", Cell::Count(counter.max)),
-            ("approximate", Cell::Flag(keys.error > 0)),
-        ];
-        rows.push("key", if args.selection.json || keys.error > 0 { &cells } else { &cells[..3] })?;
+        print_key(&mut rows, counter, keys.error > 0)?;
     }
     rows.flush()?;
     if keys.error > 0 {

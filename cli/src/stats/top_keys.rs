@@ -3,6 +3,8 @@
 use std::collections::HashMap;
 use std::hash::BuildHasher;
 
+use kseg_format::internal_topics::InternalTopic;
+
 /// The number of bytes kept of each key. Keys are identified by a 64-bit hash of all their bytes.
 const PREFIX: usize = 256;
 
@@ -16,6 +18,8 @@ pub(super) struct TopKeys {
 pub(super) struct Counter {
     pub(super) prefix: Box<[u8]>,
     pub(super) key_size: usize,
+    /// An internal topic in which the key occurs.
+    pub(super) topic: Option<InternalTopic>,
     /// Bounds on the number of occurrences.
     pub(super) min: u64,
     pub(super) max: u64,
@@ -26,14 +30,16 @@ impl TopKeys {
         TopKeys { counters: HashMap::new(), capacity, error: 0 }
     }
 
-    pub(super) fn add(&mut self, key: &[u8]) {
+    pub(super) fn add(&mut self, key: &[u8], topic: Option<InternalTopic>) {
         let hash = self.counters.hasher().hash_one(key);
         let counter = self.counters.entry(hash).or_insert_with(|| Counter {
             prefix: key[..key.len().min(PREFIX)].into(),
             key_size: key.len(),
+            topic,
             min: 0,
             max: self.error,
         });
+        counter.topic = counter.topic.or(topic);
         counter.min += 1;
         counter.max += 1;
         if self.counters.len() > self.capacity {

@@ -133,6 +133,38 @@ fn top_keys_are_exact_or_bounded_and_escaped() {
 }
 
 #[test]
+fn stats_show_the_sizes_and_codecs_of_each_topic() {
+    let f = Fixture::new();
+    f.run("append d/a-0", "one\n", 0);
+    f.run("append d/a-1 --codec zstd", "three\n", 0);
+    f.run("append d/b-0", "xy\n", 0);
+
+    let stats = f.ok("stats d --json");
+    assert_eq!(fields(&stats, "topic", "topic records payload"), json!([["a", 2, 8], ["b", 1, 2]]));
+    assert_eq!(fields(&stats, "topic", "size mean_batch max_batch")[1], json!([70, 70, 70]));
+    assert_eq!(
+        fields(&stats, "topic_codec", "topic codec payload"),
+        json!([["a", "none", 3], ["a", "zstd", 5], ["b", "none", 2]])
+    );
+    assert_eq!(fields(&stats, "codec", "codec payload"), json!([["none", 5], ["zstd", 5]]));
+    assert_has(&f.ok("stats d").out, "TOPIC");
+}
+
+#[test]
+fn stats_decode_the_keys_of_committed_offsets() {
+    let f = Fixture::new();
+    let lines = "\0\x01\0\x03g\u{9b}\0\x01t\0\0\0\x03\tv\nunknown\tv\n";
+    f.run("append d/__consumer_offsets-0 --format key-value --force", lines, 0);
+    f.run("append e/t-0 --format key-value", lines, 0);
+
+    let keys = |dir| fields(&f.ok(&format!("stats {dir} --json")), "key", "record_type decoded_key");
+    let key = json!({"group": "g\u{9b}", "topic": "t", "partition": 3});
+    assert_eq!(keys("d"), json!([["OffsetCommit", key], [null, null]]));
+    assert_eq!(keys("e"), json!([[null, null], [null, null]]));
+    assert_has(&f.ok("stats d").out, r#"OffsetCommit {"group":"g\u{9b}","topic":"t","partition":3}"#);
+}
+
+#[test]
 fn scans_report_damage_and_continue() {
     let f = filled();
     open(&f, "d/t-0/00000000000000000010.log").write_all_at(b"??", 70).expect("write");
