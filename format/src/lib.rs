@@ -105,5 +105,5 @@ pub use records::{RecordStream, Records};
 pub use transaction_index::{AbortedError, AbortedTransaction};
 pub use validate::{
     Assigned, BatchFault, LeaderRules, Levels, Origin, RecordFault, RecordFaultKind, Rejections, ScanError,
-    ScanRules, Scanned, ValidationError, assign_offsets, scan_append,
+    ScanRules, Scanned, ValidationError, assign_offsets, check_record_sizes, scan_append,
 };

@@ -311,7 +311,11 @@ impl<'s> V2Records<'s> {
 }
 
 /// Opens the payload of a compressed batch.
-fn open_payload<'a>(batch: &Batch<'a>, codec: Codec, limit: usize) -> Result<Stream<'a>, DecodeError> {
+pub(crate) fn open_payload<'a>(
+    batch: &Batch<'a>,
+    codec: Codec,
+    limit: usize,
+) -> Result<Stream<'a>, DecodeError> {
     let header = batch.header();
     // To match Kafka's error order, check the count before opening zstd but after opening other codecs.
     if codec == Codec::Zstd {

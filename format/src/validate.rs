@@ -16,6 +16,7 @@
 
 mod error;
 mod fault;
+mod record_size;
 mod rules;
 mod scan;
 
@@ -23,6 +24,7 @@ use bytes::BytesMut;
 
 pub use error::{RecordFault, RecordFaultKind, ValidationError};
 pub use fault::{BatchFault, Rejections};
+pub use record_size::check_record_sizes;
 pub use rules::{Assigned, LeaderRules, Levels, Origin};
 pub use scan::{ScanError, ScanRules, Scanned, scan_append};
 

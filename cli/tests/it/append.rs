@@ -173,3 +173,23 @@ fn a_topic_name_suggests_its_first_partition() {
     f.ok("append d/orders-0");
     assert_has(&f.run("cat d/orders", "", 1).err, "did you mean d/orders-0?");
 }
+
+#[test]
+fn the_keys_of_kafka_4_4_are_checked_shown_and_applied() {
+    let f = Fixture::new();
+    f.ok("topics create d t");
+    for (key, valid, invalid) in [
+        ("max.decompressed.message.bytes", "10", "2147483640"),
+        ("remote.copy.lag.ms", "-1", "-2"),
+        ("remote.copy.lag.bytes", "5", "-2"),
+        ("errors.deadletterqueue.group.enable", "true", "1"),
+    ] {
+        assert_has(&f.run(&format!("append d/t-0 --set {key}={invalid}"), "", 2).err, key);
+        f.ok(&format!("topics alter d t --config {key}={valid}"));
+        assert_has(&f.ok("topics describe d t").out, &format!("{key}={valid}"));
+    }
+
+    let refused = f.run("append d/t-0 --codec lz4", "1234\n1234\n12345\n", 1);
+    assert_has(&refused.err, "a record of 11 bytes exceeds max.decompressed.message.bytes = 10");
+    assert_eq!(f.count("t-0"), 2);
+}

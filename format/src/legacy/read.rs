@@ -348,6 +348,24 @@ impl<'a> WrapperStream<'a> {
     }
 }
 
+/// Returns the first size above `record_limit` among a wrapper's messages.
+pub(crate) fn first_size_above(
+    batch: &Batch<'_>,
+    record_limit: usize,
+    batch_limit: usize,
+) -> Result<Option<usize>, DecodeError> {
+    let (codec, payload) = payload_of(batch)?;
+    let mut pieces = BufferedStream::new(Stream::open(codec, batch.magic(), payload, batch_limit)?, 0);
+    loop {
+        pieces.until(|rest| rest.len() >= LOG_OVERHEAD)?;
+        let Some((_, size)) = entry_head(pieces.rest(), pieces.position())? else { return Ok(None) };
+        if size > record_limit {
+            return Ok(Some(size));
+        }
+        pieces.skip(LOG_OVERHEAD + size)?;
+    }
+}
+
 fn next_of<'s>(
     pieces: &'s mut BufferedStream<'_>,
     outer: WrapperContext,

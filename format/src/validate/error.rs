@@ -97,6 +97,13 @@ pub enum ValidationError {
     Decode(DecodeError),
     /// Rebuilding the batch failed.
     Encode(EncodeError),
+    /// A record of a compressed batch is too large. Kafka: `InvalidRecordException`.
+    RecordSize {
+        /// The record's decompressed size in bytes, without its length field.
+        size: usize,
+        /// The value of `max.decompressed.message.bytes`.
+        limit: usize,
+    },
 }
 
 impl ValidationError {
@@ -108,7 +115,7 @@ impl ValidationError {
     /// Returns the class name, without its package, of the exception that Kafka throws for this error.
     pub fn kafka_name(&self) -> &'static str {
         match self {
-            ValidationError::Batch { .. } => "InvalidRecordException",
+            ValidationError::Batch { .. } | ValidationError::RecordSize { .. } => "InvalidRecordException",
             ValidationError::Records { .. } => "RecordValidationException",
             ValidationError::InnerChecksum { .. } => "CorruptRecordException",
             ValidationError::Decode(error) => error.kafka_name(),
@@ -161,6 +168,9 @@ impl fmt::Display for ValidationError {
             ),
             ValidationError::Decode(_) => f.write_str("failed to decode the records"),
             ValidationError::Encode(_) => f.write_str("failed to rebuild the batch"),
+            ValidationError::RecordSize { size, limit } => {
+                write!(f, "a record of {size} bytes exceeds max.decompressed.message.bytes = {limit}")
+            }
         }
     }
 }

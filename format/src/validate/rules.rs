@@ -79,7 +79,7 @@ pub struct LeaderRules {
     /// `i32::MAX`.
     ///
     /// Lower this if clients are untrusted. A batch within `max.message.bytes` can expand a thousandfold, and
-    /// Kafka has no such limit. An append can use this much memory if the batch is rebuilt or holds one large
+    /// Kafka limits only records. An append can use this much memory if the batch is rebuilt or holds one large
     /// record. In addition, each invalid record, which may be as small as 7 bytes, adds 40 bytes to the
     /// error.
     pub decompressed_limit: usize,

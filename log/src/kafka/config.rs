@@ -6,6 +6,7 @@
 
 mod broker;
 mod cluster;
+mod extra_keys;
 pub(crate) mod folders;
 mod resolved;
 mod resolver;
@@ -23,6 +24,7 @@ use kseg_format::TimestampType;
 pub use crate::error::ConfigError;
 pub use broker::BrokerConfig;
 pub use cluster::{AssignedReplica, ClusterMetadata, NodeAssignment};
+pub(crate) use extra_keys::RECORD_SIZE_MAX;
 pub(crate) use resolved::pairs;
 pub use resolved::{ConfigOrigin, ResolvedConfig};
 pub use resolver::ConfigResolver;
@@ -184,7 +186,7 @@ impl LogConfig {
     pub const STORE_MAX_BYTES: &'static str = "kseg.max.bytes";
 
     /// Parses a configuration from key-value pairs. Missing keys keep their defaults, and the last value of a
-    /// repeated key wins.
+    /// repeated key wins. The [`EXTRA_KEYS`](Self::EXTRA_KEYS) are checked, but not kept.
     ///
     /// # Errors
     /// Fails on the first unknown key, invalid value or conflict between keys.
@@ -311,7 +313,8 @@ impl LogConfig {
         let shown: Vec<String> = sorted
             .into_iter()
             .map(|(key, value)| {
-                let shown = if Self::KEYS.contains(&key) { value } else { "(redacted)" };
+                let shown =
+                    if Self::KEYS.contains(&key) || extra_keys::contains(key) { value } else { "(redacted)" };
                 format!("{key}={shown}")
             })
             .collect();
@@ -327,7 +330,8 @@ impl LogConfig {
         let allowed = if gone.contains(&key) {
             "Kafka 4.0 removed it".to_owned()
         } else {
-            broker::topic_key_hint(key).unwrap_or_else(|| nearest(key, Self::KEYS))
+            broker::topic_key_hint(key)
+                .unwrap_or_else(|| nearest(key, &[Self::KEYS, Self::EXTRA_KEYS].concat()))
         };
         ConfigError::UnknownKey { key: key.to_owned(), value: value.to_owned(), allowed }
     }
@@ -386,15 +390,14 @@ fn between(key: &str, value: i32, least: i32, most: i32) -> Result<(), ConfigErr
 macro_rules! keys {
     ($($key:literal => $field:ident,)*) => {
         impl LogConfig {
-            /// The names of all keys, in the order of Kafka's documentation.
+            /// The names of all keys that have a field, in the order of Kafka's documentation.
             pub const KEYS: &'static [&'static str] = &[$($key),*];
 
             /// Parses and sets one key without checking its range.
             fn set(&mut self, key: &str, value: &str) -> Result<(), ConfigError> {
                 match key {
                     $($key => self.$field = read(key, value)?,)*
-                    Self::STORE_MAX_BYTES => at_least(key, read::<i64>(key, value)?, -1)?,
-                    _ => return Err(Self::unknown(key, value)),
+                    _ => extra_keys::check(key, value)?,
                 }
                 Ok(())
             }

@@ -112,6 +112,8 @@ pub(crate) struct Inner {
     pub(crate) config: Versioned<Arc<LogConfig>>,
     /// A copy of `max.message.bytes` that can be read without a lock.
     pub(crate) batch_size_max: AtomicU64,
+    /// The value of `max.decompressed.message.bytes`. It changes only under the write lock of `config`.
+    record_size_max: AtomicU64,
     /// The log's offsets. The lock is never held across I/O.
     pub(crate) marks: Versioned<Marks>,
     /// The copy-on-write segment list. Readers must load `marks` first and this list second. That order is

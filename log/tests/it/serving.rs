@@ -5,7 +5,7 @@ use std::path::Path;
 use std::time::Duration;
 
 use kseg_log::broker::TransactionVersion;
-use kseg_log::config::BrokerConfig;
+use kseg_log::config::{BrokerConfig, LogConfig};
 use kseg_log::directory::TopicPartition;
 use kseg_log::read::{Readable, TimestampQuery};
 use kseg_log::record::{BytesMut, Codec, LeaderEpoch, Timestamp};
@@ -81,6 +81,30 @@ fn decompression_stops_at_the_limit_of_the_log_or_its_directory() {
             assert_eq!(log.records(Offset::ZERO, Isolation::LogEnd).unwrap().map(Result::unwrap).count(), 4);
         }
     }
+}
+
+#[test]
+fn the_record_limit_of_a_topic_follows_changes_and_restarts() {
+    const KEY: &str = "max.decompressed.message.bytes";
+    let bench = Bench::new(&[]);
+    let open = || LogDir::open(Path::new("/data"), options(&bench)).unwrap();
+    let batch = |size| Draft::new(20).value(size).codec(Codec::Zstd).bytes();
+
+    let dir = open();
+    dir.create_topic(&p(0).topic, 1, [(KEY, "10000")]).unwrap();
+    let log = dir.get_or_create(&p(0), Some(LogConfig::default())).unwrap();
+    assert_eq!([9_900, 10_000].map(|size| produce(&log, batch(size))), [0, 87]);
+    assert_eq!(produce(&log, Draft::new(1).value(10_000).bytes()), 0);
+
+    dir.alter_topic(&p(0).topic, [(KEY, "500")], []).unwrap();
+    assert_eq!([400, 500].map(|size| produce(&log, batch(size))), [0, 87]);
+    dir.close().unwrap();
+
+    let dir = open();
+    let log = dir.get_or_create(&p(0), None).unwrap();
+    assert_eq!(produce(&log, batch(500)), 87);
+    dir.alter_topic(&p(0).topic, [], [KEY]).unwrap();
+    assert_eq!(produce(&log, batch(500)), 0);
 }
 
 #[test]

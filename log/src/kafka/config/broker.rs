@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 
 use super::resolved::Settings;
-use super::{ConfigError, LogConfig, at_least, read};
+use super::{ConfigError, LogConfig, at_least, extra_keys, read};
 
 /// The configuration of a data directory, using Kafka's broker keys.
 ///
@@ -101,6 +101,13 @@ const SYNONYMS: &[(&str, &[(&str, i64)])] = &[
     ("local.retention.bytes", &[("log.local.retention.bytes", 1)]),
 ];
 
+/// The topic keys without a field, and their broker synonyms.
+const EXTRA_SYNONYMS: [(&str, &str); 3] = [
+    (extra_keys::RECORD_SIZE, extra_keys::RECORD_SIZE),
+    (extra_keys::COPY_LAG_MS, "log.remote.copy.lag.ms"),
+    (extra_keys::COPY_LAG_BYTES, "log.remote.copy.lag.bytes"),
+];
+
 const HOUR_MS: i64 = 60 * 60 * 1000;
 
 /// Returns a hint that names the topic key, if `key` is a broker's synonym for one.
@@ -171,7 +178,7 @@ impl BrokerConfig {
 
     /// Returns the storage settings in a `server.properties` file that stop Kafka from starting.
     ///
-    /// Keys that [`from_pairs`](Self::from_pairs) does not accept are ignored.
+    /// Settings of other parts of a broker are ignored.
     pub fn check_properties(properties: &BTreeMap<String, String>) -> Vec<ConfigError> {
         let is_overridden = |key: &str| {
             SYNONYMS.iter().any(|(_, names)| {
@@ -197,6 +204,11 @@ impl BrokerConfig {
             errors.extend(result.err().filter(|error| !matches!(error, ConfigError::UnknownKey { .. })));
         }
         errors.extend(Self::from_pairs(valid).err());
+
+        for (key, name) in EXTRA_SYNONYMS {
+            let error = properties.get(name).and_then(|value| extra_keys::check(key, value).err());
+            errors.extend(error.map(|error| error.renamed(name)));
+        }
         errors
     }
 
@@ -288,6 +300,10 @@ impl BrokerConfig {
         }
         let mut settings = config.topic_defaults.settings();
         settings.retain(|key, _| keys.contains(&key.as_str()));
+
+        for (key, name) in EXTRA_SYNONYMS {
+            settings.extend(properties.get(name).map(|value| (key.to_owned(), value.trim().to_owned())));
+        }
         Ok(settings)
     }
 

@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 use std::fmt;
 
-use super::{CleanupPolicy, LogConfig};
+use super::{CleanupPolicy, LogConfig, RECORD_SIZE_MAX, extra_keys};
 use crate::order;
 
 /// Configuration values by topic key.
@@ -59,13 +59,18 @@ impl fmt::Display for ConfigOrigin {
 pub struct ResolvedConfig {
     known: BTreeMap<&'static str, (String, ConfigOrigin)>,
     effective: LogConfig,
+    /// The effective value of `max.decompressed.message.bytes`.
+    pub(crate) record_size_max: usize,
     missing: Vec<&'static str>,
     rejected: Vec<String>,
 }
 
-/// The settings of [`LogConfig::default`].
-pub(super) static KAFKA_DEFAULTS: std::sync::LazyLock<Settings> =
-    std::sync::LazyLock::new(|| LogConfig::default().settings());
+/// The default of every topic key.
+pub(super) static KAFKA_DEFAULTS: std::sync::LazyLock<Settings> = std::sync::LazyLock::new(|| {
+    let mut settings = LogConfig::default().settings();
+    settings.extend(extra_keys::DEFAULTS.map(|(key, value)| (key.to_owned(), value.to_owned())));
+    settings
+});
 
 /// The settings from one source.
 pub(super) struct Layer<'a> {
@@ -80,15 +85,19 @@ impl ResolvedConfig {
         let mut resolved = ResolvedConfig {
             known: BTreeMap::new(),
             effective: LogConfig::default(),
+            record_size_max: RECORD_SIZE_MAX,
             missing: Vec::new(),
             rejected: Vec::new(),
         };
-        for &key in LogConfig::KEYS {
+        for &key in LogConfig::KEYS.iter().chain(LogConfig::EXTRA_KEYS) {
             let found = layers.iter().rev().find_map(|layer| Some((layer.settings.get(key)?, layer.origin)));
             let Some((value, origin)) = found else { continue };
             let is_set = KAFKA_DEFAULTS.get(key) != Some(value);
             // A broker may accept values that this crate does not.
             match is_set.then(|| resolved.effective.clone().with_pairs([(key, value.as_str())])).transpose() {
+                Ok(Some(_)) if key == extra_keys::RECORD_SIZE => {
+                    resolved.record_size_max = value.trim().parse().unwrap_or(RECORD_SIZE_MAX);
+                }
                 Ok(Some(config)) => resolved.effective = config,
                 Ok(None) => {}
                 Err(_) if key == TIERED => {}
@@ -206,6 +215,13 @@ impl ResolvedConfig {
                 .is_some_and(|(_, from)| from == ConfigOrigin::Directory || from >= ConfigOrigin::Topic)
             {
                 warnings.push(format!("{key} has no effect: kseg has no replication or remote storage"));
+            }
+        }
+        for (key, default) in extra_keys::DEFAULTS {
+            let is_set =
+                self.get(key).is_some_and(|(value, from)| value != default && from >= ConfigOrigin::Topic);
+            if is_set && key != extra_keys::RECORD_SIZE {
+                warnings.push(format!("{key} has no effect: only a broker uses it"));
             }
         }
         warnings

@@ -11,7 +11,7 @@ use super::resolved::{KAFKA_DEFAULTS, Layer, Settings, TIERED, pairs};
 use super::saved::{BrokerState, CONFIG_FILE, Entry, SavedConfig, protective_settings};
 use super::sources::{BrokerSources, has_broker_files};
 use super::tiering::{Evidence, log_starts};
-use super::{ConfigOrigin, ConfigSources, LogConfig, ResolvedConfig, seal};
+use super::{ConfigOrigin, ConfigSources, LogConfig, RECORD_SIZE_MAX, ResolvedConfig, seal};
 use crate::error::Result;
 use crate::kafka::config::topic_changes::ChangeLog;
 use crate::kafka::config::topics_file::{TOPICS, Topic, Topics, colliding};
@@ -175,7 +175,7 @@ impl ConfigResolver {
                 .remote_storage_enable)
     }
 
-    /// Returns the configuration for a log that is opened without its data directory.
+    /// Returns the configuration and the record size limit for a log that is opened without its data directory.
     ///
     /// Values of `config` that differ from Kafka's defaults take precedence over the directory's configuration.
     pub(crate) fn for_single_log(
@@ -183,21 +183,21 @@ impl ConfigResolver {
         folder: &Path,
         partition: &TopicPartition,
         config: LogConfig,
-    ) -> Result<LogConfig> {
+    ) -> Result<(LogConfig, usize)> {
         let dir = data_dir(folder);
         let mut managed = has_broker_files(backend, dir)?;
         for path in [folder.join(PartitionMetadata::FILE_NAME), dir.join(TOPICS), dir.join(CONFIG_FILE)] {
             managed |= backend.names().stat(&path)?.is_some();
         }
         if !managed {
-            return Ok(config);
+            return Ok((config, RECORD_SIZE_MAX));
         }
         let sources = ConfigSources { overrides: config.non_default_settings(), ..ConfigSources::default() };
         let resolved = Self::read(backend, dir, &sources)?.partition(partition);
         for warning in resolved.warnings() {
             tracing::warn!(dir = %folder.display(), "{warning}");
         }
-        Ok(resolved.effective().clone())
+        Ok((resolved.effective().clone(), resolved.record_size_max))
     }
 
     /// Returns whether the directory has a broker's files, or holds only a broker's topics.
@@ -260,7 +260,8 @@ impl ConfigResolver {
         let kafka = &*KAFKA_DEFAULTS;
         let own = self.topic_settings(topic, broker);
         let partition = partition.map(|entry| {
-            let mut base = kafka.clone();
+            // The keys that a `LogConfig` lacks follow the topic.
+            let mut base = LogConfig::default().settings();
             if local {
                 // A value left at Kafka's default must not shorten the topic's retention.
                 let protective = protective_settings(self.resolve(topic, None, None).effective());

@@ -7,7 +7,7 @@ use tracing::warn;
 
 use super::{DirInner, LogDir};
 use crate::error::Result;
-use crate::kafka::config::{CONFIG_FILE, ConfigResolver, LogConfig, pairs};
+use crate::kafka::config::{CONFIG_FILE, ConfigResolver, LogConfig, ResolvedConfig, pairs};
 use crate::kafka::partition::Log;
 
 impl LogDir {
@@ -118,16 +118,24 @@ impl DirInner {
     }
 
     /// Returns the configuration for a partition's log and raises its warnings.
-    pub(super) fn effective_config(
-        &self,
-        resolver: &ConfigResolver,
-        partition: &TopicPartition,
-    ) -> LogConfig {
+    fn resolve(&self, resolver: &ConfigResolver, partition: &TopicPartition) -> ResolvedConfig {
         let resolved = resolver.partition(partition);
         for warning in resolved.warnings() {
             self.warn(format!("topic {}: {warning}", partition.topic));
         }
-        resolved.effective().clone()
+        resolved
+    }
+
+    /// Gives a partition's log its configuration.
+    pub(super) fn configure(
+        &self,
+        resolver: &ConfigResolver,
+        partition: &TopicPartition,
+        log: &Log,
+    ) -> Result<()> {
+        let resolved = self.resolve(resolver, partition);
+        log.limit_record_size(resolved.record_size_max);
+        log.update_config(resolved.effective().clone())
     }
 
     /// Applies the current configuration to `logs`.
@@ -140,7 +148,7 @@ impl DirInner {
         {
             // The lock orders concurrent changes, so the log ends up with the latest.
             let resolver = self.config.lock();
-            log.update_config(self.effective_config(&resolver, partition))?;
+            self.configure(&resolver, partition, log)?;
         }
         self.notify_cleaner(partition, &before, &log.config())
     }
@@ -165,7 +173,8 @@ impl DirInner {
                 let resolved = previous.partition(&partition).effective().settings();
                 let mut own = before.settings();
                 own.retain(|key, value| resolved.get(key) != Some(value));
-                log.update_config(self.effective_config(&resolver, &partition).with_pairs(pairs(&own))?)?;
+                let config = self.resolve(&resolver, &partition).effective().clone();
+                log.update_config(config.with_pairs(pairs(&own))?)?;
                 changed.push((partition, before, log));
             }
         }

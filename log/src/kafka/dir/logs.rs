@@ -139,7 +139,7 @@ impl DirInner {
                 {
                     // A configuration change during recovery did not find this log in the table.
                     let resolver = self.config.lock();
-                    log.update_config(self.effective_config(&resolver, partition))?;
+                    self.configure(&resolver, partition, log)?;
                     self.logs.lock().insert(partition.clone(), log.clone());
                 }
                 if let Some(compaction) = self.compaction() {

@@ -91,6 +91,7 @@ impl LogManager {
                 future.increment_log_start_offset(log.log_start_offset())?;
                 // The configuration may have changed since the copy began.
                 future.update_config((*log.config()).clone())?;
+                future.limit_record_size(log.inner.record_size_max());
                 promoted = Some(target.inner.promote(partition)?);
                 Ok(())
             })?;

@@ -476,7 +476,7 @@ impl Inner {
     }
 
     #[cold]
-    fn invalid(&self, source: ValidationError) -> Error {
+    pub(super) fn invalid(&self, source: ValidationError) -> Error {
         Error::Validation { dir: self.dir.clone(), source }
     }
 
@@ -567,6 +567,7 @@ impl Inner {
             cache.rules.leader_epoch = leader_epoch;
             if seen.source_codec != Codec::None {
                 cache.rules.decompressed_limit = self.decompressed_limit(writer);
+                self.check_record_sizes(&batches, cache.rules.decompressed_limit)?;
             }
             let assigned = self.assign(&mut batches, first, seen.source_codec, &cache.rules)?;
             if batches.is_empty() {
@@ -605,6 +606,7 @@ impl Inner {
     /// Checks an uncommitted batch from the batching writer against the topic's rules and size limits.
     pub(crate) fn validate_built(&self, batch: &mut BytesMut, codec: Codec) -> Result<()> {
         self.check_sizes(batch)?;
+        self.check_record_sizes(batch, i32::MAX as usize)?;
         let config = self.config();
         let timestamp_after_max_ms = self.future_limit_ms(&config, self.clock.now_ms());
         self.assign_by(LeaderRules { timestamp_after_max_ms, ..rules(&config) }, batch, codec, Offset::ZERO)

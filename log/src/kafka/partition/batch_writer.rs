@@ -122,6 +122,8 @@ pub struct BatchWriter {
     buffer: BytesMut,
     /// The cached log configuration and its version.
     config: (u64, Arc<LogConfig>),
+    /// The value of `max.decompressed.message.bytes` at that version.
+    record_size_max: usize,
     /// The arrival time of the first buffered record, if any.
     since_ms: Option<i64>,
     limits: Limits,
@@ -179,6 +181,7 @@ impl BatchWriter {
         let config = config_of(&log);
         BatchWriter {
             limits: Limits::new(&config.1, log.inner.clock.now_ms()),
+            record_size_max: log.inner.record_size_max(),
             log,
             options,
             builder,
@@ -194,7 +197,8 @@ impl BatchWriter {
     ///
     /// # Errors
     /// A record that the topic does not accept fails alone, and buffered records are kept: [`Error::Validation`] for a missing
-    /// key or a timestamp out of range, [`Error::RecordTooLarge`], [`Error::RecordSetTooLarge`], or [`Error::InvalidArgument`]
+    /// key, a timestamp out of range or a record above `max.decompressed.message.bytes`,
+    /// [`Error::RecordTooLarge`], [`Error::RecordSetTooLarge`], or [`Error::InvalidArgument`]
     /// for a negative timestamp. Other errors are those of [`flush`](Self::flush). The record is not buffered after any error.
     ///
     /// # Examples
@@ -254,6 +258,7 @@ impl BatchWriter {
         let compressed = self.options.codec != Codec::None || self.limits.recompresses;
         let expansion = if compressed { size / 5 + CODEC_FRAMING_MAX } else { 0 };
         if BATCH_OVERHEAD + size + expansion > self.limits.batch_bytes
+            || (compressed && size > self.record_size_max)
             || (self.limits.key_required && key.is_none())
             || timestamp.is_some_and(|timestamp| !self.limits.timestamps.contains(&timestamp.get()))
         {
@@ -317,6 +322,7 @@ impl BatchWriter {
         let changed = self.config.0 != self.log.inner.config.version();
         if changed {
             self.config = config_of(&self.log);
+            self.record_size_max = self.log.inner.record_size_max();
         }
         changed
     }

@@ -4,10 +4,12 @@ use bytes::BytesMut;
 use kseg_format::{Batches, LeaderEpoch, Origin};
 
 use crate::error::{Error, PolicyReason, Result};
+use crate::kafka::config::RECORD_SIZE_MAX;
 use crate::kafka::partition::append::AppendInfo;
 use crate::kafka::partition::{Inner, Log, Writer};
 use crate::kafka::producer::TransactionRequest;
 use crate::store::own_files::POSITIONS_TOPIC;
+use crate::sync::Ordering;
 
 /// # Serving producers
 impl Log {
@@ -51,9 +53,36 @@ impl Log {
     pub fn limit_decompression(&self, bytes: usize) {
         self.inner.writer.lock().decompressed_limit = Some(bytes);
     }
+
+    /// Makes a leader's appends reject a compressed batch that has a record of more than `bytes`. Each such batch is then
+    /// decompressed once more.
+    ///
+    /// This sets `max.decompressed.message.bytes` until the log is closed, or its directory applies the topic's configuration
+    /// again. It does not apply to a follower's appends or to records that the log already has.
+    pub fn limit_record_size(&self, bytes: usize) {
+        // A new version of the configuration makes each `BatchWriter` read the limit again.
+        let _config = self.inner.config.write();
+        // Relaxed: those writers take the lock first.
+        self.inner.record_size_max.store(bytes as u64, Ordering::Relaxed);
+    }
 }
 
 impl Inner {
+    pub(crate) fn record_size_max(&self) -> usize {
+        // Relaxed: the value publishes no other data.
+        self.record_size_max.load(Ordering::Relaxed) as usize
+    }
+
+    /// Enforces `max.decompressed.message.bytes`, decompressing at most `batch_limit` bytes of each batch.
+    pub(super) fn check_record_sizes(&self, batches: &[u8], batch_limit: usize) -> Result<()> {
+        match self.record_size_max() {
+            RECORD_SIZE_MAX.. => Ok(()),
+            limit => {
+                kseg_format::check_record_sizes(batches, limit, batch_limit).map_err(|e| self.invalid(e))
+            }
+        }
+    }
+
     /// Returns the largest decompressed size of a batch in a leader's append.
     pub(super) fn decompressed_limit(&self, writer: &Writer) -> usize {
         let limit = writer.decompressed_limit.or_else(|| self.policy().decompressed_limit);

@@ -22,7 +22,7 @@ use kseg_segment::FileKind;
 use tracing::{info, warn};
 
 use crate::error::{Error, Result};
-use crate::kafka::config::{ConfigResolver, LogConfig};
+use crate::kafka::config::{ConfigResolver, LogConfig, RECORD_SIZE_MAX};
 use crate::kafka::dir_shared::DirShared;
 use crate::kafka::leader_epoch::{FileWrite, LeaderEpochCache};
 use crate::kafka::partition::background::Deferred;
@@ -232,9 +232,10 @@ impl Log {
         let start_file = StartFile::read(&*options.backend, dir)?;
         let is_start_unsynced = !options.clean && start_file.offset() > Some(options.log_start_offset);
         options.log_start_offset = options.log_start_offset.max(start_file.offset().unwrap_or(Offset::ZERO));
+        let mut record_size_max = RECORD_SIZE_MAX;
         let checkpoint = match owner {
             Owner::Log => {
-                options.config =
+                (options.config, record_size_max) =
                     ConfigResolver::for_single_log(&*options.backend, dir, &partition, options.config)?;
                 checkpoint::remove_parent_marker(&*options.backend, dir, &mut report)?;
                 Some(Checkpoint::load(dir, &partition, &mut options)?)
@@ -271,6 +272,7 @@ impl Log {
             scheduler: options.scheduler,
             producer_expiration_ms: options.producer_expiration_ms,
             batch_size_max: AtomicU64::new(batch_size_max(&options.config)),
+            record_size_max: AtomicU64::new(record_size_max as u64),
             config: Versioned::new(Arc::new(options.config)),
             marks: Versioned::new(Marks {
                 log_start: options.log_start_offset,
