@@ -104,7 +104,7 @@ struct File {
 pub(super) struct Entry {
     id: String,
     partitions: i32,
-    #[serde(default)]
+    #[serde(default, with = "super::stored_settings")]
     config: BTreeMap<String, String>,
 }
 
