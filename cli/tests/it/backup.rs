@@ -3,7 +3,7 @@
 use std::fs;
 use std::process::{Command, Stdio};
 
-use kseg_store::{Record, Store, TopicConfig};
+use kseg_store::{Codec, Record, Store, TopicConfig};
 use serde_json::Value;
 
 use crate::run::{all, bad, command, folder, good};
@@ -119,4 +119,31 @@ fn store_without_an_id_keeps_its_backup_after_a_topic_is_restored() {
 
     f.run("append other/users-0", "three\n", 0);
     assert!(f.run("backup other b", "", 1).err.contains("another store"));
+}
+
+#[test]
+fn a_store_and_its_backup_reject_a_record_above_the_limit_alone() {
+    const KEY: &str = "max.decompressed.message.bytes";
+    let dir = folder();
+    let store = Store::open(dir.path().join("store")).unwrap();
+    let topic = store.topic_with("t", TopicConfig::new().codec(Codec::Lz4)).unwrap();
+    topic.append(Record::new(&[0; 200])).unwrap().wait().unwrap();
+    store.topic_with("t", TopicConfig::new().set(KEY, 100)).unwrap();
+    good(dir.path(), &["backup", "store", "copy"], b"");
+
+    for store in [store, Store::open(dir.path().join("copy")).unwrap()] {
+        let topic = store.topic("t").unwrap();
+        let accepted = topic.append(Record::new(&[0; 90])).unwrap();
+        let error = topic.append(Record::new(&[0; 200])).unwrap_err();
+        assert!(error.to_string().contains(KEY), "{error}");
+        accepted.wait().unwrap();
+        assert_eq!(topic.partition(0).unwrap().read_all().unwrap().count(), 2);
+        assert_eq!(topic.kafka_config()[KEY], "100");
+        store.close().unwrap();
+
+        // Release 0.1.1 refuses the key.
+        for (path, (bytes, _)) in all(store.path()) {
+            assert!(!String::from_utf8_lossy(&bytes.unwrap_or_default()).contains(KEY), "{}", path.display());
+        }
+    }
 }

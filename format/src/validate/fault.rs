@@ -123,7 +123,7 @@ impl From<&ValidationError> for Rejections {
                 }
             }
             ValidationError::InnerChecksum { .. } => counts.invalid_checksum = 1,
-            ValidationError::Decode(_) | ValidationError::Encode(_) => {}
+            ValidationError::Decode(_) | ValidationError::Encode(_) | ValidationError::RecordSize { .. } => {}
         }
         counts
     }

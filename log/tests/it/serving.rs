@@ -98,7 +98,7 @@ fn the_record_limit_of_a_topic_follows_changes_and_restarts() {
 
     dir.alter_topic(&p(0).topic, [(KEY, "500")], []).unwrap();
     assert_eq!([400, 500].map(|size| produce(&log, batch(size))), [0, 87]);
-    dir.close().unwrap();
+    dir.shutdown().unwrap();
 
     let dir = open();
     let log = dir.get_or_create(&p(0), None).unwrap();
