@@ -57,7 +57,7 @@ impl Cleaner {
                 map: &self.map,
                 transactions: &mut *transactions,
                 producers: &producers,
-                bound: work.bound,
+                high_watermark: log.high_watermark(),
                 now: work.dirty.now,
                 keep_legacy_deletes: segment.modified()?.is_none_or(|m| millis(m) > work.keep_deletes_after),
                 null_key: self.options.null_key,
@@ -152,7 +152,8 @@ struct RetentionRules<'k> {
     map: &'k OffsetMap,
     transactions: &'k mut Transactions,
     producers: &'k HashMap<ProducerId, LastRecord>,
-    bound: Offset,
+    /// The batch that ends here keeps its header, so that a follower or consumer can reach this offset.
+    high_watermark: Offset,
     now: Timestamp,
     keep_legacy_deletes: bool,
     null_key: NullKey,
@@ -186,7 +187,7 @@ impl RetentionRules<'_> {
             useless && (!batch.is_control() || batch.delete_horizon().is_some_and(|h| h <= self.now));
         // A legacy message has no batch header that could be retained without its records.
         let header_needed = !batch.magic().is_legacy()
-            && (self.is_last_of_producer(batch) || batch.next_offset() == self.bound);
+            && (self.is_last_of_producer(batch) || batch.next_offset() == self.high_watermark);
         Ok(match (header_needed, self.drops) {
             (true, _) => BatchFate::RetainEmpty,
             (false, true) => BatchFate::Delete,

@@ -470,7 +470,7 @@ fn the_io_buffer_size_does_not_affect_the_output() {
 }
 
 #[test]
-fn the_last_batch_of_a_round_keeps_its_header() {
+fn the_batch_at_the_high_watermark_keeps_its_header() {
     let fixture = Fixture::new(&[("cleanup.policy", "delete")]);
     fixture.put(&[(None, Some("a")), (None, Some("b"))]);
     fixture.put(&[kv("k1", "a"), (None, Some("b")), kv("k1", "c")]);
@@ -485,6 +485,18 @@ fn the_last_batch_of_a_round_keeps_its_header() {
     );
     let stats = round.stats;
     assert_eq!((stats.invalid_records, stats.records_read, stats.records_written), (4, 6, 1));
+}
+
+#[test]
+fn an_empty_batch_below_the_high_watermark_is_removed() {
+    let fixture = Fixture::new(&[("cleanup.policy", "delete")]);
+    fixture.keys([1]);
+    fixture.put(&[(None, Some("a"))]);
+    fixture.roll();
+    fixture.keys([2]);
+
+    fixture.round(0, NOW).unwrap();
+    assert_eq!((fixture.segments(), fixture.last_offsets()), (vec![0, 2], vec![0, 2]));
 }
 
 #[test]

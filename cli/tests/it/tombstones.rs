@@ -1,5 +1,7 @@
 //! `kseg clean --purge-tombstones`.
 
+use kseg_store::{Record, Store, TopicConfig};
+
 use crate::fixture::{Fixture, assert_has};
 
 fn with_tombstone(retention_ms: u64) -> Fixture {
@@ -34,6 +36,41 @@ fn an_expired_tombstone_of_a_clean_log_is_purged() {
     assert!(!is_on_disk(&fixture, "erased"));
     assert_eq!(fixture.ok("cat d/t-0").out, "v\n");
     fixture.ok("verify d");
+}
+
+#[test]
+fn a_purged_batch_before_the_active_segment_is_no_loss_to_a_store() {
+    let fixture = Fixture::new();
+    let config = TopicConfig::new().compacted(true).set("delete.retention.ms", 0);
+    let append = |record| {
+        let store = Store::open(fixture.path("d")).unwrap();
+        store.topic_with("t", config.clone()).unwrap().append(record).unwrap().wait().unwrap();
+        store.close().unwrap();
+    };
+    let url = format!("file://{}", fixture.path("bucket").display());
+    let copy = || [fixture.ok("backup d copy"), fixture.ok(&format!("archive push d {url}"))];
+
+    append(Record::new("v").key("a"));
+    append(Record::tombstone("erased"));
+    fixture.ok("clean run d --all --roll --write");
+    append(Record::new("w").key("b"));
+    copy();
+
+    fixture.ok("clean run d --purge-tombstones --write");
+    let first = fixture.path("d/t-0/00000000000000000000.log");
+    assert_eq!(first.metadata().unwrap().len(), 70, "one batch remains");
+    copy();
+    fixture.ok(&format!("archive restore {url} restored"));
+
+    for dir in ["d", "copy", "restored"] {
+        assert!(!fixture.ok(&format!("verify {dir}")).out.contains("K019"), "{dir}");
+        let printed = fixture.ok(&format!("cat {dir}/t-0"));
+        assert_eq!((&*printed.out, &*printed.err), ("v\nw\n", ""), "{dir}");
+
+        let store = Store::open(fixture.path(dir)).unwrap();
+        let records = store.topic("t").unwrap().partition(0).unwrap().read_all().unwrap();
+        assert_eq!(Vec::from_iter(records.map(|record| record.unwrap().offset())), [0, 2], "{dir}");
+    }
 }
 
 #[test]
