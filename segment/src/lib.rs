@@ -4,7 +4,7 @@
 //! crash and truncates. It does not know about other segments. `kseg-log` tracks the active segment and the
 //! log end offset, and calls [`roll_reason`] to decide when to start a new segment.
 //!
-//! The files are byte-compatible with Apache Kafka 4.3 (`LogSegment`, `LazyIndex`, `FileRecords`). Index
+//! The files are byte-compatible with Apache Kafka 4.4 (`LogSegment`, `LazyIndex`, `FileRecords`). Index
 //! files are opened, or created at their maximum size, on first use.
 //!
 //! ```

@@ -71,6 +71,9 @@ pub(crate) struct Args {
     shard: Option<String>,
 }
 
+/// The release before the one in `kafka/pom.xml`.
+const OLDER_KAFKA: &str = "4.3.1";
+
 /// The number of nights after which the schedule repeats.
 const NIGHTS: u64 = 7;
 
@@ -216,6 +219,12 @@ const PARTS: &[Part] = &[
         schedule: Night(3),
         about: "8 forwarders behind slow links during a rolling restart of 3 brokers; connecting next to 1,000 sources",
         run: |o| conformance::broker_forward::run_fleet(o.share(1000).max(100) as usize),
+    },
+    Part {
+        name: "older-kafka",
+        schedule: Night(4),
+        about: "the round trip, a store's migration, repair and the forwarder with brokers of the previous Kafka",
+        run: older_kafka,
     },
     Part {
         name: "features",
@@ -488,6 +497,18 @@ fn tiered(_: &Options) -> Outcome {
         part: Some("tiered".to_owned()),
         ..Selection::default()
     })
+}
+
+fn older_kafka(options: &Options) -> Outcome {
+    let this = std::env::current_exe().map_err(|e| format!("cannot locate the xtask executable: {e}"))?;
+    let seed = options.seed.to_string();
+
+    let outcomes = ["broker", "store", "repair", "forward"].map(|part| {
+        let mut check = shell::command(&this);
+        check.args(["conformance", "--only-live", "--part", part, "--seed", &seed]);
+        shell::run(check.env("KSEG_KAFKA_BROKER", OLDER_KAFKA))
+    });
+    outcomes.into_iter().collect()
 }
 
 fn damage(options: &Options) -> Outcome {

@@ -22,6 +22,8 @@ log.retention.hours=1000
 log.roll.hours : 100
 log.cleaner.delete.retention.ms=1234\\
     5678
+log.remote.copy.lag.ms=5
+max.decompressed.message.bytes=50000000
 metadata.log.max.snapshot.interval.ms=1000
 ";
 

@@ -5,6 +5,7 @@ use std::fs;
 use std::path::{Path, PathBuf};
 use std::process::Command;
 
+use kseg_format::AbortedTransaction;
 use serde_json::{Value, json};
 
 use super::broker_folders;
@@ -209,14 +210,18 @@ impl Tools {
                 .find(|bytes| (50..200).contains(&bytes.len()))
                 .ok_or(format!("no {suffix} sample"))?;
             let mut damaged = Vec::new();
-            // Change the version last, because it stops the dump of a transaction index.
-            for (at, mask) in (0..bytes.len()).map(|at| (at, 0x80)).chain([(0, 1)]) {
+            for (at, mask) in [(0, 1)].into_iter().chain((0..bytes.len()).map(|at| (at, 0x80))) {
                 let mut changed = bytes.clone();
                 changed[at] ^= mask;
                 for bytes in [&bytes[..at], &changed] {
                     let path = format!("{}/{}{suffix}", dir.display(), damaged.len());
                     fs::write(&path, bytes).map_err(|e| format!("{path}: {e}"))?;
                     damaged.push(path);
+                }
+
+                // A changed version stops the dump of a transaction index.
+                if suffix == ".txnindex" && at % AbortedTransaction::LEN < 2 {
+                    self.compare("Kafka", &std::mem::take(&mut damaged), &[])?;
                 }
             }
             self.compare("Kafka", &damaged, &[])?;
@@ -228,7 +233,8 @@ impl Tools {
     fn compare(&mut self, whose: &str, files: &[String], way: &[&str]) -> Result<bool, String> {
         let arguments = arguments(files, way);
         // Run kseg first, because Kafka's tool may repair its input.
-        let ours = Command::new(&self.kseg).args(["compat", "dump-log"]).args(&arguments).output();
+        let command = ["compat", "dump-log", "--kafka-version", "4.4.0"];
+        let ours = Command::new(&self.kseg).args(command).args(&arguments).output();
         let ours = ours.map_err(|e| format!("{}: {e}", self.kseg.display()))?;
         let theirs = Printed::request(&mut self.kafka, &json!({"args": arguments}))?;
         let mut wrong = |what: String| self.wrong.push(format!("files of {whose}, {way:?}: {what}"));

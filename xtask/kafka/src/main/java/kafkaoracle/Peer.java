@@ -82,7 +82,7 @@ final class Peer {
             case "crash" -> {
                 // Recovery writes the leader epochs on the scheduler's only thread. The caller may remove the files next.
                 scheduler.scheduleOnce("drain", () -> { }).get();
-                log.closeHandlers();
+                log.closeQuietly();
             }
             default -> throw new IllegalArgumentException("unknown command " + words[0]);
         }
