@@ -82,7 +82,7 @@ fn json_is_accepted_as_people_and_kcat_write_it() {
         (b"\xef\xbb\xbf{\"value\":\"a\",\"timestamp\":1700000000000}\r\n\n \t\r", b"1700000000000\t\t\ta"),
         (br#"{"key":1.50,"value": {"b": 1e400,"a":"\u00e9"} ,"ts":"5"}"#, b"5\t\t1.50\t{\"b\": 1e400,\"a\":\"\\u00e9\"}"),
         (br#"{"key":true,"value":[123456789012345678901],"ts":7.0}"#, b"7\t\ttrue\t[123456789012345678901]"),
-        (br#"{"value":"v","payload":"p","timestamp":"2023-11-14T23:13:20+0100"}"#, b"1700000000000\t\t\tv"),
+        (br#"{"value":"v","timestamp":"2023-11-14T23:13:20+0100"}"#, b"1700000000000\t\t\tv"),
         (br#"{"topic":"t","partition":0,"offset":3,"tstype":"create","ts":9,"broker":1,"headers":["a","b","a",null],"key":"k","payload":"p"}"#, b"9\ta=b,a=\tk\tp"),
         (b"{\"topic\":\"t\",\"offset\":4,\"ts\":9,\"key\":\"\xc3\xa9\",\"payload\":\"\\u0000\xff\"}", b"9\t\t\xc3\xa9\t\0\xff"),
         (br#"{"value":"","headers":{"z":1,"a":"x"},"ts":null}"#, b"-1\tz=1,a=x\t\t"),
@@ -133,6 +133,18 @@ fn suspicious_input_is_reported_once() {
         ("--format json --timestamps field", "{\"value\":1}\n", "1\n", "without a timestamp"),
         ("--format json", "{\"Key\":1,\"value\":1}\n", "1\n", "a field is ignored"),
         ("--format json", "{\"value\":{\"enc\":\"hex\",\"data\":\"61\",\"n\":1}}\n", "a\n", "other members"),
+        (
+            "--format json",
+            "{\"sensor\":\"b\",\"unit\":\"C\",\"value\":21.5}\n",
+            "21.5\n",
+            r#"at line 1: fields are dropped: "sensor", "unit"; pass --format lines"#,
+        ),
+        ("--format json", "{\"topic\":1,\"\\u001b\":1,\"payload\":1}\n", "1\n", r#": "topic", "\x1b";"#),
+        ("--format json", "{\"value\":1,\"payload\":2}\n", "1\n", r#"dropped: "payload";"#),
+        ("--format json", "{\"value\":1,\"ts\":2}\n", "1\n", "pass --timestamps field"),
+        ("--timestamps field", "1.72809E+12\ta\n", "a\n", "if a spreadsheet rounded it"),
+        ("--timestamps field", "1.728093601e9\ta\n", "a\n", "another unit"),
+        ("--format json --timestamps field", "{\"value\":1,\"ts\":1.728093601e+12}\n", "1\n", ""),
     ] {
         let f = Fixture::new();
         let messages = f.run(&format!("append d/t-0 -q {args}"), &line.repeat(2), 0).err;
@@ -143,9 +155,41 @@ fn suspicious_input_is_reported_once() {
 }
 
 #[test]
+fn records_printed_by_the_tool_load_without_a_warning() {
+    let f = Fixture::new();
+    f.run("append d/t-0", "a\n", 0);
+    for command in ["cat d/t-0", "cat d", "find d -o 0", "dump d/t-0 --records"] {
+        let printed = f.ok(&format!("{command} --json")).out;
+        let line = printed.lines().find(|line| line.contains("\"value\"")).expect("a record");
+        assert_eq!(f.run("append e/t-0 -q --format json", line, 0).err, "", "{command}");
+    }
+    assert_eq!(f.ok("cat e/t-0").out, "a\n".repeat(4));
+}
+
+#[test]
 fn a_topic_name_suggests_its_first_partition() {
     let f = Fixture::new();
     assert_has(&f.run("append d/orders", "", 1).err, "did you mean d/orders-0?");
     f.ok("append d/orders-0");
     assert_has(&f.run("cat d/orders", "", 1).err, "did you mean d/orders-0?");
+}
+
+#[test]
+fn the_keys_of_kafka_4_4_are_checked_shown_and_applied() {
+    let f = Fixture::new();
+    f.ok("topics create d t");
+    for (key, valid, invalid) in [
+        ("max.decompressed.message.bytes", "10", "2147483640"),
+        ("remote.copy.lag.ms", "-1", "-2"),
+        ("remote.copy.lag.bytes", "5", "-2"),
+        ("errors.deadletterqueue.group.enable", "true", "1"),
+    ] {
+        assert_has(&f.run(&format!("append d/t-0 --set {key}={invalid}"), "", 2).err, key);
+        f.ok(&format!("topics alter d t --config {key}={valid}"));
+        assert_has(&f.ok("topics describe d t").out, &format!("{key}={valid}"));
+    }
+
+    let refused = f.run("append d/t-0 --codec lz4", "1234\n1234\n12345\n", 1);
+    assert_has(&refused.err, "a record of 11 bytes exceeds max.decompressed.message.bytes = 10");
+    assert_eq!(f.count("t-0"), 2);
 }
