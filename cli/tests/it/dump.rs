@@ -356,7 +356,7 @@ fn producer_snapshot_problems_are_reported() {
         ("emptied", 13, Vec::new(), &["K060"]),
         ("truncated", 13, valid[..90].to_vec(), &["K060"]),
         ("a flipped bit", 13, changed(20, 7), &["K060"]),
-        ("of another version", 13, changed(1, 2), &["K060"]),
+        ("with a flipped version", 13, changed(1, 3), &["K060"]),
         ("with a negative entry count", 13, changed(6, 0x80), &["K060"]),
     ] {
         assert_eq!(found_in(&format!("{name:020}.snapshot"), &bytes), codes, "{what}");

@@ -103,13 +103,20 @@ fn metadata_records_disable_only_the_cleanup_that_they_may_govern() {
         (b"\x01\x04\x07new", "record version 7", (-1, false)),
         (b"\x02new", "frame version 2", (-1, false)),
         (TYPE_99, "record type 99", (-1, false)),
-        (b"\x01\x04\x00\x02\x07orders\x05hold\x021\x00", r#"key \"hold\""#, (-1, true)),
+        (b"\x01\x04\x00\x02\x07orders\x0fretention.hold\x021\x00", r#"key \"retention.hold\""#, (-1, true)),
     ];
     for (record, unknown, expected) in cases {
         let f = with_records(&[record]);
         assert_undamaged(&f, unknown);
         assert_eq!(cleanup(&f, &[]), expected, "{unknown}");
     }
+}
+
+#[test]
+fn any_unknown_key_disables_cleanup_on_a_newer_node() {
+    let key = b"\x01\x04\x00\x02\x07orders\x05hold\x021\x00";
+    assert_eq!(cleanup(&with_records(&[key]), &[]), (86_400_000, true));
+    assert_eq!(cleanup(&with_records(&[LEVEL_99, key]), &[]), (-1, true));
 }
 
 #[test]

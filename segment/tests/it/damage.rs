@@ -289,7 +289,7 @@ fn lookup_scans_from_the_start_if_the_rebuilt_index_fails_too() {
         let (script, log) = (script.clone(), path(0, FileKind::Log));
         move |moment, call, path| {
             if (moment, call, path) == (Moment::Before, Call::Read, &log) {
-                let magic = if script.lock().pop() == Some(true) { 9 } else { 2 };
+                let magic = if script.lock().pop() == Some(true) { 99 } else { 2 };
                 overwrite(&*files, 0, FileKind::Log, &patched(&log_of(0..12, 1000), 5000 + MAGIC, &[magic]));
             }
         }

@@ -312,11 +312,15 @@ impl ConfigResolver {
             return Some(format!("the metadata log has the {skipped}"));
         }
 
+        // On a node of a known release, an unknown key is usually a vendor's.
+        let may_govern_cleanup = |key: &str| {
+            let names_cleanup =
+                ["retention", "clean", "compact", "delet"].iter().any(|word| key.contains(word));
+            names_cleanup || (self.is_newer_node() && !LogConfig::REMOVED_KEYS.contains(&key))
+        };
         let unknown =
             pairs(config).find_map(|(key, value)| match LogConfig::from_pairs([(key, value)]).err()? {
-                ConfigError::UnknownKey { .. } if !LogConfig::REMOVED_KEYS.contains(&key) => {
-                    Some(format!("key {key:?}"))
-                }
+                ConfigError::UnknownKey { .. } if may_govern_cleanup(key) => Some(format!("key {key:?}")),
                 _ => (key == POLICY).then(|| format!("value {value:?} of {key}")),
             })?;
         Some(format!("topic {topic} has the unknown {unknown}, probably from a newer Kafka"))
