@@ -102,6 +102,9 @@ pub(super) fn parse<'l>(
         Timestamps::Field => {
             let (field, rest) =
                 at_tab(line).ok_or_else(|| LineError("missing tab after the timestamp".into()))?;
+            if field.starts_with(b"\"") && rest.starts_with(b"\"") {
+                warnings.raise(Warning::Quotes);
+            }
             (timestamp(&String::from_utf8_lossy(field), warnings)?, rest)
         }
         Timestamps::Now | Timestamps::None => (None, line),

@@ -8,6 +8,7 @@ pub(super) enum Warning {
     BareCr,
     ByteOrderMark,
     Utf16,
+    Quotes,
     FieldName,
     /// A printable list of the fields.
     DroppedFields(String),
@@ -25,6 +26,7 @@ impl fmt::Display for Warning {
             Self::BareCr => r"a carriage return (CR) alone does not end a line; convert CR line ends with: tr '\r' '\n'",
             Self::ByteOrderMark => "a byte order mark is stored in the record; pass --strip-bom to remove it",
             Self::Utf16 => "the input looks like UTF-16; convert it with: iconv -f UTF-16 -t UTF-8",
+            Self::Quotes => "the quotes around keys and values are stored in the record; export the file without them",
             Self::FieldName => "a field is ignored; write key, value, payload, headers, ts and timestamp in lowercase, without spaces",
             Self::DroppedFields(names) => return write!(f, "fields are dropped: {names}; pass --format lines to store whole lines"),
             Self::DroppedTime => "the line's timestamp is replaced by the current time; pass --timestamps field to keep it",

@@ -142,6 +142,7 @@ fn suspicious_input_is_reported_once() {
         ("--format json", "{\"topic\":1,\"\\u001b\":1,\"payload\":1}\n", "1\n", r#": "topic", "\x1b";"#),
         ("--format json", "{\"value\":1,\"payload\":2}\n", "1\n", r#"dropped: "payload";"#),
         ("--format json", "{\"value\":1,\"ts\":2}\n", "1\n", "pass --timestamps field"),
+        ("--timestamps field", "\"5\"\t\"a\"\n", "\"a\"\n", "quotes around keys and values are stored"),
         ("--timestamps field", "1.72809E+12\ta\n", "a\n", "if a spreadsheet rounded it"),
         ("--timestamps field", "1.728093601e9\ta\n", "a\n", "another unit"),
         ("--format json --timestamps field", "{\"value\":1,\"ts\":1.728093601e+12}\n", "1\n", ""),
