@@ -157,7 +157,11 @@ fn stats_decode_the_keys_of_committed_offsets() {
     f.run("append d/__consumer_offsets-0 --format key-value --force", lines, 0);
     f.run("append e/t-0 --format key-value", lines, 0);
 
-    let keys = |dir| fields(&f.ok(&format!("stats {dir} --json")), "key", "record_type decoded_key");
+    let keys = |dir| {
+        let lines = f.ok(&format!("stats {dir} --json")).json();
+        let keys = lines.iter().filter(|line| line["type"] == "key");
+        Value::from_iter(keys.map(|line| json!([line["record_type"], line["decoded_key"]])))
+    };
     let key = json!({"group": "g\u{9b}", "topic": "t", "partition": 3});
     assert_eq!(keys("d"), json!([["OffsetCommit", key], [null, null]]));
     assert_eq!(keys("e"), json!([[null, null], [null, null]]));
