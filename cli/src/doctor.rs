@@ -32,7 +32,7 @@ use crate::target::{self, Target};
 use crate::ui;
 use identity::{BOOTSTRAP, Ensemble};
 use owners::{Owners, User};
-use report::{Report, Severity, some_of};
+use report::{Kind, Report, Severity, some_of};
 use survey::Survey;
 
 /// The allowance for background tasks and clock skew: one hour.
@@ -42,7 +42,7 @@ const GRACE_MS: i64 = 60 * 60 * 1000;
 ///
 /// Lists findings, most urgent first: damaged logs and indexes, stray folders, wrong file owners, a filling disk,
 /// descriptor and mmap limits, hanging transactions, retention that does not delete, compaction that does not shrink,
-/// slow starts and tiny batches. It also repeats the storage checks of Kafka 4.3.1 at start-up: storage settings, locks, the
+/// slow starts and tiny batches. It also repeats the storage checks of Kafka 4.4.0 at start-up: storage settings, locks, the
 /// identity of each directory, the quorum state, the metadata log, and each folder against its assignment.
 ///
 /// It does not check networking, security or other settings, which can still stop a broker. The summary says which storage
@@ -151,6 +151,7 @@ pub(crate) fn run(args: &DoctorArgs) -> Result<bool> {
             known.hint(true)
         };
         let mut part = Report::default();
+        part.is_newer_node = report.is_newer_node;
         // Each target gets an equal share of what the earlier ones left.
         let budget = args.max_read.saturating_sub(report.verified_bytes) / (targets.len() - index) as u64;
         owners.extend(check_target(target, sources, &node, budget, &hint, args, &mut part)?);
@@ -167,6 +168,9 @@ pub(crate) fn run(args: &DoctorArgs) -> Result<bool> {
     }
     if let Some((ensemble, log)) = ensemble.as_ref().zip(log) {
         changing::withdraw(ensemble, &log, &mut report);
+    }
+    if report.is_newer_node {
+        report.doubt(&[Kind::ServerProperties, Kind::StrayFolder]);
     }
     report.rank();
     ui::print_verdict(if args.json { report.json() } else { report.text(args.all) })?;
@@ -195,6 +199,14 @@ fn check_node(
     let log = quorum::check(ensemble, report);
     assignment::check(ensemble, log.as_ref(), report);
     let log = log.map(|(log, _)| log);
+    if log.as_ref().is_some_and(|log| log.skipped().is_some()) {
+        report.doubt(&[
+            Kind::TopicId,
+            Kind::MissingPartition,
+            Kind::UnassignedPartition,
+            Kind::MisplacedPartition,
+        ]);
+    }
     if !targets.is_empty() && !targets.iter().any(|target| matches!(target, Target::DataDir { .. })) {
         report.retain(|finding| {
             Some(&finding.path) == ensemble.sources.server_properties.as_ref()

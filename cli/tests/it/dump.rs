@@ -129,7 +129,7 @@ fn log_damage_is_reported_and_later_batches_are_shown() {
         ("damaged-empty", &[], 0),
         ("damaged-magic-9", &["K011", "K018"], 1),
         ("damaged-magic-minus", &["K011", "K018"], 1),
-        ("damaged-codec-7", &["K014"], 1),
+        ("damaged-codec-7", &["K014"], 0),
         ("damaged-codec-gzip", &["K020"], 1),
         ("damaged-size-13", &["K011", "K018"], 1),
         ("damaged-size-minus", &["K011", "K018"], 1),
@@ -356,7 +356,7 @@ fn producer_snapshot_problems_are_reported() {
         ("emptied", 13, Vec::new(), &["K060"]),
         ("truncated", 13, valid[..90].to_vec(), &["K060"]),
         ("a flipped bit", 13, changed(20, 7), &["K060"]),
-        ("of another version", 13, changed(1, 2), &["K060"]),
+        ("with a flipped version", 13, changed(1, 3), &["K060"]),
         ("with a negative entry count", 13, changed(6, 0x80), &["K060"]),
     ] {
         assert_eq!(found_in(&format!("{name:020}.snapshot"), &bytes), codes, "{what}");

@@ -7,12 +7,12 @@ use kseg_format::{PartitionMetadata, TopicPartition, Uuid};
 use kseg_io_backends::{Backend, Kind};
 
 use super::folders::{folder_id, new_topics};
-use super::resolved::{KAFKA_DEFAULTS, Layer, Settings, TIERED, pairs};
+use super::resolved::{KAFKA_DEFAULTS, Layer, POLICY, Settings, TIERED, pairs};
 use super::saved::{BrokerState, CONFIG_FILE, Entry, SavedConfig, protective_settings};
 use super::sources::{BrokerSources, has_broker_files};
 use super::tiering::{Evidence, log_starts};
-use super::{ConfigOrigin, ConfigSources, LogConfig, ResolvedConfig, seal};
-use crate::error::Result;
+use super::{ConfigOrigin, ConfigSources, LogConfig, RECORD_SIZE_MAX, ResolvedConfig, seal};
+use crate::error::{ConfigError, Result};
 use crate::kafka::config::topic_changes::ChangeLog;
 use crate::kafka::config::topics_file::{TOPICS, Topic, Topics, colliding};
 use crate::kafka::topic_name::{CLUSTER_METADATA_TOPIC, DirKind, check_topic_name, parse_dir_name};
@@ -175,7 +175,7 @@ impl ConfigResolver {
                 .remote_storage_enable)
     }
 
-    /// Returns the configuration for a log that is opened without its data directory.
+    /// Returns the configuration and the record size limit for a log that is opened without its data directory.
     ///
     /// Values of `config` that differ from Kafka's defaults take precedence over the directory's configuration.
     pub(crate) fn for_single_log(
@@ -183,21 +183,21 @@ impl ConfigResolver {
         folder: &Path,
         partition: &TopicPartition,
         config: LogConfig,
-    ) -> Result<LogConfig> {
+    ) -> Result<(LogConfig, usize)> {
         let dir = data_dir(folder);
         let mut managed = has_broker_files(backend, dir)?;
         for path in [folder.join(PartitionMetadata::FILE_NAME), dir.join(TOPICS), dir.join(CONFIG_FILE)] {
             managed |= backend.names().stat(&path)?.is_some();
         }
         if !managed {
-            return Ok(config);
+            return Ok((config, RECORD_SIZE_MAX));
         }
         let sources = ConfigSources { overrides: config.non_default_settings(), ..ConfigSources::default() };
         let resolved = Self::read(backend, dir, &sources)?.partition(partition);
         for warning in resolved.warnings() {
             tracing::warn!(dir = %folder.display(), "{warning}");
         }
-        Ok(resolved.effective().clone())
+        Ok((resolved.effective().clone(), resolved.record_size_max))
     }
 
     /// Returns whether the directory has a broker's files, or holds only a broker's topics.
@@ -260,7 +260,8 @@ impl ConfigResolver {
         let kafka = &*KAFKA_DEFAULTS;
         let own = self.topic_settings(topic, broker);
         let partition = partition.map(|entry| {
-            let mut base = kafka.clone();
+            // The keys that a `LogConfig` lacks follow the topic.
+            let mut base = LogConfig::default().settings();
             if local {
                 // A value left at Kafka's default must not shorten the topic's retention.
                 let protective = protective_settings(self.resolve(topic, None, None).effective());
@@ -286,6 +287,9 @@ impl ConfigResolver {
             })
             .collect();
         let mut resolved = ResolvedConfig::merge(&layers);
+        if let Some(cause) = cluster_topic.and_then(|config| self.unknown_rule(topic, config)) {
+            resolved.withhold_cleanup(cause);
+        }
         // Only the cluster knows whether segments are in remote storage, so no other layer can overrule it.
         match cluster_topic {
             Some(config) if config.get(TIERED).is_some_and(|on| on.trim().eq_ignore_ascii_case("true")) => {
@@ -300,6 +304,31 @@ impl ConfigResolver {
             _ => {}
         }
         resolved
+    }
+
+    /// Describes a record or key of a newer Kafka that may protect the records of a topic with the settings `config`.
+    fn unknown_rule(&self, topic: &str, config: &Settings) -> Option<String> {
+        if let Some(skipped) = self.broker.metadata.as_ref()?.skipped() {
+            return Some(format!("the metadata log has the {skipped}"));
+        }
+
+        // On a node of a known release, an unknown key is usually a vendor's.
+        let may_govern_cleanup = |key: &str| {
+            let names_cleanup =
+                ["retention", "clean", "compact", "delet"].iter().any(|word| key.contains(word));
+            names_cleanup || (self.is_newer_node() && !LogConfig::REMOVED_KEYS.contains(&key))
+        };
+        let unknown =
+            pairs(config).find_map(|(key, value)| match LogConfig::from_pairs([(key, value)]).err()? {
+                ConfigError::UnknownKey { .. } if may_govern_cleanup(key) => Some(format!("key {key:?}")),
+                _ => (key == POLICY).then(|| format!("value {value:?} of {key}")),
+            })?;
+        Some(format!("topic {topic} has the unknown {unknown}, probably from a newer Kafka"))
+    }
+
+    /// Returns whether the metadata log shows that a newer Kafka owns the directory.
+    pub fn is_newer_node(&self) -> bool {
+        self.broker.newer.is_some()
     }
 
     /// Returns the settings made through this crate. Those from before a broker adopted the topic no longer apply.
