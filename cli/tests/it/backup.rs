@@ -140,10 +140,5 @@ fn a_store_and_its_backup_reject_a_record_above_the_limit_alone() {
         assert_eq!(topic.partition(0).unwrap().read_all().unwrap().count(), 2);
         assert_eq!(topic.kafka_config()[KEY], "100");
         store.close().unwrap();
-
-        // Release 0.1.1 refuses the key.
-        for (path, (bytes, _)) in all(store.path()) {
-            assert!(!String::from_utf8_lossy(&bytes.unwrap_or_default()).contains(KEY), "{}", path.display());
-        }
     }
 }

@@ -13,7 +13,6 @@ mod resolver;
 mod saved;
 pub(crate) mod seal;
 mod sources;
-pub mod stored_settings;
 mod tiering;
 pub(crate) mod topic_changes;
 pub(crate) mod topics_file;

@@ -26,7 +26,6 @@ use kseg_io_backends::{Backend, IoError};
 use crate::error::Result;
 pub use crate::error::class::{ErrorClass, is_permission_denied};
 use crate::inspect::read_only::snapshot::DirSnapshot;
-pub use crate::kafka::config::stored_settings;
 pub use crate::kafka::config::topics_file::LOST_SETTINGS;
 use crate::kafka::config::topics_file::Topic;
 pub use crate::kafka::dir::move_folder::move_entry;

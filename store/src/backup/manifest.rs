@@ -6,7 +6,6 @@ use std::path::Path;
 
 use kseg_format::{Offset, Uuid};
 use kseg_log::own_files;
-use kseg_log::store_api::stored_settings;
 use kseg_log::{DirKind, check_topic_name, parse_dir_name};
 use serde::{Deserialize, Deserializer, Serialize, Serializer};
 
@@ -45,7 +44,6 @@ pub struct TopicEntry {
     /// The number of partitions.
     pub partitions: u32,
     /// The settings that differ from the defaults.
-    #[serde(with = "stored_settings")]
     pub config: BTreeMap<String, String>,
     /// Whether `kseg-topics.json` lists the topic. Other tools can create folders without an entry.
     pub registered: bool,
@@ -133,8 +131,7 @@ pub(super) fn is_partition(name: &str) -> bool {
 /// Returns the contents of `kseg-topics.json`, in the version that every release reads.
 pub fn topics_file(topics: &Topics) -> Vec<u8> {
     let entries = topics.iter().filter(|(_, topic)| topic.registered).map(|(name, topic)| {
-        let config = stored_settings::encode(&topic.config);
-        (name, serde_json::json!({ "id": topic.id.to_string(), "partitions": topic.partitions, "config": config }))
+        (name, serde_json::json!({ "id": topic.id.to_string(), "partitions": topic.partitions, "config": topic.config }))
     });
     format!("{:#}\n", serde_json::json!({ "version": 1, "topics": entries.collect::<BTreeMap<_, _>>() }))
         .into_bytes()

@@ -39,7 +39,6 @@ pub(crate) struct SavedConfig {
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 #[serde(default, deny_unknown_fields)]
 pub(super) struct Entry {
-    #[serde(with = "super::stored_settings")]
     pub(super) config: Settings,
     /// For a partition, the keys that follow the topic. Other keys absent from `config` have Kafka's defaults.
     #[serde(skip_serializing_if = "BTreeSet::is_empty")]

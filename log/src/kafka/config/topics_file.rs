@@ -104,7 +104,7 @@ struct File {
 pub(super) struct Entry {
     id: String,
     partitions: i32,
-    #[serde(default, with = "super::stored_settings")]
+    #[serde(default)]
     config: BTreeMap<String, String>,
 }
 

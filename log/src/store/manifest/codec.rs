@@ -10,7 +10,6 @@ use kseg_format::{Offset, TopicPartition, Uuid, crc32c_append};
 use kseg_journal::Mark;
 
 use super::{Change, Manifest, PartitionClaim, SegmentClaim, TopicClaim};
-use crate::kafka::config::stored_settings;
 use crate::kafka::config::topics_file::Topic;
 use crate::kafka::topic_name::check_topic_name;
 
@@ -124,9 +123,8 @@ pub(super) fn put_change(out: &mut Vec<u8>, change: &Change) {
             put_bytes(out, name.as_bytes());
             out.put_slice(&topic.id.to_bytes());
             out.put_i32(topic.partitions);
-            let config = stored_settings::encode(&topic.config);
-            out.put_u32(config.len() as u32);
-            for (key, value) in &config {
+            out.put_u32(topic.config.len() as u32);
+            for (key, value) in &topic.config {
                 put_bytes(out, key.as_bytes());
                 put_bytes(out, value.as_bytes());
             }
@@ -260,7 +258,7 @@ impl<'b> Decoder<'b> {
         let id = self.id()?;
         let partitions = self.u32()?.try_into().ok()?;
         let config = self.list(|pair| Some((pair.text()?, pair.text()?)))?;
-        Some(Topic { id, partitions, config: stored_settings::decode(config.into_iter().collect()) })
+        Some(Topic { id, partitions, config: config.into_iter().collect() })
     }
 
     fn claim(&mut self) -> Option<PartitionClaim> {
