@@ -4,11 +4,11 @@ use std::fmt;
 
 use base64::display::Base64Display;
 use base64::engine::general_purpose::STANDARD;
-use kseg_format::Record;
 use kseg_format::internal_topics::InternalRecordError::{
     Malformed, MissingKey, UnknownFrame, UnknownType, UnknownVersion,
 };
 use kseg_format::internal_topics::{InternalRecord, InternalRecordError, InternalTopic, Value};
+use kseg_format::{DecodeError, Expected, Found, Record};
 
 use super::abort::Abort;
 use super::java;
@@ -65,10 +65,33 @@ pub(super) fn key_and_payload(
         Err(UnknownVersion { type_id, version }) => {
             format!("Found an unknown record version {version} for {type_id} type")
         }
+        Err(Malformed { source, kafka_message }) if release == Release::V4_4 => {
+            tag_count_error(&source, &kafka_message).unwrap_or(kafka_message)
+        }
         Err(Malformed { kafka_message, .. }) => kafka_message,
         Err(other) => other.to_string(),
     };
     Ok([Some(format!("Error at offset {offset}, skipping. {cause}")), None])
+}
+
+/// Returns `message` as Kafka 4.4 words it, if `error` is an impossible number of tagged fields.
+fn tag_count_error(error: &DecodeError, message: &str) -> Option<String> {
+    let &DecodeError::InvalidRecord {
+        field: "tagged fields",
+        expected: Expected::AtMost(left),
+        found: Found::Value(count),
+        ..
+    } = error
+    else {
+        return None;
+    };
+
+    let cause = match count as i32 {
+        count @ ..0 => format!("Invalid negative number of tagged fields {count}"),
+        count => format!("Tried to read {count} tagged fields, but there are only {left} bytes remaining."),
+    };
+    let (context, _) = message.split_once("due to: ")?;
+    Some(format!("{context}due to: {cause}."))
 }
 
 /// Replaces the id of a transaction's state with its name, or with its digits if it is unknown.

@@ -68,9 +68,28 @@ impl<'a, 'r> Decoder<'a, 'r> {
             values.push(value);
         }
         let tags = if self.flexible { self.reader.unsigned("tagged fields")? } else { 0 };
-        for _ in 0..tags {
+        let left = self.reader.remaining() as i64;
+        let excess = (i64::from(tags) > left)
+            .then(|| self.reader.invalid("tagged fields", Expected::AtMost(left), Found::Value(tags.into())));
+
+        // Kafka 4.3 does not check the count, so its message names a later fault.
+        self.tagged(tags, fields, &mut values)
+            .map_err(|Fault(error, kafka)| Fault(excess.unwrap_or(error), kafka))?;
+        Ok(Value::Struct(
+            fields.iter().zip(values).filter_map(|(field, value)| Some((field.name, value?))).collect(),
+        ))
+    }
+
+    /// Decodes `count` tagged fields into the slots of their `fields`.
+    fn tagged(
+        &mut self,
+        count: u32,
+        fields: &[Field],
+        values: &mut [Option<Value<'a>>],
+    ) -> Result<(), Fault> {
+        for _ in 0..count {
             let (tag, size) = (self.reader.unsigned("tag")?, self.reader.unsigned("tagged field size")?);
-            let known = fields.iter().zip(&mut values).find_map(|(field, slot)| {
+            let known = fields.iter().zip(&mut *values).find_map(|(field, slot)| {
                 field.tag.filter(|(id, _)| *id == tag).map(|(_, default)| (field, slot, default))
             });
             let Some((field, slot, default)) = known else {
@@ -84,9 +103,7 @@ impl<'a, 'r> Decoder<'a, 'r> {
             // Kafka ignores the size of a known tag.
             *slot = Some(self.value(field, "")?).filter(|value| !value.is_default(default));
         }
-        Ok(Value::Struct(
-            fields.iter().zip(values).filter_map(|(field, value)| Some((field.name, value?))).collect(),
-        ))
+        Ok(())
     }
 
     /// Decodes a field or an array element. `suffix` follows the field's name in Kafka's error messages.
