@@ -428,3 +428,13 @@ fn cat_dump_and_verify_agree_about_a_lost_segment() {
         assert_has(&f.run(&format!("cat {folder}"), "", 1).err, "15");
     }
 }
+
+#[test]
+fn the_last_time_index_of_the_metadata_log_may_be_unfinished() {
+    let unfinished = |base: u8| {
+        let index = format!("disk-a/__cluster_metadata-0/{base:020}.timeindex");
+        changed(&format!("head -c 1200 /dev/zero > {index}"))
+    };
+    assert_has(&unfinished(68).ok("verify disk-a").out, "0 errors");
+    assert_has(&unfinished(63).run("verify disk-a", "", 1).out, "63.timeindex");
+}

@@ -125,8 +125,7 @@ impl<'a> Partition<'a> {
         let snapshot_ends =
             partition.batch_files.iter().filter_map(|name| name.split_once('-')?.0.parse().ok());
         let replayed_from = snapshot_ends.max().unwrap_or(0);
-        let is_metadata = partition.key.as_ref().is_some_and(|id| id.topic == CLUSTER_METADATA_TOPIC);
-        if is_metadata && replayed_from < first && !partition.segments.is_empty() {
+        if partition.is_metadata() && replayed_from < first && !partition.segments.is_empty() {
             let message = "the metadata log cannot be replayed: no segment or snapshot has its first records";
             report.add(Finding::new(Problem::MissingLog, dir, message).covering(replayed_from..first));
         } else if partition.log_start < first
@@ -322,9 +321,15 @@ impl<'a> Partition<'a> {
         Ok(report)
     }
 
+    fn is_metadata(&self) -> bool {
+        self.key.as_ref().is_some_and(|id| id.topic == CLUSTER_METADATA_TOPIC)
+    }
+
     fn segment<'s>(&'s self, index: usize, path: &'s Path, deep: bool) -> Segment<'s> {
         let (base, next_base) = (self.segments[index].0, self.base(index + 1));
-        let flushed = self.directory.snapshot.is_closed()
+        // Kafka recovers the metadata log at every start. Since 4.4, a clean shutdown leaves its last indexes unfinished.
+        let stays_open = next_base.is_none() && self.is_metadata();
+        let flushed = (self.directory.snapshot.is_closed() && !stays_open)
             || (next_base.is_some() && next_base <= self.checkpoint(RECOVERY_POINTS));
         Segment {
             backend: self.backend,
