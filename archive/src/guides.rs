@@ -14,6 +14,7 @@ pub mod archive {}
 
 #[doc = "[archive]: crate::guides::archive"]
 #[doc = "[cli#archive]: crate::guides 'docs/cli.md in the repository'"]
+#[doc = "[compaction]: crate::guides 'archive/src/writer/compaction.rs in the repository'"]
 #[doc = "[on-disk-format#an-archive]: crate::guides 'docs/on-disk-format.md in the repository'"]
 #[doc = "[recovery#missing-offsets]: crate::guides 'docs/recovery.md in the repository'"]
 #[doc = include_str!("../guides/archive-reference.md")]

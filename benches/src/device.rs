@@ -1,4 +1,8 @@
 //! The writes and cache flushes of a block device, from its `stat` file in sysfs.
+//!
+//! The device's written bytes and flushes are the growth of `/sys/dev/block/MAJ:MIN/stat` during a slice. A partition does not count flushes,
+//! so they come from its disk. Both include metadata and other programs, but not writeback after the slice. They are absent if the file system
+//! has no block device of its own, as on tmpfs. The bytes are relative to the encoded batches, or to the values in the concurrent and small workloads.
 
 use std::fs;
 use std::os::unix::fs::MetadataExt;

@@ -11,6 +11,27 @@
 //! | [`SearchLoop`] | Lookups by offset |
 //! | [`CrcLoop`] | Encoding and decoding |
 //! | [`Fastest`] | A row whose loop can use several interfaces |
+//!
+//! # Single operations
+//!
+//! A reference does the least work that the scenario requires, with the techniques that kseg uses, including `crc-fast`.
+//!
+//! | Scenario | Reference |
+//! |---|---|
+//! | Appends | The fastest bare loop, with the backend's preallocation, zeroing, writeback, maps, queue depth and registered buffers |
+//! | Many durable producers | One thread per partition writes all batches and syncs once, without waking producers |
+//! | Tailing readers | Readers copy from memory. `append-128k-tailed` compares each backend with itself without readers. |
+//! | `append-128k-direct` | fio, if installed: io_uring, depth 8, registered files, registered buffers in huge pages, a zeroed file and a sync after 48 MiB |
+//! | `batch-writer-*` | Encodes, writes and syncs the same batches |
+//! | `lookup` | A binary search and one `pread` in a cached 1 GiB log. For `mmap`, a copy from a map. |
+//! | `read-*`, `scan-crc` | `pread` or a pass over memory, in the same cache state |
+//! | `recover`, `recover-cold` | Reads 512 MiB from the device and checks the CRCs |
+//! | `clean` | Compacts 256 MiB with about 25,000 keys, with read-ahead and writer threads, preallocation and a sync |
+//! | `encode-*`, `decode-*` | One copy and a CRC; only a CRC |
+//! | `many-*` | One partition or segment instead of 64 of 10,000. With `-all`, as many bare files. |
+//!
+//! `mmap` is left out of `read-cold`, because mapped pages cannot be evicted, and of `many-*-all`, whose references have no maps. It also cannot run
+//! `append-durable-4k-zeroed`.
 
 mod batch;
 mod checksum;

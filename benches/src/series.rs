@@ -1,4 +1,7 @@
 //! The time series of a continuous run, and the test for a steady state.
+//!
+//! Like fio's `steadystate`, the test for a steady state fits a line to all points after the ramp. Throughput must change by at most 10 % along it,
+//! and the machine's dirty data by at most 10 % of the data written or 32 MB. The median latencies of the two halves must be within a factor of 1.5.
 
 use serde::{Deserialize, Serialize};
 

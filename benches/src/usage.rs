@@ -1,4 +1,16 @@
 //! The work of the system for a timed run: kernel threads, I/O calls, io_uring and the page cache.
+//!
+//! The page cache is the growth of the machine's `Cached` during a slice. System calls are the sum of these counts, which a test compares
+//! with `strace`:
+//!
+//! | Calls | Source |
+//! |---|---|
+//! | Reads and writes, including the writes that wake the ring's thread | `/proc/self/io`, minus the benchmark's own reads of `/proc` |
+//! | Syncs and `io_uring_enter` | `kseg_io_backends::Activity` |
+//! | `fallocate`, `ftruncate`, `fadvise`, `sync_file_range`, `cachestat`, `mmap`, `mincore`, `munmap` and `fstat` | The same |
+//!
+//! Opening, closing and removing files, mapping indexes and `futex` are not counted. For a custom engine, only the first row is.
+//! The counts include the creation of a store's journal and its final flush, which matter in a slice with few records.
 
 use std::collections::BTreeMap;
 use std::fs::{self, File};

@@ -2,6 +2,12 @@
 //!
 //! A transaction consists of rounds. A round queues some records of each partition and waits for their acknowledgement.
 //! Its size is what the link can carry in the time that the transaction has left.
+//!
+//! The first round of a connection has 16 KiB. A transaction lasts 50 round trips, but at least 3 s and at most 40 % of its time
+//! limit. After a failure, transactions are shorter. The time limit grows only for a single record that needs it.
+//!
+//! librdkafka's thread spins while a partition has a second batch waiting. On a slow link, a round therefore has one batch per partition.
+//! The same holds for a topic that accepts only smaller batches than the others.
 
 use std::time::Duration;
 

@@ -1,4 +1,16 @@
 //! Operations on many files at once.
+//!
+//! `flush_all` starts the sync of each appender as its leader, and only then waits. It skips an appender whose sync another thread
+//! leads, and flushes that one afterwards, so two groups in different orders cannot deadlock. A group has at most 64 files, or a sixteenth of
+//! `ulimit -n`.
+//!
+//! | Started operation | `std` | `uring` |
+//! |---|---|---|
+//! | Sync | On a pool of up to 32 threads | Writeback starts on the calling thread, and the whole group is in the ring at once |
+//! | Read | `RWF_NOWAIT` on the calling thread, then on a second pool of 32 if it is not cached | The same attempt, then in the ring, or on that pool while the ring is half full |
+//! | Direct read | On that pool | In the ring |
+//!
+//! The jobs of both pools wait only for the device, so any other thread may wait for them.
 
 use std::collections::VecDeque;
 use std::panic::{AssertUnwindSafe, catch_unwind, resume_unwind};

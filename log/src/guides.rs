@@ -14,11 +14,13 @@ pub mod replication {}
 pub mod loom {}
 
 #[doc = "[cli#locking-and-recovery]: crate::guides 'docs/cli.md in the repository'"]
+#[doc = "[dir/open]: crate::guides 'log/src/kafka/dir/open.rs in the repository'"]
+#[doc = "[gap]: crate::guides 'log/src/inspect/gap.rs in the repository'"]
 #[doc = "[lost-files]: crate::guides 'docs/lost-files.md in the repository'"]
 #[doc = "[on-disk-format#journal]: crate::guides 'docs/on-disk-format.md in the repository'"]
 #[doc = "[on-disk-format#resume-points]: crate::guides 'docs/on-disk-format.md in the repository'"]
+#[doc = "[open]: crate::guides 'log/src/kafka/partition/open.rs in the repository'"]
 #[doc = "[repair#the-journal]: crate::guides::repair#the-journal"]
-#[doc = "[topic-configuration#tiered-topics]: crate::guides::topic_configuration#tiered-topics"]
 #[doc = include_str!("../guides/recovery.md")]
 pub mod recovery {}
 

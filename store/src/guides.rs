@@ -8,9 +8,11 @@
 #[doc = "[lost-files]: crate::guides::lost_files"]
 #[doc = "[other-logs-figures#applications]: crate::guides 'docs/other-logs-figures.md in the repository'"]
 #[doc = "[recovery#topics-that-are-opened-on-first-use]: crate::guides 'docs/recovery.md in the repository'"]
+#[doc = "[space]: crate::guides 'store/src/space.rs in the repository'"]
 #[doc = "[store/README]: crate"]
 #[doc = "[store/examples/ledger.rs]: crate::guides 'store/examples/ledger.rs in the repository'"]
 #[doc = "[store/examples/outbox.rs]: crate::guides 'store/examples/outbox.rs in the repository'"]
+#[doc = "[unattended]: crate::guides 'log/src/inspect/repair/unattended.rs in the repository'"]
 #[doc = include_str!("../guides/store-guide.md")]
 pub mod store_guide {}
 

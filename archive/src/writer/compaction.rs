@@ -3,6 +3,12 @@
 //! A lost or shortened file looks like one that compaction has emptied. Either takes the last records of an object, and a
 //! repair leaves an empty batch. From that place on, each archived key must have a later record. Otherwise the object is
 //! retained. A normal compaction leaves few records to check.
+//!
+//! A tombstone can be written and compacted away between two uploads, so the archive never sees it. Missing keys
+//! therefore count as deleted, with a warning, if both of these conditions hold:
+//!
+//! - Enough offsets were never uploaded to have held a tombstone for each missing key.
+//! - `delete.retention.ms` has passed, or at most ten keys are missing.
 
 use std::collections::{BTreeMap, BTreeSet, HashMap};
 use std::hash::{BuildHasher, RandomState};

@@ -1,4 +1,15 @@
 //! Recommends one backend for a program, and names the workloads in which another one is better.
+//!
+//! 1. `mixed` decides. Without it, the rows that ran through a store do. If there are none, all rows do, and the advice is for `kseg-log`.
+//! 2. The leaders of a row are the backends that no other beats, and whose median is within a factor of 1.5 of the best. The table marks them
+//!    with `*`, or with `?` if a backend that lost has a better median.
+//! 3. The store's default remains a leader unless another backend is clearly better. That backend must beat it, or be ahead by that factor
+//!    and pass a paired t-test on the logarithms of the speeds, at 95 %.
+//! 4. The backend that leads the most deciding rows is chosen. Among equals, the order is the default, a backend that is clearly better than
+//!    the default, the leader of the most other rows, and the one closest to plain `std`.
+//! 5. An exception is a row in which a leader is clearly better than the chosen backend, by over 10 %.
+//! 6. `mmap` takes the lead from another backend only if it is clearly better. It is chosen, or is an exception, only for a row that no other
+//!    engine leads. That advice says that a device error or a truncation by another program raises `SIGBUS`.
 
 use std::cmp::Reverse;
 use std::collections::BTreeSet;

@@ -1,4 +1,7 @@
 //! Chooses the rate of the stream in the mixed workload, so that it loads slow and fast disks alike.
+//!
+//! Before the first scenario, `stream-rolling` runs up to three times for 0.3 s on the default backend. The stream of `mixed` gets 40 % of the
+//! median rate, rounded to a coarse step, and less if the disk is nearly full. `--tiny` and the library's `Bench` use 200 MiB/s.
 
 use std::ops::RangeInclusive;
 use std::time::{Duration, Instant};

@@ -1,4 +1,9 @@
 //! The reference for a partition: bare files with rolls, retention and a shared sync.
+//!
+//! The bare loop checks each batch's CRC, assigns its offset and writes it, with the same rolls,
+//! retention and consumers. Durable writers share one file that is zeroed ahead, and group their syncs as a store does. The loop has no index,
+//! writes each byte once, and does not compact. The first 2 MiB of that file are zeroed before the clock starts.
+//! With direct I/O, its tailing consumer copies from memory.
 
 use std::collections::VecDeque;
 use std::path::PathBuf;

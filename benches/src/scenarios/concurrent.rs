@@ -1,4 +1,13 @@
 //! Workloads that keep many operations in flight, which is where asynchronous I/O can differ from threads.
+//!
+//! The files last for all rounds. The reference does the same on bare files.
+//!
+//! The flushes of `flush-partitions` are below 64 KiB, so `+direct` writes them through the page cache. Of the default columns, only
+//! `default`, `mmap` and the bare loop write zeros ahead.
+//!
+//! Each pass of `uncached-reads` reads another eighth of 64 MiB. The row is skipped if the kernel reports that under half of the bytes came
+//! from a device, but a cache in the device or its host can still serve them. Without `+direct`, recent kernels start a read during the check
+//! for cached data, and the ring or a thread only waits for it. A note in the HTML report therefore compares the engines within each cache mode.
 
 mod flush;
 mod reads;

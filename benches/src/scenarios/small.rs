@@ -1,4 +1,8 @@
 //! Small operations in the page cache, which is where a memory map can differ from system calls.
+//!
+//! Both use a `Buffered` topic with default options. The reference for appends checks the CRC of an encoded batch and writes it. The
+//! reference for lookups reads only the value, at a known position.
+//! On maps, the reference writes zeros ahead in the same steps as `mmap`.
 
 mod appends;
 mod lookups;

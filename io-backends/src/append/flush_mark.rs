@@ -2,6 +2,8 @@
 //!
 //! Those writes complete in any order, and a device can stall one for any time, so that part can have holes. The appender
 //! holds a shared lock on a range that starts at its last flush. The kernel releases it if the process dies.
+//!
+//! The range starts at 2^62 plus the flushed position.
 
 use crate::backend::RawFile;
 use crate::os::lock::mark;

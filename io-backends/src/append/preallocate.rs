@@ -9,6 +9,15 @@
 //!
 //! Nothing is synced here. The kernel reports a device error once per descriptor, and the flush must receive
 //! it.
+//!
+//! | Reason | Applies to | Does not apply to |
+//! |---|---|---|
+//! | A full disk should reject an append before it is accepted | Queued writes | Inline writes, which report a full disk themselves |
+//! | Writes to allocated blocks are faster | Buffered I/O on ext4, in steps of a quarter of the file, up to 16 MiB | Frequent flushes, which it slows down; XFS, which preallocates itself; tmpfs, where it costs memory |
+//! | A sync is cheaper without metadata changes | The `zeroed` option | |
+//!
+//! A queued append always reserves its own blocks, even with `preallocate=0`. Its step equals the bytes appended since the file was opened or
+//! trimmed, up to 256 KiB, and later a quarter of them. Without `fallocate`, as on ext3, the appender writes zeros first.
 
 use std::io;
 use std::mem;

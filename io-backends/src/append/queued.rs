@@ -20,6 +20,19 @@
 //! Lock order: sync, writer, then `in_flight` or `tail`. An append holds the writer lock while it waits for
 //! room in the queue, which bounds memory use. A reader takes it only during a truncation or on an early end
 //! of file.
+//!
+//! # Thresholds
+//!
+//! - Inline writes resume after a whole chunk without a flush, or after a flush of a single append.
+//! - A flush under 64 KiB goes through the page cache, like a partial last block. One sync covers both kinds of write, and the file
+//!   length stays exact. Padding is slower, because it needs a truncation and a metadata sync.
+//! - With `zeroed`, padding needs no truncation, so the last block is padded and written directly.
+//! - The kernel evicts a cached page before a direct write to it. The appender evicts the others once they are durable, so about one chunk of
+//!   the file stays cached.
+//! - In a stream, an append is copied only once if it has 8 KiB or more. Writes stay in flight across appends: in the ring, or four
+//!   at a time on threads with `std+direct`.
+//!
+//! Retrying a write on a full disk is safe, unlike retrying a sync, because nothing after the stable mark was acknowledged as durable.
 
 use std::fmt;
 use std::io;

@@ -5,6 +5,9 @@
 //! and readers near the end of the file, use the page cache.
 //!
 //! Windows cover only whole blocks before the stable mark, which nothing but a truncation changes.
+//!
+//! Reads form a scan if they start with the file, or once four of them have continued each other. Only an appender reads ahead, because only it
+//! knows which bytes can no longer change. Recovery reads a writable file without one, and sees what the cache holds after a failed sync.
 
 use std::collections::VecDeque;
 use std::ops::Range;

@@ -2,6 +2,9 @@
 //!
 //! Pages in transit are shared with the file, so the receiver may see later changes to them. Only stable
 //! bytes are sent this way. The rest is copied from the appender's memory.
+//!
+//! `sendfile(2)` is faster than writing from a memory map or a read buffer. `splice(2)` is not clearly faster, and needs a pipe for
+//! each connection.
 
 use std::io;
 use std::ops::Range;

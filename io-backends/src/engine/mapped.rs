@@ -7,6 +7,16 @@
 //!
 //! Everything else is a system call, and so is any call for which no map is available. A read that is only started never uses a
 //! map, because a page fault waits for the device.
+//!
+//! | | Appends | Lookups |
+//! |---|---|---|
+//! | Uses a map | Below 2 KiB, after 32 such appends without a sync | Blocking reads of cached pages up to 20 KiB, after 32 of them, unless the file is read-only |
+//! | The map covers | Written and populated zeros after the data, which grow with it up to 260 KiB | The file up to its first hole |
+//! | It ends with | The next step, a sync or a truncation | A truncation or the close |
+//! | Limit for the process | 256 files | 1,024 files, or none with a limited address space |
+//!
+//! A copied append is in the page cache, so it survives a kill. Its bytes are stored in ascending order, so other processes see an
+//! unfinished batch as after any interrupted write. Sealing or closing a file removes the zeros.
 
 use std::ops::Range;
 use std::os::fd::BorrowedFd;

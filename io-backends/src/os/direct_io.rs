@@ -2,6 +2,10 @@
 //!
 //! Unaligned writes use the page cache. The kernel keeps both paths coherent unless they write to the same page
 //! concurrently.
+//!
+//! The alignment comes from `statx(2)`.
+//! If `statx` reports nothing, as on btrfs, the alignment is the file system's block size, at least 4 KiB, and a direct read probes for support.
+//! Such a file system may still cache the data. tmpfs always does, and is refused.
 
 use std::fs::File;
 use std::io;

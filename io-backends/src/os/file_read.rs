@@ -1,4 +1,7 @@
 //! One read into a buffer of its own, which system calls or io_uring can perform.
+//!
+//! Recent kernels send an uncached `RWF_NOWAIT` read to the device before they return, so the caller can sleep if the device's queue is full.
+//! Asking the cache first would add a system call to every cached read. `+direct` does ask first.
 
 use std::fs::File;
 use std::io;

@@ -1,4 +1,12 @@
 //! The properties of a file system that no call on a file reveals.
+//!
+//! The pages of a file on overlayfs belong to a file in the upper file system, and some calls do not reach them.
+//!
+//! | Call | On overlayfs | Replacement |
+//! |---|---|---|
+//! | `sync_file_range` | Does nothing | The writeback job writes whole files with `FIEMAP_FLAG_SYNC`, or else syncs them. Hints use `POSIX_FADV_DONTNEED`. |
+//! | `RWF_NOWAIT`, `cachestat` | Fails, or finds no pages | `mincore`, if the process owns the file or has it open for writing |
+//! | A write lease | Is granted despite a map | A removed file is freed at once. Only ext4, XFS, btrfs and tmpfs free it in steps. |
 
 use std::fs::File;
 

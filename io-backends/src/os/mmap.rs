@@ -17,6 +17,9 @@
 //! A library cannot stop other processes, or other code in this process, from modifying a mapped file
 //! directly. Locks are advisory and do not prevent it. For a view, the caller of `map_view` must rule it out.
 //! For a region, a write only changes the words loaded, and a truncation raises SIGBUS.
+//!
+//! A view's mapping is reused while the handle is open, for the 64 most recent files of the process. Backends that can map files
+//! override the deprecated `map_bytes`, whose default copies.
 
 use std::collections::VecDeque;
 use std::fmt;

@@ -1,6 +1,9 @@
 //! Removes large files in steps.
 //!
 //! Freeing a gigabyte at once, and discarding its blocks, keeps the device from other syncs for up to half a second.
+//!
+//! A removed file is truncated only if it has no other link and a lease shows that no process has it open.
+//! If a reader still holds it, the kernel frees it all at once when the reader closes it.
 
 use std::fs::{self, OpenOptions};
 use std::io;

@@ -14,6 +14,9 @@
 //! The other half of the limit is for the bytes that are being written.
 //!
 //! overlayfs cannot write or wait for a range, so the job writes each file of a round whole and waits for it at once.
+//!
+//! Linux reports a writeback error once per descriptor, and the job's wait can consume it. The job therefore stores the error, and
+//! every later sync of that file fails.
 
 use std::collections::BTreeMap;
 use std::fs::File;

@@ -1,6 +1,24 @@
 //! The rule that decides whether missing offsets are a loss. Readers, the verifier and repair all apply it.
 //!
-//! `docs/recovery.md` describes the rule.
+//! `docs/recovery.md` describes how each command reports a verdict.
+//!
+//! The first row that matches applies.
+//!
+//! | Evidence | Verdict |
+//! |---|---|
+//! | A store's manifest lists a missing segment, an index has no `.log` file, or another file refers to the offsets | Lost |
+//! | The gap ends at or before the log start offset | Explained |
+//! | Before the first segment: a `.deleted` file is in the gap, or a broker has checkpointed a log start below that segment, and the topic may be tiered | Explained |
+//! | Before the first segment: a broker has shut down cleanly with such a log start, and the topic is not tiered | Lost |
+//! | Before the first segment: the oldest leader epoch starts earlier | Unexplained, because the epoch file can lag behind retention |
+//! | The cleaner checkpoint covers the gap, or the segment in which it starts is being replaced | Explained |
+//! | The segment after the gap has marks of compaction, as on a follower of a compacted leader | Explained |
+//! | A segment in the gap is being deleted, or the two segments before the gap have marks of compaction | Unexplained |
+//! | One of those two segments starts with a record without a key | Lost |
+//! | The topic is known not to be compacted, the cleaner checkpoint has no entry for it, and those segments have no other gap | Lost |
+//! | Anything else | Unexplained |
+//!
+//! Marks of compaction are several gaps, or a batch with fewer records than offsets, in the first 4 MiB of a segment.
 
 use std::ops::Range;
 use std::path::{Path, PathBuf};

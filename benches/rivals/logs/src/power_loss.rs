@@ -1,6 +1,10 @@
 //! Recovery of a store after a power loss that leaves its acknowledged records only in the journal.
 //!
 //! Each recovery runs in a child process, so that its peak memory is its own.
+//!
+//! `power-loss` reconstructs a disk that lost every unsynced write. It records the files of a flushed store with 500 partitions, and then its
+//! journal at 32 MiB and at 128 MiB, the default limit. Each round restores those files, evicts them from the page cache, and times `Store::open` in
+//! a new process. Cached inodes and directory entries remain.
 
 use std::collections::BTreeMap;
 use std::fs::{self, File};

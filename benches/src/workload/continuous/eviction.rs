@@ -1,4 +1,8 @@
 //! Keeps the records that a workload reads out of the page cache.
+//!
+//! Buffered backends usually read from the page cache. With `--evict`, each slice first writes, syncs and evicts up to 48 MiB in segments of the
+//! default size. A producer evicts a partition again after every 128 reads of it, which is timed. Dirty pages and the store's own buffers
+//! still serve the latest records. `mmap` is left out, because mapped pages cannot be evicted.
 
 use std::io::ErrorKind;
 use std::path::Path;

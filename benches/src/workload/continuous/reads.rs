@@ -1,4 +1,12 @@
 //! The reads that a producer makes between its appends.
+//!
+//! With `--reads`, each producer reads random retained records between its appends, from the partition that it has just written. The workload
+//! runs through a store, and each append waits for its acknowledgement. A producer starts `--read-depth` reads together and waits for all of them.
+//! Depth 1 calls `get`. A higher one calls `get_async`, which uses no map.
+//!
+//! The ranked figure is still that of the appends, which the reads slow down. A read's latency runs from its start until it is verified. Its
+//! percentiles pool all rounds, including a soak's ramp. The record must have the requested offset and its value, or with several producers one
+//! of the values written. The bare loop knows each batch's position, and reads only one record's share of it without decompressing.
 
 use std::collections::HashMap;
 use std::path::PathBuf;

@@ -4,6 +4,10 @@
 //! would, each such thread gets its own kernel workers, and its exit cancels its operations. No thread of the application
 //! therefore enters this ring. Callers put their operations into a [`Mailbox`], and the [`issuer`] submits and completes them.
 //! A caller that waits for its operation can use its [`own`] ring instead.
+//!
+//! - `COOP_TASKRUN` does not prevent those interruptions. From Linux 6.1, the ring has `SINGLE_ISSUER` and `DEFER_TASKRUN`.
+//! - The issuer submits all waiting operations with one call. It submits reads in fours, so that the device starts early.
+//! - Files are not registered, because the ring would keep them open after a deletion or a kill. `SQPOLL` and `IOPOLL` are not used.
 
 mod issuer;
 mod mailbox;

@@ -1,4 +1,15 @@
 //! Plans and applies the replay of a data directory's journal, and of the pending files in its partitions.
+//!
+//! | Case | Repair |
+//! |---|---|
+//! | A damaged frame, or an entry with a valid checksum and invalid contents | The other entries are replayed, and the files are renamed to `kseg-journal.N.cut` |
+//! | An invalid last frame | Dropped, and saved to `kseg-journal-<checksum>.cut` |
+//! | Journalled batches after a lost frame, journal file, segment or folder | Restored at their offsets. Empty batches cover the gap, which is reported as lost |
+//! | Journalled batches at offsets that hold other records, or with `--truncate` after a gap | Saved to `<offset>.journal-<checksum>.cut` in the partition. They are known only after the replay, so they are printed then |
+//! | A damaged segment in a journalled partition | Its journalled records wait in `kseg-journal-pending`. They replace the damaged batches that held them, and the rest is appended |
+//! | A damaged `kseg-journal-pending` | The intact batches are restored, up to a damaged length field, and the original is saved as a `.cut` file |
+//!
+//! Repair does not restore a frame by changing one bit back, because other damage can have the same checksum.
 
 use std::collections::BTreeSet;
 use std::path::{Path, PathBuf};

@@ -1,4 +1,11 @@
 //! The second pass over a damaged partition: fills the holes and derives the side files from the result.
+//!
+//! A lost range may have held a transaction marker. Repair restores an abort that the `.txnindex` lists, and a commit if later entries
+//! show that the transaction ended without an abort. It leaves a transaction alone if the
+//! damaged headers, the index or a snapshot show that this is safe. Otherwise it aborts the transaction and reports it, even though it may
+//! have been committed. If the range has too few offsets for the markers, or only a snapshot shows that a marker is lost, the
+//! producer's next commit becomes an abort.
+//! Repair also names the transactions that are left open after a loss.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Range;

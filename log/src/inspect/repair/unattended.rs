@@ -9,6 +9,22 @@
 //! | An open partition | [`KnownDamage`] |
 //!
 //! All of them find and fill holes as [`Repair`] does. They record a loss in the manifest before they change a segment.
+//!
+//! # Damage on a full disk
+//!
+//! If recovery finds damage and has no room for a repair or a `.cut` file, it does the following with any options:
+//!
+//! | Damage | Response |
+//! |---|---|
+//! | A single incomplete batch, or an end that the journal restores | It is dropped unsaved. |
+//! | Other invalid batches | They stay in their segment, and `damaged` in `stats` lists them. A read returns a resume offset, or continues with `self_repair`. |
+//!
+//! With `self_repair`, maintenance rewrites the segment once its copy fits. These repairs need only the reserve:
+//!
+//! | Damage | Response with `self_repair` |
+//! |---|---|
+//! | A lost folder, or a lost or shortened segment | Empty batches take the missing offsets, in place. If the journal has more than 64 KiB of a sealed segment's missing records and they do not fit, they are lost too. |
+//! | A damaged, shortened or lost journal | Its intact records stay in it and stay readable. It is removed once they are written or deleted, without a `.cut` file. |
 
 mod known;
 mod markers;

@@ -1,4 +1,21 @@
 //! Opening a data directory: taking its lock and reading its checkpoints and clean shutdown marker.
+//!
+//! Opening a node handles these leftovers and conflicts:
+//!
+//! | Condition | Action |
+//! |---|---|
+//! | A `…-delete` directory | Deleted after `file.delete.delay.ms` |
+//! | A `kseg-removing-…` file | The directory that it names is deleted, unless it now has another topic ID. This happens even if startup is then rejected |
+//! | A `…-future` directory | Left for a broker to resume. kseg deletes it when the partition is deleted or moved again; a move starts a new copy |
+//! | A non-canonical partition number (`t-007`, `t-+7`) | Renamed to `t-7`. If that name exists, it is left in place and reported |
+//! | A partition is in two data directories, and one copy contains all records of the other | The redundant copy is renamed to `…-delete` |
+//! | A partition is in two data directories, with diverging records or different topic IDs | The partition cannot be opened until you remove one copy or delete the partition. Other partitions open normally |
+//! | `__cluster_metadata-0` | Never opened or listed as a partition, and never modified |
+//! | `partition.metadata` is unreadable | The partition fails to open, with the file name and parse error. Other partitions open normally |
+//! | `partition.metadata` and `kseg-topics.json` have different topic IDs | The partition fails to open |
+//! | `partition.metadata` is missing and `kseg-topics.json` has the topic ID | The file is recreated |
+//! | Two `kseg-topics.json` files have different IDs for a topic | Startup fails with both paths and IDs |
+//! | Two `kseg-topics.json` files disagree on a topic's configuration or partition count, as after a crash during a change | The first directory's configuration and the larger count are written to all directories. The conflict is logged |
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::Path;

@@ -6,6 +6,17 @@
 //! - After a gap, entries wait in a pending file until the loss is accepted. Empty batches then cover the gap.
 //! - Opening a directory replays and removes the journal. A clean shutdown removes it too. Both keep it while its records do
 //!   not fit on the disk.
+//!
+//! A replay skips the chunks that a truncation has released. A partition's latest deletion waits with its batches if they go to a
+//! pending file.
+//!
+//! | A journalled batch is | Action |
+//! |---|---|
+//! | In the log, in whichever batch and even if damaged there, below the log start offset or the resume point, or compacted | Skipped |
+//! | For a deleted partition | Dropped with a warning |
+//! | For a missing folder of an existing topic | In a store, it waits in the data directory until the loss is resolved. Elsewhere, it is dropped with a warning. |
+//! | For an unwritable partition of a store | It waits in the data directory, and the topic is unavailable until it is writable |
+//! | For another partition that cannot be opened | Moved to its `kseg-journal-pending` file, which its next open applies |
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Range;

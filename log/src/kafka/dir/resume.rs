@@ -1,4 +1,11 @@
 //! Checkpoints that bound the work of a restart, and the partitions that need not be opened by it.
+//!
+//! A partition gets a new point only if it has grown by 1/4096 of `recovery_size`, which is 64 KiB by default. Points are saved at these times:
+//!
+//! - After a volume of appends that grows with the number of partitions to sync. By default, it is 66 MiB for one partition, 2 MiB more for
+//!   each further one, and at most 256 MiB. It scales with `recovery_size`.
+//! - 30 seconds after an append
+//! - In `Store::run_maintenance`, and at a clean shutdown
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;

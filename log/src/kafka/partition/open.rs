@@ -2,7 +2,36 @@
 //! offsets.
 //!
 //! Source: Kafka `LogLoader`. Unlike Kafka, kseg saves the data it truncates and tolerates unrecognized
-//! files. `docs/recovery.md` lists every case.
+//! files. `docs/recovery.md` has an overview.
+//!
+//! # Detecting a clean shutdown
+//!
+//! A `LogDir` uses the `.kafka_cleanshutdown` marker. A standalone log uses its `kseg-state` file, provided that the last segment still has
+//! the recorded size. Without that file, it recovers from the recovery point in the parent directory's checkpoint. Without either, it checks
+//! all segments, or only the last one if a producer snapshot within that segment shows that the log was closed before.
+//!
+//! # After a clean shutdown
+//!
+//! Sealed segments are not read. In the last segment, only the batch framing after the last index entry is checked.
+//!
+//! | Condition | Action |
+//! |---|---|
+//! | The log does not end at its recovery point, or there is no recovery point and the last offsets decrease | The whole last segment is read, because checksums do not cover base offsets. If it is corrupt, or if it has grown in a store's partition whose records were all deleted, it is recovered as after a crash. Otherwise it is unchanged, and the report gives the expected end offset |
+//! | A partial batch or garbage at the end | Saved to `<name>.cut` and truncated |
+//! | Zeros at the end | Truncated |
+//! | A checksum mismatch | Left in place, and reported when the batch is read |
+//! | A corrupt offset before the end | Left in place. A read that reaches it fails with the file and position, because it could be the requested batch |
+//!
+//! # Final steps
+//!
+//! These steps run on every open:
+//!
+//! 1. Leader epochs after the log end are removed.
+//! 2. The log start offset is set to its checkpointed value or the first segment's base offset, whichever is higher. A
+//!    tiered topic keeps its checkpoint entry and its earlier leader epochs.
+//! 3. After a clean shutdown, the recovery point is set to the log end. Otherwise it is unchanged until the next flush.
+//! 4. Producer snapshots that match no segment's base offset are deleted, except the newest one after the last base offset.
+//! 5. Producer state is loaded from the newest usable snapshot and the batches after it.
 
 mod checkpoint;
 mod kept_damage;

@@ -1,6 +1,13 @@
 //! Warnings from rebuilding producer state.
 //!
 //! They never cause truncation, but they mean that a producer's state may be incomplete.
+//!
+//! Each of these items is skipped, and listed in the report's `doubts` with its file, position and offset:
+//!
+//! - a batch that conflicts with earlier batches from the same producer
+//! - a control batch without a readable marker
+//! - an unreadable batch in a sealed segment that is being replayed
+//! - an unreadable producer snapshot, unless a newer Kafka wrote it
 
 use std::collections::BTreeMap;
 use std::fmt;

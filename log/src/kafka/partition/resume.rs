@@ -3,6 +3,13 @@
 //! - A resume point is stored only after its batches, indexes, producer snapshot and recovery point. A truncation below it
 //!   removes it first.
 //! - Resume points are rarer than checkpoints of the journal. Each costs two more syncs per partition.
+//!
+//! Recovery scans the whole segment instead in these cases, which cover a broker, a repair or an earlier release that changed it:
+//!
+//! - The manifest is missing or damaged, or has no point for the topic id in the partition's folder.
+//! - The point is above the checkpointed recovery point, or in another segment.
+//! - The header of the last batch before the point differs, or has a leader epoch that the epoch file lacks.
+//! - An index is too short or has another last entry at the point, or the transaction index is invalid.
 
 use std::sync::Arc;
 

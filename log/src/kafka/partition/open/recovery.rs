@@ -2,6 +2,25 @@
 //!
 //! After an unclean open, bytes past the recovery point count as durable only once they are read from the device or written
 //! again.
+//!
+//! After a failed sync, Linux keeps the unwritten pages in its cache and marks them clean, so reading or syncing them again proves nothing.
+//! Recovery therefore syncs and evicts every cached part of a segment past the recovery point, and reads it back from the device. A part that
+//! differs, stays cached or cannot be read back is written again and synced.
+//!
+//! A store names each part in an empty `kseg-evicting.…` file from its eviction until its rewrite. If recovery stops in between, the next open
+//! or repair overwrites the blocks of that part that have become unreadable with zeros. They were never durable.
+//!
+//! Recovery writes one producer snapshot per segment but syncs only the newest. That is safe because the recovery point does not move
+//! until the next flush, so another crash rebuilds all of them.
+//!
+//! # Preallocated space
+//!
+//! | Event | Effect |
+//! |---|---|
+//! | Roll | The zeros are removed. If the segment has durable records, its length is synced before the next segment is created |
+//! | Clean shutdown | The zeros are removed and the length is synced |
+//! | Power loss during a write | Any of its sectors may remain zero. The log ends before the first incomplete batch. A read-only reader may report that batch as corrupt until recovery runs |
+//! | Truncation by recovery | The length is synced before the next append, so removed batches do not reappear |
 
 use std::collections::BTreeSet;
 use std::sync::Arc;

@@ -1,4 +1,16 @@
 //! Finishing or rolling back interrupted deletions, compactions, swaps and splits.
+//!
+//! | File | Action |
+//! |---|---|
+//! | `*.deleted` | Deleted |
+//! | `*.cleaned` | The swap is incomplete. These files are deleted, with every `*.swap` at or above their lowest base offset |
+//! | `*.sources.cleaned` | The swap was not committed. The manifest and every `*.cleaned` and `*.swap` are deleted |
+//! | `*.sources.swap` | The swap was committed. The old segments are deleted, the new ones are renamed, and then the manifest is deleted |
+//! | `*.sources` | Kafka finished the swap. The manifest is deleted |
+//! | `*.swap` with no manifest and no lower `*.cleaned` | Segments whose base offsets are within its offset range are deleted, and then it is renamed |
+//! | `.index`, `.timeindex` or `.txnindex` without a `.log` | Deleted |
+//! | An unrecognized name (`abc.log`, `notes.txt`) or a subdirectory | Left in place and reported |
+//! | `*.cut`, `*.cut.N` | Left in place |
 
 use std::path::{Path, PathBuf};
 

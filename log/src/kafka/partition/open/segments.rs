@@ -1,4 +1,32 @@
 //! Loading segments, rebuilding missing indexes and splitting segments with offset overflow.
+//!
+//! # Indexes
+//!
+//! The recovery point and the clean shutdown marker pass a sealed segment only after its indexes and the producer snapshot of its roll are
+//! synced. If its batches are already durable, the roll syncs the indexes before it creates the next segment.
+//!
+//! | Condition | Action |
+//! |---|---|
+//! | `.index` or `.timeindex` is missing | Both are rebuilt. If `.index` is missing, producer state is also replayed from that segment on, and a missing `.txnindex` is rebuilt |
+//! | An index does not match the batches | It is rebuilt: on open for the active segment, on first use for a sealed segment, or when it rejects the entry for an appended batch. Unreadable batches, and batches whose offsets conflict with their neighbours, are not indexed |
+//! | `.timeindex` is valid but ends early | Both are rebuilt if a batch after the last offset index entry is newer. Before retention deletes a segment by time, or a reader of records skips a sealed one by time, every batch after the last time index entry is checked |
+//! | `.txnindex` is invalid | It is rebuilt from the segment's transaction markers. The log file is not modified |
+//! | `.txnindex` is empty, after truncation or corruption | It is rebuilt if the segment has a marker that ends an aborted transaction |
+//! | Only `.txnindex` is missing | None. Most segments do not have one |
+//!
+//! A `.txnindex` is invalid if it has a partial entry, an unsupported version or entries out of order. It is also invalid if a transaction
+//! ends outside the segment, starts below offset 0, or has a last stable offset past its end.
+//!
+//! # Offset overflow
+//!
+//! Compaction in old Kafka versions could produce a segment with offsets more than 2147483647 above its base offset. When such a segment
+//! has to be scanned, after a crash or because its index is missing, it is first split into segments that can index its batches.
+//!
+//! - The split uses `.cleaned` and `.swap` files, so the next open finishes or rolls back an interrupted split.
+//! - The first new segment keeps the old base offset. It is deleted if no batch fits in it.
+//! - An offset at or above the next segment's base offset is treated as corruption.
+//! - The last segment is split if two batches overflow, or if one batch overflows only at its last offset. A single batch that overflows
+//!   entirely may have a corrupt base offset, so it is saved to `<name>.cut` and truncated.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
