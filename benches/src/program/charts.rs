@@ -50,36 +50,33 @@ pub(crate) fn bars(
         .transpose()
 }
 
-/// Draws the sustained and durable workloads as one standalone image.
-pub(crate) fn throughput(run: &Run) -> Result<String> {
-    let mut scenarios: Vec<_> =
-        run.in_category(Category::Sustained).chain(run.in_category(Category::Durable)).collect();
-    if scenarios.is_empty() {
-        scenarios.extend(run.measured());
-    }
-    let columns: Vec<_> = scenarios.chunks(scenarios.len().div_ceil(2).max(1)).collect();
-    let panel = scenarios.iter().map(|scenario| height(scenario)).max().unwrap_or(0) + TITLE_HEIGHT + 12;
-    let bottom = panel * scenarios.len().div_ceil(2) as u32;
-    let pitch = WIDTH + 24;
-    svg((pitch * columns.len().max(1) as u32, bottom + ROW_HEIGHT), |area| {
-        for (x, column) in (0..).zip(&columns) {
-            for (y, scenario) in (0..).zip(*column) {
-                let cell = area.clone().shrink((x * pitch, y * panel), (WIDTH, panel - 12));
-                let (title, body) = cell.split_vertically(TITLE_HEIGHT);
-                let bold = ("sans-serif", 17, FontStyle::Bold).into_font().color(&INK);
-                title.draw_text(
-                    &format!("{} ({})", scenario.title(), scenario.unit.name()),
-                    &bold,
-                    (2, 8),
-                )?;
-                draw_bars(&body, scenario, Candidate::figure, &|value| scenario.unit.format(value))?;
-            }
+/// Draws the workloads in which the backends differ most as one standalone image, or all if the run lacks one of those.
+pub(crate) fn overview(run: &Run) -> Result<String> {
+    const HEADLINES: [&str; 3] = ["mixed", "uncached-reads", "cached-lookups"];
+    const COLUMNS: u32 = HEADLINES.len() as u32;
+    const PANEL_WIDTH: u32 = 300;
+    const GAP: u32 = 24;
+
+    let find = |name| run.measured().find(|scenario| scenario.name == name);
+    let headlines: Option<Vec<_>> = HEADLINES.into_iter().map(find).collect();
+    let scenarios = headlines.unwrap_or_else(|| run.measured().collect());
+
+    let panel_height = scenarios.iter().map(|scenario| height(scenario)).max().unwrap_or(0) + TITLE_HEIGHT;
+    let corner = |index: u32| (index % COLUMNS * (PANEL_WIDTH + GAP), index / COLUMNS * (panel_height + GAP));
+    let bottom = (scenarios.len() as u32).div_ceil(COLUMNS) * (panel_height + GAP);
+
+    svg((COLUMNS * (PANEL_WIDTH + GAP), bottom + ROW_HEIGHT), |area| {
+        let bold = ("sans-serif", 17, FontStyle::Bold).into_font().color(&INK);
+        for (index, scenario) in (0..).zip(&scenarios) {
+            let panel = area.clone().shrink(corner(index), (PANEL_WIDTH, panel_height));
+            let (title, body) = panel.split_vertically(TITLE_HEIGHT);
+            title.draw_text(&format!("{} ({})", scenario.title(), scenario.unit.name()), &bold, (2, 8))?;
+            draw_bars(&body, scenario, Candidate::figure, &|value| scenario.unit.format(value))?;
         }
-        Ok(area.draw_text(
-            "Medians with 95 % intervals. Each panel has its own scale.",
-            &font(HPos::Left),
-            (2, bottom as i32 + 8),
-        )?)
+
+        let caption =
+            "Medians with 95 % intervals. Each panel has its own scale. For a latency, shorter is better.";
+        Ok(area.draw_text(caption, &font(HPos::Left), (2, bottom as i32))?)
     })
 }
 
@@ -134,6 +131,7 @@ fn draw_bars(
     format: &dyn Fn(f64) -> String,
 ) -> Result<()> {
     let rows = plotted(scenario);
+    let right = area.dim_in_pixel().0 as i32 - 1;
     let max = rows.iter().filter_map(|(_, c)| metric(c)).map(|value| bounds(&value).1).fold(1.0, f64::max);
     let mut chart = ChartBuilder::on(area)
         .margin_left(2)
@@ -144,7 +142,7 @@ fn draw_bars(
         let middle = chart.backend_coord(&(0.0, y)).1 - area.get_base_pixel().1;
         area.draw_text(&shorten(label, LABEL_CHARS), &font(HPos::Left), (2, middle - 17))?;
         let Some(value) = metric(candidate) else { continue };
-        area.draw_text(&format(value.median), &font(HPos::Right), (WIDTH as i32 - 1, middle))?;
+        area.draw_text(&format(value.median), &font(HPos::Right), (right, middle))?;
         let fill = colour(if candidate.reference.is_some() { label } else { BARE_LOOP }).filled();
         chart.draw_series([Rectangle::new(
             [(0.0, y + 0.18), (value.median.clamp(0.0, max), y - 0.18)],

@@ -20,7 +20,7 @@ const JSON: Format = ("report.json", |run, _| to_json(run));
 const CSV: Format = ("report.csv", |run, _| csv_report::render(run));
 const HTML: Format = ("report.html", html::render);
 const FIGURES: Format = ("figures.md", |run, _| Ok(markdown::render(run)));
-const CHART: Format = ("throughput.svg", |run, _| charts::throughput(run));
+const CHART: Format = ("throughput.svg", |run, _| charts::overview(run));
 const LATENCY: Format = ("latency.svg", |run, _| Ok(time_series::latency(run)?.unwrap_or_default()));
 
 pub(crate) struct Output {
