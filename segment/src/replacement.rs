@@ -181,7 +181,10 @@ impl Replacement {
         for &kind in &kinds {
             names.sync_file(&segment.path_of(kind))?;
         }
-        let finished = Finished { base: segment.base_offset(), size: segment.size(), kinds };
+
+        let base = segment.base_offset();
+        let next_offset = base.max(Offset::new(segment.next_append.load(Ordering::Relaxed).cast_signed()));
+        let finished = Finished { base, next_offset, size: segment.size(), kinds };
         segment.abandon();
         Ok(finished)
     }
@@ -202,6 +205,8 @@ impl fmt::Debug for Replacement {
 pub struct Finished {
     /// The base offset of the new segment.
     pub base: Offset,
+    /// The offset after the last batch, or the base offset if the segment is empty.
+    pub next_offset: Offset,
     /// The size of the `.log` file in bytes.
     pub size: u64,
     /// The segment's files, in the order in which they must be renamed.

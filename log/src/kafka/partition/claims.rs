@@ -6,6 +6,7 @@ use std::ops::Range;
 use std::sync::Arc;
 
 use kseg_format::Offset;
+use kseg_segment::Finished;
 
 use crate::error::Result;
 use crate::kafka::partition::Inner;
@@ -23,8 +24,24 @@ pub(crate) struct Claimed {
     end: Offset,
     /// The base offsets of the segments that are being replaced.
     replacing: Range<Offset>,
+    /// The offsets of each replacement, up to its last batch.
+    replacements: Vec<Range<Offset>>,
     /// The offset from which records are being removed.
     truncating: Option<Offset>,
+}
+
+impl Claimed {
+    /// Returns the part of a segment's `offsets` that can be claimed whether or not a running swap commits.
+    ///
+    /// The old file meets such a claim with its size, and the new one by reaching its end.
+    fn lasting_part(&self, offsets: Range<Offset>) -> Option<Range<Offset>> {
+        if !self.replacing.contains(&offsets.start) {
+            return Some(offsets);
+        }
+
+        let replacement = self.replacements.iter().find(|new| new.contains(&offsets.start))?;
+        Some(offsets.start..offsets.end.min(replacement.end))
+    }
 }
 
 impl Inner {
@@ -33,8 +50,13 @@ impl Inner {
         let Some(claims) = &self.claims else { return };
         let mut claims = claims.lock();
 
-        let claimed =
-            Claimed { manifest, end: self.marks().durable, replacing: Range::default(), truncating: None };
+        let claimed = Claimed {
+            manifest,
+            end: self.marks().durable,
+            replacing: Range::default(),
+            replacements: Vec::new(),
+            truncating: None,
+        };
         let claim = self.describe(&claimed, &ALL_SEGMENTS);
         claimed.manifest.record([Change::Partition(self.partition.clone(), claim)]);
         *claims = Some(claimed);
@@ -84,10 +106,12 @@ impl Inner {
         manifest.sync_before_removal()
     }
 
-    /// Durably withdraws the claim to the segments with these `bases`, until [`renew_claim`](Self::renew_claim).
-    pub(crate) fn withdraw_segments(&self, bases: Range<Offset>) -> Result<()> {
+    /// Durably reduces the claim to the segments with these `bases` to the offsets that the `new` ones reach, until
+    /// [`renew_claim`](Self::renew_claim).
+    pub(crate) fn withdraw_segments(&self, bases: Range<Offset>, new: &[Finished]) -> Result<()> {
         let manifest = self.update_claim(|claimed| {
             claimed.replacing = bases.clone();
+            claimed.replacements = new.iter().map(|segment| segment.base..segment.next_offset).collect();
             bases
         });
         manifest.map_or(Ok(()), |manifest| manifest.sync_before_removal())
@@ -154,8 +178,11 @@ impl Inner {
                 break;
             }
             let end = list.get(index + 1).map_or(claimed.end, |next| next.base_offset().min(claimed.end));
-            if base >= bases.start && end > start && !claimed.replacing.contains(&base) {
-                claims.push(SegmentClaim { offsets: base..end, size: segment.size() });
+            if base >= bases.start
+                && let Some(offsets) = claimed.lasting_part(base..end)
+                && offsets.end > start
+            {
+                claims.push(SegmentClaim { offsets, size: segment.size() });
             }
         }
         PartitionClaim { offsets: start..claimed.end, segments: Some(claims) }

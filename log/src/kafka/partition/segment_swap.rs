@@ -245,7 +245,7 @@ impl Log {
         let left = log.leave_journal().map(drop);
         let _sealed = log.sealed.lock();
         log.track_health(log.settle_swap())?;
-        let prepared = left.and_then(|()| log.withdraw_segments(range.unwrap_or_default()));
+        let prepared = left.and_then(|()| log.withdraw_segments(range.unwrap_or_default(), new));
         let replaced = log.replace(old, new, prepared);
         // Only the next open knows the segments of a fenced log.
         if !log.fence.is_set() && !log.has_unsettled_swap.load(Ordering::Relaxed) {
