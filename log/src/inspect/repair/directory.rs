@@ -17,7 +17,7 @@ use super::files::{Files, SIDE_FILE_MAX, Scope, parent};
 use super::journal::{JournalReplay, log_end};
 use super::manifest::{self, Update};
 use super::overlap;
-use super::partition::{Partition, Room};
+use super::partition::{Partition, Repaired, Room};
 use super::plan::{Draft, Plan, Step, StepKind, refuse};
 use super::unattended::check_space;
 use crate::error::{Error, Result};
@@ -439,10 +439,11 @@ impl Repair {
             deep: self.deep,
             is_unattended: self.unattended.is_some(),
         };
-        let (mut changes, end) = match &self.unattended {
+        let (mut changes, result) = match &self.unattended {
             Some(disk) => plan_within_space(&**disk, context, id, &mut partition)?,
             None => partition.plan()?,
         };
+        let end = result.end;
 
         if let Some(pending) = journalled.filter(|pending| end < pending.coverage.offsets().end) {
             // The plan of the pending file accounts for these offsets.
@@ -454,7 +455,7 @@ impl Repair {
             && context.snapshot.claim(id).is_some()
             && !(draft.actions.is_empty() && context.snapshot.partition_losses(&*backend, id)?.is_empty())
         {
-            let update = Update::Repaired { partition: id.clone(), end };
+            let update = Update::Repaired { partition: id.clone(), result };
             draft.actions.push(Action::UpdateManifest(context.scope.root.clone(), vec![update]));
         }
         if draft.steps.iter().any(|step| step.kind == StepKind::Lost) {
@@ -595,13 +596,13 @@ impl Repair {
     }
 }
 
-/// Plans as much of a partition's repair as fits on `disk`, and returns it with the new log end offset.
+/// Plans as much of a partition's repair as fits on `disk`, and returns it with its result.
 fn plan_within_space(
     disk: &dyn Backend,
     context: &Context<'_>,
     id: &TopicPartition,
     partition: &mut Partition<'_>,
-) -> Result<(Draft, Offset)> {
+) -> Result<(Draft, Repaired)> {
     let root = &context.scope.root;
     let backend = partition.files.backend;
     let largest = partition.files.sizes.values().copied().max();
@@ -612,14 +613,14 @@ fn plan_within_space(
     {
         partition.room = Room::Ends;
     }
-    let (draft, end) = partition.plan()?;
+    let (draft, result) = partition.plan()?;
     check_space(disk, root, draft.copies.iter().copied().max())?;
 
     let new_bytes: u64 = draft.actions.iter().map(Action::new_bytes).sum();
     let fits = new_bytes <= FROM_RESERVE_MAX
         || disk.names().available_space(root).is_none_or(|free| free > new_bytes);
     if fits || !context.replay.deferred.contains(id) {
-        return Ok((draft, end));
+        return Ok((draft, result));
     }
 
     partition.room = Room::EmptyBatches;

@@ -7,11 +7,10 @@ use std::sync::Arc;
 
 use kseg_format::{Offset, PartitionMetadata, TopicPartition, Uuid};
 use kseg_io_backends::Backend;
-use kseg_segment::FileKind;
 
 use super::action::Action;
-use super::files::SIDE_FILE_MAX;
-use super::files::{Files, Scope};
+use super::files::{SIDE_FILE_MAX, Scope};
+use super::partition::Repaired;
 use super::plan::{Draft, StepKind};
 use crate::error::{Error, Result};
 use crate::inspect::read_only::losses::LossKind;
@@ -37,8 +36,8 @@ const STORE_DEFAULTS: &str = r#"{"version":1,"defaults":{"retention.ms":"-1"}}"#
 pub(super) enum Update {
     /// These records are about to be given up. A repeated repair would not find them missing.
     Lost { partition: TopicPartition, offsets: Vec<Range<Offset>> },
-    /// The partition's files are valid up to `end`.
-    Repaired { partition: TopicPartition, end: Offset },
+    /// The partition's files have been repaired.
+    Repaired { partition: TopicPartition, result: Repaired },
     /// The segments below `start` are about to be deleted.
     Trimmed { partition: TopicPartition, start: Offset },
 }
@@ -237,16 +236,11 @@ pub(super) fn apply(backend: &Arc<dyn Backend>, root: &Path, updates: Vec<Update
     if !stored.manifest.is_store {
         return Ok(());
     }
-    record(&**backend, root, &ManifestWriter::new(backend.clone(), root, stored, false), updates)
+    record(&ManifestWriter::new(backend.clone(), root, stored, false), updates)
 }
 
 /// Applies `updates` durably through `writer`.
-pub(super) fn record(
-    backend: &dyn Backend,
-    root: &Path,
-    writer: &ManifestWriter,
-    updates: Vec<Update>,
-) -> Result<()> {
+pub(super) fn record(writer: &ManifestWriter, updates: Vec<Update>) -> Result<()> {
     let claimed = |partition: &TopicPartition| {
         writer.read(|manifest| Some(manifest.partitions.get(partition)?.offsets.clone()))
     };
@@ -259,12 +253,9 @@ pub(super) fn record(
             Update::Lost { partition, offsets } => {
                 changes.extend(offsets.into_iter().map(|offsets| Change::Accept(partition.clone(), offsets)));
             }
-            Update::Repaired { partition, end } => {
-                if let Some(Range { start, end: claimed }) = claimed(&partition) {
-                    let claim =
-                        claim_files(backend, &root.join(partition.to_string()), start..end.min(claimed))?;
-                    changes.push(Change::Partition(partition.clone(), claim));
-                }
+            Update::Repaired { partition, result } => {
+                let Some(offsets) = claimed(&partition) else { continue };
+                changes.push(Change::Partition(partition, claim_repaired(offsets, &result)));
             }
             Update::Trimmed { partition, start } => {
                 let Some(claim) = claimed(&partition) else { continue };
@@ -282,13 +273,11 @@ pub(super) fn record(
     if is_trim { writer.sync_if_space() } else { writer.sync() }
 }
 
-/// Returns a claim to the part of `offsets` that the segments in `folder` have.
-fn claim_files(backend: &dyn Backend, folder: &Path, offsets: Range<Offset>) -> Result<PartitionClaim> {
-    let files = Files::list(backend, folder)?;
-    let bases = files.offsets(FileKind::Log);
-    let start = bases.first().map_or(offsets.start, |&first| offsets.start.min(offsets.end).max(first));
-
-    let sizes: Vec<_> =
-        bases.iter().map(|&base| (base, files.size(base, FileKind::Log).unwrap_or(0))).collect();
-    Ok(PartitionClaim::of_files(start..offsets.end, &sizes))
+/// Returns a claim to the part of the `claimed` offsets that a repair keeps.
+///
+/// It follows from the plan. A new listing would hide the loss of a file during the repair.
+fn claim_repaired(claimed: Range<Offset>, Repaired { end, segments }: &Repaired) -> PartitionClaim {
+    let end = claimed.end.min(*end);
+    let start = segments.first().map_or(claimed.start, |&(first, _)| claimed.start.min(end).max(first));
+    PartitionClaim::of_files(start..end, segments)
 }

@@ -58,6 +58,14 @@ pub(super) struct Partition<'a> {
     pub(super) is_unattended: bool,
 }
 
+/// A partition as its repair leaves it.
+#[derive(Clone, Debug)]
+pub(super) struct Repaired {
+    pub(super) end: Offset,
+    /// The base offset and size of each segment.
+    pub(super) segments: Vec<(Offset, u64)>,
+}
+
 impl Partition<'_> {
     fn is_damaged(&self, path: &Path) -> bool {
         // A healthy follower's transaction index can have this warning.
@@ -69,8 +77,8 @@ impl Partition<'_> {
             .any(|finding| finding.path.file_name() == path.file_name() && !is_benign(finding))
     }
 
-    /// Returns the changes and the new log end offset.
-    pub(super) fn plan(&self) -> Result<(Draft, Offset)> {
+    /// Returns the changes and their result.
+    pub(super) fn plan(&self) -> Result<(Draft, Repaired)> {
         let (files, dir) = (&self.files, self.files.dir);
         let first_log = files.offsets(FileKind::Log).first().copied();
         if self.tiered_start.is_some() && first_log.is_none() {
@@ -101,6 +109,7 @@ impl Partition<'_> {
         let mut replay = Replay::new(files, start, &stored_epochs, &indexed, restorable, self.resumed)?;
         let (mut rewrites, mut side) = (Vec::new(), Draft::default());
         let mut last = start;
+        let mut segments = Vec::new();
         for (n, segment) in survey.segments.iter().enumerate() {
             let (base, log) = (segment.base, files.path(segment.base, FileKind::Log));
             let mut edits = replay.segment(segment, &survey.holes[segment.holes.clone()], self.truncate)?;
@@ -113,6 +122,11 @@ impl Partition<'_> {
                 edits.push(Edit { bytes, batches: Bytes::new() });
             }
             let keeps_damage = self.room != Room::Copies && retain_end(&mut edits, segment.size);
+            let removed: u64 = edits.iter().map(|edit| edit.bytes.end - edit.bytes.start).sum();
+            let added: u64 = edits.iter().map(|edit| edit.batches.len() as u64).sum();
+            segments
+                .push((base, (files.size(base, FileKind::Log).unwrap_or(0) + added).saturating_sub(removed)));
+
             let is_stale =
                 |kind| self.resumed || self.report.omitted > 0 || self.is_damaged(&files.path(base, kind));
             let (kinds, names): (Vec<_>, Vec<_>) =
@@ -127,7 +141,6 @@ impl Partition<'_> {
                 side.actions.push(Action::Reindex { log: log.clone(), kinds, base, interval });
             }
             if !edits.is_empty() {
-                let removed: u64 = edits.iter().map(|edit| edit.bytes.end - edit.bytes.start).sum();
                 let message = match removed {
                     0 => "write batches that stand in for the missing data".to_owned(),
                     _ if self.room != Room::Copies => format!("remove {removed} bytes"),
@@ -281,7 +294,7 @@ impl Partition<'_> {
             side.actions.push(Action::Delete(vec![dir.join(REPAIR_UNFINISHED)]));
         }
         draft.merge(dir, Ok(side));
-        Ok((draft, end))
+        Ok((draft, Repaired { end, segments }))
     }
 
     /// Returns the epochs that only remote segments confirm, or `None` if they are lost. The first local segment is at `start`.

@@ -184,6 +184,15 @@ impl Survey {
                     {
                         return refuse(&path, MISPLACED);
                     }
+                    // Its records and offsets are intact, so it must not become a part of adjacent damage.
+                    (Item::Damage(found), _) if found.problem == Problem::BatchEpoch => {
+                        let Range { start, end } = found.offsets;
+                        if damage.is_some() || (start > self.end && (expected.is_loss)(self.end..start)) {
+                            self.add_hole(valid..found.bytes.start, start, damage.take(), true);
+                        }
+                        valid = found.bytes.end;
+                        self.add_hole(found.bytes.clone(), end, Some(found), true);
+                    }
                     (Item::Damage(next), Some(first)) => {
                         let misplaced = first.problem == Problem::SegmentOverlap
                             || valid == 0 && first.problem == Problem::OffsetOrder;

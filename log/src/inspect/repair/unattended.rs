@@ -123,9 +123,7 @@ fn plan_damaged(
 
 fn apply(dir: &DirInner, backend: &Arc<dyn Backend>, actions: Vec<Action>) -> Result<()> {
     actions.into_iter().try_for_each(|action| match action {
-        Action::UpdateManifest(root, updates) => {
-            manifest::record(&**backend, &root, &dir.shared.manifest, updates)
-        }
+        Action::UpdateManifest(_, updates) => manifest::record(&dir.shared.manifest, updates),
         other => other.apply(backend),
     })
 }

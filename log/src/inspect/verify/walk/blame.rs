@@ -99,6 +99,21 @@ impl Walk<'_> {
         BufferedFile::open(self.backend, &path).ok()?.header(0).ok()??.leader_epoch().map(LeaderEpoch::get)
     }
 
+    /// Returns whether the two batches from the current position on are valid and have the leader epoch 0.
+    fn continues_in_epoch_zero(&mut self) -> Result<bool> {
+        let mut position = self.scanner.position;
+        for _ in 0..2 {
+            let header = self.scanner.file.header(position)?;
+            let is_zero = |header: &BatchHeader| header.leader_epoch() == Some(LeaderEpoch::new(0));
+            let Some(header) = header.filter(is_zero) else { return Ok(false) };
+            if span(&header).start <= self.scanner.floor || self.scanner.checked(position)?.is_none() {
+                return Ok(false);
+            }
+            position += header.size() as u64;
+        }
+        Ok(true)
+    }
+
     fn sibling(&self, offset: i64, kind: FileKind) -> PathBuf {
         self.scanner.path().with_file_name(file_name(Offset::new(offset), kind, Suffix::None))
     }
@@ -122,7 +137,7 @@ impl Walk<'_> {
                 .header(self.scanner.position)?
                 .is_some_and(|next| next.leader_epoch() == self.epoch)
             && epochs.last().is_some_and(|last| last.start_offset.get() == offsets.start);
-        if is_outlier {
+        if is_outlier || (before <= Some(0) && found > 0 && self.continues_in_epoch_zero()?) {
             return Ok(Some(format!("expected leader epoch 0 as in the batches around it, found {found}")));
         }
         if found == -1 || [expected, before].contains(&Some(found)) {
