@@ -273,7 +273,14 @@ impl Directory {
         durable.retain(|partition, (id, _)| self.tracks.get(partition).is_some_and(|track| track.id == *id));
         let backlog = self.read_journal(&mut cut)?;
         let intact = backlog.is_intact;
-        let gaps = self.locate_records(&mut cut, &backlog)?;
+        let mut gaps = self.locate_records(&mut cut, &backlog)?;
+
+        // The manifest lacks unsynced records, so only the segment shows that damage hides some.
+        for (span, (partition, track)) in cut.partitions.values().zip(&self.tracks) {
+            if !self.accepts_damage && track.end_after_damage()? > Some(span.end) {
+                gaps.insert(partition.clone());
+            }
+        }
 
         let is_short = |(partition, span): &(&TopicPartition, &Span)| {
             span.end < span.start

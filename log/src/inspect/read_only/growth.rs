@@ -2,19 +2,23 @@
 
 use std::sync::Arc;
 
-use kseg_format::Offset;
+use kseg_format::{BatchHeader, Offset};
 use kseg_io_backends::{Backend, IoError, RawFile};
 
 use super::file::BufferedFile;
 use super::hints::seek_offset;
+use super::journal::Coverage;
 use super::layout::SegmentFile;
+use super::remains::examine;
 use super::scanner::Scanner;
+use super::unfinished::{Progress, pending_writer, progress};
 
 /// A place in a segment that follows a valid batch, or the start of the segment.
 #[derive(Clone, Copy, Debug, Default)]
 pub struct ValidEnd {
     position: u64,
     offset: Offset,
+    precedes_data: bool,
 }
 
 impl ValidEnd {
@@ -46,8 +50,38 @@ impl ValidEnd {
         self.offset
     }
 
+    /// Returns whether invalid bytes followed, rather than zeros or the end of the file.
+    pub fn precedes_data(self) -> bool {
+        self.precedes_data
+    }
+
+    /// Returns an offset that `file` has reached, if it is damaged here. A running or interrupted write is not damage.
+    pub fn end_after_damage(
+        self,
+        backend: &dyn Backend,
+        file: Arc<dyn RawFile>,
+    ) -> Result<Option<Offset>, IoError> {
+        let ValidEnd { position, offset, .. } = self;
+        let mut scanner = Scanner::new(BufferedFile::new(file.clone())?);
+        scanner.seek(position);
+        let remains = examine(&mut scanner, offset, &Coverage::default())?;
+
+        let has_writer = || pending_writer(backend, &scanner.file, position, offset).is_some();
+        let is_damaged = remains.is_durable
+            || (has_writer() && progress(backend, &scanner.file, position, offset)? == Progress::Unexplained);
+
+        // The writer may have completed or removed the batch meanwhile.
+        let mut now = self;
+        now.advance(file)?;
+        let is_unchanged = now.position == position && now.precedes_data;
+        Ok((is_damaged && is_unchanged).then(|| remains.end.max(offset.next())))
+    }
+
     fn scan(mut scanner: Scanner, from: Offset) -> Result<ValidEnd, IoError> {
         let offset = scanner.skip_valid(from, Offset::new(i64::MAX))?;
-        Ok(ValidEnd { position: scanner.position(), offset })
+        let position = scanner.position();
+        let precedes_data = position < scanner.end()
+            && scanner.bytes_at(position, BatchHeader::MAX_LEN)?.iter().any(|&byte| byte != 0);
+        Ok(ValidEnd { position, offset, precedes_data })
     }
 }

@@ -95,6 +95,14 @@ impl Track {
         self.valid.offset().max(self.start)
     }
 
+    /// Returns an offset that the active segment has reached, if damage hides its records from [`end`](Self::end) on.
+    pub(super) fn end_after_damage(&self) -> Result<Option<Offset>, Failure> {
+        let Some(active) = self.segments.last().filter(|_| self.valid.precedes_data()) else {
+            return Ok(None);
+        };
+        self.valid.end_after_damage(&*self.backend, self.open(active)?).map_err(Failure::of_source)
+    }
+
     fn has_segments(&self) -> bool {
         !self.segments.is_empty()
     }
