@@ -271,15 +271,22 @@ impl Segment {
         start: Offset,
     ) -> Result<Option<TimestampedOffset>> {
         let entry = self.time_entry_for(timestamp)?;
-        let Some(from) = self.scan_start(entry.offset.max(start))? else { return Ok(None) };
+        let mut expected = entry.offset.max(start);
+        let Some(from) = self.scan_start(expected)? else { return Ok(None) };
         let file = self.log.open()?;
         let mut scratch = Vec::new();
         let size = self.size();
         let mut walk = BatchReader::new(&*file, from, size);
         while let Some((position, batch)) = walk.next()? {
+            let follows_gap = batch.base_offset() > Some(expected);
+            expected = batch.next_offset();
             if batch.header().max_timestamp() < Some(timestamp) {
                 continue;
             }
+            if follows_gap {
+                self.check_base_offset(&*file, position, batch.header())?;
+            }
+
             let corrupt = |e| Error::corrupt(&self.path(), position, e);
             for record in batch.records(&mut scratch, self.config.decompressed_limit).map_err(corrupt)? {
                 let record = record.map_err(corrupt)?;
@@ -292,6 +299,23 @@ impl Segment {
         }
         // A truncation may have shortened the segment meanwhile.
         if walk.position() < size.min(self.size()) { Err(self.torn(walk.position(), size)) } else { Ok(None) }
+    }
+
+    /// Fails if the batch at `position` overlaps the next one. No checksum covers its base offset.
+    fn check_base_offset(&self, file: &dyn Appender, position: u64, header: &BatchHeader) -> Result<()> {
+        let mut next = [0; BatchHeader::MAX_LEN];
+        let len = file.read_at(&mut next, position + header.size() as u64)?;
+        if !header.overlaps_next(&next[..len]) {
+            return Ok(());
+        }
+
+        let source = DecodeError::Corrupt {
+            field: "base offset",
+            place: Place::Batch(0),
+            expected: Expected::Words("offsets below those of the next batch"),
+            found: Found::Value(header.base_offset().unwrap_or_default().get()),
+        };
+        Err(Error::corrupt(&self.path(), position, source))
     }
 
     /// Finds the first record that has the segment's largest timestamp.

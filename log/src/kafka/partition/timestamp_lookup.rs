@@ -3,9 +3,10 @@
 use std::sync::Arc;
 
 use kseg_format::{Batch, Offset, Timestamp};
-use kseg_segment::TimestampedOffset;
+use kseg_segment::{Segment, TimestampedOffset};
 
-use crate::error::Result;
+use crate::error::{Error, Result};
+use crate::kafka::partition::marks::Marks;
 use crate::kafka::partition::read::Isolation;
 use crate::kafka::partition::segment_list::Segments;
 use crate::kafka::partition::{Inner, Log};
@@ -142,12 +143,16 @@ impl Inner {
         let start = marks.readable_start();
         self.on_segments(|segments| {
             for (number, segment) in segments.as_slice().iter().enumerate() {
-                let is_sealed = number + 1 < segments.as_slice().len();
-                let largest = if is_sealed { segment.verified_largest() } else { segment.largest() };
+                let next_base = segments.as_slice().get(number + 1).map(|next| next.base_offset());
+                let largest =
+                    if next_base.is_some() { segment.verified_largest() } else { segment.largest() };
                 if largest.map_err(|e| self.wrap(e))?.timestamp >= Some(timestamp)
                     && let Some(found) =
                         segment.find_by_timestamp(timestamp, start).map_err(|e| self.wrap(e))?
                 {
+                    if found.offset >= next_base.unwrap_or_else(|| self.log_end()) {
+                        self.check_below_end(segment, found.offset, next_base, &marks)?;
+                    }
                     return Ok(found.offset);
                 }
                 segment.check_largest().map_err(|e| self.wrap(e))?;
@@ -156,6 +161,29 @@ impl Inner {
             let mut batches = tail.batches_from(start);
             Ok(batches.find_map(|batch| first_since(&batch, start, timestamp)).unwrap_or(end))
         })
+    }
+
+    /// Fails if a search has found `offset` beyond the end of `segment`, which shows a damaged base offset.
+    ///
+    /// `begun` holds the marks from before the search.
+    #[cold]
+    fn check_below_end(
+        &self,
+        segment: &Segment,
+        offset: Offset,
+        next_base: Option<Offset>,
+        begun: &Marks,
+    ) -> Result<()> {
+        // An append publishes its batch before the log end.
+        drop(self.writer.lock());
+        let marks = self.marks();
+        let end = next_base.unwrap_or(marks.log_end.offset);
+        if offset < end || marks.truncations != begun.truncations {
+            return Ok(());
+        }
+
+        let cause = format!("expected offsets below {end}, found {offset}; run `kseg repair`");
+        Err(Error::Metadata { path: segment.path(), cause })
     }
 
     /// Runs `look` on the segment list. Retries on error if the list has changed, because a segment may have

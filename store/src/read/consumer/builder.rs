@@ -184,7 +184,9 @@ impl ConsumerBuilder {
             Start::Time(time) => {
                 let searched = partition.clone();
                 let search = move || searched.read_since(time).map(|reader| reader.next_offset());
-                partition.store.catalog.worker.call_in(Lane::Maintenance, search).await
+                let found = partition.store.catalog.worker.call_in(Lane::Maintenance, search).await?;
+                // The search also passes records that are written and not yet acknowledged.
+                Ok(found.min(partition.end_offset()))
             }
         }
     }
