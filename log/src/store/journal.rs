@@ -258,8 +258,6 @@ impl DirJournal for SharedJournal {
     }
 
     fn restore_to_tail(&self, log: &Arc<Inner>, offsets: Range<Offset>, bytes: &[u8], how: Combine) {
-        // A reader takes everything below the tail from the segments.
-        log.advance_high_watermark(offsets.start);
         self.tails.push(log, offsets, bytes, how);
     }
 

@@ -177,9 +177,15 @@ impl Manifest {
 
     /// Returns the topic id that the folder of a claimed partition must have.
     pub(crate) fn claimed_id(&self, partition: &TopicPartition) -> Option<Uuid> {
-        let TopicClaim::Exact(topic) = self.topics.get(&partition.topic)? else { return None };
+        let is_exact = matches!(self.topics.get(&partition.topic)?, TopicClaim::Exact(_));
+        self.id_of_open(partition).filter(|_| is_exact)
+    }
+
+    /// Returns the topic id of a partition whose log is open. A running or failed change of settings does not affect it.
+    pub(crate) fn id_of_open(&self, partition: &TopicPartition) -> Option<Uuid> {
+        let id = self.topics.get(&partition.topic)?.id();
         let is_claimed = self.partitions.contains_key(partition) && !self.unresolved.contains_key(partition);
-        (is_claimed && topic.id != Uuid::ZERO).then_some(topic.id)
+        (is_claimed && id != Uuid::ZERO).then_some(id)
     }
 
     fn delete_topic(&mut self, name: &str) -> bool {

@@ -132,7 +132,13 @@ impl Inner {
             return Err(error);
         }
 
-        let Some(Err(error)) = Segment::flush_batches(&[&*self.active()?]).pop() else { return Ok(()) };
+        let active = self.active()?;
+        let Some(Err(error)) = Segment::flush_batches(&[&*active]).pop() else { return Ok(()) };
+        if matches!(&error, kseg_segment::Error::Io(cause) if cause.is_resource_limit()) && !active.is_open()
+        {
+            // A file is closed only once its batches are synced.
+            return Ok(());
+        }
         if matches!(&error, kseg_segment::Error::Io(cause) if cause.verdict() == Verdict::NoSpace) {
             // Queued bytes can lack space on a copy-on-write file system. They stay in memory until they fit.
             return Err(self.wrap(error));

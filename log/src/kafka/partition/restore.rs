@@ -277,6 +277,10 @@ impl Restore {
                     Batches::new(&batches).flatten().take_while(|batch| batch.last_offset() < start);
                 let rest = &batches[written.map(|batch| batch.size()).sum::<usize>()..];
                 if !rest.is_empty() {
+                    // A reader takes everything below the tail from the segments.
+                    log.inner.advance_high_watermark(start);
+                    // That has no effect if the replay of another log has just taken the directory offline.
+                    log.inner.check_health()?;
                     journal.restore_to_tail(&log.inner, start..end, rest, how);
                 }
             }

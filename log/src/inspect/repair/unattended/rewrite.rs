@@ -108,7 +108,7 @@ fn restore_length(log: &Log, segment: &Segment) -> Result<()> {
             let id = inner
                 .shared
                 .as_ref()
-                .and_then(|dir| dir.manifest.read(|all| all.claimed_id(log.partition())));
+                .and_then(|dir| dir.manifest.read(|all| all.id_of_open(log.partition())));
             restore_folder(backend, parent(log.dir()), log.partition(), id)?;
             inner.write_epochs()?;
         }

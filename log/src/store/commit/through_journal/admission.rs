@@ -184,7 +184,7 @@ fn issue_ticket(log: &Log, gate: &mut Gate) -> Result<Option<Ticket>> {
     let claimed = inner
         .shared
         .as_ref()
-        .and_then(|dir| dir.manifest.read(|manifest| manifest.claimed_id(&inner.partition)));
+        .and_then(|dir| dir.manifest.read(|manifest| manifest.id_of_open(&inner.partition)));
     let topic_id = if claimed.is_some() { claimed } else { read_topic_id(&*inner.backend, &inner.dir)? };
     let Some(topic_id) = topic_id else { return Ok(None) };
 
