@@ -190,6 +190,18 @@ impl Layout {
         !self.listing.files.is_empty()
     }
 
+    /// Returns whether the sealed segment at `base` is empty, although its time index has an entry.
+    pub(super) fn is_emptied(&self, base: Offset) -> bool {
+        let size = |kind| {
+            let name = FileName { offset: base, kind, suffix: Suffix::None };
+            self.listing.files.get(&name).map(|(_, size)| *size)
+        };
+        // During a swap, the two files can belong to different segments.
+        size(FileKind::Log) == Some(0)
+            && size(FileKind::TimeIndex) > Some(0)
+            && self.listing.files.keys().all(|file| file.suffix != Suffix::Swap)
+    }
+
     /// Returns the log start offset.
     pub(super) fn start(&self) -> Offset {
         self.segments.first().map_or(self.stored_start, |first| first.base.max(self.stored_start))

@@ -19,7 +19,7 @@ use super::journal::{PendingFile, locate};
 use super::layout::{Layout, SegmentFile};
 use super::offloaded::deleted_before;
 use super::scanner::Scanner;
-use super::snapshot::{DirSnapshot, FolderState, LOADS, Stamp};
+use super::snapshot::{DirSnapshot, FolderState, LOADS, Stamp, take_left_over};
 use crate::error::{Error, Result};
 use crate::kafka::config::topics_file::Topics;
 use crate::kafka::partition::metadata::read_topic_id;
@@ -115,20 +115,26 @@ pub(crate) fn of_journal(backend: &dyn Backend, root: &Path, manifest: &Manifest
 /// that after its replay, and keeps the seal.
 fn was_replayed(backend: &dyn Backend, root: &Path, manifest: &Manifest) -> bool {
     manifest.partitions.iter().any(|(partition, claim)| {
-        let Ok(Some(layout)) = list(backend, &root.join(partition.to_string())) else { return false };
+        let Ok(Some(layout)) = list(backend, &root.join(partition.to_string()), None) else { return false };
         let Some(active) = layout.segments.last() else { return false };
         layout.last_snapshot > Some(claim.offsets.end.max(active.base))
     })
 }
 
-/// Returns the layout of a folder, or `None` if it is missing.
-fn list(backend: &dyn Backend, folder: &Path) -> Result<Option<Layout>> {
-    let entries = match backend.names().list(folder) {
+/// Returns the layout of a folder, or `None` if it is missing. A `final_claim` excludes the files of an earlier copy.
+fn list(
+    backend: &dyn Backend,
+    folder: &Path,
+    final_claim: Option<&PartitionClaim>,
+) -> Result<Option<Layout>> {
+    let mut entries = match backend.names().list(folder) {
         Err(error) if matches!(error.kind(), ErrorKind::NotFound | ErrorKind::NotADirectory) => {
             return Ok(None);
         }
         entries => entries?,
     };
+    take_left_over(final_claim, &mut entries);
+
     let files = entries.into_iter().filter(|entry| entry.kind == Kind::File);
     let listing = files.filter_map(|entry| Some((entry.name.into_string().ok()?, entry.len))).collect();
     Layout::of_listing(backend, folder, listing).map(Some)
@@ -154,17 +160,20 @@ pub(crate) fn of_topics(root: &Path, manifest: &Manifest, topics: &Topics, is_al
 }
 
 /// Returns the losses of a partition of the topic `id`. Its pending records must reach `known_end`.
+///
+/// The `claim` `is_final` if a clean shutdown has left it.
 pub(crate) fn of_partition(
     backend: &dyn Backend,
     root: &Path,
     partition: &TopicPartition,
     id: Option<Uuid>,
     claim: Option<&PartitionClaim>,
+    is_final: bool,
     known_end: Option<Offset>,
 ) -> Result<Vec<Loss>> {
     let names = backend.names();
     let folder = root.join(partition.to_string());
-    let mut losses = claim.map_or(Ok(Vec::new()), |claim| of_folder(backend, &folder, claim))?;
+    let mut losses = claim.map_or(Ok(Vec::new()), |claim| of_folder(backend, &folder, claim, is_final))?;
 
     if let Some(path) = id.map(|id| parked::path(root, id, partition.partition))
         && names.stat(&path)?.is_some()
@@ -181,18 +190,27 @@ pub(crate) fn of_partition(
         && PendingFile::read(backend, &folder)?.is_none_or(|pending| pending.coverage.offsets().end < end)
     {
         // A replay may have moved the records to the segments.
-        losses =
-            of_folder(backend, &folder, &PartitionClaim { offsets: claim.offsets.end..end, segments: None })?;
+        losses = of_folder(
+            backend,
+            &folder,
+            &PartitionClaim { offsets: claim.offsets.end..end, segments: None },
+            false,
+        )?;
     }
     Ok(losses)
 }
 
 /// Returns the claimed offsets that the segments in `folder` lack, in order.
-fn of_folder(backend: &dyn Backend, folder: &Path, claim: &PartitionClaim) -> Result<Vec<Loss>> {
+fn of_folder(
+    backend: &dyn Backend,
+    folder: &Path,
+    claim: &PartitionClaim,
+    is_final: bool,
+) -> Result<Vec<Loss>> {
     if claim.offsets.is_empty() {
         return Ok(Vec::new());
     }
-    let Some(layout) = list(backend, folder)? else {
+    let Some(layout) = list(backend, folder, is_final.then_some(claim))? else {
         let offsets = claim.offsets.clone();
         return Ok(vec![Loss { path: folder.to_owned(), offsets, kind: LossKind::Folder }]);
     };
@@ -218,7 +236,7 @@ fn of_folder(backend: &dyn Backend, folder: &Path, claim: &PartitionClaim) -> Re
     Ok(losses)
 }
 
-/// Returns the segments that a claim from Kafka's checkpoints implies: the last one, and those whose indexes remain.
+/// Returns the segments that a claim from Kafka's checkpoints implies: the last one, and those of which only indexes remain.
 fn infer_segments(layout: &Layout, claim: &PartitionClaim) -> Vec<SegmentClaim> {
     let mut bases: Vec<_> = layout.segments.iter().map(|segment| segment.base).collect();
     bases.extend(&layout.orphans);
@@ -230,7 +248,10 @@ fn infer_segments(layout: &Layout, claim: &PartitionClaim) -> Vec<SegmentClaim> 
     let mut segments = Vec::new();
     for (index, &base) in bases.iter().enumerate().take_while(|(_, base)| **base < claim.offsets.end) {
         let next = bases.get(index + 1).copied();
-        if next.is_none_or(|next| next > claim.offsets.end) || layout.orphans.contains(&base) {
+        if next.is_none_or(|next| next > claim.offsets.end)
+            || layout.orphans.contains(&base)
+            || layout.is_emptied(base)
+        {
             let end = next.map_or(claim.offsets.end, |next| next.min(claim.offsets.end));
             segments.push(SegmentClaim { offsets: base..end, size: u64::MAX });
         }
@@ -351,6 +372,7 @@ impl DirSnapshot {
                 partition,
                 id,
                 manifest.partitions.get(partition),
+                snapshot.final_claim(partition).is_some(),
                 manifest.known_end(partition),
             )?;
 

@@ -63,6 +63,13 @@ impl InspectDamage for Inspector {
         scanner.seek(position);
         examine(&mut scanner, offset, &coverage)
     }
+
+    fn hides_batch(&self, segment: &Path, position: u64, offset: Offset) -> Result<bool, IoError> {
+        let mut scanner = Scanner::new(BufferedFile::open(&*self.backend, segment)?);
+        scanner.seek(position);
+        Ok(scanner.file.header(position)?.is_some()
+            && examine(&mut scanner, offset, &Coverage::default())?.is_durable)
+    }
 }
 
 /// Examines the rest of the file. The scanner is at an invalid batch, which should start at `offset`.

@@ -156,7 +156,12 @@ impl DirSnapshot {
         }
 
         let claims = self.infer_claims(|partition| {
-            first_base(backend, &self.root().join(partition.to_string()), self.is_closed())
+            first_base(
+                backend,
+                &self.root().join(partition.to_string()),
+                self.is_closed(),
+                self.stored.is_cleared,
+            )
         })?;
         let manifest = Arc::make_mut(&mut self.stored.manifest);
         manifest.is_store = true;
@@ -297,17 +302,27 @@ impl DirSnapshot {
 }
 
 /// Returns the base offset of the first segment that `folder` must have, or 0. A lost one leaves its indexes.
-fn first_base(backend: &dyn Backend, folder: &Path, is_closed: bool) -> Result<Offset> {
+///
+/// If the manifest `is_cleared`, the store itself has dropped its claims on a full disk.
+fn first_base(backend: &dyn Backend, folder: &Path, is_closed: bool, is_cleared: bool) -> Result<Offset> {
     let entries = match backend.names().list_names(folder) {
         Err(error) if matches!(error.kind(), ErrorKind::NotFound | ErrorKind::NotADirectory) => Vec::new(),
         entries => entries?,
     };
     let files = entries.iter().filter_map(|entry| parse_file_name(entry.name.to_str()?));
-    let files = files.filter(|file| file.suffix != Suffix::Deleted && file.kind != FileKind::Snapshot);
+    let files = files.filter(|file| file.kind != FileKind::Snapshot);
+    let deleted = files.clone().filter(|file| file.suffix == Suffix::Deleted).map(|file| file.offset);
+    let files = files.filter(|file| file.suffix != Suffix::Deleted);
 
     Ok(match files.clone().filter(|file| file.kind == FileKind::Log).map(|file| file.offset).min() {
         Some(_) if is_closed => Offset::ZERO,
-        // A power loss during retention can leave the indexes of deleted segments.
+        // Retention renames a segment before its indexes, and a store's recovery removes them in the opposite order.
+        Some(base) if is_cleared => {
+            let last_deleted = deleted.filter(|&offset| offset < base).max();
+            let indexed = files.filter(|file| file.suffix == Suffix::None).map(|file| file.offset);
+            indexed.filter(|&offset| Some(offset) > last_deleted).fold(base, Offset::min)
+        }
+        // Another writer can leave the indexes of deleted segments after a crash.
         Some(base) => base,
         None => files.map(|file| file.offset).min().unwrap_or_default(),
     })

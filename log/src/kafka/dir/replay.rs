@@ -212,7 +212,7 @@ impl DirInner {
             let stored = read_topic_id(backend, &self.folder(&partition))?;
             let required = self.config.lock().required_id(&partition.topic);
             // With a changed id in the folder, the records must wait instead of counting as those of a deleted topic.
-            let id = if self.is_claimed(&partition) { required.or(stored) } else { stored.or(required) };
+            let id = if self.shared.manifest.is_store() { required.or(stored) } else { stored.or(required) };
             if let Some(id) = id {
                 let key = (id, partition.partition);
                 replay.targets.insert(key, Mutex::new(Target::new(partition)));

@@ -99,6 +99,9 @@ pub(crate) trait InspectDamage: Send + Sync {
     /// Examines `segment` from the invalid batch at `position`, which should start at `offset`.
     fn inspect(&self, segment: &Path, position: u64, offset: Offset) -> Result<Remains, IoError>;
 
+    /// Returns whether an intact batch follows the seemingly incomplete one at `position`. Does not read the journal.
+    fn hides_batch(&self, segment: &Path, position: u64, offset: Offset) -> Result<bool, IoError>;
+
     /// Returns the offset from which the journal has all records of `folder`, or 0 if it has none.
     fn replay_start(&self, folder: &Path) -> Result<Offset, IoError>;
 

@@ -370,7 +370,10 @@ impl Loading<'_> {
         // A copy of a log that was being written can be older than its checkpoint.
         let is_last = later.iter().all(|segment| segment.size() == 0);
         let size_max = batch_size_max(&log.config());
-        if is_last && segment.has_unwritten_tail(checked, size_max).map_err(|e| log.wrap(e))? {
+        if is_last
+            && segment.has_unwritten_tail(checked, size_max).map_err(|e| log.wrap(e))?
+            && !dir.inspector.hides_batch(&segment.path(), position, offset)?
+        {
             self.report.truncated_end = Some(offset);
             return Ok(true);
         }

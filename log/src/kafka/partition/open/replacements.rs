@@ -5,7 +5,7 @@ use std::path::{Path, PathBuf};
 use kseg_format::checkpoint_files::LEADER_EPOCHS;
 use kseg_format::{Offset, PartitionMetadata};
 use kseg_io_backends::{Backend, Entry, Kind};
-use kseg_segment::{FileName, Suffix, file_name, parse_file_name};
+use kseg_segment::{FileKind, FileName, Suffix, file_name, parse_file_name};
 
 use super::{Checkpoint, LoadReport, STATE_FILE};
 use crate::error::Result;
@@ -88,6 +88,13 @@ impl Folder<'_> {
         order::sort_by_key(&mut files, |(_, file, _)| (file.suffix == Suffix::Cleaned, *file));
         let (mut kept, discarded): (Vec<_>, Vec<_>) =
             files.into_iter().partition(|file| outcome.keeps(file.1));
+        if self.is_store {
+            // Without the `.deleted` file, the indexes before the first segment would look like a loss after another crash.
+            let first = kept.iter().find(|file| file.1.kind == FileKind::Log).map(|file| file.1.offset);
+            let is_orphan =
+                |file: &mut SegmentFile| file.1.kind != FileKind::Snapshot && Some(file.1.offset) < first;
+            kept.extract_if(.., is_orphan).try_for_each(|(name, ..)| self.remove(&name))?;
+        }
         for (name, ..) in discarded {
             self.remove(&name)?;
         }
@@ -143,7 +150,7 @@ fn is_auxiliary_file(name: &str) -> bool {
 }
 
 fn is_index_or_snapshot(name: &str) -> bool {
-    parse_file_name(name).is_some_and(|file| file.kind != kseg_segment::FileKind::Log)
+    parse_file_name(name).is_some_and(|file| file.kind != FileKind::Log)
 }
 
 /// Returns whether `name` ends in `.cut` or `.cut.N`.
