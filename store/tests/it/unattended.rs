@@ -1,5 +1,6 @@
 //! A store without an operator: damage stays in its partition, self-repair ends it, and passing conditions pass.
 
+mod coincidences;
 mod contained;
 mod evidence;
 mod known_damage;

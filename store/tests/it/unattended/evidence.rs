@@ -9,6 +9,7 @@ use kseg_store::ErrorKind;
 use super::*;
 
 const TOPICS: &str = "/data/kseg-topics.json";
+const MANIFEST: &str = "/data/kseg-manifest";
 const DAY: Duration = Duration::from_secs(86_400);
 
 /// Returns a crashed copy of the closed store, as an open on a full disk leaves it: its manifest has no seal.
@@ -172,4 +173,39 @@ fn a_failed_open_keeps_the_positions() {
     builder(faulty).open(ROOT).unwrap_err();
 
     assert_eq!(first(&open(&disk), "jobs").position("reader").unwrap(), Some(7));
+}
+
+#[test]
+fn indexes_reveal_a_lost_first_segment_without_the_manifest() {
+    let closed = unsealed(&closed_store(rolling().retention(DAY), |_| {}));
+    // A full disk leaves only the header.
+    let manifest = closed.names().read(MANIFEST.as_ref(), u64::MAX).unwrap().unwrap();
+    let clear = |disk: &PowerLoss| disk.names().write(MANIFEST.as_ref(), &manifest[..16], true).unwrap();
+    clear(&closed);
+
+    let disk = killed(&closed);
+    let lost = remove_segment(&disk, 0);
+    assert_eq!(lost_offsets(&open_repairing(&disk)), Vec::from_iter(lost.clone()));
+
+    // An interrupted retention is no loss, even if its recovery is interrupted too.
+    for ending in ["index", "timeindex", "log.deleted"] {
+        let disk = killed(&closed);
+        let segment = Path::new(FIRST_SEGMENT);
+        disk.names().rename(segment, &segment.with_extension("log.deleted")).unwrap();
+        let faulty = Arc::new(Faulty::new(disk.clone()));
+        faulty.inject(Fault::on(Call::Remove).under(segment.with_extension(ending)).always());
+        builder(faulty).open(ROOT).unwrap_err();
+        clear(&disk);
+
+        assert_eq!(offsets(&first(&open(&disk), "jobs")), all_but(lost.clone()));
+    }
+}
+
+#[test]
+fn indexes_reveal_an_emptied_compacted_segment_without_the_manifest() {
+    let disk = unsealed(&closed_store(rolling().compacted(true), |_| {}));
+    let lost = remove_segment(&disk, 0);
+    disk.names().write(FIRST_SEGMENT.as_ref(), &[], true).unwrap();
+
+    assert_eq!(lost_offsets(&open_repairing(&disk)), Vec::from_iter(lost));
 }

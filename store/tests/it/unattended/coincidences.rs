@@ -1,0 +1,258 @@
+//! Damage and shortages that strike during other work, or next to other damage.
+
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
+use std::time::UNIX_EPOCH;
+
+use kseg_io_backends::{Call, Fault, Faulty, env};
+use kseg_log::repair::Repair;
+use kseg_log::verify::Verifier;
+use kseg_store::{Durability, ErrorKind};
+use parking_lot::Mutex;
+
+use super::*;
+use crate::topics::simulated;
+
+/// The positions of the last bytes of two fields in a batch.
+const BASE_OFFSET: usize = 7;
+const LEADER_EPOCH: usize = 15;
+
+fn shorten(disk: &PowerLoss, new_len: impl FnOnce(usize) -> usize) {
+    let bytes = disk.names().read(FIRST_SEGMENT.as_ref(), u64::MAX).unwrap().unwrap();
+    disk.names().write(FIRST_SEGMENT.as_ref(), &bytes[..new_len(bytes.len())], true).unwrap();
+}
+
+#[test]
+fn a_segment_that_is_emptied_after_a_crash_in_its_swap_is_reported() {
+    let disk = closed_store(TopicConfig::new().compacted(true), |_| {});
+    let crashes = Arc::new(Mutex::new(Vec::new()));
+    let (watched, found) = (disk.clone(), crashes.clone());
+    let faulty = Faulty::with_rule(disk, move |call, path, _| {
+        // These calls come before the commit, and after the last rename.
+        if matches!(call, Call::WriteFile | Call::Remove) && path.to_str().unwrap().contains(".sources") {
+            found.lock().push(killed(&watched));
+        }
+        None
+    });
+    let store = builder(Arc::new(faulty)).open(ROOT).unwrap();
+    store.topic_with("jobs", TopicConfig::new().compacted(true).set("max.compaction.lag.ms", 1)).unwrap();
+    crate::topics::eventually(|| store.run_maintenance().is_ok() && crashes.lock().len() >= 2);
+    store.close().unwrap();
+
+    for crashed in crashes.lock().iter() {
+        assert!(offsets(&first(&open(&killed(crashed)), "jobs")).ends_with(&[35, 36, 37, 38, 39]));
+
+        shorten(crashed, |_| 0);
+        assert_eq!(lost_offsets(&open_repairing(crashed)), all_but(0..0));
+    }
+}
+
+#[test]
+fn a_batch_with_a_wrong_epoch_survives_adjacent_damage() {
+    for neighbour in [19, 21] {
+        let disk = closed_store(TopicConfig::new(), |_| {});
+        flip(&disk, 20, LEADER_EPOCH - 3);
+        flip(&disk, neighbour, VALUE);
+        shorten(&disk, |len| len - 10);
+
+        let store = open_repairing(&disk);
+        assert!(offsets(&first(&store, "jobs")).contains(&20));
+        assert_eq!(lost_offsets(&store), [neighbour as u64, 39]);
+    }
+}
+
+#[test]
+fn a_wrong_first_epoch_costs_no_batch_of_a_shortened_segment() {
+    let disk = closed_store(TopicConfig::new(), |_| {});
+    flip(&disk, 0, LEADER_EPOCH);
+    shorten(&disk, |len| len / 40 * 2 + 10);
+    // A recovery copies the epoch.
+    disk.names().write("/data/jobs-0/leader-epoch-checkpoint".as_ref(), b"0\n1\n4 0\n", true).unwrap();
+
+    let store = open_repairing(&disk);
+    assert_eq!(offsets(&first(&store, "jobs")), [0, 1]);
+    assert_eq!(lost_offsets(&store), all_but(0..2));
+}
+
+#[test]
+fn a_segment_that_is_lost_during_its_repair_is_repaired_again() {
+    let disk = Arc::new(PowerLoss::new());
+    let store = builder(disk.clone()).journal_size(0).open(ROOT).unwrap();
+    append(&first(&store, "jobs"), 3);
+    let disk = killed(&disk);
+    disk.names().remove(FIRST_SEGMENT.as_ref()).unwrap();
+
+    let damaged = disk.clone();
+    let faulty = Faulty::with_rule(disk.clone(), move |call, path, _| {
+        if call == Call::Remove && path.ends_with("kseg-repair-unfinished") {
+            damaged.names().remove(FIRST_SEGMENT.as_ref()).unwrap();
+        }
+        None
+    });
+    drop(builder(Arc::new(faulty)).self_repair(true).open(ROOT).unwrap());
+
+    let store = open_repairing(&disk);
+    assert_eq!(append(&first(&store, "jobs"), 1), 3);
+    assert_eq!(lost_offsets(&store), [0, 1, 2]);
+}
+
+#[test]
+fn a_backup_does_not_end_at_damage_among_unsynced_records() {
+    for (batch, position) in [(4, VALUE), (4, MAGIC), (4, BASE_OFFSET), (7, VALUE)] {
+        let disk = Arc::new(PowerLoss::new());
+        let store = builder(disk.clone()).open(ROOT).unwrap();
+        store.topic_with("jobs", TopicConfig::new().durability(Durability::Buffered)).unwrap();
+        append(&first(&store, "jobs"), 8);
+        flip(&disk, batch, position);
+
+        let outside = builder(disk.clone()).open_read_only(ROOT).unwrap();
+        assert_eq!(outside.backup("/backup", |_, _| {}).unwrap_err().kind(), ErrorKind::Corrupt);
+    }
+}
+
+#[test]
+fn a_search_by_time_does_not_follow_a_raised_base_offset() {
+    let time = |offset: usize| UNIX_EPOCH + Duration::from_secs(1000 + offset as u64);
+
+    for (batch, position) in [(1, BASE_OFFSET), (1, BASE_OFFSET - 4), (7, BASE_OFFSET - 4)] {
+        let disk = Arc::new(PowerLoss::new());
+        let store = builder(disk.clone()).journal_size(0).open(ROOT).unwrap();
+        let jobs = first(&store, "jobs");
+        for offset in 0..8 {
+            jobs.append(Record::new("job").timestamp(time(offset))).unwrap().wait().unwrap();
+        }
+        flip(&disk, batch, position);
+
+        assert_eq!(jobs.read_since(time(batch)).unwrap_err().kind(), ErrorKind::Corrupt);
+    }
+}
+
+#[test]
+fn a_consumer_starts_at_a_time_while_an_append_waits_for_its_sync() {
+    simulated(|| {
+        let is_slow = Arc::new(AtomicBool::new(false));
+        let slow = is_slow.clone();
+        let disk = Faulty::with_rule(Arc::new(PowerLoss::new()), move |call, _, _| {
+            if call == Call::Flush && slow.swap(false, Ordering::Relaxed) {
+                env::sleep(Duration::from_secs(5));
+            }
+            None
+        });
+        let store = builder(Arc::new(disk)).journal_size(0).open(ROOT).unwrap();
+        let jobs = first(&store, "jobs");
+        append(&jobs, 1);
+
+        is_slow.store(true, Ordering::Relaxed);
+        let writer = env::spawn("writer", move || append(&jobs, 1)).unwrap();
+        env::sleep(Duration::from_secs(1));
+
+        let consumer =
+            store.topic("jobs").unwrap().consumer("reader").start_at_time(env::now()).open().unwrap();
+        assert_eq!(consumer.next_offsets()[&0], 1);
+        writer.join().unwrap();
+    });
+}
+
+#[test]
+fn a_lack_of_descriptors_after_a_roll_leaves_the_log_writable() {
+    simulated(|| {
+        for opens in 0..16 {
+            let remaining = Arc::new(AtomicU64::new(u64::MAX));
+            let counted = remaining.clone();
+            let disk = Faulty::with_rule(Arc::new(PowerLoss::new()), move |call, _, _| {
+                let take =
+                    || counted.fetch_update(Ordering::Relaxed, Ordering::Relaxed, |n| n.checked_sub(1));
+                (call == Call::Open && take().is_err()).then(|| Fault::on_any().error(Fault::EMFILE))
+            });
+            let store = builder(Arc::new(disk)).journal_size(0).batch_size(1000).open(ROOT).unwrap();
+            let jobs = store.topic_with("jobs", rolling()).unwrap().partition(0).unwrap();
+            append(&jobs, 1);
+
+            remaining.store(opens, Ordering::Relaxed);
+            let acks = Vec::from_iter((0..12).map(|_| jobs.append(Record::new([1; 900]))));
+            for error in acks.into_iter().filter_map(|ack| ack.and_then(|ack| ack.wait()).err()) {
+                assert_eq!(error.kind(), ErrorKind::ProcessLimit, "after {opens} opens: {error}");
+            }
+
+            remaining.store(u64::MAX, Ordering::Relaxed);
+            assert_eq!(jobs.end_offset(), append(&jobs, 1));
+        }
+    });
+}
+
+#[test]
+fn a_transaction_needs_no_id_file_after_a_failed_change_of_settings() {
+    let disk = closed_store(TopicConfig::new(), |_| {});
+    let faulty = Arc::new(Faulty::new(disk.clone()));
+    let store = builder(faulty.clone()).open(ROOT).unwrap();
+    let jobs = first(&store, "jobs");
+
+    faulty.inject(Fault::on(Call::Replace).under("/data/kseg-topics.json").always().error(Fault::EMFILE));
+    store.topic_with("jobs", rolling()).unwrap_err();
+    faulty.clear();
+    disk.names().remove("/data/jobs-0/partition.metadata".as_ref()).unwrap();
+
+    let mut transaction = store.transaction();
+    transaction.append(&jobs, Record::new("job")).unwrap();
+    transaction.commit().unwrap().wait().unwrap();
+    assert_eq!(jobs.end_offset(), 41);
+}
+
+#[test]
+fn the_swap_of_an_earlier_copy_is_no_loss_in_a_closed_store() {
+    let disk = closed_store(rolling().compacted(true), |_| {});
+    let segment = Path::new(FIRST_SEGMENT);
+    disk.names().write(&segment.with_extension("log.swap"), &[], true).unwrap();
+    disk.names().write(&segment.with_extension("sources.swap"), b"0\nold 0\nnew 0 log\nend\n", true).unwrap();
+
+    let outside = builder(disk.clone()).open_read_only(ROOT).unwrap();
+    outside.backup("/backup", |_, _| {}).unwrap();
+    assert_eq!(offsets(&first(&open(&disk), "jobs")), all_but(0..0));
+}
+
+/// Returns a store with three jobs after a power loss, which its manifest knows nothing of.
+fn unclaimed_jobs(journal_size: u64) -> Arc<PowerLoss> {
+    let disk = Arc::new(PowerLoss::new());
+    let store = builder(disk.clone()).journal_size(journal_size).open(ROOT).unwrap();
+    append(&first(&store, "jobs"), 3);
+
+    let disk = Arc::new(disk.after(Loss::Everything));
+    disk.names().remove("/data/kseg-manifest".as_ref()).unwrap();
+    disk
+}
+
+#[test]
+fn a_changed_id_of_an_unclaimed_folder_drops_no_journalled_record() {
+    let disk = unclaimed_jobs(1 << 20);
+    let path = Path::new("/data/jobs-0/partition.metadata");
+    let mut bytes = disk.names().read(path, u64::MAX).unwrap().unwrap();
+    bytes[30] = if bytes[30] == b'a' { b'b' } else { b'a' };
+    disk.names().write(path, &bytes, true).unwrap();
+
+    assert_eq!(offsets(&first(&open_repairing(&disk), "jobs")), [0, 1, 2]);
+}
+
+#[test]
+fn a_batch_with_a_wrong_length_and_checksum_is_no_torn_write() {
+    let disk = unclaimed_jobs(0);
+    edit(&*disk, FIRST_SEGMENT, 1, |batch| {
+        batch[9] ^= 4;
+        batch[VALUE] ^= 4;
+    });
+
+    let store = open_repairing(&disk);
+    assert_eq!(offsets(&first(&store, "jobs")), [0, 2]);
+    assert_eq!(lost_offsets(&store), [1]);
+}
+
+#[test]
+fn a_repair_corrects_a_first_epoch_that_a_recovery_has_adopted() {
+    let disk = unclaimed_jobs(0);
+    flip(&disk, 0, LEADER_EPOCH);
+    append(&first(&open(&disk), "jobs"), 1);
+
+    Repair::new(disk.clone()).plan(ROOT.as_ref()).unwrap().apply().unwrap();
+
+    let report = Verifier::new(&*disk).directory(ROOT.as_ref()).unwrap();
+    assert!(report.is_healthy(), "{:?}", report.findings);
+    assert_eq!(offsets(&first(&open(&disk), "jobs")), [0, 1, 2, 3]);
+}
