@@ -171,6 +171,9 @@ pub(crate) fn run(args: &DoctorArgs) -> Result<bool> {
     }
     if report.is_newer_node {
         report.doubt(&[Kind::ServerProperties, Kind::StrayFolder]);
+        if report.has_unknown_files() {
+            report.doubt(&[Kind::MissingPartition]);
+        }
     }
     report.rank();
     ui::print_verdict(if args.json { report.json() } else { report.text(args.all) })?;
@@ -288,7 +291,11 @@ fn check_partitions(
             continue;
         }
         let open = producers::open_transactions(folder, &mut budget).unwrap_or_else(|| {
-            unread.insert(name);
+            if report.newer_folders.iter().any(|newer| newer == folder.path()) {
+                report.newer("the open transactions of partitions with unknown files".to_owned());
+            } else {
+                unread.insert(name);
+            }
             producers::Transactions::new()
         });
         producers::hanging(survey, folder, &open, report);

@@ -110,6 +110,23 @@ impl Target {
         if let Target::DataDir { path, .. } = self { path } else { parent(self.path()) }
     }
 
+    /// Returns the folders of a data directory whose names are unknown, but start like those of a partition.
+    pub(crate) fn unknown_folders(&self, topics: &[String]) -> Result<Vec<PathBuf>> {
+        let Target::DataDir { path, .. } = self else { return Ok(Vec::new()) };
+        let is_selected = |stem: Partition| {
+            stem.id.is_some() && (topics.is_empty() || topics.iter().any(|topic| topic == stem.topic()))
+        };
+
+        let mut folders = list(path).map_err(|error| Error::io(path, "list", error))?;
+        folders.retain(|folder| {
+            Partition::at(folder).id.is_none()
+                && is_selected(Partition::at(&folder.with_extension("")))
+                && folder.is_dir()
+        });
+        folders.sort();
+        Ok(folders)
+    }
+
     pub(crate) fn has_topic(&self, topic: &str) -> bool {
         self.partitions().iter().any(|partition| partition.topic() == topic)
     }

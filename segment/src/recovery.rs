@@ -6,7 +6,7 @@ pub(crate) mod resume;
 pub(crate) mod truncate_torn_tail;
 mod unwritten;
 
-use kseg_format::{BatchHeader, CheckedBatch, Offset};
+use kseg_format::{AbortedTransaction, BatchHeader, CheckedBatch, DecodeError, Offset};
 
 use crate::error::{Error, Result};
 use crate::indexes::file::IndexEnd;
@@ -123,9 +123,27 @@ impl Segment {
         self.check_from(Some(point), Some(unsynced), overflow, each)
     }
 
+    /// Checks the batches after `point`. If it refuses a newer format, the transaction index keeps its entries.
     fn check_from(
         &self,
         point: Option<&ResumePoint>,
+        unsynced: Option<Offset>,
+        overflow: Overflow,
+        each: &mut dyn FnMut(u64, CheckedBatch<'_>),
+    ) -> Result<Checked> {
+        let aborted = if point.is_none() { self.take_aborted()? } else { Vec::new() };
+
+        let checked = self.scan_and_index(point, &aborted, unsynced, overflow, each);
+        if matches!(checked, Err(Error::Newer { .. })) && !aborted.is_empty() {
+            self.replace_aborted(&aborted)?;
+        }
+        checked
+    }
+
+    fn scan_and_index(
+        &self,
+        point: Option<&ResumePoint>,
+        aborted: &[AbortedTransaction],
         mut unsynced: Option<Offset>,
         overflow: Overflow,
         each: &mut dyn FnMut(u64, CheckedBatch<'_>),
@@ -140,7 +158,6 @@ impl Segment {
             writer = writer.after(&self.indexes(), point.largest)?;
         } else {
             self.open_indexes_at([IndexEnd::default(); 2], start)?;
-            self.reset_aborted()?;
         }
         let file = self.log.open()?;
         let size = self.size();
@@ -159,10 +176,23 @@ impl Segment {
             };
             let batch = match batch {
                 Ok(batch) => batch,
-                Err(e @ Error::Corrupt { .. }) => break (Some(CutReason::Corrupt(e)), at),
+                Err(e @ Error::Corrupt { .. }) => {
+                    // A cut would also remove the later batches. It reports any other error itself.
+                    if let Err(newer @ Error::Newer { .. }) = walk.skip_to_end() {
+                        return Err(newer);
+                    }
+                    break (Some(CutReason::Corrupt(e)), at);
+                }
                 Err(e) => return Err(e),
             };
             let last = batch.header().last_offset();
+            // The caller could not rebuild the index entry of an unknown marker.
+            if batch.is_control()
+                && aborted.binary_search_by_key(&last, |entry| entry.last_offset).is_ok()
+                && let Err(DecodeError::Newer(source)) = batch.check_known()
+            {
+                return Err(Error::Newer { path: self.path(), source });
+            }
             if unsynced.take_if(|unsynced| last >= *unsynced).is_some() {
                 match self.log.is_lean() {
                     true => persist::persist_marked(&*self.backend, &self.path(), &**file.file(), at..size)?,

@@ -197,6 +197,12 @@ impl<'f, F: ReadAt + ?Sized> BatchReader<'f, F> {
         }
     }
 
+    /// Passes all batches to which the size fields lead, whether they are valid or not.
+    pub(crate) fn skip_to_end(&mut self) -> Result<()> {
+        while self.next_readable(&mut |_, _| {})?.is_some() {}
+        Ok(())
+    }
+
     /// Returns the number of bytes left in the scanned range, unless they are too few for a batch.
     #[inline]
     fn remaining(&self) -> Option<u64> {

@@ -172,16 +172,17 @@ impl Segment {
         Ok(())
     }
 
-    /// Drops all transactions.
-    pub(crate) fn reset_aborted(&self) -> Result<()> {
+    /// Drops all transactions, and returns the readable ones.
+    pub(crate) fn take_aborted(&self) -> Result<Vec<AbortedTransaction>> {
+        let mut entries = Vec::new();
         if let Some(file) = self.txn_file()? {
             // Fails for a newer format, which the markers may not suffice to rebuild.
-            self.aborted_bytes()?;
+            entries.extend(AbortedTransaction::decode_all(&self.aborted_bytes()?).map_while(Result::ok));
             file.submit(Op::SetLen { len: 0 }).wait().result?;
         }
         self.pending_aborts.entries.lock().clear();
         self.aborted_end.store(0, Ordering::Relaxed);
-        Ok(())
+        Ok(entries)
     }
 
     pub(crate) fn flush_aborted(&self) -> Result<()> {

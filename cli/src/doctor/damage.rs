@@ -90,6 +90,7 @@ pub(super) fn check(
         }
     }
     for (message, files) in &damage.newer {
+        report.newer_folders.extend(files.iter().map(|file| target::parent(file.as_ref()).to_owned()));
         report.newer(format!("{}: {message}", some_of(files.iter().map(String::as_str))));
     }
     for ((folder, kind), lines) in &damage.groups {
@@ -267,6 +268,7 @@ fn describe(folder: &Path, kind: Kind, lines: &[String], survey: Option<&Survey<
     } else {
         Severity::Error
     };
+    let is_newer = !target::is_marked(folder) && report.newer_folders.iter().any(|newer| newer == folder);
     let finding = report.add(severity, kind, folder, message).examples(lines.iter().cloned());
     let folder = quote(folder);
     let repair = format!("kseg repair {folder}");
@@ -278,6 +280,7 @@ fn describe(folder: &Path, kind: Kind, lines: &[String], survey: Option<&Survey<
             "check the permissions, run kseg as the broker's user, and look for disk errors in dmesg",
             format!("ls -la {folder}"),
         ),
+        _ if is_newer => finding.action("repair it with a newer kseg, because the folder also has data of a newer Kafka"),
         Kind::OffsetGap if is_zookeeper => finding.command("look up the topic's cleanup.policy with kafka-configs.sh, and preview the repair", repair),
         Kind::OffsetGap => finding.command(
             "check whether the topic is compacted, and preview the repair",

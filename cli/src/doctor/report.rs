@@ -174,6 +174,8 @@ pub(super) struct Report {
     pub(super) is_excerpt: bool,
     /// Whether the metadata log shows that a newer Kafka runs the node.
     pub(super) is_newer_node: bool,
+    /// The folders that have a file of a newer format.
+    pub(super) newer_folders: Vec<PathBuf>,
     pub(super) partitions: u64,
     pub(super) log_bytes: u64,
     pub(super) verified_bytes: u64,
@@ -217,6 +219,12 @@ impl Report {
         }
     }
 
+    /// Returns whether the records of a missing partition may be under a name that this release does not know.
+    pub(super) fn has_unknown_files(&self) -> bool {
+        !self.newer_folders.is_empty()
+            || self.findings.iter().any(|finding| finding.kind == Kind::StrayFolder)
+    }
+
     /// Replaces the verdict and advice of the findings of these `kinds`, for which a newer Kafka may have other rules.
     pub(super) fn doubt(&mut self, kinds: &[Kind]) {
         for finding in self.findings.iter_mut().filter(|finding| kinds.contains(&finding.kind)) {
@@ -251,6 +259,7 @@ impl Report {
         self.notes.extend(other.notes);
         other.unchecked.retain(|entry| !self.unchecked.contains(entry));
         self.unchecked.extend(other.unchecked);
+        self.newer_folders.extend(other.newer_folders);
         self.partitions += other.partitions;
         self.log_bytes = self.log_bytes.saturating_add(other.log_bytes);
         self.verified_bytes = self.verified_bytes.saturating_add(other.verified_bytes);

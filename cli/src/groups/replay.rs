@@ -40,8 +40,22 @@ pub(super) struct Replay {
     pub(super) offsets: BTreeMap<Key, Commits>,
     /// Whether records were lost or could not be decoded.
     pub(super) incomplete: bool,
+    /// Whether a record of an unknown type has been reported.
+    has_unknown_type: bool,
     /// The keys that each open transaction has written.
     transactions: HashMap<ProducerId, Vec<Key>>,
+}
+
+/// Only record types 0 and 1 are offset commits. Deleting a group writes a tombstone for each of them.
+fn is_commit(record: &Record<'_>) -> bool {
+    matches!(record.key(), Some([0, 0 | 1, ..]))
+}
+
+fn unknown_type(record: &Record<'_>) -> Option<InternalRecordError> {
+    if is_commit(record) {
+        return None;
+    }
+    InternalTopic::ConsumerOffsets.decode(record.key(), None).err().filter(|error| error.newer().is_some())
 }
 
 impl Replay {
@@ -88,6 +102,15 @@ impl Replay {
                         EndTransactionMarker::parse(record.key(), record.value())?.committed,
                     );
                 }
+            } else if let Some(error) = unknown_type(&record) {
+                if !std::mem::replace(&mut self.has_unknown_type, true) {
+                    errln!(
+                        "kseg: {}: skipped records from offset {}, which may be commits: {}",
+                        ui::path(path),
+                        record.offset(),
+                        undecoded(&error)
+                    );
+                }
             } else if let Err(error) = self.record(&record, producer)
                 && !std::mem::replace(&mut self.incomplete, true)
             {
@@ -107,8 +130,7 @@ impl Replay {
         record: &Record<'_>,
         producer: Option<ProducerId>,
     ) -> Result<(), InternalRecordError> {
-        // Only record types 0 and 1 are offset commits. Deleting a group writes a tombstone for each of them.
-        if !matches!(record.key(), Some([0, 0 | 1, ..])) {
+        if !is_commit(record) {
             return Ok(());
         }
         let decoded = InternalTopic::ConsumerOffsets.decode(record.key(), record.value())?;

@@ -20,6 +20,7 @@ const METADATA: &str = "meta/__cluster_metadata-0/00000000000000000000.log";
 const TRANSACTION: &str = "data/orders-1/00000000000000000000.log";
 const LEVEL_99: &[u8] = b"\x01\x0c\x00\x11metadata.version\x00\x63\x00";
 const TYPE_99: &[u8] = b"\x01\x63\x00new\x00";
+const CRASH: &str = "rm -f data/.kafka_cleanshutdown data/recovery-point-offset-checkpoint";
 
 type Change = fn(&mut [u8]);
 
@@ -314,4 +315,80 @@ fn a_newer_quorum_state_is_not_checked() {
     f.write("meta/__cluster_metadata-0/quorum-state", r#"{"data_version":2}"#);
     assert_undamaged(&f, "data_version 2");
     assert_eq!(not_checked(&f, NODE), ["newer-format"]);
+}
+
+#[test]
+fn newer_batches_after_damage_are_neither_repaired_nor_truncated() {
+    let f = with_records(&[]);
+    edit(&f, TRANSACTION, |log| {
+        rewrite(log.last_chunk_mut::<78>().unwrap(), MAGIC_3);
+        log[117 + RECORDS] ^= 1;
+    });
+    let before = fs::read(f.path(TRANSACTION)).unwrap();
+
+    assert_has(&f.run(&format!("repair data {NODE} --write"), "", 1).out, "Use a newer kseg");
+    assert_has(&doctor(&f, NODE, 1)[0]["next"].to_string(), "a newer kseg");
+
+    shell(&f, CRASH);
+    assert_has(&open_error(&f, "data", "orders", 1).unwrap(), NEWER);
+    assert_eq!(fs::read(f.path(TRANSACTION)).unwrap(), before);
+}
+
+#[test]
+fn recovery_keeps_the_abort_of_an_unknown_marker() {
+    let f = with_records(&[]);
+    edit(&f, TRANSACTION, |log| {
+        rewrite(log.last_chunk_mut::<78>().unwrap(), |marker| marker[RECORDS + 8] = 99)
+    });
+    let index = f.path(TRANSACTION).with_extension("txnindex");
+    let entry = [&[0, 0], [0, 7, 10, 11].map(i64::to_be_bytes).as_flattened()].concat();
+    fs::write(&index, &entry).unwrap();
+    shell(&f, CRASH);
+
+    assert_has(&open_error(&f, "data", "orders", 1).unwrap(), NEWER);
+    assert_eq!(fs::read(index).unwrap(), entry);
+}
+
+#[test]
+fn a_backup_does_not_leave_out_newer_batches() {
+    let f = Fixture::new();
+    f.ok("topics create s t");
+    f.run("append s/t-0", "one\n", 0);
+    let mut batch = testing::batch(testing::stored(1, 0), -1, None, ["two"]);
+    rewrite(&mut batch, MAGIC_3);
+    edit(&f, "s/t-0/00000000000000000000.log", |log| log.extend(&batch));
+
+    assert_has(&f.run("backup s b", "", 1).err, NEWER);
+}
+
+#[test]
+fn a_bare_magic_after_a_newer_level_is_no_damage() {
+    let f = with_records(&[LEVEL_99]);
+    let mut batch = testing::batch(testing::stored(95, 1), -1, None, [TYPE_99]);
+    batch[MAGIC] = 3;
+    edit(&f, METADATA, |log| log.extend(&batch));
+
+    assert_undamaged(&f, "batch magic 3");
+}
+
+#[test]
+fn data_under_an_unknown_name_is_not_lost_on_a_newer_node() {
+    let f = with_records(&[LEVEL_99]);
+    shell(&f, "mv data/orders-1 data/orders-1.v2");
+    assert!(!f.ok(&format!("doctor {NODE}")).out.contains("restore"));
+    assert_has(&f.ok("cat data -t orders").err, "orders-1.v2: skipped");
+
+    let f = with_records(&[LEVEL_99]);
+    shell(&f, &format!("mv {TRANSACTION} {TRANSACTION}2"));
+    assert!(!f.ok(&format!("doctor {NODE}")).out.contains("restore"));
+    assert_has(&f.ok(&format!("repair data {NODE} --write")).out, NEWER);
+    assert!(!f.path(TRANSACTION).exists());
+}
+
+#[test]
+fn groups_reports_records_of_an_unknown_type() {
+    let f = Fixture::new();
+    f.run("append d/__consumer_offsets-0 --format json", r#"{"key":"\u0000c","value":"new"}"#, 0);
+
+    assert_has(&f.ok("groups d").err, NEWER);
 }

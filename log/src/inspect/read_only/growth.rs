@@ -1,8 +1,9 @@
 //! Following a segment while another process appends to it. Each call reads only the new bytes.
 
+use std::io;
 use std::sync::Arc;
 
-use kseg_format::{BatchHeader, Offset};
+use kseg_format::{BatchHeader, NewerFormat, Offset};
 use kseg_io_backends::{Backend, IoError, RawFile};
 
 use super::file::BufferedFile;
@@ -82,6 +83,15 @@ impl ValidEnd {
         let position = scanner.position();
         let precedes_data = position < scanner.end()
             && scanner.bytes_at(position, BatchHeader::MAX_LEN)?.iter().any(|&byte| byte != 0);
+
+        // A caller would leave such batches out, as it does an interrupted write.
+        if precedes_data && let Some(newer) = scanner.newer_magic()?.and_then(NewerFormat::unambiguous) {
+            return Err(IoError::new(
+                "read",
+                scanner.path(),
+                io::Error::new(io::ErrorKind::InvalidData, newer),
+            ));
+        }
         Ok(ValidEnd { position, offset, precedes_data })
     }
 }

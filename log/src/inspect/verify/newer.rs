@@ -5,6 +5,7 @@ use std::path::Path;
 
 use kseg_format::NewerFormat;
 use kseg_io_backends::Backend;
+use kseg_segment::parse_file_name;
 
 use super::problem::Problem;
 use super::report::{FILE_FINDINGS_MAX, Finding, Report, Severity};
@@ -25,7 +26,12 @@ pub fn mark_newer(backend: &dyn Backend, report: &mut Report, is_newer_node: &dy
 
     for finding in report.findings.iter().filter(|finding| finding.severity == Severity::Error) {
         let path = &finding.path;
-        if finding.problem == Problem::FileName || is_unknown_checkpoint(path) {
+        if finding.problem == Problem::FileName
+            || is_unknown_checkpoint(path)
+            || (finding.problem == Problem::MissingLog
+                && is_newer_node()
+                && has_unknown_sibling(backend, path))
+        {
             let cause = is_newer_node().then(|| "unknown name, probably from a newer Kafka".to_owned());
             files.insert(path.clone(), cause);
         } else if finding.problem == Problem::Framing {
@@ -72,4 +78,11 @@ fn is_unknown_checkpoint(path: &Path) -> bool {
     name.strip_suffix(".checkpoint").is_some_and(|stem| {
         stem != "bootstrap" && !stem.bytes().all(|byte| byte.is_ascii_digit() || byte == b'-')
     })
+}
+
+/// Returns whether another file has the stem of `path` and an unknown extension, so that it may be the segment.
+fn has_unknown_sibling(backend: &dyn Backend, path: &Path) -> bool {
+    let entries = path.parent().and_then(|folder| backend.names().list_names(folder).ok());
+    let mut names = entries.iter().flatten().filter_map(|entry| entry.name.to_str());
+    names.any(|name| Path::new(name).file_stem() == path.file_stem() && parse_file_name(name).is_none())
 }

@@ -1,7 +1,9 @@
 //! Describes invalid bytes, and recognizes a v2 batch whose only damage is in the length or the magic.
 
+use std::ops::Range;
+
 use kseg_format::header_positions::{ATTRIBUTES, CRC, LENGTH, MAGIC};
-use kseg_format::{BATCH_OVERHEAD, BatchHeader, LOG_OVERHEAD, NewerFormat, Offset};
+use kseg_format::{BATCH_OVERHEAD, BatchHeader, HEADER_UP_TO_MAGIC, LOG_OVERHEAD, NewerFormat, Offset};
 
 use super::{Damage, Item, Walk, span};
 use crate::inspect::read_only::file::{Result, field};
@@ -10,6 +12,8 @@ use crate::inspect::verify::problem::Problem;
 
 /// The number of zeros that a batch may end with before preallocated space, if its length is unknown.
 const TRAILING_ZEROS_MAX: u64 = 64;
+/// The number of checksums that one search for a newer batch may compute. It keeps the work linear in the file size.
+const NEWER_CANDIDATES_MAX: u32 = 64;
 
 /// Writes the length and magic of a v2 batch of `size` bytes into its header.
 pub(crate) fn set_frame(header: &mut [u8; BATCH_OVERHEAD], size: u64) {
@@ -36,6 +40,11 @@ impl Walk<'_> {
         let claims = self.scanner.claims()?;
         let found = self.scanner.resume(&claims)?;
         let Claims { header, end: declared, offsets: claimed } = claims;
+        // A record can contain a batch, so the search leaves out the bytes that a known header claims.
+        let unclaimed = header.map_or(start + 1, |_| declared)..found.unwrap_or(size);
+        let found = self.find_newer(unclaimed)?.or(found);
+        self.scanner.position = start;
+
         let reframed = self.reframe(start, found)?;
         let found = found.or(reframed.map(|header| start + header.size() as u64));
         let claimed =
@@ -80,6 +89,38 @@ impl Walk<'_> {
         (self.scanner.position, self.resumed_at) = (end, Some(end));
         let offsets = Offset::new(self.scanner.floor)..Offset::new(until);
         Ok(Item::Damage(Damage { problem, bytes: start..end, offsets, header, intact, message }))
+    }
+
+    /// Returns the position of the first batch with a newer magic within `bytes`. Moves the scanner.
+    fn find_newer(&mut self, bytes: Range<u64>) -> Result<Option<u64>> {
+        let offsets = self.scanner.floor..=self.scanner.floor.saturating_add(i32::MAX.into());
+        let is_candidate = |at: u64, prefix: &[u8]| {
+            prefix[MAGIC] > 2
+                && offsets.contains(&i64::from_be_bytes(field(prefix, 0)))
+                && at + LOG_OVERHEAD as u64 + u64::from(u32::from_be_bytes(field(prefix, LENGTH)))
+                    <= bytes.end
+        };
+
+        let end = bytes.end.min(self.scanner.file.data_end()?);
+        let mut at = bytes.start;
+        let mut candidates = 0;
+        while at < end && candidates < NEWER_CANDIDATES_MAX {
+            let prefixes = self.scanner.file.at_least(at, HEADER_UP_TO_MAGIC)?.windows(HEADER_UP_TO_MAGIC);
+            let count = prefixes.len() as u64;
+            let Some((position, _)) = (at..end).zip(prefixes).find(|&(at, prefix)| is_candidate(at, prefix))
+            else {
+                at = if count == 0 { end } else { at + count };
+                continue;
+            };
+
+            self.scanner.position = position;
+            if self.scanner.newer_magic()?.and_then(NewerFormat::unambiguous).is_some() {
+                return Ok(Some(position));
+            }
+            candidates += 1;
+            at = position + 1;
+        }
+        Ok(None)
     }
 
     /// Moves past consecutive batches with a newer magic.

@@ -99,7 +99,7 @@ impl Listing {
                 return Err(invalid(&segment.path, cause));
             }
             let may_be_torn = self.node_id.is_some() && Some(segment) == self.segments.last();
-            next = segment.scan(backend, next, may_be_torn, |batch| {
+            next = segment.scan(backend, next, may_be_torn, &mut builder, |batch, builder| {
                 if batch.last_offset().get() < start {
                     return Ok(());
                 }
@@ -107,7 +107,7 @@ impl Listing {
                     return Err("the leader epoch decreases, so the log has diverged".into());
                 }
                 epoch = batch.leader_epoch();
-                apply_batch(batch, Offset::new(start), &mut builder)
+                apply_batch(batch, Offset::new(start), builder)
             })?;
         }
         if let Some(path) = self.misnamed.as_ref().filter(|_| builder.newer().is_none()) {
@@ -132,7 +132,8 @@ impl ListedFile {
         backend: &dyn Backend,
         mut next: i64,
         may_be_torn: bool,
-        mut visit: impl FnMut(&CheckedBatch<'_>) -> Result<(), Cause>,
+        builder: &mut ImageBuilder,
+        mut visit: impl FnMut(&CheckedBatch<'_>, &mut ImageBuilder) -> Result<(), Cause>,
     ) -> Result<i64> {
         let file = backend.open(&self.path, OpenHow::Read)?;
         let mut buffer = Vec::new();
@@ -151,13 +152,14 @@ impl ListedFile {
                 Err(cause) => {
                     let newer =
                         NewerFormat::of_magic(prefix, remaining, |bytes| file.read_at(bytes, position))?;
-                    return Err(reject(newer.and_then(NewerFormat::unambiguous).map_or(cause, Cause::from)));
+                    let newer = newer.filter(|newer| !newer.is_ambiguous || builder.newer().is_some());
+                    return Err(reject(newer.map_or(cause, Cause::from)));
                 }
             };
             buffer.resize(size, 0);
             let read = file.read_at(&mut buffer, position)?;
             let batch = verify_batch(&buffer[..read], next).map_err(reject)?;
-            visit(&batch).map_err(reject)?;
+            visit(&batch, builder).map_err(reject)?;
             next = batch.last_offset().get().saturating_add(1);
             position += size as u64;
         }
@@ -252,13 +254,13 @@ pub(super) fn read_bootstrap(backend: &dyn Backend, path: &Path) -> Result<Image
     let len = backend.names().stat(path)?.map_or(0, |stat| stat.len);
     let mut builder = ImageBuilder::new(Some(-1));
     let file = ListedFile { path: path.to_owned(), offset: 0, len };
-    file.scan(backend, 0, false, |batch| apply_batch(batch, Offset::ZERO, &mut builder))?;
+    file.scan(backend, 0, false, &mut builder, |batch, builder| apply_batch(batch, Offset::ZERO, builder))?;
     Ok(builder.finish())
 }
 
 fn load_snapshot(backend: &dyn Backend, file: &ListedFile, builder: &mut ImageBuilder) -> Result<()> {
     let mut ends_with_footer = false;
-    file.scan(backend, 0, false, |batch| {
+    file.scan(backend, 0, false, builder, |batch, builder| {
         ends_with_footer = false;
         if batch.is_control() {
             for record in batch.records(&mut Vec::new(), MAX_BATCH_BYTES)? {
