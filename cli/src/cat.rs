@@ -189,6 +189,7 @@ fn select_topics(args: &CatArgs) -> Result<Target> {
     }
 
     target.keep_topics(&args.topic);
+    target.report_unknown_folders(&args.topic)?;
     Ok(target)
 }
 

@@ -38,9 +38,7 @@ impl Selection {
             return Err(Error::invalid(&self.path, format!("contains no topic {topic:?}")));
         }
         target.keep_topics(&self.topic);
-        for folder in target.unknown_folders(&self.topic)? {
-            errln!("kseg: {}: skipped this folder, because its name is unknown", ui::path(&folder));
-        }
+        target.report_unknown_folders(&self.topic)?;
         if let Target::DataDir { partitions, .. } = &mut target {
             partitions.retain(|partition| partition.kind == DirKind::Current);
         }

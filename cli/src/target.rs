@@ -10,6 +10,7 @@ use kseg_log::{DirKind, parse_dir_name};
 use kseg_segment::parse_file_name;
 
 use crate::error::{Error, Result};
+use crate::stderr::errln;
 use crate::ui;
 
 /// Files that identify a data directory that has no partitions.
@@ -110,9 +111,9 @@ impl Target {
         if let Target::DataDir { path, .. } = self { path } else { parent(self.path()) }
     }
 
-    /// Returns the folders of a data directory whose names are unknown, but start like those of a partition.
-    pub(crate) fn unknown_folders(&self, topics: &[String]) -> Result<Vec<PathBuf>> {
-        let Target::DataDir { path, .. } = self else { return Ok(Vec::new()) };
+    /// Warns of the folders of a data directory whose names are unknown, but start like those of a partition.
+    pub(crate) fn report_unknown_folders(&self, topics: &[String]) -> Result<()> {
+        let Target::DataDir { path, .. } = self else { return Ok(()) };
         let is_selected = |stem: Partition| {
             stem.id.is_some() && (topics.is_empty() || topics.iter().any(|topic| topic == stem.topic()))
         };
@@ -124,7 +125,11 @@ impl Target {
                 && folder.is_dir()
         });
         folders.sort();
-        Ok(folders)
+
+        for folder in folders {
+            errln!("kseg: {}: skipped this folder, because its name is unknown", ui::path(&folder));
+        }
+        Ok(())
     }
 
     pub(crate) fn has_topic(&self, topic: &str) -> bool {
