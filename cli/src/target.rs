@@ -10,6 +10,7 @@ use kseg_log::{DirKind, parse_dir_name};
 use kseg_segment::parse_file_name;
 
 use crate::error::{Error, Result};
+use crate::stderr::errln;
 use crate::ui;
 
 /// Files that identify a data directory that has no partitions.
@@ -108,6 +109,27 @@ impl Target {
     /// Returns the data directory itself, or the one that contains a partition folder.
     pub(crate) fn data_dir(&self) -> &Path {
         if let Target::DataDir { path, .. } = self { path } else { parent(self.path()) }
+    }
+
+    /// Warns of the folders of a data directory whose names are unknown, but start like those of a partition.
+    pub(crate) fn report_unknown_folders(&self, topics: &[String]) -> Result<()> {
+        let Target::DataDir { path, .. } = self else { return Ok(()) };
+        let is_selected = |stem: Partition| {
+            stem.id.is_some() && (topics.is_empty() || topics.iter().any(|topic| topic == stem.topic()))
+        };
+
+        let mut folders = list(path).map_err(|error| Error::io(path, "list", error))?;
+        folders.retain(|folder| {
+            Partition::at(folder).id.is_none()
+                && is_selected(Partition::at(&folder.with_extension("")))
+                && folder.is_dir()
+        });
+        folders.sort();
+
+        for folder in folders {
+            errln!("kseg: {}: skipped this folder, because its name is unknown", ui::path(&folder));
+        }
+        Ok(())
     }
 
     pub(crate) fn has_topic(&self, topic: &str) -> bool {

@@ -1,11 +1,23 @@
 //! Finishing or rolling back interrupted deletions, compactions, swaps and splits.
+//!
+//! | File | Action |
+//! |---|---|
+//! | `*.deleted` | Deleted |
+//! | `*.cleaned` | The swap is incomplete. These files are deleted, with every `*.swap` at or above their lowest base offset |
+//! | `*.sources.cleaned` | The swap was not committed. The manifest and every `*.cleaned` and `*.swap` are deleted |
+//! | `*.sources.swap` | The swap was committed. The old segments are deleted, the new ones are renamed, and then the manifest is deleted |
+//! | `*.sources` | Kafka finished the swap. The manifest is deleted |
+//! | `*.swap` with no manifest and no lower `*.cleaned` | Segments whose base offsets are within its offset range are deleted, and then it is renamed |
+//! | `.index`, `.timeindex` or `.txnindex` without a `.log` | Deleted |
+//! | An unrecognized name (`abc.log`, `notes.txt`) or a subdirectory | Left in place and reported |
+//! | `*.cut`, `*.cut.N` | Left in place |
 
 use std::path::{Path, PathBuf};
 
 use kseg_format::checkpoint_files::LEADER_EPOCHS;
 use kseg_format::{Offset, PartitionMetadata};
 use kseg_io_backends::{Backend, Entry, Kind};
-use kseg_segment::{FileName, Suffix, file_name, parse_file_name};
+use kseg_segment::{FileKind, FileName, Suffix, file_name, parse_file_name};
 
 use super::{Checkpoint, LoadReport, STATE_FILE};
 use crate::error::Result;
@@ -88,6 +100,13 @@ impl Folder<'_> {
         order::sort_by_key(&mut files, |(_, file, _)| (file.suffix == Suffix::Cleaned, *file));
         let (mut kept, discarded): (Vec<_>, Vec<_>) =
             files.into_iter().partition(|file| outcome.keeps(file.1));
+        if self.is_store {
+            // Without the `.deleted` file, the indexes before the first segment would look like a loss after another crash.
+            let first = kept.iter().find(|file| file.1.kind == FileKind::Log).map(|file| file.1.offset);
+            let is_orphan =
+                |file: &mut SegmentFile| file.1.kind != FileKind::Snapshot && Some(file.1.offset) < first;
+            kept.extract_if(.., is_orphan).try_for_each(|(name, ..)| self.remove(&name))?;
+        }
         for (name, ..) in discarded {
             self.remove(&name)?;
         }
@@ -143,7 +162,7 @@ fn is_auxiliary_file(name: &str) -> bool {
 }
 
 fn is_index_or_snapshot(name: &str) -> bool {
-    parse_file_name(name).is_some_and(|file| file.kind != kseg_segment::FileKind::Log)
+    parse_file_name(name).is_some_and(|file| file.kind != FileKind::Log)
 }
 
 /// Returns whether `name` ends in `.cut` or `.cut.N`.
