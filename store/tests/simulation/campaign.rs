@@ -31,12 +31,14 @@ pub(crate) struct Summary {
 pub(crate) fn run(seeds: Range<u64>) -> Summary {
     let started = Instant::now();
     let is_brief = std::env::var_os("KSEG_FAIL_FAST").is_some();
+    let is_traced = std::env::var_os("KSEG_TRACE").is_some();
     let remaining = Mutex::new(seeds.clone());
     let summary = Mutex::new(Summary::default());
 
     let threads = std::thread::available_parallelism().map_or(1, usize::from);
     kseg_io_backends::env::on_threads(threads, &|| {
         for plan in std::iter::from_fn(|| remaining.lock().next()).map(Plan::new) {
+            let plan = Plan { is_traced, ..plan };
             let outcome = execute(&plan);
             summary.lock().add(&plan, &outcome);
             if is_brief && outcome.violation.is_some() {
@@ -54,14 +56,13 @@ pub(crate) fn run(seeds: Range<u64>) -> Summary {
         .or(summary.failed.first().copied())
         .filter(|_| !is_brief && std::env::var_os("KSEG_HISTORIES").is_none())
     {
-        print_history(shrink(Plan::new(seed)));
+        print_history(&Plan { is_traced, ..shrink(Plan::new(seed)) });
     }
     summary
 }
 
-fn print_history(plan: Plan) {
-    let plan = Plan { is_traced: std::env::var_os("KSEG_TRACE").is_some(), ..plan };
-    let outcome = execute(&plan);
+fn print_history(plan: &Plan) {
+    let outcome = execute(plan);
 
     println!("\nseed {}, with {} of {} steps", plan.seed, plan.steps.len(), Plan::new(plan.seed).steps.len());
     println!("{:?}\n{}", plan.config, outcome.history.join("\n"));

@@ -67,6 +67,7 @@ impl Caller {
             if self.may_be_new(*place, since)
                 || self.run.is_damaged()
                 || !self.program.store.losses().is_empty()
+                || !self.run.oracle.get().losses.is_empty()
             {
                 saves.push(Change::Position(*place, OWNED, UNKNOWN_POSITION));
             }
@@ -81,22 +82,30 @@ impl Caller {
 
         for (input, end) in inputs.iter().zip(ends) {
             let offset = consumer.next_offsets()[&input.place.index];
-            // A known consumer takes a partition without a position for one that was added.
-            let is_added =
-                offset <= input.partition.start_offset() && before.may_be_known(input.place, OWNED);
-            let is_start =
-                is_added || (self.may_be_new(input.place, since) && is_start(input, start, end, offset)?);
-            let has_passed_loss = offset >= end
-                && (0..offset)
-                    .rev()
-                    .take_while(|&passed| self.is_lost(input.place, passed))
-                    .any(|saved| before.check_position(input.place, OWNED, Some(saved), since).is_ok());
-            self.run.judge(|oracle| {
-                match is_start || has_passed_loss || oracle.may_be_deleted(input.place) {
-                    true => Ok(()),
-                    false => before.check_position(input.place, OWNED, Some(offset), since),
-                }
+            // A consumer passes the lost offsets at the end of a partition.
+            let passed =
+                (0..offset).rev().take_while(|&passed| offset >= end && self.is_lost(input.place, passed));
+
+            let mut is_explained = false;
+            for from in std::iter::once(offset).chain(passed) {
+                // A known consumer takes a partition without a position for one that was added.
+                is_explained = is_explained
+                    || (from <= input.partition.start_offset() && before.may_be_known(input.place, OWNED))
+                    || (self.may_be_new(input.place, since) && is_start(input, start, end, from)?)
+                    || before.check_position(input.place, OWNED, Some(from), since).is_ok();
+            }
+            self.run.judge(|oracle| match is_explained || oracle.may_be_deleted(input.place) {
+                true => Ok(()),
+                false => before.check_position(input.place, OWNED, Some(offset), since),
             });
+
+            // An unchanged position is not saved, so a recovery can still find a later commit whose sync has failed.
+            let writer = self.run.host.get().writer;
+            if (writer.has_failed_sync || writer.has_failed_overwrite)
+                && before.check_position(input.place, OWNED, Some(offset), since).is_ok()
+            {
+                continue;
+            }
 
             let save = self.begin(&mut [Change::Position(input.place, OWNED, Some(offset))], false);
             self.end(save, Ok(()))?;
@@ -105,7 +114,9 @@ impl Caller {
     }
 
     fn is_lost(&self, place: Place, offset: u64) -> bool {
-        self.program.store.losses().iter().any(|loss| {
+        // A crash on a full disk can drop an earlier report from the list.
+        let listed = self.program.store.losses();
+        listed.iter().chain(&self.run.oracle.get().losses).any(|loss| {
             (&*loss.topic, loss.partition) == (place.name, place.index) && loss.offsets.contains(&offset)
         })
     }

@@ -99,6 +99,11 @@ impl Damage {
         }
     }
 
+    /// Returns whether the damage has hit a file of the partition in `folder`, or its part of the journal.
+    pub(crate) fn reaches(&self, folder: &str) -> bool {
+        self.is_in(folder) || self.extents.iter().any(|extent| extent.folder == folder)
+    }
+
     pub(crate) fn is_in(&self, folder: &str) -> bool {
         self.path.parent().is_some_and(|parent| parent.ends_with(folder))
     }

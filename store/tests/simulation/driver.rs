@@ -139,7 +139,6 @@ impl Driver {
         }
         if run.is_damaged() && (opened.is_err() || run.is_dead()) {
             run.reach(RarePath::FailedOpenAfterDamage);
-            run.oracle.get().has_missed_report |= run.is_dead() || run.host.get().writer.has_fault();
         }
         let store = opened.inspect_err(|error| run.check_reserve("open", error))?;
         run.judge(|oracle| oracle.note_position_losses(&store.recovery().position_losses));

@@ -57,8 +57,6 @@ pub(crate) struct Oracle {
     position_losses: Vec<PositionLoss>,
     /// Those of forgotten damage. An open may repeat them, but they excuse nothing.
     old_position_losses: Vec<PositionLoss>,
-    /// Whether an open of the damaged store has ended before the application got its report.
-    pub(crate) has_missed_report: bool,
     last_clean_shutdown: Tick,
     /// The number of offsets that repairs have filled beyond all records.
     unused_offsets: u64,

@@ -173,9 +173,9 @@ impl Run {
         view.start = match read() {
             _ if self.oracle.get().may_be_deleted(place) => return Ok(()),
             Err(Error::OffsetOutOfRange { offset, resume_from, .. }) if offset < resume_from => return Ok(()),
-            // To a reader, a shortened file is a truncation, and another id is a new topic.
+            // To a reader, a shortened segment or journal is a truncation, and another id is a new topic.
             Err(Error::OffsetOutOfRange { .. })
-                if self.has_damage(|damage| damage.is_in(&place.to_string())) =>
+                if self.has_damage(|damage| damage.reaches(&place.to_string())) =>
             {
                 return Ok(());
             }

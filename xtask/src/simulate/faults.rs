@@ -43,8 +43,8 @@ pub(super) const FAULTS: &[Fault] = &[
     Fault {
         name: "repair-keeps-a-damaged-index",
         file: "log/src/inspect/repair/partition.rs",
-        find: "if !kinds.is_empty() {",
-        replace: "if !kinds.is_empty() && !$ON {",
+        find: "if !kinds.is_empty()",
+        replace: "$OLD && !$ON",
         model: MODEL,
     },
     Fault {

@@ -72,18 +72,6 @@ impl Oracle {
             || (self.is_outside && !self.damage.is_empty())
     }
 
-    /// Recognizes an expected failure: another process takes damage in the last segment for the end of the log, if the
-    /// manifest lacks the later records.
-    pub(super) fn is_known_short_backup(&self, place: Place, end: u64, since: Tick) -> bool {
-        let partition = self.partition(place);
-        let is_unclaimed =
-            end >= partition.durable.at(since) || (self.may_lack_claims && end >= partition.claimed);
-        let is_at_end = |damage: &Damage| {
-            damage.target == Target::Segment && damage.is_at_end && damage.is_in(&place.to_string())
-        };
-        self.is_outside && is_unclaimed && self.damage.iter().any(is_at_end)
-    }
-
     /// Returns whether `damage` has hit only an index or deleted records.
     pub(crate) fn is_harmless(&self, damage: &Damage) -> bool {
         let is_deleted = || {
@@ -189,6 +177,5 @@ impl Oracle {
         self.healthy_since = self.tick();
         self.damage.clear();
         self.old_position_losses.append(&mut self.position_losses);
-        self.has_missed_report = false;
     }
 }

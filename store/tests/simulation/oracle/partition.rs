@@ -130,9 +130,6 @@ impl Oracle {
         let partition = self.partition(place);
         let floor = if demand == Demand::Durable { &partition.durable } else { &partition.visible };
         let required = floor.at(since);
-        if self.is_known_short_backup(place, end, since) {
-            return Ok(());
-        }
 
         let is_gone = |offset| self.can_destroy(place, offset) || self.may_be_missing(place, offset);
         let may_be_cut = self.may_be_unclaimed(place, end)

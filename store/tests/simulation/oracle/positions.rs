@@ -49,8 +49,7 @@ impl Oracle {
             && self.can_destroy_positions()
             && earlier.contains(&found);
 
-        let is_allowed =
-            is_unnoticed || (has_moved_back && (is_reported || self.has_missed_report || self.is_outside));
+        let is_allowed = is_unnoticed || (has_moved_back && (is_reported || self.is_outside));
         require!(Positions, is_allowed, "{place}: expected position {name} in {allowed:?}, found {found:?}");
         Ok(())
     }
