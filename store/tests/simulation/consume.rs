@@ -67,6 +67,7 @@ impl Caller {
             if self.may_be_new(*place, since)
                 || self.run.is_damaged()
                 || !self.program.store.losses().is_empty()
+                || !self.run.oracle.get().losses.is_empty()
             {
                 saves.push(Change::Position(*place, OWNED, UNKNOWN_POSITION));
             }
@@ -81,8 +82,9 @@ impl Caller {
 
         for (input, end) in inputs.iter().zip(ends) {
             let offset = consumer.next_offsets()[&input.place.index];
-            // A consumer passes offsets that are reported as lost.
-            let passed = (0..offset).rev().take_while(|&passed| self.is_lost(input.place, passed));
+            // A consumer passes the lost offsets at the end of a partition.
+            let passed =
+                (0..offset).rev().take_while(|&passed| offset >= end && self.is_lost(input.place, passed));
 
             let mut is_explained = false;
             for from in std::iter::once(offset).chain(passed) {
@@ -112,7 +114,9 @@ impl Caller {
     }
 
     fn is_lost(&self, place: Place, offset: u64) -> bool {
-        self.program.store.losses().iter().any(|loss| {
+        // A crash on a full disk can drop an earlier report from the list.
+        let listed = self.program.store.losses();
+        listed.iter().chain(&self.run.oracle.get().losses).any(|loss| {
             (&*loss.topic, loss.partition) == (place.name, place.index) && loss.offsets.contains(&offset)
         })
     }
