@@ -20,6 +20,7 @@ mod zero_fill;
 use std::fmt::Debug;
 use std::io;
 use std::ops::Range;
+use std::path::Path;
 use std::sync::Arc;
 
 use crate::append::bounded::BoundedAppender;
@@ -28,7 +29,7 @@ use crate::append::marks::Marks;
 use crate::append::plain::PlainAppender;
 use crate::append::queued::QueuedAppender;
 use crate::append::state::FileState;
-use crate::backend::RawFile;
+use crate::backend::{Backend, OpenHow, RawFile};
 use crate::error::IoError;
 use crate::op::{Advice, Gather, Op};
 use crate::ticket::Ticket;
@@ -148,8 +149,28 @@ impl dyn Appender {
     }
 }
 
+/// Opens the file at `path` and returns an appender that continues at its end. A missing file is created durably.
+///
+/// No existing byte is overwritten. If the previous writer stopped without [`Appender::seal`] and a flush, the file can end
+/// with a partial append or with zeros. Find the end of your last valid entry, and pass it to [`Appender::truncate`].
+///
+/// As with [`appender`], the caller must exclude other writers.
+///
+/// # Errors
+/// Fails if the file cannot be opened, or its directory cannot be synced.
+pub fn open_appender(backend: &dyn Backend, path: &Path) -> Result<Arc<dyn Appender>, IoError> {
+    let file = backend.open(path, OpenHow::Create)?;
+
+    // An existing file needs this too, because its creator may have been killed before the sync.
+    let dir = path.parent().filter(|dir| !dir.as_os_str().is_empty());
+    backend.names().sync_dir(dir.unwrap_or(Path::new(".")))?;
+
+    let len = file.len()?;
+    appender(file, len)
+}
+
 /// Creates an appender that continues `file` at position `len`. Bytes after `len` are treated as preallocated
-/// space and overwritten.
+/// space and **overwritten**. To continue at the end of a file, use [`open_appender`].
 ///
 /// Use only one appender per file: two would silently overwrite each other's data.
 /// [`Namespace::lock`](crate::Namespace::lock) and [`claim`](crate::Namespace::claim) can exclude other

@@ -11,15 +11,14 @@
 //! ```
 //! use std::path::Path;
 //!
-//! use kseg_io_backends::{Backend, OpenHow, appender, open};
+//! use kseg_io_backends::{open, open_appender};
 //!
 //! # fn main() -> Result<(), Box<dyn std::error::Error>> {
 //! let backend = open("memory")?;
 //! backend.names().create_dir_all(Path::new("topic-0"))?;
-//! let file = backend.open(Path::new("topic-0/00000000000000000000.log"), OpenHow::CreateNew)?;
 //!
-//! let log = appender(file, 0)?;
-//! let range = log.append(bytes::Bytes::from_static(b"a batch").into())?;
+//! let log = open_appender(&*backend, Path::new("topic-0/00000000000000000000.log"))?;
+//! let range = log.append("a batch".as_bytes().into())?;
 //! assert_eq!(range, 0..7);
 //! assert_eq!((log.marks().accepted(), log.marks().durable()), (7, 0));
 //!
@@ -76,7 +75,7 @@ pub use crate::{
     append::group_commit::SyncHandle,
     append::marks::Marks,
     append::sendfile::send,
-    append::{Appender, appender},
+    append::{Appender, appender, open_appender},
     append_plan::{AppendPlan, Space},
     backend::{Backend, Entry, FileCaps, Kind, Namespace, OpenHow, RawFile, Stat, write_all},
     engine::anchored::DirAnchor,
@@ -113,3 +112,6 @@ pub use crate::{
     testing::power_loss::{Loss, PowerLoss},
     testing::watched::{Moment, Watched},
 };
+
+// The crates whose types appear in this crate's signatures.
+pub use bytes;

@@ -74,6 +74,13 @@ impl From<Bytes> for Gather {
     }
 }
 
+/// Copies the bytes. To pass a `Vec<u8>` without a copy, convert it with [`Bytes::from`].
+impl From<&[u8]> for Gather {
+    fn from(bytes: &[u8]) -> Self {
+        Gather::One(Bytes::copy_from_slice(bytes))
+    }
+}
+
 impl From<Vec<Bytes>> for Gather {
     fn from(parts: Vec<Bytes>) -> Self {
         Gather::Many(parts)

@@ -35,6 +35,7 @@ mod ownership;
 mod power;
 mod read_ahead;
 mod reads;
+mod reopen;
 #[path = "../support/sample.rs"]
 mod sample;
 #[path = "../support/skip.rs"]
