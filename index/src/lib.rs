@@ -9,8 +9,10 @@
 //! file. Lookups are lock-free. An append stores the entry before it publishes the new entry count, so a
 //! concurrent lookup never sees a partial entry.
 //!
+//! [`OffsetIndex::from_bytes`] and [`TimeIndex::from_bytes`] read Kafka's files. This example builds an index:
+//!
 //! ```
-//! use kseg_format::Offset;
+//! use kseg_index::kseg_format::Offset;
 //! use kseg_index::{MemoryRegion, OffsetIndex};
 //!
 //! let room_for_100 = MemoryRegion::new(100 * 8);
@@ -42,3 +44,6 @@ pub use offset_index::{OffsetIndex, OffsetPosition};
 pub use region::{MemoryRegion, Region};
 pub use table::{entries_in, round_down};
 pub use time_index::{TimeIndex, TimestampOffset};
+
+// The crates whose types appear in this crate's signatures.
+pub use kseg_format;

@@ -14,9 +14,9 @@ use std::fmt;
 use kseg_format::Offset;
 
 use crate::error::{Expected, Field, IndexError};
-use crate::region::Region;
+use crate::region::{MemoryRegion, Region};
 use crate::search::{self, warm_entries};
-use crate::table::{Table, check_len};
+use crate::table::{Table, check_len, without_padding};
 
 const RELATIVE_OFFSET_AT: usize = 0;
 const POSITION_AT: usize = RELATIVE_OFFSET_AT + 4;
@@ -46,6 +46,22 @@ pub struct OffsetPosition {
 pub struct OffsetIndex<R> {
     base: Offset,
     table: Table<R, ENTRY_LEN>,
+}
+
+impl OffsetIndex<MemoryRegion> {
+    /// Reads the contents of an `.index` file for lookups. `base` is the offset in the file's name.
+    ///
+    /// Trailing entries of only zeros are the padding of an active segment, and are left out. The index has no room for appends.
+    ///
+    /// # Errors
+    /// [`IndexError::Corrupt`] if the file ends inside an entry, or an entry is negative or out of order.
+    pub fn from_bytes(base: Offset, bytes: &[u8]) -> Result<Self, IndexError> {
+        let entries = without_padding(bytes, ENTRY_LEN)?;
+        let index = Self::new(base, MemoryRegion::from_bytes(entries), entries.len() / ENTRY_LEN);
+
+        index.check_against(i32::MAX as u64)?;
+        Ok(index)
+    }
 }
 
 impl<R: Region> OffsetIndex<R> {

@@ -14,6 +14,9 @@ use crate::sync::{AtomicUsize, Ordering};
 
 /// Returns the number of whole entries of `entry_len` bytes in a file of `len` bytes.
 ///
+/// This includes the padding of an active segment. To read a file, use [`OffsetIndex::from_bytes`](crate::OffsetIndex::from_bytes)
+/// or [`TimeIndex::from_bytes`](crate::TimeIndex::from_bytes).
+///
 /// Source: Kafka `AbstractIndex`, which assumes that an existing index file contains only valid entries.
 ///
 /// # Panics
@@ -127,4 +130,12 @@ pub(crate) fn check_len(len: u64, entry_len: usize) -> Result<(), IndexError> {
         expected: Expected::MultipleOf(entry_len as i64),
         found: i64::try_from(len).unwrap_or(i64::MAX),
     })
+}
+
+/// Returns the entries of an index file, without the zeros that follow them in an active segment.
+pub(crate) fn without_padding(file: &[u8], entry_len: usize) -> Result<&[u8], IndexError> {
+    check_len(file.len() as u64, entry_len)?;
+
+    let used = file.iter().rposition(|byte| *byte != 0).map_or(0, |last| last + 1);
+    Ok(&file[..used.next_multiple_of(entry_len)])
 }

@@ -15,9 +15,9 @@ use kseg_format::{Offset, Timestamp};
 
 use crate::error::{Expected, Field, IndexError};
 use crate::offset_index::{absolute, relative_target};
-use crate::region::Region;
+use crate::region::{MemoryRegion, Region};
 use crate::search::{self, warm_entries};
-use crate::table::{Table, check_len};
+use crate::table::{Table, check_len, without_padding};
 
 const TIMESTAMP_AT: usize = 0;
 const RELATIVE_OFFSET_AT: usize = TIMESTAMP_AT + 8;
@@ -44,6 +44,22 @@ pub struct TimestampOffset {
 pub struct TimeIndex<R> {
     base: Offset,
     table: Table<R, ENTRY_LEN>,
+}
+
+impl TimeIndex<MemoryRegion> {
+    /// Reads the contents of a `.timeindex` file for lookups. `base` is the offset in the file's name.
+    ///
+    /// Trailing entries of only zeros are the padding of an active segment, and are left out. The index has no room for appends.
+    ///
+    /// # Errors
+    /// [`IndexError::Corrupt`] if the file ends inside an entry, or an entry is negative or out of order.
+    pub fn from_bytes(base: Offset, bytes: &[u8]) -> Result<Self, IndexError> {
+        let entries = without_padding(bytes, ENTRY_LEN)?;
+        let index = Self::new(base, MemoryRegion::from_bytes(entries), entries.len() / ENTRY_LEN);
+
+        index.check_against(Offset::new(i64::MAX))?;
+        Ok(index)
+    }
 }
 
 impl<R: Region> TimeIndex<R> {

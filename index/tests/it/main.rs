@@ -2,6 +2,7 @@
 
 mod cases;
 mod damage;
+mod files;
 mod model;
 mod offset_index;
 mod region;

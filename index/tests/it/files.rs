@@ -1,0 +1,38 @@
+//! Reading whole index files.
+
+use kseg_format::{Offset, Timestamp};
+use kseg_index::{IndexError, OffsetIndex, TimeIndex};
+
+const BASE: Offset = Offset::new(100);
+
+fn file(words: &[u32], padding: usize) -> Vec<u8> {
+    words.iter().flat_map(|word| word.to_be_bytes()).chain(vec![0; padding]).collect()
+}
+
+#[test]
+fn from_bytes_leaves_out_the_padding() {
+    for padding in [0, 24, 24_000] {
+        let offsets = OffsetIndex::from_bytes(BASE, &file(&[0, 0, 5, 4096, 9, 8192], padding)).unwrap();
+        assert_eq!(offsets.entries(), 3);
+        assert_eq!(offsets.lookup(Offset::new(200)).position, 8192);
+
+        let times = TimeIndex::from_bytes(BASE, &file(&[0, 1000, 0, 0, 2000, 256], padding)).unwrap();
+        assert_eq!(times.entries(), 2);
+        assert_eq!(times.lookup(Timestamp::new(3000)).offset, Offset::new(356));
+
+        assert_eq!(OffsetIndex::from_bytes(BASE, &file(&[], padding)).unwrap().entries(), 0);
+        assert_eq!(TimeIndex::from_bytes(BASE, &file(&[], padding)).unwrap().entries(), 0);
+    }
+}
+
+#[test]
+fn from_bytes_rejects_a_partial_entry_and_a_hole() {
+    let partial = OffsetIndex::from_bytes(BASE, &file(&[5, 4096], 3));
+    assert!(matches!(partial, Err(IndexError::Corrupt { position: 11, .. })));
+
+    let hole = OffsetIndex::from_bytes(BASE, &file(&[5, 4096, 0, 0, 9, 8192], 0));
+    assert!(matches!(hole, Err(IndexError::Corrupt { position: 8, .. })));
+
+    let hole = TimeIndex::from_bytes(BASE, &file(&[0, 1000, 1, 0, 0, 0, 0, 2000, 2], 0));
+    assert!(matches!(hole, Err(IndexError::Corrupt { position: 12, .. })));
+}
