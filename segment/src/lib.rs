@@ -1,16 +1,16 @@
 //! One segment of a Kafka partition log: a `.log` file of record batches and its indexes.
 //!
 //! A [`Segment`] appends batches, looks them up by offset or timestamp, reads byte ranges, recovers after a
-//! crash and truncates. It does not know about other segments. `kseg-log` tracks the active segment and the
-//! log end offset, and calls [`roll_reason`] to decide when to start a new segment.
+//! crash and truncates. It does not know about other segments. [`RollingLog`] is a minimal log of segments, which
+//! recovers and rolls. `kseg-log` is the complete one.
 //!
 //! The files are byte-compatible with Apache Kafka 4.4 (`LogSegment`, `LazyIndex`, `FileRecords`). Index
 //! files are opened, or created at their maximum size, on first use.
 //!
 //! ```
-//! use bytes::{Bytes, BytesMut};
-//! use kseg_format::{BatchOptions, Offset, RecordBatchBuilder, Timestamp};
-//! use kseg_segment::{Segment, SegmentConfig};
+//! use kseg_segment::bytes::{Bytes, BytesMut};
+//! use kseg_segment::kseg_format::{BatchOptions, Offset, RecordBatchBuilder, Timestamp};
+//! use kseg_segment::{Segment, SegmentConfig, kseg_io_backends};
 //!
 //! # fn main() -> Result<(), Box<dyn std::error::Error>> {
 //! let backend = kseg_io_backends::open("memory")?;
@@ -50,6 +50,7 @@ mod point_read;
 mod recovery;
 mod replacement;
 mod roll_decision;
+mod rolling;
 mod scan;
 mod segment;
 mod split;
@@ -74,6 +75,10 @@ pub use recovery::truncate_torn_tail::{Cut, CutReason};
 pub use recovery::{Checked, Overflow, Recovered};
 pub use replacement::{Finished, Replacement};
 pub use roll_decision::{RollCheck, RollReason, roll_reason};
+pub use rolling::RollingLog;
 pub use scan::{BatchReader, Headers, ReadAt};
 pub use segment::Segment;
 pub use split::Part;
+
+// The crates whose types appear in this crate's signatures.
+pub use {bytes, kseg_format, kseg_index, kseg_io_backends};

@@ -91,6 +91,9 @@ impl Segment {
 
     /// Opens an existing segment whose `.log` file is `size` bytes long. Its files are opened on first use.
     ///
+    /// Call [`recover`](Self::recover) unless the segment was closed, or sealed and flushed. Call [`activate`](Self::activate)
+    /// before appending. [`RollingLog`](crate::RollingLog) does both.
+    ///
     /// # Errors
     /// [`Error::TooLarge`](crate::Error::TooLarge) if `size` exceeds `i32::MAX`.
     pub fn open(

@@ -9,6 +9,7 @@ mod indexes;
 mod lookup;
 mod recover;
 mod roll;
+mod rolling;
 mod sample;
 mod scan;
 mod support;

@@ -1,0 +1,137 @@
+//! `RollingLog`.
+
+use std::path::Path;
+use std::sync::Arc;
+
+use bytes::BytesMut;
+use kseg_format::Offset;
+use kseg_io_backends::{Backend, Loss, PowerLoss};
+use kseg_segment::{Error, FileKind, Result, RollingLog};
+
+use crate::support::{DIR, config, contents, len, memory, overwrite, path, sized};
+
+/// Opens a log with two batches in each segment.
+fn open(backend: Arc<dyn Backend>) -> Result<RollingLog> {
+    RollingLog::open(backend, Path::new(DIR), config(100, 120), 500)
+}
+
+fn batch() -> BytesMut {
+    sized(0, 1, 1000, 200).into()
+}
+
+/// Checks every batch, and returns their number.
+fn count(log: &RollingLog) -> i64 {
+    let end = log.offsets().end;
+    for offset in 0..end.get() {
+        assert_eq!(log.read(Offset::new(offset)).unwrap(), Some(sized(offset, 1, 1000, 200)));
+    }
+
+    assert_eq!(log.read(end).unwrap(), None);
+    end.get()
+}
+
+fn five_batches() -> Arc<dyn Backend> {
+    let backend = memory();
+    let mut log = open(backend.clone()).unwrap();
+    for _ in 0..5 {
+        log.append(batch()).unwrap();
+    }
+
+    log.close().unwrap();
+    backend
+}
+
+#[test]
+fn a_log_rolls_and_continues_with_or_without_a_close() {
+    for name in ["std", "std,zeroed=64k"] {
+        let root = tempfile::tempdir().unwrap();
+        let dir = root.path().join("events");
+        let open = || RollingLog::open(kseg_io_backends::open(name).unwrap(), &dir, config(100, 120), 500);
+
+        for run in 0..5 {
+            let mut log = open().unwrap();
+            assert!(matches!(open(), Err(Error::Io(_))), "a second writer");
+            assert_eq!(log.append(batch()).unwrap(), Offset::new(run));
+            assert_eq!(count(&log), run + 1);
+            if run % 3 == 0 { log.close().unwrap() } else { log.flush().unwrap() }
+        }
+
+        assert_eq!(dir.join("00000000000000000002.log").metadata().unwrap().len(), 400);
+    }
+}
+
+#[test]
+fn flushed_batches_survive_a_power_loss_at_any_call() {
+    for call in 0.. {
+        let disk = Arc::new(PowerLoss::new());
+        disk.cut_at(call);
+        let mut durable = 0;
+        let finished = open(disk.clone()).and_then(|mut log| {
+            for batches in [1, 4] {
+                for _ in 0..batches {
+                    log.append(batch())?;
+                }
+                log.flush()?;
+                durable += batches;
+            }
+            Ok(())
+        });
+
+        for loss in [Loss::Everything, Loss::Names, Loss::Bytes, Loss::Random(call)] {
+            let mut log = open(Arc::new(disk.after(loss))).unwrap();
+            log.append(batch()).unwrap();
+            assert!(count(&log) > durable, "call {call}, {loss:?}");
+        }
+        if !disk.is_off() {
+            return finished.unwrap();
+        }
+    }
+}
+
+#[test]
+fn the_next_append_finishes_a_failed_roll() {
+    let backend = five_batches();
+    let mut log = open(backend.clone()).unwrap();
+    overwrite(&*backend, 5, FileKind::Log, b"");
+    log.append(sized(0, 1, 1000, 400).into()).unwrap_err();
+
+    backend.names().remove(&path(5, FileKind::Log)).unwrap();
+    log.append(batch()).unwrap();
+    assert_eq!(count(&log), 6);
+    assert_eq!(len(&*backend, 5, FileKind::Log), Some(200));
+}
+
+#[test]
+fn a_torn_tail_and_a_missing_segment_are_reported() {
+    let backend = five_batches();
+    overwrite(&*backend, 4, FileKind::Log, &contents(&*backend, 4, FileKind::Log)[..150]);
+    backend.names().remove(&path(2, FileKind::Log)).unwrap();
+
+    let log = open(backend).unwrap();
+    assert_eq!(log.cut().unwrap().len, 150);
+    assert!(log.read(Offset::new(2)).unwrap_err().to_string().contains("no segment contains offset 2"));
+}
+
+#[test]
+fn an_append_takes_one_valid_batch_of_any_size() {
+    let mut log = open(memory()).unwrap();
+    let mut damaged = batch();
+    damaged[150] ^= 1;
+
+    for bytes in [BytesMut::new(), damaged, batch().repeat(2)[..].into()] {
+        assert!(matches!(log.append(bytes), Err(Error::InvalidArgument { .. })));
+    }
+
+    assert_eq!(log.append(sized(7, 3, 1000, 1000).into()).unwrap(), Offset::ZERO);
+    assert_eq!(log.append(batch()).unwrap(), Offset::new(3));
+    assert_eq!(log.read(Offset::new(1)).unwrap(), Some(sized(0, 3, 1000, 1000)));
+}
+
+#[test]
+fn a_partition_with_transactions_is_refused() {
+    let backend = five_batches();
+    overwrite(&*backend, 4, FileKind::TxnIndex, &[0; 34]);
+
+    assert!(open(backend.clone()).unwrap_err().to_string().contains("open it with kseg-log"));
+    assert_eq!(len(&*backend, 4, FileKind::TxnIndex), Some(34));
+}
