@@ -9,7 +9,7 @@
 //!      |------- clean ----------|---- cleanable ----|----- uncleanable -----|----- active -----|
 //! ```
 //!
-//! - [`Cleaner`] runs one *round* on one log. It stores the latest offset of each dirty key in an
+//! - [`Cleaner::compact`] runs one *round* on one log. It stores the latest offset of each dirty key in an
 //!   [`OffsetMap`], copies the segments without their obsolete records, and swaps the copies in.
 //! - [`Manager`] schedules rounds across many logs. It picks the dirtiest log, maintains checkpoints, pauses
 //!   cleaning during truncation, skips logs that fail, and reports why a log is not being compacted
@@ -18,7 +18,7 @@
 //!
 //! ```
 //! use kseg_cleaner::{LogFacts, Rules, Sections, SegmentFacts, select};
-//! use kseg_format::{Offset, Timestamp};
+//! use kseg_cleaner::kseg_format::{Offset, Timestamp};
 //!
 //! let segment = |base, size| SegmentFacts {
 //!     base_offset: Offset::new(base),
@@ -91,3 +91,6 @@ pub use states::PartitionState;
 pub use stats::{RoundReport, RoundStats};
 pub use status::{Next, Status, Uncleanable};
 pub use throttle::Throttle;
+
+// The crates whose types appear in this crate's signatures.
+pub use {kseg_format, kseg_io_backends, kseg_log, kseg_segment};

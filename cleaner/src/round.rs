@@ -10,9 +10,10 @@ use std::fmt;
 use std::time::{SystemTime, UNIX_EPOCH};
 
 use kseg_format::{BatchFilter, Offset, Timestamp};
-use kseg_log::Log;
 use kseg_log::cleanup::SealedSegment;
+use kseg_log::{Isolation, Log};
 
+use crate::dirty::Sections;
 use crate::error::{Error, Result};
 use crate::grouping::{GroupFacts, GroupLimits, group};
 use crate::offset_map::OffsetMap;
@@ -74,24 +75,24 @@ pub struct Round {
 /// A compactor that cleans one log at a time within a fixed memory budget.
 ///
 /// ```
-/// use kseg_cleaner::{Cleaner, CleanerOptions, Dirty, Unhindered};
-/// use kseg_format::{Offset, Timestamp};
-/// use kseg_log::{BatchWriter, Log, OpenOptions, WriterOptions};
+/// use kseg_cleaner::kseg_format::{Offset, Timestamp};
+/// use kseg_cleaner::kseg_log::append::WriterOptions;
+/// use kseg_cleaner::kseg_log::{BatchWriter, Log, LogConfig, OpenOptions};
+/// use kseg_cleaner::{Cleaner, CleanerOptions, Unhindered, kseg_io_backends};
 ///
 /// # fn main() -> Result<(), Box<dyn std::error::Error>> {
-/// let backend = kseg_io_backends::open("memory")?;
-/// let log = std::sync::Arc::new(Log::open(std::path::Path::new("/data/orders-0"), OpenOptions::new(backend))?);
+/// let mut options = OpenOptions::new(kseg_io_backends::open("memory")?);
+/// options.config = LogConfig::from_pairs([("cleanup.policy", "compact")])?;
+/// let log = std::sync::Arc::new(Log::open(std::path::Path::new("/data/orders-0"), options)?);
 /// let mut writer = BatchWriter::new(log.clone(), WriterOptions::default());
 /// for value in ["old", "new"] {
 ///     writer.append(Some(Timestamp::new(1000)), Some(b"key"), Some(value.as_bytes()), &[])?;
 ///     writer.flush()?;
 /// }
+/// log.advance_high_watermark(log.log_end_offset());
 /// log.roll(None)?;
 ///
-/// let mut options = CleanerOptions::default();
-/// options.map_bytes = 1 << 20;
-/// let dirty = Dirty { first: Offset::ZERO, first_uncleanable: Offset::new(2), now: Timestamp::new(5000) };
-/// let round = Cleaner::new(options)?.clean(&log, dirty, &Unhindered)?;
+/// let round = Cleaner::new(CleanerOptions::default())?.compact(&log, None, &Unhindered)?;
 /// assert_eq!(round.end, Some(Offset::new(2)));
 /// assert_eq!((round.stats.records_read, round.stats.records_written), (2, 1));
 /// # Ok(())
@@ -130,7 +131,44 @@ impl Cleaner {
         &self.options
     }
 
-    /// Runs one compaction round on `log`.
+    /// Runs one compaction round on the part of `log` that is safe to compact, after making that part durable.
+    ///
+    /// The round covers the sealed segments below the last stable offset that are older than `min.compaction.lag.ms`. It runs
+    /// regardless of `min.cleanable.dirty.ratio`, and ends early if the offset map fills up.
+    ///
+    /// `checkpoint` is the latest [`Round::end`] of this log, or `None` to begin at the log start. Only one round at a time may run
+    /// on a log.
+    ///
+    /// # Errors
+    /// [`Error::Config`] if the log's `cleanup.policy` does not include `compact`. Otherwise, the errors of [`clean`](Self::clean).
+    pub fn compact(&mut self, log: &Log, checkpoint: Option<Offset>, pace: &dyn Pace) -> Result<Round> {
+        let policy = log.config().cleanup_policy;
+        if !policy.compact {
+            let expected = format!("a policy with compact for {}", log.partition());
+            return Err(Error::Config { name: "cleanup.policy", expected, found: format!("\"{policy}\"") });
+        }
+
+        let now = Timestamp::new(log.now_ms());
+        let sections = Sections::of_log(log, checkpoint, now)?;
+        let first_uncleanable = sections.first_uncleanable_offset;
+        let first = sections.first_dirty.offset.min(first_uncleanable);
+
+        self.flush_and_clean(log, Dirty { first, first_uncleanable, now }, pace)
+    }
+
+    pub(crate) fn flush_and_clean(&mut self, log: &Log, dirty: Dirty, pace: &dyn Pace) -> Result<Round> {
+        // A durable record must not be removed in favor of one that a crash can take back.
+        if log.recovery_point() < dirty.first_uncleanable {
+            log.flush(false).map_err(Error::Log)?;
+        }
+        self.clean(log, dirty, pace)
+    }
+
+    /// Runs one compaction round on a range that the caller has chosen, usually with [`Sections::of_log`].
+    ///
+    /// Prefer [`compact`](Self::compact): this method neither checks `cleanup.policy` nor flushes the log. If an uncommitted record
+    /// in the range would replace a committed one, the round stops before the segment with the last stable offset. Without open
+    /// transactions, that offset is the high watermark.
     ///
     /// Records at or above `dirty.first_uncleanable` are neither read nor removed. The round may run
     /// concurrently with appends and reads, but not with another round on the same log.
@@ -157,6 +195,7 @@ impl Cleaner {
     fn run_round(&mut self, log: &Log, dirty: Dirty, pace: &dyn Pace, write: bool) -> Result<Round> {
         let begun = Instant::now();
         let mut stats = RoundStats::default();
+        let stable = log.last_stable_offset();
         let (sealed, active) = log.sealed_segments()?;
         let bound = boundary(&sealed, active, dirty.first_uncleanable);
         if dirty.first > bound {
@@ -175,6 +214,13 @@ impl Cleaner {
             let mut source = ChunkStream::of(parallel.then_some(threads), mapped, Some(dirty.first), size);
             self.build_map(&work, mapped, &mut source, &mut stats)
         })?;
+
+        if self.replaces_committed(log, stable, pace)? {
+            let first_uncleanable = boundary(&sealed, active, stable);
+            let committed = Dirty { first: dirty.first.min(first_uncleanable), first_uncleanable, ..dirty };
+            return self.run_round(log, committed, pace, write);
+        }
+
         stats.map_time = begun.elapsed();
         let Some(latest) = self.map.latest_offset() else {
             stats.time = begun.elapsed();
@@ -204,6 +250,24 @@ impl Cleaner {
         stats.map_utilization = self.map.utilization();
         stats.time = begun.elapsed();
         Ok(Round { end: Some(end), stats })
+    }
+
+    /// Returns whether the map has an offset at or above `stable` for the key of a committed record below it.
+    fn replaces_committed(&self, log: &Log, stable: Offset, pace: &dyn Pace) -> Result<bool> {
+        let start = log.log_start_offset();
+        if stable <= start || self.map.latest_offset().is_none_or(|latest| latest < stable) {
+            return Ok(false);
+        }
+
+        let mut records = log.records(start, Isolation::Committed)?;
+        while let Some(record) = records.next_ref()?.filter(|record| record.offset() < stable) {
+            pace.check()?;
+            let latest = record.key().and_then(|key| self.map.get(key));
+            if latest.is_some_and(|latest| latest >= stable) {
+                return Ok(true);
+            }
+        }
+        Ok(false)
     }
 
     /// Copies each group in order.

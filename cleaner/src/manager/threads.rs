@@ -179,10 +179,7 @@ impl Manager {
             now: Timestamp::new(self.clock.now_ms()),
         };
         let pace = ManagedPace { manager: self, stop, partition: &job.partition, log: &job.log };
-        // A durable record must not be removed in favor of one that a crash can take back.
-        let unflushed = job.log.recovery_point() < job.first_uncleanable;
-        let flushed = if unflushed { job.log.flush(false).map_err(Error::Log) } else { Ok(()) };
-        let cleaned = flushed.and_then(|()| cleaner.clean(&job.log, dirty, &pace));
+        let cleaned = cleaner.flush_and_clean(&job.log, dirty, &pace);
         let end = cleaned.as_ref().ok().and_then(|round| round.end);
         let ended = taken.cleaned(end);
         let mut shared = self.shared.lock();

@@ -7,6 +7,7 @@ mod fixture;
 mod manager;
 mod mapping;
 mod properties;
+mod ranges;
 mod rounds;
 mod sample;
 mod sections;
