@@ -29,8 +29,10 @@ pub use contents::{ArchivedPartition, ArchivedTopic, Contents, RestorePoint};
 #[doc(hidden)]
 pub use cursor::Cursor;
 pub use error::{Error, Result};
-pub use object_store;
 pub use push::{PushReport, Pusher};
 pub use report::Gap;
 pub use restore::{Restore, RestoreReport};
 pub use verify::VerifyReport;
+
+// The crates whose types appear in this crate's signatures.
+pub use {kseg_store, object_store};

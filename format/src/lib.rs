@@ -17,7 +17,7 @@
 //! Kafka accepts is decoded identically, except for a few malformed cases listed in the README.
 //!
 //! ```
-//! use bytes::BytesMut;
+//! use kseg_format::bytes::BytesMut;
 //! use kseg_format::{Batch, BatchOptions, Offset, RecordBatchBuilder, Timestamp};
 //!
 //! let options = BatchOptions { base_offset: Offset::new(40), ..BatchOptions::default() };
@@ -109,3 +109,6 @@ pub use validate::{
     Assigned, BatchFault, LeaderRules, Levels, Origin, RecordFault, RecordFaultKind, Rejections, ScanError,
     ScanRules, Scanned, ValidationError, assign_offsets, check_record_sizes, scan_append,
 };
+
+// The crates whose types appear in this crate's signatures.
+pub use bytes;

@@ -41,3 +41,6 @@ pub use forwarder::{Forwarder, Forwarding};
 pub use skipped::SKIPPED_TOPIC;
 pub use status::{GroupOffset, PartitionStatus, Problem, Status, TopicPlan};
 pub use token::Token;
+
+// The crates whose types appear in this crate's signatures.
+pub use kseg_store;

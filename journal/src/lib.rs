@@ -20,3 +20,6 @@ pub use invalid::changed_bit;
 pub use journal::Journal;
 pub use mark::Mark;
 pub use replay::{Event, replay, replay_with_losses, unsynced_ranges};
+
+// The crates whose types appear in this crate's signatures.
+pub use kseg_io_backends;

@@ -3,8 +3,8 @@
 //! | To | Use |
 //! |---|---|
 //! | Open one partition, and append batches, flush, truncate or apply retention | [`Log`] with [`OpenOptions`] |
-//! | Append a batch and wait until it is durable | [`Log::append_as_leader_durable`] |
 //! | Append single records | [`BatchWriter`] |
+//! | Append a batch and wait until it is durable | [`Log::append_as_leader_durable`] |
 //! | Read records from an offset or a time, and wait for new ones | [`RecordReader`], from [`Log::records`] |
 //! | Serve raw batches, as a broker does | [`Log::read`] |
 //! | Read a partition that another process writes | [`LogReader`], from [`Log::open_read_only`] |
@@ -25,30 +25,30 @@
 //!
 //! Time comes from a [`Clock`] and background tasks run on a [`Scheduler`]. The caller can replace both.
 //!
-//! ```
-//! use kseg_log::append::Origin;
-//! use kseg_log::record::{BatchOptions, BytesMut, LeaderEpoch, RecordBatchBuilder, Timestamp};
-//! use kseg_log::Offset;
-//! use kseg_log::{Isolation, Log, OpenOptions, kseg_io_backends};
+//! ```no_run
+//! use std::{path::Path, sync::Arc};
+//! use kseg_log::append::WriterOptions;
+//! use kseg_log::record::Timestamp;
+//! use kseg_log::{BatchWriter, Isolation, Log, OpenOptions, kseg_io_backends};
 //!
-//! # fn main() -> Result<(), Box<dyn std::error::Error>> {
-//! let backend = kseg_io_backends::open("memory")?;
-//! let log = Log::open(std::path::Path::new("/data/orders-0"), OpenOptions::new(backend))?;
+//! fn main() -> Result<(), Box<dyn std::error::Error>> {
+//!     let options = OpenOptions::new(kseg_io_backends::open("std")?);
+//!     let log = Arc::new(Log::open(Path::new("data/orders-0"), options)?); // the name must be <topic>-<partition>
+//!     eprint!("{}", log.load_report()); // what recovery truncated or found missing, if anything
 //!
-//! let mut batch = RecordBatchBuilder::new(BatchOptions::default());
-//! batch.append(Some(Timestamp::new(1_700_000_000_000)), Some(b"key"), Some(b"value"), &[])?;
-//! let mut bytes = BytesMut::new();
-//! batch.finish(&mut bytes)?;
+//!     let mut writer = BatchWriter::new(log.clone(), WriterOptions::default());
+//!     writer.append(Some(Timestamp::new(log.now_ms())), Some(b"table-7"), Some(b"2 coffees"), &[])?;
+//!     if let Some((_, durable)) = writer.flush_durable()? {
+//!         durable.wait()?; // or .await; concurrent waiters share one sync
+//!     }
+//!     log.advance_high_watermark(log.durable_offset()); // without replicas, every durable record is committed
 //!
-//! let info = log.append_as_leader(bytes, LeaderEpoch::new(0), Origin::Client)?;
-//! assert_eq!(info.first_offset, Some(Offset::ZERO));
-//! log.flush(false)?; // durable from here on
-//!
-//! let mut records = log.records(Offset::ZERO, Isolation::LogEnd)?;
-//! assert_eq!(records.next_ref()?.and_then(|record| record.value()), Some(&b"value"[..]));
-//! log.close()?;
-//! # Ok(())
-//! # }
+//!     for record in log.records(log.log_start_offset(), Isolation::Committed)? {
+//!         let record = record?;
+//!         println!("{}: {:?}", record.offset, record.value);
+//!     }
+//!     Ok(log.close()?)
+//! }
 //! ```
 #![forbid(unsafe_code)]
 
@@ -63,7 +63,7 @@ mod error;
 pub mod guides;
 mod inspect;
 mod kafka;
-#[cfg(loom)]
+#[cfg(any(loom, doc))]
 pub mod model;
 mod old_paths;
 mod order;

@@ -2,16 +2,26 @@
 //!
 //! Run the model with [`check`], create its log with [`log`], and start its threads with [`spawn`]. Loom's default
 //! stacks are too small for a debug build, and a log's default indexes are too large, because loom tracks every word.
+//!
+//! In the signatures, `Builder` is `loom::model::Builder` and `JoinHandle` is `loom::thread::JoinHandle`.
 
 use std::path::Path;
 use std::sync::Arc;
 
 use kseg_io_backends::{Backend, MemoryBackend};
+#[cfg(loom)]
 use loom::model::Builder;
+#[cfg(loom)]
 use loom::thread::{self, JoinHandle};
 
 use crate::runtime::{ManualClock, ManualScheduler};
 use crate::{Log, LogConfig, LogDirOptions, OpenOptions};
+
+// Rustdoc shows this module without loom. It resolves the types of signatures, and ignores function bodies.
+#[cfg(not(loom))]
+struct Builder;
+#[cfg(not(loom))]
+struct JoinHandle<T>(T);
 
 /// Loom counts stack sizes in words, so this is 1 MiB on a 64-bit target.
 const STACK_WORDS: usize = 1 << 17;

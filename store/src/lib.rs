@@ -58,3 +58,6 @@ pub mod archive_parts {
     pub use crate::space::remote::{Chunk, Chunks, DELETED_TOPIC_PREFIX, Key, Remote, archive_error};
     pub use crate::topics::positions::{Replay as PositionReplay, TOPIC as POSITIONS_TOPIC, positions_file};
 }
+
+// The crates whose types appear in this crate's signatures.
+pub use {bytes, futures_core, kseg_io_backends, kseg_log};

@@ -1,6 +1,7 @@
 //! The simulated machine of the `testing` feature.
 
 mod guide;
+mod guide_fixed;
 
 use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::sync::mpsc::channel;
@@ -11,6 +12,7 @@ use futures::{FutureExt, StreamExt};
 use kseg_store::testing::{Machine, TestResult, simulate};
 use kseg_store::{Record, Store, TopicConfig};
 
+use self::guide_fixed::bill as bill_in_transactions;
 use crate::sample::size;
 
 /// Returns the message with which `test` fails for seed 7.
@@ -29,21 +31,6 @@ fn place_orders(store: &Store) -> TestResult {
     Ok(())
 }
 
-fn bill_in_transactions(store: &Store) -> TestResult {
-    let orders = store.topic("orders")?.partition(0)?;
-    let invoices = store.topic("invoices")?.partition(0)?;
-    let position = orders.position("billing")?.unwrap_or(0);
-
-    for order in orders.read_from(position)? {
-        let order = order?;
-        let mut transaction = store.transaction();
-        transaction.append(&invoices, Record::from(&order))?;
-        transaction.save_position(&orders, "billing", order.offset() + 1)?;
-        transaction.commit()?.wait()?;
-    }
-    Ok(())
-}
-
 /// Bills the remaining orders, and checks that each order has one invoice.
 fn finish_billing(store: &Store) -> TestResult {
     bill_in_transactions(store)?;
@@ -56,10 +43,13 @@ fn finish_billing(store: &Store) -> TestResult {
 
 #[test]
 fn the_guide_shows_the_tested_example() {
-    let (_, source) = include_str!("machine/guide.rs").split_once("\n\n").unwrap();
-    let lines = source.split_inclusive('\n').filter(|line| !line.starts_with("#[should_panic"));
+    for file in [include_str!("machine/guide.rs"), include_str!("machine/guide_fixed.rs")] {
+        let (_, source) = file.split_once("\n\n").unwrap();
+        let lines = source.split_inclusive('\n').filter(|line| !line.starts_with("#[should_panic"));
+        let shown = String::from_iter(lines).replace("pub(crate) ", "");
 
-    assert!(include_str!("../../guides/store-guide.md").contains(&String::from_iter(lines)));
+        assert!(include_str!("../../guides/store-guide.md").contains(&shown));
+    }
 }
 
 #[test]
