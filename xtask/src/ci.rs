@@ -54,6 +54,11 @@ const STEPS: &[Step] = &[
         about: "the store's tests with real files on one other backend, chosen by the seed",
         run: |_| backends::test_one(&sweep_seed()?),
     },
+    Step {
+        name: "readme",
+        about: "each library's README examples run twice, with only that crate",
+        run: |c| release::readme::run_in_workspace(&c.workspace),
+    },
     Step { name: "clippy", about: "clippy, warnings denied, all targets and features", run: clippy },
     Step { name: "s3", about: "the archive on SeaweedFS", run: |_| s3::check() },
     Step { name: "bench", about: "each criterion benchmark runs once", run: bench },
