@@ -67,6 +67,8 @@ mod kafka;
 pub mod model;
 mod old_paths;
 mod order;
+#[doc(hidden)]
+pub mod own_files;
 pub mod runtime;
 mod store;
 mod sync;
@@ -91,7 +93,7 @@ pub use kseg_format::Offset;
 #[doc(no_inline)]
 pub use old_paths::*;
 #[doc(hidden)]
-pub use store::{own_files, store_api};
+pub use store::store_api;
 
 // The crates whose types appear in this crate's signatures.
 pub use {bytes, kseg_format, kseg_index, kseg_io_backends, kseg_segment};

@@ -38,9 +38,10 @@ pub mod file_scan {
     pub use super::layout::SegmentFile;
     pub use super::offloaded::offloaded_warning;
     pub use super::reader::{locate, open_copy, open_segment, segments};
-    pub use super::scanner::{DECOMPRESSED_MAX, ScanError, Scanner, Step};
+    pub use super::scanner::{ScanError, Scanner, Step};
     pub use super::search::LookupStep;
     pub use super::survey::{SegmentSummary, Survey, index_entries};
+    pub use crate::kafka::partition::read::DECOMPRESSED_MAX;
 
     /// Reads for backups, shared with `kseg-store`.
     pub mod image {
@@ -58,7 +59,7 @@ pub mod file_scan {
         pub use crate::inspect::read_only::tail::{JournalIndex, JournalView};
         pub use crate::kafka::config::folders::new_topics;
         pub use crate::kafka::partition::offloaded::Offloaded;
-        pub use crate::kafka::partition::tail::recut::split_last;
         pub use crate::store::manifest::{CopyManifest, check_version};
+        pub use crate::store::partition::tail::recut::split_last;
     }
 }

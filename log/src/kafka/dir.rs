@@ -26,32 +26,24 @@
 
 mod active_calls;
 mod background;
-mod checkpoints;
+pub(crate) mod checkpoints;
 mod compaction;
 mod configure;
 mod folders;
 mod future_logs;
 mod import;
 mod inspect;
-mod journal;
-pub(crate) mod left_over;
 mod load;
 mod logs;
-mod manifest;
 mod metrics;
 pub(crate) mod move_folder;
-mod offline_replay;
-mod open;
+pub(crate) mod open;
 mod options;
 mod remove;
-mod remove_in_place;
-mod replay;
-mod resume;
+pub(crate) mod remove_in_place;
 mod shutdown;
 mod topic_admin;
 mod truncate;
-#[cfg(not(loom))]
-mod unreplicated;
 
 pub use compaction::Compaction;
 pub use inspect::DirContents;
@@ -73,15 +65,13 @@ use self::active_calls::ActiveCalls;
 pub(crate) use self::active_calls::CallGuard;
 use self::checkpoints::{CheckpointedOffsets, Checkpoints};
 pub(crate) use self::compaction::paused;
-pub(crate) use self::offline_replay::OfflineReplay;
 pub(crate) use self::open::LockedDir;
-pub(crate) use self::replay::{RepairLog, is_io};
 use crate::error::{Error, Result};
 use crate::kafka::config::ConfigResolver;
 use crate::kafka::dir_shared::DirShared;
 use crate::kafka::partition::{DirLock, Log};
 use crate::runtime::background_error::BackgroundErrors;
-use crate::store::journal::SharedJournal;
+use crate::store::hooks;
 use crate::sync::{AtomicBool, Mutex};
 
 const LOCK: &str = ".lock";
@@ -133,37 +123,23 @@ pub(crate) struct DirInner {
     pub(crate) options: LogDirOptions,
     pub(crate) clean: bool,
     marker: CleanShutdown,
-    damaged_checkpoints: Vec<CheckpointError>,
-    /// Whether the manifest of a store was missing, invalid or too old.
-    had_damaged_manifest: bool,
-    /// Whether a store's list of topics failed its checksum.
-    had_altered_topics: bool,
+    pub(crate) damaged_checkpoints: Vec<CheckpointError>,
     /// Whether the creation of a folder has ever failed, which can leave its name unsynced. The partition's lock orders it.
     may_have_unsynced_folder: AtomicBool,
-    /// Whether all claims in the stored manifest still applied.
-    was_sealed: bool,
-    /// Whether the manifest stands for the folders of partitions until they are opened.
-    trusts_folders: bool,
-    /// Set by `enable_journal`.
-    pub(crate) journal: Arc<SharedJournal>,
-    /// Set by `enable_resume_points`, or else 0. Held while the points are saved.
-    resume_size: Mutex<u64>,
-    /// The partitions that need no recovery, and have not been opened.
-    untouched: Mutex<BTreeSet<TopicPartition>>,
+    /// The store's state of this directory. Only [`hooks`] may look inside.
+    pub(crate) store: hooks::DirStore,
     /// The attached cleaner.
     compaction: Mutex<Option<Arc<dyn Compaction>>>,
     /// The checkpointed offsets, used for logs that are not open.
-    marks: Mutex<CheckpointedOffsets>,
+    pub(crate) marks: Mutex<CheckpointedOffsets>,
     pub(crate) config: Mutex<ConfigResolver>,
     /// Whether the directory belonged to a broker when it was opened. Housekeeping is then left to the broker.
-    is_broker_dir: bool,
+    pub(crate) is_broker_dir: bool,
     /// Whether the directory was opened with [`LogDir::open_embedded`].
-    embedded: bool,
+    pub(crate) embedded: bool,
     /// Whether the directory had a copy from an interrupted move when it was opened.
     found_futures: bool,
     warnings: Mutex<BTreeSet<String>>,
-    /// The warnings about parts of the journal that the replay dropped.
-    journal_losses: Vec<String>,
     pub(crate) shared: Arc<DirShared>,
     pub(crate) background_errors: BackgroundErrors,
     /// The calls that a shutdown must wait for.
@@ -246,7 +222,7 @@ impl Drop for LogDir {
     fn drop(&mut self) {
         // The cleaner's references to the logs would keep the directory locked.
         self.set_compaction(None);
-        self.inner.journal.close();
+        hooks::close_journal(&self.inner);
     }
 }
 

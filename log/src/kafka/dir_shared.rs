@@ -4,7 +4,6 @@ pub(crate) mod counters;
 pub(crate) mod health;
 pub(crate) mod policy;
 pub(crate) mod pressure;
-pub(crate) mod resume;
 
 use std::fmt;
 use std::path::Path;
@@ -16,8 +15,7 @@ use self::counters::Counters;
 use self::health::DirHealth;
 use self::policy::{InspectDamage, Policy};
 use self::pressure::PressureGauge;
-use self::resume::ResumePoints;
-use crate::store::manifest::ManifestWriter;
+use crate::store::hooks;
 use crate::sync::{AtomicI64, Mutex};
 
 /// The parts of a data directory that its logs use. It holds no log.
@@ -31,8 +29,8 @@ pub(crate) struct DirShared {
     pub(crate) pressure: Arc<PressureGauge>,
     /// Rejection and flush counters.
     pub(crate) counters: Counters,
-    pub(crate) resume: ResumePoints,
-    pub(crate) manifest: Arc<ManifestWriter>,
+    /// The store's state that the logs update. Only [`hooks`] may look inside.
+    pub(crate) store: hooks::SharedStore,
     /// The latest timestamp that a store's readers have seen. Relaxed: the caller orders a read and the append of its copy.
     pub(crate) newest_read_ms: AtomicI64,
 }
@@ -42,17 +40,17 @@ impl DirShared {
         dir: &Path,
         anchor: DirAnchor,
         inspector: Box<dyn InspectDamage>,
-        manifest: ManifestWriter,
+        is_store: bool,
+        store: hooks::SharedStore,
     ) -> Self {
         DirShared {
             anchor,
-            health: DirHealth::new(dir, manifest.is_store()),
+            health: DirHealth::new(dir, is_store),
             policy: Mutex::default(),
             inspector,
             pressure: Arc::default(),
             counters: Counters::default(),
-            resume: ResumePoints::new(),
-            manifest: Arc::new(manifest),
+            store,
             newest_read_ms: AtomicI64::new(i64::MIN),
         }
     }

@@ -5,13 +5,12 @@
 
 pub(crate) mod append;
 mod append_cache;
-mod background;
+pub(crate) mod background;
 pub(crate) mod batch_writer;
-mod claims;
 mod client;
 mod close;
 
-mod deletion;
+pub(crate) mod deletion;
 mod epochs;
 mod fence;
 mod flush;
@@ -19,7 +18,6 @@ pub(crate) mod flush_together;
 pub(crate) mod group_commit;
 mod lease;
 pub(crate) mod marks;
-pub(crate) mod membership;
 pub(crate) mod metadata;
 pub(crate) mod observer;
 pub(crate) mod offloaded;
@@ -30,15 +28,12 @@ mod pressure;
 pub(crate) mod producer_tracking;
 pub(crate) mod read;
 pub(crate) mod replay_warnings;
-pub(crate) mod restore;
-pub(crate) mod resume;
 pub(crate) mod retention;
 mod roll;
 mod segment_list;
 pub(crate) mod segment_swap;
 pub(crate) mod start_file;
 pub(crate) mod state;
-pub(crate) mod tail;
 pub(crate) mod timestamp_lookup;
 mod truncate;
 pub(crate) mod truncations;
@@ -46,11 +41,12 @@ mod versioned;
 pub(crate) mod waiters;
 
 use std::fmt;
+use std::io::ErrorKind;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 use kseg_format::{Offset, TopicPartition};
-use kseg_io_backends::{Backend, Held};
+use kseg_io_backends::{Backend, Held, IoError};
 use kseg_segment::{Segment, SegmentConfig};
 
 use crate::error::{Error, Result, is_lease_ended};
@@ -76,6 +72,7 @@ use crate::runtime::background_error::{BackgroundError, BackgroundErrors};
 use crate::runtime::clock::Clock;
 use crate::runtime::random::random;
 use crate::runtime::scheduler::Scheduler;
+use crate::store::hooks;
 use crate::sync::{AtomicBool, AtomicI64, AtomicU64, Mutex, Ordering, RwLock};
 
 /// The log of one partition: a sequence of segments ordered by base offset. Appends go to the last, or
@@ -93,7 +90,7 @@ pub struct Log {
     pub(crate) inner: Arc<Inner>,
     pub(crate) report: LoadReport,
     /// The resume point at which recovery started, or 0. No other program has changed the earlier records.
-    resumed_at: Offset,
+    pub(crate) resumed_at: Offset,
     /// Must be dropped after `inner`.
     pub(crate) _flush_task: group_commit::FlushTaskGuard,
 }
@@ -137,12 +134,10 @@ pub(crate) struct Inner {
     pub(crate) oldest_retained_ms: AtomicI64,
     /// The callers waiting for durability.
     pub(crate) group_commit: GroupCommit,
-    pub(crate) journal: membership::Membership,
-    pub(crate) tail: tail::Tail,
+    /// The store's state of this log. Only [`hooks`] may look inside.
+    pub(crate) store: hooks::PartitionStore,
     pub(crate) start_file: start_file::StartFile,
     pub(crate) deleted: deletion::Deleted,
-    /// Present in a store.
-    claims: Option<claims::Claims>,
     /// The readers waiting for records.
     pub(crate) waiters: Arc<Waiters>,
     /// Write-locked during a truncation, after `writer`. Read-locked while a record reader fills its buffer.
@@ -332,6 +327,23 @@ impl Inner {
     #[inline]
     pub(crate) fn check_open(&self) -> Result<()> {
         if self.closed.load(Ordering::Acquire) { Err(self.closed_error()) } else { Ok(()) }
+    }
+
+    /// Fails if the directory is offline, or the log is closed or fenced.
+    #[inline]
+    pub(crate) fn check_usable(&self) -> Result<()> {
+        self.check_health()?;
+        self.check_writable()
+    }
+
+    /// Fails if the disk is too full for `size` bytes. A write that is bound to fail could use up a store's reserve.
+    pub(crate) fn check_space(&self, size: usize) -> Result<()> {
+        match self.backend.names().available_space(&self.dir) {
+            Some(free) if free < size as u64 => {
+                Err(IoError::new("write", &self.dir, ErrorKind::StorageFull.into()).into())
+            }
+            _ => Ok(()),
+        }
     }
 
     /// Fails if the log is closed or fenced.

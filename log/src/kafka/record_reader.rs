@@ -1,8 +1,6 @@
 //! Reading a log record by record.
 
 mod buffer;
-pub(crate) mod files;
-pub(crate) mod gaps;
 mod point;
 mod started;
 
@@ -19,6 +17,7 @@ use crate::error::{Error, Result};
 use crate::kafka::partition::read::Isolation;
 use crate::kafka::partition::waiters::{Condition, Readable};
 use crate::kafka::partition::{Inner, Log};
+use crate::store::hooks;
 
 /// # Reading records
 impl Log {
@@ -235,7 +234,7 @@ impl fmt::Debug for RecordReader {
 
 /// A source of batches from an open log.
 pub struct LogSource {
-    log: Arc<Inner>,
+    pub(crate) log: Arc<Inner>,
     /// The offset below which nothing remains to be read, and the truncations already checked.
     seen: Condition,
     /// Whether a transactional batch was found. Until then, reads skip the transaction indexes.
@@ -296,7 +295,7 @@ impl LogSource {
             return Ok(false);
         }
         // If the tail no longer has the offset, a segment has it.
-        if marks.is_in_tail(offset) && buffer.load_tail(&log.tail) {
+        if marks.is_in_tail(offset) && buffer.load_tail(hooks::tail(log)) {
             return Ok(true);
         }
         loop {
@@ -319,7 +318,7 @@ impl LogSource {
             let (Some(region), Some(place)) = (fetch.region, fetch.place) else {
                 // Compaction may have removed the records before the tail.
                 if marks.tail_end > offset && marks.high_watermark.offset > offset {
-                    if buffer.skip_to_tail(&log.tail, marks.high_watermark.offset) {
+                    if buffer.skip_to_tail(hooks::tail(log), marks.high_watermark.offset) {
                         return Ok(true);
                     }
                     continue;

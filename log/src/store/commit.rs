@@ -31,7 +31,7 @@ use kseg_format::Offset;
 use crate::error::Error;
 use crate::kafka::partition::Log;
 use crate::kafka::partition::batch_writer::BatchWriter;
-use crate::kafka::partition::membership::Gate;
+use crate::store::partition::membership::Gate;
 use crate::sync::MutexGuard;
 
 /// The size from which the batches of a commit should go straight to their segment, so that they are not written twice.
@@ -65,7 +65,7 @@ pub struct Commit<'l, B> {
     /// The offset after the batches that are in the log or in the entry that is being built.
     next: Offset,
     /// The route of the earlier records and the plain batches.
-    route: Route,
+    route: CommitRoute,
     gate: Option<MutexGuard<'l, Gate>>,
     error: Option<Box<Error>>,
 }
@@ -88,7 +88,7 @@ impl Deletions {
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-enum Route {
+enum CommitRoute {
     Journal,
     Segment,
     /// The records were written to the segment, or have failed.
@@ -144,7 +144,7 @@ impl<'l, B: Buffered> Commit<'l, B> {
             deletions: Deletions::default(),
             end: start,
             next: start,
-            route: Route::Segment,
+            route: CommitRoute::Segment,
             gate: None,
             error: None,
         }
@@ -191,7 +191,7 @@ impl<'l, B: Buffered> Commit<'l, B> {
     /// Records `error`, unless there is an earlier one.
     #[cold]
     fn fail(&mut self, error: Error) {
-        self.route = Route::Finished;
+        self.route = CommitRoute::Finished;
         self.error.get_or_insert(Box::new(error));
     }
 }

@@ -42,12 +42,12 @@ use crate::error::class::ErrorClass;
 use crate::error::{Error, Result};
 use crate::kafka::dir_shared::DirShared;
 use crate::kafka::partition::Inner;
-use crate::kafka::partition::membership::{DirJournal, Ticket};
 use crate::kafka::partition::metadata::read_topic_id;
-use crate::kafka::partition::tail::Combine;
 use crate::runtime::background_error::BackgroundErrors;
 use crate::runtime::scheduler::Scheduler;
 use crate::store::chunk::Chunk;
+use crate::store::partition::membership::{DirJournal, Ticket};
+use crate::store::partition::tail::Combine;
 use crate::sync::{Mutex, RwLock, for_each};
 
 /// The largest entry buffer that is kept for reuse.
@@ -193,7 +193,7 @@ impl SharedJournal {
     /// Makes the next checkpoint flush `log`.
     #[inline]
     pub(crate) fn touch(&self, log: &Arc<Inner>) {
-        if !log.journal.swap_touched(true) {
+        if !log.store.journal.swap_touched(true) {
             self.touched.lock().push(Arc::downgrade(log));
         }
     }
@@ -223,11 +223,11 @@ impl DirJournal for SharedJournal {
 
     fn release_alone(self: Arc<Self>, log: &Inner) -> Result<bool> {
         // A store's manifest has claims about the chunks, and only a checkpoint withdraws them.
-        if self.shared.manifest.is_store() || self.created().is_none() || log.tail.size() > 0 {
+        if self.shared.store.manifest.is_store() || self.created().is_none() || log.store.tail.size() > 0 {
             return Ok(false);
         }
         // Without an id, the log had chunks only in the journal that was replayed.
-        let Some(topic_id) = *log.journal.topic_id.lock() else { return Ok(true) };
+        let Some(topic_id) = *log.store.journal.topic_id.lock() else { return Ok(true) };
 
         log.track_health(log.flush_journalled())?;
         log.settle_durable();
@@ -264,12 +264,12 @@ impl DirJournal for SharedJournal {
     }
 
     fn finish_replay(self: Arc<Self>, log: &Arc<Inner>) {
-        if log.tail.size() > 0 || log.journalled_deletion().is_some() {
-            log.journal.advance(log.marks().tail_end);
+        if log.store.tail.size() > 0 || log.journalled_deletion().is_some() {
+            log.store.journal.advance(log.marks().tail_end);
             self.touch(log);
             self.keep_replayed();
         }
-        log.journal.gate.lock().journal = Some(self);
+        log.store.journal.gate.lock().journal = Some(self);
     }
 }
 

@@ -26,23 +26,23 @@ use kseg_io_backends::{Backend, IoError};
 use crate::error::Result;
 pub use crate::error::class::{ErrorClass, is_permission_denied};
 use crate::inspect::read_only::snapshot::DirSnapshot;
+pub use crate::inspect::record_reader::files::FileSource;
 pub use crate::kafka::config::topics_file::LOST_SETTINGS;
 use crate::kafka::config::topics_file::Topic;
 pub use crate::kafka::dir::move_folder::move_entry;
 use crate::kafka::dir::{LogDir, LogDirOptions, TopicSurvey};
-pub use crate::kafka::dir_shared::resume::ClosedLog;
 use crate::kafka::partition::Log;
 pub use crate::kafka::partition::batch_writer::{options_for_topic, set_splitting, split_overhead};
 use crate::kafka::partition::flush_together::{Include, flush_together, sync_folders_together};
 use crate::kafka::partition::read::Isolation;
 use crate::kafka::partition::retention::RetentionReport;
-pub use crate::kafka::partition::tail::{Frozen, Sizes};
-pub use crate::kafka::record_reader::files::FileSource;
 pub use crate::kafka::record_reader::{LogSource, RecordBuffer, StartedFill, split_reader, try_record_async};
 pub use crate::order::collect_map;
 pub use crate::store::commit::to_segment::Until;
 pub use crate::store::commit::{Abort, Buffered, Commit, Deletions, Outcome, SHARED_BYTES_MAX};
 use crate::store::commit::{Delivery, through_journal, to_segment};
+pub use crate::store::dir_shared::resume::ClosedLog;
+pub use crate::store::partition::tail::{Frozen, Sizes};
 
 /// Appends the batches of `commits` to their segments and makes them visible. They must not be part of a transaction.
 #[inline(always)]
@@ -200,7 +200,7 @@ pub trait StoreLog {
 
 impl StoreDir for LogDir {
     fn accepted_losses(&self) -> BTreeMap<TopicPartition, Vec<Range<Offset>>> {
-        self.inner.shared.manifest.read(|manifest| manifest.accepted.clone())
+        self.inner.shared.store.manifest.read(|manifest| manifest.accepted.clone())
     }
 
     fn note_identity(&self) -> Result<()> {
@@ -220,19 +220,19 @@ impl StoreDir for LogDir {
     }
 
     fn limit_tails(&self, memory_bytes: usize, batch_bytes: usize) {
-        self.inner.journal.tails.set_limits(memory_bytes, batch_bytes);
+        self.inner.store.journal.tails.set_limits(memory_bytes, batch_bytes);
     }
 
     fn tail_bytes(&self) -> u64 {
-        self.inner.journal.tails.used() as u64
+        self.inner.store.journal.tails.used() as u64
     }
 
     fn commit_through_journal<B: Buffered>(&self, commits: &mut [Commit<'_, B>]) -> Result<(), Abort> {
-        through_journal::commit(&self.inner.journal, commits, Delivery::Tail)
+        through_journal::commit(&self.inner.store.journal, commits, Delivery::Tail)
     }
 
     fn between_commits<T>(&self, read: impl FnOnce() -> T) -> T {
-        self.inner.journal.between_commits(read)
+        self.inner.store.journal.between_commits(read)
     }
 
     fn contents_at_open(&self) -> Result<(Vec<TopicPartition>, TopicSurvey)> {
@@ -319,7 +319,7 @@ impl StoreLog for Log {
     }
 
     fn tail_size(&self) -> u64 {
-        self.inner.tail.size() as u64
+        self.inner.store.tail.size() as u64
     }
 
     fn write_tail(&self) -> Result<()> {
@@ -327,7 +327,7 @@ impl StoreLog for Log {
     }
 
     fn cut_tail(&self) -> Frozen {
-        self.inner.tail.cut()
+        self.inner.store.tail.cut()
     }
 
     fn ensure_durable(&self) -> Result<()> {

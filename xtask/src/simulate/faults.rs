@@ -14,14 +14,14 @@ pub(super) const FAULTS: &[Fault] = &[
     },
     Fault {
         name: "replay-hides-its-loss",
-        file: "log/src/kafka/partition/restore.rs",
+        file: "log/src/store/partition/restore.rs",
         find: "&& manifest.is_store()",
         replace: "$OLD && !$ON",
         model: MODEL,
     },
     Fault {
         name: "replay-skips-deletions",
-        file: "log/src/kafka/dir/replay.rs",
+        file: "log/src/store/dir/replay.rs",
         find: "target.deletion = target.deletion.max(chunk.deleted_before());",
         replace: "if !$ON { $OLD }",
         model: MODEL,
@@ -43,8 +43,8 @@ pub(super) const FAULTS: &[Fault] = &[
     Fault {
         name: "repair-keeps-a-damaged-index",
         file: "log/src/inspect/repair/partition.rs",
-        find: "if !kinds.is_empty() {",
-        replace: "if !kinds.is_empty() && !$ON {",
+        find: "if !kinds.is_empty()",
+        replace: "$OLD && !$ON",
         model: MODEL,
     },
     Fault {

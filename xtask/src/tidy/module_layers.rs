@@ -3,16 +3,20 @@
 //! The check follows `mod` declarations from `lib.rs` and resolves every path that starts with `crate`, `super` or
 //! `self`. It works on tokens, so it sees paths inside macros and ignores comments and strings. Test items are exempt.
 
+mod parts;
+
 use std::collections::{BTreeMap, BTreeSet};
 
 use proc_macro2::{Delimiter, TokenStream, TokenTree};
+
+use self::parts::Parts;
 
 /// Each source directory with its top-level modules, highest layer first. A module may use only the modules to the
 /// right of the next `>`. Modules separated by commas share a layer and must not use each other.
 const ORDERS: &[(&str, &str)] = &[
     (
         "log/src",
-        "guides > old_paths > api, repair > verify > manager, model, store_api > dir > record_reader, commit \
+        "guides > old_paths > api, repair > verify > manager, model, store_api > dir > record_reader, commit, opening \
          > read_only > journal > gap, partition > dir_shared, chunk > manifest \
          > producer, leader_epoch, config > topic_name, own_files \
          > runtime > error > order, sync",
@@ -32,8 +36,11 @@ const ORDERS: &[(&str, &str)] = &[
     ),
 ];
 
-/// The modules of `log` that only group others. The layers apply to their children.
+/// The modules of `log` that only group others. The layers apply to their children, and those of one name share a layer.
 const GROUPS: [&str; 3] = ["kafka", "store", "inspect"];
+
+/// The module through which all layers of `kafka` call `store`. It has no layer of its own.
+const HOOKS: &str = "hooks";
 
 fn ungrouped(path: &[String]) -> &[String] {
     let is_grouped = path.first().is_some_and(|first| GROUPS.contains(&first.as_str()));
@@ -49,17 +56,24 @@ pub(super) fn check(read: ReadFile<'_>) -> Vec<String> {
 }
 
 fn check_crate(src: &str, order: &str, read: ReadFile<'_>) -> BTreeSet<String> {
-    let mut scanner =
-        Scanner { src, read, modules: BTreeSet::new(), references: Vec::new(), errors: BTreeSet::new() };
+    let mut scanner = Scanner {
+        src,
+        read,
+        modules: BTreeSet::new(),
+        references: Vec::new(),
+        parts: Parts::default(),
+        errors: BTreeSet::new(),
+    };
     scanner.scan_file(&[]);
-    let Scanner { modules, references, mut errors, .. } = scanner;
+    let Scanner { modules, references, parts, mut errors, .. } = scanner;
+    errors.extend(parts.violations(&references));
 
     let layers: BTreeMap<&str, usize> = order
         .split('>')
         .enumerate()
         .flat_map(|(depth, layer)| layer.split(',').map(move |name| (name.trim(), depth)))
         .collect();
-    for name in modules.iter().filter(|name| !layers.contains_key(name.as_str())) {
+    for name in modules.iter().filter(|name| *name != HOOKS && !layers.contains_key(name.as_str())) {
         errors.insert(format!("{src}: module `{name}` has no layer; add it to {}", file!()));
     }
     for name in layers.keys().filter(|name| !modules.contains(**name)) {
@@ -98,7 +112,11 @@ struct Reference {
     file: String,
     /// The top-level module that contains the reference, or `None` for the crate root.
     from: Option<String>,
+    /// Like `from`, but a group counts as a module.
+    part: Option<String>,
     /// The path from the crate root.
+    full_path: Vec<String>,
+    /// That path without its group.
     path: Vec<String>,
     /// The name that an import of the path binds.
     name: String,
@@ -110,6 +128,7 @@ struct Scanner<'a> {
     read: ReadFile<'a>,
     modules: BTreeSet<String>,
     references: Vec<Reference>,
+    parts: Parts,
     errors: BTreeSet<String>,
 }
 
@@ -132,6 +151,7 @@ impl Scanner<'_> {
         let tokens = Vec::from_iter(stream);
         let mut rest = tokens.as_slice();
         while let [token, tail @ ..] = rest {
+            self.parts.note(file, module, rest);
             rest = match tail {
                 [attribute, item @ ..] if is(token, &["#"]) && requires_test(attribute) => skip_item(item),
                 [TokenTree::Ident(name), body, tail @ ..] if is(token, &["mod"]) => {
@@ -191,6 +211,8 @@ impl Scanner<'_> {
             file: file.to_owned(),
             from: ungrouped(module).first().cloned(),
             path: ungrouped(&path).to_vec(),
+            part: module.first().cloned(),
+            full_path: path,
             name,
         });
         rest

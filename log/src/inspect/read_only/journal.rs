@@ -37,9 +37,9 @@ use super::tail::JournalView;
 use crate::kafka::config::topics_file::TOPICS;
 use crate::kafka::dir_shared::policy::Remains;
 use crate::kafka::partition::metadata::read_topic_id;
-use crate::kafka::partition::restore::PENDING_FILE;
 use crate::kafka::topic_name::{DirKind, parse_dir_name};
 use crate::store::chunk::Chunk;
+use crate::store::partition::restore::PENDING_FILE;
 use crate::sync::StaticMutex;
 use crate::sync::env::ProcessLocal;
 

@@ -24,9 +24,9 @@ use crate::error::{Error, Result};
 use crate::kafka::config::topics_file::Topics;
 use crate::kafka::partition::metadata::read_topic_id;
 use crate::order;
+use crate::own_files::TOPICS;
 use crate::store::journal::parked;
 use crate::store::manifest::{Manifest, PartitionClaim, SegmentClaim, TopicClaim};
-use crate::store::own_files::TOPICS;
 
 /// The advice after every loss.
 pub(crate) const REMEDY: &str = "put the file back, or accept the loss with `kseg repair`";

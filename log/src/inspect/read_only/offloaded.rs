@@ -15,7 +15,7 @@ use crate::error::{Error, Result};
 use crate::kafka::partition::offloaded::Offloaded;
 use crate::kafka::partition::open::Checkpoint;
 use crate::kafka::partition::start_file::StartFile;
-use crate::store::own_files::LOG_START;
+use crate::own_files::LOG_START;
 
 /// Returns the offset below which records were deleted on request. Lost files and offloading do not raise it.
 pub fn deleted_before(backend: &dyn Backend, folder: &Path) -> Result<Offset> {

@@ -25,9 +25,6 @@ use kseg_io_backends::IoError;
 use super::event::ReadError;
 use super::file::BufferedFile;
 
-/// The maximum decompressed size of a batch. Kafka has the same limit, the maximum length of a Java array.
-pub const DECOMPRESSED_MAX: usize = i32::MAX as usize;
-
 /// The number of bytes that are searched for zeros at a time.
 const WINDOW: usize = 64 * 1024;
 

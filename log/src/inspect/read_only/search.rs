@@ -9,8 +9,9 @@ use super::cursor::Cursor;
 use super::event::{ReadWarning, Result};
 use super::layout::{Layout, SegmentFile};
 use super::partition::Partition;
-use super::scanner::{DECOMPRESSED_MAX, ScanError, Scanner};
+use super::scanner::{ScanError, Scanner};
 use super::{gaps, hints};
+use crate::kafka::partition::read::DECOMPRESSED_MAX;
 use crate::kafka::partition::timestamp_lookup::first_since;
 
 /// The work that a lookup did in one segment.

@@ -20,7 +20,6 @@ use kseg_format::{Offset, TopicPartition, Uuid};
 use kseg_io_backends::{Backend, Entry, IoError};
 use kseg_segment::{FileKind, Suffix, parse_file_name};
 
-pub(crate) use self::files::CHECKPOINTS;
 use self::files::Files;
 pub(crate) use self::rules::{log_start, take_left_over};
 pub use self::stamp::FolderStamps;

@@ -6,13 +6,13 @@ use kseg_format::{Offset, Uuid};
 use kseg_io_backends::{Backend, OpenHow};
 use tracing::warn;
 
-use super::{LogSource, RecordBuffer};
 use crate::error::Error;
 use crate::inspect::read_only::file_scan::image::{BatchRuns, Run};
 use crate::inspect::read_only::file_scan::segments;
 use crate::inspect::read_only::{LogReader, ReadError, ReadEvent, ReadWarning};
 use crate::kafka::partition::Log;
 use crate::kafka::partition::metadata::read_topic_id;
+use crate::kafka::record_reader::{LogSource, RecordBuffer};
 
 /// A source of batches from a [`LogReader`]. It syncs the batches that it reads, so a power loss cannot remove them.
 #[derive(Debug)]

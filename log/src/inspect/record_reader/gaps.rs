@@ -9,7 +9,6 @@ use kseg_format::{Offset, Uuid};
 use kseg_io_backends::{Backend, IoError};
 use kseg_segment::{FileKind, parse_file_name};
 
-use super::LogSource;
 use super::files::FileSource;
 use crate::error::Result;
 use crate::inspect::gap::{Gap, Marks, Verdict};
@@ -17,6 +16,7 @@ use crate::inspect::read_only::journal::locate;
 use crate::kafka::config::LogConfig;
 use crate::kafka::config::topics_file::Topics;
 use crate::kafka::partition::offset_checkpoint::OffsetCheckpoint;
+use crate::kafka::record_reader::LogSource;
 
 impl LogSource {
     /// Fails unless compaction may have removed the offsets in `gap`.

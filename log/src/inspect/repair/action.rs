@@ -113,7 +113,7 @@ impl Action {
                 written => written?,
             },
             Action::SetAsideLeftOver(snapshot) => {
-                _ = crate::kafka::dir::left_over::set_aside_left_over(backend, &snapshot)?
+                _ = crate::store::dir::left_over::set_aside_left_over(backend, &snapshot)?
             }
             Action::SetAside(path) => {
                 move_entry(backend, &path, &backup_path(backend, &path)?)?;

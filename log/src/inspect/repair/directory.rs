@@ -23,12 +23,13 @@ use super::unattended::check_space;
 use crate::error::{Error, Result};
 use crate::inspect::read_only::journal::PendingFile;
 use crate::inspect::read_only::offloaded::deleted_before;
-use crate::inspect::read_only::snapshot::{CHECKPOINTS, DirSnapshot, FolderStamps};
+use crate::inspect::read_only::snapshot::{DirSnapshot, FolderStamps};
 use crate::inspect::verify::side_files::{lacks_count, partition_metadata};
 use crate::inspect::verify::walk::leader_epochs;
 use crate::inspect::verify::{Problem, Severity, Verifier};
 use crate::kafka::config::{ClusterMetadata, ConfigResolver, ConfigSources, NodeAssignment};
 use crate::kafka::partition::offloaded::Offloaded;
+use crate::kafka::partition::offset_checkpoint::CHECKPOINTS;
 use crate::kafka::partition::open::REPAIR_UNFINISHED;
 use crate::kafka::topic_name::{CLUSTER_METADATA_TOPIC, DirKind, parse_dir_name};
 

@@ -19,11 +19,11 @@ use crate::inspect::read_only::snapshot::DirSnapshot;
 use crate::inspect::verify::journal::is_fixed_by_replay;
 use crate::inspect::verify::{Finding, Problem, Severity, Verifier};
 use crate::kafka::config::ConfigSources;
-use crate::kafka::dir::OfflineReplay;
 use crate::kafka::dir_shared::policy::OnGap;
 use crate::kafka::partition::offset_checkpoint::OffsetCheckpoint;
-use crate::kafka::partition::restore::PENDING_FILE;
 use crate::kafka::topic_name::{DirKind, parse_dir_name};
+use crate::store::dir::offline_replay::OfflineReplay;
+use crate::store::partition::restore::PENDING_FILE;
 
 const MAY_BE_LOST: &str = "the extent of the damage is unknown: records that were acknowledged shortly before a power loss may be lost, their offsets reused, and their transactions incomplete";
 
@@ -289,7 +289,7 @@ fn apply_pending(
 ) -> Result<Draft> {
     let (names, path, mut draft) = (backend.names(), folder.join(PENDING_FILE), Draft::default());
     match dir.pending(partition) {
-        Err(error) if !crate::kafka::dir::is_io(&error) => {
+        Err(error) if !crate::store::dir::replay::is_io(&error) => {
             let saved = backup_path(backend, &path)?;
             names.rename(&path, &saved)?;
             let opened = dir.pending(partition);

@@ -21,13 +21,13 @@ use crate::kafka::config::LogConfig;
 use crate::kafka::config::SavedConfig;
 use crate::kafka::config::topics_file::Topics;
 use crate::kafka::config::topics_file::{LOST_SETTINGS, Topic};
-use crate::kafka::dir::left_over::{LEFT_OVER, left_over_in};
 use crate::kafka::partition::metadata::read_topic_id;
 use crate::kafka::topic_name::DirKind;
+use crate::own_files::POSITIONS_TOPIC;
+use crate::own_files::{CONFIG, MANIFEST, TOPIC_CHANGES, TOPICS};
+use crate::store::dir::left_over::{LEFT_OVER, left_over_in};
 use crate::store::manifest::Stored;
 use crate::store::manifest::{Change, ManifestWriter, PartitionClaim, TopicClaim};
-use crate::store::own_files::POSITIONS_TOPIC;
-use crate::store::own_files::{CONFIG, MANIFEST, TOPIC_CHANGES, TOPICS};
 
 /// The saved configuration of a new store.
 const STORE_DEFAULTS: &str = r#"{"version":1,"defaults":{"retention.ms":"-1"}}"#;

@@ -12,8 +12,8 @@ use kseg_segment::{FileKind, Suffix, file_name};
 
 use crate::error::Result;
 use crate::inspect::read_only::file_scan::image::find_batch;
-use crate::inspect::read_only::scanner::DECOMPRESSED_MAX;
 use crate::inspect::verify::walk::{Item, Walk};
+use crate::kafka::partition::read::DECOMPRESSED_MAX;
 use crate::store::manifest::SegmentClaim;
 
 /// The folder of a store's partition.

@@ -23,7 +23,7 @@ use crate::kafka::partition::marks::LogPosition;
 use crate::kafka::partition::producer_tracking::{aborted_entry, marker_of, observe};
 use crate::kafka::producer::{ProducerEntry, ProducerState};
 use crate::order;
-use crate::store::own_files::POSITIONS_TOPIC;
+use crate::own_files::POSITIONS_TOPIC;
 
 /// A marker that replaces a lost one.
 #[derive(Clone, Copy)]

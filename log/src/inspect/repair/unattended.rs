@@ -116,7 +116,7 @@ fn plan_damaged(
     awaits_replay: bool,
 ) -> Result<Draft> {
     // The plan reads the manifest's file.
-    dir.shared.manifest.sync()?;
+    dir.shared.store.manifest.sync()?;
     let config = dir.config.lock().clone();
     options(backend).plan_unopened(&dir.path, partition, config, dir.clean, awaits_replay)
 }
@@ -124,7 +124,7 @@ fn plan_damaged(
 fn apply(dir: &DirInner, backend: &Arc<dyn Backend>, actions: Vec<Action>) -> Result<()> {
     actions.into_iter().try_for_each(|action| match action {
         Action::UpdateManifest(root, updates) => {
-            manifest::record(&**backend, &root, &dir.shared.manifest, updates)
+            manifest::record(&**backend, &root, &dir.shared.store.manifest, updates)
         }
         other => other.apply(backend),
     })
@@ -139,7 +139,7 @@ fn options(backend: &Arc<dyn Backend>) -> Repair {
 /// Plans to replace the damaged batches below the log start, and stores their deletion.
 fn plan_deleted(dir: &LogDir, backend: &dyn Backend, partition: &TopicPartition) -> Result<Draft> {
     let folder = dir.path().join(partition.to_string());
-    let claim = dir.inner.shared.manifest.read(|manifest| manifest.partitions.get(partition).cloned());
+    let claim = dir.inner.shared.store.manifest.read(|manifest| manifest.partitions.get(partition).cloned());
     let claimed = claim.unwrap_or_default().offsets;
     let start = claimed.start.max(deleted_before(backend, &folder)?);
 

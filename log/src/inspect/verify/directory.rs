@@ -11,7 +11,7 @@ use super::report::Report;
 use crate::inspect::gap;
 use crate::inspect::read_only::snapshot::DirSnapshot;
 use crate::kafka::config::{ConfigResolver, ConfigSources};
-use crate::store::own_files::MANIFEST;
+use crate::own_files::MANIFEST;
 use crate::sync::env::OnceLock;
 
 pub(super) struct Directory<'a> {

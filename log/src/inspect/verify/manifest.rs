@@ -10,7 +10,7 @@ use crate::error::{Error, Result};
 use crate::inspect::read_only::journal::locate;
 use crate::inspect::read_only::losses::{Loss, LossKind};
 use crate::inspect::read_only::snapshot::DirSnapshot;
-use crate::store::own_files::MANIFEST;
+use crate::own_files::MANIFEST;
 
 /// Reports a lost journal.
 pub(super) fn journal(backend: &dyn Backend, snapshot: &DirSnapshot, report: &mut Report) {

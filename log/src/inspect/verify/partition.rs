@@ -21,8 +21,9 @@ use crate::inspect::gap::{self, Gap, Marks, Verdict};
 use crate::inspect::read_only::file::Result;
 use crate::inspect::read_only::offloaded::stored_log_start;
 use crate::inspect::read_only::snapshot::FolderStamps;
-use crate::inspect::read_only::snapshot::{CHECKPOINTS, take_left_over};
+use crate::inspect::read_only::snapshot::take_left_over;
 use crate::kafka::partition::offloaded::Offloaded;
+use crate::kafka::partition::offset_checkpoint::CHECKPOINTS;
 use crate::kafka::partition::open::{REPAIR_UNFINISHED, STATE_FILE};
 use crate::kafka::topic_name::{CLUSTER_METADATA_TOPIC, DirKind, parse_dir_name};
 use crate::order;
@@ -87,7 +88,7 @@ impl<'a> Partition<'a> {
         {
             let message = format!(
                 "{}; the next open or `kseg repair` renames it",
-                crate::kafka::dir::left_over::LEFT_OVER
+                crate::store::dir::left_over::LEFT_OVER
             );
             report.add(Finding::new(Problem::FileName, &dir.join(entry.name), message).error_if(false));
         }

@@ -19,10 +19,11 @@ use super::side_files::{self};
 use super::{journal, manifest};
 use crate::inspect::read_only::file::BufferedFile;
 use crate::inspect::read_only::snapshot::DirSnapshot;
-use crate::inspect::read_only::snapshot::{CHECKPOINTS, FolderState, LOADS, Stamp};
+use crate::inspect::read_only::snapshot::{FolderState, LOADS, Stamp};
 use crate::kafka::config::{ConfigResolver, ConfigSources};
-use crate::kafka::partition::restore::PENDING_FILE;
+use crate::kafka::partition::offset_checkpoint::CHECKPOINTS;
 use crate::kafka::topic_name::{DirKind, REMOTE_LOG_INDEX_CACHE, parse_dir_name};
+use crate::store::partition::restore::PENDING_FILE;
 use crate::sync::{AtomicU64, AtomicUsize, Ordering, for_each};
 
 /// The thread limit, which bounds memory and open files.

@@ -17,9 +17,10 @@ use super::problem::Problem;
 use super::report::Report;
 use super::side_files;
 use crate::inspect::read_only::file::{BufferedFile, Result};
+use crate::inspect::read_only::scanner::Scanner;
 use crate::inspect::read_only::scanner::resync::width;
-use crate::inspect::read_only::scanner::{DECOMPRESSED_MAX, Scanner};
 use crate::inspect::read_only::unfinished::{Progress, WriteOrder, pending_writer, progress};
+use crate::kafka::partition::read::DECOMPRESSED_MAX;
 
 pub(super) use crate::inspect::read_only::scanner::resync::span;
 

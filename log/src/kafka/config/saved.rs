@@ -11,7 +11,7 @@ use serde::{Deserialize, Serialize};
 use super::LogConfig;
 use super::resolved::{COMPACTION_KEYS, POLICY, RETENTION_KEYS, Settings, pairs};
 use crate::error::{Error, Result};
-use crate::store::own_files;
+use crate::own_files;
 
 pub(crate) const CONFIG_FILE: &str = own_files::CONFIG;
 const SIZE_MAX: u64 = 64 * 1024 * 1024;

@@ -22,9 +22,8 @@ const MARKER_SIZE_MAX: u64 = 64 << 10;
 /// Returns the seal of the data directory `root`, if it has one.
 pub(crate) fn read(backend: &dyn Backend, root: &Path) -> Result<Option<u64>> {
     let marker = backend.names().read(&root.join(CleanShutdown::FILE_NAME), MARKER_SIZE_MAX)?;
-    let changes = backend
-        .names()
-        .read(&root.join(crate::store::own_files::TOPIC_CHANGES), super::topics_file::SIZE_MAX)?;
+    let changes =
+        backend.names().read(&root.join(crate::own_files::TOPIC_CHANGES), super::topics_file::SIZE_MAX)?;
     Ok(parse(marker.as_deref(), &changes.unwrap_or_default()))
 }
 

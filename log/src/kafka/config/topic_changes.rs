@@ -23,7 +23,7 @@ use kseg_io_backends::{Backend, IoError, Op, OpenHow, Verdict, write_all};
 use super::LogConfig;
 use super::topics_file::{Entry, SIZE_MAX, Topic, Topics};
 use crate::error::{Error, Result};
-use crate::store::own_files;
+use crate::own_files;
 
 pub(crate) const TOPIC_CHANGES: &str = own_files::TOPIC_CHANGES;
 /// The number of topics up to which every change rewrites `kseg-topics.json`.

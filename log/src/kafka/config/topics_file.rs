@@ -24,8 +24,8 @@ use crate::error::{Error, Result, TopicProblem};
 use crate::kafka::config::LogConfig;
 use crate::kafka::topic_name::{check_topic_name, topic_names_collide};
 use crate::order;
+use crate::own_files;
 use crate::runtime::random::unique;
-use crate::store::own_files;
 
 /// The file's name.
 pub(crate) const TOPICS: &str = own_files::TOPICS;

@@ -13,12 +13,13 @@ use crate::error::Result;
 use crate::kafka::partition::Log;
 use crate::kafka::partition::offset_checkpoint::OffsetCheckpoint;
 use crate::order;
+use crate::store::hooks;
 
-pub(super) type Offsets = BTreeMap<TopicPartition, Offset>;
+pub(crate) type Offsets = BTreeMap<TopicPartition, Offset>;
 
 #[derive(Clone, Debug, Default)]
-pub(super) struct CheckpointedOffsets {
-    pub(super) recovery_points: Offsets,
+pub(crate) struct CheckpointedOffsets {
+    pub(crate) recovery_points: Offsets,
     pub(super) log_starts: Offsets,
     pub(super) high_watermarks: Offsets,
 }
@@ -131,7 +132,7 @@ impl DirInner {
         self.write_checkpoints(which)?;
 
         // A full disk may have left a store without its seal.
-        self.track_health(self.seal_manifest(&mut self.config.lock()))
+        self.track_health(hooks::seal_manifest(self, &mut self.config.lock()))
     }
 
     /// Writes the named checkpoints.
@@ -149,7 +150,7 @@ impl DirInner {
             now.update(partition, &log);
         }
         // The manifest confirms these offsets, so it goes first.
-        self.checkpoint_manifest()?;
+        hooks::checkpoint(self)?;
         let names = self.options.backend.names();
         for CheckpointFile { name, file, stored, is_empty } in
             files.0.iter_mut().filter(|one| which.contains(&one.name))
@@ -252,7 +253,7 @@ impl DirInner {
     pub(crate) fn forget(&self, partition: &TopicPartition) {
         self.config.lock().remove_folder(partition);
         self.duplicates.lock().remove(partition);
-        self.untouched.lock().remove(partition);
+        hooks::forget_partition(self, partition);
         let mut marks = self.marks.lock();
         marks.recovery_points.remove(partition);
         marks.log_starts.remove(partition);

@@ -9,6 +9,7 @@ use super::{DirInner, LogDir};
 use crate::error::Result;
 use crate::kafka::config::{CONFIG_FILE, ConfigResolver, LogConfig, ResolvedConfig, pairs};
 use crate::kafka::partition::Log;
+use crate::store::hooks;
 
 impl LogDir {
     /// The name of the file that stores directory defaults and the configuration of single partitions.
@@ -37,7 +38,7 @@ impl LogDir {
 }
 
 impl DirInner {
-    pub(super) fn warn(&self, message: String) {
+    pub(crate) fn warn(&self, message: String) {
         if self.warnings.lock().insert(message.clone()) {
             warn!(dir = %self.path.display(), "{message}");
         }
@@ -63,7 +64,7 @@ impl DirInner {
                 }
                 let names: Vec<_> = config.undo.iter().map(|(name, _)| name.clone()).collect();
                 for name in &names {
-                    self.track_health(self.withdraw_topic(&mut config, name))?;
+                    self.track_health(hooks::before_changing_topic(self, &mut config, name))?;
                 }
 
                 let ConfigResolver { topics, change_log, undo, .. } = &mut *config;
@@ -72,8 +73,9 @@ impl DirInner {
                     _ => change_log.rewrite(backend, &self.path, topics),
                 })?;
 
-                self.claim_topics(&config, &names);
-                self.background_errors.note("manifest", self.track_health(self.seal_manifest(&mut config)));
+                hooks::after_changing_topics(self, &config, &names);
+                self.background_errors
+                    .note("manifest", self.track_health(hooks::seal_manifest(self, &mut config)));
             }
             if config.saved != on_disk {
                 self.track_health(config.saved.write(backend, &self.path))?;
@@ -94,7 +96,7 @@ impl DirInner {
         let ConfigResolver { topics, change_log, .. } = &mut *config;
         change_log.merge(&*self.options.backend, &self.path, topics)?;
 
-        self.claim_topics(&config, &[]);
+        hooks::after_changing_topics(self, &config, &[]);
         Ok(())
     }
 

@@ -13,13 +13,13 @@ use tracing::info;
 use super::remove_in_place::move_partition_folder;
 use super::{DirInner, LOCK, LogDir};
 use crate::error::{Error, Result};
-use crate::inspect::read_only::snapshot::CHECKPOINTS;
-use crate::kafka::partition::offset_checkpoint::OffsetCheckpoint;
+use crate::kafka::partition::offset_checkpoint::{CHECKPOINTS, OffsetCheckpoint};
 use crate::kafka::topic_name::{
     CLUSTER_METADATA_TOPIC, DirKind, REMOTE_LOG_INDEX_CACHE, check_topic_name, parse_dir_name,
 };
 use crate::order;
-use crate::store::own_files::{self, Place};
+use crate::own_files::{self, Place};
+use crate::store::hooks;
 use crate::sync::Ordering;
 
 impl LogDir {
@@ -96,7 +96,7 @@ impl DirInner {
     /// that was copied into it while it was open.
     pub(crate) fn known_partitions(&self) -> Result<Vec<TopicPartition>> {
         let _call = self.enter()?;
-        if self.trusts_folders { Ok(self.config.lock().partitions()) } else { self.partitions() }
+        if hooks::knows_folders(self) { Ok(self.config.lock().partitions()) } else { self.partitions() }
     }
 
     /// Durably creates a partition directory, and discards the offsets and configuration of any earlier log
@@ -113,7 +113,7 @@ impl DirInner {
             return partitions.iter().try_for_each(|partition| self.make_folder(partition, Some(id)));
         }
         partitions.iter().try_for_each(|partition| self.forget_earlier_log(partition))?;
-        self.journal.forget_deleted()?;
+        hooks::before_creating_partition(self)?;
 
         let folders: Vec<_> = partitions.iter().map(|partition| self.folder(partition)).collect();
         let mut files = vec![(PartitionMetadata::FILE_NAME, PartitionMetadata::new(id).to_bytes())];
@@ -160,14 +160,14 @@ impl DirInner {
     }
 
     fn forget_earlier_log(&self, partition: &TopicPartition) -> Result<()> {
-        self.check_claim(partition)?;
+        hooks::check_partition(self, partition)?;
         self.drop_stale_offsets(partition)?;
         self.save_partition_config(partition, None)?;
         Ok(())
     }
 
     pub(crate) fn make_folder_at(&self, folder: &Path, id: Option<Uuid>) -> Result<()> {
-        self.journal.forget_deleted()?;
+        hooks::before_creating_partition(self)?;
         let names = self.options.backend.names();
         names.create_dir_all(folder)?;
         if let Some(id) = id.filter(|&id| id != Uuid::ZERO) {

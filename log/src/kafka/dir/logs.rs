@@ -10,16 +10,12 @@ use tracing::warn;
 
 use super::checkpoints::Offsets;
 use super::folders::check_partition;
-use super::left_over::{left_over_in, set_aside};
 use super::{DirInner, LogDir};
 use crate::error::{Error, Result};
-use crate::inspect::read_only::losses::{check_last_batch, first_epoch_start};
-use crate::inspect::read_only::snapshot::log_start;
 use crate::kafka::config::LogConfig;
-use crate::kafka::dir_shared::policy::space_for_repair;
 use crate::kafka::partition::Log;
 use crate::kafka::partition::open::OpenOptions;
-use crate::store::manifest::PartitionClaim;
+use crate::store::hooks;
 use crate::sync::{Mutex, Ordering};
 
 impl LogDir {
@@ -78,7 +74,7 @@ impl DirInner {
         check_partition(partition)?;
         let folder = self.folder(partition);
         self.opened_once(partition, || match self.options.backend.names().stat(&folder)? {
-            None => self.check_claim(partition).map(|_| None),
+            None => hooks::check_partition(self, partition).map(|_| None),
             Some(_) => self.open_log(partition, None).map(Some),
         })
     }
@@ -188,7 +184,7 @@ impl DirInner {
         opening.entry(partition.clone()).or_insert_with(|| Arc::new(Mutex::new(()))).clone()
     }
 
-    pub(super) fn open_log(
+    pub(crate) fn open_log(
         &self,
         partition: &TopicPartition,
         config: Option<&LogConfig>,
@@ -196,7 +192,7 @@ impl DirInner {
         if !self.clean {
             kseg_segment::finish_evictions(&*self.options.backend, &self.folder(partition))?;
         }
-        let claim = self.check_claim(partition)?;
+        let claim = hooks::check_partition(self, partition)?;
         self.check_id(partition)?;
         if self.may_have_unsynced_folder.load(Ordering::Relaxed) {
             self.options.backend.names().sync_dir(&self.path)?;
@@ -210,33 +206,14 @@ impl DirInner {
             let at = |offsets: &Offsets| offsets.get(partition).copied();
             (at(&marks.recovery_points), at(&marks.log_starts), at(&marks.high_watermarks))
         };
-        let folder = self.folder(partition);
-        let backend = &*self.options.backend;
-        let final_claim = claim.as_ref().filter(|_| self.clean && self.was_sealed);
-        set_aside(backend, left_over_in(backend, &folder, final_claim)?)?;
-        let mut is_suspect = false;
-        match check_last_batch(backend, &folder, claim.as_ref()) {
-            // Recovery can leave the batch in place. Otherwise, `recheck_claim` reports it.
-            Err(Error::Metadata { .. }) if self.lacks_room_for_repair(claim.as_ref()) => is_suspect = true,
-            checked => checked?,
-        }
-        let recovery_point = recovery_point.max(claim.as_ref().map(|claim| claim.offsets.end));
-        let losses = self.shared.manifest.read(|manifest| manifest.current_losses(partition).to_vec());
-        let checkpointed = log_start_offset.unwrap_or_default();
-        let log_start_offset =
-            log_start(claim.as_ref(), &losses, checkpointed, || first_epoch_start(backend, &folder))?;
         let options = OpenOptions {
             config,
-            clean: self.untouched.lock().remove(partition) || self.clean,
+            clean: self.clean,
             recovery_point: recovery_point.unwrap_or(Offset::ZERO),
-            log_start_offset,
+            log_start_offset: log_start_offset.unwrap_or(Offset::ZERO),
             ..self.log_options()
         };
-        let mut log = self.open_at(&folder, options)?;
-        self.recheck_claim(&log, claim.as_ref(), is_suspect).inspect_err(|_| log.abandon())?;
-        self.report_lost_start(&mut log, claim.as_ref(), log_start_offset)?;
-        let log = Arc::new(log);
-        self.adopt_log(&log, claim.as_ref())?;
+        let log = hooks::open_log(self, partition, claim.as_ref(), options)?;
         if let Some(high_watermark) = high_watermark {
             log.advance_high_watermark(high_watermark);
         }
@@ -249,40 +226,6 @@ impl DirInner {
             }
         }
         Ok(log)
-    }
-
-    /// Returns whether the directory is a store's, and a copy of the last claimed segment does not fit.
-    fn lacks_room_for_repair(&self, claim: Option<&PartitionClaim>) -> bool {
-        let last = claim.and_then(|claim| claim.segments.as_ref()?.last());
-        let free = self.options.backend.names().available_space(&self.path);
-        self.shared.policy().surveyor.is_some()
-            && last.zip(free).is_some_and(|(last, free)| free < space_for_repair(last.size))
-    }
-
-    /// Fails if the files have stopped meeting their `claim` between its check and the opening of `log`.
-    fn recheck_claim(&self, log: &Log, claim: Option<&PartitionClaim>, is_suspect: bool) -> Result<()> {
-        let report = log.load_report();
-        let last = claim.and_then(|claim| claim.segments.as_ref()?.last());
-        let is_known = last.is_some_and(|last| {
-            report.damaged_segments.contains(&last.offsets.start)
-                && log.inner.segments().get(last.offsets.end).is_some()
-        });
-        if (is_suspect || report.left_at.is_some()) && !is_known {
-            check_last_batch(&*self.options.backend, log.dir(), claim)?;
-        }
-
-        // Recovery reports the segments that it has removed itself.
-        let segments = log.inner.segments();
-        let mut claimed = claim.iter().flat_map(|claim| claim.segments.iter().flatten());
-        let lacks_data = claimed.any(|claim| {
-            segments
-                .get(claim.offsets.start)
-                .is_none_or(|segment| report.cuts.is_empty() && segment.size() < claim.size)
-        });
-        if report.set_aside.is_empty() && lacks_data {
-            self.check_claim(log.partition())?;
-        }
-        Ok(())
     }
 
     /// Checks the id in `partition.metadata` against the topic's id, and restores the file if it is missing.

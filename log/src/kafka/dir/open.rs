@@ -5,27 +5,22 @@ use std::path::Path;
 use std::sync::Arc;
 
 use kseg_format::{CleanShutdown, TopicPartition};
-use kseg_io_backends::{DirAnchor, Held, IoError, Kind, Namespace};
+use kseg_io_backends::{Backend, DirAnchor, Held, IoError, Kind, Namespace};
 use tracing::{info, warn};
 
 use super::active_calls::ActiveCalls;
 use super::checkpoints::Checkpoints;
 use super::folders::{canonical_folders, has_partitions, unknown_names};
-use super::left_over::set_aside_left_over;
 use super::remove_in_place::{finish_removals, markers};
-use super::resume::trusts_folders;
-use super::{DirContents, DirInner, LOCK, LogDir, LogDirOptions, RepairLog};
+use super::{DirContents, DirInner, LOCK, LogDir, LogDirOptions};
 use crate::error::{Error, Result};
-use crate::inspect::read_only::remains::Inspector;
-use crate::inspect::read_only::snapshot::DirSnapshot;
-use crate::kafka::config::{ConfigResolver, ConfigSources, has_broker_files};
-use crate::kafka::dir_shared::DirShared;
-use crate::kafka::dir_shared::policy::{OnGap, SurveySegments};
+use crate::inspect::opening;
+use crate::kafka::config::{ConfigResolver, ConfigSources};
+use crate::kafka::dir_shared::policy::SurveySegments;
 use crate::kafka::topic_name::DirKind;
 use crate::runtime::background_error::BackgroundErrors;
 use crate::runtime::scheduler::DiskScheduler;
-use crate::store::journal::SharedJournal;
-use crate::store::manifest::{ManifestWriter, check_version};
+use crate::store::hooks;
 use crate::sync::{AtomicBool, Mutex};
 
 /// A function that takes the lock file at a path.
@@ -33,7 +28,7 @@ type Lock<'a> = dyn Fn(&dyn Namespace, &Path) -> Result<Box<dyn Held>, IoError> 
 
 /// The way in which a directory is opened.
 #[derive(Clone, Copy, PartialEq, Eq)]
-pub(super) enum Usage {
+pub(crate) enum Usage {
     General,
     /// With [`LogDir::open_embedded`].
     Embedded,
@@ -64,42 +59,6 @@ impl LogDir {
         LogDir::open_with(path, options, &ConfigSources::default())
     }
 
-    /// Opens the data directory like [`open`](Self::open), for a program that may have thousands of topics.
-    ///
-    /// - Segments are [lean](kseg_segment::Segment::lean): index files grow with their entries, and
-    ///   [`Log::release_idle_segments`](crate::Log::release_idle_segments) also closes an idle active segment.
-    /// - Creating, altering and deleting a topic neither lists the directory nor rewrites a file that has all topics.
-    ///   Changes are logged, and merged into `kseg-topics.json` at the latest by the shutdown or the next open.
-    /// - The directory gets a manifest of its topics, segments and journal. From then on, however it is opened, the loss
-    ///   of one of them causes [`Error::Lost`].
-    /// - The shutdown leaves the unlocked `.lock` file, which the next open could not create on a full disk.
-    ///
-    /// # Errors
-    /// Those of [`open`](Self::open).
-    pub fn open_embedded(path: &Path, options: LogDirOptions) -> Result<LogDir> {
-        LogDir::open_for_store(path, options, false, None, None)
-    }
-
-    /// See [`StoreDir::open_store`](crate::store_api::StoreDir::open_store).
-    pub(crate) fn open_for_store(
-        path: &Path,
-        options: LogDirOptions,
-        accept_loss: bool,
-        surveyor: Option<&'static dyn SurveySegments>,
-        repair: Option<RepairLog<'_>>,
-    ) -> Result<LogDir> {
-        let sources = ConfigSources::default();
-        let locked =
-            LogDir::prepare_with(path, options, &sources, Usage::Embedded, &|names, file| names.lock(file))?;
-        locked.0.shared.change_policy(|policy| policy.surveyor = surveyor);
-        if accept_loss {
-            locked.0.shared.change_policy(|policy| policy.on_gap = OnGap::Fill);
-        }
-
-        let lacks_room = repair.is_some() && locked.0.lacks_room_for_replay()?;
-        locked.begin_with(repair.filter(|_| lacks_room))
-    }
-
     /// Opens the data directory like [`open`](Self::open), with additional sources of topic configuration.
     ///
     /// A broker's topics get no retention and no compaction until their configuration is known, see [`ConfigResolver`].
@@ -116,7 +75,7 @@ impl LogDir {
     }
 
     /// Works like [`prepare`](Self::prepare), and calls `lock` to lock the directory's lock file.
-    pub(super) fn prepare_with(
+    pub(crate) fn prepare_with(
         path: &Path,
         mut options: LogDirOptions,
         sources: &ConfigSources,
@@ -124,25 +83,7 @@ impl LogDir {
         lock: &Lock<'_>,
     ) -> Result<LockedDir> {
         options.config.validate()?;
-        let names = options.backend.names();
-        let stat = names.stat(path)?;
-        match stat {
-            Some(stat) if stat.kind != Kind::Dir => {
-                return Err(Error::NotADirectory { path: path.to_path_buf(), found: "a file" });
-            }
-            Some(_) if LogDir::inspect(&*options.backend, path)? == DirContents::Partition => {
-                return Err(Error::PartitionFolder { path: path.to_path_buf() });
-            }
-            Some(_) => {
-                super::inspect::refuse_foreign_files(&*options.backend, path)?;
-                check_version(&*options.backend, path)?;
-            }
-            None => {}
-        }
-        options.backend.check_dir(path)?;
-        if stat.is_none() {
-            names.create_dir_all(path)?;
-        }
+        check_or_create(&*options.backend, path)?;
 
         let lock_path = path.join(LOCK);
         let locked = DirAnchor::lock(&options.backend, path, |names| lock(names, &lock_path));
@@ -153,14 +94,14 @@ impl LogDir {
         options.backend = anchor.wrap(options.backend);
         options.scheduler = DiskScheduler::wrap(options.scheduler, &anchor);
         let names = options.backend.names();
-        let mut snapshot = DirSnapshot::read(&*options.backend, path)?;
+        let mut snapshot = opening::snapshot(&*options.backend, path)?;
         let entries = snapshot.entries()?;
         let unfinished_removals = finish_removals(names, path, entries)?;
         if markers(entries).next().is_some() {
-            snapshot = DirSnapshot::read(&*options.backend, path)?;
+            snapshot = opening::snapshot(&*options.backend, path)?;
         }
-        if set_aside_left_over(&*options.backend, &snapshot)? {
-            snapshot = DirSnapshot::read(&*options.backend, path)?;
+        if hooks::set_aside_left_over(&*options.backend, &snapshot)? {
+            snapshot = opening::snapshot(&*options.backend, path)?;
         }
         let marker = snapshot.marker().map(<[u8]>::to_vec);
         let clean = marker.is_some() || !has_partitions(snapshot.entries()?);
@@ -169,41 +110,19 @@ impl LogDir {
             kseg_segment::finish_evictions(&*options.backend, path)?;
         }
         let (checkpoints, marks) = Checkpoints::read(names, path, marker.is_some())?;
-        if snapshot.stored.manifest.is_store
-            || (usage == Usage::Embedded && !has_broker_files(&*options.backend, path)?)
-        {
-            snapshot = snapshot.assume_store(&*options.backend)?;
-        }
-        let had_altered_topics = snapshot.has_altered_topics();
-        let stored = snapshot.stored;
-        let was_sealed = stored.is_sealed;
-        let trusts_folders = usage == Usage::Embedded && marker.is_some() && trusts_folders(&stored);
-        let known_id =
-            |partition: &TopicPartition| stored.manifest.claimed_id(partition).filter(|_| trusts_folders);
+
+        let store = hooks::StoreFiles::read(&*options.backend, path, snapshot, usage)?;
+        let known_id = |partition: &TopicPartition| store.known_id(partition);
         let config =
             ConfigResolver::with_known_ids(&*options.backend, path, sources, &options.config, known_id)?;
 
-        let had_damaged_manifest = stored.is_damaged && stored.manifest.is_store;
-        let manifest = ManifestWriter::new(options.backend.clone(), path, stored, marker.is_some());
         let background_errors = BackgroundErrors::new(options.clock.clone());
-        let inspector = Box::new(Inspector::new(options.backend.clone(), path));
-        let shared = Arc::new(DirShared::new(path, anchor, inspector, manifest));
+        let inspector = opening::damage_inspector(options.backend.clone(), path);
+        let (store, shared) = store.into_state(&options, path, anchor, inspector, &background_errors);
         let dir = DirInner {
             damaged_checkpoints: checkpoints.damaged(),
-            had_damaged_manifest,
-            had_altered_topics,
             may_have_unsynced_folder: AtomicBool::new(false),
-            was_sealed,
-            trusts_folders,
-            journal: SharedJournal::new(
-                options.backend.clone(),
-                path,
-                options.scheduler.clone(),
-                shared.clone(),
-                background_errors.clone(),
-            ),
-            resume_size: Mutex::new(0),
-            untouched: Mutex::default(),
+            store,
             compaction: Mutex::new(None),
             marks: Mutex::new(marks),
             config: Mutex::new(config),
@@ -211,7 +130,6 @@ impl LogDir {
             embedded: usage == Usage::Embedded,
             found_futures: false,
             warnings: Mutex::new(BTreeSet::new()),
-            journal_losses: Vec::new(),
             shared,
             background_errors,
             calls: ActiveCalls::default(),
@@ -233,8 +151,32 @@ impl LogDir {
     }
 }
 
+/// Fails unless `path` can be a data directory, and creates it if it is missing.
+fn check_or_create(backend: &dyn Backend, path: &Path) -> Result<()> {
+    let names = backend.names();
+    let stat = names.stat(path)?;
+    match stat {
+        Some(stat) if stat.kind != Kind::Dir => {
+            return Err(Error::NotADirectory { path: path.to_path_buf(), found: "a file" });
+        }
+        Some(_) if LogDir::inspect(backend, path)? == DirContents::Partition => {
+            return Err(Error::PartitionFolder { path: path.to_path_buf() });
+        }
+        Some(_) => {
+            super::inspect::refuse_foreign_files(backend, path)?;
+            hooks::check_version(backend, path)?;
+        }
+        None => {}
+    }
+    backend.check_dir(path)?;
+    if stat.is_none() {
+        names.create_dir_all(path)?;
+    }
+    Ok(())
+}
+
 /// A directory that is locked and has been read; nothing in it has been changed.
-pub(crate) struct LockedDir(pub(super) DirInner);
+pub(crate) struct LockedDir(pub(crate) DirInner);
 
 impl LockedDir {
     pub(crate) fn config(&self) -> &Mutex<ConfigResolver> {
@@ -247,19 +189,14 @@ impl LockedDir {
     }
 
     /// Works like [`begin`](Self::begin). With `repair`, the replay accepts losses instead of leaving them to a later repair.
-    fn begin_with(self, repair: Option<RepairLog<'_>>) -> Result<LogDir> {
+    pub(crate) fn begin_with(self, repair: Option<hooks::RepairLog<'_>>) -> Result<LogDir> {
         let LockedDir(mut dir) = self;
         let (is_broker_dir, warnings) = {
             let config = dir.config.lock();
             (config.is_broker_dir(), config.warnings().to_vec())
         };
         dir.is_broker_dir = is_broker_dir;
-        dir.check_topics()?;
-        if repair.is_none()
-            && let Some(loss) = dir.journal_loss()?
-        {
-            return Err(loss.into());
-        }
+        hooks::check_dir(&dir, repair)?;
         dir.config.lock().check_unique_ids(&dir.path)?;
         warnings.into_iter().for_each(|warning| dir.warn(warning));
         let mut entries = dir.options.backend.names().list_names(&dir.path)?;
@@ -280,7 +217,7 @@ impl LockedDir {
             };
             dir.marks.lock().retain(|partition| exists(&partition.topic));
         }
-        dir.begin_manifest()?;
+        hooks::before_removing_marker(&dir)?;
         // From here on, the next open recovers unless a clean shutdown happens first.
         let had_marker = dir.options.backend.names().remove(&dir.path.join(CleanShutdown::FILE_NAME))?;
         // The name of the seal's file is new, or a killed process may have left it unsynced.
@@ -299,7 +236,7 @@ impl LockedDir {
         dir.shared.change_policy(|policy| policy.is_embedded = dir.embedded);
         // A journal can have records for more partitions than the process has descriptors.
         dir.shared.change_policy(|policy| policy.lean_segments = !is_broker_dir);
-        dir.journal_losses = dir.replay_journal(repair)?;
+        hooks::replay_journal(&mut dir, repair)?;
         dir.shared.change_policy(|policy| policy.lean_segments = dir.embedded);
         let dir = Arc::new(dir);
         for (name, _, kind) in folders {

@@ -13,7 +13,7 @@ use kseg_io_backends::Kind;
 use super::folders::check_partition;
 use super::move_folder::{copy_atomically, try_rename};
 use super::{DirInner, LogDir};
-use crate::store::manifest::Change;
+use crate::store::hooks;
 use tracing::{info, warn};
 
 use crate::error::{Error, Result};
@@ -138,11 +138,7 @@ impl DirInner {
                 return Err(Error::NotADirectory { path: folder, found: "a file" });
             }
             let open = self.logs.lock().get(partition).cloned();
-            open.iter().try_for_each(|log| self.journal.expel(&log.inner))?;
-            if let Some(log) = &open {
-                log.inner.stop_claims();
-            }
-            self.track_health(self.shared.manifest.withdraw(Change::DeletePartition(partition.clone())))?;
+            hooks::before_removing_partition(self, partition, open.as_deref())?;
             self.logs.lock().remove(partition);
             let notified = if notify { self.notify_removal(partition) } else { Ok(()) };
             if let Some(log) = &open {

@@ -20,7 +20,7 @@ use super::DirInner;
 use super::move_folder::{copy_atomically, try_rename};
 use crate::error::{Error, Result};
 use crate::kafka::topic_name::{DirKind, parse_dir_name};
-use crate::store::own_files::removal_marker;
+use crate::own_files::removal_marker;
 
 impl DirInner {
     /// Removes the folder of a closed partition. The caller holds the partition's lock.
@@ -57,7 +57,7 @@ impl DirInner {
 }
 
 /// Renames a partition's folder while its data directory opens. The caller must sync that directory.
-pub(super) fn move_partition_folder(backend: &dyn Backend, from: &Path, to: &Path) -> Result<(), IoError> {
+pub(crate) fn move_partition_folder(backend: &dyn Backend, from: &Path, to: &Path) -> Result<(), IoError> {
     if try_rename(backend.names(), from, to)? {
         return Ok(());
     }

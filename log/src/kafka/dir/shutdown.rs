@@ -14,12 +14,11 @@ use tracing::warn;
 use super::{DirInner, LOCK, LogDir};
 use crate::error::{Error, Result};
 use crate::kafka::config::seal::marker_bytes;
-use crate::kafka::dir_shared::resume::Key;
 use crate::kafka::partition::Log;
 use crate::kafka::partition::flush_together::{Include, flush_together};
 use crate::kafka::partition::producer_tracking::discard_unsaved;
-use crate::kafka::partition::resume::UnsyncedPoint;
 use crate::order;
+use crate::store::hooks;
 use crate::sync::{Mutex, for_each};
 
 /// The outcome of [`LogDir::shutdown`].
@@ -72,7 +71,7 @@ impl LogDir {
         *stopped = Some(done.as_ref().is_ok_and(|report| report.clean));
         dir.logs.lock().clear();
         dir.futures.lock().clear();
-        dir.shared.manifest.close();
+        hooks::after_shutdown(dir);
         *dir.lock.lock() = None;
         done
     }
@@ -84,7 +83,7 @@ struct Closed {
     failed: Vec<(TopicPartition, Error)>,
     /// The logs that are closed cleanly, but whose tails or deletions could not be written.
     unwritten: Vec<(TopicPartition, Error)>,
-    points: Vec<(Key, UnsyncedPoint)>,
+    points: Vec<hooks::ClosingPoint>,
     /// The indexes and snapshots that still need a sync.
     unsynced: Vec<(TopicPartition, PathBuf)>,
 }
@@ -109,11 +108,8 @@ impl DirInner {
     }
 
     fn close_log(&self, partition: &TopicPartition, log: &Log, flushed: Result<()>, closed: &Mutex<Closed>) {
-        let deletion = log.inner.journalled_deletion();
-        let written = log.inner.write_tail();
-        let written =
-            written.and_then(|()| deletion.map_or(Ok(()), |offset| log.inner.store_deletion(offset)));
-        let point = self.point_before_close(log).map(|point| closed.lock().points.extend(point));
+        let written = hooks::before_close(&log.inner);
+        let point = hooks::closing_point(self, log).map(|point| closed.lock().points.extend(point));
         let flushed = flushed.and(point).and(log.inner.flush_to(log.log_end_offset(), true));
         log.inner.settle_durable();
 
@@ -150,7 +146,7 @@ impl DirInner {
     /// Closes the logs and writes the checkpoints and marker. No other call may be active.
     fn stop(&self) -> Result<ShutdownReport> {
         let mut report = ShutdownReport::default();
-        self.journal.close();
+        hooks::close_journal(self);
         let logs = self.open_logs();
         let futures: Vec<_> = self.futures.lock().iter().map(|(p, log)| (p.clone(), log.clone())).collect();
         if self.shared.health.check().is_err() {
@@ -172,24 +168,22 @@ impl DirInner {
         order::sort_by(&mut report.failed, |a, b| a.0.cmp(&b.0));
         if let Some((_, error)) = report.failed.first() {
             warn!(dir = %self.path.display(), %error, "some records stay in the journal until the next open");
-        } else if self.journal.is_enabled() || self.journal.has_replayed() {
-            self.journal.remove_files()?;
         }
-        self.shared.manifest.compact();
+        hooks::after_closing_logs(self, report.failed.is_empty())?;
         // A store's manifest has the ends of its logs, so these two files can share the marker's sync.
-        let is_sealed = self.clean && self.embedded && self.shared.manifest.seal().is_some();
+        let is_sealed = self.clean && self.embedded && hooks::manifest_seal(self).is_some();
         let lagging: &[_] = if is_sealed { &[RECOVERY_POINTS, HIGH_WATERMARKS] } else { &[] };
         self.write_checkpoints_with(&[RECOVERY_POINTS, LOG_STARTS, HIGH_WATERMARKS], lagging)?;
         self.merge_topic_changes()?;
-        self.save_closed(points, &logs)?;
+        hooks::save_points(self, points, &logs)?;
         let is_open = |partition: &TopicPartition| {
             logs.binary_search_by(|(open, _)| open.cmp(partition)).is_ok()
-                || self.untouched.lock().contains(partition)
+                || hooks::needs_no_recovery(self, partition)
         };
         let all_opened = || Ok::<_, Error>(self.partitions()?.iter().all(is_open));
         let names = self.options.backend.names();
         if self.clean || all_opened()? {
-            let marker = marker_bytes(&self.marker, self.shared.manifest.seal());
+            let marker = marker_bytes(&self.marker, hooks::manifest_seal(self));
             names.write(&self.path.join(CleanShutdown::FILE_NAME), &marker, true)?;
             self.config.lock().change_log.remove_seal(&*self.options.backend, &self.path)?;
             names.sync_dir(&self.path)?;

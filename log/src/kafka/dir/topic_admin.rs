@@ -12,6 +12,7 @@ use super::{DirInner, LogDir};
 use crate::error::{Error, Result, TopicProblem};
 use crate::kafka::config::topics_file::{TOPICS, Topic, problem};
 use crate::kafka::config::{ConfigResolver, LogConfig};
+use crate::store::hooks;
 
 use crate::kafka::topic_name::{DirKind, check_topic_name};
 use crate::order;
@@ -116,7 +117,7 @@ impl LogDir {
     ) -> Result<Topic> {
         let topic = Topic::new(name, partitions, config)?;
         let _call = self.inner.enter()?;
-        self.inner.check_name_is_free(name)?;
+        hooks::before_creating_topic(&self.inner, name)?;
         let folders = match self.inner.is_tracked(name)? {
             true => self.inner.config.lock().folder_topics_like(name),
             false => self.partitions()?.into_iter().map(|p| p.topic).collect(),
@@ -221,7 +222,7 @@ impl DirInner {
     pub(crate) fn knows(&self, topic: &str) -> Result<bool> {
         let _call = self.enter()?;
         Ok(self.config.lock().topics.0.contains_key(topic)
-            || !self.shared.manifest.read(|manifest| manifest.partitions_of(topic)).is_empty()
+            || hooks::claims_topic(self, topic)
             || (!self.is_known_absent(topic)? && self.partitions()?.iter().any(|p| p.topic == topic)))
     }
 
@@ -266,7 +267,7 @@ impl DirInner {
     /// Deletes a topic's partitions, future logs and entry, if any.
     pub(crate) fn delete_topic(self: &Arc<Self>, name: &str) -> Result<()> {
         let _call = self.serve()?;
-        self.track_health(self.record_deletion(name))?;
+        self.track_health(hooks::on_deleting_topic(self, name))?;
         let mut moved = Vec::new();
         let renamed = self.folders_of(name)?.into_iter().try_for_each(|(folder, partition, kind)| {
             match kind {
@@ -316,7 +317,8 @@ impl DirInner {
         let mut config = self.config.lock();
         for (name, topic) in all {
             if config.topics.0.get(name) != Some(topic) {
-                self.background_errors.note("manifest", self.withdraw_topic(&mut config, name));
+                self.background_errors
+                    .note("manifest", hooks::before_changing_topic(self, &mut config, name));
             }
         }
 

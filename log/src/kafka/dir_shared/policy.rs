@@ -1,12 +1,11 @@
 //! The choices of a data directory that change how its logs recover, roll and validate.
 
+use crate::store::hooks::SegmentClaim;
 use std::ops::Range;
 use std::path::Path;
 
 use kseg_format::Offset;
 use kseg_io_backends::{Backend, IoError};
-
-use crate::store::manifest::SegmentClaim;
 
 /// The deviations from Kafka's behaviour. A standalone log has the default, which has none.
 #[derive(Clone, Copy, Debug, Default)]

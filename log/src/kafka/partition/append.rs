@@ -19,6 +19,7 @@ use crate::kafka::partition::marks::LogPosition;
 use crate::kafka::partition::producer_tracking::ProducerCheck;
 use crate::kafka::partition::{Inner, Log, Writer};
 use crate::kafka::producer::{ProducerBatch, TransactionRequest, TransactionVersion};
+use crate::store::hooks;
 use crate::sync::Ordering;
 
 const MAGIC_POSITION: usize = 16;
@@ -248,7 +249,7 @@ impl Log {
         durable: bool,
     ) -> Result<Appended> {
         let log = &self.inner;
-        log.write_tail()?;
+        hooks::write_tail(log)?;
         let Some(mut seen) = log.analyze(&batches, origin, leader_epoch)? else {
             let truncated_batch =
                 batches.get(MAGIC_POSITION).is_some_and(|&byte| Magic::from_byte(byte).is_some());
@@ -282,7 +283,7 @@ impl Log {
         durable: bool,
     ) -> Result<Appended> {
         let log = &self.inner;
-        log.write_tail()?;
+        hooks::write_tail(log)?;
         log.locked(|writer, deferred| {
             if size as u64 > log.batch_size_max() {
                 log.check_sizes(&bytes[..size])?;
@@ -351,7 +352,7 @@ impl Log {
     }
 
     fn follow(&self, batches: Bytes, leader_epoch: LeaderEpoch, durable: bool) -> Result<Appended> {
-        self.inner.write_tail()?;
+        hooks::write_tail(&self.inner)?;
         self.inner.follow(batches, leader_epoch, durable)
     }
 }
@@ -790,7 +791,7 @@ impl Inner {
             (next.get().saturating_sub(marks.recovery_point.get()), marks.log_start)
         };
         // A checkpoint that resets the backlog must then see the new log end.
-        self.note_backlog(len, deferred);
+        hooks::after_append(self, len, deferred);
         let committed = self.commit_producers(writer, &cache.active, update, next);
         if let Err(error) = &committed {
             // The marker is already written, so recovery will rebuild its transaction index entry.

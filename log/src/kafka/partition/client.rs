@@ -8,7 +8,7 @@ use crate::kafka::config::RECORD_SIZE_MAX;
 use crate::kafka::partition::append::AppendInfo;
 use crate::kafka::partition::{Inner, Log, Writer};
 use crate::kafka::producer::TransactionRequest;
-use crate::store::own_files::POSITIONS_TOPIC;
+use crate::own_files::POSITIONS_TOPIC;
 use crate::sync::Ordering;
 
 /// # Serving producers

@@ -14,9 +14,9 @@ use kseg_segment::{BatchPlace, Segment};
 
 use crate::error::Result;
 use crate::error::class::ErrorClass;
-use crate::kafka::partition::membership::Admission;
 use crate::kafka::partition::segment_list::Segments;
 use crate::kafka::partition::{Inner, Log};
+use crate::store::hooks;
 use crate::sync::Mutex;
 
 /// The largest batch whose deleted records are measured. No batch that combines commits is larger.
@@ -89,40 +89,11 @@ impl Inner {
         marks.deleted_before = marks.deleted_before.max(offset);
     }
 
-    /// Returns the offset of a deletion that only the journal has.
-    pub(crate) fn journalled_deletion(&self) -> Option<Offset> {
-        let offset = self.marks().deleted_before;
-        (offset > Offset::ZERO && Some(offset) > self.start_file.offset()).then_some(offset)
-    }
-
-    /// Commits the deletion of journalled records to the journal, if that has room. Unlike a commit of batches, it needs
-    /// neither free disk space nor a writable segment.
-    pub(crate) fn journal_deletion(self: &Arc<Self>, offset: Offset) -> Result<()> {
-        let gate = self.journal.gate.lock();
-        self.check_usable()?;
-        let Some(journal) = gate.journal.clone() else { return Ok(()) };
-        let ticket = match gate.admission {
-            Admission::Granted(ticket) => Some(ticket),
-            Admission::Unchecked => None,
-            Admission::Deleted => return Ok(()),
-        };
-        if offset <= self.marks().deleted_before || offset > self.journal.end() {
-            return Ok(());
-        }
-
-        journal.delete_alone(self, ticket, offset)?;
-        drop(gate);
-
-        self.wake_readers();
-        self.locate_start_or_report();
-        Ok(())
-    }
-
     /// Makes the deletion of the committed records below `offset` durable in the log's own files.
     pub(crate) fn store_deletion(self: &Arc<Self>, offset: Offset) -> Result<()> {
         self.check_usable()?;
         if offset > self.marks().high_watermark.offset {
-            self.force_tail(offset)?;
+            hooks::write_tail_before(self, offset)?;
             // A replay can precede the high watermark.
             self.advance_high_watermark(offset);
         }
@@ -138,7 +109,7 @@ impl Inner {
             self.checkpoint_log_start()
         })?;
 
-        self.claim_current();
+        hooks::after_deleting_records(self);
         self.locate_start()
     }
 
@@ -159,7 +130,7 @@ impl Inner {
     pub(crate) fn locate_start(&self) -> Result<()> {
         let _searching = self.deleted.searching.lock();
         let start = self.marks().readable_start();
-        self.tail.measure_deleted(start);
+        hooks::tail(self).measure_deleted(start);
 
         let segments = self.segments();
         let Some(segment) = segments.as_slice().iter().rfind(|segment| segment.base_offset() <= start) else {
@@ -206,7 +177,7 @@ fn read_deleted_part(segment: &Segment, place: &BatchPlace, start: Offset) -> Op
 }
 
 /// Returns the share of a small batch's size that its records below `start` take, or `None` if it is not known.
-pub(super) fn deleted_part(batch: &Batch<'_>, start: Offset) -> Option<u64> {
+pub(crate) fn deleted_part(batch: &Batch<'_>, start: Offset) -> Option<u64> {
     if batch.size() > MEASURED_BATCH_MAX || batch.base_offset()? >= start {
         return None;
     }

@@ -17,6 +17,7 @@ use kseg_segment::Segment;
 use crate::error::{Error, Result};
 use crate::kafka::partition::segment_list::Segments;
 use crate::kafka::partition::{Inner, Log};
+use crate::store::hooks;
 use crate::sync::env::Instant;
 use crate::sync::{Ordering, unless_panics};
 
@@ -43,7 +44,7 @@ impl Log {
     /// # Ok::<(), Box<dyn std::error::Error>>(())
     /// ```
     pub fn flush(&self, force_active: bool) -> Result<()> {
-        self.inner.write_tail()?;
+        hooks::write_tail(&self.inner)?;
         self.write_indexes();
         let log_end = self.log_end_offset();
         if force_active {
@@ -115,7 +116,7 @@ impl Inner {
         self.sync_segments(&segments, begun.durable, flush_end)?;
         self.sync_snapshots(&segments, begun.durable, flush_end)?;
         self.sync_dir_changes()?;
-        self.claim_flushed(reached, &begun);
+        hooks::after_flush(self, reached, &begun);
         if self.marks.write().flushed(reached, &begun) {
             self.last_flush_ms.store(self.clock.now_ms(), Ordering::Relaxed);
         }

@@ -12,6 +12,7 @@ use kseg_segment::Segment;
 
 use crate::error::{Error, Result};
 use crate::kafka::partition::Inner;
+use crate::store::hooks;
 use crate::sync::{Mutex, Ordering, for_each};
 
 /// The number of tails that are worth a thread. Writing one can open its segment and create the indexes.
@@ -78,11 +79,11 @@ fn flush_group(logs: &[&Arc<Inner>], include: Include) -> Vec<Result<()>> {
 
 /// Writes the tails to their segments, and returns the result for each log.
 fn write_tails(logs: &[&Arc<Inner>]) -> Vec<Result<()>> {
-    let tails = logs.iter().filter(|log| log.tail.size() > 0).count();
+    let tails = logs.iter().filter(|log| hooks::tail(log).size() > 0).count();
     let jobs: Vec<_> = logs.iter().map(|log| (log, Mutex::new(Ok(())))).collect();
 
     for_each(tails / TAILS_PER_THREAD, &jobs, |(log, result)| {
-        let written = log.write_tail();
+        let written = hooks::write_tail(log);
         *result.lock() = written;
     });
 
@@ -97,6 +98,13 @@ struct FolderSync {
 }
 
 impl Inner {
+    /// Makes all appended records durable. Unlike a flush, it succeeds if only the write of the tail fails.
+    pub(crate) fn ensure_durable(self: &Arc<Self>) -> Result<()> {
+        let written = hooks::write_tail(self);
+        self.flush_for(self.log_end())?;
+        written.or_else(|_| self.check_usable())
+    }
+
     /// Returns the active segment if the log is usable and needs a sync.
     fn due_segment(&self, include: Include) -> Option<Arc<Segment>> {
         let marks = self.marks();

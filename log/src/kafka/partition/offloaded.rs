@@ -7,7 +7,7 @@ use kseg_io_backends::Backend;
 use serde::{Deserialize, Serialize};
 
 use crate::error::{Error, Result};
-use crate::store::own_files;
+use crate::own_files;
 
 const VERSION: u32 = 1;
 

@@ -3,11 +3,15 @@
 use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
 
+use kseg_format::checkpoint_files::{CLEANER_OFFSETS, HIGH_WATERMARKS, LOG_STARTS, RECOVERY_POINTS};
 use kseg_format::{CheckpointError, Offset, TopicPartition, parse_offsets, print_offsets};
 use kseg_io_backends::Namespace;
 use tracing::warn;
 
 use crate::error::{Result, refuse_newer};
+
+/// Kafka's checkpoints of offsets.
+pub(crate) const CHECKPOINTS: [&str; 4] = [RECOVERY_POINTS, LOG_STARTS, HIGH_WATERMARKS, CLEANER_OFFSETS];
 
 /// The maximum file size to read, ample for a million partitions.
 const SIZE_MAX: u64 = 512 * 1024 * 1024;

@@ -10,6 +10,7 @@ use crate::kafka::partition::background::Deferred;
 use crate::kafka::partition::marks::Mark;
 use crate::kafka::partition::observer::Observer;
 use crate::kafka::partition::{Inner, Log, Writer};
+use crate::store::hooks;
 
 /// # Offsets and the high watermark
 impl Log {
@@ -139,7 +140,7 @@ impl Inner {
         // Recovery empties a log that ends below its start, and a replay could not restore a batch that spans it.
         let before = self.marks();
         if offset > before.durable.max(before.log_start) {
-            self.flush_journalled()?;
+            hooks::before_raising_start(self)?;
         }
         {
             let mut marks = self.marks.write();

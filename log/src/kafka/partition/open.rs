@@ -30,22 +30,20 @@ use crate::kafka::partition::fence::Fence;
 use crate::kafka::partition::group_commit::GroupCommit;
 use crate::kafka::partition::lease::Lease;
 use crate::kafka::partition::marks::{LogPosition, Mark, Marks};
-use crate::kafka::partition::membership::Membership;
 use crate::kafka::partition::observer::Observer;
 use crate::kafka::partition::producer_tracking::{EXPIRATION_CHECK_MS, EXPIRATION_MS, no_producers};
 use crate::kafka::partition::replay_warnings::ReplayWarnings;
 use crate::kafka::partition::segment_list::Segments;
 use crate::kafka::partition::start_file::StartFile;
-use crate::kafka::partition::tail::Tail;
 use crate::kafka::partition::versioned::Versioned;
 use crate::kafka::partition::waiters::Waiters;
 use crate::kafka::partition::{DirLock, FolderLock, Inner, Log, Writer, batch_size_max};
 use crate::kafka::topic_name::{DirKind, parse_dir_name};
+use crate::own_files;
 use crate::runtime::background_error::BackgroundErrors;
 use crate::runtime::clock::{Clock, SystemClock};
 use crate::runtime::scheduler::{DiskScheduler, LazyScheduler, Scheduler};
-use crate::store::manifest::check_version;
-use crate::store::own_files;
+use crate::store::hooks;
 use crate::sync::{AtomicBool, AtomicI64, AtomicU64, Mutex, Ordering, RwLock};
 
 pub(crate) use self::checkpoint::{Checkpoint, FILE_NAME as STATE_FILE};
@@ -210,14 +208,7 @@ impl Log {
         let target = (owner != Owner::DataDir && dir.is_symlink()).then(|| dir.canonicalize().ok()).flatten();
         let parent = target.as_deref().unwrap_or(dir).parent().filter(|_| owner != Owner::DataDir);
         if let Some(parent) = parent {
-            check_version(&*options.backend, parent)?;
-        }
-        if let Some(parent) = parent
-            && kseg_journal::exists(&*options.backend, parent)?
-        {
-            let cause = "its journal may hold records of this partition; open the directory as a store or `LogDir` \
-                         first, or run `kseg repair --write` on it";
-            return Err(Error::Metadata { path: parent.to_owned(), cause: cause.to_owned() });
+            hooks::check_standalone(&*options.backend, parent)?;
         }
         let marker = dir.join(REPAIR_UNFINISHED);
         if names.stat(&marker)?.is_some() {
@@ -305,11 +296,9 @@ impl Log {
             last_flush_ms: AtomicI64::new(0),
             oldest_retained_ms: AtomicI64::new(i64::MIN),
             group_commit: GroupCommit::new(),
-            journal: Membership::new(),
-            tail: Tail::new(),
+            store: hooks::PartitionStore::new(shared.as_deref()),
             start_file,
             deleted: Default::default(),
-            claims: shared.as_ref().filter(|shared| shared.manifest.is_store()).map(|_| Mutex::new(None)),
             waiters: Waiters::new(shared.as_deref()),
             truncations: RwLock::new(Default::default()),
             closed: AtomicBool::new(false),
@@ -389,7 +378,7 @@ impl Log {
         if is_start_unsynced {
             log.inner.persist_start_file().inspect_err(|_| log.abandon())?;
         }
-        log.restore_pending().inspect_err(|_| log.abandon())?;
+        hooks::after_load(&mut log).inspect_err(|_| log.abandon())?;
         log.inner.active()?.suspend();
         Ok(log)
     }

@@ -13,6 +13,7 @@ use crate::kafka::partition::background::Deferred;
 use crate::kafka::partition::offloaded::Offloaded;
 use crate::kafka::partition::retention::policy::{KeepReason, RetentionLimit, SegmentFacts, plan_retention};
 use crate::kafka::partition::{Inner, Log, Writer};
+use crate::store::hooks;
 use crate::sync::Ordering;
 
 /// The result of a retention pass.
@@ -239,7 +240,7 @@ impl Inner {
         if let Some(first) = without(&bases).as_slice().first() {
             self.increment_log_start(writer, deferred, first.base_offset())?;
         }
-        self.withdraw_deleted()?;
+        hooks::before_deleting_segments(self)?;
         let unlinks = gone.iter().any(|segment| segment.rename_may_copy());
         if unlinks {
             // A reader that finds its segment closed retries only if the list has changed.

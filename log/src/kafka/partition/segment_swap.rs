@@ -38,6 +38,7 @@ use crate::error::{Error, Result};
 use crate::kafka::partition::background::Deferred;
 use crate::kafka::partition::{Inner, Log, Writer};
 use crate::order;
+use crate::store::hooks;
 use crate::sync::Ordering;
 
 /// The file extension of a swap manifest.
@@ -242,14 +243,14 @@ impl Log {
             return Err(Error::InvalidArgument { what });
         }
         // A replay could not tell the compacted batches from another program's. Only the active segment gets new chunks.
-        let left = log.leave_journal().map(drop);
+        let left = hooks::leave_journal(log);
         let _sealed = log.sealed.lock();
         log.track_health(log.settle_swap())?;
-        let prepared = left.and_then(|()| log.withdraw_segments(range.unwrap_or_default()));
+        let prepared = left.and_then(|()| hooks::before_swap(log, range.unwrap_or_default()));
         let replaced = log.replace(old, new, prepared);
         // Only the next open knows the segments of a fenced log.
         if !log.fence.is_set() && !log.has_unsettled_swap.load(Ordering::Relaxed) {
-            log.renew_claim();
+            hooks::after_swap(log);
         }
         log.track_health(replaced)
     }
@@ -430,7 +431,7 @@ impl Inner {
 
         self.has_unsettled_swap.store(false, Ordering::Relaxed);
         self.dir_changes.fetch_add(1, Ordering::Release);
-        self.renew_claim();
+        hooks::after_swap(self);
         Ok(())
     }
 

@@ -10,7 +10,7 @@ use kseg_io_backends::Backend;
 
 use crate::error::Result;
 use crate::kafka::partition::Inner;
-use crate::store::own_files;
+use crate::own_files;
 use crate::sync::Mutex;
 
 pub(crate) const FILE_NAME: &str = own_files::LOG_START;

@@ -9,6 +9,7 @@ use crate::error::Result;
 use crate::kafka::partition::read::Isolation;
 use crate::kafka::partition::segment_list::Segments;
 use crate::kafka::partition::{Inner, Log};
+use crate::store::hooks;
 
 /// A query for [`Log::offset_for_timestamp`].
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
@@ -137,7 +138,7 @@ impl Inner {
     /// Kafka's lookup, this continues after a segment whose only matches are below the log start offset.
     pub(crate) fn first_offset_since(&self, timestamp: Timestamp) -> Result<Offset> {
         // Records only move from the tail to the segments, so the tail is copied first.
-        let tail = self.tail.freeze();
+        let tail = hooks::tail(self).freeze();
         let marks = self.marks();
         let start = marks.readable_start();
         self.on_segments(|segments| {

@@ -18,6 +18,7 @@ use crate::kafka::leader_epoch::FileWrite;
 use crate::kafka::partition::background::Deferred;
 use crate::kafka::partition::marks::{LogPosition, Mark};
 use crate::kafka::partition::{Inner, Log, Writer};
+use crate::store::hooks;
 
 /// # Truncating
 impl Log {
@@ -56,7 +57,7 @@ impl Log {
                 what: format!("cannot truncate to offset {offset}: offsets must not be negative"),
             });
         }
-        let _gate = self.inner.void_chunks()?;
+        let _gate = hooks::before_truncation(&self.inner)?;
         self.inner.locked_with_sealed(|writer, deferred| {
             self.inner.check_writable()?;
             if offset < self.log_start_offset() {
@@ -65,7 +66,7 @@ impl Log {
             self.inner.check_descriptors()?;
             self.inner.settle_swap()?;
             let truncate = || self.inner.truncate_to(writer, deferred, offset);
-            self.inner.finish_or_fence(self.inner.truncate_unclaimed(offset, truncate))
+            self.inner.finish_or_fence(hooks::around_truncation(&self.inner, offset, truncate))
         })
     }
 
@@ -75,7 +76,7 @@ impl Log {
     /// # Errors
     /// [`Error::Segment`] or [`Error::Io`] if a file operation fails.
     pub fn truncate_active_to(&self, offset: Offset) -> Result<Option<bool>> {
-        let _gate = self.inner.void_chunks()?;
+        let _gate = hooks::before_truncation(&self.inner)?;
         self.inner.locked(|writer, deferred| {
             self.inner.check_writable()?;
             if offset < self.inner.active()?.base_offset() {
@@ -87,7 +88,7 @@ impl Log {
             self.inner.check_descriptors()?;
             self.inner.settle_swap()?;
             let truncate = || self.inner.truncate_to(writer, deferred, offset);
-            self.inner.finish_or_fence(self.inner.truncate_unclaimed(offset, truncate)).map(Some)
+            self.inner.finish_or_fence(hooks::around_truncation(&self.inner, offset, truncate)).map(Some)
         })
     }
 
@@ -108,14 +109,14 @@ impl Log {
                 what: format!("cannot truncate to offset {offset}: offsets must not be negative"),
             });
         }
-        let _gate = self.inner.void_chunks()?;
+        let _gate = hooks::before_truncation(&self.inner)?;
         self.inner.locked_with_sealed(|writer, deferred| {
             self.inner.check_writable()?;
             self.inner.check_not_tiered()?;
             self.inner.check_descriptors()?;
             self.inner.settle_swap()?;
             let truncate = || self.inner.truncate_fully(writer, deferred, offset, log_start);
-            self.inner.finish_or_fence(self.inner.truncate_unclaimed(Offset::ZERO, truncate))
+            self.inner.finish_or_fence(hooks::around_truncation(&self.inner, Offset::ZERO, truncate))
         })
     }
 }
@@ -136,7 +137,7 @@ impl Inner {
     /// only reopening can repair a partial change.
     pub(crate) fn finish_or_fence<T>(&self, result: Result<T>) -> Result<T> {
         let result = result.and_then(|value| self.checkpoint_truncated().map(|()| value));
-        let result = result.and_then(|value| self.lower_resume_point().map(|()| value));
+        let result = result.and_then(|value| hooks::after_truncation(self).map(|()| value));
         let result = result.and_then(|value| self.lower_start_file().map(|()| value));
         if let Err(error) = &result {
             self.fence.set(error);
@@ -205,7 +206,7 @@ impl Inner {
 
         // Assuming a gap costs only a roll, so damage in the remaining batches need not fail the truncation.
         let is_contiguous = active.next_offset().is_ok_and(|stored_end| stored_end >= offset);
-        self.journal.set_gap_end((!is_contiguous).then_some(offset));
+        hooks::set_gap_end(self, (!is_contiguous).then_some(offset));
 
         if self.epochs.write().truncate_from_end(offset).write == FileWrite::Background {
             self.write_epochs_later(deferred);
@@ -256,7 +257,7 @@ impl Inner {
     ) -> Result<()> {
         writer.cuts += 1;
         self.settle_cut(Offset::ZERO);
-        self.journal.set_gap_end(None);
+        hooks::set_gap_end(self, None);
         let mut truncations = self.truncations.write();
         let segments = self.segments();
         let all = segments.as_slice().to_vec();

@@ -13,8 +13,8 @@ use kseg_io_backends::IoError;
 use kseg_segment::FileRegion;
 
 use crate::error::{Error, Result};
-use crate::inspect::read_only::file_scan::DECOMPRESSED_MAX;
-use crate::kafka::partition::tail::Tail;
+use crate::kafka::partition::read::DECOMPRESSED_MAX;
+use crate::store::hooks::Tail;
 
 /// The largest read, unless one batch is larger.
 const READ_MAX: usize = 256 * 1024;
@@ -334,7 +334,7 @@ impl RecordBuffer {
     }
 
     /// Lets the next batch begin before the position. The source must have checked its offsets.
-    pub(super) fn allow_overlap(&mut self) {
+    pub(crate) fn allow_overlap(&mut self) {
         self.overlap_until = self.overlap_until.max(self.position());
     }
 

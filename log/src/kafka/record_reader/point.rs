@@ -5,9 +5,9 @@ use std::sync::Arc;
 use kseg_format::{Batch, Offset, Record};
 use kseg_segment::Segment;
 
-use crate::inspect::read_only::file_scan::DECOMPRESSED_MAX;
-use crate::kafka::partition::read::Isolation;
+use crate::kafka::partition::read::{DECOMPRESSED_MAX, Isolation};
 use crate::kafka::partition::{Inner, Log};
+use crate::store::hooks;
 
 /// The place of a readable offset.
 struct Place {
@@ -34,7 +34,7 @@ impl Log {
         let place = log.place_of(offset)?;
         let batch = if place.is_in_tail {
             buffer.clear();
-            log.tail.copy(offset, 0, buffer)?;
+            hooks::tail(log).copy(offset, 0, buffer)?;
             Batch::parse(buffer).ok()?
         } else {
             place.segment.try_read_batch(offset, buffer)?

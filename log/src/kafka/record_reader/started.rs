@@ -12,6 +12,7 @@ use kseg_segment::{BatchRead, FileKind, Suffix, file_name};
 
 use super::{LogSource, RecordBuffer};
 use crate::kafka::partition::marks::Marks;
+use crate::store::hooks;
 
 /// A read for a reader's next batches.
 #[derive(Debug)]
@@ -37,7 +38,7 @@ impl LogSource {
     pub fn fill_from_tail(&self, buffer: &mut RecordBuffer) -> bool {
         let offset = buffer.position();
         self.marks_for(offset).is_some_and(|marks| marks.is_in_tail(offset))
-            && buffer.load_tail(&self.log.tail)
+            && buffer.load_tail(hooks::tail(&self.log))
     }
 
     /// Returns whether a read after an exhausted buffer would return a record, and has nothing else to report. Does no I/O.

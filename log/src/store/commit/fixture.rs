@@ -64,7 +64,7 @@ impl Fixture {
     }
 
     pub(crate) fn journal(&self) -> &Arc<SharedJournal> {
-        &self.dir.inner.journal
+        &self.dir.inner.store.journal
     }
 
     /// Returns a writer with a record of `size` bytes for each of `times`.

@@ -16,15 +16,15 @@ use kseg_io_backends::{IoError, Verdict};
 use kseg_journal::Journal;
 
 use super::to_segment::{self, Until};
-use super::{Abort, Buffered, Commit, Delivery, Route};
+use super::{Abort, Buffered, Commit, CommitRoute, Delivery};
 use crate::error::{Error, Result};
 use crate::kafka::dir_shared::health::offline_on_panic;
 use crate::kafka::partition::Log;
-use crate::kafka::partition::membership::{Admission, Ticket};
-use crate::kafka::partition::tail::Combine;
 use crate::store::chunk::{Chunk, ChunkKind};
 use crate::store::journal::tails::Room;
 use crate::store::journal::{EntryKind, SharedJournal, device_error};
+use crate::store::partition::membership::{Admission, Ticket};
+use crate::store::partition::tail::Combine;
 
 /// The size at which an entry is committed and the remaining logs go into another one.
 const ENTRY_BYTES: usize = 4 << 20;
@@ -38,7 +38,7 @@ pub(crate) fn commit<B: Buffered>(
     delivery: Delivery,
 ) -> Result<(), Abort> {
     let owners = Vec::with_capacity(commits.len());
-    let mut group = Group { journal, commits, delivery, entry: journal.take_buffer(), owners };
+    let mut group = JournalWrite { journal, commits, delivery, entry: journal.take_buffer(), owners };
     let transaction = group.run();
     drop(group);
 
@@ -52,7 +52,7 @@ pub(crate) fn commit<B: Buffered>(
 }
 
 /// The commits that share a sync, and the entry that is being built for them.
-struct Group<'g, 'l, B> {
+struct JournalWrite<'g, 'l, B> {
     journal: &'g Arc<SharedJournal>,
     commits: &'g mut [Commit<'l, B>],
     delivery: Delivery,
@@ -61,7 +61,7 @@ struct Group<'g, 'l, B> {
     owners: Vec<usize>,
 }
 
-impl<B> Drop for Group<'_, '_, B> {
+impl<B> Drop for JournalWrite<'_, '_, B> {
     fn drop(&mut self) {
         for commit in self.commits.iter_mut() {
             commit.gate = None;
@@ -70,7 +70,7 @@ impl<B> Drop for Group<'_, '_, B> {
     }
 }
 
-impl<B: Buffered> Group<'_, '_, B> {
+impl<B: Buffered> JournalWrite<'_, '_, B> {
     fn run(&mut self) -> Result<(), Abort> {
         let mut has_transaction = false;
         for index in 0..self.commits.len() {
@@ -93,7 +93,7 @@ impl<B: Buffered> Group<'_, '_, B> {
     #[inline]
     fn add_plain(&mut self, index: usize) -> Result<()> {
         let commit = &mut self.commits[index];
-        debug_assert_eq!(commit.route, Route::Segment, "a commit runs once");
+        debug_assert_eq!(commit.route, CommitRoute::Segment, "a commit runs once");
         commit.lock_gate();
         if commit.has_large_prefix() {
             return Ok(());
@@ -101,7 +101,7 @@ impl<B: Buffered> Group<'_, '_, B> {
 
         self.admit(index)?;
         let commit = &mut self.commits[index];
-        if commit.route == Route::Journal {
+        if commit.route == CommitRoute::Journal {
             let plain = commit.plain();
             let deletion = commit.deletions.plain;
             self.add_chunk(index, plain)?;
@@ -124,7 +124,7 @@ impl<B: Buffered> Group<'_, '_, B> {
             match &error {
                 // The directory is offline, so the segment could only report that.
                 Error::Io(cause) if cause.verdict() == Verdict::Damaged => commit.fail(device_error(cause)),
-                _ if commit.route == Route::Journal => commit.route = Route::Segment,
+                _ if commit.route == CommitRoute::Journal => commit.route = CommitRoute::Segment,
                 _ => {}
             }
         }
@@ -160,10 +160,10 @@ impl<B: Buffered> Group<'_, '_, B> {
                 continue;
             }
 
-            if self.commits[index].route == Route::Finished {
+            if self.commits[index].route == CommitRoute::Finished {
                 self.admit(index).map_err(|error| Abort { culprit: Some(index), error })?;
             }
-            if self.commits[index].route != Route::Journal {
+            if self.commits[index].route != CommitRoute::Journal {
                 return Err(no_topic_id(self.commits[index].log).into());
             }
             self.add_chunk(index, atomic)?;
@@ -243,7 +243,7 @@ impl<B: Buffered> Group<'_, '_, B> {
         let journal = self.journal;
         let room = self.make_room(kind)?;
 
-        let Group { commits, delivery, entry, owners, .. } = self;
+        let JournalWrite { commits, delivery, entry, owners, .. } = self;
         let deliver_all = || deliver(journal, commits, *delivery, entry, owners);
         let has_ripe_tail = journal.commit_entry(entry, kind, deliver_all)??;
         entry.clear();
@@ -304,7 +304,7 @@ fn deliver<B>(
     let shared = journal.shared();
     let with_records = chunks().filter(|(chunk, _)| chunk.kind != ChunkKind::Deletion);
     let ends = with_records.map(|(chunk, &index)| (commits[index].log.partition(), chunk.offsets.end));
-    shared.manifest.note_journalled(ends);
+    shared.store.manifest.note_journalled(ends);
 
     let deliver_all = || {
         let mut has_ripe_tail = false;
@@ -337,7 +337,7 @@ fn deliver<B>(
                 commit.end = end;
             }
 
-            log.journal.advance(end);
+            log.store.journal.advance(end);
             journal.touch(log);
         }
         Ok(has_ripe_tail)

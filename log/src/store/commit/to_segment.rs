@@ -1,6 +1,6 @@
 //! The route straight to a segment: append the batches, flush the log, and make the records visible.
 
-use super::{Buffered, Commit, Delivery, Route};
+use super::{Buffered, Commit, CommitRoute, Delivery};
 use crate::error::Result;
 use crate::error::class::ErrorClass;
 use crate::kafka::partition::flush_together::{Include, flush_together, sync_folders_together};
@@ -25,8 +25,8 @@ pub(crate) fn commit<B: Buffered>(commits: &mut [Commit<'_, B>], delivery: Deliv
     }
 
     let mut unflushed = Vec::new();
-    for commit in commits.iter_mut().filter(|commit| commit.route == Route::Segment) {
-        commit.route = Route::Finished;
+    for commit in commits.iter_mut().filter(|commit| commit.route == CommitRoute::Segment) {
+        commit.route = CommitRoute::Finished;
         if let Err(error) = append(commit) {
             commit.fail(error);
         }
@@ -64,7 +64,7 @@ pub(crate) fn commit<B: Buffered>(commits: &mut [Commit<'_, B>], delivery: Deliv
 #[inline]
 fn sync_names<B: Buffered>(commits: &mut [Commit<'_, B>]) {
     let is_due = |commit: &Commit<'_, B>| {
-        commit.route == Route::Segment
+        commit.route == CommitRoute::Segment
             && !commit.plain().is_empty()
             && commit.log.inner.unsynced_dir_changes().is_some()
     };

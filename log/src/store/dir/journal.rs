@@ -3,8 +3,8 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-use super::LogDir;
 use crate::error::{Error, Result};
+use crate::kafka::dir::LogDir;
 use crate::kafka::partition::Log;
 use crate::kafka::partition::batch_writer::BatchWriter;
 use crate::runtime::blocking::run_blocking;
@@ -21,7 +21,7 @@ impl LogDir {
     /// This implies [`sync_before_roll`](Self::sync_before_roll). Call it before appending. Later calls do nothing.
     pub fn enable_journal(&self, size_max: u64) {
         self.sync_before_roll();
-        self.inner.journal.enable(size_max);
+        self.inner.store.journal.enable(size_max);
     }
 
     /// Makes all records appended to `logs` so far durable, and returns the result for each log.
@@ -57,7 +57,7 @@ impl LogDir {
     /// # }
     /// ```
     pub fn commit(&self, logs: &[&Log]) -> Vec<Result<()>> {
-        commit_logs(&self.inner.journal, logs)
+        commit_logs(&self.inner.store.journal, logs)
     }
 
     /// Starts a [`commit`](Self::commit) on the blocking pool, and returns a future for its results.
@@ -68,7 +68,7 @@ impl LogDir {
     /// # Errors
     /// The same as [`commit`](Self::commit).
     pub fn commit_async(&self, logs: &[Arc<Log>]) -> impl Future<Output = Vec<Result<()>>> + Send + use<> {
-        let journal = Arc::clone(&self.inner.journal);
+        let journal = Arc::clone(&self.inner.store.journal);
         let logs = logs.to_vec();
         let commit = move || commit_logs(&journal, &Vec::from_iter(logs.iter().map(|log| &**log)));
         self.anchor().on_own_disk(|| run_blocking(commit))
@@ -85,7 +85,7 @@ impl LogDir {
     /// id. None of the records are appended then, unless the directory went offline: it has all or none when reopened.
     /// That happens if a segment cannot be written although the disk had space. Clear the writers after an error.
     pub fn commit_atomically(&self, logs: &[&Log], writers: &mut [&mut BatchWriter]) -> Result<()> {
-        let journal = &self.inner.journal;
+        let journal = &self.inner.store.journal;
         let dir = self.path().display();
         if !journal.is_enabled() {
             return Err(Error::InvalidArgument {
@@ -121,17 +121,17 @@ impl LogDir {
     /// # Errors
     /// Those of [`Log::flush`]. The records of a log that fails stay in the journal.
     pub fn checkpoint_journal(&self) -> Result<()> {
-        self.inner.journal.checkpoint()
+        self.inner.store.journal.checkpoint()
     }
 
     /// Returns the number of bytes in the journal that wait for a checkpoint. Does no I/O.
     pub fn journal_bytes(&self) -> u64 {
-        self.inner.journal.used_bytes()
+        self.inner.store.journal.used_bytes()
     }
 
     /// Returns the number and total duration of the syncs that committed to the journal. Does no I/O.
     pub fn journal_syncs(&self) -> (u64, std::time::Duration) {
-        self.inner.journal.created().map(|journal| journal.syncs()).unwrap_or_default()
+        self.inner.store.journal.created().map(|journal| journal.syncs()).unwrap_or_default()
     }
 }
 

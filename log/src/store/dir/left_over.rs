@@ -7,9 +7,9 @@ use kseg_io_backends::Backend;
 use kseg_segment::{FileKind, Suffix, file_name, unused_cut_name};
 use tracing::warn;
 
-use super::remove_in_place::move_partition_folder;
 use crate::error::Result;
 use crate::inspect::read_only::snapshot::{DirSnapshot, DirState, take_left_over};
+use crate::kafka::dir::remove_in_place::move_partition_folder;
 use crate::kafka::partition::start_file::{self, StartFile};
 use crate::kafka::topic_name::{DirKind, dir_name};
 use crate::runtime::random::unique;

@@ -6,19 +6,19 @@ use std::sync::Arc;
 use kseg_format::{Offset, TopicPartition};
 use kseg_io_backends::Backend;
 
-use super::{DirInner, LogDir};
 use crate::error::{Error, Result};
 use crate::inspect::read_only::losses::{self, Loss, LossKind, REMEDY};
 use crate::inspect::read_only::offloaded::deleted_before;
 use crate::inspect::read_only::snapshot::DirSnapshot;
 use crate::kafka::config::ConfigResolver;
+use crate::kafka::dir::{DirInner, LogDir};
 use crate::kafka::dir_shared::policy::OnGap;
-use crate::kafka::dir_shared::resume::ClosedLog;
 use crate::kafka::partition::Log;
+use crate::own_files::{MANIFEST, OLD_RESUME_POINTS};
+use crate::store::dir_shared::resume::ClosedLog;
 use crate::store::journal::claim::After;
 use crate::store::journal::parked;
 use crate::store::manifest::{Change, ManifestWriter, PartitionClaim, TopicClaim};
-use crate::store::own_files::{MANIFEST, OLD_RESUME_POINTS};
 
 impl LogDir {
     /// See [`StoreDir::forget_journal`](crate::store_api::StoreDir::forget_journal).
@@ -34,7 +34,7 @@ impl LogDir {
 impl DirInner {
     /// Returns the partitions that must exist, with their last durable state.
     pub(crate) fn claimed_logs(&self) -> Vec<(TopicPartition, ClosedLog)> {
-        self.shared.manifest.read(|manifest| {
+        self.shared.store.manifest.read(|manifest| {
             let claims = manifest.partitions.iter();
             claims.map(|(partition, claim)| (partition.clone(), ClosedLog::claimed(claim))).collect()
         })
@@ -43,29 +43,32 @@ impl DirInner {
     pub(crate) fn manifest_warning(&self) -> Option<String> {
         let path = self.path.join(MANIFEST);
         let cause = "the file was missing, damaged or an older copy; rebuilt it from the checkpoints";
-        self.had_damaged_manifest.then(|| format!("{}: {cause}", path.display()))
+        self.store.had_damaged_manifest.then(|| format!("{}: {cause}", path.display()))
     }
 
     /// Fails if the store has lost the entry of a topic.
-    pub(super) fn check_topics(&self) -> Result<()> {
+    pub(crate) fn check_topics(&self) -> Result<()> {
         let config = self.config.lock();
-        let manifest = &self.shared.manifest;
+        let manifest = &self.shared.store.manifest;
         let lost = manifest.read(|manifest| {
-            losses::of_topics(&self.path, manifest, &config.topics, self.had_altered_topics)
+            losses::of_topics(&self.path, manifest, &config.topics, self.store.had_altered_topics)
         });
         lost.into_iter().next().map_or(Ok(()), |loss| Err(loss.into()))
     }
 
     /// Returns the loss of the store's journal, which can affect any partition.
-    pub(super) fn journal_loss(&self) -> Result<Option<Loss>> {
-        self.shared.manifest.read(|manifest| losses::of_journal(&*self.options.backend, &self.path, manifest))
+    pub(crate) fn journal_loss(&self) -> Result<Option<Loss>> {
+        self.shared
+            .store
+            .manifest
+            .read(|manifest| losses::of_journal(&*self.options.backend, &self.path, manifest))
     }
 
     /// Stores and seals the manifest. Call it before the clean shutdown marker is removed, and then sync the directory.
-    pub(super) fn begin_manifest(&self) -> Result<()> {
+    pub(crate) fn begin_manifest(&self) -> Result<()> {
         let backend = &*self.options.backend;
-        let manifest = &self.shared.manifest;
-        let has_old_points = self.shared.resume.load(backend.names(), &self.path, manifest)?;
+        let manifest = &self.shared.store.manifest;
+        let has_old_points = self.shared.store.resume.load(backend.names(), &self.path, manifest)?;
         if let Some(warning) = self.manifest_warning() {
             self.warn(warning);
         }
@@ -86,7 +89,7 @@ impl DirInner {
                 manifest.record([Change::Journal(None)]);
             }
         }
-        if self.was_sealed && !has_old_points {
+        if self.store.was_sealed && !has_old_points {
             manifest.sync_if_space()?;
         } else if manifest.is_store() || has_old_points {
             // The new seal must not make the old claims valid again.
@@ -104,16 +107,16 @@ impl DirInner {
     }
 
     /// Stores the seal of an open store, unless it is there already.
-    pub(super) fn seal_manifest(&self, config: &mut ConfigResolver) -> Result<()> {
-        match self.shared.manifest.seal().filter(|_| !config.change_log.is_sealed()) {
+    pub(crate) fn seal_manifest(&self, config: &mut ConfigResolver) -> Result<()> {
+        match self.shared.store.manifest.seal().filter(|_| !config.change_log.is_sealed()) {
             Some(sequence) => config.change_log.seal(&*self.options.backend, &self.path, sequence),
             None => Ok(()),
         }
     }
 
     /// Durably withdraws the claim to a topic's entry before that entry changes.
-    pub(super) fn withdraw_topic(&self, config: &mut ConfigResolver, name: &str) -> Result<()> {
-        let manifest = &self.shared.manifest;
+    pub(crate) fn withdraw_topic(&self, config: &mut ConfigResolver, name: &str) -> Result<()> {
+        let manifest = &self.shared.store.manifest;
         let Some(id) = manifest.read(|manifest| manifest.topics.get(name).map(TopicClaim::id)) else {
             return Ok(());
         };
@@ -124,15 +127,15 @@ impl DirInner {
 
     /// Seals the latest changes, so that a repair cannot restore a topic's old entry from an older or damaged manifest.
     fn advance_seal(&self, config: &mut ConfigResolver) -> Result<()> {
-        let Some(sequence) = self.shared.manifest.seal() else { return Ok(()) };
+        let Some(sequence) = self.shared.store.manifest.seal() else { return Ok(()) };
         config.change_log.seal(&*self.options.backend, &self.path, sequence)
     }
 
     /// Claims the durable entries of the named topics, and records the deletion of the topics that they replace.
     ///
     /// Also records whether the entries depend on `kseg-topics.changes`.
-    pub(super) fn claim_topics(&self, config: &ConfigResolver, names: &[String]) {
-        let manifest = &self.shared.manifest;
+    pub(crate) fn claim_topics(&self, config: &ConfigResolver, names: &[String]) {
+        let manifest = &self.shared.store.manifest;
         if !manifest.is_store() {
             return;
         }
@@ -150,8 +153,8 @@ impl DirInner {
     }
 
     /// Returns the claim about a partition, or fails if its folder lacks claimed records. Changes no segment.
-    pub(super) fn check_claim(&self, partition: &TopicPartition) -> Result<Option<PartitionClaim>> {
-        let manifest = &self.shared.manifest;
+    pub(crate) fn check_claim(&self, partition: &TopicPartition) -> Result<Option<PartitionClaim>> {
+        let manifest = &self.shared.store.manifest;
         if !manifest.is_store() {
             return Ok(None);
         }
@@ -173,12 +176,12 @@ impl DirInner {
     }
 
     pub(super) fn is_claimed(&self, partition: &TopicPartition) -> bool {
-        self.shared.manifest.read(|manifest| manifest.partitions.contains_key(partition))
+        self.shared.store.manifest.read(|manifest| manifest.partitions.contains_key(partition))
     }
 
     /// Records that a partition of a store cannot be opened, and that journalled records up to `end` wait for it.
     pub(super) fn mark_unresolved(&self, partition: &TopicPartition, end: Offset) {
-        let manifest = &self.shared.manifest;
+        let manifest = &self.shared.store.manifest;
         if !manifest.is_store() {
             return;
         }
@@ -189,8 +192,8 @@ impl DirInner {
     }
 
     /// Durably records the deletion of a topic, and removes the pending files of its lost folders.
-    pub(super) fn record_deletion(&self, name: &str) -> Result<()> {
-        let manifest = &self.shared.manifest;
+    pub(crate) fn record_deletion(&self, name: &str) -> Result<()> {
+        let manifest = &self.shared.store.manifest;
         if !manifest.is_store() {
             return Ok(());
         }
@@ -212,8 +215,8 @@ impl DirInner {
     }
 
     /// Fails if a topic that was never registered has lost a folder. A new topic would reuse its offsets.
-    pub(super) fn check_name_is_free(&self, topic: &str) -> Result<()> {
-        let claimed = self.shared.manifest.read(|manifest| match manifest.topics.contains_key(topic) {
+    pub(crate) fn check_name_is_free(&self, topic: &str) -> Result<()> {
+        let claimed = self.shared.store.manifest.read(|manifest| match manifest.topics.contains_key(topic) {
             true => Vec::new(),
             false => manifest.partitions_of(topic),
         });
@@ -222,7 +225,7 @@ impl DirInner {
 
     /// Returns whether the manifest lists the segments of a partition as `log` describes them.
     pub(super) fn has_exact_claim(&self, partition: &TopicPartition, log: &ClosedLog) -> bool {
-        self.shared.manifest.read(|manifest| {
+        self.shared.store.manifest.read(|manifest| {
             let claim = manifest.partitions.get(partition);
             claim.is_some_and(|claim| claim.segments.is_some() && claim.offsets == (log.start..log.end))
         })
@@ -245,7 +248,7 @@ impl DirInner {
 
         lost.start = lost.start.max(deleted_before(&*self.options.backend, log.dir())?);
         if !lost.is_empty() {
-            self.shared.manifest.record([Change::Accept(log.partition().clone(), lost.clone())]);
+            self.shared.store.manifest.record([Change::Accept(log.partition().clone(), lost.clone())]);
             log.report.lost_offsets.push(lost);
         }
         Ok(())
@@ -257,7 +260,7 @@ impl DirInner {
         let known = match self.shared.policy().on_gap {
             OnGap::Truncate => claim.map(|claim| claim.offsets.end),
             OnGap::Wait | OnGap::Fill => {
-                self.shared.manifest.read(|manifest| manifest.known_end(log.partition()))
+                self.shared.store.manifest.read(|manifest| manifest.known_end(log.partition()))
             }
         };
         if let Some(known) = known.filter(|&known| end < known) {
@@ -267,20 +270,20 @@ impl DirInner {
             return Err(Error::Lost { path: log.dir().to_owned(), cause });
         }
 
-        log.inner.start_claims(self.shared.manifest.clone());
+        log.inner.start_claims(self.shared.store.manifest.clone());
         Ok(())
     }
 
     /// Records the current offsets of the open logs and of the journal, and syncs the manifest of a store.
-    pub(super) fn checkpoint_manifest(&self) -> Result<()> {
-        if !self.shared.manifest.is_store() {
+    pub(crate) fn checkpoint_manifest(&self) -> Result<()> {
+        if !self.shared.store.manifest.is_store() {
             return Ok(());
         }
 
         for (_, log) in self.open_logs() {
             log.inner.claim_current();
         }
-        self.journal.claim_progress(After::Checkpoint);
-        self.track_health(self.shared.manifest.sync_if_space())
+        self.store.journal.claim_progress(After::Checkpoint);
+        self.track_health(self.shared.store.manifest.sync_if_space())
     }
 }

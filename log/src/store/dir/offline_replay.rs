@@ -7,11 +7,11 @@ use std::sync::Arc;
 use kseg_format::{CleanShutdown, TopicPartition};
 use kseg_io_backends::{Backend, Held};
 
-use super::open::Usage;
 use super::replay::{Losses, OnDamage};
-use super::{DirInner, LockedDir, LogDir, LogDirOptions};
 use crate::error::Result;
 use crate::kafka::config::ConfigSources;
+use crate::kafka::dir::open::Usage;
+use crate::kafka::dir::{DirInner, LockedDir, LogDir, LogDirOptions};
 use crate::kafka::dir_shared::policy::OnGap;
 use crate::kafka::partition::Log;
 
@@ -38,7 +38,7 @@ impl OfflineReplay {
         dir.is_broker_dir = is_broker_dir;
         dir.begin_manifest()?;
         // A repair may have moved batches, and checks all of them.
-        dir.shared.resume.table.lock().clear();
+        dir.shared.store.resume.table.lock().clear();
         if dir.options.backend.names().remove(&path.join(CleanShutdown::FILE_NAME))? {
             dir.options.backend.names().sync_dir(path)?;
         }

@@ -19,22 +19,22 @@ use kseg_io_backends::{OpenHow, Verdict};
 use kseg_journal::Event;
 use kseg_segment::{persist_marked, unused_cut_name};
 
-use super::checkpoints::Offsets;
-use super::{DirInner, LogDir};
 use crate::error::class::{ErrorClass, is_permission_denied};
 use crate::error::{Error, Result};
 use crate::inspect::read_only::journal::{Summary, lost_chunks, take_valid_chunk};
 use crate::inspect::read_only::snapshot::DirSnapshot;
+use crate::kafka::dir::checkpoints::Offsets;
+use crate::kafka::dir::{DirInner, LogDir};
 use crate::kafka::dir_shared::policy::{OnGap, space_for_repair};
 use crate::kafka::partition::Inner;
 use crate::kafka::partition::Log;
 use crate::kafka::partition::flush_together::{Include, flush_together};
 use crate::kafka::partition::metadata::read_topic_id;
 use crate::kafka::partition::offset_checkpoint::OffsetCheckpoint;
-use crate::kafka::partition::restore::{Applied, PENDING_FILE, Restore, SideFile};
 use crate::store::chunk::{Chunk, ChunkKind};
 use crate::store::journal::parked;
 use crate::store::manifest::Change;
+use crate::store::partition::restore::{Applied, PENDING_FILE, Restore, SideFile};
 use crate::sync::{Mutex, for_each};
 
 /// The number of bytes that are sorted by partition before they are applied. It bounds the memory of a replay.
@@ -132,7 +132,7 @@ struct Replay<'d> {
 impl LogDir {
     /// Returns the [`warnings`](Self::warnings) about parts of the journal that were dropped when the directory was opened.
     pub fn journal_losses(&self) -> &[String] {
-        &self.inner.journal_losses
+        &self.inner.store.journal_losses
     }
 }
 
@@ -158,7 +158,7 @@ impl DirInner {
     }
 
     /// Restores the records that exist only in the journal, and returns warnings. The logs that it opens stay open.
-    pub(super) fn replay_journal(&self, repair: Option<RepairLog<'_>>) -> Result<Vec<String>> {
+    pub(crate) fn replay_journal(&self, repair: Option<RepairLog<'_>>) -> Result<Vec<String>> {
         let backend = &*self.options.backend;
         if !kseg_journal::exists(backend, &self.path)? && self.journal_loss()?.is_none() {
             return Ok(Vec::new());
@@ -201,7 +201,7 @@ impl DirInner {
             buffered: 0,
             entries: 0,
             // A store commits no releases, and only a store claims its journal.
-            releases: self.shared.manifest.read(|manifest| manifest.journal.map(|_| BTreeMap::new())),
+            releases: self.shared.store.manifest.read(|manifest| manifest.journal.map(|_| BTreeMap::new())),
         };
         if matches!(on_damage, OnDamage::Repair(_))
             && let Some(loss) = self.journal_loss()?
@@ -253,20 +253,20 @@ impl DirInner {
         self.shared.change_policy(|policy| policy.sync_before_roll = false);
 
         let losses = std::mem::take(&mut *replay.losses.lock());
-        if self.journal.has_replayed() {
+        if self.store.journal.has_replayed() {
             return Ok(losses);
         }
         if losses.skipped {
             self.set_journal_aside().inspect_err(|_| replay.abandon())?;
         } else {
-            self.journal.remove_files().inspect_err(|_| replay.abandon())?;
+            self.store.journal.remove_files().inspect_err(|_| replay.abandon())?;
         }
         Ok(losses)
     }
 
     fn set_journal_aside(&self) -> Result<()> {
-        debug_assert!(!self.journal.has_replayed(), "a log still needs the journal");
-        self.shared.manifest.withdraw(Change::Journal(None))?;
+        debug_assert!(!self.store.journal.has_replayed(), "a log still needs the journal");
+        self.shared.store.manifest.withdraw(Change::Journal(None))?;
         let names = self.options.backend.names();
         for path in kseg_journal::FILE_NAMES.map(|name| self.path.join(name)) {
             if names.stat(&path)?.is_some() {
@@ -473,7 +473,7 @@ impl Replay<'_> {
                     match restore.apply(&mut log, offsets.clone(), batches.clone(), kind) {
                         Ok(Applied::Done) => Sink::Log(log, restore),
                         Ok(Applied::Gap(offset)) => self.wait_at_gap(*log, restore, offset)?,
-                        Err(error) if self.parks_after(&error) && log.inner.tail.size() == 0 => {
+                        Err(error) if self.parks_after(&error) && log.inner.store.tail.size() == 0 => {
                             restore.finish(&mut log)?;
                             log.abandon();
                             self.park(key)?
@@ -507,7 +507,7 @@ impl Replay<'_> {
 
     /// Closes a log that lacks `offset`, and returns the pending file for its remaining batches.
     fn wait_at_gap(&self, mut log: Log, restore: Restore, offset: Offset) -> Result<Sink> {
-        if log.inner.tail.size() > 0 {
+        if log.inner.store.tail.size() > 0 {
             let cause =
                 format!("records are missing at offset {offset}; free disk space and run `kseg repair`");
             return Err(Error::Metadata { path: log.dir().to_owned(), cause });
@@ -542,7 +542,7 @@ impl Replay<'_> {
         match opened {
             Ok(Some(log)) => {
                 let may_keep_journal = !matches!(self.on_damage, OnDamage::Skip { .. });
-                let journal = may_keep_journal.then(|| Arc::clone(&self.dir.journal) as _);
+                let journal = may_keep_journal.then(|| Arc::clone(&self.dir.store.journal) as _);
                 Ok(Sink::Log(Box::new(log), Restore::new(compacted, journal, self.dir.embedded)))
             }
             Err(error) if self.parks_after(&error) => self.park(key),
@@ -584,7 +584,7 @@ impl Replay<'_> {
 
         for (key, target) in &self.targets {
             let partition = &target.lock().partition;
-            let offsets = self.dir.shared.manifest.read(|manifest| {
+            let offsets = self.dir.shared.store.manifest.read(|manifest| {
                 let offsets = manifest.journalled_offsets(partition)?;
                 // In a journal that an earlier replay has kept, deletions can take the place of the lost frames.
                 let is_accepted =
@@ -603,7 +603,7 @@ impl Replay<'_> {
         };
         // A tail has the records that do not fit on the disk, and must stay as it is.
         let logs: Vec<_> =
-            self.targets.values().filter_map(log_of).filter(|log| log.tail.size() == 0).collect();
+            self.targets.values().filter_map(log_of).filter(|log| log.store.tail.size() == 0).collect();
 
         flush_together(&Vec::from_iter(&logs), Include::Unflushed).into_iter().collect()
     }

@@ -7,18 +7,18 @@ use kseg_format::checkpoint_files::RECOVERY_POINTS;
 use kseg_format::{TopicPartition, crc32c_append};
 use kseg_io_backends::{Backend, Verdict};
 
-use super::{DirInner, LogDir};
 use crate::error::class::ErrorClass;
 use crate::error::{Error, Result};
 use crate::inspect::read_only::snapshot::DirSnapshot;
 use crate::kafka::config::SavedConfig;
-use crate::kafka::dir_shared::resume::{ClosedLog, Due, Entry, Key, Table, record};
+use crate::kafka::dir::{DirInner, LogDir};
 use crate::kafka::partition::offloaded::Offloaded;
-use crate::kafka::partition::resume::UnsyncedPoint;
 use crate::kafka::partition::{Log, start_file};
 use crate::order;
+use crate::own_files::DAMAGED_PREFIX;
+use crate::store::dir_shared::resume::{ClosedLog, Due, Entry, Key, Table, record};
 use crate::store::manifest::Stored;
-use crate::store::own_files::DAMAGED_PREFIX;
+use crate::store::partition::resume::UnsyncedPoint;
 use crate::sync::{Mutex, Ordering, for_each};
 
 /// A partition gets a new point for this part of the size limit. Scanning less is cheaper than the syncs.
@@ -41,8 +41,8 @@ impl LogDir {
     ///
     /// Call it after the logs are loaded. Later calls and a size of 0 do nothing.
     pub fn enable_resume_points(&self, bytes: u64) {
-        let (dir, resume) = (&self.inner, &self.inner.shared.resume);
-        let mut size_max = dir.resume_size.lock();
+        let (dir, resume) = (&self.inner, &self.inner.shared.store.resume);
+        let mut size_max = dir.store.resume_size.lock();
         if *size_max > 0 || bytes == 0 {
             return;
         }
@@ -72,7 +72,7 @@ impl LogDir {
     /// Those of [`Log::flush`] and [`checkpoint`](Self::checkpoint). The earlier points stay valid.
     pub fn save_resume_points(&self) -> Result<()> {
         let _call = self.inner.serve()?;
-        let size_max = self.inner.resume_size.lock();
+        let size_max = self.inner.store.resume_size.lock();
         if *size_max == 0 { Ok(()) } else { self.inner.save_points(*size_max) }
     }
 }
@@ -96,25 +96,25 @@ impl DirInner {
     /// See [`StoreDir::find_untouched`](crate::store_api::StoreDir::find_untouched).
     pub(crate) fn find_untouched(&self) -> Result<BTreeMap<TopicPartition, ClosedLog>> {
         let _call = self.serve()?;
-        let table = self.shared.resume.table.lock().clone();
+        let table = self.shared.store.resume.table.lock().clone();
         let partitions = self.config.lock().partitions();
         if !self.damaged_checkpoints.is_empty() || partitions.len() <= EAGER_PARTITIONS {
             return Ok(BTreeMap::new());
         }
         let found = Mutex::new(BTreeMap::new());
-        let threads = if self.trusts_folders { 1 } else { LIST_THREADS };
+        let threads = if self.store.trusts_folders { 1 } else { LIST_THREADS };
         for_each(threads, &partitions, |partition| {
             if let Some((listing, log)) = self.key(partition).and_then(|key| table.get(&key)?.closed)
                 && self.marks.lock().recovery_points.get(partition) == Some(&log.end)
                 && self.has_exact_claim(partition, &log)
                 && !self.logs.lock().contains_key(partition)
-                && (self.trusts_folders || self.listing(partition) == Some(listing))
+                && (self.store.trusts_folders || self.listing(partition) == Some(listing))
             {
                 found.lock().insert(partition.clone(), log);
             }
         });
         let found = std::mem::take(&mut *found.lock());
-        *self.untouched.lock() = found.keys().cloned().collect();
+        *self.store.untouched.lock() = found.keys().cloned().collect();
         Ok(found)
     }
 
@@ -155,7 +155,7 @@ impl DirInner {
         let size_min = size_max.div_ceil(PARTS_PER_POINT);
         let end = log.inner.marks().log_end.place.filter(|end| size_max > 0 && end.position >= size_min)?;
         let key = self.key(log.partition())?;
-        let point = self.shared.resume.table.lock().get(&key).and_then(|entry| entry.point);
+        let point = self.shared.store.resume.table.lock().get(&key).and_then(|entry| entry.point);
         let covered = point.map(|point| point.segment).filter(|point| point.base_offset() == end.segment);
         let bytes = end.position.saturating_sub(covered.map_or(0, |point| point.position()));
         (bytes >= size_min).then_some((key, bytes))
@@ -163,8 +163,8 @@ impl DirInner {
 
     /// Saves points if the backlog is large enough for their cost, or old enough.
     fn save_in_background(&self, due: Due) {
-        let (Ok(_call), resume) = (self.serve(), &self.shared.resume) else { return };
-        let size_max = self.resume_size.lock();
+        let (Ok(_call), resume) = (self.serve(), &self.shared.store.resume) else { return };
+        let size_max = self.store.resume_size.lock();
         let mut is_due = due == Due::Age(resume.round.load(Ordering::SeqCst));
         // Only a backlog above the least limit is worth a visit to every open log.
         if !is_due && resume.backlog.load(Ordering::SeqCst) >= size_max.div_ceil(4) {
@@ -190,7 +190,7 @@ impl DirInner {
 
     /// The caller holds `resume_size`.
     fn save_points(&self, size_max: u64) -> Result<()> {
-        let resume = &self.shared.resume;
+        let resume = &self.shared.store.resume;
         resume.round.fetch_add(1, Ordering::SeqCst);
         resume.limit.store(size_max.div_ceil(4), Ordering::SeqCst);
         let backlog = resume.backlog.swap(0, Ordering::SeqCst);
@@ -208,7 +208,7 @@ impl DirInner {
             self.options.scheduler.schedule(
                 "resume-points",
                 delay_ms,
-                Box::new(self.shared.resume.task(due)),
+                Box::new(self.shared.store.resume.task(due)),
             );
         }
     }
@@ -242,22 +242,22 @@ impl DirInner {
     fn update_table(&self, change: impl FnOnce(&mut Table)) -> Result<()> {
         let partitions = self.config.lock().partitions();
         let live: BTreeSet<_> = partitions.iter().filter_map(|partition| self.key(partition)).collect();
-        let mut stored = self.shared.resume.table.lock();
+        let mut stored = self.shared.store.resume.table.lock();
         let mut table = stored.clone();
         change(&mut table);
         if table != *stored {
             table.retain(|key, _| live.contains(key));
-            record(&self.shared.manifest, &table);
+            record(&self.shared.store.manifest, &table);
             // A failed sync may have stored the table, and a truncation must find all of its points.
             *stored = table;
-            self.track_health(self.shared.manifest.sync())?;
+            self.track_health(self.shared.store.manifest.sync())?;
         }
         Ok(())
     }
 
     /// Takes a point for a shutdown, which then syncs its batches and indexes.
-    pub(super) fn point_before_close(&self, log: &Log) -> Result<Option<(Key, UnsyncedPoint)>> {
-        let size_max = *self.resume_size.lock();
+    pub(crate) fn point_before_close(&self, log: &Log) -> Result<Option<(Key, UnsyncedPoint)>> {
+        let size_max = *self.store.resume_size.lock();
         let backlog = self.backlog(log, size_max).filter(|_| log.dir() == self.folder(log.partition()));
         let Some((key, _)) = backlog else { return Ok(None) };
         let sync = |pending: UnsyncedPoint| match pending.point.has_producers {
@@ -272,12 +272,12 @@ impl DirInner {
     }
 
     /// Stores those points and the state of the closed `logs`, once their recovery points are stored.
-    pub(super) fn save_closed(
+    pub(crate) fn save_closed(
         &self,
         points: Vec<(Key, UnsyncedPoint)>,
         logs: &[(TopicPartition, Arc<Log>)],
     ) -> Result<()> {
-        let is_lazy = *self.resume_size.lock() > 0
+        let is_lazy = *self.store.resume_size.lock() > 0
             && self.embedded
             && self.config.lock().partitions().len() > EAGER_PARTITIONS;
         let describe = |(partition, log): &(TopicPartition, Arc<Log>)| {

@@ -5,9 +5,9 @@ use std::sync::Arc;
 
 use kseg_io_backends::{Backend, IoError};
 
-use super::{LoadOptions, LogDir, LogDirOptions};
 use crate::error::{Error, Result};
 use crate::kafka::config::BrokerConfig;
+use crate::kafka::dir::{LoadOptions, LogDir, LogDirOptions};
 use crate::runtime::scheduler::ThreadScheduler;
 
 const JOURNAL_BYTES: u64 = 64 << 20;

@@ -15,8 +15,8 @@ use kseg_io_backends::Namespace;
 use kseg_segment::ResumePoint;
 
 use crate::error::Result;
+use crate::own_files::OLD_RESUME_POINTS;
 use crate::store::manifest::{Change, ManifestWriter, PartitionClaim};
-use crate::store::own_files::OLD_RESUME_POINTS;
 
 use crate::sync::{AtomicU64, Mutex, Ordering};
 

@@ -13,7 +13,7 @@ use super::{SharedJournal, for_each_log};
 use crate::error::{Error, Result};
 use crate::kafka::dir_shared::health::offline_on_panic;
 use crate::kafka::partition::Inner;
-use crate::kafka::partition::membership::Admission;
+use crate::store::partition::membership::Admission;
 use crate::sync::Mutex;
 
 /// The number of partitions that were deleted while the journal held their chunks.
@@ -94,7 +94,7 @@ impl SharedJournal {
     /// The deletion must succeed even if the checkpoint fails, as on a full disk. A replay skips the chunks of a partition
     /// that does not exist. The gate is not held afterwards, because the deletion waits for the cleaner, which may need it.
     pub(crate) fn expel(&self, log: &Arc<Inner>) -> Result<()> {
-        log.journal.gate.lock().admission = Admission::Deleted;
+        log.store.journal.gate.lock().admission = Admission::Deleted;
         if log.leave_journal().is_ok() {
             return Ok(());
         }
@@ -106,7 +106,7 @@ impl SharedJournal {
 
         // A running checkpoint would set the flag again.
         let _freeing = self.freeing.lock();
-        log.journal.swap_touched(false);
+        log.store.journal.swap_touched(false);
         self.deletions.lock().total += 1;
         Ok(())
     }
@@ -127,7 +127,7 @@ impl SharedJournal {
         let touched = std::mem::take(&mut *self.touched.lock());
         let mut logs: Vec<_> = touched.iter().filter_map(Weak::upgrade).collect();
         // The flag is already clear if the partition was deleted.
-        logs.retain(|log| log.journal.swap_touched(false));
+        logs.retain(|log| log.store.journal.swap_touched(false));
 
         let stalled = Mutex::new(Vec::new());
         // After a panic, the next checkpoint would not know the logs that this one has left out.

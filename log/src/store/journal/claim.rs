@@ -70,7 +70,7 @@ impl Pace {
 impl SharedJournal {
     /// Records a commit in a store's manifest, or arms the timer that does so.
     pub(super) fn claim_commit(self: &Arc<Self>, timing: Timing) {
-        if !self.shared.manifest.is_store() {
+        if !self.shared.store.manifest.is_store() {
             return;
         }
 
@@ -96,7 +96,7 @@ impl SharedJournal {
     ///
     /// A power loss can tear the progress frame, so a checkpoint and a change of files append a frame that stays.
     pub(crate) fn claim_progress(&self, after: After) {
-        let manifest = &self.shared.manifest;
+        let manifest = &self.shared.store.manifest;
         if !manifest.is_store() {
             return;
         }

@@ -140,7 +140,7 @@ impl SharedJournal {
     /// Removes the journal's files, whose entries must be durable elsewhere.
     pub(crate) fn remove_files(&self) -> Result<()> {
         *self.claim.lock() = Claim::Withdrawn;
-        self.shared.manifest.withdraw(Change::Journal(None))?;
+        self.shared.store.manifest.withdraw(Change::Journal(None))?;
         Ok(kseg_journal::remove(&*self.backend, &self.dir)?)
     }
 

@@ -6,8 +6,8 @@ use kseg_format::{TopicPartition, Uuid};
 use kseg_io_backends::Backend;
 
 use crate::error::Result;
-use crate::kafka::partition::restore::PENDING_SIZE_MAX;
-use crate::store::own_files::{PENDING, PENDING_PREFIX};
+use crate::own_files::{PENDING, PENDING_PREFIX};
+use crate::store::partition::restore::PENDING_SIZE_MAX;
 
 /// Returns the path of the file for the partition `index` of the topic `id`.
 pub(crate) fn path(root: &Path, id: Uuid, index: i32) -> PathBuf {

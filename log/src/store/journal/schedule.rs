@@ -17,7 +17,7 @@ use kseg_journal::Journal;
 use super::SharedJournal;
 use super::checkpoint::Scope;
 use super::claim::Pace;
-use crate::kafka::dir_shared::resume::Due;
+use crate::store::dir_shared::resume::Due;
 
 /// The bytes between checkpoints, and the additional ones for each log that a checkpoint must sync.
 const CHECKPOINT_BYTES: u64 = 4 << 20;
@@ -141,7 +141,7 @@ impl SharedJournal {
         // A device error takes the directory offline. After another error, the next commit tries again.
         self.free_in_background(Scope::Sealed);
         self.end(Task::Recycle);
-        self.shared.resume.task(Due::Flushed)();
+        self.shared.store.resume.task(Due::Flushed)();
     }
 
     fn write_zeros(self: &Arc<Self>) {

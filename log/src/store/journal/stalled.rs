@@ -112,10 +112,10 @@ impl SharedJournal {
         let mut backlogs = Backlogs::new();
         for Stalled { log, .. } in stalled {
             // A log without a topic id has no chunks.
-            let Some(topic_id) = *log.journal.topic_id.lock() else { continue };
+            let Some(topic_id) = *log.store.journal.topic_id.lock() else { continue };
             let backlog = Backlog {
                 end: log.marks().durable,
-                expected_end: log.journal.end(),
+                expected_end: log.store.journal.end(),
                 runs: Vec::new(),
                 deletion: log.journalled_deletion(),
             };
@@ -165,7 +165,7 @@ impl SharedJournal {
         let touched = self.touched.lock().clone();
         let mut logs: Vec<_> = touched.iter().filter_map(|log| log.upgrade()).collect();
 
-        logs.retain(|log| log.is_stalled() && log.journal.is_touched());
+        logs.retain(|log| log.is_stalled() && log.store.journal.is_touched());
         logs.retain(|log| log.flush_for_checkpoint().is_err());
         drop(freeing);
 

@@ -9,7 +9,7 @@ use kseg_format::Offset;
 use super::schedule::Task;
 use super::{SharedJournal, for_each_log};
 use crate::kafka::partition::Inner;
-use crate::kafka::partition::tail::{BLOCK_BYTES, Budget, Combine};
+use crate::store::partition::tail::{BLOCK_BYTES, Budget, Combine};
 use crate::sync::{AtomicUsize, Moment, Mutex, Ordering};
 
 /// The size from which a tail is written.
@@ -82,7 +82,7 @@ impl Tails {
         if log.push_tail(&self.budget, offsets, bytes, how) {
             self.listed.lock().push(Arc::downgrade(log));
         }
-        log.tail.size() >= RIPE_BYTES
+        log.store.tail.size() >= RIPE_BYTES
     }
 
     /// Returns the room for `bytes` in `logs` tails, and adapts the size of new blocks to the number of tails.
@@ -108,8 +108,8 @@ impl Tails {
         let mut due = Vec::new();
         self.listed.lock().retain(|log| {
             let Some(log) = log.upgrade() else { return false };
-            let size = log.tail.size();
-            let stays = size > 0 || log.tail.stays_listed();
+            let size = log.store.tail.size();
+            let stays = size > 0 || log.store.tail.stays_listed();
             if size >= size_min.max(1) {
                 due.push(log);
             }
@@ -239,7 +239,7 @@ mod tests {
             (0..2).for_each(|_| fixture.commit(0, 10));
             tails.write(1000);
             assert_eq!(listed(), 1);
-            assert!(fixture.logs[0].inner.tail.stays_listed());
+            assert!(fixture.logs[0].inner.store.tail.stays_listed());
 
             (0..2).for_each(|_| tails.write(0));
             assert_eq!((listed(), tails.used()), (0, 0));

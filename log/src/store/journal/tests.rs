@@ -212,7 +212,7 @@ fn a_replayed_journal_stays_until_its_records_fit() {
 fn the_manifest_grows_only_for_marks_that_must_survive_a_power_loss() {
     let fixture = Fixture::new(1, &[]);
     let journal = fixture.journal();
-    let claim = || journal.shared.manifest.read(|manifest| manifest.journal);
+    let claim = || journal.shared.store.manifest.read(|manifest| manifest.journal);
     let current = || journal.created().map(|journal| journal.mark());
     let grows = |step: &dyn Fn()| {
         let before = fixture.file("kseg-manifest").unwrap().len();

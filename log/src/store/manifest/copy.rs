@@ -9,7 +9,7 @@ use super::{Manifest, PartitionClaim, TopicClaim, codec};
 use crate::error::Result;
 use crate::kafka::config::topics_file::Topics;
 use crate::kafka::config::{LogConfig, seal};
-use crate::store::own_files::{MANIFEST, TOPICS};
+use crate::own_files::{MANIFEST, TOPICS};
 
 /// A builder for the manifest of a copy of a store.
 #[derive(Debug)]

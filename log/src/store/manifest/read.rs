@@ -10,7 +10,7 @@ use super::Manifest;
 use super::codec::{self, FORMAT_VERSION, HEADER_LEN};
 use crate::error::{Error, Result};
 use crate::kafka::config::topic_changes::ChangeLog;
-use crate::store::own_files::MANIFEST;
+use crate::own_files::MANIFEST;
 
 /// The manifest of a data directory, without the claims that another writer may have made false.
 #[derive(Clone, Debug, Default)]

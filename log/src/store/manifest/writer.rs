@@ -16,7 +16,7 @@ use kseg_journal::Mark;
 use super::codec::{self, HEADER_LEN};
 use super::{Change, JOURNALLED_MAX, Manifest, Stored};
 use crate::error::{Error, Result};
-use crate::store::own_files::MANIFEST;
+use crate::own_files::MANIFEST;
 use crate::sync::Mutex;
 
 /// The growth beyond twice the snapshot at which a sync replaces the file with a new snapshot.

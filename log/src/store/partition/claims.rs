@@ -30,7 +30,7 @@ pub(crate) struct Claimed {
 impl Inner {
     /// Claims the durable records of a log that has just been opened.
     pub(crate) fn start_claims(&self, manifest: Arc<ManifestWriter>) {
-        let Some(claims) = &self.claims else { return };
+        let Some(claims) = &self.store.claims else { return };
         let mut claims = claims.lock();
 
         let claimed =
@@ -42,14 +42,30 @@ impl Inner {
 
     /// Stops updating the manifest, because another log may take the partition's name.
     pub(crate) fn stop_claims(&self) {
-        if let Some(claims) = &self.claims {
+        if let Some(claims) = &self.store.claims {
             *claims.lock() = None;
         }
     }
 
+    /// Durably marks a store's partition as unresolved if a truncation at `end` removes claimed records.
+    ///
+    /// The claim is then the only evidence of the loss, and a full disk can otherwise void it.
+    pub(crate) fn keep_claim_beyond(&self, end: Offset) -> Result<()> {
+        let Some(dir) = &self.shared else { return Ok(()) };
+        let partition = &self.partition;
+        let claimed =
+            dir.store.manifest.read(|manifest| Some(manifest.partitions.get(partition)?.offsets.end));
+        if claimed <= Some(end) {
+            return Ok(());
+        }
+
+        dir.store.manifest.record([Change::Unresolved(partition.clone(), Offset::ZERO)]);
+        dir.store.manifest.sync()
+    }
+
     /// Records `change`, unless the deletion of the log has begun.
     pub(crate) fn record_while_claimed(&self, change: Change) {
-        let Some(claims) = &self.claims else { return };
+        let Some(claims) = &self.store.claims else { return };
         if let Some(claimed) = &*claims.lock() {
             claimed.manifest.record([change]);
         }
@@ -68,7 +84,7 @@ impl Inner {
 
     /// Records the current log start offset and durable end.
     pub(crate) fn claim_current(&self) {
-        if self.claims.is_some() {
+        if self.store.claims.is_some() {
             let marks = self.marks();
             self.claim_flushed(marks.durable, &marks);
         }
@@ -126,7 +142,7 @@ impl Inner {
         &self,
         change: impl FnOnce(&mut Claimed) -> Range<Offset>,
     ) -> Option<Arc<ManifestWriter>> {
-        let mut claims = self.claims.as_ref()?.lock();
+        let mut claims = self.store.claims.as_ref()?.lock();
         let claimed = claims.as_mut()?;
 
         let bases = change(claimed);

@@ -7,8 +7,8 @@ use std::sync::Arc;
 use kseg_format::{LeaderEpoch, Offset, Uuid};
 
 use crate::error::{Error, Result};
-use crate::kafka::partition::tail::Combine;
 use crate::kafka::partition::{Inner, Log};
+use crate::store::partition::tail::Combine;
 use crate::sync::{AtomicBool, AtomicI64, Mutex, MutexGuard, Ordering};
 
 /// The calls that a log makes to the journal of its data directory.
@@ -161,7 +161,7 @@ impl Log {
     ///
     /// Unlike the [recovery point](Self::recovery_point), it includes the records in the data directory's journal.
     pub fn durable_offset(&self) -> Offset {
-        self.recovery_point().max(self.inner.journal.end())
+        self.recovery_point().max(self.inner.store.journal.end())
     }
 }
 
@@ -169,14 +169,14 @@ impl Inner {
     /// Removes this log's chunks from the journal, so that a replay does not conflict with a compaction or a deletion of the
     /// log. No new ones are added while the result is held.
     pub(crate) fn leave_journal(&self) -> Result<MutexGuard<'_, Gate>> {
-        let mut gate = self.journal.gate.lock();
+        let mut gate = self.store.journal.gate.lock();
         self.free_chunks(&mut gate)?;
         Ok(gate)
     }
 
     /// Works like [`leave_journal`](Self::leave_journal) before a truncation, but does not flush the other logs.
     pub(crate) fn void_chunks(&self) -> Result<MutexGuard<'_, Gate>> {
-        let mut gate = self.journal.gate.lock();
+        let mut gate = self.store.journal.gate.lock();
         if let Some(journal) = gate.journal.clone().filter(|_| !gate.is_released) {
             gate.is_released = journal.release_alone(self)?;
         }
@@ -200,7 +200,7 @@ impl Inner {
     }
 
     fn forget_chunks(&self, gate: &mut Gate) {
-        self.journal.end.store(0, Ordering::Relaxed);
+        self.store.journal.end.store(0, Ordering::Relaxed);
         if let Admission::Granted(_) = gate.admission {
             gate.admission = Admission::Unchecked;
         }
@@ -209,30 +209,45 @@ impl Inner {
     /// Flushes the log if some of its records are durable only in the journal.
     pub(crate) fn flush_journalled(&self) -> Result<()> {
         let marks = self.marks();
-        if self.journal.end() <= marks.durable {
+        if self.store.journal.end() <= marks.durable {
             return Ok(());
         }
         self.flush_to(marks.log_end.offset, false)
     }
 
-    /// Makes all appended records durable. Unlike a flush, it succeeds if only the write of the tail fails.
-    pub(crate) fn ensure_durable(self: &Arc<Self>) -> Result<()> {
-        let written = self.write_tail();
-        self.flush_for(self.log_end())?;
-        written.or_else(|_| self.check_usable())
+    /// Returns the offset of a deletion that only the journal has.
+    pub(crate) fn journalled_deletion(&self) -> Option<Offset> {
+        let offset = self.marks().deleted_before;
+        (offset > Offset::ZERO && Some(offset) > self.start_file.offset()).then_some(offset)
     }
 
-    /// Fails if the directory is offline, or the log is closed or fenced.
-    #[inline]
-    pub(crate) fn check_usable(&self) -> Result<()> {
-        self.check_health()?;
-        self.check_writable()
+    /// Commits the deletion of journalled records to the journal, if that has room. Unlike a commit of batches, it needs
+    /// neither free disk space nor a writable segment.
+    pub(crate) fn journal_deletion(self: &Arc<Self>, offset: Offset) -> Result<()> {
+        let gate = self.store.journal.gate.lock();
+        self.check_usable()?;
+        let Some(journal) = gate.journal.clone() else { return Ok(()) };
+        let ticket = match gate.admission {
+            Admission::Granted(ticket) => Some(ticket),
+            Admission::Unchecked => None,
+            Admission::Deleted => return Ok(()),
+        };
+        if offset <= self.marks().deleted_before || offset > self.store.journal.end() {
+            return Ok(());
+        }
+
+        journal.delete_alone(self, ticket, offset)?;
+        drop(gate);
+
+        self.wake_readers();
+        self.locate_start_or_report();
+        Ok(())
     }
 
     /// Returns whether the last attempt to move journalled records to the segments has failed.
     #[inline]
     pub(crate) fn is_stalled(&self) -> bool {
-        self.tail.has_failed() || self.journal.flush_failed.load(Ordering::Relaxed)
+        self.store.tail.has_failed() || self.store.journal.flush_failed.load(Ordering::Relaxed)
     }
 
     /// Makes the journalled records and deletions durable in the log's files. The log is stalled if this fails.
@@ -242,7 +257,7 @@ impl Inner {
 
         let flushed = self.flush_to(self.log_end(), false);
         let flushed = flushed.and_then(|()| deletion.map_or(Ok(()), |offset| self.store_deletion(offset)));
-        self.track_stall(&self.journal.flush_failed, flushed.as_ref().err());
+        self.track_stall(&self.store.journal.flush_failed, flushed.as_ref().err());
         flushed
     }
 

@@ -27,12 +27,12 @@ use crate::error::class::ErrorClass;
 use crate::error::{Error, Result};
 use crate::kafka::dir_shared::policy::{OnGap, space_for_repair};
 use crate::kafka::partition::Log;
-use crate::kafka::partition::membership::DirJournal;
 use crate::kafka::partition::read::Isolation;
-use crate::kafka::partition::tail::{Block, Budget, Combine};
+use crate::own_files;
 use crate::store::chunk::{Chunk, ChunkKind};
 use crate::store::manifest::Change;
-use crate::store::own_files;
+use crate::store::partition::membership::DirJournal;
+use crate::store::partition::tail::{Block, Budget, Combine};
 
 /// The file in a partition's folder that holds its chunks if the log could not be opened for a replay.
 pub(crate) const PENDING_FILE: &str = own_files::PENDING;
@@ -147,7 +147,7 @@ impl Restore {
         self.fill(log, offset)?;
 
         let is_full = |error: &Error| ErrorClass::of(error) == ErrorClass::DiskFull;
-        if log.inner.tail.size() == 0 {
+        if log.inner.store.tail.size() == 0 {
             match log.inner.store_deletion(offset) {
                 Err(error) if is_full(&error) && self.journal.is_some() => log.inner.check_usable()?,
                 stored => return stored.map(|()| Applied::Done),
@@ -260,7 +260,7 @@ impl Restore {
         let batches = batches.slice(..len);
         let end = Batches::new(&batches).flatten().last().map_or(before, |last| last.next_offset());
         let how = if is_tail { Combine::Freely } else { Combine::Never };
-        let waits = log.inner.tail.size() > 0;
+        let waits = log.inner.store.tail.size() > 0;
         let journal = self.journal.as_ref().filter(|_| is_tail || self.is_store);
         let fits = journal.map_or(Ok(()), |_| log.inner.check_space(len));
         let appended = fits.and_then(|()| match how {
@@ -354,7 +354,7 @@ fn is_short_of_space(log: &Log, size: usize) -> bool {
 
 /// Lists `offsets` among the losses of a store.
 fn accept_loss(log: &Log, offsets: Range<Offset>) -> Result<()> {
-    if let Some(manifest) = log.inner.shared.as_ref().map(|dir| &dir.manifest)
+    if let Some(manifest) = log.inner.shared.as_ref().map(|dir| &dir.store.manifest)
         && manifest.is_store()
     {
         manifest.record([Change::Accept(log.partition().clone(), offsets)]);

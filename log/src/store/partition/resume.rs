@@ -10,10 +10,10 @@ use kseg_format::Offset;
 use kseg_segment::Segment;
 
 use crate::error::Result;
-use crate::kafka::dir_shared::resume::{ClosedLog, Key, Point, Table, record};
 use crate::kafka::partition::background::Deferred;
 use crate::kafka::partition::metadata::read_topic_id;
 use crate::kafka::partition::{Inner, Log};
+use crate::store::dir_shared::resume::{ClosedLog, Key, Point, Table, record};
 use crate::sync::{Mutex, Ordering};
 
 impl ClosedLog {
@@ -45,14 +45,14 @@ impl Inner {
     #[inline]
     pub(crate) fn note_backlog(&self, bytes: u64, deferred: &mut Deferred) {
         let Some(shared) = &self.shared else { return };
-        for (delay_ms, due) in shared.resume.add(bytes).into_iter().flatten() {
-            deferred.push("resume-points", delay_ms, shared.resume.task(due));
+        for (delay_ms, due) in shared.store.resume.add(bytes).into_iter().flatten() {
+            deferred.push("resume-points", delay_ms, shared.store.resume.task(due));
         }
     }
 
     /// Returns the table and the log's key in it, if the table has any entries.
     fn resume_key(&self) -> Result<Option<(&Mutex<Table>, Key)>> {
-        let table = self.shared.as_ref().map(|shared| &shared.resume.table);
+        let table = self.shared.as_ref().map(|shared| &shared.store.resume.table);
         let Some(table) = table.filter(|table| !table.lock().is_empty()) else { return Ok(None) };
         Ok(read_topic_id(&*self.backend, &self.dir)?.map(|id| (table, (id, self.partition.partition))))
     }
@@ -83,8 +83,8 @@ impl Inner {
             return Ok(());
         }
         table.remove(&key);
-        record(&shared.manifest, &table);
-        shared.manifest.sync_before_removal()
+        record(&shared.store.manifest, &table);
+        shared.store.manifest.sync_before_removal()
     }
 
     /// Takes a point at the end of the segments, and writes the producer snapshot that it needs.

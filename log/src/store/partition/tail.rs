@@ -23,13 +23,11 @@ pub(crate) mod recut;
 mod tests;
 
 use std::collections::VecDeque;
-use std::io::ErrorKind;
 use std::ops::Range;
 use std::sync::Arc;
 
 use bytes::Bytes;
 use kseg_format::{Batch, Batches, Offset};
-use kseg_io_backends::IoError;
 
 use crate::error::Result;
 use crate::kafka::dir_shared::health::offline_on_panic;
@@ -298,7 +296,7 @@ impl Tail {
     }
 
     /// Notes that the records below `start` are deleted.
-    pub(super) fn measure_deleted(&self, start: Offset) {
+    pub(crate) fn measure_deleted(&self, start: Offset) {
         self.blocks.lock().measure_deleted(start);
     }
 
@@ -352,7 +350,7 @@ impl Inner {
         assert!(!bytes.is_empty(), "a tail has no empty blocks");
         debug_assert_eq!(batches(bytes).last().map(|last| last.next_offset()), Some(offsets.end));
 
-        let mut blocks = self.tail.blocks.lock();
+        let mut blocks = self.store.tail.blocks.lock();
         let is_new = blocks.budget.is_none();
         if is_new {
             blocks.budget = Some(Arc::clone(budget));
@@ -362,7 +360,7 @@ impl Inner {
         if allocated > 0 {
             budget.used.fetch_add(allocated, Ordering::Relaxed);
         }
-        self.tail.size.store(self.tail.size() + bytes.len(), Ordering::Release);
+        self.store.tail.size.store(self.store.tail.size() + bytes.len(), Ordering::Release);
 
         let mut marks = self.marks.write();
         assert_eq!(offsets.start, marks.appended_end(), "the offsets of a tail are consecutive");
@@ -378,30 +376,20 @@ impl Inner {
     /// Writes the tail to the segments, without a sync. After an error, the rest stays in the tail.
     #[inline]
     pub(crate) fn write_tail(self: &Arc<Self>) -> Result<()> {
-        let size = self.tail.size();
+        let size = self.store.tail.size();
         if size == 0 {
             return Ok(());
         }
 
-        self.check_space(size).inspect_err(|error| self.track_stall(&self.tail.failed, Some(error)))?;
+        self.check_space(size).inspect_err(|error| self.track_stall(&self.store.tail.failed, Some(error)))?;
         self.force_tail(Offset::new(i64::MAX))
-    }
-
-    /// Fails if the disk is too full for `size` bytes. A write that is bound to fail could use up a store's reserve.
-    pub(crate) fn check_space(&self, size: usize) -> Result<()> {
-        match self.backend.names().available_space(&self.dir) {
-            Some(free) if free < size as u64 => {
-                Err(IoError::new("write", &self.dir, ErrorKind::StorageFull.into()).into())
-            }
-            _ => Ok(()),
-        }
     }
 
     /// Works like [`write_tail`](Self::write_tail), but also tries on a full disk, and writes only the batches that have
     /// records below `offset`.
     pub(crate) fn force_tail(self: &Arc<Self>, offset: Offset) -> Result<()> {
-        let _writing = self.tail.writing.lock();
-        let mut blocks = self.tail.blocks.lock();
+        let _writing = self.store.tail.writing.lock();
+        let mut blocks = self.store.tail.blocks.lock();
         let frozen = blocks.freeze_before(offset);
         let is_whole = frozen.0.len() == blocks.closed.len();
         let Some(end) = frozen.end() else { return Ok(()) };
@@ -414,7 +402,7 @@ impl Inner {
         let written = offline_on_panic(health, || self.append_combined(&frozen.0, &budget));
         debug_assert!(written.is_err() || self.log_end() >= end, "the segments have all of the batches");
         if is_whole || written.is_err() {
-            self.track_stall(&self.tail.failed, written.as_ref().err());
+            self.track_stall(&self.store.tail.failed, written.as_ref().err());
         }
 
         // A batch leaves the tail only after the high watermark has passed it.
@@ -423,27 +411,27 @@ impl Inner {
             self.locate_start_or_report();
         }
 
-        let mut blocks = self.tail.blocks.lock();
-        let size = self.tail.size() - blocks.remove_before(visible_end);
+        let mut blocks = self.store.tail.blocks.lock();
+        let size = self.store.tail.size() - blocks.remove_before(visible_end);
         blocks.measure_deleted(self.marks().deleted_before);
         blocks.written_from = None;
         if size == 0 {
             blocks.closed = VecDeque::new();
             self.marks.write().tail_end = Offset::ZERO;
         }
-        self.tail.size.store(size, Ordering::Release);
+        self.store.tail.size.store(size, Ordering::Release);
         written
     }
 
     /// Returns the sizes of the segments and the tail together. A batch counts once, even while it is being written.
     pub(crate) fn sizes(&self) -> Sizes {
-        let blocks = self.tail.blocks.lock();
+        let blocks = self.store.tail.blocks.lock();
         let marks = self.marks();
         let segments = self.segments();
 
         let segments_end = blocks.written_from.or(marks.log_end.place);
         let in_segments = segments_end.map_or_else(|| segments.size(), |end| segments.size_before(end));
-        let total = in_segments + self.tail.size() as u64;
+        let total = in_segments + self.store.tail.size() as u64;
 
         let (deleted_batches, deleted_records) = self.deleted_size(&segments);
         let in_tail = if blocks.deleted > 0 { in_segments + blocks.deleted } else { 0 };

@@ -7,7 +7,6 @@ use std::io::{self, ErrorKind};
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
-use kseg_format::checkpoint_files::{CLEANER_OFFSETS, HIGH_WATERMARKS, LOG_STARTS, RECOVERY_POINTS};
 use kseg_format::{CleanShutdown, Offset, TopicPartition, parse_offsets};
 use kseg_io_backends::{Backend, Entry, IoError};
 
@@ -16,13 +15,12 @@ use crate::error::{Error, Result};
 use crate::kafka::config::LogConfig;
 use crate::kafka::config::topic_changes::ChangeLog;
 use crate::kafka::config::topics_file::Topics;
+use crate::kafka::partition::offset_checkpoint::CHECKPOINTS;
 use crate::order;
+use crate::own_files::{MANIFEST, TOPIC_CHANGES, TOPICS};
 use crate::store::manifest::Stored;
-use crate::store::own_files::{MANIFEST, TOPIC_CHANGES, TOPICS};
 use crate::sync::env::OnceLock;
 
-/// Kafka's checkpoints of offsets.
-pub(crate) const CHECKPOINTS: [&str; 4] = [RECOVERY_POINTS, LOG_STARTS, HIGH_WATERMARKS, CLEANER_OFFSETS];
 /// The size limit for a manifest. It has room for ten million segments.
 const MANIFEST_MAX: u64 = 512 << 20;
 const TEXT_MAX: u64 = 64 << 20;

@@ -21,8 +21,8 @@ use crate::kafka::config::topics_file::{Topic, Topics, is_altered};
 use crate::kafka::config::{is_broker_dir, seal};
 use crate::kafka::topic_name::{DirKind, check_topic_name, parse_dir_name};
 use crate::order;
+use crate::own_files::{STORE_ID, TOPIC_CHANGES, deletion_marker, removal_marker};
 use crate::store::manifest::{Manifest, PartitionClaim, Stored};
-use crate::store::own_files::{STORE_ID, TOPIC_CHANGES, deletion_marker, removal_marker};
 
 /// Decides the state of a directory, and which claims of its manifest still apply.
 pub(super) fn reconcile(files: Files) -> Result<DirSnapshot> {

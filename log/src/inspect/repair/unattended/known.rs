@@ -13,10 +13,11 @@ use kseg_segment::{FileKind, Segment};
 use super::markers::Markers;
 use super::segment::SegmentPlan;
 use crate::error::Result;
+use crate::inspect::record_reader::gaps;
 use crate::inspect::repair::action::Edit;
 use crate::inspect::repair::files::Files;
 use crate::kafka::partition::Log;
-use crate::kafka::record_reader::{RecordBuffer, gaps};
+use crate::kafka::record_reader::RecordBuffer;
 use crate::order;
 use crate::store::manifest::Change;
 use crate::sync::Mutex;
@@ -66,7 +67,7 @@ impl Damage {
         };
 
         log.record_while_claimed(Change::Accept(log.partition.clone(), offsets));
-        log.track_health(shared.manifest.sync_if_space())
+        log.track_health(shared.store.manifest.sync_if_space())
     }
 }
 

@@ -10,7 +10,7 @@ use kseg_io_backends::OpenHow;
 
 use crate::error::Result;
 use crate::kafka::partition::Log;
-use crate::store::own_files::DAMAGED_PREFIX;
+use crate::own_files::DAMAGED_PREFIX;
 
 /// The base offsets in the markers of one log.
 #[derive(Debug, Default)]

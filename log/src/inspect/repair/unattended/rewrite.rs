@@ -87,7 +87,7 @@ impl KnownDamage {
         }
         plan.damage.iter().try_for_each(|damage| damage.accept(log))?;
         if let Some(shared) = &log.inner.shared {
-            shared.manifest.sync()?;
+            shared.store.manifest.sync()?;
         }
         Ok(Some(plan.damage.iter().map(|damage| damage.edit.clone()).collect()))
     }
@@ -108,7 +108,7 @@ fn restore_length(log: &Log, segment: &Segment) -> Result<()> {
             let id = inner
                 .shared
                 .as_ref()
-                .and_then(|dir| dir.manifest.read(|all| all.claimed_id(log.partition())));
+                .and_then(|dir| dir.store.manifest.read(|all| all.claimed_id(log.partition())));
             restore_folder(backend, parent(log.dir()), log.partition(), id)?;
             inner.write_epochs()?;
         }

@@ -18,7 +18,7 @@ use crate::error::{Error, Result};
 use crate::kafka::partition::Inner;
 use crate::kafka::partition::background::Deferred;
 use crate::kafka::partition::offset_checkpoint::OffsetCheckpoint;
-use crate::store::own_files;
+use crate::own_files;
 
 pub(crate) const FILE_NAME: &str = own_files::STATE;
 const MAX_FILE_BYTES: u64 = 4096;

@@ -15,10 +15,10 @@ use crate::kafka::dir_shared::policy::OnGap;
 use crate::kafka::leader_epoch::FileWrite;
 use crate::kafka::partition::marks::LogPosition;
 use crate::kafka::partition::producer_tracking::{aborted_entry, observe};
-use crate::kafka::partition::restore::PENDING_FILE;
 use crate::kafka::partition::segment_list::Segments;
 use crate::kafka::partition::{Writer, batch_size_max};
-use crate::store::manifest::Change;
+use crate::own_files;
+use crate::store::hooks;
 
 impl Loading<'_> {
     /// Returns whether recovery will validate every batch of the segment at `base`.
@@ -179,7 +179,8 @@ impl Loading<'_> {
             // Match Kafka, which recovers such a segment while it has loaded only the earlier ones.
             known = Arc::new(known.without(|s| s.base_offset() >= base));
         }
-        let point = if self.may_resume { log.resume_in(segment, self.recovery_point)? } else { None };
+        let point =
+            if self.may_resume { hooks::resume_point(log, segment, self.recovery_point)? } else { None };
         let start = point.map_or(base, |point| point.segment.next_offset());
         if point.is_some() {
             *self.resumed_at = start;
@@ -288,7 +289,7 @@ impl Loading<'_> {
             if !may_truncate {
                 return Err(Error::DurableRecordsCorrupt { path: segment.path(), position, offset });
             }
-            self.keep_claim_beyond(checked.next_offset)?;
+            hooks::before_cutting_damage(log, checked.next_offset)?;
             self.set_aside(later)?;
         }
         let recovered = if skips_saving { segment.cut_unsaved(checked) } else { segment.cut(checked) };
@@ -310,21 +311,6 @@ impl Loading<'_> {
             log.take_snapshot(writer, false)?;
         }
         Ok((recovered.next_offset, recovered.cut))
-    }
-
-    /// Durably marks a store's partition as unresolved if a truncation at `end` removes claimed records.
-    ///
-    /// The claim is then the only evidence of the loss, and a full disk can otherwise void it.
-    fn keep_claim_beyond(&self, end: Offset) -> Result<()> {
-        let Some(dir) = &self.log.shared else { return Ok(()) };
-        let partition = &self.log.partition;
-        let claimed = dir.manifest.read(|manifest| Some(manifest.partitions.get(partition)?.offsets.end));
-        if claimed <= Some(end) {
-            return Ok(());
-        }
-
-        dir.manifest.record([Change::Unresolved(partition.clone(), Offset::ZERO)]);
-        dir.manifest.sync()
     }
 
     /// Returns whether a gap before the last batch, which has these `offsets`, shows that its base offset has changed.
@@ -357,7 +343,7 @@ impl Loading<'_> {
             return Ok(false);
         }
 
-        let has_pending = log.backend.names().stat(&self.path(PENDING_FILE))?.is_some();
+        let has_pending = log.backend.names().stat(&self.path(own_files::PENDING))?.is_some();
         let is_waiting = has_pending && policy.on_gap == OnGap::Wait;
         // Damage to deleted records must not cost the later ones.
         let is_deleted = policy.is_embedded

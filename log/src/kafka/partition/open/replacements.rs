@@ -13,7 +13,7 @@ use crate::kafka::partition::segment_swap::outcome::SwapOutcome;
 use crate::kafka::partition::segment_swap::parse_list_name;
 use crate::kafka::partition::start_file::StartFile;
 use crate::order;
-use crate::store::own_files::{self, Place};
+use crate::own_files::{self, Place};
 
 /// The name of a segment's file, its parsed form, and the file's size.
 pub(crate) type SegmentFile = (String, FileName, u64);

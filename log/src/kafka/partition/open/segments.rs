@@ -10,6 +10,7 @@ use super::{Loading, SegmentFile};
 use crate::error::Result;
 use crate::kafka::partition::Writer;
 use crate::kafka::partition::background::Deferred;
+use crate::store::hooks;
 
 impl Loading<'_> {
     /// Opens each `.log` file as a segment, and deletes orphaned index files.
@@ -59,11 +60,11 @@ impl Loading<'_> {
     /// Sets aside the inputs of a compaction that a plain copy of a store has next to its result.
     pub(super) fn set_aside_superseded(&mut self) -> Result<()> {
         let log = self.log;
-        let (Some(dir), Some(surveyor)) = (&log.shared, log.policy().surveyor) else { return Ok(()) };
+        let Some(surveyor) = log.policy().surveyor else { return Ok(()) };
         let segments = log.segments();
 
         let sizes = Vec::from_iter(segments.as_slice().iter().map(|one| (one.base_offset(), one.size())));
-        let claims = dir.manifest.read(|manifest| manifest.partitions.get(&log.partition)?.segments.clone());
+        let claims = hooks::claimed_segments(log);
         let is_compacted = log.config().cleanup_policy.compact;
         let bases = surveyor.superseded(
             &*log.reader_backend,

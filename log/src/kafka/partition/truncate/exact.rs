@@ -14,8 +14,8 @@ use crate::error::{Error, Result};
 use crate::kafka::partition::Log;
 use crate::kafka::partition::metadata::read_topic_id;
 use crate::kafka::partition::read::Isolation;
-use crate::kafka::partition::restore::PENDING_FILE;
-use crate::store::chunk::{Chunk, ChunkKind};
+use crate::own_files;
+use crate::store::hooks;
 
 impl Log {
     /// Removes the records from `offset` on, and keeps all earlier ones. Returns `false` if `offset` is at or above the log end.
@@ -63,7 +63,7 @@ impl Log {
 
         // The pending file is applied before the journal, and needs all earlier records.
         self.flush(false)?;
-        drop(log.void_chunks()?);
+        drop(hooks::before_truncation(log)?);
 
         let replaced = log.fence.guarding(|| self.replace_last_batch(base..offset, batch, truncate));
         if let Err(error) = &replaced {
@@ -81,12 +81,11 @@ impl Log {
     ) -> Result<()> {
         let log = &self.inner;
         let names = log.backend.names();
-        let path = log.dir.join(PENDING_FILE);
+        let path = log.dir.join(own_files::PENDING);
         let high_watermark = self.high_watermark().min(offsets.end);
 
         let key = (read_topic_id(&*log.backend, &log.dir)?.unwrap_or(Uuid::ZERO), log.partition.partition);
-        let header = Chunk::header(key, &offsets, batch.len(), ChunkKind::Tail);
-        names.replace(&path, &[&header[..], &batch].concat())?;
+        names.replace(&path, &hooks::pending_file(key, &offsets, &batch))?;
 
         truncate(offsets.start)?;
         self.append_as_follower(batch, LeaderEpoch::new(i32::MAX))?;
@@ -99,7 +98,7 @@ impl Log {
 
     /// Returns the readable records below `offset` in the batch that contains it, as a new batch with its base offset.
     fn shortened_batch(&self, offset: Offset) -> Result<Option<(Offset, Bytes)>> {
-        self.inner.write_tail()?;
+        hooks::write_tail(&self.inner)?;
         let start = self.log_start_offset();
         if offset <= start || offset >= self.log_end_offset() {
             return Ok(None);

@@ -3,19 +3,19 @@
 use std::ops::Range;
 use std::sync::Arc;
 
-use super::Group;
+use super::JournalWrite;
 use kseg_format::Batches;
 use kseg_segment::Error as SegmentError;
 
 use crate::error::{Error, Result};
 use crate::inspect::read_only::journal::take_valid_chunk;
 use crate::kafka::partition::Log;
-use crate::kafka::partition::membership::{Admission, DirJournal, Gate, Recovery, Ticket};
 use crate::kafka::partition::metadata::read_topic_id;
 use crate::kafka::partition::read::Isolation;
 use crate::store::chunk::Chunk;
-use crate::store::commit::{Buffered, Commit, Delivery, Route, SHARED_BYTES_MAX};
+use crate::store::commit::{Buffered, Commit, CommitRoute, Delivery, SHARED_BYTES_MAX};
 use crate::store::journal::SharedJournal;
+use crate::store::partition::membership::{Admission, DirJournal, Gate, Recovery, Ticket};
 
 /// The most bytes of earlier records in a chunk. Syncing more in their segment is cheaper than writing them twice.
 const EARLIER_BYTES_MAX: u64 = 256 << 10;
@@ -24,7 +24,7 @@ impl<B: Buffered> Commit<'_, B> {
     /// Locks the gate. Only a transaction waits for it, because the cleaner holds it during a whole checkpoint.
     #[inline]
     pub(super) fn lock_gate(&mut self) {
-        let gate = &self.log.inner.journal.gate;
+        let gate = &self.log.inner.store.journal.gate;
         self.gate = if self.first_atomic.is_some() { Some(gate.lock()) } else { gate.try_lock() };
     }
 
@@ -41,7 +41,7 @@ impl<B: Buffered> Commit<'_, B> {
     }
 }
 
-impl<B: Buffered> Group<'_, '_, B> {
+impl<B: Buffered> JournalWrite<'_, '_, B> {
     /// Sends a commit through the journal if its log is ready for chunks, and adds the log's earlier records to the entry.
     #[inline]
     pub(super) fn admit(&mut self, index: usize) -> Result<()> {
@@ -66,9 +66,9 @@ impl<B: Buffered> Group<'_, '_, B> {
             commit.next = commit.end;
         }
 
-        let follows_last_chunk = log.inner.journal.end() == commit.end;
+        let follows_last_chunk = log.inner.store.journal.end() == commit.end;
         if follows_last_chunk || self.add_earlier_records(index)? {
-            self.commits[index].route = Route::Journal;
+            self.commits[index].route = CommitRoute::Journal;
         }
         Ok(())
     }
@@ -87,11 +87,11 @@ impl<B: Buffered> Group<'_, '_, B> {
         if self.delivery == Delivery::Tail && marks.readable_end(Isolation::HighWatermark) < commit.end {
             return Ok(false);
         }
-        if marks.recovery_point.max(log.journal.end()) >= marks.log_end.offset {
+        if marks.recovery_point.max(log.store.journal.end()) >= marks.log_end.offset {
             return Ok(true);
         }
 
-        let offsets = log.journal.end().max(marks.durable)..marks.log_end.offset;
+        let offsets = log.store.journal.end().max(marks.durable)..marks.log_end.offset;
         let (Ok(active), Some(end)) = (active, marks.log_end.place) else { return Ok(false) };
         if end.segment != active.base_offset() || offsets.start < end.segment {
             return Ok(false);
@@ -184,17 +184,17 @@ fn issue_ticket(log: &Log, gate: &mut Gate) -> Result<Option<Ticket>> {
     let claimed = inner
         .shared
         .as_ref()
-        .and_then(|dir| dir.manifest.read(|manifest| manifest.claimed_id(&inner.partition)));
+        .and_then(|dir| dir.store.manifest.read(|manifest| manifest.claimed_id(&inner.partition)));
     let topic_id = if claimed.is_some() { claimed } else { read_topic_id(&*inner.backend, &inner.dir)? };
     let Some(topic_id) = topic_id else { return Ok(None) };
 
     // The files must show that the log continues after the gap, or a replay would take the gap for lost records.
-    if let Some(gap_end) = inner.journal.gap_end() {
+    if let Some(gap_end) = inner.store.journal.gap_end() {
         if inner.active()?.base_offset() < gap_end && log.log_end_offset() == gap_end {
             log.roll(None)?;
         }
         log.flush(true)?;
-        inner.journal.set_gap_end(None);
+        inner.store.journal.set_gap_end(None);
     }
 
     if gate.awaits_flush(log) {
@@ -205,6 +205,6 @@ fn issue_ticket(log: &Log, gate: &mut Gate) -> Result<Option<Ticket>> {
         gate.recovery = Recovery::Flushed;
     }
 
-    *inner.journal.topic_id.lock() = Some(topic_id);
+    *inner.store.journal.topic_id.lock() = Some(topic_id);
     Ok(Some(Ticket { key: (topic_id, log.partition().partition), epoch: log.epoch_or_first() }))
 }

@@ -44,7 +44,7 @@ fn blocks_hold_whole_batches_and_return_their_memory() {
 fn a_read_of_the_tail_starts_at_its_offset_and_stops_at_its_size() {
     let fixture = Fixture::new(1, &[]);
     (0..5).for_each(|_| fixture.commit(0, 100));
-    let tail = &fixture.logs[0].inner.tail;
+    let tail = &fixture.logs[0].inner.store.tail;
 
     assert_eq!(tail.copy(Offset::new(1), 200, &mut Vec::new()), Some(Offset::new(3)));
     assert_eq!(tail.freeze().batches_from(Offset::new(2)).count(), 3);
@@ -63,7 +63,7 @@ fn a_deletion_writes_only_the_batches_that_it_covers() {
     log.store_deletion(Offset::new(2)).unwrap();
 
     assert_eq!((log.log_end_offset(), log.tail_size()), (Offset::new(2), 3 * batch_size));
-    assert_eq!(log.inner.tail.copy(Offset::new(2), usize::MAX, &mut Vec::new()), Some(Offset::new(5)));
+    assert_eq!(log.inner.store.tail.copy(Offset::new(2), usize::MAX, &mut Vec::new()), Some(Offset::new(5)));
     assert_eq!((fixture.journal().tails.used(), log.inner.is_stalled()), (memory, true));
 
     log.store_deletion(Offset::new(5)).unwrap();
@@ -74,7 +74,7 @@ fn a_deletion_writes_only_the_batches_that_it_covers() {
 #[test]
 fn no_batch_spans_a_cut() {
     let fixture = Fixture::new(1, &[]);
-    let tail = &fixture.logs[0].inner.tail;
+    let tail = &fixture.logs[0].inner.store.tail;
 
     (0..2).for_each(|_| fixture.commit(0, 10));
     tail.freeze();
@@ -90,7 +90,7 @@ fn a_tail_is_not_written_to_a_disk_without_space_for_it() {
     let fixture = Fixture::new(1, &[]);
     fixture.commit(0, 1000);
     let log = &fixture.logs[0].inner;
-    let size = log.tail.size();
+    let size = log.store.tail.size();
 
     fixture.faulty.report_space(Some(size as u64 - 1));
     fixture.metered.reset();
