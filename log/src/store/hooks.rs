@@ -17,7 +17,7 @@ use std::sync::Arc;
 
 use kseg_format::{Offset, TopicPartition};
 use kseg_io_backends::Backend;
-use kseg_segment::Segment;
+use kseg_segment::{Finished, Segment};
 
 use super::chunk::{Chunk, ChunkKind};
 use super::dir_shared::resume::{Key, Point};
@@ -98,9 +98,9 @@ pub(crate) fn leave_journal(log: &Inner) -> Result<()> {
     log.leave_journal().map(drop)
 }
 
-/// Withdraws the claim to the segments with these base offsets.
-pub(crate) fn before_swap(log: &Inner, bases: Range<Offset>) -> Result<()> {
-    log.withdraw_segments(bases)
+/// Reduces the claim to the segments with these `bases` to the offsets that the `new` ones reach.
+pub(crate) fn before_swap(log: &Inner, bases: Range<Offset>, new: &[Finished]) -> Result<()> {
+    log.withdraw_segments(bases, new)
 }
 
 /// Claims the segments that a swap has left.
