@@ -20,7 +20,7 @@ use kseg_io_backends::Backend;
 use kseg_segment::{Finished, Segment};
 
 use super::chunk::{Chunk, ChunkKind};
-use super::dir_shared::resume::{Key, Point};
+use super::dir_shared::resume::Key;
 use super::manifest::{Change, PartitionClaim};
 use super::partition::membership::Gate;
 use super::partition::resume::UnsyncedPoint;
@@ -38,6 +38,7 @@ pub(crate) use super::dir::left_over::set_aside_left_over;
 pub(crate) use super::dir::open::StoreFiles;
 pub(crate) use super::dir::replay::RepairLog;
 pub(crate) use super::dir_shared::SharedStore;
+pub(crate) use super::dir_shared::resume::Point;
 pub(crate) use super::manifest::{SegmentClaim, check_version};
 pub(crate) use super::partition::PartitionStore;
 pub(crate) use super::partition::tail::Tail;

@@ -26,7 +26,7 @@ use crate::inspect::read_only::offloaded::deleted_before;
 use crate::inspect::read_only::snapshot::{DirSnapshot, FolderStamps};
 use crate::inspect::verify::side_files::{lacks_count, partition_metadata};
 use crate::inspect::verify::walk::leader_epochs;
-use crate::inspect::verify::{Problem, Severity, Verifier};
+use crate::inspect::verify::{Problem, Report, Severity, Verifier};
 use crate::kafka::config::{ClusterMetadata, ConfigResolver, ConfigSources, NodeAssignment};
 use crate::kafka::partition::offloaded::Offloaded;
 use crate::kafka::partition::offset_checkpoint::CHECKPOINTS;
@@ -60,6 +60,16 @@ pub struct Repair {
     ///
     /// The value is the real disk, whose free space a preview does not know.
     pub(super) unattended: Option<Arc<dyn Backend>>,
+}
+
+/// A partition folder that the verifier has checked.
+struct Verified<'a> {
+    /// Shows the folder as the steps planned so far leave it.
+    backend: Arc<dyn Backend>,
+    dir: &'a Path,
+    report: Report,
+    /// Whether an earlier repair was interrupted.
+    resumed: bool,
 }
 
 /// The state shared by the partitions of one plan.
@@ -331,19 +341,7 @@ impl Repair {
         kind: DirKind,
         journalled: Option<&PendingFile>,
     ) -> Result<Draft> {
-        let (mut draft, mut backend) = (Draft::default(), self.backend.clone());
-        if Files::list(&*backend, dir)?.has_swap {
-            backend = Arc::new(Overlay::new(backend));
-            Action::FinishSwap(dir.to_owned()).apply(&backend)?;
-            draft.note(StepKind::Rewrite, dir, "finish an interrupted compaction");
-            draft.actions.push(Action::FinishSwap(dir.to_owned()));
-        }
-        let superseded = plan_superseded(context, &Files::list(&*backend, dir)?, id)?;
-        if !superseded.actions.is_empty() {
-            backend = Arc::new(Overlay::new(backend));
-            superseded.actions.iter().try_for_each(|action| action.clone().apply(&backend))?;
-            draft.merge(dir, Ok(superseded));
-        }
+        let (mut draft, backend) = self.settle_compaction(context, dir, id)?;
         let verifier = Verifier::new(&*backend).config(context.config.as_ref());
         let mut report = verifier.deep(self.deep).for_repair(context.snapshot, dir)?;
         // Only the archive shows where such a log starts, so its marker is neither rebuilt nor removed.
@@ -364,51 +362,34 @@ impl Repair {
             unchanged.note(StepKind::Advice, &newer.path, &newer.message);
             return Ok(unchanged);
         }
-        // Intact files can still fail to replay.
-        if id.topic == CLUSTER_METADATA_TOPIC
-            && report.is_healthy()
-            && let Err(error) = NodeAssignment::read(&*backend, parent(dir), -1)
-        {
-            let Error::Newer { path, source } = error else {
-                return refuse(
-                    dir,
-                    format!("the metadata log cannot be replayed: {error}; {RESTORE_METADATA}"),
-                );
-            };
-            draft.note(
-                StepKind::Advice,
-                &path,
-                format!("{source}; the replay of the metadata log was not checked"),
-            );
+        if id.topic == CLUSTER_METADATA_TOPIC && report.is_healthy() {
+            check_metadata_replay(&*backend, dir, &mut draft)?;
         }
         if report.findings.is_empty() && !resumed {
             return Ok(draft);
         }
-        for finding in &report.findings {
-            match finding.problem {
-                Problem::Unreadable => return refuse(&finding.path, &finding.message),
-                Problem::MissingLog if finding.path == dir && id.topic == CLUSTER_METADATA_TOPIC => {
-                    return refuse(dir, format!("{}; {RESTORE_METADATA}", finding.message));
-                }
-                _ if finding.path.extension().is_some_and(|extension| extension == "checkpoint") => {
-                    return refuse(
-                        &finding.path,
-                        "a metadata snapshot cannot be rebuilt; restore it, move it away if the log still starts at offset 0, or move the folder away so that the node fetches it from a healthy controller",
-                    );
-                }
-                Problem::FileName if finding.severity == Severity::Error && parent(&finding.path) == dir => {
-                    draft.set_aside(finding.path.clone(), &finding.message);
-                }
-                _ => {}
-            }
-        }
+        triage(&report, dir, id, &mut draft)?;
+
+        self.plan_findings(context, id, kind, journalled, Verified { backend, dir, report, resumed }, draft)
+    }
+
+    /// Adds the repair of a partition's findings to `draft`, with the manifest's updates and advice about losses.
+    fn plan_findings(
+        &self,
+        context: &mut Context<'_>,
+        id: &TopicPartition,
+        kind: DirKind,
+        journalled: Option<&PendingFile>,
+        verified: Verified<'_>,
+        mut draft: Draft,
+    ) -> Result<Draft> {
+        let Verified { backend, dir, report, resumed } = verified;
         let stored =
             |name| context.checkpoints[name].as_ref()?.get(id).copied().filter(|_| kind == DirKind::Current);
         let config = context.config.as_ref().map(|config| config.partition(id));
         let policy = config.as_ref().and_then(|config| config.get("cleanup.policy"));
         let is_compacted = policy.is_some_and(|(policy, _)| policy.contains("compact"));
         let files = Files::list(&*backend, dir)?;
-        let first_log = files.offsets(FileKind::Log).first().copied();
         let is_metadata = id.topic == CLUSTER_METADATA_TOPIC;
         let reached = match context.snapshot.claim(id).filter(|_| kind == DirKind::Current) {
             // Unlike Kafka's checkpoints, the manifest has a checksum.
@@ -472,20 +453,50 @@ impl Repair {
                 let update = Update::Lost { partition: id.clone(), offsets };
                 draft.actions.insert(0, Action::UpdateManifest(context.scope.root.clone(), vec![update]));
             }
-            if id.is_internal() || is_compacted {
-                draft.note(
-                    StepKind::Advice,
-                    dir,
-                    "the topic is compacted: keys in the lost records revert to older values or disappear",
-                );
-            }
-            if !is_metadata && context.config.as_ref().is_none_or(|config| config.is_broker_topic(&id.topic))
-            {
-                draft.note(StepKind::Advice, dir, REPLICATE);
-            }
+            advise_on_loss(context, dir, id, is_compacted, &mut draft);
         }
+        self.explain_gaps(context, &partition, policy.map(|(policy, _)| policy), &mut draft);
+        if kind == DirKind::Current {
+            context.ends.insert(id.clone(), end);
+        }
+        Ok(draft)
+    }
+
+    /// Plans the end of an interrupted compaction. Returns the steps, and a backend that shows their result.
+    fn settle_compaction(
+        &self,
+        context: &Context<'_>,
+        dir: &Path,
+        id: &TopicPartition,
+    ) -> Result<(Draft, Arc<dyn Backend>)> {
+        let (mut draft, mut backend) = (Draft::default(), self.backend.clone());
+        if Files::list(&*backend, dir)?.has_swap {
+            backend = Arc::new(Overlay::new(backend));
+            Action::FinishSwap(dir.to_owned()).apply(&backend)?;
+            draft.note(StepKind::Rewrite, dir, "finish an interrupted compaction");
+            draft.actions.push(Action::FinishSwap(dir.to_owned()));
+        }
+        let superseded = plan_superseded(context, &Files::list(&*backend, dir)?, id)?;
+        if !superseded.actions.is_empty() {
+            backend = Arc::new(Overlay::new(backend));
+            superseded.actions.iter().try_for_each(|action| action.clone().apply(&backend))?;
+            draft.merge(dir, Ok(superseded));
+        }
+        Ok((draft, backend))
+    }
+
+    /// Reports the gaps that may be losses. `policy` is the topic's `cleanup.policy`, if it is known.
+    fn explain_gaps(
+        &self,
+        context: &Context<'_>,
+        partition: &Partition<'_>,
+        policy: Option<&str>,
+        draft: &mut Draft,
+    ) {
+        let dir = partition.files.dir;
+        let first_log = partition.files.offsets(FileKind::Log).first().copied();
         let is_zookeeper = context.config.as_ref().is_some_and(ConfigResolver::is_zookeeper_dir);
-        let unexplained = (report.findings.iter())
+        let unexplained = (partition.report.findings.iter())
             .filter(|finding| (finding.problem, finding.severity) == (Problem::OffsetGap, Severity::Warning));
         let advice = format!("; to decide, {}", self.sources.advice());
         for gap in unexplained.filter_map(|finding| finding.offsets.clone()) {
@@ -508,10 +519,6 @@ impl Repair {
                 format!("these records are lost unless {cause}, and the gap is left as it is{next}");
             draft.range(StepKind::Advice, dir, gap, message);
         }
-        if kind == DirKind::Current {
-            context.ends.insert(id.clone(), end);
-        }
-        Ok(draft)
     }
 
     /// Restores missing or unreadable topic ids. A valid but different id may belong to an older topic, so it is only reported.
@@ -664,4 +671,64 @@ fn is_lost_despite(step: &mut Step, replayed: &Range<Offset>) -> bool {
         offsets.start = replayed.end;
     }
     offsets.start < offsets.end
+}
+
+/// Refuses a metadata log whose intact files fail to replay.
+fn check_metadata_replay(backend: &dyn Backend, dir: &Path, draft: &mut Draft) -> Result<()> {
+    if let Err(error) = NodeAssignment::read(backend, parent(dir), -1) {
+        let Error::Newer { path, source } = error else {
+            return refuse(dir, format!("the metadata log cannot be replayed: {error}; {RESTORE_METADATA}"));
+        };
+        draft.note(
+            StepKind::Advice,
+            &path,
+            format!("{source}; the replay of the metadata log was not checked"),
+        );
+    }
+    Ok(())
+}
+
+/// Refuses the findings that cannot be repaired, and sets aside the files with invalid names.
+fn triage(report: &Report, dir: &Path, id: &TopicPartition, draft: &mut Draft) -> Result<()> {
+    for finding in &report.findings {
+        match finding.problem {
+            Problem::Unreadable => return refuse(&finding.path, &finding.message),
+            Problem::MissingLog if finding.path == dir && id.topic == CLUSTER_METADATA_TOPIC => {
+                return refuse(dir, format!("{}; {RESTORE_METADATA}", finding.message));
+            }
+            _ if finding.path.extension().is_some_and(|extension| extension == "checkpoint") => {
+                return refuse(
+                    &finding.path,
+                    "a metadata snapshot cannot be rebuilt; restore it, move it away if the log still starts at offset 0, or move the folder away so that the node fetches it from a healthy controller",
+                );
+            }
+            Problem::FileName if finding.severity == Severity::Error && parent(&finding.path) == dir => {
+                draft.set_aside(finding.path.clone(), &finding.message);
+            }
+            _ => {}
+        }
+    }
+    Ok(())
+}
+
+/// Explains the effect of lost records on a compacted or replicated topic.
+fn advise_on_loss(
+    context: &Context<'_>,
+    dir: &Path,
+    id: &TopicPartition,
+    is_compacted: bool,
+    draft: &mut Draft,
+) {
+    if id.is_internal() || is_compacted {
+        draft.note(
+            StepKind::Advice,
+            dir,
+            "the topic is compacted: keys in the lost records revert to older values or disappear",
+        );
+    }
+    if id.topic != CLUSTER_METADATA_TOPIC
+        && context.config.as_ref().is_none_or(|config| config.is_broker_topic(&id.topic))
+    {
+        draft.note(StepKind::Advice, dir, REPLICATE);
+    }
 }

@@ -15,7 +15,7 @@ use super::files::{Files, epochs_within};
 use super::plan::NEWER_FORMAT;
 use super::plan::{Draft, StepKind, refuse};
 use super::replay::Replay;
-use super::survey::{Expectations, Survey};
+use super::survey::{Expectations, Segment, Survey};
 use crate::error::{Error, Result};
 use crate::inspect::read_only::journal::PendingFile;
 use crate::inspect::verify::walk::leader_epochs;
@@ -80,8 +80,7 @@ impl Partition<'_> {
     /// Returns the changes and their result.
     pub(super) fn plan(&self) -> Result<(Draft, Repaired)> {
         let (files, dir) = (&self.files, self.files.dir);
-        let first_log = files.offsets(FileKind::Log).first().copied();
-        if self.tiered_start.is_some() && first_log.is_none() {
+        if self.tiered_start.is_some() && files.offsets(FileKind::Log).is_empty() {
             return refuse(
                 dir,
                 "the tiered partition has no local segment, and empty batches would hide its remote records; copy it from another replica",
@@ -99,7 +98,7 @@ impl Partition<'_> {
         }
         let is_epoch_error =
             |finding: &Finding| finding.severity == Severity::Error && finding.path.ends_with(LEADER_EPOCHS);
-        let start = survey.segments.first().map_or(Offset::ZERO, |segment| segment.base);
+        let start = survey.start();
         let remote_epochs = self.remote_epochs(&stored_epochs, start);
         if self.report.findings.iter().any(is_epoch_error) {
             stored_epochs.clear();
@@ -108,7 +107,6 @@ impl Partition<'_> {
         let restorable = self.journalled.filter(|_| self.room != Room::EmptyBatches);
         let mut replay = Replay::new(files, start, &stored_epochs, &indexed, restorable, self.resumed)?;
         let (mut rewrites, mut side) = (Vec::new(), Draft::default());
-        let mut last = start;
         let mut segments = Vec::new();
         for (n, segment) in survey.segments.iter().enumerate() {
             let (base, log) = (segment.base, files.path(segment.base, FileKind::Log));
@@ -127,51 +125,107 @@ impl Partition<'_> {
             segments
                 .push((base, (files.size(base, FileKind::Log).unwrap_or(0) + added).saturating_sub(removed)));
 
-            let is_stale =
-                |kind| self.resumed || self.report.omitted > 0 || self.is_damaged(&files.path(base, kind));
-            let (kinds, names): (Vec<_>, Vec<_>) =
-                [(FileKind::OffsetIndex, "the offset index"), (FileKind::TimeIndex, "the time index")]
-                    .into_iter()
-                    .filter(|&(kind, _)| !edits.is_empty() || is_stale(kind))
-                    .unzip();
-            if !kinds.is_empty() && !keeps_damage {
-                side.note(StepKind::Rebuild, &log, format!("rebuild {}", names.join(" and ")));
-                let interval_min = if self.room == Room::Copies { 0 } else { segment.size / SPARSE_ENTRIES };
-                let interval = self.index_interval.max(interval_min);
-                side.actions.push(Action::Reindex { log: log.clone(), kinds, base, interval });
+            if !keeps_damage {
+                self.plan_indexes(segment, &edits, &mut side);
             }
             if !edits.is_empty() {
-                let message = match removed {
-                    0 => "write batches that stand in for the missing data".to_owned(),
-                    _ if self.room != Room::Copies => format!("remove {removed} bytes"),
-                    _ => format!("remove {removed} bytes; the original data is saved in a .cut file"),
-                };
-                replay.draft.note(StepKind::Rewrite, &log, message);
-                let save = match self.room {
-                    Room::Copies if self.is_unattended => Save::Damage,
-                    Room::Copies => Save::File,
-                    Room::Ends | Room::EmptyBatches => Save::Nothing,
-                };
-                // Damage at the end may include preallocated space, which stays sparse in a copy.
-                let copied = match &edits[..] {
-                    edits if save.is_in_place(edits, segment.size) => 0,
-                    [.., last] if last.bytes.end >= segment.size => last.bytes.start,
-                    _ => segment.size,
-                };
-                replay.draft.copies.push(copied);
-                rewrites.push(Action::Rewrite(log.clone(), edits, save));
+                rewrites.push(self.plan_rewrite(segment, edits, removed, &mut replay.draft));
             }
             let (path, aborted) = (files.path(base, FileKind::TxnIndex), std::mem::take(&mut replay.aborted));
-            if (!rewrites.is_empty() || is_stale(FileKind::TxnIndex) || self.is_damaged(&log))
+            if (!rewrites.is_empty() || self.is_stale(base, FileKind::TxnIndex) || self.is_damaged(&log))
                 && files.read(&path)? != aborted
             {
                 side.replace(path, aborted, "rebuild from the transaction markers");
             }
-            last = base;
         }
 
         let (mut draft, end) = (std::mem::take(&mut replay.draft), replay.end);
-        if let Some(cut) = cut.clone().filter(|cut| !cut.is_empty()) {
+        self.report_losses(&survey, cut.clone(), &mut draft)?;
+
+        // Newest first: a crash leaves no gap after a truncation, and a hole is filled only after the markers that depend on it.
+        let kept_end = cut.map_or(end, |cut| cut.start);
+        self.set_aside_strays(&survey, kept_end, !rewrites.is_empty(), &mut draft, &mut side);
+        for producer in replay.open().into_iter().filter(|_| !rewrites.is_empty() || survey.end_is_unknown) {
+            let (id, first) = (producer.id(), producer.transaction_start().unwrap_or(end));
+            side.note(StepKind::Advice, dir, format!("the transaction of producer {id} at offset {first} is still open; if its coordinator does not end it, use kafka-transactions.sh find-hanging and abort"));
+        }
+        draft.actions.extend(rewrites.into_iter().rev());
+        for (offset, contents) in replay.snapshots {
+            side.replace(files.path(offset, FileKind::Snapshot), contents, "rebuild the producer state");
+        }
+        self.plan_epochs(&stored_epochs, remote_epochs, replay.epochs, start..end, &mut side)?;
+        match state {
+            None => {
+                side.set_aside(dir.join(STATE_FILE), "it is damaged; the log will start at its first segment")
+            }
+            Some(Some(state)) if state.recovery_point() > end => side.replace(
+                dir.join(STATE_FILE),
+                state.truncated_to(end).into_bytes(),
+                "lower the offsets to the log end",
+            ),
+            Some(_) => {}
+        }
+        if self.resumed || !draft.actions.is_empty() {
+            draft.actions.insert(0, Action::Replace(dir.join(REPAIR_UNFINISHED), Vec::new()));
+            side.actions.push(Action::Delete(vec![dir.join(REPAIR_UNFINISHED)]));
+        }
+        draft.merge(dir, Ok(side));
+        Ok((draft, Repaired { end, segments }))
+    }
+
+    /// Returns whether an index of the segment at `base` may be wrong.
+    fn is_stale(&self, base: Offset, kind: FileKind) -> bool {
+        self.resumed || self.report.omitted > 0 || self.is_damaged(&self.files.path(base, kind))
+    }
+
+    /// Plans to rebuild the offset and time indexes that are stale, or that `edits` make stale.
+    fn plan_indexes(&self, segment: &Segment, edits: &[Edit], side: &mut Draft) {
+        let base = segment.base;
+        let log = self.files.path(base, FileKind::Log);
+        let (kinds, names): (Vec<_>, Vec<_>) =
+            [(FileKind::OffsetIndex, "the offset index"), (FileKind::TimeIndex, "the time index")]
+                .into_iter()
+                .filter(|&(kind, _)| !edits.is_empty() || self.is_stale(base, kind))
+                .unzip();
+        if !kinds.is_empty() {
+            side.note(StepKind::Rebuild, &log, format!("rebuild {}", names.join(" and ")));
+            let interval_min = if self.room == Room::Copies { 0 } else { segment.size / SPARSE_ENTRIES };
+            let interval = self.index_interval.max(interval_min);
+            side.actions.push(Action::Reindex { log, kinds, base, interval });
+        }
+    }
+
+    /// Returns the action that applies `edits`, which drop `removed` bytes. Notes it and its need for space in `draft`.
+    fn plan_rewrite(&self, segment: &Segment, edits: Vec<Edit>, removed: u64, draft: &mut Draft) -> Action {
+        let log = self.files.path(segment.base, FileKind::Log);
+        let message = match removed {
+            0 => "write batches that stand in for the missing data".to_owned(),
+            _ if self.room != Room::Copies => format!("remove {removed} bytes"),
+            _ => format!("remove {removed} bytes; the original data is saved in a .cut file"),
+        };
+        draft.note(StepKind::Rewrite, &log, message);
+        let save = match self.room {
+            Room::Copies if self.is_unattended => Save::Damage,
+            Room::Copies => Save::File,
+            Room::Ends | Room::EmptyBatches => Save::Nothing,
+        };
+        // Damage at the end may include preallocated space, which stays sparse in a copy.
+        let copied = match &edits[..] {
+            edits if save.is_in_place(edits, segment.size) => 0,
+            [.., last] if last.bytes.end >= segment.size => last.bytes.start,
+            _ => segment.size,
+        };
+        draft.copies.push(copied);
+        Action::Rewrite(log, edits, save)
+    }
+
+    /// Reports the losses at both ends of the log, and refuses a metadata log that has a hole.
+    fn report_losses(&self, survey: &Survey, cut: Option<Range<Offset>>, draft: &mut Draft) -> Result<()> {
+        let dir = self.files.dir;
+        let start = survey.start();
+        let first_log = self.files.offsets(FileKind::Log).first().copied();
+
+        if let Some(cut) = cut.filter(|cut| !cut.is_empty()) {
             draft.range(
                 StepKind::Lost,
                 dir,
@@ -222,13 +276,24 @@ impl Partition<'_> {
             let from = survey.written_end.max(survey.end);
             draft.note(StepKind::Lost, dir, format!("the former log end is unknown: any records from offset {from} on are lost too, and their offsets are reused"));
         }
-        // Newest first: a crash leaves no gap after a truncation, and a hole is filled only after the markers that depend on it.
-        let (kept_end, bases) = (
-            cut.map_or(end, |cut| cut.start),
-            BTreeSet::from_iter(survey.segments.iter().map(|segment| segment.base)),
-        );
+        Ok(())
+    }
+
+    /// Plans to set aside the files that are outside the repaired log or have no segment, newest first.
+    fn set_aside_strays(
+        &self,
+        survey: &Survey,
+        kept_end: Offset,
+        has_rewrites: bool,
+        draft: &mut Draft,
+        side: &mut Draft,
+    ) {
+        let files = &self.files;
+        let start = survey.start();
+        let last = survey.segments.last().map_or(start, |segment| segment.base);
+        let bases = BTreeSet::from_iter(survey.segments.iter().map(|segment| segment.base));
         let missing = self.missing_segments();
-        let may_have_finding = self.resumed || self.report.omitted > 0 || !rewrites.is_empty();
+        let may_have_finding = self.resumed || self.report.omitted > 0 || has_rewrites;
         for &(offset, kind) in files.sizes.keys().rev() {
             let path = files.path(offset, kind);
             match kind {
@@ -243,14 +308,19 @@ impl Partition<'_> {
                 _ => {}
             }
         }
-        for producer in replay.open().into_iter().filter(|_| !rewrites.is_empty() || survey.end_is_unknown) {
-            let (id, first) = (producer.id(), producer.transaction_start().unwrap_or(end));
-            side.note(StepKind::Advice, dir, format!("the transaction of producer {id} at offset {first} is still open; if its coordinator does not end it, use kafka-transactions.sh find-hanging and abort"));
-        }
-        draft.actions.extend(rewrites.into_iter().rev());
-        for (offset, contents) in replay.snapshots {
-            side.replace(files.path(offset, FileKind::Snapshot), contents, "rebuild the producer state");
-        }
+    }
+
+    /// Plans the leader epoch checkpoint of a log that has these `offsets`.
+    fn plan_epochs(
+        &self,
+        stored_epochs: &[EpochEntry],
+        remote_epochs: Option<Vec<EpochEntry>>,
+        replayed: Vec<EpochEntry>,
+        offsets: Range<Offset>,
+        side: &mut Draft,
+    ) -> Result<()> {
+        let (files, dir) = (&self.files, self.files.dir);
+        let Range { start, end } = offsets;
         let path = dir.join(LEADER_EPOCHS);
         // An epoch before the first segment would be reported as a gap again, or taken for tiered storage.
         let is_before_start =
@@ -261,11 +331,11 @@ impl Partition<'_> {
             Offset::ZERO
         };
         let epochs = match remote_epochs {
-            _ if !self.is_damaged(&path) => Some(epochs_within(&stored_epochs, epochs_from..end.next()))
+            _ if !self.is_damaged(&path) => Some(epochs_within(stored_epochs, epochs_from..end.next()))
                 .filter(|kept| *kept != stored_epochs),
             Some(mut epochs) => {
                 let latest = epochs.last().map(|entry| entry.epoch);
-                epochs.extend(replay.epochs.into_iter().filter(|entry| Some(entry.epoch) > latest));
+                epochs.extend(replayed.into_iter().filter(|entry| Some(entry.epoch) > latest));
                 Some(epochs)
             }
             None => {
@@ -278,23 +348,7 @@ impl Partition<'_> {
         {
             side.replace(path, contents, "rebuild the leader epochs");
         }
-        match state {
-            None => {
-                side.set_aside(dir.join(STATE_FILE), "it is damaged; the log will start at its first segment")
-            }
-            Some(Some(state)) if state.recovery_point() > end => side.replace(
-                dir.join(STATE_FILE),
-                state.truncated_to(end).into_bytes(),
-                "lower the offsets to the log end",
-            ),
-            Some(_) => {}
-        }
-        if self.resumed || !draft.actions.is_empty() {
-            draft.actions.insert(0, Action::Replace(dir.join(REPAIR_UNFINISHED), Vec::new()));
-            side.actions.push(Action::Delete(vec![dir.join(REPAIR_UNFINISHED)]));
-        }
-        draft.merge(dir, Ok(side));
-        Ok((draft, Repaired { end, segments }))
+        Ok(())
     }
 
     /// Returns the epochs that only remote segments confirm, or `None` if they are lost. The first local segment is at `start`.

@@ -120,14 +120,20 @@ impl Survey {
         Ok(survey)
     }
 
-    fn segment(
+    /// Returns the base offset of the first segment, or 0.
+    pub(super) fn start(&self) -> Offset {
+        self.segments.first().map_or(Offset::ZERO, |segment| segment.base)
+    }
+
+    /// Records the holes between a segment's batches. Returns the position after the last good one, and the damage there.
+    fn walk_batches(
         &mut self,
         files: &Files<'_>,
         expected: &Expectations<'_>,
         base: Offset,
         next_base: Option<Offset>,
-    ) -> Result<()> {
-        let (path, first_hole) = (files.path(base, FileKind::Log), self.holes.len());
+    ) -> Result<(u64, Option<Damage>)> {
+        let path = files.path(base, FileKind::Log);
         let file_size = files.size(base, FileKind::Log);
         let (mut valid, mut damage) = (0, None::<Damage>);
         self.end = base;
@@ -137,7 +143,7 @@ impl Survey {
             while Some(walk.position()) < file_size
                 && let Some(item) = walk.next()?
             {
-                self.has_unknown_batch |= matches!(&item, Item::Damage(found) if found.problem.is_newer());
+                self.has_unknown_batch |= item.may_have_newer_format();
                 match (item, &mut damage) {
                     (Item::Batch { position, header }, _) => {
                         let start = match header.base_offset() {
@@ -206,6 +212,21 @@ impl Survey {
                 }
             }
         }
+        Ok((valid, damage))
+    }
+
+    /// Records a segment and its holes, including one at its end.
+    fn segment(
+        &mut self,
+        files: &Files<'_>,
+        expected: &Expectations<'_>,
+        base: Offset,
+        next_base: Option<Offset>,
+    ) -> Result<()> {
+        let first_hole = self.holes.len();
+        let (mut valid, mut damage) = self.walk_batches(files, expected, base, next_base)?;
+
+        let file_size = files.size(base, FileKind::Log);
         let size = file_size.unwrap_or(0);
         let limit = Offset::new(base.get().saturating_add(i32::MAX.into()));
         let (end, is_hole) = match next_base {

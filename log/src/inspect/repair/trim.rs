@@ -1,5 +1,6 @@
 //! Offline retention.
 
+use std::collections::BTreeMap;
 use std::path::Path;
 use std::sync::Arc;
 use std::time::UNIX_EPOCH;
@@ -90,33 +91,9 @@ impl Trim {
     pub fn plan_with_progress(&self, path: &Path, mut progress: impl FnMut(usize, usize)) -> Result<Plan> {
         let backend = &*self.backend;
         let mut scope = Scope::open(backend, path, self.dry_run)?;
-        scope.partitions.retain(|(_, id, _)| self.topics.is_empty() || self.topics.contains(&id.topic));
-        if let Some(topic) =
-            self.topics.iter().find(|topic| scope.partitions.iter().all(|(_, id, _)| id.topic != **topic))
-        {
-            return refuse(path, format!("no partition of topic {topic:?}"));
-        }
-        let named = scope.single || !self.topics.is_empty();
-        if self.force && !named {
-            return refuse(path, "a forced trim requires a topic or a partition folder");
-        }
-        if self.before_offset.is_some() && scope.partitions.len() > 1 {
-            return refuse(path, "an offset applies to one partition; pass its folder");
-        }
+        let named = self.select(&mut scope, path)?;
         let resolver = ConfigResolver::read(backend, &scope.root, &self.sources)?;
-        let checkpoint = |name| {
-            let mut file = OffsetCheckpoint::new(scope.root.join(name));
-            let offsets = match file.read(backend.names()) {
-                Err(Error::Newer { .. }) if self.force => Default::default(),
-                read => read?,
-            };
-            match file.damage().filter(|_| resolver.is_broker_dir() && !self.force) {
-                Some(damage) => {
-                    refuse(&scope.root.join(name), format!("{damage}; --force trims without this checkpoint"))
-                }
-                None => Ok(offsets),
-            }
-        };
+        let checkpoint = |name| self.read_checkpoint(&scope.root.join(name), &resolver);
         let (cleaned, watermarks) = (checkpoint(CLEANER_OFFSETS)?, checkpoint(HIGH_WATERMARKS)?);
         // A replay skips deleted segments and needs space, so the journal of a killed process does not prevent a trim.
         let journal = if self.dry_run { Summary::of_idle } else { Summary::of }(backend, &scope.root)?;
@@ -198,6 +175,41 @@ impl Trim {
             replay: None,
             needs_second_pass: false,
         })
+    }
+
+    /// Limits `scope` to the chosen topics. Returns whether the caller has named its partitions or topics.
+    fn select(&self, scope: &mut Scope, path: &Path) -> Result<bool> {
+        scope.partitions.retain(|(_, id, _)| self.topics.is_empty() || self.topics.contains(&id.topic));
+        if let Some(topic) =
+            self.topics.iter().find(|topic| scope.partitions.iter().all(|(_, id, _)| id.topic != **topic))
+        {
+            return refuse(path, format!("no partition of topic {topic:?}"));
+        }
+        let named = scope.single || !self.topics.is_empty();
+        if self.force && !named {
+            return refuse(path, "a forced trim requires a topic or a partition folder");
+        }
+        if self.before_offset.is_some() && scope.partitions.len() > 1 {
+            return refuse(path, "an offset applies to one partition; pass its folder");
+        }
+        Ok(named)
+    }
+
+    /// Reads a checkpoint. A broker's damaged one is refused unless the trim is forced.
+    fn read_checkpoint(
+        &self,
+        path: &Path,
+        resolver: &ConfigResolver,
+    ) -> Result<BTreeMap<TopicPartition, Offset>> {
+        let mut file = OffsetCheckpoint::new(path.to_owned());
+        let offsets = match file.read(self.backend.names()) {
+            Err(Error::Newer { .. }) if self.force => Default::default(),
+            read => read?,
+        };
+        match file.damage().filter(|_| resolver.is_broker_dir() && !self.force) {
+            Some(damage) => refuse(path, format!("{damage}; --force trims without this checkpoint")),
+            None => Ok(offsets),
+        }
     }
 
     /// Returns the limits of the partition at `dir`, and reports those that cannot be applied.

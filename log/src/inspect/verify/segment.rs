@@ -151,16 +151,7 @@ impl Segment<'_> {
             self.epochs.unwrap_or_default(),
             self.deep,
         )?;
-        let index = |kind| sibling(path, kind);
-        let mut indexes = Indexes {
-            offsets: OffsetCheck {
-                entries: Entries::open(backend, index(FileKind::OffsetIndex), base),
-                pending: None,
-            },
-            times: Entries::open(backend, index(FileKind::TimeIndex), base),
-            aborts: Entries::open(backend, index(FileKind::TxnIndex), base),
-            largest: -1,
-        };
+        let mut indexes = self.open_indexes();
         report.segments += 1;
         report.bytes += walk.size();
         let mut summary = Summary { end: base, tail: 0..walk.size(), ..Summary::default() };
@@ -242,6 +233,21 @@ impl Segment<'_> {
             report.add(finding(path, batches));
         }
         Ok(summary)
+    }
+
+    /// Opens the segment's three indexes.
+    fn open_indexes(&self) -> Indexes {
+        let Self { backend, path, base, .. } = *self;
+        let index = |kind| sibling(path, kind);
+        Indexes {
+            offsets: OffsetCheck {
+                entries: Entries::open(backend, index(FileKind::OffsetIndex), base),
+                pending: None,
+            },
+            times: Entries::open(backend, index(FileKind::TimeIndex), base),
+            aborts: Entries::open(backend, index(FileKind::TxnIndex), base),
+            largest: -1,
+        }
     }
 
     /// Compares a batch with the leader epoch checkpoint. Returns the offset at which the next entry starts.

@@ -36,6 +36,13 @@ pub(crate) enum Item {
     Zeros(Range<u64>),
 }
 
+impl Item {
+    /// Returns whether this is an intact batch that a newer Kafka may have written.
+    pub(crate) fn may_have_newer_format(&self) -> bool {
+        matches!(self, Item::Damage(found) if found.problem.is_newer())
+    }
+}
+
 /// A range without a valid batch, or with batches of a [newer format](Problem::is_newer).
 #[derive(Debug, Clone)]
 pub(crate) struct Damage {

@@ -16,7 +16,6 @@ use super::{DirContents, DirInner, LOCK, LogDir, LogDirOptions};
 use crate::error::{Error, Result};
 use crate::inspect::opening;
 use crate::kafka::config::{ConfigResolver, ConfigSources};
-use crate::kafka::dir_shared::policy::SurveySegments;
 use crate::kafka::topic_name::DirKind;
 use crate::runtime::background_error::BackgroundErrors;
 use crate::runtime::scheduler::DiskScheduler;

@@ -16,8 +16,8 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 use kseg_format::checkpoint_files::LEADER_EPOCHS;
-use kseg_format::{Offset, parse_epochs};
-use kseg_io_backends::{Backend, DirAnchor, Kind, OpenHow};
+use kseg_format::{Offset, TopicPartition, parse_epochs};
+use kseg_io_backends::{Backend, DirAnchor, Held, Kind, OpenHow};
 use kseg_segment::FileKind;
 use tracing::{info, warn};
 
@@ -173,76 +173,23 @@ impl Log {
         lock: Option<DirLock>,
         shared: Option<Arc<DirShared>>,
     ) -> Result<Log> {
-        let mut tiered = options.config.remote_storage_enable;
-        options.config.validate_if_tiered(tiered)?;
+        options.config.validate_if_tiered(options.config.remote_storage_enable)?;
         let name = dir.file_name().map(|n| n.to_string_lossy().into_owned()).unwrap_or_default();
         let (partition, kind) =
             parse_dir_name(&name).map_err(|source| Error::DirName { dir: dir.to_path_buf(), source })?;
-        let names = options.backend.names();
-        match names.stat(dir)? {
-            None => names.create_dir_durably(dir)?,
-            Some(stat) if stat.kind != Kind::Dir => {
-                return Err(Error::NotADirectory { path: dir.to_path_buf(), found: "a file" });
-            }
-            Some(_) => {}
-        }
-        let claim = names.claim(dir).map_err(|error| match error.kind() {
-            std::io::ErrorKind::WouldBlock => Error::AlreadyOpen { dir: dir.to_path_buf() },
-            _ => Error::Io(error),
-        })?;
+
+        let claim = claim_folder(&*options.backend, dir)?;
         let lock = match owner {
             Owner::DataDir => lock,
-            Owner::Log | Owner::Caller => {
-                let locked = DirAnchor::lock(&options.backend, dir, |names| names.lock_subdir(dir, DIR_LOCK));
-                let (anchor, lock) = locked.map_err(|error| match error.kind() {
-                    std::io::ErrorKind::WouldBlock => Error::Locked { path: error.path().to_path_buf() },
-                    _ => Error::Io(error),
-                })?;
-                options.backend = anchor.wrap(options.backend);
-                options.scheduler = DiskScheduler::wrap(options.scheduler, &anchor);
-                Some(Arc::new(lock))
-            }
+            Owner::Log | Owner::Caller => Some(lock_parent(dir, &mut options)?),
         };
-        let names = options.backend.names();
-        // Like the lock, the journal is next to the target of a symbolic link.
-        let target = (owner != Owner::DataDir && dir.is_symlink()).then(|| dir.canonicalize().ok()).flatten();
-        let parent = target.as_deref().unwrap_or(dir).parent().filter(|_| owner != Owner::DataDir);
-        if let Some(parent) = parent {
-            hooks::check_standalone(&*options.backend, parent)?;
-        }
-        let marker = dir.join(REPAIR_UNFINISHED);
-        if names.stat(&marker)?.is_some() {
-            let cause = "a repair was interrupted; run `kseg repair --write` again".to_owned();
-            return Err(Error::Metadata { path: marker, cause });
-        }
-        if owner == Owner::Log && names.stat(&dir.join(LEADER_EPOCHS))?.is_none() {
-            // This is the first open, and the caller may have created the directories.
-            names.sync_ancestors(dir)?;
-        }
+        prepare_folder(&*options.backend, dir, owner)?;
+
         let mut report = LoadReport::default();
         let start_file = StartFile::read(&*options.backend, dir)?;
         let is_start_unsynced = !options.clean && start_file.offset() > Some(options.log_start_offset);
         options.log_start_offset = options.log_start_offset.max(start_file.offset().unwrap_or(Offset::ZERO));
-        let mut record_size_max = RECORD_SIZE_MAX;
-        let checkpoint = match owner {
-            Owner::Log => {
-                (options.config, record_size_max) =
-                    ConfigResolver::for_single_log(&*options.backend, dir, &partition, options.config)?;
-                checkpoint::remove_parent_marker(&*options.backend, dir, &mut report)?;
-                Some(Checkpoint::load(dir, &partition, &mut options)?)
-            }
-            Owner::DataDir => Checkpoint::adopt(dir, &mut options)?,
-            Owner::Caller => {
-                tiered = tiered || ConfigResolver::is_tiered_folder(&*options.backend, dir, &partition)?;
-                None
-            }
-        };
-        if tiered {
-            options.config.set_tiered();
-        }
-        if owner == Owner::Log && options.config.flush_ms < i64::MAX {
-            warn!(dir = %dir.display(), "flush.ms is only checked on append; use a LogDir to also flush an idle log");
-        }
+        let (checkpoint, record_size_max) = apply_stored(dir, &partition, owner, &mut options, &mut report)?;
         let is_store = shared.as_ref().is_some_and(|shared| shared.policy().is_embedded);
         let epochs = read_epochs(&*options.backend, dir).map_err(|error| match error {
             Error::InvalidArgument { what } if is_store => {
@@ -250,10 +197,160 @@ impl Log {
             }
             other => other,
         })?;
+
+        let OpenOptions { clean, log_start_offset, recovery_point, producer_expiration_check_ms, .. } =
+            options;
+        let start = LoadStart { kind, clean, log_start_offset, recovery_point, checkpoint };
+        let observer = options.observer.take();
+        let folder = LockedFolder { partition, start_file, checkpoint, record_size_max, epochs, claim, lock };
+        let inner = Inner::new(dir, folder, options, shared);
+        let resumed_at = inner.load_segments(start, observer, &mut report)?;
+
+        // The start may come from the start file or from a checkpoint, as it does in a restored directory.
+        if inner
+            .segments()
+            .as_slice()
+            .first()
+            .is_some_and(|first| first.base_offset() < inner.marks().log_start)
+        {
+            inner.locate_start_or_report();
+        }
+        inner.expire_producers_every(producer_expiration_check_ms);
+        report.log_events(dir);
+        let marks = inner.marks();
+        info!(
+            dir = %dir.display(),
+            segments = inner.segments().as_slice().len(),
+            log_start = marks.log_start.get(),
+            log_end = marks.log_end.offset.get(),
+            clean,
+            "log loaded"
+        );
+
+        let mut log = Log { _flush_task: inner.group_commit.task_guard(), inner, report, resumed_at };
+        if is_start_unsynced {
+            log.inner.persist_start_file().inspect_err(|_| log.abandon())?;
+        }
+        hooks::after_load(&mut log).inspect_err(|_| log.abandon())?;
+        log.inner.active()?.suspend();
+        Ok(log)
+    }
+}
+
+/// Creates `dir` if it is missing, and excludes the other logs of this process from it.
+fn claim_folder(backend: &dyn Backend, dir: &Path) -> Result<Box<dyn Held>> {
+    let names = backend.names();
+    match names.stat(dir)? {
+        None => names.create_dir_durably(dir)?,
+        Some(stat) if stat.kind != Kind::Dir => {
+            return Err(Error::NotADirectory { path: dir.to_path_buf(), found: "a file" });
+        }
+        Some(_) => {}
+    }
+    names.claim(dir).map_err(|error| match error.kind() {
+        std::io::ErrorKind::WouldBlock => Error::AlreadyOpen { dir: dir.to_path_buf() },
+        _ => Error::Io(error),
+    })
+}
+
+/// Excludes other processes from a standalone log, and ties `options` to the folder that was locked.
+fn lock_parent(dir: &Path, options: &mut OpenOptions) -> Result<DirLock> {
+    let locked = DirAnchor::lock(&options.backend, dir, |names| names.lock_subdir(dir, DIR_LOCK));
+    let (anchor, lock) = locked.map_err(|error| match error.kind() {
+        std::io::ErrorKind::WouldBlock => Error::Locked { path: error.path().to_path_buf() },
+        _ => Error::Io(error),
+    })?;
+    options.backend = anchor.wrap(options.backend.clone());
+    options.scheduler = DiskScheduler::wrap(options.scheduler.clone(), &anchor);
+    Ok(Arc::new(lock))
+}
+
+/// Fails if the log needs a replay or a repair first. Makes the path of a new standalone log durable.
+fn prepare_folder(backend: &dyn Backend, dir: &Path, owner: Owner) -> Result<()> {
+    let names = backend.names();
+    // Like the lock, the journal is next to the target of a symbolic link.
+    let target = (owner != Owner::DataDir && dir.is_symlink()).then(|| dir.canonicalize().ok()).flatten();
+    let parent = target.as_deref().unwrap_or(dir).parent().filter(|_| owner != Owner::DataDir);
+    if let Some(parent) = parent {
+        hooks::check_standalone(backend, parent)?;
+    }
+    let marker = dir.join(REPAIR_UNFINISHED);
+    if names.stat(&marker)?.is_some() {
+        let cause = "a repair was interrupted; run `kseg repair --write` again".to_owned();
+        return Err(Error::Metadata { path: marker, cause });
+    }
+    if owner == Owner::Log && names.stat(&dir.join(LEADER_EPOCHS))?.is_none() {
+        // This is the first open, and the caller may have created the directories.
+        names.sync_ancestors(dir)?;
+    }
+    Ok(())
+}
+
+/// Applies the stored settings and offsets to `options`. Returns the log's own checkpoint and its limit for a record.
+fn apply_stored(
+    dir: &Path,
+    partition: &TopicPartition,
+    owner: Owner,
+    options: &mut OpenOptions,
+    report: &mut LoadReport,
+) -> Result<(Option<Checkpoint>, usize)> {
+    let mut tiered = options.config.remote_storage_enable;
+    let mut record_size_max = RECORD_SIZE_MAX;
+    let checkpoint = match owner {
+        Owner::Log => {
+            (options.config, record_size_max) =
+                ConfigResolver::for_single_log(&*options.backend, dir, partition, options.config.clone())?;
+            checkpoint::remove_parent_marker(&*options.backend, dir, report)?;
+            Some(Checkpoint::load(dir, partition, options)?)
+        }
+        Owner::DataDir => Checkpoint::adopt(dir, options)?,
+        Owner::Caller => {
+            tiered = tiered || ConfigResolver::is_tiered_folder(&*options.backend, dir, partition)?;
+            None
+        }
+    };
+    if tiered {
+        options.config.set_tiered();
+    }
+    if owner == Owner::Log && options.config.flush_ms < i64::MAX {
+        warn!(dir = %dir.display(), "flush.ms is only checked on append; use a LogDir to also flush an idle log");
+    }
+    Ok((checkpoint, record_size_max))
+}
+
+/// The locks of a partition folder, and the contents of its small files.
+struct LockedFolder {
+    partition: TopicPartition,
+    start_file: StartFile,
+    checkpoint: Option<Checkpoint>,
+    record_size_max: usize,
+    epochs: LeaderEpochCache,
+    claim: Box<dyn Held>,
+    lock: Option<DirLock>,
+}
+
+/// The state in which the last writer is known to have left a log.
+struct LoadStart {
+    kind: DirKind,
+    clean: bool,
+    log_start_offset: Offset,
+    recovery_point: Offset,
+    checkpoint: Option<Checkpoint>,
+}
+
+impl Inner {
+    /// Creates the state of a log without segments.
+    fn new(
+        dir: &Path,
+        folder: LockedFolder,
+        options: OpenOptions,
+        shared: Option<Arc<DirShared>>,
+    ) -> Arc<Self> {
+        let LockedFolder { partition, start_file, checkpoint, record_size_max, epochs, claim, lock } = folder;
         let zero =
             Mark { offset: Offset::ZERO, place: Some(LogPosition { segment: Offset::ZERO, position: 0 }) };
         let lease = Lease::new(options.backend.clone(), dir);
-        let inner = Arc::new(Inner {
+        Arc::new(Inner {
             dir: dir.to_path_buf(),
             partition,
             backend: lease.backend(),
@@ -313,22 +410,32 @@ impl Log {
             shared,
             checkpoint: checkpoint.map(Mutex::new),
             folder_lock: Mutex::new(Some(FolderLock { _lease: lease, _claim: claim, _lock: lock })),
-        });
+        })
+    }
+
+    /// Loads and recovers the segments under the writer lock. Returns the resume point that was used, or 0.
+    fn load_segments(
+        self: &Arc<Self>,
+        start: LoadStart,
+        observer: Option<Observer>,
+        report: &mut LoadReport,
+    ) -> Result<Offset> {
+        let LoadStart { kind, clean, log_start_offset, recovery_point, checkpoint } = start;
         let mut resumed_at = Offset::ZERO;
-        inner.locked(|writer, deferred| {
+        self.locked(|writer, deferred| {
             let mut loading = Loading {
-                log: &inner,
-                clean: options.clean,
-                log_start: options.log_start_offset,
-                recovery_point: options.recovery_point,
-                unflushed: options.recovery_point,
-                report: &mut report,
+                log: self,
+                clean,
+                log_start: log_start_offset,
+                recovery_point,
+                unflushed: recovery_point,
+                report: &mut *report,
                 doubts: ReplayWarnings::default(),
                 present: BTreeSet::new(),
                 emptied: BTreeSet::new(),
                 overflowed: None,
                 appended_part: None,
-                may_resume: !options.clean && kind == DirKind::Current,
+                may_resume: !clean && kind == DirKind::Current,
                 resumed_at: &mut resumed_at,
                 has_no_producers: false,
             };
@@ -336,51 +443,25 @@ impl Log {
                 loading.finish_swaps().and_then(|files| loading.load(writer, deferred, kind, &files));
             let loaded = loaded.and_then(|()| {
                 let Some(checkpoint) = checkpoint else { return Ok(()) };
-                inner.marks.write().set_high_watermark(checkpoint.high_watermark);
-                inner.high_watermark_moved(writer);
-                inner.checkpoint_opened()
+                self.marks.write().set_high_watermark(checkpoint.high_watermark);
+                self.high_watermark_moved(writer);
+                self.checkpoint_opened()
             });
             let doubts = std::mem::take(&mut loading.doubts);
             (report.doubts, report.more_doubts) = doubts.into_parts();
             if loaded.is_err() {
-                for segment in inner.segments().as_slice() {
+                for segment in self.segments().as_slice() {
                     segment.abandon();
                 }
             }
             loaded?;
-            if let Some(observer) = options.observer {
-                observer.notify(inner.marks().high_watermark.offset);
+            if let Some(observer) = observer {
+                observer.notify(self.marks().high_watermark.offset);
                 writer.observer = Some(observer);
             }
             Ok(())
         })?;
-        // The start may come from the start file or from a checkpoint, as it does in a restored directory.
-        if inner
-            .segments()
-            .as_slice()
-            .first()
-            .is_some_and(|first| first.base_offset() < inner.marks().log_start)
-        {
-            inner.locate_start_or_report();
-        }
-        inner.expire_producers_every(options.producer_expiration_check_ms);
-        report.log_events(dir);
-        let marks = inner.marks();
-        info!(
-            dir = %dir.display(),
-            segments = inner.segments().as_slice().len(),
-            log_start = marks.log_start.get(),
-            log_end = marks.log_end.offset.get(),
-            clean = options.clean,
-            "log loaded"
-        );
-        let mut log = Log { _flush_task: inner.group_commit.task_guard(), inner, report, resumed_at };
-        if is_start_unsynced {
-            log.inner.persist_start_file().inspect_err(|_| log.abandon())?;
-        }
-        hooks::after_load(&mut log).inspect_err(|_| log.abandon())?;
-        log.inner.active()?.suspend();
-        Ok(log)
+        Ok(resumed_at)
     }
 }
 
@@ -470,6 +551,58 @@ impl Loading<'_> {
             self.set_aside_superseded()?;
             self.verify_log_tail()?;
         }
+        let known_end = self.split_and_recover(writer, deferred, kind)?;
+
+        self.ensure_active_segment()?;
+        let log = self.log;
+        let active = log.active()?;
+        active.activate().map_err(|e| log.wrap(e))?;
+        if self.appended_part == Some(active.base_offset()) {
+            active.count_from_last_entry().map_err(|e| log.wrap(e))?;
+        }
+        let log_end = match (kind, known_end) {
+            (DirKind::Deleted, _) => Offset::ZERO,
+            (_, Some(end)) => end,
+            (_, None) => active.next_offset().map_err(|e| log.wrap(e))?,
+        };
+        if kind != DirKind::Deleted {
+            self.check_aborted(log_end)?;
+        }
+        let first = log.segments().as_slice().first().map_or(Offset::ZERO, |s| s.base_offset());
+        let log_start = self.log_start.max(first);
+        if kind != DirKind::Deleted && log_end < self.recovery_point && !self.report.emptied {
+            self.report.missing_up_to = Some(self.recovery_point);
+        }
+        if self.clean && self.recovery_point > Offset::ZERO && log_end > self.recovery_point {
+            self.report.left_at = Some(self.recovery_point);
+        }
+        let recovery_point =
+            if self.clean && known_end.is_some() { log_end } else { self.recovery_point.min(log_end) };
+
+        self.fit_epochs(log_end, deferred);
+        {
+            let mut marks = log.marks.write();
+            marks.log_start = log_start;
+            let place = LogPosition { segment: active.base_offset(), position: active.size() };
+            marks.log_end = Mark { offset: log_end, place: Some(place) };
+            marks.high_watermark = Mark::at(log_start);
+            marks.recovery_point = recovery_point.max(log_start).min(log_end.max(log_start));
+            marks.durable = recovery_point;
+        }
+
+        self.load_producers(writer, log_start, log_end)?;
+        log.last_flush_ms.store(log.clock.now_ms(), Ordering::Relaxed);
+        log.refresh_first_unstable(writer);
+        Ok(())
+    }
+
+    /// Splits overflowing segments and recovers the unflushed ones. Returns the log end offset if that has found it.
+    fn split_and_recover(
+        &mut self,
+        writer: &mut Writer,
+        deferred: &mut Deferred,
+        kind: DirKind,
+    ) -> Result<Option<Offset>> {
         let stored_start = self.log_start;
         if self.log.is_tiered()
             && let Some(first) = self.log.segments().as_slice().first()
@@ -494,6 +627,12 @@ impl Loading<'_> {
                 format!("the tiered partition ends below its log start {stored_start}; run `kseg repair`");
             return Err(Error::Metadata { path: log.dir.clone(), cause });
         }
+        Ok(known_end)
+    }
+
+    /// Creates a segment if the log has none.
+    fn ensure_active_segment(&self) -> Result<()> {
+        let log = self.log;
         if log.segments().active().is_none() {
             let latest_epoch_start = log.epochs.read().latest().map_or(Offset::ZERO, |e| e.start_offset);
             if log.is_tiered() && self.recovery_point.max(latest_epoch_start) > self.log_start {
@@ -505,29 +644,12 @@ impl Loading<'_> {
             let segment = log.new_segment(self.log_start)?;
             *log.segments.write() = Arc::new(Segments::default().with(segment));
         }
-        let active = log.active()?;
-        active.activate().map_err(|e| log.wrap(e))?;
-        if self.appended_part == Some(active.base_offset()) {
-            active.count_from_last_entry().map_err(|e| log.wrap(e))?;
-        }
-        let log_end = match (kind, known_end) {
-            (DirKind::Deleted, _) => Offset::ZERO,
-            (_, Some(end)) => end,
-            (_, None) => active.next_offset().map_err(|e| log.wrap(e))?,
-        };
-        if kind != DirKind::Deleted {
-            self.check_aborted(log_end)?;
-        }
-        let first = log.segments().as_slice().first().map_or(Offset::ZERO, |s| s.base_offset());
-        let log_start = self.log_start.max(first);
-        if kind != DirKind::Deleted && log_end < self.recovery_point && !self.report.emptied {
-            self.report.missing_up_to = Some(self.recovery_point);
-        }
-        if self.clean && self.recovery_point > Offset::ZERO && log_end > self.recovery_point {
-            self.report.left_at = Some(self.recovery_point);
-        }
-        let recovery_point =
-            if self.clean && known_end.is_some() { log_end } else { self.recovery_point.min(log_end) };
+        Ok(())
+    }
+
+    /// Removes the leader epochs that are outside the log.
+    fn fit_epochs(&self, log_end: Offset, deferred: &mut Deferred) {
+        let log = self.log;
         // A store's empty partition keeps its first epoch. Removing it and adding it again would take four syncs.
         let keeps_epoch = log_end == Offset::ZERO
             && log.policy().is_embedded
@@ -542,15 +664,11 @@ impl Loading<'_> {
         if !log.is_tiered() {
             log.trim_epochs(self.log_start, deferred);
         }
-        {
-            let mut marks = log.marks.write();
-            marks.log_start = log_start;
-            let place = LogPosition { segment: active.base_offset(), position: active.size() };
-            marks.log_end = Mark { offset: log_end, place: Some(place) };
-            marks.high_watermark = Mark::at(log_start);
-            marks.recovery_point = recovery_point.max(log_start).min(log_end.max(log_start));
-            marks.durable = recovery_point;
-        }
+    }
+
+    /// Removes stray snapshots and rebuilds the producer state.
+    fn load_producers(&mut self, writer: &mut Writer, log_start: Offset, log_end: Offset) -> Result<()> {
+        let log = self.log;
         let mut bases: BTreeSet<Offset> = log.segments().as_slice().iter().map(|s| s.base_offset()).collect();
         if self.has_no_producers {
             // Makes the newest snapshot a stray too. It may be torn, and this recovery has not read it.
@@ -564,8 +682,6 @@ impl Loading<'_> {
         } else {
             log.rebuild_producers(writer, log_start, log_end, self.clean, &mut self.doubts)?;
         }
-        log.last_flush_ms.store(log.clock.now_ms(), Ordering::Relaxed);
-        log.refresh_first_unstable(writer);
         Ok(())
     }
 }

@@ -4,6 +4,7 @@
 //! again.
 
 use std::collections::BTreeSet;
+use std::ops::Range;
 use std::sync::Arc;
 
 use kseg_format::{AbortedTransaction, CheckedBatch, Magic, Offset};
@@ -19,6 +20,15 @@ use crate::kafka::partition::segment_list::Segments;
 use crate::kafka::partition::{Writer, batch_size_max};
 use crate::own_files;
 use crate::store::hooks;
+
+/// The result of checking the batches of a segment.
+struct Scan {
+    checked: Checked,
+    /// The position and expected offset of the last valid batch, if a gap precedes it.
+    after_gap: Option<(u64, Offset)>,
+    last_batch: Range<Offset>,
+    epochs_changed: bool,
+}
 
 impl Loading<'_> {
     /// Returns whether recovery will validate every batch of the segment at `base`.
@@ -165,6 +175,91 @@ impl Loading<'_> {
         later: &[Arc<Segment>],
     ) -> Result<(Offset, Option<Cut>)> {
         let log = self.log;
+        let base = segment.base_offset();
+        let point = self.rewind_producers(writer, segment)?;
+        let Scan { checked, after_gap, last_batch, epochs_changed } = self.scan(writer, segment, point)?;
+
+        if later.is_empty() && matches!(checked.damage, Some(CutReason::TooFar { .. })) {
+            let parts = segment.overflow(None).map_err(|e| log.wrap(e))?;
+            if !parts.is_empty() {
+                segment.split(&parts).map_err(|e| log.wrap(e))?;
+                self.overflowed = Some(base);
+                // Without an index, Kafka splits while loading and reopens the parts, resetting the index
+                // interval.
+                let with_index = self.present.contains(&(base, FileKind::OffsetIndex));
+                self.appended_part = parts.last().filter(|_| with_index).map(|part| part.base);
+                return Ok((base, None));
+            }
+        }
+        if let Some((position, offset)) = after_gap
+            && later.is_empty()
+            && self.is_gap_damage(last_batch)
+            && !matches!(checked.damage, Some(CutReason::OffsetsGoBack { .. }))
+        {
+            if self.lacks_room_for_repair()? && self.keep_damage(segment, later, position)? {
+                return self.recover_segment(writer, segment, later);
+            }
+
+            // The index that was just built would confirm the wrong offset to a repair.
+            log.backend
+                .names()
+                .replace(&self.path(&file_name(base, FileKind::OffsetIndex, Suffix::None)), &[])?;
+            return Err(Error::DurableRecordsCorrupt { path: segment.path(), position, offset });
+        }
+
+        let mut skips_saving = false;
+        if checked.damage.is_some() {
+            // A raised base offset passes the check, and makes the next batch look out of order.
+            let (position, offset) = after_gap
+                .filter(|_| matches!(checked.damage, Some(CutReason::OffsetsGoBack { .. })))
+                .unwrap_or((checked.valid_bytes, checked.next_offset));
+            let may_truncate = self.may_truncate(segment, later, &checked, position, offset)?;
+            let unsavable = if may_truncate { self.unsavable(segment, position, offset)? } else { None };
+            skips_saving = unsavable.is_some_and(|remains| remains.is_journalled);
+
+            // `cut` drops the start of one batch if it does not fit.
+            let is_incomplete = || {
+                segment.has_unwritten_tail(&checked, batch_size_max(&log.config())).map_err(|e| log.wrap(e))
+            };
+            let lacks_room = match unsavable {
+                Some(remains) => !remains.is_journalled && (remains.end > offset || !is_incomplete()?),
+                None => !may_truncate && self.lacks_room_for_repair()?,
+            };
+            if lacks_room && self.keep_damage(segment, later, position)? {
+                self.report.truncated_end = None;
+                return self.recover_segment(writer, segment, later);
+            }
+            if !may_truncate {
+                return Err(Error::DurableRecordsCorrupt { path: segment.path(), position, offset });
+            }
+            hooks::before_cutting_damage(log, checked.next_offset)?;
+            self.set_aside(later)?;
+        }
+
+        let recovered = if skips_saving { segment.cut_unsaved(checked) } else { segment.cut(checked) };
+        let mut recovered = recovered.map_err(|e| log.wrap(e))?;
+        let kept_end = self.kept_end(base);
+        recovered.next_offset = recovered.next_offset.max(kept_end.unwrap_or(base));
+        if epochs_changed {
+            log.write_epochs()?;
+        }
+        writer.producers.set_map_end(recovered.next_offset.max(writer.producers.map_end()));
+        // Do not recreate the snapshot of a removed segment. A snapshot holds one batch per producer, whereas
+        // replay recovers five.
+        let left = recovered.cut.is_some() && later.iter().any(|s| s.base_offset() == recovered.next_offset);
+        // An empty snapshot would cost a store's partition a third of its recovery.
+        let is_store = log.policy().is_embedded;
+        self.has_no_producers =
+            is_store && later.is_empty() && kept_end.is_none() && writer.producers.is_empty();
+        if !left && !self.has_no_producers {
+            log.take_snapshot(writer, false)?;
+        }
+        Ok((recovered.next_offset, recovered.cut))
+    }
+
+    /// Rebuilds the producer state up to the resume point of `segment`, or else its start. Returns that point.
+    fn rewind_producers(&mut self, writer: &mut Writer, segment: &Segment) -> Result<Option<hooks::Point>> {
+        let log = self.log;
         // Listing the directory for each segment would make recovery quadratic.
         if self.report.recovered.is_empty() {
             writer.producers = log.list_producers()?;
@@ -190,12 +285,19 @@ impl Loading<'_> {
         } else {
             log.rebuild_producers_over(&known, writer, self.log_start, start, false, &mut self.doubts)?;
         }
+        Ok(point)
+    }
+
+    /// Checks the batches from `point` on, and replays their leader epochs and producers.
+    fn scan(&mut self, writer: &mut Writer, segment: &Segment, point: Option<hooks::Point>) -> Result<Scan> {
+        let log = self.log;
+        let base = segment.base_offset();
+        let start = point.map_or(base, |point| point.segment.next_offset());
         let producers = &mut writer.producers;
         let mut latest = log.epochs.read().latest().map(|entry| entry.epoch);
         let mut epochs_changed = false;
         let mut indexed = Ok(());
         let doubts = &mut self.doubts;
-        // The position and expected offset of the latest batch, if a gap precedes it.
         let (mut expected, mut after_gap) = (start, None);
         let mut last_batch = start..start;
         // Overflowing segments other than the last were already split, so overflow in them is corruption.
@@ -237,84 +339,11 @@ impl Loading<'_> {
             after_gap.filter(|_| !self.report.kept_damage.values().any(|kept| kept.end == last_batch.start));
         indexed.map_err(|e| log.wrap(e))?;
         let checked = checked.map_err(|e| log.wrap(e))?;
-        if later.is_empty() && matches!(checked.damage, Some(CutReason::TooFar { .. })) {
-            let parts = segment.overflow(None).map_err(|e| log.wrap(e))?;
-            if !parts.is_empty() {
-                segment.split(&parts).map_err(|e| log.wrap(e))?;
-                self.overflowed = Some(base);
-                // Without an index, Kafka splits while loading and reopens the parts, resetting the index
-                // interval.
-                let with_index = self.present.contains(&(base, FileKind::OffsetIndex));
-                self.appended_part = parts.last().filter(|_| with_index).map(|part| part.base);
-                return Ok((base, None));
-            }
-        }
-        if let Some((position, offset)) = after_gap
-            && later.is_empty()
-            && self.is_gap_damage(last_batch)
-            && !matches!(checked.damage, Some(CutReason::OffsetsGoBack { .. }))
-        {
-            if self.lacks_room_for_repair()? && self.keep_damage(segment, later, position)? {
-                return self.recover_segment(writer, segment, later);
-            }
-
-            // The index that was just built would confirm the wrong offset to a repair.
-            log.backend
-                .names()
-                .replace(&self.path(&file_name(base, FileKind::OffsetIndex, Suffix::None)), &[])?;
-            return Err(Error::DurableRecordsCorrupt { path: segment.path(), position, offset });
-        }
-        let mut skips_saving = false;
-        if checked.damage.is_some() {
-            // A raised base offset passes the check, and makes the next batch look out of order.
-            let (position, offset) = after_gap
-                .filter(|_| matches!(checked.damage, Some(CutReason::OffsetsGoBack { .. })))
-                .unwrap_or((checked.valid_bytes, checked.next_offset));
-            let may_truncate = self.may_truncate(segment, later, &checked, position, offset)?;
-            let unsavable = if may_truncate { self.unsavable(segment, position, offset)? } else { None };
-            skips_saving = unsavable.is_some_and(|remains| remains.is_journalled);
-
-            // `cut` drops the start of one batch if it does not fit.
-            let is_incomplete = || {
-                segment.has_unwritten_tail(&checked, batch_size_max(&log.config())).map_err(|e| log.wrap(e))
-            };
-            let lacks_room = match unsavable {
-                Some(remains) => !remains.is_journalled && (remains.end > offset || !is_incomplete()?),
-                None => !may_truncate && self.lacks_room_for_repair()?,
-            };
-            if lacks_room && self.keep_damage(segment, later, position)? {
-                self.report.truncated_end = None;
-                return self.recover_segment(writer, segment, later);
-            }
-            if !may_truncate {
-                return Err(Error::DurableRecordsCorrupt { path: segment.path(), position, offset });
-            }
-            hooks::before_cutting_damage(log, checked.next_offset)?;
-            self.set_aside(later)?;
-        }
-        let recovered = if skips_saving { segment.cut_unsaved(checked) } else { segment.cut(checked) };
-        let mut recovered = recovered.map_err(|e| log.wrap(e))?;
-        let kept_end = self.kept_end(base);
-        recovered.next_offset = recovered.next_offset.max(kept_end.unwrap_or(base));
-        if epochs_changed {
-            log.write_epochs()?;
-        }
-        writer.producers.set_map_end(recovered.next_offset.max(writer.producers.map_end()));
-        // Do not recreate the snapshot of a removed segment. A snapshot holds one batch per producer, whereas
-        // replay recovers five.
-        let left = recovered.cut.is_some() && later.iter().any(|s| s.base_offset() == recovered.next_offset);
-        // An empty snapshot would cost a store's partition a third of its recovery.
-        let is_store = log.policy().is_embedded;
-        self.has_no_producers =
-            is_store && later.is_empty() && kept_end.is_none() && writer.producers.is_empty();
-        if !left && !self.has_no_producers {
-            log.take_snapshot(writer, false)?;
-        }
-        Ok((recovered.next_offset, recovered.cut))
+        Ok(Scan { checked, after_gap, last_batch, epochs_changed })
     }
 
     /// Returns whether a gap before the last batch, which has these `offsets`, shows that its base offset has changed.
-    fn is_gap_damage(&self, offsets: std::ops::Range<Offset>) -> bool {
+    fn is_gap_damage(&self, offsets: Range<Offset>) -> bool {
         let policy = self.log.policy();
 
         // A store appends without gaps.
