@@ -17,9 +17,10 @@ use super::problem::Problem;
 use super::report::Report;
 use super::side_files;
 use crate::inspect::read_only::file::{BufferedFile, Result};
+use crate::inspect::read_only::scanner::Scanner;
 use crate::inspect::read_only::scanner::resync::width;
-use crate::inspect::read_only::scanner::{DECOMPRESSED_MAX, Scanner};
 use crate::inspect::read_only::unfinished::{Progress, WriteOrder, pending_writer, progress};
+use crate::kafka::partition::read::DECOMPRESSED_MAX;
 
 pub(super) use crate::inspect::read_only::scanner::resync::span;
 
@@ -33,6 +34,13 @@ pub(crate) enum Item {
     Damage(Damage),
     /// Zeros up to the end of the file.
     Zeros(Range<u64>),
+}
+
+impl Item {
+    /// Returns whether this is an intact batch that a newer Kafka may have written.
+    pub(crate) fn may_have_newer_format(&self) -> bool {
+        matches!(self, Item::Damage(found) if found.problem.is_newer())
+    }
 }
 
 /// A range without a valid batch, or with batches of a [newer format](Problem::is_newer).
