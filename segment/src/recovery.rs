@@ -6,7 +6,7 @@ pub(crate) mod resume;
 pub(crate) mod truncate_torn_tail;
 mod unwritten;
 
-use kseg_format::{AbortedTransaction, BatchHeader, CheckedBatch, DecodeError, Offset};
+use kseg_format::{AbortedTransaction, Batch, BatchHeader, CheckedBatch, DecodeError, Offset};
 
 use crate::error::{Error, Result};
 use crate::indexes::file::IndexEnd;
@@ -189,7 +189,8 @@ impl Segment {
             // The caller could not rebuild the index entry of an unknown marker.
             if batch.is_control()
                 && aborted.binary_search_by_key(&last, |entry| entry.last_offset).is_ok()
-                && let Err(DecodeError::Newer(source)) = batch.check_known()
+                && let Err(DecodeError::Newer(source)) =
+                    Batch::parse(batch.as_bytes()).and_then(|marker| marker.check_known())
             {
                 return Err(Error::Newer { path: self.path(), source });
             }

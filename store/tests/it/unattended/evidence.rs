@@ -84,7 +84,7 @@ fn an_interrupted_recovery_from_a_failed_sync_needs_no_remount() {
     faulty.inject(Fault::on(Call::Write).under(FIRST_SEGMENT).always().error(Fault::ENOSPC));
     builder(faulty).open(ROOT).unwrap_err();
     let markers = files(&*disk, ROOT, "kseg-evicting");
-    assert_eq!(markers, [("/data/jobs-0/kseg-evicting.00000000000000000000.log.0".into(), 0)]);
+    assert_eq!(markers, [("/data/jobs-0/kseg-evicting.00000000000000000000.log.813".into(), 0)]);
 
     let store = open(&disk);
     assert_eq!(append(&first(&store, "jobs"), 1), 3);
