@@ -190,7 +190,10 @@ impl SnapshotWriter {
     fn append(&mut self, catalog: &Catalog, text: &str) -> Result<bool, IoError> {
         let Some(len) = self.intact_len(catalog)? else { return Ok(false) };
 
-        let file = catalog.backend.open(&catalog.dir.path().join(POSITIONS_SNAPSHOT), OpenHow::Write)?;
+        let file = match catalog.backend.open(&catalog.dir.path().join(POSITIONS_SNAPSHOT), OpenHow::Write) {
+            Err(error) if error.kind() == std::io::ErrorKind::NotFound => return Ok(false),
+            file => file?,
+        };
         write_all(&*file, len, Bytes::copy_from_slice(text.as_bytes()).into())?;
         file.submit(Op::Flush { metadata: false }).wait().result?;
 

@@ -256,3 +256,21 @@ fn a_repair_corrects_a_first_epoch_that_a_recovery_has_adopted() {
     assert!(report.is_healthy(), "{:?}", report.findings);
     assert_eq!(offsets(&first(&open(&disk), "jobs")), [0, 1, 2, 3]);
 }
+
+#[test]
+fn a_save_rebuilds_the_copy_of_the_positions_that_it_cannot_find() {
+    let disk = closed_store(TopicConfig::new(), |_| {});
+    let damaged = disk.clone();
+    let faulty = Faulty::with_rule(disk.clone(), move |call, path, _| {
+        if call == Call::Open && path == Path::new(POSITIONS_COPY) {
+            damaged.names().remove(path).unwrap();
+        }
+        None
+    });
+    let store = builder(Arc::new(faulty)).open(ROOT).unwrap();
+
+    for name in ["a", "b", "c"] {
+        first(&store, "jobs").save_position(name, 7).unwrap();
+        assert_eq!(files(&*disk, ROOT, "positions.copy").len(), 1);
+    }
+}
