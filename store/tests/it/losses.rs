@@ -26,7 +26,7 @@ pub(crate) fn remove_evidence(disk: &dyn Backend, root: &str) {
     for entry in names.list(&root.join("t-0")).unwrap_or_default() {
         let path = root.join("t-0").join(entry.name);
         if path.to_str().unwrap().ends_with("index")
-            && names.stat(&path.with_extension("log")).unwrap().is_none()
+            && names.stat(&path.with_extension("log")).unwrap().is_none_or(|segment| segment.len == 0)
         {
             names.remove(&path).unwrap();
         }
