@@ -127,14 +127,14 @@ fn a_store_and_its_backup_reject_a_record_above_the_limit_alone() {
     let dir = folder();
     let store = Store::open(dir.path().join("store")).unwrap();
     let topic = store.topic_with("t", TopicConfig::new().codec(Codec::Lz4)).unwrap();
-    topic.append(Record::new(&[0; 200])).unwrap().wait().unwrap();
+    topic.append(Record::new([0; 200])).unwrap().wait().unwrap();
     store.topic_with("t", TopicConfig::new().set(KEY, 100)).unwrap();
     good(dir.path(), &["backup", "store", "copy"], b"");
 
     for store in [store, Store::open(dir.path().join("copy")).unwrap()] {
         let topic = store.topic("t").unwrap();
-        let accepted = topic.append(Record::new(&[0; 90])).unwrap();
-        let error = topic.append(Record::new(&[0; 200])).unwrap_err();
+        let accepted = topic.append(Record::new([0; 90])).unwrap();
+        let error = topic.append(Record::new([0; 200])).unwrap_err();
         assert!(error.to_string().contains(KEY), "{error}");
         accepted.wait().unwrap();
         assert_eq!(topic.partition(0).unwrap().read_all().unwrap().count(), 2);
