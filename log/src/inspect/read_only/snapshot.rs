@@ -154,13 +154,10 @@ impl DirSnapshot {
             return Ok(self);
         }
 
+        // A seal that did not fit leaves its file empty. Another writer would have removed that file.
+        let was_full = self.stored.is_cleared || self.files.changes.get()?.is_some_and(<[u8]>::is_empty);
         let claims = self.infer_claims(|partition| {
-            first_base(
-                backend,
-                &self.root().join(partition.to_string()),
-                self.is_closed(),
-                self.stored.is_cleared,
-            )
+            first_base(backend, &self.root().join(partition.to_string()), self.is_closed(), was_full)
         })?;
         let manifest = Arc::make_mut(&mut self.stored.manifest);
         manifest.is_store = true;
@@ -302,8 +299,8 @@ impl DirSnapshot {
 
 /// Returns the base offset of the first segment that `folder` must have, or 0. A lost one leaves its indexes.
 ///
-/// If the manifest `is_cleared`, the store itself has dropped its claims on a full disk.
-fn first_base(backend: &dyn Backend, folder: &Path, is_closed: bool, is_cleared: bool) -> Result<Offset> {
+/// If the disk `was_full`, the store itself has dropped its claims or its seal.
+fn first_base(backend: &dyn Backend, folder: &Path, is_closed: bool, was_full: bool) -> Result<Offset> {
     let entries = match backend.names().list_names(folder) {
         Err(error) if matches!(error.kind(), ErrorKind::NotFound | ErrorKind::NotADirectory) => Vec::new(),
         entries => entries?,
@@ -316,7 +313,7 @@ fn first_base(backend: &dyn Backend, folder: &Path, is_closed: bool, is_cleared:
     Ok(match files.clone().filter(|file| file.kind == FileKind::Log).map(|file| file.offset).min() {
         Some(_) if is_closed => Offset::ZERO,
         // Retention renames a segment before its indexes, and a store's recovery removes them in the opposite order.
-        Some(base) if is_cleared => {
+        Some(base) if was_full => {
             let last_deleted = deleted.filter(|&offset| offset < base).max();
             let indexed = files.filter(|file| file.suffix == Suffix::None).map(|file| file.offset);
             indexed.filter(|&offset| Some(offset) > last_deleted).fold(base, Offset::min)

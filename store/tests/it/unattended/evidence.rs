@@ -209,3 +209,17 @@ fn indexes_reveal_an_emptied_compacted_segment_without_the_manifest() {
 
     assert_eq!(lost_offsets(&open_repairing(&disk)), Vec::from_iter(lost));
 }
+
+#[test]
+fn indexes_reveal_a_lost_first_segment_if_the_seal_did_not_fit() {
+    let disk = closed_store(rolling().retention(DAY), |_| {});
+    let faulty = Arc::new(Faulty::new(disk.clone()));
+    faulty.inject(Fault::on(Call::Write).under("/data/kseg-topics.changes").always().error(Fault::ENOSPC));
+    let _store = builder(faulty).open(ROOT).unwrap();
+
+    for loss in [Loss::Nothing, Loss::Everything] {
+        let disk = Arc::new(disk.after(loss));
+        let lost = remove_segment(&disk, 0);
+        assert_eq!(lost_offsets(&open_repairing(&disk)), Vec::from_iter(lost));
+    }
+}
