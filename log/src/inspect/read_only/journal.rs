@@ -39,6 +39,7 @@ use crate::kafka::dir_shared::policy::Remains;
 use crate::kafka::partition::metadata::read_topic_id;
 use crate::kafka::topic_name::{DirKind, parse_dir_name};
 use crate::store::chunk::Chunk;
+use crate::store::journal::parked;
 use crate::store::partition::restore::PENDING_FILE;
 use crate::sync::StaticMutex;
 use crate::sync::env::ProcessLocal;
@@ -290,9 +291,11 @@ pub fn only_in_journal(backend: &dyn Backend, folder: &Path) -> Result<Option<Ra
 pub(super) fn check(backend: &dyn Backend, folder: &Path) -> Result<(), ReadError> {
     let Some((root, _)) = locate(folder) else { return Ok(()) };
     // Listing the folder reports a path that is not one.
-    let pending = matches!(backend.names().stat(&folder.join(PENDING_FILE)), Ok(Some(_)));
+    if matches!(backend.names().stat(&folder.join(PENDING_FILE)), Ok(Some(_))) {
+        return Err(waiting_records(folder, &root, PENDING_FILE.as_ref()));
+    }
+
     let reason = match Summary::of_idle(backend, &root)? {
-        _ if pending => format!("acknowledged records are waiting in {PENDING_FILE}"),
         Some(summary) if summary.needs_repair() => {
             "the journal is damaged, so acknowledged records may be missing".to_owned()
         }
@@ -308,6 +311,19 @@ pub(super) fn check(backend: &dyn Backend, folder: &Path) -> Result<(), ReadErro
         None => return Ok(()),
     };
     Err(ReadError::ReplayNeeded { dir: folder.to_owned(), data_dir: root, reason })
+}
+
+/// Fails if records of the partition in `folder` wait in the data directory, because it has lost a file.
+pub(super) fn check_parked(backend: &dyn Backend, folder: &Path) -> Result<(), ReadError> {
+    let Some(((root, _), (id, index))) = locate(folder).zip(key(backend, folder)) else { return Ok(()) };
+    let path = parked::path(&root, id, index);
+    backend.names().stat(&path)?.map_or(Ok(()), |_| Err(waiting_records(folder, &root, &path)))
+}
+
+/// Returns the error for the partition in `folder`, whose journalled records a replay has moved to `file`.
+pub(super) fn waiting_records(folder: &Path, root: &Path, file: &Path) -> ReadError {
+    let reason = format!("acknowledged records are waiting in {}", file.display());
+    ReadError::ReplayNeeded { dir: folder.to_owned(), data_dir: root.to_owned(), reason }
 }
 
 /// Returns the data directory and the partition of `folder`, unless it is a deleted, stray or future copy.

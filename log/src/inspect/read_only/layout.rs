@@ -9,6 +9,7 @@ use kseg_io_backends::{Backend, Kind};
 use kseg_segment::{FileKind, FileName, Suffix, file_name, parse_file_name};
 
 use super::event::{ReadError, ReadWarning, Result};
+use super::journal::{check_parked, waiting_records};
 use super::partition::Partition;
 use super::snapshot::take_left_over;
 use super::tail::{Journalled, Polled};
@@ -17,6 +18,7 @@ use crate::error::Error;
 use crate::kafka::partition::segment_swap::outcome::SwapOutcome;
 use crate::kafka::partition::segment_swap::parse_list_name;
 use crate::store::manifest::PartitionClaim;
+use crate::store::partition::restore::PENDING_FILE;
 
 /// The number of times an operation is retried after a writer changed the files.
 pub(super) const CHANGE_RETRIES: u32 = 100;
@@ -60,6 +62,11 @@ impl Layout {
             return Layout::of_file(partition);
         }
         let Polled { journalled, deleted_before } = partition.poll_journal()?;
+        // The records move from the journal to the data directory and then to the folder, so the checks have that order.
+        if partition.journal.is_some() && !partition.losses.is_empty() {
+            check_parked(&*partition.backend, &partition.dir)?;
+        }
+
         let (stored_start, start_warning, final_claim) = partition.stored_start();
         let stored_start = stored_start.max(deleted_before);
         let layout = Layout::from_listing(
@@ -127,6 +134,10 @@ impl Layout {
         stored_start: Offset,
         start_warning: Option<ReadWarning>,
     ) -> Result<Layout> {
+        if let Some(journal) = partition.journal.as_ref().filter(|_| listing.has_pending) {
+            return Err(waiting_records(&partition.dir, &journal.root, PENDING_FILE.as_ref()));
+        }
+
         let layout =
             Layout::of_listing(&*partition.backend, &partition.dir, listing).map_err(
                 |error| match error {
@@ -220,6 +231,8 @@ pub(super) struct Listing {
     files: BTreeMap<FileName, (String, u64)>,
     /// The name of each `.sources` file.
     swap_lists: BTreeMap<(Offset, Suffix), String>,
+    /// Whether a replay has moved journalled records to the pending file.
+    has_pending: bool,
 }
 
 impl FromIterator<(String, u64)> for Listing {
@@ -235,6 +248,8 @@ impl FromIterator<(String, u64)> for Listing {
                 }
             } else if let Some(list) = parse_list_name(&name) {
                 listing.swap_lists.insert(list, name);
+            } else if name == PENDING_FILE {
+                listing.has_pending = true;
             }
         }
         listing

@@ -87,7 +87,7 @@ impl JournalIndex {
 /// The journal of a data directory that another process may write. Not part of the stable API.
 #[derive(Debug)]
 pub struct JournalView {
-    root: PathBuf,
+    pub(super) root: PathBuf,
     index: Shared,
 }
 

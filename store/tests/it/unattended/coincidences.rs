@@ -4,8 +4,10 @@ use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::time::UNIX_EPOCH;
 
 use kseg_io_backends::{Call, Fault, Faulty, env};
+use kseg_log::read::ReadError;
 use kseg_log::repair::Repair;
 use kseg_log::verify::Verifier;
+use kseg_log::{Log, Offset};
 use kseg_store::{Durability, ErrorKind};
 use parking_lot::Mutex;
 
@@ -272,5 +274,35 @@ fn a_save_rebuilds_the_copy_of_the_positions_that_it_cannot_find() {
     for name in ["a", "b", "c"] {
         first(&store, "jobs").save_position(name, 7).unwrap();
         assert_eq!(files(&*disk, ROOT, "positions.copy").len(), 1);
+    }
+}
+
+#[test]
+fn a_reader_does_not_end_before_records_that_move_to_a_pending_file() {
+    for (is_early, is_in_folder) in [(false, false), (true, false), (false, true)] {
+        let disk = closed_store(rolling(), |_| {});
+        let store = open(&disk);
+        append(&first(&store, "jobs"), 3);
+        let disk = killed(&disk);
+        if is_early {
+            remove_segment(&disk, 1);
+        }
+
+        let mut reader = Log::open_read_only("/data/jobs-0".as_ref(), disk.clone()).unwrap();
+        reader.seek(Offset::new(40)).unwrap();
+        if !is_early {
+            remove_segment(&disk, 1);
+        }
+        drop(open(&disk));
+
+        let (parked, _) = files(&*disk, ROOT, "pending.").pop().unwrap();
+        if is_in_folder {
+            disk.names().rename(&parked, "/data/jobs-0/kseg-journal-pending".as_ref()).unwrap();
+        }
+
+        assert!(matches!(reader.log_end_offset(), Err(ReadError::ReplayNeeded { .. })));
+        let last = std::iter::repeat_with(|| reader.next_event().map(|event| event.is_some()))
+            .find(|read| !matches!(read, Ok(true)));
+        assert!(matches!(last, Some(Err(ReadError::ReplayNeeded { .. }))), "{last:?}");
     }
 }
