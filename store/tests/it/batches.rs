@@ -58,7 +58,8 @@ fn batches_follow_the_index_interval_unless_a_size_is_set() {
         {
             let disk = memory();
             let options = batch_size.into_iter().fold(builder(disk.clone()), StoreBuilder::batch_size);
-            fill(options, TopicConfig::new().set("index.interval.bytes", interval), 500);
+            // A background commit can end a batch early, so the records must suffice for several.
+            fill(options, TopicConfig::new().set("index.interval.bytes", interval), 2000);
             assert!(
                 largest_batch(&*disk).abs_diff(expected) < 150,
                 "{} for {expected}",
