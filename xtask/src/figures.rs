@@ -54,9 +54,14 @@ const OWN_PARTS: &[Part] = &[
 
 /// The parts that `kseg-bench-logs` measures.
 const LOG_PARTS: &[Part] = &[
-    ("logs", |f| f.logs("--kafka --rows short,power-loss,restart")),
+    ("logs", |f| {
+        // Lookups and single writes are in the next part.
+        let appends = "durable-*,append-16k,append-128k,two-threads,partitions-50,buffered-100b";
+        f.logs(&format!("--kafka --rows {appends},scan-*,recover,idle,power-loss,restart"))
+    }),
     ("small", |f| f.logs("--rows small")),
     ("lz4", |f| f.logs("--rows lz4")),
+    ("light", |f| f.logs("--rows light")),
     ("life", |f| f.logs("--rows life")),
     ("apps", |f| f.logs("--rows app-*")),
     ("partitions", |f| f.logs("--seconds 3 --rows single-1,fan-out-*,threads-*,tasks-500")),

@@ -1,4 +1,4 @@
-//! Lookups and single writes with default settings and on `mmap`, each against the log that is built for it.
+//! Lookups and single writes with default settings and on `mmap`, each against the logs that are built for it.
 
 use std::time::Duration;
 
@@ -38,29 +38,40 @@ impl Variant {
 pub(crate) fn run(args: &Args, _rounds: usize) -> Result<String> {
     let [store, log] = [STORE, LOG].map(Variant::plain);
     let mapped = |name, variant| Variant { name, backend: Some("mmap"), ..variant };
-    let readers = [Variant::plain("seglog"), store, mapped("store, mmap", store)];
-    let writers =
-        [Variant::plain("wal-db"), log, mapped("kseg-log, mmap", log), store, mapped("store, mmap", store)];
+    let readers = [store, mapped("store, mmap", store)];
+    let writers = [log, mapped("kseg-log, mmap", log), store, mapped("store, mmap", store)];
+    let other_readers = [
+        Variant::plain("seglog"),
+        #[cfg(feature = "commonware")]
+        Variant::plain("commonware"),
+    ];
+    let other_writers = [Variant::plain("wal-db")];
     let write = Workload::Append { threads: 1, batch: 1, ack: Ack::Written };
 
     let mut lines = Vec::new();
-    for (about, workload, value_len, variants, ms) in [
-        ("Random 1 KiB reads", Workload::LOOKUP, 1024, &readers[..], 150),
-        ("Random 100-byte reads", Workload::LOOKUP, 100, &readers, 150),
-        ("One 100-byte record per write", write, 100, &writers, 500),
+    for (about, workload, value_len, references, subjects, ms) in [
+        ("Random 1 KiB reads", Workload::LOOKUP, 1024, &other_readers[..], &readers[..], 150),
+        ("Random 100-byte reads", Workload::LOOKUP, 100, &other_readers, &readers, 150),
+        ("One 100-byte record per write", write, 100, &other_writers, &writers, 500),
     ] {
         let time = Duration::from_millis(ms);
         let row =
             Row { name: "small", about, workload, value_len, subject: STORE, target: Target::None, time };
-        let entries = variants.iter().map(|variant| variant.entry(&row)).collect::<Result<Vec<_>>>()?;
+        let variants = references.iter().chain(subjects);
+        let entries = variants.map(|variant| variant.entry(&row)).collect::<Result<Vec<_>>>()?;
         let samples = measure::rounds(args, &row, &entries)?;
 
-        let rate =
-            |index: usize| median_cell(samples[index].iter().map(|sample| sample.records_per_second / 1e3));
-        for (index, variant) in variants.iter().enumerate().skip(1) {
-            let reference = format!("{}: {}", variants[0].name, rate(0));
-            let ratio = ratio(&samples[index], &samples[0], |sample| sample.records_per_second);
-            lines.push(vec![about.to_owned(), variant.name.to_owned(), rate(index), reference, cell(ratio)]);
+        let (reference_samples, subject_samples) = samples.split_at(references.len());
+        for (reference, other) in references.iter().zip(reference_samples) {
+            for (subject, own) in subjects.iter().zip(subject_samples) {
+                lines.push(vec![
+                    about.to_owned(),
+                    subject.name.to_owned(),
+                    rate(own),
+                    format!("{}: {}", reference.name, rate(other)),
+                    cell(ratio(own, other, |sample| sample.records_per_second)),
+                ]);
+            }
         }
     }
 
@@ -70,4 +81,8 @@ pub(crate) fn run(args: &Args, _rounds: usize) -> Result<String> {
         &["Workload", "Candidate", "Rate", "Reference", "Ratio"],
         lines.into_iter(),
     ))
+}
+
+fn rate(samples: &[measure::Sample]) -> String {
+    median_cell(samples.iter().map(|sample| sample.records_per_second / 1e3))
 }

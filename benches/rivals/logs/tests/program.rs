@@ -29,7 +29,7 @@ fn short_rows_verify_and_update_only_their_section() {
     let summary = summary.strip_suffix('\n').unwrap();
     // Two table heads, ten rows with peers and four without.
     assert_eq!(summary.lines().filter(|line| line.starts_with("| ")).count(), 16, "{summary}");
-    assert_eq!(summary.contains("| raft-engine | seglog | wal-db |"), cfg!(feature = "peers"));
+    assert_eq!(summary.contains("| okaywal | raft-engine | seglog | wal-db |"), cfg!(feature = "peers"));
     assert_eq!(summary.contains("| commonware |"), cfg!(feature = "commonware"));
     assert_eq!(fs::read_to_string(path).unwrap(), page(machine, &format!("{header}{summary}")));
     assert_eq!(fs::read_dir(dir.path()).unwrap().count(), 1);
@@ -84,7 +84,8 @@ fn applications_verify_their_work_on_both_sides() {
 #[cfg(feature = "peers")]
 fn lookups_light_writers_and_cold_reads_verify_their_work() {
     let dir = tempfile::tempdir().unwrap();
-    for (row, lines) in [("small", 9), ("lz4", 7), ("light", 3), ("life", 6)] {
+    let small = if cfg!(feature = "commonware") { 13 } else { 9 };
+    for (row, lines) in [("small", small), ("lz4", 7), ("light", 3), ("life", 6)] {
         let printed = run(dir.path(), &format!("--rows {row}")).unwrap();
         assert_eq!(printed.lines().filter(|line| line.starts_with("| ")).count(), lines, "{printed}");
     }

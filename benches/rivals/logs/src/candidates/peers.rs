@@ -2,6 +2,7 @@
 
 #[cfg(feature = "commonware")]
 mod commonware;
+mod okaywal;
 mod raft_engine;
 mod raft_spread;
 mod seglog;
@@ -10,13 +11,17 @@ mod wal_db;
 pub(crate) use self::raft_engine::{Groups, restart};
 use super::Entry;
 use super::driver::entry;
-use crate::rows::Workload;
+use crate::rows::{Ack, Workload};
 
 pub(super) fn entries(workload: Workload) -> Vec<Entry> {
     let recover = workload == Workload::Recover;
+    let synced = workload.ack() == Ack::Synced;
+    let get = matches!(workload, Workload::Get { .. });
+
     let all = [
         #[cfg(feature = "commonware")]
         (commonware::runs(workload), entry::<commonware::Log>("commonware", "contiguous variable journal")),
+        (synced || recover || get, entry::<okaywal::Log>("okaywal", "one chunk per record")),
         (!recover, entry::<raft_engine::Log>("raft-engine", "reused `LogBatch`, no compression")),
         (true, entry::<seglog::Log>("seglog", "one preallocated segment")),
         (true, entry::<wal_db::Log>("wal-db", "one file")),
