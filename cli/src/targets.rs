@@ -1,4 +1,7 @@
 //! The path arguments of a command that accepts several directories.
+//!
+//! A path counts once, even if it is repeated through a symbolic link or is a partition of a data directory that is
+//! also given.
 
 use std::collections::HashSet;
 use std::path::{Path, PathBuf};

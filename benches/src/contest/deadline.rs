@@ -1,4 +1,10 @@
 //! The time by which measuring should end.
+//!
+//! The default run has three minutes, and `--quick` has one. A run with selected workloads, backends or duration has a
+//! limit only with `--time-limit`. A further round starts only if it should end in time, and a scenario that does not
+//! fit is skipped with a message. A slice is never interrupted, so a disk that stalls can exceed the limit.
+//!
+//! The extra rounds of a deciding row get the remaining time. Without a limit they get 45 s, or 15 s with `--quick`.
 
 use std::time::{Duration, Instant};
 

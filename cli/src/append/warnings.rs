@@ -1,4 +1,9 @@
 //! Warnings about valid input that is probably not what the user intended.
+//!
+//! - Text input is stored byte for byte, with a warning for CRLF, CR line ends, a byte order mark, UTF-16, and quoted
+//!   fields after a quoted timestamp.
+//! - A timestamp may have been rounded if its digits end before the seconds, as in `1.72809E+12`.
+//! - Records printed by `cat`, `dump`, `find` and `kcat -J` cause no warning about dropped fields or a replaced time.
 
 use std::{fmt, mem};
 

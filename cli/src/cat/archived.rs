@@ -1,4 +1,10 @@
 //! Sequential access to the batches of an archived partition.
+//!
+//! | Option | Requests after the manifest |
+//! |---|---|
+//! | `-o N` | Two for the first block, which has about 256 KiB |
+//! | `--time` | Two more for the search |
+//! | `--follow` | One listing each second, and the manifest when it changes |
 
 use std::time::{Duration, Instant};
 

@@ -1,4 +1,8 @@
 //! Compares the records of two replicas.
+//!
+//! A removed record is accepted without a newer value, and counted as `unchecked`, if it is transactional, if the newer
+//! value may be outside the shared range, or if 400,000 keys are already waiting for one. A missing latest value is
+//! reported only if there is no other difference.
 
 use std::collections::HashMap;
 use std::fmt::Display;

@@ -1,6 +1,9 @@
 //! Finds files that the broker's user cannot open.
 //!
 //! Source: Kafka `LogLoader.removeTempFilesAndCollectSwapFiles`, `CheckpointFile.write`, `FileLock`.
+//!
+//! The check covers each directory, its partition folders and all files in them, the checkpoints, `meta.properties` and
+//! `.lock`.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fs::{self, Metadata};

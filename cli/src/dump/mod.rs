@@ -1,4 +1,8 @@
 //! `kseg dump`: prints the contents of files and the verifier's findings about them.
+//!
+//! The rules are those of `verify`, but the other segments and the checkpoints are not used. Index entries that refer
+//! to a damaged batch are printed but not compared with it. Entries after a truncated end of the `.log` file are
+//! errors.
 
 mod metadata;
 mod report;

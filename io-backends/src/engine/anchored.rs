@@ -1,4 +1,13 @@
 //! A wrapper that keeps a backend's calls in the directory that was locked.
+//!
+//! `DirAnchor::lock` opens the directory first, and the engine reaches it through `/proc/thread-self/fd/N`. Errors and
+//! `RawFile::path` show the caller's paths. If the directory was deleted, its files are missing and none can be
+//! created.
+//!
+//! A call that cannot be redirected first compares the device and inode number. For a backend that bypasses the engine,
+//! this happens only if its `stat` bypasses the engine too. Otherwise, the calls that bypass it are not checked.
+//!
+//! The cost is one descriptor per lock, and up to one `stat` per call that takes a path.
 
 use std::fs;
 use std::io::ErrorKind::{NotADirectory, NotFound, PermissionDenied};

@@ -17,6 +17,9 @@
 //!
 //! A copied append is in the page cache, so it survives a kill. Its bytes are stored in ascending order, so other processes see an
 //! unfinished batch as after any interrupted write. Sealing or closing a file removes the zeros.
+//!
+//! The engine writes zeros before it maps a range, which reports a full disk. An overwrite must then need no space, so
+//! the engine accepts only ext4, XFS, tmpfs and overlayfs on ext4.
 
 use std::ops::Range;
 use std::os::fd::BorrowedFd;

@@ -1,6 +1,21 @@
-//! Creation of files and directories with the owner and mode of their surroundings. See `docs/backend-internals.md`.
+//! Creation of files and directories with the owner and mode of their surroundings.
 //!
 //! Only an entry that the call created is changed, through its descriptor and before any data is written.
+//!
+//! The first matching row applies to each new file, lock file and directory:
+//!
+//! | New entry | Owner, group and mode come from | umask |
+//! |---|---|---|
+//! | `NAME.tmp`, `.cleaned`, `.swap` or `.cut` | `NAME`, unless it is another user's in a sticky directory | Ignored |
+//! | In a sticky directory such as `/tmp` | The process | Applies |
+//! | Has peers | The most common combination among the peers | Applies if the peers belong to the current user |
+//! | Any other | Its directory | Applies |
+//!
+//! Peers are the entries of the same type, among the directory's first 16, that belong to the directory's owner. Hidden
+//! entries and `lost+found` do not count. If root owns the directory and only its group may also write to it, as is
+//! usual for a mounted volume, peers may belong to any user.
+//!
+//! If the group cannot be set, the entry's group gets no more access than everyone else.
 
 use std::cmp::Reverse;
 use std::fs::{self, DirBuilder, File, Metadata, OpenOptions, Permissions};

@@ -1,4 +1,13 @@
 //! The identity of a disk. Each disk has its own threads and queues, so that a stalled one cannot use up those of another.
+//!
+//! A backend also has one ring and one `dirty` limit for each disk. If another ring cannot be created, the file uses
+//! the first. Disks share these resources:
+//!
+//! - Write buffers belong to the backend. An append waits only for its own file. While stalled files hold all the
+//!   memory, it is written before it returns.
+//! - Open segments are limited for the process. A file that needs a sync is closed by a thread of its own disk, unless
+//!   the process has run out of descriptors.
+//! - The timer has one thread for the process. It passes the writes to a pool.
 
 use std::cell::Cell;
 use std::fs::Metadata;

@@ -2,6 +2,9 @@
 //!
 //! Idle threads outlive every store, so a program can fork while they wait. They use the locks of `std`, because
 //! parking_lot links its waiters into one table for the process, and a child reuses the memory of those entries.
+//!
+//! While jobs arrive within 100 µs of the previous one's end, one idle thread of a pool polls for 50 µs before it
+//! sleeps.
 
 use std::collections::{BTreeMap, VecDeque};
 use std::panic::{AssertUnwindSafe, catch_unwind};

@@ -7,6 +7,10 @@
 //! The ranked figure is still that of the appends, which the reads slow down. A read's latency runs from its start until it is verified. Its
 //! percentiles pool all rounds, including a soak's ramp. The record must have the requested offset and its value, or with several producers one
 //! of the values written. The bare loop knows each batch's position, and reads only one record's share of it without decompressing.
+//!
+//! The report's line `reads` is per second of the whole slice, including its appends and its final sync.
+//! `disk per read` is the growth of `read_bytes` in `/proc/self/io` per read, including read-ahead. It shows `cached`
+//! if that is below one byte.
 
 use std::collections::HashMap;
 use std::path::PathBuf;

@@ -2,6 +2,8 @@
 //!
 //! Removing gigabytes of cached files can stall the disk for seconds afterwards. For example, a virtual machine returns
 //! the freed memory to its host in bursts, two seconds apart.
+//!
+//! A run starts once small syncs have not stalled for 2.5 s, or after a minute at the latest.
 
 use std::os::unix::fs::FileExt;
 use std::path::Path;

@@ -10,6 +10,15 @@
 //!
 //! The writer is examined first, then the missing parts, and the checksum last. A write that completes meanwhile therefore
 //! ends as a valid batch.
+//!
+//! The first matching row identifies the writer:
+//!
+//! | The writer has locked | It has flushed up to | Its writes complete |
+//! |---|---|---|
+//! | The segment | The position in the lock | In any order |
+//! | The partition's folder | The stored recovery point | In order |
+//! | The directory of a store | The end in the manifest | In any order |
+//! | Another data directory | The stored recovery point | In order |
 
 use std::ffi::OsStr;
 use std::path::Path;

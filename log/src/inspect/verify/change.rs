@@ -1,4 +1,10 @@
 //! The [rule for change](crate::inspect::read_only::snapshot) for the findings about one partition.
+//!
+//! A finding counts only if its files kept their identity, size and time. Otherwise the partition is checked again, at
+//! most twice, and then gets K093.
+//!
+//! While a store is running, its manifest decides what is lost. Records that are not durable yet have no findings.
+//! Neither do the indexes of the newest segment with durable records.
 
 use std::ffi::OsString;
 

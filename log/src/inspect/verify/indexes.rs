@@ -1,4 +1,6 @@
 //! Checks of the offset index and time index against the batches of a segment.
+//!
+//! An offset index entry with the offset of a later batch is only a warning, because older brokers write such entries.
 
 use std::ops::Range;
 

@@ -1,4 +1,7 @@
 //! Checks of the journal, and of the records that a replay restores.
+//!
+//! Each partition with records that had not reached their segment gets K090. A torn or missing tail that the journal
+//! restores gets no other finding, and the indexes of that segment are checked only after the replay.
 
 use std::path::Path;
 

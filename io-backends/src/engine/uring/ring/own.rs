@@ -12,6 +12,8 @@
 //! deleted one. Each request is therefore linked to a no-op, which completes only after that release.
 //!
 //! Sources: `io_req_local_work_add`, `io_wq_dec_running`, `io_wq_free_work` and `io_ring_exit_work` in Linux.
+//!
+//! A thread gets its ring with its ninth such operation, if fewer than 16 threads of the process have one.
 
 use std::cell::Cell;
 use std::io;
