@@ -6,6 +6,12 @@
 //!
 //! An archive removes an object only on evidence, and then keeps it as history. Absence cannot distinguish a lost file from
 //! a deleted one, and evidence cannot distinguish a mistake from an intention.
+//!
+//! Records are synced and their checksums are checked before they are stored. A long upload records its progress every
+//! 15 seconds.
+//!
+//! Each upload includes the new part of the active segments. These pieces are merged as they grow, and replaced by the
+//! whole segment once it is sealed. Sealed segments below 128 KiB are merged once a partition has 32 of them.
 
 mod ahead;
 mod broker;

@@ -79,6 +79,9 @@ impl Store {
     /// compaction and changes of topics continue. A segment that the store deletes meanwhile keeps its disk space until
     /// it is copied. This applies only to the segments that existed at that moment, however slow the target is.
     ///
+    /// A slow target therefore holds back at most the size of the store at that moment, plus the growth of its active
+    /// segments. The copy uses about a sixteenth of `ulimit -n`, up to about 1,024 descriptors.
+    ///
     /// An update copies only new and changed segments, and the new end of a segment that grew. It needs space for those
     /// next to the previous backup. After an error or a crash, `path` opens as the previous backup or as the new one.
     /// An unfinished first backup does not open. If it stopped before its first write, `path` is still an empty or missing

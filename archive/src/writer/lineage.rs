@@ -7,6 +7,8 @@
 //! | It has the last archived batch. | The usual one |
 //! | It is the folder of the last upload, and no copy of it. | Compaction or a deletion has removed that batch. |
 //! | It has offloaded that batch, or was restored with it. | The folder has also moved. |
+//!
+//! A copy is recognized by the inode and creation time of the folder, which a rollback of the whole disk keeps.
 
 use std::collections::BTreeMap;
 use std::ops::Range;

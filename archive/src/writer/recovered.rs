@@ -2,6 +2,8 @@
 //!
 //! The archive's start offset follows the directory's, and never passes it. An object follows the directory's compaction. So
 //! a normal directory has no such records, and a restored one has them once.
+//!
+//! A store uploads them, with a warning, before it offloads them.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::{ControlFlow, Range};

@@ -1,4 +1,6 @@
 //! Creates topics and reads their settings.
+//!
+//! Without a token, the client reports only the code of a refused topic, and not the broker's message.
 
 use std::collections::BTreeMap;
 

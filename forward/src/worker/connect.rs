@@ -1,4 +1,12 @@
 //! The start of a connection: reading the progress, deciding whether to take over the source, and claiming it.
+//!
+//! 1. Read the committed progress, and compare the source with it. Inspect the topics. A copy that has nothing to send
+//!    ends here, so it fences no other forwarder.
+//! 2. Create the progress topics.
+//! 3. Start the producer. This fences earlier ones, and ends their transactions.
+//! 4. Read the progress that was committed meanwhile, and commit this forwarder as the owner.
+//! 5. Check that the cluster still has the sent records, and create the missing topics. The check is repeated every 30
+//!    s or 150 round trips, whichever is longer.
 
 use std::time::Duration;
 

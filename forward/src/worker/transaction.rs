@@ -1,4 +1,7 @@
 //! One transaction: its lanes, its rounds, and the blame for its failure.
+//!
+//! A failure of one partition aborts the transaction, but keeps the connection. That partition then sends in
+//! transactions of its own, with growing pauses, until it succeeds.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Range;

@@ -52,6 +52,8 @@ impl Store {
 /// and appear at once. The partitions follow each other within microseconds, before the [`Ack`] completes, so a reader of
 /// two partitions can briefly see only one. A [backup](Store::backup) cannot.
 ///
+/// The sync is shared with concurrent appends. The files hold ordinary batches, without Kafka's transaction markers.
+///
 /// Dropping a transaction discards it. After a call has failed, [`commit`](Self::commit) fails too.
 #[must_use = "a transaction writes nothing until it is committed"]
 pub struct Transaction {

@@ -55,6 +55,10 @@ const BATCH_BYTES: usize = 1 << 20;
 /// The records of one partition are in order, and partitions take turns. Each future can be dropped at any time. Dropping the
 /// consumer commits nothing.
 ///
+/// The consumer returns the records that it has buffered from one partition, and then moves to the next partition.
+/// Records that were read ahead are delivered even if they are deleted meanwhile. If a `commit` is cancelled or fails,
+/// the next commit covers its records.
+///
 /// While a consumer exists, it is the only owner of its name in its partitions. Another consumer, or a call that changes
 /// those positions, fails with the kind [`Locked`](crate::ErrorKind::Locked).
 pub struct Consumer {

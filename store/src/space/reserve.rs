@@ -3,6 +3,9 @@
 //! The reserve is a set of spare files: empty files with preallocated blocks. When a call with a [`Permit`] runs out
 //! of space, [`ReserveBackend`] renames a spare to the file that is needed, so no other process can take its blocks.
 //! If an existing file must grow, it removes spares and retries. Appends fail until the reserve is complete again.
+//!
+//! A complete reserve has 640 KiB in 40 files, plus 8 KiB in two files per partition, plus 32 KiB for each 16 KiB of
+//! positions. A backup can omit these files.
 
 mod backend;
 #[cfg(test)]

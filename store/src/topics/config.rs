@@ -103,6 +103,8 @@ impl TopicConfig {
     ///
     /// Stored batches count with their size on disk, and queued records with their size before compression.
     /// [`Partition::delete_before`](crate::Partition::delete_before) makes room as soon as it has deleted a whole batch.
+    ///
+    /// Deleted records do not count, also after a crash or a restore.
     pub fn max_bytes(mut self, bytes: u64) -> Self {
         let value = i64::try_from(bytes).ok().map(|bytes| bytes.to_string());
         self.changes.insert(LogConfig::STORE_MAX_BYTES.to_owned(), value);

@@ -2,6 +2,18 @@
 //!
 //! A store runs its own maintenance task instead of `LogDir::start_background` and cleaner threads. An idle store then
 //! writes no checkpoints and holds no offset map.
+//!
+//! Cleanup works on whole segments, so a run rolls the active segment in these cases:
+//!
+//! - With a retention limit, its age or size exceeds a quarter of the limit.
+//! - In a compacted topic, it is older than one hour or `max.compaction.lag.ms`.
+//! - In a compacted topic, it is larger than both 1 MiB and the rest of the partition.
+//!
+//! With `retention_bytes`, appends also roll the segment at a quarter of the limit, but not below 1 MiB or
+//! `max.message.bytes`. If the limit is lowered far below the size of a segment, a run copies the records to keep and
+//! deletes the rest.
+//!
+//! After a crash, `open` applies the limits if a partition is far above its size limit.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;

@@ -17,6 +17,13 @@
 //! | For a missing folder of an existing topic | In a store, it waits in the data directory until the loss is resolved. Elsewhere, it is dropped with a warning. |
 //! | For an unwritable partition of a store | It waits in the data directory, and the topic is unavailable until it is writable |
 //! | For another partition that cannot be opened | Moved to its `kseg-journal-pending` file, which its next open applies |
+//!
+//! An invalid last frame is dropped with a warning. If one changed bit explains it, or a store's manifest has its
+//! offsets, the warning of each partition names them, and empty batches keep them from being reused. A frame that a
+//! killed process did not finish causes no warning.
+//!
+//! If recovery has truncated a log, a replay removes the warning and the `.cut` file only if it has restored the
+//! offsets of all truncated batches.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Range;

@@ -6,6 +6,13 @@
 //!   each further one, and at most 256 MiB. It scales with `recovery_size`.
 //! - 30 seconds after an append
 //! - In `Store::run_maintenance`, and at a clean shutdown
+//!
+//! When a store with more than 64 partitions shuts down, it saves the offsets of each partition, and a checksum of the
+//! file names and sizes in its folder. The next open leaves a topic closed in these cases:
+//!
+//! - The last shutdown was clean, the topic's folders exist, and no broker, repair or earlier release has opened the
+//!   directory since. The folders are not read.
+//! - After a crash, the names and sizes in its folders are unchanged.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;

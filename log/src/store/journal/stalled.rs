@@ -4,6 +4,8 @@
 //! frees all others, so that the other logs continue. Its next commit and a timer try it again.
 //!
 //! A replay can therefore meet a chunk twice.
+//!
+//! The timer tries every two seconds. The commits of the other logs pause while a checkpoint copies the chunks.
 
 use std::collections::BTreeMap;
 use std::ops::Range;

@@ -4,6 +4,17 @@
 //! commit needs no second sync.
 //!
 //! Lock order: `syncing`, `state`. No other lock of the directory or a log is taken under them.
+//!
+//! # A full disk
+//!
+//! If the disk and the store's reserve are both full, a deletion empties the manifest until the next checkpoint. An
+//! open or a change of topics can drop its seal. For `open` and `close`, the last 16 files of the reserve do not count.
+//!
+//! Known losses stay in the file. If a copy-on-write file system refuses that write too, accepted losses are dropped,
+//! and any other loss fails the call.
+//!
+//! After a crash in that state, only its indexes reveal the missing first segment of a topic with a retention limit. It
+//! counts as expired if the manifest is complete and the store has not left an empty `kseg-topics.changes`.
 
 use std::path::{Path, PathBuf};
 use std::sync::Arc;

@@ -2,6 +2,7 @@
 //!
 //! The file starts with all positions at an offset of the topic. Before a later save adds, lowers or deletes a position, it
 //! appends a [`Notice`]. Any other lost save has only raised a position, so an older value skips no record.
+//! A notice takes one more sync.
 
 use std::path::Path;
 use std::sync::{Arc, Weak};

@@ -21,6 +21,28 @@
 //! | Clean shutdown | The zeros are removed and the length is synced |
 //! | Power loss during a write | Any of its sectors may remain zero. The log ends before the first incomplete batch. A read-only reader may report that batch as corrupt until recovery runs |
 //! | Truncation by recovery | The length is synced before the next append, so removed batches do not reappear |
+//!
+//! # Truncation
+//!
+//! - The tail from an invalid batch on is saved to `<name>.cut` as a sparse file. Later segments become `.cut` files.
+//! - Zeros at the end are truncated without a copy, and later segments become `.cut` files too. There is no warning
+//!   unless records are removed or missing.
+//! - A batch whose last offset is too far above the segment's base offset is invalid, unless the segment can be split.
+//! - If the log ends below its checkpointed start offset, all segments become `.cut` files, and an empty segment is
+//!   created at the start offset. This is also checked after a clean shutdown.
+//!
+//! # Durable records
+//!
+//! With `protect_durable_records`, the only truncation below the recovery point is that of an unwritten tail in the
+//! last segment. The valid batches are then followed by zeros, or by the start of one batch and then zeros or the end
+//! of the file. A damaged last batch whose own final 16 bytes are zeros looks the same, and is saved to a `.cut` file.
+//!
+//! A store takes the recovery point from its manifest, which can lag behind the flushes after a power loss. It
+//! therefore also refuses to truncate above that point in these cases:
+//!
+//! - A later segment has data, or the journal shows that the batch was flushed.
+//! - Intact batches that the journal lacks follow the damage, and no sector of zeros points to a power loss.
+//! - A base offset was raised. This is not detected in the last batch of a compacted topic.
 
 use std::collections::BTreeSet;
 use std::ops::Range;
