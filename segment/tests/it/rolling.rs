@@ -5,7 +5,7 @@ use std::sync::Arc;
 
 use bytes::BytesMut;
 use kseg_format::Offset;
-use kseg_io_backends::{Backend, Loss, PowerLoss};
+use kseg_io_backends::{Backend, Loss, OpenHow, PowerLoss};
 use kseg_segment::{Error, FileKind, Result, RollingLog};
 
 use crate::support::{DIR, config, contents, len, memory, overwrite, path, sized};
@@ -134,4 +134,54 @@ fn a_partition_with_transactions_is_refused() {
 
     assert!(open(backend.clone()).unwrap_err().to_string().contains("open it with kseg-log"));
     assert_eq!(len(&*backend, 4, FileKind::TxnIndex), Some(34));
+}
+
+#[test]
+fn a_stray_file_does_not_replace_a_segment() {
+    let backend = five_batches();
+    for name in ["4.log", "20270101.log"] {
+        backend.open(&Path::new(DIR).join(name), OpenHow::CreateNew).unwrap();
+    }
+
+    assert_eq!(count(&open(backend).unwrap()), 5);
+}
+
+#[test]
+fn offsets_are_not_reused_after_a_lost_or_overlapping_last_segment() {
+    let backend = five_batches();
+    let error = || open(backend.clone()).unwrap_err().to_string();
+    backend.names().remove(&path(4, FileKind::Log)).unwrap();
+    assert!(error().contains("04.log is missing"), "{}", error());
+
+    for kind in [FileKind::OffsetIndex, FileKind::TimeIndex] {
+        backend.names().remove(&path(4, kind)).unwrap();
+    }
+    assert_eq!(count(&open(backend.clone()).unwrap()), 4);
+
+    overwrite(&*backend, 3, FileKind::Log, b"");
+    assert!(error().contains("continues until offset 4"), "{}", error());
+}
+
+#[test]
+fn a_raised_base_offset_is_damage() {
+    let backend = five_batches();
+    for base in [2, 4] {
+        let mut bytes = contents(&*backend, base, FileKind::Log).to_vec();
+        bytes[7] += 1;
+        overwrite(&*backend, base, FileKind::Log, &bytes);
+    }
+
+    let mut log = open(backend).unwrap();
+    assert_eq!(log.cut().unwrap().len, 200);
+    assert_eq!(log.append(batch()).unwrap(), Offset::new(4));
+    assert_eq!(log.read(Offset::new(4)).unwrap(), Some(sized(4, 1, 1000, 200)));
+    assert!(log.read(Offset::new(2)).is_err());
+}
+
+#[test]
+fn a_read_refuses_a_batch_that_overlaps_the_next_one() {
+    let backend = five_batches();
+    overwrite(&*backend, 2, FileKind::Log, &[sized(2, 2, 1000, 200), sized(3, 1, 1000, 200)].concat());
+
+    assert!(matches!(open(backend).unwrap().read(Offset::new(2)), Err(Error::Corrupt { position: 0, .. })));
 }
