@@ -22,6 +22,7 @@ impl Cleaner {
         stats: &mut RoundStats,
     ) -> Result<()> {
         let (first, end) = (work.dirty.first, work.bound);
+        let first_readable = first.max(work.log.log_start_offset());
         let mut transactions = Transactions::default();
         if !segments.is_empty() {
             // Skip transactions that ended below `first`. Their marker is never read, so the producer's later
@@ -59,6 +60,9 @@ impl Cleaner {
                     check_offsets(sealed, &batch).map_err(corrupt)?;
                     if !indexing.batch(&batch).map_err(corrupt)? {
                         return Ok(());
+                    }
+                    if indexing.transactions.has_unindexed_abort(first_readable) {
+                        return Err(Error::UnindexedAbort { path, offset: batch.last_offset() });
                     }
                 }
             }

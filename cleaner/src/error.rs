@@ -96,6 +96,18 @@ pub enum Error {
         /// The actual state.
         found: String,
     },
+    /// A transaction index lacks an aborted transaction, whose records would replace committed ones. Nothing was compacted.
+    #[error(
+        "{path}: the abort marker at offset {offset} is missing from the transaction index; \
+         rebuild the index with `kseg repair`"
+    )]
+    #[non_exhaustive]
+    UnindexedAbort {
+        /// The `.log` file.
+        path: PathBuf,
+        /// The offset of the marker.
+        offset: Offset,
+    },
 }
 
 impl Error {
@@ -111,7 +123,9 @@ impl Error {
             Error::ShuttingDown => "ThreadShutdownException",
             Error::Range { .. } => "IllegalArgumentException",
             Error::Config { .. } => "ConfigException",
-            Error::State { .. } | Error::Thread { .. } => "IllegalStateException",
+            Error::State { .. } | Error::Thread { .. } | Error::UnindexedAbort { .. } => {
+                "IllegalStateException"
+            }
             Error::Panicked { .. } => "RuntimeException",
         }
     }

@@ -136,8 +136,8 @@ impl Cleaner {
     /// The round covers the sealed segments below the last stable offset that are older than `min.compaction.lag.ms`. It runs
     /// regardless of `min.cleanable.dirty.ratio`, and ends early if the offset map fills up.
     ///
-    /// `checkpoint` is the latest [`Round::end`] of this log, or `None` to begin at the log start. Only one round at a time may run
-    /// on a log.
+    /// `checkpoint` is the latest [`Round::end`] of this log, or `None` to begin at the log start. Pass `None` after a truncation,
+    /// because the records below it count as compacted. Only one round at a time may run on a log.
     ///
     /// # Errors
     /// [`Error::Config`] if the log's `cleanup.policy` does not include `compact`. Otherwise, the errors of [`clean`](Self::clean).
@@ -166,9 +166,9 @@ impl Cleaner {
 
     /// Runs one compaction round on a range that the caller has chosen, usually with [`Sections::of_log`].
     ///
-    /// Prefer [`compact`](Self::compact): this method neither checks `cleanup.policy` nor flushes the log. If an uncommitted record
-    /// in the range would replace a committed one, the round stops before the segment with the last stable offset. Without open
-    /// transactions, that offset is the high watermark.
+    /// Prefer [`compact`](Self::compact): this method neither checks `cleanup.policy` nor flushes the log. If a record at or above
+    /// the last stable offset would replace one below the high watermark, the round stops before the segment with the last stable
+    /// offset. Without open transactions, the two offsets are equal.
     ///
     /// Records at or above `dirty.first_uncleanable` are neither read nor removed. The round may run
     /// concurrently with appends and reads, but not with another round on the same log.
@@ -176,6 +176,7 @@ impl Cleaner {
     /// # Errors
     /// - [`Error::Range`] if the dirty range ends before it starts.
     /// - [`Error::Corrupt`] or [`Error::Rebuild`] if a batch cannot be decoded or re-encoded.
+    /// - [`Error::UnindexedAbort`] if a transaction index of the dirty range is lost.
     /// - [`Error::Log`], [`Error::Segment`] or [`Error::Io`] if storage fails.
     /// - Any error returned by `pace`.
     ///
@@ -252,19 +253,24 @@ impl Cleaner {
         Ok(Round { end: Some(end), stats })
     }
 
-    /// Returns whether the map has an offset at or above `stable` for the key of a committed record below it.
+    /// Returns whether a mapped record at or above `stable` would replace one below the high watermark.
     fn replaces_committed(&self, log: &Log, stable: Offset, pace: &dyn Pace) -> Result<bool> {
-        let start = log.log_start_offset();
-        if stable <= start || self.map.latest_offset().is_none_or(|latest| latest < stable) {
-            return Ok(false);
-        }
+        let Some(last) = self.map.latest_offset().filter(|&last| last >= stable) else { return Ok(false) };
 
-        let mut records = log.records(start, Isolation::Committed)?;
-        while let Some(record) = records.next_ref()?.filter(|record| record.offset() < stable) {
-            pace.check()?;
-            let latest = record.key().and_then(|key| self.map.get(key));
-            if latest.is_some_and(|latest| latest >= stable) {
-                return Ok(true);
+        // Above `stable`, committed records can be between those of an open transaction.
+        let start = log.log_start_offset();
+        let end = log.high_watermark().min(last);
+        let sections =
+            [(start..stable, Isolation::Committed), (stable.max(start)..end, Isolation::HighWatermark)];
+
+        for (offsets, isolation) in sections.into_iter().filter(|(offsets, _)| !offsets.is_empty()) {
+            let mut records = log.records(offsets.start, isolation)?;
+            while let Some(record) = records.next_ref()?.filter(|record| record.offset() < offsets.end) {
+                pace.check()?;
+                let latest = record.key().and_then(|key| self.map.get(key));
+                if latest.is_some_and(|latest| latest >= stable && latest > record.offset()) {
+                    return Ok(true);
+                }
             }
         }
         Ok(false)

@@ -6,7 +6,7 @@
 //! Source: Kafka `CleanedTransactionMetadata`.
 
 use std::cmp::Reverse;
-use std::collections::{BTreeMap, BinaryHeap, HashMap, HashSet};
+use std::collections::{BTreeMap, BinaryHeap, HashMap};
 
 use kseg_format::{AbortedTransaction, Batch, ControlKey, ControlType, DecodeError, Offset, ProducerId};
 
@@ -16,8 +16,10 @@ const CONTROL_LIMIT: usize = 1 << 20;
 /// The transaction state accumulated from the batches seen so far.
 #[derive(Debug, Default)]
 pub(crate) struct Transactions {
-    /// Producers with non-aborted transactional data since their last marker.
-    committed: HashSet<ProducerId>,
+    /// Producers with non-aborted transactional data since their last commit marker, each with its last offset.
+    committed: HashMap<ProducerId, Offset>,
+    /// The highest offset of data that counted as committed, although an abort marker followed it.
+    unindexed: Option<Offset>,
     /// Ongoing aborted transactions, each with the last offset seen in it.
     aborted: HashMap<ProducerId, (AbortedTransaction, Option<Offset>)>,
     /// Aborted transactions not reached yet: the first offset and the key in `entries`.
@@ -45,6 +47,11 @@ impl Transactions {
         std::mem::take(&mut self.ended)
     }
 
+    /// Returns whether data at or above `first` was aborted by a marker that no transaction index lists.
+    pub(crate) fn has_unindexed_abort(&self, first: Offset) -> bool {
+        self.unindexed >= Some(first)
+    }
+
     /// Tracks a data batch. Returns whether it was aborted.
     pub(crate) fn on_data(&mut self, batch: &Batch<'_>) -> bool {
         self.begin_up_to(batch.last_offset());
@@ -56,7 +63,7 @@ impl Transactions {
             *seen = Some(batch.last_offset());
             return true;
         }
-        self.committed.insert(producer);
+        self.committed.insert(producer, batch.last_offset());
         false
     }
 
@@ -74,9 +81,13 @@ impl Transactions {
                     self.ended.push(entry);
                     false
                 }
-                _ => true,
+                Some((_, None)) => true,
+                None => {
+                    self.unindexed = self.unindexed.max(self.committed.get(&producer).copied());
+                    true
+                }
             },
-            ControlType::Commit => !self.committed.remove(&producer),
+            ControlType::Commit => self.committed.remove(&producer).is_none(),
             _ => false,
         })
     }

@@ -42,6 +42,34 @@ fn clean_keeps_a_value_that_an_open_transaction_overwrites() {
 }
 
 #[test]
+fn clean_keeps_a_value_between_the_records_of_an_open_transaction() {
+    let fixture = log_of(&[], &[&[1, 1]], 2);
+    fixture.txn(7, &[2]);
+    fixture.keys([3]);
+    fixture.txn(7, &[3]);
+
+    assert_eq!(fixture.clean().end, Some(Offset::new(2)));
+    assert_eq!(fixture.offsets(), [1, 2, 3, 4]);
+}
+
+#[test]
+fn compact_keeps_the_committed_value_if_the_transaction_index_is_lost() {
+    let fixture = Fixture::new(&[]);
+    fixture.keys([1]);
+    fixture.txn(7, &[1]);
+    fixture.abort(7);
+    fixture.roll();
+
+    let fixture = fixture.reopened(false, true);
+    fixture.backend.names().remove(&fixture.path("00000000000000000000.txnindex")).unwrap();
+    let fixture = fixture.reopened(false, true);
+
+    let error = compact(&fixture, None).unwrap_err();
+    assert!(matches!(error, Error::UnindexedAbort { offset, .. } if offset.get() == 2), "{error}");
+    assert_eq!(fixture.all_offsets(), [0, 1, 2]);
+}
+
+#[test]
 fn clean_covers_its_whole_range_if_no_committed_value_is_lost() {
     for high_watermark in [0, 2] {
         let fixture = log_of(&[], &[&[1, 1], &[2, 2]], high_watermark);
