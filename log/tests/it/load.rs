@@ -148,6 +148,24 @@ fn orphaned_index_files_are_deleted() {
 }
 
 #[test]
+fn a_lost_segment_is_reported_but_an_interrupted_deletion_is_not() {
+    let bench = Bench::new(&[]);
+    ones(&bench, 3).close().expect("closed");
+    for base in [0, 1] {
+        remove(&bench, &name(base, "log"));
+    }
+    overwrite(&bench, &name(0, "log.deleted"), b"x");
+
+    let log = bench.open();
+    let report = log.load_report();
+    assert!(!report.is_quiet());
+    assert_eq!(
+        report.to_string(),
+        "segment 1: found index files but no .log file, so its records may be lost\n"
+    );
+}
+
+#[test]
 fn deleted_files_are_removed_on_open() {
     let bench = Bench::new(&[]);
     ones(&bench, 3).close().expect("closed");

@@ -55,6 +55,8 @@ pub struct LoadReport {
     /// The offsets of lost records that a replay of the journal covered with empty batches, so that they are not reused,
     /// or that lie before a store's first segment.
     pub lost_offsets: Vec<Range<Offset>>,
+    /// The base offsets of sealed segments of which only index files were left.
+    pub(crate) missing_segments: BTreeSet<Offset>,
     /// The offset after the last intact batch that recovery truncated, if it has checked.
     pub(crate) truncated_end: Option<Offset>,
     /// The offsets of the damage that recovery has left in place, by the base offset of its segment and its position.
@@ -94,6 +96,7 @@ impl LoadReport {
             && self.set_aside.is_empty()
             && self.journal_conflicts.is_empty()
             && self.lost_offsets.is_empty()
+            && self.missing_segments.is_empty()
             && self.unknown.is_empty()
             && self.split.is_empty()
             && self.aborted_rebuilt.is_empty()
@@ -119,6 +122,9 @@ impl fmt::Display for LoadReport {
         }
         for Range { start, end } in &self.lost_offsets {
             writeln!(f, "the records at offsets {start} to {} are lost", end.get() - 1)?;
+        }
+        for base in &self.missing_segments {
+            writeln!(f, "segment {base}: found index files but no .log file, so its records may be lost")?;
         }
         for base in &self.aborted_rebuilt {
             writeln!(f, "segment {base}: rebuilt the missing or invalid transaction index")?;

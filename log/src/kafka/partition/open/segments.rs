@@ -32,7 +32,7 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use kseg_format::Offset;
-use kseg_segment::{FileKind, Segment, Suffix, file_name};
+use kseg_segment::{FileKind, Segment, Suffix, file_name, parse_file_name};
 
 use super::{Loading, SegmentFile};
 use crate::error::Result;
@@ -44,6 +44,8 @@ impl Loading<'_> {
     /// Opens each `.log` file as a segment, and deletes orphaned index files.
     pub(super) fn open_segments(&mut self, files: &[SegmentFile]) -> Result<()> {
         let present: BTreeSet<(Offset, FileKind)> = files.iter().map(|f| (f.1.offset, f.1.kind)).collect();
+        self.report.missing_segments = self.missing_segments(&present);
+
         let log = self.log;
         let config = log.segment_config();
         let mut segments = Vec::new();
@@ -83,6 +85,25 @@ impl Loading<'_> {
         self.emptied = files.iter().filter(is_emptied).map(|(_, name, _)| name.offset).collect();
         *log.segments.write() = Arc::new(segments.into_iter().collect());
         Ok(())
+    }
+
+    /// Returns the sealed segments that have an index but no `.log` file, unless a deletion or a swap explains that.
+    fn missing_segments(&self, present: &BTreeSet<(Offset, FileKind)>) -> BTreeSet<Offset> {
+        // A store finds and reports its losses with its manifest.
+        if self.log.policy().surveyor.is_some() {
+            return BTreeSet::new();
+        }
+
+        let removed =
+            self.report.removed.iter().filter_map(|path| parse_file_name(path.file_name()?.to_str()?));
+        let removed = BTreeSet::from_iter(removed.map(|file| file.offset));
+        let last = present.iter().rfind(|(_, kind)| *kind == FileKind::Log).map(|(base, _)| *base);
+
+        let bases = present.iter().filter(|(_, kind)| *kind != FileKind::Snapshot).map(|(base, _)| *base);
+        bases
+            .filter(|&base| base >= self.log_start && Some(base) < last)
+            .filter(|&base| !present.contains(&(base, FileKind::Log)) && !removed.contains(&base))
+            .collect()
     }
 
     /// Sets aside the inputs of a compaction that a plain copy of a store has next to its result.
