@@ -17,5 +17,6 @@ pub mod archive {}
 #[doc = "[compaction]: crate::guides 'archive/src/writer/compaction.rs in the repository'"]
 #[doc = "[on-disk-format#an-archive]: crate::guides 'docs/on-disk-format.md in the repository'"]
 #[doc = "[recovery#missing-offsets]: crate::guides 'docs/recovery.md in the repository'"]
+#[doc = "[writer]: crate::guides 'archive/src/writer.rs in the repository'"]
 #[doc = include_str!("../guides/archive-reference.md")]
 pub mod archive_reference {}

@@ -15,12 +15,17 @@ pub mod loom {}
 
 #[doc = "[cli#locking-and-recovery]: crate::guides 'docs/cli.md in the repository'"]
 #[doc = "[dir/open]: crate::guides 'log/src/kafka/dir/open.rs in the repository'"]
+#[doc = "[dir/resume]: crate::guides 'log/src/store/dir/resume.rs in the repository'"]
 #[doc = "[gap]: crate::guides 'log/src/inspect/gap.rs in the repository'"]
 #[doc = "[lost-files]: crate::guides 'docs/lost-files.md in the repository'"]
+#[doc = "[move_folder]: crate::guides 'log/src/kafka/dir/move_folder.rs in the repository'"]
 #[doc = "[on-disk-format#journal]: crate::guides 'docs/on-disk-format.md in the repository'"]
 #[doc = "[on-disk-format#resume-points]: crate::guides 'docs/on-disk-format.md in the repository'"]
 #[doc = "[open]: crate::guides 'log/src/kafka/partition/open.rs in the repository'"]
+#[doc = "[open/recovery]: crate::guides 'log/src/kafka/partition/open/recovery.rs in the repository'"]
+#[doc = "[remove_in_place]: crate::guides 'log/src/kafka/dir/remove_in_place.rs in the repository'"]
 #[doc = "[repair#the-journal]: crate::guides::repair#the-journal"]
+#[doc = "[replay]: crate::guides 'log/src/store/dir/replay.rs in the repository'"]
 #[doc = include_str!("../guides/recovery.md")]
 pub mod recovery {}
 

@@ -5,9 +5,13 @@
 
 #[doc = "[archive]: crate::guides 'docs/archive.md in the repository'"]
 #[doc = "[cli#backup]: crate::guides 'docs/cli.md in the repository'"]
+#[doc = "[guarantees]: crate::guides 'docs/guarantees.md in the repository'"]
 #[doc = "[lost-files]: crate::guides::lost_files"]
+#[doc = "[maintenance]: crate::guides 'store/src/upkeep/maintenance.rs in the repository'"]
 #[doc = "[other-logs-figures#applications]: crate::guides 'docs/other-logs-figures.md in the repository'"]
+#[doc = "[recovery#the-journal]: crate::guides 'docs/recovery.md in the repository'"]
 #[doc = "[recovery#topics-that-are-opened-on-first-use]: crate::guides 'docs/recovery.md in the repository'"]
+#[doc = "[reserve]: crate::guides 'store/src/space/reserve.rs in the repository'"]
 #[doc = "[space]: crate::guides 'store/src/space.rs in the repository'"]
 #[doc = "[store/README]: crate"]
 #[doc = "[store/examples/ledger.rs]: crate::guides 'store/examples/ledger.rs in the repository'"]
@@ -18,6 +22,7 @@ pub mod store_guide {}
 
 #[doc = "[archive-reference#damage-in-the-source]: crate::guides 'docs/archive-reference.md in the repository'"]
 #[doc = "[cli#backup]: crate::guides 'docs/cli.md in the repository'"]
+#[doc = "[manifest/writer]: crate::guides 'log/src/store/manifest/writer.rs in the repository'"]
 #[doc = "[on-disk-format#manifest]: crate::guides 'docs/on-disk-format.md in the repository'"]
 #[doc = "[store-guide#back-up-and-restore]: crate::guides::store_guide#back-up-and-restore"]
 #[doc = "[store-guide#run-without-an-operator]: crate::guides::store_guide#run-without-an-operator"]

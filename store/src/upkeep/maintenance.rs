@@ -13,7 +13,8 @@
 //! `max.message.bytes`. If the limit is lowered far below the size of a segment, a run copies the records to keep and
 //! deletes the rest.
 //!
-//! After a crash, `open` applies the limits if a partition is far above its size limit.
+//! After a crash, `open` applies the limits if a partition is far above its size limit, unless it offloads its segments
+//! or the maintenance interval exceeds a minute.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
