@@ -1,5 +1,8 @@
 //! Compaction of a data directory.
 
+use std::io::Write as _;
+use std::os::fd::OwnedFd;
+use std::os::unix::net::UnixStream;
 use std::path::Path;
 
 use kseg_format::Offset;
@@ -427,7 +430,14 @@ fn a_signal_stops_a_run_with_a_clean_shutdown() {
     good(at, &["append", "data/t-0", "--format", "key-value", "-q"], lines.as_bytes());
     let mut run = command();
     run.args(["clean", "run", "data", "--write", "--all", "--roll", "--rate", "1000"]).current_dir(at);
-    let mut run = run.stdout(std::process::Stdio::null()).spawn().expect("start kseg");
+
+    // The rate limit starts after 300 ms. A faster run blocks on its report, so that it cannot exit before the signal.
+    let (mut report, mut stdout) = UnixStream::pair().expect("a socket");
+    stdout.set_nonblocking(true).expect("a socket");
+    while stdout.write(&[0; 4096]).is_ok() {}
+    stdout.set_nonblocking(false).expect("a socket");
+    let mut run = run.arg("--json").stdout(OwnedFd::from(stdout)).spawn().expect("start kseg");
+
     // The round is under way once the log has been rolled.
     while crate::run::segments(&at.join("data/t-0")).len() < 2 {
         assert!(run.try_wait().expect("kseg").is_none(), "kseg exited before the signal");
@@ -435,7 +445,9 @@ fn a_signal_stops_a_run_with_a_clean_shutdown() {
     }
     let signalled = std::process::Command::new("kill").args(["-TERM", &run.id().to_string()]).status();
     assert!(signalled.expect("kill").success());
+    std::thread::spawn(move || std::io::copy(&mut report, &mut std::io::sink()));
     assert_eq!(run.wait().expect("kseg").code(), Some(128 + 15));
+
     let names = std::fs::read_dir(at.join("data/t-0")).expect("a partition");
     let left: Vec<_> = names.map(|entry| entry.expect("an entry").file_name()).collect();
     assert!(left.iter().all(|name| !name.to_string_lossy().contains(".cleaned")), "{left:?}");

@@ -517,7 +517,9 @@ fn a_crashed_store_opens_without_free_blocks_or_inodes() {
         faulty.inject(Fault::on_any().always());
         store.close().unwrap_err();
         drop((partitions, store));
-        // A torn write, which recovery saves to a new file.
+
+        // A torn write, which recovery saves to a new file. On btrfs, even these bytes need a free block.
+        disk.clear();
         let segment = disk.path("store/t-2/00000000000000000000.log");
         File::options().append(true).open(segment).unwrap().write_all(&[7; 100]).unwrap();
 
