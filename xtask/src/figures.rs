@@ -61,7 +61,6 @@ const LOG_PARTS: &[Part] = &[
     }),
     ("small", |f| f.logs("--rows small")),
     ("lz4", |f| f.logs("--rows lz4")),
-    ("light", |f| f.logs("--rows light")),
     ("life", |f| f.logs("--rows life")),
     ("apps", |f| f.logs("--rows app-*")),
     ("partitions", |f| f.logs("--seconds 3 --rows single-1,fan-out-*,threads-*,tasks-500")),

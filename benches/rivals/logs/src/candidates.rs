@@ -216,9 +216,9 @@ impl Job {
         self.stored * self.values.len as u64
     }
 
-    /// Splits the numbers of the stored records into ranges of `len`.
+    /// Splits the numbers of the stored records into ranges of at most `len`.
     fn batches(&self, len: u64) -> impl Iterator<Item = Range<u64>> {
-        (0..self.stored / len).map(move |batch| batch * len..(batch + 1) * len)
+        (0..self.stored.div_ceil(len)).map(move |batch| batch * len..self.stored.min((batch + 1) * len))
     }
 
     /// Calls `step` with consecutive ranges of `len` record numbers until the time is up, and at least once.
