@@ -32,7 +32,9 @@ struct Manager {
 
 impl LogManager for Manager {
     fn recover(&mut self, entry: &mut Entry<'_>) -> io::Result<()> {
-        let (mut buffer, mut recovered) = (Vec::new(), self.recovered.lock());
+        let mut buffer = Vec::new();
+        let mut recovered = self.recovered.lock();
+
         while let ReadChunkResult::Chunk(mut chunk) = entry.read_chunk()? {
             buffer.resize(chunk.bytes_remaining() as usize, 0);
             chunk.read_exact(&mut buffer)?;
