@@ -45,6 +45,7 @@ use kseg_store::archive_parts::{Cut, DELETED_TOPIC_PREFIX, Failure, POSITIONS_TO
 
 pub(crate) use self::broker::Broker;
 pub(crate) use self::commit::Head;
+use self::files::QuorumFiles;
 pub(crate) use self::ledger::Ledger;
 use self::local::Local;
 pub(crate) use self::outcome::Outcome;
@@ -229,12 +230,12 @@ impl Upload<'_> {
         retry(|| {
             // Read before the cut, which then shows whether each deletion has happened.
             requests = deletion_requests(source)?;
-            let cut = source.cut()?;
+            let (cut, quorum) = QuorumFiles::with_cut(source)?;
             let draft = match &mut draft {
                 Some(draft) => draft,
                 unset => unset.insert(self.writer.take_over(source, &cut)?),
             };
-            self.apply(source, &cut, draft)?;
+            self.apply(source, &cut, quorum, draft)?;
             requests.retain(|key| draft.topics.get(key).is_none_or(|topic| topic.missing_since.is_some()));
             Ok(())
         })?;
@@ -279,7 +280,13 @@ impl Upload<'_> {
     }
 
     /// Adds the records of `cut` to `draft`.
-    fn apply(&mut self, source: &dyn Source, cut: &Cut, draft: &mut Manifest) -> Result<(), Stop> {
+    fn apply(
+        &mut self,
+        source: &dyn Source,
+        cut: &Cut,
+        quorum: QuorumFiles,
+        draft: &mut Manifest,
+    ) -> Result<(), Stop> {
         let (settings, mut changed) = (Settings::new(source, self.writer.mode), None);
         let mut note = |outcome: &mut Outcome, result| {
             match result {
@@ -331,7 +338,7 @@ impl Upload<'_> {
                 self.outcome.add(Severity::Error, loss.clone());
             }
         }
-        let files = self.update_files(source, draft);
+        let files = self.update_files(source, quorum, draft);
         note(&mut self.outcome, files)?;
         changed.map_or(Ok(()), |path| Err(Stop::Changed(path)))
     }

@@ -2,9 +2,10 @@
 
 use std::io::ErrorKind;
 
+use kseg_format::TopicPartition;
 use kseg_io_backends::{OpenHow, RawFile};
 use kseg_log::CLUSTER_METADATA_TOPIC;
-use kseg_store::archive_parts::Source;
+use kseg_store::archive_parts::{Cut, Source};
 
 use super::transfers::NewObject;
 use super::{Stop, Upload};
@@ -14,18 +15,52 @@ use crate::manifest::{File, Manifest, Object, ROOT_FILES, is_quorum_file};
 /// The size of a read. A larger file is a snapshot, which never changes.
 const STEP: u64 = 1 << 20;
 
-impl Upload<'_> {
-    pub(super) fn update_files(&mut self, source: &dyn Source, draft: &mut Manifest) -> Result<(), Stop> {
+/// The relative paths of a broker's metadata snapshots and its quorum state.
+pub(super) struct QuorumFiles(Vec<String>);
+
+impl QuorumFiles {
+    /// Takes a cut of `source`, and lists the files that belong to it.
+    pub(super) fn with_cut(source: &mut dyn Source) -> Result<(Cut, QuorumFiles), Stop> {
+        // A snapshot that is taken after the cut would be ahead of its metadata log.
+        let earlier = QuorumFiles::list(source)?;
+        let cut = source.cut()?;
+
+        let partition = TopicPartition::new(CLUSTER_METADATA_TOPIC, 0);
+        let start = cut.partitions.get(&partition).map_or(0, |span| span.start.get());
+        let first_usable = format!("{partition}/{start:020}");
+        if start == 0 || earlier.0.iter().any(|path| is_snapshot(path) && *path > first_usable) {
+            return Ok((cut, earlier));
+        }
+
+        // A new snapshot has replaced the start of the log in the meantime.
+        Ok((cut, QuorumFiles::list(source)?))
+    }
+
+    fn list(source: &dyn Source) -> Result<QuorumFiles, Stop> {
         let quorum = format!("{CLUSTER_METADATA_TOPIC}-0");
         let entries = match source.backend().names().list(&source.path().join(&quorum)) {
             Err(error) if error.kind() == ErrorKind::NotFound => Vec::new(),
             listed => listed?,
         };
+
         let names =
             entries.iter().filter_map(|entry| entry.name.to_str()).filter(|name| is_quorum_file(name));
-        let mut paths: Vec<_> = names.map(|name| format!("{quorum}/{name}")).collect();
+        Ok(QuorumFiles(names.map(|name| format!("{quorum}/{name}")).collect()))
+    }
+}
+
+fn is_snapshot(path: &str) -> bool {
+    path.starts_with(CLUSTER_METADATA_TOPIC) && path.ends_with(".checkpoint")
+}
+
+impl Upload<'_> {
+    pub(super) fn update_files(
+        &mut self,
+        source: &dyn Source,
+        QuorumFiles(mut paths): QuorumFiles,
+        draft: &mut Manifest,
+    ) -> Result<(), Stop> {
         // Only the newest snapshot is needed, and only a newer one replaces it.
-        let is_snapshot = |path: &String| path.starts_with(&quorum) && path.ends_with(".checkpoint");
         let newest = paths.iter().chain(draft.files.keys()).filter(|path| is_snapshot(path)).max().cloned();
         let is_needed = |path: &String| !is_snapshot(path) || Some(path) == newest.as_ref();
         paths.retain(is_needed);

@@ -38,6 +38,17 @@ fn batches(offsets: Range<i64>, epoch: i32) -> Vec<u8> {
     bytes.to_vec()
 }
 
+/// Returns a batch with a `NoOpRecord`: frame version 1, type 20, version 0 and no tagged fields.
+fn metadata_batch(offset: i64) -> Vec<u8> {
+    let mut builder = RecordBatchBuilder::new(BatchOptions {
+        base_offset: Offset::new(offset),
+        leader_epoch: Some(LeaderEpoch::new(1)),
+        ..Default::default()
+    });
+    builder.append(Some(Timestamp::new(1)), None, Some(&[1, 20, 0, 0]), &[]).unwrap();
+    builder.build().unwrap().unwrap().to_vec()
+}
+
 fn write_identity(dir: &Path, node: u8) {
     let text =
         format!("version=1\ncluster.id=cluster\nnode.id={node}\ndirectory.id=ZGlyZWN0b3J5LWlkLTAw{node}Q\n");
@@ -222,13 +233,7 @@ fn the_metadata_log_is_uploaded_and_restored() {
     let node = Node::new(30);
     let folder = node.dir.join("__cluster_metadata-0");
     fs::create_dir(&folder).unwrap();
-    // Each record is a `NoOpRecord`: frame version 1, type 20, version 0 and no tagged fields.
-    let mut builder = RecordBatchBuilder::new(BatchOptions {
-        leader_epoch: Some(LeaderEpoch::new(1)),
-        ..Default::default()
-    });
-    builder.append(Some(Timestamp::new(1)), None, Some(&[1, 20, 0, 0]), &[]).unwrap();
-    let batch = builder.build().unwrap().unwrap();
+    let batch = &metadata_batch(0)[..];
     fs::write(folder.join("00000000000000000000.log"), [batch, &batch[..40]].concat()).unwrap();
     node.push();
     assert_eq!(node.restored("__cluster_metadata-0"), batch);
@@ -239,6 +244,35 @@ fn the_metadata_log_is_uploaded_and_restored() {
     controller.archive.push(&node.dir).unwrap();
     controller.archive.restore(controller.path("restored")).unwrap();
     assert!(!controller.path("restored/.kafka_cleanshutdown").exists());
+}
+
+#[test]
+fn a_metadata_snapshot_that_is_taken_during_a_push_waits_for_the_next_one() {
+    let node = Node::new(30);
+    let folder = node.dir.join("__cluster_metadata-0");
+    let snapshot = |end: i64| format!("{end:020}-0000000001.checkpoint");
+    let advance_to = |end: i64| {
+        let log = Vec::from_iter((0..end).flat_map(metadata_batch));
+        StdBackend::new().names().replace(&folder.join("00000000000000000000.log"), &log).unwrap();
+        fs::write(folder.join(snapshot(end)), metadata_batch(0)).unwrap();
+    };
+    let assert_restores_to = |end: i64| {
+        let dir = scratch();
+        node.fixture.archive.restore(dir.path()).unwrap();
+
+        let restored = dir.path().join("__cluster_metadata-0");
+        assert_eq!(stored(&restored), Vec::from_iter((0..end).flat_map(metadata_batch)));
+        let snapshots = (1..=2).filter(|&end| restored.join(snapshot(end)).exists());
+        assert_eq!(Vec::from_iter(snapshots), [end]);
+    };
+    fs::create_dir(&folder).unwrap();
+    advance_to(1);
+
+    node.fixture.archive.pusher(&node.dir).unwrap().push(|_| advance_to(2)).unwrap();
+    assert_restores_to(1);
+
+    node.push();
+    assert_restores_to(2);
 }
 
 #[test]
