@@ -6,6 +6,7 @@ use kseg_format::{Batch, Batches, Offset};
 use kseg_log::cleanup::SealedSegment;
 
 use crate::error::{Error, Result};
+use crate::later_markers;
 use crate::offset_map::OffsetMap;
 use crate::reader::{ChunkStream, check_offsets};
 use crate::round::{Cleaner, RoundContext};
@@ -40,7 +41,7 @@ impl Cleaner {
             limit: self.options.decompressed_limit,
             stats,
         };
-        for (n, sealed) in segments.iter().enumerate() {
+        'segments: for (n, sealed) in segments.iter().enumerate() {
             work.pace.check()?;
             let path = sealed.segment().path();
             loop {
@@ -59,7 +60,7 @@ impl Cleaner {
                     batch.check_known().map_err(corrupt)?;
                     check_offsets(sealed, &batch).map_err(corrupt)?;
                     if !indexing.batch(&batch).map_err(corrupt)? {
-                        return Ok(());
+                        break 'segments;
                     }
                     if indexing.transactions.has_unindexed_abort(first_readable) {
                         return Err(Error::UnindexedAbort { path, offset: batch.last_offset() });
@@ -73,7 +74,10 @@ impl Cleaner {
                 indexing.map.set_latest_offset(last);
             }
         }
-        Ok(())
+
+        let undecided = indexing.transactions.undecided(first_readable);
+        let next = self.map.latest_offset().map_or(first, Offset::next);
+        later_markers::check(work, undecided, next, self.options.io_buffer_bytes)
     }
 }
 

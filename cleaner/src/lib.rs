@@ -60,6 +60,7 @@ mod grouping;
 pub mod guides;
 mod inspect;
 mod key_check;
+mod later_markers;
 mod manager;
 mod monotonic_clock;
 mod offset_map;

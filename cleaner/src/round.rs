@@ -170,13 +170,13 @@ impl Cleaner {
     /// the last stable offset would replace one below the high watermark, the round stops before the segment with the last stable
     /// offset. Without open transactions, the two offsets are equal.
     ///
-    /// Records at or above `dirty.first_uncleanable` are neither read nor removed. The round may run
+    /// Records at or above `dirty.first_uncleanable` are not removed, and replace no others. The round may run
     /// concurrently with appends and reads, but not with another round on the same log.
     ///
     /// # Errors
     /// - [`Error::Range`] if the dirty range ends before it starts.
     /// - [`Error::Corrupt`] or [`Error::Rebuild`] if a batch cannot be decoded or re-encoded.
-    /// - [`Error::UnindexedAbort`] if a transaction index of the dirty range is lost.
+    /// - [`Error::UnindexedAbort`] if the index of an aborted transaction in the dirty range is lost.
     /// - [`Error::Log`], [`Error::Segment`] or [`Error::Io`] if storage fails.
     /// - Any error returned by `pace`.
     ///

@@ -6,12 +6,22 @@
 //! Source: Kafka `CleanedTransactionMetadata`.
 
 use std::cmp::Reverse;
-use std::collections::{BTreeMap, BinaryHeap, HashMap};
+use std::collections::{BTreeMap, BinaryHeap, HashMap, HashSet};
 
 use kseg_format::{AbortedTransaction, Batch, ControlKey, ControlType, DecodeError, Offset, ProducerId};
 
 /// The decompression limit for control batches, which are normally tiny and uncompressed.
 const CONTROL_LIMIT: usize = 1 << 20;
+
+/// Returns the type of a control batch, or `None` if an earlier round has emptied it.
+pub(crate) fn control_type(
+    batch: &Batch<'_>,
+    scratch: &mut Vec<u8>,
+) -> Result<Option<ControlType>, DecodeError> {
+    let Some(record) = batch.records(scratch, CONTROL_LIMIT)?.next() else { return Ok(None) };
+    let key = ControlKey::parse(record?.key().unwrap_or_default())?;
+    Ok(Some(key.kind))
+}
 
 /// The transaction state accumulated from the batches seen so far.
 #[derive(Debug, Default)]
@@ -52,6 +62,11 @@ impl Transactions {
         self.unindexed >= Some(first)
     }
 
+    /// Returns the producers whose data at or above `first` counts as committed, although no marker has followed it.
+    pub(crate) fn undecided(&self, first: Offset) -> HashSet<ProducerId> {
+        self.committed.iter().filter(|(_, last)| **last >= first).map(|(producer, _)| *producer).collect()
+    }
+
     /// Tracks a data batch. Returns whether it was aborted.
     pub(crate) fn on_data(&mut self, batch: &Batch<'_>) -> bool {
         self.begin_up_to(batch.last_offset());
@@ -70,10 +85,7 @@ impl Transactions {
     /// Tracks a control batch. Returns whether it is no longer needed.
     pub(crate) fn on_control(&mut self, batch: &Batch<'_>) -> Result<bool, DecodeError> {
         self.begin_up_to(batch.last_offset());
-        let first = batch.records(&mut self.scratch, CONTROL_LIMIT)?.next();
-        // An earlier round emptied this batch.
-        let Some(record) = first else { return Ok(true) };
-        let kind = ControlKey::parse(record?.key().unwrap_or_default())?.kind;
+        let Some(kind) = control_type(batch, &mut self.scratch)? else { return Ok(true) };
         let producer = batch.producer_id().unwrap_or(ProducerId::new(-1));
         Ok(match kind {
             ControlType::Abort => match self.aborted.remove(&producer) {

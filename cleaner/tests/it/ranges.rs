@@ -70,6 +70,24 @@ fn compact_keeps_the_committed_value_if_the_transaction_index_is_lost() {
 }
 
 #[test]
+fn compact_finds_a_lost_transaction_index_after_its_range() {
+    let fixture = Fixture::new(&[]);
+    fixture.keys([1]);
+    fixture.txn(7, &[1]);
+    fixture.roll();
+    fixture.keys([2]);
+    fixture.abort(7);
+
+    let fixture = fixture.reopened(false, true);
+    fixture.backend.names().remove(&fixture.path("00000000000000000002.txnindex")).unwrap();
+    let fixture = fixture.reopened(false, true);
+
+    let error = compact(&fixture, None).unwrap_err().to_string();
+    assert!(error.contains("00000000000000000002.log: the abort marker at offset 3 is missing"), "{error}");
+    assert_eq!(fixture.all_offsets(), [0, 1, 2, 3]);
+}
+
+#[test]
 fn clean_covers_its_whole_range_if_no_committed_value_is_lost() {
     for high_watermark in [0, 2] {
         let fixture = log_of(&[], &[&[1, 1], &[2, 2]], high_watermark);
