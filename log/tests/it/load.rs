@@ -161,7 +161,22 @@ fn a_lost_segment_is_reported_but_an_interrupted_deletion_is_not() {
     assert!(!report.is_quiet());
     assert_eq!(
         report.to_string(),
-        "segment 1: found index files but no .log file, so its records may be lost\n"
+        "segment 1: found index files but no batches, so its records may be lost\n"
+    );
+}
+
+#[test]
+fn an_emptied_segment_is_reported_unless_its_indexes_are_empty_too() {
+    let bench = Bench::new(&[]);
+    ones(&bench, 3).close().expect("closed");
+    for file in [name(0, "log"), name(0, "index"), name(0, "timeindex"), name(1, "log")] {
+        overwrite(&bench, &file, b"");
+    }
+
+    let log = bench.open();
+    assert_eq!(
+        log.load_report().to_string(),
+        "segment 1: found index files but no batches, so its records may be lost\n"
     );
 }
 

@@ -55,7 +55,7 @@ pub struct LoadReport {
     /// The offsets of lost records that a replay of the journal covered with empty batches, so that they are not reused,
     /// or that lie before a store's first segment.
     pub lost_offsets: Vec<Range<Offset>>,
-    /// The base offsets of sealed segments of which only index files were left.
+    /// The base offsets of sealed segments that have index files but no batches.
     pub(crate) missing_segments: BTreeSet<Offset>,
     /// The offset after the last intact batch that recovery truncated, if it has checked.
     pub(crate) truncated_end: Option<Offset>,
@@ -124,7 +124,7 @@ impl fmt::Display for LoadReport {
             writeln!(f, "the records at offsets {start} to {} are lost", end.get() - 1)?;
         }
         for base in &self.missing_segments {
-            writeln!(f, "segment {base}: found index files but no .log file, so its records may be lost")?;
+            writeln!(f, "segment {base}: found index files but no batches, so its records may be lost")?;
         }
         for base in &self.aborted_rebuilt {
             writeln!(f, "segment {base}: rebuilt the missing or invalid transaction index")?;

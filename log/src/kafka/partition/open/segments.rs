@@ -28,7 +28,7 @@
 //! - The last segment is split if two batches overflow, or if one batch overflows only at its last offset. A single batch that overflows
 //!   entirely may have a corrupt base offset, so it is saved to `<name>.cut` and truncated.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use kseg_format::Offset;
@@ -44,7 +44,7 @@ impl Loading<'_> {
     /// Opens each `.log` file as a segment, and deletes orphaned index files.
     pub(super) fn open_segments(&mut self, files: &[SegmentFile]) -> Result<()> {
         let present: BTreeSet<(Offset, FileKind)> = files.iter().map(|f| (f.1.offset, f.1.kind)).collect();
-        self.report.missing_segments = self.missing_segments(&present);
+        self.report.missing_segments = self.missing_segments(files);
 
         let log = self.log;
         let config = log.segment_config();
@@ -87,8 +87,8 @@ impl Loading<'_> {
         Ok(())
     }
 
-    /// Returns the sealed segments that have an index but no `.log` file, unless a deletion or a swap explains that.
-    fn missing_segments(&self, present: &BTreeSet<(Offset, FileKind)>) -> BTreeSet<Offset> {
+    /// Returns the sealed segments that have an index but no batches, unless a deletion or a swap explains that.
+    fn missing_segments(&self, files: &[SegmentFile]) -> BTreeSet<Offset> {
         // A store finds and reports its losses with its manifest.
         if self.log.policy().surveyor.is_some() {
             return BTreeSet::new();
@@ -97,13 +97,26 @@ impl Loading<'_> {
         let removed =
             self.report.removed.iter().filter_map(|path| parse_file_name(path.file_name()?.to_str()?));
         let removed = BTreeSet::from_iter(removed.map(|file| file.offset));
-        let last = present.iter().rfind(|(_, kind)| *kind == FileKind::Log).map(|(base, _)| *base);
+        let logs = files.iter().filter(|(_, file, _)| file.kind == FileKind::Log);
+        let log_sizes = BTreeMap::from_iter(logs.map(|(_, file, size)| (file.offset, *size)));
+        let last = log_sizes.keys().next_back().copied();
 
-        let bases = present.iter().filter(|(_, kind)| *kind != FileKind::Snapshot).map(|(base, _)| *base);
-        bases
-            .filter(|&base| base >= self.log_start && Some(base) < last)
-            .filter(|&base| !present.contains(&(base, FileKind::Log)) && !removed.contains(&base))
-            .collect()
+        let mut missing = BTreeSet::new();
+        let indexes =
+            files.iter().filter(|(_, file, _)| !matches!(file.kind, FileKind::Log | FileKind::Snapshot));
+        for (_, index, index_size) in indexes {
+            let base = index.offset;
+            let is_lost = match log_sizes.get(&base) {
+                None => true,
+                // Compaction empties the indexes too. A crash can empty a segment that was not flushed.
+                Some(0) => *index_size > 0 && base < self.recovery_point,
+                Some(_) => false,
+            };
+            if is_lost && base >= self.log_start && Some(base) < last && !removed.contains(&base) {
+                missing.insert(base);
+            }
+        }
+        missing
     }
 
     /// Sets aside the inputs of a compaction that a plain copy of a store has next to its result.
