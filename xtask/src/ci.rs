@@ -1,6 +1,6 @@
 //! `cargo xtask ci`: runs and times the CI steps, and stops at the first failure.
 //!
-//! After the tests, the steps that mostly wait for servers and disks run next to those that compile.
+//! The tests and Kafka often wait for disks and timers, so the steps that only need a core run next to them.
 //! Most steps share a target directory to reuse earlier builds. Warnings are denied with clippy and rustdoc
 //! flags, because changing `RUSTFLAGS` would rebuild everything.
 
@@ -111,9 +111,10 @@ const STEPS: &[Step] = &[
 ];
 
 /// The steps that run before all others.
-const FIRST_STEPS: [&str; 3] = ["fmt", "tidy", "test"];
-/// The steps that run in a second process, next to the rest. Both processes take about the same time.
-const WAITING_STEPS: [&str; 2] = ["conformance", "kills"];
+const FIRST_STEPS: [&str; 2] = ["fmt", "tidy"];
+/// The steps that run at the lowest priority, next to the rest. `loom` is first, because it has its own target directory and
+/// cannot keep Cargo's lock from the tests.
+const BACKGROUND_STEPS: [&str; 3] = ["loom", "clippy", "doc"];
 /// The steps that are too slow for every change. They run only with `--only`, and in `nightly`.
 const NIGHTLY_STEPS: [&str; 9] =
     ["features", "msrv", "semver", "loom-example", "raft", "broker", "portable", "fuzz", "rivals"];
@@ -141,25 +142,53 @@ pub(crate) fn run(Args { list, only, from, without_tests, skip_live }: Args) -> 
     steps.retain(|s| !(skip_live && s.name == "broker"));
 
     let context = Context { workspace: workspace::load()?, skip_live };
-    let (first, rest): (Vec<_>, Vec<_>) = steps.into_iter().partition(|s| FIRST_STEPS.contains(&s.name));
-    let has_lanes = rest.len() > 1;
-    let (mut waiting, compiling): (Vec<_>, Vec<_>) =
-        rest.into_iter().partition(|s| has_lanes && WAITING_STEPS.contains(&s.name));
-    waiting.sort_by_key(|step| WAITING_STEPS.iter().position(|name| *name == step.name));
+    let start = Instant::now();
+    let progress = Progress::default();
+    if steps.len() > 1 {
+        run_in_lanes(steps, &context, &progress)?;
+    } else {
+        progress.run(&steps, |step| (step.run)(&context))?;
+    }
 
-    let (start, progress) = (Instant::now(), Progress::default());
-    progress.run(&first, |step| (step.run)(&context))?;
-    std::thread::scope(|scope| {
-        let waited = scope.spawn(|| progress.run(&waiting, |step| run_quietly(step, skip_live)));
-        let compiled = progress.run(&compiling, |step| (step.run)(&context));
-        compiled.and(waited.join().expect("a step does not panic"))
-    })?;
     println!("== all steps passed");
     for (name, time) in progress.times.into_inner().expect("a step does not panic") {
         println!("{name:<12} {:>7.1} s", time.as_secs_f64());
     }
     println!("{:<12} {:>7.1} s", "total", start.elapsed().as_secs_f64());
     Ok(())
+}
+
+/// Runs the tests, and then `conformance` next to the remaining steps. The background steps run during both phases.
+fn run_in_lanes(mut steps: Vec<&Step>, context: &Context, progress: &Progress) -> Outcome {
+    let first = take(&mut steps, &FIRST_STEPS);
+    let background = take(&mut steps, &BACKGROUND_STEPS);
+    let tests = take(&mut steps, &["test"]);
+    let conformance = take(&mut steps, &["conformance"]);
+
+    let skip_live = context.skip_live;
+    let here = |steps| progress.run(steps, |step| (step.run)(context));
+    let apart = |steps, niceness| progress.run(steps, |step| run_quietly(step, niceness, skip_live));
+
+    here(&first)?;
+    std::thread::scope(|scope| {
+        let background = scope.spawn(|| apart(&background, 19));
+        here(&tests)?;
+
+        let conformance = scope.spawn(|| apart(&conformance, 0));
+        here(&steps)?;
+
+        conformance.join().expect("a step does not panic")?;
+        background.join().expect("a step does not panic")
+    })
+}
+
+/// Removes the steps called `names`, and returns them in that order.
+fn take<'s>(steps: &mut Vec<&'s Step>, names: &[&str]) -> Vec<&'s Step> {
+    let mut taken = Vec::new();
+    for name in names {
+        taken.extend(steps.extract_if(.., |step| step.name == *name));
+    }
+    taken
 }
 
 /// The finished steps.
@@ -187,10 +216,11 @@ impl Progress {
 }
 
 /// Runs a step in another process, and prints its output in one piece when it ends.
-fn run_quietly(step: &Step, skip_live: bool) -> Outcome {
+fn run_quietly(step: &Step, niceness: u8, skip_live: bool) -> Outcome {
     let this = std::env::current_exe().map_err(|e| format!("cannot locate the xtask executable: {e}"))?;
     let mut command = shell::command("sh");
-    command.args(["-c", r#"exec "$@" 2>&1"#, "sh"]).arg(this).args(["ci", "--only", step.name]);
+    command.args(["-c", r#"exec nice -n "$@" 2>&1"#, "sh", &niceness.to_string()]);
+    command.arg(this).args(["ci", "--only", step.name]);
     let done = command.args(skip_live.then_some("--skip-live")).output().map_err(|e| format!("sh: {e}"))?;
     print!("{}", String::from_utf8_lossy(&done.stdout));
     if done.status.success() { Ok(()) } else { Err(done.status.to_string()) }
@@ -226,7 +256,13 @@ fn test(_: &Context) -> Outcome {
 
     let seed = sweep_seed()?;
     println!("sweep seed {seed}; to repeat a test: KSEG_SWEEP={seed} cargo test --workspace NAME");
-    shell::run(shell::cargo(["test", "--workspace"]).env("KSEG_SWEEP", seed))
+
+    // Many tests wait for a disk, a timer or another process, so one more thread keeps the cores busy.
+    let threads = std::thread::available_parallelism().map_or(1, usize::from) + 1;
+    let threads = std::env::var("RUST_TEST_THREADS").unwrap_or_else(|_| threads.to_string());
+    shell::run(
+        shell::cargo(["test", "--workspace"]).env("KSEG_SWEEP", seed).env("RUST_TEST_THREADS", threads),
+    )
 }
 
 /// Returns `KSEG_SWEEP` if it is set, or else the first seven digits of the commit as a number, like `.ci/run`.
