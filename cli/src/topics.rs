@@ -18,6 +18,7 @@ use crate::error::{Error, Result};
 use crate::json::Line;
 use crate::stderr::errln;
 use crate::target::Target;
+use crate::ui;
 
 /// Creates, lists, describes, alters, deletes and restores the topics of a data directory.
 ///
@@ -150,7 +151,8 @@ pub(crate) fn run(args: &TopicsArgs) -> Result<bool> {
             let config = key_values("--config", config)?;
             let made =
                 change(dir, sources, Access::Create, |open| open.create_topic(topic, *partitions, config))?;
-            errln!("kseg: created topic {topic} with {} partitions, id {}", made.partitions, made.id);
+            let partitions = ui::count(made.partitions.unsigned_abs().into(), "partition");
+            errln!("kseg: created topic {topic} with {partitions}, id {}", made.id);
         }
         Action::List { dir, json } => return list(dir, sources, *json),
         Action::Describe { dir, topic, all, json } => {
@@ -176,11 +178,8 @@ pub(crate) fn run(args: &TopicsArgs) -> Result<bool> {
             })?;
             // The open directory's configuration includes this command's own deletion delay.
             let config = ConfigResolver::read(&*Access::ReadOnly.backend(), dir, sources)?.topic(topic);
-            errln!(
-                "kseg: topic {topic}: {} partitions, {}",
-                altered.partitions,
-                Settings::of(&altered, &config, false)
-            );
+            let partitions = ui::count(altered.partitions.unsigned_abs().into(), "partition");
+            errln!("kseg: topic {topic}: {partitions}, {}", Settings::of(&altered, &config, false));
         }
         Action::Restore { dir, topic, from } => {
             let backup = kseg_store::Store::open_read_only(from).map_err(Error::Store)?;
