@@ -17,6 +17,7 @@ source.staging.directory = "registry"
 [profile.dev]
 debug = false
 incremental = false
+package."*".debug-assertions = true
 "#;
 
 /// A directory with a clone of the last commit, a registry, a Cargo home and one target directory.
