@@ -8,14 +8,16 @@ use kseg_store::{ErrorKind, Partition, Record, Store, TopicConfig};
 use crate::topics::first;
 
 /// Copies a directory over another one, without removing anything.
+///
+/// Like `cp` and `rsync`, it continues if a running store has renamed or removed a listed file.
 fn copy(from: &Path, to: &Path) {
     fs::create_dir_all(to).unwrap();
     for entry in fs::read_dir(from).unwrap().map(Result::unwrap) {
         let target = to.join(entry.file_name());
         if entry.path().is_dir() {
-            copy(&entry.path(), &target)
-        } else {
-            _ = fs::copy(entry.path(), target).unwrap()
+            copy(&entry.path(), &target);
+        } else if let Err(error) = fs::copy(entry.path(), target) {
+            assert_eq!(error.kind(), std::io::ErrorKind::NotFound, "{}", entry.path().display());
         }
     }
 }
