@@ -35,6 +35,7 @@ mod environment;
 mod error;
 mod filled;
 mod fio;
+mod jvm;
 mod mapped;
 mod medium;
 mod payload;

@@ -23,9 +23,10 @@ use crate::Result;
 use crate::error::expect;
 use crate::payload::Random;
 use crate::rows::{NO_JOURNAL, Row, STORE, STORE_URING, Workload};
+use crate::shared::jvm::Jvm;
 
 /// Returns the candidates that can run `row`.
-pub(crate) fn of(row: &Row, jvm: Option<&Rc<kafka::Jvm>>) -> Vec<Entry> {
+pub(crate) fn of(row: &Row, jvm: Option<&Rc<Jvm>>) -> Vec<Entry> {
     let modules = [
         kseg::entries,
         store::entries,

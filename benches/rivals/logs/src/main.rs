@@ -25,6 +25,7 @@ mod sync_check;
 mod shared {
     pub(crate) mod environment;
     pub(crate) mod error;
+    pub(crate) mod jvm;
     pub(crate) mod payload;
     pub(crate) mod rounds;
     pub(crate) mod stats;
@@ -162,7 +163,8 @@ fn run(args: &Args) -> Result<()> {
     if let Ok(task) = std::env::var(apps::CHILD) {
         return Ok(write!(io::stdout(), "{}", apps::child(args, &task)?)?);
     }
-    let (all, jvm) = (rows::all(), args.kafka.then(Default::default));
+    let all = rows::all();
+    let jvm = args.kafka.then(candidates::kafka::jvm);
     if args.check_sync {
         let row = all.iter().find(|row| row.name == "durable-1").ok_or("there is no row durable-1")?;
         let mut entries = candidates::of(row, jvm.as_ref());

@@ -1,50 +1,21 @@
 //! Kafka's `UnifiedLog` in a JVM that runs `Peer.java` from `xtask/kafka`.
 
-use std::cell::RefCell;
 use std::fs;
-use std::io::{BufRead, BufReader, Write};
 use std::path::PathBuf;
-use std::process::{Child, Command, Stdio};
 use std::rc::Rc;
 
 use super::{Candidate, Entry, Job, Visit, Work, batch_loop, store};
 use crate::Result;
-use crate::error::expect;
+use crate::error::{BenchError, expect};
 use crate::rows::{Ack, Workload};
+use crate::shared::jvm::Jvm;
 
 pub(crate) const NAME: &str = "kafka";
 const SCRIPT: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/../../../xtask/kafka/kafka");
 
-/// A JVM that starts on first use and serves all rows.
-#[derive(Default)]
-pub(crate) struct Jvm(RefCell<Option<Child>>);
-
-impl Jvm {
-    /// Runs a command and returns its record counts.
-    fn call(&self, command: &str) -> Result<Vec<u64>> {
-        let mut child = self.0.borrow_mut();
-        if child.is_none() {
-            let started =
-                Command::new(SCRIPT).arg("peer").stdin(Stdio::piped()).stdout(Stdio::piped()).spawn();
-            *child = Some(started.map_err(|error| format!("cannot run {SCRIPT}: {error}"))?);
-        }
-        let mut line = String::new();
-        if let Some(Child { stdin: Some(stdin), stdout: Some(stdout), .. }) = &mut *child {
-            stdin.write_all(format!("{command}\n").as_bytes())?;
-            BufReader::new(stdout).read_line(&mut line)?;
-        }
-        let counts = line.trim_matches(['[', ']', '\n']).split(", ");
-        counts
-            .map(|count| count.parse().map_err(|_| format!("the JVM failed to run {command:?}").into()))
-            .collect()
-    }
-}
-
-impl Drop for Jvm {
-    fn drop(&mut self) {
-        // `wait` closes the JVM's input, which ends it.
-        self.0.take().map(|mut child| child.wait());
-    }
+/// Returns the JVM that serves all rows.
+pub(crate) fn jvm() -> Rc<Jvm> {
+    Rc::new(Jvm::new(SCRIPT.into()))
 }
 
 pub(super) fn entry(jvm: Rc<Jvm>) -> Entry {
@@ -70,7 +41,7 @@ struct Opened {
 }
 
 impl Opened {
-    fn open(&self) -> Result<Vec<u64>> {
+    fn open(&self) -> std::result::Result<Vec<u64>, BenchError> {
         self.jvm.call(&format!("open\t{}", self.dir.display()))
     }
 }
@@ -95,7 +66,8 @@ impl Candidate for Opened {
     }
 
     fn settle(&self) -> Result<()> {
-        self.jvm.call("settle").map(drop)
+        self.jvm.call("settle")?;
+        Ok(())
     }
 
     fn read_back(self: Box<Self>, _: &Job, visit: Visit<'_>) -> Result<()> {
