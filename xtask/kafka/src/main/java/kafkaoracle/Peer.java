@@ -35,8 +35,8 @@ import org.apache.kafka.storage.internals.log.UnifiedLog;
 import org.apache.kafka.storage.log.metrics.BrokerTopicStats;
 
 /**
- * Runs the workloads of kseg-bench-logs on a UnifiedLog. That program does the timing.
- * Reads one tab-separated command per line and answers each with a list of record counts.
+ * Runs the workloads of kseg-bench-logs and kseg-bench on UnifiedLog. Those programs do the timing.
+ * Reads one tab-separated command per line and answers each with a list of numbers.
  */
 final class Peer {
     private static final int BUFFER_BYTES = 256 << 10;
@@ -48,6 +48,7 @@ final class Peer {
     private final ByteBuffer readBuffer = ByteBuffer.allocateDirect(BUFFER_BYTES);
     private final ThreadLocal<ByteBuffer> writeBuffer = ThreadLocal.withInitial(() -> ByteBuffer.allocateDirect(BUFFER_BYTES));
     private UnifiedLog log;
+    private BrokerLoad broker;
     private byte[] noise;
     private int valueLength;
     private int batchRecords;
@@ -70,8 +71,7 @@ final class Peer {
                 valueLength = Integer.parseInt(words[2]);
                 batchRecords = Integer.parseInt(words[3]);
             }
-            case "open" -> log = UnifiedLog.create(new File(words[1]), new LogConfig(Map.of()), 0L, 0L, scheduler, stats, Time.SYSTEM,
-                900_000, new ProducerStateManagerConfig(86_400_000, false), 600_000, new LogDirFailureChannel(10), false, Optional.empty());
+            case "open" -> log = open(new File(words[1]));
             case "fill" -> {
                 for (long n = 0, count = Long.parseLong(words[1]); n < count; n += batchRecords) append(n);
             }
@@ -84,9 +84,26 @@ final class Peer {
                 scheduler.scheduleOnce("drain", () -> { }).get();
                 log.closeQuietly();
             }
+            case "broker-open" -> openBroker(Path.of(words[1]), Integer.parseInt(words[2]), Integer.parseInt(words[3]));
+            case "broker-run" -> { return broker.run(Integer.parseInt(words[1])); }
+            case "broker-close" -> broker.close();
             default -> throw new IllegalArgumentException("unknown command " + words[0]);
         }
         return List.of(log == null ? 0 : log.logEndOffset());
+    }
+
+    private UnifiedLog open(File dir) throws IOException {
+        return UnifiedLog.create(dir, new LogConfig(Map.of()), 0L, 0L, scheduler, stats, Time.SYSTEM,
+            900_000, new ProducerStateManagerConfig(86_400_000, false), 600_000, new LogDirFailureChannel(10), false, Optional.empty());
+    }
+
+    private void openBroker(Path root, int partitions, int port) throws Exception {
+        List<UnifiedLog> logs = new ArrayList<>();
+        for (int i = 0; i < partitions; i++) logs.add(open(root.resolve("append-" + i).toFile()));
+        broker = new BrokerLoad(logs, Files.readAllBytes(root.resolve("batches")), port);
+
+        // The background writes of new logs must not be timed.
+        scheduler.scheduleOnce("drain", () -> { }).get();
     }
 
     /** Waits up to three seconds until the compiler and the garbage collector are idle. */
