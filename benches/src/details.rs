@@ -48,6 +48,12 @@ pub struct Details {
     pub device_bytes_per_read: Option<Summary>,
     /// The interface that a bare loop chose as its fastest. Extra rounds choose again, and can add another.
     pub interfaces: Vec<String>,
+    /// The number of records that the [consumers](crate::Workload::consumers) verified, over all consumers and rounds.
+    pub delivered_records: u64,
+    /// Pairs of a percentile and the microseconds from the start of an append until a consumer had verified the batch.
+    pub delivery_percentiles_us: Vec<(f64, f64)>,
+    /// The bytes that were read from a device per byte that the consumers received.
+    pub device_reads_per_byte: Option<Summary>,
     /// The measurements that the figures summarise.
     #[serde(skip)]
     samples: Recorder,
@@ -62,6 +68,28 @@ impl Details {
         interfaces.extend(later.interfaces);
         interfaces.dedup();
         *self = Details { series, interfaces, ..samples.finish() };
+    }
+}
+
+/// The batches that consumers have received.
+#[derive(Clone, Debug, Default)]
+pub(crate) struct Delivery {
+    pub(crate) records: u64,
+    pub(crate) bytes: u64,
+    delay_ns: Option<Histogram<u64>>,
+}
+
+impl Delivery {
+    pub(crate) fn add_batch(&mut self, records: u64, bytes: u64, delay_ns: u64) {
+        self.records += records;
+        self.bytes += bytes;
+        self.delay_ns.get_or_insert_with(histogram).saturating_record(delay_ns);
+    }
+
+    pub(crate) fn merge(&mut self, other: Delivery) {
+        self.records += other.records;
+        self.bytes += other.bytes;
+        merge(&mut self.delay_ns, other.delay_ns);
     }
 }
 
@@ -81,6 +109,8 @@ pub(crate) struct Recorder {
     read_ns: Option<Histogram<u64>>,
     read_rates: Vec<f64>,
     read_device_bytes: Vec<f64>,
+    delivery: Delivery,
+    delivery_device_reads: Vec<f64>,
 }
 
 impl Recorder {
@@ -96,9 +126,12 @@ impl Recorder {
         self.units += units;
         self.cpu.push(cpu_seconds * f64::from(1 << 30) / bytes as f64);
         self.cache.extend(cache_growth.map(|growth| growth as f64 / bytes as f64));
+        self.record_latencies(latencies);
+    }
+
+    pub(crate) fn record_latencies(&mut self, latencies: &[Duration]) {
         for latency in latencies {
-            let new = || Histogram::new_with_max(u64::MAX, 3).expect("three digits are a valid precision");
-            self.latency_ns.get_or_insert_with(new).saturating_record(latency.as_nanos() as u64);
+            self.latency_ns.get_or_insert_with(histogram).saturating_record(latency.as_nanos() as u64);
         }
     }
 
@@ -152,6 +185,12 @@ impl Recorder {
         }
     }
 
+    /// Records the consumers of a run that has read `device_reads` bytes from devices.
+    pub(crate) fn record_delivery(&mut self, delivery: Delivery, device_reads: Option<u64>) {
+        self.delivery_device_reads.extend(device_reads.map(|bytes| bytes as f64 / delivery.bytes as f64));
+        self.delivery.merge(delivery);
+    }
+
     fn extend(&mut self, later: Recorder) {
         let Recorder {
             bytes,
@@ -167,6 +206,8 @@ impl Recorder {
             read_ns,
             read_rates,
             read_device_bytes,
+            delivery,
+            delivery_device_reads,
         } = later;
         self.bytes += bytes;
         self.units += units;
@@ -180,6 +221,8 @@ impl Recorder {
         self.record_reads(read_ns);
         self.read_rates.extend(read_rates);
         self.read_device_bytes.extend(read_device_bytes);
+        self.delivery.merge(delivery);
+        self.delivery_device_reads.extend(delivery_device_reads);
         merge(&mut self.latency_ns, latency_ns);
     }
 
@@ -202,9 +245,16 @@ impl Recorder {
             reads_per_second: Summary::of(&self.read_rates),
             device_bytes_per_read: Summary::of(&self.read_device_bytes),
             interfaces: Vec::new(),
+            delivered_records: self.delivery.records,
+            delivery_percentiles_us: self.delivery.delay_ns.iter().flat_map(percentiles).collect(),
+            device_reads_per_byte: Summary::of(&self.delivery_device_reads),
             samples: self,
         }
     }
+}
+
+fn histogram() -> Histogram<u64> {
+    Histogram::new_with_max(u64::MAX, 3).expect("three digits are a valid precision")
 }
 
 fn merge(all: &mut Option<Histogram<u64>>, later: Option<Histogram<u64>>) {

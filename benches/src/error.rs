@@ -60,6 +60,11 @@ impl BenchError {
     pub(crate) fn io(what: &'static str, path: &Path) -> impl FnOnce(io::Error) -> BenchError {
         move |source| BenchError::Io { what, path: path.to_owned(), source }
     }
+
+    /// Returns a function that adds the operation to an I/O error of a consumer's socket.
+    pub(crate) fn socket(what: &'static str) -> impl FnOnce(io::Error) -> BenchError {
+        BenchError::io(what, Path::new("a consumer's socket"))
+    }
 }
 
 /// Fails with [`BenchError::Wrong`] unless `found` is `expected`.

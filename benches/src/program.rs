@@ -8,6 +8,7 @@ mod args;
 mod baseline;
 mod caveats;
 mod charts;
+mod consumers;
 mod csv_report;
 mod html;
 mod markdown;

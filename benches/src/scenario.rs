@@ -60,6 +60,8 @@ pub enum Category {
     Concurrent,
     /// The rate of small appends or cached lookups, one at a time.
     Small,
+    /// Records per second that are appended, synced and sent to consumers through sockets.
+    Broker,
 }
 
 type FromBench<T> = Box<dyn Fn(&Bench) -> T>;

@@ -10,6 +10,7 @@
 //! | `fallocate`, `ftruncate`, `fadvise`, `sync_file_range`, `cachestat`, `mmap`, `mincore`, `munmap` and `fstat` | The same |
 //!
 //! Opening, closing and removing files, mapping indexes and `futex` are not counted. For a custom engine, only the first row is.
+//! A `sendfile` counts as a read and a write.
 //! The counts include the creation of a store's journal and its final flush, which matter in a slice with few records.
 
 use std::collections::BTreeMap;
@@ -56,6 +57,22 @@ pub(crate) struct Usage {
     pub(crate) other_calls: u64,
     /// The bytes that were read from devices.
     pub(crate) device_reads: Option<u64>,
+}
+
+impl Usage {
+    /// Returns the sum of two runs.
+    pub(crate) fn plus(self, other: Usage) -> Usage {
+        let sum = |a: Option<u64>, b: Option<u64>| Some(a? + b?);
+        Usage {
+            kernel_seconds: self.kernel_seconds.zip(other.kernel_seconds).map(|(a, b)| a + b),
+            page_cache: sum(self.page_cache, other.page_cache),
+            plain_calls: sum(self.plain_calls, other.plain_calls),
+            ring_operations: self.ring_operations + other.ring_operations,
+            ring_calls: self.ring_calls + other.ring_calls,
+            other_calls: self.other_calls + other.other_calls,
+            device_reads: sum(self.device_reads, other.device_reads),
+        }
+    }
 }
 
 impl Meter {

@@ -75,7 +75,7 @@ fn table(run: &Run, scenarios: &[&Scenario], columns: &[String]) -> Table {
 fn per_unit(scenario: &Scenario, candidate: &Candidate, per_gib: f64) -> Option<String> {
     let per_byte = per_gib / f64::from(1 << 30);
 
-    Some(if scenario.unit == Unit::Bytes || candidate.neighbour_share().is_some() {
+    Some(if matches!(scenario.unit, Unit::Bytes | Unit::Records) || candidate.neighbour_share().is_some() {
         format!("{}/MiB", units::digits(per_byte * f64::from(1 << 20)))
     } else {
         format!("{} each", units::digits(per_byte * candidate.bytes_per_unit()?))

@@ -14,7 +14,7 @@ const DEFAULT: Plan = Plan { rounds: 12, slice: Duration::from_millis(50) };
 const QUICK: Plan = Plan { rounds: 6, slice: Duration::from_millis(15) };
 const FULL: Plan = Plan { rounds: 15, slice: Duration::from_millis(200) };
 const TINY: Plan = Plan { rounds: 2, slice: Duration::from_millis(2) };
-const DEFAULT_TIME: Duration = Duration::from_secs(180);
+const DEFAULT_TIME: Duration = Duration::from_secs(210);
 const QUICK_TIME: Duration = Duration::from_secs(60);
 const MAX_ROUNDS: usize = 1_000_000;
 const MAX_SLICE: Duration = Duration::from_secs(86_400);
@@ -26,6 +26,7 @@ const EXAMPLES: &str = "Examples:
   kseg-bench --dir /mnt/data
   kseg-bench --batch-size 4k --producers 32 --sync always
   kseg-bench --batch-size 100 --reads 80 --read-depth 16 --evict
+  kseg-bench --partitions 200 --consumers 3
   kseg-bench --replay /var/lib/kafka/orders-0
   kseg-bench --soak 60s
   kseg-bench --baseline target/report.json
@@ -66,7 +67,7 @@ pub(crate) struct Args {
     #[arg(long)]
     pub(crate) list: bool,
 
-    /// Run fewer and shorter rounds; expect more ties
+    /// Run fewer and shorter rounds, and leave out `broker` unless it is named; expect more ties
     #[arg(long, conflicts_with_all = ["full", "tiny"], help_heading = "Duration")]
     pub(crate) quick: bool,
     /// Run longer rounds. Unless scenarios or a workload are given, run all scenarios and sweep batch size and producer count
@@ -88,7 +89,7 @@ pub(crate) struct Args {
     #[arg(long, value_name = "COUNT", help_heading = "Duration")]
     pub(crate) rounds: Option<usize>,
     /// End within this time, such as 10m: leave out rounds and scenarios that do not fit, and use spare time for a close
-    /// deciding row [default: 3m, or 1m with --quick; none if other flags select the workloads, backends or duration]
+    /// deciding row [default: 3.5m, or 1m with --quick; none if other flags select the workloads, backends or duration]
     #[arg(long, value_name = "DURATION", value_parser = duration, help_heading = "Duration")]
     #[arg(conflicts_with_all = ["soak", "render"])]
     time_limit: Option<Duration>,
@@ -131,6 +132,10 @@ struct CustomWorkload {
     /// Partitions [default: 1]
     #[arg(long, value_name = "COUNT")]
     partitions: Option<usize>,
+    /// Consumers, up to 64. Each follows all partitions through a loopback socket. Not with --store, --soak or --reads
+    /// [default: 0]
+    #[arg(long, value_name = "COUNT", allow_negative_numbers = true)]
+    consumers: Option<usize>,
     /// Compression: none, gzip, snappy, lz4 or zstd [default: none]
     #[arg(long)]
     codec: Option<Codec>,
@@ -197,6 +202,7 @@ impl Args {
         workload.record_bytes = flags.record_size.unwrap_or(workload.record_bytes.min(workload.batch_bytes));
         workload.producers = flags.producers.unwrap_or(workload.producers);
         workload.partitions = flags.partitions.unwrap_or(workload.partitions);
+        workload.consumers = flags.consumers.unwrap_or(workload.consumers);
         workload.codec = flags.codec.unwrap_or(workload.codec);
         workload.sync = flags.sync.unwrap_or(workload.sync);
         workload.read_percent = flags.reads.unwrap_or(workload.read_percent);
@@ -268,7 +274,7 @@ mod tests {
     #[test]
     fn only_the_preset_runs_have_a_time_limit_by_default() {
         let seconds = |flag| Args::parse_from(["", flag]).time_limit(false).map(|limit| limit.as_secs());
-        assert_eq!(["--dir=a", "--quick", "--time-limit=5m"].map(seconds), [180, 60, 300].map(Some));
+        assert_eq!(["--dir=a", "--quick", "--time-limit=5m"].map(seconds), [210, 60, 300].map(Some));
         assert_eq!(["--full", "--rounds=13", "--soak=1h", "--scenarios=all"].map(seconds), [None; 4]);
     }
 

@@ -56,6 +56,7 @@ pub(crate) fn render(run: &Run) -> Result<String> {
                 ("page_cache_bytes".into(), candidate.page_cache_bytes()),
                 ("reads_per_second".into(), candidate.reads_per_second()),
                 ("device_bytes_per_read".into(), candidate.device_bytes_per_read()),
+                ("device_reads_per_byte".into(), candidate.device_reads_per_byte()),
                 ("ring_share".into(), candidate.ring_share()),
                 ("io_calls_per_gib".into(), candidate.io_calls_per_gib()),
                 ("device_bytes_per_byte".into(), candidate.device_bytes_per_byte()),
@@ -74,7 +75,11 @@ pub(crate) fn render(run: &Run) -> Result<String> {
                 .read_percentiles()
                 .iter()
                 .map(|&(p, us)| (format!("read_p{p}_us"), Summary::of(&[us])));
-            for (metric, summary) in metrics.into_iter().chain(pooled).chain(reads) {
+            let delays = candidate
+                .delivery_percentiles()
+                .iter()
+                .map(|&(p, us)| (format!("delivery_p{p}_us"), Summary::of(&[us])));
+            for (metric, summary) in metrics.into_iter().chain(pooled).chain(reads).chain(delays) {
                 let Some(Summary { median, interval, .. }) = summary else { continue };
                 writer.serialize(Record {
                     candidate: text(&candidate.label),

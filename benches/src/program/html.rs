@@ -8,7 +8,7 @@ use crate::program::recommendation::{self, Recommendation};
 use crate::program::table::{Row, Table};
 use crate::program::units::{self, Unit};
 use crate::program::verdict::{self, Verdict};
-use crate::program::{Result, activity, charts, store_targets, summary, time_series};
+use crate::program::{Result, activity, charts, consumers, store_targets, summary, time_series};
 
 pub(crate) fn render(run: &Run, changes: Option<&Table>) -> Result<String> {
     let machine = &run.environment;
@@ -89,6 +89,7 @@ fn section(run: &Run, scenario: &Scenario) -> Result<Markup> {
             (figure("CPU seconds per GiB, lower is better", charts::bars(scenario, Candidate::cpu, &units::digits)?))
             (figure("Page-cache growth per byte", charts::bars(scenario, Candidate::page_cache, &units::digits)?))
         }
+        @if let Some(figures) = consumers::table(scenario) { (table(&figures)) }
         @if let Some(figures) = summary::continuous(run, scenario) {
             (table(&figures))
             @if scenario.candidates().iter().any(|candidate| candidate.series().len() > 1) {

@@ -7,7 +7,7 @@ use crate::program::model::{Candidate, Run, Scenario};
 use crate::program::recommendation::{self, Recommendation};
 use crate::program::table::{Row, Table};
 use crate::program::units::{self, Unit};
-use crate::program::{activity, caveats, store_targets, summary, verdict};
+use crate::program::{activity, caveats, consumers, store_targets, summary, verdict};
 
 pub(crate) fn render(run: &Run) -> String {
     let mut arguments = run.arguments.clone();
@@ -58,6 +58,9 @@ pub(crate) fn render(run: &Run) -> String {
         text += &format!("\n{}", table(&list));
     }
     text.extend(run.measured().filter_map(read_latencies));
+    for figures in run.measured().filter_map(consumers::table) {
+        text += &format!("\n{}", table(&figures));
+    }
     text.extend(caveats::notes(run).iter().map(|note| format!("\n{}\n", escape(note))));
     for activity in activity::tables(run, usize::MAX) {
         text += &format!("\n### {}\n\n{}", activity::TITLE, table(&activity));

@@ -188,6 +188,9 @@ struct Details {
     device_bytes_per_read: Option<Summary>,
     #[serde(default)]
     interfaces: Vec<String>,
+    #[serde(default)]
+    delivery_percentiles_us: Vec<(f64, f64)>,
+    device_reads_per_byte: Option<Summary>,
 }
 
 #[derive(Deserialize)]
@@ -397,6 +400,14 @@ impl Candidate {
 
     pub(crate) fn device_bytes_per_read(&self) -> Option<Summary> {
         self.details.as_ref()?.device_bytes_per_read
+    }
+
+    pub(crate) fn device_reads_per_byte(&self) -> Option<Summary> {
+        self.details.as_ref()?.device_reads_per_byte
+    }
+
+    pub(crate) fn delivery_percentiles(&self) -> &[(f64, f64)] {
+        self.details.as_ref().map_or(&[], |details| &details.delivery_percentiles_us)
     }
 
     pub(crate) fn interfaces(&self) -> &[String] {

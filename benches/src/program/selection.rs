@@ -12,6 +12,13 @@ const SWEEP_PRODUCERS: [usize; 4] = [1, 4, 16, 64];
 /// Returns the scenarios in order, each with its position in a sweep if it is part of one.
 pub(crate) fn scenarios(args: &Args) -> Result<Vec<(Scenario, Option<Sweep>)>> {
     if let Some(workload) = args.workload() {
+        if workload.consumers > 0 && args.store {
+            return Err("--consumers fetch from kseg-log, not from a store; remove --store".into());
+        }
+        if workload.consumers > 0 && args.soak.is_some() {
+            return Err("--consumers cannot run with --soak; raise --seconds or --rounds instead".into());
+        }
+
         let name = if workload.replay.is_some() { "replay" } else { "custom" };
         return Ok(vec![(workload.scenario(name)?, None)]);
     }
@@ -23,6 +30,10 @@ pub(crate) fn scenarios(args: &Args) -> Result<Vec<(Scenario, Option<Sweep>)>> {
     let list = args.scenarios.as_deref().unwrap_or(preset);
     let mut scenarios: Vec<_> =
         named(list)?.into_iter().map(|scenario| (scenario.titled_for(args.rate), None)).collect();
+    if args.quick && args.scenarios.is_none() {
+        // Its slices have a minimum volume, so they would take most of the minute.
+        scenarios.retain(|(scenario, _)| scenario.name != "broker");
+    }
     if args.full && args.scenarios.is_none() {
         for value in SWEEP_BATCH_KIB {
             let workload = Workload { batch_bytes: value << 10, ..Workload::default() };

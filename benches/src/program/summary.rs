@@ -3,23 +3,24 @@
 use crate::{Category, Series};
 use indicatif::HumanBytes;
 
-use crate::program::caveats;
 use crate::program::model::{Candidate, Plan, Run, Scenario};
 use crate::program::preflight::ZEROED;
 use crate::program::table::Table;
-use crate::program::units::{self, Unit};
+use crate::program::units::{self, Unit, latency};
 use crate::program::verdict::{self, KEPT_UP, MIN_ROUNDS, Verdict};
+use crate::program::{caveats, consumers};
 
 const FALLS_BEHIND: &str =
     "stream written: the share of the planned rate. A backend that falls behind loses.";
 
-pub(crate) const GROUPS: [(Category, &str); 7] = [
+pub(crate) const GROUPS: [(Category, &str); 8] = [
     (Category::Mixed, "p99 latency of a durable writer next to a stream (lower is better)"),
     (Category::Sustained, "Throughput, with a writer's final sync"),
     (Category::Durable, "Durable appends per second"),
     (Category::Latency, "p99 latency of a durable writer alone (lower is better)"),
     (Category::Concurrent, "Syncs and reads per second, with many in flight"),
     (Category::Small, "Small appends and lookups per second, one at a time"),
+    (Category::Broker, "A broker's load on kseg-log: records per second, synced and sent to consumers"),
     (Category::Burst, "Page-cache burst, no sync"),
 ];
 
@@ -59,6 +60,11 @@ pub(crate) fn overview(run: &Run, max_backends: usize) -> Vec<Table> {
             "new file: a short write and one sync, without a roll or background writeback.",
         ),
         (backends().any(falls_behind), FALLS_BEHIND),
+        (
+            backends().any(|backend| !backend.delivery_percentiles().is_empty()),
+            "delay: from the start of an append until a consumer has verified the batch. read from disk: as a share of the \
+             bytes that the consumers received.",
+        ),
         (
             backends().any(|backend| backend.label.contains(ZEROED)),
             "zeroed=1m: writes zeros 1 MiB ahead, so that a sync has no file metadata to update.",
@@ -162,6 +168,9 @@ fn overview_part(run: &Run, columns: &[String]) -> Table {
                 }
             }
             add("  consumer's p99", false, &delivery);
+            add("  delay p50", false, &|one| consumers::delay(one, 50.0));
+            add("  delay p99", false, &|one| consumers::delay(one, 99.0));
+            add("  read from disk", false, &consumers::read_from_disk);
             add("  reads", false, &read_rate);
             add("  disk per read", false, &disk_per_read);
             add("  read p50", false, &|one| read_latency(one, 50.0));
@@ -223,11 +232,6 @@ fn share(scenario: &Scenario, candidate: &Candidate) -> String {
     let bare = scenario.bare_loop().filter(|_| candidate.reference.is_some() && !candidate.is_in_memory);
     let ratio = bare.and_then(|bare| verdict::paired(candidate, bare));
     ratio.map_or("-".into(), |ratio| format!("{:.0} %", 100.0 * ratio.median))
-}
-
-fn latency(percentiles: &[(f64, f64)], percentile: f64) -> String {
-    let found = percentiles.iter().find(|(p, _)| *p == percentile);
-    found.map_or("-".into(), |&(_, us)| Unit::Arrivals.format(us))
 }
 
 fn neighbours(candidate: &Candidate) -> String {

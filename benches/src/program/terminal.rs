@@ -9,7 +9,7 @@ use textwrap::core::display_width;
 use crate::program::model::Run;
 use crate::program::recommendation::{self, Recommendation};
 use crate::program::table::{Row, Table};
-use crate::program::{store_targets, summary};
+use crate::program::{consumers, store_targets, summary};
 
 const WIDTH: usize = 100;
 /// The most columns that are two spaces apart. With more, the figures would wrap.
@@ -59,7 +59,9 @@ pub(crate) fn results(run: &Run, changes: Option<&Table>) -> String {
         let is_other = scenario.category() == Category::Other;
         let table = match summary::continuous(run, scenario) {
             Some(table) => Some(table).filter(|_| is_other || run.soak),
-            None => is_other.then(|| summary::details(scenario)),
+            None => {
+                is_other.then(|| consumers::table(scenario).unwrap_or_else(|| summary::details(scenario)))
+            }
         };
         sections.extend(table.map(|table| line(&scenario.name) + &layout(&table)));
     }

@@ -62,6 +62,12 @@ pub(crate) fn interval(summary: Option<Summary>) -> String {
     })
 }
 
+/// Formats one of several pairs of a percentile and its microseconds.
+pub(crate) fn latency(percentiles: &[(f64, f64)], percentile: f64) -> String {
+    let found = percentiles.iter().find(|(p, _)| *p == percentile);
+    found.map_or("-".into(), |&(_, us)| Unit::Arrivals.format(us))
+}
+
 fn bounds(summary: Summary, divisor: f64) -> String {
     summary
         .interval

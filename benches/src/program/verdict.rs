@@ -19,13 +19,14 @@ const TIE_RATIO: f64 = 1.5;
 const T_95: f64 = 2.571;
 
 /// The categories whose candidates are equally durable, with their display names.
-pub(crate) const RANKED: [(Category, &str); 6] = [
+pub(crate) const RANKED: [(Category, &str); 7] = [
     (Category::Mixed, "Mixed load"),
     (Category::Sustained, "Sustained appends"),
     (Category::Durable, "Durable appends"),
     (Category::Latency, "Tail latency"),
     (Category::Concurrent, "Concurrent syncs and reads"),
     (Category::Small, "Small appends and lookups"),
+    (Category::Broker, "Appends with consumers"),
 ];
 
 #[derive(Clone, Copy, Serialize)]

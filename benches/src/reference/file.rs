@@ -7,6 +7,7 @@ use std::collections::VecDeque;
 use std::fmt;
 use std::fs::{self, File};
 use std::ops::Range;
+use std::os::fd::BorrowedFd;
 use std::os::unix::fs::FileExt;
 use std::path::{Path, PathBuf};
 use std::sync::{Arc, LazyLock};
@@ -253,6 +254,16 @@ impl BareFile {
         let count = self.raw().read_at(&mut bytes, at)?;
         expect("the size of a read", bytes.len() as u64, count as u64)?;
         Ok(bytes)
+    }
+
+    /// Sends appended bytes of a buffered file with `sendfile`, and returns their number.
+    pub(crate) fn send(&self, range: Range<u64>, socket: BorrowedFd<'_>) -> Result<u64, BenchError> {
+        debug_assert!(!self.is_direct(), "direct writes stay queued after an append");
+        if self.output.syncs == Syncs::Frequent {
+            // The batches may still wait for their sync.
+            self.drain()?;
+        }
+        Ok(kseg_io_backends::send(&**self.raw(), socket, range)?)
     }
 
     /// Verifies the length of a file without zeros ahead, and removes it.

@@ -8,6 +8,7 @@
 //! | `uncached-reads` | Direct and buffered reads, on 32 threads and on a ring that the thread owns, with a registered file and buffers |
 //! | `flush-partitions` | Buffered writes, with syncs on threads and through io_uring |
 //! | `small-appends`, `cached-lookups` | Maps and blocking calls |
+//! | `broker`, and with `--consumers` | Buffered writes and `sendfile`: plain, with bounded writeback, and with early writeback |
 //! | With `--reads` | Buffered I/O with blocking calls, io_uring and maps. It has no direct I/O, so `+direct` can exceed it. |
 //!
 //! Except in `uncached-reads`, the loop uses the raw files of a backend.

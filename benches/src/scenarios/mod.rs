@@ -1,6 +1,7 @@
 //! The list of built-in scenarios.
 
 mod append;
+mod broker;
 mod clean;
 mod codec;
 mod concurrent;
@@ -42,8 +43,8 @@ pub fn all() -> Vec<Scenario> {
         codec::scenarios(),
     ];
     let defaults =
-        continuous::on_each_backend().into_iter().chain(concurrent::scenarios()).chain(small::scenarios());
-    defaults.chain(others.into_iter().flatten().map(Scenario::on_request)).collect()
+        [continuous::on_each_backend(), concurrent::scenarios(), small::scenarios(), broker::scenarios()];
+    defaults.into_iter().flatten().chain(others.into_iter().flatten().map(Scenario::on_request)).collect()
 }
 
 /// Returns the scenarios in a comma-separated list of names, `default`, `all` or prefixes such as `append*`.

@@ -1,12 +1,14 @@
 //! A bare file as the partition of a workload.
 
+use std::net::TcpStream;
+use std::os::fd::AsFd;
 use std::path::Path;
 use std::sync::Arc;
 
 use bytes::BytesMut;
 use kseg_io_backends::Backend;
 
-use super::partition::{Opener, Partition};
+use super::partition::{Boundary, Opener, Partition};
 use super::source::Source;
 use crate::error::BenchError;
 use crate::filled::segment_file;
@@ -37,6 +39,10 @@ impl Partition for BareFile {
     fn read(&self, source: &Source, index: usize, into: &mut Vec<u8>) -> Result<(), BenchError> {
         into.extend_from_slice(source.get(index));
         Ok(())
+    }
+
+    fn send(&self, start: Boundary, bytes: u64, socket: &TcpStream) -> Result<u64, BenchError> {
+        BareFile::send(self, start.position..start.position + bytes, socket.as_fd())
     }
 
     fn close(self: Box<Self>, _synced: bool) -> Result<(), BenchError> {

@@ -3,20 +3,23 @@
 use std::cell::OnceCell;
 use std::rc::Rc;
 use std::sync::Arc;
+use std::time::Duration;
 
 use kseg_io_backends::{Backend, BackendSpec, Cache, Engine};
 
+use super::broker::Kafka;
 use super::continuous::{Lane, Load, Subject};
 use super::driver::{Driver, Shared};
 use super::job::{Job, spec_of, unsuited};
 use super::spec::Workload;
 use super::{bare, log, replay};
-use crate::bench::Bench;
-use crate::contest::{Entrant, Unit};
+use crate::bench::{Bench, Scale};
+use crate::contest::{Entrant, Unit, Work};
 use crate::error::BenchError;
+use crate::jvm::Jvm;
 use crate::mapped::{COPIED_BELOW, is_mmap};
 use crate::medium::Medium;
-use crate::reference::Syncs;
+use crate::reference::{Syncs, available};
 use crate::scenario::Scenario;
 
 /// The limit on one batch for each producer or partition, which bounds the memory and disk use of a slice.
@@ -25,6 +28,9 @@ const MAX_OUTSTANDING_BYTES: usize = 1 << 30;
 const SMALL_WRITE: usize = 64 << 10;
 /// The largest step of `zeroed=auto`.
 const AUTO_ZEROED: u32 = 256 << 10;
+/// The factor by which slices with consumers are longer than those of the plan: 0.25 s by default.
+const CONSUMER_STRETCH: u32 = 5;
+const JVM_WARM_UP: Duration = Duration::from_secs(15);
 
 impl Workload {
     /// Returns a scenario that runs this workload on every backend.
@@ -52,14 +58,19 @@ impl Job {
     pub(crate) fn comparison(self, name: &str) -> Scenario {
         let mut scenario = self.clone().scenario(name, |job, bench| match job.load(bench) {
             Some(load) => load.on_each_backend(bench),
+            None if job.has_consumers() => job.candidates_with_sendfile(bench),
             None => job.candidates(bench),
         });
-        scenario.can_soak = self.readers == 0 && !self.tasks;
+        scenario.can_soak = self.readers == 0 && !self.tasks && !self.has_consumers();
         scenario
     }
 
     /// Returns the continuous form of the job, if `bench` runs workloads continuously.
     fn load(&self, bench: &Bench) -> Option<Load> {
+        if self.has_consumers() {
+            return None;
+        }
+
         let uses_store = bench.uses_store() || self.has_reads();
         let subject = if uses_store { Subject::Store } else { Subject::Log };
         (uses_store || bench.is_continuous()).then(|| Load::new(subject, Lane::of(self.clone())))
@@ -81,6 +92,7 @@ impl Job {
                 job.load(bench).map_or_else(|| job.describe(), |load| load.describe(bench))
             })
             .in_category(self.category())
+            .stretched(if self.has_consumers() { CONSUMER_STRETCH } else { 1 })
             .with_disk_bytes(move |bench, plan| {
                 let job = self.at_rate_of(bench);
                 job.load(bench)
@@ -165,10 +177,58 @@ impl Job {
         Ok(entrants)
     }
 
+    /// Returns a candidate for each file backend, and the fastest bare loop with `write` and `sendfile`.
+    fn candidates_with_sendfile(&self, bench: &Bench) -> Result<Vec<Entrant>, BenchError> {
+        let shared = self.shared(bench)?;
+        let interfaces: &[&str] = if self.is_durable() {
+            &["std", "std,zeroed=256k"]
+        } else {
+            &["std", "default", "std,writebehind=256k"]
+        };
+
+        let mut variants: Vec<(String, Box<dyn Work>)> = Vec::new();
+        for backend in available(interfaces, bench.dir())? {
+            let spec = self.modelled_on(&*backend, bench)?;
+            variants.push((backend.name().to_owned(), self.bare_loop(spec, &shared)?.work));
+        }
+        self.candidates_before(bench.fastest(variants), bench, &shared)
+    }
+
+    /// Returns a candidate for each file backend, with Kafka's log classes as their reference.
+    pub(crate) fn candidates_with_kafka(&self, bench: &Bench, jvm: Jvm) -> Result<Vec<Entrant>, BenchError> {
+        let shared = self.shared(bench)?;
+        let warm_up = if bench.scale() == Scale::TINY { Duration::ZERO } else { JVM_WARM_UP };
+        let work = Box::new(Kafka::new(jvm, Rc::clone(&shared), self.workload.partitions, warm_up));
+
+        let kafka = Entrant { name: "Kafka's log".to_owned(), reference: None, goal: None, work };
+        self.candidates_before(kafka, bench, &shared)
+    }
+
+    /// Returns a candidate for each file backend, followed by their common reference.
+    fn candidates_before(
+        &self,
+        reference: Entrant,
+        bench: &Bench,
+        shared: &Rc<Shared>,
+    ) -> Result<Vec<Entrant>, BenchError> {
+        let backends = bench.file_backends()?;
+        let entrant = |backend: &Arc<dyn Backend>| Entrant {
+            name: backend.name().to_owned(),
+            reference: Some(backends.len()),
+            goal: self.goal,
+            work: self.log(Arc::clone(backend), shared),
+        };
+        Ok(backends.iter().map(entrant).chain([reference]).collect())
+    }
+
     fn shared(&self, bench: &Bench) -> Result<Rc<Shared>, BenchError> {
-        let source = self.source()?;
-        let (dir, pass_bytes) = (bench.dir().to_owned(), self.pass_bytes(bench.scale()));
-        Ok(Rc::new(Shared { source, dir, pass_bytes, calibration: OnceCell::new() }))
+        Ok(Rc::new(Shared {
+            source: self.source()?,
+            dir: bench.dir().to_owned(),
+            pass_bytes: self.pass_bytes(bench.scale()),
+            min_volume: self.min_volume(bench.scale()),
+            calibration: OnceCell::new(),
+        }))
     }
 
     fn log(&self, backend: Arc<dyn Backend>, shared: &Rc<Shared>) -> Box<Driver> {

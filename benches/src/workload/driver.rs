@@ -11,6 +11,7 @@ use std::time::{Duration, Instant};
 use bytes::BytesMut;
 use kseg_io_backends::Backend;
 
+use super::broker::{Consumers, Feed};
 use super::folder::with_folder;
 use super::job::Job;
 use super::partition::{Opener, Partition};
@@ -23,7 +24,7 @@ use crate::contest::{Latency, Slice, Unit, Watch, Work};
 use crate::details::{Details, Recorder};
 use crate::device::{DeviceMeter, DeviceWork};
 use crate::error::BenchError;
-use crate::usage::page_cache_bytes;
+use crate::usage::{Meter, Usage, page_cache_bytes};
 
 /// The state that all candidates of a scenario share.
 pub(super) struct Shared {
@@ -31,8 +32,23 @@ pub(super) struct Shared {
     pub(super) dir: PathBuf,
     /// The most bytes in one pass.
     pub(super) pass_bytes: u64,
+    /// The fewest bytes in a slice that syncs only at its end.
+    pub(super) min_volume: u64,
     /// The first candidate's bytes per second. It sets one volume for all candidates that sync only at the end.
     pub(super) calibration: OnceCell<f64>,
+}
+
+impl Shared {
+    /// Returns the bytes of a slice that lasts for `time` at `rate` bytes per second.
+    pub(super) fn volume(&self, rate: f64, time: Duration) -> u64 {
+        ((rate * time.as_secs_f64()) as u64).max(self.min_volume)
+    }
+
+    /// Divides `bytes` into as few equal passes as possible.
+    pub(super) fn passes(&self, bytes: u64) -> impl Iterator<Item = u64> + use<> {
+        let count = bytes.div_ceil(self.pass_bytes).max(1);
+        std::iter::repeat_n(bytes / count, count as usize)
+    }
 }
 
 pub(super) struct Driver {
@@ -53,6 +69,8 @@ struct Measurement {
     produced: Produced,
     cache_growth: Option<u64>,
     device: DeviceWork,
+    /// The work of the system in each pass with consumers.
+    usage: Vec<Usage>,
 }
 
 impl Measurement {
@@ -62,6 +80,7 @@ impl Measurement {
             produced: Produced::default(),
             cache_growth: Some(0),
             device: DeviceWork::ZERO,
+            usage: Vec::new(),
         }
     }
 }
@@ -128,7 +147,12 @@ impl Driver {
     fn pass(&mut self, limit: Limit, into: &mut Measurement) -> Result<(), BenchError> {
         self.passes += 1;
         let Workload { partitions, sync, .. } = self.job.workload;
-        self.with_partitions(partitions, |partitions| {
+        let feed = self.job.has_consumers().then(|| Feed::new(partitions));
+        self.with_partitions(partitions, |mut partitions| {
+            if let Some(feed) = &feed {
+                partitions = feed.attach(partitions);
+            }
+
             let mut totals = self.warm_up(&partitions)?;
             let first = if self.job.readers > 0 { totals.batches as usize } else { self.position };
             let device = DeviceMeter::start(&self.shared.dir);
@@ -137,7 +161,11 @@ impl Driver {
             let close = |partitions: Vec<Box<dyn Partition>>, synced| {
                 partitions.into_iter().try_for_each(|partition| partition.close(synced))
             };
-            self.produce(&partitions, first, limit, &mut into.watch, &mut produced)?;
+
+            let meter = self.job.has_consumers().then(Meter::start);
+            self.produce(&partitions, feed.as_deref(), first, limit, &mut into.watch, &mut produced)?;
+            into.usage.extend(meter.map(Meter::stop));
+
             if sync == SyncPolicy::Never {
                 // Writes are still in flight.
                 into.watch.time(|| close(partitions, false).map(|()| 0))?;
@@ -162,13 +190,14 @@ impl Driver {
     fn produce(
         &self,
         partitions: &[Box<dyn Partition>],
+        feed: Option<&Feed>,
         first: usize,
         limit: Limit,
         watch: &mut Watch,
         produced: &mut Produced,
     ) -> Result<(), BenchError> {
         let (job, source, threads) = (&self.job, &self.shared.source, self.threads);
-        let Workload { producers, sync, rate, .. } = job.workload;
+        let Workload { producers, consumers, sync, rate, .. } = job.workload;
         let tail = Tail::default();
         let run = |thread: usize, start: Instant| {
             if thread >= threads {
@@ -202,6 +231,9 @@ impl Driver {
         // `None` cancels the threads.
         let start: OnceLock<Option<Instant>> = OnceLock::new();
         thread::scope(|scope| {
+            let running =
+                feed.map(|feed| Consumers::start(scope, feed, partitions, consumers)).transpose()?;
+
             let (run, start) = (&run, &start);
             let spawn = |thread| {
                 thread::Builder::new().spawn_scoped(scope, move || start.wait().map(|at| run(thread, at)))
@@ -219,17 +251,23 @@ impl Driver {
                 for other in others {
                     produced.merge(join(other).transpose()?.unwrap_or_default());
                 }
-                Ok(if job.unit() == Unit::Bytes { produced.totals.bytes } else { produced.totals.batches })
+                if let Some(running) = running {
+                    produced.delivery = running.finish(produced.totals)?;
+                }
+
+                Ok(match job.unit() {
+                    Unit::Bytes => produced.totals.bytes,
+                    Unit::Records => produced.delivery.records / consumers as u64,
+                    _ => produced.totals.batches,
+                })
             })
         })
     }
 
-    /// Writes `bytes` in as few equal passes as possible.
     fn write_volume(&mut self, bytes: u64) -> Result<Measurement, BenchError> {
-        let passes = bytes.div_ceil(self.shared.pass_bytes).max(1);
         let mut measurement = Measurement::new(Duration::ZERO);
-        for _ in 0..passes {
-            self.pass(Limit { time: Duration::MAX, bytes: bytes / passes }, &mut measurement)?;
+        for bytes in self.shared.passes(bytes) {
+            self.pass(Limit { time: Duration::MAX, bytes }, &mut measurement)?;
         }
         Ok(measurement)
     }
@@ -237,16 +275,16 @@ impl Driver {
     /// Returns the volume that takes about `time`. A time limit would let the page cache absorb far more than a slow
     /// disk can sync.
     fn volume_for(&mut self, time: Duration) -> Result<u64, BenchError> {
-        let minimum = self.shared.pass_bytes / 128;
-        let volume = |rate: f64| ((rate * time.as_secs_f64()) as u64).max(minimum);
         if let Some(&rate) = self.shared.calibration.get() {
-            return Ok(volume(rate));
+            return Ok(self.shared.volume(rate, time));
         }
-        let mut rate = 0.0;
+
+        let mut rate: f64 = 0.0;
         for _ in 0..3 {
-            rate = self.write_volume(volume(rate))?.watch.stop().rate().max(rate);
+            let Measurement { watch, produced, .. } = self.write_volume(self.shared.volume(rate, time))?;
+            rate = rate.max(produced.totals.bytes as f64 / watch.stop().seconds);
         }
-        Ok(volume(*self.shared.calibration.get_or_init(|| rate)))
+        Ok(self.shared.volume(*self.shared.calibration.get_or_init(|| rate), time))
     }
 }
 
@@ -314,21 +352,24 @@ impl Work for Driver {
                 }
             }
         }
-        let Measurement { watch, mut produced, cache_growth, device } = measurement;
+        let Measurement { watch, mut produced, cache_growth, device, usage } = measurement;
         let mut slice = watch.stop();
         // The floor keeps CPU ratios finite if a spinning producer was preempted.
         slice.cpu_seconds = (slice.cpu_seconds - produced.pacing_cpu.as_secs_f64()).max(1e-6);
         if rate.is_some() {
             slice.latency = Latency::of(&mut produced.latencies);
         }
-        self.recorder.record(
-            slice.units,
-            slice.cpu_seconds,
-            produced.totals.bytes,
-            cache_growth,
-            &produced.latencies,
-        );
-        self.recorder.record_device(produced.totals.bytes, device);
+
+        let bytes = produced.totals.bytes;
+        if let Some(usage) = usage.into_iter().reduce(Usage::plus) {
+            let cpu_seconds_per_gib = slice.cpu_seconds * f64::from(1 << 30) / bytes as f64;
+            self.recorder.record_usage(slice.units, bytes, &[cpu_seconds_per_gib], usage);
+            self.recorder.record_latencies(&produced.latencies);
+            self.recorder.record_delivery(produced.delivery, usage.device_reads);
+        } else {
+            self.recorder.record(slice.units, slice.cpu_seconds, bytes, cache_growth, &produced.latencies);
+        }
+        self.recorder.record_device(bytes, device);
         Ok(slice)
     }
 

@@ -99,6 +99,10 @@ impl Job {
         self.workload.read_percent > 0
     }
 
+    pub(super) fn has_consumers(&self) -> bool {
+        self.workload.consumers > 0
+    }
+
     /// Returns whether `mmap` can use its maps for the appends or the reads.
     pub(super) fn suits_maps(&self) -> Result<bool, BenchError> {
         let has_small_appends = !self.is_durable() && self.source()?.smallest() < COPIED_BELOW;
@@ -109,6 +113,7 @@ impl Job {
         match self.workload.rate {
             Some(_) => Unit::Arrivals,
             None if self.is_durable() => Unit::Appends,
+            None if self.has_consumers() => Unit::Records,
             None => Unit::Bytes,
         }
     }
@@ -119,6 +124,7 @@ impl Job {
             (SyncPolicy::EveryAppend, None) => Category::Durable,
             // An unsynced batch is in the page cache with some backends and in process memory with others.
             (SyncPolicy::Never, _) | (_, Some(_)) => Category::Burst,
+            _ if self.has_consumers() => Category::Broker,
             _ => Category::Sustained,
         }
     }
@@ -136,6 +142,16 @@ impl Job {
     /// Returns the most bytes in one pass. A pass ends before a backend would extend the prepared space.
     pub(crate) fn pass_bytes(&self, scale: Scale) -> u64 {
         self.prepared.map_or(scale.file_cap, |prepared| u64::from(prepared.bytes(scale)) / 8 * 3).max(1)
+    }
+
+    /// Returns the fewest bytes in a slice that syncs only at its end.
+    pub(super) fn min_volume(&self, scale: Scale) -> u64 {
+        if !self.has_consumers() {
+            return self.pass_bytes(scale) / 128;
+        }
+
+        // At full scale this is 64 MiB, twice the bound on dirty data. Small batches would take too long to reach it.
+        (self.pass_bytes(scale) / 8).min(16_384 * self.largest_batch() as u64)
     }
 
     /// Estimates the most bytes that the producers write in `duration`.
@@ -174,6 +190,7 @@ impl Job {
             Some(count(producers, if self.tasks { "async task" } else { "producer" })),
             Some(count(partitions, "partition")),
             (self.readers > 0).then(|| count(self.readers, "tailing reader")),
+            self.has_consumers().then(|| count(self.workload.consumers, "tailing consumer") + " over TCP"),
             self.has_reads().then(|| {
                 format!("{} % reads at depth {}", self.workload.read_percent, self.workload.read_depth)
             }),

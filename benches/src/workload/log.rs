@@ -1,5 +1,6 @@
 //! The log under test as a target of the driver.
 
+use std::net::TcpStream;
 use std::path::Path;
 use std::sync::Arc;
 
@@ -11,7 +12,7 @@ use kseg_log::{Isolation, Log, OpenOptions, ThreadScheduler, TransactionVersion}
 use parking_lot::Mutex;
 
 use super::job::Job;
-use super::partition::{Opener, Partition};
+use super::partition::{Boundary, Opener, Partition};
 use super::source::Source;
 use crate::error::{BenchError, expect};
 use crate::filled;
@@ -85,6 +86,13 @@ impl Partition for LogPartition {
             region.copy_into(into)?;
         }
         Ok(())
+    }
+
+    fn send(&self, start: Boundary, bytes: u64, socket: &TcpStream) -> Result<u64, BenchError> {
+        let offset = Offset::new(start.offset.cast_signed());
+        let fetch = self.log.read(offset, bytes as usize, Isolation::LogEnd, true)?;
+        let Some(region) = fetch.region else { return Ok(0) };
+        Ok(region.send_to(socket)? as u64)
     }
 
     fn close(self: Box<Self>, synced: bool) -> Result<(), BenchError> {

@@ -1,6 +1,7 @@
 //! Append workloads. One driver runs the log and the bare loops, so both are timed and verified in the same way.
 
 mod bare;
+mod broker;
 mod candidates;
 mod continuous;
 mod driver;

@@ -1,5 +1,6 @@
 //! The interface through which producers write to a log or a bare file.
 
+use std::net::TcpStream;
 use std::path::Path;
 
 use bytes::BytesMut;
@@ -7,6 +8,16 @@ use futures::future::LocalBoxFuture;
 
 use super::source::Source;
 use crate::error::BenchError;
+
+/// A point between two batches of a partition.
+#[derive(Clone, Copy, Debug, Default)]
+pub(super) struct Boundary {
+    /// The number of batches before it.
+    pub(super) batches: usize,
+    pub(super) offset: u64,
+    /// The number of bytes before it, over all segments.
+    pub(super) position: u64,
+}
 
 /// A log or a bare file.
 pub(super) trait Partition: Send + Sync {
@@ -26,6 +37,9 @@ pub(super) trait Partition: Send + Sync {
 
     /// Reads batch `index` of a partition that one producer has filled from `source`.
     fn read(&self, source: &Source, index: usize, into: &mut Vec<u8>) -> Result<(), BenchError>;
+
+    /// Sends `bytes` of whole batches to a blocking socket. Returns their size, which is less at the end of a segment.
+    fn send(&self, start: Boundary, bytes: u64, socket: &TcpStream) -> Result<u64, BenchError>;
 
     /// Waits for all I/O without syncing. If `synced` is set, everything must already be durable.
     fn close(self: Box<Self>, synced: bool) -> Result<(), BenchError>;

@@ -13,6 +13,7 @@ use super::source::Source;
 use super::spec::SyncPolicy;
 use super::verify::Totals;
 use crate::contest::cpu_time;
+use crate::details::Delivery;
 use crate::error::BenchError;
 
 /// Sleeps overshoot, so a lone producer spins for this long before a batch is due.
@@ -32,6 +33,8 @@ pub(super) struct Produced {
     pub(super) latencies: Vec<Duration>,
     /// CPU time spent waiting for batches to be due.
     pub(super) pacing_cpu: Duration,
+    /// The sum over all consumers.
+    pub(super) delivery: Delivery,
 }
 
 impl Produced {
@@ -39,6 +42,7 @@ impl Produced {
         self.totals.merge(other.totals);
         self.latencies.extend(other.latencies);
         self.pacing_cpu += other.pacing_cpu;
+        self.delivery.merge(other.delivery);
     }
 }
 
@@ -197,10 +201,13 @@ pub(super) fn wait_until(due: Instant, spin: Duration) -> Duration {
 
 #[cfg(test)]
 mod tests {
+    use std::net::TcpStream;
+
     use parking_lot::Mutex;
 
     use super::*;
     use crate::Workload;
+    use crate::workload::partition::Boundary;
 
     /// Records appends as `a` and syncs as `S`.
     #[derive(Default)]
@@ -221,6 +228,9 @@ mod tests {
         }
         fn read(&self, _: &Source, _: usize, _: &mut Vec<u8>) -> Result<(), BenchError> {
             unreachable!("producers do not read")
+        }
+        fn send(&self, _: Boundary, _: u64, _: &TcpStream) -> Result<u64, BenchError> {
+            unreachable!("producers do not send")
         }
         fn close(self: Box<Self>, _: bool) -> Result<(), BenchError> {
             unreachable!("producers do not close")

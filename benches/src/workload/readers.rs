@@ -25,6 +25,12 @@ impl Tail {
         self.changed.notify_all();
     }
 
+    /// Counts one more batch. Several writers can call this.
+    pub(super) fn publish_next(&self) {
+        self.state.lock().batches += 1;
+        self.changed.notify_all();
+    }
+
     pub(super) fn finish(&self) {
         self.state.lock().finished = true;
         self.changed.notify_all();
@@ -48,7 +54,7 @@ impl Tail {
     }
 
     /// Returns `false` if the writer finished without appending batch `index`.
-    fn wait_for(&self, index: usize) -> bool {
+    pub(super) fn wait_for(&self, index: usize) -> bool {
         let mut state = self.state.lock();
         self.changed.wait_while(&mut state, |state| state.batches <= index && !state.finished);
         state.batches > index

@@ -13,6 +13,7 @@ use crate::payload::{self, Random};
 pub(super) const LEADER_EPOCH_AT: usize = 12;
 pub(super) const CRC_AT: usize = 17;
 pub(super) const ATTRIBUTES_AT: usize = 21;
+const RECORD_COUNT_AT: usize = 57;
 
 /// A non-empty list of valid version 2 batches that repeats without end.
 #[derive(Clone, Debug)]
@@ -70,6 +71,10 @@ fn field(batch: &[u8], at: usize) -> u32 {
 
 pub(super) fn stored_crc(batch: &[u8]) -> u32 {
     field(batch, CRC_AT)
+}
+
+pub(super) fn record_count(batch: &[u8]) -> u32 {
+    field(batch, RECORD_COUNT_AT)
 }
 
 #[cfg(test)]

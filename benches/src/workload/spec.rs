@@ -12,6 +12,7 @@ use crate::bench::check_rate;
 use crate::error::BenchError;
 
 pub(super) const MAX_BATCH_BYTES: usize = 16 << 20;
+const MAX_CONSUMERS: usize = 64;
 pub(super) const MAX_SYNC_INTERVAL: Duration = Duration::from_secs(10);
 
 /// A description of an append workload. Start from [`Workload::default`] and set the fields that differ.
@@ -42,6 +43,10 @@ pub struct Workload {
     pub read_depth: usize,
     /// Whether the records are evicted from the page cache, so that most reads reach the device. Needs reads. Default: `false`.
     pub evicts: bool,
+    /// The number of consumers, at most 64. Each follows all partitions through a loopback socket. Default: 0.
+    ///
+    /// A workload with consumers runs on logs. It cannot have reads, and is skipped in a soak or through a store.
+    pub consumers: usize,
 }
 
 impl Default for Workload {
@@ -58,6 +63,7 @@ impl Default for Workload {
             read_percent: 0,
             read_depth: 1,
             evicts: false,
+            consumers: 0,
         }
     }
 }
@@ -82,6 +88,17 @@ impl Workload {
         }
         if self.evicts && self.read_percent == 0 {
             return Err(BenchError::Asked("eviction needs a share of reads above 0 %".to_owned()));
+        }
+        if self.consumers > MAX_CONSUMERS {
+            let message = format!(
+                "the number of consumers must be between 0 and {MAX_CONSUMERS}, not {}",
+                self.consumers
+            );
+            return Err(BenchError::Asked(message));
+        }
+        if self.consumers > 0 && self.read_percent > 0 {
+            let message = "consumers fetch from kseg-log and reads need a store; use only one of them";
+            return Err(BenchError::Asked(message.to_owned()));
         }
         if let SyncPolicy::Interval(interval) = self.sync
             && !(Duration::from_millis(1)..=MAX_SYNC_INTERVAL).contains(&interval)

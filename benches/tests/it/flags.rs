@@ -51,7 +51,7 @@ fn the_stream_has_the_rate_of_the_flag_the_baseline_or_the_disk() {
 #[test]
 fn scenarios_beyond_the_time_limit_are_skipped() {
     let rows = rows("--time-limit 1ms --tiny --json report.json");
-    assert_eq!(rows.len(), 7);
+    assert_eq!(rows.len(), 8);
     assert!(rows.iter().all(|row| row["skipped"].to_string().contains("raise --time-limit")), "{rows:?}");
 }
 

@@ -2,6 +2,7 @@
 
 mod activity;
 mod advice;
+mod broker;
 mod clean_up;
 mod continuous;
 mod custom;

@@ -41,6 +41,27 @@ fn assert_runs(specs: &str, workload: &Workload) {
     assert_eq!(outcome.entrants.iter().filter(|entrant| entrant.ratio.is_some()).count(), count);
 }
 
+/// Returns a backend that calls `action` with the segment file after the first timed write.
+fn after_timed_write(action: fn(&Path)) -> Arc<dyn Backend> {
+    let writes = AtomicUsize::new(0);
+    Arc::new(Watched::new(open("std").unwrap(), move |moment, call, path: &Path| {
+        let is_append = (moment, call, path.extension()) == (Moment::Done, Call::Write, Some("log".as_ref()));
+        if is_append && writes.fetch_add(1, Ordering::Relaxed) == TIMED_WRITE {
+            action(path);
+        }
+    }))
+}
+
+fn corrupt(path: &Path) {
+    std::fs::File::options().write(true).open(path).unwrap().write_all_at(b"oops", 20_000).unwrap();
+}
+
+fn with_consumers() -> Workload {
+    let mut workload = Workload::default();
+    workload.consumers = 2;
+    workload
+}
+
 #[test]
 fn every_sync_policy_stores_all_batches_for_any_number_of_producers() {
     let shapes =
@@ -81,15 +102,22 @@ fn a_lost_append_fails_the_scenario() {
 
 #[test]
 fn a_corrupt_append_fails_the_scenario() {
-    let writes = AtomicUsize::new(0);
-    let corrupting = Watched::new(open("std").unwrap(), move |moment, call, path: &Path| {
-        let is_append = (moment, call, path.extension()) == (Moment::Done, Call::Write, Some("log".as_ref()));
-        if is_append && writes.fetch_add(1, Ordering::Relaxed) == TIMED_WRITE {
-            std::fs::File::options().write(true).open(path).unwrap().write_all_at(b"oops", 20_000).unwrap();
-        }
-    });
-    let result = run(vec![Arc::new(corrupting)], &Workload::default());
+    let result = run(vec![after_timed_write(corrupt)], &Workload::default());
     assert!(matches!(&result, RowResult::Failed(why) if why.contains("invalid batch")), "{result:?}");
+}
+
+#[test]
+fn wrong_bytes_in_a_fetch_fail_the_scenario() {
+    let result = run(vec![after_timed_write(corrupt)], &with_consumers());
+
+    let message = "batch received for offset 16 of partition 0";
+    assert!(matches!(&result, RowResult::Failed(why) if why.contains(message)), "{result:?}");
+}
+
+#[test]
+fn consumers_stop_after_a_producer_panics() {
+    let result = run(vec![after_timed_write(|_| panic!("broken backend"))], &with_consumers());
+    assert!(matches!(&result, RowResult::Failed(why) if why.contains("broken backend")), "{result:?}");
 }
 
 #[test]
@@ -107,6 +135,9 @@ fn every_partition_of_a_killed_broker_replays() {
     for partition in some(1, partitions) {
         let mut workload = Workload::default();
         (workload.replay, workload.producers) = (Some(partition), 2);
+        assert_runs("std", &workload);
+
+        workload.consumers = 1;
         assert_runs("std", &workload);
     }
 }

@@ -1,0 +1,95 @@
+//! The sockets and threads of the consumers of one pass.
+
+use std::io;
+use std::net::{Ipv4Addr, TcpListener, TcpStream};
+use std::thread::{self, Scope, ScopedJoinHandle};
+
+use super::feed::Feed;
+use super::receiver::{confirm, receive};
+use super::sender::serve;
+use crate::details::Delivery;
+use crate::error::BenchError;
+use crate::workload::driver::join;
+use crate::workload::partition::Partition;
+use crate::workload::verify::Totals;
+
+/// Running consumers. Dropping them ends the feed, so that their threads also stop after a producer has failed.
+pub(in crate::workload) struct Consumers<'scope> {
+    feed: &'scope Feed,
+    connections: Vec<Connection<'scope>>,
+}
+
+struct Connection<'scope> {
+    sender: ScopedJoinHandle<'scope, Result<(), BenchError>>,
+    receiver: ScopedJoinHandle<'scope, Result<Delivery, BenchError>>,
+}
+
+impl<'scope> Consumers<'scope> {
+    /// Starts `count` consumers at the current end of every partition.
+    pub(in crate::workload) fn start(
+        scope: &'scope Scope<'scope, '_>,
+        feed: &'scope Feed,
+        partitions: &'scope [Box<dyn Partition>],
+        count: usize,
+    ) -> Result<Consumers<'scope>, BenchError> {
+        let mut consumers = Consumers { feed, connections: Vec::new() };
+
+        for _ in 0..count {
+            let (server, client) = socket_pair().map_err(connect_error)?;
+            let cursors = feed.ends();
+            let offsets = cursors.iter().map(|cursor| cursor.offset).collect();
+
+            let sender = spawn(scope, move || serve(feed, partitions, cursors, server))?;
+            let receiver = spawn(scope, move || receive(client, offsets))?;
+            consumers.connections.push(Connection { sender, receiver });
+        }
+        Ok(consumers)
+    }
+
+    /// Waits until each consumer has the `appended` batches, and returns the sum of their deliveries.
+    pub(in crate::workload) fn finish(mut self, appended: Totals) -> Result<Delivery, BenchError> {
+        self.feed.tail.finish();
+
+        let mut all = Delivery::default();
+        for Connection { sender, receiver } in self.connections.drain(..) {
+            let ((), delivery) = confirm(join(sender), join(receiver), appended)?;
+            all.merge(delivery);
+        }
+        Ok(all)
+    }
+}
+
+impl Drop for Consumers<'_> {
+    fn drop(&mut self) {
+        self.feed.tail.finish();
+    }
+}
+
+pub(super) fn spawn<'scope, T: Send + 'scope>(
+    scope: &'scope Scope<'scope, '_>,
+    run: impl FnOnce() -> T + Send + 'scope,
+) -> Result<ScopedJoinHandle<'scope, T>, BenchError> {
+    thread::Builder::new().spawn_scoped(scope, run).map_err(BenchError::socket("start a thread for"))
+}
+
+/// Returns the broker's end and the consumer's end of a new connection.
+fn socket_pair() -> io::Result<(TcpStream, TcpStream)> {
+    let listener = TcpListener::bind((Ipv4Addr::LOCALHOST, 0))?;
+    let client = TcpStream::connect(listener.local_addr()?)?;
+    let (server, _) = listener.accept()?;
+
+    server.set_nodelay(true)?;
+    Ok((server, client))
+}
+
+/// Converts an error of a new connection. A machine without a network skips the scenario.
+pub(super) fn connect_error(error: io::Error) -> BenchError {
+    match error.kind() {
+        io::ErrorKind::AddrNotAvailable
+        | io::ErrorKind::NetworkUnreachable
+        | io::ErrorKind::PermissionDenied => {
+            BenchError::Unsuited(format!("its consumers need TCP on 127.0.0.1: {error}"))
+        }
+        _ => BenchError::socket("connect")(error),
+    }
+}
