@@ -35,6 +35,10 @@ const OWN_PARTS: &[Part] = &[
         f.bench("")?;
         f.copy_to_docs("figures.md").and(f.copy_to_docs("throughput.svg"))
     }),
+    ("broker", |f| {
+        let table = f.bench_table("broker", &format!("--scenarios broker-kafka {}", rivals::BROKER_FLAGS))?;
+        f.publish(OWN, "broker", table.as_slice(), "cargo xtask rivals --broker")
+    }),
     ("cold-scan", |f| {
         f.bench_section(
             "cold-scan",
@@ -120,6 +124,7 @@ impl Figures {
     fn program(&self) -> Command {
         let mut command = shell::command(self.target.join("release/kseg-bench"));
         command.env("TMPDIR", &self.target);
+        rivals::enable_kafka(&mut command);
         command
     }
 
