@@ -1,9 +1,7 @@
 //! State that belongs to the threads of one process. A forked child inherits the memory, but not the threads.
 
-use std::sync::Once;
-#[cfg(not(loom))]
-use std::sync::OnceLock;
 use std::sync::atomic::{AtomicU32, Ordering};
+use std::sync::{Once, OnceLock};
 
 /// Relaxed, because it changes only while the process has a single thread.
 static FORKS: AtomicU32 = AtomicU32::new(0);
@@ -24,24 +22,23 @@ pub(crate) fn fork_depth() -> u32 {
     FORKS.load(Ordering::Relaxed)
 }
 
-/// A value that starts from its default in each forked child. The child never uses or drops its parent's value.
-#[cfg(not(loom))]
-pub(super) struct PerProcess<T> {
+/// A value that is created again in each forked child. The child never uses or drops its parent's value.
+pub(crate) struct PerProcess<T> {
+    create: fn() -> T,
     value: OnceLock<T>,
     child: OnceLock<Box<PerProcess<T>>>,
 }
 
-#[cfg(not(loom))]
-impl<T: Default> PerProcess<T> {
-    pub(super) const fn new() -> Self {
-        PerProcess { value: OnceLock::new(), child: OnceLock::new() }
+impl<T> PerProcess<T> {
+    pub(crate) const fn new(create: fn() -> T) -> Self {
+        PerProcess { create, value: OnceLock::new(), child: OnceLock::new() }
     }
 
-    pub(super) fn get(&self) -> &T {
+    pub(crate) fn get(&self) -> &T {
         let mut own = self;
         for _ in 0..fork_depth() {
-            own = own.child.get_or_init(|| Box::new(Self::new()));
+            own = own.child.get_or_init(|| Box::new(Self::new(self.create)));
         }
-        own.value.get_or_init(T::default)
+        own.value.get_or_init(self.create)
     }
 }

@@ -3,13 +3,13 @@
 //! Idle threads outlive every store, so a program can fork while they wait. They use the locks of `std`, because
 //! parking_lot links its waiters into one table for the process, and a child reuses the memory of those entries.
 //!
-//! While jobs arrive within 100 µs of the previous one's end, one idle thread of a pool polls for 50 µs before it
-//! sleeps.
+//! An idle thread sleeps and never polls. Next to busy threads, a poller that yields loses its core for a whole time slice,
+//! and the job waits for it. A job wakes the thread that has been idle for the shortest time, so surplus threads time out.
 
 use std::collections::{BTreeMap, VecDeque};
 use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::sync::{Arc, Condvar, Mutex, MutexGuard, PoisonError};
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use rustix::process::{Resource, getrlimit};
 
@@ -34,10 +34,6 @@ pub(super) static TIMER: Pool = Pool::new("kseg-timer", 1);
 pub(super) static DELAYED: Pool = Pool::new("kseg-tail", 16);
 
 const KEEP_ALIVE: Duration = Duration::from_secs(10);
-/// How long one idle thread polls a busy queue. Waking a thread on an idle core takes about as long.
-const POLL_TIME: Duration = Duration::from_micros(50);
-/// A queue is busy if a job has arrived within this time after another one ended.
-const BUSY_GAP: Duration = Duration::from_micros(100);
 
 /// Returns the number of threads that `ulimit -n` leaves room for. A job can hold two descriptors that no cache can close.
 fn threads_with_descriptors() -> usize {
@@ -69,24 +65,21 @@ pub(super) struct Pool {
 #[derive(Default)]
 struct Queue {
     state: Mutex<State>,
-    more: Condvar,
 }
 
 #[derive(Default)]
 struct State {
     jobs: VecDeque<Job>,
-    idle: usize,
+    /// The sleeping threads, in the order in which they became idle.
+    idle: Vec<Arc<Condvar>>,
+    /// The number of threads that were taken from `idle` and have not run yet.
+    waking: usize,
     threads: usize,
-    /// The time at which a thread last found no job.
-    idle_since: Option<Instant>,
-    is_busy: bool,
-    /// Whether one of the idle threads takes the next job without a notification.
-    is_polled: bool,
 }
 
 impl Pool {
     const fn new(name: &'static str, max_threads: usize) -> Pool {
-        Pool { name, max_threads, queues: PerProcess::new() }
+        Pool { name, max_threads, queues: PerProcess::new(Mutex::default) }
     }
 
     fn queue(&self, disk: DiskId) -> Arc<Queue> {
@@ -112,16 +105,14 @@ impl Pool {
         let queue = self.queue(disk);
         let mut state = queue.lock();
         state.jobs.push_back(job);
-        if let Some(since) = state.idle_since.take() {
-            state.is_busy = since.elapsed() < BUSY_GAP;
-        }
-        if state.is_polled && state.jobs.len() == 1 {
+        if state.waking >= state.jobs.len() {
             return Ok(());
         }
 
-        if state.idle >= state.jobs.len() {
+        if let Some(thread) = state.idle.pop() {
+            state.waking += 1;
             drop(state);
-            queue.more.notify_one();
+            thread.notify_one();
         } else if state.threads < self.max_threads && state.threads < threads_with_descriptors() {
             let own = Arc::clone(&queue);
             if std::thread::Builder::new().name(self.name.into()).spawn(move || own.work()).is_ok() {
@@ -140,28 +131,8 @@ impl Queue {
         self.state.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// Waits briefly for a job without sleeping, if the queue is busy and no other thread does so.
-    fn poll<'a>(&'a self, mut state: MutexGuard<'a, State>) -> MutexGuard<'a, State> {
-        let start = Instant::now();
-        state.idle_since = Some(start);
-        if !state.is_busy || state.is_polled {
-            return state;
-        }
-
-        state.is_polled = true;
-        state.idle += 1;
-        while state.jobs.is_empty() && start.elapsed() < POLL_TIME {
-            drop(state);
-            std::thread::yield_now();
-            state = self.lock();
-        }
-
-        state.idle -= 1;
-        state.is_polled = false;
-        state
-    }
-
     fn work(&self) {
+        let signal = Arc::new(Condvar::new());
         let mut state = self.lock();
         loop {
             if let Some(mut job) = state.jobs.pop_front() {
@@ -173,20 +144,57 @@ impl Queue {
                 continue;
             }
 
-            state = self.poll(state);
-            if !state.jobs.is_empty() {
-                continue;
-            }
-
-            state.idle += 1;
+            state.idle.push(Arc::clone(&signal));
+            let is_own = |other: &Arc<Condvar>| Arc::ptr_eq(other, &signal);
+            let is_idle = |state: &mut State| state.idle.iter().rev().any(is_own);
             let (guard, wait) =
-                self.more.wait_timeout(state, KEEP_ALIVE).unwrap_or_else(PoisonError::into_inner);
+                signal.wait_timeout_while(state, KEEP_ALIVE, is_idle).unwrap_or_else(PoisonError::into_inner);
             state = guard;
-            state.idle -= 1;
-            if wait.timed_out() && state.jobs.is_empty() {
+
+            if wait.timed_out() {
+                state.idle.retain(|other| !is_own(other));
                 state.threads -= 1;
                 return;
             }
+            state.waking -= 1;
         }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::collections::HashSet;
+    use std::sync::{Barrier, mpsc};
+    use std::thread;
+
+    use super::*;
+
+    #[test]
+    fn a_light_load_after_a_burst_uses_one_thread() {
+        const THREADS: usize = 4;
+        static POOL: Pool = Pool::new("test", THREADS);
+
+        let all_running = Arc::new(Barrier::new(THREADS));
+        for _ in 0..THREADS {
+            let all_running = Arc::clone(&all_running);
+            let job = move || {
+                all_running.wait();
+            };
+            POOL.run(DiskId::UNKNOWN, Box::new(once(job)));
+        }
+
+        let queue = POOL.queue(DiskId::UNKNOWN);
+        let is_working = |state: &State| state.idle.len() < state.threads;
+        let mut used = HashSet::new();
+        for _ in 0..20 {
+            while is_working(&queue.lock()) {
+                thread::yield_now();
+            }
+
+            let (sender, receiver) = mpsc::channel();
+            POOL.run(DiskId::UNKNOWN, Box::new(once(move || sender.send(thread::current().id()).unwrap())));
+            used.insert(receiver.recv().unwrap());
+        }
+        assert_eq!(used.len(), 1);
     }
 }

@@ -13,6 +13,7 @@ mod issuer;
 mod mailbox;
 mod operation;
 mod own;
+mod pause;
 mod request;
 mod setup;
 #[cfg(all(test, not(loom)))]

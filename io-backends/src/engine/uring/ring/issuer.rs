@@ -21,6 +21,7 @@ use io_uring::{IoUring, opcode, squeue};
 use rustix::io::Errno;
 
 use super::mailbox::{Mailbox, Queued};
+use super::pause::Pause;
 use super::request::Step;
 use super::{Operation, setup};
 use crate::engine::slot_table::SlotTable;
@@ -48,6 +49,8 @@ pub(super) struct Issuer {
     has_buffers: bool,
     /// Whether the ring has a read of the eventfd.
     reads_event: bool,
+    /// While it runs, operations are system calls.
+    pause: Pause,
     /// The tasks whose results have been delivered.
     wakers: Vec<Waker>,
     /// The channel to the thread that wakes them.
@@ -71,7 +74,16 @@ impl Issuer {
         let waking = waking.spawn(move || due.into_iter().flatten().for_each(wake));
         waking.map_err(|error| setup::unavailable("pthread_create(3)", Some(error)))?;
 
-        Ok(Issuer { uring, mailbox, in_flight, has_buffers, reads_event: false, wakers: Vec::new(), to_wake })
+        Ok(Issuer {
+            uring,
+            mailbox,
+            in_flight,
+            has_buffers,
+            reads_event: false,
+            pause: Pause::default(),
+            wakers: Vec::new(),
+            to_wake,
+        })
     }
 
     /// Returns the most operations in flight. If the eventfd's completion does not fit too, the kernel keeps it for later.
@@ -114,6 +126,15 @@ impl Issuer {
             self.mailbox.take(batch, is_idle);
             if is_idle && batch.is_empty() {
                 return Ok(());
+            }
+
+            if self.pause.is_running() {
+                for queued in batch.drain(..) {
+                    self.finish_on_thread(queued, Operation::run);
+                }
+                if is_idle {
+                    continue;
+                }
             }
 
             // An error leaves the rest in the batch.
@@ -171,14 +192,7 @@ impl Issuer {
     /// The kernel does not wait if it leaves an entry in the queue, so the next call submits that entry in time.
     fn enter(&mut self, completions: usize) -> io::Result<()> {
         count_ring_call();
-        let Err(error) = self.call_kernel(completions) else { return Ok(()) };
-
-        match Errno::from_io_error(&error) {
-            Some(Errno::INTR) => {}
-            Some(Errno::AGAIN | Errno::BUSY | Errno::NOMEM) => yield_now(),
-            _ => return Err(error),
-        }
-        Ok(())
+        check_enter(self.call_kernel(completions))
     }
 
     fn call_kernel(&self, completions: usize) -> io::Result<usize> {
@@ -209,6 +223,7 @@ impl Issuer {
 
         // The kernel could not start a worker, for example at a limit on threads. The operation has not run.
         if result == -Errno::CANCELED.raw_os_error() {
+            self.pause = Pause::start();
             self.finish_on_thread(queued, Operation::run);
             return Ok(());
         }
@@ -244,4 +259,16 @@ impl Issuer {
             self.to_wake.send(wakers).expect("the receiver outlives its senders");
         }
     }
+}
+
+/// Returns the error of `io_uring_enter`, unless its manual says to repeat the call.
+pub(super) fn check_enter(result: io::Result<usize>) -> io::Result<()> {
+    let Err(error) = result else { return Ok(()) };
+
+    match Errno::from_io_error(&error) {
+        Some(Errno::INTR) => {}
+        Some(Errno::AGAIN | Errno::BUSY | Errno::NOMEM) => yield_now(),
+        _ => return Err(error),
+    }
+    Ok(())
 }

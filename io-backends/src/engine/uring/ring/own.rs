@@ -13,7 +13,8 @@
 //!
 //! Sources: `io_req_local_work_add`, `io_wq_dec_running`, `io_wq_free_work` and `io_ring_exit_work` in Linux.
 //!
-//! A thread gets its ring with its ninth such operation, if fewer than 16 threads of the process have one.
+//! A thread gets its ring with its ninth such operation, if fewer than 16 threads of the process have one. At a limit of the
+//! process, the thread uses the issuer for a [`Pause`] and then tries again. The ring has no registered buffers.
 
 use std::cell::Cell;
 use std::io;
@@ -23,14 +24,16 @@ use io_uring::{IoUring, opcode, squeue};
 use rustix::io::Errno;
 
 use super::Operation;
+use super::issuer::check_enter;
+use super::pause::Pause;
 use super::request::Step;
 use crate::op::Done;
 use crate::os::activity::{count_ring_call, count_ring_operation};
 use crate::os::limits::{Slot, Slots, descriptor_limit};
-use crate::sync::fork::fork_depth;
+use crate::sync::fork::{PerProcess, fork_depth};
 
 /// The threads that have a ring. Each keeps a descriptor and a kernel worker.
-static RINGS: Slots = Slots::new(16);
+static RINGS: PerProcess<Slots> = PerProcess::new(|| Slots::new(16));
 /// The lowest `ulimit -n` that leaves room for those descriptors.
 const DESCRIPTORS_MIN: u64 = 512;
 /// The number of operations that a thread leaves to the issuer, because a ring costs more than it saves for so few.
@@ -49,13 +52,17 @@ enum State {
         operations: u8,
     },
     Own(Box<OwnRing>),
-    /// The kernel has refused a ring, or the ring is in use further up the stack.
+    /// The process lacked the descriptors or the memory for a ring.
+    Paused(Pause),
+    /// The kernel does not support the ring, or the ring is in use further up the stack.
     Unavailable,
 }
 
 struct OwnRing {
     uring: ManuallyDrop<IoUring>,
     fork_depth: u32,
+    /// Starts when the kernel cannot start a worker.
+    pause: Pause,
     _slot: Slot,
 }
 
@@ -75,35 +82,76 @@ fn take_ring(state: &Cell<State>) -> Option<Box<OwnRing>> {
         State::Own(ring) if ring.fork_depth == fork_depth() => return Some(ring),
         State::Own(_inherited) => 0,
         State::Shared { operations } => operations,
+        State::Paused(pause) if pause.is_running() => {
+            state.set(State::Paused(pause));
+            return None;
+        }
+        State::Paused(_) => SHARED_OPERATIONS,
         State::Unavailable => return None,
     };
 
     if operations >= SHARED_OPERATIONS
-        && let Some(slot) = RINGS.take()
+        && let Some(slot) = RINGS.get().take()
     {
-        return OwnRing::new(slot).map(Box::new);
+        return match OwnRing::new(slot) {
+            Ok(ring) => Some(Box::new(ring)),
+            Err(error) => {
+                state.set(State::after_refusal(&error));
+                None
+            }
+        };
     }
     state.set(State::Shared { operations: operations.saturating_add(1) });
     None
 }
 
+impl State {
+    fn after_refusal(error: &io::Error) -> State {
+        match Errno::from_io_error(error) {
+            Some(Errno::MFILE | Errno::NFILE | Errno::NOMEM) => State::Paused(Pause::start()),
+            _ => State::Unavailable,
+        }
+    }
+}
+
+/// Returns the size of the submission queue: four entries for each CPU.
+///
+/// A smaller first ring of a thread would lower the limit on kernel workers for its later rings, which may belong to the
+/// application. Source: `io_init_wq_offload` in Linux.
+fn queue_size() -> u32 {
+    // SAFETY: the call takes no pointers.
+    let cpus = unsafe { libc::sysconf(libc::_SC_NPROCESSORS_ONLN) };
+    u32::try_from(cpus).unwrap_or(1).saturating_mul(4)
+}
+
 impl OwnRing {
     /// Creates a ring for the calling thread. This needs Linux 6.1.
-    fn new(slot: Slot) -> Option<OwnRing> {
+    fn new(slot: Slot) -> io::Result<OwnRing> {
         if descriptor_limit().is_some_and(|limit| limit < DESCRIPTORS_MIN) {
-            return None;
+            return Err(Errno::MFILE.into());
         }
 
-        let built =
-            IoUring::builder().dontfork().setup_single_issuer().setup_defer_taskrun().build(ENTRIES as u32);
-        let uring: IoUring = built.ok()?;
-        // If the thread has no free entry, the ring closes a little earlier: with the other thread-local values.
+        let mut builder = IoUring::builder();
+        builder.dontfork().setup_clamp().setup_single_issuer().setup_defer_taskrun();
+        let uring: IoUring = builder.build(queue_size())?;
+
+        // This only keeps the ring open: calls use the plain descriptor. If the thread has no free entry, the ring closes a
+        // little earlier, with the other thread-local values.
         let _ = uring.submitter().register_ring_fd();
-        Some(OwnRing { uring: ManuallyDrop::new(uring), fork_depth: fork_depth(), _slot: slot })
+        Ok(OwnRing {
+            uring: ManuallyDrop::new(uring),
+            fork_depth: fork_depth(),
+            pause: Pause::default(),
+            _slot: slot,
+        })
     }
 
     /// Implements [`run`], and returns whether the ring is empty afterwards.
     fn run(&mut self, mut operation: Operation) -> (Result<Done, Operation>, bool) {
+        if self.pause.is_running() {
+            return (Err(operation), true);
+        }
+
         loop {
             let request = operation.entry(false).flags(squeue::Flags::IO_HARDLINK);
             let entries: [_; ENTRIES] = [request.user_data(REQUEST), opcode::Nop::new().build()];
@@ -118,6 +166,7 @@ impl OwnRing {
             };
             // The kernel could not start a worker. The operation has not run.
             if result == -Errno::CANCELED.raw_os_error() {
+                self.pause = Pause::start();
                 return (Err(operation), true);
             }
 
@@ -139,11 +188,7 @@ impl OwnRing {
                 let request = both.into_iter().flatten().find(|one| one.user_data() == REQUEST);
                 return Ok(request.expect("the request has completed").result());
             }
-            if let Err(error) = entered
-                && error.kind() != io::ErrorKind::Interrupted
-            {
-                return Err(error);
-            }
+            check_enter(entered)?;
         }
     }
 }
@@ -154,6 +199,48 @@ impl Drop for OwnRing {
         if self.fork_depth == fork_depth() {
             // SAFETY: the field is not used again.
             unsafe { ManuallyDrop::drop(&mut self.uring) }
+        }
+    }
+}
+
+#[cfg(all(test, not(loom)))]
+mod tests {
+    use std::thread;
+
+    use super::super::skip::skip;
+    use super::*;
+
+    /// Returns the limit on kernel workers for a new ring of this thread.
+    fn worker_limit() -> io::Result<u32> {
+        let mut limits = [0; 2];
+        IoUring::new(4096)?.submitter().register_iowq_max_workers(&mut limits)?;
+        Ok(limits[0])
+    }
+
+    #[test]
+    fn an_own_ring_leaves_later_rings_their_workers() {
+        static SLOTS: Slots = Slots::new(1);
+        let after_own_ring = || {
+            let _ring = OwnRing::new(SLOTS.take().unwrap())?;
+            worker_limit()
+        };
+
+        match thread::spawn(after_own_ring).join().unwrap() {
+            Ok(limit) => assert_eq!(limit, thread::spawn(worker_limit).join().unwrap().unwrap()),
+            Err(error) => skip("io_uring", error),
+        }
+    }
+
+    #[test]
+    fn a_ring_that_was_refused_at_a_limit_is_created_after_the_pause() {
+        assert!(matches!(State::after_refusal(&Errno::INVAL.into()), State::Unavailable));
+
+        let state = Cell::new(State::after_refusal(&Errno::MFILE.into()));
+        assert!(take_ring(&state).is_none());
+        assert!(matches!(state.replace(State::Paused(Pause::default())), State::Paused(_)));
+
+        if take_ring(&state).is_none() {
+            skip("io_uring", "cannot create a ring for one thread");
         }
     }
 }

@@ -209,7 +209,7 @@ fn an_operation_without_a_kernel_worker_runs_as_a_system_call() {
     let sync = FileSync { file, path, op: "fsync", metadata: true, account: None };
     ring.queue(Operation::sync(sync)).wait().result.unwrap();
 
-    assert_eq!(ring.mailbox.injected.lock().completions, 3, "none was submitted again");
+    assert_eq!(ring.mailbox.injected.lock().completions, 1, "the ring pauses after a cancellation");
 }
 
 #[test]
