@@ -37,6 +37,7 @@ use crate::os::copy_map::{ReadMap, WriteMap};
 use crate::os::inode::Inode;
 use crate::os::limits::{Slot, Slots, is_address_space_limited};
 use crate::os::mmap::{MapAccess, MappedRegion};
+use crate::os::writeback::Route;
 use crate::sync::{Ordering, real};
 use crate::ticket::Ticket;
 
@@ -83,7 +84,7 @@ impl MappedFile {
 
         let previous = std::mem::replace(&mut *self.writes.lock(), next);
         if let (Some(range), Op::Advise { .. }) = (previous.map(|map| map.range()), op) {
-            self.file.count_write(range, Through::No);
+            self.file.count_write(range, Route::Cached, Through::No);
         }
     }
 

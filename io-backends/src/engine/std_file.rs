@@ -36,7 +36,7 @@ use crate::os::file_system::{FileSystem, LazyFileSystem};
 use crate::os::inode::Inode;
 use crate::os::mmap::{MapAccess, MappedRegion, MappingCache, page_size};
 use crate::os::platform::{self, write_slices};
-use crate::os::writeback::{DirtyLimit, TrackedFile};
+use crate::os::writeback::{DirtyLimit, Route, TrackedFile};
 use crate::sync::{DiskId, JobKind};
 use crate::ticket::Ticket;
 
@@ -244,9 +244,9 @@ impl StdFile {
     }
 
     /// Counts a write towards the backend's limit. Blocks while the backend is over it.
-    pub(crate) fn count_write(&self, range: Range<u64>, through: Through) {
+    pub(crate) fn count_write(&self, range: Range<u64>, route: Route, through: Through) {
         match (&self.tracked, through) {
-            (Some(tracked), Through::No) => tracked.wrote(range),
+            (Some(tracked), Through::No) => tracked.wrote(range, route),
             (Some(tracked), Through::Data) => tracked.note_durable(range.end - range.start),
             (None, _) => {}
         }
@@ -258,6 +258,13 @@ impl StdFile {
             Some(direct) if direct.takes(at, data) => direct.file(),
             _ => &self.file,
         }
+    }
+
+    /// Returns how a write of `data` at `at` reaches the device.
+    pub(crate) fn route(&self, at: u64, data: &Gather) -> Route {
+        // Other file systems may cache a direct write.
+        let is_direct = self.direct.as_ref().is_some_and(|direct| direct.takes(at, data));
+        if is_direct && self.file_system().overwrites_in_place() { Route::Direct } else { Route::Cached }
     }
 
     /// Returns the descriptor that most writes use.
@@ -417,7 +424,7 @@ impl StdFile {
 
     fn query_len(&self) -> io::Result<u64> {
         count_other_calls(1);
-        Ok(self.file.metadata()?.len())
+        platform::file_len(&self.file)
     }
 
     fn set_len(&self, len: u64) -> io::Result<u64> {
@@ -579,7 +586,7 @@ impl RawFile for StdFile {
     fn write(&self, at: u64, data: Gather, through: Through) -> Done {
         let result = self.write_once(at, &data, through);
         if let Ok(written) = result {
-            self.count_write(at..at + written, through);
+            self.count_write(at..at + written, self.route(at, &data), through);
         }
         let result = result.map_err(|source| self.write_error(source, at, data.len(), through));
         Done::written(result, data)

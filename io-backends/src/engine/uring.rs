@@ -147,6 +147,7 @@ impl UringFile {
         let writing = (is_valid && !is_small).then(|| Inode::writing(Arc::clone(self.file.inode()), at));
         let Some(Ok(writing)) = writing else { return Ticket::ready(self.file.write(at, data, through)) };
 
+        let route = self.file.route(at, &data);
         let ticket = in_ring(Operation::write(Write {
             target: Arc::clone(target),
             path: Arc::clone(self.file.shared_path()),
@@ -160,7 +161,7 @@ impl UringFile {
         }));
 
         // The write may still be in flight when its writeback starts. The job's next sync then covers it.
-        self.file.count_write(at..at + size, through);
+        self.file.count_write(at..at + size, route, through);
         ticket
     }
 }

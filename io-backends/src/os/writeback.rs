@@ -11,7 +11,10 @@
 //! | All files together have half the limit in new bytes | Writes wait, except the first [`EXEMPT`] bytes after a sync |
 //! | A file had a small sync within the last second | Background files are written at [`BACKGROUND_RATE`] |
 //!
-//! The other half of the limit is for the bytes that are being written.
+//! The other half of the limit is for the bytes that are being written. Direct writes need only the sync, so the job passes over them.
+//!
+//! Appended bytes count once they complete an aligned [`UNIT`] of their file. The job therefore never writes a page that the next
+//! append changes again, and a thousand slow files do not turn into small writes. Closing a file leaves its partial unit to the kernel.
 //!
 //! overlayfs cannot write or wait for a range, so the job writes each file of a round whole and waits for it at once.
 //!
@@ -39,6 +42,10 @@ const STEP: u64 = 256 << 10;
 const TICK: Duration = Duration::from_millis(1);
 /// The number of bytes after a sync for which a file's writes never wait, so that small durable writes do not.
 const EXEMPT: u64 = 64 << 10;
+/// The unit in which appends count. It is the amount by which each file may exceed the limit.
+const UNIT: u64 = EXEMPT;
+/// The value of [`TrackedFile::open_unit`] before the first write.
+const NO_UNIT: u64 = u64::MAX;
 
 /// The most bytes that a small sync covers.
 const SMALL_SYNC: u64 = 1 << 20;
@@ -108,6 +115,22 @@ struct Dirty {
     /// Covers all of the writes, and the gaps between them.
     range: Range<u64>,
     bytes: u64,
+    route: Route,
+}
+
+/// The way in which writes reach the device.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Route {
+    /// Through the page cache, at least in part.
+    Cached,
+    Direct,
+}
+
+impl Dirty {
+    /// Returns the bytes that may need writeback.
+    fn cached_bytes(&self) -> u64 {
+        if self.route == Route::Cached { self.bytes } else { 0 }
+    }
 }
 
 /// A file whose writes count towards a [`Writeback`] limit.
@@ -118,6 +141,8 @@ pub(crate) struct TrackedFile {
     writeback: Arc<Writeback>,
     /// The bytes written since the owner's last sync. Only a hint, so Relaxed.
     unsynced: AtomicU64,
+    /// The start of the unit in which the last write ended. Only a hint, so Relaxed.
+    open_unit: AtomicU64,
     background: OnceLock<()>,
     /// The error that the job received. Linux reports a writeback error only once, so the owner's next sync would
     /// succeed. Locked during the job's call.
@@ -159,14 +184,14 @@ impl Writeback {
     }
 
     pub(crate) fn track(self: &Arc<Self>, file: Arc<File>) -> Arc<TrackedFile> {
-        let (file_system, unsynced, background, failure) = Default::default();
         Arc::new(TrackedFile {
             file,
-            file_system,
+            file_system: LazyFileSystem::default(),
             writeback: Arc::clone(self),
-            unsynced,
-            background,
-            failure,
+            unsynced: AtomicU64::new(0),
+            open_unit: AtomicU64::new(NO_UNIT),
+            background: OnceLock::new(),
+            failure: Mutex::default(),
         })
     }
 
@@ -192,11 +217,11 @@ impl Writeback {
         }
         drop(state);
         self.room.notify_all();
-        for dirty in &round {
+        for dirty in round.iter().filter(|dirty| dirty.route == Route::Cached) {
             dirty.file.upgrade().inspect(|file| file.start(&dirty.range));
         }
         let finished = std::mem::replace(previous, round);
-        for dirty in &finished {
+        for dirty in finished.iter().filter(|dirty| dirty.route == Route::Cached) {
             dirty.file.upgrade().inspect(|file| file.wait(&dirty.range));
         }
         let mut state = self.state.lock();
@@ -215,7 +240,7 @@ impl Writeback {
 }
 
 impl State {
-    /// Counts a write, and returns the new bytes of its file.
+    /// Counts a write, and returns the new bytes of its file that may need writeback.
     fn add(&mut self, write: Dirty) -> u64 {
         self.last_key += 1;
         self.new_bytes += write.bytes;
@@ -223,7 +248,10 @@ impl State {
         let own = self.new.entry(key).or_insert_with(|| Dirty { bytes: 0, ..write.clone() });
         own.range = own.range.start.min(write.range.start)..own.range.end.max(write.range.end);
         own.bytes += write.bytes;
-        own.bytes
+        if write.route == Route::Cached {
+            own.route = Route::Cached;
+        }
+        own.cached_bytes()
     }
 
     /// Removes the new bytes of a file.
@@ -237,13 +265,13 @@ impl State {
     fn next_round(&mut self, limit: u64) -> Vec<Dirty> {
         let (mut round, mut quota) = (Vec::new(), STEP.max(self.new_bytes / 8));
         while quota > 0 {
-            let is_due = |dirty: &&Dirty| self.new_bytes > limit / 4 || dirty.bytes >= STEP;
+            let is_due = |dirty: &&Dirty| self.new_bytes > limit / 4 || dirty.cached_bytes() >= STEP;
             let address = self.new.values().find(is_due).map(|dirty| dirty.file.as_ptr().addr());
             let Some(mut dirty) = address.and_then(|address| self.take(address)) else { break };
             // A multiple of the step is unlikely to split a folio, which would then be written twice.
             let split = (dirty.range.start + quota).next_multiple_of(STEP);
             let head = split - dirty.range.start;
-            if split < dirty.range.end && head < dirty.bytes {
+            if split < dirty.range.end && head < dirty.cached_bytes() {
                 self.add(Dirty { range: split..dirty.range.end, bytes: dirty.bytes - head, ..dirty.clone() });
                 (dirty.range.end, dirty.bytes) = (split, head);
             }
@@ -256,10 +284,33 @@ impl State {
 
 impl TrackedFile {
     /// Counts a completed write. Blocks while the disk is over its limit.
-    pub(crate) fn wrote(self: &Arc<Self>, range: Range<u64>) {
-        let (writeback, bytes) = (&self.writeback, range.end - range.start);
+    pub(crate) fn wrote(self: &Arc<Self>, range: Range<u64>, route: Route) {
+        let bytes = range.end - range.start;
+        let unsynced = self.unsynced.fetch_add(bytes, Ordering::Relaxed) + bytes;
+
+        let counted = self.counted_range(range);
+        if !counted.is_empty() {
+            self.count(counted, route, unsynced);
+        }
+
+        if self.background.get().is_some() && self.writeback.has_durable_writer() {
+            sleep(Duration::from_secs_f64(bytes as f64 / BACKGROUND_RATE));
+        }
+    }
+
+    /// Returns the units that `write` completes, or all of it if it does not continue the previous write.
+    fn counted_range(&self, write: Range<u64>) -> Range<u64> {
+        let units = write.start - write.start % UNIT..write.end - write.end % UNIT;
+        let open_unit = self.open_unit.swap(units.end, Ordering::Relaxed);
+        if open_unit == units.start || open_unit == NO_UNIT { units } else { write }
+    }
+
+    /// Passes `range` to the job, and waits for room unless the file has few `unsynced` bytes.
+    fn count(self: &Arc<Self>, range: Range<u64>, route: Route, unsynced: u64) {
+        let writeback = &self.writeback;
+        let bytes = range.end - range.start;
         let mut state = writeback.state.lock();
-        let own = state.add(Dirty { file: Arc::downgrade(self), range, bytes });
+        let own = state.add(Dirty { file: Arc::downgrade(self), range, bytes, route });
         // Less than this, or one large write, is usually zero padding or a commit, and a sync follows.
         let is_due = (own >= 2 * STEP && own > bytes + EXEMPT) || state.new_bytes > writeback.limit / 4;
         if is_due && !std::mem::replace(&mut state.running, true) {
@@ -268,12 +319,9 @@ impl TrackedFile {
             repeat_write_back(writeback.disk, move || job.round(&mut previous));
             state = writeback.state.lock();
         }
-        if self.unsynced.fetch_add(bytes, Ordering::Relaxed) + bytes > EXEMPT {
+
+        if unsynced > EXEMPT {
             writeback.room.wait_while(&mut state, |state| state.new_bytes > writeback.limit / 2);
-        }
-        drop(state);
-        if self.background.get().is_some() && writeback.has_durable_writer() {
-            sleep(Duration::from_secs_f64(bytes as f64 / BACKGROUND_RATE));
         }
     }
 
@@ -373,12 +421,22 @@ mod tests {
         let (writeback, files) = files(4 << 20, 100);
         for round in 0..5 {
             for file in &files {
-                file.wrote(round * 100_000..(round + 1) * 100_000);
+                file.wrote(round * 100_000..(round + 1) * 100_000, Route::Cached);
                 assert!(writeback.state.lock().new_bytes <= 2 << 20);
             }
         }
         let state = writeback.state.lock();
         assert!(state.flushed > 40_000_000, "the device's cache was not emptied: {}", state.flushed);
+    }
+
+    #[test]
+    fn direct_writes_are_bounded_in_the_cache_of_the_device() {
+        let (writeback, files) = files(4 << 20, 1);
+        for n in 0..200 {
+            files[0].wrote(n * STEP..(n + 1) * STEP, Route::Direct);
+            assert!(writeback.state.lock().new_bytes <= 2 << 20);
+        }
+        assert!(writeback.state.lock().flushed > 0, "the device's cache was not emptied");
     }
 
     #[test]
@@ -389,9 +447,9 @@ mod tests {
 
         // The job needs this lock to wait for the file.
         let _stall = stalled.failure.lock();
-        stalled.wrote(0..2 << 20);
+        stalled.wrote(0..2 << 20, Route::Cached);
         for n in 0..20 {
-            healthy.wrote(n << 20..(n + 1) << 20);
+            healthy.wrote(n << 20..(n + 1) << 20, Route::Cached);
         }
         assert!(healthy.writeback.state.lock().written > 0);
     }
@@ -400,7 +458,12 @@ mod tests {
     fn a_burst_is_split_into_small_rounds() {
         let (_, files) = files(32 << 20, 1);
         let mut state = State::default();
-        state.add(Dirty { file: Arc::downgrade(&files[0]), range: 0..2 << 20, bytes: 2 << 20 });
+        state.add(Dirty {
+            file: Arc::downgrade(&files[0]),
+            range: 0..2 << 20,
+            bytes: 2 << 20,
+            route: Route::Cached,
+        });
         for n in 0..8 {
             let [dirty] = &state.next_round(32 << 20)[..] else { panic!("expected one range") };
             assert_eq!(dirty.range, n * STEP..(n + 1) * STEP);
@@ -409,10 +472,37 @@ mod tests {
     }
 
     #[test]
+    fn appends_count_in_whole_units_and_scattered_writes_as_they_are() {
+        let (writeback, files) = files(32 << 20, 2);
+        for n in 0..10 {
+            files[0].wrote(n * 16_200..(n + 1) * 16_200, Route::Cached);
+        }
+        assert_eq!(files[0].take_new().0.unwrap().range, 0..2 * UNIT);
+
+        for n in 0..10 {
+            files[1].wrote(n << 20..(n << 20) + 100, Route::Cached);
+        }
+        assert_eq!(writeback.state.lock().new_bytes, 900);
+    }
+
+    #[test]
+    fn a_file_that_is_opened_for_each_append_is_written_once_per_unit() {
+        let (_, files) = files(32 << 20, 3);
+        let due_at_close = |file: &Arc<TrackedFile>, at: u64| {
+            file.wrote(at..at + 12, Route::Cached);
+            file.take_new().0.map(|dirty| dirty.range)
+        };
+
+        assert_eq!(due_at_close(&files[0], UNIT - 16), None);
+        assert_eq!(due_at_close(&files[1], UNIT - 4), Some(0..UNIT));
+        assert_eq!(due_at_close(&files[2], UNIT + 8), None);
+    }
+
+    #[test]
     fn synced_writes_start_no_writeback() {
         let (writeback, files) = files(1 << 20, 1);
         for n in 0..1000 {
-            files[0].wrote(n * 4096..(n + 1) * 4096);
+            files[0].wrote(n * 4096..(n + 1) * 4096, Route::Cached);
             assert!(!writeback.state.lock().running);
             files[0].begin_sync().end(Ok(())).unwrap();
         }
@@ -425,7 +515,7 @@ mod tests {
         for (file, bytes, counts) in
             [(&files[0], 2 << 20, false), (&files[1], 100, false), (&files[2], 100, true)]
         {
-            file.wrote(0..bytes);
+            file.wrote(0..bytes, Route::Cached);
             file.begin_sync().end(Ok(())).unwrap();
             assert_eq!(writeback.state.lock().last_sync.is_some(), counts);
         }

@@ -194,6 +194,17 @@ pub(crate) fn open_direct(file: &File, path: &Path, writable: bool) -> io::Resul
     Ok((direct, align))
 }
 
+/// Returns the length of a file without reading its times.
+///
+/// From Linux 6.13, reading them makes the next write store a new time, which dirties the inode and slows the next sync.
+/// Source: Linux `Documentation/filesystems/multigrain-ts.rst`.
+pub(crate) fn file_len(file: &File) -> io::Result<u64> {
+    match rustix::fs::statx(file, "", AtFlags::EMPTY_PATH, StatxFlags::SIZE) {
+        Ok(stat) if stat.stx_mask & StatxFlags::SIZE.bits() != 0 => Ok(stat.stx_size),
+        _ => Ok(file.metadata()?.len()),
+    }
+}
+
 /// Returns the alignment from `statx(2)`, or `None` if it is not reported, as on btrfs and before Linux 6.1.
 fn reported_alignment(file: &File) -> io::Result<Option<Align>> {
     let reported = rustix::fs::statx(file, "", AtFlags::EMPTY_PATH, StatxFlags::DIOALIGN)

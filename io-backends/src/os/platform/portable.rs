@@ -144,3 +144,7 @@ pub(crate) fn resident_mask(_: &memmap2::MmapRaw, _first_page: usize) -> io::Res
 pub(crate) fn next_hole(_: &File, _: u64) -> Option<u64> {
     None
 }
+
+pub(crate) fn file_len(file: &File) -> io::Result<u64> {
+    Ok(file.metadata()?.len())
+}
