@@ -2,17 +2,20 @@
 
 mod bounded;
 mod budget;
+mod cache;
 pub(crate) mod flush_mark;
 mod fsync;
 pub(crate) mod group_commit;
 mod in_flight;
 pub(crate) mod marks;
+mod padding;
 mod plain;
 mod preallocate;
 mod queued;
 mod read_ahead;
 pub(crate) mod sendfile;
 mod state;
+mod tail;
 mod tail_buffer;
 mod truncate;
 mod zero_fill;
@@ -22,6 +25,8 @@ use std::io;
 use std::ops::Range;
 use std::path::Path;
 use std::sync::Arc;
+
+use bytes::Bytes;
 
 use crate::append::bounded::BoundedAppender;
 use crate::append::group_commit::SyncHandle;
@@ -70,11 +75,20 @@ pub trait Appender: Debug + Send + Sync {
     /// before the mark.
     fn read_at(&self, into: &mut [u8], at: u64) -> Result<usize, IoError>;
 
-    /// Starts a read of bytes before the stable mark, like [`RawFile::start_read`]. With direct I/O, it reads ahead of a scan.
+    /// Starts a read of bytes before the stable mark, like [`RawFile::start_read`]. With direct I/O, it uses the backend's
+    /// cache and reads ahead of a scan.
     ///
     /// A truncation in the meantime makes the result invalid.
     fn start_stable_read(&self, at: u64, len: usize) -> Ticket {
         Arc::clone(self.file()).start_read(at, len)
+    }
+
+    /// Returns the first position in `range` that the appender has in memory, and some of the bytes from there on.
+    ///
+    /// This is the step of `send_to`, and not part of the stable API.
+    #[doc(hidden)]
+    fn buffered(&self, _range: Range<u64>) -> Option<(u64, Vec<Bytes>)> {
+        None
     }
 
     /// Makes all earlier appends and the file length durable, and returns the durable mark.
@@ -87,6 +101,11 @@ pub trait Appender: Debug + Send + Sync {
     /// [`Verdict::NoSpace`](crate::Verdict::NoSpace), the unwritten bytes stay readable in memory and the
     /// next flush retries them.
     fn flush(&self) -> Result<u64, IoError>;
+
+    /// Allows a flush to leave zeros at the end of the file, until it is sealed, truncated or closed.
+    ///
+    /// With direct I/O, repeated flushes of 64 KiB or more then need no separate write for their last block.
+    fn allow_padding(&self) {}
 
     /// Works like [`flush`](Self::flush), and calls `meanwhile` while the sync is in flight. This is the step of
     /// [`flush_all`](crate::flush_all).

@@ -15,7 +15,7 @@ pub enum Space {
     /// Like `Blocks`, but only for queued appends. An append that is written before it returns (on a blocking
     /// file, or below [`AppendPlan::at_once`]) detects a full disk itself.
     ///
-    /// The value is the largest step. A step equals the bytes appended since the file was opened or trimmed, up to 256 KiB,
+    /// The value is the largest step. A step equals the bytes appended since the file was opened or trimmed, up to 2 MiB,
     /// and later a quarter of them.
     Queued(u32),
     /// Like `Queued`, and also for other appends to a large file.
@@ -42,10 +42,12 @@ pub struct AppendPlan {
     /// The maximum number of writes in flight, if the file supports concurrent writes. At least 1.
     pub depth: u32,
     /// The maximum size of one queued write, in bytes. With aligned writes, also the amount buffered before a
-    /// write starts without a flush.
+    /// write starts without a flush. A [padded](crate::Appender::allow_padding) commit can take four times as much.
     pub chunk: u32,
-    /// The number of already written bytes to keep in memory for readers, while the backend has room for them.
+    /// The number of already written bytes to keep in memory even without readers, while the backend has room for them.
     pub tail: u32,
+    /// The size of the cache that the aligned files of a built-in backend share.
+    pub(crate) cache: u32,
     /// The size below which an append is written on the calling thread before it returns, or 0 for never.
     ///
     /// After a flush that covers two or more such appends, further ones are buffered and the next flush
@@ -82,6 +84,7 @@ impl AppendPlan {
         depth: 1,
         chunk: 1 << 30,
         tail: 0,
+        cache: 0,
         at_once: 0,
         unaligned: 0,
         through: false,

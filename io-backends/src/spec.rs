@@ -231,6 +231,17 @@ impl BackendSpec {
         self.options.inline.unwrap_or(64 << 10)
     }
 
+    /// Returns the size of the cache of written bytes. By default, `tail=0` keeps none, and two larger tails fit.
+    fn cache_size(self) -> u32 {
+        const DEFAULT: u32 = 128 << 20;
+
+        self.options.cache.unwrap_or(match self.options.tail {
+            None => DEFAULT,
+            Some(0) => 0,
+            Some(tail) => DEFAULT.max(tail.saturating_mul(2)),
+        })
+    }
+
     /// Returns whether syncs and reads use io_uring. The option `inline` leaves only writes to it.
     fn uses_ring_for_all(self) -> bool {
         self.engine == Engine::Uring && self.options.inline.is_none_or(|inline| inline == 0)
@@ -258,7 +269,13 @@ impl BackendSpec {
             (engine, true) => {
                 // Both keep 1 MiB in flight. Passing a write to a thread costs more than passing it to the ring.
                 let (depth, chunk) = if engine == Engine::Uring { (8, 128 << 10) } else { (4, 256 << 10) };
-                AppendPlan { space: Space::Ahead(16 << 20), depth, chunk, tail: 1 << 20, ..AppendPlan::PLAIN }
+                AppendPlan {
+                    space: Space::Ahead(16 << 20),
+                    depth,
+                    chunk,
+                    cache: self.cache_size(),
+                    ..AppendPlan::PLAIN
+                }
             }
             (engine, false) => {
                 // Write-through behaves like a flush after every write.
@@ -284,6 +301,7 @@ impl BackendSpec {
             depth: depth.unwrap_or(base.depth),
             chunk,
             tail: tail.unwrap_or(base.tail),
+            cache: base.cache,
             at_once: if inline { self.inline() } else { 0 },
             unaligned: if padded { 0 } else { UNALIGNED_MAX.min(chunk) },
             through,

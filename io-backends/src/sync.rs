@@ -65,14 +65,19 @@ pub(crate) fn repeat_write_back(disk: DiskId, job: impl FnMut() -> bool + Send +
     repeat_in_background(disk, job);
 }
 
-/// Runs `job` in the background after 30 ms. Returns `false` and drops it if no thread can be spawned.
+/// Runs `job` in the background after 30 to 32 ms. Returns `false` and drops it if no thread can be spawned.
 #[cfg(not(loom))]
 pub(crate) fn spawn_delayed(disk: DiskId, job: impl FnOnce() + Send + 'static) -> bool {
     const DELAY: std::time::Duration = std::time::Duration::from_millis(30);
+    /// The timer's shortest sleep, which lets the jobs of many files share a wake-up.
+    const TICK: std::time::Duration = std::time::Duration::from_millis(2);
 
     let due = env::Instant::now() + DELAY;
     let wait = move || {
-        env::sleep(due.saturating_duration_since(env::Instant::now()));
+        let left = due.saturating_duration_since(env::Instant::now());
+        if !left.is_zero() {
+            env::sleep(left.max(TICK));
+        }
         pool::DELAYED.run(disk, Box::new(pool::once(job)));
     };
     pool::TIMER.try_run(DiskId::UNKNOWN, Box::new(pool::once(wait))).is_ok()

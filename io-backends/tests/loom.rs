@@ -7,6 +7,9 @@
 #[path = "support/forward.rs"]
 mod forward;
 
+#[path = "loom/cache.rs"]
+mod cache;
+
 use std::collections::BTreeSet;
 use std::fmt::Debug;
 use std::path::Path;
@@ -19,6 +22,8 @@ use kseg_io_backends::{
 };
 use loom::future::block_on;
 use loom::thread;
+
+use self::cache::{contents, is_cached, replace_end, two_logs};
 
 fn log() -> Arc<dyn Appender> {
     let file = MemoryBackend::new().open(Path::new("0.log"), OpenHow::Create).unwrap();
@@ -725,5 +730,47 @@ fn a_ticket_loses_no_wake_up() {
         assert_eq!(early.unwrap_or_else(|| ticket.wait()).result.unwrap(), 7);
         engine.join().unwrap();
         there
+    });
+}
+
+#[test]
+fn a_truncation_leaves_no_stale_bytes_in_the_cache() {
+    model(["abcdefgh", "abcdef", "abcdefXY"].map(String::from), || {
+        let [log, _other] = two_logs();
+        let writer = replace_end(&log);
+        let seen = contents(&*log);
+
+        writer.join().unwrap();
+        assert_eq!(contents(&*log), "abcdefXY");
+        seen
+    });
+}
+
+/// The outcome is the file whose block stays cached.
+#[test]
+fn an_eviction_during_a_truncation_keeps_the_bytes_and_the_limit() {
+    let allowed = [[true, false], [false, true], [false, false]];
+    model(allowed, || {
+        let logs = two_logs();
+        let writer = replace_end(&logs[0]);
+        append(&*logs[1], b"1234");
+
+        writer.join().unwrap();
+        assert_eq!(logs.each_ref().map(|log| contents(&**log)), ["abcdefXY", "1234"]);
+        logs.each_ref().map(|log| is_cached(&**log))
+    });
+}
+
+#[test]
+fn a_reader_gets_evicted_bytes_from_the_file() {
+    model([false, true], || {
+        let [log, other] = two_logs();
+        let writer = thread::spawn(move || append(&*other, b"1234"));
+        let was_cached = is_cached(&*log);
+        assert_eq!(contents(&*log), "abcdefgh");
+
+        writer.join().unwrap();
+        assert!(!is_cached(&*log));
+        was_cached
     });
 }

@@ -7,7 +7,7 @@ use std::task::{Context, Poll, ready};
 use bytes::Bytes;
 use kseg_format::{Batch, BatchHeader, Offset};
 use kseg_index::OffsetPosition;
-use kseg_io_backends::{Done, RawFile, Ticket};
+use kseg_io_backends::{Appender, Done, Ticket};
 
 use crate::lookup::SINGLE_READ_MAX;
 use crate::segment::Segment;
@@ -145,7 +145,7 @@ impl Segment {
         let span = spans.next()?;
         let ticket = appender.start_stable_read(span.start(), span.len());
         Some(BatchRead {
-            file: Arc::downgrade(appender.file()),
+            file: Arc::downgrade(&appender),
             base: self.base,
             offset,
             span,
@@ -164,7 +164,7 @@ impl Segment {
 #[must_use = "the bytes are lost unless the read is waited for or awaited"]
 pub struct BatchRead {
     /// A read that is never finished must not keep a deleted file on the disk.
-    file: Weak<dyn RawFile>,
+    file: Weak<dyn Appender>,
     base: Offset,
     offset: Offset,
     span: Span,
@@ -198,7 +198,7 @@ impl BatchRead {
 
         let Some((span, file)) = self.next.take().zip(self.file.upgrade()) else { return Poll::Ready(None) };
         self.span = span;
-        self.ticket = file.start_read(span.start(), span.len());
+        self.ticket = file.start_stable_read(span.start(), span.len());
         Poll::Pending
     }
 }

@@ -1,11 +1,13 @@
 //! The appender of `uring` and `+direct`: a queued appender and its read-ahead, within the memory limits of their backend.
 //!
 //! **Accepted bytes reach the file within 100 ms.** An append that leaves bytes in memory starts the file's timer, unless it is
-//! running. If those bytes are unwritten 30 ms later, a background job writes all accepted bytes. Otherwise the timer starts
-//! again for the later ones. A write therefore starts within two periods, and a fast stream gets no extra write.
+//! running. If those bytes are unwritten 30 ms later, a background job writes them. The timer then starts
+//! again for any later ones. A write therefore starts within two periods, and a fast stream gets no extra write.
 
 use std::ops::Range;
 use std::sync::{Arc, Weak};
+
+use bytes::Bytes;
 
 use crate::append::Appender;
 use crate::append::budget::{Account, Buffers, Purpose};
@@ -13,13 +15,14 @@ use crate::append::fsync::Meanwhile;
 use crate::append::group_commit::{GroupCommit, SyncHandle, SyncTarget};
 use crate::append::marks::Marks;
 use crate::append::queued::QueuedAppender;
-use crate::append::read_ahead::{Immutable, ReadAhead, Windows};
+use crate::append::read_ahead::{BACKLOG_MIN, Immutable, ReadAhead, Windows};
 use crate::append::state::FileState;
 use crate::backend::{BackendId, FileCaps, RawFile};
 use crate::error::IoError;
-use crate::op::Gather;
-use crate::sync::env::{Mutex, is_simulated};
-use crate::sync::{AtomicBool, DiskId, Ordering, spawn_delayed};
+use crate::op::{Done, Gather};
+use crate::os::aligned_buf::shared_buffer;
+use crate::sync::env::is_simulated;
+use crate::sync::{AtomicBool, DiskId, Mutex, Ordering, spawn_delayed};
 use crate::ticket::Ticket;
 
 /// The limit on the write buffers of a backend, unless its options need more for two files.
@@ -73,7 +76,7 @@ impl WriteBuffers {
     /// Ends a period of the timer, at whose start `due` bytes were accepted.
     fn expire(self: &Arc<Self>, due: u64) {
         let Some(queued) = &*self.queued.lock() else { return };
-        let written = queued.write_overdue(due);
+        let written = queued.write_until(due);
         self.account.update(|| queued.buffer_memory());
 
         // An append either sees the cleared flag, or has published its bytes before the lock is free.
@@ -99,7 +102,7 @@ impl Buffers for WriteBuffers {
 impl BoundedAppender {
     pub(super) fn new(queued: Arc<QueuedAppender>, backend: BackendId, caps: &FileCaps) -> Self {
         let plan = &caps.plan;
-        let per_file = u64::from(plan.tail) + u64::from(plan.depth) * u64::from(plan.chunk);
+        let per_file = (u64::from(plan.depth) + 1) * u64::from(plan.chunk);
         let limit = WRITE_MEMORY.max(per_file.saturating_mul(2));
         let buffers = Arc::new_cyclic(|buffers: &Weak<WriteBuffers>| WriteBuffers {
             queued: Mutex::new(Some(Arc::clone(&queued))),
@@ -127,9 +130,32 @@ impl BoundedAppender {
         if account.is_over() {
             self.accounted(QueuedAppender::free_written);
         }
-        if account.is_over() {
-            self.accounted(QueuedAppender::free_all);
+
+        // The first step can leave a partial block in memory, which would take a write of its own.
+        for due in [self.marks().stable() + 1, self.marks().accepted()] {
+            if account.is_over() {
+                // After an error the bytes stay, and the owner's next call retries the write or reports the fence.
+                drop(self.accounted(|queued| queued.write_until(due)));
+            }
         }
+    }
+
+    fn note_read(&self, at: u64, len: usize) {
+        let end = at.saturating_add(len as u64).min(self.marks().accepted());
+        self.queued.tail().note_read(at..end);
+    }
+
+    /// Returns a copy of the `len` bytes at `at`, if all are in memory. A slice would keep its piece outside the cache's limit.
+    fn copy_buffered(&self, at: u64, len: usize) -> Option<Bytes> {
+        let tail = self.queued.tail().read();
+        if at < tail.start() || at.checked_add(len as u64)? > tail.end() {
+            return None;
+        }
+
+        let mut buffer = shared_buffer(len);
+        let copied = tail.read(&mut buffer, at);
+        assert_eq!(copied, len, "the tail has the whole range");
+        Some(Bytes::from_owner(buffer))
     }
 
     /// Returns the windows with the leading bytes of a read, if it is part of a scan. `cutting` is from [`Marks::cutting`].
@@ -140,7 +166,9 @@ impl BoundedAppender {
             return None;
         }
 
-        let immutable = Immutable { end: self.marks().stable(), cutting };
+        // A window needs a minimum size, so it can overlap the bytes in memory by that much.
+        let needed = self.queued.tail().read().start() + 2 * BACKLOG_MIN;
+        let immutable = Immutable { end: self.marks().stable().min(needed), cutting };
         read_ahead.windows(self.file(), at..at.checked_add(len as u64)?, immutable)
     }
 }
@@ -159,8 +187,11 @@ impl Appender for BoundedAppender {
     }
 
     fn read_at(&self, into: &mut [u8], at: u64) -> Result<usize, IoError> {
+        self.note_read(at, into.len());
+
         let cutting = self.marks().cutting();
-        if at < self.queued.buffer_start()
+        let buffer_start = self.queued.tail().read().start();
+        if at < buffer_start
             && let Some(windows) = self.windows(at, into.len(), cutting)
         {
             let copied = windows.copy_to(into);
@@ -173,6 +204,11 @@ impl Appender for BoundedAppender {
     }
 
     fn start_stable_read(&self, at: u64, len: usize) -> Ticket {
+        self.note_read(at, len);
+        if let Some(bytes) = self.copy_buffered(at, len) {
+            return Ticket::ready(Done::read(Ok(bytes)));
+        }
+
         let file = Arc::clone(self.file());
         match self.windows(at, len, self.marks().cutting()) {
             Some(windows) if windows.len() == len => windows.into_ticket(file),
@@ -180,8 +216,17 @@ impl Appender for BoundedAppender {
         }
     }
 
+    fn buffered(&self, range: Range<u64>) -> Option<(u64, Vec<Bytes>)> {
+        self.queued.tail().note_read(range.clone());
+        self.queued.buffered(range)
+    }
+
     fn flush(&self) -> Result<u64, IoError> {
         self.accounted(QueuedAppender::flush)
+    }
+
+    fn allow_padding(&self) {
+        self.queued.allow_padding();
     }
 
     fn try_flush_during(&self, meanwhile: &mut dyn FnMut()) -> Option<Result<u64, IoError>> {

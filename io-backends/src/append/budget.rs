@@ -7,15 +7,34 @@ use std::collections::BTreeMap;
 use std::sync::{Arc, Weak};
 
 use crate::backend::BackendId;
-use crate::sync::Ordering;
-use crate::sync::env::Mutex;
 use crate::sync::real::{self, AtomicU64};
+use crate::sync::{Mutex, Ordering};
 
 /// The unit of accounting. Small appends then rarely take the budget's lock.
 const UNIT: u64 = 4096;
 
-/// The budgets that have an open file.
-static BUDGETS: real::Mutex<BTreeMap<(BackendId, Purpose), Weak<Budget>>> = real::Mutex::new(BTreeMap::new());
+static BUDGETS: Registry<(BackendId, Purpose), Budget> = Registry::new();
+
+/// The values that the open files of each backend share. A value is dropped with its last file.
+pub(super) struct Registry<K, V>(real::Mutex<BTreeMap<K, Weak<V>>>);
+
+impl<K: Ord, V> Registry<K, V> {
+    pub(super) const fn new() -> Self {
+        Registry(real::Mutex::new(BTreeMap::new()))
+    }
+
+    pub(super) fn get_or_create(&self, key: K, create: impl FnOnce() -> V) -> Arc<V> {
+        let mut values = self.0.lock();
+        if let Some(value) = values.get(&key).and_then(Weak::upgrade) {
+            return value;
+        }
+
+        let value = Arc::new(create());
+        values.retain(|_, value| value.strong_count() > 0);
+        values.insert(key, Arc::downgrade(&value));
+        value
+    }
+}
 
 /// The use of a budget. They are separate, so that a reader never has to write.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
@@ -26,7 +45,7 @@ pub(super) enum Purpose {
 
 /// The buffers of one file.
 pub(super) trait Buffers: Send + Sync {
-    /// Frees the memory that needs no I/O to be freed, and updates the account. Does not wait for the device.
+    /// Frees memory that needs no I/O to be freed, and updates the account. Does not wait for the device.
     fn free(&self);
 }
 
@@ -64,14 +83,8 @@ impl Account {
         limit: u64,
         buffers: Weak<dyn Buffers>,
     ) -> Account {
-        let mut budgets = BUDGETS.lock();
-        let budget = budgets.get(&(backend, purpose)).and_then(Weak::upgrade).unwrap_or_else(|| {
-            let budget = Arc::new(Budget { limit, used: AtomicU64::new(0), files: Mutex::default() });
-            budgets.retain(|_, budget| budget.strong_count() > 0);
-            budgets.insert((backend, purpose), Arc::downgrade(&budget));
-            budget
-        });
-        drop(budgets);
+        let create = || Budget { limit, used: AtomicU64::new(0), files: Mutex::default() };
+        let budget = BUDGETS.get_or_create((backend, purpose), create);
 
         let mut files = budget.files.lock();
         files.last_key += 1;

@@ -8,7 +8,7 @@
 //! - **Aligned writes** carry whole blocks and start when a chunk is full. A flush, seal, truncation or timer writes
 //!   the partial last block through the page cache (`AppendPlan::unaligned`), or pads it if the plan forbids
 //!   that. The block is rewritten with the next data.
-//! - **Appends to a busy aligned file** are copied once, into the aligned chunk that the write and the readers then share.
+//! - **Appends to an aligned file** are copied once, into aligned buffers that the write, the readers and the cache then share.
 //! - **A commit** to an aligned file is one write-through call if it needs one aligned write and everything before it is durable
 //!   (`AppendPlan::through_commits`). Such a call covers no other write, so every other flush syncs.
 //! - **No two in-flight writes touch the same block**, and an unaligned write is always alone in flight. The
@@ -26,11 +26,11 @@
 //! - Inline writes resume after a whole chunk without a flush, or after a flush of a single append.
 //! - A flush under 64 KiB goes through the page cache, like a partial last block. One sync covers both kinds of write, and the file
 //!   length stays exact. Padding is slower, because it needs a truncation and a metadata sync.
-//! - With `zeroed`, padding needs no truncation, so the last block is padded and written directly.
+//! - With `zeroed` or active [`Padding`], no truncation is needed, so the last block is padded and written directly.
+//! - While padded flushes cover one append each, an append of up to four chunks waits for its flush and takes one write.
 //! - The kernel evicts a cached page before a direct write to it. The appender evicts the others once they are durable, so about one chunk of
 //!   the file stays cached.
-//! - In a stream, an append is copied only once if it has 8 KiB or more. Writes stay in flight across appends: in the ring, or four
-//!   at a time on threads with `std+direct`.
+//! - Writes stay in flight across appends: in the ring, or four at a time on threads with `std+direct`.
 //!
 //! Retrying a write on a full disk is safe, unlike retrying a sync, because nothing after the stable mark was acknowledged as durable.
 
@@ -43,27 +43,33 @@ use std::sync::Arc;
 use bytes::Bytes;
 
 use crate::align::Align;
+use crate::append::cache::Cache;
 use crate::append::fsync::Meanwhile;
 use crate::append::group_commit::{GroupCommit, SyncHandle, SyncTarget};
 use crate::append::in_flight::InFlightWrites;
 use crate::append::marks::Marks;
+use crate::append::padding::Padding;
 use crate::append::preallocate::Preallocator;
 use crate::append::state::FileState;
-use crate::append::tail_buffer::TailBuffer;
+use crate::append::tail::Tail;
 use crate::append::truncate::{self, Truncate};
 use crate::append::{Appender, append_failed, end_of, flush_mark, read_accepted, write_behind};
-use crate::append_plan::AppendPlan;
+use crate::append_plan::{AppendPlan, Space};
 use crate::backend::{RawFile, write_through};
 use crate::error::{IoError, Verdict};
 use crate::op::{Advice, Gather, Op, Through};
 use crate::os::aligned_buf::direct_buffer;
-use crate::sync::{Mutex, RwLock};
+use crate::sync::Mutex;
 use crate::ticket::{Completer, Ticket};
 
 /// Attempts per call on a full disk. The first error may be a stale one from an earlier write.
 const NO_SPACE_TRIES: u32 = 2;
 /// The size from which the tail shares an append's buffer. A smaller one is copied, so that its owner can reuse the buffer.
 const SHARED_MIN: usize = 2 << 10;
+/// The size up to which an aligned write is copied into one buffer, instead of having several parts.
+const COPIED_MAX: u64 = 16 << 10;
+/// The most chunks in the single write of a padded commit.
+const COMMIT_CHUNKS: u64 = 4;
 
 #[derive(Debug)]
 pub(crate) struct QueuedAppender {
@@ -75,7 +81,7 @@ pub(crate) struct QueuedAppender {
     /// Whether the file's writes block, so that they overlap only if they are [started](RawFile::start).
     starts_writes: bool,
     writer: Mutex<Writer>,
-    tail: RwLock<TailBuffer>,
+    tail: Arc<Tail>,
     in_flight: InFlightWrites,
 }
 
@@ -92,6 +98,9 @@ pub(super) struct Writer {
     unaligned: bool,
     /// The position from which unaligned writes may remain in the page cache.
     cached: u64,
+    /// The end of the last unaligned write.
+    cached_end: u64,
+    padding: Padding,
     reserved: Preallocator,
     /// `ahead`: the file may be longer than `accepted`. `longer`: it was longer when opened, which sets
     /// `ahead` on the first append.
@@ -104,6 +113,8 @@ pub(super) struct Writer {
     appends: u64,
     /// Whether small appends are buffered until the next flush instead of written inline.
     gathers: bool,
+    /// Whether the last flush was padded and covered one append. The next append then waits for its flush, if it fits in one write.
+    expects_commit: bool,
     /// Set only until the flush that has queued it releases the lock.
     commit: Option<CommitWrite>,
 }
@@ -113,6 +124,13 @@ struct CommitWrite {
     at: u64,
     data: Gather,
     completer: Completer,
+}
+
+impl Writer {
+    /// Returns whether a flush may leave the file longer than its contents.
+    fn stays_ahead(&self) -> bool {
+        self.reserved.stays_ahead() || self.padding == Padding::Active
+    }
 }
 
 impl fmt::Debug for Writer {
@@ -158,6 +176,8 @@ impl QueuedAppender {
             begun,
             unaligned: false,
             cached: len,
+            cached_end: 0,
+            padding: Padding::Forbidden,
             reserved,
             ahead: false,
             longer,
@@ -165,7 +185,13 @@ impl QueuedAppender {
             flushed: len,
             appends: 0,
             gathers: false,
+            expects_commit: false,
             commit: None,
+        };
+
+        let cache = match caps.backend {
+            Some(backend) if align.block.get() > 1 => Some(Cache::of(backend, plan.cache.into())),
+            _ => None,
         };
 
         flush_mark::lower(&*file, len);
@@ -176,7 +202,7 @@ impl QueuedAppender {
             chunk: u64::from(plan.chunk.max(1)).next_multiple_of(align.block.get().into()),
             starts_writes: !caps.parallel_append && plan.depth > 1,
             writer: Mutex::new(writer),
-            tail: RwLock::new(TailBuffer::new(len)),
+            tail: Tail::new(len, cache),
             in_flight: InFlightWrites::new(),
         })
     }
@@ -185,14 +211,17 @@ impl QueuedAppender {
         u64::from(self.align.block.get())
     }
 
+    /// Returns whether a partial last block is written through the page cache, instead of being padded.
+    fn writes_unaligned(&self, writer: &Writer) -> bool {
+        self.plan.unaligned > 0 && writer.padding != Padding::Active
+    }
+
     /// Adds appended bytes to the tail buffer.
     fn buffer(&self, data: &Gather) {
         let mut tail = self.tail.write();
         for part in data.parts() {
-            // A chunk would be mostly empty for a file with little data.
-            let is_busy = tail.has_open_chunk() || tail.memory() + part.len() as u64 >= self.chunk / 2;
-            if self.block() > 1 && is_busy {
-                tail.push_aligned(part, self.chunk);
+            if self.block() > 1 {
+                tail.push_aligned(part, self.block(), self.chunk);
             } else if part.len() < SHARED_MIN {
                 tail.push(Bytes::copy_from_slice(part));
             } else {
@@ -221,10 +250,16 @@ impl QueuedAppender {
             how => (how, None),
         };
         // Less data than this is flushed without padding.
-        let few = if self.plan.unaligned > 0 { u64::from(self.plan.unaligned).max(block) } else { 0 };
+        let few = if self.writes_unaligned(writer) { u64::from(self.plan.unaligned).max(block) } else { 0 };
         // Write buffered appends in pieces small enough to run inline: the flush has to wait anyway.
         let at_once = u64::from(self.plan.at_once).saturating_sub(1);
-        let most = if how == SubmitMode::All && block == 1 && at_once > 0 { at_once } else { chunk };
+        let most = if how == SubmitMode::All && block == 1 && at_once > 0 {
+            at_once
+        } else if durable.is_some() && writer.expects_commit {
+            COMMIT_CHUNKS * chunk
+        } else {
+            chunk
+        };
         loop {
             let from = writer.sent - writer.begun.len() as u64;
             let mut end = accepted;
@@ -240,8 +275,8 @@ impl QueuedAppender {
             if block > 1 {
                 match how {
                     SubmitMode::Ready if left < chunk => return Ok(()),
-                    // The buffers of the tail end at these positions.
-                    SubmitMode::Ready => end = from - from % chunk + chunk,
+                    // The buffers of a stream end at these positions. For a slower file, the short write is not worth it.
+                    SubmitMode::Ready if self.in_flight.len() > 0 => end = from - from % chunk + chunk,
                     SubmitMode::Blocks if left < few => return Ok(()),
                     SubmitMode::All if left < few => unaligned = true,
                     SubmitMode::All if few == 0 => {}
@@ -269,7 +304,7 @@ impl QueuedAppender {
             writer.sent = end;
 
             // A flush that truncates the file afterwards needs a sync in any case.
-            let is_trimmed = !writer.reserved.stays_ahead() && (writer.ahead || writer.reserved.is_ahead());
+            let is_trimmed = !writer.stays_ahead() && (writer.ahead || writer.reserved.is_ahead());
             let is_commit =
                 end == accepted && !unaligned && !is_trimmed && durable >= Some(writer.unsynced_end);
             let through = if is_commit { Through::Data } else { self.through() };
@@ -335,6 +370,7 @@ impl QueuedAppender {
     /// Returns the unsent bytes before `end`, without padding. Saves the partial last block.
     fn unpadded(&self, writer: &mut Writer, end: u64) -> Gather {
         let slices = self.tail.read().slices(writer.sent, end);
+        writer.cached_end = end;
         let begun = end - end % self.block();
         if begun >= writer.sent {
             writer.begun.clear();
@@ -354,7 +390,7 @@ impl QueuedAppender {
         let mut writer = self.writer.lock();
         self.back_off(&mut writer)?;
         let accepted = writer.accepted;
-        if self.plan.unaligned > 0 {
+        if self.writes_unaligned(&writer) {
             self.send(&mut writer, accepted, SubmitMode::Blocks)?;
             if self.in_flight.len() > 0 {
                 let sent = writer.sent;
@@ -373,49 +409,61 @@ impl QueuedAppender {
         sent
     }
 
-    /// Writes all accepted bytes, unless those before `due` are in the file. Appends continue while it waits.
-    pub(super) fn write_overdue(&self, due: u64) -> Result<(), IoError> {
+    /// Writes the bytes before `due`, and the later ones that can share their writes. Appends continue while it waits.
+    pub(super) fn write_until(&self, due: u64) -> Result<(), IoError> {
         let FileState { file, marks, .. } = &self.state;
         self.in_flight.collect(&**file, marks);
-        if marks.stable() >= due {
-            return Ok(());
-        }
 
         let target = marks.accepted();
-        let first = if self.plan.unaligned > 0 { SubmitMode::Blocks } else { SubmitMode::All };
-        for how in [first, SubmitMode::All] {
+        for how in [SubmitMode::Blocks, SubmitMode::All] {
+            if marks.stable() >= due {
+                break;
+            }
+
             let mut writer = self.writer.lock();
             self.state.check("write")?;
             self.back_off(&mut writer)?;
 
             // A truncation may have removed some of the bytes.
             let end = target.min(writer.accepted);
-            self.send_as(&mut writer, end, how, Runs::InBackground)?;
+            if writer.sent < due {
+                let how = if self.writes_unaligned(&writer) { how } else { SubmitMode::All };
+                self.send_as(&mut writer, end, how, Runs::InBackground)?;
+            }
             let sent = writer.sent.min(end);
+            let hints = self.page_cache_hints(&mut writer);
             drop(writer);
 
             self.in_flight.settle(&**file, marks, sent)?;
+            for hint in hints {
+                // The next sync covers anything that a hint misses.
+                drop(file.submit(hint).wait());
+            }
         }
 
-        self.write_back_tails();
+        self.forget();
         Ok(())
     }
 
-    /// Starts the writeback of recent unaligned writes and evicts earlier ones, so that a slow stream does not fill the cache.
-    fn write_back_tails(&self) {
-        let mut writer = self.writer.lock();
-        self.forget();
-        let stable = self.state.marks.stable();
-        let end = stable - stable % self.block();
-        if self.plan.unaligned == 0 || end < writer.advised + u64::from(self.plan.unaligned) {
-            return;
+    /// Returns hints that write back recent unaligned writes and evict earlier ones, so that a slow stream does not fill the page cache.
+    fn page_cache_hints(&self, writer: &mut Writer) -> Vec<Op> {
+        let mut hints = Vec::new();
+        let Some(partial_step) = writer.sent.checked_rem(self.plan.unaligned.into()) else { return hints };
+        let new = writer.advised..writer.sent - partial_step;
+        if new.is_empty() {
+            return hints;
         }
+        writer.advised = new.end;
 
-        let start = mem::replace(&mut writer.advised, end).saturating_sub(self.chunk);
-        drop(writer);
-
-        // Only a hint: the next sync covers anything it misses.
-        drop(self.state.file.submit(Op::Advise { range: start..end, how: Advice::DontNeed }).wait());
+        // An eviction fails for pages that are being written, and is slow then. It therefore lags, and covers each page twice.
+        let old = new.start.saturating_sub(2 * self.chunk)..new.start;
+        if new.start / self.chunk < new.end / self.chunk && old.start < writer.cached_end {
+            hints.push(Op::Advise { range: old, how: Advice::DontNeed });
+        }
+        if new.start < writer.cached_end {
+            hints.push(Op::Advise { range: new, how: Advice::WriteBack });
+        }
+        hints
     }
 
     /// Waits for a running append.
@@ -425,7 +473,7 @@ impl QueuedAppender {
 
     /// Evicts the unaligned writes of a direct I/O file from the page cache once they are durable.
     fn uncache(&self, writer: &mut Writer, durable: u64) {
-        if self.plan.unaligned > 0 && durable >= writer.cached + u64::from(self.plan.chunk) {
+        if writer.cached < writer.cached_end && durable >= writer.cached + u64::from(self.plan.chunk) {
             // Only a hint: the kernel evicts the pages anyway when it needs memory.
             let range = writer.cached - writer.cached % self.block()..durable;
             drop(self.state.file.submit(Op::Advise { range, how: Advice::DontNeed }).wait());
@@ -433,28 +481,44 @@ impl QueuedAppender {
         }
     }
 
-    /// Returns `[from, end)` in an aligned, zero-padded buffer. Saves the new partial last block.
+    /// Returns `[from, end)` in aligned buffers, padded with zeros. Saves the new partial last block.
     fn padded(&self, writer: &mut Writer, from: u64, end: u64) -> Gather {
-        let block = self.block();
-        let tail = self.tail.read();
-        let is_aligned =
-            |bytes: &Bytes| bytes.as_ptr().addr().is_multiple_of(self.align.memory.get() as usize);
-        if let Some(bytes) =
-            tail.shared(from, end).filter(|bytes| end.is_multiple_of(block) && is_aligned(bytes))
-        {
-            writer.begun.clear();
-            return Gather::One(bytes);
+        if end - from <= COPIED_MAX {
+            return Gather::One(self.copy_blocks(writer, from..end));
         }
 
-        let mut buf = direct_buffer((end.next_multiple_of(block) - from) as usize);
-        let (begun, at) = (writer.begun.len(), (end - from) as usize);
-        buf[..begun].copy_from_slice(&writer.begun);
-        let copied = tail.read(&mut buf[begun..at], writer.sent);
-        assert_eq!(begun + copied, at, "the tail has the bytes that are not sent");
-        buf[at..].fill(0);
+        let mut parts = Vec::new();
+        let mut at = from;
+        while at < end {
+            let shared = self.tail.read().blocks(at..end, self.block());
+            let part = match shared {
+                Some(blocks) if blocks.as_ptr().addr().is_multiple_of(self.align.memory.get() as usize) => {
+                    writer.begun.clear();
+                    blocks
+                }
+                _ => self.copy_blocks(writer, at..end.min(at + self.block())),
+            };
+            at += part.len() as u64;
+            parts.push(part);
+        }
+        Gather::from(parts)
+    }
+
+    /// Copies `range`, which starts with the saved partial block, and pads it. Saves its own partial last block.
+    fn copy_blocks(&self, writer: &mut Writer, range: Range<u64>) -> Bytes {
+        let block = self.block() as usize;
+        let len = (range.end - range.start) as usize;
+        let begun = writer.begun.len();
+
+        let mut buffer = direct_buffer(len.next_multiple_of(block));
+        buffer[..begun].copy_from_slice(&writer.begun);
+        let copied = self.tail.read().read(&mut buffer[begun..len], range.start + begun as u64);
+        assert_eq!(begun + copied, len, "the tail has the bytes that are not sent");
+        buffer[len..].fill(0);
+
         writer.begun.clear();
-        writer.begun.extend_from_slice(&buf[at - (end % block) as usize..at]);
-        Gather::One(Bytes::from_owner(buf))
+        writer.begun.extend_from_slice(&buffer[len - len % block..len]);
+        Bytes::from_owner(buffer)
     }
 
     /// Rewinds to the stable mark if a write ran out of space, so that the rest is submitted again.
@@ -488,45 +552,27 @@ impl QueuedAppender {
         Ok(())
     }
 
-    /// Drops buffered bytes that readers can get from the file.
+    /// Drops the buffered bytes that are written, or passes them to the cache.
     fn forget(&self) {
-        let kept = self.state.marks.stable().saturating_sub(u64::from(self.plan.tail));
-        let slack = u64::from(self.plan.chunk.min(self.plan.tail)) / 2;
-        if self.tail.read().start() + slack < kept {
-            self.tail.write().forget_below(kept);
+        let known = self.tail.read().written();
+        if known < self.state.marks.stable() {
+            self.tail.release(&self.state.marks, self.plan.tail.into());
         }
     }
 
-    /// Returns the position from which reads come from memory.
-    pub(super) fn buffer_start(&self) -> u64 {
-        self.tail.read().start()
+    pub(super) fn tail(&self) -> &Tail {
+        &self.tail
     }
 
-    /// Returns the memory that the buffered bytes take.
+    /// Returns the memory that the unwritten bytes take.
     pub(super) fn buffer_memory(&self) -> u64 {
-        self.tail.read().memory()
+        self.tail.read().unwritten_memory()
     }
 
-    /// Drops the buffered bytes that are written. Does not wait for the device or the writer lock.
+    /// Releases the buffered bytes that are written. Does not wait for the device or the writer lock.
     pub(super) fn free_written(&self) {
         self.in_flight.try_collect(&*self.state.file, &self.state.marks);
-
-        // The mark is loaded under the lock, so that it is not from before a truncation and new appends.
-        let mut tail = self.tail.write();
-        tail.forget_below(self.state.marks.stable());
-    }
-
-    /// Writes all buffered bytes and drops them.
-    pub(super) fn free_all(&self) {
-        let mut writer = self.writer.lock();
-        if self.state.marks.fenced() {
-            return;
-        }
-
-        // After an error the bytes stay, and the owner's next call retries the write or reports the fence.
-        if self.settle_all(&mut writer).is_ok() {
-            self.tail.write().forget_below(writer.accepted);
-        }
+        self.forget();
     }
 
     /// Truncates the file to `len` and releases preallocated space. Leaves the marks unchanged. No write may
@@ -534,6 +580,7 @@ impl QueuedAppender {
     fn cut_file(&self, writer: &mut Writer, len: u64) -> Result<(), IoError> {
         self.state.truncate_file(&mut writer.reserved, len)?;
         writer.reserved.cut(len);
+        writer.padding.note_trim();
         (writer.ahead, writer.longer) = (false, false);
         Ok(())
     }
@@ -588,7 +635,9 @@ impl Appender for QueuedAppender {
         // Publish before submitting, so that the stable mark cannot pass the accepted mark.
         writer.accepted = end;
         self.state.marks.take(end);
-        if self.block() > 1 && end - writer.sent + (writer.begun.len() as u64) < self.chunk {
+        writer.expects_commit &= writer.appends == 1;
+        let held_max = if writer.expects_commit { COMMIT_CHUNKS * self.chunk } else { self.chunk };
+        if self.block() > 1 && end - writer.sent + (writer.begun.len() as u64) < held_max {
             return Ok(start..end);
         }
 
@@ -629,9 +678,20 @@ impl Appender for QueuedAppender {
         read_accepted(&self.state, into, at, read, || drop(self.writer.lock()))
     }
 
+    fn buffered(&self, range: Range<u64>) -> Option<(u64, Vec<Bytes>)> {
+        self.tail.share(range)
+    }
+
     fn flush(&self) -> Result<u64, IoError> {
         self.state.check("flush")?;
         GroupCommit::flush(self)
+    }
+
+    fn allow_padding(&self) {
+        // With other kinds of space, the file has zeros in any case, or its user has selected an exact length.
+        if self.plan.unaligned > 0 && matches!(self.plan.space, Space::Ahead(_)) {
+            self.writer.lock().padding.allow();
+        }
     }
 
     fn try_flush_during(&self, meanwhile: &mut dyn FnMut()) -> Option<Result<u64, IoError>> {
@@ -694,7 +754,7 @@ impl Truncate for QueuedAppender {
         writer.sent = stable;
         writer.advised = writer.advised.min(stable);
         writer.cached = writer.cached.min(stable);
-        self.tail.write().cut(len);
+        self.tail.cut(len);
         Ok(())
     }
 
@@ -702,7 +762,7 @@ impl Truncate for QueuedAppender {
         self.settle_all(writer)?;
         let cut = self.cut_file(writer, len);
         self.unless_limit("seal", cut)?;
-        self.tail.write().forget_below(len);
+        self.tail.release(&self.state.marks, 0);
         Ok(())
     }
 }
@@ -733,7 +793,7 @@ impl SyncTarget for QueuedAppender {
             let mut writer = self.writer.lock();
             // If there are later appends, the flush that covers them trims the file.
             let alone = writer.accepted == target && writer.sent == target && self.in_flight.len() == 0;
-            if alone && !writer.reserved.stays_ahead() {
+            if alone && !writer.stays_ahead() {
                 if writer.ahead || writer.reserved.is_ahead() {
                     let cut = self.cut_file(&mut writer, target);
                     self.unless_limit("flush", cut)?;
@@ -746,6 +806,13 @@ impl SyncTarget for QueuedAppender {
             let at_once = u64::from(self.plan.at_once);
             let small = between < writer.appends.saturating_mul(at_once).min(u64::from(self.plan.chunk));
             writer.gathers = small && writer.appends > 1;
+            if between > 0 {
+                writer.padding.note_flush(between >= self.plan.unaligned.into());
+            }
+            if writer.padding == Padding::Active {
+                writer.reserved.extend_always();
+                writer.expects_commit = self.plan.through_commits && writer.appends == 1;
+            }
             (writer.flushed, writer.appends) = (writer.accepted, 0);
             self.plan.through || (may_commit && writer.unsynced_end <= synced.durable)
         };

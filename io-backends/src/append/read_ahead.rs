@@ -19,8 +19,8 @@ use crate::append::budget::{Account, Buffers, Purpose};
 use crate::backend::{BackendId, RawFile, read_now};
 use crate::op::Done;
 use crate::os::aligned_buf::shared_buffer;
-use crate::sync::JobKind;
-use crate::sync::env::{Mutex, OnceLock};
+use crate::sync::env::OnceLock;
+use crate::sync::{JobKind, Mutex};
 use crate::ticket::Ticket;
 
 /// The limit on the windows of a backend.
@@ -36,7 +36,7 @@ const BEHIND_MAX: u64 = 64 << 10;
 /// The number of reads that make a scan, unless it starts with the file. A lookup needs fewer.
 const READS_MIN: u32 = 4;
 /// The fewest bytes before the end of the file at which a window is started.
-const BACKLOG_MIN: u64 = 64 << 10;
+pub(super) const BACKLOG_MIN: u64 = 64 << 10;
 /// The most sequences of reads that are tracked in one file.
 const SCANS_MAX: usize = 64;
 

@@ -1,15 +1,16 @@
 //! Sends file ranges to a socket, without copying if `sendfile(2)` is available.
 //!
 //! Pages in transit are shared with the file, so the receiver may see later changes to them. Only stable
-//! bytes are sent this way. The rest is copied from the appender's memory.
+//! bytes are sent this way. Bytes that are in the appender's memory are written from there.
 //!
 //! `sendfile(2)` is faster than writing from a memory map or a read buffer. `splice(2)` is not clearly faster, and needs a pipe for
 //! each connection.
 
-use std::io;
+use std::io::{self, IoSlice};
 use std::ops::Range;
 use std::os::fd::BorrowedFd;
 
+use bytes::Bytes;
 use rustix::io::Errno;
 
 use crate::append::Appender;
@@ -30,21 +31,40 @@ impl dyn Appender {
     /// [`Verdict::Damaged`](crate::Verdict::Damaged) if the file ends before the mark. Other socket errors
     /// are passed on.
     pub fn send_to(&self, socket: BorrowedFd<'_>, range: Range<u64>) -> Result<u64, IoError> {
-        let marks = self.marks();
-        let end = range.end.min(marks.accepted());
-        // A concurrent append may already have moved the stable mark past `end`.
-        let stable = end.min(marks.stable());
-        let sent = if range.start < stable { send(&**self.file(), socket, range.start..stable)? } else { 0 };
-        let at = range.start + sent;
-        if at >= end || (at < stable && sent > 0) {
-            return Ok(sent);
-        }
-        match copy(socket, at..end, |into, at| self.read_at(into, at)) {
-            Err(SendError::Socket(error)) if sent > 0 && error.kind() == io::ErrorKind::WouldBlock => {
-                Ok(sent)
+        let end = range.end.min(self.marks().accepted());
+        let mut at = range.start;
+        while at < end {
+            let (result, step_end) = self.send_step(socket, at..end);
+            match result {
+                Ok(sent) => at += sent,
+                Err(error) if at > range.start && error.kind() == io::ErrorKind::WouldBlock => {}
+                Err(error) => return Err(error),
             }
-            result => result.map(|more| sent + more).map_err(|error| error.on(&**self.file(), at..end)),
+            if at < step_end {
+                break;
+            }
         }
+        Ok(at - range.start)
+    }
+
+    /// Sends the leading bytes of `range` that come from one source. Returns the number sent, and the end of those bytes.
+    fn send_step(&self, socket: BorrowedFd<'_>, range: Range<u64>) -> (Result<u64, IoError>, u64) {
+        let file = &**self.file();
+        let file_end = match self.buffered(range.clone()) {
+            Some((start, parts)) if start == range.start => {
+                let end = start + parts.iter().map(|part| part.len() as u64).sum::<u64>();
+                return (send_parts(socket, &parts).map_err(|error| error.on(file, start..end)), end);
+            }
+            Some((start, _)) => start,
+            None => range.end.min(self.marks().stable()),
+        };
+        if range.start < file_end {
+            return (send(file, socket, range.start..file_end), file_end);
+        }
+
+        // A wrapper hides the memory of its appender, or a truncation has removed the bytes.
+        let copied = copy(socket, range.clone(), |into, at| self.read_at(into, at));
+        (copied.map_err(|error| error.on(file, range.clone())), range.end)
     }
 }
 
@@ -133,8 +153,8 @@ fn copy(
         if count == 0 {
             return Err(SendError::Ended);
         }
-        match write_all(socket, &buf[..count]) {
-            Ok(()) => at += count as u64,
+        match write_all(socket, &mut [IoSlice::new(&buf[..count])]) {
+            Ok(_) => at += count as u64,
             Err((written, error)) => {
                 at += written as u64;
                 if error.kind() == io::ErrorKind::WouldBlock && at > range.start {
@@ -147,15 +167,30 @@ fn copy(
     Ok(at.saturating_sub(range.start))
 }
 
-fn write_all(socket: BorrowedFd<'_>, bytes: &[u8]) -> Result<(), (usize, io::Error)> {
+/// Sends `parts` until a non-blocking socket is full, and returns the number of bytes sent.
+fn send_parts(socket: BorrowedFd<'_>, parts: &[Bytes]) -> Result<u64, SendError> {
+    let mut slices: Vec<_> = parts.iter().map(|part| IoSlice::new(part)).collect();
+    match write_all(socket, &mut slices) {
+        Ok(sent) => Ok(sent as u64),
+        Err((sent, error)) if sent > 0 && error.kind() == io::ErrorKind::WouldBlock => Ok(sent as u64),
+        Err((_, error)) => Err(SendError::Socket(error)),
+    }
+}
+
+/// Writes all `slices`. Returns the number of bytes written, also with an error.
+fn write_all(socket: BorrowedFd<'_>, mut slices: &mut [IoSlice<'_>]) -> Result<usize, (usize, io::Error)> {
     let mut done = 0;
-    while done < bytes.len() {
-        match rustix::io::write(socket, &bytes[done..]) {
+    while !slices.is_empty() {
+        // rustix passes at most `IOV_MAX` slices.
+        match rustix::io::writev(socket, slices) {
             Ok(0) => return Err((done, io::ErrorKind::WriteZero.into())),
-            Ok(count) => done += count,
+            Ok(count) => {
+                done += count;
+                IoSlice::advance_slices(&mut slices, count);
+            }
             Err(Errno::INTR) => {}
             Err(errno) => return Err((done, errno.into())),
         }
     }
-    Ok(())
+    Ok(done)
 }

@@ -3,6 +3,7 @@
 //! A buffer has whole pages. After a fork, a store to other data in its page would give the process a copy, which a direct
 //! read in flight does not fill. `MADV_DONTFORK` is no alternative, because safe code in the child can still own a buffer.
 
+pub(crate) mod append_buf;
 pub(crate) mod arena;
 
 use std::alloc::{Layout, alloc_zeroed, dealloc, handle_alloc_error};
@@ -108,7 +109,7 @@ impl fmt::Debug for AlignedBuf {
 
 /// Returns `len` bytes at an address that is aligned for direct writes to a [`RawFile`](crate::RawFile).
 ///
-/// `fill` must write the whole buffer, which may hold data from an earlier use. Buffers of more than 64 KiB and up to
+/// `fill` must write the whole buffer, which may hold data from an earlier use. Buffers of more than 8 KiB and up to
 /// 2 MiB come from memory that is registered with io_uring, while any is free.
 ///
 /// ```
@@ -124,7 +125,8 @@ pub fn aligned_bytes(len: usize, fill: impl FnOnce(&mut [u8])) -> Bytes {
 /// Returns `len` bytes with unspecified contents for a direct read or write.
 pub(crate) fn direct_buffer(len: usize) -> AlignedBuf {
     let capacity = len.next_power_of_two();
-    match arena::take(capacity) {
+    let lent = if capacity < granule() { None } else { arena::take(capacity) };
+    match lent {
         Some(start) => AlignedBuf { start, capacity, len, home: None, lent: true },
         None => shared_buffer(len),
     }

@@ -29,8 +29,11 @@ pub struct Options {
     /// without a flush. Range: 4k to 64m. Default: 128k with `uring+direct`, 256k with `std+direct`, otherwise 1m.
     /// Requires `uring` or `+direct`.
     pub chunk: Option<u32>,
-    /// `tail`: the number of recently written bytes kept in memory for readers. Range: 0 to 1024m. Default:
-    /// 1m. Requires `+direct`.
+    /// `cache`: the memory for the recently written bytes of all files, from which readers are served. It fills only while the
+    /// backend has readers. Range: 0 to 2048m. Default: 128m, or twice `tail` if that is more or 0. Requires `+direct`.
+    pub cache: Option<u32>,
+    /// `tail`: the number of recently written bytes that each file keeps in that cache even without readers. Range: 0 to 1024m.
+    /// Default: none. Requires `+direct`.
     pub tail: Option<u32>,
     /// `preallocate`: the step size for allocating blocks in advance, without changing the file length.
     /// Range: 0 (off) to 1024m. Unused space is released when the file is sealed or closed. An append that is queued
@@ -84,6 +87,7 @@ impl Options {
             ("inline", self.inline.is_some(), uring, "uring"),
             ("registered", self.registered.is_some(), uring || auto, "uring"),
             ("chunk", self.chunk.is_some(), uring || direct || auto, "uring or +direct"),
+            ("cache", self.cache.is_some(), direct || auto, "+direct"),
             ("tail", self.tail.is_some(), direct || auto, "+direct"),
             ("preallocate", self.preallocate.is_some(), files, "a backend other than memory"),
             (
@@ -141,6 +145,7 @@ impl Options {
             "inline" => self.inline = number(0, 64 << 20)?,
             "registered" => self.registered = switch()?,
             "chunk" => self.chunk = number(4 << 10, 64 << 20)?,
+            "cache" => self.cache = number(0, 2 * GIB)?,
             "tail" => self.tail = number(0, GIB)?,
             "preallocate" => self.preallocate = number(0, GIB)?,
             "zeroed" if value == "auto" => self.zeroed_auto = true,
@@ -151,7 +156,7 @@ impl Options {
             "index" => return Err(format!("index must be mmap or cache, not {value:?}")),
             "dsync" => self.dsync = switch()?,
             _ => {
-                let known = "depth, entries, inline, registered, chunk, tail, preallocate, zeroed, dsync, writebehind, dirty, index";
+                let known = "depth, entries, inline, registered, chunk, cache, tail, preallocate, zeroed, dsync, writebehind, dirty, index";
                 return Err(format!("unknown option {key:?}; valid options: {known}"));
             }
         }
@@ -208,6 +213,7 @@ impl fmt::Display for Options {
         let sizes = [
             ("inline", self.inline),
             ("chunk", self.chunk),
+            ("cache", self.cache),
             ("tail", self.tail),
             ("preallocate", self.preallocate),
             ("zeroed", self.zeroed),
@@ -250,6 +256,7 @@ mod tests {
             "uring,index=mmap",
             "mmap,index=cache",
             "std+direct,chunk=64k,tail=0",
+            "uring+direct,cache=2048m",
             "uring,depth=16,entries=8,chunk=1000k,dsync=off",
             "uring+direct,depth=4,preallocate=0",
             "auto,zeroed=4k",
@@ -275,6 +282,7 @@ mod tests {
             ("uring,zeroed=auto", "zeroed=auto requires std"),
             ("std,zeroed=auto,zeroed=1m", "zeroed is given twice"),
             ("uring+dontcache,dirty=8m", "dirty requires std or uring"),
+            ("std,cache=1m", "cache requires +direct"),
             ("std,tail=1m", "tail requires"),
             ("std,depth=4", "requires uring"),
             ("uring,depth=4,depth=8", "depth is given twice"),

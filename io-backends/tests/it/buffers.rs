@@ -16,31 +16,36 @@ fn create_logs(backend: &dyn Backend, dir: &Path, count: u32) -> Vec<Arc<dyn App
 }
 
 #[test]
+#[cfg(feature = "testing")]
 fn the_buffers_of_all_files_share_one_limit() {
-    // Appends of this size are not copied, so the references to one buffer count the memory.
     const SIZE: usize = 8000;
-    for spec in ["std+direct,chunk=1m", "uring+direct"] {
-        let dir = fixtures::on_disk();
-        let Some(backend) = fixtures::backend(spec, dir.path()) else { continue };
-        let logs = create_logs(&*backend, dir.path(), 30);
-        let batch: Arc<[u8]> = (0..SIZE).map(|position| (position % 251) as u8).collect();
+    let batch = Bytes::from(fixtures::pattern(0, SIZE));
 
-        std::thread::scope(|scope| {
-            for logs in logs.chunks(15) {
-                scope.spawn(|| {
-                    for log in logs.iter().cycle().take(1500) {
-                        log.append(Bytes::from_owner(Arc::clone(&batch)).into()).unwrap();
-                        let held = Arc::strong_count(&batch) * SIZE;
-                        assert!(held < 17 << 20, "{spec}: {held} bytes");
-                    }
-                });
-            }
-        });
+    for spec in ["std+direct,chunk=1m", "uring+direct,chunk=1m,depth=4"] {
+        // This disk has no timer, so only the limit starts a write.
+        let disk = kseg_io_backends::PowerLoss::imitating(spec.parse().unwrap(), 1);
+        let logs = create_logs(&disk, Path::new("/"), 30);
+        let unwritten = |log: &Arc<dyn Appender>| log.marks().accepted() - log.marks().stable();
+
+        for _ in 0..10 {
+            std::thread::scope(|scope| {
+                for own in logs.chunks(15) {
+                    scope.spawn(|| {
+                        for log in own.iter().cycle().take(150) {
+                            log.append(batch.clone().into()).unwrap();
+                        }
+                    });
+                }
+            });
+
+            let held: u64 = logs.iter().map(unwritten).sum();
+            assert!(held <= 16 << 20, "{spec}: {held} bytes");
+        }
 
         drop(logs);
-        assert_eq!(Arc::strong_count(&batch), 1, "{spec}");
         for index in 0..30 {
-            assert!(fs::read(dir.path().join(index.to_string())).unwrap() == batch.repeat(100), "{spec}");
+            let contents = disk.names().read(Path::new(&format!("/{index}")), 1 << 20).unwrap();
+            assert!(contents.unwrap() == batch.repeat(100), "{spec}");
         }
     }
 }
@@ -52,10 +57,10 @@ fn reserved_space_grows_with_the_appended_bytes() {
         let Some(backend) = fixtures::backend(spec, dir.path()) else { continue };
         let logs = create_logs(&*backend, dir.path(), 1);
 
-        for size in [100, 10_000, 100_000, 1_000_000, 3_000_000] {
+        for size in [100, 10_000, 100_000, 1_000_000, 3_000_000, 9_000_000] {
             let len = logs[0].append(Bytes::from(vec![7; size]).into()).unwrap().end;
             let allocated = fs::metadata(dir.path().join("0")).unwrap().blocks() * 512;
-            let step = (len / 4).max(len.min(256 << 10));
+            let step = (len / 4).max(len.min(2 << 20));
             assert!((len..len + step + (32 << 10)).contains(&allocated), "{spec}: {allocated} for {len}");
         }
     }

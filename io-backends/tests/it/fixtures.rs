@@ -28,7 +28,7 @@ pub(crate) const SPECS: [&str; 19] = [
     "uring,depth=2,entries=2,inline=0,registered=off,preallocate=0,dsync=on",
     "uring,inline=0,dirty=1m",
     "uring+direct",
-    "uring+direct,dirty=1m",
+    "uring+direct,cache=64k,dirty=1m",
     "uring+direct,chunk=8k,depth=4,zeroed=256k,tail=32k,dsync=on",
 ];
 

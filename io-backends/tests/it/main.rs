@@ -8,6 +8,8 @@ mod forward;
 
 mod anchor;
 mod buffers;
+#[cfg(feature = "testing")]
+mod cache;
 mod cache_modes;
 mod concurrency;
 #[cfg(feature = "testing")]

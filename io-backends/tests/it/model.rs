@@ -11,6 +11,7 @@ use kseg_io_backends::{
 use proptest::prelude::*;
 use proptest::test_runner::TestRunner;
 
+use crate::cache::sent;
 use crate::fixtures;
 use crate::sample::property_cases;
 
@@ -22,6 +23,8 @@ enum Step {
     Reserve(u16),
     Map(prop::sample::Index),
     Flush,
+    /// Allows padding, and makes enough large flushes to start it.
+    Pad,
     Seal,
     Reopen,
     /// `(first, times)`: `times` writes fail with `ENOSPC`, starting at write number `first`.
@@ -40,6 +43,7 @@ impl fmt::Debug for Step {
             Step::Reserve(size) => write!(f, "Reserve({size})"),
             Step::Map(index) => write!(f, "Map({index:?})"),
             Step::Flush => f.write_str("Flush"),
+            Step::Pad => f.write_str("Pad"),
             Step::Seal => f.write_str("Seal"),
             Step::Reopen => f.write_str("Reopen"),
             Step::Full(first, times) => write!(f, "Full({first}, {times})"),
@@ -58,6 +62,7 @@ fn step() -> impl Strategy<Value = Step> {
         1 => any::<u16>().prop_map(Step::Reserve),
         1 => any::<prop::sample::Index>().prop_map(Step::Map),
         1 => Just(Step::Flush),
+        1 => Just(Step::Pad),
         1 => Just(Step::Seal),
         1 => Just(Step::Reopen),
         1 => (1..4_u64, 1..6_u64).prop_map(|(first, times)| Step::Full(first, times)),
@@ -104,6 +109,11 @@ fn run(backend: Arc<dyn Backend>, path: &std::path::Path, steps: &[Step]) {
                 let mut bytes = vec![0xee; *len];
                 let count = log.read_at(&mut bytes, at as u64).unwrap();
                 assert_eq!(bytes[..count], model[at..model.len().min(at + len)]);
+                assert_eq!(sent(&log, at..at + count), bytes[..count]);
+
+                let stable = count.min((log.marks().stable() as usize).saturating_sub(at));
+                let started = log.start_stable_read(at as u64, stable);
+                assert_eq!(started.wait().into_bytes().unwrap(), bytes[..stable]);
             }
             Step::Reserve(size) => {
                 // Wait for in-flight writes before bypassing the appender.
@@ -129,6 +139,16 @@ fn run(backend: Arc<dyn Backend>, path: &std::path::Path, steps: &[Step]) {
             Step::Flush => {
                 if let Some(durable) = unless_full(log.flush()) {
                     assert_eq!(durable, model.len() as u64);
+                }
+            }
+            Step::Pad => {
+                log.allow_padding();
+                for byte in 1..=3 {
+                    let bytes = vec![byte; 70_000];
+                    if unless_full(log.append(bytes[..].into())).is_some() {
+                        model.extend(bytes);
+                    }
+                    unless_full(log.flush());
                 }
             }
             Step::Seal => {

@@ -6,7 +6,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 
 use bytes::Bytes;
 use kseg_io_backends::{
-    Align, AppendPlan, Appender, Backend, FileCaps, IoError, Loss, MapAccess, Op, OpenHow, PowerLoss,
+    Align, AppendPlan, Appender, Backend, Call, FileCaps, IoError, Loss, MapAccess, Op, OpenHow, PowerLoss,
     RawFile, Reserve, Space, Through, Ticket, Verdict, appender, conformance,
 };
 
@@ -331,6 +331,37 @@ fn flushed_bytes_survive_power_loss_with_every_append_plan() {
             assert!(result.is_err() || made <= cut, "{what}: cut at {cut} of {made}, but no call failed");
             assert_survives(&disk, durable, 28, &format!("{what}: cut at {cut}"));
         }
+    }
+}
+
+#[test]
+fn padded_flushes_take_one_write_and_survive_power_loss() {
+    const SIZE: usize = 70_001;
+    let commit = |log: &dyn Appender, size: usize| {
+        let start = log.marks().accepted() as usize;
+        log.append(Bytes::from_iter((start..start + size).map(byte)).into())?;
+        log.flush()
+    };
+
+    for spec in ["std+direct", "uring+direct"] {
+        let disk = Arc::new(PowerLoss::imitating(spec.parse().unwrap(), 1));
+        disk.names().create_dir_durably(Path::new("/d")).unwrap();
+        let metered = kseg_io_backends::Metered::new(disk.clone());
+        let log = kseg_io_backends::open_appender(&metered, Path::new(FILE)).unwrap();
+        log.allow_padding();
+        for _ in 0..3 {
+            assert_eq!(commit(&*log, SIZE).unwrap(), log.file().len().unwrap(), "{spec}");
+        }
+
+        for size in [SIZE, 10, SIZE] {
+            metered.reset();
+            let durable = commit(&*log, size).unwrap();
+            let calls = [Call::Write, Call::Flush, Call::SetLen].map(|call| metered.calls(call, "log").calls);
+            assert_eq!(calls, [1, 0, 0], "{spec}: {size} bytes");
+            assert_survives(&disk, durable, 3, spec);
+        }
+
+        assert_eq!(log.seal().unwrap(), log.file().len().unwrap(), "{spec}");
     }
 }
 

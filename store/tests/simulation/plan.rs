@@ -13,7 +13,7 @@ pub(crate) const DAY: Duration = Duration::from_secs(24 * 3600);
 /// From this seed on, the store repairs itself and is damaged repeatedly.
 pub(crate) const FIRST_UNATTENDED_SEED: u64 = 1_000_000_000;
 
-/// The backends whose appenders the disk imitates. Small chunks put several writes in flight.
+/// The backends whose appenders the disk imitates. Small chunks put several writes in flight, and a small cache evicts.
 const BACKENDS: [&str; 10] = [
     kseg_store::StoreBuilder::DEFAULT_BACKEND,
     kseg_store::StoreBuilder::DEFAULT_BACKEND,
@@ -21,7 +21,7 @@ const BACKENDS: [&str; 10] = [
     "std,zeroed=auto,dirty=1m",
     "through",
     "mmap",
-    "std+direct,chunk=4k",
+    "std+direct,chunk=4k,cache=16k",
     "uring,chunk=4k",
     "uring,inline=0,chunk=4k",
     "uring+direct,chunk=4k",

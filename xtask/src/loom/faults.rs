@@ -39,6 +39,13 @@ pub(super) const FAULTS: &[Fault] = &[
         model: "a_read_during_a_truncation_returns_no_zeros",
     },
     Fault {
+        name: "cache-ignores-truncation",
+        file: "io-backends/src/append/tail.rs",
+        find: "self.change(|buffer| buffer.cut(len));",
+        replace: "if !$ON { $OLD }",
+        model: "a_truncation_leaves_no_stale_bytes_in_the_cache",
+    },
+    Fault {
         name: "slot-keeps-generation",
         file: "io-backends/src/engine/slot_table.rs",
         find: "slot.generation + 1",

@@ -10,11 +10,11 @@ use memmap2::{MmapMut, MmapRaw, UncheckedAdvice};
 
 use crate::sync::real::Mutex;
 
-/// The size of a huge page, and the number of them. Only used pages take memory.
+/// The size of a huge page, and the number of them: enough for the default limits of one backend. Only used pages take memory.
 const PAGE: usize = 2 << 20;
-const PAGES: usize = 32;
+const PAGES: usize = 88;
 /// The smallest buffer: one bit of [`Page::used`].
-const SLOT: usize = PAGE / u16::BITS as usize;
+const SLOT: usize = PAGE / u128::BITS as usize;
 /// The leading pages that rings register. They are half the default `RLIMIT_MEMLOCK`.
 const REGISTERED_PAGES: usize = 2;
 /// The most other pages that stay in memory without a buffer.
@@ -32,8 +32,24 @@ struct Arena {
 #[derive(Clone, Copy, Default)]
 struct Page {
     /// One bit for each slot that belongs to a buffer.
-    used: u16,
+    used: u128,
     is_resident: bool,
+}
+
+impl Page {
+    /// Returns the first multiple of `capacity` at which that many bytes are free.
+    fn free_position(&self, capacity: usize) -> Option<usize> {
+        let mut at = 0;
+        while at < PAGE {
+            if self.used & slots(at, capacity) == 0 {
+                return Some(at);
+            }
+
+            let taken = (self.used >> (at / SLOT)).trailing_ones() as usize;
+            at = (at + taken.max(1) * SLOT).next_multiple_of(capacity);
+        }
+        None
+    }
 }
 
 /// Returns `capacity` initialised bytes for exclusive use, or `None` if the arena is full or has no buffers of that size.
@@ -65,8 +81,8 @@ pub(crate) fn is_registered(start: *const u8, len: usize) -> bool {
 }
 
 /// Returns the bits of the slots of `capacity` bytes at position `at`.
-fn slots(at: usize, capacity: usize) -> u16 {
-    (u16::MAX >> ((PAGE - capacity) / SLOT)) << (at % PAGE / SLOT)
+fn slots(at: usize, capacity: usize) -> u128 {
+    (u128::MAX >> ((PAGE - capacity) / SLOT)) << (at % PAGE / SLOT)
 }
 
 #[cfg(not(portable))]
@@ -96,7 +112,7 @@ impl Arena {
         let _ = map.advise(huge_page_advice());
 
         let first = map.as_ptr().addr().wrapping_neg() % PAGE;
-        Some(Arena { map, first, pages: Mutex::default() })
+        Some(Arena { map, first, pages: Mutex::new([Page::default(); PAGES]) })
     }
 
     fn start(&self) -> *mut u8 {
@@ -105,8 +121,8 @@ impl Arena {
 
     fn take(&self, capacity: usize) -> Option<NonNull<u8>> {
         let mut pages = self.pages.lock();
-        let is_free = |&at: &usize| pages[at / PAGE].used & slots(at, capacity) == 0;
-        let at = (0..PAGES * PAGE).step_by(capacity).find(is_free)?;
+        let free_in = |(index, page): (usize, &Page)| Some(index * PAGE + page.free_position(capacity)?);
+        let at = pages.iter().enumerate().find_map(free_in)?;
 
         let page = &mut pages[at / PAGE];
         page.used |= slots(at, capacity);
@@ -121,6 +137,9 @@ impl Arena {
         let mut pages = self.pages.lock();
         debug_assert_eq!(!pages[at / PAGE].used & slots(at, capacity), 0, "the buffer is in use");
         pages[at / PAGE].used &= !slots(at, capacity);
+        if pages[at / PAGE].used != 0 {
+            return;
+        }
 
         let is_spare = |&index: &usize| pages[index].is_resident && pages[index].used == 0;
         let Some(excess) = (REGISTERED_PAGES..PAGES).filter(is_spare).nth(SPARE_PAGES) else { return };
@@ -139,7 +158,7 @@ mod tests {
     #[test]
     fn buffers_of_mixed_sizes_are_disjoint_and_their_pages_are_released() {
         let arena = Arena::new().unwrap();
-        let sizes = [SLOT, PAGE, 4 * SLOT, 2 * SLOT, 8 * SLOT].into_iter().cycle().take(1000);
+        let sizes = [SLOT, PAGE, 4 * SLOT, 2 * SLOT, 8 * SLOT].into_iter().cycle().take(5000);
         let mut buffers: Vec<_> = sizes.filter_map(|size| Some((arena.take(size)?, size))).collect();
         buffers.sort_unstable();
 
