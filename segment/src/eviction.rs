@@ -34,13 +34,18 @@ fn active_files_max(descriptors_each: u64) -> usize {
     (descriptor_limit().unwrap_or(u64::MAX) / 2 / descriptors_each).clamp(2, 1 << 20) as usize
 }
 
+/// The index files that stay open between writes.
+pub(crate) static INDEX_FILES: ProcessLocal<Queue> =
+    ProcessLocal::new(|| Queue::new(|| (descriptor_limit().unwrap_or(u64::MAX) / 64).min(1024) as usize));
+
 /// Open pairs of indexes.
 pub(crate) static OPEN_INDEXES: ProcessLocal<Queue> = ProcessLocal::new(|| Queue::new(|| SEGMENTS_MAX));
 
 /// The pairs of indexes that have cached blocks.
 pub(crate) static CACHED_INDEXES: ProcessLocal<Queue> = ProcessLocal::new(|| Queue::new(|| SEGMENTS_MAX));
 
-/// The limit for those blocks. It holds the offset indexes of at least 32 GiB of segments at the default interval.
+/// The limit for those blocks. It holds the offset indexes of at least 32 GiB of segments at Kafka's interval of 4 KiB, and
+/// of 8 GiB at a store's 1 KiB.
 pub(crate) const CACHE_BYTES_MAX: usize = if cfg!(test) { 64 << 10 } else { 64 << 20 };
 
 /// Returns whether the backend's files count against the limits of the process.
@@ -52,6 +57,7 @@ pub(crate) fn is_limited(backend: &dyn Backend) -> bool {
 /// Halves the queues if `error` is a resource limit, so that a retry can succeed even if the application frees nothing.
 pub(crate) fn relieve(backend: &dyn Backend, error: &Error) {
     if error.is_resource_limit() && is_limited(backend) {
+        INDEX_FILES.get().shrink_to(0);
         for queue in [&FILES, &ACTIVE_FILES, &ACTIVE_DIRECT_FILES, &OPEN_INDEXES].map(ProcessLocal::get) {
             queue.shrink_to(queue.len() / 2);
         }

@@ -181,6 +181,9 @@ impl LogFile {
     pub(crate) fn set_lean(self: &Arc<Self>, preallocated: bool) {
         let mut state = self.state.write();
         state.lean = true;
+        if let Some(open) = &state.open {
+            open.allow_padding();
+        }
         if self.size() == 0 && !preallocated {
             state.role = Role::Unchanged;
         }
@@ -233,6 +236,9 @@ impl LogFile {
             std::io::ErrorKind::UnexpectedEof => error.with_verdict(Verdict::Absent),
             _ => error,
         })?;
+        if state.lean {
+            open.allow_padding();
+        }
         (state.open, state.durable) = (Some(open.clone()), false);
         drop(state);
         self.admit();

@@ -170,6 +170,7 @@ impl Segment {
     /// | while the segment is active | default, as in Kafka | lean |
     /// |---|---|---|
     /// | index files | sparse files of the maximum size | grow with their entries |
+    /// | `.log` file after repeated large flushes with direct I/O | has its exact length | can end with zeros, which saves a write |
     /// | descriptor and any maps | stay open | closed by [`suspend`](Self::suspend) or near the limits of the process, and reopened on demand |
     #[must_use]
     pub fn lean(self) -> Segment {

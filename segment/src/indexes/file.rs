@@ -5,14 +5,14 @@
 //! | [`view`] | Lookups and appends in memory, and reading the blocks that are missing there |
 //! | [`write`] | Writing entries and resizing the file |
 //! | [`mapped`] | A memory map in place of the blocks, if the backend selects it |
-//!
-//! No descriptor is kept, so indexes do not count against the descriptor limit.
+//! | [`kept`] | The few descriptors that stay open between writes |
 //!
 //! The block of the last written entry and all later ones stay in memory, so an append never reads. Earlier blocks are a cache.
 //!
 //! The file does not store its entry count. As in Kafka's `AbstractIndex`, a new file is empty and an
 //! existing file is assumed to be full. `validate.rs` checks that assumption.
 
+mod kept;
 mod mapped;
 pub(crate) mod view;
 mod write;
@@ -26,6 +26,7 @@ use kseg_format::{Offset, crc32c_append};
 use kseg_index::{Expected, Field, IndexError, round_down};
 use kseg_io_backends::{Backend, MappedRegion, OpenHow, RawFile, Verdict};
 
+use self::kept::KeptFile;
 use self::view::Kind;
 use crate::config::MAX_SEGMENT_SIZE;
 use crate::error::{Error, Result};
@@ -79,6 +80,7 @@ struct FileState {
     written: usize,
     /// Whether the first entry is known to have disk space.
     has_slot: bool,
+    kept: KeptFile,
 }
 
 /// The number of entries in an index, and a checksum of the last one.
@@ -207,7 +209,7 @@ impl<K: Kind> LazyIndex<K> {
             capacity: used,
             prefers_map,
             is_map_due: prefers_map,
-            file: Mutex::new(FileState { len, written: used, has_slot: used > 0 }),
+            file: Mutex::new(FileState { len, written: used, has_slot: used > 0, kept: KeptFile::default() }),
         });
         Ok(())
     }
@@ -219,6 +221,7 @@ impl<K: Kind> LazyIndex<K> {
 
     /// Removes all entries from memory. The file keeps its disk space until [`trim`](Self::trim) overwrites it.
     pub(crate) fn clear(&mut self) {
+        self.close_file();
         let Some(open) = &mut self.open else { return };
         open.storage = Storage::Blocks(Blocks::new(0));
         open.used.store(0, Ordering::Release);
@@ -266,8 +269,16 @@ impl<K: Kind> LazyIndex<K> {
         }
     }
 
-    /// Frees the map and the cached blocks of the active index of a lean segment.
+    /// Closes a kept descriptor. The next write opens the path, and so finds out if the file was removed.
+    fn close_file(&self) {
+        if let Some(open) = &self.open {
+            open.file.lock().kept = KeptFile::default();
+        }
+    }
+
+    /// Frees the descriptor of an active index, and in a lean segment also its map and cached blocks.
     pub(crate) fn suspend(&mut self) {
+        self.close_file();
         if self.grows {
             self.unmap();
             self.evict_blocks();

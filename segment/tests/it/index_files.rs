@@ -79,6 +79,40 @@ fn entries_are_written_in_blocks() {
     assert!(files(&*metered) == expected_files(BATCHES));
 }
 
+/// Appends one batch at a time, and writes its entries.
+fn fill_and_write(segment: &Segment, offsets: std::ops::Range<i64>) {
+    for offset in offsets {
+        fill(segment, offset..offset + 1);
+        segment.write_indexes().expect("written");
+    }
+}
+
+#[test]
+fn index_that_is_written_often_stays_open_and_is_still_repaired() {
+    let damages: [fn(&Path); 3] = [
+        |_| {},
+        |file| std::fs::remove_file(file).expect("removed"),
+        |file| std::fs::write(file, []).expect("emptied"),
+    ];
+    for (number, damage) in damages.into_iter().enumerate() {
+        let dir = tempfile::tempdir().expect("a folder");
+        let metered = Arc::new(Metered::new(kseg_io_backends::open("default").expect("a backend")));
+        let created = Segment::create(metered.clone(), dir.path(), Offset::ZERO, config(0, 1 << 20), 0);
+        let segment = created.expect("a new segment").lean();
+        let paths = ROLES.map(|role| segment.path().with_extension(role));
+        let contents = || paths.each_ref().map(|file| std::fs::read(file).expect("an index"));
+
+        fill_and_write(&segment, 0..100);
+        assert!(contents() == expected_files(100));
+        assert!(metered.calls(Call::Open, "index").calls < 30);
+
+        damage(&paths[0]);
+        fill_and_write(&segment, 100..110);
+        segment.close().expect("closed");
+        assert!(contents() == expected_files(110), "damage {number}");
+    }
+}
+
 #[test]
 fn started_read_never_reads_an_index() {
     let metered = Arc::new(Metered::new(memory()));

@@ -9,6 +9,7 @@ use bytes::Bytes;
 use kseg_index::round_down;
 use kseg_io_backends::{Op, OpenHow, RawFile, Verdict, write_all};
 
+use super::kept::KeptFile;
 use super::view::Kind;
 use super::{FileState, LazyIndex, Storage};
 use crate::error::Result;
@@ -31,7 +32,7 @@ impl<K: Kind> LazyIndex<K> {
             return Ok(());
         }
 
-        let file = self.open_for_change(&mut state)?;
+        let file = self.open_for_entries(&mut state)?;
         while state.written < used {
             let end = used.min(state.written + WRITE_MAX);
             if let Err(error) = write_at(&*file, state.written, open.copy(state.written..end)) {
@@ -40,9 +41,25 @@ impl<K: Kind> LazyIndex<K> {
                 let _ = set_len(&*file, kept).and_then(|()| set_len(&*file, state.len));
                 return Err(error);
             }
-            *state = FileState { len: state.len.max(end as u64), written: end, has_slot: true };
+            state.len = state.len.max(end as u64);
+            state.written = end;
+            state.has_slot = true;
         }
         Ok(())
+    }
+
+    /// Returns the kept file if it has the expected length, and otherwise opens the path.
+    fn open_for_entries(&self, state: &mut FileState) -> Result<Arc<dyn RawFile>> {
+        if let Some(file) = state.kept.get() {
+            if file.len()? == state.len {
+                return Ok(file);
+            }
+            state.kept = KeptFile::default();
+        }
+
+        let file = self.open_for_change(state)?;
+        state.kept.offer(&*self.backend, &file);
+        Ok(file)
     }
 
     /// Returns whether the file has disk space for at least one entry.
@@ -65,7 +82,8 @@ impl<K: Kind> LazyIndex<K> {
         let Some(open) = &self.open else { return Ok(()) };
         self.changed.store(true, Ordering::Relaxed);
         self.backend.names().write(&self.path, entry, false)?;
-        *open.file.lock() = FileState { len: entry.len() as u64, written: 0, has_slot: true };
+        *open.file.lock() =
+            FileState { len: entry.len() as u64, written: 0, has_slot: true, kept: KeptFile::default() };
         Ok(())
     }
 
@@ -88,6 +106,7 @@ impl<K: Kind> LazyIndex<K> {
     /// Writes the entries, and reduces the file and the capacity to them.
     pub(crate) fn trim(&mut self) -> Result<()> {
         self.unmap();
+        self.close_file();
         match self.write() {
             Err(error) if error.has_verdict(Verdict::NoSpace) => self.drop_unwritten()?,
             written => written?,
