@@ -124,7 +124,7 @@ impl StoreBuilder {
 
     /// Sets the size in bytes up to which records are combined into one batch. A lookup reads a whole batch.
     ///
-    /// By default, an uncompressed batch ends once it exceeds the topic's `index.interval.bytes`, which is 4 KiB, and 64 KiB of
+    /// By default, an uncompressed batch ends once it exceeds the topic's `index.interval.bytes`, which is 1 KiB, and 64 KiB of
     /// them share a write, or 256 KiB after a large durable commit. A compressed batch takes up to 64 KiB of records.
     /// An atomic append is never divided.
     pub fn batch_size(mut self, bytes: usize) -> Self {
