@@ -15,7 +15,8 @@ use crate::backend::BackendId;
 use crate::sync::real::{self, AtomicU64};
 use crate::sync::{Mutex, Ordering};
 
-/// The number of written bytes that one read byte admits. One fetch starts the cache, and a log's checks of its own headers do not.
+/// The number of bytes that one read byte admits for the other files. A fetch starts the cache for them, and retention's check of
+/// a few headers does not.
 const ADMITTED_PER_READ_BYTE: u64 = 256;
 
 static CACHES: Registry<BackendId, Cache> = Registry::new();
@@ -62,6 +63,11 @@ impl Cache {
     /// Returns the cache of `backend`. Its first file sets the `limit`.
     pub(super) fn of(backend: BackendId, limit: u64) -> Arc<Cache> {
         CACHES.get_or_create(backend, || Cache { limit, demand: Demand::default(), state: Mutex::default() })
+    }
+
+    /// Returns the largest demand. A reader that pauses for so many bytes finds none of its own in any case.
+    fn demand_max(&self) -> u64 {
+        2 * self.limit
     }
 
     /// Returns the file with the oldest piece, if the cache exceeds its limit.
@@ -119,11 +125,14 @@ impl Member {
             return;
         }
 
-        // A reader that pauses for longer than this finds none of its bytes in any case.
-        let most = 2 * self.cache.limit;
-        let bytes = (read.end - start).saturating_mul(ADMITTED_PER_READ_BYTE);
-        self.demand.add(bytes, most);
-        self.cache.demand.add(bytes, most);
+        let most = self.cache.demand_max();
+        self.demand.add(most, most);
+        self.cache.demand.add((read.end - start).saturating_mul(ADMITTED_PER_READ_BYTE), most);
+    }
+
+    /// Passes the file's demand to the backend, because its readers continue in a new file.
+    pub(super) fn note_seal(&self) {
+        self.cache.demand.0.fetch_max(self.demand.0.load(Ordering::Relaxed), Ordering::Relaxed);
     }
 
     pub(super) fn note_truncation(&self, len: u64) {

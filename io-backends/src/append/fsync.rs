@@ -44,7 +44,7 @@ impl Syncer {
         meanwhile: Meanwhile<'_>,
     ) -> Result<u64, IoError> {
         let FileState { file, marks, resized, .. } = state;
-        // Pairs with the store in `truncate_file`: a truncation seen here happened before the sync below.
+        // Pairs with the store in `note_resize`: a change seen here happened before the sync below.
         let resized = resized.swap(false, Ordering::AcqRel);
         if self.ever && !resized && self.durable >= target {
             return Ok(self.durable);

@@ -56,6 +56,8 @@ pub(crate) struct Preallocator {
     idle: u64,
     /// Whether preallocation has extended the file length.
     extended: bool,
+    /// Whether it has done so without a write since the last call of `take_new_len`.
+    has_new_len: bool,
     /// The end of the blocks that may be allocated beyond the file length, or 0.
     blocks: u64,
     /// The position of the last flush that made the length exact, and whether such flushes are frequent.
@@ -105,6 +107,7 @@ impl Preallocator {
             lacks_allocation: false,
             idle: 0,
             extended: false,
+            has_new_len: false,
             blocks: 0,
             flushed: end,
             often: false,
@@ -231,6 +234,7 @@ impl Preallocator {
                 Reserve::Blocks => self.blocks = self.blocks.max(far),
                 Reserve::BlocksAndLen | Reserve::Zeroed => self.extended = true,
             }
+            self.has_new_len |= how == Reserve::BlocksAndLen;
             self.end = take(&**file, self.end..far, how).map(|()| far).or_else(|error| {
                 match error.verdict() {
                     // There may still be room for this append alone.
@@ -319,6 +323,11 @@ impl Preallocator {
         let Space::Ahead(step) = self.space else { return };
         self.often = len - self.flushed.min(len) < u64::from(step) / 4;
         self.flushed = len;
+    }
+
+    /// Returns whether a step has changed the length since the last call. A write-through call need not make that durable.
+    pub(crate) fn take_new_len(&mut self) -> bool {
+        mem::take(&mut self.has_new_len)
     }
 
     /// Makes the next steps extend the file however frequent flushes are, because they no longer trim it.

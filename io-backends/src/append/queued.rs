@@ -626,6 +626,9 @@ impl Appender for QueuedAppender {
         let durable = || self.state.marks.durable();
         let reached = writer.reserved.reach(&self.state.file, reach, past_tail, durable);
         self.unless_full("append", reached.map_err(|error| error.with_range(start, size)))?;
+        if writer.reserved.take_new_len() {
+            self.state.note_resize();
+        }
         writer.appends += 1;
         writer.ahead |= mem::take(&mut writer.longer);
         if past_tail {
@@ -762,7 +765,7 @@ impl Truncate for QueuedAppender {
         self.settle_all(writer)?;
         let cut = self.cut_file(writer, len);
         self.unless_limit("seal", cut)?;
-        self.tail.release(&self.state.marks, 0);
+        self.tail.seal(&self.state.marks);
         Ok(())
     }
 }

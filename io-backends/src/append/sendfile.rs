@@ -24,13 +24,14 @@ const COPY: usize = 64 << 10;
 impl dyn Appender {
     /// Sends the bytes in `range` to a socket, pipe or file, and returns the number sent.
     ///
-    /// Stops early at the accepted mark, or when a non-blocking socket is full.
+    /// Stops early at the accepted mark, or when a non-blocking socket is full. A truncation can stop it too.
     ///
     /// # Errors
     /// Returns [`WouldBlock`](io::ErrorKind::WouldBlock) if a non-blocking socket accepts nothing, and
     /// [`Verdict::Damaged`](crate::Verdict::Damaged) if the file ends before the mark. Other socket errors
     /// are passed on.
     pub fn send_to(&self, socket: BorrowedFd<'_>, range: Range<u64>) -> Result<u64, IoError> {
+        let cutting = self.marks().cutting();
         let end = range.end.min(self.marks().accepted());
         let mut at = range.start;
         while at < end {
@@ -40,7 +41,9 @@ impl dyn Appender {
                 Err(error) if at > range.start && error.kind() == io::ErrorKind::WouldBlock => {}
                 Err(error) => return Err(error),
             }
-            if at < step_end {
+
+            // After a truncation, the next step could continue with the bytes of other appends.
+            if at < step_end || self.marks().cutting() != cutting {
                 break;
             }
         }

@@ -17,7 +17,7 @@ pub(crate) struct FileState {
     pub(super) marks: Marks,
     /// Held during a sync. Always taken before the appender's writer lock.
     pub(super) sync: Mutex<Syncer>,
-    /// Whether the file was truncated since the last sync started.
+    /// Whether the file was resized since the last sync started.
     pub(super) resized: AtomicBool,
     pub(super) committer: GroupCommit,
 }
@@ -47,15 +47,20 @@ impl FileState {
     /// Truncates the file if it has data or preallocated space after `len`. Leaves the marks unchanged.
     pub(super) fn truncate_file(&self, reserved: &mut Preallocator, len: u64) -> Result<(), IoError> {
         if reserved.cut_file(&*self.file, len)? {
-            // The next sync to start covers the new length. Pairs with the swap in `Syncer::bring_to`.
-            self.resized.store(true, Ordering::Release);
+            self.note_resize();
         }
         Ok(())
     }
 
-    /// Returns whether the file was truncated since the last sync started.
+    /// Makes the next flush to start sync the length.
+    pub(super) fn note_resize(&self) {
+        // Pairs with the swap in `Syncer::bring_to`.
+        self.resized.store(true, Ordering::Release);
+    }
+
+    /// Returns whether the file was resized since the last sync started.
     pub(super) fn is_resized(&self) -> bool {
-        // Pairs with the store in `truncate_file`.
+        // Pairs with the store in `note_resize`.
         self.resized.load(Ordering::Acquire)
     }
 }

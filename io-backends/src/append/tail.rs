@@ -76,6 +76,14 @@ impl Tail {
         });
     }
 
+    /// Drops the bytes that no reader wants, because the file is sealed.
+    pub(super) fn seal(&self, marks: &Marks) {
+        if let Some(cache) = &self.cache {
+            cache.note_seal();
+        }
+        self.release(marks, 0);
+    }
+
     /// Drops the bytes at and after `len`.
     pub(super) fn cut(&self, len: u64) {
         if let Some(cache) = &self.cache {

@@ -10,7 +10,7 @@ use crate::os::aligned_buf::direct_buffer;
 use crate::sync::{Ordering, real};
 
 /// The capacity that an empty buffer keeps.
-const PIECES_KEPT: usize = 64;
+const PIECES_KEPT: usize = 16;
 /// The size up to which new pieces grow with the buffered bytes. Larger ones need a large append or a backlog of writes.
 const SMALL_PIECE: u64 = 16 << 10;
 
@@ -225,8 +225,8 @@ impl TailBuffer {
         self.pieces.drain(..count);
         self.start = self.pieces.front().map_or(self.end, |first| first.range.start);
 
-        if self.pieces.is_empty() {
-            self.pieces.shrink_to(PIECES_KEPT);
+        if self.pieces.len() < self.pieces.capacity() / 4 {
+            self.pieces.shrink_to(PIECES_KEPT.max(2 * self.pieces.len()));
         }
     }
 

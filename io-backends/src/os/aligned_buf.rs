@@ -45,7 +45,7 @@ pub(crate) struct AlignedBuf {
 
 // SAFETY: the buffer owns its memory exclusively, like a `Box`.
 unsafe impl Send for AlignedBuf {}
-// SAFETY: through a shared reference the memory is only read.
+// SAFETY: through a shared reference the memory is only read. An `AppendBuf` synchronizes its own writes.
 unsafe impl Sync for AlignedBuf {}
 
 impl AlignedBuf {

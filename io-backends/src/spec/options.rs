@@ -30,10 +30,12 @@ pub struct Options {
     /// Requires `uring` or `+direct`.
     pub chunk: Option<u32>,
     /// `cache`: the memory for the recently written bytes of all files, from which readers are served. It fills only while the
-    /// backend has readers. Range: 0 to 2048m. Default: 128m, or twice `tail` if that is more or 0. Requires `+direct`.
+    /// backend has readers. Range: 0 to 2048m. Default: 128m. Requires `+direct`.
     pub cache: Option<u32>,
     /// `tail`: the number of recently written bytes that each file keeps in that cache even without readers. Range: 0 to 1024m.
     /// Default: none. Requires `+direct`.
+    ///
+    /// Unless `cache` is set, `tail=0` turns the cache off, and a large tail raises it to twice the tail.
     pub tail: Option<u32>,
     /// `preallocate`: the step size for allocating blocks in advance, without changing the file length.
     /// Range: 0 (off) to 1024m. Unused space is released when the file is sealed or closed. An append that is queued

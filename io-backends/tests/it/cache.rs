@@ -123,11 +123,12 @@ fn the_cache_fills_only_while_the_backend_has_readers() {
 }
 
 #[test]
-fn a_consumer_finds_its_bytes_on_both_sides_of_a_roll() {
+fn a_small_read_keeps_a_burst_on_both_sides_of_a_roll() {
     for spec in SPECS {
         let disk = disk(spec);
         let old = create(&disk, "0");
-        consume(&old, produce(&*old, 1));
+        let end = produce(&*old, 1).end;
+        consume(&old, end - 10..end);
         let before_roll = produce(&*old, 10);
         old.seal().unwrap();
         let new = create(&disk, "1");
@@ -185,4 +186,26 @@ fn a_file_that_is_reopened_after_a_failed_write_has_no_stale_bytes() {
         let reopened = appender(file, written.end as u64).unwrap();
         consume(&reopened, 0..produce(&*reopened, 2).end);
     }
+}
+
+#[test]
+fn a_send_from_the_cache_stops_at_a_truncation() {
+    let log = create(&disk("std+direct"), "0");
+    consume(&log, produce(&*log, 1));
+    let range = produce(&*log, 200);
+
+    let (sender, mut receiver) = UnixStream::pair().unwrap();
+    let sending = std::thread::spawn({
+        let log = Arc::clone(&log);
+        move || log.send_to(sender.as_fd(), range.start as u64..range.end as u64).unwrap()
+    });
+    let mut received = vec![0];
+    receiver.read_exact(&mut received).unwrap();
+
+    log.truncate(0).unwrap();
+    log.append(Bytes::from(vec![0xee; range.end]).into()).unwrap();
+    receiver.read_to_end(&mut received).unwrap();
+
+    assert_eq!(sending.join().unwrap(), received.len() as u64);
+    assert!(received == pattern(range.start, received.len()));
 }

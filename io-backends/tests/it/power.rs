@@ -353,11 +353,12 @@ fn padded_flushes_take_one_write_and_survive_power_loss() {
             assert_eq!(commit(&*log, SIZE).unwrap(), log.file().len().unwrap(), "{spec}");
         }
 
-        for size in [SIZE, 10, SIZE] {
+        // The first of these extends the file, which takes a sync.
+        for (size, syncs) in [(SIZE, 1), (10, 0), (SIZE, 0)] {
             metered.reset();
             let durable = commit(&*log, size).unwrap();
             let calls = [Call::Write, Call::Flush, Call::SetLen].map(|call| metered.calls(call, "log").calls);
-            assert_eq!(calls, [1, 0, 0], "{spec}: {size} bytes");
+            assert_eq!(calls, [1, syncs, 0], "{spec}: {size} bytes");
             assert_survives(&disk, durable, 3, spec);
         }
 
