@@ -11,10 +11,13 @@ use crate::{ACKS, Result};
 const DATA: &str = "mnt/data";
 /// Small enough that one round recycles a journal file.
 const JOURNAL_BYTES: u64 = 96 << 10;
+/// Records at the start of a round that go to the segment one at a time. With direct I/O, the last of these are padded.
+const MEDIUM: u64 = 6;
 /// Records per round that are synced one at a time. This many small syncs activate `zeroed=auto`.
 const SMALL: u64 = 12;
 /// Records per round that are appended without waiting. Two rounds overflow a segment.
 const LARGE: u64 = 4;
+const ROUND: u64 = MEDIUM + SMALL + LARGE;
 
 /// The partitions that get a small record together with each record of partition 0 in every other round.
 const SIDES: u32 = 2;
@@ -22,13 +25,17 @@ const SIDES: u32 = 2;
 /// Returns the value of the record at `offset`. Its length is not aligned to sectors.
 fn value(offset: u64) -> Vec<u8> {
     let mut random = fastrand::Rng::with_seed(offset);
-    let repeats = if offset % (SMALL + LARGE) < SMALL { 1..400 } else { 23_000..26_000 };
+    let repeats = match offset % ROUND {
+        ..MEDIUM => 8200..8600,
+        index if index < MEDIUM + SMALL => 1..400,
+        _ => 23_000..26_000,
+    };
     random.u64(..).to_be_bytes().repeat(random.usize(repeats))
 }
 
 /// Returns whether the other partitions get a record together with the one at `offset`, which uses the journal.
 fn is_shared(offset: u64) -> bool {
-    offset / (SMALL + LARGE) % 2 == 1
+    offset / ROUND % 2 == 1
 }
 
 fn side_value(partition: &Partition, offset: u64) -> Vec<u8> {
@@ -36,7 +43,7 @@ fn side_value(partition: &Partition, offset: u64) -> Vec<u8> {
 }
 
 fn partitions(store: &Store) -> Result<Vec<Partition>> {
-    let config = TopicConfig::new().segment_bytes(1 << 20).set("segment.index.bytes", 1 << 16);
+    let config = TopicConfig::new().segment_bytes(1800 << 10).set("segment.index.bytes", 1 << 16);
     Ok(store.topic_with("events", config.partitions(1 + SIDES))?.partitions())
 }
 
@@ -66,9 +73,9 @@ pub(crate) fn write(spec: &str, rolls: usize, remove_syncs: bool) -> Result {
             acks
         };
         while segments()? <= rolls {
-            for count in [1; SMALL as usize].into_iter().chain([LARGE]) {
+            for count in [1; (MEDIUM + SMALL) as usize].into_iter().chain([LARGE]) {
                 let appended: Vec<_> = (next..next + count).map(append).collect();
-                if count == LARGE && next / (SMALL + LARGE) % 4 == 1 {
+                if count == LARGE && next / ROUND % 4 == 1 {
                     // The acknowledgements then rest on syncs that run together.
                     store.flush_to_segments()?;
                 }
