@@ -50,13 +50,7 @@ impl Inner {
     pub(crate) fn write_epochs(&self) -> Result<()> {
         let _one_at_a_time = self.epoch_file.lock();
         let text = print_epochs(self.epochs.read().entries());
-
-        // The replacement syncs the directory, which saves the first flush of a new log that sync.
-        let changes = self.unsynced_dir_changes();
         self.backend.names().replace(&self.dir.join(LEADER_EPOCHS), &text)?;
-        if let Some(changes) = changes {
-            self.note_dir_synced(changes);
-        }
         Ok(())
     }
 

@@ -186,12 +186,6 @@ impl Inner {
         (self.dir_changes_synced.load(Ordering::Acquire) < made).then_some(made)
     }
 
-    /// Records a sync of the directory that started after this number of `changes`.
-    pub(super) fn note_dir_synced(&self, changes: u64) {
-        // Concurrent syncs can finish out of order, hence `fetch_max`. Pairs with the load above.
-        self.dir_changes_synced.fetch_max(changes, Ordering::Release);
-    }
-
     /// Syncs the directory if its entries have changed since the last sync.
     pub(crate) fn sync_dir_changes(&self) -> Result<()> {
         let Some(made) = self.unsynced_dir_changes() else { return Ok(()) };
@@ -201,7 +195,8 @@ impl Inner {
             synced => synced.map_err(Error::from),
         };
         if synced.is_ok() {
-            self.note_dir_synced(made);
+            // Concurrent syncs can finish out of order, hence `fetch_max`. Pairs with the load above.
+            self.dir_changes_synced.fetch_max(made, Ordering::Release);
         }
         self.fence_on(synced)
     }

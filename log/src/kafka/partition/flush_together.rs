@@ -13,7 +13,7 @@ use kseg_segment::Segment;
 use crate::error::{Error, Result};
 use crate::kafka::partition::Inner;
 use crate::store::hooks;
-use crate::sync::{Mutex, for_each};
+use crate::sync::{Mutex, Ordering, for_each};
 
 /// The number of tails that are worth a thread. Writing one can open its segment and create the indexes.
 const TAILS_PER_THREAD: usize = 16;
@@ -121,7 +121,8 @@ impl Inner {
 
     fn finish_folder_sync(&self, FolderSync { changes, ticket }: FolderSync) -> Result<()> {
         ticket.wait().result?;
-        self.note_dir_synced(changes);
+        // Concurrent syncs can finish out of order. Pairs with the load in `unsynced_dir_changes`.
+        self.dir_changes_synced.fetch_max(changes, Ordering::Release);
         Ok(())
     }
 
