@@ -15,7 +15,7 @@ pub enum Space {
     /// Like `Blocks`, but only for queued appends. An append that is written before it returns (on a blocking
     /// file, or below [`AppendPlan::at_once`]) detects a full disk itself.
     ///
-    /// The value is the largest step. A step equals the bytes appended since the file was opened or trimmed, up to 2 MiB,
+    /// The value is the largest step. A step equals the bytes appended since the file was opened or trimmed, up to 256 KiB,
     /// and later a quarter of them.
     Queued(u32),
     /// Like `Queued`, and also for other appends to a large file.

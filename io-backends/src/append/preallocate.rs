@@ -17,7 +17,7 @@
 //! | A sync is cheaper without metadata changes | The `zeroed` option | |
 //!
 //! A queued append always reserves its own blocks, even with `preallocate=0`. Its step equals the bytes appended since the file was opened or
-//! trimmed, up to 2 MiB, and later a quarter of them. Without `fallocate`, as on ext3, the appender writes zeros first.
+//! trimmed, up to 256 KiB, and later a quarter of them. Without `fallocate`, as on ext3, the appender writes zeros first.
 
 use std::io;
 use std::mem;
@@ -35,8 +35,8 @@ use crate::sync::{Condvar, Mutex, in_background};
 /// about as much as they save.
 const GROWN_PART: u64 = 4;
 const GROWN_LEAST: u64 = 2 << 20;
-/// Up to this size, each step for queued appends doubles their space. Next to other files, each step is an extent that splits a write.
-const DOUBLED_MAX: u64 = 2 << 20;
+/// Up to this size, each step for queued appends doubles their space.
+const DOUBLED_MAX: u64 = 256 << 10;
 
 /// The preallocation state of one file. Guarded by the writer lock.
 #[derive(Debug)]

@@ -60,7 +60,7 @@ fn reserved_space_grows_with_the_appended_bytes() {
         for size in [100, 10_000, 100_000, 1_000_000, 3_000_000, 9_000_000] {
             let len = logs[0].append(Bytes::from(vec![7; size]).into()).unwrap().end;
             let allocated = fs::metadata(dir.path().join("0")).unwrap().blocks() * 512;
-            let step = (len / 4).max(len.min(2 << 20));
+            let step = (len / 4).max(len.min(256 << 10));
             assert!((len..len + step + (32 << 10)).contains(&allocated), "{spec}: {allocated} for {len}");
         }
     }

@@ -62,7 +62,7 @@ fn only_grouped_appends_preallocate_and_share_writes() {
     assert_eq!(round(1), (1, 0, 1));
     assert_eq!(round(64), (64, 0, 1), "a single append turned buffering off");
     // After this much data without a flush, appends are written immediately.
-    assert_eq!(round(2), (1, 0, 1));
+    assert_eq!(round(2), (1, 1, 1));
     let (writes, ..) = round(300);
     assert!((2..=46).contains(&writes), "{writes}");
     let (writes, ..) = round(3);
