@@ -470,8 +470,8 @@ fn records_that_wait_in_the_journal_are_read_and_deleted_on_a_full_disk() {
         let store = disk.open(faulty.clone());
         let partitions = store.topic_with("t", TopicConfig::new().partitions(3)).unwrap().partitions();
         (0..4).for_each(|_| _ = put(&partitions[0], 500_000).unwrap());
-        // The second run closes the idle segment, which releases its preallocated space.
-        (0..2).for_each(|_| store.run_maintenance().unwrap());
+        // The first run uses the segment. The third closes it, which releases its preallocated space.
+        (0..3).for_each(|_| store.run_maintenance().unwrap());
         keep_in_journal(&faulty);
         let acks =
             partitions.iter().flat_map(|one| (0..4).map(|_| one.append(Record::new([7; 9000])).unwrap()));

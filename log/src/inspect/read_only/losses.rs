@@ -283,6 +283,14 @@ fn of_segment(
     missing.push(reached..end);
     missing.retain(|offsets| !offsets.is_empty());
 
+    // Such a file is as complete as one of the claimed size. Its last batch is damaged, and not missing.
+    if !missing.is_empty()
+        && let Some(file) = own
+        && is_padded_after(backend, file, claim.size)?
+    {
+        return Ok(Vec::new());
+    }
+
     let loss = |offsets: Range<Offset>| match layout.segment_of(offsets.start) {
         Some(file) if own.is_some() || offsets.start > base => {
             Loss { path: file.path.clone(), offsets, kind: LossKind::SegmentEnd }
@@ -293,6 +301,17 @@ fn of_segment(
         }
     };
     Ok(missing.into_iter().map(loss).collect())
+}
+
+/// Returns whether `file` has `size` bytes of data, followed only by preallocated zeros.
+fn is_padded_after(backend: &dyn Backend, file: &SegmentFile, size: u64) -> Result<bool> {
+    if file.size <= size {
+        return Ok(false);
+    }
+
+    // A batch usually ends with a header count of zero.
+    let data_end = BufferedFile::open(backend, &file.path)?.data_end()?;
+    Ok((data_end..=data_end + 1).contains(&size))
 }
 
 /// Returns the offset after the last valid batch of `file`. Stops reading at `limit`.

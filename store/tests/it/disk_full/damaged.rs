@@ -175,6 +175,25 @@ fn damage_anywhere_is_passed_on_a_full_disk() {
 }
 
 #[test]
+fn a_damaged_last_batch_before_zeros_is_passed_on_a_full_disk() {
+    for disk in Disk::each_in_place().take(1) {
+        disk.killed(|store, faulty| {
+            add_jobs(store);
+            keep_in_journal(faulty);
+            commit_jobs(store, 80, 7);
+        });
+        let damaged = disk.damage(299, MAGIC);
+        let file = File::options().write(true).open(disk.segments().pop().unwrap()).unwrap();
+        file.set_len(file.metadata().unwrap().len() + 10_000).unwrap();
+        drop(file);
+
+        let store = disk.open_full(false);
+        assert_eq!(drain(&store), Vec::from_iter((0..damaged.start).chain(damaged.end..380)));
+        assert_deletion_ends_the_outage(&store, 380);
+    }
+}
+
+#[test]
 fn deleted_damage_needs_no_space() {
     for disk in Disk::each_in_place() {
         for self_repair in [false, true] {
