@@ -15,9 +15,10 @@ use crate::backend::BackendId;
 use crate::sync::real::{self, AtomicU64};
 use crate::sync::{Mutex, Ordering};
 
-/// The number of bytes that one read byte admits for the other files. A fetch starts the cache for them, and retention's check of
-/// a few headers does not.
+/// The number of written bytes that one read byte admits. A log's checks of its own headers therefore do not fill the cache.
 const ADMITTED_PER_READ_BYTE: u64 = 256;
+/// The size from which a read is no such check. It then admits any burst to its own file, as a send does.
+const FETCH_MIN: u64 = 12 << 10;
 
 static CACHES: Registry<BackendId, Cache> = Registry::new();
 
@@ -126,8 +127,16 @@ impl Member {
         }
 
         let most = self.cache.demand_max();
+        let len = read.end - start;
+        let admitted = len.saturating_mul(ADMITTED_PER_READ_BYTE);
+        self.demand.add(if len < FETCH_MIN { admitted } else { most }, most);
+        self.cache.demand.add(admitted, most);
+    }
+
+    /// Notes that the file has a consumer, however small its fetch is.
+    pub(super) fn note_send(&self) {
+        let most = self.cache.demand_max();
         self.demand.add(most, most);
-        self.cache.demand.add((read.end - start).saturating_mul(ADMITTED_PER_READ_BYTE), most);
     }
 
     /// Passes the file's demand to the backend, because its readers continue in a new file.

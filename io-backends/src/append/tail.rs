@@ -60,6 +60,10 @@ impl Tail {
 
     /// Implements [`Appender::buffered`](crate::Appender::buffered).
     pub(super) fn share(&self, range: Range<u64>) -> Option<(u64, Vec<Bytes>)> {
+        if let Some(cache) = &self.cache {
+            cache.note_send();
+        }
+
         let buffer = self.buffer.read();
         let start = range.start.max(buffer.start());
         let end = range.end.min(buffer.end()).min(start.saturating_add(SHARED_MAX));

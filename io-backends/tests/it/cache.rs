@@ -111,6 +111,9 @@ fn a_consumer_that_is_far_behind_displaces_nothing() {
 fn the_cache_fills_only_while_the_backend_has_readers() {
     for spec in SPECS {
         let log = create(&disk(spec), "0");
+        // A log reads a few of its own headers.
+        produce(&*log, 1);
+        log.read_at(&mut [0; 61], 0).unwrap();
         produce(&*log, 20);
         assert_eq!(cached(&*log), 0, "{spec}");
 
