@@ -277,12 +277,20 @@ impl<R: Region> OffsetIndex<R> {
     /// [`IndexError::Corrupt`] if an offset is below the base offset or overflows, a position is outside the
     /// log file, or either field is not strictly increasing.
     pub fn check_against(&self, log_size: u64) -> Result<(), IndexError> {
+        self.check_from(0, log_size)
+    }
+
+    /// Works like [`check_against`](Self::check_against), but reads no entry before the `first`.
+    ///
+    /// # Errors
+    /// The same as `check_against`.
+    pub fn check_from(&self, first: usize, log_size: u64) -> Result<(), IndexError> {
         let entries = self.entries();
         if let Some(last) = entries.checked_sub(1).filter(|&last| last > 0) {
             self.check_entry(last, Some((0, 0)), log_size)?;
         }
         let mut before = None;
-        for slot in 0..entries {
+        for slot in first..entries {
             before = Some(self.check_entry(slot, before, log_size)?);
         }
         Ok(())

@@ -184,6 +184,15 @@ impl<R: Region> TimeIndex<R> {
         }
     }
 
+    /// Returns the result of [`lookup`](Self::lookup) and the next entry, if any.
+    pub fn lookup_between(&self, target: Timestamp) -> (TimestampOffset, Option<TimestampOffset>) {
+        let slot = search::lower_bound(self.entries(), WARM, target.get(), |slot| self.raw_timestamp(slot));
+        match slot {
+            Some(slot) => (self.at(slot), self.entry(slot + 1).ok()),
+            None => (self.none(), self.entry(0).ok()),
+        }
+    }
+
     /// Returns the `n`th entry, counting from 0.
     ///
     /// # Errors
@@ -263,12 +272,20 @@ impl<R: Region> TimeIndex<R> {
     /// [`IndexError::Corrupt`] if timestamps are negative or not strictly increasing, or if offsets decrease
     /// or are outside `base..end`.
     pub fn check_against(&self, end: Offset) -> Result<(), IndexError> {
+        self.check_from(0, end)
+    }
+
+    /// Works like [`check_against`](Self::check_against), but reads no entry before the `first`.
+    ///
+    /// # Errors
+    /// The same as `check_against`.
+    pub fn check_from(&self, first: usize, end: Offset) -> Result<(), IndexError> {
         let entries = self.entries();
         if let Some(last) = entries.checked_sub(1).filter(|&last| last > 0) {
             self.check_entry(last, Some((0, 0)), end)?;
         }
         let mut before = None;
-        for slot in 0..entries {
+        for slot in first..entries {
             before = Some(self.check_entry(slot, before, end)?);
         }
         Ok(())

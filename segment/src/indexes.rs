@@ -1,7 +1,7 @@
 //! Access to a segment's offset index and time index.
 //!
-//! The indexes are caches of the `.log` file. They are validated when opened and on each lookup, and are
-//! rebuilt from the batches if a check fails.
+//! The indexes are caches of the `.log` file. Their ends are validated when they are opened, and other entries when a
+//! lookup uses them. They are rebuilt from the batches if a check fails.
 //!
 //! An offset index that lacks a few entries is not rebuilt. That only slows lookups, and a correct index can be short after
 //! a reopen or truncation.
@@ -15,8 +15,9 @@ mod validate;
 
 use std::ops::{Deref, DerefMut};
 
-use kseg_index::{IndexError, OffsetIndex, OffsetPosition, TimeIndex, TimestampOffset};
+use kseg_index::{IndexError, OffsetIndex, OffsetPosition, Region, TimeIndex, TimestampOffset};
 
+use crate::config::MAX_SEGMENT_SIZE;
 use crate::error::{Error, Result};
 use crate::eviction::{CACHE_BYTES_MAX, CACHED_INDEXES, OPEN_INDEXES, is_limited};
 use crate::indexes::blocks::cached_bytes;
@@ -83,16 +84,21 @@ impl Indexes {
 
     /// Returns the last entry of the open offset index, or the start of the segment.
     pub(crate) fn last_offset_entry(&self) -> Result<OffsetPosition> {
-        self.offset.at_end(|index| match index.entries() {
-            0 => Ok(OffsetPosition { offset: index.base(), position: 0 }),
-            entries => index.entry(entries - 1),
-        })
+        self.offset.at_end(|index| last_entry(index))
     }
 
     pub(crate) fn full(&self) -> Result<Full> {
         let offset = self.offset.at_end(|index| Ok(index.is_full()))?;
         let time = self.time.at_end(|index| Ok(index.is_full()))?;
         Ok(Full { offset, time })
+    }
+}
+
+/// Returns the last entry of an offset index, or the start of the segment.
+pub(crate) fn last_entry(index: &OffsetIndex<impl Region>) -> Result<OffsetPosition, IndexError> {
+    match index.entries() {
+        0 => Ok(OffsetPosition { offset: index.base(), position: 0 }),
+        entries => index.entry(entries - 1),
     }
 }
 
@@ -286,7 +292,10 @@ impl Segment {
     /// # Errors
     /// [`Error::Io`] if the index cannot be opened.
     pub fn offset_entries(&self) -> Result<Vec<OffsetPosition>> {
-        self.with_offset_index(|index| (0..index.entries()).map(|n| index.entry(n)).collect())
+        self.with_offset_index(|index| {
+            index.check_against(MAX_SEGMENT_SIZE)?;
+            Ok(index.iter().collect())
+        })
     }
 
     /// Returns all entries of the time index, oldest first.
@@ -294,7 +303,10 @@ impl Segment {
     /// # Errors
     /// [`Error::Io`] if the index cannot be opened.
     pub fn time_entries(&self) -> Result<Vec<TimestampOffset>> {
-        self.with_time_index(|index| (0..index.entries()).map(|n| index.entry(n)).collect())
+        self.with_time_index(|index| {
+            index.check_against(self.offset_limit())?;
+            Ok(index.iter().collect())
+        })
     }
 }
 

@@ -105,6 +105,7 @@ impl Segment {
         indexes.unsynced.store(true, Ordering::Relaxed);
         self.admit_indexes();
         drop(indexes);
+        self.write_stamp(self.stamp());
         if self.log.is_durable()? { self.sync_indexes() } else { Ok(()) }
     }
 
@@ -255,8 +256,12 @@ impl Segment {
             Ok(wrote) if wrote || self.aborted_end.load(Ordering::Relaxed) > 0 => self.flush_aborted(),
             other => other.map(drop),
         };
-        let known = self.tail.lock().largest.is_some();
+        // Reopening the released indexes of a sealed segment would add nothing.
+        let is_active = self.indexes().active;
+        let is_open = is_active || self.indexes().is_any_open();
+        let known = is_open && self.tail.lock().largest.is_some();
         let entry = if known { self.add_last_time_entry() } else { Ok(()) };
+        let stamp = if is_active { self.stamp() } else { None };
         let mut indexes = self.indexes_mut();
         let mut trims = vec![self.trim_indexes(&mut indexes)];
         if indexes.active && (indexes.offset.has_changed() || indexes.time.has_changed()) {
@@ -272,6 +277,7 @@ impl Segment {
         indexes.release();
         indexes.closed = true;
         drop(indexes);
+        self.write_stamp(stamp);
         let log = self.log.close();
         trims.into_iter().chain([aborts, entry, log]).find(Result::is_err).unwrap_or(Ok(()))
     }

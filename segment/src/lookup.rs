@@ -250,7 +250,7 @@ impl Segment {
 
     /// Returns the base offset of a compressed legacy batch by decoding its first message.
     fn deep_base_offset(&self, file: &dyn Appender, position: u64) -> Result<Offset> {
-        let mut walk = BatchReader::new(file, position, self.size());
+        let mut walk = BatchReader::searching(file, position, self.size());
         let Some((_, batch)) = walk.next()? else { return Ok(self.base) };
         let mut scratch = Vec::new();
         batch
@@ -276,7 +276,7 @@ impl Segment {
         let file = self.log.open()?;
         let mut scratch = Vec::new();
         let size = self.size();
-        let mut walk = BatchReader::new(&*file, from, size);
+        let mut walk = BatchReader::searching(&*file, from, size);
         while let Some((position, batch)) = walk.next()? {
             let follows_gap = batch.base_offset() > Some(expected);
             expected = batch.next_offset();
@@ -330,7 +330,7 @@ impl Segment {
         let Some(from) = self.scan_start(largest.offset)? else { return Ok(None) };
         let file = self.log.open()?;
         let mut scratch = Vec::new();
-        let mut walk = BatchReader::new(&*file, from, self.size());
+        let mut walk = BatchReader::searching(&*file, from, self.size());
         while let Some((position, batch)) = walk.next()? {
             if batch.header().max_timestamp() != largest.timestamp {
                 continue;
@@ -354,8 +354,10 @@ impl Segment {
 
     /// Looks up `timestamp` in the time index, rebuilding the indexes if the entry does not match its batch.
     fn time_entry_for(&self, timestamp: Timestamp) -> Result<TimestampOffset> {
-        let entry = self.with_time_index(|index| Ok(index.lookup(timestamp)))?;
-        if entry.timestamp.is_none() || self.matches_batch(entry)? {
+        let (entry, next) = self.with_time_index(|index| Ok(index.lookup_between(timestamp)))?;
+        let is_start = entry == TimestampOffset { timestamp: None, offset: self.base };
+        let is_ordered = next.is_none_or(|next| entry.offset <= next.offset);
+        if is_start || (is_ordered && self.matches_batch(entry)?) {
             return Ok(entry);
         }
         self.rebuild_indexes()?;
@@ -382,7 +384,31 @@ impl Segment {
     /// # Errors
     /// [`Error::Io`] if the offset index cannot be opened.
     pub fn upper_bound_offset(&self, position: u32, size: u64) -> Result<Option<Offset>> {
-        self.with_offset_index(|index| Ok(index.upper_bound(position, size).map(|e| e.offset)))
+        let end = u64::from(position).saturating_add(size);
+        let find = || self.with_offset_index(|index| Ok(index.upper_bound(position, size)));
+        let bound = self.checked_entry(find)?.filter(|entry| u64::from(entry.position) >= end);
+        Ok(bound.map(|entry| entry.offset))
+    }
+
+    /// Returns the position of the last indexed batch at or before `offset`.
+    pub(crate) fn indexed_position(&self, offset: Offset) -> Result<u64> {
+        let entry = self.checked_entry(|| self.with_offset_index(|index| Ok(Some(index.lookup(offset)))))?;
+        Ok(entry.map_or(0, |entry| entry.position.into()))
+    }
+
+    /// Returns the entry that `find` selects. If it does not match its batch, rebuilds the indexes first.
+    fn checked_entry(
+        &self,
+        find: impl Fn() -> Result<Option<OffsetPosition>>,
+    ) -> Result<Option<OffsetPosition>> {
+        let found = find()?;
+        let Some(entry) = found.filter(|entry| entry.position > 0) else { return Ok(found) };
+
+        match Headers::new(&*self.log.open()?, entry.position.into(), self.size()).next() {
+            Ok(Some((_, header))) if (self.base..=entry.offset).contains(&header.last_offset()) => Ok(found),
+            Ok(_) | Err(Error::Corrupt { .. }) => self.rebuild_indexes().and_then(|()| find()),
+            Err(error) => Err(error),
+        }
     }
 
     /// Returns the region from the last indexed batch at or before offset `from` to the end of the segment.

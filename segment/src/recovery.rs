@@ -10,11 +10,13 @@ use kseg_format::{AbortedTransaction, Batch, BatchHeader, CheckedBatch, DecodeEr
 
 use crate::error::{Error, Result};
 use crate::indexes::file::IndexEnd;
+use crate::indexes::last_entry;
 use crate::indexes::rebuild::IndexWriter;
 use crate::recovery::resume::ResumePoint;
 use crate::recovery::truncate_torn_tail::{Cut, CutReason};
 use crate::scan::{BatchReader, Headers};
 use crate::segment::Segment;
+use crate::timestamps::verify::Unverified;
 
 /// The action that [`Segment::check`] takes on an otherwise valid batch whose offset exceeds the segment's
 /// base offset by more than `i32::MAX`.
@@ -230,6 +232,7 @@ impl Segment {
         drop(indexes);
         let mut tail = self.tail.lock();
         tail.largest = Some(largest);
+        tail.unverified = point.map(|point| Unverified { largest: point.largest, size: point.size });
         tail.bytes_since_index_entry = 0;
         drop(tail);
         self.indexes_mut().trim()?;
@@ -289,8 +292,7 @@ impl Segment {
 
     /// Scans the batch headers from the last index entry to the end of the file.
     pub(crate) fn scan_tail(&self) -> Result<TailScan> {
-        let last = self.with_offset_index(|index| Ok(index.last_offset()))?;
-        let entry = self.with_offset_index(|index| Ok(index.lookup(last)))?;
+        let entry = self.with_offset_index(|index| last_entry(index))?;
         let file = self.log.open()?;
         let mut walk = Headers::new(&*file, u64::from(entry.position), self.size());
         let (mut next_offset, mut in_order) = (self.base, true);

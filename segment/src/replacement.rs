@@ -157,7 +157,7 @@ impl Replacement {
     /// Seals the new segment, then syncs and closes its files. The directory is not synced.
     ///
     /// If `modified` is given, it becomes the modification time of the `.log`, `.index` and `.timeindex`
-    /// files.
+    /// files. That of the time index can be up to a second earlier.
     ///
     /// # Errors
     /// [`Error::Io`] if a file cannot be updated or synced.
@@ -170,6 +170,7 @@ impl Replacement {
             for &kind in &kinds {
                 names.set_modified(&segment.path_of(kind), modified)?;
             }
+            segment.write_stamp(segment.stamp());
         }
         // Sync through the descriptor that wrote: a new one might not report a failed write-back.
         segment.flush(false)?;

@@ -131,12 +131,32 @@ pub struct BatchReader<'f, F: ReadAt + ?Sized> {
     buffer: Vec<u8>,
     buffer_at: u64,
     buffer_len: usize,
+    /// The position at which a search has started. Its reads grow with the distance from there.
+    search_start: Option<u64>,
 }
 
 impl<'f, F: ReadAt + ?Sized> BatchReader<'f, F> {
     /// Creates a reader for the bytes `position..end` of `file`. `position` must be the start of a batch.
     pub fn new(file: &'f F, position: u64, end: u64) -> Self {
-        BatchReader { file, position, end, buffer: Vec::new(), buffer_at: position, buffer_len: 0 }
+        BatchReader {
+            file,
+            position,
+            end,
+            buffer: Vec::new(),
+            buffer_at: position,
+            buffer_len: 0,
+            search_start: None,
+        }
+    }
+
+    /// Creates a reader for a search that usually ends within an index interval.
+    pub(crate) fn searching(file: &'f F, position: u64, end: u64) -> Self {
+        BatchReader { search_start: Some(position), ..BatchReader::new(file, position, end) }
+    }
+
+    fn read_size(&self) -> usize {
+        let passed = self.search_start.map_or(u64::MAX, |start| self.position - start);
+        passed.clamp(2 * CHUNK as u64, READ_SIZE as u64) as usize
     }
 
     /// Returns the position of the next batch. After the scan, this is the end of the last complete batch.
@@ -155,9 +175,9 @@ impl<'f, F: ReadAt + ?Sized> BatchReader<'f, F> {
     pub fn next(&mut self) -> Result<Option<(u64, Batch<'_>)>> {
         let at = self.position;
         let Some(remaining) = self.remaining() else { return Ok(None) };
-        self.fill(HEADER_UP_TO_MAGIC, READ_SIZE)?;
+        self.fill(HEADER_UP_TO_MAGIC, self.read_size())?;
         let Some(size) = self.frame(self.filled(), remaining)? else { return Ok(None) };
-        self.fill(size, READ_SIZE)?;
+        self.fill(size, self.read_size())?;
         if self.filled().len() < size {
             // The file was truncated during the scan.
             return Ok(None);

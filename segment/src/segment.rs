@@ -18,6 +18,7 @@ use crate::indexes::{Fullness, Indexes};
 use crate::log_file::LogFile;
 use crate::sync::{AtomicBool, AtomicU64, Mutex, Ordering};
 use crate::timestamps::FirstTimestamp;
+use crate::timestamps::verify::Unverified;
 use crate::txn_index::PendingAborts;
 
 /// A log segment: one `.log` file of record batches and its indexes.
@@ -47,6 +48,8 @@ pub struct Segment {
     /// it, so Relaxed.
     pub(crate) aborted_end: AtomicU64,
     pub(crate) pending_aborts: PendingAborts,
+    /// Relaxed: a reader needs an aborted transaction only after the log has published its marker.
+    pub(crate) may_have_aborted: AtomicBool,
     /// The lowest offset that the next batch may have. Only the appending side uses it, so Relaxed.
     pub(crate) next_append: AtomicU64,
     /// Whether each batch seems to have an index entry. Relaxed: it only decides which range a lookup reads first.
@@ -54,6 +57,8 @@ pub struct Segment {
     pub(crate) detours: Detours,
     /// Whether a scan for the indexes has ended before the batches did. The index lock orders it, so Relaxed.
     pub(crate) has_stopped_early: AtomicBool,
+    /// Whether all index entries are known to be in order. Only the writer uses it, so Relaxed.
+    pub(crate) has_checked_entries: AtomicBool,
 }
 
 /// State that the writer updates on each append.
@@ -63,8 +68,8 @@ pub(crate) struct AppendState {
     pub(crate) bytes_since_index_entry: u64,
     /// The largest batch timestamp and the last offset of the first batch that has it. Loaded on first use.
     pub(crate) largest: Option<TimestampOffset>,
-    /// Whether `largest` was checked against the batches after it.
-    pub(crate) is_largest_verified: bool,
+    /// Set while `largest` depends on a time index that may have lost its end.
+    pub(crate) unverified: Option<Unverified>,
     /// The time in milliseconds at which the segment was created, opened or last emptied.
     pub(crate) created_ms: i64,
 }
@@ -150,7 +155,7 @@ impl Segment {
             tail: Mutex::new(AppendState {
                 bytes_since_index_entry: 0,
                 largest: None,
-                is_largest_verified: false,
+                unverified: None,
                 created_ms: now_ms,
             }),
             first_timestamp: FirstTimestamp::new(),
@@ -158,7 +163,9 @@ impl Segment {
             truncations: AtomicU64::new(0),
             aborted_end: AtomicU64::new(0),
             pending_aborts: PendingAborts::new(),
+            may_have_aborted: AtomicBool::new(!new),
             detours: Detours::new(),
+            has_checked_entries: AtomicBool::new(new),
             has_stopped_early: AtomicBool::new(false),
             has_dense_index: AtomicBool::new(false),
             next_append: AtomicU64::new(if new { base.get() as u64 } else { NEXT_UNKNOWN }),

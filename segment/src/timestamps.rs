@@ -1,5 +1,8 @@
 //! A segment's first and largest timestamps, which determine time-based rolling and retention.
 
+pub(crate) mod verify;
+
+use std::ops::Range;
 use std::time::SystemTime;
 
 use kseg_format::BatchHeader;
@@ -8,6 +11,7 @@ use kseg_index::TimestampOffset;
 use kseg_io_backends::Appender;
 
 use crate::error::{Error, Result};
+use crate::indexes::last_entry;
 use crate::scan::BatchReader;
 use crate::scan::Headers;
 use crate::segment::{AppendState, Segment};
@@ -84,6 +88,7 @@ impl Segment {
         }
         let largest = self.with_time_index(|index| Ok(index.last_entry()))?;
         tail.largest = Some(largest);
+        tail.unverified = self.unless_stamped(largest);
         Ok(largest)
     }
 
@@ -110,41 +115,6 @@ impl Segment {
         })
     }
 
-    /// Returns [`retention_time_ms`](Self::retention_time_ms) after checking it against every batch header that
-    /// follows the last time index entry. Use this before deleting the segment, because an index can be stale.
-    ///
-    /// # Errors
-    /// [`Error::Io`] if the indexes or the `.log` file cannot be read.
-    pub fn verified_retention_time_ms(&self) -> Result<i64> {
-        self.verify_largest()?;
-        self.retention_time_ms()
-    }
-
-    /// Returns [`largest`](Self::largest) of a sealed segment. The first call checks it against every later batch header, because
-    /// a time index that has lost its end is still valid. Use this before a search skips the segment.
-    ///
-    /// # Errors
-    /// [`Error::Io`] if the indexes or the `.log` file cannot be read.
-    pub fn verified_largest(&self) -> Result<TimestampOffset> {
-        if !self.tail.lock().is_largest_verified {
-            self.verify_largest()?;
-        }
-        self.largest()
-    }
-
-    fn verify_largest(&self) -> Result<()> {
-        let indexed = self.largest()?;
-        let entry = self.with_offset_index(|index| Ok(index.lookup(indexed.offset)))?;
-        let largest = self.largest_from(u64::from(entry.position), indexed)?;
-        if largest != indexed {
-            self.rebuild_indexes()?;
-            self.tail.lock().largest = Some(largest);
-        }
-
-        self.tail.lock().is_largest_verified = true;
-        Ok(())
-    }
-
     /// Fails if damage hides the last batches from the indexes, so that [`largest`](Self::largest) may be too low.
     ///
     /// # Errors
@@ -155,20 +125,20 @@ impl Segment {
             return Ok(());
         }
 
-        let entry = self.with_offset_index(|index| Ok(index.lookup(index.last_offset())))?;
+        let entry = self.with_offset_index(|index| last_entry(index))?;
         let file = self.log.open()?;
         let mut walk = Headers::new(&*file, entry.position.into(), self.size());
         while walk.next()?.is_some() {}
         if walk.position() < walk.end() { Err(self.torn(walk.position(), walk.end())) } else { Ok(()) }
     }
 
-    /// Raises `largest` to the newest timestamp between `position` and the first unreadable header.
-    pub(crate) fn largest_from(
+    /// Raises `largest` to the newest timestamp in `positions`, up to the first unreadable header.
+    pub(crate) fn largest_among(
         &self,
-        position: u64,
+        positions: Range<u64>,
         mut largest: TimestampOffset,
     ) -> Result<TimestampOffset> {
-        match self.raise_largest(position, &mut largest) {
+        match self.raise_largest(positions, &mut largest) {
             Ok(()) => Ok(largest),
             Err(Error::Corrupt { .. }) => {
                 self.has_stopped_early.store(true, Ordering::Relaxed);
@@ -178,10 +148,10 @@ impl Segment {
         }
     }
 
-    /// Raises `largest` to the newest timestamp after `position`. Fails at a corrupt header.
-    pub(crate) fn raise_largest(&self, position: u64, largest: &mut TimestampOffset) -> Result<()> {
+    /// Raises `largest` to the newest timestamp in `positions`. Fails at a corrupt header.
+    pub(crate) fn raise_largest(&self, positions: Range<u64>, largest: &mut TimestampOffset) -> Result<()> {
         let file = self.log.open()?;
-        let mut walk = Headers::new(&*file, position, self.size());
+        let mut walk = Headers::new(&*file, positions.start, positions.end);
         while let Some((position, header)) = walk.next()? {
             if header.max_timestamp() > largest.timestamp
                 && !has_damaged_timestamp(&*file, position, &header)?

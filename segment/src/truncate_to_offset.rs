@@ -23,6 +23,8 @@ impl Segment {
         self.forget_next_offset();
         let place = self.translate(offset)?;
         self.open_indexes()?;
+        // Any entry can become the last one, from which appends continue.
+        self.check_all_entries()?;
         let mut tail = self.tail.lock();
         let largest = self.largest_in(&mut tail)?;
         // Pairs with the Acquire in `truncations`. Incremented before and after, so that any concurrent
@@ -44,6 +46,7 @@ impl Segment {
         if largest.timestamp.is_some() {
             tail.largest = Some(self.largest_by_walk()?);
         }
+        tail.unverified = None;
         Ok(before - self.size())
     }
 
@@ -65,7 +68,7 @@ impl Segment {
     /// Recomputes the largest timestamp from the last time index entry and the headers after it.
     fn largest_by_walk(&self) -> Result<TimestampOffset> {
         let mut largest = self.with_time_index(|index| Ok(index.last_entry()))?;
-        let entry = self.with_offset_index(|index| Ok(index.lookup(largest.offset)))?;
-        self.raise_largest(u64::from(entry.position), &mut largest).map(|()| largest)
+        let start = self.indexed_position(largest.offset)?;
+        self.raise_largest(start..self.size(), &mut largest).map(|()| largest)
     }
 }

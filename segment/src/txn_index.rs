@@ -5,6 +5,8 @@
 //!
 //! Source: Kafka `TransactionIndex`.
 
+mod search;
+
 use std::path::PathBuf;
 
 use bytes::Bytes;
@@ -39,6 +41,20 @@ impl PendingAborts {
 }
 
 impl Segment {
+    /// Returns `false` if the segment is known to have no aborted transactions. Does no I/O.
+    #[inline]
+    pub fn may_have_aborted(&self) -> bool {
+        self.may_have_aborted.load(Ordering::Relaxed)
+    }
+
+    /// Records whether a segment that was just opened has a transaction index. Not part of the stable API.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn with_txn_index(self, exists: bool) -> Segment {
+        self.may_have_aborted.store(exists, Ordering::Relaxed);
+        self
+    }
+
     /// Appends an entry to the transaction index. The abort marker must be in this segment. The entry is
     /// readable on return.
     ///
@@ -58,6 +74,7 @@ impl Segment {
             );
             return Err(Error::InvalidArgument { what });
         }
+        self.may_have_aborted.store(true, Ordering::Relaxed);
         match self.write_pending_aborts().and_then(|_| self.write_abort(transaction)) {
             Err(error) if error.is_resource_limit() && self.indexes().active => {
                 self.pending_aborts.entries.lock().push(*transaction)
@@ -155,6 +172,7 @@ impl Segment {
     /// [`Error::Io`] if the write fails. The file then has either the old or the new contents.
     pub fn replace_aborted(&self, transactions: &[AbortedTransaction]) -> Result<()> {
         let bytes: Vec<u8> = transactions.iter().flat_map(AbortedTransaction::encode).collect();
+        self.may_have_aborted.store(true, Ordering::Relaxed);
         self.backend.names().replace(&self.txn_path(), &bytes)?;
         self.pending_aborts.entries.lock().clear();
         self.aborted_end.store(transactions.last().map_or(0, end_of), Ordering::Relaxed);

@@ -21,10 +21,11 @@ use std::marker::PhantomData;
 use std::ops::Range;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
+use std::time::SystemTime;
 
 use kseg_format::{Offset, crc32c_append};
 use kseg_index::{Expected, Field, IndexError, round_down};
-use kseg_io_backends::{Backend, MappedRegion, OpenHow, RawFile, Verdict};
+use kseg_io_backends::{Backend, MappedRegion, OpenHow, RawFile, Stat, Verdict};
 
 use self::kept::KeptFile;
 use self::view::Kind;
@@ -47,6 +48,8 @@ pub(crate) struct LazyIndex<K> {
     grows: bool,
     /// Whether the file may have changed since the segment was opened. The index lock orders it.
     changed: AtomicBool,
+    /// The modification time that the file had when it was last opened.
+    modified: Option<SystemTime>,
     kind: PhantomData<K>,
 }
 
@@ -123,7 +126,16 @@ fn last_block(used: usize) -> Range<usize> {
 impl<K: Kind> LazyIndex<K> {
     pub(crate) fn new(backend: Arc<dyn Backend>, path: PathBuf, base: Offset) -> Self {
         let changed = AtomicBool::new(false);
-        LazyIndex { backend, path, base, open: None, grows: false, changed, kind: PhantomData }
+        LazyIndex {
+            backend,
+            path,
+            base,
+            open: None,
+            grows: false,
+            changed,
+            modified: None,
+            kind: PhantomData,
+        }
     }
 
     /// Makes the file grow with its entries from now on.
@@ -151,6 +163,17 @@ impl<K: Kind> LazyIndex<K> {
         self.open.as_ref().map_or(0, OpenIndex::used)
     }
 
+    /// Returns the number of the entry from which an open checks the order. That covers the last block, and at least two entries.
+    pub(crate) fn first_checked_entry(&self) -> usize {
+        let entries = self.used() / K::ENTRY_LEN;
+        let first_in_memory = last_block(self.used()).start / K::ENTRY_LEN;
+        first_in_memory.min(entries.saturating_sub(2))
+    }
+
+    pub(crate) fn modified_at_open(&self) -> Option<SystemTime> {
+        self.modified
+    }
+
     pub(crate) fn has_changed(&self) -> bool {
         self.changed.load(Ordering::Relaxed)
     }
@@ -162,7 +185,9 @@ impl<K: Kind> LazyIndex<K> {
 
     /// Opens the file, or creates it with a capacity of `size_max` bytes. Returns whether it existed.
     pub(crate) fn open(&mut self, size_max: u32) -> Result<bool> {
-        let Some(len) = self.file_len()? else { return self.create(size_max).map(|()| false) };
+        let stat = self.backend.names().stat(&self.path)?;
+        let Some(Stat { len, modified, .. }) = stat else { return self.create(size_max).map(|()| false) };
+        self.modified = Some(modified);
 
         // No valid index is larger than its segment.
         let used = if len > MAX_SEGMENT_SIZE { 0 } else { round_down(len as usize, K::ENTRY_LEN) };

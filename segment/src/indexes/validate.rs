@@ -1,4 +1,6 @@
 //! Opens index files and validates them against the `.log` file.
+//!
+//! An open checks only the end of an index, so its cost does not grow with the segment. A lookup checks the entry that it uses.
 
 use kseg_format::Offset;
 
@@ -6,6 +8,7 @@ use crate::error::{Error, Result};
 use crate::indexes::Indexes;
 use crate::scan::Headers;
 use crate::segment::Segment;
+use crate::sync::Ordering;
 
 /// The bytes after the last entry, in addition to one interval, from which a short offset index is rebuilt.
 const UNINDEXED_MAX: u64 = 16 << 20;
@@ -51,6 +54,21 @@ impl Segment {
         Ok(())
     }
 
+    /// Rebuilds the indexes unless all entries are in order. Only the first call reads them.
+    pub(crate) fn check_all_entries(&self) -> Result<()> {
+        if !self.has_checked_entries.load(Ordering::Relaxed) {
+            self.with_offset_index(|index| index.check_against(self.size()))?;
+            self.with_time_index(|index| index.check_against(self.offset_limit()))?;
+            self.has_checked_entries.store(true, Ordering::Relaxed);
+        }
+        Ok(())
+    }
+
+    /// Returns the first offset that the segment cannot hold.
+    pub(crate) fn offset_limit(&self) -> Offset {
+        Offset::new(self.base.get().saturating_add(i64::from(i32::MAX) + 1))
+    }
+
     /// Rebuilds the open indexes if the one that was just opened is incomplete or invalid.
     fn rebuild_unless_sound(
         &self,
@@ -72,12 +90,13 @@ impl Segment {
         }
     }
 
-    /// Checks that the entries are complete and ordered, and that the last one matches its batch.
+    /// Checks that the last entries are complete and ordered, and that the last one matches its batch.
     fn offset_index_is_sound(&self, indexes: &Indexes) -> Result<bool> {
         if !indexes.offset.is_whole() {
             return Ok(false);
         }
-        indexes.offset.read(&|| self.limit_cache(), |index| index.check_against(self.size()))?;
+        let first = indexes.offset.first_checked_entry();
+        indexes.offset.read(&|| self.limit_cache(), |index| index.check_from(first, self.size()))?;
 
         let last = indexes.last_offset_entry()?;
         let unindexed = self.size() - u64::from(last.position);
@@ -102,15 +121,15 @@ impl Segment {
         }
     }
 
-    /// Checks that the entries are complete and ordered, that the last one matches its batch, and that none of the
+    /// Checks that the last entries are complete and ordered, that the last one matches its batch, and that none of the
     /// last batches is newer.
     fn time_index_is_sound(&self, indexes: &Indexes) -> Result<bool> {
         let is_empty = indexes.time.used() == 0;
         if !indexes.time.is_whole() || (self.size() == 0 && !is_empty) {
             return Ok(false);
         }
-        let beyond = Offset::new(self.base.get().saturating_add(i64::from(i32::MAX)).saturating_add(1));
-        indexes.time.read(&|| self.limit_cache(), |index| index.check_against(beyond))?;
+        let first = indexes.time.first_checked_entry();
+        indexes.time.read(&|| self.limit_cache(), |index| index.check_from(first, self.offset_limit()))?;
 
         let file = self.log.open()?;
         if is_empty {
@@ -119,7 +138,7 @@ impl Segment {
                 Err(e @ Error::Io(_)) => Err(e),
                 Ok(Some((_, header))) => Ok(header.max_timestamp().is_none()),
                 _ => {
-                    self.has_stopped_early.store(self.size() > 0, crate::sync::Ordering::Relaxed);
+                    self.has_stopped_early.store(self.size() > 0, Ordering::Relaxed);
                     Ok(true)
                 }
             };
@@ -136,6 +155,6 @@ impl Segment {
 
         // An index that missed its last writes is valid, but ends early.
         let tail = u64::from(indexes.last_offset_entry()?.position);
-        Ok(self.largest_from(tail, last)? == last)
+        Ok(self.largest_among(tail..self.size(), last)? == last)
     }
 }
