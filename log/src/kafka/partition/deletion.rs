@@ -14,6 +14,7 @@ use kseg_segment::{BatchPlace, Segment};
 
 use crate::error::Result;
 use crate::error::class::ErrorClass;
+use crate::kafka::partition::marks::LogPosition;
 use crate::kafka::partition::segment_list::Segments;
 use crate::kafka::partition::{Inner, Log};
 use crate::store::hooks;
@@ -35,7 +36,7 @@ pub(crate) struct Deleted {
 #[derive(Clone, Debug)]
 struct Place {
     segment: Weak<Segment>,
-    position: u64,
+    start: LogPosition,
     /// The bytes of that batch that belong to deleted records.
     deleted: u64,
 }
@@ -116,14 +117,10 @@ impl Inner {
     /// Returns the number of bytes in `segments` before the batch with the first readable offset, and of deleted records in it.
     pub(crate) fn deleted_size(&self, segments: &Segments) -> (u64, u64) {
         let Some(place) = self.deleted.place.lock().clone() else { return (0, 0) };
-        let list = segments.as_slice();
-        let Some(index) = list.iter().position(|segment| place.segment.as_ptr() == Arc::as_ptr(segment))
-        else {
+        if segments.get(place.start.segment).map(Arc::as_ptr) != Some(place.segment.as_ptr()) {
             return (0, 0);
-        };
-
-        let earlier: u64 = list[..index].iter().map(|segment| segment.size()).sum();
-        (earlier + place.position, place.deleted)
+        }
+        (segments.size_before(place.start), place.deleted)
     }
 
     /// Finds the position of the first readable offset, in the tail and in the segments.
@@ -133,9 +130,8 @@ impl Inner {
         hooks::tail(self).measure_deleted(start);
 
         let segments = self.segments();
-        let Some(segment) = segments.as_slice().iter().rfind(|segment| segment.base_offset() <= start) else {
-            return Ok(());
-        };
+        let Some(index) = segments.floor_index(start) else { return Ok(()) };
+        let segment = &segments.as_slice()[index];
         // An append after the search must not count as deleted.
         let size = segment.size();
         let end = self.marks().log_end;
@@ -155,7 +151,8 @@ impl Inner {
             Err(error) if ErrorClass::of(&error) == ErrorClass::Corrupt => (0, 0),
             Err(error) => return Err(self.wrap(error)),
         };
-        *self.deleted.place.lock() = Some(Place { segment: Arc::downgrade(segment), position, deleted });
+        let start = LogPosition { segment: segment.base_offset(), position };
+        *self.deleted.place.lock() = Some(Place { segment: Arc::downgrade(segment), start, deleted });
         Ok(())
     }
 

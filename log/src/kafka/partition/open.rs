@@ -484,6 +484,9 @@ impl Inner {
                 }
             }
             loaded?;
+            let segments = self.segments().refreshed();
+            *self.segments.write() = Arc::new(segments);
+
             if let Some(observer) = observer {
                 observer.notify(self.marks().high_watermark.offset);
                 writer.observer = Some(observer);

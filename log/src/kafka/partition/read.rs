@@ -244,10 +244,14 @@ impl Inner {
         start: Offset,
         read: &SegmentRead,
     ) -> Result<Vec<AbortedTransaction>> {
+        let segments = self.segments();
+        if segments.with_aborts_from(segment.base_offset()).next().is_none() {
+            return Ok(Vec::new());
+        }
+
         let position = u32::try_from(read.position).unwrap_or(u32::MAX);
         let bound =
             segment.upper_bound_offset(position, read.region.len() as u64).map_err(|e| self.wrap(e))?;
-        let segments = self.segments();
         let next = segments.above(segment.base_offset()).first().map(|s| s.base_offset());
         let upper = bound.or(next).unwrap_or_else(|| self.marks().log_end.offset);
         self.collect_aborted(&segments, segment.base_offset(), start, upper)
@@ -262,9 +266,8 @@ impl Inner {
         upper: Offset,
     ) -> Result<Vec<AbortedTransaction>> {
         let mut found = Vec::new();
-        for segment in segments.as_slice().iter().filter(|s| s.base_offset() >= base) {
-            let entries = segment.aborted().map_err(|e| self.wrap(e))?;
-            if AbortedTransaction::collect(entries, from, upper, &mut found) {
+        for segment in segments.with_aborts_from(base) {
+            if segment.collect_aborted(from, upper, &mut found).map_err(|e| self.wrap(e))? {
                 break;
             }
         }

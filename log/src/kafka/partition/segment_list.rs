@@ -1,8 +1,11 @@
 //! The copy-on-write list of a log's segments.
 //!
 //! A segment enters the list before any offset points into it, and the log start moves before a segment leaves.
+//!
+//! Only the last segment of a loaded log changes, so the list keeps a summary of the others. A change of the list takes time in
+//! proportion to its length, and a query does not.
 
-use std::cmp::Ordering;
+use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use kseg_format::Offset;
@@ -17,34 +20,55 @@ pub(crate) struct Segments {
     list: Vec<Arc<Segment>>,
     /// The base offsets, stored contiguously so that a search dereferences no segment.
     bases: Vec<Offset>,
+    /// For each segment, the total size of the earlier ones.
+    sizes_before: Vec<u64>,
+    /// The indexes of the segments that may have aborted transactions, including the last one.
+    with_aborts: Vec<usize>,
     /// The number of segment swaps so far.
     swaps: u64,
 }
 
 impl Segments {
+    fn of_sorted(list: Vec<Arc<Segment>>, swaps: u64) -> Segments {
+        let bases = Vec::from_iter(list.iter().map(|segment| segment.base_offset()));
+        debug_assert!(bases.is_sorted_by(|a, b| a < b));
+
+        let mut sizes_before = Vec::with_capacity(list.len());
+        let mut with_aborts = Vec::new();
+        let mut size = 0;
+        for (index, segment) in list.iter().enumerate() {
+            sizes_before.push(size);
+            size += segment.size();
+            if index + 1 == list.len() || segment.may_have_aborted() {
+                with_aborts.push(index);
+            }
+        }
+        Segments { list, bases, sizes_before, with_aborts, swaps }
+    }
+
+    /// Returns a copy with a new summary, after recovery has changed the segments.
+    pub(crate) fn refreshed(&self) -> Segments {
+        Segments::of_sorted(self.list.clone(), self.swaps)
+    }
+
     /// Returns a copy with `segment` inserted, replacing any segment with the same base offset.
     pub(crate) fn with(&self, segment: Arc<Segment>) -> Segments {
         let base = segment.base_offset();
         let at = self.bases.partition_point(|&b| b < base);
         let after = at + usize::from(self.bases.get(at) == Some(&base));
-        Segments {
-            list: [&self.list[..at], &[segment], &self.list[after..]].concat(),
-            bases: [&self.bases[..at], &[base], &self.bases[after..]].concat(),
-            swaps: self.swaps,
-        }
+        Segments::of_sorted([&self.list[..at], &[segment], &self.list[after..]].concat(), self.swaps)
     }
 
     /// Returns a copy without the segments that match `gone`.
     pub(crate) fn without(&self, gone: impl Fn(&Segment) -> bool) -> Segments {
-        let kept: Segments = self.list.iter().filter(|s| !gone(s)).cloned().collect();
-        Segments { swaps: self.swaps, ..kept }
+        Segments::of_sorted(self.list.iter().filter(|s| !gone(s)).cloned().collect(), self.swaps)
     }
 
     /// Returns a copy with `old` replaced by `new`.
     pub(crate) fn swapped(&self, old: &[Arc<Segment>], new: Vec<Arc<Segment>>) -> Segments {
-        let kept = self.without(|s| old.iter().any(|o| o.base_offset() == s.base_offset()));
-        let list = new.into_iter().fold(kept, |list, segment| list.with(segment));
-        Segments { swaps: self.swaps + 1, ..list }
+        let gone = BTreeSet::from_iter(old.iter().map(|segment| segment.base_offset()));
+        let kept = self.list.iter().filter(|segment| !gone.contains(&segment.base_offset()));
+        Segments { swaps: self.swaps + 1, ..kept.cloned().chain(new).collect() }
     }
 
     /// Returns the swap count. Locations cached under a different count may refer to replaced files.
@@ -78,17 +102,22 @@ impl Segments {
 
     /// Returns the total size in bytes.
     pub(crate) fn size(&self) -> u64 {
-        self.list.iter().map(|s| s.size()).sum()
+        self.sizes_before.last().zip(self.active()).map_or(0, |(sealed, active)| sealed + active.size())
     }
 
     /// Returns the number of bytes before `end`.
     pub(crate) fn size_before(&self, end: LogPosition) -> u64 {
-        let size = |segment: &Arc<Segment>| match segment.base_offset().cmp(&end.segment) {
-            Ordering::Less => segment.size(),
-            Ordering::Equal => segment.size().min(end.position),
-            Ordering::Greater => 0,
-        };
-        self.list.iter().map(size).sum()
+        let Some(index) = self.floor_index(end.segment) else { return 0 };
+        let size = self.list[index].size();
+        let own = if self.bases[index] == end.segment { size.min(end.position) } else { size };
+        self.sizes_before[index] + own
+    }
+
+    /// Returns the segments from the base offset `base` on that may have aborted transactions.
+    pub(crate) fn with_aborts_from(&self, base: Offset) -> impl Iterator<Item = &Arc<Segment>> {
+        let first = self.with_aborts.partition_point(|&index| self.bases[index] < base);
+        let candidates = self.with_aborts[first..].iter().map(|&index| &self.list[index]);
+        candidates.filter(|segment| segment.may_have_aborted())
     }
 
     /// Returns the segments that overlap `[from, to)`.
@@ -128,8 +157,7 @@ impl From<Vec<Arc<Segment>>> for Segments {
             }
             same
         });
-        let bases = list.iter().map(|segment| segment.base_offset()).collect();
-        Segments { list, bases, swaps: 0 }
+        Segments::of_sorted(list, 0)
     }
 }
 

@@ -489,7 +489,8 @@ impl Inner {
                 self.clock.now_ms(),
                 finished.size,
             );
-            segments.push(Arc::new(segment.map_err(|e| self.wrap(e))?));
+            let has_txn_index = finished.kinds.contains(&FileKind::TxnIndex);
+            segments.push(Arc::new(segment.map_err(|e| self.wrap(e))?.with_txn_index(has_txn_index)));
         }
         let is_synced = match names.sync_dir(&self.dir) {
             Err(error) if error.is_resource_limit() => false,

@@ -145,9 +145,7 @@ impl Inner {
         self.on_segments(|segments| {
             for (number, segment) in segments.as_slice().iter().enumerate() {
                 let next_base = segments.as_slice().get(number + 1).map(|next| next.base_offset());
-                let largest =
-                    if next_base.is_some() { segment.verified_largest() } else { segment.largest() };
-                if largest.map_err(|e| self.wrap(e))?.timestamp >= Some(timestamp)
+                if segment.verified_largest().map_err(|e| self.wrap(e))?.timestamp >= Some(timestamp)
                     && let Some(found) =
                         segment.find_by_timestamp(timestamp, start).map_err(|e| self.wrap(e))?
                 {

@@ -70,7 +70,9 @@ impl Loading<'_> {
                         now_ms,
                         *size,
                     );
-                    segments.push(log.share_segment(segment.map_err(|e| log.wrap(e))?));
+                    let has_txn_index = present.contains(&(parsed.offset, FileKind::TxnIndex));
+                    let segment = segment.map_err(|e| log.wrap(e))?.with_txn_index(has_txn_index);
+                    segments.push(log.share_segment(segment));
                 }
                 FileKind::OffsetIndex | FileKind::TimeIndex | FileKind::TxnIndex
                     if !present.contains(&(parsed.offset, FileKind::Log)) =>
