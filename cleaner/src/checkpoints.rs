@@ -3,6 +3,8 @@
 //! Each data directory has one file, which applies only to its own logs. If the file is malformed, those logs
 //! are cleaned from the start, and a `.damaged` copy is saved before the file is rewritten.
 //!
+//! The file has an entry for every log, so rounds in quick succession share a write. A checkpoint that lags only repeats work.
+//!
 //! Source: Kafka `LogCleanerManager.updateCheckpoints`, `OffsetCheckpointFile`.
 
 use std::collections::BTreeMap;
@@ -11,7 +13,7 @@ use std::sync::Arc;
 
 use kseg_format::checkpoint_files::CLEANER_OFFSETS;
 use kseg_format::{CheckpointError, Offset};
-use kseg_io_backends::{Backend, DirAnchor};
+use kseg_io_backends::{Backend, DirAnchor, Namespace, Stat};
 use kseg_log::{OffsetCheckpoint, TopicPartition};
 
 use crate::error::{Error, Result};
@@ -24,7 +26,34 @@ pub(crate) struct Checkpoints {
     backend: Arc<dyn Backend>,
     /// `backend`, wrapped for each directory that has an anchor.
     anchored: BTreeMap<PathBuf, Arc<dyn Backend>>,
-    dirs: BTreeMap<PathBuf, OffsetCheckpoint>,
+    dirs: BTreeMap<PathBuf, CachedFile>,
+}
+
+#[derive(Debug)]
+struct CachedFile {
+    file: OffsetCheckpoint,
+    offsets: Offsets,
+    /// The metadata from before `offsets` were read, or `None` if they must be read again.
+    stat: Option<Stat>,
+    /// The raised offsets that the next write adds.
+    unwritten: Offsets,
+}
+
+impl CachedFile {
+    /// Reads the file, unless it is unchanged since the last call.
+    fn refresh(&mut self, names: &dyn Namespace) -> Result<()> {
+        let stat = names.stat(self.file.path())?;
+        let version = |stat: &Option<Stat>| stat.as_ref().map(|stat| stat.version);
+        if stat.is_none() || stat != self.stat || version(&stat) != version(&self.stat) {
+            self.offsets = self.file.read(names).map_err(from_log_error)?;
+            self.stat = stat;
+        }
+        Ok(())
+    }
+
+    fn get(&self, partition: &TopicPartition) -> Option<Offset> {
+        self.unwritten.get(partition).or_else(|| self.offsets.get(partition)).copied()
+    }
 }
 
 impl Checkpoints {
@@ -56,7 +85,8 @@ impl Checkpoints {
             None => file.write(names, []).map_err(from_log_error)?,
             Some(_) => drop(file.read(names).map_err(from_log_error)?),
         }
-        self.dirs.insert(dir.to_path_buf(), file);
+        let cached = CachedFile { file, offsets: Offsets::new(), stat: None, unwritten: Offsets::new() };
+        self.dirs.insert(dir.to_path_buf(), cached);
         Ok(())
     }
 
@@ -65,17 +95,29 @@ impl Checkpoints {
         self.dirs.remove(dir);
     }
 
-    /// Returns a directory's entries, or none if it is unregistered or its file is malformed.
-    pub(crate) fn read(&mut self, dir: &Path) -> Result<Offsets> {
+    /// Returns a partition's entry, or `None` if its directory is unregistered or the file is malformed.
+    pub(crate) fn get(&mut self, dir: &Path, partition: &TopicPartition) -> Result<Option<Offset>> {
         let backend = self.backend(dir);
-        match self.dirs.get_mut(dir) {
-            Some(file) => file.read(backend.names()).map_err(from_log_error),
-            None => Ok(Offsets::new()),
+        let Some(cached) = self.dirs.get_mut(dir) else { return Ok(None) };
+        cached.refresh(backend.names())?;
+        Ok(cached.get(partition))
+    }
+
+    /// Raises a partition's entry in memory. The next [`update`](Self::update) of its directory writes it.
+    pub(crate) fn raise(&mut self, dir: &Path, partition: &TopicPartition, offset: Offset) {
+        if let Some(cached) = self.dirs.get_mut(dir) {
+            cached.unwritten.insert(partition.clone(), offset);
         }
     }
 
-    /// Rewrites a directory's file: drops the partitions rejected by `retain`, then applies `set` and
-    /// `remove`.
+    /// Returns each directory that has unwritten entries, with one of their partitions.
+    pub(crate) fn unwritten(&self) -> Vec<(PathBuf, TopicPartition)> {
+        let first = |cached: &CachedFile| cached.unwritten.keys().next().cloned();
+        self.dirs.iter().filter_map(|(dir, cached)| Some((dir.clone(), first(cached)?))).collect()
+    }
+
+    /// Rewrites a directory's file: adds the raised entries, drops the partitions rejected by `retain`, then applies `set` and
+    /// `remove`. A failure discards the raised entries.
     pub(crate) fn update(
         &mut self,
         dir: &Path,
@@ -84,34 +126,36 @@ impl Checkpoints {
         remove: Option<&TopicPartition>,
     ) -> Result<()> {
         let backend = self.backend(dir);
-        let Some(file) = self.dirs.get_mut(dir) else { return Ok(()) };
-        let mut offsets = file.read(backend.names()).map_err(from_log_error)?;
-        let count = offsets.len();
-        offsets.retain(|partition, _| retain(partition));
-        if let Some((partition, offset)) = set {
-            offsets.insert(partition.clone(), offset);
-        }
-        if let Some(partition) = remove {
-            offsets.remove(partition);
-        }
+        let Some(cached) = self.dirs.get_mut(dir) else { return Ok(()) };
+        let unwritten = std::mem::take(&mut cached.unwritten);
+        cached.refresh(backend.names())?;
+
         // Most partitions that are deleted have no entry.
-        if remove.is_some() && set.is_none() && offsets.len() == count && file.damage().is_none() {
+        let removes_nothing = remove.is_some_and(|partition| cached.get(partition).is_none());
+        if removes_nothing && set.is_none() && unwritten.is_empty() && cached.file.damage().is_none() {
             return Ok(());
         }
-        file.write(backend.names(), offsets.iter().map(|(p, &o)| (p, o))).map_err(from_log_error)
+
+        cached.stat = None;
+        let mut offsets = std::mem::take(&mut cached.offsets);
+        offsets.extend(unwritten);
+        offsets.retain(|partition, _| retain(partition) && Some(partition) != remove);
+        offsets.extend(set.map(|(partition, offset)| (partition.clone(), offset)));
+        cached.file.write(backend.names(), offsets.iter().map(|(p, &o)| (p, o))).map_err(from_log_error)
     }
 
     /// Removes a partition's entry, even if the directory is not registered.
     pub(crate) fn remove(&mut self, dir: &Path, partition: &TopicPartition) -> Result<()> {
-        let backend = self.backend(dir);
-        let mut other = OffsetCheckpoint::new(dir.join(CLEANER_OFFSETS));
-        let file = self.dirs.get_mut(dir).unwrap_or(&mut other);
-        file.set(backend.names(), partition, None).map_err(from_log_error)
+        if self.dirs.contains_key(dir) {
+            return self.update(dir, |_| true, None, Some(partition));
+        }
+        let mut file = OffsetCheckpoint::new(dir.join(CLEANER_OFFSETS));
+        file.set(self.backend(dir).names(), partition, None).map_err(from_log_error)
     }
 
     /// Returns the errors of files that were malformed when last read.
     pub(crate) fn damaged(&self) -> impl Iterator<Item = &CheckpointError> {
-        self.dirs.values().filter_map(OffsetCheckpoint::damage)
+        self.dirs.values().filter_map(|cached| cached.file.damage())
     }
 }
 

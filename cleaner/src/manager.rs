@@ -9,6 +9,7 @@ mod dir_events;
 #[cfg(loom)]
 pub(crate) mod loom_hooks;
 mod pause;
+mod queue;
 mod threads;
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -27,7 +28,7 @@ use crate::dirty::{Rules, Sections};
 use crate::error::{Error, Result};
 use crate::monotonic_clock::MonotonicClock;
 use crate::options::CleanerOptions;
-use crate::select::{Selection, select};
+use crate::select::Selection;
 use crate::states::{PartitionState, States};
 use crate::stats::RoundStats;
 use crate::status::{Next, Status, Uncleanable};
@@ -234,7 +235,7 @@ impl Manager {
     pub fn checkpoint(&self, partition: &TopicPartition) -> Result<Option<Offset>> {
         let mut shared = self.shared.lock();
         let Some(managed) = shared.logs.get(partition).cloned() else { return Ok(None) };
-        Ok(shared.checkpoints.read(&managed.dir)?.get(partition).copied())
+        shared.checkpoints.get(&managed.dir, partition)
     }
 
     /// Returns the parse errors of checkpoint files that have not been rewritten yet.
@@ -270,7 +271,7 @@ impl Manager {
             shared.marks.keys().filter_map(|partition| shared.logs.get(partition).cloned()).collect();
         let mut bytes: u64 = 0;
         for managed in marked {
-            if let Ok((sections, _)) = shared.sections(&managed, now) {
+            if let Ok(sections) = shared.sections(&managed, now) {
                 bytes = bytes.saturating_add(sections.cleanable_bytes);
             }
         }
@@ -324,47 +325,16 @@ impl Manager {
         logs.into_iter().map(|(partition, managed)| shared.status(partition, &managed, now)).collect()
     }
 
-    /// Selects the dirtiest eligible log and marks it as in progress.
-    ///
-    /// Resets the out-of-range checkpoints of all candidates. An unreadable log is marked uncleanable and
-    /// added to `failed`.
-    fn select(&self, failed: &mut Vec<(TopicPartition, Error)>) -> Option<Job> {
-        let now_ms = self.clock.now_ms();
-        let mut shared = self.shared.lock();
-        let monotonic_ms = self.monotonic.now_ms();
-        shared.last_run_ms = monotonic_ms;
-        shared.forget_old_marks();
-        let candidates = shared.candidates(monotonic_ms);
-        let (mut seen, mut jobs) = (Vec::new(), Vec::new());
-        for (partition, managed) in candidates {
-            let inspected = shared.sections(&managed, Timestamp::new(now_ms));
-            let sections = match inspected.and_then(|(sections, reset)| {
-                if reset {
-                    let first = sections.first_dirty.offset;
-                    shared.write_checkpoint(&partition, &managed.dir, Some(first), None)?;
-                }
-                Ok(sections)
-            }) {
-                Ok(sections) => sections,
-                Err(error) => {
-                    self.mark(&mut shared, &partition, &error);
-                    failed.push((partition, error));
-                    continue;
-                }
-            };
-            seen.push((sections, Rules::of(&managed.log.config())));
-            jobs.push(Job {
-                partition,
-                log: managed.log,
-                first_dirty: sections.first_dirty.offset,
-                first_uncleanable: sections.first_uncleanable_offset,
-            });
+    /// Writes the checkpoints that are only in memory, and returns the failures.
+    fn write_raised(&self, shared: &mut MutexGuard<'_, Shared>) -> Vec<(TopicPartition, Error)> {
+        let mut failed = Vec::new();
+        for (dir, partition) in shared.checkpoints.unwritten() {
+            if let Err(error) = shared.write_checkpoint(&partition, &dir, None, None) {
+                self.mark(shared, &partition, &error);
+                failed.push((partition, error));
+            }
         }
-        let selection = select(seen.iter().map(|(sections, rules)| (sections, rules)));
-        shared.last_selection = Some(selection);
-        let job = jobs.swap_remove(selection.chosen?);
-        shared.states.begin(&job.partition);
-        Some(job)
+        failed
     }
 
     /// Records a failure and marks the partition uncleanable.
@@ -406,12 +376,15 @@ impl Shared {
 
     /// Returns the idle compacted logs that are not waiting for a retry at monotonic time `now_ms`.
     fn candidates(&self, now_ms: i64) -> Vec<(TopicPartition, ManagedLog)> {
-        let free = self.logs.iter().filter(|(partition, managed)| {
-            managed.log.config().cleanup_policy.compact
-                && self.states.get(partition).is_none()
-                && self.marks.get(partition).is_none_or(|mark| mark.due_ms.is_some_and(|due| due <= now_ms))
-        });
+        let free = self.logs.iter().filter(|(_, managed)| self.is_candidate(&managed.log, now_ms));
         free.map(|(partition, managed)| (partition.clone(), managed.clone())).collect()
+    }
+
+    fn is_candidate(&self, log: &Log, now_ms: i64) -> bool {
+        let partition = log.partition();
+        log.config().cleanup_policy.compact
+            && self.states.get(partition).is_none()
+            && self.marks.get(partition).is_none_or(|mark| mark.due_ms.is_some_and(|due| due <= now_ms))
     }
 
     /// Drops the marks of removed partitions.
@@ -420,11 +393,9 @@ impl Shared {
         self.marks.retain(|partition, _| logs.contains_key(partition));
     }
 
-    /// Returns a log's sections and whether its checkpoint must be reset.
-    fn sections(&mut self, managed: &ManagedLog, now: Timestamp) -> Result<(Sections, bool)> {
-        let checkpoint = self.checkpoints.read(&managed.dir)?.get(managed.log.partition()).copied();
-        let sections = Sections::of_log(&managed.log, checkpoint, now)?;
-        Ok((sections, sections.first_dirty.reset.is_some()))
+    fn sections(&mut self, managed: &ManagedLog, now: Timestamp) -> Result<Sections> {
+        let checkpoint = self.checkpoints.get(&managed.dir, managed.log.partition())?;
+        Sections::of_log(&managed.log, checkpoint, now)
     }
 
     fn write_checkpoint(
@@ -445,7 +416,7 @@ impl Shared {
     fn status(&mut self, partition: TopicPartition, managed: &ManagedLog, now: Timestamp) -> Status {
         let last_round = self.rounds.get(&partition).copied();
         let config = managed.log.config();
-        let inspected = self.sections(managed, now).and_then(|(sections, _)| {
+        let inspected = self.sections(managed, now).and_then(|sections| {
             let active = (managed.log.sealed_segments()?.1, managed.log.active_size()?);
             Ok((sections, active))
         });

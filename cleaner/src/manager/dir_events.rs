@@ -50,6 +50,9 @@ impl Compaction for Manager {
                 self.mark(&mut self.shared.lock(), &partition, &error);
             }
         }
+
+        // A running pass must not write to the directory later.
+        self.write_raised(&mut self.shared.lock());
     }
 
     fn serves(&self, partition: &TopicPartition) -> bool {

@@ -4,7 +4,7 @@ use kseg_format::Offset;
 use kseg_log::TopicPartition;
 
 use super::Manager;
-use super::threads::StopFlag;
+use super::threads::{CheckpointWrite, StopFlag};
 use crate::error::Result;
 use crate::states::Outcome;
 
@@ -36,7 +36,7 @@ impl Manager {
     /// # Errors
     /// Fails if no round is running or the checkpoint cannot be written.
     pub fn model_done(&self, partition: &TopicPartition, end: Option<Offset>) -> Result<bool> {
-        Ok(self.done_cleaning(partition, end)? == Outcome::Completed)
+        Ok(self.done_cleaning(partition, end, CheckpointWrite::Now)? == Outcome::Completed)
     }
 
     /// Waits like an idle cleaner thread.

@@ -127,7 +127,7 @@ impl Manager {
         if !managed.log.config().cleanup_policy.compact {
             return Ok(());
         }
-        let known = shared.checkpoints.read(&managed.dir)?.get(partition).copied();
+        let known = shared.checkpoints.get(&managed.dir, partition)?;
         if known.is_some_and(|known| known > offset) {
             shared.write_checkpoint(partition, &managed.dir, Some(offset), None)?;
         }
@@ -187,7 +187,7 @@ impl Manager {
         shared.checkpoints.add(dir)?;
         let from = shared.logs.get(partition).map(|managed| managed.dir.clone());
         let offset = match &from {
-            Some(from) => shared.checkpoints.read(from)?.get(partition).copied(),
+            Some(from) => shared.checkpoints.get(from, partition)?,
             None => None,
         };
         shared.logs.insert(partition.clone(), super::ManagedLog { log, dir: dir.to_path_buf() });

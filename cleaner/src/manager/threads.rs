@@ -1,4 +1,4 @@
-//! Cleaner threads. Each pass compacts the dirtiest log, then applies retention to all compacted logs.
+//! Cleaner threads. Each pass compacts the dirtiest logs, then applies retention to all compacted logs.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -12,6 +12,19 @@ use crate::round::{Cleaner, Dirty, Pace, Round};
 use crate::states::Outcome;
 use crate::stats::RoundStats;
 use crate::sync::{AtomicBool, JoinHandle, Ordering, sleep, spawn};
+
+/// The time after which a thread ends its pass, to apply retention and to rank the logs again.
+const THREAD_PASS_MS: i64 = 1000;
+/// The time during which the rounds of a pass share a write of the checkpoints.
+const SHARED_WRITE_MS: i64 = 1000;
+
+/// The time at which the end of a round reaches the checkpoint file.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(super) enum CheckpointWrite {
+    Now,
+    /// With a later round, unless the monotonic clock has reached this time.
+    DueAt(i64),
+}
 
 /// Statistics accumulated over all of a manager's compaction rounds.
 #[derive(Debug, Clone, Copy, PartialEq, Default)]
@@ -42,11 +55,11 @@ pub struct Totals {
     pub troubles: u64,
 }
 
-/// The outcome of one [`Manager::pass`].
+/// The outcome of one [`Manager::pass`] or [`Manager::pass_while`].
 #[derive(Debug, Default)]
 #[non_exhaustive]
 pub struct Pass {
-    /// The partition that was cleaned, its first dirty offset, and the result of the round.
+    /// The partition that was cleaned last, its first dirty offset, and the result of the round.
     pub cleaned: Option<(TopicPartition, Offset, Round)>,
     /// The partition whose round was aborted, if any.
     pub aborted: Option<TopicPartition>,
@@ -93,9 +106,9 @@ impl<'m> InProgressGuard<'m> {
         InProgressGuard { manager, partition, round, ended: false }
     }
 
-    fn cleaned(mut self, end: Option<Offset>) -> Result<Outcome> {
+    fn cleaned(mut self, end: Option<Offset>, write: CheckpointWrite) -> Result<Outcome> {
         self.ended = true;
-        self.manager.done_cleaning(&self.partition, end)
+        self.manager.done_cleaning(&self.partition, end, write)
     }
 
     fn deleted(mut self) -> Result<Outcome> {
@@ -153,25 +166,63 @@ impl Manager {
     /// Compacts the dirtiest eligible log, if any, then applies retention to all idle compacted logs.
     ///
     /// Errors are returned in [`Pass::failed`]. If the round fails, retention is postponed to the next pass.
+    ///
+    /// Each call inspects every log. To compact many, use [`pass_while`](Self::pass_while).
     pub fn pass(&self, cleaner: &mut Cleaner) -> Pass {
         self.shared.lock().driven_by_caller = true;
-        self.pass_until(&StopFlag::new(), cleaner)
+        self.run_pass(&StopFlag::new(), cleaner, None)
     }
 
-    fn pass_until(&self, stop: &StopFlag, cleaner: &mut Cleaner) -> Pass {
+    /// Works like [`pass`](Self::pass), but runs one round on each eligible log, dirtiest first.
+    ///
+    /// Calls `proceed` between two rounds, and leaves the remaining logs to a later pass if it returns `false`.
+    pub fn pass_while(&self, cleaner: &mut Cleaner, mut proceed: impl FnMut() -> bool) -> Pass {
+        self.shared.lock().driven_by_caller = true;
+        self.run_pass(&StopFlag::new(), cleaner, Some(&mut proceed))
+    }
+
+    /// Runs a pass. Without `proceed`, it has at most one round.
+    fn run_pass(
+        &self,
+        stop: &StopFlag,
+        cleaner: &mut Cleaner,
+        mut proceed: Option<&mut dyn FnMut() -> bool>,
+    ) -> Pass {
         let mut pass = Pass::default();
-        let good = match self.select(&mut pass.failed) {
-            Some(job) => self.clean(&job, stop, cleaner, &mut pass),
-            None => true,
-        };
-        if good {
+        let mut queue = self.rank(&mut pass.failed);
+        let mut is_good = true;
+        let mut write_ms = i64::MIN;
+
+        while let Some(job) = self.next_job(&mut queue, &mut pass.failed) {
+            let now_ms = self.monotonic.now_ms();
+            if write_ms <= now_ms {
+                write_ms = now_ms.saturating_add(SHARED_WRITE_MS);
+            }
+
+            let is_last = queue.is_empty() || proceed.is_none();
+            let write = if is_last { CheckpointWrite::Now } else { CheckpointWrite::DueAt(write_ms) };
+            is_good &= self.clean(&job, write, stop, cleaner, &mut pass);
+            if is_last || proceed.as_mut().is_some_and(|proceed| !proceed()) {
+                break;
+            }
+        }
+
+        pass.failed.extend(self.write_raised(&mut self.shared.lock()));
+        if is_good {
             self.delete_old_segments(stop, &mut pass);
         }
         pass
     }
 
     /// Runs one round and records its outcome. Returns `false` on failure.
-    fn clean(&self, job: &Job, stop: &StopFlag, cleaner: &mut Cleaner, pass: &mut Pass) -> bool {
+    fn clean(
+        &self,
+        job: &Job,
+        write: CheckpointWrite,
+        stop: &StopFlag,
+        cleaner: &mut Cleaner,
+        pass: &mut Pass,
+    ) -> bool {
         let taken = InProgressGuard::new(self, job.partition.clone(), true);
         let dirty = Dirty {
             first: job.first_dirty,
@@ -181,7 +232,7 @@ impl Manager {
         let pace = ManagedPace { manager: self, stop, partition: &job.partition, log: &job.log };
         let cleaned = cleaner.flush_and_clean(&job.log, dirty, &pace);
         let end = cleaned.as_ref().ok().and_then(|round| round.end);
-        let ended = taken.cleaned(end);
+        let ended = taken.cleaned(end, write);
         let mut shared = self.shared.lock();
         let failed = match cleaned {
             Ok(round) => {
@@ -214,18 +265,27 @@ impl Manager {
         pass.failed.len() == before
     }
 
-    /// Releases a log returned by [`select`](Self::select). Stores `end` as its checkpoint unless the round
+    /// Releases a log returned by [`next_job`](Self::next_job). Stores `end` as its checkpoint unless the round
     /// was aborted.
     ///
     /// # Errors
     /// [`Error::State`] if no round is running, or [`Error::Io`] if the checkpoint cannot be written.
-    pub(crate) fn done_cleaning(&self, partition: &TopicPartition, end: Option<Offset>) -> Result<Outcome> {
+    pub(super) fn done_cleaning(
+        &self,
+        partition: &TopicPartition,
+        end: Option<Offset>,
+        write: CheckpointWrite,
+    ) -> Result<Outcome> {
         let mut shared = self.shared.lock();
         let ended = shared.states.done(partition);
         let written = match (&ended, end, shared.logs.get(partition).cloned()) {
-            (Ok(Outcome::Completed), Some(end), Some(managed)) => {
-                shared.write_checkpoint(partition, &managed.dir, Some(end), None)
-            }
+            (Ok(Outcome::Completed), Some(end), Some(managed)) => match write {
+                CheckpointWrite::DueAt(due_ms) if self.monotonic.now_ms() < due_ms => {
+                    shared.checkpoints.raise(&managed.dir, partition, end);
+                    Ok(())
+                }
+                _ => shared.write_checkpoint(partition, &managed.dir, Some(end), None),
+            },
             _ => Ok(()),
         };
         drop(shared);
@@ -256,7 +316,10 @@ impl Manager {
     /// [`Error::State`].
     fn done_deleting(&self, partition: &TopicPartition) -> Result<Outcome> {
         let ended = self.shared.lock().states.done(partition);
-        self.changed.notify_all();
+        // Only a pause waits for this. Idle threads would otherwise keep waking each other.
+        if !matches!(ended, Ok(Outcome::Completed)) {
+            self.changed.notify_all();
+        }
         ended
     }
 
@@ -351,8 +414,12 @@ impl ThreadGuard {
     fn run(mut self, stop: &StopFlag, mut cleaner: Cleaner) {
         self.is_in_loop = true;
         while !stop.is_set() {
+            let clock = &self.manager.monotonic;
+            let end_ms = clock.now_ms().saturating_add(THREAD_PASS_MS);
+            let mut proceed = || !stop.is_set() && clock.now_ms() < end_ms;
+
             // The pass records its own errors in the manager.
-            let pass = self.manager.pass_until(stop, &mut cleaner);
+            let pass = self.manager.run_pass(stop, &mut cleaner, Some(&mut proceed));
             if !pass.did_something() || !pass.failed.is_empty() {
                 self.manager.back_off(stop);
             }

@@ -13,11 +13,14 @@
 //! `max.message.bytes`. If the limit is lowered far below the size of a segment, a run copies the records to keep and
 //! deletes the rest.
 //!
+//! Retention comes first, and is repeated between two compactions whenever the maintenance interval has passed.
+//!
 //! After a crash, `open` applies the limits if a partition is far above its size limit, unless it offloads its segments
 //! or the maintenance interval exceeds a minute.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
+use std::time::Duration;
 
 use kseg_cleaner::{Cleaner, Manager, ManagerOptions, Rules, Sections};
 use kseg_format::{Offset, Timestamp, Uuid};
@@ -27,7 +30,7 @@ use kseg_log::{Log, LogConfig, Scheduler, SystemClock, TopicPartition};
 
 use super::repair::{Repairs, repair_known};
 use crate::space::reserve::Permit;
-use crate::sync::{AtomicBool, Mutex, Ordering};
+use crate::sync::{AtomicBool, Instant, Mutex, Ordering};
 use crate::topics::catalog::Catalog;
 use crate::topics::dormant::Dormant;
 use crate::topics::positions::{self, Positions};
@@ -58,6 +61,13 @@ enum Work {
     Limits,
 }
 
+/// The result of a visit to all partitions.
+struct Visit {
+    /// The number of partitions that need compaction.
+    compactable: usize,
+    failed: Vec<(TopicPartition, Error)>,
+}
+
 pub(crate) struct Maintenance {
     catalog: Arc<Catalog>,
     positions: Arc<Positions>,
@@ -71,6 +81,8 @@ pub(crate) struct Maintenance {
 #[derive(Default)]
 struct State {
     stopped: bool,
+    /// The time between scheduled runs, if there are any.
+    interval: Option<Duration>,
     /// Set until the first run, if a shutdown before it must apply the limits.
     catch_up: Option<IsPostponed>,
     repairs: Repairs,
@@ -105,6 +117,7 @@ impl Maintenance {
         is_postponed: IsPostponed,
     ) {
         self.catalog.dir.set_compaction(Some(self.manager.clone()));
+        self.state.lock().interval = Some(Duration::from_millis(interval_ms));
         if interval_ms <= CATCH_UP_INTERVAL_MS {
             let mut state = self.state.lock();
             state.catch_up = Some(is_postponed);
@@ -257,6 +270,58 @@ impl Maintenance {
         work: Work,
         errors: &mut Vec<Error>,
     ) -> Vec<(TopicPartition, Error)> {
+        let mut failed = Vec::new();
+        // The run ends even if appends keep making partitions dirty.
+        let mut rounds_left = usize::MAX;
+        loop {
+            let started = Instant::now();
+            let visit = self.visit_partitions(state, work, errors);
+            rounds_left = rounds_left.min(visit.compactable);
+
+            // Compaction gets at least half of the time.
+            let time = state.interval.unwrap_or(Duration::MAX).max(started.elapsed());
+            rounds_left = self.compact(rounds_left, time, &mut failed).unwrap_or_else(|error| {
+                errors.push(error);
+                0
+            });
+
+            self.catalog.free_space();
+            if rounds_left == 0 {
+                return visit.failed.into_iter().chain(failed).collect();
+            }
+        }
+    }
+
+    /// Compacts up to `rounds` partitions for about `time`. Returns the number of rounds that did not fit.
+    fn compact(
+        &self,
+        rounds: usize,
+        time: Duration,
+        failed: &mut Vec<(TopicPartition, Error)>,
+    ) -> Result<usize> {
+        if rounds == 0 {
+            return Ok(0);
+        }
+
+        let _permit = Permit::new();
+        // Each pass has its own cleaner, so that an idle store holds no offset map.
+        let mut cleaner = Cleaner::new(self.manager.options().cleaner.clone()).map_err(Error::storage)?;
+        let started = Instant::now();
+        let mut rounds_left = rounds;
+        let mut is_late = false;
+
+        let pass = self.manager.pass_while(&mut cleaner, || {
+            self.catalog.free_space();
+            rounds_left -= 1;
+            is_late = started.elapsed() >= time;
+            rounds_left > 0 && !is_late
+        });
+        failed.extend(pass.failed.into_iter().map(|(partition, error)| (partition, Error::storage(error))));
+        Ok(if is_late { rounds_left } else { 0 })
+    }
+
+    /// Repairs, rolls and applies retention to each partition, and writes the checkpoints if they are due.
+    fn visit_partitions(&self, state: &mut State, work: Work, errors: &mut Vec<Error>) -> Visit {
         let mut offsets = Vec::new();
         let mut compactable = 0;
         let mut failed = Vec::new();
@@ -318,22 +383,7 @@ impl Maintenance {
                 Err(error) => errors.push(error.into()),
             }
         }
-        for _ in 0..compactable {
-            let _permit = Permit::new();
-            // Each pass has its own cleaner, so that an idle store holds no offset map.
-            match Cleaner::new(self.manager.options().cleaner.clone()) {
-                Ok(mut cleaner) => {
-                    let pass = self.manager.pass(&mut cleaner);
-                    failed.extend(
-                        pass.failed.into_iter().map(|(partition, error)| (partition, Error::storage(error))),
-                    );
-                }
-                Err(error) => errors.push(Error::storage(error)),
-            }
-            self.catalog.free_space();
-        }
-        self.catalog.free_space();
-        failed
+        Visit { compactable, failed }
     }
 
     /// Updates the state of each partition after a run.
