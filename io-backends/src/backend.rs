@@ -331,6 +331,10 @@ pub struct Stat {
     /// A number that differs once another file has taken the path, if the engine knows one. An engine that sets it for a
     /// directory also updates `modified` whenever an entry is added or removed. Comparisons ignore it.
     pub version: Option<u64>,
+    /// A number that never repeats, and differs after each change of a file's contents or a directory's entries, if the engine
+    /// knows one. Unlike a time, it distinguishes changes within one tick of the clock. Writes through a memory map need not
+    /// update it. Comparisons ignore it.
+    pub revision: Option<u64>,
 }
 
 impl PartialEq for Stat {
@@ -342,7 +346,7 @@ impl PartialEq for Stat {
 impl Stat {
     /// Creates a metadata value. Intended for custom backends.
     pub fn new(kind: Kind, len: u64, modified: SystemTime) -> Self {
-        Self { kind, len, modified, allocated: None, identity: None, version: None }
+        Self { kind, len, modified, allocated: None, identity: None, version: None, revision: None }
     }
 }
 

@@ -235,10 +235,12 @@ impl Inner {
             Some(below) => self.stat_below(tree, &below)?,
             None => None,
         };
-        // Neither layer knows all changes of a directory.
-        Ok(below
-            .or(above)
-            .map(|stat| Stat { version: stat.version.filter(|_| stat.kind != Kind::Dir), ..stat }))
+        // Neither layer knows all changes of a directory, or of a file in the lower layer.
+        Ok(below.or(above).map(|stat| Stat {
+            version: stat.version.filter(|_| stat.kind != Kind::Dir),
+            revision: None,
+            ..stat
+        }))
     }
 
     fn stat_below(&self, tree: &Tree, below: &Path) -> Result<Option<Stat>, IoError> {

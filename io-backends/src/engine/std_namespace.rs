@@ -320,6 +320,7 @@ fn stat(path: &Path) -> io::Result<Option<Stat>> {
                 allocated,
                 identity,
                 version,
+                revision: None,
             }))
         }
         Err(error) if matches!(error.kind(), io::ErrorKind::NotFound) => Ok(None),

@@ -348,11 +348,16 @@ impl Namespace for Tree {
 impl Node {
     fn stat(&self) -> Stat {
         match self {
-            Node::Dir(dir) => Stat { version: Some(dir.version), ..Stat::new(Kind::Dir, 0, dir.modified) },
+            Node::Dir(dir) => Stat {
+                version: Some(dir.version),
+                revision: Some(dir.version),
+                ..Stat::new(Kind::Dir, 0, dir.modified)
+            },
             Node::File(file) => {
                 let contents = file.contents.read();
                 Stat {
                     version: Some(contents.version),
+                    revision: Some(contents.version),
                     ..Stat::new(Kind::File, contents.len(), contents.modified)
                 }
             }
