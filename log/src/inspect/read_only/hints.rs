@@ -5,7 +5,7 @@
 use kseg_format::{Offset, Timestamp};
 use kseg_io_backends::{Backend, IoError};
 
-use super::file::BufferedFile;
+use super::file::{BufferedFile, field};
 use super::layout::SegmentFile;
 use super::scanner::Scanner;
 
@@ -52,14 +52,14 @@ pub(super) fn offset_entry(
     target: Offset,
 ) -> Option<IndexEntry> {
     let relative = target.relative_to(segment.base).map_or(i32::MAX, |relative| relative.get());
-    let mut file = open(backend, segment, "index")?;
+    let file = open(backend, segment, "index")?;
     let (mut low, mut high) = (0, file.size() / OFFSET_ENTRY as u64);
     let mut found = None;
     while low < high {
         let middle = low.midpoint(high);
-        let (offset, position) =
-            file.bytes(middle * OFFSET_ENTRY as u64, OFFSET_ENTRY).ok()?.split_first_chunk()?;
-        let (offset, position) = (i32::from_be_bytes(*offset), u32::from_be_bytes(*position.first_chunk()?));
+        let entry = read_slot::<OFFSET_ENTRY>(&file, middle)?;
+        let offset = i32::from_be_bytes(field(&entry, 0));
+        let position = u32::from_be_bytes(field(&entry, 4));
         let padding = offset == 0 && position == 0;
         if !padding && offset <= relative {
             let offset = Offset::new(segment.base.get().saturating_add(offset.into()));
@@ -72,38 +72,53 @@ pub(super) fn offset_entry(
     found
 }
 
-/// Returns the last time index entry before `target`, using only the ascending prefix of the index.
+/// Returns the last time index entry before `target`. An entry that does not ascend, such as padding, counts as the end.
 pub(super) fn time_entry(
     backend: &dyn Backend,
     segment: &SegmentFile,
     target: Timestamp,
 ) -> Option<(Timestamp, Offset)> {
-    let mut file = open(backend, segment, "timeindex")?;
-    let mut last = None;
-    for n in 0..file.size() / TIME_ENTRY as u64 {
-        let (timestamp, relative) =
-            file.bytes(n * TIME_ENTRY as u64, TIME_ENTRY).ok()?.split_first_chunk()?;
-        let timestamp = Timestamp::new(i64::from_be_bytes(*timestamp));
-        let offset = segment.base.checked_add(u32::from_be_bytes(*relative.first_chunk()?).into())?;
-        if timestamp >= target || last.is_some_and(|(time, at)| timestamp <= time || offset <= at) {
-            break;
+    let file = open(backend, segment, "timeindex")?;
+    let read = |slot| {
+        let entry = read_slot::<TIME_ENTRY>(&file, slot)?;
+        let timestamp = Timestamp::new(i64::from_be_bytes(field(&entry, 0)));
+        let offset = segment.base.checked_add(u32::from_be_bytes(field(&entry, 8)).into())?;
+        Some((timestamp, offset))
+    };
+
+    let mut found = read(0).filter(|&(timestamp, _)| timestamp < target)?;
+    let mut slots = 1..file.size() / TIME_ENTRY as u64;
+    // A search passes most segments, so it tries the last entry first.
+    let mut probe = slots.end.saturating_sub(1);
+    while !slots.is_empty() {
+        let (timestamp, offset) = read(probe)?;
+        let follows = |earlier: (Timestamp, Offset)| timestamp > earlier.0 && offset > earlier.1;
+        if timestamp < target && follows(found) && follows(read(probe - 1)?) {
+            found = (timestamp, offset);
+            slots.start = probe + 1;
+        } else {
+            slots.end = probe;
         }
-        last = Some((timestamp, offset));
+        probe = slots.start.midpoint(slots.end);
     }
-    last
+    Some(found)
 }
 
 /// Returns the timestamp in the last slot of the time index, unless the slot is padding.
 pub(super) fn last_time(backend: &dyn Backend, segment: &SegmentFile) -> Option<Timestamp> {
-    let mut file = open(backend, segment, "timeindex")?;
+    let file = open(backend, segment, "timeindex")?;
     let slot = (file.size() / TIME_ENTRY as u64).checked_sub(1)?;
-    let timestamp =
-        i64::from_be_bytes(*file.bytes(slot * TIME_ENTRY as u64, TIME_ENTRY).ok()?.first_chunk()?);
+    let timestamp = i64::from_be_bytes(field(&read_slot::<TIME_ENTRY>(&file, slot)?, 0));
     (timestamp > 0).then_some(Timestamp::new(timestamp))
 }
 
 fn open(backend: &dyn Backend, segment: &SegmentFile, extension: &str) -> Option<BufferedFile> {
-    let mut file = BufferedFile::open(backend, &segment.path.with_extension(extension)).ok()?;
-    file.set_scattered(true);
-    Some(file)
+    BufferedFile::open(backend, &segment.path.with_extension(extension)).ok()
+}
+
+/// Reads one entry of `N` bytes.
+fn read_slot<const N: usize>(file: &BufferedFile, slot: u64) -> Option<[u8; N]> {
+    let mut entry = [0; N];
+    let read = file.peek(slot * N as u64, &mut entry).ok()?;
+    (read == N).then_some(entry)
 }
