@@ -2,6 +2,7 @@
 //!
 //! Files are read with positional reads and never mapped, so a concurrent truncation causes a short read instead of a signal.
 
+pub(crate) mod cache;
 mod cursor;
 mod event;
 pub(crate) mod file;
@@ -10,9 +11,11 @@ mod growth;
 mod hints;
 mod history;
 mod image;
+mod intact;
 pub(crate) mod journal;
 mod layout;
 pub(crate) mod losses;
+mod manifest_cursor;
 pub(crate) mod offloaded;
 mod partition;
 mod reader;
@@ -31,13 +34,14 @@ pub use reader::LogReader;
 /// File scanning, shared with the `kseg` tool. Not part of the stable API.
 #[doc(hidden)]
 pub mod file_scan {
+    pub use super::cache::ReadCache;
     pub use super::event::batch_event;
     pub use super::file::BufferedFile;
     pub use super::hints::IndexEntry;
     pub use super::journal::only_in_journal;
     pub use super::layout::SegmentFile;
     pub use super::offloaded::offloaded_warning;
-    pub use super::reader::{locate, open_copy, open_segment, segments};
+    pub use super::reader::{locate, open_cached, open_copy, open_segment, segments};
     pub use super::scanner::{ScanError, Scanner, Step};
     pub use super::search::LookupStep;
     pub use super::survey::{SegmentSummary, Survey, index_entries};

@@ -43,7 +43,7 @@ impl Cursor {
             time_entry: None,
         };
         if !cursor.is_active() && cursor.scanner.end() != segment.size {
-            return Err(cursor.changed());
+            return Err(partition.outdated(&segment.path));
         }
         cursor.index_entry = hints::seek_offset(&*partition.backend, &mut cursor.scanner, segment, target)?;
         cursor.opened_at = cursor.scanner.position();

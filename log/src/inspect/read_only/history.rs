@@ -10,7 +10,7 @@ use kseg_format::{BatchHeader, Offset};
 
 use super::cursor::Cursor;
 use super::event::{ReadError, Result};
-use super::layout::Layout;
+use super::layout::{Layout, SegmentFile};
 use super::partition::Partition;
 use crate::sync::park_timeout;
 
@@ -57,8 +57,18 @@ impl History {
         self.location = Some((cursor.scanner.file.path().clone(), cursor.scanner.position()));
     }
 
+    /// Opens `segment` at or before the batch that holds `next`. Reads no index if that batch follows the newest one.
+    pub(super) fn open(&self, partition: &Partition, segment: &SegmentFile, next: Offset) -> Result<Cursor> {
+        let is_adjacent = self.headers.last().is_some_and(|newest| newest.next_offset() == next)
+            && self.location.as_ref().is_some_and(|(path, _)| **path == *segment.path);
+
+        let mut cursor = Cursor::open(partition, segment, if is_adjacent { segment.base } else { next })?;
+        self.resume(&mut cursor)?;
+        Ok(cursor)
+    }
+
     /// Moves `cursor` past the newest batch if its file holds that batch. This avoids a rescan when there is no index.
-    pub(super) fn resume(&self, cursor: &mut Cursor) -> Result<()> {
+    fn resume(&self, cursor: &mut Cursor) -> Result<()> {
         if let (Some(header), Some((path, position))) = (self.headers.last(), &self.location)
             && **path == *cursor.segment.path
             && *position >= cursor.scanner.position()

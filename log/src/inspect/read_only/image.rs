@@ -49,7 +49,7 @@ pub fn layout(backend: &Arc<dyn Backend>, folder: &Path) -> Result<(Offset, Vec<
         let cause = format!("{warning}; run `kseg repair`");
         return Err(super::ReadError::Log(Error::Metadata { path: folder.to_owned(), cause }));
     }
-    Ok((layout.start(), layout.segments))
+    Ok((layout.start(), layout.segments.clone()))
 }
 
 /// Returns the offset after the leading valid batches of `segment`. Trusts the records below `intact`.

@@ -2,16 +2,18 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::io::ErrorKind;
+use std::ops::Deref;
 use std::path::{Path, PathBuf};
+use std::sync::Arc;
 
-use kseg_format::Offset;
+use kseg_format::{Offset, Timestamp};
 use kseg_io_backends::{Backend, Kind};
 use kseg_segment::{FileKind, FileName, Suffix, file_name, parse_file_name};
 
 use super::event::{ReadError, ReadWarning, Result};
 use super::journal::{check_parked, waiting_records};
 use super::partition::Partition;
-use super::snapshot::take_left_over;
+use super::snapshot::{Stamp, take_left_over};
 use super::tail::{Journalled, Polled};
 use super::unfinished::{Progress, progress};
 use crate::error::Error;
@@ -19,6 +21,7 @@ use crate::kafka::partition::segment_swap::outcome::SwapOutcome;
 use crate::kafka::partition::segment_swap::parse_list_name;
 use crate::store::manifest::PartitionClaim;
 use crate::store::partition::restore::PENDING_FILE;
+use crate::sync::Mutex;
 
 /// The number of times an operation is retried after a writer changed the files.
 pub(super) const CHANGE_RETRIES: u32 = 100;
@@ -40,6 +43,24 @@ pub struct SegmentFile {
 /// A snapshot of a partition directory.
 #[derive(Debug, Default)]
 pub(super) struct Layout {
+    pub(super) set: Arc<SegmentSet>,
+    pub(super) stored_start: Offset,
+    pub(super) start_warning: Option<ReadWarning>,
+    /// The offsets that the journal had before the directory was checked.
+    pub(super) journalled: Option<Journalled>,
+}
+
+impl Deref for Layout {
+    type Target = SegmentSet;
+
+    fn deref(&self) -> &SegmentSet {
+        &self.set
+    }
+}
+
+/// The result of one listing. Snapshots share it while the folder is unchanged.
+#[derive(Debug, Default)]
+pub(super) struct SegmentSet {
     /// The segments in offset order.
     pub(super) segments: Vec<SegmentFile>,
     /// The base offsets of index files that have no `.log` file.
@@ -48,11 +69,28 @@ pub(super) struct Layout {
     pub(super) retired: BTreeSet<Offset>,
     /// The offset of the newest producer snapshot.
     pub(super) last_snapshot: Option<Offset>,
-    pub(super) stored_start: Offset,
-    pub(super) start_warning: Option<ReadWarning>,
-    /// The offsets that the journal had before the directory was listed.
-    pub(super) journalled: Option<Journalled>,
+    /// The offset up to which readers have synced the sealed segments.
+    pub(super) synced: Mutex<Offset>,
+    /// The largest timestamp of each sealed segment that a search has passed, by base offset.
+    pub(super) max_timestamps: Mutex<BTreeMap<Offset, (Stamp, Option<Timestamp>)>>,
     listing: Listing,
+}
+
+impl SegmentSet {
+    /// Returns whether the same names always give these segments. The outcome of a swap also depends on the contents of
+    /// files, and the remains of an earlier copy depend on their sizes.
+    fn follows_from_names(&self, final_claim: Option<&PartitionClaim>) -> bool {
+        let has_swap = !self.listing.swap_lists.is_empty()
+            || self.listing.files.keys().any(|file| file.suffix == Suffix::Swap);
+        let Some(PartitionClaim { offsets, segments: Some(claimed) }) = final_claim else { return !has_swap };
+
+        let is_expected = |segment: &SegmentFile| {
+            segment.base <= offsets.start
+                || segment.base == offsets.end
+                || claimed.binary_search_by_key(&segment.base, |claim| claim.offsets.start).is_ok()
+        };
+        !has_swap && self.segments.iter().all(is_expected)
+    }
 }
 
 impl Layout {
@@ -69,13 +107,33 @@ impl Layout {
 
         let (stored_start, start_warning, final_claim) = partition.stored_start();
         let stored_start = stored_start.max(deleted_before);
-        let layout = Layout::from_listing(
-            partition,
-            self.listing.reload(partition, final_claim.as_ref())?,
-            stored_start,
-            start_warning,
-        )?;
-        Ok(Layout { journalled, ..layout })
+        let set = self.current_set(partition, final_claim)?;
+        Ok(Layout { set, stored_start, start_warning, journalled })
+    }
+
+    /// Returns the current segments. Lists the folder only if it may have changed.
+    pub(super) fn current_set(
+        &self,
+        partition: &Partition,
+        final_claim: Option<Arc<PartitionClaim>>,
+    ) -> Result<Arc<SegmentSet>> {
+        let memo = &partition.cache.segments;
+        let folder = Stamp::settled(&*partition.backend, &partition.dir).filter(Stamp::exists);
+        let key = folder.map(|folder| (folder, final_claim.clone()));
+        if let Some(set) = memo.get(|known| Some(known) == key.as_ref()) {
+            return Ok(set);
+        }
+        memo.clear();
+
+        let listing = self.listing.reload(partition, final_claim.as_deref())?;
+        let set = Layout::from_listing(partition, listing)?.set;
+
+        if let Some(key) = key
+            && set.follows_from_names(final_claim.as_deref())
+        {
+            memo.set(key, Arc::clone(&set));
+        }
+        Ok(set)
     }
 
     /// Returns the offset after the journalled records, or 0.
@@ -125,30 +183,22 @@ impl Layout {
         let fits = |named: &Offset| !partition.is_copy || first.is_none_or(|first| *named <= first);
         let base = named.filter(fits).or(first).unwrap_or_default();
         let segments = vec![SegmentFile { base, next_base: None, path, size: scanner.end() }];
-        Ok(Layout { segments, stored_start: base, ..Layout::default() })
+        let set = Arc::new(SegmentSet { segments, ..SegmentSet::default() });
+        Ok(Layout { set, stored_start: base, ..Layout::default() })
     }
 
-    pub(super) fn from_listing(
-        partition: &Partition,
-        listing: Listing,
-        stored_start: Offset,
-        start_warning: Option<ReadWarning>,
-    ) -> Result<Layout> {
+    pub(super) fn from_listing(partition: &Partition, listing: Listing) -> Result<Layout> {
         if let Some(journal) = partition.journal.as_ref().filter(|_| listing.has_pending) {
             return Err(waiting_records(&partition.dir, &journal.root, PENDING_FILE.as_ref()));
         }
 
-        let layout =
-            Layout::of_listing(&*partition.backend, &partition.dir, listing).map_err(
-                |error| match error {
-                    Error::Io(error) if error.kind() == ErrorKind::NotFound => {
-                        ReadError::Changed { path: error.path().into() }
-                    }
-                    Error::Segment { source: kseg_segment::Error::Io(error), .. } => error.into(),
-                    other => ReadError::Log(other),
-                },
-            )?;
-        Ok(Layout { stored_start, start_warning, ..layout })
+        Layout::of_listing(&*partition.backend, &partition.dir, listing).map_err(|error| match error {
+            Error::Io(error) if error.kind() == ErrorKind::NotFound => {
+                ReadError::Changed { path: error.path().into() }
+            }
+            Error::Segment { source: kseg_segment::Error::Io(error), .. } => error.into(),
+            other => ReadError::Log(other),
+        })
     }
 
     /// Returns the layout of the folder `dir`, without its stored start offset.
@@ -193,7 +243,8 @@ impl Layout {
             .filter(|base| !logs.contains_key(base))
             .collect();
         let last_snapshot = listing.offsets(FileKind::Snapshot, Suffix::None).max();
-        Ok(Layout { segments, orphans, retired, last_snapshot, listing, ..Layout::default() })
+        let set = SegmentSet { segments, orphans, retired, last_snapshot, listing, ..SegmentSet::default() };
+        Ok(Layout { set: Arc::new(set), ..Layout::default() })
     }
 
     /// Returns whether the folder has any segment, index or producer snapshot.
@@ -289,7 +340,7 @@ impl Listing {
 
         // A writer may have opened the store since the claim was read.
         let left_over = take_left_over(final_claim, &mut entries);
-        if !left_over.is_empty() && partition.stored_start().2.as_ref() != final_claim {
+        if !left_over.is_empty() && partition.stored_start().2.as_deref() != final_claim {
             entries.extend(left_over);
         }
         let files = entries.into_iter().filter(|entry| entry.kind == Kind::File);

@@ -1,28 +1,40 @@
 //! A partition directory and the small files that describe it.
 
+use std::convert::Infallible;
 use std::io::ErrorKind;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
-use kseg_format::checkpoint_files::{LOG_STARTS, RECOVERY_POINTS};
-use kseg_format::{Offset, TopicPartition, Uuid};
+use kseg_format::checkpoint_files::{LEADER_EPOCHS, LOG_STARTS, RECOVERY_POINTS};
+use kseg_format::{CleanShutdown, Offset, TopicPartition, Uuid};
 use kseg_io_backends::Backend;
 
+use super::cache::{ReadCache, settled_stamps};
 use super::event::{ReadError, ReadWarning, Result};
 use super::file::BufferedFile;
 use super::journal::locate;
-use super::layout::Layout;
+use super::layout::{Layout, SegmentSet};
 use super::losses::{Loss, LossKind, REMEDY, first_epoch_start};
 use super::offloaded::stored_log_start;
 use super::scanner::Scanner;
-use super::snapshot::{DirSnapshot, log_start};
+use super::snapshot::{DirSnapshot, Stamp, log_start};
 use super::tail::{JournalView, Loaded, Polled};
 use crate::error::Error;
 use crate::inspect::gap;
 use crate::kafka::config::{ConfigResolver, ConfigSources};
 use crate::kafka::partition::metadata::read_topic_id;
+use crate::kafka::partition::offset_checkpoint::CHECKPOINTS;
 use crate::kafka::topic_name::parse_dir_name;
+use crate::own_files::{MANIFEST, TOPIC_CHANGES};
 use crate::store::manifest::PartitionClaim;
+
+/// The log start offset that the checkpoint and the manifest give.
+#[derive(Clone, Debug, Default)]
+pub(super) struct ClaimedStart {
+    offset: Option<Offset>,
+    /// The claim that lists all segments of a closed store.
+    final_claim: Option<Arc<PartitionClaim>>,
+}
 
 /// The location of a partition.
 #[derive(Debug)]
@@ -38,6 +50,9 @@ pub(super) struct Partition {
     /// The losses and the durable end that [`find_losses`](Self::find_losses) has found.
     pub(super) losses: Vec<Loss>,
     pub(super) durable_end: Option<Offset>,
+    /// The segments in which an earlier reader has found no loss, while this one relies on that check.
+    pub(super) trusted: Option<Arc<SegmentSet>>,
+    pub(super) cache: Arc<ReadCache>,
     /// The parent directory and the partition's key in its checkpoints. `None` for a copy under another name.
     parent: Option<(PathBuf, TopicPartition)>,
 }
@@ -54,8 +69,13 @@ impl Partition {
     }
 
     /// Works like [`new`](Self::new), and includes the records that are only in the journal.
-    pub(super) fn with_journal(dir: &Path, backend: Arc<dyn Backend>) -> Self {
-        Self { journal: JournalView::of_folder(dir), ..Self::new(dir, backend) }
+    pub(super) fn with_journal(dir: &Path, backend: Arc<dyn Backend>, cache: Arc<ReadCache>) -> Self {
+        let journal = locate(dir).map(|(root, _)| {
+            let load = || Ok::<_, Infallible>(JournalView::new(&root));
+            let Ok(view) = cache.journal.get_or_load(Some(root.clone()), load);
+            view
+        });
+        Self { journal, cache, ..Self::new(dir, backend) }
     }
 
     /// Returns the records and the deletion that the journal has. Call it before reading the partition's files.
@@ -84,6 +104,8 @@ impl Partition {
             journal: None,
             losses: Vec::new(),
             durable_end: None,
+            trusted: None,
+            cache: Arc::default(),
             parent: None,
         }
     }
@@ -98,10 +120,16 @@ impl Partition {
         ReadError::Log(Error::NotADirectory { path: self.dir.clone(), found })
     }
 
+    /// Discards the cached listing, which the file at `path` contradicts, and returns the error that leads to a new one.
+    pub(super) fn outdated(&self, path: &Path) -> ReadError {
+        self.cache.segments.clear();
+        ReadError::Changed { path: path.into() }
+    }
+
     /// Opens a `.log` file for a header scan. Fails with [`ReadError::Changed`] if it no longer exists.
     pub(super) fn scan(&self, path: &Path) -> Result<Scanner> {
         let mut file = BufferedFile::open(&*self.backend, path).map_err(|error| match error.kind() {
-            ErrorKind::NotFound => ReadError::Changed { path: path.into() },
+            ErrorKind::NotFound => self.outdated(path),
             _ => error.into(),
         })?;
         file.set_scattered(true);
@@ -117,17 +145,21 @@ impl Partition {
     /// Returns the partition's entry in a checkpoint file of the data directory.
     pub(super) fn checkpoint(&self, name: &str) -> Result<Option<Offset>, Error> {
         let Some((parent, partition)) = &self.parent else { return Ok(None) };
-        DirSnapshot::load_entry(&*self.backend, parent, name, partition)
+        let index = CHECKPOINTS.iter().position(|known| *known == name).expect("the name of a checkpoint");
+
+        let stamp = Stamp::settled(&*self.backend, &parent.join(name));
+        self.cache.checkpoints[index]
+            .get_or_load(stamp, || DirSnapshot::load_entry(&*self.backend, parent, name, partition))
     }
 
     fn is_closed(&self) -> Result<bool, Error> {
         let Some((parent, _)) = &self.parent else { return Ok(false) };
-        Ok(self.backend.names().stat(&parent.join(kseg_format::CleanShutdown::FILE_NAME))?.is_some())
+        Ok(self.backend.names().stat(&parent.join(CleanShutdown::FILE_NAME))?.is_some())
     }
 
     /// Returns the highest stored log start offset, a warning if a file that stores one is unreadable, and the claim that
     /// lists all segments of a closed store.
-    pub(super) fn stored_start(&self) -> (Offset, Option<ReadWarning>, Option<PartitionClaim>) {
+    pub(super) fn stored_start(&self) -> (Offset, Option<ReadWarning>, Option<Arc<PartitionClaim>>) {
         let own = stored_log_start(&*self.backend, &self.dir);
         let mut final_claim = None;
         let checkpointed = self.checkpoint(LOG_STARTS).and_then(|checkpointed| {
@@ -136,13 +168,10 @@ impl Partition {
                 return Ok(checkpointed);
             }
 
-            let Some((snapshot, id)) = self.snapshot()? else { return Ok(None) };
-            let claim = snapshot.claim(id).filter(|_| locate(&self.dir).is_some());
-            final_claim = claim.and(snapshot.final_claim(id)).cloned();
-
-            let checkpointed = snapshot.checkpoint(LOG_STARTS)?.get(id).copied().unwrap_or_default();
-            let losses = snapshot.accepted_losses(id);
-            log_start(claim, losses, checkpointed, || first_epoch_start(&*self.backend, &self.dir)).map(Some)
+            let claimed =
+                self.cache.start.get_or_load(self.start_stamps(), || self.claimed_start(&mut final_claim))?;
+            final_claim = claimed.final_claim;
+            Ok(claimed.offset)
         });
 
         let (mut start, mut warning) = (Offset::ZERO, None);
@@ -153,6 +182,48 @@ impl Partition {
             }
         }
         (start, warning, final_claim)
+    }
+
+    /// Reads the log start offset from the data directory. Sets `final_claim` even if the checkpoint is invalid.
+    fn claimed_start(&self, final_claim: &mut Option<Arc<PartitionClaim>>) -> Result<ClaimedStart, Error> {
+        let Some((snapshot, id)) = self.snapshot()? else { return Ok(ClaimedStart::default()) };
+        let claim = locate(&self.dir).and(snapshot.claim(id));
+        *final_claim = claim.and(snapshot.final_claim(id)).cloned().map(Arc::new);
+
+        let checkpointed = snapshot.checkpoint(LOG_STARTS)?.get(id).copied().unwrap_or_default();
+        let losses = snapshot.accepted_losses(id);
+        let offset = log_start(claim, losses, checkpointed, || first_epoch_start(&*self.backend, &self.dir))?;
+        Ok(ClaimedStart { offset: Some(offset), final_claim: final_claim.clone() })
+    }
+
+    /// Returns the stamps of the files that [`claimed_start`](Self::claimed_start) depends on, if all are settled.
+    fn start_stamps(&self) -> Option<Vec<Stamp>> {
+        let backend = &*self.backend;
+        let (parent, _) = self.parent.as_ref()?;
+        let mut stamps = settled_stamps(backend, parent, &[CleanShutdown::FILE_NAME, LOG_STARTS])?;
+        stamps.push(Stamp::settled(backend, &self.dir)?);
+        stamps.push(Stamp::settled(backend, &self.dir.join(LEADER_EPOCHS))?);
+
+        // A writer changes the manifest with each commit. It also records a new start in the folder or the journal.
+        if self.is_closed().ok()? || !backend.names().is_locked(&parent.join(".lock")) {
+            stamps.extend(settled_stamps(backend, parent, &[TOPIC_CHANGES, MANIFEST])?);
+        }
+        Some(stamps)
+    }
+
+    /// Returns whether an earlier reader has checked the segments of `layout` for this one.
+    pub(super) fn trusts(&self, layout: &Layout) -> bool {
+        self.trusted.as_ref().is_some_and(|trusted| Arc::ptr_eq(trusted, &layout.set))
+    }
+
+    /// Takes the snapshot after `previous`. Checks for losses if it no longer has the trusted segments.
+    pub(super) fn next_layout(&mut self, previous: &Layout) -> Result<Layout> {
+        let layout = previous.reload(self)?;
+        if self.trusted.is_some() && !self.trusts(&layout) {
+            self.find_losses()?;
+            self.trusted = None;
+        }
+        Ok(layout)
     }
 
     /// Compares the partition with the manifest of its store, and returns that evidence.

@@ -9,9 +9,11 @@ use kseg_format::checkpoint_files::RECOVERY_POINTS;
 use kseg_format::{Batch, BatchHeader, Offset, Timestamp, Uuid};
 use kseg_io_backends::Backend;
 
+use super::cache::ReadCache;
 use super::cursor::Cursor;
 use super::event::{ReadError, ReadEvent, ReadWarning, Result};
 use super::history::History;
+use super::intact::{Evidence, Intact};
 use super::layout::{CHANGE_RETRIES, Layout, SegmentFile};
 use super::partition::Partition;
 use super::scanner::Step;
@@ -66,9 +68,30 @@ impl Log {
     /// Fails if `dir` cannot be listed or contains no segments, and with [`ReadError::ReplayNeeded`] if a crash has left
     /// records that only a repair can reach. A partition that has a topic id and has never had a segment is an empty log.
     pub fn open_read_only(dir: &Path, backend: Arc<dyn Backend>) -> Result<LogReader, ReadError> {
-        journal::check(&*backend, dir)?;
-        LogReader::open(Partition::with_journal(dir, backend).checked()?)
+        LogReader::open_checked(Partition::with_journal(dir, backend, Arc::default()))
     }
+}
+
+/// Works like [`Log::open_read_only`], and reuses the work of earlier readers. A `cache` serves one `dir` and `backend`.
+pub fn open_cached(dir: &Path, backend: Arc<dyn Backend>, cache: &Arc<ReadCache>) -> Result<LogReader> {
+    let mut partition = Partition::with_journal(dir, backend, Arc::clone(cache));
+    let known = cache.intact.lock().clone();
+    let Some(evidence) = Evidence::of(&partition) else { return LogReader::open_checked(partition) };
+
+    if let Some(intact) = known.and_then(|known| known.renew(&partition, &evidence)) {
+        partition.durable_end = intact.durable_end;
+        partition.trusted = Some(evidence.segments);
+        *cache.intact.lock() = Some(intact);
+        return LogReader::open(partition);
+    }
+    *cache.intact.lock() = None;
+
+    let candidate = Intact::before_check(&partition, evidence);
+    let reader = LogReader::open_checked(partition)?;
+    if reader.partition.losses.is_empty() {
+        *cache.intact.lock() = candidate;
+    }
+    Ok(reader)
 }
 
 /// Opens one `.log` file as if it were the only segment of a log.
@@ -104,11 +127,16 @@ pub fn locate(
 }
 
 impl LogReader {
-    fn open(partition: Partition) -> Result<LogReader> {
+    fn open_checked(partition: Partition) -> Result<LogReader> {
+        journal::check(&*partition.backend, &partition.dir)?;
+        LogReader::open(partition.checked()?)
+    }
+
+    fn open(mut partition: Partition) -> Result<LogReader> {
         let topic_id = partition.topic_id();
         let recovery_point = partition.checkpoint(RECOVERY_POINTS).ok().flatten().max(partition.durable_end);
-        let layout = retry(|| Layout::default().reload(&partition))?;
-        if layout.segments.is_empty() {
+        let layout = retry(|| partition.next_layout(&Layout::default()))?;
+        if layout.segments.is_empty() && !partition.trusts(&layout) {
             partition.check_unwritten(&layout, topic_id, recovery_point)?;
         }
 
@@ -262,7 +290,8 @@ impl LogReader {
 
     /// Returns the next batch or warning, or `None` at the current end of the log. Call it again later to follow a writer.
     ///
-    /// An incomplete batch or preallocated space in the active segment counts as the end. Each call at the end lists the directory.
+    /// An incomplete batch or preallocated space in the active segment counts as the end. A call at the end lists the directory
+    /// only if it may have changed.
     ///
     /// # Errors
     /// Fails on an I/O error, if the directory was removed, or at damaged data. Use [`seek`](Self::seek) to continue after damage.
@@ -282,6 +311,10 @@ impl LogReader {
             Ok(header @ Some(_)) => self.take(header),
             _ => Ok(None),
         }
+    }
+
+    pub(crate) fn cache(&self) -> &ReadCache {
+        &self.partition.cache
     }
 
     pub(crate) fn dir(&self) -> &Path {
@@ -306,18 +339,27 @@ impl LogReader {
             return Ok(journal.sync(&*self.partition.backend).map(|()| self.next)?);
         }
         let names = self.partition.backend.names();
-        let (mut reached, mut new_file) = (self.next, durable.is_none());
+        let mut reached = self.next;
+        let mut new_file = durable.is_none();
+
         // Include earlier segments, because recovery drops everything after an incomplete one.
-        for segment in &self.layout.segments {
-            if segment.base < self.next && segment.next_base.is_none_or(|end| end >= from) {
-                match names.sync_file(&segment.path) {
-                    // Retention and compaction remove only committed segments.
-                    Err(error) if error.kind() == ErrorKind::NotFound => {}
-                    synced => synced?,
-                }
-                new_file |= segment.base >= from;
-                reached = reached.max(segment.next_base.unwrap_or(reached));
+        let segments = &self.layout.segments;
+        let segments = &segments[..segments.partition_point(|segment| segment.base < self.next)];
+        let synced = *self.layout.synced.lock();
+        let is_durable =
+            |segment: &SegmentFile| segment.next_base.is_some_and(|end| end < from || end <= synced);
+        for segment in &segments[segments.partition_point(is_durable)..] {
+            match names.sync_file(&segment.path) {
+                // Retention and compaction remove only committed segments.
+                Err(error) if error.kind() == ErrorKind::NotFound => {}
+                result => result?,
             }
+        }
+
+        if let Some(last) = segments.last() {
+            new_file |= last.base >= from;
+            reached = reached.max(last.next_base.unwrap_or(reached));
+            *self.layout.synced.lock() = synced.max(last.next_base.unwrap_or(last.base));
         }
         if new_file {
             names.sync_dir(self.dir()).map_err(|error| self.partition.folder_error(error))?;
@@ -378,8 +420,7 @@ impl LogReader {
         let mut searched = self.searched_zeros.lock();
         let base = Some(current.segment.base);
         let checked = retry(|| {
-            let mut cursor = Cursor::open(&self.partition, &current.segment, self.next)?;
-            self.history.resume(&mut cursor)?;
+            let mut cursor = self.history.open(&self.partition, &current.segment, self.next)?;
             cursor.skip_to(self.next)?;
             let search_zeros =
                 strict && *searched != base && matches!(cursor.scanner.peek(), Ok(Step::Zeros { .. }));
@@ -402,7 +443,7 @@ impl LogReader {
     ) -> Result<()> {
         retry(|| {
             let topic_id = self.partition.topic_id();
-            let layout = self.layout.reload(&self.partition)?;
+            let layout = self.partition.next_layout(&self.layout)?;
             let (offset, warning) = find(&self.partition, &layout)?;
             self.history = History::before(&self.partition, &layout, offset)?;
             self.warnings = layout.start_warning.clone().into_iter().chain(warning).collect();
@@ -472,8 +513,7 @@ impl LogReader {
                 let Some(segment) = unfinished.or_else(|| self.layout.segment_of(self.next)) else {
                     return Ok(None);
                 };
-                let mut cursor = Cursor::open(&self.partition, segment, self.next)?;
-                self.history.resume(&mut cursor)?;
+                let mut cursor = self.history.open(&self.partition, segment, self.next)?;
                 cursor.scanner.headers_only(false);
                 cursor.pass_deleted_damage(self.layout.start())?;
                 closed.insert(cursor)
@@ -515,11 +555,11 @@ impl LogReader {
         Ok(true)
     }
 
-    /// Lists the directory again and adjusts the position for recreation, truncation and retention.
+    /// Takes a new snapshot and adjusts the position for recreation, truncation and retention.
     fn refresh(&mut self) -> Result<()> {
         (self.cursor, self.journalled) = (None, None);
         let topic_id = self.partition.topic_id();
-        let layout = self.layout.reload(&self.partition)?;
+        let layout = self.partition.next_layout(&self.layout)?;
         let start = layout.start();
         if differs(self.topic_id, topic_id) {
             self.history = History::default();

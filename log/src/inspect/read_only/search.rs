@@ -10,6 +10,7 @@ use super::event::{ReadWarning, Result};
 use super::layout::{Layout, SegmentFile};
 use super::partition::Partition;
 use super::scanner::{ScanError, Scanner};
+use super::snapshot::Stamp;
 use super::{gaps, hints};
 use crate::kafka::partition::read::DECOMPRESSED_MAX;
 use crate::kafka::partition::timestamp_lookup::first_since;
@@ -78,7 +79,14 @@ pub(super) fn first_record(
     let mut gap = gaps::at_start(partition, layout);
     for segment in layout.segments.iter().filter(|segment| segment.next_base.is_none_or(|next| next > start))
     {
+        let stamp = segment.next_base.and_then(|_| Stamp::settled(&*partition.backend, &segment.path));
+        let known = layout.max_timestamps.lock().get(&segment.base).copied();
+        let is_older = known.is_some_and(|(seen, max)| Some(seen) == stamp && max < target);
+
+        let mut max_timestamp = None;
         let mut cursor = match target {
+            // Only the end of the segment matters, for the gap after it.
+            Some(_) if is_older => Cursor::open(partition, segment, Offset::new(i64::MAX))?,
             Some(target) => open_before(partition, segment, target)?,
             None => Cursor::open(partition, segment, start)?,
         };
@@ -95,8 +103,16 @@ pub(super) fn first_record(
                 }
             }
             gap = None;
+            max_timestamp = max_timestamp.max(header.max_timestamp());
             cursor.advance(&header);
         }
+
+        // A time index may be shortened, so only a scan from its last entry to the end proves the largest timestamp.
+        let is_proven = target.is_some() && !is_older && cursor.scanner.position() == segment.size;
+        if is_proven && let Some(stamp) = stamp {
+            layout.max_timestamps.lock().insert(segment.base, (stamp, max_timestamp));
+        }
+
         end = cursor.floor.max(start);
         trace(cursor.into());
         if let Some(next_base) = segment.next_base {

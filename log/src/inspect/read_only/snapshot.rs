@@ -249,6 +249,10 @@ impl DirSnapshot {
         Ok(self.files.checkpoint_file(name).get()?.unwrap_or_default())
     }
 
+    pub(crate) fn manifest_bytes(&self) -> Option<&[u8]> {
+        self.files.manifest.get().unwrap_or_default()
+    }
+
     /// Describes the manifest of a store if it is missing, invalid or too old.
     pub fn manifest_damage(&self) -> Option<&'static str> {
         (self.stored.is_damaged && self.stored.manifest.is_store).then_some(

@@ -39,14 +39,15 @@ impl Survey {
         mut files: Vec<kseg_io_backends::Entry>,
     ) -> Result<Self> {
         super::journal::check(&*backend, dir)?;
-        let partition = Partition::with_journal(dir, backend).checked()?;
+        let partition = Partition::with_journal(dir, backend, Arc::default()).checked()?;
         let polled = partition.poll_journal()?;
         let (start, _, final_claim) = partition.stored_start();
-        super::snapshot::take_left_over(final_claim.as_ref(), &mut files);
+        super::snapshot::take_left_over(final_claim.as_deref(), &mut files);
 
         let listing =
             files.into_iter().filter_map(|file| Some((file.name.into_string().ok()?, file.len))).collect();
-        let mut layout = Layout::from_listing(&partition, listing, start.max(polled.deleted_before), None)?;
+        let mut layout = Layout::from_listing(&partition, listing)?;
+        layout.stored_start = start.max(polled.deleted_before);
         layout.journalled = polled.journalled;
         Ok(Self { partition, layout })
     }

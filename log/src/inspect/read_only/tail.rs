@@ -85,7 +85,7 @@ impl JournalIndex {
 }
 
 /// The journal of a data directory that another process may write. Not part of the stable API.
-#[derive(Debug)]
+#[derive(Clone, Debug)]
 pub struct JournalView {
     pub(super) root: PathBuf,
     index: Shared,

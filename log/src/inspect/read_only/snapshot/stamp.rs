@@ -27,7 +27,12 @@ impl Stamp {
         }
     }
 
-    pub(super) fn exists(&self) -> bool {
+    /// Returns the stamp of `path` if it is readable and [settled](Self::is_settled).
+    pub(crate) fn settled(backend: &dyn Backend, path: &Path) -> Option<Stamp> {
+        Stamp::of(backend, path).ok().filter(Stamp::is_settled)
+    }
+
+    pub(crate) fn exists(&self) -> bool {
         self.0.is_some()
     }
 
@@ -42,21 +47,27 @@ impl Stamp {
     }
 
     /// Returns whether any change from now on gives another stamp. Two writes within one tick can have the same time.
-    pub(super) fn is_settled(&self) -> bool {
+    pub(crate) fn is_settled(&self) -> bool {
         let Some(stat) = self.0 else { return true };
+        // A loom model must make the same calls in each of its runs.
+        if cfg!(loom) || stat.version.is_none() {
+            return false;
+        }
+        if stat.revision.is_some() {
+            return true;
+        }
+
         let has_fraction =
             stat.modified.duration_since(UNIX_EPOCH).is_ok_and(|time| time.subsec_millis() > 0);
         let tick = if has_fraction { FINE_TICK } else { COARSE_TICK };
-
-        // A loom model must make the same calls in each of its runs.
-        let age = env::now().duration_since(stat.modified).ok().filter(|_| !cfg!(loom));
-        stat.version.is_some() && age.is_some_and(|age| age > tick)
+        env::now().duration_since(stat.modified).is_ok_and(|age| age > tick)
     }
 }
 
 impl PartialEq for Stamp {
     fn eq(&self, other: &Stamp) -> bool {
-        self.0.map(|stat| (stat, stat.version)) == other.0.map(|stat| (stat, stat.version))
+        let fields = |stat: Stat| (stat, stat.version, stat.revision);
+        self.0.map(fields) == other.0.map(fields)
     }
 }
 
