@@ -7,7 +7,8 @@ use std::time::SystemTime;
 
 use kseg_io_backends::Backend;
 use kseg_log::file_scan::image::{self, DirSnapshot, Folder, FolderState, Offloaded};
-use kseg_log::{DirContents, DirKind, Log, LogDir, LogReader, Offset, Uuid};
+use kseg_log::file_scan::{ReadCache, open_cached};
+use kseg_log::{DirContents, DirKind, LogDir, LogReader, Offset, Uuid};
 
 use crate::convert::{at_offset, to_timestamp};
 use crate::error::{Error, Result};
@@ -89,6 +90,7 @@ impl ReadOnlyStore {
                     index,
                     topic_id: None,
                     backend,
+                    cache: Arc::default(),
                 });
             }
         }
@@ -132,12 +134,17 @@ impl ReadOnlyTopic {
 ///
 /// The methods work like those of [`Partition`](crate::Partition), and also fail if the files cannot be read. After
 /// the topic is deleted, they return [`Error::Closed`], also if a new topic has taken its name.
+///
+/// Keep the handle for repeated calls. It shares the list of segments with its clones and readers, and lists them again
+/// only after a file was added, renamed or removed. A custom backend must report
+/// [`Stat::version`](kseg_io_backends::Stat::version) for that.
 #[derive(Clone, Debug)]
 pub struct ReadOnlyPartition {
     pub(crate) path: PathBuf,
     index: u32,
     topic_id: Option<Uuid>,
     backend: Arc<dyn Backend>,
+    cache: Arc<ReadCache>,
 }
 
 impl ReadOnlyPartition {
@@ -212,7 +219,7 @@ impl ReadOnlyPartition {
     }
 
     fn open(&self) -> Result<LogReader> {
-        let log = Log::open_read_only(&self.path, self.backend.clone()).map_err(read_error)?;
+        let log = open_cached(&self.path, self.backend.clone(), &self.cache).map_err(read_error)?;
         if self.topic_id.zip(log.topic_id()).is_some_and(|(own, found)| own != found) {
             return Err(Error::Closed { path: self.path.clone() });
         }

@@ -33,6 +33,7 @@ mod read;
 mod read_async;
 mod read_backward;
 mod read_only;
+mod read_only_cache;
 mod read_topic;
 mod real_files;
 mod real_store;
