@@ -56,7 +56,9 @@ pub mod archive_parts {
     };
     pub use crate::open::import::{Import, RESTORE_STAGING};
     pub use crate::space::remote::{Chunk, Chunks, DELETED_TOPIC_PREFIX, Key, Remote, archive_error};
-    pub use crate::topics::positions::{Replay as PositionReplay, TOPIC as POSITIONS_TOPIC, positions_file};
+    pub use crate::topics::positions::{
+        Key as PositionKey, Replay as PositionReplay, TOPIC as POSITIONS_TOPIC, positions_file,
+    };
 }
 
 // The crates whose types appear in this crate's signatures.

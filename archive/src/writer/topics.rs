@@ -3,6 +3,7 @@
 use std::collections::BTreeSet;
 
 use kseg_log::LogConfig;
+use kseg_store::archive_parts::PositionKey;
 use kseg_store::archive_parts::{CONFIG_FILE, Cut, POSITIONS_TOPIC};
 
 use super::Upload;
@@ -59,7 +60,9 @@ impl Upload<'_> {
             );
         }
         let ids: BTreeSet<_> = draft.topics.values().map(|topic| topic.entry.id.to_string()).collect();
-        draft.positions.retain(|key, _| key.split(':').nth(1).is_some_and(|id| ids.contains(id)));
+        draft
+            .positions
+            .retain(|key, _| PositionKey::parse(key).is_some_and(|key| ids.contains(key.topic_id)));
         let defaults = |manifest: &Manifest| manifest.files.get(CONFIG_FILE).map(|file| file.object);
         let has_new_defaults = defaults(&previous) != defaults(draft);
         for (key, topic) in &mut draft.topics {

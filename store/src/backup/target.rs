@@ -14,7 +14,7 @@ use super::commit::{self, LOCK, STAGING};
 use super::cut::{Cut, Source};
 use super::manifest::{self, Manifest};
 use super::scan::Directory;
-use crate::topics::positions::{self, Overflow};
+use crate::topics::positions::{self, Key, Overflow};
 use crate::{Backend, Error, Result};
 
 /// The entries of a directory that counts as empty. A backup can leave the last two before it has marked the directory.
@@ -288,8 +288,7 @@ fn is_same_position(backup: &Manifest, key: &str, saved: Option<u64>, position: 
 
 /// Returns the end of the partition that the position `key` refers to.
 fn end_for_position(backup: &Manifest, key: &str) -> Option<u64> {
-    let mut fields = key.split(':');
-    let folder = format!("{}-{}", fields.next()?, fields.nth(1)?);
+    let folder = Key::parse(key)?.partition()?.to_string();
     Some(backup.partitions.get(&folder)?.end.unsigned_abs())
 }
 

@@ -8,14 +8,12 @@ use kseg_log::store_api::StoreLog;
 
 use crate::handles::store::Shared;
 use crate::tasks::worker::Lane;
-use crate::topics::positions::{Access, TOPIC, create, first_queue, pending_save};
+use crate::topics::positions::{Access, Key, Slot, TOPIC, create, first_queue, pending_save};
 use crate::write::queue::Queue;
 use crate::write::save::{Interest, Save};
 use crate::{Error, Partition, Result};
 
 const MAX_NAME_BYTES: usize = 255;
-/// The third field of a key whose value is the topic's partition count at the consumer's first start.
-pub(crate) const COUNT_FIELD: &str = "partitions";
 
 impl Partition {
     /// Durably saves `next_offset` as the next offset that the consumer `name` will read from this partition.
@@ -136,7 +134,7 @@ impl Partition {
     pub(crate) fn position_prefix(&self) -> Result<String> {
         let closed = || Error::Closed { path: self.log().dir().to_owned() };
         let topic = self.store.catalog.topic_of(self.log()).ok_or_else(closed)?;
-        Ok(format!("{}:{}:{}:", topic.name, topic.id, self.index()))
+        Ok(Key::partition_prefix(&topic.name, topic.id, self.index()))
     }
 
     /// Returns the key for saving `offset`, which must not be beyond the end.
@@ -205,9 +203,8 @@ pub(crate) async fn prepare_transaction(
     mut keys: impl Iterator<Item = &String> + Clone,
 ) -> Result<Arc<Queue>> {
     if let Some(key) = keys.clone().find(|key| resolve(store, key).is_none()) {
-        let mut fields = key.split(':');
-        let folder = [fields.next(), fields.nth(1)].map(Option::unwrap_or_default).join("-");
-        return Err(Error::Closed { path: store.catalog.dir.path().join(folder) });
+        let partition = Key::parse(key).and_then(Key::partition).expect("a transaction saves only positions");
+        return Err(Error::Closed { path: store.catalog.dir.path().join(partition.to_string()) });
     }
     for key in keys.clone() {
         store.catalog.worker.after_cancelled(Lane::Short, key).await;
@@ -221,7 +218,7 @@ pub(crate) async fn prepare_transaction(
 
 /// Removes the positions of a deleted topic.
 pub(crate) fn forget_topic(store: &Arc<Shared>, name: &str) -> Result<()> {
-    let prefix = format!("{name}:");
+    let prefix = Key::topic_prefix(name);
     let keys: Vec<_> = store
         .positions
         .saved
@@ -248,18 +245,20 @@ pub(crate) fn remove_orphans(store: &Arc<Shared>, mut keys: Vec<String>) -> Resu
 }
 
 fn is_orphan(store: &Arc<Shared>, key: &str) -> bool {
-    match key.splitn(4, ':').collect::<Vec<_>>()[..] {
-        [topic, id, COUNT_FIELD, _] => store.catalog.end_offset(topic, id, 0).is_none(),
+    match Key::parse(key) {
+        Some(Key { topic, topic_id, slot: Slot::Count, .. }) => {
+            store.catalog.end_offset(topic, topic_id, 0).is_none()
+        }
         _ => resolve(store, key).is_none(),
     }
 }
 
 /// Returns the partition, its end offset and the consumer name of a key, or `None` if the partition no longer exists.
 pub(crate) fn resolve<'k>(store: &Arc<Shared>, key: &'k str) -> Option<(TopicPartition, u64, &'k str)> {
-    let [topic, id, index, name] = key.splitn(4, ':').collect::<Vec<_>>()[..] else { return None };
-    let index: u32 = index.parse().ok()?;
-    let end = store.catalog.end_offset(topic, id, index)?;
-    Some((TopicPartition::new(topic, index.cast_signed()), end, name))
+    let key = Key::parse(key)?;
+    let partition = key.partition()?;
+    let end = store.catalog.end_offset(key.topic, key.topic_id, partition.partition.unsigned_abs())?;
+    Some((partition, end, key.consumer))
 }
 
 /// Returns the queue of the internal topic, which is created if necessary.

@@ -240,7 +240,7 @@ fn lag(
     offsets: Range<u64>,
     positions: &BTreeMap<String, u64>,
 ) -> BTreeMap<String, u64> {
-    let prefix = format!("{name}:{id}:{index}:");
+    let prefix = positions::Key::partition_prefix(name, id, index);
     let lag = positions.range(prefix.clone()..).map_while(|(key, &position)| {
         Some((key.strip_prefix(&prefix)?.to_owned(), offsets.end.saturating_sub(position.max(offsets.start))))
     });

@@ -11,7 +11,7 @@ use kseg_log::store_api::StoreLog;
 use crate::backup::{OpenStore, Source};
 use crate::handles::consumers::resolve;
 use crate::tasks::worker::Lane;
-use crate::topics::positions::{Overflow, Replay, Snapshot, TOPIC};
+use crate::topics::positions::{Key, Overflow, Replay, Slot, Snapshot, TOPIC};
 use crate::{Error, Partition, ReadOnlyPartition, ReadOnlyStore, Result, Store, Topic};
 
 /// The name and position of each consumer, by topic and partition.
@@ -118,13 +118,12 @@ impl ReadOnlyStore {
 
         let mut positions = Positions::new();
         for (key, position) in table {
-            if let [topic, id, index, name] = key.splitn(4, ':').collect::<Vec<_>>()[..]
-                && let Ok(index) = index.parse()
+            if let Some(Key { topic, topic_id, slot: Slot::Partition(index), consumer }) = Key::parse(&key)
                 && let Some(partition) = find(topic, index)
                 && let found = id_of(topic, partition)?
-                && found.unwrap_or(kseg_log::Uuid::ZERO).to_string() == id
+                && found.unwrap_or(kseg_log::Uuid::ZERO).to_string() == topic_id
             {
-                positions.entry((topic.to_owned(), index)).or_default().push((name.to_owned(), position));
+                positions.entry((topic.to_owned(), index)).or_default().push((consumer.to_owned(), position));
             }
         }
         Ok(positions)

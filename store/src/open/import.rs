@@ -21,6 +21,7 @@ use super::builder::Purpose;
 use crate::backup::{self, Directory, Source, TopicEntry};
 use crate::handles::store::check_not_reserved;
 use crate::topics::config::{Settings, pairs};
+use crate::topics::positions::{Key, Slot};
 use crate::{Backend, Error, ReadOnlyStore, RecoveryReport, Result, Store};
 
 /// The folder in which a restore builds its partitions.
@@ -129,7 +130,8 @@ impl Import {
         let mut positions = Vec::new();
         for ((_, index), consumers) in saved.into_iter().filter(|((topic, _), _)| topic == name) {
             for (consumer, offset) in consumers {
-                positions.push((format!("{name}:{}:{index}:{consumer}", topic.id), Some(offset)));
+                positions
+                    .push((Key::encode(name, topic.id, Slot::Partition(index), &consumer), Some(offset)));
             }
         }
         if !positions.is_empty() {

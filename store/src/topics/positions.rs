@@ -1,12 +1,12 @@
 //! Named consumer positions, stored in an internal compacted topic.
 //!
-//! A key is `<topic>:<topic id>:<partition>:<name>` and a value is a decimal offset. The topic id prevents a
-//! recreated topic from inheriting positions.
+//! Each record has a [`Key`], and a decimal offset as its value.
 //!
 //! On a full disk a position goes to the [`Overflow`] table, and so do its later saves until the table is drained.
 //! The [`Snapshot`] replaces saves that the topic has lost.
 
 mod encoding;
+mod key;
 mod overflow;
 mod owners;
 pub(crate) mod replay;
@@ -15,6 +15,8 @@ pub(crate) mod snapshot;
 use std::ops::Range;
 use std::sync::Arc;
 
+pub use self::key::Key;
+pub(crate) use self::key::Slot;
 pub(crate) use self::overflow::Overflow;
 pub(crate) use self::owners::{Access, Lease, Owners};
 pub use self::replay::Replay;

@@ -3,7 +3,8 @@
 //! A consumer's first start saves a position in each partition, so higher partitions were added later. The original partition
 //! count is saved too if the positions will not imply it: when workers share the partitions, or the topic has grown.
 
-use crate::handles::consumers::{COUNT_FIELD, save_async};
+use crate::handles::consumers::save_async;
+use crate::topics::positions::{Key, Slot};
 use crate::{Result, Topic};
 
 /// Returns the number of partitions that `topic` had at the first start of the consumer `name`, which may be this one.
@@ -11,15 +12,15 @@ use crate::{Result, Topic};
 /// Returns 0 if a loss hides that start. `selected` is the number of partitions that the caller reads.
 pub(super) async fn original_partitions(topic: &Topic, name: &str, selected: usize) -> Result<u64> {
     let Topic { state, store } = topic;
-    let key_of = |field: &dyn std::fmt::Display| format!("{}:{}:{field}:{name}", state.name, state.id);
-    let count_key = key_of(&COUNT_FIELD);
+    let key_of = |slot| Key::encode(&state.name, state.id, slot, name);
+    let count_key = key_of(Slot::Count);
     if store.positions.doubts.lock().lacks_names {
         return Ok(0);
     }
 
     let mut known = None;
     for &index in state.queues.keys().rev() {
-        if store.positions.get(&key_of(&index))?.is_some() {
+        if store.positions.get(&key_of(Slot::Partition(index)))?.is_some() {
             known = Some(u64::from(index) + 1);
             break;
         }

@@ -3,6 +3,7 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
+use super::{Key, Slot};
 use crate::sync::Mutex;
 use crate::{Error, ErrorKind, Result};
 
@@ -30,8 +31,9 @@ impl Owners {
         let mut leases = self.0.lock();
         let (held, count) = leases.entry(key.to_owned()).or_insert((access, 0));
         if *count > 0 && (*held, access) != (Access::Shared, Access::Shared) {
-            let [topic, _, index, name] = key.splitn(4, ':').collect::<Vec<_>>()[..] else {
-                unreachable!("a key has four fields")
+            let Some(Key { topic, slot: Slot::Partition(index), consumer: name, .. }) = Key::parse(key)
+            else {
+                unreachable!("only positions are leased")
             };
             let message = format!(
                 "{topic}-{index}: the consumer {name:?} is already running; drop it first, or use another name"

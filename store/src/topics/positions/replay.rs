@@ -5,6 +5,7 @@ use std::ops::Range;
 
 use kseg_log::{Offset, TopicPartition};
 
+use super::Key;
 use super::snapshot::Snapshot;
 use crate::convert::from_offsets;
 use crate::write::save::Table;
@@ -109,7 +110,8 @@ impl Replay {
             return (history.position, true);
         }
 
-        let rewind = |position: u64| position.min(partition_of(key).as_ref().and_then(start_of).unwrap_or(0));
+        let partition = Key::parse(key).and_then(Key::partition);
+        let rewind = |position: u64| position.min(partition.as_ref().and_then(start_of).unwrap_or(0));
         let Some(snapshot) = &self.snapshot else { return (history.position.map(rewind), false) };
         let copied = snapshot.table.get(key).copied();
         if snapshot.end >= lost_until {
@@ -152,11 +154,6 @@ impl Replay {
         let outdated = self.keys.keys().chain(table.keys()).filter(is_outdated);
         outdated.chain(self.foreign_keys()).cloned().collect()
     }
-}
-
-fn partition_of(key: &str) -> Option<TopicPartition> {
-    let mut fields = key.split(':');
-    Some(TopicPartition::new(fields.next()?, fields.nth(1)?.parse().ok()?))
 }
 
 impl History {
