@@ -10,7 +10,7 @@ use crate::handles::store::Shared;
 use crate::tasks::worker::Lane;
 use crate::topics::positions::{Access, Key, Slot, TOPIC, create, first_queue, pending_save};
 use crate::write::queue::Queue;
-use crate::write::save::{Interest, Save};
+use crate::write::save::{Interest, Save, Saves};
 use crate::{Error, Partition, Result};
 
 const MAX_NAME_BYTES: usize = 255;
@@ -67,7 +67,7 @@ impl Partition {
     /// positions were unreadable when the store was opened.
     pub fn position(&self, name: &str) -> Result<Option<u64>> {
         let key = self.position_key(name)?;
-        self.wait_for_abandoned(|other| other == key);
+        self.wait_for_saves(|saves| saves.of(&key).any(Save::is_abandoned));
         self.store.positions.get(&key)
     }
 
@@ -77,13 +77,13 @@ impl Partition {
     /// The same as [`position`](Self::position).
     pub fn positions(&self) -> Result<BTreeMap<String, u64>> {
         let prefix = self.position_prefix()?;
-        self.wait_for_abandoned(|key| key.starts_with(&prefix));
+        self.wait_for_saves(|saves| saves.with_prefix(&prefix).any(Save::is_abandoned));
         self.store.positions.with_prefix(&prefix)
     }
 
-    fn wait_for_abandoned(&self, has_key: impl Fn(&str) -> bool) {
+    fn wait_for_saves(&self, select: impl Fn(&Saves) -> bool) {
         // After a failure the position is unchanged, and the next append reports the error.
-        let _ = pending_save(&self.store.catalog, |save| save.is_abandoned() && has_key(save.key())).wait();
+        let _ = pending_save(&self.store.catalog, select).wait();
     }
 
     /// Durably deletes the position of the consumer `name`, and returns whether it had one.

@@ -25,7 +25,7 @@ use self::snapshot::SnapshotWriter;
 use crate::sync::{Mutex, block_on};
 use crate::topics::catalog::{Catalog, TopicState};
 use crate::write::queue::Queue;
-use crate::write::save::{Save, Saved, Table};
+use crate::write::save::{Save, Saved, Saves, Table};
 use crate::{Ack, Error, Result, TopicConfig};
 
 use kseg_log::Offset;
@@ -132,7 +132,6 @@ impl Positions {
         let queue = ensure_queue(catalog)?;
         let mut saves: Vec<_> =
             changes.into_iter().map(|(key, offset)| Save::new(&self.saved, key, offset)).collect();
-        saves.sort_by(|a, b| a.key().cmp(b.key()));
 
         let table = self.to_announce(&queue, &saves);
         if !table.is_empty() {
@@ -158,7 +157,7 @@ impl Positions {
         wait_for_all(saves.map(|save| block_on(queue.append_save(save))).collect())
     }
 
-    /// Prepares `saves`, which are sorted by key, for `queue`. Does no I/O if they only advance existing positions.
+    /// Prepares `saves` for `queue`. Does no I/O if they only advance existing positions.
     pub(crate) async fn announce(
         self: &Arc<Self>,
         catalog: &Arc<Catalog>,
@@ -181,16 +180,14 @@ impl Positions {
 
     /// Returns those of `saves` that may add, lower or delete a position.
     fn to_announce(&self, queue: &Queue, saves: &[Save]) -> Table {
-        debug_assert!(saves.is_sorted_by_key(Save::key), "the saves are searched by key");
         // The snapshot would only add steps to a loom model.
         if cfg!(loom) {
             return Table::new();
         }
 
         // The queue comes first, because a commit moves its saves from there to the table.
-        let is_undone = |queued: &Save| {
-            let found = saves.binary_search_by_key(&queued.key(), Save::key);
-            found.is_ok_and(|index| !saves[index].advances(queued.offset()))
+        let is_undone = |queued: &Saves| {
+            saves.iter().any(|save| queued.of(save.key()).any(|earlier| !save.advances(earlier.offset())))
         };
         let undoes_queued = queue.pending_save(is_undone).is_some();
 
@@ -228,8 +225,8 @@ impl Positions {
     }
 }
 
-/// Returns an `Ack` for the last commit in flight that has a save for which `select` is true.
-pub(crate) fn pending_save(catalog: &Catalog, select: impl Fn(&Save) -> bool) -> Ack {
+/// Returns an `Ack` for the last commit in flight for whose saves `select` is true.
+pub(crate) fn pending_save(catalog: &Catalog, select: impl Fn(&Saves) -> bool) -> Ack {
     let internal = catalog.get(TOPIC);
     internal.and_then(|topic| topic.queues.get(&0)?.pending_save(select)).unwrap_or_else(Ack::empty)
 }

@@ -17,7 +17,7 @@ use crate::topics::positions::{
 use crate::write::queue::{OnDamage, Queue};
 use crate::{Error, ErrorKind, Result};
 
-/// The number of positions that are saved again in one commit. Each is compared with all queued ones.
+/// The number of positions that are saved again in one commit.
 const RESTORE_STEP: usize = 1024;
 
 impl Positions {

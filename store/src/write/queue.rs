@@ -55,7 +55,7 @@ use crate::recent::Recent;
 use crate::space::offload::Offload;
 use crate::sync::Mutex;
 use crate::write::ack::Ledger;
-use crate::write::save::Save;
+use crate::write::save::Saves;
 
 /// The longest time before a commit starts for records that no caller waits for.
 const LINGER_MS: u64 = 10;
@@ -149,8 +149,8 @@ struct QueuedCommit {
     offsets: Range<u64>,
     /// The approximate size of the records before compression.
     bytes: usize,
-    /// The positions among the records, by offset.
-    saves: Vec<(u64, Save)>,
+    /// The positions among the records.
+    saves: Saves,
     deletions: Deletions,
     /// Set if it holds part of a transaction.
     atomic: Option<Box<Atomic>>,
@@ -203,7 +203,7 @@ impl QueuedCommit {
             number,
             offsets: start..start,
             bytes: 0,
-            saves: Vec::new(),
+            saves: Saves::default(),
             deletions: Deletions::default(),
             atomic: None,
             waiters: None,
@@ -211,7 +211,7 @@ impl QueuedCommit {
     }
 
     fn quiet_saves(&self) -> u64 {
-        self.saves.iter().filter(|(_, save)| save.is_quiet).count() as u64
+        self.saves.with_prefix("").filter(|save| save.is_quiet).count() as u64
     }
 }
 

@@ -2,6 +2,7 @@
 
 use std::collections::BTreeMap;
 use std::fmt;
+use std::ops::Bound;
 use std::sync::{Arc, Weak};
 
 use crate::error::Result;
@@ -68,12 +69,49 @@ impl Save {
     }
 
     /// Takes effect in memory, after the record has been committed.
-    pub(crate) fn apply(self) {
+    fn apply(self) {
         if let Ok(saved) = &mut *self.table.lock() {
             match self.offset {
                 Some(offset) => saved.insert(self.key, offset),
                 None => saved.remove(&self.key),
             };
+        }
+    }
+}
+
+/// The saves of one commit by key, each with the offset of its record.
+#[derive(Debug, Default)]
+pub(crate) struct Saves(BTreeMap<String, Vec<(u64, Save)>>);
+
+impl Saves {
+    pub(crate) fn push(&mut self, offset: u64, save: Save) {
+        let of_key = self.0.entry(save.key.clone()).or_insert_with(|| Vec::with_capacity(1));
+        debug_assert!(of_key.last().is_none_or(|(last, _)| *last < offset), "saves apply in this order");
+        of_key.push((offset, save));
+    }
+
+    pub(crate) fn contains(&self, key: &str) -> bool {
+        self.0.contains_key(key)
+    }
+
+    pub(crate) fn of(&self, key: &str) -> impl Iterator<Item = &Save> {
+        self.0.get(key).into_iter().flatten().map(|(_, save)| save)
+    }
+
+    pub(crate) fn with_prefix(&self, prefix: &str) -> impl Iterator<Item = &Save> {
+        let from = self.0.range::<str, _>((Bound::Included(prefix), Bound::Unbounded));
+        let found = from.take_while(move |(key, _)| key.starts_with(prefix));
+        found.flat_map(|(_, of_key)| of_key).map(|(_, save)| save)
+    }
+
+    /// Applies and removes the saves whose records are below `end`.
+    #[inline]
+    pub(crate) fn apply_below(&mut self, end: u64) {
+        for of_key in self.0.values_mut() {
+            let succeeded = of_key.partition_point(|(offset, _)| *offset < end);
+            for (_, save) in of_key.drain(..succeeded) {
+                save.apply();
+            }
         }
     }
 }

@@ -169,7 +169,7 @@ impl ConsumerBuilder {
 
         // The previous owner's last change may still be running. If it fails, the position is unchanged.
         catalog.worker.after_cancelled(Lane::Short, lease.key()).await;
-        let _ = pending_save(catalog, |save| save.key() == lease.key()).await;
+        let _ = pending_save(catalog, |saves| saves.contains(lease.key())).await;
         let saved = positions.get(lease.key())?;
 
         let done = saved.unwrap_or_else(|| partition.start_offset());

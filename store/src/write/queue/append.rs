@@ -85,8 +85,9 @@ impl Queue {
         loop {
             {
                 let mut state = self.lock_open()?;
-                let running = state.running.iter().flat_map(|running| &running.commit.saves);
-                if running.chain(&state.next.saves).any(|(_, save)| save.key() == key) {
+                let is_running =
+                    state.running.as_ref().is_some_and(|running| running.commit.saves.contains(key));
+                if is_running || state.next.saves.contains(key) {
                     return Ok(None);
                 }
 
@@ -115,7 +116,7 @@ impl Queue {
     fn join_save(self: &Arc<Self>, state: &mut State, mut save: Save, size: usize) -> Ack {
         save.is_quiet = true;
         let offset = state.next.offsets.end;
-        state.next.saves.push((offset, save));
+        state.next.saves.push(offset, save);
         self.join(state, 1, size).quiet()
     }
 

@@ -163,7 +163,9 @@ impl Part {
         state.next.deletions.atomic = state.next.deletions.atomic.max(self.deletion);
         let bytes = self.stored_size();
         let offsets = state.next.offsets.end..;
-        state.next.saves.extend(offsets.zip(mem::take(&mut self.saves)));
+        for (offset, save) in offsets.zip(mem::take(&mut self.saves)) {
+            state.next.saves.push(offset, save);
+        }
         for whole in self.batches.drain(..) {
             state.batches.push_whole(whole);
         }

@@ -15,7 +15,7 @@ use super::group::{Group, Route};
 use super::{Demand, Goal, Queue, State};
 use crate::error::{Error, Result};
 use crate::write::ack::Ack;
-use crate::write::save::Save;
+use crate::write::save::Saves;
 
 impl Queue {
     /// Returns an `Ack` for all records appended so far to reach `goal`. Pass its result to [`Self::end_flush`].
@@ -80,14 +80,11 @@ impl Queue {
         result.map(drop)
     }
 
-    /// Returns an `Ack` for the last unfinished commit that has a save for which `select` is true.
-    pub(crate) fn pending_save(&self, select: impl Fn(&Save) -> bool) -> Option<Ack> {
+    /// Returns an `Ack` for the last unfinished commit for whose saves `select` is true.
+    pub(crate) fn pending_save(&self, select: impl Fn(&Saves) -> bool) -> Option<Ack> {
         let state = self.state.lock();
         let running = state.running.as_ref().map(|running| &running.commit);
-        let commit = running
-            .into_iter()
-            .chain([&state.next])
-            .rfind(|commit| commit.saves.iter().any(|(_, save)| select(save)))?;
+        let commit = running.into_iter().chain([&state.next]).rfind(|commit| select(&commit.saves))?;
         Some(Ack::new(Arc::clone(&state.ledger), commit.number, commit.offsets.end, 0))
     }
 

@@ -174,10 +174,7 @@ impl Queue {
         let Running { mut commit, .. } = state.running.take().expect("only its leader finishes a commit");
         let end = end.max(commit.offsets.start);
 
-        let succeeded = commit.saves.partition_point(|(offset, _)| *offset < end);
-        for (_, save) in commit.saves.drain(..succeeded) {
-            save.apply();
-        }
+        commit.saves.apply_below(end);
         wakeups.add(commit.waiters.take());
         if !commit.deletions.is_empty() || cause.is_some() {
             wakeups.add_tasks(state.room_waiters.take());
