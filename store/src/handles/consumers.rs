@@ -8,6 +8,7 @@ use kseg_log::store_api::StoreLog;
 
 use crate::handles::store::Shared;
 use crate::tasks::worker::Lane;
+use crate::topics::catalog::TopicState;
 use crate::topics::positions::{Access, Key, Slot, TOPIC, create, first_queue, pending_save};
 use crate::write::queue::Queue;
 use crate::write::save::{Interest, Save, Saves};
@@ -94,7 +95,7 @@ impl Partition {
         let key = self.position_key(name)?;
         let _lease = self.store.positions.owners.lease(&key, Access::Shared)?;
         self.store.catalog.worker.wait_for_cancelled(Lane::Short, &key);
-        self.store.positions.delete(&self.store.catalog, &key)
+        self.store.positions.delete(&self.store.catalog, &*self.topic_state()?, &key)
     }
 
     /// Deletes a position like [`delete_position`](Self::delete_position) without blocking the thread.
@@ -106,12 +107,13 @@ impl Partition {
     pub async fn delete_position_async(&self, name: &str) -> Result<bool> {
         let key = self.position_key(name)?;
         let _lease = self.store.positions.owners.lease(&key, Access::Shared)?;
+        let topic = self.topic_state()?;
         let positions = Arc::clone(&self.store.positions);
         let catalog = Arc::clone(&self.store.catalog);
         self.store
             .catalog
             .worker
-            .change(Lane::Short, key.clone(), move || positions.delete(&catalog, &key))
+            .change(Lane::Short, key.clone(), move || positions.delete(&catalog, &topic, &key))
             .await
     }
 
@@ -130,10 +132,14 @@ impl Partition {
         Ok(self.position_prefix()? + name)
     }
 
+    fn topic_state(&self) -> Result<Arc<TopicState>> {
+        let closed = || Error::Closed { path: self.log().dir().to_owned() };
+        self.store.catalog.topic_of(self.log()).ok_or_else(closed)
+    }
+
     /// Returns the start of all keys of this partition.
     pub(crate) fn position_prefix(&self) -> Result<String> {
-        let closed = || Error::Closed { path: self.log().dir().to_owned() };
-        let topic = self.store.catalog.topic_of(self.log()).ok_or_else(closed)?;
+        let topic = self.topic_state()?;
         Ok(Key::partition_prefix(&topic.name, topic.id, self.index()))
     }
 
@@ -231,20 +237,25 @@ pub(crate) fn forget_topic(store: &Arc<Shared>, name: &str) -> Result<()> {
                 .take_while(|key| key.starts_with(&prefix))
         })
         .collect();
-    remove_orphans(store, keys)
+    remove_unused(store, keys, |key| is_orphan(store, key))
 }
 
-/// Removes those of `keys`, and those in the overflow table, whose topic does not exist.
-pub(crate) fn remove_orphans(store: &Arc<Shared>, mut keys: Vec<String>) -> Result<()> {
-    keys.retain(|key| is_orphan(store, key));
+/// Removes those of `keys`, and those in the overflow table, for which `is_unused` is true.
+pub(crate) fn remove_unused(
+    store: &Arc<Shared>,
+    mut keys: Vec<String>,
+    is_unused: impl Fn(&str) -> bool,
+) -> Result<()> {
+    keys.retain(|key| is_unused(key));
     if !keys.is_empty() {
-        // No topic will have their id again, so they can stay until there is space.
+        // They affect no consumer, so they can stay until there is space.
         store.catalog.unless_disk_full(store.positions.forget(&store.catalog, keys))?;
     }
-    store.catalog.unless_disk_full(store.overflow.retain(|key| !is_orphan(store, key)))
+    store.catalog.unless_disk_full(store.overflow.retain(|key| !is_unused(key)))
 }
 
-fn is_orphan(store: &Arc<Shared>, key: &str) -> bool {
+/// Returns whether the topic of `key` does not exist.
+pub(crate) fn is_orphan(store: &Arc<Shared>, key: &str) -> bool {
     match Key::parse(key) {
         Some(Key { topic, topic_id, slot: Slot::Count, .. }) => {
             store.catalog.end_offset(topic, topic_id, 0).is_none()

@@ -1,10 +1,12 @@
 //! Comparing the consumer positions with the topics when a store opens.
 
+use std::collections::BTreeSet;
 use std::sync::Arc;
 
-use crate::handles::consumers::{remove_orphans, resolve, save};
+use crate::handles::consumers::{is_orphan, remove_unused, resolve, save};
 use crate::handles::store::Shared;
-use crate::topics::positions::TOPIC;
+use crate::topics::positions::{Key, Slot, TOPIC};
+use crate::write::save::Table;
 use crate::{PositionLoss, Result};
 
 /// Loads the positions. Removes those of deleted topics, and lowers those beyond the end of a truncated partition.
@@ -17,11 +19,18 @@ pub(super) fn reconcile(store: &Arc<Shared>, warnings: &mut Vec<String>) -> Resu
         return Ok(Vec::new());
     }
 
+    let all = positions.all();
+    // A consumer whose positions are lost or unreadable still needs its count.
+    let is_readable = positions.saved.lock().is_ok();
+    let has_all_names = is_readable && !positions.doubts.lock().lacks_names;
+    let retired = if has_all_names { retired_counts(&all) } else { BTreeSet::new() };
+    let is_retired = |key: &str| Key::parse(key).is_some_and(|key| retired.contains(&key));
+
     let keys = positions.saved.lock().iter().flat_map(|table| table.keys().cloned()).collect();
-    remove_orphans(store, keys)?;
+    remove_unused(store, keys, |key| is_orphan(store, key) || is_retired(key))?;
 
     let mut losses = Vec::new();
-    for (key, position) in positions.all() {
+    for (key, position) in all {
         let Some((partition, end, name)) = resolve(store, &key) else { continue };
         let loss = |position| PositionLoss {
             topic: partition.topic.clone(),
@@ -44,4 +53,14 @@ pub(super) fn reconcile(store: &Arc<Shared>, warnings: &mut Vec<String>) -> Resu
         }
     }
     Ok(losses)
+}
+
+/// Returns the keys of the counts whose consumers have no position.
+fn retired_counts(table: &Table) -> BTreeSet<Key<'_>> {
+    let keys = table.keys().filter_map(|key| Key::parse(key));
+    let mut counts: BTreeSet<_> = keys.clone().filter(|key| key.slot == Slot::Count).collect();
+    for key in keys.filter(|key| key.slot != Slot::Count) {
+        counts.remove(&Key { slot: Slot::Count, ..key });
+    }
+    counts
 }

@@ -58,6 +58,8 @@ pub(crate) struct Positions {
     /// The losses of the internal topic when it was last known to have all positions.
     pub(crate) restored: Mutex<Option<Vec<Range<Offset>>>>,
     pub(crate) doubts: Arc<Mutex<Doubts>>,
+    /// Held while an unused [count](Slot::Count) is found and removed. Locked first.
+    retiring: Mutex<()>,
     pub(crate) read_topic: ReadTopic,
 }
 
@@ -72,6 +74,7 @@ impl Positions {
             snapshot: Mutex::new(SnapshotWriter::new(&doubts)),
             restored: Mutex::default(),
             doubts,
+            retiring: Mutex::default(),
             read_topic,
         })
     }
@@ -150,7 +153,7 @@ impl Positions {
         self.overflow.save(key, offset, size_max)
     }
 
-    /// Removes the positions of deleted topics. The loss of such a removal is harmless, so it needs no notice.
+    /// Removes keys of deleted topics and consumers. The loss of such a removal is harmless, so it needs no notice.
     pub(crate) fn forget(&self, catalog: &Catalog, keys: Vec<String>) -> Result<()> {
         let queue = ensure_queue(catalog)?;
         let saves = keys.into_iter().map(|key| Save::new(&self.saved, key, None));
@@ -197,8 +200,50 @@ impl Positions {
         collect_map(selected.map(|save| (save.key().to_owned(), save.offset().unwrap_or(0))))
     }
 
-    /// Durably removes a position. Returns whether it existed.
-    pub(crate) fn delete(self: &Arc<Self>, catalog: &Catalog, key: &str) -> Result<bool> {
+    /// Durably removes a position in `topic`, and the consumer's count with its last one. Returns whether it existed.
+    pub(crate) fn delete(self: &Arc<Self>, catalog: &Catalog, topic: &TopicState, key: &str) -> Result<bool> {
+        let existed = self.remove(catalog, key)?;
+
+        // The next open removes a count that remains.
+        let consumer = Key::parse(key).expect("the caller has encoded the key").consumer;
+        catalog.unless_disk_full(self.retire(catalog, topic, consumer))?;
+        Ok(existed)
+    }
+
+    /// Removes the count of `consumer`, unless it has a position or is about to save one.
+    fn retire(self: &Arc<Self>, catalog: &Catalog, topic: &TopicState, consumer: &str) -> Result<()> {
+        let key_of = |slot| Key::encode(&topic.name, topic.id, slot, consumer);
+        let count_key = key_of(Slot::Count);
+        if self.get(&count_key)?.is_none() {
+            return Ok(());
+        }
+
+        let queue = ensure_queue(catalog)?;
+        let _retiring = self.retiring.lock();
+        for &index in topic.queues.keys().rev() {
+            // A first save passes through these states in this order.
+            let key = key_of(Slot::Partition(index));
+            if self.owners.is_owned(&key)
+                || queue.pending_save(|saves| saves.contains(&key)).is_some()
+                || self.get(&key)?.is_some()
+            {
+                return Ok(());
+            }
+        }
+        self.remove(catalog, &count_key).map(drop)
+    }
+
+    /// Waits for a running removal of a count. A later one sees the caller's leases.
+    pub(crate) async fn after_retirement(self: &Arc<Self>, catalog: &Catalog) {
+        let is_running = self.retiring.try_lock().is_none();
+        if is_running {
+            let this = Arc::clone(self);
+            catalog.worker.call(move || drop(this.retiring.lock())).await;
+        }
+    }
+
+    /// Durably removes a key. Returns whether it existed.
+    fn remove(self: &Arc<Self>, catalog: &Catalog, key: &str) -> Result<bool> {
         // A cancelled save may still be queued, and a failed one may be stored.
         let is_in_doubt = catalog.get(TOPIC).is_some_and(|topic| topic.queues.values().any(Queue::settle));
 

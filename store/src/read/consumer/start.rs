@@ -18,6 +18,8 @@ pub(super) async fn original_partitions(topic: &Topic, name: &str, selected: usi
         return Ok(0);
     }
 
+    store.positions.after_retirement(&store.catalog).await;
+
     let mut known = None;
     for &index in state.queues.keys().rev() {
         if store.positions.get(&key_of(Slot::Partition(index)))?.is_some() {

@@ -27,6 +27,11 @@ pub(crate) struct Lease {
 }
 
 impl Owners {
+    /// Returns whether a consumer has the position `key`.
+    pub(super) fn is_owned(&self, key: &str) -> bool {
+        matches!(self.0.lock().get(key), Some((Access::Exclusive, _)))
+    }
+
     pub(crate) fn lease(self: &Arc<Self>, key: &str, access: Access) -> Result<Lease> {
         let mut leases = self.0.lock();
         let (held, count) = leases.entry(key.to_owned()).or_insert((access, 0));
