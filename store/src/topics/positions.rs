@@ -11,7 +11,9 @@ mod overflow;
 mod owners;
 pub(crate) mod replay;
 pub(crate) mod snapshot;
+mod snapshot_writer;
 
+use std::mem;
 use std::ops::Range;
 use std::sync::Arc;
 
@@ -21,7 +23,7 @@ pub(crate) use self::overflow::Overflow;
 pub(crate) use self::owners::{Access, Lease, Owners};
 pub use self::replay::Replay;
 pub(crate) use self::snapshot::Snapshot;
-use self::snapshot::SnapshotWriter;
+use self::snapshot_writer::{Announcement, SnapshotWriter};
 use crate::sync::{Mutex, block_on};
 use crate::topics::catalog::{Catalog, TopicState};
 use crate::write::queue::Queue;
@@ -55,6 +57,8 @@ pub(crate) struct Positions {
     pub(crate) owners: Arc<Owners>,
     /// Held during a write of the file. Locked after the overflow table, and before the queue and `saved`.
     pub(crate) snapshot: Mutex<SnapshotWriter>,
+    /// The notices that the next write of the snapshot adds with one sync. Never held across I/O.
+    unwritten: Mutex<Vec<Arc<Announcement>>>,
     /// The losses of the internal topic when it was last known to have all positions.
     pub(crate) restored: Mutex<Option<Vec<Range<Offset>>>>,
     pub(crate) doubts: Arc<Mutex<Doubts>>,
@@ -68,10 +72,11 @@ impl Positions {
         let doubts = Arc::default();
         Arc::new(Positions {
             // The shutdown after a failed open would restore the topic from an empty table.
-            saved: Arc::new(Mutex::new(Err(Error::storage("the consumer positions are not loaded yet")))),
+            saved: Saved::new(Err(Error::storage("the consumer positions are not loaded yet"))),
             overflow,
             owners: Arc::default(),
             snapshot: Mutex::new(SnapshotWriter::new(&doubts)),
+            unwritten: Mutex::default(),
             restored: Mutex::default(),
             doubts,
             retiring: Mutex::default(),
@@ -82,6 +87,14 @@ impl Positions {
     /// Returns whether a loss may have moved the consumer of `key` back to `position`.
     pub(crate) fn is_in_doubt(&self, key: &str, position: u64) -> bool {
         self.doubts.lock().positions.get(key) == Some(&position)
+    }
+
+    /// Notes that the consumer of `key` has started.
+    pub(crate) fn clear_doubt(&self, key: &str) {
+        let removed = self.doubts.lock().positions.remove_entry(key);
+        if let Some((key, _)) = removed {
+            self.saved.changed.lock().insert(key);
+        }
     }
 
     /// Returns all positions that are known, by key.
@@ -136,10 +149,8 @@ impl Positions {
         let mut saves: Vec<_> =
             changes.into_iter().map(|(key, offset)| Save::new(&self.saved, key, offset)).collect();
 
-        let table = self.to_announce(&queue, &saves);
-        if !table.is_empty() {
-            let notice = self.snapshot.lock().announce(catalog, &queue, &self.saved, &table)?;
-            saves.iter_mut().for_each(|save| save.hold(&notice));
+        if let Some(announcement) = self.queue_notice(&queue, &mut saves) {
+            self.write_notice(catalog, &queue, &announcement)?;
         }
         wait_for_all(saves.into_iter().map(|save| block_on(queue.append_save(save))).collect())
     }
@@ -167,27 +178,49 @@ impl Positions {
         queue: &Arc<Queue>,
         saves: &mut [Save],
     ) -> Result<()> {
-        let table = self.to_announce(queue, saves);
-        if table.is_empty() {
-            return Ok(());
-        }
+        let Some(announcement) = self.queue_notice(queue, saves) else { return Ok(()) };
 
         let write = {
             let (this, catalog, queue) = (Arc::clone(self), Arc::clone(catalog), Arc::clone(queue));
-            move || this.snapshot.lock().announce(&catalog, &queue, &this.saved, &table)
+            move || this.write_notice(&catalog, &queue, &announcement)
         };
-        let notice = catalog.worker.call(write).await?;
-        saves.iter_mut().for_each(|save| save.hold(&notice));
-        Ok(())
+        run_blocking(catalog, write).await
+    }
+
+    /// Queues a notice of `saves`, if they need one.
+    fn queue_notice(&self, queue: &Queue, saves: &mut [Save]) -> Option<Arc<Announcement>> {
+        let table = self.to_announce(queue, saves);
+        if table.is_empty() {
+            return None;
+        }
+
+        let announcement = Announcement::new(queue, &table);
+        for save in saves {
+            save.hold(&announcement.notice);
+        }
+        self.unwritten.lock().push(Arc::clone(&announcement));
+        Some(announcement)
+    }
+
+    /// Makes `own` durable together with all other queued notices, unless another caller has written it.
+    fn write_notice(&self, catalog: &Catalog, queue: &Arc<Queue>, own: &Announcement) -> Result<()> {
+        let mut writer = self.snapshot.lock();
+        if own.result.get().is_none() {
+            let group = mem::take(&mut *self.unwritten.lock());
+            let result = writer.announce(catalog, queue, &self.saved, &group);
+            for announcement in group {
+                let is_first = announcement.result.set(result.clone()).is_ok();
+                debug_assert!(is_first, "a notice is in one group");
+            }
+        }
+
+        let panicked =
+            || Err(Error::storage("a write of the consumer positions panicked; save the position again"));
+        own.result.get().cloned().unwrap_or_else(panicked)
     }
 
     /// Returns those of `saves` that may add, lower or delete a position.
     fn to_announce(&self, queue: &Queue, saves: &[Save]) -> Table {
-        // The snapshot would only add steps to a loom model.
-        if cfg!(loom) {
-            return Table::new();
-        }
-
         // The queue comes first, because a commit moves its saves from there to the table.
         let is_undone = |queued: &Saves| {
             saves.iter().any(|save| queued.of(save.key()).any(|earlier| !save.advances(earlier.offset())))
@@ -238,7 +271,7 @@ impl Positions {
         let is_running = self.retiring.try_lock().is_none();
         if is_running {
             let this = Arc::clone(self);
-            catalog.worker.call(move || drop(this.retiring.lock())).await;
+            run_blocking(catalog, move || drop(this.retiring.lock())).await;
         }
     }
 
@@ -268,6 +301,11 @@ impl Positions {
     pub(crate) fn drain(self: &Arc<Self>, catalog: &Catalog) -> Result<()> {
         self.overflow.drain(|table| self.append(catalog, table.into_iter().map(|(key, at)| (key, Some(at)))))
     }
+}
+
+/// Runs `work` on the worker. A loom model can start only three threads, so there the caller runs it.
+async fn run_blocking<T: Send + 'static>(catalog: &Catalog, work: impl FnOnce() -> T + Send + 'static) -> T {
+    if cfg!(loom) { work() } else { catalog.worker.call(work).await }
 }
 
 /// Returns an `Ack` for the last commit in flight for whose saves `select` is true.

@@ -131,6 +131,8 @@ impl Positions {
     pub(crate) fn close(&self, catalog: &Catalog) {
         if let Some(topic) = catalog.get(TOPIC) {
             topic.queues.values().for_each(Queue::commit_queued);
+            // This also removes damage that the file has suffered since it was written.
+            self.snapshot.lock().end_updates();
             self.try_restore(catalog);
         }
 
@@ -144,7 +146,7 @@ impl Positions {
             Ok(table) => table.is_empty(),
             Err(_) => return Ok(()),
         };
-        if cfg!(loom) || (is_empty && catalog.get(TOPIC).is_none()) {
+        if is_empty && catalog.get(TOPIC).is_none() {
             return Ok(());
         }
 

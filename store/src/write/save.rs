@@ -1,18 +1,34 @@
 //! A consumer position that takes effect when its record is committed.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
 use std::ops::Bound;
 use std::sync::{Arc, Weak};
 
 use crate::error::Result;
-use crate::sync::Mutex;
+use crate::sync::{Mutex, MutexGuard};
 use crate::write::record::Record;
 
 /// Positions by key.
 pub(crate) type Table = BTreeMap<String, u64>;
-/// The contents of the internal topic, or the error from reading it when the store was opened.
-pub(crate) type Saved = Mutex<Result<Table>>;
+
+/// The contents of the internal topic.
+pub(crate) struct Saved {
+    table: Mutex<Result<Table>>,
+    /// The keys that the next update of the snapshot must write. A key is added after its change.
+    pub(crate) changed: Mutex<BTreeSet<String>>,
+}
+
+impl Saved {
+    pub(crate) fn new(table: Result<Table>) -> Arc<Saved> {
+        Arc::new(Saved { table: Mutex::new(table), changed: Mutex::default() })
+    }
+
+    /// Locks the positions, or the error from reading them when the store was opened.
+    pub(crate) fn lock(&self) -> MutexGuard<'_, Result<Table>> {
+        self.table.lock()
+    }
+}
 
 /// A token that the caller of a save holds while it can still get the result.
 #[derive(Debug, Default)]
@@ -72,9 +88,10 @@ impl Save {
     fn apply(self) {
         if let Ok(saved) = &mut *self.table.lock() {
             match self.offset {
-                Some(offset) => saved.insert(self.key, offset),
+                Some(offset) => saved.insert(self.key.clone(), offset),
                 None => saved.remove(&self.key),
             };
+            self.table.changed.lock().insert(self.key);
         }
     }
 }

@@ -6,6 +6,7 @@ mod evidence;
 mod known_damage;
 mod overlap;
 mod passing;
+mod position_updates;
 mod positions;
 mod self_repair;
 

@@ -158,7 +158,7 @@ impl ConsumerBuilder {
         consumer.commit_async().await?;
 
         for member in consumer.members.values() {
-            consumer.topic.store.positions.doubts.lock().positions.remove(member.lease.key());
+            consumer.topic.store.positions.clear_doubt(member.lease.key());
         }
         Ok(consumer)
     }

@@ -2,37 +2,48 @@
 //!
 //! The file starts with all positions at an offset of the topic. Before a later save adds, lowers or deletes a position, it
 //! appends a [`Notice`]. Any other lost save has only raised a position, so an older value skips no record.
-//! A notice takes one more sync.
+//! Concurrent notices share one more sync.
+//!
+//! A maintenance check appends an *update* with the changed positions, which supersedes the earlier notices. It then commits
+//! the update by writing the file's length to the *seal*. Otherwise a shortened file would pass as an older, complete one.
+//!
+//! The keys of updates and of the seal belong to no topic, so release 0.1.2 reads them as harmless notices.
 
+use std::collections::BTreeSet;
 use std::path::Path;
-use std::sync::{Arc, Weak};
 
-use bytes::Bytes;
-use kseg_io_backends::{IoError, Op, OpenHow, write_all};
 use kseg_log::Isolation;
 use kseg_log::own_files::POSITIONS_SNAPSHOT;
-use kseg_log::store_api::StoreLog;
+use kseg_log::store_api::{StoreLog, collect_map};
 
-use super::Doubts;
 use super::encoding::{SIZE_MAX, parse, print};
-use crate::sync::Mutex;
-use crate::topics::catalog::Catalog;
 use crate::write::queue::Queue;
-use crate::write::save::{Saved, Table};
+use crate::write::save::Table;
 use crate::{Backend, Error, Result};
+
+/// The start of the seal's key. As a key of the first table, it means that a seal follows.
+const SEAL: &str = "#";
+
+// The marks before the keys of an update.
+const SAVED: char = '=';
+const IN_DOUBT: char = '?';
+const DELETED: char = '!';
 
 /// The number of a table that has [doubts](Doubts::positions). It is no valid offset.
 const DOUBTS: u64 = u64::MAX;
 
 /// The valid contents of the file.
-#[derive(Clone, Debug)]
+#[derive(Clone, Debug, Default)]
 pub(crate) struct Snapshot {
     /// The offset of the internal topic below which `table` includes all saves.
     pub(crate) end: u64,
     pub(crate) table: Table,
     pub(crate) notices: Vec<Notice>,
     pub(crate) doubts: Table,
-    len: u64,
+    pub(super) len: u64,
+    /// The position of the seal. Release 0.1.2 writes none.
+    pub(super) seal_at: Option<u64>,
+    pub(super) has_updates: bool,
 }
 
 /// Saves that were about to be queued. They may have failed.
@@ -45,22 +56,60 @@ pub(crate) struct Notice {
 }
 
 impl Snapshot {
-    /// Reads the file in `dir`. Returns `None` if it is missing or its table is damaged.
+    /// Reads the file in `dir`. Returns `None` if it is missing or its positions are damaged.
     pub(crate) fn read(backend: &dyn Backend, dir: &Path) -> Result<Option<Snapshot>> {
         let bytes = backend.names().read(&dir.join(POSITIONS_SNAPSHOT), SIZE_MAX).map_err(Error::storage)?;
-        let bytes = bytes.unwrap_or_default();
-        let Some((end, table, mut rest)) = parse(&bytes) else { return Ok(None) };
+        Ok(bytes.and_then(|bytes| Snapshot::decode(&bytes)))
+    }
 
-        let mut notices = Vec::new();
-        let mut doubts = Table::new();
-        while let Some((from, table, after)) = parse(rest) {
-            match from {
-                DOUBTS => doubts = table,
-                _ => notices.push(Notice { from, table }),
+    fn decode(bytes: &[u8]) -> Option<Snapshot> {
+        let position_of = |rest: &[u8]| (bytes.len() - rest.len()) as u64;
+        let (end, table, mut rest) = parse(bytes)?;
+        let mut snapshot = Snapshot { end, table, ..Snapshot::default() };
+
+        let mut sealed_len = Some(0);
+        if snapshot.table.remove(SEAL).is_some() {
+            snapshot.seal_at = Some(position_of(rest));
+            sealed_len = parse_seal(rest);
+            rest = rest.get(print_seal(0).len()..)?;
+        }
+
+        while let Some((number, table, after)) = parse(rest) {
+            let is_update = table.keys().all(|key| key.starts_with([SAVED, IN_DOUBT, DELETED]));
+            if number == DOUBTS {
+                snapshot.doubts = table;
+            } else if !is_update {
+                snapshot.notices.push(Notice { from: number, table });
+            } else if sealed_len.is_none_or(|len| position_of(after) <= len) {
+                snapshot.apply(number, table);
+            } else {
+                break;
             }
             rest = after;
         }
-        Ok(Some(Snapshot { end, table, notices, doubts, len: (bytes.len() - rest.len()) as u64 }))
+        snapshot.len = position_of(rest);
+
+        // A crash can tear the seal only after its update is durable.
+        let is_complete = sealed_len.map_or(snapshot.has_updates, |len| snapshot.len >= len);
+        is_complete.then_some(snapshot)
+    }
+
+    fn apply(&mut self, end: u64, update: Table) {
+        self.end = end;
+        self.notices.clear();
+        self.has_updates = true;
+
+        for (mut key, position) in update {
+            let mark = key.remove(0);
+            match mark {
+                IN_DOUBT => self.doubts.insert(key.clone(), position),
+                _ => self.doubts.remove(&key),
+            };
+            match mark {
+                DELETED => self.table.remove(&key),
+                _ => self.table.insert(key, position),
+            };
+        }
     }
 
     /// Returns the part that applies to a copy of the topic up to `end`, or `None` if the table is newer.
@@ -71,167 +120,42 @@ impl Snapshot {
 
     /// Returns the name and contents of the file.
     pub(crate) fn into_file(self) -> (&'static str, Vec<u8>) {
-        let mut text = print(self.end, &self.table) + &print_doubts(&self.doubts);
+        let (start, _) = print_start(self.end, self.table);
+        let mut text = start + &print_doubts(&self.doubts);
         text.extend(self.notices.iter().map(|notice| print(notice.from, &notice.table)));
         (POSITIONS_SNAPSHOT, text.into_bytes())
     }
 }
 
-/// The writer of the file.
-#[derive(Default)]
-pub(crate) struct SnapshotWriter {
-    /// The length of the valid contents, if there are any.
-    len: Option<u64>,
-    /// Whether the file must be replaced before the next notice.
-    is_stale: bool,
-    doubts: Arc<Mutex<Doubts>>,
-    /// The doubts in the file.
-    written_doubts: Table,
-    /// The topic's end offset, if the file has exactly the positions at that offset.
-    current_at: Option<u64>,
-    /// The encoded notices. Each lives as long as one of its saves is unfinished, and a new file must repeat it until then.
-    notices: Vec<Weak<String>>,
-    pub(crate) is_closed: bool,
+/// Returns the first table with its seal, and the position of that seal.
+pub(super) fn print_start(end: u64, mut table: Table) -> (String, u64) {
+    table.insert(SEAL.to_owned(), 0);
+    let text = print(end, &table);
+    let seal_at = text.len() as u64;
+    (text + &print_seal(0), seal_at)
 }
 
-impl SnapshotWriter {
-    pub(super) fn new(doubts: &Arc<Mutex<Doubts>>) -> Self {
-        SnapshotWriter { doubts: Arc::clone(doubts), ..SnapshotWriter::default() }
-    }
-
-    /// Continues the file that has `found`. The store has loaded `saved` from a topic that ends at `end`.
-    pub(crate) fn resume(&mut self, found: &Snapshot, saved: &Result<Table>, end: u64) {
-        let is_same = saved.as_ref().is_ok_and(|table| *table == found.table);
-        let is_current = is_same && found.end == end && found.notices.is_empty();
-
-        self.current_at = is_current.then_some(end);
-        self.len = Some(found.len);
-        self.is_stale = !is_current && saved.is_ok();
-        self.written_doubts.clone_from(&found.doubts);
-    }
-
-    /// Durably adds the doubts to the file. They cannot be computed again once the topic is restored.
-    pub(crate) fn add_doubts(&mut self, catalog: &Catalog, queue: &Arc<Queue>, saved: &Saved) -> Result<()> {
-        let doubts = self.doubts.lock().positions.clone();
-        if doubts.is_empty() || doubts == self.written_doubts {
-            return Ok(());
-        }
-        self.check_writable(catalog)?;
-
-        if !self.append(catalog, &print_doubts(&doubts)).map_err(Error::storage)? {
-            return self.rewrite(catalog, queue, saved);
-        }
-        self.written_doubts = doubts;
-        Ok(())
-    }
-
-    /// Replaces the file, unless it is up to date or the positions are unreadable.
-    pub(crate) fn update(&mut self, catalog: &Catalog, queue: &Arc<Queue>, saved: &Saved) -> Result<()> {
-        // A save that finishes during these steps is in the notices, in the table, or in both.
-        let notices: Vec<_> = self.notices.iter().filter_map(Weak::upgrade).collect();
-        let end = end_offset(queue);
-        let has_doubts = self.written_doubts == self.doubts.lock().positions;
-        if self.current_at == Some(end)
-            && has_doubts
-            && self.intact_len(catalog).map_err(Error::storage)?.is_some()
-        {
-            return Ok(());
-        }
-        self.check_writable(catalog)?;
-
-        // A record is visible shortly before its save takes effect.
-        queue.commit_queued();
-        let Ok(table) = saved.lock().clone() else { return Ok(()) };
-        self.doubts.lock().positions.retain(|key, position| table.get(key) == Some(position));
-        let doubts = self.doubts.lock().positions.clone();
-        let mut text = print(end, &table) + &print_doubts(&doubts);
-        text.extend(notices.iter().map(|notice| notice.as_str()));
-
-        self.len = None;
-        self.current_at = None;
-        let path = catalog.dir.path().join(POSITIONS_SNAPSHOT);
-        catalog.backend.names().replace(&path, text.as_bytes()).map_err(Error::storage)?;
-
-        self.len = Some(text.len() as u64);
-        self.is_stale = false;
-        self.written_doubts = doubts;
-        self.current_at = notices.is_empty().then_some(end);
-        self.fit_reserve(catalog);
-        Ok(())
-    }
-
-    /// Works like [`update`](Self::update) without trusting the file.
-    pub(crate) fn rewrite(&mut self, catalog: &Catalog, queue: &Arc<Queue>, saved: &Saved) -> Result<()> {
-        self.current_at = None;
-        self.update(catalog, queue, saved)
-    }
-
-    /// Durably adds a notice of the saves in `table`, which must hold the result until they finish.
-    pub(crate) fn announce(
-        &mut self,
-        catalog: &Catalog,
-        queue: &Arc<Queue>,
-        saved: &Saved,
-        table: &Table,
-    ) -> Result<Arc<String>> {
-        self.check_writable(catalog)?;
-        let notice = Arc::new(print(end_offset(queue), table));
-        self.notices.retain(|notice| notice.strong_count() > 0);
-        self.notices.push(Arc::downgrade(&notice));
-        self.current_at = None;
-
-        if self.is_stale || !self.append(catalog, &notice).map_err(Error::storage)? {
-            self.update(catalog, queue, saved)?;
-        }
-        Ok(notice)
-    }
-
-    /// Durably writes `text` after the valid contents, or returns `false` if they are missing. The next call overwrites a
-    /// failed write.
-    fn append(&mut self, catalog: &Catalog, text: &str) -> Result<bool, IoError> {
-        let Some(len) = self.intact_len(catalog)? else { return Ok(false) };
-
-        let file = match catalog.backend.open(&catalog.dir.path().join(POSITIONS_SNAPSHOT), OpenHow::Write) {
-            Err(error) if error.kind() == std::io::ErrorKind::NotFound => return Ok(false),
-            file => file?,
-        };
-        write_all(&*file, len, Bytes::copy_from_slice(text.as_bytes()).into())?;
-        file.submit(Op::Flush { metadata: false }).wait().result?;
-
-        self.len = Some(len + text.len() as u64);
-        self.fit_reserve(catalog);
-        Ok(true)
-    }
-
-    /// Returns the length of the valid contents, unless the file has been removed or shortened.
-    fn intact_len(&self, catalog: &Catalog) -> Result<Option<u64>, IoError> {
-        let Some(len) = self.len else { return Ok(None) };
-        let stat = catalog.backend.names().stat(&catalog.dir.path().join(POSITIONS_SNAPSHOT))?;
-        Ok(stat.is_some_and(|stat| stat.len >= len).then_some(len))
-    }
-
-    /// Reserves space for all positions, each of which is in the file. An append reports it if the reserve stays short.
-    pub(crate) fn fit_reserve(&self, catalog: &Catalog) {
-        let _ = catalog.reserve.cover_positions(self.len.unwrap_or(0));
-    }
-
-    fn check_writable(&self, catalog: &Catalog) -> Result<()> {
-        if self.is_closed {
-            return Err(catalog.closed_error());
-        }
-        if let Some(cause) = catalog.dir.offline() {
-            return Err(kseg_log::Error::Offline { dir: catalog.dir.path().to_owned(), cause }.into());
-        }
-
-        // The reserve takes precedence, as it does over records.
-        match catalog.reserve.refill().map_err(Error::storage) {
-            Err(error) if error.is_disk_full() => Err(error),
-            _ => Ok(()),
-        }
-    }
+/// Returns the seal for the first `len` bytes. All seals have the same size.
+pub(super) fn print_seal(len: u64) -> String {
+    print(0, &Table::from([(format!("{SEAL}{len:020}"), 0)]))
 }
 
-fn print_doubts(doubts: &Table) -> String {
+fn parse_seal(bytes: &[u8]) -> Option<u64> {
+    let (_, table, _) = parse(bytes)?;
+    table.keys().next()?.strip_prefix(SEAL)?.parse().ok()
+}
+
+/// Returns an update with the state of the `changed` keys.
+pub(super) fn print_update(end: u64, changed: &BTreeSet<String>, table: &Table, doubts: &Table) -> String {
+    let entry = |key: &String| match table.get(key) {
+        Some(&position) if doubts.contains_key(key) => (format!("{IN_DOUBT}{key}"), position),
+        Some(&position) => (format!("{SAVED}{key}"), position),
+        None => (format!("{DELETED}{key}"), 0),
+    };
+    print(end, &collect_map(changed.iter().map(entry)))
+}
+
+pub(super) fn print_doubts(doubts: &Table) -> String {
     if doubts.is_empty() { String::new() } else { print(DOUBTS, doubts) }
 }
 

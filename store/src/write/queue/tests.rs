@@ -15,6 +15,7 @@ use crate::space::remote::{Chunks, Key, Remote};
 use crate::sync::block_on;
 use crate::write::ack::Ack;
 use crate::write::record::Record;
+use crate::write::save::{Save, Saved};
 
 const LIMITS: Limits = Limits {
     batch_bytes: 8192,
@@ -335,7 +336,7 @@ fn a_failure_cancels_the_transaction_behind_it_and_nothing_else() {
 #[test]
 fn a_position_takes_effect_only_with_its_record() {
     let fixture = Fixture::new();
-    let table = Arc::new(Mutex::new(Ok(Default::default())));
+    let table = Saved::new(Ok(Default::default()));
     let save = block_on(fixture.queues[0].append_save(Save::new(&table, "key".into(), Some(1)))).unwrap();
 
     fixture.faulty.inject(Fault::on(Call::Write).role("log").error(Fault::ENOSPC));

@@ -9,17 +9,17 @@ use kseg_store::{ErrorKind, Health};
 
 use super::*;
 
-fn save_all(store: &Store, saves: &[(&str, u64)]) {
+pub(super) fn save_all(store: &Store, saves: &[(&str, u64)]) {
     saves.iter().for_each(|&(name, offset)| first(store, "jobs").save_position(name, offset).unwrap());
 }
 
 #[track_caller]
-fn assert_positions(store: &Store, expected: &[(&str, u64)]) {
+pub(super) fn assert_positions(store: &Store, expected: &[(&str, u64)]) {
     let expected = BTreeMap::from_iter(expected.iter().map(|&(name, offset)| (name.to_owned(), offset)));
     assert_eq!(first(store, "jobs").positions().unwrap(), expected);
 }
 
-fn reported(store: &Store) -> Vec<(&str, u64)> {
+pub(super) fn reported(store: &Store) -> Vec<(&str, u64)> {
     store.recovery().position_losses.iter().map(|loss| (loss.consumer.as_str(), loss.position)).collect()
 }
 
@@ -31,11 +31,11 @@ fn repair(disk: &Arc<PowerLoss>) {
     Repair::new(disk.clone()).plan(ROOT.as_ref()).unwrap().apply().unwrap();
 }
 
-fn remove(disk: &PowerLoss, path: &str) {
+pub(super) fn remove(disk: &PowerLoss, path: &str) {
     assert!(disk.names().remove(path.as_ref()).unwrap());
 }
 
-fn open_without_journal(disk: &Arc<PowerLoss>) -> Store {
+pub(super) fn open_without_journal(disk: &Arc<PowerLoss>) -> Store {
     builder(disk.clone()).journal_size(0).open(ROOT).unwrap()
 }
 
