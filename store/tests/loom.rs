@@ -1,9 +1,11 @@
-//! Loom models of the write queue and the committer. Run with `cargo xtask loom kseg-store`.
+//! Loom models of the write queue, the committer and the positions. Run with `cargo xtask loom kseg-store`.
 //! A lost wake-up is reported as a deadlock.
 #![cfg(loom)]
 
 #[path = "loom/operations.rs"]
 mod operations;
+#[path = "loom/positions.rs"]
+mod positions;
 
 use std::sync::Arc;
 

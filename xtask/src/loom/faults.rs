@@ -263,4 +263,18 @@ pub(super) const FAULTS: &[Fault] = &[
         replace: "if self.has_reached(&state, goal) || ($ON && state.demand == Demand::Empty) {",
         model: "a_flush_covers_a_record_that_another_thread_is_committing",
     },
+    Fault {
+        name: "update-drops-notices",
+        file: "store/src/topics/positions/snapshot_writer.rs",
+        find: "print_update(end, changed, table, doubts) + notices",
+        replace: "if $ON { print_update(end, changed, table, doubts) } else { $OLD }",
+        model: "positions::a_check_keeps_the_notice_of_a_concurrent_save",
+    },
+    Fault {
+        name: "start-overtakes-retirement",
+        file: "store/src/topics/positions.rs",
+        find: "self.retiring.try_lock().is_none()",
+        replace: "!$ON && $OLD",
+        model: "positions::a_deletion_keeps_the_count_of_a_starting_consumer",
+    },
 ];

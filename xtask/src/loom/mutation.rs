@@ -69,7 +69,12 @@ mod tests {
         let read = |file: &str| shell::text(&workspace::root().join(file)).unwrap();
         for fault in FAULTS {
             assert!(apply(fault, &read(fault.file)).unwrap().contains(SWITCH), "{}", fault.name);
-            assert!(read(&model_file(fault)).contains(&format!("fn {}()", fault.model)), "{}", fault.name);
+
+            let (file, model) = match fault.model.split_once("::") {
+                Some((module, model)) => (model_file(fault).replace(".rs", &format!("/{module}.rs")), model),
+                None => (model_file(fault), fault.model),
+            };
+            assert!(read(&file).contains(&format!("fn {model}()")), "{}", fault.name);
             assert!(apply(fault, "").is_err() && apply(fault, &fault.find.repeat(2)).is_err());
         }
     }
