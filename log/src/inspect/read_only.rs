@@ -15,7 +15,6 @@ mod intact;
 pub(crate) mod journal;
 mod layout;
 pub(crate) mod losses;
-mod manifest_cursor;
 pub(crate) mod offloaded;
 mod partition;
 mod reader;

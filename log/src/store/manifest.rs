@@ -11,6 +11,7 @@
 
 mod codec;
 mod copy;
+mod cursor;
 mod read;
 mod writer;
 
@@ -22,6 +23,7 @@ use kseg_format::{Offset, TopicPartition, Uuid};
 use kseg_journal::Mark;
 
 pub use self::copy::CopyManifest;
+pub(crate) use self::cursor::ManifestCursor;
 pub(crate) use self::read::Stored;
 pub use self::read::check_version;
 pub(crate) use self::writer::ManifestWriter;

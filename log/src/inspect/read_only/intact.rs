@@ -15,10 +15,10 @@ use kseg_journal::Mark;
 use super::cache::settled_stamps;
 use super::journal::{check_parked, locate};
 use super::layout::{Layout, SegmentSet};
-use super::manifest_cursor::ManifestCursor;
 use super::partition::Partition;
 use super::snapshot::{DirSnapshot, Stamp};
 use crate::own_files::{MANIFEST, TOPIC_CHANGES, TOPICS};
+use crate::store::manifest::ManifestCursor;
 use crate::store::manifest::SegmentClaim;
 
 /// The files of a data directory that a check for losses reads.
@@ -82,7 +82,8 @@ impl Intact {
         let (root, id) = locate(&partition.dir)?;
         let snapshot = DirSnapshot::load(&*partition.backend, &root).ok()?;
 
-        let cursor = if evidence.has_writer { ManifestCursor::at_end(&snapshot) } else { None };
+        let growing = if evidence.has_writer { snapshot.manifest_bytes() } else { None };
+        let cursor = growing.and_then(|file| ManifestCursor::at_end(&snapshot.stored, file));
         Some(Intact {
             evidence,
             durable_end: snapshot.durable_end(&id),

@@ -99,7 +99,7 @@ pub(super) fn decode(file: &[u8]) -> Option<Decoded> {
 }
 
 /// Returns the sequence number, the changes and the length of the frame at the start of `bytes`.
-fn read_frame(bytes: &[u8]) -> Option<(u64, Vec<Change>, usize)> {
+pub(super) fn read_frame(bytes: &[u8]) -> Option<(u64, Vec<Change>, usize)> {
     let mut frame = Decoder(bytes);
     let sequence = frame.u64()?;
     let mut body = Decoder(frame.bytes()?);
