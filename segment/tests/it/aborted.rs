@@ -209,3 +209,28 @@ fn missing_or_empty_file_is_an_empty_index() {
     segment.remove().expect("removed");
     assert_eq!(len(&*backend, 0, FileKind::TxnIndex), None);
 }
+
+#[test]
+fn a_search_of_a_long_index_matches_a_scan() {
+    let (_, segment) = with_backend();
+    // Every 200th transaction spans those before it.
+    let transaction = |n: i64| match n % 200 {
+        199 => entry(2, 2 * (n - 199), 2 * n + 1, 2 * n + 2),
+        within => entry(1, 2 * n, 2 * n + 1, 2 * (n - within)),
+    };
+    let all = Vec::from_iter((0..600).map(transaction));
+    segment.replace_aborted(&all).expect("written");
+
+    for first in (0..1210).step_by(7) {
+        let offsets = Offset::new(first)..Offset::new(first + 5);
+        let mut expected = Vec::new();
+        let is_complete = AbortedTransaction::collect(all.clone(), offsets.start, offsets.end, &mut expected);
+
+        let mut found = Vec::new();
+        assert_eq!(
+            segment.collect_aborted(offsets.start, offsets.end, &mut found).expect("read"),
+            is_complete
+        );
+        assert_eq!(found, expected, "{first}");
+    }
+}

@@ -236,3 +236,81 @@ fn largest_timestamp_is_found_after_the_time_index_lost_it() {
     let segment = reopen(backend, 0, config(0, 1 << 20));
     assert_eq!(segment.verified_largest().expect("checked").offset, Offset::new(BATCHES - 1));
 }
+
+/// Returns a closed segment whose largest timestamp, 2, is in the third of many batches.
+fn closed_with_early_largest() -> Arc<Metered> {
+    let disk = Arc::new(Metered::new(memory()));
+    let segment = with_log(disk.clone(), &[], config(0, 1 << 20));
+    segment.activate().expect("activated");
+    for offset in 0..BATCHES {
+        append(&segment, offset, &sized(offset, 1, if offset < 3 { offset } else { 0 }, 100));
+    }
+    segment.close().expect("closed");
+    disk
+}
+
+/// Reopens that segment, and returns whether the check of its largest timestamp scans it.
+fn is_scanned(disk: &Arc<Metered>) -> bool {
+    disk.reset();
+    let segment = reopen(disk.clone(), 0, config(0, 1 << 20));
+    assert_eq!(segment.verified_largest().expect("checked").offset, Offset::new(2));
+    disk.calls(Call::Read, "log").bytes > segment.size() / 2
+}
+
+#[test]
+fn a_time_index_is_verified_once_after_each_change() {
+    let disk = closed_with_early_largest();
+    assert!(!is_scanned(&disk));
+
+    write_time_index(&*disk, &[(1, 1), (2, 2)]);
+    assert_eq!([is_scanned(&disk), is_scanned(&disk)], [true, false]);
+}
+
+#[test]
+fn a_stamp_does_not_cover_a_shortened_time_index() {
+    let disk = closed_with_early_largest();
+    let path = reopen(disk.clone(), 0, config(0, 1 << 20)).path().with_extension("timeindex");
+    let stamped = disk.names().stat(&path).expect("a stat").expect("a file").modified;
+
+    write_time_index(&*disk, &[(1, 1)]);
+    disk.names().set_modified(&path, stamped).expect("restored");
+    assert!(is_scanned(&disk));
+}
+
+#[test]
+fn appends_do_not_vouch_for_a_shortened_time_index() {
+    let disk = closed_with_early_largest();
+    write_time_index(&*disk, &[(1, 1)]);
+
+    let segment = reopen(disk.clone(), 0, config(0, 1 << 20));
+    segment.activate().expect("activated");
+    append(&segment, BATCHES, &sized(BATCHES, 1, 0, 100));
+    segment.close().expect("closed");
+    assert!(is_scanned(&disk));
+}
+
+#[test]
+fn a_wrong_entry_in_an_early_block_gives_no_wrong_result() {
+    const ENTRY: usize = 99;
+    let backend = memory();
+    let segment = filled(backend.clone());
+    segment.close().expect("closed");
+
+    for (extension, entry_len) in [("index", 8), ("timeindex", 12)] {
+        let path = segment.path().with_extension(extension);
+        let intact = backend.names().read(&path, 1 << 20).expect("read").expect("a file");
+        for bit in (0..8 * entry_len).step_by(5) {
+            let damaged = || {
+                let mut bytes = intact.clone();
+                bytes[ENTRY * entry_len + bit / 8] ^= 1 << (bit % 8);
+                backend.names().write(&path, &bytes, false).expect("written");
+                reopen(backend.clone(), 0, config(0, 1 << 20))
+            };
+
+            assert_eq!(at_time(&damaged(), 100, 0), Some((100, 100)), "{extension} {bit}");
+            let bound = damaged().upper_bound_offset(0, 100 * 100).expect("a bound");
+            assert!(bound.is_none_or(|bound| bound.get() >= 100), "{extension} {bit}");
+        }
+        backend.names().write(&path, &intact, false).expect("written");
+    }
+}

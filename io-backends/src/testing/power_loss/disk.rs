@@ -254,8 +254,9 @@ impl Dir {
     }
 
     fn sync(&mut self) {
-        self.durable = self.now.clone();
-        self.pending.clear();
+        for change in self.pending.drain(..) {
+            apply(&mut self.durable, &change);
+        }
     }
 
     fn after(&self, choice: &mut Choice) -> BTreeMap<OsString, Id> {

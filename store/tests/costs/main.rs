@@ -1,0 +1,22 @@
+//! Checks the table of `docs/costs.md`. It counts work, and never time.
+//!
+//! Each call runs at one size, and with ten times the segments, partitions, consumers or bytes per segment. The simulation runs
+//! all threads on one real thread and in a fixed order, so the counts include background work and repeat exactly.
+//! Pass `--nocapture` to see them.
+#![cfg(not(loom))]
+
+mod cost;
+mod index_memory;
+mod log_calls;
+mod store_calls;
+mod table;
+
+#[test]
+fn costs_of_a_log_grow_only_as_stated() {
+    table::check(log_calls::ROWS);
+}
+
+#[test]
+fn costs_of_a_store_grow_only_as_stated() {
+    table::check(store_calls::ROWS);
+}
