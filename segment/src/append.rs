@@ -204,8 +204,8 @@ impl Segment {
     fn prepare_indexes(&self) -> Result<()> {
         // Rebuilding a missing index after the write would index the new batches twice.
         let has_slot = self.with_indexes(|indexes| Ok(indexes.time.has_slot()))?;
-        // `note_batch` then needs no I/O.
-        self.largest()?;
+        // `note_batch` then needs no I/O. A new entry would hide that the time index has lost its end.
+        self.verified_largest()?;
 
         if !has_slot {
             self.indexes_mut().time.write_slot()?;

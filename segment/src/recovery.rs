@@ -16,7 +16,6 @@ use crate::recovery::resume::ResumePoint;
 use crate::recovery::truncate_torn_tail::{Cut, CutReason};
 use crate::scan::{BatchReader, Headers};
 use crate::segment::Segment;
-use crate::timestamps::verify::Unverified;
 
 /// The action that [`Segment::check`] takes on an otherwise valid batch whose offset exceeds the segment's
 /// base offset by more than `i32::MAX`.
@@ -232,7 +231,7 @@ impl Segment {
         drop(indexes);
         let mut tail = self.tail.lock();
         tail.largest = Some(largest);
-        tail.unverified = point.map(|point| Unverified { largest: point.largest, size: point.size });
+        tail.unverified = None;
         tail.bytes_since_index_entry = 0;
         drop(tail);
         self.indexes_mut().trim()?;

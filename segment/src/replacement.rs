@@ -26,6 +26,7 @@ use crate::sync::{AtomicU64, Ordering};
 pub struct Replacement {
     segment: Segment,
     aborted: bool,
+    ticket: Option<u64>,
     /// The position up to which write-back has been requested. Only the writer uses it, so Relaxed.
     advised: AtomicU64,
 }
@@ -52,7 +53,13 @@ impl Replacement {
         let segment = Segment::create_as(backend, dir, base, Suffix::Cleaned, config, now_ms)?;
         // Only a hint, so errors are ignored.
         drop(segment.log.open()?.file().submit(Op::Advise { range: 0..0, how: Advice::Background }).wait());
-        Ok(Replacement { segment, aborted: false, advised: AtomicU64::new(0) })
+        Ok(Replacement { segment, aborted: false, ticket: None, advised: AtomicU64::new(0) })
+    }
+
+    /// Sets [`Finished::ticket`].
+    #[must_use]
+    pub fn with_ticket(self, ticket: u64) -> Replacement {
+        Replacement { ticket: Some(ticket), ..self }
     }
 
     /// Returns the path of the `.log.cleaned` file.
@@ -185,7 +192,7 @@ impl Replacement {
 
         let base = segment.base_offset();
         let next_offset = base.max(Offset::new(segment.next_append.load(Ordering::Relaxed).cast_signed()));
-        let finished = Finished { base, next_offset, size: segment.size(), kinds };
+        let finished = Finished { base, next_offset, size: segment.size(), kinds, ticket: self.ticket };
         segment.abandon();
         Ok(finished)
     }
@@ -212,6 +219,8 @@ pub struct Finished {
     pub size: u64,
     /// The segment's files, in the order in which they must be renamed.
     pub kinds: Vec<FileKind>,
+    /// The number by which a log distinguishes this replacement from a later one with the same file names.
+    pub ticket: Option<u64>,
 }
 
 /// The state from which [`Replacement::room_for`] simulates appends.

@@ -87,7 +87,7 @@ impl Segment {
     /// # Errors
     /// [`Error::Io`] if a file cannot be opened or read.
     pub fn resume_point(&self) -> Result<Option<ResumePoint>> {
-        let (size, largest) = (self.size(), self.largest()?);
+        let (size, largest) = (self.size(), self.verified_largest()?);
         let (indexed, last_time, indexes) = self.with_indexes(|indexes| {
             Ok((
                 indexes.last_offset_entry()?.position,

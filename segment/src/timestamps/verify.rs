@@ -26,8 +26,8 @@ const NANOS_PER_SECOND: u32 = 1_000_000_000;
 /// The statement of an index that the first `size` bytes of batches have no timestamp above `largest`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct Unverified {
-    pub(crate) largest: TimestampOffset,
-    pub(crate) size: u64,
+    largest: TimestampOffset,
+    size: u64,
 }
 
 impl Segment {
@@ -77,8 +77,15 @@ impl Segment {
     /// Returns the statement of a time index that ends with `largest`, or `None` if it needs no check.
     pub(super) fn unless_stamped(&self, largest: TimestampOffset) -> Option<Unverified> {
         let size = self.size();
-        let found = self.indexes().time.modified_at_open().map(|time| since_epoch(time).subsec_nanos());
-        let is_complete = size == 0 || found == Some(checksum(largest, size));
+        let indexes = self.indexes();
+        let is_stamped =
+            indexes.time.modified_at_open().is_some_and(|time| is_time_index_stamp(time, largest, size));
+        // Opening the index has scanned the batches after the last offset entry.
+        let is_scanned = largest.timestamp.is_some()
+            && indexes.offset.is_open()
+            && indexes.last_offset_entry().is_ok_and(|last| last.offset <= largest.offset);
+
+        let is_complete = size == 0 || is_stamped || is_scanned;
         (!is_complete).then_some(Unverified { largest, size })
     }
 
@@ -115,6 +122,11 @@ impl Segment {
             let _ = self.backend.names().set_modified(&path, UNIX_EPOCH + Duration::new(seconds, nanos));
         }
     }
+}
+
+/// Returns whether a time index with this modification time and `last` entry is complete for `size` bytes of batches.
+pub fn is_time_index_stamp(modified: SystemTime, last: TimestampOffset, size: u64) -> bool {
+    since_epoch(modified).subsec_nanos() == checksum(last, size)
 }
 
 /// Returns a number of nanoseconds. It is odd, so a coarse time never matches it.

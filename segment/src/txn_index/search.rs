@@ -81,5 +81,8 @@ fn read_entries(file: &dyn RawFile, first: u64, count: u64) -> Result<Option<Vec
     if file.read_at(bytes, first * ENTRY_LEN)? < bytes.len() {
         return Ok(None);
     }
-    Ok(AbortedTransaction::decode_all(bytes).map(Result::ok).collect())
+
+    // Zeros decode as entries too.
+    let entries: Option<Vec<_>> = AbortedTransaction::decode_all(bytes).map(Result::ok).collect();
+    Ok(entries.filter(|entries| entries.is_sorted_by(|a, b| a.last_offset < b.last_offset)))
 }

@@ -234,3 +234,17 @@ fn a_search_of_a_long_index_matches_a_scan() {
         assert_eq!(found, expected, "{first}");
     }
 }
+
+#[test]
+fn zeroed_entries_hide_no_others_from_a_search() {
+    let (backend, segment) = with_backend();
+    let all = Vec::from_iter((0..600).map(|n| entry(1, 2 * n, 2 * n + 1, 2 * n + 2)));
+    segment.replace_aborted(&all).expect("written");
+    let mut bytes = contents(&*backend, 0, FileKind::TxnIndex);
+    bytes[295 * AbortedTransaction::LEN..][..512].fill(0);
+    overwrite(&*backend, 0, FileKind::TxnIndex, &bytes);
+
+    let mut found = Vec::new();
+    segment.collect_aborted(Offset::new(20), Offset::new(22), &mut found).expect("read");
+    assert_eq!(found, [all[10]]);
+}

@@ -280,13 +280,13 @@ fn a_stamp_does_not_cover_a_shortened_time_index() {
 #[test]
 fn appends_do_not_vouch_for_a_shortened_time_index() {
     let disk = closed_with_early_largest();
-    write_time_index(&*disk, &[(1, 1)]);
+    write_time_index(&*disk, &[(0, 0)]);
 
     let segment = reopen(disk.clone(), 0, config(0, 1 << 20));
     segment.activate().expect("activated");
-    append(&segment, BATCHES, &sized(BATCHES, 1, 0, 100));
+    append(&segment, BATCHES, &sized(BATCHES, 1, 1, 100));
     segment.close().expect("closed");
-    assert!(is_scanned(&disk));
+    assert!(!is_scanned(&disk));
 }
 
 #[test]
