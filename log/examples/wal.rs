@@ -1,98 +1,89 @@
-//! A write-ahead log that acknowledges entries once they are durable and replays them on startup.
+//! A write-ahead log that acknowledges entries once they are durable, replays them on startup, and frees the old ones.
 //!
-//! `cargo run -p kseg-log --example wal -- FOLDER` appends 100 entries. Concurrent appends share a flush. Any
-//! executor works.
+//! `cargo run -p kseg-log --example wal -- FOLDER` appends 100 entries, which share a sync. Any executor works.
 
 use std::error::Error;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 use futures::executor::block_on;
-use futures::future::join_all;
-use kseg_log::append::Origin;
-use kseg_log::broker::TransactionVersion;
-use kseg_log::directory::TopicPartition;
-use kseg_log::record::{BatchOptions, BytesMut, LeaderEpoch, RecordBatchBuilder};
-use kseg_log::runtime::ThreadScheduler;
-use kseg_log::{Isolation, Log, LogConfig, LogDir, LogDirOptions, Offset};
+use futures::future::try_join_all;
+use kseg_log::append::WriterOptions;
+use kseg_log::{BatchWriter, Isolation, Log, Offset, OpenOptions};
 
-/// A directory with one partition.
+type Result<T> = std::result::Result<T, Box<dyn Error>>;
+
 struct Wal {
-    dir: LogDir,
     log: Arc<Log>,
 }
 
 impl Wal {
-    /// Opens the log, recovering it after a crash.
-    fn open(path: &Path) -> Result<Wal, Box<dyn Error>> {
-        let options = LogDirOptions {
-            config: LogConfig::from_pairs([("retention.ms", "-1")])?,
-            // Runs the flush after each roll.
-            scheduler: ThreadScheduler::start()?,
-            ..LogDirOptions::new(kseg_io_backends::open("std")?)
-        };
-        let dir = LogDir::open(path, options)?;
-        let log = dir.get_or_create(&TopicPartition::new("wal", 0), None)?;
-        Ok(Wal { dir, log })
+    /// Opens the log, and recovers it after a crash.
+    fn open(folder: &Path) -> Result<Wal> {
+        let mut options = OpenOptions::new(kseg_io_backends::open("std")?);
+        options.config.retention_ms = -1; // only `release_before` deletes entries
+        options.config.segment_bytes = 64 << 20;
+
+        let log = Log::open(&folder.join("wal-0"), options)?;
+        eprint!("{}", log.load_report());
+        Ok(Wal { log: Arc::new(log) })
     }
 
-    /// Calls `entry` with the offset and value of each entry, starting at `from`.
-    fn replay(&self, from: Offset, mut entry: impl FnMut(Offset, &[u8])) -> Result<(), Box<dyn Error>> {
-        let mut records = self.log.records(from, Isolation::LogEnd)?;
+    /// Calls `apply` with each entry that has not been released.
+    fn replay(&self, mut apply: impl FnMut(&[u8])) -> Result<()> {
+        let mut records = self.log.records(self.log.log_start_offset(), Isolation::LogEnd)?;
         while let Some(record) = records.next_ref()? {
-            entry(record.offset(), record.value().unwrap_or_default());
+            apply(record.value().unwrap_or_default());
         }
         Ok(())
     }
 
-    /// Appends an entry and returns its offset once it is durable.
-    async fn append(&self, entry: &[u8]) -> Result<Offset, Box<dyn Error>> {
-        let mut builder = RecordBatchBuilder::new(BatchOptions::default());
-        builder.append(None, None, Some(entry), &[])?;
-        let mut batch = BytesMut::new();
-        builder.finish(&mut batch)?;
-        let (info, durable) = self.log.append_as_leader_durable(
-            batch,
-            LeaderEpoch::new(0),
-            Origin::Client,
-            TransactionVersion::V0,
-        )?;
+    /// Appends an entry, and returns its offset once it is durable.
+    async fn append(&self, entry: &[u8]) -> Result<Offset> {
+        let mut writer = BatchWriter::new(self.log.clone(), WriterOptions::default());
+        writer.append(None, None, Some(entry), &[])?;
+
+        let (info, durable) = writer.flush_durable()?.expect("the writer has a record");
         durable.await?;
-        Ok(info.last_offset.ok_or("a batch without records")?)
+        Ok(info.last_offset.expect("the batch has a record"))
+    }
+
+    /// Deletes the entries before `offset`, whose effects the application has saved elsewhere.
+    fn release_before(&self, offset: Offset) -> Result<()> {
+        self.log.advance_high_watermark(offset); // only committed records can be deleted
+        self.log.delete_records_before_durable(offset)?;
+        self.log.delete_old_segments()?;
+        Ok(())
     }
 }
 
-fn run(path: &Path) -> Result<Vec<(Offset, String)>, Box<dyn Error>> {
-    let wal = Wal::open(path)?;
-    let mut known = 0;
-    wal.replay(wal.log.log_start_offset(), |_, _| known += 1)?;
-    let entries: Vec<String> = (known..known + 100).map(|n| format!("entry {n}")).collect();
-    let appends = entries.iter().map(|entry| wal.append(entry.as_bytes()));
-    for (entry, offset) in entries.iter().zip(block_on(join_all(appends))) {
-        let offset = offset?;
-        assert_eq!(*entry, format!("entry {}", offset.get()));
-    }
-    let mut found = Vec::new();
-    wal.replay(Offset::ZERO, |offset, entry| {
-        found.push((offset, String::from_utf8_lossy(entry).into_owned()));
-    })?;
-    wal.dir.shutdown()?;
-    Ok(found)
+/// Returns the entries of the previous run, and replaces them with new ones.
+fn run(folder: &Path) -> Result<Vec<String>> {
+    let wal = Wal::open(folder)?;
+    let mut replayed = Vec::new();
+    wal.replay(|entry| replayed.push(String::from_utf8_lossy(entry).into_owned()))?;
+
+    let first = wal.log.log_end_offset().get();
+    let entries = Vec::from_iter((first..first + 100).map(|number| format!("entry {number}")));
+    let offsets = block_on(try_join_all(entries.iter().map(|entry| wal.append(entry.as_bytes()))))?;
+
+    wal.release_before(offsets[0])?;
+    wal.log.close()?;
+    Ok(replayed)
 }
 
-fn main() -> Result<(), Box<dyn Error>> {
-    let path = std::env::args_os().nth(1).map(PathBuf::from).ok_or("expected a folder")?;
-    let entries = run(&path)?;
-    println!("{} entries, the last one {:?}", entries.len(), entries.last());
+fn main() -> Result<()> {
+    let folder = std::env::args_os().nth(1).map(PathBuf::from).ok_or("expected a folder")?;
+    let replayed = run(&folder)?;
+    println!("replayed {} entries, the last one {:?}", replayed.len(), replayed.last());
     Ok(())
 }
 
 #[test]
-fn entries_survive_each_restart() {
+fn each_run_replays_the_entries_of_the_previous_one() {
     let folder = tempfile::tempdir().expect("a folder");
-    for starts in 1..=2 {
-        let entries = run(folder.path()).expect("a run");
-        let expected = (0..starts * 100).map(|n| (Offset::new(n), format!("entry {n}")));
-        assert_eq!(entries, expected.collect::<Vec<_>>());
+    for numbers in [0..0, 0..100, 100..200] {
+        let expected = Vec::from_iter(numbers.map(|number| format!("entry {number}")));
+        assert_eq!(run(folder.path()).expect("a run"), expected);
     }
 }

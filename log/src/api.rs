@@ -82,6 +82,7 @@ pub mod cleanup {
     pub use crate::kafka::partition::retention::policy::{
         KeepReason, RetentionLimit, RetentionPlan, SegmentFacts, plan_retention,
     };
+    pub use crate::kafka::partition::rewrite::Rewrite;
     pub use crate::kafka::partition::segment_swap::{LastRecord, SealedSegment};
 }
 

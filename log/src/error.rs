@@ -367,6 +367,24 @@ pub enum Error {
         /// The unknown value.
         source: NewerFormat,
     },
+    /// Another call has the log to itself. Nothing was changed.
+    #[error("{dir}: {work} is in progress; try again when it has ended")]
+    #[non_exhaustive]
+    Busy {
+        /// The partition's directory.
+        dir: PathBuf,
+        /// The work of the other call.
+        work: &'static str,
+    },
+    /// The log was closed without the records that a [`BatchWriter`](crate::BatchWriter) had accepted. All others are durable.
+    #[error(
+        "{dir}: the log was closed without the buffered records of a `BatchWriter`; flush each writer first"
+    )]
+    #[non_exhaustive]
+    Unflushed {
+        /// The partition's directory.
+        dir: PathBuf,
+    },
 }
 
 /// Fails if the side file at `path`, which contains `bytes`, has a newer format.
@@ -465,7 +483,7 @@ impl Error {
             Error::Topics { .. } | Error::Metadata { .. } | Error::Newer { .. } => "IOException",
             Error::Topic { problem, .. } => problem.kafka_name(),
             Error::TopicId { .. } | Error::SharedTopicId { .. } => "InconsistentTopicIdException",
-            Error::Duplicate { .. } => "IllegalStateException",
+            Error::Duplicate { .. } | Error::Busy { .. } | Error::Unflushed { .. } => "IllegalStateException",
             Error::InvalidArgument { .. } => "IllegalArgumentException",
             Error::Config(source) => source.kafka_name(),
             Error::NotADirectory { .. } | Error::PartitionFolder { .. } => "IOException",

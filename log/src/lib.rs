@@ -1,10 +1,41 @@
 //! Kafka-compatible partition logs and data directories.
 //!
+//! ```no_run
+//! use std::{path::Path, sync::Arc};
+//! use kseg_log::append::WriterOptions;
+//! use kseg_log::record::Timestamp;
+//! use kseg_log::{BatchWriter, Isolation, Log, OpenOptions, kseg_io_backends};
+//!
+//! fn main() -> Result<(), Box<dyn std::error::Error>> {
+//!     // Creates the log, or reopens it with the records of earlier runs.
+//!     let mut options = OpenOptions::new(kseg_io_backends::open("std")?);
+//!     options.config.segment_bytes = 64 << 20;
+//!     options.config.retention_bytes = 1 << 30; // records also expire after seven days
+//!     let log = Arc::new(Log::open(Path::new("data/orders-0"), options)?); // the name must be <topic>-<partition>
+//!     eprint!("{}", log.load_report()); // what recovery truncated or found missing, if anything
+//!
+//!     let mut writer = BatchWriter::new(log.clone(), WriterOptions::default());
+//!     writer.append(Some(Timestamp::new(log.now_ms())), Some(b"table-7"), Some(b"2 coffees"), &[])?;
+//!     if let Some((_, durable)) = writer.flush_durable()? {
+//!         durable.wait()?; // or .await; concurrent waiters share one sync
+//!     }
+//!     log.advance_high_watermark(log.durable_offset()); // without replicas, every durable record is committed
+//!
+//!     for record in log.records(log.log_start_offset(), Isolation::Committed)? {
+//!         let record = record?;
+//!         println!("{}: {:?}", record.offset, record.value);
+//!     }
+//!
+//!     log.delete_old_segments()?; // applies retention; call it periodically
+//!     Ok(log.close()?) // fails if a writer still has records
+//! }
+//! ```
+//!
 //! | To | Use |
 //! |---|---|
 //! | Open one partition, and append batches, flush, truncate or apply retention | [`Log`] with [`OpenOptions`] |
 //! | Append single records | [`BatchWriter`] |
-//! | Append a batch and wait until it is durable | [`Log::append_as_leader_durable`] |
+//! | Wait until they are durable | [`BatchWriter::flush_durable`] |
 //! | Read records from an offset or a time, and wait for new ones | [`RecordReader`], from [`Log::records`] |
 //! | Serve raw batches, as a broker does | [`Log::read`] |
 //! | Read a partition that another process writes | [`LogReader`], from [`Log::open_read_only`] |
@@ -24,32 +55,6 @@
 //! it to the log end offset.
 //!
 //! Time comes from a [`Clock`] and background tasks run on a [`Scheduler`]. The caller can replace both.
-//!
-//! ```no_run
-//! use std::{path::Path, sync::Arc};
-//! use kseg_log::append::WriterOptions;
-//! use kseg_log::record::Timestamp;
-//! use kseg_log::{BatchWriter, Isolation, Log, OpenOptions, kseg_io_backends};
-//!
-//! fn main() -> Result<(), Box<dyn std::error::Error>> {
-//!     let options = OpenOptions::new(kseg_io_backends::open("std")?);
-//!     let log = Arc::new(Log::open(Path::new("data/orders-0"), options)?); // the name must be <topic>-<partition>
-//!     eprint!("{}", log.load_report()); // what recovery truncated or found missing, if anything
-//!
-//!     let mut writer = BatchWriter::new(log.clone(), WriterOptions::default());
-//!     writer.append(Some(Timestamp::new(log.now_ms())), Some(b"table-7"), Some(b"2 coffees"), &[])?;
-//!     if let Some((_, durable)) = writer.flush_durable()? {
-//!         durable.wait()?; // or .await; concurrent waiters share one sync
-//!     }
-//!     log.advance_high_watermark(log.durable_offset()); // without replicas, every durable record is committed
-//!
-//!     for record in log.records(log.log_start_offset(), Isolation::Committed)? {
-//!         let record = record?;
-//!         println!("{}: {:?}", record.offset, record.value);
-//!     }
-//!     Ok(log.close()?)
-//! }
-//! ```
 #![forbid(unsafe_code)]
 
 /// Runs the README examples as doctests.

@@ -83,6 +83,24 @@ const MARKER_SIZE_MAX: u64 = 64 * 1024;
 /// All methods, including [`shutdown`](Self::shutdown), take `&self`, so it can be shared in an `Arc`.
 /// Dropping it without a shutdown is equivalent to a crash: the next open runs recovery.
 ///
+/// # Choosing a call
+///
+/// | To | Call |
+/// |---|---|
+/// | Open a directory | [`open`](Self::open) |
+/// | Open a broker's directory with its configuration | [`open_with`](Self::open_with) |
+/// | Open the directory of a single node that serves clients | [`open_unreplicated`](Self::open_unreplicated) |
+/// | Open a directory by the rules of `kseg-store` | [`open_embedded`](Self::open_embedded) |
+/// | Append | A [call of the log](Log#choosing-a-call) from [`get_or_create`](Self::get_or_create) |
+/// | Make appends to many logs durable with one sync | [`commit`](Self::commit) or [`commit_async`](Self::commit_async) |
+/// | Append to many logs, all or nothing | [`commit_atomically`](Self::commit_atomically) |
+/// | Remove the records from an offset on | [`truncate_exactly_to`](Self::truncate_exactly_to) |
+/// | Remove whole batches, as a Kafka follower does | [`truncate_to`](Self::truncate_to) |
+/// | Remove everything, and continue at any offset | [`truncate_fully_and_start_at`](Self::truncate_fully_and_start_at) |
+/// | Delete the records before an offset, and free their space | [`purge_before`](Self::purge_before) |
+///
+/// The truncations of a [`Log`] are safe here too. Those of the directory also stop a running compaction at once.
+///
 /// # Examples
 ///
 /// ```rust

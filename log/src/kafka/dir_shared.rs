@@ -7,16 +7,30 @@ pub(crate) mod pressure;
 
 use std::fmt;
 use std::path::Path;
-use std::sync::Arc;
+use std::sync::{Arc, Weak};
 
+use kseg_format::{Offset, TopicPartition};
 use kseg_io_backends::DirAnchor;
 
 use self::counters::Counters;
 use self::health::DirHealth;
 use self::policy::{InspectDamage, Policy};
 use self::pressure::PressureGauge;
+use crate::error::Result;
 use crate::store::hooks;
 use crate::sync::{AtomicI64, Mutex};
+
+/// The checkpoint files of a data directory, which a log must lower before a truncation.
+pub(crate) trait DirCheckpoints: Send + Sync {
+    /// Returns whether the checkpoints of `partition` follow the open log in `folder`.
+    fn has_log(&self, partition: &TopicPartition, folder: &Path) -> bool;
+
+    /// Returns whether the checkpoint `name` may have an offset above `offset` for `partition`.
+    fn may_exceed(&self, name: &str, partition: &TopicPartition, offset: Offset) -> bool;
+
+    /// Writes the checkpoints that may have an offset above `end` for `partition`.
+    fn lower_checkpoints(&self, partition: &TopicPartition, end: Offset) -> Result<()>;
+}
 
 /// The parts of a data directory that its logs use. It holds no log.
 pub(crate) struct DirShared {
@@ -24,6 +38,8 @@ pub(crate) struct DirShared {
     pub(crate) anchor: DirAnchor,
     pub(crate) health: DirHealth,
     policy: Mutex<Policy>,
+    /// Set once the directory is open.
+    pub(crate) checkpoints: Mutex<Option<Weak<dyn DirCheckpoints>>>,
     pub(crate) inspector: Box<dyn InspectDamage>,
     /// Append and flush latency.
     pub(crate) pressure: Arc<PressureGauge>,
@@ -47,6 +63,7 @@ impl DirShared {
             anchor,
             health: DirHealth::new(dir, is_store),
             policy: Mutex::default(),
+            checkpoints: Mutex::new(None),
             inspector,
             pressure: Arc::default(),
             counters: Counters::default(),

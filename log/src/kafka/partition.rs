@@ -1,12 +1,14 @@
 //! The log of one partition: the [`Log`] handle and its shared state. Each operation has its own submodule.
 //!
-//! Lock order in a log: the journal gate, sealed segments, the write of the tail, the log's mutex, the group commit table,
+//! Lock order in a log: the running truncation, the journal gate, sealed segments, the write of the tail, the log's mutex, the group commit table,
 //! the tail, the offsets.
 
 pub(crate) mod append;
 mod append_cache;
 pub(crate) mod background;
 pub(crate) mod batch_writer;
+mod buffering;
+pub(crate) mod cleaner_checkpoint;
 mod client;
 mod close;
 
@@ -29,6 +31,7 @@ pub(crate) mod producer_tracking;
 pub(crate) mod read;
 pub(crate) mod replay_warnings;
 pub(crate) mod retention;
+pub(crate) mod rewrite;
 mod roll;
 mod segment_list;
 pub(crate) mod segment_swap;
@@ -73,7 +76,7 @@ use crate::runtime::clock::Clock;
 use crate::runtime::random::random;
 use crate::runtime::scheduler::Scheduler;
 use crate::store::hooks;
-use crate::sync::{AtomicBool, AtomicI64, AtomicU64, Mutex, Ordering, RwLock};
+use crate::sync::{AtomicBool, AtomicI64, AtomicU64, Mutex, Ordering, RwLock, ThreadId, current};
 
 /// The log of one partition: a sequence of segments ordered by base offset. Appends go to the last, or
 /// active, segment.
@@ -84,6 +87,24 @@ use crate::sync::{AtomicBool, AtomicI64, AtomicU64, Mutex, Ordering, RwLock};
 /// Records are readable as soon as the append returns. They are durable after [`flush`](Log::flush), or after
 /// the background flush that follows a roll. A failed flush *fences* the log: it rejects all changes until it
 /// is reopened.
+///
+/// # Choosing a call
+///
+/// | To | Call |
+/// |---|---|
+/// | Open one partition | [`open`](Log::open) |
+/// | Open one whose offsets you store yourself | [`open_with_checkpoints`](Log::open_with_checkpoints) |
+/// | Read next to another writer | [`open_read_only`](Log::open_read_only) |
+/// | Append records | [`BatchWriter`](crate::BatchWriter) |
+/// | Append a batch from a Kafka producer | [`append_from_client`](Log::append_from_client) |
+/// | Append a batch with your own epoch and origin | [`append_as_leader`](Log::append_as_leader), or [`append_as_leader_in`](Log::append_as_leader_in) for a transaction |
+/// | Append batches that have their offsets | [`append_as_follower`](Log::append_as_follower) |
+/// | Append either, and wait for a shared sync | [`append_as_leader_durable`](Log::append_as_leader_durable), [`append_as_follower_durable`](Log::append_as_follower_durable) |
+/// | Remove the records from an offset on | [`truncate_exactly_to`](Log::truncate_exactly_to) |
+/// | Remove whole batches, as a Kafka follower does | [`truncate_to`](Log::truncate_to), or [`truncate_active_to`](Log::truncate_active_to) to spare sealed segments |
+/// | Remove everything, and continue at any offset | [`truncate_fully_and_start_at`](Log::truncate_fully_and_start_at) |
+/// | Delete the records before an offset | [`delete_records_before_durable`](Log::delete_records_before_durable) |
+/// | Free their space, and apply retention | [`delete_old_segments`](Log::delete_old_segments) |
 ///
 /// Source: Kafka `UnifiedLog` over `LocalLog`.
 pub struct Log {
@@ -123,6 +144,12 @@ pub(crate) struct Inner {
     pub(crate) sealed: Mutex<()>,
     /// Whether a lack of descriptors has kept a swap from removing its files. Changed under `sealed`, so Relaxed.
     pub(crate) has_unsettled_swap: AtomicBool,
+    pub(crate) rewrites: Mutex<rewrite::Rewrites>,
+    /// Held during a truncation, from before it lowers the checkpoints of the data directory.
+    pub(crate) truncating: Mutex<()>,
+    pub(crate) buffering: buffering::Buffering,
+    /// The number of deleted segments whose files wait for their delay. Relaxed: a close reads it under `sealed` and `file_tasks`.
+    pub(crate) delayed_removals: AtomicU64,
     /// The writer lock, held for every change to the log.
     pub(crate) writer: Mutex<Writer>,
     /// Set once by the first failed sync or write; the log is read-only from then on.
@@ -188,6 +215,8 @@ pub(crate) struct Writer {
     pub(crate) producers: ProducerState,
     /// Counts truncations that reached a sealed segment.
     pub(crate) cuts: u64,
+    /// The thread that runs an exact truncation. No other one may move the ends of the log.
+    pub(crate) exclusive: Option<ThreadId>,
     /// Counts appends.
     pub(crate) appends: u64,
     pub(crate) observer: Option<Observer>,
@@ -355,6 +384,16 @@ impl Inner {
         }
         if self.fence.is_set() {
             return Err(self.fenced());
+        }
+        Ok(())
+    }
+
+    /// Fails unless the calling thread may append or remove records.
+    #[inline]
+    pub(crate) fn check_changeable(&self, writer: &Writer) -> Result<()> {
+        self.check_writable()?;
+        if writer.exclusive.is_some_and(|owner| owner != current().id()) {
+            return Err(Error::Busy { dir: self.dir.clone(), work: "an exact truncation" });
         }
         Ok(())
     }

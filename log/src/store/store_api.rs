@@ -32,7 +32,10 @@ use crate::kafka::config::topics_file::Topic;
 pub use crate::kafka::dir::move_folder::move_entry;
 use crate::kafka::dir::{LogDir, LogDirOptions, TopicSurvey};
 use crate::kafka::partition::Log;
-pub use crate::kafka::partition::batch_writer::{options_for_topic, set_splitting, split_overhead};
+pub use crate::kafka::partition::batch_writer::{
+    options_for_topic, set_splitting, split_overhead, untracked_writer,
+};
+pub use crate::kafka::partition::cleaner_checkpoint::with_cleaner_checkpoint;
 use crate::kafka::partition::flush_together::{Include, flush_together, sync_folders_together};
 use crate::kafka::partition::read::Isolation;
 use crate::kafka::partition::retention::RetentionReport;

@@ -1,5 +1,6 @@
 //! Integration tests, with one module per area.
 
+mod alone;
 mod append;
 mod backends;
 mod closing;

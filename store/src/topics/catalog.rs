@@ -228,7 +228,8 @@ impl Catalog {
         let old = topic.settings.lock().clone();
         let new = config.merge(name, old.clone(), || self.compacts(name))?;
         let is_offloaded = |queue: &Arc<Queue>| queue.start_offset() < queue.log().log_start_offset();
-        if new.get("cleanup.policy").is_some_and(|policy| policy.contains("compact"))
+        if new != old
+            && new.get("cleanup.policy").is_some_and(|policy| policy.contains("compact"))
             && topic.queues.values().any(is_offloaded)
         {
             return Err(Error::invalid(format!(

@@ -20,6 +20,9 @@ pub(crate) const ROWS: &[Row<OpenStore>] = &[
     Row::new("read of the last record", OpenStore::read_last),
     Row::new("search by time", OpenStore::search).first_linear_in(&[Segments]),
     Row::new("read-only get", OpenStore::get_read_only).after(OpenStore::open_read_only),
+    Row::new("read-only search by time", OpenStore::search_read_only)
+        .after(OpenStore::open_read_only)
+        .linear_in(&[Segments]),
     Row::new("read-only poll", OpenStore::poll_read_only).after(OpenStore::open_read_only),
     Row::new("durable append", OpenStore::append).pinned(&[(Calls, 4), (Syncs, 1), (Writebacks, 0)]),
     Row::new("transaction", OpenStore::transact).pinned(&[(Calls, 5), (Syncs, 1), (Writebacks, 0)]),
@@ -46,6 +49,9 @@ pub(crate) const ROWS: &[Row<OpenStore>] = &[
         .after(OpenStore::save)
         .linear_in(&[Partitions])
         .first_linear_in(&[Segments]),
+    Row::new("deletion of a topic", |open: &mut OpenStore| open.store.delete_topic("compacted").unwrap())
+        .after(OpenStore::recreate_compacted)
+        .linear_in(&[Partitions, Consumers]),
     Row::new("restart", OpenStore::restart).linear_in(&[Segments, Partitions, Consumers]),
 ];
 
@@ -74,8 +80,7 @@ impl Subject for OpenStore {
 
         let capped = TopicConfig::new().max_bytes(1 << 40).set("segment.ms", SEGMENT_MS - 1);
         let main = store.topic_with("main", capped).unwrap().partition(0).unwrap();
-        let config = TopicConfig::new().compacted(true).durability(Durability::Buffered);
-        let compacted = store.topic_with("compacted", config.partitions(size.partitions as u32)).unwrap();
+        let compacted = compacted_topic(&store, size);
         OpenStore { size, disk, store, main, compacted, read_only: None, saves: 0 }
     }
 
@@ -184,6 +189,17 @@ impl OpenStore {
         self.store.flush_to_segments().unwrap();
     }
 
+    fn recreate_compacted(&mut self) {
+        self.compacted = compacted_topic(&self.store, self.size);
+        self.overwrite_keys();
+        self.maintain();
+    }
+
+    fn search_read_only(&mut self) {
+        let reader = self.read_only.as_ref().unwrap().partition.read_since(self.newest_time()).unwrap();
+        assert_eq!(reader.next_offset(), self.main.end_offset() - 1);
+    }
+
     fn maintain(&mut self) {
         self.store.run_maintenance().unwrap();
     }
@@ -192,6 +208,11 @@ impl OpenStore {
         self.store.close().unwrap();
         *self = OpenStore::open(self.disk.clone(), self.size);
     }
+}
+
+fn compacted_topic(store: &Store, size: Size) -> Topic {
+    let config = TopicConfig::new().compacted(true).durability(Durability::Buffered);
+    store.topic_with("compacted", config.partitions(size.partitions as u32)).unwrap()
 }
 
 fn at(ms: u64) -> SystemTime {

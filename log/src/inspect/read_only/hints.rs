@@ -3,7 +3,9 @@
 //! Indexes may be missing, stale or padded with zeros. An entry is checked against the log before a scan starts from it.
 
 use kseg_format::{Offset, Timestamp};
+use kseg_index::TimeIndex;
 use kseg_io_backends::{Backend, IoError};
+use kseg_segment::is_time_index_stamp;
 
 use super::file::{BufferedFile, field};
 use super::layout::SegmentFile;
@@ -110,6 +112,16 @@ pub(super) fn last_time(backend: &dyn Backend, segment: &SegmentFile) -> Option<
     let slot = (file.size() / TIME_ENTRY as u64).checked_sub(1)?;
     let timestamp = i64::from_be_bytes(field(&read_slot::<TIME_ENTRY>(&file, slot)?, 0));
     (timestamp > 0).then_some(Timestamp::new(timestamp))
+}
+
+/// Returns the largest timestamp of a sealed segment whose writer has stamped the time index as complete.
+pub(super) fn stamped_largest(backend: &dyn Backend, segment: &SegmentFile) -> Option<Timestamp> {
+    let index = backend.names().stat(&segment.path.with_extension("timeindex")).ok()??;
+    let slot = (index.len / TIME_ENTRY as u64).checked_sub(1)?;
+    let entry = read_slot::<TIME_ENTRY>(&open(backend, segment, "timeindex")?, slot)?;
+    let last = TimeIndex::from_bytes(segment.base, &entry).ok()?.last_entry();
+
+    if is_time_index_stamp(index.modified, last, segment.size) { last.timestamp } else { None }
 }
 
 fn open(backend: &dyn Backend, segment: &SegmentFile, extension: &str) -> Option<BufferedFile> {

@@ -17,6 +17,7 @@ use super::snapshot::{Stamp, take_left_over};
 use super::tail::{Journalled, Polled};
 use super::unfinished::{Progress, progress};
 use crate::error::Error;
+use crate::kafka::partition::open::parse_own_name;
 use crate::kafka::partition::segment_swap::outcome::SwapOutcome;
 use crate::kafka::partition::segment_swap::parse_list_name;
 use crate::store::manifest::PartitionClaim;
@@ -337,6 +338,12 @@ impl Listing {
     fn read(partition: &Partition, final_claim: Option<&PartitionClaim>) -> Result<Listing> {
         let mut entries =
             partition.backend.names().list(&partition.dir).map_err(|error| partition.folder_error(error))?;
+
+        let is_foreign = |name: &str| {
+            parse_file_name(name).is_some()
+                && parse_own_name(&*partition.backend, &partition.dir, name).is_none()
+        };
+        entries.retain(|entry| !entry.name.to_str().is_some_and(is_foreign));
 
         // A writer may have opened the store since the claim was read.
         let left_over = take_left_over(final_claim, &mut entries);

@@ -81,7 +81,13 @@ pub(super) fn first_record(
     {
         let stamp = segment.next_base.and_then(|_| Stamp::settled(&*partition.backend, &segment.path));
         let known = layout.max_timestamps.lock().get(&segment.base).copied();
-        let is_older = known.is_some_and(|(seen, max)| Some(seen) == stamp && max < target);
+        let is_older = match (known, target) {
+            (Some((seen, max)), _) if Some(seen) == stamp => max < target,
+            (_, Some(target)) if segment.next_base.is_some() => {
+                hints::stamped_largest(&*partition.backend, segment).is_some_and(|max| max < target)
+            }
+            _ => false,
+        };
 
         let mut max_timestamp = None;
         let mut cursor = match target {

@@ -10,7 +10,9 @@ use kseg_io_backends::Namespace;
 
 use super::{DirInner, LogDir};
 use crate::error::Result;
+use crate::kafka::dir_shared::DirCheckpoints;
 use crate::kafka::partition::Log;
+use crate::kafka::partition::cleaner_checkpoint::with_cleaner_checkpoint;
 use crate::kafka::partition::offset_checkpoint::OffsetCheckpoint;
 use crate::order;
 use crate::store::hooks;
@@ -180,19 +182,6 @@ impl DirInner {
         Ok(())
     }
 
-    /// Returns whether the checkpoint `name` may have an offset above `offset` for `partition`.
-    pub(super) fn may_exceed(&self, name: &str, partition: &TopicPartition, offset: Offset) -> bool {
-        let files = self.checkpoints.lock();
-        files.0.iter().any(|one| one.name == name && one.stored.get(partition) > Some(&offset))
-    }
-
-    /// Writes the checkpoints that may have an offset above `end` for `partition`.
-    pub(super) fn lower_checkpoints(&self, partition: &TopicPartition, end: Offset) -> Result<()> {
-        let mut stale = vec![RECOVERY_POINTS, LOG_STARTS, HIGH_WATERMARKS];
-        stale.retain(|name| self.may_exceed(name, partition, end));
-        if stale.is_empty() { Ok(()) } else { self.write_checkpoints(&stale) }
-    }
-
     /// Discards the offsets of an earlier partition, also from the files, before a new one takes its name.
     pub(super) fn drop_stale_offsets(&self, partition: &TopicPartition) -> Result<()> {
         self.forget(partition);
@@ -244,9 +233,22 @@ impl DirInner {
         partition: &TopicPartition,
         offset: Option<Offset>,
     ) -> Result<()> {
-        let _one_at_a_time = self.checkpoints.lock();
         let mut file = OffsetCheckpoint::new(self.path.join(CLEANER_OFFSETS));
-        file.set(self.options.backend.names(), partition, offset)
+        with_cleaner_checkpoint(&self.path, || file.set(self.options.backend.names(), partition, offset))
+    }
+
+    /// Removes the entries of a topic from the cleaner checkpoint.
+    pub(super) fn remove_cleaner_offsets(&self, topic: &str) -> Result<()> {
+        let names = self.options.backend.names();
+        let mut file = OffsetCheckpoint::new(self.path.join(CLEANER_OFFSETS));
+        with_cleaner_checkpoint(&self.path, || {
+            let offsets = file.read(names)?;
+            if offsets.keys().all(|partition| partition.topic != topic) {
+                return Ok(());
+            }
+            let others = offsets.iter().filter(|(partition, _)| partition.topic != topic);
+            file.write(names, others.map(|(partition, &offset)| (partition, offset)))
+        })
     }
 
     /// Removes the in-memory state of a partition, so that later checkpoints omit it.
@@ -263,5 +265,27 @@ impl DirInner {
     /// Records a log's offsets, so that checkpoints include them while the log is closed.
     pub(crate) fn remember(&self, partition: &TopicPartition, log: &Log) {
         self.marks.lock().update(partition.clone(), log);
+    }
+}
+
+impl DirCheckpoints for DirInner {
+    fn has_log(&self, partition: &TopicPartition, folder: &Path) -> bool {
+        self.logs.lock().get(partition).is_some_and(|log| log.dir() == folder)
+    }
+
+    fn may_exceed(&self, name: &str, partition: &TopicPartition, offset: Offset) -> bool {
+        let files = self.checkpoints.lock();
+        files.0.iter().any(|one| one.name == name && one.stored.get(partition) > Some(&offset))
+    }
+
+    fn lower_checkpoints(&self, partition: &TopicPartition, end: Offset) -> Result<()> {
+        let mut stale = vec![RECOVERY_POINTS, LOG_STARTS, HIGH_WATERMARKS];
+        stale.retain(|name| self.may_exceed(name, partition, end));
+        if stale.is_empty() {
+            return Ok(());
+        }
+
+        let _call = self.serve()?;
+        self.write_checkpoints(&stale)
     }
 }

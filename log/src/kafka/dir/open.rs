@@ -265,6 +265,7 @@ impl LockedDir {
                 DirKind::Current | DirKind::Stray | DirKind::Deleted => {}
             }
         }
+        *dir.shared.checkpoints.lock() = Some(Arc::<DirInner>::downgrade(&dir));
         Ok(LogDir { inner: dir })
     }
 }

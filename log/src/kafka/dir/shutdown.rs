@@ -49,7 +49,7 @@ impl LogDir {
     ///
     /// # Errors
     /// [`Error::Io`] if a checkpoint or the marker cannot be written. Logs that fail to close are listed in
-    /// the report.
+    /// the report. [`Error::Unflushed`] after the shutdown, if a [`BatchWriter`](crate::BatchWriter) still had records.
     ///
     /// # Examples
     /// ```
@@ -69,11 +69,12 @@ impl LogDir {
         self.set_compaction(None);
         let done = dir.stop();
         *stopped = Some(done.as_ref().is_ok_and(|report| report.clean));
+        let flushed = dir.open_logs().iter().map(|(_, log)| log.close_writers()).fold(Ok(()), Result::and);
         dir.logs.lock().clear();
         dir.futures.lock().clear();
         hooks::after_shutdown(dir);
         *dir.lock.lock() = None;
-        done
+        done.and_then(|report| flushed.map(|()| report))
     }
 }
 

@@ -268,8 +268,14 @@ impl DirInner {
     pub(crate) fn delete_topic(self: &Arc<Self>, name: &str) -> Result<()> {
         let _call = self.serve()?;
         self.track_health(hooks::on_deleting_topic(self, name))?;
+        let folders = self.folders_of(name)?;
+        if folders.len() > 1 {
+            // This saves a write for each partition. If it fails, each one still removes its own entry.
+            let _ = self.track_health(self.remove_cleaner_offsets(name));
+        }
+
         let mut moved = Vec::new();
-        let renamed = self.folders_of(name)?.into_iter().try_for_each(|(folder, partition, kind)| {
+        let renamed = folders.into_iter().try_for_each(|(folder, partition, kind)| {
             match kind {
                 DirKind::Current => {
                     moved.extend(self.rename_folder(&partition, DirKind::Deleted, true, !self.embedded)?)

@@ -1,6 +1,5 @@
 //! Truncation coordinated with the cleaner and the checkpoints.
 
-use kseg_format::checkpoint_files::LOG_STARTS;
 use kseg_format::{Offset, TopicPartition};
 
 use super::paused;
@@ -48,8 +47,7 @@ impl LogDir {
     ) -> Result<()> {
         let _call = self.inner.serve()?;
         let Some(log) = self.get(partition)? else { return Ok(()) };
-        let restart = || self.inner.cut(&log, || log.truncate_fully_and_start_at(offset, log_start));
-        self.inner.with_lowered_checkpoints(&log, offset, restart)?;
+        self.inner.cut(&log, || log.truncate_fully_and_start_at(offset, log_start))?;
         self.checkpoint()
     }
 
@@ -77,35 +75,10 @@ impl LogDir {
 
 impl DirInner {
     fn truncate(&self, log: &Log, offset: Offset) -> Result<bool> {
-        self.with_lowered_checkpoints(log, offset, || match log.truncate_active_to(offset)? {
+        match log.truncate_active_to(offset)? {
             Some(truncated) => Ok(truncated),
             None => self.cut(log, || log.truncate_to(offset)),
-        })
-    }
-
-    /// Runs `truncate`, which ends the log at `end`, while no checkpoint has a higher offset.
-    ///
-    /// After a crash, such an offset would make the removed records look lost, or the log look damaged.
-    fn with_lowered_checkpoints<T>(
-        &self,
-        log: &Log,
-        end: Offset,
-        truncate: impl FnOnce() -> Result<T>,
-    ) -> Result<T> {
-        let start = log.log_start_offset();
-        // The log refuses these calls.
-        if end < Offset::ZERO || (end < start && log.inner.is_tiered()) {
-            return truncate();
         }
-        if self.may_exceed(LOG_STARTS, log.partition(), end) {
-            // The log lowers this file atomically with its segments.
-            log.inner.raise_start_file(start)?;
-        }
-
-        log.inner.marks.write().ceiling = Some(end);
-        let done = self.lower_checkpoints(log.partition(), end).and_then(|()| truncate());
-        log.inner.marks.write().ceiling = None;
-        done
     }
 
     /// Runs `truncate` with compaction paused, then reports the new active base offset to the cleaner.

@@ -288,7 +288,7 @@ impl Log {
             if size as u64 > log.batch_size_max() {
                 log.check_sizes(&bytes[..size])?;
             }
-            log.check_writable()?;
+            log.check_changeable(writer)?;
             let cache = log.take_append_cache(writer)?;
             let leader_epoch = leader_epoch.or(cache.epoch).unwrap_or_else(|| self.epoch_or_first());
             let first = cache.log_end;
@@ -378,7 +378,7 @@ impl Inner {
         seen.durable = durable;
         let batches = batches.slice(..seen.valid_bytes);
         self.locked(|writer, deferred| {
-            self.check_writable()?;
+            self.check_changeable(writer)?;
             let cache = self.take_append_cache(writer)?;
             self.check_given(cache.log_end, &seen, &batches)?;
             if seen.first_offset.is_none() && seen.last_offset.relative_to(seen.first()).is_none() {
@@ -412,7 +412,7 @@ impl Inner {
             seen.leader_epoch.take_if(|epoch| Some(*epoch) != header.leader_epoch());
         }
         let appended = self.locked(|writer, deferred| {
-            self.check_writable()?;
+            self.check_changeable(writer)?;
             let mut cache = self.take_append_cache(writer)?;
             self.check_given(cache.log_end, &seen, &batches)?;
             // The records are acknowledged, so a limit that was lowered since then does not apply.
@@ -554,7 +554,7 @@ impl Inner {
         leader_epoch: LeaderEpoch,
         (origin, request): (Origin, TransactionRequest),
     ) -> Result<Appended> {
-        self.check_writable()?;
+        self.check_changeable(writer)?;
         let mut cache = self.take_append_cache(writer)?;
         if origin == Origin::RaftLeader {
             self.check_given(cache.log_end, seen, &batches)?;

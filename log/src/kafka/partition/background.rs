@@ -68,11 +68,22 @@ impl Inner {
                 continue;
             }
             info!(file = %segment.path().display(), delay_ms = delay, "segment will be deleted");
+            self.delayed_removals.fetch_add(1, Ordering::Relaxed);
             self.defer_file_task(deferred, "delete-file", delay, move |log| {
-                segment.remove().map_err(|e| log.wrap(e))
+                segment.remove().map_err(|e| log.wrap(e))?;
+                log.delayed_removals.fetch_sub(1, Ordering::Relaxed);
+                Ok(())
             });
         }
         renamed
+    }
+
+    /// Removes the `.deleted` files of a log that is being closed. After a failure, the next open removes them.
+    pub(super) fn remove_delayed(&self) {
+        if self.delayed_removals.load(Ordering::Relaxed) > 0 {
+            self.background_errors.note("delete-file", self.remove_with(Suffix::Deleted));
+            self.dir_changes.fetch_add(1, Ordering::Release);
+        }
     }
 
     /// Renames the snapshots at `offsets` to `.deleted` now, and removes them after `file.delete.delay.ms`.

@@ -94,7 +94,8 @@ impl Default for WriterOptions {
 /// [`flush`](Self::flush). Records are not readable until then. Buffers are reused between batches.
 ///
 /// Dropping the writer appends any buffered records, but can only log an error and store it in
-/// [`Log::last_background_error`]. Call `flush` first to handle errors.
+/// [`Log::last_background_error`]. Call `flush` first to handle errors. If records are still buffered when the log closes, or a
+/// drop has lost them, [`Log::close`] and [`LogDir::shutdown`](crate::LogDir::shutdown) fail with [`Error::Unflushed`].
 ///
 /// ```
 /// use std::sync::Arc;
@@ -131,6 +132,23 @@ pub struct BatchWriter {
     last: Option<AppendInfo>,
     /// The size above which the next record starts another batch of the same write.
     split_above: usize,
+    tracking: Tracking,
+}
+
+/// Whether the log counts a writer among those with buffered records.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum Tracking {
+    Empty,
+    Counted,
+    /// A store reports the outcome of each record itself.
+    Never,
+}
+
+/// Creates a writer whose owner reports the records that a close leaves out.
+pub fn untracked_writer(log: Arc<Log>, options: WriterOptions) -> BatchWriter {
+    let mut writer = BatchWriter::new(log, options);
+    writer.tracking = Tracking::Never;
+    writer
 }
 
 /// The topic's rules, cached per batch. A record within them needs no further validation.
@@ -190,6 +208,7 @@ impl BatchWriter {
             since_ms: None,
             last: None,
             split_above: usize::MAX,
+            tracking: Tracking::Empty,
         }
     }
 
@@ -281,6 +300,7 @@ impl BatchWriter {
                 .map_err(|error| self.unencodable(&error))?;
         }
         if self.since_ms.is_none() {
+            self.track()?;
             // Without a linger time, the age does not matter.
             let lingers = self.options.linger_ms > 0;
             self.since_ms = Some(if lingers { self.log.inner.clock.now_ms() } else { i64::MIN });
@@ -292,6 +312,28 @@ impl BatchWriter {
     pub fn clear(&mut self) {
         self.builder.clear();
         self.since_ms = None;
+        self.untrack();
+    }
+
+    /// Registers the first buffered record with the log, or discards it if the log is closed.
+    fn track(&mut self) -> Result<()> {
+        if self.tracking == Tracking::Empty {
+            if !self.log.inner.buffering.enter() {
+                self.builder.clear();
+                return Err(Error::Closed { dir: self.log.dir().to_owned() });
+            }
+            self.tracking = Tracking::Counted;
+        }
+        Ok(())
+    }
+
+    /// Ends the registration, because the caller learns the outcome of the buffered records.
+    #[inline]
+    fn untrack(&mut self) {
+        if self.tracking == Tracking::Counted {
+            self.tracking = Tracking::Empty;
+            self.log.inner.buffering.leave();
+        }
     }
 
     /// Runs the log's validation on a batch that holds only the record that `add` appends.
@@ -407,6 +449,7 @@ impl BatchWriter {
     /// Moves the buffered records to `out`, as the log would store them at `first`. Returns the offset after them.
     pub(crate) fn take_assigned(&mut self, first: Offset, out: &mut Vec<u8>) -> Result<Offset> {
         self.since_ms = None;
+        self.untrack();
         let encoded = self.builder.exchange(&mut self.buffer).map_err(|error| self.unencodable(&error))?;
         let Some(size) = encoded else { return Ok(first) };
 
@@ -467,6 +510,7 @@ impl BatchWriter {
     #[inline(always)]
     fn send(&mut self, durable: bool) -> Result<Option<Appended>> {
         self.since_ms = None;
+        self.untrack();
         if self.builder.is_empty() {
             return Ok(None);
         }
@@ -565,7 +609,13 @@ fn config_of(log: &Log) -> (u64, Arc<LogConfig>) {
 impl Drop for BatchWriter {
     fn drop(&mut self) {
         if !self.builder.is_empty() {
+            // No caller learns of a failure here, so the writer then stays counted.
+            let tracking = std::mem::replace(&mut self.tracking, Tracking::Never);
             let flushed = self.flush().map(drop);
+            if flushed.is_ok() {
+                self.tracking = tracking;
+                self.untrack();
+            }
             self.log.inner.background_errors.note("flush-dropped-writer", flushed);
         }
     }

@@ -27,15 +27,26 @@ impl Log {
     /// Makes all records durable and closes the log. Calling it again does nothing.
     ///
     /// This writes a producer snapshot, finalizes and trims the indexes, syncs the segments, and completes
-    /// all pending durability handles.
+    /// all pending durability handles. It also removes the files of deleted and compacted segments.
     ///
     /// # Errors
     /// Returns the first error, but still closes every file. Returns [`Error::Closed`] if the log was
     /// abandoned. Returns [`Error::Fenced`], without writing anything, if an earlier write or flush failed.
+    /// Returns [`Error::Unflushed`] if a [`BatchWriter`](crate::BatchWriter) still had records.
     ///
     /// Source: Kafka `UnifiedLog.close`.
     pub fn close(&self) -> Result<()> {
-        self.close_with(None)
+        let closed = self.close_with(None);
+        closed.and(self.close_writers())
+    }
+
+    /// Makes the writers of a closed log refuse records. The first call fails if one has accepted records that are not stored.
+    pub(crate) fn close_writers(&self) -> Result<()> {
+        if self.inner.buffering.close() {
+            Err(Error::Unflushed { dir: self.inner.dir.clone() })
+        } else {
+            Ok(())
+        }
     }
 
     /// Closes the log. With `unsynced`, the files that only a clean shutdown relies on are added to it instead of synced.
@@ -83,6 +94,7 @@ impl Log {
                 };
                 first = first.and(closed.map_err(|e| self.inner.wrap(e)));
             }
+            self.inner.remove_delayed();
             first = first.and_then(|()| self.inner.sync_dir_changes());
             match &first {
                 Ok(()) => {
@@ -129,6 +141,7 @@ impl Inner {
         for segment in self.segments().as_slice() {
             segment.abandon();
         }
+        self.buffering.close();
         self.settle_failed(&"the log was abandoned");
         *self.folder_lock.lock() = None;
         drop((writer, sealed));

@@ -135,7 +135,7 @@ impl Inner {
         deferred: &mut Deferred,
         offset: Offset,
     ) -> Result<bool> {
-        self.check_writable()?;
+        self.check_changeable(writer)?;
         let not_tiered = self.check_not_tiered();
         // Recovery empties a log that ends below its start, and a replay could not restore a batch that spans it.
         let before = self.marks();

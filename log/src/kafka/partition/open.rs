@@ -76,8 +76,8 @@ use crate::store::hooks;
 use crate::sync::{AtomicBool, AtomicI64, AtomicU64, Mutex, Ordering, RwLock};
 
 pub(crate) use self::checkpoint::{Checkpoint, FILE_NAME as STATE_FILE};
-pub(crate) use self::replacements::Folder;
 use self::replacements::SegmentFile;
+pub(crate) use self::replacements::{Folder, parse_own_name};
 pub use self::report::LoadReport;
 
 /// The lock file of a data directory.
@@ -100,7 +100,7 @@ pub struct OpenOptions {
     /// The time source. Default: the system clock.
     pub clock: Arc<dyn Clock>,
     /// The scheduler for background work. The default has no thread: immediate tasks run in the call that causes them.
-    /// Deleted files are removed at the first roll or deletion after their delay. Idle producers do not expire.
+    /// Deleted files are removed at the first roll or deletion after their delay, or by a close. Idle producers do not expire.
     pub scheduler: Arc<dyn Scheduler>,
     /// How long an idle producer is remembered, in milliseconds (`producer.id.expiration.ms`). Default: 86400000, a day.
     pub producer_expiration_ms: i64,
@@ -409,10 +409,15 @@ impl Inner {
             epochs: Versioned::new(epochs),
             sealed: Mutex::new(()),
             has_unsettled_swap: AtomicBool::new(false),
+            rewrites: Mutex::new(Default::default()),
+            truncating: Mutex::new(()),
+            buffering: Default::default(),
+            delayed_removals: AtomicU64::new(0),
 
             writer: Mutex::new(Writer {
                 producers: no_producers(options.producer_expiration_ms),
                 cuts: 0,
+                exclusive: None,
                 appends: 0,
                 observer: None,
                 cache: None,

@@ -9,10 +9,11 @@ use kseg_format::{
     AbortedTransaction, Batch, BatchHeader, Batches, Offset, Origin, ProducerEpoch, ProducerId, Sequence,
 };
 use kseg_io_backends::{Backend, IoError, Kind};
-use kseg_segment::{BatchReader, FileKind, Segment, Suffix, file_name, parse_file_name};
+use kseg_segment::{BatchReader, FileKind, Segment, Suffix, file_name};
 
 use crate::error::{Error, Result, refuse_newer};
 use crate::kafka::partition::marks::{LogPosition, Mark};
+use crate::kafka::partition::open::parse_own_name;
 use crate::kafka::partition::replay_warnings::{ProducerWarningReason, ReplayWarnings};
 use crate::kafka::partition::segment_list::Segments;
 use crate::kafka::partition::{Inner, Log, Writer};
@@ -59,7 +60,7 @@ impl SnapshotStore for Snapshots<'_> {
     fn list(&mut self) -> Result<Vec<Offset>> {
         let entries = self.backend.names().list_names(self.dir)?;
         let snapshots = entries.iter().filter(|e| e.kind == Kind::File).filter_map(|e| {
-            let name = parse_file_name(e.name.to_str()?)?;
+            let name = parse_own_name(self.backend, self.dir, e.name.to_str()?)?;
             (name.kind == FileKind::Snapshot && name.suffix == Suffix::None).then_some(name.offset)
         });
         Ok(snapshots.collect())

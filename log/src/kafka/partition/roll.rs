@@ -29,7 +29,7 @@ impl Log {
     /// Source: Kafka `UnifiedLog.roll`, `LocalLog.roll`.
     pub fn roll(&self, expected: Option<Offset>) -> Result<Offset> {
         self.inner.locked(|writer, deferred| {
-            self.inner.check_writable()?;
+            self.inner.check_changeable(writer)?;
             self.inner.roll(writer, deferred, expected)
         })
     }

@@ -32,10 +32,11 @@ use std::path::PathBuf;
 use std::sync::Arc;
 
 use kseg_format::{AbortedTransaction, Offset, ProducerEpoch, ProducerId};
-use kseg_segment::{FileKind, Finished, Replacement, Segment, Suffix, file_name, parse_file_name};
+use kseg_segment::{FileKind, Finished, Replacement, Segment, Suffix, file_name};
 
 use crate::error::{Error, Result};
 use crate::kafka::partition::background::Deferred;
+use crate::kafka::partition::open::parse_own_name;
 use crate::kafka::partition::{Inner, Log, Writer};
 use crate::order;
 use crate::store::hooks;
@@ -171,42 +172,25 @@ impl Log {
     }
 
     /// Creates a temporary `.cleaned` segment with base offset `base`, for use with
-    /// [`replace_segments`](Log::replace_segments).
+    /// [`replace_segments`](Log::replace_segments). It voids an earlier replacement with that base offset.
     ///
     /// # Errors
     /// [`Error::Closed`] or [`Error::Fenced`] if the log is not writable. [`Error::Segment`] if the files
-    /// cannot be created. [`Error::Policy`] for a tiered topic.
+    /// cannot be created. [`Error::Policy`] for a tiered topic. [`Error::Busy`] during a [rewrite](Log::begin_rewrite).
     pub fn begin_replacement(&self, base: Offset) -> Result<Replacement> {
-        self.inner.check_writable()?;
-        self.inner.check_not_tiered()?;
-        if self.inner.has_unsettled_swap.load(Ordering::Relaxed) {
-            self.inner.locked_with_sealed(|_, _| self.inner.settle_swap())?;
-        }
-
-        let (backend, dir) = (self.inner.backend.clone(), &self.inner.dir);
-        let now_ms = self.inner.clock.now_ms();
-        Replacement::create(backend, dir, base, self.inner.segment_config(), now_ms)
-            .map_err(|e| self.inner.wrap(e))
+        self.begin_rewrite()?.begin_replacement(base)
     }
 
-    /// Deletes the files of abandoned replacement segments and returns their number. Do not call this while a
-    /// replacement is being written.
+    /// Voids all replacements that are not swapped in, deletes their files and returns the number of files.
     ///
     /// After a crash, a leftover file could make a committed swap look incomplete.
     ///
     /// # Errors
     /// [`Error::Closed`] or [`Error::Fenced`] if the log is not writable. [`Error::Io`] if a deletion fails,
-    /// which is also recorded in [`last_background_error`](Log::last_background_error).
+    /// which is also recorded in [`last_background_error`](Log::last_background_error). [`Error::Busy`] during a
+    /// [rewrite](Log::begin_rewrite).
     pub fn remove_unfinished_replacements(&self) -> Result<usize> {
-        self.inner.locked_with_sealed(|_, _| {
-            self.inner.check_writable()?;
-            self.inner.settle_swap()?;
-            let removed = self.inner.remove_with(Suffix::Cleaned);
-            let removed = removed.and_then(|removed| Ok(removed + self.inner.remove_lists()?));
-            // Record the error, because a caller that is handling another error may discard it.
-            self.inner.background_errors.note("remove-unfinished-replacements", removed.as_ref());
-            removed
-        })
+        self.begin_rewrite()?.remove_unfinished_replacements()
     }
 
     /// Replaces the `old` segments with `new`, atomically and durably.
@@ -218,8 +202,9 @@ impl Log {
     /// retention and close wait for it.
     ///
     /// # Errors
-    /// - [`Error::InvalidArgument`] if a new segment is outside the range of `old`. No file is touched.
-    /// - [`Error::Replaced`] if an old segment was truncated or replaced after it was listed.
+    /// - [`Error::InvalidArgument`] if the segments are out of order, or a new one is outside the range of `old`. No file is touched.
+    /// - [`Error::Busy`] during a [rewrite](Log::begin_rewrite).
+    /// - [`Error::Replaced`] if an old segment was truncated or replaced after it was listed, or a new one is void.
     /// - [`Error::Closed`] or [`Error::Fenced`] if the log is not writable.
     /// - [`Error::Io`] or [`Error::Segment`] if a file operation fails.
     ///
@@ -229,30 +214,7 @@ impl Log {
     ///
     /// Source: Kafka `LocalLog.replaceSegments`.
     pub fn replace_segments(&self, old: &[SealedSegment], new: &[Finished]) -> Result<()> {
-        let log = &self.inner;
-        let range = old.first().zip(old.last()).map(|(first, last)| first.base_offset()..last.end);
-        if let Some(outside) =
-            new.iter().find(|n| range.as_ref().is_none_or(|range| !range.contains(&n.base)))
-        {
-            let range = range.map_or_else(|| "empty".to_owned(), |r| format!("{}..{}", r.start, r.end));
-            let what = format!(
-                "{}: replacement segment {} is outside the offset range of the segments it replaces ({range})",
-                log.dir.display(),
-                outside.base
-            );
-            return Err(Error::InvalidArgument { what });
-        }
-        // A replay could not tell the compacted batches from another program's. Only the active segment gets new chunks.
-        let left = hooks::leave_journal(log);
-        let _sealed = log.sealed.lock();
-        log.track_health(log.settle_swap())?;
-        let prepared = left.and_then(|()| hooks::before_swap(log, range.unwrap_or_default(), new));
-        let replaced = log.replace(old, new, prepared);
-        // Only the next open knows the segments of a fenced log.
-        if !log.fence.is_set() && !log.has_unsettled_swap.load(Ordering::Relaxed) {
-            hooks::after_swap(log);
-        }
-        log.track_health(replaced)
+        self.begin_rewrite()?.replace_segments(old, new)
     }
 }
 
@@ -277,7 +239,7 @@ impl Inner {
 
     /// Performs a swap. The caller holds the `sealed` lock, so no old segment can be removed meanwhile. The
     /// writer lock is taken only to validate `old` and to publish the new list.
-    fn replace(
+    pub(super) fn replace(
         self: &Arc<Self>,
         old: &[SealedSegment],
         new: &[Finished],
@@ -343,6 +305,7 @@ impl Inner {
         let names = self.backend.names();
         let empty = self.dir.join(file_name(offset, FileKind::Log, Suffix::Cleaned));
         // The cleaner may be writing a file of that name.
+        self.rewrites.lock().void(offset);
         names.remove(&empty)?;
         names.write(&empty, &[], false)?;
 
@@ -437,6 +400,7 @@ impl Inner {
 
     fn remove_swap_files(&self) -> Result<()> {
         self.backend.names().sync_dir(&self.dir)?;
+        self.rewrites.lock().void_all();
         self.remove_with(Suffix::Swap)?;
         self.remove_with(Suffix::Cleaned)?;
         // Delete the manifest last, because its `.cleaned` suffix marks the swap as uncommitted.
@@ -446,8 +410,10 @@ impl Inner {
     }
 
     /// Removes the files of segments that have this suffix.
-    fn remove_with(&self, suffix: Suffix) -> Result<usize> {
-        self.remove_named(|name| parse_file_name(name).is_some_and(|p| p.suffix == suffix))
+    pub(super) fn remove_with(&self, suffix: Suffix) -> Result<usize> {
+        self.remove_named(|name| {
+            parse_own_name(&*self.backend, &self.dir, name).is_some_and(|p| p.suffix == suffix)
+        })
     }
 
     pub(crate) fn remove_lists(&self) -> Result<usize> {

@@ -108,7 +108,7 @@ impl Log {
         let log = &self.inner;
         log.on_segments(|segments| {
             for segment in segments.as_slice() {
-                if segment.retention_time_ms().map_err(|e| log.wrap(e))? >= timestamp.get() {
+                if segment.verified_retention_time_ms().map_err(|e| log.wrap(e))? >= timestamp.get() {
                     return segment.find_by_timestamp(timestamp, log_start).map_err(|e| log.wrap(e));
                 }
             }
@@ -121,7 +121,7 @@ impl Log {
         log.on_segments(|segments| {
             let mut best: Option<(Option<Timestamp>, usize)> = None;
             for (n, segment) in segments.as_slice().iter().enumerate() {
-                let largest = segment.largest().map_err(|e| log.wrap(e))?.timestamp;
+                let largest = segment.verified_largest().map_err(|e| log.wrap(e))?.timestamp;
                 if best.is_none_or(|(so_far, _)| largest > so_far) {
                     best = Some((largest, n));
                 }

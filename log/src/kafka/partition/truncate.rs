@@ -9,6 +9,7 @@ mod exact;
 use std::sync::Arc;
 
 use kseg_format::Offset;
+use kseg_format::checkpoint_files::LOG_STARTS;
 use kseg_io_backends::{OpenHow, Verdict};
 use kseg_segment::Segment;
 use tracing::{info, warn};
@@ -57,16 +58,17 @@ impl Log {
                 what: format!("cannot truncate to offset {offset}: offsets must not be negative"),
             });
         }
-        let _gate = hooks::before_truncation(&self.inner)?;
-        self.inner.locked_with_sealed(|writer, deferred| {
-            self.inner.check_writable()?;
-            if offset < self.log_start_offset() {
-                self.inner.check_not_tiered()?;
-            }
-            self.inner.check_descriptors()?;
-            self.inner.settle_swap()?;
-            let truncate = || self.inner.truncate_to(writer, deferred, offset);
-            self.inner.finish_or_fence(hooks::around_truncation(&self.inner, offset, truncate))
+        self.inner.with_lowered_checkpoints(offset, || {
+            self.inner.locked_with_sealed(|writer, deferred| {
+                self.inner.check_changeable(writer)?;
+                if offset < self.log_start_offset() {
+                    self.inner.check_not_tiered()?;
+                }
+                self.inner.check_descriptors()?;
+                self.inner.settle_swap()?;
+                let truncate = || self.inner.truncate_to(writer, deferred, offset);
+                self.inner.finish_or_fence(hooks::around_truncation(&self.inner, offset, truncate))
+            })
         })
     }
 
@@ -76,19 +78,20 @@ impl Log {
     /// # Errors
     /// [`Error::Segment`] or [`Error::Io`] if a file operation fails.
     pub fn truncate_active_to(&self, offset: Offset) -> Result<Option<bool>> {
-        let _gate = hooks::before_truncation(&self.inner)?;
-        self.inner.locked(|writer, deferred| {
-            self.inner.check_writable()?;
-            if offset < self.inner.active()?.base_offset() {
-                return Ok(None);
-            }
-            if offset < self.log_start_offset() {
-                self.inner.check_not_tiered()?;
-            }
-            self.inner.check_descriptors()?;
-            self.inner.settle_swap()?;
-            let truncate = || self.inner.truncate_to(writer, deferred, offset);
-            self.inner.finish_or_fence(hooks::around_truncation(&self.inner, offset, truncate)).map(Some)
+        self.inner.with_lowered_checkpoints(offset, || {
+            self.inner.locked(|writer, deferred| {
+                self.inner.check_changeable(writer)?;
+                if offset < self.inner.active()?.base_offset() {
+                    return Ok(None);
+                }
+                if offset < self.log_start_offset() {
+                    self.inner.check_not_tiered()?;
+                }
+                self.inner.check_descriptors()?;
+                self.inner.settle_swap()?;
+                let truncate = || self.inner.truncate_to(writer, deferred, offset);
+                self.inner.finish_or_fence(hooks::around_truncation(&self.inner, offset, truncate)).map(Some)
+            })
         })
     }
 
@@ -96,7 +99,6 @@ impl Log {
     /// which defaults to `offset`. As in Kafka, it may be higher: the records appended below it then count as deleted.
     ///
     /// The change is durable on return. If it is interrupted, the log reopens either unchanged or empty at `offset`.
-    /// For a log in a [`LogDir`](crate::LogDir), call its method of this name instead, which also lowers the checkpoints.
     ///
     /// # Errors
     /// [`Error::InvalidArgument`] if either offset is negative. [`Error::Segment`] or [`Error::Io`] if a file
@@ -109,19 +111,52 @@ impl Log {
                 what: format!("cannot truncate to offset {offset}: offsets must not be negative"),
             });
         }
-        let _gate = hooks::before_truncation(&self.inner)?;
-        self.inner.locked_with_sealed(|writer, deferred| {
-            self.inner.check_writable()?;
-            self.inner.check_not_tiered()?;
-            self.inner.check_descriptors()?;
-            self.inner.settle_swap()?;
-            let truncate = || self.inner.truncate_fully(writer, deferred, offset, log_start);
-            self.inner.finish_or_fence(hooks::around_truncation(&self.inner, Offset::ZERO, truncate))
+        self.inner.with_lowered_checkpoints(offset, || {
+            self.inner.locked_with_sealed(|writer, deferred| {
+                self.inner.check_changeable(writer)?;
+                self.inner.check_not_tiered()?;
+                self.inner.check_descriptors()?;
+                self.inner.settle_swap()?;
+                let truncate = || self.inner.truncate_fully(writer, deferred, offset, log_start);
+                self.inner.finish_or_fence(hooks::around_truncation(&self.inner, Offset::ZERO, truncate))
+            })
         })
     }
 }
 
 impl Inner {
+    /// Runs `truncate`, which ends the log at `end`, while neither the journal nor a checkpoint of the data directory has a higher offset.
+    ///
+    /// After a crash, such an offset would make the removed records look lost, or hide the ones that replace them.
+    fn with_lowered_checkpoints<T>(&self, end: Offset, truncate: impl FnOnce() -> Result<T>) -> Result<T> {
+        let truncate = || {
+            let _gate = hooks::before_truncation(self)?;
+            truncate()
+        };
+        let Some(dir) = self.shared.as_ref().and_then(|shared| shared.checkpoints.lock().clone()) else {
+            return truncate();
+        };
+        // The log has outlived its directory, so nothing can lower the checkpoints.
+        let dir = dir.upgrade().ok_or_else(|| Error::Closed { dir: self.dir.clone() })?;
+
+        let _one_at_a_time = self.truncating.lock();
+        let start = self.marks().log_start;
+        let is_refused =
+            end < Offset::ZERO || (end < start && self.is_tiered()) || self.check_usable().is_err();
+        if is_refused || !dir.has_log(&self.partition, &self.dir) {
+            return truncate();
+        }
+        if dir.may_exceed(LOG_STARTS, &self.partition, end) {
+            // The log lowers this file atomically with its segments.
+            self.raise_start_file(start)?;
+        }
+
+        self.marks.write().ceiling = Some(end);
+        let done = dir.lower_checkpoints(&self.partition, end).and_then(|()| truncate());
+        self.marks.write().ceiling = None;
+        done
+    }
+
     /// Fails if the process is short of descriptors. Called before a change that fences the log if it stops halfway.
     pub(crate) fn check_descriptors(&self) -> Result<()> {
         /// Two `.log` files and an index, with two descriptors each under direct I/O.
@@ -193,6 +228,7 @@ impl Inner {
             // Remove from the end, so that a crash leaves no gap.
             self.delete_later(gone.into_iter().rev().collect(), deferred)?;
             self.backend.names().sync_dir(&self.dir)?;
+            self.lower_cleaner_checkpoint(active.base_offset());
         }
         let now_ms = self.clock.now_ms();
         self.fence_on(active.truncate_to(offset, now_ms).map_err(|e| self.wrap(e)))?;
@@ -288,6 +324,7 @@ impl Inner {
 
         self.checkpoint_truncated()?;
         self.lower_start_file()?;
+        self.lower_cleaner_checkpoint(offset);
         self.end_restart(offset)
     }
 }

@@ -4,7 +4,9 @@ use std::mem;
 use std::sync::Arc;
 
 use kseg_format::{BATCH_OVERHEAD, Codec, Timestamp};
-use kseg_log::store_api::{Buffered, StoreLog, options_for_topic, set_splitting, split_overhead};
+use kseg_log::store_api::{
+    Buffered, StoreLog, options_for_topic, set_splitting, split_overhead, untracked_writer,
+};
 use kseg_log::{BatchWriter, Clock, Log, LogConfig, SystemClock};
 
 use super::Limits;
@@ -31,7 +33,7 @@ impl Batch {
     fn new(log: &Arc<Log>, batch_size: usize) -> Batch {
         let made_for = (batch_size, log.config_version());
         let options = options_for_topic(&log.config(), batch_size);
-        Batch { writer: BatchWriter::new(Arc::clone(log), options), size_max: options.batch_size, made_for }
+        Batch { writer: untracked_writer(Arc::clone(log), options), size_max: options.batch_size, made_for }
     }
 
     /// Empties the batch, and returns whether it is as [`new`](Self::new) would make it.

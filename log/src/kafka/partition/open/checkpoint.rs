@@ -11,9 +11,9 @@ use std::sync::Arc;
 use kseg_format::checkpoint_files::{LOG_STARTS, RECOVERY_POINTS};
 use kseg_format::{CleanShutdown, Offset, TopicPartition};
 use kseg_io_backends::{Backend, Verdict};
-use kseg_segment::{FileKind, Suffix, parse_file_name};
+use kseg_segment::{FileKind, Suffix};
 
-use super::{LoadReport, OpenOptions};
+use super::{LoadReport, OpenOptions, parse_own_name};
 use crate::error::{Error, Result};
 use crate::kafka::partition::Inner;
 use crate::kafka::partition::background::Deferred;
@@ -99,8 +99,9 @@ impl Checkpoint {
         let stored = Checkpoint::read(&*options.backend, dir)?;
         let entries = names.list(dir)?;
         let last = |kind| {
-            let files =
-                entries.iter().filter_map(|entry| Some((parse_file_name(entry.name.to_str()?)?, entry.len)));
+            let files = entries.iter().filter_map(|entry| {
+                Some((parse_own_name(&*options.backend, dir, entry.name.to_str()?)?, entry.len))
+            });
             let live = files.filter(|(name, _)| (name.kind, name.suffix) == (kind, Suffix::None));
             live.map(|(name, len)| (name.offset, len)).max()
         };

@@ -9,14 +9,14 @@
 //! | `*.sources` | Kafka finished the swap. The manifest is deleted |
 //! | `*.swap` with no manifest and no lower `*.cleaned` | Segments whose base offsets are within its offset range are deleted, and then it is renamed |
 //! | `.index`, `.timeindex` or `.txnindex` without a `.log` | Deleted |
-//! | An unrecognized name (`abc.log`, `notes.txt`) or a subdirectory | Left in place and reported |
+//! | An unrecognized name (`abc.log`, `notes.txt`), a `20270101.log` without batches, or a subdirectory | Left in place and reported |
 //! | `*.cut`, `*.cut.N` | Left in place |
 
 use std::path::{Path, PathBuf};
 
 use kseg_format::checkpoint_files::LEADER_EPOCHS;
-use kseg_format::{Offset, PartitionMetadata};
-use kseg_io_backends::{Backend, Entry, Kind};
+use kseg_format::{BatchHeader, Offset, PartitionMetadata};
+use kseg_io_backends::{Backend, Entry, Kind, OpenHow};
 use kseg_segment::{FileKind, FileName, Suffix, file_name, parse_file_name};
 
 use super::{Checkpoint, LoadReport, STATE_FILE};
@@ -57,7 +57,7 @@ impl Folder<'_> {
             let marked = name.strip_prefix(own_files::DAMAGED_PREFIX).and_then(|base| base.parse().ok());
             self.report.damaged_segments.extend(marked.map(Offset::new));
 
-            match parse_file_name(name) {
+            match parse_own_name(self.backend, self.dir, name) {
                 Some(parsed) => files.push((name.to_string(), parsed, entry.len)),
                 // An unfinished checkpoint write. The original file is still valid.
                 None if name.strip_suffix(".tmp") == Some(LEADER_EPOCHS) => self.remove(name)?,
@@ -148,6 +148,26 @@ impl Folder<'_> {
         self.report.removed.push(path);
         Ok(())
     }
+}
+
+/// Parses the name of a file in the partition folder `dir`, unless the file is another program's.
+///
+/// Kafka and kseg pad every offset to 20 digits. A shorter number, such as a date, counts only for a `.log` file that starts with a batch.
+pub(crate) fn parse_own_name(backend: &dyn Backend, dir: &Path, name: &str) -> Option<FileName> {
+    const DIGITS: usize = 20;
+    let parsed = parse_file_name(name)?;
+    if name.find('.') == Some(DIGITS) {
+        return Some(parsed);
+    }
+    if parsed.kind != FileKind::Log || parsed.suffix != Suffix::None {
+        return None;
+    }
+
+    let file = backend.open(&dir.join(name), OpenHow::Read).ok()?;
+    let mut start = [0; BatchHeader::MAX_LEN];
+    let len = file.read_at(&mut start, 0).ok()?;
+    let header = BatchHeader::read(&start[..len]).ok()?;
+    header.last_offset().relative_to(parsed.offset).and(Some(parsed))
 }
 
 /// Returns whether `name` is a known non-segment file: metadata, a checkpoint, its temporary file or a `.cut`

@@ -9,7 +9,7 @@
 //! |---|---|
 //! | `.index` or `.timeindex` is missing | Both are rebuilt. If `.index` is missing, producer state is also replayed from that segment on, and a missing `.txnindex` is rebuilt |
 //! | An index does not match the batches | It is rebuilt: on open for the active segment, on first use for a sealed segment, or when it rejects the entry for an appended batch. Unreadable batches, and batches whose offsets conflict with their neighbours, are not indexed |
-//! | `.timeindex` is valid but ends early | Both are rebuilt if a batch after the last offset index entry is newer. Before retention deletes a segment by time, or a reader of records skips a sealed one by time, every batch after the last time index entry is checked |
+//! | `.timeindex` is valid but ends early | Both are rebuilt if a batch after the last offset index entry is newer. Before retention deletes a segment by time, or a reader of records skips a sealed one by time, every batch after the last time index entry is checked, unless the index is stamped as complete |
 //! | `.txnindex` is invalid | It is rebuilt from the segment's transaction markers. The log file is not modified |
 //! | `.txnindex` is empty, after truncation or corruption | It is rebuilt if the segment has a marker that ends an aborted transaction |
 //! | Only `.txnindex` is missing | None. Most segments do not have one |

@@ -16,13 +16,34 @@ use crate::kafka::partition::metadata::read_topic_id;
 use crate::kafka::partition::read::Isolation;
 use crate::own_files;
 use crate::store::hooks;
+use crate::sync::current;
+
+/// A guard that keeps other threads from moving the ends of a log between the steps.
+struct Exclusive<'l>(&'l Log);
+
+impl<'l> Exclusive<'l> {
+    fn enter(log: &'l Log) -> Result<Self> {
+        log.inner.locked(|writer, _| {
+            log.inner.check_changeable(writer)?;
+            writer.exclusive = Some(current().id());
+            Ok(())
+        })?;
+        Ok(Exclusive(log))
+    }
+}
+
+impl Drop for Exclusive<'_> {
+    fn drop(&mut self) {
+        self.0.inner.writer.lock().exclusive = None;
+    }
+}
 
 impl Log {
     /// Removes the records from `offset` on, and keeps all earlier ones. Returns `false` if `offset` is at or above the log end.
     ///
     /// Unlike [`truncate_to`](Self::truncate_to), it replaces a batch that contains `offset` with a shorter one, at the cost of
-    /// four more syncs. No crash loses a record below `offset`. Nothing may append to the log during the call, and a
-    /// concurrent reader can briefly miss the records of that batch.
+    /// four more syncs. No crash loses a record below `offset`. During the call, appends and deletions by other threads fail with
+    /// [`Error::Busy`], and a concurrent reader can briefly miss the records of that batch.
     ///
     /// # Errors
     /// Those of `truncate_to`. [`Error::InvalidArgument`] if the batch is damaged, has a legacy format or needs a disabled
@@ -50,6 +71,9 @@ impl Log {
         truncate: impl FnOnce(Offset) -> Result<bool>,
         restart: impl FnOnce(Offset) -> Result<()>,
     ) -> Result<bool> {
+        hooks::write_tail(&self.inner)?;
+        let _exclusive = Exclusive::enter(self)?;
+
         // The log start can be inside a batch too. A log that ends below it would look damaged.
         let truncate = |end| {
             let is_emptied =
@@ -98,7 +122,6 @@ impl Log {
 
     /// Returns the readable records below `offset` in the batch that contains it, as a new batch with its base offset.
     fn shortened_batch(&self, offset: Offset) -> Result<Option<(Offset, Bytes)>> {
-        hooks::write_tail(&self.inner)?;
         let start = self.log_start_offset();
         if offset <= start || offset >= self.log_end_offset() {
             return Ok(None);

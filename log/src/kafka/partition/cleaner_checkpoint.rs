@@ -1,0 +1,84 @@
+//! A log's own entry in the `cleaner-offset-checkpoint` next to its folder.
+//!
+//! The entry explains gaps to readers. A Kafka broker also trusts it, so a truncation must lower it.
+
+use std::collections::BTreeMap;
+use std::path::{Path, PathBuf};
+use std::sync::{Arc, Weak};
+
+use kseg_format::checkpoint_files::CLEANER_OFFSETS;
+use kseg_format::{Offset, print_offsets};
+
+use crate::error::Result;
+use crate::kafka::partition::Inner;
+use crate::kafka::partition::offset_checkpoint::OffsetCheckpoint;
+use crate::sync::StaticMutex;
+use crate::sync::env::ProcessLocal;
+
+type Turn = StaticMutex<()>;
+
+/// A lock for each directory whose checkpoint is being changed. Standalone logs share nothing else.
+static TURNS: ProcessLocal<StaticMutex<BTreeMap<PathBuf, Weak<Turn>>>> =
+    ProcessLocal::new(StaticMutex::default);
+
+/// Runs `change` while no other thread changes the cleaner checkpoint of `dir`.
+pub fn with_cleaner_checkpoint<T>(dir: &Path, change: impl FnOnce() -> T) -> T {
+    // A loom model cannot wait for a lock that outlives it.
+    if cfg!(loom) {
+        return change();
+    }
+
+    let turns = TURNS.get();
+    let mut turns = turns.lock();
+    turns.retain(|_, turn| turn.strong_count() > 0);
+    let turn = turns.get(dir).and_then(Weak::upgrade).unwrap_or_default();
+    turns.insert(dir.to_owned(), Arc::downgrade(&turn));
+    drop(turns);
+
+    let _turn = turn.lock();
+    change()
+}
+
+impl Inner {
+    /// Replaces the log's entry with the result of `change`, if that is another offset.
+    pub(super) fn change_cleaner_checkpoint(
+        &self,
+        change: impl FnOnce(Option<Offset>) -> Option<Offset>,
+    ) -> Result<()> {
+        // The entry does not belong to a future or stray copy of the partition.
+        let is_current = self.dir.ends_with(self.partition.to_string());
+        let (true, Some(parent)) = (is_current, self.dir.parent()) else { return Ok(()) };
+        let names = self.backend.names();
+
+        with_cleaner_checkpoint(parent, || {
+            let mut file = OffsetCheckpoint::new(parent.join(CLEANER_OFFSETS));
+            let mut offsets = file.read(names)?;
+            let stored = offsets.get(&self.partition).copied();
+            let Some(offset) = change(stored).filter(|&offset| Some(offset) != stored) else { return Ok(()) };
+
+            offsets.insert(self.partition.clone(), offset);
+            let entries = offsets.iter().map(|(partition, &offset)| (partition, offset));
+            if self.shared.is_some() || file.damage().is_some() {
+                return file.write(names, entries);
+            }
+
+            // Another process can have another standalone log of this directory, so the temporary name is the log's own.
+            let temporary = file.path().with_extension(format!("{:08x}.tmp", self.name_checksum()));
+            names.write(&temporary, &print_offsets(entries), true)?;
+            names.rename(&temporary, file.path())?;
+            Ok(names.sync_dir(if parent.as_os_str().is_empty() { Path::new(".") } else { parent })?)
+        })
+    }
+
+    fn name_checksum(&self) -> u32 {
+        crc32c::crc32c(self.partition.to_string().as_bytes())
+    }
+
+    /// Lowers the entry of a compacted log after a truncation of sealed segments. kseg's own cleaner is safe without that.
+    pub(super) fn lower_cleaner_checkpoint(&self, active_base: Offset) {
+        if self.config().cleanup_policy.compact {
+            let lowered = self.change_cleaner_checkpoint(|stored| stored.min(Some(active_base)));
+            self.background_errors.note("cleaner-checkpoint", lowered);
+        }
+    }
+}

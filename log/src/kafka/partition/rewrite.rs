@@ -1,0 +1,235 @@
+//! Admits one rewrite of a log's sealed segments at a time, and refuses stale replacements.
+//!
+//! Replacements with one base offset have the same file names. Each therefore reaches its files through a lease of its own, and
+//! has a ticket, which a swap checks. `segment_swap.rs` has the steps of the swap.
+
+use std::collections::BTreeMap;
+use std::ops::Range;
+
+use kseg_format::Offset;
+use kseg_segment::{Finished, Replacement, Suffix};
+
+use crate::error::{Error, Result};
+use crate::kafka::partition::Log;
+use crate::kafka::partition::lease::Lease;
+use crate::kafka::partition::segment_swap::SealedSegment;
+use crate::runtime::random::random;
+use crate::store::hooks;
+use crate::sync::Ordering;
+
+/// The state of a log's rewrites. Its lock is taken last.
+#[derive(Debug, Default)]
+pub(crate) struct Rewrites {
+    is_running: bool,
+    /// The replacement that owns the `.cleaned` files of each base offset.
+    replacements: BTreeMap<Offset, Begun>,
+    compacted: Compacted,
+}
+
+#[derive(Debug)]
+struct Begun {
+    ticket: u64,
+    /// The number of truncations of sealed segments before it.
+    cuts: u64,
+    _lease: Lease,
+}
+
+/// The end of the part that is known to be compacted, until the next truncation of a sealed segment.
+#[derive(Clone, Copy, Debug, Default)]
+struct Compacted {
+    end: Offset,
+    cuts: u64,
+}
+
+impl Rewrites {
+    /// Takes the file names away from the replacement at `base`, if there is one.
+    pub(super) fn void(&mut self, base: Offset) {
+        self.replacements.remove(&base);
+    }
+
+    pub(super) fn void_all(&mut self) {
+        self.replacements.clear();
+    }
+}
+
+/// The exclusive right to replace the sealed segments of a log, as a round of compaction needs it.
+///
+/// Appends, reads, retention and truncations continue meanwhile.
+#[derive(Debug)]
+#[must_use = "the rewrite ends when this is dropped"]
+pub struct Rewrite<'l> {
+    log: &'l Log,
+    /// The number of truncations of sealed segments before it.
+    cuts: u64,
+}
+
+/// # Compaction: one round at a time
+impl Log {
+    /// Starts a rewrite. Until it is dropped, segments can be replaced only through it.
+    ///
+    /// # Errors
+    /// [`Error::Busy`] during another rewrite.
+    pub fn begin_rewrite(&self) -> Result<Rewrite<'_>> {
+        let cuts = self.inner.writer.lock().cuts;
+        if std::mem::replace(&mut self.inner.rewrites.lock().is_running, true) {
+            return Err(Error::Busy { dir: self.dir().to_owned(), work: "another compaction" });
+        }
+        Ok(Rewrite { log: self, cuts })
+    }
+}
+
+impl<'l> Rewrite<'l> {
+    /// Returns the log.
+    pub fn log(&self) -> &'l Log {
+        self.log
+    }
+
+    /// Returns the last value of [`set_compacted_end`](Self::set_compacted_end), or 0 if the log was reopened or a sealed segment
+    /// was truncated since. Unlike a stored checkpoint, it is never stale.
+    pub fn compacted_end(&self) -> Offset {
+        let known = self.log.inner.rewrites.lock().compacted;
+        if known.cuts == self.cuts { known.end } else { Offset::ZERO }
+    }
+
+    /// Notes in memory that no record remains that a tombstone below `end` has deleted.
+    pub fn set_compacted_end(&self, end: Offset) {
+        self.log.inner.rewrites.lock().compacted = Compacted { end, cuts: self.cuts };
+    }
+
+    /// Raises the log's entry in the `cleaner-offset-checkpoint` next to its folder, so that readers do not take the gaps below
+    /// `end` for a loss.
+    ///
+    /// # Errors
+    /// [`Error::Io`] if the file cannot be read or written.
+    pub fn checkpoint(&self, end: Offset) -> Result<()> {
+        let log = &self.log.inner;
+        let _sealed = log.sealed.lock();
+        if log.writer.lock().cuts != self.cuts {
+            return Ok(());
+        }
+        log.change_cleaner_checkpoint(|stored| stored.max(Some(end)))
+    }
+
+    /// Works like [`Log::begin_replacement`].
+    ///
+    /// # Errors
+    /// Those of that method.
+    pub fn begin_replacement(&self, base: Offset) -> Result<Replacement> {
+        let log = &self.log.inner;
+        let _sealed = log.sealed.lock();
+        log.check_writable()?;
+        log.check_not_tiered()?;
+        log.track_health(log.settle_swap())?;
+
+        let lease = Lease::new(log.backend.clone(), &log.dir);
+        let backend = lease.backend();
+        let ticket = random();
+        log.rewrites.lock().replacements.insert(base, Begun { ticket, cuts: self.cuts, _lease: lease });
+
+        let created = Replacement::create(backend, &log.dir, base, log.segment_config(), log.clock.now_ms());
+        Ok(created.map_err(|e| log.wrap(e))?.with_ticket(ticket))
+    }
+
+    /// Works like [`Log::remove_unfinished_replacements`].
+    ///
+    /// # Errors
+    /// Those of that method.
+    pub fn remove_unfinished_replacements(&self) -> Result<usize> {
+        let log = &self.log.inner;
+        log.locked_with_sealed(|_, _| {
+            log.check_writable()?;
+            log.settle_swap()?;
+            log.rewrites.lock().void_all();
+
+            let removed = log.remove_with(Suffix::Cleaned);
+            let removed = removed.and_then(|removed| Ok(removed + log.remove_lists()?));
+            // Record the error, because a caller that is handling another error may discard it.
+            log.background_errors.note("remove-unfinished-replacements", removed.as_ref());
+            removed
+        })
+    }
+
+    /// Fails if a sealed segment was truncated since the rewrite began, which explains other errors of its reads and writes.
+    ///
+    /// # Errors
+    /// [`Error::Replaced`] in that case.
+    pub fn check_untruncated(&self) -> Result<()> {
+        if self.log.inner.writer.lock().cuts == self.cuts {
+            return Ok(());
+        }
+        Err(self.replaced(self.log.active_base_offset()?))
+    }
+
+    /// Works like [`Log::replace_segments`].
+    ///
+    /// # Errors
+    /// Those of that method.
+    pub fn replace_segments(&self, old: &[SealedSegment], new: &[Finished]) -> Result<()> {
+        let log = &self.log.inner;
+        let range = replaced_range(old, new)
+            .map_err(|cause| Error::InvalidArgument { what: format!("{}: {cause}", log.dir.display()) })?;
+
+        // A replay could not tell the compacted batches from another program's. Only the active segment gets new chunks.
+        let left = hooks::leave_journal(log);
+        let _sealed = log.sealed.lock();
+        log.track_health(log.settle_swap())?;
+
+        let prepared = left.and(self.redeem(new)).and_then(|()| hooks::before_swap(log, range, new));
+        let replaced = log.replace(old, new, prepared);
+        // Only the next open knows the segments of a fenced log.
+        if !log.fence.is_set() && !log.has_unsettled_swap.load(Ordering::Relaxed) {
+            hooks::after_swap(log);
+        }
+        log.track_health(replaced)
+    }
+
+    /// Fails unless each of `new` still owns its files, and was begun after the last truncation. A ticket is valid once.
+    fn redeem(&self, new: &[Finished]) -> Result<()> {
+        let cuts = self.log.inner.writer.lock().cuts;
+        let mut rewrites = self.log.inner.rewrites.lock();
+        for finished in new {
+            let is_current = match rewrites.replacements.remove(&finished.base) {
+                Some(begun) => finished.ticket == Some(begun.ticket) && begun.cuts == cuts,
+                // The caller has created it with `kseg-segment`.
+                None => finished.ticket.is_none(),
+            };
+            if !is_current {
+                return Err(self.replaced(finished.base));
+            }
+        }
+        Ok(())
+    }
+
+    fn replaced(&self, base: Offset) -> Error {
+        Error::Replaced { dir: self.log.dir().to_owned(), base }
+    }
+}
+
+impl Drop for Rewrite<'_> {
+    fn drop(&mut self) {
+        self.log.inner.rewrites.lock().is_running = false;
+    }
+}
+
+/// Returns the offsets of `old`, or the reason why `new` cannot take their place.
+fn replaced_range(old: &[SealedSegment], new: &[Finished]) -> Result<Range<Offset>, String> {
+    let is_ascending = old.is_sorted_by(|a, b| a.end_offset() <= b.base_offset())
+        && new.is_sorted_by(|a, b| a.base < b.base && a.next_offset <= b.base);
+    if !is_ascending {
+        return Err("the segments of a swap overlap or are out of order".to_owned());
+    }
+
+    let offsets = |run: &[SealedSegment]| Some(run.first()?.base_offset()..run.last()?.end_offset());
+    let runs = Vec::from_iter(old.chunk_by(|a, b| a.end_offset() == b.base_offset()).filter_map(offsets));
+    let fits = |one: &Finished| runs.iter().any(|run| run.contains(&one.base) && one.next_offset <= run.end);
+    let Some(outside) = new.iter().find(|one| !fits(one)) else {
+        return Ok(offsets(old).unwrap_or_default());
+    };
+
+    let range =
+        offsets(old).map_or_else(|| "empty".to_owned(), |range| format!("{}..{}", range.start, range.end));
+    Err(format!(
+        "replacement segment {} is outside the offset range of the segments it replaces ({range})",
+        outside.base
+    ))
+}
