@@ -2,46 +2,91 @@
 //!
 //! Source: Kafka `Cleaner.buildOffsetMap`.
 
+use std::ops::Range;
+
 use kseg_format::{Batch, Batches, Offset};
 use kseg_log::cleanup::SealedSegment;
 
 use crate::error::{Error, Result};
 use crate::later_markers;
 use crate::offset_map::OffsetMap;
+use crate::options::CleanerOptions;
 use crate::reader::{ChunkStream, check_offsets};
-use crate::round::{Cleaner, RoundContext};
+use crate::round::{RoundContext, range};
 use crate::stats::RoundStats;
+use crate::sync::scope;
 use crate::transactions::Transactions;
 
-impl Cleaner {
-    /// Adds the dirty keys of `segments`, read from `source`, until the map is full or the segments end.
-    pub(crate) fn build_map(
+/// The keys that a map takes.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(crate) enum Keys {
+    All,
+    OfTombstones,
+}
+
+/// The records to map, and the number of keys at which the map is full.
+pub(crate) struct MapRequest {
+    pub(crate) offsets: Range<Offset>,
+    pub(crate) keys: Keys,
+    pub(crate) usable: usize,
+}
+
+/// Adds the requested keys of the `sealed` segments to `map`, until it is full.
+pub(crate) fn build_map(
+    work: &RoundContext<'_>,
+    options: &CleanerOptions,
+    sealed: &[SealedSegment],
+    request: &MapRequest,
+    map: &mut OffsetMap,
+    scratch: &mut Vec<u8>,
+    stats: &mut RoundStats,
+) -> Result<()> {
+    let Range { start: first, end } = request.offsets;
+    let segments = range(sealed, first, end);
+    let first_readable = first.max(work.log.log_start_offset());
+    let mut transactions = Transactions::default();
+    if !segments.is_empty() {
+        // Skip transactions that ended below `first`. Their marker is never read, so the producer's later
+        // records, including tombstones, would be treated as aborted.
+        let mut aborted = work.log.aborted_for_cleaning(first, end)?;
+        aborted.retain(|transaction| transaction.last_offset >= first);
+        transactions.expect(aborted);
+    }
+
+    let mut builder =
+        MapBuilder { map, request, transactions, scratch, limit: options.decompressed_limit, stats };
+    scope(|threads| {
+        let threads = options.parallel.then_some(threads);
+        let mut source = ChunkStream::of(threads, segments, Some(first), options.io_buffer_bytes);
+        builder.segments(work, segments, &mut source, first_readable)
+    })?;
+
+    let undecided = builder.transactions.undecided(first_readable);
+    let next = map.latest_offset().map_or(first, Offset::next);
+    later_markers::check(work, undecided, next, options.io_buffer_bytes)
+}
+
+/// The state of the map-building pass.
+struct MapBuilder<'i> {
+    map: &'i mut OffsetMap,
+    request: &'i MapRequest,
+    transactions: Transactions,
+    scratch: &'i mut Vec<u8>,
+    limit: usize,
+    stats: &'i mut RoundStats,
+}
+
+impl MapBuilder<'_> {
+    /// Adds the keys of `segments`, which are read from `source`.
+    fn segments(
         &mut self,
         work: &RoundContext<'_>,
         segments: &[SealedSegment],
         source: &mut ChunkStream<'_>,
-        stats: &mut RoundStats,
+        first_readable: Offset,
     ) -> Result<()> {
-        let (first, end) = (work.dirty.first, work.bound);
-        let first_readable = first.max(work.log.log_start_offset());
-        let mut transactions = Transactions::default();
-        if !segments.is_empty() {
-            // Skip transactions that ended below `first`. Their marker is never read, so the producer's later
-            // records, including tombstones, would be treated as aborted.
-            let mut aborted = work.log.aborted_for_cleaning(first, end)?;
-            aborted.retain(|transaction| transaction.last_offset >= first);
-            transactions.expect(aborted);
-        }
-        let mut indexing = MapBuilder {
-            map: &mut self.map,
-            usable: self.usable,
-            first,
-            transactions,
-            scratch: &mut self.scratch,
-            limit: self.options.decompressed_limit,
-            stats,
-        };
-        'segments: for (n, sealed) in segments.iter().enumerate() {
+        let end = self.request.offsets.end;
+        for (n, sealed) in segments.iter().enumerate() {
             work.pace.check()?;
             let path = sealed.segment().path();
             loop {
@@ -59,10 +104,14 @@ impl Cleaner {
                     }
                     batch.check_known().map_err(corrupt)?;
                     check_offsets(sealed, &batch).map_err(corrupt)?;
-                    if !indexing.batch(&batch).map_err(corrupt)? {
-                        break 'segments;
+                    if batch.base_offset() >= Some(end) {
+                        self.map.set_latest_offset(Offset::new(end.get() - 1));
+                        return Ok(());
                     }
-                    if indexing.transactions.has_unindexed_abort(first_readable) {
+                    if !self.batch(&batch).map_err(corrupt)? {
+                        return Ok(());
+                    }
+                    if self.transactions.has_unindexed_abort(first_readable) {
                         return Err(Error::UnindexedAbort { path, offset: batch.last_offset() });
                     }
                 }
@@ -71,28 +120,12 @@ impl Cleaner {
             // Skip an offset gap at the end of the segment, which would otherwise stay dirty forever.
             let next_base = segments.get(n + 1).map_or(end, SealedSegment::base_offset);
             if let Some(last) = next_base.checked_add(-1) {
-                indexing.map.set_latest_offset(last);
+                self.map.set_latest_offset(last);
             }
         }
-
-        let undecided = indexing.transactions.undecided(first_readable);
-        let next = self.map.latest_offset().map_or(first, Offset::next);
-        later_markers::check(work, undecided, next, self.options.io_buffer_bytes)
+        Ok(())
     }
-}
 
-/// The state of the map-building pass.
-struct MapBuilder<'i> {
-    map: &'i mut OffsetMap,
-    usable: usize,
-    first: Offset,
-    transactions: Transactions,
-    scratch: &'i mut Vec<u8>,
-    limit: usize,
-    stats: &'i mut RoundStats,
-}
-
-impl MapBuilder<'_> {
     /// Adds the keys of a verified batch. Returns `false` if the map is full.
     fn batch(&mut self, batch: &Batch<'_>) -> Result<bool, kseg_format::DecodeError> {
         if batch.is_control() {
@@ -104,9 +137,10 @@ impl MapBuilder<'_> {
             for record in batch.records(self.scratch, self.limit)? {
                 let record = record?;
                 if let Some(key) = record.key()
-                    && record.offset() >= self.first
+                    && self.request.offsets.contains(&record.offset())
+                    && (self.request.keys == Keys::All || record.value().is_none())
                 {
-                    if self.map.len() >= self.usable {
+                    if self.map.len() >= self.request.usable {
                         return Ok(false);
                     }
                     // Cannot fail: `usable` is less than the number of slots.
@@ -115,7 +149,7 @@ impl MapBuilder<'_> {
                 self.stats.map_records_read += 1;
             }
         }
-        if batch.last_offset() >= self.first {
+        if batch.last_offset() >= self.request.offsets.start {
             self.map.set_latest_offset(batch.last_offset());
         }
         self.stats.map_bytes_read += batch.size() as u64;

@@ -14,6 +14,7 @@ use std::sync::Arc;
 use kseg_format::checkpoint_files::CLEANER_OFFSETS;
 use kseg_format::{CheckpointError, Offset};
 use kseg_io_backends::{Backend, DirAnchor, Namespace, Stat};
+use kseg_log::store_api::with_cleaner_checkpoint;
 use kseg_log::{OffsetCheckpoint, TopicPartition};
 
 use crate::error::{Error, Result};
@@ -128,20 +129,23 @@ impl Checkpoints {
         let backend = self.backend(dir);
         let Some(cached) = self.dirs.get_mut(dir) else { return Ok(()) };
         let unwritten = std::mem::take(&mut cached.unwritten);
-        cached.refresh(backend.names())?;
 
-        // Most partitions that are deleted have no entry.
-        let removes_nothing = remove.is_some_and(|partition| cached.get(partition).is_none());
-        if removes_nothing && set.is_none() && unwritten.is_empty() && cached.file.damage().is_none() {
-            return Ok(());
-        }
+        with_cleaner_checkpoint(dir, || {
+            cached.refresh(backend.names())?;
 
-        cached.stat = None;
-        let mut offsets = std::mem::take(&mut cached.offsets);
-        offsets.extend(unwritten);
-        offsets.retain(|partition, _| retain(partition) && Some(partition) != remove);
-        offsets.extend(set.map(|(partition, offset)| (partition.clone(), offset)));
-        cached.file.write(backend.names(), offsets.iter().map(|(p, &o)| (p, o))).map_err(from_log_error)
+            // Most partitions that are deleted have no entry.
+            let removes_nothing = remove.is_some_and(|partition| cached.get(partition).is_none());
+            if removes_nothing && set.is_none() && unwritten.is_empty() && cached.file.damage().is_none() {
+                return Ok(());
+            }
+
+            cached.stat = None;
+            let mut offsets = std::mem::take(&mut cached.offsets);
+            offsets.extend(unwritten);
+            offsets.retain(|partition, _| retain(partition) && Some(partition) != remove);
+            offsets.extend(set.map(|(partition, offset)| (partition.clone(), offset)));
+            cached.file.write(backend.names(), offsets.iter().map(|(p, &o)| (p, o))).map_err(from_log_error)
+        })
     }
 
     /// Removes a partition's entry, even if the directory is not registered.
@@ -150,7 +154,8 @@ impl Checkpoints {
             return self.update(dir, |_| true, None, Some(partition));
         }
         let mut file = OffsetCheckpoint::new(dir.join(CLEANER_OFFSETS));
-        file.set(self.backend(dir).names(), partition, None).map_err(from_log_error)
+        with_cleaner_checkpoint(dir, || file.set(self.backend(dir).names(), partition, None))
+            .map_err(from_log_error)
     }
 
     /// Returns the errors of files that were malformed when last read.

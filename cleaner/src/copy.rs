@@ -20,6 +20,7 @@ use crate::options::NullKey;
 use crate::reader::{ChunkStream, check_offsets};
 use crate::round::{Cleaner, RoundContext, millis};
 use crate::stats::RoundStats;
+use crate::tombstones::EarlierTombstones;
 use crate::transactions::Transactions;
 use crate::writer::{WriteCommand, WriteSink};
 
@@ -55,6 +56,7 @@ impl Cleaner {
             let mut keep = RetentionRules {
                 sealed,
                 map: &self.map,
+                tombstones: work.tombstones.as_ref(),
                 transactions: &mut *transactions,
                 producers: &producers,
                 high_watermark: log.high_watermark(),
@@ -150,6 +152,7 @@ impl Failure {
 struct RetentionRules<'k> {
     sealed: &'k SealedSegment,
     map: &'k OffsetMap,
+    tombstones: Option<&'k EarlierTombstones>,
     transactions: &'k mut Transactions,
     producers: &'k HashMap<ProducerId, LastRecord>,
     /// The batch that ends here keeps its header, so that a follower or consumer can reach this offset.
@@ -208,7 +211,8 @@ impl RetentionRules<'_> {
 
     /// Returns whether no later record with the same key is known.
     fn is_latest(&mut self, key: &[u8], offset: Offset) -> bool {
-        let Some(found) = self.map.get(key).filter(|found| *found > offset) else { return true };
+        let latest = self.map.get(key).or_else(|| self.tombstones?.map.get(key));
+        let Some(found) = latest.filter(|found| *found > offset) else { return true };
         let Some(keys) = &mut self.keys else { return false };
         match keys.matches(key, found) {
             Ok(true) => false,
@@ -259,6 +263,7 @@ impl Retention for RetentionRules<'_> {
             return false;
         }
         record.value().is_some()
+            || self.tombstones.is_some_and(|earlier| earlier.unmapped.contains(&record.offset()))
             || if batch.magic().is_legacy() {
                 self.keep_legacy_deletes
             } else {

@@ -139,6 +139,11 @@ impl Error {
         )
     }
 
+    /// Returns whether the log has refused the work because of another round or call.
+    pub(crate) fn is_busy(&self) -> bool {
+        matches!(self, Error::Log(kseg_log::Error::Busy { .. }))
+    }
+
     /// Returns the underlying I/O error, if any.
     pub fn io(&self) -> Option<&IoError> {
         match self {

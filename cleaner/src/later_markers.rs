@@ -4,8 +4,9 @@
 //! of the marker, so only the marker shows that it is lost.
 
 use std::collections::HashSet;
+use std::ops::Range;
 
-use kseg_format::{Batch, Batches, ControlType, Offset, ProducerId};
+use kseg_format::{Batch, Batches, ControlType, DecodeError, Expected, Found, Offset, Place, ProducerId};
 use kseg_log::{Isolation, Log};
 use kseg_segment::{FileKind, Suffix, file_name};
 
@@ -15,7 +16,7 @@ use crate::transactions::control_type;
 
 /// Reads on from `next` until each of `producers` has a marker, and fails if an abort among them is not indexed.
 ///
-/// The check ends at a corrupt batch, because damage outside the round's range must not stop compaction.
+/// Also fails at a corrupt batch before the last of those markers, because it could be an abort.
 pub(crate) fn check(
     work: &RoundContext<'_>,
     mut producers: HashSet<ProducerId>,
@@ -29,7 +30,7 @@ pub(crate) fn check(
         work.pace.check()?;
         let start = next;
         let fetch = match log.read(start, read_bytes, Isolation::HighWatermark, true) {
-            Err(kseg_log::Error::Segment { source: kseg_segment::Error::Corrupt { .. }, .. }) => break,
+            Err(kseg_log::Error::Segment { source, .. }) => return Err(source.into()),
             // A deletion or a truncation has removed the records.
             Err(kseg_log::Error::OffsetOutOfRange { .. }) => break,
             fetch => fetch?,
@@ -38,24 +39,46 @@ pub(crate) fn check(
         let bytes = region.to_bytes()?;
         work.pace.moved(bytes.len() as u64);
 
+        let path = log.dir().join(file_name(place.segment, FileKind::Log, Suffix::None));
+        let mut position = place.position;
+        // The next read reports a batch that is malformed, and completes one that is cut off.
         for batch in Batches::new(&bytes).map_while(Result::ok) {
+            batch.verify().map_err(|source| Error::corrupt(&path, position, source))?;
             let ends_transaction =
                 batch.is_control() && batch.producer_id().is_some_and(|id| producers.remove(&id));
             if ends_transaction && is_unindexed_abort(log, &batch)? {
-                let path = log.dir().join(file_name(place.segment, FileKind::Log, Suffix::None));
                 return Err(Error::UnindexedAbort { path, offset: batch.last_offset() });
             }
+            if producers.is_empty() {
+                return Ok(());
+            }
+
+            // No checksum covers a base offset, and a wrong one would skip the marker.
+            if batch.last_offset() < next || batch.last_offset() >= log.log_end_offset() {
+                return Err(Error::corrupt(&path, position, misplaced(&batch, next..end)));
+            }
             next = batch.last_offset().next();
+            position += batch.size() as u64;
         }
         if next <= start {
+            Batch::parse(&bytes).map_err(|source| Error::corrupt(&path, position, source))?;
             break;
         }
     }
     Ok(())
 }
 
+fn misplaced(batch: &Batch<'_>, expected: Range<Offset>) -> DecodeError {
+    DecodeError::Corrupt {
+        field: "last offset",
+        place: Place::Batch(0),
+        expected: Expected::Between(expected.start.get(), expected.end.get() - 1),
+        found: Found::Value(batch.last_offset().get()),
+    }
+}
+
 fn is_unindexed_abort(log: &Log, marker: &Batch<'_>) -> Result<bool> {
-    let kind = marker.verify().and_then(|_| control_type(marker, &mut Vec::new()));
+    let kind = control_type(marker, &mut Vec::new());
     if !matches!(kind, Ok(Some(ControlType::Abort))) {
         return Ok(false);
     }

@@ -1,5 +1,43 @@
 //! Compaction of Kafka partition logs.
 //!
+//! ```no_run
+//! use std::{path::Path, sync::Arc};
+//! use kseg_cleaner::kseg_log::{BatchWriter, Isolation, Log, LogConfig, OpenOptions, append::WriterOptions, record::Timestamp};
+//! use kseg_cleaner::{Cleaner, CleanerOptions, Unhindered, kseg_io_backends};
+//!
+//! fn main() -> Result<(), Box<dyn std::error::Error>> {
+//!     let mut options = OpenOptions::new(kseg_io_backends::open("std")?);
+//!     options.config = LogConfig::from_pairs([("cleanup.policy", "compact")])?;
+//!     let log = Arc::new(Log::open(Path::new("data/prices-0"), options)?); // creates or reopens it
+//!
+//!     let mut writer = BatchWriter::new(log.clone(), WriterOptions::default());
+//!     for price in ["3.20", "3.50"] {
+//!         writer.append(Some(Timestamp::new(log.now_ms())), Some(b"coffee"), Some(price.as_bytes()), &[])?;
+//!     }
+//!     writer.flush()?;
+//!     log.advance_high_watermark(log.log_end_offset()); // only committed records are compacted
+//!     log.roll(None)?; // and only sealed segments
+//!
+//!     let round = Cleaner::new(CleanerOptions::default())?.compact(&log, None, &Unhindered)?;
+//!     println!("{} records became {}", round.stats.records_read, round.stats.records_written);
+//!
+//!     for record in log.records(log.log_start_offset(), Isolation::Committed)? {
+//!         println!("{:?}", record?.value); // only 3.50
+//!     }
+//!     Ok(log.close()?) // removes the replaced files
+//! }
+//! ```
+//!
+//! | To | Use |
+//! |---|---|
+//! | Run one *round* of compaction on one log | [`Cleaner::compact`], with [`CleanerOptions`] |
+//! | Cancel or slow down a round | [`Pace`], [`Throttle`] |
+//! | See what a round did | [`Round`], [`RoundStats`], [`RoundReport`] |
+//! | Compact many logs in the background | [`Manager`], with [`ManagerOptions`] and [`Threads`] |
+//! | Find out why a log is not compacted | [`Manager::status`], [`Next`], [`Uncleanable`] |
+//! | Choose logs and segments yourself | [`Sections`], [`select`], [`group`] |
+//! | Map the keys of your own data | [`OffsetMap`] |
+//!
 //! A compacted log retains at least the latest record for each key. The *clean* section has already been
 //! compacted, and the *dirty* section follows it. The end of the log cannot be compacted yet: it holds the
 //! active segment, open transactions and records newer than `min.compaction.lag.ms`.
@@ -7,40 +45,6 @@
 //! ```text
 //!  log start                first dirty         first uncleanable        active segment     log end
 //!      |------- clean ----------|---- cleanable ----|----- uncleanable -----|----- active -----|
-//! ```
-//!
-//! - [`Cleaner::compact`] runs one *round* on one log. It stores the latest offset of each dirty key in an
-//!   [`OffsetMap`], copies the segments without their obsolete records, and swaps the copies in.
-//! - [`Manager`] schedules rounds across many logs. It picks the dirtiest log, maintains checkpoints, pauses
-//!   cleaning during truncation, skips logs that fail, and reports why a log is not being compacted
-//!   ([`Next`]).
-//! - [`Sections::of`] and [`select`] decide which log to clean. They are pure functions:
-//!
-//! ```
-//! use kseg_cleaner::{LogFacts, Rules, Sections, SegmentFacts, select};
-//! use kseg_cleaner::kseg_format::{Offset, Timestamp};
-//!
-//! let segment = |base, size| SegmentFacts {
-//!     base_offset: Offset::new(base),
-//!     size,
-//!     largest_timestamp: Timestamp::new(1000),
-//!     first_batch_timestamp: None,
-//! };
-//! let sealed = [segment(0, 300), segment(100, 700)];
-//! let log = LogFacts {
-//!     sealed: &sealed,
-//!     active_base_offset: Offset::new(200),
-//!     active_size: 50,
-//!     log_start_offset: Offset::ZERO,
-//!     log_end_offset: Offset::new(210),
-//!     last_stable_offset: Offset::new(210),
-//!     checkpoint: Some(Offset::new(100)),
-//! };
-//! let rules = Rules::default();
-//! let sections = Sections::of(&log, &rules, Timestamp::new(5000));
-//!
-//! assert_eq!(sections.cleanable_ratio(), 0.7);
-//! assert_eq!(select([(&sections, &rules)]).chosen, Some(0));
 //! ```
 #![forbid(unsafe_code)]
 
@@ -75,6 +79,7 @@ mod sync;
 #[cfg(test)]
 mod test_sample;
 mod throttle;
+mod tombstones;
 mod transactions;
 mod writer;
 

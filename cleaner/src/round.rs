@@ -1,7 +1,7 @@
 //! One compaction round: builds the offset map, copies all segments up to the end of the map without their
 //! obsolete records, and swaps the copies in, one or more groups at a time.
 //!
-//! An interrupted round leaves a valid, partly cleaned log. The caller stores the round's end offset in the
+//! An interrupted round leaves a valid, partly cleaned log. A completed one has its end offset stored in the
 //! checkpoint.
 //!
 //! Source: Kafka `Cleaner.doClean`.
@@ -10,9 +10,10 @@ use std::fmt;
 use std::time::{SystemTime, UNIX_EPOCH};
 
 use kseg_format::{BatchFilter, Offset, Timestamp};
-use kseg_log::cleanup::SealedSegment;
+use kseg_log::cleanup::{Rewrite, SealedSegment};
 use kseg_log::{Isolation, Log};
 
+use crate::build_map::{Keys, MapRequest, build_map};
 use crate::dirty::Sections;
 use crate::error::{Error, Result};
 use crate::grouping::{GroupFacts, GroupLimits, group};
@@ -21,6 +22,7 @@ use crate::options::CleanerOptions;
 use crate::reader::ChunkStream;
 use crate::stats::RoundStats;
 use crate::sync::{Instant, scope};
+use crate::tombstones::EarlierTombstones;
 use crate::transactions::Transactions;
 use crate::writer::{WriteCommand, WriteSink};
 
@@ -136,8 +138,8 @@ impl Cleaner {
     /// The round covers the sealed segments below the last stable offset that are older than `min.compaction.lag.ms`. It runs
     /// regardless of `min.cleanable.dirty.ratio`, and ends early if the offset map fills up.
     ///
-    /// `checkpoint` is the latest [`Round::end`] of this log, or `None` to begin at the log start. Pass `None` after a truncation,
-    /// because the records below it count as compacted. Only one round at a time may run on a log.
+    /// `checkpoint` is the latest [`Round::end`] of this log, or `None` to begin at the log start. A stale one, as after a
+    /// truncation, can leave older values of a key in the log, but never brings a deleted key back.
     ///
     /// # Errors
     /// [`Error::Config`] if the log's `cleanup.policy` does not include `compact`. Otherwise, the errors of [`clean`](Self::clean).
@@ -153,27 +155,21 @@ impl Cleaner {
         let first_uncleanable = sections.first_uncleanable_offset;
         let first = sections.first_dirty.offset.min(first_uncleanable);
 
-        self.flush_and_clean(log, Dirty { first, first_uncleanable, now }, pace)
-    }
-
-    pub(crate) fn flush_and_clean(&mut self, log: &Log, dirty: Dirty, pace: &dyn Pace) -> Result<Round> {
-        // A durable record must not be removed in favor of one that a crash can take back.
-        if log.recovery_point() < dirty.first_uncleanable {
-            log.flush(false).map_err(Error::Log)?;
-        }
-        self.clean(log, dirty, pace)
+        self.clean(log, Dirty { first, first_uncleanable, now }, pace)
     }
 
     /// Runs one compaction round on a range that the caller has chosen, usually with [`Sections::of_log`].
     ///
-    /// Prefer [`compact`](Self::compact): this method neither checks `cleanup.policy` nor flushes the log. If a record at or above
+    /// Prefer [`compact`](Self::compact): this method does not check `cleanup.policy`. If a record at or above
     /// the last stable offset would replace one below the high watermark, the round stops before the segment with the last stable
     /// offset. Without open transactions, the two offsets are equal.
     ///
     /// Records at or above `dirty.first_uncleanable` are not removed, and replace no others. The round may run
-    /// concurrently with appends and reads, but not with another round on the same log.
+    /// concurrently with appends and reads. It stores its end in the `cleaner-offset-checkpoint` next to the log's folder, by which
+    /// readers recognize its gaps.
     ///
     /// # Errors
+    /// - [`Error::Log`] with [`Busy`](kseg_log::Error::Busy) during another round on the same log.
     /// - [`Error::Range`] if the dirty range ends before it starts.
     /// - [`Error::Corrupt`] or [`Error::Rebuild`] if a batch cannot be decoded or re-encoded.
     /// - [`Error::UnindexedAbort`] if the index of an aborted transaction in the dirty range is lost.
@@ -182,7 +178,25 @@ impl Cleaner {
     ///
     /// After an error, completed segment swaps remain and the rest of the log is unchanged.
     pub fn clean(&mut self, log: &Log, dirty: Dirty, pace: &dyn Pace) -> Result<Round> {
-        self.run_round(log, dirty, pace, true)
+        let rewrite = log.begin_rewrite()?;
+        let round = self.rewrite(&rewrite, dirty, pace)?;
+        if let Some(end) = round.end {
+            rewrite.checkpoint(end)?;
+        }
+        Ok(round)
+    }
+
+    /// Works like [`clean`](Self::clean), but leaves the checkpoint to a manager.
+    pub(crate) fn clean_managed(&mut self, log: &Log, dirty: Dirty, pace: &dyn Pace) -> Result<Round> {
+        self.rewrite(&log.begin_rewrite()?, dirty, pace)
+    }
+
+    fn rewrite(&mut self, rewrite: &Rewrite<'_>, dirty: Dirty, pace: &dyn Pace) -> Result<Round> {
+        let round = self.run_round(rewrite.log(), dirty, pace, Some(rewrite));
+        if round.as_ref().is_err_and(|error| !error.is_abort()) {
+            rewrite.check_untruncated()?;
+        }
+        round
     }
 
     /// Performs a dry run of [`clean`](Self::clean), which reads the same data but writes nothing.
@@ -190,10 +204,17 @@ impl Cleaner {
     /// # Errors
     /// The errors of `clean`, except write errors.
     pub fn plan(&mut self, log: &Log, dirty: Dirty, pace: &dyn Pace) -> Result<Round> {
-        self.run_round(log, dirty, pace, false)
+        self.run_round(log, dirty, pace, None)
     }
 
-    fn run_round(&mut self, log: &Log, dirty: Dirty, pace: &dyn Pace, write: bool) -> Result<Round> {
+    /// Runs a round, which without `rewrite` is a dry run.
+    fn run_round(
+        &mut self,
+        log: &Log,
+        dirty: Dirty,
+        pace: &dyn Pace,
+        rewrite: Option<&Rewrite<'_>>,
+    ) -> Result<Round> {
         let begun = Instant::now();
         let mut stats = RoundStats::default();
         let stable = log.last_stable_offset();
@@ -202,24 +223,30 @@ impl Cleaner {
         if dirty.first > bound {
             return Err(Error::Range { first_dirty: dirty.first, end: bound });
         }
-        // Files left by a failed round would make a later swap look incomplete.
-        if write {
-            log.remove_unfinished_replacements()?;
+        if let Some(rewrite) = rewrite {
+            // The segments must be those for which the rewrite knows the compacted part.
+            rewrite.check_untruncated()?;
+            // A durable record must not be removed in favor of one that a crash can take back.
+            if log.recovery_point() < bound {
+                log.flush(false)?;
+            }
+            // Files left by a failed round would make a later swap look incomplete.
+            rewrite.remove_unfinished_replacements()?;
         }
+
         self.map.clear();
         let keep_deletes_after = self.legacy_horizon(log, &sealed, dirty.first)?;
-        let work = RoundContext { log, dirty, bound, pace, write, keep_deletes_after };
+        let tombstones = None;
+        let mut work =
+            RoundContext { log, dirty, pace, write: rewrite.is_some(), keep_deletes_after, tombstones };
         let (size, parallel) = (self.options.io_buffer_bytes, self.options.parallel);
-        let mapped = range(&sealed, dirty.first, bound);
-        scope(|threads| {
-            let mut source = ChunkStream::of(parallel.then_some(threads), mapped, Some(dirty.first), size);
-            self.build_map(&work, mapped, &mut source, &mut stats)
-        })?;
+        let request = MapRequest { offsets: dirty.first..bound, keys: Keys::All, usable: self.usable };
+        build_map(&work, &self.options, &sealed, &request, &mut self.map, &mut self.scratch, &mut stats)?;
 
         if self.replaces_committed(log, stable, pace)? {
             let first_uncleanable = boundary(&sealed, active, stable);
             let committed = Dirty { first: dirty.first.min(first_uncleanable), first_uncleanable, ..dirty };
-            return self.run_round(log, committed, pace, write);
+            return self.run_round(log, committed, pace, rewrite);
         }
 
         stats.map_time = begun.elapsed();
@@ -228,11 +255,18 @@ impl Cleaner {
             return Ok(Round { end: None, stats });
         };
         let end = latest.next();
+
+        let known = rewrite.map_or(Offset::ZERO, Rewrite::compacted_end);
+        let unknown = known.max(log.log_start_offset())..dirty.first;
+        if !unknown.is_empty() {
+            work.tombstones = Some(EarlierTombstones::read(&work, &self.options, &sealed, unknown, stable)?);
+        }
+
         let copied = range(&sealed, Offset::ZERO, end);
         let groups = group(&facts(log, copied)?, &limits(log, bound));
         let done = scope(|threads| {
             let threads = parallel.then_some(threads);
-            let mut writes = if write { WriteSink::to(threads, log) } else { WriteSink::Discard };
+            let mut writes = rewrite.map_or(WriteSink::Discard, |rewrite| WriteSink::to(threads, rewrite));
             let mut source = ChunkStream::of(threads, copied, None, size);
             let done = self.copy(&work, copied, groups, &mut source, &mut writes, &mut stats);
             drop(source);
@@ -245,8 +279,13 @@ impl Cleaner {
         if let Err(error) = done {
             // Remove partial output. If this fails, the log reports it, and the next round or the next open
             // tries again.
-            let _ = write.then(|| log.remove_unfinished_replacements());
+            let _ = rewrite.map(Rewrite::remove_unfinished_replacements);
             return Err(error);
+        }
+
+        if let Some(rewrite) = rewrite {
+            let unmapped = work.tombstones.as_ref().and_then(EarlierTombstones::first_unmapped);
+            rewrite.set_compacted_end(known.max(unmapped.unwrap_or(end)));
         }
         stats.map_utilization = self.map.utilization();
         stats.time = begun.elapsed();
@@ -319,12 +358,12 @@ impl fmt::Debug for Cleaner {
 pub(crate) struct RoundContext<'w> {
     pub(crate) log: &'w Log,
     pub(crate) dirty: Dirty,
-    /// The end of the range, at a segment's boundary.
-    pub(crate) bound: Offset,
     pub(crate) pace: &'w dyn Pace,
     /// Whether the copies are written and swapped in.
     pub(crate) write: bool,
     pub(crate) keep_deletes_after: i64,
+    /// Set if the log cannot confirm that the part below the dirty range is compacted.
+    pub(crate) tombstones: Option<EarlierTombstones>,
 }
 
 /// Returns the segments that overlap `from..to`.

@@ -26,6 +26,33 @@ pub struct Selection {
 ///
 /// Pass only compacted logs that are not being cleaned, paused or marked uncleanable. Logs with neither clean
 /// nor cleanable bytes are skipped.
+///
+/// ```
+/// use kseg_cleaner::{LogFacts, Rules, Sections, SegmentFacts, select};
+/// use kseg_cleaner::kseg_format::{Offset, Timestamp};
+///
+/// let segment = |base, size| SegmentFacts {
+///     base_offset: Offset::new(base),
+///     size,
+///     largest_timestamp: Timestamp::new(1000),
+///     first_batch_timestamp: None,
+/// };
+/// let sealed = [segment(0, 300), segment(100, 700)];
+/// let log = LogFacts {
+///     sealed: &sealed,
+///     active_base_offset: Offset::new(200),
+///     active_size: 50,
+///     log_start_offset: Offset::ZERO,
+///     log_end_offset: Offset::new(210),
+///     last_stable_offset: Offset::new(210),
+///     checkpoint: Some(Offset::new(100)),
+/// };
+/// let rules = Rules::default();
+/// let sections = Sections::of(&log, &rules, Timestamp::new(5000));
+///
+/// assert_eq!(sections.cleanable_ratio(), 0.7);
+/// assert_eq!(select([(&sections, &rules)]).chosen, Some(0));
+/// ```
 pub fn select<'a>(candidates: impl IntoIterator<Item = (&'a Sections, &'a Rules)>) -> Selection {
     let mut selection = Selection {
         chosen: None,

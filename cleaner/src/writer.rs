@@ -8,8 +8,8 @@ use std::time::SystemTime;
 
 use bytes::Bytes;
 use kseg_format::{AbortedTransaction, Batches, DecodeError, Expected, Found, Offset, Place};
-use kseg_log::cleanup::SealedSegment;
-use kseg_log::{Finished, Log, Replacement};
+use kseg_log::cleanup::{Rewrite, SealedSegment};
+use kseg_log::{Finished, Replacement};
 
 use crate::error::{Error, Result};
 use crate::sync::{Receiver, Scope, Sender, bounded};
@@ -50,18 +50,21 @@ pub(crate) enum WriteSink<'l> {
 
 impl<'l> WriteSink<'l> {
     /// Creates a writer. It runs in the background if `scope` is given and a thread can be spawned.
-    pub(crate) fn to<'scope>(scope: Option<&'scope Scope<'scope, '_>>, log: &'l Log) -> WriteSink<'l>
+    pub(crate) fn to<'scope>(
+        scope: Option<&'scope Scope<'scope, '_>>,
+        rewrite: &'l Rewrite<'l>,
+    ) -> WriteSink<'l>
     where
         'l: 'scope,
     {
         let threaded = scope.and_then(|scope| {
             let (commands, taken) = bounded(QUEUE_CAPACITY);
             let (end, ended) = bounded(1);
-            let thread = move || drop(end.send(run_writer(Writer::new(log), &taken)));
+            let thread = move || drop(end.send(run_writer(Writer::new(rewrite), &taken)));
             crate::sync::spawn_scoped(scope, "kseg-cleaner-write", thread).ok()?;
             Some(WriteSink::Background { commands, ended })
         });
-        threaded.unwrap_or_else(|| WriteSink::Inline(Box::new(Writer::new(log))))
+        threaded.unwrap_or_else(|| WriteSink::Inline(Box::new(Writer::new(rewrite))))
     }
 
     /// Submits a command. May return the error of an earlier command.
@@ -98,7 +101,7 @@ fn run_writer<'l>(mut writer: Writer<'l>, commands: &Receiver<WriteCommand<'l>>)
 
 /// The executor of write commands.
 pub(crate) struct Writer<'l> {
-    log: &'l Log,
+    rewrite: &'l Rewrite<'l>,
     output: Option<Output<'l>>,
     /// Segments whose copies are complete, and the copies.
     complete: (Vec<SealedSegment>, Vec<Finished>),
@@ -108,15 +111,15 @@ pub(crate) struct Writer<'l> {
 }
 
 impl<'l> Writer<'l> {
-    fn new(log: &'l Log) -> Self {
-        let swap_bytes = u64::try_from(log.config().segment_size_max()).unwrap_or(0);
-        Writer { log, output: None, complete: Default::default(), swap_bytes, segments_written: 0 }
+    fn new(rewrite: &'l Rewrite<'l>) -> Self {
+        let swap_bytes = u64::try_from(rewrite.log().config().segment_size_max()).unwrap_or(0);
+        Writer { rewrite, output: None, complete: Default::default(), swap_bytes, segments_written: 0 }
     }
 
     fn take(&mut self, command: WriteCommand<'_>) -> Result<()> {
         match (command, &mut self.output) {
             (WriteCommand::Begin { base, modified }, _) => {
-                self.output = Some(Output::begin(self.log, base, modified)?);
+                self.output = Some(Output::begin(self.rewrite, base, modified)?);
             }
             (WriteCommand::Aborted(ended), Some(output)) => output.aborted.extend(ended),
             (WriteCommand::Batches(batches), Some(output)) => output.write(batches)?,
@@ -139,7 +142,7 @@ impl<'l> Writer<'l> {
     fn swap_in(&mut self) -> Result<()> {
         let (old, new) = std::mem::take(&mut self.complete);
         if !new.is_empty() {
-            self.log.replace_segments(&old, &new)?;
+            self.rewrite.replace_segments(&old, &new)?;
             self.segments_written += new.len() as u64;
         }
         Ok(())
@@ -148,7 +151,7 @@ impl<'l> Writer<'l> {
 
 /// The output segments of a group. A new one starts when an index fills or a relative offset overflows.
 struct Output<'l> {
-    log: &'l Log,
+    rewrite: &'l Rewrite<'l>,
     modified: Option<SystemTime>,
     into: Replacement,
     finished: Vec<Finished>,
@@ -157,9 +160,9 @@ struct Output<'l> {
 }
 
 impl<'l> Output<'l> {
-    fn begin(log: &'l Log, base: Offset, modified: Option<SystemTime>) -> Result<Output<'l>> {
-        let into = log.begin_replacement(base)?;
-        Ok(Output { log, modified, into, finished: Vec::new(), aborted: Vec::new() })
+    fn begin(rewrite: &'l Rewrite<'l>, base: Offset, modified: Option<SystemTime>) -> Result<Output<'l>> {
+        let into = rewrite.begin_replacement(base)?;
+        Ok(Output { rewrite, modified, into, finished: Vec::new(), aborted: Vec::new() })
     }
 
     fn write(&mut self, mut batches: Bytes) -> Result<()> {
@@ -195,7 +198,7 @@ impl<'l> Output<'l> {
     }
 
     fn next_segment(&mut self, base: Offset) -> Result<()> {
-        let full = std::mem::replace(&mut self.into, self.log.begin_replacement(base)?);
+        let full = std::mem::replace(&mut self.into, self.rewrite.begin_replacement(base)?);
         if full.size() == 0 {
             // The segment is empty because its base offset is too far below the first batch.
             full.discard()?;

@@ -230,7 +230,7 @@ impl Manager {
             now: Timestamp::new(self.clock.now_ms()),
         };
         let pace = ManagedPace { manager: self, stop, partition: &job.partition, log: &job.log };
-        let cleaned = cleaner.flush_and_clean(&job.log, dirty, &pace);
+        let cleaned = cleaner.clean_managed(&job.log, dirty, &pace);
         let end = cleaned.as_ref().ok().and_then(|round| round.end);
         let ended = taken.cleaned(end, write);
         let mut shared = self.shared.lock();
@@ -247,6 +247,8 @@ impl Manager {
                 pass.cleaned = Some((job.partition.clone(), job.first_dirty, round));
                 None
             }
+            // A later pass finds the log again.
+            Err(error) if error.is_busy() => None,
             Err(error) if error.is_abort() => {
                 shared.totals.aborted += 1;
                 pass.aborted = Some(job.partition.clone());
@@ -337,7 +339,7 @@ impl Manager {
                     shared.totals.segments_deleted += count as u64;
                     None
                 }
-                Err(error) => Some(Error::Log(error)),
+                Err(error) => Some(Error::Log(error)).filter(|error| !error.is_busy()),
             };
             for error in failed.into_iter().chain(ended.err()) {
                 self.mark(&mut shared, &partition, &error);

@@ -1,5 +1,6 @@
 //! Integration tests of compaction.
 
+mod alone;
 mod cases;
 mod concurrency;
 mod faults;
@@ -12,6 +13,8 @@ mod rounds;
 mod sample;
 mod sections;
 mod selection;
+#[cfg(not(loom))]
+mod simulation;
 mod sweep;
 mod transactions;
 

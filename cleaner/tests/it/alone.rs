@@ -1,0 +1,144 @@
+//! The rules that a log enforces for a program that uses the cleaner without a store.
+
+use std::path::Path;
+use std::sync::Arc;
+
+use bytes::BytesMut;
+use kseg_cleaner::{Cleaner, CleanerOptions, Error, Pace, Unhindered};
+use kseg_format::{
+    BatchOptions, EndTransactionMarker, LeaderEpoch, Offset, Origin, Producer, ProducerEpoch, ProducerId,
+    RecordBatchBuilder, Sequence, Timestamp, testing,
+};
+use kseg_io_backends::Backend;
+use kseg_log::{Isolation, Log, LogConfig, OpenOptions};
+
+const DIR: &str = "/data/t-0";
+
+fn memory() -> Arc<dyn Backend> {
+    kseg_io_backends::open("memory").unwrap()
+}
+
+fn open(disk: &Arc<dyn Backend>) -> Log {
+    let pairs = [("cleanup.policy", "compact"), ("delete.retention.ms", "0"), ("segment.bytes", "1048576")];
+    let config = LogConfig::from_pairs(pairs).unwrap();
+    Log::open(Path::new(DIR), OpenOptions { config, ..OpenOptions::new(disk.clone()) }).unwrap()
+}
+
+fn commit(log: &Log, batch: BytesMut, origin: Origin) {
+    log.append_as_leader(batch, LeaderEpoch::new(0), origin).unwrap();
+    log.advance_high_watermark(log.log_end_offset());
+}
+
+fn put(log: &Log, key: &str, value: Option<&str>) {
+    let mut builder = RecordBatchBuilder::new(BatchOptions::default());
+    builder.append(Some(Timestamp::new(1)), Some(key.as_bytes()), value.map(str::as_bytes), &[]).unwrap();
+    let mut batch = BytesMut::new();
+    builder.finish(&mut batch).unwrap();
+    commit(log, batch, Origin::Client);
+}
+
+fn cleaner() -> Cleaner {
+    let mut options = CleanerOptions::default();
+    options.map_bytes = 4096;
+    Cleaner::new(options).unwrap()
+}
+
+fn keys(log: &Log) -> Vec<String> {
+    let records = log.records(log.log_start_offset(), Isolation::Committed).unwrap();
+    records.map(|record| String::from_utf8(record.unwrap().key.unwrap().into()).unwrap()).collect()
+}
+
+fn checkpoint(disk: &Arc<dyn Backend>) -> String {
+    let bytes = disk.names().read(Path::new("/data/cleaner-offset-checkpoint"), 100).unwrap();
+    String::from_utf8(bytes.unwrap()).unwrap()
+}
+
+#[test]
+fn a_second_round_is_refused() {
+    struct Intruder<'l>(&'l Log);
+    impl Pace for Intruder<'_> {
+        fn check(&self) -> kseg_cleaner::Result<()> {
+            let second = cleaner().compact(self.0, None, &Unhindered);
+            assert!(matches!(second, Err(Error::Log(kseg_log::Error::Busy { .. }))), "{second:?}");
+            assert!(matches!(self.0.remove_unfinished_replacements(), Err(kseg_log::Error::Busy { .. })));
+            Ok(())
+        }
+
+        fn moved(&self, _bytes: u64) {}
+    }
+
+    let log = open(&memory());
+    ["a", "b", "a"].into_iter().for_each(|key| put(&log, key, Some("x")));
+    log.roll(None).unwrap();
+
+    cleaner().compact(&log, None, &Intruder(&log)).unwrap();
+    assert_eq!(keys(&log), ["b", "a"]);
+}
+
+#[test]
+fn a_stale_checkpoint_costs_no_tombstone() {
+    // The second number of tombstones does not fit in their map.
+    for count in [1, 3000] {
+        let log = open(&memory());
+        for value in [Some("x"), None] {
+            (0..count).for_each(|key| put(&log, &key.to_string(), value));
+        }
+
+        for _ in 0..3 {
+            let stale = log.log_end_offset();
+            put(&log, "other", Some("x"));
+            log.roll(None).unwrap();
+            cleaner().compact(&log, Some(stale), &Unhindered).unwrap();
+        }
+        assert_eq!(keys(&log), ["other"]);
+    }
+}
+
+#[test]
+fn a_closed_log_has_no_replaced_values_and_no_unexplained_gap() {
+    let disk = memory();
+    let log = open(&disk);
+    (0..4).for_each(|_| put(&log, "key", Some(&"x".repeat(600_000))));
+    log.roll(None).unwrap();
+    cleaner().compact(&log, None, &Unhindered).unwrap();
+    log.close().unwrap();
+
+    let size: u64 = disk.names().list(Path::new(DIR)).unwrap().iter().map(|entry| entry.len).sum();
+    assert!(size < 601_000, "{size}");
+    assert_eq!(Log::open_read_only(Path::new(DIR), disk.clone()).unwrap().gaps().count(), 0);
+
+    assert_eq!(checkpoint(&disk), "0\n1\nt 0 4\n");
+    open(&disk).truncate_to(Offset::new(3)).unwrap();
+    assert_eq!(checkpoint(&disk), "0\n1\nt 0 3\n");
+}
+
+#[test]
+fn a_round_stops_at_damage_that_could_hide_an_abort() {
+    let disk = memory();
+    let log = open(&disk);
+    put(&log, "price", Some("committed"));
+
+    let base_sequence = Some(Sequence::new(0));
+    let producer = Producer { id: ProducerId::new(7), epoch: ProducerEpoch::new(0), base_sequence };
+    let options = BatchOptions { producer: Some(producer), transactional: true, ..BatchOptions::default() };
+    commit(&log, testing::batch(options, 1, Some(b"price"), ["aborted"]), Origin::Client);
+    log.roll(None).unwrap();
+    put(&log, "other", Some("x"));
+
+    let mut batch = BytesMut::new();
+    let marker = EndTransactionMarker { committed: false, coordinator_epoch: 0 };
+    marker
+        .encode_batch(Offset::ZERO, Timestamp::new(1), None, (producer.id, producer.epoch), &mut batch)
+        .unwrap();
+    commit(&log, batch, Origin::Coordinator);
+
+    let path = Path::new(DIR).join("00000000000000000002.log");
+    disk.names().remove(&path.with_extension("txnindex")).unwrap();
+    let intact = disk.names().read(&path, 4096).unwrap().unwrap();
+    for at in 0..intact.len() {
+        let mut damaged = intact.clone();
+        damaged[at] ^= 1;
+        disk.names().write(&path, &damaged, false).unwrap();
+        assert!(cleaner().compact(&log, None, &Unhindered).is_err(), "byte {at}");
+    }
+}

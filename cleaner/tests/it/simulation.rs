@@ -1,0 +1,151 @@
+//! A simulation of a `Log` with the cleaner, through their public API alone. `docs/simulation.md` describes it.
+//!
+//! Each seed has several lives of a process. In each, two threads make random calls until a fault or a random end.
+
+mod calls;
+mod model;
+
+use std::path::Path;
+use std::sync::Arc;
+use std::time::Duration;
+
+use kseg_cleaner::{Manager, ManagerOptions};
+use kseg_io_backends::env::{self, Mutex, simulation};
+use kseg_io_backends::{Backend, Faulty, Loss, PowerLoss};
+use kseg_log::{Log, LogConfig, LogDir, LogDirOptions, OpenOptions, SystemClock, TopicPartition};
+
+use self::calls::{Caller, Stale};
+use self::model::Model;
+use crate::sample::simulation_seeds;
+
+const LIVES: u32 = 4;
+const CALLS: u64 = 60;
+const BACKENDS: [&str; 6] = ["std", "default", "mmap", "uring", "std+direct", "uring+direct"];
+const CONFIG: [(&str, &str); 5] = [
+    ("cleanup.policy", "compact,delete"),
+    ("retention.ms", "-1"),
+    ("delete.retention.ms", "0"),
+    ("min.cleanable.dirty.ratio", "0"),
+    ("segment.index.bytes", "1024"),
+];
+
+/// The handles of one process.
+struct Life {
+    log: Arc<Log>,
+    dir: Option<LogDir>,
+    manager: Arc<Manager>,
+}
+
+fn below(limit: u64) -> u64 {
+    env::random() % limit
+}
+
+#[test]
+fn random_calls_on_a_compacted_log_lose_and_revive_nothing() {
+    let fails = |&seed: &u64| std::panic::catch_unwind(|| simulation::run(seed, move || run(seed))).is_err();
+    let failed = Vec::from_iter(simulation_seeds(16, 2000).filter(fails));
+    assert_eq!(failed, [0_u64; 0], "these seeds failed");
+}
+
+fn run(seed: u64) {
+    let spec = BACKENDS[below(BACKENDS.len() as u64) as usize];
+    let has_dir = below(2) == 0;
+    println!("seed {seed}: {spec}, in a data directory: {has_dir}");
+
+    let mut disk = Arc::new(PowerLoss::imitating(spec.parse().unwrap(), seed));
+    let model = Arc::new(Mutex::new(Model::default()));
+    let stale = Arc::new(Mutex::new(Stale::default()));
+    for _ in 0..LIVES {
+        let life = Life::open(&disk, has_dir);
+        model.lock().check_reopened(&life.log);
+
+        let has_fault = plan_fault(&disk);
+        let life = Arc::new(life);
+        let threads = ["first", "second"].map(|name| {
+            let mut caller = Caller::new(life.clone(), model.clone(), stale.clone());
+            env::spawn(name, move || (0..below(CALLS)).for_each(|_| caller.call())).unwrap()
+        });
+        threads.into_iter().for_each(|thread| thread.join().unwrap());
+
+        life.end(&mut model.lock());
+        drop(life);
+        if has_fault || below(2) == 0 {
+            println!("power loss");
+            disk.cut_at(0);
+            disk = Arc::new(disk.after(if below(3) == 0 {
+                Loss::Everything
+            } else {
+                Loss::Random(env::random())
+            }));
+        }
+    }
+    model.lock().check_reopened(&Life::open(&disk, has_dir).log);
+}
+
+/// Schedules a fault in every second life, and returns whether it has.
+fn plan_fault(disk: &PowerLoss) -> bool {
+    let call = disk.calls() + below(600);
+    let choice = below(6);
+    match choice {
+        0 => disk.cut_at(call),
+        1 => disk.fill_at(call),
+        2 => disk.fail_sync(1 + below(60)),
+        _ => return false,
+    }
+    println!("fault {choice}");
+    true
+}
+
+impl Life {
+    fn open(disk: &Arc<PowerLoss>, has_dir: bool) -> Life {
+        let is_traced = std::env::var_os("KSEG_TRACE").is_some();
+        let backend: Arc<dyn Backend> = Arc::new(Faulty::with_rule(disk.clone(), move |call, path, _| {
+            env::sleep(Duration::from_micros(below(200)));
+            if is_traced {
+                println!("    {call:?} {}", path.display());
+            }
+            None
+        }));
+        let root = Path::new("/data");
+        let config = LogConfig::from_pairs(CONFIG).unwrap();
+        let manager =
+            Manager::new(ManagerOptions::default(), backend.clone(), Arc::new(SystemClock)).unwrap();
+
+        if !has_dir {
+            let log = Arc::new(
+                Log::open(&root.join("t-0"), OpenOptions { config, ..OpenOptions::new(backend) }).unwrap(),
+            );
+            manager.add(root, log.clone()).unwrap();
+            return Life { log, dir: None, manager };
+        }
+
+        let dir = LogDir::open(root, LogDirOptions { config, ..LogDirOptions::new(backend) }).unwrap();
+        dir.set_compaction(Some(manager.clone()));
+        let log = dir.get_or_create(&TopicPartition::new("t", 0), None).unwrap();
+        Life { log, dir: Some(dir), manager }
+    }
+
+    /// Closes the log, abandons it or leaves it to be dropped.
+    fn end(&self, model: &mut Model) {
+        if !model.is_stopped {
+            model.check_open(&self.log);
+        }
+
+        let choice = below(3);
+        println!("end {choice}");
+        match choice {
+            0 => _ = self.close(),
+            1 => self.log.abandon(),
+            _ => {}
+        }
+        model.note_durable(self.log.durable_offset());
+    }
+
+    /// Returns whether the close has reported success.
+    fn close(&self) -> bool {
+        match &self.dir {
+            Some(dir) => dir.shutdown().is_ok_and(|report| report.clean),
+            None => self.log.close().is_ok(),
+        }
+    }
+}
