@@ -22,11 +22,11 @@ use bytes::BytesMut;
 pub use error::FilterError;
 
 use crate::batch::Batch;
-use crate::batch::builder::{BatchOptions, Producer, RecordBatchBuilder};
+use crate::batch::builder::{BatchOptions, RecordBatchBuilder};
 use crate::batches::Batches;
-use crate::codec::{Codec, Magic, TimestampType};
+use crate::codec::Magic;
 use crate::error::{DecodeError, EncodeError};
-use crate::number::{Offset, ProducerEpoch, ProducerId, Timestamp};
+use crate::number::{Offset, Timestamp};
 use crate::record::Record;
 use crate::records::Records;
 
@@ -311,15 +311,11 @@ impl BatchFilter {
     ) -> Result<(), Fault> {
         let header = batch.header();
         let legacy = header.magic().is_legacy();
-        let timestamp_type = header.timestamp_type().unwrap_or(TimestampType::CreateTime);
         *self.builder.options_mut() = BatchOptions {
             codec: header.codec()?,
-            timestamp_type,
-            log_append_time: header.max_timestamp(),
             base_offset: Offset::new(if legacy { kept.first } else { header.raw_base_offset() }),
-            last_offset: if legacy { None } else { Some(header.last_offset()) },
             delete_horizon: horizon.map(Timestamp::new),
-            ..options_of(batch)
+            ..BatchOptions::from_header(header)
         };
         for (record, stays) in records.zip(&self.kept) {
             let record = record?;
@@ -343,31 +339,10 @@ impl BatchFilter {
         if batch.magic().is_legacy() {
             return Err(Fault::EmptiedLegacy);
         }
-        *self.builder.options_mut() = BatchOptions {
-            codec: Codec::None,
-            timestamp_type: batch.attributes().timestamp_type(),
-            base_offset: Offset::new(batch.raw_base_offset()),
-            ..options_of(batch)
-        };
+        *self.builder.options_mut() = BatchOptions::from_header(batch);
         self.builder.finish_empty(out, batch.last_offset(), batch.max_timestamp())?;
         done.note(batch.last_offset(), batch.max_timestamp(), batch.last_offset());
         Ok(())
-    }
-}
-
-/// Returns options with the leader epoch, producer and flags of `batch`.
-fn options_of(batch: &Batch<'_>) -> BatchOptions {
-    let header = batch.header();
-    BatchOptions {
-        leader_epoch: header.leader_epoch(),
-        producer: Some(Producer {
-            id: header.producer_id().unwrap_or(ProducerId::new(-1)),
-            epoch: header.producer_epoch().unwrap_or(ProducerEpoch::new(-1)),
-            base_sequence: header.base_sequence(),
-        }),
-        transactional: header.is_transactional(),
-        control: header.is_control(),
-        ..BatchOptions::default()
     }
 }
 

@@ -3,19 +3,6 @@
 //! A batch is a header followed by records. Kafka uses the same format on disk and on the wire. This crate
 //! works on byte buffers and does no I/O. It reads all three format versions (magic 0, 1 and 2).
 //!
-//! - [`Batch`] is a borrowed view of a batch, and [`BatchMut`] edits its header in place.
-//! - [`Batches`] iterates over a buffer, and [`frame`] finds batch boundaries in a file.
-//! - [`RecordBatchBuilder`] builds new batches.
-//! - [`assign_offsets`] validates a client's records and assigns offsets, as a partition leader does.
-//! - [`internal_topics`] decodes committed offsets, transaction state and cluster metadata.
-//!
-//! The crate also encodes and decodes producer snapshots, transaction indexes, checkpoints,
-//! `partition.metadata` and `meta.properties`.
-//!
-//! Corrupt input never causes a panic or an allocation based on an unchecked length field. Input that Kafka
-//! 4.3.1 rejects is rejected, and [`DecodeError::kafka_name`] returns the matching exception. Input that
-//! Kafka accepts is decoded identically, except for a few malformed cases listed in the README.
-//!
 //! ```
 //! use kseg_format::bytes::BytesMut;
 //! use kseg_format::{Batch, BatchOptions, Offset, RecordBatchBuilder, Timestamp};
@@ -36,6 +23,26 @@
 //! }
 //! # Ok::<(), Box<dyn std::error::Error>>(())
 //! ```
+//!
+//! # Items by task
+//! | Task | Items |
+//! |---|---|
+//! | Read batches | [`Batches`], [`Batch`], [`CheckedBatch`], [`BatchHeader`], [`Attributes`], [`DecodeError`], [`NewerFormat`] |
+//! | Read records | [`Records`], [`Record`], [`Headers`], [`OwnedRecord`], [`RecordStream`], [`RecordCursor`] |
+//! | Write and compress | [`RecordBatchBuilder`], [`BatchOptions`], [`Codec`], [`Producer`], [`EncodeError`], [`legacy`] |
+//! | Copy or edit a batch | [`BatchOptions::from_header`], [`RecordBatchBuilder::append_record`], [`BatchMut`] |
+//! | Remove records | [`BatchFilter`], [`Retention`], [`FilterOptions`], [`Filtered`] |
+//! | Find and check batches in a file | [`frame`], [`first_batch_size`], [`verified_len`], [`BatchChecksum`], [`header_positions`] |
+//! | Validate an append | [`scan_append`], [`ScanRules`], [`assign_offsets`], [`LeaderRules`], [`check_record_sizes`], [`Rejections`] |
+//! | Use header values | [`Offset`], [`Timestamp`], [`LeaderEpoch`], [`ProducerId`], [`ProducerEpoch`], [`Sequence`], [`Magic`] |
+//! | Decode Kafka's own records | [`EndTransactionMarker`], [`ControlKey`], [`internal_topics`], [`kraft`] |
+//! | Store producer state | [`decode_snapshot`], [`encode_snapshot`], [`AbortedTransaction`] |
+//! | Store checkpoints | [`parse_offsets`], [`print_offsets`], [`parse_epochs`], [`print_epochs`], [`TopicPartition`] |
+//! | Store metadata | [`PartitionMetadata`], [`MetaProperties`], [`CleanShutdown`], [`Uuid`], [`parse_properties`] |
+//!
+//! Corrupt input never causes a panic or an allocation based on an unchecked length field. The decoders know the records of
+//! Kafka 4.4. Input that Kafka rejects is rejected, and [`DecodeError::kafka_name`] returns the matching exception. Input that
+//! Kafka accepts is decoded identically, except for a few malformed cases listed in the README.
 //!
 //! # Features
 //! | feature | default | effect |
