@@ -11,7 +11,8 @@ use kseg_format::Offset;
 #[derive(Debug, Clone, PartialEq, Eq)]
 #[non_exhaustive]
 pub enum IndexError {
-    /// The index is full, so nothing was written. Roll the segment first. A time index reserves its last slot
+    /// The index is full, so nothing was written. Roll the segment, or call `reserve` on an index in memory.
+    /// A time index reserves its last slot
     /// for the entry written by the roll.
     Full {
         /// The number of entries in the index.

@@ -1,5 +1,24 @@
 //! Kafka's sparse offset and time indexes.
 //!
+//! ```
+//! use kseg_index::kseg_format::Offset;
+//! use kseg_index::{MemoryRegion, OffsetIndex};
+//!
+//! let base = Offset::new(4000);
+//! let index = OffsetIndex::new(base, MemoryRegion::new(100 * 8), 0); // room for 100 entries
+//! index.append(Offset::new(4019), 8192)?; // the batch that ends with offset 4019 starts at position 8192
+//! let file = index.to_bytes(); // save it with `fs::write`
+//!
+//! let mut index = OffsetIndex::from_bytes(base, &file)?;
+//! index.reserve(1); // a reopened index is full
+//! index.append(Offset::new(4044), 16384)?;
+//! assert_eq!(index.lookup(Offset::new(4030)).position, 8192); // scan the log file from there
+//!
+//! index.truncate_to(Offset::new(4020)); // frees the entries from this offset on
+//! assert_eq!(index.to_bytes(), file);
+//! # Ok::<(), kseg_index::IndexError>(())
+//! ```
+//!
 //! Each log segment has an [`OffsetIndex`] (`.index`, offset to position) and a [`TimeIndex`] (`.timeindex`,
 //! timestamp to offset), both in Kafka's file format. They get an entry for every few kilobytes of log data,
 //! so a lookup returns a starting point for scanning the log file. A lost or corrupt index can be rebuilt
@@ -9,21 +28,12 @@
 //! file. Lookups are lock-free. An append stores the entry before it publishes the new entry count, so a
 //! concurrent lookup never sees a partial entry.
 //!
-//! [`OffsetIndex::from_bytes`] and [`TimeIndex::from_bytes`] read Kafka's files. This example builds an index:
-//!
-//! ```
-//! use kseg_index::kseg_format::Offset;
-//! use kseg_index::{MemoryRegion, OffsetIndex};
-//!
-//! let room_for_100 = MemoryRegion::new(100 * 8);
-//! let index = OffsetIndex::new(Offset::new(4000), room_for_100, 0);
-//! index.append(Offset::new(4019), 8192)?; // the batch that ends with offset 4019 starts at position 8192
-//! index.append(Offset::new(4044), 16384)?;
-//!
-//! assert_eq!(index.lookup(Offset::new(4030)).position, 8192); // scan the log file from there
-//! assert_eq!(index.lookup(Offset::new(4010)).position, 0); // before the first entry: from the start
-//! # Ok::<(), kseg_index::IndexError>(())
-//! ```
+//! | Task | Items |
+//! |---|---|
+//! | Find the position of an offset | [`OffsetIndex`], [`OffsetPosition`] |
+//! | Find the offset of a time | [`TimeIndex`], [`TimestampOffset`] |
+//! | Store the entries | [`MemoryRegion`], [`Region`], [`entries_in`], [`round_down`] |
+//! | Handle a full or corrupt index | [`IndexError`], [`Field`], [`Expected`] |
 #![forbid(unsafe_code)]
 
 /// Runs the README examples as doctests.

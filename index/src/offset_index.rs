@@ -51,7 +51,8 @@ pub struct OffsetIndex<R> {
 impl OffsetIndex<MemoryRegion> {
     /// Reads the contents of an `.index` file for lookups. `base` is the offset in the file's name.
     ///
-    /// Trailing entries of only zeros are the padding of an active segment, and are left out. The index has no room for appends.
+    /// Trailing entries of only zeros are the padding of an active segment, and are left out.
+    /// Call [`reserve`](Self::reserve) before appending.
     ///
     /// # Errors
     /// [`IndexError::Corrupt`] if the file ends inside an entry, or an entry is negative or out of order.
@@ -61,6 +62,14 @@ impl OffsetIndex<MemoryRegion> {
 
         index.check_against(i32::MAX as u64)?;
         Ok(index)
+    }
+
+    /// Makes room for at least `additional` more entries.
+    ///
+    /// # Panics
+    /// Panics if the new size exceeds `isize::MAX` bytes.
+    pub fn reserve(&mut self, additional: usize) {
+        self.table.reserve(additional);
     }
 }
 
@@ -95,6 +104,11 @@ impl<R: Region> OffsetIndex<R> {
     /// Returns `true` if there is no room for another entry.
     pub fn is_full(&self) -> bool {
         self.entries() >= self.max_entries()
+    }
+
+    /// Returns the contents of the `.index` file, without padding.
+    pub fn to_bytes(&self) -> Vec<u8> {
+        self.table.to_bytes()
     }
 
     /// Returns the total size of the entries in bytes, which is the file length after trimming.

@@ -9,7 +9,7 @@
 //! already holds a lock. Concurrent writers can at worst produce entries that fail validation.
 
 use crate::error::{Expected, Field, IndexError};
-use crate::region::Region;
+use crate::region::{MemoryRegion, Region};
 use crate::sync::{AtomicUsize, Ordering};
 
 /// Returns the number of whole entries of `entry_len` bytes in a file of `len` bytes.
@@ -44,6 +44,20 @@ pub(crate) struct Table<R, const LEN: usize> {
     entries: AtomicUsize,
 }
 
+impl<const LEN: usize> Table<MemoryRegion, LEN> {
+    /// Makes room for `additional` entries. The region at least doubles, so repeated calls take linear time.
+    pub(crate) fn reserve(&mut self, additional: usize) {
+        let needed = self.len().saturating_add(additional);
+        if needed <= self.max_len() {
+            return;
+        }
+
+        let mut bytes = self.to_bytes();
+        bytes.resize(needed.max(2 * self.max_len()).saturating_mul(LEN), 0);
+        self.region = MemoryRegion::from_bytes(&bytes);
+    }
+}
+
 impl<R: Region, const LEN: usize> Table<R, LEN> {
     const WHOLE_WORDS: () = assert!(LEN > 0 && LEN.is_multiple_of(4));
 
@@ -76,6 +90,10 @@ impl<R: Region, const LEN: usize> Table<R, LEN> {
     #[inline]
     pub(crate) fn field<const N: usize>(&self, slot: usize, within: usize) -> [u8; N] {
         self.region.load(slot * LEN + within)
+    }
+
+    pub(crate) fn to_bytes(&self) -> Vec<u8> {
+        (0..self.len()).flat_map(|slot| self.field::<LEN>(slot, 0)).collect()
     }
 
     /// Appends and publishes an entry.

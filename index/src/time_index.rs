@@ -49,7 +49,8 @@ pub struct TimeIndex<R> {
 impl TimeIndex<MemoryRegion> {
     /// Reads the contents of a `.timeindex` file for lookups. `base` is the offset in the file's name.
     ///
-    /// Trailing entries of only zeros are the padding of an active segment, and are left out. The index has no room for appends.
+    /// Trailing entries of only zeros are the padding of an active segment, and are left out.
+    /// Call [`reserve`](Self::reserve) before appending.
     ///
     /// # Errors
     /// [`IndexError::Corrupt`] if the file ends inside an entry, or an entry is negative or out of order.
@@ -59,6 +60,14 @@ impl TimeIndex<MemoryRegion> {
 
         index.check_against(Offset::new(i64::MAX))?;
         Ok(index)
+    }
+
+    /// Makes room for at least `additional` more entries, and for the slot that a roll needs.
+    ///
+    /// # Panics
+    /// Panics if the new size exceeds `isize::MAX` bytes.
+    pub fn reserve(&mut self, additional: usize) {
+        self.table.reserve(additional.saturating_add(1));
     }
 }
 
@@ -94,6 +103,11 @@ impl<R: Region> TimeIndex<R> {
     /// close.
     pub fn is_full(&self) -> bool {
         self.entries() + 1 >= self.max_entries()
+    }
+
+    /// Returns the contents of the `.timeindex` file, without padding.
+    pub fn to_bytes(&self) -> Vec<u8> {
+        self.table.to_bytes()
     }
 
     /// Returns the total size of the entries in bytes, which is the file length after trimming.

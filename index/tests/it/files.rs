@@ -36,3 +36,16 @@ fn from_bytes_rejects_a_partial_entry_and_a_hole() {
     let hole = TimeIndex::from_bytes(BASE, &file(&[0, 1000, 1, 0, 0, 0, 0, 2000, 2], 0));
     assert!(matches!(hole, Err(IndexError::Corrupt { position: 12, .. })));
 }
+
+#[test]
+fn a_reopened_index_grows_and_is_saved_without_padding() {
+    let mut offsets = OffsetIndex::from_bytes(BASE, &file(&[5, 4096], 24)).unwrap();
+    offsets.reserve(10);
+    offsets.append(Offset::new(109), 8192).unwrap();
+    assert_eq!(offsets.to_bytes(), file(&[5, 4096, 9, 8192], 0));
+
+    let mut times = TimeIndex::from_bytes(BASE, &file(&[0, 1000, 5], 24)).unwrap();
+    times.reserve(1);
+    assert!(times.maybe_append(Some(Timestamp::new(2000)), Offset::new(109), false).unwrap());
+    assert_eq!(times.to_bytes(), file(&[0, 1000, 5, 0, 2000, 9], 0));
+}
