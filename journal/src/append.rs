@@ -6,6 +6,7 @@ use bytes::{BufMut, BytesMut};
 use kseg_io_backends::{Backend, IoError};
 
 use crate::Journal;
+use crate::closed::ClosedJournal;
 use crate::file::{FILE_NAMES, JournalFile};
 use crate::frame::{BLOCK, FrameHeader};
 use crate::invalid::InvalidFrame;
@@ -13,16 +14,18 @@ use crate::replay::Opened;
 
 /// Durably adds `entry` to the journal that an earlier run has left in `dir`, for a caller that cannot remove it yet.
 ///
-/// The caller must exclude other writers. It must have replayed the journal without damage, and made its
-/// [`unsynced_ranges`](crate::unsynced_ranges) durable.
-///
-/// Returns `false` and changes nothing if the entry exceeds [`Journal::ENTRY_MAX`], or the journal is empty or ends with an
-/// invalid frame. The next replay must still report that frame.
+/// It first reads the whole journal and makes it durable. Returns `false` and changes nothing if the entry exceeds
+/// [`Journal::ENTRY_MAX`], or the journal is empty, damaged or ends with an invalid frame. The next replay still reports those.
 ///
 /// # Errors
 /// Fails if a file cannot be read, written or synced. The entry is absent after a lack of space, and in doubt after a
-/// device error.
+/// device error. Kind [`WouldBlock`](std::io::ErrorKind::WouldBlock) until the [`Journal`] is closed or dropped.
 pub fn append_to_closed(backend: &dyn Backend, dir: &Path, entry: &[u8]) -> Result<bool, IoError> {
+    let closed = ClosedJournal::lock(backend, dir, None)?;
+    if closed.file_count() < FILE_NAMES.len() || closed.find_damage()?.is_some() {
+        return Ok(false);
+    }
+
     let mut ends = Vec::new();
     for path in FILE_NAMES.map(|name| dir.join(name)) {
         let Opened::Valid(mut reader) = Opened::at(backend, &path)? else { return Ok(false) };
@@ -48,6 +51,7 @@ pub fn append_to_closed(backend: &dyn Backend, dir: &Path, entry: &[u8]) -> Resu
     let len = frame.len();
     FrameHeader { payload_len: len - FrameHeader::LEN, ..header }.seal(&mut frame);
 
+    closed.persist()?;
     let file = JournalFile::open(backend, &path)?;
     file.write_frame(header.position, frame.freeze(), len)?;
     file.sync()?;

@@ -1,7 +1,7 @@
 //! The error type.
 
-use std::fmt;
 use std::sync::Arc;
+use std::{fmt, io};
 
 use kseg_io_backends::{IoError, Verdict};
 
@@ -25,6 +25,17 @@ pub(crate) fn is_shortage(error: &IoError) -> bool {
 impl From<IoError> for Error {
     fn from(error: IoError) -> Self {
         if is_shortage(&error) { Error::Full } else { Error::Io(Arc::new(error)) }
+    }
+}
+
+impl From<Error> for io::Error {
+    fn from(error: Error) -> Self {
+        let kind = match &error {
+            Error::Full => io::ErrorKind::StorageFull,
+            Error::Closed => io::ErrorKind::Other,
+            Error::Io(cause) => cause.kind(),
+        };
+        io::Error::new(kind, error)
     }
 }
 

@@ -1,16 +1,18 @@
-//! The two journal files: creating, writing and removing them.
+//! The two journal files: creating and writing them.
 
+use std::io::ErrorKind;
 use std::ops::Range;
 use std::path::Path;
 use std::sync::Arc;
 
 use bytes::Bytes;
 use kseg_io_backends::{
-    Advice, Backend, IoError, Op, OpenHow, RawFile, Through, Verdict, aligned_bytes, write_all,
+    Advice, Backend, Held, IoError, Op, OpenHow, RawFile, Through, Verdict, aligned_bytes, write_all,
 };
 
 use crate::error::is_shortage;
 use crate::frame::{BLOCK, Extent, FileHeader};
+use crate::replay::Opened;
 
 /// The names of the journal's files in its directory.
 pub const FILE_NAMES: [&str; 2] = ["kseg-journal.0", "kseg-journal.1"];
@@ -23,33 +25,6 @@ pub fn exists(backend: &dyn Backend, dir: &Path) -> Result<bool, IoError> {
     FILE_NAMES
         .iter()
         .try_fold(false, |found, name| Ok(found || backend.names().stat(&dir.join(name))?.is_some()))
-}
-
-/// Durably removes the journal in `dir`, if there is one. Its entries must be durable elsewhere.
-///
-/// # Errors
-/// Fails if a file cannot be removed or the directory cannot be synced.
-pub fn remove(backend: &dyn Backend, dir: &Path) -> Result<(), IoError> {
-    // A backend frees an open file at once. Doing it in steps would only delay the caller, because nothing commits now.
-    let mut open_files = Vec::new();
-
-    // While a file has an extent, the absence of the other one is damage.
-    for name in FILE_NAMES {
-        let opened = JournalFile::open(backend, &dir.join(name));
-        open_files.extend(opened.as_ref().ok().cloned());
-        match opened.and_then(|file| file.clear_extent()) {
-            Err(error) if matches!(error.verdict(), Verdict::Absent | Verdict::NoSpace) => {}
-            cleared => cleared?,
-        }
-    }
-
-    let mut removed = false;
-    for name in FILE_NAMES {
-        removed |= backend.names().remove(&dir.join(name))?;
-    }
-    drop(open_files);
-
-    if removed { backend.names().sync_dir(dir) } else { Ok(()) }
 }
 
 /// Reads a file's first block. Returns `None` if it has no valid header.
@@ -67,6 +42,29 @@ impl JournalFile {
         backend.open(path, OpenHow::CreateNew).map(JournalFile)
     }
 
+    /// Creates and locks a file. After an error, it is left only if another writer has taken it.
+    pub(crate) fn create_locked(
+        backend: &dyn Backend,
+        path: &Path,
+    ) -> Result<(JournalFile, Box<dyn Held>), IoError> {
+        drop(Self::create(backend, path)?);
+        let discard = |error: &IoError| {
+            let names = backend.names();
+            let is_empty = matches!(names.stat(path), Ok(Some(stat)) if stat.len == 0);
+            if is_empty && error.kind() != ErrorKind::WouldBlock {
+                let _ = names.remove(path);
+            }
+        };
+        let lock = backend.names().lock(path).inspect_err(discard)?;
+
+        // Another writer may have replaced the file before it was locked.
+        let file = Self::open(backend, path).inspect_err(discard)?;
+        if file.0.len().inspect_err(discard)? > 0 {
+            return Err(IoError::new("create", path, ErrorKind::AlreadyExists.into()));
+        }
+        Ok((file, lock))
+    }
+
     pub(crate) fn open(backend: &dyn Backend, path: &Path) -> Result<JournalFile, IoError> {
         backend.open(path, OpenHow::Write).map(JournalFile)
     }
@@ -78,9 +76,25 @@ impl JournalFile {
         self.sync().map(|()| header)
     }
 
-    fn clear_extent(&self) -> Result<(), IoError> {
-        let Some((header, Some(_))) = read_header(&*self.0)? else { return Ok(()) };
-        self.write(0, header.encode().freeze()).and_then(|()| self.sync())
+    /// Durably removes the extent, even if a failed sync has removed it from the cache. Returns `false` if the disk is full.
+    pub(crate) fn clear_extent(&self) -> Result<bool, IoError> {
+        let Some((header, _)) = read_header(&*self.0)? else { return Ok(true) };
+        let is_cleared = self.write_if_space(0, header.encode().freeze())?;
+        if is_cleared {
+            self.sync()?;
+        }
+        Ok(is_cleared)
+    }
+
+    /// Writes the blocks in `range` again, so that the next sync covers them.
+    pub(crate) fn rewrite(&self, range: Range<u64>) -> Result<(), IoError> {
+        let mut blocks = vec![0; (range.end - range.start) as usize];
+        self.0.read_at(&mut blocks, range.start)?;
+        self.write(range.start, blocks.into())
+    }
+
+    pub(crate) fn reader(&self) -> Result<Opened, IoError> {
+        Opened::of(Arc::clone(&self.0), &self.0.path())
     }
 
     /// Works like [`write`](Self::write) for blocks that no entry needs. Returns `false` if the disk is full.

@@ -15,7 +15,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::{BufMut, Bytes, BytesMut};
-use kseg_io_backends::{Backend, IoError};
+use kseg_io_backends::{Backend, Held, IoError};
 
 pub(crate) use self::zeros::ZEROS_MAX;
 use crate::error::Error;
@@ -32,8 +32,9 @@ const EXTENT_STEP: u64 = 64 << 10;
 /// The largest frame buffer that is kept for reuse.
 const KEPT_BUFFER_MAX: usize = 1 << 20;
 
-/// A write-ahead journal. See the [crate documentation](crate) for how to use it.
+/// A write-ahead journal whose caller runs recovery and checkpoints. [`Journaled`](crate::Journaled) does both itself.
 ///
+/// It excludes other writers until it is closed or dropped.
 /// Dropping it leaves the files as a crash would. Use [`remove`](crate::remove) to delete them.
 #[derive(Debug)]
 pub struct Journal {
@@ -43,8 +44,8 @@ pub struct Journal {
     state: Mutex<State>,
     /// Notified when a frame is finished, and when `sealing` is cleared.
     changed: Condvar,
-    /// Held during a checkpoint.
-    checkpointing: Mutex<()>,
+    /// Held during a checkpoint. Contains the lock of the first file until the journal is closed.
+    checkpointing: Mutex<Option<Box<dyn Held>>>,
 }
 
 #[derive(Debug)]
@@ -62,6 +63,8 @@ struct State {
     writing: bool,
     /// Whether a checkpoint waits to seal the active file. New leaders wait for it.
     sealing: bool,
+    /// Whether a commit found both files full. Its caller may have stored a change that the active file would undo.
+    overflowed: bool,
     stopped: Option<Error>,
     /// The number of frames synced, and the time that those syncs took.
     syncs: (u64, Duration),
@@ -71,6 +74,9 @@ struct State {
 
 /// The result of a frame, shared by its commits.
 type Outcome = Arc<Mutex<Option<Result<(), Error>>>>;
+
+/// A function that the leader calls with each entry of a durable frame.
+type Apply<'a> = &'a dyn Fn(&[u8]) -> Result<(), Error>;
 
 #[derive(Clone, Debug)]
 struct Slot {
@@ -147,6 +153,7 @@ impl State {
     fn seal(&mut self) {
         assert!(!self.writing, "a file is sealed only between frames");
         assert!(!self.other.used, "a file becomes active only after a checkpoint has freed it");
+        self.overflowed = false;
         self.previous_end = self.active.end;
         mem::swap(&mut self.active, &mut self.other);
     }
@@ -168,13 +175,15 @@ impl Journal {
     /// Creates an empty journal in the existing directory `dir`. Its files grow up to `size_max` bytes in total.
     ///
     /// # Errors
-    /// Fails if `dir` already has a journal, or if the files cannot be created. No new file is left.
+    /// Fails if `dir` already has a journal, or if the files cannot be created. It then removes the new files.
     pub fn create(backend: Arc<dyn Backend>, dir: &Path, size_max: u64) -> Result<Journal, IoError> {
-        let mut created = Vec::new();
-        let mut create = |generation: u64, extent| -> Result<Slot, IoError> {
-            let path = dir.join(FILE_NAMES[generation as usize]);
-            let file = JournalFile::create(&*backend, &path)?;
-            created.push(path);
+        let paths = FILE_NAMES.map(|name| dir.join(name));
+        if backend.names().stat(&paths[1])?.is_some() {
+            return Err(IoError::new("create", &paths[1], std::io::ErrorKind::AlreadyExists.into()));
+        }
+
+        let (first, lock) = JournalFile::create_locked(&*backend, &paths[0])?;
+        let start = |file: JournalFile, generation: u64, extent| -> Result<Slot, IoError> {
             let header = file.start(generation, extent)?;
             backend.names().sync_dir(dir)?;
             Ok(Slot {
@@ -190,13 +199,20 @@ impl Journal {
             })
         };
         // A file gets an extent only when the other one is durable. The first commit writes that of the first file.
-        let slots = create(0, None)
-            .and_then(|first| Ok((first, create(1, Some(Extent { end: START, len: START }))?)));
+        let mut has_second = false;
+        let slots = start(first, 0, None).and_then(|first| {
+            let second = JournalFile::create(&*backend, &paths[1])?;
+            has_second = true;
+            Ok((first, start(second, 1, Some(Extent { end: START, len: START }))?))
+        });
         let (active, other) = slots.inspect_err(|_| {
-            for path in created.iter().rev() {
-                let _ = backend.names().remove(path).and_then(|_| backend.names().sync_dir(dir));
-            }
+            // The second file alone would look like damage.
+            let mut created = paths[..=usize::from(has_second)].iter().rev();
+            let _ = created.try_for_each(|path| {
+                backend.names().remove(path).and_then(|_| backend.names().sync_dir(dir))
+            });
         })?;
+
         let writes_through = active.file.prefers_write_through();
         let state = State {
             active,
@@ -208,6 +224,7 @@ impl Journal {
             spare_buffer: BytesMut::new(),
             writing: false,
             sealing: false,
+            overflowed: false,
             stopped: None,
             syncs: (0, Duration::ZERO),
             zeros_missed: 0,
@@ -217,7 +234,7 @@ impl Journal {
             writes_through,
             state: Mutex::new(state),
             changed: Condvar::new(),
-            checkpointing: Mutex::new(()),
+            checkpointing: Mutex::new(Some(lock)),
         })
     }
 
@@ -225,9 +242,16 @@ impl Journal {
     ///
     /// # Errors
     /// [`Error::Full`] if the entry does not fit. It is then never replayed. The call does not wait for a checkpoint.
-    /// [`Error::Io`] if this or an
-    /// earlier write or sync failed.
+    /// Run a [`checkpoint`](Self::checkpoint) and commit again. Syncing the change elsewhere is not enough, because a replay
+    /// of the earlier entries can overwrite it.
+    ///
+    /// [`Error::Io`] if this or an earlier write or sync failed.
     pub fn commit(&self, entry: &[u8]) -> Result<(), Error> {
+        self.commit_and_apply(entry, None)
+    }
+
+    /// Commits `entry`. All callers pass the same `apply`, which runs before a checkpoint can free the entry.
+    pub(crate) fn commit_and_apply(&self, entry: &[u8], apply: Option<Apply<'_>>) -> Result<(), Error> {
         let mut state = self.state.lock();
         state.check()?;
         if state.open.len().saturating_sub(FrameHeader::LEN) + entry.len() > Self::ENTRY_MAX {
@@ -246,17 +270,17 @@ impl Journal {
             if state.writing || state.sealing {
                 state = wait(&self.changed, state);
             } else {
-                return self.lead(state);
+                return self.lead(state, apply);
             }
         }
     }
 
     /// Writes and syncs the open frame.
-    fn lead(&self, mut state: MutexGuard<'_, State>) -> Result<(), Error> {
+    fn lead(&self, mut state: MutexGuard<'_, State>, apply: Option<Apply<'_>>) -> Result<(), Error> {
         let spare = mem::take(&mut state.spare_buffer);
         let frame = mem::replace(&mut state.open, spare);
         let outcome = mem::take(&mut state.outcome);
-        self.write(state, frame, outcome, |state, len| self.make_room(state, len))
+        self.write(state, frame, outcome, apply, |state, len| self.make_room(state, len))
     }
 
     /// Writes and syncs `frame` in the active file, after passing its length to `place`.
@@ -265,6 +289,7 @@ impl Journal {
         mut state: MutexGuard<'_, State>,
         mut frame: BytesMut,
         outcome: Outcome,
+        apply: Option<Apply<'_>>,
         place: impl FnOnce(&mut State, u64) -> Result<(), Error>,
     ) -> Result<(), Error> {
         let mut leader = Leader { journal: self, outcome, result: Err(Error::Closed) };
@@ -280,9 +305,14 @@ impl Journal {
 
         leader.result = placed.and_then(|()| {
             let (salt, position) = (slot.header.salt, slot.end);
-            FrameHeader { salt, position, previous_end, payload_len, crc: 0 }.seal(&mut frame);
+            let header = FrameHeader { salt, position, previous_end, payload_len, crc: 0 };
+            header.seal(&mut frame);
             let frame = frame.freeze();
             let written = self.write_and_sync(&slot, frame.clone(), FrameHeader::LEN + payload_len);
+            if let (Ok(_), Some(apply)) = (&written, apply) {
+                let applied = header.entries(&frame).try_for_each(|entry| apply(&frame[entry]));
+                applied.map_err(|error| self.fail(error))?;
+            }
 
             let mut state = self.state.lock();
             state.keep_buffer(frame);
@@ -329,6 +359,7 @@ impl Journal {
         let end = state.active.end - state.active.retained;
         if end > START && end + len > self.size_limit(state) {
             if state.other.used {
+                state.overflowed = true;
                 return Err(Error::Full);
             }
             state.seal();
@@ -347,7 +378,8 @@ impl Journal {
 
     /// Returns whether half of the journal is full and waits for [`recycle`](Self::recycle).
     pub fn needs_checkpoint(&self) -> bool {
-        self.state.lock().other.used
+        let state = self.state.lock();
+        state.other.used || state.overflowed
     }
 
     /// Returns the state that the files have durably reached. Never waits for I/O.
@@ -369,13 +401,30 @@ impl Journal {
 
     /// Frees the full half of the journal, if there is one. Commits continue meanwhile.
     ///
+    /// If a commit has found both halves full, it frees both. That takes a second call if an entry is committed during `sync`.
+    ///
     /// `sync` must make the changes of all entries that were committed before it is called durable elsewhere.
     ///
     /// # Errors
     /// The error of `sync`, after which nothing is freed, or that of the journal.
     pub fn recycle<E: From<Error>>(&self, sync: impl FnOnce() -> Result<(), E>) -> Result<(), E> {
         let _checkpointing = self.checkpointing.lock();
-        self.free_sealed(sync)
+        let state = self.state.lock();
+        let overflowed = state.overflowed;
+        let has_sealed = state.other.used;
+        let (frames, _) = state.syncs;
+        drop(state);
+
+        if overflowed && !has_sealed {
+            self.seal_if(|state| state.overflowed);
+        }
+        self.free_sealed(sync)?;
+
+        // `sync` has covered the active file too, unless a frame was added since.
+        if has_sealed && self.state.lock().overflowed && self.seal_if(|state| state.syncs.0 == frames) {
+            self.free_sealed(|| Ok::<_, Error>(()))?;
+        }
+        Ok(())
     }
 
     /// Frees all entries that were committed before the call, so that they are never replayed.
@@ -387,15 +436,23 @@ impl Journal {
     pub fn checkpoint<E: From<Error>>(&self, mut sync: impl FnMut() -> Result<(), E>) -> Result<(), E> {
         let _checkpointing = self.checkpointing.lock();
         self.free_sealed(&mut sync)?;
+        self.seal_if(|_| true);
+        self.free_sealed(sync)
+    }
+
+    /// Seals the active file between two frames if `is_due` holds then. Returns whether it did.
+    fn seal_if(&self, is_due: impl FnOnce(&State) -> bool) -> bool {
         let mut state = self.pause();
         // A commit may have sealed the active file already.
-        if state.active.used && !state.other.used {
+        let seals = state.active.used && !state.other.used && is_due(&state);
+        if seals {
             state.seal();
         }
         state.sealing = false;
         drop(state);
+
         self.changed.notify_all();
-        self.free_sealed(sync)
+        seals
     }
 
     /// Waits for a running write, and holds back further ones until `sealing` is cleared.
@@ -437,7 +494,19 @@ impl Journal {
             state = wait(&self.changed, state);
         }
         drop(state);
-        drop(self.checkpointing.lock());
+        drop(self.checkpointing.lock().take());
+    }
+
+    /// Closes a journal that has not stopped, and returns the lock of its first file.
+    pub(crate) fn into_lock(self) -> Result<Option<Box<dyn Held>>, Error> {
+        self.state.lock().check()?;
+        Ok(self.checkpointing.lock().take())
+    }
+
+    /// Stops the journal with `error`, and returns it.
+    pub(crate) fn fail(&self, error: Error) -> Error {
+        self.state.lock().stopped.get_or_insert_with(|| error.clone());
+        error
     }
 }
 

@@ -93,7 +93,9 @@ pub fn replay_with_losses<E: From<IoError>>(
         each(Event::Damage { path: &first, position: 0 })?;
     }
     // Both are checked again, because a running writer may be creating or removing the journal.
-    if let (Some(path), [Reader { file, extent: Some(_), .. }]) = (&absent, &readers[..])
+    if let (Some(path), [Reader { file, header, extent: Some(_), .. }]) = (&absent, &readers[..])
+        // On a full disk, a removal starts by renaming one file over the other.
+        && !path.ends_with(FILE_NAMES[(header.generation % 2) as usize])
         && matches!(Opened::at(backend, path)?, Opened::Absent)
         && matches!(read_header(&**file)?, Some((_, Some(_))))
     {
@@ -104,6 +106,8 @@ pub fn replay_with_losses<E: From<IoError>>(
     let mut older_end = 0;
     if let [older, newer] = &mut readers[..]
         && older.header.generation.checked_add(1) == Some(newer.header.generation)
+        // A power loss can leave a new first file next to the rest of an interrupted removal. Neither has an extent.
+        && (older.extent.is_some() || newer.extent.is_some() || older.file.len()? != BLOCK as u64)
     {
         older_end = newer.read_frame(BLOCK as u64)?.map_or(0, |frame| frame.previous_end);
     }
@@ -139,6 +143,10 @@ impl Opened {
             Err(error) if error.verdict() == Verdict::Absent => return Ok(Opened::Absent),
             file => file?,
         };
+        Opened::of(file, path)
+    }
+
+    pub(crate) fn of(file: Arc<dyn RawFile>, path: &Path) -> Result<Opened, IoError> {
         // Frames are written only after the header is synced, so a short file was never used.
         let is_long = file.len()? > BLOCK as u64;
         Ok(match read_header(&*file)? {

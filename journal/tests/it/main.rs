@@ -1,6 +1,10 @@
 //! Tests of the journal on a simulated disk.
 
 mod limits;
+mod recipe;
+mod sample;
+#[cfg(not(loom))]
+mod simulation;
 mod write_through;
 mod zeros;
 
@@ -299,6 +303,7 @@ fn a_follower_sees_each_entry_once_and_notices_freed_ones() {
         assert!(
             seen.iter().all(|(_, location)| follower.read(&*disk, root(), &[*location]).unwrap().is_none())
         );
+        journal.close();
         kseg_journal::remove(&*disk, root()).unwrap();
     }
     assert!(seen.iter().map(|(number, _)| *number).eq(0..40));

@@ -1,0 +1,139 @@
+//! A journal that applies its entries to the caller's files, and runs its own recovery and checkpoints.
+
+use std::io;
+use std::path::{Path, PathBuf};
+use std::sync::Arc;
+
+use kseg_io_backends::{Backend, IoError, Verdict};
+
+use crate::closed::ClosedJournal;
+use crate::{Error, Event, Journal, replay_with_losses};
+
+/// The files that a [`Journaled`] protects.
+pub trait Target {
+    /// Writes the change that `entry` describes, without a sync. Calls come one at a time, in commit order.
+    ///
+    /// Recovery applies the newest entries again. An entry therefore holds a result ("set to 5"), not a step ("add 1").
+    ///
+    /// # Errors
+    /// An error stops the journal. The next [`Journaled::open`] applies the entry again.
+    fn apply(&self, entry: &[u8]) -> io::Result<()>;
+
+    /// Makes all changes that were applied before the call durable. It can run concurrently with [`apply`](Self::apply).
+    ///
+    /// # Errors
+    /// An error stops the journal, because a second sync could succeed without the lost writes.
+    fn sync(&self) -> io::Result<()>;
+}
+
+/// A [`Target`] with a journal that makes each change atomic and durable. The [crate documentation](crate) has an example.
+///
+/// Dropping it loses nothing, and leaves the journal for the next [`open`](Self::open).
+#[derive(Debug)]
+pub struct Journaled<T> {
+    target: T,
+    journal: Journal,
+    backend: Arc<dyn Backend>,
+    dir: PathBuf,
+    skipped_last_frame: bool,
+}
+
+impl<T: Target> Journaled<T> {
+    /// Applies the entries of an earlier run in the existing directory `dir`, and starts a journal of up to `size_max` bytes.
+    ///
+    /// # Errors
+    /// Kind [`WouldBlock`](io::ErrorKind::WouldBlock) if the journal is in use, and [`InvalidData`](io::ErrorKind::InvalidData)
+    /// if it is damaged. Nothing is applied then. Also fails on an I/O error, after which the call can be repeated.
+    pub fn open(backend: Arc<dyn Backend>, dir: &Path, size_max: u64, target: T) -> Result<Self, IoError> {
+        let mut skipped_last_frame = false;
+        let earlier = ClosedJournal::lock(&*backend, dir, None)?;
+        if earlier.file_count() > 0 {
+            if let Some(damage) = earlier.find_damage()? {
+                return Err(damage);
+            }
+            earlier.persist()?;
+
+            replay_with_losses(&*backend, dir, |event| {
+                skipped_last_frame |= matches!(event, Event::InvalidLastFrame { .. });
+                let Event::Entry(entry) = event else { return Ok(()) };
+                target.apply(entry).map_err(|error| IoError::new("apply", dir, error))
+            })?;
+            target.sync().map_err(|error| IoError::new("sync", dir, error))?;
+        }
+        earlier.remove()?;
+
+        let journal = Journal::create(Arc::clone(&backend), dir, size_max)?;
+        Ok(Journaled { target, journal, backend, dir: dir.to_owned(), skipped_last_frame })
+    }
+
+    /// Returns the target, for reading. Recovery can undo a change that bypasses [`commit`](Self::commit).
+    pub fn target(&self) -> &T {
+        &self.target
+    }
+
+    /// Returns whether [`open`](Self::open) skipped an [invalid last frame](Event::InvalidLastFrame).
+    pub fn skipped_last_frame(&self) -> bool {
+        self.skipped_last_frame
+    }
+
+    /// Makes `entry` durable and then applies it. Concurrent calls share a sync. A full journal gets a checkpoint first.
+    ///
+    /// # Errors
+    /// [`Error::Full`] if the entry is too large or the disk is full. It is then never applied. After any other error the
+    /// journal is stopped, and the next [`open`](Self::open) applies the entry whole or not at all.
+    pub fn commit(&self, entry: &[u8]) -> Result<(), Error> {
+        if entry.len() > Journal::ENTRY_MAX {
+            return Err(Error::Full);
+        }
+        let apply = |entry: &[u8]| self.target.apply(entry).map_err(|error| self.fatal("apply", error));
+
+        let mut frames_freed = None;
+        loop {
+            let result = self.journal.commit_and_apply(entry, Some(&apply));
+            if !matches!(result, Err(Error::Full)) {
+                return result;
+            }
+
+            // Another checkpoint helps only if other commits have taken the space.
+            let (frames, _) = self.journal.syncs();
+            if frames_freed.replace(frames) == Some(frames) {
+                return result;
+            }
+            self.checkpoint()?;
+        }
+    }
+
+    /// Returns whether half of the journal is full. A [`checkpoint`](Self::checkpoint) now spares a later commit the wait.
+    pub fn needs_checkpoint(&self) -> bool {
+        self.journal.needs_checkpoint()
+    }
+
+    /// Syncs the target and frees all earlier entries. Commits continue meanwhile.
+    ///
+    /// # Errors
+    /// The error of [`Target::sync`] or of the journal.
+    pub fn checkpoint(&self) -> Result<(), Error> {
+        self.journal.checkpoint(|| self.sync())
+    }
+
+    /// Syncs the target, removes the journal's files, and returns the target.
+    ///
+    /// # Errors
+    /// Fails if the journal has stopped, or on an I/O error. No committed entry is lost.
+    pub fn close(self) -> Result<T, Error> {
+        self.sync()?;
+
+        let lock = self.journal.into_lock()?;
+        ClosedJournal::lock(&*self.backend, &self.dir, lock)?.remove()?;
+        Ok(self.target)
+    }
+
+    fn sync(&self) -> Result<(), Error> {
+        self.target.sync().map_err(|error| self.journal.fail(self.fatal("sync", error)))
+    }
+
+    /// Converts an error of the target to one that stops the journal, even if its cause is a shortage.
+    fn fatal(&self, op: &'static str, error: io::Error) -> Error {
+        Error::Io(Arc::new(IoError::new(op, &self.dir, error).with_verdict(Verdict::Damaged)))
+    }
+}

@@ -1,0 +1,168 @@
+//! The README's program under power losses, and the calls that could leave only older entries.
+
+#[allow(dead_code, reason = "its `main` uses the real disk")]
+#[path = "../../examples/accounts.rs"]
+pub(crate) mod accounts;
+
+use std::io::{self, ErrorKind};
+use std::sync::Arc;
+
+use kseg_io_backends::{Backend, Call, Fault, Faulty, Loss, PowerLoss};
+use kseg_journal::{Error, FILE_NAMES, Journal, append_to_closed, remove};
+
+use super::{BLOCK, entry, nothing_to_sync, read, root};
+
+/// A journal size with two frames in each file.
+const SIZE: u64 = 6 * BLOCK as u64;
+
+fn losses(call: u64) -> impl Iterator<Item = Loss> {
+    let random = (0..3).map(move |n| Loss::Random(3 * call + n));
+    [Loss::Nothing, Loss::Everything, Loss::Names, Loss::Bytes].into_iter().chain(random)
+}
+
+/// Returns a full journal that ends with entry 8, after it has changed files `turns` times.
+fn full(turns: usize) -> (Arc<PowerLoss>, Journal) {
+    let disk = Arc::new(PowerLoss::new());
+    let journal = Journal::create(disk.clone(), root(), SIZE).unwrap();
+    for _ in 0..turns {
+        journal.commit(&entry(0)).unwrap();
+        journal.checkpoint(nothing_to_sync).unwrap();
+    }
+    [2, 4, 6, 8].into_iter().for_each(|number| journal.commit(&entry(number)).unwrap());
+    (disk, journal)
+}
+
+#[test]
+fn the_readme_keeps_every_transfer_through_a_power_loss_at_any_call() {
+    assert!(include_str!("../../README.md").contains(include_str!("../../examples/accounts.rs")));
+
+    for call in 0.. {
+        let disk = Arc::new(PowerLoss::new());
+        disk.cut_at(call);
+        let mut done = 0;
+        let result = [false, true].into_iter().try_for_each(|closes| -> io::Result<()> {
+            let bank = accounts::open(disk.clone(), root(), SIZE)?;
+            for _ in 0..7 {
+                accounts::transfer(&bank, 1)?;
+                done += 1;
+            }
+            if closes {
+                bank.close()?;
+            }
+            Ok(())
+        });
+
+        for loss in losses(call) {
+            let bank = accounts::open(Arc::new(disk.after(loss)), root(), SIZE).unwrap();
+            let [ann, bob] = accounts::balances(&bank).unwrap();
+            assert!(
+                ann == -bob && (done..=done + 1).contains(&bob),
+                "{ann}, {bob} after {done}: {loss:?} at {call}"
+            );
+        }
+        if result.is_ok() {
+            return assert!(!kseg_journal::exists(&disk.after(Loss::Everything), root()).unwrap());
+        }
+    }
+}
+
+#[test]
+fn an_interrupted_removal_leaves_the_newest_entries() {
+    for (turns, space) in [(0, None), (1, None), (0, Some(0)), (1, Some(0))] {
+        for call in 0.. {
+            let (disk, _) = full(turns);
+            let faulty = Faulty::new(disk.clone());
+            faulty.set_space(space);
+            disk.cut_at(disk.calls() + call);
+            let removed = remove(&faulty, root());
+
+            for loss in losses(call) {
+                let (numbers, damage) = read(&disk.after(loss));
+                assert!(
+                    [2, 4, 6, 8].ends_with(&numbers) && damage.is_empty(),
+                    "{numbers:?}, {loss:?} at {call}"
+                );
+            }
+
+            disk.cut_at(u64::MAX);
+            remove(&faulty, root()).unwrap();
+            assert!(!kseg_journal::exists(&disk.after(Loss::Everything), root()).unwrap());
+            if removed.is_ok() {
+                break;
+            }
+        }
+    }
+}
+
+#[test]
+fn an_interrupted_retain_never_ends_with_an_older_entry() {
+    for call in 0.. {
+        let (disk, journal) = full(0);
+        disk.cut_at(disk.calls() + call);
+        let result = journal.retain(|| Ok::<_, Error>(vec![entry(10), entry(12)]));
+
+        for loss in losses(call) {
+            let (old, copies): (Vec<u8>, _) =
+                read(&disk.after(loss)).0.iter().partition(|&&number| number < 10);
+            assert!(
+                matches!(old[..], [] | [.., 8]) && matches!(copies[..], [] | [.., 12]),
+                "{old:?}, {copies:?}"
+            );
+        }
+        if result.is_ok() {
+            return assert_eq!(read(&disk.after(Loss::Everything)).0, [10, 12]);
+        }
+    }
+}
+
+#[test]
+fn recycling_frees_every_entry_before_a_refused_one() {
+    let (disk, journal) = full(0);
+    assert!(matches!(journal.commit(&entry(10)), Err(Error::Full)));
+
+    journal.recycle(|| io::Result::Ok(())).unwrap();
+
+    assert_eq!(read(&disk.after(Loss::Everything)), (vec![], vec![]));
+    assert!(!journal.needs_checkpoint());
+}
+
+#[test]
+fn a_live_journal_excludes_other_writers() {
+    let (disk, journal) = full(0);
+    assert_eq!(remove(&*disk, root()).unwrap_err().kind(), ErrorKind::WouldBlock);
+    assert_eq!(append_to_closed(&*disk, root(), &entry(0)).unwrap_err().kind(), ErrorKind::WouldBlock);
+    assert_eq!(accounts::open(disk.clone(), root(), SIZE).err().unwrap().kind(), ErrorKind::WouldBlock);
+
+    journal.close();
+    assert!(append_to_closed(&*disk, root(), &entry(10)).unwrap());
+    assert_eq!(read(&*disk).0, [2, 4, 6, 8, 10]);
+}
+
+#[test]
+fn a_damaged_journal_is_neither_extended_nor_applied() {
+    let (disk, _) = full(0);
+    let path = root().join(FILE_NAMES[1]);
+    let mut bytes = disk.names().read(&path, 1 << 20).unwrap().unwrap();
+    bytes[BLOCK..2 * BLOCK].fill(0);
+    disk.names().write(&path, &bytes, true).unwrap();
+
+    assert!(!append_to_closed(&*disk, root(), &entry(10)).unwrap());
+    assert_eq!(accounts::open(disk.clone(), root(), SIZE).err().unwrap().kind(), ErrorKind::InvalidData);
+    assert_eq!(disk.names().read(&root().join("ann"), 8).unwrap(), Some(vec![]));
+}
+
+#[test]
+fn a_failure_of_the_target_keeps_the_entries() {
+    for call in [Call::Write, Call::Flush] {
+        let disk = Arc::new(PowerLoss::new());
+        let faulty = Arc::new(Faulty::new(disk.clone()));
+        let bank = accounts::open(faulty.clone(), root(), SIZE).unwrap();
+        faulty.inject(Fault::on(call).under("/bob").error(Fault::ENOSPC));
+
+        assert_eq!(accounts::transfer(&bank, 5).is_ok(), call == Call::Flush);
+        assert!(bank.checkpoint().is_err() && bank.checkpoint().is_err() && bank.close().is_err());
+
+        let bank = accounts::open(Arc::new(disk.after(Loss::Everything)), root(), SIZE).unwrap();
+        assert_eq!(accounts::balances(&bank).unwrap(), [-5, 5]);
+    }
+}
