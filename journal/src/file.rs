@@ -42,24 +42,17 @@ impl JournalFile {
         backend.open(path, OpenHow::CreateNew).map(JournalFile)
     }
 
-    /// Creates and locks a file. After an error, it is left only if another writer has taken it.
+    /// Creates and locks a file. An error can leave it empty, and the next call reuses it: only the lock's holder may remove it.
     pub(crate) fn create_locked(
         backend: &dyn Backend,
         path: &Path,
     ) -> Result<(JournalFile, Box<dyn Held>), IoError> {
-        drop(Self::create(backend, path)?);
-        let discard = |error: &IoError| {
-            let names = backend.names();
-            let is_empty = matches!(names.stat(path), Ok(Some(stat)) if stat.len == 0);
-            if is_empty && error.kind() != ErrorKind::WouldBlock {
-                let _ = names.remove(path);
-            }
-        };
-        let lock = backend.names().lock(path).inspect_err(discard)?;
+        drop(backend.open(path, OpenHow::Create)?);
+        let lock = backend.names().lock(path)?;
 
         // Another writer may have replaced the file before it was locked.
-        let file = Self::open(backend, path).inspect_err(discard)?;
-        if file.0.len().inspect_err(discard)? > 0 {
+        let file = Self::open(backend, path)?;
+        if file.0.len()? > 0 {
             return Err(IoError::new("create", path, ErrorKind::AlreadyExists.into()));
         }
         Ok((file, lock))

@@ -175,7 +175,8 @@ impl Journal {
     /// Creates an empty journal in the existing directory `dir`. Its files grow up to `size_max` bytes in total.
     ///
     /// # Errors
-    /// Fails if `dir` already has a journal, or if the files cannot be created. It then removes the new files.
+    /// Fails if `dir` already has a journal, or if the files cannot be created. An empty file may be left, which
+    /// the next call reuses.
     pub fn create(backend: Arc<dyn Backend>, dir: &Path, size_max: u64) -> Result<Journal, IoError> {
         let paths = FILE_NAMES.map(|name| dir.join(name));
         if backend.names().stat(&paths[1])?.is_some() {
