@@ -13,7 +13,7 @@ use std::thread;
 
 use bytes::Bytes;
 use kseg_io_backends::{
-    Appender, Backend, BackendSpec, Held, IoError, OpenHow, RawFile, SyncHandle, Verdict, appender,
+    Appender, Backend, BackendSpec, Held, IoError, RawFile, SyncHandle, Verdict, open_appender,
 };
 
 /// The size of an entry's header: its length, and a checksum to detect torn writes.
@@ -30,16 +30,14 @@ impl Journal {
     fn open(backend: &Arc<dyn Backend>, dir: &Path) -> Result<Journal, IoError> {
         backend.names().create_dir_durably(dir)?;
         let lock = backend.names().lock(&dir.join(".lock"))?;
-        let file = backend.open(&dir.join("0.journal"), OpenHow::Create)?;
+        let log = open_appender(&**backend, &dir.join("0.journal"))?;
         let mut end = 0;
-        while let Some(entry) = entry_at(&*file, end)? {
+        while let Some(entry) = entry_at(&**log.file(), end)? {
             end += HEAD + entry.len() as u64;
         }
-        let log = appender(file, end)?;
         log.truncate(end)?;
-        // The recovered entries, and the name of a new file, may not be durable yet.
+        // The recovered entries may not be durable yet.
         log.flush()?;
-        backend.names().sync_dir(dir)?;
         Ok(Journal { log, _lock: lock })
     }
 

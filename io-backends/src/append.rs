@@ -3,6 +3,7 @@
 mod bounded;
 mod budget;
 mod cache;
+mod exclusive;
 pub(crate) mod flush_mark;
 mod fsync;
 pub(crate) mod group_commit;
@@ -13,6 +14,7 @@ mod plain;
 mod preallocate;
 mod queued;
 mod read_ahead;
+mod retire;
 pub(crate) mod sendfile;
 mod state;
 mod tail;
@@ -29,10 +31,12 @@ use std::sync::Arc;
 use bytes::Bytes;
 
 use crate::append::bounded::BoundedAppender;
+use crate::append::exclusive::ExclusiveAppender;
 use crate::append::group_commit::SyncHandle;
 use crate::append::marks::Marks;
 use crate::append::plain::PlainAppender;
 use crate::append::queued::QueuedAppender;
+use crate::append::retire::Retire;
 use crate::append::state::FileState;
 use crate::backend::{Backend, OpenHow, RawFile};
 use crate::error::IoError;
@@ -170,13 +174,19 @@ impl dyn Appender {
 
 /// Opens the file at `path` and returns an appender that continues at its end. A missing file is created durably.
 ///
-/// No existing byte is overwritten. If the previous writer stopped without [`Appender::seal`] and a flush, the file can end
-/// with a partial append or with zeros. Find the end of your last valid entry, and pass it to [`Appender::truncate`].
+/// | The previous appender from this function | Result |
+/// |---|---|
+/// | Was dropped | The drop has written its buffered bytes and removed its preallocated zeros. |
+/// | Had a failed sync | The bytes that the device lacks are written again. To find them, each open reads the cached part of the file back from the device. |
+/// | Is still open in this process | It is sealed and fenced. |
+/// | Is still open in another process | This call fails on Linux. |
+/// | Was stopped by a kill, a power loss or a failed write | The file can end with a partial append or with zeros. Pass the end of your last valid entry to [`Appender::truncate`]. |
 ///
-/// As with [`appender`], the caller must exclude other writers.
+/// With a custom engine, an open appender is detected only if its file has a [descriptor](RawFile::as_fd).
 ///
 /// # Errors
-/// Fails if the file cannot be opened, or its directory cannot be synced.
+/// Fails if the file cannot be opened, read or synced, or its directory cannot be synced. The kind is
+/// [`WouldBlock`](io::ErrorKind::WouldBlock) if another process appends to it.
 pub fn open_appender(backend: &dyn Backend, path: &Path) -> Result<Arc<dyn Appender>, IoError> {
     let file = backend.open(path, OpenHow::Create)?;
 
@@ -184,12 +194,14 @@ pub fn open_appender(backend: &dyn Backend, path: &Path) -> Result<Arc<dyn Appen
     let dir = path.parent().filter(|dir| !dir.as_os_str().is_empty());
     backend.names().sync_dir(dir.unwrap_or(Path::new(".")))?;
 
-    let len = file.len()?;
-    appender(file, len)
+    Ok(Arc::new(ExclusiveAppender::open(file)?))
 }
 
 /// Creates an appender that continues `file` at position `len`. Bytes after `len` are treated as preallocated
 /// space and **overwritten**. To continue at the end of a file, use [`open_appender`].
+///
+/// This is the building block for a caller with its own recovery and locks. It trusts the bytes before `len`, and a drop can
+/// leave zeros after the data.
 ///
 /// Use only one appender per file: two would silently overwrite each other's data.
 /// [`Namespace::lock`](crate::Namespace::lock) and [`claim`](crate::Namespace::claim) can exclude other
@@ -198,6 +210,17 @@ pub fn open_appender(backend: &dyn Backend, path: &Path) -> Result<Arc<dyn Appen
 /// # Errors
 /// Returns [`Verdict::Damaged`](crate::Verdict::Damaged) if the file is shorter than `len`.
 pub fn appender(file: Arc<dyn RawFile>, len: u64) -> Result<Arc<dyn Appender>, IoError> {
+    Ok(build(file, len)?.appender)
+}
+
+/// Two views of one appender.
+#[derive(Debug)]
+struct Built {
+    appender: Arc<dyn Appender>,
+    writer: Arc<dyn Retire>,
+}
+
+fn build(file: Arc<dyn RawFile>, len: u64) -> Result<Built, IoError> {
     let physical = file.len()?;
     if physical < len || len > LEN_MAX {
         let why = format!("the file has {physical} bytes, expected {len}");
@@ -206,14 +229,16 @@ pub fn appender(file: Arc<dyn RawFile>, len: u64) -> Result<Arc<dyn Appender>, I
 
     let caps = file.caps();
     if file.align().is_none() && !caps.parallel_append {
-        return Ok(Arc::new(PlainAppender::new(file, len)));
+        let plain = Arc::new(PlainAppender::new(file, len));
+        return Ok(Built { appender: plain.clone(), writer: plain });
     }
 
     let queued = Arc::new(QueuedAppender::new(file, len, physical > len)?);
-    match caps.backend {
-        Some(backend) => Ok(Arc::new(BoundedAppender::new(queued, backend, &caps))),
-        None => Ok(queued),
-    }
+    let appender: Arc<dyn Appender> = match caps.backend {
+        Some(backend) => Arc::new(BoundedAppender::new(queued.clone(), backend, &caps)),
+        None => queued.clone(),
+    };
+    Ok(Built { appender, writer: queued })
 }
 
 /// Returns `start + size`, or an error if that exceeds the maximum file length.

@@ -541,6 +541,21 @@ pub struct FileCaps {
     pub(crate) backend: Option<BackendId>,
     /// The disk whose threads do the file's background work.
     pub(crate) disk: DiskId,
+    pub(crate) address: Address,
+}
+
+/// The identity of an open file of the memory engine. It is no capability, so comparisons ignore it.
+#[derive(Debug, Clone, Copy, Default, Eq)]
+pub(crate) struct Address(pub(crate) Option<usize>);
+
+impl PartialEq for Address {
+    fn eq(&self, _: &Address) -> bool {
+        true
+    }
+}
+
+impl std::hash::Hash for Address {
+    fn hash<H: std::hash::Hasher>(&self, _: &mut H) {}
 }
 
 /// The identity of one backend in this process.
@@ -572,6 +587,7 @@ impl FileCaps {
         mapped_indexes: false,
         backend: None,
         disk: DiskId::UNKNOWN,
+        address: Address(None),
     };
 }
 

@@ -1,38 +1,63 @@
 //! Append-only files over interchangeable I/O backends.
 //!
-//! A [`Backend`] is selected at run time with [`open`] or a [`BackendSpec`]: `"std"` uses blocking system
-//! calls, `"uring+direct"` uses io_uring with direct I/O, and `"memory"` is an in-memory file system. A
-//! backend opens [`RawFile`]s for positional I/O and has a [`Namespace`] for directories and small files.
-//!
-//! An [`Appender`] appends to one file. Its [`Marks`] report how many bytes are *accepted* (readable through
-//! the appender), *stable* (written to the file) and *durable* (safe from power loss). After a failed sync
-//! the appender is *fenced*: it rejects all further writes and flushes.
-//!
 //! ```
 //! use std::path::Path;
+//! use kseg_io_backends::{Gather, open, open_appender};
 //!
-//! use kseg_io_backends::{open, open_appender};
+//! fn main() -> Result<(), Box<dyn std::error::Error>> {
+//!     let backend = open("memory")?; // or "std", for real files
+//!     let path = Path::new("events.txt");
 //!
-//! # fn main() -> Result<(), Box<dyn std::error::Error>> {
-//! let backend = open("memory")?;
-//! backend.names().create_dir_all(Path::new("topic-0"))?;
+//!     // Write.
+//!     let file = open_appender(&*backend, path)?; // creates the file, or continues at its end
+//!     let range = file.append("started\n".as_bytes().into())?; // readable now
+//!     file.append(Gather::from_vec(vec![b'.'; 100]))?; // takes a Vec<u8> without a copy
+//!     file.flush()?; // durable now
+//!     drop(file); // removes preallocated space; call `seal` first to see an error
 //!
-//! let log = open_appender(&*backend, Path::new("topic-0/00000000000000000000.log"))?;
-//! let range = log.append("a batch".as_bytes().into())?;
-//! assert_eq!(range, 0..7);
-//! assert_eq!((log.marks().accepted(), log.marks().durable()), (7, 0));
+//!     // Reopen and read.
+//!     let file = open_appender(&*backend, path)?;
+//!     let mut line = [0; 8];
+//!     let count = file.read_at(&mut line, range.start)?;
+//!     assert_eq!(&line[..count], b"started\n");
 //!
-//! let mut bytes = [0; 16];
-//! let count = log.read_at(&mut bytes, 2)?;
-//! assert_eq!(&bytes[..count], b"batch");
-//!
-//! assert_eq!(log.flush()?, 7);
-//! # Ok(())
-//! # }
+//!     // Free the end of the file, or all of it.
+//!     file.truncate(range.end)?;
+//!     drop(file);
+//!     backend.names().remove(path)?;
+//!     Ok(())
+//! }
 //! ```
 //!
-//! To work on many files at once, use [`flush_all`], or pass the tickets of [`RawFile::start`], [`RawFile::start_read`] and
-//! [`Namespace::start_sync`] to [`wait_all`]. io_uring submits them together, and `std` overlaps them on threads.
+//! An [`Appender`]'s [`Marks`] report how many bytes are *accepted* (readable through the appender), *stable* (written to the file)
+//! and *durable* (safe from power loss). After a failed sync the appender is *fenced*: it rejects all further writes and flushes.
+//! [`open_appender`] describes how to continue after a failure or a crash.
+//!
+//! # Backends
+//!
+//! | Name for [`open`] | Use it |
+//! |---|---|
+//! | `default` | For durable appends next to streams. It paces writeback, and writes zeros ahead of small syncs. |
+//! | `std` | For plain system calls, as in Kafka |
+//! | `uring` | To compare io_uring with system calls on cached files |
+//! | `std+direct`, `uring+direct` | To bypass the page cache |
+//! | `std+dontcache`, `uring+dontcache` | To spare the page cache without alignment |
+//! | `mmap` | For many small appends without a sync. It can raise `SIGBUS`. |
+//! | `memory` | For tests |
+//! | `auto` | To get the first available of `uring+direct`, `std+direct` and `std` |
+//!
+//! # Items by task
+//!
+//! | Task | Items |
+//! |---|---|
+//! | Select a backend | [`open`], [`BackendSpec`], [`Options`], [`SpecError`] |
+//! | Append and read | [`open_appender`], [`Appender`], [`Gather`], [`Marks`], [`SyncHandle`], [`send`] |
+//! | Read or write at any position | [`Backend::open`], [`OpenHow`], [`RawFile`], [`write_all`] |
+//! | List, rename, remove and lock | [`Namespace`], [`Entry`], [`Stat`], [`Held`], [`DirAnchor`] |
+//! | Handle errors | [`IoError`], [`Verdict`] |
+//! | Work on many files at once | [`flush_all`], [`wait_all`], [`RawFile::start`], [`RawFile::start_read`], [`Ticket`] |
+//! | Write an engine | [`guides`], [`Op`], [`Done`], [`Completer`], [`FileCaps`], [`AppendPlan`], [`Align`], [`SlotTable`], [`MappedWords`] |
+//! | Test | [`MemoryBackend`], [`Overlay`], and the `testing` feature |
 //!
 //! # Features
 //! - `testing` adds the `conformance` suite for backends and the test doubles `Metered` (counts calls),
@@ -57,6 +82,8 @@ mod group;
 pub mod guides;
 mod op;
 mod os;
+#[doc(hidden)]
+pub mod persist;
 mod spec;
 mod sync;
 #[cfg(feature = "testing")]

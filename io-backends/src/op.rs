@@ -74,10 +74,18 @@ impl From<Bytes> for Gather {
     }
 }
 
-/// Copies the bytes. To pass a `Vec<u8>` without a copy, convert it with [`Bytes::from`].
+/// Copies the bytes. [`Gather::from_vec`] does not.
 impl From<&[u8]> for Gather {
     fn from(bytes: &[u8]) -> Self {
         Gather::One(Bytes::copy_from_slice(bytes))
+    }
+}
+
+impl Gather {
+    /// Takes the bytes of a vector without a copy.
+    // A second `From<Vec<_>>` would break the type inference of existing calls, such as `vec![part.into()].into()`.
+    pub fn from_vec(bytes: Vec<u8>) -> Self {
+        Gather::One(bytes.into())
     }
 }
 

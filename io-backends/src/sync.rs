@@ -57,6 +57,11 @@ pub fn spawn_blocking(job: impl FnMut() -> bool + Send + 'static) {
     repeat_in_background(DiskId::current(), job);
 }
 
+/// Runs `work` on the caller's thread and on up to `threads - 1` others, and returns the results. Loom models use none.
+pub(crate) fn on_threads<T: Send>(threads: usize, work: impl Fn() -> T + Sync) -> Vec<T> {
+    env::on_threads(if cfg!(loom) { 1 } else { threads }, &work)
+}
+
 /// Repeats a writeback job until it returns `false`. Jobs of the other pools wait for these, so they have their own.
 pub(crate) fn repeat_write_back(disk: DiskId, job: impl FnMut() -> bool + Send + 'static) {
     #[cfg(not(loom))]

@@ -170,6 +170,11 @@ impl Truncate for PlainAppender {
         Ok(len)
     }
 
+    fn quiesce(&self, writer: &mut Writer) {
+        // The range holds no data, so a failure to zero it loses nothing.
+        let _ = writer.reserved.settle();
+    }
+
     fn shrink(&self, writer: &mut Writer, len: u64, stable: u64) -> Result<(), IoError> {
         self.cut_or_fence(writer, "truncate", stable)?;
         writer.accepted = len;

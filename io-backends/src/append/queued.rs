@@ -745,6 +745,12 @@ impl Truncate for QueuedAppender {
         }
     }
 
+    fn quiesce(&self, writer: &mut Writer) {
+        self.in_flight.drain(&*self.state.file, &self.state.marks);
+        // The range holds no data, so a failure to zero it loses nothing.
+        let _ = writer.reserved.settle();
+    }
+
     fn shrink(&self, writer: &mut Writer, len: u64, stable: u64) -> Result<(), IoError> {
         let cut = self.cut_file(writer, stable);
         self.or_fence("truncate", cut)?;

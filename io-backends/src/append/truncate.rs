@@ -23,6 +23,9 @@ pub(super) trait Truncate: SyncTarget {
     /// Truncates the file to `stable` bytes, and the writer and its buffers to `len` bytes.
     fn shrink(&self, writer: &mut Self::Writer, len: u64, stable: u64) -> Result<(), IoError>;
 
+    /// Waits for the writes and the preallocation in flight, and starts no others.
+    fn quiesce(&self, writer: &mut Self::Writer);
+
     /// Makes the file hold exactly the `len` accepted bytes.
     fn trim(&self, writer: &mut Self::Writer, len: u64) -> Result<(), IoError>;
 }

@@ -21,7 +21,7 @@ use bytes::Bytes;
 use rustix::io::Errno;
 
 use crate::align::Align;
-use crate::backend::{Backend, FileCaps, Namespace, OpenHow, RawFile, read_now};
+use crate::backend::{Address, Backend, FileCaps, Namespace, OpenHow, RawFile, read_now};
 use crate::engine::memory::contents::Contents;
 use crate::engine::memory::lock::Lock;
 use crate::engine::memory::tree::Tree;
@@ -147,7 +147,8 @@ impl RawFile for MemoryFile {
     }
 
     fn caps(&self) -> FileCaps {
-        FileCaps { write_through: true, descriptor: false, ..FileCaps::NONE }
+        let address = Address(Some(Arc::as_ptr(&self.file).addr()));
+        FileCaps { write_through: true, descriptor: false, address, ..FileCaps::NONE }
     }
 
     fn submit(&self, op: Op) -> Ticket {

@@ -20,6 +20,7 @@
 
 mod appending;
 mod durability;
+mod failures;
 mod files;
 mod groups;
 mod maps;
@@ -30,6 +31,7 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 
+use self::failures::Failures;
 use crate::append::{Appender, appender};
 use crate::backend::{Backend, OpenHow, RawFile};
 use crate::error::IoError;
@@ -40,8 +42,10 @@ pub use durability::run_durability;
 /// Runs all conformance cases. Calls `make` before each one to get a backend and an empty directory.
 ///
 /// # Panics
-/// Panics at the first failure. Each case's name is printed to standard output before it runs.
+/// Panics after the last case, with the name and message of each one that failed.
+/// Each case's name is printed to standard output before it runs.
 pub fn run_suite(make: &dyn Fn() -> (Arc<dyn Backend>, PathBuf)) {
+    let failures = Failures::default();
     for (group, cases) in [
         ("names", names::CASES),
         ("files", files::CASES),
@@ -52,9 +56,10 @@ pub fn run_suite(make: &dyn Fn() -> (Arc<dyn Backend>, PathBuf)) {
         for (name, case) in cases {
             let (backend, dir) = make();
             println!("conformance: {group}: {name}, backend {}", backend.name());
-            case(&Fixture { backend, dir });
+            failures.run(&format!("{group}: {name}"), || case(&Fixture { backend, dir }));
         }
     }
+    failures.report();
 }
 
 /// A case's name and test function.

@@ -117,6 +117,9 @@ fn the_durability_check_names_each_ignored_sync() {
             });
         });
         let message = result.expect_err(operation).downcast::<String>().unwrap();
-        assert_eq!(*message, format!("{operation} is not durable: a power loss undid it"));
+        assert_eq!(
+            message.lines().next().unwrap(),
+            format!("{operation} is not durable: a power loss undid it")
+        );
     }
 }

@@ -24,6 +24,9 @@ mod fixtures;
 #[cfg(feature = "testing")]
 mod groups;
 mod locks;
+#[cfg(feature = "simulation")]
+#[path = "../support/machine.rs"]
+mod machine;
 mod mapped;
 mod maps;
 #[cfg(feature = "testing")]
@@ -40,6 +43,8 @@ mod reads;
 mod reopen;
 #[path = "../support/sample.rs"]
 mod sample;
+#[cfg(feature = "simulation")]
+mod simulation;
 #[path = "../support/skip.rs"]
 mod skip;
 mod skipping;

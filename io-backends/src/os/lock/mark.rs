@@ -12,6 +12,32 @@ use crate::os::syscalls::{first_locked, set_range_lock};
 /// The position that stands for 0. It is beyond all data, because a shared lock blocks writes on SMB.
 const ORIGIN: u64 = 1 << 62;
 const END: u64 = i64::MAX as u64;
+/// The byte that the only writer of a file locks. It does not touch a mark, with which the kernel would merge it.
+const WRITER: Range<u64> = ORIGIN - 2..ORIGIN - 1;
+
+/// Shows that this descriptor is the file's only writer. Returns `false` if another one does so.
+pub(crate) fn claim_writer(file: BorrowedFd<'_>) -> bool {
+    // The lock is shared, because a file from a lower layer of overlayfs is not open for writing yet.
+    set(file, Some(LockMode::Shared), WRITER);
+
+    #[cfg(not(portable))]
+    if sees_writer(file) {
+        release_writer(file);
+        return false;
+    }
+    true
+}
+
+/// Returns whether another descriptor is the writer. A lock on the whole file does not count, because it can be the caller's.
+#[cfg(not(portable))]
+fn sees_writer(file: BorrowedFd<'_>) -> bool {
+    first_locked(file, WRITER).is_ok_and(|start| start == Some(WRITER.start))
+}
+
+/// Undoes [`claim_writer`].
+pub(crate) fn release_writer(file: BorrowedFd<'_>) {
+    set(file, None, WRITER);
+}
 
 /// Sets the mark to `value`, unless it is lower.
 pub(crate) fn lower(file: BorrowedFd<'_>, value: u64) {
@@ -38,6 +64,10 @@ pub(crate) fn get(_file: BorrowedFd<'_>) -> Option<u64> {
 /// Gives `to` the mark of `from`, which has opened the same file.
 #[cfg(not(portable))]
 pub(crate) fn copy(from: BorrowedFd<'_>, to: BorrowedFd<'_>) {
+    if sees_writer(to) && !sees_writer(from) {
+        set(to, Some(LockMode::Shared), WRITER);
+    }
+
     // A descriptor sees every mark but its own.
     if let Some(value) = get(to)
         && get(from) != Some(value)

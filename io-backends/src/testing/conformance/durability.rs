@@ -4,7 +4,7 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 
-use super::{Fixture, one_write, pattern, submit, write};
+use super::{Failures, Fixture, one_write, pattern, submit, write};
 use crate::append::appender;
 use crate::backend::{Backend, Kind, OpenHow};
 use crate::group::flush_all;
@@ -26,18 +26,25 @@ use crate::testing::power_loss::{Loss, PowerLoss};
 /// ```
 ///
 /// # Panics
-/// Panics at the first operation whose effect is lost, and names that operation.
+/// Panics at the end, and names each operation whose effect is lost.
 pub fn run_durability(wrap: &dyn Fn(Arc<dyn Backend>) -> Arc<dyn Backend>) {
-    require_free_space(wrap);
-    require_visible_failure(wrap);
+    let failures = Failures::default();
+    failures.run("free space", || require_free_space(wrap));
+    failures.run("failed sync", || require_visible_failure(wrap));
+    failures.run("syncs", || require_syncs(wrap, &failures));
+    failures.report();
+}
 
+fn require_syncs(wrap: &dyn Fn(Arc<dyn Backend>) -> Arc<dyn Backend>, failures: &Failures) {
     let disk = Arc::new(PowerLoss::new());
     let mount = |disk: Arc<PowerLoss>| Fixture { backend: wrap(disk), dir: "/case".into() };
     let fixture = mount(Arc::clone(&disk));
     let names = fixture.backend.names();
     let survivor = |name| mount(Arc::new(disk.after(Loss::Everything))).contents(&fixture.path(name));
     let require = |operation: &str, survived: bool| {
-        assert!(survived, "{operation} is not durable: a power loss undid it");
+        if !survived {
+            failures.add(format!("{operation} is not durable: a power loss undid it"));
+        }
     };
     let data = pattern(0, 40_000);
     let equals = |name, len: usize| survivor(name).is_some_and(|found| found == data[..len]);

@@ -94,15 +94,16 @@ fn a_wrapper_that_hides_a_failed_sync_is_rejected() {
     let swallowed = failure(|| conformance::run_durability(&wrapper(Mistake::SwallowsSyncErrors)));
     let denied = failure(|| conformance::run_durability(&wrapper(Mistake::DeniesCaching)));
 
-    assert_eq!(swallowed, "the error of Op::Flush is not returned");
-    assert_eq!(denied, "RawFile::may_be_cached is false after a failed sync");
+    assert_eq!(swallowed, "failed sync: the error of Op::Flush is not returned");
+    assert_eq!(denied, "failed sync: RawFile::may_be_cached is false after a failed sync");
 }
 
 #[test]
 fn a_wrapper_that_claims_to_be_built_in_is_rejected() {
     let message = failure(|| conformance::run_suite(&memory(wrapper(Mistake::ClaimsToBeBuiltIn))));
 
-    assert_eq!(message, "a wrapper must not forward Backend::is_built_in");
+    assert!(message.ends_with(": a wrapper must not forward Backend::is_built_in"), "{message}");
+    assert_eq!(message.lines().count(), 1);
 }
 
 #[test]
@@ -116,4 +117,21 @@ fn a_wrapper_that_hides_a_full_disk_is_rejected() {
     let message = failure(|| conformance::run_durability(&optimistic));
 
     assert!(message.contains("Namespace::available_space hides a full disk"), "{message}");
+}
+
+#[test]
+fn one_run_reports_all_failures() {
+    use kseg_io_backends::{Call, Fault};
+
+    let broken = |inner| -> Arc<dyn Backend> {
+        let faulty = Faulty::new(inner);
+        faulty.inject(Fault::on(Call::Open).always());
+        Arc::new(faulty)
+    };
+
+    let message = failure(|| conformance::run_suite(&memory(broken)));
+
+    for group in ["files: ", "maps: ", "appending: ", "groups: "] {
+        assert!(message.lines().any(|line| line.starts_with(group)), "{message}");
+    }
 }
