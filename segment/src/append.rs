@@ -48,7 +48,7 @@ impl Segment {
     /// # Errors
     /// Nothing is written in these cases:
     /// - [`Error::InvalidArgument`] if the last batch is incomplete or does not end at `largest`, or if a
-    ///   batch does not start after the previous one.
+    ///   batch does not start after the previous one. Also if the file has a torn tail and was not recovered.
     /// - [`Error::Corrupt`] if a header is invalid.
     /// - [`Error::OffsetOverflow`] or [`Error::TooLarge`] if the batches do not fit in the segment.
     /// - [`Error::Io`] if the disk has no space for the batches, or for the first entry of the time index.
@@ -65,7 +65,9 @@ impl Segment {
             let (path, base_offset) = (self.path(), self.base);
             return Err(Error::OffsetOverflow { path, base_offset, offset: largest });
         }
+        let _change = self.begin_change()?;
         let first = self.validate(largest, &batches)?;
+        self.rules.has_appended.store(true, Ordering::Relaxed);
         if !self.is_prepared.load(Ordering::Relaxed) {
             self.prepare_indexes()?;
         }
@@ -104,7 +106,7 @@ impl Segment {
     #[inline]
     fn validate(&self, largest: Offset, batches: &[u8]) -> Result<BatchSummary> {
         let mut next = match self.next_append.load(Ordering::Relaxed) {
-            NEXT_UNKNOWN => self.next_offset()?,
+            NEXT_UNKNOWN => self.read_append_offset()?,
             known => Offset::new(known as i64),
         };
         let (mut walk, mut first) = (Batches::new(batches), None);
@@ -157,6 +159,7 @@ impl Segment {
 
     /// Makes the next append read the end offset from the file. Called before batches are removed.
     pub(crate) fn forget_next_offset(&self) {
+        self.rules.has_known_end.store(true, Ordering::Relaxed);
         self.next_append.store(NEXT_UNKNOWN, Ordering::Relaxed);
     }
 

@@ -1,34 +1,69 @@
-//! One segment of a Kafka partition log: a `.log` file of record batches and its indexes.
+//! Stores record batches in the segment files of Apache Kafka 4.4.
 //!
-//! A [`Segment`] appends batches, looks them up by offset or timestamp, reads byte ranges, recovers after a
-//! crash and truncates. It does not know about other segments. [`RollingLog`] is a minimal log of segments, which
-//! recovers and rolls. `kseg-log` is the complete one.
-//!
-//! The files are byte-compatible with Apache Kafka 4.4 (`LogSegment`, `LazyIndex`, `FileRecords`). Index
-//! files are opened, or created at their maximum size, on first use.
+//! [`RollingLog`] is a minimal log that rolls and recovers by itself. `kseg-log` is the complete one.
 //!
 //! ```
-//! use kseg_segment::bytes::{Bytes, BytesMut};
-//! use kseg_segment::kseg_format::{BatchOptions, Offset, RecordBatchBuilder, Timestamp};
-//! use kseg_segment::{Segment, SegmentConfig, kseg_io_backends};
+//! use std::path::Path;
+//! use kseg_segment::bytes::BytesMut;
+//! use kseg_segment::kseg_format::{Batch, BatchOptions, RecordBatchBuilder, Timestamp};
+//! use kseg_segment::{RollingLog, SegmentConfig, kseg_io_backends};
 //!
-//! # fn main() -> Result<(), Box<dyn std::error::Error>> {
-//! let backend = kseg_io_backends::open("memory")?;
-//! let dir = std::path::Path::new("/orders-0");
-//! backend.names().create_dir_all(dir)?;
-//! let segment = Segment::create(backend, dir, Offset::ZERO, SegmentConfig::default(), 0)?;
+//! fn main() -> Result<(), Box<dyn std::error::Error>> {
+//!     let backend = kseg_io_backends::open("memory")?; // or "std", for real files
+//!     let open = || RollingLog::open(backend.clone(), Path::new("data/events"), SegmentConfig::default(), 64 << 20);
 //!
-//! let mut batch = RecordBatchBuilder::new(BatchOptions::default());
-//! batch.append(Some(Timestamp::new(1_700_000_000_000)), Some(b"key"), Some(b"value"), &[])?;
-//! let mut bytes = BytesMut::new();
-//! batch.finish(&mut bytes)?;
-//! segment.append(Offset::ZERO, Bytes::from(bytes))?;
+//!     // Write.
+//!     let mut builder = RecordBatchBuilder::new(BatchOptions::default());
+//!     builder.append(Some(Timestamp::new(1_700_000_000_000)), None, Some(b"started"), &[])?;
+//!     let mut batch = BytesMut::new();
+//!     builder.finish(&mut batch)?;
 //!
-//! let found = segment.translate(Offset::ZERO)?.expect("the batch of offset 0");
-//! assert_eq!(found.position, 0);
-//! # Ok(())
-//! # }
+//!     let mut log = open()?;
+//!     log.append(batch)?; // assigns offsets, and starts a new segment every 64 MiB
+//!     log.flush()?; // durable now
+//!     log.close()?;
+//!
+//!     // Reopen.
+//!     let mut log = open()?;
+//!     if let Some(cut) = log.cut() {
+//!         eprintln!("{cut}"); // recovery truncated the last segment
+//!     }
+//!
+//!     // Read. A saved offset can be inside a batch, so skip the records before it.
+//!     let mut next = log.offsets().start;
+//!     while let Some(bytes) = log.read(next)? {
+//!         let batch = Batch::parse(&bytes)?.verify()?;
+//!         for record in batch.records(&mut Vec::new(), 1 << 20)? {
+//!             let record = record?;
+//!             if record.offset() >= next {
+//!                 println!("{}: {}", record.offset(), record.value().unwrap_or_default().escape_ascii());
+//!             }
+//!         }
+//!         next = batch.next_offset();
+//!     }
+//!
+//!     // Free the segments that have been read. The last one stays.
+//!     log.delete_before(next)?;
+//!     Ok(log.close()?)
+//! }
 //! ```
+//!
+//! # Items by task
+//!
+//! A [`Segment`] is one `.log` file with its indexes. Use it to build a log of your own.
+//!
+//! | Task | Items |
+//! |---|---|
+//! | Keep a log | [`RollingLog`], [`SegmentConfig`], [`Cut`], [`Error`] |
+//! | Write a segment | [`Segment::create`], [`append`](Segment::append), [`flush`](Segment::flush), [`close`](Segment::close) |
+//! | Reopen it | [`Segment::open`], [`recover`](Segment::recover), [`activate`](Segment::activate), [`Recovered`] |
+//! | Read it | [`Segment::read`], [`find_by_timestamp`](Segment::find_by_timestamp), [`SegmentRead`], [`FileRegion`], [`BatchRead`] |
+//! | Free it | [`Segment::truncate_to`], [`remove`](Segment::remove) |
+//! | Roll | [`Segment::roll_check`], [`roll_reason`], [`seal`](Segment::seal) |
+//! | Scan any `.log` file | [`Headers`], [`BatchReader`], [`ReadAt`] |
+//! | Name files | [`file_name`], [`parse_file_name`], [`FileKind`], [`Suffix`] |
+//! | Compact or split | [`Replacement`], [`Finished`], [`Segment::split`], [`Part`] |
+//! | Write your own recovery | [`Segment::check`], [`Checked`], [`ResumePoint`], [`persist_cached`], [`persist_marked`], [`finish_evictions`] |
 #![forbid(unsafe_code)]
 
 /// Runs the README's examples as doctests.
@@ -59,6 +94,7 @@ mod timestamps;
 mod truncate_to_offset;
 mod txn_index;
 mod unlink;
+mod write_rules;
 
 pub use config::{MAX_SEGMENT_SIZE, SegmentConfig};
 pub use error::{Error, Result};
@@ -67,8 +103,7 @@ pub use indexes::map_region::MapRegion;
 pub use log_file::FileRegion;
 pub use lookup::{BatchPlace, SegmentRead, TimestampedOffset};
 pub use point_read::BatchRead;
-pub use recovery::eviction_marker::finish_evictions;
-pub use recovery::persist::{persist_cached, persist_marked};
+pub use recovery::persist::{finish_evictions, persist_cached, persist_marked};
 pub use recovery::resume::ResumePoint;
 pub use recovery::truncate_torn_tail::unused_cut_name;
 pub use recovery::truncate_torn_tail::{Cut, CutReason};

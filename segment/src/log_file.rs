@@ -296,7 +296,9 @@ impl LogFile {
         }
 
         let mut state = self.state.write();
-        !state.unlinked && state.open.take().is_some()
+        // A new descriptor would report the bytes of a failed sync as durable.
+        let is_fenced = state.open.as_ref().is_some_and(|open| open.marks().fenced());
+        !is_fenced && !state.unlinked && state.open.take().is_some()
     }
 
     pub(crate) fn is_open(&self) -> bool {

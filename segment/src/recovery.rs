@@ -1,6 +1,5 @@
 //! Segment recovery: validates the batches, finds where the valid data ends and rebuilds the indexes.
 
-pub(crate) mod eviction_marker;
 pub(crate) mod persist;
 pub(crate) mod resume;
 pub(crate) mod truncate_torn_tail;
@@ -16,6 +15,7 @@ use crate::recovery::resume::ResumePoint;
 use crate::recovery::truncate_torn_tail::{Cut, CutReason};
 use crate::scan::{BatchReader, Headers};
 use crate::segment::Segment;
+use crate::sync::Ordering;
 
 /// The action that [`Segment::check`] takes on an otherwise valid batch whose offset exceeds the segment's
 /// base offset by more than `i32::MAX`.
@@ -121,6 +121,9 @@ impl Segment {
         overflow: Overflow,
         each: &mut dyn FnMut(u64, CheckedBatch<'_>),
     ) -> Result<Checked> {
+        if point.base_offset() != self.base || point.size > self.size() {
+            return Err(self.refused("the resume point is outside the segment; check the whole segment"));
+        }
         self.check_from(Some(point), Some(unsynced), overflow, each)
     }
 
@@ -132,6 +135,7 @@ impl Segment {
         overflow: Overflow,
         each: &mut dyn FnMut(u64, CheckedBatch<'_>),
     ) -> Result<Checked> {
+        self.rules.has_appended.store(false, Ordering::Relaxed);
         let aborted = if point.is_none() { self.take_aborted()? } else { Vec::new() };
 
         let checked = self.scan_and_index(point, &aborted, unsynced, overflow, each);

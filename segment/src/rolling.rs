@@ -3,20 +3,28 @@
 //! A segment and its name are durable before the next one is created. Only the last segment therefore needs recovery.
 //! Its name is also durable before its indexes are created, so an index without a `.log` file proves a loss.
 
+mod checkpoint;
+mod cursor;
+mod directory;
+mod recover;
+mod shrink;
+
 use std::ops::Range;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 use bytes::{Bytes, BytesMut};
 use kseg_format::{Batch, BatchHeader, BatchMut, DecodeError, Expected, Found, Offset, Place};
-use kseg_io_backends::{Backend, Held};
+use kseg_io_backends::{Backend, Held, Verdict};
 
+use self::cursor::{Cursor, Cursors};
+use self::directory::open_segments;
+use self::recover::recover;
 use crate::config::{MAX_SEGMENT_SIZE, SegmentConfig};
 use crate::error::{Error, Result};
-use crate::file_names::{FileKind, Suffix, file_name, parse_file_name};
-use crate::recovery::eviction_marker::finish_evictions;
-use crate::recovery::truncate_torn_tail::{Cut, CutReason};
-use crate::recovery::{Checked, Overflow, Recovered};
+use crate::lookup::SegmentRead;
+use crate::recovery::persist::finish_evictions;
+use crate::recovery::truncate_torn_tail::Cut;
 use crate::roll_decision::roll_reason;
 use crate::scan::Headers;
 use crate::segment::Segment;
@@ -26,7 +34,11 @@ const NO_TIME: i64 = 0;
 
 /// A directory of [`Segment`]s with consecutive offsets and one writer.
 ///
-/// It has no retention, compaction, transactions or high watermark. Use `kseg-log` for those. The README has an example.
+/// It has no retention policy, compaction, transactions or high watermark. Use `kseg-log` for those. The [first page](crate) shows
+/// how to write, reopen, read and free a log.
+///
+/// A close, or a drop after a flush, records the end of the log in the file `kseg-rolling-checkpoint`. Recovery starts there, so
+/// it does not mistake earlier damage for the remains of a crash.
 #[derive(Debug)]
 pub struct RollingLog {
     sealed: Vec<Segment>,
@@ -35,10 +47,15 @@ pub struct RollingLog {
     segment_bytes: u64,
     next_offset: Offset,
     cut: Option<Cut>,
-    /// Whether a roll has failed, so that the next append must finish it.
+    /// Whether the next append must roll, because a roll has failed or the active segment is damaged.
     is_rolling: bool,
     /// Whether the name of the active segment is durable.
     is_dir_synced: bool,
+    /// Whether a truncation has failed, so that the end of the log is unknown.
+    is_truncating: bool,
+    /// Whether all batches were flushed since the last checkpoint.
+    is_checkpoint_due: bool,
+    cursors: Cursors,
     /// Declared last, so that it is released after the files.
     _lock: Box<dyn Held>,
 }
@@ -51,7 +68,7 @@ impl RollingLog {
     ///
     /// # Errors
     /// - [`Error::InvalidArgument`] if `segment_bytes` is 0 or above [`MAX_SEGMENT_SIZE`], or if `dir` has state of Kafka or
-    ///   `kseg-log` that this type would not maintain. Also if offsets would be reused, because the last segment is lost or
+    ///   `kseg-log` that this type would not maintain. Also if offsets would be reused, because the last segment is lost, lacks batches or
     ///   overlaps the one before it.
     /// - [`Error::Io`] if another writer has the lock.
     /// - The errors of [`Segment::recover`].
@@ -73,20 +90,23 @@ impl RollingLog {
         names.sync_ancestors(dir)?;
         let lock = names.lock_subdir(dir, ".lock")?;
 
-        let mut sealed = open_segments(&backend, dir, &config)?;
+        let point = checkpoint::read(names, dir)?;
+        let mut sealed = open_segments(&backend, dir, &config, point)?;
         let (active, next_offset, cut) = match sealed.pop() {
             Some(last) => {
-                check_no_overlap(sealed.last(), &last)?;
                 names.sync_dir(dir)?;
                 finish_evictions(&*backend, dir)?;
 
-                let recovered = recover(&last)?;
+                let recovered = recover(&last, point)?;
                 last.activate()?;
+                // The sync of a truncation may have failed, so that a power loss would bring its batches back.
+                last.flush(false)?;
                 (last, recovered.next_offset, recovered.cut)
             }
             None => (Segment::create(backend, dir, Offset::ZERO, config, NO_TIME)?, Offset::ZERO, None),
         };
 
+        let is_rolling = has_damaged_header(&active, next_offset)?;
         Ok(RollingLog {
             sealed,
             active,
@@ -94,7 +114,10 @@ impl RollingLog {
             segment_bytes,
             next_offset,
             cut,
-            is_rolling: false,
+            is_rolling,
+            is_truncating: false,
+            is_checkpoint_due: false,
+            cursors: Cursors::new(),
             is_dir_synced: false,
             _lock: lock,
         })
@@ -118,6 +141,7 @@ impl RollingLog {
     /// [`Error::InvalidArgument`] unless `batch` is exactly one batch with a valid checksum. [`Error::Io`] if a roll fails.
     /// Otherwise, the errors of [`Segment::append`].
     pub fn append(&mut self, mut batch: BytesMut) -> Result<Offset> {
+        self.check_usable()?;
         let first = self.next_offset;
         let header = assign_offsets(&mut batch, first)
             .map_err(|why| invalid(&self.dir, &format!("cannot append the batch: {why}")))?;
@@ -129,6 +153,8 @@ impl RollingLog {
         if self.is_rolling || (check.size > 0 && roll_reason(&check).is_some()) {
             self.roll()?;
         }
+
+        self.is_checkpoint_due = false;
 
         // The batch stays in the segment if only its index entry fails.
         let size = self.active.size();
@@ -164,29 +190,60 @@ impl RollingLog {
 
     /// Returns the batch that contains `offset`, or `None` if that offset has not been appended yet.
     ///
-    /// The caller verifies the checksum, with [`Batch::verify`].
+    /// The caller verifies the checksum, with [`Batch::verify`], and skips any records below `offset`. Up to eight sequential
+    /// scans are buffered.
     ///
     /// # Errors
     /// [`Error::InvalidArgument`] if no segment has the offset, as after the removal of a file. [`Error::Corrupt`] if the
     /// batch's offsets overlap those of the next one. Otherwise, the errors of [`Segment::read`].
     pub fn read(&self, offset: Offset) -> Result<Option<Bytes>> {
+        self.check_usable()?;
         if offset >= self.next_offset {
             return Ok(None);
         }
 
-        let missing = || invalid(&self.dir, &format!("no segment contains offset {offset}"));
-        let (segment, end) = if offset >= self.active.base_offset() {
-            (&self.active, self.next_offset)
-        } else {
-            let after = self.sealed.partition_point(|segment| segment.base_offset() <= offset);
-            let next = self.sealed.get(after).unwrap_or(&self.active);
-            (self.sealed[..after].last().ok_or_else(missing)?, next.base_offset())
-        };
+        let (segment, end) = self.segment_of(offset)?;
+        if let Some(cursor) = self.cursors.take(segment, offset, end)? {
+            return Ok(Some(self.cursors.put(cursor)));
+        }
 
-        let read = segment.read(offset, 1, Some(segment.size()), true)?;
-        let read = read.filter(|read| read.batch_base_offset <= offset).ok_or_else(missing)?;
+        let read = self.find(segment, offset, end)?;
+        let batch = read.region.to_bytes()?;
+        let Ok(header) = BatchHeader::read(&batch) else { return Ok(Some(batch)) };
+
+        let offsets = read.batch_base_offset..header.next_offset();
+        Ok(Some(self.cursors.put(Cursor::new(segment, read.position, offsets, batch))))
+    }
+
+    /// Returns the segment for `offset`, and the offset after that segment.
+    fn segment_of(&self, offset: Offset) -> Result<(&Segment, Offset)> {
+        if offset >= self.active.base_offset() {
+            return Ok((&self.active, self.next_offset));
+        }
+
+        let after = self.sealed.partition_point(|segment| segment.base_offset() <= offset);
+        let segment = self.sealed[..after].last().ok_or_else(|| self.missing(offset))?;
+        Ok((segment, self.sealed.get(after).unwrap_or(&self.active).base_offset()))
+    }
+
+    /// Looks up the batch that contains `offset`.
+    fn find(&self, segment: &Segment, offset: Offset, end: Offset) -> Result<SegmentRead> {
+        let read = segment.read_before(offset, 1, Some(segment.size()), true, Some(end))?;
+        let read =
+            read.filter(|read| read.batch_base_offset <= offset).ok_or_else(|| self.missing(offset))?;
         check_offsets(segment, read.position, end)?;
-        Ok(Some(read.region.to_bytes()?))
+        Ok(read)
+    }
+
+    fn missing(&self, offset: Offset) -> Error {
+        invalid(&self.dir, &format!("no segment contains offset {offset}"))
+    }
+
+    fn check_usable(&self) -> Result<()> {
+        if self.is_truncating {
+            return Err(invalid(&self.dir, "a truncation has failed; reopen the log"));
+        }
+        Ok(())
     }
 
     /// Makes all appended batches durable.
@@ -194,9 +251,28 @@ impl RollingLog {
     /// # Errors
     /// [`Error::Io`] if a sync fails. Reopen the log then.
     pub fn flush(&mut self) -> Result<()> {
+        self.check_usable()?;
         self.sync_name()?;
         self.active.flush(false)?;
+        self.is_checkpoint_due = true;
         Ok(())
+    }
+
+    /// Records the end of a flushed log, unless its last batches are damaged or the disk is full.
+    fn save_checkpoint(&mut self) -> Result<()> {
+        assert!(self.is_checkpoint_due, "only durable batches are recorded");
+        self.is_checkpoint_due = false;
+
+        let point = self.active.resume_point()?;
+        let Some(point) = point.filter(|point| point.next_offset() == self.next_offset) else {
+            return Ok(());
+        };
+
+        let names = self.active.backend.names();
+        match self.active.flush_indexes().and_then(|()| checkpoint::write(names, &self.dir, &point)) {
+            Err(error) if error.has_verdict(Verdict::NoSpace) => Ok(()),
+            saved => saved,
+        }
     }
 
     /// Flushes the log, and trims unused space from its files.
@@ -205,83 +281,36 @@ impl RollingLog {
     /// The errors of [`flush`](Self::flush) and [`Segment::close`].
     pub fn close(mut self) -> Result<()> {
         self.flush()?;
+        self.save_checkpoint()?;
         self.active.close()?;
         self.sealed.iter().try_for_each(Segment::close)
     }
 }
 
-/// Opens the segments in `dir`, in the order of their offsets.
-fn open_segments(backend: &Arc<dyn Backend>, dir: &Path, config: &SegmentConfig) -> Result<Vec<Segment>> {
-    let mut segments = Vec::new();
-    let mut last_indexed = None;
-    for entry in backend.names().list(dir)? {
-        let name = entry.name.to_string_lossy();
-        if is_partition_state(&name) {
-            return Err(invalid(dir, &format!("{name} belongs to a Kafka partition; open it with kseg-log")));
-        }
-
-        // A file such as `30.log` is not a segment.
-        let file =
-            parse_file_name(&name).filter(|file| name == file_name(file.offset, file.kind, file.suffix));
-        let Some(file) = file else { continue };
-
-        if file.kind == FileKind::Log {
-            segments.push(Segment::open(
-                Arc::clone(backend),
-                dir,
-                file.offset,
-                config.clone(),
-                NO_TIME,
-                entry.len,
-            )?);
-        } else {
-            last_indexed = last_indexed.max(Some(file.offset));
+impl Drop for RollingLog {
+    fn drop(&mut self) {
+        if self.is_checkpoint_due && !self.is_truncating && !std::thread::panicking() {
+            // Without it, the next open recovers from the previous checkpoint.
+            let _ = self.save_checkpoint();
         }
     }
-
-    segments.sort_by_key(Segment::base_offset);
-
-    let last = segments.last().map(Segment::base_offset);
-    if let Some(lost) = last_indexed.filter(|&base| Some(base) > last) {
-        let name = file_name(lost, FileKind::Log, Suffix::None);
-        let why = format!("{name} is missing; restore it, or remove its index files to reuse its offsets");
-        return Err(invalid(dir, &why));
-    }
-    Ok(segments)
 }
 
-/// Fails if `last` is empty and would hide records of the segment before it.
-fn check_no_overlap(previous: Option<&Segment>, last: &Segment) -> Result<()> {
-    let Some(previous) = previous.filter(|_| last.size() == 0) else { return Ok(()) };
-
-    let end = previous.next_offset()?;
-    if end > last.base_offset() {
-        let why = format!("the previous segment continues until offset {end}; remove this empty segment");
-        return Err(invalid(&last.path(), &why));
-    }
-    Ok(())
-}
-
-/// Recovers the last segment. A gap in the offsets counts as damage, because no checksum covers a base offset.
-fn recover(segment: &Segment) -> Result<Recovered> {
-    let mut next_offset = segment.base_offset();
-    let mut gap = None;
-    let checked = segment.check_unsynced(next_offset, Overflow::Cut, &mut |position, batch| {
-        let found = batch.header().base_offset().unwrap_or(next_offset);
-        if gap.is_none() && found != next_offset {
-            let error =
-                wrong_offset(segment, position, "base offset", next_offset..next_offset.next(), found);
-            gap =
-                Some(Checked { valid_bytes: position, next_offset, damage: Some(CutReason::Corrupt(error)) });
+/// Returns whether damage could keep a lookup, or a rebuild of the indexes, from reaching a new batch at offset `end`.
+fn has_damaged_header(segment: &Segment, end: Offset) -> Result<bool> {
+    let file = segment.log.open()?;
+    let mut headers = Headers::new(&*file, 0, segment.size());
+    let mut next = segment.base_offset();
+    loop {
+        match headers.next() {
+            Ok(Some((_, header))) if header.base_offset().unwrap_or(next) == next => {
+                next = header.next_offset()
+            }
+            Ok(None) => return Ok(next != end || headers.position() < segment.size()),
+            Ok(Some(_)) | Err(Error::Corrupt { .. }) => return Ok(true),
+            Err(error) => return Err(error),
         }
-        next_offset = batch.header().next_offset();
-    })?;
-    let Some(gap) = gap else { return segment.cut(checked) };
-
-    // The indexes have entries after the gap, so they are built again.
-    let cut = segment.cut(gap)?.cut;
-    let recovered = segment.recover(&mut |_, _| {})?;
-    Ok(Recovered { cut, ..recovered })
+    }
 }
 
 /// Checks that the batch at `position` ends before the next batch, or else before `end`.
@@ -316,16 +345,6 @@ fn wrong_offset(
         found: Found::Value(found.get()),
     };
     Error::corrupt(&segment.path(), position, source)
-}
-
-/// Returns whether only a complete partition log writes a file of this name.
-fn is_partition_state(name: &str) -> bool {
-    match parse_file_name(name) {
-        Some(file) => {
-            file.suffix != Suffix::None || matches!(file.kind, FileKind::TxnIndex | FileKind::Snapshot)
-        }
-        None => matches!(name, "leader-epoch-checkpoint" | "partition.metadata" | "kseg-state"),
-    }
 }
 
 /// Validates a batch, makes it start at `first`, and returns its new header.

@@ -135,6 +135,28 @@ pub struct BatchReader<'f, F: ReadAt + ?Sized> {
     search_start: Option<u64>,
 }
 
+/// A [`BatchReader`] without its file. A truncation makes it invalid.
+pub(crate) struct Paused {
+    position: u64,
+    buffer: Vec<u8>,
+    buffer_at: u64,
+    buffer_len: usize,
+    search_start: Option<u64>,
+}
+
+impl Paused {
+    /// Creates the state of a reader that starts at `position` with small reads.
+    pub(crate) fn at(position: u64) -> Paused {
+        Paused {
+            position,
+            buffer: Vec::new(),
+            buffer_at: position,
+            buffer_len: 0,
+            search_start: Some(position),
+        }
+    }
+}
+
 impl<'f, F: ReadAt + ?Sized> BatchReader<'f, F> {
     /// Creates a reader for the bytes `position..end` of `file`. `position` must be the start of a batch.
     pub fn new(file: &'f F, position: u64, end: u64) -> Self {
@@ -152,6 +174,16 @@ impl<'f, F: ReadAt + ?Sized> BatchReader<'f, F> {
     /// Creates a reader for a search that usually ends within an index interval.
     pub(crate) fn searching(file: &'f F, position: u64, end: u64) -> Self {
         BatchReader { search_start: Some(position), ..BatchReader::new(file, position, end) }
+    }
+
+    pub(crate) fn pause(self) -> Paused {
+        let BatchReader { position, buffer, buffer_at, buffer_len, search_start, .. } = self;
+        Paused { position, buffer, buffer_at, buffer_len, search_start }
+    }
+
+    pub(crate) fn resume(file: &'f F, paused: Paused, end: u64) -> Self {
+        let Paused { position, buffer, buffer_at, buffer_len, search_start } = paused;
+        BatchReader { file, position, end, buffer, buffer_at, buffer_len, search_start }
     }
 
     fn read_size(&self) -> usize {

@@ -20,10 +20,12 @@ use crate::sync::{AtomicBool, AtomicU64, Mutex, Ordering};
 use crate::timestamps::FirstTimestamp;
 use crate::timestamps::verify::Unverified;
 use crate::txn_index::PendingAborts;
+use crate::write_rules::WriteRules;
 
 /// A log segment: one `.log` file of record batches and its indexes.
 ///
-/// Only one thread at a time may modify a segment, and the caller must ensure this. Any number of threads may
+/// Only one thread at a time may modify a segment. An append or truncation during another one fails.
+/// Any number of threads may
 /// read concurrently. Readers do not wait for an append's I/O: they load the published size and take a shared
 /// lock on the indexes. Operations such as opening, resizing and truncating an index take that lock
 /// exclusively.
@@ -54,6 +56,7 @@ pub struct Segment {
     pub(crate) next_append: AtomicU64,
     /// Whether each batch seems to have an index entry. Relaxed: it only decides which range a lookup reads first.
     pub(crate) has_dense_index: AtomicBool,
+    pub(crate) rules: WriteRules,
     pub(crate) detours: Detours,
     /// Whether a scan for the indexes has ended before the batches did. The index lock orders it, so Relaxed.
     pub(crate) has_stopped_early: AtomicBool,
@@ -164,6 +167,7 @@ impl Segment {
             aborted_end: AtomicU64::new(0),
             pending_aborts: PendingAborts::new(),
             may_have_aborted: AtomicBool::new(!new),
+            rules: WriteRules::default(),
             detours: Detours::new(),
             has_checked_entries: AtomicBool::new(new),
             has_stopped_early: AtomicBool::new(false),

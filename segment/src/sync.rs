@@ -57,10 +57,5 @@ pub(crate) use std::sync::atomic::Ordering;
 /// Types that loom does not replace. The model of `kseg-index` covers the words of an index.
 pub(crate) mod real {
     pub(crate) use std::sync::OnceLock;
-    pub(crate) use std::sync::atomic::{AtomicU32, AtomicUsize};
-}
-
-/// Runs `work` on the caller's thread and on up to `threads - 1` others, and returns the results. Loom models use none.
-pub(crate) fn on_threads<T: Send>(threads: usize, work: impl Fn() -> T + Sync) -> Vec<T> {
-    kseg_io_backends::env::on_threads(if cfg!(loom) { 1 } else { threads }, &work)
+    pub(crate) use std::sync::atomic::{AtomicBool, AtomicU32, AtomicUsize};
 }

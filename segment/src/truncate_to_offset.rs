@@ -18,6 +18,7 @@ impl Segment {
     ///
     /// Source: Kafka `LogSegment.truncateTo`.
     pub fn truncate_to(&self, offset: Offset, now_ms: i64) -> Result<u64> {
+        let _change = self.begin_change()?;
         let _pin = self.indexes.pin();
         self.write_pending_aborts()?;
         self.forget_next_offset();

@@ -13,6 +13,7 @@ use crate::error::{Error, Result};
 use crate::recovery::{Checked, Recovered, TailScan};
 use crate::scan::ReadAt;
 use crate::segment::Segment;
+use crate::sync::Ordering;
 
 /// The reason why recovery truncated a segment.
 #[derive(Debug)]
@@ -99,9 +100,10 @@ impl Segment {
     ///
     /// # Errors
     /// [`Error::Io`] if saving or truncating fails. Data that could not be saved is not truncated, except for one
-    /// incomplete batch on a full disk.
+    /// incomplete batch on a full disk. [`Error::InvalidArgument`] if an append has followed the check.
     pub fn cut(&self, checked: Checked) -> Result<Recovered> {
         let Checked { valid_bytes, next_offset, damage } = checked;
+        let _change = damage.is_some().then(|| self.begin_cut(valid_bytes)).transpose()?;
         let cut = match damage {
             Some(reason) => Some(self.save_and_truncate(valid_bytes, next_offset, reason)?),
             None => None,
@@ -115,6 +117,7 @@ impl Segment {
     /// [`Error::Io`] if truncating fails.
     pub fn cut_unsaved(&self, checked: Checked) -> Result<Recovered> {
         let Checked { valid_bytes, next_offset, damage } = checked;
+        let _change = damage.is_some().then(|| self.begin_cut(valid_bytes)).transpose()?;
         let cut = damage.map(|reason| self.truncate_invalid(valid_bytes, next_offset, reason)).transpose()?;
         Ok(Recovered { valid_bytes, next_offset, cut })
     }
@@ -126,6 +129,7 @@ impl Segment {
     /// # Errors
     /// [`Error::Io`] if the tail cannot be read, saved or truncated.
     pub fn recover_tail(&self) -> Result<Recovered> {
+        let _change = self.begin_change()?;
         let TailScan { next_offset, valid_bytes, fault, .. } = self.scan_tail()?;
         let size = self.size();
         let cut = if valid_bytes < size {
@@ -134,6 +138,7 @@ impl Segment {
         } else {
             None
         };
+        self.rules.has_known_end.store(true, Ordering::Relaxed);
         Ok(Recovered { valid_bytes, next_offset, cut })
     }
 

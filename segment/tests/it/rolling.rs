@@ -5,7 +5,7 @@ use std::sync::Arc;
 
 use bytes::BytesMut;
 use kseg_format::Offset;
-use kseg_io_backends::{Backend, Loss, OpenHow, PowerLoss};
+use kseg_io_backends::{Backend, Call, Loss, Metered, OpenHow, PowerLoss};
 use kseg_segment::{Error, FileKind, Result, RollingLog};
 
 use crate::support::{DIR, config, contents, len, memory, overwrite, path, sized};
@@ -139,7 +139,7 @@ fn a_partition_with_transactions_is_refused() {
 #[test]
 fn a_stray_file_does_not_replace_a_segment() {
     let backend = five_batches();
-    for name in ["4.log", "20270101.log"] {
+    for name in ["4.log", "20270101.log", "5.snapshot", "1.log.deleted"] {
         backend.open(&Path::new(DIR).join(name), OpenHow::CreateNew).unwrap();
     }
 
@@ -156,6 +156,8 @@ fn offsets_are_not_reused_after_a_lost_or_overlapping_last_segment() {
     for kind in [FileKind::OffsetIndex, FileKind::TimeIndex] {
         backend.names().remove(&path(4, kind)).unwrap();
     }
+    assert!(error().contains("04.log is missing"), "{}", error());
+    backend.names().remove(&Path::new(DIR).join("kseg-rolling-checkpoint")).unwrap();
     assert_eq!(count(&open(backend.clone()).unwrap()), 4);
 
     overwrite(&*backend, 3, FileKind::Log, b"");
@@ -184,4 +186,112 @@ fn a_read_refuses_a_batch_that_overlaps_the_next_one() {
     overwrite(&*backend, 2, FileKind::Log, &[sized(2, 2, 1000, 200), sized(3, 1, 1000, 200)].concat());
 
     assert!(matches!(open(backend).unwrap().read(Offset::new(2)), Err(Error::Corrupt { position: 0, .. })));
+}
+
+fn open_large(backend: Arc<dyn Backend>, batches: usize) -> RollingLog {
+    let mut log = RollingLog::open(backend, Path::new(DIR), config(500, 12_000), 1 << 20).unwrap();
+    for _ in 0..batches {
+        log.append(batch()).unwrap();
+    }
+    log
+}
+
+#[test]
+fn a_changed_bit_does_not_cut_a_closed_or_flushed_log() {
+    let fields = [0, 7, 9, 11, 16, 18, 26, 40, 150];
+    for at in [0, 3, 4, 10].into_iter().flat_map(|batch| fields.map(|field| 200 * batch + field)) {
+        for has_index in [true, false] {
+            let backend = memory();
+            let mut log = open_large(backend.clone(), 12);
+            log.flush().unwrap();
+            if at % 2 == 0 {
+                log.close().unwrap()
+            } else {
+                drop(log)
+            }
+
+            let mut bytes = contents(&*backend, 0, FileKind::Log);
+            bytes[at] ^= 0x40;
+            overwrite(&*backend, 0, FileKind::Log, &bytes);
+            if !has_index {
+                backend.names().remove(&path(0, FileKind::OffsetIndex)).unwrap();
+            }
+
+            for end in [13, 14] {
+                let log = open_large(backend.clone(), 1);
+                assert_eq!(log.offsets().end.get(), end, "byte {at}");
+                for offset in 0..end {
+                    let is_intact =
+                        log.read(Offset::new(offset)).ok().flatten() == Some(sized(offset, 1, 1000, 200));
+                    let damaged = at as i64 / 200;
+                    let hidden = match at % 200 {
+                        18 | 40 | 150 => damaged..damaged + 1,
+                        // Only the index leads past a wrong length.
+                        9 | 11 => damaged..12,
+                        _ => damaged..(damaged + 4).min(12),
+                    };
+                    assert!(
+                        is_intact || hidden.contains(&offset),
+                        "byte {at}, offset {offset}, index: {has_index}"
+                    );
+                }
+                log.close().unwrap();
+            }
+            assert!(contents(&*backend, 0, FileKind::Log).starts_with(&bytes));
+        }
+    }
+}
+
+#[test]
+fn missing_last_batches_and_a_foreign_last_segment_are_refused() {
+    let backend = five_batches();
+    overwrite(&*backend, 20_270_101, FileKind::Log, &b"the job has started".repeat(10));
+    assert!(open(backend).unwrap_err().to_string().contains("continues until offset 5"));
+
+    let backend = five_batches();
+    overwrite(&*backend, 4, FileKind::Log, b"");
+    assert!(open(backend).unwrap_err().to_string().contains("offsets 4..5 are missing"));
+}
+
+#[test]
+fn alternating_scans_read_each_byte_once() {
+    let backend = Arc::new(Metered::new(memory()));
+    let log = open_large(backend.clone(), 1000);
+    backend.reset();
+
+    for offset in (0..1000).flat_map(|offset| [offset, (offset + 500) % 1000]) {
+        assert_eq!(log.read(Offset::new(offset)).unwrap(), Some(sized(offset, 1, 1000, 200)));
+    }
+
+    // The last scan reads ahead of the place at which it stops.
+    let reads = backend.calls(Call::Read, "log");
+    assert!(reads.bytes < 460_000 && reads.calls < 40, "{reads:?}");
+}
+
+#[test]
+fn old_segments_are_deleted_and_the_end_is_truncated() {
+    let backend = five_batches();
+    let mut log = open(backend.clone()).unwrap();
+    assert_eq!(log.delete_before(Offset::new(3)).unwrap(), Offset::new(2));
+    log.truncate_to(Offset::new(3)).unwrap();
+    drop(log);
+
+    for kind in FileKind::OF_SEGMENT {
+        assert_eq!([0, 4].map(|base| len(&*backend, base, kind)), [None; 2]);
+    }
+    assert_eq!(open(backend).unwrap().offsets(), Offset::new(2)..Offset::new(3));
+}
+
+#[test]
+fn a_reopen_makes_an_unsynced_truncation_durable() {
+    let disk = Arc::new(PowerLoss::new());
+    let mut log = open_large(disk.clone(), 2);
+    log.flush().unwrap();
+    disk.fail_sync(1);
+    log.truncate_to(Offset::new(1)).unwrap_err();
+    log.append(batch()).unwrap_err();
+    drop(log);
+
+    assert_eq!(count(&open_large(disk.clone(), 0)), 1);
+    assert_eq!(count(&open_large(Arc::new(disk.after(Loss::Everything)), 0)), 1);
 }

@@ -1,0 +1,78 @@
+//! Removes batches from either end of a log. Each removal of a segment is synced, so that a crash leaves no gap.
+
+use kseg_format::Offset;
+
+use super::cursor::Cursors;
+use super::{NO_TIME, RollingLog, checkpoint, has_damaged_header, invalid};
+#[cfg(doc)]
+use crate::Error;
+use crate::Result;
+
+impl RollingLog {
+    /// Durably deletes the segments whose records are all below `offset`, except the last one. Returns the new first offset.
+    ///
+    /// # Errors
+    /// [`Error::InvalidArgument`] if `offset` is after the end of the log. [`Error::Io`] if a deletion fails. The call can be
+    /// repeated then.
+    pub fn delete_before(&mut self, offset: Offset) -> Result<Offset> {
+        self.check_usable()?;
+        if offset > self.next_offset {
+            let why = format!("cannot delete before offset {offset}: the log ends at {}", self.next_offset);
+            return Err(invalid(&self.dir, &why));
+        }
+
+        self.sync_name()?;
+        while let Some(oldest) = self.sealed.first()
+            && self.sealed.get(1).unwrap_or(&self.active).base_offset() <= offset
+        {
+            let path = oldest.path();
+            let unlinked = oldest.unlink();
+            if oldest.path() != path {
+                self.sealed.remove(0);
+                self.is_dir_synced = false;
+            }
+
+            unlinked?;
+            self.sync_name()?;
+        }
+        Ok(self.offsets().start)
+    }
+
+    /// Durably removes the records from `offset` on. The next record gets that offset.
+    ///
+    /// # Errors
+    /// [`Error::InvalidArgument`] unless `offset` is the start of a batch or the end of the log, and the errors of
+    /// [`read`](Self::read). After [`Error::Io`], reopen the log, which can still have some of the records.
+    pub fn truncate_to(&mut self, offset: Offset) -> Result<()> {
+        self.check_usable()?;
+        if offset == self.next_offset {
+            return self.flush();
+        }
+
+        let (segment, end) = self.segment_of(offset)?;
+        let first = self.find(segment, offset, end)?.batch_base_offset;
+        if first != offset {
+            let why = format!("cannot truncate to offset {offset}: its batch starts at {first}");
+            return Err(invalid(&self.dir, &why));
+        }
+
+        self.is_truncating = true;
+        self.cursors = Cursors::new();
+        checkpoint::remove(self.active.backend.names(), &self.dir)?;
+        while self.active.base_offset() > offset {
+            self.active.unlink()?;
+            self.active.backend.names().sync_dir(&self.dir)?;
+            self.active = self.sealed.pop().expect("a segment contains the offset");
+        }
+
+        self.active.activate()?;
+        self.active.truncate_to(offset, NO_TIME)?;
+        self.active.flush(false)?;
+        self.next_offset = offset;
+        self.is_rolling = has_damaged_header(&self.active, offset)?;
+        self.is_truncating = false;
+
+        self.flush()?;
+        self.save_checkpoint()
+    }
+}
