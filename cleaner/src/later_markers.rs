@@ -44,6 +44,11 @@ pub(crate) fn check(
         // The next read reports a batch that is malformed, and completes one that is cut off.
         for batch in Batches::new(&bytes).map_while(Result::ok) {
             batch.verify().map_err(|source| Error::corrupt(&path, position, source))?;
+            // No checksum covers a base offset, and a wrong one would skip the marker.
+            if batch.last_offset() < next || batch.last_offset() >= log.log_end_offset() {
+                return Err(Error::corrupt(&path, position, misplaced(&batch, next..end)));
+            }
+
             let ends_transaction =
                 batch.is_control() && batch.producer_id().is_some_and(|id| producers.remove(&id));
             if ends_transaction && is_unindexed_abort(log, &batch)? {
@@ -53,10 +58,6 @@ pub(crate) fn check(
                 return Ok(());
             }
 
-            // No checksum covers a base offset, and a wrong one would skip the marker.
-            if batch.last_offset() < next || batch.last_offset() >= log.log_end_offset() {
-                return Err(Error::corrupt(&path, position, misplaced(&batch, next..end)));
-            }
             next = batch.last_offset().next();
             position += batch.size() as u64;
         }

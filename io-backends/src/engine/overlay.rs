@@ -72,6 +72,8 @@ struct Inner {
     name: String,
     below: Arc<dyn Backend>,
     above: MemoryBackend,
+    /// The locks of the files below that have contents.
+    locks: MemoryBackend,
     tree: Mutex<Tree>,
 }
 
@@ -103,7 +105,7 @@ impl Overlay {
     pub fn new(below: Arc<dyn Backend>) -> Self {
         let name = format!("overlay of {}", below.name());
         let (above, tree) = (MemoryBackend::new(), Mutex::new(Tree::default()));
-        Self { names: Names(Arc::new(Inner { name, below, above, tree })) }
+        Self { names: Names(Arc::new(Inner { name, below, above, locks: MemoryBackend::new(), tree })) }
     }
 
     /// Discards all changes and recorded file lengths under `dir`, so that it shows the underlying backend
@@ -483,6 +485,14 @@ impl Namespace for Names {
         let (inner, path) = (&self.0, plain(path));
         let mut tree = inner.tree.lock();
         inner.make_parent(&tree, "lock", &path)?;
+        // An empty lock file above would hide the contents.
+        if let Some(below) = inner.file_below(&tree, &path)?
+            && inner.below.names().stat(&below)?.is_some_and(|stat| stat.len > 0)
+        {
+            inner.locks.names().create_dir_all(path.parent().unwrap_or(&path))?;
+            return inner.locks.names().lock(&path);
+        }
+
         let held = inner.above.names().lock(&path)?;
         tree.hide(&path);
         Ok(held)

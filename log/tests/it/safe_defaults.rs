@@ -117,12 +117,16 @@ fn the_log_start_offset_survives_power_loss_and_adoption() {
 fn a_dropped_writer_appends_its_buffer_or_reports_why_not() {
     let log = Arc::new(open(&Bench::new(&[])));
     let write = || {
-        BatchWriter::new(log.clone(), WriterOptions::default()).append(None, None, Some(b"v"), &[]).unwrap()
+        let mut writer = BatchWriter::new(log.clone(), WriterOptions::default());
+        writer.append(None, None, Some(b"v"), &[]).unwrap();
+        writer
     };
-    write();
+    drop(write());
     assert_eq!(log.log_end_offset().get(), 1);
-    log.close().unwrap();
-    write();
+
+    let late = write();
+    log.close().unwrap_err();
+    drop(late);
     assert!(log.last_background_error().is_some());
 }
 

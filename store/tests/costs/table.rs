@@ -71,12 +71,21 @@ pub(crate) struct Row<S> {
     linear_in: &'static [Dimension],
     first_linear_in: &'static [Dimension],
     pinned: &'static [(Count, u64)],
+    syncs_max: Option<u64>,
 }
 
 impl<S> Row<S> {
     /// Creates the row of a call whose cost grows with nothing.
     pub(crate) const fn new(name: &'static str, call: fn(&mut S)) -> Self {
-        Row { name, prepare: |_| {}, call, linear_in: &[], first_linear_in: &[], pinned: &[] }
+        Row {
+            name,
+            prepare: |_| {},
+            call,
+            linear_in: &[],
+            first_linear_in: &[],
+            pinned: &[],
+            syncs_max: None,
+        }
     }
 
     /// Sets a step that precedes each call, and is not counted.
@@ -97,6 +106,11 @@ impl<S> Row<S> {
     /// Sets the exact counts of a warm call.
     pub(crate) const fn pinned(self, pinned: &'static [(Count, u64)]) -> Self {
         Row { pinned, ..self }
+    }
+
+    /// Checks only a limit on the syncs, for concurrent calls whose work depends on the order of the threads.
+    pub(crate) const fn sharing_syncs(self, most: u64) -> Self {
+        Row { syncs_max: Some(most), ..self }
     }
 
     fn allowed_factor(&self, dimension: Dimension, state: State) -> u64 {
@@ -131,7 +145,11 @@ pub(crate) fn check<S: Subject>(rows: &'static [Row<S>]) {
             for count in Count::ALL {
                 let before = small.cost.get(count);
                 let after = cost.get(count);
-                let allowed = row.allowed_factor(dimension, state) * (before + before / 8) + count.slack();
+                let allowed = match row.syncs_max {
+                    Some(most) if count == Count::Syncs => most,
+                    Some(_) => continue,
+                    None => row.allowed_factor(dimension, state) * (before + before / 8) + count.slack(),
+                };
                 if after > allowed {
                     let name = row.name;
                     failures.push(format!(

@@ -9,7 +9,7 @@ use super::{Abort, Commit};
 use crate::error::Result;
 use crate::kafka::dir::{LogDir, LogDirOptions};
 use crate::kafka::partition::Log;
-use crate::kafka::partition::batch_writer::{BatchWriter, options_for_topic};
+use crate::kafka::partition::batch_writer::{BatchWriter, options_for_topic, untracked_writer};
 use crate::kafka::partition::read::Isolation;
 use crate::runtime::{ManualClock, ManualScheduler};
 use crate::store::journal::SharedJournal;
@@ -70,7 +70,7 @@ impl Fixture {
     /// Returns a writer with a record of `size` bytes for each of `times`.
     pub(crate) fn writer_at(&self, index: usize, size: usize, times: &[i64]) -> BatchWriter {
         let log = &self.logs[index];
-        let mut writer = BatchWriter::new(log.clone(), options_for_topic(&log.config(), 1 << 20));
+        let mut writer = untracked_writer(log.clone(), options_for_topic(&log.config(), 1 << 20));
         for &time in times {
             assert!(writer.try_buffer(Some(Timestamp::new(time)), None, Some(&vec![7; size]), &[]).unwrap());
         }

@@ -102,7 +102,7 @@ impl SharedJournal {
     pub(super) fn retain_stalled(&self, journal: &Journal) -> Result<Vec<Stalled>, Stop> {
         let _applying = self.applying.write();
         let mut stalled = Vec::new();
-        journal.retain(|| {
+        journal.retain_appends(|| {
             stalled = self.flush_touched().map_err(Stop::Dir)?;
             self.read_backlogs(&stalled).map(encode).map_err(Stop::Dir)
         })?;
