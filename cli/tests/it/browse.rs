@@ -193,7 +193,8 @@ fn find_explains_the_lookup() {
     let by_time = f.ok(&format!("find d --time {} --explain --json", T + 30));
     assert_eq!(
         fields(&by_time, "lookup", "time_index_offset bytes_scanned"),
-        json!([[5, 15 * 5070], [29, 2 * 5070]])
+        // The stamp of the first time index leaves only the end of its segment to read.
+        json!([[null, 5070], [29, 2 * 5070]])
     );
     assert_eq!(fields(&by_time, "match", "offset"), json!([[30]]));
     f.write(&format!("{FIRST}.index"), "\0\0\0\x02\0\0\0\x09");
