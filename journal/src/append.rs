@@ -25,7 +25,22 @@ pub fn append_to_closed(backend: &dyn Backend, dir: &Path, entry: &[u8]) -> Resu
     if closed.file_count() < FILE_NAMES.len() || closed.find_damage()?.is_some() {
         return Ok(false);
     }
+    append(backend, dir, entry, || closed.persist())
+}
 
+/// Works like [`append_to_closed`] for a caller that has locked the directory, replayed the journal and made it durable. It needs
+/// space only for the entry. Not part of the stable API.
+#[doc(hidden)]
+pub fn append_to_replayed(backend: &dyn Backend, dir: &Path, entry: &[u8]) -> Result<bool, IoError> {
+    append(backend, dir, entry, || Ok(()))
+}
+
+fn append(
+    backend: &dyn Backend,
+    dir: &Path,
+    entry: &[u8],
+    persist: impl FnOnce() -> Result<(), IoError>,
+) -> Result<bool, IoError> {
     let mut ends = Vec::new();
     for path in FILE_NAMES.map(|name| dir.join(name)) {
         let Opened::Valid(mut reader) = Opened::at(backend, &path)? else { return Ok(false) };
@@ -51,7 +66,7 @@ pub fn append_to_closed(backend: &dyn Backend, dir: &Path, entry: &[u8]) -> Resu
     let len = frame.len();
     FrameHeader { payload_len: len - FrameHeader::LEN, ..header }.seal(&mut frame);
 
-    closed.persist()?;
+    persist()?;
     let file = JournalFile::open(backend, &path)?;
     file.write_frame(header.position, frame.freeze(), len)?;
     file.sync()?;

@@ -255,8 +255,13 @@ impl Journal {
     pub(crate) fn commit_and_apply(&self, entry: &[u8], apply: Option<Apply<'_>>) -> Result<(), Error> {
         let mut state = self.state.lock();
         state.check()?;
-        if state.open.len().saturating_sub(FrameHeader::LEN) + entry.len() > Self::ENTRY_MAX {
-            return Err(Error::Full);
+        while state.open.len().saturating_sub(FrameHeader::LEN) + entry.len() > Self::ENTRY_MAX {
+            if apply.is_none() || state.open.is_empty() {
+                return Err(Error::Full);
+            }
+            // A checkpoint would not make room in the open frame.
+            state = wait(&self.changed, state);
+            state.check()?;
         }
         if state.open.is_empty() {
             state.open.put_bytes(0, FrameHeader::LEN);

@@ -4,14 +4,25 @@ use std::io;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
-use kseg_io_backends::{Backend, IoError, Verdict};
+use kseg_io_backends::{Backend, DirAnchor, Held, IoError, Verdict};
 
 use crate::closed::ClosedJournal;
 use crate::{Error, Event, Journal, replay_with_losses};
 
+/// The files that mark a data directory of `kseg-log`, whose own journal has the same file names.
+const LOG_DIR_FILES: [&str; 4] =
+    ["kseg-topics.json", "kseg-topics.changes", "kseg-manifest", "meta.properties"];
+
+/// A directory lock that excludes nothing, because the journal locks its files.
+#[derive(Debug)]
+struct NoLock;
+
+impl Held for NoLock {}
+
 /// The files that a [`Journaled`] protects.
 pub trait Target {
-    /// Writes the change that `entry` describes, without a sync. Calls come one at a time, in commit order.
+    /// Writes the change that `entry` describes, without a sync. Calls come one at a time, in commit order, on the
+    /// thread of any committer. It therefore cannot call the journal, or take a lock that is held during a commit.
     ///
     /// Recovery applies the newest entries again. An entry therefore holds a result ("set to 5"), not a step ("add 1").
     ///
@@ -36,6 +47,8 @@ pub struct Journaled<T> {
     backend: Arc<dyn Backend>,
     dir: PathBuf,
     skipped_last_frame: bool,
+    /// Ties `backend` to the directory that was opened, whatever happens to its path.
+    _anchor: Box<dyn Held>,
 }
 
 impl<T: Target> Journaled<T> {
@@ -45,6 +58,15 @@ impl<T: Target> Journaled<T> {
     /// Kind [`WouldBlock`](io::ErrorKind::WouldBlock) if the journal is in use, and [`InvalidData`](io::ErrorKind::InvalidData)
     /// if it is damaged. Nothing is applied then. Also fails on an I/O error, after which the call can be repeated.
     pub fn open(backend: Arc<dyn Backend>, dir: &Path, size_max: u64, target: T) -> Result<Self, IoError> {
+        let (anchor, held) = DirAnchor::lock(&backend, dir, |_| Ok(Box::new(NoLock)))?;
+        let backend = anchor.wrap(backend);
+        for name in LOG_DIR_FILES {
+            if backend.names().stat(&dir.join(name))?.is_some() {
+                let cause = "this is a data directory of kseg-log; give the journal a directory of its own";
+                return Err(IoError::new("open", dir, io::Error::new(io::ErrorKind::InvalidInput, cause)));
+            }
+        }
+
         let mut skipped_last_frame = false;
         let earlier = ClosedJournal::lock(&*backend, dir, None)?;
         if earlier.file_count() > 0 {
@@ -63,7 +85,7 @@ impl<T: Target> Journaled<T> {
         earlier.remove()?;
 
         let journal = Journal::create(Arc::clone(&backend), dir, size_max)?;
-        Ok(Journaled { target, journal, backend, dir: dir.to_owned(), skipped_last_frame })
+        Ok(Journaled { target, journal, backend, dir: dir.to_owned(), skipped_last_frame, _anchor: held })
     }
 
     /// Returns the target, for reading. Recovery can undo a change that bypasses [`commit`](Self::commit).

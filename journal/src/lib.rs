@@ -29,7 +29,7 @@ mod mark;
 mod replay;
 mod sync;
 
-pub use append::append_to_closed;
+pub use append::{append_to_closed, append_to_replayed};
 pub use closed::remove;
 pub use error::Error;
 pub use file::{FILE_NAMES, exists};

@@ -166,3 +166,14 @@ fn a_failure_of_the_target_keeps_the_entries() {
         assert_eq!(accounts::balances(&bank).unwrap(), [-5, 5]);
     }
 }
+
+#[test]
+fn the_journal_of_a_data_directory_is_not_consumed() {
+    let (disk, journal) = full(0);
+    drop(journal);
+    disk.names().write(&root().join("kseg-topics.json"), b"{}", true).unwrap();
+
+    let refused = accounts::open(disk.clone(), root(), SIZE).err().unwrap();
+    assert_eq!(refused.kind(), ErrorKind::InvalidInput);
+    assert!(kseg_journal::exists(&*disk, root()).unwrap());
+}

@@ -168,7 +168,7 @@ pub(super) const FAULTS: &[Fault] = &[
     Fault {
         name: "close-ignores-checkpoint",
         file: "journal/src/journal.rs",
-        find: "drop(self.checkpointing.lock());",
+        find: "drop(self.checkpointing.lock().take());",
         replace: "if !$ON { $OLD }",
         model: "close_waits_for_a_running_checkpoint",
     },

@@ -108,7 +108,8 @@ impl SharedJournal {
         }
         self.shared.health.check()?;
 
-        let appended = kseg_journal::append_to_closed(&*self.backend, &self.dir, entry).map_err(Error::from);
+        let appended =
+            kseg_journal::append_to_replayed(&*self.backend, &self.dir, entry).map_err(Error::from);
         drop(files);
 
         if appended.inspect_err(|error| self.shared.health.note(error))? {
@@ -141,7 +142,10 @@ impl SharedJournal {
     pub(crate) fn remove_files(&self) -> Result<()> {
         *self.claim.lock() = Claim::Withdrawn;
         self.shared.store.manifest.withdraw(Change::Journal(None))?;
-        Ok(kseg_journal::remove(&*self.backend, &self.dir)?)
+        if kseg_journal::exists(&*self.backend, &self.dir)? {
+            kseg_journal::remove(&*self.backend, &self.dir)?;
+        }
+        Ok(())
     }
 
     /// Stops using the files, and waits for a running commit or checkpoint. Later commits flush their logs.
