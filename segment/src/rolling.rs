@@ -15,7 +15,7 @@ use std::sync::Arc;
 
 use bytes::{Bytes, BytesMut};
 use kseg_format::{Batch, BatchHeader, BatchMut, DecodeError, Expected, Found, Offset, Place};
-use kseg_io_backends::{Backend, Held, Verdict};
+use kseg_io_backends::{Backend, DirAnchor, Held, Verdict};
 
 use self::cursor::{Cursor, Cursors};
 use self::directory::open_segments;
@@ -88,7 +88,9 @@ impl RollingLog {
         let names = backend.names();
         names.create_dir_all(dir)?;
         names.sync_ancestors(dir)?;
-        let lock = names.lock_subdir(dir, ".lock")?;
+        let (anchor, lock) = DirAnchor::lock(&backend, dir, |names| names.lock_subdir(dir, ".lock"))?;
+        let backend = anchor.wrap(backend);
+        let names = backend.names();
 
         let point = checkpoint::read(names, dir)?;
         let mut sealed = open_segments(&backend, dir, &config, point)?;

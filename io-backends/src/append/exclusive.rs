@@ -67,6 +67,8 @@ struct Owner {
     built: Built,
     /// The highest position of a [`SyncHandle`]. Relaxed: a handle that a retirement misses fails.
     requested: AtomicU64,
+    /// The length at the last seal, unless a truncation has followed. Relaxed: it publishes no other data.
+    sealed_at: AtomicU64,
 }
 
 impl Owner {
@@ -76,7 +78,7 @@ impl Owner {
             // Handles can outlive the appender. They report a failure.
             drop(appender.flush());
         }
-        self.built.writer.retire()
+        self.built.writer.retire(self.sealed_at.load(Ordering::Relaxed))
     }
 }
 
@@ -102,7 +104,8 @@ impl ExclusiveAppender {
         }
 
         let built = continue_at_end(&file).inspect_err(|_| unlock(&*file))?;
-        let owner = Arc::new(Owner { built, requested: AtomicU64::new(0) });
+        let owner =
+            Arc::new(Owner { built, requested: AtomicU64::new(0), sealed_at: AtomicU64::new(u64::MAX) });
         *current = Some(Arc::clone(&owner));
         drop(current);
         Ok(Self { slot, owner })
@@ -176,11 +179,12 @@ impl Appender for ExclusiveAppender {
     }
 
     fn truncate(&self, len: u64) -> Result<(), IoError> {
+        self.owner.sealed_at.store(u64::MAX, Ordering::Relaxed);
         self.owner.built.appender.truncate(len)
     }
 
     fn seal(&self) -> Result<u64, IoError> {
-        self.owner.built.appender.seal()
+        self.owner.built.appender.seal().inspect(|&len| self.owner.sealed_at.store(len, Ordering::Relaxed))
     }
 
     fn file(&self) -> &Arc<dyn RawFile> {

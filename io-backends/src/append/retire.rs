@@ -10,15 +10,18 @@ use crate::op::Op;
 
 pub(super) trait Retire: Debug + Send + Sync {
     /// Writes the buffered bytes, removes the zeros after them, and fences the appender, even on an error.
-    fn retire(&self) -> Result<(), IoError>;
+    ///
+    /// If it still ends where it was `sealed_at`, the file stays as it is: later bytes belong to another writer.
+    fn retire(&self, sealed_at: u64) -> Result<(), IoError>;
 }
 
 impl<A: Truncate + Debug> Retire for A {
-    fn retire(&self) -> Result<(), IoError> {
+    fn retire(&self, sealed_at: u64) -> Result<(), IoError> {
         let state = self.state();
         let _syncer = state.sync.lock();
         let mut writer = self.writer().lock();
-        let trimmed = trim(self, &mut writer);
+        let is_sealed = A::accepted(&writer) == sealed_at && !state.marks.fenced();
+        let trimmed = if is_sealed { Ok(()) } else { trim(self, &mut writer) };
 
         let why = "the file was opened again; use its new appender";
         drop(state.fence("append", IoError::because("append", state.file.path(), io::ErrorKind::Other, why)));

@@ -120,3 +120,16 @@ fn a_reopened_appender_rewrites_what_a_failed_sync_missed() {
         assert!(stored == [[1; 8000], [2; 8000]].concat(), "{spec}");
     }
 }
+
+#[test]
+fn dropping_a_sealed_appender_keeps_the_bytes_of_another_writer() {
+    let dir = tempfile::tempdir().unwrap();
+    let path = dir.path().join("pack");
+    let file = kseg_io_backends::open_appender(&*kseg_io_backends::open("std").unwrap(), &path).unwrap();
+    file.append(b"abc"[..].into()).unwrap();
+    file.seal().unwrap();
+
+    std::fs::write(&path, b"abc\x07\0\0\0").unwrap();
+    drop(file);
+    assert_eq!(std::fs::read(&path).unwrap().len(), 7);
+}

@@ -72,6 +72,10 @@ impl RollingLog {
         self.is_rolling = has_damaged_header(&self.active, offset)?;
         self.is_truncating = false;
 
+        // No checkpoint can cover a damaged header, and recovery leaves a sealed segment alone.
+        if self.is_rolling {
+            self.roll()?;
+        }
         self.flush()?;
         self.save_checkpoint()
     }
