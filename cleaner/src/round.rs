@@ -11,6 +11,7 @@ use std::time::{SystemTime, UNIX_EPOCH};
 
 use kseg_format::{BatchFilter, Offset, Timestamp};
 use kseg_log::cleanup::{Rewrite, SealedSegment};
+use kseg_log::store_api::is_permission_denied;
 use kseg_log::{Isolation, Log};
 
 use crate::build_map::{Keys, MapRequest, build_map};
@@ -179,11 +180,19 @@ impl Cleaner {
     /// After an error, completed segment swaps remain and the rest of the log is unchanged.
     pub fn clean(&mut self, log: &Log, dirty: Dirty, pace: &dyn Pace) -> Result<Round> {
         let rewrite = log.begin_rewrite()?;
-        let round = self.rewrite(&rewrite, dirty, pace)?;
-        if let Some(end) = round.end {
-            rewrite.checkpoint(end)?;
+        let round = self.rewrite(&rewrite, dirty, pace);
+        let end = match &round {
+            Ok(round) => round.end,
+            // The swaps of an interrupted round have left gaps too.
+            Err(_) => rewrite.replaced_end().min(self.map.latest_offset().map(Offset::next)),
+        };
+
+        match end.map_or(Ok(()), |end| rewrite.checkpoint(end)) {
+            Err(error) if round.is_ok() && !is_permission_denied(&error) => return Err(error.into()),
+            Err(error) => tracing::warn!(%error, "cannot store the cleaner checkpoint"),
+            Ok(()) => {}
         }
-        Ok(round)
+        round
     }
 
     /// Works like [`clean`](Self::clean), but leaves the checkpoint to a manager.

@@ -367,7 +367,7 @@ pub enum Error {
         /// The unknown value.
         source: NewerFormat,
     },
-    /// Another call has the log to itself. Nothing was changed.
+    /// Another call has the log to itself. The log is unchanged.
     #[error("{dir}: {work} is in progress; try again when it has ended")]
     #[non_exhaustive]
     Busy {

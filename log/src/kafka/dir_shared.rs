@@ -22,6 +22,9 @@ use crate::sync::{AtomicI64, Mutex};
 
 /// The checkpoint files of a data directory, which a log must lower before a truncation.
 pub(crate) trait DirCheckpoints: Send + Sync {
+    /// Runs `work` as a call that a shutdown waits for.
+    fn while_serving(&self, work: &mut dyn FnMut()) -> Result<()>;
+
     /// Returns whether the checkpoints of `partition` follow the open log in `folder`.
     fn has_log(&self, partition: &TopicPartition, folder: &Path) -> bool;
 

@@ -29,7 +29,7 @@ pub(crate) const ROWS: &[Row<OpenStore>] = &[
     Row::new("flush to the segments", |open: &mut OpenStore| open.main.flush_to_segments().unwrap())
         .after(OpenStore::append),
     Row::new("save of a position", OpenStore::save).pinned(&[(Calls, 4), (Syncs, 1), (Writebacks, 0)]),
-    Row::new("concurrent saves of new names", OpenStore::save_new).sharing_syncs(10),
+    Row::new("concurrent saves of new names", OpenStore::save_new).sharing_syncs(15),
     Row::new("start of a consumer", |open: &mut OpenStore| {
         drop(open.store.consumer("c1", "main").open().unwrap())
     }),
@@ -173,7 +173,7 @@ impl OpenStore {
 
     fn save_new(&mut self) {
         self.saves += 1;
-        let names = Vec::from_iter((0..12).map(|number| format!("new{}-{number}", self.saves)));
+        let names = Vec::from_iter((0..20).map(|number| format!("new{}-{number}", self.saves)));
         let saves = names.iter().map(|name| self.main.save_position_async(name, 0));
         simulation::block_on(try_join_all(saves)).unwrap();
     }

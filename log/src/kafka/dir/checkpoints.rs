@@ -269,6 +269,12 @@ impl DirInner {
 }
 
 impl DirCheckpoints for DirInner {
+    fn while_serving(&self, work: &mut dyn FnMut()) -> Result<()> {
+        let _call = self.serve()?;
+        work();
+        Ok(())
+    }
+
     fn has_log(&self, partition: &TopicPartition, folder: &Path) -> bool {
         self.logs.lock().get(partition).is_some_and(|log| log.dir() == folder)
     }
@@ -281,11 +287,6 @@ impl DirCheckpoints for DirInner {
     fn lower_checkpoints(&self, partition: &TopicPartition, end: Offset) -> Result<()> {
         let mut stale = vec![RECOVERY_POINTS, LOG_STARTS, HIGH_WATERMARKS];
         stale.retain(|name| self.may_exceed(name, partition, end));
-        if stale.is_empty() {
-            return Ok(());
-        }
-
-        let _call = self.serve()?;
-        self.write_checkpoints(&stale)
+        if stale.is_empty() { Ok(()) } else { self.write_checkpoints(&stale) }
     }
 }

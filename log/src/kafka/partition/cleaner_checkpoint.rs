@@ -77,8 +77,13 @@ impl Inner {
     /// Lowers the entry of a compacted log after a truncation of sealed segments. kseg's own cleaner is safe without that.
     pub(super) fn lower_cleaner_checkpoint(&self, active_base: Offset) {
         if self.config().cleanup_policy.compact {
-            let lowered = self.change_cleaner_checkpoint(|stored| stored.min(Some(active_base)));
-            self.background_errors.note("cleaner-checkpoint", lowered);
+            self.reset_cleaner_checkpoint(active_base);
         }
+    }
+
+    /// Lowers the entry to `offset`, if there is one.
+    pub(super) fn reset_cleaner_checkpoint(&self, offset: Offset) {
+        let lowered = self.change_cleaner_checkpoint(|stored| stored.min(Some(offset)));
+        self.background_errors.note("cleaner-checkpoint", lowered);
     }
 }

@@ -178,6 +178,7 @@ impl Log {
     ///
     /// Unlike [`open`](Log::open), this trusts `clean`, `recovery_point` and `log_start_offset` in `options` and neither reads
     /// nor writes `kseg-state`. The caller must set `clean` to `false` unless the last [`close`](Log::close) succeeded.
+    /// As in Kafka, a close leaves the `.deleted` files to the next open.
     ///
     /// # Errors
     /// The same as [`open`](Log::open).
@@ -243,6 +244,10 @@ impl Log {
             .is_some_and(|first| first.base_offset() < inner.marks().log_start)
         {
             inner.locate_start_or_report();
+        }
+        if owner == Owner::Log && inner.log_end() == Offset::ZERO {
+            // The entry of an earlier log of this name would explain this one's losses.
+            inner.reset_cleaner_checkpoint(Offset::ZERO);
         }
         inner.expire_producers_every(producer_expiration_check_ms);
         report.log_events(dir);

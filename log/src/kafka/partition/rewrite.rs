@@ -24,6 +24,8 @@ pub(crate) struct Rewrites {
     /// The replacement that owns the `.cleaned` files of each base offset.
     replacements: BTreeMap<Offset, Begun>,
     compacted: Compacted,
+    /// The end of the last swap of the running rewrite.
+    replaced_end: Option<Offset>,
 }
 
 #[derive(Debug)]
@@ -94,6 +96,11 @@ impl<'l> Rewrite<'l> {
     /// Notes in memory that no record remains that a tombstone below `end` has deleted.
     pub fn set_compacted_end(&self, end: Offset) {
         self.log.inner.rewrites.lock().compacted = Compacted { end, cuts: self.cuts };
+    }
+
+    /// Returns the end offset of the segments that this rewrite has replaced last.
+    pub fn replaced_end(&self) -> Option<Offset> {
+        self.log.inner.rewrites.lock().replaced_end
     }
 
     /// Raises the log's entry in the `cleaner-offset-checkpoint` next to its folder, so that readers do not take the gaps below
@@ -176,6 +183,9 @@ impl<'l> Rewrite<'l> {
 
         let prepared = left.and(self.redeem(new)).and_then(|()| hooks::before_swap(log, range, new));
         let replaced = log.replace(old, new, prepared);
+        if replaced.is_ok() {
+            log.rewrites.lock().replaced_end = old.last().map(SealedSegment::end_offset);
+        }
         // Only the next open knows the segments of a fenced log.
         if !log.fence.is_set() && !log.has_unsettled_swap.load(Ordering::Relaxed) {
             hooks::after_swap(log);
@@ -207,7 +217,9 @@ impl<'l> Rewrite<'l> {
 
 impl Drop for Rewrite<'_> {
     fn drop(&mut self) {
-        self.log.inner.rewrites.lock().is_running = false;
+        let mut rewrites = self.log.inner.rewrites.lock();
+        rewrites.is_running = false;
+        rewrites.replaced_end = None;
     }
 }
 

@@ -137,7 +137,7 @@ impl Inner {
             return truncate();
         };
         // The log has outlived its directory, so nothing can lower the checkpoints.
-        let dir = dir.upgrade().ok_or_else(|| Error::Closed { dir: self.dir.clone() })?;
+        let dir = dir.upgrade().ok_or_else(|| Error::ShutDown { dir: self.dir.with_file_name("") })?;
 
         let _one_at_a_time = self.truncating.lock();
         let start = self.marks().log_start;
@@ -151,10 +151,16 @@ impl Inner {
             self.raise_start_file(start)?;
         }
 
-        self.marks.write().ceiling = Some(end);
-        let done = dir.lower_checkpoints(&self.partition, end).and_then(|()| truncate());
-        self.marks.write().ceiling = None;
-        done
+        // A shutdown must not store the ceiling in its checkpoints.
+        let mut truncate = Some(truncate);
+        let mut done = None;
+        dir.while_serving(&mut || {
+            self.marks.write().ceiling = Some(end);
+            let lowered = dir.lower_checkpoints(&self.partition, end);
+            done = truncate.take().map(|truncate| lowered.and_then(|()| truncate()));
+            self.marks.write().ceiling = None;
+        })?;
+        done.expect("the directory has run the work")
     }
 
     /// Fails if the process is short of descriptors. Called before a change that fences the log if it stops halfway.

@@ -147,7 +147,7 @@ fn a_closed_log_fails_the_whole_commit() {
     let dir = open(Arc::new(PowerLoss::new())).unwrap();
     let logs = create(&dir);
     let writers = vec![writer(&logs[0], 1), writer(&logs[1], 1)];
-    logs[1].close().unwrap();
+    assert!(matches!(logs[1].close(), Err(Error::Unflushed { .. })));
 
     let error = commit(&dir, &[], writers).unwrap_err();
 
