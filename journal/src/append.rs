@@ -29,8 +29,10 @@ pub fn append_to_closed(backend: &dyn Backend, dir: &Path, entry: &[u8]) -> Resu
 }
 
 /// Works like [`append_to_closed`] for a caller that has locked the directory, replayed the journal and made it durable. It needs
-/// space only for the entry. Not part of the stable API.
-#[doc(hidden)]
+/// space only for the entry.
+///
+/// # Errors
+/// The I/O errors of [`append_to_closed`].
 pub fn append_to_replayed(backend: &dyn Backend, dir: &Path, entry: &[u8]) -> Result<bool, IoError> {
     append(backend, dir, entry, || Ok(()))
 }

@@ -15,7 +15,7 @@ mod validate;
 
 use std::ops::{Deref, DerefMut};
 
-use kseg_index::{IndexError, OffsetIndex, OffsetPosition, Region, TimeIndex, TimestampOffset};
+use kseg_index::{IndexError, OffsetIndex, OffsetPosition, TimeIndex, TimestampOffset};
 
 use crate::config::MAX_SEGMENT_SIZE;
 use crate::error::{Error, Result};
@@ -84,7 +84,7 @@ impl Indexes {
 
     /// Returns the last entry of the open offset index, or the start of the segment.
     pub(crate) fn last_offset_entry(&self) -> Result<OffsetPosition> {
-        self.offset.at_end(|index| last_entry(index))
+        self.offset.at_end(last_entry)
     }
 
     pub(crate) fn full(&self) -> Result<Full> {
@@ -95,7 +95,7 @@ impl Indexes {
 }
 
 /// Returns the last entry of an offset index, or the start of the segment.
-pub(crate) fn last_entry(index: &OffsetIndex<impl Region>) -> Result<OffsetPosition, IndexError> {
+pub(crate) fn last_entry(index: &OffsetIndex<&View<'_, Offsets>>) -> Result<OffsetPosition, IndexError> {
     match index.entries() {
         0 => Ok(OffsetPosition { offset: index.base(), position: 0 }),
         entries => index.entry(entries - 1),

@@ -114,7 +114,6 @@ pub use rolling::RollingLog;
 pub use scan::{BatchReader, Headers, ReadAt};
 pub use segment::Segment;
 pub use split::Part;
-#[doc(hidden)]
 pub use timestamps::verify::is_time_index_stamp;
 
 // The crates whose types appear in this crate's signatures.

@@ -295,7 +295,7 @@ impl Segment {
 
     /// Scans the batch headers from the last index entry to the end of the file.
     pub(crate) fn scan_tail(&self) -> Result<TailScan> {
-        let entry = self.with_offset_index(|index| last_entry(index))?;
+        let entry = self.with_offset_index(last_entry)?;
         let file = self.log.open()?;
         let mut walk = Headers::new(&*file, u64::from(entry.position), self.size());
         let (mut next_offset, mut in_order) = (self.base, true);

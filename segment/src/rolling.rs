@@ -28,6 +28,7 @@ use crate::recovery::truncate_torn_tail::Cut;
 use crate::roll_decision::roll_reason;
 use crate::scan::Headers;
 use crate::segment::Segment;
+use crate::sync::panicking;
 
 /// The time that segments are given. They use it only to roll by age.
 const NO_TIME: i64 = 0;
@@ -291,7 +292,7 @@ impl RollingLog {
 
 impl Drop for RollingLog {
     fn drop(&mut self) {
-        if self.is_checkpoint_due && !self.is_truncating && !std::thread::panicking() {
+        if self.is_checkpoint_due && !self.is_truncating && !panicking() {
             // Without it, the next open recovers from the previous checkpoint.
             let _ = self.save_checkpoint();
         }

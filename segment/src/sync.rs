@@ -53,6 +53,7 @@ mod imp {
 pub(crate) use imp::{AtomicBool, AtomicU64, AtomicUsize, Mutex, RwLock};
 pub(crate) use kseg_io_backends::env::{ProcessLocal, is_simulated};
 pub(crate) use std::sync::atomic::Ordering;
+pub(crate) use std::thread::panicking;
 
 /// Types that loom does not replace. The model of `kseg-index` covers the words of an index.
 pub(crate) mod real {

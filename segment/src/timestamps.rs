@@ -125,7 +125,7 @@ impl Segment {
             return Ok(());
         }
 
-        let entry = self.with_offset_index(|index| last_entry(index))?;
+        let entry = self.with_offset_index(last_entry)?;
         let file = self.log.open()?;
         let mut walk = Headers::new(&*file, entry.position.into(), self.size());
         while walk.next()?.is_some() {}

@@ -47,8 +47,9 @@ impl Segment {
         self.may_have_aborted.load(Ordering::Relaxed)
     }
 
-    /// Records whether a segment that was just opened has a transaction index. Not part of the stable API.
-    #[doc(hidden)]
+    /// Records whether a segment that was just opened has a transaction index.
+    ///
+    /// Take the value from a listing of the folder. Without an index, [`collect_aborted`](Self::collect_aborted) needs no I/O.
     #[must_use]
     pub fn with_txn_index(self, exists: bool) -> Segment {
         self.may_have_aborted.store(exists, Ordering::Relaxed);

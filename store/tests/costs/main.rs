@@ -8,6 +8,7 @@
 mod cost;
 mod index_memory;
 mod log_calls;
+mod retention;
 mod store_calls;
 mod table;
 

@@ -190,7 +190,7 @@ fn run<S: Subject>(rows: &'static [Row<S>], size: Size) -> Vec<Sample<S>> {
 /// Counts a call together with the background work that it starts at once.
 fn measure<S>(disk: &Metered, row: &Row<S>, subject: &mut S) -> Cost {
     // Simulated time passes only when all threads wait.
-    let finish_background = || env::sleep(Duration::from_micros(1));
+    let finish_background = || env::sleep(Duration::from_millis(5));
 
     (row.prepare)(subject);
     finish_background();

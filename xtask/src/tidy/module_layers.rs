@@ -32,7 +32,7 @@ const ORDERS: &[(&str, &str)] = &[
     ),
     (
         "io-backends/src",
-        "guides > testing > spec > engine > group > append > backend > os > ticket > op > append_plan, align > error > sync",
+        "guides > testing > spec > engine > group > append > persist > backend > os > ticket > op > append_plan, align > error > sync",
     ),
 ];
 
