@@ -236,9 +236,7 @@ impl Cleaner {
             // The segments must be those for which the rewrite knows the compacted part.
             rewrite.check_untruncated()?;
             // A durable record must not be removed in favor of one that a crash can take back.
-            if log.recovery_point() < bound {
-                log.flush(false)?;
-            }
+            rewrite.sync_below(bound)?;
             // Files left by a failed round would make a later swap look incomplete.
             rewrite.remove_unfinished_replacements()?;
         }
@@ -288,7 +286,9 @@ impl Cleaner {
         if let Err(error) = done {
             // Remove partial output. If this fails, the log reports it, and the next round or the next open
             // tries again.
-            let _ = rewrite.map(Rewrite::remove_unfinished_replacements);
+            if let Some(rewrite) = rewrite {
+                let _ = rewrite.remove_unfinished_replacements();
+            }
             return Err(error);
         }
 

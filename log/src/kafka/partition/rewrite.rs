@@ -117,6 +117,22 @@ impl<'l> Rewrite<'l> {
         log.change_cleaner_checkpoint(|stored| stored.max(Some(end)))
     }
 
+    /// Makes the sealed records below `end` durable. The recovery point stays, as it does when Kafka compacts.
+    ///
+    /// # Errors
+    /// Those of [`Log::flush`].
+    pub fn sync_below(&self, end: Offset) -> Result<()> {
+        let start = self.log.recovery_point();
+        if start >= end {
+            return Ok(());
+        }
+
+        let log = &self.log.inner;
+        log.check_writable()?;
+        log.track_health(log.sync_segments(&log.segments(), start, end))?;
+        log.track_health(log.sync_dir_changes())
+    }
+
     /// Works like [`Log::begin_replacement`].
     ///
     /// # Errors
