@@ -15,7 +15,10 @@ pub(crate) const UNIQUE: &str = "0123456789abcdef0123456789abcdef";
 
 /// Returns a stopped broker and controller. `disk-a` has the metadata log and `orders-0`, and `disk-b` has `users-0`.
 fn node() -> Fixture {
-    Fixture::unpack("two-disks")
+    let f = Fixture::unpack("two-disks");
+    // The records have a fixed date, so the default of seven days would make the findings depend on today's.
+    f.write("server.properties", &(f.read("server.properties") + "log.retention.hours=876000\n"));
+    f
 }
 
 /// Returns a node after the shell commands in `script`.
@@ -31,10 +34,7 @@ pub(crate) fn shell(f: &Fixture, script: &str) {
 
 #[track_caller]
 pub(crate) fn doctor(f: &Fixture, args: &str, code: i32) -> Vec<Value> {
-    let mut lines = f.run(&format!("doctor --json --disk-threshold 100 {args}"), "", code).json();
-    // The records have a fixed date, so they are overdue whenever a test makes the node look active today.
-    lines.retain(|line| line["name"] != "retention");
-    lines
+    f.run(&format!("doctor --json --disk-threshold 100 {args}"), "", code).json()
 }
 
 /// Returns each finding as `SEVERITY NAME PATH`.
