@@ -86,6 +86,12 @@ impl JournalFile {
         self.write(range.start, blocks.into())
     }
 
+    /// Returns the error for an invalid header or frame at `position`.
+    pub(crate) fn damaged_at(&self, position: u64) -> IoError {
+        let cause = std::io::Error::new(ErrorKind::InvalidData, format!("damaged at position {position}"));
+        IoError::new("read", self.0.path(), cause)
+    }
+
     pub(crate) fn reader(&self) -> Result<Opened, IoError> {
         Opened::of(Arc::clone(&self.0), &self.0.path())
     }

@@ -184,7 +184,9 @@ impl Appender for ExclusiveAppender {
     }
 
     fn seal(&self) -> Result<u64, IoError> {
-        self.owner.built.appender.seal().inspect(|&len| self.owner.sealed_at.store(len, Ordering::Relaxed))
+        let len = self.owner.built.appender.seal()?;
+        self.owner.sealed_at.store(len, Ordering::Relaxed);
+        Ok(len)
     }
 
     fn file(&self) -> &Arc<dyn RawFile> {

@@ -237,12 +237,14 @@ impl Inner {
             Some(below) => self.stat_below(tree, &below)?,
             None => None,
         };
+        let Some(mut stat) = below.or(above) else { return Ok(None) };
+
         // Neither layer knows all changes of a directory, or of a file in the lower layer.
-        Ok(below.or(above).map(|stat| Stat {
-            version: stat.version.filter(|_| stat.kind != Kind::Dir),
-            revision: None,
-            ..stat
-        }))
+        stat.revision = None;
+        if stat.kind == Kind::Dir {
+            stat.version = None;
+        }
+        Ok(Some(stat))
     }
 
     fn stat_below(&self, tree: &Tree, below: &Path) -> Result<Option<Stat>, IoError> {

@@ -127,15 +127,14 @@ impl Journal {
     /// Adds the entries of the other file to the active one.
     fn copy_newer(&self) -> Result<(), Error> {
         let newer = self.state.lock().other.clone();
-        let damaged =
-            || self.fail(Error::Io(Arc::new(IoError::new("copy", "journal", ErrorKind::InvalidData.into()))));
+        let damaged = |position| self.fail(Error::Io(Arc::new(newer.file.damaged_at(position))));
         let failed = |error| self.state.lock().failed(error);
-        let Opened::Valid(mut reader) = newer.file.reader().map_err(failed)? else { return Err(damaged()) };
+        let Opened::Valid(mut reader) = newer.file.reader().map_err(failed)? else { return Err(damaged(0)) };
 
         let mut frame = BytesMut::new();
         let mut position = START;
         while position < newer.end {
-            let header = reader.read_frame(position).map_err(failed)?.ok_or_else(damaged)?;
+            let header = reader.read_frame(position).map_err(failed)?.ok_or_else(|| damaged(position))?;
             header
                 .entries(&reader.frame)
                 .try_for_each(|entry| self.add_copy(&mut frame, &reader.frame[entry]))?;

@@ -4,7 +4,7 @@ use std::path::Path;
 use std::sync::{Arc, OnceLock, Weak};
 
 use kseg_format::{BatchOptions, LeaderEpoch, Origin, testing};
-use kseg_io_backends::{Backend, Call, Faulty};
+use kseg_io_backends::{Backend, Call, Fault, Faulty};
 use kseg_log::{
     BatchWriter, Error, Isolation, Log, LogDir, LogDirOptions, Offset, OpenOptions, TopicPartition,
 };
@@ -75,6 +75,23 @@ fn files_with_a_date_as_their_name_are_left_alone() {
     let reader = Log::open_read_only(Path::new(DIR), disk.clone()).unwrap();
     assert_eq!(reader.log_end_offset().unwrap().get(), 3);
     assert_eq!(open_in_dir(&disk).1.load_report().unknown, paths);
+}
+
+#[test]
+fn an_unreadable_segment_without_padding_is_an_error() {
+    const EIO: i32 = 5;
+    let disk = memory();
+    append(&open(&disk)).unwrap();
+    let dir = Path::new(DIR);
+    let path = dir.join("0.log");
+    disk.names().rename(&dir.join("00000000000000000000.log"), &path).unwrap();
+    let faulty = Arc::new(Faulty::new(disk.clone()));
+    faulty.inject(Fault::on(Call::Open).under(&path).always().error(EIO));
+
+    let error = Log::open(dir, OpenOptions::new(faulty.clone())).unwrap_err();
+    assert!(matches!(error, Error::Io(cause) if cause.path() == path));
+    assert!(Log::open_read_only(dir, faulty).is_err());
+    assert_eq!(offsets(&open(&disk)), [0, 1, 2]);
 }
 
 #[test]

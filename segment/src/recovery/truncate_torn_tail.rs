@@ -103,7 +103,7 @@ impl Segment {
     /// incomplete batch on a full disk. [`Error::InvalidArgument`] if an append has followed the check.
     pub fn cut(&self, checked: Checked) -> Result<Recovered> {
         let Checked { valid_bytes, next_offset, damage } = checked;
-        let _change = damage.is_some().then(|| self.begin_cut(valid_bytes)).transpose()?;
+        let _change = if damage.is_some() { Some(self.begin_cut(valid_bytes)?) } else { None };
         let cut = match damage {
             Some(reason) => Some(self.save_and_truncate(valid_bytes, next_offset, reason)?),
             None => None,
@@ -117,7 +117,7 @@ impl Segment {
     /// [`Error::Io`] if truncating fails.
     pub fn cut_unsaved(&self, checked: Checked) -> Result<Recovered> {
         let Checked { valid_bytes, next_offset, damage } = checked;
-        let _change = damage.is_some().then(|| self.begin_cut(valid_bytes)).transpose()?;
+        let _change = if damage.is_some() { Some(self.begin_cut(valid_bytes)?) } else { None };
         let cut = damage.map(|reason| self.truncate_invalid(valid_bytes, next_offset, reason)).transpose()?;
         Ok(Recovered { valid_bytes, next_offset, cut })
     }

@@ -336,14 +336,16 @@ impl Listing {
     }
 
     fn read(partition: &Partition, final_claim: Option<&PartitionClaim>) -> Result<Listing> {
-        let mut entries =
+        let listed =
             partition.backend.names().list(&partition.dir).map_err(|error| partition.folder_error(error))?;
 
-        let is_foreign = |name: &str| {
-            parse_file_name(name).is_some()
-                && parse_own_name(&*partition.backend, &partition.dir, name).is_none()
-        };
-        entries.retain(|entry| !entry.name.to_str().is_some_and(is_foreign));
+        let mut entries = Vec::with_capacity(listed.len());
+        for entry in listed {
+            let is_own = parse_own_name(&*partition.backend, &partition.dir, &entry)?.is_some();
+            if is_own || entry.name.to_str().and_then(parse_file_name).is_none() {
+                entries.push(entry);
+            }
+        }
 
         // A writer may have opened the store since the claim was read.
         let left_over = take_left_over(final_claim, &mut entries);

@@ -79,7 +79,11 @@ pub(super) fn first_record(
     let mut gap = gaps::at_start(partition, layout);
     for segment in layout.segments.iter().filter(|segment| segment.next_base.is_none_or(|next| next > start))
     {
-        let stamp = segment.next_base.and_then(|_| Stamp::settled(&*partition.backend, &segment.path));
+        let stamp = if segment.next_base.is_some() {
+            Stamp::settled(&*partition.backend, &segment.path)
+        } else {
+            None
+        };
         let known = layout.max_timestamps.lock().get(&segment.base).copied();
         let is_older = match (known, target) {
             (Some((seen, max)), _) if Some(seen) == stamp => max < target,

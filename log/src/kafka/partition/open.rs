@@ -77,7 +77,7 @@ use crate::sync::{AtomicBool, AtomicI64, AtomicU64, Mutex, Ordering, RwLock};
 
 pub(crate) use self::checkpoint::{Checkpoint, FILE_NAME as STATE_FILE};
 use self::replacements::SegmentFile;
-pub(crate) use self::replacements::{Folder, parse_own_name};
+pub(crate) use self::replacements::{Folder, parse_own_name, parse_padded_name};
 pub use self::report::LoadReport;
 
 /// The lock file of a data directory.

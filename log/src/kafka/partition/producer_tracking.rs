@@ -13,7 +13,7 @@ use kseg_segment::{BatchReader, FileKind, Segment, Suffix, file_name};
 
 use crate::error::{Error, Result, refuse_newer};
 use crate::kafka::partition::marks::{LogPosition, Mark};
-use crate::kafka::partition::open::parse_own_name;
+use crate::kafka::partition::open::parse_padded_name;
 use crate::kafka::partition::replay_warnings::{ProducerWarningReason, ReplayWarnings};
 use crate::kafka::partition::segment_list::Segments;
 use crate::kafka::partition::{Inner, Log, Writer};
@@ -60,7 +60,7 @@ impl SnapshotStore for Snapshots<'_> {
     fn list(&mut self) -> Result<Vec<Offset>> {
         let entries = self.backend.names().list_names(self.dir)?;
         let snapshots = entries.iter().filter(|e| e.kind == Kind::File).filter_map(|e| {
-            let name = parse_own_name(self.backend, self.dir, e.name.to_str()?)?;
+            let name = parse_padded_name(e.name.to_str()?)?;
             (name.kind == FileKind::Snapshot && name.suffix == Suffix::None).then_some(name.offset)
         });
         Ok(snapshots.collect())

@@ -36,7 +36,7 @@ use kseg_segment::{FileKind, Finished, Replacement, Segment, Suffix, file_name};
 
 use crate::error::{Error, Result};
 use crate::kafka::partition::background::Deferred;
-use crate::kafka::partition::open::parse_own_name;
+use crate::kafka::partition::open::parse_padded_name;
 use crate::kafka::partition::{Inner, Log, Writer};
 use crate::order;
 use crate::store::hooks;
@@ -411,9 +411,7 @@ impl Inner {
 
     /// Removes the files of segments that have this suffix.
     pub(super) fn remove_with(&self, suffix: Suffix) -> Result<usize> {
-        self.remove_named(|name| {
-            parse_own_name(&*self.backend, &self.dir, name).is_some_and(|p| p.suffix == suffix)
-        })
+        self.remove_named(|name| parse_padded_name(name).is_some_and(|p| p.suffix == suffix))
     }
 
     pub(crate) fn remove_lists(&self) -> Result<usize> {

@@ -98,12 +98,16 @@ impl Checkpoint {
         let names = options.backend.names();
         let stored = Checkpoint::read(&*options.backend, dir)?;
         let entries = names.list(dir)?;
+        let mut files = Vec::new();
+        for entry in &entries {
+            if let Some(name) = parse_own_name(&*options.backend, dir, entry)? {
+                files.push((name, entry.len));
+            }
+        }
+
         let last = |kind| {
-            let files = entries.iter().filter_map(|entry| {
-                Some((parse_own_name(&*options.backend, dir, entry.name.to_str()?)?, entry.len))
-            });
-            let live = files.filter(|(name, _)| (name.kind, name.suffix) == (kind, Suffix::None));
-            live.map(|(name, len)| (name.offset, len)).max()
+            let live = files.iter().filter(|(name, _)| (name.kind, name.suffix) == (kind, Suffix::None));
+            live.map(|(name, len)| (name.offset, *len)).max()
         };
         let last_segment = last(FileKind::Log);
         let checkpoint = match (stored, last_segment) {

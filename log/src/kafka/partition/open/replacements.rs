@@ -16,7 +16,7 @@ use std::path::{Path, PathBuf};
 
 use kseg_format::checkpoint_files::LEADER_EPOCHS;
 use kseg_format::{BatchHeader, Offset, PartitionMetadata};
-use kseg_io_backends::{Backend, Entry, Kind, OpenHow};
+use kseg_io_backends::{Backend, Entry, IoError, Kind, OpenHow, Verdict};
 use kseg_segment::{FileKind, FileName, Suffix, file_name, parse_file_name};
 
 use super::{Checkpoint, LoadReport, STATE_FILE};
@@ -57,7 +57,7 @@ impl Folder<'_> {
             let marked = name.strip_prefix(own_files::DAMAGED_PREFIX).and_then(|base| base.parse().ok());
             self.report.damaged_segments.extend(marked.map(Offset::new));
 
-            match parse_own_name(self.backend, self.dir, name) {
+            match parse_own_name(self.backend, self.dir, &entry)? {
                 Some(parsed) => files.push((name.to_string(), parsed, entry.len)),
                 // An unfinished checkpoint write. The original file is still valid.
                 None if name.strip_suffix(".tmp") == Some(LEADER_EPOCHS) => self.remove(name)?,
@@ -150,24 +150,38 @@ impl Folder<'_> {
     }
 }
 
-/// Parses the name of a file in the partition folder `dir`, unless the file is another program's.
-///
-/// Kafka and kseg pad every offset to 20 digits. A shorter number, such as a date, counts only for a `.log` file that starts with a batch.
-pub(crate) fn parse_own_name(backend: &dyn Backend, dir: &Path, name: &str) -> Option<FileName> {
+/// Parses a name whose offset has 20 digits, as in all files that Kafka and kseg create.
+pub(crate) fn parse_padded_name(name: &str) -> Option<FileName> {
     const DIGITS: usize = 20;
-    let parsed = parse_file_name(name)?;
-    if name.find('.') == Some(DIGITS) {
-        return Some(parsed);
+    if name.find('.') == Some(DIGITS) { parse_file_name(name) } else { None }
+}
+
+/// Parses the name of an entry of the partition folder `dir`, unless the file is another program's.
+///
+/// A number without padding, such as a date, counts only for a `.log` file that starts with a batch. Fails if that file is
+/// unreadable, because it could be a segment.
+pub(crate) fn parse_own_name(
+    backend: &dyn Backend,
+    dir: &Path,
+    entry: &Entry,
+) -> Result<Option<FileName>, IoError> {
+    let Some(name) = entry.name.to_str() else { return Ok(None) };
+    if let Some(parsed) = parse_padded_name(name) {
+        return Ok(Some(parsed));
     }
-    if parsed.kind != FileKind::Log || parsed.suffix != Suffix::None {
-        return None;
+    let Some(parsed) = parse_file_name(name) else { return Ok(None) };
+    if entry.kind != Kind::File || parsed.kind != FileKind::Log || parsed.suffix != Suffix::None {
+        return Ok(None);
     }
 
-    let file = backend.open(&dir.join(name), OpenHow::Read).ok()?;
+    let file = match backend.open(&dir.join(name), OpenHow::Read) {
+        Err(error) if error.verdict() == Verdict::Absent => return Ok(None),
+        file => file?,
+    };
     let mut start = [0; BatchHeader::MAX_LEN];
-    let len = file.read_at(&mut start, 0).ok()?;
-    let header = BatchHeader::read(&start[..len]).ok()?;
-    header.last_offset().relative_to(parsed.offset).and(Some(parsed))
+    let len = file.read_at(&mut start, 0)?;
+    let Ok(header) = BatchHeader::read(&start[..len]) else { return Ok(None) };
+    Ok(header.last_offset().relative_to(parsed.offset).and(Some(parsed)))
 }
 
 /// Returns whether `name` is a known non-segment file: metadata, a checkpoint, its temporary file or a `.cut`
