@@ -109,6 +109,14 @@ pub struct Cleaner {
     pub(crate) filter: BatchFilter,
 }
 
+/// Moves the recovery point past the segments of a round, so that a crash does not recover them again.
+fn flush_below(log: &Log, end: Offset) -> Result<()> {
+    if log.recovery_point() < end {
+        log.flush(false)?;
+    }
+    Ok(())
+}
+
 impl Cleaner {
     /// Creates a cleaner. The offset map's memory is allocated as it fills.
     ///
@@ -156,6 +164,7 @@ impl Cleaner {
         let first_uncleanable = sections.first_uncleanable_offset;
         let first = sections.first_dirty.offset.min(first_uncleanable);
 
+        flush_below(log, first_uncleanable)?;
         self.clean(log, Dirty { first, first_uncleanable, now }, pace)
     }
 
@@ -197,6 +206,7 @@ impl Cleaner {
 
     /// Works like [`clean`](Self::clean), but leaves the checkpoint to a manager.
     pub(crate) fn clean_managed(&mut self, log: &Log, dirty: Dirty, pace: &dyn Pace) -> Result<Round> {
+        flush_below(log, dirty.first_uncleanable)?;
         self.rewrite(&log.begin_rewrite()?, dirty, pace)
     }
 
