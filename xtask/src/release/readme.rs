@@ -21,7 +21,7 @@ const SECOND_RUN: &[(&str, &str)] = &[
     ("kseg-format", "offset 1: "),
     ("kseg-io-backends", "wrote bytes 8..16"),
     ("kseg-index", "3 entries"),
-    ("kseg-journal", "run 2"),
+    ("kseg-journal", "[-20, 20]"),
     ("kseg-segment", "0: started\n1: started"),
     ("kseg-log", "0: Some(b\"2 coffees\")\n1: "),
     ("kseg-cleaner", "3 records became 1"),
