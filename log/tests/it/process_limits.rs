@@ -75,6 +75,7 @@ fn survives(spec: &str, fault: Fault) -> bool {
     retry(&|| log.delete_old_segments().map(drop));
     bench.scheduler.advance(120_000);
     retry(&|| dir.checkpoint());
+    retry(&|| dir.meta_properties().map(drop));
     faulty.clear();
 
     assert_eq!(dir.offline(), None, "{context}");
@@ -99,12 +100,11 @@ fn fail_each_call(spec: &str, errno: i32) {
         calls.extend([SyncDir, SyncFile]);
     }
     for call in calls {
-        sweep(1.., 6, |n| {
-            let reached = survives(spec, Fault::on(call).nth(n).error(errno));
-            let is_optional = matches!(call, Advise | Reserve | Map | MapBytes | CreateDir | List);
-            assert!(reached || n > 1 || is_optional, "the workload made no {call:?} call");
-            reached
-        });
+        let fails = |n| survives(spec, Fault::on(call).nth(n).error(errno));
+        let is_optional = matches!(call, Advise | Reserve | Map | MapBytes | CreateDir | List);
+
+        assert!(fails(1) || is_optional, "the workload made no {call:?} call");
+        sweep(2.., 6, fails);
     }
 }
 
