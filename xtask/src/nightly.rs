@@ -197,6 +197,12 @@ const PARTS: &[Part] = &[
         run: damage,
     },
     Part {
+        name: "clients",
+        schedule: Always,
+        about: "KafkaJS and librdkafka read repaired partitions from a broker (needs npm and kcat)",
+        run: |_| live_part("clients"),
+    },
+    Part {
         name: "doctor",
         schedule: Night(3),
         about: "doctor predicts what a broker does with a damaged node",
@@ -206,7 +212,7 @@ const PARTS: &[Part] = &[
         name: "tiered",
         schedule: Night(3),
         about: "a broker with tiered storage keeps its remote segments",
-        run: tiered,
+        run: |_| live_part("tiered"),
     },
     Part {
         name: "forward",
@@ -491,12 +497,8 @@ fn lines(options: &Options) -> Outcome {
     })
 }
 
-fn tiered(_: &Options) -> Outcome {
-    conformance::compare(&Selection {
-        golden: false,
-        part: Some("tiered".to_owned()),
-        ..Selection::default()
-    })
+fn live_part(name: &str) -> Outcome {
+    conformance::compare(&Selection { golden: false, part: Some(name.to_owned()), ..Selection::default() })
 }
 
 fn older_kafka(options: &Options) -> Outcome {

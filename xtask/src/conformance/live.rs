@@ -11,8 +11,8 @@ use super::golden::{Verdict, summary, temp_dir, verdict};
 use super::oracle::{Oracle, kafka};
 use super::scenario::{self, Scenario};
 use super::{
-    Selection, broker, broker_archive, broker_doctor, broker_forward, broker_repair, broker_store,
-    broker_tiered, dump, random,
+    Selection, broker, broker_archive, broker_clients, broker_doctor, broker_forward, broker_repair,
+    broker_store, broker_tiered, dump, random,
 };
 use crate::{Outcome, shell};
 
@@ -35,13 +35,15 @@ pub(crate) const PARTS: &[&str] = &[
     "archive",
     "forward",
     "tiered",
+    "clients",
 ];
 
 /// Runs the selected live checks and reports all differences.
 pub(crate) fn run(selection: &Selection) -> Outcome {
     let only = selection.scenario.as_deref();
-    // The tiered check starts a broker three times, which is too slow for every run.
-    let wanted = |part: &str| selection.part.as_deref().map_or(part != "tiered", |p| p == part);
+    // The tiered check starts a broker three times, which is too slow for every run. The clients need Node.js.
+    let wanted =
+        |part: &str| selection.part.as_deref().map_or(!["tiered", "clients"].contains(&part), |p| p == part);
     println!("live: {}", shell::output(&mut kafka(["build"]))?.trim());
     let mut failed = Vec::new();
     let names: Vec<String> = scenario::names()?
@@ -67,7 +69,7 @@ pub(crate) fn run(selection: &Selection) -> Outcome {
             jobs: JOBS,
         };
         let folders = random::Seeds { count: selection.random.div_ceil(SCENARIOS_PER_FOLDER), ..seeds };
-        let parts: [Part<'_>; 10] = [
+        let parts: [Part<'_>; 11] = [
             ("random", &|| random::run(&seeds)),
             ("same-folder", &|| random::run_same_folder(&folders)),
             ("dump-tool", &|| dump::run()),
@@ -78,6 +80,7 @@ pub(crate) fn run(selection: &Selection) -> Outcome {
             ("archive", &|| broker_archive::run()),
             ("forward", &|| broker_forward::run(broker_forward::SHORT)),
             ("tiered", &|| broker_tiered::run()),
+            ("clients", &|| broker_clients::run()),
         ];
         for (what, run) in parts.into_iter().filter(|(what, _)| wanted(what)) {
             let outcome = run();

@@ -6,6 +6,7 @@
 
 mod broker;
 mod broker_archive;
+mod broker_clients;
 mod broker_config;
 mod broker_doctor;
 mod broker_folders;
@@ -49,7 +50,7 @@ pub(crate) struct Args {
     /// Number of damaged nodes in the doctor check
     #[arg(long, default_value_t = CASES)]
     cases: u64,
-    /// Run one live check. `tiered` runs only if named
+    /// Run one live check. `tiered` and `clients` run only if named
     #[arg(long, value_parser = part_parser(live::PARTS.iter().copied()))]
     part: Option<String>,
     /// Lines per partition in the broker check, taken from /usr/share/doc (default: only text from this workspace)
