@@ -22,7 +22,7 @@ pub(crate) struct PathArgs {
     paths: Vec<PathBuf>,
     /// Use the log directories and the metadata directory that this file configures, instead of PATH
     #[arg(long, value_name = "FILE", conflicts_with = "paths")]
-    server_properties: Option<PathBuf>,
+    pub(crate) server_properties: Option<PathBuf>,
 }
 
 /// The distinct paths of a command line.

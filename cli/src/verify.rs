@@ -66,7 +66,7 @@ pub(crate) fn run(args: &VerifyArgs) -> Result<bool> {
     ui::print_verdict(if args.json {
         json(&reports, &total, &targets)
     } else {
-        text(&reports, &total, &targets).into_bytes()
+        text(&reports, &total, &targets, &repair_options(args)).into_bytes()
     })?;
     Ok(total.is_healthy() && targets.unchecked.is_empty())
 }
@@ -162,7 +162,19 @@ pub(crate) fn describe(finding: &Finding) -> String {
     format!("{}: {place}\n  {}\n", ui::paint(tone, label), ui::escape(&finding.message))
 }
 
-fn text(reports: &[(Target, Report)], total: &Report, targets: &Targets) -> String {
+/// Returns the options with which `kseg repair` finds what this run has found.
+fn repair_options(args: &VerifyArgs) -> String {
+    let mut options = String::new();
+    if args.deep {
+        options += " --deep";
+    }
+    if let Some(file) = &args.paths.server_properties {
+        let _ = write!(options, " --server-properties {}", ui::shell_word(file));
+    }
+    options
+}
+
+fn text(reports: &[(Target, Report)], total: &Report, targets: &Targets, repair_options: &str) -> String {
     let mut out: String = findings(reports).map(|(_, finding)| describe(finding)).collect();
     if total.omitted > 0 {
         let _ = writeln!(out, "{} not shown", ui::count(total.omitted, "more finding"));
@@ -204,7 +216,7 @@ fn text(reports: &[(Target, Report)], total: &Report, targets: &Targets) -> Stri
             let _ =
                 writeln!(out, "Some files could not be read. To check their owners, run: kseg doctor {dir}");
         } else if !report.is_healthy() && Target::resolve(folder).is_ok() {
-            let _ = writeln!(out, "To see a repair plan, run: kseg repair {dir}");
+            let _ = writeln!(out, "To see a repair plan, run: kseg repair {dir}{repair_options}");
         }
     }
     out

@@ -97,7 +97,7 @@ pub(super) fn check(
         describe(folder, *kind, lines, survey, report);
     }
     if damage.data_dir.is_some() && damage.groups.len() > 1 {
-        report.note("repair-all", format!("to plan all repairs at once: kseg repair {}", quote(path)));
+        report.note("repair-all", format!("to plan all repairs at once: {}", repair_command(path, survey)));
     }
     if damage.omitted > 0 {
         report.note(
@@ -115,7 +115,7 @@ pub(super) fn check(
     Ok(damage
         .groups
         .into_keys()
-        .filter(|(_, kind)| *kind != Kind::OffsetGap)
+        .filter(|(_, kind)| !matches!(kind, Kind::OffsetGap | Kind::RotatedSegment))
         .map(|(folder, _)| folder)
         .collect())
 }
@@ -153,6 +153,7 @@ fn sample(
     let mut files: Vec<_> = names.map(|name| target.path().join(name)).collect();
     let mut segments = Vec::new();
     for folder in &folders {
+        damage.add(folder.path(), verify::single_file::rotated_segments(&StdBackend::new(), folder.path()));
         files.extend(PARTITION_FILES.map(|name| folder.path().join(name)));
         files.push(folder.path().join("kseg-journal-pending"));
         files.extend(folder.latest_snapshot.map(|offset| folder.file(offset, FileKind::Snapshot)));
@@ -214,13 +215,19 @@ impl Damage {
             {
                 continue;
             }
-            if !is_error(finding) && !matches!(finding.problem, Problem::OffsetGap | Problem::MissingLog) {
+            if !is_error(finding)
+                && !matches!(
+                    finding.problem,
+                    Problem::OffsetGap | Problem::MissingLog | Problem::RotatedSegment
+                )
+            {
                 self.warnings += 1;
                 continue;
             }
             let mut line = finding.path.file_name().unwrap_or_default().to_string_lossy().into_owned();
             let kind = match line.rsplit('.').next() {
                 _ if finding.problem == Problem::Unreadable => Kind::Unreadable,
+                _ if finding.problem == Problem::RotatedSegment => Kind::RotatedSegment,
                 _ if finding.problem == Problem::JournalDamage => Kind::CorruptJournal,
                 _ if finding.problem == Problem::ReplayNeeded => Kind::ReplayNeeded,
                 _ if !is_error(finding) && finding.problem == Problem::MissingLog => Kind::MissingPartition,
@@ -251,6 +258,15 @@ impl Damage {
     }
 }
 
+/// Returns the command that plans the repair of `path` with the configuration of this run.
+fn repair_command(path: &Path, survey: Option<&Survey<'_>>) -> String {
+    let command = format!("kseg repair {}", quote(path));
+    match survey {
+        Some(survey) => survey.with_sources(command),
+        None => command,
+    }
+}
+
 fn describe(folder: &Path, kind: Kind, lines: &[String], survey: Option<&Survey<'_>>, report: &mut Report) {
     let message = match kind {
         Kind::Unreadable => "some files cannot be read",
@@ -259,20 +275,20 @@ fn describe(folder: &Path, kind: Kind, lines: &[String], survey: Option<&Survey<
         Kind::MissingPartition => "partition folders are missing",
         Kind::CorruptJournal => "the journal is damaged, so acknowledged records may be lost",
         Kind::ReplayNeeded => "acknowledged records are only in the journal, and a replay restores them",
+        Kind::RotatedSegment => "another program has renamed or compressed segments",
         Kind::CorruptLog => "the log is damaged",
         Kind::CorruptIndex => "indexes are damaged or missing, and can be rebuilt from the log",
         _ => "checkpoints, snapshots or metadata files are damaged",
     };
-    let severity = if matches!(kind, Kind::MissingPartition | Kind::OffsetGap) {
+    let severity = if matches!(kind, Kind::MissingPartition | Kind::OffsetGap | Kind::RotatedSegment) {
         Severity::Warning
     } else {
         Severity::Error
     };
     let is_newer = !target::is_marked(folder) && report.newer_folders.iter().any(|newer| newer == folder);
     let finding = report.add(severity, kind, folder, message).examples(lines.iter().cloned());
+    let repair = repair_command(folder, survey);
     let folder = quote(folder);
-    let repair = format!("kseg repair {folder}");
-    let repair = survey.map_or(repair.clone(), |survey| survey.with_sources(repair));
     let is_zookeeper =
         survey.and_then(|survey| survey.config.as_ref()).is_some_and(|config| config.is_zookeeper_dir());
     match kind {
@@ -280,6 +296,7 @@ fn describe(folder: &Path, kind: Kind, lines: &[String], survey: Option<&Survey<
             "check the permissions, run kseg as the broker's user, and look for disk errors in dmesg",
             format!("ls -la {folder}"),
         ),
+        Kind::RotatedSegment => finding.action("restore the files whose records are missing before any repair, and move the others out of the data directory"),
         _ if is_newer => finding.action("repair it with a newer kseg, because the folder also has data of a newer Kafka"),
         Kind::OffsetGap if is_zookeeper => finding.command("look up the topic's cleanup.policy with kafka-configs.sh, and preview the repair", repair),
         Kind::OffsetGap => finding.command(
@@ -289,7 +306,7 @@ fn describe(folder: &Path, kind: Kind, lines: &[String], survey: Option<&Survey<
         Kind::MissingPartition => finding.action("restore them under their original names, unless the topic was deleted or another broker has a replica"),
         Kind::ReplayNeeded => finding.command(
             "replay the journal before a broker or an older release opens the directory",
-            format!("kseg repair {folder} --write"),
+            format!("{repair} --write"),
         ),
         Kind::NodeIdentity => finding.action(restore_identity(survey.is_some_and(Survey::has_server_properties))),
         _ => finding.command(

@@ -27,6 +27,7 @@ mod newer_kafka;
 mod node;
 mod offloaded;
 mod repair;
+mod repair_advice;
 mod round_trip;
 mod run;
 mod sample;

@@ -17,17 +17,19 @@ fn plans_then_repairs_under_the_lock_and_keeps_the_original() {
     let mut bytes = fs::read(&path).unwrap();
     bytes[70] ^= 1;
     fs::write(&path, &bytes).unwrap();
-    fs::set_permissions(&path, fs::Permissions::from_mode(0o640)).unwrap();
-    if path.metadata().unwrap().uid() == 0 {
-        chown(&path, Some(1234), Some(1234)).unwrap();
+    // The segment has no other batch, so the next one takes its name.
+    let next = fixture.path("d/t-0/00000000000000000020.log");
+    for file in [&path, &next] {
+        fs::set_permissions(file, fs::Permissions::from_mode(0o640)).unwrap();
+        if file.metadata().unwrap().uid() == 0 {
+            chown(file, Some(1234), Some(1234)).unwrap();
+        }
     }
-    let attributes = |extension| {
-        path.with_extension(extension)
-            .metadata()
-            .map(|file| (file.uid(), file.gid(), file.mode(), file.modified().unwrap()))
-            .unwrap()
+    let attributes = |path: &std::path::Path| {
+        path.metadata().map(|file| (file.uid(), file.gid(), file.mode(), file.modified().unwrap())).unwrap()
     };
-    let (before, original) = (all(&fixture.path("d")), attributes("log"));
+    let before = all(&fixture.path("d"));
+    let originals = [attributes(&next), attributes(&path)];
 
     let plan = fixture.run("repair d", "", 1).out;
     ["offsets 10 to 19", "re-replicating", "--write"].iter().for_each(|text| assert_has(&plan, text));
@@ -46,7 +48,7 @@ fn plans_then_repairs_under_the_lock_and_keeps_the_original() {
     );
     assert_eq!(fixture.count("t-0"), 20);
     assert_eq!(fs::read(path.with_extension("log.cut")).unwrap(), bytes);
-    assert_eq!([attributes("log"), attributes("log.cut")], [original; 2]);
+    assert_eq!([attributes(&path), attributes(&path.with_extension("log.cut"))], originals);
     assert_eq!(fixture.ok("repair d").out, "Nothing to repair.\n");
 }
 

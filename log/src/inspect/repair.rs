@@ -21,6 +21,7 @@
 //! ```
 
 mod action;
+mod boundary;
 mod directory;
 mod files;
 mod identity;
@@ -30,6 +31,7 @@ mod overlap;
 mod partition;
 mod plan;
 mod replay;
+mod rotated;
 mod salvage;
 mod survey;
 mod trim;

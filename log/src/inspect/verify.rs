@@ -23,6 +23,7 @@ mod newer;
 pub(crate) mod partition;
 mod problem;
 mod report;
+pub(crate) mod rotated;
 mod segment;
 pub(crate) mod side_files;
 #[doc(hidden)]

@@ -1,5 +1,6 @@
 //! Offline repair and trimming.
 
+mod boundary;
 mod combined;
 mod header_bits;
 

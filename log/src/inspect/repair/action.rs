@@ -10,6 +10,7 @@ use kseg_format::{Offset, PartitionMetadata, TopicPartition, Uuid};
 use kseg_io_backends::{Backend, IoError, Op, OpenHow, RawFile, Verdict, write_all};
 use kseg_segment::{FileKind, Headers};
 
+use super::boundary::Prepend;
 use super::files::{parent, segment_error};
 use super::manifest::{self, Update};
 use crate::error::Result;
@@ -58,6 +59,12 @@ pub(super) enum Action {
     FinishSwap(PathBuf),
     /// Edits or creates a segment and saves the original. The edits are in file order.
     Rewrite(PathBuf, Vec<Edit>, Save),
+    Prepend(Prepend),
+    /// Removes the last `bytes` of a segment, which the next segment has too.
+    Shorten {
+        log: PathBuf,
+        bytes: u64,
+    },
     /// Builds the offset index, the time index or both for a valid segment.
     Reindex {
         log: PathBuf,
@@ -101,6 +108,8 @@ impl Action {
                 names.sync_dir(&dir)?;
             }
             Action::Rewrite(path, edits, saved) => rewrite(backend, &path, edits, saved)?,
+            Action::Prepend(prepend) => prepend.apply(backend)?,
+            Action::Shorten { log, bytes } => shorten(backend, &log, bytes)?,
             Action::Reindex { log, kinds, base, interval } => reindex(backend, &log, &kinds, base, interval)?,
             Action::Replace(path, contents) => {
                 save(backend, &path, 0)?;
@@ -167,7 +176,7 @@ pub(super) fn backup_path(backend: &dyn Backend, path: &Path) -> Result<PathBuf>
 }
 
 /// Fills `<original>.tmp`, which gets the owner, mode and modification time of `original`, and renames it to `to`.
-fn publish(
+pub(super) fn publish(
     backend: &dyn Backend,
     original: &Path,
     to: &Path,
@@ -188,7 +197,7 @@ fn publish(
 }
 
 /// Copies `range` to position `at` and returns the position after it. Chunks of zeros stay sparse.
-fn copy(from: &dyn RawFile, mut range: Range<u64>, to: &dyn RawFile, mut at: u64) -> Result<u64> {
+pub(super) fn copy(from: &dyn RawFile, mut range: Range<u64>, to: &dyn RawFile, mut at: u64) -> Result<u64> {
     while !range.is_empty() {
         let len = COPY_BYTES.min(range.end - range.start);
         let mut chunk = vec![0; len as usize];
@@ -265,6 +274,18 @@ fn rewrite(backend: &dyn Backend, path: &Path, edits: Vec<Edit>, saved: Save) ->
         // Batches move. An empty index is valid for both files, whereas a missing one makes a broker truncate at the damage.
         Ok(backend.names().replace(&path.with_extension("index"), &[])?)
     })
+}
+
+/// Truncates a file by `bytes`, and keeps the modification time, which retention can depend on.
+fn shorten(backend: &dyn Backend, path: &Path, bytes: u64) -> Result<()> {
+    let stat = backend.names().stat(path)?;
+    let stat = stat.ok_or_else(|| IoError::new("truncate", path, ErrorKind::NotFound.into()))?;
+    let file = backend.open(path, OpenHow::Create)?;
+
+    file.submit(Op::SetLen { len: stat.len.saturating_sub(bytes) }).wait().result?;
+    backend.names().set_modified(path, stat.modified)?;
+    file.submit(Op::Flush { metadata: true }).wait().result?;
+    Ok(())
 }
 
 /// Builds the indexes in memory, so that each can be replaced atomically.

@@ -16,10 +16,10 @@ use super::action::Action;
 use super::files::{Files, SIDE_FILE_MAX, Scope, parent};
 use super::journal::{JournalReplay, log_end};
 use super::manifest::{self, Update};
-use super::overlap;
 use super::partition::{Partition, Repaired, Room};
 use super::plan::{Draft, Plan, Step, StepKind, refuse};
 use super::unattended::check_space;
+use super::{boundary, overlap, rotated};
 use crate::error::{Error, Result};
 use crate::inspect::read_only::journal::PendingFile;
 use crate::inspect::read_only::offloaded::deleted_before;
@@ -81,6 +81,8 @@ struct Context<'a> {
     checkpoints: BTreeMap<&'static str, Option<BTreeMap<TopicPartition, Offset>>>,
     /// The new end offsets of the repaired partitions.
     ends: BTreeMap<TopicPartition, Offset>,
+    /// The partitions that stay unchanged until a rotated segment is back.
+    awaits_restore: BTreeSet<TopicPartition>,
     replay: JournalReplay,
     /// Whether the partitions are as a clean shutdown has left them.
     is_closed: bool,
@@ -104,6 +106,7 @@ impl<'a> Context<'a> {
             config,
             checkpoints,
             ends: BTreeMap::new(),
+            awaits_restore: BTreeSet::new(),
             replay,
             is_closed: snapshot.is_closed(),
         })
@@ -319,6 +322,9 @@ impl Repair {
         let pending = context.replay.waiting(&*self.backend, dir, id)?.filter(|_| kind == DirKind::Current);
         let mut draft = self.segments(context, dir, id, kind, pending.as_ref())?;
         let Some(pending) = pending else { return Ok(draft) };
+        if context.awaits_restore.contains(id) {
+            return Ok(draft);
+        }
 
         let end = match context.ends.get(id) {
             Some(&end) => end,
@@ -349,6 +355,9 @@ impl Repair {
             if marker.severity == Severity::Error {
                 draft.note(StepKind::Refused, &marker.path, marker.message);
             }
+        }
+        for rotated in report.findings.extract_if(.., |finding| finding.problem == Problem::RotatedSegment) {
+            draft.note(StepKind::Advice, &rotated.path, rotated.message);
         }
         let resumed = backend.names().stat(&dir.join(REPAIR_UNFINISHED))?.is_some();
         if let Some(newer) = report.findings.iter().find(|finding| finding.problem.is_newer()) {
@@ -420,6 +429,9 @@ impl Repair {
             truncate: self.truncate && (!is_metadata || context.scope.single),
             deep: self.deep,
             is_unattended: self.unattended.is_some(),
+            is_claimed: context.snapshot.stored.manifest.is_store
+                || context.snapshot.claim(id).is_some()
+                || backend.names().stat(&dir.join(Offloaded::FILE_NAME))?.is_some(),
         };
         let (mut changes, result) = match &self.unattended {
             Some(disk) => plan_within_space(&**disk, context, id, &mut partition)?,
@@ -456,13 +468,23 @@ impl Repair {
             advise_on_loss(context, dir, id, is_compacted, &mut draft);
         }
         self.explain_gaps(context, &partition, policy.map(|(policy, _)| policy), &mut draft);
+
+        // A store that repairs itself cannot wait for an operator.
+        let response = if self.unattended.is_some() { StepKind::Advice } else { StepKind::Refused };
+        let rotated = rotated::find_lost(&partition.files, &draft, end, response)?;
+        if rotated.is_refused() {
+            context.awaits_restore.insert(id.clone());
+            return Ok(rotated);
+        }
+        draft.merge(dir, Ok(rotated));
+
         if kind == DirKind::Current {
             context.ends.insert(id.clone(), end);
         }
         Ok(draft)
     }
 
-    /// Plans the end of an interrupted compaction. Returns the steps, and a backend that shows their result.
+    /// Plans the end of an interrupted replacement of segments. Returns the steps, and a backend that shows their result.
     fn settle_compaction(
         &self,
         context: &Context<'_>,
@@ -476,7 +498,11 @@ impl Repair {
             draft.note(StepKind::Rewrite, dir, "finish an interrupted compaction");
             draft.actions.push(Action::FinishSwap(dir.to_owned()));
         }
-        let superseded = plan_superseded(context, &Files::list(&*backend, dir)?, id)?;
+        let files = Files::list(&*backend, dir)?;
+        let mut superseded = plan_superseded(context, &files, id)?;
+        if superseded.actions.is_empty() && backend.names().stat(&dir.join(REPAIR_UNFINISHED))?.is_some() {
+            superseded = boundary::plan_resumed(&files)?;
+        }
         if !superseded.actions.is_empty() {
             backend = Arc::new(Overlay::new(backend));
             superseded.actions.iter().try_for_each(|action| action.clone().apply(&backend))?;

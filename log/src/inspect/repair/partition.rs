@@ -11,6 +11,7 @@ use kseg_segment::{FileKind, parse_file_name};
 
 use super::action::Save;
 use super::action::{Action, Edit};
+use super::boundary::{self, FilledSegment};
 use super::files::{Files, epochs_within};
 use super::plan::NEWER_FORMAT;
 use super::plan::{Draft, StepKind, refuse};
@@ -56,13 +57,15 @@ pub(super) struct Partition<'a> {
     pub(super) truncate: bool,
     pub(super) deep: bool,
     pub(super) is_unattended: bool,
+    /// Whether a store's manifest or archive refers to the segments by their base offsets.
+    pub(super) is_claimed: bool,
 }
 
 /// A partition as its repair leaves it.
 #[derive(Clone, Debug)]
 pub(super) struct Repaired {
     pub(super) end: Offset,
-    /// The base offset and size of each segment.
+    /// The base offset and size of each segment, for a partition that [is claimed](Partition::is_claimed).
     pub(super) segments: Vec<(Offset, u64)>,
 }
 
@@ -122,8 +125,13 @@ impl Partition<'_> {
             let keeps_damage = self.room != Room::Copies && retain_end(&mut edits, segment.size);
             let removed: u64 = edits.iter().map(|edit| edit.bytes.end - edit.bytes.start).sum();
             let added: u64 = edits.iter().map(|edit| edit.batches.len() as u64).sum();
-            segments
-                .push((base, (files.size(base, FileKind::Log).unwrap_or(0) + added).saturating_sub(removed)));
+            segments.push(FilledSegment {
+                offsets: base..replay.end,
+                size: (files.size(base, FileKind::Log).unwrap_or(0) + added).saturating_sub(removed),
+                empty_tail: replay.empty_tail,
+                has_other_batches: replay.has_other_batches,
+                is_changed: self.resumed || added > 0,
+            });
 
             if !keeps_damage {
                 self.plan_indexes(segment, &edits, &mut side);
@@ -165,11 +173,17 @@ impl Partition<'_> {
             ),
             Some(_) => {}
         }
+        if !self.is_unattended {
+            // The upload of a segment that starts earlier would hide the intact remote copy of the lost records.
+            let can_rename = !self.is_claimed && self.tiered_start.is_none();
+            boundary::plan(files, &segments, can_rename, self.index_interval, &mut side);
+        }
         if self.resumed || !draft.actions.is_empty() {
             draft.actions.insert(0, Action::Replace(dir.join(REPAIR_UNFINISHED), Vec::new()));
             side.actions.push(Action::Delete(vec![dir.join(REPAIR_UNFINISHED)]));
         }
         draft.merge(dir, Ok(side));
+        let segments = segments.iter().map(|segment| (segment.offsets.start, segment.size)).collect();
         Ok((draft, Repaired { end, segments }))
     }
 

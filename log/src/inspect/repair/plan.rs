@@ -74,6 +74,8 @@ pub(super) struct Draft {
     pub(super) freed: u64,
     /// The sizes of the segments that are copied.
     pub(super) copies: Vec<u64>,
+    /// The size of the largest segment that is rewritten without saving its original.
+    pub(super) temporary: u64,
 }
 
 impl Draft {
@@ -102,6 +104,10 @@ impl Draft {
         self.actions.push(Action::SetAside(path));
     }
 
+    pub(super) fn is_refused(&self) -> bool {
+        self.steps.iter().any(|step| step.kind == StepKind::Refused)
+    }
+
     /// Returns the lost offsets that are among `offsets`.
     pub(super) fn lost_within(&self, offsets: Range<Offset>) -> Vec<Range<Offset>> {
         let lost = self
@@ -121,6 +127,7 @@ impl Draft {
                 self.actions.extend(other.actions);
                 self.freed += other.freed;
                 self.copies.extend(other.copies);
+                self.temporary = self.temporary.max(other.temporary);
             }
             Err(Error::Metadata { path, cause }) => self.note(StepKind::Refused, &path, cause),
             Err(error) => self.note(StepKind::Refused, path, error.to_string()),
@@ -168,12 +175,12 @@ impl Plan {
 
     /// Returns the minimum free space for the saved originals, one temporary segment and the side files.
     pub fn required_bytes(&self) -> u64 {
-        let Draft { copies, actions, .. } = &self.draft;
+        let Draft { copies, temporary, actions, .. } = &self.draft;
         let side_files = actions.iter().map(|action| match action {
             Action::Replace(_, contents) => contents.len() as u64,
             _ => 0,
         });
-        copies.iter().chain(copies.iter().max()).copied().chain(side_files).sum()
+        copies.iter().chain(copies.iter().max().max(Some(temporary))).copied().chain(side_files).sum()
     }
 
     /// Makes the changes durably and leaves the plan empty. A replay can add [`steps`](Self::steps) that describe its results.

@@ -19,6 +19,7 @@ use kseg_format::{
 use kseg_segment::FileKind;
 
 use super::action::Edit;
+use super::boundary::EmptyTail;
 use super::files::Files;
 use super::plan::{Draft, StepKind, refuse};
 use super::salvage::{self, MARKER_BYTES};
@@ -72,6 +73,10 @@ pub(super) struct Replay<'a> {
     pub(super) epochs: Vec<EpochEntry>,
     /// The transaction index of the current segment.
     pub(super) aborted: Vec<u8>,
+    /// The empty batches at the end of the current segment.
+    pub(super) empty_tail: Option<EmptyTail>,
+    /// Whether the current segment has a batch before those.
+    pub(super) has_other_batches: bool,
     /// The new contents of the snapshots that need to change.
     pub(super) snapshots: Vec<(Offset, Vec<u8>)>,
 }
@@ -106,6 +111,8 @@ impl<'a> Replay<'a> {
             end: start,
             epochs: Vec::new(),
             aborted: Vec::new(),
+            empty_tail: None,
+            has_other_batches: false,
             snapshots: Vec::new(),
         })
     }
@@ -114,6 +121,8 @@ impl<'a> Replay<'a> {
     pub(super) fn segment(&mut self, segment: &Segment, holes: &[Hole], truncate: bool) -> Result<Vec<Edit>> {
         self.skip_to(segment.base)?;
         (self.base, self.end) = (segment.base, segment.base);
+        self.empty_tail = None;
+        self.has_other_batches = false;
         let (mut edits, mut position) = (Vec::new(), 0);
         for hole in holes {
             self.keep(position..hole.bytes.start, &mut edits)?;
@@ -202,6 +211,8 @@ impl<'a> Replay<'a> {
         }
         self.timestamp = batch.max_timestamp().filter(|time| time.get() >= 0).or(self.timestamp);
         self.end = batch.next_offset();
+        self.empty_tail = EmptyTail::after(self.empty_tail, batch.header());
+        self.has_other_batches |= self.empty_tail.is_none();
         Ok(())
     }
 

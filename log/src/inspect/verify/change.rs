@@ -70,6 +70,7 @@ impl Change<'_> {
                     | Problem::Unreadable
                     | Problem::EpochOrder
                     | Problem::Offloaded
+                    | Problem::RotatedSegment
             );
             return if is_about_contents {
                 finding.path.file_name().is_some_and(keeps_file)

@@ -13,6 +13,7 @@ use super::change::Change;
 use super::directory::Directory;
 use super::problem::Problem;
 use super::report::{Finding, Report};
+use super::rotated::RotatedSegment;
 use super::segment::{Segment, Summary, batches_only};
 use super::side_files::{self, FIRST_ENTRY_LINE};
 use super::transactions::Transactions;
@@ -92,6 +93,8 @@ impl<'a> Partition<'a> {
             );
             report.add(Finding::new(Problem::FileName, &dir.join(entry.name), message).error_if(false));
         }
+
+        RotatedSegment::report_all(backend, dir, &entries, &mut report);
 
         let mut partition = Self {
             backend,

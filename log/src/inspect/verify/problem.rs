@@ -70,6 +70,7 @@ problems! {
     Offloaded "K092" "offloaded" "Offsets that are only in a store's archive, and were not checked.",
     Unchecked "K093" "unchecked" "Files that a writer kept changing, so that they could not be checked.",
     NewerFormat "K094" "newer-format" "Data that a newer Kafka probably wrote, and that was not checked.",
+    RotatedSegment "K006" "rotated-segment" "A segment that another program has renamed or compressed.",
 }
 
 impl Problem {

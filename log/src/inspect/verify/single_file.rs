@@ -15,6 +15,7 @@ use super::indexes::{OffsetEntry, TimeEntry};
 pub use super::newer::mark_newer;
 use super::problem::Problem;
 use super::report::{Finding, Report};
+use super::rotated::RotatedSegment;
 use super::segment::{Segment, finding, sibling};
 pub use super::side_files::{
     FIRST_ENTRY_LINE, checkpoint, epoch_entries, metadata, misnamed, partition_metadata, producers,
@@ -30,6 +31,13 @@ pub enum Part<'a> {
     Batch(Batch<'a>, u64),
     /// A finding and the offset of its batch, or else the next expected offset.
     Finding(Finding, i64),
+}
+
+/// Reports the renamed or compressed segments in the partition folder `dir`, without reading any file.
+pub fn rotated_segments(backend: &dyn Backend, dir: &Path) -> Result<Report, IoError> {
+    let mut report = Report::default();
+    RotatedSegment::report_all(backend, dir, &backend.names().list(dir)?, &mut report);
+    Ok(report)
 }
 
 /// Passes the batches and findings of a file to `visit` in file order. `base` is the offset in the file's name.
