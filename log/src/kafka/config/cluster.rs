@@ -3,6 +3,7 @@
 mod files;
 mod image;
 mod node;
+mod registry;
 #[cfg(test)]
 mod tests;
 

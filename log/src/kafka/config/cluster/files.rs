@@ -260,6 +260,7 @@ pub(super) fn read_bootstrap(backend: &dyn Backend, path: &Path) -> Result<Image
 
 fn load_snapshot(backend: &dyn Backend, file: &ListedFile, builder: &mut ImageBuilder) -> Result<()> {
     let mut ends_with_footer = false;
+    builder.in_snapshot = true;
     file.scan(backend, 0, false, builder, |batch, builder| {
         ends_with_footer = false;
         if batch.is_control() {
@@ -270,6 +271,8 @@ fn load_snapshot(backend: &dyn Backend, file: &ListedFile, builder: &mut ImageBu
         }
         apply_batch(batch, Offset::ZERO, builder)
     })?;
+    builder.in_snapshot = false;
+
     if ends_with_footer {
         Ok(())
     } else {

@@ -8,6 +8,7 @@ use kseg_format::{NewerFormat, Uuid};
 
 use super::files::Cause;
 use super::node::NodeState;
+use super::registry::{Registry, unknown_value};
 
 type Config = BTreeMap<String, String>;
 
@@ -30,6 +31,8 @@ pub(super) struct Image {
     pub(super) broker_configs: BTreeMap<String, Config>,
     /// The assignment of one node, if the caller asked for it.
     pub(super) node: Option<NodeState>,
+    /// Filled only together with `node`, because its checks do not affect the configuration.
+    registry: Registry,
     pub(super) metadata_version: Option<i16>,
     /// The first sign that a newer Kafka wrote the log.
     pub(super) newer: Option<NewerFormat>,
@@ -43,6 +46,8 @@ pub(super) struct ImageBuilder {
     /// The image before the open transaction. Transactions are rare but can be of any length, so a copy is cheaper
     /// than buffering their records.
     rollback: Option<Image>,
+    /// Whether the records come from a snapshot.
+    pub(super) in_snapshot: bool,
 }
 
 impl ImageBuilder {
@@ -50,6 +55,7 @@ impl ImageBuilder {
         ImageBuilder {
             image: Image { node: node_id.map(NodeState::new), ..Image::default() },
             rollback: None,
+            in_snapshot: false,
         }
     }
 
@@ -74,7 +80,28 @@ impl ImageBuilder {
         if value.starts_with(&FEATURE_LEVEL) {
             self.apply_feature_level(value)?;
         }
-        Ok(self.node().map_or(Ok(()), |node| node.apply(value))?)
+        self.apply_to_node(value)
+    }
+
+    /// Applies a record as a node does at start-up, if the log is read for one.
+    fn apply_to_node(&mut self, value: &[u8]) -> Result<(), Cause> {
+        let Some(node) = self.node() else { return Ok(()) };
+        let record = InternalTopic::ClusterMetadata.decode(None, Some(value))?;
+        node.apply(&record);
+
+        if let Some(newer) = unknown_value(&record.value) {
+            self.note(newer);
+        }
+        // A newer Kafka may have other rules, and a skipped record may have created the object that this one refers to.
+        if self.newer().is_some() {
+            return Ok(());
+        }
+
+        if self.in_snapshot && self.rollback.is_some() {
+            return Err("metadata transaction in a snapshot".into());
+        }
+        let applied = self.image.registry.apply(&record, &self.image.topic_ids);
+        applied.map_err(|cause| format!("{}Record: {cause}", record.name).into())
     }
 
     fn apply_feature_level(&mut self, value: &[u8]) -> Result<(), Cause> {

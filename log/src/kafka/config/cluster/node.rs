@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 use std::path::Path;
 
-use kseg_format::internal_topics::{InternalTopic, Value};
+use kseg_format::internal_topics::{InternalRecord, Value};
 use kseg_format::kraft::Voter;
 use kseg_format::{NewerFormat, TopicPartition, Uuid};
 use kseg_io_backends::Backend;
@@ -49,7 +49,8 @@ impl NodeAssignment {
     /// An incomplete last batch is ignored, because Kafka truncates it at start-up.
     ///
     /// # Errors
-    /// The same as [`ClusterMetadata::read`](super::ClusterMetadata::read).
+    /// The same as [`ClusterMetadata::read`](super::ClusterMetadata::read). It also fails at any record that Kafka cannot
+    /// replay after the earlier ones, such as a change to an unregistered broker, unless a newer Kafka wrote the log.
     pub fn read(backend: &dyn Backend, dir: &Path, node_id: i32) -> Result<Option<NodeAssignment>> {
         let folder = log_folder(dir);
         if backend.names().stat(&folder)?.is_none() {
@@ -190,10 +191,8 @@ impl NodeState {
         self.voter_directory = own.map(|voter| voter.directory_id).filter(|id| !id.is_reserved());
     }
 
-    /// Applies the value of a data record.
-    pub(super) fn apply(&mut self, value: &[u8]) -> Result<(), String> {
-        let record =
-            InternalTopic::ClusterMetadata.decode(None, Some(value)).map_err(|error| error.to_string())?;
+    /// Applies a data record.
+    pub(super) fn apply(&mut self, record: &InternalRecord<'_>) {
         let fields = &record.value;
         let topic = fields.get("topicId").and_then(uuid).unwrap_or(Uuid::ZERO);
         match record.name {
@@ -215,7 +214,6 @@ impl NodeState {
             }
             _ => {}
         }
-        Ok(())
     }
 
     fn assign(&mut self, key: (Uuid, i32), fields: &Value<'_>) {
@@ -246,10 +244,10 @@ impl NodeState {
     }
 }
 
-fn array<'v, 'a>(fields: &'v Value<'a>, name: &str) -> &'v [Value<'a>] {
+pub(super) fn array<'v, 'a>(fields: &'v Value<'a>, name: &str) -> &'v [Value<'a>] {
     if let Some(Value::Array(items)) = fields.get(name) { items } else { &[] }
 }
 
-fn uuid(value: &Value<'_>) -> Option<Uuid> {
+pub(super) fn uuid(value: &Value<'_>) -> Option<Uuid> {
     if let Value::Uuid(id) = value { Some(*id) } else { None }
 }

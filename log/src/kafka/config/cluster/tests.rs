@@ -118,6 +118,20 @@ fn broker_configuration_overrides_cluster_defaults() {
 }
 
 #[test]
+fn a_node_checks_records_against_its_snapshot() {
+    let producer_ids = |next: u8| [vec![1, 15], vec![0; 20], vec![next, 0]].concat();
+    let error = |in_snapshot: &[&[u8]], next| {
+        let log = batch(9, &[&producer_ids(5), BEGIN, &producer_ids(next), END]);
+        let backend = backend_with(&[(9, ".log", &log), (10, SNAPSHOT, &snapshot(in_snapshot))]);
+        NodeAssignment::read(&*backend, Path::new(DIR), 1).err().map(|error| error.to_string())
+    };
+
+    assert_eq!(error(&[&producer_ids(5)], 6), None);
+    assert!(error(&[&producer_ids(5)], 5).unwrap().contains("offset 11: ProducerIdsRecord"));
+    assert!(error(&[BEGIN, END], 6).unwrap().contains("transaction in a snapshot"));
+}
+
+#[test]
 fn replay_starts_at_the_latest_finished_snapshot() {
     let metadata = read(&[
         (3, ".log", b"superseded"),
