@@ -2,13 +2,12 @@
 //!
 //! Every command reports through [`Change`] or [`print_plan`]. No option suppresses a report.
 
-use std::collections::BTreeSet;
 use std::path::{Path, PathBuf};
 
 use kseg_format::Offset;
 use kseg_log::repair::{Plan, Step, StepKind};
-use kseg_log::{CutReason, Log, ReadWarning};
-use kseg_segment::{FileKind, Suffix, file_name, parse_file_name};
+use kseg_log::{CutReason, Log, LogReader, ReadEvent, ReadWarning};
+use kseg_segment::{FileKind, Suffix, file_name};
 
 use crate::data_dir::Access;
 use crate::error::Result;
@@ -87,10 +86,10 @@ impl Change {
     }
 }
 
-/// Returns the gaps between the segments in `folder`. Compaction would make them look legitimate.
+/// Returns the gaps between and after the segments in `folder`. Compaction would make them look legitimate.
 pub(crate) fn gaps(folder: &Path) -> Vec<Change> {
     // Opening or reading the log reports damaged files.
-    let Ok(reader) = crate::read::open_log(folder) else { return Vec::new() };
+    let Ok(mut reader) = crate::read::open_log(folder) else { return Vec::new() };
     let change = |warning: ReadWarning| {
         let change = Change::new(Kind::Missing, folder, warning.to_string());
         match warning {
@@ -99,7 +98,21 @@ pub(crate) fn gaps(folder: &Path) -> Vec<Change> {
             _ => change,
         }
     };
-    reader.gaps().flatten().map(change).collect()
+    let last = missing_last_segment(&mut reader);
+    reader.gaps().flatten().chain(last).map(change).collect()
+}
+
+/// Returns the reader's warning about a lost active segment. Opening a log reports only sealed ones.
+fn missing_last_segment(reader: &mut LogReader) -> Option<ReadWarning> {
+    let end = reader.log_end_offset().ok()?;
+    reader.seek(end).ok()?;
+
+    while let ReadEvent::Warning(warning) = reader.next_event().ok()?? {
+        if matches!(warning, ReadWarning::MissingSegment { until: None, .. }) {
+            return Some(warning);
+        }
+    }
+    None
 }
 
 /// Returns the changes and findings from opening `log`, and those of the earlier `gaps` that they do not cover.
@@ -118,9 +131,14 @@ pub(crate) fn from_recovery(log: &Log, mut gaps: Vec<Change>) -> Vec<Change> {
         );
         changes.push(Change::new(kind, &cut.path, message).offsets(cut.offset, None));
     }
-    for base in missing_segments(log) {
-        let message = "segment is missing: only its index files were found";
-        changes.push(Change::new(Kind::Missing, &segment(&base), message).offsets(base, None));
+    for &base in &report.missing_segments {
+        let message = "segment is missing: found index files but no batches";
+        let end = gaps.iter().find(|gap| gap.from == Some(base)).and_then(|gap| gap.to);
+        changes.push(Change::new(Kind::Missing, &segment(&base), message).offsets(base, end));
+    }
+    for lost in &report.lost_offsets {
+        let message = format!("the records at offsets {} to {} are lost", lost.start, lost.end.get() - 1);
+        changes.push(Change::new(Kind::Missing, dir, message).offsets(lost.start, Some(lost.end)));
     }
     if let Some(durable) = report.missing_up_to {
         let end = log.log_end_offset();
@@ -178,22 +196,6 @@ pub(crate) fn from_recovery(log: &Log, mut gaps: Vec<Change>) -> Vec<Change> {
     gaps.retain(|gap| changes.iter().all(|change| change.from != gap.from));
     changes.extend(gaps);
     changes
-}
-
-/// Returns the base offsets of removed index files that had no `.log` file under any suffix.
-fn missing_segments(log: &Log) -> BTreeSet<Offset> {
-    let report = log.load_report();
-    let parse = |path: &PathBuf| parse_file_name(path.file_name()?.to_str()?);
-    let mut bases: BTreeSet<Offset> = (report.removed.iter().filter_map(parse))
-        .filter(|name| name.suffix == Suffix::None && FileKind::OF_SEGMENT.contains(&name.kind))
-        .map(|name| name.offset)
-        .collect();
-    for name in report.removed.iter().chain(&report.completed).filter_map(parse) {
-        if name.kind == FileKind::Log {
-            bases.remove(&name.offset);
-        }
-    }
-    bases
 }
 
 /// Prints the steps of a repair or trim.

@@ -56,7 +56,7 @@ pub struct LoadReport {
     /// or that lie before a store's first segment.
     pub lost_offsets: Vec<Range<Offset>>,
     /// The base offsets of sealed segments that have index files but no batches.
-    pub(crate) missing_segments: BTreeSet<Offset>,
+    pub missing_segments: BTreeSet<Offset>,
     /// The offset after the last intact batch that recovery truncated, if it has checked.
     pub(crate) truncated_end: Option<Offset>,
     /// The offsets of the damage that recovery has left in place, by the base offset of its segment and its position.

@@ -114,7 +114,9 @@ impl Loading<'_> {
                 Some(0) => *index_size > 0 && base < self.recovery_point,
                 Some(_) => false,
             };
-            if is_lost && base >= self.log_start && Some(base) < last && !removed.contains(&base) {
+            // Without any `.log` file, no segment is the active one.
+            let is_sealed = last.is_none_or(|last| base < last);
+            if is_lost && base >= self.log_start && is_sealed && !removed.contains(&base) {
                 missing.insert(base);
             }
         }
