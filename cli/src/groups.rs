@@ -3,6 +3,7 @@
 mod replay;
 mod report;
 mod reset;
+mod roster;
 mod store;
 
 use std::collections::BTreeMap;
@@ -20,14 +21,17 @@ use crate::{read, ui};
 use replay::{Commits, Key, Replay};
 use report::{Row, lag_of};
 use reset::ResetArgs;
+use roster::GroupType;
 
 const OFFSETS_TOPIC: &str = "__consumer_offsets";
+const SHARE_TOPIC: &str = "__share_group_state";
 
 /// Shows the committed offsets and lag of consumer groups, or resets a store's consumer.
 ///
 /// Reads the __consumer_offsets partitions in the given paths, so groups stored on other brokers are not listed.
 /// Lag is the log end offset of the local replica minus the committed offset. It is unknown if the partition is not
-/// in these data directories. An offset in an open transaction is shown as pending.
+/// in these data directories. An offset in an open transaction is shown as pending. Share groups and other groups
+/// without committed offsets are listed by name and type only.
 ///
 /// In a store, a group is the name of a consumer. A reset prints a plan and changes nothing without --write.
 ///
@@ -60,6 +64,12 @@ impl GroupsArgs {
         self.group.as_ref().is_none_or(|only| only == group)
             && self.topic.as_ref().is_none_or(|only| only == topic)
     }
+
+    /// Returns whether to list a group without commits. A group whose progress is not read may consume any topic.
+    fn selects_other(&self, group: &str, group_type: GroupType) -> bool {
+        self.group.as_ref().is_none_or(|only| only == group)
+            && (self.topic.is_none() || !group_type.commits_offsets())
+    }
 }
 
 /// Runs the command. Returns whether all data was readable.
@@ -77,6 +87,8 @@ pub(crate) fn run(args: &GroupsArgs) -> Result<bool> {
 fn show_broker(args: &GroupsArgs) -> Result<bool> {
     let Inputs { sources, folders } = Inputs::find(&args.paths)?;
     let (mut rows, mut complete) = (BTreeMap::new(), true);
+    let mut others = BTreeMap::new();
+    let mut skipped = Vec::new();
     let progress = ui::progress("reading offsets", sources.len() as u64);
     for (dir, files) in progress.wrap_iter(sources.iter()) {
         let mut replay = Replay::default();
@@ -89,6 +101,16 @@ fn show_broker(args: &GroupsArgs) -> Result<bool> {
             errln!("kseg: offsets may be missing or outdated; run kseg verify {}", ui::shell_word(dir));
             complete = false;
         }
+
+        let mut groups = replay.roster.into_groups();
+        for (group, _) in replay.offsets.keys() {
+            if groups.get(group) != Some(&GroupType::Share) {
+                groups.remove(group);
+            }
+        }
+        others
+            .extend(groups.into_iter().filter(|(group, group_type)| args.selects_other(group, *group_type)));
+        skipped.extend(replay.first_skipped.map(|from| (dir, from)));
         rows.extend(replay.offsets.into_iter().filter(|((group, id), _)| args.selects(group, &id.topic)));
     }
     drop(progress);
@@ -106,7 +128,19 @@ fn show_broker(args: &GroupsArgs) -> Result<bool> {
         compared.push(broker_row(key, commits, *replica));
     }
 
-    report::print(&compared, args.json)?;
+    report::print(&compared, &others, args.json)?;
+    if args.json {
+        skipped.into_iter().try_for_each(|(dir, from)| report::print_skipped_json(dir, from))?;
+    }
+
+    // Another broker can coordinate a share group whose state is stored here.
+    let may_have_share_state =
+        folders.keys().any(|id| id.topic == SHARE_TOPIC) && (args.group.is_none() || rows.is_empty());
+    if may_have_share_state || others.values().any(|&group_type| group_type == GroupType::Share) {
+        errln!(
+            "kseg: the progress of share groups in {SHARE_TOPIC} is not read; use kafka-share-groups.sh --describe"
+        );
+    }
     Ok(complete)
 }
 

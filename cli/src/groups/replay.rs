@@ -9,6 +9,7 @@ use kseg_format::{
 };
 use kseg_log::{LogReader, ReadEvent, ReadWarning};
 
+use super::roster::Roster;
 use crate::error::{Error, Result, undecoded};
 use crate::read::DECOMPRESSED_MAX;
 use crate::stderr::errln;
@@ -40,8 +41,9 @@ pub(super) struct Replay {
     pub(super) offsets: BTreeMap<Key, Commits>,
     /// Whether records were lost or could not be decoded.
     pub(super) incomplete: bool,
-    /// Whether a record of an unknown type has been reported.
-    has_unknown_type: bool,
+    pub(super) roster: Roster,
+    /// The offset of the first record of an unknown type.
+    pub(super) first_skipped: Option<Offset>,
     /// The keys that each open transaction has written.
     transactions: HashMap<ProducerId, Vec<Key>>,
 }
@@ -102,8 +104,13 @@ impl Replay {
                         EndTransactionMarker::parse(record.key(), record.value())?.committed,
                     );
                 }
-            } else if let Some(error) = unknown_type(&record) {
-                if !std::mem::replace(&mut self.has_unknown_type, true) {
+                continue;
+            }
+
+            self.roster.apply(record.key().unwrap_or_default(), record.value().is_none());
+            if let Some(error) = unknown_type(&record) {
+                if self.first_skipped.is_none() {
+                    self.first_skipped = Some(record.offset());
                     errln!(
                         "kseg: {}: skipped records from offset {}, which may be commits: {}",
                         ui::path(path),

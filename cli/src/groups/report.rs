@@ -1,7 +1,12 @@
 //! The output of `kseg groups`, as a table or JSON.
 
+use std::collections::BTreeMap;
 use std::ops::Range;
+use std::path::Path;
 
+use kseg_format::Offset;
+
+use super::roster::GroupType;
 use crate::error::Result;
 use crate::json::Line;
 use crate::stderr::errln;
@@ -31,13 +36,15 @@ pub(super) fn lag_of(offset: i64, log: &Range<i64>) -> (Option<i64>, Option<&'st
     (Some(log.end - offset), (offset < log.start).then_some("before log start"))
 }
 
-pub(super) fn print(rows: &[Row<'_>], json: bool) -> Result<()> {
-    if rows.is_empty() {
+/// Prints the committed offsets in `rows`, and names the `others`, which are the groups without any.
+pub(super) fn print(rows: &[Row<'_>], others: &BTreeMap<String, GroupType>, json: bool) -> Result<()> {
+    if rows.is_empty() && others.is_empty() {
         errln!("kseg: no committed offsets found");
         return Ok(());
     }
     if json {
-        return rows.iter().try_for_each(Row::print_json);
+        rows.iter().try_for_each(Row::print_json)?;
+        return others.iter().try_for_each(|(group, &group_type)| print_group_json(group, group_type));
     }
 
     let mut table =
@@ -45,7 +52,36 @@ pub(super) fn print(rows: &[Row<'_>], json: bool) -> Result<()> {
     for row in rows {
         row.add_to(&mut table);
     }
+    for (group, &group_type) in others {
+        let note = format!("{} group, {}", group_type.name(), group_note(group_type));
+        table.toned_row(Tone::Plain, [group.as_str(), "-", "-", "-", "-", "unknown", "-", &note]);
+    }
     table.print()
+}
+
+/// Returns the reason why a group has no offsets in the output.
+fn group_note(group_type: GroupType) -> &'static str {
+    if group_type.commits_offsets() { "no committed offsets" } else { "progress not read" }
+}
+
+fn print_group_json(group: &str, group_type: GroupType) -> Result<()> {
+    let mut line = Vec::new();
+    Line::new(&mut line, "group")
+        .text("group", group)
+        .text("group_type", group_type.name())
+        .text("note", group_note(group_type))
+        .end();
+    ui::print(line)
+}
+
+/// Prints the JSON line for a folder that has records of an unknown type, the first at offset `from`.
+pub(super) fn print_skipped_json(folder: &Path, from: Offset) -> Result<()> {
+    let mut line = Vec::new();
+    Line::new(&mut line, "skipped_records")
+        .text("path", &folder.to_string_lossy())
+        .number("from", from.get())
+        .end();
+    ui::print(line)
 }
 
 impl Row<'_> {

@@ -93,6 +93,6 @@ pub(super) fn show(args: &GroupsArgs, dir: &Path) -> Result<bool> {
         }
     }
 
-    report::print(&rows, args.json)?;
+    report::print(&rows, &BTreeMap::new(), args.json)?;
     Ok(complete)
 }
