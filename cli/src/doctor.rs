@@ -16,23 +16,25 @@ mod resources;
 mod settings;
 mod startup;
 mod survey;
+mod timestamps;
 mod unused;
 
 use std::collections::BTreeSet;
 use std::path::{Path, PathBuf};
 
 use clap::Args;
+use kseg_format::MetaProperties;
 use kseg_log::ConfigSources;
 use kseg_log::verify::NodeAssignment;
 
 use crate::config::{ConfigOption, KnownSources, SourceArgs};
-use crate::error::Result;
+use crate::error::{Error, Result};
 use crate::node::{self, Node};
 use crate::target::{self, Target};
 use crate::ui;
 use identity::{BOOTSTRAP, Ensemble};
 use owners::{Owners, User};
-use report::{Kind, Report, Severity, some_of};
+use report::{Kind, Report, Severity, quote, some_of};
 use survey::Survey;
 
 /// The allowance for background tasks and clock skew: one hour.
@@ -41,8 +43,9 @@ const GRACE_MS: i64 = 60 * 60 * 1000;
 /// Diagnoses a broker that does not start or a disk that is filling, and suggests the next command
 ///
 /// Lists findings, most urgent first: damaged logs and indexes, stray folders, wrong file owners, a filling disk,
-/// descriptor and mmap limits, hanging transactions, retention that does not delete, compaction that does not shrink,
-/// slow starts and tiny batches. It also repeats the storage checks of Kafka 4.4.0 at start-up: storage settings, locks, the
+/// descriptor and mmap limits, hanging transactions, timestamps in seconds, retention that does not delete, compaction
+/// that does not shrink, slow starts and tiny batches.
+/// It also repeats the storage checks of Kafka 4.4.0 at start-up: storage settings, locks, the
 /// identity of each directory, the quorum state, the metadata log, and each folder against its assignment.
 ///
 /// It does not check networking, security or other settings, which can still stop a broker. The summary says which storage
@@ -62,7 +65,7 @@ pub(crate) struct DoctorArgs {
     /// Assume a topic setting, such as retention.ms=86400000; may be repeated
     #[arg(long = "set", value_name = "KEY=VALUE")]
     settings: Vec<String>,
-    /// Log data to verify at most; the search for open transactions may read as much again
+    /// Log data to verify at most; the checks of transactions and timestamps may each read as much again
     #[arg(long, value_name = "SIZE", default_value = "4GiB", value_parser = |text: &str| parse_size::parse_size(text))]
     max_read: u64,
     /// Report the disk when this share of its space or inodes is used
@@ -87,6 +90,8 @@ Examples:
   kseg doctor data/orders-0 --max-read 100GiB               examine one large partition";
 
 pub(crate) fn run(args: &DoctorArgs) -> Result<bool> {
+    args.paths.iter().try_for_each(|path| refuse_configuration(path))?;
+
     let sources = args.sources.sources(&args.settings)?;
     let (mut targets, mut dirs) = (Vec::new(), Vec::new());
     for (index, path) in args.paths.iter().enumerate() {
@@ -178,6 +183,17 @@ pub(crate) fn run(args: &DoctorArgs) -> Result<bool> {
     report.rank();
     ui::print_verdict(if args.json { report.json() } else { report.text(args.all) })?;
     Ok(report.count(Severity::Error) == 0)
+}
+
+/// Refuses a node's configuration file as a PATH, and names the option that takes it.
+fn refuse_configuration(path: &Path) -> Result<()> {
+    let name = path.file_name().unwrap_or_default().to_string_lossy();
+    if path.is_file() && name.contains(".properties") && !name.starts_with(MetaProperties::FILE_NAME) {
+        let cause =
+            format!("it is a configuration file; run `kseg doctor --server-properties {}`", quote(path));
+        return Err(Error::invalid(path, cause));
+    }
+    Ok(())
 }
 
 /// Returns the data directory of a target, unless the target is a file.
@@ -283,6 +299,8 @@ fn check_partitions(
     folders.sort_by_cached_key(|folder| {
         (producers::snapshot(folder).is_none_or(|open| open.is_empty()), folder.size)
     });
+    let timestamp_budget =
+        if report.log_bytes <= budget { budget } else { budget / folders.len().max(1) as u64 };
     let (mut skipped, mut unread, mut unknown) = (BTreeSet::new(), BTreeSet::new(), BTreeSet::new());
     for folder in ui::progress("diagnosing", folders.len() as u64).wrap_iter(folders.into_iter()) {
         let name = folder.partition.name.as_str();
@@ -301,7 +319,8 @@ fn check_partitions(
         producers::hanging(survey, folder, &open, report);
         producers::tiny_batches(folder, report);
         startup::small_segments(survey, folder, report);
-        if !cleanup::check(survey, folder, open.values().map(|&(start, _)| start).min(), report) {
+        let first_open = open.values().map(|&(start, _)| start).min();
+        if !cleanup::check(survey, folder, first_open, timestamp_budget, report) {
             unknown.insert(folder.partition.topic());
         }
     }

@@ -9,7 +9,7 @@ use kseg_log::{LogConfig, ResolvedConfig, SegmentFacts};
 
 use super::report::{Kind, Report, Severity, duration, quote};
 use super::survey::{Folder, Survey, size_of};
-use super::{GRACE_MS, headers};
+use super::{GRACE_MS, headers, timestamps};
 use crate::{time, ui};
 
 /// The size from which uncompacted data is reported even though the cleaner follows its settings.
@@ -27,11 +27,12 @@ struct Cleanup<'a> {
     settled: i64,
 }
 
-/// Checks one partition. Returns whether its configuration is known.
+/// Checks one partition, reading up to `budget` bytes. Returns whether its configuration is known.
 pub(super) fn check(
     survey: &Survey<'_>,
     folder: &Folder<'_>,
     first_open: Option<Offset>,
+    budget: u64,
     report: &mut Report,
 ) -> bool {
     let config =
@@ -39,12 +40,16 @@ pub(super) fn check(
     let times = folder.segments.iter().map(|segment| headers::retention_time(folder, segment)).collect();
     let cleanup = Cleanup { survey, folder, times, settled: survey.last_active - GRACE_MS };
     cleanup.future_timestamp(config.as_ref(), report);
+    let has_wrong_times = timestamps::check(survey, folder, config.as_ref(), budget, report);
     let Some(config) = config else { return false };
     // With tiered storage or an archive, deletion also waits for uploads, which the directory does not show.
     let is_tiered = config.effective().remote_storage_enable || crate::read::is_offloaded(folder.path());
     if config.effective().cleanup_policy.delete && !is_tiered {
         cleanup.overdue_retention(config.effective(), report);
-        cleanup.long_segment(&config, report);
+        // With wrong timestamps, shorter segments would lose more records.
+        if !has_wrong_times {
+            cleanup.long_segment(&config, report);
+        }
     }
     if config.compacts() {
         cleanup.compaction(config.effective(), first_open, report);

@@ -24,6 +24,7 @@ fn symptom(heading: &str) -> Orders {
 fn partition_symptom(heading: &str) -> Orders {
     let mut orders = match heading {
         "Retention does not delete" => Orders::with_times(&[FUTURE, now(), now()]),
+        "New records disappear" => Orders::with_times(&[now() / 1000; 3]),
         "The broker starts slowly" | "Too many open files, or \"Map failed\"" => {
             Orders::with_times(&[now(); 500])
         }
@@ -53,7 +54,7 @@ fn partition_symptom(heading: &str) -> Orders {
             fs::set_permissions(file, fs::Permissions::from_mode(0o444)).expect("chmod");
         }
         "The disk is filling" => orders.disk_threshold = 0,
-        "Retention does not delete" => {}
+        "Retention does not delete" | "New records disappear" => {}
         "Compaction does not shrink a log" => {
             orders.f.ok("topics alter data orders --config cleanup.policy=compact");
             orders.age();
@@ -78,7 +79,7 @@ fn every_recipe_works() {
     let page =
         fs::read_to_string(concat!(env!("CARGO_MANIFEST_DIR"), "/../docs/troubleshooting.md")).expect("page");
     let recipes: Vec<_> = page.split("\n## ").skip(1).collect();
-    assert_eq!(recipes.len(), 17);
+    assert_eq!(recipes.len(), 18);
     for recipe in some(3, recipes) {
         let heading = recipe.lines().next().expect("heading");
         let orders = symptom(heading);
