@@ -1,6 +1,7 @@
 //! Behaviour of the built program.
 
 mod agreement;
+mod all_clear;
 mod append;
 mod archive;
 mod backup;
