@@ -27,6 +27,9 @@ pub(crate) fn wrong_checksum(header: &BatchHeader, computed: u32) -> DecodeError
     }
 }
 
+/// The decompressed size above which [`Batch::scan_records`] streams.
+const BUFFERED_MAX: usize = 16 << 20;
+
 /// A borrowed view of a complete batch of any format version. A legacy message (magic 0 or 1) also counts as
 /// a batch.
 ///
@@ -112,7 +115,10 @@ impl<'a> Batch<'a> {
     pub fn base_offset_deep(&self, scratch: &mut Vec<u8>, limit: usize) -> Result<Offset, DecodeError> {
         match self.header.base_offset() {
             Some(offset) => Ok(offset),
-            None => legacy::Wrapped::open(self, scratch, limit)?.first_offset(),
+            None => match legacy::Wrapped::open(self, scratch, limit.min(BUFFERED_MAX)) {
+                Err(error) if error.is_limit() => legacy::WrapperStream::open(self, limit)?.first_offset(),
+                wrapped => wrapped?.first_offset(),
+            },
         }
     }
 
@@ -157,6 +163,43 @@ impl<'a> Batch<'a> {
     /// stream.
     pub fn stream_records(&self, limit: usize) -> Result<RecordStream<'a>, DecodeError> {
         RecordStream::open(self, limit)
+    }
+
+    /// Returns the records in bounded memory. `limit` is the maximum total decompressed size in bytes.
+    ///
+    /// Up to 16 MiB are decompressed into `scratch` at once, as by [`records`](Batch::records). A larger batch is
+    /// read as by [`stream_records`](Batch::stream_records), which needs memory for its largest record.
+    ///
+    /// # Errors
+    /// See [`stream_records`](Batch::stream_records).
+    #[inline]
+    pub fn scan_records<'s>(
+        &self,
+        scratch: &'s mut Vec<u8>,
+        limit: usize,
+    ) -> Result<RecordStream<'s>, DecodeError>
+    where
+        'a: 's,
+    {
+        match self.records(scratch, limit.min(BUFFERED_MAX)) {
+            Ok(records) => Ok(RecordStream::over(records)),
+            Err(error) if error.is_limit() && limit > BUFFERED_MAX => RecordStream::open(self, limit),
+            Err(error) => Err(error),
+        }
+    }
+
+    /// Returns the stored and the computed checksum of each message in a compressed legacy message. Any other batch
+    /// has none. `limit` is the maximum total decompressed size in bytes.
+    ///
+    /// # Errors
+    /// See [`stream_records`](Batch::stream_records).
+    pub fn inner_checksums(
+        &self,
+        limit: usize,
+    ) -> Result<impl Iterator<Item = Result<(u32, u32), DecodeError>> + use<'a>, DecodeError> {
+        let is_wrapper = self.magic().is_legacy() && self.attributes().is_compressed();
+        let mut messages = if is_wrapper { Some(legacy::WrapperStream::open(self, limit)?) } else { None };
+        Ok(std::iter::from_fn(move || messages.as_mut()?.next(|inner| Ok(inner.message.checksums()))))
     }
 }
 
@@ -225,6 +268,22 @@ impl<'a> CheckedBatch<'a> {
     /// See [`Batch::stream_records`].
     pub fn stream_records(&self, limit: usize) -> Result<RecordStream<'a>, DecodeError> {
         self.batch.stream_records(limit)
+    }
+
+    /// Returns the records in bounded memory, up to `limit` decompressed bytes in total.
+    ///
+    /// # Errors
+    /// See [`Batch::scan_records`].
+    #[inline]
+    pub fn scan_records<'s>(
+        &self,
+        scratch: &'s mut Vec<u8>,
+        limit: usize,
+    ) -> Result<RecordStream<'s>, DecodeError>
+    where
+        'a: 's,
+    {
+        self.batch.scan_records(scratch, limit)
     }
 }
 

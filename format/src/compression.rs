@@ -8,6 +8,7 @@
 //!
 //! - Output is bounded by the caller's limit. Exceeding it returns [`DecodeError::TooLarge`].
 //! - Memory use follows the actual input and output sizes, never an unchecked length field.
+//! - A failed allocation of output returns [`DecodeError::OutOfMemory`].
 //! - Input is accepted exactly when Kafka accepts it, except for a few cases that no writer produces: an lz4
 //!   block that is empty or has a match at distance 0, a second snappy header with a wrong magic, and a small
 //!   zstd frame that requests a window over 128 MiB.
@@ -23,6 +24,7 @@ use crate::error::{DecodeError, EncodeError};
 mod buffered;
 #[cfg(feature = "gzip")]
 mod gzip;
+mod incremental;
 #[cfg(feature = "lz4")]
 mod lz4;
 mod output;
@@ -32,6 +34,7 @@ mod snappy;
 mod zstd;
 
 pub(crate) use buffered::BufferedStream;
+pub(crate) use incremental::Compressor;
 pub(crate) use output::Output;
 
 /// A decompressor for one payload, read incrementally or all at once.
@@ -206,6 +209,11 @@ enum Fault {
     Broken { at: usize, what: Cow<'static, str> },
     /// The output exceeds the caller's limit.
     TooLarge,
+    /// An allocation failed. The value is its size, if that is known.
+    OutOfMemory(Option<usize>),
+    /// The frame at byte `at` requests a window of `size` bytes.
+    #[cfg(feature = "zstd")]
+    Window { at: usize, size: u64 },
 }
 
 impl Fault {
@@ -214,6 +222,13 @@ impl Fault {
         match self {
             Fault::Broken { at, what } => DecodeError::codec(codec, what, at),
             Fault::TooLarge => DecodeError::TooLarge { codec, limit },
+            Fault::OutOfMemory(size) => DecodeError::OutOfMemory { size },
+            #[cfg(feature = "zstd")]
+            Fault::Window { at, size } => DecodeError::WindowTooLarge {
+                place: crate::error::Place::Payload(at),
+                size,
+                limit: zstd::WINDOW_LEN_MAX,
+            },
         }
     }
 
@@ -300,12 +315,24 @@ impl Sink<'_> {
         self.out.truncate(self.len);
     }
 
+    /// Allocates space for `len` more bytes of output.
+    fn reserve(&mut self, len: usize) -> Result<(), Fault> {
+        let end = self.len.saturating_add(len);
+        if end <= self.out.capacity() {
+            return Ok(());
+        }
+
+        // One byte more than the limit is enough to detect excess output.
+        let capacity = self.out.capacity().saturating_mul(2).min(self.limit.saturating_add(1)).max(end);
+        self.out.try_reserve_exact(capacity - self.out.len()).map_err(|_| Fault::OutOfMemory(Some(end)))
+    }
+
     /// Reserves `len` bytes and lets `decode` append to the vector. It may fill the whole capacity, so the
     /// limit is checked afterwards.
     #[cfg(any(feature = "gzip", feature = "zstd"))]
     fn append<T>(&mut self, len: usize, decode: impl FnOnce(&mut Vec<u8>) -> T) -> Result<T, Fault> {
         self.trim();
-        self.out.reserve(len);
+        self.reserve(len)?;
         let decoded = decode(self.out);
         self.len = self.out.len();
         if self.produced() > self.limit {
@@ -319,6 +346,7 @@ impl Sink<'_> {
     fn copy(&mut self, bytes: &[u8]) -> Result<(), Fault> {
         let fitting = &bytes[..bytes.len().min(self.room())];
         self.trim();
+        self.reserve(fitting.len())?;
         self.out.extend_from_slice(fitting);
         self.len = self.out.len();
         if fitting.len() < bytes.len() { Err(Fault::TooLarge) } else { Ok(()) }
@@ -326,7 +354,7 @@ impl Sink<'_> {
 
     /// Gives `decode` a buffer of `len` bytes and keeps the number of bytes it returns, or none on error.
     ///
-    /// The caller must bound `len` by [`Sink::room`] and by the actual input size.
+    /// The caller must bound `len` by [`Sink::room`] and by the actual input size, and call [`Sink::reserve`] first.
     #[cfg(any(feature = "lz4", feature = "snappy"))]
     fn fill<E>(
         &mut self,

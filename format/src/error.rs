@@ -177,9 +177,33 @@ pub enum DecodeError {
     },
     /// The batch is intact, but has a format that this release does not know. Reported as `IllegalArgumentException`.
     Newer(NewerFormat),
+    /// Memory for the records could not be allocated. Reported as `KafkaException`.
+    OutOfMemory {
+        /// A lower bound on the required bytes, if one is known.
+        size: Option<usize>,
+    },
+    /// A zstd frame requests a larger window than the decoder allows. Kafka: `KafkaException`.
+    WindowTooLarge {
+        /// The location of the frame.
+        place: Place,
+        /// The requested window size in bytes.
+        size: u64,
+        /// The maximum window size in bytes.
+        limit: u64,
+    },
 }
 
 impl DecodeError {
+    /// Returns whether decoding stopped at a size or memory limit. Such an error is no evidence of damage.
+    pub fn is_limit(&self) -> bool {
+        matches!(
+            self,
+            DecodeError::TooLarge { .. }
+                | DecodeError::OutOfMemory { .. }
+                | DecodeError::WindowTooLarge { .. }
+        )
+    }
+
     /// Creates a decompression error for byte `at` of the payload.
     #[cold]
     pub(crate) fn codec(codec: Codec, what: impl Into<Cow<'static, str>>, at: usize) -> DecodeError {
@@ -224,7 +248,9 @@ impl DecodeError {
             DecodeError::IllegalArgument { .. }
             | DecodeError::UnknownCodec { .. }
             | DecodeError::Newer(_) => "IllegalArgumentException",
-            DecodeError::Codec { .. } => "KafkaException",
+            DecodeError::Codec { .. }
+            | DecodeError::OutOfMemory { .. }
+            | DecodeError::WindowTooLarge { .. } => "KafkaException",
             DecodeError::CodecDisabled { .. } => "UnsupportedCompressionTypeException",
         }
     }
@@ -247,6 +273,13 @@ impl fmt::Display for DecodeError {
                 write!(f, "unknown compression codec id at {place}: expected 0 to 4, found {id}")
             }
             DecodeError::Newer(newer) => newer.fmt(f),
+            DecodeError::OutOfMemory { size: Some(size) } => {
+                write!(f, "out of memory: at least {size} bytes are needed")
+            }
+            DecodeError::OutOfMemory { size: None } => f.write_str("out of memory for the decompressor"),
+            DecodeError::WindowTooLarge { place, size, limit } => {
+                write!(f, "zstd at {place}: window size: expected at most {limit}, found {size}")
+            }
             DecodeError::Codec { codec, place, what } => write!(f, "{codec} at {place}: {what}"),
             DecodeError::TooLarge { codec, limit } => {
                 write!(f, "{codec}: decompressed records exceed the limit of {limit} bytes")

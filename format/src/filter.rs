@@ -22,13 +22,14 @@ use bytes::BytesMut;
 pub use error::FilterError;
 
 use crate::batch::Batch;
+use crate::batch::builder::streaming::StreamingBuilder;
 use crate::batch::builder::{BatchOptions, RecordBatchBuilder};
 use crate::batches::Batches;
 use crate::codec::Magic;
 use crate::error::{DecodeError, EncodeError};
 use crate::number::{Offset, Timestamp};
 use crate::record::Record;
-use crate::records::Records;
+use crate::records::{RecordStream, Records};
 
 /// The action that a filter takes for a batch, chosen before its records are read.
 #[allow(clippy::exhaustive_enums, reason = "mirrors Kafka's three retention modes")]
@@ -230,12 +231,13 @@ impl BatchFilter {
         let marker = retention.is_marker_of_empty_transaction(batch);
         let mut scratch = std::mem::take(&mut self.scratch);
         let result = batch
-            .records(&mut scratch, self.options.decompressed_limit)
+            .scan_records(&mut scratch, self.options.decompressed_limit)
             .map_err(Fault::from)
             .and_then(|records| {
-                let kept = self.select_records(batch, records.clone(), retention, &mut done.records_read)?;
+                let buffered = records.buffered();
+                let kept = self.select_records(batch, records, retention, &mut done.records_read)?;
                 if kept.count > 0 {
-                    self.keep(batch, records, &kept, marker, out, done)
+                    self.keep(batch, buffered, &kept, marker, out, done)
                 } else if fate == BatchFate::RetainEmpty {
                     self.keep_header(batch, out, done)
                 } else {
@@ -250,13 +252,13 @@ impl BatchFilter {
     fn select_records(
         &mut self,
         batch: &Batch<'_>,
-        records: Records<'_>,
+        mut records: RecordStream<'_>,
         retention: &mut impl Retention,
         read: &mut u64,
     ) -> Result<RetainedRecords, DecodeError> {
         let mut kept = RetainedRecords { count: 0, tombstone: false, first: 0, last: 0 };
         self.kept.clear();
-        for record in records {
+        while let Some(record) = records.next() {
             let record = record?;
             *read += 1;
             let stays = retention.record(batch, &record);
@@ -278,7 +280,7 @@ impl BatchFilter {
     fn keep(
         &mut self,
         batch: &Batch<'_>,
-        records: Records<'_>,
+        buffered: Option<Records<'_>>,
         kept: &RetainedRecords,
         marker: bool,
         out: &mut BytesMut,
@@ -297,13 +299,13 @@ impl BatchFilter {
         } else {
             horizon.map(Timestamp::get)
         };
-        self.rebuild(batch, records, kept, horizon.filter(|horizon| *horizon >= 0), out, done)
+        self.rebuild(batch, buffered, kept, horizon.filter(|horizon| *horizon >= 0), out, done)
     }
 
     fn rebuild(
         &mut self,
         batch: &Batch<'_>,
-        records: Records<'_>,
+        buffered: Option<Records<'_>>,
         kept: &RetainedRecords,
         horizon: Option<i64>,
         out: &mut BytesMut,
@@ -311,23 +313,58 @@ impl BatchFilter {
     ) -> Result<(), Fault> {
         let header = batch.header();
         let legacy = header.magic().is_legacy();
-        *self.builder.options_mut() = BatchOptions {
+        let options = BatchOptions {
             codec: header.codec()?,
             base_offset: Offset::new(if legacy { kept.first } else { header.raw_base_offset() }),
             delete_horizon: horizon.map(Timestamp::new),
             ..BatchOptions::from_header(header)
         };
+        let max_timestamp = match buffered {
+            Some(records) => self.write_buffered(options, records, out)?,
+            None => self.write_streamed(options, batch, out)?,
+        };
+        let last_offset = if legacy { Offset::new(kept.last) } else { header.last_offset() };
+        done.note(Offset::new(kept.last), max_timestamp, last_offset);
+        Ok(())
+    }
+
+    /// Writes a batch of the retained records and returns its largest timestamp.
+    fn write_buffered(
+        &mut self,
+        options: BatchOptions,
+        records: Records<'_>,
+        out: &mut BytesMut,
+    ) -> Result<Option<Timestamp>, Fault> {
+        *self.builder.options_mut() = options;
         for (record, stays) in records.zip(&self.kept) {
             let record = record?;
             if *stays {
                 self.builder.append_record(record.offset(), &record)?;
             }
         }
+
         let max_timestamp = self.builder.max_timestamp();
         self.builder.finish(out)?;
-        let last_offset = if legacy { Offset::new(kept.last) } else { header.last_offset() };
-        done.note(Offset::new(kept.last), max_timestamp, last_offset);
-        Ok(())
+        Ok(max_timestamp)
+    }
+
+    /// Writes like [`write_buffered`](Self::write_buffered), but decompresses the batch again.
+    fn write_streamed(
+        &self,
+        options: BatchOptions,
+        batch: &Batch<'_>,
+        out: &mut BytesMut,
+    ) -> Result<Option<Timestamp>, Fault> {
+        let mut builder = StreamingBuilder::new(options)?;
+        let mut records = batch.stream_records(self.options.decompressed_limit)?;
+        for stays in &self.kept {
+            if let Some(record) = records.next().transpose()?
+                && *stays
+            {
+                builder.append(&record)?;
+            }
+        }
+        Ok(builder.finish(out)?)
     }
 
     fn keep_header(

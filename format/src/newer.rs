@@ -96,10 +96,9 @@ impl NewerFormat {
         let is_repeated = bytes.get(size + MAGIC) == Some(&magic);
         bytes[MAGIC] = 2;
         let is_ambiguous = !is_repeated
-            && matches!(
-                decode_records(&bytes[..size]),
-                Ok(()) | Err(DecodeError::CodecDisabled { .. } | DecodeError::TooLarge { .. })
-            );
+            && decode_records(&bytes[..size])
+                .err()
+                .is_none_or(|error| error.is_limit() || matches!(error, DecodeError::CodecDisabled { .. }));
         Ok(version("batch magic", magic, is_ambiguous))
     }
 

@@ -159,7 +159,9 @@ impl<'s> V2Records<'s> {
             Ok(()) => Ok(records),
             // Kafka decodes while decompressing, so an earlier record error takes precedence over a codec
             // error.
-            Err(error @ DecodeError::Codec { .. }) => Err(records.definite_fault().unwrap_or(error)),
+            Err(error @ (DecodeError::Codec { .. } | DecodeError::WindowTooLarge { .. })) => {
+                Err(records.definite_fault().unwrap_or(error))
+            }
             Err(error) => Err(error),
         }
     }

@@ -8,6 +8,7 @@
 mod copy;
 mod estimate;
 mod series;
+pub(crate) mod streaming;
 
 use std::mem;
 

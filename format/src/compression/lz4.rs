@@ -115,11 +115,20 @@ impl<'a> Decoder<'a> {
 
 /// Encodes one frame.
 pub(super) fn compress(magic: Magic, input: &[u8], out: &mut Output) -> Result<(), Cow<'static, str>> {
+    put_header(magic, out);
+    put_blocks(input, out)?;
+    put_end(out);
+    Ok(())
+}
+
+pub(super) fn put_header(magic: Magic, out: &mut Output) {
     let header = [MAGIC[0], MAGIC[1], MAGIC[2], MAGIC[3], FLG, BD];
     let covered = if magic == Magic::V0 { &header[..] } else { &header[MAGIC.len()..] };
     out.put(&header);
     out.put(&[header_checksum(covered)]);
+}
 
+pub(super) fn put_blocks(input: &[u8], out: &mut Output) -> Result<(), Cow<'static, str>> {
     let mut tables = TABLES.try_with(Cell::take).ok().flatten().unwrap_or_else(Tables::new);
     for block in input.chunks(BLOCK_INPUT_LEN) {
         let room = out.room(BLOCK_SIZE_LEN + get_maximum_output_size(block.len()));
@@ -137,8 +146,11 @@ pub(super) fn compress(magic: Magic, input: &[u8], out: &mut Output) -> Result<(
     }
     // Skip caching if the thread is exiting.
     let _ = TABLES.try_with(|kept| kept.set(Some(tables)));
-    out.put(&to_le_bytes(0));
     Ok(())
+}
+
+pub(super) fn put_end(out: &mut Output) {
+    out.put(&to_le_bytes(0));
 }
 
 /// The compressor's match tables: one for blocks with 16-bit positions and one for larger blocks.
@@ -220,6 +232,7 @@ fn decode_block(block: &[u8], at: usize, len_max: usize, sink: &mut Sink<'_>) ->
     let room = sink.room();
     let mut len = block.len().saturating_mul(EXPANSION_GUESS).min(bound).min(room);
     loop {
+        sink.reserve(len)?;
         match sink.fill(len, |room| decompress_into(block, room)) {
             Ok(0) => return Err(Fault::unexpected(at, "block", "at least 1 decompressed byte", "none")),
             Ok(_) => return Ok(()),

@@ -81,9 +81,17 @@ impl<'a> Decoder<'a> {
 
 /// Encodes one stream.
 pub(super) fn compress(input: &[u8], out: &mut Output) -> Result<(), Cow<'static, str>> {
+    put_header(out);
+    put_chunks(input, out)
+}
+
+pub(super) fn put_header(out: &mut Output) {
     out.put(&MAGIC);
     out.put(&VERSION.to_be_bytes());
     out.put(&VERSION.to_be_bytes());
+}
+
+pub(super) fn put_chunks(input: &[u8], out: &mut Output) -> Result<(), Cow<'static, str>> {
     let kept = ENCODER.try_with(Cell::take).ok().flatten();
     let mut encoder = kept.unwrap_or_else(|| Box::new(Encoder::new()));
     for chunk in input.chunks(CHUNK_INPUT_LEN) {
@@ -139,6 +147,7 @@ fn block(block: &[u8], at: usize, sink: &mut Sink<'_>) -> Result<(), Fault> {
     if length > sink.room() {
         return Err(Fault::TooLarge);
     }
+    sink.reserve(length)?;
     sink.fill(length, |room| snap::raw::Decoder::new().decompress(block, room)).map_err(undecodable)?;
     Ok(())
 }

@@ -18,6 +18,7 @@
 use std::borrow::Cow;
 use std::cell::Cell;
 
+use zstd::zstd_safe::zstd_sys::ZSTD_ErrorCode;
 use zstd::zstd_safe::{
     CCtx, CParameter, DCtx, ErrorCode, InBuffer, OutBuffer, ResetDirective, SafeResult, get_error_name,
 };
@@ -29,9 +30,12 @@ const PIECE_LEN: usize = 131_075;
 
 const MAGIC: [u8; 4] = [0x28, 0xb5, 0x2f, 0xfd];
 /// The maximum accepted window size.
-const WINDOW_LEN_MAX: u64 = 128 * 1024 * 1024;
+pub(super) const WINDOW_LEN_MAX: u64 = 128 * 1024 * 1024;
+/// The library's result if it cannot allocate the window. Results are negated error codes.
+const ALLOCATION_FAILED: ErrorCode =
+    (ZSTD_ErrorCode::ZSTD_error_memory_allocation as ErrorCode).wrapping_neg();
 /// The default compression level.
-const LEVEL_DEFAULT: i32 = 3;
+pub(super) const LEVEL_DEFAULT: i32 = 3;
 /// Table sizes for small inputs at the default level: maximum input size, hash log and chain log. These are
 /// the library's choices for a known input size. Streaming would otherwise use the largest tables, which
 /// slows down small batches.
@@ -78,7 +82,7 @@ impl<'a> Decoder<'a> {
             let kept = DECODER.try_with(Cell::take).ok().flatten();
             decoder.context = kept.or_else(DCtx::try_create);
             if decoder.context.is_none() {
-                return Err(Fault::Broken { at: 0, what: "failed to allocate a decompressor".into() });
+                return Err(Fault::OutOfMemory(None));
             }
         }
         Ok(decoder)
@@ -93,12 +97,7 @@ impl<'a> Decoder<'a> {
                 return Ok(false);
             }
             if let Some(len) = window_len(&input[begin..]).filter(|len| *len > WINDOW_LEN_MAX) {
-                return Err(Fault::unexpected(
-                    begin,
-                    "window size",
-                    format_args!("at most {WINDOW_LEN_MAX}"),
-                    len,
-                ));
+                return Err(Fault::Window { at: begin, size: len });
             }
             if begin == 0 && decode_one_shot(context, input, sink) {
                 self.at = input.len();
@@ -194,6 +193,7 @@ fn piece(context: &mut DCtx<'_>, input: &[u8], at: &mut usize, sink: &mut Sink<'
         // The library leaves output space unused only if it has run out of input.
         Ok(_) if !full => Ok(Piece::Cut),
         Ok(_) => Ok(Piece::Inside),
+        Err(ALLOCATION_FAILED) => Err(Fault::OutOfMemory(None)),
         Err(code) => Err(Fault::undecodable(*at, "frame", get_error_name(code))),
     }
 }

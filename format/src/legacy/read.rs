@@ -334,6 +334,12 @@ impl<'a> WrapperStream<'a> {
         Ok(WrapperStream { pieces, outer, left })
     }
 
+    /// Returns the offset of the first message.
+    pub(crate) fn first_offset(mut self) -> Result<Offset, DecodeError> {
+        let first = self.next(|inner| Ok(inner.offset)).transpose()?;
+        Ok(Offset::new(first.unwrap_or(self.outer.base)))
+    }
+
     /// Applies `of` to the next message. The stream ends after an error.
     pub(crate) fn next<'s, T>(
         &'s mut self,

@@ -49,7 +49,7 @@ pub struct RecordStream<'a> {
 #[derive(Debug)]
 #[allow(clippy::large_enum_variant, reason = "there is one per stream, and streams are rarely moved")]
 enum Source<'a> {
-    /// An uncompressed or empty batch.
+    /// Records that are all in memory.
     Plain(Records<'a>),
     /// The decompression buffer, and the iterator state without its input.
     Compressed(BufferedStream<'a>, V2Records<'static>),
@@ -80,7 +80,29 @@ impl<'a> RecordStream<'a> {
         clippy::should_implement_trait,
         reason = "records borrow from the stream, which `Iterator` cannot express"
     )]
+    #[inline]
     pub fn next(&mut self) -> Option<Result<Record<'_>, DecodeError>> {
+        if let Source::Plain(records) = &mut self.source {
+            return records.next();
+        }
+        self.next_slow()
+    }
+
+    /// Returns an iterator over the remaining records, or `None` if they are decompressed on demand.
+    #[inline]
+    pub fn buffered(&self) -> Option<Records<'a>> {
+        match &self.source {
+            Source::Plain(records) => Some(records.clone()),
+            Source::Compressed(..) | Source::Wrapper(_) => None,
+        }
+    }
+
+    #[inline]
+    pub(crate) fn over(records: Records<'a>) -> RecordStream<'a> {
+        RecordStream { source: Source::Plain(records) }
+    }
+
+    fn next_slow(&mut self) -> Option<Result<Record<'_>, DecodeError>> {
         match &mut self.source {
             Source::Plain(records) => records.next(),
             Source::Wrapper(wrapper) => wrapper.next(legacy::Inner::record),

@@ -178,21 +178,28 @@ fn content_size_and_checksum_are_verified_if_present() {
     assert_refused(Zstd, &frame(&[0x04, 0x58], TEXT, b""));
 }
 
+#[track_caller]
+fn assert_window_refused(payload: &[u8]) {
+    let error = read(Zstd, payload).unwrap_err();
+    assert!(matches!(error, DecodeError::WindowTooLarge { limit: 134_217_728, .. }), "{error}");
+    assert_eq!(error.kafka_name(), "KafkaException");
+}
+
 #[test]
 fn oversized_windows_are_rejected() {
     for window in [0x00, 0x58, 0x87, 0x88] {
         assert_eq!(read(Zstd, &frame(&[0x00, window], TEXT, b"")).unwrap(), TEXT);
     }
     for window in [0x89, 0x90, 0xff] {
-        assert_refused(Zstd, &frame(&[0x00, window], TEXT, b""));
+        assert_window_refused(&frame(&[0x00, window], TEXT, b""));
         // A known content size does not make the window acceptable.
-        assert_refused(Zstd, &frame(&[0x40, window, 0x00, 0x00], &[7; 256], b""));
+        assert_window_refused(&frame(&[0x40, window, 0x00, 0x00], &[7; 256], b""));
     }
     assert_eq!(read(Zstd, &frame(&[0x40, 0x58, 0x00, 0x00], &[7; 256], b"")).unwrap(), [7; 256]);
     // A single segment's window is its content.
     let beyond = (128_u32 << 20) + 2;
     let [a, b, c, d] = beyond.to_be_bytes();
-    assert_refused(Zstd, &frame(&[0xa0, d, c, b, a], TEXT, b""));
+    assert_window_refused(&frame(&[0xa0, d, c, b, a], TEXT, b""));
 }
 
 #[test]
