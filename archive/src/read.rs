@@ -5,7 +5,7 @@ use std::fmt;
 use std::ops::Range;
 
 use bytes::Bytes;
-use kseg_format::{Batches, Offset, Timestamp};
+use kseg_format::{Batches, DecodeError, Offset, Timestamp};
 use kseg_log::file_scan::DECOMPRESSED_MAX;
 use kseg_store::archive_parts::Chunk;
 
@@ -262,14 +262,24 @@ impl Scan {
                 object: chunk.path.display().to_string(),
                 cause: format!("the block at position {}: {cause}", chunk.position),
             };
+            let undecoded = |error: DecodeError| {
+                if error.is_limit() {
+                    crate::Error::local(format!(
+                        "{}: {error}; the records were not checked",
+                        chunk.path.display()
+                    ))
+                } else {
+                    damaged(&error)
+                }
+            };
             let searched = from;
             for batch in Batches::new(&chunk.bytes) {
                 let batch = batch.map_err(|error| damaged(&error))?;
                 if batch.max_timestamp() >= Some(time) && !batch.is_control() {
-                    for record in
-                        batch.records(&mut scratch, DECOMPRESSED_MAX).map_err(|error| damaged(&error))?
-                    {
-                        let record = record.map_err(|error| damaged(&error))?;
+                    let mut records =
+                        batch.scan_records(&mut scratch, DECOMPRESSED_MAX).map_err(undecoded)?;
+                    while let Some(record) = records.next() {
+                        let record = record.map_err(undecoded)?;
                         if record.offset() >= from && record.timestamp() >= Some(time) {
                             return Ok(Some(record.offset()));
                         }

@@ -134,7 +134,8 @@ impl MapBuilder<'_> {
         } else if self.transactions.on_data(batch) {
             self.stats.map_records_read += batch.records_count().map_or(0, |n| n.max(0) as u64);
         } else {
-            for record in batch.records(self.scratch, self.limit)? {
+            let mut records = batch.scan_records(self.scratch, self.limit)?;
+            while let Some(record) = records.next() {
                 let record = record?;
                 if let Some(key) = record.key()
                     && self.request.offsets.contains(&record.offset())

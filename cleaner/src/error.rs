@@ -23,10 +23,10 @@ pub enum Error {
     /// A call to the operating system failed.
     #[error(transparent)]
     Io(#[from] IoError),
-    /// A batch is malformed, fails its checksum, has a newer format or needs a disabled codec. None of its records were copied.
+    /// A batch is malformed, fails its checksum, has a newer format, exceeds a limit or needs a disabled codec. None of its records were copied.
     #[error(
         "{path}: {} batch at position {position}: {source}",
-        if matches!(source, DecodeError::CodecDisabled { .. } | DecodeError::Newer(_)) { "cannot read the" } else { "corrupt" }
+        if source.is_limit() || matches!(source, DecodeError::CodecDisabled { .. } | DecodeError::Newer(_)) { "cannot read the" } else { "corrupt" }
     )]
     Corrupt {
         /// The `.log` file.

@@ -46,10 +46,14 @@ impl Keys {
     fn of(batch: &Batch<'_>, scratch: &mut Vec<u8>) -> Result<Keys, DecodeError> {
         let first = batch.base_offset().unwrap_or(batch.last_offset());
         let mut found = Keys { first, keys: Vec::new(), records: Vec::new(), used: 0 };
-        for record in batch.records(scratch, i32::MAX as usize)? {
+        let mut records = batch.scan_records(scratch, i32::MAX as usize)?;
+        while let Some(record) = records.next() {
             let record = record?;
             if let Some(key) = record.key() {
                 let begin = found.keys.len();
+                if found.keys.try_reserve(key.len()).is_err() || found.records.try_reserve(1).is_err() {
+                    return Err(DecodeError::OutOfMemory { size: Some(found.bytes()) });
+                }
                 found.keys.extend_from_slice(key);
                 found.records.push((record.offset(), begin..found.keys.len()));
             }

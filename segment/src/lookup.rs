@@ -288,7 +288,9 @@ impl Segment {
             }
 
             let corrupt = |e| Error::corrupt(&self.path(), position, e);
-            for record in batch.records(&mut scratch, self.config.decompressed_limit).map_err(corrupt)? {
+            let mut records =
+                batch.scan_records(&mut scratch, self.config.decompressed_limit).map_err(corrupt)?;
+            while let Some(record) = records.next() {
                 let record = record.map_err(corrupt)?;
                 if record.offset() >= start && record.timestamp().is_some_and(|t| t >= timestamp) {
                     let leader_epoch = batch.header().leader_epoch();
@@ -340,7 +342,9 @@ impl Segment {
             }
             let corrupt = |e| Error::corrupt(&self.path(), position, e);
             let leader_epoch = batch.header().leader_epoch();
-            for record in batch.records(&mut scratch, self.config.decompressed_limit).map_err(corrupt)? {
+            let mut records =
+                batch.scan_records(&mut scratch, self.config.decompressed_limit).map_err(corrupt)?;
+            while let Some(record) = records.next() {
                 let record = record.map_err(corrupt)?;
                 if record.timestamp() == largest.timestamp {
                     let (timestamp, offset) = (record.timestamp(), record.offset());

@@ -14,7 +14,7 @@ use std::collections::{BTreeMap, BTreeSet, HashMap};
 use std::hash::{BuildHasher, RandomState};
 use std::ops::{ControlFlow, Range};
 
-use kseg_format::{Batch, Batches, ProducerId};
+use kseg_format::{Batch, Batches, DecodeError, ProducerId, Record};
 use kseg_log::file_scan::DECOMPRESSED_MAX;
 
 use super::local::Local;
@@ -197,7 +197,11 @@ impl Upload<'_> {
         let owner = |&offset: &i64| archived.overlapping(&(offset..offset + 1)).start;
         for &(index, from) in doubtful {
             scan(&bucket, &local.folder, &archived.segments[index], from, |bytes| {
-                Batches::new(bytes).flatten().for_each(|batch| keys.insert(&batch, from));
+                for batch in Batches::new(bytes).flatten() {
+                    if !keys.insert(&batch, from) {
+                        lost.insert(index);
+                    }
+                }
                 if keys.offsets.len() > KEYS_MAX {
                     keys.remove_local(local)?;
                 }
@@ -268,6 +272,19 @@ pub(super) fn scan(
     }
 }
 
+/// Visits the records of `batch` up to the first error.
+fn each_record(
+    batch: &Batch<'_>,
+    scratch: &mut Vec<u8>,
+    mut visit: impl FnMut(Record<'_>),
+) -> Result<(), DecodeError> {
+    let mut records = batch.scan_records(scratch, DECOMPRESSED_MAX)?;
+    while let Some(record) = records.next() {
+        visit(record?);
+    }
+    Ok(())
+}
+
 /// The keys that need a later record.
 #[derive(Default)]
 struct Keys {
@@ -282,22 +299,27 @@ struct Keys {
 }
 
 impl Keys {
-    /// Adds the records of `batch` from the offset `from` on.
-    fn insert(&mut self, batch: &Batch<'_>, from: i64) {
-        let records =
-            batch.records(&mut self.scratch, DECOMPRESSED_MAX).into_iter().flatten().map_while(Result::ok);
-        let mut records = records.filter(|record| record.offset().get() >= from);
+    /// Adds the records of `batch` from the offset `from` on. Returns `false` if a limit has hidden some.
+    fn insert(&mut self, batch: &Batch<'_>, from: i64) -> bool {
         let pending = self.uncommitted.entry(batch.producer_id()).or_default();
-        if !batch.is_control() {
-            let hashed = records.filter_map(|one| {
-                Some((self.hasher.hash_one(one.key()?), one.offset().get(), one.value().is_some()))
-            });
-            pending.extend(hashed.take(KEYS_MAX.saturating_sub(pending.len())));
-        } else if records
-            .next()
-            .is_none_or(|marker| marker.key().and_then(|key| key.get(2..4)) != Some(&[0, 1]))
-        {
-            // The type of a commit marker is 1.
+        let mut is_commit = None;
+        let read = each_record(batch, &mut self.scratch, |record| {
+            let offset = record.offset().get();
+            if offset < from {
+                return;
+            }
+
+            if batch.is_control() {
+                // The type of a commit marker is 1.
+                is_commit.get_or_insert(matches!(record.key(), Some([_, _, 0, 1, ..])));
+            } else if let Some(key) = record.key()
+                && pending.len() < KEYS_MAX
+            {
+                pending.push((self.hasher.hash_one(key), offset, record.value().is_some()));
+            }
+        });
+
+        if batch.is_control() && is_commit != Some(true) {
             pending.clear();
         }
         if batch.is_control() || !batch.is_transactional() {
@@ -310,19 +332,19 @@ impl Keys {
                 };
             }
         }
+        !read.is_err_and(|error| error.is_limit())
     }
 
     /// Removes the keys that have a record in `bytes` at least `distance` after their own. Breaks once none is left.
     fn remove(&mut self, bytes: &[u8], distance: i64) -> ControlFlow<()> {
         for batch in Batches::new(bytes).flatten().filter(|batch| !batch.is_control()) {
-            for record in
-                batch.records(&mut self.scratch, DECOMPRESSED_MAX).into_iter().flatten().map_while(Result::ok)
-            {
-                let Some(hash) = record.key().map(|key| self.hasher.hash_one(key)) else { continue };
+            // An unreadable record supersedes nothing.
+            let _ = each_record(&batch, &mut self.scratch, |record| {
+                let Some(hash) = record.key().map(|key| self.hasher.hash_one(key)) else { return };
                 if self.offsets.get(&hash).is_some_and(|&offset| offset <= record.offset().get() - distance) {
                     self.offsets.remove(&hash);
                 }
-            }
+            });
         }
         if self.offsets.is_empty() { ControlFlow::Break(()) } else { ControlFlow::Continue(()) }
     }

@@ -113,6 +113,8 @@ fn own(error: &(dyn StdError + 'static)) -> Option<ErrorClass> {
     }
     match error.downcast_ref::<DecodeError>() {
         Some(DecodeError::CodecDisabled { .. } | DecodeError::Newer(_)) => Some(ErrorClass::Other),
+        Some(DecodeError::OutOfMemory { .. }) => Some(ErrorClass::ProcessLimit),
+        Some(error) if error.is_limit() => Some(ErrorClass::Other),
         Some(_) => Some(ErrorClass::Corrupt),
         None => error.downcast_ref::<IoError>().map(of_io),
     }

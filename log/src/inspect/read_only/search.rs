@@ -165,7 +165,8 @@ fn first_match(
     start: Offset,
 ) -> Result<Option<Offset>, ScanError> {
     let mut scratch = Vec::new();
-    for record in scanner.batch(header)?.records(&mut scratch, DECOMPRESSED_MAX)? {
+    let mut records = scanner.batch(header)?.scan_records(&mut scratch, DECOMPRESSED_MAX)?;
+    while let Some(record) = records.next() {
         let record = record?;
         if record.offset() >= start && record.timestamp() >= target {
             return Ok(Some(record.offset()));

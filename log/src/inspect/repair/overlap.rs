@@ -6,14 +6,13 @@
 use std::ops::Range;
 use std::path::{Path, PathBuf};
 
-use kseg_format::{Batch, Offset, Timestamp};
+use kseg_format::{Offset, Record, Timestamp};
 use kseg_io_backends::Backend;
 use kseg_segment::{FileKind, Suffix, file_name};
 
 use crate::error::Result;
 use crate::inspect::read_only::file_scan::image::find_batch;
 use crate::inspect::verify::walk::{Item, Walk};
-use crate::kafka::partition::read::DECOMPRESSED_MAX;
 use crate::store::manifest::SegmentClaim;
 
 /// The folder of a store's partition.
@@ -129,7 +128,7 @@ impl Folder<'_> {
         while let Some(item) = walk.next()? {
             if let Item::Batch { position, header } = item
                 && header.last_offset() >= from
-                && let Some(sample) = first_in_batch(walk.decodable(position, &header)?, from)
+                && let Some(sample) = walk.first_record(position, &header, from, sample)?
             {
                 return Ok(Some(sample));
             }
@@ -147,17 +146,11 @@ impl Folder<'_> {
     }
 }
 
-fn first_in_batch(batch: &[u8], from: Offset) -> Option<Sample> {
-    let mut records = Batch::parse(batch).ok()?.stream_records(DECOMPRESSED_MAX).ok()?;
-    loop {
-        let record = records.next()?.ok()?;
-        if record.offset() >= from {
-            return Some(Sample {
-                offset: record.offset(),
-                timestamp: record.timestamp(),
-                key: record.key().map(<[u8]>::to_vec),
-                value: record.value().map(<[u8]>::to_vec),
-            });
-        }
+fn sample(record: Record<'_>) -> Sample {
+    Sample {
+        offset: record.offset(),
+        timestamp: record.timestamp(),
+        key: record.key().map(<[u8]>::to_vec),
+        value: record.value().map(<[u8]>::to_vec),
     }
 }

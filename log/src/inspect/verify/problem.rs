@@ -71,6 +71,7 @@ problems! {
     Unchecked "K093" "unchecked" "Files that a writer kept changing, so that they could not be checked.",
     NewerFormat "K094" "newer-format" "Data that a newer Kafka probably wrote, and that was not checked.",
     RotatedSegment "K006" "rotated-segment" "A segment that another program has renamed or compressed.",
+    Limit "K095" "limit" "Intact batches whose records exceed a size or memory limit, and were not checked.",
 }
 
 impl Problem {
@@ -85,6 +86,7 @@ impl Problem {
             DecodeError::Checksum { .. } => Problem::Checksum,
             DecodeError::UnknownCodec { .. } => Problem::Attributes,
             DecodeError::Newer(_) => Problem::NewerFormat,
+            _ if error.is_limit() => Problem::Limit,
             _ => Problem::Framing,
         }
     }

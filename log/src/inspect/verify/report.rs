@@ -58,7 +58,8 @@ pub struct Finding {
 impl Finding {
     pub(super) fn new(problem: Problem, path: &Path, message: impl Into<String>) -> Self {
         let (path, message) = (path.to_owned(), message.into());
-        let severity = if problem.is_newer() { Severity::Warning } else { Severity::Error };
+        let severity =
+            if problem.is_newer() || problem == Problem::Limit { Severity::Warning } else { Severity::Error };
         Self { problem, severity, path, bytes: None, line: None, offsets: None, message }
     }
 

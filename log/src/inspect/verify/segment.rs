@@ -96,6 +96,9 @@ pub(super) fn batches_only(
             Item::Zeros(_) => {}
         }
     }
+    if let Some(unchecked) = walk.unchecked.take() {
+        report.add(unchecked);
+    }
     if !is_damaged {
         missing_footer(path, &mut walk, last)?.into_iter().for_each(|found| report.add(found));
     }
@@ -224,6 +227,9 @@ impl Segment<'_> {
             if position - reported >= PROGRESS_STEP {
                 progress(position - std::mem::replace(&mut reported, position));
             }
+        }
+        if let Some(unchecked) = walk.unchecked.take() {
+            report.add(unchecked);
         }
         progress(summary.tail.end.saturating_sub(reported));
         summary.open_ended = summary.open_ended

@@ -86,6 +86,9 @@ pub fn batches<E: From<IoError>>(
             (offset, rest) = (span(&batch).start, rest - batch.size() as u64);
             visit(Part::Batch(batch, bytes.start))?;
         }
+        if let Some(unchecked) = walk.unchecked.take() {
+            visit(Part::Finding(unchecked, offset))?;
+        }
         if rest > 0 && !damage.as_ref().is_some_and(|damage| damage.problem.is_newer()) {
             let message = format!("{rest} invalid bytes were skipped");
             skipped = Some(Part::Finding(Finding::new(Problem::Skipped, path, message).at(bytes), offset));

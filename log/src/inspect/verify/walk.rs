@@ -10,11 +10,12 @@ use std::path::Path;
 use kseg_format::checkpoint_files::LEADER_EPOCHS;
 use kseg_format::{
     Batch, BatchHeader, ControlKey, ControlType, DecodeError, EpochEntry, LeaderEpoch, NewerFormat, Offset,
+    Record,
 };
 use kseg_io_backends::{Backend, IoError};
 
 use super::problem::Problem;
-use super::report::Report;
+use super::report::{Finding, Report};
 use super::side_files;
 use crate::inspect::read_only::file::{BufferedFile, Result};
 use crate::inspect::read_only::scanner::Scanner;
@@ -78,6 +79,8 @@ pub(crate) struct Walk<'a> {
     epoch: Option<LeaderEpoch>,
     /// The end of the last damaged range whose offsets are uncertain.
     resumed_at: Option<u64>,
+    /// One warning about all batches whose records exceeded a limit. The scan returns those batches as valid.
+    pub(super) unchecked: Option<Finding>,
 }
 
 impl<'a> Walk<'a> {
@@ -91,7 +94,16 @@ impl<'a> Walk<'a> {
     ) -> Result<Self> {
         let mut scanner = Scanner::new(BufferedFile::open_to_verify(backend, path)?);
         (scanner.floor, scanner.next_base) = (base.get(), next_base.map(Offset::get));
-        Ok(Self { backend, scanner, base: base.get(), epochs, deep, epoch: None, resumed_at: None })
+        Ok(Self {
+            backend,
+            scanner,
+            base: base.get(),
+            epochs,
+            deep,
+            epoch: None,
+            resumed_at: None,
+            unchecked: None,
+        })
     }
 
     pub(crate) fn position(&self) -> u64 {
@@ -120,11 +132,39 @@ impl<'a> Walk<'a> {
 
     /// Returns the type of a control batch, or `None` for a data batch or an empty one.
     pub(crate) fn marker(&mut self, position: u64, header: &BatchHeader) -> Result<Option<ControlType>> {
-        let parse = |bytes| {
-            let mut records = Batch::parse(bytes).ok()?.stream_records(DECOMPRESSED_MAX).ok()?;
-            Some(ControlKey::parse(records.next()?.ok()?.key()?).ok()?.kind)
+        if !header.is_control() {
+            return Ok(None);
+        }
+
+        let kind = |record: Record<'_>| Some(ControlKey::parse(record.key()?).ok()?.kind);
+        Ok(self.first_record(position, header, Offset::new(i64::MIN), kind)?.flatten())
+    }
+
+    /// Applies `map` to a batch's first record at or after `from`. Returns `None` if there is none before the end or an
+    /// invalid record. Fails at a limit, which must not look like either.
+    pub(crate) fn first_record<T>(
+        &mut self,
+        position: u64,
+        header: &BatchHeader,
+        from: Offset,
+        map: impl FnOnce(Record<'_>) -> T,
+    ) -> Result<Option<T>> {
+        let find = |bytes| -> std::result::Result<_, DecodeError> {
+            let mut records = Batch::parse(bytes)?.stream_records(DECOMPRESSED_MAX)?;
+            while let Some(record) = records.next().transpose()? {
+                if record.offset() >= from {
+                    return Ok(Some(map(record)));
+                }
+            }
+            Ok(None)
         };
-        Ok(if header.is_control() { parse(self.decodable(position, header)?) } else { None })
+
+        match find(self.decodable(position, header)?) {
+            Err(error) if error.is_limit() => {
+                Err(IoError::new("decode", self.scanner.path(), io::Error::other(error)))
+            }
+            found => Ok(found.unwrap_or(None)),
+        }
     }
 
     /// Returns whether `damage` in an active segment is a write in progress, a batch that a writer has completed since, or
@@ -277,7 +317,34 @@ impl<'a> Walk<'a> {
             }
             Ok(None)
         };
-        Ok(decode(self.decodable(position, header)?)
-            .unwrap_or_else(|error: DecodeError| Some(error.to_string())))
+
+        let decoded = match self.decodable(position, header) {
+            Err(error) if error.kind() == io::ErrorKind::OutOfMemory => {
+                Err(DecodeError::OutOfMemory { size: Some(header.size()) })
+            }
+            bytes => decode(bytes?),
+        };
+        match decoded {
+            Ok(wrong) => Ok(wrong),
+            Err(error) if error.is_limit() => {
+                self.note_unchecked(position, header, &error);
+                Ok(None)
+            }
+            Err(error) => Ok(Some(error.to_string())),
+        }
+    }
+
+    /// Extends the warning about unchecked records to the batch at `position`.
+    fn note_unchecked(&mut self, position: u64, header: &BatchHeader, limit: &DecodeError) {
+        let finding = self.unchecked.take().unwrap_or_else(|| {
+            let message = format!("{limit}; the checksum is valid, but the records were not checked");
+            Finding::new(Problem::Limit, self.scanner.path(), message)
+        });
+
+        let offsets = span(header);
+        let first_byte = finding.bytes.as_ref().map_or(position, |bytes| bytes.start);
+        let first_offset = finding.offsets.as_ref().map_or(offsets.start, |earlier| earlier.start.get());
+        self.unchecked =
+            Some(finding.at(first_byte..self.scanner.position).covering(first_offset..offsets.end));
     }
 }

@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 
-use kseg_format::{Batch, Offset, Timestamp};
+use kseg_format::{Batch, DecodeError, Offset, Timestamp};
 use kseg_segment::{Segment, TimestampedOffset};
 
 use crate::error::{Error, Result};
@@ -202,6 +202,19 @@ impl Inner {
 pub(crate) fn first_since(batch: &Batch<'_>, start: Offset, timestamp: Timestamp) -> Option<Offset> {
     batch.max_timestamp().filter(|&newest| newest >= timestamp)?;
     let mut scratch = Vec::new();
-    let mut records = batch.records(&mut scratch, i32::MAX as usize).ok()?.map_while(Result::ok);
-    Some(records.find(|record| record.offset() >= start && record.timestamp() >= Some(timestamp))?.offset())
+    let mut search = || -> std::result::Result<_, DecodeError> {
+        let mut records = batch.scan_records(&mut scratch, i32::MAX as usize)?;
+        while let Some(record) = records.next().transpose()? {
+            if record.offset() >= start && record.timestamp() >= Some(timestamp) {
+                return Ok(Some(record.offset()));
+            }
+        }
+        Ok(None)
+    };
+
+    match search() {
+        // A reader that starts at the batch reports the limit, and skips nothing.
+        Err(error) if error.is_limit() => batch.base_offset().max(Some(start)),
+        found => found.ok()?,
+    }
 }

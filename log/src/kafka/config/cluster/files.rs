@@ -6,10 +6,10 @@ use std::path::{Path, PathBuf};
 
 use kseg_format::kraft::Message;
 use kseg_format::{
-    Batch, CheckedBatch, ControlKey, ControlType, Framed, HEADER_UP_TO_MAGIC, LeaderEpoch, NewerFormat,
-    Offset, frame,
+    Batch, BatchChecksum, CheckedBatch, ControlKey, ControlType, Framed, HEADER_UP_TO_MAGIC, LeaderEpoch,
+    NewerFormat, Offset, frame,
 };
-use kseg_io_backends::{Backend, Kind, OpenHow};
+use kseg_io_backends::{Backend, Kind, OpenHow, RawFile};
 
 use super::image::{Image, ImageBuilder};
 use crate::error::{Error, Result};
@@ -156,6 +156,10 @@ impl ListedFile {
                     return Err(reject(newer.map_or(cause, Cause::from)));
                 }
             };
+            if size > MAX_BATCH_BYTES {
+                return Err(reject(oversized(&*file, position, size)?));
+            }
+
             buffer.resize(size, 0);
             let read = file.read_at(&mut buffer, position)?;
             let batch = verify_batch(&buffer[..read], next).map_err(reject)?;
@@ -173,11 +177,32 @@ fn batch_size(prefix: &[u8], remaining: u64, may_be_torn: bool) -> Result<Option
         Framed::Torn { .. } if may_be_torn => Ok(None),
         // A damaged length field also looks like a torn write, and would hide every later record.
         Framed::Torn { .. } => Err("incomplete batch; start the broker to recover its metadata log".into()),
-        Framed::Whole { size, .. } if size > MAX_BATCH_BYTES => {
-            Err(format!("{size} bytes exceed the limit of {MAX_BATCH_BYTES}").into())
-        }
         Framed::Whole { size, .. } => Ok(Some(size)),
     }
+}
+
+/// Returns why a batch above [`MAX_BATCH_BYTES`] is not read. With a valid checksum, it is not damage.
+fn oversized(file: &dyn RawFile, position: u64, size: usize) -> Result<Cause> {
+    const PIECE_LEN: usize = 1 << 20;
+
+    let mut piece = vec![0; PIECE_LEN];
+    let read = file.read_at(&mut piece, position)?;
+    let mut checksum = match BatchChecksum::begin(&piece[..read]) {
+        Ok(checksum) => checksum,
+        Err(error) => return Ok(error.into()),
+    };
+    for start in (PIECE_LEN..size).step_by(PIECE_LEN) {
+        let read = file.read_at(&mut piece[..PIECE_LEN.min(size - start)], position + start as u64)?;
+        checksum.add(&piece[..read]);
+    }
+
+    Ok(match checksum.verify() {
+        Ok(()) => NewerFormat::new("metadata batch size", size as i64).into(),
+        Err(_) => {
+            format!("{size} bytes exceed the limit of {MAX_BATCH_BYTES}, and do not match their checksum")
+                .into()
+        }
+    })
 }
 
 fn verify_batch(bytes: &[u8], expected: i64) -> Result<CheckedBatch<'_>, Cause> {
