@@ -5,7 +5,7 @@ use std::path::PathBuf;
 use kseg_store::Store;
 use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
 
-use crate::error::{Error, Result};
+use crate::error::{Error, Result, describe_holder};
 use crate::json::Line;
 use crate::stderr::errln;
 use crate::target::Target;
@@ -48,8 +48,10 @@ pub(crate) fn run(args: &BackupArgs) -> Result<bool> {
     let report = Store::open_read_only(&args.source).and_then(|store| store.backup(&args.target, progress));
     drop(bar);
     let report = report.map_err(|error| match error {
-        kseg_store::Error::Locked { .. } => {
-            Error::invalid(&args.target, "the target is open, or another backup is writing to it")
+        kseg_store::Error::Locked { path } => {
+            let mut message = "the target is open, or another backup is writing to it".to_owned();
+            message.extend(describe_holder(&path).map(|holder| format!("; it is locked by {holder}")));
+            Error::invalid(&args.target, message)
         }
         error => Error::Store(error),
     })?;

@@ -1,6 +1,7 @@
 //! `kseg diff`: finds the first offset at which two replicas differ.
 
 mod compare;
+mod pages;
 mod replica;
 
 use std::collections::BTreeMap;

@@ -7,6 +7,9 @@ use std::path::{Path, PathBuf};
 use kseg_format::internal_topics::InternalRecordError;
 use kseg_format::{DecodeError, NewerFormat};
 
+use crate::doctor::process::lock_holder;
+use crate::memory::NoMemory;
+
 /// The result type of all commands.
 pub(crate) type Result<T, E = Error> = std::result::Result<T, E>;
 
@@ -16,6 +19,12 @@ pub(crate) type Result<T, E = Error> = std::result::Result<T, E>;
 pub(crate) enum Error {
     /// A file, directory or input line is invalid.
     InvalidData(Box<InvalidData>),
+    /// Records exceed a size or memory limit, which is not damage.
+    Limit(Box<InvalidData>),
+    /// A record cannot be copied or printed. [`Error::in_batch`] adds its location.
+    NoMemory(NoMemory),
+    /// A lock was refused. `holder` describes the process that has it.
+    Locked { path: PathBuf, holder: String },
     /// A system call failed. `what` names the operation.
     Io { path: PathBuf, what: &'static str, source: io::Error },
     /// A log operation failed. The message names the file or directory.
@@ -96,6 +105,7 @@ impl Error {
         let newer = match *error {
             DecodeError::Newer(newer) => newer,
             DecodeError::UnknownCodec { id, .. } => NewerFormat::new("codec", id),
+            _ if error.is_limit() => return Error::limit(path, position, offset, error),
             _ => {
                 let (expected, found) = expected_and_found(error);
                 return Error::at(path, Some(position), offset, expected, found);
@@ -112,6 +122,25 @@ impl Error {
         }))
     }
 
+    fn limit(path: &Path, position: u64, offset: Option<i64>, cause: impl fmt::Display) -> Error {
+        let message = format!("{cause}; the rest of the batch was not read and not checked");
+        Error::Limit(Box::new(InvalidData {
+            path: path.to_owned(),
+            position: Some(position),
+            offset,
+            line: None,
+            message,
+        }))
+    }
+
+    /// Adds the location of the batch to an error about one of its records.
+    pub(crate) fn in_batch(self, path: &Path, position: u64) -> Error {
+        match self {
+            Error::NoMemory(record) => Error::limit(path, position, Some(record.offset.get()), record),
+            other => other,
+        }
+    }
+
     pub(crate) fn io(path: &Path, what: &'static str, source: io::Error) -> Error {
         Error::Io { path: path.to_owned(), what, source }
     }
@@ -120,6 +149,16 @@ impl Error {
     pub(crate) fn output(error: io::Error) -> Error {
         if error.kind() == io::ErrorKind::BrokenPipe { Error::OutputClosed } else { Error::Output(error) }
     }
+}
+
+/// Describes the other process that has locked `path`, a data directory or its lock file, if it is known.
+pub(crate) fn describe_holder(path: &Path) -> Option<String> {
+    let dir = if path.is_dir() { path } else { path.parent()? };
+    let pid = lock_holder(dir).filter(|pid| *pid != std::process::id())?;
+    Some(match std::fs::read(format!("/proc/{pid}/comm")) {
+        Ok(name) => format!("process {pid} ({})", crate::ui::escape(name.trim_ascii_end())),
+        Err(_) => format!("process {pid}"),
+    })
 }
 
 /// Explains why a record of an internal topic is not decoded.
@@ -149,7 +188,11 @@ pub(crate) fn expected_and_found(error: &DecodeError) -> (String, String) {
 impl fmt::Display for Error {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
-            Error::InvalidData(damage) => damage.fmt(f),
+            Error::InvalidData(found) | Error::Limit(found) => found.fmt(f),
+            Error::NoMemory(record) => write!(f, "at offset {}: {record}", record.offset),
+            Error::Locked { path, holder } => {
+                write!(f, "{}: locked by {holder}: the data directory is in use", path.display())
+            }
             Error::Io { path, what, source } => write!(f, "{}: {what}: {source}", path.display()),
             Error::Log(error) => error.fmt(f),
             Error::Store(error) => error.fmt(f),
@@ -189,14 +232,31 @@ impl std::error::Error for Error {
             Error::Log(error) | Error::Refused { source: error, .. } => Some(&**error),
             Error::Store(error) => Some(error),
             Error::Archive(error) => Some(&**error),
-            Error::InvalidData(_) | Error::Usage(_) | Error::Source(_) | Error::OutputClosed => None,
+            Error::InvalidData(_)
+            | Error::Limit(_)
+            | Error::NoMemory(_)
+            | Error::Locked { .. }
+            | Error::Usage(_)
+            | Error::Source(_)
+            | Error::OutputClosed => None,
         }
     }
 }
 
 impl From<kseg_log::Error> for Error {
     fn from(error: kseg_log::Error) -> Error {
+        if let kseg_log::Error::Locked { path } = &error
+            && let Some(holder) = describe_holder(path)
+        {
+            return Error::Locked { path: path.clone(), holder };
+        }
         Error::Log(Box::new(error))
+    }
+}
+
+impl From<NoMemory> for Error {
+    fn from(record: NoMemory) -> Error {
+        Error::NoMemory(record)
     }
 }
 

@@ -11,6 +11,7 @@ use kseg_log::file_scan::{self, LookupStep};
 
 use crate::error::{Error, Result};
 use crate::json::Line;
+use crate::memory;
 use crate::rows::{Cell, Rows};
 use crate::source::{Located, Scan, SelectedLog, Selection};
 use crate::ui::{self, Tone};
@@ -134,6 +135,10 @@ fn print_match(
     found: &Located<'_>,
     record: &Record<'_>,
 ) -> Result<()> {
+    if rows.is_json() {
+        memory::check_format(record, &[record.key(), record.value()])?;
+    }
+
     let cells = [
         ("partition", Cell::Text(&source.partition.name)),
         ("offset", Cell::Offset(Some(record.offset()))),

@@ -23,6 +23,7 @@ mod groups;
 mod json;
 mod ls;
 mod manual;
+mod memory;
 mod node;
 mod node_dirs;
 mod read;
@@ -99,7 +100,7 @@ enum Command {
 }
 
 fn main() -> ExitCode {
-    let matches = Cli::command().get_matches();
+    let matches = Cli::command().try_get_matches().unwrap_or_else(|error| compat::suggest(error).exit());
     let command = Cli::from_arg_matches(&matches).unwrap_or_else(|error| error.exit()).command;
     if let Err(error) = archive::refuse_urls(&matches) {
         errln!("kseg: {error}");

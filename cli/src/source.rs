@@ -116,13 +116,16 @@ impl Located<'_> {
         scratch: &mut Vec<u8>,
         mut visit: impl FnMut(&Record<'_>) -> Result<ControlFlow<T>>,
     ) -> Result<Option<T>> {
-        let mut next = self.from;
+        let mut next = self.first_offset().max(Offset::ZERO);
         let invalid = |error, at: Offset| Error::batch(self.path, self.position, Some(at.get()), &error);
-        for record in self.batch.records(scratch, DECOMPRESSED_MAX).map_err(|error| invalid(error, next))? {
+        let mut records =
+            self.batch.scan_records(scratch, DECOMPRESSED_MAX).map_err(|error| invalid(error, next))?;
+        while let Some(record) = records.next() {
             let record = record.map_err(|error| invalid(error, next))?;
             if record.offset() >= self.from {
                 next = record.offset().next();
-                if let ControlFlow::Break(value) = visit(&record)? {
+                let flow = visit(&record).map_err(|error| error.in_batch(self.path, self.position))?;
+                if let ControlFlow::Break(value) = flow {
                     return Ok(Some(value));
                 }
             }

@@ -6,7 +6,7 @@ use std::time::{Duration, SystemTime, UNIX_EPOCH};
 use kseg_archive::Restore;
 
 use super::UrlArg;
-use crate::error::{Error, Result};
+use crate::error::{Error, Result, describe_holder};
 use crate::json::Line;
 use crate::stderr::errln;
 use crate::time::{self, TimeArg};
@@ -86,7 +86,14 @@ pub(super) fn run(args: &RestoreArgs, json: bool) -> Result<bool> {
         options = options.until(checked("--until", until)?);
         errln!("kseg: restoring the records up to {}", time::format(until.time.get()));
     }
-    let report = options.run(&args.dir, super::advance(&ui::progress_bytes("restoring", 0)))?;
+    let restored = options.run(&args.dir, super::advance(&ui::progress_bytes("restoring", 0)));
+    if matches!(restored, Err(kseg_archive::Error::InvalidInput(_)))
+        && let Some(holder) = describe_holder(&args.dir.join(".lock"))
+    {
+        errln!("kseg: {} is locked by {holder}", ui::path(&args.dir));
+    }
+
+    let report = restored?;
     super::print_topics(&report.topics, json)?;
     super::print_gaps(&report.gaps, json)?;
     super::warn(&report.warnings);

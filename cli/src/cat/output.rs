@@ -11,6 +11,7 @@ use rustix::io::Errno;
 use super::CatArgs;
 use crate::error::{Error, Result};
 use crate::json::Line;
+use crate::memory;
 use crate::stderr::errln;
 use crate::target::Partition;
 use crate::ui::{self, Tone};
@@ -48,6 +49,10 @@ impl<'a> Output<'a> {
         batch: &BatchHeader,
         record: &Record<'_>,
     ) -> Result<()> {
+        if self.args.json || self.terminal {
+            memory::check_format(record, &[record.key(), record.value()])?;
+        }
+
         self.left -= 1;
         if self.args.json {
             let mut line = Line::new(&mut self.lines, "record");
@@ -63,43 +68,47 @@ impl<'a> Output<'a> {
                 .maybe("batch", batch.base_offset().map(Offset::get))
                 .end();
         } else {
-            self.text(partition, record);
+            self.text(partition, record)?;
         }
         if self.lines.len() >= BUFFER_SIZE { self.flush() } else { Ok(()) }
     }
 
-    fn text(&mut self, partition: Option<&Partition>, record: &Record<'_>) {
+    fn text(&mut self, partition: Option<&Partition>, record: &Record<'_>) -> Result<()> {
         let mut number = itoa::Buffer::new();
         if let Some(partition) = partition {
-            self.field(Tone::Bold, partition.name.as_bytes(), b'\t');
+            self.field(Tone::Bold, partition.name.as_bytes(), b'\t')?;
         }
         if self.args.offsets {
-            self.field(Tone::Good, number.format(record.offset().get()).as_bytes(), b'\t');
+            self.field(Tone::Good, number.format(record.offset().get()).as_bytes(), b'\t')?;
         }
         if self.args.timestamps {
-            self.field(Tone::Good, number.format(Timestamp::to_raw(record.timestamp())).as_bytes(), b'\t');
+            self.field(Tone::Good, number.format(Timestamp::to_raw(record.timestamp())).as_bytes(), b'\t')?;
         }
         if self.args.headers {
             for header in record.headers() {
-                self.field(Tone::Bold, header.key, b'=');
-                self.field(Tone::Plain, header.value.unwrap_or_default(), b',');
+                self.field(Tone::Bold, header.key, b'=')?;
+                self.field(Tone::Plain, header.value.unwrap_or_default(), b',')?;
             }
             self.lines.pop_if(|last| *last == b',');
             self.lines.push(b'\t');
         }
         if self.args.key {
-            self.field(Tone::Bold, record.key().unwrap_or_default(), b'\t');
+            self.field(Tone::Bold, record.key().unwrap_or_default(), b'\t')?;
         }
-        self.field(Tone::Plain, record.value().unwrap_or_default(), b'\n');
+        self.field(Tone::Plain, record.value().unwrap_or_default(), b'\n')
     }
 
-    fn field(&mut self, tone: Tone, bytes: &[u8], end: u8) {
+    fn field(&mut self, tone: Tone, bytes: &[u8], end: u8) -> Result<()> {
         if self.terminal {
             self.lines.extend_from_slice(ui::paint(tone, bytes).as_bytes());
+        } else if self.lines.len() + bytes.len() > 2 * BUFFER_SIZE {
+            self.flush()?;
+            ui::print(bytes)?;
         } else {
             self.lines.extend_from_slice(bytes);
         }
         self.lines.push(end);
+        Ok(())
     }
 
     /// Reports progress after a batch. A terminal shows the batch's records immediately.

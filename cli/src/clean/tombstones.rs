@@ -10,11 +10,9 @@ use super::CleanCommand;
 use super::output::Output;
 use crate::changes::{Change, Kind};
 use crate::error::{Error, Result};
+use crate::read::DECOMPRESSED_MAX;
 use crate::signal::StopSignal;
 use crate::time;
-
-/// The size limit for the decompressed records of one batch.
-const BATCH_BYTES_MAX: usize = 1 << 30;
 
 #[derive(Default)]
 struct Tombstones {
@@ -109,7 +107,7 @@ fn count(log: &Log, clean_end: Offset, end: Offset, now: Timestamp) -> Result<To
         let Some(region) = log.read(next, 1 << 20, Isolation::LogEnd, true)?.region else { break };
         let (bytes, from) = (region.to_bytes().map_err(kseg_log::Error::from)?, next);
         let corrupt =
-            |error| Error::invalid(log.dir(), format!("invalid batch after offset {from}: {error}"));
+            |error| Error::invalid(log.dir(), format!("cannot read a batch after offset {from}: {error}"));
         for batch in Batches::new(&bytes) {
             let batch = batch.map_err(corrupt)?;
             let header = batch.header();
@@ -117,7 +115,8 @@ fn count(log: &Log, clean_end: Offset, end: Offset, now: Timestamp) -> Result<To
             if header.is_control() || header.delete_horizon().is_none() && next <= clean_end {
                 continue;
             }
-            for record in batch.records(&mut scratch, BATCH_BYTES_MAX).map_err(corrupt)? {
+            let mut records = batch.scan_records(&mut scratch, DECOMPRESSED_MAX).map_err(corrupt)?;
+            while let Some(record) = records.next() {
                 let record = record.map_err(corrupt)?;
                 match header.delete_horizon() {
                     _ if record.value().is_some() => {}

@@ -37,6 +37,10 @@ impl Abort {
         Abort::new("org.apache.kafka.common.KafkaException", message)
     }
 
+    pub(super) fn out_of_memory(cause: impl fmt::Display) -> Abort {
+        Abort::new("java.lang.OutOfMemoryError", format!("{cause}; the remaining records were not checked"))
+    }
+
     pub(super) fn illegal_argument(message: impl Into<String>) -> Abort {
         Abort::new("java.lang.IllegalArgumentException", message)
     }

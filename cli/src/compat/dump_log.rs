@@ -9,8 +9,9 @@ use std::process::ExitCode;
 
 use super::abort::Abort;
 use super::options::{self, Options, Parsed};
+use super::terminal::{Escaped, IS_TERMINAL, message};
 use super::{indexes, java, producers, records};
-use crate::stderr::{errln, write_stderr};
+use crate::stderr::write_stderr;
 
 /// Runs the tool. As in Kafka, mismatches exit with 0 and errors exit with 1.
 pub(super) fn run(args: &[OsString]) -> ExitCode {
@@ -22,23 +23,27 @@ pub(super) fn run(args: &[OsString]) -> ExitCode {
             return ExitCode::FAILURE;
         }
         Err(abort) => {
-            errln!("{abort}");
+            message(format!("{abort}\n"));
             return ExitCode::FAILURE;
         }
     };
     let mut out = BufWriter::with_capacity(1 << 16, io::stdout().lock());
     let mut findings = Findings::default();
-    let done = dump_files(&options, &mut out, &mut findings);
+    let done = if *IS_TERMINAL {
+        dump_files(&options, &mut Escaped(&mut out), &mut findings)
+    } else {
+        dump_files(&options, &mut out, &mut findings)
+    };
     // Flush the output that preceded an exception, even a partial line.
     let flushed = out.flush();
     match done.and(flushed.map_err(Abort::from)) {
         Ok(()) => {
-            write_stderr(findings.report());
+            message(findings.report());
             ExitCode::SUCCESS
         }
         Err(Abort::Pipe) => ExitCode::SUCCESS,
         Err(abort) => {
-            errln!("{abort}");
+            message(format!("{abort}\n"));
             ExitCode::FAILURE
         }
     }
@@ -48,7 +53,7 @@ fn print_version(version: &str) -> ExitCode {
     match writeln!(io::stdout(), "{version}").map_err(Abort::from) {
         Ok(()) | Err(Abort::Pipe) => ExitCode::SUCCESS,
         Err(abort) => {
-            errln!("{abort}");
+            message(format!("{abort}\n"));
             ExitCode::FAILURE
         }
     }
@@ -68,7 +73,7 @@ fn dump_files(options: &Options, out: &mut impl Write, findings: &mut Findings) 
             ".txnindex" => producers::dump_aborted(&file, options.release, out)?,
             _ => {
                 out.flush()?;
-                errln!("Ignoring unknown file {file}");
+                message(format!("Ignoring unknown file {file}\n"));
             }
         }
     }

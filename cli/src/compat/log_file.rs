@@ -193,6 +193,9 @@ impl FileBatch<'_> {
     /// Replaces `bytes` with the whole batch. A magic above 2 is changed to 2.
     pub(super) fn load(&self, bytes: &mut Vec<u8>) -> Result<(), Abort> {
         // The allocation is bounded by the file size.
+        if bytes.try_reserve_exact((self.size as usize).saturating_sub(bytes.len())).is_err() {
+            return Err(Abort::out_of_memory(format!("out of memory for a batch of {} bytes", self.size)));
+        }
         bytes.resize(self.size as usize, 0);
         self.file.read(bytes, self.position, "full record batch")?;
         // The checksum of a batch does not cover its magic.
@@ -316,10 +319,6 @@ impl LegacyHeader {
 
     pub(super) fn codec(&self) -> Result<&'static str, Abort> {
         codec(self.attributes())
-    }
-
-    pub(super) fn is_compressed(&self) -> bool {
-        self.attributes() & 0x07 != 0
     }
 
     pub(super) fn timestamp_type(&self) -> &'static str {

@@ -3,6 +3,8 @@
 use std::io::{self, Write};
 
 use super::java;
+use super::terminal::IS_TERMINAL;
+use crate::ui;
 
 /// Writes each argument in order, and returns from the caller on an error.
 macro_rules! put {
@@ -26,6 +28,10 @@ impl Piece for &str {
 impl Piece for &[u8] {
     #[inline]
     fn put(self, out: &mut impl Write) -> io::Result<()> {
+        // A newline in a record must not look like the end of its line.
+        if *IS_TERMINAL {
+            return ui::escape(&*java::utf8(self)).as_str().put(out);
+        }
         if self.is_ascii() { out.write_all(self) } else { java::utf8(self).put(out) }
     }
 }

@@ -4,7 +4,7 @@
 
 use std::io::Write;
 
-use kseg_format::{Batch, DecodeError, Record, Sequence, Timestamp};
+use kseg_format::{Batch, DecodeError, Record, Records, Sequence, Timestamp};
 
 use super::abort::Abort;
 use super::control;
@@ -15,6 +15,7 @@ use super::legacy;
 use super::log_file::{FileBatch, LogFile};
 use super::options::Options;
 use super::put::put;
+use crate::memory;
 
 /// The maximum decompressed batch size, which is the limit of a Java array.
 const DECOMPRESSED_MAX: usize = i32::MAX as usize;
@@ -73,9 +74,9 @@ pub(super) fn largest_timestamp(batch: &FileBatch<'_>) -> Result<i64, Abort> {
     batch.load(&mut bytes)?;
     let mut largest = -1;
     let mut scratch = Vec::new();
-    for record in
-        Batch::parse(&bytes).map_err(failed)?.records(&mut scratch, DECOMPRESSED_MAX).map_err(failed)?
-    {
+    let mut records =
+        Batch::parse(&bytes).map_err(failed)?.scan_records(&mut scratch, DECOMPRESSED_MAX).map_err(failed)?;
+    while let Some(record) = records.next() {
         largest = largest.max(timestamp(&record.map_err(failed)?));
     }
     Ok(largest)
@@ -125,47 +126,46 @@ impl RecordLines<'_> {
     fn print(&mut self, batch: &FileBatch<'_>, bytes: &[u8], out: &mut impl Write) -> Result<(), Abort> {
         let mut scratch = std::mem::take(&mut self.scratch);
         let parsed = Batch::parse(bytes).map_err(failed)?;
-        let kind = if batch.is_legacy() {
+        let mut kind = if batch.is_legacy() {
             let header = batch.legacy_header()?;
-            let checksums = if header.is_compressed() {
-                parsed.records(&mut scratch, DECOMPRESSED_MAX).map_err(failed)?;
-                legacy::checksums(&scratch)
-            } else {
-                legacy::checksums(bytes)
-            };
-            Kind { label: header.timestamp_type(), control: false, checksums: Some(checksums) }
+            let checksum = (legacy::is_valid(bytes, header.crc()), header.crc());
+            Kind { label: header.timestamp_type(), control: false, checksum: Some(checksum) }
         } else {
             let header = batch.header()?;
-            Kind { label: header.timestamp_type(), control: header.is_control(), checksums: None }
+            Kind { label: header.timestamp_type(), control: header.is_control(), checksum: None }
         };
-        let count = parsed.records_count();
-        let records = parsed.records(&mut scratch, DECOMPRESSED_MAX).map_err(failed)?;
+
+        let mut records = parsed.scan_records(&mut scratch, DECOMPRESSED_MAX).map_err(failed)?;
         if !batch.is_legacy() && batch.header()?.is_compressed() {
             // Kafka's iterator decodes a whole compressed batch before yielding any record.
-            records.clone().try_for_each(|record| record.map(drop)).map_err(failed)?;
+            check_all(&parsed, records.buffered()).map_err(failed)?;
         }
-        let mut records = records.enumerate();
-        while let Some((n, record)) = records.next() {
-            let record = record.map_err(failed)?;
+
+        let mut checksums = parsed.inner_checksums(DECOMPRESSED_MAX).map_err(failed)?;
+        for number in 1_i64.. {
             // Kafka checks for trailing bytes before yielding the last record.
-            if count.is_some_and(|count| i64::from(count) == n as i64 + 1)
-                && let Some((_, Err(error))) = records.clone().next()
+            if parsed.records_count().map(i64::from) == Some(number)
+                && let Some(last) = records.buffered()
             {
-                return Err(failed(error));
+                check_all(&parsed, Some(last)).map_err(failed)?;
             }
-            self.line(&kind, n, &record, out)?;
+
+            let Some(record) = records.next().transpose().map_err(failed)? else { break };
+            if let Some((stored, computed)) = checksums.next().transpose().map_err(failed)? {
+                kind.checksum = Some((stored == computed, stored));
+            }
+            self.line(&kind, &record, out)?;
         }
+
+        drop(records);
         self.scratch = scratch;
         Ok(())
     }
 
-    fn line(
-        &mut self,
-        kind: &Kind,
-        n: usize,
-        record: &Record<'_>,
-        out: &mut impl Write,
-    ) -> Result<(), Abort> {
+    fn line(&mut self, kind: &Kind, record: &Record<'_>, out: &mut impl Write) -> Result<(), Abort> {
+        let printed = if self.options.print { [record.key(), record.value()] } else { [None; 2] };
+        memory::check_format(record, &printed).map_err(Abort::out_of_memory)?;
+
         let offset = record.offset().get();
         if offset != self.last_offset.wrapping_add(1) {
             self.findings.gap(&self.file, self.last_offset, offset);
@@ -176,9 +176,8 @@ impl RecordLines<'_> {
             put!(out, "| offset: ", offset, " ", kind.label, ": ", timestamp(record));
             put!(out, " keySize: ", size(record.key()), " valueSize: ", size(record.value()));
             prefix = " ";
-            match &kind.checksums {
-                Some(checksums) => {
-                    let (valid, crc) = checksums.get(n).copied().unwrap_or((false, 0));
+            match kind.checksum {
+                Some((valid, crc)) => {
                     write!(out, " isValid: {valid} crc: {crc}")?;
                 }
                 None => {
@@ -208,6 +207,17 @@ impl RecordLines<'_> {
     }
 }
 
+/// Decodes the `buffered` records, or else streams those of `batch`.
+fn check_all(batch: &Batch<'_>, buffered: Option<Records<'_>>) -> Result<(), DecodeError> {
+    if let Some(mut records) = buffered {
+        return records.try_for_each(|record| record.map(drop));
+    }
+
+    let mut records = batch.stream_records(DECOMPRESSED_MAX)?;
+    while records.next().transpose()?.is_some() {}
+    Ok(())
+}
+
 fn contents(
     mut prefix: &str,
     [key, payload]: [Option<&[u8]>; 2],
@@ -228,8 +238,8 @@ fn contents(
 struct Kind {
     label: &'static str,
     control: bool,
-    /// The validity and checksum of each legacy message.
-    checksums: Option<Vec<(bool, u32)>>,
+    /// The validity and checksum of the current legacy message.
+    checksum: Option<(bool, u32)>,
 }
 
 fn timestamp(record: &Record<'_>) -> i64 {
@@ -243,6 +253,9 @@ fn size(field: Option<&[u8]>) -> i64 {
 /// Maps a decoding error to Kafka's exception.
 fn failed(error: DecodeError) -> Abort {
     match error.kafka_name() {
+        _ if matches!(error, DecodeError::TooLarge { .. } | DecodeError::OutOfMemory { .. }) => {
+            Abort::out_of_memory(error)
+        }
         "CorruptRecordException" => Abort::corrupt_record(error.to_string()),
         "InvalidRecordException" => Abort::invalid_record(error.to_string()),
         "IllegalArgumentException" => Abort::illegal_argument(error.to_string()),

@@ -12,7 +12,8 @@ use std::ops::Range;
 use indicatif::ProgressBar;
 use kseg_format::Offset;
 
-use super::replica::{Entry, Replica};
+use super::pages::Entry;
+use super::replica::Replica;
 use crate::error::Result;
 use crate::ui;
 

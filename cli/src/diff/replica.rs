@@ -1,30 +1,25 @@
 //! One side of a comparison, read record by record.
 
-use std::collections::VecDeque;
 use std::fmt::Display;
 use std::io;
 use std::ops::Range;
 
-use kseg_format::{BatchHeader, Offset, OwnedRecord};
+use kseg_format::Offset;
 use kseg_log::{LogReader, ReadError, ReadEvent, ReadWarning};
 
+use super::pages::{self, Entry, Page, Pages};
 use crate::error::{Error, Result};
 use crate::source::{Located, SelectedLog};
-
-/// A record with the header of its batch.
-#[derive(Debug)]
-pub(super) struct Entry {
-    pub(super) record: OwnedRecord,
-    pub(super) batch: BatchHeader,
-}
 
 pub(super) struct Replica<'a> {
     source: &'a SelectedLog,
     reader: LogReader,
     /// The log start and end offsets when the replica was opened.
     pub(super) range: Range<Offset>,
-    /// The unread records of the current batch.
-    records: VecDeque<Entry>,
+    /// The unread records of the current page.
+    records: Page,
+    /// The remaining pages of the current batch.
+    pages: Option<Pages>,
     exhausted: bool,
     scratch: Vec<u8>,
 }
@@ -33,7 +28,15 @@ impl<'a> Replica<'a> {
     pub(super) fn open(source: &'a SelectedLog) -> Result<Self> {
         let reader = source.open()?;
         let range = reader.position()..reader.log_end_offset()?;
-        Ok(Replica { source, reader, range, records: VecDeque::new(), exhausted: false, scratch: Vec::new() })
+        Ok(Replica {
+            source,
+            reader,
+            range,
+            records: Page::new(),
+            pages: None,
+            exhausted: false,
+            scratch: Vec::new(),
+        })
     }
 
     pub(super) fn seek(&mut self, offset: Offset) -> Result<()> {
@@ -53,12 +56,15 @@ impl<'a> Replica<'a> {
     /// Returns the offset of the next record.
     pub(super) fn peek(&mut self) -> Result<Option<Offset>> {
         while self.records.is_empty() && !self.exhausted {
+            if let Some(pages) = self.pages.take() {
+                self.pages = pages.next_into(&mut self.records)?;
+                continue;
+            }
+
             match self.reader.next_event()? {
                 Some(ReadEvent::Batch { batch, from, path, position, .. }) => {
-                    Located { batch, from, path, position }.records(&mut self.scratch, |record| {
-                        self.records.push_back(Entry { record: record.into(), batch: *batch.header() });
-                        Ok(())
-                    })?;
+                    let found = Located { batch, from, path, position };
+                    self.pages = pages::read(&found, &mut self.scratch, &mut self.records)?;
                 }
                 Some(ReadEvent::Warning(
                     change @ (ReadWarning::Deleted(_)

@@ -108,6 +108,7 @@ const PROBLEMS_AND_EXAMPLES: &str = r#"Problem codes (those marked info do not a
   K061 snapshot-offset a producer's offset is not below the offset in the file name
   K070 epoch-order     epochs or their start offsets are out of order
   K094 newer-format    info: a newer Kafka probably wrote the data, so it was not checked
+  K095 limit           info: the records exceed a size or memory limit, so they were not checked
 
 Examples:
   kseg dump data/words-0

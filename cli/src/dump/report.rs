@@ -15,6 +15,8 @@ use kseg_log::verify::{Finding, Problem, Severity, single_file};
 use crate::compat::Json;
 use crate::error::{Error, InvalidData, Result, undecoded};
 use crate::json::Line;
+use crate::memory;
+use crate::stderr::errln;
 use crate::time;
 use crate::ui::{self, Tone};
 
@@ -178,6 +180,10 @@ impl Report {
     /// Prints a record.
     pub(super) fn record(&mut self, path: &Path, batch: &Batch<'_>, record: &Record<'_>) -> Result<()> {
         let topic = self.topic.filter(|_| !batch.is_control());
+        let is_whole = self.json || self.full || topic.is_some();
+        let fields = if is_whole { [record.key(), record.value()] } else { [None; 2] };
+        memory::check_format(record, &fields)?;
+
         let decoded = topic.map(|topic| topic.decode(record.key(), record.value()));
         if self.json {
             if let Some(kind) = control_type(batch, record) {
@@ -304,6 +310,14 @@ impl Report {
         Ok(())
     }
 
+    /// Reports and counts records that were not printed.
+    pub(super) fn omission(&mut self, cause: &Error) -> Result<()> {
+        self.send()?;
+        errln!("kseg: {}", ui::escape(cause.to_string()));
+        self.problems += 1;
+        Ok(())
+    }
+
     /// Prints and counts a finding.
     pub(super) fn finding(&mut self, finding: &Finding, offset: Option<i64>) -> Result<()> {
         let (code, name, message) = (finding.problem.code(), finding.problem.name(), &finding.message);
@@ -361,7 +375,11 @@ fn place(finding: &Finding) -> u64 {
 /// Returns whether a finding does not affect the exit code. A dump has no warning level.
 fn is_info(finding: &Finding) -> bool {
     match finding.problem {
-        Problem::PreallocTail | Problem::Skipped | Problem::IndexPadding | Problem::TimePadding => true,
+        Problem::PreallocTail
+        | Problem::Skipped
+        | Problem::IndexPadding
+        | Problem::TimePadding
+        | Problem::Limit => true,
         Problem::TimeOffset => finding.severity == Severity::Warning,
         other => other.is_newer(),
     }

@@ -9,8 +9,9 @@ use kseg_log::verify::single_file::{self, IndexCheck, Part};
 use kseg_segment::FileKind;
 
 use super::report::{Field, Report};
-use crate::error::Result;
-use crate::read::{DECOMPRESSED_MAX, open_file};
+use crate::error::{Error, Result};
+use crate::read::open_file;
+use crate::source::Located;
 
 /// Dumps a file of batches. `base` is the offset in its name.
 pub(super) fn batches(path: &Path, base: Option<Offset>, records: bool, report: &mut Report) -> Result<()> {
@@ -21,14 +22,17 @@ pub(super) fn batches(path: &Path, base: Option<Offset>, records: bool, report: 
         Part::Batch(batch, position) => {
             let valid = batch.verify().is_ok();
             report.batch(path, position, &batch, valid)?;
-            // A finding follows if the records cannot be decoded.
-            if records
-                && valid
-                && let Ok(all) = batch.records(&mut scratch, DECOMPRESSED_MAX)
-            {
-                all.map_while(Result::ok).try_for_each(|record| report.record(path, &batch, &record))?;
+            if !(records && valid) {
+                return Ok(());
             }
-            Ok(())
+
+            let found = Located { batch, from: Offset::new(i64::MIN), path, position };
+            match found.records(&mut scratch, |record| report.record(path, &batch, &record)) {
+                // A finding follows if the records cannot be decoded.
+                Err(Error::InvalidData(_)) => Ok(()),
+                Err(limit @ Error::Limit(_)) => report.omission(&limit),
+                printed => printed,
+            }
         }
     })?;
     report.file_end(path, "batches")

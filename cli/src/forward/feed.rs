@@ -147,8 +147,10 @@ impl Files {
             };
             let next = found.batch.next_offset();
             self.is_compressed = found.batch.header().attributes().codec_id() != 0;
-            let damaged =
-                |error: Error| Fault::Damaged { until: Some(number(next)), cause: error.to_string() };
+            let damaged = |error: Error| match error {
+                Error::Limit(_) => Fault::Unavailable(error.to_string()),
+                _ => Fault::Damaged { until: Some(number(next)), cause: error.to_string() },
+            };
             let outcome = Transaction::of(&found).map(|open| lookahead.outcome(open.producer, open.offset));
             match outcome.transpose().map_err(damaged)? {
                 None if found.batch.is_control() => lookahead.evict(found.batch.header()),

@@ -91,7 +91,8 @@ impl Replay {
         scratch: &mut Vec<u8>,
     ) -> Result<(), DecodeError> {
         let producer = batch.producer_id().filter(|_| batch.is_transactional());
-        for record in batch.records(scratch, DECOMPRESSED_MAX)? {
+        let mut records = batch.scan_records(scratch, DECOMPRESSED_MAX)?;
+        while let Some(record) = records.next() {
             let record = record?;
             if record.offset() < from {
                 continue;

@@ -24,6 +24,8 @@ mod groups;
 mod journal;
 mod kafka_4_4;
 mod losses;
+mod memory;
+mod messages;
 mod newer_kafka;
 mod node;
 mod offloaded;

@@ -1,0 +1,52 @@
+//! Messages that help with a wrong command or a busy directory, and output on a terminal.
+
+use std::process::{Command, Stdio};
+
+use crate::fixture::{Fixture, assert_has};
+use crate::run::writing;
+
+#[test]
+fn dump_with_kafkas_options_points_to_compat() {
+    let f = Fixture::new();
+    for args in ["--files a.log", "--files=a.log", "--print-data-log --files a.log"] {
+        assert_has(&f.run(&format!("dump {args}"), "", 2).err, "kseg compat dump-log --files FILE");
+    }
+    assert!(!f.run("dump --recods a.log", "", 2).err.contains("compat"));
+}
+
+#[test]
+fn a_refused_lock_names_its_holder() {
+    let f = Fixture::new();
+    f.fill("t-0", 1);
+    let (mut holder, input) = writing(&f.path(""), &["append", "d/u-0"]);
+    while !f.path("d/u-0/00000000000000000000.log").exists() {
+        assert!(holder.try_wait().expect("a status").is_none());
+        std::thread::yield_now();
+    }
+
+    for args in [
+        "append d/t-0",
+        "clean run d --write",
+        "repair d --write",
+        "repair d/t-0 --write",
+        "trim d/t-0 --before-offset 10 --write",
+    ] {
+        assert_has(&f.run(args, "", 1).err, &format!("locked by process {} (kseg)", holder.id()));
+    }
+
+    drop(input);
+    holder.wait().expect("the holder ends");
+}
+
+#[test]
+fn compat_escapes_control_characters_only_on_a_terminal() {
+    let f = Fixture::new();
+    f.run("append d/t-0", "é\x1b[2J\u{9b}\n", 0);
+    let args = "compat dump-log --print-data-log --files d/t-0/00000000000000000000.log";
+    assert_has(&f.ok(args).out, "payload: é\x1b[2J\u{9b}\n");
+
+    let mut script = Command::new("script");
+    script.args(["-qec", &format!("\"$KSEG\" {args}"), "/dev/null"]).env("KSEG", env!("CARGO_BIN_EXE_kseg"));
+    let shown = script.current_dir(f.path("")).stdin(Stdio::null()).output().expect("script starts").stdout;
+    assert_has(&String::from_utf8_lossy(&shown), "payload: é\\x1b[2J\\u{9b}\r\n");
+}
