@@ -98,7 +98,10 @@ fn show_broker(args: &GroupsArgs) -> Result<bool> {
             files.iter().try_for_each(|file| replay.log(file, open_segment(file)?))
         };
         if read.inspect_err(|error| errln!("kseg: {error}")).is_err() || replay.incomplete {
-            errln!("kseg: offsets may be missing or outdated; run kseg verify {}", ui::shell_word(dir));
+            errln!(
+                "kseg: offsets may be missing or outdated; run kseg verify --deep {}",
+                ui::shell_word(dir)
+            );
             complete = false;
         }
 

@@ -172,7 +172,7 @@ impl Scan {
             Ok(value) => return Ok(Some(value)),
             Err(error @ (Error::Output(_) | Error::OutputClosed)) => return Err(error),
             Err(error @ Error::InvalidData(_)) if !error.to_string().contains("run `kseg ") => {
-                self.note(format_args!("{error}; run `kseg verify`"))
+                self.note(format_args!("{error}; run `kseg verify --deep`"))
             }
             Err(error) => self.note(error),
         }

@@ -31,6 +31,7 @@ pub mod recovery {}
 
 #[doc = "[archive]: crate::guides 'docs/archive.md in the repository'"]
 #[doc = "[cli#a-brokers-directory]: crate::guides 'docs/cli.md in the repository'"]
+#[doc = "[cli#memory-and-limits]: crate::guides 'docs/cli.md in the repository'"]
 #[doc = "[cli#times]: crate::guides 'docs/cli.md in the repository'"]
 #[doc = "[lost-files#limits]: crate::guides 'docs/lost-files.md in the repository'"]
 #[doc = "[newer-kafka]: crate::guides 'docs/newer-kafka.md in the repository'"]

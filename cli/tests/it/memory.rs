@@ -138,7 +138,7 @@ fn check_unchecked(batch: &[u8], cause: &str) {
     assert_has(&limited(&f, "verify --deep d", 0).out, "warning K095 limit");
 
     f.remove("d/t-0/00000000000000000000.index");
-    limited(&f, "repair d --deep --write", 0);
+    assert_has(&limited(&f, "repair d --deep --write", 0).out, "not checked");
     assert_has(&limited(&f, &format!("clean run {COMPACT} --write"), 1).err, "cannot read");
     limited(&f, "trim d --before 2020-01-01 --write", 0);
     assert_eq!(fs::read(f.path(LOG)).expect("the segment"), batch);

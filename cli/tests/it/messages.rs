@@ -47,6 +47,8 @@ fn compat_escapes_control_characters_only_on_a_terminal() {
 
     let mut script = Command::new("script");
     script.args(["-qec", &format!("\"$KSEG\" {args}"), "/dev/null"]).env("KSEG", env!("CARGO_BIN_EXE_kseg"));
-    let shown = script.current_dir(f.path("")).stdin(Stdio::null()).output().expect("script starts").stdout;
-    assert_has(&String::from_utf8_lossy(&shown), "payload: é\\x1b[2J\\u{9b}\r\n");
+    let Ok(shown) = script.current_dir(f.path("")).stdin(Stdio::null()).output() else {
+        return crate::skip::skip("script", "it is not installed");
+    };
+    assert_has(&String::from_utf8_lossy(&shown.stdout), "payload: é\\x1b[2J\\u{9b}\r\n");
 }

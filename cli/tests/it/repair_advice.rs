@@ -69,6 +69,7 @@ fn the_suggested_repair_removes_undecodable_records() {
     bytes[17..21].copy_from_slice(&checksum.to_be_bytes());
     fs::write(&path, bytes).unwrap();
 
+    assert_has(&fixture.run("stats d", "", 1).err, "kseg verify --deep");
     follow_advice(&fixture, "verify --deep d");
 
     assert_eq!(fixture.count("t-0"), 20);

@@ -6,7 +6,7 @@ use std::fmt::Display;
 use std::io::Write;
 
 /// The names that `KSEG_REQUIRE` accepts. `tmpfs-modes` is direct or uncached I/O on tmpfs.
-const FACILITIES: [&str; 13] = [
+const FACILITIES: [&str; 14] = [
     "io_uring",
     "direct",
     "dontcache",
@@ -18,6 +18,7 @@ const FACILITIES: [&str; 13] = [
     "btrfs",
     "overlayfs",
     "strace",
+    "script",
     "seccomp",
     "rlimit",
 ];

@@ -356,8 +356,9 @@ impl Repair {
                 draft.note(StepKind::Refused, &marker.path, marker.message);
             }
         }
-        for rotated in report.findings.extract_if(.., |finding| finding.problem == Problem::RotatedSegment) {
-            draft.note(StepKind::Advice, &rotated.path, rotated.message);
+        let is_advice = |problem| matches!(problem, Problem::RotatedSegment | Problem::Limit);
+        for advice in report.findings.extract_if(.., |finding| is_advice(finding.problem)) {
+            draft.note(StepKind::Advice, &advice.path, advice.message);
         }
         let resumed = backend.names().stat(&dir.join(REPAIR_UNFINISHED))?.is_some();
         if let Some(newer) = report.findings.iter().find(|finding| finding.problem.is_newer()) {
