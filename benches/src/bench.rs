@@ -50,6 +50,12 @@ pub struct Bench {
     rate: Option<f64>,
     /// The MiB per second of the stream in `mixed`.
     pub(crate) stream_rate: f64,
+    /// The time of a small append and its sync on this disk, or zero if the workloads are not sized from it.
+    pub(crate) sync_time: Duration,
+    /// The bytes per second that a store writes to this disk, if they were measured.
+    pub(crate) write_rate: Option<f64>,
+    /// The length of a slice in the scenario that is being set up.
+    pub(crate) slice: Duration,
     soak: Option<Duration>,
     through_store: bool,
     pub(crate) deadline: Deadline,
@@ -81,6 +87,9 @@ impl Bench {
             memory_available,
             rate: None,
             stream_rate: STREAM_RATE,
+            sync_time: Duration::ZERO,
+            write_rate: None,
+            slice: Duration::ZERO,
             soak: None,
             through_store: false,
             deadline: Deadline::default(),
@@ -230,6 +239,14 @@ impl Bench {
                 deadline.require(Duration::ZERO)
             }
         })
+    }
+
+    /// Returns the most bytes that a candidate may keep between its slices. All together take a quarter of the room.
+    pub(crate) fn kept_bytes_max(&self) -> u64 {
+        let disk =
+            rustix::fs::statvfs(self.dir()).map_or(0, |disk| disk.f_bavail.saturating_mul(disk.f_frsize));
+        let candidates = self.backends.len() as u64 + 1;
+        (disk.min(self.memory_available) / 4 / candidates).min(self.scale.file_cap)
     }
 
     /// Returns the backends under test.

@@ -3,6 +3,7 @@
 //! Before the first round, each candidate is checked and runs a warm-up slice.
 
 mod deadline;
+mod state;
 
 use std::time::{Duration, Instant};
 
@@ -10,9 +11,9 @@ use rustix::time::ClockId;
 use serde::Serialize;
 
 pub(crate) use self::deadline::Deadline;
+pub(crate) use self::state::Contest;
 use crate::details::Details;
-use crate::error::{BenchError, expect};
-use crate::rounds;
+use crate::error::BenchError;
 use crate::stats::Summary;
 
 /// The unit of a rate.
@@ -47,7 +48,7 @@ pub trait Work {
     /// Runs one timed slice. Set-up, verification and clean-up are not timed.
     ///
     /// A slice lasts for `at_least`, or processes a fixed volume that takes about that long. Every slice starts from the
-    /// same state.
+    /// same state, or continues in a steady one.
     fn slice(&mut self, at_least: Duration) -> Result<Slice, BenchError>;
 
     /// Runs one turn of a round and returns its measurements, by default one [`slice`](Self::slice).
@@ -55,6 +56,11 @@ pub trait Work {
     /// A long turn may be divided into consecutive windows. All candidates must return the same number.
     fn windows(&mut self, at_least: Duration) -> Result<Vec<Slice>, BenchError> {
         Ok(vec![self.slice(at_least)?])
+    }
+
+    /// Verifies and releases any data that is kept between slices. Called after the last slice, and before a long pause.
+    fn finish(&mut self) -> Result<(), BenchError> {
+        Ok(())
     }
 
     /// Returns additional measurements of the slices since the last call, if the work collects any.
@@ -225,7 +231,7 @@ pub struct Measured {
     pub to_first: Option<Summary>,
     /// Latencies, where units arrived at a fixed rate.
     pub latency: Option<Latencies>,
-    /// The slices, round by round.
+    /// The slices, round by round. A candidate that has left the comparison early has fewer.
     pub slices: Vec<Slice>,
 }
 
@@ -285,59 +291,15 @@ pub(crate) fn run_unless(
         done += 1.0;
         if stop { Err(BenchError::Stopped) } else { deadline.with_grace().require(Duration::ZERO) }
     };
-    let mut hash = None;
-    for entrant in entrants.iter_mut() {
-        go_on()?;
-        let found = entrant.work.check()?;
-        if entrant.work.is_comparable() {
-            expect(&format!("the hash of {}", entrant.name), *hash.get_or_insert(found), found)?;
-        }
-        entrant.work.slice(plan.slice.min(Duration::from_millis(100)))?;
-        // Discards the details of the warm-up.
-        entrant.work.take_details();
-    }
+    let all = Vec::from_iter(0..entrants.len());
 
-    let start = Instant::now();
-    let fits = |round: usize| round == 0 || deadline.allows(start.elapsed().div_f64(round as f64));
-    let turns = rounds::paired(
-        entrants.len(),
-        0,
-        |round| round < plan.rounds && fits(round),
-        |index, _| {
-            go_on()?;
-            entrants[index].work.windows(plan.slice)
-        },
-    )?;
-
-    let measured = entrants.iter().zip(turns).map(|(entrant, turns)| Measured {
-        name: entrant.name.clone(),
-        reference: entrant.reference.map(|r| entrants[r].name.clone()),
-        goal: entrant.goal,
-        rate: None,
-        ratio: None,
-        cpu_ratio: None,
-        to_first: None,
-        latency: None,
-        slices: turns.concat(),
-    });
-    let mut outcome = Outcome { hash: hash.unwrap_or_default(), entrants: measured.collect() };
-    outcome.summarise(&entrants.iter().map(|entrant| entrant.reference).collect::<Vec<_>>());
-    Ok(outcome)
+    let mut contest = Contest::start(entrants, plan.slice, &mut go_on)?;
+    contest.run(entrants, &all, plan.rounds, deadline, &mut go_on)?;
+    entrants.iter_mut().try_for_each(|entrant| entrant.work.finish())?;
+    Ok(contest.outcome())
 }
 
 impl Outcome {
-    /// Adds the rounds of a later run of the same candidates. Their references must have distinct names.
-    pub(crate) fn extend(&mut self, later: Outcome) {
-        for (entrant, later) in self.entrants.iter_mut().zip(later.entrants) {
-            entrant.slices.extend(later.slices);
-        }
-
-        let index = |name: &String| self.entrants.iter().position(|entrant| entrant.name == *name);
-        let references: Vec<_> =
-            self.entrants.iter().map(|entrant| index(entrant.reference.as_ref()?)).collect();
-        self.summarise(&references);
-    }
-
     /// Computes the figures from the slices, given the index of each candidate's reference.
     fn summarise(&mut self, references: &[Option<usize>]) {
         let slices: Vec<_> = self.entrants.iter().map(|entrant| entrant.slices.clone()).collect();

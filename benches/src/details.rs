@@ -32,7 +32,7 @@ pub struct Details {
     pub ring_share: Option<Summary>,
     /// The system calls per GiB that read, write, sync, enter io_uring, or manage the space and cached pages of a file.
     pub io_calls_per_gib: Option<Summary>,
-    /// The growth of the machine's page cache over a run, in bytes.
+    /// The growth of the machine's page cache since the files were created, in bytes.
     pub page_cache_bytes: Option<Summary>,
     /// The bytes written to the block device per byte of the workload. `None` without a device.
     pub device_bytes_per_byte: Option<Summary>,
@@ -46,8 +46,10 @@ pub struct Details {
     pub reads_per_second: Option<Summary>,
     /// The bytes that the process fetched from a device per read. It is 0 if all reads were cached.
     pub device_bytes_per_read: Option<Summary>,
-    /// The interface that a bare loop chose as its fastest. Extra rounds choose again, and can add another.
+    /// The interface that a bare loop chose as its fastest.
     pub interfaces: Vec<String>,
+    /// Each interface that a bare loop tried, with its units per second or, at a fixed rate, its p99 in microseconds.
+    pub interface_trials: Vec<(String, Summary)>,
     /// The number of records that the [consumers](crate::Workload::consumers) verified, over all consumers and rounds.
     pub delivered_records: u64,
     /// Pairs of a percentile and the microseconds from the start of an append until a consumer had verified the batch.
@@ -60,14 +62,12 @@ pub struct Details {
 }
 
 impl Details {
-    /// Adds the rounds of a later run of the same candidate.
+    /// Adds later rounds of the same candidate.
     pub(crate) fn extend(&mut self, later: Details) {
-        let Details { mut series, mut samples, mut interfaces, .. } = std::mem::take(self);
+        let Details { mut series, mut samples, interfaces, interface_trials, .. } = std::mem::take(self);
         series.extend(later.series);
         samples.extend(later.samples);
-        interfaces.extend(later.interfaces);
-        interfaces.dedup();
-        *self = Details { series, interfaces, ..samples.finish() };
+        *self = Details { series, interfaces, interface_trials, ..samples.finish() };
     }
 }
 
@@ -147,14 +147,21 @@ impl Recorder {
         let kernel = usage.kernel_seconds.unwrap_or(0.0) / gib;
         self.cpu.extend(cpu_seconds_per_gib.iter().map(|process| process + kernel));
 
-        self.cache.extend(usage.page_cache.map(|growth| growth as f64 / bytes as f64));
-        self.cache_bytes.extend(usage.page_cache.map(|growth| growth as f64));
+        if let Some(growth) = usage.page_cache {
+            self.record_cache(growth, bytes);
+        }
 
         if let Some(plain) = usage.plain_calls {
             self.ring_share
                 .push(usage.ring_operations as f64 / (usage.ring_operations + plain).max(1) as f64);
             self.io_calls.push((plain + usage.ring_calls + usage.other_calls) as f64 / gib);
         }
+    }
+
+    /// Records that the page cache has grown by `growth` for `bytes` of data.
+    pub(crate) fn record_cache(&mut self, growth: u64, bytes: u64) {
+        self.cache.push(growth as f64 / bytes.max(1) as f64);
+        self.cache_bytes.push(growth as f64);
     }
 
     /// Records the work of the device for a run that has moved `bytes`.
@@ -245,6 +252,7 @@ impl Recorder {
             reads_per_second: Summary::of(&self.read_rates),
             device_bytes_per_read: Summary::of(&self.read_device_bytes),
             interfaces: Vec::new(),
+            interface_trials: Vec::new(),
             delivered_records: self.delivery.records,
             delivery_percentiles_us: self.delivery.delay_ns.iter().flat_map(percentiles).collect(),
             device_reads_per_byte: Summary::of(&self.delivery_device_reads),
@@ -253,7 +261,7 @@ impl Recorder {
     }
 }
 
-fn histogram() -> Histogram<u64> {
+pub(crate) fn histogram() -> Histogram<u64> {
     Histogram::new_with_max(u64::MAX, 3).expect("three digits are a valid precision")
 }
 

@@ -13,6 +13,9 @@ use serde::Serialize;
 use crate::error::BenchError;
 use crate::stats::Summary;
 
+/// The share of the CPU time from which a machine counts as busy.
+pub(crate) const BUSY_USAGE: f64 = 0.3;
+
 /// The environment of a run. Unknown values are `None`.
 #[derive(Clone, Debug, Serialize)]
 #[non_exhaustive]
@@ -130,8 +133,8 @@ impl fmt::Display for Environment {
                 write!(f, ", limited to {:.1} GiB", gib(limit))?;
             }
         }
-        if let Some(load) = self.load {
-            write!(f, ", load {load}")?;
+        if let Some(usage) = self.cpu_usage {
+            write!(f, ", {:.0} % busy", 100.0 * usage)?;
         }
         writeln!(f, "\nkernel      {}", self.kernel)?;
         writeln!(f, "directory   {} ({:.1} GiB free)", self.dir.display(), gib(self.mount.free))?;
@@ -170,7 +173,7 @@ impl fmt::Display for Environment {
 
 impl Mount {
     /// Describes the file system of `dir`, which must be absolute.
-    fn of(dir: &Path) -> Result<Mount, BenchError> {
+    pub(crate) fn of(dir: &Path) -> Result<Mount, BenchError> {
         let failed = BenchError::io("query the file system of", dir);
         let stat = match rustix::fs::statfs(dir) {
             Ok(stat) => stat,
@@ -270,12 +273,24 @@ fn lossy<S: serde::Serializer>(path: &Path, serializer: S) -> Result<S::Ok, S::E
     serializer.collect_str(&path.display())
 }
 
+/// Returns the lowest of up to three samples, because the end of a build can keep the machine busy for a moment.
 fn cpu_usage() -> Option<f64> {
+    let mut lowest = sample_cpu_usage()?;
+    for _ in 0..2 {
+        if lowest > BUSY_USAGE {
+            lowest = lowest.min(sample_cpu_usage()?);
+        }
+    }
+    Some(lowest)
+}
+
+fn sample_cpu_usage() -> Option<f64> {
     let sample = || {
         let text = read("/proc/stat")?;
         let ticks: Vec<f64> =
             text.split_whitespace().skip(1).take(8).map_while(|field| field.parse().ok()).collect();
-        Some((*ticks.get(3)?, ticks.iter().sum::<f64>()))
+        // A core that waits for I/O, such as the writeback of a build, is idle too.
+        Some((ticks.get(3)? + ticks.get(4)?, ticks.iter().sum::<f64>()))
     };
     let (idle_before, total_before) = sample()?;
     std::thread::sleep(Duration::from_millis(100));

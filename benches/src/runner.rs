@@ -2,12 +2,11 @@
 
 use std::any::Any;
 use std::panic::{AssertUnwindSafe, catch_unwind};
-use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::{Duration, Instant};
 
 use crate::bench::{Bench, Scale};
-use crate::contest::{self, Plan};
+use crate::contest::{self, Deadline, Entrant, Plan};
 use crate::details::Details;
 use crate::error::BenchError;
 use crate::report::{Row, RowResult};
@@ -47,24 +46,9 @@ impl Bench {
         plan: Plan,
         progress: &mut dyn FnMut(f64),
     ) -> (Row, Vec<Option<Details>>) {
-        self.run_exactly(scenario, scenario.plan(self, plan), progress)
-    }
-
-    /// Like [`run_detailed`](Self::run_detailed), but does not adapt `plan` to the scenario.
-    pub(crate) fn run_exactly(
-        &mut self,
-        scenario: &Scenario,
-        plan: Plan,
-        progress: &mut dyn FnMut(f64),
-    ) -> (Row, Vec<Option<Details>>) {
-        // A backend under development can panic. The results of the other scenarios must still be reported.
-        let measured = catch_unwind(AssertUnwindSafe(|| self.measure(scenario, plan, progress)));
-        let (result, details) = match measured {
-            Ok(Ok(measured)) => measured,
-            Ok(Err(BenchError::Unsuited(why))) => (RowResult::Skipped(why), Vec::new()),
-            Ok(Err(error)) => (RowResult::Failed(error.to_string()), Vec::new()),
-            Err(panic) => (RowResult::Failed(format!("panicked: {}", panic_message(&*panic))), Vec::new()),
-        };
+        let plan = scenario.plan(self, plan);
+        let measured = catching_panics(|| self.measure(scenario, plan, progress).map_err(unmeasured));
+        let (result, details) = measured.unwrap_or_else(|failure| (failure, Vec::new()));
 
         (
             Row {
@@ -83,29 +67,62 @@ impl Bench {
         plan: Plan,
         progress: &mut dyn FnMut(f64),
     ) -> Result<(RowResult, Vec<Option<Details>>), BenchError> {
-        let stop = Arc::clone(self.stop());
-        // Relaxed: the flag publishes no other data.
-        let stopped = || stop.load(Ordering::Relaxed);
-        if stopped() {
-            return Err(BenchError::Stopped);
-        }
-        self.deadline.require(plan.slice)?;
-
-        self.clean_up_time = Duration::ZERO;
-        let start = Instant::now();
-        let mut entrants = scenario.entrants(self)?;
-        // Closing and removing the files takes at least as long as creating them.
-        let deadline = self.deadline.reserving(start.elapsed().max(self.clean_up_time));
-
-        let outcome = contest::run_unless(&mut entrants, plan, deadline, |fraction| {
+        let mut entrants = self.set_up(scenario, plan)?;
+        let outcome = contest::run_unless(&mut entrants, plan, self.rounds_deadline(), |fraction| {
             progress(fraction);
-            stopped()
+            self.is_stopped()
         })?;
         Ok((
             RowResult::Measured(outcome),
             entrants.iter_mut().map(|entrant| entrant.work.take_details()).collect(),
         ))
     }
+
+    /// Creates the candidates of a scenario.
+    pub(crate) fn set_up(&mut self, scenario: &Scenario, plan: Plan) -> Result<Vec<Entrant>, BenchError> {
+        self.go_on()?;
+        self.deadline.require(plan.slice)?;
+
+        self.slice = plan.slice;
+        self.clean_up_time = Duration::ZERO;
+        let start = Instant::now();
+        let entrants = scenario.entrants(self)?;
+        // Closing and removing the files takes at least as long as creating them.
+        self.clean_up_time = self.clean_up_time.max(start.elapsed());
+        Ok(entrants)
+    }
+
+    /// Returns the deadline for the rounds of the scenario that was set up last.
+    pub(crate) fn rounds_deadline(&self) -> Deadline {
+        self.deadline.reserving(self.clean_up_time)
+    }
+
+    pub(crate) fn is_stopped(&self) -> bool {
+        // Relaxed: the flag publishes no other data.
+        self.stop().load(Ordering::Relaxed)
+    }
+
+    /// Fails if no further slice may start.
+    pub(crate) fn go_on(&self) -> Result<(), BenchError> {
+        if self.is_stopped() {
+            return Err(BenchError::Stopped);
+        }
+        self.deadline.with_grace().require(Duration::ZERO)
+    }
+}
+
+/// Returns the result of a scenario that has ended with `error`.
+pub(crate) fn unmeasured(error: BenchError) -> RowResult {
+    match error {
+        BenchError::Unsuited(why) => RowResult::Skipped(why),
+        error => RowResult::Failed(error.to_string()),
+    }
+}
+
+/// Turns a panic into a failure. A backend under development can panic, and the other scenarios must still be reported.
+pub(crate) fn catching_panics<T>(work: impl FnOnce() -> Result<T, RowResult>) -> Result<T, RowResult> {
+    let result = catch_unwind(AssertUnwindSafe(work));
+    result.unwrap_or_else(|panic| Err(RowResult::Failed(format!("panicked: {}", panic_message(&*panic)))))
 }
 
 fn panic_message(panic: &(dyn Any + Send)) -> &str {

@@ -12,6 +12,11 @@ use crate::error::BenchError;
 /// The longest slice to which a plan is stretched.
 pub(crate) const MAX_STRETCHED_SLICE: Duration = Duration::from_secs(3);
 
+/// The fewest syncs for which a slice of durable appends has time.
+const SYNCS_PER_SLICE: u32 = 20;
+/// The fewest syncs for which the disk has time between two rolls. A roll and its retention take about ten.
+pub(crate) const SYNCS_PER_ROLL: u32 = 40;
+
 /// A named workload that creates a candidate for each backend and for each reference.
 pub struct Scenario {
     /// The name that `--scenarios` takes.
@@ -158,6 +163,18 @@ impl Scenario {
                 slice: plan.slice.saturating_mul(self.stretch).min(MAX_STRETCHED_SLICE).max(plan.slice),
             },
         }
+    }
+
+    /// Returns the length below which a slice has too few syncs or rolls on the disk of `bench`.
+    pub(crate) fn shortest_slice(&self, bench: &Bench) -> Duration {
+        let syncs = match self.category {
+            Category::Mixed => SYNCS_PER_ROLL,
+            Category::Durable | Category::Latency | Category::Sustained => SYNCS_PER_SLICE,
+            _ => 0,
+        };
+        let time = (bench.sync_time * syncs).min(MAX_STRETCHED_SLICE);
+        // Coarse steps give most runs on one disk the same slices.
+        Duration::from_millis(time.as_millis() as u64 / 50 * 50)
     }
 
     pub(crate) fn on_request(mut self) -> Scenario {

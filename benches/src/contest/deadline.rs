@@ -1,10 +1,10 @@
 //! The time by which measuring should end.
 //!
-//! The default run has 210 s, and `--quick` has 60 s. A run with selected workloads, backends or duration has a
+//! The default run has 180 s, and `--quick` has 60 s. A run with selected workloads, backends or duration has a
 //! limit only with `--time-limit`. A further round starts only if it should end in time, and a scenario that does not
 //! fit is skipped with a message. A slice is never interrupted, so a disk that stalls can exceed the limit.
 //!
-//! The extra rounds of a deciding row get the remaining time. Without a limit they get 45 s, or 15 s with `--quick`.
+//! The later rounds of the deciding rows get the remaining time. Without a limit they get 45 s, or 15 s with `--quick`.
 
 use std::time::{Duration, Instant};
 
@@ -31,13 +31,22 @@ impl Deadline {
         Deadline(self.0.map(|end| end.checked_sub(time).unwrap_or(end)))
     }
 
+    /// Returns the deadline for a `share` of the remaining time.
+    pub(crate) fn share(self, share: f64) -> Deadline {
+        self.remaining().map_or(self, |time| Deadline::after(time.mul_f64(share)))
+    }
+
+    pub(crate) fn remaining(self) -> Option<Duration> {
+        self.0.map(|end| end.saturating_duration_since(Instant::now()))
+    }
+
     pub(crate) fn with_grace(self) -> Deadline {
         Deadline(self.0.and_then(|end| end.checked_add(GRACE)))
     }
 
     /// Returns whether work that takes `time` would end before the deadline.
     pub(crate) fn allows(self, time: Duration) -> bool {
-        self.0.is_none_or(|end| time < end.saturating_duration_since(Instant::now()))
+        self.remaining().is_none_or(|remaining| time < remaining)
     }
 
     /// Fails with [`BenchError::Unsuited`] unless work that takes `time` would end before the deadline.

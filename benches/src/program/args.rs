@@ -14,7 +14,7 @@ const DEFAULT: Plan = Plan { rounds: 12, slice: Duration::from_millis(50) };
 const QUICK: Plan = Plan { rounds: 6, slice: Duration::from_millis(15) };
 const FULL: Plan = Plan { rounds: 15, slice: Duration::from_millis(200) };
 const TINY: Plan = Plan { rounds: 2, slice: Duration::from_millis(2) };
-const DEFAULT_TIME: Duration = Duration::from_secs(210);
+const DEFAULT_TIME: Duration = Duration::from_secs(180);
 const QUICK_TIME: Duration = Duration::from_secs(60);
 const MAX_ROUNDS: usize = 1_000_000;
 const MAX_SLICE: Duration = Duration::from_secs(86_400);
@@ -35,8 +35,8 @@ Exit status: 0 on success, 1 if a scenario failed, 2 for bad flags or a failed s
 
 /// Compares the I/O backends of an append-only log on this machine and recommends one.
 ///
-/// Backends and bare system-call loops take turns in short slices. Speeds are compared round by round, and a backend wins
-/// only if the 95 % interval shows that it is faster than every other one.
+/// Backends and bare system-call loops take turns in short slices. Speeds are compared round by round, and a backend is
+/// faster only if it gains at least 10 % and the interval excludes 1. A row gets more rounds until it is decided.
 #[derive(Debug, Parser)]
 #[command(name = "kseg-bench", version, after_help = EXAMPLES)]
 pub(crate) struct Args {
@@ -67,10 +67,10 @@ pub(crate) struct Args {
     #[arg(long)]
     pub(crate) list: bool,
 
-    /// Run fewer and shorter rounds, and leave out `broker` unless it is named; expect more ties
+    /// Run fewer and shorter rounds, and leave out `broker` unless it is named; expect more undecided rows
     #[arg(long, conflicts_with_all = ["full", "tiny"], help_heading = "Duration")]
     pub(crate) quick: bool,
-    /// Run longer rounds. Unless scenarios or a workload are given, run all scenarios and sweep batch size and producer count
+    /// Run longer rounds. Unless scenarios or a workload are given, run all scenarios and sweep batch size, producers, partitions and reads in flight
     #[arg(long, help_heading = "Duration")]
     pub(crate) full: bool,
     /// Only verify that every candidate produces the right result; compare nothing
@@ -81,15 +81,15 @@ pub(crate) struct Args {
     #[arg(long, value_name = "DURATION", value_parser = duration, help_heading = "Duration")]
     #[arg(conflicts_with_all = ["quick", "full", "tiny", "seconds", "render"])]
     pub(crate) soak: Option<Duration>,
-    /// Override the base length of a slice: the time that one candidate runs in one round. The default scenarios run 2 to 20
-    /// times as long, but are not extended beyond 3 s [default: 0.05]
+    /// Override the base length of a slice: the time that one candidate runs in one round. The default scenarios run up to 6
+    /// times as long, but are not extended beyond 3 s [default: 0.05, or more on a disk with slow syncs]
     #[arg(long, value_name = "SECONDS", help_heading = "Duration")]
     seconds: Option<f64>,
-    /// Run this many rounds of every scenario; a verdict needs at least 6, except in a soak, which has 1 by default
+    /// Run this many rounds of every scenario and candidate. A verdict needs at least 6, and a soak has 1 by default
     #[arg(long, value_name = "COUNT", help_heading = "Duration")]
     pub(crate) rounds: Option<usize>,
-    /// End within this time, such as 10m: leave out rounds and scenarios that do not fit, and use spare time for a close
-    /// deciding row [default: 3.5m, or 1m with --quick; none if other flags select the workloads, backends or duration]
+    /// End within this time, such as 10m: leave out rounds and scenarios that do not fit, and use spare time for
+    /// undecided rows [default: 3m, or 1m with --quick; none if other flags select the workloads, backends or duration]
     #[arg(long, value_name = "DURATION", value_parser = duration, help_heading = "Duration")]
     #[arg(conflicts_with_all = ["soak", "render"])]
     time_limit: Option<Duration>,
@@ -173,6 +173,11 @@ impl Args {
             );
         }
         Ok(Plan { rounds, slice })
+    }
+
+    /// Returns whether the user has chosen the length of a slice.
+    pub(crate) fn fixes_slice(&self) -> bool {
+        self.seconds.is_some() || self.soak.is_some()
     }
 
     /// Returns the time limit. Work that the user has chosen has none by default.
@@ -274,7 +279,7 @@ mod tests {
     #[test]
     fn only_the_preset_runs_have_a_time_limit_by_default() {
         let seconds = |flag| Args::parse_from(["", flag]).time_limit(false).map(|limit| limit.as_secs());
-        assert_eq!(["--dir=a", "--quick", "--time-limit=5m"].map(seconds), [210, 60, 300].map(Some));
+        assert_eq!(["--dir=a", "--quick", "--time-limit=5m"].map(seconds), [180, 60, 300].map(Some));
         assert_eq!(["--full", "--rounds=13", "--soak=1h", "--scenarios=all"].map(seconds), [None; 4]);
     }
 

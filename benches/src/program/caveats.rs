@@ -1,15 +1,10 @@
 //! Notes on the rows whose columns do not differ as their names suggest.
 
-use kseg_io_backends::{BackendSpec, Cache, Engine};
+use kseg_io_backends::{BackendSpec, Cache};
 
 use crate::mapped::is_mmap;
 use crate::program::model::{Candidate, Run, Scenario};
-use crate::program::units;
-use crate::program::verdict::paired;
-
-/// The warning that accompanies all advice to use `mmap`.
-pub(crate) const SIGBUS: &str =
-    "With mmap, a device error or a truncation by another program raises SIGBUS, which ends the process.";
+use crate::program::trade_offs::SIGBUS;
 
 /// Returns the notes that apply to the rows and columns of `run`.
 pub(crate) fn notes(run: &Run) -> Vec<String> {
@@ -25,7 +20,10 @@ pub(crate) fn notes(run: &Run) -> Vec<String> {
     for scenario in run.measured() {
         let sentences = match scenario.name.as_str() {
             "flush-partitions" => flush(scenario),
-            "uncached-reads" => reads(run, scenario),
+            "uncached-reads" => vec![
+                "a cache in the device or its host can serve them.".into(),
+                "Without +direct, the kernel may start a read on the calling thread.".into(),
+            ],
             "small-appends" if has_direct(scenario) => {
                 vec!["+direct can combine appends in the memory of the process before it writes them.".into()]
             }
@@ -43,7 +41,8 @@ pub(crate) fn notes(run: &Run) -> Vec<String> {
 
 /// Returns whether the reads of a custom workload were cached, or `None` without such reads.
 pub(crate) fn read_cache(run: &Run) -> Option<String> {
-    let has_reads = run.measured().flat_map(Scenario::backends).any(|one| !one.read_percentiles().is_empty());
+    let custom = run.measured().filter(|scenario| scenario.category() != crate::Category::Concurrent);
+    let has_reads = custom.flat_map(Scenario::backends).any(|one| !one.read_percentiles().is_empty());
     let note = if run.evicts {
         "The reads were of evicted records, but the latest appends stay in memory: see \"disk per read\". mmap is left out."
     } else {
@@ -68,28 +67,6 @@ fn flush(scenario: &Scenario) -> Vec<String> {
         vec!["only backends with the zeroed option, such as the default, write zeros ahead.".into()];
     if has_direct(scenario) {
         sentences.push("The flushes have 4 KiB, so +direct writes no record directly.".into());
-    }
-    sentences
-}
-
-/// Compares the ring with threads within each cache mode, because the verdict mixes the modes.
-fn reads(run: &Run, scenario: &Scenario) -> Vec<String> {
-    let mut sentences = vec![
-        "a cache in the device or its host can serve them.".into(),
-        "Without +direct, the kernel may start a read on the calling thread.".into(),
-    ];
-
-    let on = |engine| specs(scenario).filter(move |(_, spec)| spec.engine == engine);
-    for (ring, spec) in on(Engine::Uring) {
-        let Some((threads, _)) = on(Engine::Std).find(|(_, other)| other.cache == spec.cache) else {
-            continue;
-        };
-        let ratio = units::interval(paired(ring, threads));
-        sentences.push(format!(
-            "{} has {ratio} times the rate of {}.",
-            run.short(&ring.label),
-            run.short(&threads.label)
-        ));
     }
     sentences
 }

@@ -7,7 +7,6 @@ use plotters::style::text_anchor::{HPos, Pos, VPos};
 
 use crate::program::Result;
 use crate::program::model::{Candidate, Run, Scenario};
-use crate::program::preflight::TUNING;
 use crate::program::units::Unit;
 
 pub(crate) type Area<'a> = DrawingArea<SVGBackend<'a>, Shift>;
@@ -29,11 +28,11 @@ pub(crate) type Series<'a> = (&'a str, Vec<Option<Summary>>);
 /// Returns the candidates to plot with their labels: the backends and the fastest bare loop.
 pub(crate) fn plotted(scenario: &Scenario) -> Vec<(&str, &Candidate)> {
     if scenario.category() == Category::Other {
-        return scenario.candidates().iter().map(|c| (c.label.as_str(), c)).collect();
+        return scenario.candidates().iter().map(|c| (c.column.as_str(), c)).collect();
     }
     scenario
         .backends()
-        .map(|c| (c.label.as_str(), c))
+        .map(|c| (c.column.as_str(), c))
         .chain(scenario.bare_loop().map(|c| (BARE_LOOP, c)))
         .collect()
 }
@@ -190,10 +189,10 @@ pub(crate) fn shorten(label: &str, max_chars: usize) -> String {
     chars[..keep].iter().chain(&['…']).chain(&chars[chars.len() - keep..]).collect()
 }
 
-/// Gives a backend the same hue in every chart, and a fainter shade if it lacks the store's tuning.
+/// Gives a backend the same hue in every chart, and a fainter shade for plain `std` and for other options.
 fn colour(label: &str) -> RGBAColor {
     let hue = match label.split(',').next().unwrap_or(label) {
-        "std" => RGBColor(0x5B, 0xA3, 0xF5),
+        "std" | "default" => RGBColor(0x5B, 0xA3, 0xF5),
         "uring" => RGBColor(0xF0, 0xA5, 0x3A),
         "std+direct" => RGBColor(0x3F, 0xC2, 0x9A),
         "uring+direct" => RGBColor(0xE5, 0x86, 0xB8),
@@ -201,5 +200,5 @@ fn colour(label: &str) -> RGBAColor {
         BARE_LOOP => RGBColor(0xAA, 0xB2, 0xBD),
         _ => RGBColor(0xA3, 0x93, 0xF0),
     };
-    hue.mix(if label.ends_with(TUNING) || label == BARE_LOOP { 1.0 } else { 0.55 })
+    hue.mix(if label == "std" || label.contains(',') { 0.55 } else { 1.0 })
 }

@@ -17,7 +17,7 @@ pub(crate) fn table(scenario: &Scenario) -> Option<Table> {
 
     for candidate in scenario.candidates().iter().filter(|one| !one.delivery_percentiles().is_empty()) {
         table.row([
-            candidate.label.clone(),
+            candidate.column.clone(),
             scenario.unit.interval(candidate.figure()),
             units::interval(candidate.ratio),
             delay(candidate, 50.0),

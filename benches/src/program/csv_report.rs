@@ -4,6 +4,7 @@ use crate::{Category, Series, Summary};
 use serde::Serialize;
 
 use crate::program::Result;
+use crate::program::baseline::Changes;
 use crate::program::model::Run;
 use crate::program::units::Unit;
 use crate::program::verdict::Verdict;
@@ -24,7 +25,7 @@ struct Record {
     seconds: Option<f64>,
 }
 
-pub(crate) fn render(run: &Run) -> Result<String> {
+pub(crate) fn render(run: &Run, changes: Option<&Changes>) -> Result<String> {
     let mut writer = csv::Writer::from_writer(Vec::new());
     for scenario in &run.scenarios {
         let common = Record {
@@ -48,10 +49,17 @@ pub(crate) fn render(run: &Run) -> Result<String> {
             unit => unit.name().replace("/s", "_per_second"),
         };
         for candidate in scenario.candidates() {
+            let mut changes = changes.iter().flat_map(|all| &all.changes);
+            let change =
+                changes.find(|one| one.scenario == scenario.name && one.candidate == candidate.label);
+            let cpu_per_operation =
+                if scenario.counts_operations() { candidate.cpu_per_operation() } else { None };
             let metrics = [
                 (figure.clone(), candidate.figure()),
                 ("speed_to_reference".into(), candidate.ratio),
                 ("cpu_seconds_per_gib".into(), candidate.cpu()),
+                ("speed_to_baseline".into(), change.and_then(|change| change.speed_ratio)),
+                ("cpu_us_per_operation".into(), cpu_per_operation),
                 ("page_cache_growth".into(), candidate.page_cache()),
                 ("page_cache_bytes".into(), candidate.page_cache_bytes()),
                 ("reads_per_second".into(), candidate.reads_per_second()),

@@ -3,14 +3,16 @@
 use crate::{Category, Summary};
 use maud::{DOCTYPE, Markup, PreEscaped, html};
 
+use crate::program::baseline::Changes;
+use crate::program::field::Decision;
 use crate::program::model::{Axis, Candidate, Run, Scenario};
 use crate::program::recommendation::{self, Recommendation};
 use crate::program::table::{Row, Table};
 use crate::program::units::{self, Unit};
-use crate::program::verdict::{self, Verdict};
-use crate::program::{Result, activity, charts, consumers, store_targets, summary, time_series};
+use crate::program::verdict::{self, Ranking};
+use crate::program::{Result, activity, charts, consumers, interfaces, store_targets, summary, time_series};
 
-pub(crate) fn render(run: &Run, changes: Option<&Table>) -> Result<String> {
+pub(crate) fn render(run: &Run, changes: Option<&Changes>) -> Result<String> {
     let machine = &run.environment;
     let page = html! {
         (DOCTYPE)
@@ -29,30 +31,20 @@ pub(crate) fn render(run: &Run, changes: Option<&Table>) -> Result<String> {
                     @if let Some(reason) = &scenario.failed { p.warning { (scenario.name) " failed: " (reason) } }
                     @if let Some(reason) = &scenario.skipped { p.muted { (scenario.name) " was skipped: " (reason) } }
                 }
-                @if let Some(Recommendation { advice, code, exceptions }) = recommendation::overall(run) {
-                    h2 { "Recommendation" }
-                    div.card {
-                        h3 { "For " (advice.workload) ", use" }
-                        code.choice { (advice.backend) }
-                        pre { code { (code) } }
-                        @for line in &advice.evidence { p { (line) } }
-                        @if !exceptions.is_empty() {
-                            h4 { "Exceptions, if a program does only this" }
-                            ul { @for line in &exceptions { li { (line) } } }
-                        }
-                        p.muted { "Brackets and whiskers show 95 % intervals." }
-                    }
-                }
+                (answer(run)?)
                 @if let Some(targets) = store_targets::table(run) { h2 { "Targets for the store" } div.card { (table(&targets)) } }
                 @for overview in summary::overview(run, usize::MAX) { h2 { "Summary" } div.card { (table(&overview)) } }
                 @for activity in activity::tables(run, usize::MAX) { h2 { (activity::TITLE) } div.card { (table(&activity)) } }
-                @if let Some(changes) = changes { h2 { "Changes since the baseline" } div.card { (table(changes)) } }
+                @if let Some(loops) = interfaces::bare_loops(run) { h2 { (interfaces::BARE_TITLE) } div.card { (table(&loops)) } }
+                @if let Some(changes) = changes { h2 { "Changes since the baseline" } div.card { (table(&changes.table(run))) } }
                 @for (category, heading) in summary::GROUPS.into_iter().chain([(Category::Other, "Other scenarios")]) {
                     @if run.in_category(category).next().is_some() { h2 { (heading) } }
                     @for scenario in run.in_category(category) { (section(run, scenario)?) }
                 }
                 (sweep(run, Axis::BatchKib, "Sustained throughput by batch size (KiB)")?)
                 (sweep(run, Axis::Producers, "Durable appends by number of producers")?)
+                (sweep(run, Axis::Partitions, "Appends with a consumer by number of partitions")?)
+                (sweep(run, Axis::ReadsInFlight, "Cold reads by number of reads in flight")?)
                 h2 { "Environment" }
                 dl.card {
                     dt { "Directory" } dd { (machine.dir) }
@@ -64,12 +56,56 @@ pub(crate) fn render(run: &Run, changes: Option<&Table>) -> Result<String> {
     Ok(page.into_string())
 }
 
-fn section(run: &Run, scenario: &Scenario) -> Result<Markup> {
+/// Returns the recommendation next to the chart of the first ranked row.
+fn answer(run: &Run) -> Result<Markup> {
+    let Some(Recommendation { advice, answer, code, exceptions }) = recommendation::overall(run) else {
+        return Ok(html! {});
+    };
+    let first = Ranking::all(run)[0].scenario;
+
+    Ok(html! {
+        div.card.answer {
+            div {
+                h3 { "Recommendation for " (advice.workload) }
+                p.choice { (answer) }
+                @for line in &advice.evidence { p { (line) } }
+                pre { code { (code) } }
+            }
+            div.chart { h3 { (first.title()) } (main_chart(first)?) }
+            div {
+                ul { @for line in interfaces::lines(run) { li { (line) } } }
+                @if !exceptions.is_empty() {
+                    h4 { "Exceptions, if a program does only this" }
+                    ul { @for line in &exceptions { li { (line) } } }
+                }
+                p.muted { "The ratios here have 99 % intervals that allow for the repeated tests. Charts and tables show medians with 95 % intervals." }
+            }
+        }
+    })
+}
+
+fn main_chart(scenario: &Scenario) -> Result<Markup> {
     let unit = scenario.unit;
     let caption = match unit {
         Unit::Arrivals => "p99 latency, lower is better".into(),
         _ => format!("Throughput in {}, higher is better", unit.name()),
     };
+    Ok(figure(&caption, charts::bars(scenario, Candidate::figure, &|value| unit.format(value))?))
+}
+
+fn cpu_chart(scenario: &Scenario) -> Result<Markup> {
+    Ok(if scenario.counts_operations() {
+        let bars = charts::bars(scenario, Candidate::cpu_per_operation, &|us| Unit::Arrivals.format(us))?;
+        figure("CPU time per operation, lower is better", bars)
+    } else {
+        figure(
+            "CPU seconds per GiB, lower is better",
+            charts::bars(scenario, Candidate::cpu, &units::digits)?,
+        )
+    })
+}
+
+fn section(run: &Run, scenario: &Scenario) -> Result<Markup> {
     let pooled = |c: &Candidate| c.percentiles().iter().map(|&(_, us)| Summary::of(&[us])).collect();
     let latencies: Vec<_> =
         charts::plotted(scenario).into_iter().map(|(label, c)| (label, pooled(c))).collect();
@@ -77,23 +113,20 @@ fn section(run: &Run, scenario: &Scenario) -> Result<Markup> {
     Ok(html! { section.card {
         h3 {
             (scenario.title()) " "
-            @match Verdict::of(run, scenario) {
-                Verdict::Winner(name) => span.badge.best { "winner: " (name) },
-                _ => span.badge { (verdict::best(run, scenario)) },
-            }
+            span.badge.best[verdict::decision(run, scenario) == Some(Decision::Faster)] { (verdict::best(run, scenario)) }
         }
         p.muted { code { (scenario.name) } " · " (scenario.description(run)) }
         div.grid {
-            (figure(&caption, charts::bars(scenario, Candidate::figure, &|value| unit.format(value))?))
+            (main_chart(scenario)?)
             (figure("Latency percentiles over all rounds, log scale", percentiles))
-            (figure("CPU seconds per GiB, lower is better", charts::bars(scenario, Candidate::cpu, &units::digits)?))
+            (cpu_chart(scenario)?)
             (figure("Page-cache growth per byte", charts::bars(scenario, Candidate::page_cache, &units::digits)?))
         }
         @if let Some(figures) = consumers::table(scenario) { (table(&figures)) }
         @if let Some(figures) = summary::continuous(run, scenario) {
             (table(&figures))
             @if scenario.candidates().iter().any(|candidate| candidate.series().len() > 1) {
-                p.muted { "The charts show the rounds end to end. Each round starts with new files." }
+                p.muted { "The charts show the rounds end to end." }
             }
             div.grid.series { @for metric in &time_series::METRICS {
                 (figure(metric.caption, time_series::draw(scenario, metric, charts::WIDTH, None)?))

@@ -7,35 +7,37 @@ use crate::program::model::{Candidate, Run, Scenario};
 use crate::program::recommendation::{self, Recommendation};
 use crate::program::table::{Row, Table};
 use crate::program::units::{self, Unit};
-use crate::program::{activity, caveats, consumers, store_targets, summary, verdict};
+use crate::program::{activity, caveats, consumers, interfaces, store_targets, summary, verdict};
 
 pub(crate) fn render(run: &Run) -> String {
     let mut arguments = run.arguments.clone();
     let paths = arguments.as_deref_mut().map(take_paths).unwrap_or_default();
     let mut text = String::from(
         "# Benchmark figures\n\nA ratio above 1 means that kseg is faster. Brackets are 95 % intervals. The sections come from \
-         separate runs, so compare figures only within a section.\n\n## Backends\n\n",
+         separate runs, so compare figures only within a section.\n\n## Backends\n",
     );
-    for (name, value) in summary::setup(run, arguments.as_deref()) {
-        text += &format!("- **{name}:** {}\n", escape(&value));
-    }
     for warning in summary::warnings(run) {
         text += &format!("\n> {warning}\n");
     }
-    if let Some(Recommendation { advice, exceptions, .. }) = recommendation::overall(run) {
-        text += &format!("\nFor {}, use **{}**.\n\n", advice.workload, escape(advice.backend));
+    if let Some(Recommendation { advice, answer, exceptions, .. }) = recommendation::overall(run) {
+        text += &format!("\nFor {}, **{}**.\n\n", advice.workload, escape(&answer));
         text.extend(advice.evidence.iter().map(|line| format!("- {}\n", escape(line))));
+        text.extend(interfaces::lines(run).iter().map(|line| format!("- {}\n", escape(line))));
         text.extend(exceptions.iter().map(|line| format!("- Exception for {}\n", escape(line))));
     }
     if let Some(targets) = store_targets::table(run) {
         text += &format!("\n## Targets for the store\n\n{}", table(&targets));
     }
-    let mut workloads = Table::new(["scenario", "workload", "best"]);
+    let mut workloads = Table::new(["workload", "scenario", "description", "verdict"]);
     for scenario in run.measured() {
         let about = paths.iter().fold(scenario.description(run), |about, path| about.replace(path, "PATH"));
-        workloads.row([scenario.name.clone(), about, verdict::best(run, scenario)]);
+        workloads.row([
+            scenario.title().to_owned(),
+            scenario.name.clone(),
+            about,
+            verdict::best(run, scenario),
+        ]);
     }
-    text += &format!("\n{}", table(&workloads));
     let figure = |scenario: &Scenario, backend: &Candidate| scenario.unit.interval(backend.figure());
     if fits_a_matrix(run) {
         text += &matrix(run, "rate or p99 latency", figure);
@@ -61,9 +63,16 @@ pub(crate) fn render(run: &Run) -> String {
     for figures in run.measured().filter_map(consumers::table) {
         text += &format!("\n{}", table(&figures));
     }
+    text += &format!("\n### Workloads and machine\n\n{}\n", table(&workloads));
+    for (name, value) in summary::setup(run, arguments.as_deref()) {
+        text += &format!("- **{name}:** {}\n", escape(&value));
+    }
     text.extend(caveats::notes(run).iter().map(|note| format!("\n{}\n", escape(note))));
     for activity in activity::tables(run, usize::MAX) {
         text += &format!("\n### {}\n\n{}", activity::TITLE, table(&activity));
+    }
+    if let Some(loops) = interfaces::bare_loops(run) {
+        text += &format!("\n### {}\n\n{}", interfaces::BARE_TITLE, table(&loops));
     }
     // The reasons are omitted because they contain paths.
     for scenario in run.scenarios.iter().filter(|scenario| scenario.candidates().is_empty()) {
@@ -75,11 +84,10 @@ pub(crate) fn render(run: &Run) -> String {
 
 /// Returns a table of the latencies of reads, or `None` if the scenario has none.
 fn read_latencies(scenario: &Scenario) -> Option<String> {
-    let mut latencies =
-        Table::new([scenario.name.as_str(), "reads", "disk per read", "read p50", "read p99"]);
+    let mut latencies = Table::new([scenario.title(), "reads", "disk per read", "read p50", "read p99"]);
     for one in scenario.candidates().iter().filter(|one| !one.read_percentiles().is_empty()) {
         latencies.row([
-            one.label.clone(),
+            one.column.clone(),
             summary::read_rate(one),
             summary::disk_per_read(one),
             summary::read_latency(one, 50.0),
@@ -106,10 +114,10 @@ fn relative_speed(backend: &Candidate) -> String {
 
 /// Returns a table with a row for each backend and a column for each scenario.
 fn matrix(run: &Run, title: &str, cell: impl Fn(&Scenario, &Candidate) -> String) -> String {
-    let mut matrix = Table::new([title].into_iter().chain(run.measured().map(|scenario| &*scenario.name)));
-    for Candidate { label, .. } in run.measured().take(1).flat_map(Scenario::candidates) {
+    let mut matrix = Table::new([title].into_iter().chain(run.measured().map(Scenario::title)));
+    for Candidate { label, column, .. } in run.measured().take(1).flat_map(Scenario::candidates) {
         let cells = run.measured().filter_map(|one| Some(cell(one, one.candidate(label)?)));
-        matrix.row([label.clone()].into_iter().chain(cells));
+        matrix.row([column.clone()].into_iter().chain(cells));
     }
     format!("\n{}", table(&matrix))
 }

@@ -1,24 +1,27 @@
 //! Runs the selected scenarios and records the results.
 
+use std::collections::BTreeMap;
 use std::ffi::OsString;
 use std::process::ExitCode;
 use std::sync::Arc;
+use std::time::Duration;
 
 use crate::{Bench, Environment, Medium, Plan, Report, RowResult, Scale, Scenario};
 use kseg_io_backends::Backend;
-use serde_json::{Value, json};
+use serde_json::json;
 
 use crate::bench::WorkDir;
 use crate::contest::Deadline;
 use crate::program::args::{Args, default_dir};
-use crate::program::model::{METHOD, Run, Sweep};
+use crate::program::model::{METHOD, Run};
 use crate::program::progress::{Progress, label};
+use crate::program::race::{Entry, Race, to_run};
 use crate::program::signals::Stop;
-use crate::program::trial::Trial;
-use crate::program::{Result, preflight, recommendation, selection, stream_rate, terminal};
+use crate::program::trade_offs::Properties;
+use crate::program::{Result, preflight, selection, stream_rate, terminal};
 
 /// The share of a time limit that is planned for measuring. The rest is for a late round, the clean-up and the reports.
-const MEASURING_SHARE: f64 = 0.92;
+const MEASURING_SHARE: f64 = 0.96;
 
 /// Returns the results and the exit status. The data files are removed on return.
 pub(crate) fn run(
@@ -40,6 +43,9 @@ pub(crate) fn run(
 
     let dir = args.dir.clone().unwrap_or_else(default_dir);
     WorkDir::remove_abandoned(&dir);
+    if time_limit.is_some() {
+        preflight::finish_writeback(&dir);
+    }
     let environment = Environment::of(&dir)?;
     let mut backends = preflight::backends(args.backends.as_deref(), &dir)?;
     custom.into_iter().try_for_each(|backend| backends.add_custom(backend))?;
@@ -48,6 +54,11 @@ pub(crate) fn run(
         .with_durable_backends(backends.durable)
         .stopping(Arc::clone(&stop.requested));
     bench.deadline = deadline.unwrap_or_default();
+    if let Some(sync_us) = environment.sync_us
+        && !args.tiny
+    {
+        bench.sync_time = Duration::from_secs_f64(sync_us.median / 1e6);
+    }
     if let Some(rate) = args.rate {
         bench = bench.arriving(rate)?;
     }
@@ -61,7 +72,8 @@ pub(crate) fn run(
     let stream = has_stream.then(|| set_stream_rate(&mut bench, args, baseline, environment.mount.free));
     let own_plan = |scenario: &Scenario| {
         let own = scenario.plan(&bench, plan);
-        Plan { rounds: args.rounds.unwrap_or(own.rounds), ..own }
+        let shortest = if args.fixes_slice() { Duration::ZERO } else { scenario.shortest_slice(&bench) };
+        Plan { rounds: args.rounds.unwrap_or(own.rounds), slice: own.slice.max(shortest) }
     };
     let plans: Vec<_> = scenarios.iter().map(own_plan).collect();
     preflight::check_space(&dir, bench.planned_disk_bytes(&scenarios, &plans), environment.mount.free)?;
@@ -105,74 +117,32 @@ pub(crate) fn run(
     json["store_default"] = json!(preflight::store_default()?.to_string());
     json["unavailable"] = json!(backends.unavailable);
     json["in_memory"] = json!(in_memory);
+    json["properties"] = json!(properties(&bench));
     json["sync_is_noop"] = json!(report.environment.sync_is_noop());
 
-    let mut trials = run_each(&mut bench, &scenarios, &plans, &stop)?;
+    let entries = scenarios.into_iter().zip(plans).zip(sweeps);
+    let entries = Vec::from_iter(entries.map(|((scenario, plan), sweep)| Entry { scenario, plan, sweep }));
+    let is_adaptive = args.rounds.is_none() && args.soak.is_none();
+    let extra_time = is_adaptive.then(|| args.usual_time() / 4);
+    let progress = Progress::new(&entries, bench.deadline)?;
+    let trials = Race { bench: &mut bench, header: &json, extra_time, progress }.run(&entries)?;
     let is_complete = trials.len() == count;
-    if is_complete && args.rounds.is_none() && args.soak.is_none() {
-        let close = recommendation::close_rows(&to_run(json.clone(), &trials, &sweeps)?);
-        bench.deadline = deadline.unwrap_or_else(|| Deadline::after(args.usual_time() / 4));
-        for trial in trials.iter_mut().filter(|trial| close.contains(&trial.scenario.name)) {
-            if stop.signal().is_none() {
-                extend(&mut bench, trial);
-            }
-        }
-    }
 
     json["interrupted"] = json!(stop.signal().is_some() || !is_complete);
-    let has_failed = trials.iter().any(|trial| matches!(trial.row.result, RowResult::Failed(_)));
+    let has_failed = trials.iter().any(|trial| matches!(trial.row().result, RowResult::Failed(_)));
     let code = match stop.signal() {
         Some(signal) => ExitCode::from(128_u8.saturating_add(signal)),
         None if has_failed => ExitCode::FAILURE,
         None => ExitCode::SUCCESS,
     };
-    Ok((to_run(json, &trials, &sweeps)?, code))
+    Ok((to_run(json, &trials)?, code))
 }
 
-/// Runs the scenarios until a signal arrives or the output is closed.
-fn run_each<'a>(
-    bench: &mut Bench,
-    scenarios: &'a [Scenario],
-    plans: &[Plan],
-    stop: &Stop,
-) -> Result<Vec<Trial<'a>>> {
-    let mut progress = Progress::new(scenarios, plans)?;
-    let mut trials = Vec::new();
-    for (scenario, &plan) in scenarios.iter().zip(plans) {
-        let trial = Trial::run(bench, scenario, plan, &mut |done| progress.update(scenario.title(), done));
-        let printed = progress.finish_scenario(scenario, &trial.row);
-        trials.push(trial);
-
-        if printed.is_err() || stop.signal().is_some() {
-            break;
-        }
-    }
-    Ok(trials)
-}
-
-/// Gives a close deciding row more rounds, if there is time.
-fn extend(bench: &mut Bench, trial: &mut Trial<'_>) {
-    let label = label(trial.scenario);
-    // Printing the results reports a closed output.
-    let print = |status: &str| drop(terminal::print(&format!("{label:40} {status}\n")));
-    if !trial.can_extend(bench) {
-        print("close, but more rounds need a higher --time-limit");
-        return;
-    }
-
-    print("close, so it gets more rounds");
-    trial.extend(bench);
-    match &trial.row.result {
-        RowResult::Failed(reason) => print(&format!("FAILED: {reason}")),
-        _ => print(&format!("{} rounds in total", trial.plan.rounds)),
-    }
-}
-
-/// Completes a report with its scenarios.
-fn to_run(mut json: Value, trials: &[Trial<'_>], sweeps: &[Option<Sweep>]) -> Result<Run> {
-    let rows = trials.iter().zip(sweeps).map(|(trial, &sweep)| trial.to_json(sweep));
-    json["scenarios"] = rows.collect::<Result<_>>()?;
-    Run::from_json(json)
+/// Returns the properties of each backend by its name. The scenarios report a backend that fails.
+fn properties(bench: &Bench) -> BTreeMap<&str, Properties> {
+    let probed =
+        bench.backends().iter().map(|backend| (backend.name(), Properties::probe(backend, bench.dir())));
+    probed.filter_map(|(name, properties)| Some((name, properties.ok()?))).collect()
 }
 
 /// Sets the rate of the scaled streams, and returns the reason for it.

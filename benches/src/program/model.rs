@@ -12,10 +12,12 @@ use serde_json::Value;
 
 use crate::mapped::{TUNED_MMAP, is_mmap};
 use crate::program::Result;
+use crate::program::field::Rounds;
+use crate::program::trade_offs::Properties;
 use crate::program::units::Unit;
 
 /// The version of the measuring method. Increase it when figures stop being comparable with earlier ones.
-pub(crate) const METHOD: u32 = 5;
+pub(crate) const METHOD: u32 = 6;
 
 #[derive(Deserialize)]
 pub(crate) struct Run {
@@ -32,6 +34,8 @@ pub(crate) struct Run {
     /// The backends that store nothing in files. Earlier reports lack the field, and have only `memory` of that kind.
     #[serde(default)]
     in_memory: Vec<String>,
+    #[serde(default)]
+    properties: HashMap<String, Properties>,
     #[serde(default)]
     pub(crate) interrupted: bool,
     #[serde(default)]
@@ -145,6 +149,8 @@ pub(crate) struct Sweep {
 pub(crate) enum Axis {
     BatchKib,
     Producers,
+    Partitions,
+    ReadsInFlight,
 }
 
 #[derive(Deserialize)]
@@ -159,6 +165,13 @@ pub(crate) struct Candidate {
     /// The name, numbered if it repeats within the scenario.
     #[serde(skip)]
     pub(crate) label: String,
+    /// The name in tables and charts.
+    #[serde(skip)]
+    pub(crate) column: String,
+    #[serde(skip)]
+    pub(crate) rounds: Rounds,
+    #[serde(skip)]
+    pub(crate) properties: Properties,
     /// Whether it is a backend that stores nothing in files.
     #[serde(skip)]
     pub(crate) is_in_memory: bool,
@@ -188,6 +201,8 @@ struct Details {
     device_bytes_per_read: Option<Summary>,
     #[serde(default)]
     interfaces: Vec<String>,
+    #[serde(default)]
+    interface_trials: Vec<(String, Summary)>,
     #[serde(default)]
     delivery_percentiles_us: Vec<(f64, f64)>,
     device_reads_per_byte: Option<Summary>,
@@ -254,7 +269,27 @@ impl Run {
                 *label = if count == 1 { name.clone() } else { format!("{name} #{count}") };
             }
         }
+
+        run.complete_candidates();
         Ok(run)
+    }
+
+    /// Sets the fields of the candidates that depend on the rest of the run.
+    fn complete_candidates(&mut self) {
+        let labels = self.scenarios.iter().flat_map(Scenario::candidates).map(|one| &one.label);
+        let columns: HashMap<_, _> =
+            labels.map(|label| (label.clone(), self.short(label).to_owned())).collect();
+
+        for scenario in &mut self.scenarios {
+            let rounds = scenario.plan.as_ref().unwrap_or(&self.plan).rounds.max(1);
+            for one in scenario.measured.iter_mut().flat_map(|outcome| &mut outcome.entrants) {
+                let windows = if self.soak { one.slices.len() / rounds } else { 1 };
+                one.rounds = one.by_round(windows.max(1));
+                one.column.clone_from(&columns[&one.label]);
+                one.properties =
+                    self.properties.get(&one.name).copied().unwrap_or_else(|| Properties::of_name(&one.name));
+            }
+        }
     }
 
     pub(crate) fn is_store_default(&self, backend: &str) -> bool {
@@ -314,6 +349,12 @@ impl Scenario {
         matches!(&*self.name, "custom" | "replay")
     }
 
+    /// Returns whether the CPU time is shown per operation, and not per GiB.
+    pub(crate) fn counts_operations(&self) -> bool {
+        self.unit != Unit::Bytes
+            && self.backends().all(|one| one.neighbour_share().is_none() && one.cpu_per_operation().is_some())
+    }
+
     pub(crate) fn is_continuous(&self) -> bool {
         self.candidates().iter().any(|candidate| !candidate.series().is_empty())
     }
@@ -348,7 +389,17 @@ impl Scenario {
 }
 
 impl Candidate {
-    /// Returns the speed in each round. Higher is better.
+    /// Returns one value for each round. The `windows` of a soak's turn are not independent, so they count once.
+    fn by_round(&self, windows: usize) -> Rounds {
+        let median =
+            |turn: &[Slice]| Some(Summary::of(&Vec::from_iter(turn.iter().map(Slice::speed)))?.median);
+        let speeds = Vec::from_iter(self.slices.chunks(windows).filter_map(median));
+        let stream_shares =
+            self.series().iter().take(speeds.len()).filter_map(|series| series.neighbour_share).collect();
+        Rounds { speeds, stream_shares }
+    }
+
+    /// Returns the speed in each slice or window. Higher is better.
     pub(crate) fn speeds(&self) -> impl ExactSizeIterator<Item = f64> {
         self.slices.iter().map(Slice::speed)
     }
@@ -364,6 +415,22 @@ impl Candidate {
 
     pub(crate) fn cpu(&self) -> Option<Summary> {
         self.details.as_ref()?.cpu_seconds_per_gib
+    }
+
+    /// Returns the microseconds of CPU time per counted operation.
+    pub(crate) fn cpu_per_operation(&self) -> Option<Summary> {
+        let factor = self.bytes_per_unit()? / f64::from(1 << 30) * 1e6;
+        let mut cpu = self.cpu()?;
+        cpu.median *= factor;
+        if let Some(interval) = &mut cpu.interval {
+            interval.low *= factor;
+            interval.high *= factor;
+        }
+        Some(cpu)
+    }
+
+    pub(crate) fn interface_trials(&self) -> &[(String, Summary)] {
+        self.details.as_ref().map_or(&[], |details| &details.interface_trials)
     }
 
     pub(crate) fn page_cache(&self) -> Option<Summary> {

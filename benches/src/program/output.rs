@@ -8,16 +8,18 @@ use std::path::{Path, PathBuf};
 use serde_json::{Value, json};
 
 use crate::program::args::{Args, default_dir};
+use crate::program::baseline::Changes;
 use crate::program::model::Run;
-use crate::program::table::Table;
-use crate::program::verdict::{self, Verdict};
-use crate::program::{Result, charts, csv_report, html, markdown, recommendation, terminal, time_series};
+use crate::program::verdict::{self, Ranking, Verdict};
+use crate::program::{
+    Result, charts, csv_report, html, interfaces, markdown, recommendation, terminal, time_series,
+};
 
 /// A file name and the function that renders it from a run and its changes since the baseline. An empty file is skipped.
-type Format = (&'static str, fn(&Run, Option<&Table>) -> Result<String>);
+type Format = (&'static str, fn(&Run, Option<&Changes>) -> Result<String>);
 
-const JSON: Format = ("report.json", |run, _| to_json(run));
-const CSV: Format = ("report.csv", |run, _| csv_report::render(run));
+const JSON: Format = ("report.json", to_json);
+const CSV: Format = ("report.csv", csv_report::render);
 const HTML: Format = ("report.html", html::render);
 const FIGURES: Format = ("figures.md", |run, _| Ok(markdown::render(run)));
 const CHART: Format = ("throughput.svg", |run, _| charts::overview(run));
@@ -54,19 +56,19 @@ impl Output {
     }
 
     /// Writes the JSON report to standard output, if that was requested.
-    pub(crate) fn print_json(&self, run: &Run) -> Result<()> {
+    pub(crate) fn print_json(&self, run: &Run, changes: Option<&Changes>) -> Result<()> {
         if self.prints_json {
-            terminal::write_stdout(&to_json(run)?)?;
+            terminal::write_stdout(&to_json(run, changes)?)?;
         }
         Ok(())
     }
 
     /// Writes the reports and returns their paths. If no scenario finished, only `--json` is written.
-    pub(crate) fn write(&self, run: &Run, changes: Option<&Table>) -> Result<Vec<PathBuf>> {
+    pub(crate) fn write(&self, run: &Run, changes: Option<&Changes>) -> Result<Vec<PathBuf>> {
         let mut written = Vec::new();
         if let Some(path) = &self.json {
             // Written in place, because it may be a pipe or a device.
-            fs::write(path, to_json(run)?).map_err(failed(path))?;
+            fs::write(path, to_json(run, changes)?).map_err(failed(path))?;
             written.push(path.clone());
         }
         if run.scenarios.iter().any(|scenario| !scenario.candidates().is_empty()) {
@@ -128,7 +130,7 @@ fn failed(path: &Path) -> impl FnOnce(io::Error) -> String {
     move |error| format!("cannot write to {}: {error}", path.display())
 }
 
-fn to_json(run: &Run) -> Result<String> {
+fn to_json(run: &Run, changes: Option<&Changes>) -> Result<String> {
     let mut json = run.json.as_object().ok_or("the report is not a JSON object")?.clone();
     let verdicts: Value =
         run.scenarios.iter().map(|s| (s.name.clone(), json!(Verdict::of(run, s)))).collect();
@@ -137,5 +139,18 @@ fn to_json(run: &Run) -> Result<String> {
     json.insert("ties".into(), ties);
     json.insert("recommendations".into(), json!(recommendation::by_workload(run)));
     json.insert("recommendation".into(), json!(recommendation::overall(run)));
+    json.insert("decisions".into(), Ranking::all(run).iter().map(decision).collect());
+    json.insert("interfaces".into(), json!(interfaces::effects(run)));
+    if let Some(changes) = changes {
+        json.insert("baseline".into(), json!(changes));
+    }
     Ok(serde_json::to_string_pretty(&json)? + "\n")
+}
+
+/// Returns the entry of a row under `decisions`.
+fn decision(row: &Ranking<'_>) -> (String, Value) {
+    let leaders = Vec::from_iter(row.leaders().into_iter().map(|leader| &leader.label));
+    let entry =
+        json!({ "result": row.field.decision(), "leaders": leaders, "incumbent": row.incumbent().label });
+    (row.scenario.name.clone(), entry)
 }

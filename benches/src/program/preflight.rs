@@ -106,6 +106,14 @@ pub(crate) fn check_space(dir: &Path, needed: u64, free: u64) -> Result<()> {
     .into())
 }
 
+/// Writes the dirty data of the file system, such as that of the build, which would otherwise slow the first rows.
+pub(crate) fn finish_writeback(dir: &Path) {
+    // The next step reports a directory that cannot be used.
+    if let Ok(dir) = std::fs::File::open(dir) {
+        let _ = rustix::fs::syncfs(dir);
+    }
+}
+
 /// Raises the soft limit on open files, which workloads with many partitions exceed.
 pub(crate) fn raise_open_files() {
     let limit = getrlimit(Resource::Nofile);

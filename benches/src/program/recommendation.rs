@@ -1,33 +1,23 @@
 //! Recommends one backend for a program, and names the workloads in which another one is better.
 //!
 //! 1. `mixed` decides. Without it, the rows that ran through a store do. If there are none, all rows do, and the advice is for `kseg-log`.
-//! 2. The leaders of a row are the backends that no other beats, and whose median is within a factor of 1.5 of the best. The table marks them
-//!    with `*`, or with `?` if a backend that lost has a better median.
-//! 3. The store's default remains a leader unless another backend is clearly better. That backend must beat it, or be ahead by that factor
-//!    and pass a paired t-test on the logarithms of the speeds, at 95 %.
-//! 4. The backend that leads the most deciding rows is chosen. Among equals, the order is the default, a backend that is clearly better than
-//!    the default, the leader of the most other rows, and the one closest to plain `std`.
-//! 5. An exception is a row in which a leader is clearly better than the chosen backend, by over 10 %.
-//! 6. `mmap` takes the lead from another backend only if it is clearly better. It is chosen, or is an exception, only for a row that no other
-//!    engine leads. That advice says that a device error or a truncation by another program raises `SIGBUS`.
+//! 2. The incumbent is the store's default, or the simplest backend if that did not run.
+//! 3. A backend replaces it only if it is [faster](super::rule) in a deciding row, and slower neither in another one nor in `broker`.
+//! 4. Among several such backends, the one that leads the most deciding rows is chosen, and then the one closest to plain `std`.
+//! 5. An exception is a row in which a leader is faster than the chosen backend.
 
 use std::cmp::Reverse;
-use std::collections::BTreeSet;
 
 use crate::Category;
 use serde::Serialize;
 
-use crate::mapped::is_mmap;
-use crate::program::caveats::SIGBUS;
+use crate::program::field::Decision;
 use crate::program::model::{Candidate, Run, Scenario};
 use crate::program::preflight::is_custom;
+use crate::program::rule::{MIN_ROUNDS, Standing};
+use crate::program::trade_offs;
 use crate::program::units::{self, Unit};
-use crate::program::verdict::{
-    RANKED, Verdict, contends, is_clearly_better, is_ranked, is_unbeaten, keeps_up, paired, ratio,
-};
-
-/// The smallest difference that is worth an exception or a warning.
-const LARGE_RATIO: f64 = 1.1;
+use crate::program::verdict::{RANKED, Ranking, complexity};
 
 /// The backend to use for a kind of workload.
 #[derive(Serialize)]
@@ -42,113 +32,106 @@ pub(crate) struct Advice<'a> {
 pub(crate) struct Recommendation<'a> {
     #[serde(flatten)]
     pub(crate) advice: Advice<'a>,
+    /// The advice in a few words, such as `keep the default`.
+    pub(crate) answer: String,
     /// The Rust expression that selects the backend.
     pub(crate) code: String,
     pub(crate) exceptions: Vec<String>,
 }
 
-/// Recommends a leader of the [`deciding`] rows.
 pub(crate) fn overall(run: &Run) -> Option<Recommendation<'_>> {
     let deciding = deciding(run);
-    let choice = choose(run, &deciding)?;
-    let uses_store = deciding[0].uses_store();
-    let workload = match deciding[0].category() {
+    let first = deciding.first()?;
+    let uses_store = first.scenario.uses_store();
+    let workload = match first.scenario.category() {
         Category::Mixed => "a mixed load",
         _ if uses_store => "the measured workloads",
         _ => "the measured workloads on kseg-log",
     };
 
-    let mut evidence = evidence(run, "", &deciding, choice);
-    if let [scenario] = deciding[..] {
-        let others = scenario.file_backends().filter(|c| c.label != choice.label);
-        let unbeaten = others.filter(|c| is_unbeaten(run, scenario, &c.label));
-        let (tied, slow): (Vec<_>, Vec<_>) = unbeaten.partition(|c| contends(run, scenario, c));
-        evidence.extend(labels(tied.into_iter()).map(|tied| format!("Tied with {tied}.")));
-        evidence.extend(labels(slow.into_iter()).map(|slow| {
-            format!("It is probably better than {slow}, with which most rounds were far slower.")
-        }));
+    let mut guards = Ranking::all(run);
+    guards.retain(|row| row.scenario.category() == Category::Broker);
+    let choice = choose(&deciding, &guards);
+    let is_default = run.is_store_default(&choice.name);
+    let replaces_default = !is_default && run.is_store_default(&first.incumbent().name);
+
+    let mut evidence = evidence(run, &deciding, &guards, choice);
+    if replaces_default && guards.is_empty() {
+        evidence.push(
+            "Many partitions with a consumer were not measured. Check them with --scenarios broker.".into(),
+        );
     }
     if !uses_store {
         evidence.push("Add --store to get advice for a store, whose journal changes the result.".into());
-    } else if run.is_store_default(&choice.name) {
-        evidence.push("This is the store's default, so Store::open already uses it.".into());
     }
 
-    let exception = |scenario: &Scenario| {
-        let chosen = scenario.candidate(&choice.label)?;
-        let leaders =
-            scenario.file_backends().filter(|c| contends(run, scenario, c) && is_eligible(run, scenario, c));
-        let better = leaders.filter(|c| is_clearly_better(c, chosen) && ratio(c, chosen) > LARGE_RATIO);
-        let better = better.min_by_key(|c| complexity(&c.name))?;
-        let layer = if uses_store && !scenario.uses_store() { " (on kseg-log)" } else { "" };
-        let warning = if is_mmap(&better.name) { format!(". {SIGBUS}") } else { String::new() };
-        Some(format!(
-            "{}: \"{}\" has {}{layer}{warning}",
-            scenario.title(),
-            better.name,
-            gain(scenario, better, chosen)?
-        ))
+    let answer = match (is_default, replaces_default) {
+        (true, _) => "keep the default".to_owned(),
+        (_, true) => format!("change from the default to {}", choice.column),
+        _ => format!("use {}", choice.column),
     };
+    let exception = |row: &Ranking<'_>| exception(row, choice, uses_store);
     Some(Recommendation {
         advice: Advice { workload, backend: &choice.name, evidence },
+        answer,
         code: code(&choice.name, uses_store),
-        exceptions: all_ranked(run).into_iter().filter_map(exception).collect(),
+        exceptions: Ranking::all(run).iter().filter_map(exception).collect(),
     })
 }
 
 /// Returns the rows that decide the recommendation: the mixed workload, or else those through a store, or else all.
-fn deciding(run: &Run) -> Vec<&Scenario> {
-    let priority = |scenario: &&Scenario| (scenario.category() == Category::Mixed, scenario.uses_store());
-    let mut rows = all_ranked(run);
+fn deciding(run: &Run) -> Vec<Ranking<'_>> {
+    let priority =
+        |row: &Ranking<'_>| (row.scenario.category() == Category::Mixed, row.scenario.uses_store());
+    let mut rows = Ranking::all(run);
     let highest = rows.iter().map(priority).max();
-    rows.retain(|scenario| Some(priority(scenario)) == highest);
+    rows.retain(|row| Some(priority(row)) == highest);
     rows
 }
 
-/// Returns the names of the deciding rows that have no winner.
-pub(crate) fn close_rows(run: &Run) -> Vec<String> {
-    let close =
-        deciding(run).into_iter().filter(|scenario| matches!(Verdict::of(run, scenario), Verdict::Tie));
-    close.map(|scenario| scenario.name.clone()).collect()
+/// Returns the result of `backend` against the incumbent of `row`, if it ran there.
+fn standing(row: &Ranking<'_>, backend: &Candidate) -> Option<Standing> {
+    Some(row.scenario.candidate(&backend.label)?.rounds.standing(&row.incumbent().rounds))
 }
 
-/// Returns the backend that leads most of `rows`. Among equals it prefers the default, and then one that is clearly better.
-fn choose<'a>(run: &Run, rows: &[&'a Scenario]) -> Option<&'a Candidate> {
-    let all = all_ranked(run);
-    let backends = rows.iter().flat_map(|&scenario| {
-        scenario.file_backends().filter(move |backend| is_eligible(run, scenario, backend))
-    });
-
-    backends.min_by_key(|&backend| {
-        let improves = |scenario: &&Scenario| {
-            let pair = scenario.candidate(&backend.label).zip(store_default(run, scenario));
-            pair.is_some_and(|(own, default)| is_clearly_better(own, default))
-        };
-        let is_default = run.is_store_default(&backend.name);
-        let merit = (
-            leads(run, rows, backend),
-            is_default,
-            !is_mmap(&backend.name),
-            rows.iter().any(improves),
-            leads(run, &all, backend),
-        );
-        (Reverse(merit), complexity(&backend.name))
-    })
+/// Returns the backends that are faster than the incumbent in one of `rows`.
+pub(crate) fn challengers<'a>(rows: &[Ranking<'a>]) -> Vec<&'a Candidate> {
+    let mut found = Vec::new();
+    for row in rows {
+        found.extend(row.backends.iter().filter(|backend| standing(row, backend) == Some(Standing::Faster)));
+    }
+    found.sort_by_key(|backend: &&Candidate| (complexity(&backend.name), &backend.label));
+    found.dedup_by_key(|backend| &backend.label);
+    found
 }
 
-/// Returns whether a row can select `backend`. It selects `mmap` only if no other engine is a leader.
-fn is_eligible(run: &Run, row: &Scenario, backend: &Candidate) -> bool {
-    let mut other_engines = row.file_backends().filter(|other| !is_mmap(&other.name));
-    !is_mmap(&backend.name) || !other_engines.any(|other| contends(run, row, other))
+/// Returns a row in which `backend` is slower than the incumbent.
+fn lost_row<'r, 'a>(
+    rows: &'r [Ranking<'a>],
+    guards: &'r [Ranking<'a>],
+    backend: &Candidate,
+) -> Option<&'r Ranking<'a>> {
+    rows.iter().chain(guards).find(|row| standing(row, backend) == Some(Standing::Slower))
 }
 
-/// Returns the number of `rows` in which `backend` is a leader.
-fn leads(run: &Run, rows: &[&Scenario], backend: &Candidate) -> usize {
-    rows.iter().filter(|row| row.candidate(&backend.label).is_some_and(|own| contends(run, row, own))).count()
+fn choose<'a>(rows: &[Ranking<'a>], guards: &[Ranking<'a>]) -> &'a Candidate {
+    let leads = |backend: &Candidate| rows.iter().filter(|row| row.is_led_by(backend)).count();
+    let eligible = challengers(rows).into_iter().filter(|backend| lost_row(rows, guards, backend).is_none());
+    eligible.min_by_key(|backend| Reverse(leads(backend))).unwrap_or(rows[0].incumbent())
 }
 
-fn store_default<'a>(run: &Run, scenario: &'a Scenario) -> Option<&'a Candidate> {
-    scenario.file_backends().find(|backend| run.is_store_default(&backend.name))
+fn exception(row: &Ranking<'_>, choice: &Candidate, uses_store: bool) -> Option<String> {
+    let scenario = row.scenario;
+    let chosen = scenario.candidate(&choice.label)?;
+    let faster =
+        row.leaders().into_iter().filter(|one| one.rounds.standing(&chosen.rounds) == Standing::Faster);
+    let better = faster.min_by_key(|one| complexity(&one.name))?;
+
+    let layer = if uses_store && !scenario.uses_store() { " (on kseg-log)" } else { "" };
+    let mut text =
+        format!("{}: \"{}\" has {}{layer}.", scenario.title(), better.name, ratio(scenario, better, chosen));
+    text.extend(trade_offs::of(better).into_iter().flat_map(|sentence| [" ", sentence]));
+    Some(text)
 }
 
 /// Returns the expression that selects a backend in the layer that was measured.
@@ -165,117 +148,104 @@ fn code(name: &str, uses_store: bool) -> String {
 pub(crate) fn by_workload(run: &Run) -> Vec<Advice<'_>> {
     let mut all = Vec::new();
     for (category, name) in RANKED {
-        let scenarios = ranked(run, category);
-        let advice = match overall(run).filter(|_| category == Category::Mixed && !scenarios.is_empty()) {
-            Some(overall) => Some(Advice { workload: name, ..overall.advice }),
-            None => common_leader(run, name, &scenarios),
-        };
-        match advice {
-            Some(advice) => all.push(advice),
-            None => all.extend(scenarios.iter().filter_map(|one| common_leader(run, one.title(), &[one]))),
+        let rows = Vec::from_iter(run.in_category(category).filter_map(|row| Ranking::of(run, row)));
+        if rows.is_empty() {
+            continue;
+        }
+
+        let choice = choose(&rows, &[]);
+        if category == Category::Mixed {
+            all.extend(overall(run).map(|overall| Advice { workload: name, ..overall.advice }));
+        } else if rows.iter().all(|row| row.is_led_by(choice)) {
+            all.push(advise(run, name, &rows));
+        } else {
+            all.extend(rows.chunks(1).map(|row| advise(run, row[0].scenario.title(), row)));
         }
     }
     all
 }
 
-fn ranked(run: &Run, category: Category) -> Vec<&Scenario> {
-    run.in_category(category).filter(|scenario| is_ranked(run, scenario)).collect()
+fn advise<'a>(run: &Run, workload: &'a str, rows: &[Ranking<'a>]) -> Advice<'a> {
+    let choice = choose(rows, &[]);
+    Advice { workload, backend: &choice.name, evidence: evidence(run, rows, &[], choice) }
 }
 
-fn all_ranked(run: &Run) -> Vec<&Scenario> {
-    RANKED.iter().flat_map(|(category, _)| ranked(run, *category)).collect()
-}
+/// Returns the result of each of `rows`, the reasons against faster backends, and what `choice` gives up.
+fn evidence<'a>(run: &Run, rows: &[Ranking<'a>], guards: &[Ranking<'a>], choice: &Candidate) -> Vec<String> {
+    let mut evidence = Vec::new();
+    for row in rows {
+        let Some(chosen) = row.scenario.candidate(&choice.label) else { continue };
+        evidence.extend(result(run, row, chosen).map(|text| format!("{}: {text}", row.scenario.title())));
 
-fn common_leader<'a>(run: &Run, workload: &'a str, scenarios: &[&'a Scenario]) -> Option<Advice<'a>> {
-    let choice = choose(run, scenarios).filter(|choice| leads(run, scenarios, choice) == scenarios.len())?;
-    Some(Advice { workload, backend: &choice.name, evidence: evidence(run, workload, scenarios, choice) })
-}
-
-/// Returns the gains of `choice` over the backend that it replaces, and whether the rounds were too noisy.
-fn evidence<'a>(run: &Run, workload: &str, scenarios: &[&'a Scenario], choice: &Candidate) -> Vec<String> {
-    let replaced_default =
-        |scenario| store_default(run, scenario).filter(|default| default.name != choice.name);
-    let over_replaced = |scenario: &'a Scenario| {
-        // This is `std` whenever it ran.
-        let simplest = scenario.file_backends().min_by_key(|backend| complexity(&backend.name))?;
-        let replaced = replaced_default(scenario).unwrap_or(simplest);
-        let gain = gain(scenario, scenario.candidate(&choice.label)?, replaced)?;
-        Some(if scenario.title() == workload { gain } else { format!("{}: {gain}", scenario.title()) })
-    };
-    let mut evidence: Vec<_> = scenarios.iter().copied().filter_map(over_replaced).collect();
-    let throttling = scenarios.iter().flat_map(|scenario| {
-        rivals(scenario, choice, |other, chosen| !keeps_up(other, chosen) && ratio(other, chosen) > 1.0)
-    });
-    evidence.extend(
-        labels(throttling)
-            .map(|names| format!("The latency was lower with {names}, but the stream fell behind.")),
-    );
-    if evidence.is_empty() {
-        let reason = if leads(run, scenarios, choice) == scenarios.len() {
-            "No other backend was measurably faster for this load."
-        } else {
-            "It is a leader in the most workloads."
-        };
-        evidence.push(reason.into());
+        for other in &row.backends {
+            if other.rounds.falls_behind(&chosen.rounds)
+                && other.rounds.estimate(&chosen.rounds).ratio() > 1.0
+            {
+                evidence.push(format!(
+                    "The latency was lower with {}, but the stream fell behind.",
+                    other.column
+                ));
+            }
+        }
     }
-    // A backend can be unbeaten only because the rounds were too noisy to show a large difference.
-    let led = scenarios.iter().filter(|scenario| leads(run, &[scenario], choice) == 1);
-    let better = led.flat_map(|scenario| {
-        rivals(scenario, choice, |other, chosen| {
-            keeps_up(other, chosen) && ratio(other, chosen) > LARGE_RATIO
-        })
-    });
-    let replaces_default = scenarios.iter().any(|scenario| replaced_default(scenario).is_some());
-    let status = if replaces_default { "A close alternative" } else { "Inconclusive" };
-    let plans = scenarios.iter().map(|scenario| scenario.plan.as_ref().unwrap_or(&run.plan));
-    let rounds = plans.map(|plan| plan.rounds).max().unwrap_or(0);
-    evidence.extend(labels(better).map(|better| {
-        format!("{status}: most rounds were over 10 % better with {better}. Raise --rounds above {rounds}.")
-    }));
-    if is_mmap(&choice.name) {
-        evidence.push(SIGBUS.into());
+
+    for challenger in challengers(rows) {
+        if let Some(row) = lost_row(rows, guards, challenger)
+            && let Some(own) = row.scenario.candidate(&challenger.label)
+        {
+            let loss = ratio(row.scenario, own, row.incumbent());
+            evidence.push(format!(
+                "{}: {} is ruled out, because it has {loss}.",
+                row.scenario.title(),
+                own.column
+            ));
+        }
     }
+
+    evidence.extend(trade_offs::of(choice).into_iter().map(String::from));
     evidence
 }
 
-/// Returns the backends for which `matches(backend, choice)` holds in `scenario`.
-fn rivals<'a>(
-    scenario: &'a Scenario,
-    choice: &Candidate,
-    matches: fn(&Candidate, &Candidate) -> bool,
-) -> Vec<&'a Candidate> {
-    let chosen = scenario.candidate(&choice.label);
-    scenario.file_backends().filter(|other| chosen.is_some_and(|chosen| matches(other, chosen))).collect()
-}
-
-/// Lists each candidate's label once, or returns `None` if there are no candidates.
-fn labels<'a>(candidates: impl Iterator<Item = &'a Candidate>) -> Option<String> {
-    let labels: BTreeSet<&str> = candidates.map(|candidate| candidate.label.as_str()).collect();
-    (!labels.is_empty()).then(|| Vec::from_iter(labels).join(" and "))
-}
-
-/// Describes the advantage of `a` over `b`, or returns `None` unless it is conclusive.
-fn gain(scenario: &Scenario, a: &Candidate, b: &Candidate) -> Option<String> {
-    if !is_clearly_better(a, b) || ratio(a, b) <= 1.0 {
-        return None;
+/// Describes the result of a row, or returns `None` if another backend than `chosen` has won it.
+fn result(run: &Run, row: &Ranking<'_>, chosen: &Candidate) -> Option<String> {
+    let incumbent = row.incumbent();
+    if standing(row, chosen) == Some(Standing::Faster) {
+        return Some(format!("{} has {}.", chosen.column, ratio(row.scenario, chosen, incumbent)));
     }
 
-    let (ratio, quantity) = match scenario.unit {
-        Unit::Arrivals => (paired(b, a), "p99 latency"),
-        _ => (paired(a, b), "throughput"),
-    };
-    Some(format!("{} times the {quantity} of {}", units::interval(ratio), b.name))
+    let speed = |one: &Candidate| one.rounds.estimate(&incumbent.rounds).ratio();
+    let others = row.backends.iter().filter(|one| one.label != incumbent.label);
+    let closest = others.max_by(|a, b| speed(a).total_cmp(&speed(b)))?;
+    let figure = format!(
+        "The best other backend, {}, has {}",
+        closest.column,
+        ratio(row.scenario, closest, incumbent)
+    );
+
+    let rounds = incumbent.rounds.speeds.len();
+    match row.field.decision() {
+        Decision::Faster if row.is_led_by(chosen) => {
+            Some(format!("{} is the fastest. {figure}.", chosen.column))
+        }
+        Decision::Faster => None,
+        Decision::Same => Some(format!("no backend is 10 % faster than {}.", incumbent.column)),
+        Decision::Undecided if run.soak && rounds < MIN_ROUNDS => Some(format!(
+            "not decided, because the machine can change between two soaks. {figure}. Add --rounds {MIN_ROUNDS} for a verdict."
+        )),
+        Decision::Undecided => Some(format!(
+            "not decided in {rounds} rounds. {figure}. To narrow that, run this row alone with --rounds {}.",
+            4 * rounds
+        )),
+    }
 }
 
-/// Orders backends by their number of departures from `std`, then by what they require of the system. Custom ones follow,
-/// and `mmap` is last.
-fn complexity(name: &str) -> (bool, bool, usize, bool, bool) {
-    let uring = name.starts_with("uring");
-    (
-        is_mmap(name),
-        is_custom(name),
-        usize::from(uring) + name.matches(['+', ',']).count(),
-        uring,
-        name.contains('+'),
-    )
+/// Describes the figure of `a` relative to that of `b`.
+fn ratio(scenario: &Scenario, a: &Candidate, b: &Candidate) -> String {
+    let estimate = a.rounds.estimate(&b.rounds);
+    let (estimate, quantity) = match scenario.unit {
+        Unit::Arrivals => (estimate.inverse(), "p99 latency"),
+        _ => (estimate, "throughput"),
+    };
+    let stream = if b.rounds.falls_behind(&a.rounds) { ", whose stream fell behind" } else { "" };
+    format!("{} times the {quantity} of {}{stream}", units::interval(Some(estimate.summary())), b.column)
 }

@@ -5,9 +5,12 @@ use crate::{Scenario, SyncPolicy, Workload, named};
 use crate::program::Result;
 use crate::program::args::Args;
 use crate::program::model::{Axis, Sweep};
+use crate::scenarios::cold_reads;
 
 const SWEEP_BATCH_KIB: [usize; 5] = [1, 4, 16, 64, 256];
 const SWEEP_PRODUCERS: [usize; 4] = [1, 4, 16, 64];
+const SWEEP_PARTITIONS: [usize; 5] = [1, 4, 16, 64, 256];
+const SWEEP_READS_IN_FLIGHT: [u8; 4] = [1, 4, 16, 64];
 
 /// Returns the scenarios in order, each with its position in a sweep if it is part of one.
 pub(crate) fn scenarios(args: &Args) -> Result<Vec<(Scenario, Option<Sweep>)>> {
@@ -45,6 +48,15 @@ pub(crate) fn scenarios(args: &Args) -> Result<Vec<(Scenario, Option<Sweep>)>> {
             let workload = Workload { batch_bytes: 4 << 10, producers: value, sync, ..Workload::default() };
             let scenario = workload.scenario(&format!("sweep-producers-{value}"))?;
             scenarios.push((scenario, Some(Sweep { axis: Axis::Producers, value })));
+        }
+        for value in SWEEP_PARTITIONS {
+            let workload = Workload { partitions: value, consumers: 1, ..Workload::default() };
+            let scenario = workload.scenario(&format!("sweep-partitions-{value}"))?;
+            scenarios.push((scenario, Some(Sweep { axis: Axis::Partitions, value })));
+        }
+        for in_flight in SWEEP_READS_IN_FLIGHT {
+            let scenario = cold_reads(&format!("sweep-reads-{in_flight}"), in_flight);
+            scenarios.push((scenario, Some(Sweep { axis: Axis::ReadsInFlight, value: in_flight.into() })));
         }
     }
     Ok(scenarios)

@@ -3,10 +3,11 @@
 use crate::{Point, Series, Summary};
 use indicatif::HumanBytes;
 
+use crate::program::field::KEPT_UP;
 use crate::program::model::{Candidate, Run, Scenario};
 use crate::program::table::Table;
 use crate::program::units::{self, Unit};
-use crate::program::verdict::{KEPT_UP, paired};
+use crate::program::verdict::paired;
 
 const NEIGHBOURS: [(&str, &str); 4] = [
     ("store-buffered", "p99 next to a Buffered topic"),

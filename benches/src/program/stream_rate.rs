@@ -32,9 +32,10 @@ pub(crate) fn of_baseline(baseline: &Run) -> Option<f64> {
 }
 
 /// Returns the rate for the disk of `bench`, which has `free` bytes, and the reason for it.
-pub(crate) fn for_disk(bench: &Bench, free: u64) -> (f64, String) {
+pub(crate) fn for_disk(bench: &mut Bench, free: u64) -> (f64, String) {
     match highest(bench, free) {
         Ok(highest) => {
+            bench.write_rate = Some(highest * MIB);
             (scale(highest, free), format!("for a disk on which a store writes {highest:.0} MiB/s"))
         }
         // The scenarios report a disk that fails.

@@ -3,11 +3,14 @@
 use crate::{Category, Series};
 use indicatif::HumanBytes;
 
+use crate::environment::BUSY_USAGE;
+use crate::program::field::KEPT_UP;
 use crate::program::model::{Candidate, Plan, Run, Scenario};
 use crate::program::preflight::ZEROED;
+use crate::program::rule::MIN_ROUNDS;
 use crate::program::table::Table;
 use crate::program::units::{self, Unit, latency};
-use crate::program::verdict::{self, KEPT_UP, MIN_ROUNDS, Verdict};
+use crate::program::verdict::{self, Ranking, Verdict};
 use crate::program::{caveats, consumers};
 
 const FALLS_BEHIND: &str =
@@ -45,13 +48,13 @@ pub(crate) fn columns(run: &Run) -> Vec<String> {
 /// Returns workloads by backends, split into tables of at most `max_backends` backends.
 pub(crate) fn overview(run: &Run, max_backends: usize) -> Vec<Table> {
     let columns = columns(run);
-    let mut tables: Vec<_> =
-        columns.chunks(max_backends).map(|columns| overview_part(run, columns)).collect();
+    let per_table = columns.len().div_ceil(columns.len().div_ceil(max_backends).max(1)).max(1);
+    let mut tables: Vec<_> = columns.chunks(per_table).map(|columns| overview_part(run, columns)).collect();
     let backends = || run.measured().flat_map(Scenario::backends);
     let notes = [
         (
             run.measured().any(|scenario| !matches!(Verdict::of(run, scenario), Verdict::Unranked)),
-            "best: beats all others round by round (paired 95 % interval). In a tie, compare the CPU time.",
+            "A backend is no longer measured once it has won or lost, so two medians can cover different rounds. Verdicts are paired by round.",
         ),
         (run.soak, "In a soak, these are medians over windows. Each scenario's table covers the whole run."),
         (
@@ -99,19 +102,14 @@ pub(crate) fn main_notes(run: &Run) -> Vec<String> {
 
 /// Explains the reference and the marks that the table has.
 fn legend(run: &Run) -> Option<String> {
-    let has_mark =
-        |mark| run.measured().any(|row| row.backends().any(|one| verdict::mark(run, row, one) == mark));
-    let sentences = [
-        (
-            has_bare_loop(run),
-            "bare loop: the same I/O without a log, on the fastest interface tried. Shares of its speed are paired by round.",
-        ),
-        (has_mark("*"), "* leads a tie."),
-        (has_mark("?"), "? has a worse median, but varied too much to lose."),
-    ];
-
-    let sentences: Vec<_> =
-        sentences.into_iter().filter_map(|(applies, text)| applies.then_some(text)).collect();
+    let mut sentences = Vec::new();
+    if let Some(row) = Ranking::all(run).first() {
+        let incumbent = &row.incumbent().column;
+        sentences.push(format!("* faster: beats {incumbent}, or all others, by at least 10 %. same: {incumbent} is within 10 % of the best."));
+    }
+    if has_bare_loop(run) {
+        sentences.push("bare loop: the same I/O without a log, on the fastest interface tried.".to_owned());
+    }
     (!sentences.is_empty()).then(|| sentences.join(" "))
 }
 
@@ -135,7 +133,7 @@ fn has_bare_loop(run: &Run) -> bool {
 fn overview_part(run: &Run, columns: &[String]) -> Table {
     let with_bare = has_bare_loop(run).then_some("bare loop");
     let names = columns.iter().map(|column| run.short(column));
-    let mut table = Table::new(["workload"].into_iter().chain(names).chain(with_bare).chain(["best"]));
+    let mut table = Table::new(["workload"].into_iter().chain(names).chain(with_bare).chain(["verdict"]));
     for (category, heading) in GROUPS {
         for (index, scenario) in run.in_category(category).enumerate() {
             if index == 0 {
@@ -183,16 +181,17 @@ fn overview_part(run: &Run, columns: &[String]) -> Table {
             }
             // A lone writer at a fixed rate spends its time waiting for the next arrival, so only a tie shows it.
             if category != Category::Latency || tied.len() > 1 {
-                let cpu = |one: &Candidate| one.cpu().map_or("-".into(), |cpu| units::digits(cpu.median));
-                add("  CPU s/GiB", false, &cpu);
+                let (title, cpu): (_, Cell) = if scenario.counts_operations() {
+                    ("  CPU each", |one| Unit::Arrivals.median(one.cpu_per_operation()))
+                } else {
+                    ("  CPU s/GiB", |one| one.cpu().map_or("-".into(), |cpu| units::digits(cpu.median)))
+                };
+                add(title, false, &cpu);
                 add("  CPU, zeroed", true, &cpu);
             }
 
             // The verdict is about the first line alone.
-            let mut best = match tied[..] {
-                [_] => verdict::best(run, scenario),
-                _ => run.short(Verdict::of(run, scenario).text()).to_owned(),
-            };
+            let mut best = verdict::word(run, scenario).to_owned();
             for row in rows {
                 table.row(row.into_iter().chain([std::mem::take(&mut best)]));
             }
@@ -252,7 +251,7 @@ pub(crate) fn continuous(run: &Run, scenario: &Scenario) -> Option<Table> {
         },
     };
     let columns: [(&str, Cell); 10] = [
-        ("candidate", |c| c.label.clone()),
+        ("candidate", |c| c.column.clone()),
         ("throughput", |c| {
             c.median(|s| Some(s.bytes_per_second)).map_or("-".into(), |n| Unit::Bytes.format(n))
         }),
@@ -267,9 +266,7 @@ pub(crate) fn continuous(run: &Run, scenario: &Scenario) -> Option<Table> {
     ];
     let column =
         |(name, cell): (&str, Cell)| (name.to_owned(), scenario.candidates().iter().map(cell).collect());
-    let mut columns = columns.map(column);
-    let labels: &mut Vec<String> = &mut columns[0].1;
-    labels.iter_mut().for_each(|label| *label = run.short(label).to_owned());
+    let columns = columns.map(column);
     scenario.is_continuous().then(|| without_empty_columns(columns.into()))
 }
 
@@ -290,6 +287,7 @@ pub(crate) fn details(scenario: &Scenario) -> Table {
     let mut columns = vec![
         column("candidate", &|c| c.label.clone()),
         column(scenario.unit.name(), &|c| scenario.unit.interval(c.figure())),
+        column("rounds", &|c| c.rounds.speeds.len().to_string()),
         column("speed / reference", &|c| units::interval(c.ratio)),
         column("reference", &|c| c.reference.clone().unwrap_or("-".into())),
         column("CPU s/GiB", &|c| units::interval(c.cpu())),
@@ -344,7 +342,7 @@ fn machine_warnings(run: &Run) -> Vec<&'static str> {
     let machine = &run.environment;
     let warnings = [
         (
-            machine.cpu_usage.is_some_and(|usage| usage > 0.3),
+            machine.cpu_usage.is_some_and(|usage| usage > BUSY_USAGE),
             "The machine was busy when the run started, which can widen the intervals.",
         ),
         (
@@ -371,9 +369,12 @@ fn result_warnings(run: &Run) -> Vec<&'static str> {
     let mut plans = run.measured().filter_map(|scenario| scenario.plan.as_ref());
     let is_cut_short = run.plan.rounds >= MIN_ROUNDS && plans.any(|plan| plan.rounds < MIN_ROUNDS);
     let mut warnings = vec![
-        (run.interrupted, "The run was interrupted. Only finished scenarios have figures."),
+        (run.interrupted, "The run was interrupted. Only finished rounds have figures."),
         (failed && !run.interrupted, "Some scenarios FAILED and have no figures."),
-        (is_cut_short, "The time ran out, so a row has too few rounds to be ranked. Raise --time-limit."),
+        (
+            is_cut_short && !run.interrupted,
+            "The time ran out, so a row has too few rounds to be ranked. Raise --time-limit.",
+        ),
         (run.tiny, "--tiny only verifies results. Nothing is compared."),
     ];
     if !run.tiny {
@@ -416,7 +417,7 @@ pub(crate) fn setup(run: &Run, arguments: Option<&[String]>) -> Vec<(&'static st
     let method = if run.soak {
         format!(
             "{rounds} x {slice} s per candidate, one candidate after another. After a ramp, each run is divided into \
-             windows. Figures are medians of the windows with 95 % intervals. Ratios are paired by window."
+             windows. Figures are medians of the windows with 95 % intervals. A verdict counts each run once."
         )
     } else {
         format!(

@@ -6,17 +6,22 @@ use std::io::{self, Write as _};
 use crate::Category;
 use textwrap::core::display_width;
 
+use crate::program::baseline::Changes;
 use crate::program::model::Run;
 use crate::program::recommendation::{self, Recommendation};
 use crate::program::table::{Row, Table};
-use crate::program::{consumers, store_targets, summary};
+use crate::program::{consumers, interfaces, store_targets, summary};
 
+/// The width of the output, unless the terminal is narrower.
 const WIDTH: usize = 100;
+const WIDTH_MIN: usize = 50;
 /// The most columns that are two spaces apart. With more, the figures would wrap.
 const SPACED_COLUMNS_MAX: usize = 8;
 /// The width below which the first column does not wrap. It fits the titles of the default rows.
 const LABEL_WIDTH: usize = 16;
-const BACKENDS_PER_TABLE: usize = 6;
+/// The width of a column of figures, and that of the labels, the bare loop and the verdict together.
+const FIGURE_WIDTH: usize = 10;
+const FIXED_WIDTH: usize = 40;
 const NOTES_MAX: usize = 3;
 
 thread_local! {
@@ -52,9 +57,9 @@ fn printable(text: &str) -> String {
     text.replace(|c: char| c.is_control() && c != '\n', "\u{fffd}")
 }
 
-/// Returns the results, with the recommendation directly after the overview table.
-pub(crate) fn results(run: &Run, changes: Option<&Table>) -> String {
-    let mut sections = Vec::new();
+/// Returns the results, starting with the answer.
+pub(crate) fn results(run: &Run, changes: Option<&Changes>) -> String {
+    let mut sections = vec![answer(run)];
     for scenario in run.measured().filter(|scenario| scenario.sweep.is_none()) {
         let is_other = scenario.category() == Category::Other;
         let table = match summary::continuous(run, scenario) {
@@ -68,24 +73,39 @@ pub(crate) fn results(run: &Run, changes: Option<&Table>) -> String {
     if run.shows_targets {
         sections.push(line("Development targets") + &layout(&summary::targets(run)));
     }
-    sections.extend(changes.map(|changes| line("Changes since the baseline") + &layout(changes)));
-    for table in summary::overview(run, BACKENDS_PER_TABLE) {
+    sections.extend(changes.map(|changes| line("Changes since the baseline") + &layout(&changes.table(run))));
+    for table in summary::overview(run, (page_width() - FIXED_WIDTH) / FIGURE_WIDTH) {
         sections.push(layout(&Table { notes: Vec::new(), ..table }));
     }
     sections.extend(store_targets::table(run).map(|table| line("Targets for the store") + &layout(&table)));
-    if let Some(Recommendation { advice, code, exceptions }) = recommendation::overall(run) {
-        let mut text = line(&format!("Recommendation for {}: use \"{}\"", advice.workload, advice.backend));
-        text += &line(&format!("\n    {code}\n"));
-        text.extend(advice.evidence.iter().map(|evidence| item(evidence)));
-        if !exceptions.is_empty() {
-            text += &line("\nExceptions, if a program does only this:");
-            text.extend(exceptions.iter().map(|exception| item(exception)));
-        }
-        sections.push(text);
-    }
 
     sections.push(notes(run));
     sections.iter().filter(|section| !section.is_empty()).flat_map(|section| ["\n", section]).collect()
+}
+
+fn answer(run: &Run) -> String {
+    let mut parts = Vec::new();
+    let recommendation = recommendation::overall(run);
+    if let Some(Recommendation { advice, answer, code, .. }) = &recommendation {
+        let mut text = line(&format!("Recommendation for {}: {answer}.", advice.workload));
+        text.extend(advice.evidence.iter().map(|evidence| item(evidence)));
+        parts.push(text + &item(code));
+    }
+
+    let exceptions = recommendation.map(|recommendation| recommendation.exceptions).unwrap_or_default();
+    for (heading, items) in
+        [("Interfaces:", interfaces::lines(run)), ("Exceptions, if a program does only this:", exceptions)]
+    {
+        if !items.is_empty() {
+            parts.push(line(heading) + &String::from_iter(items.iter().map(|text| item(text))));
+        }
+    }
+    parts.join("\n")
+}
+
+fn page_width() -> usize {
+    let terminal = if IS_STDOUT_RESERVED.get() { console::Term::stderr() } else { console::Term::stdout() };
+    terminal.size_checked().map_or(WIDTH, |(_, columns)| usize::from(columns).clamp(WIDTH_MIN, WIDTH))
 }
 
 fn notes(run: &Run) -> String {
@@ -101,24 +121,29 @@ fn notes(run: &Run) -> String {
 }
 
 fn line(text: &str) -> String {
-    textwrap::fill(text, WIDTH) + "\n"
+    textwrap::fill(text, page_width()) + "\n"
 }
 
 fn item(text: &str) -> String {
-    textwrap::fill(text, textwrap::Options::new(WIDTH).initial_indent("  ").subsequent_indent("    ")) + "\n"
+    textwrap::fill(text, textwrap::Options::new(page_width()).initial_indent("  ").subsequent_indent("    "))
+        + "\n"
 }
 
 /// Lays out a table, wrapping the widest columns until it fits.
 fn layout(table: &Table) -> String {
+    layout_within(table, page_width())
+}
+
+fn layout_within(table: &Table, page_width: usize) -> String {
     let mut widths: Vec<usize> = table.header.iter().map(|name| display_width(name)).collect();
     for row in &table.rows {
         let Row::Cells(cells) = row else { continue };
         for (width, cell) in widths.iter_mut().zip(cells) {
-            *width = display_width(cell).max(*width).min(WIDTH);
+            *width = display_width(cell).max(*width).min(page_width);
         }
     }
     let gaps = gap(widths.len()).len() * widths.len().saturating_sub(1);
-    while widths.iter().sum::<usize>() + gaps > WIDTH {
+    while widths.iter().sum::<usize>() + gaps > page_width {
         let can_shrink =
             |&(index, &mut width): &(_, &mut usize)| width > if index == 0 { LABEL_WIDTH } else { 1 };
         let Some(widest) = widths.iter_mut().enumerate().filter(can_shrink).map(|(_, width)| width).max()
@@ -186,7 +211,7 @@ mod tests {
         ]);
         let cells = ["durable + stream"].into_iter().chain(["2.29 GB/s"; 6]).chain(["tie: std, uring"]);
         table.row(cells.map(String::from));
-        let text = layout(&table);
+        let text = layout_within(&table, WIDTH);
         let lines: Vec<_> = text.lines().collect();
         assert!(lines[2].starts_with("durable + stream  ") && lines[2].ends_with("tie: std,"), "{text}");
         assert_eq!((lines[1].len(), lines[3].trim()), (WIDTH, "uring"));

@@ -166,7 +166,7 @@ impl Axes<'_> {
             .into_font()
             .color(&INK)
             .pos(Pos::new(HPos::Left, VPos::Center));
-        area.draw_text(&shorten(&candidate.label, HEADING_CHARS), &bold, (AXIS_WIDTH as i32, 15))?;
+        area.draw_text(&shorten(&candidate.column, HEADING_CHARS), &bold, (AXIS_WIDTH as i32, 15))?;
         let mut chart = ChartBuilder::on(area)
             .margin_left(AXIS_WIDTH)
             .margin_right(16)

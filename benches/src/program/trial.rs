@@ -1,83 +1,128 @@
 //! The measurements of one scenario, to which further rounds can be added.
 
-use std::time::{Duration, Instant};
-
 use serde_json::{Value, json};
 
+use crate::contest::{Contest, Deadline};
 use crate::program::Result;
 use crate::program::model::Sweep;
-use crate::{Bench, BenchError, Details, Plan, Row, RowResult, Scenario};
-
-/// The most rounds that are added for each one that has run.
-const EXTRA_ROUNDS: usize = 2;
+use crate::runner::{catching_panics, unmeasured};
+use crate::{Bench, BenchError, Entrant, Plan, Row, RowResult, Scenario};
 
 pub(crate) struct Trial<'a> {
     pub(crate) scenario: &'a Scenario,
-    pub(crate) row: Row,
-    /// The plan, with the number of rounds that ran.
     pub(crate) plan: Plan,
-    details: Vec<Option<Details>>,
-    round_time: Duration,
+    sweep: Option<Sweep>,
+    about: String,
+    /// The candidates, until the trial ends.
+    entrants: Vec<Entrant>,
+    contest: Contest,
+    /// The reason that the row has no figures.
+    failure: Option<RowResult>,
 }
 
 impl<'a> Trial<'a> {
-    pub(crate) fn run(
-        bench: &mut Bench,
-        scenario: &'a Scenario,
-        mut plan: Plan,
-        progress: &mut dyn FnMut(f64),
-    ) -> Self {
-        let start = Instant::now();
-        let (row, details) = bench.run_exactly(scenario, plan, progress);
+    /// Creates, checks and warms up the candidates.
+    pub(crate) fn start(bench: &mut Bench, scenario: &'a Scenario, plan: Plan, sweep: Option<Sweep>) -> Self {
+        let about = scenario.describe(bench);
+        let contest = Contest::default();
+        let mut trial = Trial { scenario, plan, sweep, about, entrants: Vec::new(), contest, failure: None };
 
-        // The deadline can leave fewer slices than rounds. A soak has more, and no deadline.
-        if let RowResult::Measured(outcome) = &row.result {
-            plan.rounds =
-                outcome.entrants.iter().map(|entrant| entrant.slices.len()).fold(plan.rounds, usize::min);
+        trial.attempt(|entrants, contest| {
+            *entrants = bench.set_up(scenario, plan)?;
+            *contest = Contest::start(entrants, plan.slice, &mut || bench.go_on())?;
+            Ok(())
+        });
+        trial
+    }
+
+    pub(crate) fn rounds(&self) -> usize {
+        self.contest.rounds()
+    }
+
+    pub(crate) fn all_candidates(&self) -> Vec<usize> {
+        (0..self.entrants.len()).collect()
+    }
+
+    /// Runs the `active` candidates until the row has `rounds`, or the next one would not end before `deadline`.
+    ///
+    /// A signal or the time limit discards only the unfinished round. `progress` is called before each slice.
+    pub(crate) fn measure(
+        &mut self,
+        bench: &Bench,
+        active: &[usize],
+        rounds: usize,
+        deadline: Deadline,
+        progress: &dyn Fn(),
+    ) {
+        if self.entrants.is_empty() {
+            return;
         }
-        let round_time = start.elapsed().div_f64(plan.rounds as f64);
-        Trial { scenario, row, plan, details, round_time }
+
+        let mut go_on = || {
+            progress();
+            bench.go_on()
+        };
+        self.attempt(|entrants, contest| match contest.run(entrants, active, rounds, deadline, &mut go_on) {
+            Err(BenchError::Stopped | BenchError::Unsuited(_))
+                if contest.rounds() > 0 && bench.go_on().is_err() =>
+            {
+                Ok(())
+            }
+            result => result,
+        });
+        self.contest.collect_details(&mut self.entrants);
     }
 
-    /// Returns whether a warm-up and a further round should end before the deadline.
-    pub(crate) fn can_extend(&self, bench: &Bench) -> bool {
-        bench.deadline.allows(2 * self.round_time)
+    /// Verifies and removes the files that the candidates keep between slices. More rounds can follow.
+    pub(crate) fn pause(&mut self) {
+        self.attempt(|entrants, _| entrants.iter_mut().try_for_each(|entrant| entrant.work.finish()));
     }
 
-    /// Adds rounds. Their number does not depend on their results, because stopping at the first winner would favour luck.
-    pub(crate) fn extend(&mut self, bench: &mut Bench) {
-        let RowResult::Measured(outcome) = &mut self.row.result else { return };
-        let plan = Plan { rounds: EXTRA_ROUNDS * self.plan.rounds, ..self.plan };
-        let later = Trial::run(bench, self.scenario, plan, &mut |_| {});
+    pub(crate) fn end(&mut self) {
+        self.pause();
+        self.attempt(|entrants, _| {
+            entrants.clear();
+            Ok(())
+        });
+    }
 
-        match later.row.result {
-            RowResult::Measured(more) => {
-                outcome.extend(more);
-                for (details, more) in
-                    self.details.iter_mut().flatten().zip(later.details.into_iter().flatten())
-                {
-                    details.extend(more);
-                }
-                self.plan.rounds += later.plan.rounds;
-            }
-            RowResult::Failed(why) if why != BenchError::Stopped.to_string() => {
-                self.row.result = RowResult::Failed(why)
-            }
-            // The first rounds remain valid after a signal or the deadline.
-            _ => {}
+    /// Runs a step. A failure or a panic ends the trial.
+    fn attempt(
+        &mut self,
+        step: impl FnOnce(&mut Vec<Entrant>, &mut Contest) -> std::result::Result<(), BenchError>,
+    ) {
+        let result = catching_panics(|| {
+            // After a failure, the candidates are dropped here, because that can panic too.
+            let mut entrants = std::mem::take(&mut self.entrants);
+            step(&mut entrants, &mut self.contest).map_err(unmeasured)?;
+            Ok(entrants)
+        });
+        match result {
+            Ok(entrants) => self.entrants = entrants,
+            Err(failure) => self.failure = Some(failure),
+        }
+    }
+
+    pub(crate) fn row(&self) -> Row {
+        Row {
+            scenario: self.scenario.name.clone(),
+            about: self.about.clone(),
+            unit: self.scenario.unit,
+            result: self.failure.clone().unwrap_or_else(|| RowResult::Measured(self.contest.outcome())),
         }
     }
 
     /// Returns the entry of the scenario in `report.json`.
-    pub(crate) fn to_json(&self, sweep: Option<Sweep>) -> Result<Value> {
-        let mut json = serde_json::to_value(&self.row)?;
+    pub(crate) fn to_json(&self) -> Result<Value> {
+        let mut json = serde_json::to_value(self.row())?;
         json["title"] = json!(self.scenario.title());
         json["category"] = json!(self.scenario.category());
         json["plan"] = json!(self.plan);
-        json["sweep"] = json!(sweep);
+        json["sweep"] = json!(self.sweep);
 
-        if matches!(self.row.result, RowResult::Measured(_)) {
-            for (index, details) in self.details.iter().enumerate() {
+        if self.failure.is_none() {
+            json["plan"]["rounds"] = json!(self.rounds());
+            for (index, details) in self.contest.details().iter().enumerate() {
                 json["measured"]["entrants"][index]["details"] = json!(details);
             }
         }
@@ -87,35 +132,58 @@ impl<'a> Trial<'a> {
 
 #[cfg(test)]
 mod tests {
+    use std::cell::Cell;
     use std::sync::atomic::Ordering;
+    use std::time::Duration;
 
     use super::*;
-    use crate::contest::Deadline;
     use crate::{Scale, named};
 
-    #[test]
-    fn extra_rounds_join_the_first_unless_the_run_must_end() {
+    fn with_trial(test: impl FnOnce(&Bench, &mut Trial<'_>)) -> Value {
         let dir = tempfile::tempdir().unwrap();
         let backends = vec![kseg_io_backends::open("std").unwrap()];
-        let mut bench = Bench::new(backends, dir.path(), Scale::TINY, 0).unwrap();
+        let mut bench = Bench::new(backends, dir.path(), Scale::TINY, u64::MAX).unwrap();
         let scenario = named("durable-1").unwrap().remove(0);
-        let plan = Plan { rounds: 2, slice: Duration::from_millis(1) };
-        let mut trial = Trial::run(&mut bench, &scenario, plan, &mut |_| {});
+        let mut trial =
+            Trial::start(&mut bench, &scenario, Plan { rounds: 2, slice: Duration::from_millis(1) }, None);
 
-        trial.extend(&mut bench);
+        test(&bench, &mut trial);
 
-        let json = trial.to_json(None).unwrap();
+        trial.end();
+        assert_eq!(std::fs::read_dir(bench.dir()).unwrap().count(), 0);
+        trial.to_json().unwrap()
+    }
+
+    #[test]
+    fn later_rounds_join_the_first_until_the_deadline() {
+        let json = with_trial(|bench, trial| {
+            trial.measure(bench, &[0, 1], 2, Deadline::default(), &|| {});
+            trial.pause();
+            trial.measure(bench, &[0], 6, Deadline::default(), &|| {});
+            trial.measure(bench, &[0], 8, Deadline::after(Duration::ZERO), &|| {});
+        });
+
         let entrant = &json["measured"]["entrants"][0];
         assert_eq!(json["plan"]["rounds"], 6);
-        assert_eq!(entrant["ratio"]["count"], 6);
+        assert_eq!(entrant["ratio"]["count"], 2);
         assert_eq!(entrant["details"]["cpu_seconds_per_gib"]["count"], 6);
         assert_eq!(entrant["details"]["series"].as_array().unwrap().len(), 6);
+    }
 
-        bench.deadline = Deadline::after(Duration::ZERO);
-        assert!(!trial.can_extend(&bench));
-        trial.extend(&mut bench);
-        bench.stop().store(true, Ordering::Relaxed);
-        trial.extend(&mut bench);
-        assert_eq!(trial.to_json(None).unwrap(), json);
+    #[test]
+    fn a_signal_discards_only_the_unfinished_round() {
+        let json = with_trial(|bench, trial| {
+            let slices = Cell::new(0);
+            let stop_in_fourth_round = || {
+                slices.set(slices.get() + 1);
+                bench.stop().store(slices.get() >= 8, Ordering::Relaxed);
+            };
+            trial.measure(bench, &[0, 1], 100, Deadline::default(), &stop_in_fourth_round);
+        });
+
+        assert_eq!(json["plan"]["rounds"], 3);
+        for index in 0..2 {
+            assert_eq!(json["measured"]["entrants"][index]["rate"]["count"], 3);
+        }
     }
 }

@@ -1,22 +1,13 @@
-//! Decides which backend wins a scenario.
+//! The verdict of a row, by the names of its backends.
 
 use crate::{Category, Summary};
 use serde::Serialize;
 
 use crate::mapped::is_mmap;
+use crate::program::field::{Decision, Field};
 use crate::program::model::{Candidate, Run, Scenario};
-
-/// The fewest rounds that give a 95 % interval.
-pub(crate) const MIN_ROUNDS: usize = 6;
-
-/// The share of a stream that a candidate must write for its latency to count.
-pub(crate) const KEPT_UP: f64 = 0.95;
-
-/// The largest ratio to the best backend that still counts as a tie. Percentiles are noisy.
-const TIE_RATIO: f64 = 1.5;
-
-/// Student's t for 95 % at [`MIN_ROUNDS`]. It is conservative for more rounds.
-const T_95: f64 = 2.571;
+use crate::program::preflight::is_custom;
+use crate::program::rule::MIN_ROUNDS;
 
 /// The categories whose candidates are equally durable, with their display names.
 pub(crate) const RANKED: [(Category, &str); 7] = [
@@ -29,6 +20,7 @@ pub(crate) const RANKED: [(Category, &str); 7] = [
     (Category::Broker, "Appends with consumers"),
 ];
 
+/// The entry of a row under `verdicts` in `report.json`, which knows only single winners.
 #[derive(Clone, Copy, Serialize)]
 #[serde(rename_all = "lowercase", tag = "result", content = "backend")]
 pub(crate) enum Verdict<'a> {
@@ -39,11 +31,11 @@ pub(crate) enum Verdict<'a> {
 
 impl<'a> Verdict<'a> {
     pub(crate) fn of(run: &Run, scenario: &'a Scenario) -> Self {
-        if !is_ranked(run, scenario) {
-            return Verdict::Unranked;
-        }
-        let wins = |a: &&Candidate| scenario.file_backends().all(|b| a.label == b.label || beats(a, b));
-        scenario.file_backends().find(wins).map_or(Verdict::Tie, |winner| Verdict::Winner(&winner.label))
+        let Some(ranking) = Ranking::of(run, scenario) else { return Verdict::Unranked };
+        ranking
+            .field
+            .sole_winner()
+            .map_or(Verdict::Tie, |index| Verdict::Winner(&ranking.backends[index].label))
     }
 
     pub(crate) fn text(self) -> &'a str {
@@ -55,6 +47,46 @@ impl<'a> Verdict<'a> {
     }
 }
 
+/// The file backends of a ranked row.
+pub(crate) struct Ranking<'a> {
+    pub(crate) scenario: &'a Scenario,
+    pub(crate) backends: Vec<&'a Candidate>,
+    pub(crate) field: Field<'a>,
+}
+
+impl<'a> Ranking<'a> {
+    pub(crate) fn of(run: &Run, scenario: &'a Scenario) -> Option<Ranking<'a>> {
+        if !is_ranked(run, scenario) {
+            return None;
+        }
+
+        let backends = Vec::from_iter(scenario.file_backends());
+        let preference = |name| (!run.is_store_default(name), complexity(name));
+        let incumbent = (0..backends.len()).min_by_key(|&index| preference(&backends[index].name))?;
+        let field = Field { backends: backends.iter().map(|backend| &backend.rounds).collect(), incumbent };
+        Some(Ranking { scenario, backends, field })
+    }
+
+    /// Returns the ranked rows in the order of the tables, without the points of sweeps.
+    pub(crate) fn all(run: &'a Run) -> Vec<Ranking<'a>> {
+        let rows = RANKED.iter().flat_map(|(category, _)| run.in_category(*category));
+        rows.filter_map(|scenario| Ranking::of(run, scenario)).collect()
+    }
+
+    /// Returns the store's default, or the simplest backend if that did not run.
+    pub(crate) fn incumbent(&self) -> &'a Candidate {
+        self.backends[self.field.incumbent]
+    }
+
+    pub(crate) fn leaders(&self) -> Vec<&'a Candidate> {
+        self.field.leaders().into_iter().map(|index| self.backends[index]).collect()
+    }
+
+    pub(crate) fn is_led_by(&self, backend: &Candidate) -> bool {
+        self.leaders().iter().any(|leader| leader.label == backend.label)
+    }
+}
+
 pub(crate) fn is_ranked(run: &Run, scenario: &Scenario) -> bool {
     !run.tiny
         && !run.sync_is_noop
@@ -63,101 +95,61 @@ pub(crate) fn is_ranked(run: &Run, scenario: &Scenario) -> bool {
         && scenario.file_backends().all(|backend| backend.speeds().len() >= MIN_ROUNDS)
 }
 
-/// Returns the speed of `a` relative to `b`, paired by round.
+/// Returns the median speed of `a` relative to `b`, paired by round.
 pub(crate) fn paired(a: &Candidate, b: &Candidate) -> Option<Summary> {
     Summary::of_ratios(a.speeds(), b.speeds())
 }
 
-/// Returns whether the neighbours of `a` wrote about as much as those of `b`. Throttling them would buy low latency.
-pub(crate) fn keeps_up(a: &Candidate, b: &Candidate) -> bool {
-    a.neighbour_share().zip(b.neighbour_share()).is_none_or(|(a, b)| a >= KEPT_UP * b)
-}
-
-pub(crate) fn beats(a: &Candidate, b: &Candidate) -> bool {
-    let is_faster = paired(a, b).and_then(|ratio| ratio.interval).is_some_and(|interval| interval.low > 1.0);
-    keeps_up(a, b) && (is_faster || !keeps_up(b, a))
-}
-
-/// Returns whether the backend is ranked in the scenario and no other one beats it.
-pub(crate) fn is_unbeaten(run: &Run, scenario: &Scenario, label: &str) -> bool {
-    is_ranked(run, scenario)
-        && scenario
-            .file_backends()
-            .any(|a| a.label == label && !scenario.file_backends().any(|b| beats(b, a)))
-}
-
-/// Returns whether a backend leads a row: it is unbeaten and close to the best. One lucky round can leave a slow one unbeaten.
-///
-/// The tables mark these backends, and all advice names one of them. The store's default loses the lead only on a conclusive
-/// result, because the advice is then to change a program. `mmap` takes the lead only on such a result, because it adds a risk.
-pub(crate) fn contends(run: &Run, scenario: &Scenario, candidate: &Candidate) -> bool {
-    let displaces = |other: &Candidate| {
-        if run.is_store_default(&candidate.name) || is_mmap(&other.name) {
-            is_clearly_better(other, candidate)
-        } else {
-            is_far_better(other, candidate)
-        }
-    };
-    is_unbeaten(run, scenario, &candidate.label) && !scenario.file_backends().any(displaces)
-}
-
-fn is_far_better(a: &Candidate, b: &Candidate) -> bool {
-    keeps_up(a, b) && ratio(a, b) > TIE_RATIO
-}
-
-/// Returns whether `a` beats `b`, or is so far ahead that the rounds which it lost are no reason for doubt.
-pub(crate) fn is_clearly_better(a: &Candidate, b: &Candidate) -> bool {
-    beats(a, b) || (is_far_better(a, b) && has_higher_mean(a, b))
-}
-
-/// Applies a paired t-test to the logarithms of the speeds. Unlike the median's interval, it weighs each round's margin.
-fn has_higher_mean(a: &Candidate, b: &Candidate) -> bool {
-    let margins: Vec<f64> = a.speeds().zip(b.speeds()).map(|(a, b)| (a / b).ln()).collect();
-    let count = margins.len() as f64;
-
-    let mean = margins.iter().sum::<f64>() / count;
-    let variance = margins.iter().map(|margin| (margin - mean).powi(2)).sum::<f64>() / (count - 1.0);
-    mean > T_95 * (variance / count).sqrt()
-}
-
-pub(crate) fn ratio(a: &Candidate, b: &Candidate) -> f64 {
-    paired(a, b).map_or(1.0, |ratio| ratio.median)
-}
-
-/// Returns the backends that share the lead in a tie.
+/// Returns the leaders of a row that has no single winner.
 pub(crate) fn tied<'s>(run: &Run, scenario: &'s Scenario) -> Vec<&'s str> {
-    let is_tie = matches!(Verdict::of(run, scenario), Verdict::Tie);
-    scenario
-        .file_backends()
-        .filter(|one| is_tie && contends(run, scenario, one))
-        .map(|one| &*one.label)
-        .collect()
+    let ranking = Ranking::of(run, scenario).filter(|ranking| ranking.field.sole_winner().is_none());
+    ranking.iter().flat_map(Ranking::leaders).map(|leader| &*leader.label).collect()
 }
 
-/// Returns the mark after a figure: `*` for a leader of a tie, or `?` if its median is worse than that of a backend that lost.
-///
-/// Such a leader is unbeaten only because its rounds varied.
+pub(crate) fn decision(run: &Run, scenario: &Scenario) -> Option<Decision> {
+    Some(Ranking::of(run, scenario)?.field.decision())
+}
+
+/// Returns the mark after a figure: `*` for a winner.
 pub(crate) fn mark(run: &Run, scenario: &Scenario, candidate: &Candidate) -> &'static str {
-    let tied = tied(run, scenario);
-    let is_tied = |one: &Candidate| tied.contains(&&*one.label);
-    if !is_tied(candidate) {
-        return "";
+    match Ranking::of(run, scenario) {
+        Some(ranking) if ranking.field.decision() == Decision::Faster && ranking.is_led_by(candidate) => "*",
+        _ => "",
     }
-
-    let mut losers = scenario.file_backends().filter(|other| !is_tied(other) && keeps_up(other, candidate));
-    if losers.any(|loser| loser.median_speed() > candidate.median_speed()) { "?" } else { "*" }
 }
 
-/// Names the winner or the tied backends.
-pub(crate) fn best(run: &Run, scenario: &Scenario) -> String {
-    let (tied, all) = (tied(run, scenario), scenario.file_backends().map(|backend| &*backend.label));
-    let rest: Vec<_> = all.filter(|label| !tied.contains(label)).collect();
-    let list = |labels: &[&str]| labels.iter().map(|label| run.short(label)).collect::<Vec<_>>().join(", ");
-    match (tied.len(), rest.len()) {
-        (0, _) => run.short(Verdict::of(run, scenario).text()).to_owned(),
-        (1, _) => format!("likely {}", list(&tied)),
-        (_, 0) => "tie: all".to_owned(),
-        (3.., 1) => format!("tie: all but {}", list(&rest)),
-        _ => format!("tie: {}", list(&tied)),
+/// Returns the verdict for a table that marks the winners.
+pub(crate) fn word(run: &Run, scenario: &Scenario) -> &'static str {
+    match decision(run, scenario) {
+        Some(Decision::Faster) => "* faster",
+        Some(Decision::Same) => "same",
+        Some(Decision::Undecided) => "not decided",
+        None => "not ranked",
     }
+}
+
+/// Returns the verdict with the names of the backends.
+pub(crate) fn best(run: &Run, scenario: &Scenario) -> String {
+    let Some(ranking) = Ranking::of(run, scenario) else { return word(run, scenario).to_owned() };
+    match ranking.field.decision() {
+        Decision::Faster => {
+            let names = Vec::from_iter(ranking.leaders().into_iter().map(|leader| &*leader.column));
+            format!("faster: {}", names.join(", "))
+        }
+        Decision::Same => format!("same: {} is within 10 % of the best", ranking.incumbent().column),
+        Decision::Undecided => word(run, scenario).to_owned(),
+    }
+}
+
+/// Orders backends by their number of departures from `std`, then by what they require of the system. Custom ones follow,
+/// and `mmap` is last.
+pub(crate) fn complexity(name: &str) -> (bool, bool, usize, bool, bool) {
+    let uring = name.starts_with("uring");
+    (
+        is_mmap(name),
+        is_custom(name),
+        usize::from(uring) + name.matches(['+', ',']).count(),
+        uring,
+        name.contains('+'),
+    )
 }

@@ -1,6 +1,6 @@
 //! A reference that tries its loop on several interfaces and keeps the fastest.
 
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use crate::contest::{Entrant, Slice, Work};
 use crate::details::Details;
@@ -9,14 +9,17 @@ use crate::stats::Summary;
 
 /// The warm-up slices of each interface. Their median ignores one stall of the disk.
 const TRIALS: usize = 3;
+/// The time after which no further round of trials starts.
+const TRIAL_TIME: Duration = Duration::from_millis(2500);
 /// The share of a neighbouring stream that a trial must write. It allows for the last batch of a short slice.
 const KEPT_UP: f64 = 0.9;
 
 /// The variants of a bare loop, each with the name of its interface. Only one remains after the warm-up.
 ///
-/// The trials are not part of the result, because the highest of several noisy figures would overstate the disk.
+/// The trials are not part of the ratios, because the highest of several noisy figures would overstate the disk.
 pub(crate) struct Fastest {
     variants: Vec<(String, Box<dyn Work>)>,
+    trials: Vec<(String, Summary)>,
     /// Whether the figures are unused. Each variant then runs once, and the first remains.
     only_verifies: bool,
     /// Returns an error if the run must end.
@@ -31,37 +34,42 @@ impl Fastest {
         go_on: impl Fn() -> Result<(), BenchError> + 'static,
     ) -> Entrant {
         assert!(!variants.is_empty(), "buffered I/O is always available");
-        let work = Box::new(Fastest { variants, only_verifies, go_on: Box::new(go_on) });
+        let work = Box::new(Fastest { variants, trials: Vec::new(), only_verifies, go_on: Box::new(go_on) });
         Entrant { name: "bare loop".to_owned(), reference: None, goal: None, work }
     }
 
     fn choose(&mut self, slice: Duration) -> Result<(), BenchError> {
         let trials = if self.only_verifies { 1 } else { TRIALS };
         let mut speeds = vec![Vec::new(); self.variants.len()];
+        let mut figures = speeds.clone();
+        let start = Instant::now();
         for _ in 0..trials {
-            for ((_, work), speeds) in self.variants.iter_mut().zip(&mut speeds) {
+            for (index, (_, work)) in self.variants.iter_mut().enumerate() {
                 (self.go_on)()?;
-                speeds.push(trial(&mut **work, slice)?);
+                let measured = work.slice(slice)?;
+                speeds[index].push(if kept_up(&mut **work) { measured.speed() } else { 0.0 });
+                figures[index].push(measured.latency.map_or(measured.rate(), |latency| latency.p99_us));
+            }
+            if start.elapsed() > TRIAL_TIME {
+                break;
             }
         }
 
+        let names = self.variants.iter().map(|(name, _)| name.clone());
+        self.trials = names.zip(figures.iter().filter_map(|figures| Summary::of(figures))).collect();
         if !self.only_verifies {
             let median = |index: usize| Summary::of(&speeds[index]).map_or(0.0, |speed| speed.median);
             let fastest = (0..speeds.len()).min_by(|&a, &b| median(b).total_cmp(&median(a)));
             self.variants.swap(0, fastest.unwrap_or(0));
         }
-        self.variants.truncate(1);
-        Ok(())
+        self.variants.drain(1..).try_for_each(|(_, mut work)| work.finish())
     }
 }
 
-/// Returns the speed of one slice, or 0 if it throttled a neighbouring stream.
-fn trial(work: &mut dyn Work, slice: Duration) -> Result<f64, BenchError> {
-    let speed = work.slice(slice)?.speed();
+/// Returns `false` if the last slice has throttled a neighbouring stream.
+fn kept_up(work: &mut dyn Work) -> bool {
     let series = work.take_details().unwrap_or_default().series;
-
-    let kept_up = series.iter().filter_map(|series| series.neighbour_share).all(|share| share >= KEPT_UP);
-    Ok(if kept_up { speed } else { 0.0 })
+    series.iter().filter_map(|series| series.neighbour_share).all(|share| share >= KEPT_UP)
 }
 
 impl Work for Fastest {
@@ -85,10 +93,15 @@ impl Work for Fastest {
         self.variants[0].1.windows(at_least)
     }
 
+    fn finish(&mut self) -> Result<(), BenchError> {
+        self.variants[0].1.finish()
+    }
+
     fn take_details(&mut self) -> Option<Details> {
         let (name, work) = &mut self.variants[0];
         let mut details = work.take_details().unwrap_or_default();
         details.interfaces = vec![name.clone()];
+        details.interface_trials.clone_from(&self.trials);
         Some(details)
     }
 }
@@ -120,6 +133,10 @@ mod tests {
         let outcome = run(&mut entrants, Plan { rounds: 1, slice: Duration::ZERO }).unwrap();
 
         assert_eq!(outcome.entrants[0].slices[0].units, 7);
-        assert_eq!(entrants[0].work.take_details().unwrap().interfaces, ["fast"]);
+        let details = entrants[0].work.take_details().unwrap();
+        assert_eq!(details.interfaces, ["fast"]);
+        let trials =
+            Vec::from_iter(details.interface_trials.iter().map(|(name, rate)| (&**name, rate.median)));
+        assert_eq!(trials, [("lucky", 5.0), ("fast", 9.0), ("slow", 4.0)]);
     }
 }

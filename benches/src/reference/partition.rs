@@ -113,9 +113,10 @@ impl BarePartition {
         Ok(partition)
     }
 
-    /// Zeroes the first `bytes` for small durable appends, as a program that reuses its file would find them.
-    pub(crate) fn zero_first(&self, bytes: u64) -> Result<(), BenchError> {
-        self.state.lock().active().file.zero_first(bytes)
+    /// Zeroes the next `bytes` for small durable appends, as a program that reuses its file would find them.
+    pub(crate) fn zero_next(&self, bytes: u64) -> Result<(), BenchError> {
+        let state = self.state.lock();
+        state.active().file.zero_first(state.active().size + bytes)
     }
 
     /// Starts a segment. As in a store, the previous one is synced first.

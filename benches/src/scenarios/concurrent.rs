@@ -5,9 +5,9 @@
 //! The flushes of `flush-partitions` are below 64 KiB, so `+direct` writes them through the page cache. Of the default columns, only
 //! `default`, `mmap` and the bare loop write zeros ahead.
 //!
-//! Each pass of `uncached-reads` reads another eighth of 64 MiB. The row is skipped if the kernel reports that under half of the bytes came
+//! Each pass of `uncached-reads` reads up to an eighth of 64 MiB. The row is skipped if the kernel reports that under half of the bytes came
 //! from a device, but a cache in the device or its host can still serve them. Without `+direct`, recent kernels start a read during the check
-//! for cached data, and the ring or a thread only waits for it. A note in the HTML report therefore compares the engines within each cache mode.
+//! for cached data, and the ring or a thread only waits for it.
 
 mod flush;
 mod reads;
@@ -21,7 +21,7 @@ use crate::scenario::{Category, Scenario};
 const VALUE_BYTES: usize = 4096;
 const FLUSH: Shape = Shape { value_bytes: VALUE_BYTES, interfaces: &["default", "uring,dirty=32m"] };
 const READS: Shape = Shape { value_bytes: VALUE_BYTES, interfaces: &["default"] };
-/// The factor by which slices are longer than those of the plan: 0.2 s by default.
+/// The factor by which slices of flushes are longer than those of the plan: 0.2 s by default.
 const STRETCH: u32 = 4;
 
 pub(super) fn scenarios() -> Vec<Scenario> {
@@ -38,22 +38,32 @@ pub(super) fn scenarios() -> Vec<Scenario> {
             entrants(bench, FLUSH, flush::on_store, flush::bare)
         },
     );
-    let reads = Scenario::new(
-        "uncached-reads",
-        "One task keeps 32 reads of random 4 KiB records in flight, none of which is in the page cache. Reference: the same \
-         reads of a bare file.",
-        Unit::Lookups,
-        |bench| entrants_with(bench, READS, reads::on_store, |backend| reads::bare(backend, bench)),
-    );
-
-    let candidates = |bench: &Bench, shape: Shape| (bench.backends().len() + shape.interfaces.len()) as u64;
-    let flush = flush.with_disk_bytes(move |bench, plan| {
+    let flush = flush.with_disk_bytes(|bench, plan| {
         flush::disk_bytes(bench, plan).saturating_mul(candidates(bench, FLUSH))
     });
-    let reads = reads.with_disk_bytes(move |bench, _| reads::disk_bytes(bench) * candidates(bench, READS));
+    let flush = flush.titled("flush 200 logs").in_category(Category::Concurrent).stretched(STRETCH);
+    vec![flush.on_request(), cold_reads("uncached-reads", 32)]
+}
 
-    let complete = |(scenario, title): (Scenario, _)| {
-        scenario.titled(title).in_category(Category::Concurrent).stretched(STRETCH)
-    };
-    [(flush.on_request(), "flush 200 logs"), (reads, "32 cold reads")].map(complete).into()
+pub(crate) fn cold_reads(name: &str, in_flight: u8) -> Scenario {
+    let about = format!(
+        "One task keeps {in_flight} reads of random 4 KiB records in flight, none of which is in the page cache. Reference: \
+         the same reads of a bare file."
+    );
+    let scenario = Scenario::new(name, about, Unit::Lookups, move |bench| {
+        let sizes = reads::Sizes::new(in_flight);
+        entrants_with(
+            bench,
+            READS,
+            |backend, bench| reads::on_store(backend, bench, &sizes),
+            |backend| reads::bare(backend, bench, &sizes),
+        )
+    });
+
+    let scenario = scenario.with_disk_bytes(|bench, _| reads::disk_bytes(bench) * candidates(bench, READS));
+    scenario.titled(&format!("{in_flight} cold reads")).in_category(Category::Concurrent)
+}
+
+fn candidates(bench: &Bench, shape: Shape) -> u64 {
+    (bench.backends().len() + shape.interfaces.len()) as u64
 }

@@ -12,9 +12,10 @@ use crate::error::BenchError;
 use crate::scenario::{Category, Scenario};
 use crate::workload::{Job, Lane, Load, Reader, Subject, SyncPolicy, Workload};
 
-/// The factors by which slices are longer than those of the plan: 1 s, 0.4 s and 0.2 s by default.
-const MIXED_STRETCH: u32 = 20;
-const STREAM_STRETCH: u32 = 8;
+/// The factors by which slices are longer than those of the plan: 1 s, 0.3 s, 0.15 s and 0.2 s by default.
+const TARGET_STRETCH: u32 = 20;
+const MIXED_STRETCH: u32 = 6;
+const STREAM_STRETCH: u32 = 3;
 const SHORT_STRETCH: u32 = 4;
 
 /// Returns producers that each wait for one durable record of 256 bytes at a time.
@@ -63,8 +64,8 @@ pub(super) fn on_each_backend() -> Vec<Scenario> {
         ("mixed", "durable + stream", tailed_mixed(), Category::Mixed, MIXED_STRETCH),
         ("stream-rolling", "rolling stream", rolling_stream(), Category::Sustained, STREAM_STRETCH),
         ("catch-up", "reader + stream", catch_up(), Category::Sustained, SHORT_STRETCH),
-        ("durable-1", "1 writer", durable(1, 1, None), Category::Durable, SHORT_STRETCH),
-        ("durable-64", "64 writers", durable(64, 1, None), Category::Durable, SHORT_STRETCH),
+        ("durable-1", "1 writer", durable(1, 1, None), Category::Durable, 1),
+        ("durable-64", "64 writers", durable(64, 1, None), Category::Durable, 1),
         (
             "durable-64-partitions",
             "on 50 partitions",
@@ -110,7 +111,7 @@ pub(super) fn store_targets() -> Vec<Scenario> {
             Ok(subjects(bench)?.iter().map(|backend| load.entrant(backend.name(), backend, bench)).collect())
         }),
     ];
-    scenarios.map(|scenario| scenario.stretched(MIXED_STRETCH)).into()
+    scenarios.map(|scenario| scenario.stretched(TARGET_STRETCH)).into()
 }
 
 /// Returns the custom backends and the store's default if `bench` has that, and otherwise all its file backends.

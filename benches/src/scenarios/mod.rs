@@ -14,6 +14,7 @@ mod scale;
 mod small;
 mod writer;
 
+pub(crate) use self::concurrent::cold_reads;
 pub(crate) use self::continuous::rolling_stream;
 use crate::bench::{Bench, Scale};
 use crate::error::BenchError;

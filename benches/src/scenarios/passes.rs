@@ -4,6 +4,7 @@ use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
+use hdrhistogram::Histogram;
 use kseg_io_backends::Backend;
 
 use crate::bench::{Bench, Scale};
@@ -43,6 +44,11 @@ pub(super) trait Passes {
         Ok(())
     }
 
+    /// Returns the nanoseconds of each read since the last call, if they are timed.
+    fn take_read_latencies(&mut self) -> Option<Histogram<u64>> {
+        None
+    }
+
     /// Checks the results of the passes since the last call, unless they have done so themselves.
     fn verify(&mut self) -> Result<(), BenchError> {
         Ok(())
@@ -70,7 +76,7 @@ pub(super) fn entrants(
 pub(super) fn entrants_with(
     bench: &Bench,
     shape: Shape,
-    on_store: Create,
+    on_store: impl Fn(&Arc<dyn Backend>, &Bench) -> Result<Box<dyn Passes>, BenchError>,
     bare: impl Fn(&Arc<dyn Backend>) -> Result<Variants, BenchError>,
 ) -> Result<Vec<Entrant>, BenchError> {
     let repeated = |passes| -> Box<dyn Work> {
@@ -156,6 +162,7 @@ impl Work for Repeated {
     }
 
     fn take_details(&mut self) -> Option<Details> {
+        self.recorder.record_reads(self.passes.take_read_latencies());
         Some(std::mem::take(&mut self.recorder).finish())
     }
 }

@@ -22,7 +22,7 @@ use crate::scenario::{Category, Scenario};
 const INTERFACES: &[&str] = &[TUNED_MMAP, "default"];
 /// The operations between two readings of the clocks.
 const PASS_RECORDS: u64 = 1024;
-/// The factor by which slices are longer than those of the plan: 0.1 s by default.
+/// The factor by which slices of appends are longer than those of the plan: 0.1 s by default.
 const STRETCH: u32 = 2;
 
 pub(super) fn scenarios() -> Vec<Scenario> {
@@ -43,7 +43,7 @@ pub(super) fn scenarios() -> Vec<Scenario> {
 
     let appends = appends.titled("small appends").with_disk_bytes(|_, plan| appends::disk_bytes(plan));
     let lookups = lookups.titled("cached lookups").with_disk_bytes(|bench, _| lookups::disk_bytes(bench));
-    [appends, lookups].map(|scenario| scenario.in_category(Category::Small).stretched(STRETCH)).into()
+    [appends.stretched(STRETCH), lookups].map(|scenario| scenario.in_category(Category::Small)).into()
 }
 
 /// Creates a store with default options, and the buffered partition `t-0`.

@@ -27,7 +27,7 @@ const MAX_OUTSTANDING_BYTES: usize = 1 << 30;
 /// Below this size kseg writes with a blocking call through the page cache, so the bare loop does too.
 const SMALL_WRITE: usize = 64 << 10;
 /// The largest step of `zeroed=auto`.
-const AUTO_ZEROED: u32 = 256 << 10;
+pub(super) const AUTO_ZEROED: u32 = 256 << 10;
 /// The factor by which slices with consumers are longer than those of the plan: 0.25 s by default.
 const CONSUMER_STRETCH: u32 = 5;
 const JVM_WARM_UP: Duration = Duration::from_secs(15);

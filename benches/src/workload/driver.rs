@@ -12,6 +12,7 @@ use bytes::BytesMut;
 use kseg_io_backends::Backend;
 
 use super::broker::{Consumers, Feed};
+use super::candidates::AUTO_ZEROED;
 use super::folder::with_folder;
 use super::job::Job;
 use super::partition::{Opener, Partition};
@@ -125,7 +126,9 @@ impl Driver {
     /// pass pays for as much zeroing per byte as a long one.
     fn warm_up(&self, partitions: &[Box<dyn Partition>]) -> Result<Totals, BenchError> {
         const GOLDEN_RATIO: f64 = 0.618_034;
-        let zeroed = super::job::spec_of(&*self.backend).and_then(|spec| spec.options.zeroed);
+        let options = super::job::spec_of(&*self.backend).unwrap_or_default().options;
+        let zeroed = options.zeroed;
+        let ramps_up = options.zeroed_auto && self.job.is_durable();
         let step = zeroed.filter(|_| self.job.prepared.is_none()).map_or(0, u64::from);
         let step = step.min(self.shared.pass_bytes / partitions.len() as u64);
         // An early sync would switch off the preallocation that kseg does for a stream.
@@ -134,6 +137,9 @@ impl Driver {
         let each = in_parallel(partitions.len(), |index| {
             let (partition, mut totals) = (&*partitions[index], Totals::default());
             let phase = (index as f64 / partitions.len() as f64 + shift).fract();
+            if ramps_up {
+                ramp_up_zeroing(source, partition, phase, &mut totals)?;
+            }
             while totals.bytes as f64 <= phase * step as f64 {
                 append_next(source, partition, &mut totals)?;
             }
@@ -286,6 +292,23 @@ impl Driver {
         }
         Ok(self.shared.volume(*self.shared.calibration.get_or_init(|| rate), time))
     }
+}
+
+/// Makes the small syncs after which `zeroed=auto` uses its largest step, and then those of a `phase` of that step.
+fn ramp_up_zeroing(
+    source: &Source,
+    partition: &dyn Partition,
+    phase: f64,
+    totals: &mut Totals,
+) -> Result<(), BenchError> {
+    const SMALL_SYNC_BYTES: usize = 16 << 10;
+
+    let batches = SMALL_SYNC_BYTES / source.largest();
+    while batches > 0 && (totals.bytes as f64) < (1.0 + phase) * f64::from(AUTO_ZEROED) {
+        (0..batches).try_for_each(|_| append_next(source, partition, totals))?;
+        partition.sync()?;
+    }
+    Ok(())
 }
 
 fn append_next(source: &Source, partition: &dyn Partition, totals: &mut Totals) -> Result<(), BenchError> {

@@ -22,21 +22,92 @@ fn with_rates(category: &str, backends: &[(&str, [u64; 6])]) -> Value {
     run
 }
 
+/// Adds the row of `other` to `run`, under the given name.
+fn add_row(run: &mut Value, name: &str, mut other: Value) {
+    other["scenarios"][0]["scenario"] = json!(name);
+    run["scenarios"].as_array_mut().unwrap().push(other["scenarios"][0].take());
+}
+
 #[test]
-fn only_a_conclusive_result_replaces_the_default() {
+fn only_a_clear_gain_of_a_tenth_replaces_the_default() {
+    let cases = [
+        ([150, 160, 140, 155, 145, 150], "faster", "change from the default to std"),
+        ([105; 6], "same", "keep the default"),
+        ([204, 180, 90, 150, 149, 130], "undecided", "keep the default"),
+    ];
     for category in ["mixed", "durable", "sustained", "concurrent"] {
-        for (rates, leaders) in
-            [([500, 500, 500, 500, 500, 99], &["std"][..]), ([200, 180, 30, 220, 60, 170], &[DEFAULT, "std"])]
-        {
+        for (rates, result, answer) in cases {
             let run = with_rates(category, &[(DEFAULT, [100; 6]), ("std", rates)]);
 
             let done = Finished::render(&run, "");
 
-            assert_eq!(done.json()["ties"][ROW], json!(leaders), "{category}");
-            assert_eq!(done.json()["recommendation"]["backend"], leaders[0]);
-            assert_eq!(done.printed.contains("Inconclusive"), leaders[0] == DEFAULT);
+            assert_eq!(done.json()["decisions"][ROW]["result"], result, "{category}");
+            assert_eq!(done.json()["recommendation"]["answer"], answer);
+            assert!(done.printed.trim_start().lines().next().unwrap().contains(answer), "{}", done.printed);
+            assert_eq!(done.printed.contains("not decided in 6 rounds"), result == "undecided");
         }
     }
+}
+
+#[test]
+fn a_clear_loss_with_many_partitions_keeps_the_default() {
+    for (rate, backend) in [(80, DEFAULT), (95, "std+direct")] {
+        let mut run = with_rates("mixed", &[(DEFAULT, [100; 6]), ("std+direct", [200; 6])]);
+        add_row(&mut run, "broker", with_rates("broker", &[(DEFAULT, [100; 6]), ("std+direct", [rate; 6])]));
+
+        let done = Finished::render(&run, "");
+
+        assert_eq!(done.json()["recommendation"]["backend"], backend);
+        assert_eq!(done.printed.contains("std+direct is ruled out"), backend == DEFAULT);
+    }
+}
+
+#[test]
+fn advice_says_whether_a_kill_loses_records() {
+    for (name, loses) in [("std+direct", true), ("uring", true), ("mine", true), ("std", false)] {
+        let mut run = with_rates("small", &[(DEFAULT, [100; 6]), (name, [200; 6])]);
+        run["properties"] = json!({ "mine": { "queues_appends": true, "bypasses_page_cache": false } });
+
+        assert_eq!(Finished::render(&run, "").printed.contains("a kill can lose"), loses, "{name}");
+    }
+}
+
+#[test]
+fn an_interface_is_compared_with_the_backend_that_lacks_only_it() {
+    let backends = [
+        ("std", [50; 6]),
+        (DEFAULT, [100; 6]),
+        ("uring,dirty=16m", [100; 6]),
+        ("std+direct,dirty=16m", [200; 6]),
+        ("mmap,dirty=1m", [99; 6]),
+    ];
+    let mut run = with_rates("small", &backends);
+    run["scenarios"][0]["measured"]["entrants"][2]["details"] =
+        json!({ "ring_share": { "count": 1, "median": 0.1 }, "latency_percentiles_us": [] });
+
+    let printed = Finished::render(&run, "").printed;
+
+    for line in [
+        "io_uring (uring,dirty=16m against default): same within 10 % in 1 row.",
+        "direct I/O (std+direct,dirty=16m against default): faster in append-durable-4k (2.00x).",
+        "mmap: not compared",
+        "uring,dirty=16m did under a quarter of its I/O through io_uring in append-durable-4k.",
+    ] {
+        assert!(printed.contains(line), "{line} in {printed}");
+    }
+}
+
+#[test]
+fn a_row_of_operations_shows_the_cpu_time_of_each() {
+    let mut run = with_rates("small", &[("std", [100; 6])]);
+    run["scenarios"][0]["measured"]["entrants"][0]["details"] = json!({
+        "cpu_seconds_per_gib": { "count": 1, "median": 4.096 }, "bytes_per_unit": 1 << 20, "latency_percentiles_us": [],
+    });
+
+    let printed = Finished::render(&run, "").printed;
+
+    let line = printed.lines().find_map(|line| line.strip_prefix("  CPU each"));
+    assert_eq!(line.map(str::trim), Some("4.00 ms"), "{printed}");
 }
 
 #[test]
@@ -95,7 +166,7 @@ fn the_concurrent_rows_say_how_their_columns_differ() {
     let backends = [("std", [100; 6]), ("std+direct", [200; 6]), ("uring+direct", [600; 6])];
     for (row, note) in [
         ("flush-partitions", "+direct writes no record directly"),
-        ("uncached-reads", "uring+direct has 3.00 [3.00, 3.00] times the rate of std+direct."),
+        ("uncached-reads", "(uring+direct against std+direct): faster in uncached-reads (3.00x)."),
     ] {
         let mut run = with_rates("concurrent", &backends);
         run["scenarios"][0]["scenario"] = json!(row);
@@ -144,13 +215,13 @@ fn all_advice_to_use_mmap_warns_of_sigbus() {
 }
 
 #[test]
-fn a_star_is_never_on_a_worse_figure_than_one_without() {
-    let noisy = [579, 579, 579, 579, 400, 700];
-    let run = with_rates("durable", &[(DEFAULT, [600; 6]), ("std", [588; 6]), ("uring", noisy)]);
+fn each_backend_of_a_winning_group_has_a_star() {
+    let run =
+        with_rates("durable", &[(DEFAULT, [300; 6]), ("std+direct", [588; 6]), ("uring+direct", [600; 6])]);
 
     let printed = Finished::render(&run, "").printed;
 
-    for phrase in ["600/s*", "588/s ", "579/s?", "? has"] {
+    for phrase in ["300/s ", "588/s*", "600/s*", "* faster\n", "change from the default to std+direct"] {
         assert!(printed.contains(phrase), "{phrase} in {printed}");
     }
 }
@@ -171,7 +242,7 @@ fn the_terminal_has_shares_full_names_and_three_notes() {
     let (table, notes) = done.printed.split_once("\nNotes").unwrap();
     let shares = table.lines().find_map(|line| line.strip_prefix("  of bare loop")).unwrap();
     assert_eq!(shares.replace(' ', ""), "50%25%-");
-    assert!(table.contains("--\n\nRecommendation"), "{table}");
+    assert!(table.starts_with("\nRecommendation"), "{table}");
 
     assert_eq!(notes.lines().filter(|line| line.starts_with("  ") && !line.starts_with("   ")).count(), 3);
     assert!(notes.contains("\"uring+direct,dirty=32m\""), "{notes}");

@@ -144,10 +144,11 @@ fn the_store_targets_have_one_line_each() {
 /// A backend in a recorded soak: its name, its usual p99 in microseconds, whether it stalls, and its stream's share.
 type Soaked = (&'static str, f64, bool, f64);
 
-/// Builds a soak of 60 s. A stall of 200 ms occurs in every fifth second, and so in every window.
+/// Builds six rounds of a soak of 60 s. A stall of 200 ms occurs in every fifth second, and so in every window.
 fn recorded_soak(backends: &[Soaked]) -> Value {
     let mut run = recorded(&backends.iter().map(|backend| (backend.0, 1.0)).collect::<Vec<_>>());
     (run["soak"], run["store_default"]) = (json!(true), json!("std,dirty=16m"));
+    run["plan"]["rounds"] = json!(6);
     let scenario = &mut run["scenarios"][0];
     (scenario["category"], scenario["unit"]) = (json!("mixed"), json!("arrivals"));
     let entrants = scenario["measured"]["entrants"].as_array_mut().unwrap();
@@ -165,6 +166,9 @@ fn recorded_soak(backends: &[Soaked]) -> Value {
             "ramp_seconds": 12, "points": (1..=60).map(point).collect::<Value>(), "rolls": [20.5],
             "p99_us": us(true), "max_us": us(true), "neighbour_share": share,
         }] });
+        // Only the first round has points to draw.
+        let later = json!({ "points": [], "p99_us": us(true), "max_us": us(true), "neighbour_share": share });
+        entrant["details"]["series"].as_array_mut().unwrap().resize(6, later);
     }
     run
 }
@@ -195,10 +199,7 @@ fn throttling_the_stream_does_not_win_the_mixed_workload() {
         Finished::render(&recorded_soak(&[("std", 300.0, false, 0.5), ("uring", 900.0, false, 1.0)]), "");
     let recommendation = &done.json()["recommendation"];
     assert_eq!(recommendation["backend"], "uring");
-    assert_eq!(
-        recommendation["evidence"],
-        json!(["The latency was lower with std, but the stream fell behind."])
-    );
+    assert_eq!(recommendation["evidence"][1], "The latency was lower with std, but the stream fell behind.");
     assert!(done.printed.contains("A backend that falls behind loses"), "{}", done.printed);
     assert!(done.printed.contains("default backend was not measured"), "{}", done.printed);
 }
@@ -209,25 +210,36 @@ fn a_tie_in_the_mixed_workload_keeps_the_default_and_claims_no_gain() {
     let done = Finished::render(&run, "");
     assert_eq!(done.json()["recommendation"]["backend"], "std,dirty=16m");
     assert!(
-        done.printed.contains("Tied with std.") && !done.printed.contains("times the"),
+        done.printed.contains("no backend is 10 % faster than default.")
+            && !done.printed.contains("times the"),
         "{}",
         done.printed
     );
 }
 
 #[test]
-fn an_inconclusive_result_names_the_backend() {
-    for (p99, message) in
-        [(3000.0, "It is probably better than std,"), (250.0, "most rounds were over 10 % better with std.")]
-    {
-        let mut run = recorded_soak(&[("std", p99, false, 1.0), ("std,dirty=16m", 300.0, false, 1.0)]);
-        // One round with the opposite result leaves both backends unbeaten.
-        let round = &mut run["scenarios"][0]["measured"]["entrants"][0]["slices"][0];
-        round["latency"]["p99_us"] = json!(300.0 * 300.0 / p99);
+fn the_windows_of_one_soak_do_not_replace_the_default() {
+    for share in [1.0, 0.5] {
+        let mut run = recorded_soak(&[("std", 100.0, false, 1.0), ("std,dirty=16m", 300.0, false, share)]);
+        run["plan"]["rounds"] = json!(1);
+
         let recommendation = &Finished::render(&run, "").json()["recommendation"];
+
         assert_eq!(recommendation["backend"], "std,dirty=16m");
-        assert!(recommendation["evidence"].to_string().contains(message), "{recommendation}");
+        assert!(recommendation["evidence"].to_string().contains("Add --rounds 6"), "{recommendation}");
     }
+}
+
+#[test]
+fn a_lost_write_fails_a_row_whose_store_stays_open() {
+    let dir = tempfile::tempdir_in(env!("CARGO_TARGET_TMPDIR")).unwrap();
+    let faulty = Faulty::new(open("std").unwrap());
+    faulty.inject(Fault::on(Call::Write).role("log").lost());
+    let mut bench = Bench::new(vec![Arc::new(faulty)], dir.path(), Scale::TINY, u64::MAX).unwrap();
+
+    let row = bench.run(&named("durable-1").unwrap()[0], Plan { rounds: 2, slice: Duration::from_millis(2) });
+
+    assert!(matches!(row.result, RowResult::Failed(_)), "{row:?}");
 }
 
 #[test]

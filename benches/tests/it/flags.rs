@@ -56,18 +56,19 @@ fn scenarios_beyond_the_time_limit_are_skipped() {
 }
 
 #[test]
-fn a_deciding_row_gets_more_rounds_exactly_if_it_is_close() {
-    let backends = size("std,std", "std,std,std");
-    let flags = format!("--scenarios durable-1 --backends {backends} --seconds 0.001 --time-limit 1h");
-    let mut run = Finished::run(&flags, &[]).json();
-    let rounds = run["scenarios"][0]["plan"]["rounds"].clone();
+fn a_row_gets_more_rounds_exactly_while_it_is_undecided() {
+    let flags = "--scenarios durable-1 --backends std,std --seconds 0.001 --time-limit 1h";
+    let mut run = Finished::run(flags, &[]).json();
+    let rounds = run["scenarios"][0]["plan"]["rounds"].as_u64().unwrap();
+    assert!(rounds == 64 || run["decisions"]["durable-1"]["result"] != "undecided");
 
     for entrant in run["scenarios"][0]["measured"]["entrants"].as_array_mut().unwrap() {
+        let expected = if entrant["reference"].is_null() { 12 } else { rounds };
         let slices = entrant["slices"].as_array_mut().unwrap();
-        assert_eq!(slices.len(), rounds);
-        slices.truncate(6);
+        assert_eq!(slices.len() as u64, expected);
+        slices.truncate(12);
     }
 
-    let was_close = Finished::render(&run, "").json()["verdicts"]["durable-1"]["result"] == "tie";
-    assert_eq!(rounds, if was_close { 18 } else { 6 });
+    let was_open = Finished::render(&run, "").json()["decisions"]["durable-1"]["result"] == "undecided";
+    assert_eq!(rounds > 12, was_open);
 }

@@ -8,6 +8,7 @@ use kseg_io_backends::BackendSpec;
 use serde_json::{Value, json};
 
 use crate::sample::size;
+use crate::skip::skip;
 
 pub(crate) fn bench(arguments: &[&str], dir: &Path) -> Output {
     Command::new(env!("CARGO_BIN_EXE_kseg-bench")).args(arguments).current_dir(dir).output().unwrap()
@@ -100,10 +101,10 @@ fn the_list_marks_scenarios_that_run_only_on_request() {
 #[test]
 fn a_signal_removes_scratch_files_and_writes_the_report() {
     let dir = tempfile::tempdir().unwrap();
-    // The run cannot finish before the signal arrives.
+    // No round can finish before the signal arrives.
     let arguments = [
         "--seconds",
-        "0.05",
+        "5",
         "--rounds",
         "1000000",
         "--scenarios",
@@ -287,7 +288,7 @@ fn a_backend_ties_with_itself() {
 }
 
 #[test]
-fn lucky_rounds_of_a_slow_backend_leave_a_likely_winner() {
+fn lucky_rounds_of_a_slow_backend_leave_the_row_undecided() {
     let mut run = recorded(&[("std", 1.0), ("uring", 2.0)]);
     let entrants = run["scenarios"][0]["measured"]["entrants"].as_array_mut().unwrap();
     let slow = entrants.iter_mut().find(|entrant| entrant["name"] == "std").unwrap();
@@ -298,8 +299,8 @@ fn lucky_rounds_of_a_slow_backend_leave_a_likely_winner() {
     let done = Finished::render(&run, "");
 
     assert_eq!(done.json()["verdicts"]["append-durable-4k"]["result"], "tie");
-    assert!(done.printed.contains("likely uring"), "{}", done.printed);
-    assert!(done.file("report.html").contains("likely uring"));
+    assert!(done.printed.contains("not decided"), "{}", done.printed);
+    assert!(done.file("report.html").contains("not decided"));
 }
 
 #[test]
@@ -308,7 +309,7 @@ fn a_tie_recommends_the_simplest_unbeaten_file_backend() {
     assert_eq!(decision(&run), ["tie", "std,zeroed=1m"]);
     let done = Finished::render(&run, "");
     assert_eq!(done.json()["ties"]["append-durable-4k"], json!(["uring,zeroed=1m", "std,zeroed=1m"]));
-    assert!(done.file("report.html").contains("tie: uring,zeroed=1m, std,zeroed=1m"));
+    assert!(done.file("report.html").contains("faster: uring,zeroed=1m, std,zeroed=1m"));
 }
 
 #[test]
@@ -320,7 +321,7 @@ fn workloads_with_opposite_winners_get_separate_recommendations() {
     assert_eq!(decision(&run), ["std", "std", "uring"]);
     let printed = Finished::render(&run, "").printed;
     assert_eq!(printed.matches("Recommendation").count(), 1, "{printed}");
-    assert!(printed.contains("use \"std\"") && printed.contains("other: \"uring\" has "), "{printed}");
+    assert!(printed.contains("use std.") && printed.contains("other: \"uring\" has "), "{printed}");
 }
 
 #[test]
@@ -369,6 +370,21 @@ fn tables_fit_in_100_columns() {
 }
 
 #[test]
+fn the_results_fit_a_terminal_of_80_columns() {
+    let names = ["std", "std,dirty=1m", "uring", "std+direct", "uring+direct", "mmap"];
+    let done =
+        Finished::run("--list", &[("run.json", &recorded(&names.map(|name| (name, 1.0))).to_string())]);
+    let mut terminal = Command::new("script");
+    terminal.args(["-qec", "stty cols 80 rows 24; \"$BENCH\" --render run.json", "/dev/null"]);
+    terminal.env("BENCH", env!("CARGO_BIN_EXE_kseg-bench")).current_dir(done.dir.path());
+
+    let Ok(output) = terminal.output() else { return skip("script", "it is not installed") };
+
+    let printed = text(&output.stdout);
+    assert!(printed.contains("verdict") && printed.lines().all(|line| line.len() <= 80), "{printed}");
+}
+
+#[test]
 fn targets_appear_only_with_check() {
     let mut run = recorded(&[("std", 1.0)]);
     run["scenarios"][0]["measured"]["entrants"].as_array_mut().unwrap().last_mut().unwrap()["goal"] =
@@ -408,9 +424,15 @@ fn names_stay_text_and_figures_omit_paths() {
 
 #[test]
 fn a_baseline_shows_the_direction_of_a_change() {
-    for (speed, change) in [(0.5, "slower"), (1.0, "no clear change"), (2.0, "faster")] {
-        let printed = Finished::render(&recorded(&[("std", speed)]), "--baseline old.json").printed;
-        let line = printed.lines().find(|line| line.starts_with("std ")).unwrap();
+    for (speed, change) in [(0.5, "slower"), (1.0, "same within 10 %"), (2.0, "faster")] {
+        let done = Finished::render(&recorded(&[("std", speed)]), "--baseline old.json");
+
+        let json = done.json();
+        let exported = json["baseline"]["changes"].as_array().unwrap().last().unwrap();
+        assert_eq!(exported["result"].as_str(), change.split(' ').next());
+        assert_eq!(done.file("report.csv").matches(",speed_to_baseline,").count(), 2);
+
+        let line = done.printed.lines().find(|line| line.starts_with("std ")).unwrap();
         assert!(line.contains(&format!("{speed:.2} [")) && line.ends_with(change), "{line}");
     }
 }

@@ -6,6 +6,7 @@ use std::sync::Arc;
 use futures::future::LocalBoxFuture;
 use kseg_format::BATCH_OVERHEAD;
 use kseg_io_backends::Backend;
+use parking_lot::Mutex;
 
 use super::load::Topic;
 use super::topics::{IDLE, Lookup, Topics};
@@ -15,8 +16,8 @@ use crate::reference::{
 };
 use crate::workload::source::Source;
 
-/// The space of a lone durable partition that is zeroed before the clock starts. It lasts one writer for a default slice.
-const ZEROED_FIRST: u64 = 2 << 20;
+/// The space of a lone durable partition that is zeroed before the clock starts. It lasts for a default slice.
+const ZEROED_AHEAD: u64 = 3 << 20;
 
 pub(super) struct BareTopics {
     lanes: Vec<BareLane>,
@@ -25,10 +26,12 @@ pub(super) struct BareTopics {
 struct BareLane {
     source: Source,
     partitions: Vec<BarePartition>,
+    /// The place at which the consumer has stopped.
+    cursor: Mutex<Cursor>,
 }
 
 impl BareTopics {
-    pub(super) fn open(backend: &Arc<dyn Backend>, topics: &[Topic<'_>]) -> Result<BareTopics, BenchError> {
+    pub(super) fn open(backend: &Arc<dyn Backend>, topics: &[Topic]) -> Result<BareTopics, BenchError> {
         let mut lanes = Vec::new();
         for Topic { lane, dirs, segment_bytes, retention_bytes, source, .. } in topics {
             let options = PartitionOptions {
@@ -41,11 +44,7 @@ impl BareTopics {
             let partitions =
                 dirs.iter().map(|dir| BarePartition::create(Arc::clone(backend), dir.clone(), options));
             let partitions: Vec<_> = partitions.collect::<Result<_, _>>()?;
-
-            if let [only] = &partitions[..] {
-                only.zero_first(ZEROED_FIRST)?;
-            }
-            lanes.push(BareLane { source: source.clone(), partitions });
+            lanes.push(BareLane { source: source.clone(), partitions, cursor: Mutex::default() });
         }
         Ok(BareTopics { lanes })
     }
@@ -56,6 +55,15 @@ impl BareTopics {
 }
 
 impl Topics for BareTopics {
+    fn prepare(&self) -> Result<(), BenchError> {
+        for lane in &self.lanes {
+            if let [only] = &lane.partitions[..] {
+                only.zero_next(ZEROED_AHEAD)?;
+            }
+        }
+        Ok(())
+    }
+
     fn append(
         &self,
         lane: usize,
@@ -63,7 +71,7 @@ impl Topics for BareTopics {
         batches: Range<usize>,
         durable: bool,
     ) -> Result<(), BenchError> {
-        let BareLane { source, partitions } = &self.lanes[lane];
+        let BareLane { source, partitions, .. } = &self.lanes[lane];
         let partition = &partitions[partition];
         for index in batches {
             let index = index % source.len();
@@ -85,11 +93,15 @@ impl Topics for BareTopics {
     fn consume(
         &self,
         lane: usize,
+        first: u64,
         follow: bool,
         each: &mut dyn FnMut(Option<u64>) -> bool,
     ) -> Result<(), BenchError> {
-        let BareLane { source, partitions } = &self.lanes[lane];
-        let mut cursor = Cursor::default();
+        let BareLane { source, partitions, cursor } = &self.lanes[lane];
+        let mut cursor = cursor.lock();
+        if first == 0 {
+            *cursor = Cursor::default();
+        }
         let mut buffer = Vec::new();
         loop {
             let Some(BatchPlace { file, position }) =

@@ -24,7 +24,7 @@ impl Load {
     pub(crate) fn on_each_backend(&self, bench: &Bench) -> Result<Vec<Entrant>, BenchError> {
         let evicts = self.lanes[0].job.workload.evicts;
         let backends = if evicts { bench.unmapped_backends()? } else { bench.file_backends()? };
-        self.with_bare_loop(&backends, bench)
+        self.in_steady_state(bench).with_bare_loop(&backends, bench)
     }
 
     /// Returns a candidate for each of `backends`, followed by their reference: the fastest bare loop.

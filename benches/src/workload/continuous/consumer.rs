@@ -18,7 +18,7 @@ const GRACE: Duration = Duration::from_millis(100);
 /// Writes the backlog of the first topic, if its consumer catches up. Returns the number of batches.
 pub(super) fn write_backlog(
     topics: &dyn Topics,
-    topic: &Topic<'_>,
+    topic: &Topic,
     schedule: Schedule,
 ) -> Result<Option<usize>, BenchError> {
     if topic.lane.reader != Some(Reader::CatchingUp) {
@@ -36,7 +36,7 @@ pub(super) fn catch_up(run: &Writer<'_>, batches: usize) -> Result<Written, Benc
     let (mut last, mut is_running) = (run.start.elapsed(), true);
     while is_running {
         let mut count = 0;
-        run.topics.consume(run.lane, false, &mut |_| {
+        run.topics.consume(run.lane, 0, false, &mut |_| {
             let now = run.start.elapsed();
             run.timeline.lock().record(now, now - last, run.topic.source.get(count).len() as u64);
             (count, last, is_running) = (count + 1, now, now < run.duration && !(run.stopped)());
@@ -56,10 +56,12 @@ pub(super) fn catch_up(run: &Writer<'_>, batches: usize) -> Result<Written, Benc
 pub(super) fn tail(run: &Writer<'_>, schedule: Schedule) -> Result<f64, BenchError> {
     let (mut tally, mut next, ramp) = (Tally::new(), 0, schedule.after(schedule.ramp_steps));
     let due = |number| run.due(number).filter(|due| *due < run.duration);
-    run.topics.consume(run.lane, true, &mut |delivered| {
+    let first = run.earlier[0].1.end as u64;
+    run.topics.consume(run.lane, first, true, &mut |delivered| {
         let now = run.start.elapsed();
         let is_over = now >= run.duration + GRACE || (run.stopped)();
-        let end = if is_over { u64::MAX } else { delivered.map_or(next, |last| last + 1) };
+        let end =
+            if is_over { u64::MAX } else { delivered.map_or(next, |last| (last + 1).saturating_sub(first)) };
         for due in (next..end).map_while(due).take_while(|due| *due <= now) {
             next += 1;
             if due >= ramp {

@@ -19,7 +19,7 @@ pub(super) const READS_PER_EVICTION: u64 = 128;
 /// Writes, syncs and evicts the first batches of the measured topic, if its workload evicts.
 ///
 /// A short run would otherwise read only its last appends, which are dirty and cannot be evicted.
-pub(super) fn prefill(topics: &dyn Topics, topic: &Topic<'_>, duration: Duration) -> Result<(), BenchError> {
+pub(super) fn prefill(topics: &dyn Topics, topic: &Topic, duration: Duration) -> Result<(), BenchError> {
     let workload = &topic.lane.job.workload;
     if !workload.evicts {
         return Ok(());

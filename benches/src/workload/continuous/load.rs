@@ -7,9 +7,10 @@ use std::time::Duration;
 use super::timeline::Schedule;
 use crate::bench::{Bench, STREAM_RATE};
 use crate::error::BenchError;
+use crate::scenario::SYNCS_PER_ROLL;
 use crate::workload::job::Job;
 use crate::workload::source::Source;
-use crate::workload::spec::Workload;
+use crate::workload::spec::{SyncPolicy, Workload};
 
 /// The default and the minimum of `segment.bytes`.
 const MAX_SEGMENT: u64 = 1 << 30;
@@ -18,6 +19,8 @@ const MIN_SEGMENT: u64 = 1 << 20;
 const UNPACED_RATE: f64 = (400 << 20) as f64;
 /// The number of segments that a short run fills, so that it includes rolls and a deletion.
 const SEGMENTS_PER_RUN: f64 = 6.5;
+/// The time between the rolls of a default slice on a fast disk.
+const ROLL_INTERVAL: Duration = Duration::from_millis(150);
 /// The retention limit in segments. With a lower one, a store would make its segments smaller.
 const RETAINED_SEGMENTS: u64 = 4;
 /// The most space that a partition preallocates.
@@ -78,13 +81,13 @@ impl Lane {
     }
 
     /// Returns the segment size for a run of `duration`. The partitions share one default segment's worth of space.
-    fn segment_bytes(&self, duration: Duration) -> u64 {
+    fn segment_bytes(&self, load: &Load, duration: Duration) -> u64 {
         if self.default_segments || self.compacted || self.job.workload.evicts {
             return MAX_SEGMENT;
         }
-        let volume = self.bytes_per_second().unwrap_or(UNPACED_RATE) * duration.as_secs_f64();
-        let share =
-            ((volume / SEGMENTS_PER_RUN) as u64).min(MAX_SEGMENT) / self.job.workload.partitions as u64;
+        let lifetime = duration.div_f64(SEGMENTS_PER_RUN).max(load.roll_interval);
+        let bytes = self.bytes_per_second().unwrap_or(load.unpaced_rate) * lifetime.as_secs_f64();
+        let share = (bytes as u64).min(MAX_SEGMENT) / self.job.workload.partitions as u64;
         share.max(MIN_SEGMENT).max(4 * self.job.largest_batch() as u64)
     }
 }
@@ -97,11 +100,24 @@ pub(crate) struct Load {
     pub(super) lanes: Vec<Lane>,
     /// The part of the run for which segments are sized.
     sized_for: f64,
+    /// Whether a candidate keeps its topics between slices.
+    pub(super) stays_open: bool,
+    /// The shortest time between two rolls of topics that stay open.
+    roll_interval: Duration,
+    /// The expected bytes per second of writers without a fixed rate.
+    unpaced_rate: f64,
 }
 
 impl Load {
     pub(crate) fn new(subject: Subject, measured: Lane) -> Load {
-        Load { subject, lanes: vec![measured], sized_for: 1.0 }
+        Load {
+            subject,
+            lanes: vec![measured],
+            sized_for: 1.0,
+            stays_open: false,
+            roll_interval: Duration::ZERO,
+            unpaced_rate: UNPACED_RATE,
+        }
     }
 
     /// Adds writers that have a fixed rate and whose latency is not measured.
@@ -132,6 +148,23 @@ impl Load {
                 lane.job.workload.rate.map(|rate| rate / STREAM_RATE * bench.stream_rate);
         }
         load
+    }
+
+    /// Keeps the topics open between the slices of `bench` if the workload allows that, and sizes segments for its disk.
+    pub(super) fn in_steady_state(&self, bench: &Bench) -> Load {
+        let needs_new_files = |lane: &Lane| lane.job.has_reads() || lane.reader == Some(Reader::CatchingUp);
+        // Unsynced data would be written during the slice of another candidate.
+        let leaves_writeback = self.lanes[0].job.workload.sync == SyncPolicy::Never;
+        if bench.soak().is_some() || leaves_writeback || self.lanes.iter().any(needs_new_files) {
+            return self.clone();
+        }
+
+        Load {
+            stays_open: true,
+            roll_interval: (bench.slice / 2).min(ROLL_INTERVAL).max(bench.sync_time * SYNCS_PER_ROLL),
+            unpaced_rate: bench.write_rate.unwrap_or(UNPACED_RATE).min(UNPACED_RATE),
+            ..self.clone()
+        }
     }
 
     /// Sizes segments so that rolls and retention already occur within this fraction of the run.
@@ -174,7 +207,8 @@ impl Load {
             let partitions = lane.job.workload.partitions as u64;
             let prefilled = if lane.job.workload.evicts { BACKLOG_BYTES } else { 0 };
             let volume = lane.job.volume(duration) + prefilled;
-            let segments = volume.min((RETAINED_SEGMENTS + 3) * lane.segment_bytes(duration) * partitions);
+            let segments =
+                volume.min((RETAINED_SEGMENTS + 3) * lane.segment_bytes(self, duration) * partitions);
             let preallocated = PREALLOCATED_BYTES * partitions;
             if !lane.job.is_durable() {
                 return segments + preallocated;
@@ -188,24 +222,31 @@ impl Load {
     }
 
     /// Returns the topics of a run in `root`.
-    pub(super) fn layout(&self, root: &Path, schedule: Schedule) -> Result<Vec<Topic<'_>>, BenchError> {
+    pub(super) fn layout(&self, root: &Path, schedule: Schedule) -> Result<Vec<Topic>, BenchError> {
         // A window without a roll would hide its stall, so a segment lasts at most 85 % of a window.
         let longest = schedule.after(schedule.window_steps).mul_f64(0.85 * SEGMENTS_PER_RUN);
         let duration = schedule.after(schedule.steps).min(longest);
         let topics = self.lanes.iter().enumerate().map(|(index, lane)| {
             let name = format!("topic{index}");
             let dirs = (0..lane.job.workload.partitions).map(|n| root.join(format!("{name}-{n}"))).collect();
-            let segment_bytes = lane.segment_bytes(duration.mul_f64(self.sized_for));
+            let segment_bytes = lane.segment_bytes(self, duration.mul_f64(self.sized_for));
             let retention_bytes = RETAINED_SEGMENTS * segment_bytes;
-            Ok(Topic { lane, name, dirs, segment_bytes, retention_bytes, source: lane.job.source()? })
+            Ok(Topic {
+                lane: lane.clone(),
+                name,
+                dirs,
+                segment_bytes,
+                retention_bytes,
+                source: lane.job.source()?,
+            })
         });
         topics.collect()
     }
 }
 
 /// A lane as one run lays it out.
-pub(super) struct Topic<'a> {
-    pub(super) lane: &'a Lane,
+pub(super) struct Topic {
+    pub(super) lane: Lane,
     pub(super) name: String,
     pub(super) dirs: Vec<PathBuf>,
     pub(super) segment_bytes: u64,
@@ -214,7 +255,7 @@ pub(super) struct Topic<'a> {
     pub(super) source: Source,
 }
 
-impl Topic<'_> {
+impl Topic {
     /// Returns each partition of a producer, with the batches that it gets before a run. The producer continues after them.
     pub(super) fn prefilled(&self, producer: usize, duration: Duration) -> Vec<(usize, Range<usize>)> {
         let Workload { producers, partitions, evicts, .. } = self.lane.job.workload;

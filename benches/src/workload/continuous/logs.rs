@@ -17,7 +17,7 @@ use crate::workload::source::Source;
 pub(super) struct Logs(Vec<(Source, Vec<LogPartition>)>);
 
 impl Logs {
-    pub(super) fn open(backend: &Arc<dyn Backend>, topics: &[Topic<'_>]) -> Result<Logs, BenchError> {
+    pub(super) fn open(backend: &Arc<dyn Backend>, topics: &[Topic]) -> Result<Logs, BenchError> {
         let mut lanes = Vec::new();
         for topic in topics {
             // As in a broker, a background thread syncs sealed segments and deletes files.

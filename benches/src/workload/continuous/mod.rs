@@ -9,6 +9,7 @@ mod logs;
 mod monitor;
 mod reads;
 mod run;
+mod session;
 mod settle;
 mod store;
 mod timeline;

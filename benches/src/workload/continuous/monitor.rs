@@ -20,7 +20,7 @@ const POLL: Duration = Duration::from_millis(25);
 
 /// Returns a series with the resource use of each step. Notifies `rolled` when a topic with retention has rolled.
 pub(super) fn observe(
-    topics: &[Topic<'_>],
+    topics: &[Topic],
     schedule: Schedule,
     start: Instant,
     rolled: &SyncSender<()>,

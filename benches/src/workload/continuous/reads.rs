@@ -40,7 +40,7 @@ pub(super) struct Reads<'a> {
 
 impl<'a> Reads<'a> {
     /// Returns `None` if the workload has no reads.
-    pub(super) fn of(topic: &'a Topic<'_>, producer: usize) -> Option<Self> {
+    pub(super) fn of(topic: &'a Topic, producer: usize) -> Option<Self> {
         let workload = &topic.lane.job.workload;
         (workload.read_percent > 0).then(|| Reads {
             percent: workload.read_percent as u64,

@@ -1,6 +1,6 @@
 //! Runs a continuous workload on one backend.
 
-use std::path::{Path, PathBuf};
+use std::path::PathBuf;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, OnceLock, mpsc};
 use std::thread;
@@ -9,24 +9,22 @@ use std::time::{Duration, Instant};
 use kseg_io_backends::Backend;
 use parking_lot::Mutex;
 
-use super::bare::BareTopics;
-use super::load::{Load, Reader, Subject, Topic};
-use super::logs::Logs;
-use super::store::StoreTopics;
+use super::load::{Load, Reader, Topic};
+use super::session::Session;
 use super::timeline::{Period, Schedule, Timeline};
-use super::topics::Topics;
 use super::writer::{Writer, Written};
-use super::{consumer, eviction, monitor, settle, verify};
+use super::{consumer, eviction, monitor, settle};
 use crate::bench::Bench;
 use crate::contest::{Latency, Slice, Unit, Work};
 use crate::details::{Details, Recorder};
 use crate::device::{DeviceMeter, DeviceWork};
 use crate::error::BenchError;
 use crate::series::{Point, Series};
-use crate::usage::{Meter, Usage};
+use crate::usage::{Meter, Usage, page_cache_bytes};
 use crate::workload::driver::join;
-use crate::workload::folder::with_folder;
 use crate::workload::source::stored_crc;
+
+const WARM_UP_MAX: Duration = Duration::from_millis(400);
 
 pub(super) struct Continuous {
     load: Load,
@@ -35,6 +33,11 @@ pub(super) struct Continuous {
     dir: PathBuf,
     soak: bool,
     stop: Arc<AtomicBool>,
+    /// The length of a measured slice.
+    slice: Duration,
+    /// The topics between two slices.
+    session: Option<Session>,
+    kept_bytes_max: u64,
     series: Vec<Series>,
     recorder: Recorder,
 }
@@ -50,16 +53,78 @@ struct Recording {
 
 impl Continuous {
     pub(super) fn new(load: Load, backend: Arc<dyn Backend>, bench: &Bench) -> Continuous {
-        let (dir, soak, stop) = (bench.dir().to_owned(), bench.soak().is_some(), bench.stop().clone());
-        Continuous { load, backend, dir, soak, stop, series: Vec::new(), recorder: Recorder::default() }
+        Continuous {
+            load,
+            backend,
+            dir: bench.dir().to_owned(),
+            soak: bench.soak().is_some(),
+            stop: bench.stop().clone(),
+            slice: bench.slice,
+            session: None,
+            kept_bytes_max: bench.kept_bytes_max(),
+            series: Vec::new(),
+            recorder: Recorder::default(),
+        }
     }
 
-    /// Creates the topics, runs the writers, verifies and removes the files. Returns one slice per window.
+    /// Runs the writers and returns one slice per window. Unless the topics stay open, they are verified and removed.
     fn run(&mut self, schedule: Schedule) -> Result<Vec<Slice>, BenchError> {
-        let (names, root) = (self.backend.names(), self.dir.join("continuous"));
-        let layout = self.load.layout(&root, schedule)?;
-        let mut recording = with_folder(names, &root, || self.record_and_verify(&root, &layout, schedule))?;
+        let mut session = match self.session.take() {
+            Some(session) => session,
+            None => self.open(schedule)?,
+        };
 
+        session.topics.prepare()?;
+        let cached = page_cache_bytes();
+        let mut recording = self.record(&session, schedule)?;
+        let batches = |lane: &Vec<Written>| lane.iter().map(|written| written.batches.clone()).collect();
+        session.appended = recording.written.iter().map(batches).collect();
+
+        if self.load.stays_open
+            && let Some((before, after)) = cached.zip(page_cache_bytes())
+        {
+            // In the steady state, retention frees as much of the cache as a slice fills.
+            session.cached_bytes = (session.cached_bytes + after).saturating_sub(before);
+            recording.usage.page_cache = None;
+            self.recorder.record_cache(session.cached_bytes, session.stored_bytes());
+        }
+
+        // Relaxed: the flag publishes no other data.
+        if self.stop.load(Ordering::Relaxed) {
+            // The finished rounds are reported, so their records must be verified.
+            if self.load.stays_open {
+                session.close(&*self.backend)?;
+            }
+            return Err(BenchError::Stopped);
+        }
+
+        let (mut series, slices) = self.summarise(recording, &session.layout, schedule);
+        if self.load.stays_open && session.stored_bytes() <= self.kept_bytes_max {
+            self.session = Some(session);
+        } else {
+            series.compacted_records = session.close(&*self.backend)?;
+        }
+        self.series.push(series);
+        Ok(slices)
+    }
+
+    fn open(&self, schedule: Schedule) -> Result<Session, BenchError> {
+        if !self.load.stays_open {
+            return Session::open(&self.load, &self.backend, &self.dir, schedule);
+        }
+
+        let mut session = Session::open(&self.load, &self.backend, &self.dir, Schedule::slice(self.slice))?;
+        session.warm_up((4 * self.slice).min(WARM_UP_MAX))?;
+        Ok(session)
+    }
+
+    /// Adds a run to the details, and returns its series and its windows.
+    fn summarise(
+        &mut self,
+        mut recording: Recording,
+        layout: &[Topic],
+        schedule: Schedule,
+    ) -> (Series, Vec<Slice>) {
         recording.timelines.iter_mut().for_each(Timeline::finish);
         let usage = recording.usage;
         let bytes =
@@ -76,7 +141,7 @@ impl Continuous {
         for written in writers {
             self.recorder.record_reads(written.read_ns.take());
         }
-        let (series, slices) = recording.summarise(&layout, schedule);
+        let (series, slices) = recording.summarise(layout, schedule);
 
         let cpu_seconds_per_gib = |points: &[Point]| {
             let cpu: f64 = points.iter().map(|point| point.cpu_cores).sum();
@@ -88,39 +153,13 @@ impl Continuous {
         let unit_bytes =
             if layout[0].lane.job.unit() == Unit::Bytes { 1 } else { layout[0].source.largest() };
         self.recorder.record_usage(bytes / unit_bytes as u64, bytes, &cpu, usage);
-
-        self.series.push(series);
-        Ok(slices)
-    }
-
-    fn record_and_verify(
-        &self,
-        root: &Path,
-        layout: &[Topic<'_>],
-        schedule: Schedule,
-    ) -> Result<Recording, BenchError> {
-        let topics: Box<dyn Topics> = match self.load.subject {
-            Subject::Log => Box::new(Logs::open(&self.backend, layout)?),
-            Subject::Store => Box::new(StoreTopics::open(&self.backend, root, layout)?),
-            Subject::Bare => Box::new(BareTopics::open(&self.backend, layout)?),
-        };
-        let mut recording = self.record(&*topics, layout, schedule)?;
-        topics.close()?;
-        for (topic, written) in layout.iter().zip(&recording.written) {
-            let appended: Vec<_> = written.iter().flat_map(|written| written.batches.clone()).collect();
-            recording.series.compacted_records +=
-                verify::topic(&*self.backend, self.load.subject, topic, &appended)?;
-        }
-        Ok(recording)
+        (series, slices)
     }
 
     /// Runs the producers and a maintenance thread, while this thread observes them.
-    fn record(
-        &self,
-        topics: &dyn Topics,
-        layout: &[Topic<'_>],
-        schedule: Schedule,
-    ) -> Result<Recording, BenchError> {
+    fn record(&self, session: &Session, schedule: Schedule) -> Result<Recording, BenchError> {
+        let topics = &*session.topics;
+        let layout = &session.layout[..];
         let timelines: Vec<_> = layout.iter().map(|_| Mutex::new(Timeline::new(schedule))).collect();
         let backlog = consumer::write_backlog(topics, &layout[0], schedule)?;
         eviction::prefill(topics, &layout[0], schedule.after(schedule.steps))?;
@@ -128,11 +167,24 @@ impl Continuous {
         // Relaxed: the flags publish no other data.
         let stopped = || failed.load(Ordering::Relaxed) || self.stop.load(Ordering::Relaxed);
         let fail = |_: &BenchError| failed.store(true, Ordering::Relaxed);
-        let writer = |lane: usize, producer| {
+        let writer = |lane: usize, producer: usize| {
             let (topic, timeline, duration) =
                 (&layout[lane], &timelines[lane], schedule.after(schedule.steps));
             let start = *start.wait();
-            Writer { topics, topic, lane, producer, timeline, start, duration, stopped: &stopped }
+            let earlier = &session.appended[lane][producer];
+            let is_last = !self.load.stays_open;
+            Writer {
+                topics,
+                topic,
+                lane,
+                producer,
+                earlier,
+                is_last,
+                timeline,
+                start,
+                duration,
+                stopped: &stopped,
+            }
         };
         let write = |lane, producer| match backlog.filter(|_| lane == 0) {
             Some(batches) => consumer::catch_up(&writer(lane, producer), batches).inspect_err(fail),
@@ -146,7 +198,7 @@ impl Continuous {
             let (rolled, rolls) = mpsc::sync_channel(1);
             let maintain = move || rolls.iter().try_for_each(|()| topics.maintain()).inspect_err(fail);
             let maintenance = thread::Builder::new().spawn_scoped(scope, maintain).map_err(no_thread)?;
-            let spawn_lane = |(lane, topic): (usize, &Topic<'_>)| {
+            let spawn_lane = |(lane, topic): (usize, &Topic)| {
                 let spawn =
                     |producer| thread::Builder::new().spawn_scoped(scope, move || write(lane, producer));
                 (0..topic.lane.job.workload.producers).map(spawn).collect::<Result<Vec<_>, _>>()
@@ -166,9 +218,6 @@ impl Continuous {
         })?;
         let usage = meter.stop();
         let device = device.stop();
-        if stopped() {
-            return Err(BenchError::Stopped);
-        }
         Ok(Recording {
             series,
             timelines: timelines.into_iter().map(Mutex::into_inner).collect(),
@@ -180,7 +229,7 @@ impl Continuous {
 }
 
 impl Recording {
-    fn summarise(self, layout: &[Topic<'_>], schedule: Schedule) -> (Series, Vec<Slice>) {
+    fn summarise(self, layout: &[Topic], schedule: Schedule) -> (Series, Vec<Slice>) {
         let Recording { mut series, timelines, written, .. } = self;
         let (measured, neighbours) = (&timelines[0], &timelines[1..]);
         let (step, duration) = (schedule.step.as_secs_f64(), schedule.after(schedule.steps).as_secs_f64());
@@ -223,7 +272,7 @@ impl Recording {
 }
 
 impl Work for Continuous {
-    /// Returns the hash of the measured writers' batches. Every run verifies its files against them.
+    /// Returns the hash of the measured writers' batches. All files are verified against them.
     fn check(&mut self) -> Result<u64, BenchError> {
         let source = self.load.lanes[0].job.source()?;
         Ok((0..source.len()).map(|index| stored_crc(source.get(index))).fold(0, u32::wrapping_add).into())
@@ -239,6 +288,13 @@ impl Work for Continuous {
             settle::wait(&self.dir, at_least, || self.stop.load(Ordering::Relaxed))?;
         }
         self.run(if self.soak { Schedule::soak(at_least) } else { Schedule::slice(at_least) })
+    }
+
+    fn finish(&mut self) -> Result<(), BenchError> {
+        if let Some(session) = self.session.take() {
+            session.close(&*self.backend)?;
+        }
+        Ok(())
     }
 
     fn take_details(&mut self) -> Option<Details> {

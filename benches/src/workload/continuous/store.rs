@@ -50,7 +50,7 @@ impl StoreTopics {
     pub(super) fn open(
         backend: &Arc<dyn Backend>,
         root: &Path,
-        topics: &[Topic<'_>],
+        topics: &[Topic],
     ) -> Result<StoreTopics, BenchError> {
         let store = Store::builder().custom_backend(backend.clone()).open(root)?;
         let mut lanes = Vec::new();
@@ -130,6 +130,7 @@ impl Topics for StoreTopics {
     fn consume(
         &self,
         lane: usize,
+        first: u64,
         follow: bool,
         each: &mut dyn FnMut(Option<u64>) -> bool,
     ) -> Result<(), BenchError> {
@@ -145,7 +146,7 @@ impl Topics for StoreTopics {
             while reader.next_ref()?.is_some_and(|record| deliver(Some(record.offset()))) {}
             return Ok(());
         }
-        let mut tail = partition.tail_from(0)?;
+        let mut tail = partition.tail_from(first * records)?;
         loop {
             match tail.next_timeout(IDLE) {
                 Err(kseg_store::Error::OffsetOutOfRange { .. }) => {

@@ -22,6 +22,11 @@ pub(super) struct Lookup {
 
 /// The open topics of a run, addressed by the indexes of their lane and partition.
 pub(super) trait Topics: Sync {
+    /// Does the untimed work before a run.
+    fn prepare(&self) -> Result<(), BenchError> {
+        Ok(())
+    }
+
     /// Appends the batches with the given indexes in the lane's source. If `durable` is set, waits until they are.
     fn append(
         &self,
@@ -37,11 +42,12 @@ pub(super) trait Topics: Sync {
     /// Returns whether the subject performs the syncs of an interval policy itself.
     fn syncs_at_intervals(&self) -> bool;
 
-    /// Reads the lane's first partition from its start, verifies the checksums, and passes the index of each batch to
+    /// Reads the lane's first partition from about the batch `first` on, verifies the checksums, and passes the index of each batch to
     /// `each` until that returns `false`. With `follow`, it waits at the end, and passes `None` from time to time.
     fn consume(
         &self,
         _lane: usize,
+        _first: u64,
         _follow: bool,
         _each: &mut dyn FnMut(Option<u64>) -> bool,
     ) -> Result<(), BenchError> {

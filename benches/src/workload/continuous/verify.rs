@@ -28,7 +28,7 @@ struct Item {
 pub(super) fn topic(
     backend: &dyn Backend,
     subject: Subject,
-    topic: &Topic<'_>,
+    topic: &Topic,
     appended: &[(usize, Range<usize>)],
 ) -> Result<u64, BenchError> {
     let source = &topic.source;

@@ -1,6 +1,5 @@
 //! The loop of one producer thread in a continuous run.
 
-use std::ops::Range;
 use std::time::{Duration, Instant};
 
 use hdrhistogram::Histogram;
@@ -8,6 +7,7 @@ use parking_lot::Mutex;
 
 use super::load::Topic;
 use super::reads::Reads;
+use super::session::Appended;
 use super::timeline::Timeline;
 use super::topics::Topics;
 use crate::error::BenchError;
@@ -19,9 +19,13 @@ const GRACE: Duration = Duration::from_secs(1);
 
 pub(super) struct Writer<'a> {
     pub(super) topics: &'a dyn Topics,
-    pub(super) topic: &'a Topic<'a>,
+    pub(super) topic: &'a Topic,
     pub(super) lane: usize,
     pub(super) producer: usize,
+    /// The producer's batches before this run.
+    pub(super) earlier: &'a Appended,
+    /// Whether the topics are closed after this run.
+    pub(super) is_last: bool,
     pub(super) timeline: &'a Mutex<Timeline>,
     pub(super) start: Instant,
     pub(super) duration: Duration,
@@ -31,7 +35,7 @@ pub(super) struct Writer<'a> {
 /// The result of a [`Writer`].
 pub(super) struct Written {
     /// For each of its partitions, the indexes of the batches appended.
-    pub(super) batches: Vec<(usize, Range<usize>)>,
+    pub(super) batches: Appended,
     /// The time from the start until its final sync had completed.
     pub(super) elapsed: Duration,
     /// The latencies of its reads.
@@ -43,7 +47,7 @@ impl Writer<'_> {
     pub(super) fn run(self) -> Result<Written, BenchError> {
         let sync = self.topic.lane.job.workload.sync;
         let source = &self.topic.source;
-        let mut batches = self.topic.prefilled(self.producer, self.duration);
+        let mut batches = self.earlier.clone();
         let (mut done, mut synced, mut last_sync) = (0, 0, Duration::ZERO);
         let mut reads = Reads::of(self.topic, self.producer);
         while let Some(begin) = self.wait_for(done) {
@@ -85,7 +89,9 @@ impl Writer<'_> {
         }
 
         self.record_backlog(done);
-        if sync != SyncPolicy::Never {
+        // In a store that stays open, checkpoints move the durable records to their segments during the slices.
+        let is_durable_already = sync == SyncPolicy::EveryAppend && !self.is_last;
+        if sync != SyncPolicy::Never && !is_durable_already {
             self.sync(batches.iter().map(|(partition, _)| *partition))?;
         }
         Ok(Written { batches, elapsed: self.start.elapsed(), read_ns: reads.map(|reads| reads.latency_ns) })

@@ -1,0 +1,169 @@
+//! Divides the time of a run among its rows and their candidates.
+//!
+//! 1. `mixed` and `broker`, which decide the recommendation, get their first rounds. A slow disk thus skips only other rows.
+//! 2. Each other row runs until it is decided or has used its share of the time.
+//! 3. The two deciding rows get the time that is left.
+//!
+//! After the first rounds, only the incumbent and the backends that could still beat it are measured.
+
+use std::time::Duration;
+
+use serde_json::Value;
+
+use crate::contest::Deadline;
+use crate::program::model::{Run, Sweep};
+use crate::program::progress::Progress;
+use crate::program::rule::{LOOKS, MIN_ROUNDS};
+use crate::program::trial::Trial;
+use crate::program::verdict::{RANKED, Ranking};
+use crate::program::{Result, recommendation};
+use crate::{Bench, Category, Plan, Scenario};
+
+/// The later rounds of the deciding rows get at least as much time as this many other rows.
+const DECIDING_WEIGHT: usize = 4;
+/// The share of that time that `mixed` leaves to `broker`.
+const BROKER_SHARE: f64 = 0.2;
+
+/// A selected scenario.
+pub(crate) struct Entry {
+    pub(crate) scenario: Scenario,
+    pub(crate) plan: Plan,
+    pub(crate) sweep: Option<Sweep>,
+}
+
+impl Entry {
+    fn is_deciding(&self) -> bool {
+        self.sweep.is_none() && matches!(self.scenario.category(), Category::Mixed | Category::Broker)
+    }
+}
+
+pub(crate) struct Race<'a> {
+    pub(crate) bench: &'a mut Bench,
+    /// The report without its scenarios.
+    pub(crate) header: &'a Value,
+    /// The time for further rounds if the run has no time limit, or `None` if the number of rounds is fixed.
+    pub(crate) extra_time: Option<Duration>,
+    pub(crate) progress: Progress,
+}
+
+impl Race<'_> {
+    /// Runs the scenarios until a signal arrives or the output is closed. Returns their trials in the order of `entries`.
+    pub(crate) fn run<'e>(mut self, entries: &'e [Entry]) -> Result<Vec<Trial<'e>>> {
+        let (deciding, others): (Vec<_>, Vec<_>) = entries.iter().partition(|entry| entry.is_deciding());
+        let mut trials = Vec::new();
+        let mut is_printed = true;
+
+        for entry in deciding.iter().chain(&others) {
+            let reserved = if deciding.is_empty() { 0 } else { DECIDING_WEIGHT };
+            let share = 1.0 / (entries.len() - trials.len() + reserved) as f64;
+            let trial = self.run_row(entry, share)?;
+            is_printed = self.progress.finish_scenario(&entry.scenario, &trial.row()).is_ok();
+            trials.push(trial);
+
+            if !is_printed || self.bench.is_stopped() {
+                break;
+            }
+        }
+
+        if is_printed && !self.bench.is_stopped() && self.extra_time.is_some() {
+            self.run_deciding(&mut trials[..deciding.len()])?;
+        }
+        trials.iter_mut().for_each(Trial::end);
+        trials
+            .sort_by_key(|trial| entries.iter().position(|entry| entry.scenario.name == trial.scenario.name));
+        Ok(trials)
+    }
+
+    fn run_row<'e>(&mut self, entry: &'e Entry, share: f64) -> Result<Trial<'e>> {
+        let is_ranked = RANKED.iter().any(|(category, _)| *category == entry.scenario.category());
+        let is_adaptive = self.extra_time.is_some() && is_ranked && entry.sweep.is_none();
+        let own_deadline = self.bench.deadline.share(share);
+
+        self.progress.start_scenario(entry);
+        let mut trial = Trial::start(self.bench, &entry.scenario, entry.plan, entry.sweep);
+        let all = trial.all_candidates();
+        self.progress.expect_slices(all.len() * entry.plan.rounds);
+
+        let required = if is_adaptive { entry.plan.rounds.min(MIN_ROUNDS) } else { entry.plan.rounds };
+        self.measure(&mut trial, &all, required, self.bench.rounds_deadline());
+        self.measure(&mut trial, &all, entry.plan.rounds, own_deadline);
+
+        if entry.is_deciding() {
+            trial.pause();
+            return Ok(trial);
+        }
+        if is_adaptive {
+            let deadline = if own_deadline.is_set() { own_deadline } else { self.spare_time().share(share) };
+            self.settle(&mut trial, deadline, &[])?;
+        }
+        trial.end();
+        Ok(trial)
+    }
+
+    fn run_deciding(&self, trials: &mut [Trial<'_>]) -> Result<()> {
+        trials.sort_by_key(|trial| trial.scenario.category() != Category::Mixed);
+        let end = self.spare_time();
+        let count = trials.len();
+
+        let mut challengers = Vec::new();
+        for (index, trial) in trials.iter_mut().enumerate() {
+            let deadline = if index + 1 < count { end.share(1.0 - BROKER_SHARE) } else { end };
+            let before = trial.rounds();
+            self.settle(trial, deadline, &challengers)?;
+            trial.end();
+            self.progress.finish_later_rounds(trial, before);
+
+            let run = to_run(self.header.clone(), std::slice::from_ref(trial))?;
+            let winners = recommendation::challengers(&Ranking::all(&run));
+            challengers = winners.iter().map(|winner| winner.label.clone()).collect();
+        }
+        Ok(())
+    }
+
+    fn spare_time(&self) -> Deadline {
+        if self.bench.deadline.is_set() {
+            return self.bench.deadline;
+        }
+        Deadline::after(self.extra_time.unwrap_or_default())
+    }
+
+    /// Adds rounds until the row is decided. If `mixed` has `challengers`, the question is whether they lose here.
+    fn settle(&self, trial: &mut Trial<'_>, deadline: Deadline, challengers: &[String]) -> Result<()> {
+        while let Some(look) = LOOKS.into_iter().find(|&look| look > trial.rounds()) {
+            let run = to_run(self.header.clone(), std::slice::from_ref(trial))?;
+            let active = open_candidates(&run, challengers);
+            if active.is_empty() {
+                break;
+            }
+
+            self.measure(trial, &active, look, deadline);
+            if trial.rounds() < look {
+                break;
+            }
+        }
+        Ok(())
+    }
+
+    fn measure(&self, trial: &mut Trial<'_>, active: &[usize], rounds: usize, deadline: Deadline) {
+        let title = trial.scenario.title();
+        trial.measure(self.bench, active, rounds, deadline, &|| self.progress.start_slice(title));
+    }
+}
+
+/// Returns the indexes of the candidates that need more rounds in the only row of `run`.
+fn open_candidates(run: &Run, challengers: &[String]) -> Vec<usize> {
+    let Some(Ranking { scenario, backends, field }) = Ranking::all(run).pop() else { return Vec::new() };
+    let suspects =
+        Vec::from_iter((0..backends.len()).filter(|&index| challengers.contains(&backends[index].label)));
+    let open = if suspects.is_empty() { field.open() } else { field.open_losses(suspects) };
+
+    let position =
+        |index: usize| scenario.candidates().iter().position(|one| one.label == backends[index].label);
+    open.into_iter().filter_map(position).collect()
+}
+
+/// Completes a report with its scenarios.
+pub(crate) fn to_run(mut header: Value, trials: &[Trial<'_>]) -> Result<Run> {
+    header["scenarios"] = trials.iter().map(Trial::to_json).collect::<Result<_>>()?;
+    Run::from_json(header)
+}
