@@ -103,7 +103,7 @@ impl Environment {
             mount: Mount::of(&dir)?,
             sync_us: Some(sync_us(&dir)?),
             dir,
-            file_state: "extending: every slice that writes begins with an empty file",
+            file_state: "extending: appends make their segments grow",
             rustc: known(env!("KSEG_BENCH_RUSTC")),
             commit: known(env!("KSEG_BENCH_COMMIT")),
             profile: if cfg!(debug_assertions) { "debug" } else { "release" },

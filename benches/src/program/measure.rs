@@ -21,7 +21,7 @@ use crate::program::trade_offs::Properties;
 use crate::program::{Result, preflight, selection, stream_rate, terminal};
 
 /// The share of a time limit that is planned for measuring. The rest is for a late round, the clean-up and the reports.
-const MEASURING_SHARE: f64 = 0.96;
+const MEASURING_SHARE: f64 = 0.97;
 
 /// Returns the results and the exit status. The data files are removed on return.
 pub(crate) fn run(

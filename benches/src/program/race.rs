@@ -19,9 +19,11 @@ use crate::program::verdict::{RANKED, Ranking};
 use crate::program::{Result, recommendation};
 use crate::{Bench, Category, Plan, Scenario};
 
-/// The later rounds of the deciding rows get at least as much time as this many other rows.
+/// The later rounds of the deciding rows count as this many rows when the time is divided.
 const DECIDING_WEIGHT: usize = 4;
-/// The share of that time that `mixed` leaves to `broker`.
+/// The part of its share that another row can add if its planned rounds do not decide it.
+const LATER_SHARE: f64 = 0.6;
+/// The share of the remaining time that `mixed` leaves to `broker`.
 const BROKER_SHARE: f64 = 0.2;
 
 /// A selected scenario.
@@ -93,8 +95,7 @@ impl Race<'_> {
             return Ok(trial);
         }
         if is_adaptive {
-            let deadline = if own_deadline.is_set() { own_deadline } else { self.spare_time().share(share) };
-            self.settle(&mut trial, deadline, &[])?;
+            self.settle(&mut trial, self.spare_time().share(share * LATER_SHARE), &[])?;
         }
         trial.end();
         Ok(trial)
@@ -104,18 +105,24 @@ impl Race<'_> {
         trials.sort_by_key(|trial| trial.scenario.category() != Category::Mixed);
         let end = self.spare_time();
         let count = trials.len();
+        let earlier = Vec::from_iter(trials.iter().map(Trial::rounds));
 
-        let mut challengers = Vec::new();
-        for (index, trial) in trials.iter_mut().enumerate() {
-            let deadline = if index + 1 < count { end.share(1.0 - BROKER_SHARE) } else { end };
-            let before = trial.rounds();
-            self.settle(trial, deadline, &challengers)?;
+        // The second pass uses the time that `broker` has not needed.
+        for _ in 0..2 {
+            let mut challengers = Vec::new();
+            for (index, trial) in trials.iter_mut().enumerate() {
+                let deadline = if index + 1 < count { end.share(1.0 - BROKER_SHARE) } else { end };
+                self.settle(trial, deadline, &challengers)?;
+
+                let run = to_run(self.header.clone(), std::slice::from_ref(trial))?;
+                let winners = recommendation::challengers(&Ranking::all(&run));
+                challengers = winners.iter().map(|winner| winner.label.clone()).collect();
+            }
+        }
+
+        for (trial, earlier) in trials.iter_mut().zip(earlier) {
             trial.end();
-            self.progress.finish_later_rounds(trial, before);
-
-            let run = to_run(self.header.clone(), std::slice::from_ref(trial))?;
-            let winners = recommendation::challengers(&Ranking::all(&run));
-            challengers = winners.iter().map(|winner| winner.label.clone()).collect();
+            self.progress.finish_later_rounds(trial, earlier);
         }
         Ok(())
     }

@@ -7,6 +7,7 @@
 //! 5. An exception is a row in which a leader is faster than the chosen backend.
 
 use std::cmp::Reverse;
+use std::collections::BTreeSet;
 
 use crate::Category;
 use serde::Serialize;
@@ -70,12 +71,11 @@ pub(crate) fn overall(run: &Run) -> Option<Recommendation<'_>> {
         (_, true) => format!("change from the default to {}", choice.column),
         _ => format!("use {}", choice.column),
     };
-    let exception = |row: &Ranking<'_>| exception(row, choice, uses_store);
     Some(Recommendation {
         advice: Advice { workload, backend: &choice.name, evidence },
         answer,
         code: code(&choice.name, uses_store),
-        exceptions: Ranking::all(run).iter().filter_map(exception).collect(),
+        exceptions: exceptions(run, choice, uses_store),
     })
 }
 
@@ -120,18 +120,30 @@ fn choose<'a>(rows: &[Ranking<'a>], guards: &[Ranking<'a>]) -> &'a Candidate {
     eligible.min_by_key(|backend| Reverse(leads(backend))).unwrap_or(rows[0].incumbent())
 }
 
-fn exception(row: &Ranking<'_>, choice: &Candidate, uses_store: bool) -> Option<String> {
-    let scenario = row.scenario;
-    let chosen = scenario.candidate(&choice.label)?;
-    let faster =
-        row.leaders().into_iter().filter(|one| one.rounds.standing(&chosen.rounds) == Standing::Faster);
-    let better = faster.min_by_key(|one| complexity(&one.name))?;
+/// Describes the rows in which a leader is faster than `choice`. The first one for each backend says what that gives up.
+fn exceptions(run: &Run, choice: &Candidate, uses_store: bool) -> Vec<String> {
+    let mut lines = Vec::new();
+    let mut described = BTreeSet::new();
+    for row in Ranking::all(run) {
+        let scenario = row.scenario;
+        let Some(chosen) = scenario.candidate(&choice.label) else { continue };
+        let faster =
+            row.leaders().into_iter().filter(|one| one.rounds.standing(&chosen.rounds) == Standing::Faster);
+        let Some(better) = faster.min_by_key(|one| complexity(&one.name)) else { continue };
 
-    let layer = if uses_store && !scenario.uses_store() { " (on kseg-log)" } else { "" };
-    let mut text =
-        format!("{}: \"{}\" has {}{layer}.", scenario.title(), better.name, ratio(scenario, better, chosen));
-    text.extend(trade_offs::of(better).into_iter().flat_map(|sentence| [" ", sentence]));
-    Some(text)
+        let layer = if uses_store && !scenario.uses_store() { " (on kseg-log)" } else { "" };
+        let mut text = format!(
+            "{}: \"{}\" has {}{layer}.",
+            scenario.title(),
+            better.name,
+            ratio(scenario, better, chosen)
+        );
+        if described.insert(&better.name) {
+            text.extend(trade_offs::of(better).into_iter().flat_map(|sentence| [" ", sentence]));
+        }
+        lines.push(text);
+    }
+    lines
 }
 
 /// Returns the expression that selects a backend in the layer that was measured.
@@ -216,11 +228,8 @@ fn result(run: &Run, row: &Ranking<'_>, chosen: &Candidate) -> Option<String> {
     let speed = |one: &Candidate| one.rounds.estimate(&incumbent.rounds).ratio();
     let others = row.backends.iter().filter(|one| one.label != incumbent.label);
     let closest = others.max_by(|a, b| speed(a).total_cmp(&speed(b)))?;
-    let figure = format!(
-        "The best other backend, {}, has {}",
-        closest.column,
-        ratio(row.scenario, closest, incumbent)
-    );
+    let figure =
+        format!("The closest backend, {}, has {}", closest.column, ratio(row.scenario, closest, incumbent));
 
     let rounds = incumbent.rounds.speeds.len();
     match row.field.decision() {

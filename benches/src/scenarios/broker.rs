@@ -12,9 +12,12 @@ const KAFKA_SCRIPT: &str = "KSEG_BENCH_KAFKA";
 
 pub(super) fn scenarios() -> Vec<Scenario> {
     let job = Job::new(Workload { partitions: 100, consumers: 1, ..Workload::default() });
+    let mut with_kafka = job.clone();
+    with_kafka.has_serial_reference = true;
+
     vec![
-        job.clone().comparison("broker").titled("100 partitions"),
-        job.scenario("broker-kafka", against_kafka).in_category(Category::Other).on_request(),
+        job.comparison("broker").titled("100 partitions"),
+        with_kafka.scenario("broker-kafka", against_kafka).in_category(Category::Other).on_request(),
     ]
 }
 

@@ -11,7 +11,7 @@ use super::broker::Kafka;
 use super::continuous::{Lane, Load, Subject};
 use super::driver::{Driver, Shared};
 use super::job::{Job, spec_of, unsuited};
-use super::spec::Workload;
+use super::spec::{SyncPolicy, Workload};
 use super::{bare, log, replay};
 use crate::bench::{Bench, Scale};
 use crate::contest::{Entrant, Unit, Work};
@@ -30,6 +30,8 @@ const SMALL_WRITE: usize = 64 << 10;
 pub(super) const AUTO_ZEROED: u32 = 256 << 10;
 /// The factor by which slices with consumers are longer than those of the plan: 0.25 s by default.
 const CONSUMER_STRETCH: u32 = 5;
+/// The time of a sync from which syncing many partitions in turn would take most of a slice.
+const SLOW_SYNC: Duration = Duration::from_millis(1);
 const JVM_WARM_UP: Duration = Duration::from_secs(15);
 
 impl Workload {
@@ -103,6 +105,10 @@ impl Job {
     pub(super) fn at_rate_of(&self, bench: &Bench) -> Job {
         let mut job = self.clone();
         job.workload.rate = job.workload.rate.map(|rate| bench.rate().unwrap_or(rate));
+        job.overlaps_syncs = job.has_consumers()
+            && job.workload.sync == SyncPolicy::AtEnd
+            && !job.has_serial_reference
+            && bench.sync_time >= SLOW_SYNC;
         job
     }
 

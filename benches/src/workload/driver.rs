@@ -27,6 +27,9 @@ use crate::device::{DeviceMeter, DeviceWork};
 use crate::error::BenchError;
 use crate::usage::{Meter, Usage, page_cache_bytes};
 
+/// The length of a pass that gives the rate of a disk without a repetition.
+const CALIBRATION_SECONDS_MAX: f64 = 0.5;
+
 /// The state that all candidates of a scenario share.
 pub(super) struct Shared {
     pub(super) source: Source,
@@ -220,6 +223,7 @@ impl Driver {
                 partitions: own,
                 tail: (job.readers > 0).then_some(&tail),
                 sync,
+                overlaps_syncs: job.overlaps_syncs,
                 group,
                 limit: Limit { bytes: limit.bytes * group as u64 / producers as u64, ..limit },
                 totals: Totals::default(),
@@ -288,7 +292,11 @@ impl Driver {
         let mut rate: f64 = 0.0;
         for _ in 0..3 {
             let Measurement { watch, produced, .. } = self.write_volume(self.shared.volume(rate, time))?;
-            rate = rate.max(produced.totals.bytes as f64 / watch.stop().seconds);
+            let seconds = watch.stop().seconds;
+            rate = rate.max(produced.totals.bytes as f64 / seconds);
+            if seconds > CALIBRATION_SECONDS_MAX {
+                break;
+            }
         }
         Ok(self.shared.volume(*self.shared.calibration.get_or_init(|| rate), time))
     }
@@ -317,8 +325,8 @@ fn append_next(source: &Source, partition: &dyn Partition, totals: &mut Totals) 
     partition.append(BytesMut::from(&batch[..]))
 }
 
-/// Runs a set-up step for `0..count` on up to 16 threads, so that the syncs of many partitions overlap.
-fn in_parallel<T: Send>(
+/// Runs a step for `0..count` on up to 16 threads, so that the syncs of many partitions overlap.
+pub(super) fn in_parallel<T: Send>(
     count: usize,
     step: impl Fn(usize) -> Result<T, BenchError> + Sync,
 ) -> Result<Vec<T>, BenchError> {

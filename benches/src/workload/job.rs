@@ -31,8 +31,12 @@ pub(crate) struct Job {
     /// Whether the producers are tasks on one thread. Requires one partition.
     pub(crate) tasks: bool,
     pub(crate) prepared: Option<Prepared>,
+    /// Whether the reference can sync only one partition at a time.
+    pub(crate) has_serial_reference: bool,
     /// Whether the bare loop is one writer, whatever the number of producers.
     pub(crate) single_writer_reference: bool,
+    /// Whether a producer syncs its partitions on several threads.
+    pub(super) overlaps_syncs: bool,
     /// The development target for the ratio to the bare loop.
     pub(crate) goal: Option<f64>,
     pub(super) replay: Option<Sample>,
@@ -85,7 +89,9 @@ impl Job {
             readers: 0,
             tasks: false,
             prepared: None,
+            has_serial_reference: false,
             single_writer_reference: false,
+            overlaps_syncs: false,
             goal: None,
             replay: None,
         }
@@ -206,6 +212,7 @@ impl Job {
             self.prepared.map(|space| {
                 format!("file {} before timing", if space.zeroed { "zeroed" } else { "allocated" })
             }),
+            self.overlaps_syncs.then(|| "with concurrent syncs".to_owned()),
             self.single_writer_reference.then(|| "compared with one bare writer".to_owned()),
         ];
         parts.into_iter().flatten().collect::<Vec<_>>().join(", ")

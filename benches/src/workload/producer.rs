@@ -7,6 +7,7 @@ use futures::executor::block_on;
 use futures::stream::{FuturesUnordered, TryStreamExt};
 use rustix::time::ClockId;
 
+use super::driver::in_parallel;
 use super::partition::Partition;
 use super::readers::Tail;
 use super::source::Source;
@@ -53,6 +54,7 @@ pub(super) struct Producer<'a> {
     pub(super) partitions: Vec<&'a dyn Partition>,
     pub(super) tail: Option<&'a Tail>,
     pub(super) sync: SyncPolicy,
+    pub(super) overlaps_syncs: bool,
     /// The number of the workload's producers that this thread stands for.
     pub(super) group: usize,
     pub(super) limit: Limit,
@@ -85,10 +87,15 @@ impl Producer<'_> {
     /// Syncs the partitions written since the last sync. Without a sync policy, only waits for the writes.
     fn sync(&mut self) -> Result<(), BenchError> {
         let count = std::mem::take(&mut self.unsynced).min(self.partitions.len());
-        (self.next - count..self.next).try_for_each(|index| {
-            let partition = self.partitions[index % self.partitions.len()];
+        let sync = |index: usize| {
+            let partition = self.partitions[(self.next - count + index) % self.partitions.len()];
             if self.sync == SyncPolicy::Never { partition.drain() } else { partition.sync() }
-        })
+        };
+        if self.overlaps_syncs && count > 1 {
+            in_parallel(count, sync).map(drop)
+        } else {
+            (0..count).try_for_each(sync)
+        }
     }
 
     /// Syncs if the policy requires it. Returns `false` in the middle of a sync period, where a pass must not end.
@@ -243,6 +250,7 @@ mod tests {
             partitions: recorders.iter().map(|recorder| recorder as &dyn Partition).collect(),
             tail: None,
             sync: sync.parse().unwrap(),
+            overlaps_syncs: false,
             group: 1,
             limit: Limit { time: Duration::MAX, bytes: batches * source.mean_bytes() as u64 },
             next: 0,
