@@ -11,7 +11,7 @@ use kseg_log::file_scan::image::DirSnapshot;
 use kseg_log::store_api::StoreDir;
 use kseg_log::{
     ConfigResolver, ConfigSources, DirKind, Log, LogConfig, LogDir, LogDirOptions, TopicPartition,
-    parse_dir_name,
+    parse_dir_name, verify,
 };
 
 use crate::changes::{self, Change, Kind};
@@ -169,6 +169,7 @@ impl DataDir {
         if self.access == Access::ReadOnly {
             crate::read::check_replayed(&folder)?;
         }
+        check_not_rotated(&*self.backend, &folder)?;
         self.replayed.lock().unwrap_or_else(PoisonError::into_inner).remove(partition);
         let before = list(&*self.backend, &folder);
         let gaps = changes::gaps(&folder);
@@ -226,6 +227,16 @@ impl DataDir {
             }
         }
         closed?.failed.into_iter().next().map_or(Ok(()), |(_, error)| Err(Error::from(error)))
+    }
+}
+
+/// Fails if a rotated segment is missing from the log. New records would reuse its offsets, and compaction would merge across it.
+fn check_not_rotated(backend: &dyn Backend, folder: &Path) -> Result<()> {
+    // The open creates a missing folder, and reports an unreadable one.
+    let report = verify::single_file::rotated_segments(backend, folder).unwrap_or_default();
+    match report.findings.into_iter().find(|finding| finding.severity == verify::Severity::Error) {
+        Some(finding) => Err(Error::invalid(&finding.path, finding.message)),
+        None => Ok(()),
     }
 }
 

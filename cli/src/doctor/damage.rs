@@ -227,6 +227,9 @@ impl Damage {
             let mut line = finding.path.file_name().unwrap_or_default().to_string_lossy().into_owned();
             let kind = match line.rsplit('.').next() {
                 _ if finding.problem == Problem::Unreadable => Kind::Unreadable,
+                _ if finding.problem == Problem::RotatedSegment && is_error(finding) => {
+                    Kind::DisplacedSegment
+                }
                 _ if finding.problem == Problem::RotatedSegment => Kind::RotatedSegment,
                 _ if finding.problem == Problem::JournalDamage => Kind::CorruptJournal,
                 _ if finding.problem == Problem::ReplayNeeded => Kind::ReplayNeeded,
@@ -275,7 +278,7 @@ fn describe(folder: &Path, kind: Kind, lines: &[String], survey: Option<&Survey<
         Kind::MissingPartition => "partition folders are missing",
         Kind::CorruptJournal => "the journal is damaged, so acknowledged records may be lost",
         Kind::ReplayNeeded => "acknowledged records are only in the journal, and a replay restores them",
-        Kind::RotatedSegment => "another program has renamed or compressed segments",
+        Kind::DisplacedSegment | Kind::RotatedSegment => "another program has renamed or compressed segments",
         Kind::CorruptLog => "the log is damaged",
         Kind::CorruptIndex => "indexes are damaged or missing, and can be rebuilt from the log",
         _ => "checkpoints, snapshots or metadata files are damaged",
@@ -296,7 +299,7 @@ fn describe(folder: &Path, kind: Kind, lines: &[String], survey: Option<&Survey<
             "check the permissions, run kseg as the broker's user, and look for disk errors in dmesg",
             format!("ls -la {folder}"),
         ),
-        Kind::RotatedSegment => finding.action("restore the files whose records are missing before any repair, and move the others out of the data directory"),
+        Kind::DisplacedSegment | Kind::RotatedSegment => finding.action("restore the files whose records are missing before any repair, and move the others out of the data directory"),
         _ if is_newer => finding.action("repair it with a newer kseg, because the folder also has data of a newer Kafka"),
         Kind::OffsetGap if is_zookeeper => finding.command("look up the topic's cleanup.policy with kafka-configs.sh, and preview the repair", repair),
         Kind::OffsetGap => finding.command(

@@ -15,6 +15,7 @@ use crate::{time, ui};
 /// September 2001 in seconds, and 12 January 1970 in milliseconds.
 const FIRST_SECOND: i64 = 1_000_000_000;
 const YEAR_MS: i64 = 365 * 86_400_000;
+const RECENT_MS: i64 = 30 * 86_400_000;
 
 /// The suspicious timestamps of one partition.
 #[derive(Default)]
@@ -90,7 +91,9 @@ pub(super) fn check(
     };
     let is_seconds = suspects.seconds.contains(&time);
     let is_known = deletes.is_some() && retention.is_some();
-    if suspects.is_historical || !is_seconds && !is_known {
+    // A series that passes through January 1970 rarely ends at a value that is a recent time in seconds.
+    let is_recent = is_seconds && (survey.now - time * 1000).abs() < RECENT_MS;
+    if suspects.is_historical && !is_recent || !is_seconds && !is_known {
         return false;
     }
 

@@ -110,7 +110,7 @@ fn doctor_names_a_rotated_segment_above_its_read_limit() {
     let fixture = filled();
     shell(&fixture, SEGMENTS[1], "gzip $S.log");
 
-    assert_has(&fixture.ok("doctor d --max-read 1").out, "10.log.gz");
+    assert_has(&fixture.run("doctor d --max-read 1", "", 1).out, "10.log.gz");
 }
 
 #[test]
@@ -120,9 +120,38 @@ fn only_a_copy_with_the_lost_records_prevents_a_repair() {
 
     let refusal = fixture.run("repair d --write", "", 1).out;
     assert_has(&refusal, ".log.good");
-    assert_has(&refusal, "save it first");
+    assert_has(&refusal, "Save them all first");
     assert!(!refusal.contains(".log.bad"), "{refusal}");
 
     shell(&fixture, SEGMENTS[1], "mv $S.log.good ../..");
     assert_has(&fixture.ok("repair d --write").out, "10 offsets lost");
+}
+
+#[test]
+fn no_writer_continues_without_a_rotated_last_segment() {
+    let fixture = Fixture::new();
+    fixture.fill("t-0", 30);
+    shell(&fixture, SEGMENTS[2], "gzip $S.log; rm $S.*index *.snapshot ../*-checkpoint");
+
+    for command in
+        ["append d/t-0", "clean run d t-0 --write --set cleanup.policy=compact", "repair d --write"]
+    {
+        let printed = fixture.run(command, "x\n", 1);
+        assert_has(&(printed.out + &printed.err), "20.log.gz");
+    }
+
+    shell(&fixture, SEGMENTS[2], "gunzip $S.log.gz");
+    assert_eq!(fixture.count("t-0"), 30);
+}
+
+#[test]
+fn a_segment_that_takes_a_lost_name_is_saved() {
+    let fixture = filled();
+    shell(&fixture, SEGMENTS[1], "rm $S.log");
+    shell(&fixture, SEGMENTS[2], "cp $S.log $S.log.bak");
+
+    assert_has(&fixture.ok("repair d --write").out, "never overwrite it");
+
+    shell(&fixture, SEGMENTS[2], "cmp $S.log.cut $S.log.bak");
+    assert_has(&fixture.ok("verify d").out, "Its offsets are now in 00000000000000000010.log");
 }

@@ -31,6 +31,7 @@ mod overlap;
 mod partition;
 mod plan;
 mod replay;
+mod restored;
 mod rotated;
 mod salvage;
 mod survey;

@@ -76,6 +76,10 @@ pub(super) enum Action {
     Replace(PathBuf, Vec<u8>),
     /// Writes a file that a broker would correct by itself, unless the disk is full.
     ReplaceIfSpace(PathBuf, Vec<u8>),
+    Rename {
+        from: PathBuf,
+        to: PathBuf,
+    },
     SetAside(PathBuf),
     /// Sets aside the shared files and the folders that remain from an earlier copy.
     SetAsideLeftOver(crate::inspect::read_only::snapshot::DirSnapshot),
@@ -123,6 +127,10 @@ impl Action {
             },
             Action::SetAsideLeftOver(snapshot) => {
                 _ = crate::store::dir::left_over::set_aside_left_over(backend, &snapshot)?
+            }
+            Action::Rename { from, to } => {
+                names.rename(&from, &to)?;
+                names.sync_dir(parent(&to))?;
             }
             Action::SetAside(path) => {
                 move_entry(backend, &path, &backup_path(backend, &path)?)?;

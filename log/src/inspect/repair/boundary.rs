@@ -10,7 +10,7 @@ use kseg_format::{BATCH_OVERHEAD, BatchHeader, Offset, encode_snapshot};
 use kseg_io_backends::{Backend, OpenHow};
 use kseg_segment::{FileKind, Headers, Suffix, file_name};
 
-use super::action::{Action, copy, publish};
+use super::action::{Action, backup_path, copy, publish};
 use super::files::{Files, segment_error};
 use super::plan::{Draft, StepKind};
 use crate::error::Result;
@@ -92,6 +92,9 @@ pub(super) fn plan(
                 let dir = files.dir.to_owned();
                 let prepend = Prepend { dir, tails, old_base: target.offsets.start, new_base: start };
                 draft.temporary = draft.temporary.max(target.size + moved_bytes);
+                if prepend.reuses_name() {
+                    draft.copies.push(target.size);
+                }
                 prepend.add_to(draft, files, index_interval);
             }
             _ => warn(files.dir, start..run[run.len() - 1].offsets.end, draft),
@@ -142,6 +145,11 @@ fn read_tail(backend: &dyn Backend, log: &Path) -> Result<Option<EmptyTail>> {
 }
 
 impl Prepend {
+    /// Returns whether the new segment gets the name of a lost one, which an operator could later copy over it.
+    fn reuses_name(&self) -> bool {
+        self.tails[0].0 == self.new_base
+    }
+
     fn add_to(self, draft: &mut Draft, files: &Files<'_>, interval: u64) {
         let Prepend { old_base, new_base, .. } = self;
         let (first_base, first_bytes) = self.tails[0];
@@ -156,6 +164,13 @@ impl Prepend {
         let message =
             format!("move the empty batches for the lost offsets to its start, and rename it to {name}");
         draft.note(StepKind::Rewrite, &files.path(old_base, FileKind::Log), message);
+
+        if self.reuses_name() {
+            let message = format!(
+                "it now has the intact records from offset {old_base} on, so never overwrite it with a backup of the lost segment; their original is saved in a .cut file"
+            );
+            draft.note(StepKind::Advice, &files.path(new_base, FileKind::Log), message);
+        }
 
         draft.actions.push(Action::Prepend(self));
         draft.actions.push(reindex(new_base));
@@ -172,8 +187,12 @@ impl Prepend {
         let names = backend.names();
         let files = Files::list(backend, &self.dir)?;
         let swap = self.dir.join(file_name(self.new_base, FileKind::Log, Suffix::Swap));
+        let snapshot_swap = self.dir.join(file_name(self.new_base, FileKind::Snapshot, Suffix::Swap));
         let snapshot = self.new_snapshot(&files)?;
 
+        if let Some(snapshot) = &snapshot {
+            names.replace(&snapshot_swap, snapshot)?;
+        }
         self.write_segment(&files, &swap)?;
 
         for &(offset, kind) in files.sizes.keys() {
@@ -181,18 +200,21 @@ impl Prepend {
             match kind {
                 _ if offset < self.new_base || offset > self.old_base => {}
                 FileKind::Snapshot if offset == self.new_base => {}
+                FileKind::Log if offset == self.old_base && self.reuses_name() => {
+                    names.rename(&path, &backup_path(backend, &path)?)?
+                }
                 FileKind::TxnIndex if offset == self.old_base => {
                     names.rename(&path, &files.path(self.new_base, kind))?
                 }
                 _ => _ = names.remove(&path)?,
             }
         }
-        if let Some(snapshot) = snapshot {
-            names.replace(&files.path(self.new_base, FileKind::Snapshot), &snapshot)?;
-        }
         names.sync_dir(&self.dir)?;
 
         names.rename(&swap, &files.path(self.new_base, FileKind::Log))?;
+        if snapshot.is_some() {
+            names.rename(&snapshot_swap, &files.path(self.new_base, FileKind::Snapshot))?;
+        }
         Ok(names.sync_dir(&self.dir)?)
     }
 

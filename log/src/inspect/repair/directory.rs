@@ -19,7 +19,7 @@ use super::manifest::{self, Update};
 use super::partition::{Partition, Repaired, Room};
 use super::plan::{Draft, Plan, Step, StepKind, refuse};
 use super::unattended::check_space;
-use super::{boundary, overlap, rotated};
+use super::{boundary, overlap, restored, rotated};
 use crate::error::{Error, Result};
 use crate::inspect::read_only::journal::PendingFile;
 use crate::inspect::read_only::offloaded::deleted_before;
@@ -81,8 +81,8 @@ struct Context<'a> {
     checkpoints: BTreeMap<&'static str, Option<BTreeMap<TopicPartition, Offset>>>,
     /// The new end offsets of the repaired partitions.
     ends: BTreeMap<TopicPartition, Offset>,
-    /// The partitions that stay unchanged until a rotated segment is back.
-    awaits_restore: BTreeSet<TopicPartition>,
+    /// The partitions that wait for a rotated segment or for a second pass.
+    postponed: BTreeSet<TopicPartition>,
     replay: JournalReplay,
     /// Whether the partitions are as a clean shutdown has left them.
     is_closed: bool,
@@ -106,7 +106,7 @@ impl<'a> Context<'a> {
             config,
             checkpoints,
             ends: BTreeMap::new(),
-            awaits_restore: BTreeSet::new(),
+            postponed: BTreeSet::new(),
             replay,
             is_closed: snapshot.is_closed(),
         })
@@ -279,7 +279,8 @@ impl Repair {
     }
 
     fn finish(&self, scope: Scope, draft: Draft, replay: JournalReplay) -> Plan {
-        let (backend, needs_second_pass) = (self.backend.clone(), replay.journal);
+        let backend = self.backend.clone();
+        let needs_second_pass = replay.journal || draft.needs_second_pass;
         let replay = Some(replay).filter(|replay| !replay.is_empty());
         Plan { backend, lock: scope.lock, draft, replay, needs_second_pass }
     }
@@ -322,7 +323,7 @@ impl Repair {
         let pending = context.replay.waiting(&*self.backend, dir, id)?.filter(|_| kind == DirKind::Current);
         let mut draft = self.segments(context, dir, id, kind, pending.as_ref())?;
         let Some(pending) = pending else { return Ok(draft) };
-        if context.awaits_restore.contains(id) {
+        if context.postponed.contains(id) {
             return Ok(draft);
         }
 
@@ -356,6 +357,29 @@ impl Repair {
                 draft.note(StepKind::Refused, &marker.path, marker.message);
             }
         }
+        if self.unattended.is_none() {
+            let mut refusals = Draft::default();
+            for finding in &report.findings {
+                if (finding.problem, finding.severity) == (Problem::RotatedSegment, Severity::Error) {
+                    refusals.note(StepKind::Refused, &finding.path, &finding.message);
+                }
+            }
+            if refusals.is_refused() {
+                context.postponed.insert(id.clone());
+                return Ok(refusals);
+            }
+        }
+
+        let has_overlap = report.findings.iter().any(|finding| finding.problem == Problem::SegmentOverlap);
+        if has_overlap && !context.snapshot.stored.manifest.is_store {
+            let restored = restored::plan(&Files::list(&*backend, dir)?)?;
+            if !restored.actions.is_empty() {
+                context.postponed.insert(id.clone());
+                draft.merge(dir, Ok(restored));
+                return Ok(draft);
+            }
+        }
+
         let is_advice = |problem| matches!(problem, Problem::RotatedSegment | Problem::Limit);
         for advice in report.findings.extract_if(.., |finding| is_advice(finding.problem)) {
             draft.note(StepKind::Advice, &advice.path, advice.message);
@@ -472,9 +496,9 @@ impl Repair {
 
         // A store that repairs itself cannot wait for an operator.
         let response = if self.unattended.is_some() { StepKind::Advice } else { StepKind::Refused };
-        let rotated = rotated::find_lost(&partition.files, &draft, end, response)?;
+        let rotated = rotated::find_lost(&partition, &draft, end, response)?;
         if rotated.is_refused() {
-            context.awaits_restore.insert(id.clone());
+            context.postponed.insert(id.clone());
             return Ok(rotated);
         }
         draft.merge(dir, Ok(rotated));

@@ -70,7 +70,7 @@ pub(super) struct Repaired {
 }
 
 impl Partition<'_> {
-    fn is_damaged(&self, path: &Path) -> bool {
+    pub(super) fn is_damaged(&self, path: &Path) -> bool {
         // A healthy follower's transaction index can have this warning.
         let is_benign =
             |finding: &Finding| (finding.problem, finding.severity) == (Problem::TxnRange, Severity::Warning);
@@ -130,7 +130,7 @@ impl Partition<'_> {
                 size: (files.size(base, FileKind::Log).unwrap_or(0) + added).saturating_sub(removed),
                 empty_tail: replay.empty_tail,
                 has_other_batches: replay.has_other_batches,
-                is_changed: self.resumed || added > 0,
+                is_changed: self.resumed || !edits.is_empty(),
             });
 
             if !keeps_damage {

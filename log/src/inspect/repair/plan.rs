@@ -76,6 +76,7 @@ pub(super) struct Draft {
     pub(super) copies: Vec<u64>,
     /// The size of the largest segment that is rewritten without saving its original.
     pub(super) temporary: u64,
+    pub(super) needs_second_pass: bool,
 }
 
 impl Draft {
@@ -127,6 +128,7 @@ impl Draft {
                 self.actions.extend(other.actions);
                 self.freed += other.freed;
                 self.copies.extend(other.copies);
+                self.needs_second_pass |= other.needs_second_pass;
                 self.temporary = self.temporary.max(other.temporary);
             }
             Err(Error::Metadata { path, cause }) => self.note(StepKind::Refused, &path, cause),
@@ -162,8 +164,8 @@ impl Plan {
         self.draft.actions.is_empty() && self.replay.is_none()
     }
 
-    /// Returns whether this plan replays the journal. Other damage can be planned only after that, so make and apply
-    /// a second plan to finish the repair.
+    /// Returns whether this plan replays the journal, or makes room for a restored segment. Other damage can be planned only
+    /// after that, so make and apply a second plan to finish the repair.
     pub fn needs_second_pass(&self) -> bool {
         self.needs_second_pass
     }

@@ -1,15 +1,18 @@
 //! Finds segments that another program, such as logrotate, has renamed, compressed or moved to a subfolder.
 
+use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Range;
 use std::path::{Path, PathBuf};
 
-use kseg_format::Offset;
+use kseg_format::{BATCH_OVERHEAD, Offset};
 use kseg_io_backends::{Backend, Entry, Kind};
-use kseg_segment::{FileKind, Suffix, file_name};
+use kseg_segment::{FileKind, Suffix, file_name, parse_file_name};
 
 use super::problem::Problem;
 use super::report::{Finding, Report};
 use super::walk::{Item, Walk};
+use crate::inspect::read_only::file::BufferedFile;
+use crate::inspect::read_only::file_scan::image::find_batch;
 
 /// The number of digits in the name of a segment.
 const DIGITS: usize = 20;
@@ -17,16 +20,16 @@ const DIGITS: usize = 20;
 /// The suffixes that Kafka and kseg add to the name of a segment.
 const OWN_SUFFIXES: [&str; 5] = ["deleted", "cleaned", "swap", "cut", "tmp"];
 
-/// The extension of each kind of compressed file, and the command that writes its contents to standard output.
+/// The extension of each kind of compressed file, and the command that unpacks it.
 const DECOMPRESSORS: [(&str, &str); 8] = [
-    ("gz", "gzip -dc"),
-    ("Z", "gzip -dc"),
-    ("bz2", "bzip2 -dc"),
-    ("xz", "xz -dc"),
-    ("lzma", "xz -dc"),
-    ("zst", "zstd -dc"),
-    ("lz4", "lz4 -dc"),
-    ("zip", "unzip -p"),
+    ("gz", "gzip -d"),
+    ("Z", "gzip -d"),
+    ("bz2", "bzip2 -d"),
+    ("xz", "xz -d"),
+    ("lzma", "xz -d"),
+    ("zst", "zstd -d --rm"),
+    ("lz4", "lz4 -d --rm"),
+    ("zip", "unzip"),
 ];
 
 /// A file that is named after a segment, but that a broker does not read.
@@ -36,9 +39,27 @@ pub(crate) struct RotatedSegment {
     pub(crate) base: Offset,
     size: u64,
     /// The path of the segment itself.
-    original: PathBuf,
+    pub(crate) original: PathBuf,
     /// The size of that file, or 0 if it is missing.
     original_size: u64,
+    state: State,
+    /// Whether the same segment was rotated more than once.
+    has_other_parts: bool,
+}
+
+/// What the log has in the place of a rotated file.
+#[derive(Clone, Debug, PartialEq)]
+enum State {
+    /// Nothing: the segment is missing or empty.
+    Missing,
+    /// Nothing, but retention or a repair may account for that.
+    Accepted,
+    /// A segment with the same size and first header.
+    Copied,
+    /// A segment with other data.
+    Occupied,
+    /// This earlier segment has the records, because it was merged with the original.
+    Merged(PathBuf),
 }
 
 impl RotatedSegment {
@@ -54,10 +75,54 @@ impl RotatedSegment {
                 found.extend(Self::of(backend, dir, dir, entry));
             }
         }
+        if found.is_empty() {
+            return found;
+        }
+
+        let names = entries.iter().filter_map(|entry| parse_file_name(entry.name.to_str()?));
+        let files = BTreeSet::from_iter(
+            names.filter(|name| name.suffix == Suffix::None).map(|name| (name.kind, name.offset)),
+        );
+        let mut counts = BTreeMap::new();
+        for rotated in &found {
+            *counts.entry(rotated.base).or_insert(0) += 1;
+        }
+        for rotated in &mut found {
+            rotated.state = rotated.read_state(backend, dir, &files);
+            rotated.has_other_parts = counts[&rotated.base] > 1;
+        }
         found
     }
 
-    /// Adds a warning for each such file to `report`.
+    fn read_state(&self, backend: &dyn Backend, dir: &Path, files: &BTreeSet<(FileKind, Offset)>) -> State {
+        if self.original_size > 0 {
+            let first_header =
+                |path| Some(BufferedFile::open(backend, path).ok()?.bytes(0, BATCH_OVERHEAD).ok()?.to_vec());
+            let is_copy =
+                self.size == self.original_size && first_header(&self.path) == first_header(&self.original);
+            return if is_copy { State::Copied } else { State::Occupied };
+        }
+
+        let Some(&(_, base)) =
+            files.range((FileKind::Log, Offset::ZERO)..(FileKind::Log, self.base)).next_back()
+        else {
+            let has = |kind| files.contains(&(kind, self.base));
+            return if has(FileKind::Log) || has(FileKind::OffsetIndex) {
+                State::Missing
+            } else {
+                State::Accepted
+            };
+        };
+        let earlier = (base, dir.join(file_name(base, FileKind::Log, Suffix::None)));
+        match find_batch(backend, &earlier, self.base) {
+            Ok(Some((_, header))) if header.records_count() == Some(0) => State::Accepted,
+            Ok(Some(_)) => State::Merged(earlier.1),
+            // The check of the earlier segment reports an error.
+            Ok(None) | Err(_) => State::Missing,
+        }
+    }
+
+    /// Adds a finding for each such file to `report`.
     pub(super) fn report_all(backend: &dyn Backend, dir: &Path, entries: &[Entry], report: &mut Report) {
         for finding in Self::find(backend, dir, entries).iter().filter_map(Self::finding) {
             report.add(finding);
@@ -83,6 +148,8 @@ impl RotatedSegment {
             size: entry.len,
             original,
             original_size,
+            state: State::Missing,
+            has_other_parts: false,
         })
     }
 
@@ -91,29 +158,41 @@ impl RotatedSegment {
         DECOMPRESSORS.iter().find(|(known, _)| extension == *known).map(|(_, command)| *command)
     }
 
-    /// Returns a warning, unless the file is a plain copy of a segment that is still there.
+    pub(crate) fn is_copy(&self) -> bool {
+        self.state == State::Copied
+    }
+
+    /// Returns an error if the log lacks the segment, nothing for a plain copy, and otherwise a warning.
     fn finding(&self) -> Option<Finding> {
-        if self.decompressor().is_none() && self.size == self.original_size {
+        if self.is_copy() {
             return None;
         }
         let message =
             format!("a broker does not read this renamed or compressed segment. {}", self.way_back());
-        Some(Finding::new(Problem::RotatedSegment, &self.path, message).error_if(false))
+        Some(
+            Finding::new(Problem::RotatedSegment, &self.path, message).error_if(self.state == State::Missing),
+        )
     }
 
     /// Explains how to restore the segment without overwriting other records.
     pub(crate) fn way_back(&self) -> String {
+        if let State::Merged(segment) = &self.state {
+            let name = segment.file_name().unwrap_or_default().display();
+            return format!("Its offsets are now in {name}, so move it out of the data directory");
+        }
+
         let name = self.original.file_name().unwrap_or_default().display();
-        let step = match self.decompressor() {
-            Some(command) => format!("unpack it with `{command}` to {name}"),
-            None => format!("rename it to {name}"),
-        };
-        let caution = match self.original_size {
-            0 => "",
-            _ => "; that file has data too, so save it first and compare the two with `kseg dump`",
+        let unpack =
+            self.decompressor().map_or(String::new(), |command| format!("unpack it with `{command}`, "));
+        let step = if self.original_size > 0 || self.has_other_parts {
+            format!(
+                "and compare it with the other files for {name} using `kseg dump`. Save them all first, and then put the best copy under that name, or join consecutive parts with `cat`"
+            )
+        } else {
+            format!("and rename it to {name} in the partition folder")
         };
         format!(
-            "To restore its records, stop the broker and {step} in the partition folder{caution}. Exclude the data directory from log rotation"
+            "To restore its records, stop the broker, {unpack}{step}. Keep the owner, and exclude the data directory from log rotation. To give them up, move the file out of the data directory"
         )
     }
 

@@ -33,7 +33,7 @@ pub enum Part<'a> {
     Finding(Finding, i64),
 }
 
-/// Reports the renamed or compressed segments in the partition folder `dir`, without reading any file.
+/// Reports the renamed or compressed segments in the partition folder `dir`.
 pub fn rotated_segments(backend: &dyn Backend, dir: &Path) -> Result<Report, IoError> {
     let mut report = Report::default();
     RotatedSegment::report_all(backend, dir, &backend.names().list(dir)?, &mut report);

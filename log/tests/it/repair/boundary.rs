@@ -4,7 +4,7 @@ use kseg_format::Batches;
 use kseg_log::repair::StepKind;
 
 use super::{Script, count, repair, verified};
-use crate::support::{Bench, contents, name, remove};
+use crate::support::{Bench, contents, name, overwrite, remove};
 
 /// Returns the base offset of each segment, and the number of records in each of its batches.
 fn layout(bench: &Bench) -> Vec<(i64, Vec<i32>)> {
@@ -58,4 +58,24 @@ fn the_plan_warns_if_no_record_follows_the_empty_batches() {
         let has_warning = plan.steps().iter().any(|step| step.message.ends_with("offset of its group to 2"));
         assert_eq!(has_warning, warns, "{words}");
     }
+}
+
+#[test]
+fn a_segment_can_be_restored_after_its_repair() {
+    let script = Script::new("x x | d1 a1 x | x");
+    let backup = contents(&script.bench, &name(0, "log"));
+    let script = script.destroy(&[1]);
+    assert_eq!(count(repair(&script.bench, false), StepKind::Lost), 1);
+    overwrite(&script.bench, &name(0, "log"), &backup);
+
+    script.crash_everywhere(
+        8,
+        |bench| repair(bench, false),
+        |bench| {
+            for _ in 0..2 {
+                assert_eq!(count(repair(bench, false), StepKind::Refused), 0);
+            }
+            assert_eq!(verified(bench), (vec![0, 1, 4, 5], 6));
+        },
+    );
 }
