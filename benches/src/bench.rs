@@ -18,6 +18,8 @@ use crate::medium::Medium;
 use crate::reference::Fastest;
 
 const MAX_SOAK: Duration = Duration::from_secs(86_400);
+/// In bytes per second.
+const SLOW_WRITE_RATE: f64 = 200e6;
 /// The MiB per second of the stream in `mixed`, unless it is scaled to the disk.
 pub(crate) const STREAM_RATE: f64 = 200.0;
 
@@ -239,6 +241,11 @@ impl Bench {
                 deadline.require(Duration::ZERO)
             }
         })
+    }
+
+    /// Returns whether the disk is known to be so slow that the usual volumes would not fit in a default run.
+    pub(crate) fn writes_slowly(&self) -> bool {
+        self.write_rate.is_some_and(|rate| rate < SLOW_WRITE_RATE)
     }
 
     /// Returns the most bytes that a candidate may keep between its slices. All together take a quarter of the room.

@@ -232,7 +232,7 @@ impl Job {
             source: self.source()?,
             dir: bench.dir().to_owned(),
             pass_bytes: self.pass_bytes(bench.scale()),
-            min_volume: self.min_volume(bench.scale()),
+            min_volume: self.min_volume(bench),
             calibration: OnceCell::new(),
         }))
     }

@@ -325,12 +325,12 @@ fn append_next(source: &Source, partition: &dyn Partition, totals: &mut Totals) 
     partition.append(BytesMut::from(&batch[..]))
 }
 
-/// Runs a step for `0..count` on up to 16 threads, so that the syncs of many partitions overlap.
+/// Runs a step for `0..count` on up to 64 threads, so that the syncs of many partitions overlap.
 pub(super) fn in_parallel<T: Send>(
     count: usize,
     step: impl Fn(usize) -> Result<T, BenchError> + Sync,
 ) -> Result<Vec<T>, BenchError> {
-    let size = count.div_ceil(16);
+    let size = count.div_ceil(64);
     let chunk = |first: usize| (first..count.min(first + size)).map(&step).collect::<Result<Vec<T>, _>>();
     thread::scope(|scope| {
         let spawn =

@@ -151,13 +151,15 @@ impl Job {
     }
 
     /// Returns the fewest bytes in a slice that syncs only at its end.
-    pub(super) fn min_volume(&self, scale: Scale) -> u64 {
+    pub(super) fn min_volume(&self, bench: &Bench) -> u64 {
+        let scale = bench.scale();
         if !self.has_consumers() {
             return self.pass_bytes(scale) / 128;
         }
 
-        // At full scale this is 64 MiB, twice the bound on dirty data. Small batches would take too long to reach it.
-        (self.pass_bytes(scale) / 8).min(16_384 * self.largest_batch() as u64)
+        // At full scale this is 40 or 64 MiB, above the bound on dirty data. Small batches would take too long to reach it.
+        let parts = if bench.writes_slowly() { 5 } else { 8 };
+        (self.pass_bytes(scale) / 64 * parts).min(16_384 * self.largest_batch() as u64)
     }
 
     /// Estimates the most bytes that the producers write in `duration`.

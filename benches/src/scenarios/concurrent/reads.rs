@@ -29,9 +29,10 @@ const PASS_TIME: Duration = Duration::from_millis(100);
 /// A pass reads one record in this many, so that no read finds the pages of an earlier one.
 const STRIDE: usize = 8;
 
-/// Returns the number of records: 64 MiB at full scale.
+/// Returns the number of records: 64 MiB at full scale, or 16 MiB on a slow disk.
 fn records(bench: &Bench) -> u64 {
-    bench.scale().file_cap / 8 / VALUE_BYTES as u64
+    let parts = if bench.writes_slowly() { 32 } else { 8 };
+    bench.scale().file_cap / parts / VALUE_BYTES as u64
 }
 
 /// Estimates the disk use of one candidate, including preallocated space.
