@@ -21,6 +21,8 @@ pub(crate) struct Contest {
     /// The mean time of a turn in the latest round, including its set-up.
     turn_time: Cell<Duration>,
     measured: Vec<Measured>,
+    /// The turns of the current round, with the index of each candidate.
+    unfinished: Vec<(usize, Vec<Slice>)>,
     references: Vec<Option<usize>>,
     details: Vec<Option<Details>>,
 }
@@ -80,7 +82,8 @@ impl Contest {
         // The rotation of the order continues from the earlier rounds.
         let shift = if count > 2 { earlier / 2 } else { 0 };
 
-        let mut unfinished: Vec<(usize, Vec<Slice>)> = Vec::new();
+        let unfinished = &mut self.unfinished;
+        unfinished.clear();
         let mut round_start = Instant::now();
         let turn = |position: usize, _| {
             go_on()?;
@@ -98,6 +101,16 @@ impl Contest {
             Ok(())
         };
         rounds::paired(count, 0, proceed, turn).map(drop)
+    }
+
+    /// Counts an interrupted first round, in which some candidates then have no slices.
+    pub(crate) fn keep_first_turns(&mut self) {
+        if self.rounds == 0 && !self.unfinished.is_empty() {
+            for (index, slices) in self.unfinished.drain(..) {
+                self.measured[index].slices = slices;
+            }
+            self.rounds = 1;
+        }
     }
 
     /// Adds the candidates' details since the last call to [`details`](Self::details).

@@ -117,6 +117,14 @@ impl Field<'_> {
         self.with_incumbent(self.contenders())
     }
 
+    /// Like [`open`](Self::open), but the winners stay until the row is finished, which also compares them with each other.
+    pub(crate) fn open_with_winners(&self) -> Vec<usize> {
+        if self.open().is_empty() {
+            return Vec::new();
+        }
+        self.with_incumbent([self.contenders(), self.winners()].concat())
+    }
+
     /// Like [`open`](Self::open), for the question whether any of `suspects` is slower than the incumbent.
     pub(crate) fn open_losses(&self, mut suspects: Vec<usize>) -> Vec<usize> {
         suspects.retain(|&index| self.backends[self.incumbent].may_gain(self.backends[index]));
@@ -146,7 +154,7 @@ mod tests {
 
     /// The noise of each slice that gives the ratio of two slices a noise of 30 %.
     const NOISE: f64 = 0.3 / SQRT_2;
-    /// About the number of slices that `mixed` gets in a default run.
+    /// The slices of 28 rounds, which is about what `mixed` gets in a default run.
     const USUAL_TURNS: usize = 170;
 
     /// Returns a speed with log-normal noise. One slice in 50 stalls, and takes five times as long.

@@ -82,9 +82,9 @@ fn effect<'a>(interface: Interface, rows: &[Ranking<'a>]) -> Option<Effect<'a>> 
     let find = |spec| backends().find(|other| other.name.parse().ok() == Some(spec));
 
     let Some((with, without)) = users().find_map(|(with, plain)| Some((with, find(plain)?))) else {
-        let (with, _) = users().next()?;
+        let (with, plain) = users().next()?;
         let text = format!(
-            "{}: not compared, because no backend differs from {} in only that.",
+            "{}: not compared, because {} needs {plain} in --backends next to it.",
             interface.name(),
             with.name
         );
@@ -109,29 +109,29 @@ fn effect<'a>(interface: Interface, rows: &[Ranking<'a>]) -> Option<Effect<'a>> 
     Some(Effect { interface, with: &with.name, without: Some(&without.name), rows, text })
 }
 
-/// Names the rows that differ, and counts the others.
+/// Names the rows that differ or could gain, and counts the others.
 fn describe(rows: &[RowEffect<'_>]) -> String {
+    let has_no_gain = |row: &&RowEffect<'_>| {
+        row.excludes_gain && matches!(row.result, Standing::Same | Standing::Undecided)
+    };
+    let (counted, named): (Vec<_>, Vec<_>) = rows.iter().partition(has_no_gain);
+
     let mut parts = Vec::new();
-    for standing in [Standing::Faster, Standing::Slower] {
+    for standing in [Standing::Faster, Standing::Slower, Standing::Undecided] {
         let name =
-            |row: &RowEffect<'_>| format!("{} ({}x)", row.title, units::digits(row.speed_ratio.median));
-        let names = Vec::from_iter(rows.iter().filter(|row| row.result == standing).map(name));
+            |row: &&RowEffect<'_>| format!("{} ({}x)", row.title, units::digits(row.speed_ratio.median));
+        let names = Vec::from_iter(named.iter().filter(|row| row.result == standing).map(name));
         if !names.is_empty() {
             parts.push(format!("{} in {}", standing.text(), names.join(", ")));
         }
     }
 
-    let others = [
-        (Standing::Same, true, Standing::Same.text()),
-        (Standing::Undecided, true, "no faster"),
-        (Standing::Undecided, false, Standing::Undecided.text()),
-    ];
-    for (standing, excludes_gain, text) in others {
-        match rows.iter().filter(|row| row.result == standing && row.excludes_gain == excludes_gain).count() {
-            0 => {}
-            1 => parts.push(format!("{text} in 1 row")),
-            count => parts.push(format!("{text} in {count} rows")),
-        }
+    let is_same = counted.iter().all(|row| row.result == Standing::Same);
+    let text = if is_same { Standing::Same.text() } else { "no gain of 10 %" };
+    match counted.len() {
+        0 => {}
+        1 => parts.push(format!("{text} in 1 row")),
+        count => parts.push(format!("{text} in {count} rows")),
     }
     parts.join("; ")
 }

@@ -13,7 +13,7 @@ pub(crate) fn render(run: &Run) -> String {
     let mut arguments = run.arguments.clone();
     let paths = arguments.as_deref_mut().map(take_paths).unwrap_or_default();
     let mut text = String::from(
-        "# Benchmark figures\n\nA ratio above 1 means that kseg is faster. Brackets are 95 % intervals. The sections come from \
+        "# Benchmark figures\n\nA ratio above 1 means that kseg is faster. Brackets are 95 % intervals, or 99 % in the advice. The sections come from \
          separate runs, so compare figures only within a section.\n\n## Backends\n",
     );
     for warning in summary::warnings(run) {

@@ -4,7 +4,7 @@
 //! 2. Each other row runs until it is decided or has used its share of the time.
 //! 3. The two deciding rows get the time that is left.
 //!
-//! After the first rounds, only the incumbent and the backends that could still beat it are measured.
+//! After the first rounds, the backends that cannot beat the incumbent are no longer measured.
 
 use std::time::Duration;
 
@@ -162,7 +162,11 @@ fn open_candidates(run: &Run, challengers: &[String]) -> Vec<usize> {
     let Some(Ranking { scenario, backends, field }) = Ranking::all(run).pop() else { return Vec::new() };
     let suspects =
         Vec::from_iter((0..backends.len()).filter(|&index| challengers.contains(&backends[index].label)));
-    let open = if suspects.is_empty() { field.open() } else { field.open_losses(suspects) };
+    let open = match scenario.category() {
+        _ if !suspects.is_empty() => field.open_losses(suspects),
+        Category::Mixed | Category::Broker => field.open(),
+        _ => field.open_with_winners(),
+    };
 
     let position =
         |index: usize| scenario.candidates().iter().position(|one| one.label == backends[index].label);

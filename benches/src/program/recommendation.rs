@@ -12,10 +12,11 @@ use std::collections::BTreeSet;
 use crate::Category;
 use serde::Serialize;
 
+use crate::mapped::is_mmap;
 use crate::program::field::Decision;
 use crate::program::model::{Candidate, Run, Scenario};
 use crate::program::preflight::is_custom;
-use crate::program::rule::{MIN_ROUNDS, Standing};
+use crate::program::rule::{MARGIN, MIN_ROUNDS, Standing};
 use crate::program::trade_offs;
 use crate::program::units::{self, Unit};
 use crate::program::verdict::{RANKED, Ranking, complexity};
@@ -57,6 +58,11 @@ pub(crate) fn overall(run: &Run) -> Option<Recommendation<'_>> {
     let replaces_default = !is_default && run.is_store_default(&first.incumbent().name);
 
     let mut evidence = evidence(run, &deciding, &guards, choice);
+    if replaces_default && first.scenario.category() != Category::Mixed && !first.scenario.is_custom() {
+        evidence.push(
+            "The mixed load, which usually decides, has no verdict. Check it with --scenarios mixed.".into(),
+        );
+    }
     if replaces_default && guards.is_empty() {
         evidence.push(
             "Many partitions with a consumer were not measured. Check them with --scenarios broker.".into(),
@@ -127,9 +133,7 @@ fn exceptions(run: &Run, choice: &Candidate, uses_store: bool) -> Vec<String> {
     for row in Ranking::all(run) {
         let scenario = row.scenario;
         let Some(chosen) = scenario.candidate(&choice.label) else { continue };
-        let faster =
-            row.leaders().into_iter().filter(|one| one.rounds.standing(&chosen.rounds) == Standing::Faster);
-        let Some(better) = faster.min_by_key(|one| complexity(&one.name)) else { continue };
+        let Some(better) = best_alternative(&row, chosen) else { continue };
 
         let layer = if uses_store && !scenario.uses_store() { " (on kseg-log)" } else { "" };
         let mut text = format!(
@@ -144,6 +148,17 @@ fn exceptions(run: &Run, choice: &Candidate, uses_store: bool) -> Vec<String> {
         lines.push(text);
     }
     lines
+}
+
+/// Returns the simplest leader that is faster than `chosen`, and whose estimate is within 10 % of the other such leaders.
+fn best_alternative<'a>(row: &Ranking<'a>, chosen: &Candidate) -> Option<&'a Candidate> {
+    let mut faster = row.leaders();
+    faster.retain(|one| one.rounds.standing(&chosen.rounds) == Standing::Faster);
+
+    // An estimate alone does not justify the risk of `mmap`.
+    let gain = |one: &Candidate| one.rounds.estimate(&chosen.rounds).ratio();
+    let best = faster.iter().filter(|one| !is_mmap(&one.name)).map(|one| gain(one)).fold(0.0, f64::max);
+    faster.into_iter().filter(|one| gain(one) * MARGIN >= best).min_by_key(|one| complexity(&one.name))
 }
 
 /// Returns the expression that selects a backend in the layer that was measured.
@@ -201,6 +216,15 @@ fn evidence<'a>(run: &Run, rows: &[Ranking<'a>], guards: &[Ranking<'a>], choice:
         }
     }
 
+    for guard in guards.iter().filter(|guard| guard.scenario.category() != rows[0].scenario.category()) {
+        if choice.label != guard.incumbent().label
+            && let Some(own) = guard.scenario.candidate(&choice.label)
+        {
+            let figure = ratio(guard.scenario, own, guard.incumbent());
+            evidence.push(format!("{}: it has {figure}, which is no clear loss.", guard.scenario.title()));
+        }
+    }
+
     for challenger in challengers(rows) {
         if let Some(row) = lost_row(rows, guards, challenger)
             && let Some(own) = row.scenario.candidate(&challenger.label)
@@ -228,8 +252,11 @@ fn result(run: &Run, row: &Ranking<'_>, chosen: &Candidate) -> Option<String> {
     let speed = |one: &Candidate| one.rounds.estimate(&incumbent.rounds).ratio();
     let others = row.backends.iter().filter(|one| one.label != incumbent.label);
     let closest = others.max_by(|a, b| speed(a).total_cmp(&speed(b)))?;
-    let figure =
-        format!("The closest backend, {}, has {}", closest.column, ratio(row.scenario, closest, incumbent));
+    let figure = format!(
+        "The best other backend, {}, has {}",
+        closest.column,
+        ratio(row.scenario, closest, incumbent)
+    );
 
     let rounds = incumbent.rounds.speeds.len();
     match row.field.decision() {
@@ -242,7 +269,14 @@ fn result(run: &Run, row: &Ranking<'_>, chosen: &Candidate) -> Option<String> {
             "not decided, because the machine can change between two soaks. {figure}. Add --rounds {MIN_ROUNDS} for a verdict."
         )),
         Decision::Undecided => Some(format!(
-            "not decided in {rounds} rounds. {figure}. To narrow that, run this row alone with --rounds {}.",
+            "not decided in {rounds} rounds. {figure}. To narrow that, use {}--backends {},{} --rounds {}.",
+            if row.scenario.is_custom() {
+                String::new()
+            } else {
+                format!("--scenarios {} ", row.scenario.name)
+            },
+            if run.is_store_default(&incumbent.name) { "default" } else { &incumbent.name },
+            closest.name,
             4 * rounds
         )),
     }

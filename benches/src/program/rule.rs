@@ -22,7 +22,7 @@ pub(crate) const MIN_ROUNDS: usize = 6;
 pub(crate) const LOOKS: [usize; 9] = [MIN_ROUNDS, 8, 12, 16, 24, 32, 40, 48, 64];
 
 /// The smallest ratio that counts as a difference.
-const MARGIN: f64 = 1.1;
+pub(crate) const MARGIN: f64 = 1.1;
 
 /// The critical value for a difference. One of five equal candidates passes it in under 2 % of runs.
 const DIFFERENCE_Z: f64 = 3.3;

@@ -16,6 +16,8 @@ use crate::program::{caveats, consumers};
 const FALLS_BEHIND: &str =
     "stream written: the share of the planned rate. A backend that falls behind loses.";
 
+const SOAK: &str = "In a soak, the table of workloads has medians over windows. Each scenario's own table covers the whole run.";
+
 pub(crate) const GROUPS: [(Category, &str); 8] = [
     (Category::Mixed, "p99 latency of a durable writer next to a stream (lower is better)"),
     (Category::Sustained, "Throughput, with a writer's final sync"),
@@ -54,9 +56,9 @@ pub(crate) fn overview(run: &Run, max_backends: usize) -> Vec<Table> {
     let notes = [
         (
             run.measured().any(|scenario| !matches!(Verdict::of(run, scenario), Verdict::Unranked)),
-            "A backend is no longer measured once it has won or lost, so two medians can cover different rounds. Verdicts are paired by round.",
+            "A backend is no longer measured once it has lost, so two medians can cover different rounds. Verdicts are paired by round.",
         ),
-        (run.soak, "In a soak, these are medians over windows. Each scenario's table covers the whole run."),
+        (run.soak, SOAK),
         (
             run.measured()
                 .any(|scenario| scenario.title().starts_with("new file") && !scenario.is_continuous()),
@@ -94,6 +96,7 @@ pub(crate) fn main_notes(run: &Run) -> Vec<String> {
     }
 
     notes.extend(result_warnings(run).into_iter().map(String::from));
+    notes.extend(run.soak.then(|| SOAK.to_owned()));
     notes.extend(legend(run));
     notes.extend(full_names(run));
     notes.extend(machine_warnings(run).into_iter().map(String::from));
@@ -105,10 +108,10 @@ fn legend(run: &Run) -> Option<String> {
     let mut sentences = Vec::new();
     if let Some(row) = Ranking::all(run).first() {
         let incumbent = &row.incumbent().column;
-        sentences.push(format!("* faster: beats {incumbent}, or all others, by at least 10 %. same: {incumbent} is within 10 % of the best."));
+        sentences.push(format!("* faster: beats {incumbent} or all others by at least 10 %, and loses to none. same: {incumbent} is within 10 % of the best."));
     }
     if has_bare_loop(run) {
-        sentences.push("bare loop: the same I/O without a log, on the fastest interface tried.".to_owned());
+        sentences.push("bare loop: the same I/O without a log, on the fastest interface tried. Shares cover only its rounds.".to_owned());
     }
     (!sentences.is_empty()).then(|| sentences.join(" "))
 }
@@ -164,6 +167,9 @@ fn overview_part(run: &Run, columns: &[String]) -> Table {
                         });
                     }
                 }
+            }
+            if scenario.candidates().windows(2).any(|pair| pair[0].speeds().len() != pair[1].speeds().len()) {
+                add("  rounds", false, &|one| one.rounds.speeds.len().to_string());
             }
             add("  consumer's p99", false, &delivery);
             add("  delay p50", false, &|one| consumers::delay(one, 50.0));
@@ -342,10 +348,6 @@ fn machine_warnings(run: &Run) -> Vec<&'static str> {
     let machine = &run.environment;
     let warnings = [
         (
-            machine.cpu_usage.is_some_and(|usage| usage > BUSY_USAGE),
-            "The machine was busy when the run started, which can widen the intervals.",
-        ),
-        (
             machine.mount.has_journal == Some(false),
             "This ext4 has no journal, unlike most. Syncs and new files cost more on ordinary ext4 and on XFS.",
         ),
@@ -369,7 +371,10 @@ fn result_warnings(run: &Run) -> Vec<&'static str> {
     let mut plans = run.measured().filter_map(|scenario| scenario.plan.as_ref());
     let is_cut_short = run.plan.rounds >= MIN_ROUNDS && plans.any(|plan| plan.rounds < MIN_ROUNDS);
     let mut warnings = vec![
-        (run.interrupted, "The run was interrupted. Only finished rounds have figures."),
+        (
+            run.interrupted,
+            "The run was interrupted. Only finished rounds have figures, and a verdict needs six.",
+        ),
         (failed && !run.interrupted, "Some scenarios FAILED and have no figures."),
         (
             is_cut_short && !run.interrupted,
@@ -400,6 +405,10 @@ fn result_warnings(run: &Run) -> Vec<&'static str> {
                 machine.profile == "debug",
                 "This is a debug build, so the figures are not representative. Build with --release.",
             ),
+        (
+            machine.cpu_usage.is_some_and(|usage| usage > BUSY_USAGE),
+            "The machine was busy when the run started, which can widen the intervals.",
+        ),
         ]);
     }
     warnings.into_iter().filter_map(|(applies, text)| applies.then_some(text)).collect()

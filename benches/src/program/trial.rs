@@ -62,13 +62,16 @@ impl<'a> Trial<'a> {
             progress();
             bench.go_on()
         };
-        self.attempt(|entrants, contest| match contest.run(entrants, active, rounds, deadline, &mut go_on) {
-            Err(BenchError::Stopped | BenchError::Unsuited(_))
-                if contest.rounds() > 0 && bench.go_on().is_err() =>
-            {
-                Ok(())
+        self.attempt(|entrants, contest| {
+            let result = contest.run(entrants, active, rounds, deadline, &mut go_on);
+            let is_interrupted = matches!(result, Err(BenchError::Stopped | BenchError::Unsuited(_)))
+                && bench.go_on().is_err();
+
+            // The only round of a soak can take hours.
+            if is_interrupted && bench.soak().is_some() {
+                contest.keep_first_turns();
             }
-            result => result,
+            if is_interrupted && contest.rounds() > 0 { Ok(()) } else { result }
         });
         self.contest.collect_details(&mut self.entrants);
     }
@@ -139,10 +142,13 @@ mod tests {
     use super::*;
     use crate::{Scale, named};
 
-    fn with_trial(test: impl FnOnce(&Bench, &mut Trial<'_>)) -> Value {
+    fn with_trial(soak: Option<Duration>, test: impl FnOnce(&Bench, &mut Trial<'_>)) -> Value {
         let dir = tempfile::tempdir().unwrap();
         let backends = vec![kseg_io_backends::open("std").unwrap()];
         let mut bench = Bench::new(backends, dir.path(), Scale::TINY, u64::MAX).unwrap();
+        if let Some(duration) = soak {
+            bench = bench.soaking(duration).unwrap();
+        }
         let scenario = named("durable-1").unwrap().remove(0);
         let mut trial =
             Trial::start(&mut bench, &scenario, Plan { rounds: 2, slice: Duration::from_millis(1) }, None);
@@ -156,7 +162,7 @@ mod tests {
 
     #[test]
     fn later_rounds_join_the_first_until_the_deadline() {
-        let json = with_trial(|bench, trial| {
+        let json = with_trial(None, |bench, trial| {
             trial.measure(bench, &[0, 1], 2, Deadline::default(), &|| {});
             trial.pause();
             trial.measure(bench, &[0], 6, Deadline::default(), &|| {});
@@ -171,8 +177,20 @@ mod tests {
     }
 
     #[test]
+    fn a_signal_keeps_the_finished_candidates_of_a_soak() {
+        let json = with_trial(Some(Duration::from_millis(100)), |bench, trial| {
+            let has_started = Cell::new(false);
+            let stop_at_second_turn = || bench.stop().store(has_started.replace(true), Ordering::Relaxed);
+            trial.measure(bench, &[0, 1], 1, Deadline::default(), &stop_at_second_turn);
+        });
+
+        assert_eq!(json["measured"]["entrants"][0]["rate"]["count"], 6);
+        assert_eq!(json["measured"]["entrants"][1]["slices"], json!([]));
+    }
+
+    #[test]
     fn a_signal_discards_only_the_unfinished_round() {
-        let json = with_trial(|bench, trial| {
+        let json = with_trial(None, |bench, trial| {
             let slices = Cell::new(0);
             let stop_in_fourth_round = || {
                 slices.set(slices.get() + 1);
