@@ -4,6 +4,8 @@ pub(crate) mod counters;
 pub(crate) mod health;
 pub(crate) mod policy;
 pub(crate) mod pressure;
+pub(crate) mod rules;
+pub(crate) mod settings;
 
 use std::fmt;
 use std::path::Path;
@@ -14,8 +16,9 @@ use kseg_io_backends::DirAnchor;
 
 use self::counters::Counters;
 use self::health::DirHealth;
-use self::policy::{InspectDamage, Policy};
+use self::policy::InspectDamage;
 use self::pressure::PressureGauge;
+use self::settings::DirSettings;
 use crate::error::Result;
 use crate::store::hooks;
 use crate::sync::{AtomicI64, Mutex};
@@ -40,7 +43,7 @@ pub(crate) struct DirShared {
     /// The identity of the directory that was locked.
     pub(crate) anchor: DirAnchor,
     pub(crate) health: DirHealth,
-    policy: Mutex<Policy>,
+    pub(crate) settings: DirSettings,
     /// Set once the directory is open.
     pub(crate) checkpoints: Mutex<Option<Weak<dyn DirCheckpoints>>>,
     pub(crate) inspector: Box<dyn InspectDamage>,
@@ -59,13 +62,14 @@ impl DirShared {
         dir: &Path,
         anchor: DirAnchor,
         inspector: Box<dyn InspectDamage>,
+        settings: DirSettings,
         is_store: bool,
         store: hooks::SharedStore,
     ) -> Self {
         DirShared {
             anchor,
             health: DirHealth::new(dir, is_store),
-            policy: Mutex::default(),
+            settings,
             checkpoints: Mutex::new(None),
             inspector,
             pressure: Arc::default(),
@@ -73,14 +77,6 @@ impl DirShared {
             store,
             newest_read_ms: AtomicI64::new(i64::MIN),
         }
-    }
-
-    pub(crate) fn policy(&self) -> Policy {
-        *self.policy.lock()
-    }
-
-    pub(crate) fn change_policy(&self, change: impl FnOnce(&mut Policy)) {
-        change(&mut self.policy.lock());
     }
 }
 

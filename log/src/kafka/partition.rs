@@ -55,8 +55,8 @@ use kseg_segment::{Segment, SegmentConfig};
 use crate::error::{Error, Result, is_lease_ended};
 use crate::kafka::config::LogConfig;
 use crate::kafka::dir_shared::DirShared;
-use crate::kafka::dir_shared::policy::Policy;
 use crate::kafka::dir_shared::pressure::PressureGauge;
+use crate::kafka::dir_shared::rules::DirRules;
 use crate::kafka::leader_epoch::LeaderEpochCache;
 use crate::kafka::partition::append_cache::AppendCache;
 use crate::kafka::partition::background::Deferred;
@@ -269,9 +269,13 @@ impl Inner {
         }
     }
 
-    /// Returns the policy of the data directory, or the default for a standalone log.
-    pub(crate) fn policy(&self) -> Policy {
-        self.shared.as_ref().map_or_else(Policy::default, |shared| shared.policy())
+    /// Returns the rules of the data directory, or Kafka's for a standalone log.
+    pub(crate) fn dir_rules(&self) -> DirRules {
+        self.shared.as_ref().map_or(DirRules::KAFKA, |dir| dir.settings.rules)
+    }
+
+    fn syncs_before_roll(&self) -> bool {
+        self.shared.as_ref().is_some_and(|dir| dir.settings.syncs_before_roll())
     }
 
     /// Reports an error in `result` to the data directory, which may go offline.
@@ -434,7 +438,8 @@ impl Inner {
 
     /// Prepares a new or reopened segment for the segment list.
     pub(crate) fn share_segment(&self, segment: Segment) -> Arc<Segment> {
-        Arc::new(if self.policy().lean_segments { segment.lean() } else { segment })
+        let is_lean = self.shared.as_ref().is_some_and(|dir| dir.settings.opens_lean_segments());
+        Arc::new(if is_lean { segment.lean() } else { segment })
     }
 
     #[cold]

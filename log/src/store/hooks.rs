@@ -27,6 +27,7 @@ use super::partition::resume::UnsyncedPoint;
 use crate::error::{Error, Result};
 use crate::kafka::config::ConfigResolver;
 use crate::kafka::dir::DirInner;
+use crate::kafka::dir_shared::policy::RecoveryMode;
 use crate::kafka::partition::background::Deferred;
 use crate::kafka::partition::marks::Marks;
 use crate::kafka::partition::open::OpenOptions;
@@ -163,8 +164,9 @@ pub(crate) fn open_log(
     partition: &TopicPartition,
     claim: Option<&PartitionClaim>,
     options: OpenOptions,
+    mode: RecoveryMode,
 ) -> Result<Arc<Log>> {
-    dir.open_claimed(partition, claim, options)
+    dir.open_claimed(partition, claim, options, mode)
 }
 
 /// Returns the segments that the log must have, if they are known.
@@ -184,8 +186,8 @@ pub(crate) fn before_cutting_damage(log: &Inner, end: Offset) -> Result<()> {
 }
 
 /// Appends the batches of the log's pending file, if it has one.
-pub(crate) fn after_load(log: &mut Log) -> Result<()> {
-    log.restore_pending()
+pub(crate) fn after_load(log: &mut Log, mode: RecoveryMode) -> Result<()> {
+    log.restore_pending(mode.on_gap)
 }
 
 // Opening a directory

@@ -107,8 +107,13 @@ impl Action {
         let names = backend.names();
         match self {
             Action::FinishSwap(dir) => {
-                Folder { backend, dir: &dir, report: &mut LoadReport::default(), is_store: false }
-                    .finish_replacements()?;
+                Folder {
+                    backend,
+                    dir: &dir,
+                    report: &mut LoadReport::default(),
+                    removes_leftover_indexes: false,
+                }
+                .finish_replacements()?;
                 names.sync_dir(&dir)?;
             }
             Action::Rewrite(path, edits, saved) => rewrite(backend, &path, edits, saved)?,

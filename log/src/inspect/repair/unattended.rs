@@ -51,7 +51,7 @@ use super::{Repair, Step, manifest};
 use crate::error::Result;
 use crate::inspect::read_only::offloaded::deleted_before;
 use crate::kafka::dir::{DirInner, LogDir};
-use crate::kafka::dir_shared::policy::{OnGap, space_for_repair};
+use crate::kafka::dir_shared::policy::space_for_repair;
 use crate::kafka::partition::start_file::StartFile;
 use crate::order;
 
@@ -109,7 +109,7 @@ pub fn repair_unopened(
 
     if extent == Extent::Damaged {
         // The next open applies the partition's pending file.
-        shared.change_policy(|policy| policy.on_gap = OnGap::Fill);
+        shared.settings.accept_gaps();
     }
     Ok(draft.steps)
 }

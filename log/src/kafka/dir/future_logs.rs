@@ -43,7 +43,8 @@ impl DirInner {
             // Write the topic id first: a broker refuses to start if a future log has none.
             self.track_health(self.make_folder_at(&folder, id))?;
             let options = OpenOptions { config, ..self.log_options() };
-            let log = Arc::new(self.track_health(self.open_at(&folder, options))?);
+            let mode = self.shared.settings.recovery_mode();
+            let log = Arc::new(self.track_health(self.open_at(&folder, options, mode))?);
             if start > Offset::ZERO {
                 self.track_health(log.truncate_fully_and_start_at(start, None))?;
             }
@@ -125,7 +126,7 @@ impl DirInner {
         };
         let id = self.topic_id(partition)?;
         self.config.lock().set_folder_id(partition, id);
-        let log = Arc::new(self.open_at(&folder, options)?);
+        let log = Arc::new(self.open_at(&folder, options, self.shared.settings.recovery_mode())?);
         log.limit_record_size(future.inner.record_size_max());
         log.update_high_watermark(future.high_watermark());
         self.logs.lock().insert(partition.clone(), log.clone());

@@ -80,7 +80,7 @@ impl LogDir {
     /// A crash cannot cause such damage. By default, as in Kafka, recovery truncates there and relies on a replica for the
     /// later records. Call this before opening logs that have no replica.
     pub fn protect_durable_records(&self) {
-        self.inner.shared.change_policy(|policy| policy.protect_durable = true);
+        self.inner.shared.settings.protect_durable_records();
     }
 
     /// Makes logs sync a segment before they create the next one. Appends wait for that sync.
@@ -88,12 +88,12 @@ impl LogDir {
     /// By default, as in Kafka, the sync follows the roll. A power loss in between can leave a gap in the offsets, which
     /// looks like a lost file.
     pub fn sync_before_roll(&self) {
-        self.inner.shared.change_policy(|policy| policy.sync_before_roll = true);
+        self.inner.shared.settings.sync_before_roll();
     }
 
     /// Sets the default of [`Log::limit_decompression`] for all logs of the directory, including open ones.
     pub fn limit_decompression(&self, bytes: usize) {
-        self.inner.shared.change_policy(|policy| policy.decompressed_limit = Some(bytes));
+        self.inner.shared.settings.limit_decompression(bytes);
     }
 
     /// Opens all logs of the directory in parallel. A log that fails does not stop the others.

@@ -13,6 +13,7 @@ use super::folders::check_partition;
 use super::{DirInner, LogDir};
 use crate::error::{Error, Result};
 use crate::kafka::config::LogConfig;
+use crate::kafka::dir_shared::policy::RecoveryMode;
 use crate::kafka::partition::Log;
 use crate::kafka::partition::open::OpenOptions;
 use crate::store::hooks;
@@ -75,7 +76,7 @@ impl DirInner {
         let folder = self.folder(partition);
         self.opened_once(partition, || match self.options.backend.names().stat(&folder)? {
             None => hooks::check_partition(self, partition).map(|_| None),
-            Some(_) => self.open_log(partition, None).map(Some),
+            Some(_) => self.open_log(partition, None, self.shared.settings.recovery_mode()).map(Some),
         })
     }
 
@@ -98,7 +99,7 @@ impl DirInner {
                 let id = self.config.lock().entry(&partition.topic).map(|topic| topic.id);
                 self.make_folder(partition, id)?;
             }
-            self.open_log(partition, config.as_ref()).map(Some)
+            self.open_log(partition, config.as_ref(), self.shared.settings.recovery_mode()).map(Some)
         })?;
         // The closure above never returns `None`.
         let log = opened.ok_or(Error::Closed { dir: folder })?;
@@ -188,6 +189,7 @@ impl DirInner {
         &self,
         partition: &TopicPartition,
         config: Option<&LogConfig>,
+        mode: RecoveryMode,
     ) -> Result<Arc<Log>> {
         if !self.clean {
             kseg_segment::finish_evictions(&*self.options.backend, &self.folder(partition))?;
@@ -213,7 +215,7 @@ impl DirInner {
             log_start_offset: log_start_offset.unwrap_or(Offset::ZERO),
             ..self.log_options()
         };
-        let log = hooks::open_log(self, partition, claim.as_ref(), options)?;
+        let log = hooks::open_log(self, partition, claim.as_ref(), options, mode)?;
         if let Some(high_watermark) = high_watermark {
             log.advance_high_watermark(high_watermark);
         }
@@ -268,9 +270,9 @@ impl DirInner {
         }
     }
 
-    pub(crate) fn open_at(&self, folder: &Path, options: OpenOptions) -> Result<Log> {
+    pub(crate) fn open_at(&self, folder: &Path, options: OpenOptions, mode: RecoveryMode) -> Result<Log> {
         let lock = self.lock.lock().clone();
-        Log::open_under(folder, options, lock, Some(self.shared.clone()))
+        Log::open_under(folder, options, mode, lock, Some(self.shared.clone()))
     }
 
     /// Blocks access to a partition that also exists in the data directory `other`.

@@ -33,6 +33,9 @@ use super::{DirContents, DirInner, LOCK, LogDir, LogDirOptions};
 use crate::error::{Error, Result};
 use crate::inspect::opening;
 use crate::kafka::config::{ConfigResolver, ConfigSources};
+use crate::kafka::dir_shared::policy::RecoveryMode;
+use crate::kafka::dir_shared::rules::DirRules;
+use crate::kafka::dir_shared::settings::{DirSettings, Phase};
 use crate::kafka::topic_name::DirKind;
 use crate::runtime::background_error::BackgroundErrors;
 use crate::runtime::scheduler::DiskScheduler;
@@ -48,6 +51,15 @@ pub(crate) enum Usage {
     General,
     /// With [`LogDir::open_embedded`].
     Embedded,
+}
+
+impl Usage {
+    fn rules(self) -> DirRules {
+        match self {
+            Usage::General => DirRules::KAFKA,
+            Usage::Embedded => DirRules::EMBEDDED,
+        }
+    }
 }
 
 impl LogDir {
@@ -87,7 +99,8 @@ impl LogDir {
 
     /// Runs the first phase of opening: creates, locks and reads the directory without changing its data.
     pub(crate) fn prepare(path: &Path, options: LogDirOptions, sources: &ConfigSources) -> Result<LockedDir> {
-        LogDir::prepare_with(path, options, sources, Usage::General, &|names, file| names.lock(file))
+        let mode = RecoveryMode::default();
+        LogDir::prepare_with(path, options, sources, Usage::General, mode, &|names, file| names.lock(file))
     }
 
     /// Works like [`prepare`](Self::prepare), and calls `lock` to lock the directory's lock file.
@@ -96,6 +109,7 @@ impl LogDir {
         mut options: LogDirOptions,
         sources: &ConfigSources,
         usage: Usage,
+        mode: RecoveryMode,
         lock: &Lock<'_>,
     ) -> Result<LockedDir> {
         options.config.validate()?;
@@ -134,7 +148,9 @@ impl LogDir {
 
         let background_errors = BackgroundErrors::new(options.clock.clone());
         let inspector = opening::damage_inspector(options.backend.clone(), path);
-        let (store, shared) = store.into_state(&options, path, anchor, inspector, &background_errors);
+        let settings = DirSettings::new(usage.rules(), mode);
+        let (store, shared) =
+            store.into_state(&options, path, anchor, inspector, settings, &background_errors);
         let dir = DirInner {
             damaged_checkpoints: checkpoints.damaged(),
             may_have_unsynced_folder: AtomicBool::new(false),
@@ -249,11 +265,9 @@ impl LockedDir {
         for name in &dir.unknown {
             warn!(dir = %path, name, "ignoring unrecognized entry in the data directory");
         }
-        dir.shared.change_policy(|policy| policy.is_embedded = dir.embedded);
-        // A journal can have records for more partitions than the process has descriptors.
-        dir.shared.change_policy(|policy| policy.lean_segments = !is_broker_dir);
+        dir.shared.settings.advance_to(Phase::Replaying { is_broker_dir });
         hooks::replay_journal(&mut dir, repair)?;
-        dir.shared.change_policy(|policy| policy.lean_segments = dir.embedded);
+        dir.shared.settings.advance_to(Phase::Serving);
         let dir = Arc::new(dir);
         for (name, _, kind) in folders {
             match kind {

@@ -1,4 +1,4 @@
-//! The choices of a data directory that change how its logs recover, roll and validate.
+//! The mode of a recovery, and the analyses that it needs from higher layers.
 
 use crate::store::hooks::SegmentClaim;
 use std::ops::Range;
@@ -7,22 +7,18 @@ use std::path::Path;
 use kseg_format::Offset;
 use kseg_io_backends::{Backend, IoError};
 
-/// The deviations from Kafka's behaviour. A standalone log has the default, which has none.
+/// The choices for one recovery of a log, including the replay into it. The default is Kafka's behaviour.
+///
+/// A recovery gets a copy when it starts, so a later change of the directory's settings does not affect it.
 #[derive(Clone, Copy, Debug, Default)]
-pub(crate) struct Policy {
-    /// Whether the directory is a store's.
-    pub(crate) is_embedded: bool,
-    /// Whether segments are [lean](kseg_segment::Segment::lean).
-    pub(crate) lean_segments: bool,
+pub(crate) struct RecoveryMode {
     /// Whether recovery fails instead of truncating below the recovery point.
     pub(crate) protect_durable: bool,
-    /// Whether a segment is synced before its successor is created.
+    /// Whether a segment is synced before its successor is created. A crash can then damage only the last one.
     pub(crate) sync_before_roll: bool,
     pub(crate) on_gap: OnGap,
     /// Set if recovery passes damage on a full disk, and resolves overlapping segments.
     pub(crate) surveyor: Option<&'static dyn SurveySegments>,
-    /// The largest decompressed size of a batch in a leader's append, for logs without a limit of their own.
-    pub(crate) decompressed_limit: Option<usize>,
 }
 
 /// The action to take if a log lacks records before a journalled batch.

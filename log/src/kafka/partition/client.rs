@@ -85,7 +85,7 @@ impl Inner {
 
     /// Returns the largest decompressed size of a batch in a leader's append.
     pub(super) fn decompressed_limit(&self, writer: &Writer) -> usize {
-        let limit = writer.decompressed_limit.or_else(|| self.policy().decompressed_limit);
+        let limit = writer.decompressed_limit.or_else(|| self.shared.as_ref()?.settings.decompressed_limit());
         limit.unwrap_or(usize::MAX).min(i32::MAX as usize)
     }
 }

@@ -82,7 +82,7 @@ impl Inner {
     pub(crate) fn trim_epochs(self: &Arc<Self>, start: Offset, deferred: &mut Deferred) {
         let has_changed = self.epochs.write().truncate_from_start(start).write == FileWrite::Background;
         let saves_space = || {
-            self.policy().is_embedded
+            self.dir_rules().spares_reserve
                 && self.start_file.offset() >= Some(start)
                 && self.check_space(TRIM_SPACE_MIN).is_err()
         };

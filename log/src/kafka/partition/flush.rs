@@ -129,7 +129,7 @@ impl Inner {
     /// the log unusable.
     #[cold]
     pub(crate) fn flush_batches_after(&self, error: Error) -> Result<()> {
-        if self.check_usable().is_err() || !self.policy().sync_before_roll {
+        if self.check_usable().is_err() || !self.syncs_before_roll() {
             return Err(error);
         }
 

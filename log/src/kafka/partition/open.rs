@@ -53,6 +53,7 @@ use tracing::{info, warn};
 use crate::error::{Error, Result, refuse_newer};
 use crate::kafka::config::{ConfigResolver, LogConfig, RECORD_SIZE_MAX};
 use crate::kafka::dir_shared::DirShared;
+use crate::kafka::dir_shared::policy::RecoveryMode;
 use crate::kafka::leader_epoch::{FileWrite, LeaderEpochCache};
 use crate::kafka::partition::background::Deferred;
 use crate::kafka::partition::fence::Fence;
@@ -171,7 +172,7 @@ impl Log {
     /// # Ok::<(), Box<dyn std::error::Error>>(())
     /// ```
     pub fn open(dir: &Path, options: OpenOptions) -> Result<Log> {
-        Log::load(dir, options, Owner::Log, None, None)
+        Log::load(dir, options, RecoveryMode::default(), Owner::Log, None, None)
     }
 
     /// Opens a log whose checkpoints the caller stores, as a broker does.
@@ -183,22 +184,24 @@ impl Log {
     /// # Errors
     /// The same as [`open`](Log::open).
     pub fn open_with_checkpoints(dir: &Path, options: OpenOptions) -> Result<Log> {
-        Log::load(dir, options, Owner::Caller, None, None)
+        Log::load(dir, options, RecoveryMode::default(), Owner::Caller, None, None)
     }
 
     /// Opens a log that keeps its data directory's lock until it is closed.
     pub(crate) fn open_under(
         dir: &Path,
         options: OpenOptions,
+        mode: RecoveryMode,
         lock: Option<DirLock>,
         shared: Option<Arc<DirShared>>,
     ) -> Result<Log> {
-        Log::load(dir, options, Owner::DataDir, lock, shared)
+        Log::load(dir, options, mode, Owner::DataDir, lock, shared)
     }
 
     fn load(
         dir: &Path,
         mut options: OpenOptions,
+        mode: RecoveryMode,
         owner: Owner,
         lock: Option<DirLock>,
         shared: Option<Arc<DirShared>>,
@@ -220,9 +223,9 @@ impl Log {
         let is_start_unsynced = !options.clean && start_file.offset() > Some(options.log_start_offset);
         options.log_start_offset = options.log_start_offset.max(start_file.offset().unwrap_or(Offset::ZERO));
         let (checkpoint, record_size_max) = apply_stored(dir, &partition, owner, &mut options, &mut report)?;
-        let is_store = shared.as_ref().is_some_and(|shared| shared.policy().is_embedded);
+        let is_damage = shared.as_ref().is_some_and(|dir| dir.settings.rules.invalid_epochs_are_damage);
         let epochs = read_epochs(&*options.backend, dir).map_err(|error| match error {
-            Error::InvalidArgument { what } if is_store => {
+            Error::InvalidArgument { what } if is_damage => {
                 Error::Metadata { path: dir.to_owned(), cause: what }
             }
             other => other,
@@ -234,7 +237,7 @@ impl Log {
         let observer = options.observer.take();
         let folder = LockedFolder { partition, start_file, checkpoint, record_size_max, epochs, claim, lock };
         let inner = Inner::new(dir, folder, options, shared);
-        let resumed_at = inner.load_segments(start, observer, &mut report)?;
+        let resumed_at = inner.load_segments(start, mode, observer, &mut report)?;
 
         // The start may come from the start file or from a checkpoint, as it does in a restored directory.
         if inner
@@ -265,7 +268,7 @@ impl Log {
         if is_start_unsynced {
             log.inner.persist_start_file().inspect_err(|_| log.abandon())?;
         }
-        hooks::after_load(&mut log).inspect_err(|_| log.abandon())?;
+        hooks::after_load(&mut log, mode).inspect_err(|_| log.abandon())?;
         log.inner.active()?.suspend();
         Ok(log)
     }
@@ -456,6 +459,7 @@ impl Inner {
     fn load_segments(
         self: &Arc<Self>,
         start: LoadStart,
+        mode: RecoveryMode,
         observer: Option<Observer>,
         report: &mut LoadReport,
     ) -> Result<Offset> {
@@ -464,6 +468,7 @@ impl Inner {
         self.locked(|writer, deferred| {
             let mut loading = Loading {
                 log: self,
+                mode,
                 clean,
                 log_start: log_start_offset,
                 recovery_point,
@@ -526,6 +531,7 @@ fn read_epochs(backend: &dyn Backend, dir: &Path) -> Result<LeaderEpochCache> {
 
 struct Loading<'l> {
     log: &'l Arc<Inner>,
+    mode: RecoveryMode,
     /// Whether the log was closed cleanly and its tail is intact.
     clean: bool,
     log_start: Offset,
@@ -556,7 +562,7 @@ impl Loading<'_> {
             backend: &*self.log.backend,
             dir: &self.log.dir,
             report: self.report,
-            is_store: self.log.policy().is_embedded,
+            removes_leftover_indexes: self.log.dir_rules().removes_leftover_indexes,
         }
     }
 
@@ -694,7 +700,7 @@ impl Loading<'_> {
         let log = self.log;
         // A store's empty partition keeps its first epoch. Removing it and adding it again would take four syncs.
         let keeps_epoch = log_end == Offset::ZERO
-            && log.policy().is_embedded
+            && log.dir_rules().keeps_first_epoch
             && log
                 .epochs
                 .read()

@@ -315,7 +315,7 @@ impl Inner {
     ///
     /// A log with several segments keeps its snapshots, because they shorten the recovery after a crash.
     pub(crate) fn needs_no_snapshot(&self, writer: &Writer) -> bool {
-        self.policy().is_embedded
+        self.dir_rules().omits_empty_snapshots
             && writer.producers.is_empty()
             && writer.producers.latest_snapshot().is_none()
             && self.segments().as_slice().len() == 1
@@ -417,7 +417,7 @@ impl Inner {
             writer.producers.truncate_and_reload(&mut self.snapshots(), log_start, end, now_ms)?
         {
             // A crash can leave a snapshot unwritten, and a store's own records have no producer state.
-            if !clean && self.policy().is_embedded {
+            if !clean && self.dir_rules().ignores_torn_snapshots {
                 continue;
             }
             let path = self.dir.join(file_name(discarded.offset, FileKind::Snapshot, Suffix::None));

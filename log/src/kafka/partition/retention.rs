@@ -208,11 +208,13 @@ impl Inner {
                 }
                 indexed => indexed,
             };
-            let is_store = self.policy().is_embedded;
-            let time = time
-                .and_then(|time| if is_store { segment.check_largest().map(|()| time) } else { Ok(time) });
+            let skips_damage = self.dir_rules().expires_damaged_segments;
+            let time =
+                time.and_then(
+                    |time| if skips_damage { segment.check_largest().map(|()| time) } else { Ok(time) },
+                );
             match time.map_err(|error| self.wrap(error)) {
-                Err(error) if error.is_damage() && is_store => {}
+                Err(error) if error.is_damage() && skips_damage => {}
                 time => return time,
             }
         }

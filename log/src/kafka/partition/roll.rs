@@ -102,7 +102,7 @@ impl Inner {
                 }
             }
             self.fence_on(active.seal().map_err(|e| self.wrap(e)))?;
-            if self.policy().sync_before_roll {
+            if self.syncs_before_roll() {
                 self.fence_on(active.flush(false).map_err(|e| self.wrap(e)))?;
             }
             self.new_segment(base)?
@@ -136,7 +136,7 @@ impl Inner {
             }
         });
         self.checkpoint_rolled(deferred);
-        if self.policy().is_embedded {
+        if self.dir_rules().syncs_folder_on_roll {
             // A lack of descriptors must refuse the append that has caused the roll before it is written.
             self.sync_dir_changes()?;
         }

@@ -9,7 +9,7 @@ use crate::error::{Error, Result};
 use crate::inspect::read_only::losses::{check_last_batch, first_epoch_start};
 use crate::inspect::read_only::snapshot::log_start;
 use crate::kafka::dir::DirInner;
-use crate::kafka::dir_shared::policy::space_for_repair;
+use crate::kafka::dir_shared::policy::{RecoveryMode, space_for_repair};
 use crate::kafka::partition::Log;
 use crate::kafka::partition::open::OpenOptions;
 use crate::store::manifest::PartitionClaim;
@@ -21,6 +21,7 @@ impl DirInner {
         partition: &TopicPartition,
         claim: Option<&PartitionClaim>,
         mut options: OpenOptions,
+        mode: RecoveryMode,
     ) -> Result<Arc<Log>> {
         let folder = self.folder(partition);
         let backend = &*self.options.backend;
@@ -29,7 +30,7 @@ impl DirInner {
         let mut is_suspect = false;
         match check_last_batch(backend, &folder, claim) {
             // Recovery can leave the batch in place. Otherwise, `recheck_claim` reports it.
-            Err(Error::Metadata { .. }) if self.lacks_room_for_repair(claim) => is_suspect = true,
+            Err(Error::Metadata { .. }) if self.lacks_room_for_repair(claim, mode) => is_suspect = true,
             checked => checked?,
         }
 
@@ -42,19 +43,19 @@ impl DirInner {
         options.log_start_offset = log_start_offset;
         options.clean |= self.store.untouched.lock().remove(partition);
 
-        let mut log = self.open_at(&folder, options)?;
+        let mut log = self.open_at(&folder, options, mode)?;
         self.recheck_claim(&log, claim, is_suspect).inspect_err(|_| log.abandon())?;
         self.report_lost_start(&mut log, claim, log_start_offset)?;
         let log = Arc::new(log);
-        self.adopt_log(&log, claim)?;
+        self.adopt_log(&log, claim, mode.on_gap)?;
         Ok(log)
     }
 
     /// Returns whether the directory is a store's, and a copy of the last claimed segment does not fit.
-    fn lacks_room_for_repair(&self, claim: Option<&PartitionClaim>) -> bool {
+    fn lacks_room_for_repair(&self, claim: Option<&PartitionClaim>, mode: RecoveryMode) -> bool {
         let last = claim.and_then(|claim| claim.segments.as_ref()?.last());
         let free = self.options.backend.names().available_space(&self.path);
-        self.shared.policy().surveyor.is_some()
+        mode.surveyor.is_some()
             && last.zip(free).is_some_and(|(last, free)| free < space_for_repair(last.size))
     }
 

@@ -256,9 +256,9 @@ impl DirInner {
     }
 
     /// Replaces the `claim` about a log that has just been opened, unless recovery has removed claimed records.
-    pub(super) fn adopt_log(&self, log: &Log, claim: Option<&PartitionClaim>) -> Result<()> {
+    pub(super) fn adopt_log(&self, log: &Log, claim: Option<&PartitionClaim>, on_gap: OnGap) -> Result<()> {
         let end = log.log_end_offset();
-        let known = match self.shared.policy().on_gap {
+        let known = match on_gap {
             OnGap::Truncate => claim.map(|claim| claim.offsets.end),
             OnGap::Wait | OnGap::Fill => {
                 self.shared.store.manifest.read(|manifest| manifest.known_end(log.partition()))

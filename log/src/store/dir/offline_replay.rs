@@ -12,7 +12,8 @@ use crate::error::Result;
 use crate::kafka::config::ConfigSources;
 use crate::kafka::dir::open::Usage;
 use crate::kafka::dir::{DirInner, LockedDir, LogDir, LogDirOptions};
-use crate::kafka::dir_shared::policy::OnGap;
+use crate::kafka::dir_shared::policy::{OnGap, RecoveryMode};
+use crate::kafka::dir_shared::settings::Phase;
 use crate::kafka::partition::Log;
 
 /// A placeholder for the lock that the caller holds.
@@ -32,8 +33,11 @@ impl OfflineReplay {
         on_gap: OnGap,
     ) -> Result<Self> {
         let options = LogDirOptions::new(backend);
+        let mode = RecoveryMode { on_gap, ..RecoveryMode::default() };
         let LockedDir(mut dir) =
-            LogDir::prepare_with(path, options, sources, Usage::General, &|_, _| Ok(Box::new(HeldByCaller)))?;
+            LogDir::prepare_with(path, options, sources, Usage::General, mode, &|_, _| {
+                Ok(Box::new(HeldByCaller))
+            })?;
         let is_broker_dir = dir.config.lock().is_broker_dir();
         dir.is_broker_dir = is_broker_dir;
         dir.begin_manifest()?;
@@ -42,21 +46,17 @@ impl OfflineReplay {
         if dir.options.backend.names().remove(&path.join(CleanShutdown::FILE_NAME))? {
             dir.options.backend.names().sync_dir(path)?;
         }
-        // A journal can have records for more partitions than the process has descriptors.
-        dir.shared.change_policy(|policy| policy.lean_segments = !is_broker_dir);
-        dir.shared.change_policy(|policy| policy.on_gap = on_gap);
+        dir.shared.settings.advance_to(Phase::Replaying { is_broker_dir });
         Ok(OfflineReplay(dir))
     }
 
     /// Replays the journal and removes it. The `deferred` partitions get a pending file instead.
     pub(crate) fn journal(&self, deferred: &BTreeSet<TopicPartition>) -> Result<Losses> {
-        self.0.apply_journal(OnDamage::Skip { deferred })
+        self.0.apply_journal(OnDamage::Skip { deferred }, self.0.shared.settings.recovery_mode())
     }
 
     /// Opens a log, which applies its pending file.
     pub(crate) fn pending(&self, partition: &TopicPartition) -> Result<()> {
-        self.0.shared.change_policy(|policy| policy.protect_durable = true);
-        self.0.shared.change_policy(|policy| policy.sync_before_roll = true);
         self.0.get(partition).map(drop)
     }
 

@@ -15,7 +15,8 @@ use crate::kafka::config::{ConfigSources, has_broker_files};
 use crate::kafka::dir::open::Usage;
 use crate::kafka::dir::{LogDir, LogDirOptions};
 use crate::kafka::dir_shared::DirShared;
-use crate::kafka::dir_shared::policy::{InspectDamage, OnGap, SurveySegments};
+use crate::kafka::dir_shared::policy::{InspectDamage, OnGap, RecoveryMode, SurveySegments};
+use crate::kafka::dir_shared::settings::DirSettings;
 use crate::runtime::background_error::BackgroundErrors;
 use crate::store::dir_shared::SharedStore;
 use crate::store::dir_shared::resume::ResumePoints;
@@ -49,12 +50,11 @@ impl LogDir {
         repair: Option<RepairLog<'_>>,
     ) -> Result<LogDir> {
         let sources = ConfigSources::default();
-        let locked =
-            LogDir::prepare_with(path, options, &sources, Usage::Embedded, &|names, file| names.lock(file))?;
-        locked.0.shared.change_policy(|policy| policy.surveyor = surveyor);
-        if accept_loss {
-            locked.0.shared.change_policy(|policy| policy.on_gap = OnGap::Fill);
-        }
+        let on_gap = if accept_loss { OnGap::Fill } else { OnGap::Wait };
+        let mode = RecoveryMode { on_gap, surveyor, ..RecoveryMode::default() };
+        let locked = LogDir::prepare_with(path, options, &sources, Usage::Embedded, mode, &|names, file| {
+            names.lock(file)
+        })?;
 
         let lacks_room = repair.is_some() && locked.0.lacks_room_for_replay()?;
         locked.begin_with(repair.filter(|_| lacks_room))
@@ -103,6 +103,7 @@ impl StoreFiles {
         path: &Path,
         anchor: DirAnchor,
         inspector: Box<dyn InspectDamage>,
+        settings: DirSettings,
         errors: &BackgroundErrors,
     ) -> (DirStore, Arc<DirShared>) {
         let StoreFiles { stored, has_marker, had_altered_topics, trusts_folders } = self;
@@ -112,7 +113,7 @@ impl StoreFiles {
         let manifest = Arc::new(ManifestWriter::new(options.backend.clone(), path, stored, has_marker));
         let is_store = manifest.is_store();
         let files = SharedStore { resume: ResumePoints::new(), manifest };
-        let shared = Arc::new(DirShared::new(path, anchor, inspector, is_store, files));
+        let shared = Arc::new(DirShared::new(path, anchor, inspector, settings, is_store, files));
 
         let journal = SharedJournal::new(
             options.backend.clone(),

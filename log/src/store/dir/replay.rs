@@ -43,7 +43,7 @@ use crate::inspect::read_only::journal::{Summary, lost_chunks, take_valid_chunk}
 use crate::inspect::read_only::snapshot::DirSnapshot;
 use crate::kafka::dir::checkpoints::Offsets;
 use crate::kafka::dir::{DirInner, LogDir};
-use crate::kafka::dir_shared::policy::{OnGap, space_for_repair};
+use crate::kafka::dir_shared::policy::{OnGap, RecoveryMode, space_for_repair};
 use crate::kafka::partition::Inner;
 use crate::kafka::partition::Log;
 use crate::kafka::partition::flush_together::{Include, flush_together};
@@ -133,6 +133,7 @@ enum Sink {
 struct Replay<'d> {
     dir: &'d DirInner,
     on_damage: OnDamage<'d>,
+    mode: RecoveryMode,
     losses: Mutex<Losses>,
     /// The chunks of damaged frames. They are applied last, so that they never take the offsets of a valid one.
     lost: Vec<((Uuid, i32), Range<Offset>)>,
@@ -183,11 +184,13 @@ impl DirInner {
         }
 
         let deferred = &BTreeSet::new();
-        let on_gap = self.shared.policy().on_gap;
+        let selected = self.shared.settings.recovery_mode();
+        let on_gap = if repair.is_some() { OnGap::Fill } else { selected.on_gap };
+        let mode = RecoveryMode { on_gap, ..selected };
+
         let mut on_damage = OnDamage::Refuse;
         if let Some(repair) = repair {
             on_damage = OnDamage::Repair(repair);
-            self.shared.change_policy(|policy| policy.on_gap = OnGap::Fill);
         } else if on_gap == OnGap::Fill {
             let summary = Summary::scan(backend, &self.path)?;
             if summary.needs_repair() || !summary.lost_folders(backend, &self.path).is_empty() {
@@ -195,8 +198,7 @@ impl DirInner {
             }
         }
 
-        let Losses { warnings, .. } = self.apply_journal(on_damage)?;
-        self.shared.change_policy(|policy| policy.on_gap = on_gap);
+        let Losses { warnings, .. } = self.apply_journal(on_damage, mode)?;
         for warning in &warnings {
             self.warn(warning.clone());
         }
@@ -204,13 +206,14 @@ impl DirInner {
     }
 
     /// Applies the journal and removes it, unless its records do not fit on the disk. A damaged one is renamed instead.
-    pub(super) fn apply_journal(&self, on_damage: OnDamage<'_>) -> Result<Losses> {
+    pub(super) fn apply_journal(&self, on_damage: OnDamage<'_>, mode: RecoveryMode) -> Result<Losses> {
         let backend = &*self.options.backend;
         self.config.lock().require_unique_ids(&self.path)?;
         let compacted = OffsetCheckpoint::new(self.path.join(CLEANER_OFFSETS)).read(backend.names())?;
         let mut replay = Replay {
             dir: self,
             on_damage,
+            mode,
             losses: Mutex::default(),
             lost: Vec::new(),
             compacted,
@@ -243,10 +246,6 @@ impl DirInner {
                 persist_marked(backend, &path, &*backend.open(&path, OpenHow::Write)?, range)?;
             }
         }
-        // The caller has not yet been able to say whether recovery may truncate durable records.
-        self.shared.change_policy(|policy| policy.protect_durable = true);
-        // A replay that rolls must not leave a gap for the next one.
-        self.shared.change_policy(|policy| policy.sync_before_roll = true);
         kseg_journal::replay_with_losses(backend, &self.path, |event| match event {
             Event::Entry(entry) => replay.add(entry),
             Event::Damage { path, position, .. } => replay.damage(path, &format!("at position {position}")),
@@ -268,8 +267,6 @@ impl DirInner {
                 self.mark_unresolved(&target.partition, target.pending_end);
             }
         }
-        self.shared.change_policy(|policy| policy.protect_durable = false);
-        self.shared.change_policy(|policy| policy.sync_before_roll = false);
 
         let losses = std::mem::take(&mut *replay.losses.lock());
         if self.store.journal.has_replayed() {
@@ -562,7 +559,8 @@ impl Replay<'_> {
             Ok(Some(log)) => {
                 let may_keep_journal = !matches!(self.on_damage, OnDamage::Skip { .. });
                 let journal = may_keep_journal.then(|| Arc::clone(&self.dir.store.journal) as _);
-                Ok(Sink::Log(Box::new(log), Restore::new(compacted, journal, self.dir.embedded)))
+                let restore = Restore::new(self.mode.on_gap, compacted, journal, self.dir.embedded);
+                Ok(Sink::Log(Box::new(log), restore))
             }
             Err(error) if self.parks_after(&error) => self.park(key),
             Err(error) if is_io(&error) => Err(error),
@@ -578,7 +576,7 @@ impl Replay<'_> {
 
     /// Opens a log, after a repair if it needs one and the replay makes repairs.
     fn open_log(&self, partition: &TopicPartition) -> Result<Arc<Log>> {
-        let (error, repair) = match (self.dir.open_log(partition, None), self.on_damage) {
+        let (error, repair) = match (self.dir.open_log(partition, None, self.mode), self.on_damage) {
             (Err(error), OnDamage::Repair(repair)) if ErrorClass::of(&error) == ErrorClass::Corrupt => {
                 (error, repair)
             }
@@ -593,7 +591,7 @@ impl Replay<'_> {
             repaired => repaired?,
         }
         self.losses.lock().warnings.push(format!("accepted this loss: {error}"));
-        self.dir.open_log(partition, None)
+        self.dir.open_log(partition, None, self.mode)
     }
 
     /// Adds the journalled offsets in the manifest to the lost chunks, if frames may be missing.

@@ -57,6 +57,7 @@ pub(crate) enum Applied {
 /// The progress of a replay into one log.
 #[derive(Debug)]
 pub(crate) struct Restore {
+    on_gap: OnGap,
     /// The offset below which compaction may have changed batches.
     compacted: Offset,
     /// Set if the journal can be kept for the records that do not fit on the disk.
@@ -70,8 +71,21 @@ pub(crate) struct Restore {
 }
 
 impl Restore {
-    pub(crate) fn new(compacted: Offset, journal: Option<Arc<dyn DirJournal>>, is_store: bool) -> Self {
-        Restore { compacted, journal, is_store, restored_bytes: 0, conflict: None, has_diverged: false }
+    pub(crate) fn new(
+        on_gap: OnGap,
+        compacted: Offset,
+        journal: Option<Arc<dyn DirJournal>>,
+        is_store: bool,
+    ) -> Self {
+        Restore {
+            on_gap,
+            compacted,
+            journal,
+            is_store,
+            restored_bytes: 0,
+            conflict: None,
+            has_diverged: false,
+        }
     }
 
     /// Applies the batches of a chunk. A chunk without batches stands for one that was lost with its frame.
@@ -91,7 +105,7 @@ impl Restore {
             self.fill(log, offsets.end)?;
         }
 
-        let on_gap = log.inner.policy().on_gap;
+        let on_gap = self.on_gap;
         let mut start = offsets.start;
         while !batches.is_empty() {
             let (first, end) = (first_header(log, &batches)?, log.inner.appended_end());
@@ -141,7 +155,7 @@ impl Restore {
         if self.has_diverged {
             return Ok(Applied::Done);
         }
-        if offset > end && log.inner.policy().on_gap == OnGap::Wait {
+        if offset > end && self.on_gap == OnGap::Wait {
             return Ok(Applied::Gap(end));
         }
         self.fill(log, offset)?;
@@ -320,13 +334,13 @@ impl Restore {
 
 impl Log {
     /// Applies and removes the [`PENDING_FILE`], if there is one.
-    pub(crate) fn restore_pending(&mut self) -> Result<()> {
+    pub(crate) fn restore_pending(&mut self, on_gap: OnGap) -> Result<()> {
         let (backend, path) = (self.inner.backend.clone(), self.dir().join(PENDING_FILE));
         let Some(bytes) = backend.names().read(&path, PENDING_SIZE_MAX)?.map(Bytes::from) else {
             return Ok(());
         };
         // Nothing has compacted the log since the crash, but the offset is unknown here. A mismatch is only saved.
-        let (mut restore, mut rest) = (Restore::new(Offset::ZERO, None, false), &bytes[..]);
+        let (mut restore, mut rest) = (Restore::new(on_gap, Offset::ZERO, None, false), &bytes[..]);
         while let Some(chunk) = Chunk::take(&mut rest) {
             let batches = bytes.slice_ref(chunk.batches);
             if let Applied::Gap(offset) = restore.apply(self, chunk.offsets, batches, chunk.kind)? {
@@ -353,7 +367,7 @@ impl Log {
 /// Returns whether a store needs the space that a `.cut` file of `size` bytes would take.
 fn is_short_of_space(log: &Log, size: usize) -> bool {
     let free = log.inner.backend.names().available_space(log.dir());
-    log.inner.policy().is_embedded && free.is_some_and(|free| free < space_for_repair(size as u64))
+    log.inner.dir_rules().spares_reserve && free.is_some_and(|free| free < space_for_repair(size as u64))
 }
 
 /// Lists `offsets` among the losses of a store.

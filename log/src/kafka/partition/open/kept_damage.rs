@@ -19,7 +19,7 @@ impl Loading<'_> {
     /// Returns the free disk space, if it is known and the log is a store's.
     fn free_space(&self) -> Option<u64> {
         let log = self.log;
-        log.policy().surveyor.and_then(|_| log.backend.names().available_space(&log.dir))
+        self.mode.surveyor.and_then(|_| log.backend.names().available_space(&log.dir))
     }
 
     /// Returns whether a repair may not fit. It needs a copy of a segment, and a pending file for the journalled records.
@@ -61,7 +61,7 @@ impl Loading<'_> {
         position: u64,
     ) -> Result<bool> {
         let log = self.log;
-        let (Some(dir), Some(surveyor)) = (&log.shared, log.policy().surveyor) else { return Ok(false) };
+        let (Some(dir), Some(surveyor)) = (&log.shared, self.mode.surveyor) else { return Ok(false) };
         let base = segment.base_offset();
         let end = match later.first() {
             Some(next) => SegmentEnd::NextBase(next.base_offset()),

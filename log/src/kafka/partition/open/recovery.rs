@@ -89,7 +89,7 @@ impl Loading<'_> {
         let mut is_intact = last.is_as_left(expected).map_err(|e| log.wrap(e))?;
 
         // A store's manifest shows a raised last offset, unless all records are deleted. Recovery then finds the gap.
-        if is_intact && log.policy().is_embedded && expected == Some(self.log_start) {
+        if is_intact && log.dir_rules().has_consecutive_offsets && expected == Some(self.log_start) {
             is_intact = last.next_offset().map_err(|e| log.wrap(e))? <= self.log_start;
             self.report.left_at = expected.filter(|_| !is_intact);
         }
@@ -289,9 +289,10 @@ impl Loading<'_> {
         // replay recovers five.
         let left = recovered.cut.is_some() && later.iter().any(|s| s.base_offset() == recovered.next_offset);
         // An empty snapshot would cost a store's partition a third of its recovery.
-        let is_store = log.policy().is_embedded;
-        self.has_no_producers =
-            is_store && later.is_empty() && kept_end.is_none() && writer.producers.is_empty();
+        self.has_no_producers = log.dir_rules().omits_empty_snapshots
+            && later.is_empty()
+            && kept_end.is_none()
+            && writer.producers.is_empty();
         if !left && !self.has_no_producers {
             log.take_snapshot(writer, false)?;
         }
@@ -385,10 +386,10 @@ impl Loading<'_> {
 
     /// Returns whether a gap before the last batch, which has these `offsets`, shows that its base offset has changed.
     fn is_gap_damage(&self, offsets: Range<Offset>) -> bool {
-        let policy = self.log.policy();
+        let policy = self.mode;
 
         // A store appends without gaps.
-        policy.is_embedded
+        self.log.dir_rules().has_consecutive_offsets
             && (policy.protect_durable || policy.on_gap == OnGap::Fill)
             && offsets.start > self.log_start
             && offsets.end > self.recovery_point
@@ -406,17 +407,17 @@ impl Loading<'_> {
     ) -> Result<bool> {
         let log = self.log;
         let Some(dir) = &log.shared else { return Ok(true) };
-        let policy = dir.policy();
+        let policy = self.mode;
         // A truncation would keep a batch whose base offset was raised.
         let keeps_damage = position < checked.valid_bytes;
-        if keeps_damage && policy.is_embedded && policy.on_gap == OnGap::Fill {
+        if keeps_damage && self.log.dir_rules().has_consecutive_offsets && policy.on_gap == OnGap::Fill {
             return Ok(false);
         }
 
         let has_pending = log.backend.names().stat(&self.path(own_files::PENDING))?.is_some();
         let is_waiting = has_pending && policy.on_gap == OnGap::Wait;
         // Damage to deleted records must not cost the later ones.
-        let is_deleted = policy.is_embedded
+        let is_deleted = log.dir_rules().protects_after_deleted
             && !policy.protect_durable
             && offset < self.log_start.max(dir.inspector.deleted_before(&log.dir)?);
         if !is_waiting && !policy.protect_durable && !is_deleted {

@@ -35,8 +35,8 @@ pub(crate) struct Folder<'a> {
     pub(crate) backend: &'a dyn Backend,
     pub(crate) dir: &'a Path,
     pub(crate) report: &'a mut LoadReport,
-    /// Whether a store is opening it.
-    pub(crate) is_store: bool,
+    /// Whether to remove temporary indexes and snapshots, and the indexes before the first segment.
+    pub(crate) removes_leftover_indexes: bool,
 }
 
 impl Folder<'_> {
@@ -62,7 +62,9 @@ impl Folder<'_> {
                 // An unfinished checkpoint write. The original file is still valid.
                 None if name.strip_suffix(".tmp") == Some(LEADER_EPOCHS) => self.remove(name)?,
                 // A store's reserve writes these on a full disk. Kafka leaves such a file alone.
-                None if self.is_store && name.strip_suffix(".tmp").is_some_and(is_index_or_snapshot) => {
+                None if self.removes_leftover_indexes
+                    && name.strip_suffix(".tmp").is_some_and(is_index_or_snapshot) =>
+                {
                     self.remove(name)?
                 }
                 None if is_auxiliary_file(name) || parse_list_name(name).is_some() => {}
@@ -100,7 +102,7 @@ impl Folder<'_> {
         order::sort_by_key(&mut files, |(_, file, _)| (file.suffix == Suffix::Cleaned, *file));
         let (mut kept, discarded): (Vec<_>, Vec<_>) =
             files.into_iter().partition(|file| outcome.keeps(file.1));
-        if self.is_store {
+        if self.removes_leftover_indexes {
             // Without the `.deleted` file, the indexes before the first segment would look like a loss after another crash.
             let first = kept.iter().find(|file| file.1.kind == FileKind::Log).map(|file| file.1.offset);
             let is_orphan =

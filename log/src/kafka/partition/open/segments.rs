@@ -92,7 +92,7 @@ impl Loading<'_> {
     /// Returns the sealed segments that have an index but no batches, unless a deletion or a swap explains that.
     fn missing_segments(&self, files: &[SegmentFile]) -> BTreeSet<Offset> {
         // A store finds and reports its losses with its manifest.
-        if self.log.policy().surveyor.is_some() {
+        if self.mode.surveyor.is_some() {
             return BTreeSet::new();
         }
 
@@ -126,7 +126,7 @@ impl Loading<'_> {
     /// Sets aside the inputs of a compaction that a plain copy of a store has next to its result.
     pub(super) fn set_aside_superseded(&mut self) -> Result<()> {
         let log = self.log;
-        let Some(surveyor) = log.policy().surveyor else { return Ok(()) };
+        let Some(surveyor) = self.mode.surveyor else { return Ok(()) };
         let segments = log.segments();
 
         let sizes = Vec::from_iter(segments.as_slice().iter().map(|one| (one.base_offset(), one.size())));
