@@ -34,11 +34,13 @@
 //! 5. Producer state is loaded from the newest usable snapshot and the batches after it.
 
 mod checkpoint;
+mod facts;
 mod kept_damage;
 mod recovery;
 mod replacements;
 mod report;
 mod segments;
+mod verdict;
 
 use std::collections::BTreeSet;
 use std::path::{Path, PathBuf};

@@ -33,16 +33,10 @@
 //!
 //! # Durable records
 //!
-//! With `protect_durable_records`, the only truncation below the recovery point is that of an unwritten tail in the
-//! last segment. The valid batches are then followed by zeros, or by the start of one batch and then zeros or the end
-//! of the file. A damaged last batch whose own final 16 bytes are zeros looks the same, and is saved to a `.cut` file.
+//! [`verdict`](super::verdict) decides whether damage is truncated. It has two limits:
 //!
-//! A store takes the recovery point from its manifest, which can lag behind the flushes after a power loss. It
-//! therefore also refuses to truncate above that point in these cases:
-//!
-//! - A later segment has data, or the journal shows that the batch was flushed.
-//! - Intact batches that the journal lacks follow the damage, and no sector of zeros points to a power loss.
-//! - A base offset was raised. This is not detected in the last batch of a compacted topic.
+//! - A damaged last batch whose own final 16 bytes are zeros looks like an unwritten tail, and is saved to a `.cut` file.
+//! - A raised base offset is not detected in the last batch of a compacted topic.
 
 use std::collections::BTreeSet;
 use std::ops::Range;
@@ -52,14 +46,13 @@ use kseg_format::{AbortedTransaction, CheckedBatch, Magic, Offset};
 use kseg_segment::{BatchReader, Checked, Cut, CutReason, FileKind, Overflow, Segment, Suffix, file_name};
 
 use super::Loading;
+use super::verdict::Verdict;
 use crate::error::{Error, Result};
-use crate::kafka::dir_shared::policy::OnGap;
 use crate::kafka::leader_epoch::FileWrite;
+use crate::kafka::partition::Writer;
 use crate::kafka::partition::marks::LogPosition;
 use crate::kafka::partition::producer_tracking::{aborted_entry, observe};
 use crate::kafka::partition::segment_list::Segments;
-use crate::kafka::partition::{Writer, batch_size_max};
-use crate::own_files;
 use crate::store::hooks;
 
 /// The result of checking the batches of a segment.
@@ -234,8 +227,8 @@ impl Loading<'_> {
         }
         if let Some((position, offset)) = after_gap
             && later.is_empty()
-            && self.is_gap_damage(last_batch)
             && !matches!(checked.damage, Some(CutReason::OffsetsGoBack { .. }))
+            && self.is_gap_damage(last_batch)
         {
             if self.lacks_room_for_repair()? && self.keep_damage(segment, later, position)? {
                 return self.recover_segment(writer, segment, later);
@@ -254,14 +247,13 @@ impl Loading<'_> {
             let (position, offset) = after_gap
                 .filter(|_| matches!(checked.damage, Some(CutReason::OffsetsGoBack { .. })))
                 .unwrap_or((checked.valid_bytes, checked.next_offset));
-            let may_truncate = self.may_truncate(segment, later, &checked, position, offset)?;
+            let verdict = self.examine_damage(segment, later, &checked, position, offset)?;
+            let may_truncate = matches!(verdict, Verdict::Truncate(_));
             let unsavable = if may_truncate { self.unsavable(segment, position, offset)? } else { None };
             skips_saving = unsavable.is_some_and(|remains| remains.is_journalled);
 
             // `cut` drops the start of one batch if it does not fit.
-            let is_incomplete = || {
-                segment.has_unwritten_tail(&checked, batch_size_max(&log.config())).map_err(|e| log.wrap(e))
-            };
+            let is_incomplete = || self.has_unwritten_tail(segment, &checked);
             let lacks_room = match unsavable {
                 Some(remains) => !remains.is_journalled && (remains.end > offset || !is_incomplete()?),
                 None => !may_truncate && self.lacks_room_for_repair()?,
@@ -382,73 +374,6 @@ impl Loading<'_> {
         indexed.map_err(|e| log.wrap(e))?;
         let checked = checked.map_err(|e| log.wrap(e))?;
         Ok(Scan { checked, after_gap, last_batch, epochs_changed })
-    }
-
-    /// Returns whether a gap before the last batch, which has these `offsets`, shows that its base offset has changed.
-    fn is_gap_damage(&self, offsets: Range<Offset>) -> bool {
-        let policy = self.mode;
-
-        // A store appends without gaps.
-        self.log.dir_rules().has_consecutive_offsets
-            && (policy.protect_durable || policy.on_gap == OnGap::Fill)
-            && offsets.start > self.log_start
-            && offsets.end > self.recovery_point
-            && !self.log.config().cleanup_policy.compact
-    }
-
-    /// Returns whether the log may be truncated for the damage at `position`, where `offset` should start.
-    fn may_truncate(
-        &mut self,
-        segment: &Segment,
-        later: &[Arc<Segment>],
-        checked: &Checked,
-        position: u64,
-        offset: Offset,
-    ) -> Result<bool> {
-        let log = self.log;
-        let Some(dir) = &log.shared else { return Ok(true) };
-        let policy = self.mode;
-        // A truncation would keep a batch whose base offset was raised.
-        let keeps_damage = position < checked.valid_bytes;
-        if keeps_damage && self.log.dir_rules().has_consecutive_offsets && policy.on_gap == OnGap::Fill {
-            return Ok(false);
-        }
-
-        let has_pending = log.backend.names().stat(&self.path(own_files::PENDING))?.is_some();
-        let is_waiting = has_pending && policy.on_gap == OnGap::Wait;
-        // Damage to deleted records must not cost the later ones.
-        let is_deleted = log.dir_rules().protects_after_deleted
-            && !policy.protect_durable
-            && offset < self.log_start.max(dir.inspector.deleted_before(&log.dir)?);
-        if !is_waiting && !policy.protect_durable && !is_deleted {
-            return Ok(true);
-        }
-
-        // A copy of a log that was being written can be older than its checkpoint.
-        let is_last = later.iter().all(|segment| segment.size() == 0);
-        let size_max = batch_size_max(&log.config());
-        if is_last
-            && segment.has_unwritten_tail(checked, size_max).map_err(|e| log.wrap(e))?
-            && !dir.inspector.hides_batch(&segment.path(), position, offset)?
-        {
-            self.report.truncated_end = Some(offset);
-            return Ok(true);
-        }
-        if offset < self.recovery_point {
-            return Ok(false);
-        }
-
-        // The checkpointed recovery point lags behind the flushes, so the files must show what else was durable.
-        if !is_waiting && !policy.sync_before_roll {
-            return Ok(true);
-        }
-        if !is_last || keeps_damage {
-            return Ok(false);
-        }
-
-        let remains = dir.inspector.inspect(&segment.path(), position, offset)?;
-        self.report.truncated_end = Some(remains.end);
-        Ok(!remains.is_durable)
     }
 
     /// Removes segments from the log, saving their data as `.cut` files and deleting their indexes.

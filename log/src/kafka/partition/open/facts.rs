@@ -1,0 +1,91 @@
+//! Gathers the facts for a [verdict](super::verdict). A file is read only if the decision requests it.
+
+use std::ops::Range;
+use std::sync::Arc;
+
+use kseg_format::Offset;
+use kseg_segment::{Checked, Segment};
+use tracing::debug;
+
+use super::Loading;
+use super::verdict::{DamageFacts, GapFacts, LazyFact, TruncateReason, Verdict, judge_damage, judge_gap};
+use crate::error::Result;
+use crate::kafka::partition::batch_size_max;
+use crate::own_files;
+
+impl Loading<'_> {
+    /// Returns the verdict on the damage at `position`, where `offset` should start. Notes its extent in the report.
+    pub(super) fn examine_damage(
+        &mut self,
+        segment: &Segment,
+        later: &[Arc<Segment>],
+        checked: &Checked,
+        position: u64,
+        offset: Offset,
+    ) -> Result<Verdict> {
+        let log = self.log;
+        let Some(dir) = &log.shared else { return Ok(Verdict::Truncate(TruncateReason::Unprotected)) };
+        let path = segment.path();
+        let mut facts = DamageFacts {
+            offset,
+            log_start: self.log_start,
+            recovery_point: self.recovery_point,
+            is_raised: position < checked.valid_bytes,
+            is_last_segment: later.iter().all(|segment| segment.size() == 0),
+            has_pending_file: None,
+            deleted_before: None,
+            has_unwritten_tail: None,
+            hides_batch: None,
+            remains: None,
+        };
+
+        let verdict = loop {
+            match judge_damage(self.mode, log.dir_rules(), &facts) {
+                Ok(verdict) => break verdict,
+                Err(LazyFact::HasPendingFile) => {
+                    let file = log.backend.names().stat(&self.path(own_files::PENDING))?;
+                    facts.has_pending_file = Some(file.is_some());
+                }
+                Err(LazyFact::DeletedBefore) => {
+                    facts.deleted_before = Some(dir.inspector.deleted_before(&log.dir)?);
+                }
+                Err(LazyFact::HasUnwrittenTail) => {
+                    facts.has_unwritten_tail = Some(self.has_unwritten_tail(segment, checked)?);
+                }
+                Err(LazyFact::HidesBatch) => {
+                    facts.hides_batch = Some(dir.inspector.hides_batch(&path, position, offset)?);
+                }
+                Err(LazyFact::Remains) => {
+                    facts.remains = Some(dir.inspector.inspect(&path, position, offset)?);
+                }
+            }
+        };
+        debug!(path = %path.display(), position, ?verdict, "recovery found an invalid batch");
+
+        if let Some(end) = facts.truncated_end(verdict) {
+            self.report.truncated_end = Some(end);
+        }
+        Ok(verdict)
+    }
+
+    /// Returns whether the gap before the last batch of the log is damage.
+    pub(super) fn is_gap_damage(&self, last_batch: Range<Offset>) -> bool {
+        let log = self.log;
+        let facts = GapFacts {
+            last_batch,
+            log_start: self.log_start,
+            recovery_point: self.recovery_point,
+            is_compacted: log.config().cleanup_policy.compact,
+        };
+
+        let Some(reason) = judge_gap(self.mode, log.dir_rules(), &facts) else { return false };
+        debug!(dir = %log.dir.display(), verdict = ?Verdict::Refuse(reason), "recovery found a gap");
+        true
+    }
+
+    /// Returns whether only zeros, or the start of one batch, follow the `checked` batches.
+    pub(super) fn has_unwritten_tail(&self, segment: &Segment, checked: &Checked) -> Result<bool> {
+        let size_max = batch_size_max(&self.log.config());
+        segment.has_unwritten_tail(checked, size_max).map_err(|error| self.log.wrap(error))
+    }
+}

@@ -1,0 +1,165 @@
+//! Decides whether recovery truncates a damaged log. This module does no I/O.
+//!
+//! The table of verdicts in `docs/recovery.md` has the same order as [`judge_damage`]. A test checks that it is complete.
+
+#[cfg(all(test, not(loom)))]
+mod tests;
+
+use std::ops::Range;
+
+use kseg_format::Offset;
+
+use crate::kafka::dir_shared::policy::{OnGap, RecoveryMode, Remains};
+use crate::kafka::dir_shared::rules::DirRules;
+
+/// The response to damage in a log.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum Verdict {
+    /// The log is truncated before the damage.
+    Truncate(TruncateReason),
+    /// No record is removed. The open fails, unless a store on a full disk can keep the damage in place.
+    Refuse(RefuseReason),
+}
+
+/// The reason why a truncation is allowed.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum TruncateReason {
+    /// Nothing protects the records, as in Kafka.
+    Unprotected,
+    /// The log ends in zeros or in a part of one batch.
+    UnwrittenTail,
+    /// Rolls do not sync, so a crash explains any damage from the recovery point on.
+    UnsyncedRolls,
+    /// No file shows that the records were durable, or the journal restores them.
+    InterruptedWrite,
+}
+
+/// The reason why a crash cannot explain the damage.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum RefuseReason {
+    /// A truncation would keep a batch whose base offset was raised.
+    RaisedOffset,
+    /// The damaged batch is below the recovery point.
+    BelowRecoveryPoint,
+    /// A later segment has data, so the damaged one was synced.
+    SealedSegment,
+    /// The journal, or the intact batches after the damage, show that the records were durable.
+    DurableRemains,
+    /// The last valid batch follows a gap in a log that has none.
+    GapBeforeLastBatch,
+}
+
+/// The facts about the first damage in a segment. Those that need I/O are `None` until the decision requests them.
+#[derive(Clone, Copy, Debug)]
+pub(super) struct DamageFacts {
+    /// The offset at which the damaged batch should start.
+    pub(super) offset: Offset,
+    pub(super) log_start: Offset,
+    pub(super) recovery_point: Offset,
+    /// Whether the damaged batch passed the check, because only its base offset was raised.
+    pub(super) is_raised: bool,
+    /// Whether all later segments are empty.
+    pub(super) is_last_segment: bool,
+
+    /// Whether journalled records wait in the partition's pending file.
+    pub(super) has_pending_file: Option<bool>,
+    /// The offset of the latest deletion, which may not have been replayed yet.
+    pub(super) deleted_before: Option<Offset>,
+    /// Whether only zeros, or the start of one batch, follow the valid batches.
+    pub(super) has_unwritten_tail: Option<bool>,
+    /// Whether that seemingly incomplete batch hides an intact one.
+    pub(super) hides_batch: Option<bool>,
+    pub(super) remains: Option<Remains>,
+}
+
+/// A field of [`DamageFacts`] that needs I/O.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum LazyFact {
+    HasPendingFile,
+    DeletedBefore,
+    HasUnwrittenTail,
+    HidesBatch,
+    Remains,
+}
+
+/// Returns the verdict on an invalid batch, or the fact that the caller must read before it calls again.
+pub(super) fn judge_damage(
+    mode: RecoveryMode,
+    rules: DirRules,
+    facts: &DamageFacts,
+) -> Result<Verdict, LazyFact> {
+    if facts.is_raised && rules.has_consecutive_offsets && mode.on_gap == OnGap::Fill {
+        return Ok(Verdict::Refuse(RefuseReason::RaisedOffset));
+    }
+
+    let has_pending_file = facts.has_pending_file.ok_or(LazyFact::HasPendingFile)?;
+    let has_waiting_records = has_pending_file && mode.on_gap == OnGap::Wait;
+    let is_protected =
+        mode.protect_durable || (rules.protects_after_deleted && facts.is_deleted()?) || has_waiting_records;
+    if !is_protected {
+        return Ok(Verdict::Truncate(TruncateReason::Unprotected));
+    }
+
+    // This precedes the recovery point, because a copy of a log that was being written can be older than its checkpoint.
+    if facts.is_unwritten_end()? {
+        return Ok(Verdict::Truncate(TruncateReason::UnwrittenTail));
+    }
+    if facts.offset < facts.recovery_point {
+        return Ok(Verdict::Refuse(RefuseReason::BelowRecoveryPoint));
+    }
+
+    // The checkpointed recovery point lags behind the flushes, so the files must show what else was durable.
+    if !mode.sync_before_roll && !has_waiting_records {
+        return Ok(Verdict::Truncate(TruncateReason::UnsyncedRolls));
+    }
+    if !facts.is_last_segment {
+        return Ok(Verdict::Refuse(RefuseReason::SealedSegment));
+    }
+    if facts.is_raised {
+        return Ok(Verdict::Refuse(RefuseReason::RaisedOffset));
+    }
+    if facts.remains.ok_or(LazyFact::Remains)?.is_durable {
+        return Ok(Verdict::Refuse(RefuseReason::DurableRemains));
+    }
+    Ok(Verdict::Truncate(TruncateReason::InterruptedWrite))
+}
+
+impl DamageFacts {
+    fn is_deleted(&self) -> Result<bool, LazyFact> {
+        let deleted_before = self.deleted_before.ok_or(LazyFact::DeletedBefore)?;
+        Ok(self.offset < self.log_start.max(deleted_before))
+    }
+
+    fn is_unwritten_end(&self) -> Result<bool, LazyFact> {
+        Ok(self.is_last_segment
+            && self.has_unwritten_tail.ok_or(LazyFact::HasUnwrittenTail)?
+            && !self.hides_batch.ok_or(LazyFact::HidesBatch)?)
+    }
+
+    /// Returns the offset after the intact batches that a truncation would remove, if the decision has found it.
+    pub(super) fn truncated_end(&self, verdict: Verdict) -> Option<Offset> {
+        match verdict {
+            Verdict::Truncate(TruncateReason::UnwrittenTail) => Some(self.offset),
+            _ => self.remains.map(|remains| remains.end),
+        }
+    }
+}
+
+/// The facts about a gap before the last valid batch of a log.
+#[derive(Clone, Debug)]
+pub(super) struct GapFacts {
+    pub(super) last_batch: Range<Offset>,
+    pub(super) log_start: Offset,
+    pub(super) recovery_point: Offset,
+    pub(super) is_compacted: bool,
+}
+
+/// Returns the reason to refuse the log if the gap shows that the base offset of its last batch has changed.
+pub(super) fn judge_gap(mode: RecoveryMode, rules: DirRules, facts: &GapFacts) -> Option<RefuseReason> {
+    let is_checked = rules.has_consecutive_offsets && (mode.protect_durable || mode.on_gap == OnGap::Fill);
+    let is_explained = facts.is_compacted
+        || facts.last_batch.start <= facts.log_start
+        || facts.last_batch.end <= facts.recovery_point;
+
+    (is_checked && !is_explained).then_some(RefuseReason::GapBeforeLastBatch)
+}

@@ -1,0 +1,223 @@
+//! Checks the verdicts against a table, for every combination of mode and facts.
+
+mod previous;
+
+use std::collections::BTreeSet;
+
+use super::RefuseReason::*;
+use super::TruncateReason::*;
+use super::Verdict::{Refuse, Truncate};
+use super::*;
+
+const OFFSET: Offset = Offset::new(10);
+const REMAINS_END: Offset = Offset::new(20);
+
+/// A mode, and all facts about damage at [`OFFSET`].
+#[derive(Clone, Copy, Debug)]
+struct Case {
+    mode: RecoveryMode,
+    is_embedded: bool,
+    log_start: Offset,
+    recovery_point: Offset,
+    deleted_before: Offset,
+    is_raised: bool,
+    is_last_segment: bool,
+    has_pending_file: bool,
+    has_unwritten_tail: bool,
+    hides_batch: bool,
+    is_durable: bool,
+}
+
+/// The result of a decision, and the facts that it has requested.
+struct Outcome {
+    verdict: Verdict,
+    truncated_end: Option<Offset>,
+    reads: Vec<LazyFact>,
+}
+
+impl Case {
+    /// Returns every combination. Each offset is below, at or above [`OFFSET`].
+    fn all() -> impl Iterator<Item = Case> {
+        (0..3_usize.pow(4) << 9).map(|number| {
+            let flag = |bit: u32| (number >> bit) & 1 == 1;
+            let digit = |place: u32| (number >> 9) / 3_usize.pow(place) % 3;
+            let offset = |place| Offset::new(OFFSET.get() + [-1, 0, 1][digit(place)]);
+            let on_gap = [OnGap::Wait, OnGap::Fill, OnGap::Truncate][digit(0)];
+
+            Case {
+                mode: RecoveryMode {
+                    protect_durable: flag(0),
+                    sync_before_roll: flag(1),
+                    on_gap,
+                    surveyor: None,
+                },
+                is_embedded: flag(2),
+                log_start: offset(1),
+                recovery_point: offset(2),
+                deleted_before: offset(3),
+                is_raised: flag(3),
+                is_last_segment: flag(4),
+                has_pending_file: flag(5),
+                has_unwritten_tail: flag(6),
+                hides_batch: flag(7),
+                is_durable: flag(8),
+            }
+        })
+    }
+
+    fn rules(&self) -> DirRules {
+        if self.is_embedded { DirRules::EMBEDDED } else { DirRules::KAFKA }
+    }
+
+    fn has_waiting_records(&self) -> bool {
+        self.has_pending_file && self.mode.on_gap == OnGap::Wait
+    }
+
+    fn is_protected(&self) -> bool {
+        let is_deleted = OFFSET < self.log_start || OFFSET < self.deleted_before;
+        self.mode.protect_durable || self.has_waiting_records() || (self.is_embedded && is_deleted)
+    }
+
+    fn judge(&self) -> Outcome {
+        let remains = Remains { end: REMAINS_END, is_durable: self.is_durable, ..Remains::default() };
+        let mut reads = Vec::new();
+        let mut facts = DamageFacts {
+            offset: OFFSET,
+            log_start: self.log_start,
+            recovery_point: self.recovery_point,
+            is_raised: self.is_raised,
+            is_last_segment: self.is_last_segment,
+            has_pending_file: None,
+            deleted_before: None,
+            has_unwritten_tail: None,
+            hides_batch: None,
+            remains: None,
+        };
+
+        loop {
+            let fact = match judge_damage(self.mode, self.rules(), &facts) {
+                Ok(verdict) => {
+                    return Outcome { verdict, truncated_end: facts.truncated_end(verdict), reads };
+                }
+                Err(fact) => fact,
+            };
+            assert!(!reads.contains(&fact), "{fact:?} is requested twice: {self:?}");
+            reads.push(fact);
+
+            match fact {
+                LazyFact::HasPendingFile => facts.has_pending_file = Some(self.has_pending_file),
+                LazyFact::DeletedBefore => facts.deleted_before = Some(self.deleted_before),
+                LazyFact::HasUnwrittenTail => facts.has_unwritten_tail = Some(self.has_unwritten_tail),
+                LazyFact::HidesBatch => facts.hides_batch = Some(self.hides_batch),
+                LazyFact::Remains => facts.remains = Some(remains),
+            }
+        }
+    }
+}
+
+/// A verdict and its condition.
+type Row = (Verdict, fn(&Case) -> bool);
+
+/// The table of the manual. The first matching row applies.
+const TABLE: [Row; 9] = [
+    (Refuse(RaisedOffset), |case| case.is_raised && case.is_embedded && case.mode.on_gap == OnGap::Fill),
+    (Truncate(Unprotected), |case| !case.is_protected()),
+    (Truncate(UnwrittenTail), |case| case.is_last_segment && case.has_unwritten_tail && !case.hides_batch),
+    (Refuse(BelowRecoveryPoint), |case| OFFSET < case.recovery_point),
+    (Truncate(UnsyncedRolls), |case| !case.mode.sync_before_roll && !case.has_waiting_records()),
+    (Refuse(SealedSegment), |case| !case.is_last_segment),
+    (Refuse(RaisedOffset), |case| case.is_raised),
+    (Refuse(DurableRemains), |case| case.is_durable),
+    (Truncate(InterruptedWrite), |_| true),
+];
+
+#[test]
+fn the_first_matching_row_of_the_table_is_the_verdict() {
+    let mut used_rows = BTreeSet::new();
+
+    for case in Case::all() {
+        let row = TABLE.iter().position(|(_, applies)| applies(&case)).unwrap();
+        used_rows.insert(row);
+
+        let outcome = case.judge();
+        assert_eq!(outcome.verdict, TABLE[row].0, "{case:?}");
+
+        let truncated_end = match outcome.verdict {
+            Truncate(UnwrittenTail) => Some(OFFSET),
+            Truncate(InterruptedWrite) | Refuse(DurableRemains) => Some(REMAINS_END),
+            _ => None,
+        };
+        assert_eq!(outcome.truncated_end, truncated_end, "{case:?}");
+    }
+    assert_eq!(used_rows.len(), TABLE.len());
+}
+
+#[test]
+fn expensive_facts_are_read_only_for_the_rows_that_use_them() {
+    for case in Case::all() {
+        let Outcome { verdict, reads, .. } = case.judge();
+
+        for fact in reads {
+            let is_used = match fact {
+                LazyFact::HasPendingFile => true,
+                LazyFact::DeletedBefore => case.is_embedded && !case.mode.protect_durable,
+                LazyFact::HasUnwrittenTail => case.is_protected() && case.is_last_segment,
+                LazyFact::HidesBatch => {
+                    case.is_protected() && case.is_last_segment && case.has_unwritten_tail
+                }
+                LazyFact::Remains => matches!(verdict, Truncate(InterruptedWrite) | Refuse(DurableRemains)),
+            };
+            assert!(is_used, "{fact:?}: {case:?}");
+        }
+    }
+}
+
+#[test]
+fn only_an_unexplained_gap_in_a_checked_log_is_refused() {
+    let kafka = RecoveryMode::default();
+    let protecting = RecoveryMode { protect_durable: true, ..kafka };
+    let filling = RecoveryMode { on_gap: OnGap::Fill, ..kafka };
+    let gap = || GapFacts {
+        last_batch: OFFSET..OFFSET.next(),
+        log_start: Offset::ZERO,
+        recovery_point: OFFSET,
+        is_compacted: false,
+    };
+
+    for (mode, rules, facts, expected) in [
+        (protecting, DirRules::EMBEDDED, gap(), Some(GapBeforeLastBatch)),
+        (filling, DirRules::EMBEDDED, gap(), Some(GapBeforeLastBatch)),
+        (kafka, DirRules::EMBEDDED, gap(), None),
+        (protecting, DirRules::KAFKA, gap(), None),
+        (protecting, DirRules::EMBEDDED, GapFacts { is_compacted: true, ..gap() }, None),
+        (protecting, DirRules::EMBEDDED, GapFacts { log_start: OFFSET, ..gap() }, None),
+        (protecting, DirRules::EMBEDDED, GapFacts { recovery_point: OFFSET.next(), ..gap() }, None),
+    ] {
+        assert_eq!(judge_gap(mode, rules, &facts), expected, "{mode:?}, {rules:?}, {facts:?}");
+    }
+}
+
+const MANUAL: &str = include_str!(concat!(env!("CARGO_MANIFEST_DIR"), "/guides/recovery.md"));
+
+/// Returns the code in the first column of the table under `heading`.
+fn names_in_manual(heading: &str) -> Vec<&'static str> {
+    let section = MANUAL.lines().skip_while(|line| *line != heading).skip(1);
+    let section = section.take_while(|line| !line.starts_with('#'));
+    section.filter_map(|line| line.strip_prefix("| `")?.split('`').next()).collect()
+}
+
+#[test]
+fn the_manual_lists_every_verdict_in_order() {
+    let verdicts = [Refuse(GapBeforeLastBatch)].into_iter().chain(TABLE.map(|(verdict, _)| verdict));
+    let names = Vec::from_iter(verdicts.map(|verdict| format!("{verdict:?}")));
+
+    assert_eq!(names_in_manual("### Verdicts"), names);
+}
+
+#[test]
+fn the_manual_lists_every_rule() {
+    let rules = format!("{:#?}", DirRules::EMBEDDED);
+    let names = Vec::from_iter(rules.lines().filter_map(|line| Some(line.trim().split_once(':')?.0)));
+
+    assert_eq!(names_in_manual("### Rules of an embedded directory"), names);
+}
