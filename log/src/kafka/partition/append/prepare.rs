@@ -1,0 +1,121 @@
+//! Step 3 of an append: recording the leader epoch, rolling a full segment and checking producer sequences.
+
+use std::sync::Arc;
+
+use kseg_format::{Batches, LeaderEpoch, Magic, Offset, Origin};
+use kseg_segment::roll_reason;
+
+use super::Analysis;
+use crate::error::{Error, Result};
+use crate::kafka::partition::append_cache::AppendCache;
+use crate::kafka::partition::background::Deferred;
+use crate::kafka::partition::marks::LogPosition;
+use crate::kafka::partition::producer_tracking::ProducerCheck;
+use crate::kafka::partition::{Inner, Writer};
+use crate::kafka::producer::TransactionRequest;
+
+impl Inner {
+    /// Makes the active segment in `cache` ready for `batches`. Returns its end, and whether they are a duplicate.
+    #[inline(always)]
+    pub(super) fn prepare_write(
+        self: &Arc<Self>,
+        writer: &mut Writer,
+        deferred: &mut Deferred,
+        cache: &mut Box<AppendCache>,
+        batches: &[u8],
+        seen: &Analysis,
+        (origin, request): (Origin, TransactionRequest),
+    ) -> Result<(LogPosition, ProducerCheck)> {
+        let first = seen.first();
+        let last = seen.last_offset;
+        // Offsets wrap on overflow, which shows up as `last < first`.
+        if last.get() == i64::MAX || last < first {
+            return Err(self.no_offsets(first, last));
+        }
+        // After a roll to a higher base offset, the active segment starts above the log end. Reject offsets
+        // in that gap.
+        let base = cache.active.base_offset();
+        if first < base {
+            return Err(self.unexpected_offset(first, last, base));
+        }
+
+        if seen.leader_epoch.is_none() || seen.leader_epoch != cache.epoch {
+            self.note_epochs(batches)?;
+        }
+
+        let size_max = cache.segment_size_max;
+        if batches.len() as u64 > size_max {
+            return Err(self.set_too_large(batches.len(), size_max));
+        }
+        if self.roll_is_due(cache, seen, batches.len())? {
+            // A compressed legacy batch has no first offset in its header. Use the lowest base that can index
+            // it.
+            let fallback = Offset::new(seen.last_offset.get().saturating_sub(i64::from(i32::MAX)));
+            self.roll(writer, deferred, Some(seen.first_offset.unwrap_or(fallback)))?;
+            *cache = self.take_append_cache(writer)?;
+        }
+
+        let place = LogPosition { segment: cache.active.base_offset(), position: cache.active.size() };
+        if !seen.any_producer {
+            return Ok((place, ProducerCheck::Append(None)));
+        }
+        Ok((place, self.check_producers(writer, batches, origin, request, place)?))
+    }
+
+    /// Creates and opens the files that appending `batches`, which have their offsets, would need.
+    pub(crate) fn prepare_append(self: &Arc<Self>, batches: &[u8]) -> Result<()> {
+        let Some(seen) = self.check_batches(batches, Origin::Replication, LeaderEpoch::new(i32::MAX))? else {
+            return Ok(());
+        };
+        self.locked(|writer, deferred| {
+            let cache = self.take_append_cache(writer)?;
+            let (is_new_epoch, rolls) =
+                (seen.leader_epoch != cache.epoch, self.roll_is_due(&cache, &seen, batches.len())?);
+            if is_new_epoch || rolls {
+                self.note_epochs(batches)?;
+            } else {
+                writer.cache = Some(cache);
+            }
+            if rolls {
+                self.roll(writer, deferred, None)?;
+            }
+            self.active()?.open_indexes().map_err(|e| self.wrap(e))
+        })
+    }
+
+    /// Adds each batch's leader epoch to the epoch cache. A legacy batch clears the cache.
+    #[cold]
+    fn note_epochs(&self, batches: &[u8]) -> Result<()> {
+        for batch in Batches::new(batches) {
+            let header = *batch
+                .map_err(|source| Error::Decode { dir: self.dir.clone(), position: 0, source })?
+                .header();
+            if header.magic() == Magic::V2 {
+                let epoch = header.leader_epoch().unwrap_or(LeaderEpoch::new(-1));
+                let base = header.base_offset().unwrap_or(Offset::ZERO);
+                if !self.epochs.read().knows(epoch, base) {
+                    self.assign_epoch(epoch, base)?;
+                }
+            } else {
+                let had = !self.epochs.read().is_empty();
+                if had {
+                    self.check_not_tiered()?;
+                    let _ = self.epochs.write().clear_and_flush();
+                    self.write_epochs()?;
+                }
+            }
+        }
+        Ok(())
+    }
+
+    /// Returns whether the active segment must roll before appending `size` bytes.
+    #[inline]
+    fn roll_is_due(&self, cache: &AppendCache, seen: &Analysis, size: usize) -> Result<bool> {
+        let (size_max, age_max) = (cache.segment_size_max, cache.age_max_ms);
+        let check = cache
+            .active
+            .roll_check(seen.now_ms, size as u64, seen.max_timestamp, seen.last_offset, size_max, age_max)
+            .map_err(|e| self.wrap(e))?;
+        Ok(roll_reason(&check).is_some())
+    }
+}
