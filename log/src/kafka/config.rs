@@ -8,6 +8,7 @@ mod broker;
 mod cluster;
 mod extra_keys;
 pub(crate) mod folders;
+pub(crate) mod hidden_encodings;
 mod resolved;
 mod resolver;
 mod saved;

@@ -12,11 +12,10 @@ use std::path::Path;
 use kseg_format::CleanShutdown;
 use kseg_io_backends::Backend;
 
+use super::hidden_encodings::seal_in_marker;
 use super::topic_changes::ChangeLog;
 use crate::error::Result;
 
-/// The field in the clean shutdown marker. Kafka ignores unknown fields.
-const FIELD: &str = "ksegManifest";
 const MARKER_SIZE_MAX: u64 = 64 << 10;
 
 /// Returns the seal of the data directory `root`, if it has one.
@@ -30,18 +29,7 @@ pub(crate) fn read(backend: &dyn Backend, root: &Path) -> Result<Option<u64>> {
 /// Returns the seal in the clean shutdown marker or, if there is no marker, in `kseg-topics.changes`.
 pub(crate) fn parse(marker: Option<&[u8]>, changes: &[u8]) -> Option<u64> {
     match marker {
-        Some(marker) => serde_json::from_slice::<serde_json::Value>(marker).ok()?[FIELD].as_u64(),
+        Some(marker) => seal_in_marker(marker),
         None => ChangeLog::parse_seal(changes),
     }
-}
-
-/// Returns the contents of the clean shutdown marker.
-pub(crate) fn marker_bytes(marker: &CleanShutdown, seal: Option<u64>) -> Vec<u8> {
-    let mut bytes = marker.to_bytes();
-    if let Some(sequence) = seal {
-        let last = bytes.pop();
-        debug_assert_eq!(last, Some(b'}'), "the marker is a JSON object");
-        bytes.extend(format!(",\"{FIELD}\":{sequence}}}").into_bytes());
-    }
-    bytes
 }

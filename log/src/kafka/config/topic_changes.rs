@@ -9,8 +9,8 @@
 //! the next is written, so only the last one can be torn. Applying the lines again to a newer `kseg-topics.json` is harmless.
 //!
 //! The log exists only while a store is open, or after a crash. Only a store with many topics logs its changes, but every
-//! store keeps the seal of its manifest here. To earlier releases, that line deletes a topic that does not exist.
-//! So does the line after it, which has the identity of the directory and reveals a copy.
+//! store keeps the seal of its manifest here. The line after it has the identity of the directory, which reveals a copy.
+//! Both are [encoded as deletions](super::hidden_encodings).
 //!
 //! The log avoids a rewrite of all topics for each change, which takes quadratic time.
 
@@ -21,6 +21,7 @@ use bytes::Bytes;
 use kseg_io_backends::{Backend, IoError, Op, OpenHow, Verdict, write_all};
 
 use super::LogConfig;
+use super::hidden_encodings::{IDENTITY, SEAL, number_json, parse_number};
 use super::topics_file::{Entry, SIZE_MAX, Topic, Topics};
 use crate::error::{Error, Result};
 use crate::own_files;
@@ -28,10 +29,6 @@ use crate::own_files;
 pub(crate) const TOPIC_CHANGES: &str = own_files::TOPIC_CHANGES;
 /// The number of topics up to which every change rewrites `kseg-topics.json`.
 const REWRITE_MAX: usize = 64;
-/// The start of the name in a seal, which the sequence number follows. No topic name has a space.
-const SEAL: &str = "kseg-manifest ";
-/// The start of the name that the identity of the directory follows.
-const IDENTITY: &str = "kseg-directory ";
 
 /// The state of the file.
 #[derive(Clone, Debug, Default)]
@@ -312,16 +309,11 @@ fn line(json: &str) -> Bytes {
 }
 
 fn number_line(prefix: &str, number: u64) -> Bytes {
-    line(&format!("[\"{prefix}{number:020}\",null]"))
+    line(&number_json(prefix, number))
 }
 
 fn latest_number(file: &[u8], prefix: &str) -> Option<u64> {
     file.split_inclusive(|&byte| byte == b'\n').rev().find_map(|line| parse_number(checked(line)?, prefix))
-}
-
-fn parse_number(json: &[u8], prefix: &str) -> Option<u64> {
-    let (name, ()) = serde_json::from_slice::<(&str, ())>(json).ok()?;
-    name.strip_prefix(prefix)?.parse().ok()
 }
 
 fn is_full(error: &Error) -> bool {

@@ -8,8 +8,7 @@
 //! The file is replaced atomically and durably. Kafka ignores it and uses the metadata log instead. Recent changes to a
 //! directory with many topics are in a [change log](super::topic_changes).
 //!
-//! The last line is the CRC-32C of all earlier bytes, with a space for each 0 bit and a tab for each 1 bit. Earlier releases
-//! refuse unknown fields, but they ignore white space.
+//! The last line is a [checksum in white space](super::hidden_encodings).
 
 use std::collections::BTreeMap;
 use std::ops::Bound;
@@ -19,6 +18,7 @@ use kseg_format::Uuid;
 use kseg_io_backends::Backend;
 use serde::{Deserialize, Serialize};
 
+use super::hidden_encodings::checksum_line;
 use super::topic_changes::{self, ChangeLog};
 use crate::error::{Error, Result, TopicProblem};
 use crate::kafka::config::LogConfig;
@@ -32,10 +32,6 @@ pub(crate) const TOPICS: &str = own_files::TOPICS;
 /// The size limit for reading the file, ample for 100,000 topics.
 pub(super) const SIZE_MAX: u64 = 64 * 1024 * 1024;
 const VERSION: u32 = 1;
-const CHECKSUM_LINE_LEN: usize = u32::BITS as usize + 1;
-
-/// The setting that marks a topic whose own settings are lost. To Kafka and to earlier releases, it means no limit.
-pub const LOST_SETTINGS: (&str, &str) = ("retention.bytes", "-404");
 
 /// The id, partition count and configuration of a topic.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -242,18 +238,6 @@ impl Topics {
         }
         Ok(())
     }
-}
-
-fn checksum_line(text: &[u8]) -> Vec<u8> {
-    let checksum = crc32c::crc32c(text);
-    let bits = (0..u32::BITS).rev().map(|bit| if checksum >> bit & 1 == 0 { b' ' } else { b'\t' });
-    bits.chain(*b"\n").collect()
-}
-
-/// Returns whether the file has a checksum that does not match.
-pub(crate) fn is_altered(file: &[u8]) -> bool {
-    let Some((text, line)) = file.split_last_chunk::<CHECKSUM_LINE_LEN>() else { return false };
-    line[..CHECKSUM_LINE_LEN - 1].iter().all(|byte| b" \t".contains(byte)) && checksum_line(text) != line
 }
 
 /// Returns the keys that equal `name` if `.` and `_` count as the same character, without visiting the others.

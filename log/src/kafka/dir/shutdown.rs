@@ -13,7 +13,7 @@ use tracing::warn;
 
 use super::{DirInner, LOCK, LogDir};
 use crate::error::{Error, Result};
-use crate::kafka::config::seal::marker_bytes;
+use crate::kafka::config::hidden_encodings::marker_bytes;
 use crate::kafka::partition::Log;
 use crate::kafka::partition::flush_together::{Include, flush_together};
 use crate::kafka::partition::producer_tracking::discard_unsaved;

@@ -7,8 +7,9 @@ use kseg_format::{CleanShutdown, Offset, TopicPartition};
 
 use super::{Manifest, PartitionClaim, TopicClaim, codec};
 use crate::error::Result;
+use crate::kafka::config::LogConfig;
+use crate::kafka::config::hidden_encodings::marker_bytes;
 use crate::kafka::config::topics_file::Topics;
-use crate::kafka::config::{LogConfig, seal};
 use crate::own_files::{MANIFEST, TOPICS};
 
 /// A builder for the manifest of a copy of a store.
@@ -34,7 +35,7 @@ impl CopyManifest {
         for (name, topic) in Topics::parse(topics_file, Path::new(TOPICS), &LogConfig::default())?.0 {
             self.0.topics.insert(name, TopicClaim::Exact(topic));
         }
-        let marker = seal::marker_bytes(&CleanShutdown::parse(&[]), Some(SEQUENCE));
+        let marker = marker_bytes(&CleanShutdown::parse(&[]), Some(SEQUENCE));
         Ok([(MANIFEST, codec::encode(SEQUENCE, &self.0)), (CleanShutdown::FILE_NAME, marker)])
     }
 }
