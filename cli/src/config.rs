@@ -4,7 +4,7 @@ use std::path::{Path, PathBuf};
 
 use clap::Args;
 use kseg_io_backends::StdBackend;
-use kseg_log::{ConfigResolver, ConfigSources, LogConfig};
+use kseg_log::{ClusterMetadata, ConfigResolver, ConfigSources, LogConfig};
 
 use crate::error::{Error, Result};
 use crate::node::{contains, is_same};
@@ -93,7 +93,7 @@ impl ConfigOption {
             _ => match ConfigResolver::read(&StdBackend::new(), dir, &one).err()? {
                 kseg_log::Error::Io(error) if error.path() == path => error.io_error().to_string(),
                 kseg_log::Error::Metadata { path: at, cause }
-                    if at == path && !cause.starts_with("the metadata log") =>
+                    if at == path && !self.names_damaged_log(path) =>
                 {
                     cause
                 }
@@ -101,6 +101,15 @@ impl ConfigOption {
             },
         };
         Some(format!("{option} {}: {cause}", ui::path(path)))
+    }
+
+    /// Returns whether `path` leads to a metadata log that cannot be replayed.
+    fn names_damaged_log(self, path: &Path) -> bool {
+        matches!(self, ConfigOption::MetadataDir)
+            && matches!(
+                ClusterMetadata::read(&StdBackend::new(), path),
+                Err(kseg_log::Error::Metadata { .. })
+            )
     }
 }
 

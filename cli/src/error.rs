@@ -58,6 +58,8 @@ pub(crate) struct InvalidData {
     pub(crate) line: Option<u64>,
     /// The cause.
     pub(crate) message: String,
+    /// The command to run next, as advice for the user.
+    pub(crate) remedy: Option<String>,
 }
 
 impl Error {
@@ -69,6 +71,7 @@ impl Error {
             offset: None,
             line: None,
             message: message.into(),
+            remedy: None,
         }))
     }
 
@@ -86,6 +89,7 @@ impl Error {
             offset,
             line: None,
             message: format!("expected {}, found {}", expected.into(), found.into()),
+            remedy: None,
         }))
     }
 
@@ -97,6 +101,7 @@ impl Error {
             offset: None,
             line: Some(line),
             message: message.into(),
+            remedy: None,
         }))
     }
 
@@ -119,6 +124,7 @@ impl Error {
             offset,
             line: None,
             message,
+            remedy: None,
         }))
     }
 
@@ -130,7 +136,16 @@ impl Error {
             offset,
             line: None,
             message,
+            remedy: None,
         }))
+    }
+
+    /// Adds advice to an error about invalid data, unless it already has some.
+    pub(crate) fn or_remedy(mut self, remedy: impl Into<String>) -> Error {
+        if let Error::InvalidData(invalid) = &mut self {
+            invalid.remedy.get_or_insert(remedy.into());
+        }
+        self
     }
 
     /// Adds the location of the batch to an error about one of its records.
@@ -221,7 +236,11 @@ impl fmt::Display for InvalidData {
             (None, None, Some(offset)) => write!(f, "at offset {offset}: ")?,
             (None, None, None) => {}
         }
-        f.write_str(&self.message)
+        f.write_str(&self.message)?;
+        match &self.remedy {
+            Some(remedy) => write!(f, "; {remedy}"),
+            None => Ok(()),
+        }
     }
 }
 
@@ -269,6 +288,12 @@ impl From<kseg_archive::Error> for Error {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn only_the_first_remedy_is_shown_whatever_the_message_says() {
+        let error = Error::invalid(Path::new("t-0"), "run `kseg x`").or_remedy("first").or_remedy("second");
+        assert_eq!(error.to_string(), "t-0: run `kseg x`; first");
+    }
 
     #[test]
     fn an_error_names_file_position_offset_expected_and_found() {

@@ -103,19 +103,15 @@ impl From<ReadError> for Error {
             }
             ReadError::ReplayNeeded { dir, data_dir, reason, .. } => {
                 let data_dir = crate::ui::shell_word(&data_dir);
-                Error::invalid(
-                    &dir,
-                    format!("a replay is needed: {reason}; run `kseg repair {data_dir} --write`"),
-                )
+                Error::invalid(&dir, format!("a replay is needed: {reason}"))
+                    .or_remedy(format!("run `kseg repair {data_dir} --write`"))
             }
             ReadError::Offloaded { dir, offsets, archive, .. } => {
                 let (first, last) = (offsets.start, offsets.end.get() - 1);
                 let name = dir.file_name().unwrap_or_default().to_string_lossy();
                 let url = crate::ui::shell_word(Path::new(&format!("{archive}/{name}")));
-                Error::invalid(
-                    &dir,
-                    format!("offsets {first} to {last} are only in the archive; run `kseg cat {url}`"),
-                )
+                Error::invalid(&dir, format!("offsets {first} to {last} are only in the archive"))
+                    .or_remedy(format!("run `kseg cat {url}`"))
             }
             other => Error::io(Path::new("partition"), "read", io::Error::other(other)),
         }

@@ -171,10 +171,7 @@ impl Scan {
         match result.map_err(Into::into) {
             Ok(value) => return Ok(Some(value)),
             Err(error @ (Error::Output(_) | Error::OutputClosed)) => return Err(error),
-            Err(error @ Error::InvalidData(_)) if !error.to_string().contains("run `kseg ") => {
-                self.note(format_args!("{error}; run `kseg verify --deep`"))
-            }
-            Err(error) => self.note(error),
+            Err(error) => self.note(error.or_remedy("run `kseg verify --deep`")),
         }
         self.complete = false;
         Ok(None)

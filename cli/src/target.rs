@@ -77,7 +77,9 @@ impl Target {
         for dir in [path, parent(path)] {
             // Other steps report an unreadable directory.
             if is_unfinished_backup(&StdBackend::new(), dir).unwrap_or(false) {
-                return Err(Error::invalid(dir, "the backup is unfinished; run `kseg backup` again"));
+                return Err(
+                    Error::invalid(dir, "the backup is unfinished").or_remedy("run `kseg backup` again")
+                );
             }
         }
         let entries = list(path).map_err(|error| Error::io(path, "list", error))?;

@@ -11,7 +11,7 @@ use kseg_log::{DirKind, parse_dir_name};
 
 use super::identity::Ensemble;
 use super::quorum;
-use super::report::{Finding, Kind, Report, some_of};
+use super::report::{Example, Finding, Kind, Report, some_of};
 
 /// The problems that a comparison with another partition or a checkpoint reveals.
 const COMPARISONS: [Problem; 4] =
@@ -23,7 +23,7 @@ pub(super) fn withdraw(ensemble: &Ensemble<'_>, log: &NodeAssignment, report: &m
         return;
     }
     let (latest, is_running) = (LazyCell::new(|| quorum::reread(ensemble)), ensemble.is_running());
-    let is_comparison = |line: &String| COMPARISONS.iter().any(|problem| line.contains(problem.code()));
+    let is_comparison = |line: &Example| line.problem.is_some_and(|problem| COMPARISONS.contains(&problem));
     let mut skipped = BTreeSet::new();
     report.retain(|finding| {
         // The files of a killed broker no longer change, so any other damage is real.
@@ -53,9 +53,6 @@ fn topics(ensemble: &Ensemble<'_>, finding: &Finding) -> Option<Vec<String>> {
         return Some(vec![topic(finding.path.file_name()?.to_str()?)?]);
     }
     // The verifier names the partition of a missing folder or of a checkpoint's entry.
-    let named = |line: &String| match line.split_once("expected an offset of ") {
-        Some((_, rest)) => topic(rest.split(' ').next()?),
-        None => topic(line.split_once(": ")?.0),
-    };
+    let named = |line: &Example| line.entry_topic.clone().or_else(|| topic(line.whole_file.as_ref()?));
     finding.examples.iter().map(named).collect::<Option<Vec<_>>>().filter(|topics| !topics.is_empty())
 }

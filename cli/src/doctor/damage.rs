@@ -13,7 +13,7 @@ use kseg_log::{DirKind, ReadWarning};
 use kseg_segment::FileKind;
 
 use super::identity::restore_identity;
-use super::report::{Kind, Report, Severity, quote, some_of};
+use super::report::{Example, Kind, Report, Severity, quote, some_of};
 use super::survey::{CHECKPOINTS, Folder, PARTITION_FILES, Survey};
 use crate::error::Result;
 use crate::target::{self, Target};
@@ -27,7 +27,7 @@ const SAMPLED_SEGMENTS: usize = 8;
 /// The verifier's findings by folder and kind.
 #[derive(Default)]
 struct Damage {
-    groups: BTreeMap<(PathBuf, Kind), Vec<String>>,
+    groups: BTreeMap<(PathBuf, Kind), Vec<Example>>,
     data_dir: Option<PathBuf>,
     /// The files of a newer format, by description.
     newer: BTreeMap<String, BTreeSet<String>>,
@@ -82,7 +82,7 @@ pub(super) fn check(
         }
         let mut lines =
             damage.groups.iter().filter(|((path, _), _)| path == folder).flat_map(|(_, lines)| lines);
-        if !lines.any(|line| line.starts_with(&format!("{name}: "))) {
+        if !lines.any(|line| line.whole_file.as_ref() == Some(name)) {
             report
                 .add(Severity::Error, Kind::CorruptMetadata, folder, "a broker cannot load this folder")
                 .evidence(format!("{name} is not named after an offset"))
@@ -224,8 +224,8 @@ impl Damage {
                 self.warnings += 1;
                 continue;
             }
-            let mut line = finding.path.file_name().unwrap_or_default().to_string_lossy().into_owned();
-            let kind = match line.rsplit('.').next() {
+            let name = finding.path.file_name().unwrap_or_default().to_string_lossy().into_owned();
+            let kind = match name.rsplit('.').next() {
                 _ if finding.problem == Problem::Unreadable => Kind::Unreadable,
                 _ if finding.problem == Problem::RotatedSegment && is_error(finding) => {
                     Kind::DisplacedSegment
@@ -235,22 +235,18 @@ impl Damage {
                 _ if finding.problem == Problem::ReplayNeeded => Kind::ReplayNeeded,
                 _ if !is_error(finding) && finding.problem == Problem::MissingLog => Kind::MissingPartition,
                 _ if !is_error(finding) => Kind::OffsetGap,
-                _ if line == MetaProperties::FILE_NAME => Kind::NodeIdentity,
+                _ if name == MetaProperties::FILE_NAME => Kind::NodeIdentity,
                 Some("log") => Kind::CorruptLog,
                 _ if finding.problem == Problem::MissingLog && !finding.path.exists() => Kind::CorruptLog,
                 Some("index" | "timeindex" | "txnindex") => Kind::CorruptIndex,
                 _ => Kind::CorruptMetadata,
             };
-            line.extend(finding.bytes.iter().map(|bytes| format!(" at position {}", bytes.start)));
-            line.extend(finding.line.map(|number| format!(" at line {number}")));
-            if let Some(offsets) = finding.offsets.as_ref().filter(|offsets| !offsets.is_empty()) {
-                let _ = write!(line, " (offsets {} to {})", offsets.start, offsets.end.get() - 1);
-            }
-            self.push(&finding.path, kind, format!("{line}: {} {}", finding.problem.code(), finding.message));
+            self.push(&finding.path, kind, example(finding, name));
         }
     }
 
-    fn push(&mut self, path: &Path, kind: Kind, line: String) {
+    fn push(&mut self, path: &Path, kind: Kind, line: impl Into<Example>) {
+        let line = line.into();
         let folder = if path.is_dir() { path } else { target::parent(path) };
         let lines = self.groups.entry((folder.to_owned(), kind)).or_default();
         // Each sampled partition and file repeats the findings about the journal.
@@ -258,6 +254,23 @@ impl Damage {
             return;
         }
         if lines.len() < LINES_MAX { lines.push(line) } else { self.omitted += 1 }
+    }
+}
+
+/// Describes a finding about the file or folder `name`.
+fn example(finding: &verify::Finding, name: String) -> Example {
+    let mut place = String::new();
+    place.extend(finding.bytes.iter().map(|bytes| format!(" at position {}", bytes.start)));
+    place.extend(finding.line.map(|number| format!(" at line {number}")));
+    if let Some(offsets) = finding.offsets.as_ref().filter(|offsets| !offsets.is_empty()) {
+        let _ = write!(place, " (offsets {} to {})", offsets.start, offsets.end.get() - 1);
+    }
+
+    Example {
+        text: format!("{name}{place}: {} {}", finding.problem.code(), finding.message),
+        problem: Some(finding.problem),
+        whole_file: place.is_empty().then_some(name),
+        entry_topic: finding.entry_topic.clone(),
     }
 }
 
@@ -270,7 +283,7 @@ fn repair_command(path: &Path, survey: Option<&Survey<'_>>) -> String {
     }
 }
 
-fn describe(folder: &Path, kind: Kind, lines: &[String], survey: Option<&Survey<'_>>, report: &mut Report) {
+fn describe(folder: &Path, kind: Kind, lines: &[Example], survey: Option<&Survey<'_>>, report: &mut Report) {
     let message = match kind {
         Kind::Unreadable => "some files cannot be read",
         Kind::NodeIdentity => "a broker does not start with an invalid meta.properties",

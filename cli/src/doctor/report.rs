@@ -4,6 +4,7 @@ use std::cmp::Reverse;
 use std::fmt::Write as _;
 use std::path::{Path, PathBuf};
 
+use kseg_log::verify::Problem;
 use serde_json::json;
 
 use crate::ui::{self, Tone};
@@ -123,6 +124,23 @@ impl Kind {
     }
 }
 
+/// One line of evidence. The optional fields are set only for a finding of the verifier.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(super) struct Example {
+    pub(super) text: String,
+    pub(super) problem: Option<Problem>,
+    /// The name of the file or folder, if the line is about all of it.
+    pub(super) whole_file: Option<String>,
+    /// The topic, if the line is about an entry in a checkpoint.
+    pub(super) entry_topic: Option<String>,
+}
+
+impl From<String> for Example {
+    fn from(text: String) -> Example {
+        Example { text, problem: None, whole_file: None, entry_topic: None }
+    }
+}
+
 #[derive(Debug)]
 pub(super) struct Finding {
     severity: Severity,
@@ -133,7 +151,7 @@ pub(super) struct Finding {
     bytes: Option<u64>,
     evidence: Vec<String>,
     /// All examples, including those that the evidence only counts.
-    pub(super) examples: Vec<String>,
+    pub(super) examples: Vec<Example>,
     /// Each action, with its shell command if it has one.
     next: Vec<(String, Option<String>)>,
 }
@@ -150,9 +168,9 @@ impl Finding {
     }
 
     /// Adds the first few of `items` as evidence and counts the rest.
-    pub(super) fn examples(&mut self, items: impl Iterator<Item = String>) -> &mut Self {
-        self.examples = items.collect();
-        self.evidence.extend(self.examples.iter().take(SHOWN).cloned());
+    pub(super) fn examples(&mut self, items: impl Iterator<Item = impl Into<Example>>) -> &mut Self {
+        self.examples = items.map(Into::into).collect();
+        self.evidence.extend(self.examples.iter().take(SHOWN).map(|example| example.text.clone()));
         let rest = self.examples.len().saturating_sub(SHOWN);
         if rest > 0 { self.evidence(format!("and {rest} more")) } else { self }
     }

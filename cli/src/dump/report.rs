@@ -338,7 +338,7 @@ impl Report {
             return self.sent_if_many();
         }
         let (path, position, line) = (finding.path.clone(), Some(place(finding)), finding.line);
-        let error = InvalidData { path, position, offset, line, message: message.clone() };
+        let error = InvalidData { path, position, offset, line, message: message.clone(), remedy: None };
         self.text(&ui::paint(tone, format!("  {level} {code} {name}: {error}")))
     }
 

@@ -325,6 +325,15 @@ fn a_wrong_option_is_named_and_never_reported_as_damage() {
 }
 
 #[test]
+fn a_damaged_metadata_log_is_not_a_wrong_option() {
+    let log = "disk-a/__cluster_metadata-0";
+    let f = changed(&format!("touch {log}/00000000000099999999.snapshot"));
+
+    let printed = f.run(&format!("topics describe disk-b --metadata-dir {log}"), "", 1);
+    assert_has(&printed.err, &format!("kseg: {log}: the metadata log ends at offset "));
+}
+
+#[test]
 fn a_tombstone_above_the_high_watermark_fails_the_purge() {
     let f = node();
     f.run(&format!("append disk-b/users-0 --format json {NODE}"), "{\"key\":\"31\",\"value\":null}\n", 0);

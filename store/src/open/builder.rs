@@ -31,7 +31,14 @@ use crate::write::queue::Limits;
 use crate::write::queue::OnDamage;
 use crate::{ArchiveHook, Backend, Error, ErrorKind, ReadOnlyStore, Result, Store, backup};
 
-const MISSING_TOPICS: &str = "kseg-topics.json is missing; restore it, or use Store::open_read_only";
+/// The facts about a directory that decide whether a failed open is followed by a repair.
+#[derive(Default)]
+struct Findings {
+    /// Whether it is a plain copy of a store that was open.
+    is_live_copy: bool,
+    /// Whether it was refused because `kseg-topics.json` is missing.
+    lacks_topics_file: bool,
+}
 
 /// Options for opening a [`Store`]. Unlike topic settings, they are not persisted.
 #[derive(Clone, Debug)]
@@ -256,11 +263,13 @@ impl StoreBuilder {
     ///   An unreachable archive delays opening by a few seconds and is not an error.
     pub fn open(self, path: impl AsRef<Path>) -> Result<Store> {
         let path = &absolute(path.as_ref())?;
-        let mut is_live_copy = false;
-        let loss = match self.clone().open_once(path, Purpose::Serve, &mut is_live_copy) {
+        let mut found = Findings::default();
+        let loss = match self.clone().open_once(path, Purpose::Serve, &mut found) {
             Err(error) if self.truncate_corrupt && losses::is_loss(&error) => error,
-            Err(error) if (is_live_copy || self.self_repair) && error.kind() == ErrorKind::Corrupt => error,
-            Err(error) if self.self_repair && error.to_string().ends_with(MISSING_TOPICS) => error,
+            Err(error) if (found.is_live_copy || self.self_repair) && error.kind() == ErrorKind::Corrupt => {
+                error
+            }
+            Err(error) if self.self_repair && found.lacks_topics_file => error,
             opened => return opened,
         };
 
@@ -269,7 +278,7 @@ impl StoreBuilder {
             BackendChoice::Named(_) => Arc::new(StdBackend::new()),
         };
         let backend = Arc::new(ReserveBackend::new(&Reserve::find(Arc::clone(&backend), backend, path)));
-        let reason = if is_live_copy { " in a copy of a store that was open" } else { "" };
+        let reason = if found.is_live_copy { " in a copy of a store that was open" } else { "" };
         let mut warnings = vec![format!("accepted this loss{reason}: {loss}")];
         warnings.extend(describe(&repair_store(backend, path, self.self_repair)?));
         tracing::warn!(dir = %path.display(), ?warnings, "repaired the store");
@@ -287,11 +296,11 @@ impl StoreBuilder {
     }
 
     pub(super) fn open_for(self, path: &Path, purpose: Purpose) -> Result<Store> {
-        self.open_once(path, purpose, &mut false)
+        self.open_once(path, purpose, &mut Findings::default())
     }
 
-    /// Opens the store without a repair. Sets `is_live_copy` even if it fails.
-    fn open_once(self, path: &Path, purpose: Purpose, is_live_copy: &mut bool) -> Result<Store> {
+    /// Opens the store without a repair. Fills in `found` even if it fails.
+    fn open_once(self, path: &Path, purpose: Purpose, found: &mut Findings) -> Result<Store> {
         let path = &absolute(path)?;
         for (name, is_zero) in [
             ("batch_size", self.limits.batch_bytes == 0),
@@ -312,7 +321,7 @@ impl StoreBuilder {
         let backend = self.open_backend(|spec| {
             // The probe writes a temporary file, so it must not run in a directory that is refused.
             backup::finish_interrupted(&StdBackend::new(), path)?;
-            inspect(&StdBackend::new(), path, self.create, is_live_copy)?;
+            inspect(&StdBackend::new(), path, self.create, found)?;
             Ok(spec.open_in(path).map_err(Error::invalid)?.backend)
         })?;
         let outside = match self.backend {
@@ -325,8 +334,8 @@ impl StoreBuilder {
         let backend: Arc<dyn Backend> = Arc::new(ReserveBackend::new(&reserve));
         let removals = Removals::new(start_scheduler()?);
         let threads = if cfg!(loom) { 1 } else { 4 };
-        let defaults = inspect(&*backend, path, self.create, is_live_copy)
-            .map_err(|error| explain(&*backend, path, error))?;
+        let defaults =
+            inspect(&*backend, path, self.create, found).map_err(|error| explain(&*backend, path, error))?;
         let options = LogDirOptions {
             config: if purpose == Purpose::Import { base_config() } else { defaults },
             scheduler: removals.clone(),
@@ -368,7 +377,7 @@ impl StoreBuilder {
             overflow,
             closed: Mutex::new(None),
         });
-        let repairs_losses = truncates || (*is_live_copy && purpose == Purpose::Serve);
+        let repairs_losses = truncates || (found.is_live_copy && purpose == Purpose::Serve);
         let recovery = Arc::new(recovery::recover(&shared, &*backend, &entries, repairs_losses)?);
         shared.catalog.dir.note_identity()?;
         if purpose == Purpose::Import {
@@ -453,12 +462,7 @@ fn explain(backend: &dyn Backend, path: &Path, error: Error) -> Error {
 }
 
 /// Checks that it is safe to write to `path`, and returns the directory defaults to open it with.
-fn inspect(
-    backend: &dyn Backend,
-    path: &Path,
-    may_create: bool,
-    is_live_copy: &mut bool,
-) -> Result<LogConfig> {
+fn inspect(backend: &dyn Backend, path: &Path, may_create: bool, found: &mut Findings) -> Result<LogConfig> {
     let refuse = |reason: &str| Err(Error::invalid(format!("{}: {reason}", path.display())));
     let has = |dir: &Path, file| matches!(backend.names().stat(&dir.join(file)), Ok(Some(_)));
     if path.parent().is_some_and(|parent| has(parent, LogDir::TOPICS_FILE)) {
@@ -470,7 +474,7 @@ fn inspect(
         }
         DirContents::DataDir => {
             let snapshot = DirSnapshot::read(backend, path)?;
-            *is_live_copy = snapshot.state() == DirState::CopyOfOpen;
+            found.is_live_copy = snapshot.state() == DirState::CopyOfOpen;
 
             // This saves a visit to each folder. In a copy, one can belong to a topic that the other files do not list.
             if LogDir::is_large_closed_store(backend, &snapshot) || snapshot.state() == DirState::CopyOverOpen
@@ -484,7 +488,8 @@ fn inspect(
                     && !has(path, LogDir::TOPICS_FILE)
                     && !has(path, "meta.properties")
                 {
-                    return refuse(MISSING_TOPICS);
+                    found.lacks_topics_file = true;
+                    return refuse("kseg-topics.json is missing; restore it, or use Store::open_read_only");
                 }
                 return refuse("the directory belongs to a Kafka broker; use Store::open_read_only");
             }

@@ -531,7 +531,8 @@ impl<'a> Partition<'a> {
                 let line = self.directory.line(name, key);
                 // The other two can be ahead of the flushed data after a power failure.
                 let is_durable = clean || [RECOVERY_POINTS, LOG_STARTS].contains(&name);
-                report.add(Finding { line, ..finding }.error_if(is_durable));
+                let entry_topic = Some(key.topic.clone());
+                report.add(Finding { line, entry_topic, ..finding }.error_if(is_durable));
 
                 // A store's manifest shows whether such records were ever synced.
                 let is_evidence = is_durable || !self.directory.snapshot.stored.is_sealed;

@@ -53,6 +53,9 @@ pub struct Finding {
     pub offsets: Option<Range<Offset>>,
     /// A description without the location.
     pub message: String,
+    /// The topic of the affected entry in a checkpoint. Not part of the stable API.
+    #[doc(hidden)]
+    pub entry_topic: Option<String>,
 }
 
 impl Finding {
@@ -60,7 +63,7 @@ impl Finding {
         let (path, message) = (path.to_owned(), message.into());
         let severity =
             if problem.is_newer() || problem == Problem::Limit { Severity::Warning } else { Severity::Error };
-        Self { problem, severity, path, bytes: None, line: None, offsets: None, message }
+        Self { problem, severity, path, bytes: None, line: None, offsets: None, message, entry_topic: None }
     }
 
     pub(super) fn at(self, bytes: Range<u64>) -> Self {

@@ -268,6 +268,19 @@ fn topics_survive_the_loss_of_both_their_list_and_the_manifest() {
 }
 
 #[test]
+fn a_missing_list_of_topics_starts_a_repair_without_a_manifest() {
+    let disk = closed_store(TopicConfig::new(), |_| {});
+    for path in ["/data/kseg-topics.json", "/data/kseg-manifest"] {
+        disk.names().remove(path.as_ref()).unwrap();
+    }
+
+    let store = open_repairing(&disk);
+    let report = store.recovery().to_string();
+    assert!(report.contains("kseg-topics.json is missing; restore it"), "{report}");
+    assert_eq!(offsets(&first(&store, "jobs")), all_but(0..0));
+}
+
+#[test]
 fn a_damaged_end_is_repaired_without_room_for_a_copy() {
     let disk = closed_store(TopicConfig::new(), |_| {});
     let bytes = disk.names().read(FIRST_SEGMENT.as_ref(), u64::MAX).unwrap().unwrap();
