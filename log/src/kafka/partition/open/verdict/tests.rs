@@ -1,7 +1,5 @@
 //! Checks the verdicts against a table, for every combination of mode and facts.
 
-mod previous;
-
 use std::collections::BTreeSet;
 
 use super::RefuseReason::*;
