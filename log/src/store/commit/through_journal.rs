@@ -161,7 +161,7 @@ impl<B: Buffered> JournalWrite<'_, '_, B> {
             }
 
             if self.commits[index].route == CommitRoute::Finished {
-                self.admit(index).map_err(|error| Abort { culprit: Some(index), error })?;
+                self.admit_after_segment(index).map_err(|error| Abort { culprit: Some(index), error })?;
             }
             if self.commits[index].route != CommitRoute::Journal {
                 return Err(no_topic_id(self.commits[index].log).into());

@@ -73,6 +73,18 @@ impl<B: Buffered> JournalWrite<'_, '_, B> {
         Ok(())
     }
 
+    /// Admits a transaction's commit whose plain batches have gone to the segment.
+    pub(super) fn admit_after_segment(&mut self, index: usize) -> Result<()> {
+        self.admit(index)?;
+        if self.commits[index].route == CommitRoute::Journal {
+            return Ok(());
+        }
+
+        // Those batches can succeed although the log's flush has failed, but the journal needs that flush.
+        self.commits[index].log.inner.ensure_durable()?;
+        self.admit(index)
+    }
+
     /// Adds the records that are neither durable nor journalled to the entry. Returns `false` if that is not possible.
     #[cold]
     fn add_earlier_records(&mut self, index: usize) -> Result<bool> {
