@@ -34,6 +34,7 @@ use super::remains::examine;
 use super::scanner::Scanner;
 use super::snapshot::DirSnapshot;
 use super::tail::JournalView;
+use crate::error::Error;
 use crate::kafka::config::topics_file::TOPICS;
 use crate::kafka::dir_shared::policy::Remains;
 use crate::kafka::partition::metadata::read_topic_id;
@@ -180,8 +181,12 @@ impl Summary {
     }
 
     /// Returns the offsets that the journal has for the partition in `folder`.
-    pub(crate) fn coverage(&self, backend: &dyn Backend, folder: &Path) -> Option<&Coverage> {
-        self.partitions.get(&key(backend, folder)?)
+    pub(crate) fn coverage(
+        &self,
+        backend: &dyn Backend,
+        folder: &Path,
+    ) -> Result<Option<&Coverage>, IoError> {
+        Ok(key(backend, folder)?.and_then(|key| self.partitions.get(&key)))
     }
 
     /// Returns the missing folders of registered topics that the journal has records for, with the offsets of those.
@@ -199,7 +204,7 @@ impl Summary {
 
     /// Returns the journalled records that the partition in `folder` lacks.
     pub(crate) fn missing(&self, backend: &dyn Backend, folder: &Path) -> Result<Option<Missing>, IoError> {
-        let Some((key, coverage)) = key(backend, folder).and_then(|key| self.partitions.get_key_value(&key))
+        let Some((key, coverage)) = key(backend, folder)?.and_then(|key| self.partitions.get_key_value(&key))
         else {
             return Ok(None);
         };
@@ -315,7 +320,7 @@ pub(super) fn check(backend: &dyn Backend, folder: &Path) -> Result<(), ReadErro
 
 /// Fails if records of the partition in `folder` wait in the data directory, because it has lost a file.
 pub(super) fn check_parked(backend: &dyn Backend, folder: &Path) -> Result<(), ReadError> {
-    let Some(((root, _), (id, index))) = locate(folder).zip(key(backend, folder)) else { return Ok(()) };
+    let Some(((root, _), (id, index))) = locate(folder).zip(key(backend, folder)?) else { return Ok(()) };
     let path = parked::path(&root, id, index);
     backend.names().stat(&path)?.map_or(Ok(()), |_| Err(waiting_records(folder, &root, &path)))
 }
@@ -347,12 +352,28 @@ pub(crate) fn locate(folder: &Path) -> Option<(PathBuf, TopicPartition)> {
 }
 
 /// Returns the topic id and partition number under which the journal stores the records of `folder`.
-pub(super) fn key(backend: &dyn Backend, folder: &Path) -> Option<(Uuid, i32)> {
-    let (root, partition) = locate(folder)?;
-    let stored = read_topic_id(backend, folder).ok().flatten();
-    let listed = || Some(DirSnapshot::load(backend, &root).ok()?.topics().ok()?.get(&partition.topic)?.id);
-    let id = stored.or_else(listed)?;
-    Some((id, partition.partition))
+///
+/// The list of topics replaces an unreadable id file. A lack of descriptors or memory is an error, because the journal
+/// would seem to have no records for the folder.
+pub(super) fn key(backend: &dyn Backend, folder: &Path) -> Result<Option<(Uuid, i32)>, IoError> {
+    let Some((root, partition)) = locate(folder) else { return Ok(None) };
+
+    let mut id = none_if_unreadable(read_topic_id(backend, folder))?;
+    if id.is_none() {
+        id = none_if_unreadable(listed_id(backend, &root, &partition.topic))?;
+    }
+    Ok(id.map(|id| (id, partition.partition)))
+}
+
+fn listed_id(backend: &dyn Backend, root: &Path, topic: &str) -> Result<Option<Uuid>, Error> {
+    Ok(DirSnapshot::load(backend, root)?.topics()?.get(topic).map(|topic| topic.id))
+}
+
+fn none_if_unreadable(id: Result<Option<Uuid>, Error>) -> Result<Option<Uuid>, IoError> {
+    match id {
+        Err(Error::Io(error)) if error.is_resource_limit() => Err(error),
+        id => Ok(id.ok().flatten()),
+    }
 }
 
 fn active_segment(backend: &dyn Backend, folder: &Path) -> Result<Option<SegmentFile>, IoError> {

@@ -44,7 +44,7 @@ impl Inspector {
             Some(summary) => summary,
             none => none.insert(Summary::scan(&*self.backend, &self.root)?),
         };
-        Ok(summary.coverage(&*self.backend, folder).cloned().unwrap_or_default())
+        Ok(summary.coverage(&*self.backend, folder)?.cloned().unwrap_or_default())
     }
 }
 

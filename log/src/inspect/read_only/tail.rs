@@ -151,9 +151,10 @@ impl JournalView {
     pub(super) fn poll(&self, backend: &dyn Backend, folder: &Path) -> Result<Polled, IoError> {
         let mut index = self.index.lock();
         index.poll(backend, &self.root, drop)?;
-        let Some(key) = (!index.partitions.is_empty()).then(|| key(backend, folder)).flatten() else {
+        if index.partitions.is_empty() {
             return Ok(Polled::default());
-        };
+        }
+        let Some(key) = key(backend, folder)? else { return Ok(Polled::default()) };
 
         let discards = index.follower.discards();
         Ok(Polled {

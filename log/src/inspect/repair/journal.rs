@@ -104,7 +104,7 @@ impl JournalReplay {
         for entry in backend.names().list(&self.root)? {
             let folder = self.root.join(&entry.name);
             let Some(Ok((id, DirKind::Current))) = entry.name.to_str().map(parse_dir_name) else { continue };
-            let mut coverage = summary.coverage(backend, &folder).cloned();
+            let mut coverage = summary.coverage(backend, &folder)?.cloned();
             if let Some(offsets) = snapshot.stored.manifest.journalled_offsets(&id) {
                 coverage.get_or_insert_default().add_lost(offsets);
             }

@@ -46,7 +46,7 @@ impl PendingFile {
 
     /// Returns the file that a replay of the journal in `root` would write to `folder`.
     pub(crate) fn preview(backend: &dyn Backend, root: &Path, folder: &Path) -> Result<PendingFile, IoError> {
-        let mut backlog = Backlog::of(key(backend, folder).map(|key| (key, Offset::ZERO)));
+        let mut backlog = Backlog::of(key(backend, folder)?.map(|key| (key, Offset::ZERO)));
         backlog.read_journal(backend, root)?;
 
         let records = backlog.partitions.into_values().next().unwrap_or_default();
