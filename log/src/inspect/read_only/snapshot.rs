@@ -154,8 +154,11 @@ impl DirSnapshot {
             return Ok(self);
         }
 
-        // A seal that did not fit leaves its file empty. Another writer would have removed that file.
-        let was_full = self.stored.is_cleared || self.files.changes.get()?.is_some_and(<[u8]>::is_empty);
+        // A seal that did not fit leaves its file, which can also have a torn line or changes of topics. Another writer
+        // would have removed that file.
+        let has_manifest = self.stored.is_valid && !self.stored.is_damaged;
+        let has_seal_file = self.files.changes.get()?.is_some_and(|file| file.is_empty() || has_manifest);
+        let was_full = self.stored.is_cleared || has_seal_file;
         let claims = self.infer_claims(|partition| {
             first_base(backend, &self.root().join(partition.to_string()), self.is_closed(), was_full)
         })?;

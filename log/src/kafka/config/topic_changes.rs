@@ -12,6 +12,9 @@
 //! store keeps the seal of its manifest here. The line after it has the identity of the directory, which reveals a copy.
 //! Both are [encoded as deletions](super::hidden_encodings).
 //!
+//! If the seal does not fit on the disk, the file stays empty until a clean shutdown. Its absence would suggest that another
+//! writer has opened the directory.
+//!
 //! The log avoids a rewrite of all topics for each change, which takes quadratic time.
 
 use std::io;
@@ -123,6 +126,29 @@ impl ChangeLog {
         self.seal.is_some()
     }
 
+    pub(crate) fn exists(&self) -> bool {
+        self.exists
+    }
+
+    /// Returns whether the file exists without a valid line, in place of a seal.
+    fn is_placeholder(&self) -> bool {
+        self.exists && self.len == 0 && self.listed > 0 && !self.in_doubt
+    }
+
+    /// Durably creates an empty file if there is none, unless the disk refuses that or there is no topic.
+    pub(crate) fn ensure_exists(&mut self, backend: &dyn Backend, dir: &Path) -> Result<()> {
+        if self.exists || self.listed == 0 {
+            return Ok(());
+        }
+
+        match write_empty(backend, dir) {
+            Err(error) if is_full(&error) => return Ok(()),
+            written => written?,
+        }
+        self.exists = true;
+        Ok(())
+    }
+
     /// Durably notes the identity of a sealed directory, if the file has none or that of another one.
     pub(crate) fn note_identity(&mut self, backend: &dyn Backend, dir: &Path) -> Result<()> {
         if self.is_sealed() { self.append_with_identity(backend, dir, None) } else { Ok(()) }
@@ -173,9 +199,9 @@ impl ChangeLog {
         Ok(())
     }
 
-    /// Removes the file if it has only the seal. The caller syncs the directory.
+    /// Removes the file if it has at most the seal. The caller syncs the directory.
     pub(crate) fn remove_seal(&mut self, backend: &dyn Backend, dir: &Path) -> Result<()> {
-        if self.has_only_seal() {
+        if self.has_only_seal() || self.is_placeholder() {
             backend.names().remove(&dir.join(TOPIC_CHANGES))?;
             *self = ChangeLog { exists: false, len: 0, lines: 0, seal: None, identity: None, ..*self };
         }
@@ -232,17 +258,20 @@ impl ChangeLog {
             }
         }
 
-        if self.exists {
+        let keeps_file = self.exists && empty.listed > 0;
+        if keeps_file {
+            write_empty(backend, dir)?;
+        } else if self.exists {
             backend.names().remove(&dir.join(TOPIC_CHANGES))?;
             backend.names().sync_dir(dir)?;
         }
-        *self = empty;
+        *self = ChangeLog { exists: keeps_file, ..empty };
         seal.map_or(Ok(()), |sequence| self.seal(backend, dir, sequence))
     }
 
     /// Moves the changes to `kseg-topics.json`. On a full disk they stay in the log.
     pub(crate) fn merge(&mut self, backend: &dyn Backend, dir: &Path, topics: &Topics) -> Result<()> {
-        if !self.exists || self.has_only_seal() {
+        if !self.exists || self.has_only_seal() || self.is_placeholder() {
             return Ok(());
         }
         match self.rewrite(backend, dir, topics) {
@@ -296,6 +325,18 @@ impl ChangeLog {
         self.len = end;
         Ok(())
     }
+}
+
+/// Durably creates or empties the file in `dir`, which needs no data block.
+fn write_empty(backend: &dyn Backend, dir: &Path) -> Result<()> {
+    let file = backend.open(&dir.join(TOPIC_CHANGES), OpenHow::Create)?;
+    file.submit(Op::SetLen { len: 0 }).wait().result?;
+
+    let synced = file.submit(Op::Flush { metadata: true }).wait().result;
+    synced.map_err(|error| error.with_verdict(Verdict::Damaged))?;
+    drop(file);
+
+    Ok(backend.names().sync_dir(dir)?)
 }
 
 /// Returns the JSON of a complete line with the right checksum.

@@ -253,7 +253,7 @@ impl LockedDir {
         // From here on, the next open recovers unless a clean shutdown happens first.
         let had_marker = dir.options.backend.names().remove(&dir.path.join(CleanShutdown::FILE_NAME))?;
         // The name of the seal's file is new, or a killed process may have left it unsynced.
-        if had_marker || dir.config.lock().change_log.is_sealed() {
+        if had_marker || dir.config.lock().change_log.exists() {
             dir.options.backend.names().sync_dir(&dir.path)?;
         }
         let path = dir.path.display();

@@ -108,9 +108,16 @@ impl DirInner {
 
     /// Stores the seal of an open store, unless it is there already.
     pub(crate) fn seal_manifest(&self, config: &mut ConfigResolver) -> Result<()> {
-        match self.shared.store.manifest.seal().filter(|_| !config.change_log.is_sealed()) {
-            Some(sequence) => config.change_log.seal(&*self.options.backend, &self.path, sequence),
-            None => Ok(()),
+        let backend = &*self.options.backend;
+        let manifest = &self.shared.store.manifest;
+        if !manifest.is_store() || config.change_log.is_sealed() {
+            return Ok(());
+        }
+
+        match manifest.seal() {
+            Some(sequence) => config.change_log.seal(backend, &self.path, sequence),
+            // Any later sync can store the manifest, before a checkpoint seals it.
+            None => config.change_log.ensure_exists(backend, &self.path),
         }
     }
 

@@ -14,7 +14,7 @@
 //! and any other loss fails the call.
 //!
 //! After a crash in that state, only its indexes reveal the missing first segment of a topic with a retention limit. It
-//! counts as expired if the manifest is complete and the store has not left an empty `kseg-topics.changes`.
+//! counts as expired if the manifest is complete and the disk has refused even an empty `kseg-topics.changes`.
 
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
