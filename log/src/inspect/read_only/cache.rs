@@ -32,6 +32,8 @@ pub struct ReadCache {
     pub(super) start: Memo<Vec<Stamp>, ClaimedStart>,
     /// Keyed by the data directory. It keeps the journal's index between readers.
     pub(super) journal: Memo<PathBuf, JournalView>,
+    /// The latest state of the data directory in which it had no pending file of the partition.
+    pub(super) not_parked: Memo<Stamp, ()>,
     /// The latest check that found no loss.
     pub(super) intact: Mutex<Option<Intact>>,
     pub(crate) never_compacted: Memo<Vec<Stamp>, bool>,

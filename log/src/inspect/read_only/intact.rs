@@ -13,7 +13,7 @@ use kseg_format::{CleanShutdown, Offset, Uuid};
 use kseg_journal::Mark;
 
 use super::cache::settled_stamps;
-use super::journal::{check_parked, locate};
+use super::journal::locate;
 use super::layout::{Layout, SegmentSet};
 use super::partition::Partition;
 use super::snapshot::{DirSnapshot, Stamp};
@@ -50,7 +50,7 @@ impl Evidence {
         let backend = &*partition.backend;
         let root = &partition.journal.as_ref()?.root;
         Stamp::settled(backend, &partition.dir)?;
-        check_parked(backend, &partition.dir).ok()?;
+        partition.check_parked().ok()?;
 
         let (.., final_claim) = partition.stored_start();
         let segments = Layout::default().current_set(partition, final_claim).ok()?;

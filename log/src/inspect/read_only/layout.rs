@@ -11,7 +11,7 @@ use kseg_io_backends::{Backend, Kind};
 use kseg_segment::{FileKind, FileName, Suffix, file_name, parse_file_name};
 
 use super::event::{ReadError, ReadWarning, Result};
-use super::journal::{check_parked, waiting_records};
+use super::journal::waiting_records;
 use super::partition::Partition;
 use super::snapshot::{Stamp, take_left_over};
 use super::tail::{Journalled, Polled};
@@ -102,9 +102,7 @@ impl Layout {
         }
         let Polled { journalled, deleted_before } = partition.poll_journal()?;
         // The records move from the journal to the data directory and then to the folder, so the checks have that order.
-        if partition.journal.is_some() && !partition.losses.is_empty() {
-            check_parked(&*partition.backend, &partition.dir)?;
-        }
+        partition.check_parked()?;
 
         let (stored_start, start_warning, final_claim) = partition.stored_start();
         let stored_start = stored_start.max(deleted_before);

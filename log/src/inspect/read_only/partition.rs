@@ -12,7 +12,7 @@ use kseg_io_backends::Backend;
 use super::cache::{ReadCache, settled_stamps};
 use super::event::{ReadError, ReadWarning, Result};
 use super::file::BufferedFile;
-use super::journal::locate;
+use super::journal::{check_parked, locate};
 use super::layout::{Layout, SegmentSet};
 use super::losses::{Loss, LossKind, REMEDY, first_epoch_start};
 use super::offloaded::stored_log_start;
@@ -85,6 +85,13 @@ impl Partition {
             Some(Err(error)) if error.kind() == ErrorKind::NotADirectory => Ok(Polled::default()),
             polled => Ok(polled.transpose()?.unwrap_or_default()),
         }
+    }
+
+    /// Fails if a replay has moved the partition's records from the journal to the data directory.
+    pub(super) fn check_parked(&self) -> Result<()> {
+        let Some(journal) = &self.journal else { return Ok(()) };
+        let stamp = Stamp::settled(&*self.backend, &journal.root);
+        self.cache.not_parked.get_or_load(stamp, || check_parked(&*self.backend, &self.dir))
     }
 
     /// Reads journalled batches from `offset` on, if the journal had them when `layout` was taken.

@@ -150,7 +150,6 @@ impl LogReader {
                 .chain(gaps::at_start(&partition, &layout))
                 .collect(),
             expected_end: recovery_point.max(layout.last_snapshot),
-            journalled_end: layout.journalled_end(),
             partition,
             layout,
             topic_id,
@@ -197,8 +196,6 @@ pub struct LogReader {
     gap_start: Option<Offset>,
     /// An end offset that the log had reached before the reader was opened.
     expected_end: Option<Offset>,
-    /// The end of the journalled records when the reader was opened.
-    journalled_end: Offset,
     /// The latest warning about the end of the log, kept to avoid repeating it on every poll.
     end_warning: Option<ReadWarning>,
     /// The base offset of the segment whose preallocated space was found to hold no batch.
@@ -225,17 +222,7 @@ impl LogReader {
     /// # Errors
     /// Fails if the end of the active segment is unreadable.
     pub fn log_end_offset(&self) -> Result<Offset, ReadError> {
-        let end = retry(|| search::log_end(&self.partition, &self.layout.reload(&self.partition)?))?;
-        self.check_end(end)?;
-        Ok(end)
-    }
-
-    /// Fails if the log seems to stop at `end` because it has lost a file since the reader was opened.
-    fn check_end(&self, end: Offset) -> Result<()> {
-        if end < self.journalled_end {
-            journal::check_parked(&*self.partition.backend, self.dir())?;
-        }
-        Ok(())
+        retry(|| search::log_end(&self.partition, &self.layout.reload(&self.partition)?))
     }
 
     /// Returns the gaps between segments that compaction does not explain. Reads the end of each segment, and a
@@ -481,7 +468,6 @@ impl LogReader {
                 }
                 self.stale = true;
                 if refreshed {
-                    self.check_end(self.next)?;
                     let warning = gaps::at_end(&self.layout, self.next, self.expected_end);
                     if warning != self.end_warning {
                         self.warnings.extend(warning.clone());
@@ -594,7 +580,6 @@ impl LogReader {
         self.last_in_segment = None;
         self.gap_start = None;
         self.expected_end = None;
-        self.journalled_end = Offset::ZERO;
         *self.searched_zeros.lock() = None;
         self.warnings.push_back(warning);
     }
