@@ -1,5 +1,6 @@
 //! Creating, closing and removing the files of the shared journal.
 
+use std::io::ErrorKind;
 use std::sync::Arc;
 
 use kseg_journal::Journal;
@@ -26,6 +27,8 @@ pub(super) struct Files {
 enum OnDisk {
     #[default]
     Nothing,
+    /// Perhaps the files of a failed creation, which have no entries.
+    Unfinished,
     /// That of a crashed run, whose records do not fit in their segments.
     Replayed,
     /// That of this run, which the first commit creates.
@@ -90,13 +93,28 @@ impl SharedJournal {
         };
 
         let size_max = size_max.min(self.free_space() / DISK_PARTS);
-        let created = Journal::create(self.backend.clone(), &self.dir, size_max).map_err(Error::from);
+        let created = self.create(&mut files, size_max);
         let journal = Arc::new(created.inspect_err(|error| self.shared.health.note(error))?);
 
         files.on_disk = OnDisk::Live(Arc::clone(&journal));
         *self.claim.lock() = Claim::Due;
         *self.created.lock() = Arc::downgrade(&journal);
         Ok(journal)
+    }
+
+    /// Creates the journal, after removing the files that an earlier attempt could not remove.
+    fn create(&self, files: &mut Files, size_max: u64) -> Result<Journal> {
+        if matches!(files.on_disk, OnDisk::Unfinished) && kseg_journal::exists(&*self.backend, &self.dir)? {
+            // The removal of the second file must be durable first, because it would look like damage alone.
+            self.backend.names().sync_dir(&self.dir)?;
+            kseg_journal::remove(&*self.backend, &self.dir)?;
+        }
+
+        let created = Journal::create(self.backend.clone(), &self.dir, size_max);
+        if created.as_ref().is_err_and(|error| error.kind() != ErrorKind::AlreadyExists) {
+            files.on_disk = OnDisk::Unfinished;
+        }
+        Ok(created?)
     }
 
     /// Adds `entry` to the journal of a crashed run, if that is still on disk and takes it, and then calls `deliver`.
