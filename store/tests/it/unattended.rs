@@ -9,6 +9,7 @@ mod passing;
 mod position_updates;
 mod positions;
 mod self_repair;
+mod shortages;
 
 use std::ops::Range;
 use std::path::{Path, PathBuf};

@@ -306,3 +306,40 @@ fn a_reader_does_not_end_before_records_that_move_to_a_pending_file() {
         assert!(matches!(last, Some(Err(ReadError::ReplayNeeded { .. }))), "{last:?}");
     }
 }
+
+#[test]
+fn a_reader_does_not_end_before_newer_records_that_a_repair_moves() {
+    simulated(|| {
+        for point in 0.. {
+            let disk = closed_store(rolling(), |_| {});
+            let calls = Arc::new(AtomicU64::new(u64::MAX / 2));
+            let counted = calls.clone();
+            let repaired = disk.clone();
+            let watched = Faulty::with_rule(disk.clone(), move |_, _, _| {
+                if counted.fetch_add(1, Ordering::Relaxed) == point {
+                    let (parked, _) = files(&*repaired, ROOT, "pending.").pop().unwrap();
+                    repaired.names().rename(&parked, "/data/jobs-0/kseg-journal-pending".as_ref()).unwrap();
+                }
+                None
+            });
+            let mut reader = Log::open_read_only("/data/jobs-0".as_ref(), Arc::new(watched)).unwrap();
+            reader.seek(Offset::new(40)).unwrap();
+
+            let dying = Arc::new(Faulty::new(disk.clone()));
+            let store = builder(dying.clone()).open(ROOT).unwrap();
+            append(&first(&store, "jobs"), 3);
+            dying.inject(Fault::on_any().always());
+            store.close().unwrap_err();
+            remove_segment(&disk, 1);
+            drop(open(&disk));
+
+            calls.store(0, Ordering::Relaxed);
+            let last = std::iter::repeat_with(|| reader.next_event().map(|event| event.is_some()))
+                .find(|read| !matches!(read, Ok(true)));
+            assert!(matches!(last, Some(Err(ReadError::ReplayNeeded { .. }))), "point {point}: {last:?}");
+            if calls.load(Ordering::Relaxed) <= point {
+                break;
+            }
+        }
+    });
+}
