@@ -89,14 +89,14 @@ pub(super) fn examine(scanner: &mut Scanner, offset: Offset, journal: &Coverage)
 
     // A batch is journalled only if all earlier ones are journalled or durable.
     let replayed = journal.last_run();
-    let was_flushed = offset < replayed.start;
-    let invalid = start..first_intact.unwrap_or(scanner.file.data_end()?);
-    let is_torn = !was_flushed && !invalid.is_empty() && is_torn(&mut scanner.file, invalid, offset)?;
-
-    let is_durable = was_flushed || (first_intact.is_some() && end > replayed.end && !is_torn);
+    let is_durable = match first_intact {
+        _ if offset < replayed.start => true,
+        Some(intact) if end > replayed.end => !is_torn(&mut scanner.file, start..intact, offset)?,
+        _ => false,
+    };
     let is_journalled = replayed.contains(&offset) && end <= replayed.end;
     let len = scanner.file.data_end()?.saturating_sub(start);
-    Ok(Remains { end, is_durable, is_journalled, is_torn, len })
+    Ok(Remains { end, is_durable, is_journalled, len })
 }
 
 /// Returns whether a power loss explains the invalid `bytes`, which should start with the base offset `offset`.

@@ -42,8 +42,6 @@ pub(crate) struct Remains {
     pub(crate) is_durable: bool,
     /// Whether a replay restores the invalid batch and all later ones.
     pub(crate) is_journalled: bool,
-    /// Whether a power loss explains the invalid batch, and nothing shows that it was flushed.
-    pub(crate) is_torn: bool,
     /// The size without preallocated space.
     pub(crate) len: u64,
 }

@@ -2,8 +2,6 @@
 //!
 //! The damaged bytes stay in their segment, which is sealed. The log is then in the same state as after a reader has found
 //! them, so that records can be read and deleted until a repair fits.
-//!
-//! Writes that a power loss has torn are not damage. They are truncated without a `.cut` file.
 
 use std::sync::Arc;
 
@@ -53,13 +51,6 @@ impl Loading<'_> {
 
         let remains = dir.inspector.inspect(&segment.path(), position, offset)?;
         Ok(Some(remains).filter(|remains| remains.len > room))
-    }
-
-    /// Returns whether the `remains` from `offset` on may be truncated without a `.cut` file.
-    pub(super) fn is_expendable(&self, remains: Remains, later: &[Arc<Segment>], offset: Offset) -> bool {
-        // A store syncs a segment before it rolls.
-        let is_unflushed = offset >= self.recovery_point && later.iter().all(|segment| segment.size() == 0);
-        remains.is_journalled || (remains.is_torn && is_unflushed)
     }
 
     /// Makes the next check of `segment` pass the damage at `position`. Returns whether that check gets further.

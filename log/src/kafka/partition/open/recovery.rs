@@ -250,12 +250,12 @@ impl Loading<'_> {
             let verdict = self.examine_damage(segment, later, &checked, position, offset)?;
             let may_truncate = matches!(verdict, Verdict::Truncate(_));
             let unsavable = if may_truncate { self.unsavable(segment, position, offset)? } else { None };
-            skips_saving = unsavable.is_some_and(|remains| self.is_expendable(remains, later, offset));
+            skips_saving = unsavable.is_some_and(|remains| remains.is_journalled);
 
             // `cut` drops the start of one batch if it does not fit.
             let is_incomplete = || self.has_unwritten_tail(segment, &checked);
             let lacks_room = match unsavable {
-                Some(remains) => !skips_saving && (remains.end > offset || !is_incomplete()?),
+                Some(remains) => !remains.is_journalled && (remains.end > offset || !is_incomplete()?),
                 None => !may_truncate && self.lacks_room_for_repair()?,
             };
             if lacks_room && self.keep_damage(segment, later, position)? {
