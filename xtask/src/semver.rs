@@ -21,6 +21,7 @@ pub(crate) const BASELINES: &[&str] = &[
     "f5199a03bc8f0ee566bc7c1d90c07a115413c461",
     "5ada60c483869f8046d2f844ef6f040dd0da6eab",
     "2129409deee1aad3ecc35ee539793eb6d33a97aa",
+    "57a32dcab514527ee57048ba647726026328f6ca",
 ];
 
 /// The latest release, which has the API of all earlier ones.
@@ -75,7 +76,7 @@ fn json_name(package: &Package) -> Option<String> {
 }
 
 /// Extracts the files of `commit` under `dir`, and returns their directory.
-fn export(commit: &str, dir: &Path) -> Result<PathBuf, String> {
+pub(crate) fn export(commit: &str, dir: &Path) -> Result<PathBuf, String> {
     shell::output(shell::command("git").args(["cat-file", "-e", commit]))
         .map_err(|_| format!("commit {commit} is not in this clone; run `git fetch --unshallow`"))?;
     let (tar, source) = (dir.join("source.tar"), dir.join("source"));

@@ -56,7 +56,7 @@ fn repair_applies_the_deletions_that_only_the_journal_has() {
 #[test]
 fn the_manifest_reveals_a_lost_file() {
     for (name, file) in [("closed", "events-0/00000000000000000000.log"), ("killed", "kseg-journal.0")] {
-        for (root, has_identity) in unpack(name).into_iter().zip([false, true]) {
+        for (root, has_identity) in unpack(name).into_iter().zip([false, true, true]) {
             let path = root.path().join(name);
             assert!(path.join("kseg-manifest").exists());
             fs::remove_file(path.join(file)).unwrap();
@@ -103,9 +103,9 @@ fn an_archive_is_continued() {
     }
 }
 
-/// Unpacks the data of each release with this version. The later one also records the directory's identity.
-fn unpack(names: &str) -> [TempDir; 2] {
-    ["5ada60c", "2129409"].map(|release| unpack_release(release, names))
+/// Unpacks the data of each release with this version. The later ones also record the directory's identity.
+fn unpack(names: &str) -> [TempDir; 3] {
+    ["5ada60c", "2129409", "57a32dc"].map(|release| unpack_release(release, names))
 }
 
 #[track_caller]
