@@ -84,6 +84,9 @@ mod op;
 mod os;
 #[doc(hidden)]
 pub mod persist;
+#[cfg(all(test, not(loom)))]
+#[path = "../tests/support/skip.rs"]
+mod skip;
 mod spec;
 mod sync;
 #[cfg(feature = "testing")]

@@ -211,8 +211,8 @@ mod tests {
             fs::create_dir(&path).unwrap();
             let metadata = fs::metadata(&path).unwrap();
             // Without creation times, a reused inode number cannot be detected.
-            if metadata.created().is_err() {
-                return;
+            if let Err(error) = metadata.created() {
+                return crate::skip::skip("creation-times", error);
             }
             drop(Claim::take(&path).unwrap());
         }

@@ -6,10 +6,11 @@ use std::fmt::Display;
 use std::io::Write;
 
 /// The names that `KSEG_REQUIRE` accepts. `tmpfs-modes` is direct or uncached I/O on tmpfs.
-const FACILITIES: [&str; 14] = [
+const FACILITIES: [&str; 15] = [
     "io_uring",
     "direct",
     "dontcache",
+    "creation-times",
     "tmpfs",
     "tmpfs-modes",
     "ext3",

@@ -17,9 +17,6 @@ mod pause;
 mod request;
 mod setup;
 #[cfg(all(test, not(loom)))]
-#[path = "../../../tests/support/skip.rs"]
-mod skip;
-#[cfg(all(test, not(loom)))]
 mod tests;
 
 use std::fmt;

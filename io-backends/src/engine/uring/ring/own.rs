@@ -207,8 +207,8 @@ impl Drop for OwnRing {
 mod tests {
     use std::thread;
 
-    use super::super::skip::skip;
     use super::*;
+    use crate::skip::skip;
 
     /// Returns the limit on kernel workers for a new ring of this thread.
     fn worker_limit() -> io::Result<u32> {

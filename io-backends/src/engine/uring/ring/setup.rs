@@ -112,7 +112,7 @@ mod tests {
             Some(Ring::new(8, false).err().map(|error| error.to_string()))
         });
         match refused.join().unwrap() {
-            None => super::super::skip::skip("seccomp", "cannot create a ring or install a filter"),
+            None => crate::skip::skip("seccomp", "cannot create a ring or install a filter"),
             Some(message) => {
                 let message = message.expect("creating the ring must fail");
                 assert!(
@@ -129,7 +129,7 @@ mod tests {
         let mut limits = [0; 2];
         match create(8).map(|uring| uring.submitter().register_iowq_max_workers(&mut limits)) {
             Ok(Ok(())) => assert!(limits[0] as usize > crate::group_size(), "{limits:?}"),
-            _ => super::super::skip::skip("io_uring", "cannot create a ring or query its workers"),
+            _ => crate::skip::skip("io_uring", "cannot create a ring or query its workers"),
         }
     }
 

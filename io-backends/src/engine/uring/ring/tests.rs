@@ -66,7 +66,7 @@ fn with_timeout(work: impl FnOnce() + Send + 'static) {
 fn writes_complete_once_despite_transient_kernel_errors() {
     const WRITES: usize = 2500;
     let Ok(ring) = Ring::new(8, false) else {
-        return super::skip::skip("io_uring", "cannot create a ring");
+        return crate::skip::skip("io_uring", "cannot create a ring");
     };
     with_timeout(move || {
         let ring = Arc::new(ring);
@@ -112,7 +112,7 @@ fn writes_complete_once_despite_transient_kernel_errors() {
 #[test]
 fn a_refused_write_is_submitted_again() {
     let Ok(ring) = Ring::new(8, false) else {
-        return super::skip::skip("io_uring", "cannot create a ring");
+        return crate::skip::skip("io_uring", "cannot create a ring");
     };
     with_timeout(move || {
         let ring = Arc::new(ring);
@@ -132,7 +132,7 @@ fn a_refused_write_is_submitted_again() {
 #[test]
 fn a_dropped_read_keeps_its_buffer_until_completion() {
     let Ok(ring) = Ring::new(8, false) else {
-        return super::skip::skip("io_uring", "cannot create a ring");
+        return crate::skip::skip("io_uring", "cannot create a ring");
     };
     with_timeout(move || {
         const LEN: usize = 3 << 20;
@@ -154,7 +154,7 @@ fn a_broken_ring_fails_each_operation() {
     static FILE: std::sync::OnceLock<Arc<File>> = std::sync::OnceLock::new();
 
     let Ok(ring) = Ring::new(8, false) else {
-        return super::skip::skip("io_uring", "cannot create a ring");
+        return crate::skip::skip("io_uring", "cannot create a ring");
     };
     with_timeout(move || {
         let ring = Arc::new(ring);
@@ -173,7 +173,7 @@ fn a_broken_ring_fails_each_operation() {
 #[test]
 fn a_dropped_ticket_keeps_its_buffer_alive_until_completion() {
     let Ok(ring) = Ring::new(8, false) else {
-        return super::skip::skip("io_uring", "cannot create a ring");
+        return crate::skip::skip("io_uring", "cannot create a ring");
     };
     with_timeout(move || {
         let ring = Arc::new(ring);
@@ -198,7 +198,7 @@ fn a_dropped_ticket_keeps_its_buffer_alive_until_completion() {
 #[test]
 fn an_operation_without_a_kernel_worker_runs_as_a_system_call() {
     let Ok(ring) = Ring::new(8, false) else {
-        return super::skip::skip("io_uring", "cannot create a ring");
+        return crate::skip::skip("io_uring", "cannot create a ring");
     };
     ring.mailbox.injected.lock().again = Some(|_| Some(Errno::CANCELED));
     let (file, path) = (Arc::new(tempfile::tempfile().unwrap()), Arc::<Path>::from(Path::new("0.log")));
@@ -215,7 +215,7 @@ fn an_operation_without_a_kernel_worker_runs_as_a_system_call() {
 #[test]
 fn drive_counts_each_unclaimed_result_once() {
     let Ok(ring) = Ring::new(8, false) else {
-        return super::skip::skip("io_uring", "cannot create a ring");
+        return crate::skip::skip("io_uring", "cannot create a ring");
     };
     let file = Arc::new(tempfile::tempfile().unwrap());
     let [claimed, _unclaimed] = [0, 1].map(|at| ring.queue(write(&file, at, Bytes::from_static(b"x"))));
