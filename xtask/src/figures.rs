@@ -33,7 +33,12 @@ const OWN_PARTS: &[Part] = &[
         // The rendered page keeps the other sections.
         copy(&workspace::root().join(OWN), &f.out.join("figures.md"))?;
         f.bench("")?;
-        f.copy_to_docs("figures.md").and(f.copy_to_docs("throughput.svg"))
+        page::replace_from(
+            &workspace::root().join(OWN),
+            "\n## Backends\n",
+            &shell::text(&f.out.join("figures.md"))?,
+        )?;
+        f.copy_to_docs("throughput.svg")
     }),
     ("broker", |f| {
         let table = f.bench_table("broker", &format!("--scenarios broker-kafka {}", rivals::BROKER_FLAGS))?;

@@ -26,6 +26,7 @@ mod s3;
 mod semver;
 mod shell;
 mod simulate;
+mod speed;
 mod test_program;
 #[cfg(test)]
 mod test_sample;
@@ -74,6 +75,8 @@ enum Task {
     Replay(replay::Args),
     /// Benchmark kseg against other logs, SQLite and Kafka
     Rivals(rivals::Args),
+    /// Compare the speed with the latest release, and fail on a clear loss of over 10 % (needs an idle machine)
+    Speed(speed::Args),
     /// Check project conventions: layers, manifests, READMEs, paths, locks, test names and .gitignore
     Tidy,
 }
@@ -102,6 +105,7 @@ fn main() -> ExitCode {
         Task::Release { .. } => workspace::load().and_then(|workspace| release::dry_run(&workspace)),
         Task::Replay(args) => replay::run(args),
         Task::Rivals(args) => rivals::run(args),
+        Task::Speed(args) => speed::run(args),
         Task::Tidy => tidy::check(),
     };
     match outcome {

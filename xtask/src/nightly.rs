@@ -6,18 +6,19 @@
 mod mutants;
 mod references;
 
+use std::ops::Range;
 use std::process::Command;
 use std::time::Instant;
 
 use clap::builder::{PossibleValue, PossibleValuesParser, TypedValueParser};
 
-use self::Schedule::{Always, Night, OnRequest};
+use self::Schedule::{Always, Night};
 use crate::conformance::Selection;
 use crate::test_program::TestProgram;
 use crate::workspace::{LIBRARIES, Workspace};
 use crate::{
     Outcome, backends, ci, conformance, crash, fuzz, loom, portable, power_cut, release, rivals, semver,
-    shell, workspace,
+    shell, speed, workspace,
 };
 
 #[derive(clap::Args)]
@@ -74,6 +75,10 @@ pub(crate) struct Args {
 /// The release before the one in `kafka/pom.xml`.
 const OLDER_KAFKA: &str = "4.3.1";
 
+const STORE_SEEDS: u64 = 10_000;
+/// The seed from which the simulated store repairs itself.
+const FIRST_UNATTENDED_SEED: u64 = 1_000_000_000;
+
 /// The number of nights after which the schedule repeats.
 const NIGHTS: u64 = 7;
 
@@ -82,7 +87,6 @@ const NIGHTS: u64 = 7;
 enum Schedule {
     Always,
     Night(u64),
-    OnRequest,
 }
 
 struct Part {
@@ -126,8 +130,14 @@ const PARTS: &[Part] = &[
     Part {
         name: "simulation",
         schedule: Always,
-        about: "10,000 seeds of the store, which must reach every rare path, and 1,000 of the archive and the forwarder",
+        about: "10,000 seeds of each kind of store, and 1,000 of the archive and the forwarder",
         run: simulation,
+    },
+    Part {
+        name: "rare-paths",
+        schedule: Night(1),
+        about: "10,000 seeds of the store reach every rare path",
+        run: rare_paths,
     },
     Part {
         name: "simulation-mutants",
@@ -162,7 +172,7 @@ const PARTS: &[Part] = &[
     },
     Part {
         name: "loom-example",
-        schedule: Night(2),
+        schedule: Always,
         about: "the example of docs/loom.md",
         run: |o| loom::example(&o.workspace),
     },
@@ -240,7 +250,7 @@ const PARTS: &[Part] = &[
     },
     Part {
         name: "msrv",
-        schedule: Night(4),
+        schedule: Always,
         about: "the published crates compile with the minimum Rust version",
         run: |_| ci::msrv(),
     },
@@ -252,7 +262,7 @@ const PARTS: &[Part] = &[
     },
     Part {
         name: "semver",
-        schedule: Night(4),
+        schedule: Always,
         about: "the library APIs are compatible with every release",
         run: |o| install("semver-checks").and_then(|()| semver::check(&o.workspace, semver::BASELINES)),
     },
@@ -292,7 +302,19 @@ const PARTS: &[Part] = &[
         about: "the comparison with other logs (needs Java and strace)",
         run: |_| rivals::verify(),
     },
-    Part { name: "bench", schedule: Night(6), about: "the full benchmarks", run: bench },
+    Part {
+        name: "speed",
+        schedule: Always,
+        about: "no hot path is clearly over 10 % slower than in the latest release",
+        run: |_| speed::check(),
+    },
+    Part {
+        name: "advisories",
+        schedule: Night(6),
+        about: "no dependency has a security advisory (needs GitHub)",
+        run: |_| shell::run(&mut shell::cargo(["deny", "--locked", "check", "advisories"])),
+    },
+    Part { name: "bench", schedule: Night(6), about: "every benchmark gives the right results", run: bench },
     Part {
         name: "references",
         schedule: Night(6),
@@ -305,7 +327,7 @@ const PARTS: &[Part] = &[
         about: "the release dry run",
         run: |o| release::dry_run(&o.workspace),
     },
-    Part { name: "mutants", schedule: OnRequest, about: "mutation testing", run: mutants::run },
+    Part { name: "mutants", schedule: Night(0), about: "mutation testing", run: mutants::run },
 ];
 
 /// Each name that `--only` still accepts, and the part that has its checks.
@@ -342,7 +364,6 @@ pub(crate) fn run(args: Args) -> Outcome {
             let schedule = match part.schedule {
                 Always => "every night".to_owned(),
                 Night(night) => format!("night {night}"),
-                OnRequest => "on request".to_owned(),
             };
             println!("{:<13} {schedule:<12} {}", part.name, part.about);
         }
@@ -438,16 +459,25 @@ fn kills(options: &Options) -> Outcome {
 }
 
 fn simulation(options: &Options) -> Outcome {
-    let mut store = vec![("KSEG_SEEDS", options.seeds(10_000))];
-    // A shortened run has too few seeds for the rarest paths.
-    store.extend((options.args.percent == 100).then(|| ("KSEG_REQUIRE_PATHS", "1".to_owned())));
-    // These seeds repeat the damage in a store that repairs itself.
-    let unattended = 1_000_000_000..1_000_000_000 + options.share(10_000);
     let mut others = optimized(&["--lib", "--tests", "simulation::"]);
+    let campaigns = store_seeds(options.seed, options.share(STORE_SEEDS));
+    let outcomes =
+        campaigns.map(|seeds| selected("store", "simulation", &[], &[("KSEG_SEEDS", format!("{seeds:?}"))]));
 
-    selected("store", "simulation", &[], &store)
-        .and(selected("store", "simulation", &[], &[("KSEG_SEEDS", format!("{unattended:?}"))]))
-        .and(shell::run(others.env("KSEG_SEEDS", options.seeds(1000))))
+    Outcome::from_iter(outcomes).and(shell::run(others.env("KSEG_SEEDS", options.seeds(1000))))
+}
+
+/// Runs all ordinary seeds whatever `--percent` says, because a sample is too small for the rarest paths.
+fn rare_paths(options: &Options) -> Outcome {
+    let [seeds, _] = store_seeds(options.seed.wrapping_add(STORE_SEEDS), STORE_SEEDS);
+    let variables = [("KSEG_SEEDS", format!("{seeds:?}")), ("KSEG_REQUIRE_PATHS", "1".to_owned())];
+    selected("store", "simulation", &["random_calls_and_faults"], &variables)
+}
+
+/// Returns `count` seeds of an ordinary store, and as many of one that repairs itself.
+fn store_seeds(seed: u64, count: u64) -> [Range<u64>; 2] {
+    let first = seed % (FIRST_UNATTENDED_SEED - count);
+    [first, FIRST_UNATTENDED_SEED + first].map(|first| first..first + count)
 }
 
 /// Runs the I/O tests under AddressSanitizer, with a nightly toolchain and a separate target directory. They
@@ -548,7 +578,7 @@ fn bench(options: &Options) -> Outcome {
 mod tests {
     use clap::Parser;
 
-    use super::{Args, NIGHTS, PARTS, Schedule, select, sets};
+    use super::{Args, NIGHTS, PARTS, Schedule, select, sets, store_seeds};
 
     #[derive(Parser)]
     struct Line {
@@ -562,21 +592,21 @@ mod tests {
     }
 
     #[test]
-    fn a_week_of_nights_runs_every_part_but_mutants() {
+    fn a_week_of_nights_runs_every_part() {
         let week =
             Vec::from_iter((100..100 + NIGHTS).flat_map(|night| selected(&format!("--night {night}"))));
 
         for part in PARTS {
-            let expected = if part.name == "mutants" {
-                0
-            } else if part.schedule == Schedule::Always {
-                7
-            } else {
-                1
-            };
+            let expected = if part.schedule == Schedule::Always { 7 } else { 1 };
             assert_eq!(week.iter().filter(|name| **name == part.name).count(), expected, "{}", part.name);
         }
         assert_eq!(selected("").len(), PARTS.len());
+    }
+
+    #[test]
+    fn both_kinds_of_store_get_other_seeds_in_each_run() {
+        assert_eq!(store_seeds(5, 200), [5..205, 1_000_000_005..1_000_000_205]);
+        assert_eq!(store_seeds(4_000_000_000, 200), [800..1000, 1_000_000_800..1_000_001_000]);
     }
 
     #[test]

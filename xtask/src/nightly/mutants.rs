@@ -39,12 +39,18 @@ const CRITICAL: &[&str] = &[
     "store/src/write/queue/*.rs",
 ];
 
+/// A scheduled run tests about eight mutants, because each takes minutes.
+const NIGHTLY_SHARDS: u64 = 300;
+
 /// Runs `cargo mutants`, which tests the package after each small change to its code.
 pub(super) fn run(options: &Options) -> Outcome {
     super::install("mutants")?;
 
     let files: Vec<&str> = options.args.file.as_deref().map_or(CRITICAL.to_vec(), |file| vec![file]);
-    let (shard, shards) = options.shard();
+    let (shard, shards) = match options.args.night {
+        Some(_) => (options.seed % NIGHTLY_SHARDS, NIGHTLY_SHARDS),
+        None => options.shard(),
+    };
     let mut cargo = shell::cargo(["mutants", "--workspace", "--no-shuffle", "--sharding", "round-robin"]);
     cargo.arg("--shard").arg(options.args.shard.clone().unwrap_or(format!("{shard}/{shards}")));
     cargo.args(files.iter().flat_map(|file| ["--file", file]));
@@ -64,7 +70,28 @@ pub(super) fn run(options: &Options) -> Outcome {
 #[cfg(test)]
 mod tests {
     use super::CRITICAL;
-    use crate::workspace;
+    use crate::{shell, workspace};
+
+    #[test]
+    fn each_excluded_method_exists() {
+        let list = format!("ls {}", CRITICAL.join(" "));
+        let paths = shell::output(shell::command("sh").args(["-c", &list])).unwrap();
+        let sources =
+            Vec::from_iter(paths.lines().map(|path| shell::text(&workspace::root().join(path)).unwrap()));
+        let settings = shell::text(&workspace::root().join(".cargo/mutants.toml")).unwrap();
+
+        let patterns = settings.replace("<.*>", "").replace(">::", "::");
+        let words = patterns.split(|letter: char| !letter.is_alphanumeric() && !"_:".contains(letter));
+        let methods = words.filter_map(|word| word.split_once("::"));
+        let exists = |&(owner, name): &(&str, &str)| {
+            let implements = |line: &str| line.starts_with("impl") && line.contains(&format!(" {owner}"));
+            sources.iter().any(|text| text.contains(&format!("fn {name}")) && text.lines().any(implements))
+        };
+
+        // An upper-case name is a variant in a match guard.
+        let stale = methods.filter(|method| method.1.starts_with(char::is_lowercase) && !exists(method));
+        assert_eq!(Vec::from_iter(stale), []);
+    }
 
     #[test]
     fn the_files_to_mutate_exist() {

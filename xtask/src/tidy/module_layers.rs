@@ -28,7 +28,7 @@ const ORDERS: &[(&str, &str)] = &[
     (
         "benches/src",
         "program > runner > report, scenarios > workload > scenario > bench > filled, fio > reference, supply > contest \
-         > details > device, environment, jvm, mapped, medium, payload, series > error, rounds, stats, usage",
+         > details > device > environment, jvm, mapped, medium, payload, series > error, rounds, stats, usage",
     ),
     (
         "io-backends/src",

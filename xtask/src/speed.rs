@@ -1,0 +1,105 @@
+//! `cargo xtask speed`: compares the hot paths of two revisions in paired rounds, and fails on a clear loss.
+
+#[path = "../../benches/src/rounds.rs"]
+mod rounds;
+#[allow(unreachable_pub, reason = "kseg-bench exports these items")]
+#[path = "../../benches/src/stats.rs"]
+mod stats;
+
+use std::fs;
+use std::path::{Path, PathBuf};
+
+use self::stats::{Summary, Verdict};
+use crate::{Outcome, semver, shell, workspace};
+
+/// The workloads of `speed/probe.rs`.
+const WORKLOADS: [&str; 6] = ["log-flush", "log-append", "commit", "stream", "lookup", "scan"];
+/// A workload fails if the whole interval of its ratio is below this.
+const RATIO_MIN: f64 = 0.9;
+const ROUNDS: u16 = 20;
+const WORKING_TREE: &str = ".";
+
+#[derive(clap::Args)]
+pub(crate) struct Args {
+    /// The revision to judge, or . for the working tree
+    #[arg(long, default_value = WORKING_TREE)]
+    candidate: String,
+    /// The revision to compare with, by default the latest release
+    #[arg(long, default_value = semver::LATEST[0], hide_default_value = true)]
+    baseline: String,
+    /// The directory to measure in (default: the target directory)
+    #[arg(long)]
+    dir: Option<PathBuf>,
+    /// Paired rounds of each workload
+    #[arg(long, default_value_t = ROUNDS, value_parser = clap::value_parser!(u16).range(6..))]
+    rounds: u16,
+}
+
+/// Compares the working tree with the latest release.
+pub(crate) fn check() -> Outcome {
+    run(Args {
+        candidate: WORKING_TREE.into(),
+        baseline: semver::LATEST[0].into(),
+        dir: None,
+        rounds: ROUNDS,
+    })
+}
+
+pub(crate) fn run(args: Args) -> Outcome {
+    let scratch = workspace::load()?.target.join("speed");
+    let programs = [build(&args.candidate, &scratch)?, build(&args.baseline, &scratch)?];
+    let dir = args.dir.unwrap_or(scratch);
+    // The writeback of the build would stall the first rounds.
+    shell::output(&mut shell::command("sync"))?;
+
+    let mut losses = Vec::new();
+    for workload in WORKLOADS {
+        let proceed = |done| done < usize::from(args.rounds);
+        let rates = rounds::paired(2, 0, proceed, |index, _| measure(&programs[index], workload, &dir))?;
+
+        let ratio = Summary::of_ratios(rates[0].clone(), rates[1].clone()).ok_or("no round has run")?;
+        println!("{workload:<12} {ratio} of the baseline's speed");
+        if ratio.against(RATIO_MIN) == Verdict::Missed {
+            losses.push(format!("{workload} is over 10 % slower than the baseline: {ratio}"));
+        }
+    }
+    if losses.is_empty() { Ok(()) } else { Err(losses.join("\n")) }
+}
+
+/// Builds the probe against `revision`, and returns the path of the program.
+fn build(revision: &str, scratch: &Path) -> Result<PathBuf, String> {
+    let root = workspace::root();
+    let (name, source) = if revision == WORKING_TREE {
+        ("probe".to_owned(), root.to_path_buf())
+    } else {
+        let commit = shell::output(shell::command("git").args(["rev-parse", "--verify", revision]))?;
+        (format!("probe-{commit:.8}"), semver::export(commit.trim(), &scratch.join(commit.trim()))?)
+    };
+
+    let probe = root.join("xtask/speed/probe.rs");
+    let mut manifest = format!(
+        "[workspace]\n[package]\nname = {name:?}\nedition = \"2024\"\n[[bin]]\nname = {name:?}\npath = {probe:?}\n[dependencies]\n"
+    );
+    for folder in ["io-backends", "log", "store"] {
+        manifest += &format!("kseg-{folder}.path = {:?}\n", source.join(folder));
+    }
+
+    // With one lock file and one target directory, both revisions have the same dependencies.
+    let package = scratch.join(&name);
+    fs::create_dir_all(&package)
+        .and_then(|()| fs::write(package.join("Cargo.toml"), manifest))
+        .and_then(|()| fs::copy(root.join("Cargo.lock"), package.join("Cargo.lock")))
+        .map_err(|error| format!("{}: {error}", package.display()))?;
+
+    let mut cargo = shell::cargo(["build", "--quiet", "--release", "--target-dir"]);
+    shell::run(cargo.arg(scratch).current_dir(&package).env("CARGO_INCREMENTAL", "0"))?;
+    Ok(scratch.join("release").join(name))
+}
+
+fn measure(program: &Path, workload: &str, parent: &Path) -> Result<f64, String> {
+    let dir = tempfile::tempdir_in(parent).map_err(|error| format!("{}: {error}", parent.display()))?;
+    let printed = shell::output(shell::command(program).arg(workload).arg(dir.path()))?;
+
+    let rate = printed.trim().parse().ok().filter(|rate: &f64| rate.is_normal());
+    rate.ok_or_else(|| format!("{workload}: expected a rate, found {printed:?}"))
+}
