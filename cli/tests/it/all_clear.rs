@@ -142,7 +142,12 @@ fn doctor_points_a_configuration_file_to_its_option() {
 #[test]
 fn doctor_finds_timestamps_in_seconds() {
     let expected = ["warning past-timestamp data/orders-0"];
-    for times in [[now() / 1000; 3], [now(), 1_600_000_000, now()], [5000; 3]] {
+    for times in [
+        [now() / 1000; 3],
+        [i32::MAX.into(), now() / 1000, now() / 1000],
+        [now(), 1_600_000_000, now()],
+        [5000; 3],
+    ] {
         let orders = Orders::with_times(&times);
         assert_eq!(findings(&orders.f, "data", 0), expected);
         assert_eq!(findings(&orders.f, "data --max-read 0", 0), expected);
