@@ -50,9 +50,9 @@ pub(crate) fn run(args: &Args, _rounds: usize) -> Result<String> {
 
     let mut lines = Vec::new();
     for (about, workload, value_len, references, subjects, ms) in [
-        ("Random 1 KiB reads", Workload::LOOKUP, 1024, &other_readers[..], &readers[..], 150),
-        ("Random 100-byte reads", Workload::LOOKUP, 100, &other_readers, &readers, 150),
-        ("One 100-byte record per write", write, 100, &other_writers, &writers, 500),
+        ("Cached lookups", Workload::LOOKUP, 1024, &other_readers[..], &readers[..], 150),
+        ("Cached lookups of 100 bytes", Workload::LOOKUP, 100, &other_readers, &readers, 150),
+        ("Small appends", write, 100, &other_writers, &writers, 500),
     ] {
         let time = Duration::from_millis(ms);
         let row =
@@ -67,7 +67,6 @@ pub(crate) fn run(args: &Args, _rounds: usize) -> Result<String> {
                 lines.push(vec![
                     about.to_owned(),
                     subject.name.to_owned(),
-                    rate(own),
                     format!("{}: {}", reference.name, rate(other)),
                     cell(ratio(own, other, |sample| sample.records_per_second)),
                 ]);
@@ -76,9 +75,9 @@ pub(crate) fn run(args: &Args, _rounds: usize) -> Result<String> {
     }
 
     Ok(summary::table(
-        "Rates are in thousands of records per second, in the page cache. The store chooses its own batches, and its topic is \
+        "Rates are in thousands of records per second, in the page cache. The [backends' figures](figures.md#backends) have the store's own rates. The store chooses its own batches, and its topic is \
          `Buffered`. See the [method](benchmark-method.md#small-operations).",
-        &["Workload", "Candidate", "Rate", "Reference", "Ratio"],
+        &["Workload", "Candidate", "Reference", "Ratio"],
         lines.into_iter(),
     ))
 }
