@@ -133,9 +133,12 @@ fn accepted_bytes_have_space_even_if_another_file_takes_the_rest() {
 
                 let accepted = log.marks().accepted();
                 assert_eq!(log.flush().map_err(|error| error.to_string()), Ok(accepted), "{what}");
-                drop((log, file));
+                drop(log);
                 assert!(std::fs::read(&path).unwrap() == bytes(0, accepted as usize), "{what}");
 
+                // Removing the filler frees nothing while a child that another test has just forked has its descriptor.
+                file.set_len(0).unwrap();
+                file.sync_all().unwrap();
                 std::fs::remove_file(&path).unwrap();
                 std::fs::remove_file(&filler).unwrap();
                 backend.names().sync_dir(disk.path()).unwrap();

@@ -1,7 +1,9 @@
 //! The number of backend calls per operation.
 
+use std::ops::RangeInclusive;
 use std::path::Path;
 use std::sync::Arc;
+use std::time::Instant;
 
 use bytes::Bytes;
 use kseg_io_backends::{Appender, Backend, Call, Gather, Metered, Op, OpenHow, StdBackend, appender};
@@ -37,8 +39,10 @@ fn only_grouped_appends_preallocate_and_share_writes() {
     let metered = Arc::new(Metered::new(uring));
     let log = appender(metered.open(&dir.path().join("0.log"), OpenHow::Create).unwrap(), 0).unwrap();
     let mut expected = Vec::new();
-    let mut round = |count: u32| {
+    // Returns the number of reservations.
+    let mut round = |count: u64, writes: RangeInclusive<u64>| {
         metered.reset();
+        let start = Instant::now();
         for index in 0..count {
             let batch = vec![(index ^ count) as u8; 4100];
             log.append(Bytes::from(batch.clone()).into()).unwrap();
@@ -48,27 +52,33 @@ fn only_grouped_appends_preallocate_and_share_writes() {
             assert!(seen[..expected.len()] == expected[..]);
         }
         assert_eq!(log.flush().unwrap(), expected.len() as u64);
-        assert!(std::fs::read(log.file().path()).unwrap() == expected);
+
+        // The appender's timer writes bytes that have waited for 30 ms, as they can on a busy machine.
+        let timed_writes = start.elapsed().as_millis() as u64 / 30;
+        let allowed = *writes.start()..=count.min(writes.end() + timed_writes);
         let calls = |call| metered.calls(call, "log").calls;
-        (calls(Call::Write), calls(Call::Reserve), calls(Call::Flush))
+        assert!(allowed.contains(&calls(Call::Write)), "{} is outside {allowed:?}", calls(Call::Write));
+        assert_eq!(calls(Call::Flush), 1);
+        assert!(std::fs::read(log.file().path()).unwrap() == expected);
+        calls(Call::Reserve)
     };
     for _ in 0..20 {
-        assert_eq!(round(1), (1, 0, 1));
+        assert_eq!(round(1, 1..=1), 0);
     }
-    assert_eq!(round(64), (64, 0, 1), "the first group is not buffered");
+    // The first group is not buffered.
+    assert_eq!(round(64, 64..=64), 0);
     // 64 times 4100 bytes, in calls of less than 64 KiB.
-    assert_eq!(round(64), (5, 1, 1));
-    assert_eq!(round(63), (4, 1, 1));
-    assert_eq!(round(1), (1, 0, 1));
-    assert_eq!(round(64), (64, 0, 1), "a single append turned buffering off");
+    assert_eq!(round(64, 5..=5), 1);
+    assert_eq!(round(63, 4..=4), 1);
+    // A single append turns buffering off.
+    assert_eq!(round(1, 1..=1), 0);
+    assert_eq!(round(64, 64..=64), 0);
     // After this much data without a flush, appends are written immediately.
-    assert_eq!(round(2), (1, 1, 1));
-    let (writes, ..) = round(300);
-    assert!((2..=46).contains(&writes), "{writes}");
-    let (writes, ..) = round(3);
-    assert_eq!(writes, 3);
+    assert_eq!(round(2, 1..=1), 1);
+    round(300, 2..=46);
+    round(3, 3..=3);
     // Buffering is bounded even if no flush comes.
-    round(64);
+    round(64, 1..=64);
     let begin = log.marks().accepted();
     for _ in 0..600 {
         log.append(Bytes::from(vec![1; 4100]).into()).unwrap();
