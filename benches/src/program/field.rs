@@ -194,8 +194,7 @@ mod tests {
 
             let replaced = (0..runs).filter(replaces).count() as u64;
 
-            println!("noise {noise:.2}: {replaced} of {runs}");
-            assert!(replaced * 50 <= runs);
+            assert!(replaced * 50 <= runs, "noise {noise:.2}: {replaced} of {runs}");
         }
     }
 
@@ -208,8 +207,7 @@ mod tests {
 
             let found = (0..runs).filter(finds).count() as u64;
 
-            println!("noise {noise:.2}: {found} of {runs}");
-            assert!(found * 3 >= runs * 2);
+            assert!(found * 3 >= runs * 2, "noise {noise:.2}: {found} of {runs}");
         }
     }
 
