@@ -251,6 +251,7 @@ pub(crate) fn continuous(run: &Run, scenario: &Scenario) -> Option<Table> {
     }
     let steady: Cell = |c| match c.series().iter().map(Series::drifting).collect::<Option<Vec<_>>>() {
         None => "too short".into(),
+        Some(rounds) if rounds.is_empty() => "-".into(),
         Some(rounds) => match rounds.iter().find(|drifting| !drifting.is_empty()) {
             Some(drifting) => format!("no: {}", drifting.join(", ")),
             None => "yes".into(),
