@@ -265,8 +265,9 @@ impl Scan {
             let undecoded = |error: DecodeError| {
                 if error.is_limit() {
                     crate::Error::local(format!(
-                        "{}: {error}; the records were not checked",
-                        chunk.path.display()
+                        "{}: the block at position {}: {error}; the records were not checked",
+                        chunk.path.display(),
+                        chunk.position
                     ))
                 } else {
                     damaged(&error)

@@ -232,8 +232,12 @@ impl DataDir {
 
 /// Fails if a rotated segment is missing from the log. New records would reuse its offsets, and compaction would merge across it.
 fn check_not_rotated(backend: &dyn Backend, folder: &Path) -> Result<()> {
-    // The open creates a missing folder, and reports an unreadable one.
-    let report = verify::single_file::rotated_segments(backend, folder).unwrap_or_default();
+    let report = match verify::single_file::rotated_segments(backend, folder) {
+        // The open creates a missing folder.
+        Err(error) if error.kind() == std::io::ErrorKind::NotFound => return Ok(()),
+        report => report.map_err(kseg_log::Error::from)?,
+    };
+
     match report.findings.into_iter().find(|finding| finding.severity == verify::Severity::Error) {
         Some(finding) => Err(Error::invalid(&finding.path, finding.message)),
         None => Ok(()),

@@ -62,6 +62,19 @@ pub(crate) struct InvalidData {
     pub(crate) remedy: Option<String>,
 }
 
+impl InvalidData {
+    fn in_batch(path: &Path, position: u64, offset: Option<i64>, message: String) -> Box<InvalidData> {
+        Box::new(InvalidData {
+            path: path.to_owned(),
+            position: Some(position),
+            offset,
+            line: None,
+            message,
+            remedy: None,
+        })
+    }
+}
+
 impl Error {
     /// Creates an error about a whole file or directory.
     pub(crate) fn invalid(path: &Path, message: impl Into<String>) -> Error {
@@ -118,26 +131,12 @@ impl Error {
         };
 
         let message = format!("{newer}; use a newer kseg");
-        Error::InvalidData(Box::new(InvalidData {
-            path: path.to_owned(),
-            position: Some(position),
-            offset,
-            line: None,
-            message,
-            remedy: None,
-        }))
+        Error::InvalidData(InvalidData::in_batch(path, position, offset, message))
     }
 
     fn limit(path: &Path, position: u64, offset: Option<i64>, cause: impl fmt::Display) -> Error {
         let message = format!("{cause}; the rest of the batch was not read and not checked");
-        Error::Limit(Box::new(InvalidData {
-            path: path.to_owned(),
-            position: Some(position),
-            offset,
-            line: None,
-            message,
-            remedy: None,
-        }))
+        Error::Limit(InvalidData::in_batch(path, position, offset, message))
     }
 
     /// Adds advice to an error about invalid data, unless it already has some.

@@ -70,9 +70,9 @@ impl RotatedSegment {
             if entry.kind == Kind::Dir {
                 let folder = dir.join(&entry.name);
                 let moved = backend.names().list(&folder).unwrap_or_default();
-                found.extend(moved.iter().filter_map(|file| Self::of(backend, dir, &folder, file)));
+                found.extend(moved.iter().filter_map(|file| Self::of(dir, &folder, file)));
             } else {
-                found.extend(Self::of(backend, dir, dir, entry));
+                found.extend(Self::of(dir, dir, entry));
             }
         }
         if found.is_empty() {
@@ -83,11 +83,13 @@ impl RotatedSegment {
         let files = BTreeSet::from_iter(
             names.filter(|name| name.suffix == Suffix::None).map(|name| (name.kind, name.offset)),
         );
+        let sizes = BTreeMap::from_iter(entries.iter().map(|entry| (dir.join(&entry.name), entry.len)));
         let mut counts = BTreeMap::new();
         for rotated in &found {
             *counts.entry(rotated.base).or_insert(0) += 1;
         }
         for rotated in &mut found {
+            rotated.original_size = sizes.get(&rotated.original).copied().unwrap_or(0);
             rotated.state = rotated.read_state(backend, dir, &files);
             rotated.has_other_parts = counts[&rotated.base] > 1;
         }
@@ -129,7 +131,7 @@ impl RotatedSegment {
         }
     }
 
-    fn of(backend: &dyn Backend, dir: &Path, folder: &Path, entry: &Entry) -> Option<RotatedSegment> {
+    fn of(dir: &Path, folder: &Path, entry: &Entry) -> Option<RotatedSegment> {
         let (digits, rest) = entry.name.to_str()?.split_at_checked(DIGITS)?;
         let is_own =
             rest == ".log" && folder == dir || rest.split('.').any(|part| OWN_SUFFIXES.contains(&part));
@@ -141,13 +143,12 @@ impl RotatedSegment {
 
         let base = Offset::new(digits.parse().ok()?);
         let original = dir.join(file_name(base, FileKind::Log, Suffix::None));
-        let original_size = backend.names().stat(&original).ok().flatten().map_or(0, |stat| stat.len);
         Some(RotatedSegment {
             path: folder.join(&entry.name),
             base,
             size: entry.len,
             original,
-            original_size,
+            original_size: 0,
             state: State::Missing,
             has_other_parts: false,
         })

@@ -161,7 +161,8 @@ impl<'a> Walk<'a> {
 
         match find(self.decodable(position, header)?) {
             Err(error) if error.is_limit() => {
-                Err(IoError::new("decode", self.scanner.path(), io::Error::other(error)))
+                Err(IoError::new("decode", self.scanner.path(), io::Error::other(error))
+                    .with_range(position, header.size() as u64))
             }
             found => Ok(found.unwrap_or(None)),
         }
