@@ -257,9 +257,8 @@ impl Attached for Uploader {
         self.archive.check_outside(store.path())?;
         let this = self.clone();
         let thread = spawn("kseg-upload", move || this.run(store));
-        *self.thread.lock() = Some(
-            thread.map_err(|error| Error::local(format!("failed to start the upload thread: {error}")))?,
-        );
+        *self.thread.lock() =
+            Some(thread.map_err(|error| Error::of_system("failed to start the upload thread", &error))?);
 
         let deadline = Instant::now() + CLAIM_WAIT / self.uploads.wait_divisor;
         let mut state = self.shared.state.lock();

@@ -67,7 +67,7 @@ impl<T> Drop for Pending<T> {
 impl Bucket {
     pub(crate) fn new(location: Location) -> Result<Bucket> {
         let executor = Executor::new()
-            .map_err(|error| Error::local(format!("failed to start the archive's threads: {error}")))?;
+            .map_err(|error| Error::of_system("failed to start the archive's threads", &error))?;
         Ok(Bucket {
             location: Arc::new(location),
             tables: Arc::default(),

@@ -90,6 +90,11 @@ impl Error {
         }
     }
 
+    /// Creates a local error that has the kind of `cause`.
+    pub(crate) fn of_system(context: impl std::fmt::Display, cause: &std::io::Error) -> Error {
+        Error::Local(kseg_store::Error::with_context(context, cause))
+    }
+
     pub(crate) fn local(error: impl Into<Box<dyn std::error::Error + Send + Sync>>) -> Error {
         Error::Local(kseg_store::Error::Storage(error.into().into()))
     }

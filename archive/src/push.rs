@@ -58,7 +58,7 @@ impl Archive {
             kseg_store::Error::InvalidInput { message } => Error::InvalidInput(message),
             other => other.into(),
         })?;
-        let dir = dir.canonicalize().map_err(|error| Error::local(format!("{}: {error}", dir.display())))?;
+        let dir = dir.canonicalize().map_err(|error| Error::of_system(dir.display(), &error))?;
         self.check_outside(&dir)?;
         let resolver =
             ConfigResolver::read(&*backend, &dir, &ConfigSources::default()).map_err(Error::local)?;

@@ -71,6 +71,12 @@ impl Error {
     pub(crate) fn with_kind(kind: ErrorKind, message: impl fmt::Display) -> Error {
         Error::storage(Message { kind, text: message.to_string() })
     }
+
+    /// Creates an [`Error::Storage`] with the kind of `cause`, and `context` before its message.
+    #[doc(hidden)]
+    pub fn with_context(context: impl fmt::Display, cause: &io::Error) -> Error {
+        Error::with_kind(kind_of(cause), format_args!("{context}: {cause}"))
+    }
 }
 
 #[derive(Debug)]
@@ -112,12 +118,10 @@ fn kind_of(error: &(dyn StdError + 'static)) -> ErrorKind {
         Some(ReadError::ReplayNeeded { .. }) => return ErrorKind::ReopenRequired,
         _ => {}
     }
-    // A flush that finds no descriptor leaves the log usable.
-    if let Some(kseg_log::Error::NotDurable { cause, .. }) = error.downcast_ref()
-        && kind_of_text(cause) == ErrorKind::ProcessLimit
-    {
-        return ErrorKind::ProcessLimit;
+    if let Some(number) = error.downcast_ref().and_then(io::Error::raw_os_error) {
+        return kind_of(&IoError::new("", "", io::Error::from_raw_os_error(number)));
     }
+
     // The cleaner's `source` skips the error that it wraps.
     let class = match error.downcast_ref::<kseg_cleaner::Error>() {
         Some(kseg_cleaner::Error::Log(error)) => ErrorClass::of(error),
@@ -125,18 +129,7 @@ fn kind_of(error: &(dyn StdError + 'static)) -> ErrorKind {
         Some(kseg_cleaner::Error::Io(error)) => ErrorClass::of(error),
         _ => ErrorClass::of(error),
     };
-    match class {
-        ErrorClass::Other if error.source().is_none() => kind_of_text(&error.to_string()),
-        class => kind_of_class(class),
-    }
-}
-
-/// Returns the kind of an error whose message ends with that of an operating system error.
-fn kind_of_text(text: &str) -> ErrorKind {
-    let number = text.strip_suffix(')').and_then(|text| text.rsplit_once("(os error ")?.1.parse().ok());
-    number.map_or(ErrorKind::Other, |number| {
-        kind_of_class(ErrorClass::of(&IoError::new("", "", io::Error::from_raw_os_error(number))))
-    })
+    kind_of_class(class)
 }
 
 pub(crate) fn kind_of_class(class: ErrorClass) -> ErrorKind {

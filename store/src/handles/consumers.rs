@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use kseg_log::TopicPartition;
-use kseg_log::store_api::StoreLog;
+use kseg_log::store_api::{StoreLog, ensure_durable_async};
 
 use crate::handles::store::Shared;
 use crate::tasks::worker::Lane;
@@ -51,7 +51,7 @@ impl Partition {
     /// Saves a checked position on which the caller has a lease.
     pub(crate) async fn save_leased(&self, key: String, next_offset: u64) -> Result<()> {
         if !self.is_durable_below(next_offset) {
-            self.log().durability()?.await?;
+            ensure_durable_async(self.log()).await?;
         }
         save_async(&self.store, key, next_offset).await
     }

@@ -444,7 +444,7 @@ fn start_scheduler() -> Result<Arc<dyn Scheduler>> {
         return Ok(ManualScheduler::new(Arc::new(ManualClock::new(0))));
     }
     Ok(ThreadScheduler::start()
-        .map_err(|error| Error::storage(format!("failed to start a background thread: {error}")))?)
+        .map_err(|error| Error::with_context("failed to start a background thread", &error))?)
 }
 
 /// Resolves `path` once, so that the store is not affected if the working directory changes.

@@ -3,6 +3,7 @@
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 
+use kseg_io_backends::env::simulation::block_on;
 use kseg_io_backends::{Backend, Call, Fault, Faulty, Moment, Watched};
 use kseg_store::{Error, ErrorKind, Partition, Record, Result, Store, TopicConfig};
 
@@ -174,5 +175,33 @@ fn background_errors_keep_the_kind_of_their_cause() {
             });
             assert_eq!(errors[0].kind(), expected, "{errors:?}");
         }
+    });
+}
+
+#[test]
+fn the_text_of_an_error_does_not_select_its_kind() {
+    let full = std::io::Error::from_raw_os_error(Fault::ENOSPC);
+    let text: Box<dyn std::error::Error + Send + Sync> = format!("no topic is named {full}").into();
+
+    assert_eq!(Error::Storage(text.into()).kind(), ErrorKind::Other);
+    assert_eq!(Error::Storage(Arc::new(full)).kind(), ErrorKind::DiskFull);
+}
+
+#[test]
+fn an_awaited_flush_without_a_descriptor_requires_no_reopening() {
+    simulated(|| {
+        let (backend, store, partition) = faulty();
+        store.topic_with("t", TopicConfig::new().durability(kseg_store::Durability::Buffered)).unwrap();
+        let append_and_save = || {
+            let offset = partition.append(Record::new([1; 4000])).unwrap().wait().unwrap();
+            block_on(partition.save_position_async("reader", offset + 1))
+        };
+
+        // The first flush after a roll opens the producer snapshot.
+        backend.inject(Fault::on(Call::SyncFile).role("snapshot").always().error(Fault::EMFILE));
+        assert_eq!(kind((0..300).try_for_each(|_| append_and_save())), ErrorKind::ProcessLimit);
+
+        backend.clear();
+        append_and_save().unwrap();
     });
 }

@@ -31,7 +31,9 @@ use std::task::{Context, Poll, Waker};
 use std::time::Duration;
 
 use kseg_format::Offset;
+use kseg_io_backends::IoError;
 
+use crate::error::class::ErrorClass;
 use crate::error::{Error, Result};
 use crate::kafka::partition::{Inner, Log};
 use crate::runtime::scheduler::Scheduler;
@@ -72,12 +74,46 @@ struct Waiter {
     woken: AtomicBool,
 }
 
+/// The reason why handles have failed.
+#[derive(Debug)]
+struct Refusal {
+    message: String,
+    /// The call that lacked a descriptor or memory. The log then stays usable.
+    shortage: Option<IoError>,
+}
+
+impl Refusal {
+    fn new(cause: &impl fmt::Display) -> Arc<Self> {
+        Arc::new(Refusal { message: cause.to_string(), shortage: None })
+    }
+
+    fn of_flush(error: &Error) -> Arc<Self> {
+        let shortage = match error {
+            Error::Io(io) | Error::Segment { source: kseg_segment::Error::Io(io), .. }
+                if ErrorClass::of(error) == ErrorClass::ProcessLimit =>
+            {
+                Some(copy_of(io))
+            }
+            _ => None,
+        };
+        Arc::new(Refusal { message: error.to_string(), shortage })
+    }
+}
+
+fn copy_of(error: &IoError) -> IoError {
+    let source = error
+        .io_error()
+        .raw_os_error()
+        .map_or_else(|| error.kind().into(), std::io::Error::from_raw_os_error);
+    IoError::new(error.op(), error.path(), source)
+}
+
 #[derive(Debug, Default)]
 struct CommitState {
     /// Unresolved handles by end offset and ID, each with its waker if it is being awaited.
     pending: BTreeMap<(Offset, u64), Option<Waker>>,
     /// Failed handles by ID, with the cause.
-    refused: BTreeMap<u64, Arc<str>>,
+    refused: BTreeMap<u64, Arc<Refusal>>,
     last_id: u64,
     flushing: bool,
     /// Threads that wait for the end of a flush.
@@ -185,7 +221,7 @@ impl FlushPacing {
 impl CommitState {
     /// Completes the handles that end at or below `durable`. If `not` is set, fails the remaining handles
     /// that end above its offset. Returns the wakers to call.
-    fn settle(&mut self, durable: Offset, not: Option<(Offset, Arc<str>)>) -> Vec<Waker> {
+    fn settle(&mut self, durable: Offset, not: Option<(Offset, Arc<Refusal>)>) -> Vec<Waker> {
         let later = self.pending.split_off(&(durable.next(), 0));
         let served = std::mem::replace(&mut self.pending, later);
         let mut woken: Vec<Waker> = served.into_values().flatten().collect();
@@ -217,7 +253,7 @@ impl Inner {
     }
 
     /// Resolves handles with [`CommitState::settle`] and wakes their waiters.
-    fn settle(&self, not: Option<(Offset, Arc<str>)>) {
+    fn settle(&self, not: Option<(Offset, Arc<Refusal>)>) {
         let mut table = self.group_commit.table.lock();
         let wakers = self.settle_in(&mut table, not);
         let waiting = std::mem::take(&mut table.waiting);
@@ -227,7 +263,7 @@ impl Inner {
     }
 
     /// Like [`settle`](Self::settle), but returns the wakers instead of calling them.
-    fn settle_in(&self, table: &mut CommitState, not: Option<(Offset, Arc<str>)>) -> Vec<Waker> {
+    fn settle_in(&self, table: &mut CommitState, not: Option<(Offset, Arc<Refusal>)>) -> Vec<Waker> {
         // Read under the table lock. A value from before a truncation could wrongly complete newer handles.
         let durable = self.marks.read().durable;
         table.settle(durable, not)
@@ -240,12 +276,12 @@ impl Inner {
 
     /// Fails the handles that end above `to` and are not yet durable. Call this before truncating to `to`.
     pub(crate) fn settle_cut(&self, to: Offset) {
-        self.settle(Some((to, "the records were truncated before a flush completed".into())));
+        self.settle(Some((to, Refusal::new(&"the records were truncated before a flush completed"))));
     }
 
     /// Fails all handles that are not yet durable.
     pub(crate) fn settle_failed(&self, cause: &impl fmt::Display) {
-        self.settle(Some((Offset::ZERO, cause.to_string().into())));
+        self.settle(Some((Offset::ZERO, Refusal::new(cause))));
     }
 
     /// Flushes as the leader, and returns the wakers that the caller must call. No other group flush may be running.
@@ -257,7 +293,7 @@ impl Inner {
         self.group_commit.gather(pace);
         let begun = Moment::now();
         let result = self.flush_to(self.log_end(), false);
-        let not = result.as_ref().err().map(|error| (Offset::ZERO, error.to_string().into()));
+        let not = result.as_ref().err().map(|error| (Offset::ZERO, Refusal::of_flush(error)));
         let mut table = self.group_commit.table.lock();
         table.flushing = false;
         table.gathering = None;
@@ -418,11 +454,24 @@ impl FlushHandle {
     /// The flush error if this thread's flush failed. Otherwise [`Error::NotDurable`] if durability cannot be
     /// confirmed.
     pub fn wait(self) -> Result<()> {
-        self.wait_for()
+        self.log.wait_until(|table| self.answer(table))
     }
 
+    /// Works like [`wait`](Self::wait), but reports a shortage in the same way whichever thread has flushed.
     pub(crate) fn wait_for(&self) -> Result<()> {
-        self.log.wait_until(|table| self.answer(table))
+        self.log.wait_until(|table| self.answer(table)).map_err(|error| self.with_shortage(error))
+    }
+
+    /// Replaces this handle's [`Error::NotDurable`] with the error of the flush, if that only lacked a resource.
+    #[cold]
+    pub(crate) fn with_shortage(&self, error: Error) -> Error {
+        let table = self.log.group_commit.table.lock();
+        let shortage = table.refused.get(&self.id).and_then(|refusal| refusal.shortage.as_ref());
+
+        match (error, shortage) {
+            (Error::NotDurable { .. }, Some(shortage)) => Error::Io(copy_of(shortage)),
+            (error, _) => error,
+        }
     }
 
     /// Returns the result if the handle has completed, or `None` if it is still pending.
@@ -442,7 +491,7 @@ impl FlushHandle {
 
     /// Returns the result of a resolved handle.
     fn given(&self, table: &CommitState) -> Result<()> {
-        table.refused.get(&self.id).map_or(Ok(()), |cause| Err(self.not(cause)))
+        table.refused.get(&self.id).map_or(Ok(()), |refusal| Err(self.not(&refusal.message)))
     }
 
     /// Returns the result of a pending handle, if the log's state already determines it.
