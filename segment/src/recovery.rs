@@ -1,5 +1,6 @@
 //! Segment recovery: validates the batches, finds where the valid data ends and rebuilds the indexes.
 
+mod move_tail;
 pub(crate) mod persist;
 pub(crate) mod resume;
 pub(crate) mod truncate_torn_tail;

@@ -226,7 +226,7 @@ impl PowerLoss {
 
     /// Makes the disk full once [`calls`](Self::calls) reaches the given total, until the total is raised.
     ///
-    /// A write or preallocation then fails with `ENOSPC` if it ends after the file's last allocated sector. Setting the length
+    /// A write or preallocation then fails with `ENOSPC` if it extends the file's range of allocated sectors. Setting the length
     /// releases the sectors after it, and another process takes them. Directory changes need no space.
     ///
     /// With [`Faulty::set_space`](crate::Faulty::set_space), writes to preallocated space fail too, as on a copy-on-write

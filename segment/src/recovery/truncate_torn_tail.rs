@@ -277,7 +277,7 @@ pub(super) fn each_chunk<F: ReadAt + ?Sized>(
     Ok(at)
 }
 
-fn is_zero(bytes: &[u8]) -> bool {
+pub(super) fn is_zero(bytes: &[u8]) -> bool {
     bytes.iter().all(|&b| b == 0)
 }
 

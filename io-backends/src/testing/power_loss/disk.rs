@@ -52,8 +52,8 @@ pub(super) struct File {
     pending: Vec<Change>,
     /// Length with everything pending applied.
     len: u64,
-    /// The end of the bytes that have space. Holes count as allocated.
-    allocated: u64,
+    /// The bytes that have space. Holes between them count as allocated.
+    allocated: Range<u64>,
     mapped: bool,
     /// The sectors that are clean in the cache although a sync failed to write them.
     unwritten: BTreeSet<u64>,
@@ -277,6 +277,12 @@ fn apply(names: &mut BTreeMap<OsString, Id>, change: &[(OsString, Option<Id>)]) 
     }
 }
 
+/// Returns the size of the sectors that hold `bytes`.
+fn space_for(bytes: &Range<u64>) -> u64 {
+    let sectors = bytes.end.div_ceil(SECTOR as u64) - bytes.start / SECTOR as u64;
+    sectors.saturating_mul(SECTOR as u64)
+}
+
 impl File {
     fn new(handle: Arc<dyn RawFile>, contents: Vec<u8>) -> Self {
         let len = contents.len() as u64;
@@ -285,7 +291,7 @@ impl File {
             durable: contents,
             pending: Vec::new(),
             len,
-            allocated: len,
+            allocated: 0..len,
             mapped: false,
             unwritten: BTreeSet::new(),
             unallocated: BTreeSet::new(),
@@ -294,12 +300,11 @@ impl File {
     }
 
     pub(super) fn needed_space(&self, op: &Op) -> u64 {
-        let sectors = self.allocated_after(op).div_ceil(SECTOR as u64);
-        sectors.saturating_mul(SECTOR as u64).saturating_sub(self.used_space())
+        space_for(&self.allocated_after(op)).saturating_sub(self.used_space())
     }
 
     fn used_space(&self) -> u64 {
-        self.allocated.next_multiple_of(SECTOR as u64)
+        space_for(&self.allocated)
     }
 
     /// Records the space that a successful `op` has taken or released.
@@ -307,15 +312,17 @@ impl File {
         self.allocated = self.allocated_after(op);
     }
 
-    fn allocated_after(&self, op: &Op) -> u64 {
-        match op {
-            Op::Write { at, data, .. } if !data.is_empty() => {
-                self.allocated.max(at.saturating_add(data.len()))
-            }
-            Op::Reserve { range, .. } if !range.is_empty() => self.allocated.max(range.end),
-            Op::SetLen { len } => self.allocated.min(*len),
-            _ => self.allocated,
-        }
+    fn allocated_after(&self, op: &Op) -> Range<u64> {
+        let Range { start, end } = self.allocated;
+        let added = match op {
+            Op::Write { at, data, .. } if !data.is_empty() => *at..at.saturating_add(data.len()),
+            Op::Reserve { range, .. } if !range.is_empty() => range.clone(),
+            Op::SetLen { len } if *len <= start => return 0..0,
+            Op::SetLen { len } => return start..end.min(*len),
+            _ => return start..end,
+        };
+
+        if start == end { added } else { start.min(added.start)..end.max(added.end) }
     }
 
     pub(super) fn write(&mut self, at: u64, bytes: Vec<u8>, through: bool) {

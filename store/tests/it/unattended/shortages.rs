@@ -2,7 +2,7 @@
 
 use std::sync::atomic::{AtomicU64, Ordering};
 
-use kseg_io_backends::{Call, Fault, Faulty};
+use kseg_io_backends::{Call, Fault, Faulty, Loss};
 use kseg_store::{Durability, ErrorKind, Health, Result};
 
 use super::*;
@@ -109,26 +109,54 @@ fn nearly_full(disk: &Arc<PowerLoss>) -> Arc<PowerLoss> {
     disk.clone()
 }
 
-/// This is the expected failure of `docs/simulation.md`.
+fn contents(disk: &PowerLoss, path: &str) -> Option<Vec<u8>> {
+    disk.names().read(path.as_ref(), u64::MAX).unwrap()
+}
+
+/// Returns the bytes of the first segment and of its `.cut` files, without the zeros at the end.
+fn preserved_bytes(disk: &PowerLoss) -> Vec<u8> {
+    let mut bytes = contents(disk, FIRST_SEGMENT).unwrap();
+    let start = bytes.len();
+
+    for suffix in ["cut", "cut.1"] {
+        let saved = contents(disk, &format!("{FIRST_SEGMENT}.{suffix}")).unwrap_or_default();
+        bytes.resize(bytes.len().max(start + saved.len()), 0);
+        bytes[start..].iter_mut().zip(saved).for_each(|(byte, saved)| *byte |= saved);
+    }
+
+    bytes.truncate(bytes.iter().rposition(|&byte| byte != 0).unwrap() + 1);
+    bytes
+}
+
+fn with_torn_job(offset: usize) -> Arc<PowerLoss> {
+    let crashed = with_unsynced_jobs();
+    edit(&*crashed, FIRST_SEGMENT, offset, |batch| batch[4000..6000].fill(0));
+    crashed.names().sync_file(FIRST_SEGMENT.as_ref()).unwrap();
+    crashed
+}
+
 #[test]
-#[should_panic(expected = "torn writes were kept")]
 fn torn_writes_on_a_full_disk_do_not_become_damage() {
     simulated(|| {
         for torn in [2, 5] {
-            let crashed = with_unsynced_jobs();
-            edit(&*crashed, FIRST_SEGMENT, torn, |batch| batch[4000..6000].fill(0));
+            let crashed = with_torn_job(torn);
+            let expected = preserved_bytes(&crashed);
 
             let store = open(&nearly_full(&killed(&crashed)));
             let report = store.recovery().to_string();
-            assert!(report.contains("truncated"), "torn writes were kept: {report}");
+            assert!(report.contains("truncated") && report.contains(".log.cut"), "{report}");
 
-            sweep_copies(&crashed, 9, |disk, point| {
+            sweep_copies(&crashed, 37, |disk, point| {
                 disk.cut_at(disk.calls() + point);
                 drop(builder(nearly_full(&disk)).open(ROOT));
 
-                let store = open(&killed(&disk));
-                assert_eq!(offsets(&first(&store, "jobs")), Vec::from_iter(0..torn as u64), "point {point}");
-                assert_eq!(store.stats().state, Health::Healthy, "point {point}");
+                for restarted in [killed(&disk), Arc::new(disk.after(Loss::Random(point)))] {
+                    let store = open(&restarted);
+                    let jobs = offsets(&first(&store, "jobs"));
+                    assert_eq!(jobs, Vec::from_iter(0..torn as u64), "point {point}");
+                    assert_eq!(store.stats().state, Health::Healthy, "point {point}");
+                    assert!(preserved_bytes(&restarted) == expected, "point {point}");
+                }
                 disk.is_off()
             });
         }
@@ -136,14 +164,36 @@ fn torn_writes_on_a_full_disk_do_not_become_damage() {
 }
 
 #[test]
+fn torn_writes_stay_in_their_segment_if_the_disk_refuses_every_piece() {
+    simulated(|| {
+        let disk = with_torn_job(2);
+        let expected = preserved_bytes(&disk);
+        let faulty = Arc::new(Faulty::new(nearly_full(&disk)));
+        faulty.inject(
+            Fault::on(Call::Write).under(format!("{FIRST_SEGMENT}.cut")).always().error(Fault::ENOSPC),
+        );
+
+        let store = builder(faulty.clone()).open(ROOT).unwrap();
+
+        assert!(faulty.fired() > 0);
+        assert!(first(&store, "jobs").get(5).unwrap().is_some());
+        assert_eq!(files(&*disk, "/data/jobs-0", ".cut"), []);
+        assert!(preserved_bytes(&disk) == expected);
+    });
+}
+
+#[test]
 fn a_changed_bit_on_a_full_disk_is_not_dropped_as_a_torn_write() {
     simulated(|| {
-        for damaged in [2, 5] {
+        // Intact batches show that the first is damage. The last batch is truncated and saved, as on a disk with room.
+        for (damaged, cut_files) in [(2, 0), (5, 1)] {
             let disk = with_unsynced_jobs();
             flip(&disk, damaged, VALUE);
+            let expected = preserved_bytes(&disk);
 
             let store = open(&nearly_full(&disk));
-            assert!(files(&*disk, "/data/jobs-0", ".log")[0].1 > 750_000, "{}", store.recovery());
+            assert_eq!(files(&*disk, "/data/jobs-0", ".cut").len(), cut_files, "{}", store.recovery());
+            assert!(preserved_bytes(&disk) == expected);
         }
     });
 }

@@ -2,18 +2,34 @@
 //!
 //! The damaged bytes stay in their segment, which is sealed. The log is then in the same state as after a reader has found
 //! them, so that records can be read and deleted until a repair fits.
+//!
+//! Interrupted writes must not become damage in this way, so they are moved to their `.cut` file in pieces.
 
 use std::sync::Arc;
 
 use kseg_format::Offset;
-use kseg_segment::Segment;
+use kseg_segment::{Checked, Recovered, Segment};
 
 use super::Loading;
 use crate::error::Result;
-use crate::kafka::dir_shared::policy::{Remains, SegmentEnd, space_for_repair};
+use crate::error::class::ErrorClass;
+use crate::kafka::dir_shared::policy::{SegmentEnd, space_for_repair};
 
 /// The size of a `.cut` file that may come from a store's reserve.
 const CUT_FROM_RESERVE_MAX: u64 = 128 << 10;
+
+/// The way to preserve the bytes that a verdict allows recovery to truncate.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum Saving {
+    /// They are copied to a `.cut` file. The other ways apply if that copy does not fit.
+    Copy,
+    /// The journal has their records.
+    Journalled,
+    /// A crash explains them, and they are moved in pieces. Only zeros follow the position `data_end`.
+    Move { data_end: u64 },
+    /// They were durable, and stay in their segment if a check can pass them.
+    InPlace,
+}
 
 impl Loading<'_> {
     /// Returns the free disk space, if it is known and the log is a store's.
@@ -36,21 +52,63 @@ impl Loading<'_> {
         Ok(free < needed)
     }
 
-    /// Returns the part of `segment` from `position` on, if it is too large to be saved.
-    pub(super) fn unsavable(
+    /// Decides how to save the part of `segment` from `position` on, where `offset` should start.
+    pub(super) fn plan_saving(
         &self,
         segment: &Segment,
+        later: &[Arc<Segment>],
+        checked: &Checked,
         position: u64,
         offset: Offset,
-    ) -> Result<Option<Remains>> {
-        let (Some(dir), Some(free)) = (&self.log.shared, self.free_space()) else { return Ok(None) };
+    ) -> Result<Saving> {
+        let (Some(dir), Some(free)) = (&self.log.shared, self.free_space()) else { return Ok(Saving::Copy) };
         let room = free.saturating_add(CUT_FROM_RESERVE_MAX);
         if segment.size() - position <= room {
-            return Ok(None);
+            return Ok(Saving::Copy);
         }
 
         let remains = dir.inspector.inspect(&segment.path(), position, offset)?;
-        Ok(Some(remains).filter(|remains| remains.len > room))
+        if remains.len <= room {
+            return Ok(Saving::Copy);
+        }
+        if remains.is_journalled {
+            return Ok(Saving::Journalled);
+        }
+        // `cut` drops the start of one batch if it does not fit.
+        if remains.end <= offset && self.has_unwritten_tail(segment, checked)? {
+            return Ok(Saving::Copy);
+        }
+
+        // A store syncs a segment before it rolls.
+        let is_last_segment = later.iter().all(|segment| segment.size() == 0);
+        let is_raised = position < checked.valid_bytes;
+        if offset < self.recovery_point || !is_last_segment || is_raised || remains.is_durable {
+            return Ok(Saving::InPlace);
+        }
+        Ok(Saving::Move { data_end: position + remains.len })
+    }
+
+    /// Moves the interrupted writes after the `checked` batches of the last segment to a `.cut` file.
+    ///
+    /// Returns `None` if they stay in the segment, because the disk has refused even their first sector.
+    pub(super) fn move_tail(
+        &mut self,
+        segment: &Segment,
+        checked: Checked,
+        data_end: u64,
+    ) -> Result<Option<Recovered>> {
+        let position = checked.valid_bytes;
+        let error = match segment.cut_in_pieces(checked) {
+            Ok(recovered) => return Ok(Some(recovered)),
+            Err(error) => self.log.wrap(error),
+        };
+
+        let is_whole = segment.size() >= data_end;
+        let is_full = ErrorClass::of(&error) == ErrorClass::DiskFull;
+        if is_whole && is_full && self.keep_damage(segment, &[], position)? {
+            return Ok(None);
+        }
+        Err(error)
     }
 
     /// Makes the next check of `segment` pass the damage at `position`. Returns whether that check gets further.

@@ -43,9 +43,12 @@ use std::ops::Range;
 use std::sync::Arc;
 
 use kseg_format::{AbortedTransaction, CheckedBatch, Magic, Offset};
-use kseg_segment::{BatchReader, Checked, Cut, CutReason, FileKind, Overflow, Segment, Suffix, file_name};
+use kseg_segment::{
+    BatchReader, Checked, Cut, CutReason, FileKind, Overflow, Recovered, Segment, Suffix, file_name,
+};
 
 use super::Loading;
+use super::kept_damage::Saving;
 use super::verdict::Verdict;
 use crate::error::{Error, Result};
 use crate::kafka::leader_epoch::FileWrite;
@@ -241,36 +244,12 @@ impl Loading<'_> {
             return Err(Error::DurableRecordsCorrupt { path: segment.path(), position, offset });
         }
 
-        let mut skips_saving = false;
-        if checked.damage.is_some() {
-            // A raised base offset passes the check, and makes the next batch look out of order.
-            let (position, offset) = after_gap
-                .filter(|_| matches!(checked.damage, Some(CutReason::OffsetsGoBack { .. })))
-                .unwrap_or((checked.valid_bytes, checked.next_offset));
-            let verdict = self.examine_damage(segment, later, &checked, position, offset)?;
-            let may_truncate = matches!(verdict, Verdict::Truncate(_));
-            let unsavable = if may_truncate { self.unsavable(segment, position, offset)? } else { None };
-            skips_saving = unsavable.is_some_and(|remains| remains.is_journalled);
+        let Some(mut recovered) = self.remove_damage(segment, later, checked, after_gap)? else {
+            self.report.truncated_end = None;
+            let remaining = log.segments().above(base).to_vec();
+            return self.recover_segment(writer, segment, &remaining);
+        };
 
-            // `cut` drops the start of one batch if it does not fit.
-            let is_incomplete = || self.has_unwritten_tail(segment, &checked);
-            let lacks_room = match unsavable {
-                Some(remains) => !remains.is_journalled && (remains.end > offset || !is_incomplete()?),
-                None => !may_truncate && self.lacks_room_for_repair()?,
-            };
-            if lacks_room && self.keep_damage(segment, later, position)? {
-                self.report.truncated_end = None;
-                return self.recover_segment(writer, segment, later);
-            }
-            if !may_truncate {
-                return Err(Error::DurableRecordsCorrupt { path: segment.path(), position, offset });
-            }
-            hooks::before_cutting_damage(log, checked.next_offset)?;
-            self.set_aside(later)?;
-        }
-
-        let recovered = if skips_saving { segment.cut_unsaved(checked) } else { segment.cut(checked) };
-        let mut recovered = recovered.map_err(|e| log.wrap(e))?;
         let kept_end = self.kept_end(base);
         recovered.next_offset = recovered.next_offset.max(kept_end.unwrap_or(base));
         if epochs_changed {
@@ -289,6 +268,46 @@ impl Loading<'_> {
             log.take_snapshot(writer, false)?;
         }
         Ok((recovered.next_offset, recovered.cut))
+    }
+
+    /// Acts on the verdict for any damage after the `checked` batches.
+    ///
+    /// Returns `None` if the damage stays in the segment, which must then be checked again.
+    fn remove_damage(
+        &mut self,
+        segment: &Segment,
+        later: &[Arc<Segment>],
+        checked: Checked,
+        after_gap: Option<(u64, Offset)>,
+    ) -> Result<Option<Recovered>> {
+        let log = self.log;
+        let (position, offset) = match (&checked.damage, after_gap) {
+            (None, _) => return segment.cut(checked).map(Some).map_err(|e| log.wrap(e)),
+            // A raised base offset passes the check, and makes the next batch look out of order.
+            (Some(CutReason::OffsetsGoBack { .. }), Some(raised)) => raised,
+            _ => (checked.valid_bytes, checked.next_offset),
+        };
+
+        if let Verdict::Refuse(_) = self.examine_damage(segment, later, &checked, position, offset)? {
+            if self.lacks_room_for_repair()? && self.keep_damage(segment, later, position)? {
+                return Ok(None);
+            }
+            return Err(Error::DurableRecordsCorrupt { path: segment.path(), position, offset });
+        }
+
+        let saving = self.plan_saving(segment, later, &checked, position, offset)?;
+        if saving == Saving::InPlace && self.keep_damage(segment, later, position)? {
+            return Ok(None);
+        }
+        hooks::before_cutting_damage(log, checked.next_offset)?;
+        self.set_aside(later)?;
+
+        let recovered = match saving {
+            Saving::Copy | Saving::InPlace => segment.cut(checked),
+            Saving::Journalled => segment.cut_unsaved(checked),
+            Saving::Move { data_end } => return self.move_tail(segment, checked, data_end),
+        };
+        recovered.map(Some).map_err(|e| log.wrap(e))
     }
 
     /// Rebuilds the producer state up to the resume point of `segment`, or else its start. Returns that point.
