@@ -47,6 +47,8 @@ pub(crate) struct DirShared {
     /// Set once the directory is open.
     pub(crate) checkpoints: Mutex<Option<Weak<dyn DirCheckpoints>>>,
     pub(crate) inspector: Box<dyn InspectDamage>,
+    /// Held by the recovery that saves a `.cut` file on a nearly full disk, so that no other one counts on the same space.
+    pub(crate) saving_cut: Mutex<()>,
     /// Append and flush latency.
     pub(crate) pressure: Arc<PressureGauge>,
     /// Rejection and flush counters.
@@ -72,6 +74,7 @@ impl DirShared {
             settings,
             checkpoints: Mutex::new(None),
             inspector,
+            saving_cut: Mutex::new(()),
             pressure: Arc::default(),
             counters: Counters::default(),
             store,

@@ -139,6 +139,14 @@ fn is_optional(path: &Path) -> bool {
     path.file_stem().is_some_and(|stem| stem == CleanShutdown::FILE_NAME || stem == own_files::MANIFEST)
 }
 
+/// Returns whether a write at `position` of `path` belongs to a rewritten segment or a large `.cut` file.
+///
+/// These can have any size, so they must leave half of the large spares and all small ones.
+fn is_unbounded(path: &Path, position: u64) -> bool {
+    let name = path.file_name().unwrap_or_default().to_string_lossy();
+    name.ends_with(".cleaned") || (name.contains(".log.cut") && position >= 2 * LARGE_BYTES)
+}
+
 /// Returns whether `error` means that the disk or a quota has no blocks or inodes left. A failed sync does not count.
 fn is_full(error: &IoError) -> bool {
     error.verdict() == Verdict::NoSpace && error.kind() != ErrorKind::FileTooLarge
@@ -401,11 +409,22 @@ impl Reserve {
         &self,
         path: &Path,
         bytes: u64,
+        call: impl FnMut() -> Result<T, IoError>,
+    ) -> Result<T, IoError> {
+        self.retry_at(path, 0, bytes, call)
+    }
+
+    /// Works like [`retry`](Self::retry) for a call that writes at `position`.
+    fn retry_at<T>(
+        &self,
+        path: &Path,
+        position: u64,
+        bytes: u64,
         mut call: impl FnMut() -> Result<T, IoError>,
     ) -> Result<T, IoError> {
         match self.in_turn(&mut call) {
             Err(error) if is_full(&error) && self.is_permitted() => {
-                self.make_room(&mut self.spares.lock(), path, bytes, error, call)
+                self.make_room(&mut self.spares.lock(), is_unbounded(path, position), bytes, error, call)
             }
             result => result,
         }
@@ -418,22 +437,20 @@ impl Reserve {
     fn make_room<T>(
         &self,
         spares: &mut Spares,
-        path: &Path,
+        is_unbounded: bool,
         bytes: u64,
         mut error: IoError,
         mut call: impl FnMut() -> Result<T, IoError>,
     ) -> Result<T, IoError> {
         let backend = self.own_backend();
         let free_space = || backend.names().available_space(&self.dir);
-        // A rewritten segment can have any size, so it must leave half of the large spares and all small ones.
-        let is_rewrite = path.extension().is_some_and(|extension| extension == "cleaned");
-        let needed = if is_rewrite { bytes.max(LARGE_BYTES) } else { bytes.max(1) };
+        let needed = if is_unbounded { bytes.max(LARGE_BYTES) } else { bytes.max(1) };
 
         let mut attempts = if spares.is_contended { 1 } else { ATTEMPTS };
         let mut is_accumulating = false;
         while attempts > 0 {
             let available = match spares.present.range(..LARGE).count() {
-                large if is_rewrite => large.saturating_sub(LARGE / 2) as u64 * LARGE_BYTES,
+                large if is_unbounded => large.saturating_sub(LARGE / 2) as u64 * LARGE_BYTES,
                 _ => spares.present.iter().rev().skip(KEPT).map(|&index| size_of_spare(index)).sum(),
             };
             let mut missing = if is_accumulating { available.clamp(1, LARGE_BYTES) } else { needed };
@@ -484,7 +501,9 @@ impl Reserve {
             let rename = || names.rename(&self.path(index), path);
             let renamed = match rename() {
                 // The directory needs another block.
-                Err(error) if is_full(&error) => self.make_room(&mut spares, path, 0, error, rename),
+                Err(error) if is_full(&error) => {
+                    self.make_room(&mut spares, is_unbounded(path, 0), 0, error, rename)
+                }
                 renamed => renamed,
             };
             if renamed.as_ref().is_err_and(is_full) {

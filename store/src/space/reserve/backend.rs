@@ -294,7 +294,9 @@ impl RawFile for File {
             Op::SetLen { .. } => 0,
             _ => return self.inner.submit(op),
         };
-        let result = self.reserve.retry(&self.path(), bytes, || self.inner.submit(op.clone()).wait().result);
+        let position = if let Op::Write { at, .. } = op { at } else { 0 };
+        let submit = || self.inner.submit(op.clone()).wait().result;
+        let result = self.reserve.retry_at(&self.path(), position, bytes, submit);
         Ticket::ready(match op {
             Op::Write { data, .. } => Done::written(result, data),
             _ => Done::new(result),
@@ -307,7 +309,7 @@ impl RawFile for File {
         }
         if !self.is_segment || Permit::covers_records() {
             let write = || self.inner.write(at, data.clone(), through).result;
-            let result = self.reserve.retry(&self.path(), data.len(), write);
+            let result = self.reserve.retry_at(&self.path(), at, data.len(), write);
             return Done::written(result, data);
         }
         match self.admit() {

@@ -164,21 +164,61 @@ fn torn_writes_on_a_full_disk_do_not_become_damage() {
 }
 
 #[test]
-fn torn_writes_stay_in_their_segment_if_the_disk_refuses_every_piece() {
+fn a_store_opens_with_every_byte_if_the_disk_stops_the_move_of_torn_writes() {
     simulated(|| {
-        let disk = with_torn_job(2);
-        let expected = preserved_bytes(&disk);
-        let faulty = Arc::new(Faulty::new(nearly_full(&disk)));
-        faulty.inject(
-            Fault::on(Call::Write).under(format!("{FIRST_SEGMENT}.cut")).always().error(Fault::ENOSPC),
-        );
+        let crashed = with_torn_job(2);
+        let expected = preserved_bytes(&crashed);
+        let cut_file = format!("{FIRST_SEGMENT}.cut");
 
-        let store = builder(faulty.clone()).open(ROOT).unwrap();
+        for pieces in [0, 1, 3, 6, 8] {
+            let disk = killed(&crashed);
+            let written = AtomicU64::new(0);
+            let faulty = Faulty::with_rule(disk.clone(), move |call, path, _| {
+                let is_piece = call == Call::Write && path.to_string_lossy().contains(".log.cut");
+                let is_refused = is_piece && written.fetch_add(1, Ordering::Relaxed) >= pieces;
+                is_refused.then(|| Fault::on_any().error(Fault::ENOSPC))
+            });
+            disk.set_capacity(Some(disk.used_space() + 100_000));
 
-        assert!(faulty.fired() > 0);
-        assert!(first(&store, "jobs").get(5).unwrap().is_some());
-        assert_eq!(files(&*disk, "/data/jobs-0", ".cut"), []);
-        assert!(preserved_bytes(&disk) == expected);
+            let store = builder(Arc::new(faulty)).open(ROOT).unwrap();
+            let report = store.recovery().to_string();
+            assert!(report.contains("kept the invalid data"), "{pieces}: {report}");
+            assert_eq!(report.contains(&cut_file), pieces > 0, "{pieces}: {report}");
+
+            let mut bytes = contents(&disk, FIRST_SEGMENT).unwrap();
+            bytes.extend(
+                contents(&disk, &cut_file).unwrap_or_default().into_iter().skip_while(|&byte| byte == 0),
+            );
+            assert!(bytes.starts_with(&expected), "{pieces}: {report}");
+
+            let jobs = first(&store, "jobs");
+            assert!(jobs.get(1).unwrap().is_some());
+            jobs.delete_before(jobs.end_offset()).unwrap();
+        }
+    });
+}
+
+#[test]
+fn many_torn_partitions_share_the_last_free_space() {
+    simulated(|| {
+        let disk = Arc::new(PowerLoss::new());
+        let store = open(&disk);
+        let config = TopicConfig::new().durability(Durability::Buffered).partitions(12);
+        let jobs = store.topic_with("jobs", config).unwrap();
+        for index in (0..12).flat_map(|index| [index; 2]) {
+            jobs.partition(index).unwrap().append(Record::new(vec![1; 150_000])).unwrap().wait().unwrap();
+        }
+
+        let disk = killed(&disk);
+        for index in 0..12 {
+            let segment = FIRST_SEGMENT.replace("jobs-0", &format!("jobs-{index}"));
+            edit(&*disk, &segment, 0, |batch| batch[4000..6000].fill(0));
+        }
+        disk.set_capacity(Some(disk.used_space() + 400_000));
+
+        let store = open(&disk);
+        assert_eq!(store.stats().state, Health::Healthy);
+        assert_eq!(store.recovery().to_string().matches("; saved to").count(), 12);
     });
 }
 

@@ -8,25 +8,27 @@
 use std::sync::Arc;
 
 use kseg_format::Offset;
-use kseg_segment::{Checked, Recovered, Segment};
+use kseg_segment::{Checked, Recovered, Segment, unused_cut_name};
 
 use super::Loading;
 use crate::error::Result;
 use crate::error::class::ErrorClass;
-use crate::kafka::dir_shared::policy::{SegmentEnd, space_for_repair};
+use crate::kafka::dir_shared::policy::{Remains, SegmentEnd, space_for_repair};
 
 /// The size of a `.cut` file that may come from a store's reserve.
 const CUT_FROM_RESERVE_MAX: u64 = 128 << 10;
+/// A bound on the number of partitions that a store recovers at once.
+const CONCURRENT_COPIES_MAX: u64 = 64;
 
 /// The way to preserve the bytes that a verdict allows recovery to truncate.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[derive(Clone, Copy, Debug)]
 pub(super) enum Saving {
-    /// They are copied to a `.cut` file. The other ways apply if that copy does not fit.
+    /// They are copied to a `.cut` file. The other ways apply if that copy may not fit.
     Copy,
     /// The journal has their records.
     Journalled,
-    /// A crash explains them, and they are moved in pieces. Only zeros follow the position `data_end`.
-    Move { data_end: u64 },
+    /// A crash explains them, and they are moved in pieces.
+    Move(Remains),
     /// They were durable, and stay in their segment if a check can pass them.
     InPlace,
 }
@@ -52,6 +54,11 @@ impl Loading<'_> {
         Ok(free < needed)
     }
 
+    /// Returns whether concurrent recoveries could use up the free space, if each saves `len` bytes.
+    pub(super) fn competes_for_space(&self, len: u64) -> bool {
+        self.free_space().is_some_and(|free| len > free / CONCURRENT_COPIES_MAX)
+    }
+
     /// Decides how to save the part of `segment` from `position` on, where `offset` should start.
     pub(super) fn plan_saving(
         &self,
@@ -62,16 +69,18 @@ impl Loading<'_> {
         offset: Offset,
     ) -> Result<Saving> {
         let (Some(dir), Some(free)) = (&self.log.shared, self.free_space()) else { return Ok(Saving::Copy) };
-        let room = free.saturating_add(CUT_FROM_RESERVE_MAX);
-        if segment.size() - position <= room {
+        // Other partitions and the file system's own blocks need some of the free space.
+        let copy_max = CUT_FROM_RESERVE_MAX.max(free / 2);
+        if segment.size() - position <= copy_max {
             return Ok(Saving::Copy);
         }
 
         let remains = dir.inspector.inspect(&segment.path(), position, offset)?;
-        if remains.len <= room {
+        let may_fit = remains.len <= free.saturating_add(CUT_FROM_RESERVE_MAX);
+        if remains.len <= copy_max {
             return Ok(Saving::Copy);
         }
-        if remains.is_journalled {
+        if remains.is_journalled && !may_fit {
             return Ok(Saving::Journalled);
         }
         // `cut` drops the start of one batch if it does not fit.
@@ -83,32 +92,39 @@ impl Loading<'_> {
         let is_last_segment = later.iter().all(|segment| segment.size() == 0);
         let is_raised = position < checked.valid_bytes;
         if offset < self.recovery_point || !is_last_segment || is_raised || remains.is_durable {
-            return Ok(Saving::InPlace);
+            return Ok(if may_fit { Saving::Copy } else { Saving::InPlace });
         }
-        Ok(Saving::Move { data_end: position + remains.len })
+        Ok(Saving::Move(remains))
     }
 
     /// Moves the interrupted writes after the `checked` batches of the last segment to a `.cut` file.
     ///
-    /// Returns `None` if they stay in the segment, because the disk has refused even their first sector.
+    /// Returns `None` if they stay in the segment, or a part of them, because the freed blocks have not come back.
     pub(super) fn move_tail(
         &mut self,
         segment: &Segment,
         checked: Checked,
-        data_end: u64,
+        remains: Remains,
     ) -> Result<Option<Recovered>> {
         let position = checked.valid_bytes;
+        let end = remains.end.max(checked.next_offset.next());
+        let cut_file = unused_cut_name(self.log.backend.names(), &segment.path())?;
         let error = match segment.cut_in_pieces(checked) {
             Ok(recovered) => return Ok(Some(recovered)),
             Err(error) => self.log.wrap(error),
         };
-
-        let is_whole = segment.size() >= data_end;
-        let is_full = ErrorClass::of(&error) == ErrorClass::DiskFull;
-        if is_whole && is_full && self.keep_damage(segment, &[], position)? {
-            return Ok(None);
+        if ErrorClass::of(&error) != ErrorClass::DiskFull {
+            return Err(error);
         }
-        Err(error)
+
+        let is_kept = if segment.size() >= position + remains.len {
+            self.keep_damage(segment, &[], position)?
+        } else {
+            // The move may have split a batch, whose start must not be dropped as an interrupted write.
+            self.report.moved_ends.push(cut_file);
+            self.keep_damage_up_to(segment, SegmentEnd::NextBase(end), segment.size())?
+        };
+        if is_kept { Ok(None) } else { Err(error) }
     }
 
     /// Makes the next check of `segment` pass the damage at `position`. Returns whether that check gets further.
@@ -119,14 +135,21 @@ impl Loading<'_> {
         position: u64,
     ) -> Result<bool> {
         let log = self.log;
-        let (Some(dir), Some(surveyor)) = (&log.shared, self.mode.surveyor) else { return Ok(false) };
-        let base = segment.base_offset();
+        let Some(dir) = &log.shared else { return Ok(false) };
         let end = match later.first() {
             Some(next) => SegmentEnd::NextBase(next.base_offset()),
             None => SegmentEnd::AtLeast(
                 self.recovery_point.max(self.log_start).max(dir.inspector.replay_start(&log.dir)?),
             ),
         };
+        self.keep_damage_up_to(segment, end, position)
+    }
+
+    /// Keeps all damage in `segment`, except for a damaged end that starts after `position`.
+    fn keep_damage_up_to(&mut self, segment: &Segment, end: SegmentEnd, position: u64) -> Result<bool> {
+        let log = self.log;
+        let Some(surveyor) = self.mode.surveyor else { return Ok(false) };
+        let base = segment.base_offset();
 
         let mut has_progress = false;
         for damage in

@@ -295,8 +295,12 @@ impl Loading<'_> {
             return Err(Error::DurableRecordsCorrupt { path: segment.path(), position, offset });
         }
 
+        let _turn = match &log.shared {
+            Some(dir) if self.competes_for_space(segment.size() - position) => Some(dir.saving_cut.lock()),
+            _ => None,
+        };
         let saving = self.plan_saving(segment, later, &checked, position, offset)?;
-        if saving == Saving::InPlace && self.keep_damage(segment, later, position)? {
+        if matches!(saving, Saving::InPlace) && self.keep_damage(segment, later, position)? {
             return Ok(None);
         }
         hooks::before_cutting_damage(log, checked.next_offset)?;
@@ -305,7 +309,7 @@ impl Loading<'_> {
         let recovered = match saving {
             Saving::Copy | Saving::InPlace => segment.cut(checked),
             Saving::Journalled => segment.cut_unsaved(checked),
-            Saving::Move { data_end } => return self.move_tail(segment, checked, data_end),
+            Saving::Move(remains) => return self.move_tail(segment, checked, remains),
         };
         recovered.map(Some).map_err(|e| log.wrap(e))
     }

@@ -63,6 +63,8 @@ pub struct LoadReport {
     pub(crate) kept_damage: BTreeMap<(Offset, u64), Range<Offset>>,
     /// The base offsets of the segments with such damage, or with the marker of an earlier run.
     pub(crate) damaged_segments: BTreeSet<Offset>,
+    /// The `.cut` files that had room for only the end of an invalid tail.
+    pub(crate) moved_ends: Vec<PathBuf>,
 }
 
 impl LoadReport {
@@ -97,6 +99,8 @@ impl LoadReport {
             && self.journal_conflicts.is_empty()
             && self.lost_offsets.is_empty()
             && self.missing_segments.is_empty()
+            && self.kept_damage.is_empty()
+            && self.moved_ends.is_empty()
             && self.unknown.is_empty()
             && self.split.is_empty()
             && self.aborted_rebuilt.is_empty()
@@ -125,6 +129,17 @@ impl fmt::Display for LoadReport {
         }
         for base in &self.missing_segments {
             writeln!(f, "segment {base}: found index files but no batches, so its records may be lost")?;
+        }
+        for ((base, position), offsets) in &self.kept_damage {
+            writeln!(
+                f,
+                "segment {base}: kept the invalid data at position {position} (offset {}), because the disk has no \
+                 room to repair or save it",
+                offsets.start
+            )?;
+        }
+        for path in &self.moved_ends {
+            writeln!(f, "{}: the end of the segment was truncated and saved in this file", path.display())?;
         }
         for base in &self.aborted_rebuilt {
             writeln!(f, "segment {base}: rebuilt the missing or invalid transaction index")?;
