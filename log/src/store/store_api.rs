@@ -59,11 +59,11 @@ pub fn ensure_all_durable<'l>(logs: impl IntoIterator<Item = &'l Arc<Log>>) -> V
     flush_together(&logs, Include::Unflushed)
 }
 
-/// Awaits [`Log::durability`]. A flush that lacks a descriptor returns its own error, because the log stays usable.
+/// Awaits [`Log::durability`]. Returns the error of the flush itself if that leaves the log usable.
 pub async fn ensure_durable_async(log: &Log) -> Result<()> {
     let mut handle = log.durability()?;
     let flushed = (&mut handle).await;
-    flushed.map_err(|error| handle.with_shortage(error))
+    flushed.map_err(|error| handle.with_cause(error))
 }
 
 /// Makes the names in the folders of `logs` durable, with concurrent syncs.

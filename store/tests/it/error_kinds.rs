@@ -188,7 +188,7 @@ fn the_text_of_an_error_does_not_select_its_kind() {
 }
 
 #[test]
-fn an_awaited_flush_without_a_descriptor_requires_no_reopening() {
+fn an_awaited_flush_keeps_the_kind_of_its_cause() {
     simulated(|| {
         let (backend, store, partition) = faulty();
         store.topic_with("t", TopicConfig::new().durability(kseg_store::Durability::Buffered)).unwrap();

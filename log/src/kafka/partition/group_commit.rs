@@ -78,25 +78,25 @@ struct Waiter {
 #[derive(Debug)]
 struct Refusal {
     message: String,
-    /// The call that lacked a descriptor or memory. The log then stays usable.
-    shortage: Option<IoError>,
+    /// The call that has failed the flush, unless the log must be reopened.
+    failed_call: Option<IoError>,
 }
 
 impl Refusal {
     fn new(cause: &impl fmt::Display) -> Arc<Self> {
-        Arc::new(Refusal { message: cause.to_string(), shortage: None })
+        Arc::new(Refusal { message: cause.to_string(), failed_call: None })
     }
 
     fn of_flush(error: &Error) -> Arc<Self> {
-        let shortage = match error {
+        let failed_call = match error {
             Error::Io(io) | Error::Segment { source: kseg_segment::Error::Io(io), .. }
-                if ErrorClass::of(error) == ErrorClass::ProcessLimit =>
+                if ErrorClass::of(error) != ErrorClass::ReopenRequired =>
             {
                 Some(copy_of(io))
             }
             _ => None,
         };
-        Arc::new(Refusal { message: error.to_string(), shortage })
+        Arc::new(Refusal { message: error.to_string(), failed_call })
     }
 }
 
@@ -105,7 +105,7 @@ fn copy_of(error: &IoError) -> IoError {
         .io_error()
         .raw_os_error()
         .map_or_else(|| error.kind().into(), std::io::Error::from_raw_os_error);
-    IoError::new(error.op(), error.path(), source)
+    IoError::new(error.op(), error.path(), source).with_verdict(error.verdict())
 }
 
 #[derive(Debug, Default)]
@@ -457,19 +457,19 @@ impl FlushHandle {
         self.log.wait_until(|table| self.answer(table))
     }
 
-    /// Works like [`wait`](Self::wait), but reports a shortage in the same way whichever thread has flushed.
+    /// Works like [`wait`](Self::wait), but reports a failed call in the same way whichever thread has flushed.
     pub(crate) fn wait_for(&self) -> Result<()> {
-        self.log.wait_until(|table| self.answer(table)).map_err(|error| self.with_shortage(error))
+        self.log.wait_until(|table| self.answer(table)).map_err(|error| self.with_cause(error))
     }
 
-    /// Replaces this handle's [`Error::NotDurable`] with the error of the flush, if that only lacked a resource.
+    /// Replaces this handle's [`Error::NotDurable`] with the error of the flush, if that has left the log usable.
     #[cold]
-    pub(crate) fn with_shortage(&self, error: Error) -> Error {
+    pub(crate) fn with_cause(&self, error: Error) -> Error {
         let table = self.log.group_commit.table.lock();
-        let shortage = table.refused.get(&self.id).and_then(|refusal| refusal.shortage.as_ref());
+        let failed_call = table.refused.get(&self.id).and_then(|refusal| refusal.failed_call.as_ref());
 
-        match (error, shortage) {
-            (Error::NotDurable { .. }, Some(shortage)) => Error::Io(copy_of(shortage)),
+        match (error, failed_call) {
+            (Error::NotDurable { .. }, Some(failed_call)) => Error::Io(copy_of(failed_call)),
             (error, _) => error,
         }
     }
