@@ -208,7 +208,9 @@ impl Check {
         for kill in 0..size.forwarder_kills {
             let before = request(&mut self.java, end.clone()).ok();
             let mut command = self.command(&path, &["--follow", "--command-config", &file]);
-            let mut child = command.stdout(Stdio::null()).stderr(Stdio::null()).spawn().map_err(text)?;
+            let messages = self.folder.join("forward.log");
+            command.stderr(fs::File::create(&messages).map_err(text)?);
+            let mut child = command.stdout(Stdio::null()).spawn().map_err(text)?;
             let mut work = || {
                 // Every fourth kill comes during the start. The others wait for its first records.
                 for step in 0..if kill % 4 == 3 { 0 } else { 600 } {
@@ -236,8 +238,13 @@ impl Check {
             let worked = work();
             let has_ended = child.try_wait().map_err(text)?.is_some();
             child.kill().and_then(|()| child.wait()).map_err(text)?;
-            worked?;
-            ensure(!has_ended, "the command has ended by itself")?;
+            if let Err(error) = ensure(!has_ended, "the command has ended by itself").and(worked) {
+                let printed = shell::text(&messages)?;
+                let broker = self.broker.last_lines();
+                return Err(format!(
+                    "{error} in run {kill}; it printed:\n{printed}the broker printed:\n{broker}"
+                ));
+            }
         }
         let partitions = store.topic("events").map_err(text)?.partitions();
         let positions = [count / 3, count, 0];
