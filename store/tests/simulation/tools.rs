@@ -300,6 +300,7 @@ impl Run {
     fn copy_running_store(&self, backend: &dyn Backend, tool: Tool, rng: &mut Rng) -> Result<(), Complaint> {
         let path = self.new_directory("copy");
         let since = self.oracle.get().tick();
+        let was_closing = self.host.get().writer.is_closing;
         // The disk is full, or the power is off.
         if copy_files(backend, Path::new(ROOT), Path::new(&path), rng).is_err() {
             return Ok(());
@@ -307,7 +308,8 @@ impl Run {
 
         // The promise is for a store that stays open. A folder of a replaced topic needs a decision by a person.
         let oracle = self.oracle.get();
-        let is_promised = oracle.has_stayed_open(since)
+        let is_promised = !was_closing
+            && oracle.has_stayed_open(since)
             && !self.config.topics.iter().any(|topic| oracle.has_deletion(topic.name, since));
         drop(oracle);
         if !is_promised || self.is_damaged() || self.host.get().writer.is_recovering {
