@@ -247,6 +247,27 @@ fn a_batch_with_a_wrong_length_and_checksum_is_no_torn_write() {
 }
 
 #[test]
+fn a_repair_corrects_an_adopted_epoch_of_a_segment_with_one_batch() {
+    let disk = Arc::new(PowerLoss::new());
+    let store = open(&disk);
+    store.topic_with("jobs", TopicConfig::new().segment_bytes(1 << 20)).unwrap();
+    for _ in 0..3 {
+        first(&store, "jobs").append(Record::new(vec![1; 600_000])).unwrap().wait().unwrap();
+    }
+    store.close().unwrap();
+
+    flip(&disk, 0, LEADER_EPOCH);
+    disk.names().write("/data/jobs-0/leader-epoch-checkpoint".as_ref(), b"0\n1\n4 0\n", true).unwrap();
+    append(&first(&open(&disk), "jobs"), 1);
+
+    Repair::new(disk.clone()).plan(ROOT.as_ref()).unwrap().apply().unwrap();
+
+    let report = Verifier::new(&*disk).directory(ROOT.as_ref()).unwrap();
+    assert!(report.is_healthy(), "{:?}", report.findings);
+    assert_eq!(offsets(&first(&open(&disk), "jobs")), [0, 1, 2, 3]);
+}
+
+#[test]
 fn a_repair_corrects_a_first_epoch_that_a_recovery_has_adopted() {
     let disk = unclaimed_jobs(0);
     flip(&disk, 0, LEADER_EPOCH);

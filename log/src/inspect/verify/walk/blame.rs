@@ -102,7 +102,11 @@ impl Walk<'_> {
     /// Returns whether the two batches from the current position on are valid and have the leader epoch 0.
     fn continues_in_epoch_zero(&mut self) -> Result<bool> {
         let mut position = self.scanner.position;
-        for _ in 0..2 {
+        for remaining in [2, 1] {
+            if position == self.size() {
+                return Ok(self.later_epochs_are_zero(remaining).unwrap_or(false));
+            }
+
             let header = self.scanner.file.header(position)?;
             let is_zero = |header: &BatchHeader| header.leader_epoch() == Some(LeaderEpoch::new(0));
             let Some(header) = header.filter(is_zero) else { return Ok(false) };
@@ -112,6 +116,27 @@ impl Walk<'_> {
             position += header.size() as u64;
         }
         Ok(true)
+    }
+
+    /// Returns whether the first `count` batches after this segment have the leader epoch 0, if they can be read.
+    fn later_epochs_are_zero(&self, count: usize) -> Option<bool> {
+        let mut base = self.scanner.next_base?;
+        let mut position = 0;
+
+        for _ in 0..count {
+            let mut file = BufferedFile::open(self.backend, &self.sibling(base, FileKind::Log)).ok()?;
+            let header = file.header(position).ok()??;
+            if header.leader_epoch() != Some(LeaderEpoch::new(0)) || span(&header).start < base {
+                return Some(false);
+            }
+
+            position += header.size() as u64;
+            if position == file.size() {
+                base = span(&header).end;
+                position = 0;
+            }
+        }
+        Some(true)
     }
 
     fn sibling(&self, offset: i64, kind: FileKind) -> PathBuf {
