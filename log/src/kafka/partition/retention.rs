@@ -199,8 +199,9 @@ impl Inner {
         Ok(())
     }
 
-    /// Returns the time by which the first of `segments` expires. In a store, an unreadable one expires with the next.
+    /// Returns the time by which the first of `segments` expires. In a store, an unreadable one also waits for the next.
     fn retention_time(&self, segments: &[Arc<Segment>], now_ms: i64, limit_ms: i64) -> Result<i64> {
+        let mut damaged_ms = i64::MIN;
         for segment in segments {
             let time = match segment.retention_time_ms() {
                 Ok(time_ms) if now_ms.saturating_sub(time_ms) > limit_ms => {
@@ -214,8 +215,15 @@ impl Inner {
                     |time| if skips_damage { segment.check_largest().map(|()| time) } else { Ok(time) },
                 );
             match time.map_err(|error| self.wrap(error)) {
-                Err(error) if error.is_damage() && skips_damage => {}
-                time => return time,
+                Err(error) if error.is_damage() && skips_damage => {
+                    // The next segment can have older timestamps. A time in the future may be the damage itself.
+                    if let Ok(known_ms) = segment.retention_time_ms()
+                        && known_ms <= now_ms
+                    {
+                        damaged_ms = damaged_ms.max(known_ms);
+                    }
+                }
+                time => return Ok(time?.max(damaged_ms)),
             }
         }
         Ok(now_ms)

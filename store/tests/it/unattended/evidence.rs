@@ -223,3 +223,22 @@ fn indexes_reveal_a_lost_first_segment_if_the_seal_did_not_fit() {
         assert_eq!(lost_offsets(&open_repairing(&disk)), Vec::from_iter(lost));
     }
 }
+
+#[test]
+fn a_damaged_segment_does_not_expire_with_older_records_after_it() {
+    let disk = Arc::new(PowerLoss::new());
+    let store = open(&disk);
+    store.topic_with("jobs", TopicConfig::new().segment_bytes(1 << 20).retention(DAY)).unwrap();
+    for age in [Duration::ZERO, 2 * DAY, Duration::ZERO] {
+        let record = Record::new(vec![1; 600_000]).timestamp(std::time::SystemTime::now() - age);
+        first(&store, "jobs").append(record).unwrap().wait().unwrap();
+    }
+    store.close().unwrap();
+
+    edit(&*disk, FIRST_SEGMENT, 0, |batch| batch[..100].fill(0));
+    disk.names().remove(&Path::new(FIRST_SEGMENT).with_extension("timeindex")).unwrap();
+
+    let store = open(&disk);
+    store.run_maintenance().unwrap();
+    assert_eq!(first(&store, "jobs").start_offset(), 0);
+}
