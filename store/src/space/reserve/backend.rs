@@ -314,6 +314,8 @@ impl RawFile for File {
         }
         match self.admit() {
             Ok(()) => self.inner.write(at, data, through),
+            // Direct I/O writes bytes that an append has queued. A refusal would fail that append, but not remove them.
+            Err(_) if !self.inner.align().is_none() => self.inner.write(at, data, through),
             Err(error) => Done::written(Err(error), data),
         }
     }
