@@ -1,8 +1,8 @@
-//! The order of the calls that need space.
+//! The order and the admission of the calls that need space.
 
 use std::sync::{OnceLock, Weak};
 
-use kseg_io_backends::{Moment, Namespace, PowerLoss, Watched};
+use kseg_io_backends::{Gather, Moment, Namespace, PowerLoss, Through, Watched};
 
 use super::*;
 
@@ -32,5 +32,25 @@ fn calls_that_need_space_exclude_each_other_only_while_spares_are_missing() {
         backend.remove(&dir.join("b")).unwrap();
 
         assert_eq!(std::mem::take(&mut *exclusive.lock()), [is_short; 6]);
+    }
+}
+
+#[test]
+fn an_incomplete_reserve_refuses_new_records_but_not_queued_ones() {
+    for (spec, is_queued) in [("std", false), ("uring+direct", true)] {
+        let disk = Arc::new(PowerLoss::imitating(spec.parse().unwrap(), 0));
+        let dir = Path::new("/data");
+        let reserve = Reserve::find(disk.clone(), disk.clone(), dir);
+        let backend = ReserveBackend::new(&reserve);
+        backend.create_dir_all(dir).unwrap();
+
+        let file = backend.open(&dir.join("0.log"), OpenHow::Create).unwrap();
+        let preallocate = Op::Reserve { range: 0..4096, how: kseg_io_backends::Reserve::Blocks };
+        file.submit(preallocate).wait().result.unwrap();
+        disk.fill_at(0);
+        reserve.start(1);
+
+        let written = file.write(0, Gather::from_vec(vec![1; 4096]), Through::Data).result;
+        assert_eq!(written.is_ok(), is_queued, "{spec}: {written:?}");
     }
 }

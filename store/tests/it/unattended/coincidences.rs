@@ -366,7 +366,7 @@ fn a_reader_does_not_end_before_newer_records_that_a_repair_moves() {
 }
 
 #[test]
-fn a_reader_next_to_a_writer_does_not_take_a_damaged_journal_frame_for_the_end() {
+fn a_reader_next_to_a_writer_reports_a_damaged_journal_frame() {
     const JOURNAL: &str = "/data/kseg-journal.0";
     crate::topics::simulated(|| {
         // The salt, the position, two bytes of the length, and the payload.

@@ -164,7 +164,7 @@ fn torn_writes_on_a_full_disk_do_not_become_damage() {
 }
 
 #[test]
-fn a_store_opens_with_every_byte_if_the_disk_stops_the_move_of_torn_writes() {
+fn a_stopped_move_of_torn_writes_keeps_every_byte() {
     simulated(|| {
         let crashed = with_torn_job(2);
         let expected = preserved_bytes(&crashed);
@@ -287,30 +287,5 @@ fn a_first_segment_that_is_lost_without_a_seal_is_not_expired() {
                 disk.is_off()
             });
         }
-    });
-}
-
-#[test]
-fn a_direct_append_with_an_incomplete_reserve_is_stored_only_if_it_succeeds() {
-    simulated(|| {
-        let disk = Arc::new(crate::sweep::imitation("uring+direct", 0));
-        let faulty = Arc::new(Faulty::new(disk.clone()));
-        let store = builder(faulty.clone()).journal_size(0).open(ROOT).unwrap();
-        let jobs = first(&store, "jobs");
-        let mut last = append(&jobs, 1);
-
-        // Another topic enlarges the reserve.
-        faulty.inject(Fault::on(Call::Reserve).always().error(Fault::ENOSPC));
-        assert_eq!(store.topic("more").unwrap_err().kind(), ErrorKind::DiskFull);
-        for _ in 0..20 {
-            match jobs.append(Record::new([1; 600])).and_then(|ack| ack.wait()) {
-                Ok(offset) => last = offset,
-                Err(error) => assert_eq!(error.kind(), ErrorKind::DiskFull, "{error}"),
-            }
-        }
-
-        faulty.clear();
-        store.close().unwrap();
-        assert_eq!(offsets(&first(&open(&disk), "jobs")), Vec::from_iter(0..=last));
     });
 }
