@@ -13,12 +13,11 @@ const START: u64 = BLOCK as u64;
 
 /// A read position in a journal that may be written meanwhile. It keeps no file open.
 ///
-/// A follower stops at a damaged frame. [`is_at_damage`](Self::is_at_damage) distinguishes that from the end.
+/// A follower stops at a damaged frame without a report. Use [`replay`](crate::replay) to find damage.
 #[derive(Debug, Default)]
 pub struct Follower {
     files: [Option<Progress>; 2],
     discards: u64,
-    is_at_damage: bool,
 }
 
 #[derive(Clone, Copy, Debug)]
@@ -78,7 +77,6 @@ impl Follower {
         dir: &Path,
         mut each: impl FnMut(&[u8], Location),
     ) -> Result<(), IoError> {
-        self.is_at_damage = false;
         let mut readers = Vec::new();
         for (index, name) in FILE_NAMES.into_iter().enumerate() {
             let reader = match Opened::at(backend, &dir.join(name))? {
@@ -105,10 +103,9 @@ impl Follower {
             (self.files, self.discards) = ([None; 2], self.discards + 1);
         }
         // The older file is complete only once the newer one has a frame, so check that first.
-        if let [_, (_, newer)] = &mut readers[..]
-            && newer.inspect_start(START, &mut [0; BLOCK])?.is_none()
+        if let [_, (_, newer)] = &readers[..]
+            && newer.read_start(START, &mut [0; BLOCK])?.is_none()
         {
-            self.is_at_damage = newer.is_damaged_at(START)?;
             readers.pop();
         }
         readers.into_iter().try_for_each(|(index, reader)| self.advance(index, reader, &mut each))
@@ -132,16 +129,7 @@ impl Follower {
             }
             (progress.end, progress.last) = (progress.end + reader.frame.len() as u64, Some(frame));
         }
-
-        self.is_at_damage |= reader.is_damaged_at(progress.end)?;
         Ok(())
-    }
-
-    /// Returns whether the last [`poll`](Self::poll) stopped at a damaged frame, so that committed entries are missing.
-    ///
-    /// It finds a changed bit in any frame but the last. [`replay`](crate::replay) reads more, and finds other damage too.
-    pub fn is_at_damage(&self) -> bool {
-        self.is_at_damage
     }
 
     /// Returns a number that increases whenever [`poll`](Self::poll) finds that entries were freed.

@@ -1,6 +1,5 @@
 //! Reading a journal.
 
-use std::collections::BTreeSet;
 use std::ops::Range;
 use std::path::Path;
 use std::sync::Arc;
@@ -151,14 +150,9 @@ impl Opened {
         // Frames are written only after the header is synced, so a short file was never used.
         let is_long = file.len()? > BLOCK as u64;
         Ok(match read_header(&*file)? {
-            Some((header, extent)) => Opened::Valid(Reader {
-                path: path.to_owned(),
-                file,
-                header,
-                extent,
-                frame: Vec::new(),
-                suspect: None,
-            }),
+            Some((header, extent)) => {
+                Opened::Valid(Reader { path: path.to_owned(), file, header, extent, frame: Vec::new() })
+            }
             None if is_long => Opened::Damaged,
             None => Opened::Absent,
         })
@@ -172,8 +166,6 @@ pub(crate) struct Reader {
     extent: Option<Extent>,
     /// The frame that was read last.
     pub(crate) frame: Vec<u8>,
-    /// The header at the position that was read last, if it has this generation's salt except for at most one bit.
-    suspect: Option<FrameHeader>,
 }
 
 impl Reader {
@@ -226,37 +218,6 @@ impl Reader {
         }
     }
 
-    /// Returns whether a committed frame was at `position`, where the last read has found none.
-    ///
-    /// Reads nothing at the ordinary end of a file, so it misses overwritten frames that the extent does not cover yet.
-    pub(crate) fn is_damaged_at(&mut self, position: u64) -> Result<bool, IoError> {
-        let is_covered = self.extent.is_some_and(|extent| position < extent.end);
-        if !is_covered && !self.has_successor(position)? {
-            return Ok(false);
-        }
-
-        // A running writer may have completed the frame, or freed the file.
-        if self.read_frame(position)?.is_some() {
-            return Ok(false);
-        }
-        Ok(read_header(&*self.file)?.is_some_and(|(header, _)| header == self.header))
-    }
-
-    /// Returns whether a frame follows the invalid one at `position`, whose length may have a changed bit.
-    fn has_successor(&self, position: u64) -> Result<bool, IoError> {
-        let Some(FrameHeader { payload_len, .. }) = self.suspect else { return Ok(false) };
-        let payloads = (0..u32::BITS).map(|bit| payload_len ^ (1 << bit)).chain([payload_len]);
-        let lengths =
-            BTreeSet::from_iter(payloads.filter(|&len| len <= PAYLOAD_MAX).map(FrameHeader::frame_len));
-
-        for len in lengths {
-            if self.read_start(position + len as u64, &mut [0; BLOCK])?.is_some() {
-                return Ok(true);
-            }
-        }
-        Ok(false)
-    }
-
     /// Returns the bytes of the last frame, valid or not. The range is empty if the extent covers that frame.
     pub(crate) fn last_frame(&self) -> Result<Range<u64>, IoError> {
         let (first, len) = (BLOCK as u64, self.file.len()?);
@@ -299,18 +260,6 @@ impl Reader {
         Ok(self.start_in(block, position).filter(|_| whole))
     }
 
-    /// Works like [`read_start`](Self::read_start), and prepares a call of [`is_damaged_at`](Self::is_damaged_at).
-    pub(crate) fn inspect_start(
-        &mut self,
-        position: u64,
-        block: &mut [u8; BLOCK],
-    ) -> Result<Option<FrameHeader>, IoError> {
-        let start = self.read_start(position, block)?;
-        let found = FrameHeader::decode(block);
-        self.suspect = ((found.salt ^ self.header.salt).count_ones() <= 1).then_some(found);
-        Ok(start)
-    }
-
     fn start_in(&self, block: &[u8; BLOCK], position: u64) -> Option<FrameHeader> {
         let header = FrameHeader::decode(block);
         ((header.salt, header.position) == (self.header.salt, position)).then_some(header)
@@ -319,7 +268,7 @@ impl Reader {
     /// Reads the frame at `position` into `self.frame`. Returns `None` unless it is valid.
     pub(crate) fn read_frame(&mut self, position: u64) -> Result<Option<FrameHeader>, IoError> {
         let mut block = [0; BLOCK];
-        let start = self.inspect_start(position, &mut block)?;
+        let start = self.read_start(position, &mut block)?;
         let Some(header) = start.filter(|header| header.payload_len <= PAYLOAD_MAX) else { return Ok(None) };
         self.frame.resize(FrameHeader::frame_len(header.payload_len), 0);
         let (first, rest) = self.frame.split_at_mut(BLOCK);

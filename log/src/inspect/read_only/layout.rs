@@ -100,7 +100,7 @@ impl Layout {
         if partition.is_file {
             return Layout::of_file(partition);
         }
-        let Polled { journalled, deleted_before, .. } = partition.poll_journal()?;
+        let Polled { journalled, deleted_before } = partition.poll_journal()?;
         // The records move from the journal to the data directory and then to the folder, so the checks have that order.
         partition.check_parked()?;
 

@@ -12,7 +12,7 @@ use kseg_io_backends::Backend;
 use super::cache::{ReadCache, settled_stamps};
 use super::event::{ReadError, ReadWarning, Result};
 use super::file::BufferedFile;
-use super::journal::{check_parked, damaged, is_left_over, locate};
+use super::journal::{check_parked, locate};
 use super::layout::{Layout, SegmentSet};
 use super::losses::{Loss, LossKind, REMEDY, first_epoch_start};
 use super::offloaded::stored_log_start;
@@ -80,14 +80,10 @@ impl Partition {
 
     /// Returns the records and the deletion that the journal has. Call it before reading the partition's files.
     pub(super) fn poll_journal(&self) -> Result<Polled> {
-        let Some(journal) = &self.journal else { return Ok(Polled::default()) };
-        match journal.poll(&*self.backend, &self.dir) {
+        match self.journal.as_ref().map(|journal| journal.poll(&*self.backend, &self.dir)) {
             // Listing the folder reports a path that is not one.
-            Err(error) if error.kind() == ErrorKind::NotADirectory => Ok(Polled::default()),
-            Ok(polled) if polled.is_damaged && !is_left_over(&*self.backend, &journal.root) => {
-                Err(damaged(&self.dir, &journal.root))
-            }
-            polled => Ok(polled?),
+            Some(Err(error)) if error.kind() == ErrorKind::NotADirectory => Ok(Polled::default()),
+            polled => Ok(polled.transpose()?.unwrap_or_default()),
         }
     }
 

@@ -97,8 +97,6 @@ pub(super) struct Polled {
     pub(super) journalled: Option<Journalled>,
     /// The offset of its latest deletion, or 0.
     pub(super) deleted_before: Offset,
-    /// Whether a damaged frame hides later entries.
-    pub(super) is_damaged: bool,
 }
 
 /// The offsets that the journal had for a partition at one moment.
@@ -153,17 +151,15 @@ impl JournalView {
     pub(super) fn poll(&self, backend: &dyn Backend, folder: &Path) -> Result<Polled, IoError> {
         let mut index = self.index.lock();
         index.poll(backend, &self.root, drop)?;
-        let empty = Polled { is_damaged: index.follower.is_at_damage(), ..Polled::default() };
         if index.partitions.is_empty() {
-            return Ok(empty);
+            return Ok(Polled::default());
         }
-        let Some(key) = key(backend, folder)? else { return Ok(empty) };
+        let Some(key) = key(backend, folder)? else { return Ok(Polled::default()) };
 
         let discards = index.follower.discards();
         Ok(Polled {
             journalled: index.offsets(key).map(|offsets| Journalled { key, offsets, discards }),
             deleted_before: index.deleted_before(key).unwrap_or_default(),
-            ..empty
         })
     }
 

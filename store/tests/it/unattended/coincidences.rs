@@ -364,26 +364,3 @@ fn a_reader_does_not_end_before_newer_records_that_a_repair_moves() {
         }
     });
 }
-
-#[test]
-fn a_reader_next_to_a_writer_reports_a_damaged_journal_frame() {
-    const JOURNAL: &str = "/data/kseg-journal.0";
-    crate::topics::simulated(|| {
-        // The salt, the position, two bytes of the length, and the payload.
-        for byte in [3, 14, 24, 26, 100] {
-            let disk = Arc::new(PowerLoss::new());
-            let store = open(&disk);
-            append(&first(&store, "jobs"), 8);
-
-            let mut bytes = disk.names().read(JOURNAL.as_ref(), u64::MAX).unwrap().unwrap();
-            bytes[3 * 4096 + byte] ^= 0x40;
-            disk.names().write(JOURNAL.as_ref(), &bytes, true).unwrap();
-
-            let read = || Log::open_read_only("/data/jobs-0".as_ref(), disk.clone()).map(drop);
-            assert!(matches!(read(), Err(kseg_log::ReadError::ReplayNeeded { .. })), "byte {byte}");
-
-            store.close().unwrap();
-            read().unwrap();
-        }
-    });
-}
