@@ -5,6 +5,7 @@
 
 pub(crate) mod class;
 mod config;
+pub(crate) mod copy;
 mod producer;
 mod protocol;
 mod topic;

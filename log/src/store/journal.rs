@@ -39,6 +39,7 @@ use self::schedule::Schedule;
 use self::stalled::first_error;
 use self::tails::Tails;
 use crate::error::class::ErrorClass;
+use crate::error::copy::copy_of;
 use crate::error::{Error, Result};
 use crate::kafka::dir_shared::DirShared;
 use crate::kafka::partition::Inner;
@@ -279,11 +280,7 @@ impl std::fmt::Debug for SharedJournal {
 
 /// Returns a copy of a failed write or sync of the journal, for one of its callers.
 pub(crate) fn device_error(cause: &IoError) -> Error {
-    let source = match cause.io_error().raw_os_error() {
-        Some(code) => io::Error::from_raw_os_error(code),
-        None => io::Error::new(cause.kind(), cause.io_error().to_string()),
-    };
-    IoError::new(cause.op(), cause.path(), source).with_verdict(Verdict::Damaged).into()
+    copy_of(cause).with_verdict(Verdict::Damaged).into()
 }
 
 /// Runs `work` for one log at a time, so that a commit's sync queues behind at most one of theirs.

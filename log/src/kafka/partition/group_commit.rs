@@ -34,6 +34,7 @@ use kseg_format::Offset;
 use kseg_io_backends::IoError;
 
 use crate::error::class::ErrorClass;
+use crate::error::copy::copy_of;
 use crate::error::{Error, Result};
 use crate::kafka::partition::{Inner, Log};
 use crate::runtime::scheduler::Scheduler;
@@ -98,14 +99,6 @@ impl Refusal {
         };
         Arc::new(Refusal { message: error.to_string(), failed_call })
     }
-}
-
-fn copy_of(error: &IoError) -> IoError {
-    let source = error
-        .io_error()
-        .raw_os_error()
-        .map_or_else(|| error.kind().into(), std::io::Error::from_raw_os_error);
-    IoError::new(error.op(), error.path(), source).with_verdict(error.verdict())
 }
 
 #[derive(Debug, Default)]

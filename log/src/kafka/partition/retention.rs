@@ -217,10 +217,10 @@ impl Inner {
             match time.map_err(|error| self.wrap(error)) {
                 Err(error) if error.is_damage() && skips_damage => {
                     // The next segment can have older timestamps. A time in the future may be the damage itself.
-                    if let Ok(known_ms) = segment.retention_time_ms()
-                        && known_ms <= now_ms
-                    {
-                        damaged_ms = damaged_ms.max(known_ms);
+                    match segment.retention_time_ms().map_err(|error| self.wrap(error)) {
+                        Ok(known_ms) if known_ms <= now_ms => damaged_ms = damaged_ms.max(known_ms),
+                        Err(error) if !error.is_damage() => return Err(error),
+                        _ => {}
                     }
                 }
                 time => return Ok(time?.max(damaged_ms)),

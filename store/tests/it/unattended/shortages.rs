@@ -146,7 +146,7 @@ fn torn_writes_on_a_full_disk_do_not_become_damage() {
             let report = store.recovery().to_string();
             assert!(report.contains("truncated") && report.contains(".log.cut"), "{report}");
 
-            sweep_copies(&crashed, 37, |disk, point| {
+            sweep_copies(&crashed, 9, |disk, point| {
                 disk.cut_at(disk.calls() + point);
                 drop(builder(nearly_full(&disk)).open(ROOT));
 
@@ -170,8 +170,13 @@ fn a_stopped_move_of_torn_writes_keeps_every_byte() {
         let expected = preserved_bytes(&crashed);
         let cut_file = format!("{FIRST_SEGMENT}.cut");
 
-        for pieces in [0, 1, 3, 6, 8] {
+        for (pieces, has_rolled) in
+            [0, 1, 3, 6, 8].into_iter().flat_map(|count| [(count, false), (count, true)])
+        {
             let disk = killed(&crashed);
+            if has_rolled {
+                disk.names().write(FIRST_SEGMENT.replace("0.log", "6.log").as_ref(), &[], true).unwrap();
+            }
             let written = AtomicU64::new(0);
             let faulty = Faulty::with_rule(disk.clone(), move |call, path, _| {
                 let is_piece = call == Call::Write && path.to_string_lossy().contains(".log.cut");

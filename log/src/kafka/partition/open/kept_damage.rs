@@ -80,8 +80,8 @@ impl Loading<'_> {
         if remains.len <= copy_max {
             return Ok(Saving::Copy);
         }
-        if remains.is_journalled && !may_fit {
-            return Ok(Saving::Journalled);
+        if remains.is_journalled {
+            return Ok(if may_fit { Saving::Copy } else { Saving::Journalled });
         }
         // `cut` drops the start of one batch if it does not fit.
         if remains.end <= offset && self.has_unwritten_tail(segment, checked)? {

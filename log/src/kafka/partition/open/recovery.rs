@@ -129,6 +129,10 @@ impl Loading<'_> {
                     self.report.cuts.push(cut);
                     break;
                 }
+                // A move that has stopped reports no cut, but it has removed the later segments too.
+                if log.segments().above(segment.base_offset()).is_empty() {
+                    break;
+                }
             }
             if let Some(end) = end {
                 self.seal_damaged(end)?;

@@ -1,0 +1,19 @@
+//! Copying an I/O error that several callers must receive.
+
+use std::io;
+
+use kseg_io_backends::IoError;
+
+/// Returns an error with the same call, path, range, cause and verdict.
+pub(crate) fn copy_of(error: &IoError) -> IoError {
+    let source = match error.io_error().raw_os_error() {
+        Some(number) => io::Error::from_raw_os_error(number),
+        None => io::Error::new(error.kind(), error.io_error().to_string()),
+    };
+
+    let copy = IoError::new(error.op(), error.path(), source).with_verdict(error.verdict());
+    match error.at().zip(error.size()) {
+        Some((at, size)) => copy.with_range(at, size),
+        None => copy,
+    }
+}
