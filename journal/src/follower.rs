@@ -1,23 +1,30 @@
 //! Reading a journal incrementally while another process writes it.
 
+use std::ops::Range;
 use std::path::Path;
 
 use kseg_io_backends::{Backend, IoError};
 
 use crate::file::{FILE_NAMES, read_header};
 use crate::frame::{BLOCK, FileHeader, FrameHeader};
-use crate::replay::{Opened, Reader};
+use crate::replay::{Event, Opened, Reader};
 
 /// The position of a file's first frame.
 const START: u64 = BLOCK as u64;
 
 /// A read position in a journal that may be written meanwhile. It keeps no file open.
 ///
-/// A follower stops at a damaged frame without a report. Use [`replay`](crate::replay) to find damage.
+/// [`poll`](Self::poll) stops at a damaged frame. [`poll_with_losses`](Self::poll_with_losses) reports it.
 #[derive(Debug, Default)]
 pub struct Follower {
     files: [Option<Progress>; 2],
     discards: u64,
+}
+
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum OnDamage {
+    Stop,
+    Report,
 }
 
 #[derive(Clone, Copy, Debug)]
@@ -77,6 +84,36 @@ impl Follower {
         dir: &Path,
         mut each: impl FnMut(&[u8], Location),
     ) -> Result<(), IoError> {
+        self.read_new(backend, dir, OnDamage::Stop, &mut |event, location| {
+            if let Event::Entry(entry) = event {
+                each(entry, location);
+            }
+        })
+    }
+
+    /// Works like [`poll`](Self::poll), but reports a damaged frame and its lost entries once, and continues after it.
+    ///
+    /// It finds a changed bit in any frame but the last, and needs no further read if there is none. Recent frames that
+    /// were zeroed or removed look like the end: only [`replay`](crate::replay) searches the rest of the file.
+    ///
+    /// # Errors
+    /// The same as [`poll`](Self::poll).
+    pub fn poll_with_losses(
+        &mut self,
+        backend: &dyn Backend,
+        dir: &Path,
+        mut each: impl FnMut(Event<'_>, Location),
+    ) -> Result<(), IoError> {
+        self.read_new(backend, dir, OnDamage::Report, &mut each)
+    }
+
+    fn read_new(
+        &mut self,
+        backend: &dyn Backend,
+        dir: &Path,
+        on_damage: OnDamage,
+        each: &mut dyn FnMut(Event<'_>, Location),
+    ) -> Result<(), IoError> {
         let mut readers = Vec::new();
         for (index, name) in FILE_NAMES.into_iter().enumerate() {
             let reader = match Opened::at(backend, &dir.join(name))? {
@@ -103,33 +140,57 @@ impl Follower {
             (self.files, self.discards) = ([None; 2], self.discards + 1);
         }
         // The older file is complete only once the newer one has a frame, so check that first.
-        if let [_, (_, newer)] = &readers[..]
-            && newer.read_start(START, &mut [0; BLOCK])?.is_none()
-        {
-            readers.pop();
+        if let [(_, older), (_, newer)] = &mut readers[..] {
+            if let Some(first) = newer.inspect_start(START, &mut [0; BLOCK])? {
+                older.claimed_end = first.previous_end;
+            } else if on_damage == OnDamage::Stop || newer.damage_at(START)?.is_none() {
+                readers.pop();
+            }
         }
-        readers.into_iter().try_for_each(|(index, reader)| self.advance(index, reader, &mut each))
+        readers.into_iter().try_for_each(|(index, reader)| self.advance(index, reader, on_damage, each))
     }
 
     fn advance(
         &mut self,
         index: usize,
         mut reader: Reader,
-        each: &mut impl FnMut(&[u8], Location),
+        on_damage: OnDamage,
+        each: &mut dyn FnMut(Event<'_>, Location),
     ) -> Result<(), IoError> {
         let first = Progress { header: reader.header, since: self.discards, end: START, last: None };
         let progress = self.files[index].get_or_insert(first);
-        while let Some(frame) = reader.read_frame(progress.end)? {
-            for entry in frame.entries(&reader.frame) {
-                let (position, len) = (progress.end + entry.start as u64, entry.len() as u32);
-                each(
-                    &reader.frame[entry],
-                    Location { since: progress.since, position, len, file: index as u8 },
-                );
+        loop {
+            let Progress { since, end: position, .. } = *progress;
+            let locate = |bytes: &Range<usize>| Location {
+                since,
+                position: position + bytes.start as u64,
+                len: bytes.len() as u32,
+                file: index as u8,
+            };
+
+            if let Some(frame) = reader.read_frame(position)? {
+                for entry in frame.entries(&reader.frame) {
+                    each(Event::Entry(&reader.frame[entry.clone()]), locate(&entry));
+                }
+                progress.end += reader.frame.len() as u64;
+                progress.last = Some(frame);
+                continue;
             }
-            (progress.end, progress.last) = (progress.end + reader.frame.len() as u64, Some(frame));
+
+            if on_damage == OnDamage::Stop {
+                return Ok(());
+            }
+            let Some(damaged) = reader.damage_at(position)? else { return Ok(()) };
+            debug_assert!(damaged.end > position);
+
+            each(Event::Damage { path: &reader.path, position }, locate(&(0..0)));
+            if let Some((header, frame)) = &damaged.corrected {
+                for entry in header.entries(frame) {
+                    each(Event::LostEntry(&frame[entry.clone()]), locate(&entry));
+                }
+            }
+            progress.end = damaged.end;
         }
-        Ok(())
     }
 
     /// Returns a number that increases whenever [`poll`](Self::poll) finds that entries were freed.

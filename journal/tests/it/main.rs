@@ -334,3 +334,36 @@ fn a_follower_keeps_the_order_if_the_writer_overtakes_it() {
         assert_eq!(Vec::from_iter(held), read(&*disk).0, "{before} commits, then up to {during}");
     }
 }
+
+#[test]
+fn a_follower_reports_a_changed_bit_in_either_file_and_continues() {
+    for (damaged, byte) in (0..5).flat_map(|number| [3, 14, 26, 40].map(|byte| (number, byte))) {
+        let disk = Arc::new(PowerLoss::new());
+        let journal = Journal::create(disk.clone(), root(), 8 * BLOCK as u64).unwrap();
+        for number in 0..6 {
+            journal.commit(&[number; 100]).unwrap();
+        }
+        let mut places = Vec::new();
+        kseg_journal::Follower::default().poll(&*disk, root(), |_, place| places.push(place)).unwrap();
+        assert_ne!(places[0].file_name(), places[5].file_name());
+
+        let path = root().join(places[damaged].file_name());
+        let mut bytes = disk.names().read(&path, u64::MAX).unwrap().unwrap();
+        bytes[places[damaged].position() as usize / BLOCK * BLOCK + byte] ^= 0x40;
+        disk.names().write(&path, &bytes, true).unwrap();
+
+        let mut follower = kseg_journal::Follower::default();
+        let mut seen = Vec::new();
+        for _ in 0..2 {
+            let note = |event: Event<'_>, _| match event {
+                Event::Entry(entry) => seen.push(entry[0].to_string()),
+                Event::LostEntry(entry) => seen.push(format!("lost {}", entry[0])),
+                _ => seen.push("damage".to_owned()),
+            };
+            follower.poll_with_losses(&*disk, root(), note).unwrap();
+        }
+
+        let expected = "0 1 2 3 4 5".replace(&damaged.to_string(), &format!("damage lost {damaged}"));
+        assert_eq!(seen.join(" "), expected, "byte {byte}");
+    }
+}
