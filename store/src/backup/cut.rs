@@ -130,7 +130,9 @@ pub trait Source {
     /// Returns the store's id, if it has one.
     fn id(&self) -> Result<Option<String>> {
         let bytes = read_file(self.backend(), &self.path().join(ID_FILE))?;
-        Ok(bytes.map(|bytes| String::from_utf8_lossy(&bytes).trim().to_owned()))
+        let id = bytes.map(|bytes| String::from_utf8_lossy(&bytes).trim().to_owned());
+        // All stores with an emptied or zeroed file would have the same id.
+        Ok(id.filter(|id| id.bytes().any(|byte| byte != 0)))
     }
 
     /// Returns the store's id, and assigns one first if the source is writable.

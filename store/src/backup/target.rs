@@ -79,18 +79,19 @@ impl Target {
     /// Checks that the previous backup is from `source`, which shares its id, a topic id or its records with it.
     fn check_source(&self, source: &dyn Source) -> Result<()> {
         let previous = &self.previous;
-        // A backup without any id has nothing to lose.
-        let same_id = if previous.store.is_some() {
-            previous.store == source.id()?
-        } else {
-            previous.topics.is_empty()
-        };
-        if same_id {
+        if previous.store.is_some() && previous.store == source.id()? {
             return Ok(());
         }
-        let topics = image::DirSnapshot::load(source.backend(), source.path())?.topics()?.clone();
+
+        let snapshot = image::DirSnapshot::load(source.backend(), source.path())?;
+        let topics = snapshot.topics()?;
         let mut ids = previous.topics.iter().filter(|(_, topic)| topic.id != Uuid::ZERO);
         if ids.any(|(name, old)| topics.get(name).is_some_and(|topic| topic.id == old.id)) {
+            return Ok(());
+        }
+
+        // The store may have lost its id. This also accepts a backup without topics, which has nothing to lose.
+        if previous.topics.values().all(|old| old.id != Uuid::ZERO && snapshot.has_deleted(old.id)) {
             return Ok(());
         }
         if previous.store.is_none() && self.shares_records(source) {

@@ -298,6 +298,11 @@ impl DirSnapshot {
         self.stored.is_sealed.then_some(self.stored.manifest.deletions)
     }
 
+    /// Returns whether this store has a record of deleting the topic `id`.
+    pub fn has_deleted(&self, id: Uuid) -> bool {
+        self.stored.manifest.deleted.contains(&id)
+    }
+
     /// Returns whether this store can have deleted the topic `id` since it had counted `deletions`.
     pub fn may_have_deleted(&self, id: Uuid, deletions: u64) -> bool {
         self.stored.manifest.may_have_deleted(id, deletions)

@@ -38,6 +38,36 @@ fn unrelated_directory_and_other_stores_are_refused() {
 }
 
 #[test]
+fn a_store_that_lost_its_id_updates_its_own_backup() {
+    let (backend, store) = memory_store();
+    let lose_id = || backend.names().remove("/store/kseg-store-id".as_ref()).unwrap();
+    store.backup("/backup").unwrap();
+
+    lose_id();
+    fill(&partition(&store, "events", small()), 2, 80);
+    assert_eq!(store.backup("/backup").unwrap().topics, 1);
+
+    lose_id();
+    store.delete_topic("events").unwrap();
+    assert_eq!(store.backup("/backup").unwrap().removed_topics, ["events"]);
+}
+
+#[test]
+fn two_stores_with_blank_ids_do_not_share_a_backup() {
+    for blank in [&[][..], &[0; 33]] {
+        let (backend, store) = memory_store();
+        let other = builder(backend.clone()).open("/other").unwrap();
+        for each in [&store, &other] {
+            fill(&partition(each, "events", small()), 2, 80);
+            backend.names().write(&each.path().join("kseg-store-id"), blank, true).unwrap();
+        }
+
+        back_up(&backend, &store);
+        assert_refused(&backend, &other, "another store");
+    }
+}
+
+#[test]
 fn older_copy_of_the_store_does_not_replace_a_newer_backup() {
     let (backend, store) = memory_store();
     let events = partition(&store, "events", small());
