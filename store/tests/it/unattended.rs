@@ -4,6 +4,7 @@ mod coincidences;
 mod contained;
 mod evidence;
 mod known_damage;
+mod outside_readers;
 mod overlap;
 mod passing;
 mod position_updates;

@@ -49,6 +49,8 @@ pub(super) struct Layout {
     pub(super) start_warning: Option<ReadWarning>,
     /// The offsets that the journal had before the directory was checked.
     pub(super) journalled: Option<Journalled>,
+    /// The offset below which damaged frames of the journal can have records, or 0.
+    pub(super) damaged_until: Offset,
 }
 
 impl Deref for Layout {
@@ -100,14 +102,14 @@ impl Layout {
         if partition.is_file {
             return Layout::of_file(partition);
         }
-        let Polled { journalled, deleted_before } = partition.poll_journal()?;
+        let Polled { journalled, deleted_before, damaged_until } = partition.poll_journal()?;
         // The records move from the journal to the data directory and then to the folder, so the checks have that order.
         partition.check_parked()?;
 
         let (stored_start, start_warning, final_claim) = partition.stored_start();
         let stored_start = stored_start.max(deleted_before);
         let set = self.current_set(partition, final_claim)?;
-        Ok(Layout { set, stored_start, start_warning, journalled })
+        Ok(Layout { set, stored_start, start_warning, journalled, damaged_until })
     }
 
     /// Returns the current segments. Lists the folder only if it may have changed.

@@ -28,20 +28,29 @@ pub fn deleted_before(backend: &dyn Backend, folder: &Path) -> Result<Offset> {
 
 /// Works like [`deleted_before`] without the journal.
 pub fn stored_deletion(backend: &dyn Backend, folder: &Path) -> Result<Offset> {
-    Ok(read_start_file(backend, folder)?.unwrap_or_default())
+    Ok(read_start_file(backend, folder)?.offset.unwrap_or_default())
+}
+
+/// The log start offset in a partition's folder.
+#[derive(Default)]
+pub(crate) struct OwnStart {
+    pub(crate) offset: Option<Offset>,
+    /// Whether the start file may have had a higher offset.
+    pub(super) is_damaged: bool,
 }
 
 /// Returns the log start offset that a log stored in its own `folder`.
-pub(crate) fn stored_log_start(backend: &dyn Backend, folder: &Path) -> Result<Option<Offset>> {
+pub(crate) fn stored_log_start(backend: &dyn Backend, folder: &Path) -> Result<OwnStart> {
     let checkpointed = Checkpoint::read(backend, folder)?.map(|stored| stored.log_start);
-    Ok(checkpointed.max(read_start_file(backend, folder)?))
+    let file = read_start_file(backend, folder)?;
+    Ok(OwnStart { offset: checkpointed.max(file.offset), ..file })
 }
 
 /// Returns the offset in the start file of `folder`, unless an earlier copy has left that file behind.
-fn read_start_file(backend: &dyn Backend, folder: &Path) -> Result<Option<Offset>> {
+fn read_start_file(backend: &dyn Backend, folder: &Path) -> Result<OwnStart> {
     let has = |dir: &Path, name| backend.names().stat(&dir.join(name)).map(|stat| stat.is_some());
     if !has(folder, LOG_START)? {
-        return Ok(None);
+        return Ok(OwnStart::default());
     }
 
     // The snapshot comes first, because an open sets the file aside before it removes the evidence.
@@ -52,9 +61,12 @@ fn read_start_file(backend: &dyn Backend, folder: &Path) -> Result<Option<Offset
         }
         _ => None,
     };
-    let offset = StartFile::read(backend, folder)?.offset();
-    let is_left_over = copy.is_some_and(|(snapshot, id)| snapshot.is_left_over_start(&id, offset));
-    Ok(offset.filter(|_| !is_left_over))
+    let file = StartFile::read(backend, folder)?;
+    let offset = file.offset();
+    if copy.is_some_and(|(snapshot, id)| snapshot.is_left_over_start(&id, offset)) {
+        return Ok(OwnStart::default());
+    }
+    Ok(OwnStart { offset, is_damaged: !file.was_valid })
 }
 
 impl Offloaded {

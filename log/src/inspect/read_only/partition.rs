@@ -12,7 +12,7 @@ use kseg_io_backends::Backend;
 use super::cache::{ReadCache, settled_stamps};
 use super::event::{ReadError, ReadWarning, Result};
 use super::file::BufferedFile;
-use super::journal::{check_parked, locate};
+use super::journal::{check_parked, damaged, is_left_over, locate};
 use super::layout::{Layout, SegmentSet};
 use super::losses::{Loss, LossKind, REMEDY, first_epoch_start};
 use super::offloaded::stored_log_start;
@@ -94,6 +94,16 @@ impl Partition {
         self.cache.not_parked.get_or_load(stamp, || check_parked(&*self.backend, &self.dir))
     }
 
+    /// Fails if a damaged frame of the journal can have the records from `end` on, which the segments lack.
+    pub(super) fn check_journal_damage(&self, layout: &Layout, end: Offset) -> Result<()> {
+        match &self.journal {
+            Some(journal) if end < layout.damaged_until && !is_left_over(&*self.backend, &journal.root) => {
+                Err(damaged(&self.dir, &journal.root))
+            }
+            _ => Ok(()),
+        }
+    }
+
     /// Reads journalled batches from `offset` on, if the journal had them when `layout` was taken.
     pub(super) fn load_journalled(&self, layout: &Layout, offset: Offset) -> Result<Loaded> {
         let seen = layout.journalled.as_ref().filter(|seen| seen.offsets.contains(&offset));
@@ -168,15 +178,20 @@ impl Partition {
     /// lists all segments of a closed store.
     pub(super) fn stored_start(&self) -> (Offset, Option<ReadWarning>, Option<Arc<PartitionClaim>>) {
         let own = stored_log_start(&*self.backend, &self.dir);
+        let is_damaged = own.as_ref().is_ok_and(|own| own.is_damaged);
+        let own = own.map(|own| own.offset);
+
         let mut final_claim = None;
         let checkpointed = self.checkpoint(LOG_STARTS).and_then(|checkpointed| {
-            // An open store has no segments from an earlier copy, so its manifest only has to confirm a checkpoint.
-            if own.as_ref().is_ok_and(|&own| checkpointed <= own) && !self.is_closed()? {
+            // An open store has no segments from an earlier copy, so its manifest only has to confirm a checkpoint, or to
+            // replace the start file.
+            let is_current = |&own: &Option<Offset>| !self.may_have_lost_start(own) && checkpointed <= own;
+            if !is_damaged && own.as_ref().is_ok_and(is_current) && !self.is_closed()? {
                 return Ok(checkpointed);
             }
 
-            let claimed =
-                self.cache.start.get_or_load(self.start_stamps(), || self.claimed_start(&mut final_claim))?;
+            let stamps = if is_damaged { None } else { self.start_stamps() };
+            let claimed = self.cache.start.get_or_load(stamps, || self.claimed_start(&mut final_claim))?;
             final_claim = claimed.final_claim;
             Ok(claimed.offset)
         });
@@ -189,6 +204,13 @@ impl Partition {
             }
         }
         (start, warning, final_claim)
+    }
+
+    /// Returns whether the folder has no start offset of its `own`, although one was seen there or in the manifest.
+    fn may_have_lost_start(&self, own: Option<Offset>) -> bool {
+        let mut has_seen_start = self.cache.has_seen_start.lock();
+        *has_seen_start |= own.is_some();
+        *has_seen_start && own.is_none()
     }
 
     /// Reads the log start offset from the data directory. Sets `final_claim` even if the checkpoint is invalid.
@@ -240,6 +262,9 @@ impl Partition {
 
         self.losses = snapshot.partition_losses(&*self.backend, &id).map_err(ReadError::Log)?;
         self.durable_end = snapshot.durable_end(&id);
+        if snapshot.claim(&id).is_some_and(|claim| claim.offsets.start > Offset::ZERO) {
+            *self.cache.has_seen_start.lock() = true;
+        }
         Ok(snapshot)
     }
 

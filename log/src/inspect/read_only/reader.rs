@@ -468,6 +468,7 @@ impl LogReader {
                 }
                 self.stale = true;
                 if refreshed {
+                    self.partition.check_journal_damage(&self.layout, self.next)?;
                     let warning = gaps::at_end(&self.layout, self.next, self.expected_end);
                     if warning != self.end_warning {
                         self.warnings.extend(warning.clone());

@@ -12,10 +12,10 @@ use std::sync::Arc;
 
 use kseg_format::{Batch, BatchHeader, Offset, Uuid};
 use kseg_io_backends::{Backend, IoError};
-use kseg_journal::{Follower, Location};
+use kseg_journal::{Event, Follower, Location};
 
 use super::event::{ReadError, Result};
-use super::journal::{PlacedCoverage, key, locate};
+use super::journal::{PlacedCoverage, key, locate, lost_chunks};
 use crate::store::chunk::Chunk;
 use crate::sync::StaticMutex;
 use crate::sync::env::ProcessLocal;
@@ -28,6 +28,7 @@ const READ_BYTES: usize = 256 << 10;
 type Shared = Arc<StaticMutex<JournalIndex>>;
 /// A topic id and a partition number.
 type Key = (Uuid, i32);
+type Chunks = HashMap<Key, PlacedCoverage<Location>>;
 
 static INDEXES: ProcessLocal<StaticMutex<VecDeque<(PathBuf, Shared)>>> =
     ProcessLocal::new(StaticMutex::default);
@@ -36,36 +37,83 @@ static INDEXES: ProcessLocal<StaticMutex<VecDeque<(PathBuf, Shared)>>> =
 #[derive(Debug, Default)]
 pub struct JournalIndex {
     follower: Follower,
-    partitions: HashMap<Key, PlacedCoverage<Location>>,
+    partitions: Chunks,
+    damage: Vec<DamagedFrame>,
+}
+
+#[derive(Debug)]
+struct DamagedFrame {
+    location: Location,
+    /// The offset after its records in each partition. `None` if its contents are unknown.
+    ends: Option<HashMap<Key, Offset>>,
+}
+
+/// Adds the chunks of `entry`, and passes the partition of each one with records to `each`.
+fn add_entry(partitions: &mut Chunks, entry: &[u8], location: Location, each: &mut dyn FnMut(Key)) {
+    let mut rest = entry;
+    while let Some(chunk) = Chunk::take(&mut rest) {
+        let len = chunk.batches.len();
+        let place = location.slice(entry.len() - rest.len() - len, len);
+        let key = (chunk.topic_id, chunk.partition);
+        partitions.entry(key).or_default().apply(&chunk, place);
+        if len > 0 {
+            each(key);
+        }
+    }
 }
 
 impl JournalIndex {
     /// Reads the new entries and forgets the freed ones. Passes the partition of each new chunk with records to `each`.
+    ///
+    /// It stops at a damaged frame, so that the index shows one moment.
     pub fn poll(
         &mut self,
         backend: &dyn Backend,
         root: &Path,
         mut each: impl FnMut(Key),
     ) -> Result<(), IoError> {
-        let JournalIndex { follower, partitions } = self;
-        let discards = follower.discards();
-        let polled = follower.poll(backend, root, |entry, location| {
-            let mut rest = entry;
-            while let Some(chunk) = Chunk::take(&mut rest) {
-                let len = chunk.batches.len();
-                let place = location.slice(entry.len() - rest.len() - len, len);
-                let key = (chunk.topic_id, chunk.partition);
-                partitions.entry(key).or_default().apply(&chunk, place);
-                if len > 0 {
-                    each(key);
-                }
-            }
+        let discards = self.follower.discards();
+        let polled = self.follower.poll(backend, root, |entry, location| {
+            add_entry(&mut self.partitions, entry, location, &mut each);
         });
 
-        if follower.discards() != discards {
-            partitions.retain(|_, coverage| coverage.retain(|place| follower.holds(place)));
-        }
+        self.forget_freed(discards);
         polled
+    }
+
+    /// Works like [`poll`](Self::poll), but notes damaged frames and continues after them.
+    fn poll_with_losses(&mut self, backend: &dyn Backend, root: &Path) -> Result<(), IoError> {
+        let discards = self.follower.discards();
+        let polled = self.follower.poll_with_losses(backend, root, |event, location| match event {
+            Event::Entry(entry) => add_entry(&mut self.partitions, entry, location, &mut drop),
+            Event::Damage { .. } => self.damage.push(DamagedFrame { location, ends: None }),
+            Event::LostEntry(entry) => {
+                let frame = self.damage.last_mut().expect("a lost entry follows its damage");
+                let ends = lost_chunks(entry).map(|(key, offsets)| (key, offsets.end));
+                frame.ends.get_or_insert_default().extend(ends);
+            }
+            _ => {}
+        });
+
+        self.forget_freed(discards);
+        polled
+    }
+
+    /// Forgets the frames that were freed since the follower had counted `discards`.
+    fn forget_freed(&mut self, discards: u64) {
+        if self.follower.discards() != discards {
+            self.partitions.retain(|_, coverage| coverage.retain(|place| self.follower.holds(place)));
+            self.damage.retain(|frame| self.follower.holds(frame.location));
+        }
+    }
+
+    /// Returns the offset below which damaged frames can have records of a partition, or 0.
+    fn damaged_until(&self, key: Key) -> Offset {
+        let ends = self.damage.iter().filter_map(|frame| match &frame.ends {
+            Some(ends) => ends.get(&key).copied(),
+            None => Some(Offset::new(i64::MAX)),
+        });
+        ends.max().unwrap_or_default()
     }
 
     /// Returns the range from a partition's first journalled offset to its last.
@@ -97,6 +145,8 @@ pub(super) struct Polled {
     pub(super) journalled: Option<Journalled>,
     /// The offset of its latest deletion, or 0.
     pub(super) deleted_before: Offset,
+    /// The offset below which damaged frames can have its records, or 0.
+    pub(super) damaged_until: Offset,
 }
 
 /// The offsets that the journal had for a partition at one moment.
@@ -150,8 +200,8 @@ impl JournalView {
     /// Reads the new entries, and returns the state of the partition in `folder`.
     pub(super) fn poll(&self, backend: &dyn Backend, folder: &Path) -> Result<Polled, IoError> {
         let mut index = self.index.lock();
-        index.poll(backend, &self.root, drop)?;
-        if index.partitions.is_empty() {
+        index.poll_with_losses(backend, &self.root)?;
+        if index.partitions.is_empty() && index.damage.is_empty() {
             return Ok(Polled::default());
         }
         let Some(key) = key(backend, folder)? else { return Ok(Polled::default()) };
@@ -160,6 +210,7 @@ impl JournalView {
         Ok(Polled {
             journalled: index.offsets(key).map(|offsets| Journalled { key, offsets, discards }),
             deleted_before: index.deleted_before(key).unwrap_or_default(),
+            damaged_until: index.damaged_until(key),
         })
     }
 
@@ -176,7 +227,7 @@ impl JournalView {
         let mut index = self.index.lock();
         if index.follower.discards() != seen.discards {
             // The index may now describe the journal of another backend.
-            index.poll(backend, &self.root, drop)?;
+            index.poll_with_losses(backend, &self.root)?;
         }
 
         let (mut places, mut end, mut size) = (Vec::new(), offset, 0);

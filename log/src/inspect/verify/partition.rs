@@ -120,7 +120,7 @@ impl<'a> Partition<'a> {
         for base in partition.segments.iter().map(|(base, _)| base).chain(&partition.renamed) {
             partition.orphans.remove(base);
         }
-        let stored = stored_log_start(backend, dir).unwrap_or_else(|error| {
+        let stored = stored_log_start(backend, dir).map(|own| own.offset).unwrap_or_else(|error| {
             report.add(Finding::new(Problem::Content, &dir.join(STATE_FILE), error.to_string()));
             None
         });

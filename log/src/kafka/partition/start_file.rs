@@ -20,6 +20,8 @@ const LINE_BYTES: usize = 30;
 pub(crate) struct StartFile {
     /// Held during a write.
     stored: Mutex<Stored>,
+    /// Whether the file existed and had no invalid line when it was read.
+    pub(crate) was_valid: bool,
 }
 
 #[derive(Debug)]
@@ -33,7 +35,8 @@ impl StartFile {
     pub(crate) fn read(backend: &dyn Backend, dir: &Path) -> Result<StartFile> {
         let bytes = backend.names().read(&dir.join(FILE_NAME), 4096)?.unwrap_or_default();
         let lines = [0, LINE_BYTES].map(|at| parse(bytes.get(at..at + LINE_BYTES)?));
-        Ok(StartFile { stored: Mutex::new(Stored { lines, synced: false }) })
+        let was_valid = !bytes.is_empty() && lines.map(print).concat().as_bytes() == bytes;
+        Ok(StartFile { stored: Mutex::new(Stored { lines, synced: false }), was_valid })
     }
 
     /// Durably stores `start` for the closed log in `dir`.
