@@ -1,6 +1,5 @@
 //! Reading a journal.
 
-use std::collections::BTreeSet;
 use std::ops::Range;
 use std::path::Path;
 use std::sync::Arc;
@@ -151,40 +150,22 @@ impl Opened {
         // Frames are written only after the header is synced, so a short file was never used.
         let is_long = file.len()? > BLOCK as u64;
         Ok(match read_header(&*file)? {
-            Some((header, extent)) => Opened::Valid(Reader {
-                path: path.to_owned(),
-                file,
-                header,
-                extent,
-                frame: Vec::new(),
-                suspect: None,
-                claimed_end: 0,
-            }),
+            Some((header, extent)) => {
+                Opened::Valid(Reader { path: path.to_owned(), file, header, extent, frame: Vec::new() })
+            }
             None if is_long => Opened::Damaged,
             None => Opened::Absent,
         })
     }
 }
 
-/// Committed frames that are no longer valid.
-pub(crate) struct Damaged {
-    /// The probable contents, if it is one frame.
-    pub(crate) corrected: Option<(FrameHeader, Vec<u8>)>,
-    /// The position at which reading can continue.
-    pub(crate) end: u64,
-}
-
 pub(crate) struct Reader {
-    pub(crate) path: std::path::PathBuf,
+    path: std::path::PathBuf,
     pub(crate) file: Arc<dyn RawFile>,
     pub(crate) header: FileHeader,
     extent: Option<Extent>,
     /// The frame that was read last.
     pub(crate) frame: Vec<u8>,
-    /// The header at the position that was read last, if it has this generation's salt except for at most one bit.
-    suspect: Option<FrameHeader>,
-    /// The end of the frames according to the newer file's first frame, whose checksum is not verified, or 0.
-    pub(crate) claimed_end: u64,
 }
 
 impl Reader {
@@ -237,52 +218,6 @@ impl Reader {
         }
     }
 
-    /// Returns the damage at `position`, where the last read has found no frame.
-    ///
-    /// Reads nothing at the ordinary end of a file, so it misses overwritten frames that the extent does not cover yet.
-    pub(crate) fn damage_at(&mut self, position: u64) -> Result<Option<Damaged>, IoError> {
-        let known_end = self.extent.map_or(0, |extent| extent.end);
-        if position >= known_end && !self.has_successor(position)? {
-            return Ok(None);
-        }
-
-        // A running writer may have completed the frame since the last read.
-        if self.read_frame(position)?.is_some() {
-            return Ok(None);
-        }
-
-        let corrected = InvalidFrame::read(self, position)?.and_then(|frame| frame.corrected);
-        let end = match &corrected {
-            Some((_, frame)) => position + frame.len() as u64,
-            None => {
-                let next = position + BLOCK as u64;
-                self.find_start(next, self.file.len()?)?.unwrap_or(known_end.max(next))
-            }
-        };
-
-        let is_freed = read_header(&*self.file)?.is_none_or(|(header, _)| header != self.header);
-        Ok((!is_freed).then_some(Damaged { corrected, end }))
-    }
-
-    /// Returns whether a frame follows the invalid one at `position`, whose length may have a changed bit.
-    fn has_successor(&self, position: u64) -> Result<bool, IoError> {
-        let Some(FrameHeader { payload_len, .. }) = self.suspect else { return Ok(false) };
-        if position < self.claimed_end {
-            return Ok(true);
-        }
-
-        let payloads = (0..u32::BITS).map(|bit| payload_len ^ (1 << bit)).chain([payload_len]);
-        let lengths =
-            BTreeSet::from_iter(payloads.filter(|&len| len <= PAYLOAD_MAX).map(FrameHeader::frame_len));
-
-        for len in lengths {
-            if self.read_start(position + len as u64, &mut [0; BLOCK])?.is_some() {
-                return Ok(true);
-            }
-        }
-        Ok(false)
-    }
-
     /// Returns the bytes of the last frame, valid or not. The range is empty if the extent covers that frame.
     pub(crate) fn last_frame(&self) -> Result<Range<u64>, IoError> {
         let (first, len) = (BLOCK as u64, self.file.len()?);
@@ -325,18 +260,6 @@ impl Reader {
         Ok(self.start_in(block, position).filter(|_| whole))
     }
 
-    /// Works like [`read_start`](Self::read_start), and prepares a call of [`damage_at`](Self::damage_at).
-    pub(crate) fn inspect_start(
-        &mut self,
-        position: u64,
-        block: &mut [u8; BLOCK],
-    ) -> Result<Option<FrameHeader>, IoError> {
-        let start = self.read_start(position, block)?;
-        let found = FrameHeader::decode(block);
-        self.suspect = ((found.salt ^ self.header.salt).count_ones() <= 1).then_some(found);
-        Ok(start)
-    }
-
     fn start_in(&self, block: &[u8; BLOCK], position: u64) -> Option<FrameHeader> {
         let header = FrameHeader::decode(block);
         ((header.salt, header.position) == (self.header.salt, position)).then_some(header)
@@ -345,7 +268,7 @@ impl Reader {
     /// Reads the frame at `position` into `self.frame`. Returns `None` unless it is valid.
     pub(crate) fn read_frame(&mut self, position: u64) -> Result<Option<FrameHeader>, IoError> {
         let mut block = [0; BLOCK];
-        let start = self.inspect_start(position, &mut block)?;
+        let start = self.read_start(position, &mut block)?;
         let Some(header) = start.filter(|header| header.payload_len <= PAYLOAD_MAX) else { return Ok(None) };
         self.frame.resize(FrameHeader::frame_len(header.payload_len), 0);
         let (first, rest) = self.frame.split_at_mut(BLOCK);

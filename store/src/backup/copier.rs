@@ -21,7 +21,7 @@ use kseg_log::file_scan::image::{DirSnapshot, Offloaded, memory_file};
 use kseg_log::kseg_segment::{FileKind, Suffix, file_name};
 use kseg_log::{LogConfig, LogDir, ReadWarning};
 
-use super::cut::{Cut, ID_FILE, Source, Span};
+use super::cut::{Cut, ID_FILE, Source, Span, directory_identity};
 use super::evidence::accepted_losses;
 use super::manifest::{self, Manifest, PartitionCopy};
 use super::positions::snapshot_at;
@@ -411,6 +411,7 @@ impl<'a> Copier<'a> {
         let manifest = Manifest {
             version: manifest::VERSION,
             store,
+            directory: directory_identity(source)?,
             topics,
             partitions,
             new_folders: self.new_folders,

@@ -131,12 +131,18 @@ pub trait Source {
     fn id(&self) -> Result<Option<String>> {
         let bytes = read_file(self.backend(), &self.path().join(ID_FILE))?;
         let id = bytes.map(|bytes| String::from_utf8_lossy(&bytes).trim().to_owned());
-        // All stores with an emptied or zeroed file would have the same id.
-        Ok(id.filter(|id| id.bytes().any(|byte| byte != 0)))
+        // All stores with an emptied or erased file would have the same id.
+        Ok(id.filter(|id| id.bytes().any(|byte| byte.is_ascii_alphanumeric())))
     }
 
     /// Returns the store's id, and assigns one first if the source is writable.
     fn ensure_id(&self) -> Result<Option<String>> {
         self.id()
     }
+}
+
+/// Returns a number that differs between the directory of `source` and its copies, if the backend has one.
+pub(super) fn directory_identity(source: &dyn Source) -> Result<Option<u64>> {
+    let stat = source.backend().names().stat(source.path()).map_err(crate::Error::storage)?;
+    Ok(stat.and_then(|stat| stat.identity))
 }

@@ -23,6 +23,9 @@ pub(super) struct Manifest {
     pub(super) version: u32,
     /// The id of the source, if it has one.
     pub(super) store: Option<String>,
+    /// The identity of the source's directory. It distinguishes a store that has lost its id from a copy.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub(super) directory: Option<u64>,
     pub(super) topics: Topics,
     /// The partitions by folder name.
     pub(super) partitions: BTreeMap<String, PartitionCopy>,

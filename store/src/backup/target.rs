@@ -11,7 +11,7 @@ use kseg_log::{Log, LogDir, ReadEvent};
 
 use super::Failure;
 use super::commit::{self, LOCK, STAGING};
-use super::cut::{Cut, Source};
+use super::cut::{Cut, Source, directory_identity};
 use super::manifest::{self, Manifest};
 use super::scan::Directory;
 use crate::topics::positions::{self, Key, Overflow};
@@ -79,7 +79,13 @@ impl Target {
     /// Checks that the previous backup is from `source`, which shares its id, a topic id or its records with it.
     fn check_source(&self, source: &dyn Source) -> Result<()> {
         let previous = &self.previous;
-        if previous.store.is_some() && previous.store == source.id()? {
+        // A backup without any id has nothing to lose.
+        let same_id = if previous.store.is_some() {
+            previous.store == source.id()?
+        } else {
+            previous.topics.is_empty()
+        };
+        if same_id {
             return Ok(());
         }
 
@@ -90,8 +96,10 @@ impl Target {
             return Ok(());
         }
 
-        // The store may have lost its id. This also accepts a backup without topics, which has nothing to lose.
-        if previous.topics.values().all(|old| old.id != Uuid::ZERO && snapshot.has_deleted(old.id)) {
+        // The store may have lost its id. A copy has another directory, and a new store has not deleted these topics.
+        let is_same_directory =
+            previous.directory.is_some() && previous.directory == directory_identity(source)?;
+        if is_same_directory && previous.topics.values().all(|old| snapshot.has_deleted(old.id)) {
             return Ok(());
         }
         if previous.store.is_none() && self.shares_records(source) {

@@ -111,7 +111,12 @@ impl Summary {
         for name in kseg_journal::FILE_NAMES {
             files.extend(version(backend, &root.join(name))?);
         }
-        if files.is_empty() || is_left_over(backend, root) {
+        if files.is_empty() {
+            return Ok(None);
+        }
+        let is_left_over =
+            |snapshot: DirSnapshot| snapshot.left_over_files().contains(&kseg_journal::FILE_NAMES[0]);
+        if DirSnapshot::load(backend, root).is_ok_and(is_left_over) {
             return Ok(None);
         }
 
@@ -296,7 +301,9 @@ pub(super) fn check(backend: &dyn Backend, folder: &Path) -> Result<(), ReadErro
     }
 
     let reason = match Summary::of_idle(backend, &root)? {
-        Some(summary) if summary.needs_repair() => return Err(damaged(folder, &root)),
+        Some(summary) if summary.needs_repair() => {
+            "the journal is damaged, so acknowledged records may be missing".to_owned()
+        }
         Some(summary) => match summary.missing(backend, folder)? {
             Some(missing) if missing.needs_repair => {
                 let (first, last) = (missing.offsets.start, missing.offsets.end.get() - 1);
@@ -309,18 +316,6 @@ pub(super) fn check(backend: &dyn Backend, folder: &Path) -> Result<(), ReadErro
         None => return Ok(()),
     };
     Err(ReadError::ReplayNeeded { dir: folder.to_owned(), data_dir: root, reason })
-}
-
-/// Returns whether the journal in `root` belongs to an earlier copy of the store.
-pub(super) fn is_left_over(backend: &dyn Backend, root: &Path) -> bool {
-    DirSnapshot::load(backend, root)
-        .is_ok_and(|snapshot| snapshot.left_over_files().contains(&kseg_journal::FILE_NAMES[0]))
-}
-
-/// Returns the error for a reader of the partition in `folder`, if the journal in `root` is damaged.
-pub(super) fn damaged(folder: &Path, root: &Path) -> ReadError {
-    let reason = "the journal is damaged, so acknowledged records may be missing".to_owned();
-    ReadError::ReplayNeeded { dir: folder.to_owned(), data_dir: root.to_owned(), reason }
 }
 
 /// Fails if records of the partition in `folder` wait in the data directory, because it has lost a file.

@@ -53,8 +53,20 @@ fn a_store_that_lost_its_id_updates_its_own_backup() {
 }
 
 #[test]
+fn a_copy_that_deleted_its_topics_does_not_replace_the_backup() {
+    let (backend, store) = memory_store();
+    fill(&partition(&store, "events", small()), 2, 80);
+    store.backup("/copy").unwrap();
+    back_up(&backend, &store);
+
+    let copy = builder(backend.clone()).open("/copy").unwrap();
+    copy.delete_topic("events").unwrap();
+    assert_refused(&backend, &copy, "another store");
+}
+
+#[test]
 fn two_stores_with_blank_ids_do_not_share_a_backup() {
-    for blank in [&[][..], &[0; 33]] {
+    for blank in [&[][..], &[0; 33], &[0xff; 33]] {
         let (backend, store) = memory_store();
         let other = builder(backend.clone()).open("/other").unwrap();
         for each in [&store, &other] {
