@@ -101,6 +101,10 @@ impl From<ReadError> for Error {
             ReadError::InvalidSegment { path, position, offset, expected, found } => {
                 Error::at(&path, Some(position), Some(offset.get()), expected, found)
             }
+            ReadError::ReplayNeeded { dir, reason, has_writer: true, .. } => Error::invalid(&dir, reason)
+                .or_remedy(
+                    "try again after the writer's next checkpoint or clean shutdown, and do not kill it",
+                ),
             ReadError::ReplayNeeded { dir, data_dir, reason, .. } => {
                 let data_dir = crate::ui::shell_word(&data_dir);
                 Error::invalid(&dir, format!("a replay is needed: {reason}"))

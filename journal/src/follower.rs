@@ -7,6 +7,7 @@ use kseg_io_backends::{Backend, IoError};
 
 use crate::file::{FILE_NAMES, read_header};
 use crate::frame::{BLOCK, FileHeader, FrameHeader};
+use crate::mark::Mark;
 use crate::replay::{Event, Opened, Reader};
 
 /// The position of a file's first frame.
@@ -24,7 +25,19 @@ pub struct Follower {
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum OnDamage {
     Stop,
-    Report,
+    Report { reached: Option<Mark> },
+}
+
+impl OnDamage {
+    /// Returns the position below which the mark shows committed frames in the file of `reader`, or 0.
+    fn marked_end(self, reader: &Reader) -> u64 {
+        match self {
+            OnDamage::Report { reached: Some(mark) } if mark.header == reader.header => {
+                mark.frame.saturating_add(BLOCK as u64)
+            }
+            _ => 0,
+        }
+    }
 }
 
 #[derive(Clone, Copy, Debug)]
@@ -35,6 +48,21 @@ struct Progress {
     /// The position after the frames that were read.
     end: u64,
     last: Option<FrameHeader>,
+    first_damage: Option<u64>,
+}
+
+impl Progress {
+    /// Returns `false` if another copy of the file has taken its place.
+    fn matches(&self, reader: &mut Reader) -> Result<bool, IoError> {
+        if let Some(position) = self.first_damage
+            && reader.read_frame(position)?.is_some()
+        {
+            return Ok(false);
+        }
+
+        let Some(last) = self.last else { return Ok(true) };
+        Ok(reader.read_start(last.position, &mut [0; BLOCK])? == Some(last))
+    }
 }
 
 /// The place of some bytes in a journal.
@@ -93,8 +121,8 @@ impl Follower {
 
     /// Works like [`poll`](Self::poll), but reports a damaged frame and its lost entries once, and continues after it.
     ///
-    /// It finds a changed bit in any frame but the last, and needs no further read if there is none. Recent frames that
-    /// were zeroed or removed look like the end: only [`replay`](crate::replay) searches the rest of the file.
+    /// `reached` is a [mark](crate::Journal::mark) from before the call. A recent frame after that mark can be unfinished,
+    /// so damage there counts as the end.
     ///
     /// # Errors
     /// The same as [`poll`](Self::poll).
@@ -102,9 +130,10 @@ impl Follower {
         &mut self,
         backend: &dyn Backend,
         dir: &Path,
+        reached: Option<Mark>,
         mut each: impl FnMut(Event<'_>, Location),
     ) -> Result<(), IoError> {
-        self.read_new(backend, dir, OnDamage::Report, &mut each)
+        self.read_new(backend, dir, OnDamage::Report { reached }, &mut each)
     }
 
     fn read_new(
@@ -124,9 +153,9 @@ impl Follower {
             self.discards += u64::from(self.files[index].take_if(|old| Some(old.header) != header).is_some());
             readers.extend(reader.map(|reader| (index, reader)));
         }
-        for (index, reader) in &readers {
-            if let Some(last) = self.files[*index].and_then(|progress| progress.last)
-                && reader.read_start(last.position, &mut [0; BLOCK])? != Some(last)
+        for (index, reader) in &mut readers {
+            if let Some(progress) = self.files[*index]
+                && !progress.matches(reader)?
             {
                 (self.files, self.discards) = ([None; 2], self.discards + 1);
             }
@@ -140,14 +169,24 @@ impl Follower {
             (self.files, self.discards) = ([None; 2], self.discards + 1);
         }
         // The older file is complete only once the newer one has a frame, so check that first.
-        if let [(_, older), (_, newer)] = &mut readers[..] {
-            if let Some(first) = newer.inspect_start(START, &mut [0; BLOCK])? {
-                older.claimed_end = first.previous_end;
-            } else if on_damage == OnDamage::Stop || newer.damage_at(START)?.is_none() {
-                readers.pop();
+        let mut older_end = 0;
+        if let [(index, older), (_, newer)] = &mut readers[..] {
+            let read_end = self.files[*index].map_or(START, |progress| progress.end);
+            let is_next = older.header.generation.checked_add(1) == Some(newer.header.generation);
+            match newer.read_start(START, &mut [0; BLOCK])? {
+                Some(first) if on_damage != OnDamage::Stop && is_next && first.previous_end > read_end => {
+                    older_end = newer.read_frame(START)?.map_or(0, |valid| valid.previous_end);
+                }
+                None if on_damage.marked_end(newer) <= START => drop(readers.pop()),
+                _ => {}
             }
         }
-        readers.into_iter().try_for_each(|(index, reader)| self.advance(index, reader, on_damage, each))
+
+        for (index, reader) in readers {
+            let end_min = on_damage.marked_end(&reader).max(std::mem::take(&mut older_end));
+            self.advance(index, reader, on_damage, end_min, each)?;
+        }
+        Ok(())
     }
 
     fn advance(
@@ -155,9 +194,16 @@ impl Follower {
         index: usize,
         mut reader: Reader,
         on_damage: OnDamage,
+        end_min: u64,
         each: &mut dyn FnMut(Event<'_>, Location),
     ) -> Result<(), IoError> {
-        let first = Progress { header: reader.header, since: self.discards, end: START, last: None };
+        let first = Progress {
+            header: reader.header,
+            since: self.discards,
+            end: START,
+            last: None,
+            first_damage: None,
+        };
         let progress = self.files[index].get_or_insert(first);
         loop {
             let Progress { since, end: position, .. } = *progress;
@@ -180,7 +226,7 @@ impl Follower {
             if on_damage == OnDamage::Stop {
                 return Ok(());
             }
-            let Some(damaged) = reader.damage_at(position)? else { return Ok(()) };
+            let Some(damaged) = reader.damage_at(position, end_min)? else { return Ok(()) };
             debug_assert!(damaged.end > position);
 
             each(Event::Damage { path: &reader.path, position }, locate(&(0..0)));
@@ -190,6 +236,7 @@ impl Follower {
                 }
             }
             progress.end = damaged.end;
+            progress.first_damage.get_or_insert(position);
         }
     }
 

@@ -159,8 +159,16 @@ impl Opened {
     }
 }
 
+/// Committed frames that are no longer valid.
+pub(crate) struct Damaged {
+    /// The probable contents, if it is one frame.
+    pub(crate) corrected: Option<(FrameHeader, Vec<u8>)>,
+    /// The position at which reading can continue.
+    pub(crate) end: u64,
+}
+
 pub(crate) struct Reader {
-    path: std::path::PathBuf,
+    pub(crate) path: std::path::PathBuf,
     pub(crate) file: Arc<dyn RawFile>,
     pub(crate) header: FileHeader,
     extent: Option<Extent>,
@@ -216,6 +224,23 @@ impl Reader {
                 position = next;
             }
         }
+    }
+
+    /// Returns the damage at `position`, where a read has found no frame. Before that read, the file had reached `end_min`.
+    pub(crate) fn damage_at(&self, position: u64, end_min: u64) -> Result<Option<Damaged>, IoError> {
+        let known_end = self.extent.map_or(0, |extent| extent.end).max(end_min);
+        if position >= known_end {
+            return Ok(None);
+        }
+
+        let corrected = InvalidFrame::read(self, position)?.and_then(|frame| frame.corrected);
+        let end = match &corrected {
+            Some((_, frame)) => position + frame.len() as u64,
+            None => self.find_start(position + BLOCK as u64, self.file.len()?)?.unwrap_or(known_end),
+        };
+
+        let is_freed = read_header(&*self.file)?.is_none_or(|(header, _)| header != self.header);
+        Ok((!is_freed).then_some(Damaged { corrected, end }))
     }
 
     /// Returns the bytes of the last frame, valid or not. The range is empty if the extent covers that frame.

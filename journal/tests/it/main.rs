@@ -337,7 +337,7 @@ fn a_follower_keeps_the_order_if_the_writer_overtakes_it() {
 
 #[test]
 fn a_follower_reports_a_changed_bit_in_either_file_and_continues() {
-    for (damaged, byte) in (0..5).flat_map(|number| [3, 14, 26, 40].map(|byte| (number, byte))) {
+    for (damaged, byte) in (0..6).flat_map(|number| [3, 14, 26, 40].map(|byte| (number, byte))) {
         let disk = Arc::new(PowerLoss::new());
         let journal = Journal::create(disk.clone(), root(), 8 * BLOCK as u64).unwrap();
         for number in 0..6 {
@@ -348,7 +348,8 @@ fn a_follower_reports_a_changed_bit_in_either_file_and_continues() {
         assert_ne!(places[0].file_name(), places[5].file_name());
 
         let path = root().join(places[damaged].file_name());
-        let mut bytes = disk.names().read(&path, u64::MAX).unwrap().unwrap();
+        let intact = disk.names().read(&path, u64::MAX).unwrap().unwrap();
+        let mut bytes = intact.clone();
         bytes[places[damaged].position() as usize / BLOCK * BLOCK + byte] ^= 0x40;
         disk.names().write(&path, &bytes, true).unwrap();
 
@@ -360,10 +361,15 @@ fn a_follower_reports_a_changed_bit_in_either_file_and_continues() {
                 Event::LostEntry(entry) => seen.push(format!("lost {}", entry[0])),
                 _ => seen.push("damage".to_owned()),
             };
-            follower.poll_with_losses(&*disk, root(), note).unwrap();
+            follower.poll_with_losses(&*disk, root(), Some(journal.mark()), note).unwrap();
         }
 
         let expected = "0 1 2 3 4 5".replace(&damaged.to_string(), &format!("damage lost {damaged}"));
         assert_eq!(seen.join(" "), expected, "byte {byte}");
+
+        disk.names().write(&path, &intact, true).unwrap();
+        let mut restored = Vec::new();
+        follower.poll(&*disk, root(), |entry, _| restored.push(entry[0])).unwrap();
+        assert_eq!(restored, [0, 1, 2, 3, 4, 5]);
     }
 }

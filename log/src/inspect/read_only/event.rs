@@ -161,7 +161,7 @@ pub enum ReadError {
     /// After a power loss, acknowledged records of the partition are only in the data directory's journal, or the journal is
     /// damaged. Opening the directory for writing replays an intact journal, and [`Repair`](crate::repair::Repair) replays any.
     #[non_exhaustive]
-    #[error("{}: a replay is needed: {reason}; run `kseg repair {} --write`", dir.display(), data_dir.display())]
+    #[error("{}: {}", dir.display(), replay_message(reason, data_dir, *has_writer))]
     ReplayNeeded {
         /// The partition's folder.
         dir: PathBuf,
@@ -169,6 +169,8 @@ pub enum ReadError {
         data_dir: PathBuf,
         /// A description of the missing records.
         reason: String,
+        /// Whether the damage was found next to a running writer, whose next checkpoint makes a repair unnecessary.
+        has_writer: bool,
     },
     /// The requested offset is not on disk, because a store has offloaded it.
     #[non_exhaustive]
@@ -184,6 +186,16 @@ pub enum ReadError {
         /// The URL of the archive that holds them.
         archive: String,
     },
+}
+
+fn replay_message(reason: &str, data_dir: &Path, has_writer: bool) -> String {
+    if has_writer {
+        format!(
+            "{reason}; try again after the writer's next checkpoint or clean shutdown, and do not kill it"
+        )
+    } else {
+        format!("a replay is needed: {reason}; run `kseg repair {} --write`", data_dir.display())
+    }
 }
 
 impl From<IoError> for ReadError {

@@ -71,7 +71,7 @@ pub(super) struct Intact {
     evidence: Evidence,
     /// Each reader compares it with the end of the log, which covers the active segment.
     pub(super) durable_end: Option<Offset>,
-    mark: Option<Mark>,
+    pub(super) mark: Option<Mark>,
     /// Set while a writer maintains the manifest.
     cursor: Option<ManifestCursor>,
 }

@@ -9,6 +9,7 @@
 
 mod backlog;
 mod coverage;
+mod damaged;
 mod pending;
 
 use std::collections::{BTreeMap, VecDeque};
@@ -25,6 +26,7 @@ use kseg_segment::{FileKind, Suffix, parse_file_name};
 
 pub use self::backlog::Backlog;
 pub(crate) use self::coverage::{Coverage, PlacedCoverage};
+pub(super) use self::damaged::{DamagedFrames, Hidden};
 pub(crate) use self::pending::PendingFile;
 use super::event::ReadError;
 use super::file::BufferedFile;
@@ -315,7 +317,20 @@ pub(super) fn check(backend: &dyn Backend, folder: &Path) -> Result<(), ReadErro
         },
         None => return Ok(()),
     };
-    Err(ReadError::ReplayNeeded { dir: folder.to_owned(), data_dir: root, reason })
+    Err(ReadError::ReplayNeeded { dir: folder.to_owned(), data_dir: root, reason, has_writer: false })
+}
+
+/// Reports that a reader of the partition in `folder` needs a damaged frame. Without a writer, [`check`] decides.
+pub(super) fn check_needed_frame(backend: &dyn Backend, folder: &Path) -> Result<(), ReadError> {
+    match locate(folder) {
+        Some((root, _)) if backend.names().is_locked(&root.join(".lock")) => Err(ReadError::ReplayNeeded {
+            dir: folder.to_owned(),
+            data_dir: root,
+            reason: "the journal is damaged, so recent changes cannot be read".to_owned(),
+            has_writer: true,
+        }),
+        _ => check(backend, folder),
+    }
 }
 
 /// Fails if records of the partition in `folder` wait in the data directory, because it has lost a file.
@@ -328,7 +343,7 @@ pub(super) fn check_parked(backend: &dyn Backend, folder: &Path) -> Result<(), R
 /// Returns the error for the partition in `folder`, whose journalled records a replay has moved to `file`.
 pub(super) fn waiting_records(folder: &Path, root: &Path, file: &Path) -> ReadError {
     let reason = format!("acknowledged records are waiting in {}", file.display());
-    ReadError::ReplayNeeded { dir: folder.to_owned(), data_dir: root.to_owned(), reason }
+    ReadError::ReplayNeeded { dir: folder.to_owned(), data_dir: root.to_owned(), reason, has_writer: false }
 }
 
 /// Returns the data directory and the partition of `folder`, unless it is a deleted, stray or future copy.

@@ -11,7 +11,7 @@ use kseg_io_backends::{Backend, Kind};
 use kseg_segment::{FileKind, FileName, Suffix, file_name, parse_file_name};
 
 use super::event::{ReadError, ReadWarning, Result};
-use super::journal::waiting_records;
+use super::journal::{check_needed_frame, waiting_records};
 use super::partition::Partition;
 use super::snapshot::{Stamp, take_left_over};
 use super::tail::{Journalled, Polled};
@@ -102,14 +102,19 @@ impl Layout {
         if partition.is_file {
             return Layout::of_file(partition);
         }
-        let Polled { journalled, deleted_before, damaged_until } = partition.poll_journal()?;
+        let Polled { journalled, deleted_before, hidden } = partition.poll_journal()?;
         // The records move from the journal to the data directory and then to the folder, so the checks have that order.
         partition.check_parked()?;
 
         let (stored_start, start_warning, final_claim) = partition.stored_start();
         let stored_start = stored_start.max(deleted_before);
         let set = self.current_set(partition, final_claim)?;
-        Ok(Layout { set, stored_start, start_warning, journalled, damaged_until })
+        let layout = Layout { set, stored_start, start_warning, journalled, damaged_until: hidden.end };
+
+        if layout.start() < hidden.deleted_before {
+            check_needed_frame(&*partition.backend, &partition.dir)?;
+        }
+        Ok(layout)
     }
 
     /// Returns the current segments. Lists the folder only if it may have changed.

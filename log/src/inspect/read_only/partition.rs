@@ -8,11 +8,12 @@ use std::sync::Arc;
 use kseg_format::checkpoint_files::{LEADER_EPOCHS, LOG_STARTS, RECOVERY_POINTS};
 use kseg_format::{CleanShutdown, Offset, TopicPartition, Uuid};
 use kseg_io_backends::Backend;
+use kseg_journal::Mark;
 
 use super::cache::{ReadCache, settled_stamps};
 use super::event::{ReadError, ReadWarning, Result};
 use super::file::BufferedFile;
-use super::journal::{check_parked, damaged, is_left_over, locate};
+use super::journal::{check_parked, locate};
 use super::layout::{Layout, SegmentSet};
 use super::losses::{Loss, LossKind, REMEDY, first_epoch_start};
 use super::offloaded::stored_log_start;
@@ -47,9 +48,10 @@ pub(super) struct Partition {
     pub(super) is_copy: bool,
     /// Set if the reader includes the records that are only in the journal.
     pub(super) journal: Option<JournalView>,
-    /// The losses and the durable end that [`find_losses`](Self::find_losses) has found.
+    /// The losses, the durable end and the mark that [`find_losses`](Self::find_losses) has found.
     pub(super) losses: Vec<Loss>,
     pub(super) durable_end: Option<Offset>,
+    pub(super) journal_mark: Option<Mark>,
     /// The segments in which an earlier reader has found no loss, while this one relies on that check.
     pub(super) trusted: Option<Arc<SegmentSet>>,
     pub(super) cache: Arc<ReadCache>,
@@ -80,7 +82,8 @@ impl Partition {
 
     /// Returns the records and the deletion that the journal has. Call it before reading the partition's files.
     pub(super) fn poll_journal(&self) -> Result<Polled> {
-        match self.journal.as_ref().map(|journal| journal.poll(&*self.backend, &self.dir)) {
+        match self.journal.as_ref().map(|journal| journal.poll(&*self.backend, &self.dir, self.journal_mark))
+        {
             // Listing the folder reports a path that is not one.
             Some(Err(error)) if error.kind() == ErrorKind::NotADirectory => Ok(Polled::default()),
             polled => Ok(polled.transpose()?.unwrap_or_default()),
@@ -92,16 +95,6 @@ impl Partition {
         let Some(journal) = &self.journal else { return Ok(()) };
         let stamp = Stamp::settled(&*self.backend, &journal.root);
         self.cache.not_parked.get_or_load(stamp, || check_parked(&*self.backend, &self.dir))
-    }
-
-    /// Fails if a damaged frame of the journal can have the records from `end` on, which the segments lack.
-    pub(super) fn check_journal_damage(&self, layout: &Layout, end: Offset) -> Result<()> {
-        match &self.journal {
-            Some(journal) if end < layout.damaged_until && !is_left_over(&*self.backend, &journal.root) => {
-                Err(damaged(&self.dir, &journal.root))
-            }
-            _ => Ok(()),
-        }
     }
 
     /// Reads journalled batches from `offset` on, if the journal had them when `layout` was taken.
@@ -121,6 +114,7 @@ impl Partition {
             journal: None,
             losses: Vec::new(),
             durable_end: None,
+            journal_mark: None,
             trusted: None,
             cache: Arc::default(),
             parent: None,
@@ -262,7 +256,8 @@ impl Partition {
 
         self.losses = snapshot.partition_losses(&*self.backend, &id).map_err(ReadError::Log)?;
         self.durable_end = snapshot.durable_end(&id);
-        if snapshot.claim(&id).is_some_and(|claim| claim.offsets.start > Offset::ZERO) {
+        self.journal_mark = snapshot.stored.manifest.journal;
+        if snapshot.claimed_start(&id).map_err(ReadError::Log)? > Offset::ZERO {
             *self.cache.has_seen_start.lock() = true;
         }
         Ok(snapshot)

@@ -80,6 +80,7 @@ pub fn open_cached(dir: &Path, backend: Arc<dyn Backend>, cache: &Arc<ReadCache>
 
     if let Some(intact) = known.and_then(|known| known.renew(&partition, &evidence)) {
         partition.durable_end = intact.durable_end;
+        partition.journal_mark = intact.mark;
         partition.trusted = Some(evidence.segments);
         *cache.intact.lock() = Some(intact);
         return LogReader::open(partition);
@@ -468,7 +469,9 @@ impl LogReader {
                 }
                 self.stale = true;
                 if refreshed {
-                    self.partition.check_journal_damage(&self.layout, self.next)?;
+                    if self.next < self.layout.damaged_until {
+                        journal::check_needed_frame(&*self.partition.backend, &self.partition.dir)?;
+                    }
                     let warning = gaps::at_end(&self.layout, self.next, self.expected_end);
                     if warning != self.end_warning {
                         self.warnings.extend(warning.clone());

@@ -283,6 +283,11 @@ impl DirSnapshot {
         self.stored.manifest.known_end(partition)
     }
 
+    /// Returns the log start offset of `partition` according to the manifest alone, or 0.
+    pub fn claimed_start(&self, partition: &TopicPartition) -> Result<Offset> {
+        log_start(self.claim(partition), self.accepted_losses(partition), Offset::ZERO, || Ok(None))
+    }
+
     /// Returns the offsets of `partition` whose loss a repair has accepted.
     pub fn accepted_losses(&self, partition: &TopicPartition) -> &[Range<Offset>] {
         self.stored.manifest.current_losses(partition)

@@ -12,10 +12,10 @@ use std::sync::Arc;
 
 use kseg_format::{Batch, BatchHeader, Offset, Uuid};
 use kseg_io_backends::{Backend, IoError};
-use kseg_journal::{Event, Follower, Location};
+use kseg_journal::{Event, Follower, Location, Mark};
 
 use super::event::{ReadError, Result};
-use super::journal::{PlacedCoverage, key, locate, lost_chunks};
+use super::journal::{DamagedFrames, Hidden, PlacedCoverage, key, locate};
 use crate::store::chunk::Chunk;
 use crate::sync::StaticMutex;
 use crate::sync::env::ProcessLocal;
@@ -38,14 +38,7 @@ static INDEXES: ProcessLocal<StaticMutex<VecDeque<(PathBuf, Shared)>>> =
 pub struct JournalIndex {
     follower: Follower,
     partitions: Chunks,
-    damage: Vec<DamagedFrame>,
-}
-
-#[derive(Debug)]
-struct DamagedFrame {
-    location: Location,
-    /// The offset after its records in each partition. `None` if its contents are unknown.
-    ends: Option<HashMap<Key, Offset>>,
+    damage: DamagedFrames,
 }
 
 /// Adds the chunks of `entry`, and passes the partition of each one with records to `each`.
@@ -82,16 +75,17 @@ impl JournalIndex {
     }
 
     /// Works like [`poll`](Self::poll), but notes damaged frames and continues after them.
-    fn poll_with_losses(&mut self, backend: &dyn Backend, root: &Path) -> Result<(), IoError> {
+    fn poll_with_losses(
+        &mut self,
+        backend: &dyn Backend,
+        root: &Path,
+        reached: Option<Mark>,
+    ) -> Result<(), IoError> {
         let discards = self.follower.discards();
-        let polled = self.follower.poll_with_losses(backend, root, |event, location| match event {
+        let polled = self.follower.poll_with_losses(backend, root, reached, |event, location| match event {
             Event::Entry(entry) => add_entry(&mut self.partitions, entry, location, &mut drop),
-            Event::Damage { .. } => self.damage.push(DamagedFrame { location, ends: None }),
-            Event::LostEntry(entry) => {
-                let frame = self.damage.last_mut().expect("a lost entry follows its damage");
-                let ends = lost_chunks(entry).map(|(key, offsets)| (key, offsets.end));
-                frame.ends.get_or_insert_default().extend(ends);
-            }
+            Event::Damage { .. } => self.damage.add_frame(location),
+            Event::LostEntry(entry) => self.damage.add_entry(entry),
             _ => {}
         });
 
@@ -103,17 +97,8 @@ impl JournalIndex {
     fn forget_freed(&mut self, discards: u64) {
         if self.follower.discards() != discards {
             self.partitions.retain(|_, coverage| coverage.retain(|place| self.follower.holds(place)));
-            self.damage.retain(|frame| self.follower.holds(frame.location));
+            self.damage.retain(|place| self.follower.holds(place));
         }
-    }
-
-    /// Returns the offset below which damaged frames can have records of a partition, or 0.
-    fn damaged_until(&self, key: Key) -> Offset {
-        let ends = self.damage.iter().filter_map(|frame| match &frame.ends {
-            Some(ends) => ends.get(&key).copied(),
-            None => Some(Offset::new(i64::MAX)),
-        });
-        ends.max().unwrap_or_default()
     }
 
     /// Returns the range from a partition's first journalled offset to its last.
@@ -145,8 +130,7 @@ pub(super) struct Polled {
     pub(super) journalled: Option<Journalled>,
     /// The offset of its latest deletion, or 0.
     pub(super) deleted_before: Offset,
-    /// The offset below which damaged frames can have its records, or 0.
-    pub(super) damaged_until: Offset,
+    pub(super) hidden: Hidden,
 }
 
 /// The offsets that the journal had for a partition at one moment.
@@ -197,10 +181,15 @@ impl JournalView {
         })
     }
 
-    /// Reads the new entries, and returns the state of the partition in `folder`.
-    pub(super) fn poll(&self, backend: &dyn Backend, folder: &Path) -> Result<Polled, IoError> {
+    /// Reads the new entries, and returns the state of the partition in `folder`. The journal has `reached` a mark.
+    pub(super) fn poll(
+        &self,
+        backend: &dyn Backend,
+        folder: &Path,
+        reached: Option<Mark>,
+    ) -> Result<Polled, IoError> {
         let mut index = self.index.lock();
-        index.poll_with_losses(backend, &self.root)?;
+        index.poll_with_losses(backend, &self.root, reached)?;
         if index.partitions.is_empty() && index.damage.is_empty() {
             return Ok(Polled::default());
         }
@@ -210,13 +199,13 @@ impl JournalView {
         Ok(Polled {
             journalled: index.offsets(key).map(|offsets| Journalled { key, offsets, discards }),
             deleted_before: index.deleted_before(key).unwrap_or_default(),
-            damaged_until: index.damaged_until(key),
+            hidden: index.damage.hidden(key),
         })
     }
 
     /// Works like [`poll`](Self::poll) for a folder that need not be in a data directory.
     pub(super) fn poll_folder(backend: &dyn Backend, folder: &Path) -> Result<Polled, IoError> {
-        JournalView::of_folder(folder).map_or(Ok(Polled::default()), |view| view.poll(backend, folder))
+        JournalView::of_folder(folder).map_or(Ok(Polled::default()), |view| view.poll(backend, folder, None))
     }
 
     /// Reads consecutive chunks from the one with `offset` on. The result is empty if the journal did not have that one.
@@ -227,7 +216,7 @@ impl JournalView {
         let mut index = self.index.lock();
         if index.follower.discards() != seen.discards {
             // The index may now describe the journal of another backend.
-            index.poll_with_losses(backend, &self.root)?;
+            index.poll_with_losses(backend, &self.root, None)?;
         }
 
         let (mut places, mut end, mut size) = (Vec::new(), offset, 0);

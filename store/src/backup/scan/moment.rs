@@ -37,8 +37,10 @@ impl Directory {
         self.track(listed);
         let resolver = ConfigResolver::read(&*self.backend, &self.path, &ConfigSources::default());
         let resolver = resolver.map_err(Error::from)?;
+        let snapshot = self.snapshot()?;
         for (partition, track) in &mut self.tracks {
             track.compacts = resolver.partition(partition).effective().cleanup_policy.compact;
+            track.claimed_start = snapshot.claimed_start(partition).map_err(Error::from)?;
         }
 
         let mut journal = JournalIndex::default();

@@ -32,6 +32,8 @@ pub(super) struct Track {
     pub(super) activity: Activity,
     /// Whether compaction applies, which makes any growth volatile.
     pub(super) compacts: bool,
+    /// The start offset in the manifest, which replaces a lost start file.
+    pub(super) claimed_start: Offset,
     /// The cleaner's checkpoint from before the segments were pinned.
     pub(super) compacted: Option<Offset>,
     pub(super) start: Offset,
@@ -79,6 +81,7 @@ impl Track {
             id,
             activity,
             compacts: false,
+            claimed_start: Offset::ZERO,
             compacted: None,
             start: Offset::ZERO,
             deleted_before: Offset::ZERO,
@@ -141,6 +144,7 @@ impl Track {
         let names = self.read_names()?;
         self.read_deletion()?;
         let (start, files) = layout(&self.backend, &self.folder)?;
+        let start = start.max(self.claimed_start);
         self.offloaded = Offloaded::read(&*self.backend, &self.folder).map_err(Error::from)?;
 
         let end_before = self.has_segments().then(|| self.end());

@@ -31,8 +31,12 @@ fn change(disk: &PowerLoss, path: &str, edit: impl FnOnce(&mut Vec<u8>)) {
     disk.names().write(path.as_ref(), &bytes, true).unwrap();
 }
 
-/// Returns a store whose journal has `count` jobs and then three other records. Changes `bits` in the frame of job 4.
-fn with_damaged_frame(count: u64, byte: usize, bits: u8) -> (Arc<PowerLoss>, Store) {
+fn frame_with(journal: &[u8], value: &[u8]) -> usize {
+    journal.windows(value.len()).position(|bytes| bytes == value).unwrap() / BLOCK * BLOCK
+}
+
+/// Returns a store whose journal has `count` jobs and then three other records. Edits the frame of job 4.
+fn with_damaged_frame(count: u64, edit: impl FnOnce(&mut [u8])) -> (Arc<PowerLoss>, Store) {
     let disk = Arc::new(PowerLoss::new());
     let store = open(&disk);
     let [jobs, other] = ["jobs", "other"].map(|topic| first(&store, topic));
@@ -42,8 +46,8 @@ fn with_damaged_frame(count: u64, byte: usize, bits: u8) -> (Arc<PowerLoss>, Sto
     append(&other, 3);
 
     change(&disk, JOURNAL, |bytes| {
-        let value = bytes.windows(5).position(|text| text == b"job 4").unwrap();
-        bytes[value / BLOCK * BLOCK + byte] ^= bits;
+        let start = frame_with(bytes, b"job 4");
+        edit(&mut bytes[start..][..BLOCK]);
     });
     (disk, store)
 }
@@ -53,7 +57,7 @@ fn a_changed_bit_in_the_journal_stops_only_readers_of_that_frame() {
     simulated(|| {
         // The salt, the position, two bytes of the length, and the payload.
         for (count, byte) in [(8, 3), (8, 14), (8, 24), (8, 26), (8, 100), (5, 100)] {
-            let (disk, store) = with_damaged_frame(count, byte, 0x40);
+            let (disk, store) = with_damaged_frame(count, |frame| frame[byte] ^= 0x40);
             let jobs = outside(&disk, "jobs");
 
             assert_eq!(read(&jobs), (vec![0, 1, 2, 3], Some(ErrorKind::ReopenRequired)), "byte {byte}");
@@ -68,12 +72,35 @@ fn a_changed_bit_in_the_journal_stops_only_readers_of_that_frame() {
 #[test]
 fn an_unknown_journal_frame_is_reported_at_the_end_of_each_log() {
     simulated(|| {
-        let (disk, store) = with_damaged_frame(8, 100, 0xff);
+        let (disk, store) = with_damaged_frame(8, |frame| frame.fill(0));
         let other = outside(&disk, "other");
+        assert_eq!(read(&outside(&disk, "jobs")), (vec![0, 1, 2, 3], Some(ErrorKind::ReopenRequired)));
         assert_eq!(read(&other), (vec![0, 1, 2], Some(ErrorKind::ReopenRequired)));
 
         store.close().unwrap();
         assert_eq!(read(&other), (vec![0, 1, 2], None));
+    });
+}
+
+#[test]
+fn a_damaged_deletion_in_the_journal_revives_no_record() {
+    simulated(|| {
+        let disk = Arc::new(PowerLoss::new());
+        let store = open(&disk);
+        let jobs = first(&store, "jobs");
+        append(&jobs, 6);
+        jobs.delete_before(4).unwrap();
+        jobs.append(Record::new("later")).unwrap().wait().unwrap();
+        change(&disk, JOURNAL, |bytes| {
+            let start = frame_with(bytes, b"later") - BLOCK;
+            bytes[start + 40] ^= 1;
+        });
+
+        let error = outside(&disk, "jobs").start_offset().unwrap_err();
+        assert!(error.to_string().contains("do not kill it"), "{error}");
+
+        store.close().unwrap();
+        assert_eq!(read(&outside(&disk, "jobs")), (vec![4, 5, 6], None));
     });
 }
 
@@ -100,6 +127,10 @@ fn deleted_records_stay_deleted_without_a_valid_start_file() {
 
             assert_eq!(read(&earlier), (vec![4, 5], None), "case {case}");
             assert_eq!(read(&outside(&disk, "jobs")), (vec![4, 5], None), "case {case}");
+
+            builder(disk.clone()).open_read_only(ROOT).unwrap().backup("/copy", |_, _| {}).unwrap();
+            let copy = builder(disk.clone()).open("/copy").unwrap();
+            assert_eq!(offsets(&first(&copy, "jobs")), [4, 5], "case {case}");
         }
     });
 }

@@ -1,0 +1,70 @@
+//! The damaged frames that a reader has passed, and their effect on each partition.
+
+use std::collections::HashMap;
+
+use kseg_format::{Offset, Uuid};
+use kseg_journal::Location;
+
+use crate::store::chunk::{Chunk, ChunkKind};
+
+/// The changes to one partition that damaged frames hide.
+#[derive(Clone, Copy, Debug, Default)]
+pub(crate) struct Hidden {
+    /// The offset after the hidden records, or 0.
+    pub(crate) end: Offset,
+    /// The offset of the latest hidden deletion, or 0.
+    pub(crate) deleted_before: Offset,
+}
+
+#[derive(Debug, Default)]
+pub(crate) struct DamagedFrames(Vec<Frame>);
+
+#[derive(Debug)]
+struct Frame {
+    location: Location,
+    /// The probable contents by topic id and partition number, unless they are unknown.
+    contents: Option<HashMap<(Uuid, i32), Hidden>>,
+}
+
+impl DamagedFrames {
+    pub(crate) fn is_empty(&self) -> bool {
+        self.0.is_empty()
+    }
+
+    pub(crate) fn add_frame(&mut self, location: Location) {
+        self.0.push(Frame { location, contents: None });
+    }
+
+    /// Adds a lost entry to the latest frame.
+    pub(crate) fn add_entry(&mut self, mut entry: &[u8]) {
+        let frame = self.0.last_mut().expect("a lost entry follows its damage");
+        while let Some(chunk) = Chunk::take(&mut entry) {
+            let contents = frame.contents.get_or_insert_default();
+            let hidden = contents.entry((chunk.topic_id, chunk.partition)).or_default();
+            match chunk.kind {
+                ChunkKind::Exact | ChunkKind::Tail => hidden.end = hidden.end.max(chunk.offsets.end),
+                ChunkKind::Deletion => hidden.deleted_before = hidden.deleted_before.max(chunk.offsets.end),
+                ChunkKind::Release => {}
+            }
+        }
+    }
+
+    /// Forgets the frames that the journal has freed.
+    pub(crate) fn retain(&mut self, holds: impl Fn(Location) -> bool) {
+        self.0.retain(|frame| holds(frame.location));
+    }
+
+    /// Returns the effect of all frames on a partition. An unknown frame can have any of its records.
+    pub(crate) fn hidden(&self, key: (Uuid, i32)) -> Hidden {
+        let mut all = Hidden::default();
+        for frame in &self.0 {
+            let hidden = match &frame.contents {
+                Some(contents) => contents.get(&key).copied().unwrap_or_default(),
+                None => Hidden { end: Offset::new(i64::MAX), ..Hidden::default() },
+            };
+            all.end = all.end.max(hidden.end);
+            all.deleted_before = all.deleted_before.max(hidden.deleted_before);
+        }
+        all
+    }
+}
