@@ -40,8 +40,6 @@ const PAUSE: Duration = Duration::from_millis(10);
 /// The number of times that a folder is listed in a row, if it changes before its files are open.
 const LISTINGS: u32 = 4;
 
-const DAMAGED_JOURNAL: &str = "the journal is damaged, so acknowledged records may be missing";
-
 /// A topic id and a partition number.
 type Key = (Uuid, i32);
 
@@ -309,19 +307,31 @@ impl Directory {
                     span.stored_end = span.end;
                 }
             }
-            let damage =
-                (!intact).then(|| format!("{}: {DAMAGED_JOURNAL}; run `kseg repair`", self.path.display()));
+            let damage = (!intact).then(|| self.describe_damaged_journal());
             return Ok(Cut { damage, ..cut });
         }
-        let problem = match cut.partitions.iter().find(is_short).filter(|_| intact) {
-            Some((partition, span)) => format!("{partition} lacks durable records from offset {}", span.end),
-            None => DAMAGED_JOURNAL.to_owned(),
+        let message = match cut.partitions.iter().find(is_short) {
+            Some((partition, span)) if intact => format!(
+                "{}: {partition} lacks durable records from offset {}; run `kseg repair`",
+                self.path.display(),
+                span.end
+            ),
+            _ => self.describe_damaged_journal(),
         };
-        Err(Error::with_kind(
-            crate::ErrorKind::Corrupt,
-            format!("{}: {problem}; run `kseg repair`", self.path.display()),
+        Err(Error::with_kind(crate::ErrorKind::Corrupt, message).into())
+    }
+
+    fn describe_damaged_journal(&self) -> String {
+        // A running writer still has the records, and a repair after a kill does not.
+        let remedy = if self.is_locked() {
+            "try again after the writer's next checkpoint or clean shutdown, and do not kill it"
+        } else {
+            "run `kseg repair`"
+        };
+        format!(
+            "{}: the journal is damaged, so acknowledged records may be missing; {remedy}",
+            self.path.display()
         )
-        .into())
     }
 
     /// Returns the journalled records that follow the segments.

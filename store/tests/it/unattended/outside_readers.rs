@@ -98,6 +98,9 @@ fn a_damaged_deletion_in_the_journal_revives_no_record() {
 
         let error = outside(&disk, "jobs").start_offset().unwrap_err();
         assert!(error.to_string().contains("do not kill it"), "{error}");
+        let error =
+            builder(disk.clone()).open_read_only(ROOT).unwrap().backup("/copy", |_, _| {}).unwrap_err();
+        assert!(error.to_string().contains("do not kill it"), "{error}");
 
         store.close().unwrap();
         assert_eq!(read(&outside(&disk, "jobs")), (vec![4, 5, 6], None));
