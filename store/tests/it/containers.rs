@@ -8,16 +8,21 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use kseg_io_backends::{Call, Fault, Faulty, Loss};
-use kseg_store::{Durability, Partition, Record, Store, TopicConfig};
+use kseg_store::{Durability, Partition, Record, Store, StoreBuilder, TopicConfig};
 
 use crate::image::as_image;
+use crate::real_files;
 use crate::skip::skip;
 use crate::sweep::{simulated_disk, sweep};
 use crate::topics::{append, builder, first, offsets, open};
-use crate::{real_files, real_store};
 
 /// The number of records of each topic, which fill more than three segments.
 const RECORDS: u64 = 35;
+
+/// Returns the selected backend or `default`, without the uncached I/O that overlayfs lacks.
+fn backend_or(default: &str) -> String {
+    real_files::spec_or(default).replace("+dontcache", "")
+}
 
 /// An overlay with the topics `old` and `kept` in its lower layer, and a small ext4 as its upper one.
 struct Container(tempfile::TempDir);
@@ -56,7 +61,8 @@ impl Container {
     }
 
     fn open(&self) -> Store {
-        real_store::builder().maintenance_interval(Duration::MAX).open(self.path("merged/store")).unwrap()
+        let builder = Store::builder().backend(&backend_or(StoreBuilder::DEFAULT_BACKEND));
+        builder.maintenance_interval(Duration::MAX).open(self.path("merged/store")).unwrap()
     }
 
     /// Returns the number of segments with records in the upper layer.
@@ -145,7 +151,7 @@ fn compaction_needs_no_space_for_the_old_segments_of_an_image() {
 #[test]
 fn an_open_finishes_a_deletion_that_ended_at_its_rename() {
     let Some(container) = Container::start() else { return };
-    let faulty = Arc::new(Faulty::new(kseg_io_backends::open(&real_files::spec_or("std")).unwrap()));
+    let faulty = Arc::new(Faulty::new(kseg_io_backends::open(&backend_or("std")).unwrap()));
     let store = builder(faulty.clone()).open(container.path("merged/store")).unwrap();
     faulty.inject(Fault::on(Call::Rename).under(container.path("merged/store/old-0")).always());
     store.delete_topic("old").unwrap_err();
