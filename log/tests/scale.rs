@@ -93,8 +93,9 @@ fn many_partitions(path: &Path) {
     let summary = dir.load_all(LoadOptions::default()).expect("loaded");
     assert_eq!((summary.opened, summary.failed.len()), (count, 0));
     let memory = anonymous().saturating_sub(before.0) / count;
-    let descriptors = descriptors() - before.1;
-    let maps = maps() - before.2;
+    // The totals can shrink, as when an idle thread of the backend ends.
+    let descriptors = descriptors().saturating_sub(before.1);
+    let maps = maps().saturating_sub(before.2);
     let reads = backend.calls(Call::Read, "log").calls - reads;
     println!(
         "{count} partitions: {memory} bytes each, {descriptors} descriptors, {maps} maps, {reads} reads of logs"
@@ -142,7 +143,8 @@ fn many_segments(path: &Path) {
     let log = Log::open(path, options).expect("a log");
     let reads = backend.calls(Call::Read, "log").calls - reads;
     let memory = anonymous().saturating_sub(before.0) / count;
-    let (descriptors, maps) = (descriptors() - before.1, maps() - before.2);
+    let descriptors = descriptors().saturating_sub(before.1);
+    let maps = maps().saturating_sub(before.2);
     println!(
         "{count} segments: {memory} bytes each, {descriptors} descriptors, {maps} maps, {reads} reads of logs"
     );
