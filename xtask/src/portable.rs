@@ -7,16 +7,18 @@ const ARM64: &str = "aarch64-unknown-linux-gnu";
 const TARGETS: [&str; 4] =
     [ARM64, "aarch64-apple-darwin", "i686-unknown-linux-gnu", "x86_64-unknown-linux-musl"];
 
-/// The tests that start their own program again, which the kernel cannot execute, or that need a newer `statx`.
-const NOT_EMULATED: [&str; 11] = [
+/// The tests that start their own program again, which the kernel cannot execute, or that need a newer `statx` or `madvise`.
+const NOT_EMULATED: [&str; 13] = [
     "a_file_size_limit_rejects_appends_without_fencing",
     "a_kill_leaves_a_prefix_with_every_finished_append",
     "a_lock_excludes_other_processes_until_it_is_dropped",
     "a_second_process_cannot_open_the_log",
+    "a_second_process_is_refused",
     "a_skip_is_printed_despite_capture_and_fails_if_required",
     "every_mode_makes_its_expected_system_calls",
     "locks_conflict_with_the_classic_fcntl_lock_of_a_broker",
     "maps_and_prepared_space_are_bounded_for_any_number_of_files",
+    "only_file_systems_that_overwrite_in_place_are_accepted",
     "process_limits::",
     "sending_a_sealed_file_is_zero_copy_on_every_backend",
     "writes_use_the_alignment_of_the_file_system",
