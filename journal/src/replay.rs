@@ -233,10 +233,18 @@ impl Reader {
             return Ok(None);
         }
 
+        // The missing end of a short file is reported once, however far it would reach.
+        let len = self.file.len()?;
+        if position > len {
+            return Ok(None);
+        }
+
         let corrected = InvalidFrame::read(self, position)?.and_then(|frame| frame.corrected);
         let end = match &corrected {
             Some((_, frame)) => position + frame.len() as u64,
-            None => self.find_start(position + BLOCK as u64, self.file.len()?)?.unwrap_or(known_end),
+            None => {
+                self.find_start(position + BLOCK as u64, len)?.unwrap_or(known_end.min(len + BLOCK as u64))
+            }
         };
 
         let is_freed = read_header(&*self.file)?.is_none_or(|(header, _)| header != self.header);

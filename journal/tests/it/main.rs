@@ -373,3 +373,21 @@ fn a_follower_reports_a_changed_bit_in_either_file_and_continues() {
         assert_eq!(restored, [0, 1, 2, 3, 4, 5]);
     }
 }
+
+#[test]
+fn a_follower_reports_a_mark_beyond_the_file_once() {
+    let disk = Arc::new(PowerLoss::new());
+    let journal = Journal::create(disk.clone(), root(), 1 << 20).unwrap();
+    journal.commit(&entry(0)).unwrap();
+    let mut bytes = journal.mark().to_bytes();
+    bytes[32..].fill(0xff);
+    let mark = Some(kseg_journal::Mark::from_bytes(&bytes));
+
+    let mut follower = kseg_journal::Follower::default();
+    let mut is_damage = Vec::new();
+    for _ in 0..2 {
+        let note = |event: Event<'_>, _| is_damage.push(matches!(event, Event::Damage { .. }));
+        follower.poll_with_losses(&*disk, root(), mark, note).unwrap();
+    }
+    assert_eq!(is_damage, [false, true]);
+}

@@ -174,13 +174,17 @@ impl Partition {
         let own = stored_log_start(&*self.backend, &self.dir);
         let is_damaged = own.as_ref().is_ok_and(|own| own.is_damaged);
         let own = own.map(|own| own.offset);
+        if matches!(own, Ok(Some(_))) {
+            *self.cache.has_seen_start.lock() = true;
+        }
+        let may_be_lost = matches!(own, Ok(None)) && *self.cache.has_seen_start.lock();
 
         let mut final_claim = None;
         let checkpointed = self.checkpoint(LOG_STARTS).and_then(|checkpointed| {
             // An open store has no segments from an earlier copy, so its manifest only has to confirm a checkpoint, or to
             // replace the start file.
-            let is_current = |&own: &Option<Offset>| !self.may_have_lost_start(own) && checkpointed <= own;
-            if !is_damaged && own.as_ref().is_ok_and(is_current) && !self.is_closed()? {
+            let is_current = own.as_ref().is_ok_and(|&own| checkpointed <= own);
+            if is_current && !is_damaged && !may_be_lost && !self.is_closed()? {
                 return Ok(checkpointed);
             }
 
@@ -198,13 +202,6 @@ impl Partition {
             }
         }
         (start, warning, final_claim)
-    }
-
-    /// Returns whether the folder has no start offset of its `own`, although one was seen there or in the manifest.
-    fn may_have_lost_start(&self, own: Option<Offset>) -> bool {
-        let mut has_seen_start = self.cache.has_seen_start.lock();
-        *has_seen_start |= own.is_some();
-        *has_seen_start && own.is_none()
     }
 
     /// Reads the log start offset from the data directory. Sets `final_claim` even if the checkpoint is invalid.
