@@ -3,11 +3,13 @@
 mod faults;
 
 use std::ops::Range;
-use std::sync::Arc;
+use std::sync::{Arc, mpsc};
+use std::thread;
+use std::time::Duration;
 
 use futures::executor::block_on;
 use kseg_format::{Codec, Offset, TopicPartition};
-use kseg_io_backends::{Backend, Call, Loss, Metered, PowerLoss};
+use kseg_io_backends::{Backend, Call, Loss, Metered, Moment, PowerLoss, Watched};
 use kseg_log::append::WriterOptions;
 use kseg_log::repair::Repair;
 use kseg_log::runtime::{ManualClock, ManualScheduler};
@@ -135,6 +137,55 @@ fn an_interrupted_exact_truncation_keeps_every_earlier_record() {
         let truncate = |all: &Groups| all.dir.truncate_exactly_to(all.first(), Offset::new(end)).map(drop);
         interrupt(truncate, 102..end);
     }
+}
+
+#[test]
+fn an_interrupted_exact_truncation_after_a_gap_is_no_loss() {
+    sweep(0.., 4, |call| {
+        let disk = Arc::new(simulated_disk());
+        let groups = Groups::open(disk.clone(), 1);
+        groups.write(b"entry");
+        groups.write(b"gone");
+        groups.dir.truncate_to(groups.first(), Offset::new(7)).unwrap();
+        groups.write(b"entry");
+
+        disk.cut_at(disk.calls() + call);
+        let is_done = groups.dir.truncate_exactly_to(groups.first(), Offset::new(9)).is_ok();
+
+        let until = |end| [values(0..5, "entry"), values(7..end, "entry")].concat();
+        for loss in LOSSES {
+            let found = entries(&Groups::open(Arc::new(disk.after(loss)), 1).logs[0]);
+            assert!(found == until(9) || (!is_done && found == until(12)), "{found:?} at call {call}");
+        }
+        !is_done
+    });
+}
+
+#[test]
+fn a_durable_deletion_survives_a_concurrent_roll() {
+    let disk = Arc::new(PowerLoss::new());
+    let (writing, is_writing) = mpsc::channel();
+    let watched = Watched::new(disk.clone(), move |moment, call, path| {
+        if (moment, call) == (Moment::Before, Call::WriteFile) && path.ends_with("kseg-log-start") {
+            writing.send(()).unwrap();
+            // The roll takes the log's lock meanwhile.
+            thread::sleep(Duration::from_millis(100));
+        }
+    });
+    let groups = Groups::open(Arc::new(watched), 1);
+    let log = &groups.logs[0];
+    groups.write(b"entry");
+    log.advance_high_watermark(Offset::new(5));
+    log.roll(None).unwrap();
+
+    thread::scope(|scope| {
+        scope.spawn(|| log.delete_records_before_durable(Offset::new(3)).unwrap());
+        is_writing.recv().unwrap();
+        log.roll(None).unwrap();
+    });
+
+    let reopened = Groups::open(Arc::new(disk.after(Loss::Everything)), 1);
+    assert_eq!(held(&reopened.logs[0]), 3..5);
 }
 
 #[test]

@@ -89,6 +89,11 @@ impl Inner {
         self.start_file.offset().map_or(Ok(()), |offset| self.raise_start_file(offset))
     }
 
+    /// Lowers the stored offset if the log ends below it. Any other offset above the log start is a deletion in progress.
+    pub(crate) fn limit_start_file(&self) -> Result<()> {
+        if self.start_file.offset() > Some(self.log_end()) { self.lower_start_file() } else { Ok(()) }
+    }
+
     /// Lowers the stored offset after a truncation. This must succeed before the next append reuses offsets.
     pub(crate) fn lower_start_file(&self) -> Result<()> {
         let (mut stored, start) = (self.start_file.stored.lock(), self.marks().log_start);

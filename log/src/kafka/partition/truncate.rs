@@ -179,7 +179,7 @@ impl Inner {
     pub(crate) fn finish_or_fence<T>(&self, result: Result<T>) -> Result<T> {
         let result = result.and_then(|value| self.checkpoint_truncated().map(|()| value));
         let result = result.and_then(|value| hooks::after_truncation(self).map(|()| value));
-        let result = result.and_then(|value| self.lower_start_file().map(|()| value));
+        let result = result.and_then(|value| self.limit_start_file().map(|()| value));
         if let Err(error) = &result {
             self.fence.set(error);
         }

@@ -84,12 +84,16 @@ impl Log {
         let Some((base, batch)) = self.shortened_batch(offset)? else { return truncate(offset) };
         let log = &self.inner;
         log.check_usable()?;
+        // After a crash, the log ends with its last batch. The pending file covers a gap, which would look like a loss.
+        let covered_from =
+            if self.may_have_gap_before(base)? { self.log_start_offset().min(base) } else { base };
 
         // The pending file is applied before the journal, and needs all earlier records.
         self.flush(false)?;
         drop(hooks::before_truncation(log)?);
 
-        let replaced = log.fence.guarding(|| self.replace_last_batch(base..offset, batch, truncate));
+        let replaced =
+            log.fence.guarding(|| self.replace_last_batch(covered_from, base..offset, batch, truncate));
         if let Err(error) = &replaced {
             // Only an open resolves the pending file.
             log.fence.set(error);
@@ -97,8 +101,28 @@ impl Log {
         replaced.map(|()| true)
     }
 
+    /// Returns whether no batch ends directly before `base`, or compaction can still remove that batch.
+    fn may_have_gap_before(&self, base: Offset) -> Result<bool> {
+        if base <= self.log_start_offset() {
+            return Ok(false);
+        }
+        if self.config().cleanup_policy.compact {
+            return Ok(true);
+        }
+
+        let bytes = self.batch_at(Offset::new(base.get() - 1))?;
+        Ok(Batch::parse(&bytes).is_ok_and(|batch| batch.header().last_offset() >= base))
+    }
+
+    /// Returns the first batch that ends at or after `offset`, or no bytes.
+    fn batch_at(&self, offset: Offset) -> Result<Bytes> {
+        let fetch = self.read(offset, 1, Isolation::LogEnd, true)?;
+        Ok(fetch.region.map(|region| region.to_bytes()).transpose()?.unwrap_or_default())
+    }
+
     fn replace_last_batch(
         &self,
+        covered_from: Offset,
         offsets: Range<Offset>,
         batch: Bytes,
         truncate: impl FnOnce(Offset) -> Result<bool>,
@@ -109,7 +133,7 @@ impl Log {
         let high_watermark = self.high_watermark().min(offsets.end);
 
         let key = (read_topic_id(&*log.backend, &log.dir)?.unwrap_or(Uuid::ZERO), log.partition.partition);
-        names.replace(&path, &hooks::pending_file(key, &offsets, &batch))?;
+        names.replace(&path, &hooks::pending_file(key, &(covered_from..offsets.end), &batch))?;
 
         truncate(offsets.start)?;
         self.append_as_follower(batch, LeaderEpoch::new(i32::MAX))?;
@@ -127,8 +151,7 @@ impl Log {
             return Ok(None);
         }
 
-        let fetch = self.read(offset, 1, Isolation::LogEnd, true)?;
-        let bytes = fetch.region.map(|region| region.to_bytes()).transpose()?.unwrap_or_default();
+        let bytes = self.batch_at(offset)?;
         if bytes.is_empty() {
             return Ok(None);
         }
