@@ -320,17 +320,34 @@ pub(super) fn check(backend: &dyn Backend, folder: &Path) -> Result<(), ReadErro
     Err(ReadError::ReplayNeeded { dir: folder.to_owned(), data_dir: root, reason, has_writer: false })
 }
 
-/// Reports that a reader of the partition in `folder` needs a damaged frame. Without a writer, [`check`] decides.
-pub(super) fn check_needed_frame(backend: &dyn Backend, folder: &Path) -> Result<(), ReadError> {
-    match locate(folder) {
-        Some((root, _)) if backend.names().is_locked(&root.join(".lock")) => Err(ReadError::ReplayNeeded {
+/// Reports that a reader at `offset` in `folder` needs a `hidden` change. Without a writer, [`check`] decides.
+pub(super) fn check_needed_frame(
+    backend: &dyn Backend,
+    folder: &Path,
+    hidden: Hidden,
+    offset: Offset,
+) -> Result<(), ReadError> {
+    let Some(((root, _), frame)) = locate(folder).zip(hidden.frame) else { return Ok(()) };
+    if backend.names().is_locked(&root.join(".lock")) {
+        let reason = format!(
+            "cannot read offset {offset}, because {} is damaged at position {}",
+            frame.file_name(),
+            frame.position()
+        );
+        return Err(ReadError::ReplayNeeded {
             dir: folder.to_owned(),
             data_dir: root,
-            reason: "the journal is damaged, so recent changes cannot be read".to_owned(),
+            reason,
             has_writer: true,
-        }),
-        _ => check(backend, folder),
+        });
     }
+
+    check(backend, folder)?;
+    // A clean shutdown since the poll has moved the change to the folder.
+    if !kseg_journal::exists(backend, &root)? {
+        return Err(ReadError::Changed { path: root });
+    }
+    Ok(())
 }
 
 /// Fails if records of the partition in `folder` wait in the data directory, because it has lost a file.

@@ -11,7 +11,7 @@ use kseg_io_backends::{Backend, Kind};
 use kseg_segment::{FileKind, FileName, Suffix, file_name, parse_file_name};
 
 use super::event::{ReadError, ReadWarning, Result};
-use super::journal::{check_needed_frame, waiting_records};
+use super::journal::{Hidden, check_needed_frame, waiting_records};
 use super::partition::Partition;
 use super::snapshot::{Stamp, take_left_over};
 use super::tail::{Journalled, Polled};
@@ -49,8 +49,7 @@ pub(super) struct Layout {
     pub(super) start_warning: Option<ReadWarning>,
     /// The offsets that the journal had before the directory was checked.
     pub(super) journalled: Option<Journalled>,
-    /// The offset below which damaged frames of the journal can have records, or 0.
-    pub(super) damaged_until: Offset,
+    pub(super) hidden: Hidden,
 }
 
 impl Deref for Layout {
@@ -109,10 +108,10 @@ impl Layout {
         let (stored_start, start_warning, final_claim) = partition.stored_start();
         let stored_start = stored_start.max(deleted_before);
         let set = self.current_set(partition, final_claim)?;
-        let layout = Layout { set, stored_start, start_warning, journalled, damaged_until: hidden.end };
+        let layout = Layout { set, stored_start, start_warning, journalled, hidden };
 
         if layout.start() < hidden.deleted_before {
-            check_needed_frame(&*partition.backend, &partition.dir)?;
+            check_needed_frame(&*partition.backend, &partition.dir, hidden, layout.start())?;
         }
         Ok(layout)
     }

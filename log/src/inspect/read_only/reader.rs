@@ -469,8 +469,9 @@ impl LogReader {
                 }
                 self.stale = true;
                 if refreshed {
-                    if self.next < self.layout.damaged_until {
-                        journal::check_needed_frame(&*self.partition.backend, &self.partition.dir)?;
+                    if self.next < self.layout.hidden.end {
+                        let Partition { backend, dir, .. } = &self.partition;
+                        journal::check_needed_frame(&**backend, dir, self.layout.hidden, self.next)?;
                     }
                     let warning = gaps::at_end(&self.layout, self.next, self.expected_end);
                     if warning != self.end_warning {

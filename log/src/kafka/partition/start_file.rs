@@ -35,7 +35,11 @@ impl StartFile {
     pub(crate) fn read(backend: &dyn Backend, dir: &Path) -> Result<StartFile> {
         let bytes = backend.names().read(&dir.join(FILE_NAME), 4096)?.unwrap_or_default();
         let lines = [0, LINE_BYTES].map(|at| parse(bytes.get(at..at + LINE_BYTES)?));
-        let was_valid = !bytes.is_empty() && lines.map(print).concat().as_bytes() == bytes;
+        let was_valid = bytes.len() == 2 * LINE_BYTES
+            && bytes
+                .chunks(LINE_BYTES)
+                .zip(lines)
+                .all(|(line, offset)| offset.is_some() || line.trim_ascii().is_empty());
         Ok(StartFile { stored: Mutex::new(Stored { lines, synced: false }), was_valid })
     }
 

@@ -97,6 +97,10 @@ fn a_damaged_deletion_in_the_journal_revives_no_record() {
         });
 
         let error = outside(&disk, "jobs").start_offset().unwrap_err();
+        assert!(
+            error.to_string().contains("offset 0, because kseg-journal.0 is damaged at position"),
+            "{error}"
+        );
         assert!(error.to_string().contains("do not kill it"), "{error}");
         let error =
             builder(disk.clone()).open_read_only(ROOT).unwrap().backup("/copy", |_, _| {}).unwrap_err();

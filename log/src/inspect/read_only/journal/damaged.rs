@@ -14,6 +14,8 @@ pub(crate) struct Hidden {
     pub(crate) end: Offset,
     /// The offset of the latest hidden deletion, or 0.
     pub(crate) deleted_before: Offset,
+    /// The first frame that can have such a change.
+    pub(crate) frame: Option<Location>,
 }
 
 #[derive(Debug, Default)]
@@ -62,6 +64,9 @@ impl DamagedFrames {
                 Some(contents) => contents.get(&key).copied().unwrap_or_default(),
                 None => Hidden { end: Offset::new(i64::MAX), ..Hidden::default() },
             };
+            if hidden.end.max(hidden.deleted_before) > Offset::ZERO {
+                all.frame.get_or_insert(frame.location);
+            }
             all.end = all.end.max(hidden.end);
             all.deleted_before = all.deleted_before.max(hidden.deleted_before);
         }
