@@ -1,11 +1,11 @@
 //! Roll conditions and the files that a roll writes.
 
 use std::path::Path;
-use std::sync::Arc;
+use std::sync::{Arc, OnceLock, Weak};
 
 use bytes::BytesMut;
 use kseg_format::{LeaderEpoch, Offset, Origin};
-use kseg_io_backends::{Call, Fault, Faulty};
+use kseg_io_backends::{Backend, Call, Fault, Faulty, Loss, Moment, PowerLoss, Watched};
 use kseg_log::Log;
 
 use crate::support::*;
@@ -274,4 +274,33 @@ fn flushing_a_removed_folder_is_not_an_error() {
     lead(&log, 1, 1, 100);
     bench.backend.names().remove_dir_all(Path::new(DIR)).expect("removed");
     log.flush(false).expect("the folder was deleted or renamed");
+}
+
+#[test]
+fn a_flush_during_a_roll_does_not_count_for_its_snapshot() {
+    const SNAPSHOT: &str = "00000000000000000001.snapshot";
+    let disk = Arc::new(PowerLoss::new());
+    let rolling = Arc::new(OnceLock::<Weak<Log>>::new());
+    let watched = Watched::new(disk.clone(), {
+        let rolling = Arc::clone(&rolling);
+        move |moment, call, path| {
+            if (moment, call) == (Moment::Before, Call::WriteFile) && path.ends_with(SNAPSHOT) {
+                let log = rolling.get().and_then(Weak::upgrade).expect("an open log");
+                log.flush(true).expect("a flush");
+            }
+        }
+    });
+    let bench = Bench::on(Arc::new(watched), &[]);
+    let log = Arc::new(bench.open());
+    rolling.set(Arc::downgrade(&log)).expect("the first value");
+
+    lead(&log, 1, 1, 100);
+    log.roll(None).expect("a roll");
+    assert_eq!(log.durable_offset().get(), 1, "no flush ran during the roll");
+    lead(&log, 1, 1, 100);
+    log.flush(false).expect("a flush");
+
+    let read = |disk: &PowerLoss| disk.names().read(&bench.dir.join(SNAPSHOT), 1 << 20).expect("a read");
+    let written = read(&disk).expect("a snapshot");
+    assert_eq!(read(&disk.after(Loss::Everything)), Some(written));
 }

@@ -114,7 +114,10 @@ impl Inner {
             marks.refresh_high_watermark();
         }
         writer.producers.set_map_end(base);
-        self.take_snapshot(writer, false)?;
+        if self.write_snapshot(writer)?.is_some() {
+            // A concurrent flush may have synced the directory since the segment was created. Pairs with `sync_dir_changes`.
+            self.dir_changes.fetch_add(1, Ordering::Release);
+        }
         self.high_watermark_moved(writer);
         info!(dir = %self.dir.display(), base = base.get(), "segment rolled");
         let log = Arc::downgrade(self);
