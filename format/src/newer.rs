@@ -208,11 +208,53 @@ fn transaction_index(bytes: &[u8]) -> Option<NewerFormat> {
 
     // The index of a segment that was active during the upgrade starts with entries of version 0.
     let known = bytes.chunks_exact(LEN).take_while(|entry| entry.starts_with(&[0, 0])).count();
-    let rest = &bytes[known * LEN..];
+    let (earlier, rest) = bytes.split_at(known * LEN);
     let &[0, found, ..] = rest else { return None };
 
     let has_entries_of =
         |len| rest.chunks(len).all(|entry| entry.len() == len && entry.starts_with(&[0, found]));
     let is_consistent = rest.len() > LEN && (LEN..=LEN + 16).any(has_entries_of);
-    version("transaction index version", found, !is_consistent)
+
+    // The length of a single entry proves little, because stray bytes can have it too.
+    let is_convincing = is_consistent && (rest.len() >= 2 * LEN || can_follow(earlier, rest));
+    version("transaction index version", found, !is_convincing)
+}
+
+/// Returns whether the known fields of `entry` describe an abort that can follow the `earlier` entries in one segment.
+fn can_follow(earlier: &[u8], entry: &[u8]) -> bool {
+    let Ok(aborted) = AbortedTransaction::decode(entry, 0) else { return false };
+    let last = aborted.last_offset.get();
+    let is_valid = aborted.producer_id.get() >= 0
+        && (0..=last).contains(&aborted.first_offset.get())
+        && (0..=last.saturating_add(1)).contains(&aborted.last_stable_offset.get());
+
+    let previous = AbortedTransaction::decode_all(earlier).map_while(Result::ok).last();
+    let distance = previous.map(|previous| last.saturating_sub(previous.last_offset.get()));
+    is_valid && distance.is_none_or(|distance| (1..=i64::from(i32::MAX)).contains(&distance))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::transaction_index;
+
+    /// Encodes the producer id and the first, last and last stable offsets. A newer entry has two more bytes.
+    fn entry(version: u8, fields: [i64; 4]) -> Vec<u8> {
+        let added: &[u8] = if version == 0 { &[] } else { &[0, 0] };
+        [&[0, version], fields.map(i64::to_be_bytes).as_flattened(), added].concat()
+    }
+
+    #[test]
+    fn a_single_newer_abort_needs_offsets_in_order() {
+        let is_ambiguous = |newer: Vec<u8>| {
+            let index = [entry(0, [1, 5, 9, 10]), newer].concat();
+            transaction_index(&index).expect("a version").is_ambiguous
+        };
+        assert!(!is_ambiguous(entry(1, [1, 10, 12, 13])));
+
+        for stray in [[-1, 10, 12, 13], [1, 13, 12, 13], [1, 10, 12, 14], [1, 5, 9, 10], [1, 10, 1 << 40, 13]]
+        {
+            assert!(is_ambiguous(entry(1, stray)), "{stray:?}");
+            assert!(!is_ambiguous(entry(1, stray).repeat(2)), "{stray:?}");
+        }
+    }
 }
