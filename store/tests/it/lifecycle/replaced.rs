@@ -37,7 +37,7 @@ fn files(dir: &Path) -> Files {
 /// Opens a store with three topics, each with a segment for each of two old records.
 fn populate(backend: Arc<dyn Backend>, path: &Path) -> Store {
     let store = builder(backend).open(path).unwrap();
-    let config = || TopicConfig::new().set("segment.ms", 1000).set("segment.index.bytes", 1024);
+    let config = || TopicConfig::new().set("segment.ms", 3_600_000).set("segment.index.bytes", 1024);
     let config = || config().set("file.delete.delay.ms", 0);
     for (name, config) in
         [("expiring", config()), ("compacted", config().compacted(true)), ("gone", config())]
