@@ -90,7 +90,7 @@ pub(crate) use std::sync::atomic::Ordering;
 pub(crate) type StaticMutex<T> = env::Mutex<T>;
 
 /// Runs `work` on every item using up to `threads` threads, including the caller's. Uses fewer if spawning
-/// fails.
+/// fails, or if `ulimit -n` leaves no room for their files.
 pub(crate) fn for_each<T: Sync>(threads: usize, items: &[T], work: impl Fn(&T) + Sync) {
     let next = AtomicUsize::new(0);
     let some = || {
@@ -99,7 +99,19 @@ pub(crate) fn for_each<T: Sync>(threads: usize, items: &[T], work: impl Fn(&T) +
             work(item);
         }
     };
-    env::on_threads(threads.min(items.len()), &some);
+    env::on_threads(within_descriptors(threads.min(items.len())), &some);
+}
+
+/// Limits `threads` so that their files take an eighth of the descriptors. With direct I/O, a thread holds four: two for a
+/// segment, and two for an index.
+fn within_descriptors(threads: usize) -> usize {
+    const THREADS_MIN: usize = 2;
+    if threads <= THREADS_MIN {
+        return threads;
+    }
+
+    let room = kseg_io_backends::descriptor_limit().unwrap_or(u64::MAX) / 8 / 4;
+    usize::try_from(room).unwrap_or(usize::MAX).clamp(THREADS_MIN, threads)
 }
 
 /// Calls `work`, and returns `None` if it panics. The panic hook has then printed the message.

@@ -17,10 +17,17 @@ use crate::sync::{ProcessLocal, is_simulated};
 /// The most segments in a queue. Each can have two maps, and Linux allows a process 65,530 by default.
 const SEGMENTS_MAX: usize = if cfg!(test) { 64 } else { 16_384 };
 
+/// The files by which [`FILES`] stays below its share. With direct I/O, the queues and the running jobs can take nine tenths of
+/// the descriptors. Under a low limit, the rest is too little for the journal, locks, rings and standard streams.
+const FILES_HEADROOM: u64 = 8;
+
 /// Open `.log` files. With direct I/O, each takes two descriptors.
-pub(crate) static FILES: ProcessLocal<Queue> = ProcessLocal::new(|| {
-    Queue::new(|| (descriptor_limit().unwrap_or(u64::MAX) / 8).clamp(2, SEGMENTS_MAX as u64) as usize)
-});
+pub(crate) static FILES: ProcessLocal<Queue> = ProcessLocal::new(|| Queue::new(files_max));
+
+fn files_max() -> usize {
+    let share = descriptor_limit().unwrap_or(u64::MAX) / 8;
+    share.saturating_sub(FILES_HEADROOM).clamp(2, SEGMENTS_MAX as u64) as usize
+}
 
 /// The open `.log` files of active lean segments. Evicting one can cost a sync, so they get half of the descriptors.
 pub(crate) static ACTIVE_FILES: ProcessLocal<Queue> =

@@ -1,13 +1,15 @@
 //! Running out of descriptors or memory fails one call, and open segments are bounded.
 
+use std::collections::HashSet;
 use std::fs::File;
 use std::path::Path;
 use std::process::Command;
-use std::sync::Arc;
+use std::sync::{Arc, Mutex};
+use std::time::Duration;
 
 use kseg_format::{LeaderEpoch, Offset, Origin};
 use kseg_io_backends::{Call, Fault, Faulty, open};
-use kseg_log::{Isolation, Log, LogDir, Result, TopicPartition};
+use kseg_log::{Isolation, LoadOptions, Log, LogDir, LogDirOptions, Result, TopicPartition};
 
 use crate::real_files;
 use crate::sample::{is_full, points, size};
@@ -198,8 +200,33 @@ fn eviction_does_not_hide_a_failed_sync() {
             segment
         };
         let segments: Vec<_> = (0..300).map(sealed).collect();
-        assert_eq!((faulty.fired(), segments.iter().filter(|s| s.is_open()).count()), (1, 128));
+        assert_eq!((faulty.fired(), segments.iter().filter(|s| s.is_open()).count()), (1, 120));
         assert!(segments[0].flush(true).is_err() && segments[1].flush(true).is_ok());
+    });
+}
+
+#[test]
+fn few_descriptors_limit_the_threads_that_load_logs() {
+    with_descriptors(96, |path| {
+        for index in 0..16 {
+            std::fs::create_dir(path.join(format!("t-{index}"))).expect("a folder");
+        }
+        let dir = LogDir::open(path, LogDirOptions::new(real_files::backend())).expect("a directory");
+
+        let threads = Mutex::new(HashSet::new());
+        let options = LoadOptions {
+            threads: 16,
+            progress: &|_| {
+                threads.lock().expect("no panic").insert(std::thread::current().id());
+                // A slow load leaves work for every thread.
+                std::thread::sleep(Duration::from_millis(10));
+            },
+            ..LoadOptions::default()
+        };
+        dir.load_all(options).expect("the logs");
+
+        let used = threads.into_inner().expect("no panic").len();
+        assert!((1..=3).contains(&used), "{used} threads");
     });
 }
 

@@ -20,7 +20,7 @@ use crate::sync::{AtomicUsize, Mutex, Ordering, for_each};
 #[derive(Clone, Copy)]
 pub struct LoadOptions<'a> {
     /// The number of threads that open logs (`num.recovery.threads.per.data.dir`). Default: 2. 0 is treated
-    /// as 1.
+    /// as 1. More than two are used only with 32 descriptors of `ulimit -n` for each.
     pub threads: usize,
     /// A predicate called with each partition and its stored topic id. If it returns true, the partition is
     /// renamed to `-stray` instead of being opened. Default: always false.

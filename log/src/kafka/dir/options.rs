@@ -31,7 +31,7 @@ pub struct LogDirOptions {
     /// Whether a client's transaction must be verified before its first append. See [`OpenOptions`].
     pub verify_transactions: bool,
     /// The number of threads that close logs during shutdown (`num.recovery.threads.per.data.dir`). Default:
-    /// 2. 0 is treated as 1.
+    /// 2. 0 is treated as 1. More than two are used only with 32 descriptors of `ulimit -n` for each.
     pub shutdown_threads: usize,
 }
 
