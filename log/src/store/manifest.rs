@@ -112,7 +112,7 @@ impl PartitionClaim {
 pub(crate) struct SegmentClaim {
     /// The base offset, and the next one or the durable end.
     pub(crate) offsets: Range<Offset>,
-    /// The size of the batches. A file of this size need not be read.
+    /// The size of the batches, including any after the durable end. A file of this size need not be read.
     pub(crate) size: u64,
 }
 

@@ -32,13 +32,16 @@ impl Walk<'_> {
             if offsets.start - self.scanner.floor > i64::from(i32::MAX) || !self.scanner.fits(&offsets) {
                 return Ok(true);
             }
-            if self.scanner.next_base.is_none() && self.was_flushed_at(packed_end) {
+            // After damage, other files can describe a lost batch instead.
+            let has_evidence = self.scanner.next_base.is_none()
+                && self.resumed_at != Some(self.scanner.position - header.size() as u64);
+            if has_evidence && self.was_flushed_at(packed_end) {
                 return Ok(true);
             }
             // The next batch may be damaged too. A wrong offset here would reject every batch after that one.
             let later = self.next_valid()?.map(|later| span(&later).start);
             return Ok(later.is_some_and(|later| (packed_end..offsets.end).contains(&later))
-                || (self.scanner.next_base.is_none() && self.was_closed_at(packed_end, header)));
+                || (has_evidence && self.was_closed_at(packed_end, header)));
         };
         let following = span(&next);
         if following.start >= offsets.end {
@@ -81,9 +84,7 @@ impl Walk<'_> {
             let entry = index.bytes(index.size().checked_sub(12)?, 12).ok()?;
             Some((i64::from_be_bytes(field(entry, 0)), i64::from(i32::from_be_bytes(field(entry, 8)))))
         };
-        // After damage, the side files can describe a lost batch instead.
-        self.resumed_at != Some(self.scanner.position - header.size() as u64)
-            && header.base_offset().is_some()
+        header.base_offset().is_some()
             && match indexed() {
                 Some((_, last)) if last == span(header).end - 1 - self.base => false,
                 Some(entry) if entry == (Timestamp::to_raw(header.max_timestamp()), end - 1 - self.base) => {
