@@ -5,7 +5,9 @@ pub(crate) mod policy;
 use std::sync::Arc;
 
 use kseg_format::Offset;
-use kseg_segment::{Segment, Suffix};
+use kseg_index::{MemoryRegion, TimeIndex};
+use kseg_io_backends::{OpenHow, Verdict};
+use kseg_segment::{FileKind, Segment, Suffix, file_name};
 use tracing::info;
 
 use crate::error::{Error, PolicyReason, Result};
@@ -217,16 +219,37 @@ impl Inner {
             match time.map_err(|error| self.wrap(error)) {
                 Err(error) if error.is_damage() && skips_damage => {
                     // The next segment can have older timestamps. A time in the future may be the damage itself.
-                    match segment.retention_time_ms().map_err(|error| self.wrap(error)) {
-                        Ok(known_ms) if known_ms <= now_ms => damaged_ms = damaged_ms.max(known_ms),
-                        Err(error) if !error.is_damage() => return Err(error),
-                        _ => {}
+                    if let Some(known_ms) = self.time_of_damaged(segment)?
+                        && known_ms <= now_ms
+                    {
+                        damaged_ms = damaged_ms.max(known_ms);
                     }
                 }
                 time => return Ok(time?.max(damaged_ms)),
             }
         }
         Ok(now_ms)
+    }
+
+    /// Returns the newest known timestamp of a damaged segment.
+    fn time_of_damaged(&self, segment: &Segment) -> Result<Option<i64>> {
+        match segment.retention_time_ms().map_err(|error| self.wrap(error)) {
+            Err(error) if error.is_damage() => {}
+            known => return known.map(Some),
+        }
+
+        // The batches cannot confirm the time index, so its last entry is taken as it is.
+        let path = self.dir.join(file_name(segment.base_offset(), FileKind::TimeIndex, Suffix::None));
+        let index = match self.backend.open(&path, OpenHow::Read) {
+            Err(error) if error.verdict() == Verdict::Absent => return Ok(None),
+            opened => opened?,
+        };
+        let entry_len = TimeIndex::<MemoryRegion>::ENTRY_LEN as u64;
+        let Some(last) = (index.len()? / entry_len).checked_sub(1) else { return Ok(None) };
+
+        let mut timestamp = [0; 8];
+        let read = index.read_at(&mut timestamp, last * entry_len)?;
+        Ok((read == timestamp.len()).then(|| i64::from_be_bytes(timestamp)))
     }
 
     fn delete_oldest(
