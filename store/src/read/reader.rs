@@ -121,9 +121,15 @@ impl Partition {
         }
     }
 
+    /// Creates a cursor that ends with the partition, so that it also reports lost records that no other one follows.
+    fn lookup_cursor(&self, offset: u64) -> Result<Cursor> {
+        let cursor = Cursor::of(self, offset, None)?;
+        Ok(cursor.until(Some(self.log().readable_end(Isolation::Committed))))
+    }
+
     /// Returns the first record at or after `offset`, if there is one now.
     async fn first_from(&self, offset: u64) -> Result<Option<StoredRecord>> {
-        let mut cursor = Box::new(Cursor::of(self, offset, None)?);
+        let mut cursor = Box::new(self.lookup_cursor(offset)?);
 
         let is_filled = poll_fn(|context| cursor.poll_fill(context)).await;
         if !(is_filled && cursor.advance_buffered()) {
@@ -145,7 +151,7 @@ impl Partition {
         let (mut buffer, mut scratch) = (with_local(&BUFFER, Cell::take), Vec::new());
         let result = match self.log().try_record_at(to_offset(offset), &mut buffer, &mut scratch) {
             Some(record) => Ok(Some(f(RecordRef(record)))),
-            None => record_at(offset, Cursor::of(self, offset, None), f),
+            None => record_at(offset, self.lookup_cursor(offset), f),
         };
         // This fails only while the thread exits.
         with_local(&BUFFER, |slot| slot.set(buffer));
