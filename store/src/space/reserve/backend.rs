@@ -115,7 +115,8 @@ impl Namespace for ReserveBackend {
         }
         self.reserve.supply(path, contents.len() as u64, error)?;
         self.write_spare(path, contents, sync)?;
-        if sync { self.sync_parent(path) } else { Ok(()) }
+        // The spare has replaced the file that the failed write left. A later sync of the file does not cover that rename.
+        self.sync_parent(path)
     }
 
     fn replace(&self, path: &Path, contents: &[u8]) -> Result<(), IoError> {
