@@ -227,10 +227,9 @@ impl Catalog {
         config.partition_count(name, Some(topic.partitioner.count()))?;
         let old = topic.settings.lock().clone();
         let new = config.merge(name, old.clone(), || self.compacts(name))?;
-        let is_offloaded = |queue: &Arc<Queue>| queue.start_offset() < queue.log().log_start_offset();
         if new != old
             && new.get("cleanup.policy").is_some_and(|policy| policy.contains("compact"))
-            && topic.queues.values().any(is_offloaded)
+            && topic.queues.values().any(|queue| queue.has_offloaded_records())
         {
             return Err(Error::invalid(format!(
                 "topic {name}: cannot enable compaction, because older records are only in the archive"

@@ -292,6 +292,14 @@ impl Queue {
         self.offload.as_ref().map_or_else(|| self.log.readable_start(), |offload| offload.starts().0)
     }
 
+    /// Returns whether the partition's first records are only in an archive.
+    pub(crate) fn has_offloaded_records(&self) -> bool {
+        self.offload.as_ref().is_some_and(|offload| {
+            let (start, local_start) = offload.starts();
+            start < local_start
+        })
+    }
+
     pub(crate) fn repairs_itself(&self) -> bool {
         self.limits.on_damage == OnDamage::Repair
     }
