@@ -1,9 +1,14 @@
 //! A second fault must not hide a loss, invent one, or change the outcome of a call.
 
+use std::sync::Mutex;
 use std::sync::atomic::{AtomicU64, Ordering};
 
-use kseg_io_backends::{Call, Fault, Faulty};
+use futures::executor::block_on;
+use kseg_format::{LeaderEpoch, Origin, testing};
+use kseg_io_backends::{Call, Fault, Faulty, Moment, Watched};
+use kseg_log::repair::Repair;
 use kseg_log::verify::Verifier;
+use kseg_log::{Log, LogDir, LogDirOptions, TopicPartition};
 use kseg_store::ErrorKind;
 
 use super::*;
@@ -224,8 +229,8 @@ fn indexes_reveal_a_lost_first_segment_if_the_seal_did_not_fit() {
     }
 }
 
-#[test]
-fn a_damaged_segment_does_not_expire_with_older_records_after_it() {
+/// Returns a closed store with three segments, of which only the second has expired.
+fn store_with_an_old_second_segment() -> Arc<PowerLoss> {
     let disk = Arc::new(PowerLoss::new());
     let store = open(&disk);
     store.topic_with("jobs", TopicConfig::new().segment_bytes(1 << 20).retention(DAY)).unwrap();
@@ -234,11 +239,110 @@ fn a_damaged_segment_does_not_expire_with_older_records_after_it() {
         first(&store, "jobs").append(record).unwrap().wait().unwrap();
     }
     store.close().unwrap();
+    disk
+}
 
+#[test]
+fn a_damaged_segment_does_not_expire_with_older_records_after_it() {
+    let disk = store_with_an_old_second_segment();
     edit(&*disk, FIRST_SEGMENT, 0, |batch| batch[..100].fill(0));
     disk.names().remove(&Path::new(FIRST_SEGMENT).with_extension("timeindex")).unwrap();
 
     let store = open(&disk);
     store.run_maintenance().unwrap();
     assert_eq!(first(&store, "jobs").start_offset(), 0);
+}
+
+#[test]
+fn a_segment_that_is_shortened_in_use_does_not_expire_early() {
+    let disk = store_with_an_old_second_segment();
+    let store = open(&disk);
+    disk.names().write(FIRST_SEGMENT.as_ref(), &[], true).unwrap();
+
+    store.run_maintenance().unwrap();
+    assert_eq!(first(&store, "jobs").start_offset(), 0);
+}
+
+#[test]
+fn a_repair_keeps_a_last_batch_that_was_appended_during_a_flush() {
+    fn append_batch(log: &Log) {
+        let batch = testing::batch(Default::default(), 1, None::<&[u8]>, [[b'.'; 200]]);
+        log.append_as_leader(batch, LeaderEpoch::new(0), Origin::Client).unwrap();
+    }
+
+    let disk = Arc::new(PowerLoss::new());
+    let store = open(&disk);
+    append(&first(&store, "jobs"), 1);
+    store.close().unwrap();
+
+    let appending = Arc::new(Mutex::new(None::<Arc<Log>>));
+    let watched = Watched::new(disk.clone(), {
+        let appending = Arc::clone(&appending);
+        move |moment, call, path| {
+            if (moment, call) == (Moment::Before, Call::Flush) && path == Path::new(FIRST_SEGMENT) {
+                let log = appending.lock().unwrap().take();
+                if let Some(log) = log {
+                    append_batch(&log);
+                }
+            }
+        }
+    });
+    let dir = LogDir::open(ROOT.as_ref(), LogDirOptions::new(Arc::new(watched))).unwrap();
+    let log = dir.get_or_create(&TopicPartition::new("jobs", 0), None).unwrap();
+
+    // The manifest gets the end offset of two batches, and the size of three.
+    append_batch(&log);
+    *appending.lock().unwrap() = Some(Arc::clone(&log));
+    log.flush(false).unwrap();
+    assert_eq!([log.durable_offset().get(), log.log_end_offset().get()], [2, 3]);
+
+    let crashed = killed(&disk);
+    flip(&crashed, 1, VALUE);
+    Repair::new(crashed.clone()).plan(ROOT.as_ref()).unwrap().apply().unwrap();
+
+    let store = open(&crashed);
+    assert_eq!(offsets(&first(&store, "jobs")), [0, 2]);
+    assert_eq!(lost_offsets(&store), [1]);
+}
+
+#[test]
+fn a_lookup_reports_lost_records_before_an_empty_last_segment() {
+    let disk = unsealed(&closed_store(TopicConfig::new(), |_| ()));
+    for (path, _) in files(&*disk, "/data/jobs-0", "index") {
+        disk.names().remove(&path).unwrap();
+    }
+    disk.names().remove(MANIFEST.as_ref()).unwrap();
+    for segment in [FIRST_SEGMENT, "/data/jobs-0/00000000000000000040.log"] {
+        disk.names().write(segment.as_ref(), &[], true).unwrap();
+    }
+
+    let reader = builder(killed(&disk)).open_read_only(ROOT).unwrap();
+    let outside = reader.topic("jobs").unwrap().partition(0).unwrap();
+    let jobs = first(&open(&disk), "jobs");
+    let lookups = |offset| {
+        let results = [jobs.get(offset), block_on(jobs.get_async(offset)), outside.get(offset)];
+        results.map(|result| result.map(|record| record.is_some()).map_err(|error| error.kind()))
+    };
+
+    assert_eq!(lookups(7), [Err(ErrorKind::Corrupt); 3]);
+    assert_eq!(lookups(40), [Ok(false); 3]);
+}
+
+#[test]
+fn a_close_on_a_full_disk_leaves_no_empty_snapshot_after_a_power_loss() {
+    let disk = Arc::new(PowerLoss::new());
+    let faulty = Arc::new(Faulty::new(disk.clone()));
+    let store = builder(faulty.clone()).journal_size(0).open(ROOT).unwrap();
+    append(&store.topic_with("jobs", rolling()).unwrap().partition(0).unwrap(), 40);
+    store.flush().unwrap();
+
+    // A write without space leaves an empty file, whose name can become durable at any time.
+    let snapshot = Path::new("/data/jobs-0/00000000000000000040.snapshot");
+    disk.names().write(snapshot, &[], true).unwrap();
+    disk.names().sync_dir("/data/jobs-0".as_ref()).unwrap();
+    faulty.inject(Fault::on(Call::WriteFile).under(snapshot).error(Fault::ENOSPC));
+    store.close().unwrap();
+    assert_eq!(faulty.fired(), 1);
+
+    assert_eq!(files(&disk.after(Loss::Everything), "/data/jobs-0", "40.snapshot"), [(snapshot.into(), 10)]);
 }
