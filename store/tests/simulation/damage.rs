@@ -205,20 +205,27 @@ impl Run {
             self.reach(RarePath::DamagedInnerFrame);
         }
 
-        let mut extents = Vec::new();
+        // A power loss can remove the `partition.metadata` of one partition, so any of the topic's files gives its name.
+        let mut topics = Vec::new();
         for (path, _) in all.iter().filter(|(path, _)| path.ends_with("partition.metadata")) {
             let metadata = self.disk().names().read(path, u64::MAX).ok().flatten().unwrap_or_default();
             let Ok(metadata) = PartitionMetadata::parse(&metadata) else { continue };
 
-            for chunk in frames.iter().filter(is_hit).flat_map(|frame| &frame.chunks) {
-                let folder = folder_of(path);
-                if chunk.topic_id == metadata.topic_id && folder.ends_with(&format!("-{}", chunk.partition)) {
-                    extents.push(Extent {
-                        folder,
-                        offsets: chunk.offsets.clone(),
-                        has_deletion: chunk.is_deletion,
-                    });
-                }
+            if let Some((name, index)) = folder_of(path).rsplit_once('-')
+                && index.parse::<u32>().is_ok()
+            {
+                topics.push((metadata.topic_id, name.to_owned()));
+            }
+        }
+
+        let mut extents = Vec::new();
+        for chunk in frames.iter().filter(is_hit).flat_map(|frame| &frame.chunks) {
+            if let Some((_, name)) = topics.iter().find(|(id, _)| *id == chunk.topic_id) {
+                extents.push(Extent {
+                    folder: format!("{name}-{}", chunk.partition),
+                    offsets: chunk.offsets.clone(),
+                    has_deletion: chunk.is_deletion,
+                });
             }
         }
 
