@@ -330,7 +330,7 @@ mod tests {
     use proptest::prelude::*;
 
     use super::*;
-    use crate::test_sample::property_cases;
+    use crate::test_sample as sample;
 
     fn key(n: u64) -> [u8; 8] {
         n.to_be_bytes()
@@ -450,7 +450,7 @@ mod tests {
     }
 
     proptest! {
-        #![proptest_config(ProptestConfig::with_cases(property_cases(64)))]
+        #![proptest_config(sample::property_config!(64))]
 
         #[test]
         fn behaves_like_a_hash_map(slots in 1_usize..40, seed: u64, puts in prop::collection::vec((0_u64..60, 0_i64..1000), 0..120)) {

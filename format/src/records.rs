@@ -357,7 +357,7 @@ mod tests {
     use crate::batch::builder::{BatchOptions, RecordBatchBuilder};
     use crate::batch::header::{BASE_TIMESTAMP, put_at};
     use crate::number::Timestamp;
-    use crate::test_sample::property_cases;
+    use crate::test_sample as sample;
 
     type Row = (i64, Option<Vec<u8>>, Option<Vec<u8>>, bool);
 
@@ -398,7 +398,7 @@ mod tests {
     }
 
     proptest! {
-        #![proptest_config(ProptestConfig::with_cases(property_cases(256)))]
+        #![proptest_config(sample::property_config!(256))]
         #[test]
         fn summary_matches_full_decoding(
             records in proptest::collection::vec((0i64..5000, parts(), parts(), any::<bool>()), 1..8),

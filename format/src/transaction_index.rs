@@ -233,7 +233,7 @@ mod tests {
     use proptest::prelude::*;
 
     use super::*;
-    use crate::test_sample::property_cases;
+    use crate::test_sample as sample;
 
     fn entry(producer: i64, first: i64, last: i64, stable: i64) -> AbortedTransaction {
         AbortedTransaction {
@@ -326,7 +326,7 @@ mod tests {
     }
 
     proptest! {
-        #![proptest_config(ProptestConfig::with_cases(property_cases(128)))]
+        #![proptest_config(sample::property_config!(128))]
 
         #[test]
         fn parsing_arbitrary_bytes_does_not_panic(bytes in prop::collection::vec(any::<u8>(), 0..120)) {

@@ -226,7 +226,7 @@ pub(crate) fn push_u32(into: &mut Vec<u8>, mut value: u32) {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::test_sample::property_cases;
+    use crate::test_sample as sample;
     use proptest::prelude::*;
 
     fn i32_of(bytes: &[u8]) -> Result<(i32, usize), VarintFault> {
@@ -340,7 +340,7 @@ mod tests {
     }
 
     proptest! {
-        #![proptest_config(ProptestConfig::with_cases(property_cases(256)))]
+        #![proptest_config(sample::property_config!(256))]
         #[test]
         fn decoding_arbitrary_bytes_does_not_panic(bytes in proptest::collection::vec(any::<u8>(), 0..12)) {
             let _ = i32_of(&bytes);

@@ -5,7 +5,7 @@ use std::collections::{BTreeMap, HashMap};
 use proptest::prelude::*;
 
 use crate::fixture::*;
-use crate::sample::property_cases;
+use crate::sample;
 
 /// A data record.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -178,7 +178,7 @@ fn play(fixture: &Fixture, ops: &[Op]) -> Played {
 }
 
 proptest! {
-    #![proptest_config(ProptestConfig::with_cases(property_cases(48)))]
+    #![proptest_config(sample::property_config!(48))]
 
     #[test]
     fn compaction_preserves_the_invariants_of_random_logs(

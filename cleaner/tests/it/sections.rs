@@ -4,7 +4,7 @@ use kseg_cleaner::{Reset, Rules, Sections};
 use kseg_format::Offset;
 use proptest::prelude::*;
 
-use crate::sample::property_cases;
+use crate::sample;
 use crate::{HOUR, TestLog, min_lag};
 
 /// First dirty, first uncleanable dirty and first uncleanable offset.
@@ -141,7 +141,7 @@ fn extreme_numbers_do_not_overflow() {
 }
 
 proptest! {
-    #![proptest_config(ProptestConfig::with_cases(property_cases(256)))]
+    #![proptest_config(sample::property_config!(256))]
     /// Compares the sizes with a direct sum over all segments.
     #[test]
     fn section_sizes_are_the_sums_of_their_segments(

@@ -1,7 +1,7 @@
 use proptest::prelude::*;
 
 use super::*;
-use crate::test_sample::property_cases;
+use crate::test_sample as sample;
 
 fn offsets(text: &str) -> Result<Vec<(String, i64)>, CheckpointError> {
     let parsed = parse_offsets(text.as_bytes())?;
@@ -100,7 +100,7 @@ fn kafka_examples_encode_byte_for_byte() {
 }
 
 proptest! {
-    #![proptest_config(ProptestConfig::with_cases(property_cases(256)))]
+    #![proptest_config(sample::property_config!(256))]
 
     #[test]
     fn parsing_arbitrary_bytes_does_not_panic(bytes in prop::collection::vec(any::<u8>(), 0..64)) {

@@ -1,7 +1,7 @@
 use proptest::prelude::*;
 
 use super::*;
-use crate::test_sample::property_cases;
+use crate::test_sample as sample;
 
 /// A limit large enough for all valid test payloads.
 const LIMIT: usize = 16 * 1024 * 1024;
@@ -255,7 +255,7 @@ fn an_empty_input_is_an_empty_frame() {
 }
 
 proptest! {
-    #![proptest_config(ProptestConfig::with_cases(property_cases(32)))]
+    #![proptest_config(sample::property_config!(32))]
 
     #[test]
     fn every_codec_and_level_round_trips(

@@ -142,7 +142,7 @@ mod tests {
     use proptest::prelude::*;
 
     use super::*;
-    use crate::test_sample::property_cases;
+    use crate::test_sample as sample;
 
     fn epoch(text: &str) -> Option<i64> {
         CleanShutdown::parse(text.as_bytes()).broker_epoch
@@ -186,7 +186,7 @@ mod tests {
     }
 
     proptest! {
-        #![proptest_config(ProptestConfig::with_cases(property_cases(256)))]
+        #![proptest_config(sample::property_config!(256))]
 
         #[test]
         fn arbitrary_bytes_do_not_panic(bytes in prop::collection::vec(any::<u8>(), 0..64), text in r#"[\[\]{}":,\\ 1a]{0,48}"#) {

@@ -114,7 +114,7 @@ mod tests {
     use proptest::prelude::*;
 
     use super::*;
-    use crate::test_sample::property_cases;
+    use crate::test_sample as sample;
 
     #[test]
     fn ids_are_written_as_kafka_writes_them() {
@@ -146,7 +146,7 @@ mod tests {
     }
 
     proptest! {
-        #![proptest_config(ProptestConfig::with_cases(property_cases(128)))]
+        #![proptest_config(sample::property_config!(128))]
 
         #[test]
         fn ids_round_trip(bytes in any::<[u8; 16]>(), text in ".{0,24}") {

@@ -1,7 +1,7 @@
 use proptest::prelude::*;
 
 use super::*;
-use crate::test_sample::property_cases;
+use crate::test_sample as sample;
 
 /// Two producers: one with a batch whose sequences wrap and an open transaction, one of which only a marker is known.
 const TWO: &str = "00 01 2d a0 77 e5 00 00 00 02 00 00 00 00 00 00 03 e9 00 02 00 00 00 00 00 00 00 00 00 00 00 66 \
@@ -144,7 +144,7 @@ fn every_flipped_bit_is_found() {
 }
 
 proptest! {
-    #![proptest_config(ProptestConfig::with_cases(property_cases(256)))]
+    #![proptest_config(sample::property_config!(256))]
 
     #[test]
     fn parsing_arbitrary_bytes_does_not_panic(mut bytes in prop::collection::vec(any::<u8>(), 0..160), right in any::<bool>()) {

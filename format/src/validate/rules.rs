@@ -251,7 +251,7 @@ mod tests {
     use proptest::prelude::*;
 
     use super::*;
-    use crate::test_sample::property_cases;
+    use crate::test_sample as sample;
 
     /// Numbers near each other, near `now`, and near the ends.
     fn number() -> impl Strategy<Value = i64> {
@@ -259,7 +259,7 @@ mod tests {
     }
 
     proptest! {
-        #![proptest_config(ProptestConfig::with_cases(property_cases(256)))]
+        #![proptest_config(sample::property_config!(256))]
         #[test]
         fn admitted_summary_implies_every_record_is_valid(
             records in proptest::collection::vec((any::<bool>(), number()), 1..6),

@@ -11,7 +11,7 @@ use proptest::prelude::*;
 
 use crate::describe::describe;
 use crate::fuzzed;
-use crate::sample::property_cases;
+use crate::sample;
 use crate::support::{build, forge, records};
 
 type Row = (i64, Option<Vec<u8>>, Option<Vec<u8>>, Vec<(Vec<u8>, Option<Vec<u8>>)>);
@@ -47,7 +47,7 @@ fn read_everything(bytes: &[u8]) {
 }
 
 proptest! {
-    #![proptest_config(ProptestConfig::with_cases(property_cases(200)))]
+    #![proptest_config(sample::property_config!(200))]
 
     #[test]
     fn arbitrary_bytes_cause_no_panic(bytes in vec(any::<u8>(), 0..200)) {

@@ -4,7 +4,7 @@ use kseg_format::{Offset, Timestamp};
 use kseg_index::{Expected, Field, IndexError, MemoryRegion, OffsetIndex, TimeIndex};
 use proptest::prelude::*;
 
-use crate::sample::property_cases;
+use crate::sample;
 
 fn offsets(base: i64, entries: &[(i32, i32)]) -> OffsetIndex<MemoryRegion> {
     let bytes: Vec<u8> = entries
@@ -111,7 +111,7 @@ fn a_padded_time_index_fails_at_its_last_entry() {
 }
 
 proptest! {
-    #![proptest_config(ProptestConfig::with_cases(property_cases(200)))]
+    #![proptest_config(sample::property_config!(200))]
 
     #[test]
     fn arbitrary_bytes_never_panic(

@@ -6,7 +6,7 @@ use kseg_format::{Offset, Timestamp};
 use kseg_index::{MemoryRegion, OffsetIndex, TimeIndex};
 use proptest::prelude::*;
 
-use crate::sample::property_cases;
+use crate::sample;
 use crate::{at, when};
 
 const BASE: i64 = 1000;
@@ -53,7 +53,7 @@ fn padding_is_zero(region: &MemoryRegion, valid: usize) -> bool {
 }
 
 proptest! {
-    #![proptest_config(ProptestConfig::with_cases(property_cases(150)))]
+    #![proptest_config(sample::property_config!(150))]
 
     #[test]
     fn offset_index_is_a_sorted_map(steps in steps()) {

@@ -13,7 +13,7 @@ use proptest::test_runner::TestRunner;
 
 use crate::cache::sent;
 use crate::fixtures;
-use crate::sample::property_cases;
+use crate::sample;
 
 #[derive(Clone)]
 enum Step {
@@ -180,8 +180,7 @@ fn run(backend: Arc<dyn Backend>, path: &std::path::Path, steps: &[Step]) {
 }
 
 fn for_all_steps(cases: u32, check: impl Fn(&[Step])) {
-    let cases = property_cases(cases);
-    let config = ProptestConfig { cases, failure_persistence: None, ..ProptestConfig::default() };
+    let config = ProptestConfig { failure_persistence: None, ..sample::property_config!(cases) };
     TestRunner::new(config)
         .run(&prop::collection::vec(step(), 0..60), |steps| {
             check(&steps);

@@ -2,12 +2,12 @@
 //!
 //! | `KSEG_SWEEP` | Used by | Points of a sweep | Lists of cases, properties and limits |
 //! |---|---|---|---|
-//! | Unset | `cargo test` | A few | A few cases, and a small size |
-//! | A seed | CI | One of every `stride` | All cases, and the usual size |
-//! | `all` | The nightly run | All | All cases, and the full size |
+//! | Unset | `cargo test` and CI | A few | A few cases, and a small size |
+//! | `SEED` | The nightly run, on other backends | One of every `stride` | All cases, and the usual size |
+//! | `all` or `all:SEED` | The nightly run | All | All cases, and the full size |
 //!
-//! A selection depends only on the seed, which is 0 if the variable is unset, and on the test's name.
-#![allow(dead_code, reason = "each crate uses a part")]
+//! A selection and the cases of a property depend only on the seed, which is 0 by default, and on the test's name.
+#![allow(dead_code, unused_imports, unused_macros, reason = "each crate uses a part")]
 
 use std::ops::{Bound, Range, RangeBounds};
 
@@ -18,10 +18,17 @@ const QUICK_POINTS_MAX: u64 = 4;
 
 /// Returns the seed of the sample, or `None` if every point is selected.
 pub(crate) fn seed() -> Option<u64> {
+    (!is_full()).then(random_seed)
+}
+
+/// Returns the seed of this run's random choices. Unlike [`seed`], it also exists if every point is selected.
+pub(crate) fn random_seed() -> u64 {
     match std::env::var("KSEG_SWEEP").as_deref() {
-        Ok("all") => None,
-        Ok(seed) => Some(seed.parse().expect("KSEG_SWEEP must be `all` or a number")),
-        Err(_) => Some(0),
+        Ok("all") | Err(_) => 0,
+        Ok(sweep) => {
+            let seed = sweep.strip_prefix("all:").unwrap_or(sweep);
+            seed.parse().expect("KSEG_SWEEP must be a number, `all` or `all:NUMBER`")
+        }
     }
 }
 
@@ -32,7 +39,7 @@ pub(crate) fn is_quick() -> bool {
 
 /// Returns whether this run leaves nothing out.
 pub(crate) fn is_full() -> bool {
-    seed().is_none()
+    std::env::var("KSEG_SWEEP").is_ok_and(|sweep| sweep == "all" || sweep.starts_with("all:"))
 }
 
 /// Returns `quick` in a quick run, and otherwise `usual`.
@@ -40,10 +47,24 @@ pub(crate) fn size<T>(quick: T, usual: T) -> T {
     if is_quick() { quick } else { usual }
 }
 
-/// Returns the number of random cases for a property that usually has `usual`.
-pub(crate) fn property_cases(usual: u32) -> u32 {
-    size(usual.div_ceil(QUICK_FACTOR as u32), usual)
+/// Returns the seed and the number of cases of a property that usually has `usual`.
+pub(crate) fn property_sample(usual: u32) -> (u64, u32) {
+    let cases = size(usual.div_ceil(QUICK_FACTOR as u32), usual);
+    (for_this_test(random_seed()), cases)
 }
+
+/// Returns the `proptest` configuration of a property that usually has the given number of cases.
+///
+/// It is a macro because some crates that share this file do not depend on `proptest`. This module must be in scope as
+/// `sample`.
+macro_rules! property_config {
+    ($usual:expr) => {{
+        let (seed, cases) = sample::property_sample($usual);
+        let rng_seed = proptest::test_runner::RngSeed::Fixed(seed);
+        proptest::test_runner::Config { cases, rng_seed, ..Default::default() }
+    }};
+}
+pub(crate) use property_config;
 
 /// Returns `count` of the `cases` in a quick run, and otherwise all of them. They keep their order.
 pub(crate) fn some<T>(count: usize, cases: impl IntoIterator<Item = T>) -> std::vec::IntoIter<T> {

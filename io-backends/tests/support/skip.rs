@@ -6,9 +6,10 @@ use std::fmt::Display;
 use std::io::Write;
 
 /// The names that `KSEG_REQUIRE` accepts. `tmpfs-modes` is direct or uncached I/O on tmpfs.
-const FACILITIES: [&str; 15] = [
+const FACILITIES: &[&str] = &[
     "io_uring",
     "direct",
+    "mmap",
     "dontcache",
     "creation-times",
     "tmpfs",
@@ -18,6 +19,8 @@ const FACILITIES: [&str; 15] = [
     "xfs",
     "btrfs",
     "overlayfs",
+    "block-device",
+    "fio",
     "strace",
     "script",
     "seccomp",
@@ -31,9 +34,11 @@ thread_local! {
 /// Reports, once per test, that the test skips the part that needs `facility`.
 ///
 /// # Panics
-/// Panics if the comma-separated list in `KSEG_REQUIRE` contains `facility` or an unknown name.
+/// Panics if the comma-separated list in `KSEG_REQUIRE` contains `facility` or an unknown name, or if `facility` is unknown.
 #[track_caller]
 pub(crate) fn skip(facility: &str, reason: impl Display) {
+    assert!(FACILITIES.contains(&facility), "a test cannot skip {facility:?}: {reason}");
+
     let required = std::env::var_os("KSEG_REQUIRE").unwrap_or_default();
     for name in required.to_string_lossy().split(',').map(str::trim).filter(|name| !name.is_empty()) {
         assert!(FACILITIES.contains(&name), "unknown name {name:?} in KSEG_REQUIRE; use {FACILITIES:?}");

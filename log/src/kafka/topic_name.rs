@@ -160,7 +160,7 @@ mod tests {
     use proptest::prelude::*;
 
     use super::*;
-    use crate::test_sample::property_cases;
+    use crate::test_sample as sample;
 
     const UNIQUE: u128 = 0x0123_4567_89ab_cdef_0123_4567_89ab_cdef;
 
@@ -261,7 +261,7 @@ mod tests {
     }
 
     proptest! {
-        #![proptest_config(ProptestConfig::with_cases(property_cases(256)))]
+        #![proptest_config(sample::property_config!(256))]
 
         #[test]
         fn any_text_is_parsed_or_refused(name in r"[-.a-z0-9 +é]{0,12}(-delete|-stray|-future)?") {

@@ -5,7 +5,7 @@ use kseg_format::{Batches, Codec, LeaderEpoch, Magic, Offset, Origin, Timestamp}
 use kseg_log::{Isolation, Log, TimestampQuery};
 use proptest::prelude::*;
 
-use crate::sample::property_cases;
+use crate::sample;
 use crate::support::*;
 
 #[test]
@@ -314,7 +314,7 @@ fn concurrent_readers_see_whole_batches_in_order() {
 }
 
 proptest! {
-    #![proptest_config(ProptestConfig::with_cases(property_cases(24)))]
+    #![proptest_config(sample::property_config!(24))]
 
     /// Every offset maps to its batch across rolls, before and after reopening.
     #[test]

@@ -8,7 +8,7 @@ use kseg_segment::{Error, FileKind, Segment};
 use parking_lot::Mutex;
 use proptest::prelude::*;
 
-use crate::sample::property_cases;
+use crate::sample;
 use crate::support::*;
 
 /// A sealed segment of twelve batches of 1000 bytes, closed.
@@ -129,7 +129,7 @@ fn opening_and_closing_leaves_indexes_unchanged() {
 }
 
 proptest! {
-    #![proptest_config(ProptestConfig::with_cases(property_cases(64)))]
+    #![proptest_config(sample::property_config!(64))]
 
     /// One changed byte anywhere in either index.
     #[test]

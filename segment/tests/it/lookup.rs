@@ -6,7 +6,7 @@ use kseg_io_backends::{Call, Metered};
 use kseg_segment::{Error, Segment, SegmentConfig};
 use proptest::prelude::*;
 
-use crate::sample::property_cases;
+use crate::sample;
 use crate::support::*;
 
 #[test]
@@ -208,7 +208,7 @@ fn lookup_skips_large_batches() {
 }
 
 proptest! {
-    #![proptest_config(ProptestConfig::with_cases(property_cases(64)))]
+    #![proptest_config(sample::property_config!(64))]
 
     /// Compares offset and time lookups with a list of batches, for any index interval and offset gaps.
     #[test]

@@ -1,7 +1,7 @@
 use proptest::prelude::*;
 
 use super::*;
-use crate::test_sample::property_cases;
+use crate::test_sample as sample;
 
 fn with(key: &str, value: &str) -> Result<LogConfig, ConfigError> {
     LogConfig::from_pairs([(key, value)])
@@ -247,7 +247,7 @@ fn jitter_stays_below_its_bound() {
 }
 
 proptest! {
-    #![proptest_config(ProptestConfig::with_cases(property_cases(64)))]
+    #![proptest_config(sample::property_config!(64))]
 
     #[test]
     fn any_text_for_any_key_causes_no_panic(text in ".{0,24}", number in any::<i64>()) {

@@ -1,7 +1,7 @@
 use proptest::prelude::*;
 
 use super::*;
-use crate::test_sample::property_cases;
+use crate::test_sample as sample;
 
 type Pair = (i32, i64);
 
@@ -196,7 +196,7 @@ fn only_a_new_assignment_writes_the_file() {
 }
 
 proptest! {
-    #![proptest_config(ProptestConfig::with_cases(property_cases(256)))]
+    #![proptest_config(sample::property_config!(256))]
 
     #[test]
     fn epochs_and_offsets_always_increase(

@@ -4,7 +4,7 @@ use kseg_format::{BatchHeader, EndTransactionMarker, Origin, Sequence, Timestamp
 use proptest::prelude::*;
 
 use super::*;
-use crate::test_sample::property_cases;
+use crate::test_sample as sample;
 
 const DAY_MS: i64 = 86_400_000;
 const CLIENT: Origin = Origin::Client;
@@ -680,7 +680,7 @@ fn an_append_of_many_producers_keeps_them_apart() {
 }
 
 proptest! {
-    #![proptest_config(ProptestConfig::with_cases(property_cases(200)))]
+    #![proptest_config(sample::property_config!(200))]
 
     /// Batches with any fields from any origin: no panic, and the transactions agree with the entries.
     #[test]
