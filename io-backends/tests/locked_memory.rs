@@ -7,8 +7,8 @@ mod skip;
 #[test]
 fn buffered_rings_pin_no_memory() {
     let rings = ["uring", "uring,registered=on", "uring+dontcache"].map(kseg_io_backends::open);
-    if let Err(error) = &rings[0] {
-        return skip::skip("io_uring", error);
+    for error in rings.iter().filter_map(|ring| ring.as_ref().err()) {
+        skip::skip(error.unavailable().unwrap_or_else(|| panic!("{error}")).what, error);
     }
     let status = std::fs::read_to_string("/proc/self/status").unwrap();
     let pinned = status.lines().find_map(|line| line.strip_prefix("VmPin:")).unwrap();

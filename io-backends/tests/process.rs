@@ -99,7 +99,9 @@ fn backends_work_after_a_fork_and_without_free_threads() {
     for spec in ["std", "uring"] {
         let backend = match open(spec) {
             Ok(backend) => backend,
-            Err(error) => return skip::skip("io_uring", error),
+            Err(error) => {
+                return skip::skip(error.unavailable().unwrap_or_else(|| panic!("{error}")).what, &error);
+            }
         };
         // The parent then has idle threads.
         commit(&*backend, tempfile::tempdir().unwrap().path());

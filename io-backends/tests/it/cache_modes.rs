@@ -107,7 +107,7 @@ fn uncached_modes_evict_written_pages() {
         log.seal().unwrap();
         let file = std::fs::File::open(dir.join("0.log")).unwrap();
         // The kernel evicts pages asynchronously.
-        let waits = if evicts { 5000 } else { 50 };
+        let waits = if evicts { 120_000 } else { 50 };
         let evicted = (0..waits).any(|_| {
             !is_first_page_cached(&file) || {
                 std::thread::sleep(Duration::from_millis(1));

@@ -335,7 +335,13 @@ fn writes_use_the_alignment_of_the_file_system() {
 fn open_fails_on_a_file_system_without_direct_io() {
     let Some(dir) = fixtures::on_tmpfs() else { return };
     for spec in ["std+direct", "uring+direct"] {
-        let Ok(backend) = open(spec).inspect_err(|error| skip("io_uring", error)) else { continue };
+        let backend = match open(spec) {
+            Ok(backend) => backend,
+            Err(error) => {
+                skip(error.unavailable().unwrap_or_else(|| panic!("{error}")).what, &error);
+                continue;
+            }
+        };
         let error = backend.open(&dir.path().join("0.log"), OpenHow::Create).unwrap_err();
         assert_eq!(error.verdict(), Verdict::Unsupported, "{error}");
         for part in ["direct", "statx(STATX_DIOALIGN)", "ext4", "0.log"] {

@@ -173,6 +173,7 @@ fn a_file_size_limit_rejects_appends_without_fencing() {
             skip("rlimit", format_args!("{limit}: {error}"));
             continue;
         }
+        fixtures::forward_skips(&output);
         assert!(output.status.success(), "{limit}: {stdout}{error}");
         assert!(stdout.contains("std reached the limit"), "{limit}: {stdout}");
     }

@@ -1,7 +1,8 @@
 //! Test directories on several file systems, and their backends. Unavailable ones are reported and skipped.
 
+use std::io::Write;
 use std::path::{Path, PathBuf};
-use std::process::Command;
+use std::process::{Command, Output};
 use std::sync::Arc;
 
 use kseg_io_backends::{Backend, BackendSpec};
@@ -45,6 +46,14 @@ pub(crate) fn backend(spec: &str, dir: &Path) -> Option<Arc<dyn Backend>> {
             skip(if on_tmpfs { "tmpfs-modes" } else { facility }, &error);
             None
         }
+    }
+}
+
+/// Prints the skips of a child process that has run the current test.
+pub(crate) fn forward_skips(child: &Output) {
+    let stderr = String::from_utf8_lossy(&child.stderr);
+    for line in stderr.split_inclusive('\n').filter(|line| line.starts_with("SKIPPED ")) {
+        std::io::stderr().write_all(line.as_bytes()).unwrap();
     }
 }
 

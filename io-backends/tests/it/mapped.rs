@@ -10,6 +10,7 @@ use bytes::Bytes;
 use kseg_io_backends::{Advice, Appender, Backend, IoError, Op, OpenHow, Verdict, appender};
 
 use crate::fixtures;
+use crate::skip::skip;
 
 const RECORD: [u8; 170] = [7; 170];
 /// The environment variable that gives a child process its directory.
@@ -148,21 +149,29 @@ fn maps_and_prepared_space_are_bounded_for_any_number_of_files() {
     let Some(dir) = std::env::var_os(CHILD).map(std::path::PathBuf::from) else {
         let dir = fixtures::on_disk();
         let output = child("maps_and_prepared_space_are", dir.path()).output().unwrap();
+        fixtures::forward_skips(&output);
         return assert!(output.status.success(), "{output:?}");
     };
     let Some(backend) = fixtures::backend("mmap", &dir) else { return };
-    let limit = rustix::process::getrlimit(rustix::process::Resource::Nofile);
-    let raised = rustix::process::Rlimit { current: limit.maximum, ..limit };
-    rustix::process::setrlimit(rustix::process::Resource::Nofile, raised).unwrap();
 
-    let logs = Vec::from_iter((0..1200).map(|index| create(&*backend, &dir.join(index.to_string()))));
+    // Each map needs an open file, so 1,024 descriptors reach only the limit of prepared files.
+    let raised = rustix::process::Rlimit { current: Some(1300), maximum: Some(1300) };
+    let (files, read_maps) = match rustix::process::setrlimit(rustix::process::Resource::Nofile, raised) {
+        Ok(()) => (1200, 1024),
+        Err(error) => {
+            skip("root", format_args!("cannot raise the limit of open files to 1,300: {error}"));
+            (300, 300)
+        }
+    };
+
+    let logs = Vec::from_iter((0..files).map(|index| create(&*backend, &dir.join(index.to_string()))));
     for log in &logs {
         append(&**log, 40).unwrap();
         look_up(&**log, 40);
     }
 
     let prepared = logs.iter().filter(|log| log.file().len().unwrap() > log.marks().accepted()).count();
-    assert_eq!((prepared, maps_in(&dir)), (256, 256 + 1024));
+    assert_eq!((prepared, maps_in(&dir)), (256, 256 + read_maps));
 
     drop(logs);
     let limited = rustix::process::Rlimit { current: Some(1 << 40), maximum: None };

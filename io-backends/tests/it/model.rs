@@ -1,7 +1,9 @@
 //! Random appender operations with short writes and full disks, compared with a `Vec<u8>`.
 
 use std::fmt;
+use std::path::Path;
 use std::sync::Arc;
+use std::time::{Duration, Instant};
 
 use bytes::Bytes;
 use kseg_io_backends::{
@@ -189,6 +191,21 @@ fn for_all_steps(cases: u32, check: impl Fn(&[Step])) {
         .unwrap();
 }
 
+/// Waits until this process has no descriptor for `path`, so that no background task can still write to it.
+fn await_close(path: &Path) {
+    let path = path.canonicalize().unwrap();
+    let is_open = || {
+        let mut descriptors = std::fs::read_dir("/proc/self/fd").unwrap().flatten();
+        descriptors.any(|descriptor| descriptor.path().read_link().is_ok_and(|target| target == path))
+    };
+
+    let start = Instant::now();
+    while is_open() {
+        assert!(start.elapsed() < Duration::from_secs(120), "{} is still open", path.display());
+        std::thread::sleep(Duration::from_millis(1));
+    }
+}
+
 #[test]
 fn no_zeros_are_written_after_an_appender_is_dropped() {
     fixtures::with_each(|spec, backend, dir| {
@@ -198,7 +215,7 @@ fn no_zeros_are_written_after_an_appender_is_dropped() {
         // This needs no new space, but starts zeroing the next step in the background.
         log.append(Bytes::new().into()).unwrap();
         drop(log);
-        std::thread::sleep(std::time::Duration::from_millis(50));
+        await_close(&path);
         assert_eq!(backend.names().read(&path, 1 << 30).unwrap().unwrap().len(), 100, "{spec}");
     });
 }

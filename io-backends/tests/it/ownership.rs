@@ -15,6 +15,8 @@ fn access(path: &Path) -> (u32, u32, u32) {
 fn hand_over(path: &Path, mode: u32) -> (u32, u32, u32) {
     if rustix::process::geteuid().is_root() {
         chown(path, Some(65534), Some(65533)).unwrap();
+    } else {
+        crate::skip::skip("root", "only root can give a file to another user");
     }
     fs::set_permissions(path, Permissions::from_mode(mode)).unwrap();
     access(path)

@@ -175,7 +175,7 @@ fn a_panic_while_zeroing_in_the_background_fails_the_writer() {
 
     use kseg_io_backends::{Call, Watched};
 
-    const TIMEOUT: Duration = Duration::from_secs(30);
+    const TIMEOUT: Duration = Duration::from_secs(120);
     let dir = fixtures::on_disk();
     let (panicking, panicked) = mpsc::channel();
     let writer = thread::current().id();

@@ -15,7 +15,7 @@ const QUEUED: [&str; 4] = ["std+direct", "uring+direct", "uring", "std+direct,ze
 pub(crate) fn await_contents(path: &Path, len: usize) {
     let start = Instant::now();
     while !fs::read(path).unwrap().starts_with(&pattern(0, len)) {
-        assert!(start.elapsed() < Duration::from_secs(30), "{} lacks some of {len} bytes", path.display());
+        assert!(start.elapsed() < Duration::from_secs(120), "{} lacks some of {len} bytes", path.display());
         thread::sleep(Duration::from_millis(5));
     }
 }

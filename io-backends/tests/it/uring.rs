@@ -170,6 +170,9 @@ fn neither_a_new_worker_nor_a_closed_ring_interrupts_a_committer() {
         static LISTENER: std::cell::OnceCell<Listener> = const { std::cell::OnceCell::new() };
     }
 
+    if fixtures::backend("uring", fixtures::on_disk().path()).is_none() {
+        return;
+    }
     let commit_and_close = |listener: &Listener| {
         with_uring("uring", |backend, dir| {
             let file = backend.open(&dir.join("0.log"), OpenHow::CreateNew).unwrap();

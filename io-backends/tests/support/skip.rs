@@ -6,6 +6,7 @@ use std::fmt::Display;
 use std::io::Write;
 
 /// The names that `KSEG_REQUIRE` accepts. `tmpfs-modes` is direct or uncached I/O on tmpfs.
+/// `root` is a privilege other than mounting, such as changing the owner of a file.
 const FACILITIES: &[&str] = &[
     "io_uring",
     "direct",
@@ -25,6 +26,7 @@ const FACILITIES: &[&str] = &[
     "script",
     "seccomp",
     "rlimit",
+    "root",
 ];
 
 thread_local! {

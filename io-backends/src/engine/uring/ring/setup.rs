@@ -104,15 +104,18 @@ mod tests {
 
     #[test]
     fn a_ring_is_unavailable_if_io_uring_enter_is_blocked() {
+        if Ring::new(8, false).is_err() {
+            return crate::skip::skip("io_uring", "cannot create a ring");
+        }
         // The filter applies only to this thread and to those that it starts.
         let refused = thread::spawn(|| {
-            if Ring::new(8, false).is_err() || !block_syscall(libc::SYS_io_uring_enter) {
+            if !block_syscall(libc::SYS_io_uring_enter) {
                 return None;
             }
             Some(Ring::new(8, false).err().map(|error| error.to_string()))
         });
         match refused.join().unwrap() {
-            None => crate::skip::skip("seccomp", "cannot create a ring or install a filter"),
+            None => crate::skip::skip("seccomp", "cannot install a filter"),
             Some(message) => {
                 let message = message.expect("creating the ring must fail");
                 assert!(
