@@ -173,7 +173,7 @@ fn recovery(path: &Path) {
     let done = AtomicBool::new(false);
     let peak = std::thread::scope(|scope| {
         let watcher = scope.spawn(|| {
-            let mut peak = 0;
+            let mut peak = anonymous();
             while !done.load(Ordering::Acquire) {
                 peak = peak.max(anonymous());
                 std::thread::sleep(Duration::from_millis(1));

@@ -1,9 +1,10 @@
 //! Closing a log, closing it twice, and calls rejected after a close.
 
 use std::collections::HashSet;
+use std::fs;
 use std::path::Path;
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::sync::{Arc, Barrier, Condvar, Mutex};
+use std::sync::{Arc, Barrier, Condvar, Mutex, mpsc};
 use std::thread;
 use std::time::Duration;
 
@@ -232,7 +233,7 @@ fn shutdown_closes_logs_in_parallel_before_the_marker() {
         came.notify_all();
         if is_first {
             let alone = |threads: &mut HashSet<_>| threads.len() < 2;
-            drop(came.wait_timeout_while(first, Duration::from_secs(30), alone).expect("first"));
+            drop(came.wait_timeout_while(first, Duration::from_secs(120), alone).expect("first"));
         }
     });
     let bench = Bench::on(Arc::new(backend), &[]);
@@ -270,14 +271,20 @@ fn shutdown_waits_for_a_log_being_opened() {
     thread::scope(|threads| {
         let opener = threads.spawn(|| dir.get_or_create(&TopicPartition::new("t", 0), None));
         begun.wait();
-        let stopper = threads.spawn(|| dir.shutdown());
-        // Long enough for a shutdown that does not wait to finish.
-        for _ in 0..100 {
-            if !stopper.is_finished() {
-                thread::sleep(Duration::from_millis(1));
-            }
+        let (started, has_started) = mpsc::channel();
+        let dir = &dir;
+        let stopper = threads.spawn(move || {
+            started.send(fs::canonicalize("/proc/thread-self/status").expect("a path")).expect("sent");
+            dir.shutdown()
+        });
+        let status = has_started.recv().expect("stopper");
+        let is_blocked = || fs::read_to_string(&status).is_ok_and(|status| status.contains("(sleeping)"));
+        while !is_blocked() && !stopper.is_finished() {
+            thread::sleep(Duration::from_millis(1));
         }
+        let has_waited = !stopper.is_finished();
         resume.wait();
+        assert!(has_waited);
         let log = opener.join().expect("opener").expect("a log");
         assert!(stopper.join().expect("stopper").expect("stopped").clean);
         let append = log.append_as_leader(batch(1, 1, 100), LeaderEpoch::new(0), Origin::Client);

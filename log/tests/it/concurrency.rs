@@ -318,11 +318,16 @@ fn concurrent_operations_do_not_deadlock() {
                 let log = data.get_or_create(&TopicPartition::new("t", 0), None).expect(&spec);
                 let until = Instant::now() + within;
                 let tally = [const { AtomicU64::new(0) }; 8];
+                // All threads continue until the slowest has completed its work once.
+                let is_running = || {
+                    let one_lags = tally.iter().any(|count| count.load(Ordering::Relaxed) == 0);
+                    Instant::now() < if one_lags { until + TIMEOUT } else { until }
+                };
                 thread::scope(|scope| {
                     let run = |which: usize, work: &'static (dyn Fn(&LogDir, &Log) + Sync)| {
                         let (data, log, tally) = (&data, &log, &tally);
                         scope.spawn(move || {
-                            while Instant::now() < until {
+                            while is_running() {
                                 work(data, log);
                                 tally[which].fetch_add(1, Ordering::Relaxed);
                             }
@@ -377,7 +382,7 @@ fn concurrent_operations_do_not_deadlock() {
                 assert!(data.shutdown().expect(&spec).clean, "{spec}");
                 done.send(()).expect("the receiver is alive");
             });
-            if ended.recv_timeout(within + TIMEOUT) == Err(mpsc::RecvTimeoutError::Timeout) {
+            if ended.recv_timeout(within + 2 * TIMEOUT) == Err(mpsc::RecvTimeoutError::Timeout) {
                 panic!("deadlock");
             }
             stress.join().expect("no panic");

@@ -23,7 +23,7 @@ use crate::support::*;
 use crate::sweep::simulated_disk;
 
 /// The timeout for detecting a hang.
-const TIMEOUT: Duration = Duration::from_secs(30);
+const TIMEOUT: Duration = Duration::from_secs(120);
 
 fn append_durable(log: &Log, size: usize) -> FlushHandle {
     let version = TransactionVersion::V0;

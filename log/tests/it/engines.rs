@@ -126,8 +126,12 @@ fn unsupported_direct_io_is_reported_at_open() {
         let requested: BackendSpec = spec.parse().expect("a specification");
         let refused = requested.open_in(tmpfs.path()).expect_err("no direct writes");
         assert!(refused.unavailable().is_some(), "{spec}: {refused}");
-        let Ok(backend) = kseg_io_backends::open(spec).inspect_err(|error| skip("io_uring", error)) else {
-            continue;
+        let backend = match kseg_io_backends::open(spec) {
+            Ok(backend) => backend,
+            Err(error) => {
+                skip(error.unavailable().unwrap_or_else(|| panic!("{error}")).what, &error);
+                continue;
+            }
         };
         let error = Log::open(&tmpfs.path().join("t-0"), OpenOptions::new(backend)).expect_err("no log");
         for part in ["direct", "STATX_DIOALIGN", "/dev/shm", "t-0/"] {

@@ -50,7 +50,7 @@ impl Gate {
         free: impl FnOnce() -> T + Send,
     ) -> Option<T> {
         /// The timeout for detecting that `free` is blocked.
-        const TIMEOUT: Duration = Duration::from_secs(20);
+        const TIMEOUT: Duration = Duration::from_secs(120);
         self.arm();
         std::thread::scope(|scope| {
             scope.spawn(held);

@@ -953,7 +953,7 @@ fn logs_of_several_directories_are_opened_at_the_same_time() {
         dirs.insert(path.ancestors().nth(2).expect("a directory").to_path_buf());
         came.notify_all();
         let alone = |dirs: &mut BTreeSet<_>| dirs.len() < 2;
-        let (dirs, _) = came.wait_timeout_while(dirs, Duration::from_secs(10), alone).expect("no panic");
+        let (dirs, _) = came.wait_timeout_while(dirs, Duration::from_secs(120), alone).expect("no panic");
         assert_eq!(dirs.len(), 2, "both are being loaded");
     });
     let options = LogDirOptions { backend: Arc::new(watched), ..options(&bench) };

@@ -3,7 +3,7 @@
 mod faults;
 
 use std::ops::Range;
-use std::sync::{Arc, mpsc};
+use std::sync::{Arc, Mutex, mpsc};
 use std::thread;
 use std::time::Duration;
 
@@ -165,11 +165,16 @@ fn an_interrupted_exact_truncation_after_a_gap_is_no_loss() {
 fn a_durable_deletion_survives_a_concurrent_roll() {
     let disk = Arc::new(PowerLoss::new());
     let (writing, is_writing) = mpsc::channel();
+    let (rolling, is_rolling) = mpsc::channel();
+    let is_rolling = Mutex::new(is_rolling);
     let watched = Watched::new(disk.clone(), move |moment, call, path| {
         if (moment, call) == (Moment::Before, Call::WriteFile) && path.ends_with("kseg-log-start") {
             writing.send(()).unwrap();
-            // The roll takes the log's lock meanwhile.
-            thread::sleep(Duration::from_millis(100));
+            is_rolling.lock().unwrap().recv_timeout(Duration::from_secs(120)).expect("the roll starts");
+        }
+        // The second roll holds the log's lock while it renames the empty segment.
+        if (moment, call) == (Moment::Before, Call::Rename) && thread::current().name() == Some("roll") {
+            rolling.send(()).unwrap();
         }
     });
     let groups = Groups::open(Arc::new(watched), 1);
@@ -181,7 +186,8 @@ fn a_durable_deletion_survives_a_concurrent_roll() {
     thread::scope(|scope| {
         scope.spawn(|| log.delete_records_before_durable(Offset::new(3)).unwrap());
         is_writing.recv().unwrap();
-        log.roll(None).unwrap();
+        let roll = thread::Builder::new().name("roll".to_owned());
+        roll.spawn_scoped(scope, || log.roll(None).unwrap()).unwrap();
     });
 
     let reopened = Groups::open(Arc::new(disk.after(Loss::Everything)), 1);

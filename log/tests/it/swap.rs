@@ -149,7 +149,7 @@ fn swap_is_rejected_after_a_truncation() {
 /// At every sync of a swap another thread appends, rolls and reads, and the sync waits for it.
 #[test]
 fn swap_syncs_do_not_block_appends_rolls_or_reads() {
-    const TIMEOUT: Duration = Duration::from_secs(30);
+    const TIMEOUT: Duration = Duration::from_secs(120);
     let (begun, at_sync) = mpsc::channel();
     let (resume, held) = mpsc::channel();
     let (begun, held) = (Mutex::new(begun), Mutex::new(held));

@@ -7,11 +7,11 @@ use std::path::PathBuf;
 use std::time::SystemTime;
 
 use kseg_format::{LeaderEpoch, Origin};
-use kseg_io_backends::{BackendSpec, open};
+use kseg_io_backends::open;
 use kseg_log::verify::Verifier;
 use kseg_log::{Log, OpenOptions, ReadEvent};
 
-use crate::skip::skip;
+use crate::backends;
 use crate::support::{batch, name};
 
 /// The size of a batch. `uring` writes it before the append returns.
@@ -28,8 +28,7 @@ struct Running {
 impl Running {
     fn new(spec: &str) -> Option<Running> {
         let dir = tempfile::tempdir().unwrap();
-        let opened = spec.parse::<BackendSpec>().unwrap().open_in(dir.path());
-        let backend = opened.inspect_err(|error| skip("io_uring", error)).ok()?.backend;
+        let backend = backends::backend(spec, dir.path())?;
         let folder = dir.path().join("t-0");
         let log = Log::open(&folder, OpenOptions::new(backend)).unwrap();
 

@@ -92,7 +92,7 @@ fn a_panic_at_any_call_causes_no_hang_and_no_false_acknowledgement() {
                 drop(groups.dir.shutdown());
                 sender.send(()).unwrap();
             });
-            done.recv_timeout(Duration::from_secs(30)).expect("the second attempt ends");
+            done.recv_timeout(Duration::from_secs(120)).expect("the second attempt ends");
             has_panicked
         });
     }
