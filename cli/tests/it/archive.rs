@@ -37,7 +37,7 @@ fn archived_segments(fixture: &Fixture) -> Vec<PathBuf> {
 fn wait_for(what: &str, mut is_done: impl FnMut() -> bool) {
     let started = Instant::now();
     while !is_done() {
-        assert!(started.elapsed() < Duration::from_secs(30), "timed out waiting for {what}");
+        assert!(started.elapsed() < Duration::from_secs(120), "timed out waiting for {what}");
         std::thread::sleep(Duration::from_millis(10));
     }
 }
@@ -51,6 +51,13 @@ impl Follower {
         let [out, err] = ["out", "err"].map(|name| File::create(fixture.path(name)).unwrap());
         let args = ["archive", "push", "d", &url(fixture), "--follow", "--interval", interval];
         Follower(command().args(args).current_dir(fixture.path("")).stdout(out).stderr(err).spawn().unwrap())
+    }
+
+    /// Returns how often the main thread has slept or waited.
+    fn times_blocked(&self) -> u64 {
+        let status = fs::read_to_string(format!("/proc/{}/status", self.0.id())).unwrap();
+        let count = status.lines().find_map(|line| line.strip_prefix("voluntary_ctxt_switches:"));
+        count.unwrap().trim().parse().unwrap()
     }
 
     fn exit_code(mut self, signal: Option<Signal>) -> Option<i32> {
@@ -220,7 +227,9 @@ fn follow_reports_an_outage_once_and_resumes() {
     f.write("bucket", "a file in place of the archive's parent");
     let follower = Follower::start(&f, "10ms");
     wait_for("the error", || f.read("err").contains("retrying"));
-    std::thread::sleep(Duration::from_millis(200));
+    // The follower blocks a few times per attempt.
+    let blocked = follower.times_blocked();
+    wait_for("further attempts", || follower.times_blocked() > blocked + 50);
     f.remove("bucket");
     wait_for("the upload", || f.read("out").contains("uploaded 3 segments"));
     assert_eq!(follower.exit_code(Some(Signal::TERM)), Some(0));

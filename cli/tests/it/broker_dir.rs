@@ -93,6 +93,9 @@ fn new_files_take_the_owner_and_mode_of_the_directory() {
     f.ok("clean run d t-0 --write --roll --set cleanup.policy=compact");
     f.ok("topics create d u --write");
     f.run("append d/v-0", "x\n", 0);
+    if !rustix::process::geteuid().is_root() {
+        crate::skip::skip("root", "only root can give a file to another user");
+    }
     let owner = f.path("d").metadata().expect("stat");
     for path in all(&f.path("d")).keys() {
         let found = path.metadata().expect("stat");

@@ -7,6 +7,7 @@ use std::path::Path;
 
 use kseg_format::Offset;
 use kseg_log::{LogDir, LogDirOptions, TopicPartition};
+use rustix::process::{Pid, Signal, kill_process};
 
 use crate::run::*;
 use crate::sample::some;
@@ -443,8 +444,7 @@ fn a_signal_stops_a_run_with_a_clean_shutdown() {
         assert!(run.try_wait().expect("kseg").is_none(), "kseg exited before the signal");
         std::thread::sleep(std::time::Duration::from_millis(10));
     }
-    let signalled = std::process::Command::new("kill").args(["-TERM", &run.id().to_string()]).status();
-    assert!(signalled.expect("kill").success());
+    kill_process(Pid::from_child(&run), Signal::TERM).expect("kill");
     std::thread::spawn(move || std::io::copy(&mut report, &mut std::io::sink()));
     assert_eq!(run.wait().expect("kseg").code(), Some(128 + 15));
 

@@ -6,7 +6,7 @@ use std::path::Path;
 use std::process::Stdio;
 use std::thread;
 
-use rustix::process::{Pid, Signal, kill_process};
+use rustix::process::{Pid, Signal, WaitOptions, kill_process, waitpid};
 
 use crate::run::{bad, command, folder, good, joined, kseg_in, lines, reading, segments, writing};
 use crate::sample::some;
@@ -197,36 +197,43 @@ fn visible_records_survive_a_killed_writer() {
 
 #[test]
 fn a_writer_appends_its_buffered_lines_on_sigterm() {
-    stop_a_writer(1);
+    assert_eq!(stop_a_writer(&[Signal::TERM]), 128 + 15);
 }
 
 /// `timeout` signals both the process and its group.
 #[test]
 fn a_duplicate_signal_loses_no_buffered_lines() {
-    stop_a_writer(2);
+    // Different signals, because the kernel merges pending signals of one kind.
+    let code = stop_a_writer(&[Signal::INT, Signal::TERM]);
+    assert!([128 + 2, 128 + 15].contains(&code), "{code}");
 }
 
-fn stop_a_writer(signals: usize) {
+/// Sends `signals` at once to a writer that has buffered three lines. Returns its exit code.
+fn stop_a_writer(signals: &[Signal]) -> i32 {
+    const LINES: &[u8] = b"one\ntwo\nthree\r\n";
     let dir = folder();
-    let (writer, mut stdin) = writing(dir.path(), &["append", "t-0", "--linger", "60000"]);
-    stdin.write_all(b"one\ntwo\nthree\n").expect("written");
-    stdin.flush().expect("flushed");
-    // The writer creates the folder before it reads a line. The sleep gives it time to read all three.
-    while !dir.path().join("t-0/00000000000000000000.index").exists() {
-        thread::yield_now();
+    let (mut writer, mut stdin) = writing(dir.path(), &["append", "t-0", "--linger", "3600000"]);
+    stdin.write_all(LINES).expect("written");
+
+    // The warning about the carriage return shows that the writer has taken the last line.
+    let mut messages = BufReader::new(writer.stderr.take().expect("stderr")).lines();
+    assert!(messages.any(|line| line.expect("text").contains("at line 3: ")));
+
+    let pid = Pid::from_child(&writer);
+    kill_process(pid, Signal::STOP).expect("stop");
+    waitpid(Some(pid), WaitOptions::UNTRACED).expect("stopped");
+    for &signal in signals {
+        kill_process(pid, signal).expect("kill");
     }
-    thread::sleep(std::time::Duration::from_millis(500));
-    for _ in 0..signals {
-        kill_process(Pid::from_child(&writer), Signal::TERM).expect("kill");
-        // The kernel merges a signal with one that is still pending.
-        thread::sleep(std::time::Duration::from_millis(2));
-    }
-    let output = writer.wait_with_output().expect("writer ends");
-    assert_eq!(output.status.code(), Some(128 + 15));
-    assert!(String::from_utf8_lossy(&output.stderr).contains("offsets 0..2"), "{:?}", output.stderr);
-    assert_eq!(good(dir.path(), &["cat", "t-0"], b""), b"one\ntwo\nthree\n");
+    kill_process(pid, Signal::CONT).expect("continue");
+
+    let messages: String = messages.map(|line| line.expect("text")).collect();
+    let status = writer.wait().expect("writer ends");
+    assert!(messages.contains("offsets 0..2"), "{messages}");
+    assert_eq!(good(dir.path(), &["cat", "t-0"], b""), LINES);
     assert!(dir.path().join(".kafka_cleanshutdown").exists());
     drop(stdin);
+    status.code().expect("an exit code")
 }
 
 #[test]
@@ -245,14 +252,6 @@ fn an_idle_follower_exits_when_its_output_is_closed() {
     shown.read_line(&mut line).expect("a line");
     drop(shown);
     // With no new records to print, the reader must detect the closed pipe without writing.
-    for _ in 0..400 {
-        if reader.try_wait().expect("status").is_some() {
-            break;
-        }
-        thread::sleep(std::time::Duration::from_millis(50));
-    }
-    // If the reader is still running, its exit code shows that it was killed.
-    reader.kill().expect("killed, or ended before");
     let output = reader.wait_with_output().expect("reader ends");
     assert_eq!((line.as_str(), output.status.code(), output.stderr), ("one\n", Some(0), Vec::new()));
 }

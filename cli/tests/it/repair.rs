@@ -23,6 +23,8 @@ fn plans_then_repairs_under_the_lock_and_keeps_the_original() {
         fs::set_permissions(file, fs::Permissions::from_mode(0o640)).unwrap();
         if file.metadata().unwrap().uid() == 0 {
             chown(file, Some(1234), Some(1234)).unwrap();
+        } else {
+            crate::skip::skip("root", "only root can give a file to another user");
         }
     }
     let attributes = |path: &std::path::Path| {

@@ -152,6 +152,7 @@ fn a_segment_that_takes_a_lost_name_is_saved() {
 
     assert_has(&fixture.ok("repair d --write").out, "never overwrite it");
 
-    shell(&fixture, SEGMENTS[2], "cmp $S.log.cut $S.log.bak");
+    let read = |suffix| fs::read(fixture.path(&format!("d/t-0/{}.log.{suffix}", SEGMENTS[2]))).unwrap();
+    assert!(read("cut") == read("bak"));
     assert_has(&fixture.ok("verify d").out, "Its offsets are now in 00000000000000000010.log");
 }

@@ -143,12 +143,13 @@ fn every_file_that_the_broker_opens_needs_access() {
         assert!(findings(&f, NODE, 1).contains(&"error file-owner disk-a".to_owned()), "{file}");
         shell(&f, "chmod -R u+rwX disk-a");
     }
-    // Only root can give files away.
     if is_root {
         shell(&f, "chown -R 0:54321 disk-b; chmod -R g+w disk-b");
         assert_healthy(&f, NODE);
         shell(&f, "chgrp -R 0 disk-b");
         assert_eq!(findings(&f, NODE, 1), ["error file-owner disk-b"]);
+    } else {
+        crate::skip::skip("root", "only root can give a file to another user");
     }
 }
 

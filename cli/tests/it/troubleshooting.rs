@@ -50,6 +50,8 @@ fn partition_symptom(heading: &str) -> Orders {
                 for path in all(&orders.f.path("data")).into_keys().filter(|path| *path != file) {
                     chown(path, Some(65534), Some(65534)).expect("chown");
                 }
+            } else {
+                crate::skip::skip("root", "only root can give a file to another user");
             }
             fs::set_permissions(file, fs::Permissions::from_mode(0o444)).expect("chmod");
         }
