@@ -244,6 +244,7 @@ mod tests {
 
     use super::*;
     use crate::test_sample::some;
+    use crate::test_skip::skip;
     use crate::{Bench, Plan, RowResult, Scale, named};
 
     /// Returns `std` and every other file backend that is available in `dir`.
@@ -252,7 +253,7 @@ mod tests {
         for name in ["uring", "std+direct", "uring+direct"] {
             match name.parse::<BackendSpec>().unwrap().open_in(dir) {
                 Ok(opened) => backends.push(opened.backend),
-                Err(error) => eprintln!("skipping {name}: {error}"),
+                Err(error) => skip(error.unavailable().unwrap_or_else(|| panic!("{error}")).what, &error),
             }
         }
         backends
@@ -260,7 +261,7 @@ mod tests {
 
     #[test]
     fn drain_writes_queued_appends_to_the_file() {
-        let dir = tempfile::tempdir_in(".").unwrap();
+        let dir = tempfile::tempdir().unwrap();
         for backend in backends(dir.path()) {
             let scratch = ScratchDir::new(&backend, dir.path()).unwrap();
             let log = open(&backend, &scratch.join("t-0"), LogConfig::default()).unwrap();
@@ -274,7 +275,7 @@ mod tests {
 
     #[test]
     fn scenarios_run_on_all_file_backends_and_remove_their_files() {
-        let dir = tempfile::tempdir_in(".").unwrap();
+        let dir = tempfile::tempdir().unwrap();
         let scale = Scale { log_bytes: 4 << 20, many: 5, ..Scale::TINY };
         let mut bench = Bench::new(backends(dir.path()), dir.path(), scale, u64::MAX).unwrap();
         for scenario in

@@ -51,6 +51,8 @@ mod stats;
 mod supply;
 #[cfg(test)]
 mod test_sample;
+#[cfg(test)]
+mod test_skip;
 mod usage;
 mod workload;
 

@@ -1,6 +1,7 @@
 //! The table of what each backend did, compared with what the kernel saw.
 
 use std::fs;
+use std::ops::Range;
 use std::process::Command;
 
 use kseg_io_backends::BackendSpec;
@@ -35,7 +36,17 @@ fn can_be_opening(line: &str) -> bool {
     [" statx(", "fstat", "index>"].iter().any(|word| line.contains(word))
 }
 
-/// Returns the reported calls of one slice, and the traced ones without and with those that can be part of opening.
+/// Returns the lines between which a thread reads its counters. It opens `/proc/self/io` at the line `open`.
+///
+/// Other threads can make any number of calls in this range, and each may or may not be counted.
+fn reading_of_counters(lines: &[&str], open: usize) -> Range<usize> {
+    let is_same_thread = |at: &usize| lines[*at].split(' ').next() == lines[open].split(' ').next();
+    let previous = (0..open).rfind(is_same_thread).unwrap();
+    let close = (open..).filter(is_same_thread).find(|&at| lines[at].contains(" close(")).unwrap();
+    previous + 1..close
+}
+
+/// Returns the reported calls of one slice, the traced ones that must be among them, and those that can be.
 fn reported_and_traced(backend: &str, flags: &str) -> (f64, f64, f64) {
     let dir = tempfile::tempdir_in(env!("CARGO_TARGET_TMPDIR")).unwrap();
     let mut strace = Command::new("strace");
@@ -53,9 +64,16 @@ fn reported_and_traced(backend: &str, flags: &str) -> (f64, f64, f64) {
 
     // Each slice opens this file at its start and at its end. The last slice is that of the bare loop.
     let trace = fs::read_to_string(dir.path().join("trace")).unwrap();
-    let slice = trace.rsplit("\"/proc/self/io\"").nth(3).unwrap();
-    let least: u32 = slice.lines().filter(|line| !can_be_opening(line)).map(calls_in).sum();
-    let most: u32 = slice.lines().map(calls_in).sum();
+    let lines = Vec::from_iter(trace.lines());
+    let opens = Vec::from_iter((0..lines.len()).filter(|&at| lines[at].contains("\"/proc/self/io\"")));
+    let [.., start, end, _, _] = opens[..] else { panic!("{trace}") };
+    let start = reading_of_counters(&lines, start);
+    let end = reading_of_counters(&lines, end);
+
+    let inner = lines[start.end..end.start].iter().copied();
+    let outer = lines[start.start..end.end].iter().copied();
+    let least: u32 = inner.filter(|line| !can_be_opening(line)).map(calls_in).sum();
+    let most: u32 = outer.map(calls_in).sum();
     (reported, least.into(), most.into())
 }
 
@@ -85,7 +103,7 @@ fn the_reported_system_calls_match_strace() {
             println!("{backend} {flags}: {reported:.0} reported, {least} to {most} traced");
 
             // Background threads can have calls in flight at both ends of the slice.
-            assert!((0.95 * least - 8.0..=1.05 * most + 8.0).contains(&reported));
+            assert!((least - 8.0..=most + 8.0).contains(&reported));
         }
     }
 }
@@ -106,8 +124,7 @@ fn concurrent_reads_from_memory_are_not_reported_as_cold() {
         return skip("tmpfs", "/dev/shm is missing or too small");
     }
 
-    let flags = format!("--scenarios uncached-reads --backends std --dir {}", dir.path().display());
-    let printed = Finished::run(&flags, &[]).printed;
+    let printed = Finished::run_on(dir.path(), "--scenarios uncached-reads --backends std").printed;
 
     // The length of a pass depends on the machine's speed.
     let row = printed.lines().find(|line| line.contains("skipped: ")).expect(&printed);
@@ -124,7 +141,7 @@ fn the_work_of_the_device_is_reported_exactly_if_there_is_one() {
         let flags =
             "--scenarios durable-1,append-durable-4k,small-appends --backends std --rounds 1 --seconds 0.001";
 
-        let done = Finished::run(&format!("{flags} --dir {}", dir.path().display()), &[]);
+        let done = Finished::run_on(dir.path(), flags);
 
         for row in done.json()["scenarios"].as_array().unwrap() {
             let written =

@@ -2,7 +2,6 @@
 
 use std::path::Path;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicUsize, Ordering};
 use std::time::Duration;
 
 use kseg_bench::{Bench, Plan, RowResult, Scale, Scenario, Series, Workload, named};
@@ -35,20 +34,6 @@ fn paced(batch_kib: usize, sync: &str, rate: f64) -> Workload {
 }
 
 #[test]
-fn every_due_batch_is_appended_across_rolls_and_retention() {
-    for store in some(1, [false, true]) {
-        let scenario = paced(128, "end", 200.0).scenario("custom").unwrap();
-        let is_complete = |ms: u64| {
-            let series = soak(open("std").unwrap(), &scenario, ms, store).unwrap();
-            let rate: f64 = series.points.iter().map(|point| point.bytes_per_second / 15.0).sum();
-            (rate / f64::from(128 << 10) - 200.0).abs() < 2.0 && !series.deletions.is_empty()
-        };
-        // A busy machine can stall for the whole of the short run.
-        assert!(is_complete(350) || is_complete(2000) || is_complete(8000), "store: {store}");
-    }
-}
-
-#[test]
 fn every_sync_policy_soaks_with_several_producers_and_partitions() {
     for (sync, producers, partitions, store) in some(
         1,
@@ -65,23 +50,6 @@ fn every_sync_policy_soaks_with_several_producers_and_partitions() {
         let series = soak(open("std").unwrap(), &workload.scenario("custom").unwrap(), 100, store).unwrap();
         assert!(series.bytes_per_second > 0.0, "{sync}");
     }
-}
-
-#[test]
-fn a_stalled_write_delays_the_batches_that_become_due_during_it() {
-    let writes = AtomicUsize::new(0);
-    let stalling = Watched::new(open("std").unwrap(), move |moment, call, path: &Path| {
-        let is_append = (moment, call, path.extension()) == (Moment::Done, Call::Write, Some("log".as_ref()));
-        // The warm-up appends 20 batches.
-        if is_append && writes.fetch_add(1, Ordering::Relaxed) == 45 {
-            std::thread::sleep(Duration::from_millis(200));
-        }
-    });
-    let scenario = paced(1, "1", 200.0).scenario("custom").unwrap();
-    let series = soak(Arc::new(stalling), &scenario, 500, false).unwrap();
-    let stalled = series.points.iter().find(|point| point.max_us >= Some(2e5)).unwrap();
-    // Timing each call instead would show one slow batch among fast ones.
-    assert!(stalled.p50_us >= Some(2e4), "{stalled:?}");
 }
 
 #[test]
@@ -109,7 +77,8 @@ fn a_slow_read_delays_the_consumers() {
 fn a_lost_write_fails_a_soak() {
     for store in [false, true] {
         let faulty = Faulty::new(open("std").unwrap());
-        faulty.inject(Fault::on(Call::Write).role("log").nth(2).lost());
+        // On a slow machine, a run can end after its first write.
+        faulty.inject(Fault::on(Call::Write).role("log").nth(1).lost());
         let scenario = paced(4, "always", 200.0).scenario("custom").unwrap();
         let error = soak(Arc::new(faulty), &scenario, 100, store).unwrap_err();
         // A store notices the loss of its last write itself, when its shutdown takes a resume point.

@@ -2,7 +2,7 @@
 
 use std::fs;
 use std::path::Path;
-use std::process::ExitCode;
+use std::process::{Command, ExitCode};
 use std::sync::Arc;
 use std::sync::atomic::Ordering::SeqCst;
 use std::sync::atomic::{AtomicBool, AtomicU64};
@@ -11,6 +11,8 @@ use std::time::Duration;
 use kseg_bench::Medium;
 use kseg_io_backends::{Backend, Call, IoError, Moment, Namespace, OpenHow, RawFile, Watched, open};
 use serde_json::Value;
+
+use crate::program::text;
 
 /// A backend whose open files are in memory by default, so they have no descriptors.
 #[derive(Debug)]
@@ -53,6 +55,22 @@ impl Backend for Custom {
     }
 }
 
+/// Runs the current test again in a child process, where it calls `body`.
+///
+/// The benchmark installs signal handlers, and prints past the capture of the test harness.
+fn in_child(body: fn()) {
+    const CHILD: &str = "KSEG_TEST_CUSTOM_BACKEND";
+    if std::env::var_os(CHILD).is_some() {
+        return body();
+    }
+
+    let mut child = Command::new(std::env::current_exe().unwrap());
+    child.args(["--exact", std::thread::current().name().unwrap()]).env(CHILD, "1");
+    let output = child.output().unwrap();
+    let printed = text(&output.stdout) + &text(&output.stderr);
+    assert!(output.status.success() && printed.contains(" 1 passed"), "{printed}");
+}
+
 /// Runs the benchmark in `dir` with `std` and the `custom` backend.
 fn bench(dir: &Path, custom: Custom) -> ExitCode {
     let dir = dir.to_str().unwrap();
@@ -71,46 +89,53 @@ fn a_backend_on_real_files_needs_no_descriptors() {
 
 #[test]
 fn a_backend_without_files_is_not_ranked() {
-    let dir = tempfile::tempdir().unwrap();
+    in_child(|| {
+        let dir = tempfile::tempdir().unwrap();
 
-    assert_eq!(bench(dir.path(), Custom::named("ram")), ExitCode::SUCCESS);
+        assert_eq!(bench(dir.path(), Custom::named("ram")), ExitCode::SUCCESS);
 
-    let html = fs::read_to_string(dir.path().join("report.html")).unwrap();
-    assert!(html.contains("ram stores nothing on disk and is not ranked."), "{html}");
-    assert!(!html.contains("custom_backend"), "{html}");
+        let html = fs::read_to_string(dir.path().join("report.html")).unwrap();
+        assert!(html.contains("ram stores nothing on disk and is not ranked."), "{html}");
+        assert!(!html.contains("custom_backend"), "{html}");
+    });
 }
 
 #[test]
 fn a_backend_that_could_be_mistaken_for_another_is_refused() {
-    let dir = tempfile::tempdir().unwrap();
-    let forwarding = Custom { is_built_in: true, ..Custom::named("mine") };
-    for custom in [forwarding, Custom::named("best"), Custom::named(&"a".repeat(300))] {
-        assert_eq!(bench(dir.path(), custom), ExitCode::from(2));
-    }
+    in_child(|| {
+        let dir = tempfile::tempdir().unwrap();
+        let forwarding = Custom { is_built_in: true, ..Custom::named("mine") };
+        for custom in [forwarding, Custom::named("best"), Custom::named(&"a".repeat(300))] {
+            assert_eq!(bench(dir.path(), custom), ExitCode::from(2));
+        }
+    });
 }
 
 #[test]
 fn a_panic_in_a_backend_fails_only_its_scenario() {
-    let dir = tempfile::tempdir().unwrap();
-    let (is_checked, writes) = (AtomicBool::new(false), AtomicU64::new(0));
-    // The check of the results ends with reads, and one write warms up. Readers wait for the next write.
-    let panicking = Watched::new(open("std").unwrap(), move |moment, call, _| match (moment, call) {
-        (Moment::Before, Call::Read) => is_checked.store(true, SeqCst),
-        (Moment::Before, Call::Write) if is_checked.load(SeqCst) && writes.fetch_add(1, SeqCst) == 1 => {
-            std::panic::resume_unwind(Box::new("a bug in the backend"));
-        }
-        _ => {}
+    in_child(|| {
+        let dir = tempfile::tempdir().unwrap();
+        let (is_checked, writes) = (AtomicBool::new(false), AtomicU64::new(0));
+        // The check of the results ends with reads, and one write warms up. Readers wait for the next write.
+        let panicking = Watched::new(open("std").unwrap(), move |moment, call, _| match (moment, call) {
+            (Moment::Before, Call::Read) => is_checked.store(true, SeqCst),
+            (Moment::Before, Call::Write) if is_checked.load(SeqCst) && writes.fetch_add(1, SeqCst) == 1 => {
+                std::panic::resume_unwind(Box::new("a bug in the backend"));
+            }
+            _ => {}
+        });
+        let custom = Custom { inner: Arc::new(panicking), ..Custom::named("mine") };
+        let flags = "bench --backends std --tiny --rounds 1 --scenarios append-128k-readers,append-16k";
+        let path = dir.path().to_str().unwrap();
+
+        let arguments = flags.split(' ').chain(["--seconds", "0.002", "--dir", path, "--out", path]);
+        let code = kseg_bench::main_with(arguments, vec![Arc::new(custom)]);
+
+        assert_eq!(code, ExitCode::FAILURE);
+        let report: Value =
+            serde_json::from_slice(&fs::read(dir.path().join("report.json")).unwrap()).unwrap();
+        let [failed, later] = &report["scenarios"].as_array().unwrap()[..] else { panic!("{report}") };
+        assert_eq!(failed["failed"], "panicked: a bug in the backend");
+        assert!(later["measured"].is_object(), "{later}");
     });
-    let custom = Custom { inner: Arc::new(panicking), ..Custom::named("mine") };
-    let flags = "bench --backends std --tiny --rounds 1 --scenarios append-128k-readers,append-16k";
-    let path = dir.path().to_str().unwrap();
-
-    let arguments = flags.split(' ').chain(["--seconds", "0.002", "--dir", path, "--out", path]);
-    let code = kseg_bench::main_with(arguments, vec![Arc::new(custom)]);
-
-    assert_eq!(code, ExitCode::FAILURE);
-    let report: Value = serde_json::from_slice(&fs::read(dir.path().join("report.json")).unwrap()).unwrap();
-    let [failed, later] = &report["scenarios"].as_array().unwrap()[..] else { panic!("{report}") };
-    assert_eq!(failed["failed"], "panicked: a bug in the backend");
-    assert!(later["measured"].is_object(), "{later}");
 }

@@ -1,5 +1,6 @@
 //! Runs the scenarios at a tiny scale and checks their results and clean-up.
 
+use std::process::Command;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -83,7 +84,7 @@ fn a_cold_read_is_skipped_unless_it_reaches_the_device() {
 
 #[test]
 fn direct_writes_are_compared_with_fio_or_a_bare_ring() {
-    let dir = tempfile::tempdir_in(".").unwrap();
+    let dir = tempfile::tempdir_in(env!("CARGO_TARGET_TMPDIR")).unwrap();
     let spec: kseg_io_backends::BackendSpec = "uring+direct".parse().unwrap();
     let opened = spec.open_in(dir.path());
     let (backend, is_direct) = match &opened {
@@ -100,9 +101,11 @@ fn direct_writes_are_compared_with_fio_or_a_bare_ring() {
         return;
     }
     let names = names(&rows[0]);
-    match names[0] {
-        "fio" => assert_eq!(names, ["fio", "(bare ring)", "uring+direct"]),
-        _ => assert_eq!(names, ["bare ring (no fio here)", "uring+direct"]),
+    if Command::new("fio").arg("--version").output().is_ok_and(|output| output.status.success()) {
+        assert_eq!(names, ["fio", "(bare ring)", "uring+direct"]);
+    } else {
+        skip("fio", "it is not installed");
+        assert_eq!(names, ["bare ring (no fio here)", "uring+direct"]);
     }
     assert_eq!(self::names(&rows[1]), ["uring+direct alone", "uring+direct"]);
     let RowResult::Measured(outcome) = &rows[1].result else { panic!("measured") };

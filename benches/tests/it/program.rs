@@ -247,7 +247,18 @@ impl Finished {
         for (name, content) in inputs {
             std::fs::write(dir.path().join(name), content).unwrap();
         }
-        let output = bench(&arguments.split_whitespace().collect::<Vec<_>>(), dir.path());
+        Finished::run_in(dir, &Vec::from_iter(arguments.split_whitespace()))
+    }
+
+    /// Measures the file system of `data`, whose path may contain spaces.
+    pub(crate) fn run_on(data: &Path, arguments: &str) -> Finished {
+        let mut arguments = Vec::from_iter(arguments.split_whitespace());
+        arguments.extend(["--dir", data.to_str().unwrap()]);
+        Finished::run_in(tempfile::tempdir().unwrap(), &arguments)
+    }
+
+    fn run_in(dir: tempfile::TempDir, arguments: &[&str]) -> Finished {
+        let output = bench(arguments, dir.path());
         let printed = text(&output.stdout);
         assert!(output.status.success(), "{printed}{}", text(&output.stderr));
         Finished { dir, printed }

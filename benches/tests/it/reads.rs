@@ -43,11 +43,11 @@ fn every_report_has_the_rate_and_the_latency_of_reads() {
 fn evicted_reads_come_from_the_device() {
     let dir = tempfile::tempdir_in(env!("CARGO_TARGET_TMPDIR")).unwrap();
     if rustix::fs::major(rustix::fs::stat(dir.path()).unwrap().st_dev) == 0 {
-        return skip("block device", "the build directory has none");
+        return skip("block-device", "the build directory has none");
     }
     let flags = "--tiny --rounds 1 --seconds 0.01 --backends std --reads 99 --evict";
 
-    let json = Finished::run(&format!("{flags} --dir {}", dir.path().display()), &[]).json();
+    let json = Finished::run_on(dir.path(), flags).json();
 
     for entrant in json["scenarios"][0]["measured"]["entrants"].as_array().unwrap() {
         let bytes = entrant["details"]["device_bytes_per_read"]["median"].as_f64().unwrap();

@@ -12,7 +12,7 @@ use parking_lot::Mutex;
 use super::load::{Load, Reader, Topic};
 use super::session::Session;
 use super::timeline::{Period, Schedule, Timeline};
-use super::writer::{Writer, Written};
+use super::writer::{GRACE, Writer, Written};
 use super::{consumer, eviction, monitor, settle};
 use crate::bench::Bench;
 use crate::contest::{Latency, Slice, Unit, Work};
@@ -183,6 +183,7 @@ impl Continuous {
                 timeline,
                 start,
                 duration,
+                grace: if lane == 0 { GRACE } else { Duration::ZERO },
                 stopped: &stopped,
             }
         };
@@ -301,5 +302,148 @@ impl Work for Continuous {
         let mut details = std::mem::take(&mut self.recorder).finish();
         details.series = std::mem::take(&mut self.series);
         Some(details)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::path::Path;
+
+    use kseg_io_backends::{Call, Moment, Watched, open};
+
+    use super::*;
+    use crate::workload::{Job, Lane, Subject};
+    use crate::{Scale, Workload};
+
+    /// Returns one producer of 200 batches per second.
+    fn paced(subject: Subject, batch_bytes: usize, sync: &str) -> Load {
+        let sync = sync.parse().unwrap();
+        let workload = Workload { batch_bytes, sync, rate: Some(200.0), ..Workload::default() };
+        Load::new(subject, Lane::of(Job::new(workload)))
+    }
+
+    /// Runs the producer until it has no due batch left, however long that takes.
+    fn write(session: &mut Session, schedule: Schedule) -> (Timeline, Duration) {
+        let timeline = Mutex::new(Timeline::new(schedule));
+        let writer = Writer {
+            topics: &*session.topics,
+            topic: &session.layout[0],
+            lane: 0,
+            producer: 0,
+            earlier: &session.appended[0][0],
+            is_last: true,
+            timeline: &timeline,
+            start: Instant::now(),
+            duration: schedule.after(schedule.steps),
+            grace: Duration::from_secs(3600),
+            stopped: &|| false,
+        };
+        let written = writer.run().unwrap();
+        session.appended[0][0] = written.batches;
+
+        let mut timeline = timeline.into_inner();
+        timeline.finish();
+        (timeline, written.elapsed)
+    }
+
+    fn first_segment(session: &Session) -> PathBuf {
+        session.layout[0].dirs[0].join("00000000000000000000.log")
+    }
+
+    #[test]
+    fn every_due_batch_is_appended_across_rolls_and_retention() {
+        for subject in [Subject::Log, Subject::Store] {
+            let dir = tempfile::tempdir().unwrap();
+            let backend = open("std").unwrap();
+            let load = paced(subject, 128 << 10, "end");
+            let schedule = Schedule::slice(Duration::from_millis(350));
+            let mut session = Session::open(&load, &backend, dir.path(), schedule).unwrap();
+
+            let (timeline, elapsed) = write(&mut session, schedule);
+            session.topics.maintain().unwrap();
+
+            assert_eq!(timeline.steps.iter().map(|step| step.batches).sum::<u64>(), 70, "{subject:?}");
+            assert!(elapsed >= Duration::from_millis(345), "{subject:?}: the last batch was early");
+            assert!(!first_segment(&session).exists(), "{subject:?}");
+            // This compares the retained records with the appends.
+            session.close(&*backend).unwrap();
+        }
+    }
+
+    #[test]
+    fn a_run_applies_retention_after_its_rolls() {
+        let dir = tempfile::tempdir().unwrap();
+        let bench = Bench::new(Vec::new(), dir.path(), Scale::TINY, u64::MAX).unwrap();
+        let run = Continuous::new(paced(Subject::Log, 128 << 10, "end"), open("std").unwrap(), &bench);
+        // The short schedule gives small segments. The long one is only a deadline.
+        let session = run.open(Schedule::slice(Duration::from_millis(100))).unwrap();
+        let deadline = Schedule::slice(Duration::from_secs(120));
+        let segment = first_segment(&session);
+
+        let recording = thread::scope(|scope| {
+            scope.spawn(|| {
+                while segment.exists() && !bench.stop().load(Ordering::Relaxed) {
+                    thread::sleep(Duration::from_millis(5));
+                }
+                bench.stop().store(true, Ordering::Relaxed);
+            });
+            let recording = run.record(&session, deadline);
+            bench.stop().store(true, Ordering::Relaxed);
+            recording.unwrap()
+        });
+
+        assert!(!recording.series.rolls.is_empty());
+        assert!(!segment.exists());
+    }
+
+    #[test]
+    fn the_monitor_records_each_roll_and_each_deletion() {
+        let dir = tempfile::tempdir().unwrap();
+        let schedule = Schedule::slice(Duration::from_secs(3600));
+        let layout = paced(Subject::Log, 1 << 10, "end").layout(dir.path(), schedule).unwrap();
+        let segment = |base: u64| layout[0].dirs[0].join(format!("{base:020}.log"));
+        std::fs::create_dir(&layout[0].dirs[0]).unwrap();
+        std::fs::write(segment(0), "").unwrap();
+
+        // The monitor calls this before each of its checks.
+        let checks = std::cell::Cell::new(0);
+        let stopped = || {
+            checks.set(checks.get() + 1);
+            match checks.get() {
+                1 | 2 => std::fs::write(segment(checks.get()), "").unwrap(),
+                3 => std::fs::remove_file(segment(0)).unwrap(),
+                _ => {}
+            }
+            checks.get() > 4
+        };
+        let (rolled, rolls) = mpsc::sync_channel(5);
+        let series = monitor::observe(&layout, schedule, Instant::now(), &rolled, &stopped);
+
+        assert_eq!((series.rolls.len(), series.deletions.len()), (2, 1));
+        assert_eq!(rolls.try_iter().count(), 2);
+    }
+
+    #[test]
+    fn a_stalled_write_delays_the_batches_that_become_due_during_it() {
+        const STALL: Duration = Duration::from_millis(200);
+        let has_stalled = AtomicBool::new(false);
+        let stalling = Watched::new(open("std").unwrap(), move |moment, call, path: &Path| {
+            let is_append =
+                (moment, call, path.extension()) == (Moment::Done, Call::Write, Some("log".as_ref()));
+            if is_append && !has_stalled.swap(true, Ordering::Relaxed) {
+                thread::sleep(STALL);
+            }
+        });
+        let dir = tempfile::tempdir().unwrap();
+        let backend: Arc<dyn Backend> = Arc::new(stalling);
+        let load = paced(Subject::Log, 1 << 10, "1");
+        let schedule = Schedule::slice(STALL);
+        let mut session = Session::open(&load, &backend, dir.path(), schedule).unwrap();
+
+        let (timeline, _) = write(&mut session, schedule);
+
+        // All batches are due during the stall. Timing each call instead would show one slow batch among fast ones.
+        assert!(timeline.measured.max_us() >= 2e5);
+        assert!(timeline.measured.percentile_us(50.0) >= 1e5);
     }
 }

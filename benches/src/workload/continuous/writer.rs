@@ -15,7 +15,7 @@ use crate::workload::producer::{SPIN, wait_until};
 use crate::workload::spec::{SyncPolicy, Workload};
 
 /// The time after the end of a run in which a measured producer may still append overdue batches.
-const GRACE: Duration = Duration::from_secs(1);
+pub(super) const GRACE: Duration = Duration::from_secs(1);
 
 pub(super) struct Writer<'a> {
     pub(super) topics: &'a dyn Topics,
@@ -29,6 +29,8 @@ pub(super) struct Writer<'a> {
     pub(super) timeline: &'a Mutex<Timeline>,
     pub(super) start: Instant,
     pub(super) duration: Duration,
+    /// The time after `duration` in which it still appends overdue batches.
+    pub(super) grace: Duration,
     pub(super) stopped: &'a (dyn Fn() -> bool + Sync),
 }
 
@@ -119,8 +121,9 @@ impl Writer<'_> {
         let Some(due) = self.due(number) else {
             return (number == 0 || (now < self.duration && !(self.stopped)())).then_some(now);
         };
-        let grace = if is_measured { GRACE } else { Duration::ZERO };
-        if due >= self.duration || now >= self.duration + grace {
+        // A measured producer appends at least one batch, however late it starts.
+        let is_too_late = now >= self.duration + self.grace && (number > 0 || !is_measured);
+        if due >= self.duration || is_too_late {
             return None;
         }
         while !(self.stopped)() {
