@@ -67,8 +67,10 @@ impl Container {
 
     /// Returns the number of segments with records in the upper layer.
     fn copied_segments(&self) -> usize {
-        let found = self.shell("find disk/upper -type f -name '*.log*' -size +90k");
-        String::from_utf8(found.stdout).unwrap().lines().count()
+        let entries = |dir| fs::read_dir(dir).into_iter().flatten().map(|entry| entry.unwrap());
+        let files = entries(self.path("disk/upper/store")).flat_map(|folder| entries(folder.path()));
+        let segments = files.filter(|file| file.file_name().to_string_lossy().contains(".log"));
+        segments.filter(|file| file.metadata().unwrap().len() > 90 << 10).count()
     }
 
     /// Takes all free space of the upper layer but `spare` bytes.

@@ -17,6 +17,7 @@ use kseg_store::{ErrorKind, Partition, Record, Result, Store, TopicConfig};
 
 use crate::limits::passed_in_own_process;
 use crate::real_files;
+use crate::real_store::available_backend;
 use crate::sample::{some, some_available};
 use crate::signals::densely_indexed;
 use crate::skip::skip;
@@ -601,17 +602,8 @@ fn fill_at_each_call(disk: &Arc<Disk>, stride: u64) {
 #[test]
 fn every_backend_recovers_from_a_disk_that_its_buffered_appends_filled() {
     let Some(disk) = Disk::mount("ext4", 32) else { return };
-    let specs = [
-        ("std", "ext4"),
-        ("mmap", "ext4"),
-        ("std+direct", "direct"),
-        ("uring", "io_uring"),
-        ("uring+direct", "io_uring"),
-    ];
-    let open = |(spec, facility)| {
-        let backend = kseg_io_backends::open(spec).inspect_err(|error| skip(facility, error));
-        Some((spec, backend.ok()?))
-    };
+    let specs = ["std", "mmap", "std+direct", "uring", "uring+direct"];
+    let open = |spec| Some((spec, available_backend(spec, &disk.path(""))?));
 
     for (spec, backend) in some_available(1, specs, open) {
         let faulty = Arc::new(Faulty::new(backend.clone()));

@@ -3,21 +3,18 @@
 use std::time::Duration;
 
 use kseg_format::Batches;
-use kseg_io_backends::BackendSpec;
 use kseg_store::{Durability, Record, Store, TopicConfig};
 
+use crate::real_store::available_backend;
 use crate::sample::size;
-use crate::skip::skip;
 use crate::topics::{builder, first};
 
 #[test]
 fn a_follower_of_mapped_appends_gets_each_record_and_no_error() {
     let count = size(8_000, 20_000);
     let dir = tempfile::tempdir().unwrap();
-    let store = match "mmap".parse::<BackendSpec>().unwrap().open_in(dir.path()) {
-        Ok(opened) => builder(opened.backend).open(dir.path()).unwrap(),
-        Err(error) => return skip("mmap", error),
-    };
+    let Some(backend) = available_backend("mmap", dir.path()) else { return };
+    let store = builder(backend).open(dir.path()).unwrap();
     let partition =
         first(&store, "t", TopicConfig::new().durability(Durability::Buffered).segment_bytes(1 << 20));
     let files = Store::open_read_only(dir.path()).unwrap();

@@ -9,9 +9,10 @@ use std::thread;
 
 use futures::executor::{block_on, block_on_stream};
 use futures::{FutureExt, StreamExt};
-use kseg_io_backends::{Advice, Backend, BackendSpec, Call, Fault, Faulty, Op, OpenHow, StdBackend, Watched};
+use kseg_io_backends::{Advice, Backend, Call, Fault, Faulty, Op, OpenHow, StdBackend, Watched};
 use kseg_store::{Durability, ErrorKind, Record, Store, StoredRecord, Topic, TopicConfig};
 
+use crate::limits::passed_in_own_process;
 use crate::read::{append, memory, open, small_segments};
 use crate::sample::some_available;
 use crate::{real_files, real_store};
@@ -48,9 +49,7 @@ fn evict(root: &Path) {
 fn with_filled_topic(test: impl Fn(&Store, &Topic)) {
     let open = |spec: &str| {
         let dir = tempfile::tempdir().unwrap();
-        let opened = spec.parse::<BackendSpec>().unwrap().open_in(dir.path());
-        let opened = opened.inspect_err(|error| crate::skip::skip(error.unavailable().unwrap().what, error));
-        Some((opened.ok()?.backend, dir))
+        Some((real_store::available_backend(spec, dir.path())?, dir))
     };
 
     for (backend, dir) in some_available(1, ["std", "mmap", "uring", "uring+direct"], open) {
@@ -114,6 +113,10 @@ fn a_read_ahead_does_not_return_records_that_were_deleted_since() {
 
 #[test]
 fn a_cached_record_is_returned_at_the_first_poll() {
+    // Other tests could evict the segment from the cache of the process.
+    if passed_in_own_process() {
+        return;
+    }
     let dir = tempfile::tempdir().unwrap();
     let store = real_store::open(dir.path()).unwrap();
     let partition = store.topic("t").unwrap().partition(0).unwrap();

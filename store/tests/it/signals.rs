@@ -5,8 +5,8 @@ use std::path::Path;
 
 use kseg_store::{Durability, Partition, Record, Store, StoreBuilder, TopicConfig};
 
+use crate::real_store::available_backend;
 use crate::sample::some_available;
-use crate::skip::skip;
 use crate::topics::first;
 
 const RECORDS: u64 = 1500;
@@ -34,16 +34,11 @@ fn append_and_look_up(partition: &Partition) {
 
 #[test]
 fn a_store_maps_no_file_and_survives_shortened_indexes() {
-    let specs = [
-        (StoreBuilder::DEFAULT_BACKEND, "ext4"),
-        ("uring", "io_uring"),
-        ("std+direct", "direct"),
-        ("uring+direct", "io_uring"),
-    ];
-    let open = |(spec, facility)| {
+    let specs = [StoreBuilder::DEFAULT_BACKEND, "uring", "std+direct", "uring+direct"];
+    let open = |spec| {
         let dir = tempfile::tempdir().unwrap();
-        let store = Store::builder().backend(spec).open(&dir).inspect_err(|error| skip(facility, error));
-        Some((spec, store.ok()?, dir))
+        available_backend(spec, dir.path())?;
+        Some((spec, Store::builder().backend(spec).open(&dir).unwrap(), dir))
     };
 
     for (spec, store, dir) in some_available(1, specs, open) {

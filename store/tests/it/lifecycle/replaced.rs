@@ -101,9 +101,7 @@ fn every_backend_stays_in_a_renamed_directory() {
     let specs = BackendSpec::all().filter(|spec| spec.engine != Engine::Memory);
     let open = |spec: BackendSpec| {
         let root = tempfile::tempdir().unwrap();
-        let opened =
-            spec.open_in(root.path()).inspect_err(|error| assert!(error.unavailable().is_some(), "{error}"));
-        Some((opened.ok()?.backend, root))
+        Some((real_store::available_backend(&spec.to_string(), root.path())?, root))
     };
 
     for (backend, root) in some_available(1, specs, open) {
