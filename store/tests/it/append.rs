@@ -1,18 +1,18 @@
 //! Batching, back-pressure, atomic appends and failed writes.
 
-use std::sync::{Arc, RwLock, mpsc};
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::thread;
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
 use futures::FutureExt;
-use futures::executor::block_on;
+use kseg_io_backends::env::simulation::block_on;
+use kseg_io_backends::env::{self, RwLock};
 use kseg_io_backends::{Backend, Call, Fault, Faulty, Metered, Moment, Watched};
 use kseg_store::{Codec, Durability, Error, Partition, Record, Store, TopicConfig};
 
 use crate::read::{memory, open, open_with};
-use crate::topics::builder;
-
-const TIMEOUT: Duration = Duration::from_secs(30);
+use crate::topics::{builder, eventually, settle, with_fixed_schedule};
 
 fn values(partition: &Partition) -> Vec<String> {
     let records = partition.read_all().unwrap();
@@ -28,6 +28,7 @@ fn open_used(backend: Arc<dyn Backend>, journal_size: u64) -> (Store, Partition)
     let other = store.topic("other").unwrap();
     other.append(Record::new("v")).unwrap().wait().unwrap();
     other.partition(0).unwrap().flush().unwrap();
+    settle();
     (store, partition)
 }
 
@@ -38,62 +39,71 @@ fn with_blocked<T>(
     body: impl FnOnce(&Partition) -> T,
 ) -> (Partition, T) {
     let gate = Arc::new(RwLock::new(()));
-    let (arrived, arrivals) = mpsc::channel();
-    let waiting = gate.clone();
+    let has_arrived = Arc::new(AtomicBool::new(false));
+    let (waiting, arrived) = (gate.clone(), has_arrived.clone());
     let backend = Watched::new(backend, move |moment, current, path| {
         let has_role = path.extension().is_some_and(|extension| extension == role);
-        if (moment, current) == (Moment::Before, call) && has_role && waiting.try_read().is_err() {
-            arrived.send(()).unwrap();
+        if (moment, current) == (Moment::Before, call) && has_role && waiting.try_read().is_none() {
+            arrived.store(true, Ordering::SeqCst);
             drop(waiting.read());
         }
     });
     let (_, partition) = open_used(Arc::new(backend), journal_size);
-    let _closed = gate.write().unwrap();
+    let _closed = gate.write();
     drop(partition.append(Record::new("first")).unwrap());
-    arrivals.recv_timeout(TIMEOUT).expect("a record is written even if no caller waits");
+    // A record is written even if no caller waits.
+    eventually(|| has_arrived.load(Ordering::SeqCst));
     let result = body(&partition);
     (partition, result)
 }
 
 #[test]
 fn concurrent_records_share_a_write_and_a_sync_and_are_hidden_until_then() {
-    for path in PATHS {
-        let metered = Arc::new(Metered::new(memory()));
-        let (_partition, acks) = with_blocked(metered.clone(), (Call::Flush, path), |partition| {
-            metered.reset();
-            let mut acks: Vec<_> = (0..500).map(|_| partition.append(Record::new("v")).unwrap()).collect();
-            assert!(acks.iter_mut().all(|ack| ack.now_or_never().is_none()));
-            assert_eq!((partition.end_offset(), values(partition).len()), (0, 0));
-            acks
-        });
-        assert!(acks.into_iter().map(|ack| block_on(ack).unwrap()).eq(1..=500));
-        let [writes, syncs] = [Call::Write, Call::Flush].map(|call| metered.calls(call, path.1).calls);
-        // The journal also writes zeros ahead, and its extent.
-        assert!(syncs == 2 && (1..=if path.0 == 0 { 1 } else { 3 }).contains(&writes), "{writes} {syncs}");
-    }
+    with_fixed_schedule(|| {
+        for path in PATHS {
+            let metered = Arc::new(Metered::new(memory()));
+            let (_partition, acks) = with_blocked(metered.clone(), (Call::Flush, path), |partition| {
+                metered.reset();
+                let mut acks: Vec<_> =
+                    (0..500).map(|_| partition.append(Record::new("v")).unwrap()).collect();
+                assert!(acks.iter_mut().all(|ack| ack.now_or_never().is_none()));
+                assert_eq!((partition.end_offset(), values(partition).len()), (0, 0));
+                acks
+            });
+            assert!(acks.into_iter().map(|ack| block_on(ack).unwrap()).eq(1..=500));
+            let [writes, syncs] = [Call::Write, Call::Flush].map(|call| metered.calls(call, path.1).calls);
+            // The journal also writes zeros ahead, and its extent.
+            assert!(
+                syncs == 2 && (1..=if path.0 == 0 { 1 } else { 3 }).contains(&writes),
+                "{writes} {syncs}"
+            );
+        }
+    });
 }
 
 #[test]
 fn a_full_queue_holds_back_blocking_and_async_appends() {
-    for path in PATHS {
-        let (partition, (queued, blocked)) = with_blocked(memory(), (Call::Flush, path), |partition| {
-            let queued = (0..100)
-                .map_while(|_| partition.append_async(Record::new(vec![0; 100 << 10])).now_or_never())
-                .count();
-            let partition = partition.clone();
-            let blocked = thread::spawn(move || partition.append(Record::new("last")));
-            thread::sleep(Duration::from_millis(30));
-            assert!(!blocked.is_finished());
-            (queued, blocked)
-        });
-        assert_eq!(queued, 11, "1 MiB, exceeded by one record");
-        assert_eq!(
-            blocked.join().unwrap().unwrap().wait().unwrap(),
-            12,
-            "the cancelled append took no offset"
-        );
-        assert_eq!(partition.end_offset(), 13);
-    }
+    with_fixed_schedule(|| {
+        for path in PATHS {
+            let (partition, (queued, blocked)) = with_blocked(memory(), (Call::Flush, path), |partition| {
+                let queued = (0..100)
+                    .map_while(|_| partition.append_async(Record::new(vec![0; 100 << 10])).now_or_never())
+                    .count();
+                let partition = partition.clone();
+                let blocked = env::spawn("producer", move || partition.append(Record::new("last"))).unwrap();
+                env::sleep(Duration::from_millis(30));
+                assert!(!blocked.is_finished());
+                (queued, blocked)
+            });
+            assert_eq!(queued, 11, "1 MiB, exceeded by one record");
+            assert_eq!(
+                blocked.join().unwrap().unwrap().wait().unwrap(),
+                12,
+                "the cancelled append took no offset"
+            );
+            assert_eq!(partition.end_offset(), 13);
+        }
+    });
 }
 
 #[test]
@@ -198,68 +208,76 @@ fn refuse_writes(faulty: &Faulty) {
 
 #[test]
 fn a_failed_write_fails_the_records_queued_after_it() {
-    for path in PATHS {
-        let faulty = Arc::new(Faulty::new(memory()));
-        let (partition, later) = with_blocked(faulty.clone(), (Call::Write, path), |partition| {
-            refuse_writes(&faulty);
-            partition.append(Record::new("later")).unwrap()
-        });
-        assert!(later.wait().is_err());
-        faulty.clear();
-        assert!(matches!(
-            partition.append(Record::new("rejected")),
-            Err(Error::RecordsLost { count: 1, .. })
-        ));
-        assert!(matches!(partition.flush(), Err(Error::RecordsLost { count: 1, .. })));
-        assert_eq!(partition.append(Record::new("retried")).unwrap().wait().unwrap(), 0);
-        partition.flush().unwrap();
-        assert_eq!(values(&partition), ["retried"]);
-    }
+    with_fixed_schedule(|| {
+        for path in PATHS {
+            let faulty = Arc::new(Faulty::new(memory()));
+            let (partition, later) = with_blocked(faulty.clone(), (Call::Write, path), |partition| {
+                refuse_writes(&faulty);
+                partition.append(Record::new("later")).unwrap()
+            });
+            assert!(later.wait().is_err());
+            faulty.clear();
+            assert!(matches!(
+                partition.append(Record::new("rejected")),
+                Err(Error::RecordsLost { count: 1, .. })
+            ));
+            assert!(matches!(partition.flush(), Err(Error::RecordsLost { count: 1, .. })));
+            assert_eq!(partition.append(Record::new("retried")).unwrap().wait().unwrap(), 0);
+            partition.flush().unwrap();
+            assert_eq!(values(&partition), ["retried"]);
+        }
+    });
 }
 
 #[test]
 fn close_reports_only_failures_that_no_ack_reported() {
-    for waited in [true, false] {
-        let faulty = Arc::new(Faulty::new(memory()));
-        let (store, partition) = open(faulty.clone(), TopicConfig::new());
-        refuse_writes(&faulty);
-        let ack = partition.append(Record::new("v")).unwrap();
-        if waited {
-            assert!(ack.wait().is_err());
-            faulty.clear();
-            assert_eq!(partition.append(Record::new("v")).unwrap().wait().unwrap(), 0);
+    with_fixed_schedule(|| {
+        for waited in [true, false] {
+            let faulty = Arc::new(Faulty::new(memory()));
+            let (store, partition) = open(faulty.clone(), TopicConfig::new());
+            refuse_writes(&faulty);
+            let ack = partition.append(Record::new("v")).unwrap();
+            if waited {
+                assert!(ack.wait().is_err());
+                faulty.clear();
+                assert_eq!(partition.append(Record::new("v")).unwrap().wait().unwrap(), 0);
+            }
+            let closed = store.close();
+            assert!(
+                if waited { closed.is_ok() } else { matches!(closed, Err(Error::RecordsLost { .. })) },
+                "{closed:?}"
+            );
+            assert!(matches!(partition.append(Record::new("v")), Err(Error::Closed { .. })));
         }
-        let closed = store.close();
-        assert!(
-            if waited { closed.is_ok() } else { matches!(closed, Err(Error::RecordsLost { .. })) },
-            "{closed:?}"
-        );
-        assert!(matches!(partition.append(Record::new("v")), Err(Error::Closed { .. })));
-    }
+    });
 }
 
 #[test]
 fn a_failed_sync_acknowledges_and_shows_nothing() {
-    for (journal_size, role) in PATHS {
-        let faulty = Arc::new(Faulty::new(memory()));
-        let (_, partition) = open_used(faulty.clone(), journal_size);
-        faulty.inject(Fault::on(Call::Flush).role(role));
-        for _ in 0..2 {
-            assert!(partition.append(Record::new("v")).unwrap().wait().is_err());
+    with_fixed_schedule(|| {
+        for (journal_size, role) in PATHS {
+            let faulty = Arc::new(Faulty::new(memory()));
+            let (_, partition) = open_used(faulty.clone(), journal_size);
+            faulty.inject(Fault::on(Call::Flush).role(role));
+            for _ in 0..2 {
+                assert!(partition.append(Record::new("v")).unwrap().wait().is_err());
+            }
+            assert_eq!(partition.end_offset(), 0);
         }
-        assert_eq!(partition.end_offset(), 0);
-    }
+    });
 }
 
 #[test]
 fn a_buffered_topic_syncs_only_on_flush() {
-    let metered = Arc::new(Metered::new(memory()));
-    let (_, partition) = open(metered.clone(), TopicConfig::new().durability(Durability::Buffered));
-    metered.reset();
-    partition.append(Record::new("v")).unwrap().wait().unwrap();
-    assert_eq!((partition.end_offset(), metered.calls(Call::Flush, "log").calls), (1, 0));
-    block_on(partition.flush_async()).unwrap();
-    assert_eq!(metered.calls(Call::Flush, "log").calls, 1);
+    with_fixed_schedule(|| {
+        let metered = Arc::new(Metered::new(memory()));
+        let (_, partition) = open(metered.clone(), TopicConfig::new().durability(Durability::Buffered));
+        metered.reset();
+        partition.append(Record::new("v")).unwrap().wait().unwrap();
+        assert_eq!((partition.end_offset(), metered.calls(Call::Flush, "log").calls), (1, 0));
+        block_on(partition.flush_async()).unwrap();
+        assert_eq!(metered.calls(Call::Flush, "log").calls, 1);
+    });
 }
 
 #[tokio::test]

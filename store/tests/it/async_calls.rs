@@ -51,6 +51,8 @@ fn long_async_calls_do_not_delay_short_ones() {
     })));
     let old = first(&store, "old", TopicConfig::new().retention(DAY));
     append(&old, 2);
+    // Otherwise a checkpoint could take the stall that is meant for the maintenance.
+    old.flush_to_segments().unwrap();
     let held = gate.lock().unwrap();
     let stall_in = |dir: &'static str| *armed.lock().unwrap() = Some(Path::new(dir));
 

@@ -21,6 +21,7 @@ use kseg_store::{BackupReport, Durability, Partition, Record, Result, Store, Sto
 use crate::real_files;
 use crate::sample::some;
 use crate::scratch::scratch;
+use crate::topics::{wait_for_clock, with_fixed_schedule};
 
 const CONSUMER: &str = "consumer";
 
@@ -182,7 +183,7 @@ fn backup_follows_retention_compaction_and_replaced_topics() {
         assert!(back_up(&backend, &store).total_bytes < before.total_bytes);
     }
     let expired = partition(&store, "kept", small().set("retention.ms", 0));
-    std::thread::sleep(std::time::Duration::from_millis(5));
+    wait_for_clock(std::time::Duration::from_millis(5));
     store.run_maintenance().unwrap();
     assert_eq!((expired.start_offset(), expired.end_offset()), (72, 72));
     back_up(&backend, &store);
@@ -190,20 +191,22 @@ fn backup_follows_retention_compaction_and_replaced_topics() {
 
 #[test]
 fn backup_keeps_the_offsets_of_a_partition_with_deleted_records() {
-    let (backend, store) = memory_store();
-    let queue = partition(&store, "queue", small());
-    // Each round ends with a batch of three records. The start moves into that batch, and finally to the end.
-    for deleted in [0, 14, 32, 60] {
-        fill(&queue, 12, 100_000);
-        queue.append_all(["a", "b", "c"].map(Record::new)).unwrap().wait().unwrap();
-        queue.delete_before(deleted).unwrap();
-        back_up_directory(&backend).unwrap();
-        assert!(contents(&open_clean(&backend, "/backup")) == contents(&store), "{deleted}");
-        // A last batch that was only in the journal is copied again from its segment.
-        assert_eq!(back_up(&backend, &store).copied_bytes, if deleted < 60 { 85 } else { 0 });
-    }
-    fill(&queue, 1, 80);
-    back_up(&backend, &store);
+    with_fixed_schedule(|| {
+        let (backend, store) = memory_store();
+        let queue = partition(&store, "queue", small());
+        // Each round ends with a batch of three records. The start moves into that batch, and finally to the end.
+        for deleted in [0, 14, 32, 60] {
+            fill(&queue, 12, 100_000);
+            queue.append_all(["a", "b", "c"].map(Record::new)).unwrap().wait().unwrap();
+            queue.delete_before(deleted).unwrap();
+            back_up_directory(&backend).unwrap();
+            assert!(contents(&open_clean(&backend, "/backup")) == contents(&store), "{deleted}");
+            // A last batch that was only in the journal is copied again from its segment.
+            assert_eq!(back_up(&backend, &store).copied_bytes, if deleted < 60 { 85 } else { 0 });
+        }
+        fill(&queue, 1, 80);
+        back_up(&backend, &store);
+    });
 }
 
 #[test]
@@ -219,49 +222,55 @@ fn store_is_recognized_after_all_its_topics_were_replaced() {
 
 #[test]
 fn backup_holds_positions_that_were_saved_on_a_full_disk() {
-    let disk: Arc<dyn Backend> = Arc::new(MemoryBackend::new());
-    let faulty = Arc::new(Faulty::new(disk.clone()));
-    let store = builder(faulty.clone()).open("/store").unwrap();
-    let events = partition(&store, "events", small());
-    fill(&events, 5, 80);
-    events.save_position(CONSUMER, 1).unwrap();
-    for path in ["/store/__kseg_positions-0", "/store/kseg-journal.0", "/store/kseg-journal.1"] {
-        let full = kseg_io_backends::Fault::on(kseg_io_backends::Call::Write).under(path);
-        faulty.inject(full.always().error(kseg_io_backends::Fault::ENOSPC));
-    }
-    events.save_position(CONSUMER, 4).unwrap();
-    assert!(files(&*disk, "/store").contains_key(Path::new("/store/kseg-positions.1")));
-    back_up(&disk, &store);
-    // Opening moves the position to the internal topic, which does not count as a write.
-    builder(disk.clone()).open("/backup").unwrap().close().unwrap();
-    back_up_directory(&disk).unwrap();
-    assert_eq!(contents(&open_clean(&disk, "/backup"))["events"].1[0].2, Some(4));
+    with_fixed_schedule(|| {
+        let disk: Arc<dyn Backend> = Arc::new(MemoryBackend::new());
+        let faulty = Arc::new(Faulty::new(disk.clone()));
+        let store = builder(faulty.clone()).open("/store").unwrap();
+        let events = partition(&store, "events", small());
+        fill(&events, 5, 80);
+        events.save_position(CONSUMER, 1).unwrap();
+        for path in ["/store/__kseg_positions-0", "/store/kseg-journal.0", "/store/kseg-journal.1"] {
+            let full = kseg_io_backends::Fault::on(kseg_io_backends::Call::Write).under(path);
+            faulty.inject(full.always().error(kseg_io_backends::Fault::ENOSPC));
+        }
+        events.save_position(CONSUMER, 4).unwrap();
+        assert!(files(&*disk, "/store").contains_key(Path::new("/store/kseg-positions.1")));
+        back_up(&disk, &store);
+        // Opening moves the position to the internal topic, which does not count as a write.
+        builder(disk.clone()).open("/backup").unwrap().close().unwrap();
+        back_up_directory(&disk).unwrap();
+        assert_eq!(contents(&open_clean(&disk, "/backup"))["events"].1[0].2, Some(4));
+    });
 }
 
 #[test]
 fn crashed_store_is_backed_up_with_its_journal_and_left_unchanged() {
-    let disk = Arc::new(PowerLoss::new());
-    let store = builder(disk.clone()).open("/store").unwrap();
-    let partitions = store.topic_with("events", small().partitions(3)).unwrap().partitions();
-    for round in 0..20 {
-        let acks: Vec<_> =
-            partitions.iter().map(|one| one.append(Record::new(format!("{round:0700}"))).unwrap()).collect();
-        acks.into_iter().for_each(|ack| _ = ack.wait().unwrap());
-        partitions[0].save_position(CONSUMER, round).unwrap();
-    }
-    let mut replays = 0;
-    for loss in crate::journal::losses(1).into_iter().chain([Loss::Everything]) {
-        let crashed: Arc<dyn Backend> = Arc::new(disk.after(loss));
-        let journalled = kseg_log::file_scan::only_in_journal(&*crashed, "/store/events-1".as_ref());
-        replays += usize::from(journalled.unwrap().is_some());
-        let before = files(&*crashed, "/store");
-        back_up_directory(&crashed).unwrap();
-        assert!(files(&*crashed, "/store") == before, "{loss:?}: the source changed");
-        assert!(contents(&open_clean(&crashed, "/backup")) == contents(&store), "{loss:?}");
-        assert_eq!(back_up_directory(&crashed).unwrap().copied_bytes, 0);
-        back_up(&crashed, &builder(crashed.clone()).open("/store").unwrap());
-    }
-    assert!(replays > 0, "no records were only in the journal");
+    with_fixed_schedule(|| {
+        let disk = Arc::new(PowerLoss::new());
+        let store = builder(disk.clone()).open("/store").unwrap();
+        let partitions = store.topic_with("events", small().partitions(3)).unwrap().partitions();
+        for round in 0..20 {
+            let acks: Vec<_> = partitions
+                .iter()
+                .map(|one| one.append(Record::new(format!("{round:0700}"))).unwrap())
+                .collect();
+            acks.into_iter().for_each(|ack| _ = ack.wait().unwrap());
+            partitions[0].save_position(CONSUMER, round).unwrap();
+        }
+        let mut replays = 0;
+        for loss in crate::journal::losses(1).into_iter().chain([Loss::Everything]) {
+            let crashed: Arc<dyn Backend> = Arc::new(disk.after(loss));
+            let journalled = kseg_log::file_scan::only_in_journal(&*crashed, "/store/events-1".as_ref());
+            replays += usize::from(journalled.unwrap().is_some());
+            let before = files(&*crashed, "/store");
+            back_up_directory(&crashed).unwrap();
+            assert!(files(&*crashed, "/store") == before, "{loss:?}: the source changed");
+            assert!(contents(&open_clean(&crashed, "/backup")) == contents(&store), "{loss:?}");
+            assert_eq!(back_up_directory(&crashed).unwrap().copied_bytes, 0);
+            back_up(&crashed, &builder(crashed.clone()).open("/store").unwrap());
+        }
+        assert!(replays > 0, "no records were only in the journal");
+    });
 }
 
 #[test]

@@ -11,7 +11,7 @@ use kseg_store::testing::simulate;
 use kseg_store::{Consumer, ErrorKind, Record, Result, Store, Topic, TopicConfig};
 
 use crate::sample::size;
-use crate::topics::{first, memory, open, simulated};
+use crate::topics::{first, memory, open, simulated, with_fixed_schedule};
 
 /// Creates three partitions of ten records, whose timestamps are their offsets in seconds.
 fn orders(store: &Store) -> Topic {
@@ -202,25 +202,27 @@ fn a_batch_is_delivered_until_it_is_committed_with_one_sync() {
 
 #[test]
 fn on_a_full_disk_a_batch_returns_and_positions_alone_are_saved() {
-    let faulty = Arc::new(Faulty::new(memory()));
-    let store = open(faulty.clone());
-    let topic = orders(&store);
-    let invoices = first(&store, "invoices", TopicConfig::new());
-    let mut consumer = billing(&store);
-    for path in ["/data/__kseg_positions-0", "/data/kseg-journal.0", "/data/kseg-journal.1"] {
-        faulty.inject(Fault::on(Call::Write).under(path).always().error(Fault::ENOSPC));
-    }
+    with_fixed_schedule(|| {
+        let faulty = Arc::new(Faulty::new(memory()));
+        let store = open(faulty.clone());
+        let topic = orders(&store);
+        let invoices = first(&store, "invoices", TopicConfig::new());
+        let mut consumer = billing(&store);
+        for path in ["/data/__kseg_positions-0", "/data/kseg-journal.0", "/data/kseg-journal.1"] {
+            faulty.inject(Fault::on(Call::Write).under(path).always().error(Fault::ENOSPC));
+        }
 
-    let mut transaction = store.transaction();
-    transaction.append(&invoices, Record::new("invoice")).unwrap();
-    assert_eq!(
-        consumer.next_batch(100).unwrap().commit_with(transaction).unwrap_err().kind(),
-        ErrorKind::DiskFull
-    );
-    assert_eq!((consumer.lag(), invoices.end_offset()), (30, 0));
+        let mut transaction = store.transaction();
+        transaction.append(&invoices, Record::new("invoice")).unwrap();
+        assert_eq!(
+            consumer.next_batch(100).unwrap().commit_with(transaction).unwrap_err().kind(),
+            ErrorKind::DiskFull
+        );
+        assert_eq!((consumer.lag(), invoices.end_offset()), (30, 0));
 
-    consumer.next_batch(100).unwrap().commit().unwrap();
-    assert_eq!(topic.positions("billing").unwrap().values().sum::<u64>(), 30);
+        consumer.next_batch(100).unwrap().commit().unwrap();
+        assert_eq!(topic.positions("billing").unwrap().values().sum::<u64>(), 30);
+    });
 }
 
 #[test]

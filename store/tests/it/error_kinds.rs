@@ -9,7 +9,7 @@ use kseg_store::{Error, ErrorKind, Partition, Record, Result, Store, TopicConfig
 
 use crate::losses::remove_evidence;
 use crate::read::{append_segments, memory, open, small_segments};
-use crate::topics::{builder, eventually, simulated};
+use crate::topics::{builder, eventually, settle, simulated, with_fixed_schedule};
 
 const SEGMENT: &str = "/data/t-0/00000000000000000000.log";
 
@@ -57,29 +57,34 @@ fn refused_appends_have_their_own_kinds() {
 
 #[test]
 fn a_full_disk_is_recognized_also_in_lost_records() {
-    let (backend, store, partition) = faulty();
-    put(&partition).unwrap();
-    backend.set_space(Some(0));
-    assert_eq!(kind(put(&partition)), ErrorKind::DiskFull);
-    assert_eq!(kind(store.topic("new")), ErrorKind::DiskFull);
-    drop(partition.append(Record::new("value")).unwrap());
-    let lost = partition.flush().unwrap_err();
-    assert!(matches!(lost, Error::RecordsLost { .. }), "{lost}");
-    assert_eq!(lost.kind(), ErrorKind::DiskFull);
+    with_fixed_schedule(|| {
+        let (backend, store, partition) = faulty();
+        put(&partition).unwrap();
+        backend.set_space(Some(0));
+        assert_eq!(kind(put(&partition)), ErrorKind::DiskFull);
+        assert_eq!(kind(store.topic("new")), ErrorKind::DiskFull);
+        drop(partition.append(Record::new("value")).unwrap());
+        let lost = partition.flush().unwrap_err();
+        assert!(matches!(lost, Error::RecordsLost { .. }), "{lost}");
+        assert_eq!(lost.kind(), ErrorKind::DiskFull);
+    });
 }
 
 #[test]
 fn a_failed_sync_requires_a_reopen_even_on_a_full_disk() {
-    for number in [Fault::EIO, Fault::ENOSPC] {
-        let (backend, store, partition) = faulty();
-        put(&partition).unwrap();
-        backend.inject(Fault::on(Call::Flush).error(number));
-        assert_eq!([kind(put(&partition)), kind(put(&partition))], [ErrorKind::ReopenRequired; 2]);
-        let closed = store.close().unwrap_err();
-        assert!(matches!(closed, Error::Multiple(_)), "{closed}");
-        assert_eq!(closed.kind(), ErrorKind::ReopenRequired);
-        put(&open(backend, small_segments()).1).unwrap();
-    }
+    with_fixed_schedule(|| {
+        for number in [Fault::EIO, Fault::ENOSPC] {
+            let (backend, store, partition) = faulty();
+            put(&partition).unwrap();
+            settle();
+            backend.inject(Fault::on(Call::Flush).error(number));
+            assert_eq!([kind(put(&partition)), kind(put(&partition))], [ErrorKind::ReopenRequired; 2]);
+            let closed = store.close().unwrap_err();
+            assert!(matches!(closed, Error::Multiple(_)), "{closed}");
+            assert_eq!(closed.kind(), ErrorKind::ReopenRequired);
+            put(&open(backend, small_segments()).1).unwrap();
+        }
+    });
 }
 
 #[test]
@@ -96,17 +101,19 @@ fn a_panic_in_the_backend_requires_a_reopen() {
 
 #[test]
 fn descriptor_and_memory_limits_are_process_limits() {
-    for (call, number) in
-        [(Call::Open, Fault::EMFILE), (Call::Open, Fault::ENFILE), (Call::Open, Fault::ENOMEM)]
-    {
-        let (backend, store, _) = faulty();
-        // A record of this size goes straight to its segment.
-        let attempt = || store.topic("new")?.append(Record::new(vec![0; 64 << 10]))?.wait();
-        backend.inject(Fault::on(call).always().error(number));
-        assert_eq!(kind(attempt()), ErrorKind::ProcessLimit, "{call:?}");
-        backend.clear();
-        attempt().unwrap();
-    }
+    with_fixed_schedule(|| {
+        for (call, number) in
+            [(Call::Open, Fault::EMFILE), (Call::Open, Fault::ENFILE), (Call::Open, Fault::ENOMEM)]
+        {
+            let (backend, store, _) = faulty();
+            // A record of this size goes straight to its segment.
+            let attempt = || store.topic("new")?.append(Record::new(vec![0; 64 << 10]))?.wait();
+            backend.inject(Fault::on(call).always().error(number));
+            assert_eq!(kind(attempt()), ErrorKind::ProcessLimit, "{call:?}");
+            backend.clear();
+            attempt().unwrap();
+        }
+    });
 }
 
 /// Opens a store in a child process in which no thread can start, because its stack would not fit into memory.

@@ -9,7 +9,7 @@ use kseg_store::{Durability, Error, Health, Partition, Record, Store, TopicConfi
 use crate::read::offsets;
 use crate::sample::some;
 use crate::sweep::simulated_disk;
-use crate::topics::builder;
+use crate::topics::{builder, settle, with_fixed_schedule};
 
 const ROOT: &str = "/data";
 
@@ -29,6 +29,7 @@ impl Fixture {
 
         fixture.store = builder(fixture.metered.clone()).open(ROOT).unwrap();
         let partitions = fixture.store.topic("t").unwrap().partitions();
+        settle();
         (fixture, partitions)
     }
 
@@ -74,56 +75,44 @@ fn append_to_each(partitions: &[Partition]) {
     }
 }
 
-/// Returns the fewest syncs of the journal in which `flush` has made an append to each partition durable.
-///
-/// On a slow machine, the timer can start a commit between two of the appends.
-fn fewest_syncs(fixture: &Fixture, partitions: &[Partition], flush: impl Fn()) -> u64 {
-    let mut fewest = u64::MAX;
-    for round in 1..=200 {
-        let before = fixture.journal_syncs();
-        append_to_each(partitions);
-        flush();
-
-        assert!(partitions.iter().all(|partition| partition.end_offset() == round));
-        fewest = fewest.min(fixture.journal_syncs() - before);
-        if fewest == 1 {
-            break;
-        }
-    }
-    fewest
-}
-
 #[test]
 fn flushing_many_durable_partitions_takes_one_sync() {
-    let flushes: [fn(&Store, &[Partition]); 2] = [
-        |_, partitions| partitions.iter().for_each(|partition| partition.flush().unwrap()),
-        |store, _| store.flush().unwrap(),
-    ];
-    for flush in some(1, flushes) {
-        let fixture = Fixture::new();
-        let partitions = fixture.topic("t", 100, Durability::Sync);
-        fixture.metered.reset();
+    with_fixed_schedule(|| {
+        let flushes: [fn(&Store, &[Partition]); 2] = [
+            |_, partitions| partitions.iter().for_each(|partition| partition.flush().unwrap()),
+            |store, _| store.flush().unwrap(),
+        ];
+        for flush in some(1, flushes) {
+            let fixture = Fixture::new();
+            let partitions = fixture.topic("t", 100, Durability::Sync);
+            fixture.metered.reset();
 
-        assert_eq!(fewest_syncs(&fixture, &partitions, || flush(&fixture.store, &partitions)), 1);
+            append_to_each(&partitions);
+            flush(&fixture.store, &partitions);
 
-        assert_eq!(fixture.segment_syncs(), 0);
-        assert_eq!(fixture.survivors("t"), [partitions[0].end_offset() as usize; 100]);
-    }
+            assert!(partitions.iter().all(|partition| partition.end_offset() == 1));
+            assert_eq!((fixture.journal_syncs(), fixture.segment_syncs()), (1, 0));
+            assert_eq!(fixture.survivors("t"), [1; 100]);
+        }
+    });
 }
 
 #[test]
 fn flushing_durable_records_makes_no_call() {
-    let fixture = Fixture::new();
-    let partitions =
-        [fixture.topic("t", 100, Durability::Sync), fixture.topic("u", 2, Durability::Buffered)].concat();
-    append_to_each(&partitions);
-    fixture.store.flush().unwrap();
+    with_fixed_schedule(|| {
+        let fixture = Fixture::new();
+        let partitions =
+            [fixture.topic("t", 100, Durability::Sync), fixture.topic("u", 2, Durability::Buffered)].concat();
+        append_to_each(&partitions);
+        fixture.store.flush().unwrap();
 
-    fixture.metered.reset();
-    partitions.iter().for_each(|partition| partition.flush().unwrap());
-    fixture.store.flush().unwrap();
+        settle();
+        fixture.metered.reset();
+        partitions.iter().for_each(|partition| partition.flush().unwrap());
+        fixture.store.flush().unwrap();
 
-    assert_eq!(fixture.metered.tallies().values().map(|tally| tally.calls).sum::<u64>(), 0);
+        assert_eq!(fixture.metered.tallies().values().map(|tally| tally.calls).sum::<u64>(), 0);
+    });
 }
 
 #[test]
@@ -151,49 +140,58 @@ fn flushing_a_store_covers_every_durability_and_size() {
 
 #[test]
 fn a_partition_that_fails_does_not_stop_the_flush_of_the_others() {
-    let fixture = Fixture::new();
-    let partitions = fixture.topic("t", 3, Durability::Buffered);
-    fixture.faulty.inject(Fault::on(Call::Write).under("/data/t-1").always().error(Fault::ENOSPC));
-    append_to_each(&partitions);
+    with_fixed_schedule(|| {
+        let fixture = Fixture::new();
+        let partitions = fixture.topic("t", 3, Durability::Buffered);
+        fixture.faulty.inject(Fault::on(Call::Write).under("/data/t-1").always().error(Fault::ENOSPC));
+        append_to_each(&partitions);
 
-    let error = fixture.store.flush().unwrap_err();
+        let error = fixture.store.flush().unwrap_err();
 
-    assert!(matches!(&error, Error::RecordsLost { count: 1, path, .. } if path.ends_with("t-1")), "{error}");
-    assert_eq!(fixture.survivors("t"), [1, 0, 1]);
+        assert!(
+            matches!(&error, Error::RecordsLost { count: 1, path, .. } if path.ends_with("t-1")),
+            "{error}"
+        );
+        assert_eq!(fixture.survivors("t"), [1, 0, 1]);
+    });
 }
 
 #[test]
 fn a_failed_sync_among_many_is_reported_and_not_repeated() {
-    for (call, folder) in
-        some(1, [(Call::Flush, "/data/t-1"), (Call::SyncDir, "/data/t-1"), (Call::Flush, "/data/t-69")])
-    {
-        let (fixture, partitions) = Fixture::with_many_partitions();
-        append_to_each(&partitions);
-        fixture.faulty.inject(Fault::on(call).under(folder).error(Fault::EIO));
+    with_fixed_schedule(|| {
+        for (call, folder) in
+            some(1, [(Call::Flush, "/data/t-1"), (Call::SyncDir, "/data/t-1"), (Call::Flush, "/data/t-69")])
+        {
+            let (fixture, partitions) = Fixture::with_many_partitions();
+            append_to_each(&partitions);
+            fixture.faulty.inject(Fault::on(call).under(folder).error(Fault::EIO));
 
-        let error = fixture.store.flush().unwrap_err();
+            let error = fixture.store.flush().unwrap_err();
 
-        assert!(error.to_string().contains(folder), "{call:?}: {error}");
-        assert!(fixture.store.flush().is_err() && fixture.store.close().is_err(), "{call:?}");
-    }
+            assert!(error.to_string().contains(folder), "{call:?}: {error}");
+            assert!(fixture.store.flush().is_err() && fixture.store.close().is_err(), "{call:?}");
+        }
+    });
 }
 
 #[test]
 fn a_flush_syncs_each_segment_and_new_folder_once() {
-    let (fixture, partitions) = Fixture::with_many_partitions();
-    append_to_each(&partitions);
-    fixture.metered.reset();
-
-    for round in 1..=2 {
-        fixture.store.flush().unwrap();
-
-        assert_eq!(
-            (fixture.segment_syncs(), fixture.metered.calls(Call::SyncDir, "").calls),
-            (70 * round, 70)
-        );
-        assert_eq!(fixture.survivors("t"), [round as usize; 70]);
+    with_fixed_schedule(|| {
+        let (fixture, partitions) = Fixture::with_many_partitions();
         append_to_each(&partitions);
-    }
+        fixture.metered.reset();
+
+        for round in 1..=2 {
+            fixture.store.flush().unwrap();
+
+            assert_eq!(
+                (fixture.segment_syncs(), fixture.metered.calls(Call::SyncDir, "").calls),
+                (70 * round, 70)
+            );
+            assert_eq!(fixture.survivors("t"), [round as usize; 70]);
+            append_to_each(&partitions);
+        }
+    });
 }
 
 #[test]
@@ -230,21 +228,23 @@ fn power_loss_while_partitions_are_created_or_closed_loses_nothing() {
 
 #[test]
 fn flushing_to_segments_leaves_nothing_in_the_journal() {
-    let fixture = Fixture::new();
-    let partitions = fixture.topic("t", 3, Durability::Sync);
-    append_to_each(&partitions);
-    fixture.store.flush().unwrap();
-    let sizes = || ["t-0", "t-1", "t-2"].map(|folder| fixture.synced_size(folder) > 0);
-    assert_eq!(sizes(), [false; 3]);
+    with_fixed_schedule(|| {
+        let fixture = Fixture::new();
+        let partitions = fixture.topic("t", 3, Durability::Sync);
+        append_to_each(&partitions);
+        fixture.store.flush().unwrap();
+        let sizes = || ["t-0", "t-1", "t-2"].map(|folder| fixture.synced_size(folder) > 0);
+        assert_eq!(sizes(), [false; 3]);
 
-    partitions[1].flush_to_segments().unwrap();
-    assert_eq!(sizes(), [false, true, false]);
+        partitions[1].flush_to_segments().unwrap();
+        assert_eq!(sizes(), [false, true, false]);
 
-    append_to_each(&partitions[..1]);
-    fixture.store.flush_to_segments().unwrap();
-    let stats = fixture.store.stats();
-    assert_eq!((sizes(), stats.journal_bytes, stats.write_buffer_bytes), ([true; 3], 0, 0));
-    assert_eq!(fixture.survivors("t"), [2, 1, 1]);
+        append_to_each(&partitions[..1]);
+        fixture.store.flush_to_segments().unwrap();
+        let stats = fixture.store.stats();
+        assert_eq!((sizes(), stats.journal_bytes, stats.write_buffer_bytes), ([true; 3], 0, 0));
+        assert_eq!(fixture.survivors("t"), [2, 1, 1]);
+    });
 }
 
 #[test]
@@ -263,48 +263,52 @@ fn a_closed_store_cannot_be_flushed() {
 
 #[test]
 fn a_lone_flush_creates_no_journal() {
-    // The timer can commit the record first.
-    let has_no_journal = |_| {
+    with_fixed_schedule(|| {
         let fixture = Fixture::new();
         let partitions = fixture.topic("t", 1, Durability::Sync);
         append_to_each(&partitions);
+
         partitions[0].flush().unwrap();
+
         assert_eq!(fixture.survivors("t"), [1]);
-        fixture.journal_syncs() == 0
-    };
-    assert!((0..50).any(has_no_journal));
+        assert_eq!(fixture.journal_syncs(), 0);
+    });
 }
 
 #[test]
 fn a_read_only_reader_finds_the_first_records_after_a_power_loss() {
-    for count in [1, 2] {
-        let fixture = Fixture::new();
-        let partitions = fixture.topic("t", count, Durability::Sync);
-        partitions[0].append(Record::new("value")).unwrap().wait().unwrap();
+    with_fixed_schedule(|| {
+        for count in [1, 2] {
+            let fixture = Fixture::new();
+            let partitions = fixture.topic("t", count, Durability::Sync);
+            partitions[0].append(Record::new("value")).unwrap().wait().unwrap();
 
-        let view = builder(Arc::new(fixture.disk.after(Loss::Everything))).open_read_only(ROOT).unwrap();
+            let view = builder(Arc::new(fixture.disk.after(Loss::Everything))).open_read_only(ROOT).unwrap();
 
-        assert_eq!(offsets(view.topic("t").unwrap().partition(0).unwrap().read_all().unwrap()), [0]);
-    }
+            assert_eq!(offsets(view.topic("t").unwrap().partition(0).unwrap().read_all().unwrap()), [0]);
+        }
+    });
 }
 
 #[test]
 fn a_dropped_flush_leaves_lost_records_to_the_next_one() {
-    let fixture = Fixture::new();
-    let failing = fixture.topic("a", 1, Durability::Buffered);
-    let slow = fixture.topic("b", 1, Durability::Buffered);
-    fixture.faulty.inject(Fault::on(Call::Write).under("/data/a-0").error(Fault::ENOSPC));
-    fixture
-        .faulty
-        .inject(Fault::on(Call::Flush).under("/data/b-0").late(std::time::Duration::from_millis(200)));
-    append_to_each(&failing);
-    crate::topics::eventually(|| {
-        fixture.faulty.fired() == 1 && fixture.store.stats().state == Health::Degraded
+    with_fixed_schedule(|| {
+        let fixture = Fixture::new();
+        let failing = fixture.topic("a", 1, Durability::Buffered);
+        let slow = fixture.topic("b", 1, Durability::Buffered);
+        fixture.faulty.inject(Fault::on(Call::Write).under("/data/a-0").error(Fault::ENOSPC));
+        fixture
+            .faulty
+            .inject(Fault::on(Call::Flush).under("/data/b-0").late(std::time::Duration::from_millis(200)));
+        append_to_each(&failing);
+        crate::topics::eventually(|| {
+            fixture.faulty.fired() == 1 && fixture.store.stats().state == Health::Degraded
+        });
+        append_to_each(&slow);
+
+        assert!(fixture.store.flush_async().now_or_never().is_none());
+
+        let result = fixture.store.flush();
+        assert!(matches!(result, Err(Error::RecordsLost { count: 1, .. })), "{result:?}");
     });
-    append_to_each(&slow);
-
-    let finished = fixture.store.flush_async().now_or_never();
-
-    let result = finished.unwrap_or_else(|| fixture.store.flush());
-    assert!(matches!(result, Err(Error::RecordsLost { count: 1, .. })), "{result:?}");
 }

@@ -1,11 +1,11 @@
 //! A partition is its id, not its name: nothing passes to another partition through a name or a copied folder.
 
 use std::path::Path;
-use std::sync::{Arc, Mutex, mpsc};
-use std::thread;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
-use kseg_io_backends::{Backend, Call, Loss, Moment, PowerLoss, Watched};
+use kseg_io_backends::{Backend, Call, Loss, Moment, PowerLoss, Watched, env};
 use kseg_log::repair::{Repair, StepKind};
 use kseg_log::verify::{Problem, Verifier};
 use kseg_log::{BatchWriter, LogDir, LogDirOptions, Offset, TopicPartition};
@@ -13,7 +13,7 @@ use kseg_store::{Error, ErrorKind, Partition, Record, Store, TopicConfig};
 
 use crate::sample::size;
 use crate::sweep::{simulated_disk, sweep};
-use crate::topics::{builder, first, memory, offsets, open};
+use crate::topics::{builder, eventually, first, memory, offsets, open, with_fixed_schedule};
 
 fn filled(store: &Store, topic: &str, count: usize) -> Partition {
     let partition = first(store, topic, TopicConfig::new());
@@ -39,32 +39,30 @@ fn assert_names_both_folders(error: &Error) {
 
 #[test]
 fn a_delayed_delete_before_never_reaches_a_new_topic_of_that_name() {
-    let (inner, (started, has_started), (resume, resumed)) =
-        (memory(), mpsc::channel(), mpsc::channel::<()>());
-    let resumed = Mutex::new(resumed);
-    let store = open(Arc::new(Watched::new(inner.clone(), move |moment, call, path| {
-        if (moment, call) == (Moment::Before, Call::WriteFile) && path.ends_with("kseg-log-start") {
-            started.send(()).unwrap();
-            // This times out if the deletion of the topic waits for the write.
-            let _ = resumed.lock().unwrap().recv_timeout(Duration::from_millis(100));
-        }
-    })));
-    let count = size(100, 1000);
-    let (old, other) = (filled(&store, "queue", count), filled(&store, "other", 1));
-    thread::scope(|scope| {
-        let deleting = scope.spawn(|| old.delete_before(count as u64));
-        has_started.recv().unwrap();
+    with_fixed_schedule(|| {
+        let (inner, has_started) = (memory(), Arc::new(AtomicBool::new(false)));
+        let started = has_started.clone();
+        let store = open(Arc::new(Watched::new(inner.clone(), move |moment, call, path| {
+            if (moment, call) == (Moment::Before, Call::WriteFile) && path.ends_with("kseg-log-start") {
+                started.store(true, Ordering::SeqCst);
+                // The test's thread continues until it has to wait for this write.
+                env::sleep(Duration::from_secs(1));
+            }
+        })));
+        let count = size(100, 1000);
+        let (old, other) = (filled(&store, "queue", count), filled(&store, "other", 1));
+        let deleting = env::spawn("deleter", move || old.delete_before(count as u64)).unwrap();
+        eventually(|| has_started.load(Ordering::SeqCst));
         store.delete_topic("queue").unwrap();
         filled(&store, "queue", count / 2);
-        drop(resume);
         assert!(matches!(deleting.join().unwrap(), Ok(()) | Err(Error::Closed { .. })));
+        other.append(Record::new("still online")).unwrap().wait().unwrap();
+        store.close().unwrap();
+        assert_eq!(
+            offsets(&first(&open(inner), "queue", TopicConfig::new())),
+            Vec::from_iter(0..count as u64 / 2)
+        );
     });
-    other.append(Record::new("still online")).unwrap().wait().unwrap();
-    store.close().unwrap();
-    assert_eq!(
-        offsets(&first(&open(inner), "queue", TopicConfig::new())),
-        Vec::from_iter(0..count as u64 / 2)
-    );
 }
 
 #[test]
@@ -154,21 +152,23 @@ fn a_copied_or_renamed_folder_is_refused_until_that_is_undone() {
 
 #[test]
 fn a_folder_copied_while_the_store_is_open_takes_no_journalled_records() {
-    let disk = Arc::new(PowerLoss::new());
-    let store = open(disk.clone());
-    let orders = filled(&store, "orders", 10);
-    copy_folder(&*disk, "/data/orders-0", "/data/old-0");
-    ["/data", "/data/old-0"].iter().for_each(|dir| disk.names().sync_dir(dir.as_ref()).unwrap());
-    assert_names_both_folders(&store.topic("old").unwrap_err());
-    for _ in 0..50 {
-        let mut transaction = store.transaction();
-        transaction.append(&orders, Record::new("value")).unwrap();
-        transaction.commit().unwrap().wait().unwrap();
-    }
-    let found = Arc::new(disk.after(Loss::Everything));
-    assert_names_both_folders(&builder(found.clone()).open("/data").unwrap_err());
-    found.names().rename("/data/old-0".as_ref(), "/old-0".as_ref()).unwrap();
-    assert_eq!(offsets(&first(&open(found), "orders", TopicConfig::new())), Vec::from_iter(0..60));
+    with_fixed_schedule(|| {
+        let disk = Arc::new(PowerLoss::new());
+        let store = open(disk.clone());
+        let orders = filled(&store, "orders", 10);
+        copy_folder(&*disk, "/data/orders-0", "/data/old-0");
+        ["/data", "/data/old-0"].iter().for_each(|dir| disk.names().sync_dir(dir.as_ref()).unwrap());
+        assert_names_both_folders(&store.topic("old").unwrap_err());
+        for _ in 0..50 {
+            let mut transaction = store.transaction();
+            transaction.append(&orders, Record::new("value")).unwrap();
+            transaction.commit().unwrap().wait().unwrap();
+        }
+        let found = Arc::new(disk.after(Loss::Everything));
+        assert_names_both_folders(&builder(found.clone()).open("/data").unwrap_err());
+        found.names().rename("/data/old-0".as_ref(), "/old-0".as_ref()).unwrap();
+        assert_eq!(offsets(&first(&open(found), "orders", TopicConfig::new())), Vec::from_iter(0..60));
+    });
 }
 
 #[test]
@@ -189,35 +189,35 @@ fn a_folder_beyond_the_partition_count_is_reported() {
 
 #[test]
 fn journalled_records_of_a_missing_folder_are_never_dropped_silently() {
-    let disk = Arc::new(PowerLoss::new());
-    let store = open(disk.clone());
-    let mut transaction = store.transaction();
-    for topic in ["x", "y"] {
-        transaction.append(&first(&store, topic, TopicConfig::new()), Record::new("value")).unwrap();
-    }
-    transaction.commit().unwrap().wait().unwrap();
-    let (found, root) = (Arc::new(disk.after(Loss::Everything)), Path::new("/data"));
-    found.names().rename(&root.join("x-0"), "/x-0".as_ref()).unwrap();
-    let error = open(Arc::new(found.after(Loss::Nothing))).topic("x").unwrap_err();
-    assert!(error.to_string().starts_with("/data/x-0: the folder is missing"), "{error}");
-    let findings = Verifier::new(&*found).directory(root).unwrap().findings;
-    assert!(
-        findings
-            .iter()
-            .any(|one| (one.problem, &one.offsets)
+    with_fixed_schedule(|| {
+        let disk = Arc::new(PowerLoss::new());
+        let store = open(disk.clone());
+        let mut transaction = store.transaction();
+        for topic in ["x", "y"] {
+            transaction.append(&first(&store, topic, TopicConfig::new()), Record::new("value")).unwrap();
+        }
+        transaction.commit().unwrap().wait().unwrap();
+        let (found, root) = (Arc::new(disk.after(Loss::Everything)), Path::new("/data"));
+        found.names().rename(&root.join("x-0"), "/x-0".as_ref()).unwrap();
+        let error = open(Arc::new(found.after(Loss::Nothing))).topic("x").unwrap_err();
+        assert!(error.to_string().starts_with("/data/x-0: the folder is missing"), "{error}");
+        let findings = Verifier::new(&*found).directory(root).unwrap().findings;
+        assert!(
+            findings.iter().any(|one| (one.problem, &one.offsets)
                 == (Problem::MissingLog, &Some(Offset::ZERO..Offset::new(1))))
-    );
+        );
 
-    let repaired = Arc::new(found.after(Loss::Nothing));
-    let mut plan = Repair::new(repaired.clone()).plan(root).unwrap();
-    assert!(plan.steps().iter().any(|step| step.kind == StepKind::Lost && step.path.ends_with("x-0")));
-    plan.apply().unwrap();
-    drop(plan);
-    found.names().rename("/x-0".as_ref(), &root.join("x-0")).unwrap();
-    for disk in [repaired, found] {
-        let store = open(disk);
-        assert_eq!(["x", "y"].map(|topic| first(&store, topic, TopicConfig::new()).end_offset()), [1, 1]);
-    }
+        let repaired = Arc::new(found.after(Loss::Nothing));
+        let mut plan = Repair::new(repaired.clone()).plan(root).unwrap();
+        assert!(plan.steps().iter().any(|step| step.kind == StepKind::Lost && step.path.ends_with("x-0")));
+        plan.apply().unwrap();
+        drop(plan);
+        found.names().rename("/x-0".as_ref(), &root.join("x-0")).unwrap();
+        for disk in [repaired, found] {
+            let store = open(disk);
+            assert_eq!(["x", "y"].map(|topic| first(&store, topic, TopicConfig::new()).end_offset()), [1, 1]);
+        }
+    });
 }
 
 #[test]

@@ -14,7 +14,9 @@ use kseg_io_backends::{Call, Fault, Faulty, Loss, Metered, PowerLoss, env};
 use kseg_store::{Durability, Error, Record, Store, TopicConfig};
 
 use crate::examples::in_child;
-use crate::topics::{append, eventually, first, memory, offsets, open, simulated};
+use crate::topics::{
+    append, eventually, first, memory, offsets, open, settle, simulated, with_fixed_schedule,
+};
 use crate::{real_files, real_store};
 
 const EIO: i32 = 5;
@@ -61,21 +63,23 @@ fn the_last_handle_shuts_down_cleanly() {
 
 #[test]
 fn recovered_records_are_synced_before_they_are_visible() {
-    let disk = Arc::new(PowerLoss::new());
-    let faulty = Arc::new(Faulty::new(disk.clone()));
-    let store = open(faulty.clone());
-    append(&first(&store, "t", TopicConfig::new().durability(Durability::Buffered)), 0);
-    // The process ends without a sync, but the page cache survives.
-    faulty.inject(Fault::on_any().always().error(EIO));
-    store.close().unwrap_err();
-    let survivors =
-        || offsets(&first(&open(Arc::new(disk.after(Loss::Everything))), "t", TopicConfig::new()));
-    assert_eq!(survivors(), [0; 0]);
+    with_fixed_schedule(|| {
+        let disk = Arc::new(PowerLoss::new());
+        let faulty = Arc::new(Faulty::new(disk.clone()));
+        let store = open(faulty.clone());
+        append(&first(&store, "t", TopicConfig::new().durability(Durability::Buffered)), 0);
+        // The process ends without a sync, but the page cache survives.
+        faulty.inject(Fault::on_any().always().error(EIO));
+        store.close().unwrap_err();
+        let survivors =
+            || offsets(&first(&open(Arc::new(disk.after(Loss::Everything))), "t", TopicConfig::new()));
+        assert_eq!(survivors(), [0; 0]);
 
-    let store = open(disk.clone());
-    assert!(!store.recovery().clean_shutdown);
-    assert_eq!(offsets(&first(&store, "t", TopicConfig::new())), [0]);
-    assert_eq!(survivors(), [0]);
+        let store = open(disk.clone());
+        assert!(!store.recovery().clean_shutdown);
+        assert_eq!(offsets(&first(&store, "t", TopicConfig::new())), [0]);
+        assert_eq!(survivors(), [0]);
+    });
 }
 
 #[test]
@@ -151,16 +155,24 @@ fn close_returns_background_and_shutdown_errors() {
 
 #[test]
 fn idle_maintenance_only_checks_that_the_copy_of_positions_exists() {
-    let metered = Arc::new(Metered::new(memory()));
-    let store = open(metered.clone());
-    let partition = first(&store, "t", TopicConfig::new().compacted(true));
-    append(&partition, 0);
-    partition.save_position("c", 1).unwrap();
-    // The second run finds the partitions idle and closes their files.
-    (0..2).for_each(|_| store.run_maintenance().unwrap());
-    metered.reset();
-    store.run_maintenance().unwrap();
-    assert_eq!((metered.total(), metered.calls(Call::Stat, "copy").calls), (1, 1), "{:?}", metered.tallies());
+    with_fixed_schedule(|| {
+        let metered = Arc::new(Metered::new(memory()));
+        let store = open(metered.clone());
+        let partition = first(&store, "t", TopicConfig::new().compacted(true));
+        append(&partition, 0);
+        partition.save_position("c", 1).unwrap();
+        // The second run finds the partitions idle and closes their files.
+        (0..2).for_each(|_| store.run_maintenance().unwrap());
+        settle();
+        metered.reset();
+        store.run_maintenance().unwrap();
+        assert_eq!(
+            (metered.total(), metered.calls(Call::Stat, "copy").calls),
+            (1, 1),
+            "{:?}",
+            metered.tallies()
+        );
+    });
 }
 
 #[test]

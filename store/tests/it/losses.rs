@@ -12,7 +12,7 @@ use kseg_store::{ErrorKind, Health, Record, Store, TopicConfig};
 
 use crate::read::{append, append_segments, open, small_segments};
 use crate::sample::some;
-use crate::topics::builder;
+use crate::topics::{builder, settle, with_fixed_schedule};
 
 const FIRST: &str = "/data/t-0/00000000000000000000.log";
 const MANIFEST: &str = "/data/kseg-manifest";
@@ -43,21 +43,17 @@ fn remove_seal(disk: &dyn Backend, root: &Path) {
 
 /// Returns a killed store whose topic `t` has three segments with a record each, and a fourth record in the journal.
 fn killed() -> Arc<PowerLoss> {
-    loop {
-        let disk = Arc::new(PowerLoss::new());
-        let (store, partition) = open(disk.clone(), small_segments());
-        store.topic("other").unwrap();
-        append_segments(&partition, 3);
-        store.backup("/backup").unwrap();
-        append(&partition, 3..4, 1);
-        partition.save_position("consumer", 4).unwrap();
+    let disk = Arc::new(PowerLoss::new());
+    let (store, partition) = open(disk.clone(), small_segments());
+    store.topic("other").unwrap();
+    append_segments(&partition, 3);
+    store.backup("/backup").unwrap();
+    append(&partition, 3..4, 1);
+    partition.save_position("consumer", 4).unwrap();
 
-        // On a stalled machine, a checkpoint can come first.
-        let killed = Arc::new(disk.after(Loss::Nothing));
-        if kseg_log::file_scan::only_in_journal(&*killed, "/data/t-0".as_ref()).unwrap().is_some() {
-            return killed;
-        }
-    }
+    let killed = Arc::new(disk.after(Loss::Nothing));
+    assert!(kseg_log::file_scan::only_in_journal(&*killed, "/data/t-0".as_ref()).unwrap().is_some());
+    killed
 }
 
 fn closed() -> Arc<PowerLoss> {
@@ -85,225 +81,250 @@ fn is_healthy(disk: &PowerLoss) -> bool {
 
 #[test]
 fn a_loss_stays_reported_until_the_file_is_back() {
-    for lost in some(1, [FIRST, "/data/t-0/00000000000000000002.log", "/data/t-0"]) {
-        for disk in [closed(), killed()] {
-            disk.names().rename(lost.as_ref(), "/aside".as_ref()).unwrap();
-            for offset in 0..2 {
+    with_fixed_schedule(|| {
+        for lost in some(1, [FIRST, "/data/t-0/00000000000000000002.log", "/data/t-0"]) {
+            for disk in [closed(), killed()] {
+                disk.names().rename(lost.as_ref(), "/aside".as_ref()).unwrap();
+                for offset in 0..2 {
+                    let store = reopen(&disk);
+                    assert!(store.recovery().to_string().contains(lost), "{}", store.recovery());
+                    assert_eq!(store.topic("t").unwrap_err().kind(), ErrorKind::Corrupt);
+                    assert_eq!(store.stats().partitions[1].state, Health::Unavailable);
+                    assert_eq!(store.backup("/backup").unwrap_err().kind(), ErrorKind::Corrupt);
+
+                    let other = store.topic("other").unwrap().partition(0).unwrap();
+                    assert_eq!(other.append(Record::new("")).unwrap().wait().unwrap(), offset);
+                    store.run_maintenance().and_then(|()| store.close()).unwrap();
+                    assert!(!is_healthy(&disk));
+                }
+
                 let store = reopen(&disk);
-                assert!(store.recovery().to_string().contains(lost), "{}", store.recovery());
-                assert_eq!(store.topic("t").unwrap_err().kind(), ErrorKind::Corrupt);
-                assert_eq!(store.stats().partitions[1].state, Health::Unavailable);
-                assert_eq!(store.backup("/backup").unwrap_err().kind(), ErrorKind::Corrupt);
-
-                let other = store.topic("other").unwrap().partition(0).unwrap();
-                assert_eq!(other.append(Record::new("")).unwrap().wait().unwrap(), offset);
-                store.run_maintenance().and_then(|()| store.close()).unwrap();
-                assert!(!is_healthy(&disk));
+                disk.names().rename("/aside".as_ref(), lost.as_ref()).unwrap();
+                assert_eq!(offsets(&store), [0, 1, 2, 3]);
+                assert_eq!(
+                    store.topic("t").unwrap().partition(0).unwrap().position("consumer").unwrap(),
+                    Some(4)
+                );
+                assert_eq!(store.stats().state, Health::Healthy);
             }
-
-            let store = reopen(&disk);
-            disk.names().rename("/aside".as_ref(), lost.as_ref()).unwrap();
-            assert_eq!(offsets(&store), [0, 1, 2, 3]);
-            assert_eq!(
-                store.topic("t").unwrap().partition(0).unwrap().position("consumer").unwrap(),
-                Some(4)
-            );
-            assert_eq!(store.stats().state, Health::Healthy);
         }
-    }
+    });
 }
 
 #[test]
 fn an_accepted_loss_reuses_no_offset_and_spares_the_backup() {
-    for (lost, kept) in [(FIRST, &[1, 2, 3][..]), ("/data/t-0", &[])] {
-        let disk = closed();
-        disk.names().rename(lost.as_ref(), "/aside".as_ref()).unwrap();
+    with_fixed_schedule(|| {
+        for (lost, kept) in [(FIRST, &[1, 2, 3][..]), ("/data/t-0", &[])] {
+            let disk = closed();
+            disk.names().rename(lost.as_ref(), "/aside".as_ref()).unwrap();
 
-        let store = builder(disk.clone()).truncate_corrupt(true).open("/data").unwrap();
-        assert!(store.recovery().to_string().contains("lost offsets 0 to"), "{}", store.recovery());
-        assert_eq!(offsets(&store), kept);
-        append(&store.topic("t").unwrap().partition(0).unwrap(), 4..5, 1);
+            let store = builder(disk.clone()).truncate_corrupt(true).open("/data").unwrap();
+            assert!(store.recovery().to_string().contains("lost offsets 0 to"), "{}", store.recovery());
+            assert_eq!(offsets(&store), kept);
+            append(&store.topic("t").unwrap().partition(0).unwrap(), 4..5, 1);
 
-        assert_eq!(store.backup("/backup").unwrap_err().kind(), ErrorKind::InvalidInput);
-        assert_eq!(offsets(&builder(disk.clone()).open("/backup").unwrap()), [0, 1, 2]);
-        store.backup("/new").and_then(|_| store.backup("/new")).unwrap();
-        store.close().unwrap();
-        assert!(is_healthy(&disk));
-    }
+            assert_eq!(store.backup("/backup").unwrap_err().kind(), ErrorKind::InvalidInput);
+            assert_eq!(offsets(&builder(disk.clone()).open("/backup").unwrap()), [0, 1, 2]);
+            store.backup("/new").and_then(|_| store.backup("/new")).unwrap();
+            store.close().unwrap();
+            assert!(is_healthy(&disk));
+        }
+    });
 }
 
 #[test]
 fn a_topic_with_a_lost_folder_can_be_deleted() {
-    let disk = killed();
-    disk.names().remove_dir_all("/data/t-0".as_ref()).unwrap();
-    let store = reopen(&disk);
-    store.delete_topic("t").and_then(|()| store.close()).unwrap();
+    with_fixed_schedule(|| {
+        let disk = killed();
+        disk.names().remove_dir_all("/data/t-0".as_ref()).unwrap();
+        let store = reopen(&disk);
+        store.delete_topic("t").and_then(|()| store.close()).unwrap();
 
-    let store = reopen(&disk);
-    assert_eq!((store.topics(), store.recovery().to_string()), (vec!["other".to_owned()], String::new()));
-    assert!(!format!("{:?}", disk.names().list("/data".as_ref())).contains("pending"));
+        let store = reopen(&disk);
+        assert_eq!((store.topics(), store.recovery().to_string()), (vec!["other".to_owned()], String::new()));
+        assert!(!format!("{:?}", disk.names().list("/data".as_ref())).contains("pending"));
+    });
 }
 
 #[test]
 fn a_lost_journal_is_reported_until_it_is_accepted() {
-    let disk = killed();
-    for file in ["/data/kseg-journal.0", "/data/kseg-journal.1"] {
-        disk.names().remove(file.as_ref()).unwrap();
-    }
-    for _ in 0..2 {
-        let error = builder(disk.clone()).open("/data").unwrap_err();
-        assert!(error.to_string().contains("the journal is missing"), "{error}");
-        assert!(!is_healthy(&disk));
-    }
+    with_fixed_schedule(|| {
+        let disk = killed();
+        for file in ["/data/kseg-journal.0", "/data/kseg-journal.1"] {
+            disk.names().remove(file.as_ref()).unwrap();
+        }
+        for _ in 0..2 {
+            let error = builder(disk.clone()).open("/data").unwrap_err();
+            assert!(error.to_string().contains("the journal is missing"), "{error}");
+            assert!(!is_healthy(&disk));
+        }
 
-    builder(disk.clone()).truncate_corrupt(true).open("/data").unwrap().close().unwrap();
-    let store = reopen(&disk);
-    assert_eq!(offsets(&store), [0, 1, 2]);
-    append(&store.topic("t").unwrap().partition(0).unwrap(), 4..5, 1);
+        builder(disk.clone()).truncate_corrupt(true).open("/data").unwrap().close().unwrap();
+        let store = reopen(&disk);
+        assert_eq!(offsets(&store), [0, 1, 2]);
+        append(&store.topic("t").unwrap().partition(0).unwrap(), 4..5, 1);
+    });
 }
 
 #[test]
 fn a_backup_keeps_the_records_of_a_lost_journal() {
-    let disk = killed();
-    builder(disk.clone()).open_read_only("/data").unwrap().backup("/backup", |_, _| {}).unwrap();
-    for file in ["/data/kseg-journal.0", "/data/kseg-journal.1"] {
-        disk.names().remove(file.as_ref()).unwrap();
-    }
+    with_fixed_schedule(|| {
+        let disk = killed();
+        builder(disk.clone()).open_read_only("/data").unwrap().backup("/backup", |_, _| {}).unwrap();
+        for file in ["/data/kseg-journal.0", "/data/kseg-journal.1"] {
+            disk.names().remove(file.as_ref()).unwrap();
+        }
 
-    let store = builder(disk.clone()).truncate_corrupt(true).open("/data").unwrap();
-    append(&store.topic("t").unwrap().partition(0).unwrap(), 4..5, 1);
+        let store = builder(disk.clone()).truncate_corrupt(true).open("/data").unwrap();
+        append(&store.topic("t").unwrap().partition(0).unwrap(), 4..5, 1);
 
-    assert_eq!(store.backup("/backup").unwrap_err().kind(), ErrorKind::InvalidInput);
-    assert_eq!(offsets(&builder(disk).open("/backup").unwrap()), [0, 1, 2, 3]);
+        assert_eq!(store.backup("/backup").unwrap_err().kind(), ErrorKind::InvalidInput);
+        assert_eq!(offsets(&builder(disk).open("/backup").unwrap()), [0, 1, 2, 3]);
+    });
 }
 
 #[test]
 fn commits_neither_sync_the_manifest_nor_grow_it() {
-    let disk = Arc::new(PowerLoss::new());
-    let metered = Arc::new(Metered::new(disk.clone()));
-    let (_store, partition) = open(metered.clone(), TopicConfig::new());
-    // The manifest has no extension.
-    let syncs = || [Call::Flush, Call::SyncFile, Call::Replace].map(|call| metered.calls(call, "").calls);
-    let (syncs_before, len_before) = (syncs(), read(&disk, MANIFEST).len());
+    with_fixed_schedule(|| {
+        let disk = Arc::new(PowerLoss::new());
+        let metered = Arc::new(Metered::new(disk.clone()));
+        let (_store, partition) = open(metered.clone(), TopicConfig::new());
+        settle();
+        // The manifest has no extension.
+        let syncs = || [Call::Flush, Call::SyncFile, Call::Replace].map(|call| metered.calls(call, "").calls);
+        let (syncs_before, len_before) = (syncs(), read(&disk, MANIFEST).len());
 
-    for _ in 0..200 {
-        partition.append(Record::new("")).unwrap().wait().unwrap();
-    }
+        for _ in 0..200 {
+            partition.append(Record::new("")).unwrap().wait().unwrap();
+        }
 
-    assert_eq!(syncs(), syncs_before);
-    assert!(read(&disk, MANIFEST).len() < len_before + 1000);
+        assert_eq!(syncs(), syncs_before);
+        assert!(read(&disk, MANIFEST).len() < len_before + 1000);
+    });
 }
 
 #[test]
 fn a_changed_checkpoint_or_retention_limit_deletes_nothing() {
-    let disk = closed();
-    disk.names().write("/data/log-start-offset-checkpoint".as_ref(), b"0\n1\nt 0 3\n", true).unwrap();
-    let topics =
-        String::from_utf8(read(&disk, "/data/kseg-topics.json")).unwrap().replace("\"-1\"", "\"11\"");
-    disk.names().write("/data/kseg-topics.json".as_ref(), topics.as_bytes(), true).unwrap();
-    assert_eq!(builder(disk.clone()).open("/data").unwrap_err().kind(), ErrorKind::Corrupt);
+    with_fixed_schedule(|| {
+        let disk = closed();
+        disk.names().write("/data/log-start-offset-checkpoint".as_ref(), b"0\n1\nt 0 3\n", true).unwrap();
+        let topics =
+            String::from_utf8(read(&disk, "/data/kseg-topics.json")).unwrap().replace("\"-1\"", "\"11\"");
+        disk.names().write("/data/kseg-topics.json".as_ref(), topics.as_bytes(), true).unwrap();
+        assert_eq!(builder(disk.clone()).open("/data").unwrap_err().kind(), ErrorKind::Corrupt);
 
-    Repair::new(disk.clone()).plan("/data".as_ref()).unwrap().apply().unwrap();
-    let store = reopen(&disk);
-    store.run_maintenance().unwrap();
-    assert_eq!(offsets(&store), [0, 1, 2, 3]);
+        Repair::new(disk.clone()).plan("/data".as_ref()).unwrap().apply().unwrap();
+        let store = reopen(&disk);
+        store.run_maintenance().unwrap();
+        assert_eq!(offsets(&store), [0, 1, 2, 3]);
+    });
 }
 
 #[test]
 fn an_older_copy_of_a_store_removes_no_topic_from_the_backup() {
-    let disk = closed();
-    let store = reopen(&disk);
-    store.backup("/older").unwrap();
-    store.topic("new").and_then(|_| store.backup("/backup")).unwrap();
+    with_fixed_schedule(|| {
+        let disk = closed();
+        let store = reopen(&disk);
+        store.backup("/older").unwrap();
+        store.topic("new").and_then(|_| store.backup("/backup")).unwrap();
 
-    let error = builder(disk.clone()).open("/older").unwrap().backup("/backup").unwrap_err();
-    assert!(error.to_string().contains("it has a topic new that the store lacks"), "{error}");
+        let error = builder(disk.clone()).open("/older").unwrap().backup("/backup").unwrap_err();
+        assert!(error.to_string().contains("it has a topic new that the store lacks"), "{error}");
 
-    store.delete_topic("new").unwrap();
-    assert_eq!(store.backup("/backup").unwrap().removed_topics, ["new"]);
+        store.delete_topic("new").unwrap();
+        assert_eq!(store.backup("/backup").unwrap().removed_topics, ["new"]);
+    });
 }
 
 #[test]
 fn a_writer_that_ignores_the_manifest_causes_no_alarm() {
-    for (mut disk, closes) in [(closed(), true), (closed(), false), (killed(), true), (killed(), false)] {
-        let stale = read(&disk, MANIFEST);
-        let store = reopen(&disk);
-        store.topic_with("t", small_segments().compacted(true)).unwrap();
-        store.delete_topic("other").and_then(|()| store.run_maintenance()).unwrap();
-        let kept = offsets(&store);
-        assert!(kept.len() < 4);
-        if closes {
-            store.close().unwrap();
-        }
-        disk = Arc::new(disk.after(Loss::Nothing));
-        disk.names().write(MANIFEST.as_ref(), &stale, true).unwrap();
-        remove_seal(&*disk, "/data".as_ref());
+    with_fixed_schedule(|| {
+        for (mut disk, closes) in [(closed(), true), (closed(), false), (killed(), true), (killed(), false)] {
+            let stale = read(&disk, MANIFEST);
+            let store = reopen(&disk);
+            store.topic_with("t", small_segments().compacted(true)).unwrap();
+            store.delete_topic("other").and_then(|()| store.run_maintenance()).unwrap();
+            let kept = offsets(&store);
+            assert!(kept.len() < 4);
+            if closes {
+                store.close().unwrap();
+            }
+            disk = Arc::new(disk.after(Loss::Nothing));
+            disk.names().write(MANIFEST.as_ref(), &stale, true).unwrap();
+            remove_seal(&*disk, "/data".as_ref());
 
-        let store = reopen(&disk);
-        assert_eq!((offsets(&store), store.recovery().to_string()), (kept, String::new()));
-        assert_eq!(store.backup("/backup").unwrap().removed_topics, ["other"]);
-    }
+            let store = reopen(&disk);
+            assert_eq!((offsets(&store), store.recovery().to_string()), (kept, String::new()));
+            assert_eq!(store.backup("/backup").unwrap().removed_topics, ["other"]);
+        }
+    });
 }
 
 #[test]
 fn trimming_and_truncating_cause_no_alarm() {
-    for updates_manifest in [true, false] {
-        let disk = closed();
-        let stale = read(&disk, MANIFEST);
-        let mut trim = Trim::new(disk.clone());
-        trim.before_offset = Some(Offset::new(1));
-        trim.plan("/data/t-0".as_ref()).unwrap().apply().unwrap();
-        if !updates_manifest {
-            disk.names().write(MANIFEST.as_ref(), &stale, true).unwrap();
-        }
-        assert!(is_healthy(&disk));
+    with_fixed_schedule(|| {
+        for updates_manifest in [true, false] {
+            let disk = closed();
+            let stale = read(&disk, MANIFEST);
+            let mut trim = Trim::new(disk.clone());
+            trim.before_offset = Some(Offset::new(1));
+            trim.plan("/data/t-0".as_ref()).unwrap().apply().unwrap();
+            if !updates_manifest {
+                disk.names().write(MANIFEST.as_ref(), &stale, true).unwrap();
+            }
+            assert!(is_healthy(&disk));
 
-        let dir = LogDir::open("/data".as_ref(), LogDirOptions::new(disk.clone())).unwrap();
-        dir.truncate_to(&TopicPartition::new("t", 0), Offset::new(2)).unwrap();
-        assert_eq!(offsets(&reopen(&Arc::new(disk.after(Loss::Everything)))), [1]);
-    }
+            let dir = LogDir::open("/data".as_ref(), LogDirOptions::new(disk.clone())).unwrap();
+            dir.truncate_to(&TopicPartition::new("t", 0), Offset::new(2)).unwrap();
+            assert_eq!(offsets(&reopen(&Arc::new(disk.after(Loss::Everything)))), [1]);
+        }
+    });
 }
 
 #[test]
 fn a_newer_format_version_is_refused_without_a_change() {
-    let disk = killed();
-    let mut header = b"ksegmnfs\0\0\0\x05".to_vec();
-    header.extend(crc32c_append(0, &header).to_be_bytes());
-    disk.names().write(MANIFEST.as_ref(), &header, true).unwrap();
-    let listing = || format!("{:?}", disk.names().list("/data".as_ref()));
-    let before = listing();
+    with_fixed_schedule(|| {
+        let disk = killed();
+        let mut header = b"ksegmnfs\0\0\0\x05".to_vec();
+        header.extend(crc32c_append(0, &header).to_be_bytes());
+        disk.names().write(MANIFEST.as_ref(), &header, true).unwrap();
+        let listing = || format!("{:?}", disk.names().list("/data".as_ref()));
+        let before = listing();
 
-    for error in [
-        builder(disk.clone()).truncate_corrupt(true).open("/data").unwrap_err().to_string(),
-        builder(disk.clone()).self_repair(true).open("/data").unwrap_err().to_string(),
-        builder(disk.clone()).open_read_only("/data").unwrap_err().to_string(),
-        LogDir::open("/data".as_ref(), LogDirOptions::new(disk.clone())).unwrap_err().to_string(),
-        Repair::new(disk.clone()).plan("/data".as_ref()).unwrap_err().to_string(),
-    ] {
-        assert!(error.contains("format version 5"), "{error}");
-    }
-    assert_eq!(listing(), before);
+        for error in [
+            builder(disk.clone()).truncate_corrupt(true).open("/data").unwrap_err().to_string(),
+            builder(disk.clone()).self_repair(true).open("/data").unwrap_err().to_string(),
+            builder(disk.clone()).open_read_only("/data").unwrap_err().to_string(),
+            LogDir::open("/data".as_ref(), LogDirOptions::new(disk.clone())).unwrap_err().to_string(),
+            Repair::new(disk.clone()).plan("/data".as_ref()).unwrap_err().to_string(),
+        ] {
+            assert!(error.contains("format version 5"), "{error}");
+        }
+        assert_eq!(listing(), before);
+    });
 }
 
 #[test]
 fn journalled_records_survive_the_replacement_of_their_folder() {
-    let disk = killed();
-    disk.names().remove(FIRST.as_ref()).unwrap();
-    reopen(&disk).close().unwrap();
-    disk.names().remove_dir_all("/data/t-0".as_ref()).unwrap();
-    disk.names().rename("/backup/t-0".as_ref(), "/data/t-0".as_ref()).unwrap();
-    assert_eq!(offsets(&reopen(&Arc::new(disk.after(Loss::Nothing)))), [0, 1, 2, 3]);
+    with_fixed_schedule(|| {
+        let disk = killed();
+        disk.names().remove(FIRST.as_ref()).unwrap();
+        reopen(&disk).close().unwrap();
+        disk.names().remove_dir_all("/data/t-0".as_ref()).unwrap();
+        disk.names().rename("/backup/t-0".as_ref(), "/data/t-0".as_ref()).unwrap();
+        assert_eq!(offsets(&reopen(&Arc::new(disk.after(Loss::Nothing)))), [0, 1, 2, 3]);
 
-    for entry in disk.names().list("/data".as_ref()).unwrap() {
-        if entry.name.to_str().unwrap().contains("pending") {
-            disk.names().remove(&Path::new("/data").join(entry.name)).unwrap();
+        for entry in disk.names().list("/data".as_ref()).unwrap() {
+            if entry.name.to_str().unwrap().contains("pending") {
+                disk.names().remove(&Path::new("/data").join(entry.name)).unwrap();
+            }
         }
-    }
-    let error = reopen(&disk).topic("t").unwrap_err();
-    assert!(error.to_string().contains("offsets 3 to 3 are lost"), "{error}");
+        let error = reopen(&disk).topic("t").unwrap_err();
+        assert!(error.to_string().contains("offsets 3 to 3 are lost"), "{error}");
 
-    let store = builder(disk).truncate_corrupt(true).open("/data").unwrap();
-    append(&store.topic("t").unwrap().partition(0).unwrap(), 4..5, 1);
+        let store = builder(disk).truncate_corrupt(true).open("/data").unwrap();
+        append(&store.topic("t").unwrap().partition(0).unwrap(), 4..5, 1);
+    });
 }
 
 fn remove_first_segment(disk: &PowerLoss, root: &str) {
@@ -314,72 +335,84 @@ fn remove_first_segment(disk: &PowerLoss, root: &str) {
 
 #[test]
 fn a_reported_loss_outlasts_another_writer() {
-    let disk = closed();
-    remove_first_segment(&disk, "/data");
-    reopen(&disk).close().unwrap();
-    remove_seal(&*disk, "/data".as_ref());
+    with_fixed_schedule(|| {
+        let disk = closed();
+        remove_first_segment(&disk, "/data");
+        reopen(&disk).close().unwrap();
+        remove_seal(&*disk, "/data".as_ref());
 
-    assert!(!is_healthy(&disk));
-    assert_eq!(reopen(&disk).topic("t").unwrap_err().kind(), ErrorKind::Corrupt);
+        assert!(!is_healthy(&disk));
+        assert_eq!(reopen(&disk).topic("t").unwrap_err().kind(), ErrorKind::Corrupt);
+    });
 }
 
 #[test]
 fn a_backup_notices_its_own_lost_segment() {
-    let disk = closed();
-    remove_first_segment(&disk, "/backup");
-    let open_topic = || builder(disk.clone()).open("/backup").unwrap().topic("t").map(drop);
-    assert_eq!(open_topic().unwrap_err().kind(), ErrorKind::Corrupt);
+    with_fixed_schedule(|| {
+        let disk = closed();
+        remove_first_segment(&disk, "/backup");
+        let open_topic = || builder(disk.clone()).open("/backup").unwrap().topic("t").map(drop);
+        assert_eq!(open_topic().unwrap_err().kind(), ErrorKind::Corrupt);
 
-    reopen(&disk).backup("/backup").unwrap();
-    open_topic().unwrap();
+        reopen(&disk).backup("/backup").unwrap();
+        open_topic().unwrap();
+    });
 }
 
 #[test]
 fn a_backup_continues_once_an_accepted_loss_is_undone() {
-    let disk = closed();
-    disk.names().rename(FIRST.as_ref(), "/aside".as_ref()).unwrap();
-    builder(disk.clone()).truncate_corrupt(true).open("/data").unwrap().close().unwrap();
-    disk.names().rename("/aside".as_ref(), FIRST.as_ref()).unwrap();
+    with_fixed_schedule(|| {
+        let disk = closed();
+        disk.names().rename(FIRST.as_ref(), "/aside".as_ref()).unwrap();
+        builder(disk.clone()).truncate_corrupt(true).open("/data").unwrap().close().unwrap();
+        disk.names().rename("/aside".as_ref(), FIRST.as_ref()).unwrap();
 
-    reopen(&disk).backup("/backup").unwrap();
-    assert_eq!(offsets(&builder(disk).open("/backup").unwrap()), [0, 1, 2, 3]);
+        reopen(&disk).backup("/backup").unwrap();
+        assert_eq!(offsets(&builder(disk).open("/backup").unwrap()), [0, 1, 2, 3]);
+    });
 }
 
 #[test]
 fn a_replay_by_an_earlier_repair_is_not_a_lost_journal() {
-    let disk = killed();
-    let stale = read(&disk, MANIFEST);
-    Repair::new(disk.clone()).plan("/data".as_ref()).unwrap().apply().unwrap();
-    disk.names().write(MANIFEST.as_ref(), &stale, true).unwrap();
+    with_fixed_schedule(|| {
+        let disk = killed();
+        let stale = read(&disk, MANIFEST);
+        Repair::new(disk.clone()).plan("/data".as_ref()).unwrap().apply().unwrap();
+        disk.names().write(MANIFEST.as_ref(), &stale, true).unwrap();
 
-    let store = reopen(&disk);
-    assert_eq!((offsets(&store), store.recovery().to_string()), (vec![0, 1, 2, 3], String::new()));
+        let store = reopen(&disk);
+        assert_eq!((offsets(&store), store.recovery().to_string()), (vec![0, 1, 2, 3], String::new()));
+    });
 }
 
 #[test]
 fn an_interrupted_retention_of_another_writer_is_not_a_loss() {
-    let disk = closed();
-    let store = reopen(&disk);
-    store.topic_with("t", small_segments().retention_bytes(1 << 30)).unwrap();
-    let disk = Arc::new(disk.after(Loss::Nothing));
-    remove_seal(&*disk, "/data".as_ref());
-    disk.names().remove(FIRST.as_ref()).unwrap();
+    with_fixed_schedule(|| {
+        let disk = closed();
+        let store = reopen(&disk);
+        store.topic_with("t", small_segments().retention_bytes(1 << 30)).unwrap();
+        let disk = Arc::new(disk.after(Loss::Nothing));
+        remove_seal(&*disk, "/data".as_ref());
+        disk.names().remove(FIRST.as_ref()).unwrap();
 
-    assert_eq!(offsets(&reopen(&disk)), [1, 2, 3]);
+        assert_eq!(offsets(&reopen(&disk)), [1, 2, 3]);
+    });
 }
 
 #[test]
 fn retention_without_space_for_the_manifest_causes_no_alarm() {
-    let disk = closed();
-    let faulty = Arc::new(Faulty::new(disk.clone()));
-    let (store, _) = open(faulty.clone(), small_segments().retention_bytes(1_100_000));
-    for call in [Call::Write, Call::WriteFile, Call::Replace] {
-        faulty.inject(Fault::on(call).always().error(Fault::ENOSPC));
-    }
-    store.run_maintenance().unwrap();
-    assert_eq!(read(&disk, MANIFEST).len(), 16);
+    with_fixed_schedule(|| {
+        let disk = closed();
+        let faulty = Arc::new(Faulty::new(disk.clone()));
+        let (store, _) = open(faulty.clone(), small_segments().retention_bytes(1_100_000));
+        for call in [Call::Write, Call::WriteFile, Call::Replace] {
+            faulty.inject(Fault::on(call).always().error(Fault::ENOSPC));
+        }
+        store.run_maintenance().unwrap();
+        assert_eq!(read(&disk, MANIFEST).len(), 16);
 
-    assert_eq!(offsets(&reopen(&Arc::new(disk.after(Loss::Everything)))), [1, 2, 3]);
+        assert_eq!(offsets(&reopen(&Arc::new(disk.after(Loss::Everything)))), [1, 2, 3]);
+    });
 }
 
 /// Returns a killed store with enough topics to log their changes. Only that log has the long retention of `t`.
@@ -442,30 +475,34 @@ fn an_earlier_release_may_undo_the_logged_changes_of_topics() {
 
 #[test]
 fn a_store_without_its_saved_defaults_keeps_records_forever() {
-    let disk = closed();
-    let saved = read(&disk, "/data/kseg-config.json");
-    disk.names().remove("/data/kseg-config.json".as_ref()).unwrap();
-    builder(disk.clone()).open_read_only("/data").unwrap().backup("/copy", |_, _| {}).unwrap();
+    with_fixed_schedule(|| {
+        let disk = closed();
+        let saved = read(&disk, "/data/kseg-config.json");
+        disk.names().remove("/data/kseg-config.json".as_ref()).unwrap();
+        builder(disk.clone()).open_read_only("/data").unwrap().backup("/copy", |_, _| {}).unwrap();
 
-    for root in ["/data", "/copy"] {
-        let resolver = ConfigResolver::read(&*disk, root.as_ref(), &ConfigSources::default()).unwrap();
-        assert_eq!(resolver.topic("from-a-tool").effective().retention_ms, -1, "{root}");
-    }
+        for root in ["/data", "/copy"] {
+            let resolver = ConfigResolver::read(&*disk, root.as_ref(), &ConfigSources::default()).unwrap();
+            assert_eq!(resolver.topic("from-a-tool").effective().retention_ms, -1, "{root}");
+        }
 
-    reopen(&disk).close().unwrap();
-    assert_eq!(read(&disk, "/data/kseg-config.json"), saved);
+        reopen(&disk).close().unwrap();
+        assert_eq!(read(&disk, "/data/kseg-config.json"), saved);
+    });
 }
 
 #[test]
 fn a_log_reader_fails_at_a_lost_end() {
-    let disk = closed();
-    let active = "/data/t-0/00000000000000000002.log";
-    let bytes = read(&disk, active);
-    let first_batch = Batches::new(&bytes).next().unwrap().unwrap();
-    disk.names().write(active.as_ref(), first_batch.as_bytes(), true).unwrap();
+    with_fixed_schedule(|| {
+        let disk = closed();
+        let active = "/data/t-0/00000000000000000002.log";
+        let bytes = read(&disk, active);
+        let first_batch = Batches::new(&bytes).next().unwrap().unwrap();
+        disk.names().write(active.as_ref(), first_batch.as_bytes(), true).unwrap();
 
-    let mut reader = Log::open_read_only("/data/t-0".as_ref(), disk).unwrap();
-    while reader.next_event().unwrap().is_some() {}
-    let error = reader.check_tail().unwrap_err();
-    assert!(error.to_string().contains("offsets 3 to 3 are lost"), "{error}");
+        let mut reader = Log::open_read_only("/data/t-0".as_ref(), disk).unwrap();
+        while reader.next_event().unwrap().is_some() {}
+        let error = reader.check_tail().unwrap_err();
+        assert!(error.to_string().contains("offsets 3 to 3 are lost"), "{error}");
+    });
 }

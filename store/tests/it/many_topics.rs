@@ -12,7 +12,7 @@ use kseg_store::{Backend, Durability, Partition, Record, Result, Store, TopicCon
 use crate::real_store;
 use crate::sample::size;
 use crate::sweep::{simulated_disk, sweep_copies};
-use crate::topics::{DAY, append, builder, first, memory, offsets, open};
+use crate::topics::{DAY, append, builder, first, memory, offsets, open, settle, with_fixed_schedule};
 
 const CHANGES: &str = "/data/kseg-topics.changes";
 /// Enough topics for their changes to be logged.
@@ -43,6 +43,7 @@ mod descriptors {
     use std::{env, fs};
 
     use super::*;
+    use crate::limits::passed_in_own_process;
     use crate::scratch::scratch;
 
     /// The store's path. Setting it makes a test run as the child process.
@@ -145,6 +146,10 @@ mod descriptors {
 
     #[test]
     fn idle_partitions_hold_no_descriptor_or_map() {
+        // Other tests could evict the files from the cache of the process.
+        if passed_in_own_process() {
+            return;
+        }
         let dir = scratch();
         let store = real_store::builder().maintenance_interval(Duration::MAX).open(dir.path()).unwrap();
         let configs = [
@@ -168,16 +173,18 @@ mod descriptors {
 
 #[test]
 fn a_failed_sync_of_an_idle_partition_is_reported() {
-    let faulty = Arc::new(Faulty::new(memory()));
-    let store = open(faulty.clone());
-    let partition = first(&store, "events", TopicConfig::new().durability(Durability::Buffered));
-    append(&partition, 0);
-    faulty.inject(Fault::on(Call::Flush).role("log"));
-    idle(&store);
-    assert_eq!(faulty.fired(), 1);
-    // The fault does not fire again, so a new descriptor would report success.
-    let error = partition.flush().unwrap_err().to_string();
-    assert!(error.contains("events-0"), "{error}");
+    with_fixed_schedule(|| {
+        let faulty = Arc::new(Faulty::new(memory()));
+        let store = open(faulty.clone());
+        let partition = first(&store, "events", TopicConfig::new().durability(Durability::Buffered));
+        append(&partition, 0);
+        faulty.inject(Fault::on(Call::Flush).role("log"));
+        idle(&store);
+        assert_eq!(faulty.fired(), 1);
+        // The fault does not fire again, so a new descriptor would report success.
+        let error = partition.flush().unwrap_err().to_string();
+        assert!(error.contains("events-0"), "{error}");
+    });
 }
 
 #[test]
@@ -253,21 +260,25 @@ fn an_index_that_cannot_grow_fails_no_append() {
 
 #[test]
 fn changing_a_topic_costs_the_same_in_a_larger_store() {
-    let [small, large] = [MANY, 10 * MANY].map(|count| {
-        let metered = Arc::new(Metered::new(memory()));
-        with_topics(metered.clone(), count).close().unwrap();
-        let store = open(metered.clone());
-        metered.reset();
-        append(&first(&store, "new", TopicConfig::new().partitions(3)), 0);
-        store.topic_with("new", TopicConfig::new().compacted(true)).unwrap();
-        store.delete_topic(&name(0)).unwrap();
-        let mut tallies = metered.tallies();
-        // The role of a spare is its index.
-        tallies.retain(|(_, role), _| !role.starts_with("kseg-reserve"));
-        let calls = tallies.values().map(|tally| tally.calls).sum::<u64>();
-        (calls, tallies.values().map(|tally| tally.bytes).sum::<u64>())
+    with_fixed_schedule(|| {
+        let [small, large] = [MANY, 10 * MANY].map(|count| {
+            let metered = Arc::new(Metered::new(memory()));
+            with_topics(metered.clone(), count).close().unwrap();
+            let store = open(metered.clone());
+            settle();
+            metered.reset();
+            append(&first(&store, "new", TopicConfig::new().partitions(3)), 0);
+            store.topic_with("new", TopicConfig::new().compacted(true)).unwrap();
+            store.delete_topic(&name(0)).unwrap();
+            settle();
+            let mut tallies = metered.tallies();
+            // The role of a spare is its index.
+            tallies.retain(|(_, role), _| !role.starts_with("kseg-reserve"));
+            let calls = tallies.values().map(|tally| tally.calls).sum::<u64>();
+            (calls, tallies.values().map(|tally| tally.bytes).sum::<u64>())
+        });
+        assert_eq!(small, large);
     });
-    assert_eq!(small, large);
 }
 
 #[test]

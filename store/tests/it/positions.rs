@@ -5,11 +5,11 @@ use std::path::Path;
 use std::sync::Arc;
 use std::time::Duration;
 
-use futures::executor::block_on;
+use kseg_io_backends::env::simulation::block_on;
 use kseg_io_backends::{Backend, Call, Fault, Faulty, Loss, PowerLoss, env};
 use kseg_store::{Durability, Error, Partition, Store, TopicConfig};
 
-use crate::topics::{append, builder, first, memory, open, simulated};
+use crate::topics::{append, builder, first, memory, open, settle, simulated, with_fixed_schedule};
 use crate::{real_files, real_store};
 
 #[test]
@@ -83,18 +83,20 @@ fn old_positions_are_compacted() {
 
 #[test]
 fn a_topic_whose_deletion_failed_is_recreated_without_its_positions() {
-    let disk = Arc::new(Faulty::new(memory()));
-    let (store, config) = (open(disk.clone()), || TopicConfig::new().partitions(2));
-    for partition in store.topic_with("t", config()).unwrap().partitions() {
-        append(&partition, 0);
-        partition.save_position("c", 1).unwrap();
-    }
-    disk.inject(Fault::on(Call::Rename).under("/data/t-1").error(Fault::EACCES).always());
-    store.delete_topic("t").unwrap_err();
-    disk.clear();
-    for partition in store.topic_with("t", config()).unwrap().partitions() {
-        assert_eq!((partition.position("c").unwrap(), partition.end_offset()), (None, 0));
-    }
+    with_fixed_schedule(|| {
+        let disk = Arc::new(Faulty::new(memory()));
+        let (store, config) = (open(disk.clone()), || TopicConfig::new().partitions(2));
+        for partition in store.topic_with("t", config()).unwrap().partitions() {
+            append(&partition, 0);
+            partition.save_position("c", 1).unwrap();
+        }
+        disk.inject(Fault::on(Call::Rename).under("/data/t-1").error(Fault::EACCES).always());
+        store.delete_topic("t").unwrap_err();
+        disk.clear();
+        for partition in store.topic_with("t", config()).unwrap().partitions() {
+            assert_eq!((partition.position("c").unwrap(), partition.end_offset()), (None, 0));
+        }
+    });
 }
 
 /// Returns a partition with 3 records and a saved position, on a disk that has no space for another.
@@ -110,31 +112,37 @@ fn without_space(store: &Store, faulty: &Faulty) -> Partition {
 
 #[test]
 fn a_failed_save_never_replaces_an_acknowledged_position() {
-    let later_saves: [fn(&Store, &Partition) -> u64; 4] = [
-        |_, _| 0,
-        |_, partition| partition.save_position("c", 3).map(|()| 3).unwrap(),
-        |_, partition| block_on(partition.save_position_async("c", 3)).map(|()| 3).unwrap(),
-        |store, partition| {
-            let mut transaction = store.transaction();
-            transaction.save_position(partition, "c", 3).unwrap();
-            transaction.commit().unwrap().wait().map(|_| 3).unwrap()
-        },
-    ];
-    for save in later_saves {
-        let disk = Arc::new(PowerLoss::new());
-        let faulty = Arc::new(Faulty::new(disk.clone()));
-        let store = open(faulty.clone());
-        let partition = without_space(&store, &faulty);
-        faulty.inject(Fault::on(Call::SyncDir).under("/data").error(Fault::EMFILE));
-        partition.save_position("c", 1).unwrap_err();
-        faulty.clear();
-        let expected = save(&store, &partition);
-        let killed = (expected > 0).then(|| Arc::new(disk.after(Loss::Nothing)));
-        store.close().unwrap();
-        for found in killed.into_iter().chain([disk]) {
-            assert_eq!(first(&open(found), "t", TopicConfig::new()).position("c").unwrap(), Some(expected));
+    with_fixed_schedule(|| {
+        let later_saves: [fn(&Store, &Partition) -> u64; 4] = [
+            |_, _| 0,
+            |_, partition| partition.save_position("c", 3).map(|()| 3).unwrap(),
+            |_, partition| block_on(partition.save_position_async("c", 3)).map(|()| 3).unwrap(),
+            |store, partition| {
+                let mut transaction = store.transaction();
+                transaction.save_position(partition, "c", 3).unwrap();
+                transaction.commit().unwrap().wait().map(|_| 3).unwrap()
+            },
+        ];
+        for save in later_saves {
+            let disk = Arc::new(PowerLoss::new());
+            let faulty = Arc::new(Faulty::new(disk.clone()));
+            let store = open(faulty.clone());
+            let partition = without_space(&store, &faulty);
+            settle();
+            faulty.inject(Fault::on(Call::SyncDir).under("/data").error(Fault::EMFILE));
+            partition.save_position("c", 1).unwrap_err();
+            faulty.clear();
+            let expected = save(&store, &partition);
+            let killed = (expected > 0).then(|| Arc::new(disk.after(Loss::Nothing)));
+            store.close().unwrap();
+            for found in killed.into_iter().chain([disk]) {
+                assert_eq!(
+                    first(&open(found), "t", TopicConfig::new()).position("c").unwrap(),
+                    Some(expected)
+                );
+            }
         }
-    }
+    });
 }
 
 #[test]
@@ -184,20 +192,22 @@ fn positions_are_listed_and_deleted_for_their_own_partition() {
 
 #[test]
 fn a_second_copy_replaces_positions_that_were_saved_on_a_full_disk() {
-    let faulty = Arc::new(Faulty::new(memory()));
-    let store = open(faulty.clone());
-    let partition = without_space(&store, &faulty);
-    partition.save_position("c", 3).unwrap();
-    let path = Path::new("/data/kseg-positions.1");
-    let first_copy = faulty.names().read(path, u64::MAX).unwrap().unwrap();
-    faulty.clear();
-    store.close().unwrap();
+    with_fixed_schedule(|| {
+        let faulty = Arc::new(Faulty::new(memory()));
+        let store = open(faulty.clone());
+        let partition = without_space(&store, &faulty);
+        partition.save_position("c", 3).unwrap();
+        let path = Path::new("/data/kseg-positions.1");
+        let first_copy = faulty.names().read(path, u64::MAX).unwrap().unwrap();
+        faulty.clear();
+        store.close().unwrap();
 
-    let store = open(faulty.clone());
-    first(&store, "t", TopicConfig::new()).save_position("c", 1).unwrap();
-    store.close().unwrap();
-    let second_copy = faulty.names().read(path, u64::MAX).unwrap();
-    faulty.names().write(path, &second_copy.unwrap_or(first_copy), true).unwrap();
+        let store = open(faulty.clone());
+        first(&store, "t", TopicConfig::new()).save_position("c", 1).unwrap();
+        store.close().unwrap();
+        let second_copy = faulty.names().read(path, u64::MAX).unwrap();
+        faulty.names().write(path, &second_copy.unwrap_or(first_copy), true).unwrap();
 
-    assert_eq!(first(&open(faulty), "t", TopicConfig::new()).position("c").unwrap(), Some(1));
+        assert_eq!(first(&open(faulty), "t", TopicConfig::new()).position("c").unwrap(), Some(1));
+    });
 }

@@ -8,6 +8,7 @@ use kseg_store::{Durability, ErrorKind, Partition, Record, Result, Store, TopicC
 
 use crate::losses::remove_evidence;
 use crate::sweep::{QUEUED, imitation, simulated_disk, sweep};
+use crate::topics::{settle, with_fixed_schedule};
 
 const TOPIC: &str = "events";
 const CONSUMER: &str = "consumer";
@@ -220,36 +221,39 @@ fn a_preallocated_segment_is_trimmed_durably_before_the_next_one_is_used() {
 
 #[test]
 fn a_batch_after_a_lost_write_never_reappears() {
-    let disk = Arc::new(PowerLoss::new());
-    let mut history = History::default();
-    let partition = open_without_journal(&disk);
-    for _ in 0..2 {
-        append_next(&partition, &mut history, "new");
-    }
-    // Only the second of two writes into zeroed space reached the disk.
-    let torn = disk.after(Loss::Nothing);
-    let path = format!("/parent/store/{TOPIC}-0/{:020}.log", 0);
-    let mut bytes = torn.names().read(path.as_ref(), 1 << 20).unwrap().unwrap();
-    let batch_len = bytes.len() / 2;
-    bytes[..batch_len].fill(0);
-    torn.names().write(path.as_ref(), &bytes, true).unwrap();
-
-    // Neither write was synced, so no manifest lists them.
-    remove_evidence(&torn, "/parent/store");
-
-    // Fill the hole exactly, and lose power directly after that write.
-    let contents = |disk: PowerLoss| disk.names().read(path.as_ref(), 1 << 20).unwrap().unwrap();
-    let refilled = (1..100).find_map(|calls| {
-        let disk = Arc::new(torn.after(Loss::Nothing));
+    with_fixed_schedule(|| {
+        let disk = Arc::new(PowerLoss::new());
+        let mut history = History::default();
         let partition = open_without_journal(&disk);
-        assert_eq!(partition.end_offset(), 0);
-        disk.cut_at(disk.calls() + calls);
-        partition.append(record(0)).and_then(|ack| ack.wait()).unwrap_err();
-        (!contents(disk.after(Loss::Nothing)).is_empty()).then_some(disk)
+        for _ in 0..2 {
+            append_next(&partition, &mut history, "new");
+        }
+        // Only the second of two writes into zeroed space reached the disk.
+        let torn = disk.after(Loss::Nothing);
+        let path = format!("/parent/store/{TOPIC}-0/{:020}.log", 0);
+        let mut bytes = torn.names().read(path.as_ref(), 1 << 20).unwrap().unwrap();
+        let batch_len = bytes.len() / 2;
+        bytes[..batch_len].fill(0);
+        torn.names().write(path.as_ref(), &bytes, true).unwrap();
+
+        // Neither write was synced, so no manifest lists them.
+        remove_evidence(&torn, "/parent/store");
+
+        // Fill the hole exactly, and lose power directly after that write.
+        let contents = |disk: PowerLoss| disk.names().read(path.as_ref(), 1 << 20).unwrap().unwrap();
+        let refilled = (1..100).find_map(|calls| {
+            let disk = Arc::new(torn.after(Loss::Nothing));
+            let partition = open_without_journal(&disk);
+            assert_eq!(partition.end_offset(), 0);
+            settle();
+            disk.cut_at(disk.calls() + calls);
+            partition.append(record(0)).and_then(|ack| ack.wait()).unwrap_err();
+            (!contents(disk.after(Loss::Nothing)).is_empty()).then_some(disk)
+        });
+        let disk = refilled.unwrap();
+        let lengths = (0..48).map(|seed| contents(disk.after(Loss::Random(seed))).len());
+        assert_eq!(lengths.max(), Some(batch_len));
     });
-    let disk = refilled.unwrap();
-    let lengths = (0..48).map(|seed| contents(disk.after(Loss::Random(seed))).len());
-    assert_eq!(lengths.max(), Some(batch_len));
 }
 
 #[test]
@@ -259,23 +263,27 @@ fn records_read_after_a_crash_survive_power_loss() {
 
 #[test]
 fn a_store_reopens_if_the_blocks_of_a_failed_sync_are_unreadable() {
-    let disk = Arc::new(PowerLoss::new());
-    let partition = |store: &Store| store.topic(TOPIC).unwrap().partition(0).unwrap();
-    let values = ["before".to_owned(), "x".repeat(10_000), "after".to_owned()];
-    let append = |store: &Store, n: usize| partition(store).append(Record::new(&values[n])).unwrap().wait();
-    let store = open(&disk).unwrap();
-    append(&store, 0).unwrap();
-    disk.fail_sync(1);
-    append(&store, 1).unwrap_err();
-    store.close().unwrap_err();
-    drop(store);
+    with_fixed_schedule(|| {
+        let disk = Arc::new(PowerLoss::new());
+        let partition = |store: &Store| store.topic(TOPIC).unwrap().partition(0).unwrap();
+        let values = ["before".to_owned(), "x".repeat(10_000), "after".to_owned()];
+        let append =
+            |store: &Store, n: usize| partition(store).append(Record::new(&values[n])).unwrap().wait();
+        let store = open(&disk).unwrap();
+        append(&store, 0).unwrap();
+        settle();
+        disk.fail_sync(1);
+        append(&store, 1).unwrap_err();
+        store.close().unwrap_err();
+        drop(store);
 
-    let store = open(&disk).unwrap();
-    assert_eq!(append(&store, 2).unwrap(), 2);
-    let store = open(&Arc::new(disk.after(Loss::Everything))).unwrap();
-    let records = partition(&store).read_all().unwrap();
-    let stored: Vec<_> = records.map(|record| record.unwrap().value().unwrap().to_vec()).collect();
-    assert_eq!(stored, values.map(String::into_bytes));
+        let store = open(&disk).unwrap();
+        assert_eq!(append(&store, 2).unwrap(), 2);
+        let store = open(&Arc::new(disk.after(Loss::Everything))).unwrap();
+        let records = partition(&store).read_all().unwrap();
+        let stored: Vec<_> = records.map(|record| record.unwrap().value().unwrap().to_vec()).collect();
+        assert_eq!(stored, values.map(String::into_bytes));
+    });
 }
 
 #[test]

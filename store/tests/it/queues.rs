@@ -6,13 +6,13 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::task::{Context, Wake};
 use std::time::Duration;
 
-use futures::executor::block_on;
+use kseg_io_backends::env::simulation::block_on;
 use kseg_io_backends::{Backend, Call, Fault, Faulty, Loss, PowerLoss, env};
 use kseg_store::{Ack, Codec, Durability, Error, ErrorKind, Partition, Record, Result, Store, TopicConfig};
 
 use crate::journal::losses;
 use crate::sweep::{simulated_disk, sweep_copies};
-use crate::topics::{builder, eventually, simulated};
+use crate::topics::{builder, eventually, simulated, with_fixed_schedule};
 
 const MIB: u64 = 1 << 20;
 
@@ -220,32 +220,37 @@ fn deleted_records_do_not_count_after_a_restore_or_a_crash() {
 
 #[test]
 fn the_cap_counts_records_once_while_they_move_to_their_segment() {
-    let disk = Arc::new(Faulty::new(kseg_io_backends::open("memory").unwrap()));
-    let (store, partition) =
-        open(disk.clone(), TopicConfig::new().segment_bytes(1 << 20).max_bytes(200_000)).unwrap();
-    let append = || partition.append(Record::new(vec![0; 9000]));
-    (0..20).for_each(|_| _ = append().unwrap().wait().unwrap());
-    let size = store.stats().partitions[0].bytes;
-    // The tail takes two writes, and stays in memory until both are done.
-    disk.inject(Fault::on(Call::Write).role("log").nth(2).late(Duration::from_millis(200)));
-    std::thread::scope(|scope| {
-        let flush = scope.spawn(|| partition.flush());
-        eventually(|| disk.fired() > 0 || flush.is_finished());
+    with_fixed_schedule(|| {
+        let disk = Arc::new(Faulty::new(kseg_io_backends::open("memory").unwrap()));
+        let (store, partition) =
+            open(disk.clone(), TopicConfig::new().segment_bytes(1 << 20).max_bytes(200_000)).unwrap();
+        let append = || partition.append(Record::new(vec![0; 9000]));
+        (0..20).for_each(|_| _ = append().unwrap().wait().unwrap());
+        let size = store.stats().partitions[0].bytes;
+        // The tail takes two writes, and stays in memory until both are done.
+        disk.inject(Fault::on(Call::Write).role("log").nth(2).late(Duration::from_millis(200)));
+        let flushed = partition.clone();
+        let flush = env::spawn("flusher", move || flushed.flush_to_segments()).unwrap();
+        eventually(|| disk.fired() > 0);
         assert_eq!(store.stats().partitions[0].bytes, size);
         assert_eq!(append().unwrap().wait().unwrap(), 20);
+        flush.join().unwrap().unwrap();
     });
 }
 
 #[test]
 fn a_consumer_that_keeps_up_costs_two_syncs_per_record() {
-    let (store, partition) = open(kseg_io_backends::open("memory").unwrap(), TopicConfig::new()).unwrap();
-    let step =
-        |_| partition.delete_before(partition.append(Record::new("job")).unwrap().wait().unwrap()).unwrap();
-    (0..2).for_each(step);
+    with_fixed_schedule(|| {
+        let (store, partition) = open(kseg_io_backends::open("memory").unwrap(), TopicConfig::new()).unwrap();
+        let step = |_| {
+            partition.delete_before(partition.append(Record::new("job")).unwrap().wait().unwrap()).unwrap()
+        };
+        (0..2).for_each(step);
 
-    let before = store.stats().syncs;
-    (0..20).for_each(step);
-    assert_eq!(store.stats().syncs - before, 40);
+        let before = store.stats().syncs;
+        (0..20).for_each(step);
+        assert_eq!(store.stats().syncs - before, 40);
+    });
 }
 
 /// Returns a partition that has no room for another [`large`] record.
@@ -262,29 +267,31 @@ fn large() -> Record<'static> {
 
 #[test]
 fn each_way_to_make_room_wakes_a_waiting_append() {
-    let ways: [fn(&Store, &Partition) -> Result<()>; 4] = [
-        |_, partition| partition.delete_before(1),
-        |store, partition| {
-            let mut transaction = store.transaction();
-            transaction.delete_before(partition, 1)?;
-            transaction.commit()?.wait().map(drop)
-        },
-        |store, _| store.topic_with("q", TopicConfig::new().max_bytes(50_000)).map(drop),
-        |store, _| store.close(),
-    ];
+    with_fixed_schedule(|| {
+        let ways: [fn(&Store, &Partition) -> Result<()>; 4] = [
+            |_, partition| partition.delete_before(1),
+            |store, partition| {
+                let mut transaction = store.transaction();
+                transaction.delete_before(partition, 1)?;
+                transaction.commit()?.wait().map(drop)
+            },
+            |store, _| store.topic_with("q", TopicConfig::new().max_bytes(50_000)).map(drop),
+            |store, _| store.close(),
+        ];
 
-    for (index, make_room) in ways.into_iter().enumerate() {
-        let (store, partition) = full();
-        let woken = Arc::new(Flag::default());
-        let mut append = pin!(partition.append_timeout_async(large(), Duration::MAX));
-        assert!(append.as_mut().poll(&mut Context::from_waker(&woken.clone().into())).is_pending());
+        for (index, make_room) in ways.into_iter().enumerate() {
+            let (store, partition) = full();
+            let woken = Arc::new(Flag::default());
+            let mut append = pin!(partition.append_timeout_async(large(), Duration::MAX));
+            assert!(append.as_mut().poll(&mut Context::from_waker(&woken.clone().into())).is_pending());
 
-        make_room(&store, &partition).unwrap();
+            make_room(&store, &partition).unwrap();
 
-        assert!(woken.0.load(Ordering::SeqCst), "way {index}");
-        let appended = block_on(append).and_then(Ack::wait).map_err(|error| error.kind());
-        assert_eq!(appended, if index == 3 { Err(ErrorKind::Closed) } else { Ok(2) });
-    }
+            assert!(woken.0.load(Ordering::SeqCst), "way {index}");
+            let appended = block_on(append).and_then(Ack::wait).map_err(|error| error.kind());
+            assert_eq!(appended, if index == 3 { Err(ErrorKind::Closed) } else { Ok(2) });
+        }
+    });
 }
 
 #[derive(Default)]
@@ -353,18 +360,20 @@ fn the_cap_leaves_out_deleted_records_that_share_a_batch_with_later_ones() {
 
 #[test]
 fn waiting_appends_continue_in_their_order() {
-    let (_store, partition) = full();
-    let start = partition.end_offset();
-    let mut dropped = Box::pin(partition.append_timeout_async(large(), Duration::MAX));
-    let mut first = Box::pin(partition.append_timeout_async(large(), Duration::MAX));
-    let mut second = Box::pin(partition.append_timeout_async(Record::new("small"), Duration::MAX));
-    assert!(futures::FutureExt::now_or_never(&mut dropped).is_none());
-    assert!(futures::FutureExt::now_or_never(&mut first).is_none());
+    with_fixed_schedule(|| {
+        let (_store, partition) = full();
+        let start = partition.end_offset();
+        let mut dropped = Box::pin(partition.append_timeout_async(large(), Duration::MAX));
+        let mut first = Box::pin(partition.append_timeout_async(large(), Duration::MAX));
+        let mut second = Box::pin(partition.append_timeout_async(Record::new("small"), Duration::MAX));
+        assert!(futures::FutureExt::now_or_never(&mut dropped).is_none());
+        assert!(futures::FutureExt::now_or_never(&mut first).is_none());
 
-    partition.delete_before(start).unwrap();
-    assert!(futures::FutureExt::now_or_never(&mut second).is_none());
-    drop(dropped);
+        partition.delete_before(start).unwrap();
+        assert!(futures::FutureExt::now_or_never(&mut second).is_none());
+        drop(dropped);
 
-    let acks = futures::executor::block_on(futures::future::join(second, first));
-    assert_eq!([acks.1, acks.0].map(|ack| ack.unwrap().wait().unwrap()), [start, start + 1]);
+        let acks = block_on(futures::future::join(second, first));
+        assert_eq!([acks.1, acks.0].map(|ack| ack.unwrap().wait().unwrap()), [start, start + 1]);
+    });
 }

@@ -10,7 +10,7 @@ use futures::{FutureExt, StreamExt};
 use kseg_io_backends::{Backend, Call, Fault, Faulty, Metered};
 use kseg_store::{Error, Partition, Record, Result, Store, StoreBuilder, StoredRecord, TopicConfig};
 
-use crate::topics::builder;
+use crate::topics::{builder, with_fixed_schedule};
 
 pub(crate) fn memory() -> Arc<dyn Backend> {
     kseg_io_backends::open("memory").unwrap()
@@ -210,31 +210,33 @@ fn a_device_failure_ends_a_waiting_stream_with_an_error() {
 
 #[test]
 fn get_makes_one_backend_call() {
-    for (count, size) in [(1, 100), (3, 100), (1, 1024), (4, 1024), (16, 1024)] {
-        let backend = Arc::new(Metered::new(memory()));
-        let (_store, partition) = open(backend.clone(), TopicConfig::new());
-        let append_batch = |n| append(&partition, n * count..(n + 1) * count, size);
-        // Ten batches stay below 256 KiB, at which a background task writes them to the segment.
-        (0..10).for_each(append_batch);
-        backend.reset();
-        assert_eq!(partition.get(9 * count).unwrap().unwrap().offset(), 9 * count);
-        assert_eq!(backend.calls(Call::Read, "log").calls, 0, "a recent record is in memory");
-        (10..40).for_each(append_batch);
-        partition.flush_to_segments().unwrap();
-        for record in partition.read_all().unwrap().map(Result::unwrap) {
+    with_fixed_schedule(|| {
+        for (count, size) in [(1, 100), (3, 100), (1, 1024), (4, 1024), (16, 1024)] {
+            let backend = Arc::new(Metered::new(memory()));
+            let (_store, partition) = open(backend.clone(), TopicConfig::new());
+            let append_batch = |n| append(&partition, n * count..(n + 1) * count, size);
+            // Ten batches stay below 256 KiB, at which a background task writes them to the segment.
+            (0..10).for_each(append_batch);
             backend.reset();
-            assert_eq!(partition.get(record.offset()).unwrap().as_ref(), Some(&record));
-            // The first batch of a segment has no index entry.
-            let reads = if count == 16 && record.offset() < count { 2 } else { 1 };
-            assert_eq!(
-                backend.calls(Call::Read, "log").calls,
-                reads,
-                "{count} x {size}: {}",
-                record.offset()
-            );
+            assert_eq!(partition.get(9 * count).unwrap().unwrap().offset(), 9 * count);
+            assert_eq!(backend.calls(Call::Read, "log").calls, 0, "a recent record is in memory");
+            (10..40).for_each(append_batch);
+            partition.flush_to_segments().unwrap();
+            for record in partition.read_all().unwrap().map(Result::unwrap) {
+                backend.reset();
+                assert_eq!(partition.get(record.offset()).unwrap().as_ref(), Some(&record));
+                // The first batch of a segment has no index entry.
+                let reads = if count == 16 && record.offset() < count { 2 } else { 1 };
+                assert_eq!(
+                    backend.calls(Call::Read, "log").calls,
+                    reads,
+                    "{count} x {size}: {}",
+                    record.offset()
+                );
+            }
+            let nested =
+                partition.get_with(1, |outer| (partition.get(30).unwrap().unwrap().offset(), outer.offset()));
+            assert_eq!(nested.unwrap(), Some((30, 1)));
         }
-        let nested =
-            partition.get_with(1, |outer| (partition.get(30).unwrap().unwrap().offset(), outer.offset()));
-        assert_eq!(nested.unwrap(), Some((30, 1)));
-    }
+    });
 }

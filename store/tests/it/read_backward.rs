@@ -8,6 +8,7 @@ use kseg_store::{Codec, ErrorKind, Record, TopicConfig};
 use crate::losses::remove_evidence;
 use crate::read::{append, append_segments, memory, offsets, open, small_segments};
 use crate::sample::some;
+use crate::topics::wait_for_clock;
 
 #[test]
 fn backward_mirrors_forward_with_gaps_and_compression() {
@@ -27,7 +28,7 @@ fn backward_mirrors_forward_with_gaps_and_compression() {
         }
         partition.append(Record::new("later").key("k")).unwrap().wait().unwrap();
         store.topic_with("t", TopicConfig::new().set("max.compaction.lag.ms", 1)).unwrap();
-        std::thread::sleep(std::time::Duration::from_millis(5));
+        wait_for_clock(std::time::Duration::from_millis(5));
         store.run_maintenance().unwrap();
         append(&partition, partition.end_offset()..partition.end_offset() + 50, 10);
         let all: Vec<_> = partition.read_all().unwrap().map(Result::unwrap).collect();

@@ -8,7 +8,7 @@ use kseg_io_backends::{Backend, Call, Metered};
 use kseg_store::{Durability, Error, Partition, ReadOnlyPartition, Reader, Result, Store, TopicConfig};
 
 use crate::read::{append, memory, offsets};
-use crate::topics::builder;
+use crate::topics::{builder, with_fixed_schedule};
 
 /// A store with two records in each segment, and a read-only handle of its partition.
 struct Fixture {
@@ -88,52 +88,56 @@ impl Fixture {
 
 #[test]
 fn repeated_calls_list_nothing_and_cost_the_same_in_a_longer_log() {
-    for is_closed in [false, true] {
-        let cost = |records| {
-            let f = Fixture::new("/cache-cost", rolling(), records);
-            if is_closed {
-                f.store.close().unwrap();
-            }
-            let mut tail = f.view.tail_from(records).unwrap();
-            let mut calls = || {
-                assert!(f.view.get(records - 1).unwrap().is_some());
-                assert_eq!(f.view.start_offset().unwrap(), 0);
-                assert_eq!(f.view.end_offset().unwrap(), records);
-                assert_eq!(offsets(f.view.read_from(records - 1).unwrap()), [records - 1]);
-                assert_eq!(tail.next_timeout(Duration::ZERO).unwrap(), None);
-            };
+    with_fixed_schedule(|| {
+        for is_closed in [false, true] {
+            let cost = |records| {
+                let f = Fixture::new("/cache-cost", rolling(), records);
+                if is_closed {
+                    f.store.close().unwrap();
+                }
+                let mut tail = f.view.tail_from(records).unwrap();
+                let mut calls = || {
+                    assert!(f.view.get(records - 1).unwrap().is_some());
+                    assert_eq!(f.view.start_offset().unwrap(), 0);
+                    assert_eq!(f.view.end_offset().unwrap(), records);
+                    assert_eq!(offsets(f.view.read_from(records - 1).unwrap()), [records - 1]);
+                    assert_eq!(tail.next_timeout(Duration::ZERO).unwrap(), None);
+                };
 
-            calls();
-            f.backend.reset();
-            calls();
-            assert_eq!(f.backend.calls(Call::List, "").calls, 0);
-            f.backend.total()
-        };
-        assert_eq!(cost(7), cost(71), "closed: {is_closed}");
-    }
+                calls();
+                f.backend.reset();
+                calls();
+                assert_eq!(f.backend.calls(Call::List, "").calls, 0);
+                f.backend.total()
+            };
+            assert_eq!(cost(7), cost(71), "closed: {is_closed}");
+        }
+    });
 }
 
 #[test]
 fn appends_and_flushes_cause_no_listing() {
-    for (durability, size) in
-        [(Durability::default(), 1), (Durability::default(), 300_000), (Durability::Buffered, 1)]
-    {
-        let f = Fixture::new("/cache-appends", TopicConfig::new().durability(durability), 1);
-        append(&f.writer, 1..2, size);
-        f.writer.flush().unwrap();
-        let mut tail = f.view.tail_from(2).unwrap();
+    with_fixed_schedule(|| {
+        for (durability, size) in
+            [(Durability::default(), 1), (Durability::default(), 300_000), (Durability::Buffered, 1)]
+        {
+            let f = Fixture::new("/cache-appends", TopicConfig::new().durability(durability), 1);
+            append(&f.writer, 1..2, size);
+            f.writer.flush().unwrap();
+            let mut tail = f.view.tail_from(2).unwrap();
 
-        f.backend.reset();
-        for n in 2..6 {
-            append(&f.writer, n..n + 1, size);
-            if n % 2 == 0 || durability == Durability::Buffered {
-                f.writer.flush_to_segments().unwrap();
+            f.backend.reset();
+            for n in 2..6 {
+                append(&f.writer, n..n + 1, size);
+                if n % 2 == 0 || durability == Durability::Buffered {
+                    f.writer.flush_to_segments().unwrap();
+                }
+                assert_eq!(tail.next_timeout(Duration::ZERO).unwrap().unwrap().offset(), n);
+                assert!(f.view.get(n).unwrap().is_some());
             }
-            assert_eq!(tail.next_timeout(Duration::ZERO).unwrap().unwrap().offset(), n);
-            assert!(f.view.get(n).unwrap().is_some());
+            assert_eq!(f.backend.calls(Call::List, "").calls, 0, "{durability:?}, {size} bytes");
         }
-        assert_eq!(f.backend.calls(Call::List, "").calls, 0, "{durability:?}, {size} bytes");
-    }
+    });
 }
 
 #[test]
@@ -179,53 +183,60 @@ fn a_handle_notices_that_its_topic_was_recreated() {
 /// Compaction would explain a gap, so only the manifest reveals these losses.
 #[test]
 fn a_handle_notices_lost_shortened_and_restored_segments() {
-    for is_closed in [false, true] {
-        let f = Fixture::new("/cache-lost", rolling().compacted(true).durability(Durability::Buffered), 6);
-        if is_closed {
-            f.store.close().unwrap();
-        }
+    with_fixed_schedule(|| {
+        for is_closed in [false, true] {
+            let f =
+                Fixture::new("/cache-lost", rolling().compacted(true).durability(Durability::Buffered), 6);
+            if is_closed {
+                f.store.close().unwrap();
+            }
 
-        for path in [0, 2, 4].map(|base| f.segment(base)) {
-            let bytes = f.read(&path);
-            f.notices(|| f.write(&path, &bytes[..bytes.len() / 2]));
-            f.notices(|| f.write(&path, &bytes));
-            f.notices(|| f.backend.names().remove(&path).unwrap());
-            f.notices(|| f.write(&path, &bytes));
+            for path in [0, 2, 4].map(|base| f.segment(base)) {
+                let bytes = f.read(&path);
+                f.notices(|| f.write(&path, &bytes[..bytes.len() / 2]));
+                f.notices(|| f.write(&path, &bytes));
+                f.notices(|| f.backend.names().remove(&path).unwrap());
+                f.notices(|| f.write(&path, &bytes));
+            }
         }
-    }
+    });
 }
 
 #[test]
 fn a_handle_notices_the_loss_of_records_that_it_has_not_seen() {
-    let f = Fixture::new("/cache-unseen", rolling().durability(Durability::Buffered), 1);
+    with_fixed_schedule(|| {
+        let f = Fixture::new("/cache-unseen", rolling().durability(Durability::Buffered), 1);
 
-    // These commits leave space at the end of the manifest, so the next claim does not change its size.
-    let other = f.store.topic(&"o".repeat(200)).unwrap().partition(0).unwrap();
-    append(&other, 0..1, 1);
-    f.store.delete_topic(&"o".repeat(200)).unwrap();
-    f.store.flush_to_segments().unwrap();
+        // These commits leave space at the end of the manifest, so the next claim does not change its size.
+        let other = f.store.topic(&"o".repeat(200)).unwrap().partition(0).unwrap();
+        append(&other, 0..1, 1);
+        f.store.delete_topic(&"o".repeat(200)).unwrap();
+        f.store.flush_to_segments().unwrap();
 
-    let older = f.read(&f.segment(0));
-    f.notices(|| {
-        append(&f.writer, 1..2, 1);
-        f.writer.flush_to_segments().unwrap();
-        f.write(&f.segment(0), &older);
+        let older = f.read(&f.segment(0));
+        f.notices(|| {
+            append(&f.writer, 1..2, 1);
+            f.writer.flush_to_segments().unwrap();
+            f.write(&f.segment(0), &older);
+        });
     });
 }
 
 #[test]
 fn a_handle_notices_a_lost_or_older_journal() {
-    let f = Fixture::new("/cache-journal", TopicConfig::new(), 1);
-    let paths = ["kseg-journal.0", "kseg-journal.1"].map(|name| f.store.path().join(name));
-    let copy = || paths.each_ref().map(|path| f.read(path));
-    let restore =
-        |files: &[Vec<u8>; 2]| paths.iter().zip(files).for_each(|(path, bytes)| f.write(path, bytes));
+    with_fixed_schedule(|| {
+        let f = Fixture::new("/cache-journal", TopicConfig::new(), 1);
+        let paths = ["kseg-journal.0", "kseg-journal.1"].map(|name| f.store.path().join(name));
+        let copy = || paths.each_ref().map(|path| f.read(path));
+        let restore =
+            |files: &[Vec<u8>; 2]| paths.iter().zip(files).for_each(|(path, bytes)| f.write(path, bytes));
 
-    let older = copy();
-    append(&f.writer, 1..2, 1);
-    let newer = copy();
+        let older = copy();
+        append(&f.writer, 1..2, 1);
+        let newer = copy();
 
-    f.notices(|| restore(&older));
-    f.notices(|| restore(&newer));
-    f.notices(|| f.backend.names().remove(&paths[0]).unwrap());
+        f.notices(|| restore(&older));
+        f.notices(|| restore(&newer));
+        f.notices(|| f.backend.names().remove(&paths[0]).unwrap());
+    });
 }

@@ -12,7 +12,7 @@ use kseg_store::{Durability, ErrorKind, Partition, Record, Result, Store, TopicC
 use crate::journal::losses;
 use crate::sample::points;
 use crate::sweep::{simulated_disk, sweep_copies};
-use crate::topics::{builder, eventually};
+use crate::topics::{builder, eventually, with_fixed_schedule};
 
 const POINTS: &str = "/data/kseg-manifest";
 const SEGMENT: &str = "/data/t-0/00000000000000000000";
@@ -82,17 +82,20 @@ fn bytes_read(disk: Arc<PowerLoss>, count: u64) -> u64 {
 
 #[test]
 fn a_restart_reads_as_much_for_ten_times_the_records() {
-    for loss in [Loss::Nothing, Loss::Everything] {
-        let [small, large] = [100, 1000].map(|count| {
-            let disk = Arc::new(PowerLoss::new());
-            let store = builder(disk.clone()).journal_size(0).recovery_size(4 << 20).open("/data").unwrap();
-            let partition = store.topic("t").unwrap().partition(0).unwrap();
-            append(&partition, count).and_then(|()| store.run_maintenance()).unwrap();
-            append(&partition, 5).unwrap();
-            bytes_read(Arc::new(disk.after(loss)), count + 5)
-        });
-        assert!(small == large && large < 20_000, "{small} and {large} bytes");
-    }
+    with_fixed_schedule(|| {
+        for loss in [Loss::Nothing, Loss::Everything] {
+            let [small, large] = [100, 1000].map(|count| {
+                let disk = Arc::new(PowerLoss::new());
+                let store =
+                    builder(disk.clone()).journal_size(0).recovery_size(4 << 20).open("/data").unwrap();
+                let partition = store.topic("t").unwrap().partition(0).unwrap();
+                append(&partition, count).and_then(|()| store.run_maintenance()).unwrap();
+                append(&partition, 5).unwrap();
+                bytes_read(Arc::new(disk.after(loss)), count + 5)
+            });
+            assert!(small == large && large < 20_000, "{small} and {large} bytes");
+        }
+    });
 }
 
 #[test]
@@ -107,12 +110,14 @@ fn a_stream_gets_points_without_any_call() {
 
 #[test]
 fn a_clean_shutdown_leaves_a_point_for_a_later_crash() {
-    let disk = Arc::new(PowerLoss::new());
-    let (store, partition) = open(disk.clone()).unwrap();
-    append(&partition, 300).and_then(|()| store.close()).unwrap();
-    let (_store, partition) = open(disk.clone()).unwrap();
-    append(&partition, 2).unwrap();
-    assert!(bytes_read(Arc::new(disk.after(Loss::Everything)), 302) < 20_000);
+    with_fixed_schedule(|| {
+        let disk = Arc::new(PowerLoss::new());
+        let (store, partition) = open(disk.clone()).unwrap();
+        append(&partition, 300).and_then(|()| store.close()).unwrap();
+        let (_store, partition) = open(disk.clone()).unwrap();
+        append(&partition, 2).unwrap();
+        assert!(bytes_read(Arc::new(disk.after(Loss::Everything)), 302) < 20_000);
+    });
 }
 
 #[test]
@@ -216,18 +221,23 @@ fn a_point_is_ignored_after_another_program_has_replaced_its_batches() {
 
 #[test]
 fn a_damaged_header_before_the_point_does_not_stop_the_replay() {
-    let template = Arc::new(PowerLoss::new());
-    let (store, partition) = open(template.clone()).unwrap();
-    append(&partition, 20)
-        .and_then(|()| partition.flush_to_segments())
-        .and_then(|()| store.run_maintenance())
-        .unwrap();
-    append(&partition, 5).unwrap();
-    for at in [0, 7, 8, 11, 16] {
-        let disk = Arc::new(template.after(Loss::Nothing));
-        edit(&*disk, &format!("{SEGMENT}.log"), |bytes| bytes[at] ^= 0x41);
-        let (_store, partition) = open(disk).unwrap();
-        assert_eq!(partition.read_from(10).unwrap().map(Result::unwrap).count(), 15, "byte {at}");
-        assert!(partition.read_all().and_then(|all| all.collect::<Result<Vec<_>>>()).is_err(), "byte {at}");
-    }
+    with_fixed_schedule(|| {
+        let template = Arc::new(PowerLoss::new());
+        let (store, partition) = open(template.clone()).unwrap();
+        append(&partition, 20)
+            .and_then(|()| partition.flush_to_segments())
+            .and_then(|()| store.run_maintenance())
+            .unwrap();
+        append(&partition, 5).unwrap();
+        for at in [0, 7, 8, 11, 16] {
+            let disk = Arc::new(template.after(Loss::Nothing));
+            edit(&*disk, &format!("{SEGMENT}.log"), |bytes| bytes[at] ^= 0x41);
+            let (_store, partition) = open(disk).unwrap();
+            assert_eq!(partition.read_from(10).unwrap().map(Result::unwrap).count(), 15, "byte {at}");
+            assert!(
+                partition.read_all().and_then(|all| all.collect::<Result<Vec<_>>>()).is_err(),
+                "byte {at}"
+            );
+        }
+    });
 }

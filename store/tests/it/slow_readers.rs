@@ -13,7 +13,7 @@ use parking_lot::Mutex;
 use crate::read::{memory, offsets};
 use crate::sample::points;
 use crate::sweep::sweep;
-use crate::topics::{builder, first};
+use crate::topics::{builder, first, with_fixed_schedule};
 
 /// The number of changes after which the writer rests, so that every reader finishes.
 const CHANGES: u64 = 40;
@@ -226,20 +226,26 @@ fn a_writer_that_comes_and_goes_raises_no_alarm() {
 
 #[test]
 fn a_busy_writer_does_not_hide_a_lost_segment() {
-    assert_alarm("/data/t-0/00000000000000000000.log", |writer, step| {
-        writer.append(2);
-        writer.change_settings(step);
+    with_fixed_schedule(|| {
+        assert_alarm("/data/t-0/00000000000000000000.log", |writer, step| {
+            writer.append(2);
+            writer.change_settings(step);
+        });
     });
 }
 
 #[test]
 fn a_busy_writer_does_not_hide_a_lost_journal() {
-    assert_alarm("/data/kseg-journal.0", |writer, _| writer.append(1));
+    with_fixed_schedule(|| {
+        assert_alarm("/data/kseg-journal.0", |writer, _| writer.append(1));
+    });
 }
 
 #[test]
 fn a_busy_writer_does_not_hide_a_lost_list_of_topics() {
-    assert_alarm("/data/kseg-topics.json", |writer, _| writer.append(2));
+    with_fixed_schedule(|| {
+        assert_alarm("/data/kseg-topics.json", |writer, _| writer.append(2));
+    });
 }
 
 /// Runs `event` before each call of a backup in turn. If the backup succeeds, it must be whole.
@@ -283,13 +289,15 @@ fn a_topic_that_is_created_during_a_backup_has_its_settings_or_is_absent() {
 
 #[test]
 fn a_file_that_is_lost_during_a_backup_fails_it_or_does_no_harm() {
-    sweep_backup(|writer| writer.lose("/data/kseg-topics.json"), true);
-    sweep_backup(|writer| writer.lose("/data/t-0/00000000000000000000.log"), true);
-    sweep_backup(
-        |writer| {
-            writer.lose("/data/kseg-journal.0");
-            writer.lose("/data/kseg-journal.1");
-        },
-        true,
-    );
+    with_fixed_schedule(|| {
+        sweep_backup(|writer| writer.lose("/data/kseg-topics.json"), true);
+        sweep_backup(|writer| writer.lose("/data/t-0/00000000000000000000.log"), true);
+        sweep_backup(
+            |writer| {
+                writer.lose("/data/kseg-journal.0");
+                writer.lose("/data/kseg-journal.1");
+            },
+            true,
+        );
+    });
 }

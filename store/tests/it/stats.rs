@@ -9,7 +9,7 @@ use kseg_io_backends::{Call, Fault, Faulty, Metered, Moment, Watched};
 use kseg_store::{Partition, Record, Store, TopicConfig};
 
 use crate::read::{append_segments, memory, open, small_segments};
-use crate::topics::{DAY, append, first};
+use crate::topics::{DAY, append, first, settle, with_fixed_schedule};
 
 fn transact(store: &Store, partitions: &[Partition]) {
     let mut transaction = store.transaction();
@@ -45,22 +45,24 @@ fn stats_report_sizes_offsets_and_lag() {
 
 #[test]
 fn stats_count_the_syncs_of_segments_and_the_journal() {
-    const DELAY: Duration = Duration::from_millis(5);
-    let backend = Arc::new(Faulty::new(memory()));
-    let (store, partition) = open(backend.clone(), TopicConfig::new().partitions(2));
-    backend.inject(Fault::on(Call::Flush).always().late(DELAY));
-    let before = store.stats();
-    (0..3).for_each(|_| _ = partition.append(Record::new(vec![0; 64 << 10])).unwrap().wait().unwrap());
-    let alone = store.stats();
-    assert_eq!((alone.syncs - before.syncs, alone.journal_syncs, alone.journal_bytes), (3, 0, 0));
-    assert!(alone.sync_time >= before.sync_time + 3 * DELAY, "{alone:?}");
-    (0..4).for_each(|_| transact(&store, &store.topic("t").unwrap().partitions()));
-    let shared = store.stats();
-    assert!(
-        shared.journal_syncs == 4 && shared.syncs >= alone.syncs + 4 && shared.journal_bytes > 0,
-        "{shared:?}"
-    );
-    assert!(shared.journal_sync_time >= 4 * DELAY && shared.sync_time >= 7 * DELAY, "{shared:?}");
+    with_fixed_schedule(|| {
+        const DELAY: Duration = Duration::from_millis(5);
+        let backend = Arc::new(Faulty::new(memory()));
+        let (store, partition) = open(backend.clone(), TopicConfig::new().partitions(2));
+        backend.inject(Fault::on(Call::Flush).always().late(DELAY));
+        let before = store.stats();
+        (0..3).for_each(|_| _ = partition.append(Record::new(vec![0; 64 << 10])).unwrap().wait().unwrap());
+        let alone = store.stats();
+        assert_eq!((alone.syncs - before.syncs, alone.journal_syncs, alone.journal_bytes), (3, 0, 0));
+        assert!(alone.sync_time >= before.sync_time + 3 * DELAY, "{alone:?}");
+        (0..4).for_each(|_| transact(&store, &store.topic("t").unwrap().partitions()));
+        let shared = store.stats();
+        assert!(
+            shared.journal_syncs == 4 && shared.syncs >= alone.syncs + 4 && shared.journal_bytes > 0,
+            "{shared:?}"
+        );
+        assert!(shared.journal_sync_time >= 4 * DELAY && shared.sync_time >= 7 * DELAY, "{shared:?}");
+    });
 }
 
 #[test]
@@ -106,8 +108,7 @@ fn stats_do_no_io_and_never_wait_for_it() {
     let observed = Arc::new(Mutex::new(None::<Store>));
     let (slot, checks, blocked) = (observed.clone(), Arc::new(AtomicU64::new(0)), Arc::new(Mutex::new(None)));
     let (counter, culprit) = (checks.clone(), blocked.clone());
-    let metered = Arc::new(Metered::new(memory()));
-    let store = crate::topics::open(Arc::new(Watched::new(metered.clone(), move |moment, call, path| {
+    let store = crate::topics::open(Arc::new(Watched::new(memory(), move |moment, call, path| {
         let store = slot.lock().unwrap().clone();
         let Some(store) = store.filter(|_| moment == Moment::Before) else { return };
         let (sender, receiver) = mpsc::channel();
@@ -135,8 +136,21 @@ fn stats_do_no_io_and_never_wait_for_it() {
     observed.lock().unwrap().take();
     assert_eq!(*blocked.lock().unwrap(), None);
     assert!(checks.load(Ordering::Relaxed) > 200);
+}
 
-    let store = crate::topics::open(metered.clone());
-    metered.reset();
-    assert_eq!((store.stats().partitions[0].lag["c"], metered.total()), (1, 0));
+#[test]
+fn stats_of_a_reopened_store_do_no_io() {
+    with_fixed_schedule(|| {
+        let metered = Arc::new(Metered::new(memory()));
+        let (store, partition) = open(metered.clone(), small_segments());
+        append_segments(&partition, 4);
+        partition.save_position("c", 3).unwrap();
+        partition.delete_before(2).unwrap();
+        store.close().unwrap();
+
+        let store = crate::topics::open(metered.clone());
+        settle();
+        metered.reset();
+        assert_eq!((store.stats().partitions[0].lag["c"], metered.total()), (1, 0));
+    });
 }

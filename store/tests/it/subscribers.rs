@@ -2,12 +2,12 @@
 
 use std::sync::Arc;
 
-use futures::executor::block_on;
 use futures::{FutureExt, StreamExt};
+use kseg_io_backends::env::simulation::block_on;
 use kseg_io_backends::{Call, Metered};
 use kseg_store::{Durability, Error, Partition, Record, RecordStream, StoredRecord, TopicConfig};
 
-use crate::topics::{first, memory, open};
+use crate::topics::{first, memory, open, wait_for_clock, with_fixed_schedule};
 
 fn value(offset: u64) -> Vec<u8> {
     vec![offset as u8; offset as usize * 37 % 3000]
@@ -25,23 +25,25 @@ fn next(stream: &mut RecordStream) -> StoredRecord {
 
 #[test]
 fn subscribers_share_one_read_and_the_bytes_of_a_record() {
-    for durability in [Durability::Sync, Durability::Buffered] {
-        let disk = Arc::new(Metered::new(memory()));
-        let partition = first(&open(disk.clone()), "t", TopicConfig::new().durability(durability));
-        append(&partition, 1);
-        let mut streams: Vec<_> = (0..100).map(|_| partition.stream_from(1).unwrap()).collect();
-        assert!(streams.iter_mut().all(|stream| stream.next().now_or_never().is_none()));
+    with_fixed_schedule(|| {
+        for durability in [Durability::Sync, Durability::Buffered] {
+            let disk = Arc::new(Metered::new(memory()));
+            let partition = first(&open(disk.clone()), "t", TopicConfig::new().durability(durability));
+            append(&partition, 1);
+            let mut streams: Vec<_> = (0..100).map(|_| partition.stream_from(1).unwrap()).collect();
+            assert!(streams.iter_mut().all(|stream| stream.next().now_or_never().is_none()));
 
-        append(&partition, 1);
-        let original = next(&mut streams[0]);
-        disk.reset();
+            append(&partition, 1);
+            let original = next(&mut streams[0]);
+            disk.reset();
 
-        for stream in &mut streams[1..] {
-            let record = stream.next().now_or_never().expect("the record is in memory").unwrap().unwrap();
-            assert!(std::ptr::eq(record.value().unwrap(), original.value().unwrap()));
+            for stream in &mut streams[1..] {
+                let record = stream.next().now_or_never().expect("the record is in memory").unwrap().unwrap();
+                assert!(std::ptr::eq(record.value().unwrap(), original.value().unwrap()));
+            }
+            assert_eq!(disk.calls(Call::Read, "log").calls, 0);
         }
-        assert_eq!(disk.calls(Call::Read, "log").calls, 0);
-    }
+    });
 }
 
 #[test]
@@ -100,7 +102,7 @@ fn a_subscriber_gets_no_shared_record_that_compaction_has_removed() {
         assert_eq!(next(&mut streams[0]).offset(), offset);
     }
 
-    std::thread::sleep(std::time::Duration::from_millis(3));
+    wait_for_clock(std::time::Duration::from_millis(3));
     store.run_maintenance().unwrap();
 
     assert_eq!(next(&mut partition.stream_from(0).unwrap()).offset(), 4);

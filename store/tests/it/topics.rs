@@ -41,6 +41,25 @@ pub(crate) fn simulated(test: fn()) {
     simulation::run(crate::sample::seed().unwrap_or(0), test);
 }
 
+/// Works like [`simulated`], but with the same order of threads in every run. Use it for a test that counts calls, aims a
+/// fault, or needs records to stay in the journal.
+pub(crate) fn with_fixed_schedule(test: fn()) {
+    // This seed rarely preempts a thread, so little time passes unless the test waits.
+    simulation::run(3, test);
+}
+
+/// Lets the background work that earlier calls have started finish.
+pub(crate) fn settle() {
+    assert!(env::is_simulated(), "only simulated time waits for all threads");
+    env::sleep(Duration::from_millis(5));
+}
+
+/// Waits until the wall clock has advanced by `time`.
+pub(crate) fn wait_for_clock(time: Duration) {
+    let end = env::now() + time;
+    eventually(|| env::now() >= end);
+}
+
 /// Polls `condition` for up to 30 seconds. Inside [`simulated`], these are simulated seconds.
 #[track_caller]
 pub(crate) fn eventually(mut condition: impl FnMut() -> bool) {

@@ -10,7 +10,7 @@ use futures::executor::block_on;
 use kseg_io_backends::{Backend, Call, Fault, Faulty, Loss, Moment, PowerLoss, Watched};
 use kseg_store::{Ack, Codec, Durability, Error, Partition, Record, Result, Store, TopicConfig};
 
-use crate::topics::builder;
+use crate::topics::{builder, settle, with_fixed_schedule};
 
 fn open(backend: Arc<dyn Backend>, partitions: u32) -> (Store, Vec<Partition>) {
     let store = builder(backend).open("/data").unwrap();
@@ -48,59 +48,65 @@ fn a_transaction_keeps_its_place_among_other_appends() {
 
 #[test]
 fn a_transaction_takes_one_sync() {
-    let syncs = Arc::new(std::sync::Mutex::new(Vec::new()));
-    let seen = syncs.clone();
-    let watched = Watched::new(memory(), move |moment, call, path| {
-        if moment == Moment::Before && call == Call::Flush {
-            seen.lock().unwrap().push(path.file_name().unwrap().to_owned());
+    with_fixed_schedule(|| {
+        let syncs = Arc::new(std::sync::Mutex::new(Vec::new()));
+        let seen = syncs.clone();
+        let watched = Watched::new(memory(), move |moment, call, path| {
+            if moment == Moment::Before && call == Call::Flush {
+                seen.lock().unwrap().push(path.file_name().unwrap().to_owned());
+            }
+        });
+        let (store, partitions) = open(Arc::new(watched), 5);
+        for round in 0..3 {
+            syncs.lock().unwrap().clear();
+            let _earlier = partitions[2].append(Record::new("plain")).unwrap();
+            let mut transaction = store.transaction();
+            partitions.iter().for_each(|partition| transaction.append(partition, Record::new("v")).unwrap());
+            transaction.save_position(&partitions[0], "reader", round).unwrap();
+            transaction.commit().unwrap().wait().unwrap();
         }
+        assert_eq!(*syncs.lock().unwrap(), ["kseg-journal.0"]);
+        assert_eq!(partitions[0].position("reader").unwrap(), Some(2));
     });
-    let (store, partitions) = open(Arc::new(watched), 5);
-    for round in 0..3 {
-        syncs.lock().unwrap().clear();
-        let _earlier = partitions[2].append(Record::new("plain")).unwrap();
-        let mut transaction = store.transaction();
-        partitions.iter().for_each(|partition| transaction.append(partition, Record::new("v")).unwrap());
-        transaction.save_position(&partitions[0], "reader", round).unwrap();
-        transaction.commit().unwrap().wait().unwrap();
-    }
-    assert_eq!(*syncs.lock().unwrap(), ["kseg-journal.0"]);
-    assert_eq!(partitions[0].position("reader").unwrap(), Some(2));
 }
 
 #[test]
 fn dropped_empty_and_failed_transactions_write_nothing() {
-    let disk = Arc::new(PowerLoss::new());
-    let (store, partitions) = open(disk.clone(), 2);
-    let (_other, foreign) = open(memory(), 1);
-    let compacted = store.topic_with("c", TopicConfig::new().compacted(true)).unwrap().partition(0).unwrap();
-    let begin = || {
-        let mut transaction = store.transaction();
-        transaction.append(&partitions[0], Record::new("v")).unwrap();
-        transaction.save_position(&partitions[1], "reader", 0).unwrap();
-        transaction
-    };
-    let calls = disk.calls();
-    drop(begin());
-    assert_eq!(store.transaction().commit().unwrap().wait().unwrap(), 0);
-    type Mistake<'a> = &'a dyn Fn(&mut kseg_store::Transaction) -> Result<()>;
-    let mistakes: [Mistake<'_>; 6] = [
-        &|transaction| transaction.append(&compacted, Record::new("no key")),
-        &|transaction| transaction.append(&foreign[0], Record::new("v")),
-        &|transaction| transaction.save_position(&foreign[0], "reader", 0),
-        &|transaction| transaction.save_position(&partitions[0], "reader", 1),
-        &|transaction| (0..2).try_for_each(|offset| transaction.expect_offset(&partitions[0], offset)),
-        &|transaction| {
-            (0..5).try_for_each(|_| transaction.append(&partitions[1], Record::new(vec![0; 900_000])))
-        },
-    ];
-    for mistake in mistakes {
-        let mut transaction = begin();
-        let error = mistake(&mut transaction).unwrap_err();
-        assert_eq!(transaction.commit().unwrap_err().to_string(), error.to_string());
-    }
-    assert_eq!((disk.calls(), partitions[0].end_offset()), (calls, 0));
-    assert_eq!(partitions[1].position("reader").unwrap(), None);
+    with_fixed_schedule(|| {
+        let disk = Arc::new(PowerLoss::new());
+        let (store, partitions) = open(disk.clone(), 2);
+        let (_other, foreign) = open(memory(), 1);
+        let compacted =
+            store.topic_with("c", TopicConfig::new().compacted(true)).unwrap().partition(0).unwrap();
+        let begin = || {
+            let mut transaction = store.transaction();
+            transaction.append(&partitions[0], Record::new("v")).unwrap();
+            transaction.save_position(&partitions[1], "reader", 0).unwrap();
+            transaction
+        };
+        settle();
+        let calls = disk.calls();
+        drop(begin());
+        assert_eq!(store.transaction().commit().unwrap().wait().unwrap(), 0);
+        type Mistake<'a> = &'a dyn Fn(&mut kseg_store::Transaction) -> Result<()>;
+        let mistakes: [Mistake<'_>; 6] = [
+            &|transaction| transaction.append(&compacted, Record::new("no key")),
+            &|transaction| transaction.append(&foreign[0], Record::new("v")),
+            &|transaction| transaction.save_position(&foreign[0], "reader", 0),
+            &|transaction| transaction.save_position(&partitions[0], "reader", 1),
+            &|transaction| (0..2).try_for_each(|offset| transaction.expect_offset(&partitions[0], offset)),
+            &|transaction| {
+                (0..5).try_for_each(|_| transaction.append(&partitions[1], Record::new(vec![0; 900_000])))
+            },
+        ];
+        for mistake in mistakes {
+            let mut transaction = begin();
+            let error = mistake(&mut transaction).unwrap_err();
+            assert_eq!(transaction.commit().unwrap_err().to_string(), error.to_string());
+        }
+        assert_eq!((disk.calls(), partitions[0].end_offset()), (calls, 0));
+        assert_eq!(partitions[1].position("reader").unwrap(), None);
+    });
 }
 
 #[test]
@@ -146,25 +152,28 @@ fn large_transactions_of_any_topic_survive_power_loss() {
 
 #[test]
 fn a_transaction_that_does_not_fit_fails_whole() {
-    let disk = Arc::new(PowerLoss::new());
-    let backend = Arc::new(Faulty::new(disk.clone()));
-    let (store, partitions) = open(backend.clone(), 3);
-    to_all(&store, &partitions, "first").unwrap().wait().unwrap();
-    backend.inject(Fault::on(Call::Write).under("/data/t-2").always().error(Fault::ENOSPC));
-    partitions[2].flush_to_segments().unwrap_err();
-    let earlier = partitions[0].append(Record::new("earlier")).unwrap();
-    let error = to_all(&store, &partitions, "refused").unwrap().wait().unwrap_err();
-    assert!(error.to_string().contains("No space left"), "{error}");
-    assert_eq!(earlier.wait().unwrap(), 1);
-    let ends = |partitions: &[Partition]| partitions.iter().map(Partition::end_offset).collect::<Vec<_>>();
-    assert_eq!(ends(&open(Arc::new(disk.after(Loss::Nothing)), 3).1), [2, 1, 1]);
-    backend.clear();
-    to_all(&store, &partitions, "last").unwrap().wait().unwrap();
-    let (recovered, partitions) = open(Arc::new(disk.after(Loss::Everything)), 3);
-    assert_eq!(values(&partitions[0]), ["first", "earlier", "last"]);
-    assert!(partitions[1..].iter().all(|partition| values(partition) == ["first", "last"]));
-    assert!(recovered.recovery().warnings.is_empty(), "{}", recovered.recovery());
-    store.close().unwrap();
+    with_fixed_schedule(|| {
+        let disk = Arc::new(PowerLoss::new());
+        let backend = Arc::new(Faulty::new(disk.clone()));
+        let (store, partitions) = open(backend.clone(), 3);
+        to_all(&store, &partitions, "first").unwrap().wait().unwrap();
+        backend.inject(Fault::on(Call::Write).under("/data/t-2").always().error(Fault::ENOSPC));
+        partitions[2].flush_to_segments().unwrap_err();
+        let earlier = partitions[0].append(Record::new("earlier")).unwrap();
+        let error = to_all(&store, &partitions, "refused").unwrap().wait().unwrap_err();
+        assert!(error.to_string().contains("No space left"), "{error}");
+        assert_eq!(earlier.wait().unwrap(), 1);
+        let ends =
+            |partitions: &[Partition]| partitions.iter().map(Partition::end_offset).collect::<Vec<_>>();
+        assert_eq!(ends(&open(Arc::new(disk.after(Loss::Nothing)), 3).1), [2, 1, 1]);
+        backend.clear();
+        to_all(&store, &partitions, "last").unwrap().wait().unwrap();
+        let (recovered, partitions) = open(Arc::new(disk.after(Loss::Everything)), 3);
+        assert_eq!(values(&partitions[0]), ["first", "earlier", "last"]);
+        assert!(partitions[1..].iter().all(|partition| values(partition) == ["first", "last"]));
+        assert!(recovered.recovery().warnings.is_empty(), "{}", recovered.recovery());
+        store.close().unwrap();
+    });
 }
 
 #[test]

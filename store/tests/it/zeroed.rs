@@ -10,6 +10,8 @@ use std::time::Duration;
 use kseg_io_backends::{AppendPlan, Call, Fault, Faulty, OpenHow, PowerLoss};
 use kseg_store::{Partition, Record, Result, Store, TopicConfig};
 
+use crate::topics::{settle, with_fixed_schedule};
+
 pub(crate) const SEGMENT: &str = "events-0/00000000000000000000.log";
 
 /// Returns whether the default backend writes zeros on the file system of `dir`.
@@ -44,27 +46,33 @@ fn only_repeated_small_syncs_get_zeros_and_close_removes_them() {
         assert!(expected.contains(&(before.len() - after.len())), "{count} x {size}: {}", before.len());
     }
     #[cfg(target_os = "linux")]
-    assert!(!is_supported("/dev/shm".as_ref()));
+    match tempfile::tempdir_in("/dev/shm") {
+        Ok(dir) => assert!(!is_supported(dir.path())),
+        Err(error) => crate::skip::skip("tmpfs", error),
+    }
 }
 
 #[test]
 fn a_full_disk_rejects_only_appends_that_do_not_fit() {
-    let mut plan = AppendPlan::PLAIN;
-    plan.zeroed_auto = true;
-    let disk = Arc::new(Faulty::new(Arc::new(PowerLoss::with_plan(plan))));
-    let store = crate::topics::builder(disk.clone()).journal_size(0).open("/store").unwrap();
-    let partition = events(&store);
-    append(&partition, 8, 100).unwrap();
-    // The next write is the first step of zeros.
-    disk.inject(Fault::on(Call::Write).error(Fault::ENOSPC));
-    append(&partition, 8, 100).unwrap();
-    assert_eq!(disk.fired(), 1);
-    disk.set_space(Some(50));
-    append(&partition, 1, 100).unwrap_err();
-    disk.set_space(None);
-    append(&partition, 20, 100).unwrap();
-    assert_eq!(partition.read_all().unwrap().map(Result::unwrap).count(), 36);
-    store.close().unwrap();
+    with_fixed_schedule(|| {
+        let mut plan = AppendPlan::PLAIN;
+        plan.zeroed_auto = true;
+        let disk = Arc::new(Faulty::new(Arc::new(PowerLoss::with_plan(plan))));
+        let store = crate::topics::builder(disk.clone()).journal_size(0).open("/store").unwrap();
+        let partition = events(&store);
+        append(&partition, 8, 100).unwrap();
+        settle();
+        // The next write is the first step of zeros.
+        disk.inject(Fault::on(Call::Write).error(Fault::ENOSPC));
+        append(&partition, 8, 100).unwrap();
+        assert_eq!(disk.fired(), 1);
+        disk.set_space(Some(50));
+        append(&partition, 1, 100).unwrap_err();
+        disk.set_space(None);
+        append(&partition, 20, 100).unwrap();
+        assert_eq!(partition.read_all().unwrap().map(Result::unwrap).count(), 36);
+        store.close().unwrap();
+    });
 }
 
 #[test]

@@ -9,7 +9,7 @@ use kseg_store::archive_parts::positions_file;
 
 use super::{CONSUMER, back_up, back_up_directory, builder, contents, files, fill, partition, small};
 use crate::sweep::{simulated_disk, sweep};
-use crate::topics::simulated;
+use crate::topics::{simulated, with_fixed_schedule};
 
 /// Returns a disk with a backup whose positions are moved, lowered and removed when it is opened.
 fn untidy_backup(has_positions_topic: bool) -> Arc<PowerLoss> {
@@ -62,21 +62,23 @@ fn backup_is_updated_after_a_crash_at_any_call_of_a_check() {
 
 #[test]
 fn backup_with_writes_only_in_its_journal_is_refused() {
-    let writes: [fn(&Store); 2] = [
-        |store| fill(&partition(store, "events", small()), 1, 80),
-        |store| partition(store, "events", small()).save_position(CONSUMER, 3).unwrap(),
-    ];
-    for write in writes {
-        let disk = untidy_backup(true);
-        let opened = builder(disk.clone()).open("/backup").unwrap();
-        write(&opened);
-        let crashed: Arc<dyn Backend> = Arc::new(disk.after(Loss::Nothing));
-        let before = files(&*crashed, "/backup");
+    with_fixed_schedule(|| {
+        let writes: [fn(&Store); 2] = [
+            |store| fill(&partition(store, "events", small()), 1, 80),
+            |store| partition(store, "events", small()).save_position(CONSUMER, 3).unwrap(),
+        ];
+        for write in writes {
+            let disk = untidy_backup(true);
+            let opened = builder(disk.clone()).open("/backup").unwrap();
+            write(&opened);
+            let crashed: Arc<dyn Backend> = Arc::new(disk.after(Loss::Nothing));
+            let before = files(&*crashed, "/backup");
 
-        let error = back_up_directory(&crashed).unwrap_err();
-        assert!(error.to_string().contains("was written to"), "{error}");
-        assert!(files(&*crashed, "/backup") == before);
-    }
+            let error = back_up_directory(&crashed).unwrap_err();
+            assert!(error.to_string().contains("was written to"), "{error}");
+            assert!(files(&*crashed, "/backup") == before);
+        }
+    });
 }
 
 #[test]

@@ -7,6 +7,7 @@ use kseg_store::{Error, Result};
 
 use super::{CONSUMER, Contents, back_up, builder, contents, fill, open_clean, partition, small};
 use crate::sweep::{simulated_disk, sweep_copies};
+use crate::topics::wait_for_clock;
 
 /// Returns a disk whose store has deleted `users` and `table` since its backup, and the contents before the deletion.
 fn after_a_mistake() -> (Arc<PowerLoss>, Contents) {
@@ -18,7 +19,7 @@ fn after_a_mistake() -> (Arc<PowerLoss>, Contents) {
         users.save_position(CONSUMER, 3 + u64::from(users.index())).unwrap();
     }
     fill(&partition(&store, "table", small().compacted(true).set("max.compaction.lag.ms", 1)), 12, 80);
-    std::thread::sleep(std::time::Duration::from_millis(5));
+    wait_for_clock(std::time::Duration::from_millis(5));
     store.run_maintenance().unwrap();
     let orders = partition(&store, "orders", small());
     orders.save_position(CONSUMER, 0).unwrap();

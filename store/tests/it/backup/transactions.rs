@@ -1,9 +1,10 @@
 //! Backups during transactions.
 
 use std::collections::BTreeSet;
+use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::sync::{Arc, Mutex};
 
+use kseg_io_backends::env::{self, Mutex};
 use kseg_io_backends::{Backend, Call, Loss, MemoryBackend, Moment, Watched};
 use kseg_store::{Record, Result, Store};
 
@@ -11,6 +12,7 @@ use super::concurrent::under_load;
 use super::{CONSUMER, Contents, back_up_directory, builder, contents, fill, open_clean, partition, small};
 use crate::sample::size;
 use crate::sweep::{simulated_disk, sweep};
+use crate::topics::{eventually, with_fixed_schedule};
 use crate::{real_files, real_store};
 
 /// Copies the next input record to both outputs in one transaction, and then deletes it.
@@ -71,32 +73,33 @@ fn backups_of_a_running_processor_hold_whole_transactions() {
 
 #[test]
 fn transaction_that_has_reached_one_segment_is_copied_whole() {
-    let disk: Arc<dyn Backend> = Arc::new(MemoryBackend::new());
-    let (gate, waiting) = (Arc::new(Mutex::new(())), Arc::new(AtomicBool::new(false)));
-    let (writer_gate, writer_waiting) = (gate.clone(), waiting.clone());
-    let watched = Watched::new(disk.clone(), move |moment, call, path| {
-        if (moment, call) == (Moment::Before, Call::Write) && path.starts_with("/store/right-0") {
-            writer_waiting.store(true, Ordering::SeqCst);
-            drop(writer_gate.lock());
-        }
-    });
-    let store = builder(Arc::new(watched)).open("/store").unwrap();
-    prepare(&store);
-    waiting.store(false, Ordering::SeqCst);
-    std::thread::scope(|scope| {
-        let _blocked = gate.lock().unwrap();
-        scope.spawn(|| process(&store).unwrap());
-        while !waiting.load(Ordering::SeqCst) {
-            std::thread::yield_now();
-        }
+    with_fixed_schedule(|| {
+        let disk: Arc<dyn Backend> = Arc::new(MemoryBackend::new());
+        let (gate, waiting) = (Arc::new(Mutex::new(())), Arc::new(AtomicBool::new(false)));
+        let (writer_gate, writer_waiting) = (gate.clone(), waiting.clone());
+        let watched = Watched::new(disk.clone(), move |moment, call, path| {
+            if (moment, call) == (Moment::Before, Call::Write) && path.starts_with("/store/right-0") {
+                writer_waiting.store(true, Ordering::SeqCst);
+                drop(writer_gate.lock());
+            }
+        });
+        let store = builder(Arc::new(watched)).open("/store").unwrap();
+        prepare(&store);
+        waiting.store(false, Ordering::SeqCst);
+        let blocked = gate.lock();
+        let processor = store.clone();
+        let processing = env::spawn("processor", move || process(&processor)).unwrap();
+        eventually(|| waiting.load(Ordering::SeqCst));
         back_up_directory(&disk).unwrap();
+        drop(blocked);
+        processing.join().unwrap().unwrap();
+        // The transaction was durable in the journal.
+        assert_eq!(processed(&contents(&open_clean(&disk, "/backup"))), 2);
+        assert_eq!(
+            store.backup("/backup").map(|_| processed(&contents(&open_clean(&disk, "/backup")))).unwrap(),
+            2
+        );
     });
-    // The transaction was durable in the journal.
-    assert_eq!(processed(&contents(&open_clean(&disk, "/backup"))), 2);
-    assert_eq!(
-        store.backup("/backup").map(|_| processed(&contents(&open_clean(&disk, "/backup")))).unwrap(),
-        2
-    );
 }
 
 #[test]

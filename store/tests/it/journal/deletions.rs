@@ -11,7 +11,7 @@ use kseg_store::{Durability, Error, ErrorKind, Partition, Record, Result, Store,
 use super::{ROOT, SMALL, has_journal, losses};
 use crate::disk_full::keep_in_journal;
 use crate::sweep::{simulated_disk, sweep, sweep_copies};
-use crate::topics::{builder, eventually, first, memory, offsets, open, simulated};
+use crate::topics::{builder, eventually, first, memory, offsets, open, simulated, with_fixed_schedule};
 
 const EACCES: i32 = 13;
 
@@ -42,70 +42,78 @@ fn process(store: &Store, end: u64) -> Result<()> {
 
 #[test]
 fn a_deletion_takes_one_sync_of_the_journal_and_no_other_file() {
-    for durability in [Durability::Sync, Durability::Buffered] {
-        let disk = Arc::new(Metered::new(memory()));
-        let store = open(disk.clone());
-        let jobs = first(&store, "jobs", TopicConfig::new().durability(durability));
-        append(&jobs, 21);
-        jobs.delete_before(1).unwrap();
+    with_fixed_schedule(|| {
+        for durability in [Durability::Sync, Durability::Buffered] {
+            let disk = Arc::new(Metered::new(memory()));
+            let store = open(disk.clone());
+            let jobs = first(&store, "jobs", TopicConfig::new().durability(durability));
+            append(&jobs, 21);
+            jobs.delete_before(1).unwrap();
 
-        let before = store.stats();
-        disk.reset();
-        (2..=21).for_each(|offset| jobs.delete_before(offset).unwrap());
+            let before = store.stats();
+            disk.reset();
+            (2..=21).for_each(|offset| jobs.delete_before(offset).unwrap());
 
-        let after = store.stats();
-        assert_eq!((after.journal_syncs - before.journal_syncs, after.syncs - before.syncs), (20, 20));
-        assert!(!has_start_file(&*disk, "jobs"), "{:?}", disk.tallies());
-    }
+            let after = store.stats();
+            assert_eq!((after.journal_syncs - before.journal_syncs, after.syncs - before.syncs), (20, 20));
+            assert!(!has_start_file(&*disk, "jobs"), "{:?}", disk.tallies());
+        }
+    });
 }
 
 #[test]
 fn every_reader_and_backup_sees_a_deletion_in_the_tail_at_once() {
-    let disk = Arc::new(PowerLoss::new());
-    let store = open(disk.clone());
-    let jobs = partition(&store, "jobs");
-    append(&jobs, 4);
-    jobs.flush_to_segments().unwrap();
-    append(&jobs, 3);
-    append(&jobs, 3);
-    let mut overtaken = jobs.tail_from(0).unwrap();
+    with_fixed_schedule(|| {
+        let disk = Arc::new(PowerLoss::new());
+        let store = open(disk.clone());
+        let jobs = partition(&store, "jobs");
+        append(&jobs, 4);
+        jobs.flush_to_segments().unwrap();
+        append(&jobs, 3);
+        append(&jobs, 3);
+        let mut overtaken = jobs.tail_from(0).unwrap();
 
-    jobs.delete_before(8).unwrap();
+        jobs.delete_before(8).unwrap();
 
-    assert!(!has_start_file(&*disk, "jobs"));
-    assert_eq!((jobs.start_offset(), offsets(&jobs), jobs.get(7).unwrap()), (8, vec![8, 9], None));
-    assert_eq!(jobs.read_since(UNIX_EPOCH).unwrap().next().unwrap().unwrap().offset(), 8);
-    assert!(jobs.read_backward(10).unwrap().map(|record| record.unwrap().offset()).eq([9, 8]));
-    assert!(matches!(overtaken.next(), Some(Err(Error::OffsetOutOfRange { resume_from: 8, .. }))));
-
-    let crashed = Arc::new(disk.after(Loss::Everything));
-    for disk in [&disk, &crashed] {
-        let other = builder(disk.clone()).open_read_only(ROOT).unwrap();
-        let jobs = other.topic("jobs").unwrap().partition(0).unwrap();
-        assert_eq!((jobs.start_offset().unwrap(), jobs.get(7).unwrap()), (8, None));
-        assert!(jobs.read_all().unwrap().map(|record| record.unwrap().offset()).eq(8..10));
+        assert!(!has_start_file(&*disk, "jobs"));
+        assert_eq!((jobs.start_offset(), offsets(&jobs), jobs.get(7).unwrap()), (8, vec![8, 9], None));
         assert_eq!(jobs.read_since(UNIX_EPOCH).unwrap().next().unwrap().unwrap().offset(), 8);
-        other.backup("/scan", |_, _| {}).unwrap();
-    }
+        assert!(jobs.read_backward(10).unwrap().map(|record| record.unwrap().offset()).eq([9, 8]));
+        assert!(matches!(overtaken.next(), Some(Err(Error::OffsetOutOfRange { resume_from: 8, .. }))));
 
-    store.backup("/backup").unwrap();
-    for (disk, path) in [(&disk, "/scan"), (&disk, "/backup"), (&crashed, "/scan"), (&crashed, ROOT)] {
-        let copy = builder(disk.clone()).open(path).unwrap();
-        assert_eq!(
-            (offsets(&partition(&copy, "jobs")), copy.recovery().to_string()),
-            (vec![8, 9], String::new())
-        );
-    }
+        let crashed = Arc::new(disk.after(Loss::Everything));
+        for disk in [&disk, &crashed] {
+            let other = builder(disk.clone()).open_read_only(ROOT).unwrap();
+            let jobs = other.topic("jobs").unwrap().partition(0).unwrap();
+            assert_eq!((jobs.start_offset().unwrap(), jobs.get(7).unwrap()), (8, None));
+            assert!(jobs.read_all().unwrap().map(|record| record.unwrap().offset()).eq(8..10));
+            assert_eq!(jobs.read_since(UNIX_EPOCH).unwrap().next().unwrap().unwrap().offset(), 8);
+            other.backup("/scan", |_, _| {}).unwrap();
+        }
+
+        store.backup("/backup").unwrap();
+        for (disk, path) in [(&disk, "/scan"), (&disk, "/backup"), (&crashed, "/scan"), (&crashed, ROOT)] {
+            let copy = builder(disk.clone()).open(path).unwrap();
+            assert_eq!(
+                (offsets(&partition(&copy, "jobs")), copy.recovery().to_string()),
+                (vec![8, 9], String::new())
+            );
+        }
+    });
 }
 
 #[test]
 fn power_loss_between_the_steps_of_a_deletion_keeps_the_later_records() {
-    interrupt_deletion_after_restart(true);
+    with_fixed_schedule(|| {
+        interrupt_deletion_after_restart(true);
+    });
 }
 
 #[test]
 fn power_loss_while_a_replayed_journal_takes_a_deletion_loses_nothing() {
-    interrupt_deletion_after_restart(false);
+    with_fixed_schedule(|| {
+        interrupt_deletion_after_restart(false);
+    });
 }
 
 fn interrupt_deletion_after_restart(is_journal_full: bool) {
@@ -217,94 +225,104 @@ fn crashed() -> PowerLoss {
 
 #[test]
 fn the_replay_of_a_deletion_can_be_interrupted_at_any_call() {
-    sweep_copies(&crashed(), 2, |disk, call| {
-        disk.cut_at(disk.calls() + call);
-        drop(builder(disk.clone()).open(ROOT));
+    with_fixed_schedule(|| {
+        sweep_copies(&crashed(), 2, |disk, call| {
+            disk.cut_at(disk.calls() + call);
+            drop(builder(disk.clone()).open(ROOT));
 
-        for loss in losses(call) {
-            let store = open(Arc::new(disk.after(loss)));
-            assert_eq!(offsets(&partition(&store, "jobs")), [4, 5], "{loss:?} at call {call}");
-        }
-        disk.is_off()
+            for loss in losses(call) {
+                let store = open(Arc::new(disk.after(loss)));
+                assert_eq!(offsets(&partition(&store, "jobs")), [4, 5], "{loss:?} at call {call}");
+            }
+            disk.is_off()
+        });
     });
 }
 
 #[test]
 fn a_deletion_waits_with_the_records_of_a_lost_segment() {
-    let disk = Arc::new(crashed());
-    let segment = Path::new("/data/jobs-0/00000000000000000000.log");
-    let bytes = disk.names().read(segment, 1 << 20).unwrap().unwrap();
-    disk.names().remove_dir_all("/data/jobs-0".as_ref()).unwrap();
+    with_fixed_schedule(|| {
+        let disk = Arc::new(crashed());
+        let segment = Path::new("/data/jobs-0/00000000000000000000.log");
+        let bytes = disk.names().read(segment, 1 << 20).unwrap().unwrap();
+        disk.names().remove_dir_all("/data/jobs-0".as_ref()).unwrap();
 
-    let store = open(disk.clone());
-    assert_eq!(store.topic("jobs").unwrap_err().kind(), ErrorKind::Corrupt);
-    store.close().unwrap();
-    assert!(!has_journal(&*disk));
+        let store = open(disk.clone());
+        assert_eq!(store.topic("jobs").unwrap_err().kind(), ErrorKind::Corrupt);
+        store.close().unwrap();
+        assert!(!has_journal(&*disk));
 
-    disk.names().create_dir_all(segment.parent().unwrap()).unwrap();
-    disk.names().write(segment, &bytes, true).unwrap();
-    assert_eq!(offsets(&partition(&open(disk), "jobs")), [4, 5]);
+        disk.names().create_dir_all(segment.parent().unwrap()).unwrap();
+        disk.names().write(segment, &bytes, true).unwrap();
+        assert_eq!(offsets(&partition(&open(disk), "jobs")), [4, 5]);
+    });
 }
 
 #[test]
 fn a_repair_applies_a_deletion_and_reports_a_damaged_one() {
-    for is_damaged in [false, true] {
-        let disk = Arc::new(crashed());
-        let journal = Path::new("/data/kseg-journal.0");
-        let mut bytes = disk.names().read(journal, 1 << 30).unwrap().unwrap();
-        let deletion = [&4_i64.to_be_bytes()[..], &4_i64.to_be_bytes(), &[0xff; 4]].concat();
-        let at = bytes.windows(deletion.len()).position(|window| window == deletion).unwrap();
+    with_fixed_schedule(|| {
+        for is_damaged in [false, true] {
+            let disk = Arc::new(crashed());
+            let journal = Path::new("/data/kseg-journal.0");
+            let mut bytes = disk.names().read(journal, 1 << 30).unwrap().unwrap();
+            let deletion = [&4_i64.to_be_bytes()[..], &4_i64.to_be_bytes(), &[0xff; 4]].concat();
+            let at = bytes.windows(deletion.len()).position(|window| window == deletion).unwrap();
 
-        if is_damaged {
-            // The offset becomes 5 in both places.
-            bytes[at + 7] ^= 1;
-            bytes[at + 15] ^= 1;
-            disk.names().write(journal, &bytes, true).unwrap();
-            assert_eq!(builder(disk.clone()).open(ROOT).unwrap_err().kind(), ErrorKind::Corrupt);
+            if is_damaged {
+                // The offset becomes 5 in both places.
+                bytes[at + 7] ^= 1;
+                bytes[at + 15] ^= 1;
+                disk.names().write(journal, &bytes, true).unwrap();
+                assert_eq!(builder(disk.clone()).open(ROOT).unwrap_err().kind(), ErrorKind::Corrupt);
+            }
+            Repair::new(disk.clone()).plan(ROOT.as_ref()).unwrap().apply().unwrap();
+
+            let expected = if is_damaged { 0..6 } else { 4..6 };
+            assert!(offsets(&partition(&open(disk), "jobs")).into_iter().eq(expected));
         }
-        Repair::new(disk.clone()).plan(ROOT.as_ref()).unwrap().apply().unwrap();
-
-        let expected = if is_damaged { 0..6 } else { 4..6 };
-        assert!(offsets(&partition(&open(disk), "jobs")).into_iter().eq(expected));
-    }
+    });
 }
 
 #[test]
 fn a_checkpoint_keeps_a_deletion_that_it_cannot_store() {
-    let disk = Arc::new(PowerLoss::new());
-    let faulty = Arc::new(Faulty::new(disk.clone()));
-    let store = builder(faulty.clone()).journal_size(SMALL).open(ROOT).unwrap();
-    let jobs = partition(&store, "jobs");
-    append(&jobs, 5);
-    faulty.inject(Fault::on(Call::WriteFile).under("/data/jobs-0/kseg-log-start").always().error(EACCES));
+    with_fixed_schedule(|| {
+        let disk = Arc::new(PowerLoss::new());
+        let faulty = Arc::new(Faulty::new(disk.clone()));
+        let store = builder(faulty.clone()).journal_size(SMALL).open(ROOT).unwrap();
+        let jobs = partition(&store, "jobs");
+        append(&jobs, 5);
+        faulty.inject(Fault::on(Call::WriteFile).under("/data/jobs-0/kseg-log-start").always().error(EACCES));
 
-    jobs.delete_before(3).unwrap();
-    (0..20).for_each(|_| append(&partition(&store, "other"), 1));
+        jobs.delete_before(3).unwrap();
+        (0..20).for_each(|_| append(&partition(&store, "other"), 1));
 
-    assert!(faulty.fired() > 0 && !has_start_file(&*disk, "jobs"));
-    assert_eq!(offsets(&partition(&open(Arc::new(disk.after(Loss::Everything))), "jobs")), [3, 4]);
-    assert!(store.close().is_err() && has_journal(&*disk));
-    assert_eq!(offsets(&partition(&open(disk), "jobs")), [3, 4]);
+        assert!(faulty.fired() > 0 && !has_start_file(&*disk, "jobs"));
+        assert_eq!(offsets(&partition(&open(Arc::new(disk.after(Loss::Everything))), "jobs")), [3, 4]);
+        assert!(store.close().is_err() && has_journal(&*disk));
+        assert_eq!(offsets(&partition(&open(disk), "jobs")), [3, 4]);
+    });
 }
 
 #[test]
 fn a_reader_finds_the_deletion_of_a_journal_that_has_replaced_another() {
-    // Readers share the index of a journal by its path, so this test has its own.
-    const PATH: &str = "/replaced";
-    let closed = Arc::new(PowerLoss::new());
-    let store = builder(closed.clone()).open(PATH).unwrap();
-    append(&partition(&store, "jobs"), 10);
-    store.close().unwrap();
+    with_fixed_schedule(|| {
+        // Readers share the index of a journal by its path, so this test has its own.
+        const PATH: &str = "/replaced";
+        let closed = Arc::new(PowerLoss::new());
+        let store = builder(closed.clone()).open(PATH).unwrap();
+        append(&partition(&store, "jobs"), 10);
+        store.close().unwrap();
 
-    // Both copies have the same topic id, and different journals.
-    for offset in [8, 3] {
-        let disk = Arc::new(closed.after(Loss::Nothing));
-        let store = builder(disk.clone()).open(PATH).unwrap();
-        let jobs = partition(&store, "jobs");
-        append(&jobs, 1);
-        jobs.delete_before(offset).unwrap();
+        // Both copies have the same topic id, and different journals.
+        for offset in [8, 3] {
+            let disk = Arc::new(closed.after(Loss::Nothing));
+            let store = builder(disk.clone()).open(PATH).unwrap();
+            let jobs = partition(&store, "jobs");
+            append(&jobs, 1);
+            jobs.delete_before(offset).unwrap();
 
-        let view = builder(disk).open_read_only(PATH).unwrap();
-        assert_eq!(view.topic("jobs").unwrap().partition(0).unwrap().start_offset().unwrap(), offset);
-    }
+            let view = builder(disk).open_read_only(PATH).unwrap();
+            assert_eq!(view.topic("jobs").unwrap().partition(0).unwrap().start_offset().unwrap(), offset);
+        }
+    });
 }

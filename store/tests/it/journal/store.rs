@@ -2,11 +2,11 @@
 
 use std::sync::Arc;
 
-use kseg_io_backends::{Call, Fault, Faulty, Loss, Metered, PowerLoss};
+use kseg_io_backends::{Backend, Call, Fault, Faulty, Loss, Metered, PowerLoss};
 use kseg_store::{Ack, Partition, Record, Result, Store, TopicConfig};
 
 use super::{ROOT, has_journal};
-use crate::topics::{builder, open};
+use crate::topics::{builder, open, settle, with_fixed_schedule};
 
 fn partitions(store: &Store) -> Vec<Partition> {
     let config = TopicConfig::new().partitions(3).set("segment.index.bytes", 120);
@@ -19,9 +19,11 @@ fn append_together(partitions: &[Partition]) -> Vec<Result<u64>> {
     acks.into_iter().map(|ack| ack.and_then(Ack::wait)).collect()
 }
 
-/// Appends until `done` returns true. The store's timer can split a group, so one round may not be enough.
-fn append_until(partitions: &[Partition], mut done: impl FnMut() -> bool) {
-    assert!((0..100).any(|_| append_together(partitions).iter().all(Result::is_ok) && done()));
+/// Commits a record to each partition, which creates the journal.
+fn start_journal(disk: &dyn Backend, partitions: &[Partition]) {
+    assert!(append_together(partitions).iter().all(Result::is_ok));
+    assert!(has_journal(disk));
+    settle();
 }
 
 fn ends(disk: &PowerLoss) -> Vec<u64> {
@@ -30,23 +32,28 @@ fn ends(disk: &PowerLoss) -> Vec<u64> {
 
 #[test]
 fn appends_to_several_partitions_share_one_sync() {
-    let disk = Arc::new(Metered::new(Arc::new(PowerLoss::new())));
-    append_until(&partitions(&open(disk.clone())), || {
-        let syncs = disk.tallies().into_iter().filter(|((call, _), _)| *call == Call::Flush);
+    with_fixed_schedule(|| {
+        let disk = Arc::new(Metered::new(Arc::new(PowerLoss::new())));
+        let partitions = partitions(&open(disk.clone()));
+        start_journal(&*disk, &partitions);
         disk.reset();
-        syncs.map(|(_, tally)| tally.calls).sum::<u64>() == 1
+        assert!(append_together(&partitions).iter().all(Result::is_ok));
+        let syncs = disk.tallies().into_iter().filter(|((call, _), _)| *call == Call::Flush);
+        assert_eq!(syncs.map(|(_, tally)| tally.calls).sum::<u64>(), 1);
     });
 }
 
 #[test]
 fn a_clean_close_leaves_no_journal() {
-    let disk = Arc::new(PowerLoss::new());
-    let store = open(disk.clone());
-    let partitions = partitions(&store);
-    append_until(&partitions, || has_journal(&*disk));
-    store.close().unwrap();
-    assert!(!has_journal(&disk.after(Loss::Everything)));
-    assert_eq!(ends(&disk), [partitions[0].end_offset(); 3]);
+    with_fixed_schedule(|| {
+        let disk = Arc::new(PowerLoss::new());
+        let store = open(disk.clone());
+        let partitions = partitions(&store);
+        start_journal(&*disk, &partitions);
+        store.close().unwrap();
+        assert!(!has_journal(&disk.after(Loss::Everything)));
+        assert_eq!(ends(&disk), [partitions[0].end_offset(); 3]);
+    });
 }
 
 #[test]
@@ -69,31 +76,35 @@ fn a_journal_size_of_zero_disables_the_journal() {
 
 #[test]
 fn a_partition_that_fails_in_a_group_fails_alone() {
-    let disk = Arc::new(PowerLoss::new());
-    let backend = Arc::new(Faulty::new(disk.clone()));
-    let partitions = partitions(&open(backend.clone()));
-    append_until(&partitions, || has_journal(&*disk));
-    let end = partitions[0].end_offset();
-    backend.inject(Fault::on(Call::Write).under("/data/t-1").always().error(Fault::ENOSPC));
-    // The records are durable, although they cannot reach their segment.
-    partitions[1].flush_to_segments().unwrap_err();
-    partitions[1].flush().unwrap();
-    let results = append_together(&partitions);
-    assert!(matches!(&results[..], [Ok(_), Err(_), Ok(_)]), "{results:?}");
-    assert_eq!(ends(&disk), [end + 1, end, end + 1]);
-    backend.clear();
-    append_until(&partitions, || true);
-    assert_eq!(ends(&disk), [end + 2, end + 1, end + 2]);
+    with_fixed_schedule(|| {
+        let disk = Arc::new(PowerLoss::new());
+        let backend = Arc::new(Faulty::new(disk.clone()));
+        let partitions = partitions(&open(backend.clone()));
+        start_journal(&*disk, &partitions);
+        let end = partitions[0].end_offset();
+        backend.inject(Fault::on(Call::Write).under("/data/t-1").always().error(Fault::ENOSPC));
+        // The records are durable, although they cannot reach their segment.
+        partitions[1].flush_to_segments().unwrap_err();
+        partitions[1].flush().unwrap();
+        let results = append_together(&partitions);
+        assert!(matches!(&results[..], [Ok(_), Err(_), Ok(_)]), "{results:?}");
+        assert_eq!(ends(&disk), [end + 1, end, end + 1]);
+        backend.clear();
+        assert!(append_together(&partitions).iter().all(Result::is_ok));
+        assert_eq!(ends(&disk), [end + 2, end + 1, end + 2]);
+    });
 }
 
 #[test]
 fn a_failed_journal_sync_acknowledges_nothing() {
-    let disk = Arc::new(PowerLoss::new());
-    let partitions = partitions(&open(disk.clone()));
-    append_until(&partitions, || has_journal(&*disk));
-    let end = partitions[0].end_offset();
-    disk.fail_sync(1);
-    assert!(append_together(&partitions).iter().all(Result::is_err));
-    assert!(partitions.iter().all(|partition| partition.end_offset() == end));
-    assert_eq!(ends(&disk), [end; 3]);
+    with_fixed_schedule(|| {
+        let disk = Arc::new(PowerLoss::new());
+        let partitions = partitions(&open(disk.clone()));
+        start_journal(&*disk, &partitions);
+        let end = partitions[0].end_offset();
+        disk.fail_sync(1);
+        assert!(append_together(&partitions).iter().all(Result::is_err));
+        assert!(partitions.iter().all(|partition| partition.end_offset() == end));
+        assert_eq!(ends(&disk), [end; 3]);
+    });
 }

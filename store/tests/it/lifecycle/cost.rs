@@ -1,11 +1,12 @@
 //! The I/O of a short run and of a new topic.
 
 use std::sync::Arc;
+use std::time::Duration;
 
 use kseg_io_backends::{Backend, Call, Metered};
 use kseg_store::TopicConfig;
 
-use crate::topics::{append, first, memory, open};
+use crate::topics::{append, first, memory, open, wait_for_clock, with_fixed_schedule};
 
 /// Opens the store, appends one record to `topic` and closes it.
 fn run(disk: &Arc<Metered>, topic: &str) {
@@ -17,18 +18,22 @@ fn run(disk: &Arc<Metered>, topic: &str) {
 
 #[test]
 fn a_run_with_one_append_takes_ten_syncs() {
-    let disk = Arc::new(Metered::new(memory()));
-    run(&disk, "t");
-    run(&disk, "t");
+    with_fixed_schedule(|| {
+        let disk = Arc::new(Metered::new(memory()));
+        run(&disk, "t");
+        // A later timestamp adds an entry to the time index, which takes a sync.
+        wait_for_clock(Duration::from_millis(1));
+        run(&disk, "t");
 
-    let syncs_of = |call| match call {
-        Call::Replace => 2,
-        Call::Flush | Call::SyncDir | Call::SyncFile | Call::WriteFile => 1,
-        _ => 0,
-    };
-    let tallies = disk.tallies();
-    let syncs: u64 = tallies.iter().map(|((call, _), tally)| syncs_of(*call) * tally.calls).sum();
-    assert_eq!(syncs, 10, "{tallies:?}");
+        let syncs_of = |call| match call {
+            Call::Replace => 2,
+            Call::Flush | Call::SyncDir | Call::SyncFile | Call::WriteFile => 1,
+            _ => 0,
+        };
+        let tallies = disk.tallies();
+        let syncs: u64 = tallies.iter().map(|((call, _), tally)| syncs_of(*call) * tally.calls).sum();
+        assert_eq!(syncs, 10, "{tallies:?}");
+    });
 }
 
 #[test]
@@ -43,9 +48,11 @@ fn short_runs_keep_the_manifest_small() {
 
 #[test]
 fn a_topic_with_one_record_only_creates_its_offset_index() {
-    let disk = Arc::new(Metered::new(memory()));
-    run(&disk, "t");
+    with_fixed_schedule(|| {
+        let disk = Arc::new(Metered::new(memory()));
+        run(&disk, "t");
 
-    let calls = [Call::Open, Call::SetLen, Call::Reserve, Call::Map, Call::Flush, Call::SyncFile];
-    assert_eq!(calls.map(|call| disk.calls(call, "index").calls), [1, 0, 0, 0, 0, 0]);
+        let calls = [Call::Open, Call::SetLen, Call::Reserve, Call::Map, Call::Flush, Call::SyncFile];
+        assert_eq!(calls.map(|call| disk.calls(call, "index").calls), [1, 0, 0, 0, 0, 0]);
+    });
 }

@@ -11,8 +11,9 @@ use kseg_store::{Backend, Durability, Record, TopicConfig};
 
 use crate::examples::in_child;
 use crate::scratch::scratch;
-use crate::topics::{first, memory, open};
+use crate::topics::{eventually, first, memory, open};
 
+/// The most threads of the pool. It has fewer if the limit on descriptors is low.
 const POOL_THREADS: usize = 64;
 const TIMEOUT: Duration = Duration::from_secs(30);
 
@@ -38,16 +39,14 @@ fn deleting_and_closing_need_no_free_pool_thread() {
         let (backend, write) = pausing(Call::Write, "/data/old-0");
         let store = open(backend);
         let [old, kept] = ["old", "kept"].map(|name| first(&store, name, TopicConfig::new()));
-        let full = Arc::new(Barrier::new(POOL_THREADS + 1));
-        for full in vec![full.clone(); POOL_THREADS] {
-            spawn_blocking(move || {
-                full.wait();
+        // Jobs start in order, so no later one gets a thread.
+        for _ in 0..POOL_THREADS {
+            spawn_blocking(|| {
                 loop {
                     thread::park();
                 }
             });
         }
-        full.wait();
         let running = old.append(Record::new(vec![0; 64 << 10])).unwrap();
         let running = thread::spawn(move || running.wait());
         write.wait();
@@ -55,9 +54,7 @@ fn deleting_and_closing_need_no_free_pool_thread() {
         let (done, ended) = mpsc::channel();
         thread::spawn(move || done.send(store.delete_topic("old").and_then(|()| store.close())));
         // The deletion has to find the write in progress.
-        while old.append(Record::new("")).is_ok() {
-            thread::sleep(Duration::from_millis(1));
-        }
+        eventually(|| old.append(Record::new("")).is_err());
         write.wait();
         ended.recv_timeout(TIMEOUT).unwrap().unwrap();
         assert_eq!((running.join().unwrap().unwrap(), queued.wait().unwrap()), (0, 0));
@@ -80,9 +77,7 @@ fn first_position_saves_during_a_deletion_leave_the_pool_free() {
         drop(old.append(Record::new(vec![0; 64 << 10])).unwrap());
         write.wait();
         let deletion = thread::spawn(move || store.delete_topic("old"));
-        while old.append(Record::new("")).is_ok() {
-            thread::sleep(Duration::from_millis(1));
-        }
+        eventually(|| old.append(Record::new("")).is_err());
         let names: Vec<_> = (0..2 * POOL_THREADS).map(|n| n.to_string()).collect();
         let mut saves: Vec<_> =
             names.iter().map(|name| Box::pin(kept.save_position_async(name, 0))).collect();
@@ -104,12 +99,15 @@ fn a_stalled_interval_flush_leaves_the_pool_free() {
         let (backend, sync) = pausing(Call::Flush, "/data/t-0/00000000000000000000.log");
         let store = open(backend);
         let config = TopicConfig::new().durability(Durability::Interval(Duration::from_millis(1)));
-        let partition = first(&store, "t", config);
+        let [partition, other] = ["t", "other"].map(|name| first(&store, name, config.clone()));
         partition.append(Record::new("")).unwrap().wait().unwrap();
         sync.wait();
         for _ in 0..2 * POOL_THREADS {
             partition.append(Record::new("")).unwrap().wait().unwrap();
-            thread::sleep(Duration::from_millis(3));
+            // A sync of the other partition shows that the interval has passed.
+            let syncs = store.stats().syncs;
+            other.append(Record::new("")).unwrap().wait().unwrap();
+            eventually(|| store.stats().syncs > syncs);
         }
         assert_pool_is_free();
         sync.wait();

@@ -13,7 +13,7 @@ use kseg_store::{Partition, Record, Result, Store, StoreBuilder, TopicConfig};
 
 use crate::losses::remove_evidence;
 use crate::sample::points;
-use crate::topics::builder;
+use crate::topics::{builder, with_fixed_schedule};
 
 const SEGMENT: &str = "t-0/00000000000000000000.log";
 const JOURNAL: &str = "kseg-journal.0";
@@ -50,24 +50,21 @@ fn lost_offsets(plan: &Plan) -> BTreeSet<u64> {
 
 impl Killed {
     fn after(commits: &[Commit]) -> Killed {
-        loop {
-            let live =
-                Killed { disk: Arc::new(PowerLoss::new()), root: "/data".into(), end: commits.len() as u64 };
-            let (_store, partition) = live.open().unwrap();
-            for (offset, commit) in (0..).zip(commits) {
-                let mut bytes = value(offset);
-                if let Flushed = commit {
-                    bytes.resize(70_000, 0);
-                }
-                partition.append(Record::new(bytes)).unwrap().wait().unwrap();
+        let live =
+            Killed { disk: Arc::new(PowerLoss::new()), root: "/data".into(), end: commits.len() as u64 };
+        let (_store, partition) = live.open().unwrap();
+        for (offset, commit) in (0..).zip(commits) {
+            let mut bytes = value(offset);
+            if let Flushed = commit {
+                bytes.resize(70_000, 0);
             }
-
-            // On a stalled machine, a checkpoint can give the file a new generation first.
-            let killed = Killed { disk: Arc::new(live.disk.after(Loss::Nothing)), ..live };
-            if killed.read(JOURNAL).get(19).is_none_or(|&generation| generation == 0) {
-                return killed;
-            }
+            partition.append(Record::new(bytes)).unwrap().wait().unwrap();
         }
+
+        let killed = Killed { disk: Arc::new(live.disk.after(Loss::Nothing)), ..live };
+        let generation = killed.read(JOURNAL).get(19).copied().unwrap_or(0);
+        assert_eq!(generation, 0, "a checkpoint came before the kill");
+        killed
     }
 
     fn read(&self, name: &str) -> Vec<u8> {
@@ -169,61 +166,73 @@ fn change_batch(commits: &[Commit], offset: i64, may_lose: Range<u64>) {
 
 #[test]
 fn a_damaged_batch_before_flushed_ones_is_restored_from_the_journal() {
-    change_batch(&[Journalled, Journalled, Flushed, Flushed], 0, 0..0);
-    change_batch(&[Flushed, Journalled, Flushed, Journalled], 1, 0..0);
+    with_fixed_schedule(|| {
+        change_batch(&[Journalled, Journalled, Flushed, Flushed], 0, 0..0);
+        change_batch(&[Flushed, Journalled, Flushed, Journalled], 1, 0..0);
+    });
 }
 
 #[test]
 fn flushed_batches_after_a_damaged_one_are_kept() {
-    change_batch(&[Flushed, Flushed, Flushed], 1, 1..2);
+    with_fixed_schedule(|| {
+        change_batch(&[Flushed, Flushed, Flushed], 1, 1..2);
+    });
 }
 
 #[test]
 fn journalled_records_after_a_damaged_batch_keep_their_offsets() {
-    change_batch(&[Flushed, Flushed, Journalled, Journalled], 1, 1..2);
-    change_batch(&[Journalled, Flushed, Flushed, Journalled], 1, 1..2);
+    with_fixed_schedule(|| {
+        change_batch(&[Flushed, Flushed, Journalled, Journalled], 1, 1..2);
+        change_batch(&[Journalled, Flushed, Flushed, Journalled], 1, 1..2);
+    });
 }
 
 #[test]
 fn a_replay_keeps_a_cut_file_with_offsets_that_it_did_not_restore() {
-    // Without its final zeros, the segment is smaller than the journalled batches. The damage looks like a power loss.
-    let killed = Killed::after(&[[Journalled; 60].as_slice(), &[Flushed]].concat());
-    killed.edit(SEGMENT, |bytes| bytes[..512].fill(0));
-    let damaged = killed.read(SEGMENT);
-    remove_evidence(&*killed.disk, "/data");
+    with_fixed_schedule(|| {
+        // Without its final zeros, the segment is smaller than the journalled batches. The damage looks like a power loss.
+        let killed = Killed::after(&[[Journalled; 60].as_slice(), &[Flushed]].concat());
+        killed.edit(SEGMENT, |bytes| bytes[..512].fill(0));
+        let damaged = killed.read(SEGMENT);
+        remove_evidence(&*killed.disk, "/data");
 
-    let (store, partition) = killed.open().unwrap();
-    assert_eq!(partition.end_offset(), 60);
-    assert!(store.recovery().to_string().contains(".log.cut"), "{}", store.recovery());
-    assert!(killed.read(&format!("{SEGMENT}.cut")) == damaged);
+        let (store, partition) = killed.open().unwrap();
+        assert_eq!(partition.end_offset(), 60);
+        assert!(store.recovery().to_string().contains(".log.cut"), "{}", store.recovery());
+        assert!(killed.read(&format!("{SEGMENT}.cut")) == damaged);
+    });
 }
 
 #[test]
 fn journalled_records_wait_until_a_lost_segment_is_back() {
-    let killed = Killed::after(&[Journalled, Flushed, Journalled, Journalled]);
-    let segment = killed.read(SEGMENT);
-    killed.remove(SEGMENT);
+    with_fixed_schedule(|| {
+        let killed = Killed::after(&[Journalled, Flushed, Journalled, Journalled]);
+        let segment = killed.read(SEGMENT);
+        killed.remove(SEGMENT);
 
-    for _ in 0..2 {
-        assert!(killed.open().unwrap_err().to_string().contains("kseg repair"));
-        assert!(!killed.read(&killed.pending()).is_empty());
-    }
+        for _ in 0..2 {
+            assert!(killed.open().unwrap_err().to_string().contains("kseg repair"));
+            assert!(!killed.read(&killed.pending()).is_empty());
+        }
 
-    killed.edit(SEGMENT, |bytes| *bytes = segment);
-    assert_eq!(killed.missing(&killed.open().unwrap().1), [0; 0]);
+        killed.edit(SEGMENT, |bytes| *bytes = segment);
+        assert_eq!(killed.missing(&killed.open().unwrap().1), [0; 0]);
+    });
 }
 
 #[test]
 fn repair_keeps_the_journalled_records_of_a_lost_segment_or_folder() {
-    for (name, opens_first) in [(SEGMENT, false), (SEGMENT, true), ("t-0", false), ("t-0", true)] {
-        let killed = Killed::after(&[Flushed, Journalled, Flushed, Journalled]);
-        killed.remove(name);
+    with_fixed_schedule(|| {
+        for (name, opens_first) in [(SEGMENT, false), (SEGMENT, true), ("t-0", false), ("t-0", true)] {
+            let killed = Killed::after(&[Flushed, Journalled, Flushed, Journalled]);
+            killed.remove(name);
 
-        if opens_first {
-            killed.open().unwrap_err();
+            if opens_first {
+                killed.open().unwrap_err();
+            }
+            assert_eq!(killed.repair(), [0, 2], "{name}");
         }
-        assert_eq!(killed.repair(), [0, 2], "{name}");
-    }
+    });
 }
 
 /// Returns a store with segments at offsets 0, 15 and 30. The journal has the second record of each.
@@ -233,113 +242,135 @@ fn three_segments() -> Killed {
 
 #[test]
 fn repair_keeps_the_journalled_records_of_any_of_several_segments() {
-    for (base, opens_first) in [(0, false), (15, false), (15, true), (30, false), (30, true)] {
-        let killed = three_segments();
-        killed.remove(&format!("t-0/{base:020}.log"));
+    with_fixed_schedule(|| {
+        for (base, opens_first) in [(0, false), (15, false), (15, true), (30, false), (30, true)] {
+            let killed = three_segments();
+            killed.remove(&format!("t-0/{base:020}.log"));
 
-        if opens_first {
-            killed.open().unwrap_err();
+            if opens_first {
+                killed.open().unwrap_err();
+            }
+            let flushed = (base..killed.end.min(base + 15)).filter(|offset| offset % 15 != 1);
+            assert_eq!(killed.repair(), Vec::from_iter(flushed), "opened first: {opens_first}");
         }
-        let flushed = (base..killed.end.min(base + 15)).filter(|offset| offset % 15 != 1);
-        assert_eq!(killed.repair(), Vec::from_iter(flushed), "opened first: {opens_first}");
-    }
+    });
 }
 
 #[test]
 fn segments_after_a_damaged_batch_are_kept() {
-    let killed = three_segments();
-    killed.edit(SEGMENT, |bytes| bytes[killed.position(14) + 100] ^= 1);
+    with_fixed_schedule(|| {
+        let killed = three_segments();
+        killed.edit(SEGMENT, |bytes| bytes[killed.position(14) + 100] ^= 1);
 
-    remove_evidence(&*killed.disk, "/data");
-    killed.open().unwrap_err();
-    assert_eq!(killed.repair(), [14]);
+        remove_evidence(&*killed.disk, "/data");
+        killed.open().unwrap_err();
+        assert_eq!(killed.repair(), [14]);
+    });
 }
 
 #[test]
 fn repair_loses_only_the_damaged_batch_of_a_pending_file() {
-    let killed = Killed::after(&[Flushed, Journalled, Journalled, Journalled]);
-    killed.remove(SEGMENT);
-    killed.open().unwrap_err();
+    with_fixed_schedule(|| {
+        let killed = Killed::after(&[Flushed, Journalled, Journalled, Journalled]);
+        killed.remove(SEGMENT);
+        killed.open().unwrap_err();
 
-    killed.edit(&killed.pending(), |bytes| bytes[40 + 70] ^= 1);
-    assert_eq!(killed.repair(), [0, 1]);
+        killed.edit(&killed.pending(), |bytes| bytes[40 + 70] ^= 1);
+        assert_eq!(killed.repair(), [0, 1]);
+    });
 }
 
 #[test]
 fn repair_loses_only_the_damaged_frame() {
-    for (frame, byte) in (0..3).flat_map(|frame| [3, 26, 40, 140].map(|byte| (frame, byte))) {
-        let killed = Killed::after(&[Journalled; 3]);
-        killed.edit(JOURNAL, |bytes| bytes[(frame + 1) * FRAME + byte] ^= 1);
+    with_fixed_schedule(|| {
+        for (frame, byte) in (0..3).flat_map(|frame| [3, 26, 40, 140].map(|byte| (frame, byte))) {
+            let killed = Killed::after(&[Journalled; 3]);
+            killed.edit(JOURNAL, |bytes| bytes[(frame + 1) * FRAME + byte] ^= 1);
 
-        let report = Verifier::new(&*killed.disk).directory(&killed.root).unwrap();
-        assert!(report.findings.iter().any(|finding| finding.problem == Problem::JournalDamage));
-        assert_eq!(killed.repair(), [frame as u64], "byte {byte}");
-    }
+            let report = Verifier::new(&*killed.disk).directory(&killed.root).unwrap();
+            assert!(report.findings.iter().any(|finding| finding.problem == Problem::JournalDamage));
+            assert_eq!(killed.repair(), [frame as u64], "byte {byte}");
+        }
+    });
 }
 
 #[test]
 fn truncate_corrupt_skips_a_destroyed_frame() {
-    let killed = Killed::after(&[Journalled; 3]);
-    killed.edit(JOURNAL, |bytes| bytes[2 * FRAME..3 * FRAME].fill(0));
-    let damaged = killed.read(JOURNAL);
-    killed.open().unwrap_err();
+    with_fixed_schedule(|| {
+        let killed = Killed::after(&[Journalled; 3]);
+        killed.edit(JOURNAL, |bytes| bytes[2 * FRAME..3 * FRAME].fill(0));
+        let damaged = killed.read(JOURNAL);
+        killed.open().unwrap_err();
 
-    let (store, partition) = killed.open_with(builder(killed.disk.clone()).truncate_corrupt(true)).unwrap();
-    let report = store.recovery().to_string();
-    assert!(report.contains("damaged at position 8192") && report.contains("1 to 1 are lost"), "{report}");
-    assert_eq!(killed.missing(&partition), [1]);
-    assert!(killed.read("kseg-journal.0.cut") == damaged);
+        let (store, partition) =
+            killed.open_with(builder(killed.disk.clone()).truncate_corrupt(true)).unwrap();
+        let report = store.recovery().to_string();
+        assert!(
+            report.contains("damaged at position 8192") && report.contains("1 to 1 are lost"),
+            "{report}"
+        );
+        assert_eq!(killed.missing(&partition), [1]);
+        assert!(killed.read("kseg-journal.0.cut") == damaged);
+    });
 }
 
 #[test]
 fn an_open_reports_and_saves_a_damaged_last_frame() {
-    assert_eq!(Killed::after(&[Journalled; 3]).open().unwrap().0.recovery().to_string(), "");
+    with_fixed_schedule(|| {
+        assert_eq!(Killed::after(&[Journalled; 3]).open().unwrap().0.recovery().to_string(), "");
 
-    for byte in [0, 15, 16, 24, 27, 28, 35, 40, 140] {
-        let killed = Killed::after(&[Journalled; 3]);
-        killed.edit(JOURNAL, |bytes| bytes[3 * FRAME + byte] ^= 1);
-        let damaged = killed.read(JOURNAL);
+        for byte in [0, 15, 16, 24, 27, 28, 35, 40, 140] {
+            let killed = Killed::after(&[Journalled; 3]);
+            killed.edit(JOURNAL, |bytes| bytes[3 * FRAME + byte] ^= 1);
+            let damaged = killed.read(JOURNAL);
 
-        let (store, partition) = killed.open().unwrap();
-        let [frame, offsets] = &store.recovery().warnings[..] else { panic!("{}", store.recovery()) };
-        assert_eq!(offsets, "t-0: the records at offsets 2 to 2 are lost");
-        assert_eq!(killed.missing(&partition), [2]);
+            let (store, partition) = killed.open().unwrap();
+            let [frame, offsets] = &store.recovery().warnings[..] else { panic!("{}", store.recovery()) };
+            assert_eq!(offsets, "t-0: the records at offsets 2 to 2 are lost");
+            assert_eq!(killed.missing(&partition), [2]);
 
-        let (_, saved) = frame.split_once("saved to ").unwrap();
-        assert!(killed.read(saved) == damaged[3 * FRAME..4 * FRAME]);
-    }
+            let (_, saved) = frame.split_once("saved to ").unwrap();
+            assert!(killed.read(saved) == damaged[3 * FRAME..4 * FRAME]);
+        }
+    });
 }
 
 #[test]
 fn an_open_reuses_no_offset_of_a_last_frame_that_it_cannot_decode() {
-    let killed = Killed::after(&[Journalled; 3]);
-    killed.edit(JOURNAL, |bytes| bytes[3 * FRAME + 40..][..80].fill(0xff));
+    with_fixed_schedule(|| {
+        let killed = Killed::after(&[Journalled; 3]);
+        killed.edit(JOURNAL, |bytes| bytes[3 * FRAME + 40..][..80].fill(0xff));
 
-    let (store, partition) = killed.open().unwrap();
-    assert!(store.recovery().to_string().contains("offsets 2 to 2 are lost"), "{}", store.recovery());
-    assert_eq!(killed.missing(&partition), [2]);
+        let (store, partition) = killed.open().unwrap();
+        assert!(store.recovery().to_string().contains("offsets 2 to 2 are lost"), "{}", store.recovery());
+        assert_eq!(killed.missing(&partition), [2]);
+    });
 }
 
 #[test]
 fn a_journal_that_lacks_its_last_frames_is_reported_with_their_offsets() {
-    for kept in 1..4 {
-        let killed = Killed::after(&[Journalled; 4]);
-        killed.edit(JOURNAL, |bytes| bytes[(kept + 1) * FRAME..].fill(0));
+    with_fixed_schedule(|| {
+        for kept in 1..4 {
+            let killed = Killed::after(&[Journalled; 4]);
+            killed.edit(JOURNAL, |bytes| bytes[(kept + 1) * FRAME..].fill(0));
 
-        assert!(killed.open().unwrap_err().to_string().contains("kseg repair"));
-        assert_eq!(killed.repair(), Vec::from_iter(kept as u64..4));
-    }
+            assert!(killed.open().unwrap_err().to_string().contains("kseg repair"));
+            assert_eq!(killed.repair(), Vec::from_iter(kept as u64..4));
+        }
+    });
 }
 
 #[test]
 fn the_offsets_of_a_lost_journal_are_reported_and_not_reused() {
-    for files in [&[JOURNAL][..], &[JOURNAL, "kseg-journal.1"]] {
-        let killed = Killed::after(&[Journalled, Flushed, Journalled, Journalled]);
-        for file in files {
-            killed.remove(file);
-        }
+    with_fixed_schedule(|| {
+        for files in [&[JOURNAL][..], &[JOURNAL, "kseg-journal.1"]] {
+            let killed = Killed::after(&[Journalled, Flushed, Journalled, Journalled]);
+            for file in files {
+                killed.remove(file);
+            }
 
-        killed.open().unwrap_err();
-        assert_eq!(killed.repair(), [2, 3]);
-    }
+            killed.open().unwrap_err();
+            assert_eq!(killed.repair(), [2, 3]);
+        }
+    });
 }

@@ -13,7 +13,7 @@ use crate::kill::{CHILD, run_and_kill, start_child};
 use crate::real_store;
 use crate::sample::{share, size};
 use crate::sweep::{simulated_disk, sweep};
-use crate::topics::builder;
+use crate::topics::{builder, settle, with_fixed_schedule};
 
 fn topics(store: &Store) -> Result<[Partition; 3]> {
     // Small indexes make the segments roll.
@@ -85,24 +85,27 @@ fn open_simulated(disk: Arc<dyn kseg_io_backends::Backend>) -> Result<Store> {
 
 #[test]
 fn a_replay_never_applies_half_of_an_unsynced_transaction() {
-    sweep(0.., 4, |call| {
-        let disk = Arc::new(simulated_disk());
-        let store = open_simulated(disk.clone()).unwrap();
-        process(&store, drop).unwrap();
-        let [_, left, right] = topics(&store).unwrap();
-        // The entry stays in the page cache, where the replay finds it.
-        disk.fail_sync(1);
-        super::to_all(&store, &[left.clone(), right.clone()], "v").unwrap().wait().unwrap_err();
-        drop((store, left, right));
-        disk.cut_at(disk.calls() + call);
-        let reopened = open_simulated(disk.clone());
-        let store = open_simulated(Arc::new(disk.after(Loss::Everything))).unwrap();
-        let [_, left, right] = topics(&store).unwrap();
-        assert_eq!(values(&left), values(&right), "call {call}");
-        if reopened.is_ok() {
-            assert_eq!(values(&left), ["0", "1", "v"]);
-            return false;
-        }
-        true
+    with_fixed_schedule(|| {
+        sweep(0.., 4, |call| {
+            let disk = Arc::new(simulated_disk());
+            let store = open_simulated(disk.clone()).unwrap();
+            process(&store, drop).unwrap();
+            let [_, left, right] = topics(&store).unwrap();
+            settle();
+            // The entry stays in the page cache, where the replay finds it.
+            disk.fail_sync(1);
+            super::to_all(&store, &[left.clone(), right.clone()], "v").unwrap().wait().unwrap_err();
+            drop((store, left, right));
+            disk.cut_at(disk.calls() + call);
+            let reopened = open_simulated(disk.clone());
+            let store = open_simulated(Arc::new(disk.after(Loss::Everything))).unwrap();
+            let [_, left, right] = topics(&store).unwrap();
+            assert_eq!(values(&left), values(&right), "call {call}");
+            if reopened.is_ok() {
+                assert_eq!(values(&left), ["0", "1", "v"]);
+                return false;
+            }
+            true
+        });
     });
 }

@@ -10,7 +10,7 @@ use super::{memory, open, to_all, values};
 use crate::limits::with_descriptors;
 use crate::real_store;
 use crate::sweep::simulated_disk;
-use crate::topics::{DAY, builder, first, simulated};
+use crate::topics::{DAY, builder, first, simulated, with_fixed_schedule};
 
 #[test]
 fn a_transaction_that_has_become_invalid_fails_alone() {
@@ -87,58 +87,64 @@ fn commit_with_few_descriptors(dir: &std::path::Path) {
 
 #[test]
 fn a_transaction_opens_no_segment() {
-    let faulty = Arc::new(Faulty::new(memory()));
-    let (store, partitions) = open(faulty.clone(), 3);
-    to_all(&store, &partitions, "first").unwrap().wait().unwrap();
-    partitions.iter().for_each(|partition| partition.flush_to_segments().unwrap());
-    (0..3).for_each(|_| store.run_maintenance().unwrap());
-    faulty.inject(Fault::on(Call::Open).always().error(Fault::EMFILE));
-    assert_eq!(to_all(&store, &partitions, "second").unwrap().wait().unwrap(), 1);
-    assert_eq!(partitions[2].get(1).unwrap().unwrap().value(), Some(&b"second"[..]));
-    faulty.clear();
-    store.close().unwrap();
+    with_fixed_schedule(|| {
+        let faulty = Arc::new(Faulty::new(memory()));
+        let (store, partitions) = open(faulty.clone(), 3);
+        to_all(&store, &partitions, "first").unwrap().wait().unwrap();
+        partitions.iter().for_each(|partition| partition.flush_to_segments().unwrap());
+        (0..3).for_each(|_| store.run_maintenance().unwrap());
+        faulty.inject(Fault::on(Call::Open).always().error(Fault::EMFILE));
+        assert_eq!(to_all(&store, &partitions, "second").unwrap().wait().unwrap(), 1);
+        assert_eq!(partitions[2].get(1).unwrap().unwrap().value(), Some(&b"second"[..]));
+        faulty.clear();
+        store.close().unwrap();
+    });
 }
 
 #[test]
 fn a_transaction_that_the_journal_has_no_space_for_is_never_replayed() {
-    for space in [0, 50, 200, 4000] {
-        let disk = Arc::new(simulated_disk());
-        let faulty = Arc::new(Faulty::new(disk.clone()));
-        let (store, partitions) = open(faulty.clone(), 2);
-        to_all(&store, &partitions, "first").unwrap().wait().unwrap();
-        faulty.set_space(Some(space));
-        let mut expected = vec!["first"];
-        match to_all(&store, &partitions, "second").unwrap().wait() {
-            Ok(_) => expected.push("second"),
-            Err(error) => assert_eq!(error.kind(), ErrorKind::DiskFull, "{error}"),
+    with_fixed_schedule(|| {
+        for space in [0, 50, 200, 4000] {
+            let disk = Arc::new(simulated_disk());
+            let faulty = Arc::new(Faulty::new(disk.clone()));
+            let (store, partitions) = open(faulty.clone(), 2);
+            to_all(&store, &partitions, "first").unwrap().wait().unwrap();
+            faulty.set_space(Some(space));
+            let mut expected = vec!["first"];
+            match to_all(&store, &partitions, "second").unwrap().wait() {
+                Ok(_) => expected.push("second"),
+                Err(error) => assert_eq!(error.kind(), ErrorKind::DiskFull, "{error}"),
+            }
+            let check = |expected: &[&str]| {
+                let (recovered, partitions) = open(Arc::new(disk.after(Loss::Nothing)), 2);
+                assert_eq!(recovered.recovery().to_string(), "");
+                assert!(partitions.iter().all(|partition| values(partition) == expected), "{space}");
+            };
+            check(&expected);
+            faulty.set_space(None);
+            to_all(&store, &partitions, "last").unwrap().wait().unwrap();
+            expected.push("last");
+            check(&expected);
         }
-        let check = |expected: &[&str]| {
-            let (recovered, partitions) = open(Arc::new(disk.after(Loss::Nothing)), 2);
-            assert_eq!(recovered.recovery().to_string(), "");
-            assert!(partitions.iter().all(|partition| values(partition) == expected), "{space}");
-        };
-        check(&expected);
-        faulty.set_space(None);
-        to_all(&store, &partitions, "last").unwrap().wait().unwrap();
-        expected.push("last");
-        check(&expected);
-    }
+    });
 }
 
 #[test]
 fn a_journal_that_was_cut_short_is_refused() {
-    let disk = Arc::new(PowerLoss::new());
-    let (store, partitions) = open(disk.clone(), 2);
-    for _ in 0..30 {
-        to_all(&store, &partitions, "value").unwrap().wait().unwrap();
-    }
-    let (found, path) = (Arc::new(disk.after(Loss::Everything)), "/data/kseg-journal.0".as_ref());
-    let bytes = found.names().read(path, 1 << 30).unwrap().unwrap();
-    found.names().write(path, &bytes[..11 * 4096 + 1000], true).unwrap();
-    let error = builder(found).open("/data").unwrap_err();
-    assert_eq!(error.kind(), ErrorKind::Corrupt);
-    assert!(
-        error.to_string().starts_with("/data/kseg-journal.0: the journal is damaged at position 45056"),
-        "{error}"
-    );
+    with_fixed_schedule(|| {
+        let disk = Arc::new(PowerLoss::new());
+        let (store, partitions) = open(disk.clone(), 2);
+        for _ in 0..30 {
+            to_all(&store, &partitions, "value").unwrap().wait().unwrap();
+        }
+        let (found, path) = (Arc::new(disk.after(Loss::Everything)), "/data/kseg-journal.0".as_ref());
+        let bytes = found.names().read(path, 1 << 30).unwrap().unwrap();
+        found.names().write(path, &bytes[..11 * 4096 + 1000], true).unwrap();
+        let error = builder(found).open("/data").unwrap_err();
+        assert_eq!(error.kind(), ErrorKind::Corrupt);
+        assert!(
+            error.to_string().starts_with("/data/kseg-journal.0: the journal is damaged at position 45056"),
+            "{error}"
+        );
+    });
 }

@@ -12,7 +12,7 @@ use kseg_store::{Durability, ErrorKind};
 use parking_lot::Mutex;
 
 use super::*;
-use crate::topics::simulated;
+use crate::topics::{simulated, with_fixed_schedule};
 
 /// The positions of the last bytes of two fields in a batch.
 const BASE_OFFSET: usize = 7;
@@ -224,13 +224,15 @@ fn unclaimed_jobs(journal_size: u64) -> Arc<PowerLoss> {
 
 #[test]
 fn a_changed_id_of_an_unclaimed_folder_drops_no_journalled_record() {
-    let disk = unclaimed_jobs(1 << 20);
-    let path = Path::new("/data/jobs-0/partition.metadata");
-    let mut bytes = disk.names().read(path, u64::MAX).unwrap().unwrap();
-    bytes[30] = if bytes[30] == b'a' { b'b' } else { b'a' };
-    disk.names().write(path, &bytes, true).unwrap();
+    with_fixed_schedule(|| {
+        let disk = unclaimed_jobs(1 << 20);
+        let path = Path::new("/data/jobs-0/partition.metadata");
+        let mut bytes = disk.names().read(path, u64::MAX).unwrap().unwrap();
+        bytes[30] = if bytes[30] == b'a' { b'b' } else { b'a' };
+        disk.names().write(path, &bytes, true).unwrap();
 
-    assert_eq!(offsets(&first(&open_repairing(&disk), "jobs")), [0, 1, 2]);
+        assert_eq!(offsets(&first(&open_repairing(&disk), "jobs")), [0, 1, 2]);
+    });
 }
 
 #[test]
@@ -300,32 +302,34 @@ fn a_save_rebuilds_the_copy_of_the_positions_that_it_cannot_find() {
 
 #[test]
 fn a_reader_does_not_end_before_records_that_move_to_a_pending_file() {
-    for (is_early, is_in_folder) in [(false, false), (true, false), (false, true)] {
-        let disk = closed_store(rolling(), |_| {});
-        let store = open(&disk);
-        append(&first(&store, "jobs"), 3);
-        let disk = killed(&disk);
-        if is_early {
-            remove_segment(&disk, 1);
-        }
+    with_fixed_schedule(|| {
+        for (is_early, is_in_folder) in [(false, false), (true, false), (false, true)] {
+            let disk = closed_store(rolling(), |_| {});
+            let store = open(&disk);
+            append(&first(&store, "jobs"), 3);
+            let disk = killed(&disk);
+            if is_early {
+                remove_segment(&disk, 1);
+            }
 
-        let mut reader = Log::open_read_only("/data/jobs-0".as_ref(), disk.clone()).unwrap();
-        reader.seek(Offset::new(40)).unwrap();
-        if !is_early {
-            remove_segment(&disk, 1);
-        }
-        drop(open(&disk));
+            let mut reader = Log::open_read_only("/data/jobs-0".as_ref(), disk.clone()).unwrap();
+            reader.seek(Offset::new(40)).unwrap();
+            if !is_early {
+                remove_segment(&disk, 1);
+            }
+            drop(open(&disk));
 
-        let (parked, _) = files(&*disk, ROOT, "pending.").pop().unwrap();
-        if is_in_folder {
-            disk.names().rename(&parked, "/data/jobs-0/kseg-journal-pending".as_ref()).unwrap();
-        }
+            let (parked, _) = files(&*disk, ROOT, "pending.").pop().unwrap();
+            if is_in_folder {
+                disk.names().rename(&parked, "/data/jobs-0/kseg-journal-pending".as_ref()).unwrap();
+            }
 
-        assert!(matches!(reader.log_end_offset(), Err(ReadError::ReplayNeeded { .. })));
-        let last = std::iter::repeat_with(|| reader.next_event().map(|event| event.is_some()))
-            .find(|read| !matches!(read, Ok(true)));
-        assert!(matches!(last, Some(Err(ReadError::ReplayNeeded { .. }))), "{last:?}");
-    }
+            assert!(matches!(reader.log_end_offset(), Err(ReadError::ReplayNeeded { .. })));
+            let last = std::iter::repeat_with(|| reader.next_event().map(|event| event.is_some()))
+                .find(|read| !matches!(read, Ok(true)));
+            assert!(matches!(last, Some(Err(ReadError::ReplayNeeded { .. }))), "{last:?}");
+        }
+    });
 }
 
 #[test]

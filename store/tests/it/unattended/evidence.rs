@@ -12,6 +12,7 @@ use kseg_log::{Log, LogDir, LogDirOptions, TopicPartition};
 use kseg_store::ErrorKind;
 
 use super::*;
+use crate::topics::{settle, with_fixed_schedule};
 
 const TOPICS: &str = "/data/kseg-topics.json";
 const MANIFEST: &str = "/data/kseg-manifest";
@@ -26,34 +27,36 @@ fn unsealed(disk: &PowerLoss) -> Arc<PowerLoss> {
 
 #[test]
 fn a_recovery_that_fails_on_a_full_disk_hides_no_loss() {
-    let disk = Arc::new(PowerLoss::new());
-    let store = builder(disk.clone()).journal_size(0).open(ROOT).unwrap();
-    append(&first(&store, "jobs"), 40);
-    let crashed = killed(&disk);
-    flip(&crashed, 30, VALUE);
+    with_fixed_schedule(|| {
+        let disk = Arc::new(PowerLoss::new());
+        let store = builder(disk.clone()).journal_size(0).open(ROOT).unwrap();
+        append(&first(&store, "jobs"), 40);
+        let crashed = killed(&disk);
+        flip(&crashed, 30, VALUE);
 
-    for replacements in 0..4 {
-        let disk = killed(&crashed);
-        let count = AtomicU64::new(0);
-        let full = Faulty::with_rule(disk.clone(), move |call, path, _| {
-            let is_manifest = path.file_stem().is_some_and(|stem| stem == "kseg-manifest");
-            let is_new_file = is_manifest && matches!(call, Call::Replace | Call::WriteFile);
-            (is_new_file && count.fetch_add(1, Ordering::Relaxed) >= replacements)
-                .then(|| Fault::on_any().error(Fault::ENOSPC))
-        });
-        let full = Arc::new(full);
+        for replacements in 0..4 {
+            let disk = killed(&crashed);
+            let count = AtomicU64::new(0);
+            let full = Faulty::with_rule(disk.clone(), move |call, path, _| {
+                let is_manifest = path.file_stem().is_some_and(|stem| stem == "kseg-manifest");
+                let is_new_file = is_manifest && matches!(call, Call::Replace | Call::WriteFile);
+                (is_new_file && count.fetch_add(1, Ordering::Relaxed) >= replacements)
+                    .then(|| Fault::on_any().error(Fault::ENOSPC))
+            });
+            let full = Arc::new(full);
 
-        // The second open finds no seal, and empties the manifest.
-        for _ in 0..2 {
-            drop(builder(full.clone()).truncate_corrupt(true).open(ROOT));
-            disk.names().remove("/data/kseg-topics.changes".as_ref()).unwrap();
+            // The second open finds no seal, and empties the manifest.
+            for _ in 0..2 {
+                drop(builder(full.clone()).truncate_corrupt(true).open(ROOT));
+                disk.names().remove("/data/kseg-topics.changes".as_ref()).unwrap();
+            }
+
+            let store = open_repairing(&killed(&disk));
+            let mut known = [offsets(&first(&store, "jobs")), lost_offsets(&store)].concat();
+            known.sort_unstable();
+            assert_eq!(known, all_but(0..0), "after {replacements} replacements");
         }
-
-        let store = open_repairing(&killed(&disk));
-        let mut known = [offsets(&first(&store, "jobs")), lost_offsets(&store)].concat();
-        known.sort_unstable();
-        assert_eq!(known, all_but(0..0), "after {replacements} replacements");
-    }
+    });
 }
 
 #[test]
@@ -78,23 +81,26 @@ fn a_changed_limit_is_reported_without_the_claims_of_the_manifest() {
 
 #[test]
 fn an_interrupted_recovery_from_a_failed_sync_needs_no_remount() {
-    let disk = Arc::new(PowerLoss::new());
-    let store = builder(disk.clone()).journal_size(0).open(ROOT).unwrap();
-    append(&first(&store, "jobs"), 3);
-    disk.fail_sync(1);
-    first(&store, "jobs").append(Record::new([1; 10_000])).unwrap().wait().unwrap_err();
-    drop(store);
+    with_fixed_schedule(|| {
+        let disk = Arc::new(PowerLoss::new());
+        let store = builder(disk.clone()).journal_size(0).open(ROOT).unwrap();
+        append(&first(&store, "jobs"), 3);
+        settle();
+        disk.fail_sync(1);
+        first(&store, "jobs").append(Record::new([1; 10_000])).unwrap().wait().unwrap_err();
+        drop(store);
 
-    let faulty = Arc::new(Faulty::new(disk.clone()));
-    faulty.inject(Fault::on(Call::Write).under(FIRST_SEGMENT).always().error(Fault::ENOSPC));
-    builder(faulty).open(ROOT).unwrap_err();
-    let markers = files(&*disk, ROOT, "kseg-evicting");
-    assert_eq!(markers, [("/data/jobs-0/kseg-evicting.00000000000000000000.log.813".into(), 0)]);
+        let faulty = Arc::new(Faulty::new(disk.clone()));
+        faulty.inject(Fault::on(Call::Write).under(FIRST_SEGMENT).always().error(Fault::ENOSPC));
+        builder(faulty).open(ROOT).unwrap_err();
+        let markers = files(&*disk, ROOT, "kseg-evicting");
+        assert_eq!(markers, [("/data/jobs-0/kseg-evicting.00000000000000000000.log.813".into(), 0)]);
 
-    let store = open(&disk);
-    assert_eq!(append(&first(&store, "jobs"), 1), 3);
-    assert_eq!(files(&*disk, ROOT, "kseg-evicting"), []);
-    assert_eq!(offsets(&first(&open(&Arc::new(disk.after(Loss::Everything))), "jobs")), [0, 1, 2, 3]);
+        let store = open(&disk);
+        assert_eq!(append(&first(&store, "jobs"), 1), 3);
+        assert_eq!(files(&*disk, ROOT, "kseg-evicting"), []);
+        assert_eq!(offsets(&first(&open(&Arc::new(disk.after(Loss::Everything))), "jobs")), [0, 1, 2, 3]);
+    });
 }
 
 #[test]
@@ -117,27 +123,29 @@ fn a_repair_does_not_report_expired_records_as_lost() {
 
 #[test]
 fn an_append_that_lacks_a_descriptor_is_stored_only_if_it_succeeds() {
-    for call in [Call::SyncDir, Call::SyncFile, Call::Open] {
-        let disk = closed_store(rolling(), |_| {});
-        let faulty = Arc::new(Faulty::new(disk.clone()));
-        let store = builder(faulty.clone()).journal_size(0).open(ROOT).unwrap();
-        let jobs = first(&store, "jobs");
-        let mut last = append(&jobs, 1);
+    with_fixed_schedule(|| {
+        for call in [Call::SyncDir, Call::SyncFile, Call::Open] {
+            let disk = closed_store(rolling(), |_| {});
+            let faulty = Arc::new(Faulty::new(disk.clone()));
+            let store = builder(faulty.clone()).journal_size(0).open(ROOT).unwrap();
+            let jobs = first(&store, "jobs");
+            let mut last = append(&jobs, 1);
 
-        faulty.inject(Fault::on(call).always().error(Fault::EMFILE));
-        for _ in 0..20 {
-            match jobs.append(Record::new([0; 600])).and_then(|ack| ack.wait()) {
-                Ok(offset) => last = offset,
-                Err(error) => assert_eq!(error.kind(), ErrorKind::ProcessLimit, "{error}"),
+            faulty.inject(Fault::on(call).always().error(Fault::EMFILE));
+            for _ in 0..20 {
+                match jobs.append(Record::new([0; 600])).and_then(|ack| ack.wait()) {
+                    Ok(offset) => last = offset,
+                    Err(error) => assert_eq!(error.kind(), ErrorKind::ProcessLimit, "{error}"),
+                }
             }
-        }
-        assert!(faulty.fired() > 0, "{call:?}");
+            assert!(faulty.fired() > 0, "{call:?}");
 
-        let restarted = open(&Arc::new(disk.after(Loss::Everything)));
-        assert_eq!(offsets(&first(&restarted, "jobs")), Vec::from_iter(0..=last), "{call:?}");
-        faulty.clear();
-        assert_eq!(append(&jobs, 1), last + 1, "{call:?}");
-    }
+            let restarted = open(&Arc::new(disk.after(Loss::Everything)));
+            assert_eq!(offsets(&first(&restarted, "jobs")), Vec::from_iter(0..=last), "{call:?}");
+            faulty.clear();
+            assert_eq!(append(&jobs, 1), last + 1, "{call:?}");
+        }
+    });
 }
 
 #[test]
@@ -265,44 +273,46 @@ fn a_segment_that_is_shortened_in_use_does_not_expire_early() {
 
 #[test]
 fn a_repair_keeps_a_last_batch_that_was_appended_during_a_flush() {
-    fn append_batch(log: &Log) {
-        let batch = testing::batch(Default::default(), 1, None::<&[u8]>, [[b'.'; 200]]);
-        log.append_as_leader(batch, LeaderEpoch::new(0), Origin::Client).unwrap();
-    }
+    with_fixed_schedule(|| {
+        fn append_batch(log: &Log) {
+            let batch = testing::batch(Default::default(), 1, None::<&[u8]>, [[b'.'; 200]]);
+            log.append_as_leader(batch, LeaderEpoch::new(0), Origin::Client).unwrap();
+        }
 
-    let disk = Arc::new(PowerLoss::new());
-    let store = open(&disk);
-    append(&first(&store, "jobs"), 1);
-    store.close().unwrap();
+        let disk = Arc::new(PowerLoss::new());
+        let store = open(&disk);
+        append(&first(&store, "jobs"), 1);
+        store.close().unwrap();
 
-    let appending = Arc::new(Mutex::new(None::<Arc<Log>>));
-    let watched = Watched::new(disk.clone(), {
-        let appending = Arc::clone(&appending);
-        move |moment, call, path| {
-            if (moment, call) == (Moment::Before, Call::Flush) && path == Path::new(FIRST_SEGMENT) {
-                let log = appending.lock().unwrap().take();
-                if let Some(log) = log {
-                    append_batch(&log);
+        let appending = Arc::new(Mutex::new(None::<Arc<Log>>));
+        let watched = Watched::new(disk.clone(), {
+            let appending = Arc::clone(&appending);
+            move |moment, call, path| {
+                if (moment, call) == (Moment::Before, Call::Flush) && path == Path::new(FIRST_SEGMENT) {
+                    let log = appending.lock().unwrap().take();
+                    if let Some(log) = log {
+                        append_batch(&log);
+                    }
                 }
             }
-        }
+        });
+        let dir = LogDir::open(ROOT.as_ref(), LogDirOptions::new(Arc::new(watched))).unwrap();
+        let log = dir.get_or_create(&TopicPartition::new("jobs", 0), None).unwrap();
+
+        // The manifest gets the end offset of two batches, and the size of three.
+        append_batch(&log);
+        *appending.lock().unwrap() = Some(Arc::clone(&log));
+        log.flush(false).unwrap();
+        assert_eq!([log.durable_offset().get(), log.log_end_offset().get()], [2, 3]);
+
+        let crashed = killed(&disk);
+        flip(&crashed, 1, VALUE);
+        Repair::new(crashed.clone()).plan(ROOT.as_ref()).unwrap().apply().unwrap();
+
+        let store = open(&crashed);
+        assert_eq!(offsets(&first(&store, "jobs")), [0, 2]);
+        assert_eq!(lost_offsets(&store), [1]);
     });
-    let dir = LogDir::open(ROOT.as_ref(), LogDirOptions::new(Arc::new(watched))).unwrap();
-    let log = dir.get_or_create(&TopicPartition::new("jobs", 0), None).unwrap();
-
-    // The manifest gets the end offset of two batches, and the size of three.
-    append_batch(&log);
-    *appending.lock().unwrap() = Some(Arc::clone(&log));
-    log.flush(false).unwrap();
-    assert_eq!([log.durable_offset().get(), log.log_end_offset().get()], [2, 3]);
-
-    let crashed = killed(&disk);
-    flip(&crashed, 1, VALUE);
-    Repair::new(crashed.clone()).plan(ROOT.as_ref()).unwrap().apply().unwrap();
-
-    let store = open(&crashed);
-    assert_eq!(offsets(&first(&store, "jobs")), [0, 2]);
-    assert_eq!(lost_offsets(&store), [1]);
 }
 
 #[test]
@@ -330,19 +340,24 @@ fn a_lookup_reports_lost_records_before_an_empty_last_segment() {
 
 #[test]
 fn a_close_on_a_full_disk_leaves_no_empty_snapshot_after_a_power_loss() {
-    let disk = Arc::new(PowerLoss::new());
-    let faulty = Arc::new(Faulty::new(disk.clone()));
-    let store = builder(faulty.clone()).journal_size(0).open(ROOT).unwrap();
-    append(&store.topic_with("jobs", rolling()).unwrap().partition(0).unwrap(), 40);
-    store.flush().unwrap();
+    with_fixed_schedule(|| {
+        let disk = Arc::new(PowerLoss::new());
+        let faulty = Arc::new(Faulty::new(disk.clone()));
+        let store = builder(faulty.clone()).journal_size(0).open(ROOT).unwrap();
+        append(&store.topic_with("jobs", rolling()).unwrap().partition(0).unwrap(), 40);
+        store.flush().unwrap();
 
-    // A write without space leaves an empty file, whose name can become durable at any time.
-    let snapshot = Path::new("/data/jobs-0/00000000000000000040.snapshot");
-    disk.names().write(snapshot, &[], true).unwrap();
-    disk.names().sync_dir("/data/jobs-0".as_ref()).unwrap();
-    faulty.inject(Fault::on(Call::WriteFile).under(snapshot).error(Fault::ENOSPC));
-    store.close().unwrap();
-    assert_eq!(faulty.fired(), 1);
+        // A write without space leaves an empty file, whose name can become durable at any time.
+        let snapshot = Path::new("/data/jobs-0/00000000000000000040.snapshot");
+        disk.names().write(snapshot, &[], true).unwrap();
+        disk.names().sync_dir("/data/jobs-0".as_ref()).unwrap();
+        faulty.inject(Fault::on(Call::WriteFile).under(snapshot).error(Fault::ENOSPC));
+        store.close().unwrap();
+        assert_eq!(faulty.fired(), 1);
 
-    assert_eq!(files(&disk.after(Loss::Everything), "/data/jobs-0", "40.snapshot"), [(snapshot.into(), 10)]);
+        assert_eq!(
+            files(&disk.after(Loss::Everything), "/data/jobs-0", "40.snapshot"),
+            [(snapshot.into(), 10)]
+        );
+    });
 }

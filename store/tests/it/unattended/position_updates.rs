@@ -1,11 +1,12 @@
 //! The second copy of the positions keeps its guarantees at a cost that follows the changes.
 
-use futures::executor::block_on;
 use futures::future::try_join_all;
+use kseg_io_backends::env::simulation::block_on;
 use kseg_io_backends::{Call, Fault, Faulty, Metered};
 
 use super::positions::{assert_positions, open_without_journal, remove, reported, save_all};
 use super::*;
+use crate::topics::with_fixed_schedule;
 
 fn add_positions(store: &Store, count: u64) {
     let jobs = first(store, "jobs");
@@ -50,18 +51,20 @@ fn cost_of_calls(store: &Store, disk: &Metered) -> [u64; 2] {
 
 #[test]
 fn a_call_and_a_check_cost_the_same_next_to_many_positions() {
-    let [few, many] = [100, 5000].map(|count| {
-        let disk = Arc::new(Metered::new(crate::topics::memory()));
-        let store = builder(disk.clone()).open(ROOT).unwrap();
-        append(&first(&store, "jobs"), 2);
-        add_positions(&store, count);
-        let warm = cost_of_calls(&store, &disk);
-        store.close().unwrap();
+    with_fixed_schedule(|| {
+        let [few, many] = [100, 5000].map(|count| {
+            let disk = Arc::new(Metered::new(crate::topics::memory()));
+            let store = builder(disk.clone()).open(ROOT).unwrap();
+            append(&first(&store, "jobs"), 2);
+            add_positions(&store, count);
+            let warm = cost_of_calls(&store, &disk);
+            store.close().unwrap();
 
-        let restarted = cost_of_calls(&builder(disk.clone()).open(ROOT).unwrap(), &disk);
-        [warm, restarted].concat()
+            let restarted = cost_of_calls(&builder(disk.clone()).open(ROOT).unwrap(), &disk);
+            [warm, restarted].concat()
+        });
+        assert!(few.iter().zip(&many).all(|(few, many)| 2 * many < 3 * few), "{few:?} {many:?}");
     });
-    assert!(few.iter().zip(&many).all(|(few, many)| 2 * many < 3 * few), "{few:?} {many:?}");
 }
 
 #[test]
@@ -77,18 +80,20 @@ fn updates_do_not_grow_the_copy_without_limit() {
 
 #[test]
 fn new_consumers_share_their_syncs() {
-    let slow = Faulty::new(closed_store(TopicConfig::new(), |store| save_all(store, &[("first", 0)])));
-    slow.inject(Fault::on(Call::Flush).under(POSITIONS_COPY).always().late(Duration::from_millis(20)));
-    let disk = Arc::new(Metered::new(Arc::new(slow)));
-    let store = builder(disk.clone()).open(ROOT).unwrap();
-    let jobs = first(&store, "jobs");
+    with_fixed_schedule(|| {
+        let slow = Faulty::new(closed_store(TopicConfig::new(), |store| save_all(store, &[("first", 0)])));
+        slow.inject(Fault::on(Call::Flush).under(POSITIONS_COPY).always().late(Duration::from_millis(20)));
+        let disk = Arc::new(Metered::new(Arc::new(slow)));
+        let store = builder(disk.clone()).open(ROOT).unwrap();
+        let jobs = first(&store, "jobs");
 
-    let names = Vec::from_iter((0..1000).map(|n| format!("c{n}")));
-    block_on(try_join_all(names.iter().map(|name| jobs.save_position_async(name, 1)))).unwrap();
+        let names = Vec::from_iter((0..1000).map(|n| format!("c{n}")));
+        block_on(try_join_all(names.iter().map(|name| jobs.save_position_async(name, 1)))).unwrap();
 
-    let syncs = disk.calls(Call::Flush, "copy").calls;
-    assert!((1..100).contains(&syncs), "{syncs}");
-    assert_eq!(String::from_utf8(read_copy(&*disk)).unwrap().matches(":0:c").count(), 1000);
+        let syncs = disk.calls(Call::Flush, "copy").calls;
+        assert!((1..100).contains(&syncs), "{syncs}");
+        assert_eq!(String::from_utf8(read_copy(&*disk)).unwrap().matches(":0:c").count(), 1000);
+    });
 }
 
 #[test]
@@ -167,29 +172,31 @@ fn a_shortened_copy_does_not_pass_as_an_older_one() {
 
 #[test]
 fn a_failed_update_loses_neither_changes_nor_later_notices() {
-    let torn = Fault::on(Call::Write).error_after(4, Fault::ENOSPC);
-    let faults = [torn, Fault::on(Call::Write), Fault::on(Call::Flush)];
-    for fault in faults.iter().flat_map(|fault| [1, 2].map(|nth| fault.clone().nth(nth))) {
-        let disk = three_consumers();
-        let faulty = Arc::new(Faulty::new(disk.clone()));
-        let store = builder(faulty.clone()).journal_size(0).open(ROOT).unwrap();
-        let after_loss = |name| {
-            let disk = killed(&disk);
-            remove(&disk, POSITIONS_SEGMENT);
-            first(&open_repairing(&disk), "jobs").position(name).unwrap()
-        };
+    with_fixed_schedule(|| {
+        let torn = Fault::on(Call::Write).error_after(4, Fault::ENOSPC);
+        let faults = [torn, Fault::on(Call::Write), Fault::on(Call::Flush)];
+        for fault in faults.iter().flat_map(|fault| [1, 2].map(|nth| fault.clone().nth(nth))) {
+            let disk = three_consumers();
+            let faulty = Arc::new(Faulty::new(disk.clone()));
+            let store = builder(faulty.clone()).journal_size(0).open(ROOT).unwrap();
+            let after_loss = |name| {
+                let disk = killed(&disk);
+                remove(&disk, POSITIONS_SEGMENT);
+                first(&open_repairing(&disk), "jobs").position(name).unwrap()
+            };
 
-        save_all(&store, &[("busy", 6)]);
-        faulty.inject(fault.under(POSITIONS_COPY));
-        check(&store);
-        assert!(faulty.fired() > 0);
-        assert_eq!(after_loss("rewound"), Some(30));
+            save_all(&store, &[("busy", 6)]);
+            faulty.inject(fault.under(POSITIONS_COPY));
+            check(&store);
+            assert!(faulty.fired() > 0);
+            assert_eq!(after_loss("rewound"), Some(30));
 
-        save_all(&store, &[("rewound", 10)]);
-        assert_eq!(after_loss("rewound"), Some(10));
-        check(&store);
-        assert_eq!(after_loss("busy"), Some(6));
-    }
+            save_all(&store, &[("rewound", 10)]);
+            assert_eq!(after_loss("rewound"), Some(10));
+            check(&store);
+            assert_eq!(after_loss("busy"), Some(6));
+        }
+    });
 }
 
 #[test]

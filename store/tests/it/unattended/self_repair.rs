@@ -10,6 +10,7 @@ use kseg_store::Health;
 use super::*;
 use crate::sample::points;
 use crate::sweep::sweep_copies;
+use crate::topics::with_fixed_schedule;
 
 fn assert_healthy(disk: &PowerLoss) {
     let report = Verifier::new(disk).directory(ROOT.as_ref()).unwrap();
@@ -112,41 +113,47 @@ fn after_a_manual_repair_the_next_open_names_the_positions_in_doubt() {
 
 #[test]
 fn the_store_works_after_any_file_is_emptied_zeroed_or_removed() {
-    let running = closed_store(TopicConfig::new(), |_| {});
-    let store = open(&running);
-    first(&store, "jobs").delete_before(10).unwrap();
-    first(&store, "jobs").save_position("reader", 20).unwrap();
-    store.run_maintenance().unwrap();
-    append(&first(&store, "jobs"), 3);
+    with_fixed_schedule(|| {
+        let running = closed_store(TopicConfig::new(), |_| {});
+        let store = open(&running);
+        first(&store, "jobs").delete_before(10).unwrap();
+        first(&store, "jobs").save_position("reader", 20).unwrap();
+        store.run_maintenance().unwrap();
+        append(&first(&store, "jobs"), 3);
 
-    let base = killed(&running);
-    let mut all = files(&*base, ROOT, "");
-    all.retain(|(path, _)| !path.to_str().unwrap().contains("reserve"));
+        let base = killed(&running);
+        let mut all = files(&*base, ROOT, "");
+        all.retain(|(path, _)| !path.to_str().unwrap().contains("reserve"));
 
-    for point in points(0..3 * all.len() as u64, 3) {
-        let (disk, (path, len)) = (killed(&base), &all[point as usize / 3]);
-        println!("{point}: {}", path.display());
-        match point % 3 {
-            0 => drop(disk.names().remove(path).unwrap()),
-            how => disk.names().replace(path, &vec![0; (len * (how - 1)) as usize]).unwrap(),
+        for point in points(0..3 * all.len() as u64, 3) {
+            let (disk, (path, len)) = (killed(&base), &all[point as usize / 3]);
+            println!("{point}: {}", path.display());
+            match point % 3 {
+                0 => drop(disk.names().remove(path).unwrap()),
+                how => disk.names().replace(path, &vec![0; (len * (how - 1)) as usize]).unwrap(),
+            }
+
+            let store = open_repairing(&disk);
+            let jobs = first(&store, "jobs");
+            let mut accounted = [
+                offsets(&jobs),
+                Vec::from_iter(
+                    store
+                        .losses()
+                        .into_iter()
+                        .filter(|loss| loss.topic == "jobs")
+                        .flat_map(|loss| loss.offsets),
+                ),
+            ]
+            .concat();
+            accounted.sort_unstable();
+            assert_eq!(accounted, Vec::from_iter(10..43));
+            assert_eq!(append(&jobs, 1), 43);
+            assert!(jobs.position("reader").unwrap() <= Some(20));
+            jobs.save_position("reader", 44).unwrap();
+            store.close().unwrap();
         }
-
-        let store = open_repairing(&disk);
-        let jobs = first(&store, "jobs");
-        let mut accounted = [
-            offsets(&jobs),
-            Vec::from_iter(
-                store.losses().into_iter().filter(|loss| loss.topic == "jobs").flat_map(|loss| loss.offsets),
-            ),
-        ]
-        .concat();
-        accounted.sort_unstable();
-        assert_eq!(accounted, Vec::from_iter(10..43));
-        assert_eq!(append(&jobs, 1), 43);
-        assert!(jobs.position("reader").unwrap() <= Some(20));
-        jobs.save_position("reader", 44).unwrap();
-        store.close().unwrap();
-    }
+    });
 }
 
 #[test]
