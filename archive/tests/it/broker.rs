@@ -3,16 +3,20 @@
 use std::fs;
 use std::ops::Range;
 use std::path::{Path, PathBuf};
+use std::sync::Arc;
+use std::time::Duration;
 
 use bytes::BytesMut;
 use kseg_archive::{Error, PushReport};
 use kseg_format::checkpoint_files::{CLEANER_OFFSETS, HIGH_WATERMARKS, LOG_STARTS};
 use kseg_format::{BatchOptions, LeaderEpoch, Offset, PartitionMetadata, RecordBatchBuilder, Timestamp};
-use kseg_io_backends::{Backend, StdBackend};
+use kseg_io_backends::{Backend, StdBackend, env};
 use kseg_log::verify::Verifier;
 
 use crate::fixture::{Fixture, files};
 use crate::scratch::scratch;
+use crate::server::Client;
+use crate::simulation::simulate;
 
 const TOPIC_ID: &str = "b3JkZXJzLXRvcGljLWlkAQ";
 
@@ -294,15 +298,19 @@ fn a_key_that_was_compacted_after_the_checkpoint_is_uploaded() {
 #[test]
 #[cfg(target_os = "linux")]
 fn a_push_waits_for_the_checkpoint_of_cleanable_records() {
-    let node = Node::new(5);
-    node.checkpoint(CLEANER_OFFSETS, 0);
-    let _running = StdBackend::new().names().lock(&node.dir.join(".lock")).unwrap();
-    std::thread::scope(|scope| {
-        scope.spawn(|| {
-            std::thread::sleep(std::time::Duration::from_millis(300));
-            node.checkpoint(HIGH_WATERMARKS, 25);
-        });
+    simulate(0, || {
+        let mut node = Node::new(5);
+        node.fixture.archive = Client::default().archive();
+        node.checkpoint(CLEANER_OFFSETS, 0);
+        let _running = StdBackend::new().names().lock(&node.dir.join(".lock")).unwrap();
+        let node = Arc::new(node);
+        let broker = node.clone();
+        let checkpoint = move || {
+            env::sleep(Duration::from_secs(3));
+            broker.checkpoint(HIGH_WATERMARKS, 25);
+        };
+        env::spawn("broker", checkpoint).unwrap();
         node.push();
+        assert_eq!(node.archived_offsets(), 0..25);
     });
-    assert_eq!(node.archived_offsets(), 0..25);
 }

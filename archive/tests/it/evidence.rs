@@ -9,7 +9,7 @@ use kseg_io_backends::StdBackend;
 use kseg_log::repair::Repair;
 use kseg_store::{Record, Store, TopicConfig};
 
-use crate::fixture::{Fixture, partition, time};
+use crate::fixture::{Fixture, partition, time, wait_for_clock};
 use crate::records::{
     add_keys, assert_has, change_store, copy_dir, latest, records, remove_segment, restore,
 };
@@ -170,7 +170,7 @@ fn compaction_that_empties_segments_or_erases_a_key_is_followed() {
         for _ in 0..3 {
             add_keys(store, "table", [0]);
             add_keys(store, "table", [0]);
-            std::thread::sleep(std::time::Duration::from_millis(2));
+            wait_for_clock(std::time::Duration::from_millis(2));
             store.run_maintenance().unwrap();
         }
     });

@@ -10,7 +10,7 @@ use kseg_io_backends::{Call, Faulty};
 use kseg_store::{Record, Store};
 
 use crate::fixture::{Fixture, assert_records, partition, time};
-use crate::sample::{points, size};
+use crate::sample::{for_this_test, points, random_seed, size};
 use crate::server::{Client, FAULTS, Fault};
 use crate::stores::{CONSUMER, add_segment, assert_exact, rolling, try_open, uploaded, view, with_restored};
 use crate::sweep::sweep;
@@ -145,6 +145,7 @@ fn a_killed_process_leaves_an_archive_that_restores_and_continues() {
         child(&dir);
     }
     let (fixture, mut end) = (Fixture::new(), 0);
+    let mut rng = fastrand::Rng::with_seed(for_this_test(random_seed()));
     for _ in 0..size(2, 6) {
         let mut child = Command::new(std::env::current_exe().unwrap())
             .args(["--exact", "faults::a_killed_process_leaves_an_archive_that_restores_and_continues"])
@@ -160,7 +161,7 @@ fn a_killed_process_leaves_an_archive_that_restores_and_continues() {
             Some((end.parse::<u64>().ok()?, archived.parse::<u64>().ok()?))
         };
         let first = lines.by_ref().filter_map(parse).find(|&(_, archived)| archived > end).unwrap();
-        std::thread::sleep(Duration::from_millis(fastrand::u64(..100)));
+        std::thread::sleep(Duration::from_millis(rng.u64(..100)));
         child.kill().unwrap();
         child.wait().unwrap();
         let archived;

@@ -4,7 +4,7 @@ use std::path::{Path, PathBuf};
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
 use kseg_archive::Archive;
-use kseg_io_backends::env::{Instant, sleep};
+use kseg_io_backends::env::{Instant, now, sleep};
 use kseg_store::{Durability, Partition, Record, Store, StoredRecord, TopicConfig};
 use tempfile::TempDir;
 
@@ -123,4 +123,10 @@ pub(crate) fn wait_until(condition: impl Fn() -> bool) {
         assert!(start.elapsed() < Duration::from_secs(60), "timed out");
         sleep(Duration::from_millis(5));
     }
+}
+
+/// Waits until the wall clock has advanced by `time`.
+pub(crate) fn wait_for_clock(time: Duration) {
+    let end = now() + time;
+    wait_until(|| now() >= end);
 }

@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use kseg_store::{Codec, Record, Store, TopicConfig};
 
-use crate::fixture::{Fixture, partition};
+use crate::fixture::{Fixture, partition, wait_for_clock};
 use crate::records::records;
 use crate::sample::some;
 
@@ -53,7 +53,7 @@ fn uploaded_records_of_the_journal_follow_deletion_and_compaction() {
             store
                 .topic_with("table", TopicConfig::new().compacted(true).set("max.compaction.lag.ms", 1))
                 .unwrap();
-            std::thread::sleep(Duration::from_millis(3));
+            wait_for_clock(Duration::from_millis(3));
             store.run_maintenance().unwrap();
         },
     ];

@@ -1,5 +1,6 @@
 //! Small stores with many segments, and the records that a restore gives.
 
+use std::cell::RefCell;
 use std::collections::BTreeMap;
 use std::fs;
 use std::path::{Path, PathBuf};
@@ -8,9 +9,15 @@ use std::time::{Duration, SystemTime};
 use kseg_archive::{Archive, PushReport, Restore, RestoreReport};
 use kseg_store::{Record, Store};
 
-use crate::fixture::{Fixture, files, partition, time};
+use crate::fixture::{Fixture, files, partition, time, wait_for_clock};
+use crate::sample::{for_this_test, random_seed};
 use crate::scratch::scratch;
 use crate::stores::rolling;
+
+thread_local! {
+    /// The source of unique values.
+    static VALUES: RefCell<fastrand::Rng> = RefCell::new(fastrand::Rng::with_seed(for_this_test(random_seed())));
+}
 
 /// The key and the value at each offset of the first partition, by topic.
 pub(crate) type Records = BTreeMap<String, BTreeMap<u64, (String, String)>>;
@@ -66,7 +73,8 @@ pub(crate) fn add_keys(store: &Store, topic: &str, keys: impl IntoIterator<Item 
     let log = partition(store, topic);
     let timestamp = time(log.end_offset() * 10_000);
     for key in keys {
-        let record = Record::new(format!("{:016x}", fastrand::u64(..))).key(key.to_string());
+        let value = VALUES.with_borrow_mut(|rng| rng.u64(..));
+        let record = Record::new(format!("{value:016x}")).key(key.to_string());
         log.append(record.timestamp(timestamp)).unwrap().wait().unwrap();
     }
 }
@@ -95,7 +103,7 @@ pub(crate) fn restore(options: Restore) -> kseg_archive::Result<(Records, Restor
 /// Returns a time that is after all earlier uploads and before all later ones.
 pub(crate) fn moment() -> SystemTime {
     let now = SystemTime::now();
-    std::thread::sleep(Duration::from_millis(2));
+    wait_for_clock(Duration::from_millis(2));
     now
 }
 
