@@ -2,17 +2,19 @@
 
 use std::cell::Cell;
 use std::collections::BTreeMap;
+use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
-use std::sync::{Arc, Mutex, mpsc};
 use std::time::Duration;
 
 use bytes::BytesMut;
 use kseg_cleaner::{Cleaner, Dirty, Pace, Result};
 use kseg_format::{BatchOptions, LeaderEpoch, Offset, Origin, Timestamp};
+use kseg_io_backends::env::{self, simulation};
 use kseg_io_backends::{Backend, MemoryBackend, Moment, Watched};
 use kseg_log::{Log, LogConfig};
 
 use crate::fixture::*;
+use crate::sample::random_seed;
 use crate::sweep::sweep;
 
 /// An operation concurrent with a round.
@@ -197,17 +199,16 @@ fn log_operations_between_reads_of_a_round_lose_nothing() {
     }
 }
 
-/// Another thread runs the operation while a call of the round is blocked. The call resumes when the
-/// operation finishes, or after a timeout if the operation waits for the swap.
+/// The operation runs while a call of the round is blocked on another thread. The call resumes when the
+/// operation has finished or waits for the swap, because simulated time passes only then.
 #[test]
 fn log_operations_during_any_call_of_a_round_lose_nothing() {
-    const MOMENT: Duration = Duration::from_millis(3);
+    simulation::run(random_seed(), run_operations_during_each_call);
+}
+
+fn run_operations_during_each_call() {
     for (parallel, operation) in [false, true].into_iter().flat_map(|p| ALL.map(|operation| (p, operation))) {
         sweep(1.., 12, |call| {
-            let (begun, at_call) = mpsc::channel();
-            let over = begun.clone();
-            let (done, held) = mpsc::channel();
-            let (begun, held) = (Mutex::new(begun), Mutex::new(held));
             let left = Arc::new(AtomicU64::new(0));
             let count = left.clone();
             let watched = Watched::new(Arc::new(MemoryBackend::new()), move |moment, _, _| {
@@ -217,30 +218,23 @@ fn log_operations_during_any_call_of_a_round_lose_nothing() {
                 let counted =
                     count.fetch_update(Ordering::SeqCst, Ordering::SeqCst, |left| left.checked_sub(1));
                 if counted == Ok(1) {
-                    begun.lock().unwrap().send(true).unwrap();
-                    // A timeout is expected if the operation waits for the swap.
-                    let _ = held.lock().unwrap().recv_timeout(MOMENT);
+                    env::sleep(Duration::from_secs(1));
                 }
             });
             let fixture = filled(Arc::new(watched), parallel);
             let (before, dirty) = (fixture.data(), dirty(&fixture));
             let (log, options) = (fixture.log.clone(), fixture.options.clone());
             left.store(call, Ordering::SeqCst);
-            let (round, reached) = std::thread::scope(|scope| {
-                scope.spawn(move || {
-                    if at_call.recv().unwrap() {
-                        operation.apply(&log);
-                        // The receiver may have timed out.
-                        let _ = done.send(());
-                    }
-                });
-                let mut cleaner = Cleaner::new(options).unwrap();
-                let round = cleaner.clean(&fixture.log, dirty, &kseg_cleaner::Unhindered);
-                let reached = left.swap(0, Ordering::SeqCst) == 0;
-                // The receiver is gone if the operation already ran.
-                let _ = over.send(false);
-                (round, reached)
-            });
+            let clean = move || Cleaner::new(options).unwrap().clean(&log, dirty, &kseg_cleaner::Unhindered);
+            let cleaning = env::spawn("cleaner", clean).unwrap();
+            while left.load(Ordering::SeqCst) > 0 && !cleaning.is_finished() {
+                env::sleep(Duration::from_millis(1));
+            }
+            let reached = left.swap(0, Ordering::SeqCst) == 0;
+            if reached {
+                operation.apply(&fixture.log);
+            }
+            let round = cleaning.join().unwrap();
             if !reached {
                 round.unwrap();
                 assert!(call > 60, "{call}");
