@@ -11,7 +11,7 @@ mod zeros;
 use std::path::Path;
 use std::sync::Arc;
 
-use kseg_io_backends::{Backend, Call, Fault, Faulty, IoError, Loss, Metered, Moment, PowerLoss, Watched};
+use kseg_io_backends::{Backend, Call, Fault, Faulty, IoError, Loss, Moment, PowerLoss, Watched};
 use kseg_journal::{Error, Event, FILE_NAMES, Journal};
 
 const BLOCK: usize = 4096;
@@ -262,26 +262,6 @@ fn a_full_disk_is_temporary_and_a_failed_sync_is_final() {
         assert!(matches!(journal.commit(&entry(3)), Err(Error::Io(_))));
     }
     assert!(matches!(journal.checkpoint(nothing_to_sync), Err(Error::Io(_))));
-}
-
-#[test]
-fn concurrent_commits_share_syncs() {
-    let faulty = Arc::new(Faulty::new(kseg_io_backends::open("memory").unwrap()));
-    let metered = Arc::new(Metered::new(faulty.clone()));
-    let journal = Journal::create(metered.clone(), root(), 1 << 20).unwrap();
-    metered.reset();
-    faulty.inject(Fault::on(Call::Flush).late(std::time::Duration::from_millis(200)).always());
-    std::thread::scope(|scope| {
-        let journal = &journal;
-        (0..16).for_each(|number| drop(scope.spawn(move || journal.commit(&entry(number)).unwrap())));
-    });
-    let tallies = metered.tallies().into_iter();
-    let syncs: u64 =
-        tallies.filter(|((call, _), _)| *call == Call::Flush).map(|(_, tally)| tally.calls).sum();
-    let mut numbers = read(&*metered).0;
-    numbers.sort_unstable();
-    assert_eq!(numbers, (0..16).collect::<Vec<_>>());
-    assert!(syncs < 16, "{syncs} syncs");
 }
 
 #[test]

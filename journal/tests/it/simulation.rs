@@ -6,13 +6,15 @@
 use std::collections::BTreeSet;
 use std::io;
 use std::panic::catch_unwind;
+use std::sync::atomic::{AtomicU8, Ordering};
 use std::sync::{Arc, Mutex};
+use std::time::Duration;
 
 use kseg_io_backends::env::{self, simulation};
-use kseg_io_backends::{Call, Fault, Faulty, IoError, Loss, PowerLoss};
+use kseg_io_backends::{Call, Fault, Faulty, IoError, Loss, Metered, PowerLoss};
 use kseg_journal::{Error, Event, FILE_NAMES, Follower, Journal, Journaled, Location, Mark, Target};
 
-use crate::sample::simulation_seeds;
+use crate::sample::{random_seed, simulation_seeds};
 use crate::{BLOCK, root};
 
 const SIZE: u64 = 8 * BLOCK as u64;
@@ -316,4 +318,27 @@ fn no_call_of_a_journal_loses_or_revives_an_entry() {
 #[test]
 fn no_call_of_a_journaled_target_loses_or_revives_an_entry() {
     run_seeds(false);
+}
+
+#[test]
+fn concurrent_commits_share_syncs() {
+    simulation::run(random_seed(), || {
+        let faulty = Arc::new(Faulty::new(kseg_io_backends::open("memory").unwrap()));
+        let metered = Arc::new(Metered::new(faulty.clone()));
+        let journal = Journal::create(metered.clone(), root(), 1 << 20).unwrap();
+        metered.reset();
+        faulty.inject(Fault::on(Call::Flush).late(Duration::from_millis(200)).always());
+        let next = AtomicU8::new(0);
+        env::on_threads(16, &|| {
+            let number = next.fetch_add(1, Ordering::Relaxed);
+            journal.commit(&crate::entry(number)).unwrap();
+        });
+        let tallies = metered.tallies().into_iter();
+        let syncs: u64 =
+            tallies.filter(|((call, _), _)| *call == Call::Flush).map(|(_, tally)| tally.calls).sum();
+        let mut numbers = crate::read(&*metered).0;
+        numbers.sort_unstable();
+        assert_eq!(numbers, (0..16).collect::<Vec<_>>());
+        assert!(syncs < 16, "{syncs} syncs");
+    });
 }
