@@ -1,7 +1,7 @@
 //! `doctor` and `repair` on whole nodes that Kafka 4.3.1 wrote.
 
 use std::fs;
-use std::process::Command;
+use std::process::{Command, Stdio};
 
 use serde_json::Value;
 
@@ -29,7 +29,10 @@ pub(crate) fn changed(script: &str) -> Fixture {
 }
 
 pub(crate) fn shell(f: &Fixture, script: &str) {
-    assert!(Command::new("sh").args(["-ec", script]).current_dir(f.path("")).status().expect("sh").success());
+    // With a terminal as its input, `rm` would ask before it removes a read-only file.
+    let mut shell = Command::new("sh");
+    shell.args(["-ec", script]).current_dir(f.path("")).stdin(Stdio::null());
+    assert!(shell.status().expect("sh").success(), "{script}");
 }
 
 #[track_caller]
@@ -420,7 +423,8 @@ fn a_lost_first_segment_is_not_mistaken_for_tiered_storage() {
 
 #[test]
 fn an_empty_metadata_snapshot_is_damage_and_can_be_moved_away() {
-    let f = changed("truncate -s 0 disk-a/__cluster_metadata-0/*.checkpoint");
+    // Kafka makes its snapshots read-only.
+    let f = changed("cd disk-a/__cluster_metadata-0; chmod u+w *.checkpoint; truncate -s 0 *.checkpoint");
     for command in [&format!("verify {NODE}"), "dump disk-a/__cluster_metadata-0"] {
         assert_has(&f.run(command, "", 1).out, "the footer is missing");
     }
