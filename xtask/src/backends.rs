@@ -7,9 +7,9 @@ use tempfile::TempDir;
 use crate::test_program::TestProgram;
 use crate::{Outcome, shell};
 
-/// The backends that CI takes in turn.
-const PER_COMMIT: [&str; 4] = ["uring", "std+direct", "mmap", "uring+direct"];
-/// The backends of the nightly run. The first one is the store's default.
+/// The backends of which every night tests one.
+const PER_NIGHT: [&str; 4] = ["uring", "std+direct", "mmap", "uring+direct"];
+/// The backends of the weekly run. The first one is the store's default.
 const ALL: [&str; 8] = [
     kseg_store::StoreBuilder::DEFAULT_BACKEND,
     "std",
@@ -44,14 +44,16 @@ const STORE_TESTS: &[&str] = &[
     "lifecycle::replaced::",
     "lifecycle::the_last_handle",
     "many_topics::descriptors::",
+    "mapped::",
     "positions::truncation_is_reported",
     "read_async::a_cached_record",
     "read_only::lists_reads_and_follows",
+    "signals::",
     "transactions::crashes::a_processor_copies_each_record_once_across_kills",
     "transactions::isolation::a_transaction_without_descriptors",
 ];
 
-/// The slowest of these. CI runs one of them for each commit.
+/// The slowest of these. Only the nights run them on other backends.
 const SLOW_STORE_TESTS: [&str; 8] = [
     "backup::descriptors::",
     "disk_full::a_crashed_store_opens",
@@ -61,6 +63,7 @@ const SLOW_STORE_TESTS: [&str; 8] = [
     "journal::tails::a_reader_of_the_files",
     "lifecycle::replaced::",
     "many_topics::descriptors::",
+    "mapped::",
 ];
 
 /// The package, test program and filters of each suite that uses real files.
@@ -85,20 +88,21 @@ const FILE_SYSTEMS: [(&str, &str); 3] = [
     ),
 ];
 
-/// Runs the store's tests on `KSEG_TEST_BACKEND`, or else on the backend that the sweep's `seed` selects.
-pub(crate) fn test_one(seed: &str) -> Outcome {
-    let number = seed.parse().unwrap_or(0);
-    let sampled = PER_COMMIT[number % PER_COMMIT.len()];
-    let backend = std::env::var("KSEG_TEST_BACKEND").unwrap_or_else(|_| sampled.to_owned());
+/// Runs the store's faster tests on `KSEG_TEST_BACKEND`, or else on the backend that differs most from the default.
+pub(crate) fn test_quickly() -> Outcome {
+    let backend = std::env::var("KSEG_TEST_BACKEND").unwrap_or_else(|_| "uring+direct".to_owned());
 
     let mut tests = TestProgram::build("test", "store", "it")?.command(STORE_TESTS)?;
-    let included = SLOW_STORE_TESTS[number / PER_COMMIT.len() % SLOW_STORE_TESTS.len()];
-    for slow in SLOW_STORE_TESTS {
-        if slow != included && seed != "all" {
-            tests.args(["--skip", slow]);
-        }
-    }
-    shell::run(tests.env("KSEG_SWEEP", seed).env("KSEG_TEST_BACKEND", backend))
+    tests.args(SLOW_STORE_TESTS.iter().flat_map(|slow| ["--skip", slow]));
+    shell::run(tests.env("KSEG_TEST_BACKEND", backend))
+}
+
+/// Runs the store's tests on the backend that `seed` selects.
+pub(crate) fn test_one(seed: u64) -> Outcome {
+    let backend = PER_NIGHT[seed as usize % PER_NIGHT.len()];
+
+    let mut tests = TestProgram::build("nightly", "store", "it")?.command(STORE_TESTS)?;
+    shell::run(tests.env("KSEG_SWEEP", seed.to_string()).env("KSEG_TEST_BACKEND", backend))
 }
 
 /// Runs every suite on every backend and file system. Continues after a failure.

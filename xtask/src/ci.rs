@@ -4,6 +4,8 @@
 //! Most steps share a target directory to reuse earlier builds. Warnings are denied with clippy and rustdoc
 //! flags, because changing `RUSTFLAGS` would rebuild everything.
 
+mod test_step;
+
 use std::sync::Mutex;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::{Duration, Instant};
@@ -48,11 +50,15 @@ struct Context {
 const STEPS: &[Step] = &[
     Step { name: "fmt", about: "rustfmt, --check", run: fmt },
     Step { name: "tidy", about: "project conventions", run: |_| tidy::check() },
-    Step { name: "test", about: "all tests, debug", run: test },
+    Step {
+        name: "test",
+        about: "all tests as an ordinary user; as root, then those that mount",
+        run: |_| test_step::run(),
+    },
     Step {
         name: "backend",
-        about: "the store's tests with real files on one other backend, chosen by the seed",
-        run: |_| backends::test_one(&sweep_seed()?),
+        about: "the store's tests with real files on io_uring with direct I/O",
+        run: |_| backends::test_quickly(),
     },
     Step {
         name: "readme",
@@ -98,7 +104,7 @@ const STEPS: &[Step] = &[
     Step { name: "kills", about: "durable appends survive SIGKILL on every backend", run: kills },
     Step {
         name: "conformance",
-        about: "recorded scenarios on two more backends, then a running Kafka",
+        about: "recorded scenarios on two backends, then a running Kafka",
         run: compare_with_kafka,
     },
     Step { name: "fuzz", about: "the fuzz targets compile", run: |_| fuzz::compile() },
@@ -238,45 +244,6 @@ fn clippy(_: &Context) -> Outcome {
     })
 }
 
-/// Installs the tools for XFS and btrfs when running as root, so that tests can mount both. If the installation
-/// fails, those tests report what they skip.
-fn file_systems() {
-    let root = shell::output(shell::command("id").arg("-u")).is_ok_and(|id| id.trim() == "0");
-    if root && !(shell::succeeds("mkfs.xfs", "-V") && shell::succeeds("mkfs.btrfs", "-V")) {
-        let mut install = shell::command("apt-get");
-        install.args(["install", "--yes", "--no-install-recommends", "xfsprogs", "btrfs-progs"]);
-        if let Err(error) = shell::run(&mut install) {
-            println!("cannot install xfsprogs and btrfs-progs, so their tests will be skipped: {error}");
-        }
-    }
-}
-
-fn test(_: &Context) -> Outcome {
-    file_systems();
-
-    let seed = sweep_seed()?;
-    println!("sweep seed {seed}; to repeat a test: KSEG_SWEEP={seed} cargo test --workspace NAME");
-
-    // Many tests wait for a disk, a timer or another process, so one more thread keeps the cores busy.
-    let threads = std::thread::available_parallelism().map_or(1, usize::from) + 1;
-    let threads = std::env::var("RUST_TEST_THREADS").unwrap_or_else(|_| threads.to_string());
-    shell::run(
-        shell::cargo(["test", "--workspace"]).env("KSEG_SWEEP", seed).env("RUST_TEST_THREADS", threads),
-    )
-}
-
-/// Returns `KSEG_SWEEP` if it is set, or else the first seven digits of the commit as a number, like `.ci/run`.
-fn sweep_seed() -> Result<String, String> {
-    if let Ok(seed) = std::env::var("KSEG_SWEEP") {
-        return Ok(seed);
-    }
-
-    let commit = shell::output(shell::command("git").args(["rev-parse", "HEAD"]))?;
-    let seed =
-        u64::from_str_radix(&format!("{commit:.7}"), 16).map_err(|e| format!("commit {commit}: {e}"))?;
-    Ok(seed.to_string())
-}
-
 fn doc(_: &Context) -> Outcome {
     let mut cargo = shell::cargo(["doc", "--workspace", "--all-features", "--no-deps"]);
     shell::run(cargo.env("RUSTDOCFLAGS", "-D warnings"))
@@ -343,9 +310,9 @@ fn kills(_: &Context) -> Outcome {
 
 fn compare_with_kafka(context: &Context) -> Outcome {
     conformance::golden_over_backends(false)?;
-    // The tests have replayed the recordings on the default backend, and the nightly run records them again.
+    // The nightly run records the scenarios again.
     let live = !context.skip_live;
-    conformance::compare(&Selection { golden: false, live, replay_recorded: false, ..Selection::default() })
+    conformance::compare(&Selection { live, replay_recorded: false, ..Selection::default() })
 }
 
 fn bench(_: &Context) -> Outcome {

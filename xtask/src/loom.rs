@@ -49,7 +49,7 @@ pub(crate) fn models(
     let mut cargo = test_models(workspace, only)?;
     if preemptions > PREEMPTIONS {
         // The run time grows exponentially with the bound, so optimizing everything pays off.
-        cargo.env("CARGO_PROFILE_DEV_OPT_LEVEL", "1");
+        cargo.env("CARGO_PROFILE_DEV_OPT_LEVEL", "1").env("KSEG_TEST_TIMEOUT", "0");
     }
     cargo.args(["--no-fail-fast", "--"]).args(filter);
     shell::run(cargo.env("LOOM_MAX_PREEMPTIONS", preemptions.to_string()))

@@ -152,6 +152,12 @@ const PARTS: &[Part] = &[
         run: kills,
     },
     Part {
+        name: "backend",
+        schedule: Always,
+        about: "the store's tests with real files on one other backend, chosen by the seed",
+        run: |o| backends::test_one(o.seed),
+    },
+    Part {
         name: "backends",
         schedule: Night(0),
         about: "the tests with real files on every backend, on ext4, XFS and overlayfs (needs root)",
@@ -414,6 +420,7 @@ fn tests(options: &Options) -> Outcome {
 
     // The simulations of the archive and the forwarder are in the next part.
     let mut tests = optimized(&["--", "--skip", "simulation::"]);
+    tests.env("KSEG_SWEEP", format!("all:{}", options.seed));
     tests.env("PROPTEST_CASES", cases.to_string()).env("KSEG_LIVES", &losses).env("KSEG_LOSSES", &losses);
     shell::run(&mut tests)
 }

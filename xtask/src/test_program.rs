@@ -44,7 +44,8 @@ impl TestProgram {
             return Err(format!("no test in {} matches {filter}", self.folder.display()));
         }
 
-        let mut tests = shell::command(&self.path);
+        let mut tests = shell::command(workspace::root().join(".cargo/time-limit"));
+        tests.arg(&self.path);
         tests.current_dir(&self.folder).args(filters);
         Ok(tests)
     }

@@ -28,7 +28,7 @@ use std::ops::Range;
 use crate::plan::Plan;
 use crate::sample::{simulation_seeds, size};
 
-/// The number of seeds in CI.
+/// The number of seeds if `KSEG_SWEEP` is a seed.
 const SAMPLE: u64 = 16;
 
 fn selected_seeds() -> Range<u64> {

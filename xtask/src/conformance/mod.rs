@@ -138,7 +138,7 @@ pub(crate) fn run(args: Args) -> Outcome {
 /// Additional backends for the recorded scenarios. The ones that CI uses come first.
 const BACKENDS: &[&str] = &["uring+direct", "memory", "uring", "std+direct", "mmap", "std+dontcache"];
 /// The number of [`BACKENDS`] that CI uses.
-const BACKENDS_OF_CI: usize = 2;
+const BACKENDS_OF_CI: usize = 1;
 
 /// Replays the recorded scenarios on all additional backends, or only on CI's, with one process per backend.
 /// Reports and skips unavailable backends.

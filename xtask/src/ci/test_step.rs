@@ -1,0 +1,110 @@
+//! The `test` step of CI: the README's test command as an ordinary user, and then the tests that need root.
+//!
+//! No list names the tests that need root. They are the ones that report such a skip in the first run.
+
+use std::collections::BTreeSet;
+use std::io::{BufRead, BufReader};
+use std::process::{Command, Stdio};
+
+use crate::{Outcome, shell, workspace};
+
+/// The names in `KSEG_REQUIRE` that a test may need root for.
+const ROOT_ONLY: [&str; 7] = ["root", "tmpfs", "ext3", "ext4", "xfs", "btrfs", "overlayfs"];
+
+pub(crate) fn run() -> Outcome {
+    let is_root = shell::output(shell::command("id").arg("-u"))?.trim() == "0";
+    if !is_root {
+        return shell::run(with_threads(&mut shell::cargo(["test", "--workspace"])));
+    }
+
+    install_file_system_tools();
+    shell::run(&mut shell::cargo(["test", "--workspace", "--no-run", "--quiet"]))?;
+
+    let need_root = run_as_user()?;
+    run_as_root(&need_root)
+}
+
+/// Installs the tools for XFS and btrfs. If the installation fails, their tests report what they skip.
+fn install_file_system_tools() {
+    if shell::succeeds("mkfs.xfs", "-V") && shell::succeeds("mkfs.btrfs", "-V") {
+        return;
+    }
+
+    let mut install = shell::command("apt-get");
+    install.args(["install", "--yes", "--no-install-recommends", "xfsprogs", "btrfs-progs"]);
+    if let Err(error) = shell::run(&mut install) {
+        println!("cannot install xfsprogs and btrfs-progs, so their tests will be skipped: {error}");
+    }
+}
+
+/// Adds one test thread to the default. Many tests wait for a disk, a timer or another process.
+fn with_threads(tests: &mut Command) -> &mut Command {
+    let threads = std::thread::available_parallelism().map_or(1, usize::from) + 1;
+    let threads = std::env::var("RUST_TEST_THREADS").unwrap_or_else(|_| threads.to_string());
+    tests.env("RUST_TEST_THREADS", threads)
+}
+
+/// Runs all tests without root, and returns the names of those that need it.
+fn run_as_user() -> Result<BTreeSet<String>, String> {
+    let required = std::env::var("KSEG_REQUIRE").unwrap_or_default();
+    let required = Vec::from_iter(required.split(',').filter(|name| !ROOT_ONLY.contains(&name.trim())));
+
+    let mut tests = shell::command(workspace::root().join(".ci/as-user"));
+    with_threads(tests.args(["cargo", "test", "--workspace"])).env("KSEG_REQUIRE", required.join(","));
+    let shown = shell::shown(&tests);
+    let failed = |error| format!("{shown}: {error}");
+
+    println!("$ {shown}");
+    let mut child = tests.stderr(Stdio::piped()).spawn().map_err(failed)?;
+    let messages = BufReader::new(child.stderr.take().expect("standard error is a pipe"));
+
+    let mut need_root = BTreeSet::new();
+    for line in messages.split(b'\n') {
+        let line = line.map_err(failed)?;
+        let line = String::from_utf8_lossy(&line);
+        eprintln!("{line}");
+        need_root.extend(test_that_needs_root(&line).map(str::to_owned));
+    }
+
+    let status = child.wait().map_err(failed)?;
+    if status.success() { Ok(need_root) } else { Err(format!("{shown}: {status}")) }
+}
+
+/// Parses a message of `io-backends/tests/support/skip.rs`.
+fn test_that_needs_root(line: &str) -> Option<&str> {
+    let (_, message) = line.split_once("SKIPPED ")?;
+    let (facility, rest) = message.split_once(" in ")?;
+    let (test, _reason) = rest.split_once(": ")?;
+    ROOT_ONLY.contains(&facility).then_some(test)
+}
+
+fn run_as_root(names: &BTreeSet<String>) -> Outcome {
+    if names.is_empty() {
+        return Err("no test reported a skipped mount, although only root can mount".to_owned());
+    }
+    let selected = || {
+        let mut cargo = shell::cargo(["test", "--workspace", "--tests", "--", "--exact"]);
+        cargo.args(names);
+        cargo
+    };
+
+    let listed = shell::output(selected().arg("--list"))?;
+    let listed = BTreeSet::from_iter(listed.lines().filter_map(|line| line.strip_suffix(": test")));
+    if let Some(name) = names.iter().find(|name| !listed.contains(name.as_str())) {
+        return Err(format!("{name:?} needs root, but is not a test; call `skip` on the test's thread"));
+    }
+
+    shell::run(with_threads(&mut selected()))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::test_that_needs_root;
+
+    #[test]
+    fn only_a_skip_for_lack_of_root_selects_a_test() {
+        assert_eq!(test_that_needs_root("SKIPPED xfs in a::b: mount: in use"), Some("a::b"));
+        assert_eq!(test_that_needs_root("SKIPPED io_uring in a::b: refused"), None);
+        assert_eq!(test_that_needs_root("Running tests/it/main.rs"), None);
+    }
+}
