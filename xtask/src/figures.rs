@@ -40,10 +40,6 @@ const OWN_PARTS: &[Part] = &[
         )?;
         f.copy_to_docs("throughput.svg")
     }),
-    ("broker", |f| {
-        let table = f.bench_table("broker", &format!("--scenarios broker-kafka {}", rivals::BROKER_FLAGS))?;
-        f.publish(OWN, "broker", table.as_slice(), "cargo xtask rivals --broker")
-    }),
     ("cold-scan", |f| {
         f.bench_section(
             "cold-scan",

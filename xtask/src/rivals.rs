@@ -22,7 +22,7 @@ pub(crate) struct Args {
 
 const MANIFEST: &str = "benches/rivals/logs/Cargo.toml";
 /// The default flags of `--broker`, which give slices of 1.5 s.
-pub(crate) const BROKER_FLAGS: &str =
+const BROKER_FLAGS: &str =
     "--backends std,default,std+direct,dirty=32m,uring+direct,dirty=32m --rounds 6 --seconds 0.3";
 
 pub(crate) fn run(args: Args) -> Outcome {
