@@ -63,7 +63,6 @@ const SLOW_STORE_TESTS: [&str; 8] = [
     "journal::tails::a_reader_of_the_files",
     "lifecycle::replaced::",
     "many_topics::descriptors::",
-    "mapped::",
 ];
 
 /// The package, test program and filters of each suite that uses real files.
