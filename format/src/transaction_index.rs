@@ -138,6 +138,14 @@ impl AbortedTransaction {
         Ok(())
     }
 
+    /// Returns the offset below which every transaction had ended when this one was aborted.
+    ///
+    /// This is [`last_stable_offset`](Self::last_stable_offset), but never past the marker. A Kafka follower that appends several
+    /// transactions at once can store the start of a later one instead, and so did kseg 0.1.3.
+    pub fn decided_before(&self) -> Offset {
+        self.last_stable_offset.min(Offset::new(self.last_offset.get().saturating_add(1)))
+    }
+
     /// Appends the transactions that overlap the offset range `from..upper` to `found`.
     ///
     /// Returns `true` if the search is complete, or `false` if the indexes of later segments must be searched
@@ -154,7 +162,7 @@ impl AbortedTransaction {
             if entry.last_offset >= from && entry.first_offset < upper {
                 found.push(entry);
             }
-            if entry.last_stable_offset >= upper {
+            if entry.decided_before() >= upper {
                 return true;
             }
         }
@@ -189,13 +197,27 @@ pub enum AbortedError {
         /// The number of bytes available.
         found: usize,
     },
+    /// The index has lost entries since it was written or opened.
+    Shortened {
+        /// The number of entries that the index had.
+        expected: u64,
+        /// The number of entries in the file, which is 0 if it is missing.
+        found: u64,
+    },
+    /// The index has no entry for a transaction that a marker in its segment aborts.
+    Unlisted {
+        /// The offset of the abort marker.
+        marker: Offset,
+    },
 }
 
 impl AbortedError {
     /// Returns the class name, without its package, of the exception that Kafka throws for this error.
     pub fn kafka_name(&self) -> &'static str {
         match self {
-            AbortedError::BelowBase { .. } => "CorruptIndexException",
+            AbortedError::BelowBase { .. }
+            | AbortedError::Shortened { .. }
+            | AbortedError::Unlisted { .. } => "CorruptIndexException",
             AbortedError::Version { .. } | AbortedError::Short { .. } => "KafkaException",
         }
     }
@@ -222,6 +244,13 @@ impl fmt::Display for AbortedError {
                     "truncated transaction index entry at byte {at}: expected {expected} bytes, found {found}"
                 )
             }
+            AbortedError::Shortened { expected, found } => {
+                write!(f, "the transaction index has lost entries: expected {expected}, found {found}")
+            }
+            AbortedError::Unlisted { marker } => write!(
+                f,
+                "the transaction index has no entry for the abort marker at offset {marker}; run `kseg repair`"
+            ),
         }
     }
 }
@@ -282,6 +311,15 @@ mod tests {
         assert_eq!(collect(10, 35), (all.to_vec(), true));
         assert_eq!(collect(11, 35), (all[1..].to_vec(), true));
         assert_eq!(collect(20, 41), (all[2..].to_vec(), false));
+    }
+
+    #[test]
+    fn a_stable_offset_past_the_marker_does_not_end_the_search() {
+        let all = [entry(1, 0, 1, 50), entry(1, 2, 3, 50), entry(2, 50, 51, 52)];
+        let mut found = Vec::new();
+
+        assert!(AbortedTransaction::collect(all, Offset::ZERO, Offset::new(10), &mut found));
+        assert_eq!(found, all[..2]);
     }
 
     #[test]

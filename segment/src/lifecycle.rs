@@ -1,6 +1,6 @@
 //! Flushing, sealing, closing, renaming and removing a segment, and releasing its files while it is idle.
 
-use std::path::{Path, PathBuf};
+use std::path::PathBuf;
 
 use kseg_io_backends::{Verdict, flush_all};
 
@@ -251,10 +251,10 @@ impl Segment {
         }
         let unsynced = self.indexes().unsynced.load(Ordering::Relaxed);
         let aborts = match self.write_pending_aborts() {
-            Ok(_) if unsynced => self.flush(true),
+            Ok(()) if unsynced => self.flush(true),
             // A clean shutdown also makes the transaction index of the active segment trusted.
-            Ok(wrote) if wrote || self.aborted_end.load(Ordering::Relaxed) > 0 => self.flush_aborted(),
-            other => other.map(drop),
+            Ok(()) if self.txn_index.has_changed() => self.flush_aborted(),
+            other => other,
         };
         // Reopening the released indexes of a sealed segment would add nothing.
         let is_active = self.indexes().active;
@@ -304,28 +304,24 @@ impl Segment {
     pub fn rename(&self, suffix: Suffix) -> Result<()> {
         let dir = self.dir();
         let to = |kind| dir.join(file_name(self.base, kind, suffix));
-        let txn_before = self.txn_path();
         // Repeating a finished rename does no I/O, so it cannot fail.
         if suffix == Suffix::Deleted && self.path() != to(FileKind::Log) {
             self.log.write_buffered()?;
         }
         // A file that is already gone needs no deletion.
         self.log.rename(&to(FileKind::Log), suffix == Suffix::Deleted)?;
-        self.rename_indexes(&txn_before, suffix)
+        self.rename_indexes(suffix)
     }
 
-    /// Changes the suffix of the indexes that exist. The transaction index is at `txn_before`.
-    pub(crate) fn rename_indexes(&self, txn_before: &Path, suffix: Suffix) -> Result<()> {
+    /// Changes the suffix of the indexes that exist.
+    pub(crate) fn rename_indexes(&self, suffix: Suffix) -> Result<()> {
         let dir = self.dir();
         let to = |kind| dir.join(file_name(self.base, kind, suffix));
         let mut indexes = self.indexes_mut();
         indexes.offset.rename(&to(FileKind::OffsetIndex))?;
         indexes.time.rename(&to(FileKind::TimeIndex))?;
         drop(indexes);
-        if txn_before != to(FileKind::TxnIndex) && self.backend.names().stat(txn_before)?.is_some() {
-            self.backend.names().rename(txn_before, &to(FileKind::TxnIndex))?;
-        }
-        Ok(())
+        self.rename_txn_index(suffix)
     }
 
     /// Closes the segment and deletes its files under their current suffix.
@@ -338,6 +334,7 @@ impl Segment {
     /// Source: Kafka `LogSegment.deleteIfExists`.
     pub fn remove(&self) -> Result<()> {
         self.abandon();
+        self.txn_index.note_removal();
         let log = self.path();
         let name = log.file_name().unwrap_or_default().to_string_lossy().into_owned();
         let mut first = Ok(());

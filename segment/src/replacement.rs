@@ -25,7 +25,7 @@ use crate::sync::{AtomicU64, Ordering};
 /// Source: Kafka `UnifiedLog.createNewCleanedSegment`.
 pub struct Replacement {
     segment: Segment,
-    aborted: bool,
+    aborted: u64,
     ticket: Option<u64>,
     /// The position up to which write-back has been requested. Only the writer uses it, so Relaxed.
     advised: AtomicU64,
@@ -53,7 +53,7 @@ impl Replacement {
         let segment = Segment::create_as(backend, dir, base, Suffix::Cleaned, config, now_ms)?;
         // Only a hint, so errors are ignored.
         drop(segment.log.open()?.file().submit(Op::Advise { range: 0..0, how: Advice::Background }).wait());
-        Ok(Replacement { segment, aborted: false, ticket: None, advised: AtomicU64::new(0) })
+        Ok(Replacement { segment, aborted: 0, ticket: None, advised: AtomicU64::new(0) })
     }
 
     /// Sets [`Finished::ticket`].
@@ -143,8 +143,9 @@ impl Replacement {
     /// # Errors
     /// See [`Segment::append_aborted`].
     pub fn append_aborted(&mut self, transaction: &AbortedTransaction) -> Result<()> {
-        self.aborted = true;
-        self.segment.append_aborted(transaction)
+        self.segment.append_aborted(transaction)?;
+        self.aborted += 1;
+        Ok(())
     }
 
     /// Cancels the replacement and deletes its files.
@@ -181,7 +182,7 @@ impl Replacement {
         }
         // Sync through the descriptor that wrote: a new one might not report a failed write-back.
         segment.flush(false)?;
-        if self.aborted {
+        if self.aborted > 0 {
             kinds.push(FileKind::TxnIndex);
         }
         // A data sync does not cover reduced lengths or modification times, and the indexes have not been
@@ -192,7 +193,14 @@ impl Replacement {
 
         let base = segment.base_offset();
         let next_offset = base.max(Offset::new(segment.next_append.load(Ordering::Relaxed).cast_signed()));
-        let finished = Finished { base, next_offset, size: segment.size(), kinds, ticket: self.ticket };
+        let finished = Finished {
+            base,
+            next_offset,
+            size: segment.size(),
+            kinds,
+            aborted: self.aborted,
+            ticket: self.ticket,
+        };
         segment.abandon();
         Ok(finished)
     }
@@ -219,6 +227,8 @@ pub struct Finished {
     pub size: u64,
     /// The segment's files, in the order in which they must be renamed.
     pub kinds: Vec<FileKind>,
+    /// The number of entries in the transaction index.
+    pub aborted: u64,
     /// The number by which a log distinguishes this replacement from a later one with the same file names.
     pub ticket: Option<u64>,
 }

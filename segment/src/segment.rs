@@ -19,7 +19,7 @@ use crate::log_file::LogFile;
 use crate::sync::{AtomicBool, AtomicU64, Mutex, Ordering};
 use crate::timestamps::FirstTimestamp;
 use crate::timestamps::verify::Unverified;
-use crate::txn_index::PendingAborts;
+use crate::txn_index::TxnIndex;
 use crate::write_rules::WriteRules;
 
 /// A log segment: one `.log` file of record batches and its indexes.
@@ -49,7 +49,7 @@ pub struct Segment {
     /// The offset after the last abort marker added since the segment was opened, or 0. Only the writer uses
     /// it, so Relaxed.
     pub(crate) aborted_end: AtomicU64,
-    pub(crate) pending_aborts: PendingAborts,
+    pub(crate) txn_index: TxnIndex,
     /// Relaxed: a reader needs an aborted transaction only after the log has published its marker.
     pub(crate) may_have_aborted: AtomicBool,
     /// The lowest offset that the next batch may have. Only the appending side uses it, so Relaxed.
@@ -165,7 +165,7 @@ impl Segment {
             is_prepared: AtomicBool::new(false),
             truncations: AtomicU64::new(0),
             aborted_end: AtomicU64::new(0),
-            pending_aborts: PendingAborts::new(),
+            txn_index: TxnIndex::new(suffix),
             may_have_aborted: AtomicBool::new(!new),
             rules: WriteRules::default(),
             detours: Detours::new(),

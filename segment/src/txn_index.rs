@@ -3,20 +3,23 @@
 //! The `.txnindex` file is a sequence of [`AbortedTransaction`] entries, created on the first abort. An entry
 //! belongs to the segment that contains its marker. A partial last entry is ignored and later overwritten.
 //!
+//! A query returns every entry that the segment is known to have, or fails. It never takes a renamed, removed or shortened file for
+//! an empty one.
+//!
 //! Source: Kafka `TransactionIndex`.
 
 mod search;
 
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 
 use bytes::Bytes;
-use kseg_format::{AbortedTransaction, NewerFormat, Offset};
-use kseg_io_backends::{Op, OpenHow, RawFile, write_all};
+use kseg_format::{AbortedError, AbortedTransaction, NewerFormat, Offset};
+use kseg_io_backends::{Op, OpenHow, RawFile, Verdict, write_all};
 
 use crate::error::{Error, Result};
 use crate::file_names::{FileKind, Suffix, file_name};
 use crate::segment::Segment;
-use crate::sync::{Mutex, Ordering};
+use crate::sync::{Mutex, Ordering, RwLock};
 
 /// A larger file would have more entries than a segment can have markers.
 const FILE_LEN_MAX: u64 = i32::MAX as u64;
@@ -26,17 +29,41 @@ fn end_of(transaction: &AbortedTransaction) -> u64 {
     u64::try_from(transaction.last_offset.get().saturating_add(1)).unwrap_or(0)
 }
 
-/// Entries that are not in the file yet. An entry's marker is already in the log, so a resource limit must not lose the entry.
+/// The state of a segment's transaction index.
 #[derive(Debug)]
-pub(crate) struct PendingAborts {
-    entries: Mutex<Vec<AbortedTransaction>>,
-    /// Held while entries are written. Readers do not take it.
+pub(crate) struct TxnIndex {
+    /// Read-locked during a query. Write-locked to rename, shorten or remove the file.
+    file: RwLock<IndexFile>,
+    /// Entries that are not in the file yet. Their markers are already in the log, so a lack of space or descriptors must not
+    /// lose them.
+    pending: Mutex<Vec<AbortedTransaction>>,
+    /// Held while the pending entries are written. Readers do not take it.
     writing: Mutex<()>,
 }
 
-impl PendingAborts {
-    pub(crate) fn new() -> Self {
-        PendingAborts { entries: Mutex::new(Vec::new()), writing: Mutex::new(()) }
+#[derive(Debug)]
+struct IndexFile {
+    suffix: Suffix,
+    /// The number of entries that the file must have.
+    entries: u64,
+    /// Whether the file was changed since the segment was opened.
+    has_changed: bool,
+    is_removed: bool,
+}
+
+impl TxnIndex {
+    pub(crate) fn new(suffix: Suffix) -> Self {
+        let file = IndexFile { suffix, entries: 0, has_changed: false, is_removed: false };
+        TxnIndex { file: RwLock::new(file), pending: Mutex::new(Vec::new()), writing: Mutex::new(()) }
+    }
+
+    pub(crate) fn has_changed(&self) -> bool {
+        self.file.read().has_changed
+    }
+
+    /// Makes later queries fail if the file is missing.
+    pub(crate) fn note_removal(&self) {
+        self.file.write().is_removed = true;
     }
 }
 
@@ -56,10 +83,20 @@ impl Segment {
         self
     }
 
+    /// Records that the transaction index of a segment that was just opened has `entries` entries. A query then fails if it
+    /// finds fewer.
+    #[must_use]
+    pub fn expecting_aborted(self, entries: u64) -> Segment {
+        if entries > 0 {
+            self.txn_index.file.write().entries = entries;
+        }
+        self
+    }
+
     /// Appends an entry to the transaction index. The abort marker must be in this segment. The entry is
     /// readable on return.
     ///
-    /// If the process is out of descriptors or memory, an active segment keeps the entry in memory until the next abort, flush of
+    /// Without space, descriptors or memory, an active segment keeps the entry in memory until the next abort, flush of
     /// the indexes, seal or close. After a crash, recovery rebuilds it from the marker.
     ///
     /// # Errors
@@ -76,9 +113,10 @@ impl Segment {
             return Err(Error::InvalidArgument { what });
         }
         self.may_have_aborted.store(true, Ordering::Relaxed);
-        match self.write_pending_aborts().and_then(|_| self.write_abort(transaction)) {
-            Err(error) if error.is_resource_limit() && self.indexes().active => {
-                self.pending_aborts.entries.lock().push(*transaction)
+        let can_pass = |error: &Error| error.is_resource_limit() || error.has_verdict(Verdict::NoSpace);
+        match self.write_pending_aborts().and_then(|()| self.write_abort(transaction)) {
+            Err(error) if can_pass(&error) && self.indexes().active => {
+                self.txn_index.pending.lock().push(*transaction)
             }
             written => written?,
         }
@@ -86,15 +124,15 @@ impl Segment {
         Ok(())
     }
 
-    /// Writes the entries that are only in memory. Returns whether there were any.
-    pub(crate) fn write_pending_aborts(&self) -> Result<bool> {
-        let _writing = self.pending_aborts.writing.lock();
-        let pending = self.pending_aborts.entries.lock().clone();
+    /// Writes the entries that are only in memory.
+    pub(crate) fn write_pending_aborts(&self) -> Result<()> {
+        let _writing = self.txn_index.writing.lock();
+        let pending = self.txn_index.pending.lock().clone();
         for transaction in &pending {
             self.write_abort(transaction)?;
-            self.pending_aborts.entries.lock().retain(|other| other.last_offset > transaction.last_offset);
+            self.txn_index.pending.lock().retain(|other| other.last_offset > transaction.last_offset);
         }
-        Ok(!pending.is_empty())
+        Ok(())
     }
 
     fn write_abort(&self, transaction: &AbortedTransaction) -> Result<()> {
@@ -102,38 +140,47 @@ impl Segment {
         // Overwrite a partial last entry.
         let at = file.len()? / AbortedTransaction::LEN as u64 * AbortedTransaction::LEN as u64;
         write_all(&*file, at, Bytes::copy_from_slice(&transaction.encode()).into())?;
+
+        let mut state = self.txn_index.file.write();
+        state.entries += 1;
+        state.has_changed = true;
         Ok(())
     }
 
     /// Returns the segment's aborted transactions, ordered by the offsets of their abort markers.
     ///
     /// # Errors
-    /// [`Error::Aborted`] if an entry has an unsupported version, or [`Error::Io`] if the index cannot be
-    /// read.
+    /// [`Error::Aborted`] if an entry has an unsupported version, or if the file has lost entries. [`Error::Closed`] if it
+    /// was removed with the segment. [`Error::Io`] if it cannot be read.
     pub fn aborted(&self) -> Result<Vec<AbortedTransaction>> {
         // Memory first: an entry leaves it only after it is in the file.
-        let pending = self.pending_aborts.entries.lock().clone();
-        let mut all = self.decode_aborted(&self.aborted_bytes()?)?;
+        let pending = self.txn_index.pending.lock().clone();
+
+        let file = self.txn_index.file.read();
+        let path = self.path_of_txn_index(file.suffix);
+        let mut all = decode_aborted(&path, &self.aborted_bytes(&path)?)?;
+        let found = all.len() as u64;
+        if found < file.entries && file.is_removed {
+            return Err(Error::Closed { path: self.path() });
+        }
+        if found < file.entries {
+            let source = AbortedError::Shortened { expected: file.entries, found };
+            return Err(Error::Aborted { path, source });
+        }
+        drop(file);
+
         let written = all.last().map(|last| last.last_offset);
         all.extend(pending.into_iter().filter(|entry| Some(entry.last_offset) > written));
         Ok(all)
     }
 
-    /// Reads the transaction index. Most segments have none, so a missing file counts as empty.
-    fn aborted_bytes(&self) -> Result<Vec<u8>> {
-        let path = self.txn_path();
-        let bytes = self.backend.names().read(&path, FILE_LEN_MAX)?.unwrap_or_default();
-        match NewerFormat::of_file(&path, &bytes).and_then(NewerFormat::unambiguous) {
-            Some(source) => Err(Error::Newer { path, source }),
+    /// Reads the transaction index at `path`. Most segments have none, so a missing file has no bytes.
+    fn aborted_bytes(&self, path: &Path) -> Result<Vec<u8>> {
+        let bytes = self.backend.names().read(path, FILE_LEN_MAX)?.unwrap_or_default();
+        match NewerFormat::of_file(path, &bytes).and_then(NewerFormat::unambiguous) {
+            Some(source) => Err(Error::Newer { path: path.to_owned(), source }),
             None => Ok(bytes),
         }
-    }
-
-    fn decode_aborted(&self, bytes: &[u8]) -> Result<Vec<AbortedTransaction>> {
-        let entries = AbortedTransaction::decode_all(bytes);
-        entries
-            .map(|entry| entry.map_err(|source| Error::Aborted { path: self.txn_path(), source }))
-            .collect()
     }
 
     /// Returns whether the transaction index is valid for this segment, whose offsets are all below `end`. If
@@ -143,15 +190,16 @@ impl Segment {
     /// - Every entry is complete and has a known version.
     /// - Marker offsets ascend and are within the segment.
     /// - A transaction's first offset is between 0 and its marker offset.
-    /// - Last stable offsets never decrease, and are at most the marker offset plus one.
+    /// - No last stable offset is above `end`, and the [corrected ones](AbortedTransaction::decided_before) never decrease.
     ///
     /// # Errors
     /// [`Error::Io`] if the index cannot be read.
     ///
     /// Source: Kafka `TransactionIndex.sanityCheck`, which only rejects offsets below the base offset.
     pub fn aborted_are_sound(&self, end: Offset) -> Result<bool> {
-        let bytes = self.aborted_bytes()?;
-        let Ok(entries) = self.decode_aborted(&bytes) else { return Ok(false) };
+        let path = self.txn_path();
+        let bytes = self.aborted_bytes(&path)?;
+        let Ok(entries) = decode_aborted(&path, &bytes) else { return Ok(false) };
         let (mut after, mut stable) = (None, Offset::ZERO);
         Ok(bytes.len() == entries.len() * AbortedTransaction::LEN
             && entries.iter().all(|entry| {
@@ -159,8 +207,9 @@ impl Segment {
                 let fits = (self.base..end).contains(&last)
                     && (Offset::ZERO..=last).contains(&entry.first_offset)
                     && Some(last) > after
-                    && (stable..=last.next()).contains(&entry.last_stable_offset);
-                (after, stable) = (Some(last), entry.last_stable_offset);
+                    && entry.decided_before() >= stable
+                    && entry.last_stable_offset <= end;
+                (after, stable) = (Some(last), entry.decided_before());
                 fits
             }))
     }
@@ -174,20 +223,30 @@ impl Segment {
     pub fn replace_aborted(&self, transactions: &[AbortedTransaction]) -> Result<()> {
         let bytes: Vec<u8> = transactions.iter().flat_map(AbortedTransaction::encode).collect();
         self.may_have_aborted.store(true, Ordering::Relaxed);
-        self.backend.names().replace(&self.txn_path(), &bytes)?;
-        self.pending_aborts.entries.lock().clear();
+
+        let _writing = self.txn_index.writing.lock();
+        let mut file = self.txn_index.file.write();
+        self.backend.names().replace(&self.path_of_txn_index(file.suffix), &bytes)?;
+        file.entries = transactions.len() as u64;
+        drop(file);
+
+        self.txn_index.pending.lock().clear();
         self.aborted_end.store(transactions.last().map_or(0, end_of), Ordering::Relaxed);
         Ok(())
     }
 
     /// Removes the transactions whose marker is at or after `offset`.
     pub(crate) fn truncate_aborted(&self, offset: Offset) -> Result<()> {
-        if let Some(file) = self.txn_file()? {
-            let all = self.aborted()?;
-            let keep = all.iter().take_while(|t| t.last_offset < offset).count();
-            file.submit(Op::SetLen { len: (keep * AbortedTransaction::LEN) as u64 }).wait().result?;
-            self.aborted_end.store(all[..keep].last().map_or(0, end_of), Ordering::Relaxed);
-        }
+        let Some(file) = self.txn_file()? else { return Ok(()) };
+        let path = self.txn_path();
+        let all = decode_aborted(&path, &self.aborted_bytes(&path)?)?;
+        let keep = all.iter().take_while(|t| t.last_offset < offset).count();
+
+        let mut state = self.txn_index.file.write();
+        state.entries = state.entries.saturating_sub((all.len() - keep) as u64);
+        state.has_changed = true;
+        file.submit(Op::SetLen { len: (keep * AbortedTransaction::LEN) as u64 }).wait().result?;
+        self.aborted_end.store(all[..keep].last().map_or(0, end_of), Ordering::Relaxed);
         Ok(())
     }
 
@@ -196,10 +255,13 @@ impl Segment {
         let mut entries = Vec::new();
         if let Some(file) = self.txn_file()? {
             // Fails for a newer format, which the markers may not suffice to rebuild.
-            entries.extend(AbortedTransaction::decode_all(&self.aborted_bytes()?).map_while(Result::ok));
+            let bytes = self.aborted_bytes(&self.txn_path())?;
+            entries.extend(AbortedTransaction::decode_all(&bytes).map_while(Result::ok));
             file.submit(Op::SetLen { len: 0 }).wait().result?;
+            self.txn_index.file.write().has_changed = true;
         }
-        self.pending_aborts.entries.lock().clear();
+        self.txn_index.file.write().entries = 0;
+        self.txn_index.pending.lock().clear();
         self.aborted_end.store(0, Ordering::Relaxed);
         Ok(entries)
     }
@@ -221,12 +283,29 @@ impl Segment {
         }
     }
 
-    /// Returns the path of the transaction index, with the segment's current suffix.
-    pub(crate) fn txn_path(&self) -> PathBuf {
-        let log = self.path();
-        let suffix = log.extension().and_then(|e| e.to_str()).and_then(|ending| {
-            [Suffix::Deleted, Suffix::Cleaned, Suffix::Swap].into_iter().find(|s| s.as_str()[1..] == *ending)
-        });
-        log.with_file_name(file_name(self.base, FileKind::TxnIndex, suffix.unwrap_or(Suffix::None)))
+    /// Changes the suffix of the transaction index, if it exists.
+    pub(crate) fn rename_txn_index(&self, suffix: Suffix) -> Result<()> {
+        let mut file = self.txn_index.file.write();
+        let from = self.path_of_txn_index(file.suffix);
+        if file.suffix != suffix && self.backend.names().stat(&from)?.is_some() {
+            self.backend.names().rename(&from, &self.path_of_txn_index(suffix))?;
+        }
+        file.suffix = suffix;
+        Ok(())
     }
+
+    /// Returns the current path of the transaction index.
+    fn txn_path(&self) -> PathBuf {
+        let suffix = self.txn_index.file.read().suffix;
+        self.path_of_txn_index(suffix)
+    }
+
+    fn path_of_txn_index(&self, suffix: Suffix) -> PathBuf {
+        self.path().with_file_name(file_name(self.base, FileKind::TxnIndex, suffix))
+    }
+}
+
+fn decode_aborted(path: &Path, bytes: &[u8]) -> Result<Vec<AbortedTransaction>> {
+    let entries = AbortedTransaction::decode_all(bytes);
+    entries.map(|entry| entry.map_err(|source| Error::Aborted { path: path.to_owned(), source })).collect()
 }

@@ -18,8 +18,6 @@ impl Segment {
     /// # Errors
     /// [`Error::Io`](crate::Error::Io) if a step fails. The segment stays usable if its [`path`](Self::path) is unchanged.
     pub fn unlink(&self) -> Result<()> {
-        let txn_index = self.txn_path();
-
         // The indexes go first, because an index without its `.log` file is evidence of a loss.
         let mut indexes = self.indexes_mut();
         self.backend.names().remove(indexes.offset.path())?;
@@ -29,7 +27,7 @@ impl Segment {
         indexes.closed = true;
         drop(indexes);
 
-        self.rename_indexes(&txn_index, Suffix::Deleted)
+        self.rename_indexes(Suffix::Deleted)
     }
 
     /// Works like a [`rename`](Self::rename) to [`Suffix::Deleted`], but removes the `.log` file and keeps its descriptor
@@ -39,10 +37,9 @@ impl Segment {
     /// The same as [`rename`](Self::rename).
     pub fn unlink_keeping_open(&self) -> Result<()> {
         let Ok(open) = self.log.open() else { return self.rename(Suffix::Deleted) };
-        let txn_index = self.txn_path();
 
         self.log.unlink(&self.deleted_path(), Some(open))?;
-        self.rename_indexes(&txn_index, Suffix::Deleted)
+        self.rename_indexes(Suffix::Deleted)
     }
 
     fn deleted_path(&self) -> PathBuf {

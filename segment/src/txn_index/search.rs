@@ -31,7 +31,7 @@ impl Segment {
             return Ok(false);
         }
 
-        let is_written = self.pending_aborts.entries.lock().is_empty();
+        let is_written = self.txn_index.pending.lock().is_empty();
         let part = if is_written { self.read_aborted_part(from, upper)? } else { None };
         let entries = match part {
             Some(entries) => entries,
@@ -40,13 +40,17 @@ impl Segment {
         Ok(AbortedTransaction::collect(entries, from, upper, found))
     }
 
-    /// Reads the entries that matter for `from..upper`, and a few around them. Returns `None` if one is invalid.
+    /// Reads the entries that matter for `from..upper`, and a few around them. Returns `None` if one is invalid or missing.
     fn read_aborted_part(&self, from: Offset, upper: Offset) -> Result<Option<Vec<AbortedTransaction>>> {
-        let file = match open_file(&*self.backend, &self.txn_path(), OpenHow::Read) {
+        let state = self.txn_index.file.read();
+        let file = match open_file(&*self.backend, &self.path_of_txn_index(state.suffix), OpenHow::Read) {
             Err(error) if error.has_verdict(Verdict::Absent) => return Ok(None),
             file => file?,
         };
         let count = file.len()? / ENTRY_LEN;
+        if count < state.entries {
+            return Ok(None);
+        }
 
         let mut candidates = 0..count;
         while candidates.end - candidates.start > CHUNK_ENTRIES / 2 {
@@ -66,7 +70,7 @@ impl Segment {
                 return Ok(None);
             };
             entries.extend(chunk);
-            if entries.last().is_some_and(|last| last.last_stable_offset >= upper) {
+            if entries.last().is_some_and(|last| last.decided_before() >= upper) {
                 break;
             }
         }

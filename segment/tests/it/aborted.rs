@@ -57,7 +57,10 @@ fn index_follows_truncation_rename_and_removal() {
     segment.rename(Suffix::Deleted).expect("renamed");
     assert_eq!(segment.aborted().expect("under the new name"), all[..2]);
     segment.remove().expect("removed");
-    assert!(segment.aborted().expect("gone").is_empty());
+    assert!(
+        matches!(segment.aborted(), Err(kseg_segment::Error::Closed { .. })),
+        "a removed index is not an empty one"
+    );
 }
 
 #[test]
