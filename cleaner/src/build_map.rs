@@ -45,10 +45,10 @@ pub(crate) fn build_map(
     let segments = range(sealed, first, end);
     let first_readable = first.max(work.log.log_start_offset());
     let mut transactions = Transactions::default();
-    if !segments.is_empty() {
+    if let Some(segment) = segments.first() {
         // Skip transactions that ended below `first`. Their marker is never read, so the producer's later
         // records, including tombstones, would be treated as aborted.
-        let mut aborted = work.log.aborted_for_cleaning(first, end)?;
+        let mut aborted = segment.aborted_before(end)?;
         aborted.retain(|transaction| transaction.last_offset >= first);
         transactions.expect(aborted);
     }

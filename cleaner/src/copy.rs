@@ -50,7 +50,7 @@ impl Cleaner {
         for sealed in group {
             // Cover the whole segment, even past the end of the map, so the new transaction index is
             // complete.
-            transactions.expect(log.aborted_for_cleaning(sealed.base_offset(), sealed.end_offset())?);
+            transactions.expect(sealed.aborted_before(sealed.end_offset())?);
             let segment = sealed.segment();
             let path = segment.path();
             let mut keep = RetentionRules {
@@ -60,6 +60,9 @@ impl Cleaner {
                 transactions: &mut *transactions,
                 producers: &producers,
                 high_watermark: log.high_watermark(),
+                markers_kept_from: log.markers_kept_from().unwrap_or(Offset::new(i64::MAX)),
+                log_start: log.log_start_offset(),
+                last_epoch: None,
                 now: work.dirty.now,
                 keep_legacy_deletes: segment.modified()?.is_none_or(|m| millis(m) > work.keep_deletes_after),
                 null_key: self.options.null_key,
@@ -157,6 +160,11 @@ struct RetentionRules<'k> {
     producers: &'k HashMap<ProducerId, LastRecord>,
     /// The batch that ends here keeps its header, so that a follower or consumer can reach this offset.
     high_watermark: Offset,
+    /// Markers and tombstones from this offset on do not expire.
+    markers_kept_from: Offset,
+    log_start: Offset,
+    /// The leader epoch of the previous batch in this segment.
+    last_epoch: Option<kseg_format::LeaderEpoch>,
     now: Timestamp,
     keep_legacy_deletes: bool,
     null_key: NullKey,
@@ -187,11 +195,18 @@ impl RetentionRules<'_> {
             self.transactions.on_data(batch)
         };
         self.useless_marker = useless && batch.is_control();
-        self.drops =
-            useless && (!batch.is_control() || batch.delete_horizon().is_some_and(|h| h <= self.now));
+        let has_expired = batch.last_offset() < self.markers_kept_from
+            && batch.delete_horizon().is_some_and(|horizon| horizon <= self.now);
+        self.drops = useless && (!batch.is_control() || has_expired);
+        // A follower learns the start of an epoch from its first batch.
+        let previous_epoch = std::mem::replace(&mut self.last_epoch, batch.leader_epoch());
+        let starts_epoch =
+            previous_epoch != batch.leader_epoch() && batch.last_offset() >= self.markers_kept_from;
         // A legacy message has no batch header that could be retained without its records.
         let header_needed = !batch.magic().is_legacy()
-            && (self.is_last_of_producer(batch) || batch.next_offset() == self.high_watermark);
+            && (starts_epoch
+                || self.is_last_of_producer(batch)
+                || batch.next_offset() == self.high_watermark);
         Ok(match (header_needed, self.drops) {
             (true, _) => BatchFate::RetainEmpty,
             (false, true) => BatchFate::Delete,
@@ -263,6 +278,9 @@ impl Retention for RetentionRules<'_> {
             return false;
         }
         record.value().is_some()
+            || record.offset() >= self.markers_kept_from
+            // The map lacks this tombstone, so its older values remain. A crash can undo their deletion.
+            || record.offset() < self.log_start
             || self.tombstones.is_some_and(|earlier| earlier.unmapped.contains(&record.offset()))
             || if batch.magic().is_legacy() {
                 self.keep_legacy_deletes

@@ -26,8 +26,8 @@ pub(crate) fn control_type(
 /// The transaction state accumulated from the batches seen so far.
 #[derive(Debug, Default)]
 pub(crate) struct Transactions {
-    /// Producers with non-aborted transactional data since their last commit marker, each with its last offset.
-    committed: HashMap<ProducerId, Offset>,
+    /// Producers with non-aborted transactional data since their last commit marker, each with its last batch that has records.
+    committed: HashMap<ProducerId, Option<Offset>>,
     /// The highest offset of data that counted as committed, although an abort marker followed it.
     unindexed: Option<Offset>,
     /// Ongoing aborted transactions, each with the last offset seen in it.
@@ -64,7 +64,11 @@ impl Transactions {
 
     /// Returns the producers whose data at or above `first` counts as committed, although no marker has followed it.
     pub(crate) fn undecided(&self, first: Offset) -> HashSet<ProducerId> {
-        self.committed.iter().filter(|(_, last)| **last >= first).map(|(producer, _)| *producer).collect()
+        self.committed
+            .iter()
+            .filter(|(_, last)| **last >= Some(first))
+            .map(|(producer, _)| *producer)
+            .collect()
     }
 
     /// Tracks a data batch. Returns whether it was aborted.
@@ -78,7 +82,11 @@ impl Transactions {
             *seen = Some(batch.last_offset());
             return true;
         }
-        self.committed.insert(producer, batch.last_offset());
+        // An empty batch has no record that could be mistaken for a committed one.
+        let last = self.committed.entry(producer).or_default();
+        if batch.records_count() != Some(0) {
+            *last = Some(batch.last_offset());
+        }
         false
     }
 
@@ -94,8 +102,12 @@ impl Transactions {
                     false
                 }
                 Some((_, None)) => true,
+                // Only empty batches remain, and a replay needs the marker to end their transaction.
+                None if self.committed.get(&producer) == Some(&None) => {
+                    self.committed.remove(&producer).is_none()
+                }
                 None => {
-                    self.unindexed = self.unindexed.max(self.committed.get(&producer).copied());
+                    self.unindexed = self.unindexed.max(self.committed.get(&producer).copied().flatten());
                     true
                 }
             },

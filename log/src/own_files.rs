@@ -63,6 +63,7 @@ own_files! {
     OFFLOADED              "kseg-offloaded.json"    Name   Partition "The archive that has the older segments.",
     PENDING                "kseg-journal-pending"   Name   Partition "Journalled records of a log that cannot be opened.",
     DAMAGED_PREFIX         "kseg-damaged."          Prefix Partition "The marker of a segment with known damage.",
+    UNSYNCED_PREFIX        "kseg-unsynced."         Prefix Partition "The size of a sealed segment that awaits its sync.",
     REPAIR_UNFINISHED      "kseg-repair-unfinished" Name   Partition "The marker of a running repair.",
 }
 

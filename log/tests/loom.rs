@@ -6,7 +6,10 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
 
 use bytes::Bytes;
-use kseg_format::{Batches, LeaderEpoch, Offset, testing};
+use kseg_format::{
+    BatchOptions, Batches, EndTransactionMarker, LeaderEpoch, Offset, Producer, ProducerEpoch, ProducerId,
+    Sequence, Timestamp, testing,
+};
 use kseg_io_backends::{Backend, Call, Fault, Faulty, Moment, Watched};
 use kseg_log::append::{FlushHandle, WriterOptions};
 use kseg_log::kseg_segment::ResumePoint;
@@ -294,6 +297,64 @@ fn swap_hides_no_batch_from_a_concurrent_reader() {
         assert!(swap(&log).expect("a swap"));
         reader.join().expect("no panic");
         assert_eq!(bases(&log, 0), [1]);
+    });
+}
+
+/// A sealed segment with an aborted record at offset 0, its marker and a plain record.
+fn sealed_abort() -> Arc<Log> {
+    let log = log();
+    let (id, epoch) = (ProducerId::new(1), ProducerEpoch::new(0));
+    let producer = Some(Producer { id, epoch, base_sequence: Some(Sequence::new(0)) });
+    let options = BatchOptions { producer, transactional: true, ..testing::stored(0, 0) };
+    let mut batches = testing::batch(options, 0, None, ["aborted"]);
+
+    let abort = EndTransactionMarker { committed: false, coordinator_epoch: 0 };
+    let leader = LeaderEpoch::new(0);
+    abort
+        .encode_batch(Offset::new(1), Timestamp::new(0), Some(leader), (id, epoch), &mut batches)
+        .expect("a marker");
+    log.append_as_follower(batches.freeze(), leader).expect("an append");
+    append(&log, 2);
+
+    log.roll(None).expect("a roll");
+    log.advance_high_watermark(Offset::new(3));
+    log
+}
+
+/// Runs a committed read of [`sealed_abort`] while `remove` takes its segment away.
+fn committed_read_model(remove: fn(&Log)) {
+    long_model(move || {
+        let log = sealed_abort();
+        let reader = model::spawn({
+            let log = log.clone();
+            move || match log.read(Offset::ZERO, 1 << 20, Isolation::Committed, true) {
+                Ok(fetch) => {
+                    let has_record = fetch.offset == Offset::ZERO && !fetch.is_empty();
+                    assert_eq!(fetch.aborted.unwrap_or_default().len(), usize::from(has_record));
+                }
+                Err(error) => assert!(matches!(error, Error::OffsetOutOfRange { .. }), "{error}"),
+            }
+        });
+        remove(&log);
+        reader.join().expect("no panic");
+    });
+}
+
+#[test]
+fn a_committed_read_keeps_its_aborts_during_a_swap() {
+    committed_read_model(|log| {
+        let (old, _) = log.sealed_segments().expect("a list");
+        let into = log.begin_replacement(Offset::ZERO).expect("a replacement");
+        into.append(Offset::new(2), batch(2)).expect("an append");
+        log.replace_segments(&old, &[into.finish(None).expect("finished")]).expect("a swap");
+    });
+}
+
+#[test]
+fn a_committed_read_keeps_its_aborts_during_a_deletion() {
+    committed_read_model(|log| {
+        log.delete_records_before(None).expect("a deletion");
+        log.delete_old_segments().expect("retention");
     });
 }
 

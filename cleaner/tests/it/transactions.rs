@@ -478,3 +478,112 @@ fn an_abort_below_the_dirty_section_spares_later_transactions() {
         assert_eq!(final_keys(&fixture), ["y"], "from {first}");
     }
 }
+
+#[test]
+fn markers_and_tombstones_are_kept_from_the_set_offset() {
+    let fixture = Fixture::new(&[]);
+    for key in ["old", "new"] {
+        fixture.txn(1, &[1]);
+        fixture.abort(1);
+        fixture.put(&[tombstone(key)]);
+    }
+    fixture.put(&[kv("last", "v")]);
+
+    fixture.log.keep_markers_from(Some(Offset::new(4)));
+    fixture.clean_twice(NOW);
+    fixture.clean_twice(NOW + 2 * DAY);
+    assert_eq!(fixture.all_offsets(), [4, 5, 6]);
+
+    fixture.log.keep_markers_from(None);
+    fixture.clean_twice(NOW + 4 * DAY);
+    assert_eq!(fixture.all_offsets(), [4, 6], "the last batch of the producer keeps its marker");
+}
+
+/// Returns a log with a snapshot at offset 2 that lists an open transaction. Compaction has removed its record and its marker.
+fn with_compacted_marker() -> Fixture {
+    let fixture = Fixture::new(&[]);
+    fixture.put(&[kv("first", "v")]);
+    fixture.txn(1, &[1]);
+    fixture.roll();
+    // With the old epoch, the producer's last batch would keep the marker.
+    fixture.marker_in(1, false, 1, TransactionVersion::V0);
+    fixture.put(&[kv("last", "v")]);
+    let snapshot = fixture.path("00000000000000000002.snapshot");
+    let bytes = fixture.backend.names().read(&snapshot, 1 << 20).unwrap().unwrap();
+
+    // A small segment size keeps the two segments apart.
+    let config = kseg_log::LogConfig { internal_segment_bytes: Some(150), ..(*fixture.log.config()).clone() };
+    fixture.log.update_config(config).unwrap();
+    fixture.clean_twice(NOW);
+    fixture.clean_twice(NOW + 2 * DAY);
+    assert_eq!((fixture.segments(), fixture.offsets()), (vec![0, 2, 4], vec![0, 3]));
+    assert_eq!(fixture.backend.names().read(&snapshot, 1 << 20).unwrap(), Some(bytes));
+    fixture
+}
+
+#[test]
+fn recovery_of_compacted_segments_keeps_the_state_of_their_snapshot() {
+    let fixture = with_compacted_marker();
+    let before = fixture.log.producers();
+
+    let fixture = fixture.reopened(true, true);
+
+    assert_eq!(fixture.log.producers(), before);
+}
+
+#[test]
+fn a_compacted_marker_leaves_no_open_transaction_after_a_lost_snapshot() {
+    let fixture = with_compacted_marker();
+    assert!(fixture.backend.names().remove(&fixture.path("00000000000000000004.snapshot")).unwrap());
+
+    let fixture = fixture.reopened(true, true);
+
+    assert_eq!(fixture.log.open_transactions(), []);
+    assert_eq!(fixture.log.last_stable_offset().get(), 4);
+}
+
+#[test]
+fn the_first_batch_of_an_epoch_keeps_its_header_from_the_set_offset() {
+    let fixture = Fixture::new(&[]);
+    for (base, epoch) in [(0, 0), (1, 1), (2, 1), (3, 2), (4, 2), (5, 2)] {
+        let batch =
+            kseg_format::testing::batch(kseg_format::testing::stored(base, epoch), NOW, Some(b"k"), ["v"]);
+        fixture.log.append_as_follower(batch.freeze(), kseg_format::LeaderEpoch::new(epoch)).unwrap();
+    }
+
+    fixture.log.keep_markers_from(Some(Offset::new(2)));
+    fixture.clean();
+
+    assert_eq!((fixture.last_offsets(), fixture.offsets()), (vec![3, 5], vec![5]));
+}
+
+#[test]
+fn an_empty_aborted_batch_needs_no_index_and_keeps_its_marker() {
+    let fixture = Fixture::new(&[]);
+    fixture.txn(1, &[1]);
+    fixture.abort(1);
+    fixture.put(&[kv("last", "v")]);
+    fixture.clean();
+    assert!(fixture.backend.names().remove(&fixture.path("00000000000000000000.txnindex")).unwrap());
+    let fixture = fixture.reopened(false, true);
+
+    fixture.clean_twice(NOW + DAY);
+
+    assert_eq!((fixture.last_offsets(), fixture.offsets()), (vec![0, 1, 2], vec![1, 2]));
+}
+
+#[test]
+fn a_tombstone_below_the_log_start_stays_with_its_older_value() {
+    let fixture = Fixture::new(&[]);
+    fixture.put(&[kv("deleted", "v")]);
+    fixture.put(&[tombstone("deleted")]);
+    fixture.put(&[kv("last", "v")]);
+    fixture.log.increment_log_start_offset(Offset::new(2)).unwrap();
+
+    fixture.clean_at(2, NOW);
+    fixture.clean_at(2, NOW + 2 * DAY);
+
+    let (sealed, _) = fixture.log.sealed_segments().unwrap();
+    let bytes = sealed[0].segment().region_from(None).unwrap().to_bytes().unwrap();
+    assert_eq!(kseg_format::Batches::new(&bytes).count(), 3);
+}

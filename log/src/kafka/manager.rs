@@ -15,7 +15,7 @@ use tracing::warn;
 use self::move_partition::Moves;
 use crate::error::{Error, Result, TopicProblem};
 use crate::kafka::config::topics_file::{TOPICS, Topic, problem};
-use crate::kafka::config::{BrokerConfig, ConfigSources};
+use crate::kafka::config::{BrokerConfig, ConfigSources, LogConfig};
 use crate::kafka::dir::{
     CallGuard, Compaction, DirMetrics, LoadOptions, LoadSummary, LockedDir, LogDir, LogDirOptions, Metrics,
     ShutdownReport,
@@ -357,6 +357,35 @@ impl LogManager {
         self.get_or_place(partition, &mut Vec::new())
     }
 
+    /// Calls [`LogDir::create_partition`] in the data directory `dir`, or in the one that already has the partition.
+    ///
+    /// The caller has chosen `dir`, so it may be cordoned, and other directories may be offline.
+    ///
+    /// # Errors
+    /// [`Error::InvalidArgument`] if `dir` is not one of the data directories, and [`Error::Offline`] if it is offline.
+    /// Otherwise those of [`LogDir::create_partition`].
+    pub fn create_partition(
+        &self,
+        partition: &TopicPartition,
+        topic_id: Uuid,
+        dir: &Path,
+        config: Option<LogConfig>,
+    ) -> Result<Arc<Log>> {
+        let _call = self.enter()?;
+        let place = self.place(dir)?;
+        let _placing = self.placing.lock();
+        if let Some(current) = self.dir_of(partition)? {
+            return current.create_partition(partition, topic_id, config);
+        }
+
+        let offline = |cause: &String| Error::Offline { dir: place.path.clone(), cause: cause.clone() };
+        let chosen = place.dir.as_ref().map_err(offline)?;
+        for dir in self.live() {
+            dir.inner.config.lock().check_new_id(dir.path(), partition, topic_id)?;
+        }
+        chosen.create_partition(partition, topic_id, config)
+    }
+
     /// Implements `get_or_create`. `candidates` starts empty and caches the partition counts across calls.
     fn get_or_place<'a>(
         &'a self,
@@ -543,11 +572,23 @@ impl LogManager {
     ///
     /// Returns one result per opened directory, in the order passed to [`open`](Self::open).
     pub fn shutdown(&self) -> Vec<(PathBuf, Result<ShutdownReport>)> {
+        self.shut_down_each(&LogDir::shutdown)
+    }
+
+    /// Works like [`shutdown`](Self::shutdown), with [`LogDir::shutdown_with_broker_epoch`].
+    pub fn shutdown_with_broker_epoch(&self, broker_epoch: i64) -> Vec<(PathBuf, Result<ShutdownReport>)> {
+        self.shut_down_each(&|dir| dir.shutdown_with_broker_epoch(broker_epoch))
+    }
+
+    fn shut_down_each(
+        &self,
+        shutdown: &(dyn Fn(&LogDir) -> Result<ShutdownReport> + Sync),
+    ) -> Vec<(PathBuf, Result<ShutdownReport>)> {
         let opened: Vec<_> =
             self.dirs.iter().filter_map(|place| place.dir.as_ref().ok()).enumerate().collect();
         let reports = Mutex::new(Vec::new());
         for_each(opened.len(), &opened, |&(n, dir)| {
-            let report = dir.shutdown();
+            let report = shutdown(dir);
             reports.lock().push((n, dir.path().to_path_buf(), report));
         });
         let mut reports = std::mem::take(&mut *reports.lock());

@@ -3,6 +3,7 @@
 //! Lock order in a log: the running truncation, the journal gate, sealed segments, the write of the tail, the log's mutex, the group commit table,
 //! the tail, the offsets.
 
+mod aborts;
 pub(crate) mod append;
 mod append_cache;
 pub(crate) mod background;
@@ -13,11 +14,13 @@ mod client;
 mod close;
 
 pub(crate) mod deletion;
+mod durable_names;
 mod epochs;
 mod fence;
 mod flush;
 pub(crate) mod flush_together;
 pub(crate) mod group_commit;
+mod header_walk;
 mod lease;
 pub(crate) mod marks;
 pub(crate) mod metadata;
@@ -40,6 +43,8 @@ pub(crate) mod state;
 pub(crate) mod timestamp_lookup;
 mod truncate;
 pub(crate) mod truncations;
+mod unreplicated;
+mod unsynced_rolls;
 mod versioned;
 pub(crate) mod waiters;
 
@@ -167,7 +172,8 @@ pub(crate) struct Inner {
     pub(crate) deleted: deletion::Deleted,
     /// The readers waiting for records.
     pub(crate) waiters: Arc<Waiters>,
-    /// Write-locked during a truncation, after `writer`. Read-locked while a record reader fills its buffer.
+    /// Write-locked during a truncation, after `writer`. Read-locked during a committed read, and while a record reader
+    /// fills its buffer.
     pub(crate) truncations: RwLock<Truncations>,
     /// Errors from background tasks.
     pub(crate) background_errors: BackgroundErrors,
@@ -176,8 +182,10 @@ pub(crate) struct Inner {
     pub(crate) abandoned: AtomicBool,
     /// Whether starting a transaction requires a verification guard.
     pub(crate) verify_transactions: AtomicBool,
-    /// Serializes foreground and background writes of the leader epoch checkpoint.
-    pub(crate) epoch_file: Mutex<()>,
+    /// The version of `epochs` that their file is known to have. Held during a write.
+    pub(crate) epoch_file: Mutex<Option<u64>>,
+    abort_check: aborts::AbortCheck,
+    unsynced_rolls: unsynced_rolls::UnsyncedRolls,
     /// A background task that modifies files holds the read lock and first checks `closed`. Closing takes the
     /// write lock once to wait for those tasks, after which another log may reuse the directory.
     pub(crate) file_tasks: RwLock<()>,
@@ -185,6 +193,8 @@ pub(crate) struct Inner {
     pub(crate) dir_changes: AtomicU64,
     /// The value of `dir_changes` when the last successful directory sync started.
     pub(crate) dir_changes_synced: AtomicU64,
+    /// The value of `dir_changes_synced` from which the last removal of the oldest segments is durable.
+    removal_synced_at: AtomicU64,
     /// Append and flush latency, shared by all logs in the data directory.
     pub(crate) pressure: Arc<PressureGauge>,
     /// The state of the data directory, or `None` for a standalone log.
@@ -222,6 +232,8 @@ pub(crate) struct Writer {
     pub(crate) observer: Option<Observer>,
     /// State cached by the last append.
     pub(crate) cache: Option<Box<AppendCache>>,
+    /// Whether the epoch file may list epochs at or after the log end that the log no longer has.
+    pub(crate) has_stale_epoch_file: bool,
     /// See [`Log::limit_decompression`].
     pub(crate) decompressed_limit: Option<usize>,
 }
@@ -430,9 +442,8 @@ impl Inner {
     pub(crate) fn new_segment(&self, base: Offset) -> Result<Arc<Segment>> {
         let config = self.segment_config();
         let segment = Segment::create(self.backend.clone(), &self.dir, base, config, self.clock.now_ms());
-        // Increment before the segment is published, so a flush that sees the segment also sees the count.
-        // Pairs with `sync_dir_changes`.
-        self.dir_changes.fetch_add(1, Ordering::Release);
+        // This precedes the publication of the segment, so a flush that sees the segment also sees the change.
+        self.note_dir_change();
         Ok(self.share_segment(segment.map_err(|e| self.wrap(e))?))
     }
 

@@ -81,6 +81,8 @@ pub struct ProducerState {
     ongoing: BTreeMap<Offset, TransactionStart>,
     /// Committed or aborted transactions, with their marker offsets.
     completed: BTreeMap<Offset, (TransactionStart, Offset)>,
+    /// The offset below which `completed` lacks markers, because the state is from a snapshot there.
+    unlisted_markers_end: Option<Offset>,
     map_end: Offset,
     last_snapshot: Offset,
     snapshots: BTreeSet<Offset>,
@@ -99,6 +101,7 @@ impl ProducerState {
             verifications: HashMap::new(),
             ongoing: BTreeMap::new(),
             completed: BTreeMap::new(),
+            unlisted_markers_end: None,
             map_end: Offset::ZERO,
             last_snapshot: Offset::ZERO,
             snapshots: BTreeSet::new(),
@@ -117,6 +120,11 @@ impl ProducerState {
         let mut entries: Vec<&ProducerEntry> = self.producers.values().collect();
         entries.sort_unstable_by_key(|entry| entry.id());
         entries
+    }
+
+    /// Returns the producers that have an open transaction, oldest transaction first.
+    pub(crate) fn with_open_transaction(&self) -> impl Iterator<Item = &ProducerEntry> {
+        self.ongoing.values().filter_map(|start| self.producer(start.producer))
     }
 
     /// Returns `true` if there are no producers and no completed transactions waiting for the high watermark.
@@ -151,10 +159,12 @@ impl ProducerState {
     /// Returns the last stable offset to store in the transaction index for `completed`.
     ///
     /// This is the start of the earliest open transaction of another producer, or the offset after the marker
-    /// if there is none.
+    /// if none starts before it.
     pub fn last_stable_offset(&self, completed: &CompletedTransaction) -> Offset {
         let other = self.ongoing.values().find(|start| start.producer != completed.producer);
-        other.map_or(completed.last_offset.next(), |start| start.offset)
+        // An update of several batches also opens the transactions that start after this marker.
+        let after_marker = completed.last_offset.next();
+        other.map_or(after_marker, |start| start.offset.min(after_marker))
     }
 
     /// Marks an open transaction as completed.
@@ -191,6 +201,18 @@ impl ProducerState {
     /// Stops tracking completed transactions whose marker is below `high_watermark`.
     pub fn high_watermark_moved(&mut self, high_watermark: Offset) {
         self.completed.retain(|_, (_, marker)| *marker >= high_watermark);
+        self.unlisted_markers_end.take_if(|end| *end <= high_watermark);
+    }
+
+    /// Returns the offset below which a transaction can have a marker that is unknown and not below the high watermark.
+    pub(crate) fn unlisted_markers_end(&self) -> Option<Offset> {
+        self.unlisted_markers_end
+    }
+
+    /// Adds the completed transactions of a replay up to [`unlisted_markers_end`](Self::unlisted_markers_end).
+    pub(crate) fn list_markers(&mut self, replayed: ProducerState) {
+        self.completed.extend(replayed.completed);
+        self.unlisted_markers_end = None;
     }
 
     /// Returns `true` if the earliest open transaction appears to be hanging: its producer's last write is
@@ -233,10 +255,22 @@ impl ProducerState {
         }
     }
 
+    /// Moves the start of an open transaction to `later`, or ends it without a marker.
+    pub(crate) fn move_transaction_start(&mut self, start: Offset, later: Option<Offset>) {
+        let Some(begun) = self.ongoing.remove(&start) else { return };
+        if let Some(offset) = later {
+            self.ongoing.insert(offset, TransactionStart { offset, position: None, ..begun });
+        }
+        if let Some(entry) = self.producers.get_mut(&begun.producer) {
+            entry.set_transaction_start(later);
+        }
+    }
+
     fn forget_all(&mut self) {
         self.producers.clear();
         self.ongoing.clear();
         self.completed.clear();
+        self.unlisted_markers_end = None;
     }
 }
 

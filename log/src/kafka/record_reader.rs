@@ -264,7 +264,9 @@ impl LogSource {
     /// Refills an exhausted buffer. Returns `false` at the end of the readable range.
     pub fn fill(&mut self, buffer: &mut RecordBuffer) -> Result<bool> {
         self.log.check_health()?;
-        let filled = self.read(buffer);
+        let filled = self.log.rebuilding_lost_aborts(|| {
+            Self::read(&self.log, &mut self.seen, &mut self.transactional, buffer)
+        });
         if filled.is_err() {
             buffer.clear();
             if let Err(closed) = self.log.check_open() {
@@ -276,22 +278,27 @@ impl LogSource {
         self.log.track_health(filled)
     }
 
-    fn read(&mut self, buffer: &mut RecordBuffer) -> Result<bool> {
-        let (log, offset) = (&*self.log, buffer.position());
+    fn read(
+        log: &Inner,
+        seen: &mut Condition,
+        transactional: &mut bool,
+        buffer: &mut RecordBuffer,
+    ) -> Result<bool> {
+        let offset = buffer.position();
         let overtaken = |resume_from| Error::Overtaken { dir: log.dir.clone(), offset, resume_from };
         let truncations = log.truncations.read();
         let marks = log.marks();
-        if let Some(lowest) = truncations.lowest_since(self.seen.truncations) {
+        if let Some(lowest) = truncations.lowest_since(seen.truncations) {
             if lowest < offset {
                 return Err(overtaken(lowest.max(marks.readable_start())));
             }
-            self.seen = Condition { offset, truncations: marks.truncations, ..self.seen };
+            *seen = Condition { offset, truncations: marks.truncations, ..*seen };
         }
         if offset < marks.readable_start() {
             return Err(overtaken(marks.readable_start()));
         }
-        let end = marks.readable_end(self.seen.isolation);
-        if end <= offset.max(self.seen.offset) {
+        let end = marks.readable_end(seen.isolation);
+        if end <= offset.max(seen.offset) {
             return Ok(false);
         }
         // If the tail no longer has the offset, a segment has it.
@@ -299,8 +306,8 @@ impl LogSource {
             return Ok(true);
         }
         loop {
-            let isolation = match self.seen.isolation {
-                Isolation::Committed if !self.transactional && marks.first_unstable.is_none() => {
+            let isolation = match seen.isolation {
+                Isolation::Committed if !*transactional && marks.first_unstable.is_none() => {
                     Isolation::HighWatermark
                 }
                 other => other,
@@ -311,10 +318,6 @@ impl LogSource {
                     Error::OffsetOutOfRange { log_start, .. } => overtaken(log_start),
                     other => other,
                 })?;
-            if isolation == Isolation::Committed && !Arc::ptr_eq(&segments, &log.segments()) {
-                // Compaction may have dropped aborted transactions whose records are still in the region.
-                continue;
-            }
             let (Some(region), Some(place)) = (fetch.region, fetch.place) else {
                 // Compaction may have removed the records before the tail.
                 if marks.tail_end > offset && marks.high_watermark.offset > offset {
@@ -323,7 +326,7 @@ impl LogSource {
                     }
                     continue;
                 }
-                self.seen.offset = end;
+                seen.offset = end;
                 return Ok(false);
             };
             let path = log.dir.join(file_name(place.segment, FileKind::Log, Suffix::None));
@@ -333,10 +336,10 @@ impl LogSource {
             let next = next.filter(|_| Arc::ptr_eq(&segments, &log.segments()));
             let offsets = place.segment..next.map_or_else(|| log.log_end(), |next| next.base_offset());
             let bytes = buffer.load(path, &region, fetch.aborted.unwrap_or_default(), offsets)?;
-            if isolation == self.seen.isolation || !has_transaction(bytes) {
+            if isolation == seen.isolation || !has_transaction(bytes) {
                 return Ok(true);
             }
-            self.transactional = true;
+            *transactional = true;
             buffer.clear();
         }
     }

@@ -451,19 +451,19 @@ fn base_offset_is_checked_first_and_only_for_clients() {
 }
 
 #[test]
-fn oversized_append_still_records_its_epoch() {
+fn oversized_append_records_no_epoch() {
     let bench = Bench::new(&[("internal.segment.bytes", "1000")]);
     let log = bench.open();
     let refused = log
         .append_as_leader(batch(1, 1, 1001), LeaderEpoch::new(7), Origin::Client)
         .expect_err("larger than a segment");
     assert_eq!(refused.kafka_name(), "RecordBatchTooLargeException");
-    assert_eq!((log.latest_epoch(), log.size()), (Some(LeaderEpoch::new(7)), 0));
+    assert_eq!((log.latest_epoch(), log.size()), (None, 0));
 }
 
 #[test]
-fn epoch_of_a_rejected_append_restarts_at_a_lower_offset() {
-    for (base, starts) in [(2, vec![2]), (5, vec![5]), (7, vec![5])] {
+fn epoch_of_a_rejected_append_starts_at_the_next_one() {
+    for base in [2, 5, 7] {
         let bench = Bench::new(&[("internal.segment.bytes", "1000")]);
         let log = bench.open();
         let refused = log
@@ -473,7 +473,7 @@ fn epoch_of_a_rejected_append_restarts_at_a_lower_offset() {
         follow(&log, base, base).expect("an append");
         follow(&log, base + 1, base + 1).expect("an append");
         let epochs = log.state(false).expect("state").epochs;
-        assert_eq!(epochs.iter().map(|e| e.start_offset.get()).collect::<Vec<_>>(), starts, "at {base}");
+        assert_eq!(epochs.iter().map(|e| e.start_offset.get()).collect::<Vec<_>>(), [base]);
     }
 }
 

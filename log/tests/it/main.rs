@@ -30,6 +30,7 @@ mod record_reader;
 mod recover;
 mod reopen;
 mod repair;
+mod replicas;
 mod replicated;
 mod resume;
 mod retain;

@@ -46,6 +46,7 @@ pub(super) const SEAL: &str = "kseg-manifest ";
 pub(super) const IDENTITY: &str = "kseg-directory ";
 /// The field in the clean shutdown marker. Kafka ignores unknown fields.
 const SEAL_FIELD: &str = "ksegManifest";
+const OWN_EPOCH_FIELD: &str = "ksegEpoch";
 
 /// Returns the change that deletes a topic whose name is `prefix` and `number`.
 pub(super) fn number_json(prefix: &str, number: u64) -> String {
@@ -67,6 +68,18 @@ pub(crate) fn marker_bytes(marker: &CleanShutdown, seal: Option<u64>) -> Vec<u8>
         bytes.extend(format!(",\"{SEAL_FIELD}\":{sequence}}}").into_bytes());
     }
     bytes
+}
+
+/// Adds the field which shows that the broker epoch in a `marker` is from a program other than Kafka.
+pub(crate) fn claim_broker_epoch(marker: &mut Vec<u8>) {
+    let last = marker.pop();
+    debug_assert_eq!(last, Some(b'}'), "the marker is a JSON object");
+    marker.extend(format!(",\"{OWN_EPOCH_FIELD}\":true}}").into_bytes());
+}
+
+/// Returns whether a marker has the field of [`claim_broker_epoch`].
+pub(super) fn has_own_broker_epoch(marker: &[u8]) -> bool {
+    serde_json::from_slice::<serde_json::Value>(marker).is_ok_and(|json| json[OWN_EPOCH_FIELD] == true)
 }
 
 /// Returns the seal in the contents of a clean shutdown marker.

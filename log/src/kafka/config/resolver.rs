@@ -12,7 +12,7 @@ use super::saved::{BrokerState, CONFIG_FILE, Entry, SavedConfig, protective_sett
 use super::sources::{BrokerSources, has_broker_files};
 use super::tiering::{Evidence, log_starts};
 use super::{ConfigOrigin, ConfigSources, LogConfig, RECORD_SIZE_MAX, ResolvedConfig, seal};
-use crate::error::{ConfigError, Result};
+use crate::error::{ConfigError, Error, Result};
 use crate::kafka::config::topic_changes::ChangeLog;
 use crate::kafka::config::topics_file::{TOPICS, Topic, Topics, colliding};
 use crate::kafka::topic_name::{CLUSTER_METADATA_TOPIC, DirKind, check_topic_name, parse_dir_name};
@@ -122,8 +122,9 @@ impl ConfigResolver {
             }
 
             let id = folder_id(backend, &dir.join(&entry.name))?;
-            resolver.broker.present |=
-                partition.is_internal() && id.is_some() && resolver.listed_id(&partition.topic).is_none();
+            let is_own = resolver.listed_id(&partition.topic).is_some()
+                || resolver.saved.replicated_topics.contains_key(&partition.topic);
+            resolver.broker.present |= partition.is_internal() && id.is_some() && !is_own;
             resolver.set_folder_id(&partition, id);
         }
         resolver.find_tiered(backend, dir);
@@ -224,10 +225,14 @@ impl ConfigResolver {
         if let Some(local) = self.saved.local_topics.get(topic) {
             return ids.any(|id| id.to_string() != *local);
         }
-        self.broker.present
-            || self.saved.broker_topics.contains_key(topic)
-            || (self.listed_id(topic).is_none()
-                && (ids.next().is_some() || TopicPartition::new(topic, 0).is_internal()))
+        if self.broker.present || self.saved.broker_topics.contains_key(topic) {
+            return true;
+        }
+        if let Some(replicated) = self.saved.replicated_topics.get(topic) {
+            return self.listed_id(topic).is_none() && ids.any(|id| id.to_string() != *replicated);
+        }
+        self.listed_id(topic).is_none()
+            && (ids.next().is_some() || TopicPartition::new(topic, 0).is_internal())
     }
 
     /// Returns the problems found while reading the sources, such as a damaged metadata log.
@@ -408,13 +413,18 @@ impl ConfigResolver {
 
     /// Works like [`check_unique_ids`](Self::check_unique_ids), also in a broker's directory.
     pub(crate) fn require_unique_ids(&self, dir: &Path) -> Result<()> {
+        super::unique_ids::check(dir, self.identified_folders())
+    }
+
+    /// Returns the topic, partition index and id of each folder that has an id.
+    fn identified_folders(&self) -> impl Iterator<Item = (&str, i32, Uuid)> {
         // A missing folder is created with the listed id.
         let listed =
             self.topics.0.keys().filter_map(|topic| Some((topic.as_str(), 0, self.required_id(topic)?)));
         let found = self.folder_ids.iter().flat_map(|(topic, ids)| {
             ids.iter().filter_map(move |(&partition, &id)| Some((topic.as_str(), partition, id?)))
         });
-        super::unique_ids::check(dir, found.chain(listed))
+        found.chain(listed)
     }
 
     /// Works like [`check_unique_ids`](Self::check_unique_ids) with one more folder. A known folder costs no search.
@@ -432,6 +442,20 @@ impl ConfigResolver {
             return Ok(());
         }
         self.check_unique_ids(dir).inspect_err(|_| self.remove_folder(partition))
+    }
+
+    /// Checks that a folder of `partition` may get `id`: its topic has no other id, and no other topic has this one.
+    pub(crate) fn check_new_id(&self, dir: &Path, partition: &TopicPartition, id: Uuid) -> Result<()> {
+        let topic = partition.topic.as_str();
+        let known = self.required_id(topic).or_else(|| self.ids_of(topic).flatten().next());
+        match known {
+            Some(found) if found == id => Ok(()),
+            Some(found) => Err(Error::TopicId { dir: dir.join(partition.to_string()), expected: id, found }),
+            None => {
+                let same = self.identified_folders().filter(|&(.., other)| other == id);
+                super::unique_ids::check(dir, same.chain([(topic, partition.partition, id)]))
+            }
+        }
     }
 
     /// Returns the id that a topic's folders must have. A broker's folders are never checked or rewritten.
@@ -488,6 +512,7 @@ impl ConfigResolver {
         self.seemingly_tiered.extend(other.seemingly_tiered.iter().cloned());
         add_missing(&mut self.saved.defaults, &other.saved.defaults);
         add_missing(&mut self.saved.local_topics, &other.saved.local_topics);
+        add_missing(&mut self.saved.replicated_topics, &other.saved.replicated_topics);
         add_missing(&mut self.saved.broker_topics, &other.saved.broker_topics);
     }
 
@@ -532,6 +557,9 @@ impl ConfigResolver {
     /// Takes over the settings of a partition that moves here from the directory of `source`.
     pub(crate) fn save_moved_partition(&mut self, partition: &TopicPartition, source: &SavedConfig) {
         self.set_partition_entry(partition, source.partitions.get(&partition.to_string()).cloned());
+        if let Some(id) = source.replicated_topics.get(&partition.topic) {
+            self.saved.replicated_topics.insert(partition.topic.clone(), id.clone());
+        }
     }
 
     fn set_partition_entry(&mut self, partition: &TopicPartition, entry: Option<Entry>) {
@@ -547,6 +575,16 @@ impl ConfigResolver {
             self.saved.local_topics.insert(name.to_owned(), topic.id.to_string());
         }
         self.set_topic(name, Some(topic.clone()));
+    }
+
+    /// Returns whether the first folder of `topic` needs [`save_replicated_topic`](Self::save_replicated_topic).
+    pub(crate) fn is_new_topic(&self, topic: &str) -> bool {
+        !self.broker.present && !self.folder_ids.contains_key(topic) && !self.topics.0.contains_key(topic)
+    }
+
+    /// Records that the caller assigns the topic's id, so that its folders do not look like a broker's.
+    pub(crate) fn save_replicated_topic(&mut self, name: &str, id: Uuid) {
+        self.saved.replicated_topics.insert(name.to_owned(), id.to_string());
     }
 
     fn set_topic(&mut self, name: &str, topic: Option<Topic>) {
@@ -578,6 +616,7 @@ impl ConfigResolver {
     pub(crate) fn remove_topic(&mut self, name: &str) {
         self.set_topic(name, None);
         self.saved.local_topics.remove(name);
+        self.saved.replicated_topics.remove(name);
         self.saved.broker_topics.remove(name);
     }
 }

@@ -29,6 +29,9 @@ pub(crate) struct SavedConfig {
     pub(crate) defaults: Settings,
     /// Topics created in a broker's directory, with their ids. The cluster has no configuration for them.
     pub(super) local_topics: BTreeMap<String, String>,
+    /// Topics of `LogDir::create_partition`, with their ids. They become a broker's if the directory does.
+    #[serde(skip_serializing_if = "BTreeMap::is_empty")]
+    pub(super) replicated_topics: BTreeMap<String, String>,
     /// Changes to a broker's topics.
     pub(super) broker_topics: BTreeMap<String, Entry>,
     /// Configurations of single partitions, by folder name.
@@ -101,6 +104,7 @@ impl Default for SavedConfig {
             is_absent: false,
             defaults: Settings::new(),
             local_topics: BTreeMap::new(),
+            replicated_topics: BTreeMap::new(),
             broker_topics: BTreeMap::new(),
             partitions: BTreeMap::new(),
         }

@@ -72,7 +72,9 @@ pub(crate) fn is_broker_dir(has: impl Fn(&str) -> Result<bool>, marker: Option<&
             return Ok(true);
         }
     }
-    Ok(CleanShutdown::parse(marker.unwrap_or_default()).broker_epoch.is_some_and(|epoch| epoch >= 0))
+    let marker = marker.unwrap_or_default();
+    let has_epoch = CleanShutdown::parse(marker).broker_epoch.is_some_and(|epoch| epoch >= 0);
+    Ok(has_epoch && !super::hidden_encodings::has_own_broker_epoch(marker))
 }
 
 impl BrokerSources {

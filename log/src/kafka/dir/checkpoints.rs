@@ -53,18 +53,17 @@ impl CheckpointedOffsets {
     fn update(&mut self, partition: TopicPartition, log: &Log) {
         let marks = log.inner.marks();
         let ceiling = marks.ceiling.unwrap_or(Offset::new(i64::MAX));
-        self.recovery_points.insert(partition.clone(), marks.recovery_point.min(ceiling));
+        // The recovery point also rises with the log start, over records that were never synced.
+        self.recovery_points.insert(partition.clone(), marks.durable.min(ceiling));
         self.high_watermarks.insert(partition.clone(), marks.high_watermark.offset.min(ceiling));
         // The stored start of a tiered log is in remote storage, and stays as the broker wrote it.
         if log.inner.is_tiered() {
             return;
         }
-        let first = log.inner.segments().as_slice().first().map(|first| first.base_offset());
-        if first.is_some_and(|base| marks.log_start > base) && marks.log_start <= ceiling {
-            self.log_starts.insert(partition, marks.log_start);
-        } else {
-            self.log_starts.remove(&partition);
-        }
+        match log.inner.log_start_to_store(marks.log_start) {
+            Some(start) if start <= ceiling => self.log_starts.insert(partition, start),
+            _ => self.log_starts.remove(&partition),
+        };
     }
 }
 
@@ -149,6 +148,10 @@ impl DirInner {
         let mut files = self.checkpoints.lock();
         let mut now = self.marks.lock().clone();
         for (partition, log) in self.open_logs() {
+            // Kafka stores the base of the first segment only for a tiered log. After a failure, it is stored all the same.
+            if !self.embedded && which.contains(&LOG_STARTS) {
+                self.background_errors.note("sync-removed-segments", log.inner.sync_removal());
+            }
             now.update(partition, &log);
         }
         // The manifest confirms these offsets, so it goes first.

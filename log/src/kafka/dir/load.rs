@@ -85,8 +85,8 @@ impl LogDir {
 
     /// Makes logs sync a segment before they create the next one. Appends wait for that sync.
     ///
-    /// By default, as in Kafka, the sync follows the roll. A power loss in between can leave a gap in the offsets, which
-    /// looks like a lost file.
+    /// By default, as in Kafka, the sync follows the roll. A power loss in between can shorten the sealed segment, and
+    /// recovery then removes the later ones.
     pub fn sync_before_roll(&self) {
         self.inner.shared.settings.sync_before_roll();
     }

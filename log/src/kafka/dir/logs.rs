@@ -4,7 +4,7 @@ use std::path::Path;
 use std::sync::Arc;
 
 use kseg_format::checkpoint_files::RECOVERY_POINTS;
-use kseg_format::{Offset, TopicPartition};
+use kseg_format::{Offset, TopicPartition, Uuid};
 use kseg_io_backends::Verdict;
 use tracing::warn;
 
@@ -59,6 +59,46 @@ impl LogDir {
     pub fn get_or_create(&self, partition: &TopicPartition, config: Option<LogConfig>) -> Result<Arc<Log>> {
         self.inner.get_or_create(partition, config)
     }
+
+    /// Returns a partition's log, and creates it with the `topic_id` of a cluster's controller if it does not exist.
+    ///
+    /// Unlike [`create_topic`](Self::create_topic), it creates no other partition, and does not list the topic. A folder without
+    /// an id gets this one. `config` is applied as by [`get_or_create`](Self::get_or_create). The folder and its id are
+    /// durable on return.
+    ///
+    /// Without `config`, the log has the directory's defaults. In a directory with a Kafka broker's files, it has the
+    /// cluster's configuration instead: see [`ConfigResolver`](crate::config::ConfigResolver).
+    ///
+    /// # Errors
+    /// Those of `get_or_create`. These change nothing:
+    /// - [`Error::TopicId`] if the topic has another id in this directory. Delete its stale partitions first.
+    /// - [`Error::SharedTopicId`] if another topic has this id.
+    /// - [`Error::InvalidArgument`] for [`Uuid::ZERO`].
+    ///
+    /// Source: Kafka `LogManager.getOrCreateLog`.
+    pub fn create_partition(
+        &self,
+        partition: &TopicPartition,
+        topic_id: Uuid,
+        config: Option<LogConfig>,
+    ) -> Result<Arc<Log>> {
+        let dir = &self.inner;
+        check_partition(partition)?;
+        if topic_id == Uuid::ZERO {
+            return Err(Error::InvalidArgument {
+                what: format!("partition {partition}: the topic id must not be zero"),
+            });
+        }
+        if let Some(config) = &config {
+            dir.validate_config(partition, config)?;
+        }
+
+        let _call = dir.serve()?;
+        dir.with_partition_lock(partition, || {
+            dir.track_health(dir.make_folder_with_id(partition, topic_id))
+        })?;
+        dir.get_or_create(partition, config)
+    }
 }
 
 impl DirInner {
@@ -88,8 +128,7 @@ impl DirInner {
         check_partition(partition)?;
         let folder = self.folder(partition);
         if let Some(config) = &config {
-            let is_tiered = || self.config.lock().partition(partition).effective().remote_storage_enable;
-            config.validate_if_tiered(config.remote_storage_enable && is_tiered())?;
+            self.validate_config(partition, config)?;
         }
         let mut was_open = true;
         let opened = self.opened_once(partition, || {
@@ -108,6 +147,34 @@ impl DirInner {
             self.reconfigure_log(partition, &log)?;
         }
         Ok(log)
+    }
+
+    fn validate_config(&self, partition: &TopicPartition, config: &LogConfig) -> Result<()> {
+        let is_tiered = || self.config.lock().partition(partition).effective().remote_storage_enable;
+        Ok(config.validate_if_tiered(config.remote_storage_enable && is_tiered())?)
+    }
+
+    /// Creates the partition's folder with `id`, or adds the id to a folder that has none. The caller holds the partition's lock.
+    fn make_folder_with_id(&self, partition: &TopicPartition, id: Uuid) -> Result<()> {
+        let folder = self.folder(partition);
+        let exists = self.options.backend.names().stat(&folder)?.is_some();
+        let stored = if exists { self.topic_id(partition)? } else { None };
+        match stored {
+            Some(found) if found == id => return Ok(()),
+            Some(found) => return Err(Error::TopicId { dir: folder, expected: id, found }),
+            None => self.config.lock().check_new_id(&self.path, partition, id)?,
+        }
+
+        if self.config.lock().is_new_topic(&partition.topic) {
+            self.save_config(|config| config.save_replicated_topic(&partition.topic, id))?;
+        }
+        if exists {
+            self.write_id(&folder, id)?
+        } else {
+            self.make_folder(partition, Some(id))?
+        }
+        self.config.lock().set_folder_id(partition, Some(id));
+        Ok(())
     }
 
     /// Returns the log if it is open. Otherwise calls `open` under the partition lock and registers the

@@ -252,8 +252,8 @@ impl LockedDir {
         hooks::before_removing_marker(&dir)?;
         // From here on, the next open recovers unless a clean shutdown happens first.
         let had_marker = dir.options.backend.names().remove(&dir.path.join(CleanShutdown::FILE_NAME))?;
-        // The name of the seal's file is new, or a killed process may have left it unsynced.
-        if had_marker || dir.config.lock().change_log.exists() {
+        // A killed process may have removed the marker, replaced a checkpoint or created the seal's file without a sync.
+        if had_marker || !dir.clean || dir.config.lock().change_log.exists() {
             dir.options.backend.names().sync_dir(&dir.path)?;
         }
         let path = dir.path.display();

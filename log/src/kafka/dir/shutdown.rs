@@ -13,7 +13,7 @@ use tracing::warn;
 
 use super::{DirInner, LOCK, LogDir};
 use crate::error::{Error, Result};
-use crate::kafka::config::hidden_encodings::marker_bytes;
+use crate::kafka::config::hidden_encodings::{claim_broker_epoch, marker_bytes};
 use crate::kafka::partition::Log;
 use crate::kafka::partition::flush_together::{Include, flush_together};
 use crate::kafka::partition::producer_tracking::discard_unsaved;
@@ -60,6 +60,24 @@ impl LogDir {
     /// # Ok::<(), Box<dyn std::error::Error>>(())
     /// ```
     pub fn shutdown(&self) -> Result<ShutdownReport> {
+        self.shutdown_with(self.broker_epoch())
+    }
+
+    /// Works like [`shutdown`](Self::shutdown), and stores `broker_epoch` in the clean shutdown marker.
+    ///
+    /// After the next open, [`broker_epoch`](Self::broker_epoch) returns it. A broker passes it to its controller, which then
+    /// knows that the shutdown has synced every record. [`LoadReport::missing_up_to`](crate::diagnostics::LoadReport::missing_up_to)
+    /// shows if the end of a log was lost since.
+    ///
+    /// # Errors
+    /// Those of `shutdown`.
+    ///
+    /// Source: Kafka `LogManager.shutdown`.
+    pub fn shutdown_with_broker_epoch(&self, broker_epoch: i64) -> Result<ShutdownReport> {
+        self.shutdown_with(Some(broker_epoch))
+    }
+
+    fn shutdown_with(&self, broker_epoch: Option<i64>) -> Result<ShutdownReport> {
         let dir = &self.inner;
         let mut stopped = dir.stopped.lock();
         if let Some(clean) = *stopped {
@@ -67,7 +85,7 @@ impl LogDir {
         }
         dir.calls.end();
         self.set_compaction(None);
-        let done = dir.stop();
+        let done = dir.stop(broker_epoch);
         *stopped = Some(done.as_ref().is_ok_and(|report| report.clean));
         let flushed = dir.open_logs().iter().map(|(_, log)| log.close_writers()).fold(Ok(()), Result::and);
         dir.logs.lock().clear();
@@ -145,7 +163,7 @@ impl DirInner {
     }
 
     /// Closes the logs and writes the checkpoints and marker. No other call may be active.
-    fn stop(&self) -> Result<ShutdownReport> {
+    fn stop(&self, broker_epoch: Option<i64>) -> Result<ShutdownReport> {
         let mut report = ShutdownReport::default();
         hooks::close_journal(self);
         let logs = self.open_logs();
@@ -184,7 +202,11 @@ impl DirInner {
         let all_opened = || Ok::<_, Error>(self.partitions()?.iter().all(is_open));
         let names = self.options.backend.names();
         if self.clean || all_opened()? {
-            let marker = marker_bytes(&self.marker, hooks::manifest_seal(self));
+            let mut marker = marker_bytes(&CleanShutdown { broker_epoch }, hooks::manifest_seal(self));
+            // The next open would take the epoch for a sign of Kafka, and stop all cleanup.
+            if broker_epoch.is_some_and(|epoch| epoch >= 0) && !self.is_broker_dir {
+                claim_broker_epoch(&mut marker);
+            }
             names.write(&self.path.join(CleanShutdown::FILE_NAME), &marker, true)?;
             self.config.lock().change_log.remove_seal(&*self.options.backend, &self.path)?;
             names.sync_dir(&self.path)?;

@@ -17,6 +17,7 @@ struct State {
     /// The mode that the caller has selected.
     selected: RecoveryMode,
     decompressed_limit: Option<usize>,
+    expects_producers: bool,
 }
 
 /// The progress of opening a directory.
@@ -32,7 +33,8 @@ pub(crate) enum Phase {
 
 impl DirSettings {
     pub(crate) fn new(rules: DirRules, selected: RecoveryMode) -> Self {
-        let state = State { phase: Phase::Locked, selected, decompressed_limit: None };
+        let state =
+            State { phase: Phase::Locked, selected, decompressed_limit: None, expects_producers: false };
         DirSettings { rules, state: Mutex::new(state) }
     }
 
@@ -72,6 +74,16 @@ impl DirSettings {
     /// Returns the largest decompressed size of a batch in a leader's append, for logs without a limit of their own.
     pub(crate) fn decompressed_limit(&self) -> Option<usize> {
         self.state.lock().decompressed_limit
+    }
+
+    /// Returns whether Kafka's producers write to the logs, so that a missing snapshot does not mean that there are none.
+    pub(crate) fn expects_producers(&self) -> bool {
+        self.state.lock().expects_producers
+    }
+
+    #[cfg(not(loom))]
+    pub(crate) fn expect_producers(&self) {
+        self.state.lock().expects_producers = true;
     }
 
     pub(crate) fn protect_durable_records(&self) {

@@ -92,7 +92,14 @@ impl LogManager {
                 // The configuration may have changed since the copy began.
                 future.update_config((*log.config()).clone())?;
                 future.limit_record_size(log.inner.record_size_max());
-                promoted = Some(target.inner.promote(partition)?);
+
+                let moved = promoted.insert(target.inner.promote(partition)?);
+                moved.keep_markers_from(log.markers_kept_from());
+                // The move has succeeded. After a failure here, the next append writes the epochs.
+                moved
+                    .inner
+                    .background_errors
+                    .note("move-leader-epochs", moved.inner.take_epochs_of(&log.inner));
                 Ok(())
             })?;
             Ok(promoted.clone())

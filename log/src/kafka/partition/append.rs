@@ -78,6 +78,11 @@ impl Analysis {
     fn first(&self) -> Offset {
         self.first_offset.unwrap_or(self.first_batch_last)
     }
+
+    #[inline]
+    fn may_change_epochs(&self, cache: &AppendCache) -> bool {
+        self.leader_epoch.is_none() || self.leader_epoch != cache.epoch
+    }
 }
 
 /// A completed write that may still need a flush. The flush runs after the writer lock is released.
@@ -385,11 +390,46 @@ impl Log {
 }
 
 impl Inner {
-    /// Runs steps 3 to 5 for batches whose offsets are final.
-    ///
+    /// Runs steps 3 to 5 for batches whose offsets are final. If they are not appended, the leader epochs stay as they were.
+    #[inline(always)]
+    fn complete_append(
+        self: &Arc<Self>,
+        writer: &mut Writer,
+        deferred: &mut Deferred,
+        batches: Bytes,
+        seen: &Analysis,
+        source: (Origin, TransactionRequest),
+        cache: Box<AppendCache>,
+    ) -> Result<Appended> {
+        if seen.may_change_epochs(&cache) {
+            return self.append_in_new_epoch(writer, deferred, batches, seen, source, cache);
+        }
+        self.run_append_steps(writer, deferred, batches, seen, source, cache)
+    }
+
+    #[cold]
+    fn append_in_new_epoch(
+        self: &Arc<Self>,
+        writer: &mut Writer,
+        deferred: &mut Deferred,
+        batches: Bytes,
+        seen: &Analysis,
+        source: (Origin, TransactionRequest),
+        cache: Box<AppendCache>,
+    ) -> Result<Appended> {
+        let epochs = self.epochs.read().clone();
+        let log_end = cache.log_end;
+
+        let appended = self.run_append_steps(writer, deferred, batches, seen, source, cache);
+        if appended.is_err() && self.log_end() == log_end && *self.epochs.read() != epochs {
+            self.set_epochs(writer, deferred, epochs);
+        }
+        appended
+    }
+
     /// Not inlined, because merging it into its callers causes register spills.
     #[inline(never)]
-    fn complete_append(
+    fn run_append_steps(
         self: &Arc<Self>,
         writer: &mut Writer,
         deferred: &mut Deferred,

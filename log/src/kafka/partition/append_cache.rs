@@ -94,7 +94,8 @@ impl Inner {
                 }
                 Ok(cache)
             }
-            _ => AppendCache::new(self),
+            // A stale file follows a change of the epochs, so it never meets a valid cache.
+            _ => self.settle_epoch_file(writer).and_then(|()| AppendCache::new(self)),
         }
     }
 }

@@ -84,7 +84,7 @@ impl Inner {
         let is_as_in_kafka = self.checkpoint.is_none() && self.shared.is_none();
         if !is_as_in_kafka && self.delayed_removals.load(Ordering::Relaxed) > 0 {
             self.background_errors.note("delete-file", self.remove_with(Suffix::Deleted));
-            self.dir_changes.fetch_add(1, Ordering::Release);
+            self.note_dir_change();
         }
     }
 

@@ -74,11 +74,7 @@ impl Log {
                 self.inner.settle_failed(&fenced);
                 return Err(fenced);
             }
-            let mut first = match &mut unsynced {
-                _ if self.inner.needs_no_snapshot(writer) => Ok(()),
-                Some(unsynced) => self.inner.write_snapshot(writer).map(|path| unsynced.extend(path)),
-                None => self.inner.take_snapshot(writer, true),
-            };
+            let mut first = self.inner.take_closing_snapshot(writer, unsynced.as_deref_mut());
             first = first.and(self.inner.settle_swap());
             // The flush after a roll or a recovery may not have run yet.
             let (segments, durable) = (self.inner.segments(), self.inner.marks().durable);
@@ -95,6 +91,8 @@ impl Log {
                 first = first.and(closed.map_err(|e| self.inner.wrap(e)));
             }
             self.inner.remove_delayed();
+            first = first.and_then(|()| self.inner.forget_unsynced_rolls(..));
+            first = first.and_then(|()| self.inner.sync_removal());
             first = first.and_then(|()| self.inner.sync_dir_changes());
             match &first {
                 Ok(()) => {

@@ -106,6 +106,13 @@ impl Inner {
         self.track_health(self.raise_start_file(offset))?;
         self.hide_before(offset);
         self.locked(|writer, deferred| {
+            // The deletion is stored, although a follower may have lowered its high watermark since the check.
+            let marks = self.marks();
+            if marks.high_watermark.offset < offset && offset <= marks.log_end.offset {
+                self.marks.write().set_high_watermark(offset);
+                self.high_watermark_moved(writer);
+            }
+
             self.increment_log_start(writer, deferred, offset)?;
             self.checkpoint_log_start()
         })?;

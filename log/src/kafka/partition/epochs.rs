@@ -1,14 +1,15 @@
 //! The leader epochs of a log and their checkpoint file.
 
+use std::ops::Range;
 use std::sync::Arc;
 
 use kseg_format::checkpoint_files::LEADER_EPOCHS;
 use kseg_format::{LeaderEpoch, Offset, print_epochs};
 
 use crate::error::{Error, Result};
-use crate::kafka::leader_epoch::{EpochEnd, FileWrite};
+use crate::kafka::leader_epoch::{EpochEnd, FileWrite, LeaderEpochCache};
 use crate::kafka::partition::background::Deferred;
-use crate::kafka::partition::{Inner, Log};
+use crate::kafka::partition::{Inner, Log, Writer};
 
 /// The free disk space from which a store removes deleted records from its epoch checkpoint.
 const TRIM_SPACE_MIN: usize = 1 << 20;
@@ -24,9 +25,9 @@ impl Log {
     ///
     /// Source: Kafka `LeaderEpochFileCache.assign`.
     pub fn assign_epoch(&self, epoch: LeaderEpoch, offset: Offset) -> Result<()> {
-        self.inner.locked(|_, _| {
+        self.inner.locked(|writer, _| {
             self.inner.check_writable()?;
-            self.inner.assign_epoch(epoch, offset)
+            self.inner.assign_epoch(writer, epoch, offset)
         })
     }
 
@@ -39,6 +40,13 @@ impl Log {
         self.inner.epochs.read().end_offset_for(epoch, log_end)
     }
 
+    /// Returns the leader epoch that contains `offset`, or `None` if it precedes the known epochs. Does no I/O.
+    ///
+    /// Source: Kafka `LeaderEpochFileCache.epochForOffset`.
+    pub fn epoch_for_offset(&self, offset: Offset) -> Option<LeaderEpoch> {
+        self.inner.epochs.read().epoch_for_offset(offset)
+    }
+
     /// Returns the latest leader epoch, if any.
     pub fn latest_epoch(&self) -> Option<LeaderEpoch> {
         self.inner.epochs.read().latest().map(|e| e.epoch)
@@ -46,15 +54,103 @@ impl Log {
 }
 
 impl Inner {
-    /// Writes the leader epochs to their file, atomically and durably.
+    /// Writes the leader epochs to their file, atomically and durably, unless it has them.
     pub(crate) fn write_epochs(&self) -> Result<()> {
-        let _one_at_a_time = self.epoch_file.lock();
-        let text = print_epochs(self.epochs.read().entries());
+        let mut stored = self.epoch_file.lock();
+        let epochs = self.epochs.read();
+        let version = self.epochs.version();
+        if *stored == Some(version) {
+            return Ok(());
+        }
+        let text = print_epochs(epochs.entries());
+        drop(epochs);
+
+        *stored = None;
         self.backend.names().replace(&self.dir.join(LEADER_EPOCHS), &text)?;
+        *stored = Some(version);
         Ok(())
     }
 
-    pub(crate) fn assign_epoch(&self, epoch: LeaderEpoch, offset: Offset) -> Result<()> {
+    /// Removes the epochs that start at or after `end`.
+    pub(crate) fn truncate_epochs(
+        self: &Arc<Self>,
+        writer: &mut Writer,
+        deferred: &mut Deferred,
+        end: Offset,
+    ) {
+        if self.epochs.write().truncate_from_end(end).changed {
+            writer.has_stale_epoch_file = true;
+            self.write_epochs_later(deferred);
+        }
+    }
+
+    /// Replaces the epochs. Their file follows in the background, or else before the next append.
+    pub(crate) fn set_epochs(
+        self: &Arc<Self>,
+        writer: &mut Writer,
+        deferred: &mut Deferred,
+        epochs: LeaderEpochCache,
+    ) {
+        *self.epochs.write() = epochs;
+        writer.has_stale_epoch_file = true;
+        self.write_epochs_later(deferred);
+    }
+
+    /// Stores the epochs of `source`, whose batches this log has copied. Those do not show an epoch without records.
+    pub(crate) fn take_epochs_of(self: &Arc<Self>, source: &Inner) -> Result<()> {
+        let epochs = source.epochs.read().clone();
+        self.locked(|writer, _| {
+            let copied = self.epochs.read().clone();
+            let latest = |epochs: &LeaderEpochCache| epochs.latest().map(|entry| entry.epoch);
+            // The source's file may lack epochs that its batches have.
+            if copied != epochs && latest(&copied) <= latest(&epochs) {
+                *self.epochs.write() = epochs;
+                writer.has_stale_epoch_file = true;
+            }
+            self.settle_epoch_file(writer)
+        })
+    }
+
+    /// Makes the removal of epochs durable. After a crash, a stale epoch would claim the next batches.
+    pub(crate) fn settle_epoch_file(&self, writer: &mut Writer) -> Result<()> {
+        if writer.has_stale_epoch_file {
+            self.write_epochs()?;
+            writer.has_stale_epoch_file = false;
+        }
+        Ok(())
+    }
+
+    /// Returns the epochs of the batches in `offsets`. Epochs only grow, so each takes one binary search.
+    pub(crate) fn search_epochs(&self, offsets: Range<Offset>) -> kseg_segment::Result<LeaderEpochCache> {
+        let segments = self.segments();
+        let header_at =
+            |offset| Ok::<_, kseg_segment::Error>(segments.batch_at(offset)?.map(|(_, batch)| batch.header));
+        let mut epochs = LeaderEpochCache::new();
+
+        let mut start = offsets.start;
+        while start < offsets.end
+            && let Some(first) = header_at(start)?.filter(|first| first.base_offset() < Some(offsets.end))
+        {
+            if let (Some(epoch), Some(base)) = (first.leader_epoch(), first.base_offset()) {
+                // A batch with a negative epoch has none.
+                let _ = epochs.assign(epoch, base.max(offsets.start));
+            }
+
+            let mut later = first.next_offset().max(start.next())..offsets.end;
+            while !later.is_empty() {
+                let middle = Offset::new(later.start.get().midpoint(later.end.get() - 1));
+                if header_at(middle)?.is_some_and(|batch| batch.leader_epoch() <= first.leader_epoch()) {
+                    later.start = middle.next();
+                } else {
+                    later.end = middle;
+                }
+            }
+            start = later.start;
+        }
+        Ok(epochs)
+    }
+
+    pub(crate) fn assign_epoch(&self, writer: &mut Writer, epoch: LeaderEpoch, offset: Offset) -> Result<()> {
         let before = self.epochs.read().clone();
         let log_end = self.marks().log_end.offset;
         let last_used = before.entries().iter().rfind(|entry| entry.start_offset < log_end);
@@ -70,6 +166,7 @@ impl Inner {
         {
             // Roll back, so that a retry writes the file.
             *self.epochs.write() = before;
+            writer.has_stale_epoch_file = true;
             return Err(e);
         }
         Ok(())
@@ -91,8 +188,7 @@ impl Inner {
         }
     }
 
-    /// Writes the epoch checkpoint in the background. Use this only for removals: the file may have stale
-    /// epochs, but must never lack one.
+    /// Writes the epoch checkpoint in the background. Until then, the file may have stale epochs outside the log.
     pub(crate) fn write_epochs_later(self: &Arc<Self>, deferred: &mut Deferred) {
         self.defer_file_task(deferred, "leader-epoch-cache-flush", 0, |log| {
             match log.write_epochs() {

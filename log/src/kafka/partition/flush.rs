@@ -154,6 +154,7 @@ impl Inner {
         let active = segments.active().map(|s| s.base_offset());
         for segment in segments.range(from, to)? {
             let sealed = active != Some(segment.base_offset());
+            let truncations = sealed.then(|| segment.truncations());
             let begin = Instant::now();
             let flushed = self.fence_on(segment.flush(sealed).map_err(|e| self.wrap(e)));
             // A segment removed meanwhile need not be durable, and its files may be gone.
@@ -163,6 +164,9 @@ impl Inner {
             }
             flushed?;
             let took = begin.elapsed();
+            if let Some(truncations) = truncations {
+                self.note_roll_synced(segment.base_offset(), truncations)?;
+            }
             self.pressure.flushed(took);
             if let Some(shared) = &self.shared {
                 shared.counters.flushed(took);
@@ -177,27 +181,5 @@ impl Inner {
         bases
             .filter(|&base| base >= from && base > Offset::ZERO)
             .try_for_each(|base| self.sync_snapshot(base))
-    }
-
-    /// Returns the number of changes to the directory's entries, unless all of them are synced.
-    pub(crate) fn unsynced_dir_changes(&self) -> Option<u64> {
-        // Pairs with the increments, each of which follows its change.
-        let made = self.dir_changes.load(Ordering::Acquire);
-        (self.dir_changes_synced.load(Ordering::Acquire) < made).then_some(made)
-    }
-
-    /// Syncs the directory if its entries have changed since the last sync.
-    pub(crate) fn sync_dir_changes(&self) -> Result<()> {
-        let Some(made) = self.unsynced_dir_changes() else { return Ok(()) };
-        let synced = match self.backend.names().sync_dir(&self.dir) {
-            // The directory was renamed or removed, so this log is being deleted.
-            Err(e) if e.verdict() == Verdict::Absent => Ok(()),
-            synced => synced.map_err(Error::from),
-        };
-        if synced.is_ok() {
-            // Concurrent syncs can finish out of order, hence `fetch_max`. Pairs with the load above.
-            self.dir_changes_synced.fetch_max(made, Ordering::Release);
-        }
-        self.fence_on(synced)
     }
 }

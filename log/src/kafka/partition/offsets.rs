@@ -109,8 +109,19 @@ impl Inner {
         self.move_high_watermark(|current| current.max(offset))
     }
 
-    fn move_high_watermark(&self, target: impl FnOnce(Offset) -> Offset) -> Offset {
+    fn move_high_watermark(&self, target: impl Fn(Offset) -> Offset) -> Offset {
         let set = self.locked(|writer, _| {
+            let has_unlisted = writer.producers.unlisted_markers_end().is_some();
+            if has_unlisted {
+                // A reader must not see the new value before the transactions that it leaves unstable.
+                let mut marks = self.marks();
+                let next = marks.set_high_watermark(target(marks.high_watermark.offset));
+                self.list_markers_from(writer, next);
+                if next > self.marks().high_watermark.offset {
+                    self.refresh_first_unstable(writer, next);
+                }
+            }
+
             let (before, set, is_stable) = {
                 let mut marks = self.marks.write();
                 let before = marks.high_watermark.offset;
@@ -120,7 +131,7 @@ impl Inner {
                 let dir = self.dir.display();
                 warn!(%dir, before = before.get(), now = set.get(), "the high watermark has moved backwards");
             }
-            if !is_stable || !writer.producers.is_empty() {
+            if !is_stable || has_unlisted || !writer.producers.is_empty() {
                 self.high_watermark_moved(writer);
             }
             Ok(set)
@@ -162,22 +173,7 @@ impl Inner {
         info!(dir = %self.dir.display(), offset = offset.get(), "log start offset raised");
         self.trim_epochs(offset, deferred);
         writer.producers.log_start_moved(offset);
-        self.refresh_first_unstable(writer);
+        self.refresh_first_unstable(writer, before.high_watermark.offset);
         Ok(true)
-    }
-
-    /// Updates the transaction state after the high watermark changes.
-    pub(crate) fn high_watermark_moved(&self, writer: &mut Writer) {
-        let high_watermark = self.marks().high_watermark.offset;
-        writer.producers.high_watermark_moved(high_watermark);
-        self.refresh_first_unstable(writer);
-    }
-
-    pub(crate) fn refresh_first_unstable(&self, writer: &Writer) {
-        let first = self.first_unstable_mark(writer);
-        let mut marks = self.marks.write();
-        let log_start = marks.log_start;
-        marks.first_unstable =
-            first.map(|mark| if mark.offset < log_start { Mark::at(log_start) } else { mark });
     }
 }

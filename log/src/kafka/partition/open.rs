@@ -26,12 +26,12 @@
 //!
 //! These steps run on every open:
 //!
-//! 1. Leader epochs after the log end are removed.
+//! 1. Leader epochs after the log end are removed. If their file is missing or empty, they are found in the batches.
 //! 2. The log start offset is set to its checkpointed value or the first segment's base offset, whichever is higher. A
 //!    tiered topic keeps its checkpoint entry and its earlier leader epochs.
 //! 3. After a clean shutdown, the recovery point is set to the log end. Otherwise it is unchanged until the next flush.
 //! 4. Producer snapshots that match no segment's base offset are deleted, except the newest one after the last base offset.
-//! 5. Producer state is loaded from the newest usable snapshot and the batches after it.
+//! 5. Producer state is loaded from the newest usable snapshot and the batches after it, or from all batches without one.
 
 mod checkpoint;
 mod facts;
@@ -43,6 +43,7 @@ mod segments;
 mod verdict;
 
 use std::collections::BTreeSet;
+use std::ops::Range;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
@@ -56,7 +57,7 @@ use crate::error::{Error, Result, refuse_newer};
 use crate::kafka::config::{ConfigResolver, LogConfig, RECORD_SIZE_MAX};
 use crate::kafka::dir_shared::DirShared;
 use crate::kafka::dir_shared::policy::RecoveryMode;
-use crate::kafka::leader_epoch::{FileWrite, LeaderEpochCache};
+use crate::kafka::leader_epoch::LeaderEpochCache;
 use crate::kafka::partition::background::Deferred;
 use crate::kafka::partition::fence::Fence;
 use crate::kafka::partition::group_commit::GroupCommit;
@@ -431,6 +432,7 @@ impl Inner {
                 appends: 0,
                 observer: None,
                 cache: None,
+                has_stale_epoch_file: false,
                 decompressed_limit: None,
             }),
             fence: Fence::default(),
@@ -445,11 +447,14 @@ impl Inner {
             closed: AtomicBool::new(false),
             abandoned: AtomicBool::new(false),
             verify_transactions: AtomicBool::new(options.verify_transactions),
-            epoch_file: Mutex::new(()),
+            epoch_file: Mutex::new(None),
+            abort_check: Default::default(),
+            unsynced_rolls: Default::default(),
             file_tasks: RwLock::new(()),
             // Start at 1, because the previous owner may not have synced the directory.
             dir_changes: AtomicU64::new(1),
             dir_changes_synced: AtomicU64::new(0),
+            removal_synced_at: AtomicU64::new(0),
             pressure: shared.as_ref().map_or_else(Arc::default, |shared| shared.pressure.clone()),
             shared,
             checkpoint: checkpoint.map(Mutex::new),
@@ -484,6 +489,7 @@ impl Inner {
                 may_resume: !clean && kind == DirKind::Current,
                 resumed_at: &mut resumed_at,
                 has_no_producers: false,
+                kept_snapshots: BTreeSet::new(),
             };
             let loaded =
                 loading.finish_swaps().and_then(|files| loading.load(writer, deferred, kind, &files));
@@ -556,6 +562,8 @@ struct Loading<'l> {
     resumed_at: &'l mut Offset,
     /// Whether recovery found no producer state at the log end, and wrote no snapshot there.
     has_no_producers: bool,
+    /// The snapshots at the bases of segments that recovery has yet to reach, in a compacted log.
+    kept_snapshots: BTreeSet<Offset>,
 }
 
 impl Loading<'_> {
@@ -596,8 +604,10 @@ impl Loading<'_> {
         kind: DirKind,
         files: &[SegmentFile],
     ) -> Result<()> {
+        let had_epochs = !self.log.epochs.read().is_empty();
         self.open_segments(files)?;
         if kind != DirKind::Deleted {
+            self.set_aside_after_hole()?;
             self.set_aside_superseded()?;
             self.verify_log_tail()?;
         }
@@ -629,7 +639,20 @@ impl Loading<'_> {
         let recovery_point =
             if self.clean && known_end.is_some() { log_end } else { self.recovery_point.min(log_end) };
 
-        self.fit_epochs(log_end, deferred);
+        self.remove_roll_files()?;
+        // A store never truncates.
+        if !self.clean && !files.is_empty() && self.mode.surveyor.is_none() {
+            log.sync_inherited()?;
+        }
+        let recovered_from =
+            self.report.recovered.first().map_or(log_end, |&base| base.max(*self.resumed_at));
+        log.abort_check.trust_from(recovered_from);
+
+        // Recovery has found the epochs of its segments, unless the file already had later ones.
+        if had_epochs || recovered_from > log_start {
+            self.restore_epochs(writer, deferred, log_start..log_end)?;
+        }
+        self.fit_epochs(writer, deferred, log_end);
         {
             let mut marks = log.marks.write();
             marks.log_start = log_start;
@@ -642,7 +665,7 @@ impl Loading<'_> {
 
         self.load_producers(writer, log_start, log_end)?;
         log.last_flush_ms.store(log.clock.now_ms(), Ordering::Relaxed);
-        log.refresh_first_unstable(writer);
+        log.high_watermark_moved(writer);
         Ok(())
     }
 
@@ -697,8 +720,45 @@ impl Loading<'_> {
         Ok(())
     }
 
+    /// Finds the leader epochs of the `offsets` before the first known one.
+    ///
+    /// The epoch file may be lost. It also drops deleted offsets at once, which a crash can bring back.
+    fn restore_epochs(
+        &self,
+        writer: &mut Writer,
+        deferred: &mut Deferred,
+        offsets: Range<Offset>,
+    ) -> Result<()> {
+        let log = self.log;
+        let known = log.epochs.read().entries().to_vec();
+        let unknown =
+            offsets.start..known.first().map_or(offsets.end, |first| first.start_offset.min(offsets.end));
+        // The epochs of remote segments are unknown.
+        if unknown.is_empty() || log.is_tiered() {
+            return Ok(());
+        }
+
+        match log.search_epochs(unknown) {
+            Ok(epochs) if epochs.is_empty() => {}
+            Ok(mut epochs) => {
+                let found = epochs.latest().map(|entry| entry.epoch);
+                for entry in known.iter().filter(|entry| Some(entry.epoch) > found) {
+                    // The entries are valid, and start after the found ones.
+                    let _ = epochs.assign(entry.epoch, entry.start_offset);
+                }
+                info!(dir = %log.dir.display(), "rebuilt missing leader epochs from the batches");
+                log.set_epochs(writer, deferred, epochs);
+            }
+            Err(error @ kseg_segment::Error::Corrupt { .. }) => {
+                log.background_errors.note("rebuild-leader-epochs", Err::<(), _>(error.to_string()));
+            }
+            Err(error) => return Err(log.wrap(error)),
+        }
+        Ok(())
+    }
+
     /// Removes the leader epochs that are outside the log.
-    fn fit_epochs(&self, log_end: Offset, deferred: &mut Deferred) {
+    fn fit_epochs(&self, writer: &mut Writer, deferred: &mut Deferred, log_end: Offset) {
         let log = self.log;
         // A store's empty partition keeps its first epoch. Removing it and adding it again would take four syncs.
         let keeps_epoch = log_end == Offset::ZERO
@@ -708,8 +768,8 @@ impl Loading<'_> {
                 .read()
                 .latest()
                 .is_some_and(|last| (last.epoch.get(), last.start_offset) == (0, log_end));
-        if !keeps_epoch && log.epochs.write().truncate_from_end(log_end).write == FileWrite::Background {
-            log.write_epochs_later(deferred);
+        if !keeps_epoch {
+            log.truncate_epochs(writer, deferred, log_end);
         }
         if !log.is_tiered() {
             log.trim_epochs(self.log_start, deferred);
@@ -730,7 +790,7 @@ impl Loading<'_> {
         if self.has_no_producers {
             log.restart_without_producers(writer, log_start, log_end)?;
         } else {
-            log.rebuild_producers(writer, log_start, log_end, self.clean, &mut self.doubts)?;
+            log.load_producers(writer, log_start..log_end, self.clean, &mut self.doubts)?;
         }
         Ok(())
     }

@@ -3,16 +3,17 @@
 //! Producer state is always tracked. A snapshot without it would make a broker forget its producers.
 
 use std::collections::BTreeSet;
+use std::ops::Range;
 use std::path::{Path, PathBuf};
 
 use kseg_format::{
     AbortedTransaction, Batch, BatchHeader, Batches, Offset, Origin, ProducerEpoch, ProducerId, Sequence,
 };
-use kseg_io_backends::{Backend, IoError, Kind};
+use kseg_io_backends::{Backend, IoError, Kind, Verdict};
 use kseg_segment::{BatchReader, FileKind, Segment, Suffix, file_name};
 
 use crate::error::{Error, Result, refuse_newer};
-use crate::kafka::partition::marks::{LogPosition, Mark};
+use crate::kafka::partition::marks::LogPosition;
 use crate::kafka::partition::open::parse_padded_name;
 use crate::kafka::partition::replay_warnings::{ProducerWarningReason, ReplayWarnings};
 use crate::kafka::partition::segment_list::Segments;
@@ -123,6 +124,15 @@ impl SnapshotStore for ReadOnly<'_> {
     }
 }
 
+/// The condition for replaying batches into a producer state that is already past them.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(crate) enum Replay {
+    /// An empty state stays empty, as in Kafka.
+    IfProducers,
+    /// The state may be empty only because its producers have expired.
+    Always,
+}
+
 /// The result of validating an append against the producer state.
 pub(crate) enum ProducerCheck {
     /// The append is valid. Commit the update, if any, after writing.
@@ -229,7 +239,7 @@ impl Log {
 
 /// Removes a snapshot or index whose write or sync has failed. Recovery rebuilds a missing one, but would trust its cached pages.
 pub(crate) fn discard_unsaved(backend: &dyn Backend, path: &Path, error: &IoError) {
-    if matches!(error.verdict(), kseg_io_backends::Verdict::NoSpace | kseg_io_backends::Verdict::Damaged) {
+    if matches!(error.verdict(), Verdict::NoSpace | Verdict::Damaged) {
         drop(backend.names().remove(path));
     }
 }
@@ -299,22 +309,56 @@ impl Inner {
         Snapshots::new(&*self.backend, &self.dir)
     }
 
-    /// Writes a snapshot of the current producer state, unless one exists.
-    pub(crate) fn take_snapshot(&self, writer: &mut Writer, durable: bool) -> Result<()> {
-        writer.producers.take_snapshot(&mut self.snapshots(), durable)?;
+    /// Writes a snapshot of the current producer state, unless one exists. Returns the offset of a new one.
+    pub(crate) fn take_snapshot(&self, writer: &mut Writer, durable: bool) -> Result<Option<Offset>> {
+        let offset = writer.producers.take_snapshot(&mut self.snapshots(), durable)?;
+        // After a clean shutdown, Kafka takes a missing snapshot for one without producers.
+        if offset.is_some() && !writer.producers.is_empty() {
+            self.note_dir_change();
+        }
+        Ok(offset)
+    }
+
+    /// Writes a durable snapshot unless the disk is full. It only shortens the next replay.
+    fn take_snapshot_if_space(&self, writer: &mut Writer) -> Result<()> {
+        match self.take_snapshot(writer, true) {
+            Err(Error::Io(error)) if error.verdict() == Verdict::NoSpace => Ok(()),
+            taken => taken.map(drop),
+        }
+    }
+
+    /// Writes the snapshot of a close. With `unsynced`, the file is added to it instead of synced.
+    pub(crate) fn take_closing_snapshot(
+        &self,
+        writer: &mut Writer,
+        unsynced: Option<&mut Vec<PathBuf>>,
+    ) -> Result<()> {
+        if self.needs_no_snapshot(writer) {
+            return Ok(());
+        }
+
+        let offset = match self.take_snapshot(writer, unsynced.is_none()) {
+            Err(Error::Io(error))
+                if error.verdict() == Verdict::NoSpace && self.could_omit_snapshot(writer) =>
+            {
+                None
+            }
+            taken => taken?,
+        };
+        if let (Some(offset), Some(unsynced)) = (offset, unsynced) {
+            unsynced.push(self.snapshots().path(offset, Suffix::None));
+        }
         Ok(())
     }
 
-    /// Works like [`take_snapshot`](Self::take_snapshot) without a sync. Returns the path of a new snapshot.
-    pub(crate) fn write_snapshot(&self, writer: &mut Writer) -> Result<Option<std::path::PathBuf>> {
-        let offset = writer.producers.take_snapshot(&mut self.snapshots(), false)?;
-        Ok(offset.map(|offset| self.snapshots().path(offset, Suffix::None)))
+    /// Returns whether a clean shutdown needs no snapshot, so that the next open takes its absence for an empty state.
+    fn needs_no_snapshot(&self, writer: &Writer) -> bool {
+        let expects_producers = self.shared.as_ref().is_some_and(|dir| dir.settings.expects_producers());
+        self.could_omit_snapshot(writer) && !expects_producers
     }
 
-    /// Returns whether a clean shutdown needs no snapshot. Without any, kseg and Kafka assume that there are no producers.
-    ///
     /// A log with several segments keeps its snapshots, because they shorten the recovery after a crash.
-    pub(crate) fn needs_no_snapshot(&self, writer: &Writer) -> bool {
+    fn could_omit_snapshot(&self, writer: &Writer) -> bool {
         self.dir_rules().omits_empty_snapshots
             && writer.producers.is_empty()
             && writer.producers.latest_snapshot().is_none()
@@ -330,7 +374,7 @@ impl Inner {
             .sync_file(&path)
             .inspect_err(|error| discard_unsaved(&*self.backend, &path, error))
         {
-            Err(error) if error.verdict() == kseg_io_backends::Verdict::Absent => Ok(()),
+            Err(error) if error.verdict() == Verdict::Absent => Ok(()),
             synced => self.fence_on(synced.map_err(Error::from)),
         }
     }
@@ -353,19 +397,48 @@ impl Inner {
         Ok(state)
     }
 
-    /// Rebuilds the producer state up to `end` from the newest snapshot and later batches. Takes snapshots at
-    /// `end` and at the base offsets of the last two segments.
+    /// Loads the producer state of a log that is being opened, and takes the snapshots that Kafka takes.
+    pub(crate) fn load_producers(
+        &self,
+        writer: &mut Writer,
+        log: Range<Offset>,
+        clean: bool,
+        doubts: &mut ReplayWarnings,
+    ) -> Result<()> {
+        if clean && self.needs_no_snapshot(writer) {
+            writer.producers.set_map_end(log.end);
+            return Ok(());
+        }
+        let segments = self.segments();
+        if clean && log.is_empty() && writer.producers.latest_snapshot().is_none() {
+            for offset in last_two_bases(&segments).into_iter().chain([log.end]) {
+                writer.producers.set_map_end(offset);
+                self.take_snapshot_if_space(writer)?;
+            }
+            return Ok(());
+        }
+
+        self.reload_producers(writer, log.clone(), clean, doubts)?;
+        // The close would have left a snapshot if the deleted batches had producers.
+        if clean && log.is_empty() && writer.producers.is_empty() {
+            writer.producers.set_map_end(log.end);
+        }
+        self.replay_into_writer(&segments, writer, log.end, doubts)?;
+        self.end_compacted_transactions(writer)
+    }
+
+    /// Rebuilds the producer state up to the end of `log`, from the newest snapshot and the later batches of `segments`.
     ///
     /// Source: Kafka `UnifiedLog.rebuildProducerState`.
     pub(crate) fn rebuild_producers(
         &self,
+        segments: &Segments,
         writer: &mut Writer,
-        log_start: Offset,
-        end: Offset,
-        clean: bool,
+        log: Range<Offset>,
         doubts: &mut ReplayWarnings,
     ) -> Result<()> {
-        self.rebuild_producers_over(&self.segments(), writer, log_start, end, clean, doubts)
+        self.reload_producers(writer, log.clone(), false, doubts)?;
+        self.replay_into_writer(segments, writer, log.end, doubts)
     }
 
     /// Like [`rebuild_producers`](Self::rebuild_producers) for an empty state that is known to stay empty up to `end`.
@@ -376,111 +449,101 @@ impl Inner {
         end: Offset,
     ) -> Result<()> {
         writer.producers.set_map_end(end);
-        writer.producers.truncate_and_reload(&mut self.snapshots(), log_start, end, self.clock.now_ms())?;
-        Ok(())
+        self.reload_producers(writer, log_start..end, false, &mut ReplayWarnings::default())
     }
 
-    /// Like [`rebuild_producers`](Self::rebuild_producers), but uses only `segments`.
-    pub(crate) fn rebuild_producers_over(
-        &self,
-        segments: &Segments,
-        writer: &mut Writer,
-        log_start: Offset,
-        end: Offset,
-        clean: bool,
-        doubts: &mut ReplayWarnings,
-    ) -> Result<()> {
-        let last_two: Vec<Offset> = segments
-            .as_slice()
-            .iter()
-            .rev()
-            .take(2)
-            .map(|s| s.base_offset())
-            .collect::<Vec<_>>()
-            .into_iter()
-            .rev()
-            .collect();
-        if clean && self.needs_no_snapshot(writer) {
-            writer.producers.set_map_end(end);
-            return Ok(());
-        }
-        if clean && writer.producers.latest_snapshot().is_none() {
-            for offset in last_two.into_iter().chain([end]) {
-                writer.producers.set_map_end(offset);
-                self.take_snapshot(writer, true)?;
-            }
-            return Ok(());
-        }
-        let nothing_to_lose = writer.producers.is_empty() && writer.producers.map_end() >= end;
-        let now_ms = self.clock.now_ms();
-        for discarded in
-            writer.producers.truncate_and_reload(&mut self.snapshots(), log_start, end, now_ms)?
-        {
-            // A crash can leave a snapshot unwritten, and a store's own records have no producer state.
-            if !clean && self.dir_rules().ignores_torn_snapshots {
-                continue;
-            }
-            let path = self.dir.join(file_name(discarded.offset, FileKind::Snapshot, Suffix::None));
-            doubts.add(path, None, discarded.offset, ProducerWarningReason::Snapshot(discarded));
-        }
-        let from = writer.producers.map_end();
-        if end > from && !nothing_to_lose {
-            for segment in segments.range(from, end)? {
-                let map_end = writer.producers.map_end();
-                let start = segment.base_offset().max(map_end).max(log_start);
-                writer.producers.set_map_end(start);
-                if last_two.contains(&segment.base_offset()) {
-                    self.take_snapshot(writer, true)?;
-                }
-                self.scan_producers(&mut writer.producers, segment, start, end, doubts)?;
-            }
-        }
-        writer.producers.set_map_end(end);
-        self.take_snapshot(writer, true)
-    }
-
-    /// Like [`rebuild_producers`](Self::rebuild_producers) for an open log. Warnings are reported as
+    /// Like [`rebuild_producers`](Self::rebuild_producers) after a truncation to `end`. Warnings are reported as
     /// background errors.
     pub(crate) fn rebuild_producers_again(
         &self,
         writer: &mut Writer,
         log_start: Offset,
         end: Offset,
+        replay: Replay,
     ) -> Result<()> {
+        let was_empty = writer.producers.is_empty() && writer.producers.unlisted_markers_end().is_none();
         let mut doubts = ReplayWarnings::default();
-        match self.rebuild_producers(writer, log_start, end, false, &mut doubts) {
-            // A snapshot only shortens recovery, so a truncation works on a full disk.
-            Err(Error::Io(error)) if error.verdict() == kseg_io_backends::Verdict::NoSpace => {
-                self.backend
-                    .names()
-                    .remove(&self.snapshots().path(writer.producers.map_end(), Suffix::None))?;
-                writer.producers = self.producers_at(log_start, end, &mut doubts)?;
-                writer.producers.set_map_end(end);
-            }
-            rebuilt => rebuilt?,
+        self.reload_producers(writer, log_start..end, false, &mut doubts)?;
+
+        if was_empty && replay == Replay::IfProducers {
+            writer.producers.set_map_end(end);
         }
+        self.replay_into_writer(&self.segments(), writer, end, &mut doubts)?;
+        self.end_compacted_transactions(writer)?;
+
         for doubt in doubts.into_parts().0 {
             self.background_errors.note("rebuild-producers", Err::<(), _>(doubt.to_string()));
         }
         Ok(())
     }
 
-    /// Computes the producer state at `end` from the newest usable snapshot and later batches, without
-    /// modifying files.
-    pub(crate) fn producers_at(
+    /// Returns the offset from which a replay for `log` must start without a snapshot: the base of its first segment.
+    fn replay_start(&self, log: &Range<Offset>) -> Offset {
+        let segments = self.segments();
+        let index = segments.floor_index(log.start.min(log.end)).unwrap_or(0);
+        segments.as_slice().get(index).map_or(log.start, |segment| segment.base_offset())
+    }
+
+    /// Deletes the snapshots that do not fit `log`, and loads the newest of the others.
+    fn reload_producers(
+        &self,
+        writer: &mut Writer,
+        log: Range<Offset>,
+        clean: bool,
+        doubts: &mut ReplayWarnings,
+    ) -> Result<()> {
+        let first = self.replay_start(&log);
+        let discarded = writer.producers.reload(&mut self.snapshots(), first, log, self.clock.now_ms())?;
+
+        // A crash can leave a snapshot unwritten, and a store's own records have no producer state.
+        if clean || !self.dir_rules().ignores_torn_snapshots {
+            for snapshot in discarded {
+                let path = self.snapshots().path(snapshot.offset, Suffix::None);
+                doubts.add(path, None, snapshot.offset, ProducerWarningReason::Snapshot(snapshot));
+            }
+        }
+        Ok(())
+    }
+
+    /// Replays the batches up to `end`. Takes snapshots there, and at the base offsets of the last two `segments`.
+    fn replay_into_writer(
+        &self,
+        segments: &Segments,
+        writer: &mut Writer,
+        end: Offset,
+        doubts: &mut ReplayWarnings,
+    ) -> Result<()> {
+        let last_two = last_two_bases(segments);
+        for segment in segments.range(writer.producers.map_end().min(end), end)? {
+            let start = segment.base_offset().max(writer.producers.map_end());
+            writer.producers.set_map_end(start);
+            if last_two.contains(&segment.base_offset()) {
+                self.take_snapshot_if_space(writer)?;
+            }
+            self.scan_producers(&mut writer.producers, segment, start, end, doubts)?;
+        }
+
+        writer.producers.set_map_end(end);
+        self.take_snapshot_if_space(writer)
+    }
+
+    /// Computes the producer state at the end of `offsets` without modifying files. It replays at least their batches.
+    pub(crate) fn replay_producers(
         &self,
         log_start: Offset,
-        end: Offset,
+        offsets: Range<Offset>,
         doubts: &mut ReplayWarnings,
     ) -> Result<ProducerState> {
         let mut store = ReadOnly(self.snapshots());
         let mut state = no_producers(self.producer_expiration_ms);
         state.list_snapshots(&mut store)?;
         // A corrupt snapshot is reported later, when it is deleted.
-        let _ = state.truncate_and_reload(&mut store, log_start, end, self.clock.now_ms())?;
-        for segment in self.segments().range(state.map_end(), end.max(state.map_end()))? {
-            let start = segment.base_offset().max(state.map_end()).max(log_start);
-            self.scan_producers(&mut state, segment, start, end, doubts)?;
+        let earlier = log_start..offsets.start;
+        let _ = state.reload(&mut store, self.replay_start(&earlier), earlier, self.clock.now_ms())?;
+
+        let from = state.map_end().min(offsets.start);
+        for segment in self.segments().range(from, offsets.end)? {
+            self.scan_producers(&mut state, segment, segment.base_offset().max(from), offsets.end, doubts)?;
         }
         Ok(state)
     }
@@ -539,14 +602,10 @@ impl Inner {
         }
         Ok(())
     }
+}
 
-    /// Returns the first unstable offset and its location.
-    pub(crate) fn first_unstable_mark(&self, writer: &Writer) -> Option<Mark> {
-        writer.producers.first_unstable().map(|start| Mark {
-            offset: start.offset,
-            place: start
-                .position
-                .map(|p| LogPosition { segment: p.segment_base, position: u64::from(p.position) }),
-        })
-    }
+/// Returns the base offsets of the last two segments, in ascending order.
+fn last_two_bases(segments: &Segments) -> Vec<Offset> {
+    let all = segments.as_slice();
+    all[all.len().saturating_sub(2)..].iter().map(|segment| segment.base_offset()).collect()
 }

@@ -1,5 +1,6 @@
 //! The read path: resolving an offset to a region of a segment file.
 
+use std::ops::Range;
 use std::sync::Arc;
 
 use kseg_format::{AbortedTransaction, Offset};
@@ -87,9 +88,14 @@ impl Log {
     /// A read does not wait for the I/O of an append, roll or flush. The returned region stays readable after
     /// the segment is deleted or the log is closed.
     ///
+    /// A committed read lists every aborted transaction in its region, or fails. It waits for a running truncation. Records
+    /// from before the log was opened also have their headers read once, and a transaction index that has lost entries is
+    /// rebuilt.
+    ///
     /// # Errors
     /// [`Error::OffsetOutOfRange`] if `start` is below the log start offset or above the log end offset.
-    /// [`Error::Segment`] if a batch header cannot be read.
+    /// [`Error::Segment`] if a batch header cannot be read. For a committed read, also if a transaction index cannot be read
+    /// or rebuilt, and [`Error::Lost`] if a marker is missing.
     ///
     /// Source: Kafka `UnifiedLog.read`.
     ///
@@ -112,26 +118,43 @@ impl Log {
         isolation: Isolation,
         min_one: bool,
     ) -> Result<Fetch> {
-        self.inner.check_health()?;
-        self.inner.track_health(self.inner.read(start, max_bytes, isolation, min_one))
+        let log = &self.inner;
+        log.check_health()?;
+        if isolation != Isolation::Committed {
+            return log.track_health(log.read(start, max_bytes, isolation, min_one));
+        }
+
+        log.track_health(log.rebuilding_lost_aborts(|| {
+            // A truncation removes markers, whose transactions are then open again.
+            let _untruncated = log.truncations.read();
+            log.read(start, max_bytes, isolation, min_one)
+        }))
     }
 
     /// Returns the aborted transactions that start below `to`, searching from the segment that contains
     /// `from`.
     ///
     /// The result includes transactions that ended before `from` in that segment. It is empty if `from` is
-    /// below the first segment.
+    /// below the first segment. Like a committed [`read`](Self::read), it rebuilds an index that has lost entries.
     ///
     /// # Errors
-    /// [`Error::Segment`] if a transaction index cannot be read.
+    /// [`Error::Segment`] if a transaction index cannot be read or rebuilt. [`Error::Lost`] if a marker is missing.
     ///
     /// Source: Kafka `UnifiedLog.collectAbortedTransactions`.
     pub fn aborted_transactions(&self, from: Offset, to: Offset) -> Result<Vec<AbortedTransaction>> {
-        self.inner.aborted_from_segment_of(from, self.log_start_offset(), to)
+        let log = &self.inner;
+        log.rebuilding_lost_aborts(|| {
+            let _untruncated = log.truncations.read();
+            log.in_one_view(Isolation::Committed, |segments, marks| {
+                log.check_aborts_of(segments, &marks, from..to)?;
+                log.aborted_from_segment_of(segments, from, marks.log_start..to)
+            })
+        })
     }
 }
 
 impl Inner {
+    /// Works like [`Log::read`]. For a committed read, the caller holds the `truncations` lock.
     pub(crate) fn read(
         &self,
         start: Offset,
@@ -139,6 +162,23 @@ impl Inner {
         isolation: Isolation,
         min_one: bool,
     ) -> Result<Fetch> {
+        self.in_one_view(isolation, |segments, marks| {
+            let fetch = self.read_in(segments, marks, start, max_bytes, isolation, min_one)?;
+            Ok(Fetch {
+                log_start_offset: marks.log_start,
+                last_stable_offset: marks.last_stable().offset,
+                high_watermark: marks.high_watermark.offset,
+                ..fetch
+            })
+        })
+    }
+
+    /// Calls `read` with segments and marks that belong together, and again if a swap or a deletion has disturbed it.
+    fn in_one_view<T>(
+        &self,
+        isolation: Isolation,
+        read: impl Fn(&Segments, Marks) -> Result<T>,
+    ) -> Result<T> {
         loop {
             let (marks, segments) = (self.marks(), self.segments());
             if marks.swaps != segments.swaps() {
@@ -147,15 +187,17 @@ impl Inner {
                 yield_now();
                 continue;
             }
-            let read = self.read_in(&segments, marks, start, max_bytes, isolation, min_one);
-            // A segment that was replaced or deleted may be gone by the time it is opened.
-            if read.is_ok() || Arc::ptr_eq(&segments, &self.segments()) {
-                return read.map(|fetch| Fetch {
-                    log_start_offset: marks.log_start,
-                    last_stable_offset: marks.last_stable().offset,
-                    high_watermark: marks.high_watermark.offset,
-                    ..fetch
-                });
+            let result = read(&segments, marks);
+            let is_valid = match &result {
+                // A segment that was replaced or deleted may be gone by the time it is opened.
+                Err(_) => Arc::ptr_eq(&segments, &self.segments()),
+                // A later swap gives the `.deleted` name of a transaction index to another file.
+                Ok(_) => {
+                    isolation != Isolation::Committed || self.segments.read().swaps() == segments.swaps()
+                }
+            };
+            if is_valid {
+                return result;
             }
         }
     }
@@ -190,11 +232,22 @@ impl Inner {
         for segment in &segments.as_slice()[floor..] {
             let next = segments.above(segment.base_offset()).first().map(|next| next.base_offset());
             let limit = next.unwrap_or(marks.log_end.offset);
-            if let Some(fetch) =
-                self.read_segment(segment, start, max_bytes, (end, limit), isolation, min_one)?
-            {
-                return Ok(fetch);
-            }
+            let Some(read) = self.read_segment(segment, start, max_bytes, (end, limit), min_one)? else {
+                continue;
+            };
+
+            let aborted = match isolation {
+                Isolation::Committed => Some(self.aborted_in(segments, &marks, segment, start, &read)?),
+                _ => None,
+            };
+            return Ok(Fetch {
+                offset: read.batch_base_offset,
+                place: Some(LogPosition { segment: segment.base_offset(), position: read.position }),
+                first_incomplete: read.first_incomplete,
+                region: Some(read.region).filter(|r| !r.is_empty()),
+                aborted,
+                ..Fetch::nothing(end, isolation)
+            });
         }
         Ok(Fetch { aborted: None, ..Fetch::nothing(marks.log_end, isolation) })
     }
@@ -206,9 +259,8 @@ impl Inner {
         start: Offset,
         max_bytes: usize,
         (end, limit): (Mark, Offset),
-        isolation: Isolation,
         min_one: bool,
-    ) -> Result<Option<Fetch>> {
+    ) -> Result<Option<SegmentRead>> {
         loop {
             let truncations = segment.truncations();
             let base = segment.base_offset();
@@ -218,74 +270,45 @@ impl Inner {
                 _ => None,
             };
             let read = segment.read_before(start, max_bytes, until, min_one, Some(limit));
-            if segment.truncations() != truncations {
-                continue;
+            if segment.truncations() == truncations {
+                return read.map_err(|e| self.wrap(e));
             }
-            let Some(read) = read.map_err(|e| self.wrap(e))? else { return Ok(None) };
-            let aborted = match isolation {
-                Isolation::Committed => Some(self.aborted_in(segment, start, &read)?),
-                _ => None,
-            };
-            return Ok(Some(Fetch {
-                offset: read.batch_base_offset,
-                place: Some(LogPosition { segment: base, position: read.position }),
-                first_incomplete: read.first_incomplete,
-                region: Some(read.region).filter(|r| !r.is_empty()),
-                aborted,
-                ..Fetch::nothing(end, isolation)
-            }));
         }
     }
 
-    /// Returns the aborted transactions that may overlap `read` at or after `start`.
+    /// Returns the aborted transactions that may overlap `read` at or after `start`, in the view that `segment` is from.
     fn aborted_in(
         &self,
+        segments: &Segments,
+        marks: &Marks,
         segment: &Segment,
         start: Offset,
         read: &SegmentRead,
     ) -> Result<Vec<AbortedTransaction>> {
-        let segments = self.segments();
-        if segments.with_aborts_from(segment.base_offset()).next().is_none() {
+        let base = segment.base_offset();
+        let len = read.region.len() as u64;
+        self.check_aborts(segments, marks, start, (base, read.position)..(base, read.position + len))?;
+        if segments.with_aborts_from(base).next().is_none() {
             return Ok(Vec::new());
         }
 
         let position = u32::try_from(read.position).unwrap_or(u32::MAX);
-        let bound =
-            segment.upper_bound_offset(position, read.region.len() as u64).map_err(|e| self.wrap(e))?;
-        let next = segments.above(segment.base_offset()).first().map(|s| s.base_offset());
-        let upper = bound.or(next).unwrap_or_else(|| self.marks().log_end.offset);
-        self.collect_aborted(&segments, segment.base_offset(), start, upper)
+        let bound = segment.upper_bound_offset(position, len).map_err(|e| self.wrap(e))?;
+        let next = segments.above(base).first().map(|s| s.base_offset());
+        let upper = bound.or(next).unwrap_or(marks.log_end.offset);
+        segments.aborted(base, start..upper).map_err(|e| self.wrap(e))
     }
 
-    /// Collects the aborted transactions that overlap `from..upper`, searching from the segment at `base`.
-    fn collect_aborted(
-        &self,
-        segments: &Segments,
-        base: Offset,
-        from: Offset,
-        upper: Offset,
-    ) -> Result<Vec<AbortedTransaction>> {
-        let mut found = Vec::new();
-        for segment in segments.with_aborts_from(base) {
-            if segment.collect_aborted(from, upper, &mut found).map_err(|e| self.wrap(e))? {
-                break;
-            }
-        }
-        Ok(found)
-    }
-
-    /// Collects the aborted transactions that overlap `least..to`, searching from the segment that contains
-    /// `from`.
+    /// Collects the aborted transactions that overlap `offsets`, searching from the segment that contains `from`.
     pub(crate) fn aborted_from_segment_of(
         &self,
+        segments: &Segments,
         from: Offset,
-        least: Offset,
-        to: Offset,
+        offsets: Range<Offset>,
     ) -> Result<Vec<AbortedTransaction>> {
-        let segments = self.segments();
         let Some(floor) = segments.floor_index(from) else { return Ok(Vec::new()) };
         let base = segments.as_slice()[floor].base_offset();
-        self.collect_aborted(&segments, base, least, to)
+        segments.aborted(base, offsets).map_err(|e| self.wrap(e))
     }
 
     /// Resolves and caches the location of `mark`, without changing its offset.
@@ -354,20 +377,10 @@ mod tests {
         let first = Some(LogPosition { segment: Offset::ZERO, position: 0 });
         for place in [None, first] {
             let end = Mark { offset: Offset::new(4), place };
-            let fetch = log
-                .inner
-                .read_segment(
-                    &segment,
-                    Offset::new(3),
-                    100,
-                    (end, Offset::new(4)),
-                    Isolation::HighWatermark,
-                    true,
-                )
-                .expect("a read")
-                .expect("a batch");
-            let at = LogPosition { segment: Offset::new(2), position: segment.size() / 2 };
-            assert_eq!((fetch.offset.get(), fetch.place, fetch.len()), (3, Some(at), 0));
+            let read = log.inner.read_segment(&segment, Offset::new(3), 100, (end, Offset::new(4)), true);
+            let read = read.expect("a read").expect("a batch");
+            let found = (read.batch_base_offset.get(), read.position, read.region.len());
+            assert_eq!(found, (3, segment.size() / 2, 0));
         }
     }
 }

@@ -263,17 +263,33 @@ impl Inner {
         }
         // A roll may have replaced an empty active segment in place; that one is no longer in the list.
         let segments = self.segments();
-        let mut gone: Vec<_> = oldest
+        let gone: Vec<_> = oldest
             .iter()
             .filter(|s| segments.get(s.base_offset()).is_some_and(|t| Arc::ptr_eq(s, t)))
             .cloned()
             .collect();
-        let mut bases: Vec<_> = gone.iter().map(|s| s.base_offset()).collect();
-        let without = |bases: &[Offset]| segments.without(|s| bases.binary_search(&s.base_offset()).is_ok());
-        if let Some(first) = without(&bases).as_slice().first() {
-            self.increment_log_start(writer, deferred, first.base_offset())?;
+        if let Some(start) = segments.as_slice().get(gone.len()).map(|first| first.base_offset()) {
+            // That snapshot becomes the only record of the producers in the deleted segments.
+            if !writer.producers.is_empty() && start >= self.marks().durable {
+                self.sync_snapshot(start)?;
+            }
+            self.increment_log_start(writer, deferred, start)?;
         }
         hooks::before_deleting_segments(self)?;
+        self.removing_oldest(|| self.remove_from_start(writer, deferred, gone))
+    }
+
+    /// Renames the files of the first segments, which are below the log start, and takes them out of the list.
+    fn remove_from_start(
+        self: &Arc<Self>,
+        writer: &mut Writer,
+        deferred: &mut Deferred,
+        mut gone: Vec<Arc<Segment>>,
+    ) -> Result<()> {
+        let segments = self.segments();
+        let mut bases: Vec<_> = gone.iter().map(|s| s.base_offset()).collect();
+        let without = |bases: &[Offset]| segments.without(|s| bases.binary_search(&s.base_offset()).is_ok());
+
         let unlinks = gone.iter().any(|segment| segment.rename_may_copy());
         if unlinks {
             // A reader that finds its segment closed retries only if the list has changed.
@@ -297,6 +313,9 @@ impl Inner {
         *self.segments.write() = Arc::new(without(&bases));
         self.delete_later(gone, deferred)?;
         self.delete_snapshots_later(writer, &bases, deferred)?;
+        if let Some(&last) = bases.last() {
+            self.forget_unsynced_rolls(..=last)?;
+        }
         renamed.map_err(|e| self.wrap(e))
     }
 }

@@ -26,6 +26,8 @@ pub(crate) struct Rewrites {
     compacted: Compacted,
     /// The end of the last swap of the running rewrite.
     replaced_end: Option<Offset>,
+    /// See [`Log::keep_markers_from`].
+    pub(super) markers_kept_from: Option<Offset>,
 }
 
 #[derive(Debug)]
@@ -122,12 +124,16 @@ impl<'l> Rewrite<'l> {
     /// # Errors
     /// Those of [`Log::flush`].
     pub fn sync_below(&self, end: Offset) -> Result<()> {
+        let log = &self.log.inner;
         let start = self.log.recovery_point();
+        // Once the batches are compacted, only this snapshot has the state of their producers.
+        if start <= end && !log.writer.lock().producers.is_empty() {
+            log.track_health(log.sync_snapshot(end))?;
+        }
         if start >= end {
             return Ok(());
         }
 
-        let log = &self.log.inner;
         log.check_writable()?;
         log.track_health(log.sync_segments(&log.segments(), start, end))?;
         log.track_health(log.sync_dir_changes())

@@ -72,6 +72,7 @@ impl Inner {
         let base = expected.map_or(log_end, |e| e.max(log_end));
         let active = self.active()?;
         let segments = self.segments();
+        let (sealed_base, truncations) = (active.base_offset(), active.truncations());
         let segment = if segments.get(base).is_some() {
             if active.base_offset() != base || active.size() > 0 {
                 return Err(Error::Roll { dir: self.dir.clone(), base, active: active.base_offset() });
@@ -104,6 +105,8 @@ impl Inner {
             self.fence_on(active.seal().map_err(|e| self.wrap(e)))?;
             if self.syncs_before_roll() {
                 self.fence_on(active.flush(false).map_err(|e| self.wrap(e)))?;
+            } else {
+                self.note_unsynced_roll(&active)?;
             }
             self.new_segment(base)?
         };
@@ -114,9 +117,9 @@ impl Inner {
             marks.refresh_high_watermark();
         }
         writer.producers.set_map_end(base);
-        if self.write_snapshot(writer)?.is_some() {
-            // A concurrent flush may have synced the directory since the segment was created. Pairs with `sync_dir_changes`.
-            self.dir_changes.fetch_add(1, Ordering::Release);
+        if self.take_snapshot(writer, false)?.is_some() {
+            // A concurrent flush may have synced the directory since the segment was created.
+            self.note_dir_change();
         }
         self.high_watermark_moved(writer);
         info!(dir = %self.dir.display(), base = base.get(), "segment rolled");
@@ -133,6 +136,8 @@ impl Inner {
             // A failed flush fences the log, so the next append or flush reports it.
             let flushed = synced.and_then(|()| log.flush_to(base, false));
             log.settle_durable();
+            // A concurrent flush may have synced the segment while it was still active.
+            let flushed = flushed.and_then(|()| log.note_roll_synced(sealed_base, truncations));
             let flushed = flushed.and_then(|()| log.release_left_behind());
             if !matches!(flushed, Err(Error::Closed { .. })) {
                 log.background_errors.note("flush-log", flushed);
@@ -170,8 +175,8 @@ impl Inner {
             self.finish_or_fence(self.delete_later(vec![active], deferred))?;
         } else {
             self.finish_or_fence(rename(Suffix::None))?;
-            // The next flush syncs the directory. Pairs with `sync_dir_changes`.
-            self.dir_changes.fetch_add(1, Ordering::Release);
+            // The next flush syncs the directory.
+            self.note_dir_change();
         }
         created
     }

@@ -6,9 +6,10 @@
 //! proportion to its length, and a query does not.
 
 use std::collections::BTreeSet;
+use std::ops::Range;
 use std::sync::Arc;
 
-use kseg_format::Offset;
+use kseg_format::{AbortedTransaction, Offset};
 use kseg_segment::Segment;
 
 use crate::error::{Error, Result};
@@ -118,6 +119,21 @@ impl Segments {
         let first = self.with_aborts.partition_point(|&index| self.bases[index] < base);
         let candidates = self.with_aborts[first..].iter().map(|&index| &self.list[index]);
         candidates.filter(|segment| segment.may_have_aborted())
+    }
+
+    /// Returns the aborted transactions that overlap `offsets`, searching from the segment at `base`.
+    pub(crate) fn aborted(
+        &self,
+        base: Offset,
+        offsets: Range<Offset>,
+    ) -> kseg_segment::Result<Vec<AbortedTransaction>> {
+        let mut found = Vec::new();
+        for segment in self.with_aborts_from(base) {
+            if segment.collect_aborted(offsets.start, offsets.end, &mut found)? {
+                break;
+            }
+        }
+        Ok(found)
     }
 
     /// Returns the segments that overlap `[from, to)`.

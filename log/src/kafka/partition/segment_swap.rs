@@ -27,7 +27,7 @@
 pub(crate) mod outcome;
 
 use std::collections::{BTreeMap, HashMap};
-use std::fmt::Write;
+use std::fmt::{self, Write};
 use std::path::PathBuf;
 use std::sync::Arc;
 
@@ -37,6 +37,7 @@ use kseg_segment::{FileKind, Finished, Replacement, Segment, Suffix, file_name};
 use crate::error::{Error, Result};
 use crate::kafka::partition::background::Deferred;
 use crate::kafka::partition::open::parse_padded_name;
+use crate::kafka::partition::segment_list::Segments;
 use crate::kafka::partition::{Inner, Log, Writer};
 use crate::order;
 use crate::store::hooks;
@@ -47,9 +48,11 @@ const LIST: &str = "sources";
 
 /// A reference to a sealed (no longer active) segment. [`Log::replace_segments`] rejects it if the segment
 /// has changed since it was listed.
-#[derive(Clone, Debug)]
+#[derive(Clone)]
 pub struct SealedSegment {
     segment: Arc<Segment>,
+    /// The segments of the log when it was listed.
+    listed: Arc<Segments>,
     end: Offset,
     size: u64,
     cuts: u64,
@@ -74,6 +77,26 @@ impl SealedSegment {
     /// Returns the size of the segment's `.log` file in bytes.
     pub fn size(&self) -> u64 {
         self.size
+    }
+
+    /// Returns the aborted transactions that start below `end`, and whose markers are in this segment or a later one.
+    ///
+    /// It searches the segments that were listed with this one, so the result matches their batches even if retention has
+    /// deleted them since.
+    ///
+    /// # Errors
+    /// Those of [`Segment::collect_aborted`].
+    pub fn aborted_before(&self, end: Offset) -> kseg_segment::Result<Vec<AbortedTransaction>> {
+        self.listed.aborted(self.base_offset(), Offset::ZERO..end)
+    }
+}
+
+impl fmt::Debug for SealedSegment {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_struct("SealedSegment")
+            .field("offsets", &(self.base_offset()..self.end))
+            .field("size", &self.size)
+            .finish_non_exhaustive()
     }
 }
 
@@ -101,6 +124,7 @@ impl Log {
         let list = segments.as_slice();
         let sealed = list.windows(2).map(|pair| SealedSegment {
             segment: pair[0].clone(),
+            listed: segments.clone(),
             end: pair[1].base_offset(),
             size: pair[0].size(),
             cuts: writer.cuts,
@@ -162,13 +186,31 @@ impl Log {
             .collect()
     }
 
+    /// Makes compaction keep the transaction markers and tombstones from `offset` on, however old they are. `None` lifts that.
+    ///
+    /// The first batch of each leader epoch keeps its header too.
+    ///
+    /// Every replica passes the lowest offset up to which any replica has committed records on disk, because each can become the
+    /// leader. Otherwise, a follower that was away misses a marker, a tombstone or the start of an epoch. It then serves aborted,
+    /// deleted or diverged records.
+    ///
+    /// The offset is not stored. After a restart, open the logs and set it before you start the cleaner.
+    pub fn keep_markers_from(&self, offset: Option<Offset>) {
+        self.inner.rewrites.lock().markers_kept_from = offset;
+    }
+
+    /// Returns the offset of [`keep_markers_from`](Self::keep_markers_from).
+    pub fn markers_kept_from(&self) -> Option<Offset> {
+        self.inner.rewrites.lock().markers_kept_from
+    }
+
     /// Returns the same as [`aborted_transactions`](Log::aborted_transactions), plus transactions that end
     /// below the log start offset. Compaction needs them to remove aborted data together with its marker.
     ///
     /// # Errors
     /// [`Error::Segment`] if a transaction index cannot be read.
     pub fn aborted_for_cleaning(&self, from: Offset, to: Offset) -> Result<Vec<AbortedTransaction>> {
-        self.inner.aborted_from_segment_of(from, Offset::ZERO, to)
+        self.inner.aborted_from_segment_of(&self.inner.segments(), from, Offset::ZERO..to)
     }
 
     /// Creates a temporary `.cleaned` segment with base offset `base`, for use with
@@ -291,6 +333,14 @@ impl Inner {
             }
             .into());
         };
+        // Retention has deleted the first of the old segments, so the swap brings records from before the log start back.
+        if self.segments().floor_index(first.base).is_none() {
+            self.raise_start_file(self.marks().log_start)?;
+        }
+        for old in going {
+            self.forget_unsynced_rolls(old.base_offset()..=old.base_offset())?;
+        }
+
         let list = SwapList {
             old: going.iter().map(|s| s.base_offset()).collect(),
             new: order::collect_map(new.iter().map(|n| (n.base, n.kinds.clone()))),
@@ -393,7 +443,7 @@ impl Inner {
         }
 
         self.has_unsettled_swap.store(false, Ordering::Relaxed);
-        self.dir_changes.fetch_add(1, Ordering::Release);
+        self.note_dir_change();
         hooks::after_swap(self);
         Ok(())
     }
@@ -454,7 +504,8 @@ impl Inner {
                 finished.size,
             );
             let has_txn_index = finished.kinds.contains(&FileKind::TxnIndex);
-            segments.push(Arc::new(segment.map_err(|e| self.wrap(e))?.with_txn_index(has_txn_index)));
+            let segment = segment.map_err(|e| self.wrap(e))?.with_txn_index(has_txn_index);
+            segments.push(Arc::new(segment.expecting_aborted(finished.aborted)));
         }
         let is_synced = match names.sync_dir(&self.dir) {
             Err(error) if error.is_resource_limit() => false,
@@ -483,7 +534,7 @@ impl Inner {
         }
         // The next flush syncs the manifest's deletion before acknowledging data that replaying it could
         // delete.
-        self.dir_changes.fetch_add(1, Ordering::Release);
+        self.note_dir_change();
         Ok(())
     }
 }

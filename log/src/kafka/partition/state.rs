@@ -8,7 +8,7 @@ use kseg_segment::Segment;
 
 use crate::error::Result;
 use crate::kafka::partition::{Inner, Log};
-use crate::kafka::producer::ProducerBatch;
+use crate::kafka::producer::{ProducerBatch, ProducerEntry};
 use crate::runtime::background_error::BackgroundError;
 
 /// A snapshot of a log's offsets, leader epochs, producers and segments.
@@ -60,6 +60,19 @@ pub struct ProducerInfo {
     pub batches: Vec<ProducerBatch>,
 }
 
+impl ProducerInfo {
+    fn of(entry: &ProducerEntry) -> ProducerInfo {
+        ProducerInfo {
+            id: entry.id(),
+            epoch: kseg_format::ProducerEpoch::to_raw(entry.epoch()),
+            coordinator_epoch: entry.coordinator_epoch().unwrap_or(-1),
+            last_timestamp: entry.last_timestamp(),
+            transaction_start: entry.transaction_start(),
+            batches: entry.batches().to_vec(),
+        }
+    }
+}
+
 /// A snapshot of one segment's state.
 #[derive(Clone, Debug, PartialEq)]
 #[non_exhaustive]
@@ -109,14 +122,7 @@ impl Log {
                 aborted: if with_indexes { segment.aborted().map_err(|e| log.wrap(e))? } else { Vec::new() },
             });
         }
-        let producers = writer.producers.producers().into_iter().map(|p| ProducerInfo {
-            id: p.id(),
-            epoch: kseg_format::ProducerEpoch::to_raw(p.epoch()),
-            coordinator_epoch: p.coordinator_epoch().unwrap_or(-1),
-            last_timestamp: p.last_timestamp(),
-            transaction_start: p.transaction_start(),
-            batches: p.batches().to_vec(),
-        });
+        let producers = writer.producers.producers().into_iter().map(ProducerInfo::of);
         let last_background_error = log.background_errors.last();
         #[expect(deprecated, reason = "sets `last_trouble`")]
         Ok(LogState {
@@ -133,6 +139,20 @@ impl Log {
             last_trouble: last_background_error.clone(),
             last_background_error,
         })
+    }
+
+    /// Returns the state of all producers, by ascending id. Does no I/O.
+    ///
+    /// Source: Kafka `UnifiedLog.activeProducers`.
+    pub fn producers(&self) -> Vec<ProducerInfo> {
+        let writer = self.inner.writer.lock();
+        writer.producers.producers().into_iter().map(ProducerInfo::of).collect()
+    }
+
+    /// Returns the state of the producers that have an open transaction, oldest transaction first. Does no I/O.
+    pub fn open_transactions(&self) -> Vec<ProducerInfo> {
+        let writer = self.inner.writer.lock();
+        writer.producers.with_open_transaction().map(ProducerInfo::of).collect()
     }
 
     /// Removes idle producers and pending verifications older than `producer_expiration_ms`. Returns the
@@ -163,7 +183,7 @@ impl Log {
     pub fn take_producer_snapshot(&self) -> Result<()> {
         self.inner.locked(|writer, _| {
             self.inner.check_writable()?;
-            self.inner.take_snapshot(writer, true)
+            self.inner.take_snapshot(writer, true).map(drop)
         })
     }
 }

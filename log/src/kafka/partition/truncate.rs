@@ -18,6 +18,7 @@ use crate::error::{Error, Result};
 use crate::kafka::leader_epoch::FileWrite;
 use crate::kafka::partition::background::Deferred;
 use crate::kafka::partition::marks::{LogPosition, Mark};
+use crate::kafka::partition::producer_tracking::Replay;
 use crate::kafka::partition::{Inner, Log, Writer};
 use crate::store::hooks;
 
@@ -201,9 +202,7 @@ impl Inner {
         }
         if offset >= log_end {
             info!(%dir, offset = offset.get(), log_end = log_end.get(), "truncation has no effect");
-            if self.epochs.write().truncate_from_end(log_end).write == FileWrite::Background {
-                self.write_epochs_later(deferred);
-            }
+            self.truncate_epochs(writer, deferred, log_end);
             return Ok(false);
         }
         info!(%dir, offset = offset.get(), log_end = log_end.get(), "truncating");
@@ -215,6 +214,11 @@ impl Inner {
         }
         let gone: Vec<_> = segments.as_slice().iter().filter(|s| s.base_offset() > offset).cloned().collect();
         let bases: Vec<_> = gone.iter().map(|s| s.base_offset()).collect();
+        let kept_base = segments.as_slice()[segments.as_slice().len() - gone.len() - 1].base_offset();
+        let has_aborts = segments.with_aborts_from(kept_base).next().is_some();
+        // The producer of a removed marker may have expired, and its transaction is open again.
+        let replay = if has_aborts { Replay::Always } else { Replay::IfProducers };
+        self.forget_unsynced_rolls(kept_base..)?;
         self.withdraw_offsets_above(writer, deferred, offset, &bases)?;
         writer.cuts += u64::from(!gone.is_empty());
         self.settle_cut(offset);
@@ -229,7 +233,12 @@ impl Inner {
             let mut marks = self.marks.write();
             let position = active.size();
             marks.truncate(offset, offset, LogPosition { segment: active.base_offset(), position });
+            if offset < high_watermark && (has_aborts || !writer.producers.is_empty()) {
+                // No transaction counts as decided until the replay has succeeded.
+                marks.first_unstable = Some(Mark::at(marks.log_start));
+            }
         }
+        self.abort_check.note_truncation(offset);
         if !gone.is_empty() {
             // Remove from the end, so that a crash leaves no gap.
             self.delete_later(gone.into_iter().rev().collect(), deferred)?;
@@ -250,15 +259,11 @@ impl Inner {
         let is_contiguous = active.next_offset().is_ok_and(|stored_end| stored_end >= offset);
         hooks::set_gap_end(self, (!is_contiguous).then_some(offset));
 
-        if self.epochs.write().truncate_from_end(offset).write == FileWrite::Background {
-            self.write_epochs_later(deferred);
-        }
+        self.truncate_epochs(writer, deferred, offset);
         let log_start = self.marks().log_start;
-        self.rebuild_producers_again(writer, log_start, offset)?;
-        let refreshed = self.marks.write().refresh_high_watermark();
-        if refreshed {
-            self.high_watermark_moved(writer);
-        }
+        self.rebuild_producers_again(writer, log_start, offset, replay)?;
+        self.marks.write().refresh_high_watermark();
+        self.high_watermark_moved(writer);
         Ok(true)
     }
 
@@ -305,6 +310,8 @@ impl Inner {
         let all = segments.as_slice().to_vec();
         self.withdraw_offsets_above(writer, deferred, offset, &[])?;
         self.begin_restart(&all, offset)?;
+        self.forget_unsynced_rolls(..)?;
+        self.abort_check.note_truncation(Offset::ZERO);
         // Rename the old files first, because one segment may have the new base offset.
         self.delete_later(all, deferred)?;
         let segment = self.new_segment(offset)?;
@@ -325,7 +332,7 @@ impl Inner {
             self.write_epochs()?;
         }
         self.reset_producers(writer, offset)?;
-        self.rebuild_producers_again(writer, log_start, offset)?;
+        self.rebuild_producers_again(writer, log_start, offset, Replay::IfProducers)?;
         self.high_watermark_moved(writer);
 
         self.checkpoint_truncated()?;

@@ -269,6 +269,10 @@ impl ProducerEntry {
         self.transaction_start = Some(start);
     }
 
+    pub(crate) fn set_transaction_start(&mut self, start: Option<Offset>) {
+        self.transaction_start = start;
+    }
+
     /// Applies a transaction marker: updates both epochs and the timestamp, and closes the transaction.
     pub(crate) fn end_transaction(&mut self, epoch: i16, coordinator_epoch: i32, timestamp: i64) {
         self.take_epoch(epoch);

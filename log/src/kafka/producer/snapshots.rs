@@ -4,6 +4,7 @@
 //! memory. These methods keep it up to date, and only an explicit listing rereads the directory.
 
 use std::collections::BTreeSet;
+use std::ops::Range;
 
 use kseg_format::{Offset, SnapshotEntry, SnapshotError, decode_snapshot, encode_snapshot};
 
@@ -49,6 +50,28 @@ impl ProducerState {
         Ok(())
     }
 
+    /// Takes the selected snapshots off the list, so that a reload neither reads nor deletes them. Returns their offsets.
+    pub(crate) fn withhold_snapshots(&mut self, is_selected: impl Fn(Offset) -> bool) -> BTreeSet<Offset> {
+        let (withheld, listed) = self.snapshots.iter().partition(|&&offset| is_selected(offset));
+        self.snapshots = listed;
+        withheld
+    }
+
+    /// Lists a withheld snapshot again if it is valid, and deletes it otherwise. Returns whether it is valid.
+    pub(crate) fn adopt_snapshot<S: SnapshotStore>(
+        &mut self,
+        store: &mut S,
+        offset: Offset,
+    ) -> Result<bool, S::Error> {
+        let is_valid = decode_snapshot(&store.read(offset)?).is_ok();
+        if is_valid {
+            self.snapshots.insert(offset);
+        } else {
+            store.delete(offset)?;
+        }
+        Ok(is_valid)
+    }
+
     /// Replaces the state with `empty`, keeping the list of snapshots.
     pub(crate) fn restart_from(&mut self, empty: ProducerState) {
         self.snapshots = std::mem::replace(self, empty).snapshots;
@@ -79,7 +102,10 @@ impl ProducerState {
         store: &mut S,
         durable: bool,
     ) -> Result<Option<Offset>, S::Error> {
-        if self.map_end <= self.last_snapshot {
+        // Without producers, the log start counts as a snapshot.
+        let latest =
+            if self.producers.is_empty() { Some(self.last_snapshot) } else { self.latest_snapshot() };
+        if self.map_end <= latest.unwrap_or(Offset::ZERO) {
             return Ok(None);
         }
         let bytes = encode_snapshot(self.producers().into_iter().map(SnapshotEntry::from));
@@ -92,7 +118,7 @@ impl ProducerState {
     /// Resets the state for a log that now spans `log_start..log_end`. Returns any corrupt snapshots that
     /// were deleted.
     ///
-    /// Snapshots at or below `log_start` or above `log_end` are deleted. Unless the state already ends at
+    /// Snapshots outside that range are deleted, and so is one at `log_start` without producers. Unless the state already ends at
     /// `log_end`, it is reloaded from the newest valid snapshot, omitting producers that have expired by
     /// `now_ms`. The caller must then replay the batches from [`ProducerState::map_end`] to `log_end`.
     ///
@@ -105,32 +131,57 @@ impl ProducerState {
         log_end: Offset,
         now_ms: i64,
     ) -> Result<Vec<DiscardedSnapshot>, S::Error> {
-        let above = self.snapshots.range(log_end..).filter(|&&offset| offset > log_end.max(log_start));
-        for offset in self.snapshots.range(..=log_start).chain(above).copied().collect::<Vec<_>>() {
-            self.delete_snapshot(store, offset)?;
-        }
-        if self.map_end == log_end {
-            self.log_start_moved(log_start);
-            return Ok(Vec::new());
-        }
-        self.forget_all();
-        self.load(store, log_start, now_ms)
+        self.reload(store, log_start, log_start..log_end, now_ms)
     }
 
+    /// Works like [`truncate_and_reload`](Self::truncate_and_reload) for a `log` whose batches can be replayed from `first` on.
+    ///
+    /// The batches before the log start have producers too, and a snapshot among them may be the only record of earlier ones.
+    pub(crate) fn reload<S: SnapshotStore>(
+        &mut self,
+        store: &mut S,
+        first: Offset,
+        log: Range<Offset>,
+        now_ms: i64,
+    ) -> Result<Vec<DiscardedSnapshot>, S::Error> {
+        let early = self.snapshots.range(..=first.max(log.start));
+        let late =
+            self.snapshots.range(log.end..).filter(|&&offset| offset > log.end.max(first).max(log.start));
+        for offset in Vec::from_iter(early.chain(late).copied()) {
+            let is_needed = (first..=log.end).contains(&offset)
+                && (offset > log.start
+                    || decode_snapshot(&store.read(offset)?).is_ok_and(|all| !all.is_empty()));
+            if !is_needed {
+                self.delete_snapshot(store, offset)?;
+            }
+        }
+        if self.map_end == log.end {
+            self.log_start_moved(log.start);
+            return Ok(Vec::new());
+        }
+
+        self.forget_all();
+        self.map_end = first;
+        let discarded = self.load(store, now_ms)?;
+        self.last_snapshot = self.latest_snapshot().unwrap_or(log.start).max(log.start);
+        Ok(discarded)
+    }
+
+    /// Loads the newest valid snapshot, if there is one.
     fn load<S: SnapshotStore>(
         &mut self,
         store: &mut S,
-        log_start: Offset,
         now_ms: i64,
     ) -> Result<Vec<DiscardedSnapshot>, S::Error> {
         let mut discarded = Vec::new();
         while let Some(offset) = self.latest_snapshot() {
             match decode_snapshot(&store.read(offset)?) {
                 Ok(entries) => {
+                    let has_markers = entries.iter().any(|entry| entry.coordinator_epoch.is_some());
+                    self.unlisted_markers_end = has_markers.then_some(offset);
                     self.take_over(entries, now_ms);
                     self.map_end = offset;
-                    self.last_snapshot = offset;
-                    return Ok(discarded);
+                    break;
                 }
                 Err(reason) => {
                     self.delete_snapshot(store, offset)?;
@@ -138,8 +189,6 @@ impl ProducerState {
                 }
             }
         }
-        self.map_end = log_start;
-        self.last_snapshot = log_start;
         Ok(discarded)
     }
 

@@ -48,6 +48,7 @@ impl LogDir {
             ThreadScheduler::start().map_err(|error| IoError::new("start a thread for", path, error))?;
         let threads = options.shutdown_threads;
         let dir = LogDir::open_embedded(path, options)?;
+        dir.inner.shared.settings.expect_producers();
         dir.protect_durable_records();
         dir.enable_journal(JOURNAL_BYTES);
         dir.limit_decompression(DECOMPRESSED_BYTES);

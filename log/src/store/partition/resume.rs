@@ -21,7 +21,7 @@ use crate::kafka::partition::background::Deferred;
 use crate::kafka::partition::metadata::read_topic_id;
 use crate::kafka::partition::{Inner, Log};
 use crate::store::dir_shared::resume::{ClosedLog, Key, Point, Table, record};
-use crate::sync::{Mutex, Ordering};
+use crate::sync::Mutex;
 
 impl ClosedLog {
     pub(crate) fn of(log: &Log) -> ClosedLog {
@@ -131,7 +131,7 @@ impl Inner {
             Ok(()) => {}
         }
         if point.has_producers {
-            self.dir_changes.fetch_add(1, Ordering::Release);
+            self.note_dir_change();
             self.track_health(
                 self.sync_snapshot(point.segment.next_offset()).and_then(|()| self.sync_dir_changes()),
             )?;

@@ -39,8 +39,8 @@ impl Inner {
             return Err(self.unexpected_offset(first, last, base));
         }
 
-        if seen.leader_epoch.is_none() || seen.leader_epoch != cache.epoch {
-            self.note_epochs(batches)?;
+        if seen.may_change_epochs(cache) {
+            self.note_epochs(writer, batches)?;
         }
 
         let size_max = cache.segment_size_max;
@@ -72,7 +72,7 @@ impl Inner {
             let (is_new_epoch, rolls) =
                 (seen.leader_epoch != cache.epoch, self.roll_is_due(&cache, &seen, batches.len())?);
             if is_new_epoch || rolls {
-                self.note_epochs(batches)?;
+                self.note_epochs(writer, batches)?;
             } else {
                 writer.cache = Some(cache);
             }
@@ -85,7 +85,7 @@ impl Inner {
 
     /// Adds each batch's leader epoch to the epoch cache. A legacy batch clears the cache.
     #[cold]
-    fn note_epochs(&self, batches: &[u8]) -> Result<()> {
+    fn note_epochs(&self, writer: &mut Writer, batches: &[u8]) -> Result<()> {
         for batch in Batches::new(batches) {
             let header = *batch
                 .map_err(|source| Error::Decode { dir: self.dir.clone(), position: 0, source })?
@@ -94,7 +94,7 @@ impl Inner {
                 let epoch = header.leader_epoch().unwrap_or(LeaderEpoch::new(-1));
                 let base = header.base_offset().unwrap_or(Offset::ZERO);
                 if !self.epochs.read().knows(epoch, base) {
-                    self.assign_epoch(epoch, base)?;
+                    self.assign_epoch(writer, epoch, base)?;
                 }
             } else {
                 let had = !self.epochs.read().is_empty();

@@ -149,10 +149,12 @@ impl Checkpoint {
 /// Removes the parent's clean-shutdown marker, which stops being true once a standalone log writes below it.
 pub(super) fn remove_parent_marker(backend: &dyn Backend, dir: &Path, report: &mut LoadReport) -> Result<()> {
     let (names, marker) = (backend.names(), dir.with_file_name(CleanShutdown::FILE_NAME));
-    if names.stat(&marker)?.is_some() && names.remove(&marker)? {
+    let had_marker = names.stat(&marker)?.is_some() && names.remove(&marker)?;
+    // A killed process may have removed the marker of a data directory without a sync.
+    if had_marker || names.stat(&dir.with_file_name(RECOVERY_POINTS))?.is_some() {
         names.sync_dir(dir.parent().filter(|parent| *parent != Path::new("")).unwrap_or(Path::new(".")))?;
-        report.removed.push(marker);
     }
+    report.removed.extend(had_marker.then_some(marker));
     Ok(())
 }
 

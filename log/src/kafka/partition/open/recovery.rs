@@ -11,7 +11,7 @@
 //! or repair overwrites the blocks of that part that have become unreadable with zeros. They were never durable.
 //!
 //! Recovery writes one producer snapshot per segment but syncs only the newest. That is safe because the recovery point does not move
-//! until the next flush, so another crash rebuilds all of them.
+//! until the next flush, so another crash rebuilds all of them. A compacted log keeps the valid snapshots of its rolls instead.
 //!
 //! # Preallocated space
 //!
@@ -27,6 +27,7 @@
 //! - The tail from an invalid batch on is saved to `<name>.cut` as a sparse file. Later segments become `.cut` files.
 //! - Zeros at the end are truncated without a copy, and later segments become `.cut` files too. There is no warning
 //!   unless records are removed or missing.
+//! - If a sealed segment is shorter than at its roll, and was never synced, the later segments become `.cut` files.
 //! - A batch whose last offset is too far above the segment's base offset is invalid, unless the segment can be split.
 //! - If the log ends below its checkpointed start offset, all segments become `.cut` files, and an empty segment is
 //!   created at the start offset. This is also checked after a clean shutdown.
@@ -42,10 +43,8 @@ use std::collections::BTreeSet;
 use std::ops::Range;
 use std::sync::Arc;
 
-use kseg_format::{AbortedTransaction, CheckedBatch, Magic, Offset};
-use kseg_segment::{
-    BatchReader, Checked, Cut, CutReason, FileKind, Overflow, Recovered, Segment, Suffix, file_name,
-};
+use kseg_format::{CheckedBatch, Magic, Offset};
+use kseg_segment::{Checked, Cut, CutReason, FileKind, Overflow, Recovered, Segment, Suffix, file_name};
 
 use super::Loading;
 use super::kept_damage::Saving;
@@ -180,7 +179,7 @@ impl Loading<'_> {
             if !emptied && segment.aborted_are_sound(end).map_err(|e| log.wrap(e))? {
                 continue;
             }
-            let aborted = self.aborted_of(segment)?;
+            let aborted = log.aborted_of(segment, self.log_start, &mut self.doubts)?;
             if emptied && aborted.is_empty() {
                 continue;
             }
@@ -190,21 +189,26 @@ impl Loading<'_> {
         Ok(())
     }
 
-    /// Replays a segment and returns the aborted transactions that end in it.
-    pub(super) fn aborted_of(&mut self, segment: &Segment) -> Result<Vec<AbortedTransaction>> {
-        let log = self.log;
-        let base = segment.base_offset();
-        let mut state = log.producers_at(self.log_start, base, &mut self.doubts)?;
-        let mut aborted = Vec::new();
-        let all = segment.region_from(None).map_err(|e| log.wrap(e))?;
-        let mut walk = BatchReader::new(&**all.file(), 0, segment.size());
-        // Skip corrupt batches. A read that reaches one reports it.
-        while let Some((position, batch)) = walk.next_readable(&mut |_, _| {}).map_err(|e| log.wrap(e))? {
-            // Replay warnings are recorded later, when the producer state is rebuilt.
-            let ended = observe(&mut state, &batch, LogPosition { segment: base, position });
-            aborted.extend(ended.unwrap_or_default().iter().filter_map(aborted_entry));
+    /// Removes the segments after the first one whose end a power loss has removed before its sync.
+    pub(super) fn set_aside_after_hole(&mut self) -> Result<()> {
+        let segments = self.log.segments();
+        let hole = self.report.unsynced_rolls.iter().find(|roll| {
+            let is_short = segments.get(roll.base).is_some_and(|segment| segment.size() < roll.size);
+            is_short && self.is_to_recover(&segments, roll.base)
+        });
+
+        match hole {
+            Some(roll) => self.set_aside(segments.above(roll.base)),
+            None => Ok(()),
         }
-        Ok(aborted)
+    }
+
+    /// Removes the files of the rolls before the crash. Recovery has made their segments durable.
+    pub(super) fn remove_roll_files(&mut self) -> Result<()> {
+        for roll in std::mem::take(&mut self.report.unsynced_rolls) {
+            self.log.backend.names().remove(&self.path(&roll.file_name()))?;
+        }
+        Ok(())
     }
 
     /// Validates one segment and replays its leader epochs and producers. If it is corrupt, the `later`
@@ -268,10 +272,21 @@ impl Loading<'_> {
             && later.is_empty()
             && kept_end.is_none()
             && writer.producers.is_empty();
-        if !left && !self.has_no_producers {
+        let is_kept = recovered.cut.is_none() && self.adopt_snapshot(writer, later.first())?;
+        if !left && !self.has_no_producers && !is_kept {
             log.take_snapshot(writer, false)?;
         }
         Ok((recovered.next_offset, recovered.cut))
+    }
+
+    /// Lets the `next` segment start from its stored snapshot, and returns whether it has a valid one.
+    ///
+    /// Compaction removes markers and the older batches of a producer, so a replay of its segments knows less.
+    fn adopt_snapshot(&mut self, writer: &mut Writer, next: Option<&Arc<Segment>>) -> Result<bool> {
+        match next.map(|next| next.base_offset()).filter(|base| self.kept_snapshots.remove(base)) {
+            Some(base) => writer.producers.adopt_snapshot(&mut self.log.snapshots(), base),
+            None => Ok(false),
+        }
     }
 
     /// Acts on the verdict for any damage after the `checked` batches.
@@ -324,6 +339,11 @@ impl Loading<'_> {
         // Listing the directory for each segment would make recovery quadratic.
         if self.report.recovered.is_empty() {
             writer.producers = log.list_producers()?;
+            if log.config().cleanup_policy.compact {
+                let segments = log.segments();
+                let is_later_base = |offset| offset > segment.base_offset() && segments.get(offset).is_some();
+                self.kept_snapshots = writer.producers.withhold_snapshots(is_later_base);
+            }
         } else {
             writer.producers.restart_from(crate::kafka::partition::producer_tracking::no_producers(
                 log.producer_expiration_ms,
@@ -344,7 +364,7 @@ impl Loading<'_> {
         if point.is_some_and(|point| !point.has_producers) {
             log.restart_without_producers(writer, self.log_start, start)?;
         } else {
-            log.rebuild_producers_over(&known, writer, self.log_start, start, false, &mut self.doubts)?;
+            log.rebuild_producers(&known, writer, self.log_start..start, &mut self.doubts)?;
         }
         Ok(point)
     }

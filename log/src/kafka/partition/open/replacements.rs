@@ -24,6 +24,7 @@ use crate::error::Result;
 use crate::kafka::partition::segment_swap::outcome::SwapOutcome;
 use crate::kafka::partition::segment_swap::parse_list_name;
 use crate::kafka::partition::start_file::StartFile;
+use crate::kafka::partition::unsynced_rolls::UnsyncedRoll;
 use crate::order;
 use crate::own_files::{self, Place};
 
@@ -56,6 +57,7 @@ impl Folder<'_> {
             };
             let marked = name.strip_prefix(own_files::DAMAGED_PREFIX).and_then(|base| base.parse().ok());
             self.report.damaged_segments.extend(marked.map(Offset::new));
+            self.report.unsynced_rolls.extend(UnsyncedRoll::parse(name));
 
             match parse_own_name(self.backend, self.dir, &entry)? {
                 Some(parsed) => files.push((name.to_string(), parsed, entry.len)),

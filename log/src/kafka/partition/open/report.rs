@@ -10,6 +10,7 @@ use kseg_segment::{Cut, CutReason};
 use tracing::{error, info, warn};
 
 use crate::kafka::partition::replay_warnings::ProducerWarning;
+use crate::kafka::partition::unsynced_rolls::UnsyncedRoll;
 
 /// The problems found and repairs made while opening a log.
 #[derive(Debug, Default)]
@@ -20,7 +21,7 @@ pub struct LoadReport {
     /// The truncations of `.log` files, with their reasons.
     pub cuts: Vec<Cut>,
     /// The `.cut` files holding segments removed from the log, either because they followed a corrupt batch
-    /// or because the log ended below its start offset.
+    /// or a lost write, or because the log ended below its start offset.
     pub set_aside: Vec<PathBuf>,
     /// Deleted files, such as leftovers of interrupted operations and indexes without a `.log` file.
     pub removed: Vec<PathBuf>,
@@ -63,6 +64,8 @@ pub struct LoadReport {
     pub(crate) kept_damage: BTreeMap<(Offset, u64), Range<Offset>>,
     /// The base offsets of the segments with such damage, or with the marker of an earlier run.
     pub(crate) damaged_segments: BTreeSet<Offset>,
+    /// The rolls whose segments may not have been synced.
+    pub(crate) unsynced_rolls: BTreeSet<UnsyncedRoll>,
     /// The `.cut` files that had room for only the end of an invalid tail.
     pub(crate) moved_ends: Vec<PathBuf>,
 }

@@ -12,10 +12,10 @@
 //! | `.timeindex` is valid but ends early | Both are rebuilt if a batch after the last offset index entry is newer. Before retention deletes a segment by time, or a reader of records skips a sealed one by time, every batch after the last time index entry is checked, unless the index is stamped as complete |
 //! | `.txnindex` is invalid | It is rebuilt from the segment's transaction markers. The log file is not modified |
 //! | `.txnindex` is empty, after truncation or corruption | It is rebuilt if the segment has a marker that ends an aborted transaction |
-//! | Only `.txnindex` is missing | None. Most segments do not have one |
+//! | Only `.txnindex` is missing, or it has lost whole entries | The first committed read that needs them rebuilds it |
 //!
 //! A `.txnindex` is invalid if it has a partial entry, an unsupported version or entries out of order. It is also invalid if a transaction
-//! ends outside the segment, starts below offset 0, or has a last stable offset past its end.
+//! ends outside the segment, starts below offset 0, or has a last stable offset past the segment.
 //!
 //! # Offset overflow
 //!
@@ -31,7 +31,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
-use kseg_format::Offset;
+use kseg_format::{AbortedTransaction, Offset};
 use kseg_segment::{FileKind, Segment, Suffix, file_name, parse_file_name};
 
 use super::{Loading, SegmentFile};
@@ -48,6 +48,8 @@ impl Loading<'_> {
 
         let log = self.log;
         let config = log.segment_config();
+        let txn_indexes = files.iter().filter(|(_, file, _)| file.kind == FileKind::TxnIndex);
+        let txn_index_sizes = BTreeMap::from_iter(txn_indexes.map(|(_, file, size)| (file.offset, *size)));
         let mut segments = Vec::new();
         for (name, parsed, size) in files {
             match parsed.kind {
@@ -70,8 +72,10 @@ impl Loading<'_> {
                         now_ms,
                         *size,
                     );
-                    let has_txn_index = present.contains(&(parsed.offset, FileKind::TxnIndex));
-                    let segment = segment.map_err(|e| log.wrap(e))?.with_txn_index(has_txn_index);
+                    let txn_index_size = txn_index_sizes.get(&parsed.offset);
+                    let aborted = txn_index_size.map_or(0, |size| size / AbortedTransaction::LEN as u64);
+                    let segment = segment.map_err(|e| log.wrap(e))?;
+                    let segment = segment.with_txn_index(txn_index_size.is_some()).expecting_aborted(aborted);
                     segments.push(log.share_segment(segment));
                 }
                 FileKind::OffsetIndex | FileKind::TimeIndex | FileKind::TxnIndex
@@ -173,7 +177,7 @@ impl Loading<'_> {
             }
             // The transaction index may have been lost too. Only a replay can show whether there was one.
             if !self.present.contains(&(base, FileKind::TxnIndex)) {
-                let aborted = self.aborted_of(segment)?;
+                let aborted = log.aborted_of(segment, self.log_start, &mut self.doubts)?;
                 if !aborted.is_empty() {
                     segment.replace_aborted(&aborted).map_err(|e| log.wrap(e))?;
                     self.report.aborted_rebuilt.push(base);
@@ -193,7 +197,7 @@ impl Loading<'_> {
             }
             writer.producers = log.list_producers()?;
             let known = segments.without(|s| s.base_offset() >= base);
-            log.rebuild_producers_over(&known, writer, self.log_start, base, false, &mut self.doubts)?;
+            log.rebuild_producers(&known, writer, self.log_start..base, &mut self.doubts)?;
             // Like recovery, scan the whole segment, including batches below the log start.
             log.scan_producers(&mut writer.producers, segment, base, end, &mut self.doubts)?;
             writer.producers.set_map_end(end.max(writer.producers.map_end()));

@@ -89,7 +89,7 @@ fn fencing_survives_a_reload() {
 fn reload_deletes_snapshots_outside_the_log() {
     let (mut state, mut files) = with_snapshots(&[1, 2, 3, 4, 5]);
     reload(&mut state, &mut files, 1, 3);
-    assert_eq!(files.offsets(), [2, 3]);
+    assert_eq!(files.offsets(), [1, 2, 3], "the snapshot at the log start has a producer");
     assert_eq!((state.map_end(), state.latest_snapshot()), (Offset::new(3), Some(Offset::new(3))));
     assert_eq!(state.entry(1).last_sequence(), Some(Sequence::new(2)));
 }
@@ -267,7 +267,7 @@ fn full_truncation_sets_the_map_end() {
 fn full_truncation_deletes_only_listed_snapshots() {
     let (mut state, mut files) = with_snapshots(&[3, 5]);
     let three = files.files[&3].clone();
-    reload(&mut state, &mut files, 3, 5);
+    reload(&mut state, &mut files, 4, 5);
     assert_eq!(files.offsets(), [5]);
     files.files.insert(3, three);
     state.truncate_fully_and_start_at(&mut files, Offset::ZERO).unwrap();
@@ -317,7 +317,7 @@ fn a_log_start_forgets_decided_transactions_below_it() {
     assert_eq!(state.first_unstable().map(|start| start.offset), Some(Offset::ZERO));
     state.log_start_moved(Offset::new(7));
     assert_eq!((state.first_unstable(), state.map_end()), (None, Offset::new(7)));
-    assert_eq!(snapshot(&mut state, &mut files), None, "the last snapshot counts as at the log start");
+    assert_eq!(snapshot(&mut state, &mut files), Some(7), "only a snapshot keeps the producer");
     assert_eq!(state.producers().len(), 1);
 }
 
