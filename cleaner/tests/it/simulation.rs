@@ -4,6 +4,7 @@
 
 mod calls;
 mod model;
+mod replicas;
 
 use std::path::Path;
 use std::sync::Arc;

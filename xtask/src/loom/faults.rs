@@ -11,6 +11,13 @@ pub(super) const FAULTS: &[Fault] = &[
         model: "a_ticket_loses_no_wake_up",
     },
     Fault {
+        name: "aborts-from-a-later-view",
+        file: "log/src/kafka/partition/read.rs",
+        find: "let len = read.region.len() as u64;",
+        replace: "$OLD let later = self.segments(); let segments = if $ON { &*later } else { segments };",
+        model: "a_committed_read_keeps_its_aborts_during_a_deletion",
+    },
+    Fault {
         name: "durable-before-sync",
         file: "io-backends/src/append/fsync.rs",
         find: "let covered =",

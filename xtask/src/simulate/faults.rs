@@ -3,6 +3,7 @@
 use crate::planted::Fault;
 
 const MODEL: &str = "random_calls_and_faults_agree_with_the_model";
+pub(super) const REPLICAS: &str = "simulation::replicas::replicas_agree_and_no_aborted_record_is_read";
 
 pub(super) const FAULTS: &[Fault] = &[
     Fault {
@@ -67,5 +68,40 @@ pub(super) const FAULTS: &[Fault] = &[
         find: "self.start = Start::Time(time);",
         replace: "self.start = if $ON { Start::End } else { Start::Time(time) };",
         model: MODEL,
+    },
+    Fault {
+        name: "read-trusts-a-lost-transaction-index",
+        file: "log/src/kafka/partition/aborts.rs",
+        find: "for &(offset, marker) in aborts {",
+        replace: "$OLD if $ON { break; }",
+        model: REPLICAS,
+    },
+    Fault {
+        name: "recovery-keeps-a-hole",
+        file: "log/src/kafka/partition/open/recovery.rs",
+        find: "match hole {",
+        replace: "$OLD _ if $ON => Ok(()),",
+        model: REPLICAS,
+    },
+    Fault {
+        name: "failed-append-keeps-its-epoch",
+        file: "log/src/kafka/partition/append.rs",
+        find: "if appended.is_err() &&",
+        replace: "$OLD !$ON &&",
+        model: REPLICAS,
+    },
+    Fault {
+        name: "restart-forgets-unreplicated-markers",
+        file: "log/src/kafka/producer/snapshots.rs",
+        find: "let has_markers =",
+        replace: "$OLD !$ON &&",
+        model: REPLICAS,
+    },
+    Fault {
+        name: "cleaner-removes-kept-markers",
+        file: "log/src/kafka/partition/segment_swap.rs",
+        find: "pub fn markers_kept_from(&self) -> Option<Offset> {",
+        replace: "$OLD if $ON { return None; }",
+        model: REPLICAS,
     },
 ];

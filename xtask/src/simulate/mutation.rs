@@ -5,7 +5,7 @@
 use std::ops::Range;
 use std::path::Path;
 
-use super::faults::FAULTS;
+use super::faults::{FAULTS, REPLICAS};
 use crate::planted::{self, Fault, SWITCH};
 use crate::{Outcome, shell};
 
@@ -14,11 +14,15 @@ const SEEDS: [Range<u64>; 2] = [1_000_000_000..1_000_001_000, 0..1000];
 
 /// Builds a faulty copy of the tree under `target`, and tries each fault.
 pub(crate) fn check(target: &Path) -> Outcome {
-    let artifacts = planted::build(FAULTS, super::test_command(), &target.join("simulation-mutants"))?;
-    let binary = planted::executable(&artifacts, "store/tests/simulation/main.rs")?;
+    let mut cargo = super::test_command();
+    cargo.args(["-p", "kseg-cleaner", "--test", "it"]);
+    let artifacts = planted::build(FAULTS, cargo, &target.join("simulation-mutants"))?;
+    let store = planted::executable(&artifacts, "store/tests/simulation/main.rs")?;
+    let replicas = planted::executable(&artifacts, "cleaner/tests/it/main.rs")?;
 
     let mut failures = Vec::new();
     for fault in FAULTS {
+        let binary = if fault.model == REPLICAS { replicas } else { store };
         match catch(binary, fault) {
             Ok(violation) => println!("caught {}: {violation:.150}", fault.name),
             Err(reason) => failures.push(format!("{}: {reason}", fault.name)),
