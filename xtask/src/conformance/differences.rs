@@ -149,6 +149,16 @@ pub(crate) const SUBSTITUTIONS: &[Substitution] = &[
     },
 ];
 
+/// Scenarios that show a flaw of Kafka, with its rows. `kafka/differences/` lists each of their differences, with both values.
+pub(crate) const CORRECTED: &[(&str, &[u32])] = &[
+    ("epochs-refused", &[61]),
+    ("expired-truncate", &[65, 66]),
+    ("marks-in-gaps", &[64, 65]),
+    ("recover-clean-no-epochs", &[62]),
+    ("recover-clean-no-snapshot-after-roll", &[63]),
+    ("recover-crash-no-epochs", &[62]),
+];
+
 /// Row 3: scenarios in which Kafka deletes the segments after the damage, and kseg saves them as `.cut` files.
 pub(crate) const CUT_FILES: &[&str] = &["recover-crash-flipped-byte", "recover-crash-flipped-early"];
 
@@ -171,7 +181,7 @@ mod tests {
         let named = lists.into_iter().flatten().copied();
         let substitution = SUBSTITUTIONS.iter().flat_map(|i| [i.scenario, i.answers_of]);
         let there = scenario::names().unwrap();
-        for name in named.chain(substitution) {
+        for name in named.chain(substitution).chain(CORRECTED.iter().map(|(name, _)| *name)) {
             assert!(there.iter().any(|n| n == name), "unknown scenario {name}");
         }
     }
@@ -186,7 +196,8 @@ mod tests {
     #[test]
     fn every_referenced_row_exists() {
         let table = std::fs::read_to_string(scenario::harness().join("differences.md")).unwrap();
-        for row in SUBSTITUTIONS.iter().map(|i| i.row).chain([3, 6, 15, 16, 29, 30, 32]) {
+        let corrected = CORRECTED.iter().flat_map(|(_, rows)| rows.iter().copied());
+        for row in SUBSTITUTIONS.iter().map(|i| i.row).chain(corrected).chain([3, 6, 15, 16, 29, 30, 32]) {
             assert!(table.contains(&format!("\n| {row} | ")), "no row {row}");
         }
     }

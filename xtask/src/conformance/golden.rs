@@ -57,7 +57,7 @@ pub(crate) fn verdict(scenario: &Scenario, expected: &[Value], left: &Path) -> R
     Ok(Verdict { required, found: widest.unwrap_or_default(), agrees: None })
 }
 
-/// Replays a scenario under one view and returns the differences in its responses and files.
+/// Replays a scenario under one view and returns the unexpected differences in its responses and files.
 ///
 /// # Errors
 /// As for [`scenario()`].
@@ -70,7 +70,13 @@ pub(super) fn differences(
     let folder = temp_dir()?;
     let mut found = scenario.play(folder.path(), expected, view)?;
     found.extend(left_folders(scenario, left, folder.path(), view)?);
-    Ok(found)
+    let found =
+        Vec::from_iter(found.iter().map(|line| line.replace(&*folder.path().to_string_lossy(), "$DIR")));
+
+    let listed = scenario.listed_differences()?;
+    let unlisted = found.iter().filter(|line| !listed.contains(line)).cloned();
+    let missing = listed.iter().filter(|line| !found.contains(line)).map(|line| format!("not found: {line}"));
+    Ok(unlisted.chain(missing).collect())
 }
 
 /// Compares the partition folders that two runs have left.

@@ -6,7 +6,7 @@ use std::path::{Path, PathBuf};
 use serde_json::{Value, json};
 
 use super::compare::{self, Rules, View};
-use super::differences::{CUT_FILES, LOOKUPS, STALE_INDEX_BYTES, SUBSTITUTIONS};
+use super::differences::{CORRECTED, CUT_FILES, LOOKUPS, STALE_INDEX_BYTES, SUBSTITUTIONS};
 use super::random;
 use crate::replay::{Replay, buffers_or_preallocates};
 use crate::{shell, workspace};
@@ -31,8 +31,11 @@ pub(crate) fn names() -> Result<Vec<String>, String> {
     Ok(names)
 }
 
-/// Returns a note for the output if the scenario is compared with another scenario's responses.
+/// Returns a note for the output if the scenario is not simply compared with Kafka's responses.
 pub(crate) fn substitution_note(name: &str) -> String {
+    if let Some((_, rows)) = CORRECTED.iter().find(|(scenario, _)| *scenario == name) {
+        return format!(" except for its listed differences (see rows {rows:?} of differences.md)");
+    }
     let found = SUBSTITUTIONS.iter().find(|i| i.scenario == name);
     found.map_or_else(String::new, |i| {
         format!(" (compared with {}, see row {} of differences.md)", i.answers_of, i.row)
@@ -94,6 +97,14 @@ impl Scenario {
             expected[damaged + n] = answer;
         }
         Ok(expected)
+    }
+
+    /// Returns the differences from Kafka that kseg must have.
+    pub(crate) fn listed_differences(&self) -> Result<Vec<String>, String> {
+        if CORRECTED.iter().all(|(name, _)| *name != self.name) {
+            return Ok(Vec::new());
+        }
+        Ok(lines(&shell::text(&harness().join("differences").join(format!("{}.txt", self.name)))?))
     }
 
     /// Returns the directory of expected files, with [`SUBSTITUTIONS`] applied.

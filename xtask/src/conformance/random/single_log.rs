@@ -18,6 +18,9 @@ const INDEX_ROOM: u64 = 400;
 /// The number of producers. Ids start at 1 and stay below 16, so Kafka's snapshots are sorted (row 14).
 const PRODUCERS: usize = 5;
 
+/// The default time after which a producer expires.
+const DAY_MS: i64 = 86_400_000;
+
 /// Sequence numbers wrap after 2^31 - 1.
 const SEQUENCES: i64 = 1 << 31;
 
@@ -59,6 +62,8 @@ struct Generator<'a> {
     version_2: bool,
     /// Appends may contain several batches. Indexes then always have room for all of them (row 7).
     sets: bool,
+    /// The log start moves. With producers, the log is then neither reopened nor truncated (row 64).
+    deletes: bool,
     expiration: i64,
     /// The exclusive end offsets of the batches in the log, ascending.
     ends: Vec<i64>,
@@ -85,7 +90,8 @@ pub(super) fn generate(
     }
     let (verification, version_2) = (recorder.rng.one_in(3), recorder.rng.one_in(2));
     let sets = recorder.rng.one_in(3);
-    let expiration = if recorder.rng.one_in(3) { 1000 + recorder.rng.long(600_000) } else { 86_400_000 };
+    let expiration = if recorder.rng.one_in(3) { 1000 + recorder.rng.long(600_000) } else { DAY_MS };
+    let deletes = kind == Kind::Plain || (kind == Kind::Producers && recorder.rng.one_in(2));
     let mut generator = Generator {
         recorder,
         kind,
@@ -93,6 +99,7 @@ pub(super) fn generate(
         verification,
         version_2,
         sets,
+        deletes,
         expiration,
         ends: Vec::new(),
         segments: vec![0],
@@ -146,8 +153,11 @@ impl Generator<'_> {
     }
 
     /// Sets the high watermark after a truncation, which makes Kafka recompute the first unstable offset.
+    ///
+    /// With producers, it passes every marker (row 65).
     fn refresh(&mut self, end: i64) -> Result<(), String> {
-        self.send(json!({"op": "highWatermark", "offset": self.high.min(end)}))?;
+        let high = if self.kind == Kind::Plain { self.high.min(end) } else { end };
+        self.send(json!({"op": "highWatermark", "offset": high}))?;
         self.sync_state()
     }
 
@@ -198,7 +208,8 @@ impl Generator<'_> {
             "verification": self.verification, "producerExpirationMs": self.expiration,
         }))?;
         self.producers.iter_mut().for_each(|p| p.guard = None);
-        self.sync_state()
+        self.sync_state()?;
+        if self.kind == Kind::Plain { Ok(()) } else { self.refresh(self.end) }
     }
 
     fn records(&mut self) -> Value {
@@ -216,14 +227,19 @@ impl Generator<'_> {
 
     fn step(&mut self, config: &mut Value) -> Result<(), String> {
         let ops = if self.kind == Kind::Plain { 40 } else { 64 };
+        let reloads = self.kind == Kind::Plain || !self.deletes;
         match self.recorder.rng.below(ops) {
+            20 | 23 | 24 if !self.deletes => {}
+            21 | 38 | 39 if !reloads => {}
+            // A truncation can bring back expired producers (row 66).
+            21 if self.kind != Kind::Plain && self.expiration < DAY_MS => {}
             0..=11 => {
                 if self.recorder.rng.one_in(12) {
                     self.epoch += 1 + self.recorder.rng.long(2);
                 }
                 let batch = self.records();
                 let answer = self.send(json!({"op": "append", "epoch": self.epoch, "batch": batch}))?;
-                self.appended(&answer);
+                self.appended(&answer)?;
             }
             12..=14 if self.sets && self.recorder.rng.one_in(3) => self.follow_set()?,
             12..=14 => {
@@ -244,7 +260,7 @@ impl Generator<'_> {
                     self.sparse(&mut batch, far);
                 }
                 let answer = self.send(json!({"op": "follow", "epoch": self.epoch, "batch": batch}))?;
-                self.appended(&answer);
+                self.appended(&answer)?;
             }
             15 => drop(self.send(json!({"op": "roll"}))?),
             16 => {
@@ -261,6 +277,10 @@ impl Generator<'_> {
                 let high = self.high;
                 let below: Vec<i64> = self.ends.iter().copied().filter(|e| *e <= high).collect();
                 let to = self.recorder.rng.pick(&below).copied().unwrap_or(self.start);
+                if self.kind != Kind::Plain {
+                    // Kafka takes no first snapshot at the log start (row 64).
+                    self.send(json!({"op": "snapshot"}))?;
+                }
                 self.send(json!({"op": "startOffset", "offset": to}))?;
                 self.sync_state()?;
             }
@@ -321,7 +341,7 @@ impl Generator<'_> {
                 // Kafka fails to start if an existing index exceeds the current size limit (row 10).
                 let filled = self.last_indexes()?;
                 if self.kind == Kind::Damage && self.recorder.rng.one_in(2) {
-                    self.damage_rebuildable_file()?;
+                    self.damage_snapshot(false)?;
                 }
                 let all = 1 << 40;
                 self.open(&config.clone(), true, all, filled)?;
@@ -351,12 +371,18 @@ impl Generator<'_> {
         Ok(())
     }
 
-    fn appended(&mut self, answer: &Value) {
+    fn appended(&mut self, answer: &Value) -> Result<(), String> {
+        // A new epoch replaces those that Kafka keeps from a rejected append (row 61).
+        if answer.get("error").is_some() {
+            self.epoch += 1;
+            self.send(json!({"op": "epoch", "epoch": self.epoch, "offset": self.end}))?;
+        }
         // The response to a duplicate batch has the original offsets.
         if let Some(last) = answer["ok"]["last"].as_i64().filter(|l| *l >= self.end) {
             self.end = last + 1;
             self.ends.push(last + 1);
         }
+        Ok(())
     }
 
     /// Inserts gaps of up to `far` offsets in total between a batch's records, as compaction does.
@@ -420,7 +446,7 @@ impl Generator<'_> {
                 producer.sent.remove(0);
             }
         }
-        self.appended(&answer);
+        self.appended(&answer)?;
         Ok(())
     }
 
@@ -482,7 +508,7 @@ impl Generator<'_> {
                 (producer.epoch, producer.sequence) = (epoch.max(0), 0);
             }
         }
-        self.appended(&answer);
+        self.appended(&answer)?;
         Ok(())
     }
 
@@ -509,16 +535,21 @@ impl Generator<'_> {
             if self.recorder.rng.one_in(6) {
                 next += self.recorder.rng.long(20);
             }
+            let is_abort = given["kind"] == "abort";
             let built = self.send(given)?;
             let built = built["ok"]["bytes"].as_str().map_or(Value::Null, Value::from);
             bytes.extend(decode_base64(&built).map_err(|e| e.message)?);
+            // Kafka would index the start of a later transaction (row 59).
+            if is_abort {
+                break;
+            }
         }
         let known = self.epoch + self.recorder.rng.long(2);
         let answer = self.send(json!({"op": "follow", "epoch": known, "bytes": base64(&bytes)}))?;
         if answer["ok"]["last"].as_i64().is_some_and(|last| last >= self.end) {
             self.epoch = epoch.min(known);
         }
-        self.appended(&answer);
+        self.appended(&answer)?;
         self.sync_state()
     }
 
@@ -553,7 +584,7 @@ impl Generator<'_> {
     fn follow_producer(&mut self) -> Result<(), String> {
         let (what, given) = self.replicated_batch(self.end);
         let answer = self.send(json!({"op": "follow", "epoch": self.epoch, what: given}))?;
-        self.appended(&answer);
+        self.appended(&answer)?;
         self.sync_state()
     }
 
@@ -688,21 +719,20 @@ impl Generator<'_> {
                 self.send(json!({"op": "damage", "file": format!("{any:020}.{kind}"), "grow": grow}))?;
                 return Ok(());
             }
-            _ => return self.damage_rebuildable_file(),
+            _ => return self.damage_snapshot(true),
         };
         self.send_damage(op)
     }
 
-    /// Removes or corrupts an existing file that can be rebuilt. Excludes `.index` files (row 30), which the
-    /// `recover-clean-no-index*` scenarios cover.
-    fn damage_rebuildable_file(&mut self) -> Result<(), String> {
+    /// Corrupts a snapshot, or removes it after a crash (row 63). Recorded scenarios cover the loss of an `.index` (row 30) and
+    /// of the epochs (row 62).
+    fn damage_snapshot(&mut self, has_crashed: bool) -> Result<(), String> {
         let listed = self.send(json!({"op": "files"}))?;
         let names = listed["ok"].as_array().into_iter().flatten().filter_map(|f| f["file"].as_str());
-        let kinds = [".snapshot", "leader-epoch-checkpoint"];
         let there: Vec<String> =
-            names.filter(|n| kinds.iter().any(|k| n.ends_with(k))).map(str::to_owned).collect();
+            names.filter(|name| name.ends_with(".snapshot")).map(str::to_owned).collect();
         let Some(file) = self.recorder.rng.pick(&there).cloned() else { return Ok(()) };
-        let op = if file.ends_with(".snapshot") && self.recorder.rng.one_in(2) {
+        let op = if !has_crashed || self.recorder.rng.one_in(2) {
             let byte = [u8::try_from(self.recorder.rng.below(256)).unwrap_or(0)];
             json!({"file": file, "at": self.recorder.rng.long(60), "bytes": base64(&byte)})
         } else {
