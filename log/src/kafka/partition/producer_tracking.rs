@@ -368,12 +368,17 @@ impl Inner {
     /// Syncs the snapshot at `offset`, if it still exists.
     pub(crate) fn sync_snapshot(&self, offset: Offset) -> Result<()> {
         let path = self.snapshots().path(offset, Suffix::None);
-        match self
-            .backend
-            .names()
-            .sync_file(&path)
-            .inspect_err(|error| discard_unsaved(&*self.backend, &path, error))
+        let synced = self.backend.names().sync_file(&path);
+        // No replay can rebuild the snapshot of the first segment.
+        let is_first =
+            || self.segments().as_slice().first().is_some_and(|first| offset <= first.base_offset());
+        if let Err(error) = &synced
+            && !is_first()
         {
+            discard_unsaved(&*self.backend, &path, error);
+        }
+
+        match synced {
             Err(error) if error.verdict() == Verdict::Absent => Ok(()),
             synced => self.fence_on(synced.map_err(Error::from)),
         }

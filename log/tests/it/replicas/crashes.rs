@@ -253,3 +253,24 @@ fn records_that_a_crash_brings_back_have_their_epochs() {
 
     assert_eq!([0, 1, 2].map(|offset| log.epoch_for_offset(at(offset)).unwrap().get()), [0, 1, 2]);
 }
+
+#[test]
+fn a_failed_sync_does_not_discard_the_only_record_of_a_producer() {
+    let disk = Arc::new(PowerLoss::new());
+    let faulty = Arc::new(Faulty::new(disk.clone()));
+    let node = Node::with(LogDirOptions { scheduler: Arc::new(Busy), ..LogDirOptions::new(faulty.clone()) })
+        .unwrap();
+    node.send_once();
+    node.log.roll(None).unwrap();
+    node.put("later");
+    node.expose();
+    node.log.increment_log_start_offset(at(1)).unwrap();
+    node.log.delete_old_segments().unwrap();
+
+    faulty.inject(Fault::on(Call::SyncFile).role("snapshot"));
+    node.log.flush(false).unwrap_err();
+    node.log.abandon();
+    drop(node);
+
+    assert_eq!(Node::open(disk).send_once(), 0);
+}
