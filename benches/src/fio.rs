@@ -1,9 +1,10 @@
 //! fio as an independent reference for direct writes.
 
 use std::fs::{self, File};
+use std::io;
 use std::os::unix::fs::FileExt;
 use std::path::PathBuf;
-use std::process::Command;
+use std::process::{Command, Output};
 use std::time::{Duration, Instant};
 
 use kseg_io_backends::{Advice, Backend, Op, OpenHow, StdBackend};
@@ -46,29 +47,46 @@ impl Fio {
         Ok(slice)
     }
 
+    /// Runs fio with fixed buffers, or without them if the user's locked memory does not allow them. kseg does the same.
     fn run(&self) -> Result<Slice, BenchError> {
+        let mut output = self.start(&["--fixedbufs"])?;
+        if job_error(&output) == Some(io::ErrorKind::OutOfMemory) {
+            output = self.start(&[])?;
+        }
+
+        let failed = |why: &str| BenchError::Asked(format!("fio: {why}"));
+        if !output.status.success() {
+            let cause = job_error(&output).map_or(output.status.to_string(), |kind| kind.to_string());
+            return Err(failed(format!("{cause} {}", String::from_utf8_lossy(&output.stderr)).trim()));
+        }
+        let report = report(&output).ok_or_else(|| failed("its report is not JSON"))?;
+        slice(&report).ok_or_else(|| failed("its report does not say what was written"))
+    }
+
+    fn start(&self, flags: &[&str]) -> Result<Output, BenchError> {
         let mut command = Command::new("fio");
         command.args(["--name=kseg", "--rw=write", "--ioengine=io_uring", "--direct=1", "--overwrite=1"]);
-        command.args(["--registerfiles", "--fixedbufs", "--iodepth=8", "--output-format=json"]);
+        command.args(["--registerfiles", "--iodepth=8", "--output-format=json"]).args(flags);
         // kseg's buffers are in huge pages. glibc 2.35 uses them for an allocation that is large enough.
         command.env("GLIBC_TUNABLES", "glibc.malloc.hugetlb=1").arg("--iomem_align=4m");
         // fio splits file names at colons.
         command.arg(format!("--filename={}", self.path.display()).replace(':', "\\:"));
         command.arg(format!("--bs={}", self.block));
         command.arg(format!("--size={}", self.size));
-        let output = command.output().map_err(BenchError::io("run fio on", &self.path))?;
-        let failed = |why: &str| BenchError::Asked(format!("fio: {why}"));
-        if !output.status.success() {
-            return Err(failed(String::from_utf8_lossy(&output.stderr).trim()));
-        }
-        let text = String::from_utf8_lossy(&output.stdout);
-        // Warnings may precede the report.
-        let report: Value = text
-            .find('{')
-            .and_then(|at| serde_json::from_str(&text[at..]).ok())
-            .ok_or_else(|| failed("its report is not JSON"))?;
-        slice(&report).ok_or_else(|| failed("its report does not say what was written"))
+        command.output().map_err(BenchError::io("run fio on", &self.path))
     }
+}
+
+/// Parses the report, which warnings may precede.
+fn report(output: &Output) -> Option<Value> {
+    let text = String::from_utf8_lossy(&output.stdout);
+    serde_json::from_str(&text[text.find('{')?..]).ok()
+}
+
+/// Returns the error of the report's only job.
+fn job_error(output: &Output) -> Option<io::ErrorKind> {
+    let number = report(output)?["jobs"][0]["error"].as_i64().filter(|&number| number != 0)?;
+    Some(io::Error::from_raw_os_error(i32::try_from(number).ok()?).kind())
 }
 
 /// Extracts the result of the report's only job.

@@ -50,7 +50,8 @@ fn run_as_user() -> Result<BTreeSet<String>, String> {
     let required = Vec::from_iter(required.split(',').filter(|name| !ROOT_ONLY.contains(&name.trim())));
 
     let mut tests = shell::command(workspace::root().join(".ci/as-user"));
-    with_threads(tests.args(["cargo", "test", "--workspace"])).env("KSEG_REQUIRE", required.join(","));
+    with_threads(tests.args(["cargo", "test", "--workspace", "--no-fail-fast"]))
+        .env("KSEG_REQUIRE", required.join(","));
     let shown = shell::shown(&tests);
     let failed = |error| format!("{shown}: {error}");
 
