@@ -231,11 +231,13 @@ pub struct Measured {
     pub to_first: Option<Summary>,
     /// Latencies, where units arrived at a fixed rate.
     pub latency: Option<Latencies>,
-    /// The slices, round by round. A candidate that has left the comparison early has fewer.
+    /// The slices, round by round.
     pub slices: Vec<Slice>,
 }
 
 /// The latencies of a candidate over its slices, in microseconds.
+///
+/// A median of slices hides rare stalls. [`Details::latency_percentiles_us`] has the percentiles of all appends.
 #[derive(Clone, Copy, Debug, PartialEq, Serialize)]
 pub struct Latencies {
     /// The slices' [`Latency::p50_us`].
@@ -291,10 +293,9 @@ pub(crate) fn run_unless(
         done += 1.0;
         if stop { Err(BenchError::Stopped) } else { deadline.with_grace().require(Duration::ZERO) }
     };
-    let all = Vec::from_iter(0..entrants.len());
 
     let mut contest = Contest::start(entrants, plan.slice, &mut go_on)?;
-    contest.run(entrants, &all, plan.rounds, deadline, &mut go_on)?;
+    contest.run(entrants, plan.rounds, deadline, &mut go_on)?;
     entrants.iter_mut().try_for_each(|entrant| entrant.work.finish())?;
     Ok(contest.outcome())
 }

@@ -23,8 +23,8 @@ pub struct Details {
     pub cpu_seconds_per_gib: Option<Summary>,
     /// The growth of the machine's page cache per byte written.
     pub page_cache_growth: Option<Summary>,
-    /// Pairs of a percentile and its latency in microseconds, over all rounds. Empty unless appends arrive at a
-    /// fixed rate or are each synced.
+    /// Pairs of a percentile and its latency in microseconds, over all rounds. Empty unless the workload is
+    /// continuous, or appends arrive at a fixed rate or are each synced.
     pub latency_percentiles_us: Vec<(f64, f64)>,
     /// The time series of each round of a continuous workload.
     pub series: Vec<Series>,
@@ -182,6 +182,11 @@ impl Recorder {
     /// Adds the latencies of appends, in nanoseconds.
     pub(crate) fn record_appends(&mut self, latency_ns: Histogram<u64>) {
         merge(&mut self.latency_ns, Some(latency_ns));
+    }
+
+    /// Adds the delays of a store's tailing consumer, in nanoseconds.
+    pub(crate) fn record_delays(&mut self, delay_ns: Option<Histogram<u64>>) {
+        merge(&mut self.delivery.delay_ns, delay_ns);
     }
 
     /// Records the number of reads in a run.

@@ -24,6 +24,11 @@ pub(crate) fn is_mmap(name: &str) -> bool {
     name.parse::<BackendSpec>().is_ok_and(|spec| spec.engine == Engine::Mmap)
 }
 
+/// Returns whether `name` maps segments or indexes, so that a failure of the disk can raise `SIGBUS`.
+pub(crate) fn maps_files(name: &str) -> bool {
+    is_mmap(name) || name.parse::<BackendSpec>().is_ok_and(|spec| spec.options.mapped_indexes == Some(true))
+}
+
 /// The zeros that are written and mapped ahead of consecutive small appends.
 #[derive(Debug, Default)]
 pub(crate) struct MapAhead {

@@ -6,10 +6,12 @@
 mod activity;
 mod args;
 mod baseline;
+mod brief;
 mod caveats;
 mod charts;
 mod consumers;
 mod csv_report;
+mod deviations;
 mod field;
 mod html;
 mod interfaces;
@@ -104,13 +106,14 @@ fn run(args: &Args, arguments: &[OsString], custom: Vec<Arc<dyn Backend>>) -> Re
         None => measure::run(args, arguments, custom, baseline.as_ref())?,
     };
     run.shows_targets = args.check;
+    run.is_verbose = args.verbose;
     let changes = baseline.map(|old| baseline::compare(&old, &run));
     // A failure of either destination must not lose the results in the other.
     let written = output.write(&run, changes.as_ref());
     let piped = output.print_json(&run, changes.as_ref());
-    let printed = terminal::print(&terminal::results(&run, changes.as_ref()));
-    let paths: String = written?.iter().map(|path| format!("Wrote {}\n", path.display())).collect();
-    let printed = printed.and_then(|()| terminal::print(&format!("\n{paths}")));
+    let paths = String::from_iter(written.iter().flatten().map(|path| format!("Wrote {}\n", path.display())));
+    let printed = terminal::print(&(paths + &terminal::results(&run, changes.as_ref())));
+    written?;
 
     // A closed terminal must not hide the signal or the failure that the code reports.
     if code == ExitCode::SUCCESS {

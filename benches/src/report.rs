@@ -132,7 +132,12 @@ fn columns(measured: &Measured, unit: Unit, claims: bool) -> String {
 
 fn latency_text(latency: Latencies) -> String {
     let Latencies { p50_us, p99_us, max_us } = latency;
-    format!("p50 {}, p99 {}, longest {}", time(p50_us.median), time(p99_us.median), time(max_us))
+    format!(
+        "median slice: p50 {}, p99 {}; longest {}",
+        time(p50_us.median),
+        time(p99_us.median),
+        time(max_us)
+    )
 }
 
 /// Formats microseconds with three digits and a unit.
@@ -274,7 +279,10 @@ mod tests {
         let [p50, p99] = [81.25, 1_234.0].map(|us| summary(us).unwrap());
         outcome.entrants[1].latency = Some(Latencies { p50_us: p50, p99_us: p99, max_us: 2.5e6 });
         let text = row.to_text(true);
-        assert_eq!(text.lines().nth(2).unwrap().trim(), "p50 81.2 us, p99 1.23 ms, longest 2.50 s");
+        assert_eq!(
+            text.lines().nth(2).unwrap().trim(),
+            "median slice: p50 81.2 us, p99 1.23 ms; longest 2.50 s"
+        );
         assert!(!row.to_text(false).contains("p50"));
     }
 

@@ -12,6 +12,10 @@ use crate::error::BenchError;
 /// The longest slice to which a plan is stretched.
 pub(crate) const MAX_STRETCHED_SLICE: Duration = Duration::from_secs(3);
 
+/// The factor by which a single turn is longer than a slice of the plan, and its longest time. It has 7 s by default.
+const SINGLE_TURN_STRETCH: u32 = 140;
+const MAX_SINGLE_TURN: Duration = Duration::from_secs(14);
+
 /// The fewest syncs for which a slice of durable appends has time.
 const SYNCS_PER_SLICE: u32 = 20;
 /// The fewest syncs for which the disk has time between two rolls. A roll and its retention take about ten.
@@ -41,6 +45,8 @@ pub struct Scenario {
     pub(crate) has_scaled_stream: bool,
     /// The factor by which its slices are longer than those of the plan.
     stretch: u32,
+    /// Whether each candidate runs once and long, because short slices would miss its background work.
+    pub(crate) has_single_turn: bool,
     make: Make,
 }
 
@@ -55,7 +61,7 @@ pub enum Category {
     Sustained,
     /// Throughput with every append durable before its producer continues.
     Durable,
-    /// The latency of durable appends at a fixed arrival rate.
+    /// The latency of appends at a fixed arrival rate, with syncs during the run.
     Latency,
     /// Any other scenario. Each candidate is only compared with its reference.
     Other,
@@ -100,6 +106,7 @@ impl Scenario {
             can_soak: false,
             has_scaled_stream: false,
             stretch: 1,
+            has_single_turn: false,
             make: Box::new(make),
         }
     }
@@ -156,6 +163,10 @@ impl Scenario {
     pub fn plan(&self, bench: &Bench, plan: Plan) -> Plan {
         match bench.soak() {
             Some(slice) => Plan { slice, ..plan },
+            None if self.has_single_turn => {
+                let slice = plan.slice.saturating_mul(SINGLE_TURN_STRETCH).min(MAX_SINGLE_TURN);
+                Plan { rounds: 1, slice: slice.max(plan.slice) }
+            }
             None if self.stretch == 1 => plan,
             None => Plan {
                 // An interval needs six rounds.

@@ -1,4 +1,4 @@
-//! The results of a comparison in progress. Candidates can leave it between two rounds.
+//! The results of a comparison in progress.
 
 use std::cell::Cell;
 use std::time::{Duration, Instant};
@@ -64,19 +64,18 @@ impl Contest {
         Ok(contest)
     }
 
-    /// Runs the `active` candidates until there are `total` rounds. The finished rounds remain after an error.
+    /// Runs the candidates until there are `total` rounds. The finished rounds remain after an error.
     ///
     /// After the first round, it starts only those that should end before `deadline`.
     pub(crate) fn run(
         &mut self,
         entrants: &mut [Entrant],
-        active: &[usize],
         total: usize,
         deadline: Deadline,
         go_on: GoOn<'_>,
     ) -> Result<(), BenchError> {
         let earlier = self.rounds;
-        let count = active.len();
+        let count = entrants.len();
         let fits = |round| round == 0 || deadline.allows(self.turn_time.get() * count as u32);
         let proceed = |done| earlier + done < total && fits(earlier + done);
         // The rotation of the order continues from the earlier rounds.
@@ -87,7 +86,7 @@ impl Contest {
         let mut round_start = Instant::now();
         let turn = |position: usize, _| {
             go_on()?;
-            let index = active[(position + shift) % count];
+            let index = (position + shift) % count;
             unfinished.push((index, entrants[index].work.windows(self.slice)?));
 
             if unfinished.len() == count {

@@ -31,14 +31,14 @@ const EXAMPLES: &str = "Examples:
   kseg-bench --soak 60s
   kseg-bench --baseline target/report.json
 
-Exit status: 0 on success, 1 if a scenario failed, 2 for bad flags or a failed setup, 128 + N after signal N.";
+Exit status: 0 on success, 1 if a scenario failed or none could run, 2 for bad flags or a failed setup, 128 + N after signal N.";
 
 /// Compares the I/O backends of an append-only log on this machine and recommends one.
 ///
 /// Backends and bare system-call loops take turns in short slices. Speeds are compared round by round, and a backend is
 /// faster only if it gains at least 10 % and the interval excludes 1. A row gets more rounds until it is decided.
 #[derive(Debug, Parser)]
-#[command(name = "kseg-bench", version, after_help = EXAMPLES)]
+#[command(name = "kseg-bench", version, after_help = EXAMPLES, args_override_self = true)]
 pub(crate) struct Args {
     /// Comma-separated backends, each followed by its options, as in std,uring+direct,depth=16. Available: std, std+direct,
     /// std+dontcache, uring, uring+direct, uring+dontcache, mmap, memory, and default for the store's default. Fails if one is unavailable; `auto` fails with the name of
@@ -67,7 +67,7 @@ pub(crate) struct Args {
     #[arg(long)]
     pub(crate) list: bool,
 
-    /// Run fewer and shorter rounds, and leave out `broker` unless it is named; expect more undecided rows
+    /// Run fewer and shorter rounds, and leave out `broker` and `steady-writer` unless they are named; expect more undecided rows
     #[arg(long, conflicts_with_all = ["full", "tiny"], help_heading = "Duration")]
     pub(crate) quick: bool,
     /// Run longer rounds. Unless scenarios or a workload are given, run all scenarios and sweep batch size, producers, partitions and reads in flight
@@ -100,6 +100,9 @@ pub(crate) struct Args {
     /// Also write the JSON report to this file. With `-`, it goes to standard output and the tables go to standard error
     #[arg(long, value_name = "FILE", help_heading = "Reports")]
     pub(crate) json: Option<PathBuf>,
+    /// Print every figure and note, and not only one screen
+    #[arg(long, short, help_heading = "Reports")]
+    pub(crate) verbose: bool,
     /// Show the changes since an earlier JSON report
     #[arg(long, value_name = "FILE", help_heading = "Reports")]
     pub(crate) baseline: Option<PathBuf>,

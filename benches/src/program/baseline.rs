@@ -4,7 +4,7 @@ use serde::Serialize;
 
 use crate::Summary;
 use crate::program::model::{Candidate, Run, Scenario};
-use crate::program::rule::{Estimate, Standing};
+use crate::program::rule::{Estimate, MARGIN, Standing};
 use crate::program::table::Table;
 use crate::program::units::{self, Unit};
 
@@ -25,19 +25,25 @@ pub(crate) struct Change {
     /// The ratio and the result are `None` if the baseline lacks the candidate.
     pub(crate) speed_ratio: Option<Summary>,
     result: Option<Standing>,
-    /// Whether the difference is not confirmed relative to the bare loop, so that the machine may have changed.
+    /// Whether the bare loop has changed in the same direction and can explain the difference.
     follows_bare_loop: bool,
 }
 
 impl Change {
     fn of(old: &Scenario, new: &Scenario, now: &Candidate) -> Change {
         let before = old.candidate(&now.label);
-        let estimate = before.map(|before| Estimate::unpaired(&now.rounds.speeds, &before.rounds.speeds));
+        let estimate = before.map(|before| estimate(before, now));
         let result = estimate.map(Estimate::standing);
 
         let relative = relative_speeds(new, &now.label).zip(relative_speeds(old, &now.label));
         let relative = relative.map(|(new, old)| Estimate::unpaired(&new, &old).standing());
-        let differs = matches!(result, Some(Standing::Faster | Standing::Slower));
+        let bare = bare_loop(old, &now.label).zip(bare_loop(new, &now.label));
+        let bare_ratio = bare.map_or(1.0, |(old, new)| self::estimate(old, new).ratio());
+        let has_bare_loop_changed = match result {
+            Some(Standing::Faster) => bare_ratio >= MARGIN,
+            Some(Standing::Slower) => bare_ratio * MARGIN <= 1.0,
+            _ => false,
+        };
 
         Change {
             scenario: new.name.clone(),
@@ -46,7 +52,7 @@ impl Change {
             now: now.figure(),
             speed_ratio: estimate.map(Estimate::summary),
             result,
-            follows_bare_loop: differs && relative.is_some() && relative != result,
+            follows_bare_loop: has_bare_loop_changed && relative != result,
         }
     }
 
@@ -127,10 +133,19 @@ pub(crate) fn compare(old: &Run, new: &Run) -> Changes {
     found
 }
 
+fn estimate(before: &Candidate, now: &Candidate) -> Estimate {
+    let estimate = Estimate::unpaired(&now.rounds.speeds, &before.rounds.speeds);
+    estimate.showing(now.rounds.shown_speed, before.rounds.shown_speed)
+}
+
+fn bare_loop<'a>(scenario: &'a Scenario, label: &str) -> Option<&'a Candidate> {
+    let name = scenario.candidate(label)?.reference.as_ref()?;
+    scenario.candidate(name).filter(|bare| bare.reference.is_none())
+}
+
 /// Returns a candidate's speeds relative to its reference, which removes changes of the machine.
 fn relative_speeds(scenario: &Scenario, label: &str) -> Option<Vec<f64>> {
     let candidate = scenario.candidate(label)?;
-    let reference =
-        scenario.candidate(candidate.reference.as_ref()?).filter(|bare| bare.reference.is_none())?;
+    let reference = bare_loop(scenario, label)?;
     Some(candidate.rounds.speeds.iter().zip(&reference.rounds.speeds).map(|(own, bare)| own / bare).collect())
 }

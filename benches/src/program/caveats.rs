@@ -2,7 +2,7 @@
 
 use kseg_io_backends::{BackendSpec, Cache};
 
-use crate::mapped::is_mmap;
+use crate::mapped::maps_files;
 use crate::program::model::{Candidate, Run, Scenario};
 use crate::program::trade_offs::SIGBUS;
 
@@ -13,7 +13,7 @@ pub(crate) fn notes(run: &Run) -> Vec<String> {
         notes
             .push("+direct: a segment's flush of less than 64 KiB is written through the page cache.".into());
     }
-    if run.measured().flat_map(Scenario::backends).any(|backend| is_mmap(&backend.name)) {
+    if run.measured().flat_map(Scenario::backends).any(|backend| maps_files(&backend.name)) {
         notes.push(SIGBUS.into());
     }
 

@@ -73,8 +73,7 @@ pub(crate) fn overview(run: &Run) -> Result<String> {
             draw_bars(&body, scenario, Candidate::figure, &|value| scenario.unit.format(value))?;
         }
 
-        let caption =
-            "Medians with 95 % intervals. Each panel has its own scale. For a latency, shorter is better.";
+        let caption = "Rates are medians with 95 % intervals. A latency is the p99 of all appends. Each panel has its own scale.";
         Ok(area.draw_text(caption, &font(HPos::Left), (2, bottom as i32))?)
     })
 }

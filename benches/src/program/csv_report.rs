@@ -7,7 +7,7 @@ use crate::program::Result;
 use crate::program::baseline::Changes;
 use crate::program::model::Run;
 use crate::program::units::Unit;
-use crate::program::verdict::Verdict;
+use crate::program::verdict::{self, Verdict};
 
 #[derive(Clone, Default, Serialize)]
 struct Record {
@@ -23,6 +23,8 @@ struct Record {
     status: String,
     round: Option<usize>,
     seconds: Option<f64>,
+    /// The verdict as the other reports give it. `winner` names only a backend that beats all others.
+    verdict: String,
 }
 
 pub(crate) fn render(run: &Run, changes: Option<&Changes>) -> Result<String> {
@@ -32,6 +34,7 @@ pub(crate) fn render(run: &Run, changes: Option<&Changes>) -> Result<String> {
             scenario: text(&scenario.name),
             category: Some(scenario.category()),
             winner: text(Verdict::of(run, scenario).text()),
+            verdict: text(&verdict::best(run, scenario)),
             status: match (&scenario.failed, &scenario.skipped) {
                 (Some(reason), _) => format!("failed: {reason}"),
                 (_, Some(reason)) => format!("skipped: {reason}"),

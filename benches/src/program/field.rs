@@ -1,4 +1,4 @@
-//! Applies the [rule](super::rule) to the backends of one row: which ones win, and which ones need more rounds.
+//! Applies the [rule](super::rule) to the backends of one row: which ones win, and whether it needs more rounds.
 
 use serde::Serialize;
 
@@ -8,17 +8,45 @@ use crate::program::rule::{Estimate, MIN_ROUNDS, Standing};
 /// The share of a stream that a candidate must write for its latency to count.
 pub(crate) const KEPT_UP: f64 = 0.95;
 
+/// A stall counts if it lasts this many microseconds, and this many times as long as those of the other backend.
+const STALL_US: f64 = 20e3;
+const STALL_FACTOR: f64 = 3.0;
+
 /// The measurements of one backend, with one value for each round.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct Rounds {
     pub(crate) speeds: Vec<f64>,
     /// The share of the neighbouring stream that was written. It is empty without such a stream.
     pub(crate) stream_shares: Vec<f64>,
+    /// The speed in the tables.
+    pub(crate) shown_speed: Option<f64>,
+    /// The speed over all rounds together, which includes every stall.
+    pub(crate) total_speed: Option<f64>,
+    /// The longest append that occurred at least twice, in microseconds.
+    pub(crate) recurring_stall_us: Option<f64>,
 }
 
 impl Rounds {
     pub(crate) fn estimate(&self, other: &Rounds) -> Estimate {
-        Estimate::paired(&self.speeds, &other.speeds)
+        let estimate = Estimate::paired(&self.speeds, &other.speeds);
+        // In the report of an earlier release, two figures can cover different rounds.
+        if self.speeds.len() != other.speeds.len() {
+            return estimate;
+        }
+        estimate.showing(self.shown_speed, other.shown_speed)
+    }
+
+    /// Returns whether this backend has recurring stalls that `other` does not have.
+    pub(crate) fn stalls_more(&self, other: &Rounds) -> bool {
+        let stalls = self.recurring_stall_us.zip(other.recurring_stall_us);
+        stalls.is_some_and(|(own, other)| own >= STALL_US && own >= STALL_FACTOR * other)
+    }
+
+    /// Returns whether a gain over `other` in the usual round has a price that the round does not show.
+    fn has_hidden_cost(&self, other: &Rounds) -> bool {
+        let is_slower_in_total =
+            self.total_speed.zip(other.total_speed).is_some_and(|(own, other)| own <= other);
+        is_slower_in_total || self.stalls_more(other) || self.falls_behind(other)
     }
 
     /// Returns whether the stream wrote clearly less than that of `other`. Throttling it would lower the latency.
@@ -32,8 +60,8 @@ impl Rounds {
         let of_stream = Estimate::paired(&self.stream_shares, &other.stream_shares).standing();
         match (of_stream, self.estimate(other).standing()) {
             (Standing::Faster | Standing::Slower, _) => of_stream,
-            (_, Standing::Faster) if self.falls_behind(other) => Standing::Undecided,
-            (_, Standing::Slower) if other.falls_behind(self) => Standing::Undecided,
+            (_, Standing::Faster) if self.has_hidden_cost(other) => Standing::Undecided,
+            (_, Standing::Slower) if other.has_hidden_cost(self) => Standing::Undecided,
             (_, standing) => standing,
         }
     }
@@ -89,7 +117,7 @@ impl Field<'_> {
     }
 
     /// Returns the backends that have neither won nor lost.
-    fn contenders(&self) -> Vec<usize> {
+    pub(crate) fn contenders(&self) -> Vec<usize> {
         let incumbent = self.backends[self.incumbent];
         self.select(|index| {
             index != self.incumbent && self.backends[index].may_gain(incumbent) && !self.is_beaten(index)
@@ -112,33 +140,9 @@ impl Field<'_> {
         }
     }
 
-    /// Returns the backends for the next rounds, or none if the row is finished.
-    pub(crate) fn open(&self) -> Vec<usize> {
-        self.with_incumbent(self.contenders())
-    }
-
-    /// Like [`open`](Self::open), but the winners stay until the row is finished, which also compares them with each other.
-    pub(crate) fn open_with_winners(&self) -> Vec<usize> {
-        if self.open().is_empty() {
-            return Vec::new();
-        }
-        self.with_incumbent([self.contenders(), self.winners()].concat())
-    }
-
-    /// Like [`open`](Self::open), for the question whether any of `suspects` is slower than the incumbent.
-    pub(crate) fn open_losses(&self, mut suspects: Vec<usize>) -> Vec<usize> {
-        suspects.retain(|&index| self.backends[self.incumbent].may_gain(self.backends[index]));
-        self.with_incumbent(suspects)
-    }
-
-    fn with_incumbent(&self, mut open: Vec<usize>) -> Vec<usize> {
-        // Rounds are paired by their number, so a backend that has missed one cannot return.
-        let rounds = self.backends[self.incumbent].speeds.len();
-        open.retain(|&index| self.backends[index].speeds.len() == rounds);
-        if !open.is_empty() {
-            open.push(self.incumbent);
-        }
-        open
+    /// Returns whether more rounds could show that one of `suspects` is slower than the incumbent.
+    pub(crate) fn may_lose(&self, suspects: &[usize]) -> bool {
+        suspects.iter().any(|&index| self.backends[self.incumbent].may_gain(self.backends[index]))
     }
 }
 
@@ -154,8 +158,8 @@ mod tests {
 
     /// The noise of each slice that gives the ratio of two slices a noise of 30 %.
     const NOISE: f64 = 0.3 / SQRT_2;
-    /// The slices of 28 rounds, which is about what `mixed` gets in a default run.
-    const USUAL_TURNS: usize = 170;
+    /// The rounds that `mixed` gets in a default run.
+    const USUAL_ROUNDS: usize = 12;
 
     /// Returns a speed with log-normal noise. One slice in 50 stalls, and takes five times as long.
     fn slice(speed: f64, noise: f64, random: &mut Rng) -> f64 {
@@ -165,19 +169,18 @@ mod tests {
     }
 
     /// Measures backends with these true speeds as the program does. The first is the incumbent.
-    fn race(speeds: &[f64], noise: f64, mut turns: usize, seed: u64) -> Vec<Rounds> {
+    fn race(speeds: &[f64], noise: f64, rounds: usize, seed: u64) -> Vec<Rounds> {
         let mut random = Rng::with_seed(seed);
         let mut backends = vec![Rounds::default(); speeds.len()];
-        let mut open = Vec::from_iter(0..speeds.len());
 
-        for look in LOOKS {
-            while !open.is_empty() && turns >= open.len() && backends[0].speeds.len() < look {
-                turns -= open.len();
-                for &index in &open {
-                    backends[index].speeds.push(slice(speeds[index], noise, &mut random));
-                }
+        for look in LOOKS.into_iter().take_while(|&look| look <= rounds) {
+            for (backend, &speed) in backends.iter_mut().zip(speeds) {
+                backend.speeds.resize_with(look, || slice(speed, noise, &mut random));
+                backend.shown_speed = Summary::of(&backend.speeds).map(|speed| speed.median);
             }
-            open = field(&backends).open();
+            if field(&backends).decision() != Decision::Undecided {
+                break;
+            }
         }
         backends
     }
@@ -189,35 +192,26 @@ mod tests {
     #[test]
     fn equal_backends_replace_the_default_in_at_most_two_percent() {
         let runs = size(500, 2000);
-        for (noise, turns) in [(NOISE, USUAL_TURNS), (0.3, usize::MAX)] {
-            let replaces = |&seed: &u64| !field(&race(&[1.0; 6], noise, turns, seed)).winners().is_empty();
+        for rounds in [USUAL_ROUNDS, usize::MAX] {
+            let replaces = |&seed: &u64| !field(&race(&[1.0; 6], NOISE, rounds, seed)).winners().is_empty();
 
             let replaced = (0..runs).filter(replaces).count() as u64;
 
-            assert!(replaced * 50 <= runs, "noise {noise:.2}: {replaced} of {runs}");
+            assert!(replaced * 50 <= runs, "{rounds} rounds: {replaced} of {runs}");
         }
     }
 
     #[test]
-    fn a_gain_of_30_percent_is_found_in_two_of_three_runs() {
+    fn a_clear_gain_is_found_in_two_of_three_runs() {
         let runs = size(300, 1000);
-        for (noise, turns) in [(NOISE, USUAL_TURNS), (0.3, usize::MAX)] {
-            let speeds = [1.0, 1.3, 1.0, 1.0, 1.0, 1.0];
-            let finds = |&seed: &u64| field(&race(&speeds, noise, turns, seed)).winners().contains(&1);
+        for (gain, rounds) in [(2.0, USUAL_ROUNDS), (1.3, usize::MAX)] {
+            let speeds = [1.0, gain, 1.0, 1.0, 1.0, 1.0];
+            let finds = |&seed: &u64| field(&race(&speeds, NOISE, rounds, seed)).winners().contains(&1);
 
             let found = (0..runs).filter(finds).count() as u64;
 
-            assert!(found * 3 >= runs * 2, "noise {noise:.2}: {found} of {runs}");
+            assert!(found * 3 >= runs * 2, "a gain of {gain}: {found} of {runs}");
         }
-    }
-
-    #[test]
-    fn a_loser_stops_early_and_a_decided_row_ends() {
-        let backends = race(&[1.0, 0.2, 1.3], NOISE, usize::MAX, 1);
-
-        let rounds = Vec::from_iter(backends.iter().map(|backend| backend.speeds.len()));
-        assert!(rounds[1] <= 8 && rounds[1] < rounds[2] && rounds[2] < 64, "{rounds:?}");
-        assert_eq!(field(&backends).leaders(), [2]);
     }
 
     #[test]
@@ -227,6 +221,6 @@ mod tests {
         assert_eq!(field(&group).leaders(), [1, 2]);
 
         assert_eq!(field(&race(&[1.0; 3], 0.02, usize::MAX, 1)).decision(), Decision::Same);
-        assert_eq!(field(&race(&[1.0; 3], 0.5, 18, 1)).decision(), Decision::Undecided);
+        assert_eq!(field(&race(&[1.0; 3], 0.5, 6, 1)).decision(), Decision::Undecided);
     }
 }

@@ -7,10 +7,12 @@ use crate::program::baseline::Changes;
 use crate::program::field::Decision;
 use crate::program::model::{Axis, Candidate, Run, Scenario};
 use crate::program::recommendation::{self, Recommendation};
-use crate::program::table::{Row, Table};
+use crate::program::table::{Row, Table, Tone};
 use crate::program::units::{self, Unit};
 use crate::program::verdict::{self, Ranking};
-use crate::program::{Result, activity, charts, consumers, interfaces, store_targets, summary, time_series};
+use crate::program::{
+    Result, activity, brief, charts, consumers, interfaces, store_targets, summary, time_series,
+};
 
 pub(crate) fn render(run: &Run, changes: Option<&Changes>) -> Result<String> {
     let machine = &run.environment;
@@ -32,8 +34,22 @@ pub(crate) fn render(run: &Run, changes: Option<&Changes>) -> Result<String> {
                     @if let Some(reason) = &scenario.skipped { p.muted { (scenario.name) " was skipped: " (reason) } }
                 }
                 (answer(run)?)
+                @if let Some(workloads) = brief::table(run, brief::OpenRows::WithRange) {
+                    h2 { "Verdicts" }
+                    div.card {
+                        div.brief { (table(&workloads)) }
+                        @if let Some(gains) = interfaces::gains(run, usize::MAX) { div.gains { (table(&gains)) } }
+                    }
+                }
                 @if let Some(targets) = store_targets::table(run) { h2 { "Targets for the store" } div.card { (table(&targets)) } }
-                @for overview in summary::overview(run, usize::MAX) { h2 { "Summary" } div.card { (table(&overview)) } }
+                @for overview in summary::overview(run, usize::MAX) {
+                    h2 { "All backends" }
+                    div.card.overview {
+                        (table(&overview))
+                        p.muted { "Green is clearly faster than the default, and red clearly slower." }
+                        ul.muted { @for line in interfaces::lines(run) { li { (line) } } }
+                    }
+                }
                 @for activity in activity::tables(run, usize::MAX) { h2 { (activity::TITLE) } div.card { (table(&activity)) } }
                 @if let Some(loops) = interfaces::bare_loops(run) { h2 { (interfaces::BARE_TITLE) } div.card { (table(&loops)) } }
                 @if let Some(changes) = changes { h2 { "Changes since the baseline" } div.card { (table(&changes.table(run))) } }
@@ -58,7 +74,7 @@ pub(crate) fn render(run: &Run, changes: Option<&Changes>) -> Result<String> {
 
 /// Returns the recommendation next to the chart of the first ranked row.
 fn answer(run: &Run) -> Result<Markup> {
-    let Some(Recommendation { advice, answer, code, exceptions }) = recommendation::overall(run) else {
+    let Some(Recommendation { advice, answer, code, exceptions, .. }) = recommendation::overall(run) else {
         return Ok(html! {});
     };
     let first = Ranking::all(run)[0].scenario;
@@ -73,12 +89,11 @@ fn answer(run: &Run) -> Result<Markup> {
             }
             div.chart { h3 { (first.title()) } (main_chart(first)?) }
             div {
-                ul { @for line in interfaces::lines(run) { li { (line) } } }
                 @if !exceptions.is_empty() {
                     h4 { "Exceptions, if a program does only this" }
                     ul { @for line in &exceptions { li { (line) } } }
                 }
-                p.muted { "The ratios here have 99 % intervals that allow for the repeated tests. Charts and tables show medians with 95 % intervals." }
+                p.muted { "The ratios here have 99 % intervals that allow for the repeated tests. Charts show the medians of rates with 95 % intervals, and the p99 of all appends." }
             }
         }
     })
@@ -164,13 +179,19 @@ fn figure(caption: &str, svg: Option<String>) -> Markup {
 }
 
 fn table(table: &Table) -> Markup {
+    let class = |row, column| {
+        table.tones.get(&(row, column)).map(|tone| match tone {
+            Tone::Gain => "gain",
+            Tone::Loss => "loss",
+        })
+    };
     html! {
         div.scroll tabindex="0" { table {
             thead { tr { @for name in &table.header { th scope="col" { (name) } } } }
-            tbody { @for row in &table.rows { tr {
+            tbody { @for (index, row) in table.rows.iter().enumerate() { tr {
                 @match row {
                     Row::Group(title) => th colspan=(table.header.len()) { (title) },
-                    Row::Cells(cells) => { @for cell in cells { td { (cell) } } },
+                    Row::Cells(cells) => { @for (column, cell) in cells.iter().enumerate() { td class=[class(index, column)] { (cell) } } },
                 }
             } } }
         } }

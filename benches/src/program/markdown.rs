@@ -7,7 +7,7 @@ use crate::program::model::{Candidate, Run, Scenario};
 use crate::program::recommendation::{self, Recommendation};
 use crate::program::table::{Row, Table};
 use crate::program::units::{self, Unit};
-use crate::program::{activity, caveats, consumers, interfaces, store_targets, summary, verdict};
+use crate::program::{activity, brief, caveats, consumers, interfaces, store_targets, summary, verdict};
 
 pub(crate) fn render(run: &Run) -> String {
     let mut arguments = run.arguments.clone();
@@ -22,8 +22,12 @@ pub(crate) fn render(run: &Run) -> String {
     if let Some(Recommendation { advice, answer, exceptions, .. }) = recommendation::overall(run) {
         text += &format!("\nFor {}, **{}**.\n\n", advice.workload, escape(&answer));
         text.extend(advice.evidence.iter().map(|line| format!("- {}\n", escape(line))));
-        text.extend(interfaces::lines(run).iter().map(|line| format!("- {}\n", escape(line))));
         text.extend(exceptions.iter().map(|line| format!("- Exception for {}\n", escape(line))));
+    }
+    for figures in
+        brief::table(run, brief::OpenRows::WithRange).iter().chain(&interfaces::gains(run, usize::MAX))
+    {
+        text += &format!("\n{}", table(figures));
     }
     if let Some(targets) = store_targets::table(run) {
         text += &format!("\n## Targets for the store\n\n{}", table(&targets));
@@ -67,6 +71,7 @@ pub(crate) fn render(run: &Run) -> String {
     for (name, value) in summary::setup(run, arguments.as_deref()) {
         text += &format!("- **{name}:** {}\n", escape(&value));
     }
+    text.extend(interfaces::lines(run).iter().map(|line| format!("\n{}\n", escape(line))));
     text.extend(caveats::notes(run).iter().map(|note| format!("\n{}\n", escape(note))));
     for activity in activity::tables(run, usize::MAX) {
         text += &format!("\n### {}\n\n{}", activity::TITLE, table(&activity));

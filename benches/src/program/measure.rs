@@ -6,7 +6,7 @@ use std::process::ExitCode;
 use std::sync::Arc;
 use std::time::Duration;
 
-use crate::{Bench, Environment, Medium, Plan, Report, RowResult, Scale, Scenario};
+use crate::{Bench, Environment, Medium, Plan, Report, RowResult, Scale, Scenario, Unit};
 use kseg_io_backends::Backend;
 use serde_json::json;
 
@@ -96,11 +96,18 @@ pub(crate) fn run(
     let rounds = |plan: &Plan| {
         format!("{} round{} of {:?}", plan.rounds, if plan.rounds == 1 { "" } else { "s" }, plan.slice)
     };
-    let common =
-        if plans.contains(&plan) { format!(", with {} per candidate", rounds(&plan)) } else { String::new() };
+    let common = if plans.contains(&plan) {
+        format!(", with {} per candidate or longer slices", rounds(&plan))
+    } else {
+        String::new()
+    };
     terminal::print(&format!("scenarios   {count}{common}\n"))?;
-    for (scenario, own) in scenarios.iter().zip(&plans).filter(|(_, own)| **own != plan) {
+    let lists_plans = args.verbose || args.scenarios.is_some() || count == 1;
+    for (scenario, own) in scenarios.iter().zip(&plans).filter(|(_, own)| lists_plans && **own != plan) {
         terminal::print(&format!("            {}: {}\n", label(scenario), rounds(own)))?;
+    }
+    if args.rate.is_some() && scenarios.iter().all(|scenario| scenario.unit != Unit::Arrivals) {
+        terminal::print("ignored     --rate, because none of these scenarios has a fixed rate\n")?;
     }
     terminal::print("\n")?;
 
@@ -130,9 +137,14 @@ pub(crate) fn run(
 
     json["interrupted"] = json!(stop.signal().is_some() || !is_complete);
     let has_failed = trials.iter().any(|trial| matches!(trial.row().result, RowResult::Failed(_)));
+    let is_all_skipped =
+        is_complete && trials.iter().all(|trial| matches!(trial.row().result, RowResult::Skipped(_)));
+    if is_all_skipped {
+        terminal::log("kseg-bench: nothing was measured, because every scenario was skipped");
+    }
     let code = match stop.signal() {
         Some(signal) => ExitCode::from(128_u8.saturating_add(signal)),
-        None if has_failed => ExitCode::FAILURE,
+        None if has_failed || is_all_skipped => ExitCode::FAILURE,
         None => ExitCode::SUCCESS,
     };
     Ok((to_run(json, &trials)?, code))

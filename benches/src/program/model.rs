@@ -1,11 +1,11 @@
 //! A run as stored in `report.json`. Every report is built from this form, so live and saved runs render alike.
 
-use std::collections::HashMap;
+use std::collections::{BTreeSet, HashMap};
 use std::fs::File;
 use std::io::{self, BufReader, Read};
 use std::path::Path;
 
-use crate::{Category, Series, Summary};
+use crate::{Category, Interval, Series, Summary};
 use encoding_rs_io::DecodeReaderBytesBuilder;
 use serde::{Deserialize, Serialize};
 use serde_json::Value;
@@ -17,7 +17,7 @@ use crate::program::trade_offs::Properties;
 use crate::program::units::Unit;
 
 /// The version of the measuring method. Increase it when figures stop being comparable with earlier ones.
-pub(crate) const METHOD: u32 = 6;
+pub(crate) const METHOD: u32 = 7;
 
 #[derive(Deserialize)]
 pub(crate) struct Run {
@@ -48,6 +48,9 @@ pub(crate) struct Run {
     /// Whether the reports show the development targets.
     #[serde(skip)]
     pub(crate) shows_targets: bool,
+    /// Whether the terminal shows every figure.
+    #[serde(skip)]
+    pub(crate) is_verbose: bool,
     /// The complete document, including fields that no report displays.
     #[serde(skip)]
     pub(crate) json: Value,
@@ -132,6 +135,10 @@ pub(crate) struct Scenario {
     category: Option<Category>,
     pub(crate) sweep: Option<Sweep>,
     pub(crate) plan: Option<Plan>,
+    /// The rounds that were planned, which the time limit may have reduced.
+    pub(crate) planned_rounds: Option<usize>,
+    /// Whether it can run as a soak. Earlier reports lack the field.
+    pub(crate) can_soak: Option<bool>,
     measured: Option<Outcome>,
     pub(crate) failed: Option<String>,
     pub(crate) skipped: Option<String>,
@@ -289,7 +296,13 @@ impl Run {
                 one.properties =
                     self.properties.get(&one.name).copied().unwrap_or_else(|| Properties::of_name(&one.name));
             }
+            scenario.pool_ratios();
         }
+    }
+
+    /// Returns the names of the backends that were selected. Earlier reports lack them.
+    pub(crate) fn selected_backends(&self) -> BTreeSet<&str> {
+        self.properties.keys().map(String::as_str).collect()
     }
 
     pub(crate) fn is_store_default(&self, backend: &str) -> bool {
@@ -322,6 +335,28 @@ impl Run {
 }
 
 impl Scenario {
+    /// Replaces the median ratio of the slices' latencies by the ratio of the p99 of all appends.
+    fn pool_ratios(&mut self) {
+        let Some(Outcome { entrants }) = &mut self.measured else { return };
+        for index in 0..entrants.len() {
+            let reference = entrants.iter().find(|one| Some(&one.name) == entrants[index].reference.as_ref());
+            let reference_us = reference.and_then(Candidate::paced_p99);
+
+            let own = &mut entrants[index];
+            if let (Some(own_us), Some(reference_us), Some(ratio)) =
+                (own.paced_p99(), reference_us, &mut own.ratio)
+            {
+                let pooled = reference_us / own_us;
+                ratio.median = pooled;
+                ratio.interval = ratio.interval.map(|range| Interval {
+                    low: range.low.min(pooled),
+                    high: range.high.max(pooled),
+                    ..range
+                });
+            }
+        }
+    }
+
     pub(crate) fn title(&self) -> &str {
         self.title.as_deref().unwrap_or(&self.name)
     }
@@ -396,7 +431,44 @@ impl Candidate {
         let speeds = Vec::from_iter(self.slices.chunks(windows).filter_map(median));
         let stream_shares =
             self.series().iter().take(speeds.len()).filter_map(|series| series.neighbour_share).collect();
-        Rounds { speeds, stream_shares }
+
+        let figure = self.figure().map(|figure| figure.median);
+        let units: f64 = self.slices.iter().map(|slice| slice.units as f64).sum();
+        let seconds: f64 = self.slices.iter().map(|slice| slice.seconds).sum();
+        let (shown_speed, total_speed) = if self.is_paced() {
+            (figure.map(f64::recip), figure.map(f64::recip))
+        } else {
+            (figure, (seconds > 0.0).then(|| units / seconds))
+        };
+        Rounds { speeds, stream_shares, shown_speed, total_speed, recurring_stall_us: self.recurring_stall() }
+    }
+
+    /// Returns the second longest of the longest appends of each slice, or of each step of a single run.
+    fn recurring_stall(&self) -> Option<f64> {
+        let mut longest: Vec<f64> = match self.series() {
+            [] => self.slices.iter().filter_map(|slice| slice.latency?.max_us).collect(),
+            [only] => {
+                let measured = only.points.iter().filter(|point| point.seconds > only.ramp_seconds);
+                measured.filter_map(|point| point.max_us).collect()
+            }
+            all => all.iter().map(|series| series.max_us).collect(),
+        };
+        longest.sort_by(|a, b| b.total_cmp(a));
+        longest.get(1).copied()
+    }
+
+    /// Returns whether its appends arrived at a fixed rate.
+    fn is_paced(&self) -> bool {
+        self.slices.iter().any(|slice| slice.latency.is_some())
+    }
+
+    /// Returns the p99 of all appends in microseconds.
+    pub(crate) fn p99(&self) -> Option<f64> {
+        self.percentiles().iter().find(|(percentile, _)| *percentile == 99.0).map(|&(_, us)| us)
+    }
+
+    fn paced_p99(&self) -> Option<f64> {
+        self.p99().filter(|&us| us > 0.0 && self.is_paced())
     }
 
     /// Returns the speed in each slice or window. Higher is better.
@@ -408,8 +480,11 @@ impl Candidate {
         Summary::of(&self.speeds().collect::<Vec<_>>()).map_or(0.0, |speed| speed.median)
     }
 
-    /// Returns units per second or, at a fixed arrival rate, the p99 latency in microseconds.
+    /// Returns the median of the units per second or, at a fixed arrival rate, the p99 of all appends in microseconds.
     pub(crate) fn figure(&self) -> Option<Summary> {
+        if let Some(us) = self.paced_p99() {
+            return Summary::of(&[us]);
+        }
         Summary::of(&self.slices.iter().map(Slice::figure).collect::<Vec<_>>())
     }
 

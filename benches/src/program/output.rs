@@ -139,7 +139,7 @@ fn to_json(run: &Run, changes: Option<&Changes>) -> Result<String> {
     json.insert("ties".into(), ties);
     json.insert("recommendations".into(), json!(recommendation::by_workload(run)));
     json.insert("recommendation".into(), json!(recommendation::overall(run)));
-    json.insert("decisions".into(), Ranking::all(run).iter().map(decision).collect());
+    json.insert("decisions".into(), Ranking::all(run).iter().map(|row| decision(run, row)).collect());
     json.insert("interfaces".into(), json!(interfaces::effects(run)));
     if let Some(changes) = changes {
         json.insert("baseline".into(), json!(changes));
@@ -148,9 +148,8 @@ fn to_json(run: &Run, changes: Option<&Changes>) -> Result<String> {
 }
 
 /// Returns the entry of a row under `decisions`.
-fn decision(row: &Ranking<'_>) -> (String, Value) {
+fn decision(run: &Run, row: &Ranking<'_>) -> (String, Value) {
     let leaders = Vec::from_iter(row.leaders().into_iter().map(|leader| &leader.label));
-    let entry =
-        json!({ "result": row.field.decision(), "leaders": leaders, "incumbent": row.incumbent().label });
+    let entry = json!({ "result": row.field.decision(), "leaders": leaders, "incumbent": row.incumbent().label, "text": verdict::best(run, row.scenario) });
     (row.scenario.name.clone(), entry)
 }

@@ -1,16 +1,17 @@
 //! Divides the time of a run among its rows and their candidates.
 //!
-//! 1. `mixed` and `broker`, which decide the recommendation, get their first rounds. A slow disk thus skips only other rows.
+//! 1. `mixed`, `broker` and `steady-writer`, which decide the recommendation, get their first rounds. A slow disk thus skips only other rows.
 //! 2. Each other row runs until it is decided or has used its share of the time.
-//! 3. The two deciding rows get the time that is left.
+//! 3. `mixed` and `broker` get the time that is left.
 //!
-//! After the first rounds, the backends that cannot beat the incumbent are no longer measured.
+//! Every candidate of a row runs in all its rounds, so that the figures in a row can be compared.
 
 use std::time::Duration;
 
 use serde_json::Value;
 
 use crate::contest::Deadline;
+use crate::program::field::Decision;
 use crate::program::model::{Run, Sweep};
 use crate::program::progress::Progress;
 use crate::program::rule::{LOOKS, MIN_ROUNDS};
@@ -20,7 +21,7 @@ use crate::program::{Result, recommendation};
 use crate::{Bench, Category, Plan, Scenario};
 
 /// The later rounds of the deciding rows count as this many rows when the time is divided.
-const DECIDING_WEIGHT: usize = 4;
+const DECIDING_WEIGHT: usize = 2;
 /// The part of its share that another row can add if its planned rounds do not decide it.
 const LATER_SHARE: f64 = 0.6;
 /// The share of the remaining time that `mixed` leaves to `broker`.
@@ -51,7 +52,8 @@ pub(crate) struct Race<'a> {
 impl Race<'_> {
     /// Runs the scenarios until a signal arrives or the output is closed. Returns their trials in the order of `entries`.
     pub(crate) fn run<'e>(mut self, entries: &'e [Entry]) -> Result<Vec<Trial<'e>>> {
-        let (deciding, others): (Vec<_>, Vec<_>) = entries.iter().partition(|entry| entry.is_deciding());
+        let (deciding, mut others): (Vec<_>, Vec<_>) = entries.iter().partition(|entry| entry.is_deciding());
+        others.sort_by_key(|entry| !entry.scenario.has_single_turn);
         let mut trials = Vec::new();
         let mut is_printed = true;
 
@@ -78,17 +80,19 @@ impl Race<'_> {
 
     fn run_row<'e>(&mut self, entry: &'e Entry, share: f64) -> Result<Trial<'e>> {
         let is_ranked = RANKED.iter().any(|(category, _)| *category == entry.scenario.category());
-        let is_adaptive = self.extra_time.is_some() && is_ranked && entry.sweep.is_none();
+        let is_adaptive = self.extra_time.is_some()
+            && is_ranked
+            && entry.sweep.is_none()
+            && !entry.scenario.has_single_turn;
         let own_deadline = self.bench.deadline.share(share);
 
         self.progress.start_scenario(entry);
         let mut trial = Trial::start(self.bench, &entry.scenario, entry.plan, entry.sweep);
-        let all = trial.all_candidates();
-        self.progress.expect_slices(all.len() * entry.plan.rounds);
+        self.progress.expect_slices(trial.candidates() * entry.plan.rounds);
 
         let required = if is_adaptive { entry.plan.rounds.min(MIN_ROUNDS) } else { entry.plan.rounds };
-        self.measure(&mut trial, &all, required, self.bench.rounds_deadline());
-        self.measure(&mut trial, &all, entry.plan.rounds, own_deadline);
+        self.measure(&mut trial, required, self.bench.rounds_deadline());
+        self.measure(&mut trial, entry.plan.rounds, own_deadline);
 
         if entry.is_deciding() {
             trial.pause();
@@ -138,12 +142,11 @@ impl Race<'_> {
     fn settle(&self, trial: &mut Trial<'_>, deadline: Deadline, challengers: &[String]) -> Result<()> {
         while let Some(look) = LOOKS.into_iter().find(|&look| look > trial.rounds()) {
             let run = to_run(self.header.clone(), std::slice::from_ref(trial))?;
-            let active = open_candidates(&run, challengers);
-            if active.is_empty() {
+            if !is_open(&run, challengers) {
                 break;
             }
 
-            self.measure(trial, &active, look, deadline);
+            self.measure(trial, look, deadline);
             if trial.rounds() < look {
                 break;
             }
@@ -151,26 +154,18 @@ impl Race<'_> {
         Ok(())
     }
 
-    fn measure(&self, trial: &mut Trial<'_>, active: &[usize], rounds: usize, deadline: Deadline) {
+    fn measure(&self, trial: &mut Trial<'_>, rounds: usize, deadline: Deadline) {
         let title = trial.scenario.title();
-        trial.measure(self.bench, active, rounds, deadline, &|| self.progress.start_slice(title));
+        trial.measure(self.bench, rounds, deadline, &|| self.progress.start_slice(title));
     }
 }
 
-/// Returns the indexes of the candidates that need more rounds in the only row of `run`.
-fn open_candidates(run: &Run, challengers: &[String]) -> Vec<usize> {
-    let Some(Ranking { scenario, backends, field }) = Ranking::all(run).pop() else { return Vec::new() };
+/// Returns whether the only row of `run` needs more rounds.
+fn is_open(run: &Run, challengers: &[String]) -> bool {
+    let Some(Ranking { backends, field, .. }) = Ranking::all(run).pop() else { return false };
     let suspects =
         Vec::from_iter((0..backends.len()).filter(|&index| challengers.contains(&backends[index].label)));
-    let open = match scenario.category() {
-        _ if !suspects.is_empty() => field.open_losses(suspects),
-        Category::Mixed | Category::Broker => field.open(),
-        _ => field.open_with_winners(),
-    };
-
-    let position =
-        |index: usize| scenario.candidates().iter().position(|one| one.label == backends[index].label);
-    open.into_iter().filter_map(position).collect()
+    if suspects.is_empty() { field.decision() == Decision::Undecided } else { field.may_lose(&suspects) }
 }
 
 /// Completes a report with its scenarios.

@@ -3,6 +3,7 @@
 //! 1. `mixed` decides. Without it, the rows that ran through a store do. If there are none, all rows do, and the advice is for `kseg-log`.
 //! 2. The incumbent is the store's default, or the simplest backend if that did not run.
 //! 3. A backend replaces it only if it is [faster](super::rule) in a deciding row, and slower neither in another one nor in `broker`.
+//!    It must not have recurring stalls in those rows or in `steady-writer`.
 //! 4. Among several such backends, the one that leads the most deciding rows is chosen, and then the one closest to plain `std`.
 //! 5. An exception is a row in which a leader is faster than the chosen backend.
 
@@ -12,11 +13,10 @@ use std::collections::BTreeSet;
 use crate::Category;
 use serde::Serialize;
 
-use crate::mapped::is_mmap;
 use crate::program::field::Decision;
 use crate::program::model::{Candidate, Run, Scenario};
 use crate::program::preflight::is_custom;
-use crate::program::rule::{MARGIN, MIN_ROUNDS, Standing};
+use crate::program::rule::{MIN_ROUNDS, Standing};
 use crate::program::trade_offs;
 use crate::program::units::{self, Unit};
 use crate::program::verdict::{RANKED, Ranking, complexity};
@@ -39,6 +39,9 @@ pub(crate) struct Recommendation<'a> {
     /// The Rust expression that selects the backend.
     pub(crate) code: String,
     pub(crate) exceptions: Vec<String>,
+    /// The same exceptions, with one line for each backend.
+    #[serde(skip)]
+    pub(crate) brief_exceptions: Vec<String>,
 }
 
 pub(crate) fn overall(run: &Run) -> Option<Recommendation<'_>> {
@@ -53,22 +56,22 @@ pub(crate) fn overall(run: &Run) -> Option<Recommendation<'_>> {
 
     let mut guards = Ranking::all(run);
     guards.retain(|row| row.scenario.category() == Category::Broker);
-    let choice = choose(&deciding, &guards);
+    let choice = choose(run, &deciding, &guards);
     let is_default = run.is_store_default(&choice.name);
     let replaces_default = !is_default && run.is_store_default(&first.incumbent().name);
 
     let mut evidence = evidence(run, &deciding, &guards, choice);
     if replaces_default && first.scenario.category() != Category::Mixed && !first.scenario.is_custom() {
         evidence.push(
-            "The mixed load, which usually decides, has no verdict. Check it with --scenarios mixed.".into(),
+            "The mixed load, which usually decides, has no verdict. Check it in a separate run with --scenarios mixed".into(),
         );
     }
     if replaces_default && guards.is_empty() {
         evidence.push(
-            "Many partitions with a consumer were not measured. Check them with --scenarios broker.".into(),
+            "Many partitions with a consumer were not measured. Check them in a separate run with --scenarios broker".into(),
         );
     }
-    if !uses_store {
+    if !uses_store && deciding.iter().all(|row| can_use_store(row.scenario)) {
         evidence.push("Add --store to get advice for a store, whose journal changes the result.".into());
     }
 
@@ -82,7 +85,13 @@ pub(crate) fn overall(run: &Run) -> Option<Recommendation<'_>> {
         answer,
         code: code(&choice.name, uses_store),
         exceptions: exceptions(run, choice, uses_store),
+        brief_exceptions: brief_exceptions(run, choice),
     })
+}
+
+fn can_use_store(scenario: &Scenario) -> bool {
+    let has_consumers = scenario.backends().any(|backend| !backend.delivery_percentiles().is_empty());
+    scenario.can_soak != Some(false) && !has_consumers
 }
 
 /// Returns the rows that decide the recommendation: the mixed workload, or else those through a store, or else all.
@@ -120,10 +129,30 @@ fn lost_row<'r, 'a>(
     rows.iter().chain(guards).find(|row| standing(row, backend) == Some(Standing::Slower))
 }
 
-fn choose<'a>(rows: &[Ranking<'a>], guards: &[Ranking<'a>]) -> &'a Candidate {
+/// Describes the recurring stalls that `backend` has and the incumbent does not, in `rows` or in another row of latencies.
+fn stalls(run: &Run, rows: &[Ranking<'_>], backend: &Candidate) -> Option<String> {
+    let incumbent = &rows[0].incumbent().label;
+    let others =
+        [Category::Mixed, Category::Latency].into_iter().flat_map(|category| run.in_category(category));
+
+    rows.iter().map(|row| row.scenario).chain(others).find_map(|scenario| {
+        let own = &scenario.candidate(&backend.label)?.rounds;
+        let stall = Unit::Arrivals.format(own.recurring_stall_us?);
+        let text = format!(
+            "{}: {} is ruled out, because it has recurring stalls of {stall}.",
+            scenario.title(),
+            backend.column
+        );
+        own.stalls_more(&scenario.candidate(incumbent)?.rounds).then_some(text)
+    })
+}
+
+fn choose<'a>(run: &Run, rows: &[Ranking<'a>], guards: &[Ranking<'a>]) -> &'a Candidate {
     let leads = |backend: &Candidate| rows.iter().filter(|row| row.is_led_by(backend)).count();
-    let eligible = challengers(rows).into_iter().filter(|backend| lost_row(rows, guards, backend).is_none());
-    eligible.min_by_key(|backend| Reverse(leads(backend))).unwrap_or(rows[0].incumbent())
+    let mut eligible = challengers(rows);
+    eligible
+        .retain(|backend| lost_row(rows, guards, backend).is_none() && stalls(run, rows, backend).is_none());
+    eligible.into_iter().min_by_key(|backend| Reverse(leads(backend))).unwrap_or(rows[0].incumbent())
 }
 
 /// Describes the rows in which a leader is faster than `choice`. The first one for each backend says what that gives up.
@@ -133,7 +162,7 @@ fn exceptions(run: &Run, choice: &Candidate, uses_store: bool) -> Vec<String> {
     for row in Ranking::all(run) {
         let scenario = row.scenario;
         let Some(chosen) = scenario.candidate(&choice.label) else { continue };
-        let Some(better) = best_alternative(&row, chosen) else { continue };
+        let Some(better) = exception(run, &row, chosen) else { continue };
 
         let layer = if uses_store && !scenario.uses_store() { " (on kseg-log)" } else { "" };
         let mut text = format!(
@@ -150,15 +179,33 @@ fn exceptions(run: &Run, choice: &Candidate, uses_store: bool) -> Vec<String> {
     lines
 }
 
-/// Returns the simplest leader that is faster than `chosen`, and whose estimate is within 10 % of the other such leaders.
-fn best_alternative<'a>(row: &Ranking<'a>, chosen: &Candidate) -> Option<&'a Candidate> {
-    let mut faster = row.leaders();
-    faster.retain(|one| one.rounds.standing(&chosen.rounds) == Standing::Faster);
+/// Returns the backend that a program with only the workload of `row` should use instead of `chosen`.
+fn exception<'a>(run: &Run, row: &Ranking<'a>, chosen: &Candidate) -> Option<&'a Candidate> {
+    let better = row.alternative_to(chosen)?;
+    let is_deciding = row.scenario.category() == Category::Mixed;
+    let is_ruled_out = is_deciding && stalls(run, std::slice::from_ref(row), better).is_some();
+    (!is_ruled_out).then_some(better)
+}
 
-    // An estimate alone does not justify the risk of `mmap`.
-    let gain = |one: &Candidate| one.rounds.estimate(&chosen.rounds).ratio();
-    let best = faster.iter().filter(|one| !is_mmap(&one.name)).map(|one| gain(one)).fold(0.0, f64::max);
-    faster.into_iter().filter(|one| gain(one) * MARGIN >= best).min_by_key(|one| complexity(&one.name))
+/// Names each backend that is an exception, with its rows and what it gives up.
+fn brief_exceptions(run: &Run, choice: &Candidate) -> Vec<String> {
+    let mut found: Vec<(&Candidate, Vec<&str>)> = Vec::new();
+    for row in Ranking::all(run) {
+        let Some(chosen) = row.scenario.candidate(&choice.label) else { continue };
+        let Some(better) = exception(run, &row, chosen) else { continue };
+
+        match found.iter_mut().find(|(known, _)| known.name == better.name) {
+            Some((_, titles)) => titles.push(row.scenario.title()),
+            None => found.push((better, vec![row.scenario.title()])),
+        }
+    }
+
+    let line = |(backend, titles): (&Candidate, Vec<&str>)| {
+        let costs = trade_offs::briefly(backend).join("; ");
+        let costs = if costs.is_empty() { costs } else { format!(" ({costs})") };
+        format!("{}: \"{}\"{costs}", titles.join(", "), backend.name)
+    };
+    found.into_iter().map(line).collect()
 }
 
 /// Returns the expression that selects a backend in the layer that was measured.
@@ -180,7 +227,7 @@ pub(crate) fn by_workload(run: &Run) -> Vec<Advice<'_>> {
             continue;
         }
 
-        let choice = choose(&rows, &[]);
+        let choice = choose(run, &rows, &[]);
         if category == Category::Mixed {
             all.extend(overall(run).map(|overall| Advice { workload: name, ..overall.advice }));
         } else if rows.iter().all(|row| row.is_led_by(choice)) {
@@ -193,16 +240,21 @@ pub(crate) fn by_workload(run: &Run) -> Vec<Advice<'_>> {
 }
 
 fn advise<'a>(run: &Run, workload: &'a str, rows: &[Ranking<'a>]) -> Advice<'a> {
-    let choice = choose(rows, &[]);
+    let choice = choose(run, rows, &[]);
     Advice { workload, backend: &choice.name, evidence: evidence(run, rows, &[], choice) }
 }
 
 /// Returns the result of each of `rows`, the reasons against faster backends, and what `choice` gives up.
 fn evidence<'a>(run: &Run, rows: &[Ranking<'a>], guards: &[Ranking<'a>], choice: &Candidate) -> Vec<String> {
-    let mut evidence = Vec::new();
+    let mut evidence: Vec<String> = Vec::new();
+    let mut has_suggestion = false;
     for row in rows {
         let Some(chosen) = row.scenario.candidate(&choice.label) else { continue };
         evidence.extend(result(run, row, chosen).map(|text| format!("{}: {text}", row.scenario.title())));
+        if row.field.decision() == Decision::Undecided && !has_suggestion {
+            has_suggestion = true;
+            evidence.push(format!("To narrow that, add {}", flags_to_narrow(run, row)));
+        }
 
         for other in &row.backends {
             if other.rounds.falls_behind(&chosen.rounds)
@@ -235,6 +287,8 @@ fn evidence<'a>(run: &Run, rows: &[Ranking<'a>], guards: &[Ranking<'a>], choice:
                 row.scenario.title(),
                 own.column
             ));
+        } else {
+            evidence.extend(stalls(run, rows, challenger));
         }
     }
 
@@ -249,37 +303,47 @@ fn result(run: &Run, row: &Ranking<'_>, chosen: &Candidate) -> Option<String> {
         return Some(format!("{} has {}.", chosen.column, ratio(row.scenario, chosen, incumbent)));
     }
 
-    let speed = |one: &Candidate| one.rounds.estimate(&incumbent.rounds).ratio();
-    let others = row.backends.iter().filter(|one| one.label != incumbent.label);
-    let closest = others.max_by(|a, b| speed(a).total_cmp(&speed(b)))?;
-    let figure = format!(
-        "The best other backend, {}, has {}",
-        closest.column,
-        ratio(row.scenario, closest, incumbent)
-    );
-
+    let rival = row.rival();
     let rounds = incumbent.rounds.speeds.len();
     match row.field.decision() {
-        Decision::Faster if row.is_led_by(chosen) => {
-            Some(format!("{} is the fastest. {figure}.", chosen.column))
-        }
+        Decision::Faster if row.is_led_by(chosen) => Some(format!(
+            "{} is the fastest. The best other backend, {}, has {}.",
+            chosen.column,
+            rival.column,
+            ratio(row.scenario, rival, incumbent)
+        )),
         Decision::Faster => None,
         Decision::Same => Some(format!("no backend is 10 % faster than {}.", incumbent.column)),
         Decision::Undecided if run.soak && rounds < MIN_ROUNDS => Some(format!(
-            "not decided, because the machine can change between two soaks. {figure}. Add --rounds {MIN_ROUNDS} for a verdict."
+            "not decided, because the machine can change between two soaks. {} was {}.",
+            rival.column,
+            row.open_range()
         )),
-        Decision::Undecided => Some(format!(
-            "not decided in {rounds} rounds. {figure}. To narrow that, use {}--backends {},{} --rounds {}.",
-            if row.scenario.is_custom() {
-                String::new()
-            } else {
-                format!("--scenarios {} ", row.scenario.name)
-            },
-            if run.is_store_default(&incumbent.name) { "default" } else { &incumbent.name },
-            closest.name,
-            4 * rounds
-        )),
+        Decision::Undecided => {
+            Some(format!("not decided in {rounds} rounds: {} is {}.", rival.column, row.open_range()))
+        }
     }
+}
+
+/// Returns the flags that measure the open question of `row` for longer. They override those of the run.
+fn flags_to_narrow(run: &Run, row: &Ranking<'_>) -> String {
+    let mut flags = Vec::new();
+    if !row.scenario.is_custom() {
+        flags.push(format!("--scenarios {}", row.scenario.name));
+    }
+
+    // A custom backend runs without being named.
+    let built_in = [row.incumbent(), row.rival()].into_iter().filter(|one| !is_custom(&one.name));
+    let names = Vec::from_iter(
+        built_in.map(|one| if run.is_store_default(&one.name) { "default" } else { &one.name }),
+    );
+    if !names.is_empty() {
+        flags.push(format!("--backends {}", names.join(",")));
+    }
+
+    let rounds = row.incumbent().rounds.speeds.len();
+    flags.push(format!("--rounds {}", if rounds < MIN_ROUNDS { MIN_ROUNDS } else { 4 * rounds }));
+    flags.join(" ")
 }
 
 /// Describes the figure of `a` relative to that of `b`.

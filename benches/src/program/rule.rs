@@ -8,6 +8,9 @@
 //! | The same | One-sided tests rule out a difference of 10 % in both directions |
 //! | Not decided | Anything else, or fewer than six rounds |
 //!
+//! The rounds only say how certain a ratio is. The ratio that a report prints is the quotient of the two figures in its table,
+//! which for a latency are the p99 of all appends. A standing needs both to agree, so stalls that the trimming leaves out still count.
+//!
 //! A row is tested after each number of rounds in [`LOOKS`]. Every test is another chance of a false result, so all of them use
 //! a raised critical value, as in Pocock's group sequential design. The tests of [`field`](super::field) check the error rates.
 
@@ -61,6 +64,8 @@ pub(crate) struct Estimate {
     /// The variance of that mean.
     variance: f64,
     degrees_of_freedom: f64,
+    /// The logarithm of the ratio that the reports print.
+    shown: f64,
 }
 
 impl Estimate {
@@ -79,13 +84,21 @@ impl Estimate {
         let fewest = a.degrees_of_freedom.min(b.degrees_of_freedom);
         let degrees_of_freedom = (variance.powi(2) / (weight(a) + weight(b))).max(fewest);
 
-        Estimate { rounds: a.rounds.min(b.rounds), mean: a.mean - b.mean, variance, degrees_of_freedom }
+        let mean = a.mean - b.mean;
+        Estimate { rounds: a.rounds.min(b.rounds), mean, variance, degrees_of_freedom, shown: mean }
+    }
+
+    /// Makes the quotient of two figures the printed ratio, if both are known.
+    pub(crate) fn showing(self, a: Option<f64>, b: Option<f64>) -> Estimate {
+        let shown = a.zip(b).map_or(self.shown, |(a, b)| logarithm(a) - logarithm(b));
+        Estimate { shown, ..self }
     }
 
     fn of(mut values: Vec<f64>) -> Estimate {
         let rounds = values.len();
         if rounds < 2 {
-            return Estimate { rounds, mean: values.iter().sum(), variance: 0.0, degrees_of_freedom: 0.0 };
+            let mean = values.iter().sum();
+            return Estimate { rounds, mean, variance: 0.0, degrees_of_freedom: 0.0, shown: mean };
         }
 
         // The share that is left out at each end approaches a fifth. Six rounds have none to spare.
@@ -98,20 +111,22 @@ impl Estimate {
         let centre = winsorized().sum::<f64>() / rounds as f64;
         let squares: f64 = winsorized().map(|value| (value - centre).powi(2)).sum();
 
+        let mean = kept.iter().sum::<f64>() / count;
         Estimate {
             rounds,
-            mean: kept.iter().sum::<f64>() / count,
+            mean,
+            shown: mean,
             variance: squares / (count * (count - 1.0)),
             degrees_of_freedom: count - 1.0,
         }
     }
 
     pub(crate) fn ratio(self) -> f64 {
-        self.mean.exp()
+        self.shown.exp()
     }
 
     pub(crate) fn inverse(self) -> Estimate {
-        Estimate { mean: -self.mean, ..self }
+        Estimate { mean: -self.mean, shown: -self.shown, ..self }
     }
 
     pub(crate) fn standing(self) -> Standing {
@@ -127,20 +142,20 @@ impl Estimate {
     }
 
     fn is_gain(self) -> bool {
-        self.mean >= MARGIN.ln() && self.mean > self.half_width(DIFFERENCE_Z)
+        self.mean.min(self.shown) >= MARGIN.ln() && self.mean > self.half_width(DIFFERENCE_Z)
     }
 
     /// Returns whether a gain of 10 % is ruled out.
     pub(crate) fn excludes_gain(self) -> bool {
-        self.mean + self.half_width(EQUIVALENCE_Z) < MARGIN.ln()
+        (self.mean + self.half_width(EQUIVALENCE_Z)).max(self.shown) < MARGIN.ln()
     }
 
-    /// Returns the ratio with the interval that decides about a difference.
+    /// Returns the ratio with the interval that decides about a difference, widened to contain it.
     pub(crate) fn summary(self) -> Summary {
         let half_width = self.half_width(DIFFERENCE_Z);
         let interval = Interval {
-            low: (self.mean - half_width).exp(),
-            high: (self.mean + half_width).exp(),
+            low: (self.mean - half_width).min(self.shown).exp(),
+            high: (self.mean + half_width).max(self.shown).exp(),
             confidence: CONFIDENCE,
         };
         Summary {

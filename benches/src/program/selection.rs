@@ -34,8 +34,8 @@ pub(crate) fn scenarios(args: &Args) -> Result<Vec<(Scenario, Option<Sweep>)>> {
     let mut scenarios: Vec<_> =
         named(list)?.into_iter().map(|scenario| (scenario.titled_for(args.rate), None)).collect();
     if args.quick && args.scenarios.is_none() {
-        // Its slices have a minimum volume, so they would take most of the minute.
-        scenarios.retain(|(scenario, _)| scenario.name != "broker");
+        // Their slices are long, so they would take most of the minute.
+        scenarios.retain(|(scenario, _)| scenario.name != "broker" && !scenario.has_single_turn);
     }
     if args.full && args.scenarios.is_none() {
         for value in SWEEP_BATCH_KIB {

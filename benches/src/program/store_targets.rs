@@ -61,7 +61,7 @@ fn comparisons(scenario: &Scenario) -> Vec<(&str, Comparison)> {
         let found = match (scenario.name.as_str(), reference, neighbour) {
             (_, Some(bare), Some((_, name))) => vec![Comparison {
                 name,
-                values: subject.median(|s| Some(s.p99_us)).zip(bare.median(|s| Some(s.p99_us))),
+                values: subject.p99().zip(bare.p99()),
                 format: |us| Unit::Arrivals.format(us),
                 paired: paired(bare, subject),
                 limit: Limit::AtMost(3.0),

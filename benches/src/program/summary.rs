@@ -10,23 +10,23 @@ use crate::program::preflight::ZEROED;
 use crate::program::rule::MIN_ROUNDS;
 use crate::program::table::Table;
 use crate::program::units::{self, Unit, latency};
-use crate::program::verdict::{self, Ranking, Verdict};
-use crate::program::{caveats, consumers};
+use crate::program::verdict::{self, Ranking};
+use crate::program::{caveats, consumers, deviations};
 
 const FALLS_BEHIND: &str =
     "stream written: the share of the planned rate. A backend that falls behind loses.";
 
-const SOAK: &str = "In a soak, the table of workloads has medians over windows. Each scenario's own table covers the whole run.";
+const SOAK: &str = "In a soak, a rate in the table of workloads is the median of its windows. Each scenario's own table covers the whole run.";
 
 pub(crate) const GROUPS: [(Category, &str); 8] = [
     (Category::Mixed, "p99 latency of a durable writer next to a stream (lower is better)"),
     (Category::Sustained, "Throughput, with a writer's final sync"),
     (Category::Durable, "Durable appends per second"),
-    (Category::Latency, "p99 latency of a durable writer alone (lower is better)"),
+    (Category::Latency, "p99 latency at a fixed rate, with syncs (lower is better)"),
     (Category::Concurrent, "Syncs and reads per second, with many in flight"),
     (Category::Small, "Small appends and lookups per second, one at a time"),
     (Category::Broker, "A broker's load on kseg-log: records per second, synced and sent to consumers"),
-    (Category::Burst, "Page-cache burst, no sync"),
+    (Category::Burst, "Without a timed sync: the rate, or the p99 latency at a fixed rate"),
 ];
 
 /// Returns the column of a backend. Its variant with [`ZEROED`] shares it.
@@ -54,10 +54,6 @@ pub(crate) fn overview(run: &Run, max_backends: usize) -> Vec<Table> {
     let mut tables: Vec<_> = columns.chunks(per_table).map(|columns| overview_part(run, columns)).collect();
     let backends = || run.measured().flat_map(Scenario::backends);
     let notes = [
-        (
-            run.measured().any(|scenario| !matches!(Verdict::of(run, scenario), Verdict::Unranked)),
-            "A backend is no longer measured once it has lost, so two medians can cover different rounds. Verdicts are paired by round.",
-        ),
         (run.soak, SOAK),
         (
             run.measured()
@@ -67,8 +63,8 @@ pub(crate) fn overview(run: &Run, max_backends: usize) -> Vec<Table> {
         (backends().any(falls_behind), FALLS_BEHIND),
         (
             backends().any(|backend| !backend.delivery_percentiles().is_empty()),
-            "delay: from the start of an append until a consumer has verified the batch. read from disk: as a share of the \
-             bytes that the consumers received.",
+            "delay: from the start of an append, or its planned time at a fixed rate, until a consumer has the batch. read from \
+             disk: as a share of the bytes that the consumers received.",
         ),
         (
             backends().any(|backend| backend.label.contains(ZEROED)),
@@ -95,11 +91,11 @@ pub(crate) fn main_notes(run: &Run) -> Vec<String> {
         notes.push(FALLS_BEHIND.to_owned());
     }
 
-    notes.extend(result_warnings(run).into_iter().map(String::from));
+    notes.extend(result_warnings(run));
     notes.extend(run.soak.then(|| SOAK.to_owned()));
     notes.extend(legend(run));
     notes.extend(full_names(run));
-    notes.extend(machine_warnings(run).into_iter().map(String::from));
+    notes.extend(machine_warnings(run));
     notes
 }
 
@@ -111,7 +107,7 @@ fn legend(run: &Run) -> Option<String> {
         sentences.push(format!("* faster: beats {incumbent} or all others by at least 10 %, and loses to none. same: {incumbent} is within 10 % of the best."));
     }
     if has_bare_loop(run) {
-        sentences.push("bare loop: the same I/O without a log, on the fastest interface tried. Shares cover only its rounds.".to_owned());
+        sentences.push("bare loop: the same I/O without a log, on the fastest interface tried.".to_owned());
     }
     (!sentences.is_empty()).then(|| sentences.join(" "))
 }
@@ -171,7 +167,6 @@ fn overview_part(run: &Run, columns: &[String]) -> Table {
             if scenario.candidates().windows(2).any(|pair| pair[0].speeds().len() != pair[1].speeds().len()) {
                 add("  rounds", false, &|one| one.rounds.speeds.len().to_string());
             }
-            add("  consumer's p99", false, &delivery);
             add("  delay p50", false, &|one| consumers::delay(one, 50.0));
             add("  delay p99", false, &|one| consumers::delay(one, 99.0));
             add("  read from disk", false, &consumers::read_from_disk);
@@ -199,7 +194,16 @@ fn overview_part(run: &Run, columns: &[String]) -> Table {
             // The verdict is about the first line alone.
             let mut best = verdict::word(run, scenario).to_owned();
             for row in rows {
+                let is_first = !best.is_empty();
                 table.row(row.into_iter().chain([std::mem::take(&mut best)]));
+
+                if is_first {
+                    for (index, column) in (1..).zip(columns) {
+                        let tone =
+                            scenario.candidate(column).and_then(|one| verdict::tone(run, scenario, one));
+                        table.colour(index, tone);
+                    }
+                }
             }
         }
     }
@@ -213,7 +217,7 @@ fn longest_stall(candidate: &Candidate) -> String {
 }
 
 fn delivery(candidate: &Candidate) -> String {
-    candidate.median(|series| series.delivery_p99_us).map_or("-".into(), |us| Unit::Arrivals.format(us))
+    consumers::delay(candidate, 99.0)
 }
 
 pub(crate) fn read_latency(candidate: &Candidate, percentile: f64) -> String {
@@ -232,11 +236,11 @@ pub(crate) fn disk_per_read(candidate: &Candidate) -> String {
     }
 }
 
-/// Returns the speed of a file backend as a share of the fastest bare loop's.
+/// Returns the speed of a file backend as a share of the fastest bare loop's, from the figures next to it.
 fn share(scenario: &Scenario, candidate: &Candidate) -> String {
     let bare = scenario.bare_loop().filter(|_| candidate.reference.is_some() && !candidate.is_in_memory);
-    let ratio = bare.and_then(|bare| verdict::paired(candidate, bare));
-    ratio.map_or("-".into(), |ratio| format!("{:.0} %", 100.0 * ratio.median))
+    let ratio = bare.map(|bare| candidate.rounds.estimate(&bare.rounds).ratio());
+    ratio.map_or("-".into(), |ratio| format!("{:.0} %", 100.0 * ratio))
 }
 
 fn neighbours(candidate: &Candidate) -> String {
@@ -262,7 +266,7 @@ pub(crate) fn continuous(run: &Run, scenario: &Scenario) -> Option<Table> {
         ("throughput", |c| {
             c.median(|s| Some(s.bytes_per_second)).map_or("-".into(), |n| Unit::Bytes.format(n))
         }),
-        ("p99", |c| c.median(|s| Some(s.p99_us)).map_or("-".into(), |us| Unit::Arrivals.format(us))),
+        ("p99", |c| latency(c.percentiles(), 99.0)),
         ("longest", longest_stall),
         ("consumer p99", delivery),
         ("stream", neighbours),
@@ -340,12 +344,12 @@ pub(crate) fn targets(run: &Run) -> Table {
 }
 
 /// Returns the conditions that limit what the run shows.
-pub(crate) fn warnings(run: &Run) -> Vec<&'static str> {
+pub(crate) fn warnings(run: &Run) -> Vec<String> {
     [result_warnings(run), machine_warnings(run)].concat()
 }
 
 /// Returns the properties of the machine that affect valid figures.
-fn machine_warnings(run: &Run) -> Vec<&'static str> {
+fn machine_warnings(run: &Run) -> Vec<String> {
     let machine = &run.environment;
     let warnings = [
         (
@@ -357,11 +361,14 @@ fn machine_warnings(run: &Run) -> Vec<&'static str> {
             "The kernel's threads are hidden here, so the CPU time leaves out their writeback.",
         ),
     ];
-    warnings.into_iter().filter_map(|(applies, text)| (applies && !run.tiny).then_some(text)).collect()
+    warnings
+        .into_iter()
+        .filter_map(|(applies, text)| (applies && !run.tiny).then(|| text.to_owned()))
+        .collect()
 }
 
 /// Returns the conditions that make figures incomplete or misleading.
-fn result_warnings(run: &Run) -> Vec<&'static str> {
+pub(crate) fn result_warnings(run: &Run) -> Vec<String> {
     let machine = &run.environment;
     let failed = run.scenarios.iter().any(|scenario| scenario.failed.is_some());
     let mut series = run.measured().flat_map(Scenario::candidates).flat_map(Candidate::series);
@@ -369,8 +376,10 @@ fn result_warnings(run: &Run) -> Vec<&'static str> {
     let lacks_default = run.store_default.is_some()
         && crate::program::recommendation::overall(run).is_some()
         && !run.measured().flat_map(Scenario::backends).any(|backend| run.is_store_default(&backend.name));
-    let mut plans = run.measured().filter_map(|scenario| scenario.plan.as_ref());
-    let is_cut_short = run.plan.rounds >= MIN_ROUNDS && plans.any(|plan| plan.rounds < MIN_ROUNDS);
+    let is_cut_short = run.measured().any(|scenario| {
+        let planned = scenario.planned_rounds.unwrap_or(run.plan.rounds);
+        planned >= MIN_ROUNDS && scenario.plan.as_ref().is_some_and(|plan| plan.rounds < MIN_ROUNDS)
+    });
     let mut warnings = vec![
         (
             run.interrupted,
@@ -412,7 +421,8 @@ fn result_warnings(run: &Run) -> Vec<&'static str> {
         ),
         ]);
     }
-    warnings.into_iter().filter_map(|(applies, text)| applies.then_some(text)).collect()
+    let warnings = warnings.into_iter().filter_map(|(applies, text)| applies.then(|| text.to_owned()));
+    warnings.chain(deviations::of(run)).collect()
 }
 
 /// Describes the machine, build and method. Only `arguments` can introduce a path.
@@ -427,12 +437,12 @@ pub(crate) fn setup(run: &Run, arguments: Option<&[String]>) -> Vec<(&'static st
     let method = if run.soak {
         format!(
             "{rounds} x {slice} s per candidate, one candidate after another. After a ramp, each run is divided into \
-             windows. Figures are medians of the windows with 95 % intervals. A verdict counts each run once."
+             windows. Rates are medians of the windows with 95 % intervals, and a percentile is that of all appends. A verdict counts each run once."
         )
     } else {
         format!(
-            "{rounds} rounds of about {slice} s per candidate unless stated otherwise, in alternating order. Figures are \
-             medians with 95 % intervals. Ratios are paired by round."
+            "{rounds} rounds of about {slice} s per candidate unless stated otherwise, in alternating order. Rates are \
+             medians with 95 % intervals, and a percentile is that of all appends. Verdicts are paired by round."
         )
     };
     let mut lines = vec![

@@ -1,9 +1,31 @@
 //! A table that the terminal, HTML and Markdown reports each lay out in their own way.
 
+use std::collections::HashMap;
+
+use crate::program::rule::Standing;
+
 pub(crate) struct Table {
     pub(crate) header: Vec<String>,
     pub(crate) rows: Vec<Row>,
     pub(crate) notes: Vec<String>,
+    /// The coloured cells, by the indexes of their row and column.
+    pub(crate) tones: HashMap<(usize, usize), Tone>,
+}
+
+#[derive(Clone, Copy, PartialEq)]
+pub(crate) enum Tone {
+    Gain,
+    Loss,
+}
+
+impl Tone {
+    pub(crate) fn of(standing: Standing) -> Option<Tone> {
+        match standing {
+            Standing::Faster => Some(Tone::Gain),
+            Standing::Slower => Some(Tone::Loss),
+            Standing::Same | Standing::Undecided => None,
+        }
+    }
 }
 
 pub(crate) enum Row {
@@ -14,7 +36,12 @@ pub(crate) enum Row {
 
 impl Table {
     pub(crate) fn new(header: impl IntoIterator<Item = impl Into<String>>) -> Table {
-        Table { header: header.into_iter().map(Into::into).collect(), rows: Vec::new(), notes: Vec::new() }
+        Table {
+            header: header.into_iter().map(Into::into).collect(),
+            rows: Vec::new(),
+            notes: Vec::new(),
+            tones: HashMap::new(),
+        }
     }
 
     pub(crate) fn group(&mut self, title: &str) {
@@ -23,5 +50,11 @@ impl Table {
 
     pub(crate) fn row(&mut self, cells: impl IntoIterator<Item = String>) {
         self.rows.push(Row::Cells(cells.into_iter().collect()));
+    }
+
+    /// Colours a cell of the last row.
+    pub(crate) fn colour(&mut self, column: usize, tone: Option<Tone>) {
+        assert!(!self.rows.is_empty(), "a row is added before it is coloured");
+        self.tones.extend(tone.map(|tone| ((self.rows.len() - 1, column), tone)));
     }
 }

@@ -7,10 +7,11 @@ use crate::Category;
 use textwrap::core::display_width;
 
 use crate::program::baseline::Changes;
+use crate::program::brief::OpenRows;
 use crate::program::model::Run;
 use crate::program::recommendation::{self, Recommendation};
 use crate::program::table::{Row, Table};
-use crate::program::{consumers, interfaces, store_targets, summary};
+use crate::program::{brief, consumers, interfaces, store_targets, summary};
 
 /// The width of the output, unless the terminal is narrower.
 const WIDTH: usize = 100;
@@ -22,7 +23,11 @@ const LABEL_WIDTH: usize = 16;
 /// The width of a column of figures, and that of the labels, the bare loop and the verdict together.
 const FIGURE_WIDTH: usize = 10;
 const FIXED_WIDTH: usize = 40;
-const NOTES_MAX: usize = 3;
+/// The most lines of the results without `--verbose`, and the most workloads for which they have every figure.
+const SCREEN_LINES: usize = 35;
+const DETAILED_WORKLOADS_MAX: usize = 2;
+
+const EXCEPTIONS: &str = "Exceptions, if a program does only this:";
 
 thread_local! {
     /// Whether the command on this thread writes JSON to standard output.
@@ -57,9 +62,9 @@ fn printable(text: &str) -> String {
     text.replace(|c: char| c.is_control() && c != '\n', "\u{fffd}")
 }
 
-/// Returns the results, starting with the answer.
+/// Returns the results, ending with the advice.
 pub(crate) fn results(run: &Run, changes: Option<&Changes>) -> String {
-    let mut sections = vec![answer(run)];
+    let mut sections = Vec::new();
     for scenario in run.measured().filter(|scenario| scenario.sweep.is_none()) {
         let is_other = scenario.category() == Category::Other;
         let table = match summary::continuous(run, scenario) {
@@ -73,34 +78,77 @@ pub(crate) fn results(run: &Run, changes: Option<&Changes>) -> String {
     if run.shows_targets {
         sections.push(line("Development targets") + &layout(&summary::targets(run)));
     }
-    sections.extend(changes.map(|changes| line("Changes since the baseline") + &layout(&changes.table(run))));
-    for table in summary::overview(run, (page_width() - FIXED_WIDTH) / FIGURE_WIDTH) {
-        sections.push(layout(&Table { notes: Vec::new(), ..table }));
-    }
     sections.extend(store_targets::table(run).map(|table| line("Targets for the store") + &layout(&table)));
+    sections.extend(changes.map(|changes| line("Changes since the baseline") + &layout(&changes.table(run))));
 
-    sections.push(notes(run));
+    let is_detailed = run.is_verbose || brief::workloads(run).len() <= DETAILED_WORKLOADS_MAX;
+    join(&sections) + &if is_detailed { all_figures(run) } else { screen(run) }
+}
+
+fn join(sections: &[String]) -> String {
     sections.iter().filter(|section| !section.is_empty()).flat_map(|section| ["\n", section]).collect()
 }
 
-fn answer(run: &Run) -> String {
-    let mut parts = Vec::new();
-    let recommendation = recommendation::overall(run);
-    if let Some(Recommendation { advice, answer, code, .. }) = &recommendation {
-        let mut text = line(&format!("Recommendation for {}: {answer}.", advice.workload));
-        text.extend(advice.evidence.iter().map(|evidence| item(evidence)));
-        parts.push(text + &item(code));
+fn all_figures(run: &Run) -> String {
+    let mut sections = Vec::new();
+    for table in summary::overview(run, (page_width() - FIXED_WIDTH) / FIGURE_WIDTH) {
+        sections.push(layout(&Table { notes: Vec::new(), ..table }));
     }
 
-    let exceptions = recommendation.map(|recommendation| recommendation.exceptions).unwrap_or_default();
-    for (heading, items) in
-        [("Interfaces:", interfaces::lines(run)), ("Exceptions, if a program does only this:", exceptions)]
-    {
-        if !items.is_empty() {
-            parts.push(line(heading) + &String::from_iter(items.iter().map(|text| item(text))));
+    let notes = summary::main_notes(run);
+    if run.measured().next().is_none() {
+        sections.push(notes.iter().map(|note| line(note)).collect());
+    } else {
+        sections.push(list("Notes (report.html also has the intervals and what each backend did):", &notes));
+    }
+    sections.push(list("Interfaces:", &interfaces::lines(run)));
+
+    if let Some(recommendation) = recommendation::overall(run) {
+        sections.push(list(EXCEPTIONS, &recommendation.exceptions));
+        sections.push(advice(&recommendation));
+    }
+    join(&sections)
+}
+
+/// Returns the answer in [`SCREEN_LINES`], for which it leaves out more and more details.
+fn screen(run: &Run) -> String {
+    let recommendation = recommendation::overall(run);
+    let advice = recommendation.as_ref().map(advice).unwrap_or_default();
+    let exceptions = recommendation.map(|one| list(EXCEPTIONS, &one.brief_exceptions)).unwrap_or_default();
+    let warnings = String::from_iter(summary::result_warnings(run).iter().map(|warning| line(warning)));
+
+    let attempts = [
+        (OpenRows::WithRange, 3, &*exceptions),
+        (OpenRows::WithRange, 1, &*exceptions),
+        (OpenRows::WithRange, 1, ""),
+        (OpenRows::WithoutRange, 1, &*exceptions),
+        (OpenRows::WithoutRange, 1, ""),
+    ];
+    let mut text = String::new();
+    for (open_rows, names_max, exceptions) in attempts {
+        let workloads = brief::table(run, open_rows).map(|table| layout_unruled(&table)).unwrap_or_default();
+        let gains = interfaces::gains(run, names_max).map(|table| layout_unruled(&table)).unwrap_or_default();
+        let ending = [&*warnings, exceptions, &*advice].concat();
+        text = join(&[workloads, gains, ending]);
+
+        if text.lines().count() <= SCREEN_LINES {
+            break;
         }
     }
-    parts.join("\n")
+    text
+}
+
+fn advice(Recommendation { advice, answer, code, .. }: &Recommendation<'_>) -> String {
+    let mut text = line(&format!("Recommendation for {}: {answer}.", advice.workload));
+    text.extend(advice.evidence.iter().map(|evidence| item(evidence)));
+    text + &item(code)
+}
+
+fn list(heading: &str, items: &[String]) -> String {
+    if items.is_empty() {
+        return String::new();
+    }
+    line(heading) + &String::from_iter(items.iter().map(|text| item(text)))
 }
 
 fn page_width() -> usize {
@@ -108,30 +156,28 @@ fn page_width() -> usize {
     terminal.size_checked().map_or(WIDTH, |(_, columns)| usize::from(columns).clamp(WIDTH_MIN, WIDTH))
 }
 
-fn notes(run: &Run) -> String {
-    let mut notes = summary::main_notes(run);
-    notes.truncate(NOTES_MAX);
-    if notes.is_empty() || run.measured().next().is_none() {
-        return notes.iter().map(|note| line(note)).collect();
-    }
-
-    let mut text = line("Notes (report.html has all of them, the intervals and what each backend did):");
-    text.extend(notes.iter().map(|note| item(note)));
-    text
-}
-
 fn line(text: &str) -> String {
     textwrap::fill(text, page_width()) + "\n"
 }
 
 fn item(text: &str) -> String {
-    textwrap::fill(text, textwrap::Options::new(page_width()).initial_indent("  ").subsequent_indent("    "))
-        + "\n"
+    // A flag must not break at its hyphens.
+    let options = textwrap::Options::new(page_width()).word_splitter(textwrap::WordSplitter::NoHyphenation);
+    let options = options.word_separator(textwrap::WordSeparator::AsciiSpace);
+    textwrap::fill(text, options.initial_indent("  ").subsequent_indent("    ")) + "\n"
 }
 
 /// Lays out a table, wrapping the widest columns until it fits.
 fn layout(table: &Table) -> String {
     layout_within(table, page_width())
+}
+
+/// Lays out a table that has no notes, without its closing rule.
+fn layout_unruled(table: &Table) -> String {
+    debug_assert!(table.notes.is_empty());
+    let text = layout(table);
+    let lines = Vec::from_iter(text.lines());
+    lines[..lines.len() - 1].join("\n") + "\n"
 }
 
 fn layout_within(table: &Table, page_width: usize) -> String {

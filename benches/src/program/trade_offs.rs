@@ -8,7 +8,7 @@ use serde::{Deserialize, Serialize};
 
 use crate::BenchError;
 use crate::filled::ScratchDir;
-use crate::mapped::is_mmap;
+use crate::mapped::maps_files;
 use crate::program::model::Candidate;
 
 pub(crate) const SIGBUS: &str =
@@ -51,8 +51,19 @@ impl Properties {
 pub(crate) fn of(backend: &Candidate) -> Vec<&'static str> {
     let Properties { queues_appends, bypasses_page_cache } = backend.properties;
     let sentences =
-        [(queues_appends, KILL), (bypasses_page_cache, UNCACHED), (is_mmap(&backend.name), SIGBUS)];
+        [(queues_appends, KILL), (bypasses_page_cache, UNCACHED), (maps_files(&backend.name), SIGBUS)];
     sentences.into_iter().filter_map(|(applies, text)| applies.then_some(text)).collect()
+}
+
+/// Returns the same in a few words each.
+pub(crate) fn briefly(backend: &Candidate) -> Vec<&'static str> {
+    let Properties { queues_appends, bypasses_page_cache } = backend.properties;
+    let phrases = [
+        (queues_appends, "a kill can lose unsynced records"),
+        (bypasses_page_cache, "no page cache"),
+        (maps_files(&backend.name), "a disk error raises SIGBUS"),
+    ];
+    phrases.into_iter().filter_map(|(applies, text)| applies.then_some(text)).collect()
 }
 
 #[cfg(test)]

@@ -39,21 +39,14 @@ impl<'a> Trial<'a> {
         self.contest.rounds()
     }
 
-    pub(crate) fn all_candidates(&self) -> Vec<usize> {
-        (0..self.entrants.len()).collect()
+    pub(crate) fn candidates(&self) -> usize {
+        self.entrants.len()
     }
 
-    /// Runs the `active` candidates until the row has `rounds`, or the next one would not end before `deadline`.
+    /// Runs the candidates until the row has `rounds`, or the next one would not end before `deadline`.
     ///
     /// A signal or the time limit discards only the unfinished round. `progress` is called before each slice.
-    pub(crate) fn measure(
-        &mut self,
-        bench: &Bench,
-        active: &[usize],
-        rounds: usize,
-        deadline: Deadline,
-        progress: &dyn Fn(),
-    ) {
+    pub(crate) fn measure(&mut self, bench: &Bench, rounds: usize, deadline: Deadline, progress: &dyn Fn()) {
         if self.entrants.is_empty() {
             return;
         }
@@ -63,7 +56,7 @@ impl<'a> Trial<'a> {
             bench.go_on()
         };
         self.attempt(|entrants, contest| {
-            let result = contest.run(entrants, active, rounds, deadline, &mut go_on);
+            let result = contest.run(entrants, rounds, deadline, &mut go_on);
             let is_interrupted = matches!(result, Err(BenchError::Stopped | BenchError::Unsuited(_)))
                 && bench.go_on().is_err();
 
@@ -121,6 +114,8 @@ impl<'a> Trial<'a> {
         json["title"] = json!(self.scenario.title());
         json["category"] = json!(self.scenario.category());
         json["plan"] = json!(self.plan);
+        json["planned_rounds"] = json!(self.plan.rounds);
+        json["can_soak"] = json!(self.scenario.can_soak);
         json["sweep"] = json!(self.sweep);
 
         if self.failure.is_none() {
@@ -163,15 +158,15 @@ mod tests {
     #[test]
     fn later_rounds_join_the_first_until_the_deadline() {
         let json = with_trial(None, |bench, trial| {
-            trial.measure(bench, &[0, 1], 2, Deadline::default(), &|| {});
+            trial.measure(bench, 2, Deadline::default(), &|| {});
             trial.pause();
-            trial.measure(bench, &[0], 6, Deadline::default(), &|| {});
-            trial.measure(bench, &[0], 8, Deadline::after(Duration::ZERO), &|| {});
+            trial.measure(bench, 6, Deadline::default(), &|| {});
+            trial.measure(bench, 8, Deadline::after(Duration::ZERO), &|| {});
         });
 
         let entrant = &json["measured"]["entrants"][0];
         assert_eq!(json["plan"]["rounds"], 6);
-        assert_eq!(entrant["ratio"]["count"], 2);
+        assert_eq!(entrant["ratio"]["count"], 6);
         assert_eq!(entrant["details"]["cpu_seconds_per_gib"]["count"], 6);
         assert_eq!(entrant["details"]["series"].as_array().unwrap().len(), 6);
     }
@@ -181,7 +176,7 @@ mod tests {
         let json = with_trial(Some(Duration::from_millis(100)), |bench, trial| {
             let has_started = Cell::new(false);
             let stop_at_second_turn = || bench.stop().store(has_started.replace(true), Ordering::Relaxed);
-            trial.measure(bench, &[0, 1], 1, Deadline::default(), &stop_at_second_turn);
+            trial.measure(bench, 1, Deadline::default(), &stop_at_second_turn);
         });
 
         assert_eq!(json["measured"]["entrants"][0]["rate"]["count"], 6);
@@ -196,7 +191,7 @@ mod tests {
                 slices.set(slices.get() + 1);
                 bench.stop().store(slices.get() >= 8, Ordering::Relaxed);
             };
-            trial.measure(bench, &[0, 1], 100, Deadline::default(), &stop_in_fourth_round);
+            trial.measure(bench, 100, Deadline::default(), &stop_in_fourth_round);
         });
 
         assert_eq!(json["plan"]["rounds"], 3);

@@ -62,6 +62,25 @@ pub(crate) fn interval(summary: Option<Summary>) -> String {
     })
 }
 
+/// Describes a ratio of speeds, such as `12 % slower` or `2.1x faster`.
+pub(crate) fn ratio_in_words(ratio: f64) -> String {
+    let factor = |value: f64| if value < 9.95 { format!("{value:.1}x") } else { format!("{value:.0}x") };
+    match ratio {
+        ..0.5 => format!("{} slower", factor(ratio.recip())),
+        0.5..1.0 => format!("{:.0} % slower", 100.0 * (1.0 - ratio)),
+        1.0..2.0 => format!("{:.0} % faster", 100.0 * (ratio - 1.0)),
+        _ => format!("{} faster", factor(ratio)),
+    }
+}
+
+/// Describes the interval of a ratio of speeds, or the ratio itself if it has none.
+pub(crate) fn range_in_words(ratio: Summary) -> String {
+    match ratio.interval {
+        Some(range) => format!("{} to {}", ratio_in_words(range.low), ratio_in_words(range.high)),
+        None => format!("about {}", ratio_in_words(ratio.median)),
+    }
+}
+
 /// Formats one of several pairs of a percentile and its microseconds.
 pub(crate) fn latency(percentiles: &[(f64, f64)], percentile: f64) -> String {
     let found = percentiles.iter().find(|(p, _)| *p == percentile);

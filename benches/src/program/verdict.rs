@@ -3,11 +3,13 @@
 use crate::{Category, Summary};
 use serde::Serialize;
 
-use crate::mapped::is_mmap;
+use crate::mapped::maps_files;
 use crate::program::field::{Decision, Field};
 use crate::program::model::{Candidate, Run, Scenario};
 use crate::program::preflight::is_custom;
-use crate::program::rule::MIN_ROUNDS;
+use crate::program::rule::{MARGIN, MIN_ROUNDS, Standing};
+use crate::program::table::Tone;
+use crate::program::units;
 
 /// The categories whose candidates are equally durable, with their display names.
 pub(crate) const RANKED: [(Category, &str); 7] = [
@@ -82,6 +84,39 @@ impl<'a> Ranking<'a> {
         self.field.leaders().into_iter().map(|index| self.backends[index]).collect()
     }
 
+    /// Returns the simplest leader that is faster than `chosen`, and within 10 % of the other such leaders.
+    pub(crate) fn alternative_to(&self, chosen: &Candidate) -> Option<&'a Candidate> {
+        let mut faster = self.leaders();
+        faster.retain(|one| one.rounds.standing(&chosen.rounds) == Standing::Faster);
+
+        // An estimate alone does not justify the risk of a map.
+        let gain = |one: &Candidate| one.rounds.estimate(&chosen.rounds).ratio();
+        let best =
+            faster.iter().filter(|one| !maps_files(&one.name)).map(|one| gain(one)).fold(0.0, f64::max);
+        faster.into_iter().filter(|one| gain(one) * MARGIN >= best).min_by_key(|one| complexity(&one.name))
+    }
+
+    /// Returns the backend that the verdict compares with the incumbent: a winner, or else the most promising one.
+    pub(crate) fn rival(&self) -> &'a Candidate {
+        let incumbent = self.incumbent();
+        let mut others = self.field.contenders();
+        if others.is_empty() {
+            others.extend((0..self.backends.len()).filter(|&index| index != self.field.incumbent));
+        }
+
+        let gain = |one: &Candidate| one.rounds.estimate(&incumbent.rounds).ratio();
+        let closest =
+            others.into_iter().map(|index| self.backends[index]).max_by(|a, b| gain(a).total_cmp(&gain(b)));
+        self.alternative_to(incumbent).or(closest).expect("a ranked row has two backends")
+    }
+
+    /// Describes the range of the rival's speed relative to the incumbent's, such as `4 % slower to 49 % faster`.
+    pub(crate) fn open_range(&self) -> String {
+        let (rival, incumbent) = (&self.rival().rounds, &self.incumbent().rounds);
+        let range = units::range_in_words(rival.estimate(incumbent).summary());
+        if rival.stalls_more(incumbent) { format!("{range}, with stalls") } else { range }
+    }
+
     pub(crate) fn is_led_by(&self, backend: &Candidate) -> bool {
         self.leaders().iter().any(|leader| leader.label == backend.label)
     }
@@ -137,8 +172,15 @@ pub(crate) fn best(run: &Run, scenario: &Scenario) -> String {
             format!("faster: {}", names.join(", "))
         }
         Decision::Same => format!("same: {} is within 10 % of the best", ranking.incumbent().column),
-        Decision::Undecided => word(run, scenario).to_owned(),
+        Decision::Undecided => format!("not decided: {} is {}", ranking.rival().column, ranking.open_range()),
     }
+}
+
+/// Returns the colour of a backend's figure: whether it is clearly faster or slower than the incumbent.
+pub(crate) fn tone(run: &Run, scenario: &Scenario, candidate: &Candidate) -> Option<Tone> {
+    let ranking = Ranking::of(run, scenario)?;
+    let backend = ranking.backends.iter().find(|backend| backend.label == candidate.label)?;
+    Tone::of(backend.rounds.standing(&ranking.incumbent().rounds))
 }
 
 /// Orders backends by their number of departures from `std`, then by what they require of the system. Custom ones follow,
@@ -146,7 +188,7 @@ pub(crate) fn best(run: &Run, scenario: &Scenario) -> String {
 pub(crate) fn complexity(name: &str) -> (bool, bool, usize, bool, bool) {
     let uring = name.starts_with("uring");
     (
-        is_mmap(name),
+        maps_files(name),
         is_custom(name),
         usize::from(uring) + name.matches(['+', ',']).count(),
         uring,

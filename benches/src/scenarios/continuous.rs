@@ -58,6 +58,22 @@ fn catch_up() -> Load {
     Load::new(Subject::Store, lane).next_to(stream(STREAM_RATE / 2.0, SyncPolicy::AtEnd, 1).scaled())
 }
 
+/// Returns a durable producer of 25 MB/s on 100 partitions. A default turn has several checkpoints, and each partition rolls.
+fn steady_writer() -> Scenario {
+    let workload = Workload {
+        record_bytes: 16 << 10,
+        partitions: 100,
+        sync: SyncPolicy::EveryAppend,
+        rate: Some(1500.0),
+        ..Workload::default()
+    };
+    let load = Load::new(Subject::Store, Lane::of(Job::new(workload))).against_a_journal();
+
+    let mut scenario = load.scenario("steady-writer", Load::on_each_backend);
+    scenario.has_single_turn = true;
+    scenario.titled("steady writer").in_category(Category::Latency)
+}
+
 /// Returns the scenarios that compare backends. Those that rarely tell them apart run only on request.
 pub(super) fn on_each_backend() -> Vec<Scenario> {
     let table = [
@@ -91,7 +107,9 @@ pub(super) fn on_each_backend() -> Vec<Scenario> {
             scenario
         }
     };
-    table.map(scenario).into()
+    let mut scenarios = Vec::from(table.map(scenario));
+    scenarios.insert(1, steady_writer());
+    scenarios
 }
 
 /// Returns the scenarios that measure the store's defaults against its development targets.

@@ -7,7 +7,7 @@ use kseg_format::Codec;
 use kseg_io_backends::{Backend, BackendSpec, Space};
 
 use super::replay::Sample;
-use super::source::Source;
+use super::source::{Source, records_per_batch};
 use super::spec::{SyncPolicy, Workload};
 use super::with_space::WithSpace;
 use crate::bench::{Bench, Scale};
@@ -126,7 +126,9 @@ impl Job {
 
     pub(super) fn category(&self) -> Category {
         match (self.workload.sync, self.workload.rate) {
-            (SyncPolicy::EveryAppend, Some(_)) => Category::Latency,
+            (SyncPolicy::EveryAppend | SyncPolicy::EveryBatches(_) | SyncPolicy::Interval(_), Some(_)) => {
+                Category::Latency
+            }
             (SyncPolicy::EveryAppend, None) => Category::Durable,
             // An unsynced batch is in the page cache with some backends and in process memory with others.
             (SyncPolicy::Never, _) | (_, Some(_)) => Category::Burst,
@@ -139,6 +141,11 @@ impl Job {
         self.replay
             .as_ref()
             .map_or_else(|| Source::generate(&self.workload), |sample| Ok(sample.source.clone()))
+    }
+
+    /// Returns the codec of the batches. For a replay, it is the most frequent one.
+    pub(super) fn codec(&self) -> Codec {
+        self.replay.as_ref().map_or(self.workload.codec, |sample| sample.codec)
     }
 
     pub(super) fn largest_batch(&self) -> usize {
@@ -191,7 +198,12 @@ impl Job {
         let size =
             |n: usize| if n.is_multiple_of(1024) { format!("{} KiB", n >> 10) } else { format!("{n}-byte") };
         let count = |n: usize, noun: &str| format!("{n} {noun}{}", if n == 1 { "" } else { "s" });
-        let generated = || format!("{} batches of {} records", size(batch_bytes), size(record_bytes));
+        let generated = || {
+            let text = format!("{} batches of {} records", size(batch_bytes), size(record_bytes));
+            let records = records_per_batch(&self.workload);
+            let is_close = (records * record_bytes).abs_diff(batch_bytes) <= batch_bytes / 8;
+            if is_close { text } else { format!("{text} (rounded to {})", count(records, "record")) }
+        };
         let parts = [
             Some(self.replay.as_ref().map_or_else(generated, |sample| sample.description.clone())),
             (codec != Codec::None && self.replay.is_none()).then(|| codec.name().to_owned()),
@@ -206,6 +218,7 @@ impl Job {
             rate.map(|rate| format!("{rate} arrivals per second")),
             Some(match sync {
                 SyncPolicy::Never => "no sync".to_owned(),
+                SyncPolicy::AtEnd if rate.is_some() => "synced only after the last one".to_owned(),
                 SyncPolicy::AtEnd => "final sync included".to_owned(),
                 SyncPolicy::EveryAppend => "every batch durable".to_owned(),
                 SyncPolicy::EveryBatches(batches) => format!("a sync every {batches} batches"),

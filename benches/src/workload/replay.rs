@@ -5,6 +5,7 @@ use std::ops::Range;
 use std::path::Path;
 
 use bytes::{Bytes, BytesMut};
+use kseg_format::Codec;
 use kseg_io_backends::StdBackend;
 
 use super::source::{ATTRIBUTES_AT, CRC_AT, LEADER_EPOCH_AT, Source};
@@ -21,6 +22,8 @@ const TRANSACTIONAL_FLAG: u8 = 0x10;
 #[derive(Clone, Debug)]
 pub(super) struct Sample {
     pub(super) source: Source,
+    /// The most frequent codec.
+    pub(super) codec: Codec,
     /// States what was taken and what was skipped.
     pub(super) description: String,
 }
@@ -37,6 +40,7 @@ fn load_at_most(dir: &Path, limit: u64) -> Result<Sample, BenchError> {
     let total = files.iter().fold(0_u64, |sum, (_, len)| sum.saturating_add(*len));
     let share = (limit as f64 / total as f64).min(1.0);
     let (mut batches, mut buffer) = (Vec::new(), Vec::new());
+    let mut codecs: Vec<(Codec, usize)> = Vec::new();
     let (mut taken, mut allowed, mut skipped) = (0, 0.0, 0_u64);
     for (path, len) in &files {
         allowed += *len as f64 * share;
@@ -49,6 +53,12 @@ fn load_at_most(dir: &Path, limit: u64) -> Result<Sample, BenchError> {
             } else {
                 taken += batch.as_bytes().len();
                 batches.push(without_producer(batch.as_bytes()));
+
+                let codec = header.codec()?;
+                match codecs.iter_mut().find(|(known, _)| *known == codec) {
+                    Some((_, count)) => *count += 1,
+                    None => codecs.push((codec, 1)),
+                }
             }
             Ok(true)
         })?;
@@ -67,7 +77,9 @@ fn load_at_most(dir: &Path, limit: u64) -> Result<Sample, BenchError> {
         let _ = write!(description, "; {skipped} control or legacy batches skipped");
     }
     description.push(')');
-    Ok(Sample { source, description })
+
+    let codec = codecs.into_iter().max_by_key(|&(_, count)| count).map_or(Codec::None, |(codec, _)| codec);
+    Ok(Sample { source, codec, description })
 }
 
 /// Copies a batch and clears its producer and leader epoch, so that a log accepts it any number of times.

@@ -61,7 +61,7 @@ impl Source {
 }
 
 /// Returns the record count that brings a batch closest to the requested size.
-fn records_per_batch(workload: &Workload) -> usize {
+pub(super) fn records_per_batch(workload: &Workload) -> usize {
     payload::records_for(workload.batch_bytes + workload.record_bytes / 2, workload.record_bytes)
 }
 

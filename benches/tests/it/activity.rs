@@ -124,7 +124,8 @@ fn concurrent_reads_from_memory_are_not_reported_as_cold() {
         return skip("tmpfs", "/dev/shm is missing or too small");
     }
 
-    let printed = Finished::run_on(dir.path(), "--scenarios uncached-reads --backends std").printed;
+    let flags = ["--scenarios", "uncached-reads", "--backends", "std", "--dir", dir.path().to_str().unwrap()];
+    let printed = Finished::skip_all(&flags).printed;
 
     // The length of a pass depends on the machine's speed.
     let row = printed.lines().find(|line| line.contains("skipped: ")).expect(&printed);

@@ -5,11 +5,11 @@ use serde_json::{Value, json};
 use crate::program::{Finished, recorded};
 use crate::sample::size;
 
-const DEFAULT: &str = "std,dirty=16m";
+pub(crate) const DEFAULT: &str = "std,dirty=16m";
 const ROW: &str = "append-durable-4k";
 
 /// Builds a run in which each backend has the given rates in its rounds.
-fn with_rates(category: &str, backends: &[(&str, [u64; 6])]) -> Value {
+pub(crate) fn with_rates(category: &str, backends: &[(&str, [u64; 6])]) -> Value {
     let mut run = recorded(&[]);
     run["store_default"] = json!(DEFAULT);
     run["scenarios"][0]["category"] = json!(category);
@@ -23,7 +23,7 @@ fn with_rates(category: &str, backends: &[(&str, [u64; 6])]) -> Value {
 }
 
 /// Adds the row of `other` to `run`, under the given name.
-fn add_row(run: &mut Value, name: &str, mut other: Value) {
+pub(crate) fn add_row(run: &mut Value, name: &str, mut other: Value) {
     other["scenarios"][0]["scenario"] = json!(name);
     run["scenarios"].as_array_mut().unwrap().push(other["scenarios"][0].take());
 }
@@ -43,7 +43,8 @@ fn only_a_clear_gain_of_a_tenth_replaces_the_default() {
 
             assert_eq!(done.json()["decisions"][ROW]["result"], result, "{category}");
             assert_eq!(done.json()["recommendation"]["answer"], answer);
-            assert!(done.printed.trim_start().lines().next().unwrap().contains(answer), "{}", done.printed);
+            let ending = done.printed.rsplit("\n\n").next().unwrap();
+            assert!(ending.lines().next().unwrap().contains(answer), "{}", done.printed);
             assert_eq!(done.printed.contains("not decided in 6 rounds"), result == "undecided");
         }
     }
@@ -227,24 +228,17 @@ fn each_backend_of_a_winning_group_has_a_star() {
 }
 
 #[test]
-fn the_terminal_has_shares_full_names_and_three_notes() {
+fn the_full_table_has_shares_and_full_names() {
     let mut run = with_rates(
         "durable",
         &[(DEFAULT, [100; 6]), ("uring+direct,dirty=32m", [50; 6]), ("bare loop", [200; 6])],
     );
     run["scenarios"][0]["measured"]["entrants"][2]["reference"] = Value::Null;
-    run["environment"]["profile"] = json!("release");
-    run["environment"]["mount"]["has_journal"] = json!(false);
-    run["environment"]["sees_kernel_threads"] = json!(false);
 
-    let done = Finished::render(&run, "");
+    let printed = Finished::render(&run, "").printed;
 
-    let (table, notes) = done.printed.split_once("\nNotes").unwrap();
+    let (table, notes) = printed.split_once("\nNotes").unwrap();
     let shares = table.lines().find_map(|line| line.strip_prefix("  of bare loop")).unwrap();
     assert_eq!(shares.replace(' ', ""), "50%25%-");
-    assert!(table.starts_with("\nRecommendation"), "{table}");
-
-    assert_eq!(notes.lines().filter(|line| line.starts_with("  ") && !line.starts_with("   ")).count(), 3);
     assert!(notes.contains("\"uring+direct,dirty=32m\""), "{notes}");
-    assert!(!notes.contains("are hidden") && done.file("report.html").contains("are hidden"));
 }

@@ -38,8 +38,8 @@ fn the_default_run_has_the_broker_scenario_unless_it_is_quick() {
     for (flags, is_included) in
         [("--tiny", true), ("--quick --stream-rate 1", false), ("--quick --scenarios broker", true)]
     {
-        let report =
-            Finished::run(&format!("--backends std --time-limit 1ms --json report.json {flags}"), &[]).json();
+        let flags = format!("--backends std --time-limit 1ms --json report.json {flags}");
+        let report = Finished::skip_all(&Vec::from_iter(flags.split(' '))).json();
 
         let rows = report["scenarios"].as_array().unwrap();
         assert_eq!(rows.iter().any(|row| row["scenario"] == "broker"), is_included, "{flags}");

@@ -195,7 +195,7 @@ fn the_windows_of_one_soak_do_not_replace_the_default() {
         let recommendation = &Finished::render(&run, "").json()["recommendation"];
 
         assert_eq!(recommendation["backend"], "std,dirty=16m");
-        assert!(recommendation["evidence"].to_string().contains("Add --rounds 6"), "{recommendation}");
+        assert!(recommendation["evidence"].to_string().contains("--rounds 6"), "{recommendation}");
     }
 }
 

@@ -50,8 +50,11 @@ fn the_stream_has_the_rate_of_the_flag_the_baseline_or_the_disk() {
 
 #[test]
 fn scenarios_beyond_the_time_limit_are_skipped() {
-    let rows = rows("--time-limit 1ms --tiny --json report.json");
-    assert_eq!(rows.len(), 8);
+    let report =
+        Finished::skip_all(&["--backends=std", "--time-limit=1ms", "--tiny", "--json=report.json"]).json();
+
+    let rows = report["scenarios"].as_array().unwrap();
+    assert_eq!(rows.len(), 9);
     assert!(rows.iter().all(|row| row["skipped"].to_string().contains("raise --time-limit")), "{rows:?}");
 }
 
@@ -63,9 +66,8 @@ fn a_row_gets_more_rounds_exactly_while_it_is_undecided() {
     assert!(rounds == 64 || run["decisions"]["durable-1"]["result"] != "undecided");
 
     for entrant in run["scenarios"][0]["measured"]["entrants"].as_array_mut().unwrap() {
-        let expected = if entrant["reference"].is_null() { 12 } else { rounds };
         let slices = entrant["slices"].as_array_mut().unwrap();
-        assert_eq!(slices.len() as u64, expected);
+        assert_eq!(slices.len() as u64, rounds);
         slices.truncate(12);
     }
 

@@ -13,5 +13,7 @@ mod program;
 mod reads;
 mod sample;
 mod scratch;
+mod screen;
 mod skip;
+mod true_figures;
 mod workloads;

@@ -122,7 +122,7 @@ fn a_signal_removes_scratch_files_and_writes_the_report() {
     let rest: Vec<String> = printed.filter(|line| !line.is_empty()).collect();
     assert_eq!(child.wait().unwrap().code(), Some(130));
     assert!(rest[0].starts_with("encode-100x100b") && rest[0].contains("stopped"), "{rest:?}");
-    assert!(rest[1].starts_with("The run was interrupted"), "no other scenario started: {rest:?}");
+    assert!(rest[2].starts_with("The run was interrupted"), "no other scenario started: {rest:?}");
     let names: Vec<_> =
         std::fs::read_dir(dir.path()).unwrap().map(|entry| entry.unwrap().file_name()).collect();
     assert_eq!(names, ["out.json"]);
@@ -257,10 +257,19 @@ impl Finished {
         Finished::run_in(tempfile::tempdir().unwrap(), &arguments)
     }
 
+    /// Runs with flags that leave no scenario to measure.
+    pub(crate) fn skip_all(arguments: &[&str]) -> Finished {
+        Finished::exit_with(1, tempfile::tempdir().unwrap(), arguments)
+    }
+
     fn run_in(dir: tempfile::TempDir, arguments: &[&str]) -> Finished {
+        Finished::exit_with(0, dir, arguments)
+    }
+
+    fn exit_with(code: i32, dir: tempfile::TempDir, arguments: &[&str]) -> Finished {
         let output = bench(arguments, dir.path());
         let printed = text(&output.stdout);
-        assert!(output.status.success(), "{printed}{}", text(&output.stderr));
+        assert_eq!(output.status.code(), Some(code), "{printed}{}", text(&output.stderr));
         Finished { dir, printed }
     }
 
@@ -594,7 +603,7 @@ fn the_csv_lists_unavailable_backends() {
     let mut run = recorded(&[("std", 1.0)]);
     run["unavailable"] = json!(["uring: it is disabled"]);
     let csv = Finished::render(&run, "").file("report.csv");
-    assert_eq!(csv.lines().last(), Some(",,uring,,,,,,,unavailable: it is disabled,,"));
+    assert_eq!(csv.lines().last(), Some(",,uring,,,,,,,unavailable: it is disabled,,,"));
 }
 
 #[test]

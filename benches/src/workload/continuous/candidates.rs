@@ -50,6 +50,10 @@ impl Load {
 
     /// Returns the backends on whose files the bare loop is tried.
     fn interfaces(&self) -> Result<Vec<&'static str>, BenchError> {
+        if self.has_journal_reference {
+            return Ok(vec!["std"]);
+        }
+
         let job = &self.lanes[0].job;
         let mut specs = vec!["default"];
         if job.suits_maps()? {

@@ -50,10 +50,10 @@ pub(super) fn catch_up(run: &Writer<'_>, batches: usize) -> Result<Written, Benc
     Ok(Written { batches: vec![(0, 0..batches)], elapsed: last, read_ns: None })
 }
 
-/// Follows the producer `run`. Returns the p99 in microseconds of the time from a batch's due time to its delivery.
+/// Follows the producer `run`. Returns the times from a batch's due time to its delivery.
 ///
 /// A batch that is still missing at the end, or that retention has deleted, counts with the time that it has waited.
-pub(super) fn tail(run: &Writer<'_>, schedule: Schedule) -> Result<f64, BenchError> {
+pub(super) fn tail(run: &Writer<'_>, schedule: Schedule) -> Result<Tally, BenchError> {
     let (mut tally, mut next, ramp) = (Tally::new(), 0, schedule.after(schedule.ramp_steps));
     let due = |number| run.due(number).filter(|due| *due < run.duration);
     let first = run.earlier[0].1.end as u64;
@@ -70,7 +70,7 @@ pub(super) fn tail(run: &Writer<'_>, schedule: Schedule) -> Result<f64, BenchErr
         }
         !is_over && due(next).is_some()
     })?;
-    Ok(tally.percentile_us(99.0))
+    Ok(tally)
 }
 
 /// Removes the clean pages of a partition's files from the page cache.

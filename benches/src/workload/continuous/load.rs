@@ -43,6 +43,8 @@ pub(crate) enum Subject {
     Store,
     /// Plain segment files, which take encoded batches.
     Bare,
+    /// Plain segment files behind a plain journal.
+    BareJournaled,
 }
 
 /// The consumer of a topic with one producer and one partition.
@@ -102,6 +104,8 @@ pub(crate) struct Load {
     sized_for: f64,
     /// Whether a candidate keeps its topics between slices.
     pub(super) stays_open: bool,
+    /// Whether the bare loop has a journal and all partitions, and each slice starts with new files.
+    pub(super) has_journal_reference: bool,
     /// The shortest time between two rolls of topics that stay open.
     roll_interval: Duration,
     /// The expected bytes per second of writers without a fixed rate.
@@ -115,6 +119,7 @@ impl Load {
             lanes: vec![measured],
             sized_for: 1.0,
             stays_open: false,
+            has_journal_reference: false,
             roll_interval: Duration::ZERO,
             unpaced_rate: UNPACED_RATE,
         }
@@ -126,8 +131,18 @@ impl Load {
         self
     }
 
+    /// Compares durable appends with a loop that also writes them twice and syncs every partition.
+    pub(crate) fn against_a_journal(self) -> Load {
+        assert!(self.lanes.len() == 1 && self.lanes[0].job.is_durable(), "the loop has one durable topic");
+        Load { has_journal_reference: true, ..self }
+    }
+
     /// Returns the same writes for the bare loop, which does not compact.
     pub(super) fn bare(&self) -> Load {
+        if self.has_journal_reference {
+            return Load { subject: Subject::BareJournaled, ..self.clone() };
+        }
+
         let mut load = Load { subject: Subject::Bare, ..self.clone() };
         for lane in &mut load.lanes {
             lane.compacted = false;
@@ -155,7 +170,9 @@ impl Load {
         let needs_new_files = |lane: &Lane| lane.job.has_reads() || lane.reader == Some(Reader::CatchingUp);
         // Unsynced data would be written during the slice of another candidate.
         let leaves_writeback = self.lanes[0].job.workload.sync == SyncPolicy::Never;
-        if bench.soak().is_some() || leaves_writeback || self.lanes.iter().any(needs_new_files) {
+        // Likewise, a store that stays open would finish its checkpoints between its slices.
+        let is_one_stretch = bench.soak().is_some() || self.has_journal_reference;
+        if is_one_stretch || leaves_writeback || self.lanes.iter().any(needs_new_files) {
             return self.clone();
         }
 
@@ -191,7 +208,15 @@ impl Load {
             )
         });
         let subject = if self.subject == Subject::Store { "Store" } else { "Log" };
-        format!("{subject} with rolls and retention: {}", lanes.collect::<Vec<_>>().join("; next to "))
+        let mut text =
+            format!("{subject} with rolls and retention: {}", Vec::from_iter(lanes).join("; next to "));
+
+        if self.subject == Subject::Store && self.lanes[0].job.replay.is_some() {
+            let codec = self.lanes[0].job.codec().name();
+            text +=
+                &format!("; only the values and keys are replayed, in new batches with the codec {codec}");
+        }
+        text
     }
 
     pub(crate) fn describe(&self, bench: &Bench) -> String {

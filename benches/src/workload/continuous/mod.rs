@@ -4,6 +4,7 @@ mod bare;
 mod candidates;
 mod consumer;
 mod eviction;
+mod journaled;
 mod load;
 mod logs;
 mod monitor;

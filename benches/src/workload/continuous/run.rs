@@ -11,7 +11,7 @@ use parking_lot::Mutex;
 
 use super::load::{Load, Reader, Topic};
 use super::session::Session;
-use super::timeline::{Period, Schedule, Timeline};
+use super::timeline::{Period, Schedule, Tally, Timeline};
 use super::writer::{GRACE, Writer, Written};
 use super::{consumer, eviction, monitor, settle};
 use crate::bench::Bench;
@@ -47,6 +47,8 @@ struct Recording {
     series: Series,
     timelines: Vec<Timeline>,
     written: Vec<Vec<Written>>,
+    /// The delays of the tailing consumer, if there is one.
+    delays: Option<Tally>,
     usage: Usage,
     device: DeviceWork,
 }
@@ -110,7 +112,11 @@ impl Continuous {
 
     fn open(&self, schedule: Schedule) -> Result<Session, BenchError> {
         if !self.load.stays_open {
-            return Session::open(&self.load, &self.backend, &self.dir, schedule);
+            let mut session = Session::open(&self.load, &self.backend, &self.dir, schedule)?;
+            if self.load.has_journal_reference {
+                session.use_each_partition()?;
+            }
+            return Ok(session);
         }
 
         let mut session = Session::open(&self.load, &self.backend, &self.dir, Schedule::slice(self.slice))?;
@@ -130,8 +136,10 @@ impl Continuous {
         let bytes =
             recording.timelines.iter().flat_map(|timeline| &timeline.steps).map(|step| step.bytes).sum();
         self.recorder.record_device(bytes, recording.device);
-        if layout[0].lane.job.is_durable() {
-            self.recorder.record_appends(recording.timelines[0].measured.latency_ns.clone());
+        self.recorder.record_appends(recording.timelines[0].measured.latency_ns.clone());
+        if let Some(delays) = recording.delays.take() {
+            recording.series.delivery_p99_us = Some(delays.percentile_us(99.0));
+            self.recorder.record_delays(Some(delays.latency_ns));
         }
 
         let writers = &mut recording.written[0];
@@ -195,7 +203,7 @@ impl Continuous {
         let no_thread = |error| BenchError::io("start a thread for", &self.dir)(error);
         let device = DeviceMeter::start(&self.dir);
         let meter = Meter::start();
-        let (series, written) = thread::scope(|scope| {
+        let (series, written, delays) = thread::scope(|scope| {
             let (rolled, rolls) = mpsc::sync_channel(1);
             let maintain = move || rolls.iter().try_for_each(|()| topics.maintain()).inspect_err(fail);
             let maintenance = thread::Builder::new().spawn_scoped(scope, maintain).map_err(no_thread)?;
@@ -209,13 +217,13 @@ impl Continuous {
             let tailed = layout.iter().position(|topic| topic.lane.reader == Some(Reader::Tailing));
             let tailing = tailed.map(|lane| thread::Builder::new().spawn_scoped(scope, move || tail(lane)));
             let tailing = tailing.transpose().map_err(no_thread).inspect_err(fail);
-            let mut series =
+            let series =
                 monitor::observe(layout, schedule, *start.get_or_init(Instant::now), &rolled, &stopped);
             drop(rolled);
             let written = writers?.into_iter().map(|lane| lane.into_iter().map(join).collect());
             let written = written.collect::<Result<Vec<Vec<_>>, BenchError>>()?;
-            series.delivery_p99_us = tailing?.map(join).transpose()?;
-            join(maintenance).map(|()| (series, written))
+            let delays = tailing?.map(join).transpose()?;
+            join(maintenance).map(|()| (series, written, delays))
         })?;
         let usage = meter.stop();
         let device = device.stop();
@@ -223,6 +231,7 @@ impl Continuous {
             series,
             timelines: timelines.into_iter().map(Mutex::into_inner).collect(),
             written,
+            delays,
             usage,
             device,
         })
@@ -309,6 +318,7 @@ impl Work for Continuous {
 mod tests {
     use std::path::Path;
 
+    use kseg_format::{Batch, Codec};
     use kseg_io_backends::{Call, Moment, Watched, open};
 
     use super::*;
@@ -368,6 +378,45 @@ mod tests {
             // This compares the retained records with the appends.
             session.close(&*backend).unwrap();
         }
+    }
+
+    #[test]
+    fn the_bare_journal_keeps_every_batch_across_rolls_and_retention() {
+        let dir = tempfile::tempdir().unwrap();
+        let backend = open("std").unwrap();
+        let load = paced(Subject::Store, 128 << 10, "always").against_a_journal().bare();
+        let schedule = Schedule::slice(Duration::from_millis(350));
+        let mut session = Session::open(&load, &backend, dir.path(), schedule).unwrap();
+
+        write(&mut session, schedule);
+        session.topics.maintain().unwrap();
+
+        assert!(!first_segment(&session).exists());
+        session.close(&*backend).unwrap();
+    }
+
+    #[test]
+    fn a_store_replays_the_keys_and_the_codec_of_a_partition() {
+        let dir = tempfile::tempdir().unwrap();
+        let source = kseg_store::Store::open(dir.path().join("source")).unwrap();
+        let topic = source.topic_with("t", kseg_store::TopicConfig::new().codec(Codec::Zstd)).unwrap();
+        topic.append(kseg_store::Record::new(&[b'v'; 5000]).key("the key")).unwrap().wait().unwrap();
+        source.close().unwrap();
+        let mut job = Job::new(Workload { rate: Some(10.0), ..Workload::default() });
+        job.replay = Some(crate::workload::replay::load(&dir.path().join("source/t-0")).unwrap());
+        let load = Load::new(Subject::Store, Lane::of(job));
+        let schedule = Schedule::slice(Duration::from_millis(1));
+        let mut session = Session::open(&load, &open("std").unwrap(), dir.path(), schedule).unwrap();
+
+        write(&mut session, schedule);
+
+        let bytes = std::fs::read(first_segment(&session)).unwrap();
+        let batch = Batch::parse(&bytes).unwrap();
+        assert_eq!(batch.header().codec().unwrap(), Codec::Zstd);
+        let mut scratch = Vec::new();
+        let record = batch.records(&mut scratch, 1 << 20).unwrap().next().unwrap().unwrap();
+        assert_eq!(record.key(), Some(&b"the key"[..]));
+        assert!(load.summary().contains("only the values and keys are replayed"));
     }
 
     #[test]

@@ -8,6 +8,7 @@ use std::time::{Duration, Instant};
 use kseg_io_backends::Backend;
 
 use super::bare::BareTopics;
+use super::journaled::JournaledTopic;
 use super::load::{Load, Subject, Topic};
 use super::logs::Logs;
 use super::store::StoreTopics;
@@ -47,13 +48,14 @@ impl Session {
     ) -> Result<Session, BenchError> {
         let dir = ScratchDir::new(backend, parent)?;
         let layout = load.layout(dir.path(), schedule)?;
+        let duration = schedule.after(schedule.steps);
         let topics: Box<dyn Topics> = match load.subject {
             Subject::Log => Box::new(Logs::open(backend, &layout)?),
             Subject::Store => Box::new(StoreTopics::open(backend, dir.path(), &layout)?),
             Subject::Bare => Box::new(BareTopics::open(backend, &layout)?),
+            Subject::BareJournaled => Box::new(JournaledTopic::open(dir.path(), &layout[0], duration)?),
         };
 
-        let duration = schedule.after(schedule.steps);
         let prefilled = |topic: &Topic| {
             (0..topic.lane.job.workload.producers)
                 .map(|producer| topic.prefilled(producer, duration))
@@ -78,6 +80,18 @@ impl Session {
             range.end += batches;
         }
         self.topics.sync(0, *partition)
+    }
+
+    /// Appends a batch to each measured partition and syncs it, which keeps one-time costs out of the measurement.
+    pub(super) fn use_each_partition(&mut self) -> Result<(), BenchError> {
+        let mut batches = Vec::new();
+        for (partition, range) in self.appended[0].iter_mut().flatten() {
+            batches.push((*partition, range.end));
+            range.end += 1;
+        }
+
+        self.topics.commit(0, &batches)?;
+        self.topics.sync_all(0, self.layout[0].dirs.len())
     }
 
     /// Estimates the bytes that retention has left.

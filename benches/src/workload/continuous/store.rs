@@ -10,7 +10,7 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use futures::future::LocalBoxFuture;
 use kseg_format::Batch;
 use kseg_io_backends::Backend;
-use kseg_store::{Durability, Partition, Record, Store, TopicConfig};
+use kseg_store::{Ack, Durability, Partition, Record, Store, TopicConfig};
 
 use self::lookups::Lookups;
 use super::load::{KEYS, Topic};
@@ -30,6 +30,8 @@ pub(super) struct StoreTopics {
 struct StoreLane {
     partitions: Vec<Partition>,
     values: Vec<Vec<Vec<u8>>>,
+    /// The key of each value.
+    keys: Vec<Vec<Option<Vec<u8>>>>,
     /// The number of records appended, if the topic is compacted. A record's key is its offset modulo [`KEYS`].
     keyed: Option<AtomicU64>,
     lookups: Option<Lookups>,
@@ -37,13 +39,53 @@ struct StoreLane {
 
 /// Returns the record values of each batch of `source`. A null value becomes an empty one.
 pub(super) fn values(source: &Source) -> Result<Vec<Vec<Vec<u8>>>, BenchError> {
+    map_records(source, |_, value| value.unwrap_or_default().to_vec())
+}
+
+/// Calls `convert` with the key and the value of each record in each batch of `source`.
+fn map_records<T>(
+    source: &Source,
+    convert: impl Fn(Option<&[u8]>, Option<&[u8]>) -> T,
+) -> Result<Vec<Vec<T>>, BenchError> {
     let mut scratch = Vec::new();
     let of_batch = |index| {
         let checked = Batch::parse(source.get(index))?.verify()?;
         let records = checked.records(&mut scratch, MAX_RECORDS_BYTES)?;
-        records.map(|record| Ok(record?.value().unwrap_or_default().to_vec())).collect()
+        records.map(|record| Ok(record.map(|record| convert(record.key(), record.value()))?)).collect()
     };
     (0..source.len()).map(of_batch).collect()
+}
+
+impl StoreLane {
+    /// Queues the records of `batches`, and returns the last acknowledgement.
+    ///
+    /// A failed write also fails all later records of its partition, so that one covers the others.
+    fn queue(&self, partition: usize, batches: Range<usize>) -> Result<Option<Ack>, BenchError> {
+        let mut last = None;
+        for index in batches.map(|index| index % self.values.len()) {
+            for (value, own_key) in self.values[index].iter().zip(&self.keys[index]) {
+                // Relaxed: a compacted topic has one writer.
+                let number = self.keyed.as_ref().map(|count| count.fetch_add(1, Ordering::Relaxed) % KEYS);
+                let number = number.map(u64::to_be_bytes);
+
+                let record = match (&number, own_key) {
+                    (Some(number), _) => Record::new(value).key(number),
+                    (None, Some(key)) => Record::new(value).key(key),
+                    (None, None) => Record::new(value),
+                };
+                last = Some(self.partitions[partition].append(record)?);
+            }
+        }
+        Ok(last)
+    }
+
+    fn wait(&self, partition: usize, ack: Ack) -> Result<(), BenchError> {
+        let offset = ack.wait()?;
+        if let Some(lookups) = &self.lookups {
+            lookups.acknowledge(partition, offset);
+        }
+        Ok(())
+    }
 }
 
 impl StoreTopics {
@@ -59,7 +101,7 @@ impl StoreTopics {
             let config = TopicConfig::new()
                 .partitions(workload.partitions as u32)
                 .segment_bytes(topic.segment_bytes)
-                .codec(workload.codec)
+                .codec(topic.lane.job.codec())
                 .set("max.message.bytes", 2 * topic.source.largest().max(1 << 20))
                 // With the default delay, a short run would end before it deletes a file.
                 .set("file.delete.delay.ms", 0)
@@ -79,6 +121,7 @@ impl StoreTopics {
                 partitions: store.topic_with(&topic.name, config)?.partitions(),
                 lookups: topic.lane.job.has_reads().then(|| Lookups::new(workload, values.concat())),
                 values,
+                keys: map_records(&topic.source, |key, _| key.map(<[u8]>::to_vec))?,
                 keyed: compacted.then(AtomicU64::default),
             });
         }
@@ -97,30 +140,28 @@ impl Topics for StoreTopics {
         batches: Range<usize>,
         durable: bool,
     ) -> Result<(), BenchError> {
-        let StoreLane { partitions, values, keyed, lookups } = &self.lanes[lane];
-        let mut last = None;
-        for value in batches.flat_map(|index| &values[index % values.len()]) {
-            // Relaxed: a compacted topic has one writer.
-            let key =
-                keyed.as_ref().map(|count| (count.fetch_add(1, Ordering::Relaxed) % KEYS).to_be_bytes());
-            let record = Record::new(value);
-            last = Some(partitions[partition].append(match &key {
-                Some(key) => record.key(key),
-                None => record,
-            })?);
+        let lane = &self.lanes[lane];
+        match lane.queue(partition, batches)? {
+            Some(ack) if durable || lane.lookups.is_some() => lane.wait(partition, ack),
+            _ => Ok(()),
         }
-        // A failed write also fails all later records, so the last acknowledgement covers the others.
-        if let Some(ack) = last.filter(|_| durable || lookups.is_some()) {
-            let offset = ack.wait()?;
-            if let Some(lookups) = lookups {
-                lookups.acknowledge(partition, offset);
-            }
+    }
+
+    fn commit(&self, lane: usize, batches: &[(usize, usize)]) -> Result<(), BenchError> {
+        let lane = &self.lanes[lane];
+        let mut acks = Vec::new();
+        for &(partition, index) in batches {
+            acks.extend(lane.queue(partition, index..index + 1)?.map(|ack| (partition, ack)));
         }
-        Ok(())
+        acks.into_iter().try_for_each(|(partition, ack)| lane.wait(partition, ack))
     }
 
     fn sync(&self, lane: usize, partition: usize) -> Result<(), BenchError> {
         Ok(self.lanes[lane].partitions[partition].flush_to_segments()?)
+    }
+
+    fn sync_all(&self, _: usize, _: usize) -> Result<(), BenchError> {
+        Ok(self.store.flush_to_segments()?)
     }
 
     fn syncs_at_intervals(&self) -> bool {

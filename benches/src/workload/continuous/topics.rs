@@ -1,5 +1,6 @@
 //! The interface through which continuous writers use a set of logs or a store.
 
+use std::collections::BTreeSet;
 use std::ops::Range;
 
 use futures::future::LocalBoxFuture;
@@ -36,8 +37,23 @@ pub(super) trait Topics: Sync {
         durable: bool,
     ) -> Result<(), BenchError>;
 
+    /// Appends batches, each given by its partition and its index in the source, and waits until all are durable.
+    fn commit(&self, lane: usize, batches: &[(usize, usize)]) -> Result<(), BenchError> {
+        for &(partition, index) in batches {
+            self.append(lane, partition, index..index + 1, false)?;
+        }
+
+        let partitions = BTreeSet::from_iter(batches.iter().map(|&(partition, _)| partition));
+        partitions.into_iter().try_for_each(|partition| self.sync(lane, partition))
+    }
+
     /// Makes all appends to a partition durable.
     fn sync(&self, lane: usize, partition: usize) -> Result<(), BenchError>;
+
+    /// Syncs the `partitions` of a lane.
+    fn sync_all(&self, lane: usize, partitions: usize) -> Result<(), BenchError> {
+        (0..partitions).try_for_each(|partition| self.sync(lane, partition))
+    }
 
     /// Returns whether the subject performs the syncs of an interval policy itself.
     fn syncs_at_intervals(&self) -> bool;

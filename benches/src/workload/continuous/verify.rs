@@ -33,7 +33,7 @@ pub(super) fn topic(
 ) -> Result<u64, BenchError> {
     let source = &topic.source;
     let items: Vec<Vec<Item>> = match subject {
-        Subject::Log | Subject::Bare => {
+        Subject::Log | Subject::Bare | Subject::BareJournaled => {
             let item = |batch: &[u8]| Item { offsets: offset_count(batch), crc: stored_crc(batch) };
             (0..source.len()).map(|index| vec![item(source.get(index))]).collect()
         }

@@ -52,15 +52,27 @@ impl Writer<'_> {
         let mut batches = self.earlier.clone();
         let (mut done, mut synced, mut last_sync) = (0, 0, Duration::ZERO);
         let mut reads = Reads::of(self.topic, self.producer);
+        let mut queued = Vec::new();
         while let Some(begin) = self.wait_for(done) {
             let durable = sync == SyncPolicy::EveryAppend;
             // One sync serves all batches that have queued.
             let count = if durable { self.overdue(done, self.start.elapsed()).max(1) } else { 1 };
             let turn = (done % batches.len() as u64) as usize;
-            let (partition, range) = &mut batches[turn];
-            let indexes = range.end..range.end + count as usize;
-            range.end = indexes.end;
-            self.topics.append(self.lane, *partition, indexes.clone(), durable)?;
+            queued.clear();
+            for number in done..done + count {
+                let own = (number % batches.len() as u64) as usize;
+                let (partition, range) = &mut batches[own];
+                queued.push((*partition, range.end));
+                range.end += 1;
+            }
+
+            if count > 1 && batches.len() > 1 {
+                self.topics.commit(self.lane, &queued)?;
+            } else {
+                let (partition, first) = queued[0];
+                self.topics.append(self.lane, partition, first..first + queued.len(), durable)?;
+            }
+
             let sync_is_due = match sync {
                 SyncPolicy::EveryBatches(batches) => done + count - synced >= batches.get().into(),
                 SyncPolicy::Interval(interval) if !self.topics.syncs_at_intervals() => {
@@ -75,7 +87,7 @@ impl Writer<'_> {
             }
             let now = self.start.elapsed();
             let mut timeline = self.timeline.lock();
-            for (number, index) in (done..).zip(indexes) {
+            for (number, &(_, index)) in (done..).zip(&queued) {
                 let latency = now.saturating_sub(self.due(number).unwrap_or(begin));
                 timeline.record(now, latency, source.get(index).len() as u64);
             }

@@ -1,0 +1,48 @@
+//! The ways in which a run differs from what was requested.
+
+use crate::program::model::{Candidate, Run, Scenario};
+use crate::program::units::Unit;
+
+/// The share of a slice for which the median append must wait before its backend counts as overloaded.
+const OVERLOAD_SHARE: f64 = 0.2;
+
+/// Returns one sentence for each kind of difference.
+pub(crate) fn of(run: &Run) -> Vec<String> {
+    let mut sentences = Vec::new();
+
+    let skipped = run.scenarios.iter().filter(|scenario| scenario.skipped.is_some());
+    let skipped = Vec::from_iter(skipped.map(Scenario::title));
+    if !skipped.is_empty() {
+        sentences.push(format!("Skipped: {}.", skipped.join(", ")));
+    }
+
+    let rows = || run.measured().filter(|scenario| scenario.sweep.is_none());
+    for name in run.selected_backends() {
+        let lacks_it = |scenario: &&Scenario| {
+            scenario.category() != crate::Category::Other && scenario.backends().all(|one| one.name != name)
+        };
+        let titles = Vec::from_iter(rows().filter(lacks_it).map(Scenario::title));
+        if !titles.is_empty() {
+            sentences.push(format!("{} cannot run in: {}.", run.short(name), titles.join(", ")));
+        }
+    }
+
+    for scenario in rows().filter(|scenario| scenario.unit == Unit::Arrivals) {
+        let slice = scenario.plan.as_ref().unwrap_or(&run.plan).slice;
+        let overloaded = scenario.candidates().iter().filter(|one| is_overloaded(one, slice));
+        let names = Vec::from_iter(overloaded.map(|one| &*one.column));
+        if !names.is_empty() {
+            sentences.push(format!(
+                "{}: {} did not keep up with the rate, so a longer run has a higher latency.",
+                scenario.title(),
+                names.join(", ")
+            ));
+        }
+    }
+    sentences
+}
+
+fn is_overloaded(candidate: &Candidate, slice_seconds: f64) -> bool {
+    let median = candidate.percentiles().iter().find(|(percentile, _)| *percentile == 50.0);
+    median.is_some_and(|&(_, us)| us / 1e6 > OVERLOAD_SHARE * slice_seconds)
+}
