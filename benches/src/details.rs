@@ -56,6 +56,8 @@ pub struct Details {
     pub delivery_percentiles_us: Vec<(f64, f64)>,
     /// The bytes that were read from a device per byte that the consumers received.
     pub device_reads_per_byte: Option<Summary>,
+    /// The size of the offset index per GiB of the log, in a scenario that compares indexes.
+    pub index_bytes_per_gib: Option<f64>,
     /// The measurements that the figures summarise.
     #[serde(skip)]
     samples: Recorder,
@@ -64,10 +66,11 @@ pub struct Details {
 impl Details {
     /// Adds later rounds of the same candidate.
     pub(crate) fn extend(&mut self, later: Details) {
-        let Details { mut series, mut samples, interfaces, interface_trials, .. } = std::mem::take(self);
+        let Details { mut series, mut samples, interfaces, interface_trials, index_bytes_per_gib, .. } =
+            std::mem::take(self);
         series.extend(later.series);
         samples.extend(later.samples);
-        *self = Details { series, interfaces, interface_trials, ..samples.finish() };
+        *self = Details { series, interfaces, interface_trials, index_bytes_per_gib, ..samples.finish() };
     }
 }
 
@@ -256,6 +259,7 @@ impl Recorder {
             delivered_records: self.delivery.records,
             delivery_percentiles_us: self.delivery.delay_ns.iter().flat_map(percentiles).collect(),
             device_reads_per_byte: Summary::of(&self.delivery_device_reads),
+            index_bytes_per_gib: None,
             samples: self,
         }
     }

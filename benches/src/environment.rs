@@ -117,8 +117,7 @@ impl Environment {
 
     /// Returns whether a sync stores nothing: the file system is in memory, or syncs return too fast to reach a device.
     pub fn sync_is_noop(&self) -> bool {
-        matches!(self.mount.kind.as_str(), "tmpfs" | "ramfs")
-            || self.sync_us.is_some_and(|sync| sync.median < 5.0)
+        self.mount.is_in_memory() || self.sync_us.is_some_and(|sync| sync.median < 5.0)
     }
 }
 
@@ -172,6 +171,10 @@ impl fmt::Display for Environment {
 }
 
 impl Mount {
+    pub(crate) fn is_in_memory(&self) -> bool {
+        matches!(self.kind.as_str(), "tmpfs" | "ramfs")
+    }
+
     /// Describes the file system of `dir`, which must be absolute.
     pub(crate) fn of(dir: &Path) -> Result<Mount, BenchError> {
         let failed = BenchError::io("query the file system of", dir);

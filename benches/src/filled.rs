@@ -19,7 +19,7 @@ use crate::supply::Supply;
 const BATCH_BYTES: usize = 16 << 10;
 const VALUE_LEN: usize = 1 << 10;
 
-/// A log with one sealed segment of 16 KiB batches and an empty active segment.
+/// A log with one sealed segment of equal batches, 16 KiB by default, and an empty active segment.
 ///
 /// The segment is synced and cached, so reads cause no device I/O. The files are removed on drop.
 #[derive(Debug)]
@@ -42,12 +42,24 @@ impl Filled {
         dir: &Path,
         bytes: u64,
     ) -> Result<Filled, BenchError> {
-        let mut supply = Supply::new(BATCH_BYTES, VALUE_LEN)?;
+        let supply = Supply::new(BATCH_BYTES, VALUE_LEN)?;
+        Filled::with_batches(backend, medium, dir, bytes, supply, LogConfig::default())
+    }
+
+    /// Like [`new`](Self::new), with other batches and settings. `bytes` must fit in one segment.
+    pub(crate) fn with_batches(
+        backend: Arc<dyn Backend>,
+        medium: Medium,
+        dir: &Path,
+        bytes: u64,
+        mut supply: Supply,
+        config: LogConfig,
+    ) -> Result<Filled, BenchError> {
         let (batch_len, records) = (supply.batch_len() as u64, supply.records() as u64);
         let batches = bytes / batch_len;
         let scratch = ScratchDir::new(&backend, dir)?;
         let dir = scratch.join("filled-0");
-        let log = open(&backend, &dir, LogConfig::default())?;
+        let log = open(&backend, &dir, config)?;
         for _ in 0..batches {
             log.append_as_leader(supply.one(), LeaderEpoch::new(0), Origin::Client)?;
         }
@@ -157,7 +169,8 @@ pub(crate) fn is_direct(backend: &Arc<dyn Backend>, dir: &Path) -> Result<bool, 
     Ok(!backend.open(&scratch.join("probe"), OpenHow::Create)?.align().is_none())
 }
 
-fn evict(path: &Path) -> Result<(), BenchError> {
+/// Evicts a synced file from the page cache.
+pub(crate) fn evict(path: &Path) -> Result<(), BenchError> {
     let file = fs::File::open(path).map_err(BenchError::io("open", path))?;
     let dropped = rustix::fs::fadvise(&file, 0, None, rustix::fs::Advice::DontNeed);
     dropped.map_err(|error| BenchError::io("evict the cached pages of", path)(error.into()))

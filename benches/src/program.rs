@@ -6,10 +6,12 @@
 mod activity;
 mod args;
 mod baseline;
+mod capacity;
 mod caveats;
 mod charts;
 mod consumers;
 mod csv_report;
+mod design;
 mod field;
 mod html;
 mod interfaces;

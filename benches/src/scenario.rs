@@ -39,6 +39,8 @@ pub struct Scenario {
     pub(crate) can_soak: bool,
     /// Whether it has a stream that follows the stream rate of the runner.
     pub(crate) has_scaled_stream: bool,
+    /// The fewest syncs for which a slice has time, if that differs from its category's.
+    pub(crate) syncs_per_slice: Option<u32>,
     /// The factor by which its slices are longer than those of the plan.
     stretch: u32,
     make: Make,
@@ -99,6 +101,7 @@ impl Scenario {
             disk_bytes: Box::new(|_, _| 0),
             can_soak: false,
             has_scaled_stream: false,
+            syncs_per_slice: None,
             stretch: 1,
             make: Box::new(make),
         }
@@ -172,7 +175,7 @@ impl Scenario {
             Category::Durable | Category::Latency | Category::Sustained => SYNCS_PER_SLICE,
             _ => 0,
         };
-        let time = (bench.sync_time * syncs).min(MAX_STRETCHED_SLICE);
+        let time = (bench.sync_time * self.syncs_per_slice.unwrap_or(syncs)).min(MAX_STRETCHED_SLICE);
         // Coarse steps give most runs on one disk the same slices.
         Duration::from_millis(time.as_millis() as u64 / 50 * 50)
     }

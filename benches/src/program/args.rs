@@ -7,6 +7,7 @@ use crate::{Plan, SyncPolicy, Workload};
 use clap::Parser;
 use kseg_format::Codec;
 
+use crate::bench::check_rate;
 use crate::program::Result;
 use crate::program::stream_rate::{MIB, RANGE};
 
@@ -14,6 +15,9 @@ const DEFAULT: Plan = Plan { rounds: 12, slice: Duration::from_millis(50) };
 const QUICK: Plan = Plan { rounds: 6, slice: Duration::from_millis(15) };
 const FULL: Plan = Plan { rounds: 15, slice: Duration::from_millis(200) };
 const TINY: Plan = Plan { rounds: 2, slice: Duration::from_millis(2) };
+/// The plans of `--design` and of `--rates`: by default, with `--quick` and with `--full`.
+const DESIGN: [Plan; 3] = [plan(12, 400), plan(6, 200), plan(24, 1000)];
+const RATES: [Plan; 3] = [plan(3, 1000), plan(1, 1000), plan(5, 3000)];
 const DEFAULT_TIME: Duration = Duration::from_secs(180);
 const QUICK_TIME: Duration = Duration::from_secs(60);
 const MAX_ROUNDS: usize = 1_000_000;
@@ -29,6 +33,8 @@ const EXAMPLES: &str = "Examples:
   kseg-bench --partitions 200 --consumers 3
   kseg-bench --replay /var/lib/kafka/orders-0
   kseg-bench --soak 60s
+  kseg-bench --design
+  kseg-bench --rates 500,1000,2000,4000
   kseg-bench --baseline target/report.json
 
 Exit status: 0 on success, 1 if a scenario failed, 2 for bad flags or a failed setup, 128 + N after signal N.";
@@ -56,6 +62,15 @@ pub(crate) struct Args {
     /// those that have a fixed one
     #[arg(long, value_name = "COUNT")]
     pub(crate) rate: Option<f64>,
+    /// Comma-separated batches per second. Draws latency against load, and finds the highest rate that each backend
+    /// sustains. A custom workload then defaults to --sync always. Without one, a durable writer appends to a store
+    #[arg(long, value_name = "COUNTS", value_delimiter = ',', value_parser = whole_rate)]
+    #[arg(allow_negative_numbers = true, conflicts_with_all = ["rate", "scenarios", "soak", "render"])]
+    pub(crate) rates: Vec<usize>,
+    /// Show why Kafka's design is fast on this machine, in about a minute: sequential writes, the page cache, sendfile and
+    /// a sparse index, each next to its alternative
+    #[arg(long, conflicts_with_all = ["backends", "scenarios", "rate", "rates", "store", "soak", "render", "CustomWorkload"])]
+    pub(crate) design: bool,
     /// MiB per second of the stream in `mixed`, such as 50, 50m or 1g; `catch-up` has half of it [default: that of the
     /// baseline, or about 40 % of what a store writes to this disk]
     #[arg(long, value_name = "MIB", value_parser = mib_per_second, conflicts_with = "render")]
@@ -107,7 +122,7 @@ pub(crate) struct Args {
     #[arg(long, help_heading = "Reports")]
     pub(crate) check: bool,
     /// Rebuild the reports from a saved run without measuring, and add figures.md, throughput.svg and, if the run has
-    /// time series, latency.svg
+    /// their data, latency.svg, design.svg and load.svg
     #[arg(long, value_name = "FILE", help_heading = "Reports")]
     #[arg(conflicts_with_all = ["backends", "scenarios", "dir", "rate", "quick", "full", "tiny", "seconds", "rounds"])]
     pub(crate) render: Option<PathBuf>,
@@ -159,8 +174,13 @@ struct CustomWorkload {
 
 impl Args {
     pub(crate) fn plan(&self) -> Result<Plan> {
-        let presets = [(self.tiny, TINY), (self.quick, QUICK), (self.full, FULL)];
-        let preset = presets.into_iter().find_map(|(chosen, plan)| chosen.then_some(plan)).unwrap_or(DEFAULT);
+        let [default, quick, full] = match (self.design, self.rates.is_empty()) {
+            (true, _) => DESIGN,
+            (false, false) => RATES,
+            (false, true) => [DEFAULT, QUICK, FULL],
+        };
+        let presets = [(self.tiny, TINY), (self.quick, quick), (self.full, full)];
+        let preset = presets.into_iter().find_map(|(chosen, plan)| chosen.then_some(plan)).unwrap_or(default);
         let preset = self.soak.map_or(preset, |slice| Plan { rounds: 1, slice });
         let rounds = self.rounds.unwrap_or(preset.rounds);
         if !(1..=MAX_ROUNDS).contains(&rounds) {
@@ -183,7 +203,8 @@ impl Args {
     /// Returns the time limit. Work that the user has chosen has none by default.
     pub(crate) fn time_limit(&self, has_custom_backends: bool) -> Option<Duration> {
         let chooses_backends = has_custom_backends || self.backends.is_some();
-        let chooses_work = self.scenarios.is_some() || self.workload().is_some() || self.full || self.tiny;
+        let chooses_work =
+            self.scenarios.is_some() || self.workload().is_some() || self.design || self.full || self.tiny;
         let chooses_duration = self.rounds.is_some() || self.seconds.is_some() || self.soak.is_some();
 
         let is_preset = !(chooses_backends || chooses_work || chooses_duration);
@@ -195,9 +216,15 @@ impl Args {
         if self.quick { QUICK_TIME } else { DEFAULT_TIME }
     }
 
+    /// Returns whether append workloads run through a store. That of `--rates` does, unless the user describes one.
+    pub(crate) fn uses_store(&self) -> bool {
+        self.store || (!self.rates.is_empty() && self.custom.is_none())
+    }
+
     /// Returns the custom workload, if any of its flags is present.
     pub(crate) fn workload(&self) -> Option<Workload> {
-        let has_own_rate = self.rate.is_some() && self.scenarios.is_none();
+        let sweeps_rates = !self.rates.is_empty();
+        let has_own_rate = sweeps_rates || (self.rate.is_some() && self.scenarios.is_none());
         let defaults = has_own_rate.then(CustomWorkload::default);
         let flags = self.custom.as_ref().or(defaults.as_ref())?;
 
@@ -209,7 +236,8 @@ impl Args {
         workload.partitions = flags.partitions.unwrap_or(workload.partitions);
         workload.consumers = flags.consumers.unwrap_or(workload.consumers);
         workload.codec = flags.codec.unwrap_or(workload.codec);
-        workload.sync = flags.sync.unwrap_or(workload.sync);
+        workload.sync =
+            flags.sync.unwrap_or(if sweeps_rates { SyncPolicy::EveryAppend } else { workload.sync });
         workload.read_percent = flags.reads.unwrap_or(workload.read_percent);
         workload.read_depth = flags.read_depth.unwrap_or(workload.read_depth);
         workload.evicts = flags.evict;
@@ -222,6 +250,15 @@ impl Args {
 /// Returns the default for `--dir` and `--out`.
 pub(crate) fn default_dir() -> PathBuf {
     PathBuf::from(if Path::new("target").is_dir() { "target" } else { "." })
+}
+
+const fn plan(rounds: usize, slice_ms: u64) -> Plan {
+    Plan { rounds, slice: Duration::from_millis(slice_ms) }
+}
+
+fn whole_rate(text: &str) -> std::result::Result<usize, &'static str> {
+    let rate = text.trim().parse().ok().filter(|&rate| check_rate(rate as f64).is_ok());
+    rate.ok_or("use whole numbers from 1 to 1000000, such as 500,1000,2000")
 }
 
 fn size(text: &str) -> std::result::Result<usize, &'static str> {

@@ -12,6 +12,8 @@ use crate::program::units::Unit;
 pub(crate) type Area<'a> = DrawingArea<SVGBackend<'a>, Shift>;
 
 pub(crate) const WIDTH: u32 = 400;
+pub(crate) const PANEL_WIDTH: u32 = 300;
+const PLOT_HEIGHT: u32 = 220;
 const ROW_HEIGHT: u32 = 22;
 const TITLE_HEIGHT: u32 = 30;
 /// A bar has its label above it, where even the longest name of a backend fits.
@@ -52,78 +54,102 @@ pub(crate) fn bars(
 /// Draws the workloads in which the backends differ most as one standalone image, or all if the run lacks one of those.
 pub(crate) fn overview(run: &Run) -> Result<String> {
     const HEADLINES: [&str; 3] = ["mixed", "uncached-reads", "cached-lookups"];
-    const COLUMNS: u32 = HEADLINES.len() as u32;
-    const PANEL_WIDTH: u32 = 300;
-    const GAP: u32 = 24;
 
     let find = |name| run.measured().find(|scenario| scenario.name == name);
     let headlines: Option<Vec<_>> = HEADLINES.into_iter().map(find).collect();
     let scenarios = headlines.unwrap_or_else(|| run.measured().collect());
 
-    let panel_height = scenarios.iter().map(|scenario| height(scenario)).max().unwrap_or(0) + TITLE_HEIGHT;
-    let corner = |index: u32| (index % COLUMNS * (PANEL_WIDTH + GAP), index / COLUMNS * (panel_height + GAP));
-    let bottom = (scenarios.len() as u32).div_ceil(COLUMNS) * (panel_height + GAP);
+    let titles = Vec::from_iter(scenarios.iter().map(|one| format!("{} ({})", one.title(), one.unit.name())));
+    let size = (PANEL_WIDTH, scenarios.iter().map(|scenario| height(scenario)).max().unwrap_or(0));
+    let caption =
+        "Medians with 95 % intervals. Each panel has its own scale. For a latency, shorter is better.";
+    panels(&titles, HEADLINES.len() as u32, size, caption, |index, area| {
+        let scenario = scenarios[index];
+        draw_bars(area, scenario, Candidate::figure, &|value| scenario.unit.format(value))
+    })
+}
 
-    svg((COLUMNS * (PANEL_WIDTH + GAP), bottom + ROW_HEIGHT), |area| {
+/// Returns a standalone image with a panel for each title. `draw` gets the index of a panel and an area of the given size.
+pub(crate) fn panels(
+    titles: &[String],
+    columns: u32,
+    (width, height): (u32, u32),
+    caption: &str,
+    draw: impl Fn(usize, &Area<'_>) -> Result<()>,
+) -> Result<String> {
+    const GAP: u32 = 24;
+
+    let height = height + TITLE_HEIGHT;
+    let corner = |index: u32| (index % columns * (width + GAP), index / columns * (height + GAP));
+    let bottom = (titles.len() as u32).div_ceil(columns) * (height + GAP);
+
+    svg((columns * (width + GAP), bottom + ROW_HEIGHT), |area| {
         let bold = ("sans-serif", 17, FontStyle::Bold).into_font().color(&INK);
-        for (index, scenario) in (0..).zip(&scenarios) {
-            let panel = area.clone().shrink(corner(index), (PANEL_WIDTH, panel_height));
-            let (title, body) = panel.split_vertically(TITLE_HEIGHT);
-            title.draw_text(&format!("{} ({})", scenario.title(), scenario.unit.name()), &bold, (2, 8))?;
-            draw_bars(&body, scenario, Candidate::figure, &|value| scenario.unit.format(value))?;
+        for (index, title) in titles.iter().enumerate() {
+            let panel = area.clone().shrink(corner(index as u32), (width, height));
+            let (head, body) = panel.split_vertically(TITLE_HEIGHT);
+            head.draw_text(title, &bold, (2, 8))?;
+            draw(index, &body)?;
         }
 
-        let caption =
-            "Medians with 95 % intervals. Each panel has its own scale. For a latency, shorter is better.";
         Ok(area.draw_text(caption, &font(HPos::Left), (2, bottom as i32))?)
     })
 }
 
 /// Draws lines over evenly spaced ticks, on a logarithmic value axis.
 pub(crate) fn lines(ticks: &[String], series: &[Series<'_>], unit: Unit) -> Result<Option<String>> {
-    const PLOT_HEIGHT: u32 = 220;
-    let log = |value: f64| value.clamp(1e-3, 1e15).log10();
-    let ranges = series.iter().flat_map(|(_, values)| values).flatten().map(bounds);
-    let range = ranges.reduce(|a, b| (a.0.min(b.0), a.1.max(b.1)));
-    let Some((low, high)) = range.filter(|(low, high)| ticks.len() > 1 && low <= high) else {
-        return Ok(None);
-    };
-    let image = svg((WIDTH, PLOT_HEIGHT + ROW_HEIGHT * series.len() as u32), |area| {
-        let (plot, legend) = area.split_vertically(PLOT_HEIGHT);
-        let mut chart = ChartBuilder::on(&plot)
-            .margin_top(8)
-            .margin_right(24)
-            .x_label_area_size(30)
-            .y_label_area_size(VALUE_WIDTH + 4)
-            .build_cartesian_2d(0..ticks.len() - 1, log(low) - 0.05..log(high) + 0.05)?;
-        chart
-            .configure_mesh()
-            .light_line_style(TRANSPARENT)
-            .bold_line_style(INK.mix(0.15))
-            .axis_style(INK.mix(0.4))
-            .label_style(font(HPos::Left))
-            .y_labels(6)
-            .x_label_formatter(&|&x| ticks.get(x).cloned().unwrap_or_default())
-            .y_label_formatter(&|&y| unit.format(10_f64.powf(y)))
-            .draw()?;
-        for (index, (name, values)) in (0..).zip(series) {
-            let style = colour(name).stroke_width(2);
-            let points = || values.iter().enumerate().filter_map(|(x, value)| Some((x, (*value)?)));
-            chart.draw_series(LineSeries::new(points().map(|(x, value)| (x, log(value.median))), style))?;
-            let whiskers = points().map(|(x, value)| (x, bounds(&value)));
-            chart.draw_series(
-                whiskers.map(|(x, (low, high))| PathElement::new([(x, log(low)), (x, log(high))], style)),
-            )?;
-            let (x, y) = (4, index * ROW_HEIGHT as i32 + 10);
-            legend.draw(&Rectangle::new([(x, y - 3), (x + 16, y + 3)], style.filled()))?;
-            legend.draw_text(&shorten(name, LABEL_CHARS), &font(HPos::Left), (x + 22, y))?;
-        }
-        Ok(())
-    });
-    image.map(Some)
+    let image = |_| svg((WIDTH, lines_height(series)), |area| draw_lines(area, ticks, series, unit));
+    value_range(ticks, series).map(image).transpose()
 }
 
-fn draw_bars(
+pub(crate) fn lines_height(series: &[Series<'_>]) -> u32 {
+    PLOT_HEIGHT + ROW_HEIGHT * series.len() as u32
+}
+
+/// Returns the lowest and the highest value, or `None` if there is no line to draw.
+pub(crate) fn value_range(ticks: &[String], series: &[Series<'_>]) -> Option<(f64, f64)> {
+    let ranges = series.iter().flat_map(|(_, values)| values).flatten().map(bounds);
+    let range = ranges.reduce(|a, b| (a.0.min(b.0), a.1.max(b.1)));
+    range.filter(|(low, high)| ticks.len() > 1 && low <= high)
+}
+
+pub(crate) fn draw_lines(area: &Area<'_>, ticks: &[String], series: &[Series<'_>], unit: Unit) -> Result<()> {
+    let Some((low, high)) = value_range(ticks, series) else { return Ok(()) };
+    let log = |value: f64| value.clamp(1e-3, 1e15).log10();
+
+    let (plot, legend) = area.split_vertically(PLOT_HEIGHT);
+    let mut chart = ChartBuilder::on(&plot)
+        .margin_top(8)
+        .margin_right(24)
+        .x_label_area_size(30)
+        .y_label_area_size(VALUE_WIDTH + 4)
+        .build_cartesian_2d(0..ticks.len() - 1, log(low) - 0.05..log(high) + 0.05)?;
+    chart
+        .configure_mesh()
+        .light_line_style(TRANSPARENT)
+        .bold_line_style(INK.mix(0.15))
+        .axis_style(INK.mix(0.4))
+        .label_style(font(HPos::Left))
+        .y_labels(6)
+        .x_label_formatter(&|&x| ticks.get(x).cloned().unwrap_or_default())
+        .y_label_formatter(&|&y| unit.format(10_f64.powf(y)))
+        .draw()?;
+    for (index, (name, values)) in (0..).zip(series) {
+        let style = colour(name).stroke_width(2);
+        let points = || values.iter().enumerate().filter_map(|(x, value)| Some((x, (*value)?)));
+        chart.draw_series(LineSeries::new(points().map(|(x, value)| (x, log(value.median))), style))?;
+        let whiskers = points().map(|(x, value)| (x, bounds(&value)));
+        chart.draw_series(
+            whiskers.map(|(x, (low, high))| PathElement::new([(x, log(low)), (x, log(high))], style)),
+        )?;
+        let (x, y) = (4, index * ROW_HEIGHT as i32 + 10);
+        legend.draw(&Rectangle::new([(x, y - 3), (x + 16, y + 3)], style.filled()))?;
+        legend.draw_text(&shorten(name, LABEL_CHARS), &font(HPos::Left), (x + 22, y))?;
+    }
+    Ok(())
+}
+
+pub(crate) fn draw_bars(
     area: &Area<'_>,
     scenario: &Scenario,
     metric: fn(&Candidate) -> Option<Summary>,
@@ -167,7 +193,7 @@ pub(crate) fn svg(size: (u32, u32), draw: impl FnOnce(&Area<'_>) -> Result<()>) 
     Ok(text)
 }
 
-fn height(scenario: &Scenario) -> u32 {
+pub(crate) fn height(scenario: &Scenario) -> u32 {
     plotted(scenario).len() as u32 * BAR_HEIGHT
 }
 

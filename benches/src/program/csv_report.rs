@@ -5,6 +5,7 @@ use serde::Serialize;
 
 use crate::program::Result;
 use crate::program::baseline::Changes;
+use crate::program::capacity::Capacity;
 use crate::program::model::Run;
 use crate::program::units::Unit;
 use crate::program::verdict::Verdict;
@@ -65,6 +66,10 @@ pub(crate) fn render(run: &Run, changes: Option<&Changes>) -> Result<String> {
                 ("reads_per_second".into(), candidate.reads_per_second()),
                 ("device_bytes_per_read".into(), candidate.device_bytes_per_read()),
                 ("device_reads_per_byte".into(), candidate.device_reads_per_byte()),
+                (
+                    "index_bytes_per_gib".into(),
+                    candidate.index_bytes_per_gib().and_then(|bytes| Summary::of(&[bytes])),
+                ),
                 ("ring_share".into(), candidate.ring_share()),
                 ("io_calls_per_gib".into(), candidate.io_calls_per_gib()),
                 ("device_bytes_per_byte".into(), candidate.device_bytes_per_byte()),
@@ -114,12 +119,38 @@ pub(crate) fn render(run: &Run, changes: Option<&Changes>) -> Result<String> {
         }
     }
 
+    for record in capacity(run) {
+        writer.serialize(record)?;
+    }
     for line in &run.unavailable {
         let (backend, reason) = line.split_once(": ").unwrap_or((line, ""));
         let status = format!("unavailable: {reason}");
         writer.serialize(Record { candidate: text(backend), status, ..Record::default() })?;
     }
     Ok(String::from_utf8(writer.into_inner()?)?)
+}
+
+/// Returns the limits of each backend in a sweep of rates, and its share of each rate. An unknown value is empty.
+fn capacity(run: &Run) -> Vec<Record> {
+    let mut records = Vec::new();
+
+    for curve in Capacity::of(run).iter().flat_map(|capacity| &capacity.backends) {
+        let record = |scenario: &str, metric: &str, value| Record {
+            scenario: scenario.into(),
+            candidate: text(curve.backend),
+            metric: metric.into(),
+            value,
+            status: "measured".into(),
+            ..Record::default()
+        };
+
+        records.push(record("load", "sustained_rate", curve.sustained_rate.map(|rate| rate as f64)));
+        records.push(record("load", "overloaded_rate", curve.overloaded_rate.map(|rate| rate as f64)));
+        for point in curve.points.iter().filter(|point| point.completed_share.is_some()) {
+            records.push(record(&format!("load-{}", point.rate), "completed_share", point.completed_share));
+        }
+    }
+    records
 }
 
 /// Returns the metric, time and value of each measurement and event.

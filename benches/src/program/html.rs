@@ -10,7 +10,9 @@ use crate::program::recommendation::{self, Recommendation};
 use crate::program::table::{Row, Table};
 use crate::program::units::{self, Unit};
 use crate::program::verdict::{self, Ranking};
-use crate::program::{Result, activity, charts, consumers, interfaces, store_targets, summary, time_series};
+use crate::program::{
+    Result, activity, capacity, charts, consumers, design, interfaces, store_targets, summary, time_series,
+};
 
 pub(crate) fn render(run: &Run, changes: Option<&Changes>) -> Result<String> {
     let machine = &run.environment;
@@ -32,6 +34,8 @@ pub(crate) fn render(run: &Run, changes: Option<&Changes>) -> Result<String> {
                     @if let Some(reason) = &scenario.skipped { p.muted { (scenario.name) " was skipped: " (reason) } }
                 }
                 (answer(run)?)
+                (design::section(run)?)
+                (capacity::section(run)?)
                 @if let Some(targets) = store_targets::table(run) { h2 { "Targets for the store" } div.card { (table(&targets)) } }
                 @for overview in summary::overview(run, usize::MAX) { h2 { "Summary" } div.card { (table(&overview)) } }
                 @for activity in activity::tables(run, usize::MAX) { h2 { (activity::TITLE) } div.card { (table(&activity)) } }
@@ -159,11 +163,11 @@ fn sweep(run: &Run, axis: Axis, title: &str) -> Result<Markup> {
     })
 }
 
-fn figure(caption: &str, svg: Option<String>) -> Markup {
+pub(crate) fn figure(caption: &str, svg: Option<String>) -> Markup {
     html! { @if let Some(svg) = svg { figure { figcaption { (caption) } (PreEscaped(svg)) } } }
 }
 
-fn table(table: &Table) -> Markup {
+pub(crate) fn table(table: &Table) -> Markup {
     html! {
         div.scroll tabindex="0" { table {
             thead { tr { @for name in &table.header { th scope="col" { (name) } } } }

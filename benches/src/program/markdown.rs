@@ -7,7 +7,9 @@ use crate::program::model::{Candidate, Run, Scenario};
 use crate::program::recommendation::{self, Recommendation};
 use crate::program::table::{Row, Table};
 use crate::program::units::{self, Unit};
-use crate::program::{activity, caveats, consumers, interfaces, store_targets, summary, verdict};
+use crate::program::{
+    activity, capacity, caveats, consumers, design, interfaces, store_targets, summary, verdict,
+};
 
 pub(crate) fn render(run: &Run) -> String {
     let mut arguments = run.arguments.clone();
@@ -27,6 +29,9 @@ pub(crate) fn render(run: &Run) -> String {
     }
     if let Some(targets) = store_targets::table(run) {
         text += &format!("\n## Targets for the store\n\n{}", table(&targets));
+    }
+    for (title, answer) in [(design::TITLE, design::table(run)), (capacity::TITLE, capacity::table(run))] {
+        text.extend(answer.map(|answer| format!("\n**{title}**\n\n{}", table(&answer))));
     }
     let mut workloads = Table::new(["workload", "scenario", "description", "verdict"]);
     for scenario in run.measured() {

@@ -65,7 +65,7 @@ pub(crate) fn run(
     if let Some(duration) = args.soak {
         bench = bench.soaking(duration)?;
     }
-    if args.store {
+    if args.uses_store() {
         bench = bench.through_store();
     }
 

@@ -151,6 +151,8 @@ pub(crate) enum Axis {
     Producers,
     Partitions,
     ReadsInFlight,
+    /// Offered appends per second.
+    Rate,
 }
 
 #[derive(Deserialize)]
@@ -178,6 +180,7 @@ pub(crate) struct Candidate {
     pub(crate) reference: Option<String>,
     pub(crate) goal: Option<f64>,
     pub(crate) ratio: Option<Summary>,
+    pub(crate) cpu_ratio: Option<Summary>,
     details: Option<Details>,
     slices: Vec<Slice>,
 }
@@ -206,6 +209,7 @@ struct Details {
     #[serde(default)]
     delivery_percentiles_us: Vec<(f64, f64)>,
     device_reads_per_byte: Option<Summary>,
+    index_bytes_per_gib: Option<f64>,
 }
 
 #[derive(Deserialize)]
@@ -404,6 +408,11 @@ impl Candidate {
         self.slices.iter().map(Slice::speed)
     }
 
+    /// Returns the completed units per second in each slice or window.
+    pub(crate) fn rates(&self) -> impl Iterator<Item = f64> {
+        self.slices.iter().map(|slice| slice.units as f64 / slice.seconds)
+    }
+
     pub(crate) fn median_speed(&self) -> f64 {
         Summary::of(&self.speeds().collect::<Vec<_>>()).map_or(0.0, |speed| speed.median)
     }
@@ -471,6 +480,10 @@ impl Candidate {
 
     pub(crate) fn device_reads_per_byte(&self) -> Option<Summary> {
         self.details.as_ref()?.device_reads_per_byte
+    }
+
+    pub(crate) fn index_bytes_per_gib(&self) -> Option<f64> {
+        self.details.as_ref()?.index_bytes_per_gib
     }
 
     pub(crate) fn delivery_percentiles(&self) -> &[(f64, f64)] {

@@ -9,10 +9,12 @@ use serde_json::{Value, json};
 
 use crate::program::args::{Args, default_dir};
 use crate::program::baseline::Changes;
+use crate::program::capacity::Capacity;
 use crate::program::model::Run;
 use crate::program::verdict::{self, Ranking, Verdict};
 use crate::program::{
-    Result, charts, csv_report, html, interfaces, markdown, recommendation, terminal, time_series,
+    Result, capacity, charts, csv_report, design, html, interfaces, markdown, recommendation, terminal,
+    time_series,
 };
 
 /// A file name and the function that renders it from a run and its changes since the baseline. An empty file is skipped.
@@ -24,6 +26,8 @@ const HTML: Format = ("report.html", html::render);
 const FIGURES: Format = ("figures.md", |run, _| Ok(markdown::render(run)));
 const CHART: Format = ("throughput.svg", |run, _| charts::overview(run));
 const LATENCY: Format = ("latency.svg", |run, _| Ok(time_series::latency(run)?.unwrap_or_default()));
+const DESIGN: Format = ("design.svg", |run, _| Ok(design::chart(run)?.unwrap_or_default()));
+const LOAD: Format = ("load.svg", |run, _| Ok(capacity::chart(run)?.unwrap_or_default()));
 
 pub(crate) struct Output {
     dir: PathBuf,
@@ -37,8 +41,11 @@ impl Output {
     /// Verifies that every destination is writable, without changing any.
     pub(crate) fn check(args: &Args) -> Result<Output> {
         let dir = args.out.clone().unwrap_or_else(default_dir);
-        let mut formats: &[Format] =
-            if args.render.is_some() { &[CSV, HTML, FIGURES, CHART, LATENCY] } else { &[JSON, CSV, HTML] };
+        let mut formats: &[Format] = if args.render.is_some() {
+            &[CSV, HTML, FIGURES, CHART, LATENCY, DESIGN, LOAD]
+        } else {
+            &[JSON, CSV, HTML]
+        };
         let prints_json = args.json.as_deref().is_some_and(is_stdout);
         let json = args.json.clone().filter(|_| !prints_json);
         if let Some(path) = &json {
@@ -141,6 +148,9 @@ fn to_json(run: &Run, changes: Option<&Changes>) -> Result<String> {
     json.insert("recommendation".into(), json!(recommendation::overall(run)));
     json.insert("decisions".into(), Ranking::all(run).iter().map(decision).collect());
     json.insert("interfaces".into(), json!(interfaces::effects(run)));
+    if let Some(capacity) = Capacity::of(run) {
+        json.insert("capacity".into(), json!(capacity));
+    }
     if let Some(changes) = changes {
         json.insert("baseline".into(), json!(changes));
     }

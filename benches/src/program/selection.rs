@@ -2,9 +2,9 @@
 
 use crate::{Scenario, SyncPolicy, Workload, named};
 
-use crate::program::Result;
 use crate::program::args::Args;
 use crate::program::model::{Axis, Sweep};
+use crate::program::{Result, capacity};
 use crate::scenarios::cold_reads;
 
 const SWEEP_BATCH_KIB: [usize; 5] = [1, 4, 16, 64, 256];
@@ -21,9 +21,15 @@ pub(crate) fn scenarios(args: &Args) -> Result<Vec<(Scenario, Option<Sweep>)>> {
         if workload.consumers > 0 && args.soak.is_some() {
             return Err("--consumers cannot run with --soak; raise --seconds or --rounds instead".into());
         }
+        if !args.rates.is_empty() {
+            return capacity::scenarios(&workload, &args.rates);
+        }
 
         let name = if workload.replay.is_some() { "replay" } else { "custom" };
         return Ok(vec![(workload.scenario(name)?, None)]);
+    }
+    if args.design {
+        return Ok(named("design-*")?.into_iter().map(|scenario| (scenario, None)).collect());
     }
     let preset = match (args.soak, args.full) {
         (Some(_), _) => "mixed",

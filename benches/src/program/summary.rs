@@ -4,6 +4,7 @@ use crate::{Category, Series};
 use indicatif::HumanBytes;
 
 use crate::environment::BUSY_USAGE;
+use crate::program::capacity::Capacity;
 use crate::program::field::KEPT_UP;
 use crate::program::model::{Candidate, Plan, Run, Scenario};
 use crate::program::preflight::ZEROED;
@@ -386,7 +387,7 @@ fn result_warnings(run: &Run) -> Vec<&'static str> {
     if !run.tiny {
         warnings.extend([
             (
-                run.plan.rounds < MIN_ROUNDS && !run.soak,
+                run.plan.rounds < MIN_ROUNDS && !run.soak && Capacity::of(run).is_none(),
                 "Nothing is ranked: an interval needs at least 6 rounds.",
             ),
             (

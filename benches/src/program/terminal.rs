@@ -10,7 +10,7 @@ use crate::program::baseline::Changes;
 use crate::program::model::Run;
 use crate::program::recommendation::{self, Recommendation};
 use crate::program::table::{Row, Table};
-use crate::program::{consumers, interfaces, store_targets, summary};
+use crate::program::{capacity, consumers, design, interfaces, store_targets, summary};
 
 /// The width of the output, unless the terminal is narrower.
 const WIDTH: usize = 100;
@@ -60,7 +60,8 @@ fn printable(text: &str) -> String {
 /// Returns the results, starting with the answer.
 pub(crate) fn results(run: &Run, changes: Option<&Changes>) -> String {
     let mut sections = vec![answer(run)];
-    for scenario in run.measured().filter(|scenario| scenario.sweep.is_none()) {
+    for scenario in run.measured().filter(|scenario| scenario.sweep.is_none() && !design::includes(scenario))
+    {
         let is_other = scenario.category() == Category::Other;
         let table = match summary::continuous(run, scenario) {
             Some(table) => Some(table).filter(|_| is_other || run.soak),
@@ -80,6 +81,8 @@ pub(crate) fn results(run: &Run, changes: Option<&Changes>) -> String {
     sections.extend(store_targets::table(run).map(|table| line("Targets for the store") + &layout(&table)));
 
     sections.push(notes(run));
+    sections.extend(design::table(run).map(|table| line(design::TITLE) + &layout(&table)));
+    sections.extend(capacity::table(run).map(|table| line(capacity::TITLE) + &layout(&table)));
     sections.iter().filter(|section| !section.is_empty()).flat_map(|section| ["\n", section]).collect()
 }
 

@@ -6,6 +6,7 @@ mod clean;
 mod codec;
 mod concurrent;
 mod continuous;
+mod design;
 mod lookup;
 mod passes;
 mod read;
@@ -42,6 +43,7 @@ pub fn all() -> Vec<Scenario> {
         }),
         group(clean::scenarios(), false, |scale, _| scale.log_bytes / 5 * 3),
         codec::scenarios(),
+        design::scenarios(),
     ];
     let defaults =
         [continuous::on_each_backend(), concurrent::scenarios(), small::scenarios(), broker::scenarios()];

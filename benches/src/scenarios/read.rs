@@ -101,9 +101,9 @@ fn cold(bench: &mut Bench) -> Result<Vec<Entrant>, BenchError> {
 
 /// A reader whose log is evicted from the page cache before each pass.
 #[derive(Debug)]
-struct Cold<R> {
-    reader: R,
-    filled: Arc<Filled>,
+pub(super) struct Cold<R> {
+    pub(super) reader: R,
+    pub(super) filled: Arc<Filled>,
 }
 
 impl<R: Reader> Work for Cold<R> {
