@@ -24,8 +24,8 @@ struct Metric {
     format: fn(f64) -> String,
     /// Returns how many times better a candidate is than the reference, which is the second argument.
     gain: fn(&Candidate, &Candidate) -> Option<Summary>,
-    /// The words after the gain.
-    words: &'static str,
+    /// The words for a gain and for a loss.
+    words: [&'static str; 2],
 }
 
 const fn throughput(scenario: &'static str, label: &'static str, caption: &'static str) -> Metric {
@@ -36,7 +36,7 @@ const fn throughput(scenario: &'static str, label: &'static str, caption: &'stat
         value: Candidate::figure,
         format: |rate| Unit::Bytes.format(rate),
         gain: |candidate, _| candidate.ratio,
-        words: "times as fast",
+        words: ["faster", "slower"],
     }
 }
 
@@ -51,7 +51,7 @@ const METRICS: [Metric; 6] = [
         value: |candidate| candidate.cpu().map(|seconds| convert(seconds, |seconds| seconds * 1e6)),
         format: |us| Unit::Arrivals.format(us),
         gain: |candidate, _| candidate.cpu_ratio,
-        words: "times as efficient",
+        words: ["cheaper", "costlier"],
     },
     Metric {
         scenario: "design-index",
@@ -60,7 +60,7 @@ const METRICS: [Metric; 6] = [
         value: |candidate| Summary::of(&[candidate.index_bytes_per_gib()?]),
         format: |bytes| HumanBytes(bytes as u64).to_string(),
         gain: |sparse, dense| Summary::of_ratios(dense.index_bytes_per_gib(), sparse.index_bytes_per_gib()),
-        words: "times smaller",
+        words: ["smaller", "larger"],
     },
     Metric {
         scenario: "design-index",
@@ -69,7 +69,7 @@ const METRICS: [Metric; 6] = [
         value: |candidate| candidate.figure().map(|rate| convert(rate, |rate| 1e9 / rate)),
         format: |ns| Unit::Arrivals.format(ns / 1e3),
         gain: |candidate, _| candidate.ratio,
-        words: "times as fast",
+        words: ["faster", "slower"],
     },
 ];
 
@@ -156,15 +156,15 @@ impl Metric {
 
     fn result(&self, candidate: &Candidate, reference: &Candidate) -> String {
         let Some(gain) = (self.gain)(candidate, reference) else { return "-".into() };
-        let ratio = units::interval(Some(gain));
+        let [better, worse] = self.words;
 
-        match gain.interval {
-            Some(Interval { low, high, .. }) if low <= 1.0 && 1.0 <= high => {
-                format!("no clear gain: {ratio}")
-            }
-            Some(Interval { high, .. }) if high < 1.0 => format!("only {ratio} {}", self.words),
-            _ => format!("{ratio} {}", self.words),
+        if gain.interval.is_some_and(|Interval { low, high, .. }| (low..=high).contains(&1.0)) {
+            return format!("not decided: {}", units::interval(Some(gain)));
         }
+
+        let (factor, word) =
+            if gain.median < 1.0 { (convert(gain, f64::recip), worse) } else { (gain, better) };
+        format!("{} times {word}", units::interval(Some(factor)))
     }
 }
 
