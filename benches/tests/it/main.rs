@@ -10,6 +10,7 @@ mod flags;
 mod harness;
 mod mapped;
 mod program;
+mod questions;
 mod reads;
 mod sample;
 mod scratch;
