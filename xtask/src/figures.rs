@@ -46,6 +46,10 @@ const OWN_PARTS: &[Part] = &[
             "--scenarios read-cold --backends std,std+direct,uring+direct --rounds 8",
         )
     }),
+    ("design", |f| {
+        f.bench("--design")?;
+        f.copy_to_docs("design.svg")
+    }),
     ("soak", soak),
     ("neighbours", |f| {
         let scenarios = "store-buffered,store-interval,store-maintenance,store-partitions,store-stream";
