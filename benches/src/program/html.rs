@@ -11,7 +11,8 @@ use crate::program::table::{Row, Table, Tone};
 use crate::program::units::{self, Unit};
 use crate::program::verdict::{self, Ranking};
 use crate::program::{
-    Result, activity, brief, charts, consumers, interfaces, store_targets, summary, time_series,
+    Result, activity, brief, capacity, charts, consumers, design, interfaces, store_targets, summary,
+    time_series,
 };
 
 pub(crate) fn render(run: &Run, changes: Option<&Changes>) -> Result<String> {
@@ -41,6 +42,8 @@ pub(crate) fn render(run: &Run, changes: Option<&Changes>) -> Result<String> {
                         @if let Some(gains) = interfaces::gains(run, usize::MAX) { div.gains { (table(&gains)) } }
                     }
                 }
+                (design::section(run)?)
+                (capacity::section(run)?)
                 @if let Some(targets) = store_targets::table(run) { h2 { "Targets for the store" } div.card { (table(&targets)) } }
                 @for overview in summary::overview(run, usize::MAX) {
                     h2 { "All backends" }
@@ -174,11 +177,11 @@ fn sweep(run: &Run, axis: Axis, title: &str) -> Result<Markup> {
     })
 }
 
-fn figure(caption: &str, svg: Option<String>) -> Markup {
+pub(crate) fn figure(caption: &str, svg: Option<String>) -> Markup {
     html! { @if let Some(svg) = svg { figure { figcaption { (caption) } (PreEscaped(svg)) } } }
 }
 
-fn table(table: &Table) -> Markup {
+pub(crate) fn table(table: &Table) -> Markup {
     let class = |row, column| {
         table.tones.get(&(row, column)).map(|tone| match tone {
             Tone::Gain => "gain",

@@ -11,7 +11,7 @@ use crate::program::brief::OpenRows;
 use crate::program::model::Run;
 use crate::program::recommendation::{self, Recommendation};
 use crate::program::table::{Row, Table};
-use crate::program::{brief, consumers, interfaces, store_targets, summary};
+use crate::program::{brief, capacity, consumers, design, interfaces, store_targets, summary};
 
 /// The width of the output, unless the terminal is narrower.
 const WIDTH: usize = 100;
@@ -65,7 +65,8 @@ fn printable(text: &str) -> String {
 /// Returns the results, ending with the advice.
 pub(crate) fn results(run: &Run, changes: Option<&Changes>) -> String {
     let mut sections = Vec::new();
-    for scenario in run.measured().filter(|scenario| scenario.sweep.is_none()) {
+    for scenario in run.measured().filter(|scenario| scenario.sweep.is_none() && !design::includes(scenario))
+    {
         let is_other = scenario.category() == Category::Other;
         let table = match summary::continuous(run, scenario) {
             Some(table) => Some(table).filter(|_| is_other || run.soak),
@@ -82,7 +83,16 @@ pub(crate) fn results(run: &Run, changes: Option<&Changes>) -> String {
     sections.extend(changes.map(|changes| line("Changes since the baseline") + &layout(&changes.table(run))));
 
     let is_detailed = run.is_verbose || brief::workloads(run).len() <= DETAILED_WORKLOADS_MAX;
-    join(&sections) + &if is_detailed { all_figures(run) } else { screen(run) }
+    let comparison = if is_detailed { all_figures(run) } else { screen(run) };
+    let design = design::table(run).map(|table| line(design::TITLE) + &layout(&table));
+    let capacity = capacity::table(run).map(|table| line(capacity::TITLE) + &layout(&table));
+    let questions = join(&Vec::from_iter(design.into_iter().chain(capacity)));
+
+    if recommendation::overall(run).is_some() {
+        join(&sections) + &questions + &comparison
+    } else {
+        join(&sections) + &comparison + &questions
+    }
 }
 
 fn join(sections: &[String]) -> String {
