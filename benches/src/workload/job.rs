@@ -174,15 +174,19 @@ impl Job {
         let Workload { producers, partitions, .. } = self.workload;
         let specs = bench.backends().iter().filter_map(|backend| spec_of(&**backend));
         let step = specs.filter_map(|spec| spec.options.zeroed.or(spec.options.preallocate)).max();
+        // A slice at a fixed rate lasts two and a half times as long.
+        let volume = self.volume(slice.saturating_mul(5) / 2).max(CHECK_BYTES);
+        let volume = volume.min(self.pass_bytes(bench.scale()));
+
+        // Preallocation grows with a file, so many partitions do not reach its limit.
+        let grown = (volume / partitions as u64 + (1 << 20)).min(17 << 20);
         let ahead = match self.prepared {
             Some(prepared) => prepared.bytes(bench.scale()).into(),
             None if self.is_durable() => 3 * u64::from(step.unwrap_or(1 << 20)),
-            None => step.map_or(17 << 20, |step| 3 * u64::from(step)),
+            None => step.map_or(grown, |step| 3 * u64::from(step)),
         };
         let batches = (self.largest_batch() * (producers + partitions)) as u64;
-        // A slice at a fixed rate lasts two and a half times as long.
-        let volume = self.volume(slice.saturating_mul(5) / 2).max(CHECK_BYTES);
-        volume.min(self.pass_bytes(bench.scale())) + batches + ahead * partitions as u64
+        volume + batches + ahead * partitions as u64
     }
 
     pub(super) fn describe(&self) -> String {
