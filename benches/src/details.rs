@@ -53,6 +53,7 @@ pub struct Details {
     /// The number of records that the [consumers](crate::Workload::consumers) verified, over all consumers and rounds.
     pub delivered_records: u64,
     /// Pairs of a percentile and the microseconds from the start of an append until a consumer had verified the batch.
+    /// With a fixed rate, they count from the planned time of the append.
     pub delivery_percentiles_us: Vec<(f64, f64)>,
     /// The bytes that were read from a device per byte that the consumers received.
     pub device_reads_per_byte: Option<Summary>,

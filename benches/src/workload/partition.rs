@@ -2,6 +2,7 @@
 
 use std::net::TcpStream;
 use std::path::Path;
+use std::time::Instant;
 
 use bytes::BytesMut;
 use futures::future::LocalBoxFuture;
@@ -22,6 +23,11 @@ pub(super) struct Boundary {
 /// A log or a bare file.
 pub(super) trait Partition: Send + Sync {
     fn append(&self, batch: BytesMut) -> Result<(), BenchError>;
+
+    /// Appends a batch that was planned for `due`, if there is a fixed rate. A consumer's delay counts from that time.
+    fn append_planned(&self, batch: BytesMut, _due: Option<Instant>) -> Result<(), BenchError> {
+        self.append(batch)
+    }
 
     /// Makes all appended batches durable.
     fn sync(&self) -> Result<(), BenchError>;

@@ -73,14 +73,14 @@ impl Producer<'_> {
         BytesMut::from(&batch[..])
     }
 
-    fn append(&mut self, count: usize) -> Result<(), BenchError> {
-        for _ in 0..count {
-            self.partitions[self.next % self.partitions.len()].append(self.next_batch())?;
-            if let Some(tail) = self.tail {
-                tail.publish(self.next);
-            }
+    fn append(&mut self, due: Option<Instant>) -> Result<(), BenchError> {
+        let partition = self.partitions[self.next % self.partitions.len()];
+        partition.append_planned(self.next_batch(), due)?;
+
+        if let Some(tail) = self.tail {
+            tail.publish(self.next);
         }
-        self.unsynced += count;
+        self.unsynced += 1;
         Ok(())
     }
 
@@ -123,7 +123,9 @@ impl Producer<'_> {
         let mut latencies = Vec::new();
         loop {
             let begin = (self.sync == SyncPolicy::EveryAppend).then(Instant::now);
-            self.append(self.group)?;
+            for _ in 0..self.group {
+                self.append(None)?;
+            }
             let period_ended = self.sync_if_due(&mut last_sync)?;
             if let Some(begin) = begin {
                 latencies.push(last_sync - begin);
@@ -180,7 +182,9 @@ impl Producer<'_> {
                 _ => 0,
             };
             let arrived = arrived.clamp(done + 1, count);
-            self.append((arrived - done) as usize)?;
+            for index in done..arrived {
+                self.append(Some(start + interval * index))?;
+            }
             self.sync_if_due(&mut last_sync)?;
             let now = start.elapsed();
             produced.latencies.extend((done..arrived).map(|index| now.saturating_sub(interval * index)));

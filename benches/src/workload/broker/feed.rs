@@ -2,11 +2,12 @@
 
 use std::net::TcpStream;
 use std::sync::Arc;
+use std::time::Instant;
 
 use bytes::BytesMut;
 use parking_lot::Mutex;
 
-use super::frame::{BatchInfo, FETCH_BYTES};
+use super::frame::{BatchInfo, FETCH_BYTES, ns_at};
 use crate::error::BenchError;
 use crate::reference::offset_count;
 use crate::workload::partition::{Boundary, Partition};
@@ -71,7 +72,14 @@ struct Publisher {
 
 impl Partition for Publisher {
     fn append(&self, batch: BytesMut) -> Result<(), BenchError> {
-        let info = BatchInfo::of(&batch);
+        self.append_planned(batch, None)
+    }
+
+    fn append_planned(&self, batch: BytesMut, due: Option<Instant>) -> Result<(), BenchError> {
+        let mut info = BatchInfo::of(&batch);
+        if let Some(due) = due {
+            info.appended_ns = ns_at(due);
+        }
         let offsets = offset_count(&batch);
 
         let mut end = self.end.lock();

@@ -3,6 +3,7 @@
 //! It has the partition and the number of batches as `u32`, and then a [`BatchInfo`] for each batch. All numbers are big-endian.
 
 use std::io::{self, Read};
+use std::time::Instant;
 
 use bytes::{Buf, BufMut};
 use kseg_format::BATCH_OVERHEAD;
@@ -18,7 +19,7 @@ pub(super) const FETCH_BYTES: u64 = 1 << 20;
 /// A description of a batch from before its append.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct BatchInfo {
-    /// The value of [`now_ns`] at the start of the append.
+    /// The value of [`now_ns`] at the start of the append or, with a fixed rate, at its planned time.
     pub(super) appended_ns: u64,
     pub(super) size: u32,
     pub(super) crc: u32,
@@ -33,6 +34,12 @@ impl BatchInfo {
 /// Reads the clock of Java's `System.nanoTime`, which all processes share.
 pub(super) fn now_ns() -> u64 {
     cpu_time(ClockId::Monotonic).as_nanos() as u64
+}
+
+/// Returns the value that [`now_ns`] had at the earlier `time`.
+pub(super) fn ns_at(time: Instant) -> u64 {
+    let elapsed = time.elapsed();
+    now_ns().saturating_sub(elapsed.as_nanos() as u64)
 }
 
 pub(super) struct Header {
