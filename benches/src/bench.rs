@@ -48,7 +48,7 @@ pub struct Bench {
     backends: Vec<Arc<dyn Backend>>,
     durable_backends: Vec<Arc<dyn Backend>>,
     scale: Scale,
-    memory_available: u64,
+    pub(crate) memory_available: u64,
     rate: Option<f64>,
     /// The MiB per second of the stream in `mixed`.
     pub(crate) stream_rate: f64,

@@ -68,4 +68,4 @@ pub use scenario::{Category, Scenario};
 pub use scenarios::{all, named};
 pub use series::{Point, Series};
 pub use stats::{CONFIDENCE, Interval, Summary, Verdict};
-pub use workload::{SyncPolicy, Workload};
+pub use workload::{LaggingConsumer, SyncPolicy, Workload};

@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use serde::{Deserialize, Serialize};
 
-use crate::bench::Bench;
+use crate::bench::{Bench, Scale};
 use crate::contest::{Entrant, Plan, Unit};
 use crate::error::BenchError;
 
@@ -41,6 +41,8 @@ pub struct Scenario {
     pub(crate) has_scaled_stream: bool,
     /// The factor by which its slices are longer than those of the plan.
     stretch: u32,
+    /// The length below which its slices would not measure what it describes.
+    pub(crate) min_slice: Duration,
     make: Make,
 }
 
@@ -100,6 +102,7 @@ impl Scenario {
             can_soak: false,
             has_scaled_stream: false,
             stretch: 1,
+            min_slice: Duration::ZERO,
             make: Box::new(make),
         }
     }
@@ -154,8 +157,10 @@ impl Scenario {
 
     /// Returns the rounds and slice length that the scenario uses when `bench` runs it with `plan`.
     pub fn plan(&self, bench: &Bench, plan: Plan) -> Plan {
+        let min_slice = if bench.scale() == Scale::TINY { Duration::ZERO } else { self.min_slice };
+        let plan = Plan { slice: plan.slice.max(min_slice), ..plan };
         match bench.soak() {
-            Some(slice) => Plan { slice, ..plan },
+            Some(slice) => Plan { slice: slice.max(min_slice), ..plan },
             None if self.stretch == 1 => plan,
             None => Plan {
                 // An interval needs six rounds.

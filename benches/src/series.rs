@@ -6,6 +6,7 @@
 use serde::{Deserialize, Serialize};
 
 use crate::stats::Summary;
+use crate::workload::LaggingConsumer;
 
 /// The fewest points after the ramp from which a trend is judged.
 const MIN_POINTS: usize = 10;
@@ -41,6 +42,8 @@ pub struct Series {
     pub max_us: f64,
     /// The 99th percentile of the time from an append until a tailing consumer has it, if there is one.
     pub delivery_p99_us: Option<f64>,
+    /// The consumer that reads near the oldest retained data, if there is one.
+    pub lagging_consumer: Option<LaggingConsumer>,
 }
 
 /// The measurements of one interval of a [`Series`]. An append belongs to the interval in which it completed.

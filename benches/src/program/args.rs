@@ -132,7 +132,7 @@ struct CustomWorkload {
     /// Partitions [default: 1]
     #[arg(long, value_name = "COUNT")]
     partitions: Option<usize>,
-    /// Consumers, up to 64. Each follows all partitions through a loopback socket. Not with --store, --soak or --reads
+    /// Consumers, up to 64. Each follows all partitions through a loopback socket. Not with --store or --reads
     /// [default: 0]
     #[arg(long, value_name = "COUNT", allow_negative_numbers = true)]
     consumers: Option<usize>,

@@ -18,9 +18,6 @@ pub(crate) fn scenarios(args: &Args) -> Result<Vec<(Scenario, Option<Sweep>)>> {
         if workload.consumers > 0 && args.store {
             return Err("--consumers fetch from kseg-log, not from a store; remove --store".into());
         }
-        if workload.consumers > 0 && args.soak.is_some() {
-            return Err("--consumers cannot run with --soak; raise --seconds or --rounds instead".into());
-        }
 
         let name = if workload.replay.is_some() { "replay" } else { "custom" };
         return Ok(vec![(workload.scenario(name)?, None)]);

@@ -69,6 +69,9 @@ pub(crate) fn results(run: &Run, changes: Option<&Changes>) -> String {
             }
         };
         sections.extend(table.map(|table| line(&scenario.name) + &layout(&table)));
+        sections.extend(
+            consumers::table(scenario).filter(|_| scenario.is_continuous()).map(|table| layout(&table)),
+        );
     }
     if run.shows_targets {
         sections.push(line("Development targets") + &layout(&summary::targets(run)));

@@ -7,16 +7,15 @@ use std::time::Duration;
 
 use kseg_io_backends::{Backend, BackendSpec, Cache, Engine};
 
-use super::broker::Kafka;
-use super::continuous::{Lane, Load, Subject};
+use super::broker::WRITEBACK_INTERVAL;
+use super::continuous::{BrokerLoad, Lane, Load, Subject};
 use super::driver::{Driver, Shared};
 use super::job::{Job, spec_of, unsuited};
 use super::spec::{SyncPolicy, Workload};
 use super::{bare, log, replay};
-use crate::bench::{Bench, Scale};
+use crate::bench::Bench;
 use crate::contest::{Entrant, Unit, Work};
 use crate::error::BenchError;
-use crate::jvm::Jvm;
 use crate::mapped::{COPIED_BELOW, is_mmap};
 use crate::medium::Medium;
 use crate::reference::{Syncs, available};
@@ -32,7 +31,14 @@ pub(super) const AUTO_ZEROED: u32 = 256 << 10;
 const CONSUMER_STRETCH: u32 = 5;
 /// The time of a sync from which syncing many partitions in turn would take most of a slice.
 const SLOW_SYNC: Duration = Duration::from_millis(1);
-const JVM_WARM_UP: Duration = Duration::from_secs(15);
+
+/// Skips a scenario with consumers if `bench` writes to stores.
+pub(super) fn require_logs(bench: &Bench) -> Result<(), BenchError> {
+    if bench.uses_store() {
+        return Err(BenchError::Unsuited("its consumers fetch from kseg-log, not from a store".to_owned()));
+    }
+    Ok(())
+}
 
 impl Workload {
     /// Returns a scenario that runs this workload on every backend.
@@ -60,10 +66,13 @@ impl Job {
     pub(crate) fn comparison(self, name: &str) -> Scenario {
         let mut scenario = self.clone().scenario(name, |job, bench| match job.load(bench) {
             Some(load) => load.on_each_backend(bench),
-            None if job.has_consumers() => job.candidates_with_sendfile(bench),
+            None if job.has_consumers() => match job.broker_load(bench) {
+                Some(load) => load.against_bare_loop(bench),
+                None => job.candidates_with_sendfile(bench),
+            },
             None => job.candidates(bench),
         });
-        scenario.can_soak = self.readers == 0 && !self.tasks && !self.has_consumers();
+        scenario.can_soak = self.readers == 0 && !self.tasks;
         scenario
     }
 
@@ -78,6 +87,29 @@ impl Job {
         (uses_store || bench.is_continuous()).then(|| Load::new(subject, Lane::of(self.clone())))
     }
 
+    /// Returns the steady state of a job with consumers, if `bench` runs soaks.
+    fn broker_load(&self, bench: &Bench) -> Option<BrokerLoad> {
+        let duration = bench.soak().filter(|_| self.has_consumers())?;
+        Some(BrokerLoad::soak(self, bench, duration))
+    }
+
+    /// Describes the job as `bench` runs it.
+    fn describe_on(&self, bench: &Bench) -> String {
+        if let Some(load) = self.broker_load(bench) {
+            return load.describe();
+        }
+        match self.load(bench) {
+            Some(load) => load.describe(bench),
+            None if self.needs_writeback() => {
+                format!(
+                    "{}; new logs without rolls, written back every {WRITEBACK_INTERVAL:?}",
+                    self.describe()
+                )
+            }
+            None => self.describe(),
+        }
+    }
+
     /// Returns a scenario whose candidates come from `make`, usually [`Job::candidates`].
     pub(crate) fn scenario(
         self,
@@ -89,14 +121,14 @@ impl Job {
             make(&job.at_rate_of(bench), bench)
         });
         scenario
-            .described_by(move |bench| {
-                let job = described.at_rate_of(bench);
-                job.load(bench).map_or_else(|| job.describe(), |load| load.describe(bench))
-            })
+            .described_by(move |bench| described.at_rate_of(bench).describe_on(bench))
             .in_category(self.category())
             .stretched(if self.has_consumers() { CONSUMER_STRETCH } else { 1 })
             .with_disk_bytes(move |bench, plan| {
                 let job = self.at_rate_of(bench);
+                if let Some(load) = job.broker_load(bench) {
+                    return load.disk_bytes();
+                }
                 job.load(bench)
                     .map_or_else(|| job.disk_bytes(bench, plan.slice), |load| load.disk_bytes(plan.slice))
             })
@@ -105,10 +137,8 @@ impl Job {
     pub(super) fn at_rate_of(&self, bench: &Bench) -> Job {
         let mut job = self.clone();
         job.workload.rate = job.workload.rate.map(|rate| bench.rate().unwrap_or(rate));
-        job.overlaps_syncs = job.has_consumers()
-            && job.workload.sync == SyncPolicy::AtEnd
-            && !job.has_serial_reference
-            && bench.sync_time >= SLOW_SYNC;
+        job.overlaps_syncs =
+            job.has_consumers() && job.workload.sync == SyncPolicy::AtEnd && bench.sync_time >= SLOW_SYNC;
         job
     }
 
@@ -183,31 +213,26 @@ impl Job {
         Ok(entrants)
     }
 
-    /// Returns a candidate for each file backend, and the fastest bare loop with `write` and `sendfile`.
-    fn candidates_with_sendfile(&self, bench: &Bench) -> Result<Vec<Entrant>, BenchError> {
-        let shared = self.shared(bench)?;
-        let interfaces: &[&str] = if self.is_durable() {
+    /// Returns the backends on whose files the bare loop with consumers is tried.
+    pub(super) fn sendfile_interfaces(&self) -> &'static [&'static str] {
+        if self.is_durable() {
             &["std", "std,zeroed=256k"]
         } else {
             &["std", "default", "std,writebehind=256k"]
-        };
+        }
+    }
+
+    /// Returns a candidate for each file backend, and the fastest bare loop with `write` and `sendfile`.
+    fn candidates_with_sendfile(&self, bench: &Bench) -> Result<Vec<Entrant>, BenchError> {
+        require_logs(bench)?;
+        let shared = self.shared(bench)?;
 
         let mut variants: Vec<(String, Box<dyn Work>)> = Vec::new();
-        for backend in available(interfaces, bench.dir())? {
+        for backend in available(self.sendfile_interfaces(), bench.dir())? {
             let spec = self.modelled_on(&*backend, bench)?;
             variants.push((backend.name().to_owned(), self.bare_loop(spec, &shared)?.work));
         }
         self.candidates_before(bench.fastest(variants), bench, &shared)
-    }
-
-    /// Returns a candidate for each file backend, with Kafka's log classes as their reference.
-    pub(crate) fn candidates_with_kafka(&self, bench: &Bench, jvm: Jvm) -> Result<Vec<Entrant>, BenchError> {
-        let shared = self.shared(bench)?;
-        let warm_up = if bench.scale() == Scale::TINY { Duration::ZERO } else { JVM_WARM_UP };
-        let work = Box::new(Kafka::new(jvm, Rc::clone(&shared), self.workload.partitions, warm_up));
-
-        let kafka = Entrant { name: "Kafka's log".to_owned(), reference: None, goal: None, work };
-        self.candidates_before(kafka, bench, &shared)
     }
 
     /// Returns a candidate for each file backend, followed by their common reference.

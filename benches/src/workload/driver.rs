@@ -11,7 +11,7 @@ use std::time::{Duration, Instant};
 use bytes::BytesMut;
 use kseg_io_backends::Backend;
 
-use super::broker::{Consumers, Feed};
+use super::broker::{Consumers, Feed, Writeback};
 use super::candidates::AUTO_ZEROED;
 use super::folder::with_folder;
 use super::job::Job;
@@ -29,6 +29,8 @@ use crate::usage::{Meter, Usage, page_cache_bytes};
 
 /// The length of a pass that gives the rate of a disk without a repetition.
 const CALIBRATION_SECONDS_MAX: f64 = 0.5;
+/// The folder of a pass in the working directory.
+const FOLDER: &str = "workload";
 
 /// The state that all candidates of a scenario share.
 pub(super) struct Shared {
@@ -101,6 +103,11 @@ impl Driver {
         Driver { job, shared, backend, open, threads, passes: 0, position: 0, recorder: Recorder::default() }
     }
 
+    fn partition_dirs(&self, count: usize) -> Vec<PathBuf> {
+        let root = self.shared.dir.join(FOLDER);
+        (0..count).map(|index| root.join(format!("append-{index}"))).collect()
+    }
+
     /// Creates `count` partitions and calls `fill`, which must close them. Then verifies and removes the files.
     fn with_partitions(
         &self,
@@ -108,8 +115,8 @@ impl Driver {
         fill: impl FnOnce(Vec<Box<dyn Partition>>) -> Result<Totals, BenchError>,
     ) -> Result<Totals, BenchError> {
         let names = self.backend.names();
-        let root = self.shared.dir.join("workload");
-        let dirs: Vec<_> = (0..count).map(|index| root.join(format!("append-{index}"))).collect();
+        let root = self.shared.dir.join(FOLDER);
+        let dirs = self.partition_dirs(count);
         let open = &self.open;
 
         with_folder(names, &root, || {
@@ -241,8 +248,12 @@ impl Driver {
         // `None` cancels the threads.
         let start: OnceLock<Option<Instant>> = OnceLock::new();
         thread::scope(|scope| {
-            let running =
-                feed.map(|feed| Consumers::start(scope, feed, partitions, consumers)).transpose()?;
+            let running = feed
+                .map(|feed| Consumers::start(scope, feed, partitions, consumers, Duration::ZERO))
+                .transpose()?;
+            let written_back = feed.filter(|_| job.needs_writeback());
+            let dirs = self.partition_dirs(partitions.len());
+            let _writeback = written_back.map(|feed| Writeback::start(scope, feed, dirs)).transpose()?;
 
             let (run, start) = (&run, &start);
             let spawn = |thread| {

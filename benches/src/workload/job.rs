@@ -31,8 +31,8 @@ pub(crate) struct Job {
     /// Whether the producers are tasks on one thread. Requires one partition.
     pub(crate) tasks: bool,
     pub(crate) prepared: Option<Prepared>,
-    /// Whether the reference can sync only one partition at a time.
-    pub(crate) has_serial_reference: bool,
+    /// Whether a soak adds a consumer that is far behind. Requires consumers, one producer and batches of equal size.
+    pub(crate) has_lagging_consumer: bool,
     /// Whether the bare loop is one writer, whatever the number of producers.
     pub(crate) single_writer_reference: bool,
     /// Whether a producer syncs its partitions on several threads.
@@ -89,7 +89,7 @@ impl Job {
             readers: 0,
             tasks: false,
             prepared: None,
-            has_serial_reference: false,
+            has_lagging_consumer: false,
             single_writer_reference: false,
             overlaps_syncs: false,
             goal: None,
@@ -107,6 +107,11 @@ impl Job {
 
     pub(super) fn has_consumers(&self) -> bool {
         self.workload.consumers > 0
+    }
+
+    /// Returns whether a thread stands in for the kernel's writeback, which a short slice does not reach.
+    pub(super) fn needs_writeback(&self) -> bool {
+        self.has_consumers() && self.workload.sync == SyncPolicy::AtEnd
     }
 
     /// Returns whether `mmap` can use its maps for the appends or the reads.

@@ -8,11 +8,11 @@ use bytes::BytesMut;
 use futures::future::LocalBoxFuture;
 use kseg_format::{LeaderEpoch, Offset, Origin};
 use kseg_io_backends::Backend;
-use kseg_log::{Isolation, Log, OpenOptions, ThreadScheduler, TransactionVersion};
+use kseg_log::{Error, Isolation, Log, OpenOptions, ThreadScheduler, TransactionVersion};
 use parking_lot::Mutex;
 
 use super::job::Job;
-use super::partition::{Boundary, Opener, Partition};
+use super::partition::{Boundary, Fetch, Opener, Partition};
 use super::source::Source;
 use crate::error::{BenchError, expect};
 use crate::filled;
@@ -93,6 +93,31 @@ impl Partition for LogPartition {
         let fetch = self.log.read(offset, bytes as usize, Isolation::LogEnd, true)?;
         let Some(region) = fetch.region else { return Ok(0) };
         Ok(region.send_to(socket)? as u64)
+    }
+
+    fn fetch(&self, start: Boundary, bytes: u64) -> Result<Fetch, BenchError> {
+        let offset = Offset::new(start.offset.cast_signed());
+        let region = match self.log.read(offset, bytes as usize, Isolation::LogEnd, true) {
+            Ok(fetch) => fetch.region,
+            Err(Error::OffsetOutOfRange { log_start, .. }) if offset < log_start => {
+                return Ok(Fetch::Deleted { oldest_offset: filled::number(log_start) });
+            }
+            Err(error) => return Err(error.into()),
+        };
+
+        let Some(region) = region else {
+            let what = format!("the size of the fetch at offset {}", start.offset);
+            return Err(BenchError::Wrong { what, expected: bytes, found: 0 });
+        };
+        let bytes = region.len() as u64;
+        Ok(Fetch::Found { bytes, transfer: Box::new(move |socket| Ok(region.send_to(socket)? as u64)) })
+    }
+
+    fn maintain(&self) -> Result<(), BenchError> {
+        // Retention stops at the high watermark. Deleting a segment before its flush would save its writes.
+        self.log.advance_high_watermark(self.log.recovery_point());
+        self.log.delete_old_segments()?;
+        Ok(())
     }
 
     fn close(self: Box<Self>, synced: bool) -> Result<(), BenchError> {

@@ -17,6 +17,7 @@ mod spec;
 mod verify;
 mod with_space;
 
-pub(crate) use self::continuous::{Lane, Load, Reader, Subject};
+pub use self::broker::LaggingConsumer;
+pub(crate) use self::continuous::{BrokerLoad, Lane, Load, Reader, Subject};
 pub(crate) use self::job::{Job, Prepared};
 pub use self::spec::{SyncPolicy, Workload};

@@ -20,6 +20,17 @@ pub(super) struct Boundary {
     pub(super) position: u64,
 }
 
+/// A function that sends the batches of a fetch to a blocking socket, and returns their size.
+pub(super) type Transfer = Box<dyn FnOnce(&TcpStream) -> Result<u64, BenchError>>;
+
+/// The result of a fetch that retention can overtake.
+pub(super) enum Fetch {
+    /// Whole batches of one segment, which stay readable if retention deletes it.
+    Found { bytes: u64, transfer: Transfer },
+    /// Retention has deleted the first batch.
+    Deleted { oldest_offset: u64 },
+}
+
 /// A log or a bare file.
 pub(super) trait Partition: Send + Sync {
     fn append(&self, batch: BytesMut) -> Result<(), BenchError>;
@@ -46,6 +57,16 @@ pub(super) trait Partition: Send + Sync {
 
     /// Sends `bytes` of whole batches to a blocking socket. Returns their size, which is less at the end of a segment.
     fn send(&self, start: Boundary, bytes: u64, socket: &TcpStream) -> Result<u64, BenchError>;
+
+    /// Finds up to `bytes` of appended batches.
+    fn fetch(&self, _start: Boundary, _bytes: u64) -> Result<Fetch, BenchError> {
+        Err(BenchError::Unsuited("a lagging consumer needs segments".to_owned()))
+    }
+
+    /// Deletes the segments that are durable and exceed the retention limit.
+    fn maintain(&self) -> Result<(), BenchError> {
+        Ok(())
+    }
 
     /// Waits for all I/O without syncing. If `synced` is set, everything must already be durable.
     fn close(self: Box<Self>, synced: bool) -> Result<(), BenchError>;

@@ -45,7 +45,7 @@ pub struct Workload {
     pub evicts: bool,
     /// The number of consumers, at most 64. Each follows all partitions through a loopback socket. Default: 0.
     ///
-    /// A workload with consumers runs on logs. It cannot have reads, and is skipped in a soak or through a store.
+    /// A workload with consumers runs on logs. It cannot have reads, and is skipped through a store.
     pub consumers: usize,
 }
 

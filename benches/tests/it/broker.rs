@@ -2,6 +2,7 @@
 
 use std::process::Command;
 
+use kseg_bench::{Bench, Scale, named};
 use serde_json::{Value, json};
 
 use crate::program::{Finished, bench, text};
@@ -25,6 +26,7 @@ fn the_broker_scenario_runs_with_1024_open_files() {
     assert!(output.status.success(), "{}", text(&output.stderr));
     let report: Value = serde_json::from_slice(&output.stdout).unwrap();
     assert_eq!(report["scenarios"][0]["unit"], "records");
+    assert!(report["scenarios"][0]["about"].as_str().unwrap().contains("written back every"));
 
     let [log, bare] = entrants(&report) else { panic!("{report}") };
     assert_eq!(log["reference"], "bare loop");
@@ -102,13 +104,81 @@ fn every_report_has_the_rate_the_delay_and_the_disk_reads() {
 }
 
 #[test]
+fn the_soak_of_broker_has_a_lagging_consumer_and_no_final_sync() {
+    let mut report = Finished::run("--tiny --scenarios broker --backends std --soak 100ms", &[]).json();
+
+    let about = report["scenarios"][0]["about"].as_str().unwrap();
+    assert!(about.contains("no sync, 1 lagging consumer"), "{about}");
+    for entrant in entrants(&report) {
+        let series = &entrant["details"]["series"][0];
+        assert_eq!(entrant["slices"].as_array().unwrap().len(), 6);
+        assert!(series["ramp_seconds"].as_f64().unwrap() > 0.0);
+        assert!(series["lagging_consumer"]["skipped_records"].is_u64(), "{series}");
+    }
+
+    report["tiny"] = json!(false);
+    let details = &mut report["scenarios"][0]["measured"]["entrants"][0]["details"];
+    details["delivery_percentiles_us"] = json!([[50.0, 1.0], [99.0, 2.0]]);
+    details["series"][0]["lagging_consumer"] = json!({
+        "records_per_second": 321_000.0, "lag_bytes": 3_u64 << 30, "device_reads_per_byte": 0.87, "skipped_records": 4321,
+    });
+    let done = Finished::render(&report, "");
+
+    assert!(done.file("figures.md").contains("| 321 k/s | 3.00 GiB | 87 % | 4321 |"));
+    assert!(done.printed.contains("4321"), "{}", done.printed);
+}
+
+#[test]
+fn each_consumer_of_a_soak_receives_every_record() {
+    let cases = [
+        "--producers 5 --partitions 2 --codec lz4",
+        "--producers 2 --partitions 3 --sync always",
+        "--partitions 3 --rate 2000",
+        "--batch-size 2m --record-size 512k --sync never",
+        "--batch-size 4k --producers 2 --partitions 3 --sync 7",
+    ];
+
+    for flags in some(1, cases) {
+        let flags = format!("--tiny --backends std,default --soak 100ms --consumers 2 {flags}");
+        let report = Finished::run(&flags, &[]).json();
+
+        // A missing or wrong batch would have failed the run.
+        assert_eq!(entrants(&report).len(), 3, "{flags}");
+        for entrant in entrants(&report) {
+            assert!(entrant["details"]["delivered_records"].as_u64().unwrap() > 0, "{flags}");
+            assert!(entrant["details"]["series"][0]["lagging_consumer"].is_null());
+        }
+    }
+}
+
+#[test]
+fn a_consumers_delay_counts_from_the_planned_time() {
+    // No producer reaches this rate, so nearly all of the latency is the time in its queue.
+    let flags = "--tiny --rounds 1 --seconds 0.0001 --backends std --consumers 1 --batch-size 256 --sync 2 --rate 1000000";
+    let report = Finished::run(flags, &[]).json();
+
+    let details = &entrants(&report)[0]["details"];
+    let p99 = |key: &str| details[key][4][1].as_f64().unwrap();
+    let p50 = |key: &str| details[key][0][1].as_f64().unwrap();
+    assert!(p99("delivery_percentiles_us") > p50("latency_percentiles_us") / 2.0, "{details}");
+}
+
+#[test]
+fn the_broker_scenario_fits_on_a_disk_of_2_gib() {
+    let dir = scratch();
+    let backends = vec![kseg_io_backends::open("default").unwrap()];
+    let bench = Bench::new(backends, dir.path(), Scale::FULL, u64::MAX).unwrap();
+
+    assert!(bench.disk_bytes(&named("broker").unwrap()) < 3 << 29);
+}
+
+#[test]
 fn invalid_consumers_are_a_usage_error() {
     let dir = scratch();
     for (flags, message) in [
         ("--consumers 65", "between 0 and 64, not 65"),
         ("--consumers -1", "invalid value '-1' for '--consumers"),
         ("--consumers 1 --store", "remove --store"),
-        ("--consumers 1 --soak 1s", "cannot run with --soak"),
         ("--consumers 1 --reads 50", "reads need a store"),
         ("--consumers 1 --scenarios broker", "cannot be used with"),
     ] {

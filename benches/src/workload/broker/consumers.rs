@@ -3,8 +3,10 @@
 use std::io;
 use std::net::{Ipv4Addr, TcpListener, TcpStream};
 use std::thread::{self, Scope, ScopedJoinHandle};
+use std::time::Duration;
 
 use super::feed::Feed;
+use super::frame::ns_after;
 use super::receiver::{confirm, receive};
 use super::sender::serve;
 use crate::details::Delivery;
@@ -25,22 +27,25 @@ struct Connection<'scope> {
 }
 
 impl<'scope> Consumers<'scope> {
-    /// Starts `count` consumers at the current end of every partition.
+    /// Starts `count` consumers at the current end of every partition. Batches of the `ramp` have no recorded delay.
     pub(in crate::workload) fn start(
         scope: &'scope Scope<'scope, '_>,
         feed: &'scope Feed,
         partitions: &'scope [Box<dyn Partition>],
         count: usize,
+        ramp: Duration,
     ) -> Result<Consumers<'scope>, BenchError> {
         let mut consumers = Consumers { feed, connections: Vec::new() };
+        let counted_from_ns = ns_after(ramp);
 
         for _ in 0..count {
             let (server, client) = socket_pair().map_err(connect_error)?;
+            let subscription = feed.subscribe();
             let cursors = feed.ends();
             let offsets = cursors.iter().map(|cursor| cursor.offset).collect();
 
-            let sender = spawn(scope, move || serve(feed, partitions, cursors, server))?;
-            let receiver = spawn(scope, move || receive(client, offsets))?;
+            let sender = spawn(scope, move || serve(&subscription, partitions, cursors, server))?;
+            let receiver = spawn(scope, move || receive(client, offsets, counted_from_ns))?;
             consumers.connections.push(Connection { sender, receiver });
         }
         Ok(consumers)
@@ -65,7 +70,7 @@ impl Drop for Consumers<'_> {
     }
 }
 
-pub(super) fn spawn<'scope, T: Send + 'scope>(
+pub(in crate::workload) fn spawn<'scope, T: Send + 'scope>(
     scope: &'scope Scope<'scope, '_>,
     run: impl FnOnce() -> T + Send + 'scope,
 ) -> Result<ScopedJoinHandle<'scope, T>, BenchError> {
@@ -73,7 +78,7 @@ pub(super) fn spawn<'scope, T: Send + 'scope>(
 }
 
 /// Returns the broker's end and the consumer's end of a new connection.
-fn socket_pair() -> io::Result<(TcpStream, TcpStream)> {
+pub(super) fn socket_pair() -> io::Result<(TcpStream, TcpStream)> {
     let listener = TcpListener::bind((Ipv4Addr::LOCALHOST, 0))?;
     let client = TcpStream::connect(listener.local_addr()?)?;
     let (server, _) = listener.accept()?;
@@ -83,7 +88,7 @@ fn socket_pair() -> io::Result<(TcpStream, TcpStream)> {
 }
 
 /// Converts an error of a new connection. A machine without a network skips the scenario.
-pub(super) fn connect_error(error: io::Error) -> BenchError {
+pub(in crate::workload) fn connect_error(error: io::Error) -> BenchError {
     match error.kind() {
         io::ErrorKind::AddrNotAvailable
         | io::ErrorKind::NetworkUnreachable

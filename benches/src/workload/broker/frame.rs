@@ -1,9 +1,10 @@
 //! The header that precedes the batches of a fetch. `BrokerLoad.java` in `xtask/kafka` writes the same format.
 //!
 //! It has the partition and the number of batches as `u32`, and then a [`BatchInfo`] for each batch. All numbers are big-endian.
+//! A header without batches is followed by a `u64`: the offset at which a lagging consumer continues after retention has overtaken it.
 
 use std::io::{self, Read};
-use std::time::Instant;
+use std::time::{Duration, Instant};
 
 use bytes::{Buf, BufMut};
 use kseg_format::BATCH_OVERHEAD;
@@ -40,6 +41,23 @@ pub(super) fn now_ns() -> u64 {
 pub(super) fn ns_at(time: Instant) -> u64 {
     let elapsed = time.elapsed();
     now_ns().saturating_sub(elapsed.as_nanos() as u64)
+}
+
+/// Returns the value that [`now_ns`] will have after `time`.
+pub(in crate::workload) fn ns_after(time: Duration) -> u64 {
+    now_ns() + time.as_nanos() as u64
+}
+
+/// Encodes the notice that a partition continues at `offset`.
+pub(super) fn encode_skip(partition: usize, offset: u64) -> Vec<u8> {
+    let mut bytes = Header { partition, batches: Vec::new() }.encode();
+    bytes.put_u64(offset);
+    bytes
+}
+
+/// Reads the offset that follows a header without batches.
+pub(super) fn read_skip(input: &mut impl Read) -> io::Result<u64> {
+    read_array(input).map(u64::from_be_bytes)
 }
 
 pub(super) struct Header {

@@ -4,7 +4,7 @@ use std::io::{BufRead, BufReader, ErrorKind, Read};
 
 use kseg_format::Batch;
 
-use super::frame::{BatchInfo, Header, now_ns};
+use super::frame::{BatchInfo, Header, now_ns, read_skip};
 use crate::details::Delivery;
 use crate::error::{BenchError, expect};
 use crate::filled::number;
@@ -15,7 +15,13 @@ use crate::workload::verify::Totals;
 const HEADER_BUFFER: usize = 2 << 10;
 
 /// Receives fetches until the sender closes the socket. `next_offsets` has the first offset of each partition.
-pub(super) fn receive(socket: impl Read, mut next_offsets: Vec<u64>) -> Result<Delivery, BenchError> {
+///
+/// It verifies all batches, but records only the delays of those that were appended from `counted_from_ns` on.
+pub(in crate::workload) fn receive(
+    socket: impl Read,
+    mut next_offsets: Vec<u64>,
+    counted_from_ns: u64,
+) -> Result<Delivery, BenchError> {
     let failed = |error| BenchError::socket("read from")(error);
     let mut input = BufReader::with_capacity(HEADER_BUFFER, socket);
     let mut buffer = Vec::new();
@@ -23,6 +29,11 @@ pub(super) fn receive(socket: impl Read, mut next_offsets: Vec<u64>) -> Result<D
 
     while !input.fill_buf().map_err(failed)?.is_empty() {
         let header = Header::read(&mut input, next_offsets.len()).map_err(failed)?;
+        if header.batches.is_empty() {
+            next_offsets[header.partition] = read_skip(&mut input).map_err(failed)?;
+            continue;
+        }
+
         let size = header.batch_bytes() as usize;
         buffer.resize(size.max(buffer.len()), 0);
         input.read_exact(&mut buffer[..size]).map_err(failed)?;
@@ -33,8 +44,13 @@ pub(super) fn receive(socket: impl Read, mut next_offsets: Vec<u64>) -> Result<D
             let (batch, after) = rest.split_at(info.size as usize);
             *next_offset = verify(batch, info, header.partition, *next_offset)?;
 
-            let delay_ns = now_ns().saturating_sub(info.appended_ns);
-            delivery.add_batch(record_count(batch).into(), info.size.into(), delay_ns);
+            let (records, bytes) = (u64::from(record_count(batch)), u64::from(info.size));
+            if info.appended_ns >= counted_from_ns {
+                delivery.add_batch(records, bytes, now_ns().saturating_sub(info.appended_ns));
+            } else {
+                delivery.records += records;
+                delivery.bytes += bytes;
+            }
             rest = after;
         }
     }
@@ -67,7 +83,7 @@ fn verify(bytes: &[u8], appended: &BatchInfo, partition: usize, offset: u64) -> 
 /// Combines the results of both ends of a socket, and checks that nothing is missing.
 ///
 /// A failure at one end closes the socket and fails the other too, so this returns the cause.
-pub(super) fn confirm<T>(
+pub(in crate::workload) fn confirm<T>(
     sent: Result<T, BenchError>,
     received: Result<Delivery, BenchError>,
     appended: Totals,
@@ -111,7 +127,7 @@ mod tests {
     }
 
     fn deliver(fetches: &[Vec<u8>], totals: Totals) -> Result<Delivery, BenchError> {
-        let received = receive(&fetches.concat()[..], vec![0, 7]);
+        let received = receive(&fetches.concat()[..], vec![0, 7], 0);
         Ok(confirm(Ok(()), received, totals)?.1)
     }
 
@@ -159,7 +175,8 @@ mod tests {
     #[test]
     fn the_end_that_failed_first_is_reported() {
         let error = |bytes: &[u8]| {
-            confirm::<()>(Err(BenchError::Stopped), receive(bytes, vec![0]), Totals::default()).unwrap_err()
+            confirm::<()>(Err(BenchError::Stopped), receive(bytes, vec![0], 0), Totals::default())
+                .unwrap_err()
         };
 
         assert!(matches!(error(&[]), BenchError::Stopped));

@@ -3,23 +3,23 @@
 use std::io::Write;
 use std::net::TcpStream;
 
-use super::feed::{Entry, Feed};
+use super::feed::{Entry, Subscription};
 use super::frame::Header;
 use crate::error::BenchError;
 use crate::workload::partition::{Boundary, Partition};
 
 /// Sends the batches after `cursors`, with one fetch for each partition in turn. Closes the socket once the feed has ended.
 pub(super) fn serve(
-    feed: &Feed,
+    subscription: &Subscription<'_>,
     partitions: &[Box<dyn Partition>],
     mut cursors: Vec<Boundary>,
     mut socket: TcpStream,
 ) -> Result<(), BenchError> {
     let mut next_batch = cursors.iter().map(|cursor| cursor.batches).sum();
 
-    while feed.tail.wait_for(next_batch) {
+    while subscription.feed.tail.wait_for(next_batch) {
         for (partition, cursor) in cursors.iter_mut().enumerate() {
-            let entries = feed.next_fetch(partition, *cursor);
+            let entries = subscription.next_fetch(partition, *cursor);
             if entries.is_empty() {
                 continue;
             }
@@ -27,6 +27,7 @@ pub(super) fn serve(
             let header = Header { partition, batches: entries.iter().map(|entry| entry.info).collect() };
             socket.write_all(&header.encode()).map_err(BenchError::socket("write to"))?;
             send_batches(&*partitions[partition], cursor, &entries, &socket)?;
+            subscription.advance(partition, cursor.batches);
             next_batch += entries.len();
         }
     }

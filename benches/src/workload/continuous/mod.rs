@@ -1,6 +1,7 @@
 //! Continuous workloads: writers run on one set of topics for a given time, with rolls and retention.
 
 mod bare;
+mod broker;
 mod candidates;
 mod consumer;
 mod eviction;
@@ -17,4 +18,5 @@ mod topics;
 mod verify;
 mod writer;
 
+pub(crate) use self::broker::BrokerLoad;
 pub(crate) use self::load::{Lane, Load, Reader, Subject};

@@ -43,12 +43,12 @@ pub(super) struct Continuous {
 }
 
 /// The raw measurements of a run. Timelines and results are indexed by lane.
-struct Recording {
-    series: Series,
-    timelines: Vec<Timeline>,
-    written: Vec<Vec<Written>>,
-    usage: Usage,
-    device: DeviceWork,
+pub(super) struct Recording {
+    pub(super) series: Series,
+    pub(super) timelines: Vec<Timeline>,
+    pub(super) written: Vec<Vec<Written>>,
+    pub(super) usage: Usage,
+    pub(super) device: DeviceWork,
 }
 
 impl Continuous {
@@ -230,7 +230,7 @@ impl Continuous {
 }
 
 impl Recording {
-    fn summarise(self, layout: &[Topic], schedule: Schedule) -> (Series, Vec<Slice>) {
+    pub(super) fn summarise(self, layout: &[Topic], schedule: Schedule) -> (Series, Vec<Slice>) {
         let Recording { mut series, timelines, written, .. } = self;
         let (measured, neighbours) = (&timelines[0], &timelines[1..]);
         let (step, duration) = (schedule.step.as_secs_f64(), schedule.after(schedule.steps).as_secs_f64());

@@ -1,6 +1,7 @@
 //! The interface through which continuous writers use a set of logs or a store.
 
 use std::ops::Range;
+use std::time::Instant;
 
 use futures::future::LocalBoxFuture;
 
@@ -35,6 +36,18 @@ pub(super) trait Topics: Sync {
         batches: Range<usize>,
         durable: bool,
     ) -> Result<(), BenchError>;
+
+    /// Like [`append`](Self::append). With a fixed rate, `due` returns the planned time of the n-th of these batches.
+    fn append_planned(
+        &self,
+        lane: usize,
+        partition: usize,
+        batches: Range<usize>,
+        durable: bool,
+        _due: &dyn Fn(u64) -> Option<Instant>,
+    ) -> Result<(), BenchError> {
+        self.append(lane, partition, batches, durable)
+    }
 
     /// Makes all appends to a partition durable.
     fn sync(&self, lane: usize, partition: usize) -> Result<(), BenchError>;

@@ -60,7 +60,8 @@ impl Writer<'_> {
             let (partition, range) = &mut batches[turn];
             let indexes = range.end..range.end + count as usize;
             range.end = indexes.end;
-            self.topics.append(self.lane, *partition, indexes.clone(), durable)?;
+            let due = |nth| Some(self.start + self.due(done + nth)?);
+            self.topics.append_planned(self.lane, *partition, indexes.clone(), durable, &due)?;
             let sync_is_due = match sync {
                 SyncPolicy::EveryBatches(batches) => done + count - synced >= batches.get().into(),
                 SyncPolicy::Interval(interval) if !self.topics.syncs_at_intervals() => {

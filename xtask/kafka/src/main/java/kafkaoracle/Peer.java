@@ -84,8 +84,8 @@ final class Peer {
                 scheduler.scheduleOnce("drain", () -> { }).get();
                 log.closeQuietly();
             }
-            case "broker-open" -> openBroker(Path.of(words[1]), Integer.parseInt(words[2]), Integer.parseInt(words[3]));
-            case "broker-run" -> { return broker.run(Integer.parseInt(words[1])); }
+            case "broker-open" -> broker = new BrokerLoad(BrokerLoad.Settings.parse(words), stats);
+            case "broker-run" -> { return broker.run(Long.parseLong(words[1]), Long.parseLong(words[2]), Integer.parseInt(words[3])); }
             case "broker-close" -> broker.close();
             default -> throw new IllegalArgumentException("unknown command " + words[0]);
         }
@@ -95,15 +95,6 @@ final class Peer {
     private UnifiedLog open(File dir) throws IOException {
         return UnifiedLog.create(dir, new LogConfig(Map.of()), 0L, 0L, scheduler, stats, Time.SYSTEM,
             900_000, new ProducerStateManagerConfig(86_400_000, false), 600_000, new LogDirFailureChannel(10), false, Optional.empty());
-    }
-
-    private void openBroker(Path root, int partitions, int port) throws Exception {
-        List<UnifiedLog> logs = new ArrayList<>();
-        for (int i = 0; i < partitions; i++) logs.add(open(root.resolve("append-" + i).toFile()));
-        broker = new BrokerLoad(logs, Files.readAllBytes(root.resolve("batches")), port);
-
-        // The background writes of new logs must not be timed.
-        scheduler.scheduleOnce("drain", () -> { }).get();
     }
 
     /** Waits up to three seconds until the compiler and the garbage collector are idle. */

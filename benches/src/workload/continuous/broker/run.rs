@@ -1,0 +1,206 @@
+//! Runs the turns of one candidate, and summarises them in the same way for every kind of broker.
+
+use std::path::PathBuf;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::time::{Duration, Instant};
+
+use kseg_io_backends::Backend;
+
+use super::load::BrokerLoad;
+use super::sizes::Sizes;
+use crate::bench::Bench;
+use crate::contest::{Slice, Unit, Work};
+use crate::details::{Delivery, Details, Recorder};
+use crate::error::BenchError;
+use crate::series::{Point, Series};
+use crate::usage::Usage;
+use crate::workload::continuous::load::{Lane, Topic};
+use crate::workload::continuous::run::Recording;
+use crate::workload::continuous::timeline::Schedule;
+use crate::workload::folder::with_folder;
+use crate::workload::job::Job;
+use crate::workload::source::{record_count, stored_crc};
+
+/// The time between two applications of retention to all partitions.
+pub(super) const RETENTION_INTERVAL: Duration = Duration::from_millis(100);
+/// The length of each run of a broker's own warm-up.
+const WARM_UP_RUN: Duration = Duration::from_secs(3);
+
+/// An implementation of the logs, the producers and the senders.
+pub(super) trait Broker {
+    /// Returns the backend that can read and remove its files.
+    fn backend(&self) -> &dyn Backend;
+
+    /// Returns the time for which it must run before it has its full speed.
+    fn warm_up(&self) -> Duration {
+        Duration::ZERO
+    }
+
+    /// Creates and fills the logs, runs the turn, and verifies the retained files.
+    fn run(&self, turn: &Turn<'_>) -> Result<Observed, BenchError>;
+}
+
+/// One run on new logs.
+pub(super) struct Turn<'a> {
+    pub(super) root: PathBuf,
+    pub(super) topic: Topic,
+    pub(super) schedule: Schedule,
+    /// The number of batches that each partition gets before the clock starts.
+    pub(super) fill: Vec<usize>,
+    pub(super) backlog_bytes: u64,
+    stop: &'a AtomicBool,
+}
+
+impl Turn<'_> {
+    pub(super) fn is_stopped(&self) -> bool {
+        // Relaxed: the flag publishes no other data.
+        self.stop.load(Ordering::Relaxed)
+    }
+
+    pub(super) fn ramp(&self) -> Duration {
+        self.schedule.after(self.schedule.ramp_steps)
+    }
+
+    pub(super) fn duration(&self) -> Duration {
+        self.schedule.after(self.schedule.steps)
+    }
+}
+
+/// The raw measurements of a turn. The device reads exclude those of a lagging consumer.
+pub(super) struct Observed {
+    pub(super) recording: Recording,
+    /// The sum over the tailing consumers.
+    pub(super) delivery: Delivery,
+}
+
+pub(super) struct Steady {
+    load: BrokerLoad,
+    broker: Box<dyn Broker>,
+    dir: PathBuf,
+    is_soak: bool,
+    stop: Arc<AtomicBool>,
+    series: Vec<Series>,
+    recorder: Recorder,
+}
+
+impl Steady {
+    pub(super) fn new(load: BrokerLoad, broker: Box<dyn Broker>, bench: &Bench) -> Steady {
+        Steady {
+            load,
+            broker,
+            dir: bench.dir().to_owned(),
+            is_soak: bench.soak().is_some(),
+            stop: Arc::clone(bench.stop()),
+            series: Vec::new(),
+            recorder: Recorder::default(),
+        }
+    }
+
+    /// Runs one turn and returns its windows. A turn with a ramp starts on filled logs.
+    fn run(&mut self, job: Job, sizes: Sizes, schedule: Schedule) -> Result<Vec<Slice>, BenchError> {
+        let root = self.dir.join("broker");
+        let partitions = 0..job.workload.partitions;
+        let source = job.source()?;
+
+        let fill_bytes = |partition| if schedule.ramp_steps > 0 { sizes.fill_bytes(partition) } else { 0 };
+        let fill = partitions
+            .clone()
+            .map(|partition| fill_bytes(partition) as usize / source.mean_bytes())
+            .collect();
+        let topic = Topic {
+            lane: Lane::of(job),
+            name: "topic".to_owned(),
+            dirs: partitions.map(|partition| root.join(format!("topic-{partition}"))).collect(),
+            segment_bytes: sizes.segment_bytes,
+            retention_bytes: sizes.retention_bytes,
+            source,
+        };
+        let turn =
+            Turn { root, topic, schedule, fill, backlog_bytes: sizes.backlog_bytes(), stop: &self.stop };
+
+        let observed = with_folder(self.broker.backend().names(), &turn.root, || self.broker.run(&turn));
+        if turn.is_stopped() {
+            return Err(BenchError::Stopped);
+        }
+
+        let topic = turn.topic;
+        Ok(self.summarise(observed?, &topic, schedule))
+    }
+
+    /// Adds a turn to the details, and returns its windows.
+    fn summarise(&mut self, observed: Observed, topic: &Topic, schedule: Schedule) -> Vec<Slice> {
+        let Observed { mut recording, delivery } = observed;
+        let job = &topic.lane.job;
+        // The growth of the page cache says nothing about logs that were already full.
+        let usage = Usage { page_cache: None, ..recording.usage };
+
+        let timeline = &mut recording.timelines[0];
+        timeline.finish();
+        let bytes = timeline.steps.iter().map(|step| step.bytes).sum();
+        let batches: u64 = timeline.steps.iter().map(|step| step.batches).sum();
+        if job.unit() != Unit::Records {
+            self.recorder.record_appends(timeline.measured.latency_ns.clone());
+        }
+        self.recorder.record_device(bytes, recording.device);
+        self.recorder.record_delivery(delivery, usage.device_reads.filter(|_| bytes > 0));
+
+        let (series, mut slices) = recording.summarise(std::slice::from_ref(topic), schedule);
+        let source = &topic.source;
+        let records: u64 = (0..source.len()).map(|index| u64::from(record_count(source.get(index)))).sum();
+        let units = |batches: u64| {
+            if job.unit() == Unit::Records { batches * records / source.len() as u64 } else { batches }
+        };
+        for slice in &mut slices {
+            slice.units = units(slice.units);
+        }
+
+        let windows = series.points[schedule.ramp_steps..].chunks(schedule.window_steps);
+        let cpu: Vec<_> = windows.filter_map(cpu_seconds_per_gib).collect();
+        self.recorder.record_usage(units(batches), bytes, &cpu, usage);
+        self.series.push(series);
+        slices
+    }
+}
+
+fn cpu_seconds_per_gib(points: &[Point]) -> Option<f64> {
+    let cpu: f64 = points.iter().map(|point| point.cpu_cores).sum();
+    let bytes: f64 = points.iter().map(|point| point.bytes_per_second).sum();
+    (bytes > 0.0).then(|| cpu * f64::from(1 << 30) / bytes)
+}
+
+impl Work for Steady {
+    /// Warms up the broker, and returns the hash of the batches. Each turn verifies its files against them.
+    fn check(&mut self) -> Result<u64, BenchError> {
+        let start = Instant::now();
+        while start.elapsed() < self.broker.warm_up() {
+            self.slice(WARM_UP_RUN)?;
+        }
+
+        let source = self.load.job.source()?;
+        Ok((0..source.len()).map(|index| stored_crc(source.get(index))).fold(0, u32::wrapping_add).into())
+    }
+
+    /// Runs a warm-up or a trial of a bare loop, on small and empty logs. Its final sync keeps a trial from timing only the page cache.
+    fn slice(&mut self, at_least: Duration) -> Result<Slice, BenchError> {
+        let mut job = self.load.job.clone();
+        job.has_lagging_consumer = false;
+
+        let sizes = Sizes::smallest(&job);
+        Ok(self.run(job, sizes, Schedule::slice(at_least))?[0])
+    }
+
+    fn windows(&mut self, at_least: Duration) -> Result<Vec<Slice>, BenchError> {
+        let mut schedule = Schedule::soak(at_least);
+        if !self.is_soak {
+            schedule.window_steps = schedule.steps - schedule.ramp_steps;
+        }
+        self.run(self.load.steady_job(), self.load.sizes, schedule)
+    }
+
+    fn take_details(&mut self) -> Option<Details> {
+        let mut details = std::mem::take(&mut self.recorder).finish();
+        details.series = std::mem::take(&mut self.series);
+        Some(details)
+    }
+}
