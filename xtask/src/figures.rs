@@ -25,6 +25,10 @@ pub(crate) struct Args {
 const OWN: &str = "docs/figures.md";
 const LOGS: &str = "docs/other-logs-figures.md";
 
+/// The environment variable with the shell words that run a command in a control group with 2 GiB of memory.
+const LIMIT_MEMORY: &str = "KSEG_LIMIT_MEMORY";
+const LIMIT_MEMORY_DEFAULT: &str = "systemd-run --user --scope --quiet -p MemoryMax=2G";
+
 type Part = (&'static str, fn(&Figures) -> Outcome);
 
 /// The parts that `kseg-bench` measures.
@@ -40,6 +44,8 @@ const OWN_PARTS: &[Part] = &[
         )?;
         f.copy_to_docs("throughput.svg")
     }),
+    ("broker", |f| f.bench_section("broker", &format!("--scenarios broker-kafka {}", rivals::BROKER_FLAGS))),
+    ("broker-soak", broker_soak),
     ("cold-scan", |f| {
         f.bench_section(
             "cold-scan",
@@ -145,6 +151,10 @@ impl Figures {
     /// Runs `kseg-bench`, and renders its report.
     fn bench(&self, flags: &str) -> Outcome {
         shell::run(self.program().arg("--out").arg(&self.out).args(flags.split_whitespace()))?;
+        self.render()
+    }
+
+    fn render(&self) -> Outcome {
         let mut render = self.program();
         shell::output(render.arg("--out").arg(&self.out).arg("--render").arg(self.out.join("report.json")))
             .map(drop)
@@ -152,9 +162,14 @@ impl Figures {
 
     /// Returns the table of results, which is the last one of a rendered report before the backends' activity.
     fn bench_table(&self, name: &str, flags: &str) -> Result<Option<String>, String> {
-        let rendered = self.out.join("figures.md");
-        drop(fs::remove_file(&rendered));
+        drop(fs::remove_file(self.out.join("figures.md")));
         self.bench(flags)?;
+        self.rendered_table(name)
+    }
+
+    /// Saves the last report as `name`, and returns its table of results.
+    fn rendered_table(&self, name: &str) -> Result<Option<String>, String> {
+        let rendered = self.out.join("figures.md");
         copy(&self.out.join("report.json"), &self.out.join(name).with_extension("json"))?;
         let report = shell::text(&rendered)?;
         Ok(page::tables(report.split("\n### ").next().unwrap_or(&report)).pop())
@@ -180,6 +195,31 @@ fn soak(figures: &Figures) -> Outcome {
     let table = table.map(|table| page::without_column(&table, "speed / reference"));
     figures.publish(OWN, "soak", table.as_slice(), &format!("kseg-bench {flags}"))?;
     figures.copy_to_docs("latency.svg")
+}
+
+/// Soaks a broker's load with less memory than data.
+fn broker_soak(figures: &Figures) -> Outcome {
+    let flags = "--scenarios broker --soak 60s --backends std,default";
+    let limit = std::env::var(LIMIT_MEMORY).unwrap_or_else(|_| LIMIT_MEMORY_DEFAULT.to_owned());
+
+    let mut limited = shell::command("sh");
+    limited.arg("-c").arg(format!("{limit} \"$@\"")).arg("sh");
+    limited.arg(figures.target.join("release/kseg-bench")).arg("--out").arg(&figures.out);
+    limited.args(flags.split(' ')).env("TMPDIR", &figures.target);
+    shell::run(&mut limited)
+        .map_err(|error| format!("{error}; {LIMIT_MEMORY} sets how to limit the memory"))?;
+
+    let report = shell::text(&figures.out.join("report.json"))?;
+    if !report.split_whitespace().collect::<String>().contains("\"limit\":2147483648") {
+        return Err(format!("`{limit}` did not limit the memory to 2 GiB; set {LIMIT_MEMORY}"));
+    }
+
+    drop(fs::remove_file(figures.out.join("figures.md")));
+    figures.render()?;
+    // The candidates run one after another, so their ratios are not paired.
+    let table = figures.rendered_table("broker-soak")?;
+    let table = table.map(|table| page::without_column(&table, "speed / reference"));
+    figures.publish(OWN, "broker-soak", table.as_slice(), &format!("kseg-bench {flags}"))
 }
 
 /// Runs a command and returns its standard output. Its progress and errors go to the terminal.

@@ -12,7 +12,7 @@ pub(crate) struct Args {
     #[arg(long, num_args = 0.., allow_hyphen_values = true, value_name = "FLAG")]
     logs: Option<Vec<String>>,
     /// Compare a broker's load with Kafka's log classes (needs Java and Maven). The following flags go to kseg-bench, and
-    /// replace the default of four backends and 6 rounds
+    /// replace the default of two backends and 6 rounds
     #[arg(long, num_args = 0.., allow_hyphen_values = true, value_name = "FLAG")]
     broker: Option<Vec<String>>,
     /// Only compile, without the other logs
@@ -21,9 +21,8 @@ pub(crate) struct Args {
 }
 
 const MANIFEST: &str = "benches/rivals/logs/Cargo.toml";
-/// The default flags of `--broker`, which give slices of 1.5 s.
-const BROKER_FLAGS: &str =
-    "--backends std,default,std+direct,dirty=32m,uring+direct,dirty=32m --rounds 6 --seconds 0.3";
+/// The default flags of `--broker`.
+pub(crate) const BROKER_FLAGS: &str = "--backends std,default --rounds 6";
 
 pub(crate) fn run(args: Args) -> Outcome {
     if let Some(mut flags) = args.broker {

@@ -105,7 +105,7 @@ fn every_report_has_the_rate_the_delay_and_the_disk_reads() {
 
 #[test]
 fn the_soak_of_broker_has_a_lagging_consumer_and_no_final_sync() {
-    let mut report = Finished::run("--tiny --scenarios broker --backends std --soak 100ms", &[]).json();
+    let mut report = Finished::run("--scenarios broker --backends std --soak 100ms", &[]).json();
 
     let about = report["scenarios"][0]["about"].as_str().unwrap();
     assert!(about.contains("no sync, 1 lagging consumer"), "{about}");
@@ -116,7 +116,6 @@ fn the_soak_of_broker_has_a_lagging_consumer_and_no_final_sync() {
         assert!(series["lagging_consumer"]["skipped_records"].is_u64(), "{series}");
     }
 
-    report["tiny"] = json!(false);
     let details = &mut report["scenarios"][0]["measured"]["entrants"][0]["details"];
     details["delivery_percentiles_us"] = json!([[50.0, 1.0], [99.0, 2.0]]);
     details["series"][0]["lagging_consumer"] = json!({
@@ -139,7 +138,7 @@ fn each_consumer_of_a_soak_receives_every_record() {
     ];
 
     for flags in some(1, cases) {
-        let flags = format!("--tiny --backends std,default --soak 100ms --consumers 2 {flags}");
+        let flags = format!("--backends std,default --soak 100ms --consumers 2 {flags}");
         let report = Finished::run(&flags, &[]).json();
 
         // A missing or wrong batch would have failed the run.
