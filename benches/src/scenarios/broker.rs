@@ -12,7 +12,7 @@ use crate::workload::{BrokerLoad, Job, Workload};
 /// The environment variable with the path of `xtask/kafka/kafka`.
 const KAFKA_SCRIPT: &str = "KSEG_BENCH_KAFKA";
 /// The shortest turn of `broker-kafka`. It includes the ramp, but not the filling of the logs.
-const KAFKA_TURN: Duration = Duration::from_secs(8);
+const KAFKA_TURN: Duration = Duration::from_secs(6);
 
 pub(super) fn scenarios() -> Vec<Scenario> {
     let mut broker = job();

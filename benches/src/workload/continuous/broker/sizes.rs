@@ -11,6 +11,8 @@ use crate::workload::job::Job;
 /// The minimum and the default of `segment.bytes`.
 const MIN_SEGMENT: u64 = 1 << 20;
 const MAX_SEGMENT: u64 = 1 << 30;
+/// Coarse steps give most runs on one machine the same segments.
+const SEGMENT_STEP: u64 = 8 << 20;
 /// The limits for one segment of each partition together.
 const MIN_CYCLE: u64 = 1 << 30;
 const MAX_CYCLE: u64 = 16 << 30;
@@ -63,7 +65,7 @@ impl Sizes {
     fn grown(self, room: Room, retained_bytes: u64) -> Sizes {
         // The active segments are half full on average, and by default the kernel's writeback starts at a tenth of the memory.
         let cycle = (room.memory / 5).clamp(MIN_CYCLE, MAX_CYCLE);
-        let mut segment_bytes = (cycle / self.partitions).next_power_of_two().min(MAX_SEGMENT);
+        let mut segment_bytes = (cycle / self.partitions).next_multiple_of(SEGMENT_STEP).min(MAX_SEGMENT);
         let mut retention_bytes =
             (retained_bytes / self.partitions).next_power_of_two().max(segment_bytes / 8);
 
@@ -121,8 +123,8 @@ mod tests {
     #[test]
     fn segments_follow_the_memory_and_shrink_to_fit_the_disk() {
         for (sizes, segment_mib, retention_kib) in [
-            (sizes(22, 35, 0), 64, 8 << 10),
-            (sizes(22, 35, 4), 64, 64 << 10),
+            (sizes(22, 35, 0), 48, 6 << 10),
+            (sizes(22, 35, 4), 48, 64 << 10),
             (sizes(2, 35, 4), 16, 64 << 10),
             (sizes(2, 3, 4), 4, 16 << 10),
             (sizes(2, 0, 4), 1, 128),
