@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use serde::{Deserialize, Serialize};
 
-use crate::bench::Bench;
+use crate::bench::{Bench, Scale};
 use crate::contest::{Entrant, Plan, Unit};
 use crate::error::BenchError;
 
@@ -49,6 +49,8 @@ pub struct Scenario {
     stretch: u32,
     /// Whether each candidate runs once and long, because short slices would miss its background work.
     pub(crate) has_single_turn: bool,
+    /// The length below which its slices would not measure what it describes.
+    pub(crate) min_slice: Duration,
     make: Make,
 }
 
@@ -73,7 +75,7 @@ pub enum Category {
     Concurrent,
     /// The rate of small appends or cached lookups, one at a time.
     Small,
-    /// Records per second that are appended, synced and sent to consumers through sockets.
+    /// Records per second that are appended and sent to consumers through sockets.
     Broker,
 }
 
@@ -110,6 +112,7 @@ impl Scenario {
             syncs_per_slice: None,
             stretch: 1,
             has_single_turn: false,
+            min_slice: Duration::ZERO,
             make: Box::new(make),
         }
     }
@@ -164,8 +167,10 @@ impl Scenario {
 
     /// Returns the rounds and slice length that the scenario uses when `bench` runs it with `plan`.
     pub fn plan(&self, bench: &Bench, plan: Plan) -> Plan {
+        let min_slice = if bench.scale() == Scale::TINY { Duration::ZERO } else { self.min_slice };
+        let plan = Plan { slice: plan.slice.max(min_slice), ..plan };
         match bench.soak() {
-            Some(slice) => Plan { slice, ..plan },
+            Some(slice) => Plan { slice: slice.max(min_slice), ..plan },
             None if self.has_single_turn => {
                 let slice = plan.slice.saturating_mul(SINGLE_TURN_STRETCH).min(MAX_SINGLE_TURN);
                 Plan { rounds: 1, slice: slice.max(plan.slice) }

@@ -25,6 +25,9 @@ pub(crate) struct Args {
 const OWN: &str = "docs/figures.md";
 const LOGS: &str = "docs/other-logs-figures.md";
 
+/// The memory that is left for the soak of a broker.
+const SOAK_MEMORY_KIB: usize = 3 << 20;
+
 type Part = (&'static str, fn(&Figures) -> Outcome);
 
 /// The parts that `kseg-bench` measures.
@@ -40,6 +43,8 @@ const OWN_PARTS: &[Part] = &[
         )?;
         f.copy_to_docs("throughput.svg")
     }),
+    ("broker", |f| f.bench_section("broker", &format!("--scenarios broker-kafka {}", rivals::BROKER_FLAGS))),
+    ("broker-soak", broker_soak),
     ("cold-scan", |f| {
         f.bench_section(
             "cold-scan",
@@ -184,6 +189,32 @@ fn soak(figures: &Figures) -> Outcome {
     let table = table.map(|table| page::without_column(&table, "speed / reference"));
     figures.publish(OWN, "soak", table.as_slice(), &format!("kseg-bench {flags}"))?;
     figures.copy_to_docs("latency.svg")
+}
+
+/// Soaks a broker's load with less memory than data.
+fn broker_soak(figures: &Figures) -> Outcome {
+    let flags = "--scenarios broker --soak 60s --backends std,default";
+    let ballast = occupy_memory()?;
+
+    let table = figures.bench_table("broker-soak", flags)?;
+    drop(std::hint::black_box(ballast));
+
+    // The candidates run one after another, so their ratios are not paired.
+    let table = table.map(|table| page::without_column(&table, "speed / reference"));
+    figures.publish(OWN, "broker-soak", table.as_slice(), &format!("kseg-bench {flags}"))
+}
+
+/// Fills all but [`SOAK_MEMORY_KIB`] of the available memory. Unlike a control group, that needs no privileges.
+fn occupy_memory() -> Result<Vec<u8>, String> {
+    let text = shell::text(Path::new("/proc/meminfo"))?;
+    let kib = |name: &str| {
+        let value = text.lines().find_map(|line| line.strip_prefix(name)?.split_whitespace().next());
+        value.and_then(|value| value.parse::<usize>().ok()).ok_or(format!("/proc/meminfo has no {name}"))
+    };
+    if kib("SwapTotal:")? > 0 {
+        return Err("the part broker-soak needs a machine without swap".to_owned());
+    }
+    Ok(vec![1; kib("MemAvailable:")?.saturating_sub(SOAK_MEMORY_KIB) << 10])
 }
 
 /// Runs a command and returns its standard output. Its progress and errors go to the terminal.

@@ -26,7 +26,7 @@ pub(crate) const GROUPS: [(Category, &str); 8] = [
     (Category::Latency, "p99 latency at a fixed rate, with syncs (lower is better)"),
     (Category::Concurrent, "Syncs and reads per second, with many in flight"),
     (Category::Small, "Small appends and lookups per second, one at a time"),
-    (Category::Broker, "A broker's load on kseg-log: records per second, synced and sent to consumers"),
+    (Category::Broker, "A broker's load on kseg-log: records per second, sent to consumers"),
     (Category::Burst, "Without a timed sync: the rate, or the p99 latency at a fixed rate"),
 ];
 

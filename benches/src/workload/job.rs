@@ -31,8 +31,8 @@ pub(crate) struct Job {
     /// Whether the producers are tasks on one thread. Requires one partition.
     pub(crate) tasks: bool,
     pub(crate) prepared: Option<Prepared>,
-    /// Whether the reference can sync only one partition at a time.
-    pub(crate) has_serial_reference: bool,
+    /// Whether a soak adds a consumer that is far behind. Requires consumers, one producer and batches of equal size.
+    pub(crate) has_lagging_consumer: bool,
     /// Whether the bare loop is one writer, whatever the number of producers.
     pub(crate) single_writer_reference: bool,
     /// Whether a producer syncs its partitions on several threads.
@@ -89,7 +89,7 @@ impl Job {
             readers: 0,
             tasks: false,
             prepared: None,
-            has_serial_reference: false,
+            has_lagging_consumer: false,
             single_writer_reference: false,
             overlaps_syncs: false,
             goal: None,
@@ -107,6 +107,11 @@ impl Job {
 
     pub(super) fn has_consumers(&self) -> bool {
         self.workload.consumers > 0
+    }
+
+    /// Returns whether a thread stands in for the kernel's writeback, which a short slice does not reach.
+    pub(super) fn needs_writeback(&self) -> bool {
+        self.has_consumers() && self.workload.sync == SyncPolicy::AtEnd
     }
 
     /// Returns whether `mmap` can use its maps for the appends or the reads.
@@ -181,15 +186,19 @@ impl Job {
         let Workload { producers, partitions, .. } = self.workload;
         let specs = bench.backends().iter().filter_map(|backend| spec_of(&**backend));
         let step = specs.filter_map(|spec| spec.options.zeroed.or(spec.options.preallocate)).max();
+        // A slice at a fixed rate lasts two and a half times as long.
+        let volume = self.volume(slice.saturating_mul(5) / 2).max(CHECK_BYTES);
+        let volume = volume.min(self.pass_bytes(bench.scale()));
+
+        // Preallocation grows with a file, so many partitions do not reach its limit.
+        let grown = (volume / partitions as u64 + (1 << 20)).min(17 << 20);
         let ahead = match self.prepared {
             Some(prepared) => prepared.bytes(bench.scale()).into(),
             None if self.is_durable() => 3 * u64::from(step.unwrap_or(1 << 20)),
-            None => step.map_or(17 << 20, |step| 3 * u64::from(step)),
+            None => step.map_or(grown, |step| 3 * u64::from(step)),
         };
         let batches = (self.largest_batch() * (producers + partitions)) as u64;
-        // A slice at a fixed rate lasts two and a half times as long.
-        let volume = self.volume(slice.saturating_mul(5) / 2).max(CHECK_BYTES);
-        volume.min(self.pass_bytes(bench.scale())) + batches + ahead * partitions as u64
+        volume + batches + ahead * partitions as u64
     }
 
     pub(super) fn describe(&self) -> String {

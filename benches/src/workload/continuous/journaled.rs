@@ -17,7 +17,7 @@ use std::time::{Duration, Instant};
 use parking_lot::Mutex;
 
 use super::load::Topic;
-use super::topics::Topics;
+use super::topics::{Due, Topics};
 use crate::error::BenchError;
 use crate::filled::segment_file;
 use crate::reference::{assign_offset, crc_is_right, wrong_crc};
@@ -197,7 +197,7 @@ impl Topics for JournaledTopic {
         if durable { self.sync_journal() } else { Ok(()) }
     }
 
-    fn commit(&self, _: usize, batches: &[(usize, usize)]) -> Result<(), BenchError> {
+    fn commit(&self, _: usize, batches: &[(usize, usize)], _: Due<'_>) -> Result<(), BenchError> {
         for &(partition, index) in batches {
             self.write(partition, index)?;
         }

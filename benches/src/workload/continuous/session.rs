@@ -90,7 +90,7 @@ impl Session {
             range.end += 1;
         }
 
-        self.topics.commit(0, &batches)?;
+        self.topics.commit(0, &batches, &|_| None)?;
         self.topics.sync_all(0, self.layout[0].dirs.len())
     }
 

@@ -14,7 +14,7 @@ use kseg_store::{Ack, Durability, Partition, Record, Store, TopicConfig};
 
 use self::lookups::Lookups;
 use super::load::{KEYS, Topic};
-use super::topics::{IDLE, Lookup, Topics};
+use super::topics::{Due, IDLE, Lookup, Topics};
 use crate::error::BenchError;
 use crate::workload::source::Source;
 use crate::workload::spec::{MAX_BATCH_BYTES, SyncPolicy};
@@ -147,7 +147,7 @@ impl Topics for StoreTopics {
         }
     }
 
-    fn commit(&self, lane: usize, batches: &[(usize, usize)]) -> Result<(), BenchError> {
+    fn commit(&self, lane: usize, batches: &[(usize, usize)], _: Due<'_>) -> Result<(), BenchError> {
         let lane = &self.lanes[lane];
         let mut acks = Vec::new();
         for &(partition, index) in batches {

@@ -2,6 +2,7 @@
 
 use std::collections::BTreeSet;
 use std::ops::Range;
+use std::time::Instant;
 
 use futures::future::LocalBoxFuture;
 
@@ -9,6 +10,9 @@ use crate::error::BenchError;
 
 /// The longest time for which a consumer waits before it checks whether the run has ended.
 pub(super) const IDLE: std::time::Duration = std::time::Duration::from_millis(10);
+
+/// A function that returns the planned time of the n-th batch of a call, if batches arrive at a fixed rate.
+pub(super) type Due<'a> = &'a dyn Fn(u64) -> Option<Instant>;
 
 /// A read of one record from a partition that has had an append.
 #[derive(Clone, Copy)]
@@ -38,13 +42,25 @@ pub(super) trait Topics: Sync {
     ) -> Result<(), BenchError>;
 
     /// Appends batches, each given by its partition and its index in the source, and waits until all are durable.
-    fn commit(&self, lane: usize, batches: &[(usize, usize)]) -> Result<(), BenchError> {
-        for &(partition, index) in batches {
-            self.append(lane, partition, index..index + 1, false)?;
+    fn commit(&self, lane: usize, batches: &[(usize, usize)], due: Due<'_>) -> Result<(), BenchError> {
+        for (nth, &(partition, index)) in (0..).zip(batches) {
+            self.append_planned(lane, partition, index..index + 1, false, &|_| due(nth))?;
         }
 
         let partitions = BTreeSet::from_iter(batches.iter().map(|&(partition, _)| partition));
         partitions.into_iter().try_for_each(|partition| self.sync(lane, partition))
+    }
+
+    /// Like [`append`](Self::append).
+    fn append_planned(
+        &self,
+        lane: usize,
+        partition: usize,
+        batches: Range<usize>,
+        durable: bool,
+        _due: Due<'_>,
+    ) -> Result<(), BenchError> {
+        self.append(lane, partition, batches, durable)
     }
 
     /// Makes all appends to a partition durable.

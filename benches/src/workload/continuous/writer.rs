@@ -66,11 +66,18 @@ impl Writer<'_> {
                 range.end += 1;
             }
 
+            let due = |nth| Some(self.start + self.due(done + nth)?);
             if count > 1 && batches.len() > 1 {
-                self.topics.commit(self.lane, &queued)?;
+                self.topics.commit(self.lane, &queued, &due)?;
             } else {
                 let (partition, first) = queued[0];
-                self.topics.append(self.lane, partition, first..first + queued.len(), durable)?;
+                self.topics.append_planned(
+                    self.lane,
+                    partition,
+                    first..first + queued.len(),
+                    durable,
+                    &due,
+                )?;
             }
 
             let sync_is_due = match sync {
