@@ -294,7 +294,7 @@ pub(crate) fn run_unless(
         if stop { Err(BenchError::Stopped) } else { deadline.with_grace().require(Duration::ZERO) }
     };
 
-    let mut contest = Contest::start(entrants, plan.slice, &mut go_on)?;
+    let mut contest = Contest::start(entrants, plan.slice, true, &mut go_on)?;
     contest.run(entrants, plan.rounds, deadline, &mut go_on)?;
     entrants.iter_mut().try_for_each(|entrant| entrant.work.finish())?;
     Ok(contest.outcome())

@@ -28,10 +28,11 @@ pub(crate) struct Contest {
 }
 
 impl Contest {
-    /// Checks each candidate and runs its warm-up.
+    /// Checks each candidate and runs its warm-up, which a single long turn does not need.
     pub(crate) fn start(
         entrants: &mut [Entrant],
         slice: Duration,
+        warms_up: bool,
         go_on: GoOn<'_>,
     ) -> Result<Contest, BenchError> {
         let mut contest = Contest { slice, ..Contest::default() };
@@ -41,7 +42,9 @@ impl Contest {
             if entrant.work.is_comparable() {
                 expect(&format!("the hash of {}", entrant.name), *contest.hash.get_or_insert(found), found)?;
             }
-            entrant.work.slice(slice.min(WARM_UP_MAX))?;
+            if warms_up {
+                entrant.work.slice(slice.min(WARM_UP_MAX))?;
+            }
             // Discards the details of the warm-up.
             entrant.work.take_details();
         }

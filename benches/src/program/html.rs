@@ -140,7 +140,7 @@ fn section(run: &Run, scenario: &Scenario) -> Result<Markup> {
             (cpu_chart(scenario)?)
             (figure("Page-cache growth per byte", charts::bars(scenario, Candidate::page_cache, &units::digits)?))
         }
-        @if let Some(figures) = consumers::table(scenario) { (table(&figures)) }
+        @if let Some(figures) = consumers::table(scenario).filter(|_| !scenario.uses_store()) { (table(&figures)) }
         @if let Some(figures) = summary::continuous(run, scenario) {
             (table(&figures))
             @if scenario.candidates().iter().any(|candidate| candidate.series().len() > 1) {

@@ -69,7 +69,7 @@ pub(crate) fn render(run: &Run) -> String {
         text += &format!("\n{}", table(&list));
     }
     text.extend(run.measured().filter_map(read_latencies));
-    for figures in run.measured().filter_map(consumers::table) {
+    for figures in run.measured().filter(|scenario| !scenario.uses_store()).filter_map(consumers::table) {
         text += &format!("\n{}", table(&figures));
     }
     text += &format!("\n### Workloads and machine\n\n{}\n", table(&workloads));

@@ -21,7 +21,7 @@ use crate::program::{Result, recommendation};
 use crate::{Bench, Category, Plan, Scenario};
 
 /// The later rounds of the deciding rows count as this many rows when the time is divided.
-const DECIDING_WEIGHT: usize = 2;
+const DECIDING_WEIGHT: usize = 4;
 /// The part of its share that another row can add if its planned rounds do not decide it.
 const LATER_SHARE: f64 = 0.6;
 /// The share of the remaining time that `mixed` leaves to `broker`.

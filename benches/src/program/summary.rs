@@ -59,7 +59,7 @@ pub(crate) fn overview(run: &Run, max_backends: usize) -> Vec<Table> {
         (
             run.measured()
                 .any(|scenario| scenario.title().starts_with("new file") && !scenario.is_continuous()),
-            "new file: a short write and one sync, without a roll or background writeback.",
+            "new file: a short write and one sync, without a roll.",
         ),
         (backends().any(falls_behind), FALLS_BEHIND),
         (

@@ -52,6 +52,27 @@ impl Table {
         self.rows.push(Row::Cells(cells.into_iter().collect()));
     }
 
+    /// Divides a plain table into tables of at most `columns_max` columns. Each repeats the first column.
+    pub(crate) fn split(&self, columns_max: usize) -> Vec<Table> {
+        assert!(columns_max > 1 && self.notes.is_empty() && self.tones.is_empty());
+        let part = |start: usize| {
+            let select = |cells: &[String]| {
+                Vec::from_iter(
+                    cells.iter().take(1).chain(cells.iter().skip(start).take(columns_max - 1)).cloned(),
+                )
+            };
+            let mut part = Table::new(select(&self.header));
+            for row in &self.rows {
+                match row {
+                    Row::Group(title) => part.group(title),
+                    Row::Cells(cells) => part.row(select(cells)),
+                }
+            }
+            part
+        };
+        (1..self.header.len()).step_by(columns_max - 1).map(part).collect()
+    }
+
     /// Colours a cell of the last row.
     pub(crate) fn colour(&mut self, column: usize, tone: Option<Tone>) {
         assert!(!self.rows.is_empty(), "a row is added before it is coloured");

@@ -75,9 +75,10 @@ pub(crate) fn results(run: &Run, changes: Option<&Changes>) -> String {
             }
         };
         sections.extend(table.map(|table| line(&scenario.name) + &layout(&table)));
-        sections.extend(
-            consumers::table(scenario).filter(|_| scenario.is_continuous()).map(|table| layout(&table)),
-        );
+        if scenario.is_continuous() && !scenario.uses_store() {
+            let tables = consumers::table(scenario).map(|table| table.split(SPACED_COLUMNS_MAX - 1));
+            sections.extend(tables.iter().flatten().map(layout));
+        }
     }
     if run.shows_targets {
         sections.push(line("Development targets") + &layout(&summary::targets(run)));

@@ -29,7 +29,8 @@ impl<'a> Trial<'a> {
 
         trial.attempt(|entrants, contest| {
             *entrants = bench.set_up(scenario, plan)?;
-            *contest = Contest::start(entrants, plan.slice, &mut || bench.go_on())?;
+            *contest =
+                Contest::start(entrants, plan.slice, !scenario.has_single_turn, &mut || bench.go_on())?;
             Ok(())
         });
         trial

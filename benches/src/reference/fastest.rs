@@ -10,7 +10,7 @@ use crate::stats::Summary;
 /// The warm-up slices of each interface. Their median ignores one stall of the disk.
 const TRIALS: usize = 3;
 /// The time after which no further round of trials starts.
-const TRIAL_TIME: Duration = Duration::from_millis(2500);
+const TRIAL_TIME: Duration = Duration::from_millis(1200);
 /// The share of a neighbouring stream that a trial must write. It allows for the last batch of a short slice.
 const KEPT_UP: f64 = 0.9;
 

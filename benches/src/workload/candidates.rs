@@ -7,11 +7,11 @@ use std::time::Duration;
 
 use kseg_io_backends::{Backend, BackendSpec, Cache, Engine};
 
-use super::broker::WRITEBACK_INTERVAL;
 use super::continuous::{BrokerLoad, Lane, Load, Subject};
 use super::driver::{Driver, Shared};
 use super::job::{Job, spec_of, unsuited};
 use super::spec::{SyncPolicy, Workload};
+use super::writeback::WRITEBACK_INTERVAL;
 use super::{bare, log, replay};
 use crate::bench::Bench;
 use crate::contest::{Entrant, Unit, Work};

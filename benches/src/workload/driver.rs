@@ -11,7 +11,7 @@ use std::time::{Duration, Instant};
 use bytes::BytesMut;
 use kseg_io_backends::Backend;
 
-use super::broker::{Consumers, Feed, Writeback};
+use super::broker::{Consumers, Feed};
 use super::candidates::AUTO_ZEROED;
 use super::folder::with_folder;
 use super::job::Job;
@@ -21,6 +21,7 @@ use super::readers::Tail;
 use super::source::Source;
 use super::spec::{SyncPolicy, Workload};
 use super::verify::{Totals, verify};
+use super::writeback::Writeback;
 use crate::contest::{Latency, Slice, Unit, Watch, Work};
 use crate::details::{Details, Recorder};
 use crate::device::{DeviceMeter, DeviceWork};
@@ -251,9 +252,8 @@ impl Driver {
             let running = feed
                 .map(|feed| Consumers::start(scope, feed, partitions, consumers, Duration::ZERO))
                 .transpose()?;
-            let written_back = feed.filter(|_| job.needs_writeback());
             let dirs = self.partition_dirs(partitions.len());
-            let _writeback = written_back.map(|feed| Writeback::start(scope, feed, dirs)).transpose()?;
+            let _writeback = job.needs_writeback().then(|| Writeback::start(scope, dirs)).transpose()?;
 
             let (run, start) = (&run, &start);
             let spawn = |thread| {

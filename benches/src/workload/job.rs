@@ -111,7 +111,8 @@ impl Job {
 
     /// Returns whether a thread stands in for the kernel's writeback, which a short slice does not reach.
     pub(super) fn needs_writeback(&self) -> bool {
-        self.has_consumers() && self.workload.sync == SyncPolicy::AtEnd
+        let is_stream = self.workload.rate.is_none() && self.prepared.is_none() && !self.has_reads();
+        self.workload.sync == SyncPolicy::AtEnd && (is_stream || self.has_consumers())
     }
 
     /// Returns whether `mmap` can use its maps for the appends or the reads.
@@ -169,8 +170,8 @@ impl Job {
             return self.pass_bytes(scale) / 128;
         }
 
-        // At full scale this is 40 or 64 MiB, above the bound on dirty data. Small batches would take too long to reach it.
-        let parts = if bench.writes_slowly() { 5 } else { 8 };
+        // At full scale this is 40 or 48 MiB, above the bound on dirty data. Small batches would take too long to reach it.
+        let parts = if bench.writes_slowly() { 5 } else { 6 };
         (self.pass_bytes(scale) / 64 * parts).min(16_384 * self.largest_batch() as u64)
     }
 

@@ -16,6 +16,7 @@ mod source;
 mod spec;
 mod verify;
 mod with_space;
+mod writeback;
 
 pub use self::broker::LaggingConsumer;
 pub(crate) use self::continuous::{BrokerLoad, Lane, Load, Reader, Subject};

@@ -11,7 +11,6 @@ mod lagging;
 mod receiver;
 mod rolling;
 mod sender;
-mod writeback;
 
 pub(super) use self::consumers::{Consumers, connect_error, spawn};
 pub(super) use self::feed::Feed;
@@ -20,4 +19,3 @@ pub(super) use self::lagging::Lagging;
 pub use self::lagging::LaggingConsumer;
 pub(super) use self::receiver::{confirm, receive};
 pub(super) use self::rolling::RollingFiles;
-pub(super) use self::writeback::{WRITEBACK_INTERVAL, Writeback};

@@ -23,6 +23,7 @@ use crate::series::{Point, Series};
 use crate::usage::{Meter, Usage, page_cache_bytes};
 use crate::workload::driver::join;
 use crate::workload::source::stored_crc;
+use crate::workload::writeback::Writeback;
 
 const WARM_UP_MAX: Duration = Duration::from_millis(400);
 
@@ -204,6 +205,10 @@ impl Continuous {
         let device = DeviceMeter::start(&self.dir);
         let meter = Meter::start();
         let (series, written, delays) = thread::scope(|scope| {
+            let needs_writeback = !self.soak && layout[0].lane.job.needs_writeback();
+            let writeback = needs_writeback.then(|| Writeback::start(scope, layout[0].dirs.clone()));
+            let _writeback = writeback.transpose()?;
+
             let (rolled, rolls) = mpsc::sync_channel(1);
             let maintain = move || rolls.iter().try_for_each(|()| topics.maintain()).inspect_err(fail);
             let maintenance = thread::Builder::new().spawn_scoped(scope, maintain).map_err(no_thread)?;
