@@ -22,12 +22,12 @@ pub(crate) fn workloads(run: &Run) -> Vec<&Scenario> {
     GROUPS.iter().flat_map(|(category, _)| run.in_category(*category)).collect()
 }
 
-/// Returns the figures of the incumbent, its best rival and the bare loop, with the verdict.
+/// Returns the figures of the incumbent, its closest rival and the bare loop, with the verdict.
 pub(crate) fn table(run: &Run, open_rows: OpenRows) -> Option<Table> {
     let workloads = workloads(run);
     let preference = |one: &&Candidate| (!run.is_store_default(&one.name), complexity(&one.name));
     let incumbent = workloads.iter().flat_map(|scenario| scenario.file_backends()).min_by_key(preference)?;
-    let mut table = Table::new(["workload", &incumbent.column, "best other backend", "bare loop", "verdict"]);
+    let mut table = Table::new(["workload", &incumbent.column, "closest rival", "bare loop", "verdict"]);
 
     let (latencies, rates): (Vec<_>, Vec<_>) = workloads.iter().partition(|one| one.unit == Unit::Arrivals);
     for (heading, scenarios) in [("p99 latency (lower is better)", latencies), ("Per second", rates)] {

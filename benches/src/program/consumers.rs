@@ -7,7 +7,7 @@ use crate::program::model::{Candidate, Scenario};
 use crate::program::table::Table;
 use crate::program::units::{self, Unit};
 
-const LAGGING_COLUMNS: [&str; 4] = ["lagging consumer", "its lag", "its share from disk", "records skipped"];
+const LAGGING_COLUMNS: [&str; 4] = ["lagging consumer", "its lag", "its share from disk", "records missed"];
 
 /// Returns the rate, the CPU time and the consumers' figures of each candidate, or `None` if the scenario has no such consumers.
 pub(crate) fn table(scenario: &Scenario) -> Option<Table> {

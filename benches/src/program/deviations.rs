@@ -1,20 +1,27 @@
 //! The ways in which a run differs from what was requested.
 
+use std::collections::BTreeMap;
+
 use crate::program::model::{Candidate, Run, Scenario};
 use crate::program::units::Unit;
 
 /// The share of a slice for which the median append must wait before its backend counts as overloaded.
 const OVERLOAD_SHARE: f64 = 0.2;
 
-/// Returns one sentence for each kind of difference.
+/// Returns the scenarios that were skipped, with the reasons. Those can contain paths.
+pub(crate) fn skipped(run: &Run) -> Vec<String> {
+    let mut skipped: BTreeMap<&str, Vec<&str>> = BTreeMap::new();
+    for scenario in &run.scenarios {
+        if let Some(reason) = &scenario.skipped {
+            skipped.entry(reason).or_default().push(scenario.title());
+        }
+    }
+    skipped.iter().map(|(reason, titles)| format!("Skipped {}: {reason}", titles.join(", "))).collect()
+}
+
+/// Returns one sentence for each other kind of difference.
 pub(crate) fn of(run: &Run) -> Vec<String> {
     let mut sentences = Vec::new();
-
-    let skipped = run.scenarios.iter().filter(|scenario| scenario.skipped.is_some());
-    let skipped = Vec::from_iter(skipped.map(Scenario::title));
-    if !skipped.is_empty() {
-        sentences.push(format!("Skipped: {}.", skipped.join(", ")));
-    }
 
     let rows = || run.measured().filter(|scenario| scenario.sweep.is_none());
     for name in run.selected_backends() {

@@ -10,7 +10,7 @@ pub(crate) const KEPT_UP: f64 = 0.95;
 
 /// A stall counts if it lasts this many microseconds, and this many times as long as those of the other backend.
 const STALL_US: f64 = 20e3;
-const STALL_FACTOR: f64 = 3.0;
+const STALL_FACTOR: f64 = 1.5;
 
 /// The measurements of one backend, with one value for each round.
 #[derive(Clone, Debug, Default)]

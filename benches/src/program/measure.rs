@@ -89,6 +89,9 @@ pub(crate) fn run(
     if let [only] = &scenarios[..] {
         terminal::print(&format!("workload    {}\n", only.describe(&bench)))?;
     }
+    if let Some(lowest) = scenarios.first().filter(|_| args.rates.len() > 1) {
+        terminal::print(&format!("lowest rate {}\n", lowest.describe(&bench)))?;
+    }
     if let Some(reason) = stream {
         terminal::print(&format!("stream      {} MiB/s, {reason}\n", bench.stream_rate))?;
     }

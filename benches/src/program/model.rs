@@ -300,7 +300,7 @@ impl Run {
                 one.properties =
                     self.properties.get(&one.name).copied().unwrap_or_else(|| Properties::of_name(&one.name));
             }
-            scenario.pool_ratios();
+            scenario.use_quotients();
         }
     }
 
@@ -339,22 +339,25 @@ impl Run {
 }
 
 impl Scenario {
-    /// Replaces the median ratio of the slices' latencies by the ratio of the p99 of all appends.
-    fn pool_ratios(&mut self) {
+    /// Replaces each median ratio to a reference by the quotient of the two figures, except for a rate that ranks no backends.
+    fn use_quotients(&mut self) {
+        if self.category() == Category::Other && self.unit != Unit::Arrivals {
+            return;
+        }
         let Some(Outcome { entrants }) = &mut self.measured else { return };
-        for index in 0..entrants.len() {
-            let reference = entrants.iter().find(|one| Some(&one.name) == entrants[index].reference.as_ref());
-            let reference_us = reference.and_then(Candidate::paced_p99);
 
-            let own = &mut entrants[index];
-            if let (Some(own_us), Some(reference_us), Some(ratio)) =
-                (own.paced_p99(), reference_us, &mut own.ratio)
-            {
-                let pooled = reference_us / own_us;
-                ratio.median = pooled;
+        for index in 0..entrants.len() {
+            let own = &entrants[index];
+            let reference = entrants.iter().find(|one| Some(&one.name) == own.reference.as_ref());
+            let speeds = own.rounds.shown_speed.zip(reference.and_then(|one| one.rounds.shown_speed));
+            let quotient =
+                speeds.map(|(own, reference)| own / reference).filter(|quotient| quotient.is_finite());
+
+            if let (Some(quotient), Some(ratio)) = (quotient, &mut entrants[index].ratio) {
+                ratio.median = quotient;
                 ratio.interval = ratio.interval.map(|range| Interval {
-                    low: range.low.min(pooled),
-                    high: range.high.max(pooled),
+                    low: range.low.min(quotient),
+                    high: range.high.max(quotient),
                     ..range
                 });
             }
@@ -403,7 +406,8 @@ impl Scenario {
         match self.plan.as_ref().filter(|plan| plan.slice != run.plan.slice || plan.rounds != run.plan.rounds)
         {
             Some(plan) => {
-                format!("{}; {} rounds of {} s", self.about.trim_end_matches('.'), plan.rounds, plan.slice)
+                let rounds = if plan.rounds == 1 { "round" } else { "rounds" };
+                format!("{}; {} {rounds} of {} s", self.about.trim_end_matches('.'), plan.rounds, plan.slice)
             }
             None => self.about.clone(),
         }

@@ -21,6 +21,9 @@ use crate::program::trade_offs;
 use crate::program::units::{self, Unit};
 use crate::program::verdict::{RANKED, Ranking, complexity};
 
+/// The factor by which the stalls of the recommended backend must exceed another's for a warning.
+const WARNED_STALL_FACTOR: f64 = 4.0;
+
 /// The backend to use for a kind of workload.
 #[derive(Serialize)]
 pub(crate) struct Advice<'a> {
@@ -61,6 +64,7 @@ pub(crate) fn overall(run: &Run) -> Option<Recommendation<'_>> {
     let replaces_default = !is_default && run.is_store_default(&first.incumbent().name);
 
     let mut evidence = evidence(run, &deciding, &guards, choice);
+    evidence.extend(own_stalls(run, choice));
     if replaces_default && first.scenario.category() != Category::Mixed && !first.scenario.is_custom() {
         evidence.push(
             "The mixed load, which usually decides, has no verdict. Check it in a separate run with --scenarios mixed".into(),
@@ -132,10 +136,7 @@ fn lost_row<'r, 'a>(
 /// Describes the recurring stalls that `backend` has and the incumbent does not, in `rows` or in another row of latencies.
 fn stalls(run: &Run, rows: &[Ranking<'_>], backend: &Candidate) -> Option<String> {
     let incumbent = &rows[0].incumbent().label;
-    let others =
-        [Category::Mixed, Category::Latency].into_iter().flat_map(|category| run.in_category(category));
-
-    rows.iter().map(|row| row.scenario).chain(others).find_map(|scenario| {
+    rows.iter().map(|row| row.scenario).chain(latency_rows(run)).find_map(|scenario| {
         let own = &scenario.candidate(&backend.label)?.rounds;
         let stall = Unit::Arrivals.format(own.recurring_stall_us?);
         let text = format!(
@@ -145,6 +146,30 @@ fn stalls(run: &Run, rows: &[Ranking<'_>], backend: &Candidate) -> Option<String
         );
         own.stalls_more(&scenario.candidate(incumbent)?.rounds).then_some(text)
     })
+}
+
+/// Describes the first row of latencies in which `choice` has recurring stalls and another backend has far shorter ones.
+fn own_stalls(run: &Run, choice: &Candidate) -> Option<String> {
+    latency_rows(run).find_map(|scenario| {
+        let own = &scenario.candidate(&choice.label)?.rounds;
+        let stall = |one: &Candidate| one.rounds.recurring_stall_us.unwrap_or(f64::INFINITY);
+        let calmest = scenario.file_backends().min_by(|a, b| stall(a).total_cmp(&stall(b)))?;
+        let [own_us, calmest_us] = [own.recurring_stall_us?, stall(calmest)];
+
+        (own.stalls_more(&calmest.rounds) && own_us >= WARNED_STALL_FACTOR * calmest_us).then(|| {
+            let [own, other] = [own_us, calmest_us].map(|us| Unit::Arrivals.format(us));
+            format!(
+                "{}: {} has recurring stalls of {own}, and {} of {other}.",
+                scenario.title(),
+                choice.column,
+                calmest.column
+            )
+        })
+    })
+}
+
+fn latency_rows(run: &Run) -> impl Iterator<Item = &Scenario> {
+    run.in_category(Category::Mixed).chain(run.in_category(Category::Latency))
 }
 
 fn choose<'a>(run: &Run, rows: &[Ranking<'a>], guards: &[Ranking<'a>]) -> &'a Candidate {

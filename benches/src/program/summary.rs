@@ -17,7 +17,7 @@ use crate::program::{caveats, consumers, deviations};
 const FALLS_BEHIND: &str =
     "stream written: the share of the planned rate. A backend that falls behind loses.";
 
-const SOAK: &str = "In a soak, a rate in the table of workloads is the median of its windows. Each scenario's own table covers the whole run.";
+const SOAK: &str = "In a soak, a rate in the table of workloads is the median of its windows. The column `throughput` covers the whole run.";
 
 pub(crate) const GROUPS: [(Category, &str); 8] = [
     (Category::Mixed, "p99 latency of a durable writer next to a stream (lower is better)"),
@@ -108,7 +108,7 @@ fn legend(run: &Run) -> Option<String> {
         sentences.push(format!("* faster: beats {incumbent} or all others by at least 10 %, and loses to none. same: {incumbent} is within 10 % of the best."));
     }
     if has_bare_loop(run) {
-        sentences.push("bare loop: the same I/O without a log, on the fastest interface tried.".to_owned());
+        sentences.push("bare loop: the same I/O without a log, on the fastest interface tried. Above 100 % of it is better than the loop.".to_owned());
     }
     (!sentences.is_empty()).then(|| sentences.join(" "))
 }
@@ -240,7 +240,7 @@ pub(crate) fn disk_per_read(candidate: &Candidate) -> String {
 /// Returns the speed of a file backend as a share of the fastest bare loop's, from the figures next to it.
 fn share(scenario: &Scenario, candidate: &Candidate) -> String {
     let bare = scenario.bare_loop().filter(|_| candidate.reference.is_some() && !candidate.is_in_memory);
-    let ratio = bare.map(|bare| candidate.rounds.estimate(&bare.rounds).ratio());
+    let ratio = bare.and_then(|bare| Some(candidate.rounds.shown_speed? / bare.rounds.shown_speed?));
     ratio.map_or("-".into(), |ratio| format!("{:.0} %", 100.0 * ratio))
 }
 
@@ -278,8 +278,12 @@ pub(crate) fn continuous(run: &Run, scenario: &Scenario) -> Option<Table> {
     ];
     let column =
         |(name, cell): (&str, Cell)| (name.to_owned(), scenario.candidates().iter().map(cell).collect());
-    let columns = columns.map(column);
-    scenario.is_continuous().then(|| without_empty_columns(columns.into()))
+    let mut columns = Vec::from(columns.map(column));
+    if scenario.unit == Unit::Records {
+        // The table of the consumers has these figures.
+        columns.retain(|(name, _)| !matches!(name.as_str(), "throughput" | "consumer p99"));
+    }
+    scenario.is_continuous().then(|| without_empty_columns(columns))
 }
 
 fn without_empty_columns(mut columns: Vec<(String, Vec<String>)>) -> Table {

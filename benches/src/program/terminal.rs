@@ -11,7 +11,7 @@ use crate::program::brief::OpenRows;
 use crate::program::model::Run;
 use crate::program::recommendation::{self, Recommendation};
 use crate::program::table::{Row, Table};
-use crate::program::{brief, capacity, consumers, design, interfaces, store_targets, summary};
+use crate::program::{brief, capacity, consumers, design, deviations, interfaces, store_targets, summary};
 
 /// The width of the output, unless the terminal is narrower.
 const WIDTH: usize = 100;
@@ -109,7 +109,7 @@ fn all_figures(run: &Run) -> String {
         sections.push(layout(&Table { notes: Vec::new(), ..table }));
     }
 
-    let notes = summary::main_notes(run);
+    let notes = [summary::main_notes(run), deviations::skipped(run)].concat();
     if run.measured().next().is_none() {
         sections.push(notes.iter().map(|note| line(note)).collect());
     } else {
@@ -129,7 +129,8 @@ fn screen(run: &Run) -> String {
     let recommendation = recommendation::overall(run);
     let advice = recommendation.as_ref().map(advice).unwrap_or_default();
     let exceptions = recommendation.map(|one| list(EXCEPTIONS, &one.brief_exceptions)).unwrap_or_default();
-    let warnings = String::from_iter(summary::result_warnings(run).iter().map(|warning| line(warning)));
+    let warnings = [summary::result_warnings(run), deviations::skipped(run)].concat();
+    let warnings = String::from_iter(warnings.iter().map(|warning| line(warning)));
 
     let attempts = [
         (OpenRows::WithRange, 3, &*exceptions),

@@ -62,14 +62,15 @@ pub(crate) fn interval(summary: Option<Summary>) -> String {
     })
 }
 
-/// Describes a ratio of speeds, such as `12 % slower` or `2.1x faster`.
+/// Describes a ratio of speeds, such as `12 % worse` or `2.1x better`.
 pub(crate) fn ratio_in_words(ratio: f64) -> String {
     let factor = |value: f64| if value < 9.95 { format!("{value:.1}x") } else { format!("{value:.0}x") };
     match ratio {
-        ..0.5 => format!("{} slower", factor(ratio.recip())),
-        0.5..1.0 => format!("{:.0} % slower", 100.0 * (1.0 - ratio)),
-        1.0..2.0 => format!("{:.0} % faster", 100.0 * (ratio - 1.0)),
-        _ => format!("{} faster", factor(ratio)),
+        ..0.5 => format!("{} worse", factor(ratio.recip())),
+        0.5..0.995 => format!("{:.0} % worse", 100.0 * (1.0 - ratio)),
+        0.995..1.005 => "equal".to_owned(),
+        1.005..1.995 => format!("{:.0} % better", 100.0 * (ratio - 1.0)),
+        _ => format!("{} better", factor(ratio)),
     }
 }
 

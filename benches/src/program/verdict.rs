@@ -110,7 +110,7 @@ impl<'a> Ranking<'a> {
         self.alternative_to(incumbent).or(closest).expect("a ranked row has two backends")
     }
 
-    /// Describes the range of the rival's speed relative to the incumbent's, such as `4 % slower to 49 % faster`.
+    /// Describes the range of the rival's speed relative to the incumbent's, such as `4 % worse to 49 % better`.
     pub(crate) fn open_range(&self) -> String {
         let (rival, incumbent) = (&self.rival().rounds, &self.incumbent().rounds);
         let range = units::range_in_words(rival.estimate(incumbent).summary());

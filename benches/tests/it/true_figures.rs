@@ -52,6 +52,23 @@ fn a_backend_with_recurring_stalls_never_replaces_the_default() {
 }
 
 #[test]
+fn the_advice_names_the_recurring_stalls_of_the_default() {
+    let mut run = with_latencies("mixed", &[(DEFAULT, 4e3, 4e3, 6e3), ("std", 4e3, 4e3, 6e3)]);
+    add_row(
+        &mut run,
+        "steady",
+        with_latencies("latency", &[(DEFAULT, 4e3, 4e3, 97e3), ("std", 4e3, 4e3, 5e3)]),
+    );
+
+    let printed = Finished::render(&run, "").printed;
+
+    assert!(
+        printed.contains("steady: default has recurring stalls of 97.0 ms, and std of 5.00 ms."),
+        "{printed}"
+    );
+}
+
+#[test]
 fn stalls_that_cost_more_than_the_usual_gain_are_no_win() {
     let mut run = with_rates("durable", &[(DEFAULT, [100; 6]), ("std", [150; 6])]);
     for (index, entrant) in

@@ -28,7 +28,7 @@ const CHARTS: [(&str, Percentile); 2] = [
 /// Returns the sustained rate of each backend, or `None` if the run has measured no rate.
 pub(crate) fn table(run: &Run) -> Option<Table> {
     let capacity = Capacity::of(run)?;
-    let mut table = Table::new(["backend", "sustains", "p50", "p99", "limit"]);
+    let mut table = Table::new(["backend", "sustains", "p50 there", "p99 there", "limit"]);
 
     for curve in &capacity.backends {
         let sustained = curve.point(curve.sustained_rate);
