@@ -99,7 +99,7 @@ pub use crate::append::flush_mark::unflushed_from;
 pub use crate::os::bare_ring::{BareReads, bare_ring};
 pub use crate::sync::spawn_blocking;
 #[doc(hidden)]
-pub use crate::sync::{DiskId, env};
+pub use crate::sync::{DiskId, as_background, as_deferred, env};
 pub use crate::{
     align::Align,
     append::group_commit::SyncHandle,

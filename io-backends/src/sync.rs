@@ -44,6 +44,7 @@ pub mod env;
 pub(crate) mod fork;
 #[cfg(not(loom))]
 mod pool;
+mod priority;
 
 /// Runs blocking I/O on a process-wide pool of at most 64 threads, which start on demand and exit when idle.
 /// There are fewer if `ulimit -n` is below 1,024. The jobs of logs and stores have such a pool for each disk.
@@ -250,6 +251,8 @@ mod imp {
 
 pub use disk::DiskId;
 pub(crate) use imp::*;
+pub(crate) use priority::{Priority, priority};
+pub use priority::{as_background, as_deferred};
 
 /// Types for state shared with the kernel or the whole process. Neither loom nor a simulation replaces them.
 pub(crate) mod real {

@@ -36,7 +36,7 @@ use crate::os::file_system::{FileSystem, LazyFileSystem};
 use crate::os::inode::Inode;
 use crate::os::mmap::{MapAccess, MappedRegion, MappingCache, page_size};
 use crate::os::platform::{self, write_slices};
-use crate::os::writeback::{DirtyLimit, Route, TrackedFile};
+use crate::os::writeback::{DirtyLimit, Route, TrackedFile, pace};
 use crate::sync::{DiskId, JobKind};
 use crate::ticket::Ticket;
 
@@ -399,6 +399,24 @@ impl StdFile {
         2 * pages.unwrap_or(0) * page_size() < len as u64
     }
 
+    #[inline]
+    fn read_once(&self, into: &mut [u8], at: u64) -> io::Result<usize> {
+        match self.read_directly(into, at) {
+            Some(count) => Ok(count),
+            None => Ok(rustix::io::pread(&*self.file, into, at)?),
+        }
+    }
+
+    /// Reads the leading bytes of `into` for background work next to a durable writer.
+    #[cold]
+    fn read_step(&self, tracked: &TrackedFile, into: &mut [u8], at: u64) -> io::Result<usize> {
+        let len = into.len().min(pace::READ_STEP as usize);
+        let route = if self.direct.is_some() { Route::Direct } else { Route::Cached };
+
+        let _turn = tracked.pace_read(at..at.saturating_add(len as u64), route);
+        self.read_once(&mut into[..len], at)
+    }
+
     /// Reads the leading bytes of a large range of a read-only file with direct I/O. Returns `None` to use the page cache.
     ///
     /// A writable file leaves this to its appender, because recovery must read what the cache holds after a failed sync.
@@ -594,9 +612,9 @@ impl RawFile for StdFile {
 
     fn read_at(&self, into: &mut [u8], at: u64) -> Result<usize, IoError> {
         let size = into.len() as u64;
-        let read = |into: &mut [u8], at| match self.read_directly(into, at) {
-            Some(count) => Ok(count),
-            None => Ok(rustix::io::pread(&*self.file, into, at)?),
+        let read = |into: &mut [u8], at| match self.tracked.as_deref().filter(|tracked| tracked.is_paced()) {
+            Some(tracked) => self.read_step(tracked, into, at),
+            None => self.read_once(into, at),
         };
         read_full(into, at, read).map_err(|source| self.error("read", source).with_range(at, size))
     }

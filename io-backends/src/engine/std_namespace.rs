@@ -41,10 +41,12 @@ pub(crate) trait SyncQueue: Debug + Send + Sync + RefUnwindSafe {
 
 impl StdNames {
     fn remove_file(&self, path: &Path) -> io::Result<()> {
-        match self.writeback.as_deref().filter(|writeback| writeback.has_durable_writer()) {
-            Some(writeback) => unlink::gradually(path, || writeback.has_durable_writer()),
-            None => fs::remove_file(path),
-        }
+        let Some(limit) = self.writeback.as_deref().filter(|limit| limit.has_durable_writer()) else {
+            return fs::remove_file(path);
+        };
+
+        let account = limit.of(DiskId::of(&fs::symlink_metadata(path)?));
+        unlink::gradually(path, || account.has_durable_writer().then(|| account.take_turn()))
     }
 }
 
@@ -100,6 +102,13 @@ impl Namespace for StdNames {
         };
 
         let disk = sync.file.metadata().map_or(DiskId::UNKNOWN, |metadata| DiskId::of(&metadata));
+        if let Some(slot) = self.writeback.as_ref().and_then(|limit| limit.of(disk).pace_sync()) {
+            return Ticket::spawn(disk, move || {
+                let _slot = slot;
+                sync.run()
+            });
+        }
+
         match &self.queue {
             Some(queue) => queue.start_sync(disk, sync),
             None => Ticket::spawn(disk, move || sync.run()),

@@ -19,11 +19,11 @@ const STEP: u64 = 1 << 20;
 /// The pause between steps, in which a waiting sync can run.
 const PAUSE: Duration = Duration::from_micros(300);
 
-/// Removes a file, and then truncates it in steps while `is_busy` returns `true`.
+/// Removes a file, and then truncates it in steps while `take_turn` returns a guard, which is held during the step.
 ///
 /// A file that has another link, descriptor or map in any process is not truncated. Neither is one on a file system that
 /// can hide its maps, such as overlayfs.
-pub(crate) fn gradually(path: &Path, is_busy: impl Fn() -> bool) -> io::Result<()> {
+pub(crate) fn gradually<T>(path: &Path, take_turn: impl Fn() -> Option<T>) -> io::Result<()> {
     let is_large =
         fs::symlink_metadata(path).is_ok_and(|file| file.is_file() && file.blocks() * 512 > 2 * STEP);
     // On overlayfs, opening the file for writing could also copy it.
@@ -36,11 +36,15 @@ pub(crate) fn gradually(path: &Path, is_busy: impl Fn() -> bool) -> io::Result<(
     let mut len =
         file.metadata().map_or(0, |metadata| if metadata.nlink() == 0 { metadata.len() } else { 0 });
     // Closing the file frees the rest.
-    while len > STEP && is_busy() && platform::is_only_opener(&file) {
+    while len > STEP
+        && let Some(turn) = take_turn()
+        && platform::is_only_opener(&file)
+    {
         len = (len - 1) / STEP * STEP;
         if file.set_len(len).is_err() {
             break;
         }
+        drop(turn);
         sleep(PAUSE);
     }
     Ok(())
@@ -60,7 +64,7 @@ mod tests {
             (dir.path().join("0.log"), dir.path().join("backup"), vec![7; 4 * STEP as usize]);
         let remove = || {
             let steps = Cell::new(0);
-            gradually(&path, || steps.replace(steps.get() + 1) < 100).unwrap();
+            gradually(&path, || (steps.replace(steps.get() + 1) < 100).then_some(())).unwrap();
             assert!(!path.exists());
             steps.get()
         };

@@ -9,7 +9,7 @@
 //! | A file has two [`STEP`]s of new bytes, or all files together have a quarter of the limit | The job writes them, oldest file first |
 //! | Half the limit was written since the last sync of any file | The job syncs a file, which empties the device's cache |
 //! | All files together have half the limit in new bytes | Writes wait, except the first [`EXEMPT`] bytes after a sync |
-//! | A file had a small sync within the last second | Background files are written at [`BACKGROUND_RATE`] |
+//! | A file had a small sync within the last second | Background work follows the [`pace`] |
 //!
 //! The other half of the limit is for the bytes that are being written. Direct writes need only the sync, so the job passes over them.
 //!
@@ -21,6 +21,8 @@
 //! Linux reports a writeback error once per descriptor, and the job's wait can consume it. The job therefore stores the error, and
 //! every later sync of that file fails.
 
+pub(crate) mod pace;
+
 use std::collections::BTreeMap;
 use std::fs::File;
 use std::io;
@@ -30,6 +32,7 @@ use std::time::{Duration, Instant};
 
 use rustix::io::Errno;
 
+use self::pace::Pace;
 use crate::os::activity::count_sync_call;
 use crate::os::file_system::{FileSystem, LazyFileSystem};
 use crate::os::platform;
@@ -49,8 +52,8 @@ const NO_UNIT: u64 = u64::MAX;
 
 /// The most bytes that a small sync covers.
 const SMALL_SYNC: u64 = 1 << 20;
-/// The bytes per second of a background file next to a durable writer, whose syncs also flush those bytes.
-const BACKGROUND_RATE: f64 = (128 << 20) as f64;
+/// A durable writer's syncs grow while it is delayed. Up to this size, they still count as small.
+const DELAYED_SYNC: u64 = 16 << 20;
 
 /// The accounts of one backend. Each disk has its own, so that a write waits only for the disk that it goes to.
 #[derive(Debug)]
@@ -87,6 +90,7 @@ pub(crate) struct Writeback {
     state: Mutex<State>,
     /// Notified when `new_bytes` decreases.
     room: Condvar,
+    pace: Pace,
 }
 
 // No caller code runs under the lock, so a panic cannot leave the account half updated.
@@ -180,7 +184,13 @@ impl RunningSync {
 
 impl Writeback {
     fn new(disk: DiskId, limit: u64) -> Arc<Self> {
-        Arc::new(Writeback { disk, limit, state: Mutex::default(), room: Condvar::new() })
+        Arc::new(Writeback {
+            disk,
+            limit,
+            state: Mutex::default(),
+            room: Condvar::new(),
+            pace: Pace::default(),
+        })
     }
 
     pub(crate) fn track(self: &Arc<Self>, file: Arc<File>) -> Arc<TrackedFile> {
@@ -261,20 +271,27 @@ impl State {
         Some(dirty)
     }
 
+    /// Removes about `quota` of a file's new bytes, up to a multiple of `step`.
+    fn take_head(&mut self, address: usize, quota: u64, step: u64) -> Option<Dirty> {
+        let mut dirty = self.take(address)?;
+
+        // A multiple of the step is unlikely to split a folio, which would then be written twice.
+        let split = (dirty.range.start + quota).next_multiple_of(step);
+        let head = split - dirty.range.start;
+        if split < dirty.range.end && head < dirty.cached_bytes() {
+            self.add(Dirty { range: split..dirty.range.end, bytes: dirty.bytes - head, ..dirty.clone() });
+            (dirty.range.end, dirty.bytes) = (split, head);
+        }
+        Some(dirty)
+    }
+
     /// Removes the ranges to write next.
     fn next_round(&mut self, limit: u64) -> Vec<Dirty> {
         let (mut round, mut quota) = (Vec::new(), STEP.max(self.new_bytes / 8));
         while quota > 0 {
             let is_due = |dirty: &&Dirty| self.new_bytes > limit / 4 || dirty.cached_bytes() >= STEP;
             let address = self.new.values().find(is_due).map(|dirty| dirty.file.as_ptr().addr());
-            let Some(mut dirty) = address.and_then(|address| self.take(address)) else { break };
-            // A multiple of the step is unlikely to split a folio, which would then be written twice.
-            let split = (dirty.range.start + quota).next_multiple_of(STEP);
-            let head = split - dirty.range.start;
-            if split < dirty.range.end && head < dirty.cached_bytes() {
-                self.add(Dirty { range: split..dirty.range.end, bytes: dirty.bytes - head, ..dirty.clone() });
-                (dirty.range.end, dirty.bytes) = (split, head);
-            }
+            let Some(dirty) = address.and_then(|address| self.take_head(address, quota, STEP)) else { break };
             quota = quota.saturating_sub(dirty.bytes);
             round.push(dirty);
         }
@@ -289,12 +306,13 @@ impl TrackedFile {
         let unsynced = self.unsynced.fetch_add(bytes, Ordering::Relaxed) + bytes;
 
         let counted = self.counted_range(range);
-        if !counted.is_empty() {
-            self.count(counted, route, unsynced);
+        if counted.is_empty() {
+            return;
         }
-
-        if self.background.get().is_some() && self.writeback.has_durable_writer() {
-            sleep(Duration::from_secs_f64(bytes as f64 / BACKGROUND_RATE));
+        if self.is_paced() {
+            self.count_paced(counted, route);
+        } else {
+            self.count(counted, route, unsynced);
         }
     }
 
@@ -331,13 +349,20 @@ impl TrackedFile {
 
     /// Notes that the file's owner makes `bytes` durable, with a sync or a write-through call.
     pub(crate) fn note_durable(&self, bytes: u64) {
-        if (1..=SMALL_SYNC).contains(&bytes) && self.background.get().is_none() {
+        if !(1..=DELAYED_SYNC).contains(&bytes) || self.is_background() {
+            return;
+        }
+        if bytes <= SMALL_SYNC || self.writeback.has_durable_writer() {
             self.writeback.state.lock().last_sync = Some(Instant::now());
         }
     }
 
     /// Counts the start of a sync that the file's owner requests.
     pub(crate) fn begin_sync(self: &Arc<Self>) -> RunningSync {
+        if self.is_paced() {
+            self.drain_paced();
+        }
+
         self.note_durable(self.unsynced.swap(0, Ordering::Relaxed));
         RunningSync { file: Arc::clone(self), written: self.take_new().1, is_cleared: false }
     }
@@ -355,7 +380,12 @@ impl TrackedFile {
     fn take_new(&self) -> (Option<Dirty>, u64) {
         let mut state = self.writeback.state.lock();
         self.writeback.room.notify_all();
-        (state.take(std::ptr::from_ref(self).addr()), state.written)
+        (state.take(self.address()), state.written)
+    }
+
+    /// Returns the key of this file in the account.
+    fn address(&self) -> usize {
+        std::ptr::from_ref(self).addr()
     }
 
     fn is_on_overlay(&self) -> bool {

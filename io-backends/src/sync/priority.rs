@@ -1,0 +1,50 @@
+//! The mark of a thread that does background work, which gives way to commits.
+
+use std::cell::Cell;
+
+use super::env::with_local;
+
+/// The urgency of a thread's I/O.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub(crate) enum Priority {
+    /// A caller waits for it.
+    #[default]
+    Foreground,
+    /// Appends have left it behind. They stop if it does not keep up with them.
+    Deferred,
+    /// It can use whatever the others leave.
+    Background,
+}
+
+thread_local! {
+    static PRIORITY: Cell<Priority> = const { Cell::new(Priority::Foreground) };
+}
+
+/// Runs `work`, whose I/O on this thread gives way to the durable writers of a backend with the option `dirty`.
+pub fn as_background<T>(work: impl FnOnce() -> T) -> T {
+    with_priority(Priority::Background, work)
+}
+
+/// Works like [`as_background`] for work that must keep up with the appends. It does not wait for other background work.
+pub fn as_deferred<T>(work: impl FnOnce() -> T) -> T {
+    with_priority(Priority::Deferred, work)
+}
+
+fn with_priority<T>(priority: Priority, work: impl FnOnce() -> T) -> T {
+    struct Restore(Priority);
+
+    impl Drop for Restore {
+        fn drop(&mut self) {
+            with_local(&PRIORITY, |mark| mark.set(self.0));
+        }
+    }
+
+    let _restore = Restore(with_local(&PRIORITY, |mark| mark.replace(priority)));
+    work()
+}
+
+/// Returns the priority of the calling thread.
+#[inline]
+pub(crate) fn priority() -> Priority {
+    with_local(&PRIORITY, Cell::get)
+}
