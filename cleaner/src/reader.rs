@@ -7,6 +7,7 @@ use kseg_format::{
     Batch, BatchChecksum, Batches, DecodeError, Expected, Found, Framed, HEADER_UP_TO_MAGIC, NewerFormat,
     Offset, Place, frame,
 };
+use kseg_io_backends::as_background;
 use kseg_log::cleanup::SealedSegment;
 use kseg_segment::FileRegion;
 
@@ -70,7 +71,7 @@ impl<'s> ChunkStream<'s> {
             let (send, read) = bounded(BUFFERS);
             let (spare, returned) = bounded(BUFFERS);
             let reader = Reader::new(segments, from, size);
-            let thread = move || read_ahead(reader, &send, &returned);
+            let thread = move || as_background(|| read_ahead(reader, &send, &returned));
             crate::sync::spawn_scoped(scope, "kseg-cleaner-read", thread).ok()?;
             Some(ReadMode::Ahead { read, spare, left: segments.len() })
         });

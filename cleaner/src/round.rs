@@ -10,6 +10,7 @@ use std::fmt;
 use std::time::{SystemTime, UNIX_EPOCH};
 
 use kseg_format::{BatchFilter, Offset, Timestamp};
+use kseg_io_backends::as_background;
 use kseg_log::cleanup::{Rewrite, SealedSegment};
 use kseg_log::store_api::is_permission_denied;
 use kseg_log::{Isolation, Log};
@@ -211,7 +212,7 @@ impl Cleaner {
     }
 
     fn rewrite(&mut self, rewrite: &Rewrite<'_>, dirty: Dirty, pace: &dyn Pace) -> Result<Round> {
-        let round = self.run_round(rewrite.log(), dirty, pace, Some(rewrite));
+        let round = as_background(|| self.run_round(rewrite.log(), dirty, pace, Some(rewrite)));
         if round.as_ref().is_err_and(|error| !error.is_abort()) {
             rewrite.check_untruncated()?;
         }

@@ -4,6 +4,7 @@ pub(crate) mod counters;
 pub(crate) mod health;
 pub(crate) mod policy;
 pub(crate) mod pressure;
+mod rolls;
 pub(crate) mod rules;
 pub(crate) mod settings;
 
@@ -18,6 +19,7 @@ use self::counters::Counters;
 use self::health::DirHealth;
 use self::policy::InspectDamage;
 use self::pressure::PressureGauge;
+use self::rolls::RecentRolls;
 use self::settings::DirSettings;
 use crate::error::Result;
 use crate::store::hooks;
@@ -49,6 +51,7 @@ pub(crate) struct DirShared {
     pub(crate) inspector: Box<dyn InspectDamage>,
     /// Held by the recovery that saves a `.cut` file on a nearly full disk, so that no other one counts on the same space.
     pub(crate) saving_cut: Mutex<()>,
+    pub(crate) rolls: RecentRolls,
     /// Append and flush latency.
     pub(crate) pressure: Arc<PressureGauge>,
     /// Rejection and flush counters.
@@ -75,6 +78,7 @@ impl DirShared {
             checkpoints: Mutex::new(None),
             inspector,
             saving_cut: Mutex::new(()),
+            rolls: RecentRolls::default(),
             pressure: Arc::default(),
             counters: Counters::default(),
             store,

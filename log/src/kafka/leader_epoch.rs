@@ -1,12 +1,15 @@
 //! The start offset of each leader epoch in a log.
 //!
 //! Entries increase strictly in both epoch and offset. The cache does no I/O: each operation reports whether
-//! the checkpoint file must be written. A new entry must be persisted before its batch is readable. A removal
-//! may be persisted later, because opening a log trims extra entries but cannot restore missing ones.
+//! the checkpoint file must be written. A new entry must be persisted before recovery stops checking its batch. A removal
+//! may be persisted later, because opening a log trims extra entries.
 //!
 //! Source: Kafka `LeaderEpochFileCache`.
 
 use kseg_format::{EpochEntry, LeaderEpoch, Offset};
+
+/// The largest number of leader elections that is believed to have happened without a checkpoint entry.
+pub(crate) const EPOCH_JUMP_MAX: i32 = 10_000;
 
 /// The end of a leader epoch, used to find where two replicas diverge.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]

@@ -6,6 +6,7 @@
 mod aborts;
 pub(crate) mod append;
 mod append_cache;
+mod append_tasks;
 pub(crate) mod background;
 pub(crate) mod batch_writer;
 mod buffering;
@@ -44,7 +45,7 @@ pub(crate) mod timestamp_lookup;
 mod truncate;
 pub(crate) mod truncations;
 mod unreplicated;
-mod unsynced_rolls;
+pub(crate) mod unsynced_rolls;
 mod versioned;
 pub(crate) mod waiters;
 
@@ -153,6 +154,7 @@ pub(crate) struct Inner {
     /// Held during a truncation, from before it lowers the checkpoints of the data directory.
     pub(crate) truncating: Mutex<()>,
     pub(crate) buffering: buffering::Buffering,
+    append_tasks: Arc<append_tasks::AppendTasks>,
     /// The number of deleted segments whose files wait for their delay. Relaxed: a close reads it under `sealed` and `file_tasks`.
     pub(crate) delayed_removals: AtomicU64,
     /// The writer lock, held for every change to the log.
@@ -184,6 +186,8 @@ pub(crate) struct Inner {
     pub(crate) verify_transactions: AtomicBool,
     /// The version of `epochs` that their file is known to have. Held during a write.
     pub(crate) epoch_file: Mutex<Option<u64>>,
+    /// Whether that file lacks an epoch that has batches. Set with Release before they are appended, and cleared under the lock of `epochs`.
+    has_unwritten_epoch: AtomicBool,
     abort_check: aborts::AbortCheck,
     unsynced_rolls: unsynced_rolls::UnsyncedRolls,
     /// A background task that modifies files holds the read lock and first checks `closed`. Closing takes the

@@ -8,6 +8,7 @@ use std::fmt;
 use std::sync::Arc;
 
 use kseg_format::{Batches, Offset, OwnedRecord, Record, Timestamp};
+use kseg_io_backends::as_deferred;
 use kseg_segment::{FileKind, Suffix, file_name};
 
 pub use self::buffer::RecordBuffer;
@@ -264,9 +265,15 @@ impl LogSource {
     /// Refills an exhausted buffer. Returns `false` at the end of the readable range.
     pub fn fill(&mut self, buffer: &mut RecordBuffer) -> Result<bool> {
         self.log.check_health()?;
-        let filled = self.log.rebuilding_lost_aborts(|| {
-            Self::read(&self.log, &mut self.seen, &mut self.transactional, buffer)
-        });
+        let is_scan = buffer.is_scanning();
+        let mut read = || {
+            self.log.rebuilding_lost_aborts(|| {
+                Self::read(&self.log, &mut self.seen, &mut self.transactional, buffer)
+            })
+        };
+
+        // The kernel's read-ahead for a backlog would fill the device's queue in front of the commits.
+        let filled = if is_scan { as_deferred(read) } else { read() };
         if filled.is_err() {
             buffer.clear();
             if let Err(closed) = self.log.check_open() {

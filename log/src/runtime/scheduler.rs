@@ -32,6 +32,14 @@ pub trait Scheduler: fmt::Debug + Send + Sync {
     fn spawn_blocking(&self, name: &'static str, task: Task) {
         self.schedule(name, 0, task);
     }
+
+    /// Returns whether the work that an append causes should use [`spawn_blocking`](Self::spawn_blocking). Default: `false`.
+    ///
+    /// That work is the flush of a sealed segment, and the write of a new leader epoch. Return `true` if
+    /// [`schedule`](Self::schedule) would run it inline. Each log runs such tasks in order, and finishes them when it is dropped.
+    fn offloads_appends(&self) -> bool {
+        false
+    }
 }
 
 fn run_on_pool(task: Task) {
@@ -64,6 +72,10 @@ impl Scheduler for DiskScheduler {
 
     fn spawn_blocking(&self, name: &'static str, task: Task) {
         self.anchor.on_own_disk(|| self.inner.spawn_blocking(name, task));
+    }
+
+    fn offloads_appends(&self) -> bool {
+        self.inner.offloads_appends()
     }
 }
 
@@ -177,8 +189,7 @@ impl fmt::Debug for ThreadScheduler {
 /// A scheduler that runs tasks without a delay on the calling thread, and delayed tasks on a lazily started
 /// [`ThreadScheduler`].
 ///
-/// This is the default for data directories. An append that rolls a segment therefore also waits for its
-/// flush. Use a [`ThreadScheduler`] to avoid that.
+/// An append that rolls a segment therefore also waits for its flush. The default scheduler of a data directory differs only in that.
 #[derive(Debug, Default)]
 pub struct InlineScheduler {
     later: Mutex<Option<Arc<ThreadScheduler>>>,
@@ -210,6 +221,27 @@ impl Scheduler for InlineScheduler {
         }
     }
 }
+
+/// The default scheduler of a data directory: an [`InlineScheduler`] for which no append waits.
+#[derive(Debug, Default)]
+pub(crate) struct DirScheduler(InlineScheduler);
+
+impl Scheduler for DirScheduler {
+    fn schedule(&self, name: &'static str, delay_ms: u64, task: Task) {
+        self.0.schedule(name, delay_ms, task);
+    }
+
+    fn spawn_blocking(&self, name: &'static str, task: Task) {
+        self.0.spawn_blocking(name, task);
+    }
+
+    fn offloads_appends(&self) -> bool {
+        OFFLOADS_BY_DEFAULT
+    }
+}
+
+/// A loom model has too few threads for the tasks of its appends.
+const OFFLOADS_BY_DEFAULT: bool = !cfg!(loom);
 
 /// A deterministic scheduler driven by a [`ManualClock`].
 ///
@@ -287,6 +319,10 @@ impl LazyScheduler {
 }
 
 impl Scheduler for LazyScheduler {
+    fn offloads_appends(&self) -> bool {
+        OFFLOADS_BY_DEFAULT
+    }
+
     fn spawn_blocking(&self, _name: &'static str, task: Task) {
         run_on_pool(task);
     }

@@ -17,6 +17,7 @@ pub(crate) mod claim;
 mod files;
 pub(crate) mod parked;
 mod schedule;
+mod spread;
 mod stalled;
 pub(crate) mod tails;
 #[cfg(test)]
@@ -49,7 +50,7 @@ use crate::runtime::scheduler::Scheduler;
 use crate::store::chunk::Chunk;
 use crate::store::partition::membership::{DirJournal, Ticket};
 use crate::store::partition::tail::Combine;
-use crate::sync::{Mutex, RwLock, for_each};
+use crate::sync::{AtomicUsize, Mutex, RwLock, for_each};
 
 /// The largest entry buffer that is kept for reuse.
 const KEPT_BUFFER_MAX: usize = 1 << 20;
@@ -80,6 +81,8 @@ pub(crate) struct SharedJournal {
     publishing: Mutex<()>,
     /// Held while logs are flushed and their entries are freed.
     freeing: Mutex<()>,
+    /// The number of threads that wait for `freeing`. Relaxed: it only ends a wait.
+    freeing_waiters: AtomicUsize,
     /// Held while the claim is recorded.
     claim: Mutex<Claim>,
     pub(crate) tails: Tails,
@@ -117,6 +120,7 @@ impl SharedJournal {
             applying: RwLock::new(()),
             publishing: Mutex::default(),
             freeing: Mutex::default(),
+            freeing_waiters: AtomicUsize::new(0),
             claim: Mutex::new(Claim::Withdrawn),
             tails: Tails::new(),
         })
@@ -163,6 +167,8 @@ impl SharedJournal {
         mut deliver: impl FnMut() -> T,
     ) -> Result<T> {
         let journal = self.open()?;
+        self.slow_down(&journal, entry.len());
+
         let mut attempt = || {
             // A transaction may need the whole frame.
             let _exclusive = (kind == EntryKind::Atomic).then(|| self.applying.write());

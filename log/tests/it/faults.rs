@@ -91,12 +91,14 @@ fn failed_epoch_write_is_retried_by_the_next_append() {
     let log = bench.open();
     lead(&log, 1, 1, 100);
     faulty.inject(Fault::on(Call::Replace));
-    let append = || log.append_as_leader(batch(1, 1, 100), LeaderEpoch::new(7), Origin::Client);
+    // After such a jump, the append writes the file first.
+    let epoch = LeaderEpoch::new(70_000);
+    let append = || log.append_as_leader(batch(1, 1, 100), epoch, Origin::Client);
     append().expect_err("the epoch file");
     assert_eq!((log.log_end_offset().get(), log.latest_epoch()), (1, Some(LeaderEpoch::new(0))));
     append().expect("an append");
     log.close().expect("closed");
-    assert_eq!(bench.open().latest_epoch(), Some(LeaderEpoch::new(7)));
+    assert_eq!(bench.open().latest_epoch(), Some(epoch));
 }
 
 #[test]

@@ -4,6 +4,7 @@
 
 mod broker_calls;
 mod crashes;
+mod epoch_file;
 mod reads;
 
 use std::path::Path;

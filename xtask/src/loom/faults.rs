@@ -217,8 +217,8 @@ pub(super) const FAULTS: &[Fault] = &[
     Fault {
         name: "tail-written-twice",
         file: "log/src/store/partition/tail.rs",
-        find: "let _writing = self.store.tail.writing.lock();",
-        replace: "let _writing = (!$ON).then(|| self.store.tail.writing.lock());",
+        find: "self.write_locked_tail(&self.store.tail.writing.lock(), offset)",
+        replace: "if $ON { self.write_locked_tail(&Mutex::new(()).lock(), offset) } else { $OLD }",
         model: "shutdown_during_the_write_of_a_tail_stores_it_once",
     },
     Fault {

@@ -7,7 +7,7 @@ use kseg_io_backends::Backend;
 use crate::kafka::config::{BrokerConfig, LogConfig};
 use crate::kafka::partition::open::OpenOptions;
 use crate::runtime::clock::Clock;
-use crate::runtime::scheduler::{InlineScheduler, Scheduler};
+use crate::runtime::scheduler::{DirScheduler, Scheduler};
 
 /// Options for [`LogDir::open`](crate::LogDir::open).
 #[derive(Clone, Debug)]
@@ -22,7 +22,8 @@ pub struct LogDirOptions {
     pub config: LogConfig,
     /// The source of the current time.
     pub clock: Arc<dyn Clock>,
-    /// The scheduler for background tasks. Default: [`InlineScheduler`].
+    /// The scheduler for background tasks. The default is like an [`InlineScheduler`](crate::InlineScheduler), but the flush after an
+    /// append's roll runs on a shared pool.
     pub scheduler: Arc<dyn Scheduler>,
     /// The idle time after which a producer's state expires, in milliseconds. See [`OpenOptions`].
     pub producer_expiration_ms: i64,
@@ -52,7 +53,7 @@ impl LogDirOptions {
             backend,
             config,
             clock,
-            scheduler: Arc::new(InlineScheduler::default()),
+            scheduler: Arc::new(DirScheduler::default()),
             producer_expiration_ms,
             producer_expiration_check_ms,
             verify_transactions,

@@ -23,6 +23,8 @@ pub(crate) struct DirRules {
     pub(crate) expires_damaged_segments: bool,
     /// A roll syncs the partition's folder before it returns.
     pub(crate) syncs_folder_on_roll: bool,
+    /// An append writes a new leader epoch to its file first, so that a full disk refuses the append and not its flush.
+    pub(crate) writes_epochs_before_batches: bool,
     /// Segments are [lean](kseg_segment::Segment::lean).
     pub(crate) has_lean_segments: bool,
 }
@@ -45,6 +47,7 @@ impl DirRules {
             spares_reserve: applies,
             expires_damaged_segments: applies,
             syncs_folder_on_roll: applies,
+            writes_epochs_before_batches: applies,
             has_lean_segments: applies,
         }
     }

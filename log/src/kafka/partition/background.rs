@@ -3,22 +3,43 @@
 use std::sync::Arc;
 
 use kseg_format::Offset;
-use kseg_io_backends::group_size;
+use kseg_io_backends::{as_deferred, group_size};
 use kseg_segment::{FileKind, Segment, Suffix, file_name};
 use tracing::info;
 
 use crate::error::Result;
 use crate::kafka::partition::{Inner, Writer};
 use crate::runtime::scheduler::{EXPIRE_PRODUCERS, Task};
-use crate::sync::Ordering;
+use crate::sync::{Ordering, current};
 
 /// Tasks to submit to the scheduler after the writer lock is released.
 #[derive(Default)]
-pub(crate) struct Deferred(Vec<(&'static str, u64, Task)>);
+pub(crate) struct Deferred(Vec<(&'static str, When, Task)>);
+
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum When {
+    /// After this many milliseconds.
+    After(u64),
+    /// At once, but the append that has caused the task should not wait for it.
+    AfterAppend,
+}
 
 impl Deferred {
     pub(crate) fn push(&mut self, name: &'static str, delay_ms: u64, task: impl FnOnce() + Send + 'static) {
-        self.0.push((name, delay_ms, Box::new(task)));
+        self.0.push((name, When::After(delay_ms), Box::new(task)));
+    }
+
+    /// Calls `step` of an append, which does not wait for the tasks that it adds.
+    pub(crate) fn for_append<T>(&mut self, step: impl FnOnce(&mut Deferred) -> T) -> T {
+        let earlier = self.0.len();
+        let result = step(self);
+
+        for (_, when, _) in &mut self.0[earlier..] {
+            if *when == When::After(0) {
+                *when = When::AfterAppend;
+            }
+        }
+        result
     }
 }
 
@@ -32,8 +53,39 @@ impl Inner {
 
     #[cold]
     fn schedule(&self, deferred: Deferred) {
-        for (name, delay_ms, task) in deferred.0 {
-            self.scheduler.schedule(name, delay_ms, task);
+        for (name, when, task) in deferred.0 {
+            match when {
+                When::After(delay_ms) => self.scheduler.schedule(name, delay_ms, task),
+                When::AfterAppend => self.schedule_after_append(name, task),
+            }
+        }
+    }
+
+    fn schedule_after_append(&self, name: &'static str, task: Task) {
+        let pause = self.shared.as_ref().and_then(|dir| Some((Arc::downgrade(dir), dir.rolls.deadline()?)));
+        let appender = current().id();
+        let task = Box::new(move || {
+            // A scheduler may run the task in the append.
+            if let Some((dir, deadline)) = pause
+                && current().id() != appender
+                && let Some(dir) = dir.upgrade()
+            {
+                dir.rolls.await_pause(deadline);
+            }
+            as_deferred(task);
+        });
+
+        if self.scheduler.offloads_appends() {
+            self.append_tasks.submit(&self.scheduler, name, task);
+        } else {
+            self.scheduler.schedule(name, 0, task);
+        }
+    }
+
+    /// Completes the tasks that appends have left to the pool.
+    pub(crate) fn finish_append_tasks(&self) {
+        if self.scheduler.offloads_appends() {
+            self.append_tasks.finish();
         }
     }
 

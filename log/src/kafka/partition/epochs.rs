@@ -1,15 +1,21 @@
 //! The leader epochs of a log and their checkpoint file.
+//!
+//! The recovery of Kafka and of every release adds the epoch of each batch that it checks, if that is above the file's latest.
+//! An append in such an epoch therefore leaves the file to a background task. A flush writes it before the recovery point passes the
+//! batch, and so do a close and a swap of segments. Any other change by an append is written first.
 
 use std::ops::Range;
 use std::sync::Arc;
 
 use kseg_format::checkpoint_files::LEADER_EPOCHS;
 use kseg_format::{LeaderEpoch, Offset, print_epochs};
+use kseg_io_backends::Verdict;
 
 use crate::error::{Error, Result};
-use crate::kafka::leader_epoch::{EpochEnd, FileWrite, LeaderEpochCache};
+use crate::kafka::leader_epoch::{EPOCH_JUMP_MAX, EpochEnd, FileWrite, LeaderEpochCache};
 use crate::kafka::partition::background::Deferred;
 use crate::kafka::partition::{Inner, Log, Writer};
+use crate::sync::Ordering;
 
 /// The free disk space from which a store removes deleted records from its epoch checkpoint.
 const TRIM_SPACE_MIN: usize = 1 << 20;
@@ -27,7 +33,9 @@ impl Log {
     pub fn assign_epoch(&self, epoch: LeaderEpoch, offset: Offset) -> Result<()> {
         self.inner.locked(|writer, _| {
             self.inner.check_writable()?;
-            self.inner.assign_epoch(writer, epoch, offset)
+            self.inner.assign_epoch(writer, epoch, offset)?;
+            // An append may have added this epoch.
+            self.inner.write_new_epochs()
         })
     }
 
@@ -59,16 +67,44 @@ impl Inner {
         let mut stored = self.epoch_file.lock();
         let epochs = self.epochs.read();
         let version = self.epochs.version();
-        if *stored == Some(version) {
-            return Ok(());
-        }
-        let text = print_epochs(epochs.entries());
+        let text = (*stored != Some(version)).then(|| print_epochs(epochs.entries()));
         drop(epochs);
 
-        *stored = None;
-        self.backend.names().replace(&self.dir.join(LEADER_EPOCHS), &text)?;
-        *stored = Some(version);
+        if let Some(text) = text {
+            *stored = None;
+            self.backend.names().replace(&self.dir.join(LEADER_EPOCHS), &text)?;
+            *stored = Some(version);
+        }
+
+        let _unchanged = self.epochs.read();
+        if self.epochs.version() == version {
+            self.has_unwritten_epoch.store(false, Ordering::Release);
+        }
         Ok(())
+    }
+
+    /// Writes the file if it lacks the epoch of an appended batch. The caller keeps the log from being closed.
+    pub(crate) fn write_new_epochs(&self) -> Result<()> {
+        if !self.has_unwritten_epoch.load(Ordering::Acquire) {
+            return Ok(());
+        }
+        match self.write_epochs() {
+            // The directory has been deleted.
+            Err(Error::Io(error)) if error.verdict() == Verdict::Absent => Ok(()),
+            written => written,
+        }
+    }
+
+    /// Works like [`write_new_epochs`](Self::write_new_epochs) without the writer lock.
+    #[inline]
+    pub(crate) fn flush_new_epochs(&self) -> Result<()> {
+        if !self.has_unwritten_epoch.load(Ordering::Acquire) {
+            return Ok(());
+        }
+
+        let _not_closed_meanwhile = self.file_tasks.read();
+        self.check_open()?;
+        self.write_new_epochs()
     }
 
     /// Removes the epochs that start at or after `end`.
@@ -150,18 +186,45 @@ impl Inner {
         Ok(epochs)
     }
 
-    pub(crate) fn assign_epoch(&self, writer: &mut Writer, epoch: LeaderEpoch, offset: Offset) -> Result<()> {
-        let before = self.epochs.read().clone();
+    /// Adds the epoch of a batch that is about to be appended at `offset`.
+    pub(crate) fn assign_epoch_of_batch(
+        self: &Arc<Self>,
+        writer: &mut Writer,
+        deferred: &mut Deferred,
+        epoch: LeaderEpoch,
+        offset: Offset,
+    ) -> Result<()> {
+        let is_next =
+            |latest: LeaderEpoch| (1..=EPOCH_JUMP_MAX).contains(&epoch.get().saturating_sub(latest.get()));
+        let is_recoverable = self.epochs.read().latest().is_none_or(|latest| is_next(latest.epoch));
+        if !is_recoverable || writer.has_stale_epoch_file || self.dir_rules().writes_epochs_before_batches {
+            return self.assign_epoch(writer, epoch, offset);
+        }
+
+        self.assign_in_memory(epoch, offset)?;
+        self.has_unwritten_epoch.store(true, Ordering::Release);
+        deferred.for_append(|deferred| self.write_epochs_later(deferred));
+        Ok(())
+    }
+
+    fn assign_in_memory(&self, epoch: LeaderEpoch, offset: Offset) -> Result<FileWrite> {
         let log_end = self.marks().log_end.offset;
-        let last_used = before.entries().iter().rfind(|entry| entry.start_offset < log_end);
-        if !before.knows(epoch, offset)
-            && last_used.is_some_and(|last| last.epoch >= epoch || last.start_offset >= offset)
-        {
+        let epochs = self.epochs.read();
+        let last_used = epochs.entries().iter().rfind(|entry| entry.start_offset < log_end);
+        let replaces_used = !epochs.knows(epoch, offset)
+            && last_used.is_some_and(|last| last.epoch >= epoch || last.start_offset >= offset);
+        drop(epochs);
+        if replaces_used {
             self.check_not_tiered()?;
         }
+
         let changed = self.epochs.write().assign(epoch, offset);
-        let changed = changed.map_err(|e| Error::InvalidArgument { what: e.to_string() })?;
-        if changed.write == FileWrite::Now
+        Ok(changed.map_err(|e| Error::InvalidArgument { what: e.to_string() })?.write)
+    }
+
+    pub(crate) fn assign_epoch(&self, writer: &mut Writer, epoch: LeaderEpoch, offset: Offset) -> Result<()> {
+        let before = self.epochs.read().clone();
+        if self.assign_in_memory(epoch, offset)? == FileWrite::Now
             && let Err(e) = self.write_epochs()
         {
             // Roll back, so that a retry writes the file.
@@ -193,7 +256,7 @@ impl Inner {
         self.defer_file_task(deferred, "leader-epoch-cache-flush", 0, |log| {
             match log.write_epochs() {
                 // The directory has been deleted.
-                Err(Error::Io(error)) if error.verdict() == kseg_io_backends::Verdict::Absent => Ok(()),
+                Err(Error::Io(error)) if error.verdict() == Verdict::Absent => Ok(()),
                 written => written,
             }
         });

@@ -3,6 +3,7 @@
 //! - A flush that overlaps a truncation does not advance the durable offset.
 //! - The durable offset does not advance with the log start offset, because recovery may still scan deleted records.
 //! - No recovery point or clean shutdown marker passes a sealed segment whose indexes or producer snapshot are not synced.
+//! - Neither passes a batch whose leader epoch is not in its file.
 //! - The count of file names that need a directory sync increases before a segment enters the list. A flush reads the list
 //!   first and the count second.
 //! - A flush does not sync the active segment's indexes. Recovery rebuilds them after the last resume point. Only a resume
@@ -31,7 +32,7 @@ impl Log {
     ///
     /// # Errors
     /// [`Error::Segment`] if a sync fails. The recovery point is unchanged, and the log rejects appends until
-    /// it is reopened.
+    /// it is reopened. [`Error::Io`] if the file of a new leader epoch cannot be written. The next flush tries again.
     ///
     /// Source: Kafka `UnifiedLog.flush`.
     ///
@@ -116,6 +117,7 @@ impl Inner {
         self.sync_segments(&segments, begun.durable, flush_end)?;
         self.sync_snapshots(&segments, begun.durable, flush_end)?;
         self.sync_dir_changes()?;
+        self.flush_new_epochs()?;
         hooks::after_flush(self, reached, &begun);
         if self.marks.write().flushed(reached, &begun) {
             self.last_flush_ms.store(self.clock.now_ms(), Ordering::Relaxed);

@@ -103,7 +103,8 @@ pub struct OpenOptions {
     pub log_start_offset: Offset,
     /// The time source. Default: the system clock.
     pub clock: Arc<dyn Clock>,
-    /// The scheduler for background work. The default has no thread: immediate tasks run in the call that causes them.
+    /// The scheduler for background work. The default has no thread: immediate tasks run in the call that causes them,
+    /// except that those of an append run on a shared pool.
     /// Deleted files are removed at the first roll or deletion after their delay, or by a close. Idle producers do not expire.
     pub scheduler: Arc<dyn Scheduler>,
     /// How long an idle producer is remembered, in milliseconds (`producer.id.expiration.ms`). Default: 86400000, a day.
@@ -423,6 +424,8 @@ impl Inner {
             rewrites: Mutex::new(Default::default()),
             truncating: Mutex::new(()),
             buffering: Default::default(),
+            append_tasks: super::append_tasks::AppendTasks::new(),
+            has_unwritten_epoch: AtomicBool::new(false),
             delayed_removals: AtomicU64::new(0),
 
             writer: Mutex::new(Writer {

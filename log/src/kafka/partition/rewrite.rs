@@ -203,6 +203,8 @@ impl<'l> Rewrite<'l> {
         let _sealed = log.sealed.lock();
         log.track_health(log.settle_swap())?;
 
+        // Recovery could not find an epoch whose first batch is gone.
+        let left = left.and_then(|()| log.flush_new_epochs());
         let prepared = left.and(self.redeem(new)).and_then(|()| hooks::before_swap(log, range, new));
         let replaced = log.replace(old, new, prepared);
         if replaced.is_ok() {

@@ -62,6 +62,25 @@ impl Log {
 }
 
 impl Inner {
+    /// Rolls for an append, which does not wait for the flush.
+    pub(crate) fn roll_for_append(
+        self: &Arc<Self>,
+        writer: &mut Writer,
+        deferred: &mut Deferred,
+        expected: Option<Offset>,
+    ) -> Result<Offset> {
+        let base = deferred.for_append(|deferred| self.roll(writer, deferred, expected))?;
+
+        // Loom has no clock for the pause.
+        if let Some(dir) = &self.shared
+            && !cfg!(loom)
+            && !self.syncs_before_roll()
+        {
+            dir.rolls.note();
+        }
+        Ok(base)
+    }
+
     pub(crate) fn roll(
         self: &Arc<Self>,
         writer: &mut Writer,
@@ -105,6 +124,8 @@ impl Inner {
             self.fence_on(active.seal().map_err(|e| self.wrap(e)))?;
             if self.syncs_before_roll() {
                 self.fence_on(active.flush(false).map_err(|e| self.wrap(e)))?;
+                // The file may lag behind a sealed segment only while that is marked as unsynced.
+                self.write_new_epochs()?;
             } else {
                 self.note_unsynced_roll(&active)?;
             }

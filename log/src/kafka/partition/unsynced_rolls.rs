@@ -20,7 +20,7 @@ use crate::sync::Mutex;
 /// A sealed segment that awaits its sync.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) struct UnsyncedRoll {
-    pub(super) base: Offset,
+    pub(crate) base: Offset,
     pub(super) size: u64,
 }
 
@@ -29,7 +29,7 @@ impl UnsyncedRoll {
         format!("{UNSYNCED_PREFIX}{:020}.{}", self.base.get(), self.size)
     }
 
-    pub(super) fn parse(name: &str) -> Option<UnsyncedRoll> {
+    pub(crate) fn parse(name: &str) -> Option<UnsyncedRoll> {
         let (base, size) = name.strip_prefix(UNSYNCED_PREFIX)?.split_once('.')?;
         Some(UnsyncedRoll { base: Offset::new(base.parse().ok()?), size: size.parse().ok()? })
     }

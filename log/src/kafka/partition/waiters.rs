@@ -123,6 +123,8 @@ impl Log {
 
 impl Drop for Log {
     fn drop(&mut self) {
+        self.inner.finish_append_tasks();
+
         // Pairs with the Acquire in `is_ready`.
         self.inner.waiters.log_dropped.store(true, Ordering::Release);
         self.inner.waiters.wake_all();

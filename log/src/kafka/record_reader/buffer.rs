@@ -234,6 +234,11 @@ impl RecordBuffer {
             .is_some_and(|txn| Some(txn.producer_id) == producer && txn.first_offset <= offset)
     }
 
+    /// Returns whether the next read continues an earlier one.
+    pub(super) fn is_scanning(&self) -> bool {
+        self.consumed > 0
+    }
+
     /// Returns the number of bytes to read next. It starts at one batch, which suits point reads, and grows.
     /// It is a multiple of the last batch size, because a partial batch has to be read again.
     pub(super) fn read_size(&self) -> usize {

@@ -19,7 +19,7 @@ use std::sync::Arc;
 
 use kseg_format::checkpoint_files::RECOVERY_POINTS;
 use kseg_format::{TopicPartition, crc32c_append};
-use kseg_io_backends::{Backend, Verdict};
+use kseg_io_backends::{Backend, Verdict, as_deferred};
 
 use crate::error::class::ErrorClass;
 use crate::error::{Error, Result};
@@ -68,7 +68,11 @@ impl LogDir {
                 return;
             };
             let weak = weak.clone();
-            let task = move || weak.upgrade().into_iter().for_each(|dir| dir.save_in_background(due));
+            let task = move || {
+                if let Some(dir) = weak.upgrade() {
+                    as_deferred(|| dir.save_in_background(due));
+                }
+            };
             scheduler.spawn_blocking("resume-points", Box::new(task));
         }));
         resume.limit.store(bytes.div_ceil(4), Ordering::SeqCst);

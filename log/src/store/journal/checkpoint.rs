@@ -8,6 +8,9 @@
 
 use std::sync::{Arc, Weak};
 
+use kseg_io_backends::as_deferred;
+use kseg_journal::Journal;
+
 use super::stalled::{Stalled, first_error};
 use super::{SharedJournal, for_each_log};
 use crate::error::{Error, Result};
@@ -29,6 +32,8 @@ pub(super) struct Deletions {
 pub(super) enum Scope {
     /// Those in the full half of the journal, if there is one.
     Sealed,
+    /// The same, [spread](super::spread) over the commits that fill the other half.
+    SealedGradually,
     All,
 }
 
@@ -49,7 +54,7 @@ impl From<kseg_journal::Error> for Stop {
 impl SharedJournal {
     /// Runs a checkpoint and records its failure. A stalled log records its own error.
     pub(super) fn free_in_background(self: &Arc<Self>, scope: Scope) {
-        match self.free(scope) {
+        match as_deferred(|| self.free(scope)) {
             Ok(stalled) if stalled.is_empty() => return,
             Err(Error::ShutDown { .. } | Error::Offline { .. }) => return,
             freed => self.errors.note("journal-checkpoint", freed),
@@ -67,15 +72,16 @@ impl SharedJournal {
         self.free_replayed()?;
         let Some(journal) = self.created() else { return Ok(Vec::new()) };
 
-        let _freeing = self.freeing.lock();
+        let _freeing = self.lock_freeing();
         let flush = || {
             // The flush must cover the commits whose entries are about to be freed.
             drop(self.applying.write());
-            let stalled = self.flush_touched().map_err(Stop::Dir)?;
+            let spread_over = matches!(scope, Scope::SealedGradually).then_some(&*journal);
+            let stalled = self.flush_touched(spread_over).map_err(Stop::Dir)?;
             first_error(stalled).map_err(Stop::Stalled)
         };
         let freed = match scope {
-            Scope::Sealed => journal.recycle(flush),
+            Scope::Sealed | Scope::SealedGradually => journal.recycle(flush),
             Scope::All => journal.checkpoint(flush),
         };
 
@@ -105,7 +111,7 @@ impl SharedJournal {
         log.check_health()?;
 
         // A running checkpoint would set the flag again.
-        let _freeing = self.freeing.lock();
+        let _freeing = self.lock_freeing();
         log.store.journal.swap_touched(false);
         self.deletions.lock().total += 1;
         Ok(())
@@ -122,18 +128,29 @@ impl SharedJournal {
     }
 
     /// Writes the tails of the journalled logs and flushes them. Returns those that fail. The caller holds `freeing`.
-    pub(super) fn flush_touched(&self) -> Result<Vec<Stalled>> {
+    pub(super) fn flush_touched(&self, spread_over: Option<&Journal>) -> Result<Vec<Stalled>> {
         self.shared.health.check()?;
         let touched = std::mem::take(&mut *self.touched.lock());
         let mut logs: Vec<_> = touched.iter().filter_map(Weak::upgrade).collect();
         // The flag is already clear if the partition was deleted.
         logs.retain(|log| log.store.journal.swap_touched(false));
 
+        if let Some(journal) = spread_over {
+            self.start_spread(journal, logs.len());
+        }
+
         let stalled = Mutex::new(Vec::new());
         // After a panic, the next checkpoint would not know the logs that this one has left out.
         offline_on_panic(Some(&self.shared.health), || {
             for_each_log(logs, |log| {
-                let flushed = log.flush_for_checkpoint();
+                let flushed = match spread_over {
+                    Some(journal) => {
+                        self.await_next_log(journal);
+                        // This may be a helper thread.
+                        as_deferred(|| log.flush_for_checkpoint())
+                    }
+                    None => log.flush_for_checkpoint(),
+                };
                 log.settle_durable();
                 if let Err(error) = flushed {
                     self.touch(log);
@@ -141,6 +158,9 @@ impl SharedJournal {
                 }
             });
         });
+        if spread_over.is_some() {
+            self.end_spread();
+        }
 
         let mut stalled = std::mem::take(&mut *stalled.lock());
         if !stalled.is_empty() && self.shared.health.check().is_err() {

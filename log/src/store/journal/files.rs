@@ -119,7 +119,7 @@ impl SharedJournal {
 
     /// Adds `entry` to the journal of a crashed run, if that is still on disk and takes it, and then calls `deliver`.
     pub(super) fn commit_to_replayed(&self, entry: &[u8], deliver: impl FnOnce()) -> Result<()> {
-        let _freeing = self.freeing.lock();
+        let _freeing = self.lock_freeing();
         let files = self.files.lock();
         if files.is_closed || !matches!(files.on_disk, OnDisk::Replayed) {
             return Ok(());
@@ -141,11 +141,11 @@ impl SharedJournal {
         if !self.has_replayed() {
             return Ok(());
         }
-        let _freeing = self.freeing.lock();
+        let _freeing = self.lock_freeing();
         if !self.has_replayed() {
             return Ok(());
         }
-        first_error(self.flush_touched()?)?;
+        first_error(self.flush_touched(None)?)?;
 
         let mut files = self.files.lock();
         if files.is_closed {

@@ -17,6 +17,7 @@ use kseg_journal::Journal;
 use super::SharedJournal;
 use super::checkpoint::Scope;
 use super::claim::Pace;
+use super::spread::Spread;
 use crate::store::dir_shared::resume::Due;
 
 /// The bytes between checkpoints, and the additional ones for each log that a checkpoint must sync.
@@ -44,6 +45,10 @@ pub(super) struct Schedule {
     /// Whether each [`Task`] is waiting or running.
     is_pending: [bool; Task::COUNT],
     pub(super) pace: Pace,
+    /// The bytes between two checkpoints.
+    pub(super) checkpoint_bytes: u64,
+    /// The running checkpoint, if it is spread.
+    pub(super) spread: Option<Spread>,
 }
 
 #[derive(Default)]
@@ -62,7 +67,6 @@ pub(super) enum Task {
     /// Frees the full half of the journal.
     Recycle,
     WriteZeros,
-    WriteTails,
     /// Flushes the stalled logs.
     Retry,
 }
@@ -112,10 +116,12 @@ impl SharedJournal {
     pub(super) fn schedule_tasks(self: &Arc<Self>, journal: &Journal) {
         let for_syncs = self.touched.lock().len() as u64 * CHECKPOINT_BYTES_PER_LOG;
         let for_backups = self.shared.health.log_count() as u64 * CHECKPOINT_BYTES_PER_OPEN_LOG;
-        journal.recycle_after(CHECKPOINT_BYTES + for_syncs.max(for_backups));
+        let checkpoint_bytes = CHECKPOINT_BYTES + for_syncs.max(for_backups);
+        journal.recycle_after(checkpoint_bytes);
         let recycles = journal.needs_checkpoint() && self.begin(Task::Recycle);
 
         let mut schedule = self.schedule.lock();
+        schedule.checkpoint_bytes = checkpoint_bytes;
         let timing = schedule.pace.admit();
         let arms = schedule.timer.is_none();
         let timer = schedule.timer.get_or_insert_default();
@@ -139,7 +145,7 @@ impl SharedJournal {
 
     fn recycle(self: &Arc<Self>) {
         // A device error takes the directory offline. After another error, the next commit tries again.
-        self.free_in_background(Scope::Sealed);
+        self.free_in_background(Scope::SealedGradually);
         self.end(Task::Recycle);
         self.shared.store.resume.task(Due::Flushed)();
     }

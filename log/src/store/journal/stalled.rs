@@ -103,7 +103,7 @@ impl SharedJournal {
         let _applying = self.applying.write();
         let mut stalled = Vec::new();
         journal.retain_appends(|| {
-            stalled = self.flush_touched().map_err(Stop::Dir)?;
+            stalled = self.flush_touched(None).map_err(Stop::Dir)?;
             self.read_backlogs(&stalled).map(encode).map_err(Stop::Dir)
         })?;
         Ok(stalled)
@@ -163,7 +163,7 @@ impl SharedJournal {
             return;
         }
 
-        let freeing = self.freeing.lock();
+        let freeing = self.lock_freeing();
         let touched = self.touched.lock().clone();
         let mut logs: Vec<_> = touched.iter().filter_map(|log| log.upgrade()).collect();
 

@@ -5,10 +5,11 @@ use std::sync::{Arc, Weak};
 use std::time::Duration;
 
 use kseg_format::Offset;
+use kseg_io_backends::as_deferred;
 
-use super::schedule::Task;
 use super::{SharedJournal, for_each_log};
 use crate::kafka::partition::Inner;
+use crate::order;
 use crate::store::partition::tail::{BLOCK_BYTES, Budget, Combine};
 use crate::sync::{AtomicUsize, Moment, Mutex, Ordering};
 
@@ -16,6 +17,10 @@ use crate::sync::{AtomicUsize, Moment, Mutex, Ordering};
 const RIPE_BYTES: usize = if cfg!(loom) { 200 } else { 256 << 10 };
 /// The unused parts of all blocks take at most one part in this many of the memory limit.
 const UNUSED_PARTS: usize = 8;
+/// The most tasks that write tails. A task can wait for the syncs of a roll, so another starts for each part of the
+/// memory that is in use beyond its first half.
+const WRITERS_MAX: usize = if cfg!(loom) { 1 } else { 8 };
+const PARTS_PER_WRITER: usize = 32;
 /// The disk space that the write of any tail may take for partly used blocks and indexes.
 const DISK_BYTES_PER_TAIL: u64 = 16 << 10;
 /// Records wait in a tail only while the disk has this many times their size free, and [`DISK_BYTES_MIN`] in addition.
@@ -32,6 +37,8 @@ pub(crate) struct Tails {
     /// The logs that may have a tail.
     listed: Mutex<Vec<Weak<Inner>>>,
     space: Mutex<Option<Space>>,
+    /// The number of tasks that write tails.
+    writers: Mutex<usize>,
 }
 
 /// The free disk space that remains of a check.
@@ -57,6 +64,7 @@ impl Tails {
             limit: AtomicUsize::new(0),
             listed: Mutex::default(),
             space: Mutex::default(),
+            writers: Mutex::default(),
         }
     }
 
@@ -74,6 +82,12 @@ impl Tails {
     /// Returns whether half of the memory is in use.
     pub(crate) fn is_short(&self) -> bool {
         self.used() > self.limit.load(Ordering::Relaxed) / 2
+    }
+
+    /// Returns whether commits will soon wait for memory. Tails then go to the page cache without waiting for the disk.
+    fn is_almost_full(&self) -> bool {
+        let limit = self.limit.load(Ordering::Relaxed);
+        self.used() > limit / 2 + limit / PARTS_PER_WRITER * WRITERS_MAX
     }
 
     /// Adds durable batches to a log's tail. Returns whether the tail should be written.
@@ -105,6 +119,12 @@ impl Tails {
 
     /// Writes the tails that have at least `size_min` bytes. A failed one keeps its records and fails its next commit.
     pub(crate) fn write(&self, size_min: usize) {
+        // The log records the error.
+        for_each_log(self.select(size_min), |log| drop(log.write_tail()));
+    }
+
+    /// Returns the logs whose tails have at least `size_min` bytes, and forgets those without a tail.
+    fn select(&self, size_min: usize) -> Vec<Arc<Inner>> {
         let mut due = Vec::new();
         self.listed.lock().retain(|log| {
             let Some(log) = log.upgrade() else { return false };
@@ -115,16 +135,48 @@ impl Tails {
             }
             stays
         });
-
-        // The log records the error.
-        for_each_log(due, |log| drop(log.write_tail()));
+        due
     }
 
-    /// Writes the large tails, and most others if memory is short.
+    /// Writes the large tails, and most others if memory is short. Leaves out those that another thread writes.
     fn write_ripe(&self) {
         let average = self.used() / self.listed.lock().len().max(1);
         let size_min = if self.is_short() { RIPE_BYTES.min(average / 2) } else { RIPE_BYTES };
-        self.write(size_min);
+        for_each_log(self.select(size_min), |log| {
+            if log.store.tail.size() < size_min {
+                return;
+            }
+            if self.is_almost_full() {
+                log.write_idle_tail();
+            } else {
+                as_deferred(|| log.write_idle_tail());
+            }
+        });
+    }
+
+    /// Writes the largest tails that no other thread writes, until `has_room` returns `true`.
+    fn write_largest(&self, has_room: impl Fn() -> bool) {
+        let mut sized = Vec::from_iter(self.select(0).into_iter().map(|log| (log.store.tail.size(), log)));
+        order::sort_by(&mut sized, |a, b| b.0.cmp(&a.0));
+
+        for (_, log) in sized {
+            if has_room() {
+                return;
+            }
+            log.write_idle_tail();
+        }
+    }
+
+    /// Counts another task, unless enough of them are waiting or running.
+    fn add_writer(&self) -> bool {
+        let limit = self.limit.load(Ordering::Relaxed);
+        let excess = self.used().saturating_sub(limit / 2);
+        let wanted = WRITERS_MAX.min(1 + excess / (limit / PARTS_PER_WRITER).max(1));
+
+        let mut writers = self.writers.lock();
+        let adds = *writers < wanted;
+        *writers += usize::from(adds);
+        adds
     }
 }
 
@@ -141,6 +193,12 @@ impl SharedJournal {
         let mut space = known.filter(|space| space.checked.elapsed() < SPACE_CHECK).unwrap_or_else(check);
 
         let mut room = self.tails.room(bytes, logs, space.free);
+        if self.tails.room(bytes, logs, u64::MAX) != Room::Enough {
+            // The commit waits for only a part of the tails, so that a fast producer slows down gradually.
+            let spare = self.tails.limit.load(Ordering::Relaxed) / PARTS_PER_WRITER;
+            self.tails.write_largest(|| self.tails.room(bytes + spare, logs, u64::MAX) == Room::Enough);
+            room = self.tails.room(bytes, logs, space.free);
+        }
         if room != Room::Enough {
             self.tails.write(0);
             space = check();
@@ -155,10 +213,10 @@ impl SharedJournal {
 
     /// Starts a task that writes tails. The next commit starts another one if there is more to write.
     pub(crate) fn write_tails_later(self: &Arc<Self>) {
-        if self.begin(Task::WriteTails) {
+        if self.tails.add_writer() {
             self.spawn("write-tails", |this| {
                 this.tails.write_ripe();
-                this.end(Task::WriteTails);
+                *this.tails.writers.lock() -= 1;
             });
         }
     }

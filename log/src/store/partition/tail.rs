@@ -9,8 +9,8 @@
 //!
 //! | A tail is written | By |
 //! |---|---|
-//! | At 256 KiB, or when all tails use half of their memory limit | A background task |
-//! | At the limit, or when the disk is almost full | The leader, before its entry |
+//! | At 256 KiB, or when all tails use half of their memory limit | Background tasks |
+//! | At the limit, if it is among the largest, or when the disk is almost full | The leader, before its entry |
 //! | Before any other write to the segment, and by `flush_to_segments`, a backup, retention, compaction or shutdown | That call |
 //! | At a checkpoint, which then syncs the logs and frees the entries | A background task |
 //!
@@ -35,7 +35,7 @@ use crate::kafka::partition::Inner;
 use crate::kafka::partition::deletion::deleted_part;
 use crate::kafka::partition::marks::LogPosition;
 use crate::kafka::partition::read::Isolation;
-use crate::sync::{AtomicBool, AtomicUsize, Mutex, Ordering};
+use crate::sync::{AtomicBool, AtomicUsize, Mutex, MutexGuard, Ordering};
 
 /// The range of [`Budget::block_bytes`]. A read searches one block.
 pub(crate) const BLOCK_BYTES: Range<usize> = 512..16 << 10;
@@ -385,10 +385,27 @@ impl Inner {
         self.force_tail(Offset::new(i64::MAX))
     }
 
+    /// Works like [`write_tail`](Self::write_tail), unless another thread is writing the tail. The log records an error.
+    pub(crate) fn write_idle_tail(self: &Arc<Self>) {
+        let size = self.store.tail.size();
+        if size == 0 {
+            return;
+        }
+        let Some(writing) = self.store.tail.writing.try_lock() else { return };
+
+        match self.check_space(size) {
+            Ok(()) => drop(self.write_locked_tail(&writing, Offset::new(i64::MAX))),
+            Err(error) => self.track_stall(&self.store.tail.failed, Some(&error)),
+        }
+    }
+
     /// Works like [`write_tail`](Self::write_tail), but also tries on a full disk, and writes only the batches that have
     /// records below `offset`.
     pub(crate) fn force_tail(self: &Arc<Self>, offset: Offset) -> Result<()> {
-        let _writing = self.store.tail.writing.lock();
+        self.write_locked_tail(&self.store.tail.writing.lock(), offset)
+    }
+
+    fn write_locked_tail(self: &Arc<Self>, _writing: &MutexGuard<'_, ()>, offset: Offset) -> Result<()> {
         let mut blocks = self.store.tail.blocks.lock();
         let frozen = blocks.freeze_before(offset);
         let is_whole = frozen.0.len() == blocks.closed.len();

@@ -10,10 +10,9 @@ use kseg_segment::{FileKind, Suffix, file_name};
 use super::{Walk, span, width};
 use crate::inspect::read_only::file::{BufferedFile, Result, field};
 use crate::inspect::read_only::losses::is_claimed;
+use crate::kafka::leader_epoch::EPOCH_JUMP_MAX;
+use crate::kafka::partition::unsynced_rolls::UnsyncedRoll;
 use crate::store::manifest::SegmentClaim;
-
-/// The largest number of leader elections that is believed to have happened without a checkpoint entry.
-const EPOCH_JUMP_MAX: i32 = 10_000;
 
 impl Walk<'_> {
     /// Returns whether the base offset of the batch before the current position is wrong.
@@ -144,6 +143,18 @@ impl Walk<'_> {
         self.scanner.path().with_file_name(file_name(Offset::new(offset), kind, Suffix::None))
     }
 
+    /// Returns whether this segment is the active one, or still awaits the flush after its roll.
+    fn epoch_file_may_lag(&self) -> bool {
+        if self.scanner.next_base.is_none() {
+            return true;
+        }
+
+        let folder = self.scanner.path().parent();
+        let entries = folder.and_then(|folder| self.backend.names().list(folder).ok()).unwrap_or_default();
+        let mut rolls = entries.iter().filter_map(|entry| UnsyncedRoll::parse(entry.name.to_str()?));
+        rolls.any(|roll| roll.base.get() == self.base)
+    }
+
     /// Describes the fault if the leader epoch of the batch before the current position is wrong.
     pub(super) fn wrong_epoch(&mut self, header: &BatchHeader) -> Result<Option<String>> {
         let epochs = self.epochs;
@@ -196,12 +207,12 @@ impl Walk<'_> {
                 let returns = third.is_some_and(|third| LeaderEpoch::to_raw(third.leader_epoch()) == before);
                 found < before || (before..found).contains(&after) || (returns && !is_listed)
             }
-            // The checkpoint can lag behind the active segment, and the start offset of an entry can be the damaged value.
+            // The start offset of an entry can be the damaged value.
             (Some(before), None) => {
                 found < before
                     || (expected == Some(before)
                         && !is_listed
-                        && (self.scanner.next_base.is_some() || far_from(before)))
+                        && (far_from(before) || !self.epoch_file_may_lag()))
             }
             (None, Some(after)) => match next.and_then(|next| listed(span(&next).start)) {
                 Some(listed) => listed == after && (found > after || (expected == Some(after) && !is_listed)),

@@ -40,7 +40,7 @@ impl Inner {
         }
 
         if seen.may_change_epochs(cache) {
-            self.note_epochs(writer, batches)?;
+            self.note_epochs(writer, deferred, batches)?;
         }
 
         let size_max = cache.segment_size_max;
@@ -51,7 +51,8 @@ impl Inner {
             // A compressed legacy batch has no first offset in its header. Use the lowest base that can index
             // it.
             let fallback = Offset::new(seen.last_offset.get().saturating_sub(i64::from(i32::MAX)));
-            self.roll(writer, deferred, Some(seen.first_offset.unwrap_or(fallback)))?;
+            let base = seen.first_offset.unwrap_or(fallback);
+            self.roll_for_append(writer, deferred, Some(base))?;
             *cache = self.take_append_cache(writer)?;
         }
 
@@ -72,12 +73,12 @@ impl Inner {
             let (is_new_epoch, rolls) =
                 (seen.leader_epoch != cache.epoch, self.roll_is_due(&cache, &seen, batches.len())?);
             if is_new_epoch || rolls {
-                self.note_epochs(writer, batches)?;
+                self.note_epochs(writer, deferred, batches)?;
             } else {
                 writer.cache = Some(cache);
             }
             if rolls {
-                self.roll(writer, deferred, None)?;
+                self.roll_for_append(writer, deferred, None)?;
             }
             self.active()?.open_indexes().map_err(|e| self.wrap(e))
         })
@@ -85,7 +86,12 @@ impl Inner {
 
     /// Adds each batch's leader epoch to the epoch cache. A legacy batch clears the cache.
     #[cold]
-    fn note_epochs(&self, writer: &mut Writer, batches: &[u8]) -> Result<()> {
+    fn note_epochs(
+        self: &Arc<Self>,
+        writer: &mut Writer,
+        deferred: &mut Deferred,
+        batches: &[u8],
+    ) -> Result<()> {
         for batch in Batches::new(batches) {
             let header = *batch
                 .map_err(|source| Error::Decode { dir: self.dir.clone(), position: 0, source })?
@@ -94,7 +100,7 @@ impl Inner {
                 let epoch = header.leader_epoch().unwrap_or(LeaderEpoch::new(-1));
                 let base = header.base_offset().unwrap_or(Offset::ZERO);
                 if !self.epochs.read().knows(epoch, base) {
-                    self.assign_epoch(writer, epoch, base)?;
+                    self.assign_epoch_of_batch(writer, deferred, epoch, base)?;
                 }
             } else {
                 let had = !self.epochs.read().is_empty();

@@ -1,0 +1,109 @@
+//! The tasks that appends leave to the shared pool, if the scheduler would run them inline.
+//!
+//! A log has at most one job there, so its tasks keep their order, and the tasks of different logs run concurrently.
+
+use std::collections::VecDeque;
+use std::sync::Arc;
+
+use tracing::warn;
+
+use crate::runtime::scheduler::{Scheduler, Task};
+use crate::sync::{Mutex, ThreadId, current, unless_panics};
+
+/// The number of waiting tasks above which an append runs one itself.
+const WAITING_MAX: usize = 64;
+
+pub(super) struct AppendTasks {
+    state: Mutex<State>,
+    /// Held while a task runs.
+    running: Mutex<()>,
+    process: u32,
+}
+
+#[derive(Default)]
+struct State {
+    waiting: VecDeque<Task>,
+    /// Whether a job is queued or running.
+    has_job: bool,
+    /// The thread that runs a task.
+    runner: Option<ThreadId>,
+}
+
+impl AppendTasks {
+    pub(super) fn new() -> Arc<Self> {
+        Arc::new(AppendTasks {
+            state: Mutex::default(),
+            running: Mutex::default(),
+            process: std::process::id(),
+        })
+    }
+
+    pub(super) fn submit(self: &Arc<Self>, scheduler: &Arc<dyn Scheduler>, name: &'static str, task: Task) {
+        let mut state = self.state.lock();
+        state.waiting.push_back(task);
+        let is_full = state.waiting.len() > WAITING_MAX;
+        let has_job = std::mem::replace(&mut state.has_job, true);
+        drop(state);
+
+        if !has_job {
+            self.start_job(scheduler, name);
+        }
+        if is_full {
+            self.run_next();
+        }
+    }
+
+    /// Each job runs one task, so that a busy log does not keep a thread of the pool.
+    fn start_job(self: &Arc<Self>, scheduler: &Arc<dyn Scheduler>, name: &'static str) {
+        let this = Arc::clone(self);
+        let next_scheduler = Arc::downgrade(scheduler);
+        let job = move || {
+            this.run_next();
+
+            let mut state = this.state.lock();
+            let scheduler = if state.waiting.is_empty() { None } else { next_scheduler.upgrade() };
+            state.has_job = scheduler.is_some();
+            drop(state);
+
+            if let Some(scheduler) = scheduler {
+                this.start_job(&scheduler, name);
+            }
+        };
+        scheduler.spawn_blocking(name, Box::new(job));
+    }
+
+    /// Waits for the running task, and runs the others. No task then keeps the log's folder locked.
+    pub(super) fn finish(&self) {
+        // A forked child can drop a log that its parent has closed. It has none of the threads.
+        if self.process == std::process::id() {
+            while self.run_next() {}
+        }
+    }
+
+    /// Waits for the running task, and runs the next one. Returns `false` if there is none.
+    fn run_next(&self) -> bool {
+        let own_id = current().id();
+        // A task can wake a future that drops the log.
+        if self.state.lock().runner == Some(own_id) {
+            return false;
+        }
+
+        let _running = self.running.lock();
+        let mut state = self.state.lock();
+        let Some(task) = state.waiting.pop_front() else { return false };
+        state.runner = Some(own_id);
+        drop(state);
+
+        if unless_panics(task).is_none() {
+            warn!("a background task panicked");
+        }
+        self.state.lock().runner = None;
+        true
+    }
+}
+
+impl std::fmt::Debug for AppendTasks {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        f.debug_struct("AppendTasks").finish_non_exhaustive()
+    }
+}
