@@ -24,7 +24,7 @@ use std::io::ErrorKind;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
-use kseg_io_backends::IoError;
+use kseg_io_backends::{IoError, as_background};
 use kseg_log::ReadError;
 
 pub use self::commit::CONFIG_FILE;
@@ -186,16 +186,18 @@ fn run(
     let target = Target::lock(backend, path, source)?;
     let mut copier = Copier::new(&target, progress);
     let mut attempt = 1;
-    let result = loop {
-        match source.cut().and_then(|cut| copier.copy(source, &cut).map(|()| cut)) {
-            Ok(cut) => break copier.finish(source, &cut),
-            Err(Failure::Changed(path)) => match give_up(attempt, &path) {
-                Some(message) => break Err(Error::storage(message)),
-                None => attempt += 1,
-            },
-            Err(Failure::Fatal(error)) => break Err(error),
+    let result = as_background(|| {
+        loop {
+            match source.cut().and_then(|cut| copier.copy(source, &cut).map(|()| cut)) {
+                Ok(cut) => break copier.finish(source, &cut),
+                Err(Failure::Changed(path)) => match give_up(attempt, &path) {
+                    Some(message) => break Err(Error::storage(message)),
+                    None => attempt += 1,
+                },
+                Err(Failure::Fatal(error)) => break Err(error),
+            }
         }
-    };
+    });
     target.conclude(result)
 }
 

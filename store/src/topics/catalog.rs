@@ -10,7 +10,7 @@ use std::path::PathBuf;
 use std::sync::Arc;
 
 use kseg_format::Uuid;
-use kseg_io_backends::Entry;
+use kseg_io_backends::{Entry, as_background};
 use kseg_log::own_files::deletion_marker;
 use kseg_log::store_api::{StoreDir, StoreLog, sync_folders};
 use kseg_log::{LoadOptions, Log, LogConfig, LogDir, Scheduler, TopicPartition};
@@ -211,6 +211,10 @@ impl Catalog {
 
     /// Creates a topic, or applies `config` to an existing one.
     pub(crate) fn configure(&self, name: &str, config: &TopicConfig) -> Result<Arc<TopicState>> {
+        as_background(|| self.create_or_alter(name, config))
+    }
+
+    fn create_or_alter(&self, name: &str, config: &TopicConfig) -> Result<Arc<TopicState>> {
         let closed = self.closed.lock();
         if *closed {
             return Err(self.closed_error());
@@ -349,6 +353,10 @@ impl Catalog {
     }
 
     pub(crate) fn delete(&self, name: &str) -> Result<()> {
+        as_background(|| self.delete_topic(name))
+    }
+
+    fn delete_topic(&self, name: &str) -> Result<()> {
         let closed = self.closed.lock();
         if *closed {
             return Err(Error::Closed { path: self.dir.path().to_owned() });

@@ -24,6 +24,7 @@ use std::time::Duration;
 
 use kseg_cleaner::{Cleaner, Manager, ManagerOptions, Rules, Sections};
 use kseg_format::{Offset, Timestamp, Uuid};
+use kseg_io_backends::as_background;
 use kseg_log::store_api::ErrorClass;
 use kseg_log::store_api::StoreLog;
 use kseg_log::{Log, LogConfig, Scheduler, SystemClock, TopicPartition};
@@ -223,6 +224,10 @@ impl Maintenance {
     }
 
     fn run_locked(&self, state: &mut State, work: Work) -> Vec<Error> {
+        as_background(|| self.run_steps(state, work))
+    }
+
+    fn run_steps(&self, state: &mut State, work: Work) -> Vec<Error> {
         let mut errors = Vec::new();
         if work == Work::All {
             state.catch_up = None;

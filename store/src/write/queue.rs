@@ -132,6 +132,8 @@ struct State {
     has_job: bool,
     /// Whether the committer has this queue in its list.
     is_listed: bool,
+    /// The size from which the next commit goes to its segment. The committer sets it when it lists this queue.
+    shared_bytes_max: usize,
     timer_armed: bool,
     /// The appends that wait for uploads to free disk space, during a pause.
     paused: Option<Vec<Waker>>,
@@ -219,7 +221,7 @@ impl State {
     /// Returns whether the next commit can share a sync with other partitions.
     #[inline]
     fn can_share(&self) -> bool {
-        let is_small = self.batches.size < SHARED_BYTES_MAX;
+        let is_small = self.batches.size < self.shared_bytes_max;
         let needs_sync = self.durable || self.next.deletions.plain.is_some();
         self.next.atomic.is_some() || (needs_sync && is_small && self.goal != Goal::InSegment)
     }
@@ -229,6 +231,7 @@ impl State {
     fn take_next(&mut self, start: u64) -> QueuedCommit {
         self.demand = Demand::Empty;
         self.goal = Goal::Acknowledged;
+        self.shared_bytes_max = SHARED_BYTES_MAX;
         let following = QueuedCommit::new(self.next.number + 1, start);
         mem::replace(&mut self.next, following)
     }
@@ -262,6 +265,7 @@ impl Queue {
                 room_waiters: RoomWaiters::default(),
                 has_job: false,
                 is_listed: false,
+                shared_bytes_max: SHARED_BYTES_MAX,
                 timer_armed: false,
                 paused: None,
                 durable: true,

@@ -15,6 +15,7 @@ mod dormant;
 mod error_kinds;
 mod examples;
 mod flush;
+mod held_syncs;
 mod identity;
 mod image;
 mod journal;

@@ -7,19 +7,27 @@
 
 use std::mem;
 use std::sync::{Arc, Weak};
+use std::time::Duration;
 
-use kseg_log::store_api::Until;
+use kseg_log::store_api::{SHARED_BYTES_MAX, Until};
 use kseg_log::{LogDir, Scheduler};
 
 use super::atomic::GROUP_BYTES_MAX;
 use super::group::{Group, Route};
 use super::waiters::{Signal, signal};
 use super::{Demand, LINGER_MS, Queue};
-use crate::sync::{Mutex, MutexGuard, yield_now};
+use crate::sync::{Instant, Mutex, MutexGuard, yield_now};
 
 /// The number of threads that must wait for a group before the next ones wait for threads, and the number of those groups.
 const CROWD_THREADS: usize = 4;
 const CROWD_GROUPS: u8 = 8;
+
+/// The number of queues and the duration from which a group shows that the disk is congested.
+///
+/// Commits are then large only because they have waited. A sync for each of them would slow the disk further, so larger ones share.
+const CONGESTED_QUEUES: usize = 8;
+const CONGESTED_TIME: Duration = Duration::from_millis(20);
+const CONGESTED_BYTES_MAX: usize = 4 * SHARED_BYTES_MAX;
 
 #[derive(Debug)]
 pub(crate) struct Committer {
@@ -45,6 +53,8 @@ struct State {
     timer_armed: bool,
     /// Whether the next group goes to its segment if it has only one commit.
     may_skip_journal: bool,
+    /// Whether the last group had many queues and was slow.
+    is_congested: bool,
 }
 
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -94,14 +104,15 @@ impl Committer {
         !has_others && self.dir.journal_syncs().0 == 0
     }
 
-    /// Adds a queue to the next group.
+    /// Adds a queue to the next group. Returns the size from which its commit should go to its segment instead.
     #[inline]
-    pub(super) fn list(self: &Arc<Self>, queue: &Arc<Queue>) {
+    pub(super) fn list(self: &Arc<Self>, queue: &Arc<Queue>) -> usize {
         let mut state = self.state.lock();
         state.listed.push(Arc::downgrade(queue));
         if !mem::replace(&mut state.timer_armed, true) {
             self.arm_timer();
         }
+        if state.is_congested { CONGESTED_BYTES_MAX } else { SHARED_BYTES_MAX }
     }
 
     /// Starts a timer for the commits that no caller waits for.
@@ -195,10 +206,12 @@ impl Committer {
             take_listed(queue, &mut group);
         }
 
+        let started = (listed.len() >= CONGESTED_QUEUES).then(Instant::now);
         let mut wakeups = group.run();
         wakeups.add_threads(threads);
 
         let mut state = self.state.lock();
+        state.is_congested = started.is_some_and(|started| started.elapsed() >= CONGESTED_TIME);
         state.phase = if state.phase == Phase::RunningAndDue { Phase::Due } else { Phase::Idle };
         self.schedule(state);
         wakeups.wake();

@@ -144,7 +144,7 @@ impl Queue {
         if let Some(committer) = &self.committer
             && !mem::replace(&mut state.is_listed, true)
         {
-            committer.list(self);
+            state.shared_bytes_max = committer.list(self);
         }
     }
 
