@@ -1,13 +1,15 @@
 //! The workloads of `cargo xtask speed`. They use only released API, so that the same file builds against each revision.
 //!
-//! `probe WORKLOAD DIR` runs one workload in an empty directory, and prints its operations per second.
+//! `probe WORKLOAD DIR` runs one workload in an empty directory, and prints its operations per second. For a latency, it prints
+//! the reciprocal.
 
 use std::path::Path;
-use std::sync::Arc;
+use std::sync::{Arc, mpsc};
+use std::thread;
 use std::time::{Duration, Instant};
 
 use kseg_log::{BatchWriter, Log, OpenOptions, WriterOptions};
-use kseg_store::{Durability, Partition, Record, Store, StoreBuilder, TopicConfig};
+use kseg_store::{Ack, Durability, Partition, Record, Store, StoreBuilder, TopicConfig};
 
 type Result<T = ()> = std::result::Result<T, Box<dyn std::error::Error>>;
 
@@ -31,6 +33,7 @@ fn main() -> Result {
         "stream" => stream(&open_partition(dir, Durability::Buffered)?)?,
         "lookup" => lookup(&filled_partition(dir)?)?,
         "scan" => scan(&filled_partition(dir)?)?,
+        "steady-p99" => steady_p99(dir)?,
         other => return Err(format!("unknown workload {other}").into()),
     };
     println!("{rate}");
@@ -110,6 +113,35 @@ fn commit(partition: &Partition) -> Result<f64> {
         Ok(())
     };
     measure(commit, || Ok(()))
+}
+
+/// Appends 25 MB/s to 100 durable partitions, for long enough to include a checkpoint. A latency counts from the planned time.
+fn steady_p99(dir: &Path) -> Result<f64> {
+    const PERIOD: Duration = Duration::from_micros(655);
+    const APPENDS: usize = 7500;
+
+    let store = Store::open(dir)?;
+    let partitions = store.topic_with("t", TopicConfig::new().partitions(100))?.partitions();
+    let value = VALUE.repeat(16);
+    for partition in &partitions {
+        partition.append(Record::new(&value[..]))?.wait()?;
+    }
+
+    let (sender, acks) = mpsc::channel::<(Instant, Ack)>();
+    let wait = |(due, ack): (Instant, Ack)| ack.wait().map(|_| due.elapsed());
+    let waiter = thread::spawn(move || acks.into_iter().map(wait).collect::<kseg_store::Result<Vec<_>>>());
+
+    let mut due = Instant::now();
+    for partition in partitions.iter().cycle().take(APPENDS) {
+        due += PERIOD;
+        thread::sleep(due.saturating_duration_since(Instant::now()));
+        sender.send((due, partition.append(Record::new(&value[..]))?))?;
+    }
+    drop(sender);
+
+    let mut latencies = waiter.join().expect("the waiter does not panic")?;
+    latencies.sort();
+    Ok(1.0 / latencies[APPENDS * 99 / 100].as_secs_f64())
 }
 
 fn stream(partition: &Partition) -> Result<f64> {

@@ -22,6 +22,7 @@ pub(crate) const BASELINES: &[&str] = &[
     "5ada60c483869f8046d2f844ef6f040dd0da6eab",
     "2129409deee1aad3ecc35ee539793eb6d33a97aa",
     "57a32dcab514527ee57048ba647726026328f6ca",
+    "f6e94fd45ebd7841427cd7fbe05b6a0583a0b5aa",
 ];
 
 /// The latest release, which has the API of all earlier ones.

@@ -13,7 +13,7 @@ use self::stats::{Summary, Verdict};
 use crate::{Outcome, semver, shell, workspace};
 
 /// The workloads of `speed/probe.rs`.
-const WORKLOADS: [&str; 6] = ["log-flush", "log-append", "commit", "stream", "lookup", "scan"];
+const WORKLOADS: [&str; 7] = ["log-flush", "log-append", "commit", "stream", "lookup", "scan", "steady-p99"];
 /// A workload fails if the whole interval of its ratio is below this.
 const RATIO_MIN: f64 = 0.9;
 const ROUNDS: u16 = 20;
