@@ -293,8 +293,23 @@ pub(crate) fn device_error(cause: &IoError) -> Error {
 ///
 /// Many logs with closed files share several threads instead, because opening each one syncs and closes another.
 fn for_each_log(logs: Vec<Arc<Inner>>, work: impl Fn(&Arc<Inner>) + Sync) {
+    for_each_log_on(|| 1, logs, work);
+}
+
+/// Works like [`for_each_log`], but `threads` returns how many of the next open logs run concurrently.
+fn for_each_log_on(threads: impl Fn() -> usize, logs: Vec<Arc<Inner>>, work: impl Fn(&Arc<Inner>) + Sync) {
     let (open, closed): (Vec<_>, Vec<_>) =
         logs.into_iter().partition(|log| log.segments.read().active().is_some_and(|active| active.is_open()));
-    open.iter().for_each(&work);
+
+    let mut rest = &open[..];
+    while !rest.is_empty() {
+        let (next, later) = rest.split_at(threads().clamp(1, rest.len()));
+        match next {
+            [log] => work(log),
+            logs => for_each(logs.len(), logs, &work),
+        }
+        rest = later;
+    }
+
     for_each(CLOSED_THREADS.min(closed.len() / CLOSED_PER_THREAD), &closed, work);
 }

@@ -12,7 +12,7 @@ use kseg_io_backends::as_deferred;
 use kseg_journal::Journal;
 
 use super::stalled::{Stalled, first_error};
-use super::{SharedJournal, for_each_log};
+use super::{SharedJournal, for_each_log_on};
 use crate::error::{Error, Result};
 use crate::kafka::dir_shared::health::offline_on_panic;
 use crate::kafka::partition::Inner;
@@ -142,7 +142,8 @@ impl SharedJournal {
         let stalled = Mutex::new(Vec::new());
         // After a panic, the next checkpoint would not know the logs that this one has left out.
         offline_on_panic(Some(&self.shared.health), || {
-            for_each_log(logs, |log| {
+            let threads = || spread_over.map_or(1, |journal| self.checkpoint_threads(journal));
+            for_each_log_on(threads, logs, |log| {
                 let flushed = match spread_over {
                     Some(journal) => {
                         self.await_next_log(journal);

@@ -6,6 +6,8 @@
 //! |---|---|
 //! | The first half | The checkpoint flushes its logs at the rate at which commits use it. It does not wait if they pause, or if another call needs a checkpoint. |
 //! | The second half | The checkpoint is late. Commits slow down, so that the rest of the room lasts until it ends. |
+//!
+//! A checkpoint that falls behind this plan flushes several logs at a time.
 
 use std::time::Duration;
 
@@ -20,6 +22,8 @@ const PAUSE: Duration = Duration::from_millis(3);
 /// The longest time over which a checkpoint is spread, and the longest delay of a commit.
 const SPREAD_MAX: Duration = Duration::from_secs(10);
 const DELAY_MAX: Duration = Duration::from_millis(20);
+/// The number of logs that a checkpoint flushes together while it is behind.
+const CATCH_UP_THREADS: usize = 4;
 
 /// The progress of a background checkpoint.
 #[derive(Clone, Copy, Debug)]
@@ -40,6 +44,11 @@ impl Spread {
     /// Returns the room at which the next log is due.
     fn due_room(&self) -> u64 {
         self.first_room - self.span * self.logs_started / self.logs
+    }
+
+    /// Returns whether the next log is overdue by more than an eighth of the first room.
+    fn is_behind(&self, room: u64) -> bool {
+        room + self.first_room / 8 < self.due_room()
     }
 
     /// Returns the time that a commit of `bytes` takes, if the journal's `room` is to last for the remaining logs.
@@ -86,6 +95,13 @@ impl SharedJournal {
 
     pub(super) fn end_spread(&self) {
         self.schedule.lock().spread = None;
+    }
+
+    /// Returns the number of logs that the spread checkpoint should start next.
+    pub(super) fn checkpoint_threads(&self, journal: &Journal) -> usize {
+        let room = journal.room();
+        let is_behind = self.schedule.lock().spread.is_some_and(|spread| spread.is_behind(room));
+        if is_behind { CATCH_UP_THREADS } else { 1 }
     }
 
     /// Waits until the next log of a spread checkpoint is due.
@@ -147,6 +163,14 @@ mod tests {
     #[test]
     fn the_logs_are_due_evenly_over_half_of_the_room() {
         assert_eq!([0, 32, 64, 128].map(|logs| after_logs(logs).due_room() >> 20), [64, 56, 48, 32]);
+    }
+
+    #[test]
+    fn a_checkpoint_is_behind_an_eighth_of_the_room_after_its_plan() {
+        assert_eq!(
+            [48, 40, 39].map(|room_mib| after_logs(64).is_behind(room_mib << 20)),
+            [false, false, true]
+        );
     }
 
     #[test]
