@@ -66,6 +66,6 @@ pub use program::main_with;
 pub use report::{Report, Row, RowResult, head};
 pub use scenario::{Category, Scenario};
 pub use scenarios::{all, named};
-pub use series::{Point, Series};
+pub use series::{LaggingConsumer, Point, Series};
 pub use stats::{CONFIDENCE, Interval, Summary, Verdict};
-pub use workload::{LaggingConsumer, SyncPolicy, Workload};
+pub use workload::{SyncPolicy, Workload};

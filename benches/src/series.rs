@@ -6,7 +6,6 @@
 use serde::{Deserialize, Serialize};
 
 use crate::stats::Summary;
-use crate::workload::LaggingConsumer;
 
 /// The fewest points after the ramp from which a trend is judged.
 const MIN_POINTS: usize = 10;
@@ -16,6 +15,21 @@ const MAX_TREND: f64 = 0.1;
 const MIN_DIRTY_TREND: f64 = 32e6;
 /// The largest steady ratio between the median latencies of the two halves of a run.
 const MAX_LATENCY_RATIO: f64 = 1.5;
+
+/// The measurements of a consumer that reads near the oldest retained data. They exclude the ramp.
+#[derive(Clone, Copy, Debug, Default, Serialize, Deserialize)]
+#[serde(default)]
+#[non_exhaustive]
+pub struct LaggingConsumer {
+    /// The records that it verified per second. This is the producer's rate if it keeps up.
+    pub records_per_second: f64,
+    /// Its mean distance from the ends of the logs, summed over all partitions.
+    pub lag_bytes: f64,
+    /// The bytes that its fetches read from a device, per byte that it received.
+    pub device_reads_per_byte: Option<f64>,
+    /// The records that retention deleted before it had read them.
+    pub skipped_records: u64,
+}
 
 /// One continuous run of one candidate. Times are in seconds from its start.
 #[derive(Clone, Debug, Default, Serialize, Deserialize)]

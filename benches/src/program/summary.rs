@@ -368,7 +368,8 @@ fn machine_warnings(run: &Run) -> Vec<String> {
     ];
     warnings
         .into_iter()
-        .filter_map(|(applies, text)| (applies && !run.tiny).then(|| text.to_owned()))
+        .filter(|&(applies, _)| applies && !run.tiny)
+        .map(|(_, text)| text.to_owned())
         .collect()
 }
 
@@ -426,7 +427,7 @@ pub(crate) fn result_warnings(run: &Run) -> Vec<String> {
         ),
         ]);
     }
-    let warnings = warnings.into_iter().filter_map(|(applies, text)| applies.then(|| text.to_owned()));
+    let warnings = warnings.into_iter().filter(|&(applies, _)| applies).map(|(_, text)| text.to_owned());
     warnings.chain(deviations::of(run)).collect()
 }
 

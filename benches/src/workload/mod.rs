@@ -18,7 +18,6 @@ mod verify;
 mod with_space;
 mod writeback;
 
-pub use self::broker::LaggingConsumer;
 pub(crate) use self::continuous::{BrokerLoad, Lane, Load, Reader, Subject};
 pub(crate) use self::job::{Job, Prepared};
 pub use self::spec::{SyncPolicy, Workload};

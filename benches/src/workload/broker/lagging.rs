@@ -8,14 +8,13 @@ use std::net::TcpStream;
 use std::thread;
 use std::time::{Duration, Instant};
 
-use serde::{Deserialize, Serialize};
-
 use super::consumers::{connect_error, socket_pair, spawn};
 use super::feed::Feed;
 use super::frame::{BatchInfo, FETCH_BYTES, Header, encode_skip};
 use super::receiver::{confirm, receive};
 use crate::error::{BenchError, expect};
 use crate::reference::offset_count;
+use crate::series::LaggingConsumer;
 use crate::workload::driver::join;
 use crate::workload::partition::{Boundary, Fetch, Partition};
 use crate::workload::source::Source;
@@ -23,21 +22,6 @@ use crate::workload::verify::Totals;
 
 /// The pause after a visit of all partitions without a fetch.
 const IDLE: Duration = Duration::from_millis(5);
-
-/// The measurements of a consumer that reads near the oldest retained data. They exclude the ramp.
-#[derive(Clone, Copy, Debug, Default, Serialize, Deserialize)]
-#[serde(default)]
-#[non_exhaustive]
-pub struct LaggingConsumer {
-    /// The records that it verified per second. This is the producer's rate if it keeps up.
-    pub records_per_second: f64,
-    /// Its mean distance from the ends of the logs, summed over all partitions.
-    pub lag_bytes: f64,
-    /// The bytes that its fetches read from a device, per byte that it received.
-    pub device_reads_per_byte: Option<f64>,
-    /// The records that retention deleted before it had read them.
-    pub skipped_records: u64,
-}
 
 /// The settings of a lagging consumer.
 pub(in crate::workload) struct Lagging<'a> {

@@ -16,6 +16,5 @@ pub(super) use self::consumers::{Consumers, connect_error, spawn};
 pub(super) use self::feed::Feed;
 pub(super) use self::frame::ns_after;
 pub(super) use self::lagging::Lagging;
-pub use self::lagging::LaggingConsumer;
 pub(super) use self::receiver::{confirm, receive};
 pub(super) use self::rolling::RollingFiles;

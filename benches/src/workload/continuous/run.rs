@@ -405,7 +405,7 @@ mod tests {
         let dir = tempfile::tempdir().unwrap();
         let source = kseg_store::Store::open(dir.path().join("source")).unwrap();
         let topic = source.topic_with("t", kseg_store::TopicConfig::new().codec(Codec::Zstd)).unwrap();
-        topic.append(kseg_store::Record::new(&[b'v'; 5000]).key("the key")).unwrap().wait().unwrap();
+        topic.append(kseg_store::Record::new([b'v'; 5000]).key("the key")).unwrap().wait().unwrap();
         source.close().unwrap();
         let mut job = Job::new(Workload { rate: Some(10.0), ..Workload::default() });
         job.replay = Some(crate::workload::replay::load(&dir.path().join("source/t-0")).unwrap());
