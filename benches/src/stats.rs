@@ -36,8 +36,12 @@ pub struct Interval {
 
 impl Summary {
     /// Summarises `values`, or returns `None` if there are none. The order does not matter.
+    ///
+    /// The result is always finite. A ratio to a slice without progress is infinite: it keeps its rank, but gives no bound and no
+    /// median. An undefined value, such as the ratio of two such slices, is left out.
     pub fn of(values: &[f64]) -> Option<Summary> {
         let mut sorted = values.to_vec();
+        sorted.retain(|value| !value.is_nan());
         sorted.sort_by(f64::total_cmp);
         let count = sorted.len();
         let middle = *sorted.get(count / 2)?;
@@ -47,7 +51,9 @@ impl Summary {
             high: sorted[count - k],
             confidence,
         });
-        Some(Summary { count, median, interval })
+
+        let interval = interval.filter(|interval| interval.low.is_finite() && interval.high.is_finite());
+        median.is_finite().then_some(Summary { count, median, interval })
     }
 
     /// Summarises the ratios of two sequences of measurements, paired by round.
@@ -154,6 +160,16 @@ mod tests {
         assert_eq!((interval.low, interval.high), (4.0, 12.0));
         assert_eq!(Summary::of(&values).unwrap().to_string(), "8.00 [4.00, 12.00]");
         assert_eq!(format!("{:.0}", Summary::of(&values[..3]).unwrap()), "14");
+    }
+
+    #[test]
+    fn a_slice_without_progress_gives_no_infinite_figure() {
+        let one_stall = Summary::of_ratios([2.0; 6], [1.0, 1.0, 0.0, 1.0, 1.0, 1.0]);
+        let both_stall = Summary::of_ratios([2.0, 0.0], [1.0, 0.0]);
+
+        assert_eq!(one_stall, Some(Summary { count: 6, median: 2.0, interval: None }));
+        assert_eq!(both_stall, Some(Summary { count: 1, median: 2.0, interval: None }));
+        assert_eq!(Summary::of_ratios([2.0; 3], [0.0, 0.0, 1.0]), None);
     }
 
     #[test]
