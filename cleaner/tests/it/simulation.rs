@@ -4,6 +4,7 @@
 
 mod calls;
 mod model;
+mod reopening;
 mod replicas;
 
 use std::path::Path;

@@ -240,7 +240,21 @@ impl Drop for LogDir {
     fn drop(&mut self) {
         // The cleaner's references to the logs would keep the directory locked.
         self.set_compaction(None);
-        hooks::close_journal(&self.inner);
+
+        // So would those of a background task.
+        let dir = &self.inner;
+        let is_in_task = dir.calls.includes_caller();
+        if !is_in_task {
+            dir.calls.end();
+        }
+        hooks::close_journal(dir);
+        if !is_in_task {
+            for logs in [&dir.logs, &dir.futures] {
+                let logs = std::mem::take(&mut *logs.lock());
+                drop(logs);
+            }
+            *dir.lock.lock() = None;
+        }
     }
 }
 

@@ -39,6 +39,12 @@ impl ActiveCalls {
         Some(CallGuard { calls: self, thread })
     }
 
+    /// Returns whether the calling thread has an active call.
+    pub(super) fn includes_caller(&self) -> bool {
+        let state = self.0.lock();
+        state.under_way.iter().any(|thread| *thread == current().id())
+    }
+
     /// Rejects new calls and waits for the active ones. Must not be called concurrently or from within an
     /// active call.
     pub(super) fn end(&self) {

@@ -1,5 +1,6 @@
-//! The tasks that appends leave to the shared pool, if the scheduler would run them inline.
+//! The tasks that appends leave behind. None of them keeps the folder of a dropped log locked.
 //!
+//! If the scheduler would run them inline, they go to the shared pool.
 //! A log has at most one job there, so its tasks keep their order, and the tasks of different logs run concurrently.
 
 use std::collections::VecDeque;
@@ -27,6 +28,7 @@ struct State {
     has_job: bool,
     /// The thread that runs a task.
     runner: Option<ThreadId>,
+    is_log_dropped: bool,
 }
 
 impl AppendTasks {
@@ -76,12 +78,22 @@ impl AppendTasks {
     pub(super) fn finish(&self) {
         // A forked child can drop a log that its parent has closed. It has none of the threads.
         if self.process == std::process::id() {
+            self.state.lock().is_log_dropped = true;
             while self.run_next() {}
         }
     }
 
+    /// Runs a task that the scheduler has queued itself, unless the log has been dropped.
+    pub(super) fn run_scheduled(&self, task: Task) {
+        self.run(|state| (!state.is_log_dropped).then_some(task));
+    }
+
     /// Waits for the running task, and runs the next one. Returns `false` if there is none.
     fn run_next(&self) -> bool {
+        self.run(|state| state.waiting.pop_front())
+    }
+
+    fn run(&self, select: impl FnOnce(&mut State) -> Option<Task>) -> bool {
         let own_id = current().id();
         // A task can wake a future that drops the log.
         if self.state.lock().runner == Some(own_id) {
@@ -90,7 +102,7 @@ impl AppendTasks {
 
         let _running = self.running.lock();
         let mut state = self.state.lock();
-        let Some(task) = state.waiting.pop_front() else { return false };
+        let Some(task) = select(&mut state) else { return false };
         state.runner = Some(own_id);
         drop(state);
 

@@ -64,7 +64,7 @@ impl Inner {
     fn schedule_after_append(&self, name: &'static str, task: Task) {
         let pause = self.shared.as_ref().and_then(|dir| Some((Arc::downgrade(dir), dir.rolls.deadline()?)));
         let appender = current().id();
-        let task = Box::new(move || {
+        let task: Task = Box::new(move || {
             // A scheduler may run the task in the append.
             if let Some((dir, deadline)) = pause
                 && current().id() != appender
@@ -76,17 +76,12 @@ impl Inner {
         });
 
         if self.scheduler.offloads_appends() {
-            self.append_tasks.submit(&self.scheduler, name, task);
-        } else {
-            self.scheduler.schedule(name, 0, task);
+            return self.append_tasks.submit(&self.scheduler, name, task);
         }
-    }
 
-    /// Completes the tasks that appends have left to the pool.
-    pub(crate) fn finish_append_tasks(&self) {
-        if self.scheduler.offloads_appends() {
-            self.append_tasks.finish();
-        }
+        let tasks = Arc::clone(&self.append_tasks);
+        let scheduled = move || if current().id() == appender { task() } else { tasks.run_scheduled(task) };
+        self.scheduler.schedule(name, 0, Box::new(scheduled));
     }
 
     /// Renames the files of `segments` to `.deleted` now, and removes them after `file.delete.delay.ms`.

@@ -123,7 +123,7 @@ impl Log {
 
 impl Drop for Log {
     fn drop(&mut self) {
-        self.inner.finish_append_tasks();
+        self.inner.append_tasks.finish();
 
         // Pairs with the Acquire in `is_ready`.
         self.inner.waiters.log_dropped.store(true, Ordering::Release);
