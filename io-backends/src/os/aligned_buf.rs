@@ -32,6 +32,14 @@ fn granule() -> usize {
     ALIGN.max(page_size() as usize)
 }
 
+/// Rounds `len` up to a power of two. Without the check, an optimized build would wrap to zero.
+fn capacity_for(len: usize) -> usize {
+    match len.checked_next_power_of_two() {
+        Some(capacity) if isize::try_from(capacity).is_ok() => capacity,
+        _ => panic!("an aligned buffer of {len} bytes exceeds the address space"),
+    }
+}
+
 /// An owned, aligned buffer. It is zeroed on allocation but not on reuse.
 pub(crate) struct AlignedBuf {
     start: NonNull<u8>,
@@ -112,6 +120,10 @@ impl fmt::Debug for AlignedBuf {
 /// `fill` must write the whole buffer, which may hold data from an earlier use. Buffers of more than 8 KiB and up to
 /// 2 MiB come from memory that is registered with io_uring, while any is free.
 ///
+/// # Panics
+/// Panics if `len`, rounded up to a power of two, exceeds `isize::MAX`.
+///
+/// # Examples
 /// ```
 /// let bytes = kseg_io_backends::aligned_bytes(8192, |buffer| buffer.fill(7));
 /// assert_eq!((bytes.as_ptr().addr() % 4096, &bytes[..]), (0, &[7; 8192][..]));
@@ -124,7 +136,7 @@ pub fn aligned_bytes(len: usize, fill: impl FnOnce(&mut [u8])) -> Bytes {
 
 /// Returns `len` bytes with unspecified contents for a direct read or write.
 pub(crate) fn direct_buffer(len: usize) -> AlignedBuf {
-    let capacity = len.next_power_of_two();
+    let capacity = capacity_for(len);
     let lent = if capacity < granule() { None } else { arena::take(capacity) };
     match lent {
         Some(start) => AlignedBuf { start, capacity, len, home: None, lent: true },
@@ -178,7 +190,7 @@ impl Pool {
 
     /// Returns a buffer of `len` bytes with unspecified contents.
     fn take(self: &Arc<Self>, len: usize) -> AlignedBuf {
-        let capacity = len.max(granule()).next_power_of_two();
+        let capacity = capacity_for(len.max(granule()));
         let buf = self.reuse(capacity).unwrap_or_else(|| AlignedBuf::zeroed(capacity));
         self.lend(buf, len)
     }
@@ -216,6 +228,16 @@ impl Pool {
 #[cfg(all(test, not(loom)))]
 mod tests {
     use super::*;
+
+    #[test]
+    fn a_size_that_overflows_is_refused() {
+        for len in [usize::MAX, usize::MAX / 2 + 2, usize::MAX / 4 + 2] {
+            let panic = std::panic::catch_unwind(|| aligned_bytes(len, |_| unreachable!())).unwrap_err();
+
+            let expected = format!("an aligned buffer of {len} bytes exceeds the address space");
+            assert_eq!(panic.downcast_ref(), Some(&expected));
+        }
+    }
 
     #[test]
     fn buffers_are_aligned_correctly_sized_and_reused() {
