@@ -95,8 +95,14 @@ mod ticket;
 
 #[doc(hidden)]
 pub use crate::append::flush_mark::unflushed_from;
+#[cfg(all(loom, uring))]
+#[doc(hidden)]
+pub use crate::engine::uring::ring::mailbox::model::BareMailbox;
 #[doc(hidden)]
 pub use crate::os::bare_ring::{BareReads, bare_ring};
+#[cfg(loom)]
+#[doc(hidden)]
+pub use crate::os::writeback::model::CountedFile;
 pub use crate::sync::spawn_blocking;
 #[doc(hidden)]
 pub use crate::sync::{DiskId, as_background, as_deferred, env};

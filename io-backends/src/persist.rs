@@ -89,7 +89,7 @@ fn persist(
         }
         Ok(rewritten)
     };
-    let results: Result<Vec<bool>, IoError> = on_threads(threads, work).into_iter().collect();
+    let results: Result<Vec<bool>, IoError> = on_threads(threads, &work).into_iter().collect();
     if results?.contains(&true) { sync() } else { Ok(()) }
 }
 

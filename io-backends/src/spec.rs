@@ -16,6 +16,7 @@ use crate::engine::std_file::{FileModes, StdBackend};
 use crate::error::IoError;
 use crate::os::probe::Unavailable;
 use crate::spec::options::Options;
+use crate::sync::env::require_system;
 
 /// With direct I/O, smaller flushes go through the page cache. Padding would require a truncation and a
 /// metadata sync, which cost more than the copy.
@@ -166,6 +167,13 @@ impl BackendSpec {
     fn open_at(self, dir: Option<&Path>) -> Result<Opened, SpecError> {
         // The fields are public, so validate them by parsing their text form.
         self.to_string().parse::<BackendSpec>()?;
+        if self.engine != Engine::Memory {
+            require_system(format_args!(
+                "the backend `{self}` cannot run in a model, because its files outlast an interleaving; \
+                 use `memory`, as in `Store::builder().backend(\"memory\")`"
+            ));
+        }
+
         if self.engine != Engine::Auto {
             let backend = self.make(dir)?;
             return Ok(Opened { backend, got: self, passed_over: Vec::new() });

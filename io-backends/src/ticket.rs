@@ -10,7 +10,7 @@ use std::sync::{Arc, Weak};
 use std::task::{Context, Poll, Waker};
 
 use crate::error::IoError;
-use crate::op::Done;
+use crate::op::{Done, Gather};
 use crate::sync::{Condvar, DiskId, JobKind, Mutex, spawn_job};
 
 /// Calls `waker`. If it panics, this thread must still serve other tickets.
@@ -170,17 +170,43 @@ pub struct Completer(Option<Arc<Slot>>);
 impl Completer {
     /// Delivers the result to the ticket and wakes its waiter.
     pub fn complete(self, done: Done) {
-        self.deliver(done).into_iter().for_each(wake);
+        self.deliver(done).waker.into_iter().for_each(wake);
     }
 
-    /// Delivers the result and wakes a waiting thread. Returns the waker of a waiting task, which the caller must [`wake`].
-    #[must_use]
-    pub(crate) fn deliver(mut self, done: Done) -> Option<Waker> {
-        self.0.take()?.answer(done)
+    /// Delivers the result and wakes a waiting thread. Runs no code of the application.
+    pub(crate) fn deliver(mut self, done: Done) -> FollowUp {
+        let slot = self.0.take().expect("a completer is used once");
+        let waker = slot.answer(done);
+        let unclaimed = Arc::into_inner(slot).and_then(|slot| slot.answer.into_inner().take()?.data);
+        FollowUp { waker, unclaimed }
     }
 
     pub(crate) fn receipt(&self) -> Receipt {
         Receipt(self.0.as_ref().map_or_else(Weak::new, Arc::downgrade))
+    }
+}
+
+/// The steps after a delivery that can run any code.
+#[must_use]
+pub(crate) struct FollowUp {
+    /// The waiting task.
+    pub(crate) waker: Option<Waker>,
+    /// The buffers of a dropped ticket.
+    pub(crate) unclaimed: Option<Gather>,
+}
+
+impl FollowUp {
+    pub(crate) fn is_empty(&self) -> bool {
+        self.waker.is_none() && self.unclaimed.is_none()
+    }
+
+    /// Wakes the task. The buffers are dropped in the background, so that their destructors delay no other task.
+    pub(crate) fn run(self) {
+        self.waker.into_iter().for_each(wake);
+        if let Some(buffers) = self.unclaimed {
+            let free = move || drop(catch_unwind(AssertUnwindSafe(|| drop(buffers))));
+            spawn_job(JobKind::Destructor, DiskId::UNKNOWN, free);
+        }
     }
 }
 

@@ -22,7 +22,7 @@ use crate::error::Error;
 use crate::file::{FILE_NAMES, JournalFile};
 use crate::frame::{BLOCK, ENTRY_PREFIX, Extent, FileHeader, FrameHeader, PAYLOAD_MAX};
 use crate::mark::Mark;
-use crate::sync::{Condvar, Instant, Mutex, MutexGuard, wait};
+use crate::sync::{Condvar, Instant, Mutex, MutexGuard};
 
 /// The position of a file's first frame.
 const START: u64 = BLOCK as u64;
@@ -260,7 +260,7 @@ impl Journal {
                 return Err(Error::Full);
             }
             // A checkpoint would not make room in the open frame.
-            state = wait(&self.changed, state);
+            self.changed.wait(&mut state);
             state.check()?;
         }
         if state.open.is_empty() {
@@ -274,7 +274,7 @@ impl Journal {
                 return result.clone();
             }
             if state.writing || state.sealing {
-                state = wait(&self.changed, state);
+                self.changed.wait(&mut state);
             } else {
                 return self.lead(state, apply);
             }
@@ -472,7 +472,7 @@ impl Journal {
         let mut state = self.state.lock();
         state.sealing = true;
         while state.writing {
-            state = wait(&self.changed, state);
+            self.changed.wait(&mut state);
         }
         state
     }
@@ -503,7 +503,7 @@ impl Journal {
         let mut state = self.state.lock();
         state.stopped.get_or_insert(Error::Closed);
         while state.writing {
-            state = wait(&self.changed, state);
+            self.changed.wait(&mut state);
         }
         drop(state);
         drop(self.checkpointing.lock().take());

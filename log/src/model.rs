@@ -1,7 +1,7 @@
 //! Set-up for [loom](https://docs.rs/loom) models of code that uses a [`Log`]. Requires `--cfg loom`.
 //!
 //! Run the model with [`check`], create its log with [`log`], and start its threads with [`spawn`]. Loom's default
-//! stacks are too small for a debug build, and a log's default indexes are too large, because loom tracks every word.
+//! stacks are too small for a debug build, and only `check` lets a time limit expire while other threads can run.
 //!
 //! In the signatures, `Builder` is `loom::model::Builder` and `JoinHandle` is `loom::thread::JoinHandle`.
 
@@ -12,9 +12,11 @@ use kseg_io_backends::{Backend, MemoryBackend};
 #[cfg(loom)]
 use loom::model::Builder;
 #[cfg(loom)]
-use loom::thread::{self, JoinHandle};
+use loom::thread::JoinHandle;
 
 use crate::runtime::{ManualClock, ManualScheduler};
+#[cfg(loom)]
+use crate::sync::env::model;
 use crate::{Log, LogConfig, LogDirOptions, OpenOptions};
 
 // Rustdoc shows this module without loom. It resolves the types of signatures, and ignores function bodies.
@@ -22,9 +24,6 @@ use crate::{Log, LogConfig, LogDirOptions, OpenOptions};
 struct Builder;
 #[cfg(not(loom))]
 struct JoinHandle<T>(T);
-
-/// Loom counts stack sizes in words, so this is 1 MiB on a 64-bit target.
-const STACK_WORDS: usize = 1 << 17;
 
 /// Runs `body` in every interleaving within the limits of [`builder`].
 ///
@@ -34,32 +33,25 @@ pub fn check(body: impl Fn() + Send + Sync + 'static) {
     check_with(&builder(), body);
 }
 
-/// Runs `body` like [`check`], with the given limits.
+/// Runs `body` like [`check`], with the given limits. Prints a warning if the search stops at a number of interleavings or a duration.
 pub fn check_with(builder: &Builder, body: impl Fn() + Send + Sync + 'static) {
-    let body = Arc::new(body);
-    builder.check(move || {
-        let body = Arc::clone(&body);
-        // The stack of loom's first thread has a fixed size.
-        spawn(move || body()).join().expect("loom propagates panics");
-    });
+    model::check_with(builder, body);
 }
 
 /// Returns limits of 2 preemptions and 100,000 steps per interleaving.
 ///
 /// `LOOM_MAX_PREEMPTIONS` and `LOOM_MAX_BRANCHES` override them.
 pub fn builder() -> Builder {
-    let mut builder = Builder::new();
-    builder.preemption_bound.get_or_insert(2);
-    if std::env::var_os("LOOM_MAX_BRANCHES").is_none() {
-        builder.max_branches = 100_000;
-    }
-    builder
+    model::builder()
 }
 
 /// Starts a loom thread with a stack that is large enough for a debug build.
+///
+/// # Panics
+/// Panics if the model has already spawned three threads. The background threads of kseg do not count.
 #[track_caller]
 pub fn spawn<T: Send + 'static>(body: impl FnOnce() -> T + Send + 'static) -> JoinHandle<T> {
-    thread::Builder::new().stack_size(STACK_WORDS).spawn(body).expect("loom threads always start")
+    model::spawn(body)
 }
 
 /// Opens an empty log in memory with [`open_options`]. Must be called inside a model.

@@ -57,7 +57,7 @@ pub(crate) const CACHE_BYTES_MAX: usize = if cfg!(test) { 64 << 10 } else { 64 <
 
 /// Returns whether the backend's files count against the limits of the process.
 pub(crate) fn is_limited(backend: &dyn Backend) -> bool {
-    // Loom cannot reset the static queues. They have a model of their own.
+    // The queues would only add interleavings to a loom model. They have a model of their own.
     !cfg!(loom) && (backend.name() != "memory" || is_simulated())
 }
 

@@ -43,7 +43,7 @@ impl Manager {
             return;
         }
         while !matches!(shared.states.get(partition), Some(PartitionState::Paused(_))) {
-            shared = self.changed.wait(shared);
+            self.changed.wait(&mut shared);
         }
     }
 

@@ -394,9 +394,9 @@ impl Manager {
     }
 
     pub(super) fn back_off(&self, stop: &StopFlag) {
-        let shared = self.shared.lock();
+        let mut shared = self.shared.lock();
         if !stop.is_set() {
-            drop(self.changed.wait_for(shared, Duration::from_millis(self.options.backoff_ms)));
+            self.changed.wait_for(&mut shared, Duration::from_millis(self.options.backoff_ms));
         }
     }
 }

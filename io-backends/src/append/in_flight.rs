@@ -15,7 +15,7 @@ use crate::append::marks::Marks;
 use crate::backend::RawFile;
 use crate::error::IoError;
 use crate::op::{Done, Gather, Op, Through};
-use crate::sync::{Condvar, Mutex, MutexGuard, unlocked};
+use crate::sync::{Condvar, Mutex, MutexGuard};
 use crate::ticket::Ticket;
 
 /// The maximum number of times that one write is resumed after a short write.
@@ -165,7 +165,7 @@ impl InFlightWrites {
         let Some(front) = state.queue.front_mut() else { return false };
         match mem::replace(&mut front.stage, Stage::Awaited) {
             Stage::Pending(ticket) => {
-                let done = unlocked(&self.state, state, || ticket.wait());
+                let done = MutexGuard::unlocked(state, || ticket.wait());
                 // An awaited write is never removed, so it is still at the front.
                 if let Some(front) = state.queue.front_mut() {
                     front.stage = Stage::Landed(done);

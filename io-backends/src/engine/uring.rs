@@ -9,7 +9,7 @@
 //! application. A thread that waits for a commit has a ring of its own.
 
 #[allow(unsafe_code, reason = "shares buffers and queues with the kernel")]
-mod ring;
+pub(crate) mod ring;
 mod rings;
 
 use std::ops::Range;

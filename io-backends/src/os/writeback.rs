@@ -21,6 +21,8 @@
 //! Linux reports a writeback error once per descriptor, and the job's wait can consume it. The job therefore stores the error, and
 //! every later sync of that file fails.
 
+#[cfg(loom)]
+pub(crate) mod model;
 pub(crate) mod pace;
 
 use std::collections::BTreeMap;
@@ -28,7 +30,7 @@ use std::fs::File;
 use std::io;
 use std::ops::Range;
 use std::sync::{Arc, Weak};
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use rustix::io::Errno;
 
@@ -36,7 +38,8 @@ use self::pace::Pace;
 use crate::os::activity::count_sync_call;
 use crate::os::file_system::{FileSystem, LazyFileSystem};
 use crate::os::platform;
-use crate::sync::real::{AtomicU64, Condvar, Mutex, OnceLock, sleep};
+use crate::sync::real::{AtomicU64, OnceLock};
+use crate::sync::unsimulated::{Condvar, Instant, Mutex, sleep};
 use crate::sync::{DiskId, Ordering, repeat_write_back};
 
 /// The smallest round. A sync of another file can queue behind one round.

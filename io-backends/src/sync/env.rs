@@ -1,14 +1,23 @@
-//! The environment of the storage crates: both clocks, random numbers, threads, locks and process-wide state.
+//! The environment of the storage crates: both clocks, random numbers, threads, locks, atomics and process-wide state.
 //!
-//! Each crate's `sync.rs` imports these from here. Without the `simulation` feature, they are the items of `std` and
-//! parking_lot. With it, each call checks whether its thread belongs to a simulation, and otherwise behaves the same.
+//! Each crate's `sync.rs` imports these from here.
+//!
+//! | Build | Items |
+//! |---|---|
+//! | Default | Those of `std` and parking_lot |
+//! | The `simulation` feature | Each call checks whether its thread belongs to a simulation, and otherwise behaves the same |
+//! | `--cfg loom` | Those of a loom model |
 //!
 //! This module is not part of the stable API.
+#![cfg_attr(
+    loom,
+    allow(dead_code, unreachable_pub, unused_imports, reason = "loom replaces the other variants")
+)]
 
 #[cfg_attr(feature = "simulation", allow(unreachable_pub, reason = "the other modules wrap its items"))]
 mod system;
 
-#[cfg(not(feature = "simulation"))]
+#[cfg(not(any(loom, feature = "simulation")))]
 pub use self::system::*;
 
 #[cfg(feature = "simulation")]
@@ -25,5 +34,29 @@ mod time;
 #[cfg(feature = "simulation")]
 mod world;
 
-#[cfg(feature = "simulation")]
-pub use self::{locks::*, state::*, threads::*, time::*};
+#[cfg(all(feature = "simulation", not(loom)))]
+pub use self::{
+    locks::*,
+    state::*,
+    system::{atomic, expires_early, require_system, unless_panics},
+    threads::*,
+    time::*,
+};
+
+#[cfg(any(loom, feature = "simulation"))]
+mod instant;
+#[cfg(any(loom, feature = "simulation"))]
+pub use self::instant::Instant;
+
+#[cfg(loom)]
+#[warn(dead_code, unused_imports)]
+pub mod model;
+
+#[cfg(loom)]
+pub use self::model::items::*;
+
+/// Returns whether threads belong to the operating system, so that they can wait on scopes and channels.
+#[inline]
+pub fn is_system() -> bool {
+    !cfg!(loom) && !is_simulated()
+}

@@ -6,13 +6,14 @@
 //! An idle thread sleeps and never polls. Next to busy threads, a poller that yields loses its core for a whole time slice,
 //! and the job waits for it. A job wakes the thread that has been idle for the shortest time, so surplus threads time out.
 
-use std::collections::{BTreeMap, VecDeque};
-use std::panic::{AssertUnwindSafe, catch_unwind};
+mod queue;
+
+use std::collections::BTreeMap;
 use std::sync::{Arc, Condvar, Mutex, MutexGuard, PoisonError};
-use std::time::Duration;
 
 use rustix::process::{Resource, getrlimit};
 
+use self::queue::{Job, Queue};
 use super::fork::PerProcess;
 use super::{DiskId, env};
 
@@ -32,17 +33,14 @@ pub(super) static RELAYS: Pool = Pool::new("kseg-relay", 32);
 pub(super) static TIMER: Pool = Pool::new("kseg-timer", 1);
 /// Runs delayed jobs, which wait for single writes.
 pub(super) static DELAYED: Pool = Pool::new("kseg-tail", 16);
-
-const KEEP_ALIVE: Duration = Duration::from_secs(10);
+/// Drops the buffers of operations whose tickets were dropped.
+pub(super) static DESTRUCTORS: Pool = Pool::new("kseg-drop", 4);
 
 /// Returns the number of threads that `ulimit -n` leaves room for. A job can hold two descriptors that no cache can close.
 fn threads_with_descriptors() -> usize {
     let limit = getrlimit(Resource::Nofile).current.unwrap_or(u64::MAX);
     usize::try_from(limit / 16).unwrap_or(usize::MAX).max(4)
 }
-
-/// A job, which returns `true` to run again.
-type Job = Box<dyn FnMut() -> bool + Send>;
 
 /// Returns a job that runs `work` and does not repeat.
 pub(super) fn once(work: impl FnOnce()) -> impl FnMut() -> bool {
@@ -60,21 +58,6 @@ pub(super) struct Pool {
     /// The limit for one disk.
     max_threads: usize,
     queues: PerProcess<Mutex<BTreeMap<DiskId, Arc<Queue>>>>,
-}
-
-#[derive(Default)]
-struct Queue {
-    state: Mutex<State>,
-}
-
-#[derive(Default)]
-struct State {
-    jobs: VecDeque<Job>,
-    /// The sleeping threads, in the order in which they became idle.
-    idle: Vec<Arc<Condvar>>,
-    /// The number of threads that were taken from `idle` and have not run yet.
-    waking: usize,
-    threads: usize,
 }
 
 impl Pool {
@@ -96,72 +79,22 @@ impl Pool {
 
     /// Queues `job`, or returns it if no thread can be spawned.
     pub(super) fn try_run(&self, disk: DiskId, mut job: Job) -> Result<(), Job> {
-        // The pool's threads outlive a simulation, so each simulated job gets its own.
-        if env::is_simulated() {
+        // The pool's threads outlive a simulation or a loom model, so each job gets its own there.
+        if !env::is_system() {
             env::spawn(self.name, move || while job() {}).expect("a simulated thread always starts");
             return Ok(());
         }
 
         let queue = self.queue(disk);
-        let mut state = queue.lock();
-        state.jobs.push_back(job);
-        if state.waking >= state.jobs.len() {
-            return Ok(());
-        }
-
-        if let Some(thread) = state.idle.pop() {
-            state.waking += 1;
-            drop(state);
-            thread.notify_one();
-        } else if state.threads < self.max_threads && state.threads < threads_with_descriptors() {
+        queue.push(job, |threads| {
             let own = Arc::clone(&queue);
-            if std::thread::Builder::new().name(self.name.into()).spawn(move || own.work()).is_ok() {
-                state.threads += 1;
-            } else if state.threads == 0 {
-                return Err(state.jobs.pop_back().expect("the job was just added"));
-            }
-        }
-        Ok(())
+            let has_room = threads < self.max_threads && threads < threads_with_descriptors();
+            has_room && std::thread::Builder::new().name(self.name.into()).spawn(move || own.work()).is_ok()
+        })
     }
 }
 
-impl Queue {
-    fn lock(&self) -> MutexGuard<'_, State> {
-        // No job runs under the lock.
-        self.state.lock().unwrap_or_else(PoisonError::into_inner)
-    }
-
-    fn work(&self) {
-        let signal = Arc::new(Condvar::new());
-        let mut state = self.lock();
-        loop {
-            if let Some(mut job) = state.jobs.pop_front() {
-                // A finished job is dropped outside the lock, because its destructor may submit another.
-                drop(state);
-                let again = catch_unwind(AssertUnwindSafe(move || job().then_some(job))).ok().flatten();
-                state = self.lock();
-                state.jobs.extend(again);
-                continue;
-            }
-
-            state.idle.push(Arc::clone(&signal));
-            let is_own = |other: &Arc<Condvar>| Arc::ptr_eq(other, &signal);
-            let is_idle = |state: &mut State| state.idle.iter().rev().any(is_own);
-            let (guard, wait) =
-                signal.wait_timeout_while(state, KEEP_ALIVE, is_idle).unwrap_or_else(PoisonError::into_inner);
-            state = guard;
-
-            if wait.timed_out() {
-                state.idle.retain(|other| !is_own(other));
-                state.threads -= 1;
-                return;
-            }
-            state.waking -= 1;
-        }
-    }
-}
-
-#[cfg(test)]
+#[cfg(all(test, not(loom)))]
 mod tests {
     use std::collections::HashSet;
     use std::sync::{Barrier, mpsc};
@@ -184,10 +117,9 @@ mod tests {
         }
 
         let queue = POOL.queue(DiskId::UNKNOWN);
-        let is_working = |state: &State| state.idle.len() < state.threads;
         let mut used = HashSet::new();
         for _ in 0..20 {
-            while is_working(&queue.lock()) {
+            while queue.is_working() {
                 thread::yield_now();
             }
 

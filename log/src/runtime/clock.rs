@@ -20,7 +20,7 @@ pub struct SystemClock;
 impl Clock for SystemClock {
     #[inline]
     fn now_ms(&self) -> i64 {
-        if env::is_simulated() {
+        if !env::is_system() {
             return env::now().duration_since(UNIX_EPOCH).map_or(0, |time| time.as_millis() as i64);
         }
 

@@ -85,7 +85,8 @@ impl Scheduler for DiskScheduler {
 /// when their log is next opened.
 pub struct ThreadScheduler {
     sender: Option<Sender<ScheduledTask<Instant>>>,
-    thread: Option<JoinHandle<()>>,
+    /// The thread returns the tasks that it has not run, so that their state is dropped with the scheduler.
+    thread: Option<JoinHandle<Vec<Task>>>,
     /// The process that has the thread.
     process: u32,
 }
@@ -122,12 +123,15 @@ impl ThreadScheduler {
                 }
             }
             let now = Instant::now();
+            let mut discarded = Vec::new();
             while let Some(Reverse(due)) = queue.pop() {
                 if due.at > now {
-                    break;
+                    discarded.push(due.task);
+                } else {
+                    run_isolated(due.task);
                 }
-                run_isolated(due.task);
             }
+            discarded
         })?;
         Ok(Arc::new(ThreadScheduler {
             sender: Some(sender),
@@ -174,7 +178,7 @@ impl Drop for ThreadScheduler {
             // A task may hold the last handle: the thread cannot wait for itself.
             if thread.thread().id() != current().id() {
                 thread.thread().unpark();
-                let _ = thread.join();
+                drop(thread.join());
             }
         }
     }
@@ -236,12 +240,9 @@ impl Scheduler for DirScheduler {
     }
 
     fn offloads_appends(&self) -> bool {
-        OFFLOADS_BY_DEFAULT
+        true
     }
 }
-
-/// A loom model has too few threads for the tasks of its appends.
-const OFFLOADS_BY_DEFAULT: bool = !cfg!(loom);
 
 /// A deterministic scheduler driven by a [`ManualClock`].
 ///
@@ -320,7 +321,7 @@ impl LazyScheduler {
 
 impl Scheduler for LazyScheduler {
     fn offloads_appends(&self) -> bool {
-        OFFLOADS_BY_DEFAULT
+        true
     }
 
     fn spawn_blocking(&self, _name: &'static str, task: Task) {

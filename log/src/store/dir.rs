@@ -8,7 +8,6 @@ pub(crate) mod offline_replay;
 pub(super) mod open;
 pub(crate) mod replay;
 mod resume;
-#[cfg(not(loom))]
 mod unreplicated;
 
 use std::collections::BTreeSet;

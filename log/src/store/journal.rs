@@ -57,7 +57,7 @@ const KEPT_BUFFER_MAX: usize = 1 << 20;
 /// The number of logs with closed files for which another thread is started.
 const CLOSED_PER_THREAD: usize = 64;
 /// The most threads for those logs. Their syncs share the commits of the file system's journal.
-const CLOSED_THREADS: usize = if cfg!(loom) { 1 } else { 32 };
+const CLOSED_THREADS: usize = 32;
 
 pub(crate) struct SharedJournal {
     backend: Arc<dyn Backend>,

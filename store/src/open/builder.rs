@@ -12,8 +12,8 @@ use kseg_log::file_scan::image::{DirSnapshot, DirState, check_version};
 use kseg_log::repair::unattended::{open_store, repair_store};
 use kseg_log::store_api::StoreDir;
 use kseg_log::{
-    ConfigOrigin, ConfigResolver, ConfigSources, DirContents, LogConfig, LogDir, LogDirOptions, ManualClock,
-    ManualScheduler, Scheduler, ThreadScheduler, parse_dir_name,
+    ConfigOrigin, ConfigResolver, ConfigSources, DirContents, LogConfig, LogDir, LogDirOptions, Scheduler,
+    ThreadScheduler, parse_dir_name,
 };
 
 use crate::handles::store::Shared;
@@ -333,13 +333,12 @@ impl StoreBuilder {
         let reserve = Reserve::find(backend, outside, path);
         let backend: Arc<dyn Backend> = Arc::new(ReserveBackend::new(&reserve));
         let removals = Removals::new(start_scheduler()?);
-        let threads = if cfg!(loom) { 1 } else { 4 };
         let defaults =
             inspect(&*backend, path, self.create, found).map_err(|error| explain(&*backend, path, error))?;
         let options = LogDirOptions {
             config: if purpose == Purpose::Import { base_config() } else { defaults },
             scheduler: removals.clone(),
-            shutdown_threads: threads,
+            shutdown_threads: 4,
             ..LogDirOptions::new(backend.clone())
         };
         let (timer, scheduler) = (start_scheduler()?, backup::Standby::new(start_scheduler()?));
@@ -398,16 +397,14 @@ impl StoreBuilder {
             archive.start(source)?;
         }
         shared.catalog.dir.enable_resume_points(self.recovery_bytes);
-        if !cfg!(loom) {
-            scheduler.watch(&shared.catalog, &shared.positions);
-            let standby = Arc::downgrade(&scheduler);
-            let is_postponed = move || standby.upgrade().is_none_or(|standby| standby.is_postponing());
-            shared.maintenance.start(
-                &shared.scheduler,
-                millis(self.maintenance_interval).unsigned_abs(),
-                Box::new(is_postponed),
-            );
-        }
+        scheduler.watch(&shared.catalog, &shared.positions);
+        let standby = Arc::downgrade(&scheduler);
+        let is_postponed = move || standby.upgrade().is_none_or(|standby| standby.is_postponing());
+        shared.maintenance.start(
+            &shared.scheduler,
+            millis(self.maintenance_interval).unsigned_abs(),
+            Box::new(is_postponed),
+        );
         Ok(Store { shared, recovery })
     }
 
@@ -438,11 +435,8 @@ impl StoreBuilder {
     }
 }
 
-/// Starts a scheduler thread. Loom models get a scheduler that never runs delayed tasks.
+/// Starts a scheduler thread.
 fn start_scheduler() -> Result<Arc<dyn Scheduler>> {
-    if cfg!(loom) {
-        return Ok(ManualScheduler::new(Arc::new(ManualClock::new(0))));
-    }
     Ok(ThreadScheduler::start()
         .map_err(|error| Error::with_context("failed to start a background thread", &error))?)
 }

@@ -11,7 +11,7 @@ use crate::error::{Error, Result};
 use crate::handles::partition::Partition;
 use crate::read::reader::StoredRecord;
 use crate::read::reader::cursor::{Cursor, RecordOrigin};
-use crate::sync::Instant;
+use crate::sync::{Instant, expires_early};
 
 /// The range of pauses between checks of a read-only store. The pause doubles while there are no records.
 const POLL_MIN: Duration = Duration::from_millis(1);
@@ -86,6 +86,9 @@ impl Tail {
             (RecordOrigin::Open(log, _), None) => Ok(log.readable(buffer).wait().map(|()| true)?),
             (RecordOrigin::Closed(_, path), _) => Err(Error::Closed { path: path.clone() }),
             (RecordOrigin::ReadOnly(_), Some(Duration::ZERO)) => Ok(false),
+            (RecordOrigin::ReadOnly(_), Some(timeout)) if *pause == POLL_MIN && expires_early(timeout) => {
+                Ok(false)
+            }
             (RecordOrigin::ReadOnly(_), _) => {
                 crate::sync::sleep(timeout.unwrap_or(POLL_MAX).min(*pause));
                 *pause = POLL_MAX.min(*pause * 2);

@@ -12,15 +12,19 @@ use std::task::{Poll, Waker};
 
 use kseg_log::Task;
 
-use crate::sync::{Mutex, spawn};
+use crate::sync::{Mutex, may_block, panics, spawn};
 
-/// Queues of tasks. Each runs in order on one thread, which exists only while there are tasks.
+/// The waiting tasks of a lane, or `None` while it runs nothing.
+type Tasks = Mutex<Option<VecDeque<Task>>>;
+
+/// Queues of tasks. Each runs in order on one thread, which exists only while there are tasks. A blocking call runs its own task
+/// if the queue is idle.
 ///
 /// On the shared pool, these tasks would occupy every thread while the lock's holder waits for a pool job.
 #[derive(Default)]
 pub(crate) struct Worker {
-    /// Indexed by [`Lane`]. `None` while no thread runs.
-    lanes: [Arc<Mutex<Option<VecDeque<Task>>>>; 4],
+    /// Indexed by [`Lane`].
+    lanes: [Arc<Tasks>; 4],
     /// The topics and positions of the calls whose futures were dropped, and that have not finished.
     cancelled: Arc<Mutex<Vec<String>>>,
 }
@@ -93,6 +97,16 @@ impl Worker {
         subject: String,
         work: impl FnOnce() -> T + Send + 'static,
     ) -> T {
+        let tasks = &self.lanes[lane as usize];
+        if poll_fn(|context| Poll::Ready(may_block(context))).await && try_occupy(tasks) {
+            let result = catch_unwind(AssertUnwindSafe(work));
+            if let Some(task) = next(tasks) {
+                tasks.lock().as_mut().expect("the lane is occupied").push_front(task);
+                start_thread(Arc::clone(tasks));
+            }
+            return result.unwrap_or_else(|panic| resume_unwind(panic));
+        }
+
         let slot = Arc::new(Mutex::new(Slot {
             subject,
             result: None,
@@ -150,19 +164,31 @@ impl Worker {
             Some(tasks) => return tasks.push_back(task),
             idle => *idle = Some([task].into()),
         }
-        let work = move || {
-            while let Some(task) = next(&tasks) {
-                // A panic in a waker must not strand the later tasks.
-                let _ = catch_unwind(AssertUnwindSafe(task));
-            }
-        };
-        if spawn("kseg-worker", work.clone()).is_err() {
-            work();
-        }
+        start_thread(tasks);
     }
 }
 
-fn next(tasks: &Mutex<Option<VecDeque<Task>>>) -> Option<Task> {
+/// Marks an idle lane as running. Returns `false` if it is not idle.
+fn try_occupy(tasks: &Tasks) -> bool {
+    let mut tasks = tasks.lock();
+    let is_idle = tasks.is_none();
+    tasks.get_or_insert_default();
+    is_idle
+}
+
+fn start_thread(tasks: Arc<Tasks>) {
+    let work = move || {
+        while let Some(task) = next(&tasks) {
+            // A panic in a waker must not strand the later tasks.
+            panics(task);
+        }
+    };
+    if spawn("kseg-worker", work.clone()).is_err() {
+        work();
+    }
+}
+
+fn next(tasks: &Tasks) -> Option<Task> {
     let mut tasks = tasks.lock();
     let task = tasks.as_mut().and_then(VecDeque::pop_front);
     if task.is_none() {

@@ -35,7 +35,7 @@ pub(crate) const EXTRA_FOLDER: &str = "the topic has fewer partitions, so the st
                                        deletes it with the topic; if it is a copy, move it out of the store";
 
 /// The number of threads that open logs. They mostly wait for the device.
-pub(crate) const LOAD_THREADS: usize = if cfg!(loom) { 1 } else { 8 };
+pub(crate) const LOAD_THREADS: usize = 8;
 
 pub(crate) struct Catalog {
     pub(crate) dir: Arc<LogDir>,

@@ -184,7 +184,7 @@ impl Positions {
             let (this, catalog, queue) = (Arc::clone(self), Arc::clone(catalog), Arc::clone(queue));
             move || this.write_notice(&catalog, &queue, &announcement)
         };
-        run_blocking(catalog, write).await
+        catalog.worker.call(write).await
     }
 
     /// Queues a notice of `saves`, if they need one.
@@ -271,7 +271,7 @@ impl Positions {
         let is_running = self.retiring.try_lock().is_none();
         if is_running {
             let this = Arc::clone(self);
-            run_blocking(catalog, move || drop(this.retiring.lock())).await;
+            catalog.worker.call(move || drop(this.retiring.lock())).await;
         }
     }
 
@@ -301,11 +301,6 @@ impl Positions {
     pub(crate) fn drain(self: &Arc<Self>, catalog: &Catalog) -> Result<()> {
         self.overflow.drain(|table| self.append(catalog, table.into_iter().map(|(key, at)| (key, Some(at)))))
     }
-}
-
-/// Runs `work` on the worker. A loom model can start only three threads, so there the caller runs it.
-async fn run_blocking<T: Send + 'static>(catalog: &Catalog, work: impl FnOnce() -> T + Send + 'static) -> T {
-    if cfg!(loom) { work() } else { catalog.worker.call(work).await }
 }
 
 /// Returns an `Ack` for the last commit in flight for whose saves `select` is true.

@@ -9,7 +9,7 @@ use std::task::{Context, Poll, ready};
 use kseg_log::Log;
 
 use crate::error::{Error, Result};
-use crate::sync::{AtomicU64, OnceLock, Ordering};
+use crate::sync::{AtomicU64, OnceLock, Ordering, may_block};
 use crate::write::queue::Queue;
 use crate::write::save::Interest;
 
@@ -170,6 +170,11 @@ impl Ack {
     }
 
     fn poll_commit(&mut self, context: &Context<'_>) -> Poll<()> {
+        if may_block(context) {
+            self.block();
+            return Poll::Ready(());
+        }
+
         match self.queue_to_wait_for() {
             Some(queue) => queue.poll_commit(self.commit, &mut self.slot, context.waker()),
             None => Poll::Ready(()),

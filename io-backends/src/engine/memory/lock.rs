@@ -4,11 +4,11 @@ use std::io;
 use std::sync::Arc;
 
 use crate::os::lock::{Held, LockMode, held};
-use crate::sync::real;
+use crate::sync::DiskMutex;
 
-/// The modes of a lock's holders. The mutex stands in for the kernel and is not part of any model.
+/// The modes of a lock's holders.
 #[derive(Clone, Debug, Default)]
-pub(super) struct Lock(Arc<real::Mutex<Vec<LockMode>>>);
+pub(super) struct Lock(Arc<DiskMutex<Vec<LockMode>>>);
 
 /// One hold on a lock, released on drop.
 #[derive(Debug)]

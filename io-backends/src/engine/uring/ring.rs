@@ -10,7 +10,7 @@
 //! - Files are not registered, because the ring would keep them open after a deletion or a kill. `SQPOLL` and `IOPOLL` are not used.
 
 mod issuer;
-mod mailbox;
+pub(crate) mod mailbox;
 mod operation;
 mod own;
 mod pause;
@@ -92,10 +92,7 @@ impl Ring {
             return Ticket::spawn(self.mailbox.disk(), move || operation.run());
         }
         let (completer, ticket) = Ticket::pending();
-
-        let mut state = self.mailbox.state.lock();
-        self.mailbox.progress.wait_while(&mut state, |state| state.unfinished >= self.capacity);
-        self.mailbox.post(state, Queued { operation, completer });
+        self.mailbox.post_within(self.capacity, Queued { operation, completer });
         ticket
     }
 
@@ -147,7 +144,7 @@ impl Ring {
     }
 }
 
-// The only caller code that the ring runs is a waker, whose panic is caught.
+// The only caller code that the ring runs is a waker or a destructor, whose panic is caught.
 impl std::panic::RefUnwindSafe for Ring {}
 
 impl Drop for Ring {
@@ -159,16 +156,11 @@ impl Drop for Ring {
         }
 
         self.mailbox.close();
-        // The issuer drops the last handle if the buffer of a write owns it.
-        if issuer.thread().id() == thread::current().id() {
-            return;
-        }
-
         let mut state = self.mailbox.state.lock();
-        let wait =
-            self.mailbox.progress.wait_while_for(&mut state, |state| state.unfinished > 0, SHUTDOWN_MAX);
+        self.mailbox.progress.wait_while_for(&mut state, |state| state.unfinished > 0, SHUTDOWN_MAX);
+        let is_finished = state.unfinished == 0;
         drop(state);
-        if !wait.timed_out() {
+        if is_finished {
             // The issuer reports its failures through the tickets.
             let _ = issuer.join();
         }

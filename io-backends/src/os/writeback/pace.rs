@@ -17,12 +17,13 @@
 
 use std::ops::Range;
 use std::sync::Arc;
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use super::{Dirty, Route, State, TrackedFile, Writeback};
 use crate::op::Advice;
 use crate::os::{mmap::page_size, platform};
-use crate::sync::real::{AtomicU32, Condvar, Mutex, MutexGuard, sleep};
+use crate::sync::real::AtomicU32;
+use crate::sync::unsimulated::{Condvar, Instant, Mutex, MutexGuard, sleep};
 use crate::sync::{Ordering, Priority, priority};
 
 /// The bytes of one step. A slow disk takes about a millisecond for them.

@@ -3,8 +3,10 @@
 use std::cell::Cell;
 use std::hash::{BuildHasher, RandomState};
 use std::io;
-use std::panic::resume_unwind;
+use std::panic::{AssertUnwindSafe, catch_unwind, resume_unwind};
+pub use std::sync::atomic;
 use std::thread::{Builder, LocalKey};
+use std::time::Duration;
 
 #[cfg(not(feature = "simulation"))]
 pub use self::unsimulated::*;
@@ -84,3 +86,21 @@ pub fn with_local<T: Default, R>(key: &'static LocalKey<Cell<T>>, work: impl FnO
         Err(_) => work(&Cell::default()),
     }
 }
+
+/// Calls `work`, and returns `None` if it panics. The panic hook has then printed the message.
+#[inline(always)]
+pub fn unless_panics<T>(work: impl FnOnce() -> T) -> Option<T> {
+    catch_unwind(AssertUnwindSafe(work)).ok()
+}
+
+/// Returns whether a caller's time limit has passed without a wait. That happens only in a loom model.
+///
+/// A wait that consists of several sleeps or timers calls this first.
+#[inline]
+pub fn expires_early(_timeout: Duration) -> bool {
+    false
+}
+
+/// Marks a feature that needs the operating system. A loom model panics with `advice`.
+#[inline]
+pub fn require_system(_advice: std::fmt::Arguments<'_>) {}

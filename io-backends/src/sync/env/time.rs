@@ -1,73 +1,15 @@
 //! Clocks that follow a simulation.
 
-use std::ops::{Add, Sub};
-use std::sync::LazyLock;
 use std::time::{Duration, SystemTime};
 
 use super::world::{self, is_simulated};
-
-/// The instant at which every simulation starts.
-static ORIGIN: LazyLock<std::time::Instant> = LazyLock::new(std::time::Instant::now);
 
 /// Returns the wall-clock time.
 pub fn now() -> SystemTime {
     if is_simulated() { world::with(|world| world.wall_clock) } else { SystemTime::now() }
 }
 
-/// A reading of the monotonic clock, like [`std::time::Instant`].
-#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub struct Instant(std::time::Instant);
-
-impl Instant {
-    /// Returns the current instant.
-    pub fn now() -> Instant {
-        if is_simulated() {
-            return Instant(*ORIGIN + world::with(|world| world.elapsed));
-        }
-        Instant(std::time::Instant::now())
-    }
-
-    /// Returns the time since this instant.
-    pub fn elapsed(&self) -> Duration {
-        Instant::now() - *self
-    }
-
-    /// Returns the time from `earlier` to this instant, or zero.
-    pub fn duration_since(&self, earlier: Instant) -> Duration {
-        *self - earlier
-    }
-
-    /// Returns the time from `earlier` to this instant, or zero.
-    pub fn saturating_duration_since(&self, earlier: Instant) -> Duration {
-        *self - earlier
-    }
-
-    /// Returns the instant `time` later, unless it overflows.
-    pub fn checked_add(&self, time: Duration) -> Option<Instant> {
-        self.0.checked_add(time).map(Instant)
-    }
-}
-
-impl Add<Duration> for Instant {
-    type Output = Instant;
-
-    fn add(self, time: Duration) -> Instant {
-        Instant(self.0 + time)
-    }
-}
-
-impl Sub<Duration> for Instant {
-    type Output = Instant;
-
-    fn sub(self, time: Duration) -> Instant {
-        Instant(self.0 - time)
-    }
-}
-
-impl Sub for Instant {
-    type Output = Duration;
-
-    fn sub(self, earlier: Instant) -> Duration {
-        self.0.saturating_duration_since(earlier.0)
-    }
+/// Returns the time since the start of the caller's simulation.
+pub(super) fn virtual_time() -> Option<Duration> {
+    is_simulated().then(|| world::with(|world| world.elapsed))
 }

@@ -44,13 +44,13 @@ use crate::kafka::topic_name::{DirKind, parse_dir_name};
 use crate::store::chunk::Chunk;
 use crate::store::journal::parked;
 use crate::store::partition::restore::PENDING_FILE;
-use crate::sync::StaticMutex;
+use crate::sync::Mutex;
 use crate::sync::env::ProcessLocal;
 
 /// The number of journals whose summaries are cached.
 const CACHED: usize = 4;
 
-static SUMMARIES: ProcessLocal<StaticMutex<VecDeque<Arc<Summary>>>> = ProcessLocal::new(StaticMutex::default);
+static SUMMARIES: ProcessLocal<Mutex<VecDeque<Arc<Summary>>>> = ProcessLocal::new(Mutex::default);
 
 /// The path, length, modification time and first bytes of a file. A journal file starts with a random salt.
 type Version = (PathBuf, u64, SystemTime, [u8; 32]);
@@ -95,7 +95,7 @@ pub(crate) struct Summary {
     partitions: BTreeMap<(Uuid, i32), Coverage>,
     pub(crate) damage: Vec<Damage>,
     /// The active segments that were found to be complete, by partition.
-    complete: StaticMutex<BTreeMap<(Uuid, i32), Version>>,
+    complete: Mutex<BTreeMap<(Uuid, i32), Version>>,
 }
 
 impl Summary {

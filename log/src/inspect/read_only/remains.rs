@@ -12,7 +12,7 @@ use super::file::{BufferedFile, field};
 use super::journal::{Coverage, PendingFile, Summary};
 use super::scanner::Scanner;
 use crate::kafka::dir_shared::policy::{InspectDamage, Remains};
-use crate::sync::StaticMutex;
+use crate::sync::Mutex;
 
 /// The unit in which a power loss drops writes.
 const SECTOR: u64 = 512;
@@ -26,12 +26,12 @@ pub(crate) struct Inspector {
     backend: Arc<dyn Backend>,
     root: PathBuf,
     /// Read at the first damage.
-    journal: StaticMutex<Option<Summary>>,
+    journal: Mutex<Option<Summary>>,
 }
 
 impl Inspector {
     pub(crate) fn new(backend: Arc<dyn Backend>, root: &Path) -> Self {
-        Inspector { backend, root: root.to_owned(), journal: StaticMutex::new(None) }
+        Inspector { backend, root: root.to_owned(), journal: Mutex::new(None) }
     }
 
     fn coverage(&self, folder: &Path) -> Result<Coverage, IoError> {

@@ -29,7 +29,7 @@ use crate::kafka::config::topic_changes::ChangeLog;
 use crate::kafka::config::topics_file::{Topic, Topics};
 use crate::kafka::topic_name::DirKind;
 use crate::store::manifest::{CopyManifest, PartitionClaim, Stored};
-use crate::sync::StaticMutex;
+use crate::sync::Mutex;
 use crate::sync::env::ProcessLocal;
 
 /// The number of times that a partition is checked while its files keep changing.
@@ -38,7 +38,7 @@ pub(crate) const LOADS: usize = 3;
 const CACHED: usize = 4;
 
 /// Each reader of a partition loads a snapshot, which starts from the previous one of its directory.
-static LATEST: ProcessLocal<StaticMutex<VecDeque<DirSnapshot>>> = ProcessLocal::new(StaticMutex::default);
+static LATEST: ProcessLocal<Mutex<VecDeque<DirSnapshot>>> = ProcessLocal::new(Mutex::default);
 
 /// The topics, offsets and required data of a data directory. It never changes, and clones are cheap.
 #[derive(Clone, Debug, Default)]

@@ -17,7 +17,7 @@ use kseg_journal::{Event, Follower, Location, Mark};
 use super::event::{ReadError, Result};
 use super::journal::{DamagedFrames, Hidden, PlacedCoverage, key, locate};
 use crate::store::chunk::Chunk;
-use crate::sync::StaticMutex;
+use crate::sync::Mutex;
 use crate::sync::env::ProcessLocal;
 
 /// The number of journals whose index is kept while they have no reader.
@@ -25,13 +25,12 @@ const CACHED: usize = 4;
 /// The size from which a read takes no further chunk.
 const READ_BYTES: usize = 256 << 10;
 
-type Shared = Arc<StaticMutex<JournalIndex>>;
+type Shared = Arc<Mutex<JournalIndex>>;
 /// A topic id and a partition number.
 type Key = (Uuid, i32);
 type Chunks = HashMap<Key, PlacedCoverage<Location>>;
 
-static INDEXES: ProcessLocal<StaticMutex<VecDeque<(PathBuf, Shared)>>> =
-    ProcessLocal::new(StaticMutex::default);
+static INDEXES: ProcessLocal<Mutex<VecDeque<(PathBuf, Shared)>>> = ProcessLocal::new(Mutex::default);
 
 /// The places of a journal's chunks, in about 40 bytes each.
 #[derive(Debug, Default)]

@@ -34,7 +34,7 @@ struct OfflineOnDrop<'h>(Option<&'h DirHealth>);
 
 impl Drop for OfflineOnDrop<'_> {
     fn drop(&mut self) {
-        if let Some(health) = self.0.filter(|_| !cfg!(loom)) {
+        if let Some(health) = self.0 {
             health.fail("a write of journalled records panicked".to_owned());
         }
     }

@@ -81,7 +81,6 @@ impl DirSettings {
         self.state.lock().expects_producers
     }
 
-    #[cfg(not(loom))]
     pub(crate) fn expect_producers(&self) {
         self.state.lock().expects_producers = true;
     }

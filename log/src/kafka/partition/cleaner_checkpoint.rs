@@ -12,22 +12,16 @@ use kseg_format::{Offset, print_offsets};
 use crate::error::Result;
 use crate::kafka::partition::Inner;
 use crate::kafka::partition::offset_checkpoint::OffsetCheckpoint;
-use crate::sync::StaticMutex;
+use crate::sync::Mutex;
 use crate::sync::env::ProcessLocal;
 
-type Turn = StaticMutex<()>;
+type Turn = Mutex<()>;
 
 /// A lock for each directory whose checkpoint is being changed. Standalone logs share nothing else.
-static TURNS: ProcessLocal<StaticMutex<BTreeMap<PathBuf, Weak<Turn>>>> =
-    ProcessLocal::new(StaticMutex::default);
+static TURNS: ProcessLocal<Mutex<BTreeMap<PathBuf, Weak<Turn>>>> = ProcessLocal::new(Mutex::default);
 
 /// Runs `change` while no other thread changes the cleaner checkpoint of `dir`.
 pub fn with_cleaner_checkpoint<T>(dir: &Path, change: impl FnOnce() -> T) -> T {
-    // A loom model cannot wait for a lock that outlives it.
-    if cfg!(loom) {
-        return change();
-    }
-
     let turns = TURNS.get();
     let mut turns = turns.lock();
     turns.retain(|_, turn| turn.strong_count() > 0);

@@ -39,7 +39,7 @@ use crate::error::{Error, Result};
 use crate::kafka::partition::{Inner, Log};
 use crate::runtime::scheduler::Scheduler;
 use crate::sync::{
-    AtomicBool, AtomicUsize, Moment, Mutex, MutexGuard, Ordering, Thread, current, park, park_timeout,
+    AtomicBool, AtomicUsize, Instant, Mutex, MutexGuard, Ordering, Thread, current, park, park_timeout,
     yield_now,
 };
 
@@ -129,7 +129,7 @@ struct FlushPacing {
     /// The number of waiters at the end of the last flush.
     expected: usize,
     /// The end time of the last flush that had waiters.
-    ended: Option<Moment>,
+    ended: Option<Instant>,
     /// The shortest recent flush duration.
     quickest: Duration,
 }
@@ -177,7 +177,7 @@ impl GroupCommit {
             }
             let idle = IDLE_MAX.min(pace.quickest / 2);
             if before != Some(here) {
-                (before, since) = (Some(here), Moment::now());
+                (before, since) = (Some(here), Instant::now());
             } else if since.elapsed() >= idle {
                 return;
             }
@@ -197,11 +197,11 @@ impl FlushPacing {
     }
 
     /// Records a flush that started at `begun` and had `waited` waiters, excluding the leader.
-    fn flushed(&mut self, begun: Moment, waited: usize) {
+    fn flushed(&mut self, begun: Instant, waited: usize) {
         self.expected = waited;
         // Avoid reading the clock for a single writer, which never waits.
         if waited > 0 {
-            let ended = Moment::now();
+            let ended = Instant::now();
             let took = ended.duration_since(begun);
             // Let the minimum drift upwards in case flushes have become slower.
             let before = self.quickest + self.quickest / 16 + Duration::from_micros(1);
@@ -284,7 +284,7 @@ impl Inner {
         table.gathering = Some(current());
         drop(table);
         self.group_commit.gather(pace);
-        let begun = Moment::now();
+        let begun = Instant::now();
         let result = self.flush_to(self.log_end(), false);
         let not = result.as_ref().err().map(|error| (Offset::ZERO, Refusal::of_flush(error)));
         let mut table = self.group_commit.table.lock();

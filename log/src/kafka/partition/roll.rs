@@ -71,9 +71,7 @@ impl Inner {
     ) -> Result<Offset> {
         let base = deferred.for_append(|deferred| self.roll(writer, deferred, expected))?;
 
-        // Loom has no clock for the pause.
         if let Some(dir) = &self.shared
-            && !cfg!(loom)
             && !self.syncs_before_roll()
         {
             dir.rolls.note();

@@ -18,7 +18,7 @@ use crate::kafka::dir_shared::health::WaitingReaders;
 use crate::kafka::partition::marks::Marks;
 use crate::kafka::partition::read::Isolation;
 use crate::kafka::partition::{Inner, Log};
-use crate::sync::{AtomicBool, Moment, Mutex, Ordering, Thread, current, park, park_timeout};
+use crate::sync::{AtomicBool, Instant, Mutex, Ordering, Thread, current, park, park_timeout};
 
 /// The event that a reader waits for: `offset` becomes readable, or the truncation count changes.
 #[derive(Clone, Copy, Debug)]
@@ -173,7 +173,7 @@ impl Readable {
     }
 
     fn block(waits: &mut [Readable], timeout: Option<Duration>) -> Result<Option<usize>> {
-        let (started, waker) = (Moment::now(), Waker::from(Arc::new(Unpark(current()))));
+        let (started, waker) = (Instant::now(), Waker::from(Arc::new(Unpark(current()))));
         loop {
             for (index, wait) in waits.iter_mut().enumerate() {
                 if Pin::new(wait).poll(&mut Context::from_waker(&waker))?.is_ready() {

@@ -58,7 +58,7 @@ use crate::sync::{Mutex, for_each};
 /// The number of bytes that are sorted by partition before they are applied. It bounds the memory of a replay.
 const BUFFER_BYTES: usize = 16 << 20;
 /// The threads mostly wait for the device.
-const THREADS: usize = if cfg!(loom) { 1 } else { 8 };
+const THREADS: usize = 8;
 
 /// A function that repairs the files of a partition before their replay. Repairs belong to a higher layer.
 pub(crate) type RepairLog<'a> = &'a (dyn Fn(&DirInner, &TopicPartition) -> Result<()> + Sync);

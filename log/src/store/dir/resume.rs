@@ -43,7 +43,7 @@ const PARTS_PER_LOG: u64 = 128;
 const PARTS_PER_FLUSH: u64 = 16;
 /// The number of partitions up to which all of them are opened at once.
 const EAGER_PARTITIONS: usize = 64;
-const LIST_THREADS: usize = if cfg!(loom) { 1 } else { 4 };
+const LIST_THREADS: usize = 4;
 
 /// # Restarting quickly
 impl LogDir {

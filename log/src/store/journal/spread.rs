@@ -73,9 +73,9 @@ impl SharedJournal {
         freeing
     }
 
-    /// Starts to spread the flush of `logs`. Loom has no clock for that.
+    /// Starts to spread the flush of `logs`.
     pub(super) fn start_spread(&self, journal: &Journal, logs: usize) {
-        if cfg!(loom) || logs < 2 {
+        if logs < 2 {
             return;
         }
 

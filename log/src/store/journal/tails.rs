@@ -11,15 +11,15 @@ use super::{SharedJournal, for_each_log};
 use crate::kafka::partition::Inner;
 use crate::order;
 use crate::store::partition::tail::{BLOCK_BYTES, Budget, Combine};
-use crate::sync::{AtomicUsize, Moment, Mutex, Ordering};
+use crate::sync::{AtomicUsize, Instant, Mutex, Ordering};
 
 /// The size from which a tail is written.
-const RIPE_BYTES: usize = if cfg!(loom) { 200 } else { 256 << 10 };
+const RIPE_BYTES: usize = 256 << 10;
 /// The unused parts of all blocks take at most one part in this many of the memory limit.
 const UNUSED_PARTS: usize = 8;
 /// The most tasks that write tails. A task can wait for the syncs of a roll, so another starts for each part of the
 /// memory that is in use beyond its first half.
-const WRITERS_MAX: usize = if cfg!(loom) { 1 } else { 8 };
+const WRITERS_MAX: usize = 8;
 const PARTS_PER_WRITER: usize = 32;
 /// The disk space that the write of any tail may take for partly used blocks and indexes.
 const DISK_BYTES_PER_TAIL: u64 = 16 << 10;
@@ -45,7 +45,7 @@ pub(crate) struct Tails {
 #[derive(Clone, Copy, Debug)]
 struct Space {
     free: u64,
-    checked: Moment,
+    checked: Instant,
 }
 
 /// The room for the batches of an entry.
@@ -188,7 +188,7 @@ impl SharedJournal {
 
     /// Returns the room for `bytes` of batches in `logs` tails, after writing the present ones if that is necessary.
     pub(crate) fn make_room(&self, bytes: usize, logs: usize) -> Room {
-        let check = || Space { free: self.free_space(), checked: Moment::now() };
+        let check = || Space { free: self.free_space(), checked: Instant::now() };
         let known = self.tails.space.lock().take();
         let mut space = known.filter(|space| space.checked.elapsed() < SPACE_CHECK).unwrap_or_else(check);
 
@@ -251,7 +251,7 @@ mod tests {
         let journal = fixture.journal();
         fixture.faulty.report_space(Some(200 << 20));
 
-        let (now, second) = (Moment::now(), Duration::from_secs(1));
+        let (now, second) = (Instant::now(), Duration::from_secs(1));
         for (checked, free) in [(now + 3600 * second, 100 << 20), (now - second, 200 << 20)] {
             *journal.tails.space.lock() = Some(Space { free: 100 << 20, checked });
             assert_eq!(journal.make_room(1000, 1), Room::Enough);

@@ -1,10 +1,11 @@
 //! Advancing a cursor on the blocking pool.
 
+use std::any::Any;
+use std::mem;
 use std::panic::{AssertUnwindSafe, catch_unwind, resume_unwind};
 use std::pin::Pin;
 use std::sync::Arc;
 use std::task::{Context, Poll, Waker};
-use std::{mem, thread};
 
 use kseg_log::store_api::StoreLog;
 
@@ -23,7 +24,7 @@ pub(crate) struct Load(Arc<Mutex<Shared>>);
 #[derive(Debug, Default)]
 struct Shared {
     /// An error if the backend panicked.
-    outcome: Option<thread::Result<Advanced>>,
+    outcome: Option<std::result::Result<Advanced, Box<dyn Any + Send>>>,
     waker: Option<Waker>,
 }
 

@@ -13,7 +13,7 @@ use kseg_log::store_api::StoreLog;
 
 use super::Queue;
 use crate::error::{Error, Result};
-use crate::sync::{Instant, wake_all};
+use crate::sync::{Instant, expires_early, wake_all};
 use crate::write::ack::Ack;
 use crate::write::record::Record;
 
@@ -72,6 +72,9 @@ impl Queue {
                 }
             }
 
+            if place.is_none() && expires_early(left) {
+                continue;
+            }
             let place = place.get_or_insert_with(|| Place::join(self));
             place.wait(record.size(), left.min(RECHECK)).await;
         }

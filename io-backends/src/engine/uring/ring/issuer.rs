@@ -1,7 +1,7 @@
 //! The thread that owns a ring: it submits all operations and processes all completions.
 //!
-//! Every commit waits for this thread, so it waits only for the kernel. Other threads run the wakers, which can run any code,
-//! and the steps of an operation that can block.
+//! Every commit waits for this thread, so it waits only for the kernel. Other threads run the wakers and the destructors of
+//! buffers, which can run any code, and the steps of an operation that can block.
 //!
 //! # Soundness
 //! - The slot table owns everything the kernel may use (buffers, `iovec` array, file) from before submission until the
@@ -14,7 +14,6 @@ use std::mem;
 use std::os::fd::AsRawFd;
 use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::sync::Arc;
-use std::task::Waker;
 
 use io_uring::types::Fd;
 use io_uring::{IoUring, opcode, squeue};
@@ -30,7 +29,7 @@ use crate::os::activity::count_ring_call;
 use crate::os::probe::Unavailable;
 use crate::sync::real::{AtomicU64, mpsc, thread, yield_now};
 use crate::sync::spawn_job;
-use crate::ticket::{Completer, wake};
+use crate::ticket::{Completer, FollowUp};
 
 /// The user data of the read of the mailbox's eventfd. A ring has too few slots for this key.
 const EVENT_KEY: u64 = u64::MAX;
@@ -51,10 +50,10 @@ pub(super) struct Issuer {
     reads_event: bool,
     /// While it runs, operations are system calls.
     pause: Pause,
-    /// The tasks whose results have been delivered.
-    wakers: Vec<Waker>,
-    /// The channel to the thread that wakes them.
-    to_wake: mpsc::Sender<Vec<Waker>>,
+    /// The remaining steps of the results that have been delivered.
+    follow_ups: Vec<FollowUp>,
+    /// The channel to the thread that runs them.
+    to_wake: mpsc::Sender<Vec<FollowUp>>,
 }
 
 impl Issuer {
@@ -69,9 +68,9 @@ impl Issuer {
         let in_flight = SlotTable::new(uring.params().cq_entries() as usize);
 
         // This thread starts now, because a pool would run the wakers on the issuer at a limit on threads.
-        let (to_wake, due) = mpsc::channel::<Vec<Waker>>();
+        let (to_wake, due) = mpsc::channel::<Vec<FollowUp>>();
         let waking = thread::Builder::new().name("kseg-ring-wake".into());
-        let waking = waking.spawn(move || due.into_iter().flatten().for_each(wake));
+        let waking = waking.spawn(move || due.into_iter().flatten().for_each(FollowUp::run));
         waking.map_err(|error| setup::unavailable("pthread_create(3)", Some(error)))?;
 
         Ok(Issuer {
@@ -81,7 +80,7 @@ impl Issuer {
             has_buffers,
             reads_event: false,
             pause: Pause::default(),
-            wakers: Vec::new(),
+            follow_ups: Vec::new(),
             to_wake,
         })
     }
@@ -239,8 +238,10 @@ impl Issuer {
     }
 
     fn deliver(&mut self, completer: Completer, done: Done) {
-        let waker = self.mailbox.finish(completer, done);
-        self.wakers.extend(waker);
+        let follow_up = self.mailbox.finish(completer, done);
+        if !follow_up.is_empty() {
+            self.follow_ups.push(follow_up);
+        }
     }
 
     /// Finishes an operation with a step that can block.
@@ -248,15 +249,15 @@ impl Issuer {
         let mailbox = Arc::clone(&self.mailbox);
         let to_wake = self.to_wake.clone();
         spawn_job(queued.operation.job_kind(), mailbox.disk(), move || {
-            let waker = mailbox.finish(queued.completer, step(queued.operation));
-            to_wake.send(Vec::from_iter(waker)).expect("the receiver outlives its senders");
+            let follow_up = mailbox.finish(queued.completer, step(queued.operation));
+            to_wake.send(vec![follow_up]).expect("the receiver outlives its senders");
         });
     }
 
     fn wake_tasks(&mut self) {
-        let wakers = mem::take(&mut self.wakers);
-        if !wakers.is_empty() {
-            self.to_wake.send(wakers).expect("the receiver outlives its senders");
+        let follow_ups = mem::take(&mut self.follow_ups);
+        if !follow_ups.is_empty() {
+            self.to_wake.send(follow_ups).expect("the receiver outlives its senders");
         }
     }
 }

@@ -1,9 +1,11 @@
 //! The operations on their way from callers to the thread that owns the ring.
 
+#[cfg(loom)]
+pub(crate) mod model;
+
 use std::io;
 use std::mem;
 use std::os::fd::OwnedFd;
-use std::task::Waker;
 
 use rustix::event::{EventfdFlags, eventfd};
 
@@ -11,8 +13,9 @@ use super::Operation;
 use crate::op::Done;
 use crate::os::activity::{count_ring_operation, count_ring_wake};
 use crate::sync::DiskId;
-use crate::sync::real::{Condvar, Mutex, MutexGuard, OnceLock, thread};
-use crate::ticket::{Completer, Receipt};
+use crate::sync::real::OnceLock;
+use crate::sync::unsimulated::{Condvar, Mutex, MutexGuard, Thread, current, park};
+use crate::ticket::{Completer, FollowUp, Receipt};
 
 /// An operation and the sender of its result.
 pub(super) struct Queued {
@@ -20,8 +23,8 @@ pub(super) struct Queued {
     pub(super) completer: Completer,
 }
 
-pub(super) struct Mailbox {
-    pub(super) state: Mutex<State>,
+pub(super) struct Mailbox<T = Queued> {
+    pub(super) state: Mutex<State<T>>,
     /// Notified when operations finish.
     pub(super) progress: Condvar,
     /// An eventfd that the ring reads. It wakes an issuer that waits for completions.
@@ -32,9 +35,8 @@ pub(super) struct Mailbox {
     pub(super) injected: Mutex<super::tests::InjectedErrors>,
 }
 
-#[derive(Default)]
-pub(super) struct State {
-    queue: Vec<Queued>,
+pub(super) struct State<T> {
+    queue: Vec<T>,
     /// The number of posted operations that have no result yet.
     pub(super) unfinished: usize,
     /// The finished operations that [`Ring::drive`](super::Ring::drive) has not counted.
@@ -51,13 +53,20 @@ enum Waiting {
     /// It waits for a completion.
     InKernel,
     /// Its ring is empty. The program can fork meanwhile, so this wait avoids parking_lot, as those of the pools do.
-    Parked(thread::Thread),
+    Parked(Thread),
 }
 
-impl Mailbox {
-    pub(super) fn new() -> io::Result<Mailbox> {
+impl<T> Mailbox<T> {
+    pub(super) fn new() -> io::Result<Self> {
+        let state = State {
+            queue: Vec::new(),
+            unfinished: 0,
+            finished: Vec::new(),
+            issuer: Waiting::No,
+            is_closed: false,
+        };
         Ok(Mailbox {
-            state: Mutex::default(),
+            state: Mutex::new(state),
             progress: Condvar::new(),
             event: eventfd(0, EventfdFlags::CLOEXEC)?,
             disk: OnceLock::new(),
@@ -70,8 +79,15 @@ impl Mailbox {
         self.disk.get().copied().unwrap_or(DiskId::UNKNOWN)
     }
 
+    /// Adds an operation once fewer than `capacity` are unfinished.
+    pub(super) fn post_within(&self, capacity: usize, queued: T) {
+        let mut state = self.state.lock();
+        self.progress.wait_while(&mut state, |state| state.unfinished >= capacity);
+        self.post(state, queued);
+    }
+
     /// Adds an operation, releases the lock and wakes the issuer.
-    pub(super) fn post(&self, mut state: MutexGuard<'_, State>, queued: Queued) {
+    pub(super) fn post(&self, mut state: MutexGuard<'_, State<T>>, queued: T) {
         count_ring_operation();
         state.queue.push(queued);
         state.unfinished += 1;
@@ -85,7 +101,7 @@ impl Mailbox {
         self.wake_issuer(state);
     }
 
-    fn wake_issuer(&self, mut state: MutexGuard<'_, State>) {
+    fn wake_issuer(&self, mut state: MutexGuard<'_, State<T>>) {
         let waiting = mem::take(&mut state.issuer);
         drop(state);
 
@@ -105,12 +121,12 @@ impl Mailbox {
     /// Moves the posted operations into the empty `batch`. If the ring `is_idle`, waits for one or for the close.
     ///
     /// The next post signals the eventfd, unless [`note_awake`](Self::note_awake) is called first.
-    pub(super) fn take(&self, batch: &mut Vec<Queued>, is_idle: bool) {
+    pub(super) fn take(&self, batch: &mut Vec<T>, is_idle: bool) {
         debug_assert!(batch.is_empty(), "the previous batch was submitted");
         let mut state = self.state.lock();
         while is_idle && state.queue.is_empty() && !state.is_closed {
-            state.issuer = Waiting::Parked(thread::current());
-            MutexGuard::unlocked(&mut state, thread::park);
+            state.issuer = Waiting::Parked(current());
+            MutexGuard::unlocked(&mut state, park);
         }
 
         mem::swap(&mut state.queue, batch);
@@ -122,11 +138,10 @@ impl Mailbox {
         self.state.lock().issuer = Waiting::No;
     }
 
-    /// Delivers the result of a posted operation. Returns the waker that the caller must call.
-    #[must_use]
-    pub(super) fn finish(&self, completer: Completer, done: Done) -> Option<Waker> {
+    /// Delivers the result of a posted operation.
+    pub(super) fn finish(&self, completer: Completer, done: Done) -> FollowUp {
         let receipt = completer.receipt();
-        let waker = completer.deliver(done);
+        let follow_up = completer.deliver(done);
 
         let mut state = self.state.lock();
         state.unfinished -= 1;
@@ -139,6 +154,6 @@ impl Mailbox {
         drop(state);
 
         self.progress.notify_all();
-        waker
+        follow_up
     }
 }

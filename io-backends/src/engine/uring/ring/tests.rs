@@ -224,3 +224,40 @@ fn drive_counts_each_unclaimed_result_once() {
     assert_eq!(ring.drive(Duration::MAX), 1);
     assert_eq!(ring.drive(Duration::MAX), 0);
 }
+
+#[test]
+fn a_blocked_destructor_delays_no_other_operation() {
+    struct Buffer(mpsc::Sender<()>, mpsc::Receiver<()>);
+
+    impl AsRef<[u8]> for Buffer {
+        fn as_ref(&self) -> &[u8] {
+            b"first"
+        }
+    }
+
+    impl Drop for Buffer {
+        fn drop(&mut self) {
+            self.0.send(()).unwrap();
+            self.1.recv().unwrap();
+        }
+    }
+
+    let Ok(ring) = Ring::new(8, false) else {
+        return crate::skip::skip("io_uring", "cannot create a ring");
+    };
+    with_timeout(move || {
+        let file = Arc::new(tempfile::tempfile().unwrap());
+        let (entered, in_destructor) = mpsc::channel();
+        let (release, released) = mpsc::channel();
+
+        // The write cannot complete before its ticket is dropped.
+        let paused = ring.mailbox.injected.lock();
+        drop(ring.queue(write(&file, 0, Bytes::from_owner(Buffer(entered, released)))));
+        drop(paused);
+        in_destructor.recv().unwrap();
+
+        let second = futures::executor::block_on(ring.queue(write(&file, 5, Bytes::from_static(b"second"))));
+        assert_eq!(second.result.unwrap(), 6);
+        release.send(()).unwrap();
+    });
+}

@@ -49,8 +49,7 @@ impl Stamp {
     /// Returns whether any change from now on gives another stamp. Two writes within one tick can have the same time.
     pub(crate) fn is_settled(&self) -> bool {
         let Some(stat) = self.0 else { return true };
-        // A loom model must make the same calls in each of its runs.
-        if cfg!(loom) || stat.version.is_none() {
+        if stat.version.is_none() {
             return false;
         }
         if stat.revision.is_some() {

@@ -110,9 +110,8 @@ impl Inner {
     /// Notes the largest timestamp of a verified batch that a store's reader has got.
     #[inline]
     pub(crate) fn note_read(&self, timestamp: Option<Timestamp>) {
-        // The steps of a loom model must not depend on the wall clock.
         if let Some((time, shared)) = timestamp.zip(self.shared.as_ref())
-            && (cfg!(loom) || time.get() > self.newest_read_ms())
+            && time.get() > self.newest_read_ms()
             && self.config.read().message_timestamp_after_max_ms == FUTURE_LIMIT_MS
         {
             shared.newest_read_ms.fetch_max(time.get(), Ordering::Relaxed);

@@ -1,0 +1,85 @@
+//! The time of a model, which passes only while no thread can run.
+//!
+//! Periodic timers would take too many steps during a long wait. After the first few, time therefore moves in growing jumps, and
+//! they fire late. If the jumps do not help any thread of the model, the clock stops, and loom reports the deadlock.
+
+use std::sync::Arc;
+use std::time::{Duration, SystemTime};
+
+use super::task::Task;
+use super::world::{self, World};
+
+/// The number of exact steps. A step of at least [`LONG_STEP`] counts as [`LONG_STEP_COST`] of them.
+const EXACT_STEPS: u32 = 64;
+const LONG_STEP: Duration = Duration::from_millis(100);
+const LONG_STEP_COST: u32 = 8;
+const JUMP_MAX: Duration = Duration::from_secs(365 * 24 * 3600);
+/// The number of jumps without progress after which only the deadlines of the model's threads count.
+const IDLE_JUMPS_MAX: u32 = 12;
+/// A timeout from this length on never expires.
+const FOREVER: Duration = JUMP_MAX.saturating_mul(100);
+
+#[derive(Default)]
+pub(super) struct Clock {
+    pub(super) elapsed: Duration,
+    /// The wall clock leaves out the jumps, so that they expire no records.
+    pub(super) wall: Option<SystemTime>,
+    steps: u32,
+    /// The world's progress at the last jump, and the number of jumps with that value.
+    progress: u64,
+    idle_jumps: u32,
+}
+
+impl Clock {
+    /// Advances the wall clock, and returns its time.
+    pub(super) fn tick(&mut self, time: Duration) -> SystemTime {
+        let wall = self.wall.get_or_insert_with(start_time);
+        *wall += time;
+        *wall
+    }
+}
+
+/// Returns a recent whole second. The timestamps that an application takes from the system are always later, and yet accepted.
+pub(super) fn start_time() -> SystemTime {
+    let seconds = SystemTime::UNIX_EPOCH.elapsed().unwrap_or_default().as_secs();
+    SystemTime::UNIX_EPOCH + Duration::from_secs(seconds.saturating_sub(1))
+}
+
+/// Returns the time since the start of the interleaving, as the calling thread sees it.
+pub(super) fn elapsed() -> Duration {
+    world::with_task(|world, task| world.clock.elapsed.max(task.own.lock().time))
+}
+
+pub(super) fn deadline_after(timeout: Duration) -> Option<Duration> {
+    (timeout < FOREVER).then(|| elapsed() + timeout)
+}
+
+impl World {
+    pub(super) fn next_deadline(&self) -> Option<Duration> {
+        let is_stuck = self.clock.idle_jumps >= IDLE_JUMPS_MAX && self.clock.progress == self.progress;
+        let counted = self.blocked.iter().filter(|(task, _)| !is_stuck || !task.is_background());
+        counted.filter_map(|(_, deadline)| *deadline).min()
+    }
+
+    /// Moves the clock to the next deadline or beyond it. Returns the tasks whose waits have expired.
+    pub(super) fn advance(&mut self) -> Vec<Arc<Task>> {
+        let deadline = self.next_deadline().expect("a task has a deadline");
+        let clock = &mut self.clock;
+        let step = deadline.saturating_sub(clock.elapsed);
+
+        if clock.steps < EXACT_STEPS {
+            clock.steps += if step < LONG_STEP { 1 } else { LONG_STEP_COST };
+            clock.elapsed += step;
+            clock.tick(step);
+        } else {
+            clock.idle_jumps = if clock.progress == self.progress { clock.idle_jumps + 1 } else { 1 };
+            clock.progress = self.progress;
+            clock.elapsed += step.max(JUMP_MAX.min(3 * clock.elapsed));
+        }
+
+        let now = clock.elapsed;
+        let expired =
+            self.blocked.iter().filter(|(_, deadline)| deadline.is_some_and(|deadline| deadline <= now));
+        expired.map(|(task, _)| Arc::clone(task)).collect()
+    }
+}

@@ -1,0 +1,198 @@
+//! Runs a model: one search of loom for each choice of the time limits that expire early.
+
+use std::cell::RefCell;
+use std::io::Write;
+use std::sync::{Arc, Once};
+use std::time::{Instant, SystemTime};
+
+use loom::model::Builder;
+use loom::thread::JoinHandle;
+
+use super::{activity, clock, coroutine, worker, world};
+
+const PREEMPTIONS: usize = 2;
+const STEPS: usize = 100_000;
+/// Loom's other two threads are the model's first one and the worker.
+const SPAWNS_MAX: usize = loom::MAX_THREADS - 2;
+/// At most this many time limits expire early, among the first [`CHOICES_MAX`] of an interleaving.
+const EARLY_MAX: usize = 2;
+const CHOICES_MAX: usize = 8;
+
+#[derive(Default)]
+struct Search {
+    /// Whether each time limit expires early, in the order in which an interleaving reaches them.
+    choices: Vec<bool>,
+    /// The number of them that this interleaving has reached.
+    reached: usize,
+    interleavings: usize,
+}
+
+thread_local! {
+    static SEARCH: RefCell<Search> = RefCell::default();
+}
+
+impl Search {
+    /// Selects the next choices in depth-first order. Returns `false` after the last.
+    fn advance(&mut self) -> bool {
+        let Some(last) = self.choices.iter().rposition(|&expires| expires) else { return false };
+        self.choices.truncate(last);
+        self.choices.push(false);
+        true
+    }
+}
+
+pub(super) fn next_limit_expires() -> bool {
+    if !world::with(|world| world.is_checked) {
+        return false;
+    }
+
+    SEARCH.with_borrow_mut(|search| {
+        if search.reached == search.choices.len() {
+            let early = search.choices.iter().filter(|&&expires| expires).count();
+            search.choices.push(early < EARLY_MAX && search.reached < CHOICES_MAX);
+        }
+        search.reached += 1;
+        search.choices[search.reached - 1]
+    })
+}
+
+/// Returns the default limits, unless loom's environment variables override them.
+pub fn builder() -> Builder {
+    static WARNING: Once = Once::new();
+
+    let mut builder = Builder::new();
+    if *builder.preemption_bound.get_or_insert(PREEMPTIONS) < PREEMPTIONS {
+        WARNING.call_once(|| {
+            warn("LOOM_MAX_PREEMPTIONS is below 2, so a race inside a spawned thread can pass")
+        });
+    }
+    if std::env::var_os("LOOM_MAX_BRANCHES").is_none() {
+        builder.max_branches = STEPS;
+    }
+    builder
+}
+
+/// Runs `body` in every interleaving within the limits of [`builder`].
+pub fn check(body: impl Fn() + Send + Sync + 'static) {
+    check_with(&builder(), body);
+}
+
+/// Runs `body` in every interleaving within `limits`. Returns `false`, and prints a warning, if a search has stopped early.
+pub fn check_with(limits: &Builder, body: impl Fn() + Send + Sync + 'static) -> bool {
+    search_all(limits, Arc::new(body))
+}
+
+fn search_all(limits: &Builder, body: Arc<dyn Fn() + Send + Sync>) -> bool {
+    SEARCH.set(Search::default());
+    let mut builder = copy(limits);
+    let mut stop = None;
+    loop {
+        stop = stop.or(search(&builder, Arc::clone(&body)));
+        if !SEARCH.with_borrow_mut(Search::advance) {
+            break;
+        }
+        // The file describes the first search.
+        builder.checkpoint_file = None;
+    }
+
+    if let Some(limit) = stop {
+        let count = SEARCH.with_borrow(|search| search.interleavings);
+        warn(&format!(
+            "the search is incomplete: it stopped at the limit {limit} after {count} interleavings"
+        ));
+    }
+    stop.is_none()
+}
+
+/// Runs one search of loom. Returns the name of the limit that has stopped it.
+fn search(builder: &Builder, body: Arc<dyn Fn() + Send + Sync>) -> Option<&'static str> {
+    let started = Instant::now();
+    let earlier = SEARCH.with_borrow(|search| search.interleavings);
+    let wall_time = clock::start_time();
+    builder.check(move || coroutine::on_large_stack(|| run(&*body, wall_time)));
+
+    let next = SEARCH.with_borrow(|search| search.interleavings) - earlier + 1;
+    if builder.max_permutations.is_some_and(|limit| next >= limit) {
+        Some("LOOM_MAX_PERMUTATIONS")
+    } else if builder.max_duration.is_some_and(|limit| started.elapsed() >= limit) {
+        Some("LOOM_MAX_DURATION")
+    } else {
+        None
+    }
+}
+
+fn copy(limits: &Builder) -> Builder {
+    let mut builder = Builder::new();
+    builder.max_threads = limits.max_threads;
+    builder.max_branches = limits.max_branches + worker::FIRST_YIELDS;
+    builder.max_permutations = limits.max_permutations;
+    builder.max_duration = limits.max_duration;
+    builder.preemption_bound = limits.preemption_bound;
+    builder.checkpoint_file.clone_from(&limits.checkpoint_file);
+    builder.expect_explicit_explore = limits.expect_explicit_explore;
+    builder.location = limits.location;
+    builder.log = limits.log;
+
+    // Loom checks its limits only at this interval. With 1, it could stop before the first interleaving.
+    builder.checkpoint_interval =
+        if limits.checkpoint_file.is_some() { limits.checkpoint_interval } else { 2 };
+    builder
+}
+
+/// Runs one interleaving.
+fn run(body: &dyn Fn(), wall_time: SystemTime) {
+    SEARCH.with_borrow_mut(|search| {
+        search.reached = 0;
+        search.interleavings += 1;
+    });
+    world::with(|world| {
+        world.is_checked = true;
+        world.running = 1;
+        world.clock.wall = Some(wall_time);
+    });
+    activity::reset();
+    worker::start();
+
+    body();
+    end_thread();
+}
+
+/// Starts a thread of the model.
+#[track_caller]
+pub fn spawn<T: Send + 'static>(body: impl FnOnce() -> T + Send + 'static) -> JoinHandle<T> {
+    let has_room = world::with(|world| !world.is_checked || world.spawned < SPAWNS_MAX);
+    assert!(
+        has_room,
+        "a kseg model can spawn {SPAWNS_MAX} threads in all: run one of the calls on the model's own thread"
+    );
+    world::with(|world| {
+        world.spawned += 1;
+        world.running += 1;
+    });
+
+    activity::add_runnable(1);
+    worker::spawn_loom_thread(move || {
+        activity::add_runnable(-1);
+        let result = body();
+        end_thread();
+        result
+    })
+}
+
+/// Ends a thread of the model. The last one drops the statics, and lets the worker exit.
+fn end_thread() {
+    if world::with(|world| world.running == 1 && world.is_checked) {
+        drop(world::with(|world| std::mem::take(&mut *world.statics)));
+    }
+
+    if world::with(|world| world.running == 1 && world.worker.is_some()) {
+        worker::notify();
+    }
+    world::with(|world| world.running -= 1);
+}
+
+/// Prints a warning that the test harness does not capture, because it would hide that of a passing test.
+fn warn(text: &str) {
+    let thread = std::thread::current();
+    let _ = writeln!(std::io::stderr(), "warning: model {}: {text}", thread.name().unwrap_or("of kseg"));
+}
