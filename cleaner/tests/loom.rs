@@ -7,10 +7,12 @@
 use std::path::Path;
 use std::sync::Arc;
 
-use kseg_cleaner::{Manager, ManagerOptions, ModelThreads, PartitionState};
+use kseg_cleaner::{
+    Cleaner, CleanerOptions, Manager, ManagerOptions, ModelThreads, PartitionState, Unhindered,
+};
 use kseg_format::Offset;
 use kseg_io_backends::Backend;
-use kseg_log::{Compaction, Log, LogConfig, OpenOptions, TopicPartition, model};
+use kseg_log::{BatchWriter, Compaction, Isolation, Log, LogConfig, OpenOptions, TopicPartition, model};
 use loom::sync::atomic::{AtomicUsize, Ordering::Relaxed};
 use loom::thread;
 
@@ -29,7 +31,10 @@ fn manager() -> Arc<Manager> {
     };
     let clock = options.clock.clone();
     let log = Arc::new(Log::open(Path::new("/d/t-0"), options).expect("a log"));
-    let manager = Manager::new(ManagerOptions::default(), backend, clock).expect("a manager");
+    // The end of a backoff would hide a lost wake-up.
+    let mut options = ManagerOptions::default();
+    options.backoff_ms = u64::MAX;
+    let manager = Manager::new(options, backend, clock).expect("a manager");
     manager.add(Path::new("/d"), log).expect("a checkpoint");
     manager
 }
@@ -174,5 +179,36 @@ fn stop_wakes_a_thread_in_backoff() {
         });
         manager.model_stop(&threads);
         waiting.join().expect("no panic");
+    });
+}
+
+#[test]
+fn a_reader_finds_the_latest_value_during_a_default_round() {
+    model(|| {
+        let mut options = model::open_options(kseg_io_backends::open("memory").expect("a backend"));
+        options.config.cleanup_policy.compact = true;
+        let log = Arc::new(Log::open(Path::new("/d/t-0"), options).expect("a log"));
+        let mut writer = BatchWriter::new(log.clone(), Default::default());
+        for value in [b"old", b"new"] {
+            writer.append(None, Some(b"key"), Some(value), &[]).expect("a record");
+            writer.flush().expect("an append");
+        }
+        log.advance_high_watermark(log.roll(None).expect("a roll"));
+
+        let read = |log: &Log| {
+            let records = log.records(Offset::ZERO, Isolation::Committed).expect("a reader");
+            Vec::from_iter(records.map(|record| record.expect("a record").offset.get()))
+        };
+        let reader = model::spawn({
+            let log = log.clone();
+            move || read(&log)
+        });
+        Cleaner::new(CleanerOptions::default())
+            .expect("a cleaner")
+            .compact(&log, None, &Unhindered)
+            .expect("a round");
+
+        assert_eq!(reader.join().expect("no panic").last(), Some(&1));
+        assert_eq!(read(&log), [1]);
     });
 }

@@ -9,6 +9,12 @@ mod forward;
 
 #[path = "loom/cache.rs"]
 mod cache;
+#[path = "loom/environment.rs"]
+mod environment;
+#[path = "loom/hand_offs.rs"]
+mod hand_offs;
+#[path = "loom/pool.rs"]
+mod pool;
 
 use std::collections::BTreeSet;
 use std::fmt::Debug;

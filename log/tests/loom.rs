@@ -1,6 +1,9 @@
 //! Loom models of a log with a writer and concurrent readers. Run with `cargo xtask loom kseg-log`.
 #![cfg(loom)]
 
+#[path = "loom/defaults.rs"]
+mod defaults;
+
 use std::path::Path;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
@@ -65,13 +68,9 @@ fn bases(log: &Log, from: i64) -> Vec<i64> {
 /// The reader must be the spawned thread. Loom checks a store for races against only the last load of the
 /// atomic, so it would forget a reader that ran first.
 fn model(body: impl Fn() + Send + Sync + 'static) {
-    check(&model::builder(), body);
-}
-
-fn check(builder: &loom::model::Builder, body: impl Fn() + Send + Sync + 'static) {
     let runs = Arc::new(std::sync::atomic::AtomicUsize::new(0));
     let counted = runs.clone();
-    model::check_with(builder, move || {
+    model::check(move || {
         counted.fetch_add(1, std::sync::atomic::Ordering::Relaxed);
         body();
     });
@@ -274,18 +273,9 @@ fn swap(log: &Log) -> kseg_log::Result<bool> {
     log.replace_segments(&old, &[into.finish(None).expect("finished")]).map(|()| true)
 }
 
-/// Like [`model`], for models with many conflicting steps. Allows one preemption and caps the
-/// number of interleavings.
-fn long_model(body: impl Fn() + Send + Sync + 'static) {
-    let mut builder = model::builder();
-    builder.preemption_bound = Some(1);
-    (builder.max_permutations, builder.checkpoint_interval) = (Some(3000), 500);
-    check(&builder, body);
-}
-
 #[test]
 fn swap_hides_no_batch_from_a_concurrent_reader() {
-    long_model(|| {
+    model(|| {
         let log = sealed();
         let reader = model::spawn({
             let log = log.clone();
@@ -323,7 +313,7 @@ fn sealed_abort() -> Arc<Log> {
 
 /// Runs a committed read of [`sealed_abort`] while `remove` takes its segment away.
 fn committed_read_model(remove: fn(&Log)) {
-    long_model(move || {
+    model(move || {
         let log = sealed_abort();
         let reader = model::spawn({
             let log = log.clone();
@@ -360,7 +350,10 @@ fn a_committed_read_keeps_its_aborts_during_a_deletion() {
 
 #[test]
 fn append_concurrent_with_a_swap_is_kept() {
-    long_model(|| {
+    // One preemption can interrupt the swap, because it runs on the first thread.
+    let mut limits = model::builder();
+    limits.preemption_bound = Some(1);
+    model::check_with(&limits, || {
         let log = sealed();
         let writer = model::spawn({
             let log = log.clone();
@@ -420,7 +413,7 @@ fn shutdown_waits_for_admitted_calls() {
 
 #[test]
 fn truncation_and_swap_are_serialized() {
-    long_model(|| {
+    model(|| {
         let log = sealed();
         let cutter = model::spawn({
             let log = log.clone();
@@ -459,7 +452,7 @@ fn a_commit_wakes_a_waiting_reader() {
 
 #[test]
 fn a_close_wakes_waiting_readers_and_hides_no_commit() {
-    long_model(|| {
+    model(|| {
         let log = log();
         append(&log, 0);
         let [first, second] =
@@ -530,7 +523,7 @@ fn a_truncation_leaves_no_concurrent_commit_in_the_journal() {
 
 #[test]
 fn a_deleted_log_never_writes_to_its_successor() {
-    long_model(|| {
+    model(|| {
         let backend = memory();
         let dir = LogDir::open(Path::new("/d"), model::dir_options(backend.clone())).expect("a directory");
         let partition = TopicPartition::new("t", 0);

@@ -1,11 +1,12 @@
 //! Loom models of the write queue, the committer and the positions. Run with `cargo xtask loom kseg-store`.
-//! A lost wake-up is reported as a deadlock.
 #![cfg(loom)]
 
 #[path = "loom/operations.rs"]
 mod operations;
 #[path = "loom/positions.rs"]
 mod positions;
+#[path = "loom/waits.rs"]
+mod waits;
 
 use std::sync::Arc;
 
@@ -14,9 +15,18 @@ use kseg_log::model::spawn;
 use kseg_store::{Ack, Durability, Error, Partition, Record, Store};
 use loom::thread;
 
+/// Runs `body` in every interleaving. Fails if it needs a timer, which would hide a lost wake-up.
+fn check_without_timers(body: impl Fn() + Send + Sync + 'static) {
+    kseg_log::model::check(move || {
+        let started = kseg_io_backends::env::Instant::now();
+        body();
+        assert!(started.elapsed().is_zero(), "a call has waited for a timer");
+    });
+}
+
 /// Runs `body` on a new store in every interleaving.
 fn model(queue_size: usize, body: fn(Store, Partition, Arc<Faulty>)) {
-    kseg_log::model::check(move || {
+    check_without_timers(move || {
         let backend = Arc::new(Faulty::new(kseg_io_backends::open("memory").unwrap()));
         let store =
             Store::builder().custom_backend(backend.clone()).queue_size(queue_size).open("/d").unwrap();
@@ -99,7 +109,7 @@ fn a_tail_is_woken_by_a_commit() {
 
 /// Runs `body` on two partitions.
 fn group_model(body: fn(Store, Vec<Partition>, Arc<Faulty>)) {
-    kseg_log::model::check(move || {
+    check_without_timers(move || {
         let backend = Arc::new(Faulty::new(kseg_io_backends::open("memory").unwrap()));
         let store = Store::builder().custom_backend(backend.clone()).open("/d").unwrap();
         let config = kseg_store::TopicConfig::new().partitions(2).set("segment.index.bytes", "48");

@@ -1,4 +1,6 @@
-//! Calls each operation of a store in a model, so that applications can use it in theirs.
+//! Runs the public calls of a store in sequences and in pairs, so that applications can use them in their models.
+//!
+//! Each call appears in two sequences and two pairs. With `KSEG_SWEEP=all`, it meets every call in both.
 
 use std::future::poll_fn;
 use std::pin::Pin;
@@ -8,157 +10,195 @@ use std::time::{Duration, SystemTime};
 use futures_core::Stream;
 use kseg_io_backends::Backend;
 use kseg_log::model;
-use kseg_store::{Partition, Record, Result, Store, StoreBuilder, StoredRecord, Topic, TopicConfig};
+use kseg_store::{Partition, ReadOnlyPartition, Record, Result, Store, StoreBuilder, StoredRecord, Topic};
 use loom::future::block_on;
 
 const TIMEOUT: Duration = Duration::from_secs(60);
 
 /// A store whose only partition has one record.
-struct Fixture {
+#[derive(Clone)]
+pub(crate) struct Fixture {
     backend: Arc<dyn Backend>,
-    store: Store,
-    topic: Topic,
-    partition: Partition,
+    pub(crate) store: Store,
+    pub(crate) topic: Topic,
+    pub(crate) partition: Partition,
+    /// The name of the consumers, topics and backups that one call creates.
+    name: &'static str,
 }
 
 impl Fixture {
-    fn new() -> Result<Fixture> {
+    pub(crate) fn new() -> Result<Fixture> {
         let backend = kseg_io_backends::open("memory").unwrap();
         let store = Store::builder().custom_backend(backend.clone()).open("/d")?;
-        let topic = store.topic_with("t", config())?;
+        let topic = store.topic("t")?;
         let partition = topic.partition(0)?;
         partition.append(record())?.wait()?;
-        Ok(Fixture { backend, store, topic, partition })
+        Ok(Fixture { backend, store, topic, partition, name: "first" })
     }
 
     fn builder(&self) -> StoreBuilder {
         Store::builder().custom_backend(self.backend.clone())
     }
-}
 
-fn config() -> TopicConfig {
-    TopicConfig::new().set("segment.index.bytes", 48)
+    pub(crate) fn read_only(&self) -> Result<ReadOnlyPartition> {
+        self.builder().open_read_only("/d")?.topic("t")?.partition(0)
+    }
+
+    fn is_visible(&self, offset: u64) -> Result<bool> {
+        Ok((1..self.partition.end_offset()).contains(&offset))
+    }
+
+    fn is_flushed_by(&self, flush: impl FnOnce() -> Result<()>) -> Result<bool> {
+        let ack = self.partition.append(record())?;
+        flush()?;
+        let end = self.partition.end_offset();
+        Ok(ack.wait()? < end)
+    }
+
+    fn has_position(&self) -> Result<bool> {
+        Ok(self.partition.position(self.name)? == Some(1))
+    }
+
+    fn has_backup(&self) -> Result<bool> {
+        starts_at_0(self.builder().open_read_only(self.name)?.topic("t")?.partition(0)?.read_all()?)
+    }
 }
 
 fn record() -> Record<'static> {
     Record::new("value").key("key")
 }
 
-fn offsets(records: impl Iterator<Item = Result<StoredRecord>>) -> Vec<u64> {
-    records.map(|record| record.unwrap().offset()).collect()
+fn starts_at_0(mut records: impl Iterator<Item = Result<StoredRecord>>) -> Result<bool> {
+    Ok(records.next().transpose()?.is_some_and(|record| record.offset() == 0))
 }
 
-fn next<S: Stream + Unpin>(mut stream: S) -> S::Item {
+pub(crate) fn next<S: Stream + Unpin>(mut stream: S) -> S::Item {
     block_on(poll_fn(|context| Pin::new(&mut stream).poll_next(context))).unwrap()
 }
 
-/// Checks the result of `calls` in a model of their own, because a model can start only three threads.
-fn check<T: PartialEq + std::fmt::Debug + Send + Sync + 'static>(
-    expected: T,
-    calls: fn(&Fixture) -> Result<T>,
-) {
-    let mut builder = model::builder();
-    builder.preemption_bound = Some(0);
-    model::check_with(&builder, move || assert_eq!(calls(&Fixture::new().unwrap()).unwrap(), expected));
-}
+/// A name, and a call that returns whether its result is right.
+type Call = (&'static str, fn(&Fixture) -> Result<bool>);
 
-#[test]
-fn appends_run_in_a_model() {
-    check(1, |f| f.topic.append(record())?.wait());
-    check(1, |f| f.topic.append_timeout(record(), TIMEOUT)?.wait());
-    check(1, |f| f.partition.append_all([record(), record()])?.wait());
-    check(1, |f| f.partition.append_at(1, [record()])?.wait());
-    check(1, |f| block_on(async { f.topic.append_async(record()).await?.await }));
-    check(1, |f| block_on(async { f.topic.append_timeout_async(record(), TIMEOUT).await?.await }));
-    check(1, |f| block_on(async { f.partition.append_all_async([record()]).await?.await }));
-}
-
-#[test]
-fn flushes_run_in_a_model() {
-    fn end_after(f: &Fixture, flush: impl FnOnce() -> Result<()>) -> Result<u64> {
-        let _ack = f.partition.append(record())?;
-        flush().map(|()| f.partition.end_offset())
-    }
-
-    check(2, |f| end_after(f, || f.partition.flush()));
-    check(2, |f| end_after(f, || f.partition.flush_to_segments()));
-    check(2, |f| end_after(f, || block_on(f.partition.flush_async())));
-    check(2, |f| end_after(f, || f.store.flush()));
-    check(2, |f| end_after(f, || f.store.flush_to_segments()));
-    check(2, |f| end_after(f, || block_on(f.store.flush_async())));
-}
-
-#[test]
-fn reads_run_in_a_model() {
-    check(vec![0], |f| f.partition.read_all().map(offsets));
-    check(vec![0], |f| f.partition.read_since(SystemTime::UNIX_EPOCH).map(offsets));
-    check(vec![0], |f| f.partition.read_backward(1).map(offsets));
-    check(vec![0], |f| Ok(offsets(f.partition.tail_from(0)?.take(1))));
-    check(vec![0], |f| Ok(offsets(f.topic.read_all()?.map(|found| Ok(found?.1)))));
-    check(Some(0), |f| f.partition.get_with(0, |record| record.offset()));
-    check(true, |f| Ok(block_on(f.partition.get_async(0))?.is_some()));
-    check(0, |f| Ok(next(f.partition.stream_from(0)?)?.offset()));
-    check(0, |f| Ok(next(f.topic.stream_from([(0, 0)])?)?.1.offset()));
-    check(vec![0], |f| f.builder().open_read_only("/d")?.topic("t")?.partition(0)?.read_all().map(offsets));
-}
-
-#[test]
-fn positions_run_in_a_model() {
-    check(Some(1), |f| f.partition.save_position("c", 1).and_then(|()| f.partition.position("c")));
-    check(1, |f| {
-        block_on(f.partition.save_position_async("c", 1)).and_then(|()| Ok(f.topic.positions("c")?[&0]))
-    });
-    check(true, |f| f.partition.save_position("c", 1).and_then(|()| f.partition.delete_position("c")));
-    check(true, |f| {
-        f.partition.save_position("c", 1).and_then(|()| block_on(f.partition.delete_position_async("c")))
-    });
-}
-
-#[test]
-fn a_transaction_with_a_position_runs_in_a_model() {
-    check((1..2, Some(1)), |Fixture { store, partition, .. }| {
-        let mut transaction = store.transaction();
-        transaction.expect_offset(partition, 1)?;
-        transaction.append(partition, record())?;
-        transaction.save_position(partition, "c", 1)?;
-        transaction.delete_before(partition, 1)?;
+const CALLS: &[Call] = &[
+    ("append", |f| f.is_visible(f.topic.append(record())?.wait()?)),
+    ("append_all", |f| f.is_visible(f.partition.append_all([record(), record()])?.wait()?)),
+    ("append_timeout", |f| f.is_visible(f.topic.append_timeout(record(), TIMEOUT)?.wait()?)),
+    ("append_async", |f| f.is_visible(block_on(async { f.topic.append_async(record()).await?.await })?)),
+    ("read_all", |f| starts_at_0(f.partition.read_all()?)),
+    ("append_timeout_async", |f| {
+        f.is_visible(block_on(f.topic.append_timeout_async(record(), TIMEOUT))?.wait()?)
+    }),
+    ("append_all_async", |f| f.is_visible(block_on(f.partition.append_all_async([record()]))?.wait()?)),
+    ("flush", |f| f.is_flushed_by(|| f.partition.flush())),
+    ("flush_to_segments", |f| f.is_flushed_by(|| f.partition.flush_to_segments())),
+    ("read_since", |f| starts_at_0(f.partition.read_since(SystemTime::UNIX_EPOCH)?)),
+    ("flush_async", |f| f.is_flushed_by(|| block_on(f.partition.flush_async()))),
+    ("Store::flush", |f| f.is_flushed_by(|| f.store.flush())),
+    ("Store::flush_to_segments", |f| f.is_flushed_by(|| f.store.flush_to_segments())),
+    ("read_backward", |f| starts_at_0(f.partition.read_backward(1)?)),
+    ("Store::flush_async", |f| f.is_flushed_by(|| block_on(f.store.flush_async()))),
+    ("tail_from", |f| starts_at_0(f.partition.tail_from(0)?)),
+    ("save_position", |f| {
+        f.partition.save_position(f.name, 1)?;
+        Ok(f.has_position()? && f.partition.delete_position(f.name)?)
+    }),
+    ("consumer", |f| {
+        f.topic.consumer(f.name).open()?.next_batch(1)?.commit()?;
+        f.has_position()
+    }),
+    ("transaction", |f| {
+        let mut transaction = f.store.transaction();
+        transaction.append(&f.partition, record())?;
+        transaction.save_position(&f.partition, f.name, 1)?;
         transaction.commit()?.wait()?;
-        Ok((partition.start_offset()..partition.end_offset(), partition.position("c")?))
-    });
+        f.has_position()
+    }),
+    ("open_read_only", |f| starts_at_0(f.read_only()?.read_all()?)),
+    ("delete_topic", |f| {
+        f.store.topic(f.name)?.partition(0)?.append_at(0, [record()])?.wait()?;
+        f.store.delete_topic(f.name)?;
+        Ok(f.store.find_topic(f.name)?.is_none())
+    }),
+    ("run_maintenance", |f| f.store.run_maintenance().map(|()| f.store.take_background_errors().is_empty())),
+    ("backup", |f| f.store.backup(f.name).and_then(|_| f.has_backup())),
+    ("Topic::read_all", |f| starts_at_0(f.topic.read_all()?.map(|found| Ok(found?.1)))),
+    ("save_position_async", |f| {
+        block_on(f.partition.save_position_async(f.name, 1)).and_then(|()| f.has_position())
+    }),
+    ("get_with", |f| Ok(f.partition.get_with(0, |record| record.offset())? == Some(0))),
+    ("delete_position_async", |f| {
+        f.partition.save_position(f.name, 1)?;
+        block_on(f.partition.delete_position_async(f.name))
+    }),
+    ("get_async", |f| Ok(block_on(f.partition.get_async(0))?.is_some())),
+    ("delete_topic_async", |f| {
+        block_on(f.store.topic_async(f.name))?;
+        block_on(f.store.delete_topic_async(f.name))?;
+        Ok(f.store.find_topic(f.name)?.is_none())
+    }),
+    ("stream_from", |f| Ok(next(f.partition.stream_from(0)?)?.offset() == 0)),
+    ("delete_before_async", |f| {
+        let own = f.store.topic(f.name)?.partition(0)?;
+        own.append(record())?.wait()?;
+        block_on(own.delete_before_async(1))?;
+        Ok(own.start_offset() == 1)
+    }),
+    ("Topic::stream_from", |f| Ok(next(f.topic.stream_from([(0, 0)])?)?.1.offset() == 0)),
+    ("run_maintenance_async", |f| block_on(f.store.run_maintenance_async()).map(|()| true)),
+    ("stats", |f| Ok(f.store.stats().last_error.is_none())),
+    ("backup_async", |f| block_on(f.store.backup_async(f.name)).and_then(|_| f.has_backup())),
+];
+
+fn run((name, call): Call, fixture: &Fixture) {
+    let result = call(fixture);
+    assert!(matches!(result, Ok(true)), "{name}: {result:?}");
 }
 
-#[test]
-fn a_consumer_runs_in_a_model() {
-    check(Some(1), |Fixture { store, topic, partition, .. }| {
-        partition.save_position("c", 0)?;
-        topic.consumer("c").open()?.next_batch(1)?.commit_with(store.transaction())?;
-        partition.position("c")
-    });
-}
+/// Runs `body` for pairs of calls. Its one preemption can interrupt the first call, and each call has that place too.
+fn check_pairs(body: fn(Fixture, Call, Fixture, Call)) {
+    let is_full = std::env::var("KSEG_SWEEP").is_ok_and(|sweep| sweep.starts_with("all"));
+    let mut limits = model::builder();
+    limits.preemption_bound = Some(1);
 
-#[test]
-fn topic_changes_and_deletions_run_in_a_model() {
-    check(2, |f| block_on(f.store.topic_with_async("u", config())).map(|_| f.store.topics().len()));
-    check(2, |f| block_on(f.store.topic_async("u")).map(|_| f.store.topics().len()));
-    check(0, |f| f.store.delete_topic("t").map(|()| f.store.topics().len()));
-    check(0, |f| block_on(f.store.delete_topic_async("t")).map(|()| f.store.topics().len()));
-    check(1, |f| block_on(f.partition.delete_before_async(1)).map(|()| f.partition.start_offset()));
-}
-
-#[test]
-fn maintenance_runs_in_a_model() {
-    check(0, |f| f.store.run_maintenance().map(|()| f.store.take_background_errors().len()));
-    check(true, |f| block_on(f.store.run_maintenance_async()).map(|()| f.store.stats().last_error.is_none()));
-}
-
-#[test]
-fn backups_and_reopening_run_in_a_model() {
-    fn end(store: Result<Store>) -> Result<u64> {
-        Ok(store?.topic("t")?.partition(0)?.end_offset())
+    for distance in 1..=if is_full { CALLS.len() } else { 1 } {
+        for (index, &first) in CALLS.iter().enumerate() {
+            let second = CALLS[(index + distance) % CALLS.len()];
+            println!("{} and {}", first.0, second.0);
+            model::check_with(&limits, move || {
+                let fixture = Fixture::new().unwrap();
+                body(fixture.clone(), first, Fixture { name: "second", ..fixture }, second);
+            });
+        }
     }
+}
 
-    check(1, |f| f.store.close().and_then(|()| end(block_on(f.builder().open_async("/d")))));
-    check(1, |f| block_on(f.store.close_async()).and_then(|()| end(f.builder().open("/d"))));
-    check(1, |f| f.store.backup("/b").and_then(|_| end(f.builder().open("/b"))));
-    check(1, |f| block_on(f.store.backup_async("/b")).and_then(|_| end(f.builder().open("/b"))));
+#[test]
+fn calls_run_in_sequence() {
+    check_pairs(|own, first, other, second| {
+        run(first, &own);
+        run(second, &other);
+    });
+}
+
+#[test]
+fn calls_run_concurrently() {
+    check_pairs(|own, first, other, second| {
+        let other = model::spawn(move || run(second, &other));
+        run(first, &own);
+        other.join().unwrap();
+    });
+}
+
+#[test]
+fn a_closed_store_opens_again() {
+    let reopenings: [fn(&Fixture) -> Result<Store>; 2] = [
+        |f| f.store.close().and_then(|()| block_on(f.builder().open_async("/d"))),
+        |f| block_on(f.store.close_async()).and_then(|()| f.builder().open("/d")),
+    ];
+    for reopen in reopenings {
+        model::check(move || {
+            let store = reopen(&Fixture::new().unwrap()).unwrap();
+            assert_eq!(store.topic("t").unwrap().partition(0).unwrap().end_offset(), 1);
+        });
+    }
 }

@@ -2,7 +2,6 @@
 
 use std::path::Path;
 use std::sync::Arc;
-use std::time::SystemTime;
 
 use kseg_io_backends::{Backend, Kind};
 use kseg_log::model::{self, spawn};
@@ -10,11 +9,6 @@ use kseg_store::{Partition, Record, Store, StoreBuilder, TopicConfig};
 
 fn builder(backend: &Arc<dyn Backend>) -> StoreBuilder {
     Store::builder().custom_backend(backend.clone()).journal_size(0)
-}
-
-/// Returns a record with a fixed time, because the steps of an open depend on the order of the timestamps.
-fn record(value: &str) -> Record<'_> {
-    Record::new(value).timestamp(SystemTime::UNIX_EPOCH)
 }
 
 /// Runs `body` on a topic whose last partition has two records. These models are long, so they have one preemption.
@@ -28,7 +22,7 @@ fn check(partitions: u32, body: fn(Store, Partition, Arc<dyn Backend>)) {
         let store = builder(&backend).open("/d").unwrap();
         let config = TopicConfig::new().partitions(partitions).set("segment.index.bytes", 48);
         let partition = store.topic_with("t", config).unwrap().partition(partitions - 1).unwrap();
-        partition.append_all([record("a"), record("b")]).unwrap().wait().unwrap();
+        partition.append_all([Record::new("a"), Record::new("b")]).unwrap().wait().unwrap();
         body(store, partition, backend);
     });
 }
@@ -100,11 +94,11 @@ fn concurrent_first_saves_both_have_a_notice() {
 #[test]
 fn a_deletion_keeps_the_count_of_a_starting_consumer() {
     check(2, |store, partition, backend| {
-        // Each awaited save can start a thread, so the count is appended directly.
+        // This is the count that an earlier consumer has left.
         partition.save_position("c", 0).unwrap();
         let key = format!("t:{}:partitions:c", store.topic("t").unwrap().id());
         let internal = store.find_topic("__kseg_positions").unwrap().unwrap();
-        internal.append(record("2").key(key.as_str())).unwrap().wait().unwrap();
+        internal.append(Record::new("2").key(key.as_str())).unwrap().wait().unwrap();
         store.close().unwrap();
 
         let store = builder(&backend).open("/d").unwrap();

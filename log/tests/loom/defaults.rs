@@ -1,0 +1,48 @@
+//! Models with the default clock and schedulers, as in the README.
+
+use std::path::Path;
+use std::sync::Arc;
+
+use kseg_log::config::BrokerConfig;
+use kseg_log::{Log, LogDir, OpenOptions, ThreadScheduler, TopicPartition, model};
+use loom::future::block_on;
+
+use super::{append, append_durable, bases, memory};
+
+#[test]
+fn a_dropped_log_can_be_opened_again_with_any_scheduler() {
+    for has_thread in [false, true] {
+        model::check(move || {
+            let mut options = OpenOptions::new(memory());
+            if has_thread {
+                options.scheduler = ThreadScheduler::start().unwrap();
+            }
+
+            append(&Log::open(Path::new("/t-0"), options.clone()).unwrap(), 0);
+
+            assert_eq!(bases(&Log::open(Path::new("/t-0"), options).unwrap(), 0), [0]);
+        });
+    }
+}
+
+#[test]
+fn an_awaited_flush_runs_in_the_background() {
+    model::check(|| {
+        let log = Arc::new(Log::open(Path::new("/t-0"), OpenOptions::new(memory())).unwrap());
+
+        block_on(append_durable(&log, 0)).unwrap();
+
+        assert_eq!(log.durable_offset().get(), 1);
+    });
+}
+
+#[test]
+fn a_directory_with_periodic_tasks_shuts_down_cleanly() {
+    model::check(|| {
+        let dir = LogDir::open_unreplicated(Path::new("/d"), memory(), &BrokerConfig::default()).unwrap();
+        dir.create_topic("t", 2, []).unwrap();
+        append(&dir.get_or_create(&TopicPartition::new("t", 0), None).unwrap(), 0);
+
+        assert!(dir.shutdown().unwrap().clean);
+    });
+}
