@@ -2,6 +2,7 @@
 //!
 //! The rules apply to files tracked by Git. All violations are reported together.
 
+mod environment;
 mod headlines;
 mod module_layers;
 mod publishing;
@@ -188,46 +189,7 @@ fn source(package: &Package, file: &Path, text: &str, found: &mut Vec<String>) {
             found.push(format!("{}:{}: put {COMPLETE_IMPL} above this impl", file.display(), n + 1));
         }
     }
-    let suite = file.components().any(|c| c.as_os_str() == "conformance");
-    let tests = name.starts_with("test") || name.ends_with("_test.rs") || name.ends_with("_tests.rs");
-    if name == "sync.rs" || file.ancestors().any(|dir| dir.ends_with("src/sync")) || suite || tests {
-        return;
-    }
-    let tests_begin =
-        ["#[cfg(test)]\nmod ", "#[cfg(all(test"].iter().filter_map(|mark| text.find(mark)).min();
-    for (n, line) in text[..tests_begin.unwrap_or(text.len())].lines().enumerate() {
-        let code = line.split("//").next().unwrap_or_default();
-        if takes_locks(code) || (SIMULATED.contains(&package.name.as_str()) && escapes_simulation(code)) {
-            found.push(format!(
-                "{}:{}: import locks, atomics, threads, clocks and random numbers from the crate's sync.rs",
-                file.display(),
-                n + 1
-            ));
-        }
-    }
-}
-
-/// The crates that run completely inside the simulation.
-const SIMULATED: &[&str] = &["kseg-journal", "kseg-segment", "kseg-log", "kseg-cleaner", "kseg-store"];
-
-/// Returns whether a line reads a clock or a random number that no seed controls.
-fn escapes_simulation(code: &str) -> bool {
-    let imports_instant = code.contains("std::time::") && code.contains("Instant");
-    imports_instant || code.contains("SystemTime::now") || code.contains("RandomState")
-}
-
-/// Returns whether a line uses a lock, atomic, channel or thread without going through `sync.rs`. `Arc` and
-/// `Weak` are allowed because they appear in public APIs, and `LazyLock` because loom cannot reset statics.
-fn takes_locks(code: &str) -> bool {
-    const STAY: &[&str] = &["Arc", "Weak", "LazyLock"];
-    let std_sync = code.split("std::sync::").skip(1).any(|rest| {
-        let (names, _) = rest.strip_prefix('{').unwrap_or(rest).split_once(['}', ';']).unwrap_or((rest, ""));
-        names.split(',').any(|name| {
-            let name: String = name.trim().chars().take_while(|c| c.is_alphanumeric() || *c == '_').collect();
-            !name.is_empty() && !STAY.contains(&name.as_str())
-        })
-    });
-    std_sync || ["parking_lot::", "crossbeam_channel::", "std::thread"].iter().any(|l| code.contains(l))
+    environment::check(&package.name, file, text, found);
 }
 
 /// The maximum size of a crate's dependency tree, including the crate: with default features, and with none.
@@ -281,7 +243,7 @@ fn gitignore(files: &[PathBuf], found: &mut Vec<String>) -> Outcome {
 mod tests {
     use std::path::Path;
 
-    use super::{ignored_tests, machine_paths, packages, takes_locks};
+    use super::{ignored_tests, machine_paths, packages};
 
     #[test]
     fn a_machine_specific_path_is_found() {
@@ -303,13 +265,5 @@ mod tests {
     #[test]
     fn a_package_counts_once() {
         assert_eq!(packages("a v1.0\nb v1.0\nc v1.0\nb v1.0 (*)\nb v2.0\n"), 4);
-    }
-
-    #[test]
-    fn a_lock_that_bypasses_the_sync_module_is_found() {
-        assert!(takes_locks("use std::sync::{Arc, Mutex};"));
-        assert!(takes_locks("    std::thread::yield_now();"));
-        assert!(!takes_locks("use std::sync::{Arc, LazyLock, Weak};"));
-        assert!(!takes_locks("    backend: std::sync::Arc<dyn Backend>,"));
     }
 }
