@@ -49,20 +49,28 @@ pub(crate) fn models(
     let mut cargo = test_models(workspace, only)?;
     if preemptions > PREEMPTIONS {
         // The run time grows exponentially with the bound, so optimizing everything pays off.
-        cargo.env("CARGO_PROFILE_DEV_OPT_LEVEL", "1").env("KSEG_TEST_TIMEOUT", "0");
+        cargo.env("CARGO_PROFILE_DEV_OPT_LEVEL", "1").env("KSEG_TEST_TIMEOUT", "0").env("KSEG_SWEEP", "all");
     }
     cargo.args(["--no-fail-fast", "--"]).args(filter);
     shell::run(cargo.env("LOOM_MAX_PREEMPTIONS", preemptions.to_string()))
 }
 
-/// Runs the models of the example crate in a debug build, with the default limits.
+/// Runs the models of the example crate in a debug build, with the default limits, and tests its tokio server.
 pub(crate) fn example(workspace: &Workspace) -> Outcome {
     let folder = workspace::root().join("examples/loom");
     // Use the workspace's dependency versions. Git ignores the copy.
     std::fs::copy(workspace::root().join("Cargo.lock"), folder.join("Cargo.lock"))
         .map_err(|e| format!("copying Cargo.lock to {}: {e}", folder.display()))?;
     let mut cargo = cargo_test(workspace);
-    shell::run(cargo.current_dir(folder).env_remove("LOOM_MAX_PREEMPTIONS"))
+    shell::run(cargo.current_dir(&folder).env_remove("LOOM_MAX_PREEMPTIONS"))?;
+
+    let mut server = shell::cargo(["test", "--test", "server"]);
+    shell::run(
+        server
+            .current_dir(folder)
+            .env("CARGO_TARGET_DIR", &workspace.target)
+            .env("CARGO_PROFILE_DEV_DEBUG", "0"),
+    )
 }
 
 /// Fails unless a model catches each deliberate fault.

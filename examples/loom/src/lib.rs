@@ -1,9 +1,12 @@
-//! Publishing a record and booking a seat, each with and without a race. `tests/loom.rs` checks both versions.
+//! Four steps of an application, each with and without a race. `tests/loom.rs` checks both versions.
+
+#[cfg(not(loom))]
+pub mod server;
 
 use std::sync::Arc;
 
 use kseg_log::{BatchWriter, Log, Offset, Result, WriterOptions};
-use kseg_store::{Ack, Partition, Record};
+use kseg_store::{Ack, Consumer, Partition, Record, Store};
 
 /// Appends a record and makes it visible to consumers. Returns its offset.
 pub fn publish(log: &Arc<Log>, value: &[u8]) -> Result<Offset> {
@@ -37,4 +40,40 @@ pub fn book(seats: &Partition) -> bool {
 /// Books like [`book`], but with a deliberate race: another thread can append between the check and the append.
 pub fn book_racy(seats: &Partition) -> bool {
     seats.end_offset() == 0 && seats.append(Record::new("booked")).and_then(Ack::wait).is_ok()
+}
+
+/// Books like [`book`], on any executor.
+pub async fn book_async(seats: &Partition) -> bool {
+    match seats.append_at_async(0, [Record::new("booked")]).await {
+        Ok(ack) => ack.await.is_ok(),
+        Err(_) => false,
+    }
+}
+
+/// Finishes the next job, and deletes the finished ones.
+pub fn work(worker: &mut Consumer, jobs: &Partition) -> kseg_store::Result<()> {
+    let (_, job) = worker.recv()?;
+    worker.commit()?;
+    jobs.delete_before(job.offset() + 1)
+}
+
+/// Works like [`work`], but with a deliberate race: it also deletes a job that has arrived meanwhile.
+pub fn work_racy(worker: &mut Consumer, jobs: &Partition) -> kseg_store::Result<()> {
+    worker.recv()?;
+    worker.commit()?;
+    jobs.delete_before(jobs.end_offset())
+}
+
+/// Enters a transfer in both accounts.
+pub fn transfer(store: &Store, accounts: &[Partition]) -> kseg_store::Result<()> {
+    let mut transaction = store.transaction();
+    transaction.append(&accounts[0], Record::new("-5"))?;
+    transaction.append(&accounts[1], Record::new("+5"))?;
+    transaction.commit()?.wait().map(drop)
+}
+
+/// Works like [`transfer`], but with a deliberate race: the power can fail between the two appends.
+pub fn transfer_racy(_store: &Store, accounts: &[Partition]) -> kseg_store::Result<()> {
+    accounts[0].append(Record::new("-5"))?.wait()?;
+    accounts[1].append(Record::new("+5"))?.wait().map(drop)
 }
