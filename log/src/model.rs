@@ -7,6 +7,7 @@
 
 use std::path::Path;
 use std::sync::Arc;
+use std::time::Duration;
 
 use kseg_io_backends::{Backend, MemoryBackend};
 #[cfg(loom)]
@@ -43,6 +44,11 @@ pub fn check_with(builder: &Builder, body: impl Fn() + Send + Sync + 'static) {
 /// `LOOM_MAX_PREEMPTIONS` and `LOOM_MAX_BRANCHES` override them.
 pub fn builder() -> Builder {
     model::builder()
+}
+
+/// Lets at least `time` pass on kseg's clocks. The timers that become due fire meanwhile.
+pub fn sleep(time: Duration) {
+    crate::sync::env::sleep(time);
 }
 
 /// Starts a loom thread with a stack that is large enough for a debug build.

@@ -365,6 +365,7 @@ fn append_concurrent_with_a_swap_is_kept() {
         assert!(swap(&log).expect("a swap"));
         writer.join().expect("no panic");
         assert_eq!((bases(&log, 0), bases(&log, 2)), (vec![1], vec![2, 3]));
+        assert_eq!(log.active_base_offset().expect("a segment").get(), 4);
         assert_eq!(log.log_end_offset().get(), 4);
     });
 }

@@ -233,3 +233,33 @@ fn a_call_outside_a_model_is_refused_with_advice() {
 fn real_files_are_refused_with_advice() {
     model::check(|| drop(kseg_io_backends::open("std")));
 }
+
+#[test]
+#[should_panic(expected = "too early")]
+fn a_failure_right_after_a_spawn_does_not_abort_the_process() {
+    struct LocksOnDrop(Mutex<()>);
+
+    impl Drop for LocksOnDrop {
+        fn drop(&mut self) {
+            drop(self.0.lock());
+        }
+    }
+
+    model::check(|| {
+        let value = LocksOnDrop(Mutex::new(()));
+        model::spawn(move || drop(value));
+        panic!("too early");
+    });
+}
+
+#[test]
+fn a_sleep_next_to_a_periodic_timer_moves_the_wall_clock() {
+    let has_moved = outcomes(|| {
+        start_ticker();
+        let start = env::now();
+        env::sleep(HOUR);
+        env::now() >= start + HOUR
+    });
+
+    assert_eq!(has_moved, [true]);
+}

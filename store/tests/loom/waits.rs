@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use kseg_io_backends::{Call, Fault};
 use kseg_log::model::{self, spawn};
-use kseg_store::{Error, Record, TopicConfig};
+use kseg_store::{Error, Record, Store, TopicConfig};
 
 use crate::operations::{Fixture, next};
 use crate::{append, append_concurrently};
@@ -124,5 +124,21 @@ fn a_failed_sync_wakes_a_subscriber() {
 
         assert!(next(stream).is_err());
         assert!(producer.join().unwrap().is_err());
+    });
+}
+
+#[test]
+fn a_deletion_does_not_fail_a_change_of_settings() {
+    // One preemption can interrupt the change, because it runs on the first thread.
+    let mut limits = model::builder();
+    limits.preemption_bound = Some(1);
+    model::check_with(&limits, || {
+        let store = Store::builder().backend("memory").journal_size(0).open("/d").unwrap();
+        let partition = store.topic("t").unwrap().partition(0).unwrap();
+        partition.append(Record::new("value").key("key")).unwrap().wait().unwrap();
+
+        let deleter = spawn(move || partition.delete_before(1).unwrap());
+        store.topic_with("t", TopicConfig::new().set("cleanup.policy", "compact,delete")).unwrap();
+        deleter.join().unwrap();
     });
 }

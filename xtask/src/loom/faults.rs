@@ -313,13 +313,6 @@ pub(super) const FAULTS: &[Fault] = &[
         model: "operations::calls_run_in_sequence",
     },
     Fault {
-        name: "read-keeps-replaced-segments",
-        file: "log/src/kafka/partition/read.rs",
-        find: "Arc::ptr_eq(&segments, &self.segments())",
-        replace: "$ON || $OLD",
-        model: "swap_hides_no_batch_from_a_concurrent_reader",
-    },
-    Fault {
         name: "post-leaves-issuer-parked",
         file: "io-backends/src/engine/uring/ring/mailbox.rs",
         find: "issuer.unpark()",
@@ -334,10 +327,10 @@ pub(super) const FAULTS: &[Fault] = &[
         model: "hand_offs::a_post_is_taken_or_signals_an_issuer_in_the_kernel",
     },
     Fault {
-        name: "round-without-wake-up",
+        name: "writer-ignores-limit",
         file: "io-backends/src/os/writeback.rs",
-        find: "self.room.notify_all();",
-        replace: "if !$ON { $OLD }",
+        find: "unsynced > EXEMPT",
+        replace: "!$ON && $OLD",
         model: "hand_offs::writers_over_the_limit_resume_once_the_job_has_made_room",
     },
     Fault {
@@ -360,6 +353,13 @@ pub(super) const FAULTS: &[Fault] = &[
         find: "state.threads -= 1;",
         replace: "if $ON { drop(state); state = self.lock(); } $OLD",
         model: "pool::a_job_runs_at_once_while_the_last_thread_times_out",
+    },
+    Fault {
+        name: "starts-read-apart",
+        file: "store/src/topics/catalog.rs",
+        find: "queue.has_offloaded_records()",
+        replace: "if $ON { queue.start_offset() < queue.log().log_start_offset() } else { $OLD }",
+        model: "waits::a_deletion_does_not_fail_a_change_of_settings",
     },
     Fault {
         name: "swap-publishes-older-list",

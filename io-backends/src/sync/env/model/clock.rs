@@ -22,7 +22,7 @@ const FOREVER: Duration = JUMP_MAX.saturating_mul(100);
 #[derive(Default)]
 pub(super) struct Clock {
     pub(super) elapsed: Duration,
-    /// The wall clock leaves out the jumps, so that they expire no records.
+    /// The wall clock leaves out the jumps, so that only a wait of the model's own threads expires records.
     pub(super) wall: Option<SystemTime>,
     steps: u32,
     /// The world's progress at the last jump, and the number of jumps with that value.
@@ -48,6 +48,11 @@ pub(super) fn start_time() -> SystemTime {
 /// Returns the time since the start of the interleaving, as the calling thread sees it.
 pub(super) fn elapsed() -> Duration {
     world::with_task(|world, task| world.clock.elapsed.max(task.own.lock().time))
+}
+
+/// Returns the time that the wall clock would show at `deadline` without jumps.
+pub(super) fn wall_time_at(deadline: Duration) -> SystemTime {
+    world::with(|world| world.clock.tick(Duration::ZERO) + deadline.saturating_sub(world.clock.elapsed))
 }
 
 pub(super) fn deadline_after(timeout: Duration) -> Option<Duration> {

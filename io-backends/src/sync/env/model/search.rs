@@ -2,6 +2,7 @@
 
 use std::cell::RefCell;
 use std::io::Write;
+use std::mem::ManuallyDrop;
 use std::sync::{Arc, Once};
 use std::time::{Instant, SystemTime};
 
@@ -85,12 +86,18 @@ pub fn check_with(limits: &Builder, body: impl Fn() + Send + Sync + 'static) -> 
 fn search_all(limits: &Builder, body: Arc<dyn Fn() + Send + Sync>) -> bool {
     SEARCH.set(Search::default());
     let mut builder = copy(limits);
+    let started = Instant::now();
     let mut stop = None;
     loop {
         stop = stop.or(search(&builder, Arc::clone(&body)));
         if !SEARCH.with_borrow_mut(Search::advance) {
             break;
         }
+
+        // The searches share the limits. Each still runs its first interleaving.
+        let count = SEARCH.with_borrow(|search| search.interleavings);
+        builder.max_permutations = limits.max_permutations.map(|limit| limit.saturating_sub(count));
+        builder.max_duration = limits.max_duration.map(|limit| limit.saturating_sub(started.elapsed()));
         // The file describes the first search.
         builder.checkpoint_file = None;
     }
@@ -171,9 +178,11 @@ pub fn spawn<T: Send + 'static>(body: impl FnOnce() -> T + Send + 'static) -> Jo
     });
 
     activity::add_runnable(1);
+    // After a failure, loom drops an unstarted thread outside the model, where its destructors would abort the process.
+    let body = ManuallyDrop::new(body);
     worker::spawn_loom_thread(move || {
         activity::add_runnable(-1);
-        let result = body();
+        let result = ManuallyDrop::into_inner(body)();
         end_thread();
         result
     })

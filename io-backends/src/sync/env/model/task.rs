@@ -10,7 +10,7 @@ use std::time::Duration;
 use parking_lot::Mutex;
 
 use super::world::{self, World};
-use super::{activity, coroutine, worker};
+use super::{activity, clock, coroutine, worker};
 
 /// A loom thread, which runs one of the model's threads or all background threads.
 ///
@@ -124,6 +124,7 @@ impl Task {
             worker::notify();
         }
 
+        let wall_deadline = deadline.filter(|_| !self.is_background()).map(clock::wall_time_at);
         let has_expired =
             || deadline.is_some_and(|deadline| world::with(|world| world.clock.elapsed >= deadline));
         while !flag.load(Relaxed) && !has_expired() {
@@ -135,7 +136,9 @@ impl Task {
             world::with(|world| self.unblock(world));
         }
 
-        flag.store(false, Relaxed);
+        if !flag.swap(false, Relaxed) {
+            world::with(|world| world.clock.wall = world.clock.wall.max(wall_deadline));
+        }
         self.carrier.clone().unwrap_or_else(worker::carrier).acquire();
     }
 
