@@ -4,11 +4,14 @@
 
 use kseg_io_backends::IoError;
 
+use crate::file::FILE_NAMES;
 use crate::frame::{BLOCK, ENTRY_PREFIX, FrameHeader, PAYLOAD_MAX};
 use crate::replay::Reader;
 
 /// The reflected polynomial of CRC-32C.
 const POLYNOMIAL: u32 = 0x82F6_3B78;
+/// The unit in which a power loss drops writes.
+const SECTOR: usize = 512;
 
 /// A frame of the current generation that is not valid.
 pub(crate) struct InvalidFrame {
@@ -53,6 +56,22 @@ impl InvalidFrame {
             return Ok(None);
         }
         Ok(Some(InvalidFrame { stored, corrected: None }))
+    }
+
+    /// Returns whether the frame shows that its write was completed. A lost sector has zeros, or older frames in a reused file.
+    pub(crate) fn was_complete(&self, generation: u64) -> bool {
+        let is_written = |sector: &[u8]| sector.iter().any(|&byte| byte != 0);
+        let sectors = self.stored.chunks(SECTOR);
+        if let Some((_, corrected)) = &self.corrected {
+            return sectors
+                .zip(corrected.chunks(SECTOR))
+                .all(|(found, valid)| found == valid || is_written(found));
+        }
+
+        let header = FrameHeader::decode(self.stored.first_chunk().expect("a frame has a block"));
+        let count = header.payload_len.saturating_add(FrameHeader::LEN).div_ceil(SECTOR);
+        let is_reused = generation >= FILE_NAMES.len() as u64;
+        count == 1 || (!is_reused && sectors.take(count).all(is_written))
     }
 }
 

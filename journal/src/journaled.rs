@@ -7,7 +7,7 @@ use std::sync::Arc;
 use kseg_io_backends::{Backend, DirAnchor, Held, IoError, Verdict};
 
 use crate::closed::ClosedJournal;
-use crate::{Error, Event, Journal, replay_with_losses};
+use crate::{Error, Event, Journal, replay, replay_with_losses};
 
 /// The files that mark a data directory of `kseg-log`, whose own journal has the same file names.
 const LOG_DIR_FILES: [&str; 4] =
@@ -27,7 +27,8 @@ pub trait Target {
     /// Recovery applies the newest entries again. An entry therefore holds a result ("set to 5"), not a step ("add 1").
     ///
     /// # Errors
-    /// An error stops the journal. The next [`Journaled::open`] applies the entry again.
+    /// An error stops the journal. The next [`Journaled::open`] applies the entry again, and fails until that succeeds.
+    /// Check an entry before its commit, and return `Ok` for one that can never be applied.
     fn apply(&self, entry: &[u8]) -> io::Result<()>;
 
     /// Makes all changes that were applied before the call durable. It can run concurrently with [`apply`](Self::apply).
@@ -70,16 +71,10 @@ impl<T: Target> Journaled<T> {
         let mut skipped_last_frame = false;
         let earlier = ClosedJournal::lock(&*backend, dir, None)?;
         if earlier.file_count() > 0 {
-            if let Some(damage) = earlier.find_damage()? {
-                return Err(damage);
-            }
+            skipped_last_frame = check_frames(&*backend, dir)?;
             earlier.persist()?;
 
-            replay_with_losses(&*backend, dir, |event| {
-                skipped_last_frame |= matches!(event, Event::InvalidLastFrame { .. });
-                let Event::Entry(entry) = event else { return Ok(()) };
-                target.apply(entry).map_err(|error| IoError::new("apply", dir, error))
-            })?;
+            apply_entries(&*backend, dir, &target)?;
             target.sync().map_err(|error| IoError::new("sync", dir, error))?;
         }
         earlier.remove()?;
@@ -93,7 +88,9 @@ impl<T: Target> Journaled<T> {
         &self.target
     }
 
-    /// Returns whether [`open`](Self::open) skipped an [invalid last frame](Event::InvalidLastFrame).
+    /// Returns whether [`open`](Self::open) skipped an [invalid last frame](Event::InvalidLastFrame) that looks torn.
+    ///
+    /// After a power loss, that commit was never applied. Without one, the frame is damaged, and the target can have a part of it.
     pub fn skipped_last_frame(&self) -> bool {
         self.skipped_last_frame
     }
@@ -158,4 +155,44 @@ impl<T: Target> Journaled<T> {
     fn fatal(&self, op: &'static str, error: io::Error) -> Error {
         Error::Io(Arc::new(IoError::new(op, &self.dir, error).with_verdict(Verdict::Damaged)))
     }
+}
+
+/// Fails if a committed frame is damaged, because a replay of the others could undo a part of it. Returns whether the last
+/// frame is torn.
+fn check_frames(backend: &dyn Backend, dir: &Path) -> Result<bool, IoError> {
+    let mut is_torn = false;
+    replay_with_losses(backend, dir, |event| match event {
+        Event::Damage { path, position }
+        | Event::InvalidLastFrame { path, position, was_complete: true, .. } => {
+            let cause = format!(
+                "damaged at position {position}, so nothing was applied; compare your files with the entries of \
+                 `replay_with_losses`, and then call `remove`"
+            );
+            let error = IoError::new("replay", path, io::Error::new(io::ErrorKind::InvalidData, cause));
+            Err(error.with_verdict(Verdict::Damaged))
+        }
+        Event::InvalidLastFrame { .. } => {
+            is_torn = true;
+            Ok(())
+        }
+        Event::Entry(_) | Event::LostEntry(_) => Ok(()),
+    })?;
+    Ok(is_torn)
+}
+
+fn apply_entries(backend: &dyn Backend, dir: &Path, target: &dyn Target) -> Result<(), IoError> {
+    let mut number = 0;
+    replay(backend, dir, |event| {
+        let Event::Entry(entry) = event else { return Ok(()) };
+        number += 1;
+
+        let Err(source) = target.apply(entry) else { return Ok(()) };
+        let cause = format!(
+            "the target rejects entry {number} of the journal ({} bytes): {source}; remove the cause, or let \
+             `Target::apply` skip that entry",
+            entry.len()
+        );
+        let error = IoError::new("apply", dir, source);
+        Err(IoError::new("apply", dir, io::Error::new(error.kind(), cause)).with_verdict(error.verdict()))
+    })
 }

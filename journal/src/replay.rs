@@ -37,6 +37,8 @@ pub enum Event<'a> {
         position: u64,
         /// The frame as it is stored.
         bytes: &'a [u8],
+        /// Whether the damage is unlike a torn write, so that the commit has probably succeeded.
+        was_complete: bool,
     },
     /// The probable contents of an entry in the frame that was just reported. Only from [`replay_with_losses`].
     ///
@@ -211,7 +213,8 @@ impl Reader {
             let path = &self.path;
             match &invalid {
                 Some(frame) if is_end => {
-                    each(Event::InvalidLastFrame { path, position, bytes: &frame.stored })?
+                    let was_complete = frame.was_complete(self.header.generation);
+                    each(Event::InvalidLastFrame { path, position, bytes: &frame.stored, was_complete })?
                 }
                 _ => each(Event::Damage { path, position })?,
             }

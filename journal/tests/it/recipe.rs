@@ -8,7 +8,7 @@ use std::io::{self, ErrorKind};
 use std::sync::Arc;
 
 use kseg_io_backends::{Backend, Call, Fault, Faulty, Loss, PowerLoss};
-use kseg_journal::{Error, FILE_NAMES, Journal, append_to_closed, remove};
+use kseg_journal::{Error, FILE_NAMES, Journal, Journaled, Target, append_to_closed, remove};
 
 use super::{BLOCK, entry, nothing_to_sync, read, root};
 
@@ -176,4 +176,56 @@ fn the_journal_of_a_data_directory_is_not_consumed() {
     let refused = accounts::open(disk.clone(), root(), SIZE).err().unwrap();
     assert_eq!(refused.kind(), ErrorKind::InvalidInput);
     assert!(kseg_journal::exists(&*disk, root()).unwrap());
+}
+
+#[test]
+fn a_damaged_last_commit_is_refused_and_not_undone() {
+    for mask in [1, 0xff] {
+        let disk = Arc::new(PowerLoss::new());
+        let bank = accounts::open(disk.clone(), root(), 1 << 20).unwrap();
+        accounts::transfer(&bank, 1).unwrap();
+        accounts::transfer(&bank, 2).unwrap();
+        drop(bank);
+
+        let read = |name| disk.names().read(&root().join(name), 1 << 20).unwrap().unwrap().to_vec();
+        let mut journal = read(FILE_NAMES[0]);
+        journal[2 * BLOCK + 40] ^= mask;
+        disk.names().write(&root().join(FILE_NAMES[0]), &journal, true).unwrap();
+
+        let error = accounts::open(disk.clone(), root(), 1 << 20).err().unwrap();
+        assert_eq!(error.kind(), ErrorKind::InvalidData);
+        assert_eq!(read("bob"), 3_i64.to_be_bytes());
+
+        remove(&*disk, root()).unwrap();
+        let bank = accounts::open(disk, root(), 1 << 20).unwrap();
+        assert_eq!(accounts::balances(&bank).unwrap(), [-3, 3]);
+    }
+}
+
+#[test]
+fn an_open_names_the_entry_that_the_target_rejects() {
+    #[derive(Debug)]
+    struct Rejecting(&'static [u8]);
+
+    impl Target for Rejecting {
+        fn apply(&self, entry: &[u8]) -> io::Result<()> {
+            if entry == self.0 { Err(ErrorKind::InvalidInput.into()) } else { Ok(()) }
+        }
+
+        fn sync(&self) -> io::Result<()> {
+            Ok(())
+        }
+    }
+
+    let disk = Arc::new(PowerLoss::new());
+    let open = |rejected| Journaled::open(disk.clone(), root(), SIZE, Rejecting(rejected));
+    let journaled = open(b"bad").unwrap();
+    journaled.commit(b"good").unwrap();
+    journaled.commit(b"bad").unwrap_err();
+    drop(journaled);
+
+    let error = open(b"bad").unwrap_err();
+    assert_eq!(error.kind(), ErrorKind::InvalidInput);
+    assert!(error.to_string().contains("rejects entry 2 of the journal (3 bytes)"), "{error}");
+    open(b"").unwrap();
 }
