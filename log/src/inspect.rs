@@ -5,4 +5,5 @@ pub(crate) mod opening;
 pub(crate) mod read_only;
 pub(crate) mod record_reader;
 pub mod repair;
+mod rolling;
 pub mod verify;

@@ -13,6 +13,7 @@ use super::plan::refuse;
 use crate::error::{Error, Result};
 use crate::inspect::read_only::file::field;
 use crate::inspect::read_only::snapshot::{DirSnapshot, FolderState};
+use crate::inspect::rolling::is_rolling_log;
 use crate::inspect::verify::Problem;
 use crate::inspect::verify::walk::{Item, Walk};
 use crate::kafka::dir::{DirContents, LogDir};
@@ -42,6 +43,9 @@ pub(super) struct Scope {
     pub(super) lock: Option<Box<dyn Held>>,
 }
 
+/// The topic that stands for a `RollingLog` whose folder names none.
+const ROLLING_TOPIC: &str = "__kseg_rolling";
+
 impl Scope {
     pub(super) fn open(backend: &dyn Backend, path: &Path, dry_run: bool) -> Result<Scope> {
         let parse = |path: PathBuf| {
@@ -50,6 +54,9 @@ impl Scope {
         };
         let only = match (LogDir::inspect(backend, path)?, parse(path.to_owned())) {
             (DirContents::DataDir, _) => None,
+            (DirContents::Partition, None) if is_rolling_log(backend, path) => {
+                Some((path.to_owned(), TopicPartition::new(ROLLING_TOPIC, 0), DirKind::Current))
+            }
             (DirContents::Missing | DirContents::File, _) | (_, None) => {
                 return refuse(path, "not a data directory or a partition folder named TOPIC-NUMBER");
             }

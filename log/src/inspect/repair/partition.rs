@@ -23,6 +23,7 @@ use crate::inspect::verify::walk::leader_epochs;
 use crate::inspect::verify::{Finding, Problem, Report, Severity};
 use crate::kafka::partition::open::{Checkpoint, REPAIR_UNFINISHED, STATE_FILE};
 use crate::order;
+use crate::own_files::ROLLING_CHECKPOINT;
 
 /// The most entries of an index that is rebuilt on a full disk.
 const SPARSE_ENTRIES: u64 = 1024;
@@ -156,6 +157,11 @@ impl Partition<'_> {
         for producer in replay.open().into_iter().filter(|_| !rewrites.is_empty() || survey.end_is_unknown) {
             let (id, first) = (producer.id(), producer.transaction_start().unwrap_or(end));
             side.note(StepKind::Advice, dir, format!("the transaction of producer {id} at offset {first} is still open; if its coordinator does not end it, use kafka-transactions.sh find-hanging and abort"));
+        }
+        let rolling_checkpoint = dir.join(ROLLING_CHECKPOINT);
+        if !rewrites.is_empty() && files.backend.names().stat(&rolling_checkpoint)?.is_some() {
+            // It describes the old bytes. An empty one still identifies the log.
+            draft.actions.push(Action::Replace(rolling_checkpoint, Vec::new()));
         }
         draft.actions.extend(rewrites.into_iter().rev());
         for (offset, contents) in replay.snapshots {

@@ -23,6 +23,7 @@ use crate::inspect::read_only::file::Result;
 use crate::inspect::read_only::offloaded::stored_log_start;
 use crate::inspect::read_only::snapshot::FolderStamps;
 use crate::inspect::read_only::snapshot::take_left_over;
+use crate::inspect::rolling::is_rolling_log;
 use crate::kafka::partition::offloaded::Offloaded;
 use crate::kafka::partition::offset_checkpoint::CHECKPOINTS;
 use crate::kafka::partition::open::{REPAIR_UNFINISHED, STATE_FILE};
@@ -113,6 +114,7 @@ impl<'a> Partition<'a> {
             log_start: 0,
             state: Mutex::new(State::default()),
         };
+        partition.epochs.take_if(|epochs| epochs.is_empty() && is_rolling_log(backend, dir));
         for entry in entries.into_iter().filter(|entry| entry.kind == Kind::File) {
             partition.add_file(entry.name.to_string_lossy().into_owned(), &mut report);
         }
