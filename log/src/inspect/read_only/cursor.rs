@@ -47,7 +47,38 @@ impl Cursor {
         }
         cursor.index_entry = hints::seek_offset(&*partition.backend, &mut cursor.scanner, segment, target)?;
         cursor.opened_at = cursor.scanner.position();
+        if cursor.is_active() && target > segment.base {
+            cursor.skip_large_batches(target)?;
+        }
         Ok(cursor)
+    }
+
+    /// Moves towards `target` over large, consecutive batches, and reads only their headers.
+    ///
+    /// A writer keeps its newest index entries in memory, so hundreds of batches can follow the last one in the file.
+    fn skip_large_batches(&mut self, target: Offset) -> Result<()> {
+        /// The size from which a read for each header is cheaper than reading the batches.
+        const BATCH_MIN: usize = 4096;
+        /// The distance that one buffered read covers.
+        const DISTANCE_MIN: u64 = 256 << 10;
+
+        if self.scanner.end().saturating_sub(self.scanner.position()) < DISTANCE_MIN {
+            return Ok(());
+        }
+
+        let mut current = self.scanner.file.header(self.scanner.position())?;
+        while let Some(header) = current
+            && header.size() >= BATCH_MIN
+            && header.next_offset() < target
+            && self.check_offsets(&header).is_ok()
+        {
+            let next = self.scanner.file.header(self.scanner.position() + header.size() as u64)?;
+            current = next.filter(|next| next.base_offset() == Some(header.next_offset()));
+            if current.is_some() {
+                self.advance(&header);
+            }
+        }
+        Ok(())
     }
 
     pub(super) fn is_active(&self) -> bool {
