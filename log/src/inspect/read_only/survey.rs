@@ -8,6 +8,7 @@ use kseg_io_backends::Backend;
 
 use super::cursor::Cursor;
 use super::event::{ReadError, Result};
+use super::journal::check_needed_frame;
 use super::layout::{Layout, SegmentFile};
 use super::partition::Partition;
 use super::{hints, search};
@@ -49,6 +50,10 @@ impl Survey {
         let mut layout = Layout::from_listing(&partition, listing)?;
         layout.stored_start = start.max(polled.deleted_before);
         layout.journalled = polled.journalled;
+        layout.hidden = polled.hidden;
+        if layout.start() < layout.hidden.deleted_before {
+            check_needed_frame(&*partition.backend, dir, layout.hidden, layout.start())?;
+        }
         Ok(Self { partition, layout })
     }
 
@@ -119,6 +124,9 @@ impl Survey {
             }
         }
         let end = if cursor.is_active() { end.max(self.layout.journalled_end()) } else { end };
+        if cursor.is_active() && end < self.layout.hidden.end {
+            check_needed_frame(backend, &self.partition.dir, self.layout.hidden, end)?;
+        }
         Ok(SegmentSummary { end, first_timestamp, max_timestamp })
     }
 }
