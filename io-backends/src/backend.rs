@@ -335,6 +335,7 @@ pub struct Stat {
     /// knows one. Unlike a time, it distinguishes changes within one tick of the clock. Writes through a memory map need not
     /// update it. Comparisons ignore it.
     pub revision: Option<u64>,
+    pub(crate) inode: Option<u64>,
 }
 
 impl PartialEq for Stat {
@@ -346,7 +347,16 @@ impl PartialEq for Stat {
 impl Stat {
     /// Creates a metadata value. Intended for custom backends.
     pub fn new(kind: Kind, len: u64, modified: SystemTime) -> Self {
-        Self { kind, len, modified, allocated: None, identity: None, version: None, revision: None }
+        Self {
+            kind,
+            len,
+            modified,
+            allocated: None,
+            identity: None,
+            version: None,
+            revision: None,
+            inode: None,
+        }
     }
 }
 

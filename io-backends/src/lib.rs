@@ -63,7 +63,7 @@
 //! - `testing` adds the `conformance` suite for backends and the test doubles `Metered` (counts calls),
 //!   `Faulty` (injects faults), `Watched` (reports calls to a callback) and `PowerLoss` (simulates power
 //!   loss).
-
+#![cfg_attr(docsrs, feature(doc_cfg))]
 #![cfg_attr(not(uring), allow(dead_code, reason = "some shared code is used only by the io_uring engine"))]
 
 /// Runs the README's examples as doctests.
@@ -100,6 +100,8 @@ pub use crate::append::flush_mark::unflushed_from;
 pub use crate::engine::uring::ring::mailbox::model::BareMailbox;
 #[doc(hidden)]
 pub use crate::os::bare_ring::{BareReads, bare_ring};
+#[doc(hidden)]
+pub use crate::os::file_name::check_name;
 #[cfg(loom)]
 #[doc(hidden)]
 pub use crate::os::writeback::model::CountedFile;

@@ -42,6 +42,10 @@ impl JournalFile {
         backend.open(path, OpenHow::CreateNew).map(JournalFile)
     }
 
+    pub(crate) fn raw(&self) -> Arc<dyn RawFile> {
+        Arc::clone(&self.0)
+    }
+
     /// Creates and locks a file. An error can leave it empty, and the next call reuses it: only the lock's holder may remove it.
     pub(crate) fn create_locked(
         backend: &dyn Backend,

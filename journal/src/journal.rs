@@ -15,7 +15,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::{BufMut, Bytes, BytesMut};
-use kseg_io_backends::{Backend, Held, IoError};
+use kseg_io_backends::{Backend, Held, IoError, RawFile};
 
 pub(crate) use self::zeros::ZEROS_MAX;
 use crate::error::Error;
@@ -171,6 +171,15 @@ impl State {
 impl Journal {
     /// The size of the largest entry in bytes.
     pub const ENTRY_MAX: usize = PAYLOAD_MAX - ENTRY_PREFIX;
+
+    /// Returns both files, in the order of [`FILE_NAMES`].
+    #[doc(hidden)]
+    pub fn files(&self) -> [Arc<dyn RawFile>; 2] {
+        let state = self.state.lock();
+        let mut files = [state.active.file.raw(), state.other.file.raw()];
+        files.sort_by_key(|file| file.path());
+        files
+    }
 
     /// Creates an empty journal in the existing directory `dir`. Its files grow up to `size_max` bytes in total.
     ///

@@ -64,6 +64,7 @@
 //! | Name files | [`file_name`], [`parse_file_name`], [`FileKind`], [`Suffix`] |
 //! | Compact or split | [`Replacement`], [`Finished`], [`Segment::split`], [`Part`] |
 //! | Write your own recovery | [`Segment::check`], [`Checked`], [`ResumePoint`], [`persist_cached`], [`persist_marked`], [`finish_evictions`] |
+#![cfg_attr(docsrs, feature(doc_cfg))]
 #![forbid(unsafe_code)]
 
 /// Runs the README's examples as doctests.

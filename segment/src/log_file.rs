@@ -7,7 +7,7 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use kseg_io_backends::{
-    Appender, Backend, DiskId, IoError, Op, OpenHow, RawFile, Reserve, Space, Verdict, appender,
+    Appender, Backend, DiskId, IoError, Op, OpenHow, RawFile, Reserve, Space, Verdict, appender, check_name,
     spawn_blocking,
 };
 
@@ -15,6 +15,9 @@ use crate::config::MAX_SEGMENT_SIZE;
 use crate::error::{Error, Result};
 use crate::eviction::{ACTIVE_DIRECT_FILES, ACTIVE_FILES, Evict, FILES, Usage, is_limited, relieve};
 use crate::sync::{AtomicBool, AtomicU64, Ordering, RwLock};
+
+/// The growth after which a flush checks the file's name.
+const NAME_CHECK_BYTES: u64 = 64 << 10;
 
 #[derive(Debug)]
 pub(crate) struct LogFile {
@@ -24,6 +27,8 @@ pub(crate) struct LogFile {
     size: AtomicU64,
     /// The size of the file when the segment was opened.
     initial_size: u64,
+    /// The size at the last successful [`check_name`](Self::check_name). It orders nothing, so Relaxed.
+    checked_size: AtomicU64,
     /// Whether the file was accessed since [`forget_use`](Self::forget_use). Readers have their own handles,
     /// so this is only a hint and Relaxed.
     used: AtomicBool,
@@ -139,6 +144,7 @@ impl LogFile {
             backend,
             size: AtomicU64::new(0),
             initial_size: 0,
+            checked_size: AtomicU64::new(0),
             used: AtomicBool::new(true),
             usage: Usage::default(),
             state,
@@ -155,6 +161,7 @@ impl LogFile {
             backend,
             size: AtomicU64::new(size),
             initial_size: size,
+            checked_size: AtomicU64::new(size),
             used: AtomicBool::new(false),
             usage: Usage::default(),
             state,
@@ -169,6 +176,21 @@ impl LogFile {
 
     pub(crate) fn path(&self) -> PathBuf {
         self.state.read().path.clone()
+    }
+
+    /// Fails if the file is open, and its path no longer leads to it.
+    pub(crate) fn check_name(&self) -> Result<()> {
+        let state = self.state.read();
+        if let Some(open) = state.open.as_ref().filter(|_| !state.unlinked) {
+            check_name(self.backend.names(), &**open.file(), &state.path)?;
+        }
+
+        self.checked_size.store(self.size(), Ordering::Relaxed);
+        Ok(())
+    }
+
+    pub(crate) fn is_name_check_due(&self) -> bool {
+        self.size().abs_diff(self.checked_size.load(Ordering::Relaxed)) >= NAME_CHECK_BYTES
     }
 
     /// Returns whether the file may still be in a lower layer of overlayfs, so that a change or a rename would copy it.

@@ -257,6 +257,9 @@ impl RollingLog {
         self.check_usable()?;
         self.sync_name()?;
         self.active.flush(false)?;
+        if self.active.is_name_check_due() {
+            self.active.check_name()?;
+        }
         self.is_checkpoint_due = true;
         Ok(())
     }
@@ -285,6 +288,7 @@ impl RollingLog {
     pub fn close(mut self) -> Result<()> {
         self.flush()?;
         self.save_checkpoint()?;
+        self.active.check_name()?;
         self.active.close()?;
         self.sealed.iter().try_for_each(Segment::close)
     }

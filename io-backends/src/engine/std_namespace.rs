@@ -330,6 +330,7 @@ fn stat(path: &Path) -> io::Result<Option<Stat>> {
                 identity,
                 version,
                 revision: None,
+                inode: Some(metadata.ino()),
             }))
         }
         Err(error) if matches!(error.kind(), io::ErrorKind::NotFound) => Ok(None),
