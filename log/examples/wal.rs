@@ -8,6 +8,7 @@ use std::sync::Arc;
 
 use futures::executor::block_on;
 use futures::future::try_join_all;
+use kseg_io_backends::Backend;
 use kseg_log::append::WriterOptions;
 use kseg_log::{BatchWriter, Isolation, Log, Offset, OpenOptions};
 
@@ -18,20 +19,20 @@ struct Wal {
 }
 
 impl Wal {
-    /// Opens the log, and recovers it after a crash.
-    fn open(folder: &Path) -> Result<Wal> {
-        let mut options = OpenOptions::new(kseg_io_backends::open("std")?);
+    /// Opens the log, and recovers it after a crash. Fails if it has lost entries.
+    fn open(backend: Arc<dyn Backend>, folder: &Path) -> Result<Wal> {
+        let mut options = OpenOptions::new(backend);
         options.config.retention_ms = -1; // only `release_before` deletes entries
         options.config.segment_bytes = 64 << 20;
 
-        let log = Log::open(&folder.join("wal-0"), options)?;
+        let log = Log::open_unreplicated(&folder.join("wal-0"), options)?;
         eprint!("{}", log.load_report());
         Ok(Wal { log: Arc::new(log) })
     }
 
     /// Calls `apply` with each entry that has not been released.
     fn replay(&self, mut apply: impl FnMut(&[u8])) -> Result<()> {
-        let mut records = self.log.records(self.log.log_start_offset(), Isolation::LogEnd)?;
+        let mut records = self.log.records(self.log.log_start_offset(), Isolation::Committed)?;
         while let Some(record) = records.next_ref()? {
             apply(record.value().unwrap_or_default());
         }
@@ -50,7 +51,6 @@ impl Wal {
 
     /// Deletes the entries before `offset`, whose effects the application has saved elsewhere.
     fn release_before(&self, offset: Offset) -> Result<()> {
-        self.log.advance_high_watermark(offset); // only committed records can be deleted
         self.log.delete_records_before_durable(offset)?;
         self.log.delete_old_segments()?;
         Ok(())
@@ -58,8 +58,8 @@ impl Wal {
 }
 
 /// Returns the entries of the previous run, and replaces them with new ones.
-fn run(folder: &Path) -> Result<Vec<String>> {
-    let wal = Wal::open(folder)?;
+pub(crate) fn run(backend: Arc<dyn Backend>, folder: &Path) -> Result<Vec<String>> {
+    let wal = Wal::open(backend, folder)?;
     let mut replayed = Vec::new();
     wal.replay(|entry| replayed.push(String::from_utf8_lossy(entry).into_owned()))?;
 
@@ -74,7 +74,7 @@ fn run(folder: &Path) -> Result<Vec<String>> {
 
 fn main() -> Result<()> {
     let folder = std::env::args_os().nth(1).map(PathBuf::from).ok_or("expected a folder")?;
-    let replayed = run(&folder)?;
+    let replayed = run(kseg_io_backends::open("std")?, &folder)?;
     println!("replayed {} entries, the last one {:?}", replayed.len(), replayed.last());
     Ok(())
 }
@@ -82,8 +82,9 @@ fn main() -> Result<()> {
 #[test]
 fn each_run_replays_the_entries_of_the_previous_one() {
     let folder = tempfile::tempdir().expect("a folder");
+    let backend = kseg_io_backends::open("std").expect("a backend");
     for numbers in [0..0, 0..100, 100..200] {
         let expected = Vec::from_iter(numbers.map(|number| format!("entry {number}")));
-        assert_eq!(run(folder.path()).expect("a run"), expected);
+        assert_eq!(run(backend.clone(), folder.path()).expect("a run"), expected);
     }
 }

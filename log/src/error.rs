@@ -323,7 +323,7 @@ pub enum Error {
         /// A description of the problem.
         cause: String,
     },
-    /// Recovery found damage below the recovery point and did not truncate the log. See
+    /// The recovery of a `LogDir` found damage that a crash cannot explain, and did not truncate the log. It logs the reason. See
     /// [`LogDir::protect_durable_records`](crate::LogDir::protect_durable_records).
     #[error(
         "{path}: durable records are corrupt at position {position} (offset {offset}); nothing was truncated; \
@@ -337,7 +337,7 @@ pub enum Error {
         /// The first offset that truncation would remove.
         offset: Offset,
     },
-    /// A store lacks data that its manifest lists. The error is repeated until the data is back, or until a
+    /// A store, or a log without replicas, lacks data that it must have. The error is repeated until the data is back, or until a
     /// [`Repair`](crate::repair::Repair) has accepted the loss.
     #[error("{path}: {cause}")]
     #[non_exhaustive]
@@ -385,6 +385,22 @@ pub enum Error {
     Unflushed {
         /// The partition's directory.
         dir: PathBuf,
+    },
+    /// Like [`DurableRecordsCorrupt`](Self::DurableRecordsCorrupt), from a store or [`Log::open_unreplicated`](crate::Log::open_unreplicated).
+    #[error(
+        "{path}: durable records are corrupt at position {position} (offset {offset}); nothing was truncated; \
+         run `kseg repair` on the data directory to remove only the damaged batches; a crash is not the cause, because {reason}"
+    )]
+    #[non_exhaustive]
+    RecoveryRefused {
+        /// The `.log` file.
+        path: PathBuf,
+        /// The position of the damaged batch.
+        position: u64,
+        /// The first offset that truncation would remove.
+        offset: Offset,
+        /// A description of the evidence.
+        reason: &'static str,
     },
 }
 
@@ -464,7 +480,9 @@ impl Error {
             Error::OffsetsOutOfOrder { .. } => "OffsetsOutOfOrderException",
             Error::UnexpectedAppendOffset { .. } => "UnexpectedAppendOffsetException",
             Error::Producer { source, .. } => source.kafka_name(),
-            Error::DurableRecordsCorrupt { .. } | Error::Lost { .. } => "CorruptRecordException",
+            Error::DurableRecordsCorrupt { .. } | Error::RecoveryRefused { .. } | Error::Lost { .. } => {
+                "CorruptRecordException"
+            }
             Error::OffsetOutOfRange { .. } | Error::Overtaken { .. } => "OffsetOutOfRangeException",
             Error::Policy { reason: PolicyReason::CompactOnly | PolicyReason::Tiered, .. } => {
                 "PolicyViolationException"

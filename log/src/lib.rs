@@ -55,6 +55,7 @@
 //! it to the log end offset.
 //!
 //! Time comes from a [`Clock`] and background tasks run on a [`Scheduler`]. The caller can replace both.
+#![cfg_attr(docsrs, feature(doc_cfg))]
 #![forbid(unsafe_code)]
 
 /// Runs the README examples as doctests.

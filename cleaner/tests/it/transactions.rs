@@ -543,6 +543,20 @@ fn a_compacted_marker_leaves_no_open_transaction_after_a_lost_snapshot() {
 }
 
 #[test]
+fn a_compacted_marker_does_not_hold_back_the_stable_offset() {
+    let fixture = with_compacted_marker();
+    fixture.set_producer(1, 1, 0);
+    let start = fixture.txn(1, &[2]);
+    let marker = fixture.commit(1);
+    assert!(fixture.backend.names().remove(&fixture.path("00000000000000000004.snapshot")).unwrap());
+    let fixture = fixture.reopened_unchecked(false, true);
+
+    fixture.log.update_high_watermark(Offset::new(marker));
+
+    assert_eq!(fixture.log.last_stable_offset().get(), start);
+}
+
+#[test]
 fn the_first_batch_of_an_epoch_keeps_its_header_from_the_set_offset() {
     let fixture = Fixture::new(&[]);
     for (base, epoch) in [(0, 0), (1, 1), (2, 1), (3, 2), (4, 2), (5, 2)] {

@@ -89,6 +89,7 @@ fn own(error: &(dyn StdError + 'static)) -> Option<ErrorClass> {
                 Some(ErrorClass::ReopenRequired)
             }
             Error::DurableRecordsCorrupt { .. }
+            | Error::RecoveryRefused { .. }
             | Error::Lost { .. }
             | Error::Checkpoint(_)
             | Error::SmallFile { .. }

@@ -17,3 +17,18 @@ pub(crate) fn copy_of(error: &IoError) -> IoError {
         None => copy,
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_copy_keeps_the_position_of_the_failed_call() {
+        let error = IoError::new("write", "0.log", io::Error::from_raw_os_error(5)).with_range(4096, 100);
+
+        let copy = copy_of(&error);
+
+        assert_eq!((copy.at(), copy.size()), (Some(4096), Some(100)));
+        assert_eq!(copy.to_string(), error.to_string());
+    }
+}

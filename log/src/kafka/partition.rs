@@ -23,6 +23,7 @@ pub(crate) mod flush_together;
 pub(crate) mod group_commit;
 mod header_walk;
 mod lease;
+mod lost_file;
 pub(crate) mod marks;
 pub(crate) mod metadata;
 pub(crate) mod observer;
@@ -98,7 +99,8 @@ use crate::sync::{AtomicBool, AtomicI64, AtomicU64, Mutex, Ordering, RwLock, Thr
 ///
 /// | To | Call |
 /// |---|---|
-/// | Open one partition | [`open`](Log::open) |
+/// | Open a partition that has no replicas | [`open_unreplicated`](Log::open_unreplicated) |
+/// | Open one replica of a partition | [`open`](Log::open) |
 /// | Open one whose offsets you store yourself | [`open_with_checkpoints`](Log::open_with_checkpoints) |
 /// | Read next to another writer | [`open_read_only`](Log::open_read_only) |
 /// | Append records | [`BatchWriter`](crate::BatchWriter) |
@@ -203,6 +205,8 @@ pub(crate) struct Inner {
     pub(crate) pressure: Arc<PressureGauge>,
     /// The state of the data directory, or `None` for a standalone log.
     pub(crate) shared: Option<Arc<DirShared>>,
+    /// Whether [`Log::open_unreplicated`] has opened it.
+    is_unreplicated: bool,
     /// Present if the log has its own checkpoint file. Holds the last value written, and is locked before `marks`.
     pub(crate) checkpoint: Option<Mutex<Checkpoint>>,
     /// Excludes other writers until the log is closed or abandoned. Declared last so that it is dropped last.
@@ -238,6 +242,8 @@ pub(crate) struct Writer {
     pub(crate) cache: Option<Box<AppendCache>>,
     /// Whether the epoch file may list epochs at or after the log end that the log no longer has.
     pub(crate) has_stale_epoch_file: bool,
+    /// The base offset that an append has requested for the latest roll.
+    pub(crate) rolled_for_append: Option<Offset>,
     /// See [`Log::limit_decompression`].
     pub(crate) decompressed_limit: Option<usize>,
 }
@@ -291,7 +297,7 @@ impl Inner {
     }
 
     fn syncs_before_roll(&self) -> bool {
-        self.shared.as_ref().is_some_and(|dir| dir.settings.syncs_before_roll())
+        self.is_unreplicated || self.shared.as_ref().is_some_and(|dir| dir.settings.syncs_before_roll())
     }
 
     /// Reports an error in `result` to the data directory, which may go offline.

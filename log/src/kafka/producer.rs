@@ -255,8 +255,21 @@ impl ProducerState {
         }
     }
 
-    /// Moves the start of an open transaction to `later`, or ends it without a marker.
+    /// Returns the transactions that are open, or that start before `offset` and have their marker at or after it.
+    pub(crate) fn transactions_open_at(&self, offset: Offset) -> Vec<TransactionStart> {
+        let spanning = self.completed.range(..offset).filter(|(_, (_, marker))| *marker >= offset);
+        self.ongoing.values().copied().chain(spanning.map(|(_, (start, _))| *start)).collect()
+    }
+
+    /// Moves the start of a transaction to `later`. Without a batch before its marker, it is dropped.
     pub(crate) fn move_transaction_start(&mut self, start: Offset, later: Option<Offset>) {
+        if let Some((begun, marker)) = self.completed.remove(&start) {
+            if let Some(offset) = later.filter(|&offset| offset < marker) {
+                self.completed.insert(offset, (TransactionStart { offset, position: None, ..begun }, marker));
+            }
+            return;
+        }
+
         let Some(begun) = self.ongoing.remove(&start) else { return };
         if let Some(offset) = later {
             self.ongoing.insert(offset, TransactionStart { offset, position: None, ..begun });

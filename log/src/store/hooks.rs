@@ -15,7 +15,7 @@ use std::ops::Range;
 use std::path::Path;
 use std::sync::Arc;
 
-use kseg_format::{Offset, TopicPartition};
+use kseg_format::{Offset, TopicPartition, Uuid};
 use kseg_io_backends::Backend;
 use kseg_segment::{Finished, Segment};
 
@@ -246,9 +246,15 @@ pub(crate) fn on_deleting_topic(dir: &DirInner, name: &str) -> Result<()> {
     dir.record_deletion(name)
 }
 
-/// Removes the records of deleted partitions from the journal.
-pub(crate) fn before_creating_partition(dir: &DirInner) -> Result<()> {
-    dir.store.journal.forget_deleted()
+/// Removes the records of deleted partitions from the journal, if they can have this topic `id`.
+pub(crate) fn before_creating_partition(dir: &DirInner, id: Option<Uuid>) -> Result<()> {
+    dir.store.journal.forget_deleted(id)
+}
+
+/// Makes the claim to a new topic durable. After a crash, its folders would not show a repair how many `partitions` it has.
+pub(crate) fn before_creating_folders(dir: &DirInner, partitions: i32) -> Result<()> {
+    let manifest = &dir.shared.store.manifest;
+    if manifest.is_store() && partitions > 1 { dir.track_health(manifest.sync_if_space()) } else { Ok(()) }
 }
 
 /// Removes a partition from the journal and the manifest. `open` is its log, if that is open.

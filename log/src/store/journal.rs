@@ -15,6 +15,7 @@
 mod checkpoint;
 pub(crate) mod claim;
 mod files;
+mod lost_file;
 pub(crate) mod parked;
 mod schedule;
 mod spread;

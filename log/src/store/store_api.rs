@@ -178,6 +178,9 @@ pub trait StoreLog {
     /// Writes the tail to the segments, without a sync.
     fn write_tail(&self) -> Result<()>;
 
+    /// Fences the log if another program has removed, renamed or replaced its active file.
+    fn check_active_file(&self) -> Result<()>;
+
     /// Returns the batches of the tail, and makes their end a batch boundary in the segments.
     fn cut_tail(&self) -> Frozen;
 
@@ -334,6 +337,10 @@ impl StoreLog for Log {
 
     fn write_tail(&self) -> Result<()> {
         self.inner.write_tail()
+    }
+
+    fn check_active_file(&self) -> Result<()> {
+        self.inner.check_active_file()
     }
 
     fn cut_tail(&self) -> Frozen {

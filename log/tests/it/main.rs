@@ -48,5 +48,6 @@ mod tiered;
 mod transactions;
 mod truncate;
 mod unfinished;
+mod unreplicated;
 mod verification;
 mod writer;

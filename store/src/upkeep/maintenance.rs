@@ -451,6 +451,8 @@ fn is_managed(config: &LogConfig, archived: bool) -> bool {
 }
 
 fn maintain(log: &Log, archived: bool) -> Result<()> {
+    log.check_active_file()?;
+
     let _permit = Permit::new();
     // Sealed segments are deleted even if the roll fails.
     let rolled = if needs_roll(log, archived)? || deletion::should_roll(log)? {

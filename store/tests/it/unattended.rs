@@ -1,5 +1,6 @@
 //! A store without an operator: damage stays in its partition, self-repair ends it, and passing conditions pass.
 
+mod active_files;
 mod coincidences;
 mod contained;
 mod evidence;
@@ -11,6 +12,7 @@ mod position_updates;
 mod positions;
 mod self_repair;
 mod shortages;
+mod torn_writes;
 
 use std::ops::Range;
 use std::path::{Path, PathBuf};

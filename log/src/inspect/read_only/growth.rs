@@ -68,7 +68,7 @@ impl ValidEnd {
         let remains = examine(&mut scanner, offset, &Coverage::default())?;
 
         let has_writer = || pending_writer(backend, &scanner.file, position, offset).is_some();
-        let is_damaged = remains.is_durable
+        let is_damaged = remains.may_be_damage()
             || (has_writer() && progress(backend, &scanner.file, position, offset)? == Progress::Unexplained);
 
         // The writer may have completed or removed the batch meanwhile.

@@ -268,7 +268,7 @@ impl Missing {
         }
 
         let offsets = reached.max(journalled.start)..journalled.end;
-        let needs_repair = remains.is_durable || reached < coverage.last_run().start;
+        let needs_repair = remains.is_durable() || reached < coverage.last_run().start;
         let is_replaced = remains.end <= reached || (!needs_repair && remains.end <= journalled.end);
         let position = (reached >= journalled.start && is_replaced).then_some(position);
         Ok((!offsets.is_empty()).then_some(Missing { offsets, segment, position, needs_repair }))

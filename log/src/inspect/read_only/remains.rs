@@ -1,4 +1,4 @@
-//! Examines the part of a segment after its first invalid batch, to distinguish damage from an interrupted write.
+//! Examines the part of a segment after its first invalid batch, and collects the facts for the verdicts of recovery.
 
 use std::ops::Range;
 use std::path::{Path, PathBuf};
@@ -11,7 +11,7 @@ use kseg_io_backends::{Backend, IoError};
 use super::file::{BufferedFile, field};
 use super::journal::{Coverage, PendingFile, Summary};
 use super::scanner::Scanner;
-use crate::kafka::dir_shared::policy::{InspectDamage, Remains};
+use crate::kafka::dir_shared::policy::{InspectDamage, Pattern, Remains};
 use crate::sync::Mutex;
 
 /// The unit in which a power loss drops writes.
@@ -68,7 +68,7 @@ impl InspectDamage for Inspector {
         let mut scanner = Scanner::new(BufferedFile::open(&*self.backend, segment)?);
         scanner.seek(position);
         Ok(scanner.file.header(position)?.is_some()
-            && examine(&mut scanner, offset, &Coverage::default())?.is_durable)
+            && examine(&mut scanner, offset, &Coverage::default())?.may_be_damage())
     }
 }
 
@@ -87,20 +87,23 @@ pub(super) fn examine(scanner: &mut Scanner, offset: Offset, journal: &Coverage)
         scanner.floor = end.get();
     }
 
-    // A batch is journalled only if all earlier ones are journalled or durable.
     let replayed = journal.last_run();
-    let is_durable = match first_intact {
-        _ if offset < replayed.start => true,
-        Some(intact) if end > replayed.end => !is_torn(&mut scanner.file, start..intact, offset)?,
-        _ => false,
+    let precedes_journal = offset < replayed.start;
+    let pattern = match first_intact {
+        Some(intact) if end > replayed.end => Some(find_pattern(&mut scanner.file, start..intact, offset)?),
+        _ => None,
     };
     let is_journalled = replayed.contains(&offset) && end <= replayed.end;
     let len = scanner.file.data_end()?.saturating_sub(start);
-    Ok(Remains { end, is_durable, is_journalled, len })
+    Ok(Remains { end, precedes_journal, pattern, is_journalled, len })
 }
 
-/// Returns whether a power loss explains the invalid `bytes`, which should start with the base offset `offset`.
-pub(super) fn is_torn(file: &mut BufferedFile, bytes: Range<u64>, offset: Offset) -> Result<bool, IoError> {
+/// Returns the pattern of the invalid `bytes`, which should start with the base offset `offset`.
+pub(super) fn find_pattern(
+    file: &mut BufferedFile,
+    bytes: Range<u64>,
+    offset: Offset,
+) -> Result<Pattern, IoError> {
     let sector_ends = ((bytes.start + 1).next_multiple_of(SECTOR)..=bytes.end).step_by(SECTOR as usize);
     // The batch may also lack its part of a sector that it shares with the next one.
     let size = file.header(bytes.start)?.map_or(BATCH_OVERHEAD, |header| header.size());
@@ -114,21 +117,65 @@ pub(super) fn is_torn(file: &mut BufferedFile, bytes: Range<u64>, offset: Offset
         if is_expected || found.iter().any(|&byte| byte != 0) {
             continue;
         }
+
         // Records can contain zeros, but a header cannot consist of them.
-        return Ok(from == bytes.start || !is_nearly_valid(file, bytes)?);
+        let len = bytes.end - bytes.start;
+        if from == bytes.start || len > BIT_SEARCH_MAX {
+            return Ok(Pattern::LostSector);
+        }
+        return Ok(pattern_of_checksum(file.bytes(bytes.start, len as usize)?));
     }
-    Ok(false)
+    Ok(Pattern::Changed)
 }
 
-/// Returns whether `bytes` are a batch that matches its checksum, except for at most one bit.
-fn is_nearly_valid(file: &mut BufferedFile, bytes: Range<u64>) -> Result<bool, IoError> {
-    let len = bytes.end - bytes.start;
-    if len > BIT_SEARCH_MAX {
-        return Ok(false);
-    }
-
-    let batch = file.bytes(bytes.start, len as usize)?;
+/// Returns the pattern of a `batch` in which a sector ends in zeros.
+fn pattern_of_checksum(batch: &[u8]) -> Pattern {
     let covered = batch.get(ATTRIBUTES..).unwrap_or_default();
     let difference = u32::from_be_bytes(field(batch, CRC)) ^ crc32c::crc32c(covered);
-    Ok(difference.count_ones() <= 1 || kseg_journal::changed_bit(difference, covered.len() as u64).is_some())
+
+    if difference == 0 {
+        Pattern::Changed
+    } else if difference.is_power_of_two()
+        || kseg_journal::changed_bit(difference, covered.len() as u64).is_some()
+    {
+        Pattern::LostSectorOrBit
+    } else {
+        Pattern::LostSector
+    }
+}
+
+#[cfg(all(test, not(loom)))]
+mod tests {
+    use kseg_format::testing;
+    use kseg_io_backends::MemoryBackend;
+
+    use super::*;
+
+    /// Returns the pattern of a batch whose value repeats `fill`, after `damage`.
+    fn pattern_after(fill: u8, damage: fn(&mut [u8])) -> Pattern {
+        let mut batch = testing::batch(testing::stored(0, 0), 0, None, [vec![fill; 2000]]);
+        damage(&mut batch);
+
+        let backend = MemoryBackend::new();
+        let path = Path::new("/0.log");
+        backend.names().write(path, &batch, false).unwrap();
+        let mut file = BufferedFile::open(&backend, path).unwrap();
+        find_pattern(&mut file, 0..batch.len() as u64, Offset::ZERO).unwrap()
+    }
+
+    #[test]
+    fn only_a_sector_of_zeros_suggests_a_lost_write() {
+        assert_eq!(pattern_after(7, |batch| batch[512..1024].fill(0)), Pattern::LostSector);
+        assert_eq!(pattern_after(7, |batch| batch[..512].fill(0)), Pattern::LostSector);
+        assert_eq!(pattern_after(7, |batch| batch[600..700].fill(0)), Pattern::Changed);
+        assert_eq!(pattern_after(7, |batch| batch[600] ^= 1), Pattern::Changed);
+    }
+
+    #[test]
+    fn the_checksum_decides_about_a_record_of_zeros() {
+        assert_eq!(pattern_after(0, |batch| batch[600] ^= 1), Pattern::LostSectorOrBit);
+        assert_eq!(pattern_after(0, |batch| batch[CRC] ^= 1), Pattern::LostSectorOrBit);
+        assert_eq!(pattern_after(0, |batch| batch[600] ^= 3), Pattern::LostSector);
+        assert_eq!(pattern_after(0, |batch| batch[0] ^= 1), Pattern::Changed);
+    }
 }

@@ -29,9 +29,10 @@ use kseg_io_backends::{Backend, RawFile, unflushed_from};
 use kseg_segment::{FileKind, Suffix, parse_file_name};
 
 use super::file::{BufferedFile, Result};
-use super::remains::is_torn;
+use super::remains::find_pattern;
 use super::scanner::Scanner;
 use super::snapshot::DirSnapshot;
+use crate::kafka::dir_shared::policy::Pattern;
 use crate::kafka::partition::open::Checkpoint;
 use crate::kafka::topic_name::parse_dir_name;
 
@@ -157,5 +158,5 @@ fn lacks_bytes(scanner: &mut Scanner, position: u64, offset: Offset, order: Writ
     // A damaged size must not extend the search to the zeros after other batches.
     let end = batch_end.min(next.unwrap_or(scanner.end()));
     let may_have_hole = order == WriteOrder::Any || (next.is_none() && data_end + 1 < batch_end);
-    Ok(may_have_hole && is_torn(&mut scanner.file, position..end, offset)?)
+    Ok(may_have_hole && find_pattern(&mut scanner.file, position..end, offset)? == Pattern::LostSector)
 }

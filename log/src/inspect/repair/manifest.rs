@@ -211,8 +211,14 @@ fn topics_of_folders(backend: &dyn Backend, snapshot: &DirSnapshot) -> Result<To
         let name = folder.partition.topic;
         let known = topics.0.get(&name).map(|topic| topic.id);
         let Some(id) = read_topic_id(backend, &folder.path)?.or(known) else { continue };
-        let mut config = match outdated.topics.get(&name) {
-            Some(TopicClaim::Exact(topic)) if topic.id == id => topic.config.clone(),
+        let claimed = match outdated.topics.get(&name) {
+            Some(TopicClaim::Exact(topic)) if topic.id == id => Some(topic),
+            _ => None,
+        };
+        // A topic never loses partitions, but a crash can interrupt the creation of their folders.
+        let partitions = claimed.map_or(0, |topic| topic.partitions);
+        let mut config = match claimed {
+            Some(topic) => topic.config.clone(),
             _ if name == POSITIONS_TOPIC => [("cleanup.policy".to_owned(), "compact".to_owned())].into(),
             _ => [].into(),
         };
@@ -222,7 +228,7 @@ fn topics_of_folders(backend: &dyn Backend, snapshot: &DirSnapshot) -> Result<To
             config.insert(LOST_SETTINGS.0.to_owned(), LOST_SETTINGS.1.to_owned());
         }
 
-        let topic = topics.0.entry(name).or_insert(Topic { id, partitions: 0, config });
+        let topic = topics.0.entry(name).or_insert(Topic { id, partitions, config });
         // A folder like `orders-20250101` is a copy.
         topic.partitions += i32::from(folder.partition.partition == topic.partitions);
     }

@@ -37,7 +37,7 @@ pub fn mark_newer(backend: &dyn Backend, report: &mut Report, is_newer_node: &dy
         } else if finding.problem == Problem::Framing {
             batches.extend(magic(backend, finding).and_then(describe).map(|cause| (finding.clone(), cause)));
         } else if matches!(finding.problem, Problem::Content | Problem::Snapshot)
-            || path.extension().is_some_and(|extension| extension == "txnindex")
+            || is_transaction_index(path)
         {
             files.entry(path.clone()).or_insert_with(|| {
                 let bytes = backend.names().read(path, FILE_BYTES_MAX).ok()??;
@@ -58,12 +58,18 @@ pub fn mark_newer(backend: &dyn Backend, report: &mut Report, is_newer_node: &dy
         if listed - report.findings.len() >= FILE_FINDINGS_MAX {
             report.forget_omitted();
         }
-        report.add(Finding::new(
-            Problem::NewerFormat,
-            &path,
-            format!("{cause}; the contents were not checked"),
-        ));
+
+        let mut message = format!("{cause}; the contents were not checked");
+        if is_transaction_index(&path) && !is_newer_node() {
+            // This file has no checksum, so damage can imitate a newer version.
+            message += "; if no newer Kafka wrote it, remove it and run `kseg repair`, which rebuilds it";
+        }
+        report.add(Finding::new(Problem::NewerFormat, &path, message));
     }
+}
+
+fn is_transaction_index(path: &Path) -> bool {
+    path.extension().is_some_and(|extension| extension == "txnindex")
 }
 
 fn magic(backend: &dyn Backend, finding: &Finding) -> Option<NewerFormat> {

@@ -113,7 +113,7 @@ impl DirInner {
             return partitions.iter().try_for_each(|partition| self.make_folder(partition, Some(id)));
         }
         partitions.iter().try_for_each(|partition| self.forget_earlier_log(partition))?;
-        hooks::before_creating_partition(self)?;
+        hooks::before_creating_partition(self, Some(id))?;
 
         let folders: Vec<_> = partitions.iter().map(|partition| self.folder(partition)).collect();
         let mut files = vec![(PartitionMetadata::FILE_NAME, PartitionMetadata::new(id).to_bytes())];
@@ -167,7 +167,7 @@ impl DirInner {
     }
 
     pub(crate) fn make_folder_at(&self, folder: &Path, id: Option<Uuid>) -> Result<()> {
-        hooks::before_creating_partition(self)?;
+        hooks::before_creating_partition(self, id)?;
         let names = self.options.backend.names();
         names.create_dir_all(folder)?;
         if let Some(id) = id.filter(|&id| id != Uuid::ZERO) {

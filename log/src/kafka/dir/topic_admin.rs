@@ -123,6 +123,7 @@ impl LogDir {
             false => self.partitions()?.into_iter().map(|p| p.topic).collect(),
         };
         self.inner.note_topic(name, &topic, &folders)?;
+        hooks::before_creating_folders(&self.inner, partitions)?;
         self.inner.make_folders(name, 0..partitions, topic.id)?;
         Ok(topic)
     }

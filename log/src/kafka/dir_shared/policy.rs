@@ -21,6 +21,12 @@ pub(crate) struct RecoveryMode {
     pub(crate) surveyor: Option<&'static dyn SurveySegments>,
 }
 
+impl RecoveryMode {
+    /// The mode for a log that has the only copy of its records.
+    pub(crate) const PROTECTING: RecoveryMode =
+        RecoveryMode { protect_durable: true, sync_before_roll: true, on_gap: OnGap::Wait, surveyor: None };
+}
+
 /// The action to take if a log lacks records before a journalled batch.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(crate) enum OnGap {
@@ -38,12 +44,26 @@ pub(crate) enum OnGap {
 pub(crate) struct Remains {
     /// The offset after the last intact batch.
     pub(crate) end: Offset,
-    /// Whether a truncation would remove records that may be acknowledged, and that a replay does not restore.
-    pub(crate) is_durable: bool,
+    /// Whether the journal's records start after the invalid batch. A batch is journalled only if all earlier ones are
+    /// journalled or durable.
+    pub(crate) precedes_journal: bool,
+    /// The pattern of the invalid bytes, if intact batches that the journal lacks follow them.
+    pub(crate) pattern: Option<Pattern>,
     /// Whether a replay restores the invalid batch and all later ones.
     pub(crate) is_journalled: bool,
     /// The size without preallocated space.
     pub(crate) len: u64,
+}
+
+/// The causes that can explain invalid bytes.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Pattern {
+    /// A sector ends in zeros, as after a lost write.
+    LostSector,
+    /// So does one here, but one changed bit also explains the checksum. A torn batch of 1 MB has that chance in 540.
+    LostSectorOrBit,
+    /// No write is missing.
+    Changed,
 }
 
 /// Invalid bytes in a segment, and the offsets that they had.

@@ -360,6 +360,12 @@ impl Log {
     ///
     /// Source: Kafka `UnifiedLog.appendAsFollower`.
     pub fn append_as_follower(&self, batches: Bytes, leader_epoch: LeaderEpoch) -> Result<AppendInfo> {
+        self.append_copy(batches, leader_epoch).inspect_err(|_| self.undo_failed_append())
+    }
+
+    /// Like [`append_as_follower`](Log::append_as_follower), but keeps the roll of a failed append, so that the caller may hold
+    /// the locks of a truncation.
+    pub(crate) fn append_copy(&self, batches: Bytes, leader_epoch: LeaderEpoch) -> Result<AppendInfo> {
         let size = batches.len();
         let info = self.follow(batches, leader_epoch, false).and_then(Appended::finish);
         self.inner.meter(size, &info);
@@ -377,7 +383,7 @@ impl Log {
         leader_epoch: LeaderEpoch,
     ) -> Result<(AppendInfo, FlushHandle)> {
         let size = batches.len();
-        let appended = self.follow(batches, leader_epoch, true);
+        let appended = self.follow(batches, leader_epoch, true).inspect_err(|_| self.undo_failed_append());
         let durable = appended.and_then(|a| a.finish_durable(&self.inner));
         self.inner.meter(size, &durable);
         durable
@@ -386,6 +392,10 @@ impl Log {
     fn follow(&self, batches: Bytes, leader_epoch: LeaderEpoch, durable: bool) -> Result<Appended> {
         hooks::write_tail(&self.inner)?;
         self.inner.follow(batches, leader_epoch, durable)
+    }
+
+    fn undo_failed_append(&self) {
+        self.inner.background_errors.note("undo-roll", self.inner.undo_roll_after_gap());
     }
 }
 

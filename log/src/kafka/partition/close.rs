@@ -63,6 +63,9 @@ impl Log {
             }
             self.inner.wait_for_file_tasks();
             writer.observer = None;
+            if let Err(error) = self.inner.check_active_name() {
+                self.inner.fence.set(&error);
+            }
             if self.inner.fence.is_set() {
                 // The files may not match the in-memory state. Write nothing and leave the repair to
                 // recovery.
@@ -101,6 +104,9 @@ impl Log {
                     let mut marks = self.inner.marks.write();
                     let begun = *marks;
                     marks.flushed(end, &begun);
+                    if self.inner.is_unreplicated {
+                        marks.set_high_watermark(end);
+                    }
                     drop(marks);
                     self.inner.settle_durable();
                     first = self.inner.checkpoint_closed();

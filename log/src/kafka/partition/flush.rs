@@ -118,7 +118,15 @@ impl Inner {
         self.sync_snapshots(&segments, begun.durable, flush_end)?;
         self.sync_dir_changes()?;
         self.flush_new_epochs()?;
+        if segments.active().is_some_and(|active| active.is_name_check_due()) {
+            self.check_active_file()?;
+        }
+
         hooks::after_flush(self, reached, &begun);
+        if self.is_unreplicated {
+            // This precedes the durable offset, so that an acknowledged record is readable.
+            self.commit_flushed(reached, &begun);
+        }
         if self.marks.write().flushed(reached, &begun) {
             self.last_flush_ms.store(self.clock.now_ms(), Ordering::Relaxed);
         }

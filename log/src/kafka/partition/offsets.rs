@@ -8,6 +8,7 @@ use tracing::{info, warn};
 use crate::error::{Error, Result};
 use crate::kafka::partition::background::Deferred;
 use crate::kafka::partition::marks::Mark;
+use crate::kafka::partition::marks::Marks;
 use crate::kafka::partition::observer::Observer;
 use crate::kafka::partition::{Inner, Log, Writer};
 use crate::store::hooks;
@@ -106,16 +107,24 @@ impl Log {
 
 impl Inner {
     pub(crate) fn advance_high_watermark(&self, offset: Offset) -> Offset {
-        self.move_high_watermark(|current| current.max(offset))
+        self.move_high_watermark(|marks| marks.high_watermark.offset.max(offset))
     }
 
-    fn move_high_watermark(&self, target: impl Fn(Offset) -> Offset) -> Offset {
+    /// Commits the records below `end`, unless a truncation has followed the marks with which their sync has `begun`.
+    pub(super) fn commit_flushed(&self, end: Offset, begun: &Marks) {
+        self.move_high_watermark(|marks| {
+            let current = marks.high_watermark.offset;
+            if marks.truncations == begun.truncations { current.max(end) } else { current }
+        });
+    }
+
+    fn move_high_watermark(&self, target: impl Fn(&Marks) -> Offset) -> Offset {
         let set = self.locked(|writer, _| {
             let has_unlisted = writer.producers.unlisted_markers_end().is_some();
             if has_unlisted {
                 // A reader must not see the new value before the transactions that it leaves unstable.
                 let mut marks = self.marks();
-                let next = marks.set_high_watermark(target(marks.high_watermark.offset));
+                let next = marks.set_high_watermark(target(&marks));
                 self.list_markers_from(writer, next);
                 if next > self.marks().high_watermark.offset {
                     self.refresh_first_unstable(writer, next);
@@ -125,7 +134,8 @@ impl Inner {
             let (before, set, is_stable) = {
                 let mut marks = self.marks.write();
                 let before = marks.high_watermark.offset;
-                (before, marks.set_high_watermark(target(before)), marks.first_unstable.is_none())
+                let next = target(&marks);
+                (before, marks.set_high_watermark(next), marks.first_unstable.is_none())
             };
             if set < before {
                 let dir = self.dir.display();

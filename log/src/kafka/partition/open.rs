@@ -35,6 +35,7 @@
 
 mod checkpoint;
 mod facts;
+mod gaps;
 mod kept_damage;
 mod recovery;
 mod replacements;
@@ -155,7 +156,8 @@ impl Log {
     /// folder later takes the path, its files are not accessed: see [`DirAnchor`].
     ///
     /// The log start offset is stored whenever the caller raises it. The recovery point and high watermark are stored at each
-    /// roll and on close. [`load_report`](Log::load_report) lists what recovery changed.
+    /// roll and on close. [`load_report`](Log::load_report) lists what recovery changed, and the records above the high watermark.
+    /// As in Kafka, recovery relies on other replicas. Without any, use [`open_unreplicated`](Log::open_unreplicated).
     ///
     /// # Errors
     /// [`Error::AlreadyOpen`] or [`Error::Locked`] if there is another writer. [`Error::DirName`], [`Error::NotADirectory`] or
@@ -177,6 +179,22 @@ impl Log {
     /// ```
     pub fn open(dir: &Path, options: OpenOptions) -> Result<Log> {
         Log::load(dir, options, RecoveryMode::default(), Owner::Log, None, None)
+    }
+
+    /// Opens a log that has the only copy of its records, such as a write-ahead log. It differs from [`open`](Log::open):
+    ///
+    /// - Durable records are committed: the open and each flush advance the high watermark.
+    /// - Recovery truncates only what a crash can explain. For that, a roll waits for a sync.
+    /// - A missing segment fails the open, which reads the end of each segment. If a crash can also explain the evidence, the
+    ///   [`load_report`](Log::load_report) names the loss instead.
+    ///
+    /// # Errors
+    /// Those of [`open`](Log::open), [`Error::RecoveryRefused`] for damage, and [`Error::Lost`] for missing records.
+    pub fn open_unreplicated(dir: &Path, options: OpenOptions) -> Result<Log> {
+        let log = Log::load(dir, options, RecoveryMode::PROTECTING, Owner::Log, None, None)?;
+        log.flush(false).inspect_err(|_| log.abandon())?;
+        log.advance_high_watermark(log.durable_offset());
+        Ok(log)
     }
 
     /// Opens a log whose checkpoints the caller stores, as a broker does.
@@ -240,7 +258,7 @@ impl Log {
         let start = LoadStart { kind, clean, log_start_offset, recovery_point, checkpoint };
         let observer = options.observer.take();
         let folder = LockedFolder { partition, start_file, checkpoint, record_size_max, epochs, claim, lock };
-        let inner = Inner::new(dir, folder, options, shared);
+        let inner = Inner::new(dir, folder, options, mode, shared);
         let resumed_at = inner.load_segments(start, mode, observer, &mut report)?;
 
         // The start may come from the start file or from a checkpoint, as it does in a restored directory.
@@ -257,8 +275,11 @@ impl Log {
             inner.reset_cleaner_checkpoint(Offset::ZERO);
         }
         inner.expire_producers_every(producer_expiration_check_ms);
-        report.log_events(dir);
         let marks = inner.marks();
+        if owner == Owner::Log && !clean && !inner.is_unreplicated {
+            report.uncommitted = marks.high_watermark.offset..marks.log_end.offset;
+        }
+        report.log_events(dir);
         info!(
             dir = %dir.display(),
             segments = inner.segments().as_slice().len(),
@@ -385,6 +406,7 @@ impl Inner {
         dir: &Path,
         folder: LockedFolder,
         options: OpenOptions,
+        mode: RecoveryMode,
         shared: Option<Arc<DirShared>>,
     ) -> Arc<Self> {
         let LockedFolder { partition, start_file, checkpoint, record_size_max, epochs, claim, lock } = folder;
@@ -431,6 +453,7 @@ impl Inner {
             writer: Mutex::new(Writer {
                 producers: no_producers(options.producer_expiration_ms),
                 cuts: 0,
+                rolled_for_append: None,
                 exclusive: None,
                 appends: 0,
                 observer: None,
@@ -459,6 +482,7 @@ impl Inner {
             dir_changes_synced: AtomicU64::new(0),
             removal_synced_at: AtomicU64::new(0),
             pressure: shared.as_ref().map_or_else(Arc::default, |shared| shared.pressure.clone()),
+            is_unreplicated: shared.is_none() && mode.protect_durable,
             shared,
             checkpoint: checkpoint.map(Mutex::new),
             folder_lock: Mutex::new(Some(FolderLock { _lease: lease, _claim: claim, _lock: lock })),
@@ -608,6 +632,7 @@ impl Loading<'_> {
         files: &[SegmentFile],
     ) -> Result<()> {
         let had_epochs = !self.log.epochs.read().is_empty();
+        self.check_files_of_unreplicated(files)?;
         self.open_segments(files)?;
         if kind != DirKind::Deleted {
             self.set_aside_after_hole()?;
@@ -615,6 +640,7 @@ impl Loading<'_> {
             self.verify_log_tail()?;
         }
         let known_end = self.split_and_recover(writer, deferred, kind)?;
+        self.check_offsets_of_unreplicated(known_end)?;
 
         self.ensure_active_segment()?;
         let log = self.log;

@@ -429,7 +429,7 @@ impl Inner {
             writer.producers.set_map_end(log.end);
         }
         self.replay_into_writer(&segments, writer, log.end, doubts)?;
-        self.end_compacted_transactions(writer)
+        self.end_compacted_transactions(&mut writer.producers, self.marks().high_watermark.offset)
     }
 
     /// Rebuilds the producer state up to the end of `log`, from the newest snapshot and the later batches of `segments`.
@@ -474,7 +474,7 @@ impl Inner {
             writer.producers.set_map_end(end);
         }
         self.replay_into_writer(&self.segments(), writer, end, &mut doubts)?;
-        self.end_compacted_transactions(writer)?;
+        self.end_compacted_transactions(&mut writer.producers, self.marks().high_watermark.offset)?;
 
         for doubt in doubts.into_parts().0 {
             self.background_errors.note("rebuild-producers", Err::<(), _>(doubt.to_string()));

@@ -275,6 +275,10 @@ impl Inner {
             }
             self.increment_log_start(writer, deferred, start)?;
         }
+        if self.is_unreplicated {
+            // The next open must distinguish these segments from lost ones.
+            self.checkpoint_log_start()?;
+        }
         hooks::before_deleting_segments(self)?;
         self.removing_oldest(|| self.remove_from_start(writer, deferred, gone))
     }

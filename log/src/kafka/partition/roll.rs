@@ -30,6 +30,7 @@ impl Log {
     pub fn roll(&self, expected: Option<Offset>) -> Result<Offset> {
         self.inner.locked(|writer, deferred| {
             self.inner.check_changeable(writer)?;
+            writer.rolled_for_append = None;
             self.inner.roll(writer, deferred, expected)
         })
     }
@@ -69,6 +70,7 @@ impl Inner {
         deferred: &mut Deferred,
         expected: Option<Offset>,
     ) -> Result<Offset> {
+        writer.rolled_for_append = expected;
         let base = deferred.for_append(|deferred| self.roll(writer, deferred, expected))?;
 
         if let Some(dir) = &self.shared
@@ -87,6 +89,14 @@ impl Inner {
     ) -> Result<Offset> {
         let log_end = self.marks().log_end.offset;
         let base = expected.map_or(log_end, |e| e.max(log_end));
+        if self.is_unreplicated && base > log_end && !self.config().cleanup_policy.compact {
+            let what = format!(
+                "{}: a segment at offset {base} would leave a gap after offset {log_end}",
+                self.dir.display()
+            );
+            return Err(Error::InvalidArgument { what });
+        }
+
         let active = self.active()?;
         let segments = self.segments();
         let (sealed_base, truncations) = (active.base_offset(), active.truncations());
@@ -163,7 +173,7 @@ impl Inner {
             }
         });
         self.checkpoint_rolled(deferred);
-        if self.dir_rules().syncs_folder_on_roll {
+        if self.dir_rules().syncs_folder_on_roll || self.is_unreplicated {
             // A lack of descriptors must refuse the append that has caused the roll before it is written.
             self.sync_dir_changes()?;
         }

@@ -206,11 +206,49 @@ impl Inner {
             return Ok(false);
         }
         info!(%dir, offset = offset.get(), log_end = log_end.get(), "truncating");
+        self.remove_from(writer, deferred, offset)?;
+        Ok(true)
+    }
+
+    /// Removes the empty segment that a failed append has started after a gap. It would reject an append at the log end.
+    #[cold]
+    pub(super) fn undo_roll_after_gap(self: &Arc<Self>) -> Result<()> {
+        let end = self.log_end();
+        let is_needed = |writer: &Writer| {
+            let base = self.segments().active().map(|active| active.base_offset());
+            base > Some(end) && base == writer.rolled_for_append && self.log_end() == end
+        };
+        if self.fence.is_set() || !is_needed(&self.writer.lock()) {
+            return Ok(());
+        }
+
+        self.with_lowered_checkpoints(end, || {
+            self.locked_with_sealed(|writer, deferred| {
+                self.check_changeable(writer)?;
+                if !is_needed(writer) {
+                    return Ok(());
+                }
+
+                self.check_descriptors()?;
+                self.settle_swap()?;
+                let remove = || self.remove_from(writer, deferred, end);
+                self.finish_or_fence(hooks::around_truncation(self, end, remove))
+            })
+        })
+    }
+
+    /// Removes the batches from `offset` on, and the segments that start above it.
+    fn remove_from(
+        self: &Arc<Self>,
+        writer: &mut Writer,
+        deferred: &mut Deferred,
+        offset: Offset,
+    ) -> Result<()> {
+        let high_watermark = self.marks().high_watermark.offset;
         let segments = self.segments();
         let first = segments.as_slice().first().map(|s| s.base_offset());
         if first.is_none_or(|base| base > offset) {
-            self.truncate_fully(writer, deferred, offset, None)?;
-            return Ok(true);
+            return self.truncate_fully(writer, deferred, offset, None);
         }
         let gone: Vec<_> = segments.as_slice().iter().filter(|s| s.base_offset() > offset).cloned().collect();
         let bases: Vec<_> = gone.iter().map(|s| s.base_offset()).collect();
@@ -264,7 +302,7 @@ impl Inner {
         self.rebuild_producers_again(writer, log_start, offset, replay)?;
         self.marks.write().refresh_high_watermark();
         self.high_watermark_moved(writer);
-        Ok(true)
+        Ok(())
     }
 
     /// Durably removes the evidence in the folder that the log has passed `end`. After a crash, a repair would take the

@@ -43,7 +43,10 @@ impl Inner {
             Ok(false) => Ok(no_producers(self.producer_expiration_ms)),
             // The replay skips damage.
             Ok(true) | Err(kseg_segment::Error::Corrupt { .. }) => {
-                self.replay_producers(self.marks().log_start, offsets, &mut ReplayWarnings::default())
+                let (log_start, high_watermark) = (self.marks().log_start, offsets.start);
+                let mut state = self.replay_producers(log_start, offsets, &mut ReplayWarnings::default())?;
+                self.end_compacted_transactions(&mut state, high_watermark)?;
+                Ok(state)
             }
             Err(error) => Err(self.wrap(error)),
         }
@@ -62,21 +65,22 @@ impl Inner {
         Ok(found)
     }
 
-    /// Ends the transactions that a replay has left open because compaction has removed their markers.
+    /// Ends the transactions that a replay has left open, or joined with the next one, because compaction has removed their markers.
     ///
-    /// That happens if the newest snapshots are lost. Compaction never passes an open transaction, so it shows in removed
+    /// That happens if it starts at an older snapshot. Compaction never passes an open transaction, so it shows in removed
     /// batches before the producer's first remaining one. Usually that is the transaction's start, and one header is read.
-    pub(super) fn end_compacted_transactions(&self, writer: &mut Writer) -> Result<()> {
+    pub(super) fn end_compacted_transactions(
+        &self,
+        state: &mut ProducerState,
+        high_watermark: Offset,
+    ) -> Result<()> {
         if !self.config().cleanup_policy.compact {
             return Ok(());
         }
 
-        let open = writer.producers.with_open_transaction();
-        for (id, start) in
-            Vec::from_iter(open.filter_map(|entry| Some((entry.id(), entry.transaction_start()?))))
-        {
-            match self.first_batch_of(id, start) {
-                Ok((first, true)) => writer.producers.move_transaction_start(start, first),
+        for start in state.transactions_open_at(high_watermark) {
+            match self.first_batch_of(start.producer, start.offset) {
+                Ok((first, true)) => state.move_transaction_start(start.offset, first),
                 Ok((_, false)) | Err(kseg_segment::Error::Corrupt { .. }) => {}
                 Err(error) => return Err(self.wrap(error)),
             }
@@ -98,8 +102,11 @@ impl Inner {
                 is_compacted |= (is_empty && !is_own) || header.base_offset() > Some(expected);
                 expected = header.next_offset();
 
-                first = header.base_offset().filter(|_| is_own);
-                Ok(if is_own { ControlFlow::Break(()) } else { ControlFlow::Continue(()) })
+                if !is_own {
+                    return Ok(ControlFlow::Continue(()));
+                }
+                first = header.base_offset();
+                Ok(ControlFlow::Break(()))
             })?;
         }
         let has_final_gap = first.is_none() && expected < self.marks().log_end.offset;

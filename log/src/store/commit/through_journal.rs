@@ -352,7 +352,7 @@ fn deliver<B>(
 
 fn append_unchanged(log: &Log, batches: &[u8]) -> Result<()> {
     for run in runs(log, batches) {
-        log.append_as_follower(Bytes::copy_from_slice(run), LeaderEpoch::new(i32::MAX))?;
+        log.append_copy(Bytes::copy_from_slice(run), LeaderEpoch::new(i32::MAX))?;
     }
 
     // Other processes can then read the records.

@@ -6,8 +6,10 @@
 //!   batches.
 //! - Background checkpoints sync one log at a time. Concurrent syncs delay the commits by more than they save.
 
+use std::collections::BTreeMap;
 use std::sync::{Arc, Weak};
 
+use kseg_format::Uuid;
 use kseg_io_backends::as_deferred;
 use kseg_journal::Journal;
 
@@ -19,13 +21,8 @@ use crate::kafka::partition::Inner;
 use crate::store::partition::membership::Admission;
 use crate::sync::Mutex;
 
-/// The number of partitions that were deleted while the journal held their chunks.
-#[derive(Clone, Copy, Default)]
-pub(super) struct Deletions {
-    total: u64,
-    /// The number of those whose chunks have been freed.
-    forgotten: u64,
-}
+/// The topics of the partitions that were deleted while the journal held their chunks, with the number of such deletions.
+pub(super) type Deletions = BTreeMap<Uuid, u64>;
 
 /// The entries that a checkpoint frees.
 #[derive(Clone, Copy)]
@@ -113,16 +110,19 @@ impl SharedJournal {
         // A running checkpoint would set the flag again.
         let _freeing = self.lock_freeing();
         log.store.journal.swap_touched(false);
-        self.deletions.lock().total += 1;
+        // A log without a topic id has no chunks.
+        if let Some(id) = *log.store.journal.topic_id.lock() {
+            *self.deletions.lock().entry(id).or_default() += 1;
+        }
         Ok(())
     }
 
-    /// Frees any chunks of deleted partitions, which a new partition with the same topic id must not receive.
-    pub(crate) fn forget_deleted(&self) -> Result<()> {
-        let Deletions { total, forgotten } = *self.deletions.lock();
-        if forgotten < total {
+    /// Frees the chunks of deleted partitions if a new one could receive them, because its topic `id` is theirs or unknown.
+    pub(crate) fn forget_deleted(&self, id: Option<Uuid>) -> Result<()> {
+        let deleted = self.deletions.lock().clone();
+        if id.map_or(!deleted.is_empty(), |id| deleted.contains_key(&id)) {
             self.free(Scope::All)?;
-            self.deletions.lock().forgotten = total;
+            self.deletions.lock().retain(|id, count| deleted.get(id) != Some(count));
         }
         Ok(())
     }

@@ -21,7 +21,7 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use kseg_format::{Offset, TopicPartition};
-use kseg_io_backends::{Backend, IoError, Op, OpenHow, RawFile, Verdict, write_all};
+use kseg_io_backends::{Backend, IoError, Op, OpenHow, RawFile, Verdict, check_name, write_all};
 use kseg_journal::Mark;
 
 use super::codec::{self, HEADER_LEN};
@@ -163,7 +163,11 @@ impl ManifestWriter {
         if state.is_closed {
             return Err(Error::Closed { dir: self.path.clone() });
         }
-        if state.len.is_none() || state.has_grown_by(GROWTH_AT_SYNC) {
+        let is_lost = |file| check_name(self.backend.names(), file, &self.path).is_err();
+        if state.len.is_none()
+            || state.has_grown_by(GROWTH_AT_SYNC)
+            || state.file.as_deref().is_some_and(is_lost)
+        {
             return Ok(self.replace(&mut state)?);
         }
         let sequence = Some(state.sequence);

@@ -255,7 +255,8 @@ impl Inner {
         let deletion = self.journalled_deletion();
         self.write_tail()?;
 
-        let flushed = self.flush_to(self.log_end(), false);
+        // The journal must keep the records whose segment is gone.
+        let flushed = self.check_active_file().and_then(|()| self.flush_to(self.log_end(), false));
         let flushed = flushed.and_then(|()| deletion.map_or(Ok(()), |offset| self.store_deletion(offset)));
         self.track_stall(&self.store.journal.flush_failed, flushed.as_ref().err());
         flushed

@@ -279,7 +279,7 @@ impl Restore {
         let fits = journal.map_or(Ok(()), |_| log.inner.check_space(len));
         let appended = fits.and_then(|()| match how {
             _ if waits => Ok(()),
-            Combine::Never => log.append_as_follower(batches.clone(), LeaderEpoch::new(i32::MAX)).map(drop),
+            Combine::Never => log.append_copy(batches.clone(), LeaderEpoch::new(i32::MAX)).map(drop),
             _ => log.inner.append_combined(&[Block::new(before..end, batches.clone(), how)], &Budget::new()),
         });
         let is_full = appended.as_ref().is_err_and(|error| ErrorClass::of(error) == ErrorClass::DiskFull);

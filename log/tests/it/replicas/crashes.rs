@@ -274,3 +274,24 @@ fn a_failed_sync_does_not_discard_the_only_record_of_a_producer() {
 
     assert_eq!(Node::open(disk).send_once(), 0);
 }
+
+#[test]
+fn a_failed_append_after_a_gap_takes_back_its_roll() {
+    let disk = Arc::new(PowerLoss::new());
+    let node = Node::open(disk.clone());
+    node.put("first");
+    // No segment can hold offsets that are this far apart.
+    let after_gap = kseg_format::testing::stored(1 << 40, 0);
+    let batch = kseg_format::testing::batch(after_gap, 0, None, ["large".repeat(10_000)]);
+
+    disk.set_capacity(Some(disk.used_space() + 20_000));
+    node.log.append_as_follower(batch.freeze(), node.epoch()).unwrap_err();
+    assert_eq!(node.log.active_base_offset().unwrap(), at(0));
+
+    node.put("second");
+    node.log.flush(false).unwrap();
+    let node = after_power_loss(&disk);
+    node.expose();
+    assert_eq!(node.log.log_end_offset(), at(2));
+    assert_eq!(node.committed(), ["first", "second"]);
+}

@@ -361,3 +361,25 @@ fn a_close_on_a_full_disk_leaves_no_empty_snapshot_after_a_power_loss() {
         );
     });
 }
+
+#[test]
+fn a_failed_call_does_not_let_a_damaged_segment_expire_early() {
+    use kseg_io_backends::{Fault, Faulty};
+
+    let disk = store_with_an_old_second_segment();
+    edit(&*disk, FIRST_SEGMENT, 0, |batch| batch[..100].fill(0));
+    disk.names().remove(&Path::new(FIRST_SEGMENT).with_extension("timeindex")).unwrap();
+
+    for point in 1.. {
+        let faulty = Arc::new(Faulty::new(killed(&disk)));
+        let store = builder(faulty.clone()).open(ROOT).unwrap();
+        faulty.inject(Fault::on_any().under(FIRST_SEGMENT).nth(point).error(Fault::EMFILE));
+
+        let maintained = store.run_maintenance();
+
+        assert_eq!(first(&store, "jobs").start_offset(), 0, "point {point}: {maintained:?}");
+        if faulty.fired() == 0 {
+            break;
+        }
+    }
+}

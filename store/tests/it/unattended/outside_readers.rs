@@ -1,5 +1,9 @@
 //! Readers in another process, next to a writer that does not know about the damage.
 
+use std::sync::atomic::{AtomicU64, Ordering};
+
+use kseg_io_backends::{Call, Faulty};
+use kseg_log::file_scan::Survey;
 use kseg_store::{ErrorKind, ReadOnlyPartition};
 
 use super::*;
@@ -139,5 +143,71 @@ fn deleted_records_stay_deleted_without_a_valid_start_file() {
             let copy = builder(disk.clone()).open("/copy").unwrap();
             assert_eq!(offsets(&first(&copy, "jobs")), [4, 5], "case {case}");
         }
+    });
+}
+
+#[test]
+fn a_writer_that_closes_during_a_poll_hides_no_record() {
+    simulated(|| {
+        for point in 0.. {
+            let (disk, store) = with_damaged_frame(5, |frame| frame[100] ^= 0x40);
+            let calls = Arc::new(AtomicU64::new(1 << 32));
+            let counted = Arc::clone(&calls);
+            let closing = Faulty::with_rule(disk, move |_, _, _| {
+                if counted.fetch_add(1, Ordering::Relaxed) == point {
+                    store.close().unwrap();
+                }
+                None
+            });
+            let reader = builder(Arc::new(closing)).open_read_only(ROOT).unwrap();
+            let jobs = reader.topic("jobs").unwrap().partition(0).unwrap();
+
+            calls.store(0, Ordering::Relaxed);
+            let (offsets, error) = read(&jobs);
+
+            assert!(offsets.len() == 5 || error.is_some(), "point {point}: {offsets:?}");
+            if calls.load(Ordering::Relaxed) <= point {
+                break;
+            }
+        }
+    });
+}
+
+#[test]
+fn a_get_next_to_a_writer_does_not_read_the_unindexed_batches() {
+    simulated(|| {
+        let disk = Arc::new(PowerLoss::new());
+        let store = open(&disk);
+        for _ in 0..100 {
+            first(&store, "jobs").append(Record::new(vec![1; 70_000])).unwrap().wait().unwrap();
+        }
+
+        let bytes = Arc::new(AtomicU64::new(0));
+        let counted = Arc::clone(&bytes);
+        let counting = Faulty::with_rule(disk, move |call, _, size| {
+            counted.fetch_add(if call == Call::Read { size } else { 0 }, Ordering::Relaxed);
+            None
+        });
+        let reader = builder(Arc::new(counting)).open_read_only(ROOT).unwrap();
+        let jobs = reader.topic("jobs").unwrap().partition(0).unwrap();
+        jobs.get(0).unwrap();
+
+        for offset in [1, 50, 99] {
+            bytes.store(0, Ordering::Relaxed);
+            assert_eq!(jobs.get(offset).unwrap().unwrap().offset(), offset);
+            assert!((70_000..1 << 20).contains(&bytes.load(Ordering::Relaxed)), "{offset}: {bytes:?}");
+        }
+    });
+}
+
+#[test]
+fn a_listing_does_not_leave_out_a_damaged_last_frame() {
+    simulated(|| {
+        let (disk, _store) = with_damaged_frame(5, |frame| frame[100] ^= 0x40);
+        let folder = Path::new("/data/jobs-0");
+        let survey = Survey::new(folder, disk.clone(), disk.names().list(folder).unwrap()).unwrap();
+
+        let error = survey.summary(&survey.segments()[0]).unwrap_err();
+        assert!(error.to_string().contains("cannot read offset 4"), "{error}");
     });
 }

@@ -294,3 +294,54 @@ fn a_first_segment_that_is_lost_without_a_seal_is_not_expired() {
         }
     });
 }
+
+#[test]
+fn a_torn_tail_that_the_journal_has_is_not_moved_in_pieces() {
+    simulated(|| {
+        let disk = Arc::new(PowerLoss::new());
+        let store = open(&disk);
+        store.topic_with("jobs", TopicConfig::new().retention(DAY)).unwrap();
+        for _ in 0..30 {
+            first(&store, "jobs").append(Record::new(vec![1; 10_000])).unwrap().wait().unwrap();
+        }
+        // This writes the records to their segment without a sync.
+        store.run_maintenance().unwrap();
+        let disk = killed(&disk);
+        edit(&*disk, FIRST_SEGMENT, 0, |batch| batch[4000..6000].fill(0));
+
+        let size = files(&*disk, "/data/jobs-0", ".log")[0].1;
+        let faulty = Faulty::with_rule(disk.clone(), move |call, path, _| {
+            if call == Call::Write && path.to_string_lossy().contains(".log.cut") {
+                assert_eq!(files(&*disk, "/data/jobs-0", ".log")[0].1, size, "a piece was moved");
+            }
+            None
+        });
+        faulty.report_space(Some(400_000));
+
+        let faulty = Arc::new(faulty);
+        let store = builder(faulty.clone()).open(ROOT).unwrap();
+        assert_eq!(offsets(&first(&store, "jobs")), Vec::from_iter(0..30));
+        assert_eq!(files(&*faulty, ROOT, ".log.cut").len(), 1);
+    });
+}
+
+#[test]
+fn a_journal_that_cannot_be_freed_does_not_stop_a_new_topic() {
+    simulated(|| {
+        let disk = Arc::new(PowerLoss::new());
+        let store = open(&disk);
+        for topic in ["jobs", "old"] {
+            append(&first(&store, topic), 3);
+        }
+
+        let faulty = Arc::new(Faulty::new(killed(&disk)));
+        for segment in [FIRST_SEGMENT.to_owned(), FIRST_SEGMENT.replace("jobs", "old")] {
+            faulty.inject(Fault::on(Call::Write).under(segment).always().error(Fault::ENOSPC));
+        }
+        let store = builder(faulty).open(ROOT).unwrap();
+        store.delete_topic("old").unwrap();
+
+        assert_eq!(first(&store, "new").end_offset(), 0);
+        assert_eq!(offsets(&first(&store, "jobs")), [0, 1, 2]);
+    });
+}

@@ -207,7 +207,7 @@ impl Inner {
         }
     }
 
-    /// Stores the log start offset. Retention does not need this, because it removes the segments.
+    /// Stores the log start offset.
     pub(crate) fn checkpoint_log_start(&self) -> Result<()> {
         self.tolerate_full_disk(
             self.update_checkpoint(false, |stored| stored.log_start = self.marks().log_start),

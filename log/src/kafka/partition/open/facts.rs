@@ -5,28 +5,27 @@ use std::sync::Arc;
 
 use kseg_format::Offset;
 use kseg_segment::{Checked, Segment};
-use tracing::debug;
+use tracing::{debug, error};
 
 use super::Loading;
-use super::verdict::{DamageFacts, GapFacts, LazyFact, TruncateReason, Verdict, judge_damage, judge_gap};
-use crate::error::Result;
+use super::verdict::{
+    DamageFacts, GapFacts, LazyFact, RefuseReason, TruncateReason, Verdict, judge_damage, judge_gap,
+};
+use crate::error::{Error, Result};
+use crate::inspect::opening::damage_inspector;
 use crate::kafka::partition::batch_size_max;
 use crate::own_files;
 
 impl Loading<'_> {
-    /// Returns the verdict on the damage at `position`, where `offset` should start. Notes its extent in the report.
-    pub(super) fn examine_damage(
-        &mut self,
-        segment: &Segment,
+    /// Returns the facts that need no I/O.
+    pub(super) fn known_facts(
+        &self,
         later: &[Arc<Segment>],
         checked: &Checked,
         position: u64,
         offset: Offset,
-    ) -> Result<Verdict> {
-        let log = self.log;
-        let Some(dir) = &log.shared else { return Ok(Verdict::Truncate(TruncateReason::Unprotected)) };
-        let path = segment.path();
-        let mut facts = DamageFacts {
+    ) -> DamageFacts {
+        DamageFacts {
             offset,
             log_start: self.log_start,
             recovery_point: self.recovery_point,
@@ -37,7 +36,28 @@ impl Loading<'_> {
             has_unwritten_tail: None,
             hides_batch: None,
             remains: None,
+        }
+    }
+
+    /// Returns the verdict on the damage at `position`, where `offset` should start. Notes its extent in the report.
+    pub(super) fn examine_damage(
+        &mut self,
+        segment: &Segment,
+        later: &[Arc<Segment>],
+        checked: &Checked,
+        position: u64,
+        offset: Offset,
+    ) -> Result<Verdict> {
+        let log = self.log;
+        let inspector = match &log.shared {
+            Some(dir) => &dir.inspector,
+            None if self.mode.protect_durable => {
+                &damage_inspector(log.backend.clone(), log.dir.parent().unwrap_or(&log.dir))
+            }
+            None => return Ok(Verdict::Truncate(TruncateReason::Unprotected)),
         };
+        let path = segment.path();
+        let mut facts = self.known_facts(later, checked, position, offset);
 
         let verdict = loop {
             match judge_damage(self.mode, log.dir_rules(), &facts) {
@@ -47,16 +67,16 @@ impl Loading<'_> {
                     facts.has_pending_file = Some(file.is_some());
                 }
                 Err(LazyFact::DeletedBefore) => {
-                    facts.deleted_before = Some(dir.inspector.deleted_before(&log.dir)?);
+                    facts.deleted_before = Some(inspector.deleted_before(&log.dir)?);
                 }
                 Err(LazyFact::HasUnwrittenTail) => {
                     facts.has_unwritten_tail = Some(self.has_unwritten_tail(segment, checked)?);
                 }
                 Err(LazyFact::HidesBatch) => {
-                    facts.hides_batch = Some(dir.inspector.hides_batch(&path, position, offset)?);
+                    facts.hides_batch = Some(inspector.hides_batch(&path, position, offset)?);
                 }
                 Err(LazyFact::Remains) => {
-                    facts.remains = Some(dir.inspector.inspect(&path, position, offset)?);
+                    facts.remains = Some(inspector.inspect(&path, position, offset)?);
                 }
             }
         };
@@ -66,6 +86,26 @@ impl Loading<'_> {
             self.report.truncated_end = Some(end);
         }
         Ok(verdict)
+    }
+
+    /// Returns the error for a refusal to truncate `segment` at `position`.
+    pub(super) fn refusal(
+        &self,
+        reason: RefuseReason,
+        segment: &Segment,
+        position: u64,
+        offset: Offset,
+    ) -> Error {
+        let path = segment.path();
+        let reason = reason.text();
+        error!(path = %path.display(), position, reason, "recovery refuses to truncate a damaged log");
+
+        if self.log.is_unreplicated || self.mode.surveyor.is_some() {
+            Error::RecoveryRefused { path, position, offset, reason }
+        } else {
+            // The users of a `LogDir` match this variant, which cannot get another field.
+            Error::DurableRecordsCorrupt { path, position, offset }
+        }
     }
 
     /// Returns whether the gap before the last batch of the log is damage.

@@ -11,6 +11,7 @@ use kseg_format::Offset;
 use kseg_segment::{Checked, Recovered, Segment, unused_cut_name};
 
 use super::Loading;
+use super::verdict::was_durable;
 use crate::error::Result;
 use crate::error::class::ErrorClass;
 use crate::kafka::dir_shared::policy::{Remains, SegmentEnd, space_for_repair};
@@ -88,10 +89,7 @@ impl Loading<'_> {
             return Ok(Saving::Copy);
         }
 
-        // A store syncs a segment before it rolls.
-        let is_last_segment = later.iter().all(|segment| segment.size() == 0);
-        let is_raised = position < checked.valid_bytes;
-        if offset < self.recovery_point || !is_last_segment || is_raised || remains.is_durable {
+        if was_durable(self.known_facts(later, checked, position, offset), remains) {
             return Ok(if may_fit { Saving::Copy } else { Saving::InPlace });
         }
         Ok(Saving::Move(remains))

@@ -48,8 +48,8 @@ use kseg_segment::{Checked, Cut, CutReason, FileKind, Overflow, Recovered, Segme
 
 use super::Loading;
 use super::kept_damage::Saving;
-use super::verdict::Verdict;
-use crate::error::{Error, Result};
+use super::verdict::{RefuseReason, Verdict};
+use crate::error::Result;
 use crate::kafka::leader_epoch::FileWrite;
 use crate::kafka::partition::Writer;
 use crate::kafka::partition::marks::LogPosition;
@@ -249,7 +249,7 @@ impl Loading<'_> {
             log.backend
                 .names()
                 .replace(&self.path(&file_name(base, FileKind::OffsetIndex, Suffix::None)), &[])?;
-            return Err(Error::DurableRecordsCorrupt { path: segment.path(), position, offset });
+            return Err(self.refusal(RefuseReason::GapBeforeLastBatch, segment, position, offset));
         }
 
         let Some(mut recovered) = self.remove_damage(segment, later, checked, after_gap)? else {
@@ -307,11 +307,11 @@ impl Loading<'_> {
             _ => (checked.valid_bytes, checked.next_offset),
         };
 
-        if let Verdict::Refuse(_) = self.examine_damage(segment, later, &checked, position, offset)? {
+        if let Verdict::Refuse(reason) = self.examine_damage(segment, later, &checked, position, offset)? {
             if self.lacks_room_for_repair()? && self.keep_damage(segment, later, position)? {
                 return Ok(None);
             }
-            return Err(Error::DurableRecordsCorrupt { path: segment.path(), position, offset });
+            return Err(self.refusal(reason, segment, position, offset));
         }
 
         let _turn = match &log.shared {

@@ -58,6 +58,9 @@ pub struct LoadReport {
     pub lost_offsets: Vec<Range<Offset>>,
     /// The base offsets of sealed segments that have index files but no batches.
     pub missing_segments: BTreeSet<Offset>,
+    /// The offsets that [`Log::open`](crate::Log::open) found above the stored high watermark after a crash. The text of the
+    /// report names them, but [`is_quiet`](Self::is_quiet) ignores them, because they are routine for a replica.
+    pub uncommitted: Range<Offset>,
     /// The offset after the last intact batch that recovery truncated, if it has checked.
     pub(crate) truncated_end: Option<Offset>,
     /// The offsets of the damage that recovery has left in place, by the base offset of its segment and its position.
@@ -173,6 +176,14 @@ impl fmt::Display for LoadReport {
                 f,
                 "the log ends above its recovery point {offset} despite a clean shutdown: the checkpoint does \
                  not match this log, or the last offsets are corrupt"
+            )?;
+        }
+        if !self.uncommitted.is_empty() {
+            writeln!(
+                f,
+                "offsets {} to {} are hidden from committed reads until the high watermark advances",
+                self.uncommitted.start,
+                self.uncommitted.end.get() - 1
             )?;
         }
         Ok(())

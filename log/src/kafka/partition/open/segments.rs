@@ -94,7 +94,7 @@ impl Loading<'_> {
     }
 
     /// Returns the sealed segments that have an index but no batches, unless a deletion or a swap explains that.
-    fn missing_segments(&self, files: &[SegmentFile]) -> BTreeSet<Offset> {
+    pub(super) fn missing_segments(&self, files: &[SegmentFile]) -> BTreeSet<Offset> {
         // A store finds and reports its losses with its manifest.
         if self.mode.surveyor.is_some() {
             return BTreeSet::new();
@@ -120,7 +120,8 @@ impl Loading<'_> {
             };
             // Without any `.log` file, no segment is the active one.
             let is_sealed = last.is_none_or(|last| base < last);
-            if is_lost && base >= self.log_start && is_sealed && !removed.contains(&base) {
+            let is_reported = is_sealed || self.log.is_unreplicated;
+            if is_lost && base >= self.log_start && is_reported && !removed.contains(&base) {
                 missing.insert(base);
             }
         }

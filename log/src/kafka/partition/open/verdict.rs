@@ -9,7 +9,7 @@ use std::ops::Range;
 
 use kseg_format::Offset;
 
-use crate::kafka::dir_shared::policy::{OnGap, RecoveryMode, Remains};
+use crate::kafka::dir_shared::policy::{OnGap, Pattern, RecoveryMode, Remains};
 use crate::kafka::dir_shared::rules::DirRules;
 
 /// The response to damage in a log.
@@ -43,10 +43,26 @@ pub(super) enum RefuseReason {
     BelowRecoveryPoint,
     /// A later segment has data, so the damaged one was synced.
     SealedSegment,
-    /// The journal, or the intact batches after the damage, show that the records were durable.
-    DurableRemains,
+    /// The journal has only later records, so the damaged batch was flushed.
+    BeforeJournal,
+    /// Intact batches follow, and the damage is not that of a lost write.
+    ChangedBytes,
     /// The last valid batch follows a gap in a log that has none.
     GapBeforeLastBatch,
+}
+
+impl RefuseReason {
+    /// Returns the reason for an error message.
+    pub(super) fn text(self) -> &'static str {
+        match self {
+            RefuseReason::RaisedOffset => "the base offset of the batch was raised",
+            RefuseReason::BelowRecoveryPoint => "a checkpoint shows that the batch was synced",
+            RefuseReason::SealedSegment => "the segment was synced before the next one was created",
+            RefuseReason::BeforeJournal => "the journal shows that the batch was synced",
+            RefuseReason::ChangedBytes => "intact batches follow, and no lost write explains the damage",
+            RefuseReason::GapBeforeLastBatch => "the last batch follows a gap in the offsets",
+        }
+    }
 }
 
 /// The facts about the first damage in a segment. Those that need I/O are `None` until the decision requests them.
@@ -118,10 +134,43 @@ pub(super) fn judge_damage(
     if facts.is_raised {
         return Ok(Verdict::Refuse(RefuseReason::RaisedOffset));
     }
-    if facts.remains.ok_or(LazyFact::Remains)?.is_durable {
-        return Ok(Verdict::Refuse(RefuseReason::DurableRemains));
+    Ok(facts.remains.ok_or(LazyFact::Remains)?.verdict())
+}
+
+/// Returns whether a store that protects durable records would refuse to truncate these `remains`.
+pub(super) fn was_durable(facts: DamageFacts, remains: Remains) -> bool {
+    let facts = DamageFacts {
+        has_pending_file: Some(false),
+        has_unwritten_tail: Some(false),
+        remains: Some(remains),
+        ..facts
+    };
+    let verdict = judge_damage(RecoveryMode::PROTECTING, DirRules::EMBEDDED, &facts);
+    matches!(verdict.expect("this mode needs no other fact"), Verdict::Refuse(_))
+}
+
+impl Remains {
+    /// Applies the last rows of the table.
+    fn verdict(&self) -> Verdict {
+        match self.pattern {
+            _ if self.precedes_journal => Verdict::Refuse(RefuseReason::BeforeJournal),
+            Some(Pattern::Changed) => Verdict::Refuse(RefuseReason::ChangedBytes),
+            // A power loss alone must not need a repair, so a possible flipped bit is no evidence.
+            Some(Pattern::LostSector | Pattern::LostSectorOrBit) | None => {
+                Verdict::Truncate(TruncateReason::InterruptedWrite)
+            }
+        }
     }
-    Ok(Verdict::Truncate(TruncateReason::InterruptedWrite))
+
+    /// Returns whether they show by themselves that a truncation would remove durable records.
+    pub(crate) fn is_durable(&self) -> bool {
+        matches!(self.verdict(), Verdict::Refuse(_))
+    }
+
+    /// Returns whether they are durable, or have intact batches after what may be a flipped bit.
+    pub(crate) fn may_be_damage(&self) -> bool {
+        self.is_durable() || self.pattern == Some(Pattern::LostSectorOrBit)
+    }
 }
 
 impl DamageFacts {

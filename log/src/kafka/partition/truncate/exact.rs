@@ -136,7 +136,7 @@ impl Log {
         names.replace(&path, &hooks::pending_file(key, &(covered_from..offsets.end), &batch))?;
 
         truncate(offsets.start)?;
-        self.append_as_follower(batch, LeaderEpoch::new(i32::MAX))?;
+        self.append_copy(batch, LeaderEpoch::new(i32::MAX))?;
         self.flush(false)?;
         self.advance_high_watermark(high_watermark);
 

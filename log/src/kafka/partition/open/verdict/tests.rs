@@ -9,6 +9,7 @@ use super::*;
 
 const OFFSET: Offset = Offset::new(10);
 const REMAINS_END: Offset = Offset::new(20);
+const PATTERNS: [Pattern; 3] = [Pattern::LostSector, Pattern::LostSectorOrBit, Pattern::Changed];
 
 /// A mode, and all facts about damage at [`OFFSET`].
 #[derive(Clone, Copy, Debug)]
@@ -23,7 +24,8 @@ struct Case {
     has_pending_file: bool,
     has_unwritten_tail: bool,
     hides_batch: bool,
-    is_durable: bool,
+    precedes_journal: bool,
+    pattern: Option<Pattern>,
 }
 
 /// The result of a decision, and the facts that it has requested.
@@ -36,9 +38,9 @@ struct Outcome {
 impl Case {
     /// Returns every combination. Each offset is below, at or above [`OFFSET`].
     fn all() -> impl Iterator<Item = Case> {
-        (0..3_usize.pow(4) << 9).map(|number| {
+        (0..3_usize.pow(4) << 11).map(|number| {
             let flag = |bit: u32| (number >> bit) & 1 == 1;
-            let digit = |place: u32| (number >> 9) / 3_usize.pow(place) % 3;
+            let digit = |place: u32| (number >> 11) / 3_usize.pow(place) % 3;
             let offset = |place| Offset::new(OFFSET.get() + [-1, 0, 1][digit(place)]);
             let on_gap = [OnGap::Wait, OnGap::Fill, OnGap::Truncate][digit(0)];
 
@@ -58,7 +60,8 @@ impl Case {
                 has_pending_file: flag(5),
                 has_unwritten_tail: flag(6),
                 hides_batch: flag(7),
-                is_durable: flag(8),
+                precedes_journal: flag(8),
+                pattern: PATTERNS.get((number >> 9) % 4).copied(),
             }
         })
     }
@@ -77,7 +80,12 @@ impl Case {
     }
 
     fn judge(&self) -> Outcome {
-        let remains = Remains { end: REMAINS_END, is_durable: self.is_durable, ..Remains::default() };
+        let remains = Remains {
+            end: REMAINS_END,
+            precedes_journal: self.precedes_journal,
+            pattern: self.pattern,
+            ..Remains::default()
+        };
         let mut reads = Vec::new();
         let mut facts = DamageFacts {
             offset: OFFSET,
@@ -117,7 +125,7 @@ impl Case {
 type Row = (Verdict, fn(&Case) -> bool);
 
 /// The table of the manual. The first matching row applies.
-const TABLE: [Row; 9] = [
+const TABLE: [Row; 10] = [
     (Refuse(RaisedOffset), |case| case.is_raised && case.is_embedded && case.mode.on_gap == OnGap::Fill),
     (Truncate(Unprotected), |case| !case.is_protected()),
     (Truncate(UnwrittenTail), |case| case.is_last_segment && case.has_unwritten_tail && !case.hides_batch),
@@ -125,7 +133,8 @@ const TABLE: [Row; 9] = [
     (Truncate(UnsyncedRolls), |case| !case.mode.sync_before_roll && !case.has_waiting_records()),
     (Refuse(SealedSegment), |case| !case.is_last_segment),
     (Refuse(RaisedOffset), |case| case.is_raised),
-    (Refuse(DurableRemains), |case| case.is_durable),
+    (Refuse(BeforeJournal), |case| case.precedes_journal),
+    (Refuse(ChangedBytes), |case| case.pattern == Some(Pattern::Changed)),
     (Truncate(InterruptedWrite), |_| true),
 ];
 
@@ -142,7 +151,7 @@ fn the_first_matching_row_of_the_table_is_the_verdict() {
 
         let truncated_end = match outcome.verdict {
             Truncate(UnwrittenTail) => Some(OFFSET),
-            Truncate(InterruptedWrite) | Refuse(DurableRemains) => Some(REMAINS_END),
+            Truncate(InterruptedWrite) | Refuse(BeforeJournal | ChangedBytes) => Some(REMAINS_END),
             _ => None,
         };
         assert_eq!(outcome.truncated_end, truncated_end, "{case:?}");
@@ -163,7 +172,9 @@ fn expensive_facts_are_read_only_for_the_rows_that_use_them() {
                 LazyFact::HidesBatch => {
                     case.is_protected() && case.is_last_segment && case.has_unwritten_tail
                 }
-                LazyFact::Remains => matches!(verdict, Truncate(InterruptedWrite) | Refuse(DurableRemains)),
+                LazyFact::Remains => {
+                    matches!(verdict, Truncate(InterruptedWrite) | Refuse(BeforeJournal | ChangedBytes))
+                }
             };
             assert!(is_used, "{fact:?}: {case:?}");
         }

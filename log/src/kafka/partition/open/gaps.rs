@@ -1,0 +1,88 @@
+//! Finds the segments that a [log without replicas](crate::Log::open_unreplicated) has lost.
+//!
+//! A refusal keeps its evidence, so that the next open fails too.
+//!
+//! | Lost segment | Evidence |
+//! |---|---|
+//! | Any sealed one | Its indexes |
+//! | The first | The stored log start and the first leader epoch, which can both lag after a crash |
+//! | One between others | The end of its predecessor, unless the log is compacted |
+//! | The last | The recovery point. Its indexes alone cause a warning, because a crash during a roll can leave them. |
+
+use std::ops::Range;
+
+use kseg_format::Offset;
+use kseg_format::checkpoint_files::CLEANER_OFFSETS;
+use kseg_segment::FileKind;
+
+use super::{Loading, SegmentFile};
+use crate::error::{Error, Result};
+use crate::kafka::partition::offset_checkpoint::OffsetCheckpoint;
+
+impl Loading<'_> {
+    /// Checks the listing, before the indexes without a segment are removed.
+    pub(super) fn check_files_of_unreplicated(&mut self, files: &[SegmentFile]) -> Result<()> {
+        let log = self.log;
+        if !log.is_unreplicated || log.is_tiered() {
+            return Ok(());
+        }
+
+        let bases =
+            files.iter().filter(|(_, file, _)| file.kind == FileKind::Log).map(|(_, file, _)| file.offset);
+        for base in self.missing_segments(files) {
+            if let Some(next) = bases.clone().filter(|&next| next > base).min() {
+                return Err(self.loss(base..next));
+            }
+        }
+
+        let Some(first_epoch) = log.epochs.read().entries().first().copied() else { return Ok(()) };
+        let start = self.log_start.max(first_epoch.start_offset);
+        match bases.min() {
+            Some(first) if first <= start || log.config().cleanup_policy.compact => {}
+            Some(first) if self.clean => return Err(self.loss(start..first)),
+            Some(first) => self.report.lost_offsets.push(start..first),
+            None => _ = self.report.missing_segments.insert(start),
+        }
+        Ok(())
+    }
+
+    /// Checks the recovered segments, which reach `end` if there are any.
+    pub(super) fn check_offsets_of_unreplicated(&self, end: Option<Offset>) -> Result<()> {
+        let log = self.log;
+        if !log.is_unreplicated {
+            return Ok(());
+        }
+
+        let end = end.unwrap_or(self.log_start);
+        if end < self.recovery_point {
+            return Err(self.loss(end..self.recovery_point));
+        }
+        if log.config().cleanup_policy.compact {
+            return Ok(());
+        }
+
+        // The log may have had another cleanup policy.
+        let mut cleaned =
+            OffsetCheckpoint::new(log.dir.with_file_name(CLEANER_OFFSETS)).read(log.backend.names())?;
+        let start = cleaned.remove(&log.partition).unwrap_or(Offset::ZERO).max(self.log_start);
+
+        for pair in log.segments().as_slice().windows(2).filter(|pair| pair[1].base_offset() > start) {
+            let reached = pair[0].next_offset().map_err(|error| log.wrap(error))?;
+            pair[0].release_file();
+            if reached < pair[1].base_offset() {
+                return Err(self.loss(reached.max(start)..pair[1].base_offset()));
+            }
+        }
+        Ok(())
+    }
+
+    fn loss(&self, offsets: Range<Offset>) -> Error {
+        let cause = format!(
+            "offsets {} to {} are lost; restore their segment, run `kseg repair` on this folder, or read the other records \
+             with `Log::open`",
+            offsets.start,
+            offsets.end.get() - 1
+        );
+        Error::Lost { path: self.log.dir.clone(), cause }
+    }
+}

@@ -1,0 +1,163 @@
+//! Logs that have the only copy of their records.
+
+use std::sync::Arc;
+
+use kseg_format::Offset;
+use kseg_io_backends::{Loss, PowerLoss};
+use kseg_log::repair::Repair;
+use kseg_log::{Error, Isolation, Log, Result};
+use kseg_segment::{RollingLog, SegmentConfig};
+
+use crate::support::*;
+
+fn on(disk: Arc<PowerLoss>) -> Bench {
+    Bench::on(disk, &[("segment.index.bytes", "4096"), ("file.delete.delay.ms", "0")])
+}
+
+fn open(bench: &Bench) -> Result<Log> {
+    Log::open_unreplicated(&bench.dir, bench.options())
+}
+
+fn committed(log: &Log) -> Vec<i64> {
+    let records = log.records(log.log_start_offset(), Isolation::Committed).unwrap();
+    records.map(|record| record.unwrap().offset.get()).collect()
+}
+
+/// Returns a log whose segments at 0, 3 and 6 have three durable batches each.
+fn filled(is_closed: bool) -> Bench {
+    let bench = on(Arc::new(PowerLoss::new()));
+    let log = open(&bench).unwrap();
+    for offset in 0..9 {
+        if offset == 3 || offset == 6 {
+            log.roll(None).unwrap();
+        }
+        lead(&log, 1, 1000, 100);
+        assert_eq!(log.high_watermark().get(), offset);
+        log.durability().unwrap().wait().unwrap();
+    }
+
+    assert_eq!(committed(&log), Vec::from_iter(0..9));
+    if is_closed {
+        log.close().unwrap()
+    } else {
+        log.abandon()
+    }
+    bench
+}
+
+fn flip(bench: &Bench, base: i64) {
+    let mut bytes = contents(bench, &name(base, "log"));
+    bytes[100] ^= 1;
+    overwrite(bench, &name(base, "log"), &bytes);
+}
+
+fn repair(bench: &Bench) {
+    Repair::new(bench.backend.clone()).plan(&bench.dir).unwrap().apply().unwrap();
+}
+
+#[test]
+fn durable_records_are_committed_after_a_kill() {
+    let log = open(&filled(false)).unwrap();
+
+    assert_eq!(committed(&log), Vec::from_iter(0..9));
+    assert_eq!(log.load_report().to_string(), "");
+}
+
+#[test]
+fn the_report_of_a_replica_names_its_hidden_records() {
+    let log = filled(false).open();
+
+    assert_eq!(committed(&log), Vec::from_iter(0..6));
+    let expected = "offsets 6 to 8 are hidden from committed reads until the high watermark advances\n";
+    assert_eq!(log.load_report().to_string(), expected);
+}
+
+#[test]
+fn a_flipped_bit_after_a_kill_costs_no_later_record() {
+    let bench = filled(false);
+    flip(&bench, 6);
+
+    assert!(matches!(open(&bench), Err(Error::RecoveryRefused { position: 0, .. })));
+    repair(&bench);
+    assert_eq!(committed(&open(&bench).unwrap()), [0, 1, 2, 3, 4, 5, 7, 8]);
+}
+
+#[test]
+fn a_lost_segment_fails_each_open_until_a_repair() {
+    for base in [0, 3, 6] {
+        for endings in [&["log"][..], &["log", "index", "timeindex"]] {
+            let bench = filled(true);
+            endings.iter().for_each(|ending| remove(&bench, &name(base, ending)));
+
+            for _ in 0..2 {
+                let error = open(&bench).err().unwrap().to_string();
+                assert!(error.contains(&format!("offsets {base} to {} are lost", base + 2)), "{error}");
+            }
+
+            repair(&bench);
+            assert_eq!(committed(&open(&bench).unwrap()), Vec::from_iter((0..base).chain(base + 3..9)));
+        }
+    }
+}
+
+#[test]
+fn the_loss_of_any_file_after_a_kill_is_harmless_or_reported() {
+    for (file, _) in filled(false).files() {
+        let bench = filled(false);
+        remove(&bench, &file);
+
+        match open(&bench) {
+            Ok(log) if log.load_report().is_quiet() => assert_eq!(committed(&log).len(), 9, "{file}"),
+            _ => assert!(file.ends_with(".log"), "{file}"),
+        }
+    }
+}
+
+#[test]
+fn a_power_loss_alone_never_fails_the_open() {
+    for point in 0.. {
+        let disk = Arc::new(PowerLoss::new());
+        disk.cut_at(point);
+        let _ = open(&on(disk.clone())).and_then(|log| {
+            for base in [0, 2, 4, 6] {
+                follow(&log, base, base + 1)?;
+                log.roll(None)?;
+            }
+            log.truncate_to(Offset::new(4))?;
+            log.update_config(config(&[("retention.bytes", "1"), ("segment.index.bytes", "4096")]))?;
+            log.delete_old_segments()?;
+            log.truncate_fully_and_start_at(Offset::new(20), None)?;
+            log.close()
+        });
+
+        for loss in [Loss::Nothing, Loss::Everything, Loss::Names, Loss::Bytes, Loss::Random(point)] {
+            let log = open(&on(Arc::new(disk.after(loss))));
+            let log = log.unwrap_or_else(|error| panic!("{loss:?} at {point}: {error}"));
+            assert_eq!(log.load_report().lost_offsets, [], "{loss:?} at {point}");
+        }
+        if !disk.is_off() {
+            break;
+        }
+    }
+}
+
+#[test]
+fn a_repair_leaves_a_rolling_log_readable() {
+    for folder in ["/data/events", "/data/events-0"] {
+        let bench = Bench { dir: folder.into(), ..Bench::new(&[]) };
+        let open = || RollingLog::open(bench.backend.clone(), &bench.dir, SegmentConfig::default(), 1 << 20);
+        let mut log = open().unwrap();
+        for _ in 0..3 {
+            log.append(batch(1, 1000, 100)).unwrap();
+        }
+        let last = log.read(Offset::new(2)).unwrap();
+        log.close().unwrap();
+
+        flip(&bench, 0);
+        repair(&bench);
+
+        let log = open().unwrap();
+        assert!(log.read(Offset::ZERO).is_ok());
+        assert_eq!(log.read(Offset::new(2)).unwrap(), last);
+    }
+}

@@ -1,0 +1,68 @@
+//! Interrupted work that looks like damage, or meets it.
+
+use kseg_store::Durability;
+
+use super::*;
+use crate::topics::simulated;
+
+/// Returns a killed store with three sparse records. The first has lost a page that had one set bit.
+fn without_a_sparse_page(durability: Durability) -> Arc<PowerLoss> {
+    let disk = Arc::new(PowerLoss::new());
+    let store = builder(disk.clone()).journal_size(0).open(ROOT).unwrap();
+    store.topic_with("jobs", TopicConfig::new().durability(durability)).unwrap();
+    let mut bitmap = vec![0; 16_384];
+    bitmap[6000] = 4;
+    for _ in 0..3 {
+        first(&store, "jobs").append(Record::new(bitmap.clone())).unwrap().wait().unwrap();
+    }
+
+    let disk = killed(&disk);
+    edit(&*disk, FIRST_SEGMENT, 0, |batch| batch[4096..8192].fill(0));
+    disk
+}
+
+#[test]
+fn a_torn_batch_that_looks_like_a_flipped_bit_needs_no_repair() {
+    simulated(|| {
+        let store = open(&without_a_sparse_page(Durability::Buffered));
+
+        assert_eq!(first(&store, "jobs").end_offset(), 0);
+        assert!(store.recovery().to_string().contains(".log.cut"));
+    });
+}
+
+#[test]
+fn the_same_bit_in_a_durable_batch_costs_no_later_record() {
+    simulated(|| {
+        let disk = without_a_sparse_page(Durability::default());
+
+        let error = builder(disk.clone()).open(ROOT).and_then(|store| store.topic("jobs")).unwrap_err();
+        assert!(error.to_string().contains("a checkpoint shows that the batch was synced"), "{error}");
+        assert_eq!(offsets(&first(&open_repairing(&disk), "jobs")), [1, 2]);
+    });
+}
+
+#[test]
+fn a_half_created_topic_is_restored_with_all_partitions_or_none() {
+    simulated(|| {
+        for point in 0.. {
+            let disk = Arc::new(PowerLoss::new());
+            let store = open(&disk);
+            first(&store, "other");
+            disk.cut_at(disk.calls() + point);
+            let created = store.topic_with("jobs", TopicConfig::new().partitions(3));
+
+            for loss in [Loss::Nothing, Loss::Bytes, Loss::Random(point)] {
+                let disk = Arc::new(disk.after(loss));
+                disk.names().write("/data/kseg-topics.json".as_ref(), b"damaged", true).unwrap();
+
+                let store = open_repairing(&disk);
+                let topic = store.topic_with("jobs", TopicConfig::new().partitions(3));
+                assert!(topic.is_ok(), "{loss:?} at {point}: {topic:?}");
+            }
+            if created.is_ok() {
+                break;
+            }
+        }
+    });
+}
