@@ -41,7 +41,11 @@ pub(crate) fn balances(bank: &Journaled<Accounts>) -> io::Result<[i64; 2]> {
     for (file, bytes) in bank.target().0.iter().zip(&mut stored) {
         file.read_at(bytes, 0)?;
     }
-    Ok(stored.map(i64::from_be_bytes))
+    let [ann, bob] = stored.map(i64::from_be_bytes);
+    if ann.checked_add(bob) != Some(0) {
+        return Err(io::Error::other("an account's file is lost or damaged")); // the journal has only recent changes
+    }
+    Ok([ann, bob])
 }
 
 pub(crate) fn transfer(bank: &Journaled<Accounts>, amount: i64) -> io::Result<()> {

@@ -17,6 +17,8 @@ mod page;
 mod planted;
 mod portable;
 mod power_cut;
+#[cfg(test)]
+mod readme_failures;
 mod release;
 #[cfg(test)]
 mod released_data;

@@ -67,6 +67,28 @@ fn the_readme_keeps_every_transfer_through_a_power_loss_at_any_call() {
 }
 
 #[test]
+fn the_readme_keeps_its_balances_or_fails_after_the_loss_of_a_file() {
+    for closes in [false, true] {
+        let disk = Arc::new(PowerLoss::new());
+        let bank = accounts::open(disk.clone(), root(), SIZE).unwrap();
+        (0..7).for_each(|_| accounts::transfer(&bank, 1).unwrap());
+        if closes {
+            bank.close().unwrap();
+        }
+
+        for loss in [Loss::Nothing, Loss::Everything] {
+            for file in disk.after(loss).names().list(root()).unwrap() {
+                let damaged = Arc::new(disk.after(loss));
+                damaged.names().remove(&root().join(&file.name)).unwrap();
+
+                let found = accounts::open(damaged, root(), SIZE).and_then(|bank| accounts::balances(&bank));
+                assert!(matches!(found, Ok([-7, 7]) | Err(_)), "without {:?}: {found:?}", file.name);
+            }
+        }
+    }
+}
+
+#[test]
 fn an_interrupted_removal_leaves_the_newest_entries() {
     for (turns, space) in [(0, None), (1, None), (0, Some(0)), (1, Some(0))] {
         for call in 0.. {

@@ -1,0 +1,193 @@
+//! Runs the programs of the READMEs, and the write-ahead log, through kills, power losses and the loss of each file.
+//!
+//! Each program is compiled unchanged. Only its backend and its output are redirected. The journal tests its own README.
+
+use std::cell::RefCell;
+use std::error::Error;
+use std::path::Path;
+use std::sync::Arc;
+
+use kseg_io_backends::{Backend, Kind, Loss, PowerLoss};
+
+type Main = fn() -> Result<(), Box<dyn Error>>;
+
+#[derive(Debug, Default)]
+struct Output {
+    lines: Vec<String>,
+    warnings: String,
+    error: Option<String>,
+}
+
+thread_local! {
+    static DISK: RefCell<Option<Arc<PowerLoss>>> = RefCell::default();
+    static OUTPUT: RefCell<Output> = RefCell::default();
+}
+
+macro_rules! println {
+    ($($text:tt)*) => {{
+        let line = format!($($text)*);
+        crate::readme_failures::OUTPUT.with_borrow_mut(|output| output.lines.push(line))
+    }};
+}
+
+macro_rules! eprint {
+    ($($text:tt)*) => {
+        crate::readme_failures::OUTPUT.with_borrow_mut(|output| output.warnings += &format!($($text)*))
+    };
+}
+
+macro_rules! eprintln {
+    ($($text:tt)*) => { eprint!($($text)*) };
+}
+
+pub(crate) mod backends {
+    use super::*;
+
+    pub(crate) fn open(_spec: &str) -> Result<Arc<dyn Backend>, Box<dyn Error>> {
+        Ok(DISK.with_borrow(Clone::clone).ok_or("no program is running")?)
+    }
+}
+
+macro_rules! readme {
+    ($folder:ident, $library:ident) => {
+        mod $folder {
+            mod $library {
+                pub(super) use ::$library::*;
+
+                pub(super) use crate::readme_failures::backends as kseg_io_backends;
+            }
+
+            include!(concat!("readme_failures/", stringify!($folder), ".rs.in"));
+
+            pub(super) const MAIN: super::Main = main;
+
+            #[test]
+            fn the_readme_has_this_program() {
+                let readme = include_str!(concat!("../../", stringify!($folder), "/README.md"));
+                assert!(readme.contains(include_str!(concat!(
+                    "readme_failures/",
+                    stringify!($folder),
+                    ".rs.in"
+                ))));
+            }
+        }
+    };
+}
+
+readme!(cleaner, kseg_cleaner);
+readme!(log, kseg_log);
+readme!(segment, kseg_segment);
+
+mod store {
+    mod kseg_store {
+        pub(super) use ::kseg_store::{Record, Result};
+
+        pub(super) struct Store;
+
+        impl Store {
+            pub(super) fn open(folder: &str) -> Result<::kseg_store::Store> {
+                let disk = crate::readme_failures::backends::open("").expect("a program is running");
+                ::kseg_store::Store::builder().custom_backend(disk).open(folder)
+            }
+        }
+    }
+
+    include!("readme_failures/store.rs.in");
+
+    pub(super) const MAIN: super::Main = || Ok(main()?);
+
+    #[test]
+    fn both_readmes_have_this_program() {
+        for readme in [include_str!("../../README.md"), include_str!("../../store/README.md")] {
+            assert!(readme.contains(include_str!("readme_failures/store.rs.in")));
+        }
+    }
+}
+
+#[allow(dead_code, reason = "its `main` uses the real disk")]
+#[path = "../../log/examples/wal.rs"]
+mod wal;
+
+fn run(main: Main, disk: &Arc<PowerLoss>) -> Output {
+    DISK.set(Some(Arc::clone(disk)));
+    let error = main().err().map(|error| error.to_string());
+    Output { error, ..OUTPUT.take() }
+}
+
+/// Interrupts the second run at each call. `keeps_records` gets the output of that run and of the next one.
+fn check_failures(main: Main, folders: &[&str], keeps_records: fn(&[String], &[String]) -> bool) {
+    let first = Arc::new(PowerLoss::new());
+    assert_eq!(run(main, &first).error, None);
+
+    for call in 0.. {
+        let disk = Arc::new(first.after(Loss::Nothing));
+        disk.cut_at(disk.calls() + call);
+        let interrupted = run(main, &disk);
+
+        for loss in [Loss::Nothing, Loss::Everything, Loss::Names, Loss::Bytes, Loss::Random(call)] {
+            let next = run(main, &Arc::new(disk.after(loss)));
+            let is_right = next.error.is_none() && keeps_records(&interrupted.lines, &next.lines);
+            assert!(is_right, "{loss:?} at call {call}: {next:?}");
+        }
+        if !disk.is_off() {
+            return folders.iter().for_each(|folder| check_lost_files(main, Path::new(folder), &disk));
+        }
+    }
+}
+
+fn check_lost_files(main: Main, folder: &Path, disk: &PowerLoss) {
+    let copy = || Arc::new(disk.after(Loss::Nothing));
+    let expected = run(main, &copy());
+
+    for file in copy().names().list(folder).unwrap().into_iter().filter(|entry| entry.kind == Kind::File) {
+        let damaged = copy();
+        damaged.names().remove(&folder.join(&file.name)).unwrap();
+
+        let found = run(main, &damaged);
+        let is_reported = found.error.is_some() || !found.warnings.is_empty();
+        assert!(found.lines == expected.lines || is_reported, "without {:?}: {found:?}", file.name);
+    }
+}
+
+#[test]
+fn the_readme_of_the_log_survives_each_failure() {
+    check_failures(log::MAIN, &["data/orders-0"], |before, after| after.len() > before.len().max(1));
+}
+
+#[test]
+fn the_readme_of_the_segment_survives_each_failure() {
+    check_failures(segment::MAIN, &["data/events"], |before, after| after.len() > before.len().max(1));
+}
+
+#[test]
+fn the_readme_of_the_cleaner_survives_each_failure() {
+    // The round also reads the price of the first run.
+    check_failures(
+        cleaner::MAIN,
+        &["data/prices-0"],
+        |_, after| matches!(after, [round, price] if !round.starts_with("2 ") && price.contains("3.50")),
+    );
+}
+
+#[test]
+fn the_readme_of_the_store_survives_each_failure() {
+    // Each run prints its offset, and then all records.
+    check_failures(store::MAIN, &["data", "data/orders-0"], |before, after| {
+        after.len() >= if before.is_empty() { 3 } else { 4 }
+    });
+}
+
+#[test]
+fn the_write_ahead_log_survives_each_failure() {
+    let main = || {
+        for entry in wal::run(backends::open("")?, Path::new("data"))? {
+            println!("{}", entry.trim_start_matches("entry "));
+        }
+        Ok(())
+    };
+
+    check_failures(main, &["data/wal-0"], |before, after| {
+        let first = if before.is_empty() && after[0] == "0" { 0 } else { 100 };
+        after.len() >= 100 && after.iter().zip(first..).all(|(entry, number)| *entry == number.to_string())
+    });
+}
