@@ -13,7 +13,7 @@ use kseg_format::{
 };
 use kseg_io_backends::Backend;
 use kseg_log::repair::{Repair, StepKind};
-use kseg_log::verify::Verifier;
+use kseg_log::verify::{Problem, Verifier};
 use kseg_log::{Isolation, Log, LogConfig, ManualClock, ManualScheduler, OpenOptions};
 
 use crate::{Seeds, batches, files};
@@ -50,7 +50,13 @@ pub(crate) fn run(bytes: &[u8]) {
     }
     let backend = store(&damaged);
     let verify = || Verifier::new(&*backend).deep(true).partition(DIR.as_ref()).unwrap().findings;
-    verify();
+    // Damage can turn a transaction index into a valid one of a newer version. The finding advises its removal.
+    for finding in verify().iter().filter(|finding| finding.problem == Problem::NewerFormat) {
+        if finding.path.extension().is_some_and(|extension| extension == "txnindex") {
+            backend.names().remove(&finding.path).unwrap();
+            damaged.remove(&finding.path);
+        }
+    }
     let mut repair = Repair::new(backend.clone());
     repair.truncate = mode & TRUNCATE != 0;
     let plan = repair.plan(DIR.as_ref());
