@@ -104,8 +104,8 @@ fn an_archive_is_continued() {
 }
 
 /// Unpacks the data of each release with this version. The later ones also record the directory's identity.
-fn unpack(names: &str) -> [TempDir; 3] {
-    ["5ada60c", "2129409", "57a32dc"].map(|release| unpack_release(release, names))
+fn unpack(names: &str) -> [TempDir; 4] {
+    ["5ada60c", "2129409", "57a32dc", "f6e94fd"].map(|release| unpack_release(release, names))
 }
 
 #[track_caller]
