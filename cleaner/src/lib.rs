@@ -46,6 +46,7 @@
 //!  log start                first dirty         first uncleanable        active segment     log end
 //!      |------- clean ----------|---- cleanable ----|----- uncleanable -----|----- active -----|
 //! ```
+#![cfg_attr(docsrs, feature(doc_cfg))]
 #![forbid(unsafe_code)]
 
 /// Runs the README examples as doctests.

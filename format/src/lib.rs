@@ -50,6 +50,7 @@
 //! | `gzip`, `snappy`, `lz4`, `zstd` | on | Enables the codec. Using a disabled codec returns an error. |
 //! | `crc-fast` | off | Computes CRC-32C with the `crc-fast` crate instead of `crc32c`. |
 //! | `serde` | off | Implements `Serialize` and `Deserialize` for [`OwnedRecord`]. |
+#![cfg_attr(docsrs, feature(doc_cfg))]
 #![forbid(unsafe_code)]
 #![warn(clippy::exhaustive_enums, clippy::exhaustive_structs)]
 

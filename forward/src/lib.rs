@@ -1,5 +1,6 @@
 #![cfg_attr(feature = "client", doc = include_str!("../README.md"))]
 #![cfg_attr(not(feature = "client"), doc = "Enable the feature `tls` or `client` to use this crate.")]
+#![cfg_attr(docsrs, feature(doc_cfg))]
 #![forbid(unsafe_code)]
 // Only `kafka` and `forwarder` need librdkafka. Without it, the tests run the rest against a simulated cluster.
 #![cfg(any(feature = "client", test))]
