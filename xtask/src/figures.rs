@@ -33,14 +33,13 @@ type Part = (&'static str, fn(&Figures) -> Outcome);
 /// The parts that `kseg-bench` measures.
 const OWN_PARTS: &[Part] = &[
     ("backends", |f| {
-        // The rendered page keeps the other sections.
-        copy(&workspace::root().join(OWN), &f.out.join("figures.md"))?;
-        f.bench("")?;
-        page::replace_from(
-            &workspace::root().join(OWN),
-            "\n## Backends\n",
-            &shell::text(&f.out.join("figures.md"))?,
-        )?;
+        f.bench_table("backends", "")?;
+        let tables = page::tables(&shell::text(&f.out.join("figures.md"))?);
+        for (name, heading) in [("backends", "| workload | default |"), ("rates", "| rate or p99 latency |")]
+        {
+            let table = tables.iter().find(|table| table.starts_with(heading)).cloned();
+            f.publish(OWN, name, table.as_slice(), "kseg-bench")?;
+        }
         f.copy_to_docs("throughput.svg")
     }),
     ("broker", |f| f.bench_section("broker", &format!("--scenarios broker-kafka {}", rivals::BROKER_FLAGS))),

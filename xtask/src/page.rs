@@ -11,17 +11,6 @@ pub(crate) fn update(path: &Path, name: &str, section: &str) -> Outcome {
         .map_err(|error| format!("{}: {error}", path.display()))
 }
 
-/// Replaces a page from `heading` on with the same part of `rendered`.
-pub(crate) fn replace_from(path: &Path, heading: &str, rendered: &str) -> Outcome {
-    let page = shell::text(path)?;
-    let missing = || format!("{}: no heading {:?}", path.display(), heading.trim());
-    let (introduction, _) = page.split_once(heading).ok_or_else(missing)?;
-    let (_, rest) = rendered.split_once(heading).ok_or_else(missing)?;
-
-    fs::write(path, [introduction, heading, rest].concat())
-        .map_err(|error| format!("{}: {error}", path.display()))
-}
-
 fn with_section(page: &str, name: &str, section: &str) -> String {
     let marker = format!("\n<!-- section: {name} -->");
     let (before, rest) = page.split_once(&marker).unwrap_or((page, ""));
