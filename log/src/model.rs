@@ -47,8 +47,10 @@ pub fn builder() -> Builder {
 }
 
 /// Lets at least `time` pass on kseg's clocks. The timers that become due fire meanwhile.
+///
+/// Repeated sleeps of the same length get longer, so that polling takes few steps. A [`ManualClock`] does not move.
 pub fn sleep(time: Duration) {
-    crate::sync::env::sleep(time);
+    model::pass_time(time);
 }
 
 /// Starts a loom thread with a stack that is large enough for a debug build.

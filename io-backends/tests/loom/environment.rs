@@ -263,3 +263,31 @@ fn a_sleep_next_to_a_periodic_timer_moves_the_wall_clock() {
 
     assert_eq!(has_moved, [true]);
 }
+
+#[test]
+fn a_loop_that_sleeps_sees_its_stop_flag() {
+    model::check(|| {
+        let stop = Arc::new(AtomicU32::new(0));
+        let shared = Arc::clone(&stop);
+        let worker = model::spawn(move || {
+            while shared.load(SeqCst) == 0 {
+                model::pass_time(Duration::from_millis(1));
+            }
+        });
+
+        stop.store(1, SeqCst);
+        worker.join().unwrap();
+    });
+}
+
+#[test]
+fn a_short_sleep_after_a_long_one_stays_short() {
+    model::check(|| {
+        model::pass_time(HOUR);
+        let start = env::now();
+
+        model::pass_time(Duration::from_millis(1));
+
+        assert!(env::now() < start + Duration::from_secs(1));
+    });
+}

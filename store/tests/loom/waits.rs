@@ -142,3 +142,20 @@ fn a_deletion_does_not_fail_a_change_of_settings() {
         deleter.join().unwrap();
     });
 }
+
+#[test]
+fn maintenance_expires_a_record_during_a_long_sleep() {
+    // The search of the deletion's background work would not end.
+    let mut limits = model::builder();
+    limits.max_permutations = Some(4);
+    model::check_with(&limits, || {
+        let store = Store::builder().backend("memory").open("/d").unwrap();
+        let topic = store.topic_with("t", TopicConfig::new().retention(TIMEOUT)).unwrap();
+        let partition = topic.partition(0).unwrap();
+        partition.append(Record::new("value")).unwrap().wait().unwrap();
+
+        model::sleep(24 * TIMEOUT);
+
+        assert_eq!(partition.start_offset(), 1);
+    });
+}

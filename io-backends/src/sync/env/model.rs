@@ -27,6 +27,7 @@ mod worker;
 mod world;
 
 pub use self::search::{builder, check, check_with, spawn};
+pub use self::threads::pass_time;
 
 /// The items that replace those of the system.
 pub(super) mod items {

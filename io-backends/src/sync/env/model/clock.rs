@@ -22,7 +22,7 @@ const FOREVER: Duration = JUMP_MAX.saturating_mul(100);
 #[derive(Default)]
 pub(super) struct Clock {
     pub(super) elapsed: Duration,
-    /// The wall clock leaves out the jumps, so that only a wait of the model's own threads expires records.
+    /// The wall clock follows a jump only up to a deadline of the model's own threads, so that no record expires by accident.
     pub(super) wall: Option<SystemTime>,
     steps: u32,
     /// The world's progress at the last jump, and the number of jumps with that value.
@@ -36,6 +36,20 @@ impl Clock {
         let wall = self.wall.get_or_insert_with(start_time);
         *wall += time;
         *wall
+    }
+
+    /// Moves to the next `deadline` or beyond it. Earlier timers fire once more just before `own_deadline`.
+    fn jump(&mut self, deadline: Duration, own_deadline: Option<Duration>) {
+        let mut end = deadline.max(self.elapsed + JUMP_MAX.min(3 * self.elapsed));
+
+        if let Some(own) = own_deadline {
+            let just_before = own.saturating_sub(Duration::from_nanos(1));
+            if deadline < own && self.elapsed < just_before {
+                end = end.min(just_before);
+            }
+            self.tick(end.min(own).saturating_sub(self.elapsed));
+        }
+        self.elapsed = end;
     }
 }
 
@@ -69,6 +83,8 @@ impl World {
     /// Moves the clock to the next deadline or beyond it. Returns the tasks whose waits have expired.
     pub(super) fn advance(&mut self) -> Vec<Arc<Task>> {
         let deadline = self.next_deadline().expect("a task has a deadline");
+        let own = self.blocked.iter().filter(|(task, _)| !task.is_background());
+        let own_deadline = own.filter_map(|(_, deadline)| *deadline).min();
         let clock = &mut self.clock;
         let step = deadline.saturating_sub(clock.elapsed);
 
@@ -79,7 +95,7 @@ impl World {
         } else {
             clock.idle_jumps = if clock.progress == self.progress { clock.idle_jumps + 1 } else { 1 };
             clock.progress = self.progress;
-            clock.elapsed += step.max(JUMP_MAX.min(3 * clock.elapsed));
+            clock.jump(deadline, own_deadline);
         }
 
         let now = clock.elapsed;

@@ -95,6 +95,8 @@ pub(super) struct Own {
     /// The end of its latest time limit that has expired early. The clocks of other threads do not jump with it.
     pub(super) time: Duration,
     pub(super) slept: Duration,
+    /// The argument of its latest [`pass_time`](super::pass_time).
+    pub(super) passed: Duration,
     /// Its thread-local values.
     pub(super) locals: BTreeMap<TypeId, Box<dyn Any + Send>>,
 }
@@ -136,8 +138,12 @@ impl Task {
             world::with(|world| self.unblock(world));
         }
 
-        if !flag.swap(false, Relaxed) {
+        let has_timed_out = !flag.swap(false, Relaxed);
+        if has_timed_out && !self.is_background() {
             world::with(|world| world.clock.wall = world.clock.wall.max(wall_deadline));
+            // Until a thread yields, loom can show it an old value of the atomic that it polls.
+            activity::note_effect();
+            loom::thread::yield_now();
         }
         self.carrier.clone().unwrap_or_else(worker::carrier).acquire();
     }

@@ -139,6 +139,18 @@ pub fn sleep(time: Duration) {
     task.wait(&AtomicBool::new(false), deadline_after(time));
 }
 
+/// Sleeps for the application. Only a repetition of the same `time` gets longer, because that is how a loop polls.
+pub fn pass_time(time: Duration) {
+    let task = Task::current();
+    let mut own = task.own.lock();
+    if std::mem::replace(&mut own.passed, time) != time {
+        own.slept = Duration::ZERO;
+    }
+    drop(own);
+
+    sleep(time);
+}
+
 /// Lets other threads run.
 pub fn yield_now() {
     activity::note_effect();
