@@ -4,14 +4,18 @@ use std::io;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
-use kseg_io_backends::{Backend, DirAnchor, Held, IoError, Verdict};
+use kseg_io_backends::{Backend, DirAnchor, Held, IoError, Verdict, check_name};
 
 use crate::closed::ClosedJournal;
-use crate::{Error, Event, Journal, replay, replay_with_losses};
+use crate::sync::{AtomicU64, Ordering};
+use crate::{Error, Event, FILE_NAMES, Journal, replay, replay_with_losses};
 
 /// The files that mark a data directory of `kseg-log`, whose own journal has the same file names.
 const LOG_DIR_FILES: [&str; 4] =
     ["kseg-topics.json", "kseg-topics.changes", "kseg-manifest", "meta.properties"];
+
+/// The number of commits between two checks of the journal's file names.
+const NAME_CHECK_COMMITS: u64 = 64;
 
 /// A directory lock that excludes nothing, because the journal locks its files.
 #[derive(Debug)]
@@ -48,6 +52,8 @@ pub struct Journaled<T> {
     backend: Arc<dyn Backend>,
     dir: PathBuf,
     skipped_last_frame: bool,
+    /// Relaxed: it only spaces the checks.
+    commits: AtomicU64,
     /// Ties `backend` to the directory that was opened, whatever happens to its path.
     _anchor: Box<dyn Held>,
 }
@@ -80,7 +86,15 @@ impl<T: Target> Journaled<T> {
         earlier.remove()?;
 
         let journal = Journal::create(Arc::clone(&backend), dir, size_max)?;
-        Ok(Journaled { target, journal, backend, dir: dir.to_owned(), skipped_last_frame, _anchor: held })
+        Ok(Journaled {
+            target,
+            journal,
+            backend,
+            dir: dir.to_owned(),
+            skipped_last_frame,
+            commits: AtomicU64::new(0),
+            _anchor: held,
+        })
     }
 
     /// Returns the target, for reading. Recovery can undo a change that bypasses [`commit`](Self::commit).
@@ -104,6 +118,10 @@ impl<T: Target> Journaled<T> {
         if entry.len() > Journal::ENTRY_MAX {
             return Err(Error::Full);
         }
+        if (self.commits.fetch_add(1, Ordering::Relaxed) + 1).is_multiple_of(NAME_CHECK_COMMITS) {
+            self.check_names()?;
+        }
+
         let apply = |entry: &[u8]| self.target.apply(entry).map_err(|error| self.fatal("apply", error));
 
         let mut frames_freed = None;
@@ -145,6 +163,26 @@ impl<T: Target> Journaled<T> {
         let lock = self.journal.into_lock()?;
         ClosedJournal::lock(&*self.backend, &self.dir, lock)?.remove()?;
         Ok(self.target)
+    }
+
+    /// Stops the journal if another program has removed, renamed or replaced one of its files.
+    fn check_names(&self) -> Result<(), Error> {
+        let names = self.backend.names();
+        let paths = FILE_NAMES.map(|name| self.dir.join(name));
+        let mut files = self.journal.files().into_iter().zip(&paths);
+        let Err(loss) = files.try_for_each(|(file, path)| check_name(names, &*file, path)) else {
+            return Ok(());
+        };
+
+        // The entries in the remaining files would undo later ones.
+        let saved = self.checkpoint();
+        let stopped = self.journal.fail(Error::Io(Arc::new(loss)));
+        saved.and_then(|()| self.sync())?;
+        for path in &paths {
+            names.remove(path)?;
+        }
+        names.sync_dir(&self.dir)?;
+        Err(stopped)
     }
 
     fn sync(&self) -> Result<(), Error> {

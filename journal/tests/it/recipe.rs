@@ -251,3 +251,20 @@ fn an_open_names_the_entry_that_the_target_rejects() {
     assert!(error.to_string().contains("rejects entry 2 of the journal (3 bytes)"), "{error}");
     open(b"").unwrap();
 }
+
+#[test]
+fn a_replaced_journal_stops_the_commits_and_undoes_none() {
+    let dir = tempfile::tempdir().unwrap();
+    let open = || accounts::open(kseg_io_backends::open("std").unwrap(), dir.path(), 8 << 20).unwrap();
+    let bank = open();
+    accounts::transfer(&bank, 1).unwrap();
+
+    let (path, copy) = (dir.path().join(FILE_NAMES[0]), dir.path().join("copy"));
+    std::fs::copy(&path, &copy).unwrap();
+    std::fs::rename(&copy, &path).unwrap();
+    let later = (0..100).take_while(|_| accounts::transfer(&bank, 1).is_ok()).count();
+    drop(bank);
+
+    assert_eq!(later, 62);
+    assert_eq!(accounts::balances(&open()).unwrap(), [-63, 63]);
+}
