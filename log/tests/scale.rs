@@ -16,7 +16,10 @@ use std::time::Duration;
 use bytes::BytesMut;
 use kseg_format::{LeaderEpoch, Offset, Origin, testing};
 use kseg_io_backends::{Backend, Call, Metered};
-use kseg_log::{Isolation, LoadOptions, Log, LogConfig, LogDir, LogDirOptions, OpenOptions, TopicPartition};
+use kseg_log::{
+    Isolation, LoadOptions, Log, LogConfig, LogDir, LogDirOptions, ManualClock, ManualScheduler, OpenOptions,
+    TopicPartition,
+};
 
 use crate::sample::size;
 
@@ -120,6 +123,8 @@ fn many_segments(path: &Path) {
     let config = LogConfig::from_pairs([("internal.segment.bytes", "200"), ("segment.index.bytes", "120")]);
     let options = OpenOptions {
         config: config.expect("valid"),
+        // The flush of a roll must have ended when the descriptors are counted.
+        scheduler: ManualScheduler::new(Arc::new(ManualClock::new(0))),
         ..OpenOptions::new(backend.clone() as Arc<dyn Backend>)
     };
     let log = Log::open(path, options.clone()).expect("a log");

@@ -181,7 +181,9 @@ impl LogFile {
     /// Fails if the file is open, and its path no longer leads to it.
     pub(crate) fn check_name(&self) -> Result<()> {
         let state = self.state.read();
-        if let Some(open) = state.open.as_ref().filter(|_| !state.unlinked) {
+        if let Some(open) = &state.open
+            && !state.unlinked
+        {
             check_name(self.backend.names(), &**open.file(), &state.path)?;
         }
 

@@ -126,6 +126,14 @@ impl RollingLog {
         })
     }
 
+    /// Returns the end offset that the log in `dir` had at its last close, or `None` without a valid checkpoint.
+    ///
+    /// # Errors
+    /// [`Error::Io`] if the checkpoint cannot be read.
+    pub fn checkpointed_end(backend: &dyn Backend, dir: &Path) -> Result<Option<Offset>> {
+        Ok(checkpoint::read(backend.names(), dir)?.map(|point| point.next_offset()))
+    }
+
     /// Returns the truncation that [`open`](Self::open) performed, if any.
     pub fn cut(&self) -> Option<&Cut> {
         self.cut.as_ref()
@@ -170,6 +178,7 @@ impl RollingLog {
 
     fn roll(&mut self) -> Result<()> {
         self.is_rolling = true;
+        self.active.check_name()?;
         self.active.seal()?;
         self.flush()?;
 

@@ -87,14 +87,24 @@ mod store {
         impl Store {
             pub(super) fn open(folder: &str) -> Result<::kseg_store::Store> {
                 let disk = crate::readme_failures::backends::open("").expect("a program is running");
-                ::kseg_store::Store::builder().custom_backend(disk).open(folder)
+                ::kseg_store::Store::builder().custom_backend(disk).open(format!("/{folder}"))
             }
         }
     }
 
     include!("readme_failures/store.rs.in");
 
-    pub(super) const MAIN: super::Main = || Ok(main()?);
+    pub(super) const MAIN: super::Main = || {
+        let result = main();
+
+        // The timestamps differ between runs.
+        super::OUTPUT.with_borrow_mut(|output| {
+            for line in &mut output.lines {
+                line.truncate(line.find("timestamp_ms").unwrap_or(line.len()));
+            }
+        });
+        Ok(result?)
+    };
 
     #[test]
     fn both_readmes_have_this_program() {
@@ -172,7 +182,7 @@ fn the_readme_of_the_cleaner_survives_each_failure() {
 #[test]
 fn the_readme_of_the_store_survives_each_failure() {
     // Each run prints its offset, and then all records.
-    check_failures(store::MAIN, &["data", "data/orders-0"], |before, after| {
+    check_failures(store::MAIN, &["/data", "/data/orders-0"], |before, after| {
         after.len() >= if before.is_empty() { 3 } else { 4 }
     });
 }

@@ -1,7 +1,7 @@
 //! Producers and transactions: what is kept of their batches and markers, and for how long.
 
 use kseg_format::Offset;
-use kseg_log::TransactionVersion;
+use kseg_log::{Log, OpenOptions, TransactionVersion};
 
 use crate::fixture::*;
 
@@ -548,12 +548,16 @@ fn a_compacted_marker_does_not_hold_back_the_stable_offset() {
     fixture.set_producer(1, 1, 0);
     let start = fixture.txn(1, &[2]);
     let marker = fixture.commit(1);
-    assert!(fixture.backend.names().remove(&fixture.path("00000000000000000004.snapshot")).unwrap());
-    let fixture = fixture.reopened_unchecked(false, true);
-
     fixture.log.update_high_watermark(Offset::new(marker));
+    fixture.log.close().unwrap();
+    assert!(fixture.backend.names().remove(&fixture.path("00000000000000000004.snapshot")).unwrap());
 
-    assert_eq!(fixture.log.last_stable_offset().get(), start);
+    let config = (*fixture.log.config()).clone();
+    let clock = fixture.clock.clone();
+    let options = OpenOptions { config, clock, ..OpenOptions::new(fixture.backend.clone()) };
+    let log = Log::open(fixture.log.dir(), options).unwrap();
+
+    assert_eq!((log.last_stable_offset().get(), log.high_watermark().get()), (start, marker));
 }
 
 #[test]

@@ -106,7 +106,7 @@ fn abandoned_log_keeps_a_prefix_of_its_appends() {
             // These allocations would reuse a write buffer that was freed too early.
             std::hint::black_box((0..200).map(|_| vec![0x55_u8; 1000]).collect::<Vec<_>>());
             let log = bench.open_unclean(0);
-            assert!(log.load_report().to_string().is_empty(), "{spec}: {}", log.load_report());
+            assert!(log.load_report().is_quiet(), "{spec}: {}", log.load_report());
             assert!([0, 1].contains(&log.log_end_offset().get()), "{spec}");
             if log.log_end_offset().get() == 1 {
                 let found = log.offset_for_timestamp(TimestampQuery::Max).expect(spec).expect("a record");

@@ -47,7 +47,7 @@ fn filled(is_closed: bool) -> Bench {
 
 fn flip(bench: &Bench, base: i64) {
     let mut bytes = contents(bench, &name(base, "log"));
-    bytes[100] ^= 1;
+    bytes[90] ^= 1;
     overwrite(bench, &name(base, "log"), &bytes);
 }
 
@@ -160,4 +160,96 @@ fn a_repair_leaves_a_rolling_log_readable() {
         assert!(log.read(Offset::ZERO).is_ok());
         assert_eq!(log.read(Offset::new(2)).unwrap(), last);
     }
+}
+
+#[test]
+fn a_lost_segment_that_has_the_log_start_is_reported() {
+    for (start, base) in [(1, 0), (7, 6)] {
+        let bench = filled(false);
+        let log = open(&bench).unwrap();
+        log.delete_records_before_durable(Offset::new(start)).unwrap();
+        log.delete_old_segments().unwrap();
+        log.abandon();
+        drop(log);
+
+        remove(&bench, &name(base, "log"));
+
+        assert!(!open(&bench).is_ok_and(|log| log.load_report().is_quiet()), "{base}");
+    }
+}
+
+#[test]
+fn a_changed_offset_in_the_last_batch_is_reported() {
+    let bench = filled(false);
+    let mut bytes = contents(&bench, &name(6, "log"));
+    bytes[207] ^= 16;
+    overwrite(&bench, &name(6, "log"), &bytes);
+
+    assert_eq!(open(&bench).unwrap().load_report().lost_offsets, [Offset::new(8)..Offset::new(24)]);
+}
+
+#[test]
+fn no_append_or_truncation_leaves_a_gap() {
+    let bench = on(Arc::new(PowerLoss::new()));
+    let log = open(&bench).unwrap();
+    follow(&log, 0, 2).unwrap();
+    follow(&log, 3, 5).unwrap();
+    assert!(matches!(follow(&log, 7, 8), Err(Error::InvalidArgument { .. })));
+
+    log.truncate_to(Offset::new(4)).unwrap();
+    assert_eq!(log.log_end_offset().get(), 3);
+    log.close().unwrap();
+
+    assert_eq!(open(&bench).unwrap().log_end_offset().get(), 3);
+}
+
+#[test]
+fn a_truncation_into_a_gap_of_a_compacted_log_is_no_loss() {
+    let pairs = [("segment.index.bytes", "4096"), ("cleanup.policy", "compact")];
+    let bench = Bench::on(Arc::new(PowerLoss::new()), &pairs);
+    let log = open(&bench).unwrap();
+    follow(&log, 0, 2).unwrap();
+    follow(&log, 7, 8).unwrap();
+
+    log.truncate_to(Offset::new(5)).unwrap();
+    log.close().unwrap();
+
+    assert_eq!(open(&bench).unwrap().log_end_offset().get(), 5);
+}
+
+#[test]
+fn a_repair_keeps_the_end_of_a_rolling_log() {
+    for endings in [&["log"][..], &["log", "index", "timeindex"]] {
+        let bench = Bench { dir: "/data/events".into(), ..Bench::new(&[]) };
+        let open = || RollingLog::open(bench.backend.clone(), &bench.dir, SegmentConfig::default(), 250);
+        let mut log = open().unwrap();
+        for _ in 0..4 {
+            log.append(batch(1, 1000, 100)).unwrap();
+        }
+        log.close().unwrap();
+
+        endings.iter().for_each(|ending| remove(&bench, &name(2, ending)));
+        repair(&bench);
+
+        assert_eq!(open().unwrap().offsets().end.get(), 4, "{endings:?}");
+    }
+}
+
+#[test]
+fn a_roll_notices_a_removed_segment() {
+    let root = tempfile::tempdir().unwrap();
+    let bench = Bench::below(root.path(), kseg_io_backends::open("std").unwrap(), &[]);
+    let log = open(&bench).unwrap();
+    lead(&log, 1, 1000, 100);
+    remove(&bench, &name(0, "log"));
+
+    assert!(matches!(log.roll(None), Err(Error::Fenced { .. })));
+    log.close().unwrap_err();
+
+    let dir = root.path().join("events");
+    let mut rolling = RollingLog::open(bench.backend.clone(), &dir, SegmentConfig::default(), 150).unwrap();
+    rolling.append(batch(1, 1000, 100)).unwrap();
+    std::fs::remove_file(dir.join(name(0, "log"))).unwrap();
+
+    rolling.append(batch(1, 1000, 100)).unwrap_err();
 }

@@ -245,7 +245,7 @@ impl ReadOnlyPartition {
 
     fn read_to_end(&self, log: LogReader) -> Reader {
         // If the end is unreadable, return the records before the damage and then the error.
-        let end = log.log_end_offset().ok();
+        let end = log.known_end();
         Reader::new(Cursor::read_only(log, self.backend.clone()).until(end), None)
     }
 }

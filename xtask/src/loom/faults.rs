@@ -77,7 +77,7 @@ pub(super) const FAULTS: &[Fault] = &[
     Fault {
         name: "high-watermark-read-outside-lock",
         file: "log/src/kafka/partition/offsets.rs",
-        find: "self.move_high_watermark(|current| current.max(offset))",
+        find: "self.move_high_watermark(|marks| marks.high_watermark.offset.max(offset))",
         replace: "if $ON { let target = self.marks().high_watermark.offset.max(offset); self.move_high_watermark(|_| target) } else { $OLD }",
         model: "concurrent_commits_never_hide_a_record",
     },

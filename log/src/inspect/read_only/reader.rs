@@ -226,6 +226,18 @@ impl LogReader {
         retry(|| search::log_end(&self.partition, &self.layout.reload(&self.partition)?))
     }
 
+    /// Returns the log end offset, unless damage hides it. Not part of the stable API.
+    #[doc(hidden)]
+    pub fn known_end(&self) -> Option<Offset> {
+        let found = retry(|| {
+            let layout = self.layout.reload(&self.partition)?;
+            Ok((search::log_end(&self.partition, &layout)?, layout.hidden))
+        });
+
+        let (end, hidden) = found.ok()?;
+        (hidden.frame.is_none() || end >= hidden.end).then_some(end)
+    }
+
     /// Returns the gaps between segments that compaction does not explain. Reads the end of each segment, and a
     /// sample of the segments around a gap.
     ///

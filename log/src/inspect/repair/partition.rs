@@ -422,6 +422,8 @@ impl Partition<'_> {
         let files = &self.files;
         let mut reached = self.reached.clone();
         reached.extend(state.map(|state| state.recovery_point()));
+        // An unreadable checkpoint is no evidence.
+        reached.extend(kseg_segment::RollingLog::checkpointed_end(files.backend, files.dir).unwrap_or(None));
         reached.extend(indexed.values().flatten().map(|entry| entry.last_offset.next()).max());
         for offset in files.offsets(FileKind::Snapshot).into_iter().rev().take(2) {
             reached.extend(files.snapshot(offset)?.map(|_| offset));

@@ -7,7 +7,7 @@ use std::path::{Path, PathBuf};
 use kseg_format::checkpoint_files::{CLEANER_OFFSETS, LEADER_EPOCHS, LOG_STARTS, RECOVERY_POINTS};
 use kseg_format::{EpochEntry, Offset, SnapshotEntry, TopicPartition, decode_snapshot};
 use kseg_io_backends::{Backend, Kind};
-use kseg_segment::{FileKind, Suffix, file_name, parse_file_name};
+use kseg_segment::{FileKind, RollingLog, Suffix, file_name, parse_file_name};
 
 use super::change::Change;
 use super::directory::Directory;
@@ -26,7 +26,7 @@ use crate::inspect::read_only::snapshot::take_left_over;
 use crate::inspect::rolling::is_rolling_log;
 use crate::kafka::partition::offloaded::Offloaded;
 use crate::kafka::partition::offset_checkpoint::CHECKPOINTS;
-use crate::kafka::partition::open::{REPAIR_UNFINISHED, STATE_FILE};
+use crate::kafka::partition::open::{Checkpoint, REPAIR_UNFINISHED, STATE_FILE};
 use crate::kafka::topic_name::{CLUSTER_METADATA_TOPIC, DirKind, parse_dir_name};
 use crate::order;
 use crate::sync::Mutex;
@@ -57,6 +57,8 @@ pub(super) struct Partition<'a> {
     batch_files: Vec<String>,
     /// The base offsets of indexes without a `.log` file.
     orphans: BTreeSet<i64>,
+    /// The offset up to which the checkpoint in the folder shows that the log was synced.
+    own_end: Option<i64>,
     /// The base offsets of segments that are being deleted or replaced.
     renamed: BTreeSet<i64>,
     epochs: Option<Vec<EpochEntry>>,
@@ -109,6 +111,7 @@ impl<'a> Partition<'a> {
             snapshots: Vec::new(),
             batch_files: Vec::new(),
             orphans: BTreeSet::new(),
+            own_end: None,
             renamed: BTreeSet::new(),
             epochs: side_files::epochs(backend, &dir.join(LEADER_EPOCHS), &mut report),
             log_start: 0,
@@ -126,6 +129,7 @@ impl<'a> Partition<'a> {
             report.add(Finding::new(Problem::Content, &dir.join(STATE_FILE), error.to_string()));
             None
         });
+        partition.own_end = partition.read_own_end().map(Offset::get);
         partition.log_start = partition.checkpoint(LOG_STARTS).max(stored.map(Offset::get)).unwrap_or(0);
         let first = partition.segments.first().map_or(i64::MAX, |(base, _)| *base);
         let snapshot_ends =
@@ -384,6 +388,7 @@ impl<'a> Partition<'a> {
             _ if summary.open_ended => None,
             None => self
                 .check_end(&summary, report)
+                .or(self.own_end.filter(|&end| end > summary.end))
                 .filter(|_| !orphaned)
                 .and_then(|end| gap(summary.end..end, summary.tail.clone(), true)),
             Some(next) if summary.end < next => {
@@ -473,6 +478,23 @@ impl<'a> Partition<'a> {
         let is_as_written =
             claim.is_some_and(|own| own.is_none_or(|own| Some(own.size) == size && end <= own.offsets.end));
         (is_as_written || snapshot.stored.is_cleared) && !self.directory.is_uncompacted(key)
+    }
+
+    /// Reads the synced end of a log without a data directory.
+    fn read_own_end(&self) -> Option<Offset> {
+        // A broker ignores these files, so they can be outdated.
+        if self.checkpoint(RECOVERY_POINTS).is_some() {
+            return None;
+        }
+        let Some(state) = Checkpoint::read(self.backend, self.dir).ok()? else {
+            return RollingLog::checkpointed_end(self.backend, self.dir).ok()?;
+        };
+
+        // A truncation inside a batch leaves the log end above the last record.
+        let last = self.segments.len().checked_sub(1)?;
+        let size = self.backend.names().stat(&self.path(last)).ok()??.len;
+        let is_as_closed = state.is_closed_at(Offset::new(self.segments[last].0), size);
+        (!is_as_closed).then(|| state.recovery_point())
     }
 
     fn snapshot(&self, offset: i64) -> Option<Vec<SnapshotEntry>> {

@@ -1,7 +1,7 @@
 //! Stops a log whose active file another program has removed, renamed or replaced.
 //!
 //! Writes and syncs still succeed on such a file. A check takes two system calls, so a flush makes one only after 64 KiB of
-//! new batches. A close, a checkpoint of the journal and a store's maintenance always do.
+//! new batches. A roll, a close, a checkpoint of the journal and a store's maintenance always do.
 
 use crate::error::Result;
 use crate::kafka::partition::Inner;

@@ -185,6 +185,7 @@ impl Log {
     ///
     /// - Durable records are committed: the open and each flush advance the high watermark.
     /// - Recovery truncates only what a crash can explain. For that, a roll waits for a sync.
+    /// - Only compaction leaves gaps. An append after one is rejected, and a truncation inside a batch ends the log before it.
     /// - A missing segment fails the open, which reads the end of each segment. If a crash can also explain the evidence, the
     ///   [`load_report`](Log::load_report) names the loss instead.
     ///

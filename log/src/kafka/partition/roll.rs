@@ -122,6 +122,12 @@ impl Inner {
         } else if base < active.base_offset() {
             return Err(Error::Roll { dir: self.dir.clone(), base, active: active.base_offset() });
         } else {
+            // Later checks see only the new segment.
+            if let Err(error) = active.check_name() {
+                self.fence.set(&error);
+                return Err(self.fenced());
+            }
+
             for kind in FileKind::OF_SEGMENT {
                 let path = self.dir.join(file_name(base, kind, Suffix::None));
                 if self.backend.names().remove(&path)? {

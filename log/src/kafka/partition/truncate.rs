@@ -206,8 +206,36 @@ impl Inner {
             return Ok(false);
         }
         info!(%dir, offset = offset.get(), log_end = log_end.get(), "truncating");
-        self.remove_from(writer, deferred, offset)?;
+        if self.is_unreplicated {
+            self.remove_without_gap(writer, deferred, offset)?;
+        } else {
+            self.remove_from(writer, deferred, offset)?;
+        }
         Ok(true)
+    }
+
+    /// Truncates so that the files reach the new log end. The next open would take a shorter log for a loss.
+    fn remove_without_gap(
+        self: &Arc<Self>,
+        writer: &mut Writer,
+        deferred: &mut Deferred,
+        offset: Offset,
+    ) -> Result<()> {
+        let segments = self.segments();
+        let first_removed = segments.batch_at(offset).map_err(|e| self.wrap(e))?;
+        let end = first_removed
+            .and_then(|(_, batch)| batch.header.base_offset())
+            .map_or(offset, |base| base.min(offset));
+
+        // After a crash, the log can end before a gap that compaction has left.
+        let kept = segments.floor_index(end).map(|index| segments.as_slice()[index].base_offset());
+        self.checkpoint_before_truncation(kept.unwrap_or(end))?;
+        self.remove_from(writer, deferred, end)?;
+
+        if self.active()?.next_offset().map_err(|e| self.wrap(e))? < end {
+            self.roll(writer, deferred, None)?;
+        }
+        Ok(())
     }
 
     /// Removes the empty segment that a failed append has started after a gap. It would reject an append at the log end.

@@ -301,11 +301,11 @@ fn a_torn_tail_that_the_journal_has_is_not_moved_in_pieces() {
         let disk = Arc::new(PowerLoss::new());
         let store = open(&disk);
         store.topic_with("jobs", TopicConfig::new().retention(DAY)).unwrap();
+        // A tail of 256 KiB is written to its segment without a sync.
         for _ in 0..30 {
             first(&store, "jobs").append(Record::new(vec![1; 10_000])).unwrap().wait().unwrap();
         }
-        // This writes the records to their segment without a sync.
-        store.run_maintenance().unwrap();
+        kseg_io_backends::env::sleep(Duration::from_millis(10));
         let disk = killed(&disk);
         edit(&*disk, FIRST_SEGMENT, 0, |batch| batch[4000..6000].fill(0));
 
@@ -318,10 +318,9 @@ fn a_torn_tail_that_the_journal_has_is_not_moved_in_pieces() {
         });
         faulty.report_space(Some(400_000));
 
-        let faulty = Arc::new(faulty);
-        let store = builder(faulty.clone()).open(ROOT).unwrap();
+        let store = builder(Arc::new(faulty)).open(ROOT).unwrap();
         assert_eq!(offsets(&first(&store, "jobs")), Vec::from_iter(0..30));
-        assert_eq!(files(&*faulty, ROOT, ".log.cut").len(), 1);
+        assert_eq!(store.recovery().to_string(), "");
     });
 }
 

@@ -61,6 +61,22 @@ impl Inner {
             }
             return Err(self.unexpected_offset(first, seen.last_offset, log_end));
         }
+        if self.is_unreplicated && !self.config().cleanup_policy.compact {
+            self.check_consecutive(log_end, batches)?;
+        }
+        Ok(())
+    }
+
+    /// Rejects a gap, which the next open could take for lost records.
+    fn check_consecutive(&self, mut next: Offset, batches: &[u8]) -> Result<()> {
+        for batch in Batches::new(batches).map_while(Result::ok) {
+            if let Some(base) = batch.header().base_offset().filter(|&base| base > next) {
+                let dir = self.dir.display();
+                let what = format!("{dir}: a batch at offset {base} would leave a gap from offset {next} on");
+                return Err(Error::InvalidArgument { what });
+            }
+            next = batch.header().next_offset();
+        }
         Ok(())
     }
 

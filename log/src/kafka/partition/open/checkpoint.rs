@@ -50,6 +50,11 @@ impl Checkpoint {
         self.closed_at.map(|_| self.recovery_point)
     }
 
+    /// Returns whether the log was closed with a last segment of this `base` offset and `size`.
+    pub(crate) fn is_closed_at(&self, base: Offset, size: u64) -> bool {
+        self.closed_at == Some((base, size))
+    }
+
     /// Returns the file's contents for a log that was truncated to `end`.
     pub(crate) fn truncated_to(&self, end: Offset) -> String {
         let [log_start, recovery_point, high_watermark] =

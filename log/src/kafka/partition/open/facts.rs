@@ -13,6 +13,7 @@ use super::verdict::{
 };
 use crate::error::{Error, Result};
 use crate::inspect::opening::damage_inspector;
+use crate::kafka::dir_shared::rules::DirRules;
 use crate::kafka::partition::batch_size_max;
 use crate::own_files;
 
@@ -108,8 +109,8 @@ impl Loading<'_> {
         }
     }
 
-    /// Returns whether the gap before the last batch of the log is damage.
-    pub(super) fn is_gap_damage(&self, last_batch: Range<Offset>) -> bool {
+    /// Returns whether the gap from `offset` to the last batch of the log is damage that a repair must remove.
+    pub(super) fn is_gap_damage(&mut self, offset: Offset, last_batch: Range<Offset>) -> bool {
         let log = self.log;
         let facts = GapFacts {
             last_batch,
@@ -117,6 +118,11 @@ impl Loading<'_> {
             recovery_point: self.recovery_point,
             is_compacted: log.config().cleanup_policy.compact,
         };
+
+        // `Log::open` may have accepted the gap, so a log without replicas only reports it.
+        if log.is_unreplicated && judge_gap(self.mode, DirRules::EMBEDDED, &facts).is_some() {
+            self.report.lost_offsets.push(offset..facts.last_batch.start);
+        }
 
         let Some(reason) = judge_gap(self.mode, log.dir_rules(), &facts) else { return false };
         debug!(dir = %log.dir.display(), verdict = ?Verdict::Refuse(reason), "recovery found a gap");

@@ -1,6 +1,6 @@
 //! Finds the segments that a [log without replicas](crate::Log::open_unreplicated) has lost.
 //!
-//! A refusal keeps its evidence, so that the next open fails too.
+//! Each open fails until a repair has accepted the loss.
 //!
 //! | Lost segment | Evidence |
 //! |---|---|
@@ -23,7 +23,9 @@ impl Loading<'_> {
     /// Checks the listing, before the indexes without a segment are removed.
     pub(super) fn check_files_of_unreplicated(&mut self, files: &[SegmentFile]) -> Result<()> {
         let log = self.log;
-        if !log.is_unreplicated || log.is_tiered() {
+        // An interrupted restart leaves the epochs and the log start of the earlier records.
+        let has_swapped = !self.report.completed.is_empty();
+        if !log.is_unreplicated || log.is_tiered() || has_swapped {
             return Ok(());
         }
 
@@ -31,7 +33,7 @@ impl Loading<'_> {
             files.iter().filter(|(_, file, _)| file.kind == FileKind::Log).map(|(_, file, _)| file.offset);
         for base in self.missing_segments(files) {
             if let Some(next) = bases.clone().filter(|&next| next > base).min() {
-                return Err(self.loss(base..next));
+                return Err(self.loss(base.max(self.log_start)..next));
             }
         }
 

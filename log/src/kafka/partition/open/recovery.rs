@@ -239,7 +239,7 @@ impl Loading<'_> {
         if let Some((position, offset)) = after_gap
             && later.is_empty()
             && !matches!(checked.damage, Some(CutReason::OffsetsGoBack { .. }))
-            && self.is_gap_damage(last_batch)
+            && self.is_gap_damage(offset, last_batch)
         {
             if self.lacks_room_for_repair()? && self.keep_damage(segment, later, position)? {
                 return self.recover_segment(writer, segment, later);

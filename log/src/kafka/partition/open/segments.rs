@@ -102,7 +102,8 @@ impl Loading<'_> {
 
         let removed =
             self.report.removed.iter().filter_map(|path| parse_file_name(path.file_name()?.to_str()?));
-        let removed = BTreeSet::from_iter(removed.map(|file| file.offset));
+        let removed = BTreeSet::from_iter(removed.map(|file| (file.offset, file.kind)));
+        let removed_bases = BTreeSet::from_iter(removed.iter().map(|&(base, _)| base));
         let logs = files.iter().filter(|(_, file, _)| file.kind == FileKind::Log);
         let log_sizes = BTreeMap::from_iter(logs.map(|(_, file, size)| (file.offset, *size)));
         let last = log_sizes.keys().next_back().copied();
@@ -120,8 +121,15 @@ impl Loading<'_> {
             };
             // Without any `.log` file, no segment is the active one.
             let is_sealed = last.is_none_or(|last| base < last);
-            let is_reported = is_sealed || self.log.is_unreplicated;
-            if is_lost && base >= self.log_start && is_reported && !removed.contains(&base) {
+            let is_needed = if self.log.is_unreplicated {
+                let next = log_sizes.range(base.next()..).next();
+                // If this index has a removed namesake, the removed files are those of an earlier segment.
+                let is_removed = removed_bases.contains(&base) && !removed.contains(&(base, index.kind));
+                next.is_none_or(|(&next, _)| next > self.log_start) && !is_removed
+            } else {
+                base >= self.log_start && is_sealed && !removed_bases.contains(&base)
+            };
+            if is_lost && is_needed {
                 missing.insert(base);
             }
         }
