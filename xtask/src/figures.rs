@@ -54,11 +54,6 @@ const OWN_PARTS: &[Part] = &[
         f.bench("--design")?;
         f.copy_to_docs("design.svg")
     }),
-    ("soak", soak),
-    ("neighbours", |f| {
-        let scenarios = "store-buffered,store-interval,store-maintenance,store-partitions,store-stream";
-        f.bench_section("neighbours", &format!("--scenarios {scenarios} --soak 5s --rounds 6"))
-    }),
     ("fio", |f| f.bench_section("fio", "--scenarios append-128k-direct --rounds 24 --seconds 0.03")),
     ("log", |f| {
         f.bench_section("log", "--scenarios lookup,clean,recover,recover-cold --backends std --rounds 6")
@@ -179,15 +174,6 @@ impl Figures {
             rivals::logs().arg("--dir").arg(&self.target).args(flags.split(' ')).args(["--update", LOGS]),
         )
     }
-}
-
-fn soak(figures: &Figures) -> Outcome {
-    let flags = "--soak 60s";
-    // The candidates run one after another, so their ratios are not paired.
-    let table = figures.bench_table("soak", flags)?;
-    let table = table.map(|table| page::without_column(&table, "speed / reference"));
-    figures.publish(OWN, "soak", table.as_slice(), &format!("kseg-bench {flags}"))?;
-    figures.copy_to_docs("latency.svg")
 }
 
 /// Soaks a broker's load with less memory than data.

@@ -1,6 +1,6 @@
 //! The environment inside a [loom](https://docs.rs/loom) model.
 //!
-//! Loom has five threads, no clock and no statics that start anew. This module adds what the storage crates need:
+//! Loom has five threads, no clock and no statics that are reset. This module adds what the storage crates need:
 //!
 //! | Need | Solution |
 //! |---|---|

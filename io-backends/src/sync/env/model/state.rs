@@ -1,4 +1,4 @@
-//! Clocks, random numbers, statics and thread-local values that start anew in each interleaving.
+//! Clocks, random numbers, statics and thread-local values that are reset for each interleaving.
 
 use std::any::TypeId;
 use std::cell::Cell;
