@@ -192,7 +192,7 @@ fn a_panic_in_the_background_fails_the_model() {
 }
 
 #[test]
-fn statics_random_numbers_and_clocks_start_anew() {
+fn statics_random_numbers_and_clocks_are_reset() {
     static COUNTER: ProcessLocal<Mutex<u32>> = ProcessLocal::new(Mutex::default);
 
     let seen = outcomes(|| {

@@ -126,7 +126,7 @@ impl Task {
             worker::notify();
         }
 
-        let wall_deadline = deadline.filter(|_| !self.is_background()).map(clock::wall_time_at);
+        let wall_deadline = deadline.map(clock::wall_time_at);
         let has_expired =
             || deadline.is_some_and(|deadline| world::with(|world| world.clock.elapsed >= deadline));
         while !flag.load(Relaxed) && !has_expired() {
