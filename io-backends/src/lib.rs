@@ -77,6 +77,7 @@ mod append_plan;
 mod backend;
 mod engine;
 mod error;
+mod file_name;
 mod group;
 #[cfg(any(doc, doctest))]
 pub mod guides;
@@ -99,9 +100,9 @@ pub use crate::append::flush_mark::unflushed_from;
 #[doc(hidden)]
 pub use crate::engine::uring::ring::mailbox::model::BareMailbox;
 #[doc(hidden)]
-pub use crate::os::bare_ring::{BareReads, bare_ring};
+pub use crate::file_name::check_name;
 #[doc(hidden)]
-pub use crate::os::file_name::check_name;
+pub use crate::os::bare_ring::{BareReads, bare_ring};
 #[cfg(loom)]
 #[doc(hidden)]
 pub use crate::os::writeback::model::CountedFile;

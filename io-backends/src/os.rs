@@ -11,7 +11,6 @@ pub(crate) mod copy_map;
 pub(crate) mod copy_up;
 pub(crate) mod create;
 pub(crate) mod direct_io;
-pub(crate) mod file_name;
 pub(crate) mod file_read;
 pub(crate) mod file_sync;
 pub(crate) mod file_system;

@@ -11,4 +11,5 @@ pub(crate) mod manager;
 pub(crate) mod partition;
 pub(crate) mod producer;
 pub(crate) mod record_reader;
+mod standalone;
 pub(crate) mod topic_name;

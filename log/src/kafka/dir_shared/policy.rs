@@ -19,12 +19,22 @@ pub(crate) struct RecoveryMode {
     pub(crate) on_gap: OnGap,
     /// Set if recovery passes damage on a full disk, and resolves overlapping segments.
     pub(crate) surveyor: Option<&'static dyn SurveySegments>,
+    /// Set if a log without a data directory searches for intact batches after damage.
+    pub(crate) inspector: Option<NewInspector>,
 }
+
+/// A function that returns the search for the logs in a directory.
+pub(crate) type NewInspector = fn(std::sync::Arc<dyn Backend>, &Path) -> Box<dyn InspectDamage>;
 
 impl RecoveryMode {
     /// The mode for a log that has the only copy of its records.
-    pub(crate) const PROTECTING: RecoveryMode =
-        RecoveryMode { protect_durable: true, sync_before_roll: true, on_gap: OnGap::Wait, surveyor: None };
+    pub(crate) const PROTECTING: RecoveryMode = RecoveryMode {
+        protect_durable: true,
+        sync_before_roll: true,
+        on_gap: OnGap::Wait,
+        surveyor: None,
+        inspector: None,
+    };
 }
 
 /// The action to take if a log lacks records before a journalled batch.

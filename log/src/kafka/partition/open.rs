@@ -178,24 +178,12 @@ impl Log {
     /// # Ok::<(), Box<dyn std::error::Error>>(())
     /// ```
     pub fn open(dir: &Path, options: OpenOptions) -> Result<Log> {
-        Log::load(dir, options, RecoveryMode::default(), Owner::Log, None, None)
+        Log::open_in_mode(dir, options, RecoveryMode::default())
     }
 
-    /// Opens a log that has the only copy of its records, such as a write-ahead log. It differs from [`open`](Log::open):
-    ///
-    /// - Durable records are committed: the open and each flush advance the high watermark.
-    /// - Recovery truncates only what a crash can explain. For that, a roll waits for a sync.
-    /// - Only compaction leaves gaps. An append after one is rejected, and a truncation inside a batch ends the log before it.
-    /// - A missing segment fails the open, which reads the end of each segment. If a crash can also explain the evidence, the
-    ///   [`load_report`](Log::load_report) names the loss instead.
-    ///
-    /// # Errors
-    /// Those of [`open`](Log::open), [`Error::RecoveryRefused`] for damage, and [`Error::Lost`] for missing records.
-    pub fn open_unreplicated(dir: &Path, options: OpenOptions) -> Result<Log> {
-        let log = Log::load(dir, options, RecoveryMode::PROTECTING, Owner::Log, None, None)?;
-        log.flush(false).inspect_err(|_| log.abandon())?;
-        log.advance_high_watermark(log.durable_offset());
-        Ok(log)
+    /// Works like [`open`](Log::open), with another `mode` of recovery.
+    pub(crate) fn open_in_mode(dir: &Path, options: OpenOptions, mode: RecoveryMode) -> Result<Log> {
+        Log::load(dir, options, mode, Owner::Log, None, None)
     }
 
     /// Opens a log whose checkpoints the caller stores, as a broker does.

@@ -12,7 +12,6 @@ use super::verdict::{
     DamageFacts, GapFacts, LazyFact, RefuseReason, TruncateReason, Verdict, judge_damage, judge_gap,
 };
 use crate::error::{Error, Result};
-use crate::inspect::opening::damage_inspector;
 use crate::kafka::dir_shared::rules::DirRules;
 use crate::kafka::partition::batch_size_max;
 use crate::own_files;
@@ -50,12 +49,10 @@ impl Loading<'_> {
         offset: Offset,
     ) -> Result<Verdict> {
         let log = self.log;
-        let inspector = match &log.shared {
-            Some(dir) => &dir.inspector,
-            None if self.mode.protect_durable => {
-                &damage_inspector(log.backend.clone(), log.dir.parent().unwrap_or(&log.dir))
-            }
-            None => return Ok(Verdict::Truncate(TruncateReason::Unprotected)),
+        let inspector = match (&log.shared, self.mode.inspector) {
+            (Some(dir), _) => &dir.inspector,
+            (None, Some(new)) => &new(log.backend.clone(), log.dir.parent().unwrap_or(&log.dir)),
+            (None, None) => return Ok(Verdict::Truncate(TruncateReason::Unprotected)),
         };
         let path = segment.path();
         let mut facts = self.known_facts(later, checked, position, offset);
