@@ -214,7 +214,7 @@ impl Segment {
     /// Checks that the path of an open `.log` file still leads to it. Appends and flushes do not notice a change.
     ///
     /// # Errors
-    /// [`Error::Io`] if another program has removed, renamed or replaced the file.
+    /// [`Error::Io`](crate::Error::Io) if another program has removed, renamed or replaced the file.
     pub fn check_name(&self) -> Result<()> {
         self.log.check_name()
     }
