@@ -18,7 +18,8 @@ use crate::write::ack::Ack;
 use crate::write::record::Record;
 
 /// The longest wait between two checks. A partition also shrinks without an event, for example when its tail is compressed.
-const RECHECK: Duration = Duration::from_millis(250);
+/// In a loom model, each check would multiply the interleavings.
+const RECHECK: Duration = Duration::from_millis(if cfg!(loom) { 60_000 } else { 250 });
 
 /// The appends that wait for room, oldest first. An entry has a waker while its append sleeps.
 #[derive(Debug, Default)]
