@@ -103,6 +103,8 @@ pub use crate::engine::uring::ring::mailbox::model::BareMailbox;
 pub use crate::file_name::check_name;
 #[doc(hidden)]
 pub use crate::os::bare_ring::{BareReads, bare_ring};
+#[doc(hidden)]
+pub use crate::os::create::creating_together;
 #[cfg(loom)]
 #[doc(hidden)]
 pub use crate::os::writeback::model::CountedFile;

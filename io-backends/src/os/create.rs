@@ -17,6 +17,7 @@
 //!
 //! If the group cannot be set, the entry's group gets no more access than everyone else.
 
+use std::cell::Cell;
 use std::cmp::Reverse;
 use std::fs::{self, DirBuilder, File, Metadata, OpenOptions, Permissions};
 use std::io::{self, ErrorKind};
@@ -26,12 +27,42 @@ use std::path::Path;
 use rustix::fs::{AtFlags, Dir, FileType, Mode, OFlags, statat};
 use rustix::process::geteuid;
 
+use crate::sync::env::with_local;
+
 /// Extensions of a file that will replace, or holds data from, the file named without the extension.
 const DERIVED: [&str; 4] = ["tmp", "cleaned", "swap", "cut"];
 /// The number of directory entries inspected, which bounds the cost in a large directory.
 const SAMPLE: usize = 16;
 const STICKY: u32 = 0o1000;
 const SETGID: u32 = 0o2000;
+
+thread_local! {
+    static SAMPLING: Cell<Sampling> = const { Cell::new(Sampling::Each) };
+}
+
+/// How often the calling thread inspects the peers of its new files.
+#[derive(Clone, Copy, Default)]
+enum Sampling {
+    #[default]
+    Each,
+    Once,
+    /// The result for the directory with this device and inode number.
+    Known((u64, u64), Template),
+}
+
+/// Runs `work`, whose new files in one directory share one inspection of their peers.
+pub fn creating_together<T>(work: impl FnOnce() -> T) -> T {
+    struct Restore(Sampling);
+
+    impl Drop for Restore {
+        fn drop(&mut self) {
+            with_local(&SAMPLING, |sampling| sampling.set(self.0));
+        }
+    }
+
+    let _restore = Restore(with_local(&SAMPLING, |sampling| sampling.replace(Sampling::Once)));
+    work()
+}
 
 /// An open file.
 pub(crate) struct Opened {
@@ -129,6 +160,24 @@ impl Template {
         if shared {
             return Ok(None);
         }
+
+        let key = (parent.dev(), parent.ino());
+        let sampling = if is_dir { Sampling::Each } else { with_local(&SAMPLING, Cell::get) };
+        if let Sampling::Known(known, template) = sampling
+            && known == key
+        {
+            return Ok(Some(template));
+        }
+
+        let template = Self::of_peers(dir, &parent, is_dir, user)?;
+        if !matches!(sampling, Sampling::Each) {
+            with_local(&SAMPLING, |sampling| sampling.set(Sampling::Known(key, template)));
+        }
+        Ok(Some(template))
+    }
+
+    /// Returns the most common combination among the peers in `dir`, or else that of `parent`, which is its metadata.
+    fn of_peers(dir: &Path, parent: &Metadata, is_dir: bool, user: u32) -> io::Result<Self> {
         // A mounted volume often belongs to root, and the service writes to it through the group.
         let is_volume = parent.uid() == 0 && parent.mode() & 0o022 == 0o020;
         let wanted = if is_dir { FileType::Directory } else { FileType::RegularFile };
@@ -137,9 +186,9 @@ impl Template {
             .map(|peer| Self { ignore_umask: peer.uid != user, ..peer })
             .collect();
         let rank = |peer: &Self| (peers.iter().filter(|other| *other == peer).count(), Reverse(peer.mode));
-        let model = peers.iter().copied().max_by_key(rank).unwrap_or(Self::of(&parent, false));
+        let model = peers.iter().copied().max_by_key(rank).unwrap_or(Self::of(parent, false));
         let mode = (model.mode | 0o700) & if is_dir { 0o777 } else { 0o666 };
-        Ok(Some(Self { mode, ..model }))
+        Ok(Self { mode, ..model })
     }
 
     fn initial_mode(self) -> u32 {

@@ -4,7 +4,7 @@ use std::fs::{self, Permissions};
 use std::os::unix::fs::{MetadataExt, PermissionsExt, chown};
 use std::path::Path;
 
-use kseg_io_backends::{Backend, OpenHow, StdBackend};
+use kseg_io_backends::{Backend, OpenHow, StdBackend, creating_together};
 
 fn access(path: &Path) -> (u32, u32, u32) {
     let metadata = fs::metadata(path).unwrap();
@@ -50,6 +50,25 @@ fn a_file_among_private_files_is_private() {
     let expected = hand_over(&old, 0o600);
     StdBackend::new().open(&new, OpenHow::CreateNew).unwrap();
     assert_eq!(access(&new), expected);
+}
+
+#[test]
+fn files_that_are_created_together_follow_their_own_directory() {
+    let dirs = [0o600, 0o640].map(|mode| {
+        let dir = tempfile::tempdir().unwrap();
+        hand_over(dir.path(), 0o755);
+        fs::write(dir.path().join("old"), b"").unwrap();
+        let expected = hand_over(&dir.path().join("old"), mode);
+        (dir, expected)
+    });
+
+    creating_together(|| {
+        for (index, name) in [(0, "a"), (0, "b"), (1, "a"), (1, "b"), (0, "c")] {
+            let (dir, expected) = &dirs[index];
+            StdBackend::new().open(&dir.path().join(name), OpenHow::CreateNew).unwrap();
+            assert_eq!(access(&dir.path().join(name)), *expected, "{index}/{name}");
+        }
+    });
 }
 
 #[test]

@@ -211,7 +211,14 @@ impl<K: Kind> LazyIndex<K> {
             return Err(Error::InvalidArgument { what });
         }
 
-        let created = self.open_file(OpenHow::CreateNew).and_then(|file| self.load(&*file, 0, 0));
+        let len = if self.grows { 0 } else { round_down(size_max as usize, K::ENTRY_LEN) as u64 };
+        let created = self.open_file(OpenHow::CreateNew).and_then(|file| {
+            if len > 0 {
+                self.changed.store(true, Ordering::Relaxed);
+                write::set_len(&*file, len)?;
+            }
+            self.load(&*file, len, 0)
+        });
         created.and_then(|()| self.set_capacity(size_max)).inspect_err(|_| self.discard())
     }
 
