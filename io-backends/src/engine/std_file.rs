@@ -36,7 +36,7 @@ use crate::os::file_system::{FileSystem, LazyFileSystem};
 use crate::os::inode::Inode;
 use crate::os::mmap::{MapAccess, MappedRegion, MappingCache, page_size};
 use crate::os::platform::{self, write_slices};
-use crate::os::writeback::{DirtyLimit, Route, TrackedFile, pace};
+use crate::os::writeback::{DirtyLimit, NO_LIMIT, Route, TrackedFile, pace};
 use crate::sync::{DiskId, JobKind};
 use crate::ticket::Ticket;
 
@@ -81,7 +81,9 @@ pub(crate) struct FileModes {
 impl FileModes {
     /// Returns the namespace of a new backend, which holds the account of its unwritten bytes.
     pub(crate) fn names(&self) -> StdNames {
-        StdNames { writeback: self.dirty.map(|limit| DirtyLimit::new(limit.into())), queue: None }
+        // Direct writes leave no writeback to the kernel, so their background work is paced even without a limit.
+        let limit = self.dirty.map(u64::from).or(self.direct.then_some(NO_LIMIT));
+        StdNames { writeback: limit.map(DirtyLimit::new), queue: None }
     }
 }
 
@@ -250,6 +252,17 @@ impl StdFile {
             (Some(tracked), Through::Data) => tracked.note_durable(range.end - range.start),
             (None, _) => {}
         }
+    }
+
+    /// Returns the file's account if the calling thread's I/O must give way to a durable writer.
+    #[inline]
+    fn paced(&self) -> Option<&TrackedFile> {
+        self.tracked.as_deref().filter(|tracked| tracked.is_paced())
+    }
+
+    /// Returns whether a write must run on the calling thread, so that it is the only one that this thread has in flight.
+    pub(crate) fn writes_in_steps(&self) -> bool {
+        self.paced().is_some()
     }
 
     /// Returns the descriptor to use for writing `data` at `at`.
@@ -587,7 +600,9 @@ impl RawFile for StdFile {
     fn start(self: Arc<Self>, op: Op) -> Ticket {
         let waits_for_device = match &op {
             Op::Flush { .. } | Op::Write { through: Through::Data, .. } => true,
-            Op::Write { at, data, .. } => self.direct.as_ref().is_some_and(|direct| direct.takes(*at, data)),
+            Op::Write { at, data, .. } => {
+                self.direct.as_ref().is_some_and(|direct| direct.takes(*at, data)) && !self.writes_in_steps()
+            }
             _ => false,
         };
         if waits_for_device {
@@ -602,9 +617,13 @@ impl RawFile for StdFile {
     }
 
     fn write(&self, at: u64, data: Gather, through: Through) -> Done {
+        let route = self.route(at, &data);
+        let turn = (route == Route::Direct).then(|| self.paced().map(TrackedFile::take_turn));
         let result = self.write_once(at, &data, through);
+        drop(turn);
+
         if let Ok(written) = result {
-            self.count_write(at..at + written, self.route(at, &data), through);
+            self.count_write(at..at + written, route, through);
         }
         let result = result.map_err(|source| self.write_error(source, at, data.len(), through));
         Done::written(result, data)
@@ -612,7 +631,7 @@ impl RawFile for StdFile {
 
     fn read_at(&self, into: &mut [u8], at: u64) -> Result<usize, IoError> {
         let size = into.len() as u64;
-        let read = |into: &mut [u8], at| match self.tracked.as_deref().filter(|tracked| tracked.is_paced()) {
+        let read = |into: &mut [u8], at| match self.paced() {
             Some(tracked) => self.read_step(tracked, into, at),
             None => self.read_once(into, at),
         };
@@ -720,6 +739,15 @@ pub(crate) fn with_slices<T>(
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn background_work_is_paced_with_a_limit_or_with_direct_io() {
+        let is_paced =
+            |direct, dirty| FileModes { direct, dirty, ..FileModes::default() }.names().writeback.is_some();
+
+        assert!(is_paced(true, None) && is_paced(false, Some(1 << 20)));
+        assert!(!is_paced(false, None));
+    }
 
     #[test]
     fn short_and_interrupted_reads_are_continued() {

@@ -28,7 +28,7 @@ use crate::ticket::Ticket;
 
 #[derive(Debug, Clone, Default)]
 pub(crate) struct StdNames {
-    /// Set with the option `dirty`, which also frees large files gradually.
+    /// Set with the option `dirty` or with direct I/O. Large files are then freed gradually.
     pub(crate) writeback: Option<Arc<DirtyLimit>>,
     /// The engine's own way to run concurrent syncs. Without one, they run on threads.
     pub(crate) queue: Option<Arc<dyn SyncQueue>>,

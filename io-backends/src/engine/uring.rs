@@ -127,7 +127,7 @@ impl UringFile {
         self.write_by(at, data, through, |write| self.ring.queue(write))
     }
 
-    /// Runs a small write as a system call, and passes any other to `in_ring`.
+    /// Runs a small or paced write as a system call, and passes any other to `in_ring`.
     fn write_by(
         &self,
         at: u64,
@@ -141,10 +141,11 @@ impl UringFile {
         let is_direct = self.file.modes().direct && is_usual;
 
         let inline = if is_direct { self.limits.direct_inline } else { self.limits.inline };
-        let is_small = size == 0 || (size < inline && through == Through::No);
+        let is_inline =
+            size == 0 || (through == Through::No && (size < inline || self.file.writes_in_steps()));
         let is_valid = self.file.is_writable() && at.checked_add(size).is_some_and(|end| end <= LEN_MAX);
         // `StdFile` reports an invalid write. If one overlaps a live view, it writes the remainder or rejects it.
-        let writing = (is_valid && !is_small).then(|| Inode::writing(Arc::clone(self.file.inode()), at));
+        let writing = (is_valid && !is_inline).then(|| Inode::writing(Arc::clone(self.file.inode()), at));
         let Some(Ok(writing)) = writing else { return Ticket::ready(self.file.write(at, data, through)) };
 
         let route = self.file.route(at, &data);

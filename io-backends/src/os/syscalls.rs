@@ -44,6 +44,15 @@ pub(crate) fn await_write_back(file: &File, range: &Range<u64>) -> io::Result<()
     sync_file_range(file, range, libc::SYNC_FILE_RANGE_WAIT_BEFORE | libc::SYNC_FILE_RANGE_WRITE)
 }
 
+/// Writes the range and waits for it, without flushing the device's cache. An error is not reported again by a later sync of `file`.
+///
+/// With all three flags, Linux submits the writes as those of a sync. It throttles any others heavily while the device has reads.
+#[cfg(not(portable))]
+pub(crate) fn complete_write_back(file: &File, range: &Range<u64>) -> io::Result<()> {
+    let waits = libc::SYNC_FILE_RANGE_WAIT_BEFORE | libc::SYNC_FILE_RANGE_WAIT_AFTER;
+    sync_file_range(file, range, waits | libc::SYNC_FILE_RANGE_WRITE)
+}
+
 #[cfg(not(portable))]
 fn sync_file_range(file: &File, range: &Range<u64>, flags: libc::c_uint) -> io::Result<()> {
     // Skip empty ranges: the system call treats length 0 as "to the end of the file".

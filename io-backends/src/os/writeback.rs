@@ -53,6 +53,9 @@ const UNIT: u64 = EXEMPT;
 /// The value of [`TrackedFile::open_unit`] before the first write.
 const NO_UNIT: u64 = u64::MAX;
 
+/// The limit of an account that only paces background work.
+pub(crate) const NO_LIMIT: u64 = u64::MAX;
+
 /// The most bytes that a small sync covers.
 const SMALL_SYNC: u64 = 1 << 20;
 /// A durable writer's syncs grow while it is delayed. Up to this size, they still count as small.
@@ -314,7 +317,7 @@ impl TrackedFile {
         }
         if self.is_paced() {
             self.count_paced(counted, route);
-        } else {
+        } else if self.writeback.limit != NO_LIMIT {
             self.count(counted, route, unsynced);
         }
     }
@@ -414,12 +417,23 @@ impl TrackedFile {
     }
 
     fn wait(&self, range: &Range<u64>) {
+        if !self.is_on_overlay() {
+            self.record_range_call(|| platform::await_write_back(&self.file, range));
+        }
+    }
+
+    /// Writes `range` and waits for it.
+    fn complete(&self, range: &Range<u64>) {
         if self.is_on_overlay() {
-            return;
+            return self.start(range);
         }
 
+        self.record_range_call(|| platform::complete_write_back(&self.file, range));
+    }
+
+    fn record_range_call(&self, call: impl FnOnce() -> io::Result<()>) {
         // A sandbox may refuse the call itself, which says nothing about the file.
-        self.record(|| match platform::await_write_back(&self.file, range) {
+        self.record(|| match call() {
             Err(error) if matches!(Errno::from_io_error(&error), Some(Errno::NOSYS | Errno::PERM)) => Ok(()),
             waited => waited,
         });

@@ -61,8 +61,8 @@ pub struct Options {
     /// Default: off. Conflicts with `+direct`.
     pub write_behind: Option<u32>,
     /// `dirty`: the limit on the unwritten bytes of all files that one backend instance has open. A background job
-    /// writes them continuously, and writes wait for it at the limit. Range: 1m to 1024m. Default: off. Requires `std` without a
-    /// cache mode or `dsync`.
+    /// writes them continuously, and writes wait for it at the limit. Range: 1m to 1024m. Default: off. Conflicts with
+    /// `+dontcache` and `dsync`.
     pub dirty: Option<u32>,
     /// `index`: whether the indexes of segments are memory maps, as in Kafka (`mmap`), or use reads, writes and a cache
     /// (`cache`). Default: `mmap` with that engine, otherwise `cache`. **With a map, a disk fault can raise `SIGBUS`.**

@@ -20,7 +20,7 @@ thread_local! {
     static PRIORITY: Cell<Priority> = const { Cell::new(Priority::Foreground) };
 }
 
-/// Runs `work`, whose I/O on this thread gives way to the durable writers of a backend with the option `dirty`.
+/// Runs `work`, whose I/O on this thread gives way to the durable writers of a backend with `dirty` or direct I/O.
 pub fn as_background<T>(work: impl FnOnce() -> T) -> T {
     with_priority(Priority::Background, work)
 }

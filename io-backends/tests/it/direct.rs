@@ -8,7 +8,7 @@ use std::sync::{Arc, Mutex};
 use bytes::Bytes;
 use kseg_io_backends::{
     Advice, Align, Appender, Backend, BackendSpec, FileCaps, Op, OpenHow, RawFile, Reserve, Space, Ticket,
-    Verdict, appender, open,
+    Verdict, appender, as_background, as_deferred, open,
 };
 
 use crate::fixtures;
@@ -202,6 +202,31 @@ fn a_small_flush_writes_no_padding_and_does_not_truncate() {
             }
         }
         assert_eq!(unaligned, 1, "{spec}");
+    });
+}
+
+#[test]
+fn background_appends_next_to_a_durable_writer_reach_the_file_in_order() {
+    const LEN: usize = 300_001;
+
+    fixtures::with_each(|spec, backend, dir| {
+        let open = |name| appender(backend.open(&dir.join(name), OpenHow::CreateNew).unwrap(), 0).unwrap();
+        let (durable, background) = (open("0.log"), open("1.log"));
+
+        for round in 0..4 {
+            durable.append(Bytes::from_static(b"commit").into()).unwrap();
+            durable.flush().unwrap();
+            let append = || background.append(Bytes::from(bytes(round * LEN, LEN)).into()).unwrap();
+            if round % 2 == 0 {
+                as_background(append)
+            } else {
+                as_deferred(append)
+            };
+        }
+        background.seal().unwrap();
+        as_deferred(|| background.flush()).unwrap();
+
+        assert!(std::fs::read(dir.join("1.log")).unwrap() == bytes(0, 4 * LEN), "{spec}");
     });
 }
 

@@ -24,7 +24,9 @@ use crate::os::mmap::page_size;
 use crate::os::probe::Unavailable;
 use crate::os::syscalls;
 pub(crate) use crate::os::syscalls::resident_mask;
-pub(crate) use crate::os::syscalls::{await_write_back, is_resident, set_lock, write_dirty_pages};
+pub(crate) use crate::os::syscalls::{
+    await_write_back, complete_write_back, is_resident, set_lock, write_dirty_pages,
+};
 
 /// `RWF_DONTCACHE`, Linux 6.14.
 const DONT_CACHE: ReadWriteFlags = ReadWriteFlags::from_bits_retain(0x80);

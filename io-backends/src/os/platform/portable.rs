@@ -124,6 +124,11 @@ pub(crate) fn await_write_back(_file: &File, _range: &Range<u64>) -> io::Result<
     Ok(())
 }
 
+/// Does nothing. The next sync writes the range.
+pub(crate) fn complete_write_back(_file: &File, _range: &Range<u64>) -> io::Result<()> {
+    Ok(())
+}
+
 /// Returns `false`, because other openers cannot be detected.
 pub(crate) fn is_only_opener(_file: &File) -> bool {
     false

@@ -6,6 +6,7 @@
 //! | Call of a background thread or file | With a durable writer |
 //! |---|---|
 //! | A write | The caller writes the file back itself, step by step. It leaves less than a step dirty, and helps with other files if all together have too much. |
+//! | A write that would be queued | It runs on the calling thread. A direct write is one step. |
 //! | A sync | The file's remaining bytes are written in steps first. The sync itself takes no turn, so several can share a commit of the file system. |
 //! | A read that is not cached | It fetches one step at a time, without the kernel's read-ahead. |
 //! | The removal of a large file | It is [truncated in steps](crate::os::unlink). |
@@ -36,8 +37,6 @@ const PAUSE_MAX: Duration = Duration::from_millis(20);
 /// All files together may have one part in this many of the limit in new bytes. The job starts at twice as much.
 const LIMIT_PARTS: u64 = 8;
 const SYNCS_MAX: usize = 8;
-/// The bytes per second of a background file with direct I/O, whose writes cannot be divided afterwards.
-const DIRECT_RATE: f64 = (128 << 20) as f64;
 
 /// The background I/O that is in flight on one disk.
 #[derive(Debug, Default)]
@@ -137,11 +136,10 @@ impl Writeback {
 
         let cached = ranges.iter().filter(|dirty| dirty.route == Route::Cached);
         let files = Vec::from_iter(cached.filter_map(|dirty| Some((dirty.file.upgrade()?, &dirty.range))));
-        for (file, range) in &files {
-            file.start(range);
-        }
-        for (file, range) in &files {
-            file.wait(range);
+        if let Some(((last, last_range), others)) = files.split_last() {
+            others.iter().for_each(|(file, range)| file.start(range));
+            last.complete(last_range);
+            others.iter().for_each(|(file, range)| file.wait(range));
         }
         drop(turn);
 
@@ -178,15 +176,16 @@ impl TrackedFile {
         self.is_background() && self.writeback.has_durable_writer()
     }
 
+    /// Waits for the right to have one direct write in flight.
+    pub(crate) fn take_turn(&self) -> Turn<'_> {
+        self.writeback.take_turn()
+    }
+
     /// Counts a background write, and writes back about as much as it has added.
     pub(super) fn count_paced(self: &Arc<Self>, range: Range<u64>, route: Route) {
         let writeback = &self.writeback;
         let bytes = range.end - range.start;
         writeback.state.lock().add(Dirty { file: Arc::downgrade(self), range, bytes, route });
-
-        if route == Route::Direct && self.background.get().is_some() {
-            sleep(Duration::from_secs_f64(bytes as f64 / DIRECT_RATE));
-        }
 
         let kept = writeback.limit / LIMIT_PARTS;
         for _ in 0..bytes.div_ceil(STEP) {
@@ -253,6 +252,7 @@ impl TrackedFile {
 #[cfg(not(loom))]
 mod tests {
     use super::*;
+    use crate::os::writeback::NO_LIMIT;
     use crate::sync::{DiskId, as_background, as_deferred};
 
     const LIMIT: u64 = 32 << 20;
@@ -297,6 +297,19 @@ mod tests {
         as_deferred(|| file.wrote(0..2 * STEP, Route::Cached));
 
         assert_eq!(file.new_bytes(), 0);
+    }
+
+    #[test]
+    fn an_account_without_a_limit_counts_only_paced_writes() {
+        let writeback = Writeback::new(DiskId::UNKNOWN, NO_LIMIT);
+        writeback.state.lock().last_sync = Some(Instant::now() + Duration::from_secs(3600));
+        let [foreground, background] = [file(&writeback), file(&writeback)];
+
+        foreground.wrote(0..8 * STEP, Route::Cached);
+        as_deferred(|| background.wrote(0..2 * STEP, Route::Cached));
+
+        let state = writeback.state.lock();
+        assert_eq!((state.new_bytes, state.written, state.running), (0, 2 * STEP, false));
     }
 
     #[test]

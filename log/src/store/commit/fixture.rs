@@ -26,7 +26,11 @@ pub(crate) struct Fixture {
 
 impl Fixture {
     pub(crate) fn new(partitions: i32, settings: &[(&str, &str)]) -> Fixture {
-        let mut fixture = Fixture::open(PowerLoss::new(), |_| {});
+        Fixture::on_disk(PowerLoss::new(), partitions, settings)
+    }
+
+    pub(crate) fn on_disk(disk: PowerLoss, partitions: i32, settings: &[(&str, &str)]) -> Fixture {
+        let mut fixture = Fixture::open(disk, |_| {});
         fixture.dir.create_topic("t", partitions, settings.iter().copied()).unwrap();
         fixture.open_logs(partitions);
         fixture

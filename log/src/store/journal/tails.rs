@@ -21,6 +21,9 @@ const UNUSED_PARTS: usize = 8;
 /// memory that is in use beyond its first half.
 const WRITERS_MAX: usize = 8;
 const PARTS_PER_WRITER: usize = 32;
+/// The number of tails from which each one leaves the backend's buffer before the next one is written. The timers of those buffers
+/// would otherwise write all of them at once.
+const BURST_LOGS: usize = 8;
 /// The disk space that the write of any tail may take for partly used blocks and indexes.
 const DISK_BYTES_PER_TAIL: u64 = 16 << 10;
 /// Records wait in a tail only while the disk has this many times their size free, and [`DISK_BYTES_MIN`] in addition.
@@ -142,15 +145,24 @@ impl Tails {
     fn write_ripe(&self) {
         let average = self.used() / self.listed.lock().len().max(1);
         let size_min = if self.is_short() { RIPE_BYTES.min(average / 2) } else { RIPE_BYTES };
-        for_each_log(self.select(size_min), |log| {
+        let logs = self.select(size_min);
+        let is_burst = logs.len() >= BURST_LOGS;
+
+        for_each_log(logs, |log| {
             if log.store.tail.size() < size_min {
                 return;
             }
             if self.is_almost_full() {
-                log.write_idle_tail();
-            } else {
-                as_deferred(|| log.write_idle_tail());
+                return log.write_idle_tail();
             }
+
+            as_deferred(|| {
+                log.write_idle_tail();
+                if is_burst && let Ok(active) = log.active() {
+                    // The next append or flush repeats the write, or reports the fence.
+                    let _ = active.write_out();
+                }
+            });
         });
     }
 
@@ -225,6 +237,8 @@ impl SharedJournal {
 #[cfg(test)]
 #[cfg(not(loom))]
 mod tests {
+    use kseg_io_backends::PowerLoss;
+
     use super::*;
     use crate::store::commit::fixture::Fixture;
 
@@ -285,6 +299,22 @@ mod tests {
         fixture.commit(3, 50_000);
 
         assert_eq!([0, 1, 2, 3].map(|index| fixture.ends(index)[1]), [0, 1, 1, 1]);
+    }
+
+    #[test]
+    fn a_burst_of_tails_leaves_no_bytes_in_the_buffers_of_a_direct_backend() {
+        let disk = PowerLoss::imitating("std+direct".parse().unwrap(), 1);
+        let fixture = Fixture::on_disk(disk, BURST_LOGS as i32, &[]);
+        let tails = &fixture.journal().tails;
+        (0..BURST_LOGS).for_each(|index| fixture.commit(index, 30_000));
+
+        tails.set_limits(2 * tails.used() - 2, 64 << 10);
+        tails.write_ripe();
+
+        for index in 0..BURST_LOGS {
+            let segment = fixture.file(&format!("t-{index}/{:020}.log", 0)).unwrap();
+            assert!(segment.len() > 30_000, "log {index} has {} bytes", segment.len());
+        }
     }
 
     #[test]
