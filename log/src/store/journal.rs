@@ -178,6 +178,10 @@ impl SharedJournal {
         };
 
         let mut committed = attempt();
+        if matches!(committed, Err(kseg_journal::Error::Full)) && self.await_checkpoint() {
+            // The half that this entry seals is left to the next background checkpoint.
+            committed = attempt();
+        }
         if matches!(committed, Err(kseg_journal::Error::Full)) {
             self.free(Scope::Sealed)?;
             committed = attempt();

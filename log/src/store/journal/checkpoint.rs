@@ -4,7 +4,7 @@
 //!   frees its entries first, so a replay cannot undo it.
 //! - An entry with a deletion of records is freed only after the deletion is stored or copied. A replay applies it after all
 //!   batches.
-//! - Background checkpoints sync one log at a time. Concurrent syncs delay the commits by more than they save.
+//! - A checkpoint of few logs syncs one at a time. Concurrent syncs delay the commits by more than they save.
 
 use std::collections::BTreeMap;
 use std::sync::{Arc, Weak};
@@ -142,7 +142,8 @@ impl SharedJournal {
         let stalled = Mutex::new(Vec::new());
         // After a panic, the next checkpoint would not know the logs that this one has left out.
         offline_on_panic(Some(&self.shared.health), || {
-            let threads = || spread_over.map_or(1, |journal| self.checkpoint_threads(journal));
+            let count = logs.len();
+            let threads = || self.checkpoint_threads(spread_over, count);
             for_each_log_on(threads, logs, |log| {
                 let flushed = match spread_over {
                     Some(journal) => {

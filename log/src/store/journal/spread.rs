@@ -7,7 +7,7 @@
 //! | The first half | The checkpoint flushes its logs at the rate at which commits use it. It does not wait if they pause, or if another call needs a checkpoint. |
 //! | The second half | The checkpoint is late. Commits slow down, so that the rest of the room lasts until it ends. |
 //!
-//! A checkpoint that falls behind this plan flushes several logs at a time.
+//! A checkpoint flushes several logs at a time if it has hundreds of them, or if it falls behind this plan.
 
 use std::time::Duration;
 
@@ -22,8 +22,12 @@ const PAUSE: Duration = Duration::from_millis(3);
 /// The longest time over which a checkpoint is spread, and the longest delay of a commit.
 const SPREAD_MAX: Duration = Duration::from_secs(10);
 const DELAY_MAX: Duration = Duration::from_millis(20);
-/// The number of logs that a checkpoint flushes together while it is behind.
-const CATCH_UP_THREADS: usize = 4;
+/// The factor by which a checkpoint that is behind flushes more logs together.
+const CATCH_UP_FACTOR: usize = 4;
+/// The number of logs for which a checkpoint takes another thread, and the most threads. Each of many logs has few new bytes, so its
+/// sync mostly waits for a commit of the file system, which concurrent syncs share.
+const LOGS_PER_THREAD: usize = 128;
+const THREADS_MAX: usize = 32;
 
 /// The progress of a background checkpoint.
 #[derive(Clone, Copy, Debug)]
@@ -64,6 +68,13 @@ impl Spread {
     }
 }
 
+/// Returns how many of its `logs` a checkpoint flushes together.
+fn threads_for(logs: usize, is_behind: bool) -> usize {
+    let usual = (logs / LOGS_PER_THREAD).max(1);
+    let factor = if is_behind { CATCH_UP_FACTOR } else { 1 };
+    THREADS_MAX.min(usual * factor)
+}
+
 impl SharedJournal {
     /// Locks `freeing`. A checkpoint that holds it stops waiting for commits.
     pub(super) fn lock_freeing(&self) -> MutexGuard<'_, ()> {
@@ -71,6 +82,15 @@ impl SharedJournal {
         let freeing = self.freeing.lock();
         self.freeing_waiters.fetch_sub(1, Ordering::Relaxed);
         freeing
+    }
+
+    /// Waits for the running checkpoint. Returns `false` if there is none.
+    pub(super) fn await_checkpoint(&self) -> bool {
+        let is_running = self.freeing.try_lock().is_none();
+        if is_running {
+            drop(self.lock_freeing());
+        }
+        is_running
     }
 
     /// Starts to spread the flush of `logs`.
@@ -97,11 +117,10 @@ impl SharedJournal {
         self.schedule.lock().spread = None;
     }
 
-    /// Returns the number of logs that the spread checkpoint should start next.
-    pub(super) fn checkpoint_threads(&self, journal: &Journal) -> usize {
-        let room = journal.room();
-        let is_behind = self.schedule.lock().spread.is_some_and(|spread| spread.is_behind(room));
-        if is_behind { CATCH_UP_THREADS } else { 1 }
+    /// Returns how many of its `logs` a checkpoint should start next.
+    pub(super) fn checkpoint_threads(&self, spread_over: Option<&Journal>, logs: usize) -> usize {
+        let is_behind = |room| self.schedule.lock().spread.is_some_and(|spread| spread.is_behind(room));
+        threads_for(logs, spread_over.map(Journal::room).is_some_and(is_behind))
     }
 
     /// Waits until the next log of a spread checkpoint is due.
@@ -171,6 +190,14 @@ mod tests {
             [48, 40, 39].map(|room_mib| after_logs(64).is_behind(room_mib << 20)),
             [false, false, true]
         );
+    }
+
+    #[test]
+    fn a_checkpoint_of_more_logs_takes_more_threads() {
+        let sizes = [1, 255, 256, 1000, 10_000];
+
+        assert_eq!(sizes.map(|logs| threads_for(logs, false)), [1, 1, 2, 7, 32]);
+        assert_eq!(sizes.map(|logs| threads_for(logs, true)), [4, 4, 8, 28, 32]);
     }
 
     #[test]

@@ -1,5 +1,7 @@
 //! Checkpoints, stalled logs and the manifest's claim.
 
+use std::thread;
+
 use kseg_format::Offset;
 use kseg_io_backends::{Backend, Call, Fault, Loss};
 
@@ -8,6 +10,7 @@ use super::schedule::Task;
 use crate::error::Error;
 use crate::store::commit::fixture::Fixture;
 use crate::store::store_api::{StoreDir, StoreLog};
+use crate::sync::Ordering;
 
 /// The size of a record whose frame takes 64 KiB.
 const FRAME_RECORD: usize = 62 << 10;
@@ -29,6 +32,34 @@ fn a_checkpoint_starts_at_a_size_that_grows_with_the_logs() {
             assert!((mib * 16 - 2..=mib * 16).contains(&commits), "{commits} commits for {mib} MiB");
         }
     }
+}
+
+#[test]
+fn a_commit_to_a_full_journal_waits_only_for_the_running_checkpoint() {
+    // Each half of the journal takes 31 records.
+    let fixture = Fixture::new(1, &[]);
+    fixture.faulty.report_space(Some(32 << 20));
+    let shared = fixture.journal();
+    assert!(shared.begin(Task::Recycle));
+    (0..32).for_each(|_| fixture.commit(0, FRAME_RECORD));
+    let journal = shared.created().unwrap();
+    assert!(journal.needs_checkpoint());
+
+    thread::scope(|scope| {
+        let _freeing = shared.lock_freeing();
+        let flush = || {
+            assert!(shared.flush_touched(None).unwrap().is_empty());
+            scope.spawn(|| (0..40).for_each(|_| fixture.commit(0, FRAME_RECORD)));
+            while shared.freeing_waiters.load(Ordering::Relaxed) == 0 {
+                thread::yield_now();
+            }
+            Ok::<_, kseg_journal::Error>(())
+        };
+        journal.recycle(flush).unwrap();
+    });
+
+    let [synced, _, visible] = fixture.ends(0);
+    assert_eq!((synced, visible), (32, 72));
 }
 
 #[test]
