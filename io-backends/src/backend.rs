@@ -396,7 +396,8 @@ pub trait RawFile: Debug + Send + Sync {
     ///
     /// Unlike [`submit`](Self::submit), it does not wait for the device if the engine can avoid that. `std` runs syncs and
     /// direct writes on threads. `uring` passes them to its ring. An engine may also collect operations until a ticket is
-    /// waited for or polled, so one whose ticket is dropped may start late, or never.
+    /// waited for or polled, so one whose ticket is dropped may start late, or never. Background work next to a durable writer
+    /// writes on the calling thread.
     ///
     /// The default calls `submit`, for a sync on a background thread.
     fn start(self: Arc<Self>, op: Op) -> Ticket

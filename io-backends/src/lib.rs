@@ -110,7 +110,7 @@ pub use crate::os::create::creating_together;
 pub use crate::os::writeback::model::CountedFile;
 pub use crate::sync::spawn_blocking;
 #[doc(hidden)]
-pub use crate::sync::{DiskId, as_background, as_deferred, env};
+pub use crate::sync::{DiskId, as_background, as_deferred, as_foreground, env, gives_way};
 pub use crate::{
     align::Align,
     append::group_commit::SyncHandle,

@@ -134,7 +134,7 @@ pub enum Advice {
     DontNeed,
     /// Starts writing the range's dirty pages to the device, without waiting. Does not make them durable.
     WriteBack,
-    /// The file is written by background work, whatever the range. With the option `dirty`, its writes slow down while
+    /// The file is written by background work, whatever the range. With `dirty` or direct I/O, its writes slow down while
     /// other files have small syncs.
     Background,
     /// The range holds written zeros, which small writes will replace in ascending order. The `mmap` engine copies those writes

@@ -80,7 +80,7 @@ pub(crate) use env::atomic::{AtomicBool, AtomicU32, AtomicU64};
 pub(crate) use env::sleep;
 pub(crate) use env::{Condvar, Mutex, MutexGuard, RwLock, Thread, current, now, on_threads, park, yield_now};
 pub(crate) use priority::{Priority, priority};
-pub use priority::{as_background, as_deferred};
+pub use priority::{as_background, as_deferred, as_foreground, gives_way};
 /// Locks for the inside of a disk in memory. A simulation does not switch threads at them, so each call is atomic.
 pub(crate) use unsimulated::{Mutex as DiskMutex, RwLock as DiskRwLock};
 

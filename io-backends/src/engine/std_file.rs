@@ -618,7 +618,8 @@ impl RawFile for StdFile {
 
     fn write(&self, at: u64, data: Gather, through: Through) -> Done {
         let route = self.route(at, &data);
-        let turn = (route == Route::Direct).then(|| self.paced().map(TrackedFile::take_turn));
+        let is_step = route == Route::Direct && through == Through::No;
+        let turn = is_step.then(|| self.paced().map(TrackedFile::take_turn));
         let result = self.write_once(at, &data, through);
         drop(turn);
 

@@ -30,6 +30,16 @@ pub fn as_deferred<T>(work: impl FnOnce() -> T) -> T {
     with_priority(Priority::Deferred, work)
 }
 
+/// Runs `work` at full speed, even on a thread that does background work. Other threads may be waiting for it.
+pub fn as_foreground<T>(work: impl FnOnce() -> T) -> T {
+    with_priority(Priority::Foreground, work)
+}
+
+/// Returns whether the calling thread's I/O gives way to durable writers. A thread that it starts does not inherit this.
+pub fn gives_way() -> bool {
+    priority() != Priority::Foreground
+}
+
 fn with_priority<T>(priority: Priority, work: impl FnOnce() -> T) -> T {
     struct Restore(Priority);
 

@@ -31,7 +31,7 @@ use std::path::{Path, PathBuf};
 use std::sync::{Arc, Weak};
 
 use kseg_format::Offset;
-use kseg_io_backends::{Backend, IoError, Verdict};
+use kseg_io_backends::{Backend, IoError, Verdict, as_foreground};
 use kseg_journal::Journal;
 
 use self::checkpoint::{Deletions, Scope};
@@ -174,7 +174,8 @@ impl SharedJournal {
             // A transaction may need the whole frame.
             let _exclusive = (kind == EntryKind::Atomic).then(|| self.applying.write());
             let _shared = (kind == EntryKind::Plain).then(|| self.applying.read());
-            journal.commit(entry).map(|()| deliver())
+            // Background work can lead a frame that has the entries of other threads.
+            as_foreground(|| journal.commit(entry)).map(|()| deliver())
         };
 
         let mut committed = attempt();

@@ -6,7 +6,7 @@
 //! | Call of a background thread or file | With a durable writer |
 //! |---|---|
 //! | A write | The caller writes the file back itself, step by step. It leaves less than a step dirty, and helps with other files if all together have too much. |
-//! | A write that would be queued | It runs on the calling thread. A direct write is one step. |
+//! | A write that would be queued | It runs on the calling thread, unless it writes through. A direct write is one step. |
 //! | A sync | The file's remaining bytes are written in steps first. The sync itself takes no turn, so several can share a commit of the file system. |
 //! | A read that is not cached | It fetches one step at a time, without the kernel's read-ahead. |
 //! | The removal of a large file | It is [truncated in steps](crate::os::unlink). |

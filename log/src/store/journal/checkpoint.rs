@@ -10,7 +10,7 @@ use std::collections::BTreeMap;
 use std::sync::{Arc, Weak};
 
 use kseg_format::Uuid;
-use kseg_io_backends::as_deferred;
+use kseg_io_backends::{as_deferred, gives_way};
 use kseg_journal::Journal;
 
 use super::stalled::{Stalled, first_error};
@@ -139,20 +139,20 @@ impl SharedJournal {
             self.start_spread(journal, logs.len());
         }
 
+        let is_background = gives_way();
         let stalled = Mutex::new(Vec::new());
         // After a panic, the next checkpoint would not know the logs that this one has left out.
         offline_on_panic(Some(&self.shared.health), || {
             let count = logs.len();
             let threads = || self.checkpoint_threads(spread_over, count);
             for_each_log_on(threads, logs, |log| {
-                let flushed = match spread_over {
-                    Some(journal) => {
-                        self.await_next_log(journal);
-                        // This may be a helper thread.
-                        as_deferred(|| log.flush_for_checkpoint())
-                    }
-                    None => log.flush_for_checkpoint(),
-                };
+                if let Some(journal) = spread_over {
+                    self.await_next_log(journal);
+                }
+
+                // This may be a helper thread.
+                let flush = || log.flush_for_checkpoint();
+                let flushed = if is_background { as_deferred(flush) } else { flush() };
                 log.settle_durable();
                 if let Err(error) = flushed {
                     self.touch(log);
