@@ -223,17 +223,37 @@ fn of_folder(
         return Ok(losses);
     }
 
-    // `kseg trim` of an earlier release keeps the seal, and records its deletion only in the leader epochs. Those
-    // also start late after the loss of their file, but only a trim removes the indexes too.
-    let first = layout.segments.first().map_or(Offset::ZERO, |first| first.base);
-    let first = layout.orphans.iter().copied().fold(first, Offset::min);
-    let trimmed = first_epoch_start(backend, folder)?.unwrap_or_default().min(first);
-    let start = claim.offsets.start.max(trimmed).max(deleted_before(backend, folder)?);
+    let start = claim.offsets.start.max(end_of_deletions(backend, folder, &layout)?);
     losses.retain_mut(|loss| {
         loss.offsets.start = loss.offsets.start.max(start);
         !loss.offsets.is_empty()
     });
     Ok(losses)
+}
+
+/// Returns the offsets from `start` to the first segment in `folder`, unless they were deleted.
+pub(crate) fn before_first_segment(
+    backend: &dyn Backend,
+    folder: &Path,
+    start: Offset,
+) -> Result<Option<Range<Offset>>> {
+    let Some(layout) = list(backend, folder, None)? else { return Ok(None) };
+    let Some(first) = layout.segments.first().filter(|first| first.base > start) else { return Ok(None) };
+
+    let start = start.max(end_of_deletions(backend, folder, &layout)?);
+    Ok((start < first.base).then_some(start..first.base))
+}
+
+/// Returns the offset below which the files in `folder` show a deletion, which the manifest may lack.
+///
+/// `kseg trim` of an earlier release keeps the seal, and damage can remove the last frames of the manifest.
+fn end_of_deletions(backend: &dyn Backend, folder: &Path, layout: &Layout) -> Result<Offset> {
+    // The leader epochs also start late after the loss of their file, but only a deletion removes the indexes too.
+    let first = layout.segments.first().map_or(Offset::ZERO, |first| first.base);
+    let first = layout.orphans.iter().copied().fold(first, Offset::min);
+    let trimmed = first_epoch_start(backend, folder)?.unwrap_or_default().min(first);
+
+    Ok(trimmed.max(deleted_before(backend, folder)?))
 }
 
 /// Returns the segments that a claim from Kafka's checkpoints implies: the last one, and those of which only indexes remain.

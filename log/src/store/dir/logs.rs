@@ -43,9 +43,14 @@ impl DirInner {
         options.log_start_offset = log_start_offset;
         options.clean |= self.store.untouched.lock().remove(partition);
 
+        let lost_start = match (claim, final_claim) {
+            (Some(claim), None) => self.accept_lost_start(partition, claim, log_start_offset)?,
+            _ => None,
+        };
+
         let mut log = self.open_at(&folder, options, mode)?;
         self.recheck_claim(&log, claim, is_suspect).inspect_err(|_| log.abandon())?;
-        self.report_lost_start(&mut log, claim, log_start_offset)?;
+        log.report.lost_offsets.extend(lost_start);
         let log = Arc::new(log);
         self.adopt_log(&log, claim, mode.on_gap)?;
         Ok(log)

@@ -1,5 +1,6 @@
 //! Checking a store against its manifest when it is opened, and keeping the claims about its topics up to date.
 
+use std::ops::Range;
 use std::path::Path;
 use std::sync::Arc;
 
@@ -8,7 +9,6 @@ use kseg_io_backends::Backend;
 
 use crate::error::{Error, Result};
 use crate::inspect::read_only::losses::{self, Loss, LossKind, REMEDY};
-use crate::inspect::read_only::offloaded::deleted_before;
 use crate::inspect::read_only::snapshot::DirSnapshot;
 use crate::kafka::config::ConfigResolver;
 use crate::kafka::dir::{DirInner, LogDir};
@@ -239,27 +239,28 @@ impl DirInner {
         })
     }
 
-    /// Reports the first segments of a log as lost if they disappeared before the manifest could claim them.
+    /// Stores and returns the loss of a log's first segments, if the manifest had not claimed them yet.
     ///
-    /// This is not an error, because a power loss can also remove such a segment.
-    pub(super) fn report_lost_start(
+    /// This is not an error, because a power loss can also remove such a segment. Call it before opening the
+    /// log, which removes the evidence.
+    pub(super) fn accept_lost_start(
         &self,
-        log: &mut Log,
-        claim: Option<&PartitionClaim>,
+        partition: &TopicPartition,
+        claim: &PartitionClaim,
         known_start: Offset,
-    ) -> Result<()> {
-        let Some(PartitionClaim { offsets, segments: Some(_) }) = claim else { return Ok(()) };
-        let mut lost = offsets.end.max(known_start)..log.log_start_offset();
-        if !offsets.is_empty() || lost.is_empty() {
-            return Ok(());
+    ) -> Result<Option<Range<Offset>>> {
+        if claim.segments.is_none() || !claim.offsets.is_empty() {
+            return Ok(None);
         }
 
-        lost.start = lost.start.max(deleted_before(&*self.options.backend, log.dir())?);
-        if !lost.is_empty() {
-            self.shared.store.manifest.record([Change::Accept(log.partition().clone(), lost.clone())]);
-            log.report.lost_offsets.push(lost);
-        }
-        Ok(())
+        let start = claim.offsets.end.max(known_start);
+        let lost = losses::before_first_segment(&*self.options.backend, &self.folder(partition), start)?;
+        let Some(lost) = lost else { return Ok(None) };
+
+        let manifest = &self.shared.store.manifest;
+        manifest.record([Change::Accept(partition.clone(), lost.clone())]);
+        manifest.sync_if_space()?;
+        Ok(Some(lost))
     }
 
     /// Replaces the `claim` about a log that has just been opened, unless recovery has removed claimed records.

@@ -167,24 +167,6 @@ fn appends_continue_after_the_indexes_are_removed() {
 }
 
 #[test]
-fn a_first_segment_that_the_manifest_never_claimed_is_reported() {
-    let disk = Arc::new(crate::sweep::simulated_disk());
-    let manifest = Path::new(ROOT).join("kseg-manifest");
-    let store = builder(disk.clone()).journal_size(0).open(ROOT).unwrap();
-    store.topic_with("jobs", rolling()).unwrap();
-    let unclaimed = disk.names().read(&manifest, u64::MAX).unwrap().unwrap();
-    append(&first(&store, "jobs"), 40);
-
-    let disk = killed(&disk);
-    disk.names().write(&manifest, &unclaimed, true).unwrap();
-    let lost = remove_segment(&disk, 0);
-
-    let store = open(&disk);
-    assert_eq!(lost_offsets(&store), Vec::from_iter(lost.clone()));
-    assert_eq!(offsets(&first(&store, "jobs")), all_but(lost));
-}
-
-#[test]
 fn a_raised_base_offset_does_not_bring_a_deleted_record_back() {
     let closed = closed_store(TopicConfig::new(), |store| first(store, "jobs").delete_before(40).unwrap());
     let crashed = killed(&closed);

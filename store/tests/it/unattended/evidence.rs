@@ -383,3 +383,63 @@ fn a_failed_call_does_not_let_a_damaged_segment_expire_early() {
         }
     }
 }
+
+/// Returns a killed store with 40 jobs after `more` has used it. Its manifest ends before the first job.
+fn with_unclaimed_jobs(config: TopicConfig, more: impl FnOnce(&Store)) -> Arc<PowerLoss> {
+    let disk = Arc::new(crate::sweep::simulated_disk());
+    let store = builder(disk.clone()).journal_size(0).open(ROOT).unwrap();
+    store.topic_with("jobs", config).unwrap();
+    let unclaimed = disk.names().read(MANIFEST.as_ref(), u64::MAX).unwrap().unwrap();
+    append(&first(&store, "jobs"), 40);
+    more(&store);
+
+    let disk = killed(&disk);
+    disk.names().write(MANIFEST.as_ref(), &unclaimed, true).unwrap();
+    disk
+}
+
+#[test]
+fn a_lost_unclaimed_segment_is_reported_after_any_interrupted_open() {
+    with_fixed_schedule(|| {
+        let disk = with_unclaimed_jobs(rolling(), |_| {});
+        let lost = remove_segment(&disk, 0);
+
+        let states = Arc::new(Mutex::new(vec![killed(&disk)]));
+        let watched = Watched::new(disk.clone(), {
+            let states = Arc::clone(&states);
+            move |moment, call, path| {
+                let is_change = matches!(call, Call::Replace | Call::Remove | Call::Rename);
+                if moment == Moment::Done && is_change && path.starts_with("/data/jobs-0") {
+                    let losses = [Loss::Nothing, Loss::Bytes, Loss::Everything];
+                    states.lock().unwrap().extend(losses.map(|loss| Arc::new(disk.after(loss))));
+                }
+            }
+        });
+        builder(Arc::new(watched)).open(ROOT).unwrap().close().unwrap();
+
+        let states = std::mem::take(&mut *states.lock().unwrap());
+        assert!(states.len() > 3, "the open must remove the indexes of the lost segment");
+        for (index, disk) in states.iter().enumerate() {
+            let store = open(disk);
+            assert_eq!(lost_offsets(&store), Vec::from_iter(lost.clone()), "state {index}");
+            assert_eq!(offsets(&first(&store, "jobs")), all_but(lost.clone()), "state {index}");
+        }
+    });
+}
+
+#[test]
+fn an_unclaimed_segment_that_has_expired_is_not_reported_as_lost() {
+    with_fixed_schedule(|| {
+        let mut kept = Vec::new();
+        let disk = with_unclaimed_jobs(rolling().set("retention.bytes", 4000), |store| {
+            store.run_maintenance().unwrap();
+            settle();
+            kept = offsets(&first(store, "jobs"));
+        });
+        assert!(kept[0] > 0, "a segment must have expired");
+
+        let store = open(&disk);
+        assert_eq!(store.losses(), []);
+        assert_eq!(offsets(&first(&store, "jobs")), kept);
+    });
+}
