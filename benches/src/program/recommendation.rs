@@ -45,6 +45,9 @@ pub(crate) struct Recommendation<'a> {
     /// The same exceptions, with one line for each backend.
     #[serde(skip)]
     pub(crate) brief_exceptions: Vec<String>,
+    /// The evidence without the reasons against other backends.
+    #[serde(skip)]
+    pub(crate) brief_evidence: Vec<String>,
 }
 
 pub(crate) fn overall(run: &Run) -> Option<Recommendation<'_>> {
@@ -79,6 +82,9 @@ pub(crate) fn overall(run: &Run) -> Option<Recommendation<'_>> {
         evidence.push("Add --store to get advice for a store, whose journal changes the result.".into());
     }
 
+    let objections = objections(run, &deciding, &guards);
+    let brief_evidence = Vec::from_iter(evidence.iter().filter(|text| !objections.contains(text)).cloned());
+
     let answer = match (is_default, replaces_default) {
         (true, _) => "keep the default".to_owned(),
         (_, true) => format!("change from the default to {}", choice.column),
@@ -90,6 +96,7 @@ pub(crate) fn overall(run: &Run) -> Option<Recommendation<'_>> {
         code: code(&choice.name, uses_store),
         exceptions: exceptions(run, choice, uses_store),
         brief_exceptions: brief_exceptions(run, choice),
+        brief_evidence,
     })
 }
 
@@ -302,23 +309,29 @@ fn evidence<'a>(run: &Run, rows: &[Ranking<'a>], guards: &[Ranking<'a>], choice:
         }
     }
 
+    evidence.extend(objections(run, rows, guards));
+    evidence.extend(trade_offs::of(choice).into_iter().map(String::from));
+    evidence
+}
+
+/// Returns the reasons against the backends that are faster in one of `rows`.
+fn objections<'a>(run: &Run, rows: &[Ranking<'a>], guards: &[Ranking<'a>]) -> Vec<String> {
+    let mut objections = Vec::new();
     for challenger in challengers(rows) {
         if let Some(row) = lost_row(rows, guards, challenger)
             && let Some(own) = row.scenario.candidate(&challenger.label)
         {
             let loss = ratio(row.scenario, own, row.incumbent());
-            evidence.push(format!(
+            objections.push(format!(
                 "{}: {} is ruled out, because it has {loss}.",
                 row.scenario.title(),
                 own.column
             ));
         } else {
-            evidence.extend(stalls(run, rows, challenger));
+            objections.extend(stalls(run, rows, challenger));
         }
     }
-
-    evidence.extend(trade_offs::of(choice).into_iter().map(String::from));
-    evidence
+    objections
 }
 
 /// Describes the result of a row, or returns `None` if another backend than `chosen` has won it.

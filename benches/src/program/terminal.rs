@@ -119,7 +119,7 @@ fn all_figures(run: &Run) -> String {
 
     if let Some(recommendation) = recommendation::overall(run) {
         sections.push(list(EXCEPTIONS, &recommendation.exceptions));
-        sections.push(advice(&recommendation));
+        sections.push(advice(&recommendation, &recommendation.advice.evidence));
     }
     join(&sections)
 }
@@ -127,23 +127,25 @@ fn all_figures(run: &Run) -> String {
 /// Returns the answer in [`SCREEN_LINES`], for which it leaves out more and more details.
 fn screen(run: &Run) -> String {
     let recommendation = recommendation::overall(run);
-    let advice = recommendation.as_ref().map(advice).unwrap_or_default();
+    let full = recommendation.as_ref().map(|one| advice(one, &one.advice.evidence)).unwrap_or_default();
+    let short = recommendation.as_ref().map(|one| advice(one, &one.brief_evidence)).unwrap_or_default();
     let exceptions = recommendation.map(|one| list(EXCEPTIONS, &one.brief_exceptions)).unwrap_or_default();
     let warnings = [summary::result_warnings(run), deviations::skipped(run)].concat();
     let warnings = String::from_iter(warnings.iter().map(|warning| line(warning)));
 
     let attempts = [
-        (OpenRows::WithRange, 3, &*exceptions),
-        (OpenRows::WithRange, 1, &*exceptions),
-        (OpenRows::WithRange, 1, ""),
-        (OpenRows::WithoutRange, 1, &*exceptions),
-        (OpenRows::WithoutRange, 1, ""),
+        (OpenRows::WithRange, 3, &*exceptions, &*full),
+        (OpenRows::WithRange, 1, &*exceptions, &*full),
+        (OpenRows::WithRange, 1, "", &*full),
+        (OpenRows::WithoutRange, 1, &*exceptions, &*full),
+        (OpenRows::WithoutRange, 1, "", &*full),
+        (OpenRows::WithoutRange, 1, "", &*short),
     ];
     let mut text = String::new();
-    for (open_rows, names_max, exceptions) in attempts {
+    for (open_rows, names_max, exceptions, advice) in attempts {
         let workloads = brief::table(run, open_rows).map(|table| layout_unruled(&table)).unwrap_or_default();
         let gains = interfaces::gains(run, names_max).map(|table| layout_unruled(&table)).unwrap_or_default();
-        let ending = [&*warnings, exceptions, &*advice].concat();
+        let ending = [&*warnings, exceptions, advice].concat();
         text = join(&[workloads, gains, ending]);
 
         if text.lines().count() <= SCREEN_LINES {
@@ -153,9 +155,9 @@ fn screen(run: &Run) -> String {
     text
 }
 
-fn advice(Recommendation { advice, answer, code, .. }: &Recommendation<'_>) -> String {
+fn advice(Recommendation { advice, answer, code, .. }: &Recommendation<'_>, evidence: &[String]) -> String {
     let mut text = line(&format!("Recommendation for {}: {answer}.", advice.workload));
-    text.extend(advice.evidence.iter().map(|evidence| item(evidence)));
+    text.extend(evidence.iter().map(|evidence| item(evidence)));
     text + &item(code)
 }
 
