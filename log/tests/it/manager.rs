@@ -817,6 +817,22 @@ fn delete_topic_reports_a_failed_directory_listing() {
 }
 
 #[test]
+fn delete_topic_removes_the_unopened_folders_after_a_gap() {
+    for gap in 0..4 {
+        let bench = Bench::new(&[]);
+        let dir = LogDir::open_embedded(Path::new("/disk0"), options(&bench)).expect("open");
+        dir.create_topic("t", 4, []).expect("a topic");
+        assert!(dir.delete(&p(gap)).expect("deleted"));
+
+        dir.delete_topic("t").expect("deleted");
+
+        assert_eq!(dir.partitions().expect("a listing"), [], "gap at {gap}");
+        dir.create_topic("t", 4, []).expect("a new topic");
+        assert!(dir.get(&p(3)).expect("open").is_some());
+    }
+}
+
+#[test]
 fn create_topic_does_not_list_directories_per_partition() {
     let metered = Arc::new(Metered::new(kseg_io_backends::open("memory").expect("memory")));
     let bench = Bench::on(metered.clone(), &[]);

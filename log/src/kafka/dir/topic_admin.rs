@@ -254,10 +254,14 @@ impl DirInner {
             config.topics.0.get(name).map_or(0, |topic| topic.partitions),
         );
         drop(config);
-        // Folders are created in order, so a failed creation leaves those up to the first missing one.
+
+        // The tables lack the folders that have not been opened since their creation.
         for index in 0..count {
             let folder = || self.folder(&TopicPartition::new(name, index));
             if indexes.insert(index) && self.options.backend.names().stat(&folder())?.is_none() {
+                // A failed creation or a deletion has left this gap. Only a listing shows what follows it.
+                let listed = self.partitions()?.into_iter().filter(|partition| partition.topic == name);
+                indexes.extend(listed.map(|partition| partition.partition));
                 break;
             }
         }
