@@ -521,8 +521,21 @@ fn scale(options: &Options) -> Outcome {
 
 fn scenarios(options: &Options) -> Outcome {
     conformance::golden_over_backends(true)?;
+    conformance::compare(&Selection { live: false, ..Selection::default() })?;
+
+    // The checks with a broker run in CI, or have a part of their own.
     let random = options.share(options.args.random);
-    conformance::compare(&Selection { random, seed: options.seed, ..Selection::default() })
+    let outcomes = ["scenarios", "random", "same-folder"].map(|part| {
+        let part = Some(part.to_owned());
+        conformance::compare(&Selection {
+            golden: false,
+            part,
+            random,
+            seed: options.seed,
+            ..Selection::default()
+        })
+    });
+    outcomes.into_iter().collect()
 }
 
 fn lines(options: &Options) -> Outcome {
