@@ -768,7 +768,7 @@ impl Loading<'_> {
                 log.set_epochs(writer, deferred, epochs);
             }
             Err(error @ kseg_segment::Error::Corrupt { .. }) => {
-                log.background_errors.note("rebuild-leader-epochs", Err::<(), _>(error.to_string()));
+                log.background_errors.note("rebuild-leader-epochs", Err::<(), _>(log.wrap(error)));
             }
             Err(error) => return Err(log.wrap(error)),
         }

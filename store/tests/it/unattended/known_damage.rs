@@ -75,3 +75,14 @@ fn an_interrupted_repair_on_a_full_disk_loses_no_further_record() {
         is_interrupted
     });
 }
+
+#[test]
+fn damage_that_stops_a_rebuild_of_the_epochs_has_the_kind_corrupt() {
+    let disk = closed_store(rolling(), |_| {});
+    flip(&disk, 0, MAGIC);
+    disk.names().remove("/data/jobs-0/leader-epoch-checkpoint".as_ref()).unwrap();
+
+    let errors = open(&disk).take_background_errors();
+
+    assert_eq!(Vec::from_iter(errors.iter().map(|error| error.kind())), [kseg_store::ErrorKind::Corrupt]);
+}
