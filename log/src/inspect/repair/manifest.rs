@@ -1,12 +1,12 @@
 //! The parts of a repair or trim that use or update a store's manifest.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Range;
 use std::path::Path;
 use std::sync::Arc;
 
 use kseg_format::{Offset, PartitionMetadata, TopicPartition, Uuid};
-use kseg_io_backends::Backend;
+use kseg_io_backends::{Backend, Entry};
 
 use super::action::Action;
 use super::files::{SIDE_FILE_MAX, Scope};
@@ -19,15 +19,13 @@ use crate::inspect::read_only::snapshot::DirState;
 use crate::kafka::config::LogConfig;
 use crate::kafka::config::SavedConfig;
 use crate::kafka::config::hidden_encodings::LOST_SETTINGS;
-use crate::kafka::config::topics_file::Topic;
-use crate::kafka::config::topics_file::Topics;
+use crate::kafka::config::topics_file::{Topic, Topics, new_id};
 use crate::kafka::partition::metadata::read_topic_id;
 use crate::kafka::topic_name::DirKind;
-use crate::own_files::POSITIONS_TOPIC;
-use crate::own_files::{CONFIG, MANIFEST, TOPIC_CHANGES, TOPICS};
+use crate::own_files::{CONFIG, MANIFEST, POSITIONS_TOPIC, TOPIC_CHANGES, TOPICS, removal_marker};
 use crate::store::dir::left_over::{LEFT_OVER, left_over_in};
 use crate::store::manifest::Stored;
-use crate::store::manifest::{Change, ManifestWriter, PartitionClaim, TopicClaim};
+use crate::store::manifest::{Change, Manifest, ManifestWriter, PartitionClaim, TopicClaim};
 
 /// The saved configuration of a new store.
 const STORE_DEFAULTS: &str = r#"{"version":1,"defaults":{"retention.ms":"-1"}}"#;
@@ -200,17 +198,51 @@ fn has_unusable_topics(backend: &dyn Backend, root: &Path) -> Result<bool> {
     Ok(!is_newer && matches!(Topics::read(backend, root, &LogConfig::default()), Err(Error::Topics { .. })))
 }
 
+/// Returns the ids of the topics that have folders.
+///
+/// A crash can leave new folders without their id. If they are all that a topic has, it gets an id again.
+fn ids_of_folders(
+    backend: &dyn Backend,
+    snapshot: &DirSnapshot,
+    outdated: &Manifest,
+) -> Result<BTreeMap<String, Uuid>> {
+    let names = backend.names();
+    let entries = names.list_names(snapshot.root())?;
+    let is_being_removed = |folder: &str| {
+        entries.iter().any(|entry| removal_marker::marks(&entry.name.to_string_lossy(), folder))
+    };
+    let has_records =
+        |file: &Entry| file.len > 0 && Path::new(&file.name).extension() == Some("log".as_ref());
+
+    let mut ids = BTreeMap::new();
+    let mut is_new = BTreeMap::new();
+    for folder in snapshot.folders()?.into_iter().filter(|folder| folder.kind == DirKind::Current) {
+        if let Some(id) = read_topic_id(backend, &folder.path)? {
+            ids.entry(folder.partition.topic).or_insert(id);
+            continue;
+        }
+        let is_used = is_being_removed(&folder.partition.to_string())
+            || names.list(&folder.path)?.iter().any(has_records);
+        *is_new.entry(folder.partition.topic).or_insert(true) &= !is_used;
+    }
+
+    for (name, _) in is_new.into_iter().filter(|&(_, is_new)| is_new) {
+        let claimed = outdated.topics.get(&name).map(TopicClaim::id);
+        ids.entry(name).or_insert_with(|| claimed.unwrap_or_else(new_id));
+    }
+    Ok(ids)
+}
+
 /// Returns the topics whose folders have an id, with their last known settings. An outdated limit could delete records.
 fn topics_of_folders(backend: &dyn Backend, snapshot: &DirSnapshot) -> Result<Topics> {
     let file = backend.names().read(&snapshot.root().join(MANIFEST), SIDE_FILE_MAX)?;
     let outdated = Stored::decode(snapshot.root(), file.as_deref())?.manifest;
+    let ids = ids_of_folders(backend, snapshot, &outdated)?;
     let mut topics = Topics::default();
 
     for folder in snapshot.folders()?.into_iter().filter(|folder| folder.kind == DirKind::Current) {
-        // A crash can leave the last folder of a new topic without its id.
         let name = folder.partition.topic;
-        let known = topics.0.get(&name).map(|topic| topic.id);
-        let Some(id) = read_topic_id(backend, &folder.path)?.or(known) else { continue };
+        let Some(&id) = ids.get(&name) else { continue };
         let claimed = match outdated.topics.get(&name) {
             Some(TopicClaim::Exact(topic)) if topic.id == id => Some(topic),
             _ => None,

@@ -260,7 +260,7 @@ pub(super) fn colliding<'m, T>(map: &'m BTreeMap<String, T>, name: &str) -> Vec<
 /// option.
 ///
 /// Source: Kafka `Uuid.randomUuid`.
-fn new_id() -> Uuid {
+pub(crate) fn new_id() -> Uuid {
     loop {
         let id = Uuid::from_bytes(unique().to_be_bytes());
         if !id.is_reserved() && !id.to_string().starts_with('-') {

@@ -43,6 +43,21 @@ fn the_same_bit_in_a_durable_batch_costs_no_later_record() {
 }
 
 #[test]
+fn a_restored_topic_takes_transactions_although_its_id_was_lost() {
+    let disk = closed_store(TopicConfig::new(), |_| {});
+    disk.names().create_dir_all("/data/new-0".as_ref()).unwrap();
+    disk.names().write("/data/kseg-topics.json".as_ref(), b"damaged", true).unwrap();
+
+    let store = open_repairing(&disk);
+    let mut transaction = store.transaction();
+    transaction.append(&first(&store, "new"), Record::new("atomic")).unwrap();
+    transaction.append(&first(&store, "jobs"), Record::new("atomic")).unwrap();
+    transaction.commit().unwrap().wait().unwrap();
+
+    assert_eq!(offsets(&first(&store, "new")), [0]);
+}
+
+#[test]
 fn a_half_created_topic_is_restored_with_all_partitions_or_none() {
     simulated(|| {
         for point in 0.. {
