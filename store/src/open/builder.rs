@@ -280,10 +280,21 @@ impl StoreBuilder {
         let backend = Arc::new(ReserveBackend::new(&Reserve::find(Arc::clone(&backend), backend, path)));
         let reason = if found.is_live_copy { " in a copy of a store that was open" } else { "" };
         let mut warnings = vec![format!("accepted this loss{reason}: {loss}")];
-        warnings.extend(describe(&repair_store(backend, path, self.self_repair)?));
+        let shortage = match repair_store(backend, path, self.self_repair).map_err(Error::from) {
+            Ok(steps) => {
+                warnings.extend(describe(&steps));
+                None
+            }
+            // A repair must write all journalled records. An open can leave them in the journal.
+            Err(error) if self.self_repair && error.is_disk_full() => {
+                warnings.push(format!("the repair stopped early: {error}"));
+                Some(error)
+            }
+            Err(error) => return Err(error),
+        };
         tracing::warn!(dir = %path.display(), ?warnings, "repaired the store");
 
-        let mut store = self.open_for(path, Purpose::Serve)?;
+        let mut store = self.open_for(path, Purpose::Serve).map_err(|error| shortage.unwrap_or(error))?;
         warnings.extend(store.shared.catalog.limit_saved_files());
         Arc::make_mut(&mut store.recovery).warnings.splice(..0, warnings);
         Ok(store)

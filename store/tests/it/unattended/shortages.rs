@@ -344,3 +344,28 @@ fn a_journal_that_cannot_be_freed_does_not_stop_a_new_topic() {
         assert_eq!(offsets(&first(&store, "jobs")), [0, 1, 2]);
     });
 }
+
+#[test]
+fn a_repaired_store_opens_although_its_journal_does_not_fit() {
+    simulated(|| {
+        let disk = Arc::new(PowerLoss::new());
+        let store = open(&disk);
+        let jobs = first(&store, "jobs");
+        append(&jobs, 5);
+        jobs.flush_to_segments().unwrap();
+        let flushed = disk.names().read(FIRST_SEGMENT.as_ref(), u64::MAX).unwrap().unwrap();
+        append(&jobs, 35);
+
+        let disk = killed(&disk);
+        disk.names().write(FIRST_SEGMENT.as_ref(), &flushed, true).unwrap();
+        disk.names().write("/data/kseg-config.json".as_ref(), b"damaged", true).unwrap();
+        let full = Faulty::with_rule(disk, |call, path, _| {
+            let is_append = call == Call::Write && path == Path::new(FIRST_SEGMENT);
+            is_append.then(|| Fault::on_any().error(Fault::ENOSPC))
+        });
+
+        let store = builder(Arc::new(full)).self_repair(true).open(ROOT).unwrap();
+        assert_eq!(offsets(&first(&store, "jobs")), all_but(0..0));
+        assert_eq!(store.losses(), []);
+    });
+}
