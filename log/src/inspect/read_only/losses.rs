@@ -219,6 +219,7 @@ fn of_folder(
     for segment in claim.segments.clone().unwrap_or_else(|| infer_segments(&layout, claim)) {
         losses.extend(of_segment(backend, folder, &layout, &segment)?);
     }
+    losses.extend(of_empty_end(&layout, claim));
     if losses.is_empty() {
         return Ok(losses);
     }
@@ -229,6 +230,13 @@ fn of_folder(
         !loss.offsets.is_empty()
     });
     Ok(losses)
+}
+
+/// Returns the offsets of the last claimed segment if it is empty, and the segment that marked its end is missing.
+fn of_empty_end(layout: &Layout, claim: &PartitionClaim) -> Option<Loss> {
+    let claimed = claim.segments.as_ref()?.last().filter(|last| last.size == 0)?;
+    let file = layout.segments.last().filter(|file| file.base == claimed.offsets.start && file.size == 0)?;
+    Some(Loss { path: file.path.clone(), offsets: claimed.offsets.clone(), kind: LossKind::SegmentEnd })
 }
 
 /// Returns the offsets from `start` to the first segment in `folder`, unless they were deleted.

@@ -443,3 +443,24 @@ fn an_unclaimed_segment_that_has_expired_is_not_reported_as_lost() {
         assert_eq!(offsets(&first(&store, "jobs")), kept);
     });
 }
+
+#[test]
+fn a_log_that_ends_with_an_emptied_segment_is_repaired() {
+    with_fixed_schedule(|| {
+        let disk = Arc::new(PowerLoss::new());
+        let store = open(&disk);
+        store.topic_with("jobs", TopicConfig::new().compacted(true)).unwrap();
+        store.close().unwrap();
+
+        // An empty segment is no damage in a compacted log.
+        let second = Path::new("/data/jobs-0/00000000000000000002.log");
+        disk.names().write(second, &[], true).unwrap();
+        disk.names().remove(MANIFEST.as_ref()).unwrap();
+        open(&disk).close().unwrap();
+        disk.names().remove(second).unwrap();
+
+        let store = open_repairing(&disk);
+        assert_eq!(append(&first(&store, "jobs"), 1), 2);
+        assert_eq!(lost_offsets(&store), [0, 1]);
+    });
+}
