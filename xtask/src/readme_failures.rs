@@ -9,6 +9,8 @@ use std::sync::Arc;
 
 use kseg_io_backends::{Backend, Kind, Loss, PowerLoss};
 
+use crate::test_sample::points;
+
 type Main = fn() -> Result<(), Box<dyn Error>>;
 
 #[derive(Debug, Default)]
@@ -124,12 +126,12 @@ fn run(main: Main, disk: &Arc<PowerLoss>) -> Output {
     Output { error, ..OUTPUT.take() }
 }
 
-/// Interrupts the second run at each call. `keeps_records` gets the output of that run and of the next one.
+/// Interrupts the second run at each selected call. `keeps_records` gets the output of that run and of the next one.
 fn check_failures(main: Main, folders: &[&str], keeps_records: fn(&[String], &[String]) -> bool) {
     let first = Arc::new(PowerLoss::new());
     assert_eq!(run(main, &first).error, None);
 
-    for call in 0.. {
+    for call in points(0.., 1) {
         let disk = Arc::new(first.after(Loss::Nothing));
         disk.cut_at(disk.calls() + call);
         let interrupted = run(main, &disk);
