@@ -203,8 +203,12 @@ impl<'a> Walk<'a> {
         let Some(header) = self.scanner.checked(position)? else { return self.skip_invalid().map(Some) };
         self.scanner.position += header.size() as u64;
         let offsets = span(&header);
-        if offsets.start == 0 && self.scanner.floor == 0 && may_have_torn_offset(position) {
-            let message = "the base offset is in a sector that was not written".to_owned();
+        if offsets.start == 0
+            && self.scanner.floor == 0
+            && let Some(cause) = self.zeroed_offset(position, offsets.end)?
+        {
+            self.resumed_at = Some(self.scanner.position);
+            let message = cause.to_owned();
             let (bytes, offsets) = (position..self.scanner.position, Offset::ZERO..Offset::ZERO);
             return Ok(Some(Item::Damage(Damage {
                 problem: Problem::Framing,

@@ -139,3 +139,19 @@ fn a_truncated_segment_before_a_missing_one_is_filled_too() {
     assert_eq!(script.repair(StepKind::Lost), [Some((1, 2)), Some((3, 4))]);
     assert_eq!(verified(&script.bench), (vec![0, 5], 6));
 }
+
+#[test]
+fn zeros_that_reach_a_base_offset_move_no_batch_to_the_start() {
+    for (words, zeroed, expected) in
+        [("x x x x", 1, &[2, 3][..]), ("x x x x", 2, &[3]), ("x x | x", 1, &[2]), ("x x", 1, &[])]
+    {
+        let script = Script::new(words);
+        let (file, batch) = &script.places[zeroed];
+        let mut bytes = contents(&script.bench, file);
+        bytes[30..batch.start + 8].fill(0);
+        overwrite(&script.bench, file, &bytes);
+
+        assert_eq!(count(repair(&script.bench, false), StepKind::Refused), 0, "{words}");
+        assert_eq!(verified(&script.bench).0, expected, "{words}, up to offset {zeroed}");
+    }
+}

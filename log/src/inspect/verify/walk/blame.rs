@@ -7,7 +7,7 @@ use std::path::PathBuf;
 use kseg_format::{BatchHeader, LeaderEpoch, Offset, Timestamp};
 use kseg_segment::{FileKind, Suffix, file_name};
 
-use super::{Walk, span, width};
+use super::{Walk, may_have_torn_offset, span, width};
 use crate::inspect::read_only::file::{BufferedFile, Result, field};
 use crate::inspect::read_only::losses::is_claimed;
 use crate::kafka::leader_epoch::EPOCH_JUMP_MAX;
@@ -60,6 +60,24 @@ impl Walk<'_> {
             Some(after) if after <= next_moved_to => after < next_moved_to,
             _ => following.start == packed_end || offsets.start - self.scanner.floor > i64::from(i32::MAX),
         })
+    }
+
+    /// Describes the fault if the first valid batch, at `position` and with the offsets from 0 to `end`, has lost its base offset.
+    ///
+    /// Zeros that cover the earlier batches and that field make it look like the start of the log.
+    pub(super) fn zeroed_offset(&mut self, position: u64, end: i64) -> Result<Option<&'static str>> {
+        if position == 0 {
+            return Ok(None);
+        }
+        if may_have_torn_offset(position) {
+            return Ok(Some("the base offset is in a sector that was not written"));
+        }
+
+        let is_zeroed = match self.offset_at(self.scanner.position)? {
+            Some(next) => next > end,
+            None => self.scanner.file.header(0)?.is_some_and(|first| first.size() as u64 == position),
+        };
+        Ok(is_zeroed.then_some("the damage before the batch includes its base offset"))
     }
 
     /// Returns the header of the first valid batch from the current position on.
