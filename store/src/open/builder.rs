@@ -9,7 +9,7 @@ use std::time::Duration;
 
 use kseg_io_backends::{BackendSpec, Engine, Kind, StdBackend};
 use kseg_log::file_scan::image::{DirSnapshot, DirState, check_version};
-use kseg_log::repair::unattended::{open_store, repair_store};
+use kseg_log::repair::unattended::{open_store, repair_store_into};
 use kseg_log::store_api::StoreDir;
 use kseg_log::{
     ConfigOrigin, ConfigResolver, ConfigSources, DirContents, LogConfig, LogDir, LogDirOptions, Scheduler,
@@ -273,28 +273,39 @@ impl StoreBuilder {
             opened => return opened,
         };
 
+        let reason = if found.is_live_copy { " in a copy of a store that was open" } else { "" };
+        self.repair_and_open(path, format!("accepted this loss{reason}: {loss}"))
+    }
+
+    /// Repairs the store and opens it. Its warnings start with `cause` and the steps of the repair.
+    fn repair_and_open(self, path: &Path, cause: String) -> Result<Store> {
         let backend = match &self.backend {
             BackendChoice::Custom(backend) => backend.clone(),
             BackendChoice::Named(_) => Arc::new(StdBackend::new()),
         };
         let backend = Arc::new(ReserveBackend::new(&Reserve::find(Arc::clone(&backend), backend, path)));
-        let reason = if found.is_live_copy { " in a copy of a store that was open" } else { "" };
-        let mut warnings = vec![format!("accepted this loss{reason}: {loss}")];
-        let shortage = match repair_store(backend, path, self.self_repair).map_err(Error::from) {
-            Ok(steps) => {
-                warnings.extend(describe(&steps));
-                None
-            }
+
+        let mut steps = Vec::new();
+        let repaired = repair_store_into(backend, path, self.self_repair, &mut steps).map_err(Error::from);
+
+        let mut warnings = vec![cause];
+        warnings.extend(describe(&steps));
+        if let Err(error) = &repaired {
+            warnings.push(format!("the repair stopped early, so its steps may be unfinished: {error}"));
+        }
+        tracing::warn!(dir = %path.display(), ?warnings, "repaired the store");
+
+        let mut store = match repaired {
+            Ok(()) => self.open_for(path, Purpose::Serve)?,
             // A repair must write all journalled records. An open can leave them in the journal.
-            Err(error) if self.self_repair && error.is_disk_full() => {
-                warnings.push(format!("the repair stopped early: {error}"));
-                Some(error)
+            Err(shortage) if self.self_repair && shortage.is_disk_full() => {
+                self.open_for(path, Purpose::Serve).map_err(|error| {
+                    shortage.with_note(format_args!("the store does not open without this repair: {error}"))
+                })?
             }
             Err(error) => return Err(error),
         };
-        tracing::warn!(dir = %path.display(), ?warnings, "repaired the store");
 
-        let mut store = self.open_for(path, Purpose::Serve).map_err(|error| shortage.unwrap_or(error))?;
         warnings.extend(store.shared.catalog.limit_saved_files());
         Arc::make_mut(&mut store.recovery).warnings.splice(..0, warnings);
         Ok(store)

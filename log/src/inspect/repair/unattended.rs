@@ -73,21 +73,33 @@ pub enum Extent {
 ///
 /// Unless it `is_unattended`, the repair saves whole segments, as `kseg repair` does.
 pub fn repair_store(backend: Arc<dyn Backend>, path: &Path, is_unattended: bool) -> Result<Vec<Step>> {
-    let repair = if is_unattended { options(&backend) } else { Repair::new(backend) };
     let mut steps = Vec::new();
+    repair_store_into(backend, path, is_unattended, &mut steps)?;
+    Ok(steps)
+}
+
+/// Works like [`repair_store`], and adds to `steps` even if it fails. Some of those steps may then be unfinished.
+pub fn repair_store_into(
+    backend: Arc<dyn Backend>,
+    path: &Path,
+    is_unattended: bool,
+    steps: &mut Vec<Step>,
+) -> Result<()> {
+    let repair = if is_unattended { options(&backend) } else { Repair::new(backend) };
 
     // The first plan may only replay the journal.
     for _ in 0..2 {
         let mut plan = repair.plan(path)?;
 
-        plan.apply()?;
-
+        let applied = plan.apply();
         steps.extend_from_slice(plan.steps());
+        applied?;
+
         if !plan.needs_second_pass() {
             break;
         }
     }
-    Ok(steps)
+    Ok(())
 }
 
 /// Repairs a partition that `dir` has failed to open. The caller must keep others from opening it meanwhile.

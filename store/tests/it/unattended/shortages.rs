@@ -367,5 +367,34 @@ fn a_repaired_store_opens_although_its_journal_does_not_fit() {
         let store = builder(Arc::new(full)).self_repair(true).open(ROOT).unwrap();
         assert_eq!(offsets(&first(&store, "jobs")), all_but(0..0));
         assert_eq!(store.losses(), []);
+
+        let warnings = &store.recovery().warnings;
+        assert!(warnings.iter().any(|warning| warning.starts_with("/data/jobs-0: restore")), "{warnings:?}");
+        assert!(warnings.iter().any(|warning| warning.starts_with("the repair stopped")), "{warnings:?}");
+    });
+}
+
+#[test]
+fn an_open_whose_repair_does_not_fit_also_names_the_damage() {
+    simulated(|| {
+        let disk = Arc::new(PowerLoss::new());
+        let store = open(&disk);
+        append(&first(&store, "jobs"), 40);
+        store.close().unwrap();
+
+        disk.names().write("/data/kseg-config.json".as_ref(), b"damaged", true).unwrap();
+        let damage = builder(disk.clone()).open(ROOT).unwrap_err();
+        let full = Faulty::with_rule(disk.clone(), |call, path, _| {
+            let is_change = matches!(call, Call::Write | Call::WriteFile | Call::Replace | Call::Rename);
+            let is_settings = path.to_string_lossy().contains("kseg-config.json");
+            (is_change && is_settings).then(|| Fault::on_any().error(Fault::ENOSPC))
+        });
+
+        let error = builder(Arc::new(full)).self_repair(true).open(ROOT).unwrap_err();
+        assert_eq!(error.kind(), ErrorKind::DiskFull, "{error}");
+        assert!(error.to_string().ends_with(&damage.to_string()), "{error}");
+
+        let store = builder(disk).self_repair(true).open(ROOT).unwrap();
+        assert_eq!(offsets(&first(&store, "jobs")), all_but(0..0));
     });
 }
