@@ -1,4 +1,5 @@
 //! Runs the programs of the READMEs, and the write-ahead log, through kills, power losses and the loss of each file.
+//! If a program then fails, `verify` must find the cause, and a repair must let it continue.
 //!
 //! Each program is compiled unchanged. Only its backend and its output are redirected. The journal tests its own README.
 
@@ -8,6 +9,11 @@ use std::path::Path;
 use std::sync::Arc;
 
 use kseg_io_backends::{Backend, Kind, Loss, PowerLoss};
+use kseg_log::LogDir;
+use kseg_log::directory::DirContents;
+use kseg_log::repair::StepKind;
+use kseg_log::repair::unattended::repair_store;
+use kseg_log::verify::Verifier;
 
 use crate::test_sample::points;
 
@@ -142,23 +148,74 @@ fn check_failures(main: Main, folders: &[&str], keeps_records: fn(&[String], &[S
             assert!(is_right, "{loss:?} at call {call}: {next:?}");
         }
         if !disk.is_off() {
-            return folders.iter().for_each(|folder| check_lost_files(main, Path::new(folder), &disk));
+            return check_lost_files(main, folders, &disk.after(Loss::Nothing));
         }
     }
 }
 
-fn check_lost_files(main: Main, folder: &Path, disk: &PowerLoss) {
-    let copy = || Arc::new(disk.after(Loss::Nothing));
-    let expected = run(main, &copy());
+#[derive(Clone, Copy, Debug)]
+enum Damage {
+    Removed,
+    Emptied,
+    Shortened,
+}
 
-    for file in copy().names().list(folder).unwrap().into_iter().filter(|entry| entry.kind == Kind::File) {
-        let damaged = copy();
-        damaged.names().remove(&folder.join(&file.name)).unwrap();
+impl Damage {
+    /// Returns a copy of `disk` in which `file` has this damage.
+    fn apply(self, disk: &PowerLoss, file: &Path) -> Arc<PowerLoss> {
+        let copy = Arc::new(disk.after(Loss::Nothing));
+        let names = copy.names();
+        let bytes = names.read(file, u64::MAX).unwrap().unwrap();
 
-        let found = run(main, &damaged);
-        let is_reported = found.error.is_some() || !found.warnings.is_empty();
-        assert!(found.lines == expected.lines || is_reported, "without {:?}: {found:?}", file.name);
+        match self {
+            Damage::Removed => assert!(names.remove(file).unwrap()),
+            Damage::Emptied => names.write(file, &[], true).unwrap(),
+            Damage::Shortened => names.write(file, &bytes[..bytes.len() / 3], true).unwrap(),
+        }
+        copy
     }
+}
+
+/// Damages each file in `folders`. The tool gets the first of them.
+fn check_lost_files(main: Main, folders: &[&str], disk: &PowerLoss) {
+    let expected = run(main, &Arc::new(disk.after(Loss::Nothing))).lines;
+
+    for folder in folders.iter().map(Path::new) {
+        for entry in disk.names().list(folder).unwrap().into_iter().filter(|entry| entry.kind == Kind::File) {
+            let file = folder.join(&entry.name);
+
+            for damage in [Damage::Removed, Damage::Emptied, Damage::Shortened] {
+                let case = format!("{damage:?} {}", file.display());
+                let opened = damage.apply(disk, &file);
+                let found = run(main, &opened);
+                if found.error.is_none() {
+                    assert!(found.lines == expected || !found.warnings.is_empty(), "{case}: {found:?}");
+                    continue;
+                }
+
+                // The failed run may have changed the files.
+                for damaged in [damage.apply(disk, &file), opened] {
+                    let reports_loss = verify_and_repair(&damaged, Path::new(folders[0]), &case);
+                    let next = run(main, &damaged);
+                    assert_eq!(next.error, None, "{case}");
+                    assert!(next.lines == expected || reports_loss, "{case}: {next:?}");
+                }
+            }
+        }
+    }
+}
+
+/// Requires that `verify` finds damage and that a repair removes it. Returns whether the repair reports a loss.
+fn verify_and_repair(disk: &Arc<PowerLoss>, path: &Path, case: &str) -> bool {
+    let verify = || match LogDir::inspect(&**disk, path).unwrap() {
+        DirContents::DataDir => Verifier::new(&**disk).directory(path).unwrap(),
+        _ => Verifier::new(&**disk).partition(path).unwrap(),
+    };
+    assert!(!verify().is_healthy(), "{case}: {:?}", verify());
+
+    let steps = repair_store(disk.clone(), path, false).expect(case);
+    assert!(verify().is_healthy(), "{case}: {:?}", verify());
+    steps.iter().any(|step| step.kind == StepKind::Lost)
 }
 
 #[test]

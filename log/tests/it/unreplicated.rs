@@ -4,7 +4,7 @@ use std::sync::Arc;
 
 use kseg_format::Offset;
 use kseg_io_backends::{Loss, PowerLoss};
-use kseg_log::repair::Repair;
+use kseg_log::repair::{Repair, StepKind};
 use kseg_log::{Error, Isolation, Log, Result};
 use kseg_segment::{RollingLog, SegmentConfig};
 
@@ -114,6 +114,17 @@ fn the_loss_of_any_file_after_a_kill_is_harmless_or_reported() {
 }
 
 #[test]
+fn a_repair_reports_a_lost_last_segment_whose_end_is_unknown() {
+    let bench = filled(false);
+    remove(&bench, &name(6, "log"));
+
+    let plan = Repair::new(bench.backend.clone()).plan(&bench.dir).unwrap();
+
+    let lost = plan.steps().iter().filter(|step| step.kind == StepKind::Lost);
+    assert_eq!(Vec::from_iter(lost.map(|step| step.offsets.clone())), [None]);
+}
+
+#[test]
 fn a_power_loss_alone_never_fails_the_open() {
     for point in 0.. {
         let disk = Arc::new(PowerLoss::new());
@@ -219,19 +230,21 @@ fn a_truncation_into_a_gap_of_a_compacted_log_is_no_loss() {
 
 #[test]
 fn a_repair_keeps_the_end_of_a_rolling_log() {
-    for endings in [&["log"][..], &["log", "index", "timeindex"]] {
+    let all_files = &["log", "index", "timeindex"][..];
+    // With two batches, the lost segment is the only one.
+    for (end, endings) in [(4, &["log"][..]), (4, all_files), (2, &["log"]), (2, all_files)] {
         let bench = Bench { dir: "/data/events".into(), ..Bench::new(&[]) };
         let open = || RollingLog::open(bench.backend.clone(), &bench.dir, SegmentConfig::default(), 250);
         let mut log = open().unwrap();
-        for _ in 0..4 {
+        for _ in 0..end {
             log.append(batch(1, 1000, 100)).unwrap();
         }
         log.close().unwrap();
 
-        endings.iter().for_each(|ending| remove(&bench, &name(2, ending)));
+        endings.iter().for_each(|ending| remove(&bench, &name(end - 2, ending)));
         repair(&bench);
 
-        assert_eq!(open().unwrap().offsets().end.get(), 4, "{endings:?}");
+        assert_eq!(open().unwrap().offsets().end.get(), end, "{endings:?}");
     }
 }
 

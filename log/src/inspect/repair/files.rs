@@ -13,7 +13,7 @@ use super::plan::refuse;
 use crate::error::{Error, Result};
 use crate::inspect::read_only::file::field;
 use crate::inspect::read_only::snapshot::{DirSnapshot, FolderState};
-use crate::inspect::rolling::is_rolling_log;
+use crate::inspect::rolling::{is_emptied_rolling_log, is_rolling_log};
 use crate::inspect::verify::Problem;
 use crate::inspect::verify::walk::{Item, Walk};
 use crate::kafka::dir::{DirContents, LogDir};
@@ -52,11 +52,11 @@ impl Scope {
             let (id, kind) = parse_dir_name(path.file_name()?.to_str()?).ok()?;
             Some((path, id, kind))
         };
+        let rolling = || (path.to_owned(), TopicPartition::new(ROLLING_TOPIC, 0), DirKind::Current);
         let only = match (LogDir::inspect(backend, path)?, parse(path.to_owned())) {
             (DirContents::DataDir, _) => None,
-            (DirContents::Partition, None) if is_rolling_log(backend, path) => {
-                Some((path.to_owned(), TopicPartition::new(ROLLING_TOPIC, 0), DirKind::Current))
-            }
+            (DirContents::Partition, None) if is_rolling_log(backend, path) => Some(rolling()),
+            (DirContents::Other, None) if is_emptied_rolling_log(backend, path)? => Some(rolling()),
             (DirContents::Missing | DirContents::File, _) | (_, None) => {
                 return refuse(path, "not a data directory or a partition folder named TOPIC-NUMBER");
             }

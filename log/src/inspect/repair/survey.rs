@@ -252,6 +252,7 @@ impl Survey {
                 }
                 let indexed = files.indexed_end(base, valid).filter(|&end| end > self.end && end <= limit);
                 self.measure_tail(damage.as_ref(), known.max(indexed), size);
+                self.end_is_unknown |= file_size.is_none();
                 // The replay continues the log, unless that is known to have been longer than the journal.
                 let replayed = (expected.journalled)
                     .filter(|pending| known <= Some(pending.coverage.offsets().end))

@@ -10,6 +10,7 @@ use crate::error::{Error, Result};
 use crate::inspect::read_only::journal::locate;
 use crate::inspect::read_only::losses::{Loss, LossKind};
 use crate::inspect::read_only::snapshot::DirSnapshot;
+use crate::kafka::config::SavedConfig;
 use crate::own_files::MANIFEST;
 
 /// Reports a lost journal.
@@ -18,11 +19,16 @@ pub(super) fn journal(backend: &dyn Backend, snapshot: &DirSnapshot, report: &mu
     add(loss, report);
 }
 
-/// Reports a damaged manifest, lost entries of topics, and lost folders.
+/// Reports a damaged manifest, damaged defaults, lost entries of topics, and lost folders.
 pub(super) fn directory(backend: &dyn Backend, snapshot: &DirSnapshot, report: &mut Report) {
     let root = snapshot.root();
     if let Some(message) = snapshot.manifest_damage() {
         report.add(Finding::new(Problem::Content, &root.join(MANIFEST), message));
+    }
+    if snapshot.stored.manifest.is_store
+        && let Err(Error::Topics { path, what }) = SavedConfig::read(backend, root)
+    {
+        report.add(Finding::new(Problem::Content, &path, what));
     }
     add(or_report(snapshot.topic_losses(backend), root, report), report);
 

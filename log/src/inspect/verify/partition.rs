@@ -155,9 +155,8 @@ impl<'a> Partition<'a> {
         partition.report_offloaded(&mut report);
         let is_empty =
             partition.segments.is_empty() && partition.renamed.is_empty() && partition.orphans.is_empty();
-        if let Some(end) =
-            partition.checkpoint(RECOVERY_POINTS).filter(|&end| is_empty && end > partition.log_start)
-        {
+        let synced_end = partition.checkpoint(RECOVERY_POINTS).or(partition.own_end);
+        if let Some(end) = synced_end.filter(|&end| is_empty && end > partition.log_start) {
             let (start, message) =
                 (partition.log_start.max(0), "the partition has a recovery point but no segments".to_owned());
             report.add(Finding { message, ..partition.missing_log(start) }.covering(start..end));
@@ -394,7 +393,12 @@ impl<'a> Partition<'a> {
             Some(next) if summary.end < next => {
                 // Compaction keeps a marker for as long as the transaction has records.
                 // It also rewrites the indexes, so several that overrun the log cannot be its work.
-                let referenced = summary.overrun_indexes > 0 && next > explained_to
+                // One is enough for an empty segment, as in an open. A store has its manifest instead.
+                let is_emptied = summary.end == base
+                    && next > self.log_start
+                    && !replacing
+                    && !self.directory.snapshot.stored.manifest.is_store;
+                let referenced = summary.overrun_indexes > 0 && (next > explained_to || is_emptied)
                     || !replacing && summary.overrun_indexes > 1
                     || !replacing && state.transactions.lacks_marker(|| self.snapshot(next));
                 gap(summary.end..next, summary.tail.clone(), referenced)
@@ -490,8 +494,9 @@ impl<'a> Partition<'a> {
             return RollingLog::checkpointed_end(self.backend, self.dir).ok()?;
         };
 
+        let Some(last) = self.segments.len().checked_sub(1) else { return Some(state.recovery_point()) };
+
         // A truncation inside a batch leaves the log end above the last record.
-        let last = self.segments.len().checked_sub(1)?;
         let size = self.backend.names().stat(&self.path(last)).ok()??.len;
         let is_as_closed = state.is_closed_at(Offset::new(self.segments[last].0), size);
         (!is_as_closed).then(|| state.recovery_point())

@@ -118,7 +118,11 @@ impl SavedConfig {
             return Ok(Self { is_absent: true, ..Self::default() });
         };
         let invalid = |what| Error::Topics { path: path.clone(), what };
-        let saved: Self = serde_json::from_slice(&bytes).map_err(|error| invalid(error.to_string()))?;
+        let saved: Self = serde_json::from_slice(&bytes).map_err(|error| {
+            invalid(format!(
+                "invalid JSON: {error}; restore the file, or run `kseg repair` if this is a store"
+            ))
+        })?;
         if saved.version != VERSION {
             return Err(invalid(format!("unsupported version {}", saved.version)));
         }
