@@ -4,7 +4,7 @@
 
 use std::collections::BTreeSet;
 use std::io::{BufRead, BufReader};
-use std::process::{Command, Stdio};
+use std::process::Stdio;
 
 use crate::{Outcome, shell, workspace};
 
@@ -14,7 +14,7 @@ const ROOT_ONLY: [&str; 7] = ["root", "tmpfs", "ext3", "ext4", "xfs", "btrfs", "
 pub(crate) fn run() -> Outcome {
     let is_root = shell::output(shell::command("id").arg("-u"))?.trim() == "0";
     if !is_root {
-        return shell::run(with_threads(&mut shell::cargo(["test", "--workspace"])));
+        return shell::run(&mut shell::cargo(["test", "--workspace"]));
     }
 
     install_file_system_tools();
@@ -37,21 +37,13 @@ fn install_file_system_tools() {
     }
 }
 
-/// Adds one test thread to the default. Many tests wait for a disk, a timer or another process.
-fn with_threads(tests: &mut Command) -> &mut Command {
-    let threads = std::thread::available_parallelism().map_or(1, usize::from) + 1;
-    let threads = std::env::var("RUST_TEST_THREADS").unwrap_or_else(|_| threads.to_string());
-    tests.env("RUST_TEST_THREADS", threads)
-}
-
 /// Runs all tests without root, and returns the names of those that need it.
 fn run_as_user() -> Result<BTreeSet<String>, String> {
     let required = std::env::var("KSEG_REQUIRE").unwrap_or_default();
     let required = Vec::from_iter(required.split(',').filter(|name| !ROOT_ONLY.contains(&name.trim())));
 
     let mut tests = shell::command(workspace::root().join(".ci/as-user"));
-    with_threads(tests.args(["cargo", "test", "--workspace", "--no-fail-fast"]))
-        .env("KSEG_REQUIRE", required.join(","));
+    tests.args(["cargo", "test", "--workspace", "--no-fail-fast"]).env("KSEG_REQUIRE", required.join(","));
     let shown = shell::shown(&tests);
     let failed = |error| format!("{shown}: {error}");
 
@@ -95,7 +87,7 @@ fn run_as_root(names: &BTreeSet<String>) -> Outcome {
         return Err(format!("{name:?} needs root, but is not a test; call `skip` on the test's thread"));
     }
 
-    shell::run(with_threads(&mut selected()))
+    shell::run(&mut selected())
 }
 
 #[cfg(test)]
