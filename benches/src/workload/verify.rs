@@ -77,6 +77,12 @@ pub(super) fn for_each_batch(
 ) -> Result<(), BenchError> {
     let file = backend.open(path, OpenHow::Read)?;
     let invalid = |position, cause| BenchError::InvalidBatch { path: path.to_owned(), position, cause };
+
+    // Unlike `resize`, this does not touch the pages that a small file leaves unused.
+    if buffer.len() < READ_BYTES {
+        *buffer = vec![0; READ_BYTES];
+    }
+
     let (mut position, mut filled, mut needed) = (0, 0, READ_BYTES);
     loop {
         buffer.resize(buffer.len().max(needed), 0);

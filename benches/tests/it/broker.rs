@@ -6,7 +6,7 @@ use kseg_bench::{Bench, Scale, named};
 use serde_json::{Value, json};
 
 use crate::program::{Finished, bench, text};
-use crate::sample::some;
+use crate::sample::{size, some};
 use crate::scratch::scratch;
 
 fn entrants(report: &Value) -> &[Value] {
@@ -130,7 +130,8 @@ fn the_soak_of_broker_has_a_lagging_consumer_and_no_final_sync() {
 #[test]
 fn each_consumer_of_a_soak_receives_every_record() {
     let cases = [
-        "--producers 5 --partitions 2 --codec lz4",
+        // Unoptimized, the verification of compressed logs takes long.
+        size("--producers 5 --partitions 2", "--producers 5 --partitions 2 --codec lz4"),
         "--producers 2 --partitions 3 --sync always",
         "--partitions 3 --rate 2000",
         "--batch-size 2m --record-size 512k --sync never",

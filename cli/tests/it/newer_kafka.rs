@@ -2,7 +2,7 @@
 
 use std::fs;
 use std::path::PathBuf;
-use std::sync::Arc;
+use std::sync::{Arc, LazyLock};
 
 use kseg_format::header_positions::{ATTRIBUTES, CRC, MAGIC, RECORDS};
 use kseg_format::{BatchOptions, TopicPartition, crc32c_append, testing};
@@ -44,10 +44,18 @@ fn rewrite(batch: &mut [u8], change: Change) {
     batch[CRC..ATTRIBUTES].copy_from_slice(&checksum.to_be_bytes());
 }
 
-fn with_batch(batch: &[u8]) -> Fixture {
+/// A tar archive of the node without its preallocated space, which would take long to unpack and to compare.
+static SMALL_NODE: LazyLock<Vec<u8>> = LazyLock::new(|| {
     let f = node("plain");
-    // These are preallocated, and comparing them would take long.
-    shell(&f, "truncate -s 120 meta/*/*index");
+    shell(&f, "truncate -s 120 meta/*/*index && tar cf node.tar *");
+    fs::read(f.path("node.tar")).unwrap()
+});
+
+fn with_batch(batch: &[u8]) -> Fixture {
+    let f = Fixture::new();
+    fs::write(f.path("node.tar"), &*SMALL_NODE).unwrap();
+    shell(&f, "tar xf node.tar && rm node.tar");
+
     edit(&f, METADATA, |log| log.extend(batch));
     f
 }

@@ -489,9 +489,12 @@ impl Image {
         }
     }
 
-    fn finish(mut self) -> Vec<u8> {
-        self.bytes.resize(self.len, 0);
-        self.bytes
+    fn finish(self) -> Vec<u8> {
+        // Unoptimized, `resize` is slow for a preallocated file.
+        let mut contents = vec![0; self.len];
+        let written = self.bytes.len().min(self.len);
+        contents[..written].copy_from_slice(&self.bytes[..written]);
+        contents
     }
 }
 

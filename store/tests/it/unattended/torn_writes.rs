@@ -3,6 +3,7 @@
 use kseg_store::Durability;
 
 use super::*;
+use crate::sample::points;
 use crate::topics::simulated;
 
 /// Returns a killed store with three sparse records. The first has lost a page that had one set bit.
@@ -60,7 +61,7 @@ fn a_restored_topic_takes_transactions_although_its_id_was_lost() {
 #[test]
 fn a_half_created_topic_is_restored_with_all_partitions_or_none() {
     simulated(|| {
-        for point in 0.. {
+        for point in points(0.., 1) {
             let disk = Arc::new(PowerLoss::new());
             let store = open(&disk);
             first(&store, "other");
