@@ -22,7 +22,7 @@ use super::unattended::check_space;
 use super::{boundary, overlap, restored, rotated};
 use crate::error::{Error, Result};
 use crate::inspect::read_only::journal::PendingFile;
-use crate::inspect::read_only::offloaded::deleted_before;
+use crate::inspect::read_only::offloaded::{deleted_before, stored_deletion};
 use crate::inspect::read_only::snapshot::{DirSnapshot, FolderStamps};
 use crate::inspect::verify::side_files::{lacks_count, partition_metadata};
 use crate::inspect::verify::walk::leader_epochs;
@@ -433,7 +433,14 @@ impl Repair {
                 checkpointed.chain(claim.and(context.snapshot.durable_end(id))).collect()
             }
         };
+        let claimed_start = context.snapshot.claim(id).map(|claim| claim.offsets.start);
+        let mut log_start = claimed_start.max(stored(LOG_STARTS)).unwrap_or(Offset::ZERO);
+        if journalled.is_some() {
+            log_start = log_start.max(stored_deletion(&*backend, dir)?);
+        }
+
         let mut partition = Partition {
+            log_start,
             closed_end: stored(RECOVERY_POINTS).filter(|_| context.is_closed && journalled.is_none()),
             files,
             report: &report,
@@ -485,7 +492,7 @@ impl Repair {
                 } else {
                     Offset::new(i64::MAX)
                 };
-                let start = context.snapshot.claim(id).map_or(Offset::ZERO, |claim| claim.offsets.start);
+                let start = claimed_start.unwrap_or(Offset::ZERO);
                 let offsets = draft.lost_within(start.max(deleted_before(&*backend, dir)?)..until);
                 let update = Update::Lost { partition: id.clone(), offsets };
                 draft.actions.insert(0, Action::UpdateManifest(context.scope.root.clone(), vec![update]));

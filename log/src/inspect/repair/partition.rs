@@ -45,6 +45,8 @@ pub(super) struct Partition<'a> {
     /// The recovery point and high watermark in the data directory's checkpoints.
     pub(super) reached: Vec<Offset>,
     pub(super) journalled: Option<&'a PendingFile>,
+    /// The log start offset that an open applies before it replays the journal.
+    pub(super) log_start: Offset,
     /// The recovery point, if the data directory was shut down cleanly.
     pub(super) closed_end: Option<Offset>,
     pub(super) is_metadata: bool,
@@ -458,6 +460,8 @@ impl Partition<'_> {
             epochs,
             reached,
             journalled: self.journalled,
+            // An open restarts a shorter log at its start offset, and a replay cannot append a part of a batch.
+            replay_start_min: self.journalled.and_then(|pending| pending.end_of_batch_across(self.log_start)),
             is_loss: &is_loss,
             deep: self.deep,
             truncate: self.truncate,

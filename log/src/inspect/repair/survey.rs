@@ -92,6 +92,8 @@ pub(super) struct Expectations<'a> {
     /// Offsets that the log is known to have reached.
     pub(super) reached: Vec<Offset>,
     pub(super) journalled: Option<&'a PendingFile>,
+    /// The offset before which the repair must restore the journalled batches itself, and not leave them to the replay.
+    pub(super) replay_start_min: Option<Offset>,
     /// Returns whether a gap is a loss, and not the result of compaction.
     pub(super) is_loss: &'a dyn Fn(Range<Offset>) -> bool,
     pub(super) deep: bool,
@@ -257,7 +259,7 @@ impl Survey {
                 let replayed = (expected.journalled)
                     .filter(|pending| known <= Some(pending.coverage.offsets().end))
                     .and_then(|pending| pending.first_within(self.end..limit))
-                    .map(|(offsets, _)| offsets.start);
+                    .and_then(|(offsets, _)| Some(offsets.start).max(expected.replay_start_min));
                 (
                     replayed.or(known.max(guessed)).unwrap_or(self.end).min(limit),
                     known.is_some() || damage.is_some(),

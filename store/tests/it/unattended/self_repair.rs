@@ -10,6 +10,7 @@ use kseg_store::Health;
 use super::*;
 use crate::sample::points;
 use crate::sweep::sweep_copies;
+use crate::topics::simulated;
 use crate::topics::with_fixed_schedule;
 
 fn assert_healthy(disk: &PowerLoss) {
@@ -377,4 +378,29 @@ fn a_batch_with_a_torn_base_offset_is_not_renumbered() {
     edit(&*disk, FIRST_SEGMENT, 1, |bytes| bytes[..9].fill(0));
     edit(&*disk, FIRST_SEGMENT, 0, |bytes| bytes.copy_from_slice(&[0; 512 - 9]));
     assert_eq!(offsets(&first(&open_repairing(&disk), "jobs")), [2]);
+}
+
+#[test]
+fn a_lost_segment_gets_back_the_journalled_batch_that_has_the_log_start() {
+    simulated(|| {
+        for start in 3..=7 {
+            let disk = Arc::new(PowerLoss::new());
+            let store = open(&disk);
+            let jobs = first(&store, "jobs");
+            append(&jobs, 3);
+            jobs.append_all(["a", "b", "c", "d"].map(Record::new)).unwrap().wait().unwrap();
+            append(&jobs, 1);
+            jobs.delete_before(start).unwrap();
+            jobs.flush_to_segments().unwrap();
+            store.run_maintenance().unwrap();
+
+            let disk = killed(&disk);
+            disk.names().remove(FIRST_SEGMENT.as_ref()).unwrap();
+
+            let store = open_repairing(&disk);
+            let jobs = first(&store, "jobs");
+            assert_eq!(offsets(&jobs), Vec::from_iter(start..8), "start {start}");
+            assert_eq!(append(&jobs, 1), 8, "start {start}");
+        }
+    });
 }

@@ -92,6 +92,12 @@ impl PendingFile {
         (*end <= offsets.end).then_some((base..*end, bytes))
     }
 
+    /// Returns the end of the batch that has both `offset` and earlier offsets, if there is one.
+    pub(crate) fn end_of_batch_across(&self, offset: Offset) -> Option<Offset> {
+        let (_, &(end, _)) = self.batches.range(..offset).next_back()?;
+        (end > offset).then_some(end)
+    }
+
     /// Returns the records in the file that the partition in `folder` lacks.
     pub(crate) fn missing(&self, backend: &dyn Backend, folder: &Path) -> Result<Option<Missing>, IoError> {
         Missing::find(backend, active_segment(backend, folder)?.as_ref(), &self.coverage)

@@ -40,6 +40,7 @@ impl SegmentPlan {
             epochs: &epochs,
             reached: vec![reached],
             journalled: None,
+            replay_start_min: None,
             is_loss,
             deep: false,
             truncate: false,
