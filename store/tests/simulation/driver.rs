@@ -354,7 +354,10 @@ impl Driver {
                 let writer = run.host.get().writer;
                 self.is_closed = !writer.has_met_full_disk && !writer.has_failed_sync;
             }
-            Err(error) => run.explain(&error),
+            Err(error) => {
+                run.host.get().writer.has_failed_close = true;
+                run.explain(&error);
+            }
         }
         assert_eq!(store.topic("events").unwrap_err().kind(), ErrorKind::Closed);
     }

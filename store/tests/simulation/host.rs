@@ -2,6 +2,7 @@
 
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
+use std::task::Waker;
 use std::time::Duration;
 
 use fastrand::Rng;
@@ -27,6 +28,8 @@ pub(crate) struct Host {
     has_reserve: bool,
     /// Whether copies and backups can take the space that the store releases.
     pub(crate) is_shared: bool,
+    /// The readers that wait for records, which damage can destroy.
+    pub(crate) waiting_readers: Vec<Waker>,
     armed: Vec<Armed>,
     full: Option<Fullness>,
 }
@@ -37,6 +40,7 @@ pub(crate) struct Writer {
     pub(crate) is_dead: bool,
     pub(crate) is_recovering: bool,
     pub(crate) is_closing: bool,
+    pub(crate) has_failed_close: bool,
     pub(crate) must_reopen: bool,
     pub(crate) loses_power: bool,
     pub(crate) has_failed_sync: bool,
@@ -119,6 +123,7 @@ impl Host {
             crashes: 0,
             has_reserve: false,
             is_shared: false,
+            waiting_readers: Vec::new(),
             armed: Vec::new(),
             full: None,
         }
@@ -140,12 +145,12 @@ impl Host {
 
     /// Returns the fault that a lack of descriptors or space causes in a call.
     fn shortage(&mut self, call: Call, path: &Path, size: u64) -> Option<Fault> {
+        self.writer.has_met_full_disk |= self.full.is_some();
         if self.writer.descriptor_failures > 0 && needs_descriptor(call) {
             self.writer.descriptor_failures -= 1;
             return Some(Fault::on_any().error(Fault::EMFILE));
         }
 
-        self.writer.has_met_full_disk |= self.full.is_some();
         let Some(Fullness::CopyOnWrite(space)) = &mut self.full else { return None };
         if !matches!(call, Call::Write | Call::WriteFile | Call::Replace) {
             return None;
@@ -242,6 +247,8 @@ impl Run {
         }
         if trouble == Trouble::Damage {
             self.damage_a_file(&mut rng, true);
+            let readers = std::mem::take(&mut self.host.get().waiting_readers);
+            readers.into_iter().for_each(Waker::wake);
             return None;
         }
 

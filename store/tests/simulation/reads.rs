@@ -1,5 +1,8 @@
 //! Every way to read an open store.
 
+use std::future::poll_fn;
+use std::sync::Arc;
+use std::task::Poll;
 use std::time::Duration;
 
 use futures::{Stream, StreamExt};
@@ -207,10 +210,27 @@ impl Caller {
         }
 
         let mut stream = std::pin::pin!(stream);
-        while view.records.last().map_or(view.covered.start, |record| record.offset() + 1) < view.covered.end
-        {
-            match self.drive(async { stream.next().await.transpose() }) {
-                Ok(Some(record)) => view.records.push(record),
+        let run = Arc::clone(&self.run);
+        let mut next = view.covered.start;
+        while next < view.covered.end {
+            let item = poll_fn(|context| match stream.poll_next_unpin(context) {
+                // Damage can also destroy the last records during the read.
+                Poll::Pending if run.oracle.get().can_destroy(handle.place, view.end - 1) => {
+                    view.covered.end = next;
+                    Poll::Ready(Ok(None))
+                }
+                Poll::Pending => {
+                    run.host.get().waiting_readers.push(context.waker().clone());
+                    Poll::Pending
+                }
+                Poll::Ready(item) => Poll::Ready(item.transpose()),
+            });
+
+            match self.drive(item) {
+                Ok(Some(record)) => {
+                    next = record.offset() + 1;
+                    view.records.push(record);
+                }
                 Ok(None) => break,
                 Err(Halt::Cancelled) => {}
                 Err(halt) => return Err(halt),

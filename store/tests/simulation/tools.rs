@@ -121,9 +121,10 @@ impl Run {
         if self.disk().is_off() || has_lost_records {
             return;
         }
-        // A shutdown on a full disk keeps the journal.
+        // A shutdown that fails, or meets a full disk, keeps the journal.
         let writer = self.host.get().writer;
         let has_crashed = self.is_dead()
+            || writer.has_failed_close
             || (writer.is_closing && writer.has_met_full_disk)
             || self.host.get().crashes != crashes;
         match result {
@@ -181,6 +182,12 @@ impl Run {
             }
             start => start?,
         };
+
+        // The read may have obeyed a deletion that damage has undone since.
+        let first = view.records.first().map_or(view.end, |record| record.offset());
+        if self.oracle.get().has_damaged_deletion(place, first) {
+            view.covered.start = first;
+        }
 
         self.reach(RarePath::OutsideRead);
         let mut oracle = self.oracle.get().without_reports();

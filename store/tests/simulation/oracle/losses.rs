@@ -10,7 +10,7 @@ use crate::run::{Verdict, require};
 
 impl Oracle {
     /// Returns whether damage can have destroyed the record at `offset`.
-    pub(super) fn can_destroy(&self, place: Place, offset: u64) -> bool {
+    pub(crate) fn can_destroy(&self, place: Place, offset: u64) -> bool {
         let call = self.record_at(place, offset).map_or(0, |record| record.call);
         self.is_damaged_within(place, offset..offset + 1, call)
     }
@@ -63,6 +63,15 @@ impl Oracle {
             let is_start_file = damage.is_in(&folder) && damage.path.ends_with("kseg-log-start");
             (is_start_file && self.may_lack_claims)
                 || damage.extents.iter().any(|extent| extent.has_deletion && extent.folder == folder)
+        })
+    }
+
+    /// Returns whether damage has hit the journal's entry that deletes the records before exactly `offset`.
+    pub(crate) fn has_damaged_deletion(&self, place: Place, offset: u64) -> bool {
+        let folder = place.to_string();
+        let mut extents = self.damage.iter().flat_map(|damage| &damage.extents);
+        extents.any(|extent| {
+            extent.has_deletion && extent.folder == folder && extent.offsets == (offset..offset)
         })
     }
 
