@@ -69,13 +69,7 @@ impl Error {
 
     /// Creates an [`Error::Storage`] of the given kind from a message.
     pub(crate) fn with_kind(kind: ErrorKind, message: impl fmt::Display) -> Error {
-        Error::storage(Message { kind, text: message.to_string(), original: None })
-    }
-
-    /// Returns an [`Error::Storage`] with the same kind and source, and `note` after the message.
-    pub(crate) fn with_note(self, note: impl fmt::Display) -> Error {
-        let text = format!("{self}; {note}");
-        Error::storage(Message { kind: self.kind(), text, original: Some(self) })
+        Error::storage(Message { kind, text: message.to_string() })
     }
 
     /// Creates an [`Error::Storage`] with the kind of `cause`, and `context` before its message.
@@ -89,8 +83,6 @@ impl Error {
 struct Message {
     kind: ErrorKind,
     text: String,
-    /// The error whose message `text` extends.
-    original: Option<Error>,
 }
 
 impl fmt::Display for Message {
@@ -99,11 +91,7 @@ impl fmt::Display for Message {
     }
 }
 
-impl StdError for Message {
-    fn source(&self) -> Option<&(dyn StdError + 'static)> {
-        self.original.as_ref()?.source()
-    }
-}
+impl StdError for Message {}
 
 /// Keeps the error as the inner one, and selects the nearest kind.
 impl From<Error> for io::Error {

@@ -7,6 +7,7 @@ use std::sync::Arc;
 use kseg_format::{CleanShutdown, MetaProperties, NewerFormat, parse_properties};
 use kseg_io_backends::Backend;
 
+use super::hidden_encodings::{has_own_broker_epoch, seal_in_marker};
 use super::resolved::Settings;
 use super::{BrokerConfig, ClusterMetadata};
 use crate::error::{Error, Result, refuse_newer};
@@ -74,7 +75,8 @@ pub(crate) fn is_broker_dir(has: impl Fn(&str) -> Result<bool>, marker: Option<&
     }
     let marker = marker.unwrap_or_default();
     let has_epoch = CleanShutdown::parse(marker).broker_epoch.is_some_and(|epoch| epoch >= 0);
-    Ok(has_epoch && !super::hidden_encodings::has_own_broker_epoch(marker))
+    // No broker writes a seal. One changed bit can remove the sign from a store's epoch of -1.
+    Ok(has_epoch && !has_own_broker_epoch(marker) && seal_in_marker(marker).is_none())
 }
 
 impl BrokerSources {

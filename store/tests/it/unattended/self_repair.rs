@@ -404,3 +404,22 @@ fn a_lost_segment_gets_back_the_journalled_batch_that_has_the_log_start() {
         }
     });
 }
+
+#[test]
+fn a_store_opens_after_any_changed_bit_of_its_shutdown_marker() {
+    let path = Path::new("/data/.kafka_cleanshutdown");
+    let closed = closed_store(TopicConfig::new(), |_| {});
+    let marker = closed.names().read(path, u64::MAX).unwrap().unwrap();
+    let sign = marker.iter().position(|&byte| byte == b'-').unwrap();
+
+    for position in crate::sample::size(sign..sign + 1, 0..marker.len()) {
+        for bit in 0..8 {
+            let disk = killed(&closed);
+            let mut changed = marker.clone();
+            changed[position] ^= 1 << bit;
+            disk.names().write(path, &changed, true).unwrap();
+
+            assert_eq!(offsets(&first(&open_repairing(&disk), "jobs")), all_but(0..0), "{position}, {bit}");
+        }
+    }
+}
