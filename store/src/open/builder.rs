@@ -292,15 +292,22 @@ impl StoreBuilder {
         warnings.extend(describe(&steps));
         if let Err(error) = &repaired {
             warnings.push(format!("the repair stopped early, so its steps may be unfinished: {error}"));
+            tracing::warn!(dir = %path.display(), ?warnings, "cannot finish the repair of the store");
+        } else {
+            tracing::warn!(dir = %path.display(), ?warnings, "repaired the store");
         }
-        tracing::warn!(dir = %path.display(), ?warnings, "repaired the store");
 
         let mut store = match repaired {
             Ok(()) => self.open_for(path, Purpose::Serve)?,
             // A repair must write all journalled records. An open can leave them in the journal.
             Err(shortage) if self.self_repair && shortage.is_disk_full() => {
                 self.open_for(path, Purpose::Serve).map_err(|error| {
-                    shortage.with_note(format_args!("the store does not open without this repair: {error}"))
+                    tracing::warn!(dir = %path.display(), %error, "cannot open the partly repaired store");
+                    match error.kind() {
+                        // Free space would not help with these.
+                        ErrorKind::Locked | ErrorKind::ProcessLimit | ErrorKind::Other => error,
+                        _ => shortage,
+                    }
                 })?
             }
             Err(error) => return Err(error),

@@ -375,7 +375,7 @@ fn a_repaired_store_opens_although_its_journal_does_not_fit() {
 }
 
 #[test]
-fn an_open_whose_repair_does_not_fit_also_names_the_damage() {
+fn a_repair_that_does_not_fit_hides_no_unrelated_error_of_the_open() {
     simulated(|| {
         let disk = Arc::new(PowerLoss::new());
         let store = open(&disk);
@@ -383,16 +383,25 @@ fn an_open_whose_repair_does_not_fit_also_names_the_damage() {
         store.close().unwrap();
 
         disk.names().write("/data/kseg-config.json".as_ref(), b"damaged", true).unwrap();
-        let damage = builder(disk.clone()).open(ROOT).unwrap_err();
-        let full = Faulty::with_rule(disk.clone(), |call, path, _| {
-            let is_change = matches!(call, Call::Write | Call::WriteFile | Call::Replace | Call::Rename);
-            let is_settings = path.to_string_lossy().contains("kseg-config.json");
-            (is_change && is_settings).then(|| Fault::on_any().error(Fault::ENOSPC))
-        });
 
-        let error = builder(Arc::new(full)).self_repair(true).open(ROOT).unwrap_err();
-        assert_eq!(error.kind(), ErrorKind::DiskFull, "{error}");
-        assert!(error.to_string().ends_with(&damage.to_string()), "{error}");
+        for (read_error, expected) in
+            [(None, ErrorKind::DiskFull), (Some(Fault::EMFILE), ErrorKind::ProcessLimit)]
+        {
+            let refusals = AtomicU64::new(0);
+            let full = Faulty::with_rule(disk.clone(), move |call, path, _| {
+                let is_change = matches!(call, Call::Write | Call::WriteFile | Call::Replace | Call::Rename);
+                if is_change && path.to_string_lossy().contains("kseg-config.json") {
+                    refusals.fetch_add(1, Ordering::Relaxed);
+                    return Some(Fault::on_any().error(Fault::ENOSPC));
+                }
+
+                let is_second_open = refusals.load(Ordering::Relaxed) > 0 && path.ends_with("kseg-manifest");
+                read_error.filter(|_| is_second_open).map(|number| Fault::on_any().error(number))
+            });
+
+            let error = builder(Arc::new(full)).self_repair(true).open(ROOT).unwrap_err();
+            assert_eq!(error.kind(), expected, "{error}");
+        }
 
         let store = builder(disk).self_repair(true).open(ROOT).unwrap();
         assert_eq!(offsets(&first(&store, "jobs")), all_but(0..0));
