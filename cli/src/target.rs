@@ -6,6 +6,7 @@ use std::{fs, io};
 use kseg_format::TopicPartition;
 use kseg_io_backends::StdBackend;
 use kseg_log::file_scan::image::{DirSnapshot, FolderState, is_unfinished_backup};
+use kseg_log::own_files::ROLLING_CHECKPOINT;
 use kseg_log::{DirKind, parse_dir_name};
 use kseg_segment::parse_file_name;
 
@@ -93,7 +94,10 @@ impl Target {
                 let partitions = partitions_of(path)?.unwrap_or(partitions);
                 return Ok(Target::DataDir { path: path.to_owned(), partitions });
             }
-        } else if has_segments || this.id.is_some() {
+        } else if has_segments
+            || this.id.is_some()
+            || entries.iter().any(|entry| entry.ends_with(ROLLING_CHECKPOINT))
+        {
             return Ok(Target::Partition(this));
         }
         let hint = did_you_mean(entries.iter().filter(|entry| is_marked(entry)).min());

@@ -3,6 +3,9 @@
 use std::fs;
 use std::process::Command;
 
+use kseg_format::testing;
+use kseg_segment::{RollingLog, SegmentConfig};
+
 use crate::fixture::{Fixture, assert_has};
 use crate::run::all;
 
@@ -155,4 +158,28 @@ fn a_segment_that_takes_a_lost_name_is_saved() {
     let read = |suffix| fs::read(fixture.path(&format!("d/t-0/{}.log.{suffix}", SEGMENTS[2]))).unwrap();
     assert!(read("cut") == read("bak"));
     assert_has(&fixture.ok("verify d").out, "Its offsets are now in 00000000000000000010.log");
+}
+
+#[test]
+fn the_advice_works_for_a_rolling_log_without_segments() {
+    for endings in [&["log"][..], &["log", "index", "timeindex"]] {
+        for check in ["verify d/events", "doctor d/events"] {
+            let fixture = Fixture::new();
+            let dir = fixture.path("d/events");
+            let backend = kseg_io_backends::open("std").unwrap();
+            let open = || RollingLog::open(backend.clone(), &dir, SegmentConfig::default(), 1 << 20).unwrap();
+
+            let mut log = open();
+            let batch = testing::batch(testing::stored(0, 0), 0, None, ["a", "b"]);
+            log.append(batch[..].into()).unwrap();
+            log.close().unwrap();
+            for ending in endings {
+                fs::remove_file(dir.join(SEGMENTS[0]).with_extension(ending)).unwrap();
+            }
+
+            follow_advice(&fixture, check);
+
+            assert_eq!(open().offsets().end.get(), 2, "{check} without {endings:?}");
+        }
+    }
 }

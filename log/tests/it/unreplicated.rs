@@ -249,6 +249,25 @@ fn a_repair_keeps_the_end_of_a_rolling_log() {
 }
 
 #[test]
+fn a_repair_keeps_an_end_that_one_segment_from_offset_0_cannot_reach() {
+    const BASE: i64 = 1 << 32;
+    let bench = Bench { dir: "/data/events".into(), ..Bench::new(&[]) };
+    bench.backend.names().create_dir_all(&bench.dir).unwrap();
+    overwrite(&bench, &name(BASE, "log"), &[]);
+    let open = || RollingLog::open(bench.backend.clone(), &bench.dir, SegmentConfig::default(), 250);
+    let mut log = open().unwrap();
+    log.append(batch(1, 1000, 100)).unwrap();
+    log.close().unwrap();
+
+    for ending in ["log", "index", "timeindex"] {
+        remove(&bench, &name(BASE, ending));
+    }
+    repair(&bench);
+
+    assert_eq!(open().unwrap().append(batch(1, 1000, 100)).unwrap().get(), BASE + 1);
+}
+
+#[test]
 fn a_roll_notices_a_removed_segment() {
     let root = tempfile::tempdir().unwrap();
     let bench = Bench::below(root.path(), kseg_io_backends::open("std").unwrap(), &[]);

@@ -34,7 +34,7 @@ pub(super) enum Room {
     Copies,
     /// The ends of segments, in place. Earlier damage stays for recovery and readers to pass.
     Ends,
-    /// Those ends without the journalled batches of sealed segments, which are then lost.
+    /// Those ends without the journalled batches that a replay cannot append, which are then lost.
     EmptyBatches,
 }
 

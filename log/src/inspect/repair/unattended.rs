@@ -23,7 +23,7 @@
 //!
 //! | Damage | Response with `self_repair` |
 //! |---|---|
-//! | A lost folder, or a lost or shortened segment | Empty batches take the missing offsets, in place. If the journal has more than 64 KiB of a sealed segment's missing records and they do not fit, they are lost too. |
+//! | A lost folder, or a lost or shortened segment | Empty batches take the missing offsets, in place. If the journal has more than 64 KiB of missing records in a sealed segment, or up to a batch that the log start divides, and they do not fit, they are lost too. |
 //! | A damaged, shortened or lost journal | Its intact records stay in it and stay readable. It is removed once they are written or deleted, without a `.cut` file. |
 
 mod known;

@@ -159,7 +159,9 @@ impl<'a> Partition<'a> {
         if let Some(end) = synced_end.filter(|&end| is_empty && end > partition.log_start) {
             let (start, message) =
                 (partition.log_start.max(0), "the partition has a recovery point but no segments".to_owned());
-            report.add(Finding { message, ..partition.missing_log(start) }.covering(start..end));
+            // A repair creates this segment, which must be able to reach the end.
+            let base = start.max(end.saturating_sub(i32::MAX.into()));
+            report.add(Finding { message, ..partition.missing_log(base) }.covering(start..end));
         }
         let mut state = State { report, ..State::default() };
         state.transactions.dense_from = first;
