@@ -124,6 +124,8 @@ struct Call {
     changes: Vec<Change>,
     is_transaction: bool,
     ended: Tick,
+    /// When the call was first known to have taken effect. For a cancelled call, that can be after its end.
+    applied: Tick,
     effect: Effect,
 }
 
@@ -262,7 +264,10 @@ impl Oracle {
         }
 
         let changes = changes.to_vec();
-        self.calls.insert(call, Call { changes, is_transaction, ended: Tick::MAX, effect: Effect::Unknown });
+        self.calls.insert(
+            call,
+            Call { changes, is_transaction, ended: Tick::MAX, applied: Tick::MAX, effect: Effect::Unknown },
+        );
         call
     }
 
@@ -303,7 +308,9 @@ impl Oracle {
 
     /// Records that `call` has taken effect by `now`.
     fn commit(&mut self, call: Tick, now: Tick) {
-        self.calls.get_mut(&call).unwrap().effect = Effect::Applied;
+        let state = self.calls.get_mut(&call).unwrap();
+        state.effect = Effect::Applied;
+        state.applied = state.applied.min(now);
 
         let Call { changes, is_transaction, .. } = self.calls[&call].clone();
         for change in changes {

@@ -155,6 +155,7 @@ impl Run {
             return Ok(());
         };
         let since = self.oracle.get().tick();
+        let earlier_damage = self.oracle.get().damage.len();
 
         let mut view = PartitionView::default();
         let mut read = || {
@@ -185,7 +186,7 @@ impl Run {
 
         // The read may have obeyed a deletion that damage has undone since.
         let first = view.records.first().map_or(view.end, |record| record.offset());
-        if self.oracle.get().has_damaged_deletion(place, first) {
+        if self.oracle.get().has_damaged_deletion(place, first, earlier_damage) {
             view.covered.start = first;
         }
 

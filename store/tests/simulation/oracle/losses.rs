@@ -67,9 +67,10 @@ impl Oracle {
     }
 
     /// Returns whether damage has hit the journal's entry that deletes the records before exactly `offset`.
-    pub(crate) fn has_damaged_deletion(&self, place: Place, offset: u64) -> bool {
+    /// Ignores the first `earlier` cases of damage.
+    pub(crate) fn has_damaged_deletion(&self, place: Place, offset: u64, earlier: usize) -> bool {
         let folder = place.to_string();
-        let mut extents = self.damage.iter().flat_map(|damage| &damage.extents);
+        let mut extents = self.damage.iter().skip(earlier).flat_map(|damage| &damage.extents);
         extents.any(|extent| {
             extent.has_deletion && extent.folder == folder && extent.offsets == (offset..offset)
         })

@@ -190,7 +190,8 @@ impl Oracle {
             let parts: Vec<bool> =
                 state.changes.iter().filter_map(|change| self.is_present(change, views)).collect();
             let (has_some, lacks_some) = (parts.contains(&true), parts.contains(&false));
-            let is_open = state.effect == Effect::Unknown || state.ended > since;
+            let is_applied_later = state.effect == Effect::Applied && state.applied > since;
+            let is_open = state.effect == Effect::Unknown || state.ended > since || is_applied_later;
 
             if !is_open {
                 let is_promised = state.is_transaction && state.effect == Effect::Applied;
