@@ -303,11 +303,8 @@ impl StoreBuilder {
             Err(shortage) if self.self_repair && shortage.is_disk_full() => {
                 self.open_for(path, Purpose::Serve).map_err(|error| {
                     tracing::warn!(dir = %path.display(), %error, "cannot open the partly repaired store");
-                    match error.kind() {
-                        // Free space would not help with these.
-                        ErrorKind::Locked | ErrorKind::ProcessLimit | ErrorKind::Other => error,
-                        _ => shortage,
-                    }
+                    // With free space, the repair would remove the damage.
+                    if error.kind() == ErrorKind::Corrupt { shortage } else { error }
                 })?
             }
             Err(error) => return Err(error),
