@@ -18,6 +18,7 @@ use super::{SharedJournal, for_each_log_on};
 use crate::error::{Error, Result};
 use crate::kafka::dir_shared::health::offline_on_panic;
 use crate::kafka::partition::Inner;
+use crate::kafka::partition::metadata::read_topic_id;
 use crate::store::partition::membership::Admission;
 use crate::sync::Mutex;
 
@@ -107,11 +108,17 @@ impl SharedJournal {
         let _ = log.journalled_deletion().map(|offset| log.store_deletion(offset));
         log.check_health()?;
 
+        // Before its first commit, a log can only have chunks in a journal that was replayed and kept.
+        let committed_id = *log.store.journal.topic_id.lock();
+        let topic_id = match committed_id {
+            None => read_topic_id(&*log.backend, &log.dir)?,
+            known => known,
+        };
+
         // A running checkpoint would set the flag again.
         let _freeing = self.lock_freeing();
         log.store.journal.swap_touched(false);
-        // A log without a topic id has no chunks.
-        if let Some(id) = *log.store.journal.topic_id.lock() {
+        if let Some(id) = topic_id {
             *self.deletions.lock().entry(id).or_default() += 1;
         }
         Ok(())

@@ -336,6 +336,23 @@ fn a_partition_deleted_on_a_full_disk_does_not_come_back() {
 }
 
 #[test]
+fn a_successor_gets_no_records_from_a_journal_that_was_kept() {
+    let backend = Arc::new(Faulty::new(crashed(Loss::Everything)));
+    for index in 0..2 {
+        let segments = Fault::on(Call::Write).under(path(&partition(index).to_string())).role("log");
+        backend.inject(segments.always().error(Fault::ENOSPC));
+    }
+    let dir = LogDir::open_embedded(ROOT.as_ref(), LogDirOptions::new(backend.clone())).unwrap();
+
+    assert!(dir.delete(&partition(0)).unwrap() && has_journal(&*backend));
+    log(&dir, 0).unwrap_err();
+
+    backend.clear();
+    assert_eq!(tags(&log(&dir, 0).unwrap()), [0; 0]);
+    assert!(!has_journal(&*backend));
+}
+
+#[test]
 fn commits_sync_their_segments_while_the_journal_is_full() {
     let disk = Arc::new(PowerLoss::new());
     let backend = Arc::new(Faulty::new(disk.clone()));
