@@ -577,9 +577,11 @@ impl ConfigResolver {
         self.set_topic(name, Some(topic.clone()));
     }
 
-    /// Returns whether the first folder of `topic` needs [`save_replicated_topic`](Self::save_replicated_topic).
+    /// Returns whether the first id of `topic` needs [`save_replicated_topic`](Self::save_replicated_topic).
     pub(crate) fn is_new_topic(&self, topic: &str) -> bool {
-        !self.broker.present && !self.folder_ids.contains_key(topic) && !self.topics.0.contains_key(topic)
+        let has_id = self.ids_of(topic).flatten().next().is_some();
+        let has_broker_folder = self.folder_ids.contains_key(topic) && self.is_broker_topic(topic);
+        !self.broker.present && !has_id && !has_broker_folder && !self.topics.0.contains_key(topic)
     }
 
     /// Records that the caller assigns the topic's id, so that its folders do not look like a broker's.

@@ -119,6 +119,20 @@ fn a_broker_epoch_or_an_internal_topic_does_not_stop_the_cleanup() {
 }
 
 #[test]
+fn a_folder_that_gets_its_id_later_keeps_its_cleanup() {
+    let options = LogDirOptions::new(memory());
+    let dir = LogDir::open(Path::new(ROOT), options.clone()).unwrap();
+    let config = dir.get_or_create(&partition(), None).unwrap().config();
+    dir.create_partition(&partition(), ID, None).unwrap();
+    dir.shutdown().unwrap();
+
+    let dir = LogDir::open(Path::new(ROOT), options).unwrap();
+
+    assert_eq!(dir.get(&partition()).unwrap().unwrap().config(), config);
+    assert_eq!(dir.warnings(), [""; 0]);
+}
+
+#[test]
 fn a_move_keeps_the_offset_of_kept_markers_and_the_epochs() {
     let manager = open_manager(memory());
     let log = manager.create_partition(&partition(), ID, Path::new("/a"), None).unwrap();
