@@ -5,6 +5,7 @@ use std::ops::Range;
 use std::path::Path;
 use std::sync::Arc;
 
+use kseg_format::checkpoint_files::LEADER_EPOCHS;
 use kseg_format::{Offset, PartitionMetadata, TopicPartition, Uuid};
 use kseg_io_backends::{Backend, Entry};
 
@@ -22,7 +23,9 @@ use crate::kafka::config::hidden_encodings::LOST_SETTINGS;
 use crate::kafka::config::topics_file::{Topic, Topics, new_id};
 use crate::kafka::partition::metadata::read_topic_id;
 use crate::kafka::topic_name::DirKind;
-use crate::own_files::{CONFIG, MANIFEST, POSITIONS_TOPIC, TOPIC_CHANGES, TOPICS, removal_marker};
+use crate::own_files::{
+    self, CONFIG, MANIFEST, POSITIONS_TOPIC, Place, TOPIC_CHANGES, TOPICS, removal_marker,
+};
 use crate::store::dir::left_over::{LEFT_OVER, left_over_in};
 use crate::store::manifest::Stored;
 use crate::store::manifest::{Change, Manifest, ManifestWriter, PartitionClaim, TopicClaim};
@@ -211,8 +214,6 @@ fn ids_of_folders(
     let is_being_removed = |folder: &str| {
         entries.iter().any(|entry| removal_marker::marks(&entry.name.to_string_lossy(), folder))
     };
-    let has_records =
-        |file: &Entry| file.len > 0 && Path::new(&file.name).extension() == Some("log".as_ref());
 
     let mut ids = BTreeMap::new();
     let mut is_new = BTreeMap::new();
@@ -222,7 +223,7 @@ fn ids_of_folders(
             continue;
         }
         let is_used = is_being_removed(&folder.partition.to_string())
-            || names.list(&folder.path)?.iter().any(has_records);
+            || !names.list(&folder.path)?.iter().all(fits_new_partition);
         *is_new.entry(folder.partition.topic).or_insert(true) &= !is_used;
     }
 
@@ -231,6 +232,20 @@ fn ids_of_folders(
         ids.entry(name).or_insert_with(|| claimed.unwrap_or_else(new_id));
     }
     Ok(ids)
+}
+
+/// Returns whether a partition without records can have `file`. The deletion of a topic would remove another program's files.
+fn fits_new_partition(file: &Entry) -> bool {
+    let name = file.name.to_string_lossy();
+    if name.ends_with(".log") {
+        return file.len == 0;
+    }
+
+    let stem = name.split('.').next().unwrap_or_default();
+    let is_of_segment = stem.len() == 20 && stem.bytes().all(|byte| byte.is_ascii_digit());
+    is_of_segment
+        || [LEADER_EPOCHS, PartitionMetadata::FILE_NAME].iter().any(|own| name.starts_with(own))
+        || own_files::contains(Place::Partition, &name)
 }
 
 /// Returns the topics whose folders have an id, with their last known settings. An outdated limit could delete records.

@@ -59,6 +59,20 @@ fn a_restored_topic_takes_transactions_although_its_id_was_lost() {
 }
 
 #[test]
+fn the_folder_of_another_program_is_not_restored_as_a_topic() {
+    let disk = closed_store(TopicConfig::new(), |_| {});
+    disk.names().create_dir_all("/data/photos-0".as_ref()).unwrap();
+    disk.names().write("/data/photos-0/a.jpg".as_ref(), b"photo", true).unwrap();
+    disk.names().write("/data/kseg-topics.json".as_ref(), b"damaged", true).unwrap();
+
+    drop(open_repairing(&disk));
+
+    let topics = disk.names().read("/data/kseg-topics.json".as_ref(), 1 << 20).unwrap().unwrap();
+    let topics = String::from_utf8(topics).unwrap();
+    assert!(topics.contains("jobs") && !topics.contains("photos"), "{topics}");
+}
+
+#[test]
 fn a_half_created_topic_is_restored_with_all_partitions_or_none() {
     simulated(|| {
         for point in points(0.., 1) {
