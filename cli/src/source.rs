@@ -56,6 +56,13 @@ pub(crate) struct SelectedLog {
 impl SelectedLog {
     /// Returns the logs in `target`. An index file selects its segment.
     pub(crate) fn all(target: &Target) -> Result<Vec<SelectedLog>> {
+        if let Target::Partition(partition) = target
+            && partition.has_lost_all_segments()?
+        {
+            let error = Error::invalid(&partition.path, "the log has a checkpoint but no segments");
+            return Err(error.or_remedy("run `kseg verify`"));
+        }
+
         let Target::File(path) = target else {
             let partitions = target.partitions().iter().cloned();
             return Ok(partitions.map(|partition| SelectedLog { partition, file: None }).collect());

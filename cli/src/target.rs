@@ -60,6 +60,16 @@ impl Partition {
     pub(crate) fn number(&self) -> Option<i32> {
         self.id.as_ref().map(|id| id.partition)
     }
+
+    /// Returns whether the folder has the checkpoint of a `RollingLog`, but none of its segments.
+    pub(crate) fn has_lost_all_segments(&self) -> Result<bool> {
+        if !self.path.join(ROLLING_CHECKPOINT).exists() {
+            return Ok(false);
+        }
+
+        let entries = list(&self.path).map_err(|error| Error::io(&self.path, "list", error))?;
+        Ok(!entries.iter().any(|entry| entry.extension().is_some_and(|extension| extension == "log")))
+    }
 }
 
 impl Target {

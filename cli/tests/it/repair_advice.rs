@@ -183,3 +183,63 @@ fn the_advice_works_for_a_rolling_log_without_segments() {
         }
     }
 }
+
+/// Returns a fixture whose `RollingLog` has lost every file but its checkpoint.
+fn with_only_a_checkpoint() -> Fixture {
+    let fixture = Fixture::new();
+    let dir = fixture.path("d/events");
+    let backend = kseg_io_backends::open("std").unwrap();
+
+    let mut log = RollingLog::open(backend, &dir, SegmentConfig::default(), 1 << 20).unwrap();
+    log.append(testing::batch(testing::stored(0, 0), 0, None, ["a", "b"])[..].into()).unwrap();
+    log.close().unwrap();
+
+    for ending in ["log", "index", "timeindex"] {
+        fs::remove_file(dir.join(SEGMENTS[0]).with_extension(ending)).unwrap();
+    }
+    fixture
+}
+
+#[test]
+fn no_command_takes_a_rolling_log_without_segments_for_an_empty_one() {
+    for is_checkpoint_empty in [false, true] {
+        let fixture = with_only_a_checkpoint();
+        let dir = fixture.path("d/events");
+        if is_checkpoint_empty {
+            fs::write(dir.join("kseg-rolling-checkpoint"), "").unwrap();
+        }
+        let backend = kseg_io_backends::open("std").unwrap();
+        let open = || RollingLog::open(backend.clone(), &dir, SegmentConfig::default(), 1 << 20);
+
+        assert!(open().is_err());
+        for command in ["ls", "stats", "cat", "verify", "doctor"] {
+            fixture.run(&format!("{command} d/events"), "", 1);
+        }
+
+        follow_advice(&fixture, "verify d/events");
+        open().unwrap();
+    }
+}
+
+#[test]
+fn a_repair_leaves_the_numbered_files_of_another_program_alone() {
+    for ending in ["log", "index", "snapshot"] {
+        let name = &format!("wal/00000000000000000042.{ending}");
+        let fixture = Fixture::new();
+        fs::create_dir(fixture.path("wal")).unwrap();
+        fs::write(fixture.path(name), "foreign data").unwrap();
+
+        fixture.run("repair wal --write", "", 1);
+
+        assert_eq!(fs::read_dir(fixture.path("wal")).unwrap().count(), 1, "{name}");
+        assert_eq!(fs::read(fixture.path(name)).unwrap(), b"foreign data");
+    }
+}
+
+#[test]
+fn cat_warns_if_a_rolling_log_has_lost_its_end() {
+    let fixture = with_only_a_checkpoint();
+    fixture.write(&format!("d/events/{}.log", SEGMENTS[0]), "");
+
+    assert_has(&fixture.run("cat d/events", "", 0).err, "offsets 0 to 1 are missing from the end");
+}

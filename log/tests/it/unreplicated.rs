@@ -1,9 +1,10 @@
 //! Logs that have the only copy of their records.
 
+use std::path::Path;
 use std::sync::Arc;
 
 use kseg_format::Offset;
-use kseg_io_backends::{Loss, PowerLoss};
+use kseg_io_backends::{Backend, Loss, PowerLoss};
 use kseg_log::repair::{Repair, StepKind};
 use kseg_log::{Error, Isolation, Log, Result};
 use kseg_segment::{RollingLog, SegmentConfig};
@@ -245,6 +246,39 @@ fn a_repair_keeps_the_end_of_a_rolling_log() {
         repair(&bench);
 
         assert_eq!(open().unwrap().offsets().end.get(), end, "{endings:?}");
+    }
+}
+
+#[test]
+fn an_interrupted_repair_keeps_the_end_of_a_rolling_log() {
+    let dir = Path::new("/data/events");
+    let open = |disk: &Arc<PowerLoss>| RollingLog::open(disk.clone(), dir, SegmentConfig::default(), 250);
+    let repair = |disk: &Arc<PowerLoss>| Repair::new(disk.clone()).plan(dir)?.apply();
+
+    let damaged = Arc::new(PowerLoss::new());
+    let mut log = open(&damaged).unwrap();
+    for _ in 0..4 {
+        log.append(batch(1, 1000, 100)).unwrap();
+    }
+    log.close().unwrap();
+    for ending in ["log", "index", "timeindex"] {
+        damaged.names().remove(&dir.join(name(2, ending))).unwrap();
+    }
+
+    for call in 0.. {
+        let disk = Arc::new(damaged.after(Loss::Nothing));
+        disk.cut_at(call);
+        let _ = repair(&disk);
+
+        let restarted = || Arc::new(disk.after(Loss::Nothing));
+        assert!(open(&restarted()).ok().is_none_or(|log| log.offsets().end.get() == 4), "call {call}");
+        let repaired = restarted();
+        repair(&repaired).unwrap();
+        assert_eq!(open(&repaired).unwrap().offsets().end.get(), 4, "call {call}");
+
+        if !disk.is_off() {
+            return;
+        }
     }
 }
 

@@ -20,12 +20,18 @@ pub(super) fn open_segments(
 ) -> Result<Vec<Segment>> {
     let mut segments = Vec::new();
     let mut last_indexed = None;
+    let mut has_checkpoint = false;
     for entry in backend.names().list(dir)? {
         let name = entry.name.to_string_lossy();
         if is_partition_state(&name) {
             return Err(invalid(dir, &format!("{name} belongs to a Kafka partition; open it with kseg-log")));
         }
 
+        if name == "kseg-repair-unfinished" {
+            return Err(invalid(dir, "a repair was interrupted; run `kseg repair` again"));
+        }
+
+        has_checkpoint |= name == checkpoint::NAME;
         let Some(file) = parse(&name) else { continue };
 
         if file.kind == FileKind::Log {
@@ -50,6 +56,14 @@ pub(super) fn open_segments(
         let name = file_name(lost, FileKind::Log, Suffix::None);
         let why = format!(
             "{name} is missing; restore it, or remove its index files and {} to reuse its offsets",
+            checkpoint::NAME
+        );
+        return Err(invalid(dir, &why));
+    }
+    // Even a checkpoint that is damaged, or that a repair has emptied, shows that there was a segment.
+    if has_checkpoint && segments.is_empty() {
+        let why = format!(
+            "all segments are missing; restore them, or remove {} to start at offset 0",
             checkpoint::NAME
         );
         return Err(invalid(dir, &why));

@@ -9,6 +9,7 @@ use kseg_format::checkpoint_files::{LEADER_EPOCHS, LOG_STARTS, RECOVERY_POINTS};
 use kseg_format::{CleanShutdown, Offset, TopicPartition, Uuid};
 use kseg_io_backends::Backend;
 use kseg_journal::Mark;
+use kseg_segment::RollingLog;
 
 use super::cache::{ReadCache, settled_stamps};
 use super::event::{ReadError, ReadWarning, Result};
@@ -22,6 +23,7 @@ use super::snapshot::{DirSnapshot, Stamp, log_start};
 use super::tail::{JournalView, Loaded, Polled};
 use crate::error::Error;
 use crate::inspect::gap;
+use crate::inspect::rolling::is_rolling_log;
 use crate::kafka::config::{ConfigResolver, ConfigSources};
 use crate::kafka::partition::metadata::read_topic_id;
 use crate::kafka::partition::offset_checkpoint::CHECKPOINTS;
@@ -119,6 +121,17 @@ impl Partition {
             cache: Arc::default(),
             parent: None,
         }
+    }
+
+    /// Returns the end offset at the last close, if the folder is that of a [`RollingLog`].
+    pub(super) fn rolling_end(&self) -> Option<Offset> {
+        if self.is_file {
+            return None;
+        }
+
+        // An unreadable checkpoint is no evidence.
+        let end = RollingLog::checkpointed_end(&*self.backend, &self.dir).ok()??;
+        is_rolling_log(&*self.backend, &self.dir).then_some(end)
     }
 
     /// Converts the error of a call on the folder itself, which a writer may have deleted.

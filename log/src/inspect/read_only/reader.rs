@@ -136,6 +136,7 @@ impl LogReader {
     fn open(mut partition: Partition) -> Result<LogReader> {
         let topic_id = partition.topic_id();
         let recovery_point = partition.checkpoint(RECOVERY_POINTS).ok().flatten().max(partition.durable_end);
+        let closed_end = recovery_point.or_else(|| partition.rolling_end());
         let layout = retry(|| partition.next_layout(&Layout::default()))?;
         if layout.segments.is_empty() && !partition.trusts(&layout) {
             partition.check_unwritten(&layout, topic_id, recovery_point)?;
@@ -150,7 +151,7 @@ impl LogReader {
                 .chain(offloaded::check(&partition, Offset::ZERO..layout.start(), None))
                 .chain(gaps::at_start(&partition, &layout))
                 .collect(),
-            expected_end: recovery_point.max(layout.last_snapshot),
+            expected_end: closed_end.max(layout.last_snapshot),
             partition,
             layout,
             topic_id,

@@ -13,7 +13,7 @@ use kseg_io_backends::{Backend, Overlay};
 use kseg_segment::FileKind;
 
 use super::action::Action;
-use super::files::{Files, SIDE_FILE_MAX, Scope, parent};
+use super::files::{Files, ROLLING_TOPIC, SIDE_FILE_MAX, Scope, parent};
 use super::journal::{JournalReplay, log_end};
 use super::manifest::{self, Update};
 use super::partition::{Partition, Repaired, Room};
@@ -439,6 +439,12 @@ impl Repair {
             log_start = log_start.max(stored_deletion(&*backend, dir)?);
         }
 
+        // A truncation would leave all records to the replay, which cannot append the first of them.
+        let must_restore = journalled.is_some_and(|pending| {
+            pending.end_of_batch_across(log_start).is_some()
+                && pending.coverage.last_run().contains(&log_start)
+        });
+
         let mut partition = Partition {
             log_start,
             closed_end: stored(RECOVERY_POINTS).filter(|_| context.is_closed && journalled.is_none()),
@@ -458,7 +464,7 @@ impl Repair {
                 .map_or(4096, |config| config.effective().index_interval_bytes.unsigned_abs().into()),
             room: Room::Copies,
             resumed,
-            truncate: self.truncate && (!is_metadata || context.scope.single),
+            truncate: self.truncate && !must_restore && (!is_metadata || context.scope.single),
             deep: self.deep,
             is_unattended: self.unattended.is_some(),
             is_claimed: context.snapshot.stored.manifest.is_store
@@ -485,7 +491,10 @@ impl Repair {
             draft.actions.push(Action::UpdateManifest(context.scope.root.clone(), vec![update]));
         }
         if draft.steps.iter().any(|step| step.kind == StepKind::Lost) {
-            if kind == DirKind::Current && context.snapshot.stored.manifest.is_store {
+            if kind == DirKind::Current
+                && context.snapshot.stored.manifest.is_store
+                && id.topic != ROLLING_TOPIC
+            {
                 // New records take the offsets of an incomplete write.
                 let until = if self.unattended.is_some() && journalled.is_none() {
                     end

@@ -13,11 +13,12 @@ use super::plan::refuse;
 use crate::error::{Error, Result};
 use crate::inspect::read_only::file::field;
 use crate::inspect::read_only::snapshot::{DirSnapshot, FolderState};
-use crate::inspect::rolling::{is_emptied_rolling_log, is_rolling_log};
+use crate::inspect::rolling::{has_files_of_rolling_log, is_rolling_log};
 use crate::inspect::verify::Problem;
 use crate::inspect::verify::walk::{Item, Walk};
 use crate::kafka::dir::{DirContents, LogDir};
 use crate::kafka::partition::producer_tracking::no_producers;
+use crate::kafka::partition::unsynced_rolls::UnsyncedRoll;
 use crate::kafka::producer::ProducerState;
 use crate::kafka::topic_name::{DirKind, parse_dir_name};
 use crate::store::manifest::check_version;
@@ -44,7 +45,7 @@ pub(super) struct Scope {
 }
 
 /// The topic that stands for a `RollingLog` whose folder names none.
-const ROLLING_TOPIC: &str = "__kseg_rolling";
+pub(super) const ROLLING_TOPIC: &str = "__kseg_rolling";
 
 impl Scope {
     pub(super) fn open(backend: &dyn Backend, path: &Path, dry_run: bool) -> Result<Scope> {
@@ -55,8 +56,11 @@ impl Scope {
         let rolling = || (path.to_owned(), TopicPartition::new(ROLLING_TOPIC, 0), DirKind::Current);
         let only = match (LogDir::inspect(backend, path)?, parse(path.to_owned())) {
             (DirContents::DataDir, _) => None,
-            (DirContents::Partition, None) if is_rolling_log(backend, path) => Some(rolling()),
-            (DirContents::Other, None) if is_emptied_rolling_log(backend, path)? => Some(rolling()),
+            (DirContents::Partition | DirContents::Other, None)
+                if is_rolling_log(backend, path) && has_files_of_rolling_log(backend, path)? =>
+            {
+                Some(rolling())
+            }
             (DirContents::Missing | DirContents::File, _) | (_, None) => {
                 return refuse(path, "not a data directory or a partition folder named TOPIC-NUMBER");
             }
@@ -92,14 +96,27 @@ pub(super) struct Files<'a> {
     pub(super) has_swap: bool,
     /// The `.deleted` files and their sizes.
     pub(super) deleted: Vec<(PathBuf, u64)>,
+    pub(super) unsynced_rolls: Vec<UnsyncedRoll>,
 }
 
 impl<'a> Files<'a> {
+    fn new(backend: &'a dyn Backend, dir: &'a Path) -> Self {
+        Files {
+            backend,
+            dir,
+            sizes: BTreeMap::new(),
+            has_swap: false,
+            deleted: Vec::new(),
+            unsynced_rolls: Vec::new(),
+        }
+    }
+
     pub(super) fn list(backend: &'a dyn Backend, dir: &'a Path) -> Result<Self> {
-        let mut files = Files { backend, dir, sizes: BTreeMap::new(), has_swap: false, deleted: Vec::new() };
+        let mut files = Files::new(backend, dir);
         for entry in backend.names().list(dir)? {
             let Some(name) = entry.name.to_str() else { continue };
             files.has_swap |= name.ends_with(".swap");
+            files.unsynced_rolls.extend(UnsyncedRoll::parse(name));
             let Some(file) = parse_file_name(name) else { continue };
             let expected = file_name(file.offset, file.kind, file.suffix);
             match file.suffix {
@@ -124,7 +141,7 @@ impl<'a> Files<'a> {
         base: Offset,
         size: u64,
     ) -> Result<Self> {
-        let mut files = Files { backend, dir, sizes: BTreeMap::new(), has_swap: false, deleted: Vec::new() };
+        let mut files = Files::new(backend, dir);
         for kind in [FileKind::Log, FileKind::TxnIndex] {
             if let Some(stat) = backend.names().stat(&files.path(base, kind))? {
                 files.sizes.insert((base, kind), if kind == FileKind::Log { size } else { stat.len });

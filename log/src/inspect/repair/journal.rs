@@ -24,7 +24,9 @@ use super::action::backup_path;
 use super::plan::{Draft, Step, StepKind};
 use super::plan::{NEWER_FORMAT, refuse};
 use crate::error::Result;
-use crate::inspect::read_only::journal::{Coverage, Damage, PendingFile, Summary, locate, valid_end};
+use crate::inspect::read_only::journal::{
+    Coverage, Damage, Missing, PendingFile, Summary, locate, valid_end,
+};
 use crate::inspect::read_only::offloaded::stored_deletion;
 use crate::inspect::read_only::snapshot::DirSnapshot;
 use crate::inspect::verify::journal::is_fixed_by_replay;
@@ -120,7 +122,10 @@ impl JournalReplay {
             };
             let damaged =
                 Verifier::new(backend).for_repair(snapshot, &folder)?.findings.iter().any(is_damage);
-            if damaged || !snapshot.partition_losses(backend, &id)?.is_empty() {
+            if damaged
+                || !snapshot.partition_losses(backend, &id)?.is_empty()
+                || self.lacks_batch_across_start(backend, &folder, missing.as_ref())?
+            {
                 let message = "restore from the journal during the repair of the partition";
                 draft.note(StepKind::Rewrite, &folder, message);
                 self.deferred.insert(id);
@@ -157,6 +162,23 @@ impl JournalReplay {
         };
         draft.note(kind, &self.root, message);
         Ok(())
+    }
+
+    /// Returns whether the log starts inside one of its `missing` batches. A replay cannot append a part of a batch.
+    fn lacks_batch_across_start(
+        &self,
+        backend: &dyn Backend,
+        folder: &Path,
+        missing: Option<&Missing>,
+    ) -> Result<bool> {
+        let Some(missing) = missing else { return Ok(false) };
+        let start = stored_deletion(backend, folder)?;
+        if start <= missing.offsets.start {
+            return Ok(false);
+        }
+
+        let journalled = PendingFile::preview(backend, &self.root, folder)?;
+        Ok(journalled.end_of_batch_across(start).is_some())
     }
 
     /// Describes the replay of `coverage` into a log that ends at `end`.

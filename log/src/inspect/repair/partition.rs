@@ -22,6 +22,7 @@ use crate::inspect::read_only::journal::PendingFile;
 use crate::inspect::verify::walk::leader_epochs;
 use crate::inspect::verify::{Finding, Problem, Report, Severity};
 use crate::kafka::partition::open::{Checkpoint, REPAIR_UNFINISHED, STATE_FILE};
+use crate::kafka::partition::unsynced_rolls::UnsyncedRoll;
 use crate::order;
 use crate::own_files::ROLLING_CHECKPOINT;
 
@@ -160,12 +161,16 @@ impl Partition<'_> {
             let (id, first) = (producer.id(), producer.transaction_start().unwrap_or(end));
             side.note(StepKind::Advice, dir, format!("the transaction of producer {id} at offset {first} is still open; if its coordinator does not end it, use kafka-transactions.sh find-hanging and abort"));
         }
-        let rolling_checkpoint = dir.join(ROLLING_CHECKPOINT);
-        if !rewrites.is_empty() && files.backend.names().stat(&rolling_checkpoint)?.is_some() {
-            // It describes the old bytes. An empty one still identifies the log.
-            draft.actions.push(Action::Replace(rolling_checkpoint, Vec::new()));
+        if self.resumed || !rewrites.is_empty() {
+            self.forget_sizes(&segments, &mut draft);
+            draft.actions.extend(rewrites.into_iter().rev());
+
+            // It describes the old bytes, but may be the only record of their end until now. An empty one still identifies the log.
+            let rolling_checkpoint = dir.join(ROLLING_CHECKPOINT);
+            if files.backend.names().stat(&rolling_checkpoint)?.is_some_and(|stat| stat.len > 0) {
+                draft.actions.push(Action::Replace(rolling_checkpoint, Vec::new()));
+            }
         }
-        draft.actions.extend(rewrites.into_iter().rev());
         for (offset, contents) in replay.snapshots {
             side.replace(files.path(offset, FileKind::Snapshot), contents, "rebuild the producer state");
         }
@@ -193,6 +198,22 @@ impl Partition<'_> {
         draft.merge(dir, Ok(side));
         let segments = segments.iter().map(|segment| (segment.offsets.start, segment.size)).collect();
         Ok((draft, Repaired { end, segments }))
+    }
+
+    /// Plans to remove the sizes that rolls have recorded, unless they show a hole that this repair leaves.
+    ///
+    /// A repair can shorten or rename any segment next to a changed one. Recovery would then drop all later segments.
+    fn forget_sizes(&self, segments: &[FilledSegment], draft: &mut Draft) {
+        let shows_hole = |roll: &UnsyncedRoll| {
+            let own = segments.iter().find(|segment| segment.offsets.start == roll.base);
+            own.is_some_and(|segment| !segment.is_changed && segment.size < roll.size)
+        };
+        let outdated = self.files.unsynced_rolls.iter().filter(|roll| !shows_hole(roll));
+
+        let paths = Vec::from_iter(outdated.map(|roll| self.files.dir.join(roll.file_name())));
+        if !paths.is_empty() {
+            draft.actions.push(Action::Delete(paths));
+        }
     }
 
     /// Returns whether an index of the segment at `base` may be wrong.

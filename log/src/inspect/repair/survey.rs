@@ -262,7 +262,7 @@ impl Survey {
                     .and_then(|(offsets, _)| Some(offsets.start).max(expected.replay_start_min));
                 (
                     replayed.or(known.max(guessed)).unwrap_or(self.end).min(limit),
-                    known.is_some() || damage.is_some(),
+                    known.is_some() || damage.is_some() || expected.replay_start_min > Some(self.end),
                 )
             }
         };

@@ -29,6 +29,7 @@ use crate::kafka::partition::offset_checkpoint::CHECKPOINTS;
 use crate::kafka::partition::open::{Checkpoint, REPAIR_UNFINISHED, STATE_FILE};
 use crate::kafka::topic_name::{CLUSTER_METADATA_TOPIC, DirKind, parse_dir_name};
 use crate::order;
+use crate::own_files::ROLLING_CHECKPOINT;
 use crate::sync::Mutex;
 
 /// The size limit for a snapshot that is read whole to explain a gap.
@@ -118,6 +119,7 @@ impl<'a> Partition<'a> {
             state: Mutex::new(State::default()),
         };
         partition.epochs.take_if(|epochs| epochs.is_empty() && is_rolling_log(backend, dir));
+        let has_rolling_checkpoint = entries.iter().any(|entry| entry.name == ROLLING_CHECKPOINT);
         for entry in entries.into_iter().filter(|entry| entry.kind == Kind::File) {
             partition.add_file(entry.name.to_string_lossy().into_owned(), &mut report);
         }
@@ -162,6 +164,9 @@ impl<'a> Partition<'a> {
             // A repair creates this segment, which must be able to reach the end.
             let base = start.max(end.saturating_sub(i32::MAX.into()));
             report.add(Finding { message, ..partition.missing_log(base) }.covering(start..end));
+        } else if is_empty && has_rolling_checkpoint {
+            let message = "the log has a checkpoint but no segments".to_owned();
+            report.add(Finding { message, ..partition.missing_log(0) });
         }
         let mut state = State { report, ..State::default() };
         state.transactions.dense_from = first;

@@ -284,7 +284,6 @@ impl Inner {
         let has_aborts = segments.with_aborts_from(kept_base).next().is_some();
         // The producer of a removed marker may have expired, and its transaction is open again.
         let replay = if has_aborts { Replay::Always } else { Replay::IfProducers };
-        self.forget_unsynced_rolls(kept_base..)?;
         self.withdraw_offsets_above(writer, deferred, offset, &bases)?;
         writer.cuts += u64::from(!gone.is_empty());
         self.settle_cut(offset);
@@ -311,6 +310,8 @@ impl Inner {
             self.backend.names().sync_dir(&self.dir)?;
             self.lower_cleaner_checkpoint(active.base_offset());
         }
+        // Until the later segments are gone, a power loss can still leave a hole before them.
+        self.forget_unsynced_rolls(kept_base..)?;
         let now_ms = self.clock.now_ms();
         self.fence_on(active.truncate_to(offset, now_ms).map_err(|e| self.wrap(e)))?;
         {

@@ -21,11 +21,11 @@ use crate::sync::Mutex;
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) struct UnsyncedRoll {
     pub(crate) base: Offset,
-    pub(super) size: u64,
+    pub(crate) size: u64,
 }
 
 impl UnsyncedRoll {
-    pub(super) fn file_name(self) -> String {
+    pub(crate) fn file_name(self) -> String {
         format!("{UNSYNCED_PREFIX}{:020}.{}", self.base.get(), self.size)
     }
 

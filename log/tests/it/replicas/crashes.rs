@@ -3,6 +3,7 @@
 use std::sync::atomic::{AtomicBool, Ordering::SeqCst};
 
 use kseg_io_backends::{Call, Fault, Faulty, Loss, PowerLoss};
+use kseg_log::repair::Repair;
 use kseg_log::runtime::{Scheduler, Task};
 
 use super::*;
@@ -176,6 +177,87 @@ fn recovery_keeps_no_hole_before_a_later_segment() {
         let follower = Node::open(Arc::new(disk.after(Loss::Random(seed))));
         follower.follow(&leader).unwrap();
         assert_eq!(follower.committed(), ["committed"], "seed {seed}");
+    }
+}
+
+/// Returns a node whose sealed segment has two records and is not synced. The next segment has a third.
+fn with_unsynced_roll(backend: Arc<dyn Backend>) -> Node {
+    let options = LogDirOptions { scheduler: Arc::new(Busy), ..LogDirOptions::new(backend) };
+    let dir = LogDir::open(Path::new(ROOT), options).unwrap();
+    dir.create_topic("t", 1, [("segment.index.bytes", "1024"), ("cleanup.policy", "delete")]).unwrap();
+
+    let node = Node::in_dir(dir).unwrap();
+    node.put(&"first".repeat(100));
+    node.put("second");
+    node.log.roll(None).unwrap();
+    node.put("third");
+    node
+}
+
+#[test]
+fn recovery_does_not_take_a_repaired_segment_for_one_with_a_hole() {
+    let disk = Arc::new(PowerLoss::new());
+    let _node = with_unsynced_roll(disk.clone());
+    let disk = Arc::new(disk.after(Loss::Nothing));
+    let sealed = Path::new("/data/t-0/00000000000000000000.log");
+    let mut bytes = disk.names().read(sealed, 1 << 20).unwrap().unwrap();
+    bytes[100] ^= 1;
+    disk.names().write(sealed, &bytes, true).unwrap();
+
+    Repair::new(disk.clone()).plan(Path::new(ROOT)).unwrap().apply().unwrap();
+
+    assert_eq!(Node::open(disk).values(Isolation::LogEnd).unwrap(), ["second", "third"]);
+}
+
+#[test]
+fn a_repair_leaves_no_size_of_a_lost_segment_to_its_successor() {
+    let disk = Arc::new(PowerLoss::new());
+    let node = with_unsynced_roll(disk.clone());
+    for value in [&*"large".repeat(100), "fourth", "fifth"] {
+        node.put(value);
+        node.log.roll(None).unwrap();
+    }
+    let disk = Arc::new(disk.after(Loss::Nothing));
+    for ending in ["log", "index", "timeindex"] {
+        disk.names().remove(Path::new(&format!("/data/t-0/00000000000000000002.{ending}"))).unwrap();
+    }
+
+    Repair::new(disk.clone()).plan(Path::new(ROOT)).unwrap().apply().unwrap();
+
+    assert!(disk.names().stat(Path::new("/data/t-0/00000000000000000002.log")).unwrap().is_some());
+    assert_eq!(Node::open(disk).values(Isolation::LogEnd).unwrap()[1..], ["second", "fourth", "fifth"]);
+}
+
+#[test]
+fn recovery_keeps_a_segment_that_another_program_has_compacted() {
+    let disk = Arc::new(PowerLoss::new());
+    let _node = with_unsynced_roll(disk.clone());
+    let disk = Arc::new(disk.after(Loss::Nothing));
+    disk.names().write(Path::new("/data/t-0/00000000000000000000.log"), &[], true).unwrap();
+    disk.names().write(Path::new("/data/cleaner-offset-checkpoint"), b"0\n1\nt 0 2\n", true).unwrap();
+
+    assert_eq!(Node::open(disk).values(Isolation::LogEnd).unwrap(), ["third"]);
+}
+
+#[test]
+fn a_power_loss_during_a_truncation_leaves_no_hole() {
+    for call in 0.. {
+        let disk = Arc::new(PowerLoss::new());
+        let node = with_unsynced_roll(disk.clone());
+        node.send_once();
+        node.log.roll(None).unwrap();
+
+        disk.cut_at(disk.calls() + call);
+        let _ = node.dir.truncate_to(&partition(), at(1));
+
+        for seed in 0..20 {
+            let node = Node::open(Arc::new(disk.after(Loss::Random(seed))));
+            let count = node.values(Isolation::LogEnd).unwrap().len();
+            assert_eq!(node.log.log_end_offset(), at(count as i64), "call {call}, seed {seed}");
+        }
+        if !disk.is_off() {
+            return;
+        }
     }
 }
 

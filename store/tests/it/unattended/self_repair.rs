@@ -380,21 +380,63 @@ fn a_batch_with_a_torn_base_offset_is_not_renumbered() {
     assert_eq!(offsets(&first(&open_repairing(&disk), "jobs")), [2]);
 }
 
+/// Returns a killed store whose log has the offsets from `start` to 7, and one batch for 3 to 6.
+///
+/// Unless the segment `is_claimed`, the manifest is from before the records.
+fn killed_with_start(start: u64, is_claimed: bool) -> Arc<PowerLoss> {
+    let manifest = Path::new("/data/kseg-manifest");
+    let disk = Arc::new(PowerLoss::new());
+    let store = open(&disk);
+    let jobs = first(&store, "jobs");
+    append(&jobs, 1);
+    let earlier = disk.names().read(manifest, u64::MAX).unwrap().unwrap();
+
+    append(&jobs, 2);
+    jobs.append_all(["a", "b", "c", "d"].map(Record::new)).unwrap().wait().unwrap();
+    append(&jobs, 1);
+    jobs.delete_before(start).unwrap();
+    jobs.flush_to_segments().unwrap();
+    store.run_maintenance().unwrap();
+
+    let disk = killed(&disk);
+    if !is_claimed {
+        disk.names().write(manifest, &earlier, true).unwrap();
+    }
+    disk
+}
+
+#[test]
+fn the_tool_restores_the_journalled_batch_that_has_the_log_start() {
+    simulated(|| {
+        for (is_claimed, truncate) in [(true, false), (true, true), (false, false), (false, true)] {
+            for is_removed in [true, false] {
+                let disk = killed_with_start(5, is_claimed);
+                disk.names().write(FIRST_SEGMENT.as_ref(), &[], true).unwrap();
+                if is_removed {
+                    disk.names().remove(FIRST_SEGMENT.as_ref()).unwrap();
+                }
+
+                let mut repair = Repair::new(disk.clone());
+                repair.truncate = truncate;
+                for _ in 0..2 {
+                    repair.plan(ROOT.as_ref()).unwrap().apply().unwrap();
+                }
+
+                let case = format!("claimed: {is_claimed}, truncate: {truncate}, removed: {is_removed}");
+                let store = open(&disk);
+                let jobs = first(&store, "jobs");
+                assert_eq!(offsets(&jobs), [5, 6, 7], "{case}");
+                assert_eq!(append(&jobs, 1), 8, "{case}");
+            }
+        }
+    });
+}
+
 #[test]
 fn a_lost_segment_gets_back_the_journalled_batch_that_has_the_log_start() {
     simulated(|| {
         for start in 3..=7 {
-            let disk = Arc::new(PowerLoss::new());
-            let store = open(&disk);
-            let jobs = first(&store, "jobs");
-            append(&jobs, 3);
-            jobs.append_all(["a", "b", "c", "d"].map(Record::new)).unwrap().wait().unwrap();
-            append(&jobs, 1);
-            jobs.delete_before(start).unwrap();
-            jobs.flush_to_segments().unwrap();
-            store.run_maintenance().unwrap();
-
-            let disk = killed(&disk);
+            let disk = killed_with_start(start, true);
             disk.names().remove(FIRST_SEGMENT.as_ref()).unwrap();
 
             let store = open_repairing(&disk);
@@ -402,6 +444,21 @@ fn a_lost_segment_gets_back_the_journalled_batch_that_has_the_log_start() {
             assert_eq!(offsets(&jobs), Vec::from_iter(start..8), "start {start}");
             assert_eq!(append(&jobs, 1), 8, "start {start}");
         }
+    });
+}
+
+#[test]
+fn an_open_reports_the_first_batch_of_an_unclaimed_lost_segment() {
+    simulated(|| {
+        let disk = killed_with_start(5, false);
+        disk.names().remove(FIRST_SEGMENT.as_ref()).unwrap();
+
+        let store = open_repairing(&disk);
+        let jobs = first(&store, "jobs");
+
+        assert_eq!(offsets(&jobs), [7]);
+        assert!(lost_offsets(&store).ends_with(&[5, 6]), "{:?}", store.losses());
+        assert_eq!(append(&jobs, 1), 8);
     });
 }
 

@@ -20,6 +20,13 @@ use crate::error::{Error, Result};
 use crate::kafka::partition::offset_checkpoint::OffsetCheckpoint;
 
 impl Loading<'_> {
+    /// Returns the offset below which compaction may have removed records.
+    pub(super) fn cleaned_end(&self) -> Result<Offset> {
+        let log = self.log;
+        let mut checkpoint = OffsetCheckpoint::new(log.dir.with_file_name(CLEANER_OFFSETS));
+        Ok(checkpoint.read(log.backend.names())?.remove(&log.partition).unwrap_or(Offset::ZERO))
+    }
+
     /// Checks the listing, before the indexes without a segment are removed.
     pub(super) fn check_files_of_unreplicated(&mut self, files: &[SegmentFile]) -> Result<()> {
         let log = self.log;
@@ -64,9 +71,7 @@ impl Loading<'_> {
         }
 
         // The log may have had another cleanup policy.
-        let mut cleaned =
-            OffsetCheckpoint::new(log.dir.with_file_name(CLEANER_OFFSETS)).read(log.backend.names())?;
-        let start = cleaned.remove(&log.partition).unwrap_or(Offset::ZERO).max(self.log_start);
+        let start = self.cleaned_end()?.max(self.log_start);
 
         for pair in log.segments().as_slice().windows(2).filter(|pair| pair[1].base_offset() > start) {
             let reached = pair[0].next_offset().map_err(|error| log.wrap(error))?;

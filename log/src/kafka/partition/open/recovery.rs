@@ -192,13 +192,19 @@ impl Loading<'_> {
     /// Removes the segments after the first one whose end a power loss has removed before its sync.
     pub(super) fn set_aside_after_hole(&mut self) -> Result<()> {
         let segments = self.log.segments();
-        let hole = self.report.unsynced_rolls.iter().find(|roll| {
+        let mut short = Vec::from_iter(self.report.unsynced_rolls.iter().copied());
+        short.retain(|roll| {
             let is_short = segments.get(roll.base).is_some_and(|segment| segment.size() < roll.size);
             is_short && self.is_to_recover(&segments, roll.base)
         });
+        if short.is_empty() {
+            return Ok(());
+        }
 
-        match hole {
-            Some(roll) => self.set_aside(segments.above(roll.base)),
+        // Kafka and earlier releases keep the file of a roll when they compact its segment.
+        let cleaned_end = self.cleaned_end()?;
+        match short.iter().find(|roll| roll.base >= cleaned_end) {
+            Some(hole) => self.set_aside(segments.above(hole.base)),
             None => Ok(()),
         }
     }
