@@ -181,10 +181,10 @@ fn recovery_keeps_no_hole_before_a_later_segment() {
 }
 
 /// Returns a node whose sealed segment has two records and is not synced. The next segment has a third.
-fn with_unsynced_roll(backend: Arc<dyn Backend>) -> Node {
+fn with_unsynced_roll(backend: Arc<dyn Backend>, policy: &str) -> Node {
     let options = LogDirOptions { scheduler: Arc::new(Busy), ..LogDirOptions::new(backend) };
     let dir = LogDir::open(Path::new(ROOT), options).unwrap();
-    dir.create_topic("t", 1, [("segment.index.bytes", "1024"), ("cleanup.policy", "delete")]).unwrap();
+    dir.create_topic("t", 1, [("segment.index.bytes", "1024"), ("cleanup.policy", policy)]).unwrap();
 
     let node = Node::in_dir(dir).unwrap();
     node.put(&"first".repeat(100));
@@ -197,7 +197,7 @@ fn with_unsynced_roll(backend: Arc<dyn Backend>) -> Node {
 #[test]
 fn recovery_does_not_take_a_repaired_segment_for_one_with_a_hole() {
     let disk = Arc::new(PowerLoss::new());
-    let _node = with_unsynced_roll(disk.clone());
+    let _node = with_unsynced_roll(disk.clone(), "delete");
     let disk = Arc::new(disk.after(Loss::Nothing));
     let sealed = Path::new("/data/t-0/00000000000000000000.log");
     let mut bytes = disk.names().read(sealed, 1 << 20).unwrap().unwrap();
@@ -212,7 +212,7 @@ fn recovery_does_not_take_a_repaired_segment_for_one_with_a_hole() {
 #[test]
 fn a_repair_leaves_no_size_of_a_lost_segment_to_its_successor() {
     let disk = Arc::new(PowerLoss::new());
-    let node = with_unsynced_roll(disk.clone());
+    let node = with_unsynced_roll(disk.clone(), "delete");
     for value in [&*"large".repeat(100), "fourth", "fifth"] {
         node.put(value);
         node.log.roll(None).unwrap();
@@ -229,21 +229,23 @@ fn a_repair_leaves_no_size_of_a_lost_segment_to_its_successor() {
 }
 
 #[test]
-fn recovery_keeps_a_segment_that_another_program_has_compacted() {
-    let disk = Arc::new(PowerLoss::new());
-    let _node = with_unsynced_roll(disk.clone());
-    let disk = Arc::new(disk.after(Loss::Nothing));
-    disk.names().write(Path::new("/data/t-0/00000000000000000000.log"), &[], true).unwrap();
-    disk.names().write(Path::new("/data/cleaner-offset-checkpoint"), b"0\n1\nt 0 2\n", true).unwrap();
+fn only_compaction_explains_a_segment_that_is_shorter_than_at_its_roll() {
+    for (policy, expected) in [("compact", &["third"][..]), ("delete", &[])] {
+        let disk = Arc::new(PowerLoss::new());
+        let _node = with_unsynced_roll(disk.clone(), policy);
+        let disk = Arc::new(disk.after(Loss::Nothing));
+        disk.names().write(Path::new("/data/t-0/00000000000000000000.log"), &[], true).unwrap();
+        disk.names().write(Path::new("/data/cleaner-offset-checkpoint"), b"0\n1\nt 0 2\n", true).unwrap();
 
-    assert_eq!(Node::open(disk).values(Isolation::LogEnd).unwrap(), ["third"]);
+        assert_eq!(Node::open(disk).values(Isolation::LogEnd).unwrap(), expected, "{policy}");
+    }
 }
 
 #[test]
 fn a_power_loss_during_a_truncation_leaves_no_hole() {
     for call in 0.. {
         let disk = Arc::new(PowerLoss::new());
-        let node = with_unsynced_roll(disk.clone());
+        let node = with_unsynced_roll(disk.clone(), "delete");
         node.send_once();
         node.log.roll(None).unwrap();
 

@@ -202,7 +202,9 @@ impl Loading<'_> {
         }
 
         // Kafka and earlier releases keep the file of a roll when they compact its segment.
-        let cleaned_end = self.cleaned_end()?;
+        // With another policy, a truncation does not lower the cleaner's checkpoint.
+        let is_compacted = self.log.config().cleanup_policy.compact;
+        let cleaned_end = if is_compacted { self.cleaned_end()? } else { Offset::ZERO };
         match short.iter().find(|roll| roll.base >= cleaned_end) {
             Some(hole) => self.set_aside(segments.above(hole.base)),
             None => Ok(()),
