@@ -13,7 +13,7 @@ use super::plan::refuse;
 use crate::error::{Error, Result};
 use crate::inspect::read_only::file::field;
 use crate::inspect::read_only::snapshot::{DirSnapshot, FolderState};
-use crate::inspect::rolling::{has_files_of_rolling_log, is_rolling_log};
+use crate::inspect::rolling::is_rolling_log;
 use crate::inspect::verify::Problem;
 use crate::inspect::verify::walk::{Item, Walk};
 use crate::kafka::dir::{DirContents, LogDir};
@@ -21,6 +21,7 @@ use crate::kafka::partition::producer_tracking::no_producers;
 use crate::kafka::partition::unsynced_rolls::UnsyncedRoll;
 use crate::kafka::producer::ProducerState;
 use crate::kafka::topic_name::{DirKind, parse_dir_name};
+use crate::own_files::ROLLING_CHECKPOINT;
 use crate::store::manifest::check_version;
 
 /// The size limit for files that are read whole.
@@ -85,6 +86,33 @@ impl Scope {
         }
         Ok(Scope { root, partitions, single, lock, snapshot })
     }
+}
+
+/// Returns whether `dir` has the checkpoint of a `RollingLog`, both indexes of a segment, or a segment that starts with a valid batch.
+///
+/// Other programs also name a `.log` or an `.index` after an offset.
+fn has_files_of_rolling_log(backend: &dyn Backend, dir: &Path) -> Result<bool> {
+    let entries = backend.names().list_names(dir)?;
+    let names = BTreeSet::from_iter(entries.iter().filter_map(|entry| entry.name.to_str()));
+    if names.contains(ROLLING_CHECKPOINT) {
+        return Ok(true);
+    }
+
+    for base in names.iter().filter_map(|name| Some(parse_file_name(name)?.offset)) {
+        let name = |kind| file_name(base, kind, Suffix::None);
+        let has = |kind| names.contains(&*name(kind));
+        if has(FileKind::OffsetIndex) && has(FileKind::TimeIndex) {
+            return Ok(true);
+        }
+
+        if has(FileKind::Log) {
+            let mut walk = Walk::open(backend, &dir.join(name(FileKind::Log)), base, None, &[], false)?;
+            if matches!(walk.next()?, Some(Item::Batch { .. })) {
+                return Ok(true);
+            }
+        }
+    }
+    Ok(false)
 }
 
 /// A listing of a partition folder.
