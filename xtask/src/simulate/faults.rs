@@ -79,8 +79,8 @@ pub(super) const FAULTS: &[Fault] = &[
     Fault {
         name: "recovery-keeps-a-hole",
         file: "log/src/kafka/partition/open/recovery.rs",
-        find: "match hole {",
-        replace: "$OLD _ if $ON => Ok(()),",
+        find: "if short.is_empty() {",
+        replace: "if $ON { return Ok(()); } $OLD",
         model: REPLICAS,
     },
     Fault {
