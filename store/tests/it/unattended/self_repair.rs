@@ -3,7 +3,7 @@
 use futures::StreamExt;
 use futures::executor::block_on;
 use kseg_io_backends::{Call, Fault, Faulty};
-use kseg_log::repair::Repair;
+use kseg_log::repair::{Repair, StepKind};
 use kseg_log::verify::Verifier;
 use kseg_store::Health;
 
@@ -479,4 +479,23 @@ fn a_store_opens_after_any_changed_bit_of_its_shutdown_marker() {
             assert_eq!(offsets(&first(&open_repairing(&disk), "jobs")), all_but(0..0), "{position}, {bit}");
         }
     }
+}
+
+#[test]
+fn repairing_a_rolling_log_in_a_store_leaves_the_manifest_alone() {
+    let disk = closed_store(TopicConfig::new(), |_| {});
+    let names = disk.names();
+    let mut segment = names.read(FIRST_SEGMENT.as_ref(), u64::MAX).unwrap().unwrap();
+    segment[VALUE] ^= 1;
+    names.create_dir_all("/data/app".as_ref()).unwrap();
+    names.write("/data/app/00000000000000000000.log".as_ref(), &segment, true).unwrap();
+    names.write("/data/app/kseg-rolling-checkpoint".as_ref(), &[], true).unwrap();
+    let manifest = || names.read("/data/kseg-manifest".as_ref(), u64::MAX).unwrap();
+    let before = manifest();
+
+    let mut plan = Repair::new(disk.clone()).plan("/data/app".as_ref()).unwrap();
+    plan.apply().unwrap();
+
+    assert!(plan.steps().iter().any(|step| step.kind == StepKind::Lost), "{:?}", plan.steps());
+    assert_eq!(manifest(), before);
 }
