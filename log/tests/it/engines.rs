@@ -9,6 +9,7 @@ use kseg_io_backends::{Backend, BackendSpec, Call, Fault, Faulty, Metered};
 use kseg_log::{Isolation, Log, LogDir, LogDirOptions, OpenOptions, TimestampQuery, TopicPartition};
 
 use crate::backends;
+use crate::own_process::passed_in_own_process;
 use crate::sample::{points, some};
 use crate::skip::skip;
 use crate::support::*;
@@ -394,6 +395,10 @@ fn file_size_limit_is_reported_and_loses_nothing() {
 
 #[test]
 fn rolls_do_not_accumulate_descriptors() {
+    if passed_in_own_process() {
+        return;
+    }
+
     backends::with_each(|spec, backend, dir| {
         let bench = Bench::below(dir, backend, &[("internal.segment.bytes", "1000")]);
         let log = bench.open();

@@ -21,6 +21,7 @@ mod load;
 mod manager;
 mod messages;
 mod moves;
+mod own_process;
 mod process_limits;
 mod producers;
 mod read;

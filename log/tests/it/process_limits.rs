@@ -3,7 +3,6 @@
 use std::collections::HashSet;
 use std::fs::File;
 use std::path::Path;
-use std::process::Command;
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
@@ -11,6 +10,7 @@ use kseg_format::{LeaderEpoch, Offset, Origin};
 use kseg_io_backends::{Call, Fault, Faulty, open};
 use kseg_log::{Isolation, LoadOptions, Log, LogDir, LogDirOptions, Result, TopicPartition};
 
+use crate::own_process::with_descriptors;
 use crate::real_files;
 use crate::sample::{is_full, points, size};
 use crate::scratch::scratch;
@@ -147,24 +147,6 @@ fn a_sync_that_runs_out_of_memory_still_fences() {
         log.flush(false).expect_err("a failed sync");
         assert!(dir.offline().is_some() && append(&log).is_err() && log.flush(false).is_err());
     }
-}
-
-/// Runs the current test again in a process with `ulimit -n limit`, where it calls `body` with an empty directory.
-fn with_descriptors(limit: usize, body: impl FnOnce(&Path)) {
-    const FOLDER: &str = "KSEG_TEST_LIMITED_DIR";
-    if let Some(path) = std::env::var_os(FOLDER) {
-        return body(Path::new(&path));
-    }
-    let temp = scratch();
-    let output = Command::new("sh")
-        .args(["-c", &format!(r#"ulimit -n {limit} && exec "$0" --exact "$1""#)])
-        .arg(std::env::current_exe().expect("the test binary"))
-        .arg(std::thread::current().name().expect("the name of the test"))
-        .env(FOLDER, temp.path())
-        .output()
-        .expect("a shell");
-    let text = String::from_utf8_lossy(&output.stdout);
-    assert!(output.status.success() && text.contains(" 1 passed"), "{text}");
 }
 
 #[test]

@@ -7,6 +7,7 @@ use kseg_format::Offset;
 use kseg_io_backends::{Backend, Call, Fault, Faulty, Metered, PowerLoss};
 use kseg_segment::{Error, FileKind, Segment};
 
+use crate::own_process::passed_in_own_process;
 use crate::support::*;
 
 /// Enough for several blocks of each index.
@@ -89,6 +90,10 @@ fn fill_and_write(segment: &Segment, offsets: std::ops::Range<i64>) {
 
 #[test]
 fn index_that_is_written_often_stays_open_and_is_still_repaired() {
+    if passed_in_own_process() {
+        return;
+    }
+
     let damages: [fn(&Path); 3] = [
         |_| {},
         |file| std::fs::remove_file(file).expect("removed"),

@@ -15,7 +15,7 @@ use futures::executor::block_on;
 use kseg_io_backends::{Backend, Cache, Call, Fault, Faulty, Moment, Watched};
 use kseg_store::{ErrorKind, Partition, Record, Result, Store, TopicConfig};
 
-use crate::limits::passed_in_own_process;
+use crate::own_process::passed_in_own_process;
 use crate::real_files;
 use crate::real_store::available_backend;
 use crate::sample::{some, some_available};

@@ -43,7 +43,7 @@ mod descriptors {
     use std::{env, fs};
 
     use super::*;
-    use crate::limits::passed_in_own_process;
+    use crate::own_process::passed_in_own_process;
     use crate::scratch::scratch;
 
     /// The store's path. Setting it makes a test run as the child process.

@@ -12,7 +12,7 @@ use futures::{FutureExt, StreamExt};
 use kseg_io_backends::{Advice, Backend, Call, Fault, Faulty, Op, OpenHow, StdBackend, Watched};
 use kseg_store::{Durability, ErrorKind, Record, Store, StoredRecord, Topic, TopicConfig};
 
-use crate::limits::passed_in_own_process;
+use crate::own_process::passed_in_own_process;
 use crate::read::{append, memory, open, small_segments};
 use crate::sample::some_available;
 use crate::{real_files, real_store};

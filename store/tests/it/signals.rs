@@ -5,6 +5,7 @@ use std::path::Path;
 
 use kseg_store::{Durability, Partition, Record, Store, StoreBuilder, TopicConfig};
 
+use crate::own_process::passed_in_own_process;
 use crate::real_store::available_backend;
 use crate::sample::some_available;
 use crate::topics::first;
@@ -34,6 +35,10 @@ fn append_and_look_up(partition: &Partition) {
 
 #[test]
 fn a_store_maps_no_file_and_survives_shortened_indexes() {
+    if passed_in_own_process() {
+        return;
+    }
+
     let specs = [StoreBuilder::DEFAULT_BACKEND, "uring", "std+direct", "uring+direct"];
     let open = |spec| {
         let dir = tempfile::tempdir().unwrap();
@@ -59,6 +64,10 @@ fn a_store_maps_no_file_and_survives_shortened_indexes() {
 
 #[test]
 fn a_backend_option_selects_mapped_indexes() {
+    if passed_in_own_process() {
+        return;
+    }
+
     let dir = tempfile::tempdir().unwrap();
     let store = Store::builder().backend("std,index=mmap").open(&dir).unwrap();
     append_and_look_up(&densely_indexed(&store));

@@ -7,7 +7,7 @@ use std::time::Duration;
 use kseg_io_backends::{Watched, open};
 use kseg_store::{Durability, Store, TopicConfig};
 
-use crate::limits::with_descriptors;
+use crate::own_process::with_descriptors;
 use crate::skip::skip;
 use crate::topics::{append, builder};
 

@@ -10,6 +10,7 @@ use std::time::Duration;
 use kseg_io_backends::{AppendPlan, Call, Fault, Faulty, OpenHow, PowerLoss};
 use kseg_store::{Partition, Record, Result, Store, TopicConfig};
 
+use crate::own_process::passed_in_own_process;
 use crate::topics::{settle, with_fixed_schedule};
 
 pub(crate) const SEGMENT: &str = "events-0/00000000000000000000.log";
@@ -32,6 +33,10 @@ fn append(partition: &Partition, count: usize, size: usize) -> Result<()> {
 
 #[test]
 fn only_repeated_small_syncs_get_zeros_and_close_removes_them() {
+    if passed_in_own_process() {
+        return;
+    }
+
     for (count, size, expected) in
         [(8, 10, 0..=0), (20, 10, 1..=4096), (200, 4096, 1..=260 << 10), (20, 20_000, 0..=0)]
     {

@@ -7,7 +7,7 @@ use kseg_io_backends::{Backend, Call, Fault, Faulty, Loss, PowerLoss, env};
 use kseg_store::{ErrorKind, Record, TopicConfig};
 
 use super::{memory, open, to_all, values};
-use crate::limits::with_descriptors;
+use crate::own_process::with_descriptors;
 use crate::real_store;
 use crate::sweep::simulated_disk;
 use crate::topics::{DAY, builder, first, simulated, with_fixed_schedule};

@@ -1,4 +1,7 @@
-//! Running a test in its own process, with or without a limit.
+//! Runs a test in its own process, with or without a limit. Other crates share this file through a symbolic link.
+//!
+//! All segments of a process share its limits, so any test can close the files and maps of another one.
+#![allow(dead_code, reason = "each crate uses a part")]
 
 use std::cell::Cell;
 use std::path::Path;
@@ -11,7 +14,7 @@ use crate::scratch::scratch;
 const CHILD: &str = "KSEG_LIMITED_DIR";
 
 /// Runs the current test again with `ulimit -n limit`, where it calls `body` with an empty directory.
-pub(crate) fn with_descriptors(limit: u32, body: impl FnOnce(&Path)) {
+pub(crate) fn with_descriptors(limit: usize, body: impl FnOnce(&Path)) {
     if let Some(dir) = env::var_os(CHILD) {
         return body(dir.as_ref());
     }
