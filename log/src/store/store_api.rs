@@ -340,7 +340,8 @@ impl StoreLog for Log {
     }
 
     fn check_active_file(&self) -> Result<()> {
-        self.inner.check_active_file()
+        self.inner.check_active_file()?;
+        self.inner.stall_if_file_is_missing()
     }
 
     fn cut_tail(&self) -> Frozen {

@@ -262,6 +262,22 @@ impl Inner {
         flushed
     }
 
+    /// Stalls the log if journalled records wait for an active segment that is closed and has lost its file.
+    ///
+    /// Commits through the journal do not open that file, so they would succeed until the next checkpoint.
+    pub(crate) fn stall_if_file_is_missing(self: &Arc<Self>) -> Result<()> {
+        if self.store.tail.size() == 0 {
+            return Ok(());
+        }
+        let segments = self.segments();
+        let Some(closed) = segments.active().filter(|active| !active.is_open()) else { return Ok(()) };
+
+        match self.backend.names().stat(&closed.path()) {
+            Ok(None) => self.track_health(self.flush_for_checkpoint()),
+            _ => Ok(()),
+        }
+    }
+
     /// Stores in `failed` whether there is an `error`. The first of a series is a background error, because the records were
     /// acknowledged earlier.
     pub(crate) fn track_stall(&self, failed: &AtomicBool, error: Option<&Error>) {

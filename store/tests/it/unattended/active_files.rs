@@ -6,6 +6,7 @@ use std::time::Instant;
 use kseg_store::{ErrorKind, Result};
 
 use super::*;
+use crate::own_process::{passed_in_own_process, with_descriptors};
 use crate::scratch::scratch;
 
 const SEGMENT: &str = "jobs-0/00000000000000000000.log";
@@ -27,8 +28,12 @@ fn put(store: &Store, size: usize) -> Result<u64> {
     store.topic("jobs")?.partition(0)?.append(Record::new(vec![1; size]))?.wait()
 }
 
-/// Calls `check` with a store whose active segment has had each change.
+/// Calls `check` with a store whose open active segment has had each change.
 fn after_each_change(check: impl Fn(&Store, &Path)) {
+    if passed_in_own_process() {
+        return;
+    }
+
     for change in CHANGES {
         let dir = scratch();
         let store = options().open(dir.path()).unwrap();
@@ -63,6 +68,29 @@ fn maintenance_stops_the_appends_to_a_lost_segment() {
 fn the_journal_keeps_the_records_of_a_lost_segment_through_a_close() {
     after_each_change(|store, dir| {
         assert_eq!(put(store, 10).unwrap(), 1);
+        store.close().unwrap_err();
+
+        let store = options().self_repair(true).open(dir).unwrap();
+        assert_eq!(first(&store, "jobs").get(1).unwrap().unwrap().value(), Some(&[1; 10][..]));
+    });
+}
+
+#[test]
+fn a_lost_segment_that_was_closed_stops_the_appends_too() {
+    with_descriptors(64, |dir| {
+        let store = options().open(dir).unwrap();
+        put(&store, 300_000).unwrap();
+        // These take the descriptor of the segment.
+        for number in 0..64 {
+            let other = first(&store, &format!("other-{number}"));
+            other.append(Record::new(vec![1; 300_000])).unwrap().wait().unwrap();
+        }
+
+        fs::remove_file(dir.join(SEGMENT)).unwrap();
+        assert_eq!(put(&store, 10).unwrap(), 1);
+
+        store.run_maintenance().unwrap_err();
+        put(&store, 10).unwrap_err();
         store.close().unwrap_err();
 
         let store = options().self_repair(true).open(dir).unwrap();
