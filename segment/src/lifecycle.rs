@@ -13,6 +13,13 @@ use crate::indexes::Indexes;
 use crate::segment::Segment;
 use crate::sync::Ordering;
 
+impl Drop for Segment {
+    fn drop(&mut self) {
+        // A region or an evicting thread can keep the file open, and must not be left to trim it.
+        self.log.release();
+    }
+}
+
 impl Segment {
     /// Syncs the `.log` file to disk, and also the indexes if `with_indexes` is set. Creates missing index
     /// files.

@@ -72,6 +72,20 @@ impl State {
             has_eviction_job: false,
         })
     }
+
+    /// Drops the appender, which writes its buffered bytes and releases its preallocated space.
+    ///
+    /// A [`FileRegion`] can delay that drop until the file has another writer, whose batches it would truncate. The work is
+    /// therefore done now.
+    fn drop_appender(&mut self) {
+        let Some(open) = self.open.take() else { return };
+        if self.role == Role::Active
+            && Arc::strong_count(&open) > 1
+            && let Err(error) = open.seal()
+        {
+            open.marks().give_up(&self.path, error);
+        }
+    }
 }
 
 /// Determines how a file can be evicted.
@@ -455,7 +469,8 @@ impl LogFile {
     /// Closes the file without writing. Later accesses fail.
     pub(crate) fn release(&self) {
         let mut state = self.state.write();
-        (state.open, state.closed, state.durable) = (None, true, false);
+        state.drop_appender();
+        (state.closed, state.durable) = (true, false);
     }
 
     /// Removes the file in place of a rename to `to`. With a `kept` handle it stays readable, and otherwise it is closed.

@@ -151,6 +151,14 @@ impl Marks {
         IoError::copy_of(&kept)
     }
 
+    /// Fences the file at `path` because of `cause`, so that not even the drop of its appender changes it.
+    ///
+    /// Not part of the stable API.
+    #[doc(hidden)]
+    pub fn give_up(&self, path: &Path, cause: IoError) {
+        drop(self.fence("close", path, cause));
+    }
+
     /// Refuses an operation on a fenced file.
     pub(crate) fn check(
         &self,

@@ -1,5 +1,6 @@
 //! Read, write and sync failures. Every available backend must give the same results and leak nothing.
 
+use std::any::Any;
 use std::path::Path;
 use std::sync::Arc;
 
@@ -390,6 +391,40 @@ fn file_size_limit_is_reported_and_loses_nothing() {
         let end = log.log_end_offset().get();
         log.close().expect(spec);
         assert_eq!(spans(&bench.open_at(true, end, 0), 0), singles(end), "{spec}");
+    });
+}
+
+#[test]
+fn values_from_an_earlier_open_do_not_truncate_later_records() {
+    let holders: [fn(&Log) -> Box<dyn Any>; 2] = [
+        |log| Box::new(log.read(Offset::new(1), 1 << 20, Isolation::LogEnd, true).expect("a read")),
+        |log| Box::new(log.sealed_segments().expect("the segments")),
+    ];
+    let endings: [fn(&Log); 3] = [|_| {}, Log::abandon, |log| log.close().expect("closed")];
+
+    backends::with_each(|spec, backend, dir| {
+        for (number, (hold, end)) in
+            holders.iter().flat_map(|hold| endings.map(|end| (hold, end))).enumerate()
+        {
+            let bench = Bench::below(&dir.join(number.to_string()), backend.clone(), &[]);
+            let log = bench.open();
+            acknowledged(&log).expect(spec);
+            log.roll(None).expect(spec);
+            // Repeated syncs make most backends preallocate, and the last append stays in the buffer of some.
+            (0..20).try_for_each(|_| acknowledged(&log)).expect(spec);
+            append(&log, 1000).expect(spec);
+
+            let held = hold(&log);
+            end(&log);
+            drop(log);
+
+            let log = bench.open_unclean(0);
+            (0..3).try_for_each(|_| acknowledged(&log)).expect(spec);
+            log.close().expect(spec);
+            drop(held);
+
+            assert_eq!(spans(&bench.open_unclean(0), 0), singles(25), "{spec}, case {number}");
+        }
     });
 }
 

@@ -133,6 +133,15 @@ impl Log {
     }
 }
 
+impl Drop for Inner {
+    fn drop(&mut self) {
+        // A `SealedSegment` can keep the active segment alive, which must not change its files after the lock is released.
+        if let Some(active) = self.segments().active() {
+            active.abandon();
+        }
+    }
+}
+
 impl Inner {
     /// See [`Log::abandon`].
     pub(crate) fn abandon(&self) {
