@@ -203,6 +203,31 @@ fn a_second_repair_finishes_after_power_loss() {
 }
 
 #[test]
+fn the_batch_after_a_truncation_inside_a_batch_keeps_its_offsets() {
+    for (records, is_closed) in [(1, false), (1, true), (2, false), (2, true)] {
+        let bench = bench(Arc::new(MemoryBackend::new()));
+        let log = bench.open();
+        // A closed time index then has no entry for the last batch.
+        let (first_time, last_time) = if is_closed { (3, 2) } else { (1, 2) };
+        lead(&log, 1, first_time, 100);
+        lead(&log, 2, 1, 100);
+
+        log.truncate_to(Offset::new(2)).unwrap();
+        lead(&log, records, last_time, 100);
+        if is_closed {
+            log.close().unwrap()
+        } else {
+            log.abandon()
+        }
+        drop(log);
+        drop(repair(&bench, false).unwrap());
+
+        let expected = Vec::from_iter([0].into_iter().chain(2..2 + records as i64));
+        assert_eq!(committed(&bench).0, expected, "{records} records, closed: {is_closed}");
+    }
+}
+
+#[test]
 fn a_log_does_not_open_during_an_unfinished_repair() {
     let Script { bench, .. } = Script::new("x x");
     bench.backend.names().replace(&bench.dir.join("kseg-repair-unfinished"), b"").unwrap();

@@ -165,6 +165,8 @@ impl Survey {
                             && walk.bytes(bytes.end, LOG_OVERHEAD)?.iter().all(|&byte| byte == 0)
                             && !expected.reached.contains(&header.next_offset())
                             && files.indexed_end(base, position) != Some(header.next_offset())
+                            // A truncation inside a batch leaves a gap, and a snapshot at its end.
+                            && files.size(start, FileKind::Snapshot).is_none()
                         {
                             let (offsets, message) =
                                 (self.end..self.end, "the base offset is wrong".to_owned());

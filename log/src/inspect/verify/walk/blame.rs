@@ -95,20 +95,34 @@ impl Walk<'_> {
 
     /// Returns whether a snapshot or the last time index entry shows that the batch ended at `end`.
     fn was_closed_at(&self, end: i64, header: &BatchHeader) -> bool {
-        let indexed = || {
-            let mut index =
-                BufferedFile::open(self.backend, &self.sibling(self.base, FileKind::TimeIndex)).ok()?;
-            let entry = index.bytes(index.size().checked_sub(12)?, 12).ok()?;
-            Some((i64::from_be_bytes(field(entry, 0)), i64::from(i32::from_be_bytes(field(entry, 8)))))
-        };
-        header.base_offset().is_some()
-            && match indexed() {
-                Some((_, last)) if last == span(header).end - 1 - self.base => false,
-                Some(entry) if entry == (Timestamp::to_raw(header.max_timestamp()), end - 1 - self.base) => {
-                    true
-                }
-                _ => matches!(self.backend.names().stat(&self.sibling(end, FileKind::Snapshot)), Ok(Some(_))),
-            }
+        if header.base_offset().is_none() {
+            return false;
+        }
+        let stated_end = span(header).end;
+        let timestamp = Timestamp::to_raw(header.max_timestamp());
+        let has_snapshot =
+            |at| matches!(self.backend.names().stat(&self.sibling(at, FileKind::Snapshot)), Ok(Some(_)));
+
+        match self.last_time_entry() {
+            Ok((_, indexed_end)) if indexed_end == stated_end => false,
+            Ok(entry) if entry == (timestamp, end) => true,
+            // A close indexes the largest timestamp. An earlier snapshot can be from a truncation into the gap.
+            Ok((indexed, _)) if indexed < timestamp => false,
+            _ => has_snapshot(end) && !has_snapshot(stated_end),
+        }
+    }
+
+    /// Returns the timestamp of the last time index entry, and the offset after it. An empty index gives -1 and the base offset.
+    fn last_time_entry(&self) -> Result<(i64, i64)> {
+        const ENTRY_LEN: u64 = 12;
+
+        let mut index = BufferedFile::open(self.backend, &self.sibling(self.base, FileKind::TimeIndex))?;
+        let len = index.data_end()?.next_multiple_of(ENTRY_LEN).min(index.size() / ENTRY_LEN * ENTRY_LEN);
+        let Some(position) = len.checked_sub(ENTRY_LEN) else { return Ok((-1, self.base)) };
+
+        let entry = index.bytes(position, ENTRY_LEN as usize)?;
+        let relative_end = i64::from(i32::from_be_bytes(field(entry, 8))) + 1;
+        Ok((i64::from_be_bytes(field(entry, 0)), self.base.saturating_add(relative_end)))
     }
 
     /// Returns the leader epoch of the first batch of the next segment.
