@@ -5,6 +5,7 @@
 mod calls;
 mod model;
 mod reopening;
+mod repairs;
 mod replicas;
 
 use std::path::Path;
@@ -71,6 +72,8 @@ fn run(seed: u64) {
 
         life.end(&mut model.lock());
         drop(life);
+        repairs::check(&disk, has_dir);
+
         if has_fault || below(2) == 0 {
             println!("power loss");
             disk.cut_at(0);

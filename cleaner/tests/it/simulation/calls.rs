@@ -10,7 +10,7 @@ use kseg_cleaner::{Cleaner, CleanerOptions, Dirty, Pace};
 use kseg_format::{BatchOptions, Batches, LeaderEpoch, Offset, Origin, RecordBatchBuilder, Timestamp};
 use kseg_io_backends::env::{self, Mutex};
 use kseg_log::cleanup::{Finished, Replacement, SealedSegment};
-use kseg_log::{BatchWriter, Error, Log};
+use kseg_log::{BatchWriter, Error, Fetch, Isolation, Log};
 
 use super::model::{Model, Record};
 use super::{Life, below};
@@ -23,6 +23,7 @@ pub(super) struct Stale {
     checkpoints: Vec<Offset>,
     begun: Vec<(SealedSegment, Replacement)>,
     finished: Vec<(SealedSegment, Finished)>,
+    reads: Vec<Fetch>,
 }
 
 pub(super) struct Caller {
@@ -63,7 +64,7 @@ impl Caller {
 
     pub(super) fn call(&mut self) {
         let log = self.life.log.clone();
-        match below(32) {
+        match below(33) {
             0..=15 => self.change_records(&log),
             16..=19 => drop(traced!(log.roll(None))),
             20..=24 => self.compact(&log),
@@ -74,8 +75,21 @@ impl Caller {
             29 if below(2) == 0 => drop(traced!(log.remove_unfinished_replacements())),
             29 => drop(traced!(log.release_idle_segments())),
             30 => drop(self.life.dir.as_ref().map(|dir| traced!(dir.checkpoint()))),
+            31 => self.keep_or_drop_read(&log),
             _ => drop(traced!(log.take_producer_snapshot())),
         }
+    }
+
+    /// Keeps a region of the last segment, like a broker whose client is slow, or drops the earlier ones.
+    fn keep_or_drop_read(&self, log: &Log) {
+        if below(2) == 0 {
+            let reads = std::mem::take(&mut self.stale.lock().reads);
+            return println!("dropping {} reads", reads.len());
+        }
+
+        let last = Offset::new(log.log_end_offset().get() - 1);
+        let read = traced!(log.read(last, 1 << 20, Isolation::LogEnd, true));
+        self.stale.lock().reads.extend(read);
     }
 
     fn change_records(&mut self, log: &Log) {

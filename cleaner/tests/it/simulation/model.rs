@@ -125,7 +125,7 @@ impl Model {
     }
 }
 
-fn read(log: &Log) -> kseg_log::Result<BTreeMap<Offset, Record>> {
+pub(super) fn read(log: &Log) -> kseg_log::Result<BTreeMap<Offset, Record>> {
     let mut found = BTreeMap::new();
     for record in log.records(log.log_start_offset(), Isolation::LogEnd)? {
         let record = record?;
