@@ -18,7 +18,7 @@ use kseg_format::{Batch, BatchHeader, BatchMut, DecodeError, Expected, Found, Of
 use kseg_io_backends::{Backend, DirAnchor, Held, Verdict};
 
 use self::cursor::{Cursor, Cursors};
-use self::directory::open_segments;
+use self::directory::{last_segment, open_segments};
 use self::recover::recover;
 use crate::config::{MAX_SEGMENT_SIZE, SegmentConfig};
 use crate::error::{Error, Result};
@@ -132,6 +132,15 @@ impl RollingLog {
     /// [`Error::Io`] if the checkpoint cannot be read.
     pub fn checkpointed_end(backend: &dyn Backend, dir: &Path) -> Result<Option<Offset>> {
         Ok(checkpoint::read(backend.names(), dir)?.map(|point| point.next_offset()))
+    }
+
+    /// Returns whether the segments in `dir` end before the checkpoint of the last close. Reads no batch.
+    ///
+    /// # Errors
+    /// [`Error::Io`] if the checkpoint cannot be read, or `dir` cannot be listed.
+    pub fn has_lost_end(backend: &dyn Backend, dir: &Path) -> Result<bool> {
+        let Some(point) = checkpoint::read(backend.names(), dir)? else { return Ok(false) };
+        Ok(last_segment(backend, dir)? < Some((point.base_offset(), point.position())))
     }
 
     /// Returns the truncation that [`open`](Self::open) performed, if any.

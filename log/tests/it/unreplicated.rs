@@ -250,6 +250,36 @@ fn a_repair_keeps_the_end_of_a_rolling_log() {
 }
 
 #[test]
+fn a_log_does_not_reuse_the_lost_offsets_of_a_rolling_log() {
+    let changes: [fn(&Bench); 3] = [
+        |_| {},
+        |bench| ["log", "index", "timeindex"].iter().for_each(|ending| remove(bench, &name(2, ending))),
+        |bench| {
+            let first_batch = &contents(bench, &name(2, "log"))[..100];
+            bench.backend.names().write(&bench.dir.join(name(2, "log")), first_batch, true).unwrap();
+        },
+    ];
+    for (number, change) in changes.into_iter().enumerate() {
+        let bench = Bench::new(&[]);
+        let mut log =
+            RollingLog::open(bench.backend.clone(), &bench.dir, SegmentConfig::default(), 250).unwrap();
+        for _ in 0..4 {
+            log.append(batch(1, 1000, 100)).unwrap();
+        }
+        log.close().unwrap();
+
+        change(&bench);
+
+        if number > 0 {
+            assert!(matches!(Log::open(&bench.dir, bench.options()), Err(Error::Lost { .. })), "{number}");
+            assert!(matches!(open(&bench), Err(Error::Lost { .. })), "{number}");
+            repair(&bench);
+        }
+        assert_eq!(open(&bench).unwrap().log_end_offset().get(), 4, "{number}");
+    }
+}
+
+#[test]
 fn an_interrupted_repair_keeps_the_end_of_a_rolling_log() {
     let dir = Path::new("/data/events");
     let open = |disk: &Arc<PowerLoss>| RollingLog::open(disk.clone(), dir, SegmentConfig::default(), 250);

@@ -3,6 +3,7 @@
 use std::path::Path;
 use std::sync::Arc;
 
+use kseg_format::Offset;
 use kseg_io_backends::Backend;
 
 use super::{NO_TIME, checkpoint, invalid};
@@ -10,6 +11,14 @@ use crate::{
     Error, FileKind, FileName, Headers, Result, ResumePoint, Segment, SegmentConfig, Suffix, file_name,
     parse_file_name,
 };
+
+/// Returns the base offset and the size of the last segment in `dir`.
+pub(super) fn last_segment(backend: &dyn Backend, dir: &Path) -> Result<Option<(Offset, u64)>> {
+    let entries = backend.names().list(dir)?;
+    let files = entries.iter().filter_map(|entry| Some((parse(entry.name.to_str()?)?, entry.len)));
+    let segments = files.filter(|(file, _)| file.kind == FileKind::Log);
+    Ok(segments.map(|(file, size)| (file.offset, size)).max())
+}
 
 /// Opens the segments in `dir`, in the order of their offsets.
 pub(super) fn open_segments(

@@ -1,4 +1,4 @@
-//! Finds the segments that a [log without replicas](crate::Log::open_unreplicated) has lost.
+//! Finds the segments that a [log without replicas](crate::Log::open_unreplicated) or a [`RollingLog`] has lost.
 //!
 //! Each open fails until a repair has accepted the loss.
 //!
@@ -10,14 +10,40 @@
 //! | The last | The recovery point. Its indexes alone cause a warning, because a crash during a roll can leave them. |
 
 use std::ops::Range;
+use std::path::Path;
 
-use kseg_format::Offset;
 use kseg_format::checkpoint_files::CLEANER_OFFSETS;
-use kseg_segment::FileKind;
+use kseg_format::{Offset, PartitionMetadata};
+use kseg_io_backends::Backend;
+use kseg_segment::{FileKind, RollingLog};
 
 use super::{Loading, SegmentFile};
 use crate::error::{Error, Result};
 use crate::kafka::partition::offset_checkpoint::OffsetCheckpoint;
+use crate::own_files;
+
+/// Fails if `dir` is the folder of a [`RollingLog`] that has lost its last records, whose offsets would be reused.
+pub(super) fn check_end_of_rolling_log(backend: &dyn Backend, dir: &Path) -> Result<()> {
+    let has_lost_end = RollingLog::has_lost_end(backend, dir).map_err(|source| match source {
+        kseg_segment::Error::Io(error) => Error::Io(error),
+        source => Error::Metadata { path: dir.to_owned(), cause: source.to_string() },
+    })?;
+    if !has_lost_end {
+        return Ok(());
+    }
+
+    // The checkpoint is outdated once a `Log` has had the folder, even if it has lost its leader epochs since.
+    for name in [own_files::STATE, PartitionMetadata::FILE_NAME] {
+        if backend.names().stat(&dir.join(name))?.is_some() {
+            return Ok(());
+        }
+    }
+
+    let cause = "the segments end before the checkpoint of their `RollingLog`; restore the last ones, or run `kseg repair` \
+                 on this folder"
+        .to_owned();
+    Err(Error::Lost { path: dir.to_owned(), cause })
+}
 
 impl Loading<'_> {
     /// Returns the offset below which compaction may have removed records.
