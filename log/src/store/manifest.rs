@@ -236,6 +236,12 @@ impl Manifest {
         &accepted[accepted.partition_point(|lost| lost.end < start)..]
     }
 
+    /// Returns whether any loss is unresolved, or is accepted and no deletion has passed it.
+    fn has_current_losses(&self) -> bool {
+        let has_accepted = self.accepted.keys().any(|partition| !self.current_losses(partition).is_empty());
+        has_accepted || !self.unresolved.is_empty()
+    }
+
     /// Returns the offset that a partition must reach once its pending records are restored.
     pub(crate) fn known_end(&self, partition: &TopicPartition) -> Option<Offset> {
         let durable = self.partitions.get(partition).map(|claim| claim.offsets.end);

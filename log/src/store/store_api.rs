@@ -178,7 +178,7 @@ pub trait StoreLog {
     /// Writes the tail to the segments, without a sync.
     fn write_tail(&self) -> Result<()>;
 
-    /// Fences the log if another program has removed, renamed or replaced its active file.
+    /// Fences the log if another program has removed, renamed or replaced its active file. Stalls it if that file is closed.
     fn check_active_file(&self) -> Result<()>;
 
     /// Returns the batches of the tail, and makes their end a batch boundary in the segments.

@@ -160,7 +160,7 @@ impl DirSnapshot {
         let has_seal_file = self.files.changes.get()?.is_some_and(|file| file.is_empty() || has_manifest);
         let was_full = self.stored.is_cleared || has_seal_file;
         let claims = self.infer_claims(|partition| {
-            first_base(backend, &self.root().join(partition.to_string()), self.is_closed(), was_full)
+            list_bases(backend, &self.root().join(partition.to_string()), self.is_closed(), was_full)
         })?;
         let manifest = Arc::make_mut(&mut self.stored.manifest);
         manifest.is_store = true;
@@ -314,10 +314,19 @@ impl DirSnapshot {
     }
 }
 
-/// Returns the base offset of the first segment that `folder` must have, or 0. A lost one leaves its indexes.
+/// The base offsets that the file names of a partition reveal. A lost segment leaves its indexes.
+#[derive(Clone, Copy, Debug, Default)]
+struct Bases {
+    /// The first segment that the folder must have, or 0. Retention explains the missing ones before it.
+    first: Offset,
+    /// The last segment if all of them are lost, or 0.
+    last_lost: Offset,
+}
+
+/// Lists the files in `folder`.
 ///
 /// If the disk `was_full`, the store itself has dropped its claims or its seal.
-fn first_base(backend: &dyn Backend, folder: &Path, is_closed: bool, was_full: bool) -> Result<Offset> {
+fn list_bases(backend: &dyn Backend, folder: &Path, is_closed: bool, was_full: bool) -> Result<Bases> {
     let entries = match backend.names().list_names(folder) {
         Err(error) if matches!(error.kind(), ErrorKind::NotFound | ErrorKind::NotADirectory) => Vec::new(),
         entries => entries?,
@@ -327,7 +336,10 @@ fn first_base(backend: &dyn Backend, folder: &Path, is_closed: bool, was_full: b
     let deleted = files.clone().filter(|file| file.suffix == Suffix::Deleted).map(|file| file.offset);
     let files = files.filter(|file| file.suffix != Suffix::Deleted);
 
-    Ok(match files.clone().filter(|file| file.kind == FileKind::Log).map(|file| file.offset).min() {
+    let first_log = files.clone().filter(|file| file.kind == FileKind::Log).map(|file| file.offset).min();
+    let last_lost = files.clone().map(|file| file.offset).max().filter(|_| first_log.is_none());
+
+    let first = match first_log {
         Some(_) if is_closed => Offset::ZERO,
         // Retention renames a segment before its indexes, and a store's recovery removes them in the opposite order.
         Some(base) if was_full => {
@@ -338,5 +350,6 @@ fn first_base(backend: &dyn Backend, folder: &Path, is_closed: bool, was_full: b
         // Another writer can leave the indexes of deleted segments after a crash.
         Some(base) => base,
         None => files.map(|file| file.offset).min().unwrap_or_default(),
-    })
+    };
+    Ok(Bases { first, last_lost: last_lost.unwrap_or_default() })
 }

@@ -10,8 +10,8 @@
 //! If the disk and the store's reserve are both full, a deletion empties the manifest until the next checkpoint. An
 //! open or a change of topics can drop its seal. For `open` and `close`, the last 16 files of the reserve do not count.
 //!
-//! Known losses stay in the file. If a copy-on-write file system refuses that write too, accepted losses are dropped,
-//! and any other loss fails the call.
+//! Known losses stay in the file. If a copy-on-write file system refuses that write too, the call fails, unless a
+//! deletion has passed all of them.
 //!
 //! After a crash in that state, only its indexes reveal the missing first segment of a topic with a retention limit. It
 //! counts as expired if the manifest is complete and the disk has refused even an empty `kseg-topics.changes`.
@@ -270,7 +270,7 @@ impl ManifestWriter {
 
     /// Reduces the file in place to the evidence of losses, or else to its header, which needs no space.
     ///
-    /// Fails if that would hide a loss that has not been accepted.
+    /// Fails if that would hide a loss that no deletion has passed.
     fn clear(&self) -> Result<(), IoError> {
         let _syncing = self.syncing.lock();
         let mut state = self.state.lock();
@@ -286,7 +286,8 @@ impl ManifestWriter {
             let bytes = Bytes::from(codec::encode(state.sequence, &losses));
             match write_all(&*file, 0, bytes.clone().into()) {
                 Ok(_) => len = bytes.len() as u64,
-                Err(error) if error.verdict() == Verdict::NoSpace && losses.unresolved.is_empty() => {}
+                Err(error) if error.verdict() == Verdict::NoSpace && !state.manifest.has_current_losses() => {
+                }
                 Err(error) => return Err(error),
             }
         }

@@ -30,7 +30,7 @@ use crate::kafka::partition::Log;
 use crate::kafka::partition::read::Isolation;
 use crate::own_files;
 use crate::store::chunk::{Chunk, ChunkKind};
-use crate::store::manifest::Change;
+use crate::store::manifest::{Change, ManifestWriter};
 use crate::store::partition::membership::DirJournal;
 use crate::store::partition::tail::{Block, Budget, Combine};
 
@@ -68,6 +68,8 @@ pub(crate) struct Restore {
     conflict: Option<SideFile>,
     /// Whether all further batches go to the `conflict` file.
     has_diverged: bool,
+    /// Whether the disk had no space to record a loss. Its empty batches must then stay out of the segments.
+    has_unstored_loss: bool,
 }
 
 impl Restore {
@@ -85,6 +87,7 @@ impl Restore {
             restored_bytes: 0,
             conflict: None,
             has_diverged: false,
+            has_unstored_loss: false,
         }
     }
 
@@ -125,7 +128,8 @@ impl Restore {
                         return Ok(Applied::Gap(base));
                     }
                     None => {
-                        accept_loss(log, base..first.next_offset())?;
+                        // A repeated replay would find this loss again.
+                        accept_loss(log, base..first.next_offset(), ManifestWriter::sync_if_space)?;
                         if self.journal.is_some() && is_short_of_space(log, batches.len()) {
                             first.size()
                         } else {
@@ -160,7 +164,6 @@ impl Restore {
         }
         self.fill(log, offset)?;
 
-        let is_full = |error: &Error| ErrorClass::of(error) == ErrorClass::DiskFull;
         if log.inner.store.tail.size() == 0 {
             match log.inner.store_deletion(offset) {
                 Err(error) if is_full(&error) && self.journal.is_some() => log.inner.check_usable()?,
@@ -203,7 +206,12 @@ impl Restore {
         }
 
         // A backup may have these records. A repeated replay would find no gap, so the evidence must come first.
-        accept_loss(log, start..end)?;
+        match accept_loss(log, start..end, ManifestWriter::sync) {
+            Err(error) if is_full(&error) && self.journal.is_some() && self.is_store => {
+                self.has_unstored_loss = true;
+            }
+            accepted => accepted?,
+        }
 
         let leader_epoch = log.inner.epochs.read().latest().map(|entry| entry.epoch);
         for base in (start.get()..end.get()).step_by(FILL_STEP as usize) {
@@ -274,7 +282,7 @@ impl Restore {
         let batches = batches.slice(..len);
         let end = Batches::new(&batches).flatten().last().map_or(before, |last| last.next_offset());
         let how = if is_tail { Combine::Freely } else { Combine::Never };
-        let waits = log.inner.store.tail.size() > 0;
+        let waits = log.inner.store.tail.size() > 0 || self.has_unstored_loss;
         let journal = self.journal.as_ref().filter(|_| is_tail || self.is_store);
         let fits = journal.map_or(Ok(()), |_| log.inner.check_space(len));
         let appended = fits.and_then(|()| match how {
@@ -282,8 +290,8 @@ impl Restore {
             Combine::Never => log.append_copy(batches.clone(), LeaderEpoch::new(i32::MAX)).map(drop),
             _ => log.inner.append_combined(&[Block::new(before..end, batches.clone(), how)], &Budget::new()),
         });
-        let is_full = appended.as_ref().is_err_and(|error| ErrorClass::of(error) == ErrorClass::DiskFull);
-        match self.journal.as_ref().filter(|_| waits || (is_full && journal.is_some())) {
+        let lacks_space = appended.as_ref().is_err_and(is_full);
+        match self.journal.as_ref().filter(|_| waits || (lacks_space && journal.is_some())) {
             Some(journal) => {
                 log.inner.check_writable()?;
                 let start = log.inner.appended_end();
@@ -370,13 +378,17 @@ fn is_short_of_space(log: &Log, size: usize) -> bool {
     log.inner.dir_rules().spares_reserve && free.is_some_and(|free| free < space_for_repair(size as u64))
 }
 
-/// Lists `offsets` among the losses of a store.
-fn accept_loss(log: &Log, offsets: Range<Offset>) -> Result<()> {
+fn is_full(error: &Error) -> bool {
+    ErrorClass::of(error) == ErrorClass::DiskFull
+}
+
+/// Lists `offsets` among the losses of a store, and calls `sync` with its manifest.
+fn accept_loss(log: &Log, offsets: Range<Offset>, sync: fn(&ManifestWriter) -> Result<()>) -> Result<()> {
     if let Some(manifest) = log.inner.shared.as_ref().map(|dir| &dir.store.manifest)
         && manifest.is_store()
     {
         manifest.record([Change::Accept(log.partition().clone(), offsets)]);
-        manifest.sync_if_space()?;
+        sync(manifest)?;
     }
     Ok(())
 }

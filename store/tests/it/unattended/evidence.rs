@@ -59,6 +59,93 @@ fn a_recovery_that_fails_on_a_full_disk_hides_no_loss() {
     });
 }
 
+/// Returns a disk that refuses every write to the manifest, like a copy-on-write one that is almost full.
+fn without_space_for_the_manifest(disk: &Arc<PowerLoss>) -> Arc<Faulty> {
+    Arc::new(Faulty::with_rule(disk.clone(), |call, path, _| {
+        let is_manifest = path.file_stem().is_some_and(|stem| stem == "kseg-manifest");
+        let is_write = matches!(call, Call::Replace | Call::WriteFile | Call::Write);
+        (is_manifest && is_write).then(|| Fault::on_any().error(Fault::ENOSPC))
+    }))
+}
+
+#[test]
+fn a_disk_that_refuses_overwrites_erases_no_accepted_loss() {
+    let disk = closed_store(rolling(), |_| {});
+    let lost = remove_segment(&disk, 1);
+    open_repairing(&disk).close().unwrap();
+    let disk = unsealed(&disk);
+
+    let refused = builder(without_space_for_the_manifest(&disk)).open(ROOT).unwrap_err();
+
+    assert_eq!(refused.kind(), ErrorKind::DiskFull);
+    assert_eq!(lost_offsets(&open(&disk)), Vec::from_iter(lost));
+}
+
+#[test]
+fn a_loss_that_a_deletion_has_passed_needs_no_space() {
+    let disk = closed_store(rolling(), |_| {});
+    remove_segment(&disk, 1);
+    let store = open_repairing(&disk);
+    first(&store, "jobs").delete_before(39).unwrap();
+    store.close().unwrap();
+
+    let store = builder(without_space_for_the_manifest(&unsealed(&disk))).open(ROOT).unwrap();
+
+    assert_eq!(offsets(&first(&store, "jobs")), [39]);
+}
+
+#[test]
+fn a_gap_of_the_journal_is_not_filled_before_its_loss_is_stored() {
+    with_fixed_schedule(|| {
+        let disk = Arc::new(PowerLoss::new());
+        let store = open(&disk);
+        let jobs = first(&store, "jobs");
+        for value in [b"first", b"other", b"third"] {
+            jobs.append(Record::new(value.repeat(20))).unwrap().wait().unwrap();
+        }
+        let crashed = killed(&disk);
+
+        let path = Path::new("/data/kseg-journal.0");
+        let mut bytes = crashed.names().read(path, u64::MAX).unwrap().unwrap();
+        let position = bytes.windows(5).position(|window| window == b"other").unwrap();
+        bytes[position] ^= 4;
+        crashed.names().write(path, &bytes, true).unwrap();
+
+        for free in [None, Some(0)] {
+            let disk = killed(&crashed);
+            let full = without_space_for_the_manifest(&disk);
+            full.set_space(free);
+            let interrupted = builder(full).self_repair(true).open(ROOT);
+            let disk = killed(&disk);
+            drop(interrupted);
+
+            let store = open_repairing(&disk);
+            assert_eq!(offsets(&first(&store, "jobs")), [0, 2], "{free:?}");
+            assert_eq!(lost_offsets(&store), [1], "{free:?}");
+        }
+    });
+}
+
+#[test]
+fn a_lost_only_segment_is_reported_without_any_checkpoint() {
+    let disk = closed_store(rolling().retention(DAY), |store| {
+        first(store, "jobs").delete_before(39).unwrap();
+        store.run_maintenance().unwrap();
+    });
+    let disk = unsealed(&disk);
+    let [(segment, _)] = &files(&*disk, "/data/jobs-0", ".log")[..] else { panic!("several segments") };
+    let base: u64 = segment.file_stem().unwrap().to_str().unwrap().parse().unwrap();
+
+    let checkpoints = files(&*disk, ROOT, "-offset-checkpoint").into_iter().map(|(path, _)| path);
+    for path in checkpoints.chain([segment.clone(), "/data/jobs-0/kseg-log-start".into()]) {
+        disk.names().remove(&path).unwrap();
+    }
+    let store = open_repairing(&disk);
+
+    assert!(base > 0 && first(&store, "jobs").end_offset() >= base, "the log restarted below {base}");
+    assert!(store.recovery().to_string().contains("its records may be lost"), "{}", store.recovery());
+}
+
 #[test]
 fn a_changed_limit_is_reported_without_the_claims_of_the_manifest() {
     let disk = unsealed(&closed_store(TopicConfig::new().retention(DAY), |_| {}));

@@ -14,7 +14,7 @@ use kseg_io_backends::{Entry, IoError, Kind};
 use kseg_segment::{FileKind, Suffix, parse_file_name};
 
 use super::files::Files;
-use super::{DirSnapshot, DirState, Folder, FolderState};
+use super::{Bases, DirSnapshot, DirState, Folder, FolderState};
 use crate::error::{Error, Result};
 use crate::kafka::config::hidden_encodings::is_altered;
 use crate::kafka::config::topic_changes::ChangeLog;
@@ -221,35 +221,52 @@ impl DirSnapshot {
             .collect()
     }
 
-    /// Returns a claim for each partition that has a recovery point and has not been deleted.
+    /// Returns a claim for each partition that is known to have had records, and has not been deleted.
     ///
-    /// `first_base` returns the offset below which retention explains a partition's missing segments.
+    /// `bases` lists a partition's folder.
     pub(super) fn infer_claims(
         &self,
-        first_base: impl Fn(&TopicPartition) -> Result<Offset>,
+        bases: impl Fn(&TopicPartition) -> Result<Bases>,
     ) -> Result<Vec<(TopicPartition, PartitionClaim)>> {
         let mut claims = Vec::new();
         // Other checks report these files if they are malformed.
         let valid = |name| self.files.checkpoint_file(name).get().map(|_| self.files.checkpoint(name).ok());
 
-        for (partition, &end) in valid(RECOVERY_POINTS)?.into_iter().flatten() {
+        let mut points: BTreeMap<TopicPartition, Offset> = BTreeMap::new();
+        if !self.is_closed() {
+            // The checkpoint can be older than any folder.
+            let folders = self.folders()?.into_iter().filter(|folder| folder.state == FolderState::Present);
+            let current = folders.filter(|folder| folder.kind == DirKind::Current);
+            points.extend(current.map(|folder| (folder.partition, Offset::ZERO)));
+        }
+        points
+            .extend(valid(RECOVERY_POINTS)?.into_iter().flatten().map(|(key, &point)| (key.clone(), point)));
+
+        for (partition, point) in points {
             let topic = valid_topics(&self.files)?.0.get(&partition.topic);
-            let is_valid =
-                end > Offset::ZERO && partition.partition >= 0 && check_topic_name(&partition.topic).is_ok();
+            let is_valid = partition.partition >= 0 && check_topic_name(&partition.topic).is_ok();
             let is_registered = topic.is_some_and(|topic| partition.partition < topic.partitions)
                 && !self.is_being_deleted(&partition.topic);
             if !is_valid || !(is_registered || self.files.has(&partition.to_string())) {
                 continue;
             }
 
+            let expires = topic.is_none_or(may_expire);
+            let needs_listing = !self.is_closed() || (expires && point > Offset::ZERO);
+            let bases = if needs_listing { bases(&partition)? } else { Bases::default() };
+            let end = point.max(bases.last_lost);
+            if end <= Offset::ZERO {
+                continue;
+            }
+
             let mut start =
-                valid(LOG_STARTS)?.and_then(|starts| starts.get(partition).copied()).unwrap_or_default();
+                valid(LOG_STARTS)?.and_then(|starts| starts.get(&partition).copied()).unwrap_or_default();
             // The checkpoint has no log start that is the base offset of a segment.
-            if topic.is_none_or(may_expire) {
-                start = start.max(first_base(partition)?);
+            if expires {
+                start = start.max(bases.first);
             }
             let offsets = start.clamp(Offset::ZERO, end)..end;
-            claims.push((partition.clone(), PartitionClaim { offsets, segments: None }));
+            claims.push((partition, PartitionClaim { offsets, segments: None }));
         }
         Ok(claims)
     }

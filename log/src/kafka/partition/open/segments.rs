@@ -95,8 +95,9 @@ impl Loading<'_> {
 
     /// Returns the sealed segments that have an index but no batches, unless a deletion or a swap explains that.
     pub(super) fn missing_segments(&self, files: &[SegmentFile]) -> BTreeSet<Offset> {
-        // A store finds and reports its losses with its manifest.
-        if self.mode.surveyor.is_some() {
+        // A store finds and reports its losses with its manifest, which may not have claimed its only segment yet.
+        let has_segment = files.iter().any(|(_, file, _)| file.kind == FileKind::Log);
+        if self.mode.surveyor.is_some() && has_segment {
             return BTreeSet::new();
         }
 
