@@ -127,6 +127,18 @@ impl Oracle {
     }
 
     pub(crate) fn check_end(&self, place: Place, end: u64, since: Tick, demand: Demand) -> Verdict {
+        self.check_end_with(place, end, since, demand, |_| true)
+    }
+
+    /// Works like [`check_end`](Self::check_end), if only the calls that satisfy `is_atomic` must be whole.
+    pub(super) fn check_end_with(
+        &self,
+        place: Place,
+        end: u64,
+        since: Tick,
+        demand: Demand,
+        is_atomic: impl Fn(Tick) -> bool,
+    ) -> Verdict {
         let partition = self.partition(place);
         let floor = if demand == Demand::Durable { &partition.durable } else { &partition.visible };
         let required = floor.at(since);
@@ -143,7 +155,7 @@ impl Oracle {
 
         let call_at =
             |offset| partition.records.get(&offset).map(|&number| self.records[number as usize].call);
-        let is_inside = end > 0 && call_at(end).is_some() && call_at(end) == call_at(end - 1);
+        let is_inside = end > 0 && call_at(end).is_some_and(is_atomic) && call_at(end) == call_at(end - 1);
         require!(Atomicity, !is_inside || may_be_cut, "{place}: the end {end} is inside an atomic append");
         Ok(())
     }

@@ -48,7 +48,9 @@ impl Oracle {
             self.partition_mut(place).lost.extend(own.flat_map(|loss| loss.offsets.clone()));
 
             if !self.may_be_unclaimed(place, view.end) {
-                self.check_end(place, view.end, since, Demand::Durable)?;
+                // Only a backup promises whole transactions. An atomic append is one batch, and a transaction can be several.
+                let is_one_batch = |call| !self.calls[&call].is_transaction;
+                self.check_end_with(place, view.end, since, Demand::Durable, is_one_batch)?;
             }
             self.check_start(place, view.start, 0)?;
             self.check_gaps(place, view)?;
