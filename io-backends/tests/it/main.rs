@@ -35,6 +35,8 @@ mod metering;
 mod model;
 mod overlay;
 mod overlayfs;
+#[path = "../support/own_process.rs"]
+mod own_process;
 mod ownership;
 #[cfg(feature = "testing")]
 mod power;
@@ -43,6 +45,8 @@ mod reads;
 mod reopen;
 #[path = "../support/sample.rs"]
 mod sample;
+#[path = "../support/scratch.rs"]
+mod scratch;
 #[cfg(feature = "simulation")]
 mod simulation;
 #[path = "../support/skip.rs"]

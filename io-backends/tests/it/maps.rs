@@ -107,10 +107,6 @@ fn truncating_a_mapped_file_never_crashes_a_reader() {
     });
 }
 
-/// Files stay mapped for the whole process: tests that count them run one after the other.
-#[cfg(target_os = "linux")]
-static COUNTED: std::sync::Mutex<()> = std::sync::Mutex::new(());
-
 /// How many maps of files in `dir` the process has.
 #[cfg(target_os = "linux")]
 fn maps_of(dir: &Path) -> usize {
@@ -121,7 +117,10 @@ fn maps_of(dir: &Path) -> usize {
 #[cfg(target_os = "linux")]
 #[test]
 fn a_file_stays_mapped_between_views_while_its_handle_lives() {
-    let _alone = COUNTED.lock();
+    if crate::own_process::passed_in_own_process() {
+        return;
+    }
+
     let dir = tempfile::tempdir().unwrap();
     let file = file(dir.path(), 10_000);
     let first = file.map_bytes(100..5000).unwrap();
@@ -147,7 +146,10 @@ fn a_file_stays_mapped_between_views_while_its_handle_lives() {
 #[cfg(target_os = "linux")]
 #[test]
 fn the_number_of_cached_maps_is_bounded() {
-    let _alone = COUNTED.lock();
+    if crate::own_process::passed_in_own_process() {
+        return;
+    }
+
     let dir = tempfile::tempdir().unwrap();
     let files: Vec<_> = (0..80)
         .map(|n| {

@@ -230,6 +230,8 @@ fn no_commit_waits_for_a_checkpoint() {
     let held = AtomicUsize::new(0);
 
     let start_checkpoint = || {
+        // The checkpoint after a pause may already have flushed the first record.
+        append(&fixture.busy, 0);
         (0..3).for_each(|_| fill(&fixture.other));
         // It syncs both logs.
         eventually(|| held.load(Ordering::SeqCst) >= 2);
