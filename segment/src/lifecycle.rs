@@ -289,7 +289,7 @@ impl Segment {
         trims.into_iter().chain([aborts, entry, log]).find(Result::is_err).unwrap_or(Ok(()))
     }
 
-    /// Closes all files without writing or syncing, as if the process had been killed.
+    /// Closes all files without a sync, as if the process had been killed. Only the backend's buffered bytes are still written.
     pub fn abandon(&self) {
         let mut indexes = self.indexes_mut();
         indexes.release();

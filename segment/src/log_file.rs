@@ -84,6 +84,8 @@ impl State {
             && let Err(error) = open.seal()
         {
             open.marks().give_up(&self.path, error);
+            // This only waits for the writes in flight.
+            drop(open.seal());
         }
     }
 }
@@ -336,7 +338,11 @@ impl LogFile {
         let mut state = self.state.write();
         // A new descriptor would report the bytes of a failed sync as durable.
         let is_fenced = state.open.as_ref().is_some_and(|open| open.marks().fenced());
-        !is_fenced && !state.unlinked && state.open.take().is_some()
+        let closes = !is_fenced && !state.unlinked && state.open.is_some();
+        if closes {
+            state.drop_appender();
+        }
+        closes
     }
 
     pub(crate) fn is_open(&self) -> bool {
@@ -451,22 +457,21 @@ impl LogFile {
     }
 
     /// Truncates preallocated space, then syncs and closes the file. Does nothing if it is already closed.
+    ///
+    /// Also closes the file after an error, because the next writer may own it by the time of the drop.
     pub(crate) fn close(&self) -> Result<()> {
-        {
-            let state = self.state.read();
-            if state.closed {
-                return Ok(());
-            }
-            if let Some(open) = &state.open {
-                open.seal()?;
-                open.flush()?;
-            }
+        let state = self.state.read();
+        if state.closed {
+            return Ok(());
         }
+        let synced = state.open.as_ref().map_or(Ok(0), |open| open.seal().and_then(|_| open.flush()));
+        drop(state);
+
         self.release();
-        Ok(())
+        Ok(synced.map(drop)?)
     }
 
-    /// Closes the file without writing. Later accesses fail.
+    /// Closes the file without a sync. Later accesses fail.
     pub(crate) fn release(&self) {
         let mut state = self.state.write();
         state.drop_appender();
@@ -610,7 +615,7 @@ impl FileRegion {
         Ok(sent as usize)
     }
 
-    /// Returns the underlying file.
+    /// Returns the underlying file. Use it only to read, because it can have another writer by now.
     pub fn file(&self) -> &Arc<dyn Appender> {
         &self.file
     }

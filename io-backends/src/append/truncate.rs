@@ -57,7 +57,8 @@ pub(super) fn seal<A: Truncate>(appender: &A) -> Result<u64, IoError> {
     let state = appender.state();
     let _syncer = state.sync.lock();
     let mut writer = appender.writer().lock();
-    state.check("seal")?;
+    // The caller may be about to pass the file to another writer.
+    state.check("seal").inspect_err(|_| appender.quiesce(&mut writer))?;
     let len = A::accepted(&writer);
     appender.trim(&mut writer, len)?;
     Ok(len)

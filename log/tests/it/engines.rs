@@ -394,37 +394,75 @@ fn file_size_limit_is_reported_and_loses_nothing() {
     });
 }
 
+/// Checks that the result of `end` cannot harm the records of the next open when it is dropped.
+fn check_late_drop(end: impl Fn(Log, &Faulty) -> Box<dyn Any>) {
+    backends::with_each(|spec, backend, dir| {
+        let faulty = Arc::new(Faulty::new(backend));
+        let bench = Bench::below(dir, faulty.clone(), &[]);
+        let log = bench.open();
+        acknowledged(&log).expect(spec);
+        log.roll(None).expect(spec);
+        // Repeated syncs make most backends preallocate, and the last append stays in the buffer of some.
+        (0..20).try_for_each(|_| acknowledged(&log)).expect(spec);
+        append(&log, 1000).expect(spec);
+
+        let held = end(log, &faulty);
+        faulty.clear();
+
+        let log = bench.open_unclean(0);
+        (0..3).try_for_each(|_| acknowledged(&log)).expect(spec);
+        let end = log.log_end_offset().get();
+        log.close().expect(spec);
+        drop(held);
+
+        assert!(end >= 24, "{spec}: the log ends at {end}");
+        assert_eq!(spans(&bench.open_unclean(0), 0), singles(end), "{spec}");
+    });
+}
+
 #[test]
-fn values_from_an_earlier_open_do_not_truncate_later_records() {
+fn the_late_drop_of_a_read_or_a_listing_truncates_nothing() {
     let holders: [fn(&Log) -> Box<dyn Any>; 2] = [
         |log| Box::new(log.read(Offset::new(1), 1 << 20, Isolation::LogEnd, true).expect("a read")),
         |log| Box::new(log.sealed_segments().expect("the segments")),
     ];
     let endings: [fn(&Log); 3] = [|_| {}, Log::abandon, |log| log.close().expect("closed")];
 
-    backends::with_each(|spec, backend, dir| {
-        for (number, (hold, end)) in
-            holders.iter().flat_map(|hold| endings.map(|end| (hold, end))).enumerate()
-        {
-            let bench = Bench::below(&dir.join(number.to_string()), backend.clone(), &[]);
-            let log = bench.open();
-            acknowledged(&log).expect(spec);
-            log.roll(None).expect(spec);
-            // Repeated syncs make most backends preallocate, and the last append stays in the buffer of some.
-            (0..20).try_for_each(|_| acknowledged(&log)).expect(spec);
-            append(&log, 1000).expect(spec);
-
-            let held = hold(&log);
-            end(&log);
-            drop(log);
-
-            let log = bench.open_unclean(0);
-            (0..3).try_for_each(|_| acknowledged(&log)).expect(spec);
-            log.close().expect(spec);
-            drop(held);
-
-            assert_eq!(spans(&bench.open_unclean(0), 0), singles(25), "{spec}, case {number}");
+    for hold in holders {
+        for end in endings {
+            check_late_drop(|log, _| {
+                let held = hold(&log);
+                end(&log);
+                held
+            });
         }
+    }
+}
+
+#[test]
+fn the_late_drop_of_a_log_whose_close_failed_truncates_nothing() {
+    let faults = [(Call::Write, Fault::ENOSPC), (Call::SetLen, Fault::ENOMEM)];
+    for (call, error) in faults {
+        check_late_drop(|log, faulty| {
+            let read = log.read(Offset::new(1), 1 << 20, Isolation::LogEnd, true).expect("a read");
+            faulty.inject(Fault::on(call).role("log").error(error).always());
+
+            // Only some backends make that call.
+            assert_eq!(log.close().is_err(), faulty.fired() > 0);
+            Box::new((log, read))
+        });
+    }
+}
+
+#[test]
+fn the_late_drop_of_a_segment_that_failed_to_go_truncates_nothing() {
+    check_late_drop(|log, faulty| {
+        let listed = log.sealed_segments().expect("the segments");
+        faulty.inject(Fault::on(Call::SetLen).role("log").error(Fault::ENOMEM).always());
+        faulty.inject(Fault::on(Call::Rename).role("log").always());
+
+        log.truncate_to(Offset::ZERO).expect_err("a failed rename");
+        Box::new(listed)
     });
 }
 

@@ -112,6 +112,10 @@ impl Inner {
             if let Err(e) = result {
                 // Do not delete a file that was not renamed: a new segment may have its name by then.
                 renamed = renamed.and(Err(self.wrap(e)));
+                if !is_listed {
+                    // A close would miss it, and the next open finds its file.
+                    segment.abandon();
+                }
                 continue;
             }
             info!(file = %segment.path().display(), delay_ms = delay, "segment will be deleted");

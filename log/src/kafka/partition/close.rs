@@ -127,7 +127,7 @@ impl Log {
         closed
     }
 
-    /// Closes all files without writing or syncing, as if the process had crashed.
+    /// Closes all files without a sync, as if the process had crashed. Only the backend's buffered bytes are still written.
     pub fn abandon(&self) {
         self.inner.abandon();
     }
