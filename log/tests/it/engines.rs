@@ -396,7 +396,7 @@ fn file_size_limit_is_reported_and_loses_nothing() {
 
 /// Checks that the result of `end` cannot harm the records of the next open when it is dropped.
 fn check_late_drop(end: impl Fn(Log, &Faulty) -> Box<dyn Any>) {
-    backends::with_each(|spec, backend, dir| {
+    let check = |spec: &str, backend, dir: &Path| {
         let faulty = Arc::new(Faulty::new(backend));
         let bench = Bench::below(dir, faulty.clone(), &[]);
         let log = bench.open();
@@ -417,7 +417,13 @@ fn check_late_drop(end: impl Fn(Log, &Faulty) -> Box<dyn Any>) {
 
         assert!(end >= 24, "{spec}: the log ends at {end}");
         assert_eq!(spans(&bench.open_unclean(0), 0), singles(end), "{spec}");
-    });
+    };
+
+    backends::with_each(check);
+    // The drop of these appenders always has work, so a sample must not leave them out.
+    for spec in ["std,zeroed=64k", "std+direct,chunk=16k,zeroed=64k,tail=8k"] {
+        backends::with(&["memory", spec], check);
+    }
 }
 
 #[test]
@@ -455,7 +461,7 @@ fn the_late_drop_of_a_log_whose_close_failed_truncates_nothing() {
 }
 
 #[test]
-fn the_late_drop_of_a_segment_that_failed_to_go_truncates_nothing() {
+fn the_late_drop_of_a_segment_whose_rename_failed_truncates_nothing() {
     check_late_drop(|log, faulty| {
         let listed = log.sealed_segments().expect("the segments");
         faulty.inject(Fault::on(Call::SetLen).role("log").error(Fault::ENOMEM).always());
