@@ -207,13 +207,13 @@ fn the_batch_after_a_truncation_inside_a_batch_keeps_its_offsets() {
     for (records, is_closed) in [(1, false), (1, true), (2, false), (2, true)] {
         let bench = bench(Arc::new(MemoryBackend::new()));
         let log = bench.open();
-        // A closed time index then has no entry for the last batch.
-        let (first_time, last_time) = if is_closed { (3, 2) } else { (1, 2) };
-        lead(&log, 1, first_time, 100);
+        // The time index has an entry, and none for the last batch.
+        lead(&log, 1, 1, 200);
+        lead(&log, 1, 3, 200);
         lead(&log, 2, 1, 100);
 
-        log.truncate_to(Offset::new(2)).unwrap();
-        lead(&log, records, last_time, 100);
+        log.truncate_to(Offset::new(3)).unwrap();
+        lead(&log, records, 2, 100);
         if is_closed {
             log.close().unwrap()
         } else {
@@ -222,9 +222,19 @@ fn the_batch_after_a_truncation_inside_a_batch_keeps_its_offsets() {
         drop(log);
         drop(repair(&bench, false).unwrap());
 
-        let expected = Vec::from_iter([0].into_iter().chain(2..2 + records as i64));
+        let expected = Vec::from_iter((0..2).chain(3..3 + records as i64));
         assert_eq!(committed(&bench).0, expected, "{records} records, closed: {is_closed}");
     }
+}
+
+#[test]
+fn the_snapshot_of_a_close_restores_the_last_offset_without_an_index() {
+    let script = Script::new("x x x");
+    script.damage(2, |bytes| bytes[7] ^= 1);
+    overwrite(&script.bench, &name(0, "timeindex"), &[]);
+
+    assert_eq!(count(repair(&script.bench, false), StepKind::Lost), 0);
+    assert_eq!(verified(&script.bench), (vec![0, 1, 2], 3));
 }
 
 #[test]

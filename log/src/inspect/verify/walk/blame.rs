@@ -4,13 +4,14 @@
 
 use std::path::PathBuf;
 
-use kseg_format::{BatchHeader, LeaderEpoch, Offset, Timestamp};
+use kseg_format::{BatchHeader, CleanShutdown, LeaderEpoch, Offset, Timestamp};
 use kseg_segment::{FileKind, Suffix, file_name};
 
 use super::{Walk, may_have_torn_offset, span, width};
 use crate::inspect::read_only::file::{BufferedFile, Result, field};
 use crate::inspect::read_only::losses::is_claimed;
 use crate::kafka::leader_epoch::EPOCH_JUMP_MAX;
+use crate::kafka::partition::open::Checkpoint;
 use crate::kafka::partition::unsynced_rolls::UnsyncedRoll;
 use crate::store::manifest::SegmentClaim;
 
@@ -98,17 +99,28 @@ impl Walk<'_> {
         if header.base_offset().is_none() {
             return false;
         }
-        let stated_end = span(header).end;
+        let stated = span(header);
         let timestamp = Timestamp::to_raw(header.max_timestamp());
         let has_snapshot =
             |at| matches!(self.backend.names().stat(&self.sibling(at, FileKind::Snapshot)), Ok(Some(_)));
 
         match self.last_time_entry() {
-            Ok((_, indexed_end)) if indexed_end == stated_end => false,
+            Ok((_, indexed_end)) if indexed_end == stated.end => false,
             Ok(entry) if entry == (timestamp, end) => true,
-            // A close indexes the largest timestamp. An earlier snapshot can be from a truncation into the gap.
-            Ok((indexed, _)) if indexed < timestamp => false,
-            _ => has_snapshot(end) && !has_snapshot(stated_end),
+            // A truncation inside a batch leaves a gap, and a snapshot at the start of the next batch.
+            _ => has_snapshot(end) && !has_snapshot(stated.end) && (end != stated.start || self.is_closed()),
+        }
+    }
+
+    /// Returns whether the last writer has closed the log cleanly, which leaves a snapshot at its end.
+    fn is_closed(&self) -> bool {
+        let Some(folder) = self.scanner.path().parent() else { return false };
+        match Checkpoint::read(self.backend, folder) {
+            Ok(Some(own)) => own.is_closed_at(Offset::new(self.base), self.size()),
+            _ => matches!(
+                self.backend.names().stat(&folder.with_file_name(CleanShutdown::FILE_NAME)),
+                Ok(Some(_))
+            ),
         }
     }
 
