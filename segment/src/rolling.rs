@@ -134,13 +134,19 @@ impl RollingLog {
         Ok(checkpoint::read(backend.names(), dir)?.map(|point| point.next_offset()))
     }
 
-    /// Returns whether the segments in `dir` end before the checkpoint of the last close. Reads no batch.
+    /// Returns whether `dir` has the checkpoint of such a log, and has lost its last segment or a part that was closed. Reads no batch.
     ///
     /// # Errors
     /// [`Error::Io`] if the checkpoint cannot be read, or `dir` cannot be listed.
     pub fn has_lost_end(backend: &dyn Backend, dir: &Path) -> Result<bool> {
-        let Some(point) = checkpoint::read(backend.names(), dir)? else { return Ok(false) };
-        Ok(last_segment(backend, dir)? < Some((point.base_offset(), point.position())))
+        if backend.names().stat(&dir.join(checkpoint::NAME))?.is_none() {
+            return Ok(false);
+        }
+
+        let closed = checkpoint::read(backend.names(), dir)?;
+        let closed = closed.map(|point| (point.base_offset(), point.position()));
+        let last = last_segment(backend, dir)?;
+        Ok(last.is_none() || last < closed)
     }
 
     /// Returns the truncation that [`open`](Self::open) performed, if any.

@@ -6,7 +6,7 @@ use std::sync::Arc;
 use kseg_format::Offset;
 use kseg_io_backends::{Backend, Loss, PowerLoss};
 use kseg_log::repair::{Repair, StepKind};
-use kseg_log::{Error, Isolation, Log, Result};
+use kseg_log::{Error, Isolation, Log, LogDir, LogDirOptions, Result, TopicPartition};
 use kseg_segment::{RollingLog, SegmentConfig};
 
 use crate::support::*;
@@ -251,13 +251,14 @@ fn a_repair_keeps_the_end_of_a_rolling_log() {
 
 #[test]
 fn a_log_does_not_reuse_the_lost_offsets_of_a_rolling_log() {
-    let changes: [fn(&Bench); 3] = [
+    let changes: [fn(&Bench); 4] = [
         |_| {},
         |bench| ["log", "index", "timeindex"].iter().for_each(|ending| remove(bench, &name(2, ending))),
         |bench| {
             let first_batch = &contents(bench, &name(2, "log"))[..100];
             bench.backend.names().write(&bench.dir.join(name(2, "log")), first_batch, true).unwrap();
         },
+        |bench| remove(bench, &name(2, "log")),
     ];
     for (number, change) in changes.into_iter().enumerate() {
         let bench = Bench::new(&[]);
@@ -276,6 +277,25 @@ fn a_log_does_not_reuse_the_lost_offsets_of_a_rolling_log() {
             repair(&bench);
         }
         assert_eq!(open(&bench).unwrap().log_end_offset().get(), 4, "{number}");
+    }
+}
+
+#[test]
+fn a_registered_topic_does_not_adopt_a_rolling_log_without_segments() {
+    let bench = Bench { dir: "/data/events-0".into(), ..Bench::new(&[]) };
+    let open_dir = || LogDir::open(Path::new("/data"), LogDirOptions::new(bench.backend.clone())).unwrap();
+    let dir = open_dir();
+    dir.create_topic("events", 1, [("retention.ms", "-1")]).unwrap();
+    dir.shutdown().unwrap();
+
+    let names = bench.backend.names();
+    names.remove_dir_all(&bench.dir).unwrap();
+    names.create_dir_all(&bench.dir).unwrap();
+    names.write(&bench.dir.join("kseg-rolling-checkpoint"), b"damaged", true).unwrap();
+
+    for _ in 0..2 {
+        let opened = open_dir().get_or_create(&TopicPartition::new("events", 0), None);
+        assert!(matches!(opened, Err(Error::Lost { .. })), "{opened:?}");
     }
 }
 

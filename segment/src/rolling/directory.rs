@@ -12,12 +12,12 @@ use crate::{
     parse_file_name,
 };
 
-/// Returns the base offset and the size of the last segment in `dir`.
+/// Returns the base offset and the size of the last segment in `dir`, or `None` if there is none or only its indexes remain.
 pub(super) fn last_segment(backend: &dyn Backend, dir: &Path) -> Result<Option<(Offset, u64)>> {
     let entries = backend.names().list(dir)?;
     let files = entries.iter().filter_map(|entry| Some((parse(entry.name.to_str()?)?, entry.len)));
-    let segments = files.filter(|(file, _)| file.kind == FileKind::Log);
-    Ok(segments.map(|(file, size)| (file.offset, size)).max())
+    let last = files.max_by_key(|(file, _)| (file.offset, file.kind == FileKind::Log));
+    Ok(last.filter(|(file, _)| file.kind == FileKind::Log).map(|(file, size)| (file.offset, size)))
 }
 
 /// Opens the segments in `dir`, in the order of their offsets.

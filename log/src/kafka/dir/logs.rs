@@ -15,7 +15,7 @@ use crate::error::{Error, Result};
 use crate::kafka::config::LogConfig;
 use crate::kafka::dir_shared::policy::RecoveryMode;
 use crate::kafka::partition::Log;
-use crate::kafka::partition::open::OpenOptions;
+use crate::kafka::partition::open::{OpenOptions, check_end_of_rolling_log};
 use crate::store::hooks;
 use crate::sync::{Mutex, Ordering};
 
@@ -169,7 +169,7 @@ impl DirInner {
             self.save_config(|config| config.save_replicated_topic(&partition.topic, id))?;
         }
         if exists {
-            self.write_id(&folder, id)?
+            self.add_id(&folder, id)?
         } else {
             self.make_folder(partition, Some(id))?
         }
@@ -318,10 +318,16 @@ impl DirInner {
             (Some(expected), None) => {
                 let folder = self.folder(partition);
                 warn!(dir = %folder.display(), id = %expected, "partition.metadata was missing and is being restored");
-                self.write_id(&folder, expected)
+                self.add_id(&folder, expected)
             }
             _ => Ok(()),
         }
+    }
+
+    /// Writes the topic id to an existing folder that has none.
+    fn add_id(&self, folder: &Path, id: Uuid) -> Result<()> {
+        check_end_of_rolling_log(&*self.options.backend, folder)?;
+        self.write_id(folder, id)
     }
 
     /// Returns the options for a new or cleanly closed log.

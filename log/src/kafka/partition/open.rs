@@ -81,7 +81,7 @@ use crate::store::hooks;
 use crate::sync::{AtomicBool, AtomicI64, AtomicU64, Mutex, Ordering, RwLock};
 
 pub(crate) use self::checkpoint::{Checkpoint, FILE_NAME as STATE_FILE};
-use self::gaps::check_end_of_rolling_log;
+pub(crate) use self::gaps::check_end_of_rolling_log;
 use self::replacements::SegmentFile;
 pub(crate) use self::replacements::{Folder, parse_own_name, parse_padded_name};
 pub use self::report::LoadReport;
@@ -545,7 +545,6 @@ fn read_epochs(backend: &dyn Backend, dir: &Path) -> Result<LeaderEpochCache> {
     const LIMIT: u64 = 64 * 1024 * 1024;
     let path = dir.join(LEADER_EPOCHS);
     let Some(bytes) = backend.names().read(&path, LIMIT)? else {
-        // The new file ends the validity of a `RollingLog`'s checkpoint.
         check_end_of_rolling_log(backend, dir)?;
         backend.open(&path, OpenHow::CreateNew)?;
         return Ok(LeaderEpochCache::new());

@@ -12,7 +12,7 @@
 use std::ops::Range;
 use std::path::Path;
 
-use kseg_format::checkpoint_files::CLEANER_OFFSETS;
+use kseg_format::checkpoint_files::{CLEANER_OFFSETS, LEADER_EPOCHS};
 use kseg_format::{Offset, PartitionMetadata};
 use kseg_io_backends::Backend;
 use kseg_segment::{FileKind, RollingLog};
@@ -23,25 +23,28 @@ use crate::kafka::partition::offset_checkpoint::OffsetCheckpoint;
 use crate::own_files;
 
 /// Fails if `dir` is the folder of a [`RollingLog`] that has lost its last records, whose offsets would be reused.
-pub(super) fn check_end_of_rolling_log(backend: &dyn Backend, dir: &Path) -> Result<()> {
-    let has_lost_end = RollingLog::has_lost_end(backend, dir).map_err(|source| match source {
+///
+/// Call it before creating any state of a partition there, which makes the checkpoint of that log obsolete.
+pub(crate) fn check_end_of_rolling_log(backend: &dyn Backend, dir: &Path) -> Result<()> {
+    let wrap = |source| match source {
         kseg_segment::Error::Io(error) => Error::Io(error),
-        source => Error::Metadata { path: dir.to_owned(), cause: source.to_string() },
-    })?;
-    if !has_lost_end {
+        source => Error::Segment { dir: dir.to_owned(), source },
+    };
+    if !RollingLog::has_lost_end(backend, dir).map_err(wrap)? {
         return Ok(());
     }
 
-    // The checkpoint is outdated once a `Log` has had the folder, even if it has lost its leader epochs since.
-    for name in [own_files::STATE, PartitionMetadata::FILE_NAME] {
+    for name in [LEADER_EPOCHS, own_files::STATE, PartitionMetadata::FILE_NAME] {
         if backend.names().stat(&dir.join(name))?.is_some() {
             return Ok(());
         }
     }
 
-    let cause = "the segments end before the checkpoint of their `RollingLog`; restore the last ones, or run `kseg repair` \
-                 on this folder"
-        .to_owned();
+    let end = RollingLog::checkpointed_end(backend, dir).map_err(wrap)?;
+    let end = end.map_or_else(String::new, |end| format!(", which was closed at offset {end},"));
+    let cause = format!(
+        "this `RollingLog`{end} has lost its last records; restore their segment, or run `kseg repair` on this folder"
+    );
     Err(Error::Lost { path: dir.to_owned(), cause })
 }
 
