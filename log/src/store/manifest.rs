@@ -15,7 +15,7 @@ mod cursor;
 mod read;
 mod writer;
 
-use std::collections::{BTreeMap, VecDeque};
+use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::ops::Range;
 
 use bytes::Bytes;
@@ -197,6 +197,8 @@ impl Manifest {
         }
 
         let Some(topic) = self.topics.remove(name) else { return !partitions.is_empty() };
+        // An emptied manifest has losses without claims.
+        self.accepted.retain(|partition, _| partition.topic != name);
         self.deleted.push_back(topic.id());
         self.deletions = self.deletions.saturating_add(1);
         if self.deleted.len() > DELETED_MAX {
@@ -236,7 +238,7 @@ impl Manifest {
         &accepted[accepted.partition_point(|lost| lost.end < start)..]
     }
 
-    /// Returns whether any loss is unresolved, or is accepted and no deletion has passed it.
+    /// Returns whether any loss is unresolved, or is accepted and not below its log start offset.
     fn has_current_losses(&self) -> bool {
         let has_accepted = self.accepted.keys().any(|partition| !self.current_losses(partition).is_empty());
         has_accepted || !self.unresolved.is_empty()
@@ -332,6 +334,22 @@ impl Manifest {
         for (partition, losses) in &self.accepted {
             changes.extend(losses.iter().map(|offsets| Change::Accept(partition.clone(), offsets.clone())));
         }
+        changes
+    }
+
+    /// Returns the changes that keep only the accepted losses, which come first, and the ids of their topics.
+    fn accepted_losses(&self) -> Vec<Change> {
+        let mut changes = Vec::new();
+        for (partition, losses) in &self.accepted {
+            changes.extend(losses.iter().map(|offsets| Change::Accept(partition.clone(), offsets.clone())));
+        }
+
+        let names = BTreeSet::from_iter(self.accepted.keys().map(|partition| &partition.topic));
+        for name in names {
+            let claim = self.topics.get(name).map(|claim| TopicClaim::Unknown(claim.id()));
+            changes.extend(claim.map(|claim| Change::Topic(name.clone(), claim)));
+        }
+        changes.extend(self.is_store.then_some(Change::MarkStore));
         changes
     }
 

@@ -178,7 +178,9 @@ pub trait StoreLog {
     /// Writes the tail to the segments, without a sync.
     fn write_tail(&self) -> Result<()>;
 
-    /// Fences the log if another program has removed, renamed or replaced its active file. Stalls it if that file is closed.
+    /// Fences the log if another program has removed, renamed or replaced its active file.
+    ///
+    /// If the file is closed and missing, stalls the log instead.
     fn check_active_file(&self) -> Result<()>;
 
     /// Returns the batches of the tail, and makes their end a batch boundary in the segments.

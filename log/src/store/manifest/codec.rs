@@ -1,5 +1,7 @@
 //! The manifest as bytes: a header, a frame with a snapshot, and a frame for each later group of changes.
 //!
+//! A frame with only the accepted losses may precede the snapshot. On a full disk, the file can be truncated to it.
+//!
 //! A *progress frame* may follow. It repeats the last sequence number, and the next write replaces it.
 
 use std::collections::BTreeMap;
@@ -55,11 +57,37 @@ pub(super) fn progress_frame(sequence: u64, manifest: &Manifest) -> Vec<u8> {
 
 /// Returns a whole file.
 pub(super) fn encode(sequence: u64, manifest: &Manifest) -> Vec<u8> {
-    let mut changes = Vec::new();
-    for change in manifest.snapshot() {
-        put_change(&mut changes, &change);
+    [header(FORMAT_VERSION), frame_of(sequence, &manifest.snapshot())].concat()
+}
+
+/// Works like [`encode`], and repeats any accepted losses in a first frame, whose number is one lower.
+pub(super) fn encode_with_losses(sequence: u64, manifest: &Manifest) -> Vec<u8> {
+    if manifest.accepted.values().all(Vec::is_empty) {
+        return encode(sequence, manifest);
     }
-    [header(FORMAT_VERSION), frame(sequence, &changes)].concat()
+
+    let losses = frame_of(sequence - 1, &manifest.accepted_losses());
+    [header(FORMAT_VERSION), losses, frame_of(sequence, &manifest.snapshot())].concat()
+}
+
+fn frame_of(sequence: u64, changes: &[Change]) -> Vec<u8> {
+    let mut body = Vec::new();
+    for change in changes {
+        put_change(&mut body, change);
+    }
+    frame(sequence, &body)
+}
+
+/// Returns the length of `file` up to the end of its first frame, if that has only accepted losses, and all those of `manifest`.
+pub(super) fn len_with_losses(file: &[u8], manifest: &Manifest) -> Option<usize> {
+    let (_, _, frame_len) = read_frame(file.get(HEADER_LEN..)?)?;
+    let first = decode(&file[..HEADER_LEN + frame_len])?.manifest;
+
+    let is_kept = |(partition, losses): (_, &Vec<_>)| {
+        losses.is_empty() || first.accepted.get(partition) == Some(losses)
+    };
+    let has_all = manifest.accepted.iter().all(is_kept);
+    (first.has_only_losses() && first.unresolved.is_empty() && has_all).then_some(HEADER_LEN + frame_len)
 }
 
 /// The valid start of a file.
@@ -77,15 +105,20 @@ pub(super) fn decode(file: &[u8]) -> Option<Decoded> {
     let mut rest = file.strip_prefix(&header(FORMAT_VERSION)[..])?;
     let mut manifest = Manifest::default();
     let mut last = None::<u64>;
+    let mut has_snapshot = false;
 
     while let Some((sequence, changes, len)) = read_frame(rest)
         && last.is_none_or(|last| last.checked_add(1) == Some(sequence))
     {
+        has_snapshot |= !matches!(changes.first(), Some(Change::Accept(..)));
         for change in changes {
             manifest.apply(change);
         }
         last = Some(sequence);
         rest = &rest[len..];
+    }
+    if !has_snapshot && !rest.is_empty() {
+        return None;
     }
 
     if let Some((sequence, progress, _)) = read_frame(rest)
@@ -383,6 +416,21 @@ mod tests {
         assert_eq!(Vec::from_iter(manifest.partitions.values()), [&claim(10, &[10, 20, 30, 31])]);
         assert_eq!((manifest.deletions, manifest.deleted.len()), (4, 2));
         assert_eq!(decode(&encode(1, &manifest)).expect("a manifest").manifest, manifest);
+    }
+
+    #[test]
+    fn a_file_can_be_truncated_to_its_accepted_losses() {
+        let manifest = decode(&history().0).expect("a manifest").manifest;
+        let file = encode_with_losses(9, &manifest);
+        let len = len_with_losses(&file, &manifest).expect("a first frame");
+
+        let truncated = decode(&file[..len]).expect("a manifest").manifest;
+        assert!(truncated.has_only_losses() && truncated.accepted == manifest.accepted);
+        assert_eq!(len_with_losses(&encode(9, &manifest), &manifest), None);
+
+        // A damaged snapshot must not pass as that truncation.
+        assert!((len + 1..file.len()).all(|end| decode(&file[..end]).is_none()));
+        assert_eq!(decode(&file), Some(Decoded { manifest, sequence: 9, len: file.len() }));
     }
 
     #[test]

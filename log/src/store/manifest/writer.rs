@@ -10,8 +10,8 @@
 //! If the disk and the store's reserve are both full, a deletion empties the manifest until the next checkpoint. An
 //! open or a change of topics can drop its seal. For `open` and `close`, the last 16 files of the reserve do not count.
 //!
-//! Known losses stay in the file. If a copy-on-write file system refuses that write too, the call fails, unless a
-//! deletion has passed all of them.
+//! Known losses stay in the file. A checkpoint moves the accepted ones to its first frame, so that keeping them needs no
+//! write. If a copy-on-write file system refuses the write of other ones, the call fails, unless all are below their log start offsets.
 //!
 //! After a crash in that state, only its indexes reveal the missing first segment of a topic with a retention limit. It
 //! counts as expired if the manifest is complete and the disk has refused even an empty `kseg-topics.changes`.
@@ -58,6 +58,8 @@ struct State {
     /// The length of the file without its progress frame, or `None` if it lacks changes and must be replaced.
     len: Option<u64>,
     snapshot_len: u64,
+    /// Whether the file's first frame lacks any of the accepted losses.
+    has_later_losses: bool,
     file: Option<Arc<dyn RawFile>>,
     is_closed: bool,
 }
@@ -80,6 +82,7 @@ impl ManifestWriter {
             synced: len.map(|_| stored.sequence),
             len,
             snapshot_len: len.unwrap_or(0),
+            has_later_losses: stored.has_later_losses,
             file: None,
             is_closed: false,
         };
@@ -116,7 +119,10 @@ impl ManifestWriter {
         for change in changes {
             let len = body.len();
             codec::put_change(&mut body, &change);
-            if !state.manifest.apply(change) {
+            let is_loss = matches!(change, Change::Accept(..));
+            if state.manifest.apply(change) {
+                state.has_later_losses |= is_loss;
+            } else {
                 body.truncate(len);
             }
         }
@@ -214,12 +220,20 @@ impl ManifestWriter {
         self.sync_before_removal()
     }
 
+    /// Makes the next sync replace the file if its first frame lacks an accepted loss.
+    pub(crate) fn move_losses_to_front(&self) {
+        let mut state = self.state.lock();
+        if state.has_later_losses {
+            state.len = None;
+        }
+    }
+
     /// Makes the next sync replace the file if it has grown by [`GROWTH_AT_CLOSE`], or ends with an old progress frame.
     pub(crate) fn compact(&self) {
         let mut state = self.state.lock();
         let Some(file) = &state.file else { return };
 
-        let len_max = codec::encode(state.sequence, &state.manifest).len() as u64 + GROWTH_AT_CLOSE;
+        let len_max = codec::encode_with_losses(u64::MAX, &state.manifest).len() as u64 + GROWTH_AT_CLOSE;
         if state.len > Some(len_max) || state.len != file.len().ok() {
             state.len = None;
         }
@@ -259,9 +273,10 @@ impl ManifestWriter {
         state.file = None;
         state.sequence = state.sequence.saturating_add(1);
 
-        let bytes = codec::encode(state.sequence, &state.manifest);
+        let bytes = codec::encode_with_losses(state.sequence, &state.manifest);
         self.backend.names().replace(&self.path, &bytes)?;
 
+        state.has_later_losses = false;
         state.snapshot_len = bytes.len() as u64;
         state.len = Some(state.snapshot_len);
         state.synced = Some(state.sequence);
@@ -270,7 +285,7 @@ impl ManifestWriter {
 
     /// Reduces the file in place to the evidence of losses, or else to its header, which needs no space.
     ///
-    /// Fails if that would hide a loss that no deletion has passed.
+    /// Fails if that would hide a loss that is not below its log start offset.
     fn clear(&self) -> Result<(), IoError> {
         let _syncing = self.syncing.lock();
         let mut state = self.state.lock();
@@ -281,18 +296,30 @@ impl ManifestWriter {
             file => file?,
         };
 
-        let mut len = HEADER_LEN as u64;
-        if let Some(losses) = state.manifest.only_losses() {
-            let bytes = Bytes::from(codec::encode(state.sequence, &losses));
-            match write_all(&*file, 0, bytes.clone().into()) {
-                Ok(_) => len = bytes.len() as u64,
-                Err(error) if error.verdict() == Verdict::NoSpace && !state.manifest.has_current_losses() => {
-                }
-                Err(error) => return Err(error),
+        let len = self.keep_losses(&state, &*file)?;
+        file.submit(Op::SetLen { len: len as u64 }).wait().result?;
+        sync_file(&*file)
+    }
+
+    /// Makes the file start with the evidence of losses, and returns the length of that part.
+    fn keep_losses(&self, state: &State, file: &dyn RawFile) -> Result<usize, IoError> {
+        let Some(losses) = state.manifest.only_losses() else { return Ok(HEADER_LEN) };
+
+        if losses.unresolved.is_empty() {
+            let stored = self.backend.names().read(&self.path, file.len()?)?.unwrap_or_default();
+            if let Some(len) = codec::len_with_losses(&stored, &losses) {
+                return Ok(len);
             }
         }
-        file.submit(Op::SetLen { len }).wait().result?;
-        sync_file(&*file)
+
+        let bytes = Bytes::from(codec::encode(state.sequence, &losses));
+        match write_all(file, 0, bytes.clone().into()) {
+            Ok(_) => Ok(bytes.len()),
+            Err(error) if error.verdict() == Verdict::NoSpace && !state.manifest.has_current_losses() => {
+                Ok(HEADER_LEN)
+            }
+            Err(error) => Err(error),
+        }
     }
 }
 

@@ -33,6 +33,7 @@ use crate::store::chunk::{Chunk, ChunkKind};
 use crate::store::manifest::{Change, ManifestWriter};
 use crate::store::partition::membership::DirJournal;
 use crate::store::partition::tail::{Block, Budget, Combine};
+use crate::sync::Ordering;
 
 /// The file in a partition's folder that holds its chunks if the log could not be opened for a replay.
 pub(crate) const PENDING_FILE: &str = own_files::PENDING;
@@ -68,8 +69,6 @@ pub(crate) struct Restore {
     conflict: Option<SideFile>,
     /// Whether all further batches go to the `conflict` file.
     has_diverged: bool,
-    /// Whether the disk had no space to record a loss. Its empty batches must then stay out of the segments.
-    has_unstored_loss: bool,
 }
 
 impl Restore {
@@ -87,7 +86,6 @@ impl Restore {
             restored_bytes: 0,
             conflict: None,
             has_diverged: false,
-            has_unstored_loss: false,
         }
     }
 
@@ -208,7 +206,7 @@ impl Restore {
         // A backup may have these records. A repeated replay would find no gap, so the evidence must come first.
         match accept_loss(log, start..end, ManifestWriter::sync) {
             Err(error) if is_full(&error) && self.journal.is_some() && self.is_store => {
-                self.has_unstored_loss = true;
+                log.inner.store.tail.has_unstored_loss.store(true, Ordering::Relaxed);
             }
             accepted => accepted?,
         }
@@ -282,7 +280,8 @@ impl Restore {
         let batches = batches.slice(..len);
         let end = Batches::new(&batches).flatten().last().map_or(before, |last| last.next_offset());
         let how = if is_tail { Combine::Freely } else { Combine::Never };
-        let waits = log.inner.store.tail.size() > 0 || self.has_unstored_loss;
+        let tail = &log.inner.store.tail;
+        let waits = tail.size() > 0 || tail.has_unstored_loss.load(Ordering::Relaxed);
         let journal = self.journal.as_ref().filter(|_| is_tail || self.is_store);
         let fits = journal.map_or(Ok(()), |_| log.inner.check_space(len));
         let appended = fits.and_then(|()| match how {

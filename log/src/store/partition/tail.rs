@@ -47,6 +47,8 @@ pub(crate) struct Tail {
     size: AtomicUsize,
     /// Whether the last write failed. Relaxed: it only makes the next commit repeat that write.
     failed: AtomicBool,
+    /// Whether the batches fill a loss that the manifest's file lacks. Relaxed: it is set before they are added.
+    pub(crate) has_unstored_loss: AtomicBool,
     /// Held while the batches are written.
     writing: Mutex<()>,
 }
@@ -256,6 +258,7 @@ impl Tail {
             blocks: Mutex::default(),
             size: AtomicUsize::new(0),
             failed: AtomicBool::new(false),
+            has_unstored_loss: AtomicBool::new(false),
             writing: Mutex::default(),
         }
     }
@@ -416,7 +419,9 @@ impl Inner {
         drop(blocks);
 
         let health = self.shared.as_ref().map(|shared| &shared.health);
-        let written = offline_on_panic(health, || self.append_combined(&frozen.0, &budget));
+        let written = self.store_losses();
+        let written =
+            written.and_then(|()| offline_on_panic(health, || self.append_combined(&frozen.0, &budget)));
         debug_assert!(written.is_err() || self.log_end() >= end, "the segments have all of the batches");
         if is_whole || written.is_err() {
             self.track_stall(&self.store.tail.failed, written.as_ref().err());
@@ -438,6 +443,16 @@ impl Inner {
         }
         self.store.tail.size.store(size, Ordering::Release);
         written
+    }
+
+    /// Syncs the manifest if it lacks a loss of the tail. A replay does not find a loss whose empty batches are in a segment.
+    fn store_losses(&self) -> Result<()> {
+        let is_due = &self.store.tail.has_unstored_loss;
+        if let Some(dir) = self.shared.as_ref().filter(|_| is_due.load(Ordering::Relaxed)) {
+            dir.store.manifest.sync()?;
+            is_due.store(false, Ordering::Relaxed);
+        }
+        Ok(())
     }
 
     /// Returns the sizes of the segments and the tail together. A batch counts once, even while it is being written.

@@ -70,28 +70,32 @@ fn without_space_for_the_manifest(disk: &Arc<PowerLoss>) -> Arc<Faulty> {
 
 #[test]
 fn a_disk_that_refuses_overwrites_erases_no_accepted_loss() {
-    let disk = closed_store(rolling(), |_| {});
+    let disk = closed_store(rolling(), |store| drop(first(store, "other")));
     let lost = remove_segment(&disk, 1);
     open_repairing(&disk).close().unwrap();
     let disk = unsealed(&disk);
 
-    let refused = builder(without_space_for_the_manifest(&disk)).open(ROOT).unwrap_err();
+    let store = builder(without_space_for_the_manifest(&disk)).open(ROOT).unwrap();
+    store.delete_topic("other").unwrap();
+    let disk = killed(&disk);
 
-    assert_eq!(refused.kind(), ErrorKind::DiskFull);
     assert_eq!(lost_offsets(&open(&disk)), Vec::from_iter(lost));
 }
 
 #[test]
-fn a_loss_that_a_deletion_has_passed_needs_no_space() {
-    let disk = closed_store(rolling(), |_| {});
-    remove_segment(&disk, 1);
-    let store = open_repairing(&disk);
-    first(&store, "jobs").delete_before(39).unwrap();
-    store.close().unwrap();
+fn a_call_fails_before_it_erases_a_loss_since_the_last_checkpoint() {
+    with_fixed_schedule(|| {
+        let disk = closed_store(rolling(), |_| {});
+        let lost = remove_segment(&disk, 1);
+        let _store = open_repairing(&disk);
+        let disk = killed(&disk);
+        disk.names().remove("/data/kseg-topics.changes".as_ref()).unwrap();
 
-    let store = builder(without_space_for_the_manifest(&unsealed(&disk))).open(ROOT).unwrap();
+        let refused = builder(without_space_for_the_manifest(&disk)).open(ROOT).unwrap_err();
 
-    assert_eq!(offsets(&first(&store, "jobs")), [39]);
+        assert_eq!(refused.kind(), ErrorKind::DiskFull);
+        assert_eq!(lost_offsets(&open(&disk)), Vec::from_iter(lost));
+    });
 }
 
 #[test]
@@ -115,7 +119,13 @@ fn a_gap_of_the_journal_is_not_filled_before_its_loss_is_stored() {
             let disk = killed(&crashed);
             let full = without_space_for_the_manifest(&disk);
             full.set_space(free);
-            let interrupted = builder(full).self_repair(true).open(ROOT);
+            let interrupted = builder(full.clone()).self_repair(true).open(ROOT);
+
+            // The segments have space again, and the manifest still has none.
+            full.set_space(None);
+            if let Ok(store) = &interrupted {
+                assert_eq!(store.flush_to_segments().unwrap_err().kind(), ErrorKind::DiskFull);
+            }
             let disk = killed(&disk);
             drop(interrupted);
 
