@@ -146,7 +146,11 @@ impl<'a> Partition<'a> {
             && let Some(epoch) = partition.epochs.iter().flatten().next()
         {
             // The epochs lag behind retention, whereas a store's manifest records it first.
-            let key = partition.key.as_ref().filter(|key| directory.snapshot.accepted_losses(key).is_empty());
+            let has_lost_start = |key| {
+                let losses = directory.snapshot.accepted_losses(key);
+                losses.iter().any(|lost| lost.start.get() < first)
+            };
+            let key = partition.key.as_ref().filter(|key| !has_lost_start(key));
             let claim = key
                 .and_then(|key| directory.snapshot.recorded_claim(key))
                 .filter(|claim| claim.segments.is_some());

@@ -157,6 +157,28 @@ fn a_lost_only_segment_is_reported_without_any_checkpoint() {
 }
 
 #[test]
+fn a_repair_does_not_make_an_expired_segment_look_lost() {
+    let disk = closed_store(rolling(), |_| {});
+    let epochs = Path::new("/data/jobs-0/leader-epoch-checkpoint");
+    let earlier = disk.names().read(epochs, u64::MAX).unwrap().unwrap();
+    let store = open(&disk);
+    store.topic_with("jobs", rolling().retention_bytes(4000)).unwrap();
+    append(&first(&store, "jobs"), 1);
+    store.run_maintenance().unwrap();
+    assert!(first(&store, "jobs").start_offset() > 0);
+    store.close().unwrap();
+
+    let (segment, _) = files(&*disk, "/data/jobs-0", ".log").remove(0);
+    edit(&*disk, segment.to_str().unwrap(), 1, |bytes| bytes[VALUE] ^= 4);
+    Repair::new(disk.clone()).plan(ROOT.as_ref()).unwrap().apply().unwrap();
+    // A crash or a full disk can keep retention from updating this file.
+    disk.names().write(epochs, &earlier, true).unwrap();
+
+    let findings = Verifier::new(&*disk).directory(ROOT.as_ref()).unwrap().findings;
+    assert!(findings.is_empty(), "{findings:?}");
+}
+
+#[test]
 fn a_changed_limit_is_reported_without_the_claims_of_the_manifest() {
     let disk = unsealed(&closed_store(TopicConfig::new().retention(DAY), |_| {}));
     let text = String::from_utf8(disk.names().read(TOPICS.as_ref(), u64::MAX).unwrap().unwrap()).unwrap();
