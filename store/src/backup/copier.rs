@@ -22,7 +22,7 @@ use kseg_log::kseg_segment::{FileKind, Suffix, file_name};
 use kseg_log::{LogConfig, LogDir, ReadWarning};
 
 use super::cut::{Cut, ID_FILE, Source, Span, directory_identity};
-use super::evidence::accepted_losses;
+use super::evidence::{accepted_losses, check_compacted};
 use super::manifest::{self, Manifest, PartitionCopy};
 use super::positions::snapshot_at;
 use super::segment::{Extension, SegmentCopy, corrupt};
@@ -316,6 +316,8 @@ impl<'a> Copier<'a> {
     /// Stages the metadata files of a cut that [`copy`](Self::copy) has completed, and commits the backup.
     pub(super) fn finish(mut self, source: &dyn Source, cut: &Cut) -> Result<BackupReport> {
         let snapshot = DirSnapshot::load(source.backend(), source.path())?;
+        let compacted = self.compacted.keys().filter(|partition| cut.partitions.contains_key(partition));
+        check_compacted(source, &snapshot, compacted)?;
         self.target.check_removals(source, cut, &snapshot)?;
 
         let (target, mut partitions) = (self.target, BTreeMap::new());

@@ -52,6 +52,20 @@ impl Target {
     }
 }
 
+/// Fails if a compacted partition lacks records that the store's manifest claims. The copy took them for a gap of the cleaner.
+pub(super) fn check_compacted<'p>(
+    source: &dyn Source,
+    snapshot: &DirSnapshot,
+    partitions: impl Iterator<Item = &'p TopicPartition>,
+) -> Result<()> {
+    for partition in partitions {
+        if let Some(loss) = snapshot.partition_losses(source.backend(), partition)?.into_iter().next() {
+            return Err(kseg_log::Error::from(loss).into());
+        }
+    }
+    Ok(())
+}
+
 /// Returns the offsets that the store has given up in repairs.
 pub(super) fn accepted_losses(snapshot: &DirSnapshot, partition: &TopicPartition) -> Vec<Range<i64>> {
     snapshot.accepted_losses(partition).iter().map(to_numbers).collect()

@@ -133,6 +133,26 @@ fn an_accepted_loss_reuses_no_offset_and_spares_the_backup() {
 }
 
 #[test]
+fn a_backup_does_not_take_a_shortened_segment_for_a_compacted_one() {
+    let changes: [fn(&[u8]) -> Vec<u8>; 2] = [|_| Vec::new(), |bytes| vec![0; bytes.len()]];
+    for change in changes {
+        let disk = Arc::new(PowerLoss::new());
+        let (store, partition) = open(disk.clone(), small_segments().compacted(true));
+        for key in 0..20 {
+            partition.append(Record::new(vec![1; 300_000]).key(key.to_string())).unwrap().wait().unwrap();
+        }
+        store.run_maintenance().unwrap();
+        assert!(read(&disk, "/data/cleaner-offset-checkpoint").windows(4).any(|text| text == b"\nt 0"));
+        store.backup("/backup").unwrap();
+
+        disk.names().write(FIRST.as_ref(), &change(&read(&disk, FIRST)), true).unwrap();
+
+        assert_eq!(store.backup("/backup").unwrap_err().kind(), ErrorKind::Corrupt);
+        assert_eq!(offsets(&builder(disk.clone()).open("/backup").unwrap()), Vec::from_iter(0..20));
+    }
+}
+
+#[test]
 fn a_topic_with_a_lost_folder_can_be_deleted() {
     with_fixed_schedule(|| {
         let disk = killed();
