@@ -25,6 +25,7 @@ use super::cut::{Cut, ID_FILE, Source, Span, directory_identity};
 use super::evidence::{accepted_losses, check_compacted};
 use super::manifest::{self, Manifest, PartitionCopy};
 use super::positions::snapshot_at;
+use super::scan::check_id;
 use super::segment::{Extension, SegmentCopy, corrupt};
 use super::target::Target;
 use super::{BackupReport, FILE_SIZE_MAX, Failure, commit, read_file};
@@ -147,6 +148,8 @@ impl<'a> Copier<'a> {
             for gap in gaps {
                 if let Some(loss @ ReadWarning::MissingSegment { .. }) = source.judge_gap(partition, gap)? {
                     let folder = source.path().join(partition.to_string());
+                    // The gap rule reads the current files, which may be those of a later topic.
+                    check_id(source.backend(), &folder, cut.topics[&partition.topic].id)?;
                     return Err(corrupt(format!("{}: {loss}", folder.display())).into());
                 }
             }

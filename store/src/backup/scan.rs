@@ -408,7 +408,7 @@ fn repeat<T>(tries: u32, mut step: impl FnMut() -> Result<T, Failure>) -> Result
 }
 
 /// Fails if `folder` belongs to another topic than `id`.
-fn check_id(backend: &dyn Backend, folder: &Path, id: Uuid) -> Result<(), Failure> {
+pub(super) fn check_id(backend: &dyn Backend, folder: &Path, id: Uuid) -> Result<(), Failure> {
     let found = image::topic_id(backend, folder).map_err(Error::from)?;
     if id != Uuid::ZERO && found.is_some_and(|found| found != id) {
         return Err(Failure::Changed(folder.to_owned()));

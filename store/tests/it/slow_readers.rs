@@ -1,9 +1,9 @@
 //! A reader without the lock reports only real losses, however often the writer acts between its calls.
 
 use std::sync::Arc;
-use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 
-use kseg_io_backends::{Backend, Moment, Watched};
+use kseg_io_backends::{Backend, Call, Moment, Watched};
 use kseg_log::file_scan::image::DirSnapshot;
 use kseg_log::verify::{Finding, Problem, Severity, Verifier};
 use kseg_log::{Log, ReadError};
@@ -159,6 +159,35 @@ fn a_topic_that_is_replaced_raises_no_alarm() {
     assert_no_alarm(TopicConfig::new(), |writer, _| {
         writer.store.delete_topic("t").unwrap();
         writer.append(6);
+    });
+}
+
+#[test]
+fn a_backup_does_not_judge_the_gaps_of_a_topic_by_its_successor() {
+    with_fixed_schedule(|| {
+        let writer = Writer::new(TopicConfig::new().compacted(true).set("min.cleanable.dirty.ratio", 0));
+        for _ in 0..12 {
+            writer.append(1);
+            writer.store.flush_to_segments().unwrap();
+        }
+        writer.store.run_maintenance().unwrap();
+        // A compaction stores its progress only after its swap.
+        writer.lose("/data/cleaner-offset-checkpoint");
+
+        let has_replaced = AtomicBool::new(false);
+        let source = Watched::new(writer.disk.clone(), move |_, call, path| {
+            let is_copying = call == Call::Write
+                && path.starts_with("/backup")
+                && path.extension() == Some("log".as_ref());
+            if is_copying && !has_replaced.swap(true, Ordering::Relaxed) {
+                writer.store.delete_topic("t").unwrap();
+                // The indexes of the new topic have entries in the gap.
+                writer.append(6);
+                writer.store.close().unwrap();
+            }
+        });
+
+        back_up(&(Arc::new(source) as _)).unwrap();
     });
 }
 
