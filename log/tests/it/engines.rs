@@ -428,7 +428,8 @@ fn check_late_drop(end: impl Fn(Log, &Faulty) -> Box<dyn Any>) {
 
 #[test]
 fn the_late_drop_of_a_read_or_a_listing_truncates_nothing() {
-    let holders: [fn(&Log) -> Box<dyn Any>; 2] = [
+    type Hold = fn(&Log) -> Box<dyn Any>;
+    let holders: [Hold; 2] = [
         |log| Box::new(log.read(Offset::new(1), 1 << 20, Isolation::LogEnd, true).expect("a read")),
         |log| Box::new(log.sealed_segments().expect("the segments")),
     ];

@@ -134,8 +134,7 @@ fn an_accepted_loss_reuses_no_offset_and_spares_the_backup() {
 
 #[test]
 fn a_backup_does_not_take_a_shortened_segment_for_a_compacted_one() {
-    let changes: [fn(&[u8]) -> Vec<u8>; 2] = [|_| Vec::new(), |bytes| vec![0; bytes.len()]];
-    for change in changes {
+    for is_zeroed in [false, true] {
         let disk = Arc::new(PowerLoss::new());
         let (store, partition) = open(disk.clone(), small_segments().compacted(true));
         for key in 0..20 {
@@ -145,7 +144,8 @@ fn a_backup_does_not_take_a_shortened_segment_for_a_compacted_one() {
         assert!(read(&disk, "/data/cleaner-offset-checkpoint").windows(4).any(|text| text == b"\nt 0"));
         store.backup("/backup").unwrap();
 
-        disk.names().write(FIRST.as_ref(), &change(&read(&disk, FIRST)), true).unwrap();
+        let len = if is_zeroed { read(&disk, FIRST).len() } else { 0 };
+        disk.names().write(FIRST.as_ref(), &vec![0; len], true).unwrap();
 
         assert_eq!(store.backup("/backup").unwrap_err().kind(), ErrorKind::Corrupt);
         assert_eq!(offsets(&builder(disk.clone()).open("/backup").unwrap()), Vec::from_iter(0..20));
