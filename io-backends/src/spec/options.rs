@@ -14,7 +14,7 @@ pub struct Options {
     /// `depth`: the maximum number of in-flight writes per file. Range: 1 to 1024. Default: 8. Requires
     /// `uring`.
     pub depth: Option<u32>,
-    /// `entries`: the size of the submission queue. Range: 1 to 32768. Default: 64. Requires `uring`.
+    /// `entries`: the operations that fit into the submission queue. Range: 1 to 32768. Default: 64. Requires `uring`.
     pub entries: Option<u32>,
     /// `inline`: the size below which writes run on the calling thread, which is cheaper than using the ring. Range: 0
     /// (never) to 64m. Default: 64k. Requires `uring`.

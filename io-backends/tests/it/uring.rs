@@ -9,7 +9,7 @@ use std::task::{Context, Wake};
 use std::time::Duration;
 
 use bytes::Bytes;
-use kseg_io_backends::{Appender, Backend, Op, OpenHow, RawFile, Through, appender};
+use kseg_io_backends::{Appender, Backend, Op, OpenHow, RawFile, Through, Ticket, appender};
 
 use crate::fixtures;
 
@@ -225,21 +225,21 @@ fn a_waker_can_wait_for_the_ring() {
     });
 }
 
-#[test]
-fn an_idle_ring_keeps_no_synced_file_open() {
+/// Checks that the kernel releases a file after `sync`, although each of the `threads` then leaves the ring idle.
+fn check_release(threads: usize, sync: fn(Arc<dyn RawFile>) -> Ticket) {
     use rustix::fs::{FlockOperation, flock};
 
-    let sync_and_close = |backend: &dyn Backend, path: &Path| {
+    let sync_and_close = move |backend: &dyn Backend, path: &Path| {
         let file = backend.open(path, OpenHow::Create).unwrap();
         // The lock lasts until the kernel releases the file.
         flock(file.as_fd().unwrap(), FlockOperation::LockExclusive).unwrap();
         file.write(0, Bytes::from_static(b"x").into(), Through::No).result.unwrap();
-        file.submit(Op::Flush { metadata: true }).wait().result.unwrap();
+        sync(file).wait().result.unwrap();
     };
 
     with_uring("uring", |backend, dir| {
         let (sender, finished) = mpsc::channel();
-        for thread in 0..6 {
+        for thread in 0..threads {
             let (backend, path, sender) = (backend.clone(), dir.join(thread.to_string()), sender.clone());
             std::thread::spawn(move || {
                 (0..500).for_each(|_| sync_and_close(&*backend, &path));
@@ -247,8 +247,19 @@ fn an_idle_ring_keeps_no_synced_file_open() {
             });
         }
 
-        for _ in 0..6 {
+        for _ in 0..threads {
             finished.recv_timeout(Duration::from_secs(120)).expect("a closed file is still locked");
         }
     });
+}
+
+#[test]
+fn an_idle_ring_keeps_no_synced_file_open() {
+    check_release(6, |file| file.submit(Op::Flush { metadata: true }));
+}
+
+#[test]
+fn an_idle_shared_ring_keeps_no_synced_file_open() {
+    // A started operation always goes to the shared ring.
+    check_release(2, |file| file.start(Op::Flush { metadata: true }));
 }

@@ -44,7 +44,7 @@ const SHUTDOWN_MAX: Duration = Duration::from_secs(30);
 /// A handle for an io_uring that any thread may use.
 pub(super) struct Ring {
     mailbox: Arc<Mailbox>,
-    /// The most unfinished operations: the size of the completion queue.
+    /// The most unfinished operations: half the size of the completion queue.
     capacity: usize,
     /// `None` only during the drop.
     issuer: Option<thread::JoinHandle<()>>,
@@ -52,7 +52,7 @@ pub(super) struct Ring {
 }
 
 impl Ring {
-    /// Creates a ring with `entries` submission slots and four times as many completion slots, and starts its thread.
+    /// Creates a ring that submits `entries` operations at once and runs four times as many, and starts its thread.
     ///
     /// `with_buffers` registers the aligned buffers, if enough locked memory is available.
     pub(super) fn new(entries: u32, with_buffers: bool) -> Result<Ring, Unavailable> {

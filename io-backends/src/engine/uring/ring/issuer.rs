@@ -3,6 +3,9 @@
 //! Every commit waits for this thread, so it waits only for the kernel. Other threads run the wakers and the destructors of
 //! buffers, which can run any code, and the steps of an operation that can block.
 //!
+//! As on an [own](super::own) ring, each write and sync is linked to a no-op. Its result does not wait for that no-op, but the
+//! thread does before it parks, because only a call of this thread lets the kernel release the file.
+//!
 //! # Soundness
 //! - The slot table owns everything the kernel may use (buffers, `iovec` array, file) from before submission until the
 //!   completion is processed. A dropped ticket does not free it, and a ring that fails leaks it.
@@ -34,7 +37,10 @@ use crate::ticket::{Completer, FollowUp};
 /// The user data of the read of the mailbox's eventfd. A ring has too few slots for this key.
 const EVENT_KEY: u64 = u64::MAX;
 
-/// The buffer of that read, which can outlive its ring. Only the kernel accesses it.
+/// The user data of the no-ops.
+const RELEASE_KEY: u64 = u64::MAX - 1;
+
+/// The buffer of the eventfd's read, which can outlive its ring. Only the kernel accesses it.
 static EVENT_COUNT: AtomicU64 = AtomicU64::new(0);
 
 /// The kernel holds back the requests of a call until it has prepared all of them, so a long batch leaves the device idle.
@@ -44,6 +50,8 @@ pub(super) struct Issuer {
     uring: IoUring,
     mailbox: Arc<Mailbox>,
     in_flight: SlotTable<Queued>,
+    /// The number of no-ops that have not completed.
+    unreleased: usize,
     /// Whether the aligned buffers are registered, which avoids pinning pages for each write.
     has_buffers: bool,
     /// Whether the ring has a read of the eventfd.
@@ -65,7 +73,7 @@ impl Issuer {
     ) -> Result<Issuer, Unavailable> {
         let uring = setup::create(entries)?;
         let has_buffers = with_buffers && setup::register_buffers(&uring);
-        let in_flight = SlotTable::new(uring.params().cq_entries() as usize);
+        let in_flight = SlotTable::new(capacity(&uring));
 
         // This thread starts now, because a pool would run the wakers on the issuer at a limit on threads.
         let (to_wake, due) = mpsc::channel::<Vec<FollowUp>>();
@@ -77,6 +85,7 @@ impl Issuer {
             uring,
             mailbox,
             in_flight,
+            unreleased: 0,
             has_buffers,
             reads_event: false,
             pause: Pause::default(),
@@ -85,9 +94,9 @@ impl Issuer {
         })
     }
 
-    /// Returns the most operations in flight. If the eventfd's completion does not fit too, the kernel keeps it for later.
+    /// Returns the most operations in flight.
     pub(super) fn capacity(&self) -> usize {
-        self.uring.params().cq_entries() as usize
+        capacity(&self.uring)
     }
 
     /// Serves the mailbox until it is closed.
@@ -121,7 +130,7 @@ impl Issuer {
     /// Submits and completes operations until the mailbox is closed or the ring fails.
     fn serve(&mut self, batch: &mut Vec<Queued>) -> io::Result<()> {
         loop {
-            let is_idle = self.in_flight.is_empty();
+            let is_idle = self.in_flight.is_empty() && self.unreleased == 0;
             self.mailbox.take(batch, is_idle);
             if is_idle && batch.is_empty() {
                 return Ok(());
@@ -157,10 +166,15 @@ impl Issuer {
     /// Puts the next step of an operation into the submission queue.
     fn submit(&mut self, mut queued: Queued) -> io::Result<()> {
         let entry = queued.operation.entry(self.has_buffers);
+        let is_linked = !matches!(queued.operation, Operation::Read { .. });
         let key = self.in_flight.insert(queued).ok().expect("callers wait while the ring is full");
-        // SAFETY: the entry points into heap memory that the operation owns. The operation stays in its slot until its
+
+        let flags = if is_linked { squeue::Flags::IO_HARDLINK } else { squeue::Flags::empty() };
+        let entries = [entry.flags(flags).user_data(key), opcode::Nop::new().build().user_data(RELEASE_KEY)];
+        self.unreleased += usize::from(is_linked);
+        // SAFETY: the request points into heap memory that the operation owns. The operation stays in its slot until its
         // completion is processed, or that memory is leaked.
-        unsafe { self.push(&entry.user_data(key)) }
+        unsafe { self.push(&entries[..=usize::from(is_linked)]) }
     }
 
     /// Makes sure that a signal of the eventfd ends the next wait.
@@ -171,16 +185,16 @@ impl Issuer {
 
         let read = opcode::Read::new(Fd(self.mailbox.event.as_raw_fd()), EVENT_COUNT.as_ptr().cast(), 8);
         // SAFETY: the buffer is a static of eight bytes, which no Rust code accesses.
-        unsafe { self.push(&read.build().user_data(EVENT_KEY)) }
+        unsafe { self.push(&[read.build().user_data(EVENT_KEY)]) }
     }
 
-    /// Puts an entry into the submission queue, after submitting the earlier ones if it is full.
+    /// Puts `entries` into the submission queue, after submitting the earlier ones if they do not all fit.
     ///
     /// # Safety
-    /// The memory that `entry` points to must stay valid until its completion is processed.
-    unsafe fn push(&mut self, entry: &squeue::Entry) -> io::Result<()> {
+    /// The memory that an entry points to must stay valid until its completion is processed.
+    unsafe fn push(&mut self, entries: &[squeue::Entry]) -> io::Result<()> {
         // SAFETY: the caller keeps the memory valid.
-        while unsafe { self.uring.submission().push(entry) }.is_err() {
+        while unsafe { self.uring.submission().push_multiple(entries) }.is_err() {
             self.enter(0)?;
         }
         Ok(())
@@ -205,6 +219,11 @@ impl Issuer {
     fn process_completions(&mut self) -> io::Result<()> {
         loop {
             let Some(completion) = self.uring.completion().next() else { return Ok(()) };
+            if completion.user_data() == RELEASE_KEY {
+                self.unreleased -= 1;
+                continue;
+            }
+
             match self.in_flight.complete(completion.user_data()) {
                 Some(queued) => self.advance(queued, completion.result())?,
                 None => {
@@ -260,6 +279,11 @@ impl Issuer {
             self.to_wake.send(follow_ups).expect("the receiver outlives its senders");
         }
     }
+}
+
+/// Returns the number of operations whose completions and no-ops fit. The kernel keeps any further completion for later.
+fn capacity(uring: &IoUring) -> usize {
+    uring.params().cq_entries() as usize / 2
 }
 
 /// Returns the error of `io_uring_enter`, unless its manual says to repeat the call.

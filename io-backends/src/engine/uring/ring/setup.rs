@@ -11,9 +11,10 @@ use crate::os::probe::Unavailable;
 /// The most kernel workers of a ring: one for each sync of a group, and 32 for reads and writes. They start on demand.
 const WORKERS_MAX: u32 = 96;
 
-/// Creates a ring for the calling thread, with `entries` submission slots and four times as many completion slots.
+/// Creates a ring for the calling thread, with submission slots for `entries` operations and completion slots for four times as many.
 pub(super) fn create(entries: u32) -> Result<IoUring, Unavailable> {
-    let uring = set_up(entries)?;
+    // An operation can be linked to a no-op.
+    let uring = set_up(entries.saturating_mul(2))?;
     let params = uring.params();
     if !params.is_feature_nodrop() || !params.is_feature_ext_arg() {
         return Err(unavailable("io_uring_setup(2) features NODROP and EXT_ARG", None));
