@@ -337,7 +337,10 @@ fn list_bases(backend: &dyn Backend, folder: &Path, is_closed: bool, was_full: b
     let files = files.filter(|file| file.suffix != Suffix::Deleted);
 
     let first_log = files.clone().filter(|file| file.kind == FileKind::Log).map(|file| file.offset).min();
-    let last_lost = files.clone().map(|file| file.offset).max().filter(|_| first_log.is_none());
+    let last_lost = match first_log {
+        Some(_) => None,
+        None => files.clone().map(|file| file.offset).max(),
+    };
 
     let first = match first_log {
         Some(_) if is_closed => Offset::ZERO,

@@ -290,8 +290,9 @@ impl Restore {
             _ => log.inner.append_combined(&[Block::new(before..end, batches.clone(), how)], &Budget::new()),
         });
         let lacks_space = appended.as_ref().is_err_and(is_full);
-        match self.journal.as_ref().filter(|_| waits || (lacks_space && journal.is_some())) {
-            Some(journal) => {
+        let goes_to_tail = waits || (lacks_space && journal.is_some());
+        match &self.journal {
+            Some(journal) if goes_to_tail => {
                 log.inner.check_writable()?;
                 let start = log.inner.appended_end();
                 let written =
@@ -305,7 +306,7 @@ impl Restore {
                     journal.restore_to_tail(&log.inner, start..end, rest, how);
                 }
             }
-            None => appended?,
+            _ => appended?,
         }
         Ok(len)
     }

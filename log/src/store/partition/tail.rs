@@ -448,7 +448,9 @@ impl Inner {
     /// Syncs the manifest if it lacks a loss of the tail. A replay does not find a loss whose empty batches are in a segment.
     fn store_losses(&self) -> Result<()> {
         let is_due = &self.store.tail.has_unstored_loss;
-        if let Some(dir) = self.shared.as_ref().filter(|_| is_due.load(Ordering::Relaxed)) {
+        if is_due.load(Ordering::Relaxed)
+            && let Some(dir) = &self.shared
+        {
             dir.store.manifest.sync()?;
             is_due.store(false, Ordering::Relaxed);
         }
