@@ -20,6 +20,8 @@ pub(crate) struct Keys {
     pub(crate) owner_key: String,
     /// The partitions whose entries from other sources matter.
     pub(crate) partitions: BTreeSet<String>,
+    /// Those for which such an entry shows that this source is a copy.
+    pub(crate) copies: BTreeSet<String>,
 }
 
 pub(crate) struct ProgressLog {
@@ -34,6 +36,8 @@ pub(crate) struct ProgressLog {
     table: Table,
     /// The number of this source's records among those read.
     pub(crate) own_records: usize,
+    /// The number of other sources' records that showed a copy of a partition which had no entry before.
+    copy_records: usize,
     /// The sources that have their own topic, up to the limit.
     pub(crate) moved_sources: BTreeSet<String>,
 }
@@ -77,6 +81,7 @@ impl ProgressLog {
             end: 0,
             table: Table::default(),
             own_records: 0,
+            copy_records: 0,
             moved_sources: BTreeSet::new(),
         }
     }
@@ -117,7 +122,7 @@ impl ProgressLog {
         Ok(())
     }
 
-    /// Reads what was committed since the last read. Returns whether this source's records are among that.
+    /// Reads what was committed since the last read. Returns whether any of it concerns this source.
     pub(crate) fn catch_up(&mut self, client: &mut dyn Client) -> Result<bool, Stop> {
         self.end = client.bounds(&self.topic, Isolation::Uncommitted)?.end;
         if self.end < self.read.end {
@@ -127,21 +132,28 @@ impl ProgressLog {
             return Ok(false);
         }
 
-        let before = self.own_records;
+        let before = self.counts();
         let stable = client.bounds(&self.topic, Isolation::Committed)?.end.max(self.read.end);
         let later = self.scan(client, self.read.end..stable, Isolation::Committed)?;
 
         self.table.extend(later);
         self.read.end = stable;
         self.end = self.end.max(stable);
-        Ok(self.own_records > before)
+        Ok(self.counts() != before)
     }
 
-    /// Returns whether this source has records after an open transaction, where their outcome is not visible.
+    /// Returns whether records that concern this source follow an open transaction, where their outcome is not visible.
     pub(crate) fn has_hidden_records(&mut self, client: &mut dyn Client) -> Result<bool, Stop> {
-        let before = self.own_records;
+        let before = self.counts();
         self.scan(client, self.read.end..self.end, Isolation::Uncommitted)?;
-        Ok(std::mem::replace(&mut self.own_records, before) > before)
+        let after = self.counts();
+
+        (self.own_records, self.copy_records) = before;
+        Ok(after != before)
+    }
+
+    fn counts(&self) -> (usize, usize) {
+        (self.own_records, self.copy_records)
     }
 
     fn scan(
@@ -191,7 +203,9 @@ impl ProgressLog {
         let is_own = source == self.keys.source_id;
         if is_own || self.keys.partitions.contains(partition) {
             let entry = entry.map_or(Some(None), |parsed| parsed.map(Some))?;
+            let is_first = !self.table.entries.contains_key(partition);
             self.own_records += usize::from(is_own);
+            self.copy_records += usize::from(!is_own && is_first && self.keys.copies.contains(partition));
             table.entries.entry(partition.to_owned()).or_default().insert(source.to_owned(), entry);
         }
         Some(())

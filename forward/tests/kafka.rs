@@ -219,9 +219,16 @@ fn an_unsuitable_topic_is_refused_or_gets_a_warning() {
     let old = Record::new(value(0)).timestamp(SystemTime::now() - Duration::from_secs(3600));
     store.topic("brief").unwrap().append(old).unwrap().wait().unwrap();
     store.topic_with("narrow", TopicConfig::new().partitions(2)).unwrap();
-    assert_eq!((finish(forwarder(), &store).0, all("brief")), (Err(ErrorKind::Refused), vec![]));
+    assert_eq!(forwarder().dry_run(&store).unwrap_err().kind(), ErrorKind::Refused);
     let status = forwarder().topic("brief").dry_run(&store).unwrap();
     assert!(status.lag == 1 && status.warnings[0].contains("older than retention.ms=60000"), "{status:?}");
+
+    // A forwarder that follows its source sends the other topics.
+    let forwarding = forwarder().start(&store).unwrap();
+    wait_for(&forwarding, |status| status.sent == 1);
+    assert_eq!(forwarding.finish(LIMIT).unwrap_err().kind(), ErrorKind::Incomplete);
+    let status = forwarding.stop();
+    assert!(status.problems.iter().any(|problem| problem.cause.contains("has 2 partitions")), "{status:?}");
 }
 
 #[test]

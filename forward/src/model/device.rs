@@ -160,6 +160,18 @@ impl Device {
         }
 
         self.shared.request(Request::Finish);
+        self.await_result()
+    }
+
+    /// Starts a forwarder, and requests its end while it connects.
+    pub(super) fn finish_while_connecting(&mut self) -> Result<(), ErrorKind> {
+        self.start();
+        let shared = self.shared.clone();
+        self.link.borrow_mut().on_connect = Some(Box::new(move || shared.request(Request::Finish)));
+        self.await_result()
+    }
+
+    fn await_result(&mut self) -> Result<(), ErrorKind> {
         self.run_until(|device| device.result.is_some());
         self.result.clone().unwrap().map_err(|error| error.kind())
     }

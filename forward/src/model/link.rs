@@ -28,6 +28,8 @@ pub(super) struct Link {
     pub(super) kills: f64,
     /// Whether the process is killed before its next commit.
     pub(super) dies_at_commit: bool,
+    /// Runs during the next attempt to connect.
+    pub(super) on_connect: Option<Box<dyn FnOnce()>>,
     pub(super) random: fastrand::Rng,
     pub(super) downloaded: usize,
 }
@@ -44,6 +46,7 @@ impl Default for Link {
             loss: 0.0,
             kills: 0.0,
             dies_at_commit: false,
+            on_connect: None,
             random: fastrand::Rng::with_seed(0),
             downloaded: 0,
         }
@@ -141,6 +144,11 @@ impl Client for Simulated {
     }
 
     fn connect(&mut self, _: bool) -> Result<client::Cluster, Stop> {
+        let on_connect = self.link.borrow_mut().on_connect.take();
+        if let Some(on_connect) = on_connect {
+            on_connect();
+        }
+
         self.exchange()?;
         Ok(client::Cluster { id: self.cluster.borrow().id.clone(), brokers: 1 })
     }

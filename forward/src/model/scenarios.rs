@@ -306,6 +306,22 @@ fn a_progress_topic_with_retention_is_refused() {
 }
 
 #[test]
+fn a_first_run_that_finishes_sends_nothing_if_a_topic_is_refused() {
+    let (cluster, store, mut device) = setup();
+    cluster.borrow_mut().create("narrow", 1, &[]);
+    partition(&store, "narrow", 2, 0);
+    fill(&store, "t", 0..1);
+    assert_eq!([device.finish(), device.finish_while_connecting()], [Err(Refused); 2]);
+    assert_has(&cluster, "t", []);
+
+    // A forwarder that follows its source sends the other topics.
+    device.start();
+    device.await_sent(1);
+    assert_eq!(device.finish(), Err(Incomplete));
+    assert_has(&cluster, "t", 0..1);
+}
+
+#[test]
 fn a_second_forwarder_ends_the_first_with_or_without_transactions() {
     for modes in [[false, false], [true, true], [false, true], [true, false]] {
         let (cluster, store, mut first) = setup();
@@ -348,6 +364,25 @@ fn a_rolled_back_copy_is_refused_and_leaves_the_original_running() {
     fill(&original.store, "t", 20..30);
     assert_eq!(original.finish(), Ok(()));
     assert_has(&cluster, "t", 0..30);
+}
+
+#[test]
+fn a_backup_is_refused_while_an_open_transaction_hides_the_original() {
+    let (cluster, other_store, mut dead) = setup();
+    fill(&other_store, "other", 0..1);
+    dead.link.borrow_mut().dies_at_commit = true;
+    dead.start();
+    dead.run_until(|dead| !dead.is_running());
+
+    let dir = tempfile::tempdir().unwrap();
+    let store = Store::open(dir.path().join("original")).unwrap();
+    fill(&store, "t", 0..10);
+    store.backup(dir.path().join("backup")).unwrap();
+    assert_eq!(Device::new(&store, &cluster).finish(), Ok(()));
+
+    let mut backup = Device::new(&Store::open(dir.path().join("backup")).unwrap(), &cluster);
+    assert_eq!(backup.finish(), Err(Refused));
+    assert_has(&cluster, "t", 0..10);
 }
 
 #[test]

@@ -271,7 +271,9 @@ impl Worker {
         let is_copy = |lane: &Lane| lane.halt_kind() == Some(HaltKind::Copy);
         let Some(problem) = self.lanes.iter().find(is_refused).and_then(Lane::stopped) else { return Ok(()) };
 
-        if !has_history && (self.listing.is_finishing || self.lanes.iter().all(is_copy)) {
+        // A `finish` that directly follows `start` can arrive after the last listing.
+        let is_finishing = self.shared.is_finishing()?;
+        if !has_history && (is_finishing || self.lanes.iter().all(is_copy)) {
             return Err(Stop::fatal(ErrorKind::Refused, format!("{}: {}", problem.topic, problem.cause)));
         }
         Ok(())

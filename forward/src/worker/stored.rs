@@ -4,6 +4,8 @@
 //! which partitions it has taken there. That topic also has the progress of earlier releases, and of sources that cannot
 //! have their own.
 
+use std::collections::BTreeSet;
+
 use super::{UNNAMED, Worker};
 use crate::client::{Client, Described};
 use crate::error::{ErrorKind, Stop};
@@ -74,7 +76,7 @@ impl Stored {
         self.own_log().and_then(ProgressLog::owner).or_else(|| self.shared.log.as_ref()?.owner())
     }
 
-    /// Reads the latest commits. Returns whether any are this source's.
+    /// Reads the latest commits. Returns whether any concern this source.
     pub(super) fn catch_up(&mut self, client: &mut dyn Client) -> Result<bool, Stop> {
         let mut has_changed = false;
         for log in self.logs() {
@@ -83,7 +85,7 @@ impl Stored {
         Ok(has_changed)
     }
 
-    /// Returns the name of a topic in which an open transaction hides records of this source.
+    /// Returns the name of a topic in which an open transaction hides records that concern this source.
     pub(super) fn find_hidden(&mut self, client: &mut dyn Client) -> Result<Option<String>, Stop> {
         for log in self.logs() {
             if log.has_hidden_records(client)? {
@@ -123,9 +125,10 @@ impl Worker {
     }
 
     pub(super) fn keys(&self) -> Keys {
-        let partitions =
-            self.lanes.iter().map(|lane| lane.key.clone()).chain([RECREATED.to_owned()]).collect();
-        Keys { source_id: self.source_id.clone(), owner_key: self.owner_key(), partitions }
+        let mut partitions = BTreeSet::from_iter(self.lanes.iter().map(|lane| lane.key.clone()));
+        let copies = if self.checks_copies() { partitions.clone() } else { BTreeSet::new() };
+        partitions.insert(RECREATED.to_owned());
+        Keys { source_id: self.source_id.clone(), owner_key: self.owner_key(), partitions, copies }
     }
 
     /// Returns whether the source uses the id that it was created with, and that its copies do not have.
