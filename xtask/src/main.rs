@@ -16,6 +16,7 @@ mod nightly;
 mod page;
 mod planted;
 mod portable;
+mod ports;
 mod power_cut;
 #[cfg(test)]
 mod readme_failures;

@@ -2,12 +2,12 @@
 
 use std::fs::File;
 use std::io::{self, Read, Write};
-use std::net::{TcpListener, TcpStream};
+use std::net::TcpStream;
 use std::path::Path;
 use std::process::{Child, Stdio};
 use std::time::{Duration, Instant};
 
-use crate::{Outcome, shell};
+use crate::{Outcome, ports, shell};
 
 const HOST: &str = "127.0.0.1";
 const BUCKET: &str = "kseg";
@@ -82,20 +82,17 @@ fn start(dir: &Path) -> io::Result<(Server, u16)> {
     command.args(["-master.telemetry=false", "-master.peers=none", "-s3.port.iceberg=0"]);
     command.args(["-master.volumeSizeLimitMB=256", "-volume.max=128", "-volume.minFreeSpace=0"]);
     command.args(["-filer.localSocket=filer.sock", "-s3.localSocket=s3.sock"]);
-    let (mut listeners, mut ports, mut sockets) = (Vec::new(), Vec::new(), Vec::new());
+    let (mut reserved, mut sockets) = (Vec::new(), Vec::new());
     for service in ["s3", "filer", "master", "volume"] {
         for flag in ["port", "port.grpc"] {
-            let listener = TcpListener::bind((HOST, 0))?;
-            let port = listener.local_addr()?.port();
+            let port = ports::reserve(1)?;
             command.arg(format!("-{service}.{flag}={port}"));
             sockets
                 .extend((flag == "port.grpc").then(|| format!("/tmp/seaweedfs-{service}-grpc-{port}.sock")));
-            ports.push(port);
-            listeners.push(listener);
+            reserved.push(port);
         }
     }
-    drop(listeners);
-    let (log, s3, filer) = (File::create(dir.join("log"))?, ports[0], ports[2]);
+    let (log, s3, filer) = (File::create(dir.join("log"))?, reserved[0], reserved[2]);
     let server = Server {
         process: command.stdin(Stdio::piped()).stdout(log.try_clone()?).stderr(log).spawn()?,
         sockets,

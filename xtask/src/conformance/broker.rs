@@ -2,7 +2,6 @@
 //! records that a real producer then adds.
 
 use std::fs;
-use std::net::TcpListener;
 use std::path::{Path, PathBuf};
 use std::process::{Command, Stdio};
 
@@ -13,7 +12,7 @@ use super::link::Link;
 use super::oracle::{Oracle, kafka};
 use super::{broker_config, broker_locks, broker_round_trip, dump};
 use crate::replay::{base64, decode_base64};
-use crate::{Outcome, shell, workspace};
+use crate::{Outcome, ports, shell, workspace};
 
 pub(super) const CODECS: &[&str] = &["none", "gzip", "snappy", "lz4", "zstd"];
 
@@ -64,10 +63,7 @@ impl Broker {
     ///
     /// The user is `forwarder`, with SASL/SCRAM or with an unsigned token. The certificate is in `ca.pem`.
     pub(super) fn secured(folder: &Path, password: &str, link: &Link) -> Result<(Broker, u16), String> {
-        let (port, mut secure) = (free_ports()?, free_ports()?);
-        while port.abs_diff(secure) < 2 {
-            secure = free_ports()?;
-        }
+        let (port, secure) = (free_ports()?, free_ports()?);
         fs::create_dir_all(folder).map_err(|e| format!("{}: {e}", folder.display()))?;
         for action in
             ["-genkeypair -keyalg EC -dname CN=broker -ext san=ip:127.0.0.1", "-exportcert -rfc -file ca.pem"]
@@ -84,7 +80,7 @@ impl Broker {
              required unsecuredLoginStringClaim_sub=\"broker\";\n\
              listener.name.sasl_ssl.oauthbearer.connections.max.reauth.ms=3600000\n\
              listener.name.sasl_ssl.scram-sha-512.sasl.jaas.config=org.apache.kafka.common.security.scram.ScramLoginModule required;\n\
-             broker.session.timeout.ms=2000\ncontroller.quorum.election.timeout.ms=200\nlog.cleaner.dedupe.buffer.size=2097152\n",
+             controller.quorum.election.timeout.ms=200\nlog.cleaner.dedupe.buffer.size=2097152\n",
             link.target,
             port + 1,
             link.address,
@@ -104,10 +100,7 @@ impl Broker {
     /// Formats a cluster of two nodes with additional `properties`. Node 2 is also the controller, so node 1 can
     /// stop without stopping the cluster.
     pub(super) fn pair(folder: &Path, properties: &str) -> Result<[Broker; 2], String> {
-        let (first, mut second) = (free_ports()?, free_ports()?);
-        while first.abs_diff(second) < 2 {
-            second = free_ports()?;
-        }
+        let (first, second) = (free_ports()?, free_ports()?);
         let node = |id: u8, port: u16, role: &str| {
             let broker = Broker { folder: folder.join(format!("broker-{id}")), port, running: false };
             let voters = format!("controller.quorum.voters=2@127.0.0.1:{}", second + 1);
@@ -126,13 +119,7 @@ impl Broker {
     ///
     /// All nodes are controllers, and topics have a replica on each.
     pub(super) fn behind_links(folder: &Path, links: &[&[Link]]) -> Result<Vec<Broker>, String> {
-        let mut ports = Vec::<u16>::new();
-        while ports.len() < links.len() {
-            let port = free_ports()?;
-            if ports.iter().all(|other| other.abs_diff(port) >= 2) {
-                ports.push(port);
-            }
-        }
+        let ports = links.iter().map(|_| free_ports()).collect::<Result<Vec<_>, _>>()?;
         let voters =
             Vec::from_iter((1..).zip(&ports).map(|(id, port)| format!("{id}@127.0.0.1:{}", port + 1)))
                 .join(",");
@@ -224,15 +211,7 @@ impl Drop for Broker {
 
 /// Returns the first of two consecutive free ports, for the broker and its controller.
 fn free_ports() -> Result<u16, String> {
-    for _ in 0..100 {
-        let first =
-            TcpListener::bind(("127.0.0.1", 0)).map_err(|e| format!("cannot find a free port: {e}"))?;
-        let port = first.local_addr().map_err(|e| format!("cannot find a free port: {e}"))?.port();
-        if port < u16::MAX && TcpListener::bind(("127.0.0.1", port + 1)).is_ok() {
-            return Ok(port);
-        }
-    }
-    Err("cannot find two consecutive free ports".to_owned())
+    ports::reserve(2).map_err(|error| error.to_string())
 }
 
 /// Runs all checks that need a broker, and stops at the first failure.

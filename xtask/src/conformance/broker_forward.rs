@@ -369,10 +369,9 @@ impl Check {
         ask(json!({"op": "groupOffsets", "group": "audit", "topic": "payments", "offset": 1}))?;
         let (expected, copy) = (self.consume("payments", 0, None)?, self.folder.join("copy"));
         self.forward(&self.broker.folder.join("data"), &[], 1, "stop it first")?;
-        fs::create_dir(&copy).map_err(text)?;
-        shell::output(
-            shell::command("cp").arg("-a").args(["data", "meta"]).arg(&copy).current_dir(&self.broker.folder),
-        )?;
+        for name in ["data", "meta"] {
+            copy_while_running(&self.broker.folder.join(name), &copy.join(name))?;
+        }
         request(&mut self.java, json!({"op": "abort", "name": "p"}))?;
         request(&mut self.java, json!({"op": "deleteTopic", "topic": "payments"}))?;
         let meta = copy.join("meta").display().to_string();
@@ -388,4 +387,26 @@ impl Check {
         let config = request(&mut self.java, json!({"op": "describeConfig", "topic": "payments"}))?;
         ensure(config["max.message.bytes"]["value"] == "500000", format!("payments: {config}"))
     }
+}
+
+/// Copies a directory of an idle broker, which still replaces its checkpoints and removes deleted partitions.
+fn copy_while_running(from: &Path, to: &Path) -> Outcome {
+    fs::create_dir_all(to).map_err(text)?;
+
+    for entry in fs::read_dir(from).map_err(text)? {
+        let name = entry.map_err(text)?.file_name().to_string_lossy().into_owned();
+        if name.ends_with(".tmp") || name.ends_with("-delete") {
+            continue;
+        }
+
+        let path = from.join(&name);
+        if path.is_dir() {
+            // The indexes are sparse.
+            shell::output(shell::command("cp").arg("-a").arg(path).arg(to))?;
+        } else {
+            // `cp` fails if a file is replaced just before it is opened.
+            fs::copy(path, to.join(name)).map_err(text)?;
+        }
+    }
+    Ok(())
 }

@@ -87,9 +87,9 @@ impl Node {
         node.start(&root)?;
         node.produce(&mut || inspect(&root))?;
         node.record_expected()?;
+        let metadata = root.join(if dynamic { METADATA_DIR } else { LOG_DIRS[0] });
         wait_until("compaction and a metadata snapshot", || {
-            let names = shell::output(shell::command("find").arg(&root).args(["-size", "+0"]))?;
-            let snapshot = names.lines().any(|name| name.ends_with("-0000000001.checkpoint"));
+            let snapshot = has_snapshot(&metadata.join("__cluster_metadata-0"))?;
             let cleaned = |dir| shell::text(&root.join(dir).join("cleaner-offset-checkpoint"));
             Ok(snapshot && LOG_DIRS.into_iter().flat_map(cleaned).any(|text| text.contains("users")))
         })?;
@@ -227,4 +227,11 @@ pub(super) fn copy(from: &Path, to: &Path) -> Outcome {
     let file = to.join("server.properties");
     let text = shell::text(&file)?.replace(&*from.to_string_lossy(), &to.to_string_lossy());
     fs::write(&file, text).map_err(|e| format!("{}: {e}", file.display()))
+}
+
+/// Returns whether the `folder` of a metadata log has a snapshot of the first epoch.
+fn has_snapshot(folder: &Path) -> Result<bool, String> {
+    let entries = fs::read_dir(folder).map_err(|e| format!("{}: {e}", folder.display()))?;
+    let mut names = entries.flatten().map(|entry| entry.file_name());
+    Ok(names.any(|name| name.to_string_lossy().ends_with("-0000000001.checkpoint")))
 }

@@ -306,7 +306,8 @@ fn write_with_broker(client: &mut Oracle, topics: &[Topic], round: i64, open: bo
     let (plain, transactional) = (format!("p{round}"), format!("t{round}"));
     request(client, json!({"op": "producer", "name": plain, "config": {"compression.type": "zstd"}}))?;
     let config = json!({"transactional.id": "round", "transaction.timeout.ms": "900000"});
-    request(client, json!({"op": "producer", "name": transactional, "config": config}))?;
+    let initialize = json!({"op": "producer", "name": transactional, "config": config});
+    request(client, initialize.clone())?;
     let mut send = |name: &str, topic: &Topic, count: i64| {
         let mut records = records(100 * round, count);
         for (n, record) in records.as_array_mut().into_iter().flatten().enumerate() {
@@ -333,6 +334,11 @@ fn write_with_broker(client: &mut Oracle, topics: &[Topic], round: i64, open: bo
             request(client, json!({"op": end, "name": transactional}))?;
         }
     }
+    if !open {
+        // A commit returns before its markers are written. Initializing the next producer waits for them.
+        request(client, initialize)?;
+    }
+
     // The offset is in the first segment, so no segment is deleted during the comparison.
     let trimmed = json!({"op": "deleteRecords", "topic": "round-trimmed", "offset": 14});
     request(client, trimmed).map(drop)

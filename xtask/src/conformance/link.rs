@@ -7,6 +7,8 @@ use std::sync::{Arc, Mutex, MutexGuard, Weak};
 use std::thread::{sleep, spawn};
 use std::time::{Duration, Instant};
 
+use crate::ports;
+
 /// The time for which one connection can occupy the link.
 const SLICE: Duration = Duration::from_millis(10);
 
@@ -47,7 +49,7 @@ impl Link {
     pub(super) fn open() -> Result<Link, String> {
         let open = || {
             let listener = TcpListener::bind(("127.0.0.1", 0))?;
-            let target = TcpListener::bind(("127.0.0.1", 0))?.local_addr()?;
+            let target = SocketAddr::from(([127, 0, 0, 1], ports::reserve(1)?));
             Ok::<_, io::Error>((listener.local_addr()?, listener, target))
         };
         let (address, listener, target) = open().map_err(|error| format!("cannot open a link: {error}"))?;

@@ -1,7 +1,6 @@
 //! A backlog behind a slow link that breaks once.
 
 use std::fs;
-use std::net::TcpListener;
 use std::thread::sleep;
 use std::time::{Duration, Instant};
 
@@ -10,7 +9,7 @@ use serde_json::json;
 
 use super::{Check, ensure, request, text};
 use crate::replay::base64;
-use crate::{Outcome, shell};
+use crate::{Outcome, ports, shell};
 
 /// At 2 Mbit/s, the records take twice as long as a transaction may.
 const RECORDS: u64 = 3000;
@@ -33,11 +32,10 @@ impl Check {
         fs::write(&file, SETTINGS).map_err(text)?;
 
         // The second bootstrap server is dead.
-        let dead =
-            TcpListener::bind(("127.0.0.1", 0)).and_then(|listener| listener.local_addr()).map_err(text)?;
+        let dead = ports::reserve(1).map_err(text)?;
         let mut command = shell::command(&self.kseg);
         command.arg("forward").arg(&path).arg("--command-config").arg(&file);
-        command.args(["--bootstrap-server", &format!("{},{dead}", self.link.address)]);
+        command.args(["--bootstrap-server", &format!("{},127.0.0.1:{dead}", self.link.address)]);
         self.link.shape(2000, 100);
         let mut child = command.spawn().map_err(text)?;
 
