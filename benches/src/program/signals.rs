@@ -28,13 +28,14 @@ impl Stop {
         // `nohup` and a shell's background jobs ignore these, and a handler would undo that.
         let from_terminal = [SIGHUP, SIGQUIT].into_iter().filter(|&signal| !is_ignored(signal));
         for signal in [SIGINT, SIGTERM].into_iter().chain(from_terminal) {
-            pipe::register(signal, writer.try_clone()?)?;
             // Both the shell and the kernel report a closed terminal.
             if signal != SIGHUP {
                 flag::register_conditional_shutdown(signal, 128 + signal, Arc::clone(&force))?;
             }
             flag::register_usize(signal, Arc::clone(&stop.signal), signal.unsigned_abs() as usize)?;
             flag::register(signal, Arc::clone(&stop.requested))?;
+            // The actions run in this order, so a slow handler cannot take its own signal for a later one.
+            pipe::register(signal, writer.try_clone()?)?;
         }
         thread::Builder::new().name("signals".into()).spawn(move || {
             if reader.read_exact(&mut [0]).is_ok() {
