@@ -228,6 +228,24 @@ fn the_batch_after_a_truncation_inside_a_batch_keeps_its_offsets() {
 }
 
 #[test]
+fn the_batch_after_two_truncations_inside_batches_keeps_its_offset() {
+    let bench = bench(Arc::new(MemoryBackend::new()));
+    let log = bench.open();
+    lead(&log, 2, 1, 100);
+    for end in [3, 4] {
+        lead(&log, 2, end, 100);
+        log.truncate_to(Offset::new(end)).unwrap();
+    }
+    lead(&log, 1, 5, 100);
+    log.abandon();
+    drop(log);
+
+    drop(repair(&bench, false).unwrap());
+
+    assert_eq!(committed(&bench).0, [0, 1, 4]);
+}
+
+#[test]
 fn the_snapshot_of_a_close_restores_the_last_offset_without_an_index() {
     let script = Script::new("x x x");
     script.damage(2, |bytes| bytes[7] ^= 1);

@@ -108,7 +108,11 @@ impl Walk<'_> {
             Ok((_, indexed_end)) if indexed_end == stated.end => false,
             Ok(entry) if entry == (timestamp, end) => true,
             // A truncation inside a batch leaves a gap, and a snapshot at the start of the next batch.
-            _ => has_snapshot(end) && !has_snapshot(stated.end) && (end != stated.start || self.is_closed()),
+            _ => {
+                has_snapshot(end)
+                    && !has_snapshot(stated.end)
+                    && (!has_snapshot(stated.start) || self.is_closed())
+            }
         }
     }
 
