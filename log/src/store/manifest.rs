@@ -41,6 +41,9 @@ const PASSED_LOSSES_MAX: usize = 100;
 /// Every base offset.
 pub(crate) const ALL_SEGMENTS: Range<Offset> = Offset::ZERO..Offset::new(i64::MAX);
 
+/// The accepted losses of each partition that has any.
+type Accepted = BTreeMap<TopicPartition, Vec<Range<Offset>>>;
+
 /// The contents of a manifest.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(crate) struct Manifest {
@@ -58,7 +61,7 @@ pub(crate) struct Manifest {
     /// The end of the journalled records of partitions whose claim ends earlier.
     journalled: BTreeMap<TopicPartition, Offset>,
     /// The offsets whose loss a repair or a replay has accepted, by their ends. A backup that still has them must keep them.
-    pub(crate) accepted: BTreeMap<TopicPartition, Vec<Range<Offset>>>,
+    pub(crate) accepted: Accepted,
     /// The ids of the latest deleted topics, oldest first.
     pub(crate) deleted: VecDeque<Uuid>,
     /// A counter of deleted topics.
@@ -213,6 +216,9 @@ impl Manifest {
             && let Some(accepted) = self.accepted.get_mut(&partition)
         {
             accepted.retain(|lost| lost.start < claim.offsets.start || lost.end > old.offsets.start);
+            if accepted.is_empty() {
+                self.accepted.remove(&partition);
+            }
         }
 
         self.forget_journalled(&partition, claim.offsets.end);

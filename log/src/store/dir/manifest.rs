@@ -293,7 +293,7 @@ impl DirInner {
             log.inner.claim_current();
         }
         self.store.journal.claim_progress(After::Checkpoint);
-        self.shared.store.manifest.move_losses_to_front();
+        self.track_health(self.shared.store.manifest.move_losses_to_front())?;
         self.track_health(self.shared.store.manifest.sync_if_space())
     }
 }

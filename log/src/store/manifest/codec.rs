@@ -11,7 +11,7 @@ use bytes::{Buf, BufMut, Bytes};
 use kseg_format::{Offset, TopicPartition, Uuid, crc32c_append};
 use kseg_journal::Mark;
 
-use super::{Change, Manifest, PartitionClaim, SegmentClaim, TopicClaim};
+use super::{Accepted, Change, Manifest, PartitionClaim, SegmentClaim, TopicClaim};
 use crate::kafka::config::topics_file::Topic;
 use crate::kafka::topic_name::check_topic_name;
 
@@ -62,7 +62,7 @@ pub(super) fn encode(sequence: u64, manifest: &Manifest) -> Vec<u8> {
 
 /// Works like [`encode`], and repeats any accepted losses in a first frame, whose number is one lower.
 pub(super) fn encode_with_losses(sequence: u64, manifest: &Manifest) -> Vec<u8> {
-    if manifest.accepted.values().all(Vec::is_empty) {
+    if manifest.accepted.is_empty() {
         return encode(sequence, manifest);
     }
 
@@ -78,16 +78,13 @@ fn frame_of(sequence: u64, changes: &[Change]) -> Vec<u8> {
     frame(sequence, &body)
 }
 
-/// Returns the length of `file` up to the end of its first frame, if that has only accepted losses, and all those of `manifest`.
-pub(super) fn len_with_losses(file: &[u8], manifest: &Manifest) -> Option<usize> {
+/// Returns the accepted losses in the first frame of `file` if it has nothing else, and the length up to its end.
+pub(super) fn front_losses(file: &[u8]) -> Option<(Accepted, usize)> {
     let (_, _, frame_len) = read_frame(file.get(HEADER_LEN..)?)?;
-    let first = decode(&file[..HEADER_LEN + frame_len])?.manifest;
+    let len = HEADER_LEN + frame_len;
+    let first = decode(&file[..len])?.manifest;
 
-    let is_kept = |(partition, losses): (_, &Vec<_>)| {
-        losses.is_empty() || first.accepted.get(partition) == Some(losses)
-    };
-    let has_all = manifest.accepted.iter().all(is_kept);
-    (first.has_only_losses() && first.unresolved.is_empty() && has_all).then_some(HEADER_LEN + frame_len)
+    (first.has_only_losses() && first.unresolved.is_empty()).then_some((first.accepted, len))
 }
 
 /// The valid start of a file.
@@ -422,11 +419,12 @@ mod tests {
     fn a_file_can_be_truncated_to_its_accepted_losses() {
         let manifest = decode(&history().0).expect("a manifest").manifest;
         let file = encode_with_losses(9, &manifest);
-        let len = len_with_losses(&file, &manifest).expect("a first frame");
+        let (front, len) = front_losses(&file).expect("a first frame");
 
         let truncated = decode(&file[..len]).expect("a manifest").manifest;
         assert!(truncated.has_only_losses() && truncated.accepted == manifest.accepted);
-        assert_eq!(len_with_losses(&encode(9, &manifest), &manifest), None);
+        assert_eq!(front, manifest.accepted);
+        assert_eq!(front_losses(&encode(9, &manifest)), None);
 
         // A damaged snapshot must not pass as that truncation.
         assert!((len + 1..file.len()).all(|end| decode(&file[..end]).is_none()));

@@ -6,8 +6,8 @@ use std::sync::Arc;
 
 use kseg_io_backends::{Backend, OpenHow};
 
-use super::Manifest;
 use super::codec::{self, FORMAT_VERSION, HEADER_LEN};
+use super::{Accepted, Manifest};
 use crate::error::{Error, Result};
 use crate::kafka::config::topic_changes::ChangeLog;
 use crate::own_files::MANIFEST;
@@ -24,8 +24,8 @@ pub(crate) struct Stored {
     pub(crate) is_valid: bool,
     /// Whether a writer has emptied the file on a full disk, except for its losses.
     pub(crate) is_cleared: bool,
-    /// Whether the file's first frame lacks any of the accepted losses.
-    pub(super) has_later_losses: bool,
+    /// The accepted losses that a truncation to the file's first frame keeps.
+    pub(super) front_losses: Accepted,
     /// The highest sequence number in the file and the seal.
     pub(crate) sequence: u64,
     /// The length of the file, if it holds exactly `manifest`.
@@ -48,9 +48,9 @@ impl Stored {
 
         let empty = Stored { is_cleared: bytes == codec::header(FORMAT_VERSION), ..Stored::default() };
         let Some(decoded) = codec::decode(bytes) else { return Ok(empty) };
-        let has_losses = !decoded.manifest.accepted.is_empty();
+        let front = if decoded.manifest.accepted.is_empty() { None } else { codec::front_losses(bytes) };
         Ok(Stored {
-            has_later_losses: has_losses && codec::len_with_losses(bytes, &decoded.manifest).is_none(),
+            front_losses: front.unwrap_or_default().0,
             is_cleared: decoded.manifest.has_only_losses(),
             manifest: Arc::new(decoded.manifest),
             is_valid: true,

@@ -25,7 +25,7 @@ use kseg_io_backends::{Backend, IoError, Op, OpenHow, RawFile, Verdict, check_na
 use kseg_journal::Mark;
 
 use super::codec::{self, HEADER_LEN};
-use super::{Change, JOURNALLED_MAX, Manifest, Stored};
+use super::{Accepted, Change, JOURNALLED_MAX, Manifest, Stored};
 use crate::error::{Error, Result};
 use crate::own_files::MANIFEST;
 use crate::sync::Mutex;
@@ -58,8 +58,8 @@ struct State {
     /// The length of the file without its progress frame, or `None` if it lacks changes and must be replaced.
     len: Option<u64>,
     snapshot_len: u64,
-    /// Whether the file's first frame lacks any of the accepted losses.
-    has_later_losses: bool,
+    /// The accepted losses that a truncation to the file's first frame keeps.
+    front_losses: Accepted,
     file: Option<Arc<dyn RawFile>>,
     is_closed: bool,
 }
@@ -82,7 +82,7 @@ impl ManifestWriter {
             synced: len.map(|_| stored.sequence),
             len,
             snapshot_len: len.unwrap_or(0),
-            has_later_losses: stored.has_later_losses,
+            front_losses: stored.front_losses,
             file: None,
             is_closed: false,
         };
@@ -119,10 +119,7 @@ impl ManifestWriter {
         for change in changes {
             let len = body.len();
             codec::put_change(&mut body, &change);
-            let is_loss = matches!(change, Change::Accept(..));
-            if state.manifest.apply(change) {
-                state.has_later_losses |= is_loss;
-            } else {
+            if !state.manifest.apply(change) {
                 body.truncate(len);
             }
         }
@@ -220,11 +217,29 @@ impl ManifestWriter {
         self.sync_before_removal()
     }
 
-    /// Makes the next sync replace the file if its first frame lacks an accepted loss.
-    pub(crate) fn move_losses_to_front(&self) {
+    /// Replaces the file if its first frame has other accepted losses than the manifest. On a full disk, it stays in use.
+    pub(crate) fn move_losses_to_front(&self) -> Result<()> {
+        let _syncing = self.syncing.lock();
         let mut state = self.state.lock();
-        if state.has_later_losses {
-            state.len = None;
+        let accepted = &state.manifest.accepted;
+        let is_current = accepted.is_empty() || *accepted == state.front_losses;
+        // Without a length, the next sync replaces the file.
+        if is_current || state.is_closed || state.len.is_none() {
+            return Ok(());
+        }
+
+        let file_len = || Some(self.backend.names().stat(&self.path).ok()??.len);
+        let old_file_len = file_len();
+        let old = (state.len, state.sequence, state.file.clone());
+        match self.replace(&mut state) {
+            Err(error) if error.verdict() == Verdict::NoSpace => {
+                // The failure can follow the rename.
+                if old_file_len.is_some() && file_len() == old_file_len {
+                    (state.len, state.sequence, state.file) = old;
+                }
+                Ok(())
+            }
+            replaced => Ok(replaced?),
         }
     }
 
@@ -276,7 +291,7 @@ impl ManifestWriter {
         let bytes = codec::encode_with_losses(state.sequence, &state.manifest);
         self.backend.names().replace(&self.path, &bytes)?;
 
-        state.has_later_losses = false;
+        state.front_losses = state.manifest.accepted.clone();
         state.snapshot_len = bytes.len() as u64;
         state.len = Some(state.snapshot_len);
         state.synced = Some(state.sequence);
@@ -305,21 +320,41 @@ impl ManifestWriter {
     fn keep_losses(&self, state: &State, file: &dyn RawFile) -> Result<usize, IoError> {
         let Some(losses) = state.manifest.only_losses() else { return Ok(HEADER_LEN) };
 
-        if losses.unresolved.is_empty() {
-            let stored = self.backend.names().read(&self.path, file.len()?)?.unwrap_or_default();
-            if let Some(len) = codec::len_with_losses(&stored, &losses) {
-                return Ok(len);
-            }
+        if let Some((front, len)) = self.read_front(&losses, file)?
+            && front == losses.accepted
+        {
+            return Ok(len);
         }
 
         let bytes = Bytes::from(codec::encode(state.sequence, &losses));
-        match write_all(file, 0, bytes.clone().into()) {
-            Ok(_) => Ok(bytes.len()),
-            Err(error) if error.verdict() == Verdict::NoSpace && !state.manifest.has_current_losses() => {
-                Ok(HEADER_LEN)
-            }
-            Err(error) => Err(error),
+        let refusal = match write_all(file, 0, bytes.clone().into()) {
+            Ok(_) => return Ok(bytes.len()),
+            Err(error) if error.verdict() == Verdict::NoSpace => error,
+            Err(error) => return Err(error),
+        };
+
+        // A deletion must still work, even if that keeps a loss which has been withdrawn.
+        match self.read_front(&losses, file)? {
+            Some((_, len)) => Ok(len),
+            None if state.manifest.has_current_losses() => Err(refusal),
+            None => Ok(HEADER_LEN),
         }
+    }
+
+    /// Returns the losses and the end of the file's first frame, if it has at least all `losses` and no claim.
+    fn read_front(
+        &self,
+        losses: &Manifest,
+        file: &dyn RawFile,
+    ) -> Result<Option<(Accepted, usize)>, IoError> {
+        if !losses.unresolved.is_empty() {
+            return Ok(None);
+        }
+
+        let stored = self.backend.names().read(&self.path, file.len()?)?.unwrap_or_default();
+        let Some((front, len)) = codec::front_losses(&stored) else { return Ok(None) };
+        let has_all = losses.accepted.iter().all(|(partition, lost)| front.get(partition) == Some(lost));
+        Ok(has_all.then_some((front, len)))
     }
 }
 
@@ -332,4 +367,89 @@ fn warn_if_failed(written: Result<(), IoError>) {
 /// Includes the metadata, because a reduced length must be durable too.
 fn sync_file(file: &dyn RawFile) -> Result<(), IoError> {
     file.submit(Op::Flush { metadata: true }).wait().result.map(drop)
+}
+
+#[cfg(all(test, not(loom)))]
+mod tests {
+    use kseg_io_backends::{Call, Fault, Faulty, MemoryBackend};
+
+    use super::*;
+
+    const ROOT: &str = "/data";
+
+    fn stored(disk: &MemoryBackend) -> Stored {
+        let bytes = disk.names().read(&Path::new(ROOT).join(MANIFEST), u64::MAX).unwrap();
+        Stored::decode(ROOT.as_ref(), bytes.as_deref()).unwrap()
+    }
+
+    fn topics_with_losses(disk: &MemoryBackend) -> Vec<String> {
+        stored(disk).manifest.accepted.keys().map(|partition| partition.topic.clone()).collect()
+    }
+
+    fn accept(topic: &str) -> Change {
+        Change::Accept(TopicPartition::new(topic, 0), Offset::ZERO..Offset::new(1))
+    }
+
+    /// Returns a disk with a manifest in which the topics `a` and `b` have a loss.
+    fn disk_with_losses() -> Arc<MemoryBackend> {
+        let disk = Arc::new(MemoryBackend::new());
+        disk.names().create_dir_all(ROOT.as_ref()).unwrap();
+
+        let writer = ManifestWriter::new(disk.clone(), ROOT.as_ref(), Stored::default(), true);
+        writer.record([Change::MarkStore, accept("a"), accept("b")]);
+        writer.sync().unwrap();
+        disk
+    }
+
+    /// Opens the manifest on a disk that has no space for the `refused` calls.
+    fn open(disk: &Arc<MemoryBackend>, refused: &'static [Call]) -> ManifestWriter {
+        let full = Faulty::with_rule(disk.clone(), move |call, _, _| {
+            refused.contains(&call).then(|| Fault::on_any().error(Fault::ENOSPC))
+        });
+        ManifestWriter::new(Arc::new(full), ROOT.as_ref(), stored(disk), true)
+    }
+
+    #[test]
+    fn a_withdrawn_loss_does_not_return_on_a_full_disk() {
+        let withdrawal = || Change::DeletePartition(TopicPartition::new("a", 0));
+
+        let disk = disk_with_losses();
+        let writer = open(&disk, &[Call::Replace]);
+        writer.record([withdrawal()]);
+        writer.clear().unwrap();
+        assert_eq!(topics_with_losses(&disk), ["b"]);
+
+        // A copy-on-write disk needs a checkpoint in between.
+        let disk = disk_with_losses();
+        let writer = open(&disk, &[]);
+        writer.record([withdrawal()]);
+        writer.move_losses_to_front().unwrap();
+        open(&disk, &[Call::Replace, Call::Write]).clear().unwrap();
+        assert_eq!(topics_with_losses(&disk), ["b"]);
+    }
+
+    #[test]
+    fn a_withdrawal_does_not_fail_on_a_disk_that_refuses_overwrites() {
+        let disk = disk_with_losses();
+        let writer = open(&disk, &[Call::Replace, Call::Write]);
+
+        writer.withdraw(Change::DeletePartition(TopicPartition::new("a", 0))).unwrap();
+
+        assert!(stored(&disk).is_cleared);
+        assert_eq!(topics_with_losses(&disk), ["a", "b"]);
+    }
+
+    #[test]
+    fn the_file_stays_in_use_if_there_is_no_space_to_move_its_losses() {
+        let disk = disk_with_losses();
+        let writer = open(&disk, &[Call::Replace]);
+
+        for topic in ["c", "d"] {
+            writer.record([accept(topic)]);
+            writer.move_losses_to_front().unwrap();
+            writer.sync().unwrap();
+        }
+
+        assert_eq!(topics_with_losses(&disk), ["a", "b", "c", "d"]);
+    }
 }
