@@ -148,8 +148,11 @@ impl<'a> Copier<'a> {
             for gap in gaps {
                 if let Some(loss @ ReadWarning::MissingSegment { .. }) = source.judge_gap(partition, gap)? {
                     let folder = source.path().join(partition.to_string());
-                    // The gap rule reads the current files, which may be those of a later topic.
+                    // The gap rule reads the current files, which may be gone or those of a later topic.
                     check_id(source.backend(), &folder, cut.topics[&partition.topic].id)?;
+                    if source.backend().names().stat(&folder).map_err(Error::storage)?.is_none() {
+                        return Err(Failure::Changed(folder));
+                    }
                     return Err(corrupt(format!("{}: {loss}", folder.display())).into());
                 }
             }

@@ -58,6 +58,12 @@ pub(super) fn check_compacted<'p>(
     snapshot: &DirSnapshot,
     partitions: impl Iterator<Item = &'p TopicPartition>,
 ) -> Result<()> {
+    let mut partitions = partitions.peekable();
+    if partitions.peek().is_none() {
+        return Ok(());
+    }
+
+    let snapshot = snapshot.clone().assume_store(source.backend())?;
     for partition in partitions {
         if let Some(loss) = snapshot.partition_losses(source.backend(), partition)?.into_iter().next() {
             return Err(kseg_log::Error::from(loss).into());

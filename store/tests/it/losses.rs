@@ -134,7 +134,7 @@ fn an_accepted_loss_reuses_no_offset_and_spares_the_backup() {
 
 #[test]
 fn a_backup_does_not_take_a_shortened_segment_for_a_compacted_one() {
-    for is_zeroed in [false, true] {
+    for (is_zeroed, has_manifest) in [(false, true), (true, true), (false, false)] {
         let disk = Arc::new(PowerLoss::new());
         let (store, partition) = open(disk.clone(), small_segments().compacted(true));
         for key in 0..20 {
@@ -146,6 +146,9 @@ fn a_backup_does_not_take_a_shortened_segment_for_a_compacted_one() {
 
         let len = if is_zeroed { read(&disk, FIRST).len() } else { 0 };
         disk.names().write(FIRST.as_ref(), &vec![0; len], true).unwrap();
+        if !has_manifest {
+            disk.names().remove(MANIFEST.as_ref()).unwrap();
+        }
 
         assert_eq!(store.backup("/backup").unwrap_err().kind(), ErrorKind::Corrupt);
         assert_eq!(offsets(&builder(disk.clone()).open("/backup").unwrap()), Vec::from_iter(0..20));
