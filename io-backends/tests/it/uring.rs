@@ -229,6 +229,8 @@ fn a_waker_can_wait_for_the_ring() {
 fn check_release(threads: usize, sync: fn(Arc<dyn RawFile>) -> Ticket) {
     use rustix::fs::{FlockOperation, flock};
 
+    const ROUNDS: usize = 500;
+
     let sync_and_close = move |backend: &dyn Backend, path: &Path| {
         let file = backend.open(path, OpenHow::Create).unwrap();
         // The lock lasts until the kernel releases the file.
@@ -242,12 +244,14 @@ fn check_release(threads: usize, sync: fn(Arc<dyn RawFile>) -> Ticket) {
         for thread in 0..threads {
             let (backend, path, sender) = (backend.clone(), dir.join(thread.to_string()), sender.clone());
             std::thread::spawn(move || {
-                (0..500).for_each(|_| sync_and_close(&*backend, &path));
-                sender.send(()).unwrap();
+                for _ in 0..ROUNDS {
+                    sync_and_close(&*backend, &path);
+                    sender.send(()).unwrap();
+                }
             });
         }
 
-        for _ in 0..threads {
+        for _ in 0..threads * ROUNDS {
             finished.recv_timeout(Duration::from_secs(120)).expect("a closed file is still locked");
         }
     });

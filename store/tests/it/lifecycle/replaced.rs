@@ -129,6 +129,8 @@ fn a_deleted_store_fails_and_leaves_its_successor_alone() {
     let root = tempfile::tempdir().unwrap();
     let path = root.path().join("data");
     let store = populate(real_files::backend(), &path);
+    // A checkpoint in the background would create files during the removal.
+    store.flush_to_segments().unwrap();
     fs::remove_dir_all(&path).unwrap();
     let others = occupy(&path);
     assert!(work(&store).is_err() && store.delete_topic("gone").is_err() && store.close().is_err());

@@ -82,6 +82,12 @@ fn commit_with_few_descriptors(dir: &std::path::Path) {
         }
         assert!(committed > 11);
     }
+
+    // An idle checkpoint can have started while the descriptors were taken.
+    store.flush_to_segments().unwrap();
+    for error in store.take_background_errors() {
+        assert_eq!(error.kind(), ErrorKind::ProcessLimit, "{error}");
+    }
     store.close().unwrap();
 }
 
