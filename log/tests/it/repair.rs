@@ -3,6 +3,7 @@
 mod boundary;
 mod combined;
 mod header_bits;
+mod running_broker;
 
 use std::ops::Range;
 use std::path::{Path, PathBuf};

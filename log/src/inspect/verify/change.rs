@@ -5,15 +5,18 @@
 //!
 //! While a store is running, its manifest decides what is lost. Records that are not durable yet have no findings.
 //! Neither do the indexes of the newest segment with durable records.
+//!
+//! A broker has no manifest. While it is running, the states between the steps of an append, a roll or a compaction have no findings.
 
 use std::ffi::OsString;
+use std::ops::Range;
 
 use kseg_format::checkpoint_files::{CLEANER_OFFSETS, HIGH_WATERMARKS, LOG_STARTS, RECOVERY_POINTS};
 use kseg_format::{Offset, PartitionMetadata, TopicPartition};
 use kseg_segment::{FileKind, FileName, Suffix, file_name, parse_file_name};
 
 use super::problem::Problem;
-use super::report::Finding;
+use super::report::{Finding, Severity};
 use crate::inspect::read_only::snapshot::{DirSnapshot, FolderStamps, Stamp};
 use crate::store::manifest::TopicClaim;
 
@@ -30,6 +33,11 @@ impl FolderStamps {
         });
         (own, next.map(|(file, _)| file.offset))
     }
+
+    fn is_being_cleaned(&self) -> bool {
+        let mut files = self.0.keys().filter_map(|name| parse_file_name(name.to_str()?));
+        files.any(|file| file.suffix == Suffix::Cleaned)
+    }
 }
 
 /// The state of a partition before and after its check.
@@ -41,6 +49,11 @@ pub(super) struct Change<'a> {
 
 fn file_of(finding: &Finding) -> Option<FileName> {
     parse_file_name(finding.path.file_name()?.to_str()?)
+}
+
+/// A snapshot is empty from its creation until its write, or until its removal on a full disk.
+fn is_empty_snapshot(finding: &Finding) -> bool {
+    finding.problem == Problem::Snapshot && finding.bytes.as_ref().is_none_or(|bytes| bytes.is_empty())
 }
 
 /// Returns whether a finding comes from comparing the segments with each other or with a checkpoint.
@@ -99,16 +112,37 @@ impl Change<'_> {
             && entries(HIGH_WATERMARKS).is_sorted()
     }
 
+    /// Returns whether a running broker causes `finding` while it is between two steps, however long that takes.
+    ///
+    /// `active` has the base offset of the last segment, and the offset after its last batch.
+    pub(super) fn is_between_steps(&self, finding: &Finding, active: &Range<Offset>) -> bool {
+        let Some(file) = file_of(finding) else { return false };
+        let is_active = file.offset >= active.start;
+
+        match finding.problem {
+            // The entry follows its marker, and precedes the next append.
+            Problem::TxnMissing => {
+                is_active && finding.offsets.as_ref().is_some_and(|offsets| offsets.end == active.end)
+            }
+            // The first append creates the time index last.
+            Problem::MissingIndex => is_active && file.kind == FileKind::TimeIndex,
+            Problem::Snapshot => is_active && is_empty_snapshot(finding),
+            // The cleaner replaces one group of segments at a time, and updates its checkpoint after the last.
+            Problem::OffsetGap => {
+                finding.severity < Severity::Error
+                    && self.stamps.iter().any(|stamps| stamps.is_being_cleaned())
+            }
+            _ => false,
+        }
+    }
+
     /// Returns whether `finding` is about work that a running store has not finished, however long that takes.
     ///
     /// Its manifest lists the finished segments. It also reveals each loss, whereas Kafka's checkpoints lag behind.
     pub(super) fn is_unfinished(&self, finding: &Finding) -> bool {
-        // A snapshot is empty from its creation until its write, or until its removal on a full disk.
-        let is_empty_snapshot = finding.problem == Problem::Snapshot
-            && finding.bytes.as_ref().is_none_or(|bytes| bytes.is_empty());
         // A full disk can leave a part of an entry, until the writer removes it.
         let is_partial_entry = matches!(finding.problem, Problem::IndexLength | Problem::TimeLength);
-        if (is_empty_snapshot || is_partial_entry)
+        if (is_empty_snapshot(finding) || is_partial_entry)
             && self
                 .snapshots
                 .iter()

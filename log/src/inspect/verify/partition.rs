@@ -73,6 +73,8 @@ struct State {
     report: Report,
     waiting: BTreeMap<usize, Option<Summary>>,
     joined: usize,
+    /// The base offset of the last joined segment, and the offset after its last valid batch.
+    last: Range<Offset>,
     transactions: Transactions,
     /// The line of the last epoch finding, or 0 if it has none.
     last_epoch_line: Option<u64>,
@@ -267,7 +269,13 @@ impl<'a> Partition<'a> {
             Change { key: self.key.as_ref(), snapshots: [before, &after], stamps: [&self.stamps, &stamps] };
 
         let count = report.findings.len();
-        report.retain(|finding| !(is_running && change.is_unfinished(finding)));
+        if is_running {
+            report.retain(|finding| !change.is_unfinished(finding));
+        }
+        if is_running && !before.stored.manifest.is_store {
+            let active = self.state.lock().last.clone();
+            report.retain(|finding| !change.is_between_steps(finding, &active));
+        }
         let doubtful = report
             .findings
             .iter()
@@ -370,6 +378,7 @@ impl<'a> Partition<'a> {
         let (base, path) = (self.segments[state.joined].0, self.path(state.joined));
         let next_base = self.base(state.joined + 1);
         let until = next_base.unwrap_or(i64::MAX);
+        state.last = Offset::new(base)..Offset::new(summary.as_ref().map_or(base, |summary| summary.end));
         let Some(mut summary) = summary else { return state.transactions.interrupt(until) };
         let index = path.with_extension(FileKind::TxnIndex.extension());
         state.transactions.extend(
