@@ -149,10 +149,10 @@ impl<'a> Copier<'a> {
                 if let Some(loss @ ReadWarning::MissingSegment { .. }) = source.judge_gap(partition, gap)? {
                     let folder = source.path().join(partition.to_string());
                     // The gap rule reads the current files, which may be gone or those of a later topic.
-                    check_id(source.backend(), &folder, cut.topics[&partition.topic].id)?;
                     if source.backend().names().stat(&folder).map_err(Error::storage)?.is_none() {
                         return Err(Failure::Changed(folder));
                     }
+                    check_id(source.backend(), &folder, cut.topics[&partition.topic].id)?;
                     return Err(corrupt(format!("{}: {loss}", folder.display())).into());
                 }
             }

@@ -156,6 +156,29 @@ fn a_backup_does_not_take_a_shortened_segment_for_a_compacted_one() {
 }
 
 #[test]
+fn an_old_recovery_point_does_not_make_compacted_records_look_lost() {
+    with_fixed_schedule(|| {
+        let disk = Arc::new(PowerLoss::new());
+        let (store, partition) = open(disk.clone(), small_segments().compacted(true));
+        for key in ["kept", "old", "old", "a", "b", "old", "c"] {
+            partition.append(Record::new(vec![1; 300_000]).key(key)).unwrap().wait().unwrap();
+        }
+        store.run_maintenance().unwrap();
+        assert_eq!(offsets(&store), [0, 3, 4, 5, 6]);
+
+        disk.names()
+            .write("/data/recovery-point-offset-checkpoint".as_ref(), b"0\n1\nt 0 2\n", true)
+            .unwrap();
+        disk.names().remove(MANIFEST.as_ref()).unwrap();
+        let killed = Arc::new(disk.after(Loss::Nothing));
+
+        store.backup("/backup").unwrap();
+        let reopened = builder(killed).open("/data").unwrap();
+        assert_eq!((offsets(&reopened), reopened.losses().len()), (vec![0, 3, 4, 5, 6], 0));
+    });
+}
+
+#[test]
 fn a_topic_with_a_lost_folder_can_be_deleted() {
     with_fixed_schedule(|| {
         let disk = killed();

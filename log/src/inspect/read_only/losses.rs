@@ -7,7 +7,7 @@ use std::io::ErrorKind;
 use std::ops::Range;
 use std::path::{Path, PathBuf};
 
-use kseg_format::checkpoint_files::LEADER_EPOCHS;
+use kseg_format::checkpoint_files::{CLEANER_OFFSETS, LEADER_EPOCHS};
 use kseg_format::{Offset, PartitionMetadata, TopicPartition, Uuid, parse_epochs};
 use kseg_io_backends::{Backend, Kind};
 use kseg_segment::{FileKind, Suffix, file_name};
@@ -23,6 +23,7 @@ use super::snapshot::{DirSnapshot, FolderState, LOADS, Stamp, take_left_over};
 use crate::error::{Error, Result};
 use crate::kafka::config::topics_file::Topics;
 use crate::kafka::partition::metadata::read_topic_id;
+use crate::kafka::partition::offset_checkpoint::OffsetCheckpoint;
 use crate::order;
 use crate::own_files::TOPICS;
 use crate::store::journal::parked;
@@ -224,12 +225,31 @@ fn of_folder(
         return Ok(losses);
     }
 
+    if claim.segments.is_none() {
+        let cleaned = cleaner_offset(backend, folder)?;
+        losses.retain(|loss| !may_be_compacted(&layout, loss, cleaned));
+    }
+
     let start = claim.offsets.start.max(end_of_deletions(backend, folder, &layout)?);
     losses.retain_mut(|loss| {
         loss.offsets.start = loss.offsets.start.max(start);
         !loss.offsets.is_empty()
     });
     Ok(losses)
+}
+
+/// Returns the offset up to which the partition in `folder` has been compacted.
+fn cleaner_offset(backend: &dyn Backend, folder: &Path) -> Result<Offset> {
+    let Some((root, partition)) = locate(folder) else { return Ok(Offset::ZERO) };
+    let offsets = OffsetCheckpoint::new(root.join(CLEANER_OFFSETS)).read(backend.names())?;
+    Ok(offsets.get(&partition).copied().unwrap_or_default())
+}
+
+/// Returns whether a compaction up to `cleaned` can have shortened the segment of `loss` after the last recovery point.
+fn may_be_compacted(layout: &Layout, loss: &Loss, cleaned: Offset) -> bool {
+    let Some(file) = layout.segment_of(loss.offsets.start) else { return false };
+    let is_rewritten = file.next_base.is_some_and(|next| next <= cleaned);
+    loss.kind == LossKind::SegmentEnd && is_rewritten && !layout.is_emptied(file.base)
 }
 
 /// Returns the offsets of the last claimed segment if it is empty, and the segment that marked its end is missing.
