@@ -167,11 +167,11 @@ impl ManifestWriter {
             return Err(Error::Closed { dir: self.path.clone() });
         }
         let is_lost = |file| check_name(self.backend.names(), file, &self.path).is_err();
-        if state.len.is_none()
-            || state.has_grown_by(GROWTH_AT_SYNC)
-            || state.file.as_deref().is_some_and(is_lost)
-        {
+        if state.len.is_none() || state.file.as_deref().is_some_and(is_lost) {
             return Ok(self.replace(&mut state)?);
+        }
+        if state.has_grown_by(GROWTH_AT_SYNC) {
+            self.replace_if_space(&mut state)?;
         }
         let sequence = Some(state.sequence);
         if state.synced == sequence {
@@ -227,18 +227,8 @@ impl ManifestWriter {
         if is_current || state.is_closed || state.len.is_none() {
             return Ok(());
         }
-
-        let file_len = || Some(self.backend.names().stat(&self.path).ok()??.len);
-        let old_file_len = file_len();
-        let old = (state.len, state.sequence, state.file.clone());
-        match self.replace(&mut state) {
-            Err(error) if error.verdict() == Verdict::NoSpace => {
-                // The failure can follow the rename.
-                if old_file_len.is_some() && file_len() == old_file_len {
-                    (state.len, state.sequence, state.file) = old;
-                }
-                Ok(())
-            }
+        match self.replace_if_space(&mut state) {
+            Err(error) if error.verdict() == Verdict::NoSpace => Ok(()),
             replaced => Ok(replaced?),
         }
     }
@@ -295,6 +285,21 @@ impl ManifestWriter {
         state.snapshot_len = bytes.len() as u64;
         state.len = Some(state.snapshot_len);
         state.synced = Some(state.sequence);
+        Ok(())
+    }
+
+    /// Replaces a complete file. If a full disk leaves that file in place, it stays in use.
+    fn replace_if_space(&self, state: &mut State) -> Result<(), IoError> {
+        let file_len = || Some(self.backend.names().stat(&self.path).ok()??.len);
+        let old_file_len = file_len();
+        let old = (state.len, state.sequence, state.file.clone());
+        let Err(error) = self.replace(state) else { return Ok(()) };
+
+        // The failure can follow the rename.
+        if error.verdict() != Verdict::NoSpace || old_file_len.is_none() || file_len() != old_file_len {
+            return Err(error);
+        }
+        (state.len, state.sequence, state.file) = old;
         Ok(())
     }
 
@@ -440,9 +445,10 @@ mod tests {
     }
 
     #[test]
-    fn the_file_stays_in_use_if_there_is_no_space_to_move_its_losses() {
+    fn the_file_stays_in_use_if_there_is_no_space_to_replace_it() {
         let disk = disk_with_losses();
         let writer = open(&disk, &[Call::Replace]);
+        writer.record([Change::ResumePoints(vec![0; 2 * GROWTH_AT_SYNC as usize].into())]);
 
         for topic in ["c", "d"] {
             writer.record([accept(topic)]);
