@@ -381,6 +381,7 @@ fn a_backup_is_refused_while_an_open_transaction_hides_the_original() {
     assert_eq!(Device::new(&store, &cluster).finish(), Ok(()));
 
     let mut backup = Device::new(&Store::open(dir.path().join("backup")).unwrap(), &cluster);
+    assert!(backup.dry_run().is_ok() && backup.reports("hides some progress"));
     assert_eq!(backup.finish(), Err(Refused));
     assert_has(&cluster, "t", 0..10);
 }

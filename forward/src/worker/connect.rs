@@ -81,7 +81,11 @@ impl Worker {
         self.check_selection()?;
         let (mut stored, comparison) = self.inspect(true)?;
         stored.catch_up(&mut *self.client)?;
-        let is_final = stored.find_hidden(&mut *self.client)?.is_none();
+        let hidden = stored.find_hidden(&mut *self.client)?;
+        if let Some(topic) = &hidden {
+            self.shared
+                .warn(format!("{topic}: an open transaction hides some progress, so a run can differ"));
+        }
 
         self.create_progress_topics(&mut stored, true)?;
         if !self.shared.settings.at_least_once {
@@ -90,7 +94,7 @@ impl Worker {
             self.client.start_producer(&options)?;
         }
 
-        self.resume(&stored, is_final)?;
+        self.resume(&stored, hidden.is_none())?;
 
         let names = self.all_topics();
         self.check_targets(&names)?;
