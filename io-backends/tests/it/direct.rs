@@ -19,7 +19,7 @@ use crate::skip::skip;
 #[derive(Debug)]
 struct Strict(Arc<dyn RawFile>);
 
-/// A file that records its operations.
+/// A file that records its operations. Its appender has no timer, which could add some at any time.
 #[derive(Debug)]
 struct Recording(Arc<dyn RawFile>, Mutex<Vec<Op>>);
 
@@ -57,7 +57,14 @@ impl RawFile for Recording {
     }
 
     fn caps(&self) -> FileCaps {
-        self.0.caps()
+        // Only the capabilities of a built-in backend have its timer.
+        let inner = self.0.caps();
+        let mut caps = FileCaps::NONE;
+        caps.write_through = inner.write_through;
+        caps.descriptor = inner.descriptor;
+        caps.parallel_append = inner.parallel_append;
+        caps.plan = inner.plan;
+        caps
     }
 
     fn submit(&self, op: Op) -> Ticket {

@@ -70,7 +70,10 @@ fn appends_fail_on_a_full_disk_and_resume_when_space_is_freed() {
                 rest.push(file);
             }
             assert!(fixtures::backend(spec, disk.path()).is_some(), "{what}");
-            drop(rest);
+            // Another test's child process may have inherited the descriptors.
+            for file in rest {
+                file.set_len(0).unwrap();
+            }
             // Try twice: the file system may free more space after a delay.
             for len in [10_000, 50_000] {
                 let refused = loop {

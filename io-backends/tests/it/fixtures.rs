@@ -236,3 +236,9 @@ pub(crate) fn traced(test: &str, trace: &str, dir: &Path) -> Option<String> {
     assert!(output.status.success(), "{stderr}");
     Some(std::fs::read_to_string(file).unwrap())
 }
+
+/// Removes a file and frees its space at once, even if another test's child process has inherited a descriptor of it.
+pub(crate) fn remove_and_free(path: &Path) {
+    std::fs::File::create(path).unwrap();
+    std::fs::remove_file(path).unwrap();
+}

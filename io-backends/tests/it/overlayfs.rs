@@ -129,7 +129,7 @@ fn an_append_can_be_repeated_once_the_copy_of_its_file_fits() {
         let append = || log.append(Bytes::from_static(b"a batch").into());
         assert_eq!(append().unwrap_err().verdict(), Verdict::NoSpace, "{spec}");
 
-        fs::remove_file(ballast).unwrap();
+        fixtures::remove_and_free(&ballast);
         assert_eq!(append().unwrap().end, log.flush().unwrap(), "{spec}");
     }
 }

@@ -123,7 +123,7 @@ fn preallocation_does_not_reduce_usable_disk_space() {
         assert_eq!(log.flush().unwrap(), accepted);
         drop(log);
         assert!(fs::read(&path).unwrap() == vec![4; accepted as usize], "{spec}");
-        fs::remove_file(&path).unwrap();
+        fixtures::remove_and_free(&path);
         accepted
     });
     assert!(filled[0] >= filled[1] - (256 << 10) && filled[1] > 32 << 20, "{filled:?}");

@@ -133,6 +133,11 @@ fn many_logs_share_a_ring() {
 
 #[test]
 fn a_completion_does_not_interrupt_the_submitting_thread() {
+    // The exit of another test's child process can interrupt the read too.
+    if crate::own_process::passed_in_own_process() {
+        return;
+    }
+
     with_uring("uring,inline=0", |backend, dir| {
         let file = backend.open(&dir.join("0.log"), OpenHow::CreateNew).unwrap();
         // The kernel does not restart a read with a timeout.
@@ -168,6 +173,11 @@ fn neither_a_new_worker_nor_a_closed_ring_interrupts_a_committer() {
 
     thread_local! {
         static LISTENER: std::cell::OnceCell<Listener> = const { std::cell::OnceCell::new() };
+    }
+
+    // The exit of another test's child process can interrupt the read too.
+    if crate::own_process::passed_in_own_process() {
+        return;
     }
 
     if fixtures::backend("uring", fixtures::on_disk().path()).is_none() {

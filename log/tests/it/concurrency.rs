@@ -11,6 +11,7 @@ use kseg_io_backends::{Backend, Call, Moment, Watched};
 use kseg_log::{Isolation, Log, LogDir, LogDirOptions, ThreadScheduler, TimestampQuery, TopicPartition};
 
 use crate::backends;
+use crate::own_process::passed_in_own_process;
 use crate::sample::size;
 use crate::support::*;
 
@@ -193,6 +194,10 @@ impl Opens {
 
 #[test]
 fn racing_readers_open_a_sealed_index_at_most_once() {
+    if passed_in_own_process() {
+        return;
+    }
+
     backends::with(
         &["memory", "std", "mmap", "std+direct", "uring", "uring+direct"],
         |spec, backend, dir| {

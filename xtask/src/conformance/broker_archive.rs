@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 use std::error::Error;
 use std::fs;
 use std::path::{Path, PathBuf};
-use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
 use std::thread;
 use std::time::{Duration, SystemTime};
 
@@ -79,20 +79,22 @@ fn push_and_restore() -> Result {
     let verify = |dir: &Path| shell::run(shell::command(&kseg).arg("verify").arg(dir));
 
     let (mut jvm, done) = (start(&broker)?, AtomicBool::new(false));
+    let pushes = AtomicUsize::new(0);
     archive.run("push", &data, &[])?;
-    let (produced, pushes) = thread::scope(|scope| {
-        let pushes = scope.spawn(|| follow(&archive, &data, &done));
-        let produced = produce(&mut jvm, &data, &mut || {
+    let (produced, followed) = thread::scope(|scope| {
+        let following = scope.spawn(|| follow(&archive, &data, &done, &pushes));
+        let produced = produce(&mut jvm, &data, &pushes, &mut || {
             // The archive must restore at any time.
             let partial = tempfile::tempdir_in(root)?;
             archive.run("restore", partial.path(), &[])?;
             Ok(verify(partial.path())?)
         });
         done.store(true, Ordering::Relaxed);
-        (produced, pushes.join())
+        (produced, following.join())
     });
-    let pushes = pushes.map_err(|_| "a push panicked")??;
+    followed.map_err(|_| "a push panicked")??;
     produced?;
+    let pushes = pushes.into_inner();
     let expected = observe(&mut jvm)?;
     check_traffic(&expected)?;
     wait_for_checkpoints(&mut jvm, &data)?;
@@ -134,15 +136,14 @@ fn start(broker: &Broker) -> Result<Oracle> {
     Ok(jvm)
 }
 
-/// Pushes until `done` is set, and returns the number of pushes.
-fn follow(archive: &Archive<'_>, data: &Path, done: &AtomicBool) -> Result<usize, String> {
-    let mut pushes = 0;
+/// Pushes until `done` is set, and counts the finished `pushes`.
+fn follow(archive: &Archive<'_>, data: &Path, done: &AtomicBool, pushes: &AtomicUsize) -> Outcome {
     while !done.load(Ordering::Relaxed) {
         archive.run("push", data, &[])?;
-        pushes += 1;
+        pushes.fetch_add(1, Ordering::Relaxed);
         thread::sleep(Duration::from_millis(100));
     }
-    Ok(pushes)
+    Ok(())
 }
 
 fn send(jvm: &mut Oracle, producer: &str, topic: &str, round: usize) -> Outcome {
@@ -162,7 +163,7 @@ fn init_transactional(jvm: &mut Oracle, name: &str) -> Outcome {
 }
 
 /// Writes all topics, and leaves the transaction of the producer `open` unfinished. Calls `pause` a few times.
-fn produce(jvm: &mut Oracle, data: &Path, pause: &mut dyn FnMut() -> Result) -> Result {
+fn produce(jvm: &mut Oracle, data: &Path, pushes: &AtomicUsize, pause: &mut dyn FnMut() -> Result) -> Result {
     for (topic, partitions) in TOPICS {
         let policy = if topic == "compacted" { "compact" } else { "delete" };
         let config = json!({
@@ -197,6 +198,12 @@ fn produce(jvm: &mut Oracle, data: &Path, pause: &mut dyn FnMut() -> Result) -> 
     // Initializing a producer waits until the coordinator has completed the transaction of its predecessor.
     init_transactional(jvm, "till")?;
     request(jvm, json!({"op": "setConfig", "topic": "plain", "config": {"retention.ms": "86400123"}}))?;
+
+    // A push fails if it finds that records were deleted before their upload, and the broker has not yet recorded why.
+    wait_for_high_watermarks(jvm, data)?;
+    let running = pushes.load(Ordering::Relaxed) + 1;
+    wait_until("a push of all records", || Ok(pushes.load(Ordering::Relaxed) > running))?;
+
     request(jvm, json!({"op": "deleteRecords", "topic": "plain", "partition": 1, "offset": START}))?;
     request(jvm, json!({"op": "deleteRecords", "topic": "purged", "offset": ROUNDS * RECORDS}))?;
     wait_until("the deletion of segments", || Ok(segments(&data.join("purged-0"))?.len() == 1))?;
@@ -218,14 +225,20 @@ fn partitions() -> impl Iterator<Item = (&'static str, usize)> {
 
 /// Waits until the broker has checkpointed every high watermark and the start offset of `plain-1`.
 fn wait_for_checkpoints(jvm: &mut Oracle, data: &Path) -> Outcome {
-    let mut lines = vec![("log-start-offset-checkpoint", format!("\nplain 1 {START}\n"))];
+    wait_for_line(data, "log-start-offset-checkpoint", &format!("\nplain 1 {START}\n"))?;
+    wait_for_high_watermarks(jvm, data)
+}
+
+fn wait_for_high_watermarks(jvm: &mut Oracle, data: &Path) -> Outcome {
     for (topic, partition) in partitions().chain([("__consumer_offsets", 0), ("__transaction_state", 0)]) {
         let end = offset(jvm, topic, partition, "latest")?;
-        lines.push(("replication-offset-checkpoint", format!("\n{topic} {partition} {end}\n")));
+        wait_for_line(data, "replication-offset-checkpoint", &format!("\n{topic} {partition} {end}\n"))?;
     }
-    lines.iter().try_for_each(|(file, line)| {
-        wait_until(&format!("{line:?} in {file}"), || Ok(shell::text(&data.join(file))?.contains(line)))
-    })
+    Ok(())
+}
+
+fn wait_for_line(data: &Path, file: &str, line: &str) -> Outcome {
+    wait_until(&format!("{line:?} in {file}"), || Ok(shell::text(&data.join(file))?.contains(line)))
 }
 
 /// Returns the records, offsets and settings that clients see.
