@@ -13,7 +13,7 @@ use std::time::SystemTime;
 use rustix::fs::OFlags;
 
 use crate::backend::{Entry, Kind, Namespace, Stat, combine};
-use crate::error::IoError;
+use crate::error::{IoError, Verdict};
 use crate::op::Done;
 use crate::os::anchor::resolve;
 use crate::os::create;
@@ -232,7 +232,14 @@ fn usable_bytes(stat: &rustix::fs::StatVfs, is_root: impl FnOnce() -> bool) -> O
 /// Writes and syncs a temporary file, renames it to `path` and syncs the directory.
 fn replace_by(names: &dyn Namespace, path: &Path, contents: &[u8]) -> Result<(), IoError> {
     let (dir, temporary) = dir_and_temp_path(path)?;
-    names.write(&temporary, contents, true)?;
+    if let Err(error) = names.write(&temporary, contents, true) {
+        // The partial file would keep the last free blocks.
+        if error.verdict() == Verdict::NoSpace {
+            drop(names.remove(&temporary));
+        }
+        return Err(error);
+    }
+
     names.rename(&temporary, path)?;
     names.sync_dir(&dir)
 }

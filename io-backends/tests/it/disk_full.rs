@@ -227,3 +227,16 @@ fn reach_the_limit(spec: &str, dir: &Path) {
     assert_eq!(log.seal().unwrap(), accepted, "{spec}");
     println!("{spec} reached the limit");
 }
+
+#[test]
+fn a_replacement_that_does_not_fit_leaves_the_space_free() {
+    let Some(disk) = fixtures::on_loop("ext4", 512, 32 << 20) else { return };
+    let (backend, path) = (open("std").unwrap(), disk.path().join("checkpoint"));
+    backend.names().replace(&path, b"old").unwrap();
+
+    let refused = backend.names().replace(&path, &vec![1; 40 << 20]).unwrap_err();
+
+    assert_eq!(refused.verdict(), Verdict::NoSpace, "{refused}");
+    assert_eq!(std::fs::read(&path).unwrap(), b"old");
+    assert!(!path.with_extension("tmp").exists());
+}
