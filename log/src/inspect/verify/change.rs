@@ -9,7 +9,6 @@
 //! A broker has no manifest. While it is running, the states between the steps of an append, a roll or a compaction have no findings.
 
 use std::ffi::OsString;
-use std::ops::Range;
 
 use kseg_format::checkpoint_files::{CLEANER_OFFSETS, HIGH_WATERMARKS, LOG_STARTS, RECOVERY_POINTS};
 use kseg_format::{Offset, PartitionMetadata, TopicPartition};
@@ -34,9 +33,10 @@ impl FolderStamps {
         (own, next.map(|(file, _)| file.offset))
     }
 
-    fn is_being_cleaned(&self) -> bool {
+    /// Returns the base offset of the segment that the cleaner is writing.
+    fn being_cleaned(&self) -> Option<Offset> {
         let mut files = self.0.keys().filter_map(|name| parse_file_name(name.to_str()?));
-        files.any(|file| file.suffix == Suffix::Cleaned)
+        files.rfind(|file| file.suffix == Suffix::Cleaned).map(|file| file.offset)
     }
 }
 
@@ -114,23 +114,23 @@ impl Change<'_> {
 
     /// Returns whether a running broker causes `finding` while it is between two steps, however long that takes.
     ///
-    /// `active` has the base offset of the last segment, and the offset after its last batch.
-    pub(super) fn is_between_steps(&self, finding: &Finding, active: &Range<Offset>) -> bool {
-        let Some(file) = file_of(finding) else { return false };
-        let is_active = file.offset >= active.start;
+    /// `active` is the base offset of the last segment.
+    pub(super) fn is_between_steps(&self, finding: &Finding, active: Offset) -> bool {
+        let (Some(key), Some(file)) = (self.key, file_of(finding)) else { return false };
+        let is_active = file.offset >= active;
+        // The high watermark passes only finished appends.
+        let finished = self.snapshots[0].checkpointed(HIGH_WATERMARKS, key).unwrap_or_default();
+        let end = finding.offsets.as_ref().map(|offsets| offsets.end);
 
         match finding.problem {
-            // The entry follows its marker, and precedes the next append.
-            Problem::TxnMissing => {
-                is_active && finding.offsets.as_ref().is_some_and(|offsets| offsets.end == active.end)
-            }
-            // The first append creates the time index last.
-            Problem::MissingIndex => is_active && file.kind == FileKind::TimeIndex,
+            // An append writes its batches before the entries of their abort markers.
+            Problem::TxnMissing => is_active && end > Some(finished),
+            // The first append creates the time index after it has written its batches.
+            Problem::MissingIndex => is_active && file.kind == FileKind::TimeIndex && finished <= active,
             Problem::Snapshot => is_active && is_empty_snapshot(finding),
-            // The cleaner replaces one group of segments at a time, and updates its checkpoint after the last.
-            Problem::OffsetGap => {
-                finding.severity < Severity::Error
-                    && self.stamps.iter().any(|stamps| stamps.is_being_cleaned())
+            // The cleaner replaces groups of segments in ascending order, and updates its checkpoint after the last.
+            Problem::OffsetGap if finding.severity < Severity::Error => {
+                self.stamps.iter().filter_map(|stamps| stamps.being_cleaned()).any(|base| end <= Some(base))
             }
             _ => false,
         }

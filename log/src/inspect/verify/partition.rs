@@ -73,8 +73,6 @@ struct State {
     report: Report,
     waiting: BTreeMap<usize, Option<Summary>>,
     joined: usize,
-    /// The base offset of the last joined segment, and the offset after its last valid batch.
-    last: Range<Offset>,
     transactions: Transactions,
     /// The line of the last epoch finding, or 0 if it has none.
     last_epoch_line: Option<u64>,
@@ -272,9 +270,13 @@ impl<'a> Partition<'a> {
         if is_running {
             report.retain(|finding| !change.is_unfinished(finding));
         }
-        if is_running && !before.stored.manifest.is_store {
-            let active = self.state.lock().last.clone();
-            report.retain(|finding| !change.is_between_steps(finding, &active));
+        // A tool can hold the lock of a stopped broker.
+        if is_running
+            && !before.stored.manifest.is_store
+            && !before.is_closed()
+            && let Some(&(active, _)) = self.segments.last()
+        {
+            report.retain(|finding| !change.is_between_steps(finding, Offset::new(active)));
         }
         let doubtful = report
             .findings
@@ -378,7 +380,6 @@ impl<'a> Partition<'a> {
         let (base, path) = (self.segments[state.joined].0, self.path(state.joined));
         let next_base = self.base(state.joined + 1);
         let until = next_base.unwrap_or(i64::MAX);
-        state.last = Offset::new(base)..Offset::new(summary.as_ref().map_or(base, |summary| summary.end));
         let Some(mut summary) = summary else { return state.transactions.interrupt(until) };
         let index = path.with_extension(FileKind::TxnIndex.extension());
         state.transactions.extend(
