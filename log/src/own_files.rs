@@ -57,7 +57,7 @@ own_files! {
     PROBE_PREFIX           ".kseg-probe-"           Prefix DataDir   "A test of the file system by `kseg-io-backends`.",
     OLD_RESUME_POINTS      "kseg-resume"            Name   DataDir   "The resume points of format version 3.",
     EVICTING_JOURNAL       "kseg-evicting."         Prefix DataDir   "A part of the journal that a recovery reads back.",
-    EVICTING_SEGMENT       "kseg-evicting."         Prefix Partition "A part of a segment that a recovery reads back.",
+    EVICTING_SEGMENT       "kseg-evicting."         Prefix Partition "A part of a file that a recovery reads back.",
     STATE                  "kseg-state"             Name   Partition "The checkpoint of a standalone log.",
     ROLLING_CHECKPOINT     "kseg-rolling-checkpoint" Name  Partition "The checkpoint of a `RollingLog`.",
     LOG_START              "kseg-log-start"         Name   Partition "The offset of the latest durable deletion.",

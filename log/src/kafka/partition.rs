@@ -459,8 +459,11 @@ impl Inner {
 
     /// Prepares a new or reopened segment for the segment list.
     pub(crate) fn share_segment(&self, segment: Segment) -> Arc<Segment> {
-        let is_lean = self.shared.as_ref().is_some_and(|dir| dir.settings.opens_lean_segments());
-        Arc::new(if is_lean { segment.lean() } else { segment })
+        Arc::new(if self.opens_lean_segments() { segment.lean() } else { segment })
+    }
+
+    pub(crate) fn opens_lean_segments(&self) -> bool {
+        self.shared.as_ref().is_some_and(|dir| dir.settings.opens_lean_segments())
     }
 
     #[cold]

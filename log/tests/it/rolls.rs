@@ -172,6 +172,63 @@ fn the_recovery_point_never_passes_a_snapshot_whose_sync_failed() {
 }
 
 #[test]
+fn recovery_saves_a_snapshot_that_is_only_in_the_page_cache() {
+    // The snapshot is at the recovery point, or is a later one that a compacted log keeps.
+    for (policy, unflushed) in [("delete", 0), ("compact", 1)] {
+        let disk = Arc::new(PowerLoss::new());
+        let failing = disk.clone();
+        let dying = Faulty::with_rule(disk.clone(), move |call, path, _| {
+            let is_snapshot = path.extension().is_some_and(|extension| extension == "snapshot");
+            if is_snapshot && call == Call::SyncFile {
+                failing.fail_sync(1);
+            }
+            // The process ends before it can remove the file.
+            (is_snapshot && call == Call::Remove).then(|| Fault::on_any().error(Fault::EIO))
+        });
+        let config = [("cleanup.policy", policy)];
+        let log = Bench::on(Arc::new(dying), &config).open();
+        let append = |log: &Log, sequence: i32| {
+            let batch = Draft::new(1).base(sequence.into()).of(7, 0, sequence).bytes();
+            log.append_as_follower(batch.freeze(), LeaderEpoch::new(0)).expect("an append");
+        };
+        append(&log, 0);
+        log.flush(false).expect("flushed");
+        (0..unflushed).for_each(|n| append(&log, 1 + n));
+        let snapshot = name(log.log_end_offset().get(), "snapshot");
+        log.roll(None).expect("a roll");
+        log.abandon();
+
+        let bench = Bench::on(disk.clone(), &config);
+        let cached = contents(&bench, &snapshot);
+        let options =
+            kseg_log::OpenOptions { clean: false, recovery_point: Offset::new(1), ..bench.options() };
+        let log = Log::open_with_checkpoints(&bench.dir, options).expect("a log");
+        append(&log, 1 + unflushed);
+        log.flush(false).expect("flushed");
+
+        let restarted = Bench::on(Arc::new(disk.after(Loss::Everything)), &config);
+        assert_eq!(contents(&restarted, &snapshot), cached, "{policy}");
+    }
+}
+
+#[test]
+fn recovery_needs_no_permission_to_write_a_snapshot_that_it_keeps() {
+    const EACCES: i32 = 13;
+    let faulty = Arc::new(Faulty::new(kseg_io_backends::open("memory").expect("memory")));
+    let bench = Bench::on(faulty.clone(), &[]);
+    let log = bench.open();
+    lead(&log, 1, 1, 100);
+    log.roll(None).expect("a roll");
+    log.abandon();
+
+    faulty.inject(Fault::on(Call::Open).role("snapshot").error(EACCES).always());
+    let options = kseg_log::OpenOptions { clean: false, recovery_point: Offset::new(1), ..bench.options() };
+    let log = Log::open_with_checkpoints(&bench.dir, options).expect("a log");
+
+    assert_eq!((faulty.fired(), log.log_end_offset().get()), (1, 1));
+}
+
+#[test]
 fn append_after_the_indexes_fill_up_rolls() {
     let log = Bench::new(&[("index.interval.bytes", "0"), ("segment.index.bytes", "24")]).open();
     let mut four = BytesMut::new();

@@ -9,8 +9,8 @@ use std::path::{Path, PathBuf};
 use kseg_format::{
     AbortedTransaction, Batch, BatchHeader, Batches, Offset, Origin, ProducerEpoch, ProducerId, Sequence,
 };
-use kseg_io_backends::{Backend, IoError, Kind, Verdict};
-use kseg_segment::{BatchReader, FileKind, Segment, Suffix, file_name};
+use kseg_io_backends::{Backend, IoError, Kind, OpenHow, Verdict};
+use kseg_segment::{BatchReader, FileKind, Segment, Suffix, file_name, persist_cached, persist_marked};
 
 use crate::error::{Error, Result, refuse_newer};
 use crate::kafka::partition::marks::LogPosition;
@@ -367,8 +367,36 @@ impl Inner {
 
     /// Syncs the snapshot at `offset`, if it still exists.
     pub(crate) fn sync_snapshot(&self, offset: Offset) -> Result<()> {
+        self.make_snapshot_durable(offset, |path| self.backend.names().sync_file(path))
+    }
+
+    /// Works like [`sync_snapshot`](Self::sync_snapshot) for a file of an earlier process, whose own sync may have failed.
+    pub(crate) fn persist_snapshot(&self, offset: Offset) -> Result<()> {
+        self.make_snapshot_durable(offset, |path| {
+            let file = match self.backend.open(path, OpenHow::Write) {
+                // Recovery itself only reads the file.
+                Err(error) if error.verdict() == Verdict::Denied => {
+                    return self.backend.names().sync_file(path);
+                }
+                file => file?,
+            };
+            let bytes = 0..file.len()?;
+
+            if self.opens_lean_segments() {
+                persist_marked(&*self.backend, path, &*file, bytes)
+            } else {
+                persist_cached(&*file, bytes)
+            }
+        })
+    }
+
+    fn make_snapshot_durable(
+        &self,
+        offset: Offset,
+        sync: impl FnOnce(&Path) -> Result<(), IoError>,
+    ) -> Result<()> {
         let path = self.snapshots().path(offset, Suffix::None);
-        let synced = self.backend.names().sync_file(&path);
+        let synced = sync(&path);
         // No replay can rebuild the snapshot of the first segment.
         let is_first =
             || self.segments().as_slice().first().is_some_and(|first| offset <= first.base_offset());

@@ -12,6 +12,7 @@
 //!
 //! Recovery writes one producer snapshot per segment but syncs only the newest. That is safe because the recovery point does not move
 //! until the next flush, so another crash rebuilds all of them. A compacted log keeps the valid snapshots of its rolls instead.
+//! A kept snapshot that no flush has passed is read back from the device, like a segment.
 //!
 //! # Preallocated space
 //!
@@ -341,6 +342,16 @@ impl Loading<'_> {
         recovered.map(Some).map_err(|e| log.wrap(e))
     }
 
+    /// Makes the snapshots durable that recovery keeps, although no flush has passed them. It starts at `first_base`.
+    fn persist_kept_snapshots(&self, first_base: Offset) -> Result<()> {
+        let is_unflushed = first_base >= self.recovery_point && first_base > Offset::ZERO;
+        if is_unflushed {
+            self.log.persist_snapshot(first_base)?;
+        }
+
+        self.kept_snapshots.iter().try_for_each(|&offset| self.log.persist_snapshot(offset))
+    }
+
     /// Rebuilds the producer state up to the resume point of `segment`, or else its start. Returns that point.
     fn rewind_producers(&mut self, writer: &mut Writer, segment: &Segment) -> Result<Option<hooks::Point>> {
         let log = self.log;
@@ -352,6 +363,7 @@ impl Loading<'_> {
                 let is_later_base = |offset| offset > segment.base_offset() && segments.get(offset).is_some();
                 self.kept_snapshots = writer.producers.withhold_snapshots(is_later_base);
             }
+            self.persist_kept_snapshots(segment.base_offset())?;
         } else {
             writer.producers.restart_from(crate::kafka::partition::producer_tracking::no_producers(
                 log.producer_expiration_ms,
