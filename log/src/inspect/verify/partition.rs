@@ -151,9 +151,10 @@ impl<'a> Partition<'a> {
                 losses.iter().any(|lost| lost.start.get() < first)
             };
             let key = partition.key.as_ref().filter(|key| !has_lost_start(key));
+            // In place of a damaged manifest, a claim is inferred from the very files that are being checked.
             let claim = key
                 .and_then(|key| directory.snapshot.recorded_claim(key))
-                .filter(|claim| claim.segments.is_some());
+                .filter(|claim| claim.segments.is_some() || !directory.snapshot.stored.is_damaged);
             let start = epoch.start_offset.max(claim.map_or(Offset::ZERO, |claim| claim.offsets.start));
             let offsets = start.get().max(partition.log_start)..first;
             partition.gap(None, offsets, false).into_iter().for_each(|found| report.add(found));

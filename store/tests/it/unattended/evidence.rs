@@ -179,6 +179,34 @@ fn a_repair_does_not_make_an_expired_segment_look_lost() {
 }
 
 #[test]
+fn a_repair_after_retention_on_a_full_disk_leaves_no_finding() {
+    with_fixed_schedule(|| {
+        let disk = closed_store(rolling(), |store| {
+            append(&first(store, "other"), 40);
+        });
+        let epochs = Path::new("/data/jobs-0/leader-epoch-checkpoint");
+        let earlier = disk.names().read(epochs, u64::MAX).unwrap().unwrap();
+        let store = open(&disk);
+        store.topic_with("jobs", rolling().retention_bytes(4000)).unwrap();
+        append(&first(&store, "jobs"), 1);
+        store.run_maintenance().unwrap();
+        assert!(first(&store, "jobs").start_offset() > 0);
+        store.close().unwrap();
+
+        // The deletion has emptied the manifest, and could not update the epochs.
+        let disk = unsealed(&disk);
+        let manifest = disk.names().read(MANIFEST.as_ref(), u64::MAX).unwrap().unwrap();
+        disk.names().write(MANIFEST.as_ref(), &manifest[..16], true).unwrap();
+        disk.names().write(epochs, &earlier, true).unwrap();
+        edit(&*disk, "/data/other-0/00000000000000000000.log", 1, |bytes| bytes[VALUE] ^= 4);
+        Repair::new(disk.clone()).plan(ROOT.as_ref()).unwrap().apply().unwrap();
+
+        let findings = Verifier::new(&*disk).directory(ROOT.as_ref()).unwrap().findings;
+        assert!(findings.iter().all(|finding| !finding.path.starts_with("/data/jobs-0")), "{findings:?}");
+    });
+}
+
+#[test]
 fn a_changed_limit_is_reported_without_the_claims_of_the_manifest() {
     let disk = unsealed(&closed_store(TopicConfig::new().retention(DAY), |_| {}));
     let text = String::from_utf8(disk.names().read(TOPICS.as_ref(), u64::MAX).unwrap().unwrap()).unwrap();
