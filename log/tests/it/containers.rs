@@ -122,6 +122,24 @@ fn a_failed_removal_never_takes_later_records() {
     });
 }
 
+#[test]
+fn a_topic_id_that_is_damaged_during_a_removal_does_not_stop_it() {
+    let disk = image_with("t-0");
+    let inner = disk.clone();
+    let damaging = Faulty::with_rule(disk.clone(), move |call, path, _| {
+        if call == Call::WriteFile && path.to_string_lossy().contains("kseg-removing-") {
+            let other = PartitionMetadata::new(Uuid::from_bytes([7; 16])).to_bytes();
+            inner.names().replace(Path::new("/data/t-0/partition.metadata"), &other).unwrap();
+        }
+        None
+    });
+    let dir = open(Arc::new(damaging)).unwrap();
+
+    assert!(dir.delete(&p(0)).unwrap());
+
+    assert_eq!(entries_with(&*disk, "t-0"), [""; 0]);
+}
+
 /// Returns a closed directory with a committed removal, and a backend that has no space to finish it.
 fn with_unfinished_removal() -> Arc<Faulty> {
     let full = Arc::new(Faulty::new(image_with("t-0")));

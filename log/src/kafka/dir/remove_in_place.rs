@@ -73,7 +73,11 @@ pub(super) fn remove_in_place(names: &dyn Namespace, folder: &Path) -> Result<()
     let marker = removal_marker::name(&name, &read_metadata(names, folder)?.unwrap_or_default());
 
     names.write(&root.join(&marker), &[], true)?;
-    finish(names, root, &marker, Some(&name))
+    names.sync_dir(root)?;
+
+    // No other tool has used the locked directory meanwhile, so a changed topic id would be damage.
+    remove_folder(names, root, &name)?;
+    remove_marker(names, root, &marker)
 }
 
 /// Returns the names of the markers among the `entries` of a data directory.
@@ -115,17 +119,28 @@ fn finish(names: &dyn Namespace, root: &Path, marker: &str, folder: Option<&str>
     names.sync_dir(root)?;
 
     if let Some(name) = folder {
-        let folder = root.join(name);
-        let metadata = read_metadata(names, &folder)?;
+        let metadata = read_metadata(names, &root.join(name))?;
         if metadata.is_none_or(|metadata| removal_marker::name(name, &metadata) == marker) {
-            // Readers that outlive the log recognize the deletion by the topic id.
-            names.remove(&folder.join(PartitionMetadata::FILE_NAME))?;
-            names.remove_dir_all(&folder)?;
-            names.sync_dir(root)?;
-            info!(dir = %root.display(), name, "removed a partition directory that cannot be renamed");
+            remove_folder(names, root, name)?;
         }
     }
 
+    remove_marker(names, root, marker)
+}
+
+fn remove_folder(names: &dyn Namespace, root: &Path, name: &str) -> Result<(), IoError> {
+    let folder = root.join(name);
+
+    // Readers that outlive the log recognize the deletion by the topic id.
+    names.remove(&folder.join(PartitionMetadata::FILE_NAME))?;
+    names.remove_dir_all(&folder)?;
+    names.sync_dir(root)?;
+
+    info!(dir = %root.display(), name, "removed a partition directory that cannot be renamed");
+    Ok(())
+}
+
+fn remove_marker(names: &dyn Namespace, root: &Path, marker: &str) -> Result<(), IoError> {
     names.remove(&root.join(marker))?;
     names.sync_dir(root)
 }
