@@ -445,6 +445,17 @@ fn the_next_segment_reveals_a_wrong_leader_epoch() {
 }
 
 #[test]
+fn a_raised_epoch_before_the_first_listed_one_is_not_kept() {
+    let script = Script::new("x x x | x x");
+    overwrite(&script.bench, "leader-epoch-checkpoint", b"0\n1\n0 2\n");
+    script.damage(0, |bytes| bytes[12] = 0x40);
+    let script = script.destroy(&[1, 2]);
+
+    assert_eq!(script.repair(StepKind::Lost), [Some((1, 2))]);
+    assert_eq!(verified(&script.bench), (vec![0, 3, 4], 5));
+}
+
+#[test]
 fn garbage_that_parses_as_a_legacy_header_loses_one_batch() {
     for start in [0, 4] {
         let script = Script::new("x d1 c1 x");

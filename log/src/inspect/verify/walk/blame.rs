@@ -235,11 +235,14 @@ impl Walk<'_> {
             next.and_then(|next| next.leader_epoch()).map(LeaderEpoch::get).filter(|after| *after >= 0);
         let far_from = |epoch: i32| found.saturating_sub(epoch) > EPOCH_JUMP_MAX;
         let is_listed = epochs.binary_search_by_key(&found, |entry| entry.epoch.get()).is_ok();
+        // The file has no entry for deleted records, whose epochs cannot exceed its first one.
+        let first_listed = epochs.first().map(|entry| entry.epoch.get());
         let wrong = match (before, after) {
             _ if found < 0 => true,
             (_, None)
                 if expected
                     .or(before)
+                    .or(first_listed)
                     .zip(self.next_segment_epoch())
                     .is_some_and(|(earlier, later)| (earlier..found).contains(&later)) =>
             {
@@ -275,9 +278,9 @@ impl Walk<'_> {
                         })
                 }
             },
-            (None, None) => expected.is_some_and(far_from),
+            (None, None) => expected.or(first_listed).is_some_and(far_from),
         };
-        Ok(wrong.then(|| match expected.or(before).or(after) {
+        Ok(wrong.then(|| match expected.or(before).or(after).or(first_listed) {
             Some(expected) => format!("expected leader epoch {expected}, found {found}"),
             None => format!("invalid leader epoch {found}"),
         }))
