@@ -172,8 +172,10 @@ fn plan_deleted(dir: &LogDir, backend: &dyn Backend, partition: &TopicPartition)
     let files = Files::list(backend, &folder)?;
     let bases = files.offsets(FileKind::Log);
     let mut draft = Draft::default();
-    // If all records are deleted, a gap across their end means that the last base offset was raised.
-    let is_loss = |gap: Range<Offset>| claimed.end == start && gap.start < start && gap.end > start;
+    // If all claimed records are deleted, a gap across their end means that the last base offset was raised.
+    let is_compacted = dir.inner.config.lock().partition(partition).effective().cleanup_policy.compact;
+    let are_all_deleted = claimed.end == start || (claimed.end < start && !is_compacted);
+    let is_loss = |gap: Range<Offset>| are_all_deleted && gap.start < start && gap.end > start;
 
     for (index, &base) in bases.iter().enumerate().filter(|(_, base)| **base < start && !files.has_swap) {
         let plan = SegmentPlan::new(&files, base, bases.get(index + 1).copied(), claimed.end, &is_loss)?;

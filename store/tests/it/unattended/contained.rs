@@ -2,7 +2,7 @@
 
 use std::time::UNIX_EPOCH;
 
-use kseg_store::{ErrorKind, Health};
+use kseg_store::{Durability, ErrorKind, Health};
 
 use super::*;
 
@@ -185,6 +185,24 @@ fn a_raised_base_offset_does_not_bring_a_deleted_record_back() {
             assert_eq!((append(&jobs, 1), offsets(&jobs)), (40, vec![40]), "{case}");
         }
     }
+}
+
+#[test]
+fn a_raised_offset_of_deleted_records_needs_no_repair_without_a_claim() {
+    crate::topics::with_fixed_schedule(|| {
+        let disk = Arc::new(PowerLoss::new());
+        let store = open(&disk);
+        store.topic_with("jobs", TopicConfig::new().durability(Durability::Buffered)).unwrap();
+        append(&first(&store, "jobs"), 1);
+        first(&store, "jobs").delete_before(1).unwrap();
+        let disk = killed(&disk);
+        edit(&*disk, FIRST_SEGMENT, 0, |bytes| bytes[5] ^= 2);
+
+        let store = open(&disk);
+
+        let jobs = first(&store, "jobs");
+        assert_eq!((append(&jobs, 1), offsets(&jobs)), (1, vec![1]));
+    });
 }
 
 #[test]
