@@ -15,6 +15,9 @@ use crate::image::as_image;
 use crate::plan::{Choose, Plan, Trouble};
 use crate::run::{Rule, Run};
 
+/// The size of an entry of a time index, which is the larger kind.
+const TIME_ENTRY_LEN: u64 = 12;
+
 pub(crate) struct Host {
     pub(crate) disk: Arc<PowerLoss>,
     pub(crate) writer: Writer,
@@ -158,7 +161,10 @@ impl Host {
 
         self.writer.has_failed_overwrite |=
             size > *space && path.file_stem().is_some_and(|stem| stem == "kseg-journal");
-        let written = size.min(*space);
+        // Linux ends a write only at a page boundary, which the first entry of an index cannot cross.
+        let is_index = path.extension().is_some_and(|ending| ending == "index" || ending == "timeindex");
+        let splits_entry = is_index && *space < size.min(TIME_ENTRY_LEN);
+        let written = if splits_entry { 0 } else { size.min(*space) };
         *space -= written;
         match call {
             _ if written == size => None,
