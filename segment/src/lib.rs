@@ -91,6 +91,7 @@ mod scan;
 mod segment;
 mod split;
 mod sync;
+mod sync_guard;
 mod timestamps;
 mod truncate_to_offset;
 mod txn_index;

@@ -20,6 +20,7 @@ use crate::error::{Error, Result};
 use crate::file_names::{FileKind, Suffix, file_name};
 use crate::segment::Segment;
 use crate::sync::{Mutex, Ordering, RwLock};
+use crate::sync_guard::SyncGuard;
 
 /// A larger file would have more entries than a segment can have markers.
 const FILE_LEN_MAX: u64 = i32::MAX as u64;
@@ -39,6 +40,7 @@ pub(crate) struct TxnIndex {
     pending: Mutex<Vec<AbortedTransaction>>,
     /// Held while the pending entries are written. Readers do not take it.
     writing: Mutex<()>,
+    syncs: SyncGuard,
 }
 
 #[derive(Debug)]
@@ -54,7 +56,12 @@ struct IndexFile {
 impl TxnIndex {
     pub(crate) fn new(suffix: Suffix) -> Self {
         let file = IndexFile { suffix, entries: 0, has_changed: false, is_removed: false };
-        TxnIndex { file: RwLock::new(file), pending: Mutex::new(Vec::new()), writing: Mutex::new(()) }
+        TxnIndex {
+            file: RwLock::new(file),
+            pending: Mutex::new(Vec::new()),
+            writing: Mutex::new(()),
+            syncs: SyncGuard::default(),
+        }
     }
 
     pub(crate) fn has_changed(&self) -> bool {
@@ -268,8 +275,9 @@ impl Segment {
 
     pub(crate) fn flush_aborted(&self) -> Result<()> {
         self.write_pending_aborts()?;
-        if self.backend.names().stat(&self.txn_path())?.is_some() {
-            self.backend.names().sync_file(&self.txn_path())?;
+        let path = self.txn_path();
+        if self.backend.names().stat(&path)?.is_some() {
+            self.txn_index.syncs.run(&path, || self.backend.names().sync_file(&path))?;
             // The first abort has created the file, and its absence would mean that there was none.
             self.backend.names().sync_dir(&self.dir())?;
         }

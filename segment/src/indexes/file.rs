@@ -34,6 +34,7 @@ use crate::error::{Error, Result};
 use crate::indexes::blocks::{BLOCK_LEN, Blocks, WORD_LEN};
 use crate::log_file::open_file;
 use crate::sync::{AtomicBool, AtomicUsize, Mutex, Ordering};
+use crate::sync_guard::SyncGuard;
 
 /// An index file that is opened when it is needed.
 ///
@@ -50,6 +51,7 @@ pub(crate) struct LazyIndex<K> {
     changed: AtomicBool,
     /// The modification time that the file had when it was last opened.
     modified: Option<SystemTime>,
+    syncs: SyncGuard,
     kind: PhantomData<K>,
 }
 
@@ -134,6 +136,7 @@ impl<K: Kind> LazyIndex<K> {
             grows: false,
             changed,
             modified: None,
+            syncs: SyncGuard::default(),
             kind: PhantomData,
         }
     }

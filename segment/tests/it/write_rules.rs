@@ -3,7 +3,7 @@
 use std::path::Path;
 use std::sync::{Arc, OnceLock, Weak};
 
-use kseg_format::Offset;
+use kseg_format::{AbortedTransaction, Offset, ProducerId};
 use kseg_io_backends::{Call, Fault, Faulty};
 use kseg_segment::{Error, Overflow, Segment};
 
@@ -46,6 +46,27 @@ fn a_change_during_an_append_is_refused() {
     append(&segment, 0, &sized(0, 1, 1000, 200));
 
     assert_eq!(REFUSED.get(), Some(&[true; 2]));
+}
+
+#[test]
+fn a_second_sync_does_not_hide_the_failed_one_of_an_index() {
+    for (call, role) in [(Call::Flush, "index"), (Call::Flush, "timeindex"), (Call::SyncFile, "txnindex")] {
+        let backend = Arc::new(Faulty::new(memory()));
+        let segment = create(backend.clone());
+        append(&segment, 0, &sized(0, 1, 1000, 200));
+        let aborted = AbortedTransaction {
+            producer_id: ProducerId::new(1),
+            first_offset: Offset::ZERO,
+            last_offset: Offset::ZERO,
+            last_stable_offset: Offset::new(1),
+        };
+        segment.append_aborted(&aborted).unwrap();
+        backend.inject(Fault::on(call).role(role));
+        segment.flush_indexes().unwrap_err();
+
+        assert!(segment.flush(true).is_err(), "{role}");
+        assert_eq!(backend.fired(), 1);
+    }
 }
 
 #[test]

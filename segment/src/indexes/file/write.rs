@@ -196,10 +196,12 @@ impl<K: Kind> LazyIndex<K> {
             return Ok(());
         }
 
-        match self.open_file(OpenHow::Write) {
-            Err(error) if error.has_verdict(Verdict::Absent) => Ok(()),
-            file => Ok(file?.submit(Op::Flush { metadata: true }).wait().result.map(drop)?),
-        }
+        let file = match self.open_file(OpenHow::Write) {
+            Err(error) if error.has_verdict(Verdict::Absent) => return Ok(()),
+            file => file?,
+        };
+        self.syncs.run(&self.path, || file.submit(Op::Flush { metadata: true }).wait().result.map(drop))?;
+        Ok(())
     }
 }
 
