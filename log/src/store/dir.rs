@@ -26,6 +26,8 @@ pub(crate) struct DirStore {
     had_altered_topics: bool,
     /// Whether all claims in the stored manifest still applied.
     was_sealed: bool,
+    /// Whether the directory is a plain copy of a store that was open.
+    was_live_copy: bool,
     /// Whether the manifest stands for the folders of partitions until they are opened.
     pub(super) trusts_folders: bool,
     /// Set by `enable_journal`.

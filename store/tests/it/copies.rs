@@ -63,6 +63,32 @@ fn a_copy_of_a_running_store_opens_and_names_its_missing_offsets() {
 }
 
 #[test]
+fn a_copy_whose_journal_is_from_after_a_checkpoint_names_its_loss() {
+    let dir = tempfile::tempdir().unwrap();
+    let [data, early, live] = ["data", "early", "live"].map(|name| dir.path().join(name));
+    let open = |path| Store::builder().maintenance_interval(std::time::Duration::MAX).open(path).unwrap();
+    let store = open(&data);
+    let events = first(&store, "events", TopicConfig::new());
+    append(&events, 3);
+    store.flush_to_segments().unwrap();
+    copy(&data.join("events-0"), &early.join("events-0"));
+
+    let mut transaction = store.transaction();
+    (0..2).for_each(|_| transaction.append(&events, Record::new("journalled")).unwrap());
+    transaction.commit().unwrap().wait().unwrap();
+    fs::copy(data.join("kseg-manifest"), early.join("kseg-manifest")).unwrap();
+    store.flush_to_segments().unwrap();
+    copy(&data, &live);
+    copy(&early, &live);
+
+    let opened = open(&live);
+    let report = opened.recovery().to_string();
+    let events = first(&opened, "events", TopicConfig::new());
+    assert!(report.contains("offsets 3 to 4"), "{report}");
+    assert_eq!(events.append(Record::new("next")).unwrap().wait().unwrap(), 5);
+}
+
+#[test]
 fn a_second_copy_over_the_first_has_the_contents_of_the_store() {
     let dir = tempfile::tempdir().unwrap();
     let [data, target] = ["data", "copy"].map(|name| dir.path().join(name));

@@ -10,7 +10,7 @@ use super::DirStore;
 use super::replay::RepairLog;
 use super::resume::trusts_folders;
 use crate::error::Result;
-use crate::inspect::read_only::snapshot::DirSnapshot;
+use crate::inspect::read_only::snapshot::{DirSnapshot, DirState};
 use crate::kafka::config::{ConfigSources, has_broker_files};
 use crate::kafka::dir::open::Usage;
 use crate::kafka::dir::{LogDir, LogDirOptions};
@@ -67,6 +67,7 @@ pub(crate) struct StoreFiles {
     /// Whether the directory has a clean shutdown marker.
     has_marker: bool,
     had_altered_topics: bool,
+    was_live_copy: bool,
     trusts_folders: bool,
 }
 
@@ -86,6 +87,7 @@ impl StoreFiles {
         Ok(StoreFiles {
             has_marker,
             had_altered_topics: snapshot.has_altered_topics(),
+            was_live_copy: snapshot.state() == DirState::CopyOfOpen,
             trusts_folders: is_embedded && has_marker && trusts_folders(&snapshot.stored),
             stored: snapshot.stored,
         })
@@ -106,7 +108,7 @@ impl StoreFiles {
         settings: DirSettings,
         errors: &BackgroundErrors,
     ) -> (DirStore, Arc<DirShared>) {
-        let StoreFiles { stored, has_marker, had_altered_topics, trusts_folders } = self;
+        let StoreFiles { stored, has_marker, had_altered_topics, was_live_copy, trusts_folders } = self;
         let was_sealed = stored.is_sealed;
         let had_damaged_manifest = stored.is_damaged && stored.manifest.is_store;
 
@@ -126,6 +128,7 @@ impl StoreFiles {
             had_damaged_manifest,
             had_altered_topics,
             was_sealed,
+            was_live_copy,
             trusts_folders,
             journal,
             resume_size: Mutex::new(0),

@@ -596,8 +596,10 @@ impl Replay<'_> {
 
     /// Adds the journalled offsets in the manifest to the lost chunks, if frames may be missing.
     fn add_claimed(&mut self) {
-        let may_lack_frames =
-            matches!(self.on_damage, OnDamage::Skip { .. }) || !self.losses.lock().warnings.is_empty();
+        // A copy can have a segment from before a checkpoint, and the journal from after it.
+        let may_lack_frames = self.dir.store.was_live_copy
+            || matches!(self.on_damage, OnDamage::Skip { .. })
+            || !self.losses.lock().warnings.is_empty();
 
         for (key, target) in &self.targets {
             let partition = &target.lock().partition;
