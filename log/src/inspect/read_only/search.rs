@@ -40,13 +40,26 @@ impl From<Cursor> for LookupStep {
 pub(super) fn log_end(partition: &Partition, layout: &Layout) -> Result<Offset> {
     let Some(active) = layout.segments.last() else { return Ok(layout.start()) };
     let mut cursor = Cursor::open(partition, active, Offset::new(i64::MAX))?;
+    let mut corrected_end = None;
     while let Some(header) = layout.unless_unfinished(partition, cursor.header())? {
         if cursor.is_unwritten()? {
             break;
         }
+        corrected_end = end_of_damaged(&mut cursor, &header)?;
         cursor.advance(&header);
     }
-    Ok(cursor.floor.max(layout.start()).max(layout.journalled_end()))
+
+    let end = corrected_end.unwrap_or(cursor.floor);
+    Ok(end.max(layout.start()).max(layout.journalled_end()))
+}
+
+/// Returns the offset after the records of the current batch, if it claims further offsets and fails its checksum.
+fn end_of_damaged(cursor: &mut Cursor, header: &BatchHeader) -> Result<Option<Offset>> {
+    let count = header.records_count().filter(|count| (1..=header.last_offset_delta()).contains(count));
+    let Some((base, count)) = header.base_offset().zip(count) else { return Ok(None) };
+
+    let is_valid = cursor.scanner.is_valid()?;
+    Ok(base.checked_add(count.into()).filter(|_| !is_valid))
 }
 
 /// Checks for missing offsets between a sealed segment and its successor.

@@ -147,6 +147,18 @@ fn deleted_records_stay_deleted_without_a_valid_start_file() {
 }
 
 #[test]
+fn a_raised_last_offset_does_not_move_the_end() {
+    const LAST_OFFSET_DELTA: usize = 23;
+    let disk = closed_store(TopicConfig::new(), |_| {});
+    edit(&*disk, FIRST_SEGMENT, 39, |bytes| bytes[LAST_OFFSET_DELTA + 2] ^= 16);
+
+    let jobs = outside(&disk, "jobs");
+
+    assert_eq!(jobs.end_offset().unwrap(), 40);
+    assert_eq!(read(&jobs), (Vec::from_iter(0..39), Some(ErrorKind::Corrupt)));
+}
+
+#[test]
 fn a_writer_that_closes_during_a_poll_hides_no_record() {
     simulated(|| {
         for point in 0.. {
