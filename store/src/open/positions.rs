@@ -29,12 +29,9 @@ pub(super) fn reconcile(store: &Arc<Shared>, warnings: &mut Vec<String>) -> Resu
     let keys = positions.saved.lock().iter().flat_map(|table| table.keys().cloned()).collect();
     remove_unused(store, keys, |key| is_orphan(store, key) || is_retired(key))?;
 
-    let lowered = find_lowered(store, &all);
-    positions.note_lowered(catalog, lowered.clone());
-
     let mut losses = Vec::new();
     for (key, position) in all {
-        let Some((partition, _, name)) = resolve(store, &key) else { continue };
+        let Some((partition, end, name)) = resolve(store, &key) else { continue };
         let loss = |position| PositionLoss {
             topic: partition.topic.clone(),
             partition: partition.partition.unsigned_abs(),
@@ -42,7 +39,7 @@ pub(super) fn reconcile(store: &Arc<Shared>, warnings: &mut Vec<String>) -> Resu
             position,
         };
 
-        if let Some(&end) = lowered.get(&key) {
+        if position > end && !catalog.is_unavailable(&partition.topic) {
             save(store, &key, end)?;
             warnings.push(format!(
                 "{partition}: lowered position {name:?} from {position} to the end offset {end}"
@@ -56,16 +53,6 @@ pub(super) fn reconcile(store: &Arc<Shared>, warnings: &mut Vec<String>) -> Resu
         }
     }
     Ok(losses)
-}
-
-/// Returns the end offset for each position that is beyond the end of its partition.
-fn find_lowered(store: &Arc<Shared>, all: &Table) -> Table {
-    let lower = |(key, &position): (&String, &u64)| {
-        let (partition, end, _) = resolve(store, key)?;
-        let is_beyond = position > end && !store.catalog.is_unavailable(&partition.topic);
-        is_beyond.then(|| (key.clone(), end))
-    };
-    all.iter().filter_map(lower).collect()
 }
 
 /// Returns the keys of the counts whose consumers have no position.

@@ -15,7 +15,6 @@ use crate::topics::positions::{
     Doubts, Positions, ReadTopic, Replay, Snapshot, TOPIC, ensure_queue, first_queue, wait_for_all,
 };
 use crate::write::queue::{OnDamage, Queue};
-use crate::write::save::Table;
 use crate::{Error, ErrorKind, Result};
 
 /// The number of positions that are saved again in one commit.
@@ -125,17 +124,6 @@ impl Positions {
     pub(crate) fn try_restore(&self, catalog: &Catalog) {
         if let Err(error) = self.restore(catalog) {
             tracing::warn!(%error, "cannot update the second copy of the consumer positions");
-        }
-    }
-
-    /// Notes the positions that are about to be `lowered`, so that later opens report them too. Only logs an error.
-    pub(crate) fn note_lowered(&self, catalog: &Catalog, lowered: Table) {
-        let Some(topic) = catalog.get(TOPIC).filter(|_| !lowered.is_empty()) else { return };
-
-        let noted = first_queue(&topic)
-            .and_then(|queue| self.snapshot.lock().add_lowered(catalog, &queue, &self.saved, lowered));
-        if let Err(error) = noted {
-            tracing::warn!(%error, "cannot record the lowered consumer positions; only this open reports them");
         }
     }
 

@@ -46,7 +46,7 @@ pub(crate) struct SnapshotWriter {
     /// Whether the file must be replaced before the next notice.
     is_stale: bool,
     doubts: Arc<Mutex<Doubts>>,
-    /// Whether the file has the doubts of this open. No doubt is added once the store is open.
+    /// Whether the file has the doubts of this open. No doubt is added later.
     has_doubts: bool,
     /// The topic's end offset, if the file has exactly the positions at that offset.
     current_at: Option<u64>,
@@ -97,26 +97,6 @@ impl SnapshotWriter {
         }
         self.has_doubts = true;
         Ok(())
-    }
-
-    /// Durably adds doubts about the positions that are about to be `lowered` to these offsets.
-    pub(crate) fn add_lowered(
-        &mut self,
-        catalog: &Catalog,
-        queue: &Arc<Queue>,
-        saved: &Saved,
-        lowered: Table,
-    ) -> Result<()> {
-        // A later replacement would drop them, because they do not match the positions yet.
-        if self.is_stale || self.intact_len(catalog).map_err(Error::storage)?.is_none() {
-            self.rewrite(catalog, queue, saved)?;
-        }
-
-        self.doubts.lock().positions.extend(lowered);
-        self.has_doubts = false;
-        self.current_at = None;
-        self.seal_at = None;
-        self.add_doubts(catalog, queue, saved)
     }
 
     /// Brings the file up to date, unless the positions are unreadable.

@@ -39,31 +39,6 @@ pub(super) fn open_without_journal(disk: &Arc<PowerLoss>) -> Store {
     builder(disk.clone()).journal_size(0).open(ROOT).unwrap()
 }
 
-#[test]
-fn a_lowered_position_is_reported_after_a_crash_during_the_open() {
-    let disk = closed_store(TopicConfig::new(), |store| save_all(store, &[("a", 35), ("b", 38), ("c", 9)]));
-    flip(&disk, 30, VALUE);
-    let mut truncation = Repair::new(disk.clone());
-    truncation.truncate = true;
-    truncation.plan(ROOT.as_ref()).unwrap().apply().unwrap();
-
-    crate::sweep::sweep_copies(&disk, 4, |disk, call| {
-        disk.cut_at(disk.calls() + call);
-        let interrupted = builder(disk.clone()).journal_size(0).open(ROOT);
-        let is_cut = disk.is_off();
-        let disk = Arc::new(disk.after(Loss::Everything));
-        drop(interrupted);
-
-        let store = open_without_journal(&disk);
-        assert_eq!(reported(&store), [("a", 30), ("b", 30)], "call {call}");
-
-        save_all(&store, &[("a", 29)]);
-        store.close().unwrap();
-        assert_eq!(reported(&open_without_journal(&disk)), [("b", 30)], "call {call}");
-        is_cut
-    });
-}
-
 /// Makes five saves, which leave [`KEPT`].
 fn rewind_and_delete(store: &Store) {
     save_all(store, &[("rewound", 30), ("gone", 5), ("only", 20), ("rewound", 10)]);
