@@ -53,9 +53,13 @@ pub(super) fn log_end(partition: &Partition, layout: &Layout) -> Result<Offset> 
     Ok(end.max(layout.start()).max(layout.journalled_end()))
 }
 
-/// Returns the offset after the records of the current batch, if it claims further offsets and fails its checksum.
+/// Returns the offset after the records of the current batch, if it claims more offsets than bytes and fails its checksum.
+///
+/// With a smaller excess, the number of records could be the damaged field.
 fn end_of_damaged(cursor: &mut Cursor, header: &BatchHeader) -> Result<Option<Offset>> {
-    let count = header.records_count().filter(|count| (1..=header.last_offset_delta()).contains(count));
+    let delta = header.last_offset_delta();
+    let is_oversized = usize::try_from(delta).is_ok_and(|delta| delta >= header.size());
+    let count = header.records_count().filter(|count| is_oversized && (1..=delta).contains(count));
     let Some((base, count)) = header.base_offset().zip(count) else { return Ok(None) };
 
     let is_valid = cursor.scanner.is_valid()?;

@@ -159,6 +159,21 @@ fn a_raised_last_offset_does_not_move_the_end() {
 }
 
 #[test]
+fn a_lowered_number_of_records_does_not_move_the_end() {
+    const RECORDS_COUNT: usize = 57;
+    let disk = closed_store(TopicConfig::new(), |_| {});
+    let store = open(&disk);
+    let jobs = first(&store, "jobs");
+    let mut transaction = store.transaction();
+    (0..5).for_each(|_| transaction.append(&jobs, Record::new("value")).unwrap());
+    transaction.commit().unwrap().wait().unwrap();
+    store.close().unwrap();
+    edit(&*disk, FIRST_SEGMENT, 40, |bytes| bytes[RECORDS_COUNT + 3] ^= 4);
+
+    assert_eq!(outside(&disk, "jobs").end_offset().unwrap(), 45);
+}
+
+#[test]
 fn a_writer_that_closes_during_a_poll_hides_no_record() {
     simulated(|| {
         for point in 0.. {
