@@ -317,7 +317,7 @@ impl Catalog {
     /// Returns whether the topic's current settings, inherited ones included, enable compaction.
     pub(crate) fn compacts(&self, name: &str) -> bool {
         // With a damaged id in its folder, only the topic's own entry has its settings.
-        if self.dir.is_broker_topic(name)
+        if (self.dir.is_broker_topic(name) || self.is_unavailable(name))
             && let Ok(Some(topic)) = self.dir.topic(name)
             && let Some(policy) = topic.config.get("cleanup.policy")
         {

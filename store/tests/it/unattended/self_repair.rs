@@ -70,6 +70,26 @@ fn compaction_continues_and_the_report_warns_about_keys() {
 }
 
 #[test]
+fn the_report_warns_about_keys_while_the_topic_id_is_unreadable() {
+    let disk = closed_store(rolling().compacted(true), |_| {});
+    flip(&disk, 2, VALUE);
+    let store = open_repairing(&disk);
+    store.run_maintenance().unwrap();
+    let disk = killed(&disk);
+    disk.names().write("/data/jobs-0/partition.metadata".as_ref(), &[0; 43], true).unwrap();
+    let full = Faulty::with_rule(disk, |call, path, _| {
+        let is_manifest = path.file_stem().is_some_and(|stem| stem == "kseg-manifest");
+        let is_new_file = matches!(call, Call::Replace | Call::WriteFile);
+        (is_manifest && is_new_file).then(|| Fault::on_any().error(Fault::ENOSPC))
+    });
+
+    let store = builder(Arc::new(full)).self_repair(true).open(ROOT).unwrap();
+
+    assert!(store.topic("jobs").is_err());
+    assert!(store.losses()[0].keys_may_be_stale);
+}
+
+#[test]
 fn a_lost_save_never_moves_a_position_forward() {
     let base = closed_store(TopicConfig::new(), |store| {
         for (name, offset) in [("rewound", 30), ("rewound", 10), ("later", 20)] {
