@@ -62,8 +62,10 @@ fn end_of_damaged(cursor: &mut Cursor, header: &BatchHeader) -> Result<Option<Of
     let count = header.records_count().filter(|count| is_oversized && (1..=delta).contains(count));
     let Some((base, count)) = header.base_offset().zip(count) else { return Ok(None) };
 
-    let is_valid = cursor.scanner.is_valid()?;
-    Ok(base.checked_add(count.into()).filter(|_| !is_valid))
+    if cursor.scanner.is_valid()? {
+        return Ok(None);
+    }
+    Ok(base.checked_add(count.into()))
 }
 
 /// Checks for missing offsets between a sealed segment and its successor.
