@@ -15,7 +15,7 @@ pub mod loom {}
 
 #[doc = "[cli#locking-and-recovery]: #file 'docs/cli.md in the repository'"]
 #[doc = "[dir/open]: #file 'log/src/kafka/dir/open.rs in the repository'"]
-#[doc = "[dir/resume]: #file 'log/src/store/dir/resume.rs in the repository'"]
+#[doc = "[dir/resume]: #file 'log/src/embedded/dir/resume.rs in the repository'"]
 #[doc = "[gap]: #file 'log/src/inspect/gap.rs in the repository'"]
 #[doc = "[lost-files]: #file 'docs/lost-files.md in the repository'"]
 #[doc = "[move_folder]: #file 'log/src/kafka/dir/move_folder.rs in the repository'"]
@@ -25,7 +25,7 @@ pub mod loom {}
 #[doc = "[open/recovery]: #file 'log/src/kafka/partition/open/recovery.rs in the repository'"]
 #[doc = "[remove_in_place]: #file 'log/src/kafka/dir/remove_in_place.rs in the repository'"]
 #[doc = "[repair#the-journal]: crate::guides::repair#the-journal"]
-#[doc = "[replay]: #file 'log/src/store/dir/replay.rs in the repository'"]
+#[doc = "[replay]: #file 'log/src/embedded/dir/replay.rs in the repository'"]
 #[doc = include_str!("../guides/recovery.md")]
 #[doc = "<style>.docblock a[href='#file'] { color: inherit; pointer-events: none } a[href='#file']::after { content: ' (' attr(title) ')' }</style>"]
 pub mod recovery {}

@@ -1,9 +1,7 @@
-//! Reading, verifying and repairing a directory without opening its logs.
+//! Reading a directory without opening its logs. `verify` and `repair` build on it.
 
 pub(crate) mod gap;
 pub(crate) mod opening;
 pub(crate) mod read_only;
 pub(crate) mod record_reader;
-pub mod repair;
-mod rolling;
-pub mod verify;
+pub(crate) mod rolling;

@@ -1,6 +1,6 @@
 //! Kafka's log: partitions, data directories, producers and topic configuration.
 //!
-//! It reaches the rest of the crate's features only through [`crate::store::hooks`] and [`crate::inspect::opening`]. Skip those
+//! It reaches the rest of the crate's features only through [`crate::embedded::hooks`] and [`crate::inspect::opening`]. Skip those
 //! calls to follow what a broker does.
 
 pub mod config;

@@ -66,7 +66,9 @@
 mod readme {}
 
 mod api;
+mod embedded;
 mod error;
+mod formats;
 #[cfg(any(doc, doctest))]
 pub mod guides;
 mod inspect;
@@ -77,16 +79,18 @@ mod old_paths;
 mod order;
 #[doc(hidden)]
 pub mod own_files;
+pub mod repair;
 pub mod runtime;
-mod store;
 mod sync;
 #[cfg(test)]
 mod test_sample;
+pub mod verify;
 
 pub use api::{append, broker, cleanup, diagnostics, directory, read, record};
+#[doc(hidden)]
+pub use embedded::store_api;
 pub use error::{Error, Result};
 pub use inspect::read_only::{LogReader, file_scan};
-pub use inspect::{repair, verify};
 pub use kafka::config;
 #[doc(inline)]
 pub use kafka::config::LogConfig;
@@ -100,8 +104,6 @@ pub use kafka::record_reader::RecordReader;
 pub use kseg_format::Offset;
 #[doc(no_inline)]
 pub use old_paths::*;
-#[doc(hidden)]
-pub use store::store_api;
 
 // The crates whose types appear in this crate's signatures.
 pub use {bytes, kseg_format, kseg_index, kseg_io_backends, kseg_segment};

@@ -48,6 +48,8 @@ pub mod file_scan {
 
     /// Reads for backups, shared with `kseg-store`.
     pub mod image {
+        pub use crate::embedded::partition::tail::recut::split_last;
+        pub use crate::formats::manifest::{CopyManifest, check_version};
         pub use crate::inspect::read_only::growth::ValidEnd;
         pub use crate::inspect::read_only::image::{
             BACKUP_NOTICE, end_after_damage, find_batch, find_batch_in, gap_at_start, is_unfinished_backup,
@@ -62,7 +64,5 @@ pub mod file_scan {
         pub use crate::inspect::read_only::tail::{JournalIndex, JournalView};
         pub use crate::kafka::config::folders::new_topics;
         pub use crate::kafka::partition::offloaded::Offloaded;
-        pub use crate::store::manifest::{CopyManifest, check_version};
-        pub use crate::store::partition::tail::recut::split_last;
     }
 }

@@ -63,6 +63,7 @@ use kseg_io_backends::DirAnchor;
 use self::checkpoints::{CheckpointedOffsets, Checkpoints};
 pub(crate) use self::compaction::paused;
 pub(crate) use self::open::LockedDir;
+use crate::embedded::hooks;
 use crate::error::{Error, Result};
 use crate::kafka::config::ConfigResolver;
 use crate::kafka::dir_shared::DirShared;
@@ -70,7 +71,6 @@ use crate::kafka::partition::{DirLock, Log};
 use crate::runtime::active_calls::ActiveCalls;
 pub(crate) use crate::runtime::active_calls::CallGuard;
 use crate::runtime::background_error::BackgroundErrors;
-use crate::store::hooks;
 use crate::sync::{AtomicBool, Mutex, note_drop};
 
 const LOCK: &str = ".lock";

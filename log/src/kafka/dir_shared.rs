@@ -21,9 +21,9 @@ use self::policy::InspectDamage;
 use self::pressure::PressureGauge;
 use self::rolls::RecentRolls;
 use self::settings::DirSettings;
+use crate::embedded::hooks;
 use crate::error::Result;
 use crate::runtime::removals::Removals;
-use crate::store::hooks;
 use crate::sync::{AtomicI64, Mutex};
 
 /// The checkpoint files of a data directory, which a log must lower before a truncation.

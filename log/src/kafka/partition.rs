@@ -61,6 +61,7 @@ use kseg_format::{Offset, TopicPartition};
 use kseg_io_backends::{Backend, Held, IoError};
 use kseg_segment::{Segment, SegmentConfig};
 
+use crate::embedded::hooks;
 use crate::error::{Error, Result, is_lease_ended};
 use crate::kafka::config::LogConfig;
 use crate::kafka::dir_shared::DirShared;
@@ -86,7 +87,6 @@ use crate::runtime::clock::Clock;
 use crate::runtime::random::random;
 use crate::runtime::removals::Removals;
 use crate::runtime::scheduler::Scheduler;
-use crate::store::hooks;
 use crate::sync::{AtomicBool, AtomicI64, AtomicU64, Mutex, Ordering, RwLock, ThreadId, current};
 
 /// The log of one partition: a sequence of segments ordered by base offset. Appends go to the last, or

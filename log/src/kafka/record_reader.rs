@@ -14,11 +14,11 @@ use kseg_segment::{FileKind, Suffix, file_name};
 pub use self::buffer::RecordBuffer;
 pub use self::point::try_record_async;
 pub use self::started::StartedFill;
+use crate::embedded::hooks;
 use crate::error::{Error, Result};
 use crate::kafka::partition::read::Isolation;
 use crate::kafka::partition::waiters::{Condition, Readable};
 use crate::kafka::partition::{Inner, Log};
-use crate::store::hooks;
 use crate::sync::note_drops;
 
 /// # Reading records

@@ -37,9 +37,9 @@ const ORDERS: &[(&str, &str)] = &[
 ];
 
 /// The modules of `log` that only group others. The layers apply to their children, and those of one name share a layer.
-const GROUPS: [&str; 3] = ["kafka", "store", "inspect"];
+const GROUPS: [&str; 4] = ["kafka", "embedded", "inspect", "formats"];
 
-/// The module through which all layers of `kafka` call `store`. It has no layer of its own.
+/// The module through which all layers of `kafka` call `embedded`. It has no layer of its own.
 const HOOKS: &str = "hooks";
 
 fn ungrouped(path: &[String]) -> &[String] {

@@ -17,9 +17,9 @@ use super::journal::locate;
 use super::layout::{Layout, SegmentSet};
 use super::partition::Partition;
 use super::snapshot::{DirSnapshot, Stamp};
+use crate::formats::manifest::ManifestCursor;
+use crate::formats::manifest::SegmentClaim;
 use crate::own_files::{MANIFEST, TOPIC_CHANGES, TOPICS};
-use crate::store::manifest::ManifestCursor;
-use crate::store::manifest::SegmentClaim;
 
 /// The files of a data directory that a check for losses reads.
 const SHARED_FILES: [&str; 7] = [

@@ -36,14 +36,14 @@ use super::remains::examine;
 use super::scanner::Scanner;
 use super::snapshot::DirSnapshot;
 use super::tail::JournalView;
+use crate::embedded::journal::parked;
+use crate::embedded::partition::restore::PENDING_FILE;
 use crate::error::Error;
+use crate::formats::chunk::Chunk;
 use crate::kafka::config::topics_file::TOPICS;
 use crate::kafka::dir_shared::policy::Remains;
 use crate::kafka::partition::metadata::read_topic_id;
 use crate::kafka::topic_name::{DirKind, parse_dir_name};
-use crate::store::chunk::Chunk;
-use crate::store::journal::parked;
-use crate::store::partition::restore::PENDING_FILE;
 use crate::sync::Mutex;
 use crate::sync::env::ProcessLocal;
 

@@ -16,12 +16,12 @@ use super::partition::Partition;
 use super::snapshot::{Stamp, take_left_over};
 use super::tail::{Journalled, Polled};
 use super::unfinished::{Progress, progress};
+use crate::embedded::partition::restore::PENDING_FILE;
 use crate::error::Error;
+use crate::formats::manifest::PartitionClaim;
 use crate::kafka::partition::open::parse_own_name;
 use crate::kafka::partition::segment_swap::outcome::SwapOutcome;
 use crate::kafka::partition::segment_swap::parse_list_name;
-use crate::store::manifest::PartitionClaim;
-use crate::store::partition::restore::PENDING_FILE;
 use crate::sync::Mutex;
 
 /// The number of times an operation is retried after a writer changed the files.

@@ -1,4 +1,4 @@
-//! Compares the files of a store with the claims of its [manifest](crate::store::manifest), without changing any file.
+//! Compares the files of a store with the claims of its [manifest](crate::formats::manifest), without changing any file.
 //!
 //! Opening, readers, the verifier, repair, backups and uploads all find losses here.
 
@@ -20,14 +20,14 @@ use super::layout::{Layout, SegmentFile};
 use super::offloaded::deleted_before;
 use super::scanner::Scanner;
 use super::snapshot::{DirSnapshot, FolderState, LOADS, Stamp, take_left_over};
+use crate::embedded::journal::parked;
 use crate::error::{Error, Result};
+use crate::formats::manifest::{Manifest, PartitionClaim, SegmentClaim, TopicClaim};
 use crate::kafka::config::topics_file::Topics;
 use crate::kafka::partition::metadata::read_topic_id;
 use crate::kafka::partition::offset_checkpoint::OffsetCheckpoint;
 use crate::order;
 use crate::own_files::TOPICS;
-use crate::store::journal::parked;
-use crate::store::manifest::{Manifest, PartitionClaim, SegmentClaim, TopicClaim};
 
 /// The advice after every loss.
 pub(crate) const REMEDY: &str = "put the file back, or accept the loss with `kseg repair`";

@@ -22,6 +22,7 @@ use super::scanner::Scanner;
 use super::snapshot::{DirSnapshot, Stamp, log_start};
 use super::tail::{JournalView, Loaded, Polled};
 use crate::error::Error;
+use crate::formats::manifest::PartitionClaim;
 use crate::inspect::gap;
 use crate::inspect::rolling::is_rolling_log;
 use crate::kafka::config::{ConfigResolver, ConfigSources};
@@ -29,7 +30,6 @@ use crate::kafka::partition::metadata::read_topic_id;
 use crate::kafka::partition::offset_checkpoint::CHECKPOINTS;
 use crate::kafka::topic_name::parse_dir_name;
 use crate::own_files::{MANIFEST, TOPIC_CHANGES};
-use crate::store::manifest::PartitionClaim;
 
 /// The log start offset that the checkpoint and the manifest give.
 #[derive(Clone, Debug, Default)]

@@ -25,10 +25,10 @@ pub(crate) use self::rules::{log_start, take_left_over};
 pub use self::stamp::FolderStamps;
 pub(crate) use self::stamp::Stamp;
 use crate::error::Result;
+use crate::formats::manifest::{CopyManifest, PartitionClaim, Stored};
 use crate::kafka::config::topic_changes::ChangeLog;
 use crate::kafka::config::topics_file::{Topic, Topics};
 use crate::kafka::topic_name::DirKind;
-use crate::store::manifest::{CopyManifest, PartitionClaim, Stored};
 use crate::sync::Mutex;
 use crate::sync::env::ProcessLocal;
 

@@ -16,7 +16,7 @@ use kseg_journal::{Event, Follower, Location, Mark};
 
 use super::event::{ReadError, Result};
 use super::journal::{DamagedFrames, Hidden, PlacedCoverage, key, locate};
-use crate::store::chunk::Chunk;
+use crate::formats::chunk::Chunk;
 use crate::sync::Mutex;
 use crate::sync::env::ProcessLocal;
 

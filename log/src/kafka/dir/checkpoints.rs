@@ -9,13 +9,13 @@ use kseg_format::{CheckpointError, Offset, TopicPartition};
 use kseg_io_backends::Namespace;
 
 use super::{DirInner, LogDir};
+use crate::embedded::hooks;
 use crate::error::Result;
 use crate::kafka::dir_shared::DirCheckpoints;
 use crate::kafka::partition::Log;
 use crate::kafka::partition::cleaner_checkpoint::with_cleaner_checkpoint;
 use crate::kafka::partition::offset_checkpoint::OffsetCheckpoint;
 use crate::order;
-use crate::store::hooks;
 
 pub(crate) type Offsets = BTreeMap<TopicPartition, Offset>;
 

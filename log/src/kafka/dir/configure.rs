@@ -6,10 +6,10 @@ use kseg_format::TopicPartition;
 use tracing::warn;
 
 use super::{DirInner, LogDir};
+use crate::embedded::hooks;
 use crate::error::Result;
 use crate::kafka::config::{CONFIG_FILE, ConfigResolver, LogConfig, ResolvedConfig, SavedConfig, pairs};
 use crate::kafka::partition::Log;
-use crate::store::hooks;
 
 impl LogDir {
     /// The name of the file that stores directory defaults and the configuration of single partitions.

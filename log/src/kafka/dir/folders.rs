@@ -12,6 +12,7 @@ use tracing::info;
 
 use super::remove_in_place::move_partition_folder;
 use super::{DirInner, LOCK, LogDir};
+use crate::embedded::hooks;
 use crate::error::{Error, Result};
 use crate::kafka::partition::offset_checkpoint::{CHECKPOINTS, OffsetCheckpoint};
 use crate::kafka::topic_name::{
@@ -19,7 +20,6 @@ use crate::kafka::topic_name::{
 };
 use crate::order;
 use crate::own_files::{self, Place};
-use crate::store::hooks;
 use crate::sync::Ordering;
 
 impl LogDir {

@@ -11,12 +11,12 @@ use tracing::warn;
 use super::checkpoints::Offsets;
 use super::folders::check_partition;
 use super::{DirInner, LogDir};
+use crate::embedded::hooks;
 use crate::error::{Error, Result};
 use crate::kafka::config::LogConfig;
 use crate::kafka::dir_shared::policy::RecoveryMode;
 use crate::kafka::partition::Log;
 use crate::kafka::partition::open::{OpenOptions, check_end_of_rolling_log};
-use crate::store::hooks;
 use crate::sync::{Mutex, Ordering};
 
 impl LogDir {

@@ -29,6 +29,7 @@ use super::checkpoints::Checkpoints;
 use super::folders::{canonical_folders, has_partitions, unknown_names};
 use super::remove_in_place::{finish_removals, markers};
 use super::{DirContents, DirInner, LOCK, LogDir, LogDirOptions};
+use crate::embedded::hooks;
 use crate::error::{Error, Result};
 use crate::inspect::opening;
 use crate::kafka::config::{ConfigResolver, ConfigSources};
@@ -40,7 +41,6 @@ use crate::runtime::active_calls::ActiveCalls;
 use crate::runtime::background_error::BackgroundErrors;
 use crate::runtime::removals::Removals;
 use crate::runtime::scheduler::DiskScheduler;
-use crate::store::hooks;
 use crate::sync::{AtomicBool, Mutex};
 
 /// A function that takes the lock file at a path.

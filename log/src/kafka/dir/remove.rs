@@ -12,7 +12,7 @@ use kseg_io_backends::Kind;
 use super::folders::check_partition;
 use super::move_folder::{copy_atomically, try_rename};
 use super::{DirInner, LogDir};
-use crate::store::hooks;
+use crate::embedded::hooks;
 use tracing::{info, warn};
 
 use crate::error::{Error, Result};

@@ -12,13 +12,13 @@ use kseg_io_backends::{Kind, wait_all};
 use tracing::warn;
 
 use super::{DirInner, LOCK, LogDir};
+use crate::embedded::hooks;
 use crate::error::{Error, Result};
 use crate::kafka::config::hidden_encodings::{claim_broker_epoch, marker_bytes};
 use crate::kafka::partition::Log;
 use crate::kafka::partition::flush_together::{Include, flush_together};
 use crate::kafka::partition::producer_tracking::discard_unsaved;
 use crate::order;
-use crate::store::hooks;
 use crate::sync::{Mutex, for_each};
 
 /// The outcome of [`LogDir::shutdown`].

@@ -9,11 +9,11 @@ use kseg_io_backends::{Kind, group_size};
 use tracing::warn;
 
 use super::{DirInner, LogDir};
+use crate::embedded::hooks;
 use crate::error::{Error, Result, TopicProblem};
 use crate::kafka::config::LogConfig;
 use crate::kafka::config::topics_file::{TOPICS, Topic, problem};
 use crate::kafka::dir_shared::DirCheckpoints;
-use crate::store::hooks;
 
 use crate::kafka::topic_name::{DirKind, check_topic_name};
 use crate::order;

@@ -1,6 +1,6 @@
 //! The mode of a recovery, and the analyses that it needs from higher layers.
 
-use crate::store::hooks::SegmentClaim;
+use crate::embedded::hooks::SegmentClaim;
 use std::ops::Range;
 use std::path::Path;
 

@@ -22,6 +22,7 @@ use bytes::{Bytes, BytesMut};
 use kseg_format::{Batches, Codec, LeaderEpoch, Magic, Offset, Origin, Timestamp};
 use tracing::info;
 
+use crate::embedded::hooks;
 use crate::error::{Error, Result};
 use crate::kafka::partition::append_cache::AppendCache;
 use crate::kafka::partition::background::Deferred;
@@ -29,7 +30,6 @@ use crate::kafka::partition::group_commit::FlushHandle;
 use crate::kafka::partition::producer_tracking::ProducerCheck;
 use crate::kafka::partition::{Inner, Log, Writer};
 use crate::kafka::producer::{ProducerBatch, TransactionRequest, TransactionVersion};
-use crate::store::hooks;
 
 const MAGIC_POSITION: usize = 16;
 

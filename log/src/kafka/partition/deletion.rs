@@ -12,12 +12,12 @@ use std::sync::{Arc, Weak};
 use kseg_format::{BATCH_OVERHEAD, Batch, Offset};
 use kseg_segment::{BatchPlace, Segment};
 
+use crate::embedded::hooks;
 use crate::error::Result;
 use crate::error::class::ErrorClass;
 use crate::kafka::partition::marks::LogPosition;
 use crate::kafka::partition::segment_list::Segments;
 use crate::kafka::partition::{Inner, Log};
-use crate::store::hooks;
 use crate::sync::Mutex;
 
 /// The largest batch whose deleted records are measured. No batch that combines commits is larger.

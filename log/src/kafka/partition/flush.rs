@@ -15,10 +15,10 @@ use kseg_format::Offset;
 use kseg_io_backends::Verdict;
 use kseg_segment::Segment;
 
+use crate::embedded::hooks;
 use crate::error::{Error, Result};
 use crate::kafka::partition::segment_list::Segments;
 use crate::kafka::partition::{Inner, Log};
-use crate::store::hooks;
 use crate::sync::env::Instant;
 use crate::sync::{Ordering, unless_panics};
 

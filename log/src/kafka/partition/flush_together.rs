@@ -10,9 +10,9 @@ use std::sync::Arc;
 use kseg_io_backends::{Kind, Ticket, Verdict, group_size};
 use kseg_segment::Segment;
 
+use crate::embedded::hooks;
 use crate::error::{Error, Result};
 use crate::kafka::partition::Inner;
-use crate::store::hooks;
 use crate::sync::{Mutex, Ordering, for_each};
 
 /// The number of tails that are worth a thread. Writing one can open its segment and create the indexes.

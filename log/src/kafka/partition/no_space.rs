@@ -9,13 +9,13 @@ use std::sync::Arc;
 use kseg_format::{Offset, SnapshotEntry, encode_snapshot};
 use kseg_segment::{FileKind, Segment, Suffix, file_name};
 
+use crate::embedded::hooks;
 use crate::error::{Error, Result};
 use crate::kafka::partition::background::Deferred;
 use crate::kafka::partition::replay_warnings::ReplayWarnings;
 use crate::kafka::partition::retention::RetentionReport;
 use crate::kafka::partition::{Inner, Writer};
 use crate::kafka::producer::SnapshotStore;
-use crate::store::hooks;
 
 /// A producer snapshot for which the disk has no space.
 pub(super) struct UnsavedSnapshot {

@@ -5,13 +5,13 @@ use std::sync::Arc;
 use kseg_format::Offset;
 use tracing::{info, warn};
 
+use crate::embedded::hooks;
 use crate::error::{Error, Result};
 use crate::kafka::partition::background::Deferred;
 use crate::kafka::partition::marks::Mark;
 use crate::kafka::partition::marks::Marks;
 use crate::kafka::partition::observer::Observer;
 use crate::kafka::partition::{Inner, Log, Writer};
-use crate::store::hooks;
 
 /// # Offsets and the high watermark
 impl Log {

@@ -54,6 +54,7 @@ use kseg_io_backends::{Backend, DirAnchor, Held, Kind, OpenHow, Verdict};
 use kseg_segment::FileKind;
 use tracing::info;
 
+use crate::embedded::hooks;
 use crate::error::{Error, Result, refuse_newer};
 use crate::kafka::config::{ConfigResolver, LogConfig, RECORD_SIZE_MAX};
 use crate::kafka::dir_shared::DirShared;
@@ -78,7 +79,6 @@ use crate::runtime::background_error::BackgroundErrors;
 use crate::runtime::clock::{Clock, SystemClock};
 use crate::runtime::removals::Removals;
 use crate::runtime::scheduler::{DiskScheduler, Scheduler, SharedScheduler};
-use crate::store::hooks;
 use crate::sync::{AtomicBool, AtomicI64, AtomicU64, Mutex, Ordering, RwLock};
 
 pub(crate) use self::checkpoint::{Checkpoint, FILE_NAME as STATE_FILE, OpenCheckpoint};

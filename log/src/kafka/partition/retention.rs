@@ -10,12 +10,12 @@ use kseg_io_backends::{OpenHow, Verdict};
 use kseg_segment::{FileKind, Segment, Suffix, file_name};
 use tracing::info;
 
+use crate::embedded::hooks;
 use crate::error::{Error, PolicyReason, Result};
 use crate::kafka::partition::background::Deferred;
 use crate::kafka::partition::offloaded::Offloaded;
 use crate::kafka::partition::retention::policy::{KeepReason, RetentionLimit, SegmentFacts, plan_retention};
 use crate::kafka::partition::{Inner, Log, Writer};
-use crate::store::hooks;
 use crate::sync::Ordering;
 
 /// The result of a retention pass.

@@ -9,12 +9,12 @@ use std::ops::Range;
 use kseg_format::Offset;
 use kseg_segment::{Finished, Replacement, Suffix};
 
+use crate::embedded::hooks;
 use crate::error::{Error, Result};
 use crate::kafka::partition::Log;
 use crate::kafka::partition::lease::Lease;
 use crate::kafka::partition::segment_swap::SealedSegment;
 use crate::runtime::random::random;
-use crate::store::hooks;
 use crate::sync::Ordering;
 
 /// The state of a log's rewrites. Its lock is taken last.

@@ -34,13 +34,13 @@ use std::sync::Arc;
 use kseg_format::{AbortedTransaction, Offset, ProducerEpoch, ProducerId};
 use kseg_segment::{FileKind, Finished, Replacement, Segment, Suffix, file_name};
 
+use crate::embedded::hooks;
 use crate::error::{Error, Result};
 use crate::kafka::partition::background::Deferred;
 use crate::kafka::partition::open::parse_padded_name;
 use crate::kafka::partition::segment_list::Segments;
 use crate::kafka::partition::{Inner, Log, Writer};
 use crate::order;
-use crate::store::hooks;
 use crate::sync::Ordering;
 
 /// The file extension of a swap manifest.

@@ -5,12 +5,12 @@ use std::sync::Arc;
 use kseg_format::{Batch, DecodeError, Offset, Timestamp};
 use kseg_segment::{Segment, TimestampedOffset};
 
+use crate::embedded::hooks;
 use crate::error::{Error, Result};
 use crate::kafka::partition::marks::Marks;
 use crate::kafka::partition::read::Isolation;
 use crate::kafka::partition::segment_list::Segments;
 use crate::kafka::partition::{Inner, Log};
-use crate::store::hooks;
 
 /// A query for [`Log::offset_for_timestamp`].
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]

@@ -14,13 +14,13 @@ use kseg_io_backends::{OpenHow, Verdict};
 use kseg_segment::Segment;
 use tracing::{info, warn};
 
+use crate::embedded::hooks;
 use crate::error::{Error, Result};
 use crate::kafka::leader_epoch::FileWrite;
 use crate::kafka::partition::background::Deferred;
 use crate::kafka::partition::marks::{LogPosition, Mark};
 use crate::kafka::partition::producer_tracking::Replay;
 use crate::kafka::partition::{Inner, Log, Writer};
-use crate::store::hooks;
 
 /// # Truncating
 impl Log {

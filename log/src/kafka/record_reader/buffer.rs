@@ -12,9 +12,9 @@ use kseg_format::{
 use kseg_io_backends::IoError;
 use kseg_segment::FileRegion;
 
+use crate::embedded::hooks::Tail;
 use crate::error::{Error, Result};
 use crate::kafka::partition::read::DECOMPRESSED_MAX;
-use crate::store::hooks::Tail;
 
 /// The largest read, unless one batch is larger.
 const READ_MAX: usize = 256 * 1024;

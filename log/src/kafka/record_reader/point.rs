@@ -5,9 +5,9 @@ use std::sync::Arc;
 use kseg_format::{Batch, Offset, Record};
 use kseg_segment::Segment;
 
+use crate::embedded::hooks;
 use crate::kafka::partition::read::{DECOMPRESSED_MAX, Isolation};
 use crate::kafka::partition::{Inner, Log};
-use crate::store::hooks;
 
 /// The place of a readable offset.
 struct Place {

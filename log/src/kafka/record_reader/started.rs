@@ -11,8 +11,8 @@ use kseg_format::{Batch, Batches, Offset};
 use kseg_segment::{BatchRead, FileKind, Suffix, file_name};
 
 use super::{LogSource, RecordBuffer};
+use crate::embedded::hooks;
 use crate::kafka::partition::marks::Marks;
-use crate::store::hooks;
 
 /// A read for a reader's next batches.
 #[derive(Debug)]

@@ -10,8 +10,17 @@ use super::{Reference, is};
 
 const BASE: &str = "kafka";
 
-/// The other parts, each with the module that the base may use. A field that is named after a part is opaque.
-const INTERFACES: [(&str, &str); 2] = [("store", "hooks"), ("inspect", "opening")];
+/// The other parts, each with the module through which the base may use it.
+const INTERFACES: [(&str, [&str; 2]); 5] = [
+    ("embedded", ["embedded", "hooks"]),
+    ("formats", ["embedded", "hooks"]),
+    ("inspect", ["inspect", "opening"]),
+    ("verify", ["inspect", "opening"]),
+    ("repair", ["inspect", "opening"]),
+];
+
+/// The field in which the types of the base keep the state of `embedded`. The base must not look into it.
+const OPAQUE_FIELD: &str = "store";
 
 /// The definitions and uses that connect the parts without a path.
 #[derive(Default)]
@@ -84,16 +93,14 @@ impl Parts {
         let mut found = Vec::new();
         for (part, interface) in INTERFACES {
             let mut report = |file: &str, what: &str| {
-                found.push(format!(
-                    "{file}: `{BASE}` must use `{part}` through `{part}::{interface}` (`{what}`)"
-                ));
+                let interface = interface.join("::");
+                found.push(format!("{file}: `{BASE}` must use `{part}` through `{interface}` (`{what}`)"));
             };
 
             for reference in references.iter().filter(|reference| reference.part.as_deref() == Some(BASE)) {
                 let path = defining_path(reference, references);
-                if path.first().is_some_and(|first| first == part)
-                    && path.get(1).is_none_or(|next| next != interface)
-                {
+                let is_in_interface = path.iter().take(2).eq(interface);
+                if path.first().is_some_and(|first| first == part) && !is_in_interface {
                     report(&reference.file, &path.join("::"));
                 }
             }
@@ -105,10 +112,12 @@ impl Parts {
                     }
                 }
             }
+        }
 
-            for (file, _) in self.fields.iter().filter(|(_, field)| field == part) {
-                report(file, &format!(".{part}."));
-            }
+        for (file, field) in self.fields.iter().filter(|(_, field)| field == OPAQUE_FIELD) {
+            found.push(format!(
+                "{file}: `{BASE}` must use `embedded` through `embedded::hooks` (`.{field}.`)"
+            ));
         }
         found
     }
@@ -137,21 +146,22 @@ mod tests {
     /// Checks a crate in which `code` is the module `kafka::log`.
     fn errors(code: &str) -> Vec<String> {
         let root = "mod kafka { mod log; } pub use inspect::scan::Reader;
-            mod store { mod hooks {} mod log { use crate::kafka::log::Log;
+            mod embedded { mod hooks {} mod log { use crate::kafka::log::Log;
                 impl Log { fn len() {} pub(crate) fn push() {} } impl Tail { pub fn size() {} } } }
-            mod inspect { mod opening {} mod scan {} }";
+            mod inspect { mod opening {} mod scan {} } mod formats { mod chunk {} }";
         let read = |path: &str| Some(if path == "src/lib.rs" { root } else { code }.to_owned());
-        Vec::from_iter(check_crate("src", "log > opening, scan", &read))
+        Vec::from_iter(check_crate("src", "log > opening, scan, chunk", &read))
     }
 
     #[test]
     fn paths_methods_and_fields_that_bypass_an_interface_are_reported() {
         for (code, rule) in [
-            ("use crate::store::{hooks, log};", "`store` through `store::hooks` (`store::log`)"),
+            ("use crate::embedded::{hooks, log};", "`embedded` through `embedded::hooks` (`embedded::log`)"),
             ("use crate::Reader;", "`inspect` through `inspect::opening` (`inspect::scan::Reader`)"),
-            ("fn f() { log.push(); }", "`store` through `store::hooks` (`Log::push`)"),
-            ("fn f() { logs.map(Log::push); }", "`store` through `store::hooks` (`Log::push`)"),
-            ("fn f() { log.store.tail.size(); }", "`store` through `store::hooks` (`.store.`)"),
+            ("use crate::formats::chunk;", "`formats` through `embedded::hooks` (`formats::chunk`)"),
+            ("fn f() { log.push(); }", "`embedded` through `embedded::hooks` (`Log::push`)"),
+            ("fn f() { logs.map(Log::push); }", "`embedded` through `embedded::hooks` (`Log::push`)"),
+            ("fn f() { log.store.tail.size(); }", "`embedded` through `embedded::hooks` (`.store.`)"),
         ] {
             assert_eq!(errors(code), [format!("src/kafka/log.rs: `kafka` must use {rule}")], "{code}");
         }
@@ -159,7 +169,7 @@ mod tests {
 
     #[test]
     fn interfaces_and_unrelated_methods_are_allowed() {
-        let code = "use crate::{store::hooks, inspect::opening::snapshot};
+        let code = "use crate::{embedded::hooks, inspect::opening::snapshot};
             fn f() { hooks::push(log); hooks::tail(log).size(); list.len(); flag.store(true); }";
         assert_eq!(errors(code), [""; 0]);
     }

@@ -9,8 +9,8 @@ use kseg_format::{Batches, Offset};
 use kseg_io_backends::{Backend, IoError};
 
 use super::{Backlog, Coverage, Missing, active_segment, key, take_valid_chunk};
-use crate::store::chunk::Chunk;
-use crate::store::partition::restore::{PENDING_FILE, PENDING_SIZE_MAX};
+use crate::embedded::partition::restore::{PENDING_FILE, PENDING_SIZE_MAX};
+use crate::formats::chunk::Chunk;
 
 /// The file that holds a partition's journalled records until its log can be opened.
 #[derive(Debug, Default)]

@@ -12,13 +12,13 @@ use kseg_io_backends::{Backend, Entry, IoError};
 
 use super::Stamp;
 use crate::error::{Error, Result};
+use crate::formats::manifest::Stored;
 use crate::kafka::config::LogConfig;
 use crate::kafka::config::topic_changes::ChangeLog;
 use crate::kafka::config::topics_file::Topics;
 use crate::kafka::partition::offset_checkpoint::CHECKPOINTS;
 use crate::order;
 use crate::own_files::{MANIFEST, TOPIC_CHANGES, TOPICS};
-use crate::store::manifest::Stored;
 use crate::sync::env::OnceLock;
 
 /// The size limit for a manifest. It has room for ten million segments.

@@ -16,6 +16,7 @@ use kseg_segment::{FileKind, Suffix, parse_file_name};
 use super::files::Files;
 use super::{Bases, DirSnapshot, DirState, Folder, FolderState};
 use crate::error::{Error, Result};
+use crate::formats::manifest::{Manifest, PartitionClaim, Stored};
 use crate::kafka::config::hidden_encodings::is_altered;
 use crate::kafka::config::topic_changes::ChangeLog;
 use crate::kafka::config::topics_file::{Topic, Topics};
@@ -23,7 +24,6 @@ use crate::kafka::config::{is_broker_dir, seal};
 use crate::kafka::topic_name::{DirKind, check_topic_name, parse_dir_name};
 use crate::order;
 use crate::own_files::{STORE_ID, TOPIC_CHANGES, deletion_marker, removal_marker};
-use crate::store::manifest::{Manifest, PartitionClaim, Stored};
 
 /// Decides the state of a directory, and which claims of its manifest still apply.
 pub(super) fn reconcile(files: Files) -> Result<DirSnapshot> {

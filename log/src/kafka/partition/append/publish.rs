@@ -4,13 +4,13 @@ use std::ops::Range;
 use std::sync::Arc;
 
 use super::{Analysis, AppendInfo, Appended};
+use crate::embedded::hooks;
 use crate::error::Result;
 use crate::kafka::partition::append_cache::AppendCache;
 use crate::kafka::partition::background::Deferred;
 use crate::kafka::partition::marks::LogPosition;
 use crate::kafka::partition::{Inner, Writer};
 use crate::kafka::producer::ProducerUpdate;
-use crate::store::hooks;
 
 impl Inner {
     /// Makes the `written` bytes of the active segment readable, and puts `cache` back for the next append.

@@ -50,13 +50,13 @@ use kseg_segment::{Checked, Cut, CutReason, FileKind, Overflow, Recovered, Segme
 use super::Loading;
 use super::kept_damage::Saving;
 use super::verdict::{RefuseReason, Verdict};
+use crate::embedded::hooks;
 use crate::error::Result;
 use crate::kafka::leader_epoch::FileWrite;
 use crate::kafka::partition::Writer;
 use crate::kafka::partition::marks::LogPosition;
 use crate::kafka::partition::producer_tracking::{aborted_entry, observe};
 use crate::kafka::partition::segment_list::Segments;
-use crate::store::hooks;
 
 /// The result of checking the batches of a segment.
 struct Scan {

@@ -35,10 +35,10 @@ use kseg_format::{AbortedTransaction, Offset};
 use kseg_segment::{FileKind, Segment, Suffix, file_name, parse_file_name};
 
 use super::{Loading, SegmentFile};
+use crate::embedded::hooks;
 use crate::error::Result;
 use crate::kafka::partition::Writer;
 use crate::kafka::partition::background::Deferred;
-use crate::store::hooks;
 
 impl Loading<'_> {
     /// Opens each `.log` file as a segment, and deletes orphaned index files.

@@ -10,12 +10,12 @@ use kseg_format::{
     Batch, BatchOptions, LeaderEpoch, Offset, Producer, RecordBatchBuilder, TimestampType, Uuid,
 };
 
+use crate::embedded::hooks;
 use crate::error::{Error, Result};
 use crate::kafka::partition::Log;
 use crate::kafka::partition::metadata::read_topic_id;
 use crate::kafka::partition::read::Isolation;
 use crate::own_files;
-use crate::store::hooks;
 use crate::sync::current;
 
 /// A guard that keeps other threads from moving the ends of a log between the steps.

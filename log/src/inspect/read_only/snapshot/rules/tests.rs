@@ -4,8 +4,8 @@ use kseg_format::CleanShutdown;
 use kseg_io_backends::{Backend, MemoryBackend};
 
 use super::*;
+use crate::formats::manifest::CopyManifest;
 use crate::own_files::{MANIFEST, TOPICS};
-use crate::store::manifest::CopyManifest;
 
 const ID: &str = "Vb0Tcq3IRd2gqDXp4Fh9zA";
 const MARKER: &str = CleanShutdown::FILE_NAME;

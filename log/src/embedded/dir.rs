@@ -1,0 +1,41 @@
+//! The store's part of a data directory: commits, the replay of the journal, the manifest's checks and resume points.
+
+mod journal;
+pub(crate) mod left_over;
+mod logs;
+mod manifest;
+pub(crate) mod offline_replay;
+pub(super) mod open;
+pub(crate) mod replay;
+mod resume;
+mod unreplicated;
+
+use std::collections::BTreeSet;
+use std::sync::Arc;
+
+use kseg_format::TopicPartition;
+
+use crate::embedded::journal::SharedJournal;
+use crate::sync::Mutex;
+
+/// The store's state of a data directory.
+pub(crate) struct DirStore {
+    /// Whether the manifest of a store was missing, invalid or too old.
+    had_damaged_manifest: bool,
+    /// Whether a store's list of topics failed its checksum.
+    had_altered_topics: bool,
+    /// Whether all claims in the stored manifest still applied.
+    was_sealed: bool,
+    /// Whether the directory is a plain copy of a store that was open.
+    was_live_copy: bool,
+    /// Whether the manifest stands for the folders of partitions until they are opened.
+    pub(super) trusts_folders: bool,
+    /// Set by `enable_journal`.
+    pub(crate) journal: Arc<SharedJournal>,
+    /// Set by `enable_resume_points`, or else 0. Held while the points are saved.
+    resume_size: Mutex<u64>,
+    /// The partitions that need no recovery, and have not been opened.
+    pub(super) untouched: Mutex<BTreeSet<TopicPartition>>,
+    /// The warnings about parts of the journal that the replay dropped.
+    pub(super) journal_losses: Vec<String>,
+}

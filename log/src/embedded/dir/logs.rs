@@ -1,0 +1,92 @@
+//! Opening a log that the manifest may have a claim about.
+
+use std::sync::Arc;
+
+use kseg_format::TopicPartition;
+
+use super::left_over::{left_over_in, set_aside};
+use crate::error::{Error, Result};
+use crate::formats::manifest::PartitionClaim;
+use crate::inspect::read_only::losses::{check_last_batch, first_epoch_start};
+use crate::inspect::read_only::snapshot::log_start;
+use crate::kafka::dir::DirInner;
+use crate::kafka::dir_shared::policy::{RecoveryMode, space_for_repair};
+use crate::kafka::partition::Log;
+use crate::kafka::partition::open::OpenOptions;
+
+impl DirInner {
+    /// Opens a log, and checks it against its `claim`. The claim corrects the checkpointed offsets in `options`.
+    pub(crate) fn open_claimed(
+        &self,
+        partition: &TopicPartition,
+        claim: Option<&PartitionClaim>,
+        mut options: OpenOptions,
+        mode: RecoveryMode,
+    ) -> Result<Arc<Log>> {
+        let folder = self.folder(partition);
+        let backend = &*self.options.backend;
+        let final_claim = claim.filter(|_| self.clean && self.store.was_sealed);
+        set_aside(backend, left_over_in(backend, &folder, final_claim)?)?;
+        let mut is_suspect = false;
+        match check_last_batch(backend, &folder, claim) {
+            // Recovery can leave the batch in place. Otherwise, `recheck_claim` reports it.
+            Err(Error::Metadata { .. }) if self.lacks_room_for_repair(claim, mode) => is_suspect = true,
+            checked => checked?,
+        }
+
+        if let Some(claim) = claim {
+            options.recovery_point = options.recovery_point.max(claim.offsets.end);
+        }
+        let losses = self.shared.store.manifest.read(|manifest| manifest.current_losses(partition).to_vec());
+        let log_start_offset =
+            log_start(claim, &losses, options.log_start_offset, || first_epoch_start(backend, &folder))?;
+        options.log_start_offset = log_start_offset;
+        options.clean |= self.store.untouched.lock().remove(partition);
+
+        let lost_start = match (claim, final_claim) {
+            (Some(claim), None) => self.accept_lost_start(partition, claim, log_start_offset)?,
+            _ => None,
+        };
+
+        let mut log = self.open_at(&folder, options, mode)?;
+        self.recheck_claim(&log, claim, is_suspect).inspect_err(|_| log.abandon())?;
+        log.report.lost_offsets.extend(lost_start);
+        let log = Arc::new(log);
+        self.adopt_log(&log, claim, mode.on_gap)?;
+        Ok(log)
+    }
+
+    /// Returns whether the directory is a store's, and a copy of the last claimed segment does not fit.
+    fn lacks_room_for_repair(&self, claim: Option<&PartitionClaim>, mode: RecoveryMode) -> bool {
+        let last = claim.and_then(|claim| claim.segments.as_ref()?.last());
+        let free = self.options.backend.names().available_space(&self.path);
+        mode.surveyor.is_some()
+            && last.zip(free).is_some_and(|(last, free)| free < space_for_repair(last.size))
+    }
+
+    /// Fails if the files have stopped meeting their `claim` between its check and the opening of `log`.
+    fn recheck_claim(&self, log: &Log, claim: Option<&PartitionClaim>, is_suspect: bool) -> Result<()> {
+        let report = log.load_report();
+        let last = claim.and_then(|claim| claim.segments.as_ref()?.last());
+        let is_known = last.is_some_and(|last| {
+            report.damaged_segments.contains(&last.offsets.start)
+                && log.inner.segments().get(last.offsets.end).is_some()
+        });
+        if (is_suspect || report.left_at.is_some()) && !is_known {
+            check_last_batch(&*self.options.backend, log.dir(), claim)?;
+        }
+
+        // Recovery reports the segments that it has removed itself.
+        let segments = log.inner.segments();
+        let mut claimed = claim.iter().flat_map(|claim| claim.segments.iter().flatten());
+        let lacks_data = claimed.any(|claim| {
+            segments
+                .get(claim.offsets.start)
+                .is_none_or(|segment| report.cuts.is_empty() && segment.size() < claim.size)
+        });
+        if report.set_aside.is_empty() && lacks_data {
+            self.check_claim(log.partition())?;
+        }
+        Ok(())
+    }
+}

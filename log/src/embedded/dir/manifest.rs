@@ -1,0 +1,299 @@
+//! Checking a store against its manifest when it is opened, and keeping the claims about its topics up to date.
+
+use std::ops::Range;
+use std::path::Path;
+use std::sync::Arc;
+
+use kseg_format::{Offset, TopicPartition};
+use kseg_io_backends::Backend;
+
+use crate::embedded::dir_shared::resume::ClosedLog;
+use crate::embedded::journal::claim::After;
+use crate::embedded::journal::parked;
+use crate::error::{Error, Result};
+use crate::formats::manifest::{Change, ManifestWriter, PartitionClaim, TopicClaim};
+use crate::inspect::read_only::losses::{self, Loss, LossKind, REMEDY};
+use crate::inspect::read_only::snapshot::DirSnapshot;
+use crate::kafka::config::ConfigResolver;
+use crate::kafka::dir::{DirInner, LogDir};
+use crate::kafka::dir_shared::policy::OnGap;
+use crate::kafka::partition::Log;
+use crate::own_files::{MANIFEST, OLD_RESUME_POINTS};
+
+impl LogDir {
+    /// See [`StoreDir::forget_journal`](crate::store_api::StoreDir::forget_journal).
+    pub(crate) fn withdraw_journal_claim(backend: &Arc<dyn Backend>, root: &Path) -> Result<()> {
+        let stored = DirSnapshot::read(&**backend, root)?.stored;
+        if stored.manifest.journal.is_none() {
+            return Ok(());
+        }
+        ManifestWriter::new(backend.clone(), root, stored, false).withdraw(Change::Journal(None))
+    }
+}
+
+impl DirInner {
+    /// Returns the partitions that must exist, with their last durable state.
+    pub(crate) fn claimed_logs(&self) -> Vec<(TopicPartition, ClosedLog)> {
+        self.shared.store.manifest.read(|manifest| {
+            let claims = manifest.partitions.iter();
+            claims.map(|(partition, claim)| (partition.clone(), ClosedLog::claimed(claim))).collect()
+        })
+    }
+
+    pub(crate) fn manifest_warning(&self) -> Option<String> {
+        let path = self.path.join(MANIFEST);
+        let cause = "the file was missing, damaged or an older copy; rebuilt it from the checkpoints";
+        self.store.had_damaged_manifest.then(|| format!("{}: {cause}", path.display()))
+    }
+
+    /// Fails if the store has lost the entry of a topic.
+    pub(crate) fn check_topics(&self) -> Result<()> {
+        let config = self.config.lock();
+        let manifest = &self.shared.store.manifest;
+        let lost = manifest.read(|manifest| {
+            losses::of_topics(&self.path, manifest, &config.topics, self.store.had_altered_topics)
+        });
+        lost.into_iter().next().map_or(Ok(()), |loss| Err(loss.into()))
+    }
+
+    /// Returns the loss of the store's journal, which can affect any partition.
+    pub(crate) fn journal_loss(&self) -> Result<Option<Loss>> {
+        self.shared
+            .store
+            .manifest
+            .read(|manifest| losses::of_journal(&*self.options.backend, &self.path, manifest))
+    }
+
+    /// Stores and seals the manifest. Call it before the clean shutdown marker is removed, and then sync the directory.
+    pub(crate) fn begin_manifest(&self) -> Result<()> {
+        let backend = &*self.options.backend;
+        let manifest = &self.shared.store.manifest;
+        let has_old_points = self.shared.store.resume.load(backend.names(), &self.path, manifest)?;
+        if let Some(warning) = self.manifest_warning() {
+            self.warn(warning);
+        }
+
+        let mut config = self.config.lock();
+        if manifest.is_store() {
+            // Another writer, or an interrupted call, may have created, changed or deleted topics.
+            let mut names: Vec<_> = config.topics.0.keys().cloned().collect();
+            manifest.read(|manifest| {
+                let unknown =
+                    manifest.topics.iter().filter(|(_, claim)| matches!(claim, TopicClaim::Unknown(_)));
+                names.extend(unknown.map(|(name, _)| name.clone()));
+            });
+            self.claim_topics(&config, &names);
+
+            // The replay of a repair needs the offsets that a lost journal had.
+            if self.journal_loss()?.is_none() && !kseg_journal::exists(backend, &self.path)? {
+                manifest.record([Change::Journal(None)]);
+            }
+        }
+        if self.store.was_sealed && !has_old_points {
+            manifest.sync_if_space()?;
+        } else if manifest.is_store() || has_old_points {
+            // The new seal must not make the old claims valid again.
+            manifest.sync_before_removal()?;
+        }
+        if has_old_points {
+            backend.names().remove(&self.path.join(OLD_RESUME_POINTS))?;
+            backend.names().sync_dir(&self.path)?;
+        }
+
+        config.change_log.is_opening = true;
+        let sealed = self.seal_manifest(&mut config);
+        config.change_log.is_opening = false;
+        sealed
+    }
+
+    /// Stores the seal of an open store, unless it is there already.
+    pub(crate) fn seal_manifest(&self, config: &mut ConfigResolver) -> Result<()> {
+        let backend = &*self.options.backend;
+        let manifest = &self.shared.store.manifest;
+        if !manifest.is_store() || config.change_log.is_sealed() {
+            return Ok(());
+        }
+
+        match manifest.seal() {
+            Some(sequence) => config.change_log.seal(backend, &self.path, sequence),
+            // Any later sync can store the manifest, before a checkpoint seals it.
+            None => config.change_log.ensure_exists(backend, &self.path),
+        }
+    }
+
+    /// Durably withdraws the claim to a topic's entry before that entry changes.
+    pub(crate) fn withdraw_topic(&self, config: &mut ConfigResolver, name: &str) -> Result<()> {
+        let manifest = &self.shared.store.manifest;
+        let Some(id) = manifest.read(|manifest| manifest.topics.get(name).map(TopicClaim::id)) else {
+            return Ok(());
+        };
+        manifest.withdraw(Change::Topic(name.to_owned(), TopicClaim::Unknown(id)))?;
+
+        self.advance_seal(config)
+    }
+
+    /// Seals the latest changes, so that a repair cannot restore a topic's old entry from an older or damaged manifest.
+    fn advance_seal(&self, config: &mut ConfigResolver) -> Result<()> {
+        let Some(sequence) = self.shared.store.manifest.seal() else { return Ok(()) };
+        config.change_log.seal(&*self.options.backend, &self.path, sequence)
+    }
+
+    /// Claims the durable entries of the named topics, and records the deletion of the topics that they replace.
+    ///
+    /// Also records whether the entries depend on `kseg-topics.changes`.
+    pub(crate) fn claim_topics(&self, config: &ConfigResolver, names: &[String]) {
+        let manifest = &self.shared.store.manifest;
+        if !manifest.is_store() {
+            return;
+        }
+
+        manifest.record([Change::OutdatedTopics(config.change_log.outdated_checksum())]);
+        for name in names {
+            let current = config.topics.0.get(name);
+            let claimed = manifest.read(|manifest| manifest.topics.get(name).map(TopicClaim::id));
+            if claimed.is_some() && claimed != current.map(|topic| topic.id) {
+                manifest.record([Change::DeleteTopic(name.clone())]);
+            }
+            manifest
+                .record(current.map(|topic| Change::Topic(name.clone(), TopicClaim::Exact(topic.clone()))));
+        }
+    }
+
+    /// Returns the claim about a partition, or fails if its folder lacks claimed records. Changes no segment.
+    pub(crate) fn check_claim(&self, partition: &TopicPartition) -> Result<Option<PartitionClaim>> {
+        let manifest = &self.shared.store.manifest;
+        if !manifest.is_store() {
+            return Ok(None);
+        }
+        let backend = &*self.options.backend;
+        let claim = manifest.read(|manifest| manifest.partitions.get(partition).cloned());
+        let id = self.config.lock().required_id(&partition.topic);
+
+        let end = manifest.read(|manifest| manifest.known_end(partition));
+        let is_final = self.clean && self.store.was_sealed;
+        for loss in losses::of_partition(backend, &self.path, partition, id, claim.as_ref(), is_final, end)? {
+            match (&loss.kind, id) {
+                (LossKind::Pending, Some(id)) => parked::deliver(backend, &self.path, partition, id)?,
+                _ => {
+                    self.mark_unresolved(partition, Offset::ZERO);
+                    return Err(loss.into());
+                }
+            }
+        }
+        Ok(claim)
+    }
+
+    pub(super) fn is_claimed(&self, partition: &TopicPartition) -> bool {
+        self.shared.store.manifest.read(|manifest| manifest.partitions.contains_key(partition))
+    }
+
+    /// Records that a partition of a store cannot be opened, and that journalled records up to `end` wait for it.
+    pub(super) fn mark_unresolved(&self, partition: &TopicPartition, end: Offset) {
+        let manifest = &self.shared.store.manifest;
+        if !manifest.is_store() {
+            return;
+        }
+        if !self.is_claimed(partition) {
+            manifest.record([Change::Partition(partition.clone(), PartitionClaim::default())]);
+        }
+        manifest.record([Change::Unresolved(partition.clone(), end)]);
+    }
+
+    /// Durably records the deletion of a topic, and removes the pending files of its lost folders.
+    pub(crate) fn record_deletion(&self, name: &str) -> Result<()> {
+        let manifest = &self.shared.store.manifest;
+        if !manifest.is_store() {
+            return Ok(());
+        }
+
+        let config = self.config.lock();
+        let id = config.required_id(name);
+        let mut lost = manifest.read(|manifest| manifest.partitions_of(name));
+        lost.retain(|partition| config.folder_id(partition).is_none());
+        drop(config);
+
+        manifest.withdraw(Change::DeleteTopic(name.to_owned()))?;
+        self.advance_seal(&mut self.config.lock())?;
+        for path in
+            lost.iter().filter_map(|partition| Some(parked::path(&self.path, id?, partition.partition)))
+        {
+            self.options.backend.names().remove(&path)?;
+        }
+        Ok(())
+    }
+
+    /// Fails if a topic that was never registered has lost a folder. A new topic would reuse its offsets.
+    pub(crate) fn check_name_is_free(&self, topic: &str) -> Result<()> {
+        let claimed = self.shared.store.manifest.read(|manifest| match manifest.topics.contains_key(topic) {
+            true => Vec::new(),
+            false => manifest.partitions_of(topic),
+        });
+        claimed.iter().try_for_each(|partition| self.check_claim(partition).map(drop))
+    }
+
+    /// Returns whether the manifest lists the segments of a partition as `log` describes them.
+    pub(super) fn has_exact_claim(&self, partition: &TopicPartition, log: &ClosedLog) -> bool {
+        self.shared.store.manifest.read(|manifest| {
+            let claim = manifest.partitions.get(partition);
+            claim.is_some_and(|claim| claim.segments.is_some() && claim.offsets == (log.start..log.end))
+        })
+    }
+
+    /// Stores and returns the loss of a log's first segments, if the manifest had not claimed them yet.
+    ///
+    /// This is not an error, because a power loss can also remove such a segment. Call it before opening the
+    /// log, which removes the evidence.
+    pub(super) fn accept_lost_start(
+        &self,
+        partition: &TopicPartition,
+        claim: &PartitionClaim,
+        known_start: Offset,
+    ) -> Result<Option<Range<Offset>>> {
+        if claim.segments.is_none() || !claim.offsets.is_empty() {
+            return Ok(None);
+        }
+
+        let start = claim.offsets.end.max(known_start);
+        let lost = losses::before_first_segment(&*self.options.backend, &self.folder(partition), start)?;
+        let Some(lost) = lost else { return Ok(None) };
+
+        let manifest = &self.shared.store.manifest;
+        manifest.record([Change::Accept(partition.clone(), lost.clone())]);
+        manifest.sync_if_space()?;
+        Ok(Some(lost))
+    }
+
+    /// Replaces the `claim` about a log that has just been opened, unless recovery has removed claimed records.
+    pub(super) fn adopt_log(&self, log: &Log, claim: Option<&PartitionClaim>, on_gap: OnGap) -> Result<()> {
+        let end = log.log_end_offset();
+        let known = match on_gap {
+            OnGap::Truncate => claim.map(|claim| claim.offsets.end),
+            OnGap::Wait | OnGap::Fill => {
+                self.shared.store.manifest.read(|manifest| manifest.known_end(log.partition()))
+            }
+        };
+        if let Some(known) = known.filter(|&known| end < known) {
+            log.abandon();
+            let report = log.load_report().to_string().replace('\n', "; ");
+            let cause = format!("offsets {end} to {} are lost; {report}{REMEDY}", known.get() - 1);
+            return Err(Error::Lost { path: log.dir().to_owned(), cause });
+        }
+
+        log.inner.start_claims(self.shared.store.manifest.clone());
+        Ok(())
+    }
+
+    /// Records the current offsets of the open logs and of the journal, and syncs the manifest of a store.
+    pub(crate) fn checkpoint_manifest(&self) -> Result<()> {
+        if !self.shared.store.manifest.is_store() {
+            return Ok(());
+        }
+
+        for (_, log) in self.open_logs() {
+            log.inner.claim_current();
+        }
+        self.store.journal.claim_progress(After::Checkpoint);
+        self.track_health(self.shared.store.manifest.move_losses_to_front())?;
+        self.track_health(self.shared.store.manifest.sync_if_space())
+    }
+}

@@ -1,0 +1,323 @@
+//! Checkpoints that bound the work of a restart, and the partitions that need not be opened by it.
+//!
+//! A partition gets a new point only if it has grown by 1/4096 of `recovery_size`, which is 64 KiB by default. Points are saved at these times:
+//!
+//! - After a volume of appends that grows with the number of partitions to sync. By default, it is 66 MiB for one partition, 2 MiB more for
+//!   each further one, and at most 256 MiB. It scales with `recovery_size`.
+//! - 30 seconds after an append
+//! - In `Store::run_maintenance`, and at a clean shutdown
+//!
+//! When a store with more than 64 partitions shuts down, it saves the offsets of each partition, and a checksum of the
+//! file names and sizes in its folder. The next open leaves a topic closed in these cases:
+//!
+//! - The last shutdown was clean, the topic's folders exist, and no broker, repair or earlier release has opened the
+//!   directory since. The folders are not read.
+//! - After a crash, the names and sizes in its folders are unchanged.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
+
+use kseg_format::checkpoint_files::RECOVERY_POINTS;
+use kseg_format::{TopicPartition, crc32c_append};
+use kseg_io_backends::{Backend, JobClass, Verdict, as_deferred};
+
+use crate::embedded::dir_shared::resume::{ClosedLog, Due, Entry, Key, Table, record};
+use crate::embedded::partition::resume::UnsyncedPoint;
+use crate::error::class::ErrorClass;
+use crate::error::{Error, Result};
+use crate::formats::manifest::Stored;
+use crate::inspect::read_only::snapshot::DirSnapshot;
+use crate::kafka::config::SavedConfig;
+use crate::kafka::dir::{DirInner, LogDir};
+use crate::kafka::partition::offloaded::Offloaded;
+use crate::kafka::partition::{Log, start_file};
+use crate::order;
+use crate::own_files::DAMAGED_PREFIX;
+use crate::sync::{Mutex, Ordering, for_each};
+
+/// A partition gets a new point for this part of the size limit. Scanning less is cheaper than the syncs.
+const PARTS_PER_POINT: u64 = 4096;
+/// A checkpoint is due after a quarter of the size limit, plus this part of it for each partition that it must sync.
+const PARTS_PER_LOG: u64 = 128;
+/// The recovery points are stored after a checkpoint of the journal, if the backlog is this part of the size limit.
+const PARTS_PER_FLUSH: u64 = 16;
+/// The number of partitions up to which all of them are opened at once.
+const EAGER_PARTITIONS: usize = 64;
+const LIST_THREADS: usize = 4;
+
+/// # Restarting quickly
+impl LogDir {
+    /// Keeps the work of a recovery below about `bytes` for the whole directory, whatever the size of the segments.
+    ///
+    /// By default, as in Kafka, recovery scans each active segment from its start. With this option, a background task
+    /// [saves resume points](Self::save_resume_points) after at most `bytes` of appends or 30 seconds, and so does the
+    /// shutdown. Each partition may stay `bytes / 4096` behind in addition. Partitions without a topic id get no points.
+    ///
+    /// Call it after the logs are loaded. Later calls and a size of 0 do nothing.
+    pub fn enable_resume_points(&self, bytes: u64) {
+        let (dir, resume) = (&self.inner, &self.inner.shared.store.resume);
+        let mut size_max = dir.store.resume_size.lock();
+        if *size_max > 0 || bytes == 0 {
+            return;
+        }
+        *size_max = bytes;
+        drop(size_max);
+        let weak = Arc::downgrade(dir);
+        *resume.trigger.lock() = Some(Arc::new(move |due| {
+            let Some(scheduler) = weak.upgrade().map(|dir| Arc::clone(&dir.options.scheduler)) else {
+                return;
+            };
+            let weak = weak.clone();
+            let task = move || {
+                if let Some(dir) = weak.upgrade() {
+                    as_deferred(|| dir.save_in_background(due));
+                }
+            };
+            JobClass::Due.scope(|| scheduler.spawn_blocking("resume-points", Box::new(task)));
+        }));
+        resume.limit.store(bytes.div_ceil(4), Ordering::SeqCst);
+        // What this recovery has scanned counts too, or a series of short runs would add up.
+        let backlog = dir.behind(bytes).iter().map(|(.., bytes)| bytes).sum();
+        if backlog > 0 {
+            dir.schedule_points(resume.add(backlog));
+        }
+    }
+
+    /// Syncs the logs that have grown, with their indexes and producer state, and records where they end. Recovery then
+    /// checks only later batches. Does nothing without [`enable_resume_points`](Self::enable_resume_points).
+    ///
+    /// # Errors
+    /// Those of [`Log::flush`] and [`checkpoint`](Self::checkpoint). The earlier points stay valid.
+    pub fn save_resume_points(&self) -> Result<()> {
+        let _call = self.inner.serve()?;
+        let size_max = self.inner.store.resume_size.lock();
+        if *size_max == 0 { Ok(()) } else { self.inner.save_points(*size_max) }
+    }
+}
+
+impl LogDir {
+    /// See [`StoreDir::is_large_closed_store`](crate::store_api::StoreDir::is_large_closed_store).
+    pub(crate) fn has_trusted_folders(backend: &dyn Backend, snapshot: &DirSnapshot) -> Result<bool> {
+        let path = snapshot.root();
+        Ok(snapshot.is_closed()
+            && trusts_folders(&snapshot.stored)
+            && SavedConfig::read(backend, path)?.defaults.contains_key("retention.ms"))
+    }
+}
+
+/// Returns whether a store with this manifest is opened without a visit to its folders, if it was closed cleanly.
+pub(super) fn trusts_folders(stored: &Stored) -> bool {
+    stored.is_sealed && stored.manifest.partitions.len() > EAGER_PARTITIONS
+}
+
+impl DirInner {
+    /// See [`StoreDir::find_untouched`](crate::store_api::StoreDir::find_untouched).
+    pub(crate) fn find_untouched(&self) -> Result<BTreeMap<TopicPartition, ClosedLog>> {
+        let _call = self.serve()?;
+        let table = self.shared.store.resume.table.lock().clone();
+        let partitions = self.config.lock().partitions();
+        if !self.damaged_checkpoints.is_empty() || partitions.len() <= EAGER_PARTITIONS {
+            return Ok(BTreeMap::new());
+        }
+        let found = Mutex::new(BTreeMap::new());
+        let threads = if self.store.trusts_folders { 1 } else { LIST_THREADS };
+        for_each(threads, &partitions, |partition| {
+            if let Some((listing, log)) = self.key(partition).and_then(|key| table.get(&key)?.closed)
+                && self.marks.lock().recovery_points.get(partition) == Some(&log.end)
+                && self.has_exact_claim(partition, &log)
+                && !self.logs.lock().contains_key(partition)
+                && (self.store.trusts_folders || self.listing(partition) == Some(listing))
+            {
+                found.lock().insert(partition.clone(), log);
+            }
+        });
+        let found = std::mem::take(&mut *found.lock());
+        *self.store.untouched.lock() = found.keys().cloned().collect();
+        Ok(found)
+    }
+
+    fn key(&self, partition: &TopicPartition) -> Option<Key> {
+        Some((self.config.lock().folder_id(partition)?, partition.partition))
+    }
+
+    /// Returns the checksum of the names and sizes in a partition's folder, unless opening it takes more than its files.
+    fn listing(&self, partition: &TopicPartition) -> Option<u32> {
+        let mut files = self.options.backend.names().list(&self.folder(partition)).ok()?;
+        order::sort_by(&mut files, |a, b| a.name.cmp(&b.name));
+        let mut bytes = Vec::new();
+        for file in &files {
+            if file.name == Offloaded::FILE_NAME
+                || file.name.as_encoded_bytes().starts_with(DAMAGED_PREFIX.as_bytes())
+            {
+                return None;
+            }
+            bytes.extend_from_slice(file.name.as_encoded_bytes());
+            bytes.extend_from_slice(&file.len.to_be_bytes());
+            // This file is overwritten in place.
+            if file.name == start_file::FILE_NAME {
+                let path = self.folder(partition).join(&file.name);
+                bytes.extend(self.options.backend.names().read(&path, 4096).ok()??);
+            }
+        }
+        Some(crc32c_append(0, &bytes))
+    }
+
+    /// Returns the open logs that should get a new point, with the bytes that they have after the old one.
+    fn behind(&self, size_max: u64) -> Vec<(Key, Arc<Log>, u64)> {
+        let behind =
+            |(_, log): (_, Arc<Log>)| self.backlog(&log, size_max).map(|(key, bytes)| (key, log, bytes));
+        self.open_logs().into_iter().filter_map(behind).collect()
+    }
+
+    fn backlog(&self, log: &Log, size_max: u64) -> Option<(Key, u64)> {
+        let size_min = size_max.div_ceil(PARTS_PER_POINT);
+        let end = log.inner.marks().log_end.place.filter(|end| size_max > 0 && end.position >= size_min)?;
+        let key = self.key(log.partition())?;
+        let point = self.shared.store.resume.table.lock().get(&key).and_then(|entry| entry.point);
+        let covered = point.map(|point| point.segment).filter(|point| point.base_offset() == end.segment);
+        let bytes = end.position.saturating_sub(covered.map_or(0, |point| point.position()));
+        (bytes >= size_min).then_some((key, bytes))
+    }
+
+    /// Saves points if the backlog is large enough for their cost, or old enough.
+    fn save_in_background(&self, due: Due) {
+        let (Ok(_call), resume) = (self.serve(), &self.shared.store.resume) else { return };
+        let size_max = self.store.resume_size.lock();
+        let mut is_due = due == Due::Age(resume.round.load(Ordering::SeqCst));
+        // Only a backlog above the least limit is worth a visit to every open log.
+        if !is_due && resume.backlog.load(Ordering::SeqCst) >= size_max.div_ceil(4) {
+            let for_syncs = (*size_max / PARTS_PER_LOG).saturating_mul(self.behind(*size_max).len() as u64);
+            let limit = size_max.div_ceil(4).saturating_add(for_syncs).min(*size_max);
+            resume.limit.store(limit, Ordering::SeqCst);
+            is_due = resume.backlog.load(Ordering::SeqCst) >= limit;
+        }
+        let saved = match due {
+            _ if is_due => self.save_points(*size_max),
+            // Recovery must read the bytes after the stored recovery points back from the device.
+            Due::Flushed if resume.backlog.load(Ordering::SeqCst) >= *size_max / PARTS_PER_FLUSH => {
+                self.write_checkpoints(&[RECOVERY_POINTS])
+            }
+            _ => Ok(()),
+        };
+        match saved {
+            Err(error)
+                if ErrorClass::of(&error) == ErrorClass::DiskFull && self.shared.health.check().is_ok() => {}
+            saved => self.background_errors.note("resume-points", saved),
+        }
+    }
+
+    /// The caller holds `resume_size`.
+    fn save_points(&self, size_max: u64) -> Result<()> {
+        let resume = &self.shared.store.resume;
+        resume.round.fetch_add(1, Ordering::SeqCst);
+        resume.limit.store(size_max.div_ceil(4), Ordering::SeqCst);
+        let backlog = resume.backlog.swap(0, Ordering::SeqCst);
+        let saved = self.sync_points(size_max, backlog);
+        if saved.is_err() && backlog > 0 {
+            // The bytes still count. They stay just below the limit, so that only further appends or the timer retry.
+            let again = resume.add(backlog.min(size_max.div_ceil(4) - size_max.div_ceil(PARTS_PER_LOG)));
+            self.schedule_points(again);
+        }
+        saved
+    }
+
+    fn schedule_points(&self, checkpoints: [Option<(u64, Due)>; 2]) {
+        for (delay_ms, due) in checkpoints.into_iter().flatten() {
+            self.options.scheduler.schedule(
+                "resume-points",
+                delay_ms,
+                Box::new(self.shared.store.resume.task(due)),
+            );
+        }
+    }
+
+    fn sync_points(&self, size_max: u64, backlog: u64) -> Result<()> {
+        let (mut synced, mut result) = (Vec::new(), Ok(()));
+        // One log at a time, so that a commit's sync queues behind at most one of theirs.
+        for (key, log, _) in self.behind(size_max) {
+            let sync = |pending: UnsyncedPoint| log.inner.sync_resume_point(&pending).map(|()| pending);
+            match log.inner.take_resume_point().and_then(|pending| pending.map(sync).transpose()) {
+                Ok(pending) => synced.extend(pending.map(|pending| (key, log, pending))),
+                Err(Error::Closed { .. }) => {}
+                Err(error) => result = result.and(Err(error)),
+            }
+        }
+        // Recovery accepts no point above the recovery point. Segments that were sealed meanwhile need only that one.
+        if !synced.is_empty() || backlog >= size_max.div_ceil(4) {
+            self.write_checkpoints(&[RECOVERY_POINTS])?;
+        }
+        let stored = self.update_table(|table| {
+            for (key, log, pending) in synced {
+                if log.inner.marks().truncations == pending.truncations {
+                    table.insert(key, Entry { point: Some(pending.point), closed: None });
+                }
+            }
+        });
+        result.and(stored)
+    }
+
+    /// Writes the table if `change` changes it, without the partitions that no longer exist.
+    fn update_table(&self, change: impl FnOnce(&mut Table)) -> Result<()> {
+        let partitions = self.config.lock().partitions();
+        let live: BTreeSet<_> = partitions.iter().filter_map(|partition| self.key(partition)).collect();
+        let mut stored = self.shared.store.resume.table.lock();
+        let mut table = stored.clone();
+        change(&mut table);
+        if table != *stored {
+            table.retain(|key, _| live.contains(key));
+            record(&self.shared.store.manifest, &table);
+            // A failed sync may have stored the table, and a truncation must find all of its points.
+            *stored = table;
+            self.track_health(self.shared.store.manifest.sync())?;
+        }
+        Ok(())
+    }
+
+    /// Takes a point for a shutdown, which then syncs its batches and indexes.
+    pub(crate) fn point_before_close(&self, log: &Log) -> Result<Option<(Key, UnsyncedPoint)>> {
+        let size_max = *self.store.resume_size.lock();
+        let backlog = self.backlog(log, size_max).filter(|_| log.dir() == self.folder(log.partition()));
+        let Some((key, _)) = backlog else { return Ok(None) };
+        let sync = |pending: UnsyncedPoint| match pending.point.has_producers {
+            true => log.inner.sync_snapshot(pending.point.segment.next_offset()).map(|()| pending),
+            false => Ok(pending),
+        };
+        match log.inner.take_resume_point().and_then(|pending| pending.map(sync).transpose()) {
+            Ok(pending) => Ok(pending.map(|pending| (key, pending))),
+            // The point is optional, so only the error that took the directory offline fails the shutdown.
+            Err(error) => self.shared.health.check().map(|()| None).map_err(|_| error),
+        }
+    }
+
+    /// Stores those points and the state of the closed `logs`, once their recovery points are stored.
+    pub(crate) fn save_closed(
+        &self,
+        points: Vec<(Key, UnsyncedPoint)>,
+        logs: &[(TopicPartition, Arc<Log>)],
+    ) -> Result<()> {
+        let is_lazy = *self.store.resume_size.lock() > 0
+            && self.embedded
+            && self.config.lock().partitions().len() > EAGER_PARTITIONS;
+        let describe = |(partition, log): &(TopicPartition, Arc<Log>)| {
+            Some((self.key(partition)?, (self.listing(partition)?, ClosedLog::of(log))))
+        };
+        // A log with foreign files is opened at once, so that each open warns about them.
+        let lazy = logs.iter().filter(|(_, log)| is_lazy && log.load_report().unknown.is_empty());
+        let closed: Vec<_> = lazy.filter_map(describe).collect();
+        let opened: Vec<_> = logs.iter().filter_map(|(partition, _)| self.key(partition)).collect();
+
+        let stored = self.update_table(|table| {
+            for key in &opened {
+                table.entry(*key).and_modify(|entry| entry.closed = None);
+            }
+            points
+                .into_iter()
+                .for_each(|(key, pending)| table.entry(key).or_default().point = Some(pending.point));
+            closed.into_iter().for_each(|(key, closed)| table.entry(key).or_default().closed = Some(closed));
+        });
+        match stored {
+            Err(Error::Io(error)) if error.verdict() == Verdict::NoSpace => Ok(()),
+            stored => stored,
+        }
+    }
+}

@@ -1,0 +1,344 @@
+//! The calls from Kafka's log to the store. This is the only module of `embedded` that `kafka` uses.
+//!
+//! | The store adds | Which is | So the log must |
+//! |---|---|---|
+//! | The journal | A shared file that commits many logs with one sync | Leave it before removing or rewriting records |
+//! | A tail | Journalled records that are not in a segment yet | Write it before an append or a flush, and read it last |
+//! | A claim | An entry of the manifest about data that must exist | Withdraw it before removing data, and renew it afterwards |
+//! | A resume point | A position in a segment at which recovery can start | Remove it when a truncation passes it |
+//!
+//! A broker's directory has none of these, so a reader of Kafka's log can skip the hooks. The exceptions are [`open_log`] and
+//! [`around_truncation`], which wrap a step of the log. `kafka` owns a [`PartitionStore`], a [`DirStore`] and a
+//! [`SharedStore`], but never accesses their fields.
+
+use std::ops::Range;
+use std::path::Path;
+use std::sync::Arc;
+
+use kseg_format::{Offset, TopicPartition, Uuid};
+use kseg_io_backends::Backend;
+use kseg_segment::{Finished, Segment};
+
+use super::dir_shared::resume::Key;
+use super::partition::membership::Gate;
+use super::partition::resume::UnsyncedPoint;
+use crate::error::{Error, Result};
+use crate::formats::chunk::{Chunk, ChunkKind};
+use crate::formats::manifest::{Change, PartitionClaim};
+use crate::kafka::config::ConfigResolver;
+use crate::kafka::dir::DirInner;
+use crate::kafka::dir_shared::policy::RecoveryMode;
+use crate::kafka::partition::background::Deferred;
+use crate::kafka::partition::marks::Marks;
+use crate::kafka::partition::open::OpenOptions;
+use crate::kafka::partition::{Inner, Log};
+use crate::sync::MutexGuard;
+
+pub(crate) use super::dir::DirStore;
+pub(crate) use super::dir::left_over::set_aside_left_over;
+pub(crate) use super::dir::open::StoreFiles;
+pub(crate) use super::dir::replay::RepairLog;
+pub(crate) use super::dir_shared::SharedStore;
+pub(crate) use super::dir_shared::resume::Point;
+pub(crate) use super::partition::PartitionStore;
+pub(crate) use super::partition::tail::Tail;
+pub(crate) use crate::formats::manifest::{SegmentClaim, check_version};
+
+/// The resume point of a log that is being closed.
+pub(crate) type ClosingPoint = (Key, UnsyncedPoint);
+
+// Appends and reads
+
+/// Returns the records that follow the log's segments. Only a store's commits add any.
+#[inline]
+pub(crate) fn tail(log: &Inner) -> &Tail {
+    &log.store.tail
+}
+
+/// Moves the tail to the segments.
+#[inline]
+pub(crate) fn write_tail(log: &Arc<Inner>) -> Result<()> {
+    log.write_tail()
+}
+
+/// Moves the tail's records below `offset` to the segments, even on a full disk.
+pub(crate) fn write_tail_before(log: &Arc<Inner>, offset: Offset) -> Result<()> {
+    log.force_tail(offset)
+}
+
+/// Counts appended `bytes` towards the next resume point.
+#[inline]
+pub(crate) fn after_append(log: &Inner, bytes: u64, deferred: &mut Deferred) {
+    log.note_backlog(bytes, deferred);
+}
+
+/// Claims the records below `end`. `begun` holds the marks from before the sync.
+#[inline]
+pub(crate) fn after_flush(log: &Inner, end: Offset, begun: &Marks) {
+    log.claim_flushed(end, begun);
+}
+
+// Retention, compaction and truncation
+
+/// Flushes the records that are durable only in the journal.
+pub(crate) fn before_raising_start(log: &Inner) -> Result<()> {
+    log.flush_journalled()
+}
+
+/// Records the new log start offset in the claim.
+pub(crate) fn after_deleting_records(log: &Inner) {
+    log.claim_current();
+}
+
+/// Withdraws the claim to the segments below the log start offset.
+pub(crate) fn before_deleting_segments(log: &Inner) -> Result<()> {
+    log.withdraw_deleted()
+}
+
+/// Removes the log's records from the journal. Call it before locking the sealed segments.
+pub(crate) fn leave_journal(log: &Inner) -> Result<()> {
+    log.leave_journal().map(drop)
+}
+
+/// Reduces the claim to the segments with these `bases` to the offsets that the `new` ones reach.
+pub(crate) fn before_swap(log: &Inner, bases: Range<Offset>, new: &[Finished]) -> Result<()> {
+    log.withdraw_segments(bases, new)
+}
+
+/// Claims the segments that a swap has left.
+pub(crate) fn after_swap(log: &Inner) {
+    log.renew_claim();
+}
+
+/// Voids the log's records in the journal. Commits wait while the result is held.
+pub(crate) fn before_truncation(log: &Inner) -> Result<MutexGuard<'_, Gate>> {
+    log.void_chunks()
+}
+
+/// Runs `truncate` without a claim to the records from `offset` on.
+pub(crate) fn around_truncation<T>(
+    log: &Inner,
+    offset: Offset,
+    truncate: impl FnOnce() -> Result<T>,
+) -> Result<T> {
+    log.truncate_unclaimed(offset, truncate)
+}
+
+/// Notes the log end if a truncation has left a gap before it.
+pub(crate) fn set_gap_end(log: &Inner, end: Option<Offset>) {
+    log.store.journal.set_gap_end(end);
+}
+
+/// Removes a resume point above the new log end.
+pub(crate) fn after_truncation(log: &Inner) -> Result<()> {
+    log.lower_resume_point()
+}
+
+/// Encodes a pending file, from which [`after_load`] appends `batch`.
+pub(crate) fn pending_file(key: Key, offsets: &Range<Offset>, batch: &[u8]) -> Vec<u8> {
+    let header = Chunk::header(key, offsets, batch.len(), ChunkKind::Tail);
+    [&header[..], batch].concat()
+}
+
+// Opening a log
+
+/// Fails if the logs in `parent` must be opened through their data directory.
+pub(crate) fn check_standalone(backend: &dyn Backend, parent: &Path) -> Result<()> {
+    check_version(backend, parent)?;
+    if kseg_journal::exists(backend, parent)? {
+        let cause = "its journal may hold records of this partition; open the directory as a store or `LogDir` \
+                     first, or run `kseg repair --write` on it";
+        return Err(Error::Metadata { path: parent.to_owned(), cause: cause.to_owned() });
+    }
+    Ok(())
+}
+
+/// Returns the claim about a partition, or fails if its folder lacks claimed records.
+pub(crate) fn check_partition(dir: &DirInner, partition: &TopicPartition) -> Result<Option<PartitionClaim>> {
+    dir.check_claim(partition)
+}
+
+/// Calls [`DirInner::open_at`], and checks the log against its `claim`.
+pub(crate) fn open_log(
+    dir: &DirInner,
+    partition: &TopicPartition,
+    claim: Option<&PartitionClaim>,
+    options: OpenOptions,
+    mode: RecoveryMode,
+) -> Result<Arc<Log>> {
+    dir.open_claimed(partition, claim, options, mode)
+}
+
+/// Returns the segments that the log must have, if they are known.
+pub(crate) fn claimed_segments(log: &Inner) -> Option<Vec<SegmentClaim>> {
+    let manifest = &log.shared.as_ref()?.store.manifest;
+    manifest.read(|manifest| manifest.partitions.get(&log.partition)?.segments.clone())
+}
+
+/// Returns the point in `segment` at which recovery can start. It is not above `durable`.
+pub(crate) fn resume_point(log: &Inner, segment: &Segment, durable: Offset) -> Result<Option<Point>> {
+    log.resume_in(segment, durable)
+}
+
+/// Keeps the evidence of a loss if recovery truncates claimed records at `end`.
+pub(crate) fn before_cutting_damage(log: &Inner, end: Offset) -> Result<()> {
+    log.keep_claim_beyond(end)
+}
+
+/// Appends the batches of the log's pending file, if it has one.
+pub(crate) fn after_load(log: &mut Log, mode: RecoveryMode) -> Result<()> {
+    log.restore_pending(mode.on_gap)
+}
+
+// Opening a directory
+
+/// Fails if a store has lost the entry of a topic, or its journal unless `repair` accepts that.
+pub(crate) fn check_dir(dir: &DirInner, repair: Option<RepairLog<'_>>) -> Result<()> {
+    dir.check_topics()?;
+    if repair.is_none()
+        && let Some(loss) = dir.journal_loss()?
+    {
+        return Err(loss.into());
+    }
+    Ok(())
+}
+
+/// Stores and seals the manifest. The caller then syncs the directory.
+pub(crate) fn before_removing_marker(dir: &DirInner) -> Result<()> {
+    dir.begin_manifest()
+}
+
+/// Moves the records of a journal, if there is one, to their logs.
+pub(crate) fn replay_journal(dir: &mut DirInner, repair: Option<RepairLog<'_>>) -> Result<()> {
+    dir.store.journal_losses = dir.replay_journal(repair)?;
+    Ok(())
+}
+
+// Topics and partitions
+
+/// Returns whether the directory is a store's.
+pub(crate) fn is_store(dir: &DirInner) -> bool {
+    dir.shared.store.manifest.is_store()
+}
+
+/// Returns whether the partitions are known without a listing.
+pub(crate) fn knows_folders(dir: &DirInner) -> bool {
+    dir.store.trusts_folders
+}
+
+/// Returns whether a partition of `topic` must exist.
+pub(crate) fn claims_topic(dir: &DirInner, topic: &str) -> bool {
+    !dir.shared.store.manifest.read(|manifest| manifest.partitions_of(topic)).is_empty()
+}
+
+/// Fails if a new topic would reuse the offsets of a lost one.
+pub(crate) fn before_creating_topic(dir: &DirInner, name: &str) -> Result<()> {
+    dir.check_name_is_free(name)
+}
+
+/// Withdraws the claim to a topic's entry.
+pub(crate) fn before_changing_topic(dir: &DirInner, config: &mut ConfigResolver, name: &str) -> Result<()> {
+    dir.withdraw_topic(config, name)
+}
+
+/// Claims the stored entries of these topics.
+pub(crate) fn after_changing_topics(dir: &DirInner, config: &ConfigResolver, names: &[String]) {
+    dir.claim_topics(config, names);
+}
+
+/// Records the deletion of a topic in the manifest.
+pub(crate) fn on_deleting_topic(dir: &DirInner, name: &str) -> Result<()> {
+    dir.record_deletion(name)
+}
+
+/// Removes the records of deleted partitions from the journal, if they can have this topic `id`.
+pub(crate) fn before_creating_partition(dir: &DirInner, id: Option<Uuid>) -> Result<()> {
+    dir.store.journal.forget_deleted(id)
+}
+
+/// Makes the claim to a new topic durable. After a crash, its folders would not show a repair how many `partitions` it has.
+pub(crate) fn before_creating_folders(dir: &DirInner, partitions: i32) -> Result<()> {
+    let manifest = &dir.shared.store.manifest;
+    if manifest.is_store() && partitions > 1 { dir.track_health(manifest.sync_if_space()) } else { Ok(()) }
+}
+
+/// Removes a partition from the journal and the manifest. `open` is its log, if that is open.
+pub(crate) fn before_removing_partition(
+    dir: &DirInner,
+    partition: &TopicPartition,
+    open: Option<&Log>,
+) -> Result<()> {
+    if let Some(log) = open {
+        dir.store.journal.expel(&log.inner)?;
+        log.inner.stop_claims();
+    }
+    dir.track_health(dir.shared.store.manifest.withdraw(Change::DeletePartition(partition.clone())))
+}
+
+/// Returns whether a partition is unopened, and is known to be intact after a crash.
+pub(crate) fn needs_no_recovery(dir: &DirInner, partition: &TopicPartition) -> bool {
+    dir.store.untouched.lock().contains(partition)
+}
+
+/// Makes [`needs_no_recovery`] false for a partition.
+pub(crate) fn forget_partition(dir: &DirInner, partition: &TopicPartition) {
+    dir.store.untouched.lock().remove(partition);
+}
+
+// Checkpoints and shutdown
+
+/// Records the current offsets in the manifest.
+pub(crate) fn checkpoint(dir: &DirInner) -> Result<()> {
+    dir.checkpoint_manifest()
+}
+
+/// Stores the seal, which shows that no other program has changed a store.
+pub(crate) fn seal_manifest(dir: &DirInner, config: &mut ConfigResolver) -> Result<()> {
+    dir.seal_manifest(config)
+}
+
+/// Returns the seal for the clean shutdown marker.
+pub(crate) fn manifest_seal(dir: &DirInner) -> Option<u64> {
+    dir.shared.store.manifest.seal()
+}
+
+/// Waits for a running commit. Later commits flush their logs.
+pub(crate) fn close_journal(dir: &DirInner) {
+    dir.store.journal.close();
+}
+
+/// Writes the records and the deletion that only the journal has to the log's files.
+pub(crate) fn before_close(log: &Arc<Inner>) -> Result<()> {
+    let deletion = log.journalled_deletion();
+    log.write_tail()?;
+    deletion.map_or(Ok(()), |offset| log.store_deletion(offset))
+}
+
+/// Takes the last resume point of a log, for [`save_points`].
+pub(crate) fn closing_point(dir: &DirInner, log: &Log) -> Result<Option<ClosingPoint>> {
+    dir.point_before_close(log)
+}
+
+/// Compacts the manifest. First removes the journal, if all of its records are written.
+pub(crate) fn after_closing_logs(dir: &DirInner, is_written: bool) -> Result<()> {
+    let journal = &dir.store.journal;
+    if is_written && (journal.is_enabled() || journal.has_replayed()) {
+        journal.remove_files()?;
+    }
+    dir.shared.store.manifest.compact();
+    Ok(())
+}
+
+/// Stores the resume points of the closed `logs`. Their recovery points must be stored already.
+pub(crate) fn save_points(
+    dir: &DirInner,
+    points: Vec<ClosingPoint>,
+    logs: &[(TopicPartition, Arc<Log>)],
+) -> Result<()> {
+    dir.save_closed(points, logs)
+}
+
+/// Closes the manifest, before the directory's lock is released.
+pub(crate) fn after_shutdown(dir: &DirInner) {
+    dir.shared.store.manifest.close();
+}
