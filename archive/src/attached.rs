@@ -11,7 +11,7 @@ use kseg_store::ArchiveHook;
 use kseg_store::archive_parts::{Attached, Chunk, Chunks, Key, OpenStore, Remote, Source, archive_error};
 
 use crate::bucket::Bucket;
-use crate::manifest::{Manifest, Partition, Stored, folder};
+use crate::manifest::{ArchiveManifest, Partition, Stored, folder};
 use crate::read::Scan;
 use crate::report::offsets_text;
 use crate::sync::{Condvar, Instant, JoinHandle, Mutex, spawn};
@@ -74,7 +74,7 @@ struct Shared {
 
 struct State {
     /// The newest manifest that is known to belong to this store.
-    manifest: Option<Arc<Manifest>>,
+    manifest: Option<Arc<ArchiveManifest>>,
     claimed: Option<Result<()>>,
     /// The numbers of the last upload that has started, that has finished, and that a flush waits for.
     started: u64,
@@ -106,7 +106,7 @@ impl Drop for Exit<'_> {
     }
 }
 
-fn partition(manifest: &Manifest, (id, index): Key) -> Option<&Partition> {
+fn partition(manifest: &ArchiveManifest, (id, index): Key) -> Option<&Partition> {
     manifest.partition(&id.to_string(), index)
 }
 

@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 use std::ops::Range;
 use std::time::{Duration, SystemTime};
 
-use crate::manifest::{Manifest, Partition, Stored};
+use crate::manifest::{ArchiveManifest, Partition, Stored};
 use crate::report::{Findings, to_time};
 use crate::{Archive, Gap, Result};
 
@@ -105,7 +105,7 @@ impl ArchivedPartition {
 }
 
 impl ArchivedTopic {
-    pub(crate) fn all(manifest: &Manifest) -> Vec<ArchivedTopic> {
+    pub(crate) fn all(manifest: &ArchiveManifest) -> Vec<ArchivedTopic> {
         let topics = manifest.topics.iter().map(|(key, topic)| {
             let partitions = topic.logs.iter().map(|(&index, partition)| {
                 let prefix = format!("{}:{}:{index}:", topic.name, topic.entry.id);

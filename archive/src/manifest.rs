@@ -44,7 +44,7 @@ const ROOT_FILE_BYTES_MAX: u64 = 64 << 20;
 const PARTITIONS_MAX: u32 = 10_000;
 
 #[derive(Clone, Default, PartialEq, Serialize, Deserialize)]
-pub(crate) struct Manifest {
+pub(crate) struct ArchiveManifest {
     /// The version of the envelope, repeated so that the checksum covers it.
     #[serde(default)]
     pub(crate) version: u32,
@@ -181,7 +181,7 @@ impl File {
     }
 }
 
-impl Manifest {
+impl ArchiveManifest {
     fn validate(&self) -> Result<(), String> {
         for (key, Topic { name, entry, logs, .. }) in &self.topics {
             let is_legal =
@@ -231,7 +231,7 @@ impl Manifest {
     }
 
     /// Returns whether both manifests restore to the same directory.
-    pub(crate) fn has_same_state(&self, other: &Manifest) -> bool {
+    pub(crate) fn has_same_state(&self, other: &ArchiveManifest) -> bool {
         let same_logs = |a: &Topic, b: &Topic| {
             a.logs.keys().eq(b.logs.keys())
                 && a.logs.values().zip(b.logs.values()).all(|(a, b)| a.has_same_state(b))

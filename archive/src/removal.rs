@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use kseg_log::{Clock, SystemClock};
 
-use crate::manifest::{Manifest, Stored, topic_of};
+use crate::manifest::{ArchiveManifest, Stored, topic_of};
 use crate::sync::{Instant, sleep};
 use crate::writer::{Head, Ledger};
 use crate::{Archive, Error, Result};
@@ -64,7 +64,7 @@ impl Archive {
     pub fn expire_topic_history(&self, name_or_id: &str) -> Result<()> {
         let (mut keys, mut searched) = (BTreeSet::new(), 0);
         self.change(|manifest| {
-            let keys_in = |state: &Manifest| {
+            let keys_in = |state: &ArchiveManifest| {
                 let topics =
                     state.topics.iter().filter(|(key, topic)| *key == name_or_id || topic.name == name_or_id);
                 Vec::from_iter(topics.map(|(key, _)| key.clone()))
@@ -90,17 +90,17 @@ impl Archive {
     }
 
     /// Commits the newest manifest with a change, and removes what it no longer needs.
-    fn change(&self, mut edit: impl FnMut(&mut Manifest) -> Result<()>) -> Result<()> {
+    fn change(&self, mut edit: impl FnMut(&mut ArchiveManifest) -> Result<()>) -> Result<()> {
         // Each attempt reads only the new restore points and lists no objects again, so that it fits between two commits of
         // a busy writer.
         let (mut ledger, mut previous, mut lost) =
-            (Ledger::default(), None::<Arc<Manifest>>, BTreeSet::new());
+            (Ledger::default(), None::<Arc<ArchiveManifest>>, BTreeSet::new());
         let mut prepare = || {
             let stored = Stored::require(&self.bucket)?;
             if let Some(warning) = stored.warning().filter(|_| stored.is_outdated()) {
                 return Err(self.bucket.location.refused(format_args!("{warning}; upload first")));
             }
-            let mut draft = Manifest::clone(&stored.manifest);
+            let mut draft = ArchiveManifest::clone(&stored.manifest);
             edit(&mut draft)?;
             let (followed, errors) =
                 std::mem::take(&mut ledger).follow(&self.bucket, previous.as_deref(), &stored.manifest)?;

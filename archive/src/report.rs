@@ -8,7 +8,7 @@ use std::time::{Duration, SystemTime, UNIX_EPOCH};
 use kseg_store::archive_parts::POSITIONS_TOPIC;
 
 use crate::Error;
-use crate::manifest::{Manifest, UploadId, folder, topic_of};
+use crate::manifest::{ArchiveManifest, UploadId, folder, topic_of};
 
 /// Offsets of one partition whose records are lost.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -66,7 +66,7 @@ pub(crate) struct Findings {
 }
 
 impl Findings {
-    pub(crate) fn of(manifest: &Manifest) -> Findings {
+    pub(crate) fn of(manifest: &ArchiveManifest) -> Findings {
         let mut findings = Findings::default();
         for (key, topic, index, log) in manifest.partitions() {
             for known in &log.gaps {
@@ -102,7 +102,7 @@ impl Findings {
     }
 }
 
-impl Manifest {
+impl ArchiveManifest {
     /// Returns a warning if `listing` has objects that were uploaded for a later manifest than this one.
     pub(crate) fn warn_of_later_upload(&self, listing: &BTreeMap<String, u64>) -> Option<String> {
         let is_later =

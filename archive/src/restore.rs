@@ -21,7 +21,7 @@ use kseg_store::archive_parts::Import;
 use self::plan::Plan;
 use self::target::Target;
 use crate::bucket::PATIENCE;
-use crate::manifest::{Manifest, RELOADS_MAX, Stored, topic_of};
+use crate::manifest::{ArchiveManifest, RELOADS_MAX, Stored, topic_of};
 use crate::report::{time_text, to_ms};
 use crate::{Archive, ArchivedTopic, Error, Gap, Progress, Result};
 
@@ -57,14 +57,14 @@ pub struct RestoreReport {
 
 /// The state that is restored.
 struct State {
-    manifest: Arc<Manifest>,
+    manifest: Arc<ArchiveManifest>,
     /// The sequence number of the newest manifest.
     newest: u64,
     warnings: Vec<String>,
     /// Whether it stands in for a newer state that is unreadable.
     is_outdated: bool,
     /// The newest readable manifest.
-    latest: Arc<Manifest>,
+    latest: Arc<ArchiveManifest>,
 }
 
 impl State {

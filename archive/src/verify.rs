@@ -3,7 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use crate::bucket::PATIENCE;
-use crate::manifest::{Manifest, RELOADS_MAX, Stored, folder};
+use crate::manifest::{ArchiveManifest, RELOADS_MAX, Stored, folder};
 use crate::read::read_objects;
 use crate::report::{Findings, time_text};
 use crate::writer::Ledger;
@@ -85,7 +85,11 @@ impl Archive {
     }
 
     /// Returns a warning for each restore point that lacks an object which the newest state does not need.
-    fn check_history(&self, manifest: &Manifest, listing: &mut BTreeMap<String, u64>) -> Result<Vec<String>> {
+    fn check_history(
+        &self,
+        manifest: &ArchiveManifest,
+        listing: &mut BTreeMap<String, u64>,
+    ) -> Result<Vec<String>> {
         if manifest.history.points.is_empty() {
             return Ok(Vec::new());
         }

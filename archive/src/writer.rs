@@ -59,7 +59,7 @@ use self::settings::Settings;
 use self::transfers::Transfers;
 use crate::archive::HistoryLimits;
 use crate::bucket::Bucket;
-use crate::manifest::{Gap, Manifest, Partition, Segment, Topic};
+use crate::manifest::{ArchiveManifest, Gap, Partition, Segment, Topic};
 use crate::sync::{Instant, sleep};
 use crate::{Archive, Error, Progress, Result};
 
@@ -197,7 +197,7 @@ impl Writer {
     }
 
     /// Returns the newest manifest that this writer has read or written, once it is known to match the directory.
-    pub(crate) fn manifest(&self) -> Option<Arc<Manifest>> {
+    pub(crate) fn manifest(&self) -> Option<Arc<ArchiveManifest>> {
         self.head.manifest().filter(|_| self.is_claimed).cloned()
     }
 
@@ -316,7 +316,7 @@ impl Upload<'_> {
         self.leave_out_failed(&cut, &mut draft);
         self.finish_topics(&cut, &mut draft, &requests);
         self.writer.limits.apply(&mut draft.history);
-        self.publish(Manifest { unfinished: false, ..draft })?;
+        self.publish(ArchiveManifest { unfinished: false, ..draft })?;
         for key in requests.iter().filter(|_| self.writer.mode == Mode::Attached) {
             let request = source.path().join(format!("{DELETED_TOPIC_PREFIX}{key}"));
             source.backend().names().remove(&request).map_err(Error::local)?;
@@ -324,7 +324,7 @@ impl Upload<'_> {
         Ok(())
     }
 
-    fn publish(&mut self, draft: Manifest) -> Result<()> {
+    fn publish(&mut self, draft: ArchiveManifest) -> Result<()> {
         self.confirm()?;
         let stored = self.take_started();
         let still_staged = draft.staged.clone();
@@ -360,7 +360,7 @@ impl Upload<'_> {
         source: &dyn Source,
         cut: &Cut,
         quorum: QuorumFiles,
-        draft: &mut Manifest,
+        draft: &mut ArchiveManifest,
     ) -> Result<(), Stop> {
         let (settings, mut changed) = (Settings::new(source, self.writer.mode), None);
         let mut note = |outcome: &mut Outcome, result| {

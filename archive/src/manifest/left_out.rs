@@ -11,7 +11,7 @@ use kseg_log::check_topic_name;
 use kseg_store::archive_parts::{POSITIONS_TOPIC, TopicEntry};
 use serde::{Deserialize, Serialize};
 
-use super::{Cause, Gap, Manifest, Partition, Topic, topic_key};
+use super::{ArchiveManifest, Cause, Gap, Partition, Topic, topic_key};
 
 #[derive(Clone, Copy, Debug, PartialEq, Serialize, Deserialize)]
 #[serde(rename_all = "lowercase")]
@@ -39,7 +39,7 @@ fn placeholder(name: &str) -> Topic {
     Topic { name: name.to_owned(), entry, missing_since: None, logs: BTreeMap::new() }
 }
 
-impl Manifest {
+impl ArchiveManifest {
     /// Returns whether the upload of this state has included every partition.
     pub(crate) fn is_complete(&self) -> bool {
         self.unreadable.iter().all(|(name, _)| name == POSITIONS_TOPIC)

@@ -9,7 +9,7 @@ use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 use serde_json::value::RawValue;
 
-use super::{MANIFESTS, Manifest};
+use super::{ArchiveManifest, MANIFESTS};
 use crate::blocks::crc32c;
 use crate::bucket::{Bucket, SHORT_PATIENCE};
 use crate::{Error, Result};
@@ -87,7 +87,7 @@ impl Listed {
 /// A manifest with its stored bytes.
 #[derive(Clone)]
 pub(crate) struct Stored {
-    pub(crate) manifest: Arc<Manifest>,
+    pub(crate) manifest: Arc<ArchiveManifest>,
     pub(crate) bytes: Bytes,
     /// The highest sequence number in the listing. It is above the manifest's if newer ones are unreadable.
     pub(crate) newest: u64,
@@ -97,7 +97,7 @@ pub(crate) struct Stored {
 
 impl Stored {
     /// Encodes `manifest`. Fails if a reader would not accept it.
-    pub(crate) fn encode(mut manifest: Manifest) -> Result<Stored> {
+    pub(crate) fn encode(mut manifest: ArchiveManifest) -> Result<Stored> {
         let invalid = |cause: String| Error::local(format!("cannot archive the directory: {cause}"));
         manifest.version = VERSION;
         manifest.encode_left_out();
@@ -227,17 +227,17 @@ enum Unreadable {
     Newer(String),
 }
 
-fn parse(bytes: &[u8], sequence: u64) -> Result<Manifest, Unreadable> {
+fn parse(bytes: &[u8], sequence: u64) -> Result<ArchiveManifest, Unreadable> {
     let Envelope { version, crc32c: expected, contents } = serde_json::from_slice(bytes)
         .map_err(|error| Unreadable::Damaged(format!("invalid JSON: {error}")))?;
     let parsed = match crc32c(contents.get().as_bytes()) == expected {
-        true => serde_json::from_str::<Manifest>(contents.get()).map_err(|error| error.to_string()),
+        true => serde_json::from_str::<ArchiveManifest>(contents.get()).map_err(|error| error.to_string()),
         false => Err("the checksum does not match".to_owned()),
     };
     if version > VERSION && !parsed.as_ref().is_ok_and(|manifest| manifest.version == VERSION) {
         return Err(Unreadable::Newer(format!("version {version} is not supported; upgrade kseg")));
     }
-    let check = |mut manifest: Manifest| {
+    let check = |mut manifest: ArchiveManifest| {
         if version != manifest.version.max(1) {
             return Err(format!("expected the version {}, found {version}", manifest.version.max(1)));
         }
@@ -254,7 +254,7 @@ fn parse(bytes: &[u8], sequence: u64) -> Result<Manifest, Unreadable> {
     parsed.and_then(check).map_err(Unreadable::Damaged)
 }
 
-impl Manifest {
+impl ArchiveManifest {
     /// Derives the fields that version 1 lacks. Its archives have no grace period.
     fn upgrade(&mut self) {
         self.uploaded = self.sequence;

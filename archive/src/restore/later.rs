@@ -7,7 +7,7 @@ use kseg_log::CLUSTER_METADATA_TOPIC;
 
 use super::{Restore, State};
 use crate::Result;
-use crate::manifest::{Manifest, Partition, Stored, folder};
+use crate::manifest::{ArchiveManifest, Partition, Stored, folder};
 use crate::read::Scan;
 
 impl Restore {
@@ -16,7 +16,7 @@ impl Restore {
     pub(super) fn find_later(
         &self,
         state: &State,
-        restored: &Manifest,
+        restored: &ArchiveManifest,
         mut settled: BTreeSet<String>,
         until: i64,
     ) -> Result<Option<(Vec<String>, i64)>> {

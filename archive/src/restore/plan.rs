@@ -9,7 +9,7 @@ use kseg_store::archive_parts::POSITIONS_TOPIC;
 
 use super::until::{Cut, cut, find_loss};
 use super::{Restore, State};
-use crate::manifest::{self, BLOCKS, BatchId, Cause, Manifest, Partition, Segment, Topic, folder};
+use crate::manifest::{self, ArchiveManifest, BLOCKS, BatchId, Cause, Partition, Segment, Topic, folder};
 use crate::report::{Findings, offsets_text, time_text, to_ms};
 use crate::{Error, Gap, Result};
 
@@ -18,7 +18,7 @@ const NAMED_MAX: usize = 5;
 
 pub(super) struct Plan {
     /// The manifest without what is left out.
-    pub(super) manifest: Manifest,
+    pub(super) manifest: ArchiveManifest,
     /// The number of leading segments that stay in the archive.
     pub(super) offloaded: BTreeMap<TopicPartition, usize>,
     /// The place at which the last segment of a partition ends early.
@@ -38,7 +38,7 @@ impl Restore {
     }
 
     /// Fails if the options do not fit the archive.
-    pub(super) fn check(&self, manifest: &Manifest) -> Result<()> {
+    pub(super) fn check(&self, manifest: &ArchiveManifest) -> Result<()> {
         if self.keep_offloaded && (self.until.or(self.as_of).is_some() || manifest.origin.broker) {
             return Err(Error::invalid(
                 "segments can stay offloaded only for a store, and only for its newest records",
@@ -47,7 +47,7 @@ impl Restore {
         self.select(manifest).map(drop)
     }
 
-    pub(super) fn select(&self, manifest: &Manifest) -> Result<BTreeMap<String, Topic>> {
+    pub(super) fn select(&self, manifest: &ArchiveManifest) -> Result<BTreeMap<String, Topic>> {
         let (newest, url) = (manifest.by_name(), self.archive.url());
         let mut chosen: BTreeMap<_, _> = newest.clone();
         chosen.retain(|name, _| self.topics.is_empty() || *name == CLUSTER_METADATA_TOPIC);
@@ -72,8 +72,10 @@ impl Restore {
 impl Plan {
     /// Plans the restore of `state` without the objects that are `unusable`, or that a listing lacks.
     pub(super) fn new(options: &Restore, state: &State, unusable: &BTreeMap<String, Error>) -> Result<Plan> {
-        let mut manifest =
-            Manifest { topics: options.select(&state.manifest)?, ..Manifest::clone(&state.manifest) };
+        let mut manifest = ArchiveManifest {
+            topics: options.select(&state.manifest)?,
+            ..ArchiveManifest::clone(&state.manifest)
+        };
         let mut listing = options.archive.bucket.list_data()?;
         let objects = manifest.objects();
         options.archive.bucket.complete_listing(&mut listing, objects.keys().map(String::as_str))?;
@@ -116,7 +118,7 @@ impl Plan {
                 )),
             });
         }
-        let Manifest { topics, positions, .. } = &mut plan.manifest;
+        let ArchiveManifest { topics, positions, .. } = &mut plan.manifest;
         let all = std::mem::take(positions);
         for topic in topics.values() {
             for (&index, log) in &topic.logs {
@@ -138,7 +140,7 @@ impl Plan {
     }
 
     /// Warns about the records of the archive that a restore does not include.
-    fn note_left_out(&mut self, options: &Restore, whole: &Manifest) {
+    fn note_left_out(&mut self, options: &Restore, whole: &ArchiveManifest) {
         let warnings = &mut self.findings.warnings;
         for (key, topic) in whole
             .topics
@@ -274,7 +276,7 @@ impl Plan {
 }
 
 /// Adds the segments that are ahead of the state, unless the state's records would be replaced by compacted or `lost` ones.
-fn include_ahead(manifest: &mut Manifest, lost: impl Fn(&str) -> Option<Error>) {
+fn include_ahead(manifest: &mut ArchiveManifest, lost: impl Fn(&str) -> Option<Error>) {
     for (key, topic) in &mut manifest.topics {
         for (&index, log) in &mut topic.logs {
             let is_worse =

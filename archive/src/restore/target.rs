@@ -18,7 +18,7 @@ use kseg_store::{Backend, Store};
 use super::RestoreReport;
 use super::plan::{Plan, empty_segment};
 use super::until::Cut;
-use crate::manifest::{Manifest, RESTORED_FILE};
+use crate::manifest::{ArchiveManifest, RESTORED_FILE};
 use crate::read::read_object;
 use crate::report::to_time;
 use crate::{Archive, ArchivedTopic, Error, Progress, Result};
@@ -218,7 +218,7 @@ impl Target {
     }
 
     /// Makes the directory usable, and runs recovery once.
-    fn open(&mut self, manifest: &Manifest, identity: Option<Vec<u8>>) -> Result<()> {
+    fn open(&mut self, manifest: &ArchiveManifest, identity: Option<Vec<u8>>) -> Result<()> {
         let topics = BTreeMap::from_iter(
             manifest.topics.values().map(|topic| (topic.name.clone(), topic.entry.clone())),
         );

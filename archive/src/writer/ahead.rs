@@ -10,7 +10,7 @@ use kseg_store::archive_parts::{POSITIONS_TOPIC, Source};
 use super::lineage::Lineage;
 use super::local::Local;
 use super::{Stop, Upload};
-use crate::manifest::{Manifest, folder, topic_key};
+use crate::manifest::{ArchiveManifest, folder, topic_key};
 
 /// The number of other partitions with new records up to which a full upload is as cheap.
 const OTHERS_MAX: u64 = 4;
@@ -23,7 +23,7 @@ impl Upload<'_> {
         &mut self,
         source: &mut dyn Source,
         folders: &BTreeSet<String>,
-    ) -> Result<Option<Manifest>, Stop> {
+    ) -> Result<Option<ArchiveManifest>, Stop> {
         let Some(current) = self.writer.manifest().filter(|current| !current.unfinished) else {
             return Ok(None);
         };
@@ -43,7 +43,7 @@ impl Upload<'_> {
         if others <= OTHERS_MAX + ahead / BYTES_PER_REQUEST || !self.writer.damaged.is_empty() {
             return Ok(None);
         }
-        let mut draft = Manifest { staged: Default::default(), ..Manifest::clone(&current) };
+        let mut draft = ArchiveManifest { staged: Default::default(), ..ArchiveManifest::clone(&current) };
         for partition in busy {
             let local = Local::list(&*source, &cut, partition)?;
             let Some(log) =

@@ -9,7 +9,7 @@ use super::isolation::{is_unreadable_partition, readable_cut};
 use super::local::{Local, folder_id};
 use super::{ATTEMPTS, Mode, Stop, Writer, retry};
 use crate::Result;
-use crate::manifest::{Manifest, Origin, topic_key};
+use crate::manifest::{ArchiveManifest, Origin, topic_key};
 
 /// The grace period of a new archive.
 const GRACE_MS: i64 = 7 * 86_400_000;
@@ -47,14 +47,14 @@ impl Writer {
     }
 
     /// Returns the current manifest with the directory as its origin. Fails if it belongs to another directory.
-    pub(super) fn take_over(&mut self, source: &dyn Source, cut: &Cut) -> Result<Manifest> {
+    pub(super) fn take_over(&mut self, source: &dyn Source, cut: &Cut) -> Result<ArchiveManifest> {
         let (broker, attached) = (self.mode == Mode::Broker, self.mode == Mode::Attached);
         let id = source.ensure_id()?;
         let folder_id = (id.is_none() && !broker).then(|| folder_id(source.path())).flatten();
         let origin = Origin { id, broker, attached, folder_id };
         let Some(current) = self.head.manifest().cloned() else {
             // The first manifest precedes all other objects, so objects without a manifest show that it was lost.
-            let mut first = Manifest::default();
+            let mut first = ArchiveManifest::default();
             (first.origin, first.unfinished, first.written_ms) = (origin, true, SystemClock.now_ms());
             first.history.grace_ms = GRACE_MS;
             self.limits.apply(&mut first.history);
@@ -103,7 +103,7 @@ impl Writer {
     }
 }
 
-fn with_origin(manifest: &Manifest, mut origin: Origin) -> Manifest {
+fn with_origin(manifest: &ArchiveManifest, mut origin: Origin) -> ArchiveManifest {
     origin.id = origin.id.or_else(|| manifest.origin.id.clone());
-    Manifest { origin, staged: BTreeMap::new(), ..manifest.clone() }
+    ArchiveManifest { origin, staged: BTreeMap::new(), ..manifest.clone() }
 }

@@ -9,7 +9,7 @@ use kseg_log::{Clock, SystemClock};
 use super::ledger::Ledger;
 use super::leftovers::Leftovers;
 use crate::bucket::{Bucket, SHORT_PATIENCE};
-use crate::manifest::{Listed, Manifest, Stored, UploadId, copy_name, manifest_name};
+use crate::manifest::{ArchiveManifest, Listed, Stored, UploadId, copy_name, manifest_name};
 use crate::sync::rng;
 use crate::{Error, Result};
 
@@ -69,7 +69,7 @@ impl Head {
             (Some(current), Some(ledger), self.listed.is_none());
     }
 
-    pub(super) fn manifest(&self) -> Option<&Arc<Manifest>> {
+    pub(super) fn manifest(&self) -> Option<&Arc<ArchiveManifest>> {
         self.current.as_ref().map(|current| &current.manifest)
     }
 
@@ -95,7 +95,7 @@ impl Head {
 
     /// Returns whether `current` exists with its copy, and a listing shows no newer manifest.
     fn is_newest(&self, current: &Stored) -> Result<bool> {
-        let Manifest { sequence, writer, .. } = *current.manifest;
+        let ArchiveManifest { sequence, writer, .. } = *current.manifest;
         let mut listed = Listed::read(&self.bucket, sequence)?;
         if listed.newest().max(sequence) != current.newest {
             return Ok(false);
@@ -273,7 +273,7 @@ impl Head {
     }
 
     /// Makes `manifest` the newest one. The previous one is removed with the next garbage, unless it is a restore point.
-    pub(super) fn commit(&mut self, mut manifest: Manifest) -> Result<()> {
+    pub(super) fn commit(&mut self, mut manifest: ArchiveManifest) -> Result<()> {
         let sequence = self.next_sequence();
         if self.current.is_some() && self.refresh()? && self.next_sequence() != sequence {
             return Err(self.replaced());
@@ -325,18 +325,22 @@ impl Head {
 
     /// Commits `draft` if it is new, and removes the objects that neither it nor its history needs. `stored` names those
     /// that were uploaded since the last call. Returns the number of removed objects.
-    pub(crate) fn publish(&mut self, draft: Manifest, stored: impl Iterator<Item = String>) -> Result<usize> {
+    pub(crate) fn publish(
+        &mut self,
+        draft: ArchiveManifest,
+        stored: impl Iterator<Item = String>,
+    ) -> Result<usize> {
         self.replace(draft, stored, Phase::Final)
     }
 
     /// Works like [`publish`](Self::publish) during an upload, whose other objects stay.
-    pub(super) fn publish_progress(&mut self, draft: Manifest) -> Result<()> {
+    pub(super) fn publish_progress(&mut self, draft: ArchiveManifest) -> Result<()> {
         self.replace(draft, std::iter::empty(), Phase::Running).map(drop)
     }
 
     fn replace(
         &mut self,
-        mut draft: Manifest,
+        mut draft: ArchiveManifest,
         stored: impl Iterator<Item = String>,
         phase: Phase,
     ) -> Result<usize> {
@@ -385,7 +389,7 @@ impl Head {
         Ok(self.collect_garbage())
     }
 
-    fn read_ledger(&mut self, current: &Manifest, draft: &mut Manifest) -> Result<Ledger> {
+    fn read_ledger(&mut self, current: &ArchiveManifest, draft: &mut ArchiveManifest) -> Result<Ledger> {
         let (ledger, lost) = Ledger::read(&self.bucket, current)?;
         draft.history.points.retain(|point| !lost.contains_key(&point.sequence));
         self.warnings.extend(lost.values().map(|error| format!("{error}; its restore point is gone")));

@@ -13,7 +13,7 @@ use super::isolation::readable_cut;
 use super::transfers::NewObject;
 use super::{Stop, Upload};
 use crate::blocks::crc32c;
-use crate::manifest::{File, Manifest, Object, ROOT_FILES, is_quorum_file};
+use crate::manifest::{ArchiveManifest, File, Object, ROOT_FILES, is_quorum_file};
 
 /// The size of a read. A larger file is a snapshot, which never changes.
 const STEP: u64 = 1 << 20;
@@ -61,7 +61,7 @@ impl Upload<'_> {
         &mut self,
         source: &dyn Source,
         QuorumFiles(mut paths): QuorumFiles,
-        draft: &mut Manifest,
+        draft: &mut ArchiveManifest,
     ) -> Result<(), Stop> {
         // Only the newest snapshot is needed, and only a newer one replaces it.
         let newest = paths.iter().chain(draft.files.keys()).filter(|path| is_snapshot(path)).max().cloned();

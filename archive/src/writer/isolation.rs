@@ -13,7 +13,7 @@ use kseg_store::archive_parts::{Cut, Failure, Source};
 use super::transfers::Attempts;
 use super::{ATTEMPTS, Stop, Upload, keeps_changing};
 use crate::bucket::Bucket;
-use crate::manifest::{Manifest, folder, folder_of, topic_key};
+use crate::manifest::{ArchiveManifest, folder, folder_of, topic_key};
 use crate::{Error, Result};
 
 /// The number of names of failed partitions from which a listing finds their objects instead.
@@ -100,7 +100,7 @@ impl Upload<'_> {
     }
 
     /// Waits for all transfers. Asks for a new cut if the server has lost a multipart upload, whose segment then starts again.
-    pub(super) fn restart_lost(&mut self, cut: &Cut, draft: &mut Manifest) -> Result<(), Stop> {
+    pub(super) fn restart_lost(&mut self, cut: &Cut, draft: &mut ArchiveManifest) -> Result<(), Stop> {
         self.confirm()?;
         if self.transfers.failed.is_empty() {
             return Ok(());
@@ -124,7 +124,7 @@ impl Upload<'_> {
     }
 
     /// Puts the failed partitions of `draft` back to their committed state. No transfer may be pending.
-    pub(super) fn leave_out_failed(&mut self, cut: &Cut, draft: &mut Manifest) {
+    pub(super) fn leave_out_failed(&mut self, cut: &Cut, draft: &mut ArchiveManifest) {
         debug_assert_eq!(self.transfers.pending_names().next(), None);
         let committed = self.writer.head.manifest().cloned().unwrap_or_default();
 
@@ -165,8 +165,8 @@ impl Upload<'_> {
     fn keep_unreadable(
         &mut self,
         cut: &Cut,
-        draft: &mut Manifest,
-        committed: &Manifest,
+        draft: &mut ArchiveManifest,
+        committed: &ArchiveManifest,
     ) -> BTreeSet<(String, i32)> {
         if cut.unreadable.is_empty() {
             return BTreeSet::new();

@@ -9,7 +9,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use crate::bucket::Bucket;
 use crate::manifest::{
-    History, Manifest, POINTS_MAX, Partition, Pin, Point, Segment, Stored, Topic, UploadId, overlaps,
+    ArchiveManifest, History, POINTS_MAX, Partition, Pin, Point, Segment, Stored, Topic, UploadId, overlaps,
     topic_of,
 };
 use crate::{Error, Result};
@@ -43,7 +43,7 @@ fn total(sizes: impl Iterator<Item = u64>) -> u64 {
 
 impl Ledger {
     /// Reads the manifests of the points of `current`. Also returns the error for each one that is lost.
-    pub(crate) fn read(bucket: &Bucket, current: &Manifest) -> Result<(Ledger, BTreeMap<u64, Error>)> {
+    pub(crate) fn read(bucket: &Bucket, current: &ArchiveManifest) -> Result<(Ledger, BTreeMap<u64, Error>)> {
         Ledger::default().follow(bucket, None, current)
     }
 
@@ -51,8 +51,8 @@ impl Ledger {
     pub(crate) fn follow(
         self,
         bucket: &Bucket,
-        previous: Option<&Manifest>,
-        current: &Manifest,
+        previous: Option<&ArchiveManifest>,
+        current: &ArchiveManifest,
     ) -> Result<(Ledger, BTreeMap<u64, Error>)> {
         let (mut ledger, mut lost, live) = (self, BTreeMap::new(), current.referenced());
         previous.into_iter().for_each(|previous| ledger.retire(previous, &live));
@@ -86,7 +86,7 @@ impl Ledger {
         kept.map(|(name, object)| (name.as_str(), object.size))
     }
 
-    fn retire(&mut self, manifest: &Manifest, live: &BTreeSet<String>) {
+    fn retire(&mut self, manifest: &ArchiveManifest, live: &BTreeSet<String>) {
         for (name, object) in manifest.objects().into_iter().filter(|(name, _)| !live.contains(name)) {
             let first = UploadId::of_path(&name).map_or(0, |upload| upload.0).min(manifest.sequence);
             self.0.insert(name, Retired { size: object.size, first, last: manifest.sequence });
@@ -98,13 +98,13 @@ impl Ledger {
     pub(super) fn advance(
         &mut self,
         previous: &Stored,
-        draft: &mut Manifest,
+        draft: &mut ArchiveManifest,
         live: &BTreeSet<String>,
         is_new_state: bool,
         now_ms: i64,
     ) -> Vec<String> {
         let old = &*previous.manifest;
-        let size = |manifest: &Manifest| total(manifest.objects().values().map(|object| object.size));
+        let size = |manifest: &ArchiveManifest| total(manifest.objects().values().map(|object| object.size));
         self.retire(old, live);
         if is_new_state || drops_ahead(old, draft) {
             let (sequence, manifest_bytes) = (old.sequence, previous.bytes.len() as u64);
@@ -212,7 +212,7 @@ impl Ledger {
 }
 
 /// Returns the sequence number of the newest complete point, if `manifest` is incomplete and keeps a history.
-fn last_complete(manifest: &Manifest) -> Option<u64> {
+fn last_complete(manifest: &ArchiveManifest) -> Option<u64> {
     if manifest.is_complete() || manifest.history.grace_ms == 0 {
         return None;
     }
@@ -220,7 +220,7 @@ fn last_complete(manifest: &Manifest) -> Option<u64> {
 }
 
 /// Returns whether a restored store gives up the segments that its predecessor had uploaded ahead of the state.
-fn drops_ahead(old: &Manifest, new: &Manifest) -> bool {
+fn drops_ahead(old: &ArchiveManifest, new: &ArchiveManifest) -> bool {
     let is_dropped = |key, index| new.partition(key, index).is_none_or(|log| log.ahead.is_empty());
     old.partitions().any(|(key, _, index, log)| !log.ahead.is_empty() && is_dropped(key, index))
 }

@@ -9,7 +9,7 @@ use std::time::Duration;
 use super::local::Local;
 use super::{Stop, Upload};
 use crate::Result;
-use crate::manifest::{Manifest, Partition, Topic, folder_of};
+use crate::manifest::{ArchiveManifest, Partition, Topic, folder_of};
 use crate::sync::Instant;
 
 /// The time after which a long upload records its progress in the archive.
@@ -41,7 +41,8 @@ impl Upload<'_> {
             return Ok(());
         }
 
-        let mut draft = Manifest { staged: self.writer.staged.clone(), ..Manifest::clone(&current) };
+        let mut draft =
+            ArchiveManifest { staged: self.writer.staged.clone(), ..ArchiveManifest::clone(&current) };
         for (folder, finished) in std::mem::take(&mut self.finished) {
             if busy.contains(folder.as_str()) {
                 self.finished.insert(folder, finished);
@@ -55,7 +56,7 @@ impl Upload<'_> {
     }
 
     /// Gives `draft` the history that the records of progress have left.
-    pub(super) fn follow_history(&self, draft: &mut Manifest) {
+    pub(super) fn follow_history(&self, draft: &mut ArchiveManifest) {
         if let Some(current) = self.writer.head.manifest() {
             draft.history = current.history.clone();
         }
@@ -80,7 +81,7 @@ impl Upload<'_> {
 }
 
 /// Lists the new segments of a partition ahead of its state in `manifest`, if they simply continue that state.
-fn list_ahead(manifest: &mut Manifest, Finished { key, topic, index, log }: Finished) {
+fn list_ahead(manifest: &mut ArchiveManifest, Finished { key, topic, index, log }: Finished) {
     let empty = Partition { start: log.start, folder_id: log.folder_id, ..Partition::default() };
     let old = manifest.partition(&key, index).unwrap_or(&empty);
     let ahead = &log.segments[log.overlapping(&(old.end()..i64::MAX))];

@@ -7,10 +7,10 @@ use kseg_store::archive_parts::{CONFIG_FILE, Cut, POSITIONS_TOPIC, PositionKey};
 
 use super::Upload;
 use super::outcome::Severity;
-use crate::manifest::{Manifest, Topic, topic_key};
+use crate::manifest::{ArchiveManifest, Topic, topic_key};
 
 /// Takes the topics and their settings from `cut`, and marks the others as missing. Those may be lost, so they stay.
-pub(super) fn update(draft: &mut Manifest, cut: &Cut, sequence: u64) {
+pub(super) fn update(draft: &mut ArchiveManifest, cut: &Cut, sequence: u64) {
     // A topic whose id cannot be read is not missing.
     let mut unidentified = BTreeSet::from_iter(cut.unreadable.keys().map(|partition| &partition.topic));
     unidentified.retain(|name| !cut.topics.contains_key(*name));
@@ -34,7 +34,7 @@ pub(super) fn update(draft: &mut Manifest, cut: &Cut, sequence: u64) {
 
 impl Upload<'_> {
     /// Removes the topics that were deleted on request, or that a forced upload lacks, and notes changes of retention.
-    pub(super) fn finish_topics(&mut self, cut: &Cut, draft: &mut Manifest, requests: &[String]) {
+    pub(super) fn finish_topics(&mut self, cut: &Cut, draft: &mut ArchiveManifest, requests: &[String]) {
         let Some(previous) = self.writer.head.manifest().cloned() else { return };
         requests.iter().for_each(|key| draft.remove_topic(key, self.now_ms));
         let is_present =
@@ -65,7 +65,7 @@ impl Upload<'_> {
         draft
             .positions
             .retain(|key, _| PositionKey::parse(key).is_some_and(|key| ids.contains(key.topic_id)));
-        let defaults = |manifest: &Manifest| manifest.files.get(CONFIG_FILE).map(|file| file.object);
+        let defaults = |manifest: &ArchiveManifest| manifest.files.get(CONFIG_FILE).map(|file| file.object);
         let has_new_defaults = defaults(&previous) != defaults(draft);
         for (key, topic) in &mut draft.topics {
             let differs = |old: &Topic, key| old.entry.config.get(key) != topic.entry.config.get(key);

@@ -8,7 +8,7 @@ use crate::program::baseline::Changes;
 use crate::program::capacity::Capacity;
 use crate::program::model::Run;
 use crate::program::units::Unit;
-use crate::program::verdict::{self, Verdict};
+use crate::program::verdict::{self, RowResult};
 
 #[derive(Clone, Default, Serialize)]
 struct Record {
@@ -34,7 +34,7 @@ pub(crate) fn render(run: &Run, changes: Option<&Changes>) -> Result<String> {
         let common = Record {
             scenario: text(&scenario.name),
             category: Some(scenario.category()),
-            winner: text(Verdict::of(run, scenario).text()),
+            winner: text(RowResult::of(run, scenario).text()),
             verdict: text(&verdict::best(run, scenario)),
             status: match (&scenario.failed, &scenario.skipped) {
                 (Some(reason), _) => format!("failed: {reason}"),

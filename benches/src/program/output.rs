@@ -12,7 +12,7 @@ use crate::program::baseline::Changes;
 use crate::program::capacity::Capacity;
 use crate::program::model::Run;
 use crate::program::recommendation::Recommendation;
-use crate::program::verdict::{self, Ranking, Verdict};
+use crate::program::verdict::{self, Ranking, RowResult};
 use crate::program::{
     Result, capacity, charts, csv_report, design, html, interfaces, markdown, terminal, time_series,
 };
@@ -140,7 +140,7 @@ fn failed(path: &Path) -> impl FnOnce(io::Error) -> String {
 fn to_json(run: &Run, changes: Option<&Changes>) -> Result<String> {
     let mut json = run.json.as_object().ok_or("the report is not a JSON object")?.clone();
     let verdicts: Value =
-        run.scenarios.iter().map(|s| (s.name.clone(), json!(Verdict::of(run, s)))).collect();
+        run.scenarios.iter().map(|s| (s.name.clone(), json!(RowResult::of(run, s)))).collect();
     json.insert("verdicts".into(), verdicts);
     let ties: Value = run.scenarios.iter().map(|s| (s.name.clone(), json!(verdict::tied(run, s)))).collect();
     json.insert("ties".into(), ties);

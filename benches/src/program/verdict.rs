@@ -25,25 +25,25 @@ pub(crate) const RANKED: [(Category, &str); 7] = [
 /// The entry of a row under `verdicts` in `report.json`. Of several winners, it names the simplest.
 #[derive(Clone, Copy, Serialize)]
 #[serde(rename_all = "lowercase", tag = "result", content = "backend")]
-pub(crate) enum Verdict<'a> {
+pub(crate) enum RowResult<'a> {
     Winner(&'a str),
     Tie,
     Unranked,
 }
 
-impl<'a> Verdict<'a> {
+impl<'a> RowResult<'a> {
     pub(crate) fn of(run: &Run, scenario: &'a Scenario) -> Self {
-        let Some(ranking) = Ranking::of(run, scenario) else { return Verdict::Unranked };
+        let Some(ranking) = Ranking::of(run, scenario) else { return RowResult::Unranked };
         let sole = ranking.field.sole_winner().map(|index| ranking.backends[index]);
         let winner = sole.or_else(|| ranking.alternative_to(ranking.incumbent()));
-        winner.map_or(Verdict::Tie, |winner| Verdict::Winner(&winner.label))
+        winner.map_or(RowResult::Tie, |winner| RowResult::Winner(&winner.label))
     }
 
     pub(crate) fn text(self) -> &'a str {
         match self {
-            Verdict::Winner(label) => label,
-            Verdict::Tie => "tie",
-            Verdict::Unranked => "not ranked",
+            RowResult::Winner(label) => label,
+            RowResult::Tie => "tie",
+            RowResult::Unranked => "not ranked",
         }
     }
 }

@@ -1,10 +1,10 @@
 //! The rule that decides whether missing offsets are a loss. Readers, the verifier and repair all apply it.
 //!
-//! `docs/recovery.md` describes how each command reports a verdict.
+//! `docs/recovery.md` describes how each command reports a gap.
 //!
 //! The first row that matches applies.
 //!
-//! | Evidence | Verdict |
+//! | Evidence | GapStatus |
 //! |---|---|
 //! | A store's manifest lists a missing segment, an index has no `.log` file, or another file refers to the offsets | Lost |
 //! | The gap ends at or before the log start offset | Explained |
@@ -37,7 +37,7 @@ const RECORD_MAX: usize = 64 << 20;
 
 /// The result of the rule.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum Verdict {
+pub(crate) enum GapStatus {
     /// Compaction, retention or tiered storage accounts for the gap.
     Explained,
     /// The files do not show whether records were lost.
@@ -60,36 +60,43 @@ pub(crate) struct Gap {
     /// The first segment that is being deleted or replaced, from `segment` or else from the start of the gap.
     pub(crate) retired: Option<Offset>,
     /// The result of [`judge_start`], for a gap before the first segment.
-    pub(crate) by_log_start: Option<Verdict>,
+    pub(crate) by_log_start: Option<GapStatus>,
 }
 
 impl Gap {
     /// Judges the gap. The two functions supply evidence that is costly to read, and are called only if it matters.
-    pub(crate) fn judge(&self, marks: impl FnOnce() -> Marks, uncompacted: impl FnOnce() -> bool) -> Verdict {
+    pub(crate) fn judge(
+        &self,
+        marks: impl FnOnce() -> Marks,
+        uncompacted: impl FnOnce() -> bool,
+    ) -> GapStatus {
         let Range { start, end } = self.offsets;
         if self.referenced {
-            return Verdict::Lost("other files refer to them");
+            return GapStatus::Lost("other files refer to them");
         }
         if end <= start.max(self.log_start) {
-            return Verdict::Explained;
+            return GapStatus::Explained;
         }
         let retired = self.retired.filter(|base| *base < end);
         if self.segment.is_none() {
             // Only the epoch file shows this gap. It is written in the background, so it can lag behind retention.
-            return retired.map(|_| Verdict::Explained).or(self.by_log_start).unwrap_or(Verdict::Unexplained);
+            return retired
+                .map(|_| GapStatus::Explained)
+                .or(self.by_log_start)
+                .unwrap_or(GapStatus::Unexplained);
         }
         // The cleaner updates its checkpoint only after it has replaced the segments.
         if self.cleaned >= Some(end) || retired == self.segment {
-            return Verdict::Explained;
+            return GapStatus::Explained;
         }
         match marks() {
-            Marks::After => Verdict::Explained,
-            _ if retired.is_some() => Verdict::Unexplained,
-            Marks::Keyless => Verdict::Lost("a record without a key shows that the log was not compacted"),
+            Marks::After => GapStatus::Explained,
+            _ if retired.is_some() => GapStatus::Unexplained,
+            Marks::Keyless => GapStatus::Lost("a record without a key shows that the log was not compacted"),
             Marks::None if self.cleaned.is_none() && uncompacted() => {
-                Verdict::Lost("the topic is not compacted")
+                GapStatus::Lost("the topic is not compacted")
             }
-            Marks::None | Marks::Before => Verdict::Unexplained,
+            Marks::None | Marks::Before => GapStatus::Unexplained,
         }
     }
 }
@@ -200,12 +207,12 @@ pub(crate) fn judge_start(
     start: Option<Offset>,
     first: Offset,
     is_local: impl FnOnce() -> bool,
-) -> Option<Verdict> {
+) -> Option<GapStatus> {
     let has = |name| matches!(backend.names().stat(&data_dir.join(name)), Ok(Some(_)));
     start.filter(|start| (Offset::ZERO..first).contains(start) && has(MetaProperties::FILE_NAME))?;
     if !is_local() {
-        return Some(Verdict::Explained);
+        return Some(GapStatus::Explained);
     }
-    let lost = Verdict::Lost("the log start offset is before them in a topic that is not tiered");
+    let lost = GapStatus::Lost("the log start offset is before them in a topic that is not tiered");
     has(CleanShutdown::FILE_NAME).then_some(lost)
 }

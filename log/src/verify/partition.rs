@@ -18,7 +18,7 @@ use super::segment::{Segment, Summary, batches_only};
 use super::side_files::{self, FIRST_ENTRY_LINE};
 use super::transactions::Transactions;
 use crate::error::Error;
-use crate::inspect::gap::{self, Gap, Marks, Verdict};
+use crate::inspect::gap::{self, Gap, GapStatus, Marks};
 use crate::inspect::read_only::file::Result;
 use crate::inspect::read_only::offloaded::stored_log_start;
 use crate::inspect::read_only::snapshot::FolderStamps;
@@ -467,25 +467,27 @@ impl<'a> Partition<'a> {
             Some((Offset::new(self.segments[n].0), self.path(n)))
         };
         let uncompacted = || self.key.as_ref().is_some_and(|id| self.directory.is_uncompacted(id));
-        let verdict = gap.judge(|| Marks::read(self.backend, &gap.offsets, segment_of), uncompacted);
-        let message = match verdict {
-            Verdict::Explained => return None,
-            Verdict::Unexplained if self.is_left_by_store(segment, end) => return None,
-            Verdict::Unexplained if base.is_none() => {
+        let status = gap.judge(|| Marks::read(self.backend, &gap.offsets, segment_of), uncompacted);
+        let message = match status {
+            GapStatus::Explained => return None,
+            GapStatus::Unexplained if self.is_left_by_store(segment, end) => return None,
+            GapStatus::Unexplained if base.is_none() => {
                 "offsets are missing before the first segment, which is expected only after retention"
                     .to_owned()
             }
-            Verdict::Unexplained => "offsets are missing, which is expected only after compaction".to_owned(),
-            Verdict::Lost(_) if referenced => {
+            GapStatus::Unexplained => {
+                "offsets are missing, which is expected only after compaction".to_owned()
+            }
+            GapStatus::Lost(_) if referenced => {
                 "the file ends early: other files refer to the missing offsets".to_owned()
             }
-            Verdict::Lost(evidence) => format!("offsets are skipped, and {evidence}"),
+            GapStatus::Lost(evidence) => format!("offsets are skipped, and {evidence}"),
         };
         let path = self.path(segment.unwrap_or(0));
         Some(
             Finding::new(Problem::OffsetGap, &path, message)
                 .covering(offsets)
-                .error_if(verdict != Verdict::Unexplained),
+                .error_if(status != GapStatus::Unexplained),
         )
     }
 

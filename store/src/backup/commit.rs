@@ -25,7 +25,7 @@ use kseg_log::own_files;
 use kseg_log::store_api::move_entry;
 use kseg_log::{DirKind, LogDir, parse_dir_name};
 
-use super::manifest::{self, Manifest, PartitionCopy, is_partition};
+use super::manifest::{self, BackupManifest, PartitionCopy, is_partition};
 use crate::space::remote::DELETED_TOPIC_PREFIX;
 use crate::sync::try_for_each;
 use crate::{Backend, Error, Result};
@@ -103,7 +103,7 @@ pub(super) fn recover(backend: &dyn Backend, dir: &Path) -> Result<bool> {
     if names.stat(&staging).map_err(Error::storage)?.is_none() {
         return Ok(whole);
     }
-    if !whole && let Some(manifest) = Manifest::read(backend, &staging)? {
+    if !whole && let Some(manifest) = BackupManifest::read(backend, &staging)? {
         names
             .sync_dir(&staging)
             .and_then(|()| apply(backend, dir, &manifest, true))
@@ -142,7 +142,7 @@ fn is_staged_folder(name: &str) -> bool {
 pub(super) fn commit(
     backend: &dyn Backend,
     dir: &Path,
-    manifest: &Manifest,
+    manifest: &BackupManifest,
     files: &[(PathBuf, Option<Vec<u8>>)],
     folders: &[PathBuf],
 ) -> Result<()> {
@@ -176,7 +176,7 @@ fn threads(backend: &dyn Backend) -> usize {
 }
 
 /// Moves the staged files into place and removes the obsolete ones. `resumed` is set if an earlier call was interrupted.
-fn apply(backend: &dyn Backend, dir: &Path, manifest: &Manifest, resumed: bool) -> Result<(), IoError> {
+fn apply(backend: &dyn Backend, dir: &Path, manifest: &BackupManifest, resumed: bool) -> Result<(), IoError> {
     let (names, staging) = (backend.names(), dir.join(STAGING));
     for (name, &number) in &manifest.new_folders {
         if names.stat(&dir.join(name))?.is_none() {

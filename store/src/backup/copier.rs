@@ -24,7 +24,7 @@ use kseg_log::{LogConfig, LogDir, ReadWarning};
 
 use super::cut::{Cut, ID_FILE, Source, Span, directory_identity};
 use super::evidence::{accepted_losses, check_compacted};
-use super::manifest::{self, Manifest, PartitionCopy};
+use super::manifest::{self, BackupManifest, PartitionCopy};
 use super::positions::snapshot_at;
 use super::scan::check_id;
 use super::segment::{Extension, SegmentCopy, corrupt};
@@ -417,7 +417,7 @@ impl<'a> Copier<'a> {
                 .collect(),
         };
         let (topics, overflow) = (cut.topics.clone(), cut.overflow.clone());
-        let manifest = Manifest {
+        let manifest = BackupManifest {
             version: manifest::VERSION,
             store,
             directory: directory_identity(source)?,

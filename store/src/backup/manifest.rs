@@ -19,7 +19,7 @@ pub(super) const VERSION: u32 = 1;
 pub(super) type Topics = BTreeMap<String, TopicEntry>;
 
 #[derive(Default, Serialize, Deserialize)]
-pub(super) struct Manifest {
+pub(super) struct BackupManifest {
     pub(super) version: u32,
     /// The id of the source, if it has one.
     pub(super) store: Option<String>,
@@ -103,8 +103,8 @@ impl PartitionCopy {
     }
 }
 
-impl Manifest {
-    pub(super) fn read(backend: &dyn Backend, dir: &Path) -> Result<Option<Manifest>> {
+impl BackupManifest {
+    pub(super) fn read(backend: &dyn Backend, dir: &Path) -> Result<Option<BackupManifest>> {
         let path = dir.join(FILE_NAME);
         let Some(bytes) = read_file(backend, &path)? else { return Ok(None) };
         let invalid = |cause: &dyn std::fmt::Display| {
@@ -113,7 +113,7 @@ impl Manifest {
                 format!("{}: {cause}; back up to a new directory", path.display()),
             )
         };
-        let manifest: Manifest = serde_json::from_slice(&bytes).map_err(|error| invalid(&error))?;
+        let manifest: BackupManifest = serde_json::from_slice(&bytes).map_err(|error| invalid(&error))?;
         if manifest.version != VERSION {
             return Err(invalid(&format_args!("unsupported version {}", manifest.version)));
         }

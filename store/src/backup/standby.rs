@@ -7,7 +7,7 @@ use std::sync::{Arc, Weak};
 
 use kseg_log::{Scheduler, Task, parse_dir_name};
 
-use super::manifest::Manifest;
+use super::manifest::BackupManifest;
 use crate::sync::Mutex;
 use crate::topics::catalog::Catalog;
 use crate::topics::positions::{self, Positions};
@@ -24,7 +24,7 @@ pub(crate) struct Standby {
 struct Backup {
     catalog: Arc<Catalog>,
     positions: Arc<Positions>,
-    manifest: Manifest,
+    manifest: BackupManifest,
     saved: Table,
 }
 
@@ -40,7 +40,7 @@ impl Standby {
     /// Starts to postpone tasks if the recovered store is a backup.
     pub(crate) fn watch(&self, catalog: &Arc<Catalog>, positions: &Arc<Positions>) {
         // No backup can update a directory with an unreadable manifest, so it is an ordinary store.
-        let Ok(Some(manifest)) = Manifest::read(&*catalog.backend, catalog.dir.path()) else { return };
+        let Ok(Some(manifest)) = BackupManifest::read(&*catalog.backend, catalog.dir.path()) else { return };
         let saved = positions.all();
         *self.backup.lock() =
             Some(Backup { catalog: catalog.clone(), positions: positions.clone(), manifest, saved });

@@ -12,7 +12,7 @@ use kseg_log::{Log, LogDir, ReadEvent};
 use super::Failure;
 use super::commit::{self, LOCK, STAGING};
 use super::cut::{Cut, Source, directory_identity};
-use super::manifest::{self, Manifest};
+use super::manifest::{self, BackupManifest};
 use super::scan::Directory;
 use crate::topics::positions::{self, Key, Overflow};
 use crate::{Backend, Error, Result};
@@ -25,7 +25,7 @@ pub(super) struct Target {
     pub(super) path: PathBuf,
     pub(super) staging: PathBuf,
     /// The previous backup, without the segments whose `.log` files have changed.
-    pub(super) previous: Manifest,
+    pub(super) previous: BackupManifest,
     _lock: Box<dyn Held>,
 }
 
@@ -56,7 +56,7 @@ impl Target {
             commit::mark_unfinished(&*backend, &path)?;
         }
         let previous = match commit::recover(&*backend, &path)? {
-            true => Manifest::read(&*backend, &path)?,
+            true => BackupManifest::read(&*backend, &path)?,
             false => None,
         };
         let (staging, is_update) = (path.join(STAGING), previous.is_some());
@@ -253,7 +253,7 @@ fn only_tidied(
     folder: &Path,
     journalled: &[u8],
     end: Offset,
-    backup: &Manifest,
+    backup: &BackupManifest,
 ) -> Result<bool> {
     if partition.topic != positions::TOPIC {
         return Ok(false);
@@ -290,13 +290,13 @@ fn only_tidied(
 }
 
 /// Returns whether `position` is the backup's own for `key`, or that one lowered. `saved` is the value in its internal topic.
-fn is_same_position(backup: &Manifest, key: &str, saved: Option<u64>, position: u64) -> bool {
+fn is_same_position(backup: &BackupManifest, key: &str, saved: Option<u64>, position: u64) -> bool {
     let Some(before) = backup.overflow.get(key).copied().or(saved) else { return false };
     position == before || (position < before && end_for_position(backup, key) == Some(position))
 }
 
 /// Returns the end of the partition that the position `key` refers to.
-fn end_for_position(backup: &Manifest, key: &str) -> Option<u64> {
+fn end_for_position(backup: &BackupManifest, key: &str) -> Option<u64> {
     let folder = Key::parse(key)?.partition()?.to_string();
     Some(backup.partitions.get(&folder)?.end.unsigned_abs())
 }

@@ -18,7 +18,7 @@ use crate::coverage::RarePath;
 use crate::damage::Target;
 use crate::plan::{Action, Choose, DAY, HOUR, Operator, Plan, Step, Stop, Trouble};
 use crate::reads::view_store;
-use crate::run::{Outcome, ROOT, Rule, Run, Shared, Verdict, Violation};
+use crate::run::{Checked, Outcome, ROOT, Rule, Run, Shared, Violation};
 use crate::tools::verify;
 
 /// The most calls that overlap.
@@ -256,7 +256,7 @@ impl Driver {
         }
     }
 
-    pub(crate) fn verify(&self) -> Verdict {
+    pub(crate) fn verify(&self) -> Checked {
         simulation::process(simulation::DESCRIPTOR_LIMIT, || verify(&*self.run.disk()))
     }
 

@@ -24,7 +24,7 @@ pub(crate) use self::store::{StoreView, TopicView};
 use crate::damage::Damage;
 use crate::plan::TopicPlan;
 use crate::records::Entry;
-use crate::run::{Verdict, require};
+use crate::run::{Checked, require};
 
 pub(crate) const CONSUMERS: [&str; 3] = ["a", "b:c", "owned"];
 /// The position that an opening consumer saves, while the model does not know it.
@@ -272,7 +272,7 @@ impl Oracle {
     }
 
     /// Records that a call has returned or was cancelled.
-    pub(crate) fn end(&mut self, call: Tick, effect: Effect) -> Verdict {
+    pub(crate) fn end(&mut self, call: Tick, effect: Effect) -> Checked {
         let now = self.tick();
         self.calls.get_mut(&call).unwrap().ended = now;
         for change in self.calls[&call].changes.clone() {
@@ -299,7 +299,7 @@ impl Oracle {
     }
 
     /// Records the offset that `call` returned for its first record.
-    pub(crate) fn assign(&mut self, call: Tick, offset: u64) -> Verdict {
+    pub(crate) fn assign(&mut self, call: Tick, offset: u64) -> Checked {
         match self.records.iter().find(|record| record.call == call) {
             Some(first) => self.bind(first.place, first.entry.number, offset),
             None => Ok(()),

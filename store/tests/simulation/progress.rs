@@ -12,7 +12,7 @@ use crate::coverage::RarePath;
 use crate::driver::{Driver, RESTARTS};
 use crate::host::files;
 use crate::plan::{DAY, HOUR, Operator, Stop};
-use crate::run::{ROOT, Rule, Verdict, Violation, require};
+use crate::run::{Checked, ROOT, Rule, Violation, require};
 
 const MIB: u64 = 1 << 20;
 /// The endings and parts of the names that only unfinished work leaves.
@@ -101,7 +101,7 @@ impl Driver {
         run.host.get().is_calm = false;
     }
 
-    fn check_progress(&mut self, program: &Arc<Program>) -> Verdict {
+    fn check_progress(&mut self, program: &Arc<Program>) -> Checked {
         let store = &program.store;
         let wait = |time| {
             if !self.run.config.has_short_runs {
@@ -154,7 +154,7 @@ impl Driver {
     }
 
     /// Checks the limits of the guide for retention, deletion and compaction.
-    fn check_limits(&self, Handle { plan, place, .. }: &Handle, records: &[StoredRecord]) -> Verdict {
+    fn check_limits(&self, Handle { plan, place, .. }: &Handle, records: &[StoredRecord]) -> Checked {
         let files = files(&*self.run.disk(), &Path::new(ROOT).join(place.to_string())).unwrap_or_default();
         let segments =
             files.iter().filter(|(path, _)| path.extension().is_some_and(|ending| ending == "log"));
@@ -203,7 +203,7 @@ impl Driver {
         Ok(())
     }
 
-    fn check_leftovers(&self) -> Verdict {
+    fn check_leftovers(&self) -> Checked {
         if self.run.config.has_short_runs {
             return Ok(());
         }

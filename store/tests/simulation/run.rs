@@ -64,10 +64,10 @@ pub(crate) struct Violation {
     pub(crate) symptom: Option<Symptom>,
 }
 
-pub(crate) type Verdict = Result<(), Violation>;
+pub(crate) type Checked = Result<(), Violation>;
 
 impl Rule {
-    pub(crate) fn broken(self, message: impl Display) -> Verdict {
+    pub(crate) fn broken(self, message: impl Display) -> Checked {
         Err(Violation { rule: self, message: message.to_string(), symptom: None })
     }
 }
@@ -179,7 +179,7 @@ impl Run {
     }
 
     /// Gives a result of the writer to the oracle. The results of a dead process reach nobody.
-    pub(crate) fn judge(&self, check: impl FnOnce(&mut Oracle) -> Verdict) {
+    pub(crate) fn judge(&self, check: impl FnOnce(&mut Oracle) -> Checked) {
         if self.is_dead() {
             return;
         }

@@ -16,7 +16,7 @@ use crate::expected::Symptom;
 use crate::oracle::{Demand, PartitionView, Tick};
 use crate::plan::{Choose, DAY, Tool};
 use crate::reads::view_store;
-use crate::run::{ROOT, Rule, Run, Verdict, Violation, require};
+use crate::run::{Checked, ROOT, Rule, Run, Violation, require};
 
 #[derive(Default)]
 pub(crate) struct Tools {
@@ -260,7 +260,7 @@ impl Run {
     }
 
     /// Restores one topic of a backup into a new store on another disk, and compares the two after a power loss.
-    fn check_restore(&self, backup: &str) -> Verdict {
+    fn check_restore(&self, backup: &str) -> Checked {
         let disk = Arc::new(self.disk().after(Loss::Everything));
         let compared = simulation::process(simulation::DESCRIPTOR_LIMIT, || {
             let source = builder(disk.clone()).open_read_only(backup)?;
@@ -290,7 +290,7 @@ impl Run {
     }
 
     /// Opens a copy on another disk, compares it with the model, and appends to it.
-    fn check_copy(&self, path: &str, loss: Loss, since: Tick, demand: Demand) -> Verdict {
+    fn check_copy(&self, path: &str, loss: Loss, since: Tick, demand: Demand) -> Checked {
         let disk = Arc::new(self.disk().after(loss));
         let opened = simulation::process(simulation::DESCRIPTOR_LIMIT, || {
             let store = builder(disk).open(path)?;
@@ -361,7 +361,7 @@ impl Run {
 }
 
 /// Checks that `verify` raises no alarm. Next to a writer, it may describe the unfinished ends of files.
-pub(crate) fn verify(backend: &dyn Backend) -> Verdict {
+pub(crate) fn verify(backend: &dyn Backend) -> Checked {
     let report = match Verifier::new(backend).deep(true).threads(1).directory(Path::new(ROOT)) {
         Ok(report) => report,
         Err(error) => return Rule::NoFalseAlarm.broken(error),

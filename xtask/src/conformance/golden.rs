@@ -12,7 +12,7 @@ use super::scenario::{self, Scenario};
 
 /// The result of one scenario.
 #[derive(Debug)]
-pub(crate) struct Verdict {
+pub(crate) struct Comparison {
     /// How much of the scenario must match, or `None` if it is unlisted.
     pub(crate) required: Option<View>,
     /// The differences under the widest view.
@@ -21,7 +21,7 @@ pub(crate) struct Verdict {
     pub(crate) agrees: Option<View>,
 }
 
-impl Verdict {
+impl Comparison {
     pub(crate) fn failed(&self) -> bool {
         self.required.is_some() && self.agrees.is_none()
     }
@@ -31,7 +31,7 @@ impl Verdict {
 ///
 /// # Errors
 /// The recorded data is incomplete, or a temporary directory cannot be created.
-pub(crate) fn scenario(name: &str) -> Result<Verdict, String> {
+pub(crate) fn scenario(name: &str) -> Result<Comparison, String> {
     let scenario = Scenario::load(name)?;
     let kafka = scenario.golden_answers()?;
     let expected = scenario.expected(kafka)?;
@@ -42,7 +42,7 @@ pub(crate) fn scenario(name: &str) -> Result<Verdict, String> {
 ///
 /// # Errors
 /// As for [`scenario()`].
-pub(crate) fn verdict(scenario: &Scenario, expected: &[Value], left: &Path) -> Result<Verdict, String> {
+pub(crate) fn verdict(scenario: &Scenario, expected: &[Value], left: &Path) -> Result<Comparison, String> {
     let required = required(&scenario.name);
     let views: &[View] =
         if required == Some(View::Whole) { &[View::Whole] } else { &[View::Whole, View::WithoutProducers] };
@@ -50,11 +50,11 @@ pub(crate) fn verdict(scenario: &Scenario, expected: &[Value], left: &Path) -> R
     for view in views {
         let found = differences(scenario, expected, left, *view)?;
         if found.is_empty() {
-            return Ok(Verdict { required, found: widest.unwrap_or_default(), agrees: Some(*view) });
+            return Ok(Comparison { required, found: widest.unwrap_or_default(), agrees: Some(*view) });
         }
         widest.get_or_insert(found);
     }
-    Ok(Verdict { required, found: widest.unwrap_or_default(), agrees: None })
+    Ok(Comparison { required, found: widest.unwrap_or_default(), agrees: None })
 }
 
 /// Replays a scenario under one view and returns the unexpected differences in its responses and files.
@@ -157,7 +157,7 @@ pub(crate) fn run(only: Option<&str>) -> Result<(), String> {
 }
 
 /// Formats a verdict for the output.
-pub(crate) fn summary(verdict: &Verdict) -> String {
+pub(crate) fn summary(verdict: &Comparison) -> String {
     let view = |v: &View| match v {
         View::Whole => "matches",
         View::WithoutProducers => "matches except for producer state",

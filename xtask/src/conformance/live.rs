@@ -7,7 +7,7 @@ use std::thread;
 use serde_json::Value;
 
 use super::differences::NOT_RUN;
-use super::golden::{Verdict, summary, temp_dir, verdict};
+use super::golden::{Comparison, summary, temp_dir, verdict};
 use super::oracle::{Oracle, kafka};
 use super::scenario::{self, Scenario};
 use super::{
@@ -120,7 +120,7 @@ fn parallel_map<T: Sync, R: Send>(of: &[T], work: impl Fn(&T) -> R + Sync) -> Ve
 }
 
 /// Replays a scenario on Kafka and then on kseg, in separate directories.
-fn replay_on_both(name: &str) -> Result<Verdict, String> {
+fn replay_on_both(name: &str) -> Result<Comparison, String> {
     let scenario = Scenario::load(name)?;
     let folder = temp_dir()?;
     let place = folder.path().to_string_lossy().into_owned();

@@ -18,7 +18,7 @@ const CRITICAL: &[&str] = &[
     "segment/src/roll_decision.rs",
     "segment/src/scan.rs",
     "log/src/kafka/partition/marks.rs",
-    "log/src/kafka/partition/open/verdict.rs",
+    "log/src/kafka/partition/open/decision.rs",
     "log/src/kafka/partition/retention/policy.rs",
     "log/src/kafka/partition/segment_list.rs",
     "journal/src/file.rs",

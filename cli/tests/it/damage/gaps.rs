@@ -8,12 +8,12 @@ use crate::sample::some;
 use kseg_format::testing;
 
 #[derive(Clone, Copy, Debug, PartialEq)]
-enum Verdict {
+enum GapStatus {
     Healthy,
     Unexplained,
     Lost,
 }
-use Verdict::{Healthy, Lost, Unexplained};
+use GapStatus::{Healthy, Lost, Unexplained};
 
 /// A change to a directory whose partition `t-0` has segments at offsets 0, 10 and 20.
 type Change = fn(&Fixture);
@@ -60,7 +60,7 @@ fn run(f: &Fixture, args: &str) -> (bool, Printed) {
 }
 
 #[track_caller]
-fn check(f: &Fixture, case: &str, partition: &str, expected: Verdict) {
+fn check(f: &Fixture, case: &str, partition: &str, expected: GapStatus) {
     for command in ["cat", "verify", "doctor", "repair"] {
         let json = if command == "doctor" { "--json" } else { "" };
         let (success, Printed { out, err }) = run(f, &format!("{command} d/{partition} {json}"));
@@ -86,7 +86,7 @@ fn check(f: &Fixture, case: &str, partition: &str, expected: Verdict) {
 #[test]
 fn all_commands_agree_on_missing_offsets() {
     // The verdicts are for a known `cleanup.policy=delete`, and for a broker's unknown configuration.
-    let cases: [(&str, Change, [Verdict; 2]); 16] = [
+    let cases: [(&str, Change, [GapStatus; 2]); 16] = [
         ("healthy", |_| {}, [Healthy; 2]),
         ("retention", |f| _ = f.ok("clean run d t-0 --write --set retention.ms=1"), [Healthy; 2]),
         ("trimmed", |f| _ = f.ok("trim d/t-0 --before-offset 10 --force --write"), [Healthy; 2]),

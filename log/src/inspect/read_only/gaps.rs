@@ -9,7 +9,7 @@ use super::event::ReadWarning;
 use super::hints;
 use super::layout::{Layout, SegmentFile};
 use super::partition::Partition;
-use crate::inspect::gap::{Gap, Marks, Verdict};
+use crate::inspect::gap::{Gap, GapStatus, Marks};
 
 /// Checks for segments missing before the first one.
 pub(super) fn at_start(partition: &Partition, layout: &Layout) -> Option<ReadWarning> {
@@ -70,9 +70,9 @@ fn check(
     let segment_of = |offset| layout.segment_of(offset).map(|segment| (segment.base, segment.path.clone()));
     let marks = || Marks::read(&*partition.backend, &offsets, segment_of);
     match gap.judge(marks, || partition.is_uncompacted()) {
-        Verdict::Explained => None,
-        Verdict::Unexplained => Some(ReadWarning::UnexplainedGap(offsets)),
-        Verdict::Lost(_) => {
+        GapStatus::Explained => None,
+        GapStatus::Unexplained => Some(ReadWarning::UnexplainedGap(offsets)),
+        GapStatus::Lost(_) => {
             Some(ReadWarning::MissingSegment { from: offsets.start, until: Some(offsets.end) })
         }
     }

@@ -11,7 +11,7 @@ use kseg_segment::{FileKind, parse_file_name};
 
 use super::files::FileSource;
 use crate::error::Result;
-use crate::inspect::gap::{Gap, Marks, Verdict};
+use crate::inspect::gap::{Gap, GapStatus, Marks};
 use crate::inspect::read_only::cache::{ReadCache, settled_stamps};
 use crate::inspect::read_only::journal::locate;
 use crate::inspect::read_only::snapshot::Stamp;
@@ -80,7 +80,7 @@ fn check_gap(backend: &dyn Backend, dir: &Path, gap: Range<Offset>, cache: Optio
     let mut checkpoint = OffsetCheckpoint::new(parent.join(CLEANER_OFFSETS));
     let cleaned = if never_compacted { checkpoint.read(backend.names())?.remove(&partition) } else { None };
     let evidence = Gap { offsets: gap.clone(), segment: Some(gap.start), cleaned, ..Gap::default() };
-    let Verdict::Lost(_) = evidence.judge(|| Marks::None, || never_compacted) else { return Ok(()) };
+    let GapStatus::Lost(_) = evidence.judge(|| Marks::None, || never_compacted) else { return Ok(()) };
     let message = format!(
         "offsets {} to {} are missing from a topic that was never compacted: a segment file is lost or damaged",
         gap.start,

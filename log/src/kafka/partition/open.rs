@@ -34,6 +34,7 @@
 //! 5. Producer state is loaded from the newest usable snapshot and the batches after it, or from all batches without one.
 
 mod checkpoint;
+mod decision;
 mod facts;
 mod gaps;
 mod kept_damage;
@@ -41,7 +42,6 @@ mod recovery;
 mod replacements;
 mod report;
 mod segments;
-mod verdict;
 
 use std::collections::BTreeSet;
 use std::ops::Range;

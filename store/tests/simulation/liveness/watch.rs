@@ -10,7 +10,7 @@ use kseg_io_backends::{Backend, Loss, PowerLoss};
 use super::Run;
 use super::load::Ledger;
 use super::plan::{Api, LOAD_TIME, LONG_TIME, OLD, Topic};
-use crate::run::{ROOT, Verdict, Violation, require};
+use crate::run::{Checked, ROOT, Violation, require};
 
 /// The time between two checks. It is no multiple of a period of the program.
 const STEP: Duration = Duration::from_millis(1370);
@@ -74,7 +74,7 @@ impl<'a> Watch<'a> {
         }
     }
 
-    fn check(&self, topic: &Topic, ledger: &Ledger, durable: Option<&PowerLoss>) -> Vec<Verdict> {
+    fn check(&self, topic: &Topic, ledger: &Ledger, durable: Option<&PowerLoss>) -> Vec<Checked> {
         if topic.name == OLD {
             return vec![self.check_deleted_topic(topic)];
         }
@@ -90,14 +90,14 @@ impl<'a> Watch<'a> {
         ]
     }
 
-    fn check_space(&self, topic: &Topic) -> Verdict {
+    fn check_space(&self, topic: &Topic) -> Checked {
         let (used, limit) = (self.disk.used_space_of(&topic.dir()), self.run.plan.partition_bytes(topic));
 
         require!(DiskUse, used <= limit, "the files take {used} bytes of {limit}");
         Ok(())
     }
 
-    fn check_retention(&self, topic: &Topic, ledger: &Ledger, segments: &[Segment]) -> Verdict {
+    fn check_retention(&self, topic: &Topic, ledger: &Ledger, segments: &[Segment]) -> Checked {
         let limit = self.run.plan.retention_time(topic);
 
         // The records below this offset have been due for longer than the limit.
@@ -122,7 +122,7 @@ impl<'a> Watch<'a> {
         Ok(())
     }
 
-    fn check_compaction(&self, topic: &Topic, ledger: &Ledger, segments: &[Segment]) -> Verdict {
+    fn check_compaction(&self, topic: &Topic, ledger: &Ledger, segments: &[Segment]) -> Checked {
         if topic.keys.is_none() {
             return Ok(());
         }
@@ -135,7 +135,7 @@ impl<'a> Watch<'a> {
         Ok(())
     }
 
-    fn check_deleted_files(&self, topic: &Topic) -> Verdict {
+    fn check_deleted_files(&self, topic: &Topic) -> Checked {
         let (dir, limit) = (topic.dir(), self.run.plan.removal_time(topic));
 
         for entry in self.disk.names().list(&dir).unwrap() {
@@ -148,7 +148,7 @@ impl<'a> Watch<'a> {
         Ok(())
     }
 
-    fn check_deleted_topic(&self, topic: &Topic) -> Verdict {
+    fn check_deleted_topic(&self, topic: &Topic) -> Checked {
         let limit = self.run.plan.removal_time(topic);
         if self.now <= self.run.plan.long_work_start + limit {
             return Ok(());
@@ -161,7 +161,7 @@ impl<'a> Watch<'a> {
         Ok(())
     }
 
-    fn check_checkpoint(&self, topic: &Topic, ledger: &Ledger) -> Verdict {
+    fn check_checkpoint(&self, topic: &Topic, ledger: &Ledger) -> Checked {
         // A lone log has no periodic checkpoint.
         if self.run.plan.api == Api::Log {
             return Ok(());
@@ -182,7 +182,7 @@ impl<'a> Watch<'a> {
         Ok(())
     }
 
-    fn check_flush(&self, topic: &Topic, ledger: &Ledger, durable: &PowerLoss) -> Verdict {
+    fn check_flush(&self, topic: &Topic, ledger: &Ledger, durable: &PowerLoss) -> Checked {
         if topic.flush_interval.is_none() {
             return Ok(());
         }

@@ -7,7 +7,7 @@ use kseg_store::Loss;
 use super::{Oracle, Place, Tick, Written};
 use crate::damage::{Damage, Harm, POSITIONS_FOLDER, Target};
 use crate::expected::Symptom;
-use crate::run::{Verdict, require};
+use crate::run::{Checked, require};
 
 impl Oracle {
     /// Returns whether damage can have destroyed the record at `offset`.
@@ -106,7 +106,7 @@ impl Oracle {
     }
 
     /// Checks an entry of `Store::losses`.
-    pub(crate) fn check_loss(&mut self, loss: &Loss) -> Verdict {
+    pub(crate) fn check_loss(&mut self, loss: &Loss) -> Checked {
         let is_new = self.losses.insert(loss.clone());
         let is_compacted = ["table", "__kseg_positions"].contains(&&*loss.topic);
         let is_described = loss.keys_may_be_stale == is_compacted || self.has_deletion(&loss.topic, 0);
@@ -120,7 +120,7 @@ impl Oracle {
     }
 
     /// Checks that damage explains the reported loss of `offsets`, which may be missing from then on.
-    pub(crate) fn accept_loss(&mut self, folder: &str, offsets: Range<u64>, is_new: bool) -> Verdict {
+    pub(crate) fn accept_loss(&mut self, folder: &str, offsets: Range<u64>, is_new: bool) -> Checked {
         // A repair estimates the offsets of a damaged last batch generously, so that it reuses none.
         let unused = offsets.end.saturating_sub(self.end_max());
         require!(Losses, unused < 1 << 20, "{folder}: {offsets:?} are reported lost, but were never written");

@@ -10,7 +10,7 @@ use super::{CONSUMERS, Change, Effect, Oracle, Place, Tick, Written};
 use crate::expected::Symptom;
 use crate::plan::DAY;
 use crate::records::number_of;
-use crate::run::{Rule, Verdict, require};
+use crate::run::{Checked, Rule, require};
 
 /// The result of reading a partition.
 #[derive(Default)]
@@ -44,7 +44,7 @@ impl Oracle {
         view: &PartitionView,
         since: Tick,
         demand: Demand,
-    ) -> Verdict {
+    ) -> Checked {
         self.identify(place, &view.records)?;
         if demand == Demand::Nothing {
             return Ok(());
@@ -80,7 +80,7 @@ impl Oracle {
     }
 
     /// Checks that each record was written to this partition, and has only ever had this offset.
-    pub(super) fn identify(&mut self, place: Place, records: &[StoredRecord]) -> Verdict {
+    pub(super) fn identify(&mut self, place: Place, records: &[StoredRecord]) -> Checked {
         let is_ordered = records.is_sorted_by(|first, second| first.offset() < second.offset());
         require!(Records, is_ordered, "{place}: the offsets of a read do not increase");
 
@@ -103,7 +103,7 @@ impl Oracle {
     }
 
     /// Records the offset of a record. The others of its call in this partition are its neighbours.
-    pub(super) fn bind(&mut self, place: Place, number: u32, offset: u64) -> Verdict {
+    pub(super) fn bind(&mut self, place: Place, number: u32, offset: u64) -> Checked {
         let Written { call, offset: known, offset_min, .. } = self.records[number as usize];
         if let Some(known) = known {
             require!(
@@ -127,7 +127,7 @@ impl Oracle {
         Ok(())
     }
 
-    pub(crate) fn check_end(&self, place: Place, end: u64, since: Tick, demand: Demand) -> Verdict {
+    pub(crate) fn check_end(&self, place: Place, end: u64, since: Tick, demand: Demand) -> Checked {
         self.check_end_with(place, end, since, demand, |_| true)
     }
 
@@ -139,7 +139,7 @@ impl Oracle {
         since: Tick,
         demand: Demand,
         is_atomic: impl Fn(Tick) -> bool,
-    ) -> Verdict {
+    ) -> Checked {
         let partition = self.partition(place);
         let floor = if demand == Demand::Durable { &partition.durable } else { &partition.visible };
         let required = floor.at(since);
@@ -161,7 +161,7 @@ impl Oracle {
         Ok(())
     }
 
-    pub(crate) fn check_start(&mut self, place: Place, start: u64, since: Tick) -> Verdict {
+    pub(crate) fn check_start(&mut self, place: Place, start: u64, since: Tick) -> Checked {
         let required = self.partition(place).start.at(since);
         let is_kept = start >= required || self.can_destroy_deletion(place);
         require!(Offsets, is_kept, "{place}: expected a start of at least {required}, found {start}");
@@ -193,7 +193,7 @@ impl Oracle {
         Ok(())
     }
 
-    pub(super) fn check_gaps(&mut self, place: Place, view: &PartitionView) -> Verdict {
+    pub(super) fn check_gaps(&mut self, place: Place, view: &PartitionView) -> Checked {
         let written = self.end_max();
         require!(
             Offsets,
@@ -289,7 +289,7 @@ impl Oracle {
     }
 
     /// Checks that the records of `call` did not take the partition above its cap. `start` was read after the call.
-    pub(crate) fn check_cap(&self, place: Place, call: Tick, start: u64) -> Verdict {
+    pub(crate) fn check_cap(&self, place: Place, call: Tick, start: u64) -> Checked {
         let partition = self.partition(place);
         let earlier = partition.records.range(start..partition.visible.at(call).max(start));
         let earlier = earlier

@@ -4,11 +4,11 @@ use kseg_store::PositionLoss;
 
 use super::{CONSUMERS, Oracle, Place, Tick, UNKNOWN_POSITION};
 use crate::expected::Symptom;
-use crate::run::{Verdict, require};
+use crate::run::{Checked, require};
 
 impl Oracle {
     /// Records the reports of an open.
-    pub(crate) fn note_position_losses(&mut self, losses: &[PositionLoss]) -> Verdict {
+    pub(crate) fn note_position_losses(&mut self, losses: &[PositionLoss]) -> Checked {
         require!(
             NoFalseAlarm,
             losses.iter().all(|loss| self.old_position_losses.contains(loss)) || !self.damage.is_empty(),
@@ -26,7 +26,7 @@ impl Oracle {
         consumer: usize,
         found: Option<u64>,
         since: Tick,
-    ) -> Verdict {
+    ) -> Checked {
         let name = CONSUMERS[consumer];
         let partition = self.partition(place);
         let allowed = partition.positions[consumer].values(since);

@@ -6,7 +6,7 @@ use kseg_store::{Durability, Loss};
 
 use super::{CONSUMERS, Change, Demand, Effect, Oracle, PartitionView, Place, Tick};
 use crate::plan::{DAY, TopicPlan};
-use crate::run::{Verdict, Violation, require};
+use crate::run::{Checked, Violation, require};
 
 /// The contents of a store that no call is changing.
 #[derive(Default)]
@@ -29,7 +29,7 @@ type Views<'a> = Vec<(Place, &'a PartitionView)>;
 
 impl Oracle {
     /// Checks a copy of the store that was begun at `since`.
-    pub(crate) fn check_copy(&self, view: &StoreView, since: Tick, demand: Demand) -> Verdict {
+    pub(crate) fn check_copy(&self, view: &StoreView, since: Tick, demand: Demand) -> Checked {
         let mut oracle = self.without_reports();
         let views = oracle.identify_all(view, 0)?;
         if demand == Demand::Nothing {
@@ -42,7 +42,7 @@ impl Oracle {
     }
 
     /// Checks that a copy of a running store has each record that was durable at `since`, or lists it among its `losses`.
-    fn check_live_copy(&mut self, views: &Views<'_>, losses: &[Loss], since: Tick) -> Verdict {
+    fn check_live_copy(&mut self, views: &Views<'_>, losses: &[Loss], since: Tick) -> Checked {
         for &(place, view) in views {
             let own = losses.iter().filter(|loss| loss.topic == place.name && loss.partition == place.index);
             self.partition_mut(place).lost.extend(own.flat_map(|loss| loss.offsets.clone()));
@@ -73,7 +73,7 @@ impl Oracle {
     }
 
     /// Checks a store that has just been opened, and continues from its state, which must be durable.
-    pub(crate) fn recover(&mut self, view: &StoreView) -> Verdict {
+    pub(crate) fn recover(&mut self, view: &StoreView) -> Checked {
         let now = self.tick();
         let views = self.identify_all(view, now)?;
         self.check_topics(view, now)?;
@@ -152,7 +152,7 @@ impl Oracle {
         Ok(views)
     }
 
-    fn check_topics(&self, view: &StoreView, since: Tick) -> Verdict {
+    fn check_topics(&self, view: &StoreView, since: Tick) -> Checked {
         for topic in &self.topics {
             let name = topic.plan.name;
             let must_exist = topic.created < since && !self.has_deletion(name, topic.confirmed);
@@ -183,7 +183,7 @@ impl Oracle {
     }
 
     /// Determines from their records which calls have taken effect. Their other changes must then agree.
-    fn decide_calls(&mut self, views: &Views<'_>, since: Tick) -> Verdict {
+    fn decide_calls(&mut self, views: &Views<'_>, since: Tick) -> Checked {
         for (call, state) in self.calls.clone().split_off(&self.healthy_since) {
             if self.is_call_damaged(call) {
                 continue;

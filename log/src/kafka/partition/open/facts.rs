@@ -1,4 +1,4 @@
-//! Gathers the facts for a [verdict](super::verdict). A file is read only if the decision requests it.
+//! Gathers the facts for a [decision](super::decision). A file is read only if the decision requests it.
 
 use std::ops::Range;
 use std::sync::Arc;
@@ -8,8 +8,8 @@ use kseg_segment::{Checked, Segment};
 use tracing::{debug, error};
 
 use super::Loading;
-use super::verdict::{
-    DamageFacts, GapFacts, LazyFact, RefuseReason, TruncateReason, Verdict, judge_damage, judge_gap,
+use super::decision::{
+    DamageFacts, Decision, GapFacts, LazyFact, RefuseReason, TruncateReason, judge_damage, judge_gap,
 };
 use crate::error::{Error, Result};
 use crate::kafka::dir_shared::rules::DirRules;
@@ -39,7 +39,7 @@ impl Loading<'_> {
         }
     }
 
-    /// Returns the verdict on the damage at `position`, where `offset` should start. Notes its extent in the report.
+    /// Returns the decision on the damage at `position`, where `offset` should start. Notes its extent in the report.
     pub(super) fn examine_damage(
         &mut self,
         segment: &Segment,
@@ -47,19 +47,19 @@ impl Loading<'_> {
         checked: &Checked,
         position: u64,
         offset: Offset,
-    ) -> Result<Verdict> {
+    ) -> Result<Decision> {
         let log = self.log;
         let inspector = match (&log.shared, self.mode.inspector) {
             (Some(dir), _) => &dir.inspector,
             (None, Some(new)) => &new(log.backend.clone(), log.dir.parent().unwrap_or(&log.dir)),
-            (None, None) => return Ok(Verdict::Truncate(TruncateReason::Unprotected)),
+            (None, None) => return Ok(Decision::Truncate(TruncateReason::Unprotected)),
         };
         let path = segment.path();
         let mut facts = self.known_facts(later, checked, position, offset);
 
-        let verdict = loop {
+        let decision = loop {
             match judge_damage(self.mode, log.dir_rules(), &facts) {
-                Ok(verdict) => break verdict,
+                Ok(decision) => break decision,
                 Err(LazyFact::HasPendingFile) => {
                     let file = log.backend.names().stat(&self.path(own_files::PENDING))?;
                     facts.has_pending_file = Some(file.is_some());
@@ -78,12 +78,12 @@ impl Loading<'_> {
                 }
             }
         };
-        debug!(path = %path.display(), position, ?verdict, "recovery found an invalid batch");
+        debug!(path = %path.display(), position, ?decision, "recovery found an invalid batch");
 
-        if let Some(end) = facts.truncated_end(verdict) {
+        if let Some(end) = facts.truncated_end(decision) {
             self.report.truncated_end = Some(end);
         }
-        Ok(verdict)
+        Ok(decision)
     }
 
     /// Returns the error for a refusal to truncate `segment` at `position`.
@@ -122,7 +122,7 @@ impl Loading<'_> {
         }
 
         let Some(reason) = judge_gap(self.mode, log.dir_rules(), &facts) else { return false };
-        debug!(dir = %log.dir.display(), verdict = ?Verdict::Refuse(reason), "recovery found a gap");
+        debug!(dir = %log.dir.display(), decision = ?Decision::Refuse(reason), "recovery found a gap");
         true
     }
 

@@ -11,7 +11,7 @@ use kseg_format::Offset;
 use kseg_segment::{Checked, Recovered, Segment, unused_cut_name};
 
 use super::Loading;
-use super::verdict::was_durable;
+use super::decision::was_durable;
 use crate::error::Result;
 use crate::error::class::ErrorClass;
 use crate::kafka::dir_shared::policy::{Remains, SegmentEnd, space_for_repair};
@@ -21,7 +21,7 @@ const CUT_FROM_RESERVE_MAX: u64 = 128 << 10;
 /// A bound on the number of partitions that a store recovers at once.
 const CONCURRENT_COPIES_MAX: u64 = 64;
 
-/// The way to preserve the bytes that a verdict allows recovery to truncate.
+/// The way to preserve the bytes that a decision allows recovery to truncate.
 #[derive(Clone, Copy, Debug)]
 pub(super) enum Saving {
     /// They are copied to a `.cut` file. The other ways apply if that copy may not fit.

@@ -35,7 +35,7 @@
 //!
 //! # Durable records
 //!
-//! [`verdict`](super::verdict) decides whether damage is truncated. It has two limits:
+//! [`decision`](super::decision) decides whether damage is truncated. It has two limits:
 //!
 //! - A damaged last batch whose own final 16 bytes are zeros looks like an unwritten tail, and is saved to a `.cut` file.
 //! - A raised base offset is not detected in the last batch of a compacted topic.
@@ -48,8 +48,8 @@ use kseg_format::{CheckedBatch, Magic, Offset};
 use kseg_segment::{Checked, Cut, CutReason, FileKind, Overflow, Recovered, Segment, Suffix, file_name};
 
 use super::Loading;
+use super::decision::{Decision, RefuseReason};
 use super::kept_damage::Saving;
-use super::verdict::{RefuseReason, Verdict};
 use crate::embedded::hooks;
 use crate::error::Result;
 use crate::kafka::leader_epoch::FileWrite;
@@ -297,7 +297,7 @@ impl Loading<'_> {
         }
     }
 
-    /// Acts on the verdict for any damage after the `checked` batches.
+    /// Acts on the decision for any damage after the `checked` batches.
     ///
     /// Returns `None` if the damage stays in the segment, which must then be checked again.
     fn remove_damage(
@@ -315,7 +315,7 @@ impl Loading<'_> {
             _ => (checked.valid_bytes, checked.next_offset),
         };
 
-        if let Verdict::Refuse(reason) = self.examine_damage(segment, later, &checked, position, offset)? {
+        if let Decision::Refuse(reason) = self.examine_damage(segment, later, &checked, position, offset)? {
             if self.lacks_room_for_repair()? && self.keep_damage(segment, later, position)? {
                 return Ok(None);
             }

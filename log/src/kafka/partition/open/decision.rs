@@ -1,6 +1,6 @@
 //! Decides whether recovery truncates a damaged log. This module does no I/O.
 //!
-//! The table of verdicts in `docs/recovery.md` has the same order as [`judge_damage`]. A test checks that it is complete.
+//! The table of decisions in `docs/recovery.md` has the same order as [`judge_damage`]. A test checks that it is complete.
 
 #[cfg(all(test, not(loom)))]
 mod tests;
@@ -14,7 +14,7 @@ use crate::kafka::dir_shared::rules::DirRules;
 
 /// The response to damage in a log.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum Verdict {
+pub(super) enum Decision {
     /// The log is truncated before the damage.
     Truncate(TruncateReason),
     /// No record is removed. The open fails, unless a store on a full disk can keep the damage in place.
@@ -98,14 +98,14 @@ pub(super) enum LazyFact {
     Remains,
 }
 
-/// Returns the verdict on an invalid batch, or the fact that the caller must read before it calls again.
+/// Returns the decision on an invalid batch, or the fact that the caller must read before it calls again.
 pub(super) fn judge_damage(
     mode: RecoveryMode,
     rules: DirRules,
     facts: &DamageFacts,
-) -> Result<Verdict, LazyFact> {
+) -> Result<Decision, LazyFact> {
     if facts.is_raised && rules.has_consecutive_offsets && mode.on_gap == OnGap::Fill {
-        return Ok(Verdict::Refuse(RefuseReason::RaisedOffset));
+        return Ok(Decision::Refuse(RefuseReason::RaisedOffset));
     }
 
     let has_pending_file = facts.has_pending_file.ok_or(LazyFact::HasPendingFile)?;
@@ -113,28 +113,28 @@ pub(super) fn judge_damage(
     let is_protected =
         mode.protect_durable || (rules.protects_after_deleted && facts.is_deleted()?) || has_waiting_records;
     if !is_protected {
-        return Ok(Verdict::Truncate(TruncateReason::Unprotected));
+        return Ok(Decision::Truncate(TruncateReason::Unprotected));
     }
 
     // This precedes the recovery point, because a copy of a log that was being written can be older than its checkpoint.
     if facts.is_unwritten_end()? {
-        return Ok(Verdict::Truncate(TruncateReason::UnwrittenTail));
+        return Ok(Decision::Truncate(TruncateReason::UnwrittenTail));
     }
     if facts.offset < facts.recovery_point {
-        return Ok(Verdict::Refuse(RefuseReason::BelowRecoveryPoint));
+        return Ok(Decision::Refuse(RefuseReason::BelowRecoveryPoint));
     }
 
     // The checkpointed recovery point lags behind the flushes, so the files must show what else was durable.
     if !mode.sync_before_roll && !has_waiting_records {
-        return Ok(Verdict::Truncate(TruncateReason::UnsyncedRolls));
+        return Ok(Decision::Truncate(TruncateReason::UnsyncedRolls));
     }
     if !facts.is_last_segment {
-        return Ok(Verdict::Refuse(RefuseReason::SealedSegment));
+        return Ok(Decision::Refuse(RefuseReason::SealedSegment));
     }
     if facts.is_raised {
-        return Ok(Verdict::Refuse(RefuseReason::RaisedOffset));
+        return Ok(Decision::Refuse(RefuseReason::RaisedOffset));
     }
-    Ok(facts.remains.ok_or(LazyFact::Remains)?.verdict())
+    Ok(facts.remains.ok_or(LazyFact::Remains)?.decision())
 }
 
 /// Returns whether a store that protects durable records would refuse to truncate these `remains`.
@@ -145,26 +145,26 @@ pub(super) fn was_durable(facts: DamageFacts, remains: Remains) -> bool {
         remains: Some(remains),
         ..facts
     };
-    let verdict = judge_damage(RecoveryMode::PROTECTING, DirRules::EMBEDDED, &facts);
-    matches!(verdict.expect("this mode needs no other fact"), Verdict::Refuse(_))
+    let decision = judge_damage(RecoveryMode::PROTECTING, DirRules::EMBEDDED, &facts);
+    matches!(decision.expect("this mode needs no other fact"), Decision::Refuse(_))
 }
 
 impl Remains {
     /// Applies the last rows of the table.
-    fn verdict(&self) -> Verdict {
+    fn decision(&self) -> Decision {
         match self.pattern {
-            _ if self.precedes_journal => Verdict::Refuse(RefuseReason::BeforeJournal),
-            Some(Pattern::Changed) => Verdict::Refuse(RefuseReason::ChangedBytes),
+            _ if self.precedes_journal => Decision::Refuse(RefuseReason::BeforeJournal),
+            Some(Pattern::Changed) => Decision::Refuse(RefuseReason::ChangedBytes),
             // A power loss alone must not need a repair, so a possible flipped bit is no evidence.
             Some(Pattern::LostSector | Pattern::LostSectorOrBit) | None => {
-                Verdict::Truncate(TruncateReason::InterruptedWrite)
+                Decision::Truncate(TruncateReason::InterruptedWrite)
             }
         }
     }
 
     /// Returns whether they show by themselves that a truncation would remove durable records.
     pub(crate) fn is_durable(&self) -> bool {
-        matches!(self.verdict(), Verdict::Refuse(_))
+        matches!(self.decision(), Decision::Refuse(_))
     }
 
     /// Returns whether they are durable, or have intact batches after what may be a flipped bit.
@@ -186,9 +186,9 @@ impl DamageFacts {
     }
 
     /// Returns the offset after the intact batches that a truncation would remove, if the decision has found it.
-    pub(super) fn truncated_end(&self, verdict: Verdict) -> Option<Offset> {
-        match verdict {
-            Verdict::Truncate(TruncateReason::UnwrittenTail) => Some(self.offset),
+    pub(super) fn truncated_end(&self, decision: Decision) -> Option<Offset> {
+        match decision {
+            Decision::Truncate(TruncateReason::UnwrittenTail) => Some(self.offset),
             _ => self.remains.map(|remains| remains.end),
         }
     }

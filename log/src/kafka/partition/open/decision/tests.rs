@@ -1,10 +1,10 @@
-//! Checks the verdicts against a table, for every combination of mode and facts.
+//! Checks the decisions against a table, for every combination of mode and facts.
 
 use std::collections::BTreeSet;
 
+use super::Decision::{Refuse, Truncate};
 use super::RefuseReason::*;
 use super::TruncateReason::*;
-use super::Verdict::{Refuse, Truncate};
 use super::*;
 
 const OFFSET: Offset = Offset::new(10);
@@ -30,7 +30,7 @@ struct Case {
 
 /// The result of a decision, and the facts that it has requested.
 struct Outcome {
-    verdict: Verdict,
+    decision: Decision,
     truncated_end: Option<Offset>,
     reads: Vec<LazyFact>,
 }
@@ -103,8 +103,8 @@ impl Case {
 
         loop {
             let fact = match judge_damage(self.mode, self.rules(), &facts) {
-                Ok(verdict) => {
-                    return Outcome { verdict, truncated_end: facts.truncated_end(verdict), reads };
+                Ok(decision) => {
+                    return Outcome { decision, truncated_end: facts.truncated_end(decision), reads };
                 }
                 Err(fact) => fact,
             };
@@ -122,8 +122,8 @@ impl Case {
     }
 }
 
-/// A verdict and its condition.
-type Row = (Verdict, fn(&Case) -> bool);
+/// A decision and its condition.
+type Row = (Decision, fn(&Case) -> bool);
 
 /// The table of the manual. The first matching row applies.
 const TABLE: [Row; 10] = [
@@ -140,7 +140,7 @@ const TABLE: [Row; 10] = [
 ];
 
 #[test]
-fn the_first_matching_row_of_the_table_is_the_verdict() {
+fn the_first_matching_row_of_the_table_is_the_decision() {
     let mut used_rows = BTreeSet::new();
 
     for case in Case::all() {
@@ -148,9 +148,9 @@ fn the_first_matching_row_of_the_table_is_the_verdict() {
         used_rows.insert(row);
 
         let outcome = case.judge();
-        assert_eq!(outcome.verdict, TABLE[row].0, "{case:?}");
+        assert_eq!(outcome.decision, TABLE[row].0, "{case:?}");
 
-        let truncated_end = match outcome.verdict {
+        let truncated_end = match outcome.decision {
             Truncate(UnwrittenTail) => Some(OFFSET),
             Truncate(InterruptedWrite) | Refuse(BeforeJournal | ChangedBytes) => Some(REMAINS_END),
             _ => None,
@@ -163,7 +163,7 @@ fn the_first_matching_row_of_the_table_is_the_verdict() {
 #[test]
 fn expensive_facts_are_read_only_for_the_rows_that_use_them() {
     for case in Case::all() {
-        let Outcome { verdict, reads, .. } = case.judge();
+        let Outcome { decision, reads, .. } = case.judge();
 
         for fact in reads {
             let is_used = match fact {
@@ -174,7 +174,7 @@ fn expensive_facts_are_read_only_for_the_rows_that_use_them() {
                     case.is_protected() && case.is_last_segment && case.has_unwritten_tail
                 }
                 LazyFact::Remains => {
-                    matches!(verdict, Truncate(InterruptedWrite) | Refuse(BeforeJournal | ChangedBytes))
+                    matches!(decision, Truncate(InterruptedWrite) | Refuse(BeforeJournal | ChangedBytes))
                 }
             };
             assert!(is_used, "{fact:?}: {case:?}");
@@ -217,11 +217,11 @@ fn names_in_manual(heading: &str) -> Vec<&'static str> {
 }
 
 #[test]
-fn the_manual_lists_every_verdict_in_order() {
-    let verdicts = [Refuse(GapBeforeLastBatch)].into_iter().chain(TABLE.map(|(verdict, _)| verdict));
-    let names = Vec::from_iter(verdicts.map(|verdict| format!("{verdict:?}")));
+fn the_manual_lists_every_decision_in_order() {
+    let decisions = [Refuse(GapBeforeLastBatch)].into_iter().chain(TABLE.map(|(decision, _)| decision));
+    let names = Vec::from_iter(decisions.map(|decision| format!("{decision:?}")));
 
-    assert_eq!(names_in_manual("### Verdicts"), names);
+    assert_eq!(names_in_manual("### Decisions"), names);
 }
 
 #[test]
