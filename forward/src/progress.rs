@@ -1,4 +1,4 @@
-//! The records of a progress topic. Only partition 0 is used, and `docs/forwarding-internals.md` has the format.
+//! The records of a progress topic. Only partition 0 is used, and `docs/on-disk-format.md` has the format.
 //!
 //! Group offsets cannot hold the progress, because they expire during a long outage.
 //!

@@ -1,4 +1,4 @@
-//! The text of `kseg-forwarded`. `docs/forwarding-internals.md` has the format.
+//! The text of `kseg-forwarded`. `docs/on-disk-format.md` has the format.
 
 use std::collections::{BTreeMap, BTreeSet};
 
