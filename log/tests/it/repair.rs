@@ -445,6 +445,25 @@ fn the_next_segment_reveals_a_wrong_leader_epoch() {
 }
 
 #[test]
+fn two_raised_epochs_at_the_start_of_a_segment_are_no_new_leader() {
+    for (layout, first) in [("x x x x | x", 0), ("x | x x x x", 1), ("x x | x x | x", 0)] {
+        for epochs in [[1, 1], [1, 2], [4, 2]] {
+            let script = Script::new(layout);
+            script.damage(first, |bytes| bytes[15] = epochs[0]);
+            script.damage(first + 1, |bytes| bytes[15] = epochs[1]);
+
+            assert_eq!(script.repair(StepKind::Lost), [], "{layout}: {epochs:?}");
+            assert_eq!(verified(&script.bench), (vec![0, 1, 2, 3, 4], 5), "{layout}: {epochs:?}");
+            assert_eq!(
+                crate::support::epochs(&script.bench.open_unclean(0)),
+                [(0, 0)],
+                "{layout}: {epochs:?}"
+            );
+        }
+    }
+}
+
+#[test]
 fn a_raised_epoch_before_the_first_listed_one_is_not_kept() {
     let script = Script::new("x x x | x x");
     overwrite(&script.bench, "leader-epoch-checkpoint", b"0\n1\n0 2\n");

@@ -84,10 +84,8 @@ impl Target {
 }
 
 impl Damage {
-    /// Returns a flipped bit in a file that has two empty batches.
+    /// Returns a flipped bit in the file at `path`.
     pub(crate) fn of_flip(path: &str, at: u64) -> Damage {
-        let mut batch = [0; 61];
-        (batch[11], batch[16]) = (49, 2);
         Damage {
             path: path.into(),
             target: Target::of(path.as_ref()),
@@ -98,16 +96,8 @@ impl Damage {
             is_live: true,
             is_at_end: true,
             is_base_offset: false,
-            original: batch.repeat(2).into(),
+            original: Vec::new().into(),
         }
-    }
-
-    /// Returns the index of the batch whose leader epoch has the flipped bit, if one has.
-    pub(crate) fn batch_with_changed_epoch(&self) -> Option<usize> {
-        let Harm::FlipBit { at, .. } = self.harm else { return None };
-        batches(&self.original)
-            .iter()
-            .position(|batch| (batch.bytes.start + 12..batch.bytes.start + 16).contains(&at))
     }
 
     /// Returns whether calls on the topic `name` can meet the damage.

@@ -31,7 +31,6 @@ pub(crate) enum Symptom {
 pub(crate) enum Expected {
     ExpiryReportedAsLoss,
     UnknownLogStart,
-    TwoRaisedEpochs,
     DamageTakenForTornWrite,
     CopyAcrossMerge,
     LostPositionReport,
@@ -67,9 +66,6 @@ impl Circumstances {
             Symptom::Finding(Problem::OffsetGap, Severity::Warning) => {
                 (Expected::UnknownLogStart, self.has_emptied_manifest)
             }
-            Symptom::Finding(Problem::EpochMismatch, Severity::Error) => {
-                (Expected::TwoRaisedEpochs, has_two_changed_epochs(damage))
-            }
             Symptom::Finding(..) => return None,
             Symptom::LogEndsEarly => (
                 Expected::DamageTakenForTornWrite,
@@ -88,13 +84,6 @@ impl Circumstances {
     }
 }
 
-/// Returns whether the leader epochs of the first two batches of one segment were changed.
-fn has_two_changed_epochs(damage: &[Damage]) -> bool {
-    let [first, second] = damage else { return false };
-    let batches = [first.batch_with_changed_epoch(), second.batch_with_changed_epoch()];
-    first.path == second.path && batches.contains(&Some(0)) && batches.contains(&Some(1))
-}
-
 #[cfg(test)]
 mod tests {
     use super::Expected::*;
@@ -102,7 +91,6 @@ mod tests {
     use super::*;
 
     const GAP: Symptom = Finding(Problem::OffsetGap, Severity::Warning);
-    const EPOCH: Symptom = Finding(Problem::EpochMismatch, Severity::Error);
     const SEGMENT: &str = "/data/jobs-0/00000000000000000000.log";
     const ID_FILE: &str = "/data/jobs-0/partition.metadata";
 
@@ -122,7 +110,6 @@ mod tests {
         let interrupted = after(Call::Write, writer);
 
         let flip = |path, at| Damage::of_flip(path, at);
-        let (first_epoch, second_epoch) = (flip(SEGMENT, 15), flip(SEGMENT, 61 + 15));
         let cases = [
             (
                 UndamagedRecordsReportedLost,
@@ -135,9 +122,6 @@ mod tests {
             (GAP, emptied, vec![], Some(UnknownLogStart)),
             (GAP, full, vec![], None),
             (Finding(Problem::OffsetGap, Severity::Error), emptied, vec![], None),
-            (EPOCH, calm, vec![second_epoch.clone(), first_epoch.clone()], Some(TwoRaisedEpochs)),
-            (EPOCH, calm, vec![first_epoch, flip(SEGMENT, 61 + 30)], None),
-            (EPOCH, calm, vec![second_epoch], None),
             (LogEndsEarly, emptied, vec![flip(SEGMENT, 30)], Some(DamageTakenForTornWrite)),
             (LogEndsEarly, full, vec![flip(SEGMENT, 30)], None),
             (LogEndsEarly, emptied, vec![], None),

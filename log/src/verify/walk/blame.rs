@@ -147,9 +147,15 @@ impl Walk<'_> {
         BufferedFile::open(self.backend, &path).ok()?.header(0).ok()??.leader_epoch().map(LeaderEpoch::get)
     }
 
-    /// Returns whether the two batches from the current position on are valid and have the leader epoch 0.
+    /// Returns whether two valid batches with the leader epoch 0 follow, directly or after one whose epoch is raised too.
     fn continues_in_epoch_zero(&mut self) -> Result<bool> {
         let mut position = self.scanner.position;
+        if let Some(next) = self.scanner.file.header(position)?
+            && LeaderEpoch::to_raw(next.leader_epoch()) > 0
+        {
+            position += next.size() as u64;
+        }
+
         for remaining in [2, 1] {
             if position == self.size() {
                 return Ok(self.later_epochs_are_zero(remaining).unwrap_or(false));
