@@ -1,10 +1,11 @@
 //! `cargo xtask nightly`: long-running versions of the CI checks.
 //!
 //! All parts run even if one fails, and failures are reported at the end. `--only` and `--night` select parts, and
-//! `--percent` shortens them.
+//! `--percent` shortens them. A part that this machine cannot run is listed at the end too.
 
 mod mutants;
 mod references;
+mod requirements;
 
 use std::ops::Range;
 use std::process::Command;
@@ -319,7 +320,9 @@ const PARTS: &[Part] = &[
         name: "advisories",
         schedule: Night(6),
         about: "no dependency has a security advisory (needs GitHub)",
-        run: |_| shell::run(&mut shell::cargo(["deny", "--locked", "check", "advisories"])),
+        run: |_| {
+            shell::run(&mut shell::cargo(["deny", "--locked", "check", "--disable-fetch", "advisories"]))
+        },
     },
     Part { name: "bench", schedule: Night(6), about: "every benchmark gives the right results", run: bench },
     Part {
@@ -380,15 +383,27 @@ pub(crate) fn run(args: Args) -> Outcome {
     let seed = args.seed.unwrap_or_else(|| fastrand::u32(..).into());
     let options = Options { workspace: workspace::load()?, seed, args };
     println!("seed {}", options.seed);
-    let mut failed = Vec::new();
+    let (mut failed, mut not_run) = (Vec::new(), Vec::new());
     for part in parts {
         println!("== {}: {}", part.name, part.about);
+        if let Some(missing) = requirements::missing(part.name) {
+            println!("== {}: CANNOT RUN HERE", part.name);
+            not_run.push(format!("{}: cannot run here, because {missing}", part.name));
+            continue;
+        }
+
         let start = Instant::now();
         let outcome = (part.run)(&options);
         let word = if outcome.is_ok() { "ok" } else { "FAILED" };
         println!("== {}: {word} in {:.1} s", part.name, start.elapsed().as_secs_f64());
         failed.extend(outcome.err().map(|e| format!("{}: {e}", part.name)));
     }
+
+    // The scheduled workflow has all requirements, so it must not pass without a part.
+    if std::env::var_os("GITHUB_ACTIONS").is_some() {
+        failed.append(&mut not_run);
+    }
+    not_run.iter().for_each(|line| println!("{line}"));
     if failed.is_empty() { Ok(()) } else { Err(failed.join("\n")) }
 }
 
@@ -626,6 +641,13 @@ mod tests {
             assert_eq!(week.iter().filter(|name| **name == part.name).count(), expected, "{}", part.name);
         }
         assert_eq!(selected("").len(), PARTS.len());
+    }
+
+    #[test]
+    fn each_requirement_belongs_to_a_part() {
+        for (name, _) in super::requirements::OF_PARTS {
+            assert!(PARTS.iter().any(|part| part.name == *name), "{name}");
+        }
     }
 
     #[test]
