@@ -49,6 +49,16 @@ pub struct OffsetIndex<R> {
 }
 
 impl OffsetIndex<MemoryRegion> {
+    /// Creates an empty index in memory with room for `entries` entries.
+    ///
+    /// `base` is the segment's base offset.
+    ///
+    /// # Panics
+    /// Panics if the size exceeds `isize::MAX` bytes.
+    pub fn with_capacity(base: Offset, entries: usize) -> Self {
+        Self::new(base, MemoryRegion::new(entries.saturating_mul(ENTRY_LEN)), 0)
+    }
+
     /// Reads the contents of an `.index` file for lookups. `base` is the offset in the file's name.
     ///
     /// Trailing entries of only zeros are the padding of an active segment, and are left out.
@@ -60,7 +70,7 @@ impl OffsetIndex<MemoryRegion> {
         let entries = without_padding(bytes, ENTRY_LEN)?;
         let index = Self::new(base, MemoryRegion::from_bytes(entries), entries.len() / ENTRY_LEN);
 
-        index.check_against(i32::MAX as u64)?;
+        index.check_against(i32::MAX as u64 + 1)?;
         Ok(index)
     }
 
@@ -131,8 +141,7 @@ impl<R: Region> OffsetIndex<R> {
 
     /// Appends an entry for the batch that has last offset `offset` and starts at `position`.
     ///
-    /// The entry is visible to lookups immediately, and durable once the region is flushed. The order of
-    /// positions is not checked.
+    /// The entry is visible to lookups immediately, and durable once the region is flushed.
     ///
     /// # Errors
     /// Nothing is written on error. The checks run in this order:
@@ -141,8 +150,9 @@ impl<R: Region> OffsetIndex<R> {
     ///    equal the base offset.
     /// 3. [`IndexError::OffsetOverflow`] or [`IndexError::PositionOverflow`] if a value does not fit in an
     ///    entry.
+    /// 4. [`IndexError::NotIncreasing`] if `position` is not above the last entry's position.
     ///
-    /// Source: Kafka `OffsetIndex.append`.
+    /// Source: Kafka `OffsetIndex.append`, which does not check the order of positions.
     pub fn append(&self, offset: Offset, position: u32) -> Result<(), IndexError> {
         let (entries, max_entries) = (self.entries(), self.max_entries());
         if entries >= max_entries {
@@ -162,6 +172,13 @@ impl<R: Region> OffsetIndex<R> {
         let Ok(stored_position) = i32::try_from(position) else {
             return Err(IndexError::PositionOverflow { position });
         };
+        if let Some(last) = entries.checked_sub(1).map(|slot| self.position(slot))
+            && position <= last
+        {
+            let (appended, last) = (position.into(), last.into());
+            return Err(IndexError::NotIncreasing { field: Field::Position, appended, last });
+        }
+
         let mut entry = [0; ENTRY_LEN];
         entry[RELATIVE_OFFSET_AT..POSITION_AT].copy_from_slice(&relative.get().to_be_bytes());
         entry[POSITION_AT..].copy_from_slice(&stored_position.to_be_bytes());

@@ -81,7 +81,7 @@ pub struct MemoryRegion {
 }
 
 impl MemoryRegion {
-    /// Creates a zero-filled region of `len` bytes.
+    /// Creates a zero-filled region of `len` bytes. To count in entries, use [`OffsetIndex::with_capacity`](crate::OffsetIndex::with_capacity).
     pub fn new(len: usize) -> MemoryRegion {
         let words = (0..len / WORD_LEN).map(|_| AtomicU32::new(0)).collect();
         MemoryRegion { words, stray: vec![0; len % WORD_LEN].into() }

@@ -47,6 +47,16 @@ pub struct TimeIndex<R> {
 }
 
 impl TimeIndex<MemoryRegion> {
+    /// Creates an empty index in memory with room for `entries` entries. It also has the slot that a roll or close uses.
+    ///
+    /// `base` is the segment's base offset.
+    ///
+    /// # Panics
+    /// Panics if the size exceeds `isize::MAX` bytes.
+    pub fn with_capacity(base: Offset, entries: usize) -> Self {
+        Self::new(base, MemoryRegion::new(entries.saturating_add(1).saturating_mul(ENTRY_LEN)), 0)
+    }
+
     /// Reads the contents of a `.timeindex` file for lookups. `base` is the offset in the file's name.
     ///
     /// Trailing entries of only zeros are the padding of an active segment, and are left out.

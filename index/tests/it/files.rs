@@ -1,7 +1,7 @@
 //! Reading whole index files.
 
 use kseg_format::{Offset, Timestamp};
-use kseg_index::{IndexError, OffsetIndex, TimeIndex};
+use kseg_index::{Field, IndexError, OffsetIndex, TimeIndex};
 
 const BASE: Offset = Offset::new(100);
 
@@ -48,4 +48,32 @@ fn a_reopened_index_grows_and_is_saved_without_padding() {
     times.reserve(1);
     assert!(times.maybe_append(Some(Timestamp::new(2000)), Offset::new(109), false).unwrap());
     assert_eq!(times.to_bytes(), file(&[0, 1000, 5, 0, 2000, 9], 0));
+}
+
+#[test]
+fn an_index_accepts_only_entries_that_it_can_reopen() {
+    let index = OffsetIndex::with_capacity(BASE, 10);
+    index.append(Offset::new(105), 10).unwrap();
+
+    for position in [9, 10] {
+        let expected =
+            IndexError::NotIncreasing { field: Field::Position, appended: position.into(), last: 10 };
+        assert_eq!(index.append(Offset::new(106), position), Err(expected));
+    }
+    index.append(Offset::new(106), i32::MAX as u32).unwrap();
+
+    let reopened = OffsetIndex::from_bytes(BASE, &index.to_bytes()).unwrap();
+    assert_eq!(reopened.to_bytes(), file(&[5, 10, 6, i32::MAX as u32], 0));
+}
+
+#[test]
+fn a_capacity_counts_entries() {
+    let offsets = OffsetIndex::with_capacity(BASE, 100);
+    let times = TimeIndex::with_capacity(BASE, 100);
+
+    for number in 1..=101 {
+        let offset = Offset::new(BASE.get() + number);
+        assert_eq!(offsets.append(offset, number as u32).is_ok(), number <= 100);
+        assert_eq!(times.maybe_append(Some(Timestamp::new(number)), offset, false).is_ok(), number <= 100);
+    }
 }

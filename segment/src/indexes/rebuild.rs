@@ -176,7 +176,10 @@ impl IndexWriter {
         self.last_indexed = position;
         if indexes.offset.is_open() {
             indexes.offset.at_end(|index| {
-                let is_new = index.entries() == 0 || header.last_offset() > index.last_offset();
+                let last = index.entries().checked_sub(1).map(|slot| index.entry(slot)).transpose()?;
+                let is_new = last.is_none_or(|last| {
+                    header.last_offset() > last.offset && position > u64::from(last.position)
+                });
                 if is_new && !index.is_full() {
                     index.append(header.last_offset(), position as u32)?;
                 }
