@@ -136,7 +136,10 @@ pub(crate) fn run(args: &DoctorArgs) -> Result<bool> {
     };
     let target_sources = targets.iter().map(sources_of).collect::<Result<Vec<_>>>()?;
 
-    let ensemble = Ensemble::read(&node, &sources, &dirs);
+    let mut ensemble = Ensemble::read(&node, &sources, &dirs);
+    if let Some(mixed) = ensemble.take_if(|ensemble| ensemble.spans_several_nodes()) {
+        mixed.report_several_nodes(&mut report);
+    }
     let is_zookeeper = ensemble.as_ref().is_some_and(|ensemble| ensemble.is_zookeeper);
     let log = ensemble.as_ref().and_then(|ensemble| check_node(ensemble, &targets, args, &mut report));
     let metadata_log = sources.metadata_dir.is_some()

@@ -18,6 +18,7 @@ mod du;
 mod dump;
 mod error;
 mod find;
+mod foreign;
 mod forward;
 mod groups;
 mod json;
@@ -133,7 +134,7 @@ fn main() -> ExitCode {
         Command::Completions(args) => manual::completions(args, Cli::command()),
         Command::Man(args) => manual::man(args, Cli::command()),
     };
-    match done {
+    match done.map_err(foreign::explain) {
         Ok(true) | Err(Error::OutputClosed) => ExitCode::SUCCESS,
         Ok(false) => ExitCode::FAILURE,
         Err(error) => {

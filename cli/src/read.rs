@@ -68,6 +68,7 @@ pub(crate) fn open_file(path: &Path) -> Result<BufferedFile> {
             if metadata.is_dir() { "is a directory" } else { "not a regular file" },
         ));
     }
+    crate::foreign::refuse_file(path)?;
     Ok(BufferedFile::open(&StdBackend::new(), path)?)
 }
 

@@ -41,7 +41,7 @@ pub(crate) struct TrimArgs {
     /// Delete records before this time, such as 2024-10-05T02:00:00Z
     #[arg(long, group = "limit", value_name = "TIME", value_parser = time::parse_checked)]
     before: Option<TimeArg>,
-    /// Reduce each partition to at most this size, such as 10GiB
+    /// Reduce each partition to at most this size, such as 10GiB. 4k is 4,000 bytes, and 4KiB is 4,096
     #[arg(long, group = "limit", value_name = "SIZE", value_parser = |text: &str| parse_size::parse_size(text))]
     max_size: Option<u64>,
     /// Delete one partition's records below this offset
@@ -90,6 +90,14 @@ pub(crate) fn run(args: &TrimArgs) -> Result<bool> {
         let remark = if limit > now_ms { ", which is in the future" } else { "" };
         ui::print_verdict(format!("The time limit is {}{remark}.\n", time::format(limit)))?;
     }
+    if let Some(limit) = args.max_size
+        && !args.json
+    {
+        ui::print_verdict(format!(
+            "The size limit is {limit} bytes ({}) for each partition.\n",
+            ui::size(limit)
+        ))?;
+    }
     print_plan(&plan, args.json)?;
     warn_about_consumers(&plan, &args.sources.other_dirs(target.data_dir()));
     let refused = plan.steps().iter().any(|step| step.kind == StepKind::Refused);
@@ -103,6 +111,9 @@ pub(crate) fn run(args: &TrimArgs) -> Result<bool> {
         line.flag("written", written).number("freed_bytes", plan.freed_bytes());
         if let Some(limit) = trim.before_time {
             line.number("before_ts", limit.get()).text("before", &time::format(limit.get()));
+        }
+        if let Some(limit) = args.max_size {
+            line.number("max_bytes", limit);
         }
         line.end();
     } else if written {

@@ -2,6 +2,7 @@
 //!
 //! Source: Kafka `MetaPropertiesEnsemble.verify`, `KafkaRaftServer.initializeLogDirs`.
 
+use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
 
 use kseg_format::{CleanShutdown, MetaProperties, NewerFormat, Uuid};
@@ -113,6 +114,45 @@ impl<'a> Ensemble<'a> {
             && (node.get("zookeeper.connect").is_some()
                 || dirs.iter().all(is_old) && dirs.iter().any(|dir| dir.node_id().is_some()));
         Some(Ensemble { node, sources, dirs, metadata, node_id, is_zookeeper })
+    }
+
+    /// Returns the directories of each node id.
+    fn dirs_by_node(&self) -> BTreeMap<i32, Vec<&Path>> {
+        let mut nodes = BTreeMap::<_, Vec<_>>::new();
+        for dir in &self.dirs {
+            if let Some(id) = dir.node_id() {
+                nodes.entry(id).or_default().push(dir.path.as_path());
+            }
+        }
+        nodes
+    }
+
+    /// Returns whether the directories have different node ids, and no configuration assigns them to one node.
+    pub(super) fn spans_several_nodes(&self) -> bool {
+        self.node.dirs.is_none() && self.dirs_by_node().len() > 1
+    }
+
+    /// Replaces the checks of one node, which would take each replica for a duplicate.
+    pub(super) fn report_several_nodes(&self, report: &mut Report) {
+        let nodes = self.dirs_by_node();
+        let is_other = |dir: &&Dir| dir.node_id().is_some() && dir.node_id() != self.node_id;
+        let other = self.dirs.iter().find(is_other).expect("the node ids differ");
+
+        let message = format!("the directories belong to {} different nodes", nodes.len());
+        let finding = report.add(Severity::Error, Kind::NodeIdentity, &other.identity_file(), message);
+        for (id, dirs) in &nodes {
+            let paths = Vec::from_iter(dirs.iter().map(|dir| quote(dir))).join(" ");
+            finding.action(format!("to check node {id}, run `kseg doctor {paths}`"));
+        }
+        let ids = Vec::from_iter(nodes.keys().map(i32::to_string)).join(", ");
+        finding.evidence(format!(
+            "their meta.properties have the node ids {ids}, and a broker starts only with its own"
+        ));
+        finding.action(
+            "if one broker has them all in log.dirs, pass its --server-properties to find the wrong one",
+        );
+
+        report.unchecked("several-nodes", "the checks at the start of a broker; check each node separately");
     }
 
     /// Returns how to check the whole node, without naming an option that was given.

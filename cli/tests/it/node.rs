@@ -455,3 +455,14 @@ fn the_last_time_index_of_the_metadata_log_may_be_unfinished() {
     assert_has(&unfinished(68).ok("verify disk-a").out, "0 errors");
     assert_has(&unfinished(63).run("verify disk-a", "", 1).out, "63.timeindex");
 }
+
+#[test]
+fn the_directories_of_several_nodes_are_one_finding() {
+    let f = changed("cp -a disk-a other && sed -i s/node.id=1/node.id=2/ other/meta.properties");
+
+    assert_eq!(findings(&f, "disk-a disk-b other", 1), ["error node-identity other/meta.properties"]);
+    let text = f.run("doctor disk-a disk-b other", "", 1).out;
+    assert_has(&text, "2 different nodes");
+    assert_has(&text, "`kseg doctor disk-a disk-b`");
+    assert_has(&text, "`kseg doctor other`");
+}

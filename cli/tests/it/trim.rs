@@ -145,3 +145,17 @@ fn a_brokers_directory_has_the_default_of_seven_days() {
     let described = fixture.ok("topics describe d local --all --json").json();
     assert_eq!(described[0]["config.retention.ms"], "604800000");
 }
+
+#[test]
+fn the_size_that_was_understood_is_printed() {
+    let fixture = Fixture::new();
+    fixture.fill("t-0", 30);
+
+    for (size, bytes, shown) in [("4k", 4000, "3.91 KiB"), ("4KiB", 4096, "4.00 KiB")] {
+        let text = fixture.ok(&format!("trim d --max-size {size}")).out;
+        let lines = fixture.ok(&format!("trim d --max-size {size} --json")).json();
+
+        assert_has(&text, &format!("The size limit is {bytes} bytes ({shown})"));
+        assert_eq!(lines.last().expect("a summary")["max_bytes"], bytes);
+    }
+}

@@ -204,6 +204,23 @@ fn a_foreign_log_is_not_called_damaged() {
 }
 
 #[test]
+fn a_refusal_of_redpandas_files_names_it() {
+    let f = Fixture::new();
+    std::fs::create_dir_all(f.path("data/kafka/orders/0_14")).expect("the folders");
+    f.write("data/kafka/orders/0_14/0-1-v1.log", &format!("\x01\x02\x03\x04\x64{}", "\0".repeat(95)));
+
+    for command in ["doctor", "verify", "cat", "ls"] {
+        for path in ["data", "data/kafka/orders/0_14"] {
+            assert_has(
+                &f.run(&format!("{command} {path}"), "", 1).err,
+                "0-1-v1.log is named like a segment of Redpanda",
+            );
+        }
+    }
+    assert_has(&f.run("cat data/kafka/orders/0_14/0-1-v1.log", "", 1).err, "Redpanda");
+}
+
+#[test]
 fn a_missing_epoch_file_has_one_finding_without_a_line() {
     let f = Fixture::new();
     f.fill("t-0", 1);

@@ -38,7 +38,7 @@ pub mod file_scan {
     pub use super::file::BufferedFile;
     pub use super::hints::IndexEntry;
     pub use super::journal::only_in_journal;
-    pub use super::layout::SegmentFile;
+    pub use super::layout::{SegmentFile, is_redpanda_name};
     pub use super::offloaded::offloaded_warning;
     pub use super::reader::{locate, open_cached, open_copy, open_segment, segments};
     pub use super::scanner::{ScanError, Scanner, Step};

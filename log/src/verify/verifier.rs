@@ -19,6 +19,7 @@ use super::side_files::{self};
 use super::{journal, manifest};
 use crate::embedded::partition::restore::PENDING_FILE;
 use crate::inspect::read_only::file::BufferedFile;
+use crate::inspect::read_only::file_scan::is_redpanda_name;
 use crate::inspect::read_only::snapshot::DirSnapshot;
 use crate::inspect::read_only::snapshot::{FolderState, LOADS, Stamp};
 use crate::kafka::config::{ConfigResolver, ConfigSources};
@@ -392,8 +393,7 @@ fn foreign_format(backend: &dyn Backend, path: &Path, name: &str) -> Result<Opti
     if is_number(stem) || name.contains(".checkpoint") {
         return Ok(None);
     }
-    if matches!(stem.split('-').collect::<Vec<_>>()[..], [offset, term, "v1"] if is_number(offset) && is_number(term))
-    {
+    if is_redpanda_name(name) {
         return Ok(Some("not a Kafka segment: it is named like one of Redpanda, which has another format"));
     }
 
