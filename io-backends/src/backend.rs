@@ -77,12 +77,14 @@ pub trait Backend: Debug + Send + Sync + 'static {
 
     /// Processes completed operations on the calling thread and returns their number.
     ///
-    /// Waits at most `max_wait` for the first. Blocking engines return 0 immediately. `uring` needs no such call, and
+    /// Waits at most `max_wait` for the first. The default returns 0 immediately, as blocking engines do. `uring` needs no such call, and
     /// counts each completed operation once if its result has not been taken.
     ///
     /// # Errors
     /// Fails only if the engine itself is broken. An operation's error is reported through its ticket.
-    fn drive(&self, max_wait: Duration) -> Result<usize, IoError>;
+    fn drive(&self, _max_wait: Duration) -> Result<usize, IoError> {
+        Ok(0)
+    }
 }
 
 /// The access and creation mode for [`Backend::open`].
@@ -444,12 +446,17 @@ pub trait RawFile: Debug + Send + Sync {
     /// it are lost. Map the file again after it grows. Truncating it without this crate, or from another process,
     /// makes accesses to the removed part raise `SIGBUS`.
     ///
-    /// An engine in another crate returns [`MappedRegion::custom`].
+    /// Only a file with [`FileCaps::mapped_indexes`] needs this method, and the default fails with
+    /// [`Unsupported`](std::io::ErrorKind::Unsupported). An engine in another crate returns [`MappedRegion::custom`].
     ///
     /// # Errors
     /// Returns [`Verdict::Misuse`](crate::Verdict::Misuse) if `len` exceeds the file length, or for a
     /// writable map while a [`RawFile::map_view`] view is alive.
-    fn map(&self, len: usize, access: MapAccess) -> Result<MappedRegion, IoError>;
+    fn map(&self, _len: usize, _access: MapAccess) -> Result<MappedRegion, IoError> {
+        let why =
+            "the backend cannot map files; implement `RawFile::map`, or clear `FileCaps::mapped_indexes`";
+        Err(IoError::because("map", self.path(), std::io::ErrorKind::Unsupported, why))
+    }
 
     /// Returns an immutable view of `range`, without copying if the engine supports that. The `memory` engine
     /// copies.
@@ -473,7 +480,7 @@ pub trait RawFile: Debug + Send + Sync {
     }
 
     /// Implements [`RawFile::map_view`]. The default copies the bytes. A backend that can map files
-    /// overrides it, and a wrapper forwards it under `#[allow(deprecated)]`.
+    /// overrides it, and a wrapper that does not change the bytes forwards it under `#[allow(deprecated)]`.
     ///
     /// This method is unsound: callers must meet the safety contract of `map_view`, although it is not `unsafe`.
     #[deprecated(note = "unsound if the file changes; use `read_at`, or the unsafe `map_view`")]
@@ -492,7 +499,8 @@ pub trait RawFile: Debug + Send + Sync {
 
     /// Returns the file descriptor, if there is one, for use with `sendfile`.
     ///
-    /// Do not write or truncate through it: that bypasses this crate's safety checks.
+    /// Do not write or truncate through it: that bypasses this crate's safety checks. A wrapper that changes the bytes must return
+    /// `None`.
     fn as_fd(&self) -> Option<BorrowedFd<'_>>;
 
     /// Returns `false` if a read of `range` would not come from a cache that can differ from the device.

@@ -1,32 +1,7 @@
 //! Append-only files over interchangeable I/O backends.
 //!
-//! ```
-//! use std::path::Path;
-//! use kseg_io_backends::{Gather, open, open_appender};
-//!
-//! fn main() -> Result<(), Box<dyn std::error::Error>> {
-//!     let backend = open("memory")?; // or "std", for real files
-//!     let path = Path::new("events.txt");
-//!
-//!     // Write.
-//!     let file = open_appender(&*backend, path)?; // creates the file, or continues at its end
-//!     let range = file.append("started\n".as_bytes().into())?; // readable now
-//!     file.append(Gather::from_vec(vec![b'.'; 100]))?; // takes a Vec<u8> without a copy
-//!     file.flush()?; // durable now
-//!     drop(file); // removes preallocated space; call `seal` first to see an error
-//!
-//!     // Reopen and read.
-//!     let file = open_appender(&*backend, path)?;
-//!     let mut line = [0; 8];
-//!     let count = file.read_at(&mut line, range.start)?;
-//!     assert_eq!(&line[..count], b"started\n");
-//!
-//!     // Free the end of the file, or all of it.
-//!     file.truncate(range.end)?;
-//!     drop(file);
-//!     backend.names().remove(path)?;
-//!     Ok(())
-//! }
+//! ```no_run
+#![doc = include_str!("../doctest/first_example.rs")]
 //! ```
 //!
 //! An [`Appender`]'s [`Marks`] report how many bytes are *accepted* (readable through the appender), *stable* (written to the file)
@@ -56,7 +31,7 @@
 //! | List, rename, remove and lock | [`Namespace`], [`Entry`], [`Stat`], [`Held`], [`DirAnchor`] |
 //! | Handle errors | [`IoError`], [`Verdict`] |
 //! | Work on many files at once | [`flush_all`], [`wait_all`], [`RawFile::start`], [`RawFile::start_read`], [`Ticket`] |
-//! | Write an engine | [`guides`], [`Op`], [`Done`], [`Completer`], [`FileCaps`], [`AppendPlan`], [`Align`], [`SlotTable`], [`MappedWords`] |
+//! | Write an engine or a wrapper | [`custom`], and the [guide](guides::custom_backends) |
 //! | Test | [`MemoryBackend`], [`Overlay`], and the `testing` feature |
 //!
 //! # Features
@@ -75,6 +50,7 @@ mod align;
 mod append;
 mod append_plan;
 mod backend;
+pub mod custom;
 mod engine;
 mod error;
 mod file_name;
@@ -121,32 +97,40 @@ pub use crate::sync::{
 #[doc(hidden)]
 pub use crate::sync::{JobClass, PerProcess, Timers};
 pub use crate::{
-    align::Align,
     append::group_commit::SyncHandle,
     append::marks::Marks,
     append::sendfile::send,
     append::{Appender, appender, open_appender},
-    append_plan::{AppendPlan, Space},
-    backend::{Backend, Entry, FileCaps, Kind, Namespace, OpenHow, RawFile, Stat, write_all},
+    backend::{Backend, Entry, Kind, Namespace, OpenHow, RawFile, Stat, write_all},
     engine::anchored::DirAnchor,
     engine::memory::MemoryBackend,
     engine::overlay::Overlay,
-    engine::slot_table::SlotTable,
     engine::std_file::StdBackend,
     error::{IoError, Verdict},
     group::{flush_all, group_size, wait_all},
     op::{Advice, Done, Gather, Op, Reserve, Through},
     os::activity::Activity,
-    os::aligned_buf::aligned_bytes,
     os::limits::descriptor_limit,
     os::lock::Held,
-    os::mmap::{MapAccess, MappedRegion, MappedWords, page_size},
     os::probe::Unavailable,
     spec::options::Options,
     spec::{BackendSpec, Cache, Engine, Opened, SpecError, open},
-    ticket::{Completer, Ticket},
+    ticket::Ticket,
 };
 
+// The paths that earlier releases exported. Do not add to them.
+#[cfg_attr(not(feature = "all-docs"), doc(hidden))]
+pub use crate::{
+    align::Align,
+    append_plan::{AppendPlan, Space},
+    backend::FileCaps,
+    engine::slot_table::SlotTable,
+    os::aligned_buf::aligned_bytes,
+    os::mmap::{MapAccess, MappedRegion, MappedWords, page_size},
+    ticket::Completer,
+};
+
+#[cfg_attr(not(feature = "all-docs"), doc(hidden))]
 #[expect(deprecated)]
 pub use crate::append::group_commit::Durability;
 

@@ -46,10 +46,20 @@ pub use durability::run_durability;
 /// Each case's name is printed to standard output before it runs.
 pub fn run_suite(make: &dyn Fn() -> (Arc<dyn Backend>, PathBuf)) {
     let failures = Failures::default();
+    let mut region_cases = maps::REGION_CASES;
+    failures.run("maps: the backend can be probed", || {
+        let (backend, dir) = make();
+        if maps::is_unused(&Fixture { backend, dir }) {
+            println!("conformance: the backend has no `map` and does not need it, so its cases do not apply");
+            region_cases = &[];
+        }
+    });
+
     for (group, cases) in [
         ("names", names::CASES),
         ("files", files::CASES),
-        ("maps", maps::CASES),
+        ("maps", region_cases),
+        ("maps", maps::VIEW_CASES),
         ("appending", appending::CASES),
         ("groups", groups::CASES),
     ] {
@@ -93,6 +103,13 @@ impl Fixture {
 
     fn contents(&self, path: &Path) -> Option<Vec<u8>> {
         self.backend.names().read(path, 1 << 30).unwrap()
+    }
+
+    /// Works like [`contents`](Self::contents), but reads through a [`RawFile`].
+    fn file_contents(&self, path: &Path) -> Option<Vec<u8>> {
+        self.backend.names().stat(path).unwrap()?;
+        let file = self.backend.open(path, OpenHow::Read).unwrap();
+        Some(read(&file, 0, file.len().unwrap() as usize))
     }
 }
 

@@ -4,7 +4,7 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 
-use super::{Failures, Fixture, one_write, pattern, submit, write};
+use super::{Failures, Fixture, one_write, pattern, read, submit, write};
 use crate::append::appender;
 use crate::backend::{Backend, Kind, OpenHow};
 use crate::group::flush_all;
@@ -14,6 +14,7 @@ use crate::testing::hook::Call;
 use crate::testing::power_loss::{Loss, PowerLoss};
 
 /// Checks that a backend that wraps another one keeps every durability promise, and forwards the free space and failed syncs.
+/// Also checks that a file has the same bytes through `Namespace` and `RawFile`.
 ///
 /// `wrap` receives a [`PowerLoss`] file system and returns your backend on top of it. After each kind of sync,
 /// the check discards all unsynced changes, calls `wrap` on the result and reads the data back through it.
@@ -31,6 +32,7 @@ pub fn run_durability(wrap: &dyn Fn(Arc<dyn Backend>) -> Arc<dyn Backend>) {
     let failures = Failures::default();
     failures.run("free space", || require_free_space(wrap));
     failures.run("failed sync", || require_visible_failure(wrap));
+    failures.run("same bytes", || require_same_bytes(wrap));
     failures.run("syncs", || require_syncs(wrap, &failures));
     failures.report();
 }
@@ -40,14 +42,19 @@ fn require_syncs(wrap: &dyn Fn(Arc<dyn Backend>) -> Arc<dyn Backend>, failures: 
     let mount = |disk: Arc<PowerLoss>| Fixture { backend: wrap(disk), dir: "/case".into() };
     let fixture = mount(Arc::clone(&disk));
     let names = fixture.backend.names();
-    let survivor = |name| mount(Arc::new(disk.after(Loss::Everything))).contents(&fixture.path(name));
+    // A file is read through the trait that wrote it, so that only a lost sync fails these checks.
+    let survivor = |name: &str| {
+        let restarted = mount(Arc::new(disk.after(Loss::Everything)));
+        let path = fixture.path(name);
+        if name.ends_with(".log") { restarted.file_contents(&path) } else { restarted.contents(&path) }
+    };
     let require = |operation: &str, survived: bool| {
         if !survived {
             failures.add(format!("{operation} is not durable: a power loss undid it"));
         }
     };
     let data = pattern(0, 40_000);
-    let equals = |name, len: usize| survivor(name).is_some_and(|found| found == data[..len]);
+    let equals = |name: &str, len: usize| survivor(name).is_some_and(|found| found == data[..len]);
 
     names.create_dir_all(&fixture.dir).unwrap();
     names.sync_dir("/".as_ref()).unwrap();
@@ -110,6 +117,27 @@ fn require_syncs(wrap: &dyn Fn(Arc<dyn Backend>) -> Arc<dyn Backend>, failures: 
     names.remove(&fixture.path("0.log")).unwrap();
     names.start_sync(&fixture.dir, Kind::Dir).wait().result.unwrap();
     require("start_sync of a directory", survivor("0.log").is_none());
+}
+
+/// Checks that a file has the same contents through both traits, and that its holes read as zeros.
+fn require_same_bytes(wrap: &dyn Fn(Arc<dyn Backend>) -> Arc<dyn Backend>) {
+    const REMEDY: &str =
+        "a wrapper that changes the bytes must also wrap `read`, `write` and `replace` of `Namespace`";
+    let fixture = Fixture { backend: wrap(Arc::new(PowerLoss::new())), dir: "/".into() };
+    let names = fixture.backend.names();
+    let data = pattern(0, 4096);
+
+    let file = fixture.file("0.log", &data);
+    names.write(&fixture.path("written"), &data, false).unwrap();
+    names.replace(&fixture.path("replaced"), &data).unwrap();
+    for name in ["0.log", "written", "replaced"] {
+        let path = fixture.path(name);
+        let is_same = fixture.contents(&path) == fixture.file_contents(&path);
+        assert!(is_same, "Namespace::read and RawFile::read_at return different bytes; {REMEDY}");
+    }
+
+    submit(&file, Op::SetLen { len: 8192 }).unwrap();
+    assert!(read(&file, 4096, 4096) == [0; 4096], "a hole does not read as zeros");
 }
 
 fn require_free_space(wrap: &dyn Fn(Arc<dyn Backend>) -> Arc<dyn Backend>) {

@@ -1,5 +1,6 @@
 //! Conformance cases for [`RawFile::map`](crate::RawFile::map) and [`RawFile::map_bytes`](crate::RawFile::map_bytes).
 
+use std::io::ErrorKind;
 use std::sync::atomic::{AtomicBool, Ordering};
 
 use super::{Case, Fixture, one_write, pattern, read, submit, write};
@@ -8,15 +9,27 @@ use crate::error::Verdict;
 use crate::op::{Op, Through};
 use crate::os::mmap::MapAccess;
 
-pub(super) const CASES: &[Case] = &[
+/// The cases for a backend that has `map`.
+pub(super) const REGION_CASES: &[Case] = &[
     ("a region is coherent with file I/O", a_region_is_coherent_with_file_io),
     ("a region is no longer than the file", a_region_is_no_longer_than_the_file),
     ("a region outlives its handle and file", a_region_outlives_its_handle_and_file),
     ("a region survives truncation", a_region_survives_truncation),
     ("concurrent readers see no torn stores", concurrent_readers_see_no_torn_stores),
+];
+
+pub(super) const VIEW_CASES: &[Case] = &[
     ("a view is immutable", a_view_is_immutable),
     ("an out-of-range view is refused", an_out_of_range_view_is_refused),
 ];
+
+/// Returns `true` if the backend neither has `map` nor makes indexes use it.
+pub(super) fn is_unused(fixture: &Fixture) -> bool {
+    let file = fixture.file("unused.index", &[0; 8]);
+    let is_unsupported =
+        file.map(8, MapAccess::Read).is_err_and(|error| error.kind() == ErrorKind::Unsupported);
+    is_unsupported && !file.caps().mapped_indexes
+}
 
 fn a_region_is_coherent_with_file_io(fixture: &Fixture) {
     let file = fixture.file("0.index", &pattern(0, 70_001));
@@ -151,7 +164,10 @@ fn a_view_is_immutable(fixture: &Fixture) {
     drop(file.map_bytes(0..100).unwrap());
     write(&file, 0, b"overwritten");
     submit(&file, Op::SetLen { len: 5 }).unwrap();
-    assert_eq!(file.map(5, MapAccess::Write).unwrap().load::<4>(0), *b"over");
+    assert_eq!(read(&file, 0, 100), b"overw");
+    if !is_unused(fixture) {
+        assert_eq!(file.map(5, MapAccess::Write).unwrap().load::<4>(0), *b"over");
+    }
 }
 
 #[expect(clippy::reversed_empty_ranges, reason = "tests that a reversed range is rejected")]

@@ -1,13 +1,14 @@
 //! The suites reject a wrapper with one mistake, and name that mistake.
 
 use std::ops::Range;
+use std::os::fd::BorrowedFd;
 use std::panic::{AssertUnwindSafe, catch_unwind};
-use std::path::Path;
+use std::path::{Path, PathBuf};
 use std::sync::Arc;
-use std::time::Duration;
 
 use kseg_io_backends::{
-    Align, Backend, Done, Faulty, FileCaps, IoError, Namespace, Op, OpenHow, RawFile, Ticket, conformance,
+    Align, Backend, Done, Faulty, FileCaps, Gather, IoError, Namespace, Op, OpenHow, RawFile, Ticket,
+    conformance,
 };
 
 use super::memory;
@@ -17,6 +18,8 @@ enum Mistake {
     SwallowsSyncErrors,
     DeniesCaching,
     ClaimsToBeBuiltIn,
+    ChangesOnlyOpenFiles,
+    MapsIndexesWithoutMap,
 }
 
 /// A wrapper of a backend or a file.
@@ -42,24 +45,46 @@ impl Backend for Careless<dyn Backend> {
     fn open(&self, path: &Path, how: OpenHow) -> Result<Arc<dyn RawFile>, IoError> {
         Ok(Arc::new(Careless { inner: self.inner.open(path, how)?, mistake: self.mistake }))
     }
-
-    fn drive(&self, max_wait: Duration) -> Result<usize, IoError> {
-        self.inner.drive(max_wait)
-    }
 }
 
 impl RawFile for Careless<dyn RawFile> {
-    forward_to!(inner);
+    fn path(&self) -> PathBuf {
+        self.inner.path()
+    }
+
+    fn len(&self) -> Result<u64, IoError> {
+        self.inner.len()
+    }
+
+    fn as_fd(&self) -> Option<BorrowedFd<'_>> {
+        None
+    }
+
+    fn read_at(&self, into: &mut [u8], at: u64) -> Result<usize, IoError> {
+        let count = self.inner.read_at(into, at)?;
+        if self.mistake == Mistake::ChangesOnlyOpenFiles {
+            scramble(&mut into[..count]);
+        }
+        Ok(count)
+    }
 
     fn align(&self) -> Align {
         self.inner.align()
     }
 
     fn caps(&self) -> FileCaps {
-        self.inner.caps()
+        let mut caps = self.inner.caps();
+        caps.mapped_indexes = self.mistake == Mistake::MapsIndexesWithoutMap;
+        caps
     }
 
-    fn submit(&self, op: Op) -> Ticket {
+    fn submit(&self, mut op: Op) -> Ticket {
+        if let (Mistake::ChangesOnlyOpenFiles, Op::Write { data, .. }) = (self.mistake, &mut op) {
+            let mut bytes = data.parts().concat();
+            scramble(&mut bytes);
+            *data = Gather::from_vec(bytes);
+        }
+
         let is_swallowed = self.mistake == Mistake::SwallowsSyncErrors && matches!(op, Op::Flush { .. });
         let ticket = self.inner.submit(op);
         if !is_swallowed {
@@ -73,6 +98,13 @@ impl RawFile for Careless<dyn RawFile> {
 
     fn may_be_cached(&self, _range: Range<u64>) -> bool {
         self.mistake != Mistake::DeniesCaching
+    }
+}
+
+/// Swaps the halves of each byte. A second call restores them.
+fn scramble(bytes: &mut [u8]) {
+    for byte in bytes {
+        *byte = byte.rotate_left(4);
     }
 }
 
@@ -96,6 +128,24 @@ fn a_wrapper_that_hides_a_failed_sync_is_rejected() {
 
     assert_eq!(swallowed, "failed sync: the error of Op::Flush is not returned");
     assert_eq!(denied, "failed sync: RawFile::may_be_cached is false after a failed sync");
+}
+
+#[test]
+fn a_cipher_without_a_namespace_is_not_blamed_for_lost_syncs() {
+    let message = failure(|| conformance::run_durability(&wrapper(Mistake::ChangesOnlyOpenFiles)));
+
+    assert!(
+        message.starts_with("same bytes: Namespace::read and RawFile::read_at return different"),
+        "{message}"
+    );
+    assert_eq!(message.lines().count(), 1, "{message}");
+}
+
+#[test]
+fn a_wrapper_that_maps_indexes_needs_map() {
+    let message = failure(|| conformance::run_suite(&memory(wrapper(Mistake::MapsIndexesWithoutMap))));
+
+    assert!(message.contains("maps: a region is coherent with file I/O"), "{message}");
 }
 
 #[test]

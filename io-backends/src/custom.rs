@@ -1,0 +1,19 @@
+//! The types that only the author of a backend needs.
+//!
+//! A backend implements [`Backend`](crate::Backend) and [`RawFile`](crate::RawFile). The
+//! [guide](crate::guides::custom_backends) has the steps.
+//!
+//! | Task | Items |
+//! |---|---|
+//! | Describe a file, which selects its appender | [`FileCaps`], [`AppendPlan`], [`Space`] |
+//! | Require aligned writes | [`Align`], [`aligned_bytes`], [`page_size`] |
+//! | Complete an operation later | [`Completer`], [`SlotTable`] |
+//! | Map a file | [`MappedWords`], [`MappedRegion`], [`MapAccess`] |
+
+pub use crate::align::Align;
+pub use crate::append_plan::{AppendPlan, Space};
+pub use crate::backend::FileCaps;
+pub use crate::engine::slot_table::SlotTable;
+pub use crate::os::aligned_buf::aligned_bytes;
+pub use crate::os::mmap::{MapAccess, MappedRegion, MappedWords, page_size};
+pub use crate::ticket::Completer;
