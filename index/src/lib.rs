@@ -1,22 +1,7 @@
 //! Kafka's sparse offset and time indexes.
 //!
-//! ```
-//! use kseg_index::kseg_format::Offset;
-//! use kseg_index::{MemoryRegion, OffsetIndex};
-//!
-//! let base = Offset::new(4000);
-//! let index = OffsetIndex::new(base, MemoryRegion::new(100 * 8), 0); // room for 100 entries
-//! index.append(Offset::new(4019), 8192)?; // the batch that ends with offset 4019 starts at position 8192
-//! let file = index.to_bytes(); // save it with `fs::write`
-//!
-//! let mut index = OffsetIndex::from_bytes(base, &file)?;
-//! index.reserve(1); // a reopened index is full
-//! index.append(Offset::new(4044), 16384)?;
-//! assert_eq!(index.lookup(Offset::new(4030)).position, 8192); // scan the log file from there
-//!
-//! index.truncate_to(Offset::new(4020)); // frees the entries from this offset on
-//! assert_eq!(index.to_bytes(), file);
-//! # Ok::<(), kseg_index::IndexError>(())
+//! ```no_run
+#![doc = include_str!("../doctest/first_example.rs")]
 //! ```
 //!
 //! Each log segment has an [`OffsetIndex`] (`.index`, offset to position) and a [`TimeIndex`] (`.timeindex`,
@@ -32,7 +17,8 @@
 //! |---|---|
 //! | Find the position of an offset | [`OffsetIndex`], [`OffsetPosition`] |
 //! | Find the offset of a time | [`TimeIndex`], [`TimestampOffset`] |
-//! | Store the entries | [`MemoryRegion`], [`Region`], [`entries_in`], [`round_down`] |
+//! | Build an index | [`OffsetIndex::with_capacity`], [`append`](OffsetIndex::append), [`to_bytes`](OffsetIndex::to_bytes) |
+//! | Store the entries elsewhere | [`MemoryRegion`], [`Region`], [`entries_in`], [`round_down`] |
 //! | Handle a full or corrupt index | [`IndexError`], [`Field`], [`Expected`] |
 #![forbid(unsafe_code)]
 

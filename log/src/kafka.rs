@@ -3,13 +3,15 @@
 //! It reaches the rest of the crate's features only through [`crate::embedded::hooks`] and [`crate::inspect::opening`]. Skip those
 //! calls to follow what a broker does.
 
+// First, so that the API documentation of `Log` starts with its methods.
+pub(crate) mod partition;
+
 pub mod config;
 pub(crate) mod dir;
 pub(crate) mod dir_shared;
 pub(crate) mod leader_epoch;
 pub(crate) mod manager;
-pub(crate) mod partition;
 pub(crate) mod producer;
 pub(crate) mod record_reader;
-mod standalone;
+pub(crate) mod standalone;
 pub(crate) mod topic_name;

@@ -1,41 +1,19 @@
 //! Kafka-compatible partition logs and data directories.
 //!
 //! ```no_run
-//! use std::{path::Path, sync::Arc};
-//! use kseg_log::append::WriterOptions;
-//! use kseg_log::record::Timestamp;
-//! use kseg_log::{BatchWriter, Isolation, Log, OpenOptions, kseg_io_backends};
-//!
-//! fn main() -> Result<(), Box<dyn std::error::Error>> {
-//!     // Creates the log, or reopens it with the records of earlier runs.
-//!     let mut options = OpenOptions::new(kseg_io_backends::open("std")?);
-//!     options.config.segment_bytes = 64 << 20;
-//!     options.config.retention_bytes = 1 << 30; // records also expire after seven days
-//!     let log = Arc::new(Log::open_unreplicated(Path::new("data/orders-0"), options)?); // <topic>-<partition>
-//!     eprint!("{}", log.load_report()); // what recovery truncated or found missing, if anything
-//!
-//!     let mut writer = BatchWriter::new(log.clone(), WriterOptions::default());
-//!     writer.append(Some(Timestamp::new(log.now_ms())), Some(b"table-7"), Some(b"2 coffees"), &[])?;
-//!     if let Some((_, durable)) = writer.flush_durable()? {
-//!         durable.wait()?; // or .await; concurrent waiters share one sync
-//!     }
-//!
-//!     for record in log.records(log.log_start_offset(), Isolation::Committed)? {
-//!         let record = record?;
-//!         println!("{}: {:?}", record.offset, record.value);
-//!     }
-//!
-//!     log.delete_old_segments()?; // applies retention; call it periodically
-//!     Ok(log.close()?) // fails if a writer still has records
-//! }
+#![doc = include_str!("../doctest/first_example.rs")]
 //! ```
+//!
+//! This creates the log or reopens it, appends a record, and prints the records of all runs. The ten
+//! [everyday calls](Log#everyday-calls) of [`Log`] cover most programs.
 //!
 //! | To | Use |
 //! |---|---|
-//! | Open one partition, and append batches, flush, truncate or apply retention | [`Log`] with [`OpenOptions`] |
-//! | Append single records | [`BatchWriter`] |
-//! | Wait until they are durable | [`BatchWriter::flush_durable`] |
-//! | Read records from an offset or a time, and wait for new ones | [`RecordReader`], from [`Log::records`] |
+//! | Append many records with one write, or set timestamps and headers | [`BatchWriter`] |
+//! | Wait for durability in async code | [`BatchWriter::sync_async`] |
+//! | Wait for new records | [`RecordReader::readable`] |
+//! | Delete old records | Call [`Log::delete_old_segments`] periodically. By default, it deletes those older than seven days. |
+//! | Select another I/O backend | [`OpenOptions::new`] |
 //! | Serve raw batches, as a broker does | [`Log::read`] |
 //! | Read a partition that another process writes | [`LogReader`], from [`Log::open_read_only`] |
 //! | Manage many topics, with checkpoints and periodic retention | [`LogDir`] with [`LogDirOptions`] |
@@ -65,6 +43,10 @@
 #[doc = include_str!("../README.md")]
 mod readme {}
 
+// The API documentation lists the methods of `Log` in the order of these modules.
+mod everyday;
+mod kafka;
+
 mod api;
 mod embedded;
 mod error;
@@ -72,7 +54,6 @@ mod formats;
 #[cfg(any(doc, doctest))]
 pub mod guides;
 mod inspect;
-mod kafka;
 #[cfg(any(loom, doc))]
 pub mod model;
 mod old_paths;
@@ -102,6 +83,7 @@ pub use kafka::partition::open::OpenOptions;
 pub use kafka::partition::read::Isolation;
 pub use kafka::record_reader::RecordReader;
 pub use kseg_format::Offset;
+#[cfg_attr(not(feature = "all-docs"), doc(hidden))]
 #[doc(no_inline)]
 pub use old_paths::*;
 

@@ -1,7 +1,6 @@
 //! The paths that earlier releases exported from the crate root. Do not add to them.
 //!
-//! The root re-exports this module with a glob, which keeps the names out of its item lists. `#[doc(hidden)]` would remove
-//! them from the public API, as `cargo-semver-checks` defines it.
+//! The root re-exports this module with a glob, which the API documentation shows only with the feature `all-docs`.
 
 use crate::api::{append, cleanup, diagnostics, directory, read};
 

@@ -2,50 +2,8 @@
 //!
 //! [`RollingLog`] is a minimal log that rolls and recovers by itself. `kseg-log` is the complete one.
 //!
-//! ```
-//! use std::path::Path;
-//! use kseg_segment::bytes::BytesMut;
-//! use kseg_segment::kseg_format::{Batch, BatchOptions, RecordBatchBuilder, Timestamp};
-//! use kseg_segment::{RollingLog, SegmentConfig, kseg_io_backends};
-//!
-//! fn main() -> Result<(), Box<dyn std::error::Error>> {
-//!     let backend = kseg_io_backends::open("memory")?; // or "std", for real files
-//!     let open = || RollingLog::open(backend.clone(), Path::new("data/events"), SegmentConfig::default(), 64 << 20);
-//!
-//!     // Write.
-//!     let mut builder = RecordBatchBuilder::new(BatchOptions::default());
-//!     builder.append(Some(Timestamp::new(1_700_000_000_000)), None, Some(b"started"), &[])?;
-//!     let mut batch = BytesMut::new();
-//!     builder.finish(&mut batch)?;
-//!
-//!     let mut log = open()?;
-//!     log.append(batch)?; // assigns offsets, and starts a new segment every 64 MiB
-//!     log.flush()?; // durable now
-//!     log.close()?;
-//!
-//!     // Reopen.
-//!     let mut log = open()?;
-//!     if let Some(cut) = log.cut() {
-//!         eprintln!("{cut}"); // recovery truncated the last segment
-//!     }
-//!
-//!     // Read. A saved offset can be inside a batch, so skip the records before it.
-//!     let mut next = log.offsets().start;
-//!     while let Some(bytes) = log.read(next)? {
-//!         let batch = Batch::parse(&bytes)?.verify()?;
-//!         for record in batch.records(&mut Vec::new(), 1 << 20)? {
-//!             let record = record?;
-//!             if record.offset() >= next {
-//!                 println!("{}: {}", record.offset(), record.value().unwrap_or_default().escape_ascii());
-//!             }
-//!         }
-//!         next = batch.next_offset();
-//!     }
-//!
-//!     // Free the segments that have been read. The last one stays.
-//!     log.delete_before(next)?;
-//!     Ok(log.close()?)
-//! }
+//! ```no_run
+#![doc = include_str!("../doctest/first_example.rs")]
 //! ```
 //!
 //! # Items by task
@@ -72,29 +30,32 @@
 #[doc = include_str!("../README.md")]
 mod readme {}
 
+// The API documentation lists the methods of `Segment` in the order of these modules.
+mod segment;
+
 mod append;
+mod lifecycle;
+mod lookup;
+mod recovery;
+mod roll_decision;
+mod truncate_to_offset;
+
 mod config;
 mod detours;
 mod error;
 mod eviction;
 mod file_names;
 mod indexes;
-mod lifecycle;
 mod log_file;
-mod lookup;
 mod point_read;
 mod recent_appends;
-mod recovery;
 mod replacement;
-mod roll_decision;
 mod rolling;
 mod scan;
-mod segment;
 mod split;
 mod sync;
 mod sync_guard;
 mod timestamps;
-mod truncate_to_offset;
 mod txn_index;
 mod unlink;
 mod write_rules;

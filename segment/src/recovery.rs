@@ -101,6 +101,7 @@ impl Segment {
     ///
     /// # Errors
     /// See [`check`](Self::check).
+    #[cfg_attr(not(feature = "all-docs"), doc(hidden))]
     pub fn check_unsynced(
         &self,
         unsynced: Offset,
@@ -256,6 +257,7 @@ impl Segment {
     ///
     /// # Errors
     /// [`Error::Io`] if a file cannot be read.
+    #[cfg_attr(not(feature = "all-docs"), doc(hidden))]
     pub fn is_as_left(&self, expected: Option<Offset>) -> Result<bool> {
         let tail = self.scan_tail()?;
         if expected.map_or(tail.in_order, |end| end == tail.next_offset) {

@@ -108,6 +108,7 @@ impl TxnIndex {
 impl Segment {
     /// Returns `false` if the segment is known to have no aborted transactions. Does no I/O.
     #[inline]
+    #[cfg_attr(not(feature = "all-docs"), doc(hidden))]
     pub fn may_have_aborted(&self) -> bool {
         self.may_have_aborted.load(Ordering::Relaxed)
     }
@@ -116,6 +117,7 @@ impl Segment {
     ///
     /// Take the value from a listing of the folder. Without an index, [`collect_aborted`](Self::collect_aborted) needs no I/O.
     #[must_use]
+    #[cfg_attr(not(feature = "all-docs"), doc(hidden))]
     pub fn with_txn_index(self, exists: bool) -> Segment {
         self.may_have_aborted.store(exists, Ordering::Relaxed);
         self
@@ -124,6 +126,7 @@ impl Segment {
     /// Records that the transaction index of a segment that was just opened has `entries` entries. A query then fails if it
     /// finds fewer.
     #[must_use]
+    #[cfg_attr(not(feature = "all-docs"), doc(hidden))]
     pub fn expecting_aborted(self, entries: u64) -> Segment {
         if entries > 0 {
             self.txn_index.file.write().entries = entries;
@@ -148,6 +151,7 @@ impl Segment {
     ///
     /// # Errors
     /// The same as [`append_aborted`](Self::append_aborted). If an entry is out of order, none is appended.
+    #[cfg_attr(not(feature = "all-docs"), doc(hidden))]
     pub fn append_all_aborted(&self, transactions: &[AbortedTransaction]) -> Result<()> {
         if transactions.is_empty() {
             return Ok(());
@@ -288,6 +292,7 @@ impl Segment {
     /// [`Error::Io`] if the index cannot be read.
     ///
     /// Source: Kafka `TransactionIndex.sanityCheck`, which only rejects offsets below the base offset.
+    #[cfg_attr(not(feature = "all-docs"), doc(hidden))]
     pub fn aborted_are_sound(&self, end: Offset) -> Result<bool> {
         let path = self.txn_path();
         let bytes = self.aborted_bytes(&path)?;
@@ -312,6 +317,7 @@ impl Segment {
     ///
     /// # Errors
     /// [`Error::Io`] if the write fails. The file then has either the old or the new contents.
+    #[cfg_attr(not(feature = "all-docs"), doc(hidden))]
     pub fn replace_aborted(&self, transactions: &[AbortedTransaction]) -> Result<()> {
         let bytes = encode_aborted(transactions);
         self.may_have_aborted.store(true, Ordering::Relaxed);

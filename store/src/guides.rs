@@ -3,10 +3,10 @@
 
 #[doc = "[archive]: #file 'docs/archive.md in the repository'"]
 #[doc = "[cli#backup]: #file 'docs/cli.md in the repository'"]
+#[doc = "[figures#other-logs]: #file 'docs/figures.md in the repository'"]
 #[doc = "[guarantees]: #file 'docs/guarantees.md in the repository'"]
 #[doc = "[lost-files]: crate::guides::lost_files"]
 #[doc = "[maintenance]: #file 'store/src/upkeep/maintenance.rs in the repository'"]
-#[doc = "[other-logs-figures#applications]: #file 'docs/other-logs-figures.md in the repository'"]
 #[doc = "[recovery#the-journal]: #file 'docs/recovery.md in the repository'"]
 #[doc = "[recovery#topics-that-are-opened-on-first-use]: #file 'docs/recovery.md in the repository'"]
 #[doc = "[reserve]: #file 'store/src/space/reserve.rs in the repository'"]
@@ -25,6 +25,7 @@ pub mod store_guide {}
 #[doc = "[on-disk-format#manifest]: #file 'docs/on-disk-format.md in the repository'"]
 #[doc = "[store-guide#back-up-and-restore]: crate::guides::store_guide#back-up-and-restore"]
 #[doc = "[store-guide#run-without-an-operator]: crate::guides::store_guide#run-without-an-operator"]
+#[doc = "[upgrading]: #file 'docs/upgrading.md in the repository'"]
 #[doc = include_str!("../guides/lost-files.md")]
 #[doc = "<style>.docblock a[href='#file'] { color: inherit; pointer-events: none } a[href='#file']::after { content: ' (' attr(title) ')' }</style>"]
 pub mod lost_files {}

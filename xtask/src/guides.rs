@@ -2,6 +2,10 @@
 //!
 //! A crate's `guides/` has symbolic links to the pages. Their relative links would not work in rustdoc, so the pages use
 //! reference links, and each module overrides the definitions: in Markdown, the first one counts.
+//!
+//! It also copies the first example of each crate into the READMEs.
+
+mod first_examples;
 
 use std::fmt::Write as _;
 use std::path::PathBuf;
@@ -54,7 +58,7 @@ pub(crate) fn check(found: &mut Vec<String>) -> Outcome {
 
 /// Returns the path and the contents of each generated file.
 fn files() -> Result<Vec<(PathBuf, String)>, String> {
-    let mut files = Vec::new();
+    let mut files = first_examples::readmes()?;
     for shelf in SHELVES {
         let mut module = HEADER.to_owned();
         for page in shelf.pages {

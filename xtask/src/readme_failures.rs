@@ -57,33 +57,34 @@ pub(crate) mod backends {
 }
 
 macro_rules! readme {
-    ($folder:ident, $library:ident) => {
+    ($folder:ident, $library:ident $(, $replaced:item)?) => {
         mod $folder {
+            #[allow(unused_imports, reason = "not every program names its backend")]
             mod $library {
                 pub(super) use ::$library::*;
 
                 pub(super) use crate::readme_failures::backends as kseg_io_backends;
+                $($replaced)?
             }
 
-            include!(concat!("readme_failures/", stringify!($folder), ".rs.in"));
+            include!(concat!("../../", stringify!($folder), "/doctest/first_example.rs"));
 
-            pub(super) const MAIN: super::Main = main;
-
-            #[test]
-            fn the_readme_has_this_program() {
-                let readme = include_str!(concat!("../../", stringify!($folder), "/README.md"));
-                assert!(readme.contains(include_str!(concat!(
-                    "readme_failures/",
-                    stringify!($folder),
-                    ".rs.in"
-                ))));
-            }
+            pub(super) const MAIN: super::Main = || main().map_err(Into::into);
         }
     };
 }
 
+/// Replaces the default backend of a log.
+pub(crate) struct OpenOptions;
+
+impl OpenOptions {
+    pub(crate) fn default() -> kseg_log::OpenOptions {
+        kseg_log::OpenOptions::new(backends::open("").expect("a program is running"))
+    }
+}
+
 readme!(cleaner, kseg_cleaner);
-readme!(log, kseg_log);
+readme!(log, kseg_log, pub(super) use crate::readme_failures::OpenOptions;);
 readme!(segment, kseg_segment);
 
 mod store {

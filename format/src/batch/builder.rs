@@ -50,7 +50,10 @@ pub struct BatchOptions {
     pub timestamp_type: TimestampType,
     /// The append time, stored as the maximum timestamp. Used only with `LogAppendTime`.
     pub log_append_time: Option<Timestamp>,
-    /// The base offset. Default: 0.
+    /// The base offset. Default: 0, which a log requires of a producer's batch.
+    ///
+    /// A builder starts every batch at this offset. To write a segment file, use
+    /// [`finish_and_continue`](RecordBatchBuilder::finish_and_continue), which advances it.
     pub base_offset: Offset,
     /// The leader epoch. Default: none.
     pub leader_epoch: Option<LeaderEpoch>,
@@ -501,6 +504,40 @@ impl RecordBatchBuilder {
             out.extend_from_slice(batch);
             batch.len()
         }))
+    }
+
+    /// Works like [`finish`](Self::finish), and makes the next batch start at the offset after this one, as in a segment file.
+    ///
+    /// The base offset is the only option that changes. In particular, a producer's sequence number does not.
+    ///
+    /// # Errors
+    /// See [`build`](RecordBatchBuilder::build). On error, `out` and the options are unchanged.
+    ///
+    /// # Examples
+    /// ```
+    /// use kseg_format::bytes::BytesMut;
+    /// use kseg_format::{BatchOptions, Batches, RecordBatchBuilder};
+    ///
+    /// let mut builder = RecordBatchBuilder::new(BatchOptions::default());
+    /// let mut file = BytesMut::new();
+    /// for _ in 0..3 {
+    ///     builder.append(None, None, Some(b"first"), &[])?;
+    ///     builder.append(None, None, Some(b"second"), &[])?;
+    ///     builder.finish_and_continue(&mut file)?;
+    /// }
+    ///
+    /// let last_offsets = Vec::from_iter(Batches::new(&file).flatten().map(|batch| batch.last_offset().get()));
+    /// assert_eq!(last_offsets, [1, 3, 5]);
+    /// # Ok::<(), kseg_format::EncodeError>(())
+    /// ```
+    pub fn finish_and_continue(&mut self, out: &mut BytesMut) -> Result<Option<usize>, EncodeError> {
+        let last_offset = self.last_offset().map(|last| self.options.last_offset.unwrap_or(last));
+        let size = self.finish(out)?;
+
+        if let Some(last_offset) = last_offset {
+            self.options.base_offset = Offset::new(last_offset.get().saturating_add(1));
+        }
+        Ok(size)
     }
 
     #[inline(always)]

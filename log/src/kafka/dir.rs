@@ -24,6 +24,14 @@
 //!
 //! Source: Kafka `LogManager`.
 
+// The API documentation lists the methods of `LogDir` in the order of these modules.
+pub(crate) mod open;
+
+mod load;
+mod logs;
+mod shutdown;
+mod topic_admin;
+
 mod background;
 pub(crate) mod checkpoints;
 mod compaction;
@@ -32,16 +40,11 @@ mod folders;
 mod future_logs;
 mod import;
 mod inspect;
-mod load;
-mod logs;
 mod metrics;
 pub(crate) mod move_folder;
-pub(crate) mod open;
 mod options;
 mod remove;
 pub(crate) mod remove_in_place;
-mod shutdown;
-mod topic_admin;
 mod truncate;
 
 pub use compaction::Compaction;

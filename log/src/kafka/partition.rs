@@ -3,25 +3,38 @@
 //! Lock order in a log: the running truncation, the journal gate, sealed segments, the write of the tail, the log's mutex, the group commit table,
 //! the tail, the offsets.
 
-mod aborts;
+// The API documentation lists the methods of `Log` in the order of these modules.
+pub(crate) mod open;
+
 pub(crate) mod append;
+mod client;
+
+mod flush;
+pub(crate) mod group_commit;
+
+mod offsets;
+pub(crate) mod read;
+pub(crate) mod timestamp_lookup;
+pub(crate) mod waiters;
+
+pub(crate) mod deletion;
+mod epochs;
+pub(crate) mod retention;
+mod roll;
+mod truncate;
+
+mod aborts;
 mod append_cache;
 mod append_tasks;
 pub(crate) mod background;
 pub(crate) mod batch_writer;
 mod buffering;
 pub(crate) mod cleaner_checkpoint;
-mod client;
 mod close;
-
-pub(crate) mod deletion;
 mod durable_names;
-mod epochs;
 mod fence;
-mod flush;
 mod flush_timer;
 pub(crate) mod flush_together;
-pub(crate) mod group_commit;
 mod header_walk;
 mod lease;
 mod lost_file;
@@ -31,26 +44,20 @@ mod no_space;
 pub(crate) mod observer;
 pub(crate) mod offloaded;
 pub(crate) mod offset_checkpoint;
-mod offsets;
-pub(crate) mod open;
+mod planned_append;
 mod pressure;
 pub(crate) mod producer_tracking;
-pub(crate) mod read;
 pub(crate) mod replay_warnings;
-pub(crate) mod retention;
 pub(crate) mod rewrite;
-mod roll;
 mod segment_list;
 pub(crate) mod segment_swap;
+mod single_record;
 pub(crate) mod start_file;
 pub(crate) mod state;
-pub(crate) mod timestamp_lookup;
-mod truncate;
 pub(crate) mod truncations;
 mod unreplicated;
 pub(crate) mod unsynced_rolls;
 mod versioned;
-pub(crate) mod waiters;
 
 use std::fmt;
 use std::io::ErrorKind;
@@ -95,28 +102,25 @@ use crate::sync::{AtomicBool, AtomicI64, AtomicU64, Mutex, Ordering, RwLock, Thr
 /// Share a log between threads with an `Arc`. An internal mutex serializes writes. Reads run concurrently and
 /// do not wait for an append, flush or roll.
 ///
-/// Records are readable as soon as the append returns. They are durable after [`flush`](Log::flush), or after
-/// the background flush that follows a roll. A failed flush *fences* the log: it rejects all changes until it
-/// is reopened.
+/// An append writes its records to the file, and [`sync`](Log::sync) makes them durable. A failed sync *fences* the log: it
+/// rejects all changes until it is reopened.
 ///
-/// # Choosing a call
+/// Most programs need only the ten [everyday calls](#everyday-calls), which come first. The [first page](crate) has an example.
+/// The other methods serve a broker or a replica:
 ///
 /// | To | Call |
 /// |---|---|
-/// | Open a partition that has no replicas | [`open_unreplicated`](Log::open_unreplicated) |
-/// | Open one replica of a partition | [`open`](Log::open) |
-/// | Open one whose offsets you store yourself | [`open_with_checkpoints`](Log::open_with_checkpoints) |
+/// | Open one replica of a partition | [`open`](Log::open), or [`open_with_checkpoints`](Log::open_with_checkpoints) if you store its offsets |
 /// | Read next to another writer | [`open_read_only`](Log::open_read_only) |
-/// | Append records | [`BatchWriter`](crate::BatchWriter) |
+/// | Serve raw batches | [`read`](Log::read) |
 /// | Append a batch from a Kafka producer | [`append_from_client`](Log::append_from_client) |
 /// | Append a batch with your own epoch and origin | [`append_as_leader`](Log::append_as_leader), or [`append_as_leader_in`](Log::append_as_leader_in) for a transaction |
 /// | Append batches that have their offsets | [`append_as_follower`](Log::append_as_follower) |
 /// | Append either, and wait for a shared sync | [`append_as_leader_durable`](Log::append_as_leader_durable), [`append_as_follower_durable`](Log::append_as_follower_durable) |
 /// | Remove the records from an offset on | [`truncate_exactly_to`](Log::truncate_exactly_to) |
-/// | Remove whole batches, as a Kafka follower does | [`truncate_to`](Log::truncate_to), or [`truncate_active_to`](Log::truncate_active_to) to spare sealed segments |
+/// | Remove whole batches, as a Kafka follower does | [`truncate_to`](Log::truncate_to) |
 /// | Remove everything, and continue at any offset | [`truncate_fully_and_start_at`](Log::truncate_fully_and_start_at) |
 /// | Delete the records before an offset | [`delete_records_before_durable`](Log::delete_records_before_durable) |
-/// | Free their space, and apply retention | [`delete_old_segments`](Log::delete_old_segments) |
 ///
 /// Source: Kafka `UnifiedLog` over `LocalLog`.
 pub struct Log {
@@ -524,11 +528,6 @@ impl Log {
         &self.inner.partition
     }
 
-    /// Returns the problems found and repairs made when the log was opened.
-    pub fn load_report(&self) -> &LoadReport {
-        &self.report
-    }
-
     /// Returns the total size of the segments in bytes.
     pub fn size(&self) -> u64 {
         self.inner.segments().size()
@@ -542,6 +541,7 @@ impl Log {
 
     /// The former name of [`last_background_error`](Self::last_background_error).
     #[deprecated(note = "renamed to `last_background_error`")]
+    #[cfg_attr(not(feature = "all-docs"), doc(hidden))]
     pub fn last_trouble(&self) -> Option<BackgroundError> {
         self.last_background_error()
     }

@@ -21,66 +21,6 @@ use crate::kafka::partition::waiters::{Condition, Readable};
 use crate::kafka::partition::{Inner, Log};
 use crate::sync::note_drops;
 
-/// # Reading records
-impl Log {
-    /// Returns a reader of the records from `offset` on.
-    ///
-    /// # Errors
-    /// [`Error::OffsetOutOfRange`] if `offset` is below the log start offset or above the log end offset.
-    /// [`Error::Closed`] if the log is closed.
-    ///
-    /// # Examples
-    /// ```
-    /// # mod fixture { include!(concat!(env!("CARGO_MANIFEST_DIR"), "/doctest/fixture.rs")); }
-    /// # let log = fixture::log(&["a", "b", "c"])?;
-    /// use kseg_log::{Isolation, Offset};
-    ///
-    /// // The log holds "a", "b" and "c" at offsets 0 to 2.
-    /// let records: Vec<_> = log.records(Offset::new(1), Isolation::LogEnd)?.collect::<Result<_, _>>()?;
-    /// assert_eq!(records.len(), 2);
-    /// assert_eq!(records[0].value, Some("b".into()));
-    /// # Ok::<(), Box<dyn std::error::Error>>(())
-    /// ```
-    pub fn records(&self, offset: Offset, isolation: Isolation) -> Result<RecordReader> {
-        RecordReader::new(self.inner.clone(), offset, isolation)
-    }
-
-    /// Returns a reader that starts at the first record whose timestamp is at least `timestamp`, or at the
-    /// log end offset if there is none. Later records are returned regardless of their timestamps.
-    ///
-    /// # Errors
-    /// [`Error::Segment`] if an index or batch cannot be read. [`Error::Closed`] if the log is closed.
-    ///
-    /// # Examples
-    /// ```
-    /// # mod fixture { include!(concat!(env!("CARGO_MANIFEST_DIR"), "/doctest/fixture.rs")); }
-    /// # let log = fixture::log(&["a", "b", "c"])?;
-    /// use kseg_log::record::Timestamp;
-    /// use kseg_log::{Isolation, Offset};
-    ///
-    /// // The records at offsets 0 to 2 have the timestamps 1000, 2000 and 3000.
-    /// let reader = log.records_since(Timestamp::new(1500), Isolation::LogEnd)?;
-    /// assert_eq!(reader.next_offset(), Offset::new(1));
-    /// # Ok::<(), Box<dyn std::error::Error>>(())
-    /// ```
-    pub fn records_since(&self, timestamp: Timestamp, isolation: Isolation) -> Result<RecordReader> {
-        self.inner.check_open()?;
-        let removals = || {
-            let marks = self.inner.marks();
-            (marks.readable_start(), marks.truncations)
-        };
-        loop {
-            let before = removals();
-            match self.records(self.inner.track_health(self.inner.first_offset_since(timestamp))?, isolation)
-            {
-                // Retention or truncation removed the record during the search.
-                Err(Error::OffsetOutOfRange { .. }) if removals() != before => {}
-                reader => return reader,
-            }
-        }
-    }
-}
-
 /// A reader of a log's records in offset order, created by [`Log::records`] or [`Log::records_since`].
 ///
 /// The reader verifies checksums and skips control records. Under [`Isolation::Committed`] it also skips
@@ -99,7 +39,24 @@ pub struct RecordReader {
 }
 
 impl RecordReader {
-    fn new(log: Arc<Inner>, offset: Offset, isolation: Isolation) -> Result<Self> {
+    /// Implements [`Log::records_since`].
+    pub(crate) fn since(log: &Log, timestamp: Timestamp, isolation: Isolation) -> Result<Self> {
+        log.inner.check_open()?;
+        let removals = || {
+            let marks = log.inner.marks();
+            (marks.readable_start(), marks.truncations)
+        };
+        loop {
+            let before = removals();
+            match log.records(log.inner.track_health(log.inner.first_offset_since(timestamp))?, isolation) {
+                // Retention or truncation removed the record during the search.
+                Err(Error::OffsetOutOfRange { .. }) if removals() != before => {}
+                reader => return reader,
+            }
+        }
+    }
+
+    pub(crate) fn new(log: Arc<Inner>, offset: Offset, isolation: Isolation) -> Result<Self> {
         log.check_health()?;
         log.check_open()?;
         let marks = log.marks();

@@ -74,7 +74,7 @@ pub fn parse_dir_name(name: &str) -> Result<(TopicPartition, DirKind), DirNameEr
         return refuse("it is empty");
     }
     if !name.contains('-') {
-        return refuse("expected <topic>-<partition>");
+        return refuse("expected <topic>-<partition>; add a number, such as -0");
     }
     let kind = DirKind::SUFFIXED.into_iter().find(|kind| name.ends_with(kind.suffix()));
     let plain = match kind {
@@ -98,7 +98,7 @@ pub fn parse_dir_name(name: &str) -> Result<(TopicPartition, DirKind), DirNameEr
         return refuse("the partition is empty");
     }
     let Ok(partition) = partition.parse() else {
-        return refuse("the partition is not a 32-bit integer");
+        return refuse("the partition is not a 32-bit integer; end the name with a number, such as -0");
     };
     Ok((TopicPartition::new(topic, partition), kind.unwrap_or(DirKind::Current)))
 }

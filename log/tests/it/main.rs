@@ -44,6 +44,7 @@ mod safe_defaults;
 mod sample;
 mod scratch;
 mod serving;
+mod single_records;
 mod skip;
 mod split;
 mod support;

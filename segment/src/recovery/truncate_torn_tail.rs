@@ -115,6 +115,7 @@ impl Segment {
     ///
     /// # Errors
     /// [`Error::Io`] if truncating fails.
+    #[cfg_attr(not(feature = "all-docs"), doc(hidden))]
     pub fn cut_unsaved(&self, checked: Checked) -> Result<Recovered> {
         let Checked { valid_bytes, next_offset, damage } = checked;
         let _change = if damage.is_some() { Some(self.begin_cut(valid_bytes)?) } else { None };
@@ -182,6 +183,7 @@ impl Segment {
     ///
     /// # Errors
     /// [`Error::Io`] if a file operation fails. The data is then under either the old or the new name.
+    #[cfg_attr(not(feature = "all-docs"), doc(hidden))]
     pub fn set_aside(&self) -> Result<Option<PathBuf>> {
         let path = self.path();
         let kept = if self.has_nonzero_bytes()? {

@@ -16,7 +16,7 @@ use self::parts::Parts;
 const ORDERS: &[(&str, &str)] = &[
     (
         "log/src",
-        "guides > old_paths > api, repair > verify > manager, model, store_api > dir, standalone > record_reader, commit, opening \
+        "guides > old_paths > api, repair > verify > everyday, manager, model, store_api > dir, standalone > record_reader, commit, opening \
          > read_only > journal > gap, partition, rolling > dir_shared, chunk > manifest \
          > producer, leader_epoch, config > topic_name, own_files \
          > runtime > error > order, sync",
@@ -32,7 +32,7 @@ const ORDERS: &[(&str, &str)] = &[
     ),
     (
         "io-backends/src",
-        "guides > testing > spec > engine > group > append > file_name, persist > backend > os > ticket > op > append_plan, align > error > sync",
+        "guides, custom > testing > spec > engine > group > append > file_name, persist > backend > os > ticket > op > append_plan, align > error > sync",
     ),
 ];
 

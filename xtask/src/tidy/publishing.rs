@@ -36,21 +36,17 @@ pub(super) fn check(workspace: &Workspace, found: &mut Vec<String>) -> Outcome {
             }
         }
     }
-    // The store's tests run this example, but a packaged test cannot read the workspace's README.
-    let read = |page| shell::text(&workspace::root().join(page));
-    if first_example(&read("README.md")?) != first_example(&read("store/README.md")?) {
-        found.push("README.md: the first Rust example differs from the one in store/README.md".to_owned());
-    }
     Ok(())
 }
 
 /// Checks that a crate with hidden items is required in its exact version. The check of compatibility does not see such items.
+/// It does see those that the feature `all-docs` shows.
 pub(super) fn check_pins(workspace: &Workspace, texts: &[(&Path, String)], found: &mut Vec<String>) {
     let published = || workspace.packages.iter().filter(|package| workspace::is_published(package));
     for package in published() {
         let src = workspace::folder(package).join("src");
         let is_hiding = |(file, text): &&(&Path, String)| {
-            workspace::root().join(file).starts_with(&src) && text.contains("doc(hidden)")
+            workspace::root().join(file).starts_with(&src) && text.contains("[doc(hidden)]")
         };
         let Some((file, _)) = texts.iter().find(is_hiding) else { continue };
 
@@ -63,10 +59,6 @@ pub(super) fn check_pins(workspace: &Workspace, texts: &[(&Path, String)], found
             }
         }
     }
-}
-
-fn first_example(markdown: &str) -> Option<&str> {
-    markdown.split_once("```rust")?.1.split_once('\n')?.1.split("```").next()
 }
 
 fn optional_packages(tree: &str) -> Vec<&'static str> {

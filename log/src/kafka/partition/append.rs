@@ -103,6 +103,11 @@ impl Appended {
         Ok(self.info)
     }
 
+    /// Returns the handle of a durable append, for a caller that awaits it in any case.
+    pub(crate) fn into_handle(self) -> Option<FlushHandle> {
+        self.durability
+    }
+
     /// Like [`finish`](Self::finish), but also returns a durability handle.
     pub(crate) fn finish_durable(mut self, log: &Arc<Inner>) -> Result<(AppendInfo, FlushHandle)> {
         // An empty append gets a handle that is already complete.

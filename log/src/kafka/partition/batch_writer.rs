@@ -19,7 +19,9 @@ use crate::kafka::config::LogConfig;
 use crate::kafka::partition::Log;
 use crate::kafka::partition::append::{AppendInfo, Appended};
 use crate::kafka::partition::group_commit::FlushHandle;
+use crate::kafka::partition::planned_append::PlannedAppend;
 use crate::kafka::producer::TransactionRequest;
+use crate::runtime::blocking::run_blocking;
 use crate::sync::note_drop;
 
 /// Options for a [`BatchWriter`].
@@ -106,13 +108,13 @@ impl Default for WriterOptions {
 ///
 /// # fn main() -> Result<(), Box<dyn std::error::Error>> {
 /// let backend = kseg_io_backends::open("memory")?;
-/// let log = Arc::new(Log::open(std::path::Path::new("/data/lines-0"), OpenOptions::new(backend))?);
+/// let log = Arc::new(Log::open_unreplicated(std::path::Path::new("/data/lines-0"), OpenOptions::new(backend))?);
 /// let mut writer = BatchWriter::new(log.clone(), WriterOptions::default());
 /// for line in ["one", "two", "three"] {
 ///     writer.append(Some(Timestamp::new(1)), None, Some(line.as_bytes()), &[])?;
 /// }
-/// writer.flush()?;
-/// assert_eq!(log.log_end_offset(), Offset::new(3));
+/// writer.sync()?; // one write and one sync
+/// assert_eq!(log.durable_offset(), Offset::new(3));
 /// # Ok(())
 /// # }
 /// ```
@@ -291,14 +293,16 @@ impl BatchWriter {
         }
 
         if header == 0 {
-            self.builder.append(timestamp, key, value, headers).map_err(|error| self.unencodable(&error))?;
+            self.builder
+                .append(timestamp, key, value, headers)
+                .map_err(|error| self.log.unencodable(&error))?;
         } else if self.builder.uncompressed_size() + self.builder.last_batch_size() > size_max {
             // A write that ended in a short batch would make the lookups of two batches read more.
             return Ok(false);
         } else {
             self.builder
                 .append_to_next_batch(timestamp, key, value, headers)
-                .map_err(|error| self.unencodable(&error))?;
+                .map_err(|error| self.log.unencodable(&error))?;
         }
         if self.since_ms.is_none() {
             self.track()?;
@@ -345,18 +349,13 @@ impl BatchWriter {
     ) -> Result<()> {
         self.limits = Limits::new(&self.config.1, self.log.inner.clock.now_ms());
         let (mut alone, mut batch) = (builder_for(self.options), BytesMut::new());
-        add(&mut alone).and_then(|()| alone.finish(&mut batch)).map_err(|error| self.unencodable(&error))?;
+        add(&mut alone)
+            .and_then(|()| alone.finish(&mut batch))
+            .map_err(|error| self.log.unencodable(&error))?;
         let size = batch.len();
         let result = self.log.inner.validate_built(&mut batch, self.options.codec);
         self.log.inner.meter(size, &result);
         result
-    }
-
-    #[cold]
-    fn unencodable(&self, error: &EncodeError) -> Error {
-        Error::InvalidArgument {
-            what: format!("cannot encode a record for {}: {error}", self.log.partition()),
-        }
     }
 
     /// Reloads the log's configuration and returns `true` if it has changed.
@@ -400,7 +399,7 @@ impl BatchWriter {
 
     /// Appends the buffered records, making them readable. Returns `None` if there are none.
     ///
-    /// To make them durable, call [`Log::flush`] afterwards or use [`flush_durable`](Self::flush_durable).
+    /// Like the flush of a `BufWriter`, this does not make them durable. [`sync`](Self::sync) does both.
     ///
     /// # Errors
     /// The same as [`Log::append_as_leader`]. If the append fails, the buffered records are discarded.
@@ -409,7 +408,60 @@ impl BatchWriter {
         sent.transpose()
     }
 
+    /// Appends the buffered records, and waits until everything that this writer has appended is durable.
+    ///
+    /// # Errors
+    /// Those of [`flush`](Self::flush) and [`Log::sync`].
+    pub fn sync(&mut self) -> Result<()> {
+        self.flush_durable()?.map_or(Ok(()), |(_, durable)| durable.wait())
+    }
+
+    /// Works like [`sync`](Self::sync), but leaves the sync, and the roll of a full segment, to other threads.
+    ///
+    /// The write itself runs on the calling thread, and so does a roll that another writer makes necessary at the same moment. Buffer
+    /// the records with [`try_buffer`](Self::try_buffer), which does no I/O. If the future is dropped, each record is either still
+    /// buffered or appended.
+    ///
+    /// # Errors
+    /// The same as [`sync`](Self::sync). If the roll fails, the records stay buffered.
+    pub async fn sync_async(&mut self) -> Result<()> {
+        if !self.builder.is_empty() {
+            let planned = self.planned_append();
+            if self.log.inner.may_wait_for_roll(planned) {
+                let log = Arc::clone(&self.log);
+                run_blocking(move || log.inner.roll_before(planned)).await?;
+            }
+        }
+
+        let durable = match self.send(true)? {
+            Some(appended) => appended.into_handle(),
+            None => self.flush_durable()?.map(|(_, durable)| durable),
+        };
+        match durable {
+            Some(durable) => durable.await,
+            None => Ok(()),
+        }
+    }
+
+    /// Describes the append of the buffered records.
+    fn planned_append(&self) -> PlannedAppend {
+        let size = self.builder.uncompressed_size();
+        let is_compressed = self.options.codec != Codec::None || self.limits.recompresses;
+        let now = Timestamp::new(self.log.inner.clock.now_ms());
+
+        PlannedAppend {
+            size_max: size + if is_compressed { size / 5 + CODEC_FRAMING_MAX } else { 0 },
+            records: self.waiting(),
+            max_timestamp: match self.limits.timestamp_type {
+                TimestampType::CreateTime => self.builder.max_timestamp(),
+                TimestampType::LogAppendTime => Some(now),
+            },
+        }
+    }
+
     /// Appends the buffered records and returns a handle for the durability of everything this writer has appended.
+    ///
+    /// If the segment is full, this call waits for its roll. In async code, use [`sync_async`](Self::sync_async).
     ///
     /// The [`AppendInfo`] describes the last batch, even if an earlier call appended it. Returns `None` only if all of the
     /// writer's records are already durable.
@@ -451,7 +503,8 @@ impl BatchWriter {
     pub(crate) fn take_assigned(&mut self, first: Offset, out: &mut Vec<u8>) -> Result<Offset> {
         self.since_ms = None;
         self.untrack();
-        let encoded = self.builder.exchange(&mut self.buffer).map_err(|error| self.unencodable(&error))?;
+        let encoded =
+            self.builder.exchange(&mut self.buffer).map_err(|error| self.log.unencodable(&error))?;
         let Some(size) = encoded else { return Ok(first) };
 
         let mut batch = BytesMut::from(&self.buffer[..size]);
@@ -502,7 +555,7 @@ impl BatchWriter {
         let start = out.len();
         let copied = self.builder.peek().map(|batch| out.extend_from_slice(batch.unwrap_or_default()));
         *self.builder.options_mut() = usual;
-        copied.map_err(|error| self.unencodable(&error))?;
+        copied.map_err(|error| self.log.unencodable(&error))?;
 
         place(&mut out[start..], first, epoch);
         Ok(Offset::new(end))
@@ -568,6 +621,11 @@ impl Log {
     /// Returns the latest leader epoch, or epoch 0 if there is none.
     pub(crate) fn epoch_or_first(&self) -> LeaderEpoch {
         self.latest_epoch().unwrap_or(LeaderEpoch::new(0))
+    }
+
+    #[cold]
+    pub(super) fn unencodable(&self, error: &EncodeError) -> Error {
+        Error::InvalidArgument { what: format!("cannot encode a record for {}: {error}", self.partition()) }
     }
 }
 

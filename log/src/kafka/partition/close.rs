@@ -24,22 +24,6 @@ impl Log {
         Ok(())
     }
 
-    /// Makes all records durable and closes the log. Calling it again does nothing.
-    ///
-    /// This writes a producer snapshot, finalizes and trims the indexes, syncs the segments, and completes
-    /// all pending durability handles. It also removes the files of deleted and compacted segments.
-    ///
-    /// # Errors
-    /// Returns the first error, but still closes every file. Returns [`Error::Closed`] if the log was
-    /// abandoned. Returns [`Error::Fenced`], without writing anything, if an earlier write or flush failed.
-    /// Returns [`Error::Unflushed`] if a [`BatchWriter`](crate::BatchWriter) still had records.
-    ///
-    /// Source: Kafka `UnifiedLog.close`.
-    pub fn close(&self) -> Result<()> {
-        let closed = self.close_with(None);
-        closed.and(self.close_writers())
-    }
-
     /// Makes the writers of a closed log refuse records. The first call fails if one has accepted records that are not stored.
     pub(crate) fn close_writers(&self) -> Result<()> {
         if self.inner.buffering.close() {

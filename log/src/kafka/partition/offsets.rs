@@ -15,16 +15,6 @@ use crate::kafka::partition::{Inner, Log, Writer};
 
 /// # Offsets and the high watermark
 impl Log {
-    /// Returns the first readable offset. For a tiered topic, earlier records may be in remote storage.
-    pub fn log_start_offset(&self) -> Offset {
-        self.inner.marks().log_start
-    }
-
-    /// Returns the offset that the next appended record will get.
-    pub fn log_end_offset(&self) -> Offset {
-        self.inner.marks().log_end.offset
-    }
-
     /// Returns the high watermark. Records below it are committed.
     pub fn high_watermark(&self) -> Offset {
         self.inner.marks().high_watermark.offset

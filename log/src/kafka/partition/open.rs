@@ -90,7 +90,7 @@ pub use self::report::LoadReport;
 /// The lock file of a data directory.
 const DIR_LOCK: &str = ".lock";
 
-/// Options for opening a log. With [`Log::open`], the defaults are safe after a crash.
+/// Options for opening a log.
 #[derive(Clone, Debug)]
 pub struct OpenOptions {
     /// The I/O backend.
@@ -141,6 +141,13 @@ impl OpenOptions {
     }
 }
 
+/// Uses the backend `default`: system calls on real files, with a bound on the data that waits in the page cache.
+impl Default for OpenOptions {
+    fn default() -> Self {
+        OpenOptions::new(kseg_io_backends::open("default").expect("the default backend is always available"))
+    }
+}
+
 /// The party that stores a log's recovery point, log start offset and shutdown state.
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum Owner {
@@ -149,7 +156,7 @@ enum Owner {
     Caller,
 }
 
-/// # Opening
+/// # Opening a replica
 impl Log {
     /// Opens or creates the log in `dir`, which must be named `topic-partition`, and recovers it unless it was closed cleanly.
     ///

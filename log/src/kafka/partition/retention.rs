@@ -30,38 +30,6 @@ pub struct RetentionReport {
 
 /// # Retention
 impl Log {
-    /// Deletes the oldest segments that are below the log start offset or exceed `retention.bytes` or
-    /// `retention.ms`.
-    ///
-    /// The size and time limits apply only if `cleanup.policy` includes `delete`. Only a prefix of the log is
-    /// deleted, and never a segment with records at or above the high watermark. If every segment qualifies,
-    /// the log rolls first. It also does if all records are deleted and the active segment is larger than the free disk space.
-    /// A tiered topic loses nothing, because only its broker knows which segments are uploaded.
-    /// The limits also do not apply to a store's partition that has segments in an archive.
-    ///
-    /// The log start offset is raised before segments are removed. Files are renamed immediately and deleted
-    /// after `file.delete.delay.ms`, or earlier if space is low. Regions from earlier reads stay readable, and keep their
-    /// space until they are dropped.
-    ///
-    /// # Errors
-    /// [`Error::Segment`] or [`Error::Io`] if a file operation fails.
-    ///
-    /// Source: Kafka `UnifiedLog.deleteOldSegments`.
-    ///
-    /// # Examples
-    /// ```
-    /// # mod fixture { include!(concat!(env!("CARGO_MANIFEST_DIR"), "/doctest/fixture.rs")); }
-    /// # let log = fixture::log(&["a", "b", "c"])?;
-    /// // The log has one segment, whose records are older than `retention.ms`.
-    /// assert_eq!(log.delete_old_segments()?.deleted, 0); // they are not committed yet
-    /// log.advance_high_watermark(log.log_end_offset());
-    /// assert_eq!(log.delete_old_segments()?.deleted, 1);
-    /// # Ok::<(), Box<dyn std::error::Error>>(())
-    /// ```
-    pub fn delete_old_segments(&self) -> Result<RetentionReport> {
-        self.apply_retention(true)
-    }
-
     /// Deletes the segments below the log start offset, and with `apply_limits` those that retention selects.
     pub(crate) fn apply_retention(&self, apply_limits: bool) -> Result<RetentionReport> {
         self.inner.locked_with_sealed(|writer, deferred| {

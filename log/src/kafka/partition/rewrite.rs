@@ -68,6 +68,7 @@ pub struct Rewrite<'l> {
 }
 
 /// # Compaction: one round at a time
+#[cfg_attr(not(feature = "all-docs"), doc(hidden))]
 impl Log {
     /// Starts a rewrite. Until it is dropped, segments can be replaced only through it.
     ///

@@ -111,12 +111,13 @@ pub struct LastRecord {
     pub epoch: Option<ProducerEpoch>,
 }
 
-/// # Compaction: replacing segments
+/// # The clock, the active segment and transaction markers
 impl Log {
     /// Returns the sealed segments, oldest first, and the active segment's base offset.
     ///
     /// # Errors
     /// [`Error::Closed`] if the log has no active segment.
+    #[cfg_attr(not(feature = "all-docs"), doc(hidden))]
     pub fn sealed_segments(&self) -> Result<(Vec<SealedSegment>, Offset)> {
         let writer = self.inner.writer.lock();
         let segments = self.inner.segments();
@@ -136,6 +137,7 @@ impl Log {
     ///
     /// Call this while scanning many segments to stay within the descriptor limit. A segment that is not yet
     /// durable stays open.
+    #[cfg_attr(not(feature = "all-docs"), doc(hidden))]
     pub fn release_file(&self, sealed: &SealedSegment) -> bool {
         let log = &self.inner;
         if sealed.end > log.marks().recovery_point {
@@ -148,6 +150,7 @@ impl Log {
 
     /// The former name of [`release_file`](Self::release_file).
     #[deprecated(note = "renamed to `release_file`")]
+    #[cfg_attr(not(feature = "all-docs"), doc(hidden))]
     pub fn let_go(&self, sealed: &SealedSegment) -> bool {
         self.release_file(sealed)
     }
@@ -176,6 +179,7 @@ impl Log {
     /// Returns the last data offset and epoch of every tracked producer.
     ///
     /// Source: Kafka `UnifiedLog.lastRecordsOfActiveProducers`.
+    #[cfg_attr(not(feature = "all-docs"), doc(hidden))]
     pub fn last_records_of_producers(&self) -> HashMap<ProducerId, LastRecord> {
         let writer = self.inner.writer.lock();
         let known = writer.producers.producers().into_iter();
@@ -200,6 +204,7 @@ impl Log {
     }
 
     /// Returns the offset of [`keep_markers_from`](Self::keep_markers_from).
+    #[cfg_attr(not(feature = "all-docs"), doc(hidden))]
     pub fn markers_kept_from(&self) -> Option<Offset> {
         self.inner.rewrites.lock().markers_kept_from
     }
@@ -209,6 +214,7 @@ impl Log {
     ///
     /// # Errors
     /// [`Error::Segment`] if a transaction index cannot be read.
+    #[cfg_attr(not(feature = "all-docs"), doc(hidden))]
     pub fn aborted_for_cleaning(&self, from: Offset, to: Offset) -> Result<Vec<AbortedTransaction>> {
         self.inner.aborted_from_segment_of(&self.inner.segments(), from, Offset::ZERO..to)
     }
@@ -219,6 +225,7 @@ impl Log {
     /// # Errors
     /// [`Error::Closed`] or [`Error::Fenced`] if the log is not writable. [`Error::Segment`] if the files
     /// cannot be created. [`Error::Policy`] for a tiered topic. [`Error::Busy`] during a [rewrite](Log::begin_rewrite).
+    #[cfg_attr(not(feature = "all-docs"), doc(hidden))]
     pub fn begin_replacement(&self, base: Offset) -> Result<Replacement> {
         self.begin_rewrite()?.begin_replacement(base)
     }
@@ -231,6 +238,7 @@ impl Log {
     /// [`Error::Closed`] or [`Error::Fenced`] if the log is not writable. [`Error::Io`] if a deletion fails,
     /// which is also recorded in [`last_background_error`](Log::last_background_error). [`Error::Busy`] during a
     /// [rewrite](Log::begin_rewrite).
+    #[cfg_attr(not(feature = "all-docs"), doc(hidden))]
     pub fn remove_unfinished_replacements(&self) -> Result<usize> {
         self.begin_rewrite()?.remove_unfinished_replacements()
     }
@@ -255,6 +263,7 @@ impl Log {
     /// swap. A lack of descriptors never has that effect.
     ///
     /// Source: Kafka `LocalLog.replaceSegments`.
+    #[cfg_attr(not(feature = "all-docs"), doc(hidden))]
     pub fn replace_segments(&self, old: &[SealedSegment], new: &[Finished]) -> Result<()> {
         self.begin_rewrite()?.replace_segments(old, new)
     }

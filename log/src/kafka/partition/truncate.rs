@@ -78,6 +78,7 @@ impl Log {
     ///
     /// # Errors
     /// [`Error::Segment`] or [`Error::Io`] if a file operation fails.
+    #[cfg_attr(not(feature = "all-docs"), doc(hidden))]
     pub fn truncate_active_to(&self, offset: Offset) -> Result<Option<bool>> {
         self.inner.with_lowered_checkpoints(offset, || {
             self.inner.locked(|writer, deferred| {

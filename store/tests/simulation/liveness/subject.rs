@@ -146,18 +146,24 @@ impl Subject {
         }
 
         let log = &self.logs[topic.name];
-        let mut writer = BatchWriter::new(log.clone(), WriterOptions::default());
-        for key in keys {
-            writer.append(Some(Timestamp::new(log.now_ms())), Some(&key), Some(value), &[])?;
-        }
-        if topic.flush_interval.is_some() {
-            writer.flush()?;
-        } else if let Some((_, durable)) = writer.flush_durable()? {
-            if self.is_async {
-                block_on(durable)?
-            } else {
-                durable.wait()?
-            };
+        let is_synced = topic.flush_interval.is_none();
+        if topic.burst == 1 && !self.is_async {
+            for key in keys {
+                log.append_record(Some(&key), Some(value))?;
+            }
+            if is_synced {
+                log.sync()?;
+            }
+        } else {
+            let mut writer = BatchWriter::new(log.clone(), WriterOptions::default());
+            for key in keys {
+                writer.append(Some(Timestamp::new(log.now_ms())), Some(&key), Some(value), &[])?;
+            }
+            match (is_synced, self.is_async) {
+                (false, _) => drop(writer.flush()?),
+                (true, false) => writer.sync()?,
+                (true, true) => block_on(writer.sync_async())?,
+            }
         }
 
         if matches!(self.owner, Owner::Dir { .. }) {

@@ -1,0 +1,182 @@
+//! The methods of [`Log`] that most programs need. They are in one block so that its documentation starts with them.
+//!
+//! Each one calls the module in `kafka` that does the work.
+
+use std::path::Path;
+
+use kseg_format::{Offset, Timestamp};
+
+#[cfg(doc)]
+use crate::error::Error;
+use crate::error::Result;
+use crate::kafka::partition::Log;
+use crate::kafka::partition::open::{LoadReport, OpenOptions};
+use crate::kafka::partition::read::Isolation;
+use crate::kafka::partition::retention::RetentionReport;
+use crate::kafka::record_reader::RecordReader;
+use crate::kafka::standalone;
+
+/// # Everyday calls
+impl Log {
+    /// Opens or creates a log that has the only copy of its records, such as a write-ahead log, and recovers it after a crash.
+    ///
+    /// The name of `dir` must end with a partition number, as `orders-0` does. The log excludes other writers until it is closed
+    /// or dropped. It differs from one that [`open`](Log::open) returns for a replica:
+    ///
+    /// - Durable records are committed: the open and each flush advance the high watermark.
+    /// - Recovery truncates only what a crash can explain. For that, a roll waits for a sync.
+    /// - Only compaction leaves gaps. An append after one is rejected, and a truncation inside a batch ends the log before it.
+    /// - A missing segment fails the open, which reads the end of each segment. If a crash can also explain the evidence, the
+    ///   [`load_report`](Log::load_report) names the loss instead.
+    ///
+    /// # Errors
+    /// Those of [`open`](Log::open), [`RecoveryRefused`](crate::Error::RecoveryRefused) for damage, and
+    /// [`Lost`](crate::Error::Lost) for missing records.
+    pub fn open_unreplicated(dir: &Path, options: OpenOptions) -> Result<Log> {
+        standalone::open(dir, options)
+    }
+
+    /// Returns the problems found and repairs made when the log was opened.
+    ///
+    /// Show it to the operator, because it names any records that may be lost. It prints nothing if there is no problem.
+    pub fn load_report(&self) -> &LoadReport {
+        &self.report
+    }
+
+    /// Appends one record with the current time, and returns its offset. A `value` of `None` deletes the key in a compacted log.
+    ///
+    /// The record is durable after [`sync`](Log::sync). Each call is one write of a batch with a header of 61 bytes. To write
+    /// many small records at once, or to set timestamps and headers, use a [`BatchWriter`](crate::BatchWriter).
+    ///
+    /// # Errors
+    /// [`Error::RecordTooLarge`] above `max.message.bytes`, which is about 1 MiB by default. [`Error::Validation`] if a compacted log
+    /// gets no key. Neither writes anything. The other errors are those of [`append_as_leader`](Log::append_as_leader).
+    ///
+    /// # Examples
+    /// ```
+    /// # mod fixture { include!(concat!(env!("CARGO_MANIFEST_DIR"), "/doctest/fixture.rs")); }
+    /// # let log = fixture::log(&[])?;
+    /// assert_eq!(log.append_record(Some(b"table-7"), Some(b"2 coffees"))?.get(), 0);
+    /// assert_eq!(log.append_record(None, Some("no key".as_bytes()))?.get(), 1);
+    /// log.sync()?; // both are durable
+    /// # Ok::<(), Box<dyn std::error::Error>>(())
+    /// ```
+    pub fn append_record(&self, key: Option<&[u8]>, value: Option<&[u8]>) -> Result<Offset> {
+        self.append_single(key, value)
+    }
+
+    /// Makes all records appended so far durable. Concurrent calls share one sync.
+    ///
+    /// In a log without replicas, this also commits the records, so that [`Isolation::Committed`] reads them. Records that a
+    /// [`BatchWriter`](crate::BatchWriter) still buffers are not appended yet: call [its `sync`](crate::BatchWriter::sync). In async
+    /// code, await [`durability`](Log::durability).
+    ///
+    /// # Errors
+    /// Those of [`flush`](Log::flush), which is Kafka's name for this call. After a failed sync, the log rejects appends until it is
+    /// reopened.
+    pub fn sync(&self) -> Result<()> {
+        self.flush(false)
+    }
+
+    /// Returns a reader of the records from `offset` on.
+    ///
+    /// # Errors
+    /// [`Error::OffsetOutOfRange`] if `offset` is below the log start offset or above the log end offset.
+    /// [`Error::Closed`] if the log is closed.
+    ///
+    /// # Examples
+    /// ```
+    /// # mod fixture { include!(concat!(env!("CARGO_MANIFEST_DIR"), "/doctest/fixture.rs")); }
+    /// # let log = fixture::log(&["a", "b", "c"])?;
+    /// use kseg_log::{Isolation, Offset};
+    ///
+    /// // The log holds "a", "b" and "c" at offsets 0 to 2.
+    /// let records: Vec<_> = log.records(Offset::new(1), Isolation::LogEnd)?.collect::<Result<_, _>>()?;
+    /// assert_eq!(records.len(), 2);
+    /// assert_eq!(records[0].value, Some("b".into()));
+    /// # Ok::<(), Box<dyn std::error::Error>>(())
+    /// ```
+    pub fn records(&self, offset: Offset, isolation: Isolation) -> Result<RecordReader> {
+        RecordReader::new(self.inner.clone(), offset, isolation)
+    }
+
+    /// Returns a reader that starts at the first record whose timestamp is at least `timestamp`, or at the
+    /// log end offset if there is none. Later records are returned regardless of their timestamps.
+    ///
+    /// # Errors
+    /// [`Error::Segment`] if an index or batch cannot be read. [`Error::Closed`] if the log is closed.
+    ///
+    /// # Examples
+    /// ```
+    /// # mod fixture { include!(concat!(env!("CARGO_MANIFEST_DIR"), "/doctest/fixture.rs")); }
+    /// # let log = fixture::log(&["a", "b", "c"])?;
+    /// use kseg_log::record::Timestamp;
+    /// use kseg_log::{Isolation, Offset};
+    ///
+    /// // The records at offsets 0 to 2 have the timestamps 1000, 2000 and 3000.
+    /// let reader = log.records_since(Timestamp::new(1500), Isolation::LogEnd)?;
+    /// assert_eq!(reader.next_offset(), Offset::new(1));
+    /// # Ok::<(), Box<dyn std::error::Error>>(())
+    /// ```
+    pub fn records_since(&self, timestamp: Timestamp, isolation: Isolation) -> Result<RecordReader> {
+        RecordReader::since(self, timestamp, isolation)
+    }
+
+    /// Returns the first readable offset. For a tiered topic, earlier records may be in remote storage.
+    pub fn log_start_offset(&self) -> Offset {
+        self.inner.marks().log_start
+    }
+
+    /// Returns the offset that the next appended record will get.
+    pub fn log_end_offset(&self) -> Offset {
+        self.inner.marks().log_end.offset
+    }
+
+    /// Deletes the oldest segments that are below the log start offset or exceed `retention.bytes` or
+    /// `retention.ms`.
+    ///
+    /// The size and time limits apply only if `cleanup.policy` includes `delete`. Only a prefix of the log is
+    /// deleted, and never a segment with records at or above the high watermark. If every segment qualifies,
+    /// the log rolls first. It also does if all records are deleted and the active segment is larger than the free disk space.
+    /// A tiered topic loses nothing, because only its broker knows which segments are uploaded.
+    /// The limits also do not apply to a store's partition that has segments in an archive.
+    ///
+    /// The log start offset is raised before segments are removed. Files are renamed immediately and deleted
+    /// after `file.delete.delay.ms`, or earlier if space is low. Regions from earlier reads stay readable, and keep their
+    /// space until they are dropped.
+    ///
+    /// # Errors
+    /// [`Error::Segment`] or [`Error::Io`] if a file operation fails.
+    ///
+    /// Source: Kafka `UnifiedLog.deleteOldSegments`.
+    ///
+    /// # Examples
+    /// ```
+    /// # mod fixture { include!(concat!(env!("CARGO_MANIFEST_DIR"), "/doctest/fixture.rs")); }
+    /// # let log = fixture::log(&["a", "b", "c"])?;
+    /// // The log has one segment, whose records are older than `retention.ms`.
+    /// assert_eq!(log.delete_old_segments()?.deleted, 0); // they are not committed yet
+    /// log.advance_high_watermark(log.log_end_offset());
+    /// assert_eq!(log.delete_old_segments()?.deleted, 1);
+    /// # Ok::<(), Box<dyn std::error::Error>>(())
+    /// ```
+    pub fn delete_old_segments(&self) -> Result<RetentionReport> {
+        self.apply_retention(true)
+    }
+
+    /// Makes all records durable and closes the log. Calling it again does nothing.
+    ///
+    /// This writes a producer snapshot, finalizes and trims the indexes, syncs the segments, and completes
+    /// all pending durability handles. It also removes the files of deleted and compacted segments.
+    ///
+    /// # Errors
+    /// Returns the first error, but still closes every file. Returns [`Error::Closed`] if the log was
+    /// abandoned. Returns [`Error::Fenced`], without writing anything, if an earlier write or flush failed.
+    /// Returns [`Error::Unflushed`] if a [`BatchWriter`](crate::BatchWriter) still had records.
+    ///
+    /// Source: Kafka `UnifiedLog.close`.
+    pub fn close(&self) -> Result<()> {
+        let closed = self.close_with(None);
+        closed.and(self.close_writers())
+    }
+}
