@@ -22,8 +22,7 @@ pub(crate) struct Args {
     no_run: bool,
 }
 
-const OWN: &str = "docs/figures.md";
-const LOGS: &str = "docs/other-logs-figures.md";
+const PAGE: &str = "docs/figures.md";
 
 /// The memory that is left for the soak of a broker.
 const SOAK_MEMORY_KIB: usize = 3 << 20;
@@ -35,7 +34,7 @@ const OWN_PARTS: &[Part] = &[
     ("backends", |f| {
         f.bench_tables("backends", "")?;
         let table = page::tables(&shell::text(&f.out.join("figures.md"))?).into_iter().next();
-        f.publish(OWN, "backends", table.as_slice(), "kseg-bench")?;
+        f.publish("backends", table.as_slice(), "kseg-bench")?;
         f.copy_to_docs("throughput.svg")
     }),
     ("broker", |f| f.bench_section("broker", &format!("--scenarios broker-kafka {}", rivals::BROKER_FLAGS))),
@@ -58,21 +57,16 @@ const OWN_PARTS: &[Part] = &[
 
 /// The parts that `kseg-bench-logs` measures.
 const LOG_PARTS: &[Part] = &[
-    ("logs", |f| {
-        // Lookups and single writes are in the next part.
-        let appends = "durable-*,append-16k,append-128k,two-threads,partitions-50,buffered-100b";
-        f.logs(&format!("--kafka --rows {appends},scan-*,recover,idle,power-loss,restart"))
+    ("logs", |f| f.logs("logs", "--kafka --rows durable-1,durable-64,append-16k,scan-1k,recover")),
+    ("apps", |f| {
+        f.logs(
+            "apps",
+            "--rows app-queue-1,app-queue-100,app-producers,app-tenants-500,app-script-1,app-script-500",
+        )
     }),
-    ("small", |f| f.logs("--rows small")),
-    ("lz4", |f| f.logs("--rows lz4")),
-    ("life", |f| f.logs("--rows life")),
-    ("apps", |f| f.logs("--rows app-*")),
-    ("partitions", |f| f.logs("--seconds 3 --rows single-1,fan-out-*,threads-*,tasks-500")),
-    ("tmpfs", |f| {
-        let flags = "--dir /dev/shm --seconds 2 --rows fan-out-500";
-        let table = page::tables(&printed(rivals::logs().args(flags.split(' ')))?).pop();
-        f.publish(LOGS, "tmpfs", table.as_slice(), &format!("cargo xtask rivals --logs {flags}"))
-    }),
+    ("partitions", |f| f.logs("partitions", "--seconds 3 --rows single-1,fan-out-500,threads-500,tasks-500")),
+    ("life", |f| f.logs("life", "--rows life")),
+    ("restart", |f| f.logs("restart", "--rows restart")),
 ];
 
 /// The part that `kseg-bench-kafka` measures.
@@ -80,7 +74,7 @@ const OPERATIONS: &Part = &("operations", |f| {
     let chart = workspace::root().join("docs/operations.svg");
     let output =
         printed(rivals::operations("release").arg("--dir").arg(&f.target).arg("--chart").arg(chart))?;
-    f.publish(OWN, "operations", &page::tables(&output), "cargo xtask rivals --operations")
+    f.publish("operations", &page::tables(&output), "cargo xtask rivals --operations")
 });
 
 fn parts() -> impl Iterator<Item = &'static Part> {
@@ -141,13 +135,13 @@ impl Figures {
         command
     }
 
-    fn publish(&self, path: &str, name: &str, tables: &[String], command: &str) -> Outcome {
+    fn publish(&self, name: &str, tables: &[String], command: &str) -> Outcome {
         if tables.is_empty() {
             return Err(format!("{command} printed no table"));
         }
         let section = format!("{}\nFrom `{}` at {}.\n", tables.join("\n"), command.trim(), self.commit);
         print!("{section}");
-        page::update(&workspace::root().join(path), name, &section)
+        page::update(&workspace::root().join(PAGE), name, &section)
     }
 
     fn copy_to_docs(&self, name: &str) -> Outcome {
@@ -176,14 +170,16 @@ impl Figures {
     }
 
     fn bench_section(&self, name: &str, flags: &str) -> Outcome {
-        self.publish(OWN, name, &self.bench_tables(name, flags)?, &format!("kseg-bench {flags}"))
+        self.publish(name, &self.bench_tables(name, flags)?, &format!("kseg-bench {flags}"))
     }
 
-    /// Runs `kseg-bench-logs`, which writes its own sections.
-    fn logs(&self, flags: &str) -> Outcome {
-        shell::run(
-            rivals::logs().arg("--dir").arg(&self.target).args(flags.split(' ')).args(["--update", LOGS]),
-        )
+    /// Runs `kseg-bench-logs`, and publishes the first table of its summary.
+    fn logs(&self, name: &str, flags: &str) -> Outcome {
+        let output = printed(rivals::logs().arg("--dir").arg(&self.target).args(flags.split(' ')))?;
+        let summary = output.split_once("\n### Summary\n").map_or("", |(_, summary)| summary);
+
+        let table = page::tables(summary).into_iter().next();
+        self.publish(name, table.as_slice(), &format!("cargo xtask rivals --logs {flags}"))
     }
 }
 
@@ -197,7 +193,7 @@ fn broker_soak(figures: &Figures) -> Outcome {
 
     // The candidates run one after another, so their ratios are not paired.
     let tables = Vec::from_iter(tables.iter().map(|table| page::without_column(table, "speed / reference")));
-    figures.publish(OWN, "broker-soak", &tables, &format!("kseg-bench {flags}"))
+    figures.publish("broker-soak", &tables, &format!("kseg-bench {flags}"))
 }
 
 /// Fills all but [`SOAK_MEMORY_KIB`] of the available memory. Unlike a control group, that needs no privileges.

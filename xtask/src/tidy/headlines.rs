@@ -1,20 +1,20 @@
-//! Checks that the figures in the README are those of the pages that `cargo xtask figures` writes.
+//! Checks that the figures in the README are those of the page that `cargo xtask figures` writes.
 
 use crate::{Outcome, shell, workspace};
 
-const SOURCES: [&str; 2] = ["docs/figures.md", "docs/other-logs-figures.md"];
+const SOURCE: &str = "docs/figures.md";
 
 pub(super) fn check(found: &mut Vec<String>) -> Outcome {
     let read = |page: &str| shell::text(&workspace::root().join(page));
     let readme = read("README.md")?;
-    let sources = SOURCES.into_iter().map(read).collect::<Result<String, _>>()?;
+    let source = read(SOURCE)?;
 
     let figures = headlines(&readme);
     if figures.is_empty() {
         found.push("README.md: no figures under `## Speed`".to_owned());
     }
-    for figure in figures.into_iter().filter(|figure| !sources.contains(&format!(" {figure} "))) {
-        found.push(format!("README.md: the figure {figure} is not in {}", SOURCES.join(" or ")));
+    for figure in figures.into_iter().filter(|figure| !source.contains(&format!(" {figure} "))) {
+        found.push(format!("README.md: the figure {figure} is not in {SOURCE}"));
     }
     Ok(())
 }
