@@ -1,6 +1,7 @@
 //! Tests that a data directory written by a release still opens. `compatibility/generate` defines its contents.
 
 mod markers;
+mod replica;
 mod standalone;
 mod store;
 mod version_2;

@@ -23,6 +23,7 @@ pub(crate) const BASELINES: &[&str] = &[
     "2129409deee1aad3ecc35ee539793eb6d33a97aa",
     "57a32dcab514527ee57048ba647726026328f6ca",
     "f6e94fd45ebd7841427cd7fbe05b6a0583a0b5aa",
+    "ba0932a02199848c95ae8fac89ff509b972ff88c",
 ];
 
 /// The latest release, which has the API of all earlier ones.

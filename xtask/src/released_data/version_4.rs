@@ -56,7 +56,7 @@ fn repair_applies_the_deletions_that_only_the_journal_has() {
 #[test]
 fn the_manifest_reveals_a_lost_file() {
     for (name, file) in [("closed", "events-0/00000000000000000000.log"), ("killed", "kseg-journal.0")] {
-        for (root, has_identity) in unpack(name).into_iter().zip([false, true, true]) {
+        for (root, has_identity) in unpack(name).into_iter().zip([false, true, true, true, true]) {
             let path = root.path().join(name);
             assert!(path.join("kseg-manifest").exists());
             fs::remove_file(path.join(file)).unwrap();
@@ -104,8 +104,8 @@ fn an_archive_is_continued() {
 }
 
 /// Unpacks the data of each release with this version. The later ones also record the directory's identity.
-fn unpack(names: &str) -> [TempDir; 4] {
-    ["5ada60c", "2129409", "57a32dc", "f6e94fd"].map(|release| unpack_release(release, names))
+fn unpack(names: &str) -> [TempDir; 5] {
+    ["5ada60c", "2129409", "57a32dc", "f6e94fd", "ba0932a"].map(|release| unpack_release(release, names))
 }
 
 #[track_caller]
