@@ -1,10 +1,13 @@
-//! An append as the leader, and lookups by offset and by time.
+//! An append as the leader, both ways to append one record, and lookups by offset and by time.
+
+use std::cell::RefCell;
+use std::sync::Arc;
 
 use criterion::Criterion;
 use kseg_format::{LeaderEpoch, Offset, Origin, Timestamp};
-use kseg_log::{Isolation, Log, TimestampQuery};
+use kseg_log::{BatchWriter, Isolation, Log, TimestampQuery};
 
-use crate::support::{self, BATCHES, time_appends};
+use crate::support::{self, BATCHES, VALUE, time_appends};
 
 pub(crate) fn append(criterion: &mut Criterion) {
     let batch = support::batch(0);
@@ -13,6 +16,23 @@ pub(crate) fn append(criterion: &mut Criterion) {
     };
 
     criterion.bench_function("log/append", |bencher| time_appends(bencher, || support::log(0), append));
+}
+
+pub(crate) fn append_one_record(criterion: &mut Criterion) {
+    let append = |log: &Log, _| {
+        log.append_record(None, Some(VALUE)).expect("an append");
+    };
+    criterion
+        .bench_function("log/append_record", |bencher| time_appends(bencher, || support::log(0), append));
+
+    let writer = || RefCell::new(BatchWriter::new(Arc::new(support::log(0)), Default::default()));
+    let flush = |writer: &RefCell<BatchWriter>, _| {
+        let mut writer = writer.borrow_mut();
+        let now = Timestamp::new(writer.log().now_ms());
+        writer.append(Some(now), None, Some(VALUE), &[]).expect("a record");
+        writer.flush().expect("an append");
+    };
+    criterion.bench_function("log/flush each record", |bencher| time_appends(bencher, writer, flush));
 }
 
 pub(crate) fn lookup(criterion: &mut Criterion) {

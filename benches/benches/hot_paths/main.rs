@@ -19,6 +19,7 @@ criterion_group!(
     segment::append,
     segment::lookup,
     log::append,
+    log::append_one_record,
     log::lookup,
     journal::commit,
     cleaner::round,
