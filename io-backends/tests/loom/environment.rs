@@ -111,6 +111,39 @@ fn a_job_that_waits_for_a_lock_does_not_stop_other_jobs() {
 }
 
 #[test]
+fn jobs_race_although_others_are_awaited_between_them() {
+    for between in 0..=2 {
+        let seen = outcomes(move || {
+            let counter = Arc::new(Mutex::new(0));
+            let first = env::spawn_job("first", racy_increment(&counter)).unwrap();
+            for _ in 0..between {
+                env::spawn_job("unrelated", || ()).unwrap().join().unwrap();
+            }
+            let last = env::spawn_job("last", racy_increment(&counter)).unwrap();
+
+            first.join().unwrap();
+            last.join().unwrap();
+            *counter.lock()
+        });
+        assert_eq!(seen, [1, 2], "{between} jobs between them");
+    }
+}
+
+#[test]
+fn a_time_limit_in_a_job_ends_in_either_way() {
+    let seen = outcomes(|| {
+        let job = env::spawn_job("waiter", || {
+            let (started, waiter) = (Instant::now(), env::current());
+            env::spawn("waker", move || waiter.unpark()).unwrap();
+            env::park_timeout(HOUR);
+            started.elapsed() >= HOUR
+        });
+        job.unwrap().join().unwrap()
+    });
+    assert_eq!(seen, [false, true]);
+}
+
+#[test]
 fn two_jobs_can_share_a_read_lock() {
     let seen = outcomes(|| {
         let lock = Arc::new(RwLock::new(1));

@@ -43,6 +43,7 @@ struct Search {
     /// Whether there were ever several of them, and whether a time limit was not tried both ways.
     has_shared_thread: bool,
     has_untried_limit: bool,
+    has_warned_of_lock: bool,
 }
 
 /// The payload with which the worker ends a search.
@@ -118,6 +119,7 @@ pub fn check(body: impl Fn() + Send + Sync + 'static) {
 pub fn check_with(limits: &Builder, body: impl Fn() + Send + Sync + 'static) -> bool {
     let body: Arc<dyn Fn() + Send + Sync> = Arc::new(body);
     SEARCH.set(Search::default());
+    warn_at_panics();
 
     let is_complete = loop {
         match catch_unwind(AssertUnwindSafe(|| search_all(limits, Arc::clone(&body)))) {
@@ -126,9 +128,7 @@ pub fn check_with(limits: &Builder, body: impl Fn() + Send + Sync + 'static) -> 
                 SEARCH.set(Search { spawns: SEARCH.take().spawns, ..Search::default() });
             }
             Err(payload) => {
-                if SEARCH.with_borrow(|search| search.shared_jobs > 0) {
-                    warn(SHARED_LOCK);
-                }
+                SEARCH.take();
                 resume_unwind(payload);
             }
         }
@@ -138,6 +138,27 @@ pub fn check_with(limits: &Builder, body: impl Fn() + Send + Sync + 'static) -> 
     let omissions = [(search.has_shared_thread, SHARED_THREAD), (search.has_untried_limit, UNTRIED_LIMIT)];
     omissions.into_iter().filter(|(applies, _)| *applies).for_each(|(_, text)| warn(text));
     is_complete
+}
+
+/// Prints [`SHARED_LOCK`] at the first panic of a model to which it applies. It cannot wait for the unwinding, in which one of the
+/// application's destructors may abort the process.
+fn warn_at_panics() {
+    static HOOK: Once = Once::new();
+
+    let is_due = |search: &RefCell<Search>| {
+        search.try_borrow_mut().is_ok_and(|mut search| {
+            search.shared_jobs > 0 && !std::mem::replace(&mut search.has_warned_of_lock, true)
+        })
+    };
+    HOOK.call_once(|| {
+        let earlier = std::panic::take_hook();
+        std::panic::set_hook(Box::new(move |panic| {
+            if SEARCH.try_with(is_due) == Ok(true) {
+                warn(SHARED_LOCK);
+            }
+            earlier(panic);
+        }));
+    });
 }
 
 fn search_all(limits: &Builder, body: Arc<dyn Fn() + Send + Sync>) -> bool {
@@ -214,6 +235,7 @@ fn run(body: &dyn Fn(), wall_time: SystemTime) {
         world.running = 1;
         world.clock.wall = Some(wall_time);
         world.drops = Some(Arc::default());
+        world.spare_turns = Vec::from_iter((0..SPAWNS_MAX).map(|_| Arc::default()));
     });
     activity::reset();
     worker::start();

@@ -2,15 +2,20 @@
 //!
 //! A job can call the application's code, such as a backend wrapper. On a thread of its own, other jobs preempt it, and it can
 //! wait for one of the application's locks without stopping the [`worker`].
+//!
+//! Loom orders the jobs of one thread, so it would not try a job before an earlier one whose thread it reuses. The start of a job
+//! and the reuse of its thread therefore conflict. Unless the caller has waited for the earlier job, loom then also tries the
+//! order in which that job has not started, and the later one takes another thread.
 
 use std::sync::Arc;
+use std::sync::atomic::Ordering::Relaxed;
 
 use super::coroutine::Coroutine;
 use super::task::{Carrier, Task};
 use super::world::{self, World};
-use super::{search, worker};
+use super::{activity, search, worker};
 
-/// The number of threads that jobs take turns on. Loom orders the jobs of one thread, which would hide a race between consecutive ones.
+/// The number of threads that jobs take turns on. Consecutive jobs then need no search for another order.
 const IN_ROTATION: usize = 2;
 
 pub(super) struct Spare {
@@ -29,17 +34,27 @@ impl World {
         self.spares.iter().filter_map(|spare| spare.task.as_ref()).any(|job| !is_blocked(job))
     }
 
+    /// Returns the index of the spare thread that the next job would reuse.
+    fn reusable_spare(&self) -> Option<usize> {
+        let free = (0..self.spares.len()).filter(|&index| self.spares[index].task.is_none());
+        let longest_free = free.min_by_key(|&index| self.spares[index].last_job)?;
+
+        let prefers_new = self.has_room_for_spare() && self.spares.len() < IN_ROTATION;
+        (!prefers_new).then_some(longest_free)
+    }
+
+    fn has_room_for_spare(&self) -> bool {
+        self.spares.len() < search::unused_threads(self.spawned)
+    }
+
     /// Returns the index of a free spare thread, which may be a new one.
     fn free_spare(&mut self) -> Option<usize> {
-        let free = (0..self.spares.len()).filter(|&index| self.spares[index].task.is_none());
-        let longest_free = free.min_by_key(|&index| self.spares[index].last_job);
-
-        let index = self.spares.len();
-        let has_room = index < search::unused_threads(self.spawned);
-        if !has_room || (longest_free.is_some() && index >= IN_ROTATION) {
-            return longest_free;
+        let reusable = self.reusable_spare();
+        if reusable.is_some() || !self.has_room_for_spare() {
+            return reusable;
         }
 
+        let index = self.spares.len();
         let thread = worker::spawn_loom_thread(move || run(index));
         let carrier = Carrier::new(thread.thread().clone());
         self.spares.push(Spare { carrier, task: None, unstarted: None, last_job: 0 });
@@ -49,6 +64,10 @@ impl World {
 
 /// Starts a job on a spare thread, or returns it if there is none.
 pub(super) fn start(work: Box<dyn FnOnce()>) -> Result<Arc<Task>, Box<dyn FnOnce()>> {
+    if let Some(index) = world::with(|world| world.reusable_spare()) {
+        note_turn(index);
+    }
+
     let free =
         world::with(|world| if world.is_checked && !world.is_over { world.free_spare() } else { None });
     let Some(index) = free else { return Err(work) };
@@ -65,6 +84,15 @@ pub(super) fn start(work: Box<dyn FnOnce()>) -> Result<Arc<Task>, Box<dyn FnOnce
     });
     carrier.notify();
     Ok(task)
+}
+
+/// Takes a step that conflicts with the other starts and reuses of the spare thread `index`.
+fn note_turn(index: usize) {
+    // After a failure, loom can have no running thread.
+    if !std::thread::panicking() {
+        let turns = world::with(|world| Arc::clone(&world.spare_turns[index]));
+        activity::step(|| turns.fetch_add(1, Relaxed));
+    }
 }
 
 /// Ends the spare threads, and discards the jobs that still wait for a timer.
@@ -89,6 +117,7 @@ fn run(index: usize) {
         };
 
         world::set_task(task);
+        note_turn(index);
         let is_discarded = coroutine.resume();
 
         // The worker may have stayed only for this job.

@@ -88,6 +88,8 @@ pub(super) struct Task {
     /// `None` for a background thread on the worker.
     carrier: Option<Arc<Carrier>>,
     is_background: bool,
+    /// Whether it is background work that can call the application's code.
+    pub(super) is_job: AtomicBool,
     pub(super) is_unparked: AtomicBool,
     pub(super) own: Mutex<Own>,
 }
@@ -121,6 +123,7 @@ impl Task {
             identity: world.task_count.into(),
             carrier,
             is_background,
+            is_job: AtomicBool::new(false),
             is_unparked: AtomicBool::new(false),
             own: Mutex::default(),
         })

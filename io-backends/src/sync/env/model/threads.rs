@@ -85,6 +85,10 @@ pub fn spawn_job<T: Send + 'static>(
     _name: &str,
     work: impl FnOnce() -> T + Send + 'static,
 ) -> io::Result<JoinHandle<T>> {
+    let work = move || {
+        Task::current().is_job.store(true, Relaxed);
+        work()
+    };
     let on_worker = |work: Box<dyn FnOnce()>| {
         search::count_shared_job(1);
         worker::spawn(Box::new(move || {
@@ -162,7 +166,9 @@ pub fn park_timeout(timeout: Duration) {
 pub fn expires_early(timeout: Duration) -> bool {
     let task = Task::current();
     let Some(deadline) = deadline_after(timeout) else { return false };
-    if task.is_background() || timeout.is_zero() || !search::next_limit_expires() {
+    // The time limits of kseg's own threads are timers.
+    let is_timer = task.is_background() && !task.is_job.load(Relaxed);
+    if is_timer || timeout.is_zero() || !search::next_limit_expires() {
         return false;
     }
 

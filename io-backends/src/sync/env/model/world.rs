@@ -38,6 +38,8 @@ pub(super) struct World {
     pub(super) suspended: Vec<(usize, Coroutine)>,
 
     pub(super) spares: Vec<Spare>,
+    /// For each possible spare thread, the atomic that its jobs update when they start and when they reuse it.
+    pub(super) spare_turns: Vec<Arc<loom::sync::atomic::AtomicUsize>>,
     /// Whether the worker has exited, so that the spare threads must end too.
     pub(super) is_over: bool,
     /// Whether jobs have taken a thread that the model needs. The worker then ends the search.
