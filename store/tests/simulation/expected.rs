@@ -42,6 +42,7 @@ pub(crate) enum Expected {
 pub(crate) struct Circumstances {
     has_met_full_disk: bool,
     has_emptied_manifest: bool,
+    has_deleted_segment: bool,
     has_lost_power_in_recovery: bool,
 }
 
@@ -49,6 +50,8 @@ impl Circumstances {
     pub(crate) fn note_call(&mut self, call: Call, path: &Path, writer: Writer) {
         self.has_met_full_disk |= writer.has_met_full_disk;
         self.has_emptied_manifest |= call == Call::SetLen && path.ends_with(MANIFEST);
+        self.has_deleted_segment |= matches!(call, Call::Rename | Call::Remove)
+            && path.extension().is_some_and(|ending| ending == "log");
         self.has_lost_power_in_recovery |= writer.loses_power && writer.is_recovering;
     }
 
@@ -57,14 +60,16 @@ impl Circumstances {
         let is_flip = |one: &Damage| matches!(one.harm, Harm::FlipBit { .. });
         let is_flip_in_segment = |one: &Damage| is_flip(one) && one.target == Target::Segment;
 
+        let has_expired_on_full_disk = self.has_deleted_segment && self.has_met_full_disk;
+
         let (failure, has_cause) = match symptom {
             Symptom::UndamagedRecordsReportedLost => {
                 let has_damaged_manifest =
                     damage.iter().any(|one| one.is_live && one.path.ends_with(MANIFEST));
-                (Expected::ExpiryReportedAsLoss, has_damaged_manifest && self.has_met_full_disk)
+                (Expected::ExpiryReportedAsLoss, has_damaged_manifest && has_expired_on_full_disk)
             }
             Symptom::Finding(Problem::OffsetGap, Severity::Warning) => {
-                (Expected::UnknownLogStart, self.has_emptied_manifest)
+                (Expected::UnknownLogStart, self.has_emptied_manifest && has_expired_on_full_disk)
             }
             Symptom::Finding(..) => return None,
             Symptom::LogEndsEarly => (
@@ -105,7 +110,12 @@ mod tests {
         let calm = after(Call::Write, Writer::default());
         let mut writer = Writer::default();
         writer.has_met_full_disk = true;
-        let (full, emptied) = (after(Call::Write, writer), after(Call::SetLen, writer));
+        let without_expiry = after(Call::SetLen, writer);
+        let [full, emptied] = [Call::Write, Call::SetLen].map(|call| {
+            let mut circumstances = after(call, writer);
+            circumstances.note_call(Call::Rename, Path::new(SEGMENT), writer);
+            circumstances
+        });
         (writer.loses_power, writer.is_recovering) = (true, true);
         let interrupted = after(Call::Write, writer);
 
@@ -121,6 +131,8 @@ mod tests {
             (UndamagedRecordsReportedLost, full, vec![flip(SEGMENT, 30)], None),
             (GAP, emptied, vec![], Some(UnknownLogStart)),
             (GAP, full, vec![], None),
+            (GAP, without_expiry, vec![], None),
+            (UndamagedRecordsReportedLost, without_expiry, vec![flip("/data/kseg-manifest", 0)], None),
             (Finding(Problem::OffsetGap, Severity::Error), emptied, vec![], None),
             (LogEndsEarly, emptied, vec![flip(SEGMENT, 30)], Some(DamageTakenForTornWrite)),
             (LogEndsEarly, full, vec![flip(SEGMENT, 30)], None),
